@@ -38,7 +38,7 @@ export interface SmallFile {
 }
 
 interface Damage extends DamagedFile {
-  /** Returns the entry up to which a checkpoint must drop the log. */
+  /** Returns the index up to which the log must be compacted, so that the damaged file is no longer used. */
   readonly through: () => LogIndex;
   readonly isReplaced: () => boolean;
 }

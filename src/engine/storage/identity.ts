@@ -16,7 +16,10 @@ export interface ServerIdentity {
   readonly membersFrom?: LogIndex;
   /** The server's cluster ids before each --force-new-cluster (forced-cluster.ts), oldest first; absent if there are none. */
   readonly formerClusters?: readonly string[];
-  /** The server has bootstrapped an empty cluster of one with --auto-rejoin, maybe for lack of its files (server/lifecycle/facts/callers.ts). */
+  /**
+   * Set if --auto-rejoin bootstrapped an empty one-member cluster, maybe only because the files were lost. The server
+   * then yields to an existing cluster that contacts it as a member (server/lifecycle/facts/callers.ts).
+   */
   readonly yieldsToClaims?: true;
   /** How members get their long, etcd-style ids (member-ids.ts). Absent if the cluster uses small ids. */
   readonly longIds?: LongIds;

@@ -20,7 +20,7 @@ export interface LongIds {
 
 export interface ClusterIds {
   readonly clusterId: string;
-  /** Absent or null: the members have small ids. */
+  /** The settings for 64-bit, etcd-style member ids. If absent or null, a member's id in etcd's API is its server id plus one. */
   readonly longIds?: LongIds | null | undefined;
 }
 
@@ -44,7 +44,10 @@ export function hexIdOf(cluster: ClusterIds, id: MemberId): string {
   return memberIdOf(cluster, id).toString(16);
 }
 
-/** Returns the one of `servers` that has this id or small id; null if there is none. */
+/**
+ * Returns the server id for a member id of etcd's API, which may also be given as the server id plus one. Returns null
+ * if none of `servers` matches.
+ */
 export function serverIdOf(
   cluster: ClusterIds,
   servers: readonly MemberId[],

@@ -8,7 +8,7 @@ import { decodeCommand, mayChangeClusterInfo } from "../kv/commands/command-code
 import type { Entry, LogIndex } from "../raft/entry.ts";
 import { FORMAT } from "./server-files.ts";
 
-/** For each cluster version above the first, the first entry or the snapshot that has reached it. */
+/** The log indexes at which the cluster version was raised, one for each version above the first. */
 export type VersionRaiseIndexes = readonly LogIndex[];
 
 export function formatOf(version: number): number {
@@ -32,7 +32,10 @@ export function withVersionRaise(
   return steps > 0 ? [...(before ?? []), ...Array<LogIndex>(steps).fill(index)] : before;
 }
 
-/** Returns `ServerState.raisedAt` for a log that goes on with `entries`: the same object if nothing changes. */
+/**
+ * Returns the log indexes of the cluster version's raises after `entries` are appended. Returns `raisedAt` itself if
+ * nothing changes.
+ */
 export function versionRaisesAfter(
   raisedAt: VersionRaiseIndexes | undefined,
   entries: readonly Entry[],

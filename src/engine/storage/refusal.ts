@@ -42,21 +42,27 @@ export function unusableFileError(path: string, what: string): RaftKvError {
   return new FileError("failedPrecondition", path, `${path}: ${what}`);
 }
 
-/** A member of an existing cluster has no files. server/lifecycle/next-step.ts adds what to do. */
+/** A member of an existing cluster has no files. server/lifecycle/next-step.ts appends advice for the operator to the message. */
 export class NoFilesError extends RaftKvError {
   constructor(message: string) {
     super("failedPrecondition", message);
   }
 }
 
-/** Another member has forced a new cluster without this one. server/lifecycle/next-step.ts adds what to do. */
+/**
+ * Another member was started with --force-new-cluster, which excludes this one. server/lifecycle/next-step.ts appends
+ * advice for the operator to the message.
+ */
 export class LeftBehindError extends RaftKvError {
   constructor(message: string) {
     super("failedPrecondition", message);
   }
 }
 
-/** A file of a later release. It has its own class, because --json reports the code "failedPrecondition" for it. */
+/**
+ * The error for a file written by a later release. Callers recognize it by its class, because its code in --json output
+ * is the generic "failedPrecondition".
+ */
 export class NewerFormatError extends RaftKvError {
   constructor(message: string) {
     super("failedPrecondition", message);

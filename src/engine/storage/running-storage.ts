@@ -46,7 +46,7 @@ interface Snapshot {
   readonly numbers: readonly number[];
 }
 
-/** A finished snapshot that is not in use yet. `release` ends the hold on its segments. */
+/** A finished snapshot that is not in use yet. Its segment files are protected from deletion until `release` is called. */
 interface FinishedSnapshot extends Snapshot {
   readonly path: string;
   readonly release: () => Promise<void>;
@@ -80,7 +80,7 @@ export class RunningStorage implements Storage {
   #snapshot: (Snapshot & { readonly name: string }) | null;
   /** The last snapshot of this server's own state that was finished, until it is in use. */
   #prepared: FinishedSnapshot | null = null;
-  /** The last snapshot from a leader that was begun. */
+  /** The snapshot most recently received, or being received, from a leader. */
   #received: IncomingSnapshotFile | null = null;
   #isBusy = false;
   #writes = 0;
@@ -176,7 +176,8 @@ export class RunningStorage implements Storage {
     syncsEndMark: boolean = true,
   ): Promise<void> {
     const { commitFiles, endMark } = this.#parts;
-    // A stop on a full disk may have applied entries that the log lacks. The next start would take them for lost.
+    // Do not record a commit index beyond the synced log, which can happen at a stop on a full disk. The next start
+    // would report those entries as lost.
     if (!endsBefore(endMark.end, position)) await commitFiles.save(position, coversServed);
     if (syncsEndMark) await (coversServed ? endMark.seal() : endMark.sync());
   }
@@ -378,7 +379,8 @@ export class RunningStorage implements Storage {
     this.#snapshot = { ...snapshot, name };
     if (this.#prepared === finished) this.#prepared = null;
     valueFiles.setReferenced(numbers);
-    // Deleting many segments takes long, and the log must not wait for that. A file that stays is deleted with the next ones.
+    // Delete unused segments in the background, so that log writes do not wait. A failed deletion is retried at the
+    // next cleanup.
     void release().catch(() => {});
     if (previous === null) return;
     await replacedFiles.add("checkpoint", `${directory}/${previous.name}`, previous.file.size);

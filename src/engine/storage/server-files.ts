@@ -100,7 +100,7 @@ export function isRebuildFile(name: string): boolean {
   return name === DAMAGE_MARK || DAMAGED_COPY.test(name);
 }
 
-/** Returns the name of a directory of rebuild/set-aside.ts. */
+/** Returns the name of the numbered directory for files that are set aside. */
 export function setAsideName(number: number): string {
   return `set-aside-${number}`;
 }

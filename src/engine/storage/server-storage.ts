@@ -238,7 +238,8 @@ export async function openServerStorage(
       EndMark.open(retryingFs, directory, identity.clusterId, found.last),
     );
     await copyState(state);
-    // Sync even if nothing has changed: the previous process may have been killed right after deleting the stop mark.
+    // Sync even if nothing has changed: the previous process may have been killed right after deleting its clean-stop
+    // marker, which must not reappear after a power loss.
     await closeOnError(log, () => closeOnError(endMark, () => fs.syncDirectory(directory)));
     isOpen = true;
     const parts = { fs, retryingFs, plainFs, directory, stateFile, log, snapshot, valueFiles, lock };
@@ -266,15 +267,15 @@ export async function openServerStorage(
   }
 }
 
-/** Frees what was appended to segments after their checkpoint. Nothing depends on that being durable. */
+/** Truncates the segment files to the sizes in the checkpoint, to free disk space. The truncation need not be durable. */
 async function cutSegments(
   fs: FileSystem,
   valueFiles: ValueFiles,
   segments: readonly OpenSegment[],
 ): Promise<void> {
   for (const { number, segment, values } of segments) {
-    // Only the values file's size is checked, so a few surplus deletion records may stay until the segment is
-    // collected.
+    // Deletions grow only the keys file, so this check misses them. Their few surplus bytes stay until the segment is
+    // garbage-collected.
     if (values.file.size <= segment.values.size) continue;
     // Do not cut a damaged segment: its file may not be the one that the checkpoint describes.
     if (segment.damage !== null) continue;

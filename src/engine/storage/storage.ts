@@ -23,7 +23,7 @@ export const NEW_CLUSTER: Pick<ServerIdentity, "longIds" | "firstVersion"> = {
   firstVersion: SUPPORTED_VERSION,
 };
 
-/** Returns what a new member must take over from the identity of another one. */
+/** Returns the identity fields that are the same in the whole cluster, which a joining member copies from an existing one. */
 export function sharedIdentity({
   longIds,
   firstVersion,
@@ -72,8 +72,9 @@ export interface Storage {
    */
   persist(persist: Persist): Promise<void>;
   /**
-   * Tells the next start that an entry is committed, if the disk has free space. One call at a time, beside `persist`. `coversServed`: the
-   * server stops, and has never served a later state. Also syncs the mark of the log's end, and may reject as `persist` does.
+   * Stores the commit index for the next start, unless the disk is full. Set `coversServed` at a clean stop, if no
+   * client has seen a later state. By default, also syncs the file that records the log's end. One call at a time,
+   * concurrently with `persist`, and rejects like it.
    */
   saveCommitted(position: SnapshotPosition, coversServed: boolean, syncsEndMark?: boolean): Promise<void>;
   /** The snapshot in use; null if there is none. */
@@ -82,7 +83,7 @@ export interface Storage {
   readonly snapshotFile: { readonly size: number; readonly hasKeys: boolean } | null;
   /** The approximate size of the log files, which may begin with compacted entries. */
   readonly logBytes: number;
-  /** Returns the first entry from which on the log up to `index` takes at most `maxBytes` in its files. */
+  /** Returns the lowest log index such that the entries from there through `index` take at most `maxBytes` on disk. */
   firstIndexWithin(index: LogIndex, maxBytes: number): LogIndex;
   /**
    * Reads durable entries from the log, or from the replaced files before it. Resolves to null if they are damaged, or no file has the
@@ -97,8 +98,8 @@ export interface Storage {
    */
   spill(segments: SegmentSet): Promise<void>;
   /**
-   * Syncs the files of segments that have grown by `minBytes`, which is above 0. Otherwise a checkpoint writes them all at once, and
-   * the log waits for the disk meanwhile. Rejects as `persist` does.
+   * Syncs the segment files that have at least `minBytes` (above 0) of unsynced data. Otherwise the next checkpoint
+   * would flush it all at once, and delay the log's fsyncs. Rejects like `persist`.
    */
   writeBack(minBytes: number): Promise<void>;
   /** Looks for a copy of a damaged value in the log and the set-aside files. Returns "unknown" while the search runs. */
@@ -114,13 +115,16 @@ export interface Storage {
   readBack(): Promise<LogIndex | null>;
   /** Scrubs the files other than segments. Absent if the storage has no files. */
   readonly fileScrubber?: FileScrubber | undefined;
-  /** Begins a snapshot of this server's own state, one at a time. The write "compact" puts it to use. */
+  /** Begins a snapshot of this server's own state, one at a time. It takes effect when `persist` gets a "compact" write. */
   prepareSnapshot(position: SnapshotPosition, configuration: Configuration): Promise<SnapshotWriter>;
-  /** Begins to receive a leader's snapshot, one at a time. The write "install" puts it to use. */
+  /** Begins to receive a leader's snapshot, one at a time. It takes effect when `persist` gets an "install" write. */
   receiveSnapshot(info: SnapshotInfo): Promise<IncomingSnapshot>;
   /** Opens the snapshot in use; null if there is none. It stays readable until it is closed. */
   openSnapshot(): Promise<SnapshotSource | null>;
-  /** Opens the finished snapshot that waits for the write "compact"; null if there is none. */
+  /**
+   * Opens the snapshot that this server has finished writing, but not yet put to use by compacting its log; null if
+   * there is none.
+   */
   openPreparedSnapshot(): Promise<SnapshotSource | null>;
   /** Closes the files. With `keepsValues`, values stay readable until the process ends, for in-flight requests. */
   close(keepsValues?: boolean): Promise<void>;
@@ -128,7 +132,10 @@ export interface Storage {
 
 /** A snapshot that is being written. Rejects with RaftKvError "diskFull": then abandon it; or "io", as `persist`. */
 export interface SnapshotWriter {
-  /** Makes the segments durable that the sections name. Called before `finish`, while they are frozen. */
+  /**
+   * Writes and syncs the segment files that the snapshot refers to. Call it before `finish`, while the segments are
+   * still frozen.
+   */
   include(segments: readonly FrozenSegment[]): Promise<void>;
   /** Appends a section of KvState; they come in the order of kv-state.ts. */
   append(section: string): Promise<void>;
@@ -141,7 +148,7 @@ export interface SnapshotWriter {
 /** A snapshot that is being received. Rejects as SnapshotWriter does. */
 export interface IncomingSnapshot {
   readonly info: SnapshotInfo;
-  /** The offset of the next byte that is needed. It skips what this server has already. */
+  /** The offset in the snapshot stream of the next byte to receive. It jumps over segments that this server already has. */
   readonly size: number;
   /** Appends the next bytes of the file. */
   append(data: Uint8Array): Promise<void>;

@@ -27,7 +27,10 @@ export interface CopiedFiles extends Provenance {
   readonly wasStopped: boolean;
 }
 
-/** Resolves to null unless the files are, or may be, a copy. Reads only small files. */
+/**
+ * Checks whether a tool such as cp or rsync has copied the member's files. Resolves to null if they are the originals.
+ * Reads only small files.
+ */
 export async function findCopy(fs: FileSystem, files: ServerFiles): Promise<CopiedFiles | null> {
   const state = await readLatestState(localSource(fs, files));
   if (state?.identity.serverId !== files.serverId || fs.exists(`${files.directory}/${CORRUPT_MARK}`))
@@ -35,7 +38,8 @@ export async function findCopy(fs: FileSystem, files: ServerFiles): Promise<Copi
   const mark = await readMarkFields(fs, files.directory, state.identity.clusterId);
   if (mark === null) return null;
   const provenance = provenanceOf(fs, files.directory, mark.origin);
-  // Copying over the old files does not damage the state file, so this was a chown.
+  // Changed attributes come from `cp -a` or from a chown. A copy would not damage the state file, so treat this as
+  // damage after a chown.
   if (provenance.kind === "touched" && (await hasDamagedState(fs, files))) return null;
   return provenance.kind === "original"
     ? null
@@ -54,7 +58,8 @@ export async function findCandidateInCopy(
   let best: RecoveryCandidate | null = null;
   for await (const found of recoveryCandidates(fs, directory, copy.state)) {
     if (endsBefore(found.last, copy.mark) && !mayEndBeforeMark(fs, directory, copy, found)) continue;
-    // A file that was begun after the mark was read is not from this copy.
+    // A gap after the end mark's index is harmless: the file after the gap was created later, and is not part of this
+    // copy.
     if (found.gapAt > copy.mark.index) return found;
     if (copy.isInPlace && (best === null || endsBefore(best.last, found.last))) best = found;
   }

@@ -109,7 +109,8 @@ async function buildCandidate(directory: Directory, name: string | null): Promis
   if (snapshot !== null && snapshot.clusterId !== identity.clusterId) return null;
   const base = snapshot?.info.position ?? ORIGIN;
   const { names: log, entries, ...chain } = await logAfter(directory, base);
-  // A member keeps the file with the last entry of its checkpoint, unless that entry ends the file.
+  // A member keeps the log file that contains its checkpoint's last entry, unless that entry ends the file. So a
+  // candidate without it is incomplete.
   const lacksLog = state.log.some((each) => fileNumberOf(each) <= Math.max(1, base.index));
   if (log.length === 0 && (name === state.snapshot ? lacksLog : name === null)) return null;
   const segments = snapshot?.segmentList

@@ -12,7 +12,10 @@ export function temporaryPath(path: string): string {
   return `${path}.tmp`;
 }
 
-/** Makes durable what the new content of a file refers to. It runs beside the sync of that content, which saves a wait for the disk. */
+/**
+ * Syncs the files that a file's new content refers to. Runs in parallel with the sync of that content, which saves one
+ * wait for the disk.
+ */
 export type SyncReferencedFiles = () => Promise<unknown>;
 
 /**
@@ -29,7 +32,7 @@ export async function replaceFile(
   // After a power loss during the last rename, this name may still belong to the file that is now at `path`.
   if (fs.exists(temporary)) await removeFile(fs, temporary, "noData");
   await fs.writeFile(temporary, data);
-  // Before the rename: otherwise a power loss could leave the new name with a part of the content.
+  // Sync before the rename. Otherwise a power loss could leave partial content under the final name.
   await Promise.all([fs.syncFile(temporary), syncReferenced?.()]);
   await renameOver(fs, temporary, path, "covered");
   await fs.syncDirectory(dirname(path));

@@ -63,7 +63,10 @@ export interface FileSystem {
    * keeps the file at its path until it is closed. Any number of such files can be open.
    */
   openRead(path: string, staysOnDisk?: boolean): Promise<ReadFile | null>;
-  /** Opens a file for appending. Creates it if it does not exist. Its last `paddingBytes` are from `pad`. */
+  /**
+   * Opens a file for appending, and creates it if necessary. Its last `paddingBytes` bytes are preallocated NULs, which
+   * appends overwrite.
+   */
   openAppend(path: string, paddingBytes?: number): Promise<AppendFile>;
   /**
    * Takes a lock, which ends with this process at the latest. Resolves to null if it is taken, by this process or another.
@@ -92,7 +95,7 @@ export function buffersOf(data: AppendData): readonly Uint8Array[] {
 
 /** A file that is open for appending. One call at a time, but `append` may run beside `sync`. */
 export interface AppendFile {
-  /** In bytes, without what `pad` has written. */
+  /** The size of the appended data in bytes, without the preallocated padding. */
   readonly size: number;
   /**
    * Appends the data. It must stay as it is until this resolves, and is then in the page cache. After a rejection, a part of the data

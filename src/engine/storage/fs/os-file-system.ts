@@ -190,7 +190,7 @@ class OsAppendFile implements AppendFile {
   readonly #handle: FileHandle;
   readonly #inode: string;
   #size: number;
-  /** When the path was checked last. */
+  /** When a sync last checked that the path still leads to this file. */
   #checkedMs = -Infinity;
   #syncing: Promise<unknown> | null = null;
   readonly #meter: FileMeter | null;

@@ -20,7 +20,10 @@ export class OpenFiles {
     this.#maxOpen = maxOpen;
   }
 
-  /** Returns a descriptor, for which it closes older files if necessary. Throws the error of the system. */
+  /**
+   * Opens the file and returns its descriptor. Closes the oldest files if descriptors run out. Throws the system call's
+   * error.
+   */
   open(file: ReopenedFile): number {
     if (this.#files.size >= this.#maxOpen) this.#closeOldest();
     for (;;) {

@@ -10,7 +10,10 @@ import { cutFile, removeFile } from "./removal.ts";
 /** Every release knows this name in a member's directory, and deletes the file with the member. */
 const NAME = "reserve";
 const MIB = 1024 * 1024;
-/** Space is given up in steps, because another program may take whatever is free. */
+/**
+ * The reserve file shrinks by only a fraction of `unitBytes` at a time, because another program may take whatever space
+ * is free.
+ */
 const STEPS_PER_UNIT = 4;
 const NOISE_BYTES = 256 * 1024;
 /** The growth per `resize` is limited, because a write that needs the reserve must wait for it. */
@@ -50,7 +53,10 @@ export class Reserve {
     return this.#fs.exists(this.#path) ? this.#size : 0;
   }
 
-  /** How often `draw` has freed space. One call may free all of it, and so serves every write that has failed by then. */
+  /**
+   * Counts the times that the reserve has freed disk space. A failed write compares this count to see whether a retry
+   * may succeed.
+   */
   get releases(): number {
     return this.#releases;
   }
@@ -81,7 +87,10 @@ export class Reserve {
     return retryingFileSystem(fs, drawOrFail, this);
   }
 
-  /** Brings the size nearer to what `sizeFor` returns for the present one, as far as the disk allows. */
+  /**
+   * Grows or shrinks the reserve file towards a target size, as far as the disk allows. `sizeFor` computes the target
+   * from the current size.
+   */
   resize(sizeFor: (size: number) => number): Promise<void> {
     return this.#change(async (file) => {
       const size = Math.min(sizeFor(file.size), file.size + MAX_GROWTH_BYTES);

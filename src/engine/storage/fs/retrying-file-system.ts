@@ -4,7 +4,7 @@ import type { AppendFile, FileSystem } from "./file-system.ts";
 /** Resolves when it is time to repeat a call that failed with `error`, a "diskFull". Rejects to give up. */
 export type DiskFullHandler = (error: RaftKvError) => Promise<void>;
 
-/** What frees space for refused calls: see reserve.ts. */
+/** The reserve file (reserve.ts), which frees disk space for calls that have failed on a full disk. */
 interface SpaceSource {
   /** How often space was freed. If that has happened during a call, its failure is outdated, and it is repeated at once. */
   readonly releases: number;

@@ -96,7 +96,8 @@ async function writeLog(
   if (entries.length === 0) return [];
   const { index, term } = snapshot?.info.position ?? ORIGIN;
   const records = new LogRecords();
-  // The whole file is durable before it counts, so no damage in it is a torn write.
+  // The file is synced before it is used. Mark every entry as following a sync, so that damage is never mistaken for a
+  // torn write.
   for (const entry of entries) records.add({ entry, followsSync: true });
   const name = logFileName(index + 1);
   const path = `${directory}/${name}`;

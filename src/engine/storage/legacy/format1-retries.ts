@@ -10,9 +10,12 @@ interface Session {
   readonly pending: number;
   /** Calls below this number are forgotten. It advances towards `pending` by at most MAX_RELEASED per call. */
   readonly released: number;
-  /** The highest call that was dropped while it was pending. */
+  /** The highest call number that was evicted from the full table of applied calls while the frontend could still retry it. */
   forgotten: number;
-  /** The call that opened the session, if any session had expired by then; otherwise 0. */
+  /**
+   * The number of the session's first call; 0 if no session had expired by then. Earlier calls may have been applied in
+   * an expired session, so their retries are refused.
+   */
   readonly opener: number;
 }
 

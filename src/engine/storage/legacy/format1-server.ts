@@ -23,7 +23,7 @@ export interface Format1Server {
   readonly snapshot: SnapshotContent | null;
   /** The entries after the snapshot, committed or not. Earlier ones cannot be converted, because their effect is unknown. */
   readonly entries: readonly Entry[];
-  /** What a start changes, one line for each change. */
+  /** Log messages that describe the changes which startup makes to the files. */
   readonly repairs: readonly string[];
 }
 

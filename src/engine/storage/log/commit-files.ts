@@ -18,8 +18,8 @@ import { removeFile } from "../fs/removal.ts";
 
 export const COMMIT_HINT = "commit-hint";
 /**
- * The stop mark is named like an unfinished snapshot, so that an older release deletes it at startup. Such a release
- * can serve later states without changing a file, which would make the mark wrong.
+ * The file in which a clean stop records the commit index. It is named like an unfinished snapshot, so that an older
+ * release deletes it at startup. Such a release could otherwise commit further entries and leave the file outdated.
  */
 export const STOP_MARK = "snapshot-9999999999999999.jsonl.tmp";
 
@@ -27,7 +27,10 @@ export class CommitFiles {
   readonly #fs: FileSystem;
   readonly #directory: string;
   readonly #clusterId: string;
-  /** The hint's last known content; null during a write. Only a known hint is checked, because a power loss may tear it. */
+  /**
+   * The position last known to be in the commit hint file; null during a write. The file is checked for damage only
+   * while this is set, because a power loss may have torn it.
+   */
   #hinted: SnapshotPosition | null = null;
   #rewriting: Promise<boolean> | null = null;
 
@@ -59,7 +62,10 @@ export class CommitFiles {
     };
   }
 
-  /** Reads both files, and deletes the stop mark. The caller must sync the directory before the server serves. */
+  /**
+   * Reads the commit index from the stop mark or the commit hint, and deletes the stop mark. The caller must sync the
+   * directory before the server serves.
+   */
   async consumeAtStart(terms: TermRuns): Promise<Pick<RecoveredStorage, "committed">> {
     const marked = await this.#read(STOP_MARK, terms);
     const mark = `${this.#directory}/${STOP_MARK}`;

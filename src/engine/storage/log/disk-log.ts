@@ -32,12 +32,15 @@ import { replaceFile, type SyncReferencedFiles } from "../fs/durable-files.ts";
 import type { ReplacedFiles } from "../retention/replaced-files.ts";
 
 const DEFAULT_MAX_LOG_FILE_BYTES = 16 * 1024 * 1024;
-/** Padding doubles the file's size, up to this limit, because a commit waits for it. It pays off only over several appends. */
+/**
+ * Log files are preallocated with NULs, which makes later fsyncs cheaper. Each padding doubles the file, but adds at
+ * most this much, because a commit waits for it. It is skipped unless several appends fit into it.
+ */
 const MAX_PADDING_BYTES = 128 * 1024;
 const MIN_PADDED_APPENDS = 8;
 /** A common divisor of the block size and of the size of a full log file (`logFileBytes`). */
 const SIZE_UNIT_BYTES = 16;
-/** A write ends with the record that reaches this size, so that one buffer serves all writes. */
+/** Large appends are split into writes of about this size, so that one reused buffer is enough. */
 const WRITE_BYTES = 1024 * 1024;
 
 export interface LogOptions {
@@ -47,7 +50,7 @@ export interface LogOptions {
 
 /** What recovery finds in the files of the log. */
 export interface LogContent {
-  /** The entry before the first one. */
+  /** The index and term of the entry just before the log's first entry. */
   readonly base: SnapshotPosition;
   readonly logFiles: readonly LogFile[];
   /** Where the last entry ends in the last log file, in bytes. */
@@ -60,7 +63,10 @@ export interface LogContent {
 
 export interface DiskLogDependencies {
   readonly fs: FileSystem;
-  /** The file system for `read`. Unlike `fs`, it does not wait for a free descriptor, which would count as a full disk. */
+  /**
+   * The file system for reading entries. Unlike `fs`, it fails at once without a free file descriptor, because waiting
+   * for one would be reported as a full disk.
+   */
   readonly readingFs?: FileSystem;
   readonly directory: string;
   readonly owner: LogOwner;
@@ -78,7 +84,7 @@ export class DiskLog {
   onDamage: (logFile: LogFile) => Promise<void> = async () => {};
   readonly #parts: DiskLogDependencies;
   readonly #maxLogFileBytes: number;
-  /** The entry before the first one. */
+  /** The index and term of the entry just before the log's first entry. */
   #base: SnapshotPosition;
   #logFiles: readonly LogFile[];
   /** The last log file, which takes the appends; null if there is none. */
@@ -133,7 +139,7 @@ export class DiskLog {
     return this.#logFiles.at(-1)?.terms.lastIndex ?? this.#base.index;
   }
 
-  /** The last entry that `read` finds in a file. */
+  /** The index of the last entry that is safe to read from the files. Excludes entries that are being appended or truncated. */
   get writtenIndex(): LogIndex {
     return Math.min(this.lastIndex, this.#changingFrom - 1);
   }
@@ -356,7 +362,10 @@ export class DiskLog {
   }
 }
 
-/** Returns whether a log file can ever have had this size: it grows by blocks, up to the end of a record or of the padding after one. */
+/**
+ * Returns whether normal writing can leave a log file with this size. A file ends at a block boundary, at the end of a
+ * record, or at the end of the padding after a record.
+ */
 export function isPossibleLogFileSize(size: number, recordEnds: readonly number[]): boolean {
   if (size % SIZE_UNIT_BYTES === 0) return true;
   return recordEnds.some((end) => size === end || size === end + Math.min(MAX_PADDING_BYTES, end));

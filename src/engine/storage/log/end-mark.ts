@@ -22,7 +22,10 @@ import { directoryFingerprint } from "../copies/origin.ts";
 const JSON_LENGTH = 180;
 
 export interface SyncedEnd extends SnapshotPosition {
-  /** Whether the member has acknowledged no later entry. */
+  /**
+   * True if this position is exactly the last entry that the member acknowledged. False if it is only a lower bound, as
+   * after a power loss.
+   */
   readonly isExact: boolean;
 }
 
@@ -33,7 +36,10 @@ export interface EndMarkFields extends SnapshotPosition {
   readonly origin?: string;
 }
 
-/** Resolves to null if the mark is missing, damaged, or of another cluster. Rejects if it cannot be read. */
+/**
+ * Reads the end mark, the file that records how far the log was synced. Resolves to null if it is missing, damaged, or
+ * from another cluster. Rejects if it cannot be read.
+ */
 export async function readEndMark(
   fs: FileSystem,
   directory: string,
@@ -107,13 +113,19 @@ export class EndMark {
     return this.#end;
   }
 
-  /** Records that the log is durable up to `end`. On a full disk that copies on write, the mark stays as it is. */
+  /**
+   * Records that the log is durable up to `end`. On a full copy-on-write file system the write fails, and the old
+   * position stays.
+   */
   advance(end: SnapshotPosition): void {
     this.#end = end;
     this.#write();
   }
 
-  /** Records durably that entries after `end` may be removed. */
+  /**
+   * Moves the recorded end of the log back to `end`, durably, so that a following truncation is not mistaken for lost
+   * entries.
+   */
   async retreat(end: SnapshotPosition): Promise<void> {
     if (!endsBefore(end, this.#end)) return;
     this.#end = end;

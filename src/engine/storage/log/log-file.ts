@@ -223,7 +223,10 @@ function requireTorn(path: string, bytes: Buffer, offset: number, index: LogInde
   }
 }
 
-/** Returns whether the record at `offset` is whole but for its END, in the middle of a sector. No write is torn there. */
+/**
+ * Returns whether the record at `offset` lacks only its final END byte, in the middle of a sector. That is corruption,
+ * because writes tear only at sector boundaries.
+ */
 function lacksOnlyTerminator(bytes: Buffer, offset: number): boolean {
   return bytes.length % SECTOR_BYTES !== 0 && decodeLogRecord(bytes, offset, bytes.length) !== null;
 }

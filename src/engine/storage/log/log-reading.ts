@@ -91,7 +91,8 @@ async function scan(
       if (stripLogPadding(rest).length > 0) return null;
       return { header, entries, terms, offsets, end, tornBytes: 0, paddingBytes: rest.length };
     }
-    // A slice that is hardly longer than a record would read most bytes twice.
+    // The incomplete record at the end of a slice is read again with the next slice. Use larger slices if that wastes
+    // more than half of each read.
     if (rest.length > sliceBytes / 2) sliceBytes *= 2;
   }
 }

@@ -32,7 +32,10 @@ const CRC_OF_NO_CHECKSUM = crc32(Buffer.alloc(CHECKSUM_BYTES));
 const ONLY_END = Buffer.of(END);
 
 const INITIAL_BUFFER_BYTES = 16 * 1024;
-/** A buffer above this size is not reused. A write of disk-log.ts fits, unless its last entry exceeds 1.5 MiB. */
+/**
+ * An encoding buffer above this size is freed after use. The 1 MiB writes of disk-log.ts stay below it, unless their
+ * last entry exceeds 1.5 MiB.
+ */
 const MAX_REUSED_BUFFER_BYTES = 4 * 1024 * 1024;
 
 /** A command above this size is escaped straight from its own buffer, which saves a copy. */

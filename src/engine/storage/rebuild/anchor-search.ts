@@ -13,7 +13,10 @@ import { isIntactCopy, type ValueIdentity } from "../../kv/damaged-values.ts";
 import type { ReadFile } from "../fs/file-system.ts";
 import { plausibleHeadsOf } from "./key-records.ts";
 
-/** How many neighbours on each side of a value serve as anchors. The nearest one may be damaged too. */
+/**
+ * A lost value is located through its neighbours in the file, called anchors. This many on each side are used, because
+ * the nearest one may be damaged too.
+ */
 const NEIGHBOURS = 2;
 /** These two limits bound the offsets tried per value and file, and so the chance of a false match. */
 const MAX_ANCHORS = 16;
@@ -39,7 +42,7 @@ export class AnchorSearch {
   readonly #anchors: ReadonlyMap<ValueIdentity, Map<string, Anchor>>;
 
   constructor(allNames: readonly ValueIdentity[]) {
-    // Equal values are sought once. Otherwise each of their records would be compared with each of their names.
+    // Search for equal values only once. Otherwise the work would be quadratic in the number of equal values.
     const names = [...new Map(allNames.map((name) => [sumOf(name), name])).values()];
     this.#byChecksum = Map.groupBy(names, ({ valueChecksum }) => valueChecksum);
     this.#anchors = new Map(names.map((name) => [name, new Map()]));
@@ -51,7 +54,7 @@ export class AnchorSearch {
     return this.#found.get(sumOf(name)) ?? null;
   }
 
-  /** Collects anchors from a keys file, which may be damaged. */
+  /** Reads a keys file, which may be damaged, and records the neighbours of each wanted value as anchors for the search. */
   async readKeys(chunks: AsyncIterable<Uint8Array>): Promise<void> {
     /** The preceding records, nearest first. */
     const recent: ValueSum[] = [];

@@ -21,7 +21,10 @@ import { tryRead } from "../read-outcome.ts";
 import { refusedFile } from "../refusal.ts";
 import { removeFile } from "../fs/removal.ts";
 
-/** Trying every bit of a larger state file would take more than a few seconds. */
+/**
+ * The largest state file in which a flipped bit is corrected. The repair tries every bit, which would take too many
+ * seconds for a larger file.
+ */
 const MAX_CORRECTED_BYTES = 8 * 1024;
 
 /** Ends a running member that cannot go on with its files. The process starts again, and rebuilds its files. */

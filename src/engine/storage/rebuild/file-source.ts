@@ -6,7 +6,10 @@ import { stateOrNull, isOlderThanCopy, type ServerState } from "../state-file.ts
 
 /** The name by which the state file is requested from a `FileSource`. */
 export const STATE_FILE = "state";
-/** The name under which a member that starts from a copy reports the last entry of its log, as a text record. */
+/**
+ * The name of a virtual file. A member that starts from a copied directory serves its last log position to peers under
+ * this name.
+ */
 export const COPY_END = "copy-end";
 /** A chunk of this size takes two seconds on a 1 Mbit/s link. */
 const CHUNK_BYTES = 256 * 1024;

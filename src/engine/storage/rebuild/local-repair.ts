@@ -59,7 +59,8 @@ export async function cutLostEnd(
     .then(() => file.sync())
     .finally(() => file.close());
   await removeFile(fs, `${files.directory}/${COMMIT_HINT}`, "noData");
-  // The copy lacks the abstention, and must not replace the state file once the mark is reset (lost-state.ts).
+  // Delete the state file's copy. It does not record that the member abstains, so a later repair must not restore it
+  // (lost-state.ts).
   await removeFile(fs, `${files.directory}/${STATE_COPY}`, "noData");
   await fs.syncDirectory(files.directory);
   await (await EndMark.open(fs, files.directory, state.identity.clusterId, log.last)).close();

@@ -15,7 +15,7 @@ import { stripLogPadding } from "../log/log-file.ts";
 import { decodeLogRecord, END } from "../log/log-record.ts";
 import { decodeTextRecord } from "../text-record.ts";
 
-/** Parts of one log. */
+/** The entries and terms that are known of one member's log. There may be gaps. */
 export interface KnownEntries {
   readonly entries: Map<LogIndex, Entry>;
   /** The term of each entry, and of the entry before the file if the header is intact. */
@@ -80,7 +80,10 @@ function fitOneLog(positions: readonly SnapshotPosition[]): boolean {
     .every(({ term }, at, sorted) => term >= (sorted[at - 1]?.term ?? 0));
 }
 
-/** Takes the files of one log, in order. Leaves out the mixed ones, and the entries that belong into a later file. */
+/**
+ * Filters the files of one log, given in order. Drops files that mix records of different logs, and entries whose index
+ * belongs to a later file.
+ */
 export function withoutMisplacedEntries(log: readonly LogFragment[]): readonly KnownEntries[] {
   return log.flatMap(({ entries, terms, isMixed }, at) => {
     const end = log[at + 1]?.firstIndex ?? Infinity;

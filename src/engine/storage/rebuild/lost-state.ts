@@ -44,7 +44,8 @@ export async function replaceLostState(
     await adoptCandidate(fs, files, found, hardState);
     return true;
   }
-  // Other files are damaged, too. The mark stays, and tells the next repair how long the log must be.
+  // The log or the checkpoint is damaged too. Restore only the state file, and keep the end mark, which tells the next
+  // repair where the log ended.
   if (!synced.isExact || !(await hasDamagedState(fs, files))) return false;
   await replaceFile(fs, files.stateFile, encodeStateFile({ ...copy, hardState }));
   return true;

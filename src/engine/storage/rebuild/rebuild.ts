@@ -55,7 +55,7 @@ import { EndMark } from "../log/end-mark.ts";
 import { nullIfExpected } from "../../../base/errors.ts";
 import type { ServerIdentity } from "../identity.ts";
 
-/** A member whose state file, or the copy of it, could be read. */
+/** A member whose files can supply data for the rebuild, because its state file or that file's copy is readable. */
 interface Donor {
   readonly source: FileSource;
   readonly state: ServerState;
@@ -203,7 +203,8 @@ async function rebuildFrom(
   const log = await writeLog(rebuild, position, entries);
   const version = content?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_VERSION;
   const raisedAt = versionRaisesAfter(withVersionRaise(version, position.index), entries);
-  // The donor's term is at least that of the leader which has committed its snapshot.
+  // Adopt the term of the member that supplied the snapshot, if it is higher. The current term must not be below the
+  // snapshot's term.
   const { currentTerm } = donor.state.hardState;
   const kept = own.state.hardState;
   const hardState = currentTerm > kept.currentTerm ? { ...kept, currentTerm, votedFor: null } : kept;
@@ -253,7 +254,8 @@ async function gatherSegments(
       for (const part of number < firstNew ? damaged : SEGMENT_PARTS) {
         const readers = rebuild.donors.map((each) => () => readPart(each, at, info, part));
         const bytes = await intactCopy(info[part], readers);
-        // The running member repairs single values. Another member's file is taken only if it is intact.
+        // Keep this member's own damaged values file, because single values can be repaired once it runs. A peer's file
+        // is accepted only if it is intact.
         if (bytes === null && donor === own && part === "values" && rebuild.keepsDamage) continue;
         if (bytes === null) return null;
         await writeAtomically(rebuild, valueFileName(number, part), bytes);

@@ -76,7 +76,7 @@ export async function readRecoverableState(
   const later = logFilesAfter(snapshot.position?.index ?? 0, names);
   for (const name of new Set([...later, ...(state?.log ?? [])].toSorted())) {
     const path = `${files.directory}/${name}`;
-    // `readFrom` would hide a read error, and a part of the log would then pass for all of it.
+    // Read the file directly. `readFrom` hides read errors, so a partial read would be mistaken for the whole log.
     const bytes = Buffer.from((await fs.readFile(path)) ?? []);
     clusterId ??= headerOf(bytes).clusterId;
     // A left-over file may be from before --force-new-cluster.
@@ -120,7 +120,10 @@ export async function readRecoverableState(
   };
 }
 
-/** Returns the log files that may have the entry `index` or later ones. The held files before them may not fit into memory. */
+/**
+ * Returns the log files that may have the entry `index` or later ones. Older log files are skipped, because they may
+ * not fit into memory.
+ */
 function logFilesAfter(index: LogIndex, names: readonly string[]): readonly string[] {
   const all = names.filter(isLogFile);
   return all.slice(
@@ -182,7 +185,10 @@ function isOlderCopy(
   });
 }
 
-/** Returns the size of a log file without a torn write, which only an otherwise intact file can be said to have. */
+/**
+ * Returns the size of a log file without a torn write at its end. Returns the full size if the file is corrupt, because
+ * a torn write cannot be identified then.
+ */
 function intactEnd(path: string, bytes: Buffer, clusterId: string, serverId: MemberId): number {
   try {
     return readLogFile(path, bytes, { clusterId, serverId }).end;

@@ -74,7 +74,10 @@ export async function setAside(fs: FileSystem, files: ServerFiles, names: readon
   await fs.syncDirectory(aside.stateDir);
 }
 
-/** Sets files aside that an intact checkpoint replaces. */
+/**
+ * Sets aside garbage-collected files, and marks their directory as holding only such files. They are redundant if the
+ * checkpoint is intact.
+ */
 export async function setCollectedAside(
   fs: FileSystem,
   files: ServerFiles,
@@ -86,18 +89,21 @@ export async function setCollectedAside(
   if (created !== undefined) await fs.writeFile(`${created.directory}/${COLLECTED_MARK}`, new Uint8Array());
 }
 
-/** Returns whether `setCollectedAside` has filled the directory. */
+/** Returns whether a set-aside directory holds only garbage-collected files. */
 export function hasOnlyCollected(fs: FileSystem, aside: ServerFiles): boolean {
   return fs.exists(`${aside.directory}/${COLLECTED_MARK}`);
 }
 
-/** Keeps the mark of a log end that no member has, as the evidence of that loss. */
+/**
+ * Copies the end mark, which records how far the log was synced, to a set-aside directory. It is the evidence that
+ * entries were lost which no member has.
+ */
 export async function setLostEndAside(fs: FileSystem, files: ServerFiles): Promise<void> {
   const mark = (await fs.readFile(`${files.directory}/${END_MARK}`)) ?? new Uint8Array();
   await replaceFile(fs, `${(await openDirectory(fs, files)).directory}/${END_MARK}`, mark);
 }
 
-/** Returns whether `setLostEndAside` has filled one of the directories of `listSetAside`. */
+/** Returns whether a set-aside directory records that the log has lost synced entries. */
 export function showsLostEnd(fs: FileSystem, aside: ServerFiles): boolean {
   return fs.exists(`${aside.directory}/${END_MARK}`);
 }

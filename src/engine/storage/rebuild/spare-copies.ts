@@ -34,7 +34,10 @@ export class SpareCopies {
   readonly #readsOwnSegments: boolean;
   readonly #found = new Map<string, Uint8Array>();
   #absent = new Set<string>();
-  /** The anchors that located nothing, by values file. A search that is repeated for an unreadable file skips them. */
+  /**
+   * For each values file, the anchors (neighbours of a wanted value) that were searched for in vain. A repeated search
+   * skips them.
+   */
   readonly #failedAnchors = new Map<string, Set<string>>();
   readonly #queued = new Map<string, ValueIdentity>();
   #isSearching = false;
@@ -46,7 +49,10 @@ export class SpareCopies {
     this.#readsOwnSegments = readsOwnSegments;
   }
 
-  /** Returns "unknown", and searches in the background, until a copy is found or all files have been read. */
+  /**
+   * Returns a copy of the value, or "none", if a search has finished. Otherwise starts a background search and returns
+   * "unknown".
+   */
   lookUp(name: ValueIdentity): CopyLookup {
     const id = idOf(name);
     const known = this.#cachedResult(id);
@@ -111,7 +117,8 @@ export class SpareCopies {
     for (const place of places) {
       const source = localSource(this.#fs, place);
       const names = (await this.#fs.listDirectory(place.directory).catch(failed)) ?? [];
-      // Readers wait for the search, and the held log can be long. Its newest files have the most values that are still in use.
+      // Search the newest log files first. Client reads wait for this search, and those files are the most likely to
+      // have a live value.
       for (const name of names.filter(isLogFile).toSorted().toReversed())
         if (this.#missing(wanted).length > 0) await this.#searchLog(source, name, wanted).catch(failed);
       for (const name of names.filter(isValueFile)) {
@@ -218,7 +225,7 @@ function mayDescribeValue(record: ValueIdentity, name: ValueIdentity): boolean {
   return fields.filter((field) => record[field] === name[field]).length >= 2;
 }
 
-/** Returns a value's cache key. It omits the revision, so that the value is also found after a put that has kept it. */
+/** Returns a value's cache key. It omits the revision, because a put with `ignore_value` keeps the value under a new revision. */
 function idOf({ key, valueLength, valueChecksum }: ValueIdentity): string {
   return `${valueLength} ${valueChecksum} ${key}`;
 }

@@ -17,13 +17,13 @@ import { hasNewerUnlistedSnapshot } from "./surviving-files.ts";
 
 export interface FormerHistory {
   /**
-   * Whether only a matching lineage shows that the files are redundant. False for files of the running cluster, whose
-   * majority has every committed entry unless its disks were rolled back.
+   * True if the files may be discarded only when their lineage matches the running cluster's. False for files of the
+   * running cluster itself, whose majority has every committed entry unless its disks were rolled back.
    */
   readonly needsProof: boolean;
   /**
-   * The last entry to compare. With `needsProof` it is the last command, because a follower learns of a commit after
-   * the client.
+   * The log index up to which the lineages are compared. With `needsProof` it is the last command in the log, because
+   * that write may have been acknowledged before this member learned of its commit.
    */
   readonly index: LogIndex;
   readonly waypoints: readonly LineageSample[];
@@ -59,7 +59,10 @@ export async function readFormerHistory(
   return { needsProof, index: last?.index ?? base, waypoints: recorder.present.waypoints };
 }
 
-/** Returns whether the files must stay until an operator discards them. */
+/**
+ * Returns whether unused files may contain writes that the running cluster lacks. Such files stay until an operator
+ * discards them.
+ */
 export function mayHaveOtherWrites(
   { needsProof, index, waypoints }: FormerHistory,
   { appliedIndex, lineage }: Pick<StateReader, "appliedIndex" | "lineage">,

@@ -65,8 +65,8 @@ function latestFirst(saved: ServerState, copy: ServerState | null): readonly Ser
   if (copy?.identity.serverId !== saved.identity.serverId || isOlderThanCopy(copy, saved)) return [saved];
   const lead = snapshotIndexIn(copy) - snapshotIndexIn(saved);
   const isLater = lead === 0 ? (copy.log.at(-1) ?? "") > (saved.log.at(-1) ?? "") : lead > 0;
-  // After --force-new-cluster the copy may have another cluster id. It then comes second: only its files can show that
-  // it belongs here.
+  // Prefer the state file's copy only if it is newer and has the same cluster id. After --force-new-cluster the ids may
+  // differ, and the copy is then tried second.
   return isLater && copy.identity.clusterId === saved.identity.clusterId ? [copy, saved] : [saved, copy];
 }
 

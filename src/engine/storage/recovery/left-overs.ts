@@ -32,8 +32,8 @@ export interface LeftOvers {
   /** Whether the files in use have all acknowledged data of the leftovers. Otherwise the leftovers are set aside. */
   readonly areCovered: boolean;
   /**
-   * Garbage-collected segments. The checkpoint covers them only if it has lost no value, which takes too long to verify
-   * at startup.
+   * The files of garbage-collected segments. They are set aside, not deleted: they are redundant only if no value of
+   * the checkpoint is damaged, which takes too long to verify at startup.
    */
   readonly collected?: readonly string[];
   /** Log files and checkpoints older than those in use. They may be held files (retention/retention-rule.ts). */

@@ -29,7 +29,7 @@ export interface LostEnd {
   readonly what: string;
   /** The last entry that the member may have acknowledged; null if that is not known. */
   readonly acknowledged: SnapshotPosition | null;
-  /** Whether a start accepts the log once its last file is cut. */
+  /** Whether truncating the last log file after its last readable entry leaves a log that the member can start with. */
   readonly canBeCut: boolean;
 }
 
@@ -94,7 +94,8 @@ export async function recoverLog(
   const lack = isShort
     ? `. It is readable up to entry ${log.last.index}, but was synced up to entry ${synced.index}`
     : "";
-  // A mark before the log's end is not trusted: a release without end marks may have appended since.
+  // Ignore an end mark that is behind the log's last entry: an older release, which does not update the mark, may have
+  // appended since.
   const acknowledged = synced?.isExact === true && !endsBefore(synced, log.last) ? synced : null;
   const lostEnd: LostEnd = {
     path: refusedFile(error) ?? path,

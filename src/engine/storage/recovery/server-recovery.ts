@@ -40,7 +40,7 @@ export interface ServerContent {
   readonly segments: readonly OpenSegment[];
   readonly log: RecoveredLog;
   readonly leftOvers: LeftOvers;
-  /** What a start changes, one line for each change. */
+  /** Log messages that describe the changes which startup makes to the files. */
   readonly repairs: readonly string[];
 }
 

@@ -87,7 +87,10 @@ export async function readStoppedServer(
   };
 }
 
-/** Returns the facts by which survivors are ranked. A damaged segment counts as one damaged value. */
+/**
+ * Returns the facts by which the best surviving member is chosen after a loss of quorum. A damaged segment counts as
+ * one damaged value.
+ */
 export function rankOfStopped({ last, segments, lostEnd, hardState }: StoppedServer): RankedFiles {
   const damagedValues = segments.filter(({ segment }) => segment.damage !== null).length;
   return { last, damagedValues, mayVote: lostEnd === null && hardState.abstainsUntil === null };

@@ -61,7 +61,7 @@ export async function readSurvivingFiles(
   const leftOvers = { names: other.leftOvers.names, areCovered: other.leftOvers.names.length === 0 };
   const why = withoutAdvice(found.message);
   return load({ ...other, leftOvers }, why).catch(async (error: unknown) => {
-    // The copy of the state file may name the same lost segment.
+    // The state file's copy may list a missing segment too. Fall back to the newest files that are readable.
     const latest = isCorruptionError(error) ? await readLatest(fs, files) : null;
     if (latest === null || endsBefore(endOf(latest), endOf(other))) throw error;
     return load(latest, why);
@@ -111,7 +111,8 @@ async function readFromCandidate(fs: FileSystem, files: ServerFiles): Promise<Co
 async function readByStateCopy(fs: FileSystem, files: ServerFiles): Promise<Content | null> {
   const stateFile = `${files.directory}/${STATE_COPY}`;
   const content = await readWithoutSegments(fs, { ...files, stateFile }).catch(nullIfExpected);
-  // An outdated copy names files that are gone, which looks like a lost end.
+  // Reject an outdated copy of the state file. It lists log files that were deleted since, which would look like lost
+  // entries.
   return content === null || hasNewerUnlistedSnapshot(content) ? null : content;
 }
 

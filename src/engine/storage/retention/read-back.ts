@@ -8,8 +8,8 @@ import { openPart, SEGMENT_CHUNK_BYTES } from "../values/segment-reading.ts";
 const EMPTY_SUM: SizeAndChecksum = { size: 0, checksum: 0 };
 
 /**
- * Verifies each segment byte once after it was written. Until then, a single member's old log files have the only other
- * copy of its values.
+ * Reads newly written segment bytes back once, and verifies their checksums. Until then, a one-member cluster needs its
+ * old log files as the only other copy of those values.
  */
 export class ReadBack {
   readonly #fs: FileSystem;

@@ -97,7 +97,10 @@ export class ReplacedFiles {
     return this.#add([{ kind, path, bytes, sinceMs: this.policy.nowMs(), lastIndex: 0 }]);
   }
 
-  /** Deletes the files that nothing holds. A file that cannot be deleted is left to the next start. */
+  /**
+   * Deletes the replaced files that no follower, backup or repair needs any more. A file that cannot be deleted is left
+   * to the next start.
+   */
   sweep(): Promise<void> {
     const unheld = this.#takeUnheld(this.#files);
     if (unheld.length > 0) this.#sweeping = this.#sweeping.then(() => this.#deleteAll(unheld));
@@ -129,8 +132,8 @@ export class ReplacedFiles {
   }
 
   /**
-   * Adds files, and deletes those of them that nothing holds. Older files are left to `sweep`, because log writes wait
-   * for this call.
+   * Tracks newly replaced files, and deletes those that are not needed. Older files are left to the periodic cleanup,
+   * because log writes wait for this call.
    */
   async #add(added: readonly ReplacedFile[]): Promise<void> {
     this.#files = [...this.#files, ...added];

@@ -19,20 +19,23 @@ export interface ReplacedFile {
 
 /** The replaced files that one consumer, such as a follower or an archive, still needs. */
 export interface Hold {
-  /** The holder's name. null for a presumed holder, such as a copy tool, whose loss of files is not reported. */
+  /**
+   * The name of the consumer that needs the files. null for one that may not exist, such as a running rsync: no warning
+   * is logged when its files are deleted.
+   */
   readonly holder: string | null;
   readonly kinds: readonly ReplacedFile["kind"][];
   /** Selects the needed files: those with entries from `fromIndex` on, or those replaced after `afterMs`. */
   readonly needs: { readonly fromIndex: LogIndex } | { readonly afterMs: number };
-  /** The limit for this hold, which applies in addition to the shared budget. */
+  /** The most bytes of files to keep for this consumer. The disk budget that all consumers share applies too. */
   readonly maxBytes: number;
-  /** Which files the hold keeps if they do not all fit. */
+  /** Which of the needed files are kept if they exceed the size limits. */
   readonly ifTooLarge: "none" | "oldest" | "newest";
 }
 
 export interface RetentionDecision {
   readonly toDelete: readonly ReplacedFile[];
-  /** The holds that lose a file. */
+  /** The consumers that still need a file in `toDelete`. */
   readonly dropped: readonly Hold[];
 }
 

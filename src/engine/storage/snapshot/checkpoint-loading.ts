@@ -17,7 +17,10 @@ import type { MovableFile, OpenSegment } from "../values/value-files.ts";
 import { needsReplacement } from "../read-outcome.ts";
 import { isCorruptionError, RaftKvError } from "../../../base/errors.ts";
 
-/** A missing file may come back, so its values count as unreadable, and not as damaged. */
+/**
+ * The stand-in for a missing values file. Reads fail with an I/O error instead of reporting damage, because an operator
+ * may put the file back.
+ */
 const NO_FILE: ReadFile = {
   size: 0,
   read: async () => new Uint8Array(0),
@@ -28,7 +31,10 @@ const NO_FILE: ReadFile = {
   close: async () => {},
 };
 
-/** Where the segments of a snapshot are: in a directory, in a backup file, or in a stream. Their parts are asked for in order. */
+/**
+ * Supplies a snapshot's segments from a directory, a backup file or a stream. The keys and values of each segment are
+ * requested in order.
+ */
 interface SegmentSource {
   /** Whether the keys files are closed after loading. Otherwise the store keeps reading them. */
   readonly closesKeys: boolean;

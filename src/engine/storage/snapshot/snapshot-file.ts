@@ -159,7 +159,7 @@ export class SnapshotEndDetector {
     return this.#isReached;
   }
 
-  /** Returns how many of the next bytes belong to the file. */
+  /** Consumes the next chunk of the stream. Returns how many of its bytes belong to the snapshot file. */
   take(bytes: Uint8Array): number {
     const chunk = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
     let at = 0;

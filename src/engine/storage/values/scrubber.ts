@@ -17,8 +17,8 @@ export class Scrubber {
   }
 
   /**
-   * Checks the next chunk. `named` are the files of the checkpoint in use, which the caller holds meanwhile. Resolves to whether
-   * the pass is over. Rejects as FileSystem.
+   * Verifies the next chunk of the segment files in `named`, which the caller must protect from deletion meanwhile.
+   * Resolves to whether all files have been scanned. Rejects with file system errors.
    */
   async step(named: readonly StreamedFile[]): Promise<boolean> {
     if (this.#files.length === 0) this.#files = named.toReversed();

@@ -85,7 +85,10 @@ export async function verifyPart(part: FilePart, sum: SizeAndChecksum): Promise<
   for await (const _ of verifiedChunks(part, sum, SEGMENT_CHUNK_BYTES));
 }
 
-/** Adds the next segment of a checkpoint to its store. The caller sets the files of its spools. Rejects with RaftKvError. */
+/**
+ * Loads a segment's keys into the store. The caller must then attach the files from which the segment is read. Rejects
+ * with RaftKvError.
+ */
 export async function loadSegment(
   store: RevisionStore,
   info: SegmentInfo,

@@ -49,7 +49,10 @@ export class ValueFiles {
   readonly #replaced: ReplacedFiles | undefined;
   readonly #onDisk: Set<number>;
   readonly #setAside: ((names: readonly string[]) => Promise<unknown>) | null;
-  /** The numbers of collected segments whose damage has cost a value. */
+  /**
+   * The file numbers of garbage-collected segments with a value that was too damaged to copy. Their files are set
+   * aside, not deleted.
+   */
   readonly #withLostValues = new Set<number>();
   /** The numbers of closed segments that were damaged. The state file names them until the next checkpoint. */
   readonly #damaged = new Set<number>();
@@ -103,13 +106,16 @@ export class ValueFiles {
     return true;
   }
 
-  /** Returns a number for files that the caller creates, and must `hold`. */
+  /** Allocates a file number for a new segment. The caller creates the files, and must protect them from deletion with `hold`. */
   newNumber(): number {
     this.#onDisk.add(this.#nextNumber);
     return this.#nextNumber++;
   }
 
-  /** Keeps the files of these numbers, also of those that are added to the list later, until the returned function is called. */
+  /**
+   * Protects the segment files with these numbers from deletion, until the returned function is called. Numbers that
+   * are later added to the array are protected too.
+   */
   hold(numbers: readonly number[]): () => Promise<void> {
     const hold = { numbers };
     this.#holds.add(hold);
@@ -147,15 +153,22 @@ export class ValueFiles {
     });
   }
 
-  /** Implements Storage.writeBack. It is not queued, because values pile up in memory while a spill waits. */
+  /**
+   * Implements Storage.writeBack. Bypasses the queue of file operations, because a slow sync there would block the
+   * writing of buffered values.
+   */
   async writeBack(minBytes: number): Promise<void> {
     const files = [...this.#segmentFiles.values()].flatMap(({ appenders }) => Object.values(appenders));
     for (const file of files) if (file.dirtyBytes >= minBytes) await file.writeBack();
   }
 
-  /** Makes the segments durable as far as they were frozen, and adds their numbers to `numbers`. Rejects as AppendFile. */
+  /**
+   * Writes and syncs the segments up to the sizes that a checkpoint has captured, and appends their file numbers to
+   * `numbers`. Rejects with file system errors.
+   */
   makeDurable(frozen: readonly FrozenSegment[], numbers: number[]): Promise<void> {
-    // Hold the segments: the checkpoint may be abandoned while this waits behind a spill, which closes unheld segments.
+    // Keep the segments open while this call is queued. If the checkpoint is abandoned meanwhile, an earlier queued
+    // call could close them.
     const release = holdSegments(frozen);
     return this.#enqueue(async () => {
       for (const { segment, info } of frozen) {
@@ -195,7 +208,7 @@ export class ValueFiles {
     return result;
   }
 
-  /** Writes full chunks, and everything that `info` covers. */
+  /** Writes a segment's full buffers to its files. With `info`, also writes partly filled buffers, up to the sizes in `info`. */
   async #write(segment: ValueSegment, info: SegmentInfo | null): Promise<SegmentFiles> {
     let filed = this.#segmentFiles.get(segment);
     if (filed === undefined) {
