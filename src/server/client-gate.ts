@@ -27,7 +27,7 @@ const refuse: Method = () => {
 };
 
 export class ClientGate {
-  /** Whether the member can be ready without a vote. */
+  /** Whether the readiness check may pass while this member is a learner. */
   servesAsLearner = false;
   readonly #closures = new Set<GateClosure>();
   #hold: Promise<boolean> | null = null;
@@ -36,7 +36,7 @@ export class ClientGate {
     return this.#closures.size > 0;
   }
 
-  /** Refuses clients until the returned function is called. Probes report `why`. */
+  /** Refuses client calls until the returned function is called. Health checks fail with the message `why`. */
   close(why: string, ports: GateClosure["ports"] = "all"): () => void {
     const { promise: ended, resolve } = Promise.withResolvers<void>();
     const closure = { ports, why, ended };
@@ -52,8 +52,8 @@ export class ClientGate {
   }
 
   /**
-   * Delays client calls until `ended` resolves, which must take seconds at most. If it resolves to false, all are
-   * refused. Probes are unaffected.
+   * Delays client calls until `ended` resolves, which must take seconds at most. If it resolves to false, the calls are
+   * refused. Health checks are unaffected.
    */
   holdUntil(ended: Promise<boolean>): void {
     this.#hold = ended.then((mayServe) => {
@@ -62,7 +62,10 @@ export class ClientGate {
     });
   }
 
-  /** Returns the methods of a port behind this gate. The rights of a held call are checked again when it goes on. */
+  /**
+   * Wraps a port's gRPC methods, so that `holdUntil` can delay client calls. A delayed call is authorized again before
+   * it runs.
+   */
   wrapMethods({ methods, authorize }: GrpcServerOptions): GrpcServerOptions["methods"] {
     const holding =
       (hold: Promise<boolean>, path: string, method: Method): Method =>

@@ -22,12 +22,15 @@ import type { System } from "./system.ts";
 /** The most entries in one AppendEntries: enough for one fsync of a fast disk, yet read and stored within a heartbeat. */
 const MAX_BATCH_ENTRIES = 1024;
 /**
- * A batch is acknowledged only once it has fully arrived. This size takes 2 s at 1 Mbit/s, within a client's 7 s
- * timeout. See Pipeline.
+ * The size limit of one AppendEntries. A follower acknowledges it only once it has fully arrived. That takes 2 s at 1
+ * Mbit/s, which is within a client's 7 s timeout.
  */
 const MAX_BATCH_BYTES = 256 * 1024;
 const MAX_INFLIGHT = 8;
-/** Answering the client of an entry takes some 50 µs, so a batch delays other work by up to 13 ms. */
+/**
+ * The most committed entries to apply at once. Responding to each entry's client takes about 50 µs, so a batch blocks
+ * other work for up to 13 ms.
+ */
 const MAX_COMMITTED_PER_BATCH = 256;
 /** How much of the log stays in memory. A follower that lags by more is served from the log files. */
 const WINDOW_BYTES = 4 * 1024 * 1024;

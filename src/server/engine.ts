@@ -8,7 +8,7 @@ import { Node } from "../engine/node/node.ts";
 import type { RoutingParts } from "../routing/write-routing.ts";
 import { createRouting, type Routing } from "../routing/routing.ts";
 
-/** How long a write that exceeds the quota waits for its alarm. */
+/** How long a write that exceeds the storage quota waits for the NOSPACE alarm to be committed. */
 const ALARM_WAIT_MS = 2000;
 
 export interface EngineParts extends Omit<NodeParts, "history" | "onApplied"> {
@@ -16,7 +16,7 @@ export interface EngineParts extends Omit<NodeParts, "history" | "onApplied"> {
   /** Returns the connection to whichever member leads. */
   readonly linkOf: (node: Node) => RoutingParts["link"];
   readonly routerId: number;
-  /** Default: `createRouting`. */
+  /** Creates the layer that forwards requests to the leader. Default: `createRouting`. */
   readonly routingOf?: (parts: RoutingParts) => Routing;
 }
 

@@ -14,7 +14,10 @@ import { reportMove } from "./membership/moved-member.ts";
 import { untilPollMs, type Clock } from "../base/clock.ts";
 
 const REFILL_MS = 100;
-/** An unused offered connection is replaced after this time, because it would not notice that the other machine has restarted. */
+/**
+ * An https member opens idle connections to http peers, which use them to call back. An unused one is replaced after
+ * this time, because it would not notice that the peer's machine has restarted.
+ */
 const OFFER_LIFETIME_MS = 3000;
 
 interface Member {
@@ -27,11 +30,14 @@ interface Member {
   readonly isTls: boolean;
   readonly authenticator: Authenticator;
   readonly serve: (connection: ByteStream) => void;
-  /** Returns whether the other members have to prove the secret of the cluster. */
+  /** Returns whether peers must authenticate with the cluster's shared secret. */
   readonly needsProof: () => boolean;
 }
 
-/** Calls the other members by their URLs, and offers or takes connections until `stop` is aborted. Only with etcd's flags. */
+/**
+ * Makes peer calls use the members' listed URLs, until `stop` is aborted. In a cluster with both schemes, https members
+ * open connections on which http members can call back. Does nothing without etcd's flags.
+ */
 export function followPeerUrls(member: Member, stop: AbortSignal): void {
   const { urls } = member.authenticator.dialer;
   if (urls === null) return;
@@ -53,7 +59,10 @@ function acceptOffer(urls: PeerUrls, member: Member, offer: ByteStream, text: st
 function keepOffering(urls: PeerUrls, member: Member, stop: AbortSignal): void {
   /** The connections offered to http peers and not yet used, with each peer's address. */
   const open = new Map<ByteStream, string>();
-  /** The peers that are offered connections. One whose URL has changed to https stays in the set until it stops. */
+  /**
+   * The addresses of the peers to which this member opens reverse connections. A peer whose URL has changed to https
+   * stays in the set until it stops.
+   */
   const targets = new Set<string>();
   const offer = (address: string): void => {
     const ip = member.authenticator.dialer.ipOf(address);
@@ -89,7 +98,7 @@ function keepOffering(urls: PeerUrls, member: Member, stop: AbortSignal): void {
     for (const { address } of plain) targets.add(address);
     for (const address of targets) {
       const count = [...open.values()].filter((each) => each === address).length;
-      // A member that is down gets one attempt at a time.
+      // Open only one connection while none is open, because the peer may be down.
       for (let missing = count === 0 ? 1 : MAX_OFFERS - count; missing > 0; missing--) offer(address);
     }
     const delayMs = targets.size === 0 ? untilPollMs(member.clock, 10 * REFILL_MS) : REFILL_MS;

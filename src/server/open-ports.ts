@@ -19,16 +19,19 @@ import { pathsWhere } from "../net/methods.ts";
 import type { ClientGate } from "./client-gate.ts";
 import type { System } from "./system.ts";
 
-/** A client of HTTP/1 that has given up looks like one that still waits, so its call must not be held for ever. */
+/**
+ * The longest that a call at a client port is queued while the member starts. A limit is needed because an HTTP/1
+ * client that has given up looks like one that still waits.
+ */
 const CLIENT_PORT_HOLD_MS = 30_000;
 /**
- * Calls at the peer port are held only briefly: it accepts gRPC connections at once, so only a refusal makes clients
- * fail over.
+ * The longest that a client's call at the peer port is queued while the member starts. It is short, because this port
+ * accepts gRPC connections at once, so only an error makes clients fail over.
  */
 const PEER_PORT_HOLD_MS = 2000;
 /**
- * A call is held for at most this share of its timeout, because a refusal, unlike a timeout, tells the client that
- * nothing was done.
+ * While the member starts, a call is queued for at most this fraction of its timeout. An error, unlike a timeout, tells
+ * the client that nothing was done.
  */
 const DEADLINE_SHARE = 0.8;
 
@@ -51,7 +54,7 @@ export class OpenPorts {
     this.#system = system;
   }
 
-  /** Whether calls of clients are held. */
+  /** Whether client calls are being queued because the member is not ready yet. */
   get isHolding(): boolean {
     return this.#ports.values().some((port) => port.isHolding);
   }
@@ -64,7 +67,7 @@ export class OpenPorts {
     );
   }
 
-  /** Serves the held calls, and holds no further ones. */
+  /** Serves the client calls that were queued during the start, and stops queueing new ones. */
   release(): void {
     for (const port of this.#ports.values()) port.release();
   }
@@ -82,7 +85,7 @@ export class ListeningPort {
   readonly #system: System;
   readonly #isForClients: boolean;
   readonly #optionsOf = new WeakMap<RpcServer, GrpcServerOptions>();
-  /** One function for each held call, which releases it. */
+  /** The calls that are queued until the member is ready, each as a function that resumes it. */
   readonly #held = new Set<() => void>();
   readonly #hasServices = Promise.withResolvers<void>();
   #stage: Stage = "ready";
@@ -170,8 +173,8 @@ export class ListeningPort {
   }
 
   /**
-   * Returns whether a call must be held. That includes a multiplexed stream, which would otherwise stay bound to the
-   * waiting member's handler. Its client makes ordinary calls meanwhile.
+   * Returns whether a call must be queued until the member is ready. That includes a stream that multiplexes many
+   * calls, which would otherwise stay bound to the startup handlers. Its client makes ordinary calls meanwhile.
    */
   #shouldHold(call: ServerCall, path: string): boolean {
     if (!this.isHolding) return false;

@@ -73,7 +73,7 @@ interface DefaultedOptions extends PortPolicy {
   readonly description: Partial<Description>;
   /** Where the flags say that other members are, "host:port". */
   readonly contacts: readonly string[];
-  /** Servers that this one reaches at another address than the others do. */
+  /** Address overrides for peers that this server cannot reach at their listed address, such as those behind a tunnel. */
   readonly via: readonly PeerAddress[];
   /** The file with the secret that all servers of the cluster share. null: a copy in the state directory (shared-secret.ts). */
   readonly secretPath: string | null;
@@ -161,7 +161,10 @@ export const DEFAULT_OPTIONS: DefaultedOptions = {
   progressMs: undefined,
 };
 
-/** Where the server listens. The first host must exist; others that the machine lacks are skipped. */
+/**
+ * The addresses of the peer port. The first host must be an address of this machine. Further hosts are skipped if they
+ * are not.
+ */
 export interface Listening {
   readonly hosts: readonly string[];
   readonly port: number;

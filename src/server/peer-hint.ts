@@ -14,9 +14,8 @@ const CHECK_MS = 1000;
 
 interface Hint {
   /**
-   * The other members' addresses; empty if the state file lists them. A member that bootstrapped alone has them in
-   * neither its state file nor its flags, and after damage would know no peer to rebuild from
-   * (lifecycle/steps/rebuilding.ts).
+   * The other members' addresses, for a rebuild after damage to the log (lifecycle/steps/rebuilding.ts). A member that
+   * bootstrapped alone has them in neither its state file nor its flags. Empty if the state file lists them.
    */
   readonly peers: readonly string[];
   /** The last IP address of each member's host name, for a start while DNS is down. */
@@ -85,7 +84,7 @@ export function keepPeerHint(
   const { resolver } = dialer.network;
   const ipEntry = (address: string): (readonly [string, string])[] => {
     const { host } = splitAddress(address);
-    // Sorted, because name servers rotate their records.
+    // Sort the IP addresses. Name servers rotate their records, which would otherwise rewrite the file again and again.
     const ip = dialer.ipOf(address) ?? resolver.cachedAddresses(host).toSorted()[0];
     return ip === undefined || resolver.isAddress(host) ? [] : [[host, ip]];
   };

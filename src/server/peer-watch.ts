@@ -14,7 +14,10 @@ const POLL_MS = 500;
 /** Poll faster without a leader, because the cluster may be waiting for this member to announce its address. */
 const LEADERLESS_POLL_MS = 50;
 const ANNOUNCE_MS = 2000;
-/** The probe for a duplicate of this member is short, because it delays the announcement if the old address does not respond. */
+/**
+ * Before a member announces a new IP address, it checks that no duplicate of it runs at the old one. The timeout is
+ * short, because the old address may never respond.
+ */
 const DUPLICATE_PROBE_TIMEOUT_MS = 200;
 /** The interval for retrying a failed DNS lookup. While connections stay open, nothing else would show that DNS is back. */
 const LOOKUP_AGAIN_MS = 15_000;
@@ -39,7 +42,10 @@ interface PeerObservation {
   readonly loggedCauses: Set<string>;
   /** The times of a logged DNS failure for the peer's name; null if there is none. */
   lookups: { failedAtMs: number; retriedAtMs: number } | null;
-  /** The connection after which this member has last announced itself. */
+  /**
+   * The last connection to the peer for which this member has announced its IP address. A new connection triggers a new
+   * announcement.
+   */
   announcedAfter: object | null;
 }
 

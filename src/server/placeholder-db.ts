@@ -31,8 +31,8 @@ export async function followMemberDirectory(
 }
 
 /**
- * Writes the placeholder `member` directory once the cluster version has risen. Until then a downgrade to release 0.1,
- * which refuses it, must work.
+ * Writes a placeholder for etcd's `member` directory, once the cluster version is above the first. Until then a
+ * downgrade to release 0.1 must work, and that release refuses the placeholder.
  */
 export class PlaceholderDb {
   readonly #fs: FileSystem;

@@ -105,13 +105,13 @@ export class Ports {
     }
   }
 
-  /** Releases the held calls, and lets the in-flight calls on all ports finish (`RpcServer.drain`). */
+  /** Resumes the calls that were queued during the start, and lets the in-flight calls on all ports finish. */
   async drain(): Promise<void> {
     this.#openPorts.release();
     await Promise.all(this.#all.map(({ server }) => server.drain()));
   }
 
-  /** Drains only the ports for clients. Other members and probes can still connect. */
+  /** Drains only the client ports. Other members and health checks can still connect. */
   async drainClients(): Promise<void> {
     const forClients = this.#all.filter(({ isForClients, at }) => isForClients && at.serves !== "metrics");
     await Promise.all(forClients.map(({ server }) => server.drain()));

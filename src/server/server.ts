@@ -75,7 +75,7 @@ export interface ServingMember {
 
 /** How long a leader that stops waits for the first entry of its successor. */
 const NEW_LEADER_MS = 300;
-/** How long a starting member holds client calls while it looks for a leader. */
+/** The longest that a starting member queues client calls while it looks for a leader. */
 const FIRST_LEADER_MS = 5000;
 const DIRECTORY_CHECK_MS = 1000;
 
@@ -192,7 +192,7 @@ export async function startServer(
   engine.start();
   services.etcd.start();
   services.series.start();
-  // The memory is measured with the disk, because a container can be resized while it runs.
+  // Read the memory limit again with each measurement of the disk, because a container can be resized while it runs.
   files.diskSpace.onMeasured = (freeDiskBytes) =>
     capacity.measured({ memoryBytes: system.memoryLimitBytes(), freeDiskBytes });
   files.diskSpace.onMeasured(null);
@@ -241,7 +241,7 @@ export async function startServer(
     stopped: ended.promise.catch(async (error: unknown) => {
       recorder.end(error);
       await recorder.close();
-      // Callers decide by the class of the error, so it is not wrapped.
+      // Append the advice to the error's message instead of wrapping the error, because callers test its class.
       if (error instanceof RaftKvError)
         error.message = await withNextStep(server, error, node.status().configuration);
       throw error;
@@ -345,8 +345,9 @@ function handleNodeFailure(
       const isAlone = node.status().configuration.every(({ id }) => id === options.id);
       const files = serverFiles(options.stateDirectory, options.id);
       if (failure instanceof VanishedFileError) {
-        // Check for damage before closing, which writes a deleted log back. If there is none, do not restart: the files
-        // may be an older copy.
+        // An open file was deleted or replaced. Check for damage before closing the storage, which restores a deleted
+        // log file. If nothing is damaged, exit instead of restarting: the files may have been replaced by an older
+        // copy.
         const damage = await findDamage(fs, files, options.id).finally(() => storage.close(true));
         if (damage === null || isAlone) return failure;
       }
@@ -364,7 +365,10 @@ function handleNodeFailure(
   } else end(failure);
 }
 
-/** Warns if the others use a different address. This may be correct: the same machine can have two addresses. */
+/**
+ * Warns if the cluster lists this server at another address than it listens on. That is no error, because a machine can
+ * have two addresses.
+ */
 function checkAddress({ options, log, addresses }: MemberProcess, node: Node): void {
   const own = memberOf(node.status().configuration, options.id);
   if (own === null || !options.listening.byDefault) return;

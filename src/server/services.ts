@@ -54,7 +54,7 @@ export interface Services {
   readonly series: SeriesRecorder;
   /** Whether peers authenticate with the cluster's shared secret. */
   readonly needsSecret: boolean;
-  /** Rejects with GrpcError if authentication would cut a member off. */
+  /** Rejects with GrpcError if a member could no longer call its peers once authentication is enabled. */
   readonly checkPeers: () => Promise<void>;
   readonly stop: () => void;
 }
@@ -100,7 +100,8 @@ export function buildServices(server: MemberProcess, files: MemberFiles, engine:
     requestLimits: options.requestLimits,
     maxLearners: options.maxLearners,
     clock,
-    // Only the leader uses the cluster's time, because only it knows the other members' clocks.
+    // The leader uses the time that it derives from all members' clocks. Followers do not know those clocks, and use
+    // their own.
     timeOfDay: () => (node.status().role === "leader" ? node.time.now() : null) ?? timeOfDay(),
     queue,
     authenticator,
@@ -269,7 +270,10 @@ function nativeContext(
   };
 }
 
-/** Warns once, as soon as authentication is enabled: an operator then expects the cluster to be closed. */
+/**
+ * Warns that any program can pose as a peer. The warning is logged once authentication is enabled, because an operator
+ * then expects the cluster to be protected.
+ */
 function warnOfUnprovenPeers(log: Logger, rights: Authorizer, users: KnownUsers): void {
   const warn = (): void => {
     if (!users.auth.isEnabled) return;

@@ -43,7 +43,7 @@ const KEPT_DIRECTORIES = 2;
 const FORMER_DIRECTORY = /^(?:raftkv-(?:removed|replaced|set-aside)-|server_(\d+)\.replaced-)/;
 
 interface FormerFiles extends KeptDirectory {
-  /** Reads the histories of all members in the directory, and of the files that those have set aside. */
+  /** Reads the lineage of each member's files in the directory, including nested set-aside directories. */
   readonly read: () => Promise<readonly FormerHistory[]>;
   /** The cached result of `read`; null until it has succeeded. */
   histories: readonly FormerHistory[] | null;
@@ -148,7 +148,8 @@ export class SetAsideKeeper {
     if (!isProven || stop.aborted) return RETRY_MS;
     this.#isComplete = !abstains;
     this.#verifiedSegments.clear();
-    // Check again: the member has caught up meanwhile, which may reveal that the histories diverge.
+    // Check again whether each directory may be deleted. The member has applied more entries meanwhile, which may
+    // reveal that the files have writes which the cluster lacks.
     for (const aside of unwanted.filter(mayDelete)) {
       if (removed.includes(aside)) await discardRemoved(fs, aside);
       else await discardSetAside(fs, aside, "verifiedCopy");

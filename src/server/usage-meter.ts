@@ -5,8 +5,8 @@ import type { Capacity } from "../engine/node/maintenance/capacity.ts";
 const MAX_AGE_MS = 5000;
 
 /**
- * Returns a function that reports the last measured usage of a server, and measures again if that is old. It never waits for the
- * disk: frontends find the leader with the Status call that reports this.
+ * Returns a function that reports the server's cached memory and disk usage, and refreshes it in the background. The
+ * function never waits for the disk, because it serves the Status RPC, which frontends need to find the leader.
  */
 export function usageMeter(
   system: System,

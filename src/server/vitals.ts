@@ -1,4 +1,7 @@
-/** Reports how near a member is to its limits. Nothing here waits for the disk: frontends find the leader with the Status call that reports this. */
+/**
+ * Reports how near a member is to its resource limits, for the Status RPC. Nothing here waits for the disk, because
+ * frontends need that RPC to find the leader.
+ */
 import type { LimitTally } from "../api/limits/limit-tally.ts";
 import { QUOTAS, RATES } from "../engine/kv/limits.ts";
 import { processConnectionLimit } from "../net/grpc/server/connection-limit.ts";

@@ -99,7 +99,7 @@ export class StepRunner {
     await this.#create(step.id, (server) => bootstrap(server, step, stop, calls));
   }
 
-  /** Returns the handlers that a waiting member needs for its steps. */
+  /** Returns the Restore RPC handler, through which a waiting member receives the backup for a recovery order. */
   handlers(): Partial<Handlers<"KeyValueStore">> {
     return {
       Restore: async (args, call) => {

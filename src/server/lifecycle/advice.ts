@@ -20,7 +20,10 @@ import type { PeerName, PlatformView } from "./model/platform.ts";
 import type { Advice, WaitStep } from "./model/step.ts";
 import { LEADERLESS_MS, PARTITION_MS, hasUnknownFiles } from "./model/verdict.ts";
 
-/** Explains why the member waits, and what to do. `failure` is the error from opening the files; null if that was not tried. */
+/**
+ * Returns the log message that says why the member waits, and what the operator should do. `failure` is the error from
+ * opening the files, if any.
+ */
 export function waitingText(
   { obstacle, advice }: WaitStep,
   facts: Facts,
@@ -109,7 +112,7 @@ export function leaderlessText(advice: Advice, facts: Facts): string {
   return text && `${cluster} has no leader. ${text}`;
 }
 
-/** Returns the sentences that the log, `raftkv check` and the dashboard have in common; "" if there is nothing to advise. */
+/** Returns the recovery advice for the operator, as shown in the log, `raftkv check` and the dashboard; "" if there is none. */
 export function adviceText(advice: Advice, facts: Facts): string {
   return `${noEffectText(advice, facts)} ${remedyText(advice, facts)}`.trim();
 }

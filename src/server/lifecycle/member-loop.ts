@@ -30,7 +30,7 @@ import { reviewFlags } from "./steps/refusing.ts";
 const RETRY_MS = 1000;
 /** The poll interval for waits that end by themselves within seconds. */
 const SHORT_RETRY_MS = 200;
-/** How often a step that waits for other members is decided again. */
+/** While a startup action waits for other members, it is checked at this interval whether it is still the right action. */
 const RECONSIDER_MS = 2000;
 /** The delay before the process restarts after a failed start. A retry needs a new process, because files may still be open. */
 const RESTART_MS = 30_000;
@@ -96,7 +96,8 @@ class MemberLoop {
       if (intent.kind === "manual") await reviewFlags(this.#member.server(local.id), intent, local);
     }
     this.#hasReviewedFlags = true;
-    // Other members may be deciding at the same time, and need this one's answer.
+    // Open the ports and report an empty directory first, because other starting members may be surveying this one at
+    // the same time.
     if (intent.kind === "automatic" && local.kind === "empty") await this.#answerAs({ kind: "empty" });
     return this.#observer.decide(local);
   }
@@ -150,7 +151,10 @@ class MemberLoop {
     this.#observer.beginWaiting();
   }
 
-  /** Bootstraps a cluster. If another cluster calls meanwhile, the bootstrap pauses until `decide` has confirmed it. */
+  /**
+   * Bootstraps a cluster. If an existing cluster contacts this member meanwhile, the bootstrap pauses until `decide`
+   * has chosen it again.
+   */
   async #bootstrap(step: BootstrapStep, facts: Facts): Promise<void> {
     const { callers } = this.#member;
     let weighedCalls = callers.count;
@@ -259,7 +263,10 @@ class MemberLoop {
     await pause(system.clock, RETRY_MS);
   }
 
-  /** Resolves to whether a cluster knows the member, and may take it back later. It may have begun to respond only after the decision. */
+  /**
+   * Resolves to whether a failed start should be retried, because a running cluster lists this member and may accept it
+   * later. That cluster may have become reachable only after the failed decision.
+   */
   async #mayRejoinLater(intent: ManualIntent, error: RaftKvError, failed: Decision | null): Promise<boolean> {
     if (
       !intent.rejoinsIfListed ||

@@ -78,7 +78,10 @@ export function noFilesAdvice(situation: AdviceContext | null, id: MemberId): st
     : `Check the data directory and its mount. If its files are lost, ${replacement}`;
 }
 
-/** Resolves to the message of the error that keeps a member from serving, with the next step. `known` are members that it has had. */
+/**
+ * Resolves to the message of a startup error, followed by advice for the operator. `known` lists further members to ask
+ * for their status.
+ */
 export async function withNextStep(
   server: MemberProcess,
   error: Error,
@@ -107,7 +110,10 @@ async function nextStep(server: MemberProcess, error: unknown, known: Configurat
   return salvageAdvice(stateFile);
 }
 
-/** Returns whether neither its flags nor a frontend's record tie the server to a cluster. */
+/**
+ * Returns whether this may be the server's first start: no flag says how to create it, and no frontend has written
+ * cluster.json.
+ */
 function mayBeNew({ options: { intent, stateDirectory }, system }: MemberProcess): boolean {
   return (
     intent.kind === "manual" &&

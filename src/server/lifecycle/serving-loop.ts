@@ -85,8 +85,8 @@ export class ServingLoop implements MemberSupervision {
   }
 
   /**
-   * Decides once more before a sole voter or a copy starts. Only the opened log reveals these cases, and a sole voter
-   * would lead at once.
+   * Repeats the startup decision if the opened log shows that this member is the only voter, or was copied from another
+   * installation. This must precede the node's start, because a sole voter elects itself at once.
    */
   async prepare(): Promise<void> {
     const { options, system, log } = this.#server;
@@ -129,7 +129,8 @@ export class ServingLoop implements MemberSupervision {
     const { clock } = this.#server.system;
     const own = this.#replicaState();
     const isForced = this.#local.formerClusters.length > 0;
-    // Also ask addresses outside the membership, where a rival cluster or the origin of an old copy would run.
+    // A forced cluster or a sole voter also surveys addresses outside its membership. A competing forced cluster could
+    // run there, or the real cluster if these files are an old copy.
     const looksFurther = isForced || (intent.kind === "automatic" && isOnlyVoter(own));
     const isDue = clock.nowMs() >= this.#surveyAtMs || (looksFurther && isOnlyVoter(own));
     const asksPeers = own.leaderId === null || (isLeading(own) && isDue);
@@ -153,8 +154,8 @@ export class ServingLoop implements MemberSupervision {
   }
 
   /**
-   * Sends a Claim if a different server answers at a member's address (facts/callers.ts). Returns whether its cluster
-   * has replaced this one.
+   * Handles a survey answer. If a different server answers at a member's address, tells it by a Claim RPC that this
+   * cluster lists the address. Returns whether the answering server's cluster has replaced this one.
    */
   #handleAnswer(answer: SurveyAnswer): boolean {
     const { clusterId } = this.#local;

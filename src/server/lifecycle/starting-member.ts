@@ -30,8 +30,8 @@ export class StartingMember {
   readonly addresses: readonly string[];
   unwatchCertificates: () => void = () => {};
   /**
-   * Whether peers may read this member's files. A survivor of release 0.5 has no other way to find the log end of a
-   * member named as lost.
+   * Whether peers may read this member's files. Set while a recovery order declares this member lost: a survivor that
+   * runs release 0.5 has no other way to compare their logs.
    */
   suppliesFiles = false;
   #id: MemberId;
@@ -113,7 +113,7 @@ export class StartingMember {
     return acceptsClaims(this.options.intent) ? this.callers.handlers(this.addresses) : {};
   }
 
-  /** Stops telling the others about the files, because a step is about to change them. */
+  /** Stops reporting the state of the files to peers, because a startup action is about to change the files. */
   beginChange(): void {
     this.#presence = null;
   }

@@ -27,8 +27,8 @@ export async function reportMove(
   stop: AbortSignal,
 ): Promise<void> {
   /**
-   * The listed address, once a server with this id has answered there. If that is another process, own-address.ts stops
-   * this one.
+   * This member's listed address, once a server with its id has answered there, so that no move needs reporting. If
+   * that server is a duplicate process, own-address.ts stops this one.
    */
   let answeredAt: string | null = null;
   let hasWarned = false;
@@ -58,7 +58,10 @@ export async function reportMove(
   }
 }
 
-/** Returns the own URL to report. Returns null if one is already listed, or peers could reach none. */
+/**
+ * Returns the peer URL that this member should report to the others. Returns null if the cluster already lists one of
+ * its URLs, or peers could reach none of them.
+ */
 function unlistedUrl(own: readonly ServerUrl[], listed: readonly ServerUrl[]): ServerUrl | null {
   if (own.some((url) => listed.map(formatAddress).includes(formatAddress(url)))) return null;
   const isLocal = listed.some(({ host }) => isLoopback(host));

@@ -82,7 +82,7 @@ async function ownerOfAddress(
   )?.member;
   if (owner === undefined) return null;
   const address = addresses.advertised(owner);
-  // The cluster may have given this member the address while it was down.
+  // The addresses are not swapped if the cluster has reassigned this address to this member while it was down.
   const isGiven = answersOf(outcomes).some(
     (status) => memberOf(status?.members ?? [], self.id)?.address === address,
   );

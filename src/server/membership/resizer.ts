@@ -58,7 +58,10 @@ export class Resizer {
   readonly #members: Members;
   readonly #formerClusters: readonly string[];
   #mark: MembershipMark;
-  /** These two functions reopen the client gate after joining or leaving; null if it was not closed for that reason. */
+  /**
+   * These two functions let the member accept client calls again, which it refuses while it joins or leaves. Each is
+   * null if calls were not refused for that reason.
+   */
   #reopenAfterJoining: (() => void) | null = null;
   #reopenAfterLeaving: (() => void) | null = null;
   /** The last desired size read from the platform, and when it was first seen. */
@@ -66,7 +69,7 @@ export class Resizer {
   #isPlatformDown = false;
   #adviseAtMs: number | null = null;
 
-  /** Closes the client gate if the member has never served. */
+  /** A member that has never served refuses client calls from now on, until it has joined. */
   constructor(
     server: MemberProcess,
     autoJoin: AutoJoin,
@@ -94,8 +97,8 @@ export class Resizer {
   }
 
   /**
-   * Applies the platform's desired size: resizes the cluster if this member leads, and updates the client gate. Rejects
-   * with RaftKvError.
+   * Applies the platform's desired size: resizes the cluster if this member leads, and refuses client calls if it is
+   * joining or leaving. Rejects with RaftKvError.
    */
   async update({ view, failure }: Pick<PeerSurvey, "view" | "failure">): Promise<void> {
     this.#noteSize(view, failure);
@@ -108,8 +111,8 @@ export class Resizer {
   }
 
   /**
-   * Resolves when the member may stop after SIGTERM. One that the size leaves out goes on voting until the cluster has shrunk, because
-   * the removals may need it for their majority. `drain` sends its clients to other members.
+   * Resolves when the member may stop after SIGTERM. A member that is being scaled away keeps voting until the cluster
+   * has shrunk, because the removals may need it for a majority. `drain` sends its clients to other members.
    */
   async stayForRemoval(drain: () => Promise<void>, isRemoved: () => boolean): Promise<void> {
     const clock = this.#clock;
@@ -174,8 +177,9 @@ export class Resizer {
   }
 
   /**
-   * Notes in the cluster record that there are several voters, and resolves to whether it says so. Only a committed
-   * change is noted, which the first voter has on disk, so the record never stops a genuine sole voter.
+   * Stores in the platform's cluster record that the cluster has several voters, so that an old copy of the first voter
+   * cannot start alone. Resolves to whether the record has it. Only a committed configuration is stored, which the
+   * first voter has on disk, so its current files are never refused.
    */
   async #recordGrowth(view: PlatformView | null): Promise<boolean> {
     const { platform } = this.#autoJoin;
@@ -215,7 +219,7 @@ export class Resizer {
   async #resize(): Promise<boolean> {
     const { id, role, configuration, configurationIndex, commitIndex } = this.#node.status();
     const listed = this.#sizedMembers();
-    // Spares the calls below if nothing would change even when all members have caught up.
+    // Skip the Status calls to all members if no membership change would be due even with all of them caught up.
     if (role !== "leader" || nextResize(listed, id, this.#size?.wanted ?? null) === null) return false;
     const statuses = await probeAll(this.#server, configuration, this.#mark.clusterId, STATUS_TIMEOUT_MS);
     const unstarted = this.#members.unstarted();
@@ -230,7 +234,8 @@ export class Resizer {
     });
     const view = await this.#readView();
     const change = nextResize(members, id, this.#sizeOf(view));
-    // Record the growth before the third voter, because the others can then acknowledge writes without the first.
+    // Before promoting the third voter, store on the platform that the cluster has grown. From then on writes can
+    // commit without the first voter, whose old files must no longer start alone.
     const addsThird = change?.kind === "promote" && votersOf(configuration).length === 2;
     if (addsThird && !(await this.#recordGrowth(view))) return false;
     if (change === null || this.#node.status().configurationIndex !== configurationIndex) return false;

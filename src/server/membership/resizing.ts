@@ -28,7 +28,10 @@ export interface Resize {
 
 type MemberPlacement = Pick<SizedMember, "ordinal" | "voter">;
 
-/** Returns whether the size leaves a member out. Size 0 only stops the cluster. */
+/**
+ * Returns whether a member's pod ordinal is beyond the desired cluster size. Scaling to 0 only stops the cluster, and
+ * removes no member.
+ */
 export function isUnwanted({ ordinal }: Pick<MemberPlacement, "ordinal">, size: WantedSize): boolean {
   return size !== null && size > 0 && ordinal !== null && ordinal >= size;
 }
@@ -62,7 +65,10 @@ export function nextResize(
   return successor === undefined ? null : { kind: "transfer", id: successor.id };
 }
 
-/** Returns whether a new member may begin to serve clients: its writes are then on as many disks as the size promises. */
+/**
+ * Returns whether a new member may begin to serve clients. It waits until there are enough voters to give writes the
+ * redundancy of the desired cluster size.
+ */
 export function mayServeClients(isVoter: boolean, voters: number, size: WantedSize): boolean {
   if (size === Infinity || (isVoter && voters >= MIN_VOTERS)) return true;
   return size !== null && size > 0 && size < MIN_VOTERS && (isVoter || voters === 1);

@@ -55,7 +55,10 @@ export class UsersWatch {
     return this.#firstPollDone.promise;
   }
 
-  /** Asks the other members until this one has caught up. Call it at the start, and whenever the member has no leader. */
+  /**
+   * Polls the other members for their users and roles until this one has caught up. Call it at the start, and whenever
+   * the member has no leader.
+   */
   pollPeersUntilCaughtUp(stop: AbortSignal): void {
     if (this.#isPollingPeers) return;
     this.#isPollingPeers = true;

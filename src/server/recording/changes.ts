@@ -21,7 +21,7 @@ export function changeEvent(
 ): NewEvent | null {
   if (command.kind === "auth") return authEvent(command.change);
   if (command.kind === "clusterInfo") return infoEvent(command, members);
-  // Skip automatic compactions, which the leader proposes without routing ids.
+  // Skip automatic compactions. Unlike a client's request, they have no `routed` ids for detecting retries.
   if (command.routed === null) return null;
   return {
     kind: "compacted",
@@ -113,7 +113,7 @@ function infoEvent(
   }
 }
 
-/** An event, and the kind of request that leads to it. */
+/** The kind of a membership change, and the journal event that describes it. */
 export type MemberChangeEvent = readonly [
   ConfigurationChange["kind"],
   NewEvent & { readonly member: MemberId },

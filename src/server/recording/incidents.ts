@@ -7,7 +7,10 @@ import type { System } from "../system.ts";
 import type { ClaimArgs, JournalEvent, Vitals } from "../../../proto/raft.ts";
 
 const DAY_MS = 86_400_000;
-/** How long another cluster's claim on this address is reported. A running cluster repeats it every five seconds. */
+/**
+ * How long `raftkv check` reports that another cluster lists this address as its member. That cluster repeats its Claim
+ * RPC every five seconds while it runs.
+ */
 const CLAIM_LASTS_MS = 15_000;
 
 const UNDONE_TEXTS = {
@@ -46,7 +49,10 @@ export class Incidents {
     this.#system = system;
   }
 
-  /** Loads past crashes and lossy starts from the journal. Call it once the journal's file has been read. */
+  /**
+   * Loads from the journal the past crashes, and the last start that may have lost writes, such as a restore. Call it
+   * once the journal's file has been read.
+   */
   loadFromJournal(id: MemberId): void {
     const own = this.#journal.events.filter(({ member }) => member === id);
     this.#lossyStart = own.findLast(({ kind }) => LOSSY_STARTS.has(kind));

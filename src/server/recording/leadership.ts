@@ -9,9 +9,15 @@ import type { MemberId, Term } from "../../engine/raft/entry.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 import { memberOf } from "../../engine/raft/configuration.ts";
 
-/** How long a start without a leader goes unrecorded, because members seldom start at the same moment. */
+/**
+ * After a start, a missing leader is not recorded as an outage for this long, because members seldom start at the same
+ * moment.
+ */
 const START_GRACE_MS = 10_000;
-/** A member that a new leader never reaches failed before the election, so its event is dated this much earlier. */
+/**
+ * If a new leader never reaches a member, that member is assumed to have failed before the election. Its "unreachable"
+ * event is dated this long before it.
+ */
 const BEFORE_ELECTION_MS = 10;
 const PRESENCE_KINDS: ReadonlySet<string> = new Set([
   "unreachable",
@@ -67,7 +73,8 @@ export class LeadershipRecorder {
         return this.#onLeaderLost("gone");
       case "becamePreCandidate":
         return this.#onLeaderLost("silent");
-      // A pre-vote would already have set the cause, and only a leadership transfer skips the pre-vote.
+      // "transfer" counts only if no cause is set yet. An ordinary election has set one at its pre-vote, which only a
+      // leadership transfer skips.
       case "becameCandidate":
         return this.#onLeaderLost("transfer");
       case "becameFollower":

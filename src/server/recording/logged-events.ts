@@ -11,7 +11,8 @@ export function journalledLogger(log: Logger, journal: Journal): Logger {
     (message: string, fields: LogFields = {}, kind: LoggedEvent = otherwise): void => {
       log[level](message, fields);
       if (kind === null) return;
-      // Each link, limit and file has its own summary, and so has each cause for which a link fails.
+      // Repeated warnings with the same topic are merged into one journal event. Keep different peers, connection
+      // errors, limits and files apart.
       const { to, cause, what, path, measure, prefix, user } = fields;
       const topic = [
         message,

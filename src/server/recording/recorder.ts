@@ -23,7 +23,7 @@ import { standbyEvents } from "./standby.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { JournalEvent } from "../../../proto/raft.ts";
 
-/** A member that ends waits at most this long for the others to take its last events. */
+/** At shutdown, a member waits at most this long for its last journal events to reach the other members. */
 const LAST_SHARE_MS = 200;
 const PROBE_TIMEOUT_MS = 1000;
 const SHARE_TIMEOUT_MS = 2000;
@@ -122,7 +122,7 @@ export class JournalRecorder {
     );
   }
 
-  /** Resolves when the last events are saved and shared, or cannot be soon. */
+  /** Writes the remaining journal events to disk, and waits briefly until they have been sent to the other members. */
   async close(): Promise<void> {
     const { journal, system } = this.#server;
     await Promise.all([
@@ -134,7 +134,8 @@ export class JournalRecorder {
   /** Records an applied command. The event is not sent to peers, because each derives the same one from the entry. */
   #recordChange(entry: Entry, { timeMs, author }: Command, event: NewEvent | null): void {
     const { journal } = this.#server;
-    // Skip an entry without a timestamp, which may be years old, unless this member leads in its term.
+    // An entry without a timestamp would be dated now, but may be years old. Record it only if this member is the
+    // leader of the entry's term, and so has just proposed it.
     if (event === null || (!timeMs && entry.term !== this.#termIfLeader())) return;
     const id = this.#idOf(entry, timeMs);
     const kept = journal.keep({ ...event, id, ...(timeMs ? { timeMs } : {}), ...authorFields(author) });
@@ -149,7 +150,8 @@ export class JournalRecorder {
     const [kind, event] = memberChange(before, after) ?? [];
     if (kind === undefined || event === undefined) return;
     const { journal, audit, options } = this.#server;
-    // With --auto-join, a new learner gets its first files by a rejoin, and has lost nothing.
+    // Do not record a "rejoined" event for a new --auto-join learner. It gets its first files through the rejoin
+    // protocol, but has lost no data.
     const isNew = before.some(({ id, voter, incarnation }) => id === event.member && !voter && !incarnation);
     if (kind === "reincarnate" && options.intent.kind === "automatic" && isNew) return;
     const author = audit.authorOf({ kind, id: event.member, term: entry.term });

@@ -19,17 +19,23 @@ import type { Recipient } from "../../../net/wire/wire.ts";
 import type { Incidents } from "../../recording/incidents.ts";
 import type { Intent } from "../model/intent.ts";
 
-/** How long to wait for a Claim after a Raft message. A leader sends one every five seconds; releases before 0.4 send none. */
+/**
+ * After a Raft message from an unknown cluster, how long to wait for its Claim RPC, which says that it lists this
+ * address as a member. A leader sends one every five seconds; releases before 0.4 send none.
+ */
 const CLAIM_TIMEOUT_MS = 12_000;
 
 export class CallingClusters {
-  /** The number of Raft messages and claims received. A change shows that a startup decision may be outdated. */
+  /**
+   * The number of Raft messages and Claim RPCs received. A change shows that an existing cluster has contacted this
+   * member since it decided how to start.
+   */
   count = 0;
   readonly #clock: Clock;
   readonly #resolver: Resolver;
   #call: { readonly clusterId: string; readonly atMs: number } | null = null;
   #claim: ClaimArgs | null = null;
-  /** The id of the last cluster that has sent a Claim. */
+  /** The id of the last cluster that has sent a Claim RPC, to say that it lists this address as a member. */
   #claimant: string | null = null;
 
   constructor(clock: Clock, resolver: Resolver) {
@@ -43,9 +49,9 @@ export class CallingClusters {
   }
 
   /**
-   * Returns the cluster that has recently sent Raft messages here but no Claim, or null. Calls expire, because a
-   * cluster misled by stale DNS may find its real member and never send a Claim. They do not expire at a single member
-   * that restores a backup, whose new cluster would ignore a later Claim.
+   * Returns the cluster that has recently sent Raft messages here, but no Claim RPC with its membership; otherwise
+   * null. Such a cluster blocks a bootstrap. The block expires, because the messages may have come through stale DNS.
+   * It does not expire at a single member that restores a backup, whose new cluster would ignore a later Claim.
    */
   calledBy(intent: Intent): string | null {
     const call = this.#call;
@@ -56,14 +62,17 @@ export class CallingClusters {
     return restoresAlone || this.#clock.nowMs() < call.atMs + CLAIM_TIMEOUT_MS ? call.clusterId : null;
   }
 
-  /** Returns and clears the last claim. */
+  /** Returns and clears the last Claim request, in which a cluster says that it lists this address as a member. */
   takeClaim(): ClaimArgs | null {
     const claim = this.#claim;
     this.#claim = null;
     return claim;
   }
 
-  /** Records a claim. Returns false if it is for another host name, as when stale DNS points to a reused IP address. */
+  /**
+   * Records that a cluster lists this server as a member. Returns false if the request names another host, as when
+   * stale DNS points to a reused IP address.
+   */
   accept(claim: ClaimArgs, ownAddresses: readonly string[]): boolean {
     const claimed = memberOf(claim.members, claim.id);
     if (claimed === null || claim.members.length < 2)
@@ -78,7 +87,7 @@ export class CallingClusters {
     return true;
   }
 
-  /** Returns the handlers of a member that does not serve. */
+  /** Returns the RPC handlers of a member that is not serving yet. They only record which cluster has contacted it. */
   handlers(
     ownAddresses: readonly string[],
   ): Pick<Handlers<"KeyValueStore">, "AppendEntries" | "RequestVote" | "Claim"> {
@@ -104,7 +113,10 @@ interface ClaimedProcess {
   readonly incidents: Pick<Incidents, "claimed">;
 }
 
-/** Returns a running member's handler for the Claim RPC. `sender` is the caller's address. */
+/**
+ * Returns a running member's handler for the Claim RPC, by which a cluster says that it lists this address as a member.
+ * `sender` is the caller's address.
+ */
 export function claimHandler(
   { addresses, callers, log, incidents }: ClaimedProcess,
   identity: ServerIdentity,

@@ -30,7 +30,7 @@ export class ForceMark {
     return this.#fs.exists(this.path);
   }
 
-  /** Resolves to why the flag was refused; "" if it was not. */
+  /** Resolves to why --force-new-cluster was refused at an earlier start; "" if it was not. */
   async refusal(): Promise<string> {
     return this.isSet ? Buffer.from((await this.#fs.readFile(this.path)) ?? []).toString() : "";
   }
@@ -63,7 +63,10 @@ export class ForceMark {
     log.warn(`--force-new-cluster is ignored, because the previous start had it, too. ${how}`);
   }
 
-  /** Keeps the flag from acting on files that are created later. Rejects as `throwIfRefusedBefore`. */
+  /**
+   * Marks --force-new-cluster as used although there is no data yet, so that it does not act at the next restart.
+   * Rejects if it was refused at an earlier start.
+   */
   async ignoreWithoutData(log: Logger): Promise<void> {
     await this.throwIfRefusedBefore();
     log.warn(`--force-new-cluster is ignored, because ${dirname(this.path)} has no data`);

@@ -68,8 +68,8 @@ export class Observer {
     const unasked = this.decideWith(local, null);
     if (unasked.step.kind !== "survey") return unasked;
     assert(local.kind !== "etcd", "a conversion needs no survey");
-    // Bypass the backoff just before serving: a sole voter waits only briefly for the cluster record, and must notice
-    // if the platform returns.
+    // Just before serving, read the platform without its retry backoff. A sole voter waits only briefly for the cluster
+    // id stored there, so it must notice at once when the platform is reachable again.
     const isAboutToServe = local.kind === "files" && local.phase === "opened";
     const wanted = await this.readDesiredMembers(isAboutToServe ? undefined : UNCACHED_READ);
     return this.decideWith(local, await this.survey(local, wanted));
@@ -89,7 +89,8 @@ export class Observer {
       waitedMs: nowMs - (this.#waitingSinceMs ?? nowMs),
       leaderlessMs: nowMs - this.#leaderSeenAtMs,
     };
-    // A serving member can forget a claim after one decision, because the other cluster repeats it while it applies.
+    // Forget that another cluster has listed this address as its member. That cluster repeats its Claim RPC as long as
+    // this is true.
     if (local.kind === "files" && local.phase === "serving")
       this.#recalled = { ...this.#recalled, claimedAs: null };
     return { step: decide(facts), facts };
@@ -118,7 +119,8 @@ export class Observer {
     const { intent } = this.#options;
     const answers = await takeSurvey(this.#surveyor(), { ...this.#queryOf(local, wanted), ...changes });
     if (intent.kind === "manual") return { ...wanted, peers: answers, isRemoved: false };
-    // On a platform there is no joint bootstrap, so an empty peer without `waitingAt` must be converting etcd's files.
+    // On a platform, a member that waits without files always reports `waitingAt`. A peer that looks empty without it
+    // is converting etcd's data, and so has files.
     const peers = answers.map((answer): SurveyedPeer => {
       const isConverting = intent.platform !== null && answer.kind === "empty" && !answer.status?.waitingAt;
       return isConverting ? { kind: "starting", hasFiles: true, address: answer.address } : answer;

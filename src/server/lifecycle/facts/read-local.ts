@@ -88,7 +88,10 @@ async function readIdentity(fs: FileSystem, { stateFile }: ServerFiles): Promise
   return (decodeFormat1State(stateFile, bytes) ?? decodeStateFile(stateFile, bytes)).identity;
 }
 
-/** Recovers the identity when the state file is damaged. That reads the whole log, so a manual intent leaves it to the repair. */
+/**
+ * Recovers the member's identity from its other files when the state file is damaged. That reads the whole log, so
+ * without --auto-join it is left to the later repair.
+ */
 async function recoverIdentity(fs: FileSystem, files: ServerFiles, intent: Intent): Promise<ServerIdentity> {
   const { serverId } = files;
   const found = intent.kind === "automatic" ? await readRecoverableState(fs, files, serverId) : null;

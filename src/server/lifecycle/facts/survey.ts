@@ -27,7 +27,10 @@ import { type ReplicaState, type PeerState, type SurveyedPeer, minimalReplicaSta
 /** A call that fails within this time counts as refused. A connection to an unresponsive port times out after a second. */
 const MAX_REFUSAL_MS = 900;
 
-/** Names under which ReadFile returns a text record: the `ReplicaState` of a member that waits, and the `ForceNotice` of one that is being forced. */
+/**
+ * The names of two virtual files that peers read through the ReadFile RPC: the `ReplicaState` of a waiting member, and
+ * the `ForceNotice` of a member that is forcing a new cluster.
+ */
 export const WAITING_REPLICA_STATE = "waiting-holder";
 export const FORCE_NOTICE = "force-intent";
 
@@ -51,7 +54,10 @@ export interface SurveyQuery {
   /** The caller's member id, which the survey skips. */
   readonly ownId: MemberId | null;
   readonly ownAddress?: string;
-  /** Further addresses that the cluster may list. A cluster that lists no known address is unrelated. */
+  /**
+   * Other addresses of the surveying member. They help to recognize its cluster, because a cluster that lists no known
+   * address is ignored.
+   */
   readonly aliases?: readonly string[];
   readonly timeoutMs: number;
   /**
@@ -125,7 +131,8 @@ async function ask(
     typeof reply === "string"
       ? await presenceInFiles(remote.source, query, reply)
       : await presenceInStatus(authenticator, remote.source, query, address, reply);
-  // Stale DNS may lead to an unrelated cluster, and copied files to their original. Such a peer lists no known address.
+  // Ignore a peer whose membership has no address that this member knows. Stale DNS may lead to an unrelated cluster,
+  // and the addresses in copied files lead to the original cluster.
   const mustListKnown =
     query.ownAddress !== undefined || (found.kind === "holder" && found.clusterId !== query.clusterId);
   const isUnrelated = found.kind === "holder" && mustListKnown && hasNoMemberAt(found, known);
@@ -170,7 +177,8 @@ async function presenceInStatus(
     return { ...holder, formerClusters: peer?.formerClusters ?? [] };
   }
   if (holder.last.term !== undefined || asks !== "patiently") return holder;
-  // Releases before 0.5 report no term of the last entry, and the earliest supply no files.
+  // Releases before 0.5 do not report the last entry's term, so read it from the peer's log files. The oldest releases
+  // do not serve those either.
   const end = await readLogEnd(files).catch(nullIfExpected);
   return { ...holder, last: { index: holder.last.index, term: end?.term } };
 }
@@ -183,7 +191,8 @@ async function presenceInFiles(
 ): Promise<PeerState> {
   const unknown: PeerState =
     failure === "starting" ? { kind: "starting", hasFiles: false } : { kind: "silent" };
-  // Releases before 0.5 give no reason when they refuse the status.
+  // A refused status request may also come from a waiting member, because releases before 0.5 do not say that they are
+  // starting.
   const mayWait = failure === "starting" || (failure === "refused" && asks === "patiently");
   if (!mayWait || asks === "status" || asks === "votes") return unknown;
   const [holder, notice, stateFile] = await Promise.all([

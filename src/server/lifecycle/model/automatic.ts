@@ -42,13 +42,13 @@ import {
 } from "./verdict.ts";
 
 /**
- * How long a member with files waits for the answers that a recovery order needs. Then it serves, because peers may
- * need it for a majority.
+ * How long a starting member with files waits for unreachable peers, whose answers it needs to carry out a recovery
+ * order. Then it serves with its old files, because the cluster may need it for a majority.
  */
 const ORDER_TIMEOUT_MS = 10_000;
 /**
- * How long a sole voter waits for the cluster record, which alone can show that its files are an old copy. Then it
- * starts without the platform.
+ * How long a sole voter waits for the platform before it starts anyway. Only the cluster record on the platform can
+ * show that its files are an old copy from before the cluster grew.
  */
 const RECORD_TIMEOUT_MS = 20_000;
 
@@ -159,8 +159,8 @@ function decideWithFilesInUse(context: DecisionContext, local: OwnFiles): Step {
   if (local.log === "unread" && (isCopy || isNamedAsLost || (needsVerdict && !hasLeader)))
     return { kind: "examine" };
   if (isCopy) return stepOfOrder(context) ?? waitStep("copy", adviceFor(context));
-  // A serving member ignores being named as lost while it has a leader, because that leader invalidates the order
-  // within seconds.
+  // A recovery order may declare this member lost. The member keeps serving if it has a leader, because that leader
+  // invalidates the order within seconds.
   if (isNamedAsLost && (!isServing || isLeaderless)) return decideAsLostMember(context, order);
   if (intent.platform !== null && survey.view === null) {
     const mayBeOldCopy = local.phase === "opened" && self.kind === "holder" && isOnlyVoter(self);
@@ -169,7 +169,8 @@ function decideWithFilesInUse(context: DecisionContext, local: OwnFiles): Step {
   }
   if (isServing && self.kind === "holder" && self.leaderId !== null)
     return decideWithLeader(context, local, self);
-  // Do not force diverged files while a cluster has a leader: that would revive the second cluster that was stopped.
+  // If this member's history has diverged and another cluster has a leader, do not force a new cluster from its files.
+  // That would cause a split brain again.
   const hasLostToRival =
     local.condition === "forked" && context.clusters.some(({ leader }) => leader !== null);
   if (hasLeader || hasLostToRival || local.log === "unread" || (isServing && !isLeaderless))
@@ -197,7 +198,8 @@ function decideWithIneffectiveOrder(context: DecisionContext, local: OwnFiles): 
   const { intent, order, given, self, members } = context;
   const objection = order && objectionToOrder(order, context);
   const isSurvivor = order?.kind === "force" && order.survivor === self.name;
-  // The survivor must invalidate the recovery order, or the members that it names as lost would never run again.
+  // The old cluster is working again. The order's designated survivor must invalidate the order, or the members that it
+  // declares lost would wait for ever.
   if (isSurvivor && order.lost.length > 0 && objection?.kind === "goesOn")
     return { kind: "refuseOrder", text: given, needsRead: false };
   const advice = adviceFor(context);
@@ -210,9 +212,9 @@ function decideWithIneffectiveOrder(context: DecisionContext, local: OwnFiles): 
 }
 
 /**
- * Returns the step for a member that a recovery order names as lost. The survivor may have forced a new cluster and be
- * unreachable now, so writes that this member acknowledges could be dropped later. It may run again only on the word of
- * the survivor, or of the cluster record, without which no forced cluster runs.
+ * Returns the next action for a member that a recovery order declares lost. The designated survivor may have forced a
+ * new cluster and be unreachable now, so writes that this member acknowledges could be dropped later. The member runs
+ * again only if the survivor, or the platform's cluster record, shows that this has not happened.
  */
 function decideAsLostMember(context: DecisionContext, order: ForceOrder): Step {
   const { intent, survey, members, given } = context;
@@ -232,7 +234,8 @@ function hasSurvivorDroppedOrder(
   { members, clusters, clusterId, given }: DecisionContext,
   order: ForceOrder,
 ): boolean {
-  // If another member named as lost has invalidated the order, the survivor has already released it.
+  // Another member that the order declares lost invalidates the order only after the survivor has dropped it, so that
+  // counts as evidence.
   if (
     replicasAmong(members).some(
       ({ name, refusedOrder }) => refusedOrder === given && order.lost.includes(name),
@@ -248,7 +251,7 @@ function hasSurvivorDroppedOrder(
   return led?.members.every(({ address }) => address !== survivor?.address) === true;
 }
 
-/** Returns the step of a member without files in use, whose cluster has no leader. */
+/** Returns the next action for a member that has no usable files, and cannot join because its cluster has no leader. */
 function decideWithoutLeader(context: DecisionContext): Step {
   const { intent, survey, order, leaderlessMs } = context;
   if (intent.platform !== null && survey.view === null) return waitStep("noPlatform");
@@ -292,8 +295,9 @@ function reasonToGiveUp(
 }
 
 /**
- * Returns whether the files are a copy from before the cluster grew, with which this member would lead alone. Two voters at a peer
- * prove nothing: a leader sends that entry before its own disk has it.
+ * Returns whether the files are an old copy from when this member was the only voter, so that it would wrongly elect
+ * itself. A peer's configuration with only two voters is no evidence, because a leader replicates that entry before its
+ * own disk has it.
  */
 function isOutdated({ survey }: DecisionContext, local: OwnFiles): boolean {
   const log = ownLog(local);

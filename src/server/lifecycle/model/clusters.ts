@@ -55,8 +55,8 @@ export function awaitCallers({ recalled, waitedMs }: Facts, listenMs: number): W
 }
 
 /**
- * Returns "serve" for files in use, unless they form a second cluster. A cluster of one stops if another cluster claims
- * its address, or if one forced from the same origin is ahead.
+ * Returns "serve", unless that would cause a split brain. A one-member cluster stops if another cluster lists its
+ * address as a member, or if a competing cluster that was forced from the same original is ahead.
  */
 export function serveUnlessSplitBrain(
   { intent, survey, recalled }: Facts,
@@ -77,7 +77,10 @@ export function serveUnlessSplitBrain(
   return { kind: "serve", advice, rival: rivals[0] ?? findUnawareFormerMember(local, peers) ?? null };
 }
 
-/** Returns a running member of a former cluster that does not list this member, and so does not learn from it that it is replaced. */
+/**
+ * Returns a running member of a cluster that this one has replaced. Only a cluster that does not list this member's
+ * address counts: it never contacts this member, and so never learns that it was replaced.
+ */
 function findUnawareFormerMember(local: OwnFiles, peers: readonly SurveyedPeer[]): ReplicaState | undefined {
   const log = ownLog(local);
   const own = log?.members.find(({ id }) => id === log.id);

@@ -14,9 +14,12 @@ import { parseOrder } from "./order.ts";
 import { isInUse } from "./own-peer-state.ts";
 import { type PeerName, addressNamed, peersBetween } from "./platform.ts";
 
-/** How many names of a peer name pattern are asked if the cluster's size is unknown. */
+/** How many peers to contact by a name pattern such as kv-{n}, if the cluster's size is unknown. */
 const USUAL_SIZE = 5;
-/** How many names beyond the initial members are asked at least. Members may have been added while this one was down. */
+/**
+ * The minimum number of peer names to try beyond the initial members, because members may have been added while this
+ * one was down.
+ */
 const USUAL_GROWTH = 2;
 
 /** Returns the addresses with which a survey begins, besides those of the members that the own log lists. */
@@ -28,7 +31,8 @@ export function surveyContacts(
 ): readonly string[] {
   const guessed = view === null ? guessedPeers(intent, local, wanted) : [];
   const order = parseOrder(view?.order || intent.order);
-  // Skip the survivor of a recovery order that was already carried out, so that it cannot slow down a restart.
+  // Do not contact the survivor named in a recovery order that was already carried out. If it is gone, its timeout
+  // would delay every restart.
   const isPast = local.kind === "files" && isInUse(local) && local.clusterId !== order?.clusterId;
   const survivor = order?.kind === "force" && !isPast ? addressNamed(intent, wanted, order.survivor) : null;
   const saved = local.kind === "empty" ? local.earlier?.addresses : local.contacts;
@@ -73,7 +77,7 @@ export function rememberSurvey(recalled: RememberedFacts, { peers, view }: PeerS
   return { ...recalled, cluster, view: view ?? recalled.view };
 }
 
-/** Returns what a member knows after a cluster has claimed it as its member `id`. */
+/** Updates the remembered facts after a Claim RPC, in which a cluster says that it lists this server as member `id`. */
 export function rememberClaim(
   recalled: RememberedFacts,
   {

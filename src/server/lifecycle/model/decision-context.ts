@@ -32,7 +32,10 @@ export interface DecisionContext extends Facts {
   /** The target cluster's actual and desired members, sorted by name. */
   readonly members: readonly SurveyedMember[];
   readonly self: SurveyedMember;
-  /** Without a platform, the members whose addresses another cluster with a leader has, as after a restore that this member has missed. */
+  /**
+   * The members whose addresses now belong to another cluster that has a leader, as after a restore that this member
+   * has missed. Always empty on a platform.
+   */
   readonly inOtherCluster: readonly SurveyedMember[];
   /** The recovery order's text, valid or not; "" if there is none. */
   readonly given: string;

@@ -36,12 +36,15 @@ export interface OwnFiles extends MembershipMark {
   readonly condition: FilesCondition;
   /** The outcome of --force-new-cluster at the previous start; "none" if the flag was absent. */
   readonly lastForce: "none" | "done" | "refused";
-  /** The member addresses in the state file and the peer hint. They may be outdated. */
+  /**
+   * The member addresses from the state file and the `peer-hint` file, which are readable without the log. They may be
+   * outdated.
+   */
   readonly listed: readonly string[];
   readonly formerClusters: readonly string[];
   /**
-   * Whether the member bootstrapped alone while its real cluster may only have been down. It then stops if that cluster
-   * claims it.
+   * Whether the member bootstrapped a one-member cluster while its real cluster may only have been down. It then stops
+   * if another cluster reports that it lists this address as a member.
    */
   readonly yieldsToClaims: boolean;
   /** A summary of the log, read on demand because that is slow. "unreadable" means that not even a forced start can use it. */
@@ -83,11 +86,11 @@ export interface MembershipMark {
   readonly clusterId: string;
   readonly id: MemberId;
   readonly standing: MembershipStatus;
-  /** For pending files, the cluster that they are to replace in the cluster record, if any. */
+  /** While a new cluster awaits registration on the platform ("pending"): the id of the cluster that it replaces, if any. */
   readonly replaces?: string | null;
-  /** For pending files, the recovery order that created them. */
+  /** While a new cluster awaits registration on the platform: the recovery order that created it. */
   readonly order?: string;
-  /** For pending files of a forced cluster, the end of their log in the former cluster. */
+  /** While a forced cluster awaits registration on the platform: where this member's log ended in the former cluster. */
   readonly forcedAt?: LogEnd;
   /** The addresses of the members that were running when the files were abandoned. */
   readonly contacts?: readonly string[];
@@ -147,11 +150,11 @@ export interface ReplicaState extends RankedFiles {
 
 /** What the process remembers from earlier surveys and calls. It is not stored. */
 export interface RememberedFacts {
-  /** The last cluster that has answered, or has claimed this member. */
+  /** The last cluster that has answered a survey, or has reported by a Claim RPC that it lists this member. */
   readonly cluster: KnownCluster | null;
-  /** The address under which another cluster has claimed this member; null if none has. */
+  /** The address under which another cluster lists this member, according to its Claim RPC; null if none was received. */
   readonly claimedAs: string | null;
-  /** A cluster that has lately sent Raft's messages to this address, and no claim yet. */
+  /** The id of a cluster that has recently sent Raft messages here, but not yet its membership in a Claim RPC. */
   readonly calledBy: string | null;
   /** The last answer of the platform. */
   readonly view: PlatformView | null;

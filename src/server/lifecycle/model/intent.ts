@@ -91,7 +91,7 @@ export interface NewCluster {
   readonly origin?: ClusterOrigin;
   /** The new cluster's id. Default: a random one. */
   readonly clusterId?: string;
-  /** For errors: the flags that must be the same at all members. */
+  /** The text that error messages use to name the flags which must be the same at all members. */
   readonly sharedFlags: string;
 }
 

@@ -69,8 +69,8 @@ function decideWithoutFiles(intent: ManualIntent, facts: Facts): Step {
 }
 
 /**
- * Returns the step into a cluster that lists this member; null if none is known. Each step checks its conditions again,
- * so a wrong choice fails safely.
+ * Returns the action that joins or rejoins a cluster which lists this member; null if none is known. The action checks
+ * its own preconditions again, so a wrong choice fails safely.
  */
 function stepToEnterListingCluster(intent: ManualIntent, { survey, recalled }: Facts): Step | null {
   if (survey === null) return { kind: "survey" };
@@ -82,7 +82,7 @@ function stepToEnterListingCluster(intent: ManualIntent, { survey, recalled }: F
     return recalled.cluster?.addresses.some(mayHaveFiles) ? waitStep("noLeader") : null;
   }
   const { cluster, id } = listing;
-  // The member may still run elsewhere: binding its port rules that out only on the machine that has its address.
+  // Refuse to start if this member is already running on another machine. A free local port does not rule that out.
   if (replicasAmong(survey.peers).some((peer) => peer.id === id && peer.clusterId === cluster.clusterId))
     return { kind: "refuse", why: "duplicate", listedId: id };
   if (intent.id !== null && intent.id !== id) return { kind: "refuse", why: "otherId", listedId: id };

@@ -58,7 +58,7 @@ export function ownPeerState(
   if (local.kind === "empty") return { kind: "empty" };
   const { log, replaces, forcedAt, clusterId } = local;
   if (local.standing === "pending") {
-    // Until the cluster record is updated, forced files count as data of their former cluster.
+    // Until a forced cluster is registered on the platform, report its files as a replica of the former cluster.
     return replaces && forcedAt
       ? minimalReplicaState(replaces, forcedAt)
       : { kind: "starting", hasFiles: true };
@@ -67,7 +67,8 @@ export function ownPeerState(
   if (!isInUse(local) || isUnrecorded || log === "unreadable") return { kind: "stopped" };
   if (log === "unread") return { kind: "starting", hasFiles: true };
   const holder = { ...log, refusedOrder: local.refusedOrder, formerClusters: local.formerClusters };
-  // A copy reports no members, so that surveys do not follow them to the original installation.
+  // Files copied from another installation report an empty membership. Otherwise peers would go on to survey the
+  // original's members.
   if (isFromOtherInstallation(intent, local))
     return { ...holder, mayVote: false, needsForce: true, members: [] };
   return needsOperator(local) ? { ...holder, mayVote: false, needsForce: true } : holder;
@@ -76,12 +77,16 @@ export function ownPeerState(
 /** The answer of a member that says nothing about its files. */
 export const UNKNOWN_PEER_STATE: PeerState = { kind: "starting", hasFiles: false };
 
-/** Returns what a member answers while it waits, or after a step has failed, for which `step` is null. */
+/**
+ * Returns the state that a waiting member reports to its peers' surveys. `step` is null if the member waits because an
+ * action has failed.
+ */
 export function peerStateWhileWaiting({ intent, local, survey }: Facts, step: WaitStep | null): PeerState {
   if (local.kind === "etcd") return UNKNOWN_PEER_STATE;
   if (step?.obstacle === "otherCluster") return { kind: "stopped" };
   if (intent.kind === "automatic") return ownPeerState(intent, local, survey?.view ?? null);
-  // Answer as an empty server, because a cluster sends a Claim only to a server that returns a status.
+  // Report an empty server. An existing cluster sends its membership (the Claim RPC) only to a server that answers
+  // Status.
   return step?.obstacle === "listening" || step?.obstacle === "called"
     ? { kind: "empty" }
     : UNKNOWN_PEER_STATE;

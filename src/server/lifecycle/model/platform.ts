@@ -31,7 +31,10 @@ export interface PlatformClusterRecord {
   readonly replaced: readonly string[];
   /** The last recovery order that was invalidated because this cluster had a leader. */
   readonly refused?: string;
-  /** The index of a committed configuration with several voters. A lone voter with an earlier one is an old copy. */
+  /**
+   * The log index of a committed configuration with several voters. A sole voter whose configuration is older must have
+   * been started from an old copy of its files.
+   */
   readonly grownAt?: number;
   /** The record's version for compare-and-swap. */
   readonly version: string;
@@ -94,7 +97,10 @@ export function numbersIn(text: string): readonly number[] {
   );
 }
 
-/** Returns a member's name in a recovery order. All members must agree on it, so one that no list has is named by its address. */
+/**
+ * Returns the name by which recovery orders refer to a member. All members must agree on it, so a member that is not in
+ * the configured peer list is named by its address.
+ */
 export function nameInOrder({ peers }: AutoJoin, wanted: readonly PeerName[], address: string): string {
   const ordinal = peers.ordinalOf(address);
   const peer = ordinal === null ? wanted.find((each) => each.address === address) : peers.at(ordinal);

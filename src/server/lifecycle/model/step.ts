@@ -16,16 +16,19 @@ export type Action =
   | RejoinStep
   /** Asks the leader at this address to add the member as a learner. */
   | { readonly kind: "apply"; readonly clusterId: string; readonly leader: string }
-  /** Bootstraps a cluster of one on a platform, with pending files. Existing files are set aside. */
+  /** Bootstraps a one-member cluster, which serves only after it is registered on the platform. Existing files are set aside. */
   | { readonly kind: "found"; readonly order: RecoveryOrder | null }
-  /** Enters the cluster of the pending files in the platform's cluster record. */
+  /** Registers this member's newly created cluster on the platform, as the only cluster that may serve. */
   | { readonly kind: "record" }
   /**
    * Forces a cluster of one from this member's files. Files copied from another installation take this member's
    * address, and their former peers are not asked.
    */
   | { readonly kind: "force"; readonly isCopy: boolean }
-  /** Records that the files must not run again, because the peer that has shown this may be down at the next start. */
+  /**
+   * Marks the member's files as permanently unusable. The mark is stored, because the peer that supplied the evidence
+   * may be down at the next start.
+   */
   | { readonly kind: "giveUp"; readonly standing: "removed" | "replaced" | "outdated" }
   /** Keeps the files from running until an operator acts, because another cluster, found at `address`, takes precedence. */
   | { readonly kind: "fence"; readonly why: "replaced" | "rival" | "claimed"; readonly address: string }

@@ -18,8 +18,8 @@ export interface Objection {
 }
 
 /**
- * Returns why a recovery order must not take effect, or null. Only without a platform does a restore or a fresh start
- * set the files of a minority aside.
+ * Returns why a recovery order must not take effect, or null. On a platform, a "restore" or "empty" order is also
+ * refused while any member has usable files.
  */
 export function objectionToOrder(
   order: RecoveryOrder,
@@ -54,7 +54,10 @@ export function objectionToOrder(
   return { kind: "betterData", why: `${best.name} has a more complete log` };
 }
 
-/** Returns whether a member has an entry of a leader that was elected after the order was advised. */
+/**
+ * Returns whether a member's log has a later term than the recovery order names. The cluster has then elected a leader
+ * since, which invalidates the order.
+ */
 export function hasTermAfterOrder({ last }: ReplicaState, { term }: RecoveryOrder): boolean {
   return (last.term ?? 0) > (term ?? Infinity);
 }
@@ -109,8 +112,8 @@ function remedyFor({ clusterId, members, survey, refused, leaderlessMs }: Decisi
   const voters = votersAmong(members);
   const size = 1 + Math.max(0, ...voters.map(({ ordinal }) => ordinal ?? 0));
   if (size > wantedSize) return { kind: "scale", size };
-  // The voters may be unknown, because members under repair or being forced do not report them. Then any unreachable
-  // member counts.
+  // Check whether the unreachable members could be a majority behind a partition. If no peer has reported the voters,
+  // as during a repair, assume so whenever any member is unreachable.
   const mayBeCutOff = voters.length === 0 ? lost.length > 0 : mayServeElsewhere(members);
   if (mayBeCutOff && leaderlessMs < PARTITION_MS) return null;
   return { kind: "force", clusterId, term, survivor: best.name, lost };

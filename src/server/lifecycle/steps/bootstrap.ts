@@ -53,7 +53,10 @@ import { EMPTY_ORIGIN, type NewCluster } from "../model/intent.ts";
 const STATUS_TIMEOUT_MS = 1000;
 const CREATE_TIMEOUT_MS = 10_000;
 const POLL_MS = 50;
-/** How often a server asks the other members while the one with the lowest id is absent. */
+/**
+ * While the lowest-id server, which coordinates the bootstrap, is absent, the other members are asked at this interval
+ * whether the cluster already runs.
+ */
 const SEARCH_MS = 500;
 const LOG_INTERVAL_MS = 5000;
 
@@ -64,7 +67,10 @@ const ALL_MEMBERS_NEEDED_ADVICE =
 /** Lets a bootstrapping server notice calls from an existing cluster, which takes precedence (facts/callers.ts). */
 interface ExistingClusterCalls {
   readonly handlers: Partial<Handlers<"KeyValueStore">>;
-  /** Returns whether a cluster has called. This server may then still accept a cluster id, but must not create one. */
+  /**
+   * Returns whether an existing cluster has contacted this server. The server may then still accept a new cluster's id
+   * from a peer, but must not generate one.
+   */
   readonly isHeld: () => boolean;
 }
 
@@ -167,7 +173,7 @@ class WaitingServer {
   /** A description of each missing member, as last logged. */
   #absent: readonly string[] = [];
   #searchAtMs = -Infinity;
-  /** Since when a running cluster lists this server, while the server with the lowest id is absent. */
+  /** When this server first saw a running cluster that lists it, while the bootstrap's coordinator (the lowest id) was absent. */
   #listedSinceMs: number | null = null;
   #advice: string = ALL_MEMBERS_NEEDED_ADVICE;
 
@@ -185,7 +191,8 @@ class WaitingServer {
       ...(token === null ? [] : [`token ${token}`]),
       ...(backup === null ? [] : [backup.name]),
       ...(bump === 0 ? [] : [`--bump-revision ${bump}`]),
-      // This text excludes release 0.1, which keeps the backup's token key and so would start with a different state.
+      // Release 0.1 keeps the backup's token key, and so would start with a different state. It does not add this text,
+      // so its settings mismatch and the bootstrap is refused.
       ...(backup?.state.auth.isEnabled === true ? ["new token key"] : []),
     ].join(", ");
     this.#cluster = cluster;
@@ -197,8 +204,9 @@ class WaitingServer {
   async untilCreated(stop: AbortSignal, clusterId: string): Promise<void> {
     const { id, system } = this.#server;
     const isLowest = this.#members[0]?.id === id;
-    // Other servers poll only the one with the lowest id, which runs only after it has sent the cluster id to all. Any
-    // other running peer may just have received the id a moment earlier.
+    // The server with the lowest id coordinates the bootstrap, and the others poll only that one. It starts last, so if
+    // it runs, this server has missed the cluster id. Any other running peer may just have received the id a moment
+    // earlier.
     const polled = isLowest ? this.#members.slice(1) : this.#members.slice(0, 1);
     let logAtMs = system.clock.nowMs();
     for (;;) {
@@ -228,8 +236,8 @@ class WaitingServer {
   }
 
   /**
-   * Rejects if a cluster runs without the server with the lowest id, and lists this server: it was added, or has lost its files. A first
-   * member is given the time in which the id may still arrive.
+   * Rejects if a running cluster already lists this server, which then was added later or has lost its files. An
+   * initial member first waits `CREATE_TIMEOUT_MS`, because the new cluster's id may still be on its way.
    */
   async #refuseIfListed(): Promise<void> {
     const { id, addresses } = this.#server;

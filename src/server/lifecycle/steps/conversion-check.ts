@@ -28,7 +28,7 @@ export interface CheckedDirectory {
   readonly logDirectory: string | null;
   /** Whether --force-new-cluster is set. */
   readonly isAlone: boolean;
-  /** Whether the flags admit only members with a certificate, or give them a secret. */
+  /** Whether the flags make members authenticate to each other, with certificates or a shared secret. */
   readonly provesMembers?: boolean;
 }
 
@@ -84,8 +84,8 @@ class ConversionCheck {
     } catch (error) {
       this.#findings.refusals.push(describeError(error));
     }
-    // A running etcd's database may lag its log until it stops, so skip that check. But 3.4 never records an entry that
-    // changed nothing.
+    // A running etcd's database may lag its WAL until it stops, so do not compare them then. etcd 3.4 is checked
+    // anyway: its database never records an entry that changed nothing, so stopping it would not close the gap.
     const isRunning = await isLocked(this.#databasePath);
     await this.#read("whether the database has every write of the log", async (etcd) => {
       if (!(isRunning && etcd.recordsEveryEntry)) etcd.requireWholeLog();

@@ -109,8 +109,8 @@ class ConvertingServer {
   }
 
   /**
-   * Converts the local data, and resolves to where etcd's files were set aside. Resolves to null if it is too late for
-   * that, and the data must come from the leader.
+   * Converts the local data, and resolves to where etcd's files were set aside. Resolves to null if the converted
+   * cluster has already started without this member, whose data must then come from the leader.
    */
   async #convertOwnData(): Promise<string | null> {
     const { fs, stateDirectory, id, secretPath } = this.#server;
@@ -157,7 +157,10 @@ class ConvertingServer {
     );
   }
 
-  /** Polls each other voter until it `isDone`. Rejects if one differs from this server. */
+  /**
+   * Polls the status of each other voter until `isDone` accepts it. Rejects if a voter has different members or data
+   * than this server.
+   */
   async #askVoters(
     what: string,
     isDone: (status: ServerStatus, member: Member) => Promise<boolean | "all">,

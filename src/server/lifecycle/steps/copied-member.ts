@@ -29,8 +29,8 @@ import { mayNeedLogin } from "./saved-users.ts";
 import { type TermPoll, pollTerms } from "./term-poll.ts";
 
 /**
- * How long a copy waits for all voters. Copies end at different entries, and if two older ones elected a leader, the
- * newest would diverge.
+ * How long a member that starts from copied files waits for all voters to report their log positions. Copies end at
+ * different entries, and if two older ones elected a leader, the newest would diverge.
  */
 const TERM_POLL_TIMEOUT_MS = 5000;
 const RETRY_MS = 100;
@@ -66,29 +66,33 @@ export async function startFromCopy(server: CopiedServer): Promise<boolean> {
   }
 }
 
-/** Resolves to the recovery candidate of a copy that only awaits the voters' answers; otherwise to null. */
+/**
+ * If the member's files are a copy that still awaits the term poll, resolves to the consistent checkpoint and log in
+ * them. Otherwise resolves to null.
+ */
 export async function pendingCopy(server: CopiedServer): Promise<RecoveryCandidate | null> {
   const copy = await findCopy(server.fs, server.files);
   return copy && findStartableCandidate(server, copy);
 }
 
 /**
- * Finds the copy's recovery candidate. Resolves to null if a truncation has lost synced entries, which only a forced
- * start accepts.
+ * Finds a consistent checkpoint and log in copied files. Resolves to null if a truncated log file has lost synced
+ * entries, which only --force-new-cluster accepts.
  */
 async function findStartableCandidate(
   { fs, files }: CopiedServer,
   copy: CopiedFiles,
 ): Promise<RecoveryCandidate | null> {
   const candidate = await findCandidateInCopy(fs, files, copy);
-  // Detecting a truncation relies on the log's padding, which is known only for releases that record an origin.
+  // A truncated log file is recognized by its size, which depends on how the release pads log files. That is unknown
+  // for older releases, whose end mark has no `origin`.
   if (copy.mark.origin === undefined) return candidate;
   return candidate?.isTruncated && endsBefore(candidate.last, copy.mark) ? null : candidate;
 }
 
 /**
- * Adopts the copy if the term poll has bounded what the original may have acknowledged. Resolves to whether it did. The
- * caller holds the lock.
+ * Makes the copied files the member's state, if the term poll has shown the last entry that the original member may
+ * have acknowledged. Resolves to whether it did. The caller holds the lock.
  */
 export async function adoptCopy(
   { fs, files, id }: CopiedServer,
@@ -118,8 +122,8 @@ async function awaitVoters(
   const keepAsking = async (): Promise<void> => {
     for (const endMs = clock.nowMs() + TERM_POLL_TIMEOUT_MS; ; await pause(clock, RETRY_MS)) {
       const poll = await pollTerms(server, clusterId, configuration);
-      // A majority's answer suffices only for a certain copy. Files whose attributes alone have changed may be a
-      // damaged original.
+      // Answers from a mere majority suffice only if the files are certainly a copy. If only their attributes have
+      // changed, they may be a damaged original, and all voters must answer.
       const majorityBound = copy.kind === "copy" ? poll.majorityBound : null;
       const isEnough = !poll.hasLeader && majorityBound !== null && !endsBefore(majorityBound, copy.mark);
       if (await adoptCopy(server, candidate, isEnough ? { ...poll, bound: majorityBound } : poll)) return;

@@ -10,7 +10,7 @@ import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.t
 import { saveUsers } from "../../../engine/storage/users-file.ts";
 import type { NewServer } from "./new-server.ts";
 
-/** Returns the field `users` of PeerCheck. */
+/** Encodes the users and roles for a CheckPeer response; "" if authentication is disabled. */
 export function encodeUsers(auth: AuthState): string {
   return auth.isEnabled ? JSON.stringify(authItems(auth)) : "";
 }

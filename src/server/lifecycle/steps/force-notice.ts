@@ -16,8 +16,8 @@ const STALE_NAME_MS = 35_000;
 const POLL_MS = 1000;
 
 /**
- * Opens the ports, which answer with `notice` until the member serves. A pod has a new IP address after each start, so with `mayBePod`
- * it also waits until its name leads here. Rejects as `serveWaiting`.
+ * Opens the ports to tell peers that this member is forcing a new cluster. A pod has a new IP address after each start,
+ * so with `mayBePod` this also waits until its DNS name leads here. Rejects like `serveWaiting`.
  */
 export async function announceForce(
   server: NewServer & MemberProcess,

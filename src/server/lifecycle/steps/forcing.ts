@@ -34,7 +34,10 @@ interface SurvivingServer extends SurveyDependencies, StateLocation {
   readonly log: Logger;
 }
 
-/** Shows `notice` to the other members, with its later changes. */
+/**
+ * Lets the other members read `notice`, which says that this member is forcing a new cluster. They also see later
+ * changes to the object.
+ */
 export type ForceAnnouncer = (former: FormerCluster, notice: ForceNotice) => Promise<void>;
 
 /**
@@ -60,8 +63,8 @@ export async function forceNewCluster(
 }
 
 /**
- * Forces a new cluster for a recovery order. On a platform the files stay pending until they win the cluster record.
- * Rejects with RaftKvError.
+ * Forces a new cluster for a recovery order. On a platform, the new cluster may serve only after it is registered
+ * there. Rejects with RaftKvError.
  */
 export async function forceByOrder(
   server: SurvivingServer,

@@ -1,4 +1,7 @@
-/** The steps that only save what a member has found out. A member that serves can take them, too. */
+/**
+ * Stores the decisions that change no data: to abandon the files, to stop for another cluster, or to invalidate a
+ * recovery order. A serving member can make them too.
+ */
 import { RaftKvError, nullIfExpected } from "../../../base/errors.ts";
 import { saveCommand } from "../../../health/command-text.ts";
 import { replaceFile } from "../../../engine/storage/fs/durable-files.ts";
@@ -13,8 +16,8 @@ import type { Action } from "../model/step.ts";
 export type MarkStep = Extract<Action, { kind: "giveUp" | "fence" | "refuseOrder" }>;
 
 /**
- * Stores the step's result. After "fence", rejects with why the member stops. A lost race for the cluster record shows
- * only at its next read.
+ * Stores a decision in a marker file or in the platform's cluster record. For "fence", then rejects with the reason why
+ * the member stops. A failed compare-and-swap of the record is not reported: the next read reveals it.
  */
 export async function saveMark(place: StateLocation, step: MarkStep, facts: Facts): Promise<void> {
   const { fs, stateDirectory } = place;

@@ -50,7 +50,7 @@ export interface NewServer extends TlsPorts {
   readonly openPorts?: OpenPorts;
   /** The process's event journal. If absent, no events are recorded. */
   readonly journal?: Pick<Journal, "keep" | "events">;
-  /** Decides who may call while the port is held. Absent: there are no users. */
+  /** The users against which calls are authorized until the files exist. If absent, authentication is disabled. */
   readonly authority?: Authority;
   /** Settings for the calls that are answered before the files exist. */
   readonly options?: PortPolicy &
@@ -85,7 +85,10 @@ export async function whileHoldingPort<T>(
   }
 }
 
-/** Opens the ports unless they are open, and answers on them as `whileHoldingPort` does, until another server takes them over. */
+/**
+ * Opens the ports if necessary, and serves only `handlers` and health checks on them, until the next stage of the start
+ * replaces them.
+ */
 export async function serveWaiting(
   newServer: NewServer,
   ports: OpenPorts,
@@ -142,8 +145,8 @@ export async function serveWaiting(
 }
 
 /**
- * Returns a waiting member's HTTP handler. Where the JSON API is disabled, only Status gets through: other calls would
- * be held, and served later.
+ * Returns the HTTP handler of a member that has no files yet. Where the JSON API is disabled, only Status is accepted,
+ * because other JSON calls would be queued and then served after the start.
  */
 function waitingHttp({ options }: NewServer, at: ClientPort, server: () => RpcServer): HttpHandler {
   const serviceWith = (servesJson: boolean): HttpHandler =>
@@ -176,8 +179,8 @@ export async function checkDisk({ fs, stateDirectory, id }: NewServer): Promise<
 }
 
 /**
- * Returns whether a server has long member ids, or can have them once it is created. If one of the first members runs an earlier
- * release, all use small ids, so that their answers agree.
+ * Returns whether a server uses 64-bit, etcd-style member ids, or will support them once it is created. If an initial
+ * member runs an older release, all use the server id plus one, so that their answers agree.
  */
 export function usesLongIds({ clusterId, longIds, supportedVersion }: ServerStatus): boolean {
   return clusterId === "" ? reportedVersion(supportedVersion) >= LONG_IDS_VERSION : Boolean(longIds);

@@ -43,11 +43,14 @@ export interface FullDiskFollower {
   readonly askOtherVoters: () => Promise<readonly (OtherVoter | null)[]>;
   /** Resolves to whether every value of the leader's checkpoint was read, and is intact. */
   readonly isLeaderIntact: () => Promise<boolean>;
-  /** Called with each new reason for which the member keeps its files. */
+  /** Called whenever the reason changes why the member cannot discard its files to make space for the snapshot. */
   readonly onObstacle: (reason: string) => void;
 }
 
-/** Resolves to true when the member should give up its files, and to false after `stop`. */
+/**
+ * Resolves to true when the member should discard its files to make space for the leader's snapshot, and to false after
+ * `stop`.
+ */
 export async function waitUntilSnapshotCannotFit(
   follower: FullDiskFollower,
   stop: AbortSignal,
@@ -62,8 +65,8 @@ export async function waitUntilSnapshotCannotFit(
     if (stuck === null || stuck.index !== index) stuck = { index, sinceMs: clock.nowMs() };
     if (clock.nowMs() < stuck.sinceMs + STUCK_TIMEOUT_MS) continue;
     const others = await follower.askOtherVoters();
-    // Take the snapshot's size from the leader's status: it keeps its log for a follower with a full disk, so it may
-    // never offer the snapshot.
+    // Take the snapshot's size from the leader's status. The leader retains its log for a follower with a full disk, so
+    // it may never try to send the snapshot.
     const { snapshotIndex = 0, snapshotBytes } = others.find((other) => other?.role === "leader") ?? {};
     if (snapshotBytes === undefined || snapshotIndex <= follower.appliedIndex()) continue;
     const neededBytes = bytesToInstall(snapshotBytes);

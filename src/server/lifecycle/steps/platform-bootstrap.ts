@@ -18,7 +18,10 @@ import { createOrLeaveNothing } from "./bootstrap.ts";
 import { type NewServer, checkDisk } from "./new-server.ts";
 import { logRestored, openBackup } from "./restoring.ts";
 
-/** Creates the pending files of a cluster of one. `inEmptyDirectory` sets existing files aside, and calls its argument. */
+/**
+ * Creates the files of a one-member cluster, which may serve only after it is registered on the platform.
+ * `inEmptyDirectory` sets existing files aside, and then calls its argument.
+ */
 export async function bootstrapAlone(
   server: NewServer & MemberProcess,
   { address }: PeerName,
@@ -58,8 +61,8 @@ export async function bootstrapAlone(
 }
 
 /**
- * Enters the pending files' cluster in the cluster record. Rejects with RaftKvError if the record has changed, or the
- * outcome is unknown.
+ * Registers this member's new cluster in the platform's cluster record, by compare-and-swap. Rejects with RaftKvError
+ * if the record has changed, or the outcome is unknown.
  */
 export async function recordCluster(
   server: NewServer & MemberProcess,

@@ -57,7 +57,10 @@ import { pollTerms } from "./term-poll.ts";
 const STATUS_TIMEOUT_MS = 2000;
 /** The pause between two attempts doubles, because each may read the logs of all members. */
 const BACKOFF: Backoff = { firstMs: 250, maxMs: 4000 };
-/** The search for a leader is short, because there may be none until the next attempt has rebuilt this member. */
+/**
+ * The timeout for finding a leader to rejoin through. It is short, because the cluster may be unable to elect one until
+ * a later attempt has repaired this member's files.
+ */
 const FIND_LEADER_MS = 2000;
 const RETIRED_MESSAGE =
   "the files of this member are retired. It rejoins as soon as a majority of the voters runs without it: start all members";
@@ -69,7 +72,7 @@ const RECOVERY_ORDER_ADVICE = "run the command that the members log when they ha
 export interface DamagedServer extends NewServer {
   readonly files: ServerFiles;
   readonly process: MemberProcess;
-  /** Called after each attempt that the other members could not complete. */
+  /** Called after each repair attempt for which the other members could not supply the data. */
   readonly onWaiting?: () => void;
 }
 
@@ -96,7 +99,8 @@ export async function rebuild(server: DamagedServer): Promise<boolean> {
   try {
     const damaged = await readDamagedFile(fs, damage.path);
     let left: StorageDamage | null = damage;
-    // Skip `cutLostEnd` for a copy: its end mark may name entries that no member has, so it would abstain for ever.
+    // Do not truncate the log of copied files. Their recorded log end may name entries that no member has, and the
+    // member would abstain for ever while it waits for those.
     const cuts = (await pendingCopy(server)) === null ? [cutLostEnd] : [];
     for (const repair of [correctStateFile, restoreStateFile, ...cuts])
       if (left !== null && (await repair(fs, files))) left = await findDamage(fs, files, id);

@@ -219,7 +219,10 @@ function joinsAsLearner({ id, options }: NewServer, members: Configuration): boo
   return options?.intent.kind === "automatic" && memberOf(members, id)?.voter !== true;
 }
 
-/** Checks that every voter was asked, and that the server is still a member. */
+/**
+ * Throws unless the voters given by --peers (`named`) include all actual voters, this server is still a member, and
+ * there are at least three voters.
+ */
 function checkVoters(id: MemberId, configuration: Configuration, named: Configuration): void {
   const voters = configuration.filter(({ voter }) => voter);
   const missing = voters.find((voter) => memberOf(named, voter.id) === null);
@@ -238,7 +241,10 @@ function checkVoterCount(id: MemberId, voters: number): void {
   );
 }
 
-/** Returns a NoFilesError, so that next-step.ts adds another way to recover to its message. */
+/**
+ * Returns the error for a rejoin without enough voters. It is a NoFilesError, so that next-step.ts appends advice on
+ * other ways to recover.
+ */
 function tooFewVoters(id: MemberId, why: string): RaftKvError {
   return new NoFilesError(refusal(id, why).message);
 }

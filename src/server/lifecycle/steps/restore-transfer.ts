@@ -15,7 +15,7 @@ const POLL_MS = 2000;
 const RETRY_MS = 15_000;
 
 export interface RestoreSender {
-  /** The peer port of the first member. */
+  /** The peer address of the member that restores the backup, which is the one with ordinal 0. */
   readonly address: string;
   readonly dialer: Dialer;
   /** The recovery order that this backup is for, so that a leftover sender cannot answer a later order with the wrong backup. */
@@ -97,7 +97,10 @@ export class RestoreReceiver {
     });
   }
 
-  /** Deletes a backup for any other order, and expects no new one. */
+  /**
+   * Keeps a received backup only if it is for the recovery order `order`. Otherwise deletes it, and accepts no further
+   * transfer.
+   */
   keepOnly(order: string): Promise<void> {
     return this.expect(order === this.#order ? order : "");
   }

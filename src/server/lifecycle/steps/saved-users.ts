@@ -66,7 +66,10 @@ function usersBeforeReplay({ hardState, snapshot, log, committed }: RecoveredSto
   return isUncertain ? null : (snapshot?.state.auth ?? new AuthState());
 }
 
-/** Resolves to whether a member with damaged files admits only members: authentication is enabled, or may be. */
+/**
+ * Resolves to whether authentication is, or may be, enabled in the cluster. A member with damaged files then accepts
+ * calls only from other members.
+ */
 export async function mayNeedLogin(
   { fs, stateDirectory, authenticator }: NewServer,
   { clusterId, log, snapshotHasUsers }: RecoverableState,

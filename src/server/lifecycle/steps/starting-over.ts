@@ -73,8 +73,8 @@ async function giveUpFiles(
 ): Promise<void> {
   const { id, stateDirectory, listening } = process.options;
   const files = serverFiles(stateDirectory, id);
-  // Delete segments when a write finds the disk full. No write comes before the peers have passed the checks, and after
-  // a crash a missing segment counts as damage.
+  // If a write finds the disk full, delete segment files to make space. That is safe: the first write comes after the
+  // peers' data was verified, and after a crash a missing segment is detected as damage.
   const fs = retryingFileSystem(plainFs, async (error) => {
     const name = (await plainFs.listDirectory(files.directory))?.find(isValueFile);
     if (name === undefined) throw error;

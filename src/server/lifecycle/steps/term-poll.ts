@@ -27,7 +27,10 @@ import { type SurveyAnswer, takeSurvey } from "../facts/survey.ts";
 import { replicasAmong } from "../model/facts.ts";
 
 const ANSWER_TIMEOUT_MS = 2000;
-/** The uptime after which a voter counts as running. Before that, the unreachable voters may just be starting with it. */
+/**
+ * The minimum uptime for a voter to count towards a running majority. If it has only just started, the unreachable
+ * voters may be starting too, and are worth waiting for.
+ */
 const STARTING_MS = 1000;
 
 export interface TermPoll {
