@@ -3,7 +3,10 @@
  * behind stays. The seed decides whether a call has to connect first, and how many turns and microtasks pass between a step and its fault.
  */
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
+import { defined } from "../../../src/base/assert.ts";
 import { Random } from "../../../src/base/random.ts";
+import { PROBE_TIMEOUT } from "../../../src/client-core/endpoint-picker.ts";
+import { CHECK_MS } from "../../../src/client-core/silence.ts";
 import { connect, KvError } from "../../../src/sdk/index.ts";
 import { CALLS, type Scene } from "./calls.ts";
 import { FrameRelay } from "./frame-relay.ts";
@@ -30,7 +33,11 @@ const FAULTS: readonly Fault[] = [
   { member: "down", program: "close" },
 ];
 const INTERRUPTED: ReadonlySet<string> = new Set(["aborted", "closed", "unknownOutcome", "lockLost"]);
-const PATIENCE_MS = 40_000;
+/**
+ * On a busy machine, the client's probe timeout doubles up to its maximum. Connecting then takes up to two such timeouts, noticing the
+ * silence one, and connecting again two. One more is for the call itself.
+ */
+const PATIENCE_MS = 6 * defined(PROBE_TIMEOUT.maxMs, "the probe timeout has a maximum");
 /** How long the client tries to revoke a lease that it gives up. */
 const REVOKE_MS = 2000;
 const CASES_AT_ONCE = 100;
@@ -61,9 +68,12 @@ async function expectNone(when: string, find: () => readonly string[]): Promise<
   }
 }
 
+/** Settles as `work` does, or rejects if it hangs. Time is summed per check, as in the client, so that a stall of this process does not count. */
 async function settled(what: string, work: Promise<unknown>): Promise<void> {
-  const late = sleep(PATIENCE_MS, null, { ref: false });
-  await Promise.race([work, late.then(() => Promise.reject(new Error(`${what} hangs`)))]);
+  const done = work.then(() => true);
+  for (let waitedMs = 0; waitedMs < PATIENCE_MS; waitedMs += CHECK_MS)
+    if (await Promise.race([done, sleep(CHECK_MS, false, { ref: false })])) return;
+  throw new Error(`${what} hangs`);
 }
 
 /** Makes the call, and strikes at its step. Resolves to the number of steps. */
