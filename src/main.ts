@@ -17,7 +17,7 @@ import { hasOption } from "./cli/has-option.ts";
 /** The pause before a restart. It lets the log flush, and keeps recurring damage from causing a busy loop. */
 const RESTART_PAUSE_MS = 500;
 const UNSAFE_STOP_MESSAGE = "stopping because it is not safe to continue";
-const NO_JIT =
+const NO_JIT_WARNING =
   "executable memory is forbidden, as by systemd's MemoryDenyWriteExecute=yes. That triples the CPU time, because no code is compiled: remove the setting";
 
 // main is a function because a compiled executable may not be able to await at the top level of a module.
@@ -54,7 +54,7 @@ async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
   exitOnBugs((error) => logFatal(log, "stopping because of a bug", error));
   const socketName = process.env["NOTIFY_SOCKET"];
   const notifySocket = takeNotifySocket();
-  if (lacksJit()) log.warn(NO_JIT);
+  if (lacksJit()) log.warn(NO_JIT_WARNING);
   const signal = firstSignal();
   let running;
   try {

@@ -35,7 +35,7 @@ export class Members {
   readonly #machine: Pick<StateReader, "clusterInfo">;
   readonly #addresses: Addresses;
   readonly #schemes: Schemes;
-  readonly #own: Partial<Description>;
+  readonly #configuredDescription: Partial<Description>;
   #lastChange: Promise<unknown> = Promise.resolve();
 
   /** Without a name in `own`, servers are named after their ids. Without URLs, clients use the same port as peers. */
@@ -52,7 +52,7 @@ export class Members {
     this.#node = node;
     this.#machine = machine;
     this.#addresses = addresses;
-    this.#own = own;
+    this.#configuredDescription = own;
   }
 
   /** Returns all members. This server describes itself correctly before it has published anything. */
@@ -161,7 +161,7 @@ export class Members {
     // The recorded URLs may be stale: address and URLs change in separate entries, and a leader can fail between them.
     const areCurrent = peerAddressOf(peerUrls) === this.#addresses.advertised(member);
     return {
-      ...(this.#own.name === undefined ? this.#defaultDescription(member) : UNSTARTED),
+      ...(this.#configuredDescription.name === undefined ? this.#defaultDescription(member) : UNSTARTED),
       ...published,
       peerUrls: areCurrent ? peerUrls : [this.#urlOf(member)],
       isLearner: isLearner && !member.voter,
@@ -178,7 +178,7 @@ export class Members {
   }
 
   #ownDescription(self: Member): Description {
-    return { ...this.#defaultDescription(self), ...this.#own };
+    return { ...this.#defaultDescription(self), ...this.#configuredDescription };
   }
 
   #defaultDescription(member: Member): Description {

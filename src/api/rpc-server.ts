@@ -45,10 +45,10 @@ export type Handlers<S extends ServiceName> = {
     : never;
 };
 
-const URGENT = pathsWhere(isUrgent);
+const URGENT_PATHS = pathsWhere(isUrgent);
 
-const NATIVE = pathsWhere(({ isNative }) => isNative);
-const PROBES = pathsWhere(
+const NATIVE_PATHS = pathsWhere(({ isNative }) => isNative);
+const HEALTH_CHECK_PATHS = pathsWhere(
   ({ isNative, name, service }) => (isNative && name === "Status") || service === "Health",
 );
 
@@ -68,7 +68,7 @@ const MESSAGE_SLACK_BYTES = 512 * 1024;
 const CLOSE_GRACE_MS = 500;
 
 /** How long `drain` waits for unary calls. A frontend kills a server that has not ended 3 s after SIGTERM. */
-const DRAIN_MS = 1500;
+const DRAIN_TIMEOUT_MS = 1500;
 
 /** The shorter grace period after `drain`, when only final responses and errors remain to be sent. */
 const DRAINED_GRACE_MS = 100;
@@ -149,14 +149,14 @@ export class RpcServer {
       ...(observe === undefined ? {} : { observe }),
       ...(onDropped === undefined ? {} : { onDropped }),
       turns: this.queue,
-      isUrgent: (path) => URGENT.has(path),
+      isUrgent: (path) => URGENT_PATHS.has(path),
       callerOf,
       methods: this.#methods,
       http: http ?? (() => new Response(null, { status: 404 })),
       // Enough for the largest message in base64.
       maxBodyBytes: 2 * (maxRequestBytes + MESSAGE_SLACK_BYTES),
       maxMessageBytes: (path) => {
-        if (!NATIVE.has(path)) return maxRequestBytes + MESSAGE_SLACK_BYTES;
+        if (!NATIVE_PATHS.has(path)) return maxRequestBytes + MESSAGE_SLACK_BYTES;
         return METHODS.get(path)?.peer === "commands"
           ? MAX_RAISED_REQUEST_BYTES + MAX_MESSAGE_BYTES
           : MAX_MESSAGE_BYTES;
@@ -201,7 +201,7 @@ export class RpcServer {
   /** Sends clients elsewhere, and resolves when their calls in flight are answered. Other servers are served until `close`. */
   drain(): Promise<void> {
     this.#graceMs = DRAINED_GRACE_MS;
-    return this.#server.drain(CLOSE_GRACE_MS, DRAIN_MS);
+    return this.#server.drain(CLOSE_GRACE_MS, DRAIN_TIMEOUT_MS);
   }
 
   /** Refuses new calls, lets calls in flight end for a moment, then cuts them off. */
@@ -215,5 +215,5 @@ function callerOf(path: string): CallerClass {
   // Only Raft calls may use the connection slots reserved for members. Other peer calls may need no credentials, so
   // anybody could fill those slots.
   if (row?.rights === "raft") return "member";
-  return row?.peer !== undefined || PROBES.has(path) ? "probe" : "client";
+  return row?.peer !== undefined || HEALTH_CHECK_PATHS.has(path) ? "probe" : "client";
 }

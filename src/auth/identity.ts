@@ -126,7 +126,7 @@ export class Authenticator {
     secret: SecretProofs = new ClusterSecret(secretPath),
   ) {
     this.dialer = dialer;
-    this.asServer = dialer.with((address) => this.#claim(address, "server"));
+    this.asServer = dialer.with((address) => this.#actAsMetadata(address, "server"));
     this.secret = secret;
     this.#ownCertificate = ownCertificate;
     this.#anonymousMetadata = [[ACT_AS_HEADER, distrustsClients ? UNTRUSTED_CLIENT : "anonymous"]];
@@ -199,14 +199,14 @@ export class Authenticator {
     const token = tokenOf(call);
     const tokens: Metadata = token === null ? NO_METADATA : [["token", token]];
     if (named.kind === "user")
-      return (address) => [...this.#claim(address, `${AS_USER}${named.name}`), ...tokens];
+      return (address) => [...this.#actAsMetadata(address, `${AS_USER}${named.name}`), ...tokens];
     if (isUntrustedClient(call)) return () => [[ACT_AS_HEADER, UNTRUSTED_CLIENT], ...tokens];
     // With TLS, mark the call as unauthenticated, or the receiver could mistake this process's certificate for the
     // client's.
     return this.dialer.tls !== null ? () => [...this.#anonymousMetadata, ...tokens] : () => tokens;
   }
 
-  #claim(address: string, who: string): Metadata {
+  #actAsMetadata(address: string, who: string): Metadata {
     return [[ACT_AS_HEADER, who], ...this.#proofMetadata(address)];
   }
 

@@ -11,7 +11,7 @@ export class KnownUsers {
   readonly #save: (auth: AuthState) => Promise<void>;
   #saved: AuthState;
   #saving = Promise.resolve();
-  #borrowed: AuthState | null = null;
+  #peerUsers: AuthState | null = null;
   #fallback: AuthState | null = null;
 
   /** `saved` are the users from before the restart. `save` replaces them durably, and never rejects. */
@@ -24,7 +24,7 @@ export class KnownUsers {
   /** The users against which calls are checked. */
   get auth(): AuthState {
     const { own } = this;
-    if (this.#borrowed !== null && this.#borrowed.revision > own.revision) return this.#borrowed;
+    if (this.#peerUsers !== null && this.#peerUsers.revision > own.revision) return this.#peerUsers;
     return this.#fallback === null || own.isEnabled ? own : this.#fallback;
   }
 
@@ -43,12 +43,12 @@ export class KnownUsers {
    * than this server's. Otherwise `fallback` applies while this server has authentication disabled.
    */
   borrow(users: AuthState | null, fallback: AuthState | null): void {
-    this.#borrowed = users;
+    this.#peerUsers = users;
     this.#fallback = fallback;
   }
 
   /** Saves the users if the entries just applied have changed them. */
-  applied(): void {
+  saveIfChanged(): void {
     const { auth } = this.#machine;
     if (auth.revision <= this.#saved.revision) return;
     this.#saved = auth;
@@ -63,7 +63,7 @@ export class KnownUsers {
   }
 
   /** Resolves when all changes that this server has applied are saved. */
-  saved(): Promise<void> {
+  whenSaved(): Promise<void> {
     return this.#saving;
   }
 }

@@ -29,9 +29,9 @@ const DUMMY_HASH = "/bzvZMrClYFE5PReJmsbCO.924vh9Vdy.oAYF.9JKIzGuG57WYrna";
 const FAILED_LOGIN_DELAY_MS = 1000;
 /** Limits on queued password hashes, per address and in total. They only bound memory: client deadlines bound the wait. */
 const MAX_HASHES_OF_ADDRESS = 10_000;
-const MAX_HASHES = 50_000;
+const MAX_QUEUED_HASHES = 50_000;
 /** The limit on queued login attempts for one user from one address. */
-const MAX_ATTEMPTS = 5;
+const MAX_QUEUED_ATTEMPTS = 5;
 /** Bypass the password cache once this many addresses try one user. One machine can have millions of addresses to guess from. */
 const MAX_GUESSING_ADDRESSES = 10;
 const MAX_CACHED_PASSWORDS = 10_000;
@@ -99,7 +99,7 @@ export class Passwords {
   readonly #attempts = new Map<ByteString, Queues>();
   readonly #hashesOfAddress = new Queues(MAX_HASHES_OF_ADDRESS);
   /** The global queue. It holds at most one hash per address, which makes the order round-robin. */
-  readonly #hashes = new Queues(MAX_HASHES);
+  readonly #hashQueue = new Queues(MAX_QUEUED_HASHES);
   #waitingHashes = 0;
   /** The cache of verified passwords: maps a stored password hash to a fast HMAC of the password. */
   readonly #verifiedPasswords = new Map<string, string>();
@@ -168,7 +168,7 @@ export class Passwords {
 
   /** Queues `verify` behind earlier attempts for this user and address, with a delay after each failure. */
   #check(user: ByteString, address: string, verify: () => Promise<boolean>): Promise<boolean> {
-    const attempts = this.#attempts.get(user) ?? new Queues(MAX_ATTEMPTS);
+    const attempts = this.#attempts.get(user) ?? new Queues(MAX_QUEUED_ATTEMPTS);
     this.#attempts.set(user, attempts);
     return new Promise((resolve) => {
       const attempt = async (): Promise<void> => {
@@ -183,10 +183,10 @@ export class Passwords {
   }
 
   async #enqueueHash<R>(address: string, hash: () => Promise<R>): Promise<R> {
-    if (this.#waitingHashes >= MAX_HASHES) throw etcdError("too many requests");
+    if (this.#waitingHashes >= MAX_QUEUED_HASHES) throw etcdError("too many requests");
     this.#waitingHashes += 1;
     try {
-      return await this.#hashesOfAddress.run(address, () => this.#hashes.run("", hash));
+      return await this.#hashesOfAddress.run(address, () => this.#hashQueue.run("", hash));
     } finally {
       this.#waitingHashes -= 1;
     }

@@ -23,7 +23,7 @@ import type { KeyAccess } from "../net/requests/request-format.ts";
 import { METHODS } from "../net/methods.ts";
 import { type RequiredPermission, permissionsOfOperation } from "../engine/kv/auth/required-permissions.ts";
 import { declarationOf } from "../engine/kv/commands/declarations.ts";
-import { etcdError, STALE_USERS } from "../net/wire/etcd-errors.ts";
+import { etcdError, STALE_USERS_ERROR_TEXT } from "../net/wire/etcd-errors.ts";
 import { servesOnlyRoot } from "./stale-users.ts";
 
 /** Returns the permissions that a call by this user requires. Evaluated once the store is up to date. */
@@ -106,7 +106,7 @@ export class Authorizer {
   refusalOf(holder: AuthorizedCaller, needs: RequiredPermissions): GrpcError | null {
     const verdict = this.#verdictOn(holder, needs);
     if (verdict === "permitted") return null;
-    if (verdict === "stale") return etcdError(STALE_USERS);
+    if (verdict === "stale") return etcdError(STALE_USERS_ERROR_TEXT);
     const { call, identity } = holder;
     // A call that began before authentication was enabled was never identified. It may have a certificate or the
     // secret.
@@ -153,7 +153,7 @@ export class Authorizer {
     const identity = identityOf(call);
     const user = identity.kind === "user" ? identity.name : NOBODY;
     if (!auth.isEnabled || identity.kind === "server" || auth.isRoot(user)) return FULL_VISIBILITY;
-    if (this.#isOnlyForRoot) throw etcdError(STALE_USERS);
+    if (this.#isOnlyForRoot) throw etcdError(STALE_USERS_ERROR_TEXT);
     if (auth.permits(user, "read", range)) return { ranges: null, hasAddresses: false };
     const ranges = [...(auth.users.get(user)?.roles ?? [])]
       .flatMap((role) => auth.roles.get(role) ?? [])
@@ -189,7 +189,7 @@ export class Authorizer {
 
   /** Whether this server has begun without data and is still behind. It may have keys from before authentication was enabled. */
   get isCatchingUp(): boolean {
-    this.#noteProgress();
+    this.#updateCatchingUp();
     return this.#isCatchingUp;
   }
 
@@ -206,7 +206,7 @@ export class Authorizer {
 
   /** Called when entries were applied, before watches get their changes. */
   applied(): void {
-    this.#noteProgress();
+    this.#updateCatchingUp();
     if (this.#notifiedAuth === this.#users.auth && this.#wasOnlyForRoot === this.#isOnlyForRoot) return;
     this.#wasOnlyForRoot = this.#isOnlyForRoot;
     this.#notifiedAuth = this.#users.auth;
@@ -219,7 +219,7 @@ export class Authorizer {
     return identity.kind === "server" && this.isEnabled ? "root" : NOBODY;
   }
 
-  #noteProgress(): void {
+  #updateCatchingUp(): void {
     if (!this.#isCatchingUp) return;
     const { abstains, commitIndex } = this.#node.status();
     this.#isCatchingUp = abstains || this.#machine.appliedIndex < commitIndex;

@@ -18,7 +18,7 @@ import type { JwtKeys } from "./jwt.ts";
 const TOKEN_CACHE_SIZE = 1024;
 
 /** The tolerated clock skew: how far in the future a token's issue time may lie. */
-const MAX_AHEAD_MS = 60_000;
+const MAX_CLOCK_SKEW_MS = 60_000;
 
 interface TokenState {
   readonly auth: AuthState;
@@ -29,7 +29,7 @@ interface TokenState {
 /** The revision of the store and the time at a login. */
 type Login = readonly [revision: number, timeMs: number];
 
-interface Claim {
+interface TokenClaims {
   readonly user: ByteString;
   /** The auth revision in the token. A password change after this revision invalidates the token. */
   readonly revision: number;
@@ -56,7 +56,7 @@ export class Tokens {
   readonly #lifetimeMs: number;
   readonly #options: TokenOptions;
   /** The cache of tokens that were verified against `#key`. */
-  readonly #verifiedTokens = new Map<string, Claim>();
+  readonly #verifiedTokens = new Map<string, TokenClaims>();
   /** The cache size that triggers the next eviction. */
   #evictionThreshold = TOKEN_CACHE_SIZE;
   #key: string | null = null;
@@ -103,7 +103,7 @@ export class Tokens {
     if (claim === null || passwordRevision === undefined || claim.expiresMs <= nowMs)
       throw etcdError("invalid auth token");
     const aheadMs = (claim.issuedMs ?? claim.expiresMs - this.#lifetimeMs) - nowMs;
-    if (aheadMs > MAX_AHEAD_MS || wasClockSetBack(claim, this.#machine)) claim.isRefused = true;
+    if (aheadMs > MAX_CLOCK_SKEW_MS || wasClockSetBack(claim, this.#machine)) claim.isRefused = true;
     if (claim.isRefused === true) throw etcdError("invalid auth token");
     if (aheadMs > 0) [claim.issuedMs, claim.expiresMs] = [nowMs, claim.expiresMs - aheadMs];
     // External JWT issuers use the current auth revision, which can be later than the password's revision.
@@ -119,7 +119,7 @@ export class Tokens {
     return claim.user;
   }
 
-  #check(token: string, key: string): Claim | null {
+  #check(token: string, key: string): TokenClaims | null {
     const { jwt } = this.#options;
     const claim = jwt === undefined ? claimOfNativeToken(token, key) : claimOfJwt(jwt, token, key);
     if (claim === null) return null;
@@ -139,7 +139,7 @@ export class Tokens {
 }
 
 /** Returns whether revisions after the login show that the clocks were set back. Unlike `isRefused`, that survives a restart. */
-function wasClockSetBack(claim: Claim, { store }: TokenState): boolean {
+function wasClockSetBack(claim: TokenClaims, { store }: TokenState): boolean {
   if (claim.login === null || store === undefined) return false;
   const [revision, timeMs] = claim.login;
   if ((store.stamps.stepBack?.[0] ?? 0) > revision) return true;
@@ -147,7 +147,7 @@ function wasClockSetBack(claim: Claim, { store }: TokenState): boolean {
   claim.isCompared = true;
   try {
     const next = store.stamps.at(Math.max(revision + 1, store.compactedRevision));
-    return next !== null && next.timeMs < timeMs - MAX_AHEAD_MS;
+    return next !== null && next.timeMs < timeMs - MAX_CLOCK_SKEW_MS;
   } catch (error) {
     // If the revision's timestamp is unreadable, reject the token. The client can log in again, which does not read it.
     if (error instanceof DamagedValue) return true;
@@ -159,7 +159,7 @@ function loginOf(revision: unknown, timeMs: number | null): Login | null {
   return typeof revision === "number" && timeMs !== null ? [revision, timeMs] : null;
 }
 
-function claimOfNativeToken(token: string, key: string): Claim | null {
+function claimOfNativeToken(token: string, key: string): TokenClaims | null {
   const [content = "", signature = "", ...more] = token.split(".");
   const expected = Buffer.from(signatureOf(content, key));
   const given = Buffer.from(signature);
@@ -169,7 +169,7 @@ function claimOfNativeToken(token: string, key: string): Claim | null {
 
 function signedJwt(
   { sign }: JwtKeys,
-  { user, revision, expiresMs, issuedMs, login }: Claim,
+  { user, revision, expiresMs, issuedMs, login }: TokenClaims,
   key: string,
 ): string {
   if (sign === null)
@@ -183,7 +183,7 @@ function signedJwt(
   return sign({ username, revision, exp, issuedMs, after: login?.[0], cluster: clusterClaimOf(key) });
 }
 
-function claimOfJwt(jwt: JwtKeys, token: string, key: string): Claim | null {
+function claimOfJwt(jwt: JwtKeys, token: string, key: string): TokenClaims | null {
   const {
     username,
     revision,
@@ -212,7 +212,7 @@ function signatureOf(content: string, key: string): string {
   return createHmac("sha256", key).update(content).digest("base64url");
 }
 
-function decodeClaim(bytes: Buffer): Claim {
+function decodeClaim(bytes: Buffer): TokenClaims {
   const cursor = new MessageCursor(bytes);
   let [user, revision, expiresMs] = ["", 0, 0];
   let issuedMs: number | null = null;

@@ -28,7 +28,7 @@ import {
 } from "../engine/storage/values/segment-reading.ts";
 
 const BLOCK_BYTES = 512;
-const NO_SNAPSHOT = "this is not a snapshot of RaftKV or etcd, or it is damaged";
+const NOT_A_SNAPSHOT_MESSAGE = "this is not a snapshot of RaftKV or etcd, or it is damaged";
 
 /** A backup whose values are read from its file. */
 export interface Backup extends SnapshotContent, AsyncDisposable {
@@ -59,7 +59,7 @@ export async function readBackupFile(
 
 /** Reads only the checkpoint at the start of a RaftKV backup file. The keys and values in its segments are not loaded. */
 export function readBackupCheckpoint(fs: FileSystem, path: string): Promise<SnapshotContent> {
-  return loadSnapshot(path, firstFileOf(path, readFileInChunks(fs, path)));
+  return loadSnapshot(path, checkpointChunks(path, readFileInChunks(fs, path)));
 }
 
 /** Reads a snapshot in etcd's format. Resolves to null if the file has another format or is missing. */
@@ -83,13 +83,16 @@ async function readEtcdSnapshot(
 }
 
 /** Yields the checkpoint with which a backup begins. It is text, so a zero byte shows early that the file is no backup. */
-async function* firstFileOf(path: string, chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+async function* checkpointChunks(
+  path: string,
+  chunks: AsyncIterable<Uint8Array>,
+): AsyncGenerator<Uint8Array> {
   const end = new SnapshotEndDetector();
   for await (const chunk of chunks) {
     const text = chunk.subarray(0, end.take(chunk));
     const zero = text.indexOf(0);
     yield zero === -1 ? text : text.subarray(0, zero);
-    if (zero !== -1) throw corruptFileError(path, null, NO_SNAPSHOT);
+    if (zero !== -1) throw corruptFileError(path, null, NOT_A_SNAPSHOT_MESSAGE);
     if (end.isReached) return;
   }
 }
@@ -116,7 +119,7 @@ async function checkTrailer({ path, file }: FilePart, snapshotBytes: number): Pr
   const padding = Buffer.alloc(BLOCK_BYTES - (snapshotBytes % BLOCK_BYTES));
   const expected = Buffer.concat([padding, hash.update(padding).digest()]);
   if (!expected.equals(await file.read(snapshotBytes, 2 * BLOCK_BYTES))) {
-    throw corruptFileError(path, snapshotBytes, NO_SNAPSHOT);
+    throw corruptFileError(path, snapshotBytes, NOT_A_SNAPSHOT_MESSAGE);
   }
 }
 

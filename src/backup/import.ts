@@ -3,7 +3,7 @@ import { RaftKvError } from "../base/errors.ts";
 import type { EtcdClient } from "../cli-client/etcd-client.ts";
 import type { FrontendClient } from "../cli-client/frontend-client.ts";
 import { encodeWrite } from "../engine/kv/commands/write-codec.ts";
-import { MAX_ANSWER_BYTES } from "../engine/kv/log-rules.ts";
+import { MAX_CACHED_RESPONSE_BYTES } from "../engine/kv/log-rules.ts";
 import { countGarbage } from "./garbage.ts";
 import { LineError, type ImportLine } from "./records.ts";
 
@@ -28,7 +28,7 @@ const MAX_BATCH_BYTES = 256 * 1024;
 
 const MAX_PLAIN_LINES = 1024;
 /** Keeps a transaction's response (up to 15 bytes per put) small enough to be cached for a retry after a leader change. */
-const MAX_TRANSACTION_LINES = MAX_ANSWER_BYTES / 16;
+const MAX_TRANSACTION_LINES = MAX_CACHED_RESPONSE_BYTES / 16;
 
 const MAX_IN_FLIGHT = 4;
 

@@ -7,7 +7,7 @@ const [OPEN_ARRAY, CLOSE_ARRAY, OPEN_OBJECT, CLOSE_OBJECT] = Buffer.from("[]{}")
 export class JsonCursor {
   readonly #chunks: AsyncIterator<Uint8Array>;
   #bytes: Buffer = Buffer.alloc(0);
-  #at = 0;
+  #offset = 0;
   #line = 1;
   /** The nesting depth within the value that is being read. */
   #depth = 0;
@@ -25,17 +25,17 @@ export class JsonCursor {
   /** Skips white space, and returns the next `count` bytes as Latin-1 without consuming them; fewer at the end. */
   async peek(count: number = 1): Promise<string> {
     do {
-      for (; /[ \t\r\n]/.test(String.fromCharCode(this.#bytes[this.#at] ?? 0)); this.#at += 1) {
-        if (this.#bytes[this.#at] === NEWLINE) this.#line += 1;
+      for (; /[ \t\r\n]/.test(String.fromCharCode(this.#bytes[this.#offset] ?? 0)); this.#offset += 1) {
+        if (this.#bytes[this.#offset] === NEWLINE) this.#line += 1;
       }
-    } while (this.#bytes.length - this.#at < count && (await this.#readChunk()));
-    return this.#bytes.toString("latin1", this.#at, this.#at + count);
+    } while (this.#bytes.length - this.#offset < count && (await this.#readChunk()));
+    return this.#bytes.toString("latin1", this.#offset, this.#offset + count);
   }
 
   /** Consumes the next character if it is `character`. */
   async accept(character: string): Promise<boolean> {
     if ((await this.peek()) !== character) return false;
-    this.#at += 1;
+    this.#offset += 1;
     return true;
   }
 
@@ -53,10 +53,10 @@ export class JsonCursor {
     const place = { number: this.#line, ...(path === undefined ? {} : { path }) };
     const parts: Buffer[] = [];
     for (let length = 0; ;) {
-      const start = this.#at;
+      const start = this.#offset;
       const hasEnded = this.#scan();
-      parts.push(this.#bytes.subarray(start, this.#at));
-      length += this.#at - start;
+      parts.push(this.#bytes.subarray(start, this.#offset));
+      length += this.#offset - start;
       if (hasEnded) break;
       if (length > MAX_RECORD_BYTES) throw new LineError(place, `it has more than ${MAX_RECORD_BYTES} bytes`);
       if (!(await this.#readChunk())) throw new LineError(place, "the file ends too early");
@@ -68,12 +68,12 @@ export class JsonCursor {
 
   /** Advances to the end of the value, or else of the chunk. Returns whether the value has ended. */
   #scan(): boolean {
-    while (this.#at < this.#bytes.length) {
-      const byte = this.#bytes[this.#at];
+    while (this.#offset < this.#bytes.length) {
+      const byte = this.#bytes[this.#offset];
       const closes = byte === CLOSE_ARRAY || byte === CLOSE_OBJECT;
       const isTopLevel = this.#depth === 0 && !this.#isInString;
       if (isTopLevel && (closes || byte === COMMA || byte === SPACE || byte === NEWLINE)) return true;
-      this.#at += 1;
+      this.#offset += 1;
       if (byte === NEWLINE) this.#line += 1;
       if (this.#isEscaped) this.#isEscaped = false;
       else if (byte === QUOTE) this.#isInString = !this.#isInString;
@@ -89,8 +89,8 @@ export class JsonCursor {
   async #readChunk(): Promise<boolean> {
     const { done, value } = await this.#chunks.next();
     if (done === true) return false;
-    this.#bytes = Buffer.concat([this.#bytes.subarray(this.#at), value]);
-    this.#at = 0;
+    this.#bytes = Buffer.concat([this.#bytes.subarray(this.#offset), value]);
+    this.#offset = 0;
     return true;
   }
 }

@@ -13,7 +13,7 @@ const RUN_BYTES = 4 * 1024 * 1024;
 /** The size of the pages in which sorted runs are written. The merge keeps about two pages of each run in memory. */
 const PAGE_BYTES = 16 * 1024;
 /** The estimated memory of an item, excluding its key. */
-const ITEM_BYTES = 128;
+const ITEM_OVERHEAD_BYTES = 128;
 
 /** Yields the last item of each key, in the order of the keys. Sorted runs are written to `file`, and then merged. */
 export async function* lastOfEachKey<Item extends Keyed>(
@@ -44,7 +44,7 @@ export async function* lastOfEachKey<Item extends Keyed>(
 }
 
 function bytesOf({ key }: Keyed): number {
-  return key.length + ITEM_BYTES;
+  return key.length + ITEM_OVERHEAD_BYTES;
 }
 
 function* inPages<Item extends Keyed>(items: readonly Item[]): Generator<readonly Item[]> {
@@ -98,7 +98,7 @@ export function firstHead<Item extends Keyed>(
 export class KeyCursor<Item extends Keyed> implements AsyncDisposable {
   readonly #pages: AsyncIterator<readonly Item[]>;
   #page: readonly Item[] = [];
-  #at = 0;
+  #indexInPage = 0;
   #hasEnded = false;
 
   constructor(pages: Pages<Item>) {
@@ -106,18 +106,18 @@ export class KeyCursor<Item extends Keyed> implements AsyncDisposable {
   }
 
   get needsPage(): boolean {
-    return !this.#hasEnded && this.#at === this.#page.length;
+    return !this.#hasEnded && this.#indexInPage === this.#page.length;
   }
 
   get head(): Item | undefined {
-    return this.#page[this.#at];
+    return this.#page[this.#indexInPage];
   }
 
   async load(): Promise<void> {
     while (this.needsPage) {
       const next = await this.#pages.next();
       if (next.done === true) this.#hasEnded = true;
-      else [this.#page, this.#at] = [next.value, 0];
+      else [this.#page, this.#indexInPage] = [next.value, 0];
     }
   }
 
@@ -125,7 +125,7 @@ export class KeyCursor<Item extends Keyed> implements AsyncDisposable {
   take(key: ByteString): Item | null {
     const { head } = this;
     if (head?.key !== key) return null;
-    this.#at += 1;
+    this.#indexInPage += 1;
     return head;
   }
 

@@ -13,7 +13,7 @@ import type { SnapshotInfo } from "../engine/storage/snapshot/snapshot-stream.ts
 const POLL_MS = 200;
 
 /** How long to wait for a leader before a leaderless snapshot. It exceeds an election with etcd's default timeouts. */
-const ELECTION_MS = 3000;
+const LEADER_WAIT_MS = 3000;
 
 /** A snapshot that a server took on request. */
 export interface LeaderSnapshot extends Disposable {
@@ -38,7 +38,7 @@ export async function takeLeaderSnapshot(
   timeoutMs: number,
   needsLeader: boolean = true,
 ): Promise<LeaderSnapshot> {
-  const leaderlessMs = needsLeader ? Infinity : performance.now() + Math.min(ELECTION_MS, timeoutMs / 2);
+  const leaderlessMs = needsLeader ? Infinity : performance.now() + Math.min(LEADER_WAIT_MS, timeoutMs / 2);
   const deadlineMs = performance.now() + timeoutMs;
   for (;;) {
     const cluster = await frontend.call("Status", {});

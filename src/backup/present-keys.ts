@@ -38,7 +38,7 @@ export interface PresentKeys extends AsyncDisposable {
 }
 
 /** Where the value of a version is in the snapshot. */
-interface Location {
+interface ValueLocation {
   readonly key: ByteString;
   readonly lease: LeaseId;
   /** The value's file offset; null if the version is a deletion. */
@@ -47,7 +47,7 @@ interface Location {
   readonly checksum: number;
 }
 
-const KEYS_BYTES = 64 * 1024;
+const KEYS_READ_CHUNK_BYTES = 64 * 1024;
 
 /**
  * Opens a snapshot file for reading its current keys, which are sorted in a temporary file in `directory`. Rejects like
@@ -64,7 +64,7 @@ export async function openPresentKeys(fs: FileSystem, path: string, directory: s
       const all = locationsIn({ ...whole, start: content.file.size }, segments, range);
       let isSorted = false;
       try {
-        await using file = await BatchFile.create<Location>(directory);
+        await using file = await BatchFile.create<ValueLocation>(directory);
         for await (const page of lastOfEachKey(all, file)) {
           isSorted = true;
           yield presentKeysOf(whole, page);
@@ -104,15 +104,15 @@ async function* locationsIn(
   first: FilePart,
   segments: readonly SegmentInfo[],
   range: KeyRange,
-): AsyncGenerator<readonly Location[]> {
+): AsyncGenerator<readonly ValueLocation[]> {
   // Each segment is its keys file, followed by its values file.
   let { start } = first;
   for (const info of segments) {
-    const chunks = verifiedChunks({ ...first, start }, info.keys, KEYS_BYTES);
+    const chunks = verifiedChunks({ ...first, start }, info.keys, KEYS_READ_CHUNK_BYTES);
     let offset = start + info.keys.size;
     let record = 0;
     for await (const records of keyRecords(first.path, chunks)) {
-      const page: Location[] = [];
+      const page: ValueLocation[] = [];
       for (const { head, key } of records) {
         const { lease, version, valueLength: length, valueChecksum: checksum } = head;
         // Records without a key hold timestamps, or changes that a standby has not applied yet, so they are skipped.
@@ -122,13 +122,13 @@ async function* locationsIn(
         offset += length;
       }
       yield page;
-      countGarbage(KEYS_BYTES);
+      countGarbage(KEYS_READ_CHUNK_BYTES);
     }
     start += info.keys.size + info.values.size;
   }
 }
 
-function* presentKeysOf(whole: FilePart, locations: readonly Location[]): Generator<PresentKey> {
+function* presentKeysOf(whole: FilePart, locations: readonly ValueLocation[]): Generator<PresentKey> {
   const file = spoolFileOf(whole);
   for (const { key, lease, offset, length, checksum } of locations) {
     if (offset === null) continue;

@@ -52,7 +52,7 @@ export async function openArchiveSource(
   reading: Omit<ArchiveReadContext, "store">,
 ): Promise<RestoreSource> {
   const { replay, warnings } = await openArchivedState({ ...reading, store: await open() }, clusterId, point);
-  const archived = { ...replay.mark, clusterId: replay.base.clusterId };
+  const archived = { ...replay.appliedPosition, clusterId: replay.base.clusterId };
   const source = {
     info: { position: replay.header.position },
     state: replay.state,

@@ -12,7 +12,7 @@ export interface Timer {
   cancel(): void;
 }
 
-const EARLY_MS = 2;
+const EARLY_TIMER_TOLERANCE_MS = 2;
 
 export function pause(clock: Clock, ms: number): Promise<void> {
   return new Promise((resolve) => {
@@ -24,7 +24,7 @@ export function pause(clock: Clock, ms: number): Promise<void> {
 export function untilPollMs(clock: Pick<Clock, "nowMs">, intervalMs: number): number {
   const ms = intervalMs - (clock.nowMs() % intervalMs);
   // A timer can fire slightly early. Skip to the next interval rather than poll twice.
-  return ms < EARLY_MS ? ms + intervalMs : ms;
+  return ms < EARLY_TIMER_TOLERANCE_MS ? ms + intervalMs : ms;
 }
 
 export function nextPoll(clock: Clock, intervalMs: number): Promise<void> {

@@ -4,7 +4,7 @@
 const POLL_MS = 20;
 
 /** The upper limit on any call's timeout. */
-const MAX_BUDGET_MS = 60_000;
+const MAX_CALL_TIMEOUT_MS = 60_000;
 
 /** A point in time on the clock of `performance.now()`, in milliseconds. */
 export type Deadline = number;
@@ -35,9 +35,9 @@ export function budgetFromNow(callerMs: number | null, defaultMs: number): CallB
  * so that the error reaches the caller in time: 5,000 ms becomes 4,900 ms, and 50 ms becomes 40 ms.
  */
 export function budgetMs(callerMs: number | null, defaultMs: number): number {
-  if (callerMs === null) return Math.min(defaultMs, MAX_BUDGET_MS);
+  if (callerMs === null) return Math.min(defaultMs, MAX_CALL_TIMEOUT_MS);
   const marginMs = Math.min(100, Math.max(10, callerMs / 10));
-  return Math.min(Math.max(0, callerMs - marginMs), MAX_BUDGET_MS);
+  return Math.min(Math.max(0, callerMs - marginMs), MAX_CALL_TIMEOUT_MS);
 }
 
 /** Resolves to whether the condition became true before the deadline. Checks at least once; passes on its errors. */

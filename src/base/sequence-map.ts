@@ -29,7 +29,7 @@ export class SequenceMap<V> {
     this.delete(key);
     if (2 * this.#size >= this.#keys.length) this.#grow();
     this.#size += 1;
-    this.#place(key, value);
+    this.#insert(key, value);
   }
 
   delete(key: number): void {
@@ -55,7 +55,7 @@ export class SequenceMap<V> {
     return entries;
   }
 
-  #place(key: number, value: V): void {
+  #insert(key: number, value: V): void {
     const slot = key & (this.#keys.length - 1);
     if (this.#values[slot] === undefined) {
       this.#keys[slot] = key;
@@ -71,6 +71,6 @@ export class SequenceMap<V> {
     this.#keys = Array.from({ length }, () => 0);
     this.#values = Array.from({ length }, () => undefined);
     this.#overflow = null;
-    for (const [key, value] of entries) this.#place(key, value);
+    for (const [key, value] of entries) this.#insert(key, value);
   }
 }

@@ -107,7 +107,7 @@ export class FrontendConnection implements Disposable {
 
   /** Resolves when an address has accepted a connection. Rejects with RaftKvError, at once if nothing listens. */
   async connect(timeoutMs = this.#timeoutMs, path: string | null = null): Promise<Endpoint> {
-    this.#picker ??= new EndpointPicker(this.#dialing({}), this.#addresses, 0);
+    this.#picker ??= new EndpointPicker(this.#dialSettings({}), this.#addresses, 0);
     return (
       this.#picker.current ??
       this.#picker.connectFirst(timeoutMs, (failures) => this.#dialError(failures, path))
@@ -120,7 +120,7 @@ export class FrontendConnection implements Disposable {
    */
   failover(login: FailoverSettings["login"], needsLeader = true): FailoverConnection {
     return (this.#failover ??= new FailoverConnection({
-      ...this.#dialing(needsLeader ? { hasleader: "true" } : {}),
+      ...this.#dialSettings(needsLeader ? { hasleader: "true" } : {}),
       addresses: this.#addresses,
       first: 0,
       login,
@@ -167,7 +167,7 @@ export class FrontendConnection implements Disposable {
     return `no frontend answers at ${address}: ${advice}`;
   }
 
-  #dialing(headers: Readonly<Record<string, string>>): DialSettings {
+  #dialSettings(headers: Readonly<Record<string, string>>): DialSettings {
     const { tls, credentials } = this.#dialer;
     return {
       grpc: grpcJs(),

@@ -10,7 +10,7 @@ import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
 import { CHANGES, MOMENT } from "../net/wire/history-codec.ts";
 import { FrontendConnection } from "./frontend-connection.ts";
 
-const PURPOSE = "to show its history";
+const TOO_OLD_ERROR_SUFFIX = "to show its history";
 
 /** Queries the change history of a cluster or of a restored store. Both methods reject with RaftKvError. */
 export interface HistoryCalls {
@@ -27,11 +27,11 @@ export class HistoryClient implements HistoryCalls, Disposable {
   }
 
   changes(query: ChangesQuery): Promise<ChangesPage> {
-    return this.#connection.callIfKnown(CHANGES, query, PURPOSE);
+    return this.#connection.callIfKnown(CHANGES, query, TOO_OLD_ERROR_SUFFIX);
   }
 
   moment(query: RevisionTimeQuery): Promise<RevisionTime> {
-    return this.#connection.callIfKnown(MOMENT, query, PURPOSE);
+    return this.#connection.callIfKnown(MOMENT, query, TOO_OLD_ERROR_SUFFIX);
   }
 
   [Symbol.dispose](): void {

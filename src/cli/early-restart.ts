@@ -12,7 +12,7 @@ const isEtcd = isLink || process.argv[2] === "etcd";
 const startsNoMember = process.argv.some((arg) => /^--?(?:check|h|help|version)(?:=|$)/.test(arg));
 if (isEtcd && !startsNoMember) ensureRuntimeSettings(MEMBER_SETTINGS);
 else if (forbidsOvercommit()) ensureRuntimeSettings(SMALL_RESERVATIONS);
-if (isLink) takeEtcdName();
+if (isLink) setProcessNameToEtcd();
 
 function forbidsOvercommit(): boolean {
   try {
@@ -26,7 +26,7 @@ function forbidsOvercommit(): boolean {
  * Sets the process name, so that `pgrep etcd` finds it. After a re-exec, Linux would name it after the executable
  * instead of the etcd symlink.
  */
-function takeEtcdName(): void {
+function setProcessNameToEtcd(): void {
   try {
     writeFileSync("/proc/self/comm", "etcd", { flag: "r+" });
   } catch {

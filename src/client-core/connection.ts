@@ -12,7 +12,7 @@ import { backoffMs, type Backoff } from "../base/backoff.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 import { makeCall } from "./call.ts";
 import { Login, type Account, type Authenticate } from "./login.ts";
-import { CLIENT_CALL } from "../net/wire/client-call.ts";
+import { RETRY_IDS_HEADER } from "../net/wire/client-call.ts";
 import {
   abortError,
   budgetOf,
@@ -482,7 +482,7 @@ export class FailoverConnection {
     write.retryScope = retryScope;
     if (retryScope === undefined) return { until: this.closed };
     write.id ??= this.#ids.next(this.#settings.login?.name ?? user, this.#revision);
-    return { headers: { [CLIENT_CALL]: write.id.header(write.mayHaveApplied) } };
+    return { headers: { [RETRY_IDS_HEADER]: write.id.header(write.mayHaveApplied) } };
   }
 
   #throwIfEnded(budget: TimeBudget, last: KvError | null): void {

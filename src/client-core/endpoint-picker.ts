@@ -30,10 +30,10 @@ export class EndpointPicker {
   readonly #firstIndex: number;
   #endpoint: Endpoint | null = null;
   #pending: Promise<Endpoint> | null = null;
-  #dials = 0;
+  #dialCount = 0;
   /** The number of endpoints that were tried since the last answer, and did not fail at once. */
   #silentDials = 0;
-  #dialedMs = Infinity;
+  #lastDialAtMs = Infinity;
 
   constructor(dialing: DialSettings, addresses: readonly string[], firstIndex: number) {
     this.#dialing = dialing;
@@ -54,19 +54,19 @@ export class EndpointPicker {
   /** Resets the backoff, because the cluster has answered a call. */
   recordAnswer(): void {
     this.#silentDials = 0;
-    this.#dialedMs = Infinity;
+    this.#lastDialAtMs = Infinity;
   }
 
   /** Opens the next address, for calls that are retried until their deadline. Rejects with KvError. */
   openNext(closed: AbortSignal): Promise<Endpoint> {
     return this.#shareAttempt(async () => {
       this.#endpoint?.abandon();
-      const sinceMs = performance.now() - this.#dialedMs;
+      const sinceMs = performance.now() - this.#lastDialAtMs;
       if (sinceMs >= PROBE_TIMEOUT.firstMs) this.#silentDials += 1;
       else if (sinceMs >= 0) await sleep(MIN_DIAL_INTERVAL_MS - sinceMs, { signal: closed });
-      this.#dialedMs = performance.now();
+      this.#lastDialAtMs = performance.now();
       const silentRounds = Math.floor(this.#silentDials / this.#addresses.length);
-      const endpoint = this.#dial(this.#dials++, backoffMs(PROBE_TIMEOUT, 1 + silentRounds));
+      const endpoint = this.#dial(this.#dialCount++, backoffMs(PROBE_TIMEOUT, 1 + silentRounds));
       await endpoint.open(closed);
       if (closed.aborted) endpoint.abandon();
       return (this.#endpoint = endpoint);

@@ -16,7 +16,7 @@ import { CHECK_MS, SilenceDetector } from "./silence.ts";
 import { tlsProblemOf } from "./tls-problem.ts";
 
 /** How long a connection with only watches may be silent before a call checks that the server is alive. */
-const IDLE_MS = 2000;
+const MAX_IDLE_MS = 2000;
 
 export type Headers = Readonly<Record<string, string>>;
 
@@ -53,7 +53,7 @@ export class Endpoint {
   readonly #dialing: DialSettings;
   readonly #channel: Channel;
   readonly #silence: SilenceDetector;
-  readonly #probeMs: number;
+  readonly #livenessTimeoutMs: number;
   readonly #calls = new Set<OpenCall>();
   #livenessTimer: ReturnType<typeof setInterval> | undefined;
   #lastAnswerMs = 0;
@@ -66,7 +66,7 @@ export class Endpoint {
   constructor(dialing: DialSettings, address: string, probeMs: number, round: number = 0) {
     this.address = address;
     this.#dialing = dialing;
-    this.#probeMs = probeMs;
+    this.#livenessTimeoutMs = probeMs;
     this.#channel = dialing.dial(address, round);
     this.#silence = new SilenceDetector(probeMs);
   }
@@ -88,7 +88,11 @@ export class Endpoint {
 
   /** Connects, learns whether the server is RaftKV or etcd, and starts the liveness probes. Rejects with KvError. */
   async open(signal: AbortSignal): Promise<void> {
-    const attempt = await this.send(RPCS.whoAmI, {}, { deadline: performance.now() + this.#probeMs, signal });
+    const attempt = await this.send(
+      RPCS.whoAmI,
+      {},
+      { deadline: performance.now() + this.#livenessTimeoutMs, signal },
+    );
     if ("response" in attempt) {
       this.sourceClusterId = attempt.response.continues;
       [this.isRaftKv, this.retryScope, this.user] = [
@@ -118,7 +122,7 @@ export class Endpoint {
       if ("response" in attempt) this.retryScope = attempt.response.retryScope;
       // The answer is cached only briefly, because the cluster may gain a retry scope when its upgrade finishes.
       if (!this.#isAbandoned)
-        this.#scopeExpiry = setTimeout(() => (this.#scopeRequest = null), IDLE_MS).unref();
+        this.#scopeExpiry = setTimeout(() => (this.#scopeRequest = null), MAX_IDLE_MS).unref();
     };
     return (this.#scopeRequest ??= this.isRaftKv ? ask() : Promise.resolve());
   }
@@ -211,7 +215,7 @@ export class Endpoint {
     const nowMs = performance.now();
     const silentMs = nowMs - this.#lastAnswerMs;
     if (this.#isProbing || this.#calls.size === 0 || silentMs < CHECK_MS) return;
-    if (silentMs < IDLE_MS && [...this.#calls].every(({ sentMs }) => nowMs - sentMs < CHECK_MS)) return;
+    if (silentMs < MAX_IDLE_MS && [...this.#calls].every(({ sentMs }) => nowMs - sentMs < CHECK_MS)) return;
     void this.#probe();
   }
 

@@ -4,7 +4,7 @@ import type { Credentials } from "../net/credentials.ts";
 import { hasErrorName, classifyError } from "./classify.ts";
 
 /** The minimum time between logins after denials. Each login costs a password hash, and in etcd also a log entry. */
-const PAUSE_MS = 1000;
+const MIN_LOGIN_INTERVAL_MS = 1000;
 
 export interface Account {
   readonly name: string;
@@ -81,10 +81,11 @@ export class Login {
     }
     try {
       const hasAccount = await this.logIn(authenticate);
-      this.#pause = { untilMs: this.#clock.nowMs() + PAUSE_MS };
+      this.#pause = { untilMs: this.#clock.nowMs() + MIN_LOGIN_INTERVAL_MS };
       return hasAccount;
     } catch (refusal) {
-      if (isPermanentError(refusal)) this.#pause = { untilMs: this.#clock.nowMs() + PAUSE_MS, refusal };
+      if (isPermanentError(refusal))
+        this.#pause = { untilMs: this.#clock.nowMs() + MIN_LOGIN_INTERVAL_MS, refusal };
       throw refusal;
     }
   }

@@ -10,7 +10,7 @@ export const CHECK_MS = 500;
  * Requests up to this size fit one HTTP/2 frame. They get no extra time, because their answers keep arriving even on a
  * slow link.
  */
-const SMALL_BYTES = 16 * 1024;
+const MAX_SMALL_REQUEST_BYTES = 16 * 1024;
 /**
  * Up to this many received bytes per check do not show that the member is alive: a proxy sends pings and window updates
  * even while the member behind it is paused.
@@ -34,7 +34,7 @@ export class SilenceDetector {
   /** The total size of the large requests in flight. */
   #uploadBytes = 0;
   /** The total size of the large requests that have ended since the last answer. A cancelled request still occupies the link. */
-  #endedBytes = 0;
+  #endedUploadBytes = 0;
   /** The bytes received of responses that are still incomplete. */
   #downloadBytes = 0;
   #receivedBytes = 0;
@@ -47,25 +47,25 @@ export class SilenceDetector {
 
   /** Whether the server has been silent for so long that the pending liveness check has failed. */
   get isTooLong(): boolean {
-    const transitBytes = this.#uploadBytes + this.#endedBytes + this.#downloadBytes;
+    const transitBytes = this.#uploadBytes + this.#endedUploadBytes + this.#downloadBytes;
     const timeouts = Math.min(MAX_TIMEOUTS, 1 + Math.floor(transitBytes / BYTES_PER_TIMEOUT));
     return this.#silentMs >= timeouts * this.#timeoutMs;
   }
 
   callStarted(requestBytes: number): void {
     this.#callsSinceCheck += 1;
-    if (requestBytes > SMALL_BYTES) this.#uploadBytes += requestBytes;
+    if (requestBytes > MAX_SMALL_REQUEST_BYTES) this.#uploadBytes += requestBytes;
   }
 
   callEnded(requestBytes: number): void {
-    const largeBytes = requestBytes > SMALL_BYTES ? requestBytes : 0;
+    const largeBytes = requestBytes > MAX_SMALL_REQUEST_BYTES ? requestBytes : 0;
     this.#uploadBytes -= largeBytes;
-    this.#endedBytes += largeBytes;
+    this.#endedUploadBytes += largeBytes;
   }
 
   recordAnswer(): void {
     this.#hasAnswerSinceCheck = true;
-    this.#endedBytes = 0;
+    this.#endedUploadBytes = 0;
     this.#downloadBytes = 0;
   }
 
@@ -76,7 +76,7 @@ export class SilenceDetector {
   /** Updates the length of the silence. Call it every CHECK_MS, with the total bytes that the socket has received. */
   check(receivedBytes: number): void {
     const newBytes = receivedBytes - this.#receivedBytes;
-    const isUploading = newBytes > 0 && this.#uploadBytes + this.#endedBytes > 0;
+    const isUploading = newBytes > 0 && this.#uploadBytes + this.#endedUploadBytes > 0;
     const isDownloading = newBytes > CONTROL_BYTES + CONTROL_BYTES_PER_CALL * this.#callsSinceCheck;
     if (isDownloading && !this.#hasAnswerSinceCheck) this.#downloadBytes += newBytes;
     const isMoving = this.#hasAnswerSinceCheck || isUploading || isDownloading;

@@ -12,12 +12,12 @@ export interface WriteId {
 export class WriteIdAllocator {
   readonly #secret = randomBytes(16).toString("hex");
   readonly #unanswered = new Set<number>();
-  #newest = 0;
+  #lastWriteNumber = 0;
   #oldestUnanswered = 1;
 
   /** Returns the id of a new write. `revision` is any revision that the store had before the write. */
   next(user: string, revision: number): WriteId {
-    const call = ++this.#newest;
+    const call = ++this.#lastWriteNumber;
     const ids = {
       secret: this.#secret,
       user: user && Buffer.from(user).toString("hex"),
@@ -29,7 +29,10 @@ export class WriteIdAllocator {
       header: (isRepeated) => formatClientCall({ ...ids, sinceRevision: isRepeated ? revision : null }),
       finish: () => {
         this.#unanswered.delete(call);
-        while (this.#oldestUnanswered <= this.#newest && !this.#unanswered.has(this.#oldestUnanswered))
+        while (
+          this.#oldestUnanswered <= this.#lastWriteNumber &&
+          !this.#unanswered.has(this.#oldestUnanswered)
+        )
           this.#oldestUnanswered += 1;
       },
     };

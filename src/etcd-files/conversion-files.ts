@@ -24,10 +24,10 @@ import { ETCD_MEMBER_DIRECTORY, hasEtcdFiles } from "./member-directory.ts";
 import { removeFile, moveFile, renameOver } from "../engine/storage/fs/removal.ts";
 
 const MARKER_FILE = "converting";
-const SET_ASIDE = `${ETCD_MEMBER_DIRECTORY}.before-raftkv`;
+const SET_ASIDE_DIRECTORY = `${ETCD_MEMBER_DIRECTORY}.before-raftkv`;
 const MARKER_TEXT = `RaftKV has converted this directory. This file keeps etcd from starting here with an empty store.
 To go back to etcd, use "etcdctl snapshot save" and "etcdutl snapshot restore".
-${SET_ASIDE} has etcd's files as they were before the conversion, without any later write.
+${SET_ASIDE_DIRECTORY} has etcd's files as they were before the conversion, without any later write.
 `;
 
 /**
@@ -64,8 +64,8 @@ export async function replaceEtcdFiles(
   if (!(await needsConversion(fs, path)))
     throw new RaftKvError("failedPrecondition", `${path} is converted already`);
   const names = (await fs.listDirectory(path)) ?? [];
-  let aside = SET_ASIDE;
-  for (let number = 2; names.includes(aside); number++) aside = `${SET_ASIDE}-${number}`;
+  let aside = SET_ASIDE_DIRECTORY;
+  for (let number = 2; names.includes(aside); number++) aside = `${SET_ASIDE_DIRECTORY}-${number}`;
   try {
     await eraseServers(fs, path);
     await fs.writeFile(`${path}/${MARKER_FILE}`, Buffer.from(MARKER_TEXT));

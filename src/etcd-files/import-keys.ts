@@ -16,11 +16,11 @@ import { BUCKETS } from "./schema.ts";
 
 /** Values at most this far apart in the file are fetched with one read. */
 const MAX_GAP_BYTES = 4096;
-const MAX_RUN_BYTES = 256 * 1024;
+const MAX_BATCH_BYTES = 256 * 1024;
 /** The same segment size limit that a running store uses. */
 const MAX_SEGMENT_BYTES = 128 * 1024 * 1024;
 /** The first revision that can be a change, because an empty store is at revision 1. */
-const FIRST_CHANGE: Revision = 2;
+const FIRST_WRITE_REVISION: Revision = 2;
 
 interface KeyValue extends RecordHead {
   readonly key: Buffer;
@@ -118,16 +118,16 @@ function decodeKeyValue(cursor: MessageCursor, { revision, isDeletion }: Revisio
 /** Collects the records of a segment, and then acts as its values file by reading from etcd's database. */
 class ImportedSegment implements SpoolFile {
   readonly #bolt: BoltReader;
-  readonly #copied: (bytes: number) => void;
+  readonly #onCopied: (bytes: number) => void;
   readonly #keys = new Spool();
   /** For each record: where its value is in etcd's file, and where it ends in the segment. */
-  readonly #offsets: number[] = [];
-  readonly #ends: number[] = [];
+  readonly #valueFileOffsets: number[] = [];
+  readonly #valueEndOffsets: number[] = [];
   readonly #values = { size: 0, checksum: 0 };
 
   constructor(bolt: BoltReader, copied: (bytes: number) => void) {
     this.#bolt = bolt;
-    this.#copied = copied;
+    this.#onCopied = copied;
   }
 
   get size(): number {
@@ -135,13 +135,13 @@ class ImportedSegment implements SpoolFile {
   }
 
   add(version: KeyValue, offset: number): void {
-    const at = this.#keys.reserve(RECORD_HEAD_BYTES + version.keyLength, MAX_RUN_BYTES);
+    const at = this.#keys.reserve(RECORD_HEAD_BYTES + version.keyLength, MAX_BATCH_BYTES);
     writeRecordHead(this.#keys.tail, at, version);
     this.#keys.tail.set(version.key, at + RECORD_HEAD_BYTES);
     this.#values.size += version.valueLength;
     if (version.valueLength > 0) this.#values.checksum = crc32(version.value, this.#values.checksum);
-    this.#offsets.push(offset);
-    this.#ends.push(this.#values.size);
+    this.#valueFileOffsets.push(offset);
+    this.#valueEndOffsets.push(this.#values.size);
   }
 
   /** Adds this segment to the store. `revision` is the revision of its last record. */
@@ -149,7 +149,7 @@ class ImportedSegment implements SpoolFile {
     const keys = this.#keys;
     const info = {
       isBase: false,
-      records: this.#ends.length,
+      records: this.#valueEndOffsets.length,
       keys: { size: keys.size, checksum: keys.checksum },
       values: this.#values,
       dead: Buffer.alloc(0),
@@ -157,13 +157,13 @@ class ImportedSegment implements SpoolFile {
     const records = Buffer.allocUnsafe(keys.size);
     keys.readInto(records, 0, keys.size, 0);
     store.restoreRevisions(revision, 0);
-    const loader = new SegmentLoader(store, info, FIRST_CHANGE);
+    const loader = new SegmentLoader(store, info, FIRST_WRITE_REVISION);
     if (loader.add(records) === null)
       throw this.#bolt.corruptionError(null, `a key up to revision ${revision} is damaged`);
     loader.segment.keys.file = {
       readInto: (target, at, length, offset) => {
         keys.readInto(target, at, length, offset);
-        this.#copied(length);
+        this.#onCopied(length);
       },
       damaged: (offset) => this.damaged(offset),
     };
@@ -171,7 +171,7 @@ class ImportedSegment implements SpoolFile {
   }
 
   readInto(target: Buffer, at: number, length: number, offset: number): void {
-    const [offsets, ends, end] = [this.#offsets, this.#ends, offset + length];
+    const [offsets, ends, end] = [this.#valueFileOffsets, this.#valueEndOffsets, offset + length];
     const startOf = (record: number): number => (record === 0 ? 0 : (ends[record - 1] as number));
     /** Where the wanted part of a value begins and ends, in etcd's file. */
     const from = (record: number): number =>
@@ -182,7 +182,7 @@ class ImportedSegment implements SpoolFile {
     for (let filled = at; filled < at + length;) {
       const start = from(record);
       let next = record + 1;
-      for (; startOf(next) < end && to(next) - start <= MAX_RUN_BYTES; next++) {
+      for (; startOf(next) < end && to(next) - start <= MAX_BATCH_BYTES; next++) {
         const gap = from(next) - to(next - 1);
         if (gap < 0 || gap > MAX_GAP_BYTES) break;
       }
@@ -191,7 +191,7 @@ class ImportedSegment implements SpoolFile {
       for (; record < next; record++)
         filled += run.copy(target, filled, from(record) - start, to(record) - start);
     }
-    this.#copied(length);
+    this.#onCopied(length);
   }
 
   damaged(_offset: number): never {

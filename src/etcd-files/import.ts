@@ -21,7 +21,7 @@ import { decodeItem, numberIn } from "./items.ts";
 import { BUCKETS, META_KEYS, SNAPSHOT_HASH_BYTES } from "./schema.ts";
 
 /** A placeholder cluster id, because etcd's database does not store one. */
-const ETCD_CLUSTER = "etcd";
+const PLACEHOLDER_CLUSTER_ID = "etcd";
 
 /** Receives frequent progress reports during an import. */
 export type ImportProgress = (
@@ -30,15 +30,15 @@ export type ImportProgress = (
   totalBytes: number,
 ) => void;
 
-const BLOCK_BYTES = 512;
-const NEWEST_MINOR = 7;
+const DATABASE_ALIGNMENT_BYTES = 512;
+const MAX_ETCD_MINOR_VERSION = 7;
 /** Buckets that every etcd database has. They are required, so that a corrupt bucket name is not mistaken for an empty bucket. */
 const NEEDED_BUCKETS = [BUCKETS.key, BUCKETS.meta, BUCKETS.lease, BUCKETS.auth, BUCKETS.users, BUCKETS.roles];
 
 /** Verifies the SHA-256 at the end of a snapshot, if there is one. Rejects with RaftKvError. */
 export async function checkSnapshotHash(bolt: BoltReader, progress: ImportProgress): Promise<void> {
   const { file } = bolt;
-  const rest = file.size % BLOCK_BYTES;
+  const rest = file.size % DATABASE_ALIGNMENT_BYTES;
   if (rest === 0) return;
   if (rest !== SNAPSHOT_HASH_BYTES) throw bolt.corruptionError(file.size, "the file is cut short");
   const [hash, end] = [createHash("sha256"), file.size - rest];
@@ -85,7 +85,7 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgress): Snap
   for (const section of sectionsOf(state)) checksum = crc32(section, checksum);
   const { size } = bolt.file;
   return {
-    clusterId: ETCD_CLUSTER,
+    clusterId: PLACEHOLDER_CLUSTER_ID,
     info: { position, totalBytes: size, checksum: checksumText(checksum) },
     configuration: [],
     state,
@@ -107,11 +107,11 @@ export function checkSchema(bolt: BoltReader): void {
     );
   const version = bolt.get(BUCKETS.meta, META_KEYS.storageVersion)?.value.toString("latin1") ?? "3.5.0";
   const minor = /^3\.(\d+)\./.exec(version)?.[1];
-  if (minor === undefined || Number(minor) > NEWEST_MINOR) {
+  if (minor === undefined || Number(minor) > MAX_ETCD_MINOR_VERSION) {
     const found = JSON.stringify(version.slice(0, 20));
     throw unusableFileError(
       bolt.path,
-      `etcd ${found} wrote it; this raftkv reads the files of 3.4 to 3.${NEWEST_MINOR}`,
+      `etcd ${found} wrote it; this raftkv reads the files of 3.4 to 3.${MAX_ETCD_MINOR_VERSION}`,
     );
   }
 }

@@ -26,7 +26,7 @@ export function decodeItem<T>(bolt: BoltReader, item: BoltItem, decode: (cursor:
 export function numberIn(bolt: BoltReader, bucket: string, key: string): number {
   const item = bolt.get(bucket, key);
   if (item === null) return 0;
-  const number = item.value.length === 8 ? countAt(item.value, 0) : null;
+  const number = item.value.length === 8 ? readSafeUint64(item.value, 0) : null;
   if (number === null) throw bolt.corruptionError(item.offset, `${key} is not a number below 2^53`);
   return number;
 }
@@ -45,14 +45,14 @@ export function compactedRevisionIn(bolt: BoltReader): Revision {
 export function decodeRevision(bolt: BoltReader, bytes: Buffer, offset: number): RevisionKey {
   const isDeletion = bytes.length === REVISION_BYTES + 1 && bytes[REVISION_BYTES] === TOMBSTONE;
   const isWellFormed = (isDeletion || bytes.length === REVISION_BYTES) && bytes[8] === REVISION_SEPARATOR;
-  const revision = isWellFormed ? countAt(bytes, 0) : null;
-  const number = isWellFormed ? countAt(bytes, 9) : null;
+  const revision = isWellFormed ? readSafeUint64(bytes, 0) : null;
+  const number = isWellFormed ? readSafeUint64(bytes, 9) : null;
   if (revision === null || number === null)
     throw bolt.corruptionError(offset, "this is not a revision below 2^53");
   return { revision, number, isDeletion };
 }
 
-function countAt(bytes: Buffer, at: number): number | null {
+function readSafeUint64(bytes: Buffer, at: number): number | null {
   const count = bytes.readUInt32BE(at) * 2 ** 32 + bytes.readUInt32BE(at + 4);
   return Number.isSafeInteger(count) ? count : null;
 }

@@ -9,7 +9,7 @@ import type { VersionId, VersionView } from "../engine/kv/store/store-reader.ts"
 import type { BoltEntry } from "./bbolt/tree-layout.ts";
 import { REVISION_BYTES, REVISION_SEPARATOR, TOMBSTONE } from "./schema.ts";
 
-const PREFETCHED = 32;
+const VERSIONS_PER_PREFETCH = 32;
 
 const writer = new MessageWriter(0);
 
@@ -35,7 +35,8 @@ export function* keyEntries(store: FrozenStore, base: Uint32Array): Generator<Ke
       : new PutEntry(view, sub);
   };
   for (let at = 0; at < base.length; at++) {
-    if (at % PREFETCHED === 0) view.prefetch(base, at, Math.min(at + PREFETCHED, base.length));
+    if (at % VERSIONS_PER_PREFETCH === 0)
+      view.prefetch(base, at, Math.min(at + VERSIONS_PER_PREFETCH, base.length));
     yield nextEntry(base[at] as VersionId);
   }
   for (const id of store.changeIds()) yield nextEntry(id);
@@ -58,7 +59,7 @@ class PutEntry implements KeyEntry {
   readonly revision: Revision;
   readonly id: VersionId;
   readonly #view: VersionView;
-  readonly #sub: number;
+  readonly #subRevision: number;
 
   /** `view` is a shared cursor that currently points at this version. It moves on, so the fields are copied. */
   constructor(view: VersionView, sub: number) {
@@ -66,11 +67,11 @@ class PutEntry implements KeyEntry {
     this.revision = view.modRevision;
     this.id = view.id;
     this.#view = view;
-    this.#sub = sub;
+    this.#subRevision = sub;
   }
 
   writeKey(target: Buffer, at: number): void {
-    writeRevision(target, at, this.revision, this.#sub);
+    writeRevision(target, at, this.revision, this.#subRevision);
   }
 
   /** Throws RaftKvError if the value is damaged. */

@@ -11,8 +11,8 @@ import type { BoltEntry } from "./bbolt/tree-layout.ts";
 import { keyEntries } from "./key-entries.ts";
 import { BUCKETS } from "./schema.ts";
 
-const FIRST_RUN_BYTES = 8 * 1024;
-const MAX_RUN_BYTES = 512 * 1024;
+const INITIAL_BUFFER_BYTES = 8 * 1024;
+const MAX_BUFFER_BYTES = 512 * 1024;
 
 /**
  * Hashes the changes up to `revision`, which must be readable in the first step. As in etcd, versions up to the
@@ -53,25 +53,25 @@ export function* keyHash(machine: StateReader, revision: Revision, pace: Pace): 
 /** Gathers entries, because long runs of bytes are hashed much faster. */
 class EntryHash {
   #hash = crc32c(Buffer.from(BUCKETS.key));
-  #bytes = Buffer.allocUnsafeSlow(FIRST_RUN_BYTES);
-  #used = 0;
+  #bytes = Buffer.allocUnsafeSlow(INITIAL_BUFFER_BYTES);
+  #usedBytes = 0;
 
   /** Adds an entry to the hash. If this throws DamagedValue, the hash is unchanged. */
   add(entry: BoltEntry): void {
     const length = entry.keyBytes + entry.valueBytes;
-    if (this.#used + length > this.#bytes.length) {
+    if (this.#usedBytes + length > this.#bytes.length) {
       this.sum();
-      const wanted = Math.max(length, Math.min(MAX_RUN_BYTES, 8 * this.#bytes.length));
+      const wanted = Math.max(length, Math.min(MAX_BUFFER_BYTES, 8 * this.#bytes.length));
       if (wanted > this.#bytes.length) this.#bytes = Buffer.allocUnsafeSlow(wanted);
     }
-    entry.writeKey(this.#bytes, this.#used);
-    entry.writeValue(this.#bytes, this.#used + entry.keyBytes);
-    this.#used += length;
+    entry.writeKey(this.#bytes, this.#usedBytes);
+    entry.writeValue(this.#bytes, this.#usedBytes + entry.keyBytes);
+    this.#usedBytes += length;
   }
 
   sum(): number {
-    this.#hash = crc32cInPlace(this.#bytes.subarray(0, this.#used), this.#hash);
-    this.#used = 0;
+    this.#hash = crc32cInPlace(this.#bytes.subarray(0, this.#usedBytes), this.#hash);
+    this.#usedBytes = 0;
     return this.#hash;
   }
 }

@@ -29,8 +29,8 @@ export const ETCD_MEMBER_DIRECTORY = "member";
 
 const PLACEHOLDER_PATH = `${ETCD_MEMBER_DIRECTORY}/snap/db`;
 const ID_FILE = "raftkv-id";
-const SET_ASIDE = "raftkv-set-aside-";
-const OWN_FILES = /^(?:server_[0-9]+(?:\.json|\.json\.tmp|\.forced)?|users_[0-9]+\.jsonl|secret)$/;
+const SET_ASIDE_PREFIX = "raftkv-set-aside-";
+const DATA_FILE_PATTERN = /^(?:server_[0-9]+(?:\.json|\.json\.tmp|\.forced)?|users_[0-9]+\.jsonl|secret)$/;
 
 const PLACEHOLDER_TEXT = `This is no database and no backup. RaftKV has its data beside "${ETCD_MEMBER_DIRECTORY}", and this file keeps etcd from
 starting here with an empty store. For a backup, or to go back to etcd, use "etcdctl snapshot save".
@@ -43,7 +43,7 @@ id: `;
 const MAX_PLACEHOLDER_BYTES = 1024;
 
 /** The directories that data files were moved to and restored from. Each is null if there was no such move. */
-export interface Moves {
+export interface DataFileMoves {
   readonly setAside: string | null;
   readonly broughtBack: string | null;
 }
@@ -98,9 +98,9 @@ export async function followPlaceholderDb(
   directory: string,
   newId: string,
   needsData = false,
-): Promise<Moves> {
+): Promise<DataFileMoves> {
   const [own, idInPlaceholder] = [await readDataFilesId(fs, directory), await placeholderId(fs, directory)];
-  const former = `${directory}/${SET_ASIDE}${idInPlaceholder}`;
+  const former = `${directory}/${SET_ASIDE_PREFIX}${idInPlaceholder}`;
   const formerNames = idInPlaceholder ? await fs.listDirectory(former) : null;
   if (formerNames !== null) {
     if (own !== idInPlaceholder) await refuseOlderCopy(fs, directory, former);
@@ -147,11 +147,11 @@ async function refuseOlderCopy(fs: FileSystem, directory: string, former: string
 async function setFilesAside(fs: FileSystem, directory: string, id: string): Promise<string | null> {
   const present = (await fs.listDirectory(directory)) ?? [];
   const names = [
-    ...present.filter((name) => OWN_FILES.test(name)),
+    ...present.filter((name) => DATA_FILE_PATTERN.test(name)),
     ...present.filter((name) => name === ID_FILE),
   ];
   if (names.length === 0) return null;
-  const aside = `${directory}/${SET_ASIDE}${id}`;
+  const aside = `${directory}/${SET_ASIDE_PREFIX}${id}`;
   const locks: FileLock[] = [];
   try {
     for (const serverId of await listServers(fs, directory)) {

@@ -28,10 +28,10 @@ import { BUCKETS, CLUSTER_KEYS } from "./schema.ts";
 
 export const RAFTKV_BUCKET = "raftkv";
 
-const LINE = "line-";
-const REVISION = "revision";
-const STAMPS = "stamps";
-const STAMP_BLOCK = "stamps-";
+const LINE_KEY_PREFIX = "line-";
+const REVISION_KEY = "revision";
+const STAMPS_KEY = "stamps";
+const STAMP_BLOCK_KEY_PREFIX = "stamps-";
 
 /** Yields the bucket's entries, with a null after each section so that the caller can yield to the event loop. */
 export function* raftkvEntries(
@@ -42,25 +42,26 @@ export function* raftkvEntries(
   let [count, checksum] = [0, 0];
   const lineEntry = (line: Buffer): BoltEntry => {
     checksum = crc32(line, checksum);
-    return boltEntryOf(LINE + `${count++}`.padStart(8, "0"), line);
+    return boltEntryOf(LINE_KEY_PREFIX + `${count++}`.padStart(8, "0"), line);
   };
   yield lineEntry(encodeSnapshotHeader({ ...header, version: state.clusterInfo.version }));
   for (const section of sectionsWithoutStore(state)) yield* [lineEntry(encodeSection(section)), null];
   yield lineEntry(encodeEnd(count - 1, checksum));
-  yield boltEntryOf(REVISION, Buffer.from(`${state.store.revision}`));
+  yield boltEntryOf(REVISION_KEY, Buffer.from(`${state.store.revision}`));
   if (state.store.stamps.timeMs === 0) return;
-  yield boltEntryOf(STAMPS, Buffer.from(JSON.stringify(stampFields(state.store.stamps))));
+  yield boltEntryOf(STAMPS_KEY, Buffer.from(JSON.stringify(stampFields(state.store.stamps))));
   let number = 0;
-  for (const block of stampBlocks) yield boltEntryOf(STAMP_BLOCK + `${number++}`.padStart(8, "0"), block);
+  for (const block of stampBlocks)
+    yield boltEntryOf(STAMP_BLOCK_KEY_PREFIX + `${number++}`.padStart(8, "0"), block);
 }
 
 /** Restores the times and authors of revisions from the bucket. Throws RaftKvError if they are corrupt. */
 function importStamps(bolt: BoltReader, stamps: Stamps): void {
-  const state = bolt.get(RAFTKV_BUCKET, STAMPS);
+  const state = bolt.get(RAFTKV_BUCKET, STAMPS_KEY);
   if (state === null) return;
   function* blocks(): Generator<Buffer> {
     for (const { key, value } of bolt.items(RAFTKV_BUCKET))
-      if (key.toString("latin1").startsWith(STAMP_BLOCK)) yield value;
+      if (key.toString("latin1").startsWith(STAMP_BLOCK_KEY_PREFIX)) yield value;
   }
   try {
     const fields: unknown = JSON.parse(state.value.toString("latin1"));
@@ -83,7 +84,7 @@ export async function withRaftkvBucket(
   const { store, auth } = imported.state;
   const own = await raftkvContent(bolt);
   if (own === null) return imported;
-  const written = Number(bolt.get(RAFTKV_BUCKET, REVISION)?.value.toString("latin1"));
+  const written = Number(bolt.get(RAFTKV_BUCKET, REVISION_KEY)?.value.toString("latin1"));
   if (!Number.isSafeInteger(written))
     throw bolt.corruptionError(null, `the bucket "${RAFTKV_BUCKET}" is damaged`);
   // Also check for later writes, which etcd can apply before it saves the cluster version. A revision bump by etcdutl
@@ -114,7 +115,7 @@ export async function raftkvContent(bolt: BoltReader): Promise<SnapshotContent |
   if (!bolt.has(RAFTKV_BUCKET) || bolt.get(BUCKETS.cluster, CLUSTER_KEYS.version) !== null) return null;
   async function* lines(): AsyncGenerator<Uint8Array> {
     for (const { key, value } of bolt.items(RAFTKV_BUCKET)) {
-      if (key.toString("latin1").startsWith(LINE)) yield Buffer.from(value);
+      if (key.toString("latin1").startsWith(LINE_KEY_PREFIX)) yield Buffer.from(value);
     }
   }
   return loadSnapshot(bolt.path, lines());

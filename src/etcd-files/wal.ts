@@ -14,9 +14,9 @@ import { fieldOf, idOf, numberAt, type EtcdId } from "./items.ts";
 import { loggedChangeOf, type LoggedChange } from "./logged-change.ts";
 
 const FILE_NAME = /^[0-9a-f]{16}-([0-9a-f]{16})\.wal$/;
-const FRAME_BYTES = 8;
+const FRAME_HEADER_BYTES = 8;
 const RECORD = { metadata: 1, entry: 2, hardState: 3, checksum: 4, snapshot: 5 } as const;
-const ALWAYS_KEPT: ReadonlySet<LoggedChange["kind"]> = new Set(["member", "published", "alarm"]);
+const KINDS_KEPT_AFTER_APPLY: ReadonlySet<LoggedChange["kind"]> = new Set(["member", "published", "alarm"]);
 
 export interface EtcdLog {
   readonly memberId: EtcdId;
@@ -109,12 +109,12 @@ class LogReader {
     };
     let offset = 0;
     while (offset < file.size) {
-      if (offset + FRAME_BYTES > start + chunk.length) await load(offset, FRAME_BYTES);
+      if (offset + FRAME_HEADER_BYTES > start + chunk.length) await load(offset, FRAME_HEADER_BYTES);
       const [length, last] = [chunk.readUIntLE(offset - start, 6), chunk.readUInt8(offset - start + 7)];
       if (length === 0) break;
-      const frameBytes = FRAME_BYTES + length + (last & 7);
+      const frameBytes = FRAME_HEADER_BYTES + length + (last & 7);
       if (offset + frameBytes > start + chunk.length) await load(offset, frameBytes);
-      const at = offset - start + FRAME_BYTES;
+      const at = offset - start + FRAME_HEADER_BYTES;
       if (!this.#add(chunk.subarray(at, at + length), checks))
         throw corruptionError(path, offset, "this record is damaged or incomplete");
       offset += frameBytes;
@@ -156,7 +156,7 @@ class LogReader {
     while ((this.changes.at(-1)?.index ?? -1) >= index) this.changes.pop();
     const change = loggedChangeOf(entry);
     if (change?.kind === "v2") this.hasV2Keys = true;
-    else if (change !== null && (ALWAYS_KEPT.has(change.kind) || index > this.#appliedIndex))
+    else if (change !== null && (KINDS_KEPT_AFTER_APPLY.has(change.kind) || index > this.#appliedIndex))
       this.changes.push({ ...change, index });
   }
 }

@@ -17,7 +17,7 @@ import type { TurnQueue } from "../net/grpc/server/turn-queue.ts";
 import { unary } from "../net/grpc/server/unary-method.ts";
 import { METHODS, RPC } from "../net/methods.ts";
 import { fieldDecoder } from "../net/wire/etcd-codec.ts";
-import { CLIENT_CALL } from "../net/wire/client-call.ts";
+import { RETRY_IDS_HEADER } from "../net/wire/client-call.ts";
 import { ANSWER_LOST, etcdError, NOT_PROPOSED } from "../net/wire/etcd-errors.ts";
 import { isServing } from "../api/http/probes.ts";
 import { healthWatch } from "../api/etcd/cluster/health-service.ts";
@@ -66,14 +66,14 @@ const isLinearizable = fieldDecoder("MemberListRequest", "linearizable");
 const actionIn = fieldDecoder("AlarmRequest", "action");
 
 /** Classifies requests to the methods declared "byRequest", whose routing depends on the request's fields. */
-const KINDS: Readonly<Record<string, KindOf>> = {
+const REQUEST_CLASSIFIERS: Readonly<Record<string, KindOf>> = {
   [RPC.KV.Range.path]: rangeKind,
   [RPC.Cluster.MemberList.path]: (request) => (isLinearizable(request) ? "read" : "localRead"),
   // The action 0 lists the alarms.
   [RPC.Maintenance.Alarm.path]: (request) => (actionIn(request) === 0 ? "read" : "writeWithoutIds"),
 };
 
-const REPEATS: ReadonlyMap<string, ReadRewriter> = new Map([
+const RESUME_REWRITERS: ReadonlyMap<string, ReadRewriter> = new Map([
   [RPC.KV.Range.path, repeatedRange],
   [RPC.KV.Txn.path, repeatedTransaction],
 ]);
@@ -109,7 +109,7 @@ export function etcdRoutes(
       };
       const isRead = (): boolean =>
         !isWrite(kind) || (path === RPC.KV.Txn.path && onlyReads(new MessageCursor(request)));
-      void relayAnswer({ call, request, ask, isRead, repeat: REPEATS.get(path) ?? null });
+      void relayAnswer({ call, request, ask, isRead, repeat: RESUME_REWRITERS.get(path) ?? null });
     };
     return [path, unary(serve, queue, answerSize)];
   };
@@ -126,7 +126,7 @@ export function etcdRoutes(
       ];
     }
     if (frontend !== "byRequest") return [route(path, () => frontend)];
-    const kindOf = defined(KINDS[path], `nothing tells the kind of a request to ${path}`);
+    const kindOf = defined(REQUEST_CLASSIFIERS[path], `nothing tells the kind of a request to ${path}`);
     return [route(path, (request) => decodeWithinLimits(request, kindOf))];
   };
   return [
@@ -179,5 +179,5 @@ function failure({ code }: FrontendReply, kind: ForwardedCallKind, call: ServerC
   if (!isWrite(kind)) return etcdError("request timed out");
   if (code !== "UNKNOWN_OUTCOME") return NOT_PROPOSED;
   // A client with retry ids can still learn the outcome.
-  return call.header(CLIENT_CALL) === null ? ANSWER_LOST : etcdError("request timed out");
+  return call.header(RETRY_IDS_HEADER) === null ? ANSWER_LOST : etcdError("request timed out");
 }

@@ -42,9 +42,9 @@ import type { CallerRights } from "../../proto/raft.ts";
 import type { ForcedStart } from "../server/lifecycle/model/intent.ts";
 
 /** How often to ask the servers for the cluster's members while no call needs them. */
-const REFRESH_MS = 2000;
+const MEMBER_REFRESH_INTERVAL_MS = 2000;
 /** How long to wait for the servers of a cluster that is started again. */
-const START_MEMBERS_MS = 10_000;
+const MEMBER_START_TIMEOUT_MS = 10_000;
 
 /** The options shared by supervising and routing-only frontends. */
 export interface FrontendBase {
@@ -124,7 +124,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Supervisi
       if (initialServers === null) current.set(null);
       else await supervisor.newCluster(initialServers);
     } else if (initialServers !== null || forced !== null) {
-      await supervisor.startMembers(deadlineIn(START_MEMBERS_MS));
+      await supervisor.startMembers(deadlineIn(MEMBER_START_TIMEOUT_MS));
     }
   } catch (error) {
     try {
@@ -262,7 +262,7 @@ async function serve(
   const unwatchCertificates = certificates.start();
   const refreshing = setInterval(
     () => void current.refresh().then(() => reportUnsentCalls(router, current)),
-    REFRESH_MS,
+    MEMBER_REFRESH_INTERVAL_MS,
   );
   return {
     drain: () => rpcServer.drain(),

@@ -19,15 +19,15 @@ import { Upstream } from "./upstream.ts";
 /** How long a stream waits for a leader. After that, a client that sent "hasleader" gets a "no leader" error. */
 const LEADER_WAIT_MS = 5000;
 /** How long a call that any member can serve waits for a leader first. */
-const SHORT_WAIT_MS = 1000;
+const OPTIONAL_LEADER_WAIT_MS = 1000;
 const MAX_ATTEMPTS = 3;
 /** An upstream call that lasts this long resets the reconnect backoff. One that fails sooner increases it. */
-const STABLE_MS = 1000;
+const BACKOFF_RESET_AFTER_MS = 1000;
 const BACKOFF: Backoff = { firstMs: 50, maxMs: 1000 };
 /** The most streams per connection: half the server's limit, because cancelled calls briefly still count there. */
 const MAX_STREAMS = MAX_CALLS_PER_CONNECTION / 2;
 /** After this long without any bytes, a server gets a PING, and as long to answer it. */
-const SILENCE_MS = 1000;
+const PING_AFTER_IDLE_MS = 1000;
 /** The flow-control window, which bounds the unread response bytes that the frontend buffers per stream. */
 const WINDOW_BYTES = 64 * 1024;
 /**
@@ -85,8 +85,8 @@ export class LeaderStreams {
       }
       const begunAtMs = performance.now();
       if (await this.#relayOnce({ call, signal }, client, path, relay)) return;
-      cluster.forget(leader);
-      shortCalls = performance.now() - begunAtMs > STABLE_MS ? 0 : shortCalls + 1;
+      cluster.forgetLeader(leader);
+      shortCalls = performance.now() - begunAtMs > BACKOFF_RESET_AFTER_MS ? 0 : shortCalls + 1;
       await Bun.sleep(backoffMs(BACKOFF, shortCalls + 1));
     }
   }
@@ -100,11 +100,11 @@ export class LeaderStreams {
     if (cluster === null) throw etcdError("no leader");
     const needsLeader = client.call.header("hasleader") === "true";
     for (let attempt = 0; attempt < MAX_ATTEMPTS && !client.signal.aborted; attempt++) {
-      const leader = await cluster.waitForLeader(deadlineIn(SHORT_WAIT_MS));
+      const leader = await cluster.waitForLeader(deadlineIn(OPTIONAL_LEADER_WAIT_MS));
       const id = leader?.id ?? (await mostAdvanced(cluster));
       const member = id === null ? null : cluster.client(id);
       if (member !== null && (await this.#relayOnce(client, member, path, relay, needsLeader))) return;
-      if (leader !== null) cluster.forget(leader);
+      if (leader !== null) cluster.forgetLeader(leader);
     }
     throw etcdError("no leader");
   }
@@ -157,7 +157,7 @@ export class LeaderStreams {
     }
     const client = member.dialer.newClient(member.address, {
       maxMessageBytes: Infinity,
-      silenceMs: SILENCE_MS,
+      silenceMs: PING_AFTER_IDLE_MS,
       streamWindowBytes: WINDOW_BYTES,
     });
     const connection = { member, client, owner, streams: 0 };
@@ -180,7 +180,7 @@ export class LeaderStreams {
 
 /** Resolves to the member that has applied most; null if none answers. */
 async function mostAdvanced(cluster: ClusterConnection): Promise<MemberId | null> {
-  const answers = (await cluster.statuses(SHORT_WAIT_MS)).flatMap(({ status }) => status ?? []);
+  const answers = (await cluster.statuses(OPTIONAL_LEADER_WAIT_MS)).flatMap(({ status }) => status ?? []);
   return answers.toSorted((a, b) => b.lastApplied - a.lastApplied)[0]?.id ?? null;
 }
 

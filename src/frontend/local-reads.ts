@@ -8,7 +8,7 @@ import type { CallResult, SendAttempt } from "../leader-proxy/leader-call.ts";
 /** How long a server counts as healthy or unhealthy after its last answer. */
 const HEALTH_TTL_MS = 1000;
 /** How long to wait for one server before asking the next. */
-const ATTEMPT_MS = 500;
+const ATTEMPT_TIMEOUT_MS = 500;
 /** The pause after a round in which no server responded. */
 const PAUSE_MS = 50;
 
@@ -36,7 +36,7 @@ export class LocalReads {
     while (remainingMs(deadline) > 0 && !cluster.closed) {
       for (const id of this.#nextServers(cluster)) {
         if (remainingMs(deadline) === 0) break;
-        const timeoutMs = Math.min(ATTEMPT_MS, remainingMs(deadline));
+        const timeoutMs = Math.min(ATTEMPT_TIMEOUT_MS, remainingMs(deadline));
         const outcome = await this.#ask(cluster, id, send, timeoutMs);
         if (outcome?.kind === "answered") return outcome;
       }

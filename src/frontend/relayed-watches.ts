@@ -48,7 +48,7 @@ export class RelayedWatches implements RelayedStream {
   readonly #pendingCreates: RelayedWatch[] = [];
   readonly #created = new Map<WatchId, RelayedWatch>();
   /** The ids of resumed watches that the new server has not confirmed yet. */
-  #resuming: WatchId[] = [];
+  #resumingIds: WatchId[] = [];
   #isProgressWanted = false;
 
   /** Notes a request of the client. */
@@ -85,7 +85,7 @@ export class RelayedWatches implements RelayedStream {
 
   /** Returns the requests that recreate the client's watches on a new server, starting where they left off. */
   resume(): readonly Buffer[] {
-    this.#resuming = [...this.#created.keys()];
+    this.#resumingIds = [...this.#created.keys()];
     const requests: Buffer[] = [];
     for (const [id, watch] of this.#created) {
       watch.repeated += watch.received;
@@ -105,7 +105,7 @@ export class RelayedWatches implements RelayedStream {
     const summary = summaryOf(response);
     const { id, isCreated, isCanceled, revision, events } = summary;
     if (isCreated) {
-      const resumed = this.#resuming.shift();
+      const resumed = this.#resumingIds.shift();
       if (resumed !== undefined) {
         if (!isCanceled) return null;
         // The new server refused to resume the watch, because the client has lost its permission.

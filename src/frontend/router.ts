@@ -38,7 +38,7 @@ import { LocalReads } from "./local-reads.ts";
 import { RPC } from "../net/methods.ts";
 import type { RequestOf, ResponseOf } from "../net/rpc-client.ts";
 import { isDelayed } from "../api/limits/delay-notice.ts";
-import { CLIENT_CALL } from "../net/wire/client-call.ts";
+import { RETRY_IDS_HEADER } from "../net/wire/client-call.ts";
 
 export interface RouterLimits extends TextLimits {
   /** Bytes of the keys and values of all calls in flight. */
@@ -66,7 +66,7 @@ export function isWrite(kind: ForwardedCallKind): boolean {
 }
 
 /** The timeout of a login without a deadline, which may queue behind hundreds of password checks. */
-const LOGIN_MS = 60_000;
+const LOGIN_TIMEOUT_MS = 60_000;
 
 /** The outcome when the client has cancelled. It counts as answered, so that the frontend does not assume a failed leader. */
 const CLIENT_CANCELLED: AttemptOutcome = { kind: "answered", reply: {} };
@@ -122,7 +122,7 @@ export function routedKeys(router: Router): KeyHandlers {
   };
 }
 
-function arrivingOutcome(arriving: StreamedResponse): AttemptOutcome {
+function streamingOutcome(arriving: StreamedResponse): AttemptOutcome {
   const reply: ForwardedCallReply = { ...OK_REPLY, arriving };
   return { kind: "answered", reply };
 }
@@ -240,7 +240,7 @@ export class Router {
     const message = frameMessage(request);
     const attempts: StreamedResponse[] = [];
     // Forward the client's own retry ids, which a member prefers to the frontend's.
-    const clientIds = kind === "write" ? caller.header(CLIENT_CALL) : null;
+    const clientIds = kind === "write" ? caller.header(RETRY_IDS_HEADER) : null;
     caller.onCancelled = () => {
       for (const { call } of attempts) call.cancel();
     };
@@ -252,7 +252,7 @@ export class Router {
           timeoutMs,
           metadata: this.#delayed.withBacklogFlag([
             ...metadata,
-            ...(clientIds === null ? [] : [[CLIENT_CALL, clientIds] as const]),
+            ...(clientIds === null ? [] : [[RETRY_IDS_HEADER, clientIds] as const]),
             ...this.authenticator.credentialsOf(caller)(client.address),
           ]),
         };
@@ -266,7 +266,7 @@ export class Router {
           buffering.takesWhole,
           (answer, end) => {
             if (caller.isOver) done(CLIENT_CANCELLED);
-            else if (answer instanceof StreamedResponse) done(arrivingOutcome(answer));
+            else if (answer instanceof StreamedResponse) done(streamingOutcome(answer));
             else done(forwardedCallOutcome(answer, end, isWrite(kind)));
           },
         );
@@ -275,7 +275,7 @@ export class Router {
         attempts.push(attempt);
         attempt.call.send(message, true);
       };
-    const callerMs = caller.remainingMs ?? (path === RPC.Auth.Authenticate.path ? LOGIN_MS : null);
+    const callerMs = caller.remainingMs ?? (path === RPC.Auth.Authenticate.path ? LOGIN_TIMEOUT_MS : null);
     let reply: ForwardedCallReply = await this.#route(kind, request.length, callerMs, sendWith);
     while (this.#delayed.remove(caller) && shouldRetryDelayed(caller, reply)) {
       // Clear the list before retrying, so that finished attempts do not accumulate.

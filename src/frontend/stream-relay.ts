@@ -16,7 +16,7 @@ export interface RelayedStream {
   responded(response: Buffer): Buffer | null;
 }
 
-const REMINDER_MS = 10_000;
+const PERIODIC_REQUEST_INTERVAL_MS = 10_000;
 
 export function relayStream(leaders: LeaderStreams, path: string, begin: () => RelayedStream): Method {
   return streaming(async (stream) => {
@@ -45,7 +45,7 @@ export function relayStream(leaders: LeaderStreams, path: string, begin: () => R
       if (hasEnded) next.call.finish();
       const timer = setInterval(() => {
         if (relayed.reminder !== undefined && !hasEnded) next.call.send(frameMessage(relayed.reminder));
-      }, REMINDER_MS);
+      }, PERIODIC_REQUEST_INTERVAL_MS);
       try {
         for await (const response of next) {
           const passed = relayed.responded(response);

@@ -20,10 +20,10 @@ export type AnswerDone = (answer: Buffer | StreamedResponse | null, end: CallEnd
 const HEAD_BYTES = 128;
 
 /** A streamed response has no deadline. It fails instead if the server sends nothing for this long despite an open window. */
-const SILENCE_MS = 10_000;
+const STALL_TIMEOUT_MS = 10_000;
 const RESPONSE_STALLED = new GrpcError(STATUS.unavailable, "the server has stopped within its answer");
 
-const BEGUN: CallEnd = { error: null, isUnprocessed: false };
+const STREAMING_STARTED: CallEnd = { error: null, isUnprocessed: false };
 const WRONG_SIZE = new GrpcError(STATUS.internal, "the answer is not one message");
 
 /** A unary call whose response is buffered, streamed in chunks or cancelled, depending on its size. */
@@ -35,7 +35,7 @@ export class StreamedResponse implements ResponseHandler {
   onDelayed: (() => void) | null = null;
   /** The size of the response message, or 0 until it is known. */
   byteLength = 0;
-  readonly #takesWhole: ShouldBuffer;
+  readonly #shouldBuffer: ShouldBuffer;
   readonly #done: AnswerDone;
   #state: "beginning" | "gathering" | "passing" = "beginning";
   #chunks: Buffer[] = [];
@@ -50,7 +50,7 @@ export class StreamedResponse implements ResponseHandler {
     takesWhole: ShouldBuffer,
     done: AnswerDone,
   ) {
-    this.#takesWhole = takesWhole;
+    this.#shouldBuffer = takesWhole;
     this.#done = done;
     this.call = client.call(path, options, this);
   }
@@ -69,7 +69,7 @@ export class StreamedResponse implements ResponseHandler {
       while (this.#chunks.length > 0) yield* this.#chunks.splice(0);
       if (this.#end !== null) break;
       this.call.allowMore();
-      const timer = setTimeout(() => this.call.fail(RESPONSE_STALLED), SILENCE_MS);
+      const timer = setTimeout(() => this.call.fail(RESPONSE_STALLED), STALL_TIMEOUT_MS);
       await new Promise<void>((resolve) => (this.#wakeReader = resolve));
       clearTimeout(timer);
     }
@@ -106,11 +106,11 @@ export class StreamedResponse implements ResponseHandler {
 
   #chooseBuffering(): void {
     this.#readPrefix();
-    this.#state = this.#takesWhole(this.byteLength) ? "gathering" : "passing";
+    this.#state = this.#shouldBuffer(this.byteLength) ? "gathering" : "passing";
     if (this.#state === "gathering") return;
     // Drop the deadline, because the reader now sets the pace.
     this.call.dropDeadline();
-    this.#done(this, BEGUN);
+    this.#done(this, STREAMING_STARTED);
   }
 
   #readPrefix(): void {

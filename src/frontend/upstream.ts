@@ -5,7 +5,7 @@ import type { MemoryReservation } from "../net/grpc/http2/memory-semaphore.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 
 /** A message of at least this size reserves memory first. Smaller ones are bounded by the stream's flow-control window. */
-const MIN_CLAIMED_BYTES = 64 * 1024;
+const RESERVATION_THRESHOLD_BYTES = 64 * 1024;
 
 /**
  * A member's response stream, as relayed to a client. A large message is received only after the client's memory budget
@@ -15,8 +15,8 @@ const MIN_CLAIMED_BYTES = 64 * 1024;
 export class Upstream extends ClientStream {
   readonly #downstream: ServerCall;
   /** The memory reservation for the message that is being received. */
-  #arriving: MemoryReservation | null = null;
-  readonly #arrived = new Map<Buffer, MemoryReservation>();
+  #incomingReservation: MemoryReservation | null = null;
+  readonly #reservationsByMessage = new Map<Buffer, MemoryReservation>();
 
   constructor(client: GrpcClient, path: string, options: GrpcCallOptions, downstream: ServerCall) {
     super(client, path, options);
@@ -26,25 +26,29 @@ export class Upstream extends ClientStream {
   override async *[Symbol.asyncIterator](): AsyncGenerator<Buffer> {
     for await (const message of super[Symbol.asyncIterator]()) {
       yield message;
-      this.#arrived.get(message)?.release();
-      this.#arrived.delete(message);
+      this.#reservationsByMessage.get(message)?.release();
+      this.#reservationsByMessage.delete(message);
     }
   }
 
   admits(byteLength: number): boolean {
-    if (byteLength < MIN_CLAIMED_BYTES) return true;
-    this.#arriving ??= this.#downstream.memory.claimMessage(byteLength, () => this.call.allowRest());
-    return this.#arriving.isGranted || this.#arriving.isReleased;
+    if (byteLength < RESERVATION_THRESHOLD_BYTES) return true;
+    this.#incomingReservation ??= this.#downstream.memory.claimMessage(byteLength, () =>
+      this.call.allowRest(),
+    );
+    return this.#incomingReservation.isGranted || this.#incomingReservation.isReleased;
   }
 
   override message(message: Buffer): void {
-    if (this.#arriving !== null) this.#arrived.set(message, this.#arriving);
-    this.#arriving = null;
+    if (this.#incomingReservation !== null)
+      this.#reservationsByMessage.set(message, this.#incomingReservation);
+    this.#incomingReservation = null;
     super.message(message);
   }
 
   /** Releases all memory reservations. Must be called after the call has ended. */
   releaseMemory(): void {
-    for (const claim of [this.#arriving, ...this.#arrived.values()]) claim?.release();
+    for (const claim of [this.#incomingReservation, ...this.#reservationsByMessage.values()])
+      claim?.release();
   }
 }

@@ -22,15 +22,15 @@ export type GrantLease = (request: Buffer, call: ServerCall) => Promise<Buffer>;
 /** How long to wait for a leader that can remove a cancelled client from the lock queue. */
 const DEQUEUE_TIMEOUT_MS = 60_000;
 /** The tag of the payload field, which follows the header in Lock, Campaign and Observe responses. */
-const CONTENT = bytesTag(HEADER + 1);
+const PAYLOAD_TAG = bytesTag(HEADER + 1);
 
 /** Reads the lease id of a LockRequest or a CampaignRequest, which use the same field number. */
-const leaseIn = fieldDecoder("LockRequest", "lease");
+const decodeLeaseId = fieldDecoder("LockRequest", "lease");
 
 /** Relays Lock or Campaign. A missing lease is granted here, because otherwise each retry would get a different one. */
 export function relayQueued(leaders: LeaderStreams, path: string, grant: GrantLease): Method {
   return relayWaiting(leaders, path, async (request, call) => {
-    if (decodeWithinLimits(request, leaseIn) !== NO_LEASE) return request;
+    if (decodeWithinLimits(request, decodeLeaseId) !== NO_LEASE) return request;
     const granted = await grant(encodeFields("LeaseGrantRequest", { TTL: NEW_LEASE_SECONDS }), call);
     const lease = decodeWithinLimits(granted, fieldDecoder("LeaseGrantResponse", "ID"));
     return Buffer.concat([request, encodeFields("LockRequest", { lease })]);
@@ -57,7 +57,7 @@ export function relayWaiting(
         for await (const response of upstream) {
           // Drop a duplicate: after a failover, Observe starts by repeating the value that the client already has.
           const cursor = new MessageCursor(response);
-          const content = cursor.find(CONTENT) ? cursor.view() : response;
+          const content = cursor.find(PAYLOAD_TAG) ? cursor.view() : response;
           if (last?.equals(content) !== true) await stream.send(frameMessage(response));
           last = content;
         }

@@ -18,9 +18,9 @@ export const MIN_VOTERS = 3;
  * The recommended --bump-revision. It is far above any likely number of lost writes, so that no revision is reused
  * after a recovery.
  */
-export const ADVISED_BUMP = 1_000_000_000;
+export const ADVISED_REVISION_BUMP = 1_000_000_000;
 
-const BUMP_FLAGS: readonly string[] = ["--bump-revision", String(ADVISED_BUMP), "--mark-compacted"];
+const BUMP_FLAGS: readonly string[] = ["--bump-revision", String(ADVISED_REVISION_BUMP), "--mark-compacted"];
 const FORCE_FLAGS = `--force-new-cluster ${BUMP_FLAGS.join(" ")}`;
 const NO_ADVICE_YET =
   "Bringing the other members back with their files loses nothing. For the case that those are lost, ask again in ten seconds, or read the log of a member.";
@@ -128,7 +128,7 @@ export function majorityAdvice({ members }: AdviceContext, naming: Naming = nami
     (isSupervised ? "Start each stopped member with raftkv start-server ID. " : "") +
     `Bringing the other members back with their files loses nothing. If their files are lost for good, ${force}. ` +
     "That loses the history, and the acknowledged writes that only the others had. " +
-    unrankedAdvice(members, survivor, naming) +
+    inspectDamagedMembersAdvice(members, survivor, naming) +
     `${choice ?? "An archive may have more."} A stopped member may have a longer log: see "A lost majority" in the manual first.`
   );
 }
@@ -158,7 +158,7 @@ function bestSurvivor(statuses: readonly ServerStatus[]): ServerStatus | null {
 }
 
 /** Returns advice to inspect members that wait with damaged files. They report no log position, but may have the longest log. */
-function unrankedAdvice(
+function inspectDamagedMembersAdvice(
   members: readonly MemberStatus[],
   survivor: ServerStatus | null,
   naming: Naming,
@@ -192,7 +192,7 @@ export function discardAdvice(situation: AdviceContext, id: number): string {
 }
 
 /** Returns advice for a cluster that started empty although the archive `name` holds the keys of its predecessor `history`. */
-export function emptiedAdvice(name: string, history: string, flags: CallFlags): string {
+export function emptiedClusterAdvice(name: string, history: string, flags: CallFlags): string {
   const location = archiveLocationFromName(name);
   const source = ["--from-cluster", history, ...BUMP_FLAGS];
   return (

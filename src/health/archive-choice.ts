@@ -2,7 +2,7 @@
 import { ACCEPTED_LOSS, type ArchiveStatus } from "../engine/node/feed/archive-progress.ts";
 
 /** A backup agent counts as absent after this long without a report. It normally reports four times a second. */
-const SILENT_MS = 5000;
+const AGENT_REPORT_TIMEOUT_MS = 5000;
 
 export interface SurvivingLog {
   readonly name: string;
@@ -21,7 +21,7 @@ export interface ArchiveSteps {
 export type ArchiveProgressReport = Pick<ArchiveStatus, "name" | "reportedIndex" | "reportAgeMs">;
 
 export function isAgentSilent({ reportAgeMs = Infinity }: ArchiveProgressReport): boolean {
-  return reportAgeMs >= SILENT_MS;
+  return reportAgeMs >= AGENT_REPORT_TIMEOUT_MS;
 }
 
 /**

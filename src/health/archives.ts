@@ -3,12 +3,12 @@ import { ACCEPTED_LOSS, type ArchiveStatus } from "../engine/node/feed/archive-p
 import type { MemberStatus } from "../net/wire/wire.ts";
 import { LINEAGE_VERSION } from "../engine/kv/cluster-version.ts";
 import { NO_FLAGS, raftkv, type CallFlags } from "./command-text.ts";
-import { emptiedAdvice } from "./advice.ts";
+import { emptiedClusterAdvice } from "./advice.ts";
 import { isAgentSilent } from "./archive-choice.ts";
 
 /** An archive is behind when its lag exceeds its interval by this much. A healthy agent stays within a second or two. */
-const BEHIND_MS = 10_000;
-const OLD_AGENT = "is not proven until its agent is upgraded from release 0.3";
+const LAG_WARNING_MS = 10_000;
+const OLD_AGENT_FAULT = "is not proven until its agent is upgraded from release 0.3";
 
 type Warning = readonly [
   kind: "backupAmbiguous" | "backupBehind" | "backupFailing" | "backupSilent" | "clusterEmptied",
@@ -47,7 +47,7 @@ export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveSt
       mayLagMore,
       ...(proofAgeMs !== undefined && { proofAgeMs }),
       ...(gaps !== undefined && { gaps }),
-      ...(isUpgraded && latest.name === "" && { fault: OLD_AGENT }),
+      ...(isUpgraded && latest.name === "" && { fault: OLD_AGENT_FAULT }),
     };
   });
 }
@@ -73,14 +73,14 @@ export function archiveWarnings(archive: ArchiveStatus, flags: CallFlags = NO_FL
     ]);
   } else if (fault !== "")
     warnings.push(["backupFailing", `${subject} ${fault}. Read the log of its agent.`]);
-  if (mayLagMore ? warnings.length === 0 : lagMs >= BEHIND_MS + intervalMs) {
+  if (mayLagMore ? warnings.length === 0 : lagMs >= LAG_WARNING_MS + intervalMs) {
     const span = `${secondsText(lagMs)}${mayLagMore ? " or more" : ""}`;
     warnings.push(["backupBehind", `${subject} lacks the writes of the last ${span}. ${advice}`]);
   }
   if (archive.lostHistory)
     warnings.push([
       "clusterEmptied",
-      `${subject} has keys of cluster ${archive.lostHistory}, but this cluster has begun empty in its place. ${emptiedAdvice(name, archive.lostHistory, flags)}`,
+      `${subject} has keys of cluster ${archive.lostHistory}, but this cluster has begun empty in its place. ${emptiedClusterAdvice(name, archive.lostHistory, flags)}`,
     ]);
   // The archive holds several cluster histories. Advise moving the others away only after the current one has passed a
   // test restore.

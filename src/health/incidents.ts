@@ -5,9 +5,9 @@ import type { ServerStatus } from "../../proto/raft.ts";
 /** This many crashes in a day cause a warning. Fewer may be just a power cut and a reboot. */
 const REPEATED_CRASHES = 3;
 /** The crash warning ends once a member has been up for this long. */
-const STABLE_MS = 3_600_000;
+const STABLE_UPTIME_MS = 3_600_000;
 
-const LOSSY_STARTS: Readonly<Record<string, string>> = {
+const DATA_LOSS_NOTES: Readonly<Record<string, string>> = {
   replacedCluster:
     "has replaced its former cluster within the last day, at the request of an operator. Writes of that cluster may be missing.",
   restored: "has restored a backup within the last day. Writes after that backup are missing.",
@@ -67,7 +67,7 @@ export function incidentWarnings(server: ServerStatus, flags: CallFlags): readon
 
 export function incidentNotes(server: ServerStatus, flags: CallFlags): readonly string[] {
   const { crashes = 0, hadRetiredFiles, lossyStart = "" } = server.vitals ?? {};
-  const loss = LOSSY_STARTS[lossyStart];
+  const loss = DATA_LOSS_NOTES[lossyStart];
   const retired =
     "was started with files from before a rejoin. It has set them aside, and has the data of the others. If they were put back as a restore, nothing was restored.";
   return [
@@ -90,7 +90,7 @@ function saveOldFiles({ id }: ServerStatus, path: string): string {
 }
 
 function isCrashing({ vitals, uptimeMs = 0 }: ServerStatus): boolean {
-  return (vitals?.crashes ?? 0) >= REPEATED_CRASHES && uptimeMs < STABLE_MS;
+  return (vitals?.crashes ?? 0) >= REPEATED_CRASHES && uptimeMs < STABLE_UPTIME_MS;
 }
 
 function crashText({ vitals }: ServerStatus, flags: CallFlags): string {

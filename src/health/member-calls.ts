@@ -22,10 +22,10 @@ export const INDEX_HASH_HEADER = "raftkv-index-hash";
  */
 export const STATE_HASH_HEADER = "raftkv-state-hash";
 
-const READ_MS = 3000;
-const HASH_MS = 100_000;
+const READ_TIMEOUT_MS = 3000;
+const HASH_TIMEOUT_MS = 100_000;
 /** The overall timeout of a comparison. */
-export const COMPARISON_MS = 120_000;
+export const MEMBER_COMPARISON_TIMEOUT_MS = 120_000;
 
 interface Client {
   readonly rpc: RpcClient<"KeyValueStore">;
@@ -45,7 +45,7 @@ export async function compareAt(
   members: readonly ComparedMember[],
   dialer: Dialer,
   clock: Clock,
-  timeoutMs: number = COMPARISON_MS,
+  timeoutMs: number = MEMBER_COMPARISON_TIMEOUT_MS,
 ): Promise<readonly MemberVerdict[]> {
   const running = members.filter(({ server }) => server !== null);
   const clients = new Map(
@@ -82,7 +82,7 @@ async function read(client: Client): Promise<number> {
   const { code, error } = await client.rpc.call(
     "Get",
     { arg: Buffer.from("raftkv-check"), consistency: "LINEARIZABLE" },
-    client.within(READ_MS),
+    client.within(READ_TIMEOUT_MS),
   );
   // A standby refuses the read, but only after the member has caught up with its leader.
   if (code !== "OK" && code !== "FAILED_PRECONDITION") throw new RaftKvError("unavailable", error);
@@ -91,11 +91,11 @@ async function read(client: Client): Promise<number> {
 
 async function hash(client: Client, revision: number, usesIndex: boolean): Promise<KeyHash> {
   const request = encodeFields("HashKVRequest", { revision });
-  const answer = await maintenance(
+  const answer = await callMaintenance(
     client,
     "HashKV",
     request,
-    HASH_MS,
+    HASH_TIMEOUT_MS,
     usesIndex ? [[INDEX_HASH_HEADER, "1"]] : [],
   );
   const fields = messageDecoder("HashKVResponse")(answer);
@@ -104,16 +104,20 @@ async function hash(client: Client, revision: number, usesIndex: boolean): Promi
 
 async function stateHash(client: Client, index: number): Promise<KeyHash> {
   const request = encodeFields("HashKVRequest", { revision: index });
-  const answer = await maintenance(client, "HashKV", request, HASH_MS, [[STATE_HASH_HEADER, "1"]]);
+  const answer = await callMaintenance(client, "HashKV", request, HASH_TIMEOUT_MS, [
+    [STATE_HASH_HEADER, "1"],
+  ]);
   const fields = messageDecoder("HashKVResponse")(answer);
   return { hash: fields.hash, basis: Number(fields.hash_revision) };
 }
 
 function status(client: Client): Promise<Etcd["StatusResponse"]> {
-  return maintenance(client, "Status", Buffer.alloc(0), READ_MS).then(messageDecoder("StatusResponse"));
+  return callMaintenance(client, "Status", Buffer.alloc(0), READ_TIMEOUT_MS).then(
+    messageDecoder("StatusResponse"),
+  );
 }
 
-function maintenance(
+function callMaintenance(
   { rpc: { grpc, address }, within }: Client,
   method: keyof typeof RPC.Maintenance,
   request: Buffer,

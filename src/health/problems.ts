@@ -108,7 +108,7 @@ export type ServerHealth = Pick<
 >;
 
 /** Problems that deleting keys can fix. Only the most severe one gets the advice on freeing space. */
-const NEED_SPACE: ReadonlySet<ProblemKind> = new Set([
+const SPACE_PROBLEM_KINDS: ReadonlySet<ProblemKind> = new Set([
   "noSpace",
   "diskFull",
   "diskShort",
@@ -118,7 +118,7 @@ const NEED_SPACE: ReadonlySet<ProblemKind> = new Set([
 ]);
 
 /** A member is behind if it lags by this many entries. Smaller gaps are normal under load, as statuses are not simultaneous. */
-const BEHIND_ENTRIES = 10_000;
+const LAG_WARNING_ENTRIES = 10_000;
 
 export const NO_LEADER: Problem = problem(
   "noLeader",
@@ -130,7 +130,7 @@ export const NO_LEADER: Problem = problem(
 export function serverProblems(server: ServerHealth): readonly Problem[] {
   const naming = namingById([]);
   const leader = server.leaderId === undefined ? [NO_LEADER] : [];
-  return sorted([
+  return sortedBySeverity([
     ...leader,
     ...(server.standby ? [problem("standby", null, "A standby takes no writes.")] : []),
     ...alarmProblems(server, naming, { members: [], flags: NO_FLAGS }),
@@ -167,7 +167,7 @@ export function clusterProblems(
     const isCutOff = leaderId !== null && leaderId !== id && leaderId !== server.leaderId;
     const cutOff = `${naming.subject(id)} has no contact with the leader. If that lasts, check the network between them.`;
     const lag = (latest?.lastApplied ?? 0) - server.lastApplied;
-    const isBehind = lag >= BEHIND_ENTRIES && !isCutOff && !server.abstains;
+    const isBehind = lag >= LAG_WARNING_ENTRIES && !isCutOff && !server.abstains;
     const behind = `${naming.subject(id)} is ${lag} entries behind. If that lasts, check its disk, its CPU and its network.`;
     return [
       ...(isCutOff ? [problem("cutOff", id, cutOff)] : []),
@@ -188,7 +188,7 @@ export function clusterProblems(
     ];
   };
   const standby = latest?.standby ?? latest?.takenOver;
-  const problems = sorted([
+  const problems = sortedBySeverity([
     ...(leaderId === null ? [noLeaderProblem(situation, naming)] : []),
     ...(latest === undefined ? [] : alarmProblems(latest, naming, situation)),
     ...(servers.some(({ vitals }) => vitals?.hasRefusingQuota) ? [limitProblem(flags)] : []),
@@ -199,7 +199,7 @@ export function clusterProblems(
     ...versionProblems(servers, naming),
     ...members.flatMap(memberProblems),
   ]);
-  const first = problems.find(({ kind }) => NEED_SPACE.has(kind));
+  const first = problems.find(({ kind }) => SPACE_PROBLEM_KINDS.has(kind));
   if (first === undefined) return problems;
   const text = `${first.text} ${spaceAdvice(flags, latest?.vitals?.revision)}`;
   return problems.with(problems.indexOf(first), { ...first, text });
@@ -333,7 +333,7 @@ function alarmProblems(
   ];
 }
 
-const ROLLED_BACK =
+const ROLLBACK_ADVICE =
   'Disks were rolled back, and it may have the only copy of acknowledged writes. Save its data before you replace it: see its log, and "Disks that were rolled back" in the manual.';
 
 function historyProblems({ id: own, forked = [] }: ServerHealth, naming: Naming): readonly Problem[] {
@@ -341,7 +341,7 @@ function historyProblems({ id: own, forked = [] }: ServerHealth, naming: Naming)
     problem(
       "otherHistory",
       id,
-      `${naming.subject(id)} has another history than ${naming.mention([own])}. ${ROLLED_BACK}`,
+      `${naming.subject(id)} has another history than ${naming.mention([own])}. ${ROLLBACK_ADVICE}`,
     ),
   );
 }
@@ -407,7 +407,7 @@ export function problem(kind: ProblemKind, serverId: number | null, text: string
   return { kind, ...KINDS[kind], serverId, text };
 }
 
-function sorted(problems: readonly Problem[]): readonly Problem[] {
+function sortedBySeverity(problems: readonly Problem[]): readonly Problem[] {
   const order = Object.keys(KINDS);
   return problems.toSorted((a, b) => order.indexOf(a.kind) - order.indexOf(b.kind));
 }

@@ -13,7 +13,7 @@ export interface StopVerdict {
 }
 
 /** With one of these problems, a voter cannot be relied on to save the next write. */
-const UNRELIABLE: ReadonlySet<ProblemKind> = new Set([
+const UNRELIABLE_VOTER_PROBLEMS: ReadonlySet<ProblemKind> = new Set([
   "unreachable",
   "cutOff",
   "catchingUp",
@@ -65,7 +65,9 @@ export function stopVerdict(
     );
   }
   const faults = voters.flatMap(({ id: other, server }) => {
-    const problem = problems.find(({ kind, serverId }) => serverId === other && UNRELIABLE.has(kind));
+    const problem = problems.find(
+      ({ kind, serverId }) => serverId === other && UNRELIABLE_VOTER_PROBLEMS.has(kind),
+    );
     const lacking = committedIndex - (server?.lastLogIndex ?? 0);
     if (problem !== undefined) return [problem.text];
     return lacking > 0

@@ -64,10 +64,10 @@ export function isUncertain(error: GrpcError): boolean {
   const reason = reasonOf(error);
   // Retry after a damaged value, because another member has an intact copy.
   if (reason === "damaged") return true;
-  return UNCERTAIN.has(error.status) && reason !== "answerLost";
+  return UNCERTAIN_STATUSES.has(error.status) && reason !== "answerLost";
 }
 
-const UNCERTAIN: ReadonlySet<number> = new Set([
+const UNCERTAIN_STATUSES: ReadonlySet<number> = new Set([
   STATUS.unavailable,
   STATUS.deadlineExceeded,
   STATUS.cancelled,

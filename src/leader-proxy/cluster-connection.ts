@@ -35,7 +35,7 @@ const STATUS_TIMEOUT_MS = 500;
 /** The pause between two rounds of the search for a leader. */
 const BACKOFF: Backoff = { firstMs: 10, maxMs: 100 };
 
-interface Watcher {
+interface LeaderWaiter {
   readonly unwanted: TermLeader | null;
   readonly wake: () => void;
 }
@@ -56,11 +56,11 @@ export class ClusterConnection {
   #leader: TermLeader | null = null;
   /** The highest term in which a server was known to lead. */
   #highestTerm: Term = 0;
-  readonly #watchers = new Set<Watcher>();
+  readonly #watchers = new Set<LeaderWaiter>();
   /** The servers with an outstanding Status call from leader discovery. They are not polled again until it ends. */
   readonly #pendingPolls = new Set<ServerClient>();
-  #nextRound: ReturnType<typeof setTimeout> | null = null;
-  #rounds = 0;
+  #pollTimer: ReturnType<typeof setTimeout> | null = null;
+  #pollCount = 0;
   #closed = false;
 
   constructor({ cluster, dialer, addresses = new Map(), onMembers = () => {} }: ClusterConnectionOptions) {
@@ -110,23 +110,23 @@ export class ClusterConnection {
     const watcher = { unwanted, wake };
     const isFirst = this.#watchers.size === 0;
     this.#watchers.add(watcher);
-    if (isFirst) this.#search();
+    if (isFirst) this.#startLeaderSearch();
     return () => {
       this.#watchers.delete(watcher);
     };
   }
 
   /** Forgets a leader that did not serve a call. */
-  forget(leader: TermLeader): void {
+  forgetLeader(leader: TermLeader): void {
     if (isSame(this.#leader, leader)) this.#leader = null;
   }
 
   /** Asks a server for its status. Resolves to null if it does not answer in time or is not the expected server. */
   async status(id: MemberId, timeoutMs: number): Promise<ServerStatus | null> {
-    return (await this.#answer(id, timeoutMs)).status;
+    return (await this.#fetchStatus(id, timeoutMs)).status;
   }
 
-  async #answer(id: MemberId, timeoutMs: number): Promise<StatusAnswer> {
+  async #fetchStatus(id: MemberId, timeoutMs: number): Promise<StatusAnswer> {
     const answer = await this.#clients.answer(id, timeoutMs);
     if (answer.status !== null) this.#update(id, answer.status);
     return answer;
@@ -136,8 +136,8 @@ export class ClusterConnection {
   async statuses(timeoutMs: number): Promise<readonly StatusAnswer[]> {
     // Other addresses of a member are asked, too: the answer may tell that it has moved.
     const alternatives = this.#clients.connections.filter(({ id, client }) => this.client(id) !== client);
-    for (const connection of alternatives) this.#ask(connection);
-    return Promise.all(this.#clients.ids.map((id) => this.#answer(id, timeoutMs)));
+    for (const connection of alternatives) this.#pollStatus(connection);
+    return Promise.all(this.#clients.ids.map((id) => this.#fetchStatus(id, timeoutMs)));
   }
 
   /** Returns the members with their status. */
@@ -154,26 +154,26 @@ export class ClusterConnection {
   /** Stops leader discovery, and wakes all callers that wait for a leader. Outstanding calls still get their replies. */
   close(): void {
     this.#closed = true;
-    if (this.#nextRound !== null) clearTimeout(this.#nextRound);
+    if (this.#pollTimer !== null) clearTimeout(this.#pollTimer);
     for (const watcher of this.#watchers) this.#wake(watcher);
     this.#clients.close();
   }
 
-  #search(): void {
-    if (this.#nextRound !== null) clearTimeout(this.#nextRound);
-    this.#rounds = 0;
+  #startLeaderSearch(): void {
+    if (this.#pollTimer !== null) clearTimeout(this.#pollTimer);
+    this.#pollCount = 0;
     this.#pollRound();
   }
 
   #pollRound(): void {
-    this.#nextRound = null;
+    this.#pollTimer = null;
     if (this.#closed || this.#watchers.size === 0) return;
-    for (const connection of this.#clients.connections) this.#ask(connection);
-    this.#rounds += 1;
-    this.#nextRound = setTimeout(() => this.#pollRound(), backoffMs(BACKOFF, this.#rounds));
+    for (const connection of this.#clients.connections) this.#pollStatus(connection);
+    this.#pollCount += 1;
+    this.#pollTimer = setTimeout(() => this.#pollRound(), backoffMs(BACKOFF, this.#pollCount));
   }
 
-  #ask({ id, client }: ServerConnection): void {
+  #pollStatus({ id, client }: ServerConnection): void {
     if (this.#pendingPolls.has(client)) return;
     this.#pendingPolls.add(client);
     client.send("Status", {}, STATUS_TIMEOUT_MS, (answer) => {
@@ -204,7 +204,7 @@ export class ClusterConnection {
     if (changed === "cluster") this.#onMembers(this.cluster);
   }
 
-  #wake(watcher: Watcher): void {
+  #wake(watcher: LeaderWaiter): void {
     if (this.#watchers.delete(watcher)) watcher.wake();
   }
 }

@@ -9,7 +9,7 @@ import { failedReply, type FrontendReply } from "./frontend-reply.ts";
 
 const STATUS_TIMEOUT_MS = 500;
 /** How long an urgent health check waits for the leader: well below the 1 s timeout of a Kubernetes liveness probe. */
-const URGENT_MS = 300;
+const URGENT_CHECK_TIMEOUT_MS = 300;
 
 /** The cluster that calls are routed to. StartRaft replaces it; calls wait meanwhile. */
 export class CurrentCluster {
@@ -89,7 +89,7 @@ export class CurrentCluster {
     const asked = this.#leaderStatus().then((leader) =>
       leader === null ? [NO_LEADER] : serverProblems(leader),
     );
-    return isUrgent ? Promise.race([asked, Bun.sleep(URGENT_MS).then(() => [])]) : asked;
+    return isUrgent ? Promise.race([asked, Bun.sleep(URGENT_CHECK_TIMEOUT_MS).then(() => [])]) : asked;
   }
 
   /** Fetches the leader's status, retrying once if leadership has moved. Resolves to null if no leader answers. */
@@ -101,7 +101,7 @@ export class CurrentCluster {
       if (leader === null) break;
       const status = await connection.status(leader.id, STATUS_TIMEOUT_MS);
       if (status?.role === "leader") return status;
-      connection.forget(leader);
+      connection.forgetLeader(leader);
     }
     return null;
   }

@@ -19,7 +19,7 @@ export class KnownMembers {
   #term: Term = -1;
   #index: LogIndex = -1;
   /** Members, or other addresses of members, that only followers have named. */
-  #candidates: readonly Member[] = [];
+  #unconfirmedMembers: readonly Member[] = [];
 
   constructor(cluster: Cluster, addresses: AddressOverrides) {
     this.#addresses = addresses;
@@ -32,7 +32,7 @@ export class KnownMembers {
 
   /** The servers to poll when looking for the leader: the known members, then those that only followers have reported. */
   get servers(): readonly Member[] {
-    return [...this.#cluster.members, ...this.#candidates];
+    return [...this.#cluster.members, ...this.#unconfirmedMembers];
   }
 
   /** Evaluates a server's status. Returns what may have changed: nothing, only `servers`, or `cluster` as well. */
@@ -47,7 +47,7 @@ export class KnownMembers {
     const candidates = members
       .map((member) => this.#withOverride(member))
       .filter((member) => !known.has(memberKey(member)));
-    this.#candidates = [...this.#candidates, ...candidates];
+    this.#unconfirmedMembers = [...this.#unconfirmedMembers, ...candidates];
     return candidates.length === 0 ? "nothing" : "servers";
   }
 
@@ -56,10 +56,10 @@ export class KnownMembers {
     term: Term,
     index: LogIndex,
   ): "nothing" | "servers" | "cluster" {
-    const hadCandidates = this.#candidates.length > 0;
+    const hadCandidates = this.#unconfirmedMembers.length > 0;
     this.#term = term;
     this.#index = index;
-    this.#candidates = [];
+    this.#unconfirmedMembers = [];
     const next = members.map((member) => this.#withOverride(member)).toSorted((a, b) => a.id - b.id);
     if (isSameConfiguration(next, this.#cluster.members)) return hadCandidates ? "servers" : "nothing";
     this.#cluster = { ...this.#cluster, members: next };

@@ -66,7 +66,7 @@ export async function callLeader(
     }
     doubtful ||= outcome.doubtful;
     reason = outcome.reason ?? reason;
-    cluster.forget(leader);
+    cluster.forgetLeader(leader);
     if (doubtful && !call.repeatable) break;
     await Bun.sleep(Math.min(backoffMs(BACKOFF, retries), remainingMs(deadline)));
     retries += 1;

@@ -21,7 +21,7 @@ import { callLeader, unservedReply, type SendAttempt } from "./leader-call.ts";
 const DEFAULT_TIMEOUT_MS = 30_000;
 const STATUS_TIMEOUT_MS = 500;
 /** The longest wait, after a membership change or transfer, for this process to learn the new members and leader. */
-const REFRESH_MS = 1000;
+const REFRESH_TIMEOUT_MS = 1000;
 /** The pause between two attempts of `admit`. */
 const PAUSE_MS = 100;
 /** How often `admit` tries to add a server that the leader refuses. The reason may be another change in progress. */
@@ -40,15 +40,15 @@ export class Membership {
   }
 
   add(args: AddMemberArgs, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<FrontendReply> {
-    return this.#change(changeWith("AddMember", args, credentials), callerMs);
+    return this.#change(membershipChangeSender("AddMember", args, credentials), callerMs);
   }
 
   promote(id: MemberId, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<FrontendReply> {
-    return this.#change(changeWith("PromoteMember", { arg: id }, credentials), callerMs);
+    return this.#change(membershipChangeSender("PromoteMember", { arg: id }, credentials), callerMs);
   }
 
   remove(id: MemberId, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<FrontendReply> {
-    return this.#change(changeWith("RemoveMember", { arg: id }, credentials), callerMs);
+    return this.#change(membershipChangeSender("RemoveMember", { arg: id }, credentials), callerMs);
   }
 
   /** Transfers leadership to server `to`; null: to the most up-to-date one. The reply's value is the new leader's id. */
@@ -66,7 +66,7 @@ export class Membership {
     if (reply.code !== "UNKNOWN_OUTCOME" || to === null) return reply;
     // A leader change makes the outcome look unknown, but it is the goal of a transfer. So check which server leads
     // now.
-    const leader = await this.#current.connection?.waitForLeader(deadlineIn(REFRESH_MS));
+    const leader = await this.#current.connection?.waitForLeader(deadlineIn(REFRESH_TIMEOUT_MS));
     return leader?.id === to ? { ...OK_REPLY, value: encodeText(String(to)) } : reply;
   }
 
@@ -100,8 +100,8 @@ export class Membership {
       if (member?.voter === true) return;
       const change =
         member === null
-          ? changeWith("AddMember", { id, address: "", nonVoter: false }, credentials)
-          : changeWith("PromoteMember", { arg: id }, credentials);
+          ? membershipChangeSender("AddMember", { id, address: "", nonVoter: false }, credentials)
+          : membershipChangeSender("PromoteMember", { arg: id }, credentials);
       const reply = await changeMembers(cluster, change, { ms: remainingMs(deadline), deadline });
       if (reply.code === "OK") return;
       // Count only rejected additions. A rejected promotion just means that the member is still catching up.
@@ -128,7 +128,7 @@ export class Membership {
   }
 }
 
-function changeWith(
+function membershipChangeSender(
   method: "AddMember" | "PromoteMember" | "RemoveMember",
   args: AddMemberArgs | { readonly arg: MemberId },
   credentials: Credentials,
@@ -147,7 +147,7 @@ async function changeMembers(
   const call = { send: change, abandoned: MAYBE_DONE, repeatable: false };
   const result = await callLeader(cluster, call, budget);
   if (result.kind === "unserved") return unservedReply(result);
-  const refreshUntil = Math.min(budget.deadline, deadlineIn(REFRESH_MS));
+  const refreshUntil = Math.min(budget.deadline, deadlineIn(REFRESH_TIMEOUT_MS));
   if (result.reply.code === "OK") await refreshMembers(cluster, refreshUntil);
   return result.reply;
 }
@@ -176,7 +176,7 @@ async function refreshMembers(cluster: ClusterConnection, deadline: Deadline): P
     if (leader === null) return;
     const status = await cluster.status(leader.id, Math.max(1, remainingMs(deadline)));
     if (status?.role === "leader") return;
-    cluster.forget(leader);
+    cluster.forgetLeader(leader);
   }
 }
 

@@ -5,27 +5,27 @@ import type { CertificateExpiry, TlsCredentials } from "./grpc/tls/tls-credentia
 import { CERTIFICATE_WARNING_SECONDS } from "./certificate-warning.ts";
 
 const DAY_MS = 86_400_000;
-const CHECK_MS = 5000;
+const CHECK_INTERVAL_MS = 5000;
 
 /** A listening port or a dialer whose TLS certificates are monitored for expiry. */
-interface TlsUser {
+interface TlsEndpoint {
   readonly tls: { readonly credentials: Pick<TlsCredentials, "ends"> } | null;
 }
 
 export class CertificateWatch {
-  readonly #users: readonly TlsUser[];
+  readonly #tlsEndpoints: readonly TlsEndpoint[];
   readonly #log: Pick<Logger, "info" | "warn" | "error">;
   readonly #nowMs: () => number;
   /** The last warning about each file. */
-  readonly #warned = new Map<string, { readonly endMs: number; readonly againAtMs: number }>();
+  readonly #lastWarningByFile = new Map<string, { readonly endMs: number; readonly againAtMs: number }>();
 
   /** `nowMs` returns the time since the epoch. */
   constructor(
-    users: readonly TlsUser[],
+    users: readonly TlsEndpoint[],
     log: Pick<Logger, "info" | "warn" | "error">,
     nowMs: () => number = Date.now,
   ) {
-    this.#users = users;
+    this.#tlsEndpoints = users;
     this.#log = log;
     this.#nowMs = nowMs;
   }
@@ -39,9 +39,9 @@ export class CertificateWatch {
   /** Checks now, and then regularly until the returned function is called. */
   start(): () => void {
     // Start no timer without TLS: it would keep every simulated process in memory.
-    if (this.#users.every(({ tls }) => tls === null)) return () => {};
+    if (this.#tlsEndpoints.every(({ tls }) => tls === null)) return () => {};
     this.check();
-    const timer = setInterval(() => this.check(), CHECK_MS).unref();
+    const timer = setInterval(() => this.check(), CHECK_INTERVAL_MS).unref();
     return () => clearInterval(timer);
   }
 
@@ -51,13 +51,16 @@ export class CertificateWatch {
     for (const { file, endMs } of this.#expiries()) {
       const fields = { file, ends: new Date(endMs).toISOString() };
       if (endMs - nowMs >= 1000 * CERTIFICATE_WARNING_SECONDS) {
-        if (this.#warned.delete(file)) this.#log.info("a certificate was renewed", fields);
+        if (this.#lastWarningByFile.delete(file)) this.#log.info("a certificate was renewed", fields);
         continue;
       }
-      const last = this.#warned.get(file);
+      const last = this.#lastWarningByFile.get(file);
       if (last?.endMs === endMs && nowMs < last.againAtMs) continue;
       const hasExpired = endMs <= nowMs;
-      this.#warned.set(file, { endMs, againAtMs: Math.min(nowMs + DAY_MS, hasExpired ? Infinity : endMs) });
+      this.#lastWarningByFile.set(file, {
+        endMs,
+        againAtMs: Math.min(nowMs + DAY_MS, hasExpired ? Infinity : endMs),
+      });
       if (hasExpired) this.#log.error("a certificate has expired: replace its file", fields);
       else this.#log.warn("a certificate expires within 30 days: replace its file", fields);
     }
@@ -71,7 +74,7 @@ export class CertificateWatch {
 
   /** Returns the expiry of each certificate file, earliest first. */
   #expiries(): readonly CertificateExpiry[] {
-    const all = this.#users.flatMap(({ tls }) => tls?.credentials.ends ?? []);
+    const all = this.#tlsEndpoints.flatMap(({ tls }) => tls?.credentials.ends ?? []);
     return all
       .toSorted((a, b) => a.endMs - b.endMs)
       .filter(({ file }, at, sorted) => sorted.findIndex((each) => each.file === file) === at);

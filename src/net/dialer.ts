@@ -13,7 +13,7 @@ import type { HoldEnd } from "./grpc/server/client-hold.ts";
  * A peer URL is marked as failed after this long without a response. The next dial then tries another URL, even if the
  * current dial is cancelled before it times out.
  */
-const URL_FAILOVER_MS = 900;
+const URL_FAILOVER_TIMEOUT_MS = 900;
 
 /** Opens connections to other RaftKV processes, and holds the credentials for calls on them. */
 export class Dialer {
@@ -63,7 +63,7 @@ export class Dialer {
 
   /** Holds an idle connection to the member's last known IP address, to detect its exit. Returns a function that closes it. */
   hold(address: string, onEnd: (end: HoldEnd) => void): () => void {
-    const route = this.#routeOf(this.#choose(address));
+    const route = this.#routeOf(this.#chooseUrl(address));
     const peer = this.network.peers.at(address);
     const ip = route.offer === null ? this.ipOf(address, route.address) : "";
     if (ip === null) return this.failSoon(() => onEnd("failed"));
@@ -108,33 +108,33 @@ export class Dialer {
     const { peers, clock } = this.network;
     const wanted = this.#expectedMember;
     const peer = wanted === null ? peers.at(client.address) : peers.expect(wanted, client.address);
-    const choice = this.#choose(client.address);
-    const silence = this.urls && clock.setTimer(URL_FAILOVER_MS, () => choice.report(false));
+    const choice = this.#chooseUrl(client.address);
+    const silence = this.urls && clock.setTimer(URL_FAILOVER_TIMEOUT_MS, () => choice.report(false));
     const dial = new Dial(this.network, {
       route: this.#routeOf(choice),
       settings,
       timeoutMs,
       wanted,
       candidates: (resolved) => peer?.candidates(choice.address, resolved, wanted !== null) ?? resolved,
-      onWrongMember: (member, ip) => peers.suggest(member, ip),
-      onTlsFailure: (ip) => peers.suggestToAll(ip),
+      onWrongMember: (member, ip) => peers.suggestIp(member, ip),
+      onTlsFailure: (ip) => peers.suggestIpToAll(ip),
       done: (outcome) => {
         silence?.cancel();
         if ("cause" in outcome) {
           choice.report(false);
-          if (wanted !== null) peer?.failed(outcome);
+          if (wanted !== null) peer?.recordFailure(outcome);
           return done(outcome.detail);
         }
         const { connection, processId } = outcome;
         if (wanted !== null) choice.report(processId !== null);
         done(connection);
-        if (wanted !== null) peer?.connected(outcome, () => client.replace(connection));
+        if (wanted !== null) peer?.addConnection(outcome, () => client.replace(connection));
       },
     });
     return () => dial.cancel();
   }
 
-  #choose(address: string): UrlChoice {
+  #chooseUrl(address: string): UrlChoice {
     return this.urls?.choose(address) ?? { address, isTls: true, offer: null, report: () => {} };
   }
 

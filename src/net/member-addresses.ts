@@ -10,12 +10,12 @@ type MemberAddress = Pick<Member, "id" | "address">;
  */
 export class Addresses {
   readonly #config: Config;
-  readonly #via: ReadonlyMap<MemberId, string>;
+  readonly #dialOverrides: ReadonlyMap<MemberId, string>;
 
   /** `via`: servers that only this server reaches at another address, for example through a tunnel. */
   constructor(config: Config, via: readonly PeerAddress[]) {
     this.#config = config;
-    this.#via = new Map(via.map(({ id, address }) => [id, address]));
+    this.#dialOverrides = new Map(via.map(({ id, address }) => [id, address]));
   }
 
   /** Returns the address at which the member is normally reached, filling in the default from config.ini. */
@@ -30,6 +30,6 @@ export class Addresses {
 
   /** Returns the address that this server dials for the member, honoring `via`. */
   reached(member: MemberAddress): string {
-    return this.#via.get(member.id) ?? this.advertised(member);
+    return this.#dialOverrides.get(member.id) ?? this.advertised(member);
   }
 }

@@ -29,14 +29,14 @@ const APPEND_ENTRIES_TIMEOUT_MS = 1000;
  */
 const ENTRY_BYTES_PER_MS = 2048;
 /** The bandwidth assumed for the timeout of FetchValues, which repairs corrupt values: 0.5 Mbit/s. */
-const COPY_BYTES_PER_MS = 64;
+const FETCH_VALUES_BYTES_PER_MS = 64;
 /** The ReadIndex timeout can be short, because a leader either confirms its leadership within a round trip or soon loses it. */
 const READ_INDEX_TIMEOUT_MS = 500;
 /** How long the receiver may show no progress before a snapshot chunk counts as lost. */
 const CHUNK_TIMEOUT_MS = 5000;
 /** The receiver checks and installs the whole snapshot before it answers the last chunk. */
 const LAST_CHUNK_TIMEOUT_MS = 60_000;
-const RECONNECT_MS = 500;
+const RECONNECT_INTERVAL_MS = 500;
 
 /**
  * Three connections to each server, so that heartbeats, votes and reads do not wait behind entries, nor entries behind
@@ -170,12 +170,13 @@ export class PeerTransport implements Transport {
         const values = request.values.map((name) => ({ ...name, key: Buffer.from(name.key, "latin1") }));
         const bytes = values.reduce((sum, { valueLength }) => sum + valueLength, 0);
         const timeoutMs =
-          this.#atLeastElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS) + Math.floor(bytes / COPY_BYTES_PER_MS);
+          this.#atLeastElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS) +
+          Math.floor(bytes / FETCH_VALUES_BYTES_PER_MS);
         peer.chunks.send(
           "FetchValues",
           { values, clusterId: this.#clusterId, to },
           timeoutMs,
-          settleWith(copiesFromWire),
+          settleWith(fetchValuesReplyFromWire),
         );
         return;
       }
@@ -229,7 +230,7 @@ export class PeerTransport implements Transport {
     this.#timer?.cancel();
     this.reachPeers();
     if (this.#peers.size > 0)
-      this.#timer = clock.setTimer(untilPollMs(clock, RECONNECT_MS), () => this.#stayConnected());
+      this.#timer = clock.setTimer(untilPollMs(clock, RECONNECT_INTERVAL_MS), () => this.#stayConnected());
   }
 
   #atLeastElectionTimeout(timeoutMs: number): number {
@@ -271,7 +272,7 @@ export class PeerTransport implements Transport {
   }
 }
 
-function copiesFromWire(reply: WireFetchValuesReply): PeerReply {
+function fetchValuesReplyFromWire(reply: WireFetchValuesReply): PeerReply {
   return { ...reply, kind: "fetchValuesReply" };
 }
 

@@ -29,7 +29,7 @@ export interface UrlChoice {
  * The number of reverse connections that a member opens to a peer that cannot dial it. It covers all connections that
  * the peer needs at once.
  */
-export const MAX_OFFERS = 8;
+export const MAX_REVERSE_CONNECTIONS = 8;
 
 interface Route {
   /** The URL for the next connection attempt. */
@@ -43,7 +43,7 @@ export class PeerUrls {
   members: () => readonly PeerWithUrls[] = () => [];
   /** The URLs that the flags of this member advertise. */
   readonly own: readonly ServerUrl[];
-  readonly #initial: readonly ServerUrl[];
+  readonly #commandLineUrls: readonly ServerUrl[];
   readonly #isOwnTls: boolean;
   readonly #hasCertificate: boolean;
   /** The state of URL selection, by member id. */
@@ -52,7 +52,7 @@ export class PeerUrls {
    * Reverse connections opened by https members that this one cannot dial (server/mixed-schemes.ts), by member id,
    * oldest first.
    */
-  readonly #offers = new Map<number, Set<ByteStream>>();
+  readonly #reverseConnections = new Map<number, Set<ByteStream>>();
 
   /** `initial` are the URLs of the command line. `hasCertificate`: this process can connect with TLS. */
   constructor(
@@ -62,27 +62,27 @@ export class PeerUrls {
     own: readonly ServerUrl[] = [],
   ) {
     this.own = own;
-    this.#initial = initial;
+    this.#commandLineUrls = initial;
     this.#isOwnTls = isOwnTls;
     this.#hasCertificate = hasCertificate;
   }
 
   /** Returns whether an address has TLS, if the cluster has recorded no URL for it. */
   usesTls(address: string): boolean {
-    return this.#initial.find((url) => formatAddress(url) === address)?.isTls ?? this.#isOwnTls;
+    return this.#commandLineUrls.find((url) => formatAddress(url) === address)?.isTls ?? this.#isOwnTls;
   }
 
   /** Returns the hosts of the members, and those of the command line. */
   hosts(): readonly string[] {
-    return [...this.#initial, ...this.members().flatMap(({ urls }) => urls)].map(({ host }) => host);
+    return [...this.#commandLineUrls, ...this.members().flatMap(({ urls }) => urls)].map(({ host }) => host);
   }
 
   /** Chooses the URL for a connection to the member with this address. */
   choose(address: string): UrlChoice {
-    const found = this.#find(address);
+    const found = this.#findRoute(address);
     if (found === null) return { address, isTls: this.usesTls(address), offer: null, report: () => {} };
     const { id, route } = found;
-    const offer = this.#hasCertificate ? null : this.#takeOffer(id);
+    const offer = this.#hasCertificate ? null : this.#takeReverseConnection(id);
     const url = route.next;
     let isSettled = false;
     const report = (hasAnswered: boolean): void => {
@@ -98,47 +98,47 @@ export class PeerUrls {
    * Switches to the member's next URL after a plaintext call was rejected as unauthenticated. Dialing cannot detect
    * this case, because a TLS port accepts a plaintext connection and rejects only its calls.
    */
-  refused(address: string): void {
+  skipPlaintextUrl(address: string): void {
     this.#advanceToNextUrl(address, ({ isTls }) => !isTls);
   }
 
   /** Records an unlisted URL at which a member says it runs. Ignores a plaintext URL if all listed ones are https. */
-  reported(id: number, url: ServerUrl): void {
+  recordReportedUrl(id: number, url: ServerUrl): void {
     const member = this.members().find((each) => each.id === id);
     if (member === undefined || (!url.isTls && member.urls.every(({ isTls }) => isTls))) return;
-    const found = this.#find(member.address);
+    const found = this.#findRoute(member.address);
     if (found !== null) found.route.answered = url;
   }
 
   /** Stores a reverse connection, which member `id` opened so that this process can call it, until it is used or closed. */
-  offered(id: number, connection: ByteStream): void {
+  addReverseConnection(id: number, connection: ByteStream): void {
     if (!this.members().some((member) => member.id === id)) return connection.destroy();
-    const offers = this.#offers.get(id) ?? new Set();
-    this.#offers.set(id, offers.add(connection));
+    const offers = this.#reverseConnections.get(id) ?? new Set();
+    this.#reverseConnections.set(id, offers.add(connection));
     const drop = (offer: ByteStream): void => {
       if (offers.delete(offer)) offer.destroy();
     };
     for (const event of ["end", "close"]) connection.once(event, () => drop(connection));
-    for (const surplus of [...offers].slice(0, -2 * MAX_OFFERS)) drop(surplus);
+    for (const surplus of [...offers].slice(0, -2 * MAX_REVERSE_CONNECTIONS)) drop(surplus);
   }
 
   /** Takes the newest reverse connection, because older ones may be from a machine that has since crashed. */
-  #takeOffer(id: number): ByteStream | null {
-    const offers = this.#offers.get(id) ?? new Set();
+  #takeReverseConnection(id: number): ByteStream | null {
+    const offers = this.#reverseConnections.get(id) ?? new Set();
     const newest = [...offers].at(-1) ?? null;
     if (newest !== null) offers.delete(newest);
     return newest;
   }
 
   #advanceToNextUrl(address: string, hasFailed: (url: ServerUrl) => boolean): void {
-    const found = this.#find(address);
+    const found = this.#findRoute(address);
     if (found === null || !hasFailed(found.route.next)) return;
     const { route, choices } = found;
     const at = choices.findIndex((url) => isSame(url, route.next));
     route.next = choices[(at + 1) % choices.length] ?? route.next;
   }
 
-  #find(address: string): { id: number; route: Route; choices: ServerUrl[] } | null {
+  #findRoute(address: string): { id: number; route: Route; choices: ServerUrl[] } | null {
     const members = this.members();
     const member = members.find((each) => each.address === address);
     const first = member?.urls[0];

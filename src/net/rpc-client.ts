@@ -19,8 +19,8 @@ export type RequestOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
 export type ResponseOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
   ServiceRpcs[S][M] extends RpcTypes<unknown, infer Response extends object> ? Response : never;
 
-const HIDE_TIMEOUT = pathsWhere(({ hidesTimeout }) => hidesTimeout === true);
-const MULTIPLEXED = pathsWhere(({ isMultiplexed }) => isMultiplexed === true);
+const NO_TIMEOUT_HEADER_PATHS = pathsWhere(({ hidesTimeout }) => hidesTimeout === true);
+const MULTIPLEXED_PATHS = pathsWhere(({ isMultiplexed }) => isMultiplexed === true);
 const NO_METADATA: Metadata = [];
 
 /** Returns the descriptor of a method of raft.proto, with the types of its messages. */
@@ -106,11 +106,12 @@ export class RpcClient<S extends ServiceName> {
     this.#traffic.sentBytes += message.length;
     const answered: UnaryDone = (answer, end) => {
       this.#traffic.receivedBytes += answer?.length ?? 0;
-      done(answer === null ? this.#errorOf(end) : this.#decoded(answer, responseDeserialize));
+      done(answer === null ? this.#errorOf(end) : this.#decodeResponse(answer, responseDeserialize));
     };
     const isPlain = credentials === NO_METADATA && began === undefined;
-    if (isPlain && MULTIPLEXED.has(path) && this.grpc.multiplex(path, message, timeoutMs, answered)) return;
-    const options = { timeoutMs, hidesTimeout: HIDE_TIMEOUT.has(path), metadata: credentials };
+    if (isPlain && MULTIPLEXED_PATHS.has(path) && this.grpc.multiplex(path, message, timeoutMs, answered))
+      return;
+    const options = { timeoutMs, hidesTimeout: NO_TIMEOUT_HEADER_PATHS.has(path), metadata: credentials };
     sendUnaryRequest(this.grpc, path, message, options, answered, began);
   }
 
@@ -119,7 +120,7 @@ export class RpcClient<S extends ServiceName> {
     this.grpc.close();
   }
 
-  #decoded<R>(answer: Buffer, deserialize: (bytes: Buffer) => unknown): R | RaftKvError {
+  #decodeResponse<R>(answer: Buffer, deserialize: (bytes: Buffer) => unknown): R | RaftKvError {
     try {
       return deserialize(answer) as R;
     } catch (error) {
@@ -129,7 +130,7 @@ export class RpcClient<S extends ServiceName> {
 
   #errorOf({ error, isUnprocessed }: CallEnd): RaftKvError {
     const cause = defined(error, "a call without answer has an error");
-    if (cause.status === STATUS.unauthenticated) this.dialer.urls?.refused(this.address);
+    if (cause.status === STATUS.unauthenticated) this.dialer.urls?.skipPlaintextUrl(this.address);
     return errorOfStatus(this.address, cause, isUnprocessed);
   }
 }

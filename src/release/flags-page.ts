@@ -45,14 +45,14 @@ export function flagsPage(): string {
 function flagTable(flags: readonly (readonly [name: string, flag: Parameters[string]])[]): string {
   const rows = flags.map(([name, { placeholder, help, default: text }]) => [
     code([placeholder === null ? `--${name}` : `--${name} ${placeholder}`]),
-    withoutOwnMark(help).replaceAll("*", "\\*"),
+    withoutNotInEtcdPrefix(help).replaceAll("*", "\\*"),
     text === null ? "" : code([text]),
   ]);
   return table(["Flag", "Meaning", "Default"], rows);
 }
 
 /** Removes the prefix "Not in etcd:" from a flag's help text. The page lists these flags under their own heading instead. */
-function withoutOwnMark(help: string): string {
+function withoutNotInEtcdPrefix(help: string): string {
   return help.replace(/^Not in etcd: (.)/, (_, first: string) => first.toUpperCase());
 }
 

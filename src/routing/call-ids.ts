@@ -15,8 +15,8 @@ export const ROUTED_CALL = "raftkv-call";
 /** Numbers the writes of one process. */
 export class CallIds {
   readonly #routerId: number;
-  #newest = 0;
-  #pending = 1;
+  #lastCallId = 0;
+  #oldestPendingCallId = 1;
   readonly #unanswered = new SequenceMap<true>();
 
   /** `routerId` is unique among all processes, past ones included, and never 0. */
@@ -25,16 +25,20 @@ export class CallIds {
   }
 
   next(): RoutedCall {
-    this.#newest += 1;
-    this.#unanswered.set(this.#newest, true);
-    return { routerId: this.#routerId, routerCall: this.#newest, pending: this.#pending };
+    this.#lastCallId += 1;
+    this.#unanswered.set(this.#lastCallId, true);
+    return { routerId: this.#routerId, routerCall: this.#lastCallId, pending: this.#oldestPendingCallId };
   }
 
   /** Records that the call will not be sent again. Ignores calls of other processes. */
   finished({ routerId, routerCall }: RoutedCall): void {
     if (routerId !== this.#routerId) return;
     this.#unanswered.delete(routerCall);
-    while (this.#pending <= this.#newest && this.#unanswered.get(this.#pending) !== true) this.#pending += 1;
+    while (
+      this.#oldestPendingCallId <= this.#lastCallId &&
+      this.#unanswered.get(this.#oldestPendingCallId) !== true
+    )
+      this.#oldestPendingCallId += 1;
   }
 }
 

@@ -11,7 +11,7 @@ import { RETRY_MS, type RoutingParts } from "./write-routing.ts";
  * How long to wait for this member to apply a membership or similar change that the leader has confirmed. The wait is
  * bounded because a removed member never applies its removal.
  */
-const MAX_APPLY_MS = 250;
+const LOCAL_APPLY_TIMEOUT_MS = 250;
 
 export interface LeaderRequestCaller extends Omit<Writer, "needsLeadership"> {
   /**
@@ -28,7 +28,7 @@ export class LeaderRequestRouting {
   readonly #parts: RoutingParts;
   readonly #forwardHandler: ForwardHandler;
   /** Callbacks that abort the attempts waiting for the leader of `#term`. */
-  readonly #attempts = new Set<(reply: NoReplyCause) => void>();
+  readonly #abortCallbacks = new Set<(reply: NoReplyCause) => void>();
   #term: Term = 0;
 
   constructor(parts: RoutingParts, forwardHandler: ForwardHandler) {
@@ -36,7 +36,7 @@ export class LeaderRequestRouting {
     this.#forwardHandler = forwardHandler;
     parts.node.observe({
       afterTurn: () => {
-        if (this.#attempts.size > 0) this.#abortOnNewTerm();
+        if (this.#abortCallbacks.size > 0) this.#abortOnNewTerm();
       },
     });
   }
@@ -67,12 +67,12 @@ export class LeaderRequestRouting {
     this.#abortOnNewTerm();
     return new Promise((resolve) => {
       const settle = (reply: LeaderReply | NoReplyCause): void => {
-        this.#attempts.delete(settle);
+        this.#abortCallbacks.delete(settle);
         resolve(reply);
       };
       // Keep waiting for a state-changing request even if the term changes. The request, such as MoveLeader, may cause
       // the new term, and only the former leader knows its outcome.
-      if (!isChange) this.#attempts.add(settle);
+      if (!isChange) this.#abortCallbacks.add(settle);
       this.#parts.link.ask(leaderId, leaderRequest, settle);
     });
   }
@@ -86,14 +86,14 @@ export class LeaderRequestRouting {
     const { committed, refusal, answer } = reply;
     if (committed !== null && committed.index > node.appliedIndex) node.learnCommitted(committed);
     if (refusal !== null) return "unseen";
-    const untilMs = clock.nowMs() + (isChange ? MAX_APPLY_MS : 0);
+    const untilMs = clock.nowMs() + (isChange ? LOCAL_APPLY_TIMEOUT_MS : 0);
     while (node.appliedIndex < (committed?.index ?? 0) && clock.nowMs() < untilMs) await pause(clock, 1);
     return answer;
   }
 
   #abortOnNewTerm(): void {
     const { currentTerm } = this.#parts.node.status();
-    if (currentTerm !== this.#term) for (const end of this.#attempts) end("lost");
+    if (currentTerm !== this.#term) for (const end of this.#abortCallbacks) end("lost");
     this.#term = currentTerm;
   }
 }

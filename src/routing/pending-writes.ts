@@ -50,7 +50,7 @@ export interface PendingWrite extends Proposal {
 
 /** The writes whose callers wait at this member, by their ids. */
 export class PendingWrites {
-  readonly #newest = new CallMap<PendingWrite>();
+  readonly #latestByRetryId = new CallMap<PendingWrite>();
   #count = 0;
   #bytes = 0;
   readonly #onFinished: (ids: RoutedCall) => void;
@@ -69,8 +69,8 @@ export class PendingWrites {
 
   add(write: PendingWrite): void {
     const { routerId, routerCall } = write.ids;
-    write.twin = this.#newest.get(routerId, routerCall) ?? null;
-    this.#newest.set(routerId, routerCall, write);
+    write.twin = this.#latestByRetryId.get(routerId, routerCall) ?? null;
+    this.#latestByRetryId.set(routerId, routerCall, write);
     this.#count += 1;
     this.#bytes += write.bytes.length;
   }
@@ -78,7 +78,7 @@ export class PendingWrites {
   /** Answers the callers of a command that this member has applied. */
   applied({ routerId, routerCall }: RoutedCall, result: ApplyResult): void {
     if (this.#count === 0) return;
-    let write = this.#newest.get(routerId, routerCall) ?? null;
+    let write = this.#latestByRetryId.get(routerId, routerCall) ?? null;
     for (; write !== null; write = write.twin) this.#finish(write, { kind: "done", result });
   }
 
@@ -88,7 +88,7 @@ export class PendingWrites {
   }
 
   *all(): Generator<PendingWrite, void, undefined> {
-    for (const newest of this.#newest.values()) {
+    for (const newest of this.#latestByRetryId.values()) {
       for (let write: PendingWrite | null = newest; write !== null; write = write.twin) {
         if (!write.isOver) yield write;
       }
@@ -101,9 +101,9 @@ export class PendingWrites {
     this.#count -= 1;
     this.#bytes -= write.bytes.length;
     const { routerId, routerCall } = write.ids;
-    let waiting = this.#newest.get(routerId, routerCall) ?? null;
+    let waiting = this.#latestByRetryId.get(routerId, routerCall) ?? null;
     while (waiting?.isOver === true) waiting = waiting.twin;
-    if (waiting === null) this.#newest.delete(routerId, routerCall);
+    if (waiting === null) this.#latestByRetryId.delete(routerId, routerCall);
     this.#onFinished(write.ids);
     write.settle(outcome);
   }

@@ -80,12 +80,12 @@ export class WriteRouting {
    * Writes whose quota check the leader could not decide yet. They are requeued after RETRY_MS, so that they block no
    * other writes.
    */
-  readonly #postponed: PendingWrite[] = [];
+  readonly #quotaRetries: PendingWrite[] = [];
   #term: Term = 0;
   /** The index of a permission change that the leader reported. Nothing is sent until it is applied here. */
   #rightsIndex: LogIndex = 0;
   /** The earliest time at which a pending write can expire. */
-  #checkAtMs = Infinity;
+  #nextExpiryMs = Infinity;
   #isPaused = false;
   #isStopped = false;
   #timer: Timer | null = null;
@@ -236,7 +236,7 @@ export class WriteRouting {
       const appended =
         withheld === undefined
           ? batch.slice(0, accepted)
-          : this.#withhold(batch.slice(0, accepted), withheld);
+          : this.#handleQuotaRefusals(batch.slice(0, accepted), withheld);
       this.#requeue(committed === null ? appended.concat(refused) : refused);
       if (committed !== null && appended.some(({ isOver }) => !isOver)) {
         this.#committed.push([committed.index, appended]);
@@ -247,11 +247,11 @@ export class WriteRouting {
   }
 
   /** Fails or postpones the writes that a quota kept out of the log. Returns the rest of the batch. */
-  #withhold(batch: Batch, withheld: readonly WithheldCommand[]): Batch {
+  #handleQuotaRefusals(batch: Batch, withheld: readonly WithheldCommand[]): Batch {
     const errors = new Map(withheld.map(({ at, error }) => [at, error]));
     for (const [at, write] of batch.entries()) {
       const error = errors.get(at);
-      if (error === RETRY_LATER) this.#postponed.push(write);
+      if (error === RETRY_LATER) this.#quotaRetries.push(write);
       else if (error !== undefined) this.#writes.giveUp(write, { kind: "overQuota", error });
     }
     return batch.filter((_, at) => !errors.has(at));
@@ -286,9 +286,9 @@ export class WriteRouting {
     const nowMs = clock.nowMs();
     this.#timer = null;
     this.#isPaused = false;
-    this.#requeue(this.#postponed.splice(0));
-    if (nowMs >= this.#checkAtMs) {
-      this.#checkAtMs = Infinity;
+    this.#requeue(this.#quotaRetries.splice(0));
+    if (nowMs >= this.#nextExpiryMs) {
+      this.#nextExpiryMs = Infinity;
       for (const write of this.#writes.all())
         if (!this.#expireIfLate(write, nowMs)) this.#scheduleExpiryCheck(write.writer);
     }
@@ -301,7 +301,7 @@ export class WriteRouting {
   }
 
   #scheduleExpiryCheck({ deadlineMs, needsLeadership }: Writer): void {
-    this.#checkAtMs = needsLeadership === true ? -Infinity : Math.min(this.#checkAtMs, deadlineMs);
+    this.#nextExpiryMs = needsLeadership === true ? -Infinity : Math.min(this.#nextExpiryMs, deadlineMs);
   }
 
   #expireIfLate(write: PendingWrite, nowMs: number): boolean {

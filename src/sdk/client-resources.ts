@@ -17,9 +17,9 @@ import { warn } from "./warning.ts";
  * How long `close` waits for the release of a lock taken without `withLock`. The client cannot tell when such a holder
  * has stopped.
  */
-const RELEASE_MS = 250;
+const LOCK_RELEASE_TIMEOUT_MS = 250;
 /** The default timeout of `close`. */
-export const CLOSE_MS = 5000;
+export const DEFAULT_CLOSE_TIMEOUT_MS = 5000;
 
 /** A running callback of `withLock`. */
 interface LockCallback {
@@ -147,7 +147,7 @@ export class ClientResources {
     // wait is not skipped, because the caller may only be a signal handler that the callback has installed.
     if (this.#deadline === Infinity)
       for (const { awaited } of this.#enclosingCallbacks())
-        void sleep(CLOSE_MS, { signal: awaited.signal }).then(() => awaited.abort());
+        void sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: awaited.signal }).then(() => awaited.abort());
     this.#closed ??= this.#releaseAll(deadline);
     this.#closing.abort(new KvError("closed", "the client is closed"));
     return this.#closed;
@@ -158,7 +158,7 @@ export class ClientResources {
     const locks = this.#livingLeases().flatMap((lease) => this.#manualLocks.get(lease)?.released ?? []);
     await Promise.all([
       allAborted(works, deadline),
-      allAborted(locks, Math.min(deadline, performance.now() + RELEASE_MS)),
+      allAborted(locks, Math.min(deadline, performance.now() + LOCK_RELEASE_TIMEOUT_MS)),
     ]);
     this.#refusesWrites = true;
     if (this.#openWrites > 0) await allAborted([this.#writesEnded.signal], deadline);

@@ -3,7 +3,7 @@ import { budgetOf, onAbort } from "../client-core/budget.ts";
 import type { FailoverConnection } from "../client-core/connection.ts";
 import { abortableGenerator } from "./abortable-generator.ts";
 import { KvError } from "../client-core/errors.ts";
-import { CLOSE_MS, ClientResources } from "./client-resources.ts";
+import { DEFAULT_CLOSE_TIMEOUT_MS, ClientResources } from "./client-resources.ts";
 import {
   acquire,
   acquireIfFree,
@@ -66,7 +66,7 @@ export function newClient(connection: FailoverConnection): Client {
 
   // `close` accepts unknown options, because as an event listener it gets arguments such as "SIGTERM".
   const close = async (options?: CloseOptions): Promise<void> =>
-    resources.close(budgetOf({ timeoutMs: options?.timeoutMs }, CLOSE_MS).deadline);
+    resources.close(budgetOf({ timeoutMs: options?.timeoutMs }, DEFAULT_CLOSE_TIMEOUT_MS).deadline);
 
   return {
     ...newStore(connection, TEXT, resources, updateQueues),

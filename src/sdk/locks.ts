@@ -24,7 +24,7 @@ import { sendGuardedTxn } from "./transaction.ts";
 import type { CallOptions, Guard, Leader, Lock } from "./types.ts";
 import { ResumingWatch, falseIfTransient } from "./watch.ts";
 
-const RETRY_MS = 100;
+const RETRY_DELAY_MS = 100;
 
 export interface Contender {
   readonly connection: FailoverConnection;
@@ -77,7 +77,7 @@ async function acquireBy(
   const queue = queueOf(name);
   for (let isFirst = true; ; isFirst = false) {
     const lease = await contender.newLease(callBudgetOf(connection, budget)).catch((error: unknown) => {
-      if (isFirst || leftMs(budget) <= RETRY_MS) throw error;
+      if (isFirst || leftMs(budget) <= RETRY_DELAY_MS) throw error;
       return falseIfTransient(error);
     });
     if (lease === false) continue;
@@ -89,14 +89,14 @@ async function acquireBy(
       });
       lease.checkExpiry();
       waiting.signal.throwIfAborted();
-      return hold(connection, lease, guard, revision);
+      return newHeldLock(connection, lease, guard, revision);
     } catch (error) {
       await lease[Symbol.asyncDispose]();
       if (budget.signal?.aborted === true) throw abortError(budget.signal);
       if (!hasCode(error, "leaseExpired", "lockLost", "unknownOutcome", "unavailable")) throw error;
-      if (leftMs(budget) <= RETRY_MS)
+      if (leftMs(budget) <= RETRY_DELAY_MS)
         throw new KvError("unavailable", `timed out: ${error.message}`, { cause: error });
-      await sleep(RETRY_MS, budget);
+      await sleep(RETRY_DELAY_MS, budget);
     } finally {
       waiting.abort();
     }
@@ -163,7 +163,12 @@ async function waitForTurn(
   }
 }
 
-function hold(connection: FailoverConnection, lease: HeldLease, guard: Guard, revision: number): HeldLock {
+function newHeldLock(
+  connection: FailoverConnection,
+  lease: HeldLease,
+  guard: Guard,
+  revision: number,
+): HeldLock {
   const held = new AbortController();
   const { signal } = held;
   const lose = (cause: Error): void =>

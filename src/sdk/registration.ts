@@ -31,7 +31,7 @@ export class HeldRegistration implements Registration {
    * Whether to overwrite the key even if it has a foreign lease. A restored backup can hold the key of a process that
    * is long gone.
    */
-  #reclaims = false;
+  #overwritesForeignKey = false;
   /** The last warning since the key was last registered, so that retries do not repeat it. */
   #warning: string | undefined;
 
@@ -129,7 +129,7 @@ export class HeldRegistration implements Registration {
     this.#lease.stopRenewing();
     this.#connection = this.#connection.latest;
     // The key is not reclaimed if another process had already taken it over.
-    this.#reclaims ||= this.#keyLeaseId === undefined || this.#leases.has(this.#keyLeaseId);
+    this.#overwritesForeignKey ||= this.#keyLeaseId === undefined || this.#leases.has(this.#keyLeaseId);
   }
 
   #warn(what: string): void {
@@ -153,13 +153,13 @@ export class HeldRegistration implements Registration {
       if (id !== lease.id && id !== this.#keyLeaseId) this.#leases.delete(id);
     if (
       stored === undefined ||
-      (stored.lease !== lease.id && (this.#reclaims || this.#leases.has(stored.lease)))
+      (stored.lease !== lease.id && (this.#overwritesForeignKey || this.#leases.has(stored.lease)))
     ) {
       const isUnchanged = { key, target: "MOD", mod_revision: stored?.mod_revision ?? 0 } as const;
       const put = { request_put: { key, value, lease: lease.id } };
       await connection.write(RPCS.txn, { compare: [isUnchanged], success: [put] }, budget);
     } else {
-      this.#reclaims = false;
+      this.#overwritesForeignKey = false;
       this.#warning = undefined;
       await nextChange(connection, { key }, responseRevision(response), lease.signal);
     }

@@ -25,9 +25,9 @@ import type { ChangesOptions } from "./types.ts";
  * other calls.
  */
 const MAX_QUEUED_BYTES = 8 * 1024 * 1024;
-const BYTES_PER_CHANGE = 400;
+const EVENT_OVERHEAD_BYTES = 400;
 /** The interval of progress requests. Without them, an idle watch would fall behind a compaction, and could not resume. */
-const PROGRESS_MS = 5000;
+const PROGRESS_INTERVAL_MS = 5000;
 const RETRY: Backoff = { firstMs: 10, maxMs: 1000 };
 /** The cancel reasons of a watch that a new login can cure. */
 const NEEDS_LOGIN = new Set<ErrorName | null>(["invalidToken", "noUser", "oldToken"]);
@@ -145,7 +145,7 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
     const askForProgress = (): void => void stream.write({ progress_request: {} });
     this.#stream = { endpoint, askForProgress };
     // Only RaftKV is asked periodically: before 3.5.13, etcd reports progress ahead of changes that it has yet to send.
-    const asking = endpoint.isRaftKv ? setInterval(askForProgress, PROGRESS_MS) : undefined;
+    const asking = endpoint.isRaftKv ? setInterval(askForProgress, PROGRESS_INTERVAL_MS) : undefined;
     const finish = (error: KvError | null = null): void => {
       if (state.end !== undefined) return;
       state.end = error;
@@ -230,7 +230,7 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
 }
 
 function heldBytes(kv: KeyValue | null): number {
-  return kv ? BYTES_PER_CHANGE + kv.key.length + kv.value.length : 0;
+  return kv ? EVENT_OVERHEAD_BYTES + kv.key.length + kv.value.length : 0;
 }
 
 /** For `catch`: returns false for an error that waiting can cure, and throws any other. */

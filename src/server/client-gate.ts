@@ -29,26 +29,26 @@ const refuse: Method = () => {
 export class ClientGate {
   /** Whether the readiness check may pass while this member is a learner. */
   servesAsLearner = false;
-  readonly #closures = new Set<GateClosure>();
-  #hold: Promise<boolean> | null = null;
+  readonly #closeReasons = new Set<GateClosure>();
+  #delayUntil: Promise<boolean> | null = null;
 
   get isClosed(): boolean {
-    return this.#closures.size > 0;
+    return this.#closeReasons.size > 0;
   }
 
   /** Refuses client calls until the returned function is called. Health checks fail with the message `why`. */
   close(why: string, ports: GateClosure["ports"] = "all"): () => void {
     const { promise: ended, resolve } = Promise.withResolvers<void>();
     const closure = { ports, why, ended };
-    this.#closures.add(closure);
+    this.#closeReasons.add(closure);
     return () => {
-      this.#closures.delete(closure);
+      this.#closeReasons.delete(closure);
       resolve();
     };
   }
 
   async untilOpen(): Promise<void> {
-    for (const { ended } of this.#closures) await ended;
+    for (const { ended } of this.#closeReasons) await ended;
   }
 
   /**
@@ -56,8 +56,8 @@ export class ClientGate {
    * refused. Health checks are unaffected.
    */
   holdUntil(ended: Promise<boolean>): void {
-    this.#hold = ended.then((mayServe) => {
-      if (mayServe) this.#hold = null;
+    this.#delayUntil = ended.then((mayServe) => {
+      if (mayServe) this.#delayUntil = null;
       return mayServe;
     });
   }
@@ -81,8 +81,8 @@ export class ClientGate {
     return {
       get: (path) => {
         const method = methods.get(path);
-        if (this.#hold === null || method === undefined || !CLIENT_CALLS.has(path)) return method;
-        return holding(this.#hold, path, method);
+        if (this.#delayUntil === null || method === undefined || !CLIENT_CALLS.has(path)) return method;
+        return holding(this.#delayUntil, path, method);
       },
     };
   }
@@ -93,7 +93,7 @@ export class ClientGate {
     return {
       check: (call, path) => {
         // After this error, clients know that nothing was done, and try another member.
-        if (this.isClosed && CLIENT_CALLS.has(path) && this.#closures.values().some(applies))
+        if (this.isClosed && CLIENT_CALLS.has(path) && this.#closeReasons.values().some(applies))
           throw etcdError("no leader");
         guard.check(call, path);
       },
@@ -104,7 +104,7 @@ export class ClientGate {
   wrapHealth(source: HealthSource): HealthSource {
     return {
       ...source,
-      read: async () => this.#closures.values().next().value?.why ?? source.read?.() ?? null,
+      read: async () => this.#closeReasons.values().next().value?.why ?? source.read?.() ?? null,
       isLearner: () => !this.servesAsLearner && source.isLearner?.() === true,
     };
   }

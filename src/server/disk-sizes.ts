@@ -6,6 +6,6 @@ export async function freeDiskBytes(system: System, directory: string): Promise<
 }
 
 /** Resolves to the space that would be free without the files in `directory`. What cannot be measured counts as 0. */
-export async function emptyDiskBytes(system: System, directory: string): Promise<number> {
+export async function freeBytesWithoutDirectory(system: System, directory: string): Promise<number> {
   return (await system.directoryBytes(directory)) + ((await freeDiskBytes(system, directory)) ?? 0);
 }

@@ -33,7 +33,7 @@ const MAX_INFLIGHT = 8;
  */
 const MAX_COMMITTED_PER_BATCH = 256;
 /** How much of the log stays in memory. A follower that lags by more is served from the log files. */
-const WINDOW_BYTES = 4 * 1024 * 1024;
+const IN_MEMORY_LOG_BYTES = 4 * 1024 * 1024;
 const MAX_PENDING_RPCS = 1024;
 const MAX_PENDING_READS = 8192;
 
@@ -125,7 +125,7 @@ function raftOptions({ randomInt }: System, config: Config, id: MemberId): RaftO
     maxInflight: MAX_INFLIGHT,
     pipelinesOnlyFullBatches: true,
     maxCommittedPerBatch: MAX_COMMITTED_PER_BATCH,
-    windowBytes: WINDOW_BYTES,
+    windowBytes: IN_MEMORY_LOG_BYTES,
     randomInt,
   };
 }

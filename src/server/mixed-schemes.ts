@@ -7,13 +7,13 @@
 import type { Authenticator } from "../auth/identity.ts";
 import type { Members } from "../api/members.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
-import { offerConnection, takeOffers } from "../net/grpc/server/offered-connection.ts";
+import { openReverseConnection, acceptReverseConnections } from "../net/grpc/server/offered-connection.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
-import { MAX_OFFERS, type PeerUrls } from "../net/peer-urls.ts";
+import { MAX_REVERSE_CONNECTIONS, type PeerUrls } from "../net/peer-urls.ts";
 import { reportMove } from "./membership/moved-member.ts";
 import { untilPollMs, type Clock } from "../base/clock.ts";
 
-const REFILL_MS = 100;
+const CONNECTION_REFILL_INTERVAL_MS = 100;
 /**
  * An https member opens idle connections to http peers, which use them to call back. An unused one is replaced after
  * this time, because it would not notice that the peer's machine has restarted.
@@ -43,20 +43,23 @@ export function followPeerUrls(member: Member, stop: AbortSignal): void {
   if (urls === null) return;
   urls.members = () => member.members.withUrls();
   void reportMove(member.clock, member.authenticator, urls, member.id, member.clusterId, stop);
-  if (!member.isTls) takeOffers(member.port, (offer, text) => acceptOffer(urls, member, offer, text));
-  else keepOffering(urls, member, stop);
+  if (!member.isTls)
+    acceptReverseConnections(member.port, (offer, text) =>
+      acceptReverseConnection(urls, member, offer, text),
+    );
+  else maintainReverseConnections(urls, member, stop);
 }
 
-function acceptOffer(urls: PeerUrls, member: Member, offer: ByteStream, text: string): void {
+function acceptReverseConnection(urls: PeerUrls, member: Member, offer: ByteStream, text: string): void {
   const [clusterId, id, proof = ""] = text.split(" ");
   const isAllowed =
     !member.needsProof() ||
     member.authenticator.secret.isProven(proof, offer.localAddress ?? "", member.port);
-  if (isAllowed && clusterId === member.clusterId) urls.offered(Number(id), offer);
+  if (isAllowed && clusterId === member.clusterId) urls.addReverseConnection(Number(id), offer);
   else offer.destroy();
 }
 
-function keepOffering(urls: PeerUrls, member: Member, stop: AbortSignal): void {
+function maintainReverseConnections(urls: PeerUrls, member: Member, stop: AbortSignal): void {
   /** The connections offered to http peers and not yet used, with each peer's address. */
   const open = new Map<ByteStream, string>();
   /**
@@ -67,7 +70,7 @@ function keepOffering(urls: PeerUrls, member: Member, stop: AbortSignal): void {
   const offer = (address: string): void => {
     const ip = member.authenticator.dialer.ipOf(address);
     if (ip === null) return;
-    const connection = offerConnection(
+    const connection = openReverseConnection(
       address,
       ip,
       `${member.clusterId} ${member.id} ${member.authenticator.secret.proofFor(address) ?? ""}`,
@@ -99,9 +102,13 @@ function keepOffering(urls: PeerUrls, member: Member, stop: AbortSignal): void {
     for (const address of targets) {
       const count = [...open.values()].filter((each) => each === address).length;
       // Open only one connection while none is open, because the peer may be down.
-      for (let missing = count === 0 ? 1 : MAX_OFFERS - count; missing > 0; missing--) offer(address);
+      for (let missing = count === 0 ? 1 : MAX_REVERSE_CONNECTIONS - count; missing > 0; missing--)
+        offer(address);
     }
-    const delayMs = targets.size === 0 ? untilPollMs(member.clock, 10 * REFILL_MS) : REFILL_MS;
+    const delayMs =
+      targets.size === 0
+        ? untilPollMs(member.clock, 10 * CONNECTION_REFILL_INTERVAL_MS)
+        : CONNECTION_REFILL_INTERVAL_MS;
     timer = member.clock.setTimer(delayMs, refill);
   };
   let timer = member.clock.setTimer(0, refill);

@@ -10,7 +10,7 @@
  */
 import { RpcServer, type GrpcPort, type RpcServerOptions } from "../api/rpc-server.ts";
 import { defined } from "../base/assert.ts";
-import { MULTIPLEXED } from "../net/grpc/multiplexing.ts";
+import { MULTIPLEXED_HEADER } from "../net/grpc/multiplexing.ts";
 import { HeldCall } from "../net/grpc/server/held-call.ts";
 import type { CallHandler, Method, ServerCall } from "../net/grpc/server/server-call.ts";
 import { methodOf, type GrpcServerOptions } from "../net/grpc/server/server.ts";
@@ -23,17 +23,17 @@ import type { System } from "./system.ts";
  * The longest that a call at a client port is queued while the member starts. A limit is needed because an HTTP/1
  * client that has given up looks like one that still waits.
  */
-const CLIENT_PORT_HOLD_MS = 30_000;
+const CLIENT_PORT_MAX_QUEUE_MS = 30_000;
 /**
  * The longest that a client's call at the peer port is queued while the member starts. It is short, because this port
  * accepts gRPC connections at once, so only an error makes clients fail over.
  */
-const PEER_PORT_HOLD_MS = 2000;
+const PEER_PORT_MAX_QUEUE_MS = 2000;
 /**
  * While the member starts, a call is queued for at most this fraction of its timeout. An error, unlike a timeout, tells
  * the client that nothing was done.
  */
-const DEADLINE_SHARE = 0.8;
+const MAX_QUEUED_TIMEOUT_FRACTION = 0.8;
 
 const CLIENT_CALLS = pathsWhere(({ isNative, service, name }) =>
   isNative ? service === "FrontEnd" && name !== "Status" : service !== "Health",
@@ -60,7 +60,7 @@ export class OpenPorts {
   }
 
   /** Returns a port by its position among those of its kind. Port numbers cannot be the key, because several may be 0. */
-  at(kind: "peer" | "client", position: number): ListeningPort {
+  portAt(kind: "peer" | "client", position: number): ListeningPort {
     return this.#ports.getOrInsertComputed(
       `${kind} ${position}`,
       () => new ListeningPort(this.#system, kind === "client"),
@@ -86,7 +86,7 @@ export class ListeningPort {
   readonly #isForClients: boolean;
   readonly #optionsOf = new WeakMap<RpcServer, GrpcServerOptions>();
   /** The calls that are queued until the member is ready, each as a function that resumes it. */
-  readonly #held = new Set<() => void>();
+  readonly #queuedCalls = new Set<() => void>();
   readonly #hasServices = Promise.withResolvers<void>();
   #stage: Stage = "ready";
   #current: { readonly server: RpcServer; readonly options: GrpcServerOptions } | null = null;
@@ -136,7 +136,7 @@ export class ListeningPort {
 
   release(): void {
     this.#stage = "ready";
-    for (const release of this.#held) release();
+    for (const release of this.#queuedCalls) release();
   }
 
   async close(): Promise<void> {
@@ -160,7 +160,7 @@ export class ListeningPort {
         get: (path) => (this.isHolding ? this.#holdingMethod(path) : this.#options.methods.get(path)),
       },
       observe: (path, call) =>
-        this.#shouldHold(call, path) ? null : (this.#options.observe?.(path, call) ?? null),
+        this.#shouldQueue(call, path) ? null : (this.#options.observe?.(path, call) ?? null),
       authorize: (call, path) => {
         if (!this.isHolding || !CLIENT_CALLS.has(path)) this.#options.authorize?.(call, path);
       },
@@ -169,32 +169,37 @@ export class ListeningPort {
 
   #holdingMethod(path: string): Method | undefined {
     const method = this.#options.methods.get(path);
-    return method && ((call) => (this.#shouldHold(call, path) ? this.#hold(call, path) : method(call)));
+    return (
+      method && ((call) => (this.#shouldQueue(call, path) ? this.#queueUntilReady(call, path) : method(call)))
+    );
   }
 
   /**
    * Returns whether a call must be queued until the member is ready. That includes a stream that multiplexes many
    * calls, which would otherwise stay bound to the startup handlers. Its client makes ordinary calls meanwhile.
    */
-  #shouldHold(call: ServerCall, path: string): boolean {
+  #shouldQueue(call: ServerCall, path: string): boolean {
     if (!this.isHolding) return false;
-    return CLIENT_CALLS.has(path) || (this.#stage === "waiting" && call.header(MULTIPLEXED) !== null);
+    return CLIENT_CALLS.has(path) || (this.#stage === "waiting" && call.header(MULTIPLEXED_HEADER) !== null);
   }
 
-  #hold(call: ServerCall, path: string): CallHandler {
+  #queueUntilReady(call: ServerCall, path: string): CallHandler {
     const forget = (): void => {
       timer?.cancel();
-      this.#held.delete(release);
+      this.#queuedCalls.delete(release);
     };
     const held = new HeldCall(call, forget);
     const release = (): void => {
       forget();
       held.release(() => methodOf(this.#options, call, path)(call));
     };
-    const limitMs = this.#isForClients ? CLIENT_PORT_HOLD_MS : PEER_PORT_HOLD_MS;
-    const holdMs = Math.min(limitMs, Math.floor((call.remainingMs ?? Infinity) * DEADLINE_SHARE));
+    const limitMs = this.#isForClients ? CLIENT_PORT_MAX_QUEUE_MS : PEER_PORT_MAX_QUEUE_MS;
+    const holdMs = Math.min(
+      limitMs,
+      Math.floor((call.remainingMs ?? Infinity) * MAX_QUEUED_TIMEOUT_FRACTION),
+    );
     const timer = CLIENT_CALLS.has(path) ? this.#system.clock.setTimer(holdMs, release) : null;
-    this.#held.add(release);
+    this.#queuedCalls.add(release);
     return held;
   }
 }

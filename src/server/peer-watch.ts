@@ -13,14 +13,14 @@ import type { MemberProcess } from "./options.ts";
 const POLL_MS = 500;
 /** Poll faster without a leader, because the cluster may be waiting for this member to announce its address. */
 const LEADERLESS_POLL_MS = 50;
-const ANNOUNCE_MS = 2000;
+const ANNOUNCE_TIMEOUT_MS = 2000;
 /**
  * Before a member announces a new IP address, it checks that no duplicate of it runs at the old one. The timeout is
  * short, because the old address may never respond.
  */
 const DUPLICATE_PROBE_TIMEOUT_MS = 200;
 /** The interval for retrying a failed DNS lookup. While connections stay open, nothing else would show that DNS is back. */
-const LOOKUP_AGAIN_MS = 15_000;
+const DNS_RETRY_INTERVAL_MS = 15_000;
 /** How long DNS must work before its recovery is logged, so that a slow name server does not flood the log. */
 const DNS_STABLE_MS = 30_000;
 
@@ -64,7 +64,7 @@ export class PeerWatch {
   readonly #server: Watcher;
   readonly #node: Pick<Node, "status">;
   readonly #clusterId: string;
-  readonly #seen = new Map<MemberId, PeerObservation>();
+  readonly #peerObservations = new Map<MemberId, PeerObservation>();
 
   constructor(server: Watcher, node: Pick<Node, "status">, clusterId: string) {
     this.#server = server;
@@ -87,7 +87,7 @@ export class PeerWatch {
     const { authenticator, addresses } = this.#server;
     const address = addresses.reached(member);
     const { failure = null, verified = null } = authenticator.dialer.network.peers.at(address) ?? {};
-    const seen = this.#seen.getOrInsertComputed(member.id, () => ({
+    const seen = this.#peerObservations.getOrInsertComputed(member.id, () => ({
       failingSinceMs: null,
       loggedCauses: new Set(),
       lookups: null,
@@ -131,7 +131,7 @@ export class PeerWatch {
     if (nowMs - seen.lookups.failedAtMs >= DNS_STABLE_MS) {
       seen.lookups = null;
       log.info("DNS knows a member's name again", { to, host });
-    } else if (nowMs - seen.lookups.retriedAtMs >= LOOKUP_AGAIN_MS) {
+    } else if (nowMs - seen.lookups.retriedAtMs >= DNS_RETRY_INTERVAL_MS) {
       seen.lookups.retriedAtMs = nowMs;
       resolver.refresh(host, () => {});
     }
@@ -151,7 +151,9 @@ export class PeerWatch {
     const clusterId = this.#clusterId;
     const listed = await probe(dialer, own, id, clusterId, DUPLICATE_PROBE_TIMEOUT_MS);
     if (listed.kind === "answered" && listed.status.processId !== processId) return;
-    await callMemberOnce(asServer, address, "Announce", { clusterId, id }, ANNOUNCE_MS).catch(nullIfExpected);
+    await callMemberOnce(asServer, address, "Announce", { clusterId, id }, ANNOUNCE_TIMEOUT_MS).catch(
+      nullIfExpected,
+    );
   }
 }
 

@@ -32,9 +32,9 @@ export class Ports {
   /** The port at which the other servers call this one. */
   readonly main: RpcServer;
   readonly #openPorts: OpenPorts;
-  readonly #all: ServedPort[] = [];
+  readonly #servedPorts: ServedPort[] = [];
   /** The port of each open server. The system has chosen it if 0 was given. */
-  readonly #opened = new Map<RpcServer, number>();
+  readonly #portNumbers = new Map<RpcServer, number>();
 
   constructor(process: MemberProcess, files: MemberFiles, engine: Engine, services: Services) {
     const { listening, clientPorts } = process.options;
@@ -43,7 +43,7 @@ export class Ports {
     this.#openPorts = process.openPorts;
     const add = (at: Port, kind: "peer" | "client", position: number): RpcServer => {
       const isForClients = kind === "client";
-      const open = this.#openPorts.at(kind, position);
+      const open = this.#openPorts.portAt(kind, position);
       const options: RpcServerOptions = {
         ...at,
         guard: at.guard && process.gate.wrapGuard(at.guard, kind),
@@ -63,7 +63,7 @@ export class Ports {
         observe: (path, call) => process.metrics.calls.begin(path, call),
       };
       const server: RpcServer = open.newServer(options, process.gate);
-      this.#all.push({ server, at, open, isForClients });
+      this.#servedPorts.push({ server, at, open, isForClients });
       if (at.serves === "metrics") return server;
       server.add("KeyValueStore", keyValueStore);
       server.add("FrontEnd", frontEnd.handlers);
@@ -84,21 +84,21 @@ export class Ports {
 
   /** Takes over the ports that are open, and opens the others. Rejects with RaftKvError "io" if that fails. */
   async open(): Promise<void> {
-    for (const { server, at, open } of this.#all)
-      this.#opened.set(server, await open.serve(server, at, "starting"));
+    for (const { server, at, open } of this.#servedPorts)
+      this.#portNumbers.set(server, await open.serve(server, at, "starting"));
   }
 
   get mainPort(): number | undefined {
-    return this.#opened.get(this.main);
+    return this.#portNumbers.get(this.main);
   }
 
   /** Logs the address of each port in the words of etcd, which programs search for. */
   logAddresses(log: Logger): void {
-    for (const { server, at, isForClients } of this.#all) {
+    for (const { server, at, isForClients } of this.#servedPorts) {
       const [host = ""] = at.hosts;
       const address = isSocketPath(host)
         ? host
-        : formatAddress({ host, port: this.#opened.get(server) ?? at.port });
+        : formatAddress({ host, port: this.#portNumbers.get(server) ?? at.port });
       const how = at.tls === null ? "insecurely; this is strongly discouraged!" : "securely";
       const traffic = isForClients ? `client traffic ${how}` : "peer traffic";
       log.info(`serving ${at.serves === "metrics" ? "metrics" : traffic}`, { address });
@@ -108,12 +108,14 @@ export class Ports {
   /** Resumes the calls that were queued during the start, and lets the in-flight calls on all ports finish. */
   async drain(): Promise<void> {
     this.#openPorts.release();
-    await Promise.all(this.#all.map(({ server }) => server.drain()));
+    await Promise.all(this.#servedPorts.map(({ server }) => server.drain()));
   }
 
   /** Drains only the client ports. Other members and health checks can still connect. */
   async drainClients(): Promise<void> {
-    const forClients = this.#all.filter(({ isForClients, at }) => isForClients && at.serves !== "metrics");
+    const forClients = this.#servedPorts.filter(
+      ({ isForClients, at }) => isForClients && at.serves !== "metrics",
+    );
     await Promise.all(forClients.map(({ server }) => server.drain()));
   }
 

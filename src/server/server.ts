@@ -56,8 +56,12 @@ import { JournalRecorder } from "./recording/recorder.ts";
 import { journalledLogger } from "./recording/logged-events.ts";
 import { Incidents } from "./recording/incidents.ts";
 import { ClientGate } from "./client-gate.ts";
-import { closeUntilStandby } from "./membership/awaited-standby.ts";
-import { addRoot, closeUntilRoot, closeWithoutAuth } from "./membership/root-user.ts";
+import { refuseClientsUntilStandby } from "./membership/awaited-standby.ts";
+import {
+  addRoot,
+  refuseClientsUntilRootExists,
+  refuseClientsWhileAuthDisabled,
+} from "./membership/root-user.ts";
 import type { Members } from "../api/members.ts";
 import { CallingClusters } from "./lifecycle/facts/callers.ts";
 import { withNextStep } from "./lifecycle/next-step.ts";
@@ -74,9 +78,9 @@ export interface ServingMember {
 }
 
 /** How long a leader that stops waits for the first entry of its successor. */
-const NEW_LEADER_MS = 300;
+const SUCCESSOR_TIMEOUT_MS = 300;
 /** The longest that a starting member queues client calls while it looks for a leader. */
-const FIRST_LEADER_MS = 5000;
+const FIRST_LEADER_TIMEOUT_MS = 5000;
 const DIRECTORY_CHECK_MS = 1000;
 
 export interface ServingParts {
@@ -134,9 +138,9 @@ export async function startServer(
     await keeper.list().catch(nullIfExpected);
     await Promise.race([ended.promise, node.replay()]);
     await placeholderDb?.update();
-    closeUntilRoot(server, engine);
-    closeUntilStandby(server, engine);
-    closeWithoutAuth(server, engine);
+    refuseClientsUntilRootExists(server, engine);
+    refuseClientsUntilStandby(server, engine);
+    refuseClientsWhileAuthDisabled(server, engine);
     await ports.open();
   } catch (error) {
     await node.stop();
@@ -168,7 +172,7 @@ export async function startServer(
     // Stop the node before the RPC server, because a leadership transfer needs messages from the peers.
     await node.stop(true, async (transfer) => {
       // A new leader must connect before the ports close. A read completes when its first entry has arrived.
-      if (transfer.kind === "done") await Promise.race([node.read(), pause(clock, NEW_LEADER_MS)]);
+      if (transfer.kind === "done") await Promise.race([node.read(), pause(clock, SUCCESSOR_TIMEOUT_MS)]);
       await ports.drain();
     });
     await placeholderDb?.update();
@@ -219,7 +223,7 @@ export async function startServer(
     const ready =
       published ?? waitUntilCaughtUp(membership, AbortSignal.any([stopping.signal, released.signal]));
     const served = server.gate.isClosed ? ready.then(() => server.gate.untilOpen()) : ready;
-    void Promise.race([served, pause(clock, FIRST_LEADER_MS)]).finally(() => {
+    void Promise.race([served, pause(clock, FIRST_LEADER_TIMEOUT_MS)]).finally(() => {
       released.abort();
       openPorts.release();
     });

@@ -31,7 +31,7 @@ import { rateLimits, type RateLimits } from "./rate-limits.ts";
 import { usageMeter } from "./usage-meter.ts";
 import { peerFailures } from "./peer-watch.ts";
 import { vitalsOf } from "./vitals.ts";
-import { whyUnwanted } from "./membership/resizer.ts";
+import { reasonToRefuseAdmission } from "./membership/resizer.ts";
 import { guardRules } from "./port-guard.ts";
 import { claimHandler } from "./lifecycle/facts/callers.ts";
 import { SeriesRecorder } from "../api/series/series-recorder.ts";
@@ -74,7 +74,7 @@ export function buildServices(server: MemberProcess, files: MemberFiles, engine:
     urls: authenticator.dialer.urls,
     isTls: options.listening.tls !== null,
   });
-  const { queue } = server.openPorts.at("peer", 0);
+  const { queue } = server.openPorts.portAt("peer", 0);
   const finished = new FinishedCalls(guard);
   server.metrics.calls.finished = finished;
   finished.listen(callLog(log, options.config.slow, clock));
@@ -109,7 +109,7 @@ export function buildServices(server: MemberProcess, files: MemberFiles, engine:
     tokens,
     passwords: new Passwords(clock, newSecret(), options.bcryptCost),
     newSecret,
-    usersSaved: () => users.saved(),
+    usersSaved: () => users.whenSaved(),
     checkPeers: checkMembers,
   });
 
@@ -183,7 +183,7 @@ function buildAccess(
       log.error("users and roles were not saved: after StartRaft they may be old", { error }),
     ),
   );
-  onApplied(() => users.applied());
+  onApplied(() => users.saveIfChanged());
   const path = usersPath(stateDirectory, identity.serverId);
   storage.fileScrubber?.add(usersFileForScrubber(fs, path, () => users.saveAgain()));
   const tokens = new Tokens(
@@ -242,7 +242,7 @@ function nativeContext(
     version,
     processId: server.processId,
     onClaim: claimHandler(server, identity, node),
-    whyUnwanted: (address) => whyUnwanted(server, identity.clusterId, address),
+    whyUnwanted: (address) => reasonToRefuseAdmission(server, identity.clusterId, address),
     readFile: readFileHandler(fs, serverFiles(stateDirectory, id), identity.clusterId),
     health: () => serverHealth(node, machine, capacity, metrics.repairs, system.timeOfDay()),
     usage: usageMeter(system, serverFiles(stateDirectory, id).directory, capacity),

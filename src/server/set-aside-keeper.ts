@@ -35,12 +35,12 @@ const POLL_MS = 1000;
 /** The pause after finding no set-aside files, or after failing to verify their replacement. */
 const RETRY_MS = 10_000;
 const RETENTION_MS = 24 * 60 * 60 * 1000;
-const KEPT_DIRECTORIES = 2;
+const MAX_RETAINED_DIRECTORIES = 2;
 /**
  * Matches set-aside data directories, from own-files.ts, etcd-files/member-directory.ts and
  * frontend/supervisor/stopped-servers.ts.
  */
-const FORMER_DIRECTORY = /^(?:raftkv-(?:removed|replaced|set-aside)-|server_(\d+)\.replaced-)/;
+const SET_ASIDE_DIRECTORY_NAME = /^(?:raftkv-(?:removed|replaced|set-aside)-|server_(\d+)\.replaced-)/;
 
 interface FormerFiles extends KeptDirectory {
   /** Reads the lineage of each member's files in the directory, including nested set-aside directories. */
@@ -55,11 +55,11 @@ export class SetAsideKeeper {
   readonly #engine: Pick<Engine, "node" | "machine">;
   readonly #files: ServerFiles;
   /** When this process has first seen each directory. */
-  readonly #seenMs = new Map<string, number>();
+  readonly #firstSeenAtMs = new Map<string, number>();
   /** The segments already verified in the current pass over the checkpoint. */
   readonly #verifiedSegments = new Set<string>();
   /** Whether the member's values were all found intact, so that it needs none from the set-aside files. */
-  #isComplete = false;
+  #areOwnValuesVerified = false;
   /** The set-aside directories, by path. */
   #directories = new Map<string, FormerFiles>();
 
@@ -69,7 +69,7 @@ export class SetAsideKeeper {
     this.#engine = engine;
     this.#files = serverFiles(process.options.stateDirectory, process.options.id);
     process.incidents.keptDirectories = () =>
-      [...this.#directories.values()].filter((each) => this.#isKept(each));
+      [...this.#directories.values()].filter((each) => this.#needsOperator(each));
   }
 
   /**
@@ -86,7 +86,7 @@ export class SetAsideKeeper {
       found.set(path, this.#directories.get(path) ?? { path, kind, read, histories: null });
     };
     for (const name of (await fs.listDirectory(stateDir)) ?? []) {
-      const match = FORMER_DIRECTORY.exec(name);
+      const match = SET_ASIDE_DIRECTORY_NAME.exec(name);
       // Skip directories of other current members, which share the state directory under a frontend.
       const owner = Number(match?.[1] ?? serverId);
       if (match === null || (owner !== serverId && memberOf(configuration, owner) !== null)) continue;
@@ -99,7 +99,7 @@ export class SetAsideKeeper {
     this.#directories = found;
   }
 
-  #isKept({ path, kind, histories }: FormerFiles): boolean {
+  #needsOperator({ path, kind, histories }: FormerFiles): boolean {
     if (!this.#member.fs.exists(path)) return false;
     if (kind === "lostEnd" || histories === null) return true;
     return histories.some((history) => mayHaveOtherWrites(history, this.#engine.machine));
@@ -125,35 +125,39 @@ export class SetAsideKeeper {
     const all = [...removed, ...(await listSetAside(fs, this.#files))];
     if (all.length === 0) return RETRY_MS;
     const nowMs = system.clock.nowMs();
-    for (const { stateDir } of all.filter((each) => !this.#seenMs.has(each.stateDir))) {
+    for (const { stateDir } of all.filter((each) => !this.#firstSeenAtMs.has(each.stateDir))) {
       log.warn("this member keeps files that it has set aside", { directory: stateDir });
-      this.#seenMs.set(stateDir, nowMs);
-      this.#isComplete = false;
+      this.#firstSeenAtMs.set(stateDir, nowMs);
+      this.#areOwnValuesVerified = false;
     }
     const { abstains, configuration, leaderId } = this.#engine.node.status();
     const needsSpace = diskSpace.isFull || diskSpace.isShort || diskSpace.hasRefusedSnapshot;
     const isOld = ({ stateDir }: ServerFiles): boolean =>
-      nowMs - (this.#seenMs.get(stateDir) ?? nowMs) >= RETENTION_MS;
+      nowMs - (this.#firstSeenAtMs.get(stateDir) ?? nowMs) >= RETENTION_MS;
     const mayDelete = ({ stateDir }: ServerFiles): boolean =>
       !incidents.keptDirectories().some(({ path }) => path === stateDir);
     const unwanted = all
-      .filter((each, at) => needsSpace || at < all.length - KEPT_DIRECTORIES || isOld(each))
+      .filter((each, at) => needsSpace || at < all.length - MAX_RETAINED_DIRECTORIES || isOld(each))
       .filter((each) => votersOf(configuration).length > 1 || hasOnlyCollected(fs, each))
       .filter(mayDelete);
-    if (leaderId === null || (abstains && !needsSpace) || (unwanted.length === 0 && this.#isComplete))
+    if (
+      leaderId === null ||
+      (abstains && !needsSpace) ||
+      (unwanted.length === 0 && this.#areOwnValuesVerified)
+    )
       return POLL_MS;
     const isProven = await (abstains
       ? isLeaderIntact(this.#process, this.#member, this.#engine.node, this.#verifiedSegments)
       : this.#isOwnStateIntact());
     if (!isProven || stop.aborted) return RETRY_MS;
-    this.#isComplete = !abstains;
+    this.#areOwnValuesVerified = !abstains;
     this.#verifiedSegments.clear();
     // Check again whether each directory may be deleted. The member has applied more entries meanwhile, which may
     // reveal that the files have writes which the cluster lacks.
     for (const aside of unwanted.filter(mayDelete)) {
       if (removed.includes(aside)) await discardRemoved(fs, aside);
       else await discardSetAside(fs, aside, "verifiedCopy");
-      this.#seenMs.delete(aside.stateDir);
+      this.#firstSeenAtMs.delete(aside.stateDir);
       log.info("deleted set-aside files, after reading every value of their replacement", {
         directory: aside.stateDir,
       });

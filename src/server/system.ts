@@ -63,7 +63,7 @@ export interface System {
 export { systemClock };
 
 /** How long the memory limit is cached, because finding it reads a dozen files. */
-const MEMORY_LIMIT_MS = 10_000;
+const MEMORY_LIMIT_CACHE_TTL_MS = 10_000;
 let memoryLimit = { bytes: 0, untilMs: -Infinity };
 
 export const OS_SYSTEM: System = {
@@ -94,7 +94,10 @@ export const OS_SYSTEM: System = {
   memoryLimitBytes() {
     const nowMs = systemClock.nowMs();
     if (nowMs >= memoryLimit.untilMs)
-      memoryLimit = { bytes: Math.min(totalmem(), cgroupMemoryBytes()), untilMs: nowMs + MEMORY_LIMIT_MS };
+      memoryLimit = {
+        bytes: Math.min(totalmem(), cgroupMemoryBytes()),
+        untilMs: nowMs + MEMORY_LIMIT_CACHE_TTL_MS,
+      };
     return memoryLimit.bytes;
   },
   secretFile: {

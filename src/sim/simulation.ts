@@ -46,7 +46,7 @@ import { awaitLatentDamage } from "./faults/damage/latent-damage.ts";
 /** A run with more events than this counts as a livelock. */
 const MAX_EVENTS = 3_000_000;
 /** The size of each client's range of lease ids, far more than it can use. */
-const MAX_LEASES = 1_000_000;
+const LEASE_IDS_PER_CLIENT = 1_000_000;
 
 export interface SimulationOptions {
   readonly seed: number;
@@ -99,7 +99,7 @@ class Simulation {
   readonly #cluster: SimCluster;
   #randomFaults: RandomFaults | null = null;
   /** The server in which the last event ran. */
-  #lastRun: SimServer | null = null;
+  #lastActiveServer: SimServer | null = null;
   #failure: unknown = null;
   #events = 0;
 
@@ -124,10 +124,10 @@ class Simulation {
       },
     };
     return createCluster(environment, {
-      onRan: (server) => (this.#lastRun = server),
+      onRan: (server) => (this.#lastActiveServer = server),
       onCrashPoint: (server, point) => this.#randomFaults?.onCrashPoint(server, point),
       onRefused: (server) => this.#randomFaults?.onStartRefused(server),
-      onReplaced: (server) => this.#randomFaults?.replaced(server),
+      onReplaced: (server) => this.#randomFaults?.onFilesReplaced(server),
       onCaughtUp: (server) => this.#randomFaults?.caughtUp(server),
     });
   }
@@ -206,7 +206,7 @@ class Simulation {
     };
     return [
       ...range(leaseholders).map((id) =>
-        begin(`leaseholder ${id}`, (client) => holdLeases(client, BigInt(1 + id * MAX_LEASES))),
+        begin(`leaseholder ${id}`, (client) => holdLeases(client, BigInt(1 + id * LEASE_IDS_PER_CLIENT))),
       ),
       ...range(historians).map((id) => begin(`historian ${id}`, runHistoryReader)),
       ...range(administrators).map((id) => begin(`administrator ${id}`, administrate)),
@@ -238,9 +238,9 @@ class Simulation {
       drainMicrotasks();
       this.#onStep?.(this.#cluster);
       this.#throwFailure();
-      if (this.#lastRun === null) continue;
-      this.#checkStep(this.#lastRun);
-      this.#lastRun = null;
+      if (this.#lastActiveServer === null) continue;
+      this.#checkStep(this.#lastActiveServer);
+      this.#lastActiveServer = null;
       if (isDone()) return true;
     }
     return false;

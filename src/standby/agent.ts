@@ -41,7 +41,7 @@ const STOP_TIMEOUT_MS = 1000;
 const RESTART_LOOP_DEBT_MS = 20_000;
 
 export class StandbyAgent {
-  readonly #parts: FollowDependencies;
+  readonly #dependencies: FollowDependencies;
   readonly #standby: StandbyClient;
   readonly #condition: ConditionVariable;
   readonly #failures: FailureLog;
@@ -50,7 +50,7 @@ export class StandbyAgent {
   #source: ClusterLink | null = null;
 
   constructor(parts: FollowDependencies) {
-    this.#parts = parts;
+    this.#dependencies = parts;
     this.#standby = new StandbyClient(parts);
     this.#condition = new ConditionVariable(parts.clock);
     this.#failures = new FailureLog(parts.clock, parts.log, "follow the source");
@@ -61,7 +61,7 @@ export class StandbyAgent {
    * cluster, or if a cluster does not answer in time.
    */
   async begin(): Promise<void> {
-    const { clock, patienceMs } = this.#parts;
+    const { clock, patienceMs } = this.#dependencies;
     const endMs = clock.nowMs() + patienceMs;
     for (let attempts = 1; ; attempts++) {
       try {
@@ -76,7 +76,7 @@ export class StandbyAgent {
   }
 
   async #tryToBegin(): Promise<void> {
-    const parts = this.#parts;
+    const parts = this.#dependencies;
     const { state } = await this.#standby.read();
     const { addresses: followed, advertised } = notesOf(state).source;
     const { cost } = notesOf(state).agent;
@@ -111,9 +111,9 @@ export class StandbyAgent {
 
   /** Follows the source, and retries after failures. Resolves after `stop`, or when the standby has taken over. */
   async run(): Promise<void> {
-    const { source, log } = this.#parts;
+    const { source, log } = this.#dependencies;
     source.budget.isThrottled = true;
-    void this.#fence.run(this.#parts, fenceIdOf(this.#standby.clusterId), this.#condition);
+    void this.#fence.run(this.#dependencies, fenceIdOf(this.#standby.clusterId), this.#condition);
     while (!this.#condition.hasEnded()) {
       try {
         const state = await this.#waitUntilClaimable();
@@ -134,7 +134,7 @@ export class StandbyAgent {
 
   async stop(): Promise<void> {
     this.#condition.end();
-    const timer = this.#parts.clock.setTimer(STOP_TIMEOUT_MS, () => this.#standby[Symbol.dispose]());
+    const timer = this.#dependencies.clock.setTimer(STOP_TIMEOUT_MS, () => this.#standby[Symbol.dispose]());
     const releasing = this.#claim?.release({ agent: { fault: '"raftkv follow run" was stopped' } });
     this.#source?.[Symbol.dispose]();
     await releasing;
@@ -143,7 +143,7 @@ export class StandbyAgent {
   }
 
   async #waitUntilClaimable(): Promise<StandbyState> {
-    const { clock, log } = this.#parts;
+    const { clock, log } = this.#dependencies;
     for (let [seen, seenMs] = ["", 0]; ; await this.#condition.pause(POLL_MS)) {
       const askedMs = clock.nowMs();
       const { state } = await this.#standby.read();
@@ -155,7 +155,7 @@ export class StandbyAgent {
       if (phaseOf(state).name !== "sealed") this.#fence.isLifted = false;
       if (this.#fence.isLifted) {
         this.#claim?.[Symbol.dispose]();
-        this.#claim = await StandbyClaim.take(this.#parts, this.#standby, state);
+        this.#claim = await StandbyClaim.take(this.#dependencies, this.#standby, state);
         await this.#claim.save({}, { kind: "changed" });
         continue;
       }
@@ -177,7 +177,7 @@ export class StandbyAgent {
 
   /** Takes the exclusive right to write to the standby, and copies from the source over one connection. Rejects with RaftKvError, after storing the error for the standby's status. */
   async #follow(state: StandbyState): Promise<void> {
-    const parts = this.#parts;
+    const parts = this.#dependencies;
     this.#claim?.[Symbol.dispose]();
     const claim = (this.#claim = await StandbyClaim.take(parts, this.#standby, state));
     try {
@@ -226,12 +226,12 @@ export class StandbyAgent {
     if (await claim.release({ agent: { fault } })) return true;
     const now = await this.#standby.requireState();
     if (now.agent !== claim.agent) return false;
-    const next = (this.#claim = await StandbyClaim.take(this.#parts, this.#standby, now));
+    const next = (this.#claim = await StandbyClaim.take(this.#dependencies, this.#standby, now));
     const { phase } = claim;
     if (now.loads === claim.state.loads) {
       next.updateNotes({ progress: { sourceRevision: claim.notes.progress.sourceRevision } });
-      if (phase.name === "held") next.observe({ kind: "parted", reason: phase.reason });
-      else if (phase.name !== "sealed") next.observe({ kind: "changed" });
+      if (phase.name === "held") next.applyPhaseEvent({ kind: "parted", reason: phase.reason });
+      else if (phase.name !== "sealed") next.applyPhaseEvent({ kind: "changed" });
     }
     // "misfit" means that a copied key has other revisions or another version than the standby would assign, so the
     // data differs.

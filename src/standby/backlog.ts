@@ -24,14 +24,14 @@ interface Batch {
 
 /** A queue of revisions that overflows into a temporary file. Its methods fail with RaftKvError. */
 export class Backlog implements AsyncDisposable {
-  readonly #parts: Pick<FollowDependencies, "stepBytes" | "createScratch">;
+  readonly #dependencies: Pick<FollowDependencies, "stepBytes" | "createScratch">;
   readonly #batches: Batch[] = [];
   /** The batch that `closeBatch` has closed, which accepts no more revisions. */
   #closedBatch: Batch | undefined;
   #file: ScratchFile | null = null;
 
   constructor(parts: Pick<FollowDependencies, "stepBytes" | "createScratch">) {
-    this.#parts = parts;
+    this.#dependencies = parts;
   }
 
   get batchCount(): number {
@@ -41,7 +41,11 @@ export class Backlog implements AsyncDisposable {
   /** Appends one revision. Calls must not overlap. */
   async add(changes: RevisionChanges): Promise<void> {
     const [last, bytes] = [this.#batches.at(-1), revisionSize(changes)];
-    if (last !== undefined && last !== this.#closedBatch && last.bytes + bytes <= this.#parts.stepBytes) {
+    if (
+      last !== undefined &&
+      last !== this.#closedBatch &&
+      last.bytes + bytes <= this.#dependencies.stepBytes
+    ) {
       last.changes.push(changes);
       last.bytes += bytes;
       return;
@@ -78,7 +82,7 @@ export class Backlog implements AsyncDisposable {
   }
 
   async #spill(batch: Batch): Promise<void> {
-    const file = (this.#file ??= await this.#parts.createScratch());
+    const file = (this.#file ??= await this.#dependencies.createScratch());
     if (file.size > MAX_FILE_BYTES)
       throw new RaftKvError(
         "unavailable",

@@ -8,7 +8,7 @@ import { latestRevision, followRefusal } from "./rpc/calls.ts";
 import { corruptAlarmIds, fenceIdOf } from "./rpc/fence.ts";
 import type { FollowContext } from "./claim.ts";
 import { compareHistories } from "./continuation.ts";
-import { catchUpFromSnapshot, holdStandby, keepsDataError, load } from "./loading.ts";
+import { catchUpFromSnapshot, stopFollowing, keepsDataError, loadSourceSnapshot } from "./loading.ts";
 import { backlogBytes, hasSameLeader, readSourcePosition } from "./rpc/position.ts";
 import type { FollowTask } from "./session.ts";
 import { snapshotWaitMs } from "./snapshot.ts";
@@ -29,7 +29,8 @@ interface CatchUpPlan {
 /** Checks the source's history, and chooses how to catch up. Rejects with RaftKvError if the standby cannot follow now. */
 export async function planCatchUp(connected: FollowContext): Promise<CatchUpPlan> {
   const { parts, source, claim } = connected;
-  if (claim.state.loads === 0) return planWithSnapshot(connected, (session) => load(session, "first"));
+  if (claim.state.loads === 0)
+    return planWithSnapshot(connected, (session) => loadSourceSnapshot(session, "first"));
   const isMember = (address: string): boolean => claim.notes.source.advertised.includes(address);
   // A different cluster id at this address may mean that the source was restored. But if the operator's address list
   // also has known members of the source, this address is a mistake.
@@ -41,13 +42,13 @@ export async function planCatchUp(connected: FollowContext): Promise<CatchUpPlan
   // A copy of the source, such as one restored for a drill, must neither stop the standby nor replace its data.
   if (verdict !== "continued") await requireSource(parts, source, claim.state, "stranger");
   if (verdict === "continued" ? await hasLostUsers(connected) : latest === 1)
-    throw holdStandby(claim, "the source has come back empty");
-  if (verdict === "parted") throw holdStandby(claim, DIVERGED_MESSAGE);
+    throw stopFollowing(claim, "the source has come back empty");
+  if (verdict === "parted") throw stopFollowing(claim, DIVERGED_MESSAGE);
   if (verdict === "different") {
     claim.updateNotes({
       comparison: { differentRevision: claim.state.revision, differentMember: source.address },
     });
-    throw holdStandby(claim, `the source at ${source.address} has the same changes, but other keys`);
+    throw stopFollowing(claim, `the source at ${source.address} has the same changes, but other keys`);
   }
   claim.noteSourceRevision(latest);
   return verdict === "compacted" ? planAfterCompaction(connected) : planForSameHistory(connected);
@@ -57,21 +58,21 @@ async function planAfterCompaction(connected: FollowContext): Promise<CatchUpPla
   const { claim } = connected;
   const { phase } = claim;
   if (phase.name === "held")
-    throw phase.reason ? followRefusal(phase.reason) : holdStandby(claim, DIVERGED_MESSAGE);
+    throw phase.reason ? followRefusal(phase.reason) : stopFollowing(claim, DIVERGED_MESSAGE);
   if (claim.notes.comparison.differentRevision > 0)
     throw keepsDataError("a comparison has found a difference");
-  return planWithSnapshot(connected, (session) => load(session, "compacted"));
+  return planWithSnapshot(connected, (session) => loadSourceSnapshot(session, "compacted"));
 }
 
 async function planForSameHistory(connected: FollowContext): Promise<CatchUpPlan> {
   const { parts, source, claim } = connected;
   const { position, revisionBytes } = claim.notes.progress;
   const [own, now] = [claim.state.revision, await readSourcePosition(source)];
-  claim.observe({ kind: "continued" });
+  claim.applyPhaseEvent({ kind: "continued" });
   // A standby that stopped following (phase "held") has forgotten any unfinished takeover. If its fence is still at the
   // source, the takeover is recorded again.
   if ((await corruptAlarmIds(source)).includes(fenceIdOf(claim.standby.clusterId)))
-    claim.observe({ kind: "fencing" });
+    claim.applyPhaseEvent({ kind: "fencing" });
   claim.updateNotes({ source: { addresses: parts.source.addresses } });
   if (claim.phase.name === "following" && !hasSameLeader(position, now)) invalidateUsersMark(connected);
   const bytes = backlogBytes(position, now, now.revision - own, revisionBytes);

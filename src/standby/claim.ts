@@ -29,7 +29,7 @@ const HEARTBEAT_MS = 1000;
  * The extra timeout for each chunk of a large write that was uploaded in advance. The standby answers no other write of
  * the agent while it applies the chunks.
  */
-const MS_PER_PART = 1000;
+const TIMEOUT_PER_CHUNK_MS = 1000;
 const CLAIM_ATTEMPTS = 10;
 /** A lease id that no client uses. Revoking it tests whether the standby accepts writes, without changing data. */
 const UNUSED_LEASE = 0x52414654_524f4f4dn;
@@ -51,19 +51,19 @@ export class StandbyClaim implements Disposable {
   readonly agent: number;
   /** Why this agent may no longer write to the standby, or null while it may. */
   failure: RaftKvError | null = null;
-  readonly #parts: FollowDependencies;
-  readonly #reports: ConditionVariable;
+  readonly #dependencies: FollowDependencies;
+  readonly #heartbeatWait: ConditionVariable;
   #state: StandbyState | null = null;
   #notes: Notes = notesOf(null);
   /** The standby's wall-clock time minus the local clock. */
-  #offsetMs = 0;
+  #clockOffsetMs = 0;
   #lastStep: Promise<unknown> = Promise.resolve();
 
   private constructor(parts: FollowDependencies, standby: StandbyClient) {
-    this.#parts = parts;
+    this.#dependencies = parts;
     this.standby = standby;
     this.agent = parts.newAgentId();
-    this.#reports = new ConditionVariable(parts.clock);
+    this.#heartbeatWait = new ConditionVariable(parts.clock);
   }
 
   /**
@@ -83,7 +83,7 @@ export class StandbyClaim implements Disposable {
     if (cost) parts.source.budget.resume(cost, Math.max(0, claim.timeMs - reportedMs));
     claim.updateNotes({ agent: { isIdle: false } });
     await claim.save(update, { kind: "loadGivenUp" });
-    void claim.#keepReporting().catch(nullIfExpected);
+    void claim.#sendHeartbeats().catch(nullIfExpected);
     return claim;
   }
 
@@ -118,14 +118,14 @@ export class StandbyClaim implements Disposable {
 
   /** The standby's time of day. */
   get timeMs(): number {
-    return Math.floor(this.#parts.clock.nowMs() + this.#offsetMs);
+    return Math.floor(this.#dependencies.clock.nowMs() + this.#clockOffsetMs);
   }
 
   updateNotes(update: NotesUpdate): void {
     this.#notes = updatedNotes(this.#notes, update);
   }
 
-  observe(observation: PhaseEvent | undefined): void {
+  applyPhaseEvent(observation: PhaseEvent | undefined): void {
     if (observation) this.#notes = { ...this.#notes, phase: nextPhase(this.phase, observation) };
   }
 
@@ -136,12 +136,12 @@ export class StandbyClaim implements Disposable {
   noteSourceRevision(sourceRevision: Revision): void {
     if (sourceRevision > this.notes.progress.sourceRevision)
       this.updateNotes({ progress: { sourceRevision } });
-    if (sourceRevision > this.state.revision) this.observe({ kind: "changed" });
+    if (sourceRevision > this.state.revision) this.applyPhaseEvent({ kind: "changed" });
   }
 
   save(update: NotesUpdate = {}, observation?: PhaseEvent): Promise<void> {
     this.updateNotes(update);
-    this.observe(observation);
+    this.applyPhaseEvent(observation);
     return this.writeStep({});
   }
 
@@ -182,7 +182,7 @@ export class StandbyClaim implements Disposable {
   async stage(items: Iterable<Buffer>): Promise<Pick<StandbyStep, "items" | "parts">> {
     let [part, bytes, parts] = [[] as Buffer[], 0, 0];
     for (const item of items) {
-      if (bytes >= this.#parts.stepBytes) {
+      if (bytes >= this.#dependencies.stepBytes) {
         await this.writeStep({ action: "stage", items: Buffer.concat(part) });
         [part, bytes, parts] = [[], 0, parts + 1];
       }
@@ -200,7 +200,7 @@ export class StandbyClaim implements Disposable {
     update: NotesUpdate = {},
     observation: PhaseEvent = { kind: "loadGivenUp" },
   ): Promise<boolean> {
-    this.#reports.end();
+    this.#heartbeatWait.end();
     this.updateNotes(update);
     const saving = this.save({ agent: { isIdle: true } }, observation);
     this.#lastStep = this.#lastStep.then(() => this[Symbol.dispose]());
@@ -208,14 +208,14 @@ export class StandbyClaim implements Disposable {
   }
 
   [Symbol.dispose](): void {
-    this.#reports.end();
+    this.#heartbeatWait.end();
     this.failure ??= new RaftKvError("unavailable", "the command was interrupted");
   }
 
   async #sendStep(step: Step, outcome: NotesUpdate, observation: PhaseEvent | undefined): Promise<void> {
     if (this.failure !== null) throw this.failure;
     const { agent, standby } = this;
-    const { clock, patienceMs, source } = this.#parts;
+    const { clock, patienceMs, source } = this.#dependencies;
     const phase = observation ? nextPhase(this.phase, observation) : this.phase;
     // A "claim" write only registers the agent and stores no notes, so the rate limiter must not count its totals as
     // saved.
@@ -229,7 +229,7 @@ export class StandbyClaim implements Disposable {
       clusterId: standby.clusterId,
       step: encodeStep({ ...EMPTY_STEP, ...step, agent, sequence, notes }),
     };
-    const applyingMs = MS_PER_PART * (step.parts ?? 0);
+    const applyingMs = TIMEOUT_PER_CHUNK_MS * (step.parts ?? 0);
     const timeoutMs = applyingMs + (step.items === undefined ? LINK_CALL_TIMEOUT_MS : LONG_CALL_TIMEOUT_MS);
     const { state } = await standby.atMember(
       (link) => link.call(TAKE_STEP, request, timeoutMs),
@@ -238,16 +238,16 @@ export class StandbyClaim implements Disposable {
     if (state?.agent !== agent)
       throw new RaftKvError("failedPrecondition", "another agent has claimed the standby");
     this.#state = state;
-    this.#offsetMs = state.timeMs - clock.nowMs();
+    this.#clockOffsetMs = state.timeMs - clock.nowMs();
     this.updateNotes(outcome);
-    this.observe(observation);
+    this.applyPhaseEvent(observation);
   }
 
-  async #keepReporting(): Promise<void> {
+  async #sendHeartbeats(): Promise<void> {
     for (;;) {
       const { sequence } = this.state;
-      await this.#reports.pause(HEARTBEAT_MS);
-      if (this.#reports.hasEnded()) return;
+      await this.#heartbeatWait.pause(HEARTBEAT_MS);
+      if (this.#heartbeatWait.hasEnded()) return;
       if (sequence === this.state.sequence) await this.save();
     }
   }

@@ -7,7 +7,7 @@ import { RPCS } from "../client-core/rpcs.ts";
 import { ALL_KEYS_REQUEST, type RpcTarget } from "./rpc/calls.ts";
 import { keyReadCost, isTooLarge, LONG_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";
 
-const PAGE_BYTES = 512 * 1024;
+const MAX_PAGE_BYTES = 512 * 1024;
 const MAX_PAGE_KEYS = 2048;
 const FIRST_PAGE_KEYS = 64;
 
@@ -17,8 +17,8 @@ export class KeyspaceComparison {
   isOver = false;
   readonly #source: ClusterLink;
   readonly #standby: RpcTarget;
-  #start: Buffer = ALL_KEYS_REQUEST.key;
-  #limit = FIRST_PAGE_KEYS;
+  #nextKey: Buffer = ALL_KEYS_REQUEST.key;
+  #pageKeyLimit = FIRST_PAGE_KEYS;
 
   constructor(source: ClusterLink, standby: RpcTarget) {
     this.#source = source;
@@ -40,14 +40,20 @@ export class KeyspaceComparison {
     try {
       await this.#comparePage(revision);
     } catch (error) {
-      if (!isTooLarge(error) || this.#limit === 1) throw error;
-      this.#limit = 1;
+      if (!isTooLarge(error) || this.#pageKeyLimit === 1) throw error;
+      this.#pageKeyLimit = 1;
       await this.#comparePage(revision);
     }
   }
 
   async #comparePage(revision: Revision): Promise<void> {
-    const page = { ...ALL_KEYS_REQUEST, key: this.#start, revision, limit: this.#limit, serializable: true };
+    const page = {
+      ...ALL_KEYS_REQUEST,
+      key: this.#nextKey,
+      revision,
+      limit: this.#pageKeyLimit,
+      serializable: true,
+    };
     const { kvs: found, more } = await this.#standby.call(RPCS.range, page, LONG_CALL_TIMEOUT_MS);
     const endAfter = (count: number): Buffer => {
       const last = more || count < found.length ? found[count - 1] : undefined;
@@ -56,7 +62,7 @@ export class KeyspaceComparison {
     // A page is limited to the bytes that the agent may read in one second. A larger page would delay other clients
     // that share the source's rate limit.
     const rate = this.#source.budget?.ratesOf({ ...page, range_end: endAfter(found.length) }).bytes;
-    let bytesLeft = Math.min(PAGE_BYTES, rate ?? Infinity);
+    let bytesLeft = Math.min(MAX_PAGE_BYTES, rate ?? Infinity);
     const own = found.filter((each, at) => (bytesLeft -= keyReadCost(each)) >= 0 || at === 0);
     const end = endAfter(own.length);
     const theirs = await this.#source.read({ ...page, range_end: end, limit: own.length + 1 });
@@ -65,7 +71,7 @@ export class KeyspaceComparison {
     const unequal = [theirs[same], own[same]].flatMap((each) => (each === undefined ? [] : [each.key]));
     this.differentKey = unequal.toSorted(Buffer.compare)[0] ?? null;
     this.isOver = end === ALL_KEYS_REQUEST.range_end || this.differentKey !== null;
-    this.#start = end;
-    this.#limit = Math.min(MAX_PAGE_KEYS, bytesLeft < 0 ? own.length + 1 : 2 * this.#limit);
+    this.#nextKey = end;
+    this.#pageKeyLimit = Math.min(MAX_PAGE_KEYS, bytesLeft < 0 ? own.length + 1 : 2 * this.#pageKeyLimit);
   }
 }

@@ -9,7 +9,7 @@ import { LONG_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";
 const LEASES = typedRpc("etcdserverpb.Lease", "LeaseLeases");
 const TIME_TO_LIVE = typedRpc("etcdserverpb.Lease", "LeaseTimeToLive");
 const PARALLEL_CALLS = 32;
-const LEASES_PER_STEP = 32_768;
+const MAX_LEASES_PER_WRITE = 32_768;
 /** On average, at most one cached TTL is fetched again in this interval. */
 const TTL_REFRESH_MS = 10;
 /** A prime multiplier that spreads the refresh times of consecutive lease ids over the refresh period. */
@@ -99,7 +99,7 @@ export async function reconcileLeases(
     else corrections.set(id, wanted.get(id) ?? 0);
   }
   const items = Array.from(corrections, ([id, ttlSeconds]) => leaseItem({ id, ttlSeconds }));
-  for (let at = 0; at < items.length; at += LEASES_PER_STEP)
-    await claim.writeStep({ items: Buffer.concat(items.slice(at, at + LEASES_PER_STEP)) });
+  for (let at = 0; at < items.length; at += MAX_LEASES_PER_WRITE)
+    await claim.writeStep({ items: Buffer.concat(items.slice(at, at + MAX_LEASES_PER_WRITE)) });
   return items.length === 0;
 }

@@ -30,9 +30,9 @@ export function keepsDataError(why: string): RaftKvError {
 }
 
 /** Enters the phase "held", in which the standby keeps its data and stops following. Returns the error for the operator. */
-export function holdStandby(claim: StandbyClaim, why: string): RaftKvError {
+export function stopFollowing(claim: StandbyClaim, why: string): RaftKvError {
   const error = keepsDataError(why);
-  claim.observe({ kind: "parted", reason: error.message });
+  claim.applyPhaseEvent({ kind: "parted", reason: error.message });
   return error;
 }
 
@@ -52,7 +52,10 @@ export async function catchUpFromSnapshot(session: FollowSession): Promise<void>
 }
 
 /** Replaces the standby's data with a new snapshot of the source. Rejects with RaftKvError. */
-export async function load(connected: FollowContext, reason: keyof typeof LOAD_REASONS): Promise<void> {
+export async function loadSourceSnapshot(
+  connected: FollowContext,
+  reason: keyof typeof LOAD_REASONS,
+): Promise<void> {
   const { parts, source, claim } = connected;
   const [loadReason, formerRevision, currentMs] = [LOAD_REASONS[reason], claim.state.revision, claim.timeMs];
   const position = await readSourcePosition(source);
@@ -63,9 +66,9 @@ export async function load(connected: FollowContext, reason: keyof typeof LOAD_R
     (await mayBeUnsafelyFenced(connected)) || (claim.notes.users.isFrozen && reason !== "asked");
   const ancestry = reason === "compacted" ? await checkSnapshotAncestry(snapshot, claim) : "kin";
   if (ancestry === "unproven" && !hasSameLeader(claim.notes.progress.position, position))
-    throw holdStandby(claim, UNPROVEN_ANCESTRY_MESSAGE);
+    throw stopFollowing(claim, UNPROVEN_ANCESTRY_MESSAGE);
   if (ancestry === "other")
-    throw holdStandby(
+    throw stopFollowing(
       claim,
       "the source does not continue the standby: it has lost writes, or is another cluster",
     );
@@ -118,7 +121,7 @@ export async function reload(parts: FollowDependencies): Promise<number> {
     throw followRefusal("the source is empty: to follow it, create a new standby");
   const claim = await StandbyClaim.takeWithRetries(parts, standby);
   try {
-    await load({ parts, source, claim }, "asked");
+    await loadSourceSnapshot({ parts, source, claim }, "asked");
   } finally {
     await claim.release();
   }

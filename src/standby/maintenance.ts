@@ -12,11 +12,11 @@ import { leaveTakeover } from "./users.ts";
 
 const LEASES_POLL_MS = 1000;
 /** Up to this many leases, every poll fetches all TTLs from the source instead of using cached ones. */
-const FEW_LEASES = 100;
+const MAX_UNCACHED_LEASES = 100;
 const FENCE_POLL_MS = 250;
 const USERS_POLL_MS = 2000;
 /** A periodic task pauses for this multiple of its running time, to limit the load on the source. */
-const REST_FACTOR = 10;
+const PAUSE_FACTOR = 10;
 /** A comparison may start this late, or stall for this long, before it is reported as overdue. */
 const COMPARE_SLACK_MS = 60_000;
 
@@ -35,10 +35,10 @@ async function repeat(
     const isThorough = startMs >= thoroughMs;
     await work(isThorough);
     const tookMs = clock.nowMs() - startMs;
-    if (isThorough) thoroughMs = startMs + Math.max(compareEveryMs, REST_FACTOR * tookMs);
+    if (isThorough) thoroughMs = startMs + Math.max(compareEveryMs, PAUSE_FACTOR * tookMs);
     // The pause is based on the faster of the last two calls of `work`, because one slow call may only have waited for
     // an election.
-    await session.pause(Math.max(everyMs, REST_FACTOR * Math.min(tookMs, formerMs)));
+    await session.pause(Math.max(everyMs, PAUSE_FACTOR * Math.min(tookMs, formerMs)));
     formerMs = tookMs;
   }
 }
@@ -52,14 +52,14 @@ export async function pollLeases(session: FollowSession): Promise<void> {
   return repeat(session, LEASES_POLL_MS, async () => {
     // Cached TTLs must expire, because a client can grant the same lease id again with another TTL.
     const { timeMs } = claim;
-    if (known.size <= FEW_LEASES) known.clear();
+    if (known.size <= MAX_UNCACHED_LEASES) known.clear();
     else expireCachedTtls(known, formerMs, timeMs, parts.compareEveryMs);
     formerMs = timeMs;
     known = await sourceLeases(source, known);
-    if (known.size > FEW_LEASES && !isLogged) {
+    if (known.size > MAX_UNCACHED_LEASES && !isLogged) {
       isLogged = true;
       parts.log.info(
-        `the source has more than ${FEW_LEASES} leases, so a reused id without keys keeps its old TTL until its turn comes`,
+        `the source has more than ${MAX_UNCACHED_LEASES} leases, so a reused id without keys keeps its old TTL until its turn comes`,
         { leases: known.size },
       );
     }

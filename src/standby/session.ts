@@ -33,10 +33,10 @@ export class FollowSession implements FollowContext {
   readonly claim: StandbyClaim;
   readonly #condition: ConditionVariable;
   readonly #backlog: Backlog;
-  readonly #guard: WatchGuard;
+  readonly #watchGuard: WatchGuard;
   #receivedRevision: Revision;
   /** Whether the source's users are still unchecked, or may have a change that the standby has not recorded. */
-  #doubtsUsers = true;
+  #usersMayBeStale = true;
   #lastUsersCopy: Promise<void> = Promise.resolve();
 
   /** The watch delivers the revisions after `start`. */
@@ -46,7 +46,7 @@ export class FollowSession implements FollowContext {
     this.claim = claim;
     this.#condition = new ConditionVariable(parts.clock);
     this.#backlog = new Backlog(parts);
-    this.#guard = new WatchGuard(parts.clock, parts.source.budget.allowance.backlogBytes);
+    this.#watchGuard = new WatchGuard(parts.clock, parts.source.budget.allowance.backlogBytes);
     this.#receivedRevision = start;
   }
 
@@ -65,7 +65,7 @@ export class FollowSession implements FollowContext {
     try {
       await Promise.race(tasks);
     } catch (error) {
-      this.#doubtsUsers ||= expectedError(error).code === "permissionDenied";
+      this.#usersMayBeStale ||= expectedError(error).code === "permissionDenied";
       this.claim.updateNotes({ agent: { sessionFault: expectedError(error).message } });
       throw error;
     } finally {
@@ -141,7 +141,7 @@ export class FollowSession implements FollowContext {
         this.#receivedRevision = changes.revision;
         await this.#backlog.add(changes);
         this.#condition.notifyAll();
-        const fault = this.#guard.recordDelivery(changes);
+        const fault = this.#watchGuard.recordDelivery(changes);
         if (fault !== null) throw this.source.failure(fault);
       }
     } catch (error) {
@@ -149,7 +149,7 @@ export class FollowSession implements FollowContext {
       // catch up from a snapshot instead.
       if (isTooLarge(error))
         this.claim.updateNotes({
-          progress: { revisionBytes: (this.#guard.revisionBytes = MAX_LINK_MESSAGE_BYTES) },
+          progress: { revisionBytes: (this.#watchGuard.revisionBytes = MAX_LINK_MESSAGE_BYTES) },
         });
       throw error;
     }
@@ -160,7 +160,7 @@ export class FollowSession implements FollowContext {
    * snapshot.
    */
   #guardWatch(): Promise<void> {
-    return this.#guard.run(
+    return this.#watchGuard.run(
       () => memberPositionOf(this.source, LONG_CALL_TIMEOUT_MS),
       (ms) => this.pause(ms),
     );
@@ -168,14 +168,14 @@ export class FollowSession implements FollowContext {
 
   async #apply(): Promise<void> {
     const { clock } = this.parts;
-    this.#doubtsUsers = false;
+    this.#usersMayBeStale = false;
     for (;;) {
       await this.#until(() => this.#backlog.batchCount > 0);
       const startMs = clock.nowMs();
       const steps = this.#backlog.closeBatch();
-      this.#doubtsUsers = !(await hasCurrentUsers(this));
-      if (this.#doubtsUsers) await this.copyUsers("quick");
-      this.#doubtsUsers = false;
+      this.#usersMayBeStale = !(await hasCurrentUsers(this));
+      if (this.#usersMayBeStale) await this.copyUsers("quick");
+      this.#usersMayBeStale = false;
       for (let step = 0; step < steps; step++) await this.copy(this.#backlog.take());
       await this.pause(Math.max(BATCH_DELAY_MS, startMs + usersCheckPauseMs(this) - clock.nowMs()));
     }
@@ -190,7 +190,7 @@ export class FollowSession implements FollowContext {
   async #drain(): Promise<void> {
     const { claim } = this;
     if (this.#backlog.batchCount === 0 || this.#receivedRevision <= claim.state.revision) return;
-    if (this.#doubtsUsers || claim.notes.users.isAwaited) {
+    if (this.#usersMayBeStale || claim.notes.users.isAwaited) {
       if (!(await hasAuthEnabled(claim.standby))) return;
       // Force the next agent to copy the users from a snapshot. Otherwise an agent of release 0.5 would never clear
       // `isAwaited`.
@@ -223,7 +223,7 @@ export class FollowSession implements FollowContext {
         progress: {
           lagMs: Math.max(0, claim.timeMs - claim.notes.progress.currentMs),
           surplusEntries: now.index - now.revision,
-          revisionBytes: Math.ceil(this.#guard.revisionBytes),
+          revisionBytes: Math.ceil(this.#watchGuard.revisionBytes),
         },
         agent: { fault: "", sessionFault: "" },
       });

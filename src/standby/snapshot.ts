@@ -27,7 +27,7 @@ const SNAPSHOT = typedRpc("etcdserverpb.Maintenance", "Snapshot");
 const TIME_SLICE_MS = 20;
 /** Downloads are throttled, because at full speed one uses a whole core of etcd, and delays its clients. */
 const DOWNLOAD_BYTES_PER_MS = 40_000;
-const SLACK_MS = 2;
+const THROTTLE_TOLERANCE_MS = 2;
 
 type Version = ReturnType<typeof versionsIn> extends Iterable<infer Each> ? Each : never;
 
@@ -48,10 +48,10 @@ export class SourceSnapshot implements AsyncDisposable {
   readonly compactedRevision: Revision;
   /** The snapshot's revision. It is valid only after `items` has been read to its end. */
   revision: Revision;
-  readonly #parts: FollowDependencies;
+  readonly #dependencies: FollowDependencies;
 
   private constructor(bolt: BoltReader, parts: FollowDependencies) {
-    this.#parts = parts;
+    this.#dependencies = parts;
     checkSchema(bolt);
     this.bolt = bolt;
     this.compactedRevision = compactedRevisionIn(bolt);
@@ -90,7 +90,7 @@ export class SourceSnapshot implements AsyncDisposable {
     const textWith = (key: string): string =>
       usersText(new AuthState({ revision, users, roles, tokenKey: isEnabled ? key : null }));
     return {
-      users: textWith(this.#parts.newSecret()),
+      users: textWith(this.#dependencies.newSecret()),
       usersDigest: createHash("sha256").update(textWith("key")).digest("base64"),
     };
   }
@@ -105,7 +105,7 @@ export class SourceSnapshot implements AsyncDisposable {
 
   /** Yields all key versions in revision order. It regularly yields to the event loop, so that the watch keeps being read. */
   async *versions(): AsyncGenerator<Version, void> {
-    const { clock } = this.#parts;
+    const { clock } = this.#dependencies;
     let endMs = clock.nowMs() + TIME_SLICE_MS;
     for (const version of versionsIn(this.bolt)) {
       yield version;
@@ -123,7 +123,7 @@ export class SourceSnapshot implements AsyncDisposable {
       if (revision <= last) continue;
       const item = itemOf(version);
       if (batch.at(-1)?.revision !== revision) {
-        if (bytes + item.length > this.#parts.stepBytes) {
+        if (bytes + item.length > this.#dependencies.stepBytes) {
           yield batch;
           [batch, bytes] = [[], 0];
         }
@@ -160,8 +160,8 @@ async function downloadInto(file: ScratchFile, source: ClusterLink, clock: Clock
     hash.update(content);
     file.append(content);
     tail = bytes.subarray(content.length);
-    dueMs = Math.max(dueMs, clock.nowMs() - SLACK_MS) + message.length / DOWNLOAD_BYTES_PER_MS;
-    if (dueMs > clock.nowMs() + SLACK_MS) await pause(clock, dueMs - clock.nowMs());
+    dueMs = Math.max(dueMs, clock.nowMs() - THROTTLE_TOLERANCE_MS) + message.length / DOWNLOAD_BYTES_PER_MS;
+    if (dueMs > clock.nowMs() + THROTTLE_TOLERANCE_MS) await pause(clock, dueMs - clock.nowMs());
   }
   if (!hash.digest().equals(tail)) throw source.failure("its snapshot does not match its SHA-256");
 }

@@ -16,7 +16,7 @@ import { isTakingOver, phaseOf } from "./phase.ts";
 
 const LIST_LIMITS = typedRpc("raft.Limits", "ListLimits");
 /** How long the other addresses may take after the first has answered. */
-const STRAGGLER_MS = 200;
+const SLOW_ADDRESS_WAIT_MS = 200;
 
 /**
  * Connects to the first address of the source whose member has a leader. Gives up when `until` ends. Rejects with
@@ -68,12 +68,13 @@ async function connectToAny(
     return link;
   });
   let isDecided = false;
-  const deciding = Promise.race([asking, first.promise.then(() => pause(clock, STRAGGLER_MS))]).finally(
-    () => {
-      isDecided = true;
-      until?.notifyAll();
-    },
-  );
+  const deciding = Promise.race([
+    asking,
+    first.promise.then(() => pause(clock, SLOW_ADDRESS_WAIT_MS)),
+  ]).finally(() => {
+    isDecided = true;
+    until?.notifyAll();
+  });
   await (until?.until(() => isDecided) ?? deciding);
   if (until?.hasEnded() === true) ready.clear();
   const answering = links.filter((link) => ready.has(link));

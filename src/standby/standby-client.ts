@@ -10,19 +10,19 @@ import { LINK_CALL_TIMEOUT_MS, isTransientFailure, ClusterLink, LONG_CALL_TIMEOU
 import type { FollowDependencies } from "./dependencies.ts";
 
 const READ = typedRpc("raft.Standby", "ReadStandby");
-const RETRY_MS = 100;
+const RETRY_DELAY_MS = 100;
 
 export class StandbyClient implements Disposable {
   /** The cluster id of the first response. Later connections to a cluster with another id are rejected. */
   clusterId = "";
-  readonly #parts: Pick<FollowDependencies, "standby" | "clock" | "patienceMs">;
+  readonly #dependencies: Pick<FollowDependencies, "standby" | "clock" | "patienceMs">;
   #link: ClusterLink | null = null;
   #opening: Promise<ClusterLink> | null = null;
   #nextAddressIndex = 0;
   #isClosed = false;
 
   constructor(parts: Pick<FollowDependencies, "standby" | "clock" | "patienceMs">) {
-    this.#parts = parts;
+    this.#dependencies = parts;
   }
 
   read(withLeases: boolean = false): Promise<StandbyReply> {
@@ -53,9 +53,9 @@ export class StandbyClient implements Disposable {
   /** Runs `use` at a member that has applied all earlier writes, and retries transient errors. Rejects with RaftKvError. */
   async atMember<R>(
     use: (link: ClusterLink) => Promise<R>,
-    patienceMs: number = this.#parts.patienceMs,
+    patienceMs: number = this.#dependencies.patienceMs,
   ): Promise<R> {
-    const { clock, standby } = this.#parts;
+    const { clock, standby } = this.#dependencies;
     const endMs = clock.nowMs() + patienceMs;
     for (let attempts = 1; ; attempts++) {
       const opening = (this.#opening ??= this.#open());
@@ -69,7 +69,7 @@ export class StandbyClient implements Disposable {
         const isOver = clock.nowMs() >= endMs && attempts >= standby.addresses.length;
         if (!isTransientFailure(error) || this.#isClosed || isOver) throw error;
       }
-      await pause(clock, RETRY_MS);
+      await pause(clock, RETRY_DELAY_MS);
     }
   }
 
@@ -79,7 +79,7 @@ export class StandbyClient implements Disposable {
   }
 
   async #open(): Promise<ClusterLink> {
-    const { standby } = this.#parts;
+    const { standby } = this.#dependencies;
     if (this.#isClosed) throw new RaftKvError("unavailable", "the command was interrupted");
     this.#link?.[Symbol.dispose]();
     const link = new ClusterLink(

@@ -73,7 +73,7 @@ function serverAfter(
     identityOf: () => (machine.auth.isEnabled ? { kind: "user", name: "ann" } : { kind: "anonymous" }),
     allows: () => true,
     authorize: () => ({ kind: "user", name: "ann" }),
-    refused: (_: unknown, error: Error) => {
+    reportRefusal: (_: unknown, error: Error) => {
       refusals.push(error.message);
       return error;
     },

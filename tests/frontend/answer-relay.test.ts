@@ -4,7 +4,7 @@ import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { integerTag, MessageCursor } from "../../src/base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
-import { repeatedAt } from "../../src/api/etcd/kv/repeated-read.ts";
+import { retryReadRevisionOf } from "../../src/api/etcd/kv/repeated-read.ts";
 import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
 import { etcdRoutes } from "../../src/frontend/etcd-routes.ts";
 import { routedKeys, Router } from "../../src/frontend/router.ts";
@@ -251,7 +251,7 @@ longTest("a long transaction that reads continues at the next leader, at the sam
   const response = responseOf(6 * MIB);
   failAfter(3 * MIB, TXN, response);
   const method = unary((request, call) => {
-    sendInPieces(call, responseOf(repeatedAt(request) === 42 ? 6 * MIB : 0, 1000));
+    sendInPieces(call, responseOf(retryReadRevisionOf(request) === 42 ? 6 * MIB : 0, 1000));
     call.end();
   });
   fakes.store(1).addMethods([[TXN, method]]);

@@ -14,7 +14,8 @@ test("I4: the frontend keeps no further requests of a client that does not read 
     [Symbol.asyncIterator]: () => ({ next: () => end.promise }),
   };
   const leaders = {
-    follow: (_client: object, _path: string, relay: (next: object) => Promise<void>) => relay(upstream),
+    relayToLeader: (_client: object, _path: string, relay: (next: object) => Promise<void>) =>
+      relay(upstream),
   };
   const call = {
     record: new CallRecord(),

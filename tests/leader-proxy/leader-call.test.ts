@@ -19,7 +19,7 @@ test.each<[AttemptOutcome, AttemptOutcome]>([
     const cluster = {
       waitForLeader: async () => (outcomes.length > 0 ? { id: 0 } : null),
       client: () => ({}),
-      forget() {},
+      forgetLeader() {},
     } as unknown as ClusterConnection;
     const send: SendAttempt = (_client, _timeoutMs, done) => done(outcomes.shift() ?? MAYBE_DONE);
     const budget = { ms: 60_000, deadline: deadlineIn(60_000) };

@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import { CLIENT_CALL } from "../../src/net/wire/client-call.ts";
+import { RETRY_IDS_HEADER } from "../../src/net/wire/client-call.ts";
 import { connect } from "../../src/sdk/index.ts";
 import { startCluster } from "../../src/sdk/testing/index.ts";
 import { WriteIdAllocator } from "../../src/client-core/write-ids.ts";
@@ -35,7 +35,7 @@ longTest.each(["member", "frontend"])(
     const put = async (name: string, ids: string) => {
       const { token } = await api.call("Auth/Authenticate", { name, password });
       const request = { key: Buffer.from(name), value: Buffer.from(name), prev_kv: true };
-      return api.call("KV/Put", request, { metadata: { token, [CLIENT_CALL]: ids } });
+      return api.call("KV/Put", request, { metadata: { token, [RETRY_IDS_HEADER]: ids } });
     };
     const ids = new WriteIdAllocator();
     await put("alice", ids.next("alice", 1).header(false));

@@ -70,7 +70,7 @@ longTest("Y4: a standby without keys keeps its users when the source comes back 
     await replaceAgent(pair);
     await source.sleep(8000);
     expect(hasUser(pair, "kept")).toBeTrue();
-    expect(pair.witness.notes?.fault).toContain("the source has come back empty");
+    expect(pair.checker.notes?.fault).toContain("the source has come back empty");
   }),
 );
 
@@ -83,16 +83,16 @@ longTest("Y4: an older copy that SOURCE names beside the members does not replac
     const addresses = [lookalikeOf(source), source.machines[0].address];
     // The standby notes both addresses while they still lead to its own history.
     expect(await run(pair, (parts) => reload(withSource(parts, ...addresses)))).toBeTrue();
-    const { loads } = pair.witness;
+    const { loads } = pair.checker;
     await rollBack();
     // The address must lead to the new process.
     lookalikeOf(source);
     await replaceAgent(pair, (parts) => withSource(parts, ...addresses));
     await source.until(
-      () => pair.witness.loads > loads || /keeps its data/.test(pair.witness.notes?.fault ?? ""),
+      () => pair.checker.loads > loads || /keeps its data/.test(pair.checker.notes?.fault ?? ""),
     );
-    expect(pair.witness.loads).toBe(loads);
-    expect(pair.witness.notes?.fault).toContain("another history than before");
+    expect(pair.checker.loads).toBe(loads);
+    expect(pair.checker.notes?.fault).toContain("another history than before");
   }),
 );
 
@@ -101,7 +101,7 @@ longTest("a standby that was held during a takeover reports the fence again", ()
     await interruptTakeover(pair);
     await ask(pair, ({ claim }) => claim.release({}, { kind: "parted", reason: "another cluster" }));
     await pair.catchUp();
-    expect(pair.witness.notes).toMatchObject({ hasParted: false, isTakingOver: true, sealedMs: 0 });
+    expect(pair.checker.notes).toMatchObject({ hasParted: false, isTakingOver: true, sealedMs: 0 });
   }),
 );
 
@@ -110,15 +110,15 @@ longTest("another history at a mistaken address does not hold the standby", () =
     const address = lookalikeOf(pair.source);
     const warnings = await replaceAgent(pair, (parts) => withSource(parts, address));
     await pair.source.requireEventually("the agent fails", () => warnings.length > 0);
-    expect(pair.witness.notes?.hasParted).toBeFalse();
-    expect(pair.witness.notes?.fault).toContain(`not at ${address}`);
+    expect(pair.checker.notes?.hasParted).toBeFalse();
+    expect(pair.checker.notes?.fault).toContain(`not at ${address}`);
   }),
 );
 
 longTest("Y4: a held standby stays held when a compaction has removed the evidence", () =>
   after({ common: "a=1", lost: "b=1" }, async (pair) => {
     pair.startAgent();
-    await pair.source.requireEventually("the standby is held", () => pair.witness.notes?.hasParted === true);
+    await pair.source.requireEventually("the standby is held", () => pair.checker.notes?.hasParted === true);
     await pair.endAgents();
     await change(pair, "x=1 -x compact");
     expect(await ask(pair, planCatchUp)).toContain("keeps its data");

@@ -47,8 +47,8 @@ longTest.each<[string, number, History]>([
     pair.startAgent();
     await pair.source.requireEventually(
       "a verdict",
-      () => pair.witness.loads > 1 || pair.witness.notes?.hasParted === true,
+      () => pair.checker.loads > 1 || pair.checker.notes?.hasParted === true,
     );
-    expect(pair.witness.loads).toBe(loads);
+    expect(pair.checker.loads).toBe(loads);
   }),
 );

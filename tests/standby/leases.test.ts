@@ -21,7 +21,7 @@ longTest("a remembered TTL does not replace that of a lease whose id was granted
       using link = await connectSource(parts.source, parts.clock);
       await reconcileLeases(link, claim, remembered);
     });
-    expect([hasSucceeded, remembered.get(1n), pair.witness.areEqual]).toEqual([true, 900, true]);
+    expect([hasSucceeded, remembered.get(1n), pair.checker.areEqual]).toEqual([true, 900, true]);
   }),
 );
 

@@ -50,7 +50,7 @@ async function fullStandby(source: Site): Promise<SitePair> {
   await put(source, "M");
   await source.requireEventually(
     "the advice",
-    () => pair.witness.notes?.fault.includes("Raise its quota") === true,
+    () => pair.checker.notes?.fault.includes("Raise its quota") === true,
   );
   return pair;
 }
@@ -68,19 +68,19 @@ longTest.each([null, { mode: "revision", revisions: 1000 }] as const)(
       await pair.catchUp();
       await source.sleep(1000);
       expect(standbyState(pair).store.byteLength).toBeLessThan(0.7 * QUOTA);
-      expect([standbyState(pair).clusterInfo.alarms, pair.witness.loads]).toEqual([[], 1]);
+      expect([standbyState(pair).clusterInfo.alarms, pair.checker.loads]).toEqual([[], 1]);
     }),
 );
 
 longTest("each member of a standby accepts a compaction", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
-    const { standby, witness } = pair;
+    const { standby, checker } = pair;
     await put(source, "AAA");
     await pair.catchUp();
     for (const [at, machine] of standby.machines.entries()) {
       expect(await standby.call(machine, compactionRequest(2 + at))).not.toBeString();
-      expect(witness.states.get(machine)?.store.compactedRevision).toBe(2 + at);
+      expect(checker.states.get(machine)?.store.compactedRevision).toBe(2 + at);
       expect(await standby.call(machine, compactionRequest(2))).toContain("has been compacted");
       expect(await standby.call(machine, compactionRequest(99))).toContain("future revision");
     }
@@ -90,10 +90,10 @@ longTest("each member of a standby accepts a compaction", () =>
 longTest("a standby whose keys exceed the quota takes no snapshots, and goes on with a larger quota", () =>
   atSite(1, async (source) => {
     const pair = await fullStandby(source);
-    const snapshots = pair.witness.notes?.cost?.snapshots ?? NaN;
+    const snapshots = pair.checker.notes?.cost?.snapshots ?? NaN;
     await source.sleep(20_000);
     expect(standbyState(pair).clusterInfo.isOutOfSpace).toBeTrue();
-    expect(pair.witness.notes?.cost?.snapshots).toBe(snapshots);
+    expect(pair.checker.notes?.cost?.snapshots).toBe(snapshots);
     await setQuota(pair, 2 * QUOTA);
     await pair.catchUp();
     expect(standbyState(pair).clusterInfo.alarms).toEqual([]);
@@ -122,6 +122,6 @@ longTest("a load after a missed compaction needs no quota for the keys that it r
     await put(source, "AB");
     await send(source, compactionRequest(standbyState(pair).revision + 2));
     await pair.catchUp();
-    expect([standbyState(pair).clusterInfo.alarms, pair.witness.loads]).toEqual([[], 2]);
+    expect([standbyState(pair).clusterInfo.alarms, pair.checker.loads]).toEqual([[], 2]);
   }),
 );

@@ -69,11 +69,11 @@ export async function refusalOf(pair: SitePair, command: FollowCommand): Promise
 }
 
 /** Copies the volumes of the source. Returns a function that starts the source from those copies. */
-export function prepareRollback({ source, witness }: SitePair): () => Promise<void> {
+export function prepareRollback({ source, checker }: SitePair): () => Promise<void> {
   const copies = new Map(source.machines.map((machine) => [machine, machine.drive.volume.copy()]));
-  const acknowledged = [...witness.acknowledged];
+  const acknowledged = [...checker.acknowledged];
   return async () => {
-    witness.acknowledged = acknowledged;
+    checker.acknowledged = acknowledged;
     for (const [machine, copy] of copies) {
       machine.kill();
       machine.drive.mount(copy);
@@ -95,6 +95,6 @@ export function withSource(parts: FollowDependencies, ...addresses: readonly str
 }
 
 /** Returns the state of the standby's first member. */
-export function standbyState({ witness, standby }: SitePair): KvStateMachine {
-  return defined(witness.states.get(standby.machines[0]), "the standby has started");
+export function standbyState({ checker, standby }: SitePair): KvStateMachine {
+  return defined(checker.states.get(standby.machines[0]), "the standby has started");
 }

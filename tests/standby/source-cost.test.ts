@@ -34,8 +34,8 @@ function startAgent(
   }));
 }
 
-function costOf({ witness }: SitePair): SourceCost {
-  return defined(witness.notes?.cost, "an agent has run");
+function costOf({ checker }: SitePair): SourceCost {
+  return defined(checker.notes?.cost, "an agent has run");
 }
 
 function call(site: Site, what: SimEtcdRequest): Promise<void> {
@@ -65,7 +65,7 @@ longTest.each([
   (revisions, snapshots) =>
     atSite(1, async (source) => {
       const pair = await behind(source, revisions);
-      const [before, { loads }] = [costOf(pair), pair.witness];
+      const [before, { loads }] = [costOf(pair), pair.checker];
       const { revision } = standbyState(pair);
       await startAgent(pair);
       await source.requireEventually(
@@ -73,8 +73,8 @@ longTest.each([
         () => standbyState(pair).revision > revision,
       );
       for (let count = 0; count < 30; count++) await source.sleep(300).then(() => putMany(source, 1));
-      await source.requireEventually("the standby catches up", () => pair.witness.areEqual);
-      expect([costOf(pair).snapshots - before.snapshots, pair.witness.loads]).toEqual([snapshots, loads]);
+      await source.requireEventually("the standby catches up", () => pair.checker.areEqual);
+      expect([costOf(pair).snapshots - before.snapshots, pair.checker.loads]).toEqual([snapshots, loads]);
     }),
 );
 
@@ -88,9 +88,9 @@ longTest("an agent asks for no snapshot until it has disk space for one", () =>
         bytes > freeBytes ? Promise.reject(new RaftKvError("diskFull", "no disk space")) : createScratch(),
     }));
     await source.sleep(10_000);
-    expect([costOf(pair).snapshots, pair.witness.notes?.fault]).toEqual([snapshots, "no disk space"]);
+    expect([costOf(pair).snapshots, pair.checker.notes?.fault]).toEqual([snapshots, "no disk space"]);
     freeBytes = Infinity;
-    await source.requireEventually("the standby catches up", () => pair.witness.areEqual);
+    await source.requireEventually("the standby catches up", () => pair.checker.areEqual);
   }),
 );
 

@@ -123,7 +123,7 @@ async function warningOf({ standby }: SitePair): Promise<string | undefined> {
 async function loseSource(pair: SitePair): Promise<string> {
   for (const machine of pair.source.machines) machine.kill();
   await pair.source.sleep(6000);
-  pair.witness.acceptsLoss = true;
+  pair.checker.acceptsLoss = true;
   let text = "";
   const hasOpened = await run(pair, async (parts) => {
     const plan = await planWithLostSource(parts, new StandbyClient(parts));
@@ -205,7 +205,7 @@ longTest(
       const { revision } = standbyState(pair);
       source.network.onCall = ({ path, host }) => {
         const member = source.machines.find((machine) => machine.host === host);
-        const hasSent = member !== undefined && pair.witness.states.get(member)?.revision !== revision;
+        const hasSent = member !== undefined && pair.checker.states.get(member)?.revision !== revision;
         if (hasSent && path === RPC.Auth.AuthStatus.path) for (const each of source.machines) each.kill();
       };
       await source.call(source.machines[0], request("KV/Put", [1, KEY], [2, "new secret"]));

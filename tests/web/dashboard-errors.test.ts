@@ -1,6 +1,6 @@
 import { afterEach, beforeEach, expect, mock, spyOn, test } from "bun:test";
 import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
-import { etcdError, STANDBY } from "../../src/net/wire/etcd-errors.ts";
+import { etcdError, STANDBY_ERROR_TEXT } from "../../src/net/wire/etcd-errors.ts";
 import { fetchKey, writeKey } from "../../src/web/dashboard/keys/store.ts";
 
 beforeEach(() => void Object.assign(globalThis, { sessionStorage: { getItem: () => null } }));
@@ -16,13 +16,13 @@ function failOnce({ status, message }: GrpcError) {
 }
 
 test("a read that a standby refuses is repeated as a serializable one", async () => {
-  const fetched = failOnce(etcdError(STANDBY));
+  const fetched = failOnce(etcdError(STANDBY_ERROR_TEXT));
   expect(await fetchKey("k")).toEqual({ current: null, revision: 7 });
   expect(fetched.mock.calls[1]?.[1]?.body).toContain('"serializable":true');
 });
 
 test("an error that only quotes a standby's refusal is shown", async () => {
-  failOnce(new GrpcError(STATUS.resourceExhausted, `the limit for the prefix "${STANDBY}"`));
+  failOnce(new GrpcError(STATUS.resourceExhausted, `the limit for the prefix "${STANDBY_ERROR_TEXT}"`));
   await expect(fetchKey("k")).rejects.toThrow("the limit");
 });
 

@@ -18,7 +18,7 @@ import type { Members } from "../members.ts";
 import type { OpenSnapshots } from "../native/open-snapshots.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { LINEAGE_VERSION } from "../../engine/kv/cluster-version.ts";
-import { BEFORE_LOAD, sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
+import { BEFORE_FULL_COPY_CHECKSUM, sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
 import { ACCEPTED_LOSS, MAX_ARCHIVES } from "../../engine/node/feed/archive-progress.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import type { Audit } from "../journal/audit.ts";
@@ -27,7 +27,7 @@ import type { Audit } from "../journal/audit.ts";
  * How long a log read waits for this member to catch up. After that it answers as stale, so the backup agent can ask
  * another member.
  */
-const CONFIRM_MS = 150;
+const CATCH_UP_TIMEOUT_MS = 150;
 const MAX_WAIT_MS = 10_000;
 const MAX_AGENT_ID_LENGTH = 64;
 const MAX_TEXT_LENGTH = 4096;
@@ -69,7 +69,7 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
       const reply = await readLog(context, args);
       // Check permissions again, because the entries just read may have revoked them.
       rights.check(call, NO_PERMISSIONS);
-      return { ...reply, clientUrls: othersUrls(context, call) };
+      return { ...reply, clientUrls: otherMemberUrls(context, call) };
     },
 
     TakeBase: async (args, call) => {
@@ -185,7 +185,7 @@ async function readLog(context: BackupContext, args: ReadLogArgs): Promise<Parti
   };
 }
 
-function othersUrls(
+function otherMemberUrls(
   { members, identity, usesPeerPorts }: BackupContext,
   call: CallContext,
 ): readonly string[] {
@@ -193,10 +193,10 @@ function othersUrls(
   return members.list().flatMap((member) => (member.id === identity.serverId ? [] : member[kind]));
 }
 
-/** Resolves to whether this member applies all previously acknowledged writes within CONFIRM_MS. */
+/** Resolves to whether this member applies all previously acknowledged writes within CATCH_UP_TIMEOUT_MS. */
 function catchesUp({ node, clock }: BackupContext): Promise<boolean> {
   const late = Promise.withResolvers<boolean>();
-  const timer = clock.setTimer(CONFIRM_MS, () => late.resolve(false));
+  const timer = clock.setTimer(CATCH_UP_TIMEOUT_MS, () => late.resolve(false));
   const read = node.read().then(({ kind }) => kind === "ready");
   return Promise.race([read, late.promise]).finally(() => timer.cancel());
 }
@@ -213,7 +213,11 @@ async function takeBase({ node, snapshots }: BackupContext): Promise<BaseReply> 
   const mark = source === null ? null : node.feed.markAt(source.info.position.index);
   // The cluster may have become a standby meanwhile.
   requireLoaded(node);
-  if (source === null || mark === null || sampleChecksumAt(node.feed.waypoints, mark.index) === BEFORE_LOAD)
+  if (
+    source === null ||
+    mark === null ||
+    sampleChecksumAt(node.feed.waypoints, mark.index) === BEFORE_FULL_COPY_CHECKSUM
+  )
     throw new RaftKvError("unavailable", "the snapshot was replaced; retry");
   return { ...snapshotInfoToWire(source.info), ...mark, waypoints: node.feed.waypoints };
 }

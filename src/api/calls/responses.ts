@@ -5,18 +5,18 @@ import type { FramedRpc } from "../../net/wire/definition.ts";
 import { trackSending } from "../load/long-answers.ts";
 
 /** Longer responses are streamed outside the memory budget: a single one could exhaust it and never be delivered. */
-const MAX_HELD_BYTES = 64 * 1024 * 1024;
+const MAX_BUFFERED_RESPONSE_BYTES = 64 * 1024 * 1024;
 const CHUNK_BYTES = 256 * 1024;
 
 /** The largest message that clients can allow. */
 export const MAX_RESPONSE_BYTES = 2 ** 31 - 1;
 
 /** A response with a longer string is encoded only when the client can receive it. */
-const SMALL_TEXT_LENGTH = 8192;
+const MAX_EAGER_STRING_LENGTH = 8192;
 
 export function sendBytes(call: ServerCall, message: Buffer | LongMessage): void {
   const isWhole = message instanceof Uint8Array;
-  if (isWhole && message.length <= MAX_HELD_BYTES) return call.reply(message);
+  if (isWhole && message.length <= MAX_BUFFERED_RESPONSE_BYTES) return call.reply(message);
   if (message.byteLength > MAX_RESPONSE_BYTES) {
     if (!isWhole) message.release?.();
     const what = `a response of ${message.byteLength} bytes, the limit is ${MAX_RESPONSE_BYTES}: set "limit"`;
@@ -45,5 +45,5 @@ export function sendReply(call: ServerCall, response: object, frame: FramedRpc["
 }
 
 function mayBeLong(value: unknown): boolean {
-  return typeof value === "string" ? value.length > SMALL_TEXT_LENGTH : Array.isArray(value);
+  return typeof value === "string" ? value.length > MAX_EAGER_STRING_LENGTH : Array.isArray(value);
 }

@@ -10,7 +10,7 @@ import type { LeaderContext } from "./leader-requirement.ts";
 import type { RequestLimits } from "../../net/requests/request-limits.ts";
 import type { StoreAccess } from "./store-access.ts";
 import type { Audit } from "../journal/audit.ts";
-import { etcdError, STANDBY } from "../../net/wire/etcd-errors.ts";
+import { etcdError, STANDBY_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
 
 export interface EtcdContext extends LeaderContext {
   /** Returns a random text that nobody can guess. */
@@ -31,5 +31,5 @@ export interface EtcdContext extends LeaderContext {
 
 /** Throws GrpcError at a standby, which cannot know whether its source has later writes. */
 export function requireNotStandby({ machine }: Pick<EtcdContext, "machine">): void {
-  if (machine.clusterInfo.isStandby) throw etcdError(STANDBY);
+  if (machine.clusterInfo.isStandby) throw etcdError(STANDBY_ERROR_TEXT);
 }

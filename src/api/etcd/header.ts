@@ -48,17 +48,17 @@ export class ResponseHeaders {
   response(revision: Revision, writeFields: (out: MessageWriter) => void): Buffer {
     writer.clear();
     writeFields(writer);
-    return this.#complete(revision);
+    return this.#prependHeader(revision);
   }
 
   /** Returns a response whose other fields are encoded already. */
   responseWith(revision: Revision, fields: ByteString): Buffer {
     writer.clear();
     if (fields !== "") writer.byteString(fields);
-    return this.#complete(revision);
+    return this.#prependHeader(revision);
   }
 
-  #complete(revision: Revision): Buffer {
+  #prependHeader(revision: Revision): Buffer {
     const before = writer.byteLength;
     writer.field(RESPONSE_HEADER.raft_term, this.#term());
     writer.field(RESPONSE_HEADER.revision, revision);

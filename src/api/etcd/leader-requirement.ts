@@ -6,11 +6,11 @@ import { etcdError } from "../../net/wire/etcd-errors.ts";
 export interface LeaderContext {
   readonly clock: Clock;
   readonly hasLeader: () => boolean;
-  /** The minimum election timeout, used as the interval between leader checks if it exceeds MIN_CHECK_MS. */
+  /** The minimum election timeout, used as the interval between leader checks if it exceeds MIN_CHECK_INTERVAL_MS. */
   readonly electionTimeoutMs?: number;
 }
 
-const MIN_CHECK_MS = 300;
+const MIN_CHECK_INTERVAL_MS = 300;
 const MAX_CHECKS_WITHOUT_LEADER = 3;
 
 /** Throws GrpcError if the client requires a leader and there is none. */
@@ -22,10 +22,10 @@ export function checkLeader({ hasLeader }: Pick<LeaderContext, "hasLeader">, cal
  * Monitors a long-lived call that requires a leader. Rejects with GrpcError if there is no leader now, or later for
  * three election timeouts.
  */
-export async function lossOfLeader(context: LeaderContext, call: ServerCall): Promise<never> {
+export async function rejectOnLeaderLoss(context: LeaderContext, call: ServerCall): Promise<never> {
   checkLeader(context, call);
   return new Promise((_, reject) => {
-    const checkMs = Math.max(MIN_CHECK_MS, context.electionTimeoutMs ?? 0);
+    const checkMs = Math.max(MIN_CHECK_INTERVAL_MS, context.electionTimeoutMs ?? 0);
     let checksWithout = 0;
     const check = (): void => {
       if (call.isOver || !requiresLeader(call)) return;

@@ -10,7 +10,7 @@ import { damageToGrpcError, waitForValueRepair } from "./damaged-value.ts";
  * The minimum that a multi-step read reserves from its connection's response memory. That budget fits four such reads;
  * further ones wait.
  */
-const LONG_WORK_BYTES = 1024 * 1024;
+const MIN_READ_RESERVATION_BYTES = 1024 * 1024;
 
 /** The memory charged for each unsent key version: the size of a reference to it. */
 const REFERENCE_BYTES = 8;
@@ -39,7 +39,8 @@ export async function inTurns<R>(
     const keeps = step.value ?? Math.max(1, kept);
     call.hold((keeps - kept) * REFERENCE_BYTES);
     kept = keeps;
-    if (kept > 0) await call.memory.waitForResponseMemory(Math.max(LONG_WORK_BYTES, kept * REFERENCE_BYTES));
+    if (kept > 0)
+      await call.memory.waitForResponseMemory(Math.max(MIN_READ_RESERVATION_BYTES, kept * REFERENCE_BYTES));
   }
 }
 
@@ -83,13 +84,13 @@ function nextStep<T, R>(
   // Stop working for a call that has been cancelled.
   if (call?.isOver === true) return steps.throw(CANCELLED);
   try {
-    return pin?.isHeld === false ? steps.throw(TOO_SLOW) : steps.next();
+    return pin?.isHeld === false ? steps.throw(SLOW_READER_ERROR) : steps.next();
   } catch (error) {
     throw damageToGrpcError(error);
   }
 }
 
-const TOO_SLOW = new GrpcError(
+const SLOW_READER_ERROR = new GrpcError(
   STATUS.unavailable,
   "the response was read too slowly: its revision has been compacted",
 );
@@ -97,10 +98,10 @@ const TOO_SLOW = new GrpcError(
 /** Wraps a streamed message so that it fails if a chunk is requested after the pin has expired. */
 export function guardedByPin({ byteLength, pieces }: LongMessage, pin: ClientPin): LongMessage {
   function* checked(): Generator<Uint8Array> {
-    if (!pin.isHeld) throw TOO_SLOW;
+    if (!pin.isHeld) throw SLOW_READER_ERROR;
     for (const piece of pieces) {
       yield piece;
-      if (!pin.isHeld) throw TOO_SLOW;
+      if (!pin.isHeld) throw SLOW_READER_ERROR;
     }
   }
   return { byteLength, pieces: checked() };

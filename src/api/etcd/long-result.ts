@@ -38,13 +38,13 @@ const CHUNK_BYTES = 256 * 1024;
 const LARGE_CHUNK_BYTES = 8192;
 
 /** Responses up to this size are encoded at once, because that is cheaper than waiting for flow control. */
-export const SMALL_BYTES = 8192;
+export const MAX_EAGER_ENCODE_BYTES = 8192;
 
 /** Up to this many values are read without yielding, however slow the disk is. */
-const FEW_KEYS = 16;
+const MAX_KEYS_WITHOUT_YIELD = 16;
 
 /** The number of key versions whose encoded size is computed before yielding to other work. */
-const STEP_KEYS = 8192;
+const KEYS_PER_STEP = 8192;
 
 /** Builds a response that starts with `header`; run it with `inTurns`. Keep the versions pinned until the last chunk is read. */
 export function* responseInSteps(
@@ -56,7 +56,10 @@ export function* responseInSteps(
   const encoded = (): Buffer => Buffer.concat([header, encodeResult(result)]);
   // A response without key-value pairs is about as small as its request, so encode it at once.
   if (count === 0) return encoded();
-  if (count <= FEW_KEYS && resultBytes(result, SMALL_BYTES) <= SMALL_BYTES)
+  if (
+    count <= MAX_KEYS_WITHOUT_YIELD &&
+    resultBytes(result, MAX_EAGER_ENCODE_BYTES) <= MAX_EAGER_ENCODE_BYTES
+  )
     return yield* retryAfterRepair(encoded);
   const lists = listsOf(result);
   for (const list of lists) yield* list.find();
@@ -64,7 +67,7 @@ export function* responseInSteps(
   // Fail on known corruption before sending anything, because some clients ignore a status that arrives mid-message.
   for (const list of lists) yield* retryAfterRepair(() => list.throwIfDamaged());
   const { byteLength, pieces } = concatMessages([singleChunkMessage(header), body]);
-  if (body.byteLength > SMALL_BYTES) return { byteLength, pieces: coalesceChunks(pieces) };
+  if (body.byteLength > MAX_EAGER_ENCODE_BYTES) return { byteLength, pieces: coalesceChunks(pieces) };
   const parts: Uint8Array[] = [];
   for (const chunk of pieces) {
     if (chunk === REPAIR_PAUSE) return yield* retryAfterRepair(encoded);
@@ -136,8 +139,11 @@ function shortResults(
   let [end, byteLength] = [start, 0];
   for (const limit = Math.min(results.length, start + KEYS_PER_CHUNK); end < limit; end++) {
     const result = results[end] as OperationResult;
-    const bytes = versionCount(result) > FEW_KEYS ? Infinity : responseOpBytes(result, SMALL_BYTES);
-    if (bytes > SMALL_BYTES || byteLength > CHUNK_BYTES) break;
+    const bytes =
+      versionCount(result) > MAX_KEYS_WITHOUT_YIELD
+        ? Infinity
+        : responseOpBytes(result, MAX_EAGER_ENCODE_BYTES);
+    if (bytes > MAX_EAGER_ENCODE_BYTES || byteLength > CHUNK_BYTES) break;
     byteLength += bytes;
   }
   return { end, byteLength };
@@ -155,7 +161,7 @@ function* measureList(
     const chunk = chunkFrom(versions, start);
     pieces.push(chunk);
     byteLength += chunk.bytes;
-    if (chunk.end % STEP_KEYS < chunk.end - start && chunk.end < versions.length) yield versions.length;
+    if (chunk.end % KEYS_PER_STEP < chunk.end - start && chunk.end < versions.length) yield versions.length;
   }
   const write: WriteItem = (out, at) => writeVersion(out, field, versions.view(at), versions.shown);
   return { byteLength, pieces: encodeChunks(pieces, write, versions.shown === "all" ? pace : null) };

@@ -194,7 +194,7 @@ export class StoreAccess {
       content instanceof ZeroCopyPut
         ? new ZeroCopyPut(content.key, content.valueBytes, null, routed)
         : ({ ...content, request: null, routed } as Command);
-    const use: UseOutcome<R> = (outcome) => {
+    const use: OutcomeHandler<R> = (outcome) => {
       if (outcome.kind !== "done") throw errorOf(outcome);
       const { result } = outcome;
       return respond(answerOf(result), result.kind === "applied" ? result.long : undefined);
@@ -242,7 +242,7 @@ export class StoreAccess {
   /** Catches up before the attempt, because this member's permissions, users, lease keys or cluster version may be stale. */
   #attemptWhenReady<R>(write: ClientWrite<R>, deadlineMs: number): Promise<R> {
     return this.whenReady(write.call, write.needs, () => {
-      if (!ownsIds(write, this.#rights.userOf(write.call), this.#rights))
+      if (!mayUseRetryIds(write, this.#rights.userOf(write.call), this.#rights))
         throw etcdError("permission denied");
       return this.#attempt(write, deadlineMs);
     });
@@ -285,7 +285,7 @@ export class StoreAccess {
 
 export type RoutedOutcome = Exclude<WriteOutcome, { readonly kind: "denied" }>;
 
-type UseOutcome<R> = (outcome: RoutedOutcome) => R | Promise<R>;
+type OutcomeHandler<R> = (outcome: RoutedOutcome) => R | Promise<R>;
 
 interface ClientWrite<R> {
   readonly call: StoreCaller;
@@ -294,7 +294,7 @@ interface ClientWrite<R> {
   readonly needsLeadership: boolean;
   /** The only user who may use the write's retry ids, or "" for any user. */
   readonly user: ByteString;
-  readonly use: UseOutcome<R>;
+  readonly use: OutcomeHandler<R>;
 }
 
 /** One attempt at a write, bound to the user that the caller is authenticated as when it starts. */
@@ -322,14 +322,14 @@ class Attempt<R> implements Writer {
     const { call, command, needs } = this.#write;
     const rights = this.#rights;
     return (
-      ownsIds(this.#write, this.#user, rights) &&
+      mayUseRetryIds(this.#write, this.#user, rights) &&
       rights.allows(call, needs) &&
       (command.kind === "auth" || rights.isSameUser(call, this.#user))
     );
   }
 }
 
-function ownsIds<R>(write: ClientWrite<R>, user: ByteString, rights: Authorizer): boolean {
+function mayUseRetryIds<R>(write: ClientWrite<R>, user: ByteString, rights: Authorizer): boolean {
   return write.user === "" || write.user === user || !rights.isEnabled;
 }
 

@@ -1,7 +1,7 @@
 /** Reads the retry ids that a frontend or a client has given to a write. */
 import { hash } from "node:crypto";
 import { FIRST_CLIENT_SESSION } from "../../engine/kv/log-rules.ts";
-import { CLIENT_CALL, parseClientCall } from "../../net/wire/client-call.ts";
+import { RETRY_IDS_HEADER, parseClientCall } from "../../net/wire/client-call.ts";
 import { ROUTED_CALL, parseCallIds } from "../../routing/call-ids.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
@@ -26,7 +26,7 @@ let lastSession = { name: "", routerId: 0, user: "" };
 
 /** Returns the retry ids in a call's metadata. Throws GrpcError if they are malformed. */
 export function suppliedRetryIdsOf(call: { header(name: string): string | null }): SuppliedRetryIds {
-  const clientHeader = call.header(CLIENT_CALL);
+  const clientHeader = call.header(RETRY_IDS_HEADER);
   const frontendHeader = call.header(ROUTED_CALL);
   try {
     if (clientHeader !== null) return clientIds(clientHeader);

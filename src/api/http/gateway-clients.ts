@@ -12,7 +12,7 @@ import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
 const WINDOW_BYTES = 256 * 1024;
 
 /** An unused gRPC client is closed after this time, so that an idle HTTP connection does not hold its buffers for minutes. */
-const IDLE_MS = 1000;
+const IDLE_TIMEOUT_MS = 1000;
 
 interface IdleClient {
   readonly client: GrpcClient;
@@ -57,7 +57,7 @@ function returnToPool(origin: ByteStream, client: GrpcClient, clock: TurnClock):
     forget();
     client.close();
   };
-  const timer = clock.setTimer(IDLE_MS, drop);
+  const timer = clock.setTimer(IDLE_TIMEOUT_MS, drop);
   origin.on("close", drop);
   idleClients.set(origin, { client, forget });
 }

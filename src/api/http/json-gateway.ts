@@ -52,7 +52,7 @@ const HTTP_STATUS: ReadonlyMap<number, number> = new Map([
 ]);
 
 /** A longer answer is sent in chunks. */
-const MAX_WHOLE_BYTES = 512 * 1024;
+const MAX_UNCHUNKED_BYTES = 512 * 1024;
 
 /** The size of the chunks of an answer, after the first. Larger ones outlive minor garbage collections when many clients read at once. */
 const CHUNK_BYTES = 32 * 1024;
@@ -67,10 +67,10 @@ const MAX_WHOLE_LINE_BYTES = 8 * 1024 * 1024;
 const queue = new TurnQueue();
 
 /** The bytes reserved from `responseMemory` by a call whose response may be large, until its first chunk is encoded. */
-const EXPECTED_BYTES = 1024 * 1024;
+const RESERVED_RESPONSE_BYTES = 1024 * 1024;
 const responseMemory = new MemorySemaphore({
-  totalBytes: 64 * EXPECTED_BYTES,
-  shareBytes: 32 * EXPECTED_BYTES,
+  totalBytes: 64 * RESERVED_RESPONSE_BYTES,
+  shareBytes: 32 * RESERVED_RESPONSE_BYTES,
   holdTimeoutMs: 1000,
 });
 const shares = new WeakMap<ByteStream, ClientShare>();
@@ -108,7 +108,7 @@ async function reserveResponseMemory({ connection }: HttpRequest): Promise<Memor
   const share = shares.get(connection) ?? new ClientShare(responseMemory);
   shares.set(connection, share);
   const granted = Promise.withResolvers<void>();
-  const claim = share.claim(EXPECTED_BYTES, granted.resolve);
+  const claim = share.reserve(RESERVED_RESPONSE_BYTES, granted.resolve);
   if (!claim.isGranted) await granted.promise;
   return claim;
 }
@@ -181,12 +181,12 @@ class Body {
   readonly cancel: () => void;
   readonly #responses: JsonResponses;
   readonly #isStream: boolean;
-  readonly #hold: (bytes: number) => void;
-  #first: Buffer | null = null;
+  readonly #accountBufferedBytes: (bytes: number) => void;
+  #firstChunk: Buffer | null = null;
   /** Whether the client has got the beginning of a response, and not its end. */
   #isMidMessage = false;
   /** A DATA_LOSS error already written into the body. The transfer must then be aborted, because status 200 has been sent. */
-  #loss: GrpcError | null = null;
+  #dataLossError: GrpcError | null = null;
 
   constructor(
     responses: JsonResponses,
@@ -196,26 +196,26 @@ class Body {
   ) {
     this.#responses = responses;
     this.#isStream = isStream;
-    this.#hold = hold;
+    this.#accountBufferedBytes = hold;
     this.cancel = cancel;
   }
 
   /** Resolves to the first chunk. Rejects with GrpcError. */
   async begin(): Promise<Buffer | null> {
-    return (this.#first = await this.#next());
+    return (this.#firstChunk = await this.#next());
   }
 
   async pull(controller: ReadableStreamDefaultController<Uint8Array>): Promise<void> {
-    if (this.#loss !== null) throw this.#loss;
+    if (this.#dataLossError !== null) throw this.#dataLossError;
     try {
-      const chunk = this.#first ?? (await this.#next());
-      this.#first = null;
+      const chunk = this.#firstChunk ?? (await this.#next());
+      this.#firstChunk = null;
       if (chunk === null) controller.close();
       else controller.enqueue(chunk);
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
       if (this.#isMidMessage && isDataLoss(error)) {
-        this.#loss = error;
+        this.#dataLossError = error;
         return controller.enqueue(Buffer.from(`\n${errorLine(error)}`));
       }
       if (this.#isMidMessage || !this.#isStream) throw error;
@@ -226,7 +226,7 @@ class Body {
 
   async #next(): Promise<Buffer | null> {
     const responses = this.#responses;
-    const maxWhole = this.#isStream ? MAX_WHOLE_LINE_BYTES : MAX_WHOLE_BYTES;
+    const maxWhole = this.#isStream ? MAX_WHOLE_LINE_BYTES : MAX_UNCHUNKED_BYTES;
     const maxLength = this.#isMidMessage ? CHUNK_BYTES : maxWhole;
     const parts: string[] = [];
     let length = 0;
@@ -237,7 +237,7 @@ class Body {
           this.cancel();
           return null;
         }
-        this.#hold(chunk.length);
+        this.#accountBufferedBytes(chunk.length);
         length += chunk.length;
         parts.push(chunk);
       } while (responses.isWithinMessage && length < maxLength);
@@ -245,7 +245,7 @@ class Body {
       this.cancel();
       throw error;
     } finally {
-      this.#hold(-length);
+      this.#accountBufferedBytes(-length);
     }
     const wasCut = this.#isMidMessage;
     this.#isMidMessage = responses.isWithinMessage;

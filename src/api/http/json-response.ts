@@ -44,8 +44,8 @@ export class JsonResponses implements ResponseHandler {
   readonly #form: JsonForm;
   readonly #parts: JsonResponsesParts;
   readonly #chunks: AsyncGenerator<string, void>;
-  #arrived: Buffer[] = [];
-  #arrivedBytes = 0;
+  #buffered: Buffer[] = [];
+  #bufferedBytes = 0;
   #end: CallEnd | null = null;
   #wake = (): void => {};
 
@@ -67,8 +67,8 @@ export class JsonResponses implements ResponseHandler {
   }
 
   bytes(bytes: Buffer): void {
-    this.#arrived.push(bytes);
-    this.#arrivedBytes += bytes.length;
+    this.#buffered.push(bytes);
+    this.#bufferedBytes += bytes.length;
     this.#parts.hold(bytes.length);
     this.#wake();
   }
@@ -130,7 +130,7 @@ export class JsonResponses implements ResponseHandler {
     for (let rest = byteLength; rest > 0;) {
       await this.#waitForBytes(1);
       // Stay within the first buffered chunk, to avoid a copy.
-      const partBytes = Math.max(3, this.#arrived[0]?.length ?? 0);
+      const partBytes = Math.max(3, this.#buffered[0]?.length ?? 0);
       const bytes = await this.#take(Math.min(rest, STEP_BYTES, partBytes - (partBytes % 3)));
       rest -= bytes.length;
       yield await this.#encode(bytes, () => bytes.toString("base64"));
@@ -144,7 +144,7 @@ export class JsonResponses implements ResponseHandler {
 
   /** Waits until `byteLength` bytes are buffered. Resolves to false if the call succeeds first, and rejects if it fails. */
   async #waitForBytes(byteLength: number): Promise<boolean> {
-    while (this.#arrivedBytes < byteLength) {
+    while (this.#bufferedBytes < byteLength) {
       if (this.#end?.error) throw this.#end.error;
       if (this.#end !== null) return false;
       this.call.allowMore();
@@ -156,19 +156,19 @@ export class JsonResponses implements ResponseHandler {
   async #peek(byteLength: number): Promise<Buffer> {
     if (!(await this.#waitForBytes(byteLength)))
       throw new GrpcError(STATUS.internal, "the answer ended within a message");
-    const [first] = this.#arrived;
+    const [first] = this.#buffered;
     if (first !== undefined && first.length >= byteLength) return first.subarray(0, byteLength);
     // Copy only the requested bytes, not everything that is buffered.
-    const joined = Buffer.concat(this.#arrived, byteLength);
+    const joined = Buffer.concat(this.#buffered, byteLength);
     this.#drop(byteLength);
-    this.#arrived.unshift(joined);
+    this.#buffered.unshift(joined);
     return joined;
   }
 
   #drop(byteLength: number): void {
     for (let left = byteLength; left > 0;) {
-      const first = this.#arrived.shift() as Buffer;
-      if (first.length > left) this.#arrived.unshift(first.subarray(left));
+      const first = this.#buffered.shift() as Buffer;
+      if (first.length > left) this.#buffered.unshift(first.subarray(left));
       left -= first.length;
     }
   }
@@ -176,7 +176,7 @@ export class JsonResponses implements ResponseHandler {
   async #take(byteLength: number): Promise<Buffer> {
     const bytes = await this.#peek(byteLength);
     this.#drop(byteLength);
-    this.#arrivedBytes -= byteLength;
+    this.#bufferedBytes -= byteLength;
     this.#parts.hold(-byteLength);
     return bytes;
   }
@@ -184,14 +184,14 @@ export class JsonResponses implements ResponseHandler {
 
 /** Writes the names and commas of an object whose members come in parts. A list can go on in the next part. */
 class FieldNameWriter {
-  #last: string | null = null;
+  #lastFieldName: string | null = null;
   #isList = false;
 
   /** Returns the punctuation and field name that precede the next value or list elements. */
   before(name: string, isList: boolean): string {
-    if (isList && name === this.#last) return ",";
-    const text = `${this.end()}${this.#last === null ? "" : ","}"${name}":${isList ? "[" : ""}`;
-    this.#last = name;
+    if (isList && name === this.#lastFieldName) return ",";
+    const text = `${this.end()}${this.#lastFieldName === null ? "" : ","}"${name}":${isList ? "[" : ""}`;
+    this.#lastFieldName = name;
     this.#isList = isList;
     return text;
   }

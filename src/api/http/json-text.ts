@@ -27,7 +27,7 @@ export function parseJsonSequence(text: string): readonly Json[] {
 
 class Parser {
   readonly #text: string;
-  #at = 0;
+  #offset = 0;
   #elements = 0;
 
   constructor(text: string) {
@@ -69,43 +69,43 @@ class Parser {
 
   #string(): string {
     const text = this.#text;
-    let end = text.indexOf('"', this.#at + 1);
+    let end = text.indexOf('"', this.#offset + 1);
     if (text[end - 1] === "\\") {
       // The quote found may be escaped, so rescan the string while skipping escapes.
-      end = this.#at + 1;
+      end = this.#offset + 1;
       while (end < text.length && text[end] !== '"') end += text[end] === "\\" ? 2 : 1;
     }
     let value: string;
     try {
-      value = JSON.parse(text.slice(this.#at, end + 1));
+      value = JSON.parse(text.slice(this.#offset, end + 1));
     } catch {
       throw this.#expected("a complete string with valid escapes and no control characters");
     }
     if (!value.isWellFormed()) throw this.#expected("a string of valid Unicode");
-    this.#at = end + 1;
+    this.#offset = end + 1;
     return value;
   }
 
   /** Skips white space, and returns the character after it. */
   #peek(): string | undefined {
-    if (this.#text.charAt(this.#at) <= " ") this.#match(SPACE);
-    return this.#text[this.#at];
+    if (this.#text.charAt(this.#offset) <= " ") this.#match(SPACE);
+    return this.#text[this.#offset];
   }
 
   #take(token: string): boolean {
-    const isNext = this.#peek() !== undefined && this.#text.startsWith(token, this.#at);
-    if (isNext) this.#at += token.length;
+    const isNext = this.#peek() !== undefined && this.#text.startsWith(token, this.#offset);
+    if (isNext) this.#offset += token.length;
     return isNext;
   }
 
   #match(pattern: RegExp): string {
-    pattern.lastIndex = this.#at;
+    pattern.lastIndex = this.#offset;
     const found = pattern.exec(this.#text)?.[0] ?? "";
-    this.#at += found.length;
+    this.#offset += found.length;
     return found;
   }
 
   #expected(what: string): Error {
-    return invalid(`invalid JSON at character ${this.#at + 1}: expected ${what}`);
+    return invalid(`invalid JSON at character ${this.#offset + 1}: expected ${what}`);
   }
 }

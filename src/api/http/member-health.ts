@@ -12,14 +12,14 @@ import type { HealthSource } from "./probes.ts";
 import { standbyState } from "../native/standby-service.ts";
 
 /** How long an HTTP health check retries its linearizable read, so that a leader change does not fail the check. */
-const READ_MS = 5000;
+const READ_TIMEOUT_MS = 5000;
 const RETRY_MS = 50;
 
 /**
  * How long the health report mentions that this standby has taken over. The time is limited because `raftkv check`
  * polls the former source cluster, which is slow once its machines are gone.
  */
-const TAKEN_OVER_MS = 7 * 24 * 3_600_000;
+const TAKEOVER_RETENTION_MS = 7 * 24 * 3_600_000;
 
 const TIMED_OUT = "etcdserver: request timed out";
 
@@ -62,7 +62,7 @@ export function serverHealth(
 
 function standbyFields(standby: StandbyState): Pick<ServerHealth, "standby" | "takenOver"> {
   if (!standby.isOpen) return { standby };
-  const isRecent = standby.timeMs - (standby.notes?.reportedMs ?? 0) < TAKEN_OVER_MS;
+  const isRecent = standby.timeMs - (standby.notes?.reportedMs ?? 0) < TAKEOVER_RETENTION_MS;
   return isRecent || standby.awaitedRole ? { takenOver: standby } : {};
 }
 
@@ -79,8 +79,10 @@ export function memberHealth(node: Node, health: () => ServerHealth, clock: Cloc
     problems: () => serverProblems(health()),
     read() {
       const late = Promise.withResolvers<string>();
-      const timer = clock.setTimer(READ_MS, () => late.resolve(TIMED_OUT));
-      return Promise.race([read(clock.nowMs() + READ_MS), late.promise]).finally(() => timer.cancel());
+      const timer = clock.setTimer(READ_TIMEOUT_MS, () => late.resolve(TIMED_OUT));
+      return Promise.race([read(clock.nowMs() + READ_TIMEOUT_MS), late.promise]).finally(() =>
+        timer.cancel(),
+      );
     },
     isBehind: () => !node.hasResumed,
     isLearner() {

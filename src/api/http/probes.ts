@@ -18,22 +18,22 @@ export type ProbeHandler = (query: URLSearchParams) => Response | Promise<Respon
 /** Returns why the check fails; null if it passes. */
 type Check = (kinds: ReadonlySet<ProblemKind>) => string | null | Promise<string | null>;
 
-type Texts = readonly (readonly [ProblemKind, string])[];
+type ProblemTexts = readonly (readonly [ProblemKind, string])[];
 
-const STALLS: Texts = [
+const STALLS: ProblemTexts = [
   ["diskHangs", "a write to the disk hangs"],
   ["commitHangs", "no majority saves the writes"],
 ];
 
 /** As in the list of alarms, a full disk counts as NOSPACE. */
-const ALARMS: Texts = [
+const ALARMS: ProblemTexts = [
   ["corrupt", "CORRUPT"],
   ["noSpace", "NOSPACE"],
   ["diskFull", "NOSPACE"],
   ["diskShort", "NOSPACE"],
 ];
 
-function firstOf(texts: Texts, kinds: ReadonlySet<ProblemKind>): string | null {
+function firstProblemText(texts: ProblemTexts, kinds: ReadonlySet<ProblemKind>): string | null {
   return texts.find(([kind]) => kinds.has(kind))?.[1] ?? null;
 }
 
@@ -55,7 +55,7 @@ const BEHIND = "this member has not caught up since its start";
 
 /** The names of two /readyz checks that etcd lacks. To match etcd's output, they are listed only when they fail. */
 const STANDBY = "standby";
-const WRITE = "write";
+const WRITE_CHECK = "write";
 
 interface CheckCounts {
   readonly type: string;
@@ -80,7 +80,7 @@ export function probes(source: HealthSource): ReadonlyMap<string, ProbeHandler> 
       kinds.has("noLeader") ? "etcdserver: no leader" : ((await read?.()) ?? null),
     non_learner: () => (isLearner?.() === true ? "not supported for learner" : null),
     [STANDBY]: (kinds) => (kinds.has("standby") ? NOT_TAKEN_OVER : null),
-    [WRITE]: (kinds) => firstOf([...STALLS, ["diskFull", "the disk is full"]], kinds),
+    [WRITE_CHECK]: (kinds) => firstProblemText([...STALLS, ["diskFull", "the disk is full"]], kinds),
   };
   return new Map([
     ["/health", (query) => health(source, query)],
@@ -119,7 +119,7 @@ async function run(
     const failure = failures[at] ?? null;
     count(type, name, failure === null);
     if (failure !== null) return `[-]${name} failed: ${failure}\n`;
-    return name === WRITE || name === STANDBY ? "" : `[+]${name} ok\n`;
+    return name === WRITE_CHECK || name === STANDBY ? "" : `[+]${name} ok\n`;
   });
   if (failures.some((failure) => failure !== null)) return plainText(`${lines.join("")}\n`, 503);
   return plainText(`${query.has("verbose") ? lines.join("") : ""}ok\n`);
@@ -136,12 +136,12 @@ async function unhealthyReason(source: HealthSource, query: URLSearchParams): Pr
   const isSerializable = query.get("serializable") === "true";
   const kinds = await kindsOf(source, isSerializable);
   const included = ALARMS.filter(([, name]) => !query.getAll("exclude").includes(name));
-  const alarm = firstOf(included, kinds);
+  const alarm = firstProblemText(included, kinds);
   if (alarm !== null) return `ALARM ${alarm}`;
   // A serializable probe needs no leader: it passes if the process responds and has no alarm.
   if (isSerializable) return "";
   if (kinds.has("standby") && !query.getAll("exclude").includes(STANDBY)) return `STANDBY: ${NOT_TAKEN_OVER}`;
-  const stall = firstOf(STALLS, kinds);
+  const stall = firstProblemText(STALLS, kinds);
   if (stall !== null) return `STALLED: ${stall}`;
   if (kinds.has("noLeader")) return "RAFT NO LEADER";
   if (source.isBehind?.() === true) return `BEHIND: ${BEHIND}`;

@@ -8,7 +8,7 @@ import type { MemberId, Term } from "../../engine/raft/entry.ts";
 import { parseStamp } from "../../engine/kv/history/author.ts";
 
 /** How long the author of a membership change with an unknown outcome is remembered, in case the change commits later. */
-const REQUEST_MS = 60_000;
+const AUTHOR_RETENTION_MS = 60_000;
 
 export type Author = Pick<JournalEvent, "user" | "address">;
 
@@ -38,7 +38,7 @@ export class Audit {
     this.#requests.add(request);
     const outcome = await attempt();
     if (outcome.kind === "unknown" && subject.kind !== "transfer")
-      this.#clock.setTimer(REQUEST_MS, () => this.#requests.delete(request));
+      this.#clock.setTimer(AUTHOR_RETENTION_MS, () => this.#requests.delete(request));
     else this.#requests.delete(request);
     return outcome;
   }

@@ -59,7 +59,7 @@ export function journalService(current: CurrentCluster, own: OwnJournal | null):
         own: own && { identity: own.identity, read: () => ownEvents(own, method, args, call) },
         ...(method === "Timeline" && { timeoutMs: TIMELINE_TIMEOUT_MS }),
       },
-      (answers) => merged(answers, Math.round(own?.timeOfDay() ?? 1000 * epochSeconds())),
+      (answers) => mergeReplies(answers, Math.round(own?.timeOfDay() ?? 1000 * epochSeconds())),
     );
   return {
     Events: (args, call) => serve("Events", args, call),
@@ -96,7 +96,7 @@ export function droppedWarnings(events: readonly JournalEvent[], sinceMs: number
     : [`has a full journal, and has dropped its oldest events of these kinds: ${[...kinds].join(", ")}`];
 }
 
-function merged(answers: readonly MemberAnswer<EventsReply>[], nowMs: number): EventsReply {
+function mergeReplies(answers: readonly MemberAnswer<EventsReply>[], nowMs: number): EventsReply {
   const replies = answers.flatMap(({ reply }) => reply ?? []);
   const names = replies.flatMap(({ members }) => members);
   const events = mergeJournals(replies.map((reply) => reply.events));

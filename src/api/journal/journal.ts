@@ -43,10 +43,10 @@ export class Journal {
   readonly #parts: JournalParts;
   #list = new EventList();
   #file: RecordFile | null = null;
-  #count = 0;
+  #lastEventNumber = 0;
   /** The id of the latest summary of each topic. */
   readonly #summaries = new Map<string, string>();
-  readonly #unsaved = new Map<string, JournalEvent>();
+  readonly #unsavedSummaries = new Map<string, JournalEvent>();
   #saveTimer: Timer | null = null;
 
   constructor(parts: JournalParts) {
@@ -102,7 +102,7 @@ export class Journal {
     const agoMs = atMs === undefined ? 0 : clock.nowMs() - atMs;
     const event = {
       ...BLANK_EVENT,
-      id: `${processId.slice(0, 8)}-${++this.#count}`,
+      id: `${processId.slice(0, 8)}-${++this.#lastEventNumber}`,
       timeMs: Math.max(0, Math.round(timeOfDay() - agoMs)),
       ...(member !== null && { member }),
       ...given,
@@ -141,7 +141,7 @@ export class Journal {
     const summary = { ...first, repeats: first.repeats + 1, lastMs: nowMs };
     this.#list.set(summary);
     if (this.#file === null) return null;
-    this.#unsaved.set(summary.id, summary);
+    this.#unsavedSummaries.set(summary.id, summary);
     this.#saveTimer ??= this.#parts.clock.setTimer(SAVE_SUMMARIES_MS, () => this.#saveSummaries());
     return null;
   }
@@ -154,8 +154,8 @@ export class Journal {
   #saveSummaries(): void {
     this.#saveTimer?.cancel();
     this.#saveTimer = null;
-    for (const summary of this.#unsaved.values()) this.#file?.append(encodeEvent(summary));
-    this.#unsaved.clear();
+    for (const summary of this.#unsavedSummaries.values()) this.#file?.append(encodeEvent(summary));
+    this.#unsavedSummaries.clear();
   }
 }
 

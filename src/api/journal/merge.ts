@@ -93,7 +93,7 @@ function dateCrashes(events: readonly Incident[]): void {
 
 class Outages {
   /** The event that began each member's current outage, or null if the member is known to be back. */
-  readonly #open = new Map<MemberId, Incident | null>();
+  readonly #openOutages = new Map<MemberId, Incident | null>();
 
   /** Outages during which the member still recorded events, and which a crash therefore did not cause. */
   readonly #survivedOutages = new Set<Incident>();
@@ -101,17 +101,17 @@ class Outages {
   /** Returns false if the event repeats, or was merged into, an earlier incident. Call it in chronological order. */
   isNew(event: Incident): boolean {
     const { member = -1, kind } = event;
-    const open = this.#open.get(member);
+    const open = this.#openOutages.get(member);
     switch (kind) {
       case "started":
       case "elected":
       case "added":
-        this.#open.set(member, null);
+        this.#openOutages.set(member, null);
         return true;
       case "reachable":
       case "leaderFound":
         if (open?.kind === "stopped" && event.timeMs - open.timeMs < SAME_INCIDENT_MS) return false;
-        this.#open.set(member, null);
+        this.#openOutages.set(member, null);
         return open !== null;
       case "unreachable":
       case "noLeader":
@@ -122,7 +122,7 @@ class Outages {
       case "removed":
         if (open && !(kind === "crashed" && this.#survivedOutages.has(open)) && mergeIntoOutage(open, event))
           return false;
-        this.#open.set(member, event);
+        this.#openOutages.set(member, event);
         return true;
       // These events come from the Raft log, so they do not show that the member is running.
       case "moved":
@@ -185,7 +185,7 @@ function explainElections(events: readonly Incident[]): readonly JournalEvent[] 
     if (loss !== undefined) {
       // A crash that no peer noticed is dated at the restart, so it cannot show how long there was no leader.
       if (loss.kind !== "crashed" || loss.cause !== "") event.leaderlessMs ??= event.timeMs - loss.timeMs;
-      if (wasMissed(loss, event))
+      if (mayHaveMissedLeaderLoss(loss, event))
         event.leaderlessMs = Math.max(event.leaderlessMs ?? 0, event.timeMs - loss.timeMs);
       Object.assign(event, {
         formerLeader: leader,
@@ -202,13 +202,16 @@ function explainElections(events: readonly Incident[]): readonly JournalEvent[] 
 }
 
 /** Returns whether the new leader may have missed the start of the leaderless period, for example while it was paused. */
-function wasMissed(loss: JournalEvent, { timeMs, leaderlessMs = Infinity }: JournalEvent): boolean {
+function mayHaveMissedLeaderLoss(
+  loss: JournalEvent,
+  { timeMs, leaderlessMs = Infinity }: JournalEvent,
+): boolean {
   const hasEnded = loss.kind === "crashed" || loss.kind === "failed" || loss.cause === "gone";
   return loss.kind === "noLeader" || (hasEnded && timeMs - leaderlessMs - loss.timeMs > CLOCK_TOLERANCE_MS);
 }
 
 function explains(loss: JournalEvent, election: JournalEvent): boolean {
-  if (wasMissed(loss, election)) return true;
+  if (mayHaveMissedLeaderLoss(loss, election)) return true;
   const { timeMs, cause, leaderlessMs } = election;
   // A pause or a transfer request counts only if the election's cause matches, because a leader can survive both.
   if (loss.kind === "paused" && (cause !== "silent" || loss.lastMs < timeMs)) return false;

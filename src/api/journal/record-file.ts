@@ -11,7 +11,7 @@ import { decodeTextRecord, encodeTextRecord } from "../../engine/storage/text-re
 
 const RETRY_MS = 2000;
 /** How long a member that stops waits for the disk. */
-const CLOSE_MS = 500;
+const CLOSE_TIMEOUT_MS = 500;
 const NEWLINE = 0x0a;
 
 export interface Records {
@@ -38,7 +38,7 @@ export interface RecordFileParts {
 export class RecordFile {
   readonly #parts: RecordFileParts;
   /** The expected size of the file, or null until it is loaded. */
-  #bytes: number | null = null;
+  #fileBytes: number | null = null;
   /** The records waiting to be appended, or null if the whole file must be rewritten. */
   #unwritten: Buffer[] | null = [];
   #unwrittenBytes = 0;
@@ -49,12 +49,12 @@ export class RecordFile {
 
   constructor(parts: RecordFileParts) {
     this.#parts = parts;
-    this.#wake();
+    this.#scheduleSave();
   }
 
   /** Why the file and the memory may differ; null if the file works. */
   get fault(): string | null {
-    return this.#fault ?? (this.#bytes === null ? `${this.#parts.path} is not read yet` : null);
+    return this.#fault ?? (this.#fileBytes === null ? `${this.#parts.path} is not read yet` : null);
   }
 
   append(json: string): void {
@@ -63,7 +63,7 @@ export class RecordFile {
     this.#unwritten?.push(record);
     this.#unwrittenBytes += record.length;
     if (this.#unwrittenBytes > this.#parts.maxBytes) this.#unwritten = null;
-    if (this.#retry === null) this.#wake();
+    if (this.#retry === null) this.#scheduleSave();
   }
 
   /** Makes the next write replace the file, which has records that do not belong there. */
@@ -73,15 +73,15 @@ export class RecordFile {
 
   /** Resolves when all records are saved, or cannot be saved soon. */
   async close(): Promise<void> {
-    if (!this.#isClosed) this.#wake();
+    if (!this.#isClosed) this.#scheduleSave();
     this.#isClosed = true;
     const late = Promise.withResolvers<void>();
-    const timer = this.#parts.clock.setTimer(CLOSE_MS, late.resolve);
+    const timer = this.#parts.clock.setTimer(CLOSE_TIMEOUT_MS, late.resolve);
     await Promise.race([this.#saving, late.promise]);
     timer.cancel();
   }
 
-  #wake(): void {
+  #scheduleSave(): void {
     this.#retry?.cancel();
     this.#retry = null;
     this.#saving ??= Promise.resolve().then(() => this.#save());
@@ -90,9 +90,9 @@ export class RecordFile {
   async #save(): Promise<void> {
     const { clock, maxBytes, onFault } = this.#parts;
     try {
-      if (this.#bytes === null) await this.#load();
+      if (this.#fileBytes === null) await this.#load();
       while (this.#unwritten?.length !== 0) {
-        const fits = (this.#bytes ?? 0) + this.#unwrittenBytes <= maxBytes;
+        const fits = (this.#fileBytes ?? 0) + this.#unwrittenBytes <= maxBytes;
         const records = fits ? this.#unwritten : null;
         [this.#unwritten, this.#unwrittenBytes] = [[], 0];
         await (records === null ? this.#rewrite() : this.#append(records));
@@ -101,7 +101,7 @@ export class RecordFile {
     } catch (error) {
       const why = describeError(expectedError(error));
       this.#unwritten = null;
-      if (!this.#isClosed) this.#retry = clock.setTimer(RETRY_MS, () => this.#wake());
+      if (!this.#isClosed) this.#retry = clock.setTimer(RETRY_MS, () => this.#scheduleSave());
       if (this.#fault === null) onFault(why);
       this.#fault = why;
     }
@@ -111,7 +111,7 @@ export class RecordFile {
   async #load(): Promise<void> {
     const { fs, path, maxBytes, onLoaded } = this.#parts;
     const found = await readRecords(fs, path, maxBytes);
-    this.#bytes = found.intactBytes;
+    this.#fileBytes = found.intactBytes;
     onLoaded(found);
   }
 
@@ -119,9 +119,9 @@ export class RecordFile {
     const file = await this.#parts.fs.openAppend(this.#parts.path);
     try {
       // An unexpected size means that the file is torn, damaged or deleted, so rewrite it.
-      if (file.size !== this.#bytes) return void (this.#unwritten = null);
+      if (file.size !== this.#fileBytes) return void (this.#unwritten = null);
       await file.append(Buffer.concat(records));
-      this.#bytes = file.size;
+      this.#fileBytes = file.size;
       await file.sync();
     } finally {
       await file.close();
@@ -131,7 +131,7 @@ export class RecordFile {
   async #rewrite(): Promise<void> {
     const { fs, path, all } = this.#parts;
     const content = Buffer.concat(all().map(encodeTextRecord));
-    this.#bytes = content.length;
+    this.#fileBytes = content.length;
     try {
       await replaceFile(fs, path, content);
     } catch (error) {

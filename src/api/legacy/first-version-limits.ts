@@ -10,8 +10,8 @@ import type { EtcdContext } from "../etcd/context.ts";
 import { exceedsDefaultLimits } from "../../net/requests/request-limits.ts";
 
 /** Limits on a transaction's work. A 0.1 member blocks while it applies one, and could lose contact with its leader. */
-const FIRST_VERSION_COMPARED = 100_000;
-const FIRST_VERSION_SCANS = 32;
+const V1_MAX_COMPARED_KEYS = 100_000;
+const V1_MAX_SCANS_PER_KEY = 32;
 
 /** Returns whether the default request limits apply despite higher configured ones, because a 0.1 member cannot handle more. */
 export function hasLowerLimits({ machine, requestLimits }: EtcdContext): boolean {
@@ -33,12 +33,12 @@ export function checkComparisons(
   transaction: TxnOperation,
 ): void {
   if (clusterInfo.version > FIRST_VERSION) return;
-  checkOverlap(transaction, FIRST_VERSION_SCANS);
+  checkOverlap(transaction, V1_MAX_SCANS_PER_KEY);
   let compared = 0;
   for (const { range } of comparisonsOf(transaction)) {
     if (onlyKeyOf(range) !== null) continue;
     compared += store.count(range);
-    if (compared > FIRST_VERSION_COMPARED) throw etcdError("too many operations in txn request");
+    if (compared > V1_MAX_COMPARED_KEYS) throw etcdError("too many operations in txn request");
   }
 }
 

@@ -24,10 +24,10 @@ import { createRouting, type Routing } from "../../routing/routing.ts";
 import type { RoutingParts } from "../../routing/write-routing.ts";
 import type { OldLeader, OldReply } from "./old-leader.ts";
 
-type OldCalls = Pick<OldLeader, "write" | "call" | "close">;
+type OldLeaderClient = Pick<OldLeader, "write" | "call" | "close">;
 
 /** Returns null for a server that is no member. */
-type Connect = (id: MemberId) => OldCalls | null;
+type Connect = (id: MemberId) => OldLeaderClient | null;
 
 interface TrackedWrite {
   readonly command: Command;
@@ -73,7 +73,7 @@ class OldLeaderLink implements LeaderLink {
   readonly #ids: CallIds;
   /** The in-flight writes, keyed by their formatted retry ids. */
   readonly #writes = new Map<string, TrackedWrite>();
-  #old: { readonly term: Term; readonly leader: OldCalls } | null = null;
+  #detectedOldLeader: { readonly term: Term; readonly leader: OldLeaderClient } | null = null;
 
   constructor(parts: RoutingParts, connect: Connect) {
     this.#parts = parts;
@@ -116,8 +116,8 @@ class OldLeaderLink implements LeaderLink {
   }
 
   close(): void {
-    this.#old?.leader.close();
-    this.#old = null;
+    this.#detectedOldLeader?.leader.close();
+    this.#detectedOldLeader = null;
     this.#parts.link.close();
   }
 
@@ -132,21 +132,24 @@ class OldLeaderLink implements LeaderLink {
       const { currentTerm: term, leaderId } = node.status();
       const isNews = reply === "unimplemented" && to === leaderId && this.#oldLeader === null;
       const leader = isNews ? this.#connect(to) : null;
-      if (leader !== null) this.#old = { term, leader };
+      if (leader !== null) this.#detectedOldLeader = { term, leader };
       settle(reply);
     };
   }
 
-  get #oldLeader(): OldCalls | null {
-    if (this.#old !== null && this.#old.term !== this.#parts.node.status().currentTerm) {
-      this.#old.leader.close();
-      this.#old = null;
+  get #oldLeader(): OldLeaderClient | null {
+    if (
+      this.#detectedOldLeader !== null &&
+      this.#detectedOldLeader.term !== this.#parts.node.status().currentTerm
+    ) {
+      this.#detectedOldLeader.leader.close();
+      this.#detectedOldLeader = null;
     }
-    return this.#old?.leader ?? null;
+    return this.#detectedOldLeader?.leader ?? null;
   }
 
   async #forwardToOldLeader(
-    old: OldCalls,
+    old: OldLeaderClient,
     commands: readonly Buffer[],
   ): Promise<ForwardReply | NoReplyCause> {
     const writes = commands.map((bytes) => {
@@ -163,7 +166,7 @@ class OldLeaderLink implements LeaderLink {
     return open.some((reply) => reply === "lost" || Buffer.isBuffer(reply)) ? "lost" : "unseen";
   }
 
-  async #send(old: OldCalls, write: TrackedWrite | undefined): Promise<OldReply> {
+  async #send(old: OldLeaderClient, write: TrackedWrite | undefined): Promise<OldReply> {
     if (write?.writer.caller === undefined) return "unseen";
     const timeoutMs = Math.max(1, Math.ceil(write.writer.deadlineMs - this.#parts.clock.nowMs()));
     const reply = await old.write(write.writer.caller, write.command, write.ids, timeoutMs);

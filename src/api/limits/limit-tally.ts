@@ -72,7 +72,7 @@ export class LimitTally {
   }
 
   /** Logs that a call was refused because too many calls are already queued behind a rate limit. */
-  overflowed(limit: Limit, rate: Rate): void {
+  logQueueOverflow(limit: Limit, rate: Rate): void {
     const { overflowLog } = this.#countFor(limit, rate);
     this.#warn(limit, rate, overflowLog, "a limit has too many waiting calls: further ones are refused");
   }

@@ -26,7 +26,7 @@ import {
   possibleEffect,
   type Effect,
   type Growth,
-  wholeSize,
+  growthIfAllKeysNew,
 } from "./write-effect.ts";
 
 export interface QuotaGateParts {
@@ -41,14 +41,14 @@ type Verdict = "admitted" | "later" | "refused";
 export class QuotaGate implements ProposalGate {
   readonly #parts: QuotaGateParts;
   #limits: readonly Limit[] = [];
-  #withQuotas: readonly Limit[] = [];
+  #quotaLimits: readonly Limit[] = [];
   readonly #inFlight = new Set<Effect>();
   /**
    * A cache of the keys and bytes that in-flight writes may add under each quota. Cleared when a write ends or the
    * store changes.
    */
-  readonly #reserved = new Map<Limit, Growth>();
-  #reservedRevision = 0;
+  readonly #inFlightGrowth = new Map<Limit, Growth>();
+  #growthCacheRevision = 0;
 
   constructor(parts: QuotaGateParts) {
     this.#parts = parts;
@@ -59,29 +59,29 @@ export class QuotaGate implements ProposalGate {
     if (limits !== this.#limits) {
       this.#limits = limits;
       // The longest prefix comes first, so that a refusal names it.
-      this.#withQuotas = limits
+      this.#quotaLimits = limits
         .filter((limit) => QUOTAS.some((quota) => limit[quota] !== undefined))
         .toReversed();
     }
-    return this.#withQuotas.length > 0;
+    return this.#quotaLimits.length > 0;
   }
 
   admit(bytes: Buffer): ReleaseQuota | string {
     const command = decodeCommand(bytes);
     const effect = possibleEffect(command);
-    const limits = this.#withQuotas.filter(({ name }) =>
+    const limits = this.#quotaLimits.filter(({ name }) =>
       effect.puts.keys().some((key) => key.startsWith(name)),
     );
     const refusal = limits.length === 0 ? null : this.#refusalOf(command, effect, limits);
     if (refusal !== null) return refusal;
     this.#inFlight.add(effect);
     for (const limit of limits) {
-      const reserved = this.#reserved.get(limit);
+      const reserved = this.#inFlightGrowth.get(limit);
       if (reserved !== undefined) grossGrowth(this.#parts.machine.store, limit.name, effect.puts, reserved);
     }
     return () => {
       this.#inFlight.delete(effect);
-      this.#reserved.clear();
+      this.#inFlightGrowth.clear();
     };
   }
 
@@ -118,7 +118,7 @@ export class QuotaGate implements ProposalGate {
     const most = grossGrowth(store, limit.name, possible.puts)[quota];
     // A partly applied entry may have deleted a key that the store still shows, and in-flight writes may have taken its
     // quota.
-    const mayBeSpent = machine.isApplying && this.#reservedUnder(limit)[quota] > 0;
+    const mayBeSpent = machine.isApplying && this.#inFlightGrowthUnder(limit)[quota] > 0;
     if (most === 0 && !mayBeSpent) return this.#mayUndoCredit(possible, limit, quota) ? "later" : "admitted";
     const used = usage.of(limit.name, quota);
     if (used === null) return "later";
@@ -126,10 +126,10 @@ export class QuotaGate implements ProposalGate {
     // While an entry is partly applied, usage excludes its deleted keys but the store still shows them. So count each
     // put as new.
     if (machine.isApplying)
-      return wholeSize(limit.name, [possible, ...this.#inFlight])[quota] <= remainingQuota
+      return growthIfAllKeysNew(limit.name, [possible, ...this.#inFlight])[quota] <= remainingQuota
         ? "admitted"
         : "later";
-    const unreserved = remainingQuota - this.#reservedUnder(limit)[quota];
+    const unreserved = remainingQuota - this.#inFlightGrowthUnder(limit)[quota];
     if (most <= unreserved) return "admitted";
     const likely = likelyEffect(store, command, possible);
     const growth = netGrowth(store, limit.name, likely)[quota];
@@ -139,33 +139,33 @@ export class QuotaGate implements ProposalGate {
     // The write fits only because of its comparisons or the space it frees. Retry later if an in-flight write could
     // change either.
     const relied = [...possible.compared, ...likely.deletes, ...likely.puts.keys().map(singleKey)];
-    return relied.some((range) => this.#isChanging(range)) ? "later" : "admitted";
+    return relied.some((range) => this.#hasInFlightWrite(range)) ? "later" : "admitted";
   }
 
   /** Returns whether a write in flight may fit only because it shrinks or deletes a key that `effect` puts again. */
   #mayUndoCredit({ puts }: Effect, limit: Limit, quota: Quota): boolean {
-    const reserved = this.#reservedUnder(limit)[quota];
+    const reserved = this.#inFlightGrowthUnder(limit)[quota];
     if (reserved === 0) return false;
     const remainingQuota = (limit[quota] ?? Infinity) - (this.#parts.usage.of(limit.name, quota) ?? 0);
-    return reserved > remainingQuota && puts.keys().some((key) => this.#isChanging(singleKey(key)));
+    return reserved > remainingQuota && puts.keys().some((key) => this.#hasInFlightWrite(singleKey(key)));
   }
 
-  #reservedUnder(limit: Limit): Growth {
+  #inFlightGrowthUnder(limit: Limit): Growth {
     const { store } = this.#parts.machine;
-    if (store.revision !== this.#reservedRevision) this.#reserved.clear();
-    this.#reservedRevision = store.revision;
-    const known = this.#reserved.get(limit);
+    if (store.revision !== this.#growthCacheRevision) this.#inFlightGrowth.clear();
+    this.#growthCacheRevision = store.revision;
+    const known = this.#inFlightGrowth.get(limit);
     if (known !== undefined) return known;
     const largest: Effect["puts"] = new Map();
     for (const { puts } of this.#inFlight)
       for (const [key, bytes] of puts)
         if (key.startsWith(limit.name)) largest.set(key, Math.max(bytes, largest.get(key) ?? 0));
     const reserved = grossGrowth(store, limit.name, largest);
-    this.#reserved.set(limit, reserved);
+    this.#inFlightGrowth.set(limit, reserved);
     return reserved;
   }
 
-  #isChanging(range: KeyRange): boolean {
+  #hasInFlightWrite(range: KeyRange): boolean {
     const only = onlyKeyOf(range);
     return this.#inFlight
       .values()

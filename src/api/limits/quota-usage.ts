@@ -20,7 +20,7 @@ export class QuotaUsage {
   readonly #machine: Pick<StateReader, "store" | "clusterInfo" | "isApplying">;
   #store: StoreReader | null = null;
   #limits: readonly Limit[] | null = null;
-  #sums: readonly PrefixUsage[] = [];
+  #prefixUsages: readonly PrefixUsage[] = [];
   #isCounting = false;
 
   constructor(machine: Pick<StateReader, "store" | "clusterInfo" | "isApplying">) {
@@ -31,7 +31,7 @@ export class QuotaUsage {
   of(prefix: ByteString, quota: Quota): number | null {
     const { store } = this.#machine;
     if (quota === "keys") return store.count(keysWithPrefix(prefix));
-    const sum = store === this.#store ? this.#sums.find((each) => each.prefix === prefix) : undefined;
+    const sum = store === this.#store ? this.#prefixUsages.find((each) => each.prefix === prefix) : undefined;
     return sum?.counting === null ? sum.bytes : null;
   }
 
@@ -42,7 +42,7 @@ export class QuotaUsage {
     if ((clusterInfo.limits !== this.#limits || store !== this.#store) && !isApplying)
       this.#trackLimits(store, clusterInfo.limits);
     if (!this.#isCounting || store !== this.#store) return false;
-    const sum = this.#sums.find(({ counting }) => counting !== null);
+    const sum = this.#prefixUsages.find(({ counting }) => counting !== null);
     if (sum?.counting?.steps.next().done === true) endCount(sum);
     this.#isCounting = sum !== undefined;
     return this.#isCounting;
@@ -53,12 +53,12 @@ export class QuotaUsage {
   }
 
   #trackLimits(store: StoreReader, limits: readonly Limit[]): void {
-    const kept = store === this.#store ? this.#sums : [];
+    const kept = store === this.#store ? this.#prefixUsages : [];
     const sums = limits
       .filter(({ bytes }) => bytes !== undefined)
       .map(({ name }) => kept.find(({ prefix }) => prefix === name) ?? beginCount(store, name));
-    for (const sum of this.#sums) if (!sums.includes(sum)) endCount(sum);
-    [this.#store, this.#limits, this.#sums] = [store, limits, sums];
+    for (const sum of this.#prefixUsages) if (!sums.includes(sum)) endCount(sum);
+    [this.#store, this.#limits, this.#prefixUsages] = [store, limits, sums];
     this.#isCounting = sums.length > 0;
     const onResize = (key: ByteString, bytes: number): void => {
       for (const sum of sums) if (key.startsWith(sum.prefix)) sum.bytes += bytes;

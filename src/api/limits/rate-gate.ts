@@ -34,10 +34,10 @@ const MAX_WAITING_BYTES = 64 * 1024 * 1024;
  * The request bytes that each rate limit may queue even when MAX_WAITING_BYTES is used up, so that a flood on one limit
  * cannot starve the others. The total is capped at twice MAX_WAITING_BYTES.
  */
-const RESERVED_BYTES = 4 * 1024 * 1024;
+const GUARANTEED_QUEUE_BYTES = 4 * 1024 * 1024;
 
 /** A waiting call is rejected before its deadline, by a third of its timeout but at most by this margin. */
-const MAX_MARGIN_MS = 2000;
+const MAX_DEADLINE_MARGIN_MS = 2000;
 
 const UNITS: Readonly<Record<Rate, string>> = {
   writesPerSecond: "writes",
@@ -143,8 +143,9 @@ class GatedCall implements CallHandler {
     const request = this.#request;
     if (request === null || this.#call.isOver) return this.cancelled();
     this.#reservation = this.#reservationOf(request);
-    if (this.#reservation?.enter(() => this.#pass()) === false) this.#wait(request, this.#reservation);
-    else this.#pass();
+    if (this.#reservation?.enter(() => this.#passToHandler()) === false)
+      this.#wait(request, this.#reservation);
+    else this.#passToHandler();
   }
 
   refuse(error: GrpcError): void {
@@ -188,9 +189,9 @@ class GatedCall implements CallHandler {
     const bytes = gate.waitingBytes + CALL_OVERHEAD_BYTES + request.length;
     const isCrowded = bytes > MAX_WAITING_BYTES || call.header(BACKLOG_FULL_HEADER) !== null;
     const hasUsedReserve =
-      (reservation.queueLength - 1) * (CALL_OVERHEAD_BYTES + request.length) > RESERVED_BYTES;
+      (reservation.queueLength - 1) * (CALL_OVERHEAD_BYTES + request.length) > GUARANTEED_QUEUE_BYTES;
     if (isCrowded && (hasUsedReserve || bytes > 2 * MAX_WAITING_BYTES)) {
-      reservation.overflowed();
+      reservation.logQueueOverflow();
       return this.#refuseBecause("has too many waiting calls");
     }
     gate.waiting.add(this);
@@ -207,7 +208,7 @@ class GatedCall implements CallHandler {
     if (remainingMs === null) return;
     // Leave a generous margin: the error must reach the client before its deadline, and a call that passes late needs
     // time to run. In a burst, calls also arrive late and thousands of rejections are sent together.
-    const marginMs = Math.min(MAX_MARGIN_MS, remainingMs / 3);
+    const marginMs = Math.min(MAX_DEADLINE_MARGIN_MS, remainingMs / 3);
     this.#deadline = gate.parts.clock.setTimer(remainingMs - marginMs, () =>
       this.#refuseBecause("has delayed the call until its deadline"),
     );
@@ -218,7 +219,7 @@ class GatedCall implements CallHandler {
     if (queue !== null) this.refuse(refusalBy(queue, why));
   }
 
-  #pass(): void {
+  #passToHandler(): void {
     const call = this.#call;
     const reservation = this.#reservation;
     const request = this.#takeRequest();

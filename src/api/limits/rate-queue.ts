@@ -18,32 +18,32 @@ const BURST_MS = 200;
  * A call may overtake one that has waited up to this much longer at another member. Members exchange their queue states
  * too rarely for a stricter order.
  */
-const OVERTAKING_MS = 150;
+const FAIRNESS_SLACK_MS = 150;
 /**
  * A call whose tokens take longer than this to refill never overtakes older calls at other members. Otherwise every
  * member would admit such an expensive call at the same time.
  */
-const LARGE_CALL_MS = 100;
+const LARGE_CALL_REFILL_MS = 100;
 
 /**
  * After a call of at least this size, the next call waits half the time needed to refill its tokens, even if the bucket
  * has more. A burst of large calls would stall other clients.
  */
-const SPACED_BYTES = 256 * 1024;
-const MAX_SPACE_MS = 25;
+const MIN_PACED_CALL_BYTES = 256 * 1024;
+const MAX_PACING_DELAY_MS = 25;
 
 /** How long another member's report of its waiting calls stays valid. */
-const REPORT_LIFE_MS = 300;
+const REPORT_TTL_MS = 300;
 
 /**
  * The maximum number of admitted calls whose response size is not known yet. A call stops counting after
- * `UNMEASURED_MS`, because its client may have stopped reading.
+ * `UNKNOWN_SIZE_TIMEOUT_MS`, because its client may have stopped reading.
  */
-const MAX_UNMEASURED = 4;
-const UNMEASURED_MS = 1000;
+const MAX_UNKNOWN_SIZE_CALLS = 4;
+const UNKNOWN_SIZE_TIMEOUT_MS = 1000;
 
 /** Reported usage is averaged over this many whole seconds. */
-const USE_SECONDS = 3;
+const USAGE_WINDOW_SECONDS = 3;
 
 /**
  * A call's priority in a rate limit's queue: 2 for a range deletion, 1 for a key deletion, 0 otherwise. Deletions clean
@@ -81,7 +81,7 @@ export class RateQueue {
   readonly #onReportDue: () => void;
   #allowance: number;
   #refilledAtMs: number;
-  #spacedUntilMs = 0;
+  #pacedUntilMs = 0;
   readonly #waiters = new Set<Waiter>();
   /** The entries of `#waiters`, indexed by priority. */
   readonly #waitersByPriority = [new Set<Waiter>(), new Set<Waiter>(), new Set<Waiter>()] as const;
@@ -89,11 +89,11 @@ export class RateQueue {
   /** The first waiting call of each other member. */
   readonly #remoteWaiters = new Map<number, { readonly sinceMs: number; readonly untilMs: number }>();
   /** Admitted calls whose response size is still unknown, each with the time at which it stops counting. */
-  readonly #unmeasured = new Map<Waiter, number>();
+  readonly #unknownSizeCalls = new Map<Waiter, number>();
   #lastAnswerBytes: number | null = null;
   /** The amount used in each recent second. */
-  readonly #used = new Map<number, number>();
-  #unreported = 0;
+  readonly #usageBySecond = new Map<number, number>();
+  #unreportedUsage = 0;
   #hasReportedWaiters = false;
   #timer: Timer | null = null;
   #isRemoved = false;
@@ -105,7 +105,7 @@ export class RateQueue {
     this.#id = id;
     this.#clock = clock;
     this.#onReportDue = onReportDue;
-    this.#allowance = BURST_MS * this.#perMs;
+    this.#allowance = BURST_MS * this.#tokensPerMs;
     this.#refilledAtMs = clock.nowMs();
   }
 
@@ -119,17 +119,17 @@ export class RateQueue {
     this.#limit = limit ?? former;
     this.#isRemoved = limit === null;
     if (this.#limit[this.rate] !== former[this.rate] || this.#limit.isDryRun !== former.isDryRun)
-      this.#allowance = BURST_MS * this.#perMs;
+      this.#allowance = BURST_MS * this.#tokensPerMs;
     this.#wakeIn(0);
   }
 
   /** Returns the milliseconds that the bucket needs to refill by `amount`. */
-  durationOf(amount: number | null): number {
-    return (amount ?? this.#lastAnswerBytes ?? 0) / this.#perMs;
+  refillMsFor(amount: number | null): number {
+    return (amount ?? this.#lastAnswerBytes ?? 0) / this.#tokensPerMs;
   }
 
   /** Returns whether a new call has to wait, or would have to without a dry run. */
-  delays(waiter: Waiter): boolean {
+  wouldDelay(waiter: Waiter): boolean {
     return !this.#isRemoved && (this.#waiters.size > 0 || this.#delayOf(waiter) > 0);
   }
 
@@ -140,7 +140,8 @@ export class RateQueue {
 
   /** Charges a call and returns the amount. An unknown amount is estimated, and `recordResponseSize` must be called later. */
   take(waiter: Waiter): number {
-    if (waiter.amount === null) this.#unmeasured.set(waiter, this.#clock.nowMs() + UNMEASURED_MS);
+    if (waiter.amount === null)
+      this.#unknownSizeCalls.set(waiter, this.#clock.nowMs() + UNKNOWN_SIZE_TIMEOUT_MS);
     const amount = waiter.amount ?? this.#lastAnswerBytes ?? 0;
     this.spend(amount);
 
@@ -161,43 +162,44 @@ export class RateQueue {
   /** Records the actual size of a response, or 0 if there was none. */
   recordResponseSize(waiter: Waiter, bytes: number): void {
     if (bytes > 0) this.#lastAnswerBytes = bytes;
-    if (this.#unmeasured.delete(waiter)) this.#wakeIn(0);
+    if (this.#unknownSizeCalls.delete(waiter)) this.#wakeIn(0);
   }
 
   /** Takes `amount` from the bucket. A negative amount is a refund. */
   spend(amount: number): void {
     this.#subtract(amount);
-    this.count(amount);
-    if (amount >= SPACED_BYTES)
-      this.#spacedUntilMs = this.#refilledAtMs + Math.min(MAX_SPACE_MS, this.durationOf(amount) / 2);
-    this.#unreported += amount;
+    this.recordUsage(amount);
+    if (amount >= MIN_PACED_CALL_BYTES)
+      this.#pacedUntilMs = this.#refilledAtMs + Math.min(MAX_PACING_DELAY_MS, this.refillMsFor(amount) / 2);
+    this.#unreportedUsage += amount;
     this.#onReportDue();
     if (amount < 0) this.#wakeIn(0);
   }
 
   /** Adds to the usage statistics without draining the bucket, as for a call that passes only because of a dry run. */
-  count(amount: number): void {
+  recordUsage(amount: number): void {
     const second = Math.floor(this.#clock.nowMs() / 1000);
-    const used = this.#used.get(second);
-    this.#used.set(second, (used ?? 0) + amount);
+    const used = this.#usageBySecond.get(second);
+    this.#usageBySecond.set(second, (used ?? 0) + amount);
     if (used === undefined)
-      for (const old of this.#used.keys()) if (old < second - USE_SECONDS) this.#used.delete(old);
+      for (const old of this.#usageBySecond.keys())
+        if (old < second - USAGE_WINDOW_SECONDS) this.#usageBySecond.delete(old);
   }
 
   /** The average amount per second that this member's callers have recently charged to this rate limit. */
-  get use(): number {
+  get usagePerSecond(): number {
     const second = Math.floor(this.#clock.nowMs() / 1000);
     let sum = 0;
-    for (let ago = 1; ago <= USE_SECONDS; ago++) sum += this.#used.get(second - ago) ?? 0;
-    return Math.max(0, Math.round(sum / USE_SECONDS));
+    for (let ago = 1; ago <= USAGE_WINDOW_SECONDS; ago++) sum += this.#usageBySecond.get(second - ago) ?? 0;
+    return Math.max(0, Math.round(sum / USAGE_WINDOW_SECONDS));
   }
 
   /** Returns the usage to send to the other members, or null if there is nothing new. */
   report(): RateUse | null {
     const [first] = this.#waiters;
-    const spent = this.#unreported;
+    const spent = this.#unreportedUsage;
     if (spent === 0 && first === undefined && !this.#hasReportedWaiters) return null;
-    this.#unreported = 0;
+    this.#unreportedUsage = 0;
     this.#hasReportedWaiters = first !== undefined;
     return { spent, waitedMs: first && Math.floor(this.#clock.nowMs() - first.sinceMs) };
   }
@@ -206,24 +208,24 @@ export class RateQueue {
     const nowMs = this.#clock.nowMs();
     this.#subtract(spent);
     if (waitedMs === undefined) this.#remoteWaiters.delete(member);
-    else this.#remoteWaiters.set(member, { sinceMs: nowMs - waitedMs, untilMs: nowMs + REPORT_LIFE_MS });
+    else this.#remoteWaiters.set(member, { sinceMs: nowMs - waitedMs, untilMs: nowMs + REPORT_TTL_MS });
     this.#wakeIn(0);
   }
 
-  get #perMs(): number {
+  get #tokensPerMs(): number {
     return (this.#limit[this.rate] ?? 0) / 1000;
   }
 
   #subtract(amount: number): void {
     const nowMs = this.#clock.nowMs();
-    const most = BURST_MS * this.#perMs;
-    const grown = Math.min(most, this.#allowance + (nowMs - this.#refilledAtMs) * this.#perMs);
+    const most = BURST_MS * this.#tokensPerMs;
+    const grown = Math.min(most, this.#allowance + (nowMs - this.#refilledAtMs) * this.#tokensPerMs);
     this.#allowance = Math.min(most, grown - amount);
     this.#refilledAtMs = nowMs;
   }
 
   /** Returns the deletion that may overtake next, if other calls wait here or at another member. */
-  #overtaker(nowMs: number): Waiter | undefined {
+  #nextPriorityDeletion(nowMs: number): Waiter | undefined {
     const lane = this.#waitersByPriority[this.#waitersByPriority[2].size > 0 ? 2 : 1];
     const isFlooded =
       this.#waiters.size > lane.size || this.#remoteWaiters.values().some(({ untilMs }) => untilMs > nowMs);
@@ -234,17 +236,18 @@ export class RateQueue {
   #delayOf({ amount, sinceMs }: Waiter): number {
     const nowMs = this.#clock.nowMs();
     this.#subtract(0);
-    const lackMs = this.#leftToOthersMs(nowMs) - this.#allowance / this.#perMs;
+    const lackMs = this.#leftToOthersMs(nowMs) - this.#allowance / this.#tokensPerMs;
     if (lackMs >= 0) return Math.max(1, lackMs);
     if (this.#limit.isDryRun) return 0;
-    if (nowMs < this.#spacedUntilMs) return this.#spacedUntilMs - nowMs;
-    const slackMs = this.durationOf(amount) > LARGE_CALL_MS ? 0 : OVERTAKING_MS;
+    if (nowMs < this.#pacedUntilMs) return this.#pacedUntilMs - nowMs;
+    const slackMs = this.refillMsFor(amount) > LARGE_CALL_REFILL_MS ? 0 : FAIRNESS_SLACK_MS;
     for (const other of this.#remoteWaiters.values())
       if (other.untilMs > nowMs && other.sinceMs + slackMs < sinceMs) return other.untilMs - nowMs;
     if (amount !== null) return 0;
-    for (const [waiter, untilMs] of this.#unmeasured) if (untilMs <= nowMs) this.#unmeasured.delete(waiter);
-    const [untilMs = nowMs] = this.#unmeasured.values();
-    return this.#unmeasured.size < (this.#lastAnswerBytes === null ? 1 : MAX_UNMEASURED)
+    for (const [waiter, untilMs] of this.#unknownSizeCalls)
+      if (untilMs <= nowMs) this.#unknownSizeCalls.delete(waiter);
+    const [untilMs = nowMs] = this.#unknownSizeCalls.values();
+    return this.#unknownSizeCalls.size < (this.#lastAnswerBytes === null ? 1 : MAX_UNKNOWN_SIZE_CALLS)
       ? 0
       : untilMs - nowMs;
   }
@@ -273,13 +276,13 @@ export class RateQueue {
     for (let [first] = this.#waiters; first !== undefined; [first] = this.#waiters) {
       const isFree = this.#isRemoved || this.#limit.isDryRun;
       const nowMs = this.#clock.nowMs();
-      const deletion = this.#overtaker(nowMs);
+      const deletion = this.#nextPriorityDeletion(nowMs);
       const overtakingMs = deletion === undefined ? Infinity : Math.ceil(this.#nextOvertakingMs - nowMs);
       const delayMs = isFree ? 0 : Math.min(overtakingMs, this.#delayOf(first));
       if (delayMs > 0) return this.#wakeIn(delayMs);
       const waiter = deletion !== undefined && overtakingMs <= 0 ? deletion : first;
       if (overtakingMs <= 0)
-        this.#nextOvertakingMs = nowMs + 2 * (1 + this.#remoteWaiters.size) * this.durationOf(waiter.amount);
+        this.#nextOvertakingMs = nowMs + 2 * (1 + this.#remoteWaiters.size) * this.refillMsFor(waiter.amount);
       this.#waiters.delete(waiter);
       this.#waitersByPriority[waiter.priority ?? 0].delete(waiter);
       waiter.passed(isFree ? 0 : this.take(waiter));

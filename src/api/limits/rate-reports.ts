@@ -5,7 +5,7 @@ import { sendUnaryRequest } from "../../net/grpc/server/unary-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { services } from "../../net/wire/definition.ts";
-import type { NamedUse, Rates } from "./rates.ts";
+import type { RateUsageReport, Rates } from "./rates.ts";
 import type { Handler } from "../calls/pipeline.ts";
 import type { Outgoing, RatesReport } from "../../net/wire/wire.ts";
 
@@ -41,7 +41,7 @@ export class RateReports {
     this.#parts = parts;
   }
 
-  broadcast(uses: readonly NamedUse[]): void {
+  broadcast(uses: readonly RateUsageReport[]): void {
     if (this.#isClosed) return;
     const { clusterId, id, dialer, others } = this.#parts;
     const message = RPC.frameRequest({ clusterId, from: id, uses } satisfies Outgoing<RatesReport>);

@@ -13,16 +13,16 @@ interface QueuedCharge extends Waiter, Charge {
 
 interface ReservationParts {
   readonly clock: Clock;
-  readonly tally: Pick<LimitTally, "reached" | "overflowed">;
+  readonly tally: Pick<LimitTally, "reached" | "logQueueOverflow">;
 }
 
 export class RateReservation {
   readonly #remainingCharges: Charge[];
   readonly #parts: ReservationParts;
-  readonly #passed: QueuedCharge[] = [];
+  readonly #paidCharges: QueuedCharge[] = [];
   /** The dry-run limits that would have delayed the call, and still need its response size for their statistics. */
   readonly #dryRunQueues: RateQueue[] = [];
-  #waiting: QueuedCharge | null = null;
+  #queuedCharge: QueuedCharge | null = null;
   #answerBytes = 0;
   #isFinished = false;
 
@@ -33,12 +33,12 @@ export class RateReservation {
 
   /** The queue in which the call is waiting, or null. */
   get queue(): RateQueue | null {
-    return this.#waiting?.queue ?? null;
+    return this.#queuedCharge?.queue ?? null;
   }
 
   /** The number of calls of the same priority in the queue where this call waits. */
   get queueLength(): number {
-    return this.#waiting?.queue.queueLengthFor(this.#waiting) ?? 0;
+    return this.#queuedCharge?.queue.queueLengthFor(this.#queuedCharge) ?? 0;
   }
 
   /**
@@ -60,23 +60,23 @@ export class RateReservation {
         spent: 0,
         passed: (spent) => {
           place.spent = spent;
-          this.#passed.push(place);
-          this.#waiting = null;
+          this.#paidCharges.push(place);
+          this.#queuedCharge = null;
           if (this.enter(onPassed)) onPassed();
         },
       };
-      if (!queue.delays(place)) {
+      if (!queue.wouldDelay(place)) {
         place.spent = queue.take(place);
-        this.#passed.push(place);
+        this.#paidCharges.push(place);
         continue;
       }
       this.#parts.tally.reached(queue.limit, queue.rate);
       if (queue.limit.isDryRun) {
         if (amount === null) this.#dryRunQueues.push(queue);
-        else queue.count(amount);
+        else queue.recordUsage(amount);
         continue;
       }
-      this.#waiting = place;
+      this.#queuedCharge = place;
       queue.add(place);
       return false;
     }
@@ -84,16 +84,16 @@ export class RateReservation {
   }
 
   /** Logs that the call is refused because its rate limit's queue is full. */
-  overflowed(): void {
+  logQueueOverflow(): void {
     const { queue } = this;
-    if (queue !== null) this.#parts.tally.overflowed(queue.limit, queue.rate);
+    if (queue !== null) this.#parts.tally.logQueueOverflow(queue.limit, queue.rate);
   }
 
   /** Removes a call that will not be served from its queue, and refunds its charges. */
   leave(): void {
-    this.#waiting?.queue.remove(this.#waiting);
-    this.#waiting = null;
-    for (const place of this.#passed.splice(0)) {
+    this.#queuedCharge?.queue.remove(this.#queuedCharge);
+    this.#queuedCharge = null;
+    for (const place of this.#paidCharges.splice(0)) {
       place.queue.spend(-place.spent);
       place.queue.recordResponseSize(place, 0);
     }
@@ -102,8 +102,8 @@ export class RateReservation {
   /** Charges for response bytes. A negative count refunds bytes that the client never read. */
   chargeResponseBytes(bytes: number): void {
     this.#answerBytes += bytes;
-    for (const queue of this.#dryRunQueues) queue.count(bytes);
-    for (const place of this.#passed) {
+    for (const queue of this.#dryRunQueues) queue.recordUsage(bytes);
+    for (const place of this.#paidCharges) {
       if (place.amount !== null || (this.#answerBytes <= place.spent && !this.#isFinished)) continue;
       place.queue.spend(this.#answerBytes - place.spent);
       place.spent = this.#answerBytes;
@@ -114,7 +114,7 @@ export class RateReservation {
   finish(): void {
     this.#isFinished = true;
     this.chargeResponseBytes(0);
-    for (const place of this.#passed)
+    for (const place of this.#paidCharges)
       if (place.amount === null) place.queue.recordResponseSize(place, this.#answerBytes);
   }
 }

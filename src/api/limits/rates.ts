@@ -8,17 +8,17 @@ import { RateReservation, type Charge } from "./rate-reservation.ts";
 import { RateQueue, type QueueMember, type RateUse } from "./rate-queue.ts";
 
 /** The minimum interval between usage reports to the other members. A member without rate-limited calls sends none. */
-const REPORT_MS = 50;
+const REPORT_INTERVAL_MS = 50;
 
-export interface NamedUse extends RateUse {
+export interface RateUsageReport extends RateUse {
   /** Identifies the rate limit: its measure, such as "writesPerSecond", and its user or prefix. */
   readonly name: ByteString;
 }
 
 export interface RatesParts extends QueueMember {
-  readonly tally: Pick<LimitTally, "reached" | "overflowed">;
+  readonly tally: Pick<LimitTally, "reached" | "logQueueOverflow">;
   /** Sends this member's rate limit usage to the other members. Delivery is not guaranteed. */
-  readonly tell: (uses: readonly NamedUse[]) => void;
+  readonly tell: (uses: readonly RateUsageReport[]) => void;
 }
 
 interface ScopedQueue {
@@ -79,17 +79,17 @@ export class Rates {
     }
     if (charges.length === 0) return null;
     // Queue at the tightest limit first, so that a flood waiting there does not drain limits shared with other clients.
-    charges.sort((a, b) => b.queue.durationOf(b.amount) - a.queue.durationOf(a.amount));
+    charges.sort((a, b) => b.queue.refillMsFor(b.amount) - a.queue.refillMsFor(a.amount));
     return new RateReservation(charges, this.#parts);
   }
 
   /** Returns this member's usage per second of a rate limit, or null if that limit does not exist. */
   useOf(limit: Limit, rate: Rate): number | null {
-    return this.#byName.get(nameOf(limit, rate))?.queue.use ?? null;
+    return this.#byName.get(nameOf(limit, rate))?.queue.usagePerSecond ?? null;
   }
 
   /** Charges another member's reported usage to the local token buckets. */
-  receiveReport(member: number, uses: readonly NamedUse[]): void {
+  receiveReport(member: number, uses: readonly RateUsageReport[]): void {
     for (const use of uses) this.#byName.get(use.name)?.queue.receiveReport(member, use);
   }
 
@@ -97,7 +97,7 @@ export class Rates {
     const { clock, tell } = this.#parts;
     if (this.#isReportDue) return;
     this.#isReportDue = true;
-    clock.setTimer(Math.max(0, this.#reportedAtMs + REPORT_MS - clock.nowMs()), () => {
+    clock.setTimer(Math.max(0, this.#reportedAtMs + REPORT_INTERVAL_MS - clock.nowMs()), () => {
       this.#isReportDue = false;
       const uses = [...this.#byName].flatMap(([name, { queue }]) => {
         const use = queue.report();

@@ -89,7 +89,7 @@ export function grossGrowth(
 }
 
 /** Returns what the puts would add if none of their keys existed. */
-export function wholeSize(prefix: ByteString, effects: readonly Effect[]): Growth {
+export function growthIfAllKeysNew(prefix: ByteString, effects: readonly Effect[]): Growth {
   const puts = effects.flatMap((effect) => [...effect.puts]).filter(([key]) => key.startsWith(prefix));
   return { keys: puts.length, bytes: puts.reduce((sum, [, bytes]) => sum + bytes, 0) };
 }

@@ -9,7 +9,7 @@ import { COST, loadOfCall, keyPrefixOfUse, loadByPrefix } from "./call-cost.ts";
 import { LoadCounters } from "./load-counters.ts";
 import type { FinishedCall, FinishedCalls } from "./finished-calls.ts";
 import { LoadTables, type LoadWindow } from "./load-tables.ts";
-import { MAX_SECONDS } from "../../net/wire/arguments.ts";
+import { MAX_TOP_SECONDS } from "../../net/wire/arguments.ts";
 import { METHODS } from "../../net/methods.ts";
 import { keyUse } from "./key-uses.ts";
 
@@ -17,12 +17,12 @@ import { keyUse } from "./key-uses.ts";
 const EXACT_CALLS = 1000;
 const SAMPLE_ONE_IN = 16;
 /** The target sample size for a second that follows one with more than EXACT_CALLS calls. */
-const SAMPLES = 200;
+const TARGET_SAMPLES_PER_SECOND = 200;
 /** A call of at least this size is always counted, because counting is cheap compared with serving it. */
 const LARGE_BYTES = 32 * 1024;
 
 /** The load tables of the last `seconds` seconds keep up to `rows` rows each. Older tables are cut to OLD_ROWS. */
-const RECENT = { seconds: 6, rows: 256 };
+const RECENT_TABLE_LIMITS = { seconds: 6, rows: 256 };
 const OLD_ROWS = 64;
 
 /** With more open watches than this, their prefixes are sampled. */
@@ -37,7 +37,7 @@ export interface AccountingParts {
   readonly randomInt: (min: number, max: number) => number;
 }
 
-interface Second {
+interface SecondBucket {
   readonly number: number;
   readonly tables: LoadTables;
   isCollected: boolean;
@@ -46,15 +46,15 @@ interface Second {
 export class Accounting {
   readonly #parts: AccountingParts;
   readonly #startMs: number;
-  #seconds: readonly Second[] = [];
+  #seconds: readonly SecondBucket[] = [];
   /** The tables of the current second, or null before its first call. */
   #current: LoadTables | null = null;
   #timer: Timer | null = null;
-  #exactCalls = EXACT_CALLS;
-  #exactFailures = EXACT_CALLS;
-  #calls = 0;
-  #oneIn = SAMPLE_ONE_IN;
-  #untilSample = 1;
+  #exactCallsLeft = EXACT_CALLS;
+  #exactFailuresLeft = EXACT_CALLS;
+  #callsThisSecond = 0;
+  #sampleOneIn = SAMPLE_ONE_IN;
+  #callsUntilSample = 1;
 
   constructor(parts: AccountingParts) {
     this.#parts = parts;
@@ -91,15 +91,15 @@ export class Accounting {
   }
 
   #sample(finished: FinishedCall): void {
-    this.#calls += 1;
-    if (this.#exactCalls > 0) this.#exactCalls -= 1;
-    else if (finished.hasFailed && this.#exactFailures > 0) this.#exactFailures -= 1;
+    this.#callsThisSecond += 1;
+    if (this.#exactCallsLeft > 0) this.#exactCallsLeft -= 1;
+    else if (finished.hasFailed && this.#exactFailuresLeft > 0) this.#exactFailuresLeft -= 1;
     else if (finished.bytesIn + finished.bytesOut < LARGE_BYTES && finished.call.record.steps === 0) {
-      this.#untilSample -= 1;
-      if (this.#untilSample > 0) return;
+      this.#callsUntilSample -= 1;
+      if (this.#callsUntilSample > 0) return;
       // Randomise the sampling interval: a fixed one could always miss one of several alternating clients.
-      this.#untilSample = this.#parts.randomInt(1, 2 * this.#oneIn - 1);
-      return this.#count(finished, this.#oneIn);
+      this.#callsUntilSample = this.#parts.randomInt(1, 2 * this.#sampleOneIn - 1);
+      return this.#count(finished, this.#sampleOneIn);
     }
     this.#count(finished, 1);
   }
@@ -114,18 +114,22 @@ export class Accounting {
     const example = { method: rpc?.name ?? path.slice(path.lastIndexOf("/") + 1), key: uses[0]?.key ?? "" };
     tables.addClient(finished.client(), example, load, times);
     for (const [prefix, share] of loadByPrefix(load, uses)) tables.prefixes.add(prefix, share, times);
-    if (this.#exactCalls === 0) tables.total.isEstimate = true;
+    if (this.#exactCallsLeft === 0) tables.total.isEstimate = true;
   }
 
   #beginSecond(): LoadTables {
     const nowMs = this.#parts.timeOfDay();
     const number = Math.floor(nowMs / 1000);
-    const past = this.#seconds.filter((each) => each.number >= number - MAX_SECONDS && each.number <= number);
+    const past = this.#seconds.filter(
+      (each) => each.number >= number - MAX_TOP_SECONDS && each.number <= number,
+    );
     // Reuse the last tables if the timer fired early and their second has not ended.
     const last = past.at(-1);
     const second = last?.number === number && !last.isCollected ? past.pop() : undefined;
     for (const each of past)
-      each.tables.shrink(each.number >= number - RECENT.seconds ? RECENT.rows : OLD_ROWS);
+      each.tables.shrink(
+        each.number >= number - RECENT_TABLE_LIMITS.seconds ? RECENT_TABLE_LIMITS.rows : OLD_ROWS,
+      );
     const tables = second?.tables ?? new LoadTables();
     this.#seconds = [...past, { number, tables, isCollected: false }];
     this.#current = tables;
@@ -134,11 +138,11 @@ export class Accounting {
   }
 
   #endSecond(): void {
-    const isBusy = this.#calls > EXACT_CALLS;
-    this.#oneIn = isBusy ? Math.ceil(this.#calls / SAMPLES) : SAMPLE_ONE_IN;
-    this.#exactCalls = isBusy ? 0 : EXACT_CALLS;
-    this.#exactFailures = EXACT_CALLS;
-    this.#calls = 0;
+    const isBusy = this.#callsThisSecond > EXACT_CALLS;
+    this.#sampleOneIn = isBusy ? Math.ceil(this.#callsThisSecond / TARGET_SAMPLES_PER_SECOND) : SAMPLE_ONE_IN;
+    this.#exactCallsLeft = isBusy ? 0 : EXACT_CALLS;
+    this.#exactFailuresLeft = EXACT_CALLS;
+    this.#callsThisSecond = 0;
     this.#current = null;
     // Begin the next second now, so that its timer switches sampling off even if no call arrives.
     if (isBusy) this.#beginSecond();

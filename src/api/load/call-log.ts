@@ -6,7 +6,7 @@ import { isDebugLogged, type Logger } from "../../base/observability/logger.ts";
 import { SlowLog } from "../../base/observability/slow-log.ts";
 import type { Clock } from "../../base/clock.ts";
 import { pathsWhere, RPC } from "../../net/methods.ts";
-import { SMALL_BYTES } from "../etcd/long-result.ts";
+import { MAX_EAGER_ENCODE_BYTES } from "../etcd/long-result.ts";
 import { statusName } from "../metrics/call-metrics.ts";
 import type { CallListener, FinishedCall } from "./finished-calls.ts";
 import { isSending, whenSent } from "./long-answers.ts";
@@ -58,7 +58,7 @@ export function callLog(
   };
 
   return (finished) => {
-    const isLong = finished.bytesOut > SMALL_BYTES && isSending(finished.call);
+    const isLong = finished.bytesOut > MAX_EAGER_ENCODE_BYTES && isSending(finished.call);
     if ((finished.elapsedMs >= leastMs || isLong) && finished.kind !== "events") examine(finished, isLong);
   };
 }

@@ -27,11 +27,11 @@ export class ClientTable {
   isEstimate = false;
   #rows = new Map<string, ClientRow>();
   /** The row of the last call. The next one is often from the same client, and comparing is quicker than building a name. */
-  #last: ClientRow | null = null;
+  #lastRow: ClientRow | null = null;
 
   add(client: CallingClient, example: SampleCall, load: LoadFigures, times = 1): void {
-    const row = this.#last !== null && isSame(this.#last, client) ? this.#last : this.#rowOf(client);
-    this.#last = row;
+    const row = this.#lastRow !== null && isSame(this.#lastRow, client) ? this.#lastRow : this.#rowOf(client);
+    this.#lastRow = row;
     row.load.add(load, times);
     row.lead += (row.method === example.method ? times : -times) * load.cost;
     if (row.lead > 0) return;
@@ -63,7 +63,7 @@ export class ClientTable {
   shrink(count: number): void {
     if (this.#rows.size <= count) return;
     this.#rows = new Map(costliestRows(this.rows(), count).map((row) => [nameOf(row), row]));
-    this.#last = null;
+    this.#lastRow = null;
     this.isEstimate = true;
   }
 }

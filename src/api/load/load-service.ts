@@ -3,13 +3,13 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { MemberLoad, MemberSeries, SeriesReply, TopReply } from "../../net/wire/wire.ts";
-import { MAX_ROWS, MAX_SECONDS } from "../../net/wire/arguments.ts";
+import { MAX_TOP_ROWS, MAX_TOP_SECONDS } from "../../net/wire/arguments.ts";
 import type { Handlers } from "../rpc-server.ts";
 import type { Accounting } from "./accounting.ts";
 import { LoadTables } from "./load-tables.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import { type MemberAnswer, askMembers } from "../ask-members.ts";
-import { KEPT_MS, MINUTE_MS, RECENT_MS, startOf, stepFor } from "../series/points.ts";
+import { SERIES_RETENTION_MS, MINUTE_MS, RECENT_MS, startOf, stepFor } from "../series/points.ts";
 import type { SeriesRecorder } from "../series/series-recorder.ts";
 import { memberName } from "../../health/naming.ts";
 
@@ -32,8 +32,8 @@ export interface OwnLoad {
 export function loadService(current: CurrentCluster, own: OwnLoad | null): Handlers<"Load"> {
   return {
     Top: async (args, call) => {
-      const seconds = requireInRange(args.seconds, MAX_SECONDS, "seconds") || DEFAULT_SECONDS;
-      const limit = requireInRange(args.limit, MAX_ROWS, "limit") || DEFAULT_ROWS;
+      const seconds = requireInRange(args.seconds, MAX_TOP_SECONDS, "seconds") || DEFAULT_SECONDS;
+      const limit = requireInRange(args.limit, MAX_TOP_ROWS, "limit") || DEFAULT_ROWS;
       const atMs = args.atMs === undefined ? undefined : startOf(args.atMs, MINUTE_MS);
       const request = {
         current,
@@ -56,7 +56,7 @@ export function loadService(current: CurrentCluster, own: OwnLoad | null): Handl
       });
     },
     Series: async (args, call) => {
-      const rangeMs = 1000 * requireInRange(args.seconds, KEPT_MS / 1000, "seconds") || RECENT_MS;
+      const rangeMs = 1000 * requireInRange(args.seconds, SERIES_RETENTION_MS / 1000, "seconds") || RECENT_MS;
       const request = {
         current,
         call,

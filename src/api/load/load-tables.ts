@@ -15,7 +15,7 @@ export interface LoadWindow {
 }
 
 /** The most rows per table that a member sends. */
-const SENT_ROWS = 400;
+const MAX_SENT_ROWS = 400;
 
 export class LoadTables {
   /** The total load. If it is an estimate, so is every row, because sampling may have missed any call. */
@@ -61,11 +61,11 @@ export class LoadTables {
 
   /** Exports the tables in a form that can be summed with other members' tables: prefix rows do not overlap. */
   raw(): WireLoadTables {
-    this.shrink(SENT_ROWS);
+    this.shrink(MAX_SENT_ROWS);
     const rows = this.prefixes
       .rows()
       .map(({ prefix, load }) => ({ prefix, load, isRest: false, isNested: false }));
-    return this.#tables(rows, SENT_ROWS + 1);
+    return this.#tables(rows, MAX_SENT_ROWS + 1);
   }
 
   /** Returns the top `limit` rows of each table for display, with keys grouped into meaningful prefixes. */

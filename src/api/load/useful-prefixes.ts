@@ -16,13 +16,13 @@ interface Group extends PrefixRow {
 }
 
 /** With more sibling prefixes than this, only those with at least 1% of the total load get a row. */
-const FEW_SIBLINGS = 40;
+const MAX_UNFILTERED_SIBLINGS = 40;
 const MIN_SIBLING_SHARE = 0.01;
 /** The minimum shares that a nested row must have of its parent's load and of the total load. */
 const MIN_SHARE_OF_PARENT = 0.25;
 const MIN_SHARE_OF_TOTAL = 0.05;
 /** A longer prefix is shown in place of a shorter one if it covers at least this share of the shorter one's load. */
-const NEARLY_ALL = 0.9;
+const DOMINANT_LOAD_SHARE = 0.9;
 
 const SEPARATOR = /[/:._|#-]$/;
 
@@ -35,7 +35,7 @@ export function usefulPrefixes(rows: readonly PrefixRow[]): readonly UsefulPrefi
     for (const child of children.filter(({ load }) => load.cost >= least)) {
       const parts = childrenOf(child);
       // Skip a prefix if a longer, more specific one has nearly all of its load.
-      if (!parts.some(({ load }) => load.cost >= NEARLY_ALL * child.load.cost))
+      if (!parts.some(({ load }) => load.cost >= DOMINANT_LOAD_SHARE * child.load.cost))
         found.push({ prefix: child.prefix, load: child.load, isRest: false, isNested: true });
       addBusyParts(parts, parentCost);
     }
@@ -47,7 +47,8 @@ export function usefulPrefixes(rows: readonly PrefixRow[]): readonly UsefulPrefi
       !/\d\d|\d.$|^\d/.test(prefix.slice(group.prefix.length));
     const candidates = depth === 0 ? children : children.filter((child) => depth === 1 && isKind(child));
     const own = candidates.filter(
-      ({ load }) => candidates.length <= FEW_SIBLINGS || load.cost >= MIN_SIBLING_SHARE * root.load.cost,
+      ({ load }) =>
+        candidates.length <= MAX_UNFILTERED_SIBLINGS || load.cost >= MIN_SIBLING_SHARE * root.load.cost,
     );
     const taken = new Set(own.flatMap((child) => child.rows));
     const rest = group.rows.filter((row) => !taken.has(row));
@@ -91,7 +92,7 @@ function childrenOf({ prefix, rows }: Group): readonly Group[] {
 
 /** Groups keys without slashes by the word that begins at offset `start`. All keys share their first `equal` bytes. */
 function stemsOf(rows: readonly PrefixRow[], start: number, equal: number): readonly Group[] {
-  return [...byByteAt(rows, equal)].flatMap((same) => {
+  return [...groupByByteAt(rows, equal)].flatMap((same) => {
     const stem = stemOf(same);
     const added = stem.slice(start);
     // "user:" and "job-" end at their separator, and "key0017" before its number.
@@ -108,17 +109,17 @@ function stemsOf(rows: readonly PrefixRow[], start: number, equal: number): read
 
 /** Returns the longest prefix that covers nearly all of the rows' load. */
 function stemOf(rows: readonly PrefixRow[]): ByteString {
-  const least = NEARLY_ALL * totalLoadOf(rows).cost;
+  const least = DOMINANT_LOAD_SHARE * totalLoadOf(rows).cost;
   for (let most = rows; ;) {
     const first = most[0]?.prefix ?? "";
     const length = commonLength(first, most.at(-1)?.prefix ?? "");
-    const next = byByteAt(most, length).find((same) => totalLoadOf(same).cost >= least);
+    const next = groupByByteAt(most, length).find((same) => totalLoadOf(same).cost >= least);
     if (next === undefined) return first.slice(0, length);
     most = next;
   }
 }
 
-function byByteAt(rows: readonly PrefixRow[], at: number): IteratorObject<PrefixRow[]> {
+function groupByByteAt(rows: readonly PrefixRow[], at: number): IteratorObject<PrefixRow[]> {
   const longer = rows.filter(({ prefix }) => prefix.length > at);
   return Map.groupBy(longer, ({ prefix }) => prefix.charCodeAt(at)).values();
 }

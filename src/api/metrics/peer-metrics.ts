@@ -29,20 +29,20 @@ const LEADER_METHODS: ReadonlySet<string> = new Set([
 class Transfers {
   readonly durations = new Histogram();
   failures = 0;
-  #observe: (() => void) | null = null;
+  #recordDuration: (() => void) | null = null;
 
   get isRunning(): boolean {
-    return this.#observe !== null;
+    return this.#recordDuration !== null;
   }
 
   begin(): void {
-    this.#observe ??= this.durations.start();
+    this.#recordDuration ??= this.durations.start();
   }
 
   end(hasSucceeded: boolean): void {
-    if (hasSucceeded) this.#observe?.();
+    if (hasSucceeded) this.#recordDuration?.();
     else if (this.isRunning) this.failures += 1;
-    this.#observe = null;
+    this.#recordDuration = null;
   }
 }
 
@@ -71,8 +71,8 @@ export class PeerMetrics {
   onSlow: ((to: MemberId, roundTripMs: number) => void) | null = null;
   readonly #peers = new Map<MemberId, Peer>();
   /** Byte counters for calls from an unknown sender, which etcd labels with the id 0. */
-  readonly #unnamedTraffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
-  #leaderTraffic = this.#unnamedTraffic;
+  readonly #unknownSenderTraffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
+  #leaderTraffic = this.#unknownSenderTraffic;
   readonly #nowMs: () => number;
 
   constructor(nowMs: () => number = monotonicMs) {
@@ -87,7 +87,7 @@ export class PeerMetrics {
    * decoded yet.
    */
   readonly incomingTrafficOf = (method: string): Traffic =>
-    LEADER_METHODS.has(method) ? this.#leaderTraffic : this.#unnamedTraffic;
+    LEADER_METHODS.has(method) ? this.#leaderTraffic : this.#unknownSenderTraffic;
 
   happened(event: NodeEvent): void {
     switch (event.kind) {
@@ -106,7 +106,7 @@ export class PeerMetrics {
       case "leaderKnown":
       case "becameLeader":
         this.#leaderTraffic =
-          event.kind === "leaderKnown" ? this.trafficOf(event.leaderId) : this.#unnamedTraffic;
+          event.kind === "leaderKnown" ? this.trafficOf(event.leaderId) : this.#unknownSenderTraffic;
         for (const { sent, received } of this.#peers.values())
           for (const each of [sent, received]) each.end(false);
         for (const peer of this.#peers.values()) peer.roundTripMs = null;
@@ -168,7 +168,7 @@ export class PeerMetrics {
     const isReceiving = this.#peers.values().some(({ received }) => received.isRunning);
     const bytes = (label: string, way: keyof Traffic) => [
       ...by(label, (peer) => peer.traffic[way]),
-      [{ [label]: "0" }, this.#unnamedTraffic[way]] as const,
+      [{ [label]: "0" }, this.#unknownSenderTraffic[way]] as const,
     ];
     return [
       counter("etcd_network_peer_sent_bytes_total", "Bytes to other servers.", bytes("To", "sentBytes")),

@@ -14,14 +14,14 @@ const SLOW_MS = 100;
 /** The number of recent log fsyncs from which the disk is judged. */
 const RECENT_SYNC_COUNT = 10;
 /** Slow fsyncs expire after this time, because an idle member makes no new ones to replace them. */
-const FORGOTTEN_AFTER_MS = 300_000;
+const SLOW_SAMPLE_TTL_MS = 300_000;
 
 export class SyncWatch {
   readonly #slowLog: SlowLog;
   readonly #clock: Pick<Clock, "nowMs">;
   /** A ring buffer of the latest log fsync durations. */
   readonly #durationsMs = new Float64Array(RECENT_SYNC_COUNT);
-  #next = 0;
+  #nextSlot = 0;
   #lastSlowAtMs = -Infinity;
 
   constructor(log: Pick<Logger, "warn">, clock: Pick<Clock, "nowMs">) {
@@ -67,11 +67,11 @@ export class SyncWatch {
       if (this.#haveSamplesExpired()) this.#durationsMs.fill(0);
       this.#lastSlowAtMs = this.#clock.nowMs();
     }
-    this.#durationsMs[this.#next] = durationMs;
-    this.#next = (this.#next + 1) % RECENT_SYNC_COUNT;
+    this.#durationsMs[this.#nextSlot] = durationMs;
+    this.#nextSlot = (this.#nextSlot + 1) % RECENT_SYNC_COUNT;
   }
 
   #haveSamplesExpired(): boolean {
-    return this.#clock.nowMs() - this.#lastSlowAtMs > FORGOTTEN_AFTER_MS;
+    return this.#clock.nowMs() - this.#lastSlowAtMs > SLOW_SAMPLE_TTL_MS;
   }
 }

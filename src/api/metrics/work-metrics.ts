@@ -26,7 +26,7 @@ const TTL_BOUNDS = Array.from({ length: 24 }, (_, exponent) => 2 ** exponent);
 /** For the histograms that etcd has in milliseconds: from 1 ms to 9 minutes. */
 const MS_BOUNDS = TTL_BOUNDS.slice(0, 20);
 
-class Writes implements FileMeter {
+class FileWriteStats implements FileMeter {
   readonly appends = new Histogram();
   readonly syncs = new Histogram();
   bytes = 0;
@@ -44,18 +44,18 @@ class Writes implements FileMeter {
 export class WorkMetrics implements NodeMeter {
   /** Called after each entry is applied, with etcd's name for its operation and the duration. */
   onApplied: ((operation: string, durationMs: number) => void) | null = null;
-  readonly #log = new Writes();
-  readonly #values = new Writes();
-  readonly #snapshots = new Writes();
-  readonly #receivedSnapshots = new Writes();
+  readonly #logWrites = new FileWriteStats();
+  readonly #valueWrites = new FileWriteStats();
+  readonly #snapshots = new FileWriteStats();
+  readonly #receivedSnapshots = new FileWriteStats();
   readonly #snapshotSaves = new Histogram();
   readonly #compactionPauses = new Histogram(MS_BOUNDS);
   readonly #compactions = new Histogram(MS_BOUNDS);
   /** When the running compaction started, or null if none is running. */
   #compactingSinceMs: number | null = null;
   #firstPauseMs = 0;
-  readonly #applied = new Map<string, Histogram>();
-  readonly #refused = new Map<string, Histogram>();
+  readonly #appliedDurations = new Map<string, Histogram>();
+  readonly #refusedDurations = new Map<string, Histogram>();
   readonly #ttls = new Histogram(TTL_BOUNDS);
   #applyingSinceMs = 0;
   #slowApplies = 0;
@@ -66,14 +66,14 @@ export class WorkMetrics implements NodeMeter {
 
   meterOf(path: string): FileMeter {
     const name = basename(path);
-    if (isLogFile(name)) return this.#log;
+    if (isLogFile(name)) return this.#logWrites;
     if (name.endsWith(".part")) return this.#receivedSnapshots;
-    return isValueFile(name) ? this.#values : this.#snapshots;
+    return isValueFile(name) ? this.#valueWrites : this.#snapshots;
   }
 
   /** Returns a copy of the histogram of log fsync durations. */
   logSyncs(): Histogram {
-    return Histogram.sum([this.#log.syncs]);
+    return Histogram.sum([this.#logWrites.syncs]);
   }
 
   applying(): void {
@@ -82,7 +82,7 @@ export class WorkMetrics implements NodeMeter {
 
   applied(command: Command, result: ApplyResult): void {
     const durationMs = monotonicMs() - this.#applyingSinceMs;
-    const durations = result.kind === "refused" ? this.#refused : this.#applied;
+    const durations = result.kind === "refused" ? this.#refusedDurations : this.#appliedDurations;
     const operation = declarationOf(command).label(command);
     durations.getOrInsertComputed(operation, newHistogram).observe(durationMs);
     this.onApplied?.(operation, durationMs);
@@ -119,22 +119,26 @@ export class WorkMetrics implements NodeMeter {
   }
 
   read(): readonly Metric[] {
-    const applies = [this.#applied, this.#refused].flatMap((durations) => {
-      const success = String(durations === this.#applied);
+    const applies = [this.#appliedDurations, this.#refusedDurations].flatMap((durations) => {
+      const success = String(durations === this.#appliedDurations);
       return Array.from(durations, ([op, value]) => [{ op, success, version: "v3" }, value] as const);
     });
     return [
-      histogram("etcd_disk_wal_fsync_duration_seconds", "How long fsyncs of the log take.", this.#log.syncs),
+      histogram(
+        "etcd_disk_wal_fsync_duration_seconds",
+        "How long fsyncs of the log take.",
+        this.#logWrites.syncs,
+      ),
       histogram(
         "etcd_disk_wal_write_duration_seconds",
         "How long writes to the log take.",
-        this.#log.appends,
+        this.#logWrites.appends,
       ),
-      gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log.", this.#log.bytes),
+      gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log.", this.#logWrites.bytes),
       histogram(
         "etcd_disk_backend_commit_duration_seconds",
         "How long fsyncs of segments take.",
-        this.#values.syncs,
+        this.#valueWrites.syncs,
       ),
       histogram(
         "etcd_snap_fsync_duration_seconds",

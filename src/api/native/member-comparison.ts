@@ -4,7 +4,12 @@
  */
 import { nullIfExpected } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
-import { canCompare, compareAt, COMPARISON_MS, type ComparedMember } from "../../health/member-calls.ts";
+import {
+  canCompare,
+  compareAt,
+  MEMBER_COMPARISON_TIMEOUT_MS,
+  type ComparedMember,
+} from "../../health/member-calls.ts";
 import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
@@ -56,7 +61,7 @@ function askMember(
 ): Promise<Comparison | null> {
   const client = new RpcClient("FrontEnd", address, authenticator.dialer);
   return client
-    .call("CompareMembers", {}, COMPARISON_MS)
+    .call("CompareMembers", {}, MEMBER_COMPARISON_TIMEOUT_MS)
     .catch(nullIfExpected)
     .finally(() => client.close());
 }

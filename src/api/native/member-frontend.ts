@@ -66,7 +66,7 @@ export class MemberFrontEnd {
     this.#current = current;
     const tellOthers = this.#withConnection((report: ReportArchivedArgs, call: CallContext) => {
       // Refresh the member list, because nothing else tells this connection of membership changes.
-      if (!hasMembers(current, context)) void current.refresh();
+      if (!isMemberListCurrent(current, context)) void current.refresh();
       return broadcastArchiveReport(current, report, call, context.identity.serverId);
     });
     const backup = backupService({ ...context, tellOthers });
@@ -121,7 +121,8 @@ export class MemberFrontEnd {
     handler: (args: A, call: CallContext) => R | Promise<R>,
   ): (args: A, call: CallContext) => Promise<R> {
     return this.#withConnection(async (args: A, call: CallContext) => {
-      if (args.to === undefined && !hasMembers(this.#current, this.#context)) await this.#current.refresh();
+      if (args.to === undefined && !isMemberListCurrent(this.#current, this.#context))
+        await this.#current.refresh();
       return handler(args, call);
     });
   }
@@ -137,7 +138,7 @@ export class MemberFrontEnd {
 }
 
 /** Returns whether the connection has the members of this member's log. */
-function hasMembers({ connection }: CurrentCluster, { node, addresses }: MemberContext): boolean {
+function isMemberListCurrent({ connection }: CurrentCluster, { node, addresses }: MemberContext): boolean {
   const known = connection?.cluster.members.map(({ id, address }) => `${id} ${address}`);
   const own = node.status().configuration.map((member) => `${member.id} ${addresses.advertised(member)}`);
   return known?.join() === own.join();

@@ -8,7 +8,7 @@ import type { CallContext } from "../rpc-server.ts";
 import type { KeyHandlers } from "./frontend-service.ts";
 import { getValue, type ServiceContext } from "./key-value-service.ts";
 import { withEarlierDeadline, replyTo, writeAnywhere } from "./native-write.ts";
-import { STANDBY } from "../../net/wire/etcd-errors.ts";
+import { STANDBY_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
 
 export function memberKeys(context: ServiceContext): KeyHandlers {
   return {
@@ -25,7 +25,7 @@ async function get(context: ServiceContext, request: GetKey, call: CallContext):
     await context.access.ready(withEarlierDeadline(call, context.requestTimeoutMs), () =>
       readPermissionsFor([key]),
     );
-    if (context.node.isStandby) return failedReply("FAILED_PRECONDITION", STANDBY);
+    if (context.node.isStandby) return failedReply("FAILED_PRECONDITION", STANDBY_ERROR_TEXT);
   }
   const {
     code = "OK",

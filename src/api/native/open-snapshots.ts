@@ -3,7 +3,7 @@ import type { Clock, Timer } from "../../base/clock.ts";
 import type { SnapshotInfo, SnapshotSource } from "../../engine/storage/snapshot/snapshot-stream.ts";
 
 /** A snapshot that is not read for this long is closed. Clients fetch its chunks without long pauses. */
-const IDLE_MS = 30_000;
+const IDLE_TIMEOUT_MS = 30_000;
 
 /** Open snapshots are limited because each keeps its file on disk, even after a newer one has replaced it. */
 const MAX_OPEN = 4;
@@ -31,7 +31,7 @@ export class OpenSnapshots {
     const name = nameOf(source.info);
     const known = this.#byName.get(name);
     if (known !== undefined) close(source);
-    this.#use(name, known?.source ?? source);
+    this.#markRecentlyUsed(name, known?.source ?? source);
     const [oldest] = this.#byName.keys();
     if (this.#byName.size > MAX_OPEN && oldest !== undefined) this.#drop(oldest);
   }
@@ -44,7 +44,7 @@ export class OpenSnapshots {
       const what = `the snapshot at log index ${info.position.index} is no longer open: call TakeSnapshot again`;
       throw new RaftKvError("failedPrecondition", what);
     }
-    this.#use(name, open.source);
+    this.#markRecentlyUsed(name, open.source);
     return open.source.read(offset, maxBytes).catch((error: unknown) => {
       // Drop the unreadable snapshot, because the checkpoint that replaces it can have the same name.
       if (this.#byName.get(name)?.source === open.source) this.#drop(name);
@@ -52,10 +52,10 @@ export class OpenSnapshots {
     });
   }
 
-  #use(name: string, source: SnapshotSource): void {
+  #markRecentlyUsed(name: string, source: SnapshotSource): void {
     this.#byName.get(name)?.idle.cancel();
     this.#byName.delete(name);
-    this.#byName.set(name, { source, idle: this.#clock.setTimer(IDLE_MS, () => this.#drop(name)) });
+    this.#byName.set(name, { source, idle: this.#clock.setTimer(IDLE_TIMEOUT_MS, () => this.#drop(name)) });
   }
 
   #drop(name: string): void {

@@ -9,7 +9,7 @@ import { MAX_MEMBERS, type ChangeRefusal } from "../../engine/raft/configuration
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { TransferRefusal } from "../../engine/raft/transfer.ts";
 import type { WireCode } from "../../net/wire/wire.ts";
-import { STANDBY } from "../../net/wire/etcd-errors.ts";
+import { STANDBY_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
 
 export interface Refusal {
   readonly error: string;
@@ -86,7 +86,7 @@ export function putRefusal(outcome: CommandOutcome): Refusal | null {
   }
 }
 
-export const STANDBY_REFUSAL: Refusal = { error: STANDBY, code: "FAILED_PRECONDITION" };
+export const STANDBY_REFUSAL: Refusal = { error: STANDBY_ERROR_TEXT, code: "FAILED_PRECONDITION" };
 
 /** The state machine refuses a put only during an alarm, or at a standby. */
 function alarmRefusal(result: Exclude<ApplyResult, { kind: "expired" }>): Refusal | null {

@@ -10,7 +10,7 @@ import { NO_PERMISSIONS, type Authorizer } from "../../auth/rights.ts";
 import type { OpenSnapshots } from "./open-snapshots.ts";
 import { notLeader, otherLeader, readRefusal } from "./refusal.ts";
 import type { Audit } from "../journal/audit.ts";
-import { NOT_LOADED } from "../../net/wire/etcd-errors.ts";
+import { EMPTY_STANDBY_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
 
 export function snapshotHandlers(
   node: Node,
@@ -50,7 +50,7 @@ async function takeSnapshot(
     const refusal = anyServer ? readRefusal(await node.read()) : notLeader(leaderId);
     if (refusal !== null) return refusal;
   }
-  if (node.feed.awaitsLoad) return { error: NOT_LOADED, code: "FAILED_PRECONDITION" };
+  if (node.feed.awaitsLoad) return { error: EMPTY_STANDBY_ERROR_TEXT, code: "FAILED_PRECONDITION" };
   try {
     await node.maintenance.takeSnapshot();
     const source = await node.maintenance.openSnapshot();

@@ -170,7 +170,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       checkRecipient(identity, { clusterId });
       const url = parseUrl(peerUrl);
       if (url !== null) {
-        context.authenticator.dialer.urls?.reported(id, url);
+        context.authenticator.dialer.urls?.recordReportedUrl(id, url);
         return {};
       }
       if (!isDescription({ name, clientUrls })) throw invalid("the name or a client URL is not valid");
@@ -181,7 +181,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
     Announce: async ({ clusterId, id }, call) => {
       checkRecipient(identity, { clusterId });
       const ip = call.connection.remoteAddress;
-      if (ip) context.authenticator.dialer.network.peers.suggest({ clusterId, id }, ip);
+      if (ip) context.authenticator.dialer.network.peers.suggestIp({ clusterId, id }, ip);
       return {};
     },
 

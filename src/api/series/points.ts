@@ -6,8 +6,8 @@ export const STEP_MS = 5000;
 export const MINUTE_MS = 60_000;
 /** How long samples are kept in memory at full resolution. */
 export const RECENT_MS = 15 * MINUTE_MS;
-export const KEPT_MS = 24 * 60 * MINUTE_MS;
-const MAX_STEPS = 360;
+export const SERIES_RETENTION_MS = 24 * 60 * MINUTE_MS;
+const MAX_CHART_POINTS = 360;
 
 export function startOf(timeMs: number, stepMs: number): number {
   return Math.floor(timeMs / stepMs) * stepMs;
@@ -15,7 +15,7 @@ export function startOf(timeMs: number, stepMs: number): number {
 
 /** Returns the resolution for a chart of that range. */
 export function stepFor(rangeMs: number): number {
-  return rangeMs <= RECENT_MS ? STEP_MS : MINUTE_MS * Math.ceil(rangeMs / MAX_STEPS / MINUTE_MS);
+  return rangeMs <= RECENT_MS ? STEP_MS : MINUTE_MS * Math.ceil(rangeMs / MAX_CHART_POINTS / MINUTE_MS);
 }
 
 /** Merges two points into one that has the time of `a`. */
@@ -41,7 +41,10 @@ export function mergePoints(a: SeriesPoint | undefined, b: SeriesPoint): SeriesP
 }
 
 /** Merges points into intervals of `stepMs`, keyed by start time. Empty intervals are omitted. */
-export function bySteps(points: readonly SeriesPoint[], stepMs: number): ReadonlyMap<number, SeriesPoint> {
+export function mergeByInterval(
+  points: readonly SeriesPoint[],
+  stepMs: number,
+): ReadonlyMap<number, SeriesPoint> {
   const steps = new Map<number, SeriesPoint>();
   for (const point of points) {
     const timeMs = startOf(point.timeMs, stepMs);

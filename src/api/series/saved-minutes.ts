@@ -11,7 +11,7 @@ import { raftCodecOf } from "../../net/wire/definition.ts";
 import type { SeriesPoint, TopReply } from "../../net/wire/wire.ts";
 import { RecordFile, type RecordFileParts, type Records } from "../journal/record-file.ts";
 import { LoadTables, type LoadWindow } from "../load/load-tables.ts";
-import { KEPT_MS, MINUTE_MS, startOf } from "./points.ts";
+import { SERIES_RETENTION_MS, MINUTE_MS, startOf } from "./points.ts";
 
 /** Size limits for the file and for the records that a rewrite keeps. A rewrite needs both on disk, together under 5 MB. */
 const MAX_FILE_BYTES = 2_900_000;
@@ -21,7 +21,7 @@ const MAX_RECORD_BYTES = 1360;
 /** The overhead per record: its checksum and newline. */
 const FRAMING_BYTES = 10;
 /** Row counts as [clients, prefixes]. A record uses the first pair with which it fits in MAX_RECORD_BYTES. */
-const ROWS = [
+const ROW_LIMIT_CHOICES = [
   [10, 30],
   [6, 20],
   [4, 12],
@@ -109,7 +109,7 @@ export class SavedMinutes {
     const lastDropped = this.#minutes.findLastIndex(({ point, json }) => {
       bytes += json.length + FRAMING_BYTES;
       durationMs += Math.min(MINUTE_MS, point.durationMs);
-      return bytes > MAX_KEPT_BYTES || durationMs > KEPT_MS + MINUTE_MS;
+      return bytes > MAX_KEPT_BYTES || durationMs > SERIES_RETENTION_MS + MINUTE_MS;
     });
     this.#minutes.splice(0, lastDropped + 1);
   }
@@ -119,7 +119,7 @@ export class SavedMinutes {
 function encodeMinute(point: SeriesPoint, tables: LoadTables | null): string {
   const figures = raftCodecOf("raft.SeriesPoint").encode(point).toString("base64");
   if (tables !== null) {
-    for (const [clients, prefixes] of ROWS) {
+    for (const [clients, prefixes] of ROW_LIMIT_CHOICES) {
       tables.shrink(clients, prefixes);
       const packed = deflateRawSync(raftCodecOf("raft.TopReply").encode(tables.raw()));
       const json = JSON.stringify([figures, packed.toString("base64")]);

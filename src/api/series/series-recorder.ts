@@ -9,7 +9,7 @@ import {
   MINUTE_MS,
   RECENT_MS,
   STEP_MS,
-  bySteps,
+  mergeByInterval,
   mergePoints,
   splitIntoSteps,
   startOf,
@@ -79,7 +79,7 @@ export class SeriesRecorder {
     const minutes = this.minutes
       .points()
       .filter(({ timeMs }) => timeMs >= sinceMs - MINUTE_MS && timeMs <= nowMs);
-    const steps = bySteps(stepMs === STEP_MS ? this.#stepsOf(minutes) : minutes, stepMs);
+    const steps = mergeByInterval(stepMs === STEP_MS ? this.#stepsOf(minutes) : minutes, stepMs);
     const points = [...steps.values()].filter(({ timeMs }) => timeMs >= sinceMs && timeMs <= nowMs);
     return { nowMs, points: points.toSorted((a, b) => a.timeMs - b.timeMs) };
   }

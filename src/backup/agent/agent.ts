@@ -11,9 +11,9 @@ const REFRESH_EVERY_MS = 5000;
 const SEARCH_PAUSE_MS = 200;
 const SEARCH_TIMEOUT_MS = 2000;
 /** Failures to find the cluster are not logged for this long, because it may still be starting. */
-const QUIET_SEARCH_MS = 3000;
+const SEARCH_LOG_DELAY_MS = 3000;
 /** The timeout for archiving the last writes when the agent stops. */
-const FLUSH_MS = 10_000;
+const FLUSH_TIMEOUT_MS = 10_000;
 
 export class BackupAgent {
   readonly #parts: AgentParts;
@@ -33,7 +33,7 @@ export class BackupAgent {
   /** Resolves after `stop` or `end`. Rejects with RaftKvError if all members refuse the agent at first, or it cannot go on. */
   async run(): Promise<void> {
     try {
-      await Promise.race([this.#follow(), this.#keepRefreshing()]);
+      await Promise.race([this.#archiveClusters(), this.#keepRefreshing()]);
       await this.#stopped;
     } finally {
       this.end();
@@ -53,7 +53,7 @@ export class BackupAgent {
 
   async #stop(): Promise<void> {
     await this.untilFound();
-    const doubts = await Promise.all(this.#backups.values().map((backup) => backup.finish(FLUSH_MS)));
+    const doubts = await Promise.all(this.#backups.values().map((backup) => backup.finish(FLUSH_TIMEOUT_MS)));
     this.end();
     const doubt =
       doubts.length === 0
@@ -68,7 +68,7 @@ export class BackupAgent {
     for (const backup of this.#backups) backup.end();
   }
 
-  async #follow(): Promise<void> {
+  async #archiveClusters(): Promise<void> {
     const { log, store } = this.#parts;
     let clusterId = await this.#findCluster();
     while (clusterId !== null && !this.#condition.hasEnded()) {
@@ -109,7 +109,7 @@ export class BackupAgent {
   async #findCluster(): Promise<string | null> {
     const { sources, clock, log } = this.#parts;
     const failures = new FailureLog(clock, log, "find the cluster");
-    const quietUntilMs = clock.nowMs() + QUIET_SEARCH_MS;
+    const quietUntilMs = clock.nowMs() + SEARCH_LOG_DELAY_MS;
     while (!this.#condition.hasEnded()) {
       await Promise.race([sources.refresh(), this.#condition.pause(SEARCH_PAUSE_MS)]);
       const found: { readonly clusterId: string }[] = [];
@@ -128,7 +128,7 @@ export class BackupAgent {
         return majorityClusterAnswers(found, answers.length)?.[0]?.clusterId ?? first;
       } catch (error) {
         const { errors } = error as AggregateError;
-        if (errors.every(isRefusal)) throw errors[0];
+        if (errors.every(isPermanentRefusal)) throw errors[0];
         if (clock.nowMs() > quietUntilMs) failures.failed(errors[0]);
         await this.#condition.pause(SEARCH_PAUSE_MS);
       }
@@ -140,7 +140,8 @@ export class BackupAgent {
     while (!this.#condition.hasEnded()) {
       await this.#condition.pause(REFRESH_EVERY_MS);
       if (!this.#condition.hasEnded()) await this.#parts.sources.refresh();
-      if (!this.#condition.hasEnded() && this.#replacedClusterIds.size > 0) await this.#returnIfBack();
+      if (!this.#condition.hasEnded() && this.#replacedClusterIds.size > 0)
+        await this.#switchBackToFormerCluster();
     }
   }
 
@@ -148,7 +149,7 @@ export class BackupAgent {
    * Switches back to a former cluster that serves at a majority of the addresses again. While its members were down,
    * one stale DNS name may have led the agent to another cluster.
    */
-  async #returnIfBack(): Promise<void> {
+  async #switchBackToFormerCluster(): Promise<void> {
     const given = this.#parts.sources.all.filter(({ isConfigured }) => isConfigured);
     const outcomes = await askAll(given, (source) => source.call("ReadLog", {}, SEARCH_TIMEOUT_MS));
     const current = answersOf(outcomes).filter(({ isCurrent }) => isCurrent);
@@ -160,7 +161,7 @@ export class BackupAgent {
 }
 
 /** Returns whether waiting does not help: the agent lacks the rights, or the member is too old. */
-function isRefusal(error: unknown): boolean {
+function isPermanentRefusal(error: unknown): boolean {
   return (
     error instanceof RaftKvError && (error.code === "permissionDenied" || error.code === "failedPrecondition")
   );

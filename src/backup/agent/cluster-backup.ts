@@ -45,7 +45,7 @@ const FOLLOWER_WAIT_MS = 300;
 /** While writes arrive, a hash is stored at this interval, unless hashing would take more than HASH_SHARE of a member's time. */
 const HASH_EVERY_MS = 60_000;
 const HASH_SHARE = 1 / 200;
-const LAST_HASH_MS = 1000;
+const STOP_WAIT_MS = 1000;
 /** The cluster counts as unreachable if no member has served the log for this long. */
 const SILENCE_MS = 1000;
 /** A new agent marks its progress reports as unsure for this long, or until its first test restore ends. */
@@ -138,7 +138,7 @@ export class ClusterBackup {
    */
   async run(): Promise<string | null> {
     const reader = this.#reader;
-    const tasks = Promise.all([reader.run(), this.#keepListing(), this.#keepReporting(), this.#write()]);
+    const tasks = Promise.all([reader.run(), this.#keepListing(), this.#keepReporting(), this.#archive()]);
     await Promise.race([tasks, this.#condition.until(() => reader.successor !== null)]);
     if (reader.hasChecksumMismatch) this.#divergedFolders.add(historyFolder(this.#history));
     if (reader.successor === this.#history.clusterId) await this.#report().catch(nullIfExpected);
@@ -177,7 +177,7 @@ export class ClusterBackup {
     this.end();
     if (this.#watch.hasKeyConflict) return KEY_CONFLICT_TEXT;
     if (!isDone) return this.#fault ?? "lacks the last writes: the next agent adds them";
-    if (this.#tester.hasVerdict && this.#tester.provenMs === null) return this.#tester.fault;
+    if (this.#tester.hasVerdict && this.#tester.passedAtMs === null) return this.#tester.fault;
     return isRead ? null : "may lack the last writes, because the agent could not read them from a member";
   }
 
@@ -216,11 +216,11 @@ export class ClusterBackup {
     if (this.#owesHash || this.#queue.uploadedBytes > this.#hashedBytes) steps.push(this.#storeHash());
     await Promise.race([
       Promise.all(steps.map((step) => step.catch(nullIfExpected))),
-      this.#condition.pause(LAST_HASH_MS),
+      this.#condition.pause(STOP_WAIT_MS),
     ]);
   }
 
-  async #write(): Promise<void> {
+  async #archive(): Promise<void> {
     await this.#condition.until(() => this.#history.branch !== undefined);
     const subject = {
       prepare: () => this.#prepareTestRestore(),
@@ -298,7 +298,7 @@ export class ClusterBackup {
     const end = [...span.bases, ...span.logs].find(
       ({ index, trace }) => index === span.last.index && trace !== undefined,
     );
-    this.#beginRun(span.last.index, end?.trace?.checksum ?? 0);
+    this.#readAfter(span.last.index, end?.trace?.checksum ?? 0);
     this.#base = hasOtherKeys ? null : base.name;
     this.#owesHash = !history.objects.some(({ kind, index }) => kind === "hash" && index >= base.index);
   }
@@ -391,7 +391,7 @@ export class ClusterBackup {
     this.#reader.advanceLineage({ appliedIndex: index, waypoints });
     const isWanted = (): boolean => !this.#isOver() && queue.nextIndex > 0 && index >= this.#runStart;
     if (this.#runStart === 0) this.#gaps.beganHistory(index);
-    if (queue.nextIndex === 0 && index >= this.#runStart) this.#beginRun(index, runningChecksum);
+    if (queue.nextIndex === 0 && index >= this.#runStart) this.#readAfter(index, runningChecksum);
     // Upload the log up to the base first. Otherwise a restarted agent resumes at the base and skips entries.
     queue.flushThrough(index);
     await this.#condition.until(() => queue.neededIndex > index || !isWanted());
@@ -450,7 +450,7 @@ export class ClusterBackup {
     }
   }
 
-  #beginRun(index: LogIndex, checksum: number): void {
+  #readAfter(index: LogIndex, checksum: number): void {
     this.#runStart = index;
     this.#reader.continueAt(index + 1, checksum);
   }
@@ -463,7 +463,7 @@ export class ClusterBackup {
 
   async #report(): Promise<void> {
     const { agentId, name, intervalMs, clock } = this.#parts;
-    const { provenMs } = this.#tester;
+    const { passedAtMs } = this.#tester;
     const report = {
       clusterId: this.#history.clusterId,
       agentId,
@@ -475,7 +475,7 @@ export class ClusterBackup {
       fault: this.#fault ?? "",
       ...this.#watch.others,
       ...this.#gaps.report(this.#reader.caughtUpTimeOfDayMs),
-      ...(provenMs !== null && { proofAgeMs: Math.ceil(clock.nowMs() - provenMs) }),
+      ...(passedAtMs !== null && { proofAgeMs: Math.ceil(clock.nowMs() - passedAtMs) }),
     };
     const { source, servedMs } = this.#reader;
     if (source === null) return;

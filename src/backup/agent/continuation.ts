@@ -2,7 +2,7 @@
 import { answersOf, askAll } from "../../base/ask-all.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
-import { BEFORE_LOAD, sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
+import { BEFORE_FULL_COPY_CHECKSUM, sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
 import type { LogReply } from "../../net/wire/wire.ts";
 import { entriesFromWire } from "../../net/wire/codec.ts";
 import { checkObjectAncestry, sharedIndex, hasForeignObjects } from "../archive/ancestry.ts";
@@ -62,7 +62,7 @@ export async function findContinuation(
     return { kind: "origin", clusterId, branch, index, parent, parentIndex: lastKnownIndex(other) };
   });
   const followsLoad = own.every(
-    (each) => sampleChecksumAt(waypoints, lastKnownIndex(each) || 1) === BEFORE_LOAD,
+    (each) => sampleChecksumAt(waypoints, lastKnownIndex(each) || 1) === BEFORE_FULL_COPY_CHECKSUM,
   );
   return { history: historyCatalogueOf(clusterId, [], { branch, notes: [] }), origins, followsLoad };
 }

@@ -3,7 +3,7 @@ import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Clock } from "../../base/clock.ts";
 
-const REPEAT_MS = 60_000;
+const LOG_INTERVAL_MS = 60_000;
 const BACKOFF: Backoff = { firstMs: 100, maxMs: 3000 };
 
 /** Logs the failures of a task that is repeated: at most one a minute, and the recovery after each that was logged. */
@@ -30,7 +30,7 @@ export class FailureLog {
     this.#failures += 1;
     if (this.#failures > 1) this.cause = error.message;
     if (this.#clock.nowMs() >= this.#quietUntilMs) {
-      this.#quietUntilMs = this.#clock.nowMs() + REPEAT_MS;
+      this.#quietUntilMs = this.#clock.nowMs() + LOG_INTERVAL_MS;
       this.#isLogged = true;
       this.#log.warn(`cannot ${this.#task}; trying again`, {
         why: describeError(error),

@@ -5,7 +5,7 @@ import type { AgentParts } from "./agent-parts.ts";
 import { archivePositionText, isoTimeText } from "../archive/coverage-text.ts";
 
 /** A report names at most this many gaps, and counts the earlier ones. */
-const NAMED_GAPS = 3;
+const MAX_LISTED_GAPS = 3;
 /** The latest time that a Date can have. */
 const MAX_TIME_MS = 8.64e15;
 
@@ -22,7 +22,7 @@ export class GapWatch {
   readonly #parts: AgentParts;
   #gaps: readonly Gap[] = [];
   /** Where and when this agent has begun a new history. */
-  #beginning = { index: 0, atMs: -Infinity };
+  #historyStart = { index: 0, atMs: -Infinity };
 
   constructor(parts: AgentParts) {
     this.#parts = parts;
@@ -31,13 +31,13 @@ export class GapWatch {
   /** The last log index that a concurrent agent may still be uploading; 0 after the grace period. */
   get sharedIndex(): LogIndex {
     const { clock, intervalMs } = this.#parts;
-    return clock.nowMs() < this.#beginning.atMs + intervalMs + OTHER_AGENT_GRACE_MS
-      ? this.#beginning.index
+    return clock.nowMs() < this.#historyStart.atMs + intervalMs + OTHER_AGENT_GRACE_MS
+      ? this.#historyStart.index
       : 0;
   }
 
   beganHistory(index: LogIndex): void {
-    this.#beginning = { index, atMs: this.#parts.clock.nowMs() };
+    this.#historyStart = { index, atMs: this.#parts.clock.nowMs() };
   }
 
   recordListing(gaps: readonly Gap[], hasBase: boolean): void {
@@ -79,8 +79,8 @@ function gapsText(all: readonly Gap[], nowMs: number, keepMs: number): string | 
   const gaps = all.filter((gap) => nowMs < endMs(gap) + keepMs);
   if (gaps.length === 0) return null;
   const count = gaps.length === 1 ? "a gap" : `${gaps.length} gaps`;
-  const named = gaps.slice(-NAMED_GAPS).map(statesText).join(", ");
-  const others = gaps.length > NAMED_GAPS ? ", and some earlier ones" : "";
+  const named = gaps.slice(-MAX_LISTED_GAPS).map(gapRangeText).join(", ");
+  const others = gaps.length > MAX_LISTED_GAPS ? ", and some earlier ones" : "";
   const lastMs = gaps.reduce((most, gap) => Math.max(most, endMs(gap)), 0);
   const end =
     lastMs === Infinity
@@ -94,7 +94,7 @@ function endMs({ after, before }: Gap): number {
   return before === null ? Infinity : Math.max(before.timeMs, after?.timeMs ?? 0);
 }
 
-function statesText({ after, before }: Gap): string {
+function gapRangeText({ after, before }: Gap): string {
   const ends = [
     ...(after === null ? [] : [`after ${archivePositionText(after)}`]),
     ...(before === null ? [] : [`before ${archivePositionText(before)}`]),

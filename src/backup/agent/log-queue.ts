@@ -11,10 +11,10 @@ import { isUserWrite } from "../../engine/kv/commands/declarations.ts";
 
 /** The memory limit of the queue. When it is reached, reading pauses and the members retain the log. */
 const MAX_QUEUED_BYTES = 16 * 1024 * 1024;
-const OBJECT_BYTES = LOG_OBJECT_BYTES / 4;
+const TARGET_OBJECT_BYTES = LOG_OBJECT_BYTES / 4;
 /** Entries that are not user writes are uploaded with the next write, or once they reach this size. */
-const MAX_IDLE_BYTES = 2 * 1024 * 1024;
-const ENTRY_MEMORY_BYTES = 200;
+const MAX_NON_WRITE_BYTES = 2 * 1024 * 1024;
+const ENTRY_OVERHEAD_BYTES = 200;
 
 /** The log entries of one ReadLog reply. `revision` and `timeMs` describe the state after the last entry; 0 means unknown. */
 export interface ReadEntries {
@@ -43,7 +43,7 @@ export class LogQueue {
   readonly #condition: ConditionVariable;
   readonly #intervalMs: number;
   #batches: Batch[] = [];
-  #bytes = 0;
+  #queuedBytes = 0;
   #flushIndex: LogIndex = 0;
 
   constructor(condition: ConditionVariable, intervalMs: number) {
@@ -52,7 +52,7 @@ export class LogQueue {
   }
 
   get hasCapacity(): boolean {
-    return this.#bytes < MAX_QUEUED_BYTES;
+    return this.#queuedBytes < MAX_QUEUED_BYTES;
   }
 
   /** The first entry that is not uploaded yet. */
@@ -68,19 +68,19 @@ export class LogQueue {
   /** Appends entries, which must begin at `nextIndex`. */
   add(read: ReadEntries): void {
     const { entries } = read;
-    const bytes = entries.reduce((sum, entry) => sum + entryByteLength(entry) + ENTRY_MEMORY_BYTES, 0);
+    const bytes = entries.reduce((sum, entry) => sum + entryByteLength(entry) + ENTRY_OVERHEAD_BYTES, 0);
     const hasWrite = entries.some(
       ({ payload }) => payload.kind === "command" && isUserWrite(decodeForApplying(payload.command)),
     );
     this.#batches.push({ ...read, firstIndex: this.nextIndex, bytes, hasWrite });
-    this.#bytes += bytes;
+    this.#queuedBytes += bytes;
     this.nextIndex += entries.length;
     this.#condition.notifyAll();
   }
 
   /** Drops all queued entries, and sets the index of the next entry to read. */
   continueAt(index: LogIndex): void {
-    [this.nextIndex, this.#batches, this.#bytes] = [index, [], 0];
+    [this.nextIndex, this.#batches, this.#queuedBytes] = [index, [], 0];
   }
 
   /** Requests an immediate upload of all entries up to `index`, even if none is a user write. */
@@ -93,9 +93,10 @@ export class LogQueue {
   async upload(store: ObjectStore, history: HistoryName, failures: FailureLog): Promise<void> {
     const condition = this.#condition;
     const isUrgent = (): boolean =>
-      this.#bytes >= OBJECT_BYTES || (this.#bytes > 0 && this.neededIndex <= this.#flushIndex);
+      this.#queuedBytes >= TARGET_OBJECT_BYTES ||
+      (this.#queuedBytes > 0 && this.neededIndex <= this.#flushIndex);
     const isDue = (): boolean =>
-      isUrgent() || this.#bytes >= MAX_IDLE_BYTES || this.writtenIndex < this.nextIndex - 1;
+      isUrgent() || this.#queuedBytes >= MAX_NON_WRITE_BYTES || this.writtenIndex < this.nextIndex - 1;
     while (
       (await condition.until(() => !this.awaitsBase && !this.awaitsVolume && isDue())) &&
       !condition.hasEnded()
@@ -128,14 +129,16 @@ export class LogQueue {
     if (this.#batches[0] !== batches[0]) return;
     this.#batches.splice(0, batches.length);
     const bytes = batches.reduce((sum, batch) => sum + batch.bytes, 0);
-    this.#bytes -= bytes;
-    this.uploadedBytes += bytes - entries.length * ENTRY_MEMORY_BYTES;
+    this.#queuedBytes -= bytes;
+    this.uploadedBytes += bytes - entries.length * ENTRY_OVERHEAD_BYTES;
   }
 
   /** Returns the batches for the next log object, ending with a batch of known revision if possible. */
   #nextObject(): readonly Batch[] {
     let bytes = 0;
-    const fitting = this.#batches.filter((batch) => (bytes += batch.bytes) - batch.bytes < OBJECT_BYTES);
+    const fitting = this.#batches.filter(
+      (batch) => (bytes += batch.bytes) - batch.bytes < TARGET_OBJECT_BYTES,
+    );
     const known = fitting.findLastIndex(({ revision }) => revision > 0);
     return known < 0 ? fitting : fitting.slice(0, known + 1);
   }

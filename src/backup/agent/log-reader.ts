@@ -20,17 +20,17 @@ import { traceField } from "../archive/layout.ts";
 import { currentState } from "./continuation.ts";
 
 /** How long a member holds a ReadLog call open while it has no new entry. */
-const WAIT_MS = 200;
+const LONG_POLL_WAIT_MS = 200;
 const HEDGE_AFTER_MS = 400;
 const CALL_TIMEOUT_MS = 30_000;
 /** The pause between ReadLog calls, because larger batches cost the member less. */
 const POLL_MS = 50;
 /** How long the reader prefers other members after a member has failed or turned out to be the leader. */
-const AVOID_MS = 5000;
+const AVOID_SOURCE_FOR_MS = 5000;
 /** How long reads may fail before that is reported. It covers an election, or the restart of a member that has the next entry. */
 const FAILURE_GRACE_MS = 3000;
 /** How long all members must be silent before another cluster at their addresses counts as a replacement. */
-const REPLACED_MS = 500;
+const REPLACED_AFTER_SILENCE_MS = 500;
 
 export class LogReader {
   /** The member that most recently served the log. */
@@ -56,7 +56,7 @@ export class LogReader {
   readonly #clusterId: string;
   readonly #failures: FailureLog;
   readonly #inFlight = new Set<Source>();
-  readonly #avoidedMs = new WeakMap<Source, number>();
+  readonly #avoidedSinceMs = new WeakMap<Source, number>();
   /** The sources that no longer have the next entry. */
   readonly #compactedSources = new Set<Source>();
   #lastError: unknown = null;
@@ -136,11 +136,12 @@ export class LogReader {
       if (isGood) this.#failures.succeeded();
       else if (nowMs > this.servedMs + FAILURE_GRACE_MS && this.#compactedSources.size === 0)
         this.#failures.failed(this.#lastError ?? new RaftKvError("unavailable", "no member answers"));
-      if (!isGood || reply.isLeader) this.#avoidedMs.set(source, nowMs);
+      if (!isGood || reply.isLeader) this.#avoidedSinceMs.set(source, nowMs);
       if (!isGood) source = this.#nextSource(source);
       else if (reply.isLeader || !this.#sources.all.includes(source)) source = this.#preferredSource(source);
       condition.notifyAll();
-      if (!hasMore) await condition.pause(isGood && this.#queue.nextIndex === 0 ? WAIT_MS : POLL_MS);
+      if (!hasMore)
+        await condition.pause(isGood && this.#queue.nextIndex === 0 ? LONG_POLL_WAIT_MS : POLL_MS);
     }
   }
 
@@ -165,14 +166,14 @@ export class LogReader {
     const from = queue.hasCapacity ? queue.nextIndex : 0;
     const knownIndex = this.lineage.appliedIndex;
     const askedMs = this.#condition.clock.nowMs();
-    const request = { clusterId: this.#clusterId, from, waitMs: WAIT_MS };
+    const request = { clusterId: this.#clusterId, from, waitMs: LONG_POLL_WAIT_MS };
     try {
       const reply = await source.call("ReadLog", request, CALL_TIMEOUT_MS);
       if (reply.clusterId !== this.#clusterId) {
         if (
           source.isConfigured &&
           reply.isCurrent &&
-          askedMs > this.servedMs + REPLACED_MS &&
+          askedMs > this.servedMs + REPLACED_AFTER_SILENCE_MS &&
           this.#haveOthersFailed(source)
         )
           this.successor = reply.clusterId;
@@ -223,7 +224,7 @@ export class LogReader {
 
   #haveOthersFailed(source: Source): boolean {
     return this.#sources.all.every(
-      (other) => other === source || (this.#avoidedMs.get(other) ?? -Infinity) > this.servedMs,
+      (other) => other === source || (this.#avoidedSinceMs.get(other) ?? -Infinity) > this.servedMs,
     );
   }
 
@@ -234,8 +235,8 @@ export class LogReader {
 
   #preferredSource(source: Source): Source {
     const { all } = this.#sources;
-    const sinceMs = this.#condition.clock.nowMs() - AVOID_MS;
-    const better = all.find((other) => (this.#avoidedMs.get(other) ?? -Infinity) < sinceMs);
+    const sinceMs = this.#condition.clock.nowMs() - AVOID_SOURCE_FOR_MS;
+    const better = all.find((other) => (this.#avoidedSinceMs.get(other) ?? -Infinity) < sinceMs);
     return better ?? (all.includes(source) ? source : this.#nextSource(null));
   }
 }

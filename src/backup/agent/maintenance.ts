@@ -9,7 +9,7 @@ import type { ConditionVariable } from "./condition.ts";
 import { checkObjectAncestry } from "../archive/ancestry.ts";
 import type { LogReader } from "./log-reader.ts";
 
-const PAUSE_MS = 120_000;
+const MAINTENANCE_INTERVAL_MS = 120_000;
 
 export interface ArchiveMaintenanceParts {
   readonly store: ObjectStore;
@@ -36,7 +36,7 @@ export async function runArchiveMaintenance(
     clock: { wallMs, steadyMs: () => condition.clock.nowMs() },
   });
   const failures = new FailureLog(condition.clock, log, "remove or merge old objects");
-  const pauseMs = Math.min(PAUSE_MS, keepMs / 4);
+  const pauseMs = Math.min(MAINTENANCE_INTERVAL_MS, keepMs / 4);
   for (;;) {
     await condition.pause(pauseMs);
     const { uploadedBytes } = queue;

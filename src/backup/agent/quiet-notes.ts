@@ -13,8 +13,8 @@ import type { LogReader } from "./log-reader.ts";
  * This many marker objects in a folder mean that deletes are failing, as under a retention lock. The agent then writes
  * fewer, to keep listings short.
  */
-const MANY_NOTES = 300;
-const RARE_NOTE_MS = 3_600_000;
+const THROTTLE_AT_NOTE_COUNT = 300;
+const THROTTLED_NOTE_INTERVAL_MS = 3_600_000;
 
 export class QuietNotes {
   readonly #parts: AgentParts;
@@ -22,10 +22,10 @@ export class QuietNotes {
   readonly #queue: LogQueue;
   readonly #reader: LogReader;
   readonly #failures: FailureLog;
-  #isNoting = false;
+  #isWritingNote = false;
   #isStopping = false;
-  #hadMany = false;
-  #notedMs = -Infinity;
+  #wasThrottled = false;
+  #lastNoteAtMs = -Infinity;
 
   constructor(parts: AgentParts, condition: ConditionVariable, queue: LogQueue, reader: LogReader) {
     this.#parts = parts;
@@ -41,30 +41,30 @@ export class QuietNotes {
    */
   async afterListing(history: HistoryName, { spans, notes }: HistoryCatalogue): Promise<void> {
     const end = spans.at(-1)?.last;
-    if (end === undefined || this.#isNoting) return;
+    if (end === undefined || this.#isWritingNote) return;
     const { clock, wallMs, listEveryMs, log } = this.#parts;
-    const hasMany = notes.length >= MANY_NOTES;
-    if (hasMany && !this.#hadMany)
+    const hasMany = notes.length >= THROTTLE_AT_NOTE_COUNT;
+    if (hasMany && !this.#wasThrottled)
       log.warn("old notes are not being deleted, so an idle cluster is recorded only once an hour", {
         notes: notes.length,
       });
-    this.#hadMany = hasMany;
-    if (hasMany && clock.nowMs() < this.#notedMs + RARE_NOTE_MS) return;
+    this.#wasThrottled = hasMany;
+    if (hasMany && clock.nowMs() < this.#lastNoteAtMs + THROTTLED_NOTE_INTERVAL_MS) return;
     // Both clocks are read before the member is asked: the monotonic clock may stand still while this machine is suspended.
     const agentMs = wallMs();
     const startMs = clock.nowMs();
-    this.#isNoting = true;
+    this.#isWritingNote = true;
     try {
       const isRead = await this.#condition.until(() => this.#reader.caughtUpMs > startMs, listEveryMs);
       const timeMs = this.#confirmedTimeMs(agentMs);
       if (!isRead || !this.#hasNoWriteAfter(end.index) || timeMs <= end.timeMs) return;
       await this.#write(history, end.index, timeMs);
-      this.#notedMs = startMs;
+      this.#lastNoteAtMs = startMs;
       this.#failures.succeeded();
     } catch (error) {
       this.#failures.failed(error);
     } finally {
-      this.#isNoting = false;
+      this.#isWritingNote = false;
     }
   }
 

@@ -6,7 +6,7 @@ import type { ConditionVariable } from "./condition.ts";
 /** After a successful test restore, the agent pauses for this multiple of its duration, even if new bases are stored. */
 const PAUSE_FACTOR = 10;
 const FIRST_RETRY_MS = 1000;
-const LAST_RETRY_MS = 60_000;
+const MAX_RETRY_DELAY_MS = 60_000;
 /** A test restore is reported as overdue when it is this late, not counting the pause after the previous one. */
 const OVERDUE_MS = 1_800_000;
 
@@ -31,16 +31,16 @@ export class RestoreTester {
   /** The damage that the last test restore found, or null. */
   damage: string | null = null;
   /** When the last successful test restore began. */
-  provenMs: number | null = null;
+  passedAtMs: number | null = null;
   readonly #parts: TestRestoreParts;
   readonly #condition: ConditionVariable;
   /** Why the last test restore could not run. */
   #runError: string | null = null;
   #isDue = false;
   /** When an object was last seen to be altered or unreadable. */
-  #suspectedMs = -Infinity;
+  #invalidatedAtMs = -Infinity;
   #failures = 0;
-  #restMs = 0;
+  #cooldownMs = 0;
 
   constructor(parts: TestRestoreParts, condition: ConditionVariable) {
     this.#parts = parts;
@@ -48,7 +48,7 @@ export class RestoreTester {
   }
 
   get hasVerdict(): boolean {
-    return (this.provenMs ?? this.damage ?? this.#runError) !== null;
+    return (this.passedAtMs ?? this.damage ?? this.#runError) !== null;
   }
 
   /** The current problem, as text that completes "The archive …"; null if the last test restore passed and still holds. */
@@ -57,20 +57,20 @@ export class RestoreTester {
     if (this.#runError !== null) return `could not be proven: ${this.#runError}`;
     if (this.isSuspect)
       return "has objects that were lost or altered, or do not open, and is not proven again yet";
-    if (this.provenMs === null) return "is not proven yet";
+    if (this.passedAtMs === null) return "is not proven yet";
     return this.#condition.clock.nowMs() >
-      this.provenMs + this.#parts.proveEveryMs + this.#restMs + OVERDUE_MS
+      this.passedAtMs + this.#parts.proveEveryMs + this.#cooldownMs + OVERDUE_MS
       ? "is overdue for a proof"
       : null;
   }
 
   get isSuspect(): boolean {
-    return this.#suspectedMs > (this.provenMs ?? -Infinity);
+    return this.#invalidatedAtMs > (this.passedAtMs ?? -Infinity);
   }
 
   /** Invalidates the last test restore, and requests another at once. */
   invalidate(): void {
-    this.#suspectedMs = this.#condition.clock.nowMs();
+    this.#invalidatedAtMs = this.#condition.clock.nowMs();
     this.request();
   }
 
@@ -86,16 +86,16 @@ export class RestoreTester {
       this.#isDue = false;
       const startMs = condition.clock.nowMs();
       await this.#testRestore(base, startMs);
-      this.#failures = this.provenMs === startMs ? 0 : this.#failures + 1;
+      this.#failures = this.passedAtMs === startMs ? 0 : this.#failures + 1;
       // Replace the base after 1, 2, 4, … failures, because a new base may not help, as when read permission is
       // missing.
       if (this.damage !== null && Number.isInteger(Math.log2(this.#failures))) subject.replaceBase();
       condition.notifyAll();
       const { proveEveryMs } = this.#parts;
-      this.#restMs = PAUSE_FACTOR * (condition.clock.nowMs() - startMs);
-      const restMs = Math.min(proveEveryMs, this.#restMs);
+      this.#cooldownMs = PAUSE_FACTOR * (condition.clock.nowMs() - startMs);
+      const restMs = Math.min(proveEveryMs, this.#cooldownMs);
       if (this.#failures === 0) await condition.until(() => this.isSuspect, restMs);
-      const retryMs = Math.max(restMs, Math.min(LAST_RETRY_MS, FIRST_RETRY_MS * this.#failures));
+      const retryMs = Math.max(restMs, Math.min(MAX_RETRY_DELAY_MS, FIRST_RETRY_MS * this.#failures));
       await condition.until(() => this.#isDue, this.#failures === 0 ? proveEveryMs - restMs : retryMs);
     }
   }
@@ -107,7 +107,7 @@ export class RestoreTester {
       const damage = await prove(base);
       if (this.damage === null && damage !== null) this.#failures = 0;
       [this.damage, this.#runError] = [damage, null];
-      if (damage === null) this.provenMs = startMs;
+      if (damage === null) this.passedAtMs = startMs;
     } catch (error) {
       if (!(error instanceof RaftKvError)) throw error;
       this.#runError = error.message;

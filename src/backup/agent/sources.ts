@@ -17,12 +17,12 @@ import { RPCS } from "../../client-core/rpcs.ts";
 
 const SEARCH_TIMEOUT_MS = 2000;
 /** A connection that is silent for this long is dropped. Otherwise one that a firewall has cut would stall the backup. */
-const SILENCE_MS = 3000;
+const SILENCE_TIMEOUT_MS = 3000;
 
 /** Garbage collection is forced after this many received bytes. Otherwise hundreds of megabytes of copies pile up. */
 const COLLECT_AFTER_BYTES = 16 * 1024 * 1024;
 
-const NONE: ReadonlySet<string> = new Set();
+const NO_ADDRESSES: ReadonlySet<string> = new Set();
 
 /** A route to one member, direct or through a frontend. */
 export interface Source {
@@ -90,7 +90,7 @@ export class RemoteSources implements Sources {
       const reply = await this.#call(address, "ReadLog", {}, SEARCH_TIMEOUT_MS);
       const named = this.#learnMembers(address, reply);
       if (reply.isCurrent && named.size > 0)
-        confirmed.set(reply.clusterId, named.union(confirmed.get(reply.clusterId) ?? NONE));
+        confirmed.set(reply.clusterId, named.union(confirmed.get(reply.clusterId) ?? NO_ADDRESSES));
     };
     await askAll(this.#addresses(), search);
     const wanted = new Set([
@@ -100,7 +100,7 @@ export class RemoteSources implements Sources {
     for (const [clusterId, known] of this.#members) {
       // Forget an address only if an up-to-date member no longer lists it, because a stale member list may be
       // incomplete.
-      const removed = before.get(clusterId)?.difference(confirmed.get(clusterId) ?? known) ?? NONE;
+      const removed = before.get(clusterId)?.difference(confirmed.get(clusterId) ?? known) ?? NO_ADDRESSES;
       if (wanted.has(clusterId)) this.#members.set(clusterId, known.difference(removed));
       else this.#members.delete(clusterId);
     }
@@ -112,7 +112,10 @@ export class RemoteSources implements Sources {
   }
 
   async #isFrontend(address: string): Promise<boolean> {
-    const { memberId, members, clusterId } = await this.#probe(address, nativeRpc("FrontEnd", "Status"));
+    const { memberId, members, clusterId } = await this.#callOnNewConnection(
+      address,
+      nativeRpc("FrontEnd", "Status"),
+    );
     // The Status call used a new connection and DNS lookup. If it reached another cluster, the cached connection is
     // stale.
     const before = this.#endpoints.get(address)?.clusterId ?? this.#followedClusterId;
@@ -128,9 +131,9 @@ export class RemoteSources implements Sources {
    * configured.
    */
   #learnMembers(address: string, { clusterId, clientUrls }: LogReply): ReadonlySet<string> {
-    const known = this.#members.get(clusterId) ?? NONE;
+    const known = this.#members.get(clusterId) ?? NO_ADDRESSES;
     if (this.#endpoints.has(address)) this.#endpoints.set(address, { memberIds: [], clusterId });
-    else if (!known.has(address)) return NONE;
+    else if (!known.has(address)) return NO_ADDRESSES;
     const scheme = this.#dialer.tls === null ? "http://" : "https://";
     const others = clientUrls.filter((url) => url.startsWith(scheme)).map((url) => url.slice(scheme.length));
     const named = new Set([address, ...others]);
@@ -145,7 +148,9 @@ export class RemoteSources implements Sources {
 
   /** Resolves to the error for a member without the Backup service: it is either too old or still starting. */
   async #whyUnimplemented(address: string): Promise<RaftKvError> {
-    const status = await this.#probe(address, nativeRpc("KeyValueStore", "Status")).catch(nullIfExpected);
+    const status = await this.#callOnNewConnection(address, nativeRpc("KeyValueStore", "Status")).catch(
+      nullIfExpected,
+    );
     const tooOld = "runs a release that is too old for a continuous backup";
     return status !== null && reportedVersion(status.supportedVersion) < STAMPS_VERSION
       ? new RaftKvError("failedPrecondition", `${address} ${tooOld}: upgrade the cluster`)
@@ -234,7 +239,7 @@ export class RemoteSources implements Sources {
   }
 
   /** Makes a call without arguments on a connection of its own. */
-  async #probe<Response>(address: string, rpc: Rpc<object, Response>): Promise<Response> {
+  async #callOnNewConnection<Response>(address: string, rpc: Rpc<object, Response>): Promise<Response> {
     using transport = this.#newTransport(address);
     return await transport.send(rpc, {}, this.#options(address, SEARCH_TIMEOUT_MS));
   }
@@ -265,7 +270,7 @@ export class RemoteSources implements Sources {
     const metadata = this.#user === null ? this.#dialer.credentials : NO_CREDENTIALS;
     const client = this.#dialer.newClient(address, {
       maxMessageBytes: Infinity,
-      silenceMs: SILENCE_MS,
+      silenceMs: SILENCE_TIMEOUT_MS,
       metadata,
     });
     return new DirectTransport(client, {

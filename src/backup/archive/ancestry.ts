@@ -1,5 +1,9 @@
 /** Compares the histories of an archive with the lineage of a running cluster (rule K5). */
-import { BEFORE_LOAD, sampleChecksumAt, type LineageSample } from "../../engine/kv/state/lineage.ts";
+import {
+  BEFORE_FULL_COPY_CHECKSUM,
+  sampleChecksumAt,
+  type LineageSample,
+} from "../../engine/kv/state/lineage.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { type ArchiveObject, type HistoryCatalogue, quietIndex } from "./catalogue.ts";
 
@@ -16,7 +20,7 @@ export function checkObjectAncestry(
 ): "own" | "foreign" | "unknown" {
   if (object.index > appliedIndex) return "foreign";
   const waypoint = sampleChecksumAt(waypoints, object.index);
-  if (waypoint === BEFORE_LOAD) return "foreign";
+  if (waypoint === BEFORE_FULL_COPY_CHECKSUM) return "foreign";
   if (object.kind === "hash" || object.trace === undefined || waypoint === 0) return "unknown";
   return object.trace.waypoint === waypoint ? "own" : "foreign";
 }
@@ -42,7 +46,7 @@ export function sharedIndex(
     (each) => each.kind !== "hash" && checkObjectAncestry(each, { appliedIndex, waypoints }) === "foreign",
   );
   return objects.slice(0, foreign + 1 || undefined).reduce((shared, each) => {
-    if (sampleChecksumAt(waypoints, each.index) === BEFORE_LOAD) return shared;
+    if (sampleChecksumAt(waypoints, each.index) === BEFORE_FULL_COPY_CHECKSUM) return shared;
     const end = each.kind === "hash" ? 0 : (ends.get(each.trace?.waypoint ?? 0) ?? 0);
     return Math.max(shared, Math.min(each.index, end));
   }, 0);

@@ -19,17 +19,17 @@ import { confirmLegacyLog } from "./confirmation.ts";
 const PAGE_KEYS = 4096;
 const PAGE_BYTES = 1024 * 1024;
 
-type KeyPoint = Exclude<ArchivePoint, { readonly kind: "entry" }>;
+type RevisionOrTimePoint = Exclude<ArchivePoint, { readonly kind: "entry" }>;
 
 /** Reads past revisions from an archive. Calls must not run concurrently, but may run between the pages of an iteration. */
 export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   readonly kind = "archive";
-  readonly #reading: ArchiveReadContext;
-  readonly #cluster: HistoryCatalogue;
+  readonly #readContext: ArchiveReadContext;
+  readonly #catalogue: HistoryCatalogue;
   readonly #damaged: DamagedObjects = new Map();
   readonly #warn: (warning: string) => void;
   readonly #warnings = new Set<string>();
-  #current: ArchiveReplay | null = null;
+  #currentReplay: ArchiveReplay | null = null;
   /** The archive's last revision, cached when no object name has it and a replay had to find it. */
   #lastRevision: Revision | null = null;
   /** The replays that iterations are reading, once per iteration. They must stay open. */
@@ -37,22 +37,23 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
 
   /** `warn` receives a message for each incomplete result and each damaged object that was skipped. */
   constructor(reading: ArchiveReadContext, cluster: HistoryCatalogue, warn: (warning: string) => void) {
-    this.#reading = reading;
-    this.#cluster = cluster;
+    this.#readContext = reading;
+    this.#catalogue = cluster;
     this.#warn = warn;
   }
 
   async moment(query: RevisionTimeQuery): Promise<RevisionTime> {
-    const nowMs = (this.#reading.wallMs ?? Date.now)();
+    const nowMs = (this.#readContext.wallMs ?? Date.now)();
     if ("revision" in query ? query.revision > (await this.#newestRevision()) : query.timeMs > nowMs) {
-      const { revision, timeMs } = this.#cluster.spans.at(-1)?.last ?? { revision: 0, timeMs: 0 };
+      const { revision, timeMs } = this.#catalogue.spans.at(-1)?.last ?? { revision: 0, timeMs: 0 };
       const newest = await this.#newestRevision();
       return { outcome: "future", revision: newest, timeMs: revision === newest ? timeMs : 0 };
     }
-    const point: KeyPoint = "revision" in query ? { kind: "revision", ...query } : { kind: "time", ...query };
+    const point: RevisionOrTimePoint =
+      "revision" in query ? { kind: "revision", ...query } : { kind: "time", ...query };
     const found =
       point.kind === "time"
-        ? await timeAcrossJumps(this.#reading, this.#cluster, point.timeMs, this.#damaged)
+        ? await timeAcrossJumps(this.#readContext, this.#catalogue, point.timeMs, this.#damaged)
         : null;
     if (found?.kind === "ambiguous")
       return { outcome: "ambiguous", revision: found.first, timeMs: 0, lastCandidate: found.last };
@@ -61,11 +62,11 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
       return complete(resolveRevisionTime(oldest.history(), query, nowMs));
     }
     const replay = await (found === null ? this.#replayNear(point) : this.#restore(found));
-    if (point.kind === "revision") replay.refuseSkipped(point.revision);
+    if (point.kind === "revision") replay.throwIfRevisionSkipped(point.revision);
     const moment = complete(
       resolveRevisionTime(
         replay.history(),
-        found === null ? query : { revision: replay.mark.revision },
+        found === null ? query : { revision: replay.appliedPosition.revision },
         nowMs,
       ),
     );
@@ -76,9 +77,9 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
       this.#spanOf(point) === null
     )
       await this.#restore(point);
-    if (!endsBeforeTime(this.#reading, this.#cluster, point, replay, found?.endMs)) return moment;
+    if (!endsBeforeTime(this.#readContext, this.#catalogue, point, replay, found?.endMs)) return moment;
     this.#warnOnce(
-      `the archive ends at ${archivePositionText(replay.mark)}. It lacks any write that came later`,
+      `the archive ends at ${archivePositionText(replay.appliedPosition)}. It lacks any write that came later`,
     );
     return { ...moment, outcome: "future" };
   }
@@ -93,7 +94,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     const revision = asked ?? (await this.#newestRevision());
     if (asked === null) onRevision?.(revision);
     const replay = await this.#replayAt(revision);
-    await using _ = this.#hold(replay);
+    await using _ = this.#keepOpen(replay);
     let [page, bytes, left] = [[] as StoredKey[], 0, limit];
     for (const version of replay.history().versionsAt(range, revision)) {
       if (version === null) continue;
@@ -123,7 +124,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
         continue;
       }
       const replay = first === 0 ? await this.#replayNear(point) : await this.#replayAt(from);
-      await using _ = this.#hold(replay);
+      await using _ = this.#keepOpen(replay);
       const lastRevision = await this.#extend(replay, from, last);
       if (lastRevision < replay.baseCompactedRevision) return;
       let cursor = "";
@@ -151,26 +152,26 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   }
 
   #intactCatalogue(): HistoryCatalogue {
-    return this.#damaged.size === 0 ? this.#cluster : intactPart(this.#cluster, this.#damaged);
+    return this.#damaged.size === 0 ? this.#catalogue : intactPart(this.#catalogue, this.#damaged);
   }
 
   /** Returns the restorable range of the log that contains the requested revision or time, or null. */
-  #spanOf(point: KeyPoint): RestorableSpan | null {
+  #spanOf(point: RevisionOrTimePoint): RestorableSpan | null {
     const span = spanBefore(this.#intactCatalogue(), point);
-    return span !== null && spanReaches(span, point, this.#cluster) ? span : null;
+    return span !== null && spanReaches(span, point, this.#catalogue) ? span : null;
   }
 
   /** Resolves to the highest revision that any object shows, also one beyond a gap. */
   async #newestRevision(): Promise<Revision> {
-    const marks = this.#cluster.objects.filter((each) => each.kind !== "hash");
+    const marks = this.#catalogue.objects.filter((each) => each.kind !== "hash");
     const named = marks.reduce((most, { revision }) => Math.max(most, revision), 0);
     const last = marks.at(-1);
-    const gap = this.#cluster.gaps.find(({ before }) => before === null);
+    const gap = this.#catalogue.gaps.find(({ before }) => before === null);
     if (gap !== undefined)
       this.#warnOnce(
-        `the end of the archive cannot be read: ${missingText(this.#cluster.clusterId, gap, this.#cluster.branch)}`,
+        `the end of the archive cannot be read: ${missingText(this.#catalogue.clusterId, gap, this.#catalogue.branch)}`,
       );
-    if (last?.revision !== 0 || last.index !== this.#cluster.spans.at(-1)?.last.index) return named;
+    if (last?.revision !== 0 || last.index !== this.#catalogue.spans.at(-1)?.last.index) return named;
     this.#lastRevision ??= (await this.#restore(null)).machine.revision;
     return this.#lastRevision;
   }
@@ -194,13 +195,13 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
    * Resolves to a replay that has reached the requested revision or time. If no restorable range contains that point,
    * it opens the next base snapshot, whose uncompacted history may still cover it.
    */
-  async #replayNear(point: KeyPoint, isExact = false): Promise<ArchiveReplay> {
-    const [span, current] = [this.#spanOf(point), this.#current];
+  async #replayNear(point: RevisionOrTimePoint, isExact = false): Promise<ArchiveReplay> {
+    const [span, current] = [this.#spanOf(point), this.#currentReplay];
     if (span !== null) {
       const isUsable =
         point.kind === "revision" && current !== null && current.base.index <= baseFor(span, point).index;
       const reached = current?.machine.revision ?? 0;
-      if (isUsable && (isExact ? current.hasJustMade(point.revision) : reached >= point.revision))
+      if (isUsable && (isExact ? current.isRevisionOfLastEntry(point.revision) : reached >= point.revision))
         return current;
       if (isUsable && reached < point.revision && current.base === baseFor(span, point)) {
         if (await this.#advance(current, span, point)) return current;
@@ -212,7 +213,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     )?.bases[0];
     if (base === undefined) return this.#restore(point);
     if (current?.base === base) return current;
-    const replay = await ArchiveReplay.open(this.#reading, base, this.#damaged);
+    const replay = await ArchiveReplay.open(this.#readContext, base, this.#damaged);
     if (replay === null) return this.#replayNear(point);
     await this.#setCurrent(replay);
     return replay;
@@ -230,10 +231,10 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     return Math.min(last, replay.machine.revision);
   }
 
-  async #advance(replay: ArchiveReplay, span: RestorableSpan, point: KeyPoint): Promise<boolean> {
+  async #advance(replay: ArchiveReplay, span: RestorableSpan, point: RevisionOrTimePoint): Promise<boolean> {
     const isThere = await replay.advance(span.logs, point, this.#damaged);
     await confirmLegacyLog(
-      { reading: this.#reading, history: this.#cluster, span, damaged: this.#damaged },
+      { reading: this.#readContext, history: this.#catalogue, span, damaged: this.#damaged },
       replay,
     );
     return isThere;
@@ -241,20 +242,20 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
 
   async #restore(point: ArchivePoint | null): Promise<ArchiveReplay> {
     await this.#setCurrent(null);
-    const replay = await replayTo(this.#reading, this.#cluster, point, this.#damaged);
+    const replay = await replayTo(this.#readContext, this.#catalogue, point, this.#damaged);
     await this.#setCurrent(replay);
     return replay;
   }
 
   async #setCurrent(replay: ArchiveReplay | null): Promise<void> {
-    const former = this.#current;
-    this.#current = replay;
+    const former = this.#currentReplay;
+    this.#currentReplay = replay;
     await this.#closeIfUnused(former);
     if (replay === null) return;
     for (const why of this.#damaged.values()) this.#warnOnce(`${why}. Other objects are used instead`);
   }
 
-  #hold(replay: ArchiveReplay): AsyncDisposable {
+  #keepOpen(replay: ArchiveReplay): AsyncDisposable {
     this.#replaysInUse.push(replay);
     return {
       [Symbol.asyncDispose]: () => {
@@ -265,7 +266,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   }
 
   async #closeIfUnused(replay: ArchiveReplay | null): Promise<void> {
-    if (replay !== null && replay !== this.#current && !this.#replaysInUse.includes(replay))
+    if (replay !== null && replay !== this.#currentReplay && !this.#replaysInUse.includes(replay))
       await replay[Symbol.asyncDispose]();
   }
 

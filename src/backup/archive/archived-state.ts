@@ -18,7 +18,7 @@ import {
 import { atFlagValue, coverageText, archivePositionText, missingText, isoTimeText } from "./coverage-text.ts";
 import type { DamagedObjects } from "./log-reading.ts";
 import { ArchiveReplay, type ArchiveReadContext } from "./replay.ts";
-import { confirmBefore, confirmLegacyLog, confirmAcrossGaps } from "./confirmation.ts";
+import { verifyHashBeforePoint, confirmLegacyLog, confirmAcrossGaps } from "./confirmation.ts";
 import { entriesAt } from "./times.ts";
 import { quietUntilMs } from "./quiet-time.ts";
 import { markForksDamaged } from "./forks.ts";
@@ -55,11 +55,11 @@ export async function openArchivedState(
   if (point !== null && endsBeforeTime(reading, cluster, point, replay, entry?.endMs)) {
     await replay[Symbol.asyncDispose]();
     const quietMs = quietUntilMs(cluster, (reading.wallMs ?? Date.now)());
-    const since = quietMs > replay.mark.timeMs ? ` after ${isoTimeText(quietMs)}` : "";
-    const why = `the archive ends at ${archivePositionText(replay.mark)}, and cannot tell whether the cluster wrote more${since}`;
+    const since = quietMs > replay.appliedPosition.timeMs ? ` after ${isoTimeText(quietMs)}` : "";
+    const why = `the archive ends at ${archivePositionText(replay.appliedPosition)}, and cannot tell whether the cluster wrote more${since}`;
     throw new RaftKvError(
       "failedPrecondition",
-      `${pointText(point)} cannot be restored from ${store.location}: ${why}. For its last state, use --at ${replay.mark.revision}`,
+      `${pointText(point)} cannot be restored from ${store.location}: ${why}. For its last state, use --at ${replay.appliedPosition.revision}`,
     );
   }
   for (const parent of point === null && clusterId === null ? histories : [])
@@ -89,7 +89,7 @@ export async function timeAcrossJumps(
     return found.first === 0 ? { kind: "before" } : { kind: "entry", index: found.last, endMs: found.endMs };
   const revisionAfter = async (index: number): Promise<Revision> => {
     await using replay = await replayTo(reading, history, { kind: "entry", index }, damaged);
-    return replay.mark.revision;
+    return replay.appliedPosition.revision;
   };
   return {
     kind: "ambiguous",
@@ -103,10 +103,11 @@ export function endsBeforeTime(
   { wallMs = Date.now }: ArchiveReadContext,
   history: HistoryCatalogue,
   point: ArchivePoint,
-  { mark }: ArchiveReplay,
-  endMs: number = mark.timeMs,
+  { appliedPosition }: ArchiveReplay,
+  endMs: number = appliedPosition.timeMs,
 ): boolean {
-  if (point.kind !== "time" || point.timeMs <= endMs || mark.index < lastKnownIndex(history)) return false;
+  if (point.kind !== "time" || point.timeMs <= endMs || appliedPosition.index < lastKnownIndex(history))
+    return false;
   return point.timeMs > quietUntilMs(history, wallMs());
 }
 
@@ -175,14 +176,16 @@ async function replaySkippingDamage(
     if (replay !== null) {
       const close = (): Promise<void> => replay[Symbol.asyncDispose]();
       const isThere = await closeOnError({ close }, async () => {
-        await confirmBefore(confirming, replay, point);
+        await verifyHashBeforePoint(confirming, replay, point);
         const hasReached = await replay.advance(span.logs, point, damaged);
-        if (point.kind === "revision" && point.cutsEntry === true) replay.refuseSkipped(point.revision);
+        if (point.kind === "revision" && point.cutsEntry === true)
+          replay.throwIfRevisionSkipped(point.revision);
         await confirmLegacyLog(confirming, replay);
         await confirmAcrossGaps(confirming, replay);
         return hasReached;
       });
-      if (isThere || (point.kind === "time" && replay.mark.index === span.last.index)) return replay;
+      if (isThere || (point.kind === "time" && replay.appliedPosition.index === span.last.index))
+        return replay;
       await close();
     }
     if (damaged.size === known) throw refusal();

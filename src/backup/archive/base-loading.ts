@@ -63,34 +63,34 @@ async function* checkpointOf(reader: PrefetchingReader): AsyncGenerator<Uint8Arr
 class PrefetchingReader implements AsyncDisposable {
   readonly #chunks: AsyncIterator<Uint8Array>;
   readonly #onBytes: (bytes: number) => void;
-  #ahead: Promise<IteratorResult<Uint8Array>>;
-  #rest: Uint8Array = new Uint8Array(0);
-  #bytes = 0;
+  #prefetchedChunk: Promise<IteratorResult<Uint8Array>>;
+  #unread: Uint8Array = new Uint8Array(0);
+  #receivedBytes = 0;
 
   constructor(chunks: AsyncIterable<Uint8Array>, onBytes: (bytes: number) => void) {
     this.#chunks = chunks[Symbol.asyncIterator]();
     this.#onBytes = onBytes;
-    this.#ahead = this.#chunks.next();
+    this.#prefetchedChunk = this.#chunks.next();
   }
 
   /** Resolves to a prefix of the buffered bytes, whose length `wanted` chooses. Empty at the end of the stream. */
   async next(wanted: (bytes: Uint8Array) => number): Promise<Uint8Array> {
-    while (this.#rest.length === 0) {
-      const step = await this.#ahead;
-      if (step.done === true) return this.#rest;
-      this.#rest = step.value;
-      this.#ahead = this.#chunks.next();
+    while (this.#unread.length === 0) {
+      const step = await this.#prefetchedChunk;
+      if (step.done === true) return this.#unread;
+      this.#unread = step.value;
+      this.#prefetchedChunk = this.#chunks.next();
       // Yield so that the prefetch can start on another thread. A prefetch error is thrown when its chunk is needed.
-      await Promise.race([this.#ahead.catch(() => {}), setImmediate()]);
-      this.#onBytes((this.#bytes += step.value.length));
+      await Promise.race([this.#prefetchedChunk.catch(() => {}), setImmediate()]);
+      this.#onBytes((this.#receivedBytes += step.value.length));
     }
-    const chunk = this.#rest.subarray(0, wanted(this.#rest));
-    this.#rest = this.#rest.subarray(chunk.length);
+    const chunk = this.#unread.subarray(0, wanted(this.#unread));
+    this.#unread = this.#unread.subarray(chunk.length);
     return chunk;
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.#ahead.catch(() => {});
+    await this.#prefetchedChunk.catch(() => {});
     await this.#chunks.return?.();
   }
 }

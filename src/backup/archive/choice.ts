@@ -11,7 +11,7 @@ import {
 } from "./catalogue.ts";
 import { coverageText, isoTimeText, lastKeyCount } from "./coverage-text.ts";
 import { historyFolder, type OriginName } from "./layout.ts";
-import { hasClockJumps, mayInclude, timesOf } from "./times.ts";
+import { hasClockJumps, mayIncludeTime, timesOf } from "./times.ts";
 import { isImpossibleTime } from "../../engine/kv/history/time-search.ts";
 
 export type ArchivePoint =
@@ -220,17 +220,19 @@ function historiesActiveAt(
   nowMs: number,
 ): readonly HistoryCatalogue[] {
   if (clusters.some((each) => hasClockJumps(each, nowMs))) {
-    const including = clusters.filter((each) => mayInclude(each, timeMs, nowMs));
+    const including = clusters.filter((each) => mayIncludeTime(each, timeMs, nowMs));
     return including.length > 0 ? including : clusters;
   }
   const [latest, ...others] = clusters
     .map((each) => activityAt(each, timeMs))
-    .filter(({ seenMs }) => seenMs > 0)
-    .toSorted((a, b) => b.seenMs - a.seenMs || Number(b.hasWritten) - Number(a.hasWritten));
+    .filter(({ lastActiveAtMs }) => lastActiveAtMs > 0)
+    .toSorted((a, b) => b.lastActiveAtMs - a.lastActiveAtMs || Number(b.hasWritten) - Number(a.hasWritten));
   if (latest === undefined) return [];
   const hasBegun = latest.history.notes.every((note) => note.kind !== "origin" || beganMs(note) <= timeMs);
   if (!latest.hasWritten && !hasBegun) return clusters;
-  const rivals = others.filter(({ goesOn, hasWritten }) => !latest.goesOn || (goesOn && hasWritten));
+  const rivals = others.filter(
+    ({ isActiveLater, hasWritten }) => !latest.isActiveLater || (isActiveLater && hasWritten),
+  );
   return [latest, ...rivals].map(({ history }) => history);
 }
 
@@ -238,10 +240,10 @@ function historiesActiveAt(
 interface HistoryActivity {
   readonly history: HistoryCatalogue;
   /** The history's latest timestamp up to the queried time; 0 if it has none. */
-  readonly seenMs: number;
+  readonly lastActiveAtMs: number;
   /** Whether the log has an entry up to the queried time. Bases do not count: a restore inherits their time from the parent. */
   readonly hasWritten: boolean;
-  readonly goesOn: boolean;
+  readonly isActiveLater: boolean;
 }
 
 function activityAt(history: HistoryCatalogue, timeMs: number): HistoryActivity {
@@ -249,11 +251,11 @@ function activityAt(history: HistoryCatalogue, timeMs: number): HistoryActivity 
   const times = [...timesOf(objects), ...notes.flatMap((each) => (each.kind === "quiet" ? each.timeMs : []))];
   return {
     history,
-    seenMs: times.reduce((most, each) => (each <= timeMs ? Math.max(most, each) : most), 0),
+    lastActiveAtMs: times.reduce((most, each) => (each <= timeMs ? Math.max(most, each) : most), 0),
     hasWritten: objects.some(
       (each) => each.kind === "log" && each.firstTimeMs > 0 && each.firstTimeMs <= timeMs,
     ),
-    goesOn: times.some((each) => each >= timeMs),
+    isActiveLater: times.some((each) => each >= timeMs),
   };
 }
 

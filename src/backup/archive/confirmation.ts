@@ -23,7 +23,7 @@ export interface HashCheckContext {
  * Replays up to the last stored state hash that certainly precedes the restore point. Rejects with RaftKvError
  * "corruption" if the replayed state has another hash.
  */
-export async function confirmBefore(
+export async function verifyHashBeforePoint(
   context: HashCheckContext,
   replay: ArchiveReplay,
   point: ArchivePoint,
@@ -43,7 +43,7 @@ export async function confirmBefore(
  */
 export async function confirmLegacyLog(context: HashCheckContext, replay: ArchiveReplay): Promise<void> {
   const { reading, span, damaged } = context;
-  const [from, to] = [Math.max(replay.confirmedIndex, replay.base.index), replay.mark.index];
+  const [from, to] = [Math.max(replay.confirmedIndex, replay.base.index), replay.appliedPosition.index];
   const isUntraced =
     from < to && span.logs.some((log) => log.trace === undefined && log.index > from && log.firstIndex <= to);
   const hashes = hashesOf(context).filter(({ index }) => index >= to);
@@ -73,7 +73,7 @@ export async function confirmAcrossGaps(
   const witness = { appliedIndex, waypoints: lineage.waypoints };
   const before = history.objects.filter(({ index }) => index < base.index && index <= appliedIndex);
   const other = before.find((each) => checkObjectAncestry(each, witness) === "foreign");
-  if (other !== undefined && replay.mark.index > sharedIndex(history, witness))
+  if (other !== undefined && replay.appliedPosition.index > sharedIndex(history, witness))
     throw new RaftKvError("corruption", `in ${reading.store.location}, ${mixedHistoriesText(other, base)}`);
 }
 
@@ -100,7 +100,7 @@ async function compareFirstIntactHash(
     if (replay.hash() !== hash) {
       throw new RaftKvError(
         "corruption",
-        `the state that ${store.location} gives for ${archivePositionText(replay.mark)} is not the cluster's: its hash differs from ${stored.name}. ` +
+        `the state that ${store.location} gives for ${archivePositionText(replay.appliedPosition)} is not the cluster's: its hash differs from ${stored.name}. ` +
           `The log after the base of ${archivePositionText(replay.base)} may join two histories. Try an earlier --at`,
       );
     }

@@ -8,9 +8,9 @@ import { checksumAfter } from "../../engine/kv/state/lineage.ts";
 export type DamagedObjects = Map<string, string>;
 
 /** Prefetch limits. An agent writes several small objects a second, and a bucket takes tens of milliseconds for each. */
-const AHEAD_OBJECTS = 32;
-const AHEAD_ENTRIES = 16_384;
-const AHEAD_BYTES = 8 * 1024 * 1024;
+const MAX_PREFETCH_OBJECTS = 32;
+const MAX_PREFETCH_ENTRIES = 16_384;
+const MAX_PREFETCH_BYTES = 8 * 1024 * 1024;
 
 /**
  * Yields the entries after `index`, one checked object at a time, as far as intact objects lead without a gap. `logs` are sorted by their
@@ -27,9 +27,9 @@ export async function* archivedEntriesAfter(
   let chain = chainOf(logs, reached, damaged);
   let ahead: { readonly log: LogObject; readonly entries: Promise<readonly Entry[]> }[] = [];
   const canPrefetch = (): boolean =>
-    ahead.length < AHEAD_OBJECTS &&
-    ahead.reduce((sum, { log }) => sum + log.size, 0) < AHEAD_BYTES &&
-    (ahead.at(-1)?.log.index ?? reached) - reached < AHEAD_ENTRIES;
+    ahead.length < MAX_PREFETCH_OBJECTS &&
+    ahead.reduce((sum, { log }) => sum + log.size, 0) < MAX_PREFETCH_BYTES &&
+    (ahead.at(-1)?.log.index ?? reached) - reached < MAX_PREFETCH_ENTRIES;
   for (;;) {
     while (canPrefetch()) {
       const { value: log } = chain.next();

@@ -4,15 +4,15 @@ import type { HistoryCatalogue } from "./catalogue.ts";
 import { lastKnownIndex } from "./choice.ts";
 
 /** Buckets are listed less often than directories, because a listing is billed like an upload. */
-const LIST_BUCKET_MS = 30_000;
-const LIST_DIRECTORY_MS = 3000;
+const BUCKET_LIST_INTERVAL_MS = 30_000;
+const DIRECTORY_LIST_INTERVAL_MS = 3000;
 /** The time allowed for an agent to list the archive, query a member, and upload a marker that says the cluster is idle. */
 const NOTE_UPLOAD_MS = 5000;
 const POLL_MS = 1000;
 
 /** Returns how often an agent lists an archive. While the cluster is idle, the agent stores an idle marker after each listing. */
 export function listingIntervalMs(location: string): number {
-  return location.startsWith("s3://") ? LIST_BUCKET_MS : LIST_DIRECTORY_MS;
+  return location.startsWith("s3://") ? BUCKET_LIST_INTERVAL_MS : DIRECTORY_LIST_INTERVAL_MS;
 }
 
 /** Returns the time until which the cluster is known to have been idle after its last archived entry; 0 if unknown. */

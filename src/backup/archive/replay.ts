@@ -45,7 +45,7 @@ export class ArchiveReplay implements AsyncDisposable {
   readonly baseCompactedRevision: Revision;
   /** The last log index at which the replayed state matched a state hash from the cluster; 0 if there is none. */
   confirmedIndex = 0;
-  readonly #reading: ArchiveReadContext;
+  readonly #readContext: ArchiveReadContext;
   /** The scratch file for the values of replayed entries. */
   readonly #file: ScratchFile;
   readonly #files: AsyncDisposable;
@@ -56,7 +56,7 @@ export class ArchiveReplay implements AsyncDisposable {
   /** The revision before the last entry. */
   #formerRevision: Revision = Infinity;
   /** The revisions before and after the takeover of a standby. */
-  #takeover: readonly [Revision, Revision] = [0, 0];
+  #takeoverRevisions: readonly [Revision, Revision] = [0, 0];
 
   private constructor(
     reading: ArchiveReadContext,
@@ -65,7 +65,7 @@ export class ArchiveReplay implements AsyncDisposable {
     file: ScratchFile,
     files: AsyncDisposable,
   ) {
-    this.#reading = reading;
+    this.#readContext = reading;
     this.base = base;
     this.#file = file;
     this.#files = files;
@@ -104,7 +104,7 @@ export class ArchiveReplay implements AsyncDisposable {
     }
   }
 
-  get mark(): ArchivePosition {
+  get appliedPosition(): ArchivePosition {
     return { index: this.machine.appliedIndex, revision: this.machine.revision, timeMs: this.machine.timeMs };
   }
 
@@ -125,7 +125,7 @@ export class ArchiveReplay implements AsyncDisposable {
     const { machine } = this;
     machine.store.compact(this.#compactedRevision);
     for await (const entries of archivedEntriesAfter(
-      this.#reading.store,
+      this.#readContext.store,
       logs,
       machine.appliedIndex,
       damaged,
@@ -143,13 +143,13 @@ export class ArchiveReplay implements AsyncDisposable {
         if (this.#isAt(point)) return true;
       }
       this.#file.spill(machine.store.segments);
-      report(this.#reading, `applying the log: revision ${machine.revision}`);
+      report(this.#readContext, `applying the log: revision ${machine.revision}`);
     }
     return false;
   }
 
   /** Returns whether `revision` is the current revision, or one of several that the last applied entry created. */
-  hasJustMade(revision: Revision): boolean {
+  isRevisionOfLastEntry(revision: Revision): boolean {
     const present = this.machine.revision;
     return revision === present || (this.#formerRevision < revision && revision < present);
   }
@@ -158,13 +158,13 @@ export class ArchiveReplay implements AsyncDisposable {
    * Throws RaftKvError "failedPrecondition" for a revision that a standby's takeover skipped. The lost source may have
    * used it.
    */
-  refuseSkipped(revision: Revision): void {
-    const [before, after] = this.#takeover;
+  throwIfRevisionSkipped(revision: Revision): void {
+    const [before, after] = this.#takeoverRevisions;
     if (revision <= before || revision >= after) return;
     const why = `a takeover has skipped the revisions between ${before} and ${after}`;
     throw new RaftKvError(
       "failedPrecondition",
-      `${this.#reading.store.location} has no revision ${revision}: ${why}`,
+      `${this.#readContext.store.location} has no revision ${revision}: ${why}`,
     );
   }
 
@@ -199,7 +199,7 @@ export class ArchiveReplay implements AsyncDisposable {
     for (let result = machine.begin(index, command); result === null; result = machine.resume())
       this.#file.spill((machine.nextStore ?? machine.store).segments);
     if (isStandby && !machine.clusterInfo.isStandby)
-      this.#takeover = [this.#formerRevision, machine.revision];
+      this.#takeoverRevisions = [this.#formerRevision, machine.revision];
   }
 
   #apply({ index, term, payload }: Entry, command: Command | null): void {
@@ -213,7 +213,7 @@ export class ArchiveReplay implements AsyncDisposable {
     // Stop at an unsupported cluster version, because this release could misread the entries after it.
     const unsupported =
       command?.kind === "clusterInfo" ? tooOldError(this.machine.clusterInfo.version) : null;
-    if (unsupported !== null) throw unusableFileError(this.#reading.store.location, unsupported.message);
+    if (unsupported !== null) throw unusableFileError(this.#readContext.store.location, unsupported.message);
   }
 }
 

@@ -26,7 +26,7 @@ export function timesForLogName(
 ): { readonly firstTimeMs: number; readonly timeMs: number } {
   const known = times.filter((each) => each > 0);
   const timeMs = knownMs || known.reduce((a, b) => timeAfter(a, b), 0);
-  return { firstTimeMs: stepsBack(known) ? CLOCK_SET_BACK : Math.min(known[0] ?? 0, timeMs), timeMs };
+  return { firstTimeMs: hasBackwardJump(known) ? CLOCK_SET_BACK : Math.min(known[0] ?? 0, timeMs), timeMs };
 }
 
 /** Returns 0 for an entry without a time. */
@@ -45,7 +45,7 @@ export function timesOf(objects: readonly ArchiveObject[]): readonly number[] {
     .flatMap(({ timeMs }) => timeMs || []);
 }
 
-function stepsBack(times: readonly number[]): boolean {
+function hasBackwardJump(times: readonly number[]): boolean {
   let reachedMs = 0;
   return times.some((timeMs) => timeMs > 0 && reachedMs > (reachedMs = timeAfter(reachedMs, timeMs)));
 }
@@ -53,7 +53,9 @@ function stepsBack(times: readonly number[]): boolean {
 /** Returns whether the names of a cluster's objects show a wrong clock. */
 export function hasClockJumps({ objects }: Pick<HistoryCatalogue, "objects">, nowMs: number): boolean {
   const times = timesOf(objects);
-  return stepsBack(times) || times.some((each) => each === CLOCK_SET_BACK || isImpossibleTime(each, nowMs));
+  return (
+    hasBackwardJump(times) || times.some((each) => each === CLOCK_SET_BACK || isImpossibleTime(each, nowMs))
+  );
 }
 
 /** Returns how much time the log after the newest base covers, in either direction. Only a newer base lets that log expire. */
@@ -67,7 +69,7 @@ export function timeSinceBase({ bases, logs }: RestorableSpan): number {
 }
 
 /** Returns false if the names show that a history has begun after a time, or has ended before it. */
-export function mayInclude({ objects }: HistoryCatalogue, timeMs: number, nowMs: number): boolean {
+export function mayIncludeTime({ objects }: HistoryCatalogue, timeMs: number, nowMs: number): boolean {
   const [search, times] = [new TimeSearch(timeMs), timesOf(objects)];
   for (const [at, each] of times.entries()) search.add(at + 1, each);
   const { first, isCertain } = search.result(nowMs);
@@ -85,7 +87,8 @@ export async function entriesAt(
   nowMs: number,
   damaged: DamagedObjects,
 ): Promise<(CandidatePositions & { readonly endMs: number }) | null> {
-  if (!hasClockJumps(cluster, nowMs) && !(await hidesJump(store, cluster, timeMs))) return null;
+  if (!hasClockJumps(cluster, nowMs) && !(await hasClockJumpWithinObject(store, cluster, timeMs)))
+    return null;
   const search = new TimeSearch(timeMs);
   /** For each gap, the last entry before it and the index of the base after it. */
   const gaps: { readonly after: number; readonly base: number }[] = [];
@@ -119,7 +122,7 @@ export async function entriesAt(
 }
 
 /** Reads the log object that covers `timeMs` to detect a backward clock jump, which names of release 0.3 do not show. */
-async function hidesJump(
+async function hasClockJumpWithinObject(
   store: ReadableStore,
   { spans }: HistoryCatalogue,
   timeMs: number,
@@ -131,5 +134,5 @@ async function hidesJump(
   const entries = await Array.fromAsync(
     archivedEntriesAfter(store, [log], log.firstIndex - 1, new Map()),
   ).catch(nullIfExpected);
-  return entries !== null && stepsBack(entries.flat().map(timeOfEntry));
+  return entries !== null && hasBackwardJump(entries.flat().map(timeOfEntry));
 }

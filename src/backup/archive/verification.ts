@@ -45,14 +45,14 @@ const MAX_ATTEMPTS = 3;
 
 class Verifier {
   readonly damaged: DamagedObjects = new Map();
-  readonly #reading: ArchiveReadContext;
-  readonly #cluster: HistoryCatalogue;
+  readonly #readContext: ArchiveReadContext;
+  readonly #catalogue: HistoryCatalogue;
   readonly #logs: readonly LogObject[];
   /** The objects that were read to their end. */
   readonly #checked = new Set<string>();
   readonly #differences: string[] = [];
   readonly #matches: ArchivePosition[] = [];
-  #last: Verification["last"] = null;
+  #lastRestoredState: Verification["last"] = null;
 
   constructor(reading: ArchiveReadContext, cluster: HistoryCatalogue) {
     const { store } = reading;
@@ -61,29 +61,30 @@ class Verifier {
       yield* store.get(name);
       checked.add(name);
     }
-    this.#reading = {
+    this.#readContext = {
       ...reading,
       store: { location: store.location, get, list: (prefix) => store.list(prefix) },
     };
-    this.#cluster = cluster;
+    this.#catalogue = cluster;
     this.#logs = cluster.objects
       .filter((each) => each.kind === "log")
       .toSorted((a, b) => a.firstIndex - b.firstIndex);
   }
 
   async run(): Promise<Verification> {
-    await markForksDamaged(this.#reading.store, this.#cluster, this.damaged);
-    const bases = intactPart(this.#cluster, this.damaged).objects.filter((each) => each.kind === "base");
+    await markForksDamaged(this.#readContext.store, this.#catalogue, this.damaged);
+    const bases = intactPart(this.#catalogue, this.damaged).objects.filter((each) => each.kind === "base");
     let replay: ArchiveReplay | null = null;
     try {
       for (const base of bases) {
         if (replay !== null) await this.#advance(replay, base.index);
-        const next = await ArchiveReplay.open(this.#reading, base, this.damaged);
+        const next = await ArchiveReplay.open(this.#readContext, base, this.damaged);
         if (next === null) continue;
         const former: ArchiveReplay | null = replay;
         replay = next;
         await former?.[Symbol.asyncDispose]();
-        if (this.#last?.index === base.index) this.#compare(this.#last, next.hash(), base.name);
+        if (this.#lastRestoredState?.index === base.index)
+          this.#compare(this.#lastRestoredState, next.hash(), base.name);
       }
       if (replay !== null) await this.#advance(replay, Infinity);
     } finally {
@@ -91,30 +92,30 @@ class Verifier {
     }
     await this.#readTheRest();
     return {
-      intact: intactPart(this.#cluster, this.damaged),
+      intact: intactPart(this.#catalogue, this.damaged),
       problems: [...new Set(this.damaged.values()), ...this.#differences],
       matches: this.#matches.length,
       lastMatch: this.#matches.at(-1) ?? null,
-      last: this.#last,
+      last: this.#lastRestoredState,
     };
   }
 
   /** Replays up to `index`. Compares only the last stored hash on the way, because hashing is slow and a divergence persists. */
   async #advance(replay: ArchiveReplay, index: LogIndex): Promise<void> {
-    const from = replay.mark.index;
-    const span = intactPart(this.#cluster, this.damaged).spans.findLast(({ first }) => first.index <= from);
+    const from = replay.appliedPosition.index;
+    const span = intactPart(this.#catalogue, this.damaged).spans.findLast(({ first }) => first.index <= from);
     const end = Math.min(index, span?.last.index ?? from);
-    const stored = this.#cluster.objects.findLast(
+    const stored = this.#catalogue.objects.findLast(
       (each): each is HashObject => each.kind === "hash" && each.index >= from && each.index <= end,
     );
     const reach = (to: LogIndex): Promise<boolean> =>
       replay.advance(this.#logs, { kind: "entry", index: to }, this.damaged);
     if (stored !== undefined && !this.#checked.has(stored.name) && (await reach(stored.index))) {
-      const hash = await this.#unlessDamaged(stored.name, readHash(this.#reading.store, stored));
-      if (hash !== null) this.#compare({ ...replay.mark, hash: replay.hash() }, hash, stored.name);
+      const hash = await this.#unlessDamaged(stored.name, readHash(this.#readContext.store, stored));
+      if (hash !== null) this.#compare({ ...replay.appliedPosition, hash: replay.hash() }, hash, stored.name);
     }
     await reach(end);
-    this.#last = { ...replay.mark, keys: replay.machine.size, hash: replay.hash() };
+    this.#lastRestoredState = { ...replay.appliedPosition, keys: replay.machine.size, hash: replay.hash() };
   }
 
   #compare(
@@ -124,7 +125,7 @@ class Verifier {
   ): void {
     const mark = { index, revision, timeMs };
     if (hash === expected) return void this.#matches.push(mark);
-    const path = `${this.#reading.store.location}/${name}`;
+    const path = `${this.#readContext.store.location}/${name}`;
     this.#differences.push(
       `the state at ${archivePositionText(mark)} has the hash ${hash}, but ${path} has ${expected}`,
     );
@@ -132,8 +133,8 @@ class Verifier {
 
   /** Checks the objects that the replay did not read, because they are redundant or lie in a gap. */
   async #readTheRest(): Promise<void> {
-    const { store, onProgress } = this.#reading;
-    for (const object of this.#cluster.objects) {
+    const { store, onProgress } = this.#readContext;
+    for (const object of this.#catalogue.objects) {
       if (object.kind === "base" || this.#checked.has(object.name) || this.damaged.has(object.name)) continue;
       onProgress?.(`reading ${object.name}`);
       await this.#unlessDamaged<unknown>(

@@ -13,7 +13,7 @@ import type { ArchiveObject, HistoryCatalogue } from "../archive/catalogue.ts";
  * If this many intervals between consecutive objects exceed the retention period, the cause is taken to be rare writes,
  * not clock jumps.
  */
-const LONG_STEPS = 4;
+const MIN_LONG_INTERVALS = 4;
 
 /** The wall clock, which may be wrong, and a monotonic clock. */
 export interface AgentClocks {
@@ -36,7 +36,7 @@ export class ObjectAges {
    * Maps each fact that the last maintenance run observed, such as an object's existence, to the monotonic time when it
    * was first seen.
    */
-  #since = new Map<string, number>();
+  #firstObservedAtMs = new Map<string, number>();
   /** The offset of the trusted wall-clock time from the monotonic clock. */
   #offsetMs = Infinity;
 
@@ -47,11 +47,11 @@ export class ObjectAges {
 
   /** Returns the age predicates for one maintenance round. */
   beginRound(own: HistoryCatalogue, clusters: readonly HistoryCatalogue[], writtenMs: TimeOf): AgePredicates {
-    const [keepMs, steadyMs, earlier] = [this.#keepMs, this.#clocks.steadyMs(), this.#since];
-    this.#since = new Map();
+    const [keepMs, steadyMs, earlier] = [this.#keepMs, this.#clocks.steadyMs(), this.#firstObservedAtMs];
+    this.#firstObservedAtMs = new Map();
     const heldMs = (fact: string): number => {
       const sinceMs = earlier.get(fact) ?? steadyMs;
-      this.#since.set(fact, sinceMs);
+      this.#firstObservedAtMs.set(fact, sinceMs);
       return steadyMs - sinceMs;
     };
     const offsetMs = this.#clocks.wallMs() - steadyMs;
@@ -112,7 +112,7 @@ function objectsPastRetention(
     if (Math.abs(stepMs) >= keepMs) longSteps += Math.sign(stepMs);
     else [ageMs, longestMs] = [ageMs + stepMs, Math.max(longestMs, stepMs)];
     laterMs = timeMs;
-    return ageMs - longestMs >= keepMs || longSteps >= LONG_STEPS;
+    return ageMs - longestMs >= keepMs || longSteps >= MIN_LONG_INTERVALS;
   });
 }
 

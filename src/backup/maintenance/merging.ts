@@ -16,10 +16,10 @@ import type { ObjectChecks } from "./object-checks.ts";
 import { logContinuesState } from "../archive/log-reading.ts";
 
 /** Only objects below this stored size are merged. */
-const SMALL_BYTES = 2 * 1024 * 1024;
+const MERGE_BELOW_BYTES = 2 * 1024 * 1024;
 /** The size limit of a merged object's entries. It is low because encoding them blocks the agent. */
-const MERGED_BYTES = LOG_OBJECT_BYTES / 2;
-const MIN_OBJECTS = 8;
+const MAX_MERGED_BYTES = LOG_OBJECT_BYTES / 2;
+const MIN_OBJECTS_PER_MERGE = 8;
 const READS_AT_ONCE = 4;
 
 export interface MergeContext {
@@ -34,7 +34,7 @@ export interface MergeContext {
 
 /** Writes the merged objects that are due. Store errors propagate. */
 export async function mergeLogs(merging: MergeContext, cluster: HistoryCatalogue): Promise<void> {
-  for (const run of dueRuns(merging, cluster)) {
+  for (const run of sequencesToMerge(merging, cluster)) {
     let merged = new MergedLog();
     for (let at = 0; at < run.length; at += READS_AT_ONCE) {
       const logs = run.slice(at, at + READS_AT_ONCE);
@@ -59,7 +59,7 @@ class MergedLog {
   #bytes = 0;
 
   canFit(entries: readonly Entry[]): boolean {
-    return entries.reduce((sum, entry) => sum + entryByteLength(entry), this.#bytes) <= MERGED_BYTES;
+    return entries.reduce((sum, entry) => sum + entryByteLength(entry), this.#bytes) <= MAX_MERGED_BYTES;
   }
 
   /**
@@ -100,7 +100,7 @@ class MergedLog {
 }
 
 /** Returns sequences of small objects without a gap. A sequence ends at a base, so that the log before that base can expire. */
-function dueRuns(
+function sequencesToMerge(
   { checks, full }: MergeContext,
   cluster: HistoryCatalogue,
 ): readonly (readonly LogObject[])[] {
@@ -108,7 +108,7 @@ function dueRuns(
   const runs: LogObject[][] = [];
   let open: LogObject[] = [];
   for (const log of minimalCover(logsOf(cluster).filter((each) => !checks.isDamaged(each)))) {
-    const isSmall = log.size < SMALL_BYTES && !full.has(log.name);
+    const isSmall = log.size < MERGE_BELOW_BYTES && !full.has(log.name);
     const previous = open.at(-1);
     const follows =
       previous !== undefined &&
@@ -117,7 +117,7 @@ function dueRuns(
     if (!isSmall || !follows) runs.push((open = []));
     if (isSmall) open.push(log);
   }
-  return runs.map(withoutLargeHead).filter(({ length }) => length >= MIN_OBJECTS);
+  return runs.map(withoutLargeHead).filter(({ length }) => length >= MIN_OBJECTS_PER_MERGE);
 }
 
 /** Drops leading objects that are larger than the rest of the run, so that an entry is not copied again in every round. */

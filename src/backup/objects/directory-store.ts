@@ -27,11 +27,11 @@ const READ_BYTES = 1024 * 1024;
  * A temporary upload file that has not grown for this long is removed, whichever machine wrote it. If its writer is
  * still running, that `put` fails.
  */
-const ABANDONED_MS = 3_600_000;
+const DRAFT_ABANDONED_AFTER_MS = 3_600_000;
 const SWEEP_EVERY_MS = 600_000;
 
 /** Matches a history folder named by a generated cluster id, and the paths inside it. */
-const HISTORY = /^[\da-f-]{32,36}(?:\.\d+)?(?:\/(?:base|log|hash|origin|quiet)\b|$)/;
+const HISTORY_PATH_PATTERN = /^[\da-f-]{32,36}(?:\.\d+)?(?:\/(?:base|log|hash|origin|quiet)\b|$)/;
 
 const CODES: Readonly<Record<string, ErrorCode>> = {
   ENOSPC: "diskFull",
@@ -68,11 +68,11 @@ export class DirectoryStore implements ObjectStore {
 
   /** Records which volume holds the directory, as every other call does. Later calls fail while that volume is unmounted. */
   noteVolume(): Promise<void> {
-    return this.#attempt("open", "", () => this.#mounts.check());
+    return this.#withStoreErrors("open", "", () => this.#mounts.check());
   }
 
   acceptVolume(): void {
-    this.#acceptedVolume = this.#mounts.volume;
+    this.#acceptedVolume = this.#mounts.volumeGeneration;
   }
 
   newHandle(): DirectoryStore {
@@ -90,14 +90,14 @@ export class DirectoryStore implements ObjectStore {
       await this.#onVolume("write", name, () => this.#prepareDrafts());
       draft = await DraftFile.create(this.#fs, join(this.#drafts, draftName));
       const { path: draftPath } = draft;
-      await this.#attempt("write", name, () => makePrivate(draftPath));
+      await this.#withStoreErrors("write", name, () => makePrivate(draftPath));
       for await (const chunk of content instanceof Uint8Array ? [content] : content)
         await draft.append(chunk);
       await draft.finish();
       await this.#onVolume("write", name, () => this.#publish(draftPath, path));
     } catch (error) {
       await draft?.abandon().catch(() => {});
-      await this.#attempt("write", name, () => this.#mounts.check());
+      await this.#withStoreErrors("write", name, () => this.#mounts.check());
       throw error;
     } finally {
       openDrafts.delete(draftName);
@@ -111,10 +111,10 @@ export class DirectoryStore implements ObjectStore {
       cleanup.use(await open(path, "r").catch(nullIfAbsent)),
     );
     if (file === null) throw new MissingObject(this, name);
-    const { size } = await this.#attempt("read", name, () => file.stat());
+    const { size } = await this.#withStoreErrors("read", name, () => file.stat());
     for (let position = 0; position < size;) {
       const chunk = Buffer.allocUnsafe(Math.min(READ_BYTES, size - position));
-      const { bytesRead } = await this.#attempt("read", name, () =>
+      const { bytesRead } = await this.#withStoreErrors("read", name, () =>
         file.read(chunk, 0, chunk.length, position),
       );
       if (bytesRead === 0) return;
@@ -152,7 +152,7 @@ export class DirectoryStore implements ObjectStore {
       const file = await stat(join(this.#root, name)).catch(nullIfAbsent);
       if (
         file === null &&
-        HISTORY.test(name) &&
+        HISTORY_PATH_PATTERN.test(name) &&
         (await readlink(join(this.#root, name)).catch(() => "")) !== ""
       )
         throw new Error(`${name} is a link to a history that is missing`);
@@ -172,7 +172,8 @@ export class DirectoryStore implements ObjectStore {
       const path = join(this.#drafts, name);
       const file = await stat(path).catch(nullIfAbsent);
       if (file === null || openDrafts.has(name)) continue;
-      if (hasDeadWriter(name) || Date.now() - file.mtimeMs > ABANDONED_MS) await rm(path).catch(() => {});
+      if (hasDeadWriter(name) || Date.now() - file.mtimeMs > DRAFT_ABANDONED_AFTER_MS)
+        await rm(path).catch(() => {});
     }
   }
 
@@ -203,16 +204,17 @@ export class DirectoryStore implements ObjectStore {
 
   /** Runs `action` between two mount checks. After an unmount, the empty mount point would look like missing objects. */
   #onVolume<T>(verb: string, name: string, action: () => Promise<T>): Promise<T> {
-    return this.#attempt(verb, name, async () => {
+    return this.#withStoreErrors(verb, name, async () => {
       await this.#mounts.check();
-      if (this.#mounts.volume !== this.#acceptedVolume && name !== "") throw new ReplacedArchive(this);
+      if (this.#mounts.volumeGeneration !== this.#acceptedVolume && name !== "")
+        throw new ReplacedArchive(this);
       const result = await action();
       await this.#mounts.check();
       return result;
     });
   }
 
-  async #attempt<T>(verb: string, name: string, action: () => Promise<T>): Promise<T> {
+  async #withStoreErrors<T>(verb: string, name: string, action: () => Promise<T>): Promise<T> {
     try {
       return await action();
     } catch (cause) {

@@ -46,12 +46,12 @@ export class EnvelopeStore implements ObjectStore {
   readonly isEncrypting: boolean;
   readonly #store: ObjectStore;
   readonly #key: ArchiveKey | null;
-  readonly #smallBytes: number;
+  readonly #maxSyncBlockBytes: number;
   readonly #uploadedSizes = new Map<string, number>();
 
   /** Blocks above `smallBytes` are compressed on other threads. The limit is a parameter because the simulator has no threads. */
   constructor(store: ObjectStore, key: ArchiveKey | null = null, smallBytes: number = SMALL_BLOCK_BYTES) {
-    this.#smallBytes = smallBytes;
+    this.#maxSyncBlockBytes = smallBytes;
     this.location = store.location;
     this.isEncrypting = key !== null;
     this.#store = store;
@@ -59,13 +59,13 @@ export class EnvelopeStore implements ObjectStore {
   }
 
   put(name: string, content: ObjectContent, expectedBytes?: number): Promise<void> {
-    const frames = packEnvelope(name, content, this.#smallBytes);
+    const frames = packEnvelope(name, content, this.#maxSyncBlockBytes);
     const chunks = this.#key === null ? frames : encryptStream(this.#key, frames);
     return this.#store.put(name, this.#recordSize(name, chunks), expectedBytes);
   }
 
   newHandle(): EnvelopeStore {
-    return new EnvelopeStore(this.#store.newHandle?.() ?? this.#store, this.#key, this.#smallBytes);
+    return new EnvelopeStore(this.#store.newHandle?.() ?? this.#store, this.#key, this.#maxSyncBlockBytes);
   }
 
   acceptVolume(): void {
@@ -82,7 +82,7 @@ export class EnvelopeStore implements ObjectStore {
     await using frames = (await isEncrypted(stored))
       ? new ChunkReader(decryptStream(this.#key, stored, path))
       : null;
-    yield* unpackEnvelope(frames ?? stored, name, path, this.#smallBytes);
+    yield* unpackEnvelope(frames ?? stored, name, path, this.#maxSyncBlockBytes);
   }
 
   async hasOtherKeys(name: string): Promise<boolean> {

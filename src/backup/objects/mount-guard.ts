@@ -7,7 +7,7 @@ export type MountTable = (path: string) => Promise<readonly string[]>;
 /** Notices that the volume of a directory was unmounted. Its path then leads to the disk beneath, where it looks merely empty. */
 export class MountGuard {
   /** A generation counter, incremented whenever the path may have come to refer to another directory. */
-  volume = 0;
+  volumeGeneration = 0;
   readonly #directory: string;
   readonly #table: MountTable;
   #mountPoints: readonly string[] = [];
@@ -29,14 +29,14 @@ export class MountGuard {
     const path = await nearestExisting(this.#directory);
     const mounted = await this.#table(path);
     const lost = this.#mountPoints.find((point) => count(mounted, point) < count(this.#mountPoints, point));
-    if (lost !== undefined) this.volume += 1;
+    if (lost !== undefined) this.volumeGeneration += 1;
     if (lost !== undefined) throw new Error(`the volume at ${lost} is no longer mounted: mount it again`);
     const points = mounted.filter((point) => `${path}/`.startsWith(`${point}/`));
     const isOtherDirectory = found !== null && this.#hasExisted;
     const hasChanged =
       isOtherDirectory || (this.#identity !== "" && points.length > this.#mountPoints.length);
     // Do not count the change twice if a concurrent call has already recorded the new directory.
-    if (hasChanged && (found === null || identity !== this.#identity)) this.volume += 1;
+    if (hasChanged && (found === null || identity !== this.#identity)) this.volumeGeneration += 1;
     this.#hasExisted = found !== null;
     if (points.length >= this.#mountPoints.length) this.#mountPoints = points;
     this.#identity = identity;

@@ -8,7 +8,7 @@ import { onlyKeyOf, type KeyRange } from "../../engine/kv/key-range.ts";
 import type { LeaseId } from "../../engine/kv/key-version.ts";
 import { countGarbage } from "../garbage.ts";
 import {
-  USE_ARCHIVE,
+  USE_ARCHIVE_HINT,
   type ChangeBatch,
   type KeysQuery,
   type HistorySource,
@@ -19,12 +19,12 @@ import {
  * The target size of one Range response. Larger pages use more memory in this process. Smaller pages load the server,
  * which counts all remaining keys for each request.
  */
-const PAGE_BYTES = 2 * 1024 * 1024;
+const TARGET_PAGE_BYTES = 2 * 1024 * 1024;
 /**
  * The size limit of a Range response. A request can only limit the number of keys, so a larger response is refused and
  * the request repeated with fewer keys.
  */
-export const MAX_PAGE_BYTES: number = 2 * PAGE_BYTES;
+export const MAX_PAGE_BYTES: number = 2 * TARGET_PAGE_BYTES;
 /** The estimated memory of a key-value pair beyond its bytes. This also exceeds its overhead in a message. */
 const OVERHEAD_BYTES = 256;
 /** The number of keys of the first page, and how many times more the next page may have. */
@@ -35,11 +35,11 @@ export class ClusterHistorySource implements HistorySource {
   readonly kind = "cluster";
   readonly #etcd: Pick<EtcdClient, "call">;
   readonly #history: HistoryCalls;
-  readonly #pager: Pick<EtcdClient, "call">;
+  readonly #sizeLimitedClient: Pick<EtcdClient, "call">;
 
   /** `pager` is the client for Range calls of more than one key. It must refuse responses above MAX_PAGE_BYTES. */
   constructor(etcd: Pick<EtcdClient, "call">, history: HistoryCalls, pager: Pick<EtcdClient, "call"> = etcd) {
-    this.#pager = pager;
+    this.#sizeLimitedClient = pager;
     this.#etcd = etcd;
     this.#history = history;
   }
@@ -80,7 +80,7 @@ export class ClusterHistorySource implements HistorySource {
       };
       let response;
       try {
-        response = await (limit === 1 ? this.#etcd : this.#pager).call("KV/Range", page);
+        response = await (limit === 1 ? this.#etcd : this.#sizeLimitedClient).call("KV/Range", page);
       } catch (error) {
         if (!mayBeTooLarge(error) || limit === 1) throw withCompactionAdvice(error);
         pageKeys = Math.ceil(limit / PAGE_GROWTH_FACTOR);
@@ -97,7 +97,7 @@ export class ClusterHistorySource implements HistorySource {
       start = `${last.key}\0`;
       left -= keys.length;
       const bytes = keys.reduce((sum, key) => sum + bytesOf(key), 0);
-      const fitting = Math.floor((keys.length * PAGE_BYTES) / bytes);
+      const fitting = Math.floor((keys.length * TARGET_PAGE_BYTES) / bytes);
       pageKeys = Math.max(1, Math.min(fitting, pageKeys * PAGE_GROWTH_FACTOR));
       countGarbage(bytes);
     }
@@ -148,7 +148,7 @@ export function mayBeTooLarge(error: unknown): error is RaftKvError {
 
 function withCompactionAdvice(error: unknown): unknown {
   if (!isCompacted(error)) return error;
-  return new RaftKvError("failedPrecondition", `${error.message}. ${USE_ARCHIVE}`, { cause: error });
+  return new RaftKvError("failedPrecondition", `${error.message}. ${USE_ARCHIVE_HINT}`, { cause: error });
 }
 
 function etcdRange(range: KeyRange): { readonly key: Buffer; readonly range_end?: Buffer } {

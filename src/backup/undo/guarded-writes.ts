@@ -7,7 +7,7 @@ import type { StoredKey } from "./history-source.ts";
 import type { UndoStep } from "./undo-step.ts";
 
 /** The size limit of an undo transaction, below the servers' default request limit. A larger value is written alone. */
-const TRANSACTION_BYTES = 1024 * 1024;
+const MAX_TRANSACTION_BYTES = 1024 * 1024;
 
 /** Splits the planned key writes into groups that each fit into one transaction at the default limits. */
 export function transactionsOf(steps: readonly UndoStep[]): readonly (readonly UndoStep[])[] {
@@ -16,7 +16,7 @@ export function transactionsOf(steps: readonly UndoStep[]): readonly (readonly U
   for (const step of steps) {
     const size = 2 * step.key.length + (step.value?.length ?? 0);
     const last = groups.at(-1);
-    if (last !== undefined && last.length < MAX_OPERATIONS && bytes + size <= TRANSACTION_BYTES) {
+    if (last !== undefined && last.length < MAX_OPERATIONS && bytes + size <= MAX_TRANSACTION_BYTES) {
       last.push(step);
       bytes += size;
     } else {

@@ -58,7 +58,7 @@ export interface ResolvedPoint {
   readonly zone: string;
 }
 
-export const USE_ARCHIVE = "--from ARCHIVE reads older revisions from a continuous backup";
+export const USE_ARCHIVE_HINT = "--from ARCHIVE reads older revisions from a continuous backup";
 
 /** Resolves to the newest revision. */
 export async function newestRevision(past: HistorySource): Promise<Revision> {
@@ -69,7 +69,10 @@ export async function newestRevision(past: HistorySource): Promise<Revision> {
  * Resolves to the revision from which to list the changes since `since`, or all changes for null. The outcome is
  * "compacted" if some of those changes may be gone.
  */
-export async function momentBefore(past: HistorySource, since: PastPoint | null): Promise<RevisionTime> {
+export async function revisionBeforePoint(
+  past: HistorySource,
+  since: PastPoint | null,
+): Promise<RevisionTime> {
   if (since?.kind !== "time") return past.moment({ revision: since?.revision ?? 1 });
   const moment = await unambiguousMoment(past, since, since.timeMs - 1);
   if (moment.outcome !== "unknown") return moment;
@@ -121,7 +124,7 @@ export function ambiguousTime(
  * Resolves a user's time or revision to a readable revision. Otherwise rejects with a RaftKvError that names the
  * nearest readable revision.
  */
-export async function findPoint(
+export async function resolvePastPoint(
   past: HistorySource,
   point: PastPoint,
   callerMs?: number,
@@ -150,7 +153,7 @@ export async function findPoint(
     case "compacted":
       throw preconditionError(
         isCluster
-          ? `${asked} is compacted: the oldest that the cluster has is ${nearest}. ${USE_ARCHIVE}`
+          ? `${asked} is compacted: the oldest that the cluster has is ${nearest}. ${USE_ARCHIVE_HINT}`
           : `the archive begins after ${asked}: the oldest that it has is ${nearest}`,
       );
     case "ambiguous":
@@ -158,7 +161,7 @@ export async function findPoint(
       throw preconditionError(
         `the revision of ${asked} is unknown: ` +
           (moment.revision === 0 ? "no revision has a time yet" : `the oldest with a time is ${nearest}`) +
-          `. Give a revision instead${isCluster ? `; ${USE_ARCHIVE}` : ""}`,
+          `. Give a revision instead${isCluster ? `; ${USE_ARCHIVE_HINT}` : ""}`,
       );
     default:
       return unreachable(moment.outcome);

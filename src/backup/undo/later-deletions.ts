@@ -12,21 +12,21 @@ import type { UndoStep } from "./undo-step.ts";
 export class LaterDeletions {
   readonly #keys = new Set<ByteString>();
   /** The revisions that the undo itself wrote. Their deletions are skipped to save memory. */
-  readonly #own: ReadonlySet<Revision>;
+  readonly #undoRevisions: ReadonlySet<Revision>;
   /** A range that covers all keys to recreate; null if there are none, or the cluster's release has no history calls. */
   #range: KeyRange | null = null;
-  #readUntil: Revision;
+  #lastReadRevision: Revision;
 
   constructor(since: Revision, own: ReadonlySet<Revision>) {
-    this.#readUntil = since;
-    this.#own = own;
+    this.#lastReadRevision = since;
+    this.#undoRevisions = own;
   }
 
   /**
    * Adds a key that the undo will recreate to the range that is checked for deletions. Call it for all steps before the
    * first `catchUp`.
    */
-  cover({ key, guard }: UndoStep): void {
+  trackKeyOf({ key, guard }: UndoStep): void {
     if (guard !== 0) return;
     const after = `${key}\0`;
     const { start, end } = this.#range ?? { start: key, end: after };
@@ -42,12 +42,13 @@ export class LaterDeletions {
     if (this.#range === null) return;
     const range = this.#range;
     const lastRevision = await newestRevision(past);
-    let firstRevision = this.#readUntil + 1;
+    let firstRevision = this.#lastReadRevision + 1;
     while (firstRevision <= lastRevision) {
       try {
         for await (const { changes } of past.changes({ range, firstRevision, lastRevision })) {
           for (const { key, revision, isDeletion } of changes)
-            if (isDeletion && revision >= firstRevision && !this.#own.has(revision)) this.#keys.add(key);
+            if (isDeletion && revision >= firstRevision && !this.#undoRevisions.has(revision))
+              this.#keys.add(key);
         }
         break;
       } catch (error) {
@@ -59,6 +60,6 @@ export class LaterDeletions {
         );
       }
     }
-    this.#readUntil = Math.max(this.#readUntil, lastRevision);
+    this.#lastReadRevision = Math.max(this.#lastReadRevision, lastRevision);
   }
 }

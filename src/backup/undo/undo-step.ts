@@ -4,7 +4,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";
 import { firstHead, KeyCursor } from "../key-order.ts";
-import { USE_ARCHIVE, type HistorySource, type StoredKey } from "./history-source.ts";
+import { USE_ARCHIVE_HINT, type HistorySource, type StoredKey } from "./history-source.ts";
 
 export interface UndoStep {
   readonly key: ByteString;
@@ -15,11 +15,11 @@ export interface UndoStep {
   readonly guard: Revision;
 }
 
-const BATCH_STEPS = 4096;
+const MAX_BATCH_KEYS = 4096;
 const BATCH_BYTES = 4 * 1024 * 1024;
 
 /** Returns whether a key already has the value and lease that the undo would write. `present` is null for a missing key. */
-export function isDone({ value, lease }: UndoStep, present: StoredKey | null): boolean {
+export function isStepAlreadyApplied({ value, lease }: UndoStep, present: StoredKey | null): boolean {
   return value === (present?.value ?? null) && lease === (present?.lease ?? NO_LEASE);
 }
 
@@ -41,7 +41,9 @@ export async function* stepsToRevert(
     if (isPartial) onPartial();
     if (changes.some(({ isPreviousCompacted }) => isPreviousCompacted)) {
       const problem =
-        past.kind === "cluster" ? `are compacted. ${USE_ARCHIVE}` : "are older than the archive's beginning";
+        past.kind === "cluster"
+          ? `are compacted. ${USE_ARCHIVE_HINT}`
+          : "are older than the archive's beginning";
       throw new RaftKvError("failedPrecondition", `the values before revision ${revision} ${problem}`);
     }
     // A put of the same value has changed nothing.
@@ -78,12 +80,12 @@ export async function* stepsBetween(
       lease: then?.lease ?? NO_LEASE,
       guard: now?.modRevision ?? 0,
     };
-    if (!isDone(step, now)) {
+    if (!isStepAlreadyApplied(step, now)) {
       steps.push(step);
       bytes += key.length + (step.value?.length ?? 0);
     }
     // Yield regularly even if no key differs, so that the caller can notice an interruption.
-    if ((compared += 1) < BATCH_STEPS && bytes < BATCH_BYTES) continue;
+    if ((compared += 1) < MAX_BATCH_KEYS && bytes < BATCH_BYTES) continue;
     yield steps;
     [steps, bytes, compared] = [[], 0, 0];
   }

@@ -19,7 +19,7 @@ import { mayBeTooLarge } from "./cluster-history-source.ts";
 import { halvesOf, mapCurrentKeys, transactionsOf, writeGuarded } from "./guarded-writes.ts";
 import { LaterDeletions } from "./later-deletions.ts";
 import { newestRevision, type HistorySource, type StoredKey } from "./history-source.ts";
-import { isDone, stepsToRevert, stepsBetween, type UndoStep } from "./undo-step.ts";
+import { isStepAlreadyApplied, stepsToRevert, stepsBetween, type UndoStep } from "./undo-step.ts";
 import { UndoTally, type KeyOutcome } from "./undo-tally.ts";
 
 export interface UndoGoal {
@@ -76,14 +76,14 @@ export class UndoOperation {
     const { cluster, source } = context;
     const since = kind === "to" ? await newestRevision(cluster) : revision;
     const undo = new UndoOperation(context, since);
-    await undo.#record(
+    await undo.#storePlan(
       kind === "to"
         ? stepsBetween(cluster.keys({ range, revision: since }), source.keys({ range, revision }))
         : stepsToRevert(source, range, revision, () => (undo.isPartial = true)),
     );
     if (source !== cluster && kind === "revision") await undo.#deletions.catchUp(source);
     await undo.#deletions.catchUp(cluster);
-    await undo.#inRounds(async (round) => {
+    await undo.#forEachTransactionGroup(async (round) => {
       // With --to, the plan was just computed from the current keys, so the keys need not be read again.
       const fates = await Promise.all(round.map((steps) => undo.#outcomesOf(steps, kind === "revision")));
       for (const [step, fate] of fates.flat()) undo.planned.add(step, fate);
@@ -96,7 +96,7 @@ export class UndoOperation {
   async apply(): Promise<void> {
     const { cluster, onProgress } = this.#context;
     this.revisionBefore = await this.#withRetries(() => newestRevision(cluster));
-    await this.#inRounds(async (round) => {
+    await this.#forEachTransactionGroup(async (round) => {
       await this.#withRetries(() => this.#deletions.catchUp(cluster));
       const results = await Promise.allSettled(round.map((steps) => this.#write(steps)));
       const failure = results.find((result) => result.status === "rejected");
@@ -105,18 +105,20 @@ export class UndoOperation {
     });
   }
 
-  async #record(batches: AsyncIterable<readonly UndoStep[]>): Promise<void> {
+  async #storePlan(batches: AsyncIterable<readonly UndoStep[]>): Promise<void> {
     let count = 0;
     for await (const steps of batches) {
       this.#checkSignal();
-      for (const step of steps) this.#deletions.cover(step);
+      for (const step of steps) this.#deletions.trackKeyOf(step);
       await this.#context.file.append(steps);
       this.#context.onProgress("reading", (count += steps.length));
     }
   }
 
   /** Calls `handle` with a few transactions of the plan at a time. */
-  async #inRounds(handle: (round: readonly (readonly UndoStep[])[]) => Promise<void>): Promise<void> {
+  async #forEachTransactionGroup(
+    handle: (round: readonly (readonly UndoStep[])[]) => Promise<void>,
+  ): Promise<void> {
     let waiting: readonly (readonly UndoStep[])[] = [];
     const next = async (): Promise<void> => {
       this.#checkSignal();
@@ -141,17 +143,17 @@ export class UndoOperation {
     for (let mustRead = isStale; ; mustRead = true) {
       const fates = await this.#withRetries(() => this.#outcomesOf(steps, mustRead));
       for (const [step, fate] of fates) {
-        if (fate === writeOf(step)) continue;
-        this.applied.add(step, fate === "unchanged" && isDoubtful ? writeOf(step) : fate);
+        if (fate === writeKindOf(step)) continue;
+        this.applied.add(step, fate === "unchanged" && isDoubtful ? writeKindOf(step) : fate);
       }
-      steps = fates.filter(([step, fate]) => fate === writeOf(step)).map(([step]) => step);
+      steps = fates.filter(([step, fate]) => fate === writeKindOf(step)).map(([step]) => step);
       const [first, second] = steps;
       if (first === undefined) return;
       try {
         const revision = await writeGuarded(etcd, steps);
         if (revision === null) continue;
         this.revisions.add(revision);
-        for (const step of steps) this.applied.add(step, writeOf(step));
+        for (const step of steps) this.applied.add(step, writeKindOf(step));
         return;
       } catch (error) {
         if (!(error instanceof RaftKvError)) throw error;
@@ -185,24 +187,28 @@ export class UndoOperation {
   ): Promise<readonly (readonly [UndoStep, KeyOutcome])[]> {
     const isDeleted = ({ key, guard }: UndoStep): boolean => guard === 0 && this.#deletions.has(key);
     const judge = (step: UndoStep, present: StoredKey | null): KeyOutcome => {
-      if (isDone(step, present)) return "unchanged";
-      return (present?.modRevision ?? 0) !== step.guard || isDeleted(step) ? "changedAgain" : writeOf(step);
+      if (isStepAlreadyApplied(step, present)) return "unchanged";
+      return (present?.modRevision ?? 0) !== step.guard || isDeleted(step)
+        ? "changedAgain"
+        : writeKindOf(step);
     };
     const fates =
       mustRead || steps.some(isDeleted)
         ? await mapCurrentKeys(this.#context.etcd, steps, judge)
-        : steps.map(writeOf);
+        : steps.map(writeKindOf);
     const leases = new Set(steps.filter((_, at) => fates[at] === "put").map(({ lease }) => lease));
     leases.delete(NO_LEASE);
     const ended = new Set<LeaseId>();
-    await Promise.all([...leases].map(async (lease) => (await this.#isAlive(lease)) || ended.add(lease)));
+    await Promise.all(
+      [...leases].map(async (lease) => (await this.#isLeaseAlive(lease)) || ended.add(lease)),
+    );
     return steps.map((step, at) => {
-      const fate = fates[at] ?? writeOf(step);
+      const fate = fates[at] ?? writeKindOf(step);
       return [step, fate === "put" && ended.has(step.lease) ? "leaseEnded" : fate];
     });
   }
 
-  #isAlive(lease: LeaseId): Promise<boolean> {
+  #isLeaseAlive(lease: LeaseId): Promise<boolean> {
     const known = this.#leases.get(lease);
     if (known !== undefined) return known;
     if (this.#leases.size >= MAX_KNOWN_LEASES) this.#leases.clear();
@@ -234,6 +240,6 @@ export class UndoOperation {
   }
 }
 
-function writeOf({ value }: UndoStep): "put" | "delete" {
+function writeKindOf({ value }: UndoStep): "put" | "delete" {
   return value === null ? "delete" : "put";
 }

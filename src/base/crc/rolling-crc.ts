@@ -2,7 +2,7 @@ import { crc32 } from "node:zlib";
 import { combineCrc32 } from "./crc-combine.ts";
 
 const CRC_OF_ZERO = crc32(Uint8Array.of(0));
-const BYTE_STEPS = Int32Array.from({ length: 256 }, (_, byte) => crc32(Uint8Array.of(byte)) ^ CRC_OF_ZERO);
+const CRC_TABLE = Int32Array.from({ length: 256 }, (_, byte) => crc32(Uint8Array.of(byte)) ^ CRC_OF_ZERO);
 
 /** The CRC-32 of a window that moves over a sequence byte by byte. */
 export class RollingCrc32 {
@@ -12,7 +12,7 @@ export class RollingCrc32 {
 
   constructor(firstWindow: Uint8Array) {
     this.#checksum = crc32(firstWindow) | 0;
-    this.#leavingTerms = BYTE_STEPS.map((step) => combineCrc32(step ^ CRC_OF_ZERO, 0, firstWindow.length));
+    this.#leavingTerms = CRC_TABLE.map((step) => combineCrc32(step ^ CRC_OF_ZERO, 0, firstWindow.length));
   }
 
   get checksum(): number {
@@ -20,7 +20,7 @@ export class RollingCrc32 {
   }
 
   roll(leaving: number, entering: number): void {
-    const step = BYTE_STEPS[(this.#checksum ^ entering) & 0xff] as number;
+    const step = CRC_TABLE[(this.#checksum ^ entering) & 0xff] as number;
     const extended = (this.#checksum >>> 8) ^ step ^ CRC_OF_ZERO;
     this.#checksum = extended ^ (this.#leavingTerms[leaving] as number);
   }

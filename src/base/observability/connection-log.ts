@@ -1,6 +1,6 @@
 import type { LoggedEvent, Logger } from "./logger.ts";
 
-const INTERVAL_MS = 1000;
+const MIN_LOG_INTERVAL_MS = 1000;
 
 /** Returns a function that logs `message` at most once a second: any program on the network can cause such lines. */
 export function connectionLog(
@@ -12,7 +12,7 @@ export function connectionLog(
   return (address, reason) => {
     const nowMs = performance.now();
     if (nowMs < nextAtMs) return;
-    nextAtMs = nowMs + INTERVAL_MS;
+    nextAtMs = nowMs + MIN_LOG_INTERVAL_MS;
     log.warn(message, { address, reason }, event);
   };
 }

@@ -23,7 +23,7 @@ export class LogOutput {
   readonly #onResumed: (droppedLines: number) => void;
   readonly #queuedLines: Uint8Array[] = [];
   #queuedBytes = 0;
-  #reportedLines = 0;
+  #reportedDroppedLines = 0;
   #isRetrying = false;
 
   /** `onResumed` is called when the output works again after lines were dropped. */
@@ -83,8 +83,8 @@ export class LogOutput {
   }
 
   #reportDropped(): void {
-    const count = this.droppedLines - this.#reportedLines;
-    this.#reportedLines = this.droppedLines;
+    const count = this.droppedLines - this.#reportedDroppedLines;
+    this.#reportedDroppedLines = this.droppedLines;
     if (count > 0) this.#onResumed(count);
   }
 

@@ -20,7 +20,7 @@ export type Sample<Value = number | Histogram> = readonly [Labels, Value];
 type Values<Value> = Value | readonly Sample<Value>[];
 
 /** The default bucket bounds in seconds, doubling from 0.1 ms to 6.6 s. */
-const BOUNDS = Array.from({ length: 17 }, (_, exponent) => 2 ** exponent / 10_000);
+const DEFAULT_BUCKET_SECONDS = Array.from({ length: 17 }, (_, exponent) => 2 ** exponent / 10_000);
 
 /** A latency histogram for hot paths. An observation takes 0.02 µs, against 0.55 µs with the Prometheus library. */
 export class Histogram {
@@ -30,7 +30,7 @@ export class Histogram {
   #sum = 0;
 
   /** `bounds` are in seconds. */
-  constructor(bounds: readonly number[] = BOUNDS) {
+  constructor(bounds: readonly number[] = DEFAULT_BUCKET_SECONDS) {
     this.#bounds = bounds;
     this.#counts = new Float64Array(bounds.length + 1);
   }
@@ -177,11 +177,11 @@ export function processMetrics(): readonly Metric[] {
     gauge("process_resident_memory_bytes", "Memory of the process.", residentBytes()),
     gauge("raftkv_memory_bytes", "Memory of the process, without mapped files.", anonymousBytes()),
     gauge("process_start_time_seconds", "When the process started, since the epoch.", startSeconds),
-    ...openFiles(),
+    ...openFileMetrics(),
   ];
 }
 
-function openFiles(): readonly Metric[] {
+function openFileMetrics(): readonly Metric[] {
   try {
     const count = readdirSync("/proc/self/fd").length;
     const limit = Number(

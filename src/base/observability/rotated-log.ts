@@ -36,7 +36,7 @@ export class RotatedLog {
   readonly #path: string;
   readonly #rotation: Rotation;
   #descriptor: number;
-  #bytes: number;
+  #fileBytes: number;
   #rotatedAtMs = 0;
 
   /** Throws if the file cannot be opened. */
@@ -44,19 +44,20 @@ export class RotatedLog {
     this.#path = path;
     this.#rotation = rotation;
     this.#descriptor = this.#open(0o600);
-    this.#bytes = fstatSync(this.#descriptor).size;
+    this.#fileBytes = fstatSync(this.#descriptor).size;
     this.#scheduleCleanup();
   }
 
   /** Appends a line. Never throws, because there is nowhere to log a logging failure. */
   write(line: string): void {
     try {
-      if (this.#bytes > 0 && this.#bytes + Buffer.byteLength(line) > this.#rotation.maxBytes) this.#rotate();
+      if (this.#fileBytes > 0 && this.#fileBytes + Buffer.byteLength(line) > this.#rotation.maxBytes)
+        this.#rotate();
     } catch {
       // Rotation failed. Keep writing to the current file, and retry with the next line.
     }
     try {
-      this.#bytes += writeSync(this.#descriptor, line);
+      this.#fileBytes += writeSync(this.#descriptor, line);
     } catch {
       // The line is lost.
     }
@@ -81,7 +82,7 @@ export class RotatedLog {
     }
     const full = this.#descriptor;
     this.#descriptor = this.#open(fstatSync(full).mode & 0o777);
-    this.#bytes = 0;
+    this.#fileBytes = 0;
     closeSync(full);
     this.#scheduleCleanup();
   }
@@ -96,7 +97,7 @@ export class RotatedLog {
     const directory = dirname(this.#path);
     const files = new Set(await readdir(directory));
     const backups = [...new Set(Array.from(files, (file) => file.replace(/\.gz$/, "")))]
-      .map((file) => ({ file, timeMs: this.#timeOf(file) }))
+      .map((file) => ({ file, timeMs: this.#rotationTimeOf(file) }))
       .filter(({ timeMs }) => !Number.isNaN(timeMs))
       .toSorted((a, b) => b.timeMs - a.timeMs);
     const kept = backups.slice(0, maxBackups).filter(({ timeMs }) => Date.now() - timeMs <= maxAgeMs);
@@ -113,7 +114,7 @@ export class RotatedLog {
   }
 
   /** Returns when a file was rotated; NaN if it is not one of this log. */
-  #timeOf(file: string): number {
+  #rotationTimeOf(file: string): number {
     const { name, ext } = parse(this.#path);
     const stamp = file.slice(name.length + 1, file.length - ext.length);
     if (file !== `${name}-${stamp}${ext}` || !TIMESTAMP_PATTERN.test(stamp)) return NaN;

@@ -14,7 +14,7 @@ export class SlowLog {
   readonly #log: Pick<Logger, "warn">;
   readonly #message: string;
   readonly #schedule: ScheduleTimer;
-  #count = 0;
+  #eventsInPeriod = 0;
   #slowest: { readonly tookMs: number; readonly fields: LogFields } | null = null;
 
   constructor(log: Pick<Logger, "warn">, message: string, later: ScheduleTimer = unrefTimer) {
@@ -25,21 +25,21 @@ export class SlowLog {
 
   /** Records a slow event. `describe` builds its log fields, and is called only if the event may be logged. */
   add(tookMs: number, describe: () => LogFields): void {
-    this.#count += 1;
-    if (this.#count === 1) this.#schedule(() => this.#endPeriod(), PERIOD_MS);
-    if (this.#count <= LINES_PER_PERIOD) this.#log.warn(this.#message, describe());
+    this.#eventsInPeriod += 1;
+    if (this.#eventsInPeriod === 1) this.#schedule(() => this.#endPeriod(), PERIOD_MS);
+    if (this.#eventsInPeriod <= LINES_PER_PERIOD) this.#log.warn(this.#message, describe());
     else if (tookMs > (this.#slowest?.tookMs ?? -1)) this.#slowest = { tookMs, fields: describe() };
   }
 
   #endPeriod(): void {
     if (this.#slowest !== null) {
       this.#log.warn(`${this.#message}: more were not logged, and this is the slowest of them`, {
-        notLogged: this.#count - LINES_PER_PERIOD,
+        notLogged: this.#eventsInPeriod - LINES_PER_PERIOD,
         withinSeconds: PERIOD_MS / 1000,
         ...this.#slowest.fields,
       });
     }
-    this.#count = 0;
+    this.#eventsInPeriod = 0;
     this.#slowest = null;
   }
 }

@@ -3,9 +3,9 @@ import type { ByteRange } from "../byte-string.ts";
 import { MessageWriter } from "./message-writer.ts";
 
 /** Shorter fields are copied, because that is cheaper than keeping a reference to them. */
-const MIN_LINKED_BYTES = 1024;
+const MIN_REFERENCED_FIELD_BYTES = 1024;
 
-interface Link {
+interface ReferencedField {
   readonly range: ByteRange;
   /** How many bytes of the writer's own buffer follow this range in the message. */
   readonly followingBytes: number;
@@ -14,11 +14,11 @@ interface Link {
 /** A MessageWriter that references long fields instead of copying them. Callers must not use `buffer`, `start` or `cutTo`. */
 export class ChainWriter extends MessageWriter {
   /** The referenced fields, in reverse message order. */
-  #links: Link[] = [];
-  #linkedBytes = 0;
+  #referencedFields: ReferencedField[] = [];
+  #referencedBytes = 0;
 
   override get byteLength(): number {
-    return this.#ownBytes + this.#linkedBytes;
+    return this.#ownBytes + this.#referencedBytes;
   }
 
   /** The bytes in the writer's own buffer. Avoids `super.byteLength`, which compiles to a runtime call. */
@@ -28,23 +28,23 @@ export class ChainWriter extends MessageWriter {
 
   override clear(): void {
     super.clear();
-    if (this.#linkedBytes > 0) [this.#links, this.#linkedBytes] = [[], 0];
+    if (this.#referencedBytes > 0) [this.#referencedFields, this.#referencedBytes] = [[], 0];
   }
 
   override bytes(value: Uint8Array): void {
-    if (value.length < MIN_LINKED_BYTES || !Buffer.isBuffer(value)) super.bytes(value);
+    if (value.length < MIN_REFERENCED_FIELD_BYTES || !Buffer.isBuffer(value)) super.bytes(value);
     else this.range({ bytes: value, start: 0, length: value.length });
   }
 
   override range(range: ByteRange): void {
-    if (range.length < MIN_LINKED_BYTES) return super.range(range);
-    this.#links.push({ range, followingBytes: this.#ownBytes });
-    this.#linkedBytes += range.length;
+    if (range.length < MIN_REFERENCED_FIELD_BYTES) return super.range(range);
+    this.#referencedFields.push({ range, followingBytes: this.#ownBytes });
+    this.#referencedBytes += range.length;
   }
 
   /** Returns a copy of the message. If long fields were referenced, clears the writer so that their buffers can be freed. */
   override toBuffer(freeBytes: number): Buffer {
-    if (this.#linkedBytes === 0) return super.toBuffer(freeBytes);
+    if (this.#referencedBytes === 0) return super.toBuffer(freeBytes);
     const chain = this.#chainWith(this.buffer, this.start);
     const copy = Buffer.allocUnsafe(freeBytes + chain.length);
     chain.copy(copy, freeBytes, 0, chain.length);
@@ -54,14 +54,14 @@ export class ChainWriter extends MessageWriter {
   /** Returns the message without copying its long fields. */
   toChain(): Buffer | ByteChain {
     const own = super.toBuffer(0);
-    return this.#linkedBytes === 0 ? own : this.#chainWith(own, 0);
+    return this.#referencedBytes === 0 ? own : this.#chainWith(own, 0);
   }
 
   /** Interleaves the referenced fields with the writer's own content, which is `bytes` from offset `first` on. */
   #chainWith(bytes: Buffer, first: number): ByteChain {
     const ranges: ByteRange[] = [];
     let start = first;
-    for (const { range, followingBytes } of this.#links.toReversed()) {
+    for (const { range, followingBytes } of this.#referencedFields.toReversed()) {
       const end = bytes.length - followingBytes;
       ranges.push({ bytes, start, length: end - start }, range);
       start = end;

@@ -63,13 +63,13 @@ export class MessageCursor {
   integer(): number {
     const { at } = this;
     const first = at < this.end ? (this.bytes[at] as number) : 0x80;
-    if (first >= 0x80) return this.#longInteger();
+    if (first >= 0x80) return this.#readMultiByteVarint();
     this.at = at + 1;
     return first;
   }
 
   /** Reads a multi-byte varint. Kept separate so that only the one-byte fast path is inlined into callers. */
-  #longInteger(): number {
+  #readMultiByteVarint(): number {
     const { bytes, end } = this;
     let value = 0;
     for (let at = this.at, shift = 0; shift < 28 && at < end; shift += 7) {
@@ -88,13 +88,13 @@ export class MessageCursor {
     // Track the complement too: a negative number read as unsigned is too large for a double to hold exactly.
     let complement = 0;
     for (let scale = 1; scale < 2 ** 63; scale *= 0x80) {
-      const byte = this.#byte();
+      const byte = this.#readByte();
       const group = byte & 0x7f;
       value += group * scale;
       if (byte < 0x80) return Math.min(value, MAX_INTEGER);
       complement += (0x7f - group) * scale;
     }
-    const sign = this.#byte();
+    const sign = this.#readByte();
     if (sign > 1) throw malformed("an integer has more than 64 bits");
     return sign === 0 ? Math.min(value, MAX_INTEGER) : -complement - 1;
   }
@@ -124,7 +124,7 @@ export class MessageCursor {
     let low = 0;
     let high = 0;
     for (let shift = 0; shift < 70; shift += 7) {
-      const byte = this.#byte();
+      const byte = this.#readByte();
       const group = byte & 0x7f;
       if (shift < 32) low |= group << shift;
       if (shift >= 28) high |= shift === 28 ? group >>> 4 : group << (shift - 32);
@@ -179,7 +179,7 @@ export class MessageCursor {
     return start;
   }
 
-  #byte(): number {
+  #readByte(): number {
     if (this.at >= this.end) throw malformed("it ends within a field");
     return this.bytes[this.at++] ?? 0;
   }

@@ -76,18 +76,18 @@ export class MessageWriter {
   /** Writes an integer in groups of 7 bits, the lowest first. A negative one has 64 bits in two's complement. */
   integer(value: number): void {
     if (value >= 0 && value < 0x80 && this.#start > 0) this.#bytes[--this.#start] = value;
-    else if (value >= 0 && value < 2 ** 31) this.#longInteger(value | 0);
-    else this.#hugeInteger(value);
+    else if (value >= 0 && value < 2 ** 31) this.#writeVarint32(value | 0);
+    else this.#writeVarint64(value);
   }
 
-  #longInteger(value: number): void {
+  #writeVarint32(value: number): void {
     let at = this.reserve(((38 - Math.clz32(value | 1)) / 7) | 0);
     let rest = value;
     for (; rest >= 0x80; rest >>= 7) this.#bytes[at++] = rest | 0x80;
     this.#bytes[at] = rest;
   }
 
-  #hugeInteger(value: number): void {
+  #writeVarint64(value: number): void {
     let groups = 1;
     if (value < 0) groups = 10;
     else for (let rest = value; rest >= 0x80; rest = Math.floor(rest / 0x80)) groups += 1;

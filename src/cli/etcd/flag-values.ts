@@ -65,7 +65,7 @@ function parseNamedUrl(text: string): NamedUrl | null {
 }
 
 /** Expands an --initial-cluster pattern with `ordinal` in place of {n}. Returns null if the resulting URL is invalid. */
-export function memberAt(pattern: string, ordinal: number): NamedUrl | null {
+export function expandMemberPattern(pattern: string, ordinal: number): NamedUrl | null {
   const url = parseNamedUrl(pattern.replaceAll("{n}", String(ordinal)));
   return url && { ...url, pattern };
 }
@@ -77,7 +77,7 @@ export const namedUrls: ValueReader<List<NamedUrl>> = {
   read(text) {
     if (!text.includes("{n}")) return listOf("", parseNamedUrl).read(text);
     if (!/^[^=,]*\{n\}[^=,]*=[^,]*\{n\}[^,]*$/.test(text)) return null;
-    const [first, second, third] = [0, 1, 2].map((ordinal) => memberAt(text.trim(), ordinal));
+    const [first, second, third] = [0, 1, 2].map((ordinal) => expandMemberPattern(text.trim(), ordinal));
     return first && second && third ? [first, second, third] : null;
   },
 };
@@ -127,7 +127,7 @@ export const quotaBytes: ValueReader<number> = {
   },
 };
 
-const OTHER_LEVELS: ReadonlyMap<string, LogLevel> = new Map([
+const LOG_LEVEL_ALIASES: ReadonlyMap<string, LogLevel> = new Map([
   ["warning", "warn"],
   ["dpanic", "error"],
   ["panic", "error"],
@@ -136,7 +136,7 @@ const OTHER_LEVELS: ReadonlyMap<string, LogLevel> = new Map([
 
 export const logLevel: ValueReader<LogLevel> = caseInsensitive({
   expected: `one of ${LOG_LEVELS.join(", ")}, panic, fatal`,
-  read: (text) => oneOf(LOG_LEVELS).read(text) ?? OTHER_LEVELS.get(text) ?? null,
+  read: (text) => oneOf(LOG_LEVELS).read(text) ?? LOG_LEVEL_ALIASES.get(text) ?? null,
 });
 
 export const tlsVersion: ValueReader<"TLS1.2" | "TLS1.3"> = oneOf(["TLS1.2", "TLS1.3"]);

@@ -26,7 +26,7 @@ export type EnvVariables = Readonly<Record<string, string | undefined>>;
 
 const PARAMETERS: Parameters = SUPPORTED_FLAGS;
 
-const GATES = "feature-gates";
+const FEATURE_GATES_FLAG = "feature-gates";
 
 const SWITCHES: ReadonlySet<string> = new Set([
   ...Object.keys(PARAMETERS).filter((name) => PARAMETERS[name]?.placeholder === null),
@@ -43,11 +43,11 @@ const KNOWN_FLAGS: ReadonlySet<string> = new Set([
   ...Object.keys(PARAMETERS),
   ...IGNORE_REASONS.keys(),
   ...REFUSED_FLAGS.flatMap(({ options = [] }) => options),
-  GATES,
+  FEATURE_GATES_FLAG,
 ]);
 
 /** ETCD_* variables that are not flags. Container images set ETCD_VERSION to a number. */
-const OTHER_VARIABLES: ReadonlySet<string> = new Set([
+const NON_FLAG_VARIABLES: ReadonlySet<string> = new Set([
   "ETCD_VERSION",
   "ETCD_ROOT_PASSWORD",
   "ETCD_CLUSTER_SECRET",
@@ -139,35 +139,35 @@ function dropUnusable(given: Map<string, Setting>): readonly (readonly [name: st
 function byName(settings: Iterable<Setting>): Map<string, Setting> {
   const all = new Map<string, Setting>();
   for (const setting of settings) {
-    const name = currentName(setting.name);
+    const name = withoutExperimentalPrefix(setting.name);
     // Repeated --feature-gates accumulate instead of overriding each other.
-    const earlier = name === GATES ? `${all.get(name)?.text ?? ""},` : "";
+    const earlier = name === FEATURE_GATES_FLAG ? `${all.get(name)?.text ?? ""},` : "";
     all.set(name, { ...setting, name, text: earlier + setting.text });
   }
   return all;
 }
 
-function currentName(name: string): string {
+function withoutExperimentalPrefix(name: string): string {
   return name.replace(/^experimental-/, "");
 }
 
 /** Returns the flag name for an ETCD_* environment variable; null if there is no such flag. */
 function flagOf(variable: string): string | null {
-  if (!/^ETCD_[A-Z\d_]+$/.test(variable) || OTHER_VARIABLES.has(variable)) return null;
+  if (!/^ETCD_[A-Z\d_]+$/.test(variable) || NON_FLAG_VARIABLES.has(variable)) return null;
   const name = variable.slice("ETCD_".length).toLowerCase().replaceAll("_", "-");
-  return KNOWN_FLAGS.has(currentName(name)) ? name : null;
+  return KNOWN_FLAGS.has(withoutExperimentalPrefix(name)) ? name : null;
 }
 
 /** Returns whether an ETCD_* variable matches no flag. That is not an error: other programs set ETCD_IMAGE, for example. */
 function isUnknownVariable(variable: string): boolean {
-  return variable.startsWith("ETCD_") && !OTHER_VARIABLES.has(variable) && flagOf(variable) === null;
+  return variable.startsWith("ETCD_") && !NON_FLAG_VARIABLES.has(variable) && flagOf(variable) === null;
 }
 
 function* fromEnvironment(environment: EnvVariables): Generator<Setting> {
   for (const [variable, text = ""] of Object.entries(environment)) {
     const name = flagOf(variable);
-    if (name === null || isUnsetVariable(currentName(name), text)) continue;
-    yield { name, text, source: variable, isTolerated: isToleratedVariable(currentName(name)) };
+    if (name === null || isUnsetVariable(withoutExperimentalPrefix(name), text)) continue;
+    yield { name, text, source: variable, isTolerated: isToleratedVariable(withoutExperimentalPrefix(name)) };
   }
 }
 
@@ -180,15 +180,16 @@ function* fromArguments(args: readonly string[]): Generator<Setting> {
     if (word === undefined) return;
     const [, name, value] = /^--?([^=-][^=]*)(?:=(.*))?$/s.exec(arg) ?? [];
     if (name === undefined) throw new UsageError(`unexpected argument ${JSON.stringify(word)}`);
-    const isTolerated = isToleratedFlag(currentName(name));
-    if (!KNOWN_FLAGS.has(currentName(name)) && !isTolerated) {
+    const isTolerated = isToleratedFlag(withoutExperimentalPrefix(name));
+    if (!KNOWN_FLAGS.has(withoutExperimentalPrefix(name)) && !isTolerated) {
       const hint = suggestion(
         `--${name}`,
         Array.from(KNOWN_FLAGS, (each) => `--${each}`),
       );
       throw new UsageError(`--${name} is not supported: "raftkv etcd --help" lists the flags${hint}`);
     }
-    const isSwitch = SWITCHES.has(currentName(name)) || IGNORED_SWITCHES.test(currentName(name));
+    const isSwitch =
+      SWITCHES.has(withoutExperimentalPrefix(name)) || IGNORED_SWITCHES.test(withoutExperimentalPrefix(name));
     const text = value ?? (isSwitch ? "true" : rest.next().value);
     if (text === undefined) throw new UsageError(`--${name} needs a value`);
     yield { name, text, source: `--${name}`, isTolerated };
@@ -199,7 +200,7 @@ function* fromArguments(args: readonly string[]): Generator<Setting> {
 function ignoredPartsOf(setting: Setting): readonly (readonly [name: string, reason: string])[] {
   const { name, text, source } = setting;
   if (text === "" || Object.hasOwn(PARAMETERS, name)) return [];
-  if (name === GATES) return gatesIn(text, source);
+  if (name === FEATURE_GATES_FLAG) return gatesIn(text, source);
   const refused = REFUSED_FLAGS.find(({ options }) => options?.includes(name));
   if (refused === undefined)
     return [[name, IGNORE_REASONS.get(name) ?? "etcd 3.4 to 3.7 have no such setting"]];

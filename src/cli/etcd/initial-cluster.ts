@@ -18,7 +18,7 @@ import type { Creation, ManualIntent, ClusterOrigin } from "../../server/lifecyc
 import type { Conversion } from "../../server/options.ts";
 
 /** How long to wait for host names to resolve. As in etcd, a new pod's name can take a while to appear in DNS. */
-const RESOLVE_MS = 30_000;
+const DNS_WAIT_TIMEOUT_MS = 30_000;
 const RESOLVE_PAUSE_MS = 1000;
 
 /** Opens etcd's data directory for conversion. Resolves to null if there is nothing to convert. Rejects with RaftKvError. */
@@ -49,7 +49,7 @@ export async function manualIntentOf(
     kind: "manual",
     id: null,
     addresses: [...new Set([...listed, ...advertised].map(formatAddress))],
-    creation: await creationIn(withoutForcedBump(flags), directory, stop),
+    creation: await creationModeForDirectory(withoutForcedBump(flags), directory, stop),
     rejoinsIfListed: flags["auto-rejoin"],
     force: flags["force-new-cluster"] ? { bump } : null,
   };
@@ -61,7 +61,11 @@ function withoutForcedBump(flags: EtcdFlags): EtcdFlags {
   return bumpsNoBackup ? { ...flags, "bump-revision": 0, "mark-compacted": false } : flags;
 }
 
-async function creationIn(flags: EtcdFlags, directory: string, stop: AbortSignal): Promise<Creation | null> {
+async function creationModeForDirectory(
+  flags: EtcdFlags,
+  directory: string,
+  stop: AbortSignal,
+): Promise<Creation | null> {
   if (await needsConversion(new OsFileSystem(), directory)) return null;
   if ((await serverIn(new OsFileSystem(), directory)) !== null) {
     warnNotRestored(
@@ -136,7 +140,7 @@ async function requireListed(
   if (listed.map(formatAddress).includes(formatAddress(url))) return;
   const others = listed.filter(({ port, socketPath }) => port === url.port && socketPath === undefined);
   const hosts = others.length === 0 ? [] : [url, ...others].map(({ host }) => host);
-  for (const giveUpAtMs = performance.now() + RESOLVE_MS; ; await Bun.sleep(RESOLVE_PAUSE_MS)) {
+  for (const giveUpAtMs = performance.now() + DNS_WAIT_TIMEOUT_MS; ; await Bun.sleep(RESOLVE_PAUSE_MS)) {
     const found = await Promise.all(hosts.map((host) => OS_NAMES.addressesOf(host)));
     const [own = [], ...rest] = found;
     if (rest.flat().some((address) => own.includes(address))) return;

@@ -25,7 +25,7 @@ import {
   type TlsFlagPrefix,
 } from "./tls-flags.ts";
 import type { EtcdFlags } from "./flag-table.ts";
-import { validNames } from "../../net/grpc/tls/tls-admission.ts";
+import { describeValidHosts } from "../../net/grpc/tls/tls-admission.ts";
 
 const log = createLogger("server", "tls");
 
@@ -127,7 +127,7 @@ async function sourceRefusal(
 ): Promise<string | null> {
   if (await matchesSourceAddress(certificate, address, hosts, OS_NAMES)) return null;
   const how = "add that address to it, or start this member with --peer-skip-client-san-verification";
-  return `the certificate is not for ${address}, where the connection comes from: ${validNames(certificate)}; ${how}`;
+  return `the certificate is not for ${address}, where the connection comes from: ${describeValidHosts(certificate)}; ${how}`;
 }
 
 /** Returns the ports for clients and for monitoring. Rejects with UsageError and RaftKvError. */

@@ -15,7 +15,7 @@ const MARKER_FILE = "verify-peer-addresses";
  * Resolves to whether peer certificates are checked against their source addresses by default. Rejects with RaftKvError
  * for unreadable files.
  */
-export async function checksSourcesByDefault(directory: string): Promise<boolean> {
+export async function verifiesPeerAddressesByDefault(directory: string): Promise<boolean> {
   const fs = new OsFileSystem();
   return fs.exists(join(directory, MARKER_FILE)) || needsConversion(fs, directory);
 }
@@ -24,7 +24,7 @@ export async function checksSourcesByDefault(directory: string): Promise<boolean
  * Writes the marker file that keeps the source address check on for later starts. Call it only after a successful
  * start, because the conversion of etcd's files may be refused.
  */
-export async function keepCheckingSources(directory: string): Promise<void> {
+export async function persistPeerAddressCheck(directory: string): Promise<void> {
   const [fs, path] = [new OsFileSystem(), join(directory, MARKER_FILE)];
   if (fs.exists(path)) return;
   await replaceFile(fs, path, new Uint8Array()).catch((error: unknown) =>

@@ -14,7 +14,7 @@ import type { EtcdFlags } from "./flag-table.ts";
 /** The prefix of the TLS flags: none for the client ports, and "peer-" for the peer ports. */
 export type TlsFlagPrefix = "" | "peer-";
 
-interface SideTls extends TlsOptions {
+interface PortTlsOptions extends TlsOptions {
   readonly files: TlsFiles & { readonly cert: string };
 }
 
@@ -54,7 +54,11 @@ export function hasCa(flags: EtcdFlags, side: TlsFlagPrefix): boolean {
 }
 
 /** Builds the TLS options of the client ports or the peer ports. Rejects with UsageError or RaftKvError. */
-export async function tlsOptions(flags: EtcdFlags, side: TlsFlagPrefix, directory: string): Promise<SideTls> {
+export async function tlsOptions(
+  flags: EtcdFlags,
+  side: TlsFlagPrefix,
+  directory: string,
+): Promise<PortTlsOptions> {
   const [restriction] = certificateRestrictionFlags(flags, side);
   if (restriction !== undefined && !hasCa(flags, side)) {
     throw new UsageError(`${restriction} needs --${side}trusted-ca-file`);

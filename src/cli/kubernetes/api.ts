@@ -12,7 +12,7 @@ const ACCOUNT_DIRECTORY = "/var/run/secrets/kubernetes.io/serviceaccount";
 const TIMEOUT_MS = 3000;
 const MAX_REASON_LENGTH = 400;
 /** As in client-go, a watch lasts five to ten minutes. */
-const WATCH_MS = 600_000;
+const MAX_WATCH_DURATION_MS = 600_000;
 const MAX_RETRY_AFTER_MS = 60_000;
 const USER_AGENT = `raftkv/${RAFTKV_VERSION} (${process.platform}/${process.arch})`;
 
@@ -94,7 +94,7 @@ export class KubernetesApi {
 
   /** Calls `onChange` when the watch has opened, and whenever the object may have changed. Resolves when the server ends the watch. */
   async watch(resource: Resource, name: string, stop: AbortSignal, onChange: () => void): Promise<void> {
-    const seconds = Math.round(jittered(WATCH_MS) / 1000);
+    const seconds = Math.round(jittered(MAX_WATCH_DURATION_MS) / 1000);
     const query = new URLSearchParams({
       watch: "true",
       // This selector lets an RBAC Role grant the watch for just this object name.

@@ -5,7 +5,7 @@ import { createCa, createCertificate, type Certificate } from "../shared/certifi
 import type { KubernetesApi, StringMap } from "./api.ts";
 
 /** The certificates last ten years, because nothing renews them. */
-const DAYS = 3650;
+const CERTIFICATE_VALIDITY_DAYS = 3650;
 
 export interface WantedSecrets {
   readonly name: string;
@@ -26,13 +26,13 @@ export async function createSecrets(
 
 async function createCertificates(api: KubernetesApi, name: string, hosts: readonly string[]): Promise<void> {
   const subjects = [
-    { secret: `${name}-tls`, name: "raftkv-member", hosts, days: DAYS },
-    { secret: `${name}-client`, name: "root", hosts: [], days: DAYS },
+    { secret: `${name}-tls`, name: "raftkv-member", hosts, days: CERTIFICATE_VALIDITY_DAYS },
+    { secret: `${name}-client`, name: "root", hosts: [], days: CERTIFICATE_VALIDITY_DAYS },
   ];
   const found = await Promise.all(subjects.map(({ secret }) => read(api, secret)));
   const missing = subjects.filter((_, at) => found[at] === null);
   if (missing.length === 0) return;
-  const ca = await caIn(api, `${name}-ca`, missing.length === subjects.length);
+  const ca = await loadOrCreateCa(api, `${name}-ca`, missing.length === subjects.length);
   for (const subject of missing) {
     const { cert, key } = await createCertificate(ca, subject);
     await create(api, subject.secret, { "ca.crt": ca.cert, "tls.crt": cert, "tls.key": key });
@@ -40,7 +40,7 @@ async function createCertificates(api: KubernetesApi, name: string, hosts: reado
 }
 
 /** Resolves to the CA in the Secret. A new CA is read back, because a concurrent run may have stored its own first. */
-async function caIn(api: KubernetesApi, secret: string, mayCreate: boolean): Promise<Certificate> {
+async function loadOrCreateCa(api: KubernetesApi, secret: string, mayCreate: boolean): Promise<Certificate> {
   if (mayCreate) {
     const { cert, key } = await createCa();
     await create(api, secret, { "ca.crt": cert, "ca.key": key });

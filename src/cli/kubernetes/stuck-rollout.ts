@@ -6,11 +6,12 @@ import { nullIfExpected } from "../../base/errors.ts";
 import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
 import type { ApiObject, KubernetesApi } from "./api.ts";
 
-const REREAD_MS = 10_000;
+const POD_CACHE_TTL_MS = 10_000;
 
 export class StuckRollout {
   readonly #api: KubernetesApi;
-  #last: { readonly version: string; readonly atMs: number; readonly pods: readonly string[] } | null = null;
+  #cachedPods: { readonly version: string; readonly atMs: number; readonly pods: readonly string[] } | null =
+    null;
 
   constructor(api: KubernetesApi) {
     this.#api = api;
@@ -25,7 +26,8 @@ export class StuckRollout {
     if (readyReplicas > 0 || updatedReplicas >= replicas) return [];
     const { name, resourceVersion: version = "" } = metadata;
     const atMs = performance.now();
-    if (this.#last?.version === version && atMs < this.#last.atMs + REREAD_MS) return this.#last.pods;
+    if (this.#cachedPods?.version === version && atMs < this.#cachedPods.atMs + POD_CACHE_TTL_MS)
+      return this.#cachedPods.pods;
     const length = Math.min(spec?.replicas ?? 0, MAX_MEMBERS);
     const found = await Promise.all(
       Array.from({ length }, (_, ordinal) =>
@@ -39,7 +41,7 @@ export class StuckRollout {
           !deletionTimestamp && labels?.["controller-revision-hash"] !== updateRevision,
       )
       .map((pod) => pod.name);
-    this.#last = { version, atMs, pods };
+    this.#cachedPods = { version, atMs, pods };
     return pods;
   }
 }

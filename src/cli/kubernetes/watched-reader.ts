@@ -20,7 +20,7 @@ export class WatchedReader<T> {
   readonly #watches: readonly ObjectWatch[];
   readonly #pacing = new RetryPacer(READ_BACKOFF);
   /** The most recently started read; null if an object may have changed since then. */
-  #latest: { readonly value: Promise<T>; readonly atMs: number } | null = null;
+  #cachedRead: { readonly value: Promise<T>; readonly atMs: number } | null = null;
   #failure: unknown = null;
 
   /** `read` must depend only on `objects`, because only their changes invalidate its cached result. */
@@ -32,9 +32,9 @@ export class WatchedReader<T> {
   }
 
   async read(): Promise<T> {
-    this.#latest = { value: this.#read(), atMs: performance.now() };
+    this.#cachedRead = { value: this.#read(), atMs: performance.now() };
     try {
-      const value = await this.#latest.value;
+      const value = await this.#cachedRead.value;
       this.#pacing.succeeded();
       return value;
     } catch (error) {
@@ -50,7 +50,7 @@ export class WatchedReader<T> {
   /** Like `read`, but returns an unchanged cached value for up to `maxAgeMs`, and rethrows the last error during backoff. */
   async poll(maxAgeMs: number): Promise<T> {
     if (!this.#pacing.isDue) throw this.#failure;
-    const latest = this.#watches.every(({ isOpen }) => isOpen) ? this.#latest : null;
+    const latest = this.#watches.every(({ isOpen }) => isOpen) ? this.#cachedRead : null;
     if (latest !== null && performance.now() - latest.atMs < maxAgeMs) return latest.value;
     const value = await this.read();
     if (maxAgeMs > 0) for (const watch of this.#watches) void watch.run();
@@ -58,7 +58,7 @@ export class WatchedReader<T> {
   }
 
   invalidate(): void {
-    this.#latest = null;
+    this.#cachedRead = null;
   }
 }
 

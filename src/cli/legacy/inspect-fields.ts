@@ -22,7 +22,7 @@ import {
   serverFiles,
   setAsideNumber,
   STATE_COPY,
-  isRecordFile,
+  isEventOrMetricsFile,
   PEER_HINT,
 } from "../../engine/storage/server-files.ts";
 import { readSnapshotFile } from "../../engine/storage/snapshot/snapshot-file.ts";
@@ -65,7 +65,7 @@ async function oldServer(fs: FileSystem, stateDir: string, server: ServerInspect
   ]);
   const listed = await fs.listDirectory(directory).catch(nullIfExpected);
   const names = (listed ?? []).filter(
-    (name) => !known.has(name) && !isRecordFile(name) && setAsideNumber(name) === null,
+    (name) => !known.has(name) && !isEventOrMetricsFile(name) && setAsideNumber(name) === null,
   );
   const path = (name: string): string => `${directory}/${name}`;
   const leftOvers = names.filter((name) => isServerData(name) && TEMPORARY.test(name)).map(path);

@@ -25,7 +25,7 @@ import {
 } from "./command.ts";
 import { ALLOW_WEAK } from "./options.ts";
 import { withLogin, type LoginOptions } from "./password.ts";
-import { filePath, reachableAddresses, seconds, utf8Text } from "./values.ts";
+import { filePath, reachableAddresses, timeoutMsReader, utf8Text } from "./values.ts";
 
 /** The default of --secret: the cluster secret's file in the default state directory. */
 const SECRET_PATH = clusterSecretPath(SETTINGS.Servers.persistent_state_path.default);
@@ -69,7 +69,7 @@ export function connectionOptions(timeoutSeconds: number) {
       "Act as root with the secret of the cluster. Only on the machine of a server",
       SECRET_PATH,
     ),
-    timeout: option("TIME", seconds, "How long to wait for an answer", String(timeoutSeconds)),
+    timeout: option("TIME", timeoutMsReader, "How long to wait for an answer", String(timeoutSeconds)),
   };
 }
 

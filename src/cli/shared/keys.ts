@@ -39,12 +39,12 @@ export function keyToText(bytes: Buffer): string {
   return typeof json === "string" ? printable(json) : JSON.stringify(json);
 }
 
-const MAX_SHOWN = 60;
+const MAX_SHOWN_VALUE_CHARS = 60;
 
 /** Returns the beginning of a value, escaped like a key. */
 export function valueToText(value: Buffer): string {
   const line = keyToText(value);
-  if (line.length <= MAX_SHOWN) return line;
+  if (line.length <= MAX_SHOWN_VALUE_CHARS) return line;
   // A slice keeps the whole value in memory, and a copy does not. The copy also replaces a surrogate that was cut in half.
-  return Buffer.from(`${line.slice(0, MAX_SHOWN)}…`).toString();
+  return Buffer.from(`${line.slice(0, MAX_SHOWN_VALUE_CHARS)}…`).toString();
 }

@@ -10,14 +10,14 @@ import { createLogger } from "../../base/observability/logger.ts";
 import { selfCommand } from "../../base/process/self-command.ts";
 
 /** The variable that holds the descriptor of the connected socket after the exec; empty if the connection has failed. */
-const DESCRIPTOR = "RAFTKV_NOTIFY_FD";
+const NOTIFY_FD_VARIABLE = "RAFTKV_NOTIFY_FD";
 
 /** Scripts that connect the socket and then exec their arguments. 1 is AF_UNIX, and 2050 is SOCK_DGRAM | SOCK_NONBLOCK. */
-const CONNECTORS: Readonly<Record<string, readonly string[]>> = {
+const CONNECT_SCRIPTS: Readonly<Record<string, readonly string[]>> = {
   perl: [
     "-e",
     `$^F = 1 << 20; ($name = $ENV{NOTIFY_SOCKET}) =~ s/^@/\\0/;
-     $ENV{${DESCRIPTOR}} = socket(S, 1, 2050, 0) && connect(S, pack("S", 1) . $name) ? fileno(S) : "";
+     $ENV{${NOTIFY_FD_VARIABLE}} = socket(S, 1, 2050, 0) && connect(S, pack("S", 1) . $name) ? fileno(S) : "";
      $path = shift; exec { $path } @ARGV; exit 1`,
     "--",
   ],
@@ -27,7 +27,7 @@ const CONNECTORS: Readonly<Record<string, readonly string[]>> = {
       "import os, re, socket, sys",
       "s = socket.socket(1, 2050); s.set_inheritable(True)",
       'failed = s.connect_ex(re.sub("^@", "\\0", os.environ["NOTIFY_SOCKET"]))',
-      `os.execve(sys.argv[1], sys.argv[2:], {**os.environ, "${DESCRIPTOR}": "" if failed else str(s.fileno())})`,
+      `os.execve(sys.argv[1], sys.argv[2:], {**os.environ, "${NOTIFY_FD_VARIABLE}": "" if failed else str(s.fileno())})`,
     ].join("\n"),
   ],
 };
@@ -40,8 +40,8 @@ export type Send = (text: string) => boolean;
  * service starts.
  */
 export function senderWithoutJit(socket: string): Send {
-  const descriptor = process.env[DESCRIPTOR];
-  delete process.env[DESCRIPTOR];
+  const descriptor = process.env[NOTIFY_FD_VARIABLE];
+  delete process.env[NOTIFY_FD_VARIABLE];
   if (descriptor === undefined) restartConnected(socket);
   if (descriptor !== undefined)
     return (text) => descriptor !== "" && succeeds(() => writeSync(Number(descriptor), text) > 0);
@@ -55,7 +55,7 @@ export function senderWithoutJit(socket: string): Send {
 /** Re-executes this program through Perl or Python with a connected socket. Returns only if neither works. */
 function restartConnected(socket: string): void {
   const env = { ...process.env, NOTIFY_SOCKET: socket };
-  for (const [name, script] of Object.entries(CONNECTORS)) {
+  for (const [name, script] of Object.entries(CONNECT_SCRIPTS)) {
     const path = Bun.which(name);
     if (path === null) continue;
     // Try the script in a child process first, because an exec cannot be undone.

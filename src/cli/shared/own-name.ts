@@ -4,10 +4,10 @@ import { isLoopback } from "../../base/loopback.ts";
 import { OS_NAMES } from "../../net/dialing/os-network.ts";
 
 /** The DNS timeout. It is short because the lookup only serves a warning. */
-const LOOKUP_MS = 500;
+const LOOKUP_TIMEOUT_MS = 500;
 
 async function lookup(host: string): Promise<{ readonly address: string }> {
-  const addresses = await Promise.race([OS_NAMES.addressesOf(host), Bun.sleep(LOOKUP_MS)]);
+  const addresses = await Promise.race([OS_NAMES.addressesOf(host), Bun.sleep(LOOKUP_TIMEOUT_MS)]);
   return { address: addresses?.[0] ?? "" };
 }
 

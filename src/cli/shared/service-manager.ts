@@ -12,11 +12,11 @@ const MAX_PATH_BYTES = 108;
 
 /** Sends are retried, because the socket's queue can be full while a machine boots. */
 const MAX_ATTEMPTS = 50;
-const PAUSE_MS = 100;
+const RETRY_DELAY_MS = 100;
 
 const EXTEND_INTERVAL_MS = 5000;
 /** Extends the start timeout by 90 s, systemd's default TimeoutStartSec. A longer setting stays in effect. */
-const EXTENSION = "EXTEND_TIMEOUT_USEC=90000000";
+const EXTEND_TIMEOUT_MESSAGE = "EXTEND_TIMEOUT_USEC=90000000";
 
 /** Returns whether this process may not create executable memory, so that JavaScript is only interpreted. */
 export function lacksJit(): boolean {
@@ -58,7 +58,7 @@ export function extendStartTimeout(
   const extend = (): void => {
     dueAtMs = performance.now() + intervalMs;
     // The first attempt is synchronous. Errors are ignored, because `notifyReady` reports a broken socket.
-    notify(send, EXTENSION).catch(() => {});
+    notify(send, EXTEND_TIMEOUT_MESSAGE).catch(() => {});
   };
   const timer = setInterval(extend, intervalMs);
   const listening = onLongWork(() => {
@@ -100,7 +100,7 @@ function loadLibc() {
 async function notify(send: Send, text: string): Promise<void> {
   for (let attempts = 0; attempts < MAX_ATTEMPTS; attempts++) {
     if (send(text)) return;
-    await Bun.sleep(PAUSE_MS);
+    await Bun.sleep(RETRY_DELAY_MS);
   }
   throw new RaftKvError("io", "the socket does not exist, is forbidden, or takes no messages");
 }

@@ -56,13 +56,13 @@ function millisecondsOf(text: string): number {
 }
 
 /** Reads a timeout or interval, and returns milliseconds. */
-export const seconds: ValueReader<number> = {
+export const timeoutMsReader: ValueReader<number> = {
   expected: `a number of seconds up to ${MAX_SECONDS}, or a time such as 500ms, 5s or 2m`,
   read: (text) => (millisecondsOf(text) <= MAX_SECONDS * 1000 ? millisecondsOf(text) : null),
 };
 
 /** Reads a lease's TTL, and returns whole seconds. */
-export const duration: ValueReader<number> = {
+export const ttlSecondsReader: ValueReader<number> = {
   expected: "a time in whole seconds, such as 30s, 5m, 12h or 7d",
   read(text) {
     const count = millisecondsOf(text) / 1000;
@@ -73,7 +73,7 @@ export const duration: ValueReader<number> = {
 /** Reads a retention period, and returns seconds. A unit is required, because "30" could be meant as days. */
 export const retention: ValueReader<number> = {
   expected: "a time with a unit, such as 12h or 7d",
-  read: (text) => (/^[\d.]+$/.test(text) ? null : duration.read(text)),
+  read: (text) => (/^[\d.]+$/.test(text) ? null : ttlSecondsReader.read(text)),
 };
 
 /** The value of --at, --to and --since. */
@@ -97,7 +97,7 @@ export const pastTime: ValueReader<Extract<PastPoint, { kind: "time" }>> = {
   },
 };
 
-export const share: ValueReader<number> = {
+export const fractionReader: ValueReader<number> = {
   expected: "a number from 0 to 1, such as 0.9",
   read: (text) => (/^(0|1|0?\.\d+)$/.test(text) ? Number(text) : null),
 };

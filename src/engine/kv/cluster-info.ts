@@ -39,7 +39,7 @@ export const NO_SPACE = 1;
 export const CORRUPT = 2;
 
 /** The sentinel member id of an alarm for the whole cluster, used when the faulty member is unknown. */
-export const WHOLE_CLUSTER = "0";
+export const UNKNOWN_MEMBER_ID = "0";
 
 /** A change of the ClusterInfo. Changes are rare, so the log and snapshots store them as JSON. */
 export type InfoChange =
@@ -125,7 +125,7 @@ export class ClusterInfo {
 
 /** Returns whether an alarm blocks writes cluster-wide. An automatic alarm for one member does not: only that member stops. */
 function isClusterWideCorruption({ type, member, isAutomatic }: Alarm): boolean {
-  return type === CORRUPT && (isAutomatic !== true || member === WHOLE_CLUSTER);
+  return type === CORRUPT && (isAutomatic !== true || member === UNKNOWN_MEMBER_ID);
 }
 
 export function isSameAlarm(left: Alarm, right: Alarm): boolean {

@@ -28,7 +28,7 @@ export class UnreadableError extends RaftKvError {
 /** The result of looking up a copy of a value. "unknown" means that some files that may hold it were not read. */
 export type CopyLookup = Uint8Array | "none" | "unknown";
 
-const SHOWN_KEY_BYTES = 200;
+const MAX_SHOWN_KEY_BYTES = 200;
 
 /** The error thrown by a read of a damaged value. It also tracks the repair. */
 export class DamagedValue extends RaftKvError {
@@ -42,7 +42,7 @@ export class DamagedValue extends RaftKvError {
    * is lost and no other member applies the log, because members could otherwise diverge.
    */
   isGivenUp = false;
-  readonly #waiting = new Set<() => void>();
+  readonly #changeListeners = new Set<() => void>();
 
   /** `why` is the error message, which names the damaged file. */
   constructor(id: VersionId, value: ValueIdentity, why: string, search: CopySearchState) {
@@ -88,39 +88,39 @@ export class DamagedValue extends RaftKvError {
    * unsubscribes.
    */
   onChange(action: () => void): () => void {
-    this.#waiting.add(action);
-    return () => void this.#waiting.delete(action);
+    this.#changeListeners.add(action);
+    return () => void this.#changeListeners.delete(action);
   }
 
   notifyWaiters(): void {
-    for (const action of this.#waiting) action();
-    this.#waiting.clear();
+    for (const action of this.#changeListeners) action();
+    this.#changeListeners.clear();
   }
 }
 
 function formatKey(key: ByteString): string {
-  return JSON.stringify(Buffer.from(key.slice(0, SHOWN_KEY_BYTES), "latin1").toString());
+  return JSON.stringify(Buffer.from(key.slice(0, MAX_SHOWN_KEY_BYTES), "latin1").toString());
 }
 
 export class DamagedValues {
   /** Called when a damaged value or segment is found. It is null if no repair runs for this store. */
-  onFound: (() => void) | null = null;
+  onDamageFound: (() => void) | null = null;
   /** Whether a segment was found damaged since garbage collection last checked. */
-  hasNewSegment = false;
+  hasNewDamagedSegment = false;
   readonly missing = new Map<VersionId, DamagedValue>();
   /** Verified copies from other members, held in memory until they are written to a segment. */
   readonly copies = new Map<VersionId, Buffer>();
 
   segmentDamaged(): void {
-    this.hasNewSegment = true;
-    this.onFound?.();
+    this.hasNewDamagedSegment = true;
+    this.onDamageFound?.();
   }
 
   recordDamage(id: VersionId, value: ValueIdentity, why: string): DamagedValue {
-    if (this.onFound === null) return new DamagedValue(id, value, why, "abandoned");
+    if (this.onDamageFound === null) return new DamagedValue(id, value, why, "abandoned");
     const damaged = new DamagedValue(id, value, why, "sought");
     this.missing.set(id, damaged);
-    this.onFound();
+    this.onDamageFound();
     return damaged;
   }
 
@@ -141,7 +141,7 @@ export class DamagedValues {
   }
 
   abandon(): void {
-    this.onFound = null;
+    this.onDamageFound = null;
     for (const damaged of this.missing.values()) {
       damaged.search = "abandoned";
       damaged.notifyWaiters();

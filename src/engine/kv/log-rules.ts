@@ -8,7 +8,7 @@
 export const IMPLIED_MAX_RESULT_BYTES = 32 * 1024 * 1024;
 
 /** The fixed cost of each key in a range towards the result limit. It accounts for the time of the lookup. */
-export const KEY_BYTES = 256;
+export const RESULT_BYTES_PER_KEY = 256;
 
 /** The maximum nesting depth of transactions, which are decoded and run recursively. */
 export const MAX_NESTING = 128;
@@ -33,7 +33,7 @@ export function isClientSession(routerId: number): boolean {
 export const MAX_EVICTIONS_PER_CALL = 1024;
 
 /** Longer responses are not cached for retries, to bound every server's memory. Lock and election responses fit. */
-export const MAX_ANSWER_BYTES = 1024;
+export const MAX_CACHED_RESPONSE_BYTES = 1024;
 
 /** The TTL that a standby assumes for a lease that it knows only from a key, until its agent fetches the real TTL. */
 export const PLACEHOLDER_TTL_SECONDS = 60;

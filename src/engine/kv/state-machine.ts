@@ -20,7 +20,7 @@ import {
   type KvState,
   type StateParts,
 } from "./state/kv-state.ts";
-import { MAX_ANSWER_BYTES, RETRY_WINDOW_CAPACITY } from "./log-rules.ts";
+import { MAX_CACHED_RESPONSE_BYTES, RETRY_WINDOW_CAPACITY } from "./log-rules.ts";
 import { encodeShortResult } from "./txn/result-codec.ts";
 import { RetryWindow } from "./retries/retry-window.ts";
 import { StateHash } from "./state/state-hash.ts";
@@ -71,7 +71,7 @@ export class KvStateMachine {
   #lineage = new LineageRecorder();
   readonly #tuning: StoreTuning;
   /** The entry after `#appliedIndex`, while it is being applied in several steps. */
-  #running: { readonly command: Command; readonly steps: Steps<StoreCommandOutcome> } | null = null;
+  #entryInProgress: { readonly command: Command; readonly steps: Steps<StoreCommandOutcome> } | null = null;
   #blockingValue: DamagedValue | null = null;
   /** The author of the current entry, or null if its revision gets no stamp. */
   #author: ByteString | null = null;
@@ -137,7 +137,7 @@ export class KvStateMachine {
 
   /** Whether an entry is partly applied. Meanwhile, a lease's key set may lack keys that readers still see. */
   get isApplying(): boolean {
-    return this.#running !== null;
+    return this.#entryInProgress !== null;
   }
 
   /** The damaged value that must be repaired before the current log entry can be applied further. */
@@ -194,7 +194,7 @@ export class KvStateMachine {
 
   /** Takes the next step of the entry that was begun. See `begin`. */
   resume(): ApplyResult | null {
-    const { command, steps } = defined(this.#running, "an entry was begun");
+    const { command, steps } = defined(this.#entryInProgress, "an entry was begun");
     const step = steps.next();
     this.#blockingValue = step.done === true ? null : (step.value ?? null);
     if (step.done !== true) return null;
@@ -202,10 +202,10 @@ export class KvStateMachine {
     const result = outcome.kind === "refused" ? outcome : this.#commitWithResult(outcome.result);
     if (result instanceof DamagedValue) {
       this.#blockingValue = result;
-      this.#running = { command, steps: finishedWith(outcome) };
+      this.#entryInProgress = { command, steps: finishedWith(outcome) };
       return null;
     }
-    this.#running = null;
+    this.#entryInProgress = null;
     return this.#finish(command, result);
   }
 
@@ -216,7 +216,7 @@ export class KvStateMachine {
   skipBlockedEntry(): void {
     assert(this.#blockingValue?.isGivenUp === true, "the entry waits for a value that is given up");
     this.#blockingValue = null;
-    this.#running = null;
+    this.#entryInProgress = null;
     this.#appliedIndex += 1;
   }
 
@@ -251,7 +251,7 @@ export class KvStateMachine {
   }
 
   #settledState(): KvState {
-    assert(this.#running === null, "a state is frozen between two entries");
+    assert(this.#entryInProgress === null, "a state is frozen between two entries");
     return {
       appliedIndex: this.#appliedIndex,
       store: this.#store,
@@ -281,7 +281,7 @@ export class KvStateMachine {
     store.segments.tuning = this.#tuning;
     store.counts = this.#store.counts;
     this.#blockingValue = null;
-    this.#running = null;
+    this.#entryInProgress = null;
     this.#store = store;
     this.#nextStore = null;
     this.#retries = retries;
@@ -329,12 +329,12 @@ export class KvStateMachine {
         this.#clusterInfo = this.#clusterInfo.withChange(command.change);
         return this.#commit("");
       case "standby":
-        this.#running = { command, steps: this.#applyStandbyStep(command.step) };
+        this.#entryInProgress = { command, steps: this.#applyStandbyStep(command.step) };
         return null;
       default:
         if (command.kind === "compact" && compactionRefusal(this.#store, command.revision) === null)
           this.onCompacting?.(command.revision, isClientWrite(command));
-        this.#running = {
+        this.#entryInProgress = {
           command,
           steps: applyStoreCommand(this.#store, command, this.#appliedIndex + 1, this.#clusterInfo.version),
         };
@@ -378,7 +378,7 @@ export class KvStateMachine {
     if (Buffer.isBuffer(result)) return this.#commit(result.toString("latin1"));
     let response: ByteString | null = null;
     try {
-      response = encodeShortResult(result, MAX_ANSWER_BYTES);
+      response = encodeShortResult(result, MAX_CACHED_RESPONSE_BYTES);
     } catch (error) {
       if (!(error instanceof DamagedValue) || error.search === "abandoned") throw error;
       if (error.mayBeRepaired) return error;
@@ -392,7 +392,7 @@ export class KvStateMachine {
   }
 
   #assertNextIndex(index: number): void {
-    if (index !== this.#appliedIndex + 1 || this.#running !== null)
+    if (index !== this.#appliedIndex + 1 || this.#entryInProgress !== null)
       throw new AssertionError(`entry ${index} applied after entry ${this.#appliedIndex}`);
   }
 }

@@ -15,7 +15,7 @@ export function complete<R>(steps: Generator<unknown, R, void>): R {
 }
 
 /** The time limit of a step. A key count is not enough, because a slow disk can take milliseconds per value. */
-const STEP_MS = 4;
+const MAX_STEP_MS = 4;
 
 /**
  * Tells a long computation when to yield to the event loop: after `stepKeys` keys or a few milliseconds. No result may
@@ -24,7 +24,7 @@ const STEP_MS = 4;
 export class Pace {
   readonly stepKeys: number;
   readonly #nowMs: (() => number) | undefined;
-  #spent = 0;
+  #keysInStep = 0;
   /** Set by the first `spend` of a step, so that the time between steps does not count. */
   #endsAtMs: number | null = null;
 
@@ -36,13 +36,13 @@ export class Pace {
 
   /** Charges the work for `keys` keys to the budget. Returns whether it is time to yield. */
   spend(keys: number): boolean {
-    const before = this.#spent;
-    this.#spent += keys;
+    const before = this.#keysInStep;
+    this.#keysInStep += keys;
     // Reading the clock is slow compared with small units of work, so read it only when they add up to another whole
     // key.
-    const isWithinKey = keys > 0 && Math.floor(before) === Math.floor(this.#spent);
-    if (this.#spent < this.stepKeys && (isWithinKey || !this.#isLate())) return false;
-    this.#spent = 0;
+    const isWithinKey = keys > 0 && Math.floor(before) === Math.floor(this.#keysInStep);
+    if (this.#keysInStep < this.stepKeys && (isWithinKey || !this.#isLate())) return false;
+    this.#keysInStep = 0;
     this.#endsAtMs = null;
     return true;
   }
@@ -55,7 +55,7 @@ export class Pace {
   #isLate(): boolean {
     if (this.#nowMs === undefined) return false;
     const nowMs = this.#nowMs();
-    this.#endsAtMs ??= nowMs + STEP_MS;
+    this.#endsAtMs ??= nowMs + MAX_STEP_MS;
     return nowMs >= this.#endsAtMs;
   }
 }

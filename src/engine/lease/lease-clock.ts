@@ -8,13 +8,13 @@ import { SavedTtls } from "./saved-ttls.ts";
 import { LeaseDeadlines, type LeaseTime } from "./lease-times.ts";
 import { PendingRevocations } from "./pending-revocations.ts";
 
-const CHECK_MS = 500;
+const EXPIRY_CHECK_INTERVAL_MS = 500;
 
 /**
  * Leases age by at most this much between two expiry checks. A longer gap means that the process was paused. Leases
  * must not expire for that, because their renewals may be waiting in sockets.
  */
-const MAX_COUNTED_MS = 2 * CHECK_MS;
+const MAX_AGING_PER_CHECK_MS = 2 * EXPIRY_CHECK_INTERVAL_MS;
 
 /** A new leader starts the timers of this many leases at a time, with a pause between batches. */
 const STEP_LEASES = 2048;
@@ -41,11 +41,11 @@ export class LeaseClock {
   #checkedMs = Infinity;
   #stalledMs = 0;
   /** The lease deadlines, or null while this server is not the leader. */
-  #times: LeaseDeadlines | null = null;
+  #deadlines: LeaseDeadlines | null = null;
   /** The leader's term in which the lease deadlines were set. They are discarded when the term changes. */
   #term: number | null = null;
   /** How many revocations were proposed, and have no outcome yet. */
-  #revoking = 0;
+  #revocationsInFlight = 0;
   #timer: Timer | null = null;
 
   constructor(
@@ -61,7 +61,7 @@ export class LeaseClock {
   }
 
   start(): void {
-    this.#scheduleCheck(CHECK_MS);
+    this.#scheduleCheck(EXPIRY_CHECK_INTERVAL_MS);
   }
 
   stop(): void {
@@ -72,7 +72,7 @@ export class LeaseClock {
   areRenewable(ids: readonly LeaseId[]): boolean {
     const { store, appliedIndex } = this.#machine;
     if (this.#leadingTerm() === null) return false;
-    const revoked = this.#revocations.after(appliedIndex);
+    const revoked = this.#revocations.revokedAfter(appliedIndex);
     return ids.every((id) => store.leases.has(id) && !revoked.has(id));
   }
 
@@ -102,7 +102,7 @@ export class LeaseClock {
     if (lease === null) return 0;
     const time = times.deadlineOf(lease);
     if (time.endsAtMs <= this.#nowMs()) return 0;
-    times.begin(time, lease.ttlSeconds);
+    times.setExpiry(time, lease.ttlSeconds);
     return lease.ttlSeconds;
   }
 
@@ -131,11 +131,11 @@ export class LeaseClock {
       this.#checkedMs = this.#clock.nowMs();
       const isLeader = this.#leadingTerm() !== null;
       if (!isLeader) this.#forgetTimes();
-      const hasMore = isLeader && this.#currentDeadlines().discover(STEP_LEASES);
+      const hasMore = isLeader && this.#currentDeadlines().scheduleExisting(STEP_LEASES);
       this.#revokeExpired();
       const savesTimes = isLeader && this.#machine.clusterInfo.version > FIRST_VERSION;
       const isSaving = savesTimes && this.#savedTtls.saveDue(this.#currentDeadlines());
-      this.#scheduleCheck(hasMore || isSaving ? STEP_PAUSE_MS : CHECK_MS);
+      this.#scheduleCheck(hasMore || isSaving ? STEP_PAUSE_MS : EXPIRY_CHECK_INTERVAL_MS);
     });
   }
 
@@ -144,11 +144,11 @@ export class LeaseClock {
     const times = this.#currentDeadlines();
     let revoked: ReadonlySet<LeaseId> | null = null;
     const skipped: LeaseTime[] = [];
-    while (this.#revoking < MAX_REVOKING) {
+    while (this.#revocationsInFlight < MAX_REVOKING) {
       const time = times.takeExpired();
       if (time === null) break;
       // Do not queue a second revocation of an id: it could hit a new lease that reuses the id.
-      revoked ??= this.#revocations.after(this.#machine.appliedIndex);
+      revoked ??= this.#revocations.revokedAfter(this.#machine.appliedIndex);
       if (revoked.has(time.lease.id)) {
         skipped.push(time);
         continue;
@@ -160,20 +160,20 @@ export class LeaseClock {
 
   async #revoke(times: LeaseDeadlines, time: LeaseTime): Promise<void> {
     const lease = time.lease.id;
-    this.#revoking += 1;
+    this.#revocationsInFlight += 1;
     const outcome = await this.#node.execute({ kind: "revokeLease", lease, request: null, routed: null });
-    this.#revoking -= 1;
+    this.#revocationsInFlight -= 1;
     times.putBack(time);
     if (outcome.kind !== "done") return;
     this.counts.expired += Number(outcome.result.kind === "applied");
     // Propose more revocations once half of those in flight are done, so that a backlog of expired leases does not wait
     // for the next expiry check.
-    if (this.#revoking === MAX_REVOKING / 2) this.#revokeExpired();
+    if (this.#revocationsInFlight === MAX_REVOKING / 2) this.#revokeExpired();
   }
 
   /** Returns the monotonic time, excluding process stalls. */
   #nowMs(): number {
-    return Math.min(this.#clock.nowMs(), this.#checkedMs + MAX_COUNTED_MS) - this.#stalledMs;
+    return Math.min(this.#clock.nowMs(), this.#checkedMs + MAX_AGING_PER_CHECK_MS) - this.#stalledMs;
   }
 
   #remainingMs(lease: LeaseRecord): number {
@@ -190,13 +190,13 @@ export class LeaseClock {
 
   #currentDeadlines(currentTerm: number | null = this.#leadingTerm()): LeaseDeadlines {
     const { leases } = this.#machine.store;
-    if (currentTerm !== this.#term || leases !== this.#times?.leases) this.#forgetTimes();
+    if (currentTerm !== this.#term || leases !== this.#deadlines?.leases) this.#forgetTimes();
     this.#term = currentTerm;
-    return (this.#times ??= new LeaseDeadlines(leases, { nowMs: () => this.#nowMs() }));
+    return (this.#deadlines ??= new LeaseDeadlines(leases, { nowMs: () => this.#nowMs() }));
   }
 
   #forgetTimes(): void {
-    this.#times?.close();
-    this.#times = null;
+    this.#deadlines?.close();
+    this.#deadlines = null;
   }
 }

@@ -46,12 +46,12 @@ export class LeaseDeadlines implements LeaseListener {
   readonly #times = Array.from({ length: MAP_SHARDS }, () => new Map<LeaseRecord, LeaseTime>());
   readonly #deadlines = new DeadlineHeap<LeaseTime>();
   readonly #savedTtls = new DeadlineHeap<TtlSaveSchedule>();
-  readonly #unseen: Iterator<LeaseRecord>;
+  readonly #leasesToSchedule: Iterator<LeaseRecord>;
 
   constructor(leases: LeaseReader, clock: Pick<Clock, "nowMs">) {
     this.leases = leases;
     this.#clock = clock;
-    this.#unseen = leases.all();
+    this.#leasesToSchedule = leases.all();
     leases.listener = this;
   }
 
@@ -60,9 +60,9 @@ export class LeaseDeadlines implements LeaseListener {
   }
 
   /** Starts the timers of up to `count` leases from earlier terms. Returns whether there may be more. */
-  discover(count: number): boolean {
+  scheduleExisting(count: number): boolean {
     for (let left = count; left > 0; left--) {
-      const next = this.#unseen.next();
+      const next = this.#leasesToSchedule.next();
       if (next.done === true) return false;
       this.deadlineOf(next.value);
     }
@@ -77,13 +77,13 @@ export class LeaseDeadlines implements LeaseListener {
       const saving = isLong ? { lease, endsAtMs: 0, position: -1, proposed, undone: 0 } : null;
       time = { lease, endsAtMs: 0, position: -1, saving };
       this.#mapOf(lease).set(lease, time);
-      this.begin(time, lease.remainingSeconds ?? lease.ttlSeconds);
+      this.setExpiry(time, lease.remainingSeconds ?? lease.ttlSeconds);
     }
     return time;
   }
 
   /** Sets a lease to expire `seconds` from now. */
-  begin(time: LeaseTime, seconds: number): void {
+  setExpiry(time: LeaseTime, seconds: number): void {
     const nowMs = this.#clock.nowMs();
     time.endsAtMs = nowMs + 1000 * seconds;
     this.#deadlines.set(time);

@@ -19,7 +19,7 @@ export class PendingRevocations {
     this.#node = node;
   }
 
-  after(appliedIndex: LogIndex): ReadonlySet<LeaseId> {
+  revokedAfter(appliedIndex: LogIndex): ReadonlySet<LeaseId> {
     const { currentTerm, lastLogIndex } = this.#node.status();
     if (
       currentTerm === this.#term &&

@@ -11,7 +11,7 @@ import type { Node } from "../node/node.ts";
 import type { TtlSaveSchedule, LeaseDeadlines } from "./lease-times.ts";
 
 /** The maximum leases per log entry: about 20 KB, which is applied within a millisecond or two. */
-const MAX_LEASES = 1000;
+const MAX_LEASES_PER_ENTRY = 1000;
 
 interface ResetBatch {
   readonly savedTtls: SavedTtl[];
@@ -23,7 +23,7 @@ export class SavedTtls {
   /** The leases renewed in this turn whose saved TTLs must be cleared. One log entry clears them all. */
   #resetBatch: ResetBatch | null = null;
   /** The number of saved TTLs in the entry that is in flight. */
-  #saving = 0;
+  #ttlsInFlight = 0;
 
   constructor(node: Pick<Node, "execute">) {
     this.#node = node;
@@ -31,12 +31,12 @@ export class SavedTtls {
 
   /** Proposes saved TTLs that are due, one entry at a time. Returns whether more may be due. */
   saveDue(times: LeaseDeadlines): boolean {
-    if (this.#saving === 0) {
-      const due = times.takeDueTtls(MAX_LEASES);
-      this.#saving = due.length;
-      if (due.length > 0) void this.#propose(due).finally(() => (this.#saving = 0));
+    if (this.#ttlsInFlight === 0) {
+      const due = times.takeDueTtls(MAX_LEASES_PER_ENTRY);
+      this.#ttlsInFlight = due.length;
+      if (due.length > 0) void this.#propose(due).finally(() => (this.#ttlsInFlight = 0));
     }
-    return this.#saving === MAX_LEASES;
+    return this.#ttlsInFlight === MAX_LEASES_PER_ENTRY;
   }
 
   /** Clears a lease's saved TTLs, and resolves to whether that was committed. Returns null if it has none. */
@@ -45,7 +45,7 @@ export class SavedTtls {
     if (time.undone === proposed) return null;
     const { savedTtls, isCommitted } = (this.#resetBatch ??= this.#startResetBatch());
     savedTtls.push({ id: lease.id, grantIndex: lease.grantIndex, remainingSeconds: null });
-    if (savedTtls.length === MAX_LEASES) this.#resetBatch = null;
+    if (savedTtls.length === MAX_LEASES_PER_ENTRY) this.#resetBatch = null;
     return isCommitted.then((isDone) => {
       if (isDone) time.undone = Math.max(time.undone, proposed);
       return isDone;

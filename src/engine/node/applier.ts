@@ -29,11 +29,11 @@ export class Applier {
   readonly #onApplied: OnApplied;
   /** Batches of entries, and how many of the first one are applied. */
   readonly #batches: (readonly Entry[])[] = [];
-  #done = 0;
+  #appliedInBatch = 0;
   /** Committed entries that the previous turn deferred to this one. */
   #postponed: readonly Entry[] | null = null;
   /** The command of the entry that is partly applied, if any. */
-  #running: Command | null = null;
+  #commandInProgress: Command | null = null;
 
   constructor(node: Pick<NodeContext, "machine" | "onApplied" | "fail" | "meter">, onApplied: OnApplied) {
     this.#node = node;
@@ -48,8 +48,8 @@ export class Applier {
   clear(): void {
     this.#batches.length = 0;
     this.#postponed = null;
-    this.#done = 0;
-    this.#running = null;
+    this.#appliedInBatch = 0;
+    this.#commandInProgress = null;
   }
 
   /**
@@ -79,21 +79,22 @@ export class Applier {
 
   #applyBatch(batch: readonly Entry[]): void {
     let pace: Pace | null = null;
-    for (let entry = batch[this.#done]; entry !== undefined; entry = batch[this.#done]) {
-      const wasRunning = this.#running !== null;
+    for (let entry = batch[this.#appliedInBatch]; entry !== undefined; entry = batch[this.#appliedInBatch]) {
+      const wasRunning = this.#commandInProgress !== null;
       const applied = this.#step(entry);
       if (applied === "running") return;
-      this.#done += 1;
+      this.#appliedInBatch += 1;
       this.#node.machine.record(entry);
       if (!this.#onApplied(entry, applied)) return;
       // End the turn after a multi-step entry, so that reads can run before the next one.
-      if (wasRunning && this.#done < batch.length) return;
-      if (applied === null || !SLOW_KINDS.has(applied.command.kind) || this.#done === batch.length) continue;
+      if (wasRunning && this.#appliedInBatch < batch.length) return;
+      if (applied === null || !SLOW_KINDS.has(applied.command.kind) || this.#appliedInBatch === batch.length)
+        continue;
       pace ??= this.#node.machine.store.newPace();
       if (pace.isOverdue()) return;
     }
     this.#batches.shift();
-    this.#done = 0;
+    this.#appliedInBatch = 0;
   }
 
   #step({ index, payload }: Entry): AppliedCommand | null | "running" {
@@ -102,12 +103,12 @@ export class Applier {
       machine.skip(index);
       return null;
     }
-    const command = this.#running ?? decodeForApplying(payload.command);
+    const command = this.#commandInProgress ?? decodeForApplying(payload.command);
     // Deliver pending changes to watches before the compaction discards them.
     if (command.kind === "compact") onApplied?.();
-    if (this.#running === null) meter?.applying();
-    const result = this.#running === null ? machine.begin(index, command) : machine.resume();
-    this.#running = result === null ? command : null;
+    if (this.#commandInProgress === null) meter?.applying();
+    const result = this.#commandInProgress === null ? machine.begin(index, command) : machine.resume();
+    this.#commandInProgress = result === null ? command : null;
     if (result !== null) meter?.applied(command, result);
     return result === null ? "running" : { command, result };
   }

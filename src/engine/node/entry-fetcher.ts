@@ -18,13 +18,13 @@ const BURST_SECONDS = 1 / 16;
 
 export class EntryFetcher {
   readonly #node: NodeContext;
-  readonly #rate: TransferRate;
+  readonly #rateLimiter: TransferRate;
   readonly #waits = new CancellableWaits();
   readonly #running = new Set<Promise<unknown>>();
 
   constructor(node: NodeContext, rate: TransferRate) {
     this.#node = node;
-    this.#rate = rate;
+    this.#rateLimiter = rate;
   }
 
   begin(wanted: Fetch): void {
@@ -60,7 +60,7 @@ export class EntryFetcher {
     const burstBytes = BURST_SECONDS * this.#node.snapshots.transferBytesPerSecond;
     const maxBytes = Math.min(wanted.maxBytes, Math.max(wanted.messageBytes, burstBytes));
     const fetched = await this.#read({ ...wanted, maxBytes });
-    if (fetched !== null) await this.#pause(this.#rate.reserve(entriesByteLength(fetched.entries)));
+    if (fetched !== null) await this.#pause(this.#rateLimiter.reserve(entriesByteLength(fetched.entries)));
     return fetched;
   }
 

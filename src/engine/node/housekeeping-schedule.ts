@@ -9,8 +9,8 @@ import { MAX_BEHIND_MS } from "./linearizable-reads.ts";
 
 /** A node is idle after this long without work. All pending reads have timed out by then. */
 const IDLE_AFTER_MS = MAX_BEHIND_MS + 300;
-const REPEAT_MS = 100;
-const IDLE_REPEAT_MS = 1000;
+const BUSY_INTERVAL_MS = 100;
+const IDLE_INTERVAL_MS = 1000;
 
 export class HousekeepingSchedule {
   /** Whether the next turn runs housekeeping. */
@@ -48,7 +48,7 @@ export class HousekeepingSchedule {
   tick(): boolean {
     this.#sinceWorkMs += this.#tickMs;
     this.#sinceDoneMs += this.#tickMs;
-    this.isDue ||= this.#sinceDoneMs >= (this.isIdle ? IDLE_REPEAT_MS : REPEAT_MS);
+    this.isDue ||= this.#sinceDoneMs >= (this.isIdle ? IDLE_INTERVAL_MS : BUSY_INTERVAL_MS);
     return this.isDue;
   }
 }

@@ -96,16 +96,16 @@ interface ConfirmedGroup extends RequestedGroup {
 export class LinearizableReads {
   readonly #parts: ReadsParts;
   /** The reads that have not requested a read index yet. */
-  #next = emptyGroup();
+  #nextGroup = emptyGroup();
   /** The groups that wait for a read index from the local Raft core. */
-  #asked = new SequenceMap<RequestedGroup>();
+  #awaitingQuorum = new SequenceMap<RequestedGroup>();
   /** The groups that wait for a read index from a remote leader. */
   #inFlight: RequestedGroup[] = [];
   readonly #pipeline: Pipeline;
   /** The groups that wait for their read index to be applied, in order of confirmation. */
   #confirmed: ConfirmedGroup[] = [];
   #nextId: ReadId = 1;
-  #pending = 0;
+  #pendingReadCount = 0;
   #isStopped = false;
   #lowestReadIndex: LogIndex = Infinity;
 
@@ -162,12 +162,12 @@ export class LinearizableReads {
 
   /** Requests a read index for the new reads. Runs before the core's batch is taken, so the batch includes the request. */
   requestReadIndex(): void {
-    const { readers, remoteReaders } = this.#next;
+    const { readers, remoteReaders } = this.#nextGroup;
     if (readers === 0 && remoteReaders.length === 0) return;
     const { id, currentTerm: term } = this.#parts.raft.status();
     const read = this.#parts.raft.read(this.#nextId);
     if (read.kind === "accepted") {
-      this.#asked.set(this.#nextId, {
+      this.#awaitingQuorum.set(this.#nextId, {
         ...this.#takeNext(),
         leaderId: id,
         term,
@@ -186,8 +186,8 @@ export class LinearizableReads {
   /** Records confirmed read indexes, and answers the reads that are ready or have failed. Runs after entries are applied. */
   settle(outcomes: readonly ReadIndexOutcome[], status: RaftStatus): void {
     for (const { read, readIndex } of outcomes) {
-      const group = this.#asked.get(read);
-      this.#asked.delete(read);
+      const group = this.#awaitingQuorum.get(read);
+      this.#awaitingQuorum.delete(read);
       if (group === undefined) continue;
       if (readIndex === null) this.#fail(group, { kind: "notLeader", leaderId: status.leaderId });
       else this.#confirm(group, readIndex);
@@ -200,26 +200,26 @@ export class LinearizableReads {
   /** Answers "stopping" to all readers. */
   stop(): void {
     this.#isStopped = true;
-    const all = [this.#takeNext(), ...this.#inFlight, ...this.#asked.values(), ...this.#confirmed];
+    const all = [this.#takeNext(), ...this.#inFlight, ...this.#awaitingQuorum.values(), ...this.#confirmed];
     this.#inFlight = [];
-    this.#asked = new SequenceMap();
+    this.#awaitingQuorum = new SequenceMap();
     this.#confirmed = [];
     for (const group of all) this.#fail(group, { kind: "stopping" });
   }
 
   get #isFull(): boolean {
-    return this.#pending >= this.#parts.maxPending;
+    return this.#pendingReadCount >= this.#parts.maxPending;
   }
 
   #join(): ReadGroup {
-    this.#pending += 1;
+    this.#pendingReadCount += 1;
     this.#parts.wake();
-    return this.#next;
+    return this.#nextGroup;
   }
 
   #takeNext(): ReadGroup {
-    const group = this.#next;
-    this.#next = emptyGroup();
+    const group = this.#nextGroup;
+    this.#nextGroup = emptyGroup();
     return group;
   }
 
@@ -307,7 +307,7 @@ export class LinearizableReads {
         this.#confirmed.push(group);
       }
       group.readers += 1;
-      this.#pending += 1;
+      this.#pendingReadCount += 1;
       this.#parts.wake();
       return group.readiness.promise;
     };
@@ -320,7 +320,7 @@ export class LinearizableReads {
   }
 
   #answer(group: ReadGroup, readiness: Readiness): void {
-    this.#pending -= group.readers;
+    this.#pendingReadCount -= group.readers;
     group.readiness.resolve(readiness);
   }
 
@@ -329,7 +329,7 @@ export class LinearizableReads {
    * read group fails later.
    */
   #answerRemote(remoteReaders: RemoteReader[], readIndex: LogIndex | null): void {
-    this.#pending -= remoteReaders.length;
+    this.#pendingReadCount -= remoteReaders.length;
     for (const settle of remoteReaders.splice(0)) settle(readIndex);
   }
 }

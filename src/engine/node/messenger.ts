@@ -164,7 +164,8 @@ export class Messenger {
   }
 
   #handleOutcome(to: MemberId, request: Request, reply: PeerReply | Reply | null): void {
-    if (reply?.kind === "appendEntriesReply") this.#admission.reported(to, reply.roomBytes ?? Infinity);
+    if (reply?.kind === "appendEntriesReply")
+      this.#admission.recordFreeSpace(to, reply.roomBytes ?? Infinity);
     if (reply?.kind === "appendEntriesReply" || reply?.kind === "requestVoteReply")
       this.#time.recordPeerTime(to, reply.timeOfDayMs);
     const isHeartbeat = request.kind === "appendEntries" && request.entries.length === 0;

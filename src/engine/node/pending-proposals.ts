@@ -52,7 +52,7 @@ export class PendingProposals<R> {
    * The index of the newest pending proposal at each recent tick, oldest first. It shows which proposals have timed
    * out, without a timer for each.
    */
-  readonly #tickIndexes: LogIndex[] = [];
+  readonly #lastIndexByTick: LogIndex[] = [];
   /** How many of the oldest proposals have timed out. They still count against the limits, because their entries use memory. */
   #overdueCount = 0;
 
@@ -80,9 +80,9 @@ export class PendingProposals<R> {
 
   /** Called at every tick. Answers "unknown" to callers that have waited for `maxTicks`. */
   tick(maxTicks: number): void {
-    this.#tickIndexes.push(this.#pending.at(-1)?.index ?? 0);
-    if (this.#tickIndexes.length <= maxTicks) return;
-    const overdueIndex = this.#tickIndexes.shift() ?? 0;
+    this.#lastIndexByTick.push(this.#pending.at(-1)?.index ?? 0);
+    if (this.#lastIndexByTick.length <= maxTicks) return;
+    const overdueIndex = this.#lastIndexByTick.shift() ?? 0;
     for (;;) {
       const proposal = this.#pending[this.#overdueCount];
       if (proposal === undefined || proposal.index > overdueIndex) return;
@@ -125,7 +125,7 @@ export class PendingProposals<R> {
   giveUp(why: string): void {
     const all = this.#pending.splice(0).slice(this.#overdueCount);
     this.#overdueCount = 0;
-    this.#tickIndexes.length = 0;
+    this.#lastIndexByTick.length = 0;
     this.#bytes = 0;
     this.#unknownCount += all.length;
     for (const proposal of all) proposal.settle({ kind: "unknown", why });

@@ -13,7 +13,7 @@ interface PendingRpc {
 export class PendingRpcs {
   readonly #pending: PendingRpc[] = [];
   readonly #maxCount: number;
-  #next: RpcId = 1;
+  #nextRpcId: RpcId = 1;
 
   constructor(maxCount: number) {
     this.#maxCount = maxCount;
@@ -22,8 +22,8 @@ export class PendingRpcs {
   /** Allocates a request id and calls `feed`, which passes the request to the Raft core. Resolves to the core's reply. */
   ask(feed: (rpc: RpcId) => void): Promise<Reply> {
     return new Promise((resolve) => {
-      const rpc = this.#next;
-      this.#next += 1;
+      const rpc = this.#nextRpcId;
+      this.#nextRpcId += 1;
       this.#pending.push({ rpc, resolve });
       feed(rpc);
     });

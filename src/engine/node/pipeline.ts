@@ -18,7 +18,7 @@ import type { Clock } from "../../base/clock.ts";
 /** A peer counts as near if a round trip takes at most this long. Messages to near peers are batched instead of pipelined. */
 const NEAR_ROUND_TRIP_MS = 5;
 /** How long a peer counts as near (low latency) after one quick reply. */
-const NEAR_MS = 500;
+const NEAR_STATUS_TTL_MS = 500;
 
 /**
  * The minimum interval between appends to a near peer that the quorum does not need. If another peer stalls, writes
@@ -39,18 +39,18 @@ const MAX_PIPELINED_BYTES = 4 * 1024 * 1024;
 export class Pipeline {
   readonly #clock: Pick<Clock, "nowMs" | "setTimer">;
   readonly #wake: () => void;
-  readonly #quickMs: number;
-  #messages = 0;
-  #bytes = 0;
+  readonly #maxNearReplyMs: number;
+  #messagesInFlight = 0;
+  #bytesInFlight = 0;
   #nearUntilMs = -Infinity;
   #intervalMs = MIN_INTERVAL_MS;
   #sentAtMs = -Infinity;
   #throttledUntilMs = -Infinity;
   #hasTimer = false;
   readonly #largeBatchBytes: number;
-  /** The bytes acknowledged since `#countedFromMs`. */
-  #countedBytes = 0;
-  #countedFromMs = -Infinity;
+  /** The bytes acknowledged since `#windowStartMs`. */
+  #ackedBytesInWindow = 0;
+  #windowStartMs = -Infinity;
   #highBandwidthUntilMs = -Infinity;
 
   /** `roundTrips` is the number of round trips that a reply needs. `batchBytes` is the normal message size limit. */
@@ -63,7 +63,7 @@ export class Pipeline {
     this.#largeBatchBytes = LARGE_BATCH_FACTOR * batchBytes;
     this.#clock = clock;
     this.#wake = wake;
-    this.#quickMs = roundTrips * NEAR_ROUND_TRIP_MS;
+    this.#maxNearReplyMs = roundTrips * NEAR_ROUND_TRIP_MS;
   }
 
   /** Records a message. Returns the function to call, once, when it has an outcome. */
@@ -71,15 +71,15 @@ export class Pipeline {
     const sentAtMs = this.#clock.nowMs();
     this.#sentAtMs = sentAtMs;
     if (bytes > 0) this.#throttledUntilMs = sentAtMs + LAZY_APPEND_INTERVAL_MS;
-    this.#messages += 1;
-    this.#bytes += bytes;
+    this.#messagesInFlight += 1;
+    this.#bytesInFlight += bytes;
     return (isAnswered) => {
-      this.#messages -= 1;
-      this.#bytes -= bytes;
+      this.#messagesInFlight -= 1;
+      this.#bytesInFlight -= bytes;
       if (!isAnswered) return;
       const nowMs = this.#clock.nowMs();
       this.#measureBandwidth(bytes, sentAtMs, nowMs);
-      if (nowMs - sentAtMs <= this.#quickMs) this.#nearUntilMs = nowMs + NEAR_MS;
+      if (nowMs - sentAtMs <= this.#maxNearReplyMs) this.#nearUntilMs = nowMs + NEAR_STATUS_TTL_MS;
       this.#intervalMs = Math.max(MIN_INTERVAL_MS, Math.floor((nowMs - sentAtMs) / MESSAGES_PER_ROUND_TRIP));
     };
   }
@@ -92,16 +92,18 @@ export class Pipeline {
   #measureBandwidth(bytes: number, sentAtMs: number, nowMs: number): void {
     // A message that took longer than the measuring window is no evidence of high bandwidth.
     if (nowMs - sentAtMs > BANDWIDTH_WINDOW_MS) return;
-    if (nowMs - this.#countedFromMs > BANDWIDTH_WINDOW_MS)
-      [this.#countedBytes, this.#countedFromMs] = [0, nowMs];
-    this.#countedBytes += bytes;
-    if (this.#countedBytes >= this.#largeBatchBytes) this.#highBandwidthUntilMs = nowMs + BANDWIDTH_WINDOW_MS;
+    if (nowMs - this.#windowStartMs > BANDWIDTH_WINDOW_MS)
+      [this.#ackedBytesInWindow, this.#windowStartMs] = [0, nowMs];
+    this.#ackedBytesInWindow += bytes;
+    if (this.#ackedBytesInWindow >= this.#largeBatchBytes)
+      this.#highBandwidthUntilMs = nowMs + BANDWIDTH_WINDOW_MS;
   }
 
   /** Returns whether to pipeline another message now. If it is merely too early, schedules a call of `wake`. */
   isDue(): boolean {
-    if (this.#messages === 0) return false;
-    if (this.#messages >= MAX_PIPELINED_MESSAGES || this.#bytes >= MAX_PIPELINED_BYTES) return false;
+    if (this.#messagesInFlight === 0) return false;
+    if (this.#messagesInFlight >= MAX_PIPELINED_MESSAGES || this.#bytesInFlight >= MAX_PIPELINED_BYTES)
+      return false;
     const nowMs = this.#clock.nowMs();
     if (nowMs < this.#nearUntilMs) return false;
     return !this.#waitsUntil(this.#sentAtMs + this.#intervalMs, nowMs);

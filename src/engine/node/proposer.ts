@@ -26,7 +26,7 @@ export class Proposer {
   readonly #writes: PendingProposals<ApplyResult>;
   readonly #changes = new PendingProposals<null>(Infinity, Infinity);
   /** The last change of users or roles that this server has proposed. */
-  #rightsChange = ORIGIN;
+  #lastAuthChange = ORIGIN;
 
   constructor(node: NodeContext, admission: DiskAdmission, time: TimeOfDay) {
     this.#time = time;
@@ -54,7 +54,7 @@ export class Proposer {
     const proposed = this.#raft.propose({ kind: "command", command: stamped });
     if (proposed.kind !== "accepted") return proposed;
     const { index, term } = proposed;
-    if (changesRights) this.#rightsChange = proposed;
+    if (changesRights) this.#lastAuthChange = proposed;
     this.#writes.add({ index, term, bytes: command.length, settle });
     this.#node.requestTurn();
     return proposed;
@@ -62,8 +62,8 @@ export class Proposer {
 
   get rightsIndex(): LogIndex {
     const { noopIndex, currentTerm } = this.#raft.status();
-    return noopIndex !== null && this.#rightsChange.term === currentTerm
-      ? this.#rightsChange.index
+    return noopIndex !== null && this.#lastAuthChange.term === currentTerm
+      ? this.#lastAuthChange.index
       : (noopIndex ?? 0);
   }
 

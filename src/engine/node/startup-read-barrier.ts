@@ -22,7 +22,7 @@ import type { NodeContext } from "./node-parts.ts";
  * How often the commit index is saved to disk. After a crash, only entries up to the saved index are known to be
  * committed, which the check for diverged logs relies on.
  */
-const HINT_MS = 100;
+const COMMIT_SAVE_INTERVAL_MS = 100;
 /** Only every tenth save of the commit index also fsyncs the marker that records where the log ends. */
 const HINTS_PER_SYNC = 10;
 /** The delay between two requests for a read index. */
@@ -37,11 +37,11 @@ export class StartupReadBarrier {
   readonly #replayed = Promise.withResolvers<void>();
   #isReplaying = true;
   #nextRequestMs = -Infinity;
-  #hintedIndex: LogIndex;
+  #savedCommitIndex: LogIndex;
   /** The timer for the next save of the commit index. It stays set until that write has finished. */
   #hintTimer: Timer | null = null;
   #hintsSinceSync = 0;
-  #hinting = Promise.resolve();
+  #commitIndexWrite = Promise.resolve();
   #isHalted = false;
 
   constructor(context: NodeContext, reads: LinearizableReads, { committed }: RecoveredStorage) {
@@ -49,7 +49,7 @@ export class StartupReadBarrier {
     this.#context = context;
     this.#reads = reads;
     this.#commitIndexAtStart = status.commitIndex;
-    this.#hintedIndex = status.commitIndex;
+    this.#savedCommitIndex = status.commitIndex;
     if (committed?.coversServed === true) this.#servedBoundOnDisk = committed.index;
     else this.#servedBoundOnDisk = isOnlyVoter(status) ? status.lastLogIndex : Infinity;
   }
@@ -77,12 +77,12 @@ export class StartupReadBarrier {
     }
     if (this.#servedBoundOnDisk === Infinity && !this.hasResumed && status.leaderId !== null)
       this.#requestReadIndex();
-    this.#planHint(status);
+    this.#scheduleCommitSave(status);
   }
 
   /** Called when more of the log is durable. */
   persisted(): void {
-    if (this.#hintTimer === null) this.#planHint(this.#context.raft.status());
+    if (this.#hintTimer === null) this.#scheduleCommitSave(this.#context.raft.status());
   }
 
   halt(): void {
@@ -94,12 +94,12 @@ export class StartupReadBarrier {
   /** Saves the commit index at a clean stop, after applying has ended and the log is written. */
   async saveStop(): Promise<void> {
     const { machine, raft } = this.#context;
-    await this.#hinting;
+    await this.#commitIndexWrite;
     // After an earlier crash, the saved index covers everything served only if this run has caught up.
     const coversServed = this.#servedIndexBound <= raft.status().commitIndex;
     const index = Math.max(
       machine.appliedIndex,
-      this.#hintedIndex,
+      this.#savedCommitIndex,
       coversServed ? this.#servedIndexBound : 0,
     );
     await this.#save(index, coversServed);
@@ -116,23 +116,24 @@ export class StartupReadBarrier {
     void this.#reads.read().then(() => (this.#nextRequestMs = clock.nowMs() + RETRY_MS));
   }
 
-  #planHint(status: RaftStatus): void {
+  #scheduleCommitSave(status: RaftStatus): void {
     if (this.#hintTimer !== null || this.#isHalted) return;
-    if (hintOf(status) <= this.#hintedIndex && this.#hintsSinceSync === 0) return;
-    this.#hintTimer = this.#context.clock.setTimer(HINT_MS, () => {
-      this.#hinting = this.#writeHint().catch(this.#context.fail);
+    if (durableCommitIndexOf(status) <= this.#savedCommitIndex && this.#hintsSinceSync === 0) return;
+    this.#hintTimer = this.#context.clock.setTimer(COMMIT_SAVE_INTERVAL_MS, () => {
+      this.#commitIndexWrite = this.#writeHint().catch(this.#context.fail);
     });
   }
 
   async #writeHint(): Promise<void> {
     const { raft } = this.#context;
-    const earlierIndex = this.#hintedIndex;
-    this.#hintedIndex = Math.max(earlierIndex, hintOf(raft.status()));
+    const earlierIndex = this.#savedCommitIndex;
+    this.#savedCommitIndex = Math.max(earlierIndex, durableCommitIndexOf(raft.status()));
     this.#hintsSinceSync = (this.#hintsSinceSync + 1) % HINTS_PER_SYNC;
     const syncs = this.#hintsSinceSync === 0;
-    if (syncs || this.#hintedIndex > earlierIndex) await this.#save(this.#hintedIndex, false, syncs);
+    if (syncs || this.#savedCommitIndex > earlierIndex)
+      await this.#save(this.#savedCommitIndex, false, syncs);
     this.#hintTimer = null;
-    this.#planHint(raft.status());
+    this.#scheduleCommitSave(raft.status());
   }
 
   async #save(index: LogIndex, coversServed: boolean, syncs: boolean = true): Promise<void> {
@@ -142,7 +143,7 @@ export class StartupReadBarrier {
   }
 }
 
-function hintOf({ commitIndex, durableIndex }: RaftStatus): LogIndex {
+function durableCommitIndexOf({ commitIndex, durableIndex }: RaftStatus): LogIndex {
   return Math.min(commitIndex, durableIndex);
 }
 

@@ -26,7 +26,7 @@ export class Ticker {
   /** After how many ticks the timer is due. */
   #plannedTicks = 1;
   /** The time up to which ticks were counted. */
-  #countedMs = 0;
+  #tickedUntilMs = 0;
   #stalledLast = false;
 
   /**
@@ -48,7 +48,7 @@ export class Ticker {
   }
 
   start(): void {
-    this.#countedMs = this.#clock.nowMs();
+    this.#tickedUntilMs = this.#clock.nowMs();
     this.#setTimer();
   }
 
@@ -64,7 +64,7 @@ export class Ticker {
 
   /** Counts the ticks that were slept through. Called before an input whose effect depends on the time. */
   catchUp(): void {
-    if (this.#timer !== null) this.#count();
+    if (this.#timer !== null) this.#runElapsedTicks();
   }
 
   /** Reschedules the timer, after the result of `ticksToSleep` may have changed. */
@@ -77,25 +77,25 @@ export class Ticker {
     const nowMs = this.#clock.nowMs();
     const wanted = Math.min(this.#ticksToSleep(Math.ceil(STALL_MS / tickMs)), MAX_SLEEP_MS / tickMs);
     // Include the ticks already slept in the planned sleep, or the elapsed time would look like a pause of the process.
-    const slept = Math.min(this.#plannedTicks, Math.ceil((nowMs - this.#countedMs) / tickMs));
+    const slept = Math.min(this.#plannedTicks, Math.ceil((nowMs - this.#tickedUntilMs) / tickMs));
     this.#plannedTicks = Math.floor(Math.max(1, wanted, slept));
-    const dueMs = this.#countedMs + this.#plannedTicks * tickMs;
+    const dueMs = this.#tickedUntilMs + this.#plannedTicks * tickMs;
     this.#timer?.cancel();
     this.#timer = this.#clock.setTimer(Math.max(0, dueMs - nowMs), this.#fire);
   }
 
   readonly #fire = (): void => {
-    this.#count();
+    this.#runElapsedTicks();
     this.reschedule();
   };
 
-  #count(): void {
+  #runElapsedTicks(): void {
     const nowMs = this.#clock.nowMs();
-    const elapsedMs = nowMs - this.#countedMs + ROUNDING_MS;
+    const elapsedMs = nowMs - this.#tickedUntilMs + ROUNDING_MS;
     const ticks = Math.floor(elapsedMs / this.#tickMs);
     const isStall = elapsedMs >= this.#plannedTicks * this.#tickMs + STALL_MS;
     const counted = isStall ? Number(this.#stalledLast) : ticks;
-    this.#countedMs = isStall ? nowMs : this.#countedMs + ticks * this.#tickMs;
+    this.#tickedUntilMs = isStall ? nowMs : this.#tickedUntilMs + ticks * this.#tickMs;
     this.#stalledLast = isStall && !this.#stalledLast;
     this.#plannedTicks = 1;
     if (isStall) this.#onStall();

@@ -6,21 +6,21 @@ import type { LogIndex } from "./entry.ts";
  * can become a voter: waiting for it would delay a commit no longer than an election does.
  */
 export class CatchUp {
-  #goal: LogIndex;
+  #roundEndIndex: LogIndex;
   #startTick: number;
   #lastRoundTicks = Infinity;
 
   /** Begins the first round, which ends when the follower holds the log up to `goal`. */
   constructor(goal: LogIndex, nowTick: number) {
-    this.#goal = goal;
+    this.#roundEndIndex = goal;
     this.#startTick = nowTick;
   }
 
   /** Records that the follower holds the log up to `matchIndex`. The leader's log now ends at `lastIndex`. */
   advance(matchIndex: LogIndex, lastIndex: LogIndex, nowTick: number): void {
-    if (matchIndex < this.#goal) return;
+    if (matchIndex < this.#roundEndIndex) return;
     this.#lastRoundTicks = nowTick - this.#startTick;
-    this.#goal = lastIndex;
+    this.#roundEndIndex = lastIndex;
     this.#startTick = nowTick;
   }
 

@@ -5,7 +5,7 @@ import type { HardState } from "./hard-state.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
 
 /** The last log index that will be durable once the batch of disk writes numbered `sequence` is synced. */
-interface Mark {
+interface UnsyncedLogEnd {
   readonly sequence: number;
   lastIndex: LogIndex;
 }
@@ -26,7 +26,7 @@ export class Durability {
   #hardStateSequence = 0;
   #durableIndex: LogIndex;
   /** The last log index of each batch of appends that is not synced yet, oldest first. */
-  #marks: Mark[] = [];
+  #unsyncedLogEnds: UnsyncedLogEnd[] = [];
 
   /** `durableIndex` is the end of the recovered log. */
   constructor(durableIndex: LogIndex) {
@@ -50,7 +50,7 @@ export class Durability {
   append(entries: readonly Entry[]): void {
     if (this.#writes.at(-1)?.kind === "append") for (const entry of entries) this.#appended.push(entry);
     else this.#writes.push({ kind: "append", entries: (this.#appended = entries.slice()) });
-    this.#mark(entries.at(-1)?.index ?? 0);
+    this.#recordLogEnd(entries.at(-1)?.index ?? 0);
   }
 
   truncate(from: LogIndex): void {
@@ -69,7 +69,7 @@ export class Durability {
   install(snapshot: SnapshotPosition, commitIndex: LogIndex): void {
     this.#writes.push({ kind: "install", snapshot });
     this.#forgetFrom(commitIndex + 1);
-    this.#mark(snapshot.index);
+    this.#recordLogEnd(snapshot.index);
   }
 
   /** The sequence number that the group being collected will get. */
@@ -78,10 +78,10 @@ export class Durability {
   }
 
   /** Records that the log will be durable up to `lastIndex` with the group being collected. */
-  #mark(lastIndex: LogIndex): void {
-    const mark = this.#marks.at(-1);
+  #recordLogEnd(lastIndex: LogIndex): void {
+    const mark = this.#unsyncedLogEnds.at(-1);
     if (mark?.sequence === this.#nextSequence) mark.lastIndex = lastIndex;
-    else this.#marks.push({ sequence: this.#nextSequence, lastIndex });
+    else this.#unsyncedLogEnds.push({ sequence: this.#nextSequence, lastIndex });
   }
 
   /**
@@ -91,7 +91,7 @@ export class Durability {
    */
   #forgetFrom(from: LogIndex): void {
     this.#durableIndex = Math.min(this.#durableIndex, from - 1);
-    for (const mark of this.#marks) mark.lastIndex = Math.min(mark.lastIndex, from - 1);
+    for (const mark of this.#unsyncedLogEnds) mark.lastIndex = Math.min(mark.lastIndex, from - 1);
   }
 
   /**
@@ -100,7 +100,7 @@ export class Durability {
    */
   sequenceFor(index: LogIndex): number {
     if (index <= this.#durableIndex) return this.#hardStateSequence;
-    const mark = this.#marks.find(({ lastIndex }) => lastIndex >= index);
+    const mark = this.#unsyncedLogEnds.find(({ lastIndex }) => lastIndex >= index);
     assert(mark !== undefined, `entry ${index} was never written`);
     return Math.max(this.#hardStateSequence, mark.sequence);
   }
@@ -132,9 +132,9 @@ export class Durability {
     assert(sequence <= this.#takenSequence, `group ${sequence} was never taken`);
     assert(sequence > this.#persistedSequence, `group ${sequence} was persisted before`);
     this.#persistedSequence = sequence;
-    while (this.#marks[0] !== undefined && this.#marks[0].sequence <= sequence) {
-      this.#durableIndex = Math.max(this.#durableIndex, this.#marks[0].lastIndex);
-      this.#marks.shift();
+    while (this.#unsyncedLogEnds[0] !== undefined && this.#unsyncedLogEnds[0].sequence <= sequence) {
+      this.#durableIndex = Math.max(this.#durableIndex, this.#unsyncedLogEnds[0].lastIndex);
+      this.#unsyncedLogEnds.shift();
     }
   }
 }

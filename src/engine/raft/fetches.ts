@@ -19,7 +19,7 @@ import type { RaftState } from "./state.ts";
  * The fraction of the log cache (`windowBytes`) that is never evicted, so that a new leader can serve slightly lagging
  * followers without disk reads.
  */
-const TAIL_SHARE = 1 / 16;
+const MIN_CACHED_FRACTION = 1 / 16;
 
 /** Bounds the memory of one fetch. */
 const MAX_FETCH_BYTES = 4 * 1024 * 1024;
@@ -29,7 +29,7 @@ export function shrinkWindow(state: RaftState): void {
   const { log, role, options, appliedIndex, durability } = state;
   if (options.windowBytes === undefined) return;
   log.release(Math.min(appliedIndex, durability.durableIndex));
-  const tailBytes = TAIL_SHARE * options.windowBytes;
+  const tailBytes = MIN_CACHED_FRACTION * options.windowBytes;
   // Wait until twice the retained size has built up, so that the array is rarely shifted.
   if (log.releasedBytes <= 2 * tailBytes) return;
   log.shrink(role.kind === "leader" ? replicatedIndex(state, role) : Infinity, tailBytes);

@@ -5,7 +5,7 @@ import type { SnapshotPosition } from "./snapshot-position.ts";
 import { TermRuns } from "./term-runs.ts";
 
 /** The memory overhead of an entry, excluding its command. */
-const OBJECT_BYTES = 400;
+const ENTRY_MEMORY_OVERHEAD_BYTES = 400;
 
 /**
  * One server's replicated log: entries base.index + 1 to lastIndex, contiguous, with terms that never fall. Entries up to
@@ -144,5 +144,5 @@ export class Log {
 }
 
 function memoryBytesOf(entry: Entry): number {
-  return OBJECT_BYTES + entryByteLength(entry);
+  return ENTRY_MEMORY_OVERHEAD_BYTES + entryByteLength(entry);
 }

@@ -60,8 +60,8 @@ export class FileScrubber {
   readonly #smallFiles: SmallFile[] = [];
   #damaged: readonly Damage[] = [];
   /** The damaged files of which a copy is being set aside, by path. */
-  readonly #reporting = new Map<string, Promise<void>>();
-  #pass: AsyncGenerator<void> | null = null;
+  readonly #pendingCopies = new Map<string, Promise<void>>();
+  #currentScan: AsyncGenerator<void> | null = null;
 
   constructor(files: ScrubbedFiles) {
     this.#files = files;
@@ -82,10 +82,10 @@ export class FileScrubber {
 
   /** Checks the next chunk. Resolves to whether the pass is over. Rejects with RaftKvError "diskFull". One call at a time. */
   async step(): Promise<boolean> {
-    const pass = this.#pass ?? this.#checkAll();
-    this.#pass = null;
-    if ((await pass.next()).done !== true) this.#pass = pass;
-    return this.#pass === null;
+    const pass = this.#currentScan ?? this.#checkAll();
+    this.#currentScan = null;
+    if ((await pass.next()).done !== true) this.#currentScan = pass;
+    return this.#currentScan === null;
   }
 
   /** Returns up to which entry a checkpoint at `index` must drop the log; null if it would replace no damaged file. */
@@ -119,13 +119,13 @@ export class FileScrubber {
 
   async #report(damage: Damage): Promise<void> {
     const { path, isReplaced } = damage;
-    if (this.#reporting.has(path)) return this.#reporting.get(path);
+    if (this.#pendingCopies.has(path)) return this.#pendingCopies.get(path);
     if (isReplaced() || this.#damaged.some((each) => each.path === path && !each.isReplaced())) return;
     const reporting = this.#keepCopy(damage);
-    this.#reporting.set(path, reporting);
+    this.#pendingCopies.set(path, reporting);
     await reporting;
     this.#damaged = [...this.#damaged, damage];
-    this.#reporting.delete(path);
+    this.#pendingCopies.delete(path);
   }
 
   async #keepCopy(damage: Damage): Promise<void> {

@@ -35,7 +35,7 @@ import { renameOver } from "./fs/removal.ts";
 import { ReadBack } from "./retention/read-back.ts";
 import type { ReplacedFiles } from "./retention/replaced-files.ts";
 
-const WRITES_PER_CHECK = 16;
+const WRITES_PER_EXISTENCE_CHECK = 16;
 
 /** A complete snapshot. */
 interface Snapshot {
@@ -79,12 +79,12 @@ export class RunningStorage implements Storage {
   readonly #readBack: ReadBack;
   #snapshot: (Snapshot & { readonly name: string }) | null;
   /** The last snapshot of this server's own state that was finished, until it is in use. */
-  #prepared: FinishedSnapshot | null = null;
+  #preparedSnapshot: FinishedSnapshot | null = null;
   /** The snapshot most recently received, or being received, from a leader. */
-  #received: IncomingSnapshotFile | null = null;
+  #incomingSnapshot: IncomingSnapshotFile | null = null;
   #isBusy = false;
   #writes = 0;
-  #released: Promise<void> | null = null;
+  #closePromise: Promise<void> | null = null;
 
   constructor({ snapshot, ...parts }: StorageParts) {
     const { snapshot: name, segments = [] } = parts.stateFile.current;
@@ -142,7 +142,7 @@ export class RunningStorage implements Storage {
   async scrub(): Promise<boolean> {
     const snapshot = this.#snapshot;
     if (snapshot === null) return true;
-    const release = this.#parts.valueFiles.hold(snapshot.numbers);
+    const release = this.#parts.valueFiles.retainSegments(snapshot.numbers);
     return this.#scrubber.step(this.#segmentFilesOf(snapshot)).finally(release);
   }
 
@@ -153,7 +153,7 @@ export class RunningStorage implements Storage {
   async readBack(): Promise<LogIndex | null> {
     const snapshot = this.#snapshot;
     if (snapshot === null) return 0;
-    const release = this.#parts.valueFiles.hold(snapshot.numbers);
+    const release = this.#parts.valueFiles.retainSegments(snapshot.numbers);
     const isDone = await this.#readBack.step(this.#segmentFilesOf(snapshot)).finally(release);
     return isDone ? snapshot.info.position.index : null;
   }
@@ -179,7 +179,7 @@ export class RunningStorage implements Storage {
     // Do not record a commit index beyond the synced log, which can happen at a stop on a full disk. The next start
     // would report those entries as lost.
     if (!endsBefore(endMark.end, position)) await commitFiles.save(position, coversServed);
-    if (syncsEndMark) await (coversServed ? endMark.seal() : endMark.sync());
+    if (syncsEndMark) await (coversServed ? endMark.recordCleanStop() : endMark.sync());
   }
 
   async prepareSnapshot(position: SnapshotPosition, configuration: Configuration): Promise<SnapshotWriter> {
@@ -194,7 +194,7 @@ export class RunningStorage implements Storage {
       version,
     });
     const numbers: number[] = [];
-    const release = valueFiles.hold(numbers);
+    const release = valueFiles.retainSegments(numbers);
     let segments: readonly SegmentInfo[] | null = null;
     return {
       include: (frozen) => {
@@ -205,7 +205,7 @@ export class RunningStorage implements Storage {
       finish: async () => {
         await writer.finish();
         const info = snapshotInfoOf(position, writer.sum, segments ?? []);
-        this.#prepared = { info, file: writer.sum, segments, numbers, path, release };
+        this.#preparedSnapshot = { info, file: writer.sum, segments, numbers, path, release };
       },
       abandon: () => writer.abandon().finally(release),
     };
@@ -216,7 +216,7 @@ export class RunningStorage implements Storage {
     const { clusterId } = stateFile.current.identity;
     const path = `${directory}/${receivedSnapshotName(info.position.index)}`;
     const received = await IncomingSnapshotFile.create({ ...this.#parts, clusterId }, path, info);
-    this.#received = received;
+    this.#incomingSnapshot = received;
     return received;
   }
 
@@ -234,7 +234,7 @@ export class RunningStorage implements Storage {
 
   async openPreparedSnapshot(): Promise<SnapshotSource | null> {
     const { fs, directory } = this.#parts;
-    const prepared = this.#prepared;
+    const prepared = this.#preparedSnapshot;
     if (prepared === null) return null;
     // A pending "compact" write may or may not have renamed the file yet, so try both names.
     const renamed = `${directory}/${snapshotName(prepared.info.position.index, this.#snapshot?.name)}`;
@@ -249,7 +249,7 @@ export class RunningStorage implements Storage {
 
   async #openStream(snapshot: Snapshot, path: string): Promise<SnapshotSource> {
     const { fs, valueFiles } = this.#parts;
-    const release = valueFiles.hold(snapshot.numbers);
+    const release = valueFiles.retainSegments(snapshot.numbers);
     try {
       const files = [{ path, sum: snapshot.file }, ...this.#segmentFilesOf(snapshot)];
       return new SnapshotStream(
@@ -269,7 +269,7 @@ export class RunningStorage implements Storage {
 
   async close(keepsValues = false): Promise<void> {
     // A stop may come while a failure is closing the files.
-    await this.#parts.valueFiles.close(keepsValues).finally(() => (this.#released ??= this.#release()));
+    await this.#parts.valueFiles.close(keepsValues).finally(() => (this.#closePromise ??= this.#release()));
   }
 
   #release(): Promise<void> {
@@ -333,7 +333,7 @@ export class RunningStorage implements Storage {
     // Sync first, because recovery treats a log that ends before its snapshot as damaged.
     await log.sync();
     await log.compact(through, (names) =>
-      this.#useSnapshot(this.#prepared, snapshot, (named, syncName) =>
+      this.#useSnapshot(this.#preparedSnapshot, snapshot, (named, syncName) =>
         stateFile.save({ ...named, log: names }, syncName),
       ),
     );
@@ -341,9 +341,12 @@ export class RunningStorage implements Storage {
 
   async #install(snapshot: SnapshotPosition): Promise<void> {
     const { log, stateFile } = this.#parts;
-    const { content, numbers, path, release, version } = defined(this.#received, "a snapshot was received");
+    const { content, numbers, path, release, version } = defined(
+      this.#incomingSnapshot,
+      "a snapshot was received",
+    );
     const raisedAt = withVersionRaise(version, snapshot.index);
-    this.#received = null;
+    this.#incomingSnapshot = null;
     // A snapshot that conflicts with the log may be behind the log's end, so move the end mark back first.
     if (endsBefore(snapshot, { index: log.lastIndex, term: log.lastTerm }))
       await this.#parts.endMark.retreat(snapshot);
@@ -351,7 +354,7 @@ export class RunningStorage implements Storage {
     await this.#useSnapshot(received, snapshot, (named, syncName) =>
       log.replace(snapshot, (names) => stateFile.save({ ...named, log: names, raisedAt }, syncName)),
     );
-    this.#parts.spareCopies.searchAgain();
+    this.#parts.spareCopies.clearCachedMisses();
   }
 
   /** Renames a finished snapshot, lets `save` record it in the state file, and hands the previous one to the retention rule. */
@@ -377,7 +380,7 @@ export class RunningStorage implements Storage {
     const syncName: SyncReferencedFiles = () => retryingFs.syncDirectory(directory);
     await save({ snapshot: name, segments: segments === null ? undefined : numbers }, syncName);
     this.#snapshot = { ...snapshot, name };
-    if (this.#prepared === finished) this.#prepared = null;
+    if (this.#preparedSnapshot === finished) this.#preparedSnapshot = null;
     valueFiles.setReferenced(numbers);
     // Delete unused segments in the background, so that log writes do not wait. A failed deletion is retried at the
     // next cleanup.
@@ -393,11 +396,11 @@ export class RunningStorage implements Storage {
    */
   #checkNextFileExists(): void {
     this.#writes += 1;
-    if (this.#writes % WRITES_PER_CHECK !== 0) return;
+    if (this.#writes % WRITES_PER_EXISTENCE_CHECK !== 0) return;
     const { fs, directory, stateFile } = this.#parts;
     const { snapshot, log } = stateFile.current;
     const names = snapshot === null ? log : [snapshot, ...log];
-    const name = names[(this.#writes / WRITES_PER_CHECK) % (names.length + 1)];
+    const name = names[(this.#writes / WRITES_PER_EXISTENCE_CHECK) % (names.length + 1)];
     const path = name === undefined ? stateFile.path : `${directory}/${name}`;
     if (!fs.exists(path)) {
       throw new RaftKvError("io", `${path} was deleted or moved while the server was running`);

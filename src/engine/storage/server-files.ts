@@ -136,7 +136,7 @@ export const PEER_HINT = "peer-hint";
 export const EVENTS_FILE = "events.jsonl";
 export const SERIES_FILE = "series.jsonl";
 
-export function isRecordFile(name: string): boolean {
+export function isEventOrMetricsFile(name: string): boolean {
   return [EVENTS_FILE, SERIES_FILE].some((each) => name === each || name === temporaryPath(each));
 }
 

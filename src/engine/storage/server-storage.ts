@@ -86,7 +86,7 @@ import {
   PEER_HINT,
   CLAIMED_MARK,
   OTHER_HISTORY_MARK,
-  isRecordFile,
+  isEventOrMetricsFile,
 } from "./server-files.ts";
 import { readServer, requireServer } from "./recovery/server-recovery.ts";
 import { SnapshotFileWriter } from "./snapshot/snapshot-writer.ts";
@@ -105,7 +105,7 @@ import { ReplacedFiles } from "./retention/replaced-files.ts";
 import type { ServerIdentity } from "./identity.ts";
 
 /** The small files that describe a server's other files. They must not outlive them. */
-const MARKS: readonly string[] = [
+const MARKER_FILES: readonly string[] = [
   PEER_HINT,
   CLAIMED_MARK,
   OTHER_HISTORY_MARK,
@@ -207,7 +207,7 @@ export async function openServerStorage(
     const { whenFull } = options;
     let isOpen = false;
     const drawOrWait: DiskFullHandler = async (error) => {
-      if (reserve !== undefined && (await reserve.draw(error))) return;
+      if (reserve !== undefined && (await reserve.releaseSpace(error))) return;
       if (!isOpen && !replacedFiles.isEmpty && !lacksDescriptors(error)) return replacedFiles.sweep();
       if (!isOpen || whenFull === undefined) throw error;
       await whenFull(error);
@@ -302,7 +302,7 @@ export async function eraseServer(fs: FileSystem, stateDir: string, serverId: Me
       await removeFile(fs, `${files.directory}/${FORMAT_1_RESERVE}`, "noData");
     for (const aside of await listSetAside(fs, files)) await discardSetAside(fs, aside, "requested");
     for (const name of names.filter(
-      (each) => isServerData(each) || isRebuildFile(each) || isRecordFile(each),
+      (each) => isServerData(each) || isRebuildFile(each) || isEventOrMetricsFile(each),
     ))
       await removeFile(fs, `${files.directory}/${name}`, "requested");
     await fs.syncDirectory(files.directory);
@@ -354,7 +354,7 @@ async function removeMarks(
   { directory }: ServerFiles,
   names: readonly string[],
 ): Promise<void> {
-  const marks = MARKS.filter((name) => names.includes(name));
+  const marks = MARKER_FILES.filter((name) => names.includes(name));
   for (const name of marks) await removeFile(fs, `${directory}/${name}`, "noData");
   if (marks.length > 0) await fs.syncDirectory(directory);
 }

@@ -18,7 +18,7 @@ import type { ServerIdentity } from "./identity.ts";
 import type { SnapshotInfo, SnapshotSource } from "./snapshot/snapshot-stream.ts";
 
 /** The identity fields of a new cluster whose first members all run this release. */
-export const NEW_CLUSTER: Pick<ServerIdentity, "longIds" | "firstVersion"> = {
+export const NEW_CLUSTER_IDENTITY_FIELDS: Pick<ServerIdentity, "longIds" | "firstVersion"> = {
   longIds: NEW_LONG_IDS,
   firstVersion: SUPPORTED_VERSION,
 };

@@ -6,8 +6,8 @@ import { crc32 } from "node:zlib";
 import { assert } from "../../base/assert.ts";
 
 /** Stands in for the checksum while it is computed. */
-const NO_CHECKSUM = "00000000";
-const PREFIX_BYTES = NO_CHECKSUM.length + 1;
+const CHECKSUM_PLACEHOLDER = "00000000";
+const PREFIX_BYTES = CHECKSUM_PLACEHOLDER.length + 1;
 const SPACE = 0x20;
 const HEX_DIGITS = "0123456789abcdef";
 
@@ -18,14 +18,14 @@ export function checksumText(checksum: number): string {
 
 /** Returns the line for a JSON text, its newline included. */
 export function encodeTextRecord(json: string): Buffer {
-  const line = Buffer.from(`${NO_CHECKSUM} ${json}\n`);
+  const line = Buffer.from(`${CHECKSUM_PLACEHOLDER} ${json}\n`);
   writeChecksum(line, line.subarray(PREFIX_BYTES, -1));
   return line;
 }
 
 function writeChecksum(line: Buffer, json: Buffer): void {
   let checksum = crc32(json);
-  for (let at = NO_CHECKSUM.length - 1; at >= 0; at--, checksum >>>= 4)
+  for (let at = CHECKSUM_PLACEHOLDER.length - 1; at >= 0; at--, checksum >>>= 4)
     line[at] = HEX_DIGITS.charCodeAt(checksum & 15);
 }
 

@@ -3,7 +3,7 @@ import type { StateReader } from "../kv/state-reader.ts";
 import type { StoreReader } from "../kv/store/store-reader.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
 
-const CHECK_MS = 60_000;
+const EXPIRY_CHECK_INTERVAL_MS = 60_000;
 
 /** A pin expires after this many consecutive checks find that it holds compacted or replaced data. */
 const MAX_OVERDUE_CHECKS = 5;
@@ -58,7 +58,7 @@ export class ClientPin {
   }
 
   #planCheck(): void {
-    this.#timer = this.#clock?.setTimer(CHECK_MS, () => this.#check()) ?? null;
+    this.#timer = this.#clock?.setTimer(EXPIRY_CHECK_INTERVAL_MS, () => this.#check()) ?? null;
   }
 
   #check(): void {

@@ -25,7 +25,7 @@ export class RangeWatch implements HubWatch {
   readonly #hub: WatchHub;
   readonly #receiver: WatchReceiver;
   /** The first revision of which the client may not know all changes. */
-  #next: Revision;
+  #nextRevision: Revision;
   #state: "inStep" | "behind" | "closed" = "behind";
   /**
    * Protects the unsent changes from being freed, so that a compaction does not cancel a watch whose client is still
@@ -41,7 +41,7 @@ export class RangeWatch implements HubWatch {
     this.#hub = hub;
     hub.counts.watches += 1;
     this.#receiver = receiver;
-    this.#next = startRevision === 0 ? hub.store.revision + 1 : startRevision;
+    this.#nextRevision = startRevision === 0 ? hub.store.revision + 1 : startRevision;
   }
 
   start(): void {
@@ -57,12 +57,12 @@ export class RangeWatch implements HubWatch {
 
   /** Whether the client has got all changes up to `revision`, and its watch does not begin later. */
   isSyncedTo(revision: Revision): boolean {
-    return this.#state === "inStep" && this.#next <= revision + 1;
+    return this.#state === "inStep" && this.#nextRevision <= revision + 1;
   }
 
   /** Restarts the watch at `revision`, after the receiver has dropped the changes from there on. */
   rewind(revision: Revision): void {
-    this.#next = revision;
+    this.#nextRevision = revision;
     this.#unpin();
     if (this.#state !== "inStep") return;
     this.#hub.remove(this);
@@ -70,16 +70,16 @@ export class RangeWatch implements HubWatch {
   }
 
   changed(changes: ChangeList, revision: Revision): void {
-    const wanted = changes.from(this.#next);
+    const wanted = changes.from(this.#nextRevision);
     if (wanted.length === 0) return;
     if (this.#receiver.isDrained) {
-      this.#next = revision + 1;
+      this.#nextRevision = revision + 1;
       this.#receiver.send(wanted, wanted.lastRevision);
     } else {
       // The client is too slow. The watch resumes from the history when the client's buffer drains.
       this.#hub.remove(this);
-      this.#next = wanted.firstRevision;
-      this.#pin = this.#hub.pinChanges(this.#next);
+      this.#nextRevision = wanted.firstRevision;
+      this.#pin = this.#hub.pinChanges(this.#nextRevision);
       this.fellBehind();
     }
   }
@@ -94,7 +94,7 @@ export class RangeWatch implements HubWatch {
     const { store } = this.#hub;
     if (this.#pin?.isHeld === true && this.#pin.store === store) return false;
     this.#unpin();
-    return this.#next < store.compactedRevision;
+    return this.#nextRevision < store.compactedRevision;
   }
 
   #unpin(): void {
@@ -108,7 +108,7 @@ export class RangeWatch implements HubWatch {
     if (this.#isCompacted()) {
       this.close();
       this.#receiver.compacted(compactedRevision);
-    } else if (this.#next > revision) {
+    } else if (this.#nextRevision > revision) {
       this.#unpin();
       this.#state = "inStep";
       this.#hub.add(this);
@@ -120,21 +120,21 @@ export class RangeWatch implements HubWatch {
   #catchUpStep(): void {
     if (this.#state !== "behind") return;
     if (!this.#isCompacted()) {
-      this.#reading ??= this.#sendPart();
+      this.#reading ??= this.#sendHistoryBatch();
       if (this.#reading.next().done === true) this.#reading = null;
-      else this.#pin ??= this.#hub.pinChanges(this.#next);
+      else this.#pin ??= this.#hub.pinChanges(this.#nextRevision);
     }
     if (this.#state === "behind") this.#catchUp();
   }
 
   /** Sends the changes of whole revisions up to a limit. */
-  *#sendPart(): Steps<void> {
+  *#sendHistoryBatch(): Steps<void> {
     const { store } = this.#hub;
     const { revision, history } = store;
     const pace = new Pace(store.stepKeys);
     const changes = new ChangeList(store, this.#pin === null ? store.compactedRevision : 0);
     let [bytes, last, end] = [0, 0, revision];
-    for (const change of store.changesOf(this.range, this.#next, pace)) {
+    for (const change of store.changesOf(this.range, this.#nextRevision, pace)) {
       if (change === null) {
         yield;
         continue;
@@ -149,7 +149,7 @@ export class RangeWatch implements HubWatch {
       const id = history.idOf(change);
       bytes += store.numberOf(id, "keyLength") + store.numberOf(id, "valueLength");
     }
-    this.#next = end + 1;
+    this.#nextRevision = end + 1;
     if (changes.length > 0) this.#receiver.send(changes, revision);
     this.#pin?.moveTo(end);
   }

@@ -59,9 +59,9 @@ export class WatchHub {
    * the new data may have another history.
    */
   readonly onLoad = new Set<() => void>();
-  #loads: number;
+  #fullCopyCount: number;
   readonly #machine: StateReader;
-  readonly #turns: WatchScheduler | null;
+  readonly #scheduler: WatchScheduler | null;
   readonly #index = new RangeIndex<Watches>();
   /** All changes up to this revision have been delivered. */
   #deliveredRevision: Revision;
@@ -74,10 +74,10 @@ export class WatchHub {
    */
   constructor(machine: StateReader, maxSliceBytes = MAX_SLICE_BYTES, turns: WatchScheduler | null = null) {
     this.#machine = machine;
-    this.#turns = turns;
+    this.#scheduler = turns;
     this.maxSliceBytes = maxSliceBytes;
     this.#deliveredRevision = machine.revision;
-    this.#loads = machine.clusterInfo.standby?.loads ?? 0;
+    this.#fullCopyCount = machine.clusterInfo.standby?.loads ?? 0;
   }
 
   /** Registers a watch as synced. It must already have received every change in the store. */
@@ -105,7 +105,7 @@ export class WatchHub {
 
   /** Keeps the changes from a revision on, and the versions that they have replaced, for a client. */
   pinChanges(first: Revision): ClientPin {
-    return new ClientPin(this.#machine, this.#turns?.clock ?? null, first - 1);
+    return new ClientPin(this.#machine, this.#scheduler?.clock ?? null, first - 1);
   }
 
   /** Calls `action` once the store's current revision has been delivered to all synced watches. */
@@ -118,15 +118,15 @@ export class WatchHub {
   applied(): void {
     const { store } = this;
     const loads = this.#machine.clusterInfo.standby?.loads ?? 0;
-    if (loads !== this.#loads) this.#loaded(loads);
+    if (loads !== this.#fullCopyCount) this.#resetAfterFullCopy(loads);
     if (this.#delivery !== null || store.revision === this.#deliveredRevision) return;
     if (this.#index.isEmpty) return this.#markDelivered(store.revision);
     this.#delivery = { store, steps: this.#deliver(store) };
     this.#step();
   }
 
-  #loaded(loads: number): void {
-    this.#loads = loads;
+  #resetAfterFullCopy(loads: number): void {
+    this.#fullCopyCount = loads;
     this.#delivery?.steps.return();
     this.#delivery = null;
     for (const endWatches of this.onLoad) endWatches();
@@ -142,7 +142,7 @@ export class WatchHub {
         return this.applied();
       }
       if (this.#delivery.steps.next().done === true) this.#delivery = null;
-      else if (this.#turns !== null) return this.#turns.add({ run: () => this.#step() }, this);
+      else if (this.#scheduler !== null) return this.#scheduler.add({ run: () => this.#step() }, this);
     }
   }
 

@@ -104,7 +104,7 @@ function* nodesOf(buckets: Buckets, layout: TreeLayout): Nodes<void> {
 /** Collects pages until they make a chunk. */
 class PageBuffer {
   #bytes = Buffer.alloc(0);
-  #used = 0;
+  #usedBytes = 0;
   #remainingBytes: number;
 
   constructor(fileBytes: number) {
@@ -112,24 +112,24 @@ class PageBuffer {
   }
 
   hasSpaceFor(pages: number): boolean {
-    return this.#used + pages * PAGE_BYTES <= this.#bytes.length;
+    return this.#usedBytes + pages * PAGE_BYTES <= this.#bytes.length;
   }
 
   /** Returns the next pages. The caller must set every byte of them. */
   add(pages: number): Buffer {
     const length = pages * PAGE_BYTES;
-    if (this.#used === 0) this.#bytes = Buffer.allocUnsafeSlow(Math.max(CHUNK_BYTES, length));
-    this.#used += length;
-    return this.#bytes.subarray(this.#used - length, this.#used);
+    if (this.#usedBytes === 0) this.#bytes = Buffer.allocUnsafeSlow(Math.max(CHUNK_BYTES, length));
+    this.#usedBytes += length;
+    return this.#bytes.subarray(this.#usedBytes - length, this.#usedBytes);
   }
 
   *take(): Generator<FileChunk, void, void> {
-    for (let at = 0; at < this.#used; at += CHUNK_BYTES) {
-      const bytes = this.#bytes.subarray(at, Math.min(this.#used, at + CHUNK_BYTES));
+    for (let at = 0; at < this.#usedBytes; at += CHUNK_BYTES) {
+      const bytes = this.#bytes.subarray(at, Math.min(this.#usedBytes, at + CHUNK_BYTES));
       this.#remainingBytes -= bytes.length;
       yield { bytes, remainingBytes: this.#remainingBytes };
     }
-    this.#used = 0;
+    this.#usedBytes = 0;
   }
 }
 

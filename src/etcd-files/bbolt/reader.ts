@@ -69,7 +69,7 @@ export class BoltReader {
   readonly #meta: Meta;
   readonly #buckets = new Map<string, BoltItem>();
   /** The pages that were read last. */
-  #window: Node = { bytes: Buffer.alloc(0), offset: 0 };
+  #cachedPages: Node = { bytes: Buffer.alloc(0), offset: 0 };
 
   constructor(path: string, file: ReadFile) {
     this.path = path;
@@ -132,16 +132,19 @@ export class BoltReader {
 
   /** Reads ahead while the pages follow each other in the file, as most do. */
   #readPages(offset: number, length: number): Buffer {
-    const end = this.#window.offset + this.#window.bytes.length;
-    if (offset < this.#window.offset || offset + length > end) {
+    const end = this.#cachedPages.offset + this.#cachedPages.bytes.length;
+    if (offset < this.#cachedPages.offset || offset + length > end) {
       const ahead =
         offset >= end && offset - end < READ_AHEAD_BYTES
-          ? Math.min(2 * this.#window.bytes.length, READ_AHEAD_BYTES)
+          ? Math.min(2 * this.#cachedPages.bytes.length, READ_AHEAD_BYTES)
           : 0;
       const size = Math.max(length, Math.min(ahead, this.#meta.pages * this.#meta.pageBytes - offset));
-      this.#window = { bytes: this.#read(offset, size), offset };
+      this.#cachedPages = { bytes: this.#read(offset, size), offset };
     }
-    return this.#window.bytes.subarray(offset - this.#window.offset, offset - this.#window.offset + length);
+    return this.#cachedPages.bytes.subarray(
+      offset - this.#cachedPages.offset,
+      offset - this.#cachedPages.offset + length,
+    );
   }
 
   #latestMeta(): Meta {

@@ -71,44 +71,44 @@ export class TreeLayout {
       const added = ELEMENT_BYTES + entry.keyBytes + entry.valueBytes;
       const empty = pagesFor(bytes) * PAGE_BYTES - bytes;
       if (added > empty && empty <= MAX_EMPTY_SHARE * (bytes + empty)) {
-        yield* this.#leaf(leaf, bytes);
+        yield* this.#emitLeaf(leaf, bytes);
         [leaf, bytes] = [[], PAGE_HEADER_BYTES];
       }
       leaf.push(entry);
       bytes += added;
     }
     let root = this.#nextPage;
-    yield* this.#leaf(leaf, bytes);
+    yield* this.#emitLeaf(leaf, bytes);
     for (const [level, children] of this.#levels.entries()) {
       if (children.length === 1) break;
       root = this.#nextPage;
-      yield* this.#branch(children, level + 1);
+      yield* this.#emitBranch(children, level + 1);
     }
     return root;
   }
 
-  *#leaf(entries: readonly BoltEntry[], bytes: number): Nodes<void> {
+  *#emitLeaf(entries: readonly BoltEntry[], bytes: number): Nodes<void> {
     const { page, pages } = this.#allocate(bytes);
     yield { kind: "leaf", page, pages, entries };
     const [first] = entries;
-    if (first !== undefined) yield* this.#add({ first, page }, 0);
+    if (first !== undefined) yield* this.#addChild({ first, page }, 0);
   }
 
-  *#branch(children: readonly BranchChild[], level: number): Nodes<void> {
+  *#emitBranch(children: readonly BranchChild[], level: number): Nodes<void> {
     const bytes = children.reduce(
       (sum, { first }) => sum + ELEMENT_BYTES + first.keyBytes,
       PAGE_HEADER_BYTES,
     );
     const { page, pages } = this.#allocate(bytes);
     yield { kind: "branch", page, pages, children };
-    yield* this.#add({ first: (children[0] as BranchChild).first, page }, level);
+    yield* this.#addChild({ first: (children[0] as BranchChild).first, page }, level);
   }
 
-  *#add(child: BranchChild, level: number): Nodes<void> {
+  *#addChild(child: BranchChild, level: number): Nodes<void> {
     const children = (this.#levels[level] ??= []);
     children.push(child);
     if (children.length === BRANCH_FANOUT + MIN_CHILDREN)
-      yield* this.#branch(children.splice(0, BRANCH_FANOUT), level + 1);
+      yield* this.#emitBranch(children.splice(0, BRANCH_FANOUT), level + 1);
   }
 
   #allocate(bytes: number): { readonly page: number; readonly pages: number } {

@@ -22,7 +22,7 @@ export class AgentProcess {
   /** The comma-separated member addresses, or "" until a cluster is known. */
   #addresses = "";
   #child: Bun.Subprocess<"pipe", "ignore", "inherit"> | null = null;
-  #restart: ReturnType<typeof setTimeout> | null = null;
+  #restartTimer: ReturnType<typeof setTimeout> | null = null;
   #failures = 0;
   #isStopping = false;
 
@@ -44,14 +44,14 @@ export class AgentProcess {
   async stop(): Promise<void> {
     this.#isStopping = true;
     // A restart is pending, so start the agent now to let it archive the last writes.
-    if (this.#restart !== null) this.#start();
-    if (this.#restart !== null) clearTimeout(this.#restart);
+    if (this.#restartTimer !== null) this.#start();
+    if (this.#restartTimer !== null) clearTimeout(this.#restartTimer);
     await this.#stopChild();
   }
 
   #start(): void {
-    if (this.#restart !== null) clearTimeout(this.#restart);
-    this.#restart = null;
+    if (this.#restartTimer !== null) clearTimeout(this.#restartTimer);
+    this.#restartTimer = null;
     const startMs = performance.now();
     try {
       // Detach the agent, so that Ctrl-C does not stop it before the last write. It exits when its stdin closes, even
@@ -61,14 +61,14 @@ export class AgentProcess {
         detached: true,
       });
       this.#child = child;
-      void child.exited.then(() => this.#ended(child, performance.now() - startMs));
+      void child.exited.then(() => this.#handleExit(child, performance.now() - startMs));
     } catch (error) {
       this.#log.warn("cannot start the agent; trying again", { why: describeError(error) });
       this.#startLater();
     }
   }
 
-  #ended(child: Bun.Subprocess, livedMs: number): void {
+  #handleExit(child: Bun.Subprocess, livedMs: number): void {
     if (child !== this.#child) return;
     this.#child = null;
     if (livedMs > backoffMs(BACKOFF, this.#failures + 1) + 1000) this.#failures = 0;
@@ -78,7 +78,7 @@ export class AgentProcess {
 
   #startLater(): void {
     this.#failures += 1;
-    this.#restart = setTimeout(() => this.#start(), backoffMs(BACKOFF, this.#failures));
+    this.#restartTimer = setTimeout(() => this.#start(), backoffMs(BACKOFF, this.#failures));
   }
 
   async #stopChild(): Promise<void> {

@@ -102,7 +102,7 @@ async function recordSurvivor(local: LocalServers, graceMs: number): Promise<voi
   // Without cluster.json, record nothing: the cluster may have grown since, and lost-record.ts finds its members from
   // the state files.
   if (record === null) return;
-  await local.record({ clusterId, members: withAddresses(survivor.members, local.addressOf) });
+  await local.saveClusterRecord({ clusterId, members: withAddresses(survivor.members, local.addressOf) });
 }
 
 /** Returns the identities in the state files. Skips damaged and format-1 files, which cannot belong to a forced survivor. */

@@ -20,7 +20,7 @@ import { RetryWindow } from "../../engine/kv/retries/retry-window.ts";
 import { RevisionStore } from "../../engine/kv/store/revision-store.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import { createServerStorage, type InitialServerState } from "../../engine/storage/server-storage.ts";
-import { NEW_CLUSTER } from "../../engine/storage/storage.ts";
+import { NEW_CLUSTER_IDENTITY_FIELDS } from "../../engine/storage/storage.ts";
 import { latestUsers } from "../../engine/storage/users-file.ts";
 import type { LaunchedServer } from "./launcher.ts";
 import type { LocalServers } from "./local-servers.ts";
@@ -75,7 +75,7 @@ export async function replaceCluster(
     await restart(local, running);
     // Restore the old cluster.json. The new file may already have replaced it, if only the directory sync failed.
     if (old !== null) {
-      await local.record(old).catch((reason: unknown) => {
+      await local.saveClusterRecord(old).catch((reason: unknown) => {
         logger.error("the old cluster was not recorded again", { error: reason });
       });
     }
@@ -127,7 +127,7 @@ async function createCluster(
   try {
     await eraseServers(local.fs, local.stateDirectory);
     for (const { id } of members) {
-      const identity = { clusterId, serverId: id, members, ...NEW_CLUSTER };
+      const identity = { clusterId, serverId: id, members, ...NEW_CLUSTER_IDENTITY_FIELDS };
       await createServerStorage(local.fs, local.stateDirectory, identity, initialStateWith(users, members));
       launched.push(await local.launch(id));
     }
@@ -140,7 +140,7 @@ async function createCluster(
       const roles = describeRoles(await clients.statuses(STATUS_TIMEOUT_MS));
       throw new RaftKvError("unavailable", `no leader was elected in time: ${roles}`);
     }
-    await local.record(cluster);
+    await local.saveClusterRecord(cluster);
   } catch (error) {
     await Promise.allSettled(launched.map((server) => local.processes.end(server, 0)));
     throw error;
@@ -162,7 +162,7 @@ function initialStateWith(auth: AuthState, configuration: Configuration): Initia
     store,
     retries: new RetryWindow(RETRY_WINDOW_CAPACITY),
     auth,
-    clusterInfo: new ClusterInfo(new Map(), [], NEW_CLUSTER.firstVersion),
+    clusterInfo: new ClusterInfo(new Map(), [], NEW_CLUSTER_IDENTITY_FIELDS.firstVersion),
   };
   return {
     hardState: { currentTerm: position.term, votedFor: null, abstainsUntil: null },

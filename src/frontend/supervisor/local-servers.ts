@@ -14,7 +14,7 @@ import { isPortTaken } from "./port-check.ts";
 import { ProcessTable } from "./process-table.ts";
 
 /** How long the process table may take to show a new process. */
-const LISTED_MS = 1000;
+const PROCESS_VISIBLE_TIMEOUT_MS = 1000;
 
 export interface LocalServersOptions {
   readonly config: Config;
@@ -74,12 +74,12 @@ export class LocalServers {
     const { logger, stateDirectory, processes } = this;
     const server = launchServer({ command, logger, stateDirectory }, id, creation);
     const isListed = async (): Promise<boolean> => server.hasEnded || processes.isRunning(server);
-    await waitUntil(deadlineIn(LISTED_MS), isListed);
+    await waitUntil(deadlineIn(PROCESS_VISIBLE_TIMEOUT_MS), isListed);
     return server;
   }
 
   /** Writes the cluster to cluster.json with the state "started". The file is durable when this resolves. */
-  async record(cluster: Cluster): Promise<void> {
+  async saveClusterRecord(cluster: Cluster): Promise<void> {
     const commit = await this.prepareRecord(cluster, "started");
     await commit();
   }

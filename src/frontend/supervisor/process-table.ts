@@ -12,7 +12,7 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import { deadlineIn, waitUntil } from "../../base/deadline.ts";
 
 /** How long a process may take to end after SIGKILL. */
-const KILL_MS = 3000;
+const SIGKILL_TIMEOUT_MS = 3000;
 
 const isLinux = process.platform === "linux";
 
@@ -55,13 +55,13 @@ export class ProcessTable {
 
   /** Returns whether the process still exists and still is that server. */
   async isRunning({ pid, id }: SupervisedProcess): Promise<boolean> {
-    const line = await readOne(pid);
+    const line = await readCommandLine(pid);
     return line !== undefined && this.#recognise(line)?.id === id;
   }
 
   /** Returns whether the process is a server in the state directory of another frontend. */
   async isOfOtherFrontend({ pid }: SupervisedProcess): Promise<boolean> {
-    const line = await readOne(pid);
+    const line = await readCommandLine(pid);
     if (line === undefined || this.#recognise(line) !== null) return false;
     const words = line.command.split(SEPARATOR);
     const directory = words[words.indexOf("--state-dir") + 1];
@@ -77,7 +77,7 @@ export class ProcessTable {
 
   /** Returns whether the process has ended and released its files, locks and ports. */
   async isGone({ pid, id }: SupervisedProcess): Promise<boolean> {
-    const line = await readOne(pid);
+    const line = await readCommandLine(pid);
     if (line !== undefined) return this.#recognise(line)?.id !== id;
     return !isLinux || (await hasReleasedFiles(pid));
   }
@@ -108,7 +108,7 @@ export class ProcessTable {
       if (await waitUntil(deadlineIn(graceMs), isGone)) return;
     }
     await this.signal(server, "SIGKILL");
-    if (await waitUntil(deadlineIn(KILL_MS), isGone)) return;
+    if (await waitUntil(deadlineIn(SIGKILL_TIMEOUT_MS), isGone)) return;
     throw new RaftKvError("io", `server ${server.id} (process ${server.pid}) does not end after SIGKILL`);
   }
 
@@ -134,7 +134,7 @@ export function processName(id: MemberId): string {
 }
 
 /** Returns a process's command line, or undefined if the process does not exist or is a zombie. */
-async function readOne(pid: number): Promise<CommandLine | undefined> {
+async function readCommandLine(pid: number): Promise<CommandLine | undefined> {
   return isLinux ? readProcEntry(pid) : (await readPs("-ww", "-p", String(pid)))[0];
 }
 

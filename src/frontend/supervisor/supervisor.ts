@@ -98,7 +98,7 @@ export class Supervisor {
         (await findUnrecordedCluster(this.#local.authenticator.dialer, fs, stateDirectory, seeds, logger));
       if (found === null) return null;
       const cluster = { clusterId: found.clusterId, members: withAddresses(found.members, addressOf) };
-      if (record === null) await this.#local.record(cluster);
+      if (record === null) await this.#local.saveClusterRecord(cluster);
       logger.info("cluster taken over", { ...cluster });
       this.#setCluster(cluster);
       return cluster;
@@ -228,7 +228,7 @@ export class Supervisor {
       if (this.#cluster?.clusterId !== cluster.clusterId) return;
       this.#cluster = cluster;
       logger.info("the cluster's members have changed", { members: describeMembers(cluster) });
-      if (this.#lock.isHeld) await this.#local.record(cluster);
+      if (this.#lock.isHeld) await this.#local.saveClusterRecord(cluster);
     }).catch((error: unknown) => logger.warn("the cluster's members were not recorded", { error }));
   }
 

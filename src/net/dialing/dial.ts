@@ -43,7 +43,7 @@ export class Dial {
   readonly #host: string;
   readonly #beganAtMs: number;
   /** The outcome for each IP address dialed, or null while it is still connecting. */
-  readonly #tried = new Map<string, DialSuccess | DialFailure | null>();
+  readonly #outcomeByIp = new Map<string, DialSuccess | DialFailure | null>();
   readonly #connections: ClientConnection[] = [];
   #unsubscribeLookup: (() => void) | null = null;
   #timer: Timer | null = null;
@@ -54,7 +54,7 @@ export class Dial {
     this.#plan = plan;
     this.#beganAtMs = network.clock.nowMs();
     this.#host = splitAddress(plan.route.address).host;
-    this.#refresh();
+    this.#refreshDns();
     this.#advance();
   }
 
@@ -66,7 +66,7 @@ export class Dial {
     return this.#plan.route.offer !== null || this.#network.resolver.isAddress(this.#host);
   }
 
-  #refresh(): void {
+  #refreshDns(): void {
     if (this.#hasOneAddress) return;
     this.#unsubscribeLookup ??= this.#network.resolver.refresh(this.#host, () => {
       this.#unsubscribeLookup = null;
@@ -82,15 +82,15 @@ export class Dial {
     const resolved =
       this.#plan.wanted === null && lookupWaitMs > 0 ? [] : resolver.cachedAddresses(this.#host);
     const candidates = this.#hasOneAddress ? [this.#host] : this.#plan.candidates(resolved);
-    const next = candidates.find((ip) => !this.#tried.has(ip));
+    const next = candidates.find((ip) => !this.#outcomeByIp.has(ip));
     this.#timer?.cancel();
-    if (next !== undefined) this.#try(next);
-    const isConnecting = [...this.#tried.values()].includes(null);
+    if (next !== undefined) this.#dialIp(next);
+    const isConnecting = [...this.#outcomeByIp.values()].includes(null);
     if (!isConnecting && !this.#awaitsLookup(lookupWaitMs)) {
       this.#timer = clock.setTimer(0, () => this.#end(this.#unverifiedConnection() ?? this.#failure()));
     } else if (!this.#hasOneAddress) {
       this.#timer = clock.setTimer(Math.min(NEXT_ADDRESS_MS, lookupWaitMs || Infinity), () => {
-        this.#refresh();
+        this.#refreshDns();
         this.#advance();
       });
     }
@@ -106,13 +106,13 @@ export class Dial {
     return resolver.problemOf(this.#host) === null || clock.nowMs() - this.#beganAtMs < NEXT_ADDRESS_MS;
   }
 
-  #try(ip: string): void {
+  #dialIp(ip: string): void {
     const { route, settings, timeoutMs, wanted } = this.#plan;
     const { clock } = this.#network;
     const beganAtMs = clock.nowMs();
     let readyAtMs = beganAtMs;
     const settle = (outcome: IdentityCheckResult | DialFailure): void =>
-      this.#settle(
+      this.#recordOutcome(
         ip,
         "cause" in outcome
           ? outcome
@@ -129,13 +129,13 @@ export class Dial {
       if (failure !== null || wanted === null || !connection.canOpen) settle(failure ?? { processId: null });
       else verifyPeerIdentity(this.#network, connection, wanted, timeoutMs, settle);
     });
-    this.#tried.set(ip, null);
+    this.#outcomeByIp.set(ip, null);
     this.#connections.push(connection);
   }
 
-  #settle(ip: string, outcome: DialSuccess | DialFailure): void {
+  #recordOutcome(ip: string, outcome: DialSuccess | DialFailure): void {
     if (this.#isOver) return;
-    this.#tried.set(ip, outcome);
+    this.#outcomeByIp.set(ip, outcome);
     if ("cause" in outcome) {
       if (outcome.found !== undefined && !this.#hasOneAddress) this.#plan.onWrongMember(outcome.found, ip);
       if (outcome.cause === "tls" && !this.#hasOneAddress) this.#plan.onTlsFailure(ip);
@@ -150,7 +150,7 @@ export class Dial {
    * has no identity, but must still receive its cluster's calls, or it could bootstrap a second cluster.
    */
   #unverifiedConnection(): DialSuccess | undefined {
-    return this.#tried
+    return this.#outcomeByIp
       .values()
       .filter((each) => each !== null && "connection" in each)
       .find(({ connection }) => connection.canOpen);
@@ -158,7 +158,7 @@ export class Dial {
 
   /** Combines the failures of all addresses. The cause is taken from the first address tried. */
   #failure(): DialFailure {
-    const failures = Array.from(this.#tried, ([ip, outcome]): DialFailure => {
+    const failures = Array.from(this.#outcomeByIp, ([ip, outcome]): DialFailure => {
       const failure: DialFailure =
         outcome !== null && "cause" in outcome
           ? outcome

@@ -16,15 +16,15 @@
 import { untilPollMs, type Clock } from "../../base/clock.ts";
 import type { DialSuccess, DialFailure, MemberIdentity } from "./outcome.ts";
 
-const CHECK_MS = 250;
+const CHECK_INTERVAL_MS = 250;
 /** Bounds of the PING timeout, which is twice the round-trip time measured when connecting. */
 const MIN_PING_TIMEOUT_MS = 120;
 const MAX_PING_TIMEOUT_MS = 1000;
 /** The minimum silence before a connection counts as dead. It allows for one TCP retransmission, which takes 200 ms. */
-const MIN_DEAD_MS = 350;
-const IDLE_MS = 2000;
+const MIN_SILENCE_BEFORE_CLOSE_MS = 350;
+const IDLE_PING_INTERVAL_MS = 2000;
 /** How soon a connection without a verified identity is redialed: the process may become another member, or DNS may change. */
-const UNVERIFIED_MS = 400;
+const UNVERIFIED_REDIAL_DELAY_MS = 400;
 
 interface MonitoredConnection extends DialSuccess {
   readonly madeAtMs: number;
@@ -46,13 +46,13 @@ export class Peer {
   /** Called when connections to the member have turned out to be dead. */
   readonly onDead: Set<() => void> = new Set();
   readonly #clock: Clock;
-  readonly #onWatched: () => void;
+  readonly #onConnectionAdded: () => void;
   readonly #connections = new Set<MonitoredConnection>();
   #failedAtMs = 0;
 
   constructor(clock: Clock, onWatched: () => void) {
     this.#clock = clock;
-    this.#onWatched = onWatched;
+    this.#onConnectionAdded = onWatched;
   }
 
   get isConnected(): boolean {
@@ -82,16 +82,16 @@ export class Peer {
     return [...best, ...resolved, ...guesses.filter((ip) => ip !== null)];
   }
 
-  failed(failure: DialFailure): void {
+  recordFailure(failure: DialFailure): void {
     this.failure = failure;
     this.#failedAtMs = this.#clock.nowMs();
   }
 
-  connected(dialed: DialSuccess, replace: () => void): void {
+  addConnection(dialed: DialSuccess, replace: () => void): void {
     const watched = { ...dialed, replace, madeAtMs: this.#clock.nowMs(), pingedAtMs: -Infinity };
     this.failure = null;
     this.#connections.add(watched);
-    this.#onWatched();
+    this.#onConnectionAdded();
     if (dialed.processId === null) return;
     this.verified = watched;
     this.fallbackIps.clear();
@@ -113,8 +113,10 @@ export class Peer {
   #checkWorking(watched: MonitoredConnection, nowMs: number): void {
     const { receivedAtMs, awaitsAnswer } = watched.connection;
     if (watched.processId !== null && receivedAtMs > this.#failedAtMs) this.failure = null;
-    if (nowMs - receivedAtMs >= (awaitsAnswer ? pingTimeoutOf(watched) : IDLE_MS)) ping(watched, nowMs);
-    if (watched.processId === null && nowMs - watched.madeAtMs >= UNVERIFIED_MS) watched.replace();
+    if (nowMs - receivedAtMs >= (awaitsAnswer ? pingTimeoutOf(watched) : IDLE_PING_INTERVAL_MS))
+      ping(watched, nowMs);
+    if (watched.processId === null && nowMs - watched.madeAtMs >= UNVERIFIED_REDIAL_DELAY_MS)
+      watched.replace();
   }
 
   #checkSilent(watched: MonitoredConnection, pingedAtMs: number, nowMs: number): void {
@@ -125,7 +127,7 @@ export class Peer {
       for (const other of this.#connections) ping(other, nowMs);
       watched.replace();
     } else if (
-      nowMs - pingedAtMs >= MIN_DEAD_MS &&
+      nowMs - pingedAtMs >= MIN_SILENCE_BEFORE_CLOSE_MS &&
       nowMs - newerConnection.madeAtMs >= pingTimeoutOf(newerConnection)
     ) {
       this.#close(watched, "the connection has gone silent");
@@ -178,13 +180,13 @@ export class Peers {
   }
 
   /** Records a fallback IP address, which is tried when the member's resolved addresses fail. */
-  suggest(member: MemberIdentity, ip: string): void {
+  suggestIp(member: MemberIdentity, ip: string): void {
     const peer = this.#byIdentity.get(keyOf(member));
     if (peer !== undefined) peer.suggestedIp = ip;
   }
 
   /** Records a fallback IP address for every unreachable member, when its owner is unknown. */
-  suggestToAll(ip: string): void {
+  suggestIpToAll(ip: string): void {
     for (const peer of this.#byAddress.values())
       if (!peer.isReachable && peer.fallbackIps.size < this.#byAddress.size) peer.fallbackIps.add(ip);
   }
@@ -192,7 +194,7 @@ export class Peers {
   #scheduleCheck(): void {
     if (this.#isChecking) return;
     this.#isChecking = true;
-    this.#clock.setTimer(untilPollMs(this.#clock, CHECK_MS), () => {
+    this.#clock.setTimer(untilPollMs(this.#clock, CHECK_INTERVAL_MS), () => {
       this.#isChecking = false;
       for (const peer of this.#byAddress.values()) {
         peer.check(this.#clock.nowMs());

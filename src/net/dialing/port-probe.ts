@@ -8,12 +8,12 @@ import { OS_NETWORK } from "./os-network.ts";
 export type PortState = "open" | "refused" | "unknown";
 
 /** The probe timeout. It is shorter than ARP's 3 s, because an ARP failure looks like a refused connection. */
-const PROBE_MS = 1000;
+const PROBE_TIMEOUT_MS = 1000;
 
 export async function probePort(address: string): Promise<PortState> {
   const { host, port } = splitAddress(pinnedAddress(address));
   // Bypass stale DNS answers: a refused connection at a former IP address would not show that the process has stopped.
-  const ips = await Promise.race([OS_NETWORK.resolver.resolveAfresh(host), Bun.sleep(PROBE_MS)]);
+  const ips = await Promise.race([OS_NETWORK.resolver.resolveAfresh(host), Bun.sleep(PROBE_TIMEOUT_MS)]);
   const states = await Promise.all(
     (ips ?? []).map(async (ip) => {
       const first = await tryConnect(ip, port);
@@ -28,7 +28,7 @@ export async function probePort(address: string): Promise<PortState> {
 
 function tryConnect(hostname: string, port: number): Promise<PortState | "noRoute"> {
   const { promise, resolve } = Promise.withResolvers<PortState | "noRoute">();
-  const timer = setTimeout(() => resolve("unknown"), PROBE_MS);
+  const timer = setTimeout(() => resolve("unknown"), PROBE_TIMEOUT_MS);
   let isSent = false;
   const socket = {
     data(): void {},

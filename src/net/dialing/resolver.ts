@@ -20,9 +20,9 @@ export interface NameSource {
  */
 const CACHE_TTL_MS = 500;
 /** How long to wait for a DNS lookup before falling back to the cached addresses. */
-const GRACE_MS = 200;
+const STALE_FALLBACK_DELAY_MS = 200;
 /** `problemOf` reports a DNS lookup as unanswered once it has taken this long. */
-const SLOW_MS = 2000;
+const SLOW_LOOKUP_THRESHOLD_MS = 2000;
 
 interface CacheEntry {
   addresses: readonly string[];
@@ -35,7 +35,7 @@ interface CacheEntry {
 export class Resolver {
   readonly #source: NameSource;
   readonly #clock: Clock;
-  readonly #names = new Map<string, CacheEntry>();
+  readonly #cacheByHost = new Map<string, CacheEntry>();
 
   constructor(source: NameSource, clock: Clock) {
     this.#source = source;
@@ -53,8 +53,8 @@ export class Resolver {
 
   /** Returns a description of the host's failed or slow DNS lookup, or null if lookups work. */
   problemOf(host: string): string | null {
-    const { problem = null, lookup = null } = this.#names.get(host) ?? {};
-    const isSlow = lookup !== null && this.#clock.nowMs() - lookup.beganAtMs >= SLOW_MS;
+    const { problem = null, lookup = null } = this.#cacheByHost.get(host) ?? {};
+    const isSlow = lookup !== null && this.#clock.nowMs() - lookup.beganAtMs >= SLOW_LOOKUP_THRESHOLD_MS;
     return problem ?? (isSlow ? `the DNS lookup of ${host} gets no answer` : null);
   }
 
@@ -75,10 +75,10 @@ export class Resolver {
 
   /** Returns how much longer it is worth waiting for the lookup in flight. */
   remainingWaitMs(host: string): number {
-    const name = this.#names.get(host);
+    const name = this.#cacheByHost.get(host);
     if (!name?.lookup) return 0;
     if (name.addresses.length === 0) return Infinity;
-    return Math.max(0, name.lookup.beganAtMs + GRACE_MS - this.#clock.nowMs());
+    return Math.max(0, name.lookup.beganAtMs + STALE_FALLBACK_DELAY_MS - this.#clock.nowMs());
   }
 
   /** Resolves to the addresses of a host, or to its last ones if the lookup fails or is slow. `problemOf` explains an empty result. */
@@ -102,13 +102,13 @@ export class Resolver {
   }
 
   #entryOf(host: string): CacheEntry {
-    const name = this.#names.get(host) ?? {
+    const name = this.#cacheByHost.get(host) ?? {
       addresses: [],
       problem: null,
       endedAtMs: -Infinity,
       lookup: null,
     };
-    this.#names.set(host, name);
+    this.#cacheByHost.set(host, name);
     return name;
   }
 

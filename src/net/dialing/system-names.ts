@@ -8,13 +8,13 @@ import { isSocketPath } from "../grpc/tcp-socket.ts";
 import { plainName, readNameFiles, searchedNames, type NameFiles } from "./name-files.ts";
 import type { LookupResult, NameSource } from "./resolver.ts";
 
-const DEADLINE_MS = 10_000;
+const LOOKUP_TIMEOUT_MS = 10_000;
 /** The next name server is asked after this time, while the earlier ones may still answer. */
-const NEXT_SERVER_MS = 150;
+const NEXT_SERVER_DELAY_MS = 150;
 /** The delay after querying the last name server before starting over with the first. */
-const NEXT_ROUND_MS = 1000;
+const QUERY_RETRY_DELAY_MS = 1000;
 /** How long to wait for AAAA records once A records have arrived. Some servers and firewalls drop all AAAA queries. */
-const OTHER_FAMILY_MS = 50;
+const AAAA_WAIT_MS = 50;
 
 const NO_SUCH_NAME = "the name does not exist";
 const NO_RECORD_CODES: ReadonlySet<unknown> = new Set(["ENOTFOUND", "ENODATA", "EBADNAME"]);
@@ -81,14 +81,14 @@ async function askServers(
   const errors = new Map<string, string>();
   const askServer = async (server: string, at: number): Promise<void> => {
     try {
-      const client = new DnsClient({ timeout: DEADLINE_MS, tries: 2 });
+      const client = new DnsClient({ timeout: LOOKUP_TIMEOUT_MS, tries: 2 });
       cleanUp.defer(() => client.cancel());
       client.setServers([server]);
       const records = await ask(client);
       if (records.length > 0) return resolve(records);
       // A later server may be a public one, which does not know private names.
       const isFinal = servers.slice(0, at).every((earlier) => errors.has(earlier));
-      after(isFinal ? 0 : DEADLINE_MS / 2, () => resolve(NO_SUCH_NAME));
+      after(isFinal ? 0 : LOOKUP_TIMEOUT_MS / 2, () => resolve(NO_SUCH_NAME));
     } catch (error) {
       errors.set(server, `${Object(error).code} from the name server ${server}`);
       if (servers.every((each) => errors.has(each))) resolve([...errors.values()].join(", "));
@@ -97,10 +97,10 @@ async function askServers(
   const askInTurn = (at: number): void => {
     void askServer(servers[at] ?? "", at);
     const next = (at + 1) % servers.length;
-    after(next === 0 ? NEXT_ROUND_MS : NEXT_SERVER_MS, () => askInTurn(next));
+    after(next === 0 ? QUERY_RETRY_DELAY_MS : NEXT_SERVER_DELAY_MS, () => askInTurn(next));
   };
   askInTurn(0);
-  after(DEADLINE_MS, () => resolve(`no answer from the name server ${servers.join(" or ")}`));
+  after(LOOKUP_TIMEOUT_MS, () => resolve(`no answer from the name server ${servers.join(" or ")}`));
   return await promise;
 }
 
@@ -127,7 +127,7 @@ async function addressesOf(client: DnsClient, name: string): Promise<readonly st
   const askingV4 = client.resolve4(name).catch(noneIfAbsent);
   const askingV6 = client.resolve6(name).catch(() => []);
   const v4 = await askingV4;
-  const late = Bun.sleep(v4.length > 0 ? OTHER_FAMILY_MS : NEXT_ROUND_MS).then(() => []);
+  const late = Bun.sleep(v4.length > 0 ? AAAA_WAIT_MS : QUERY_RETRY_DELAY_MS).then(() => []);
   return [...v4, ...(await Promise.race([askingV6, late]))];
 }
 
@@ -147,7 +147,7 @@ async function askGetent(name: string): Promise<readonly string[] | null> {
   try {
     const { stdout } = Bun.spawn(["getent", "ahosts", "--", name], {
       stderr: "ignore",
-      timeout: DEADLINE_MS,
+      timeout: LOOKUP_TIMEOUT_MS,
     });
     const addresses = (await stdout.text()).match(/^\S+/gm);
     return addresses && [...new Set(addresses)];

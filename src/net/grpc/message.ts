@@ -66,21 +66,21 @@ export interface MessageReceiver {
 }
 
 /** A message is returned as a view only if it fills this share of its buffer, since a view keeps the whole buffer alive. */
-const MIN_VIEWED_SHARE = 7 / 8;
+const MIN_ZERO_COPY_FRACTION = 7 / 8;
 
 /** Finds the messages that arrive on a stream. */
 export class MessageReader extends RecordReader {
   readonly #stream: Stream;
   readonly #maxMessageBytes: number;
   readonly #receiver: MessageReceiver;
-  readonly #borrows: boolean;
+  readonly #usesBufferPool: boolean;
   /** The pooled buffer of the last message, to be returned by `releaseBuffer`. */
-  #borrowed: Buffer | null = null;
+  #pooledBuffer: Buffer | null = null;
 
   /** With `borrows`, messages use pooled buffers and are valid only until `releaseBuffer`. */
   constructor(stream: Stream, maxMessageBytes: number, receiver: MessageReceiver, borrows = false) {
     super(PREFIX_BYTES);
-    this.#borrows = borrows;
+    this.#usesBufferPool = borrows;
     this.#stream = stream;
     this.#maxMessageBytes = maxMessageBytes;
     this.#receiver = receiver;
@@ -103,14 +103,15 @@ export class MessageReader extends RecordReader {
 
   /** Lets another call use the buffer of the last message. */
   releaseBuffer(): void {
-    if (this.#borrowed !== null && this.partialBytes === 0) returnBuffer(this.#borrowed);
-    this.#borrowed = null;
+    if (this.#pooledBuffer !== null && this.partialBytes === 0) returnBuffer(this.#pooledBuffer);
+    this.#pooledBuffer = null;
   }
 
   protected override allocate(byteLength: number): Buffer {
     // A pooled buffer can be twice the requested size, so a large one is used only if memory is reserved.
-    const isBorrowed = this.#borrows && (this.hasReservedMemory || byteLength <= 2 * DEFAULT_MAX_FRAME_BYTES);
-    return isBorrowed ? (this.#borrowed = borrowBuffer(byteLength)) : super.allocate(byteLength);
+    const isBorrowed =
+      this.#usesBufferPool && (this.hasReservedMemory || byteLength <= 2 * DEFAULT_MAX_FRAME_BYTES);
+    return isBorrowed ? (this.#pooledBuffer = borrowBuffer(byteLength)) : super.allocate(byteLength);
   }
 
   protected override get hasReservedMemory(): boolean {
@@ -145,7 +146,7 @@ export class MessageReader extends RecordReader {
   #detachMessage(bytes: Buffer, start: number, end: number): Buffer {
     const byteLength = end - start;
     if (byteLength >= DEFAULT_MAX_FRAME_BYTES) return bytes.subarray(start, end);
-    if (byteLength >= MIN_VIEWED_SHARE * bytes.length) return sliceOrCopy(bytes, start, end);
+    if (byteLength >= MIN_ZERO_COPY_FRACTION * bytes.length) return sliceOrCopy(bytes, start, end);
     const message = this.allocate(byteLength);
     bytes.copy(message, 0, start, end);
     return message.length === byteLength ? message : message.subarray(0, byteLength);

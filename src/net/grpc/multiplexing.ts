@@ -10,7 +10,7 @@
  */
 import { GrpcError, STATUS } from "./status.ts";
 
-export const MULTIPLEXED = "multiplexed-calls";
+export const MULTIPLEXED_HEADER = "multiplexed-calls";
 export const ID_BYTES = 4;
 
 /** Returns the content of an answer whose status is not OK: the reason, a newline, and the message. */

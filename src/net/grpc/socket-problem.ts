@@ -1,8 +1,8 @@
 import { isIP } from "node:net";
 import { isLoopback } from "../../base/loopback.ts";
 
-export const UNTRUSTED = "the certificate is not signed by a trusted CA";
-const NOT_ACCEPTED = "the other side does not trust the certificate of this process";
+export const UNTRUSTED_CA_MESSAGE = "the certificate is not signed by a trusted CA";
+const REJECTED_BY_PEER_MESSAGE = "the other side does not trust the certificate of this process";
 
 export const HOW_TO_ALLOW_SIGNATURES =
   "the key usage of the certificate lacks digitalSignature: issue it again with that usage (in cfssl: signing)";
@@ -11,8 +11,8 @@ const TLS_ERROR_EXPLANATIONS: Readonly<Record<string, string>> = {
   "key usage bit incorrect": HOW_TO_ALLOW_SIGNATURES,
   "no shared cipher": "the two sides have no cipher suite in common",
   "unsupported protocol": "the two sides have no version of TLS in common",
-  "sslv3 alert bad certificate": NOT_ACCEPTED,
-  "tlsv1 alert unknown ca": NOT_ACCEPTED,
+  "sslv3 alert bad certificate": REJECTED_BY_PEER_MESSAGE,
+  "tlsv1 alert unknown ca": REJECTED_BY_PEER_MESSAGE,
   "wrong version number": "the other side does not use TLS",
 };
 
@@ -45,9 +45,9 @@ export function connectError(
 }
 
 /** Error codes which mean that no process serves the address. ENOENT is for a missing Unix socket. */
-const REFUSALS: ReadonlySet<unknown> = new Set(["ECONNREFUSED", "ECONNRESET", "EPIPE", "ENOENT"]);
+const REFUSAL_ERROR_CODES: ReadonlySet<unknown> = new Set(["ECONNREFUSED", "ECONNRESET", "EPIPE", "ENOENT"]);
 
 /** Returns whether the other machine has reported that no process serves a connection. */
 export function isRefusal(error: Error): boolean {
-  return "code" in error && REFUSALS.has(error.code);
+  return "code" in error && REFUSAL_ERROR_CODES.has(error.code);
 }

@@ -4,20 +4,20 @@
  */
 
 /** Smaller buffers are not pooled, because JavaScriptCore allocates them quickly. */
-const MIN_BYTES = 1024;
+const MIN_POOLED_BYTES = 1024;
 const MAX_SPARE_BYTES = 8 * 1024 * 1024;
 /** The pool is emptied after this time, so that idle servers and unused sizes hold no memory. */
-const KEPT_MS = 1000;
+const POOL_LIFETIME_MS = 1000;
 
 /** The pooled buffers, keyed by log2 of their size. */
-const spare = new Map<number, Buffer[]>();
+const buffersBySizeClass = new Map<number, Buffer[]>();
 let spareBytes = 0;
 
 /** Returns a buffer of at least `byteLength` bytes, and less than twice as many. */
 export function borrowBuffer(byteLength: number): Buffer {
-  if (byteLength < MIN_BYTES) return Buffer.allocUnsafe(byteLength);
-  const bits = bitsOf(byteLength);
-  const bytes = spare.get(bits)?.pop();
+  if (byteLength < MIN_POOLED_BYTES) return Buffer.allocUnsafe(byteLength);
+  const bits = sizeClassOf(byteLength);
+  const bytes = buffersBySizeClass.get(bits)?.pop();
   if (bytes === undefined) return Buffer.allocUnsafeSlow(2 ** bits);
   spareBytes -= bytes.length;
   return bytes;
@@ -25,18 +25,18 @@ export function borrowBuffer(byteLength: number): Buffer {
 
 /** Takes back a buffer of `borrowBuffer`. Nothing may use it afterwards, nor a view of it. */
 export function returnBuffer(bytes: Buffer): void {
-  if (bytes.length < MIN_BYTES || spareBytes + bytes.length > MAX_SPARE_BYTES) return;
-  if (spare.size === 0) setTimeout(dropAll, KEPT_MS).unref();
-  const bits = bitsOf(bytes.length);
-  if (spare.get(bits)?.push(bytes) === undefined) spare.set(bits, [bytes]);
+  if (bytes.length < MIN_POOLED_BYTES || spareBytes + bytes.length > MAX_SPARE_BYTES) return;
+  if (buffersBySizeClass.size === 0) setTimeout(dropAll, POOL_LIFETIME_MS).unref();
+  const bits = sizeClassOf(bytes.length);
+  if (buffersBySizeClass.get(bits)?.push(bytes) === undefined) buffersBySizeClass.set(bits, [bytes]);
   spareBytes += bytes.length;
 }
 
-function bitsOf(byteLength: number): number {
+function sizeClassOf(byteLength: number): number {
   return 32 - Math.clz32(byteLength - 1);
 }
 
 function dropAll(): void {
-  spare.clear();
+  buffersBySizeClass.clear();
   spareBytes = 0;
 }

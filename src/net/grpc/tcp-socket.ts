@@ -41,7 +41,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   refusal: string | null = null;
   certificate: X509Certificate | null = null;
   /** Whether the first bytes have arrived. On a port with TLS, they tell whether the client uses it. */
-  hasBegun = false;
+  hasReceivedBytes = false;
   /** The path of the Unix socket that accepted the connection, or null otherwise. */
   localPath: string | null = null;
   /** The underlying socket, or null while an outgoing connection is being established. */
@@ -75,7 +75,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   }
 
   /** Continues with TLS on the same connection. */
-  secured(socket: Socket<TcpSocket>): void {
+  switchToTlsSocket(socket: Socket<TcpSocket>): void {
     this.#socket = socket;
   }
 

@@ -9,7 +9,7 @@ import { argumentError } from "../wire/etcd-errors.ts";
  * The decoding budget in varints (tags, lengths, numbers) per allowed transaction operation. Without it, a request with
  * millions of tiny fields would stall a leader for a second.
  */
-const INTEGERS_PER_OPERATION = 25;
+const MAX_VARINTS_PER_OPERATION = 25;
 
 /** Returns a cursor at the start of a request. This function and the cursor throw RaftKvError "invalidArgument". */
 export function requestCursor(
@@ -18,27 +18,27 @@ export function requestCursor(
 ): MessageCursor {
   if (request.length > limits.maxBytes) throw invalid("request is too large");
   const cursor = new MessageCursor(request);
-  const integers = INTEGERS_PER_OPERATION * maxTotalOperations(limits);
+  const integers = MAX_VARINTS_PER_OPERATION * maxTotalOperations(limits);
   return request.length <= integers ? cursor : new CountingCursor(cursor, { integers });
 }
 
 class CountingCursor extends MessageCursor {
   /** The remaining budget of varints, shared by all nested messages of the request. */
-  readonly #count: { integers: number };
+  readonly #varintBudget: { integers: number };
 
   constructor({ bytes, at, end }: MessageCursor, count: { integers: number }) {
     super(bytes, at, end);
-    this.#count = count;
+    this.#varintBudget = count;
   }
 
   override integer(): number {
-    this.#count.integers -= 1;
-    if (this.#count.integers < 0) throw invalid("request is too large");
+    this.#varintBudget.integers -= 1;
+    if (this.#varintBudget.integers < 0) throw invalid("request is too large");
     return super.integer();
   }
 
   override message(): MessageCursor {
-    return new CountingCursor(super.message(), this.#count);
+    return new CountingCursor(super.message(), this.#varintBudget);
   }
 }
 

@@ -100,5 +100,5 @@ function checkSize(name: string, bytes: Buffer, maxBytes: number): void {
 }
 
 /** Upper limits on the sampling time and the number of rows in a Top request, which lists the heaviest load. */
-export const MAX_SECONDS = 30;
-export const MAX_ROWS = 200;
+export const MAX_TOP_SECONDS = 30;
+export const MAX_TOP_ROWS = 200;

@@ -2,7 +2,7 @@
 import { invalid } from "../../base/received.ts";
 
 /** The metadata key of the retry ids. Only servers that report `retryScope` in WhoAmI support it. */
-export const CLIENT_CALL = "raftkv-client-call";
+export const RETRY_IDS_HEADER = "raftkv-client-call";
 
 export interface ClientRetryIds {
   /** 32 random hex digits. Only a hash of them is in the log. */
@@ -32,7 +32,9 @@ export function formatClientCall({ secret, user, call, pending, sinceRevision }:
 export function parseClientCall(text: string): ClientRetryIds {
   const [, secret, user = "", call, pending, since] = RETRY_IDS_PATTERN.exec(text) ?? [];
   if (secret === undefined || Number(pending) < 1 || Number(pending) > Number(call))
-    throw invalid(`${CLIENT_CALL} must be SECRET/USER/CALL/PENDING/[REVISION], with PENDING from 1 to CALL`);
+    throw invalid(
+      `${RETRY_IDS_HEADER} must be SECRET/USER/CALL/PENDING/[REVISION], with PENDING from 1 to CALL`,
+    );
   return {
     secret,
     user,

@@ -162,12 +162,12 @@ function entryFromWire(index: LogIndex, cursor: MessageCursor): Entry {
 }
 
 /** The field that holds each entry within `LogReply.entries`. */
-const ENTRY = 1;
+const ENTRY_FIELD = 1;
 
 export function entriesToWire(entries: readonly Entry[]): Buffer {
   // Write the entries in reverse order, because MessageWriter encodes back to front.
   const writer = new MessageWriter();
-  for (const entry of entries.toReversed()) writer.messageField(ENTRY, () => writeEntry(writer, entry));
+  for (const entry of entries.toReversed()) writer.messageField(ENTRY_FIELD, () => writeEntry(writer, entry));
   return writer.buffer.subarray(writer.start);
 }
 
@@ -175,7 +175,7 @@ export function entriesToWire(entries: readonly Entry[]): Buffer {
 export function entriesFromWire(firstIndex: LogIndex, bytes: Buffer): readonly Entry[] {
   const entries: Entry[] = [];
   const cursor = new MessageCursor(bytes);
-  while (cursor.find(bytesTag(ENTRY)))
+  while (cursor.find(bytesTag(ENTRY_FIELD)))
     entries.push(decodeEntry(firstIndex + entries.length, cursor.message()));
   return entries;
 }

@@ -25,13 +25,14 @@ export type Reason =
   /** Any other answer of a member or a frontend, as opposed to an error of the connection. */
   | "other";
 
-export const STANDBY =
+export const STANDBY_ERROR_TEXT =
   "this cluster is a standby: until its takeover, it refuses writes, renewals and linearizable reads";
 
-export const STALE_USERS =
+export const STALE_USERS_ERROR_TEXT =
   "this standby serves only root until it has the latest users and roles of its source";
 
-export const NOT_LOADED = "this standby has not loaded its source yet, so a snapshot would be empty";
+export const EMPTY_STANDBY_ERROR_TEXT =
+  "this standby has not loaded its source yet, so a snapshot would be empty";
 
 /**
  * The status and reason of each etcd error text. "request is too large", "corrupt cluster" and lack of space do not
@@ -89,8 +90,8 @@ export const ETCD_ERRORS = {
   "request timed out, possibly due to connection lost": [STATUS.unavailable],
   "server stopped": [STATUS.unavailable],
   // The remaining errors exist only in RaftKV.
-  [STANDBY]: [STATUS.failedPrecondition],
-  [STALE_USERS]: [STATUS.unavailable],
+  [STANDBY_ERROR_TEXT]: [STATUS.failedPrecondition],
+  [STALE_USERS_ERROR_TEXT]: [STATUS.unavailable],
   "the cluster is not empty": [STATUS.failedPrecondition, "verdict"],
   "another agent has claimed the standby": [STATUS.failedPrecondition, "verdict"],
   "the changes do not continue those of the standby": [STATUS.failedPrecondition, "verdict"],
@@ -137,7 +138,7 @@ export const REFUSALS: Readonly<Record<CommandRefusal, EtcdErrorText>> = {
   leaseNotFound: "requested lease not found",
   leaseExists: "lease already exists",
   corrupt: "corrupt cluster",
-  standby: STANDBY,
+  standby: STANDBY_ERROR_TEXT,
   notEmpty: "the cluster is not empty",
   superseded: "another agent has claimed the standby",
   misfit: "the changes do not continue those of the standby",

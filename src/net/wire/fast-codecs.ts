@@ -29,7 +29,7 @@ export interface FastCodec<M> {
 }
 
 /** The field number of the cluster id, which is the same in every request. */
-const CLUSTER_ID = 16;
+const CLUSTER_ID_FIELD = 16;
 /** Messages with more fields fall back to MessageCodec. A full batch has fewer. */
 const MAX_FIELDS = 2048;
 const NO_BYTES = Buffer.alloc(0);
@@ -44,8 +44,8 @@ class ScannedFields {
   readonly #integers: number[] = Array.from({ length: 32 }, () => 0);
   #presentBits = 0;
   /** Caches this process's cluster id, because comparing bytes is faster than creating a string for each message. */
-  #knownId = "";
-  #knownIdBytes: Buffer = NO_BYTES;
+  #cachedClusterId = "";
+  #cachedClusterIdBytes: Buffer = NO_BYTES;
 
   /**
    * Reads a message's fields. `integerBits` is a bitmask of the expected integer fields. Returns false at an unexpected
@@ -60,7 +60,8 @@ class ScannedFields {
       const tag = cursor.integer();
       const number = tag >>> 3;
       if (tag === listTag) this.list.push(cursor.message());
-      else if (tag === bytesTag(CLUSTER_ID) && (integerBits & HAS_CLUSTER_ID) !== 0) this.#readId(cursor);
+      else if (tag === bytesTag(CLUSTER_ID_FIELD) && (integerBits & HAS_CLUSTER_ID) !== 0)
+        this.#readClusterId(cursor);
       else if (number === 0 || number >= 32 || tag !== integerTag(number)) return false;
       else if ((integerBits & (1 << number)) === 0) return false;
       else {
@@ -92,25 +93,25 @@ class ScannedFields {
   }
 
   writeId(out: MessageWriter, clusterId: string = ""): void {
-    if (clusterId !== this.#knownId) this.#learnId(clusterId);
-    if (clusterId !== "") out.field(CLUSTER_ID, this.#knownIdBytes);
+    if (clusterId !== this.#cachedClusterId) this.#cacheClusterId(clusterId);
+    if (clusterId !== "") out.field(CLUSTER_ID_FIELD, this.#cachedClusterIdBytes);
   }
 
-  #readId(cursor: MessageCursor): void {
+  #readClusterId(cursor: MessageCursor): void {
     const length = cursor.integer();
     const { bytes, at } = cursor;
     cursor.advance(length);
-    const known = this.#knownIdBytes;
+    const known = this.#cachedClusterIdBytes;
     let same = 0;
     while (same < length && bytes[at + same] === known[same]) same++;
     const isKnown = same === length && length === known.length;
     // A foreign cluster id is decoded but not cached, because it can be arbitrarily long.
-    this.clusterId = isKnown ? this.#knownId : bytes.toString("utf8", at, at + length);
+    this.clusterId = isKnown ? this.#cachedClusterId : bytes.toString("utf8", at, at + length);
   }
 
-  #learnId(clusterId: string): void {
-    this.#knownId = clusterId;
-    this.#knownIdBytes = Buffer.from(clusterId);
+  #cacheClusterId(clusterId: string): void {
+    this.#cachedClusterId = clusterId;
+    this.#cachedClusterIdBytes = Buffer.from(clusterId);
   }
 }
 
@@ -122,7 +123,7 @@ const scanned = new ScannedFields();
  */
 const HAS_CLUSTER_ID = 1;
 
-function bitsOf(numbers: Readonly<Record<string, number>>): number {
+function fieldMaskOf(numbers: Readonly<Record<string, number>>): number {
   return Object.values(numbers).reduce((bits, number) => bits | (1 << number), 0);
 }
 
@@ -151,8 +152,8 @@ const APPEND = {
   toIncarnation: 18,
   runId: 31,
 } as const;
-const APPEND_BITS = bitsOf(APPEND) | HAS_CLUSTER_ID;
-const ENTRIES = 5;
+const APPEND_BITS = fieldMaskOf(APPEND) | HAS_CLUSTER_ID;
+const ENTRIES_FIELD = 5;
 
 const appendEntries: FastCodec<AppendEntriesArgs> = {
   write(out, message) {
@@ -163,7 +164,7 @@ const appendEntries: FastCodec<AppendEntriesArgs> = {
     writeOptional(out, APPEND.to, message.to);
     scanned.writeId(out, message.clusterId);
     writeInteger(out, APPEND.leaderCommit, message.leaderCommit);
-    entries(out, ENTRIES);
+    entries(out, ENTRIES_FIELD);
     writeInteger(out, APPEND.prevLogTerm, message.prevLogTerm);
     writeInteger(out, APPEND.prevLogIndex, message.prevLogIndex);
     writeInteger(out, APPEND.leaderId, message.leaderId);
@@ -171,7 +172,7 @@ const appendEntries: FastCodec<AppendEntriesArgs> = {
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, APPEND_BITS, bytesTag(ENTRIES))) return null;
+    if (!scanned.scan(cursor, APPEND_BITS, bytesTag(ENTRIES_FIELD))) return null;
     return {
       term: scanned.integer(APPEND.term),
       leaderId: scanned.integer(APPEND.leaderId),
@@ -201,7 +202,7 @@ const APPEND_REPLY = {
   isWatched: 27,
   electionTimeoutMs: 28,
 } as const;
-const APPEND_REPLY_BITS = bitsOf(APPEND_REPLY);
+const APPEND_REPLY_BITS = fieldMaskOf(APPEND_REPLY);
 
 const appendEntriesReply: FastCodec<WireAppendEntriesReply> = {
   write(out, message) {
@@ -239,8 +240,8 @@ const appendEntriesReply: FastCodec<WireAppendEntriesReply> = {
 };
 
 const FORWARD = { checkedIndex: 2, from: 3, to: 17 } as const;
-const FORWARD_BITS = bitsOf(FORWARD) | HAS_CLUSTER_ID;
-const COMMANDS = 1;
+const FORWARD_BITS = fieldMaskOf(FORWARD) | HAS_CLUSTER_ID;
+const COMMANDS_FIELD = 1;
 
 const forward: FastCodec<ForwardArgs> = {
   write(out, message) {
@@ -250,11 +251,11 @@ const forward: FastCodec<ForwardArgs> = {
     scanned.writeId(out, message.clusterId);
     writeOptional(out, FORWARD.from, message.from);
     writeInteger(out, FORWARD.checkedIndex, message.checkedIndex);
-    commands(out, COMMANDS);
+    commands(out, COMMANDS_FIELD);
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, FORWARD_BITS, bytesTag(COMMANDS))) return null;
+    if (!scanned.scan(cursor, FORWARD_BITS, bytesTag(COMMANDS_FIELD))) return null;
     return {
       commands: scanned.takeList().map(({ bytes, at, end }) => sliceOrCopy(bytes, at, end)),
       checkedIndex: scanned.integer(FORWARD.checkedIndex),
@@ -266,7 +267,7 @@ const forward: FastCodec<ForwardArgs> = {
 };
 
 const FORWARD_REPLY = { accepted: 1, rightsIndex: 3, committedIndex: 4, committedTerm: 5 } as const;
-const FORWARD_REPLY_BITS = bitsOf(FORWARD_REPLY);
+const FORWARD_REPLY_BITS = fieldMaskOf(FORWARD_REPLY);
 
 const leaderReply: FastCodec<WireLeaderReply> = {
   write(out, message) {
@@ -296,7 +297,7 @@ const leaderReply: FastCodec<WireLeaderReply> = {
 };
 
 const READ_INDEX = { supportedVersion: 17, askerId: 18, askerTerm: 19, runId: 31 } as const;
-const READ_INDEX_BITS = bitsOf(READ_INDEX) | HAS_CLUSTER_ID;
+const READ_INDEX_BITS = fieldMaskOf(READ_INDEX) | HAS_CLUSTER_ID;
 
 const readIndex: FastCodec<ReadIndexArgs> = {
   write(out, message) {
@@ -320,7 +321,7 @@ const readIndex: FastCodec<ReadIndexArgs> = {
 };
 
 const READ_INDEX_REPLY = { index: 1, indexTerm: 24 } as const;
-const READ_INDEX_REPLY_BITS = bitsOf(READ_INDEX_REPLY);
+const READ_INDEX_REPLY_BITS = fieldMaskOf(READ_INDEX_REPLY);
 
 const readIndexReply: FastCodec<WireReadIndexReply> = {
   write(out, message) {

@@ -16,7 +16,7 @@ import { invalid } from "../../base/received.ts";
 
 /** The wire types in use: integers, and everything that begins with its length. */
 const INTEGER = 0;
-const WITH_LENGTH = 2;
+const LENGTH_DELIMITED = 2;
 
 /** The name of a schema option for bytes fields. A field with this option is decoded as a MessageCursor, which avoids a copy. */
 export const AS_CURSOR = "asCursor";
@@ -49,7 +49,7 @@ export const RAFT_OPTIONS: CodecOptions = {
 };
 
 /** What a received message has in place of an absent field. */
-const ABSENT: Readonly<Record<Kind, unknown>> = {
+const DEFAULT_VALUES: Readonly<Record<Kind, unknown>> = {
   number: 0,
   bigint: 0n,
   unsigned: 0n,
@@ -86,9 +86,9 @@ export class MessageCodec<M extends object = object> {
   /** The fields in descending order of their numbers, because messages are written back to front. */
   readonly #fields: readonly Field[];
   readonly #byNumber: readonly (Field | undefined)[];
-  readonly #absent: Readonly<Message>;
+  readonly #defaults: Readonly<Message>;
   readonly #maxFields: number;
-  readonly #shortcut: FastCodec<M> | undefined;
+  readonly #fastCodec: FastCodec<M> | undefined;
 
   /** Returns the codec of a message, whose generated type is `M`. */
   static of<M extends object = object>(
@@ -103,12 +103,12 @@ export class MessageCodec<M extends object = object> {
     // recurse forever.
     codecs.set(options, (codecs.get(options) ?? new Map()).set(type, this));
     this.#maxFields = options.maxFields;
-    this.#shortcut = options.shortcuts?.[type.fullName] as FastCodec<M> | undefined;
+    this.#fastCodec = options.shortcuts?.[type.fullName] as FastCodec<M> | undefined;
     this.#fields = type.fieldsArray.map((field) => fieldOf(field, options)).toSorted((a, b) => b.tag - a.tag);
     const byNumber: Field[] = [];
     for (const field of this.#fields) byNumber[field.tag >>> 3] = field;
     this.#byNumber = byNumber;
-    this.#absent = Object.fromEntries(
+    this.#defaults = Object.fromEntries(
       this.#fields.filter(({ absent }) => absent !== undefined).map(({ name, absent }) => [name, absent]),
     );
   }
@@ -128,13 +128,13 @@ export class MessageCodec<M extends object = object> {
 
   /** Decodes a message, or throws if it is malformed. Long bytes fields remain views of `bytes`. */
   decode(bytes: Buffer): M {
-    const usual = this.#shortcut?.read(new MessageCursor(bytes, 0, bytes.length)) ?? null;
+    const usual = this.#fastCodec?.read(new MessageCursor(bytes, 0, bytes.length)) ?? null;
     return usual === null ? this.read(new MessageCursor(bytes, 0, bytes.length)) : (usual as M);
   }
 
   /** Decodes the message at a cursor, which may limit the work. If a field occurs twice, the last value counts. */
   read(cursor: MessageCursor): M {
-    const message: Message = { ...this.#absent };
+    const message: Message = { ...this.#defaults };
     for (let fields = 0; cursor.at < cursor.end; fields++) {
       if (fields === this.#maxFields) throw invalid(`a message has more than ${fields} fields`);
       const tag = cursor.integer();
@@ -149,16 +149,16 @@ export class MessageCodec<M extends object = object> {
 
   /** Decodes the first occurrence of a field that is not repeated, and reads no further. */
   readFirst<Name extends keyof M>(cursor: MessageCursor, name: Name): M[Name] {
-    const field = this.#named(name);
+    const field = this.#fieldByName(name);
     assert(!field.isRepeated, "a repeated field needs the whole message");
     return (cursor.find(field.tag) ? readValue(field, cursor) : field.absent) as M[Name];
   }
 
   numberOf(name: keyof M): number {
-    return this.#named(name).tag >>> 3;
+    return this.#fieldByName(name).tag >>> 3;
   }
 
-  #named(name: PropertyKey): Field {
+  #fieldByName(name: PropertyKey): Field {
     return defined(
       this.#fields.find((field) => field.name === name),
       "the generated types are stale",
@@ -167,7 +167,7 @@ export class MessageCodec<M extends object = object> {
 
   #writeWhole(message: Outgoing<M>): void {
     writer.clear();
-    if (this.#shortcut?.write(writer, message) !== true) this.#write(message as Message);
+    if (this.#fastCodec?.write(writer, message) !== true) this.#write(message as Message);
   }
 
   #write(message: Message): void {
@@ -211,7 +211,7 @@ export class MessageCodec<M extends object = object> {
       case "message":
         if (field.message !== null) field.message.#write(value as Message);
     }
-    if ((field.tag & 7) === WITH_LENGTH) writer.integer(writer.byteLength - before);
+    if ((field.tag & 7) === LENGTH_DELIMITED) writer.integer(writer.byteLength - before);
     writer.integer(field.tag);
   }
 }
@@ -261,13 +261,13 @@ function fieldOf(field: protobuf.Field, options: CodecOptions): Field {
   // hand.
   assert(hasLength || !field.repeated || field.name === "filters", `${field.fullName} is a packed list`);
   const names = values?.valuesById ?? {};
-  let absent = kind === "enum" ? names[0] : ABSENT[kind];
+  let absent = kind === "enum" ? names[0] : DEFAULT_VALUES[kind];
   if (field.repeated) absent = NONE;
   // The field is optional, or part of a oneof.
   else if (field.partOf !== null) absent = undefined;
   return {
     name: field.name,
-    tag: 8 * field.id + (hasLength ? WITH_LENGTH : INTEGER),
+    tag: 8 * field.id + (hasLength ? LENGTH_DELIMITED : INTEGER),
     kind,
     isRepeated: field.repeated,
     absent,

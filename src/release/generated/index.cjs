@@ -284,26 +284,26 @@ var import_protobufjs2 = __toESM(require("protobufjs"), 1);
 // src/base/byte-chain.ts
 class ByteChain {
   length;
-  #links;
-  #link = 0;
-  #offset = 0;
+  #ranges;
+  #rangeIndex = 0;
+  #rangeOffset = 0;
   constructor(links) {
-    this.#links = links;
+    this.#ranges = links;
     this.length = links.reduce((sum, { length }) => sum + length, 0);
   }
   copy(target, at, from, end) {
-    if (from < this.#offset)
-      [this.#link, this.#offset] = [0, 0];
+    if (from < this.#rangeOffset)
+      [this.#rangeIndex, this.#rangeOffset] = [0, 0];
     for (let next = from;next < end; ) {
-      const { bytes, start, length } = this.#links[this.#link];
-      const shift = start - this.#offset;
-      const until = Math.min(end, this.#offset + length);
+      const { bytes, start, length } = this.#ranges[this.#rangeIndex];
+      const shift = start - this.#rangeOffset;
+      const until = Math.min(end, this.#rangeOffset + length);
       if (next < until)
         next += bytes.copy(target, at + next - from, next + shift, until + shift);
       if (next === end)
         return;
-      this.#link += 1;
-      this.#offset += length;
+      this.#rangeIndex += 1;
+      this.#rangeOffset += length;
     }
   }
 }
@@ -437,11 +437,11 @@ class MessageCursor {
     const { at } = this;
     const first = at < this.end ? this.bytes[at] : 128;
     if (first >= 128)
-      return this.#longInteger();
+      return this.#readMultiByteVarint();
     this.at = at + 1;
     return first;
   }
-  #longInteger() {
+  #readMultiByteVarint() {
     const { bytes, end } = this;
     let value = 0;
     for (let at = this.at, shift = 0;shift < 28 && at < end; shift += 7) {
@@ -458,14 +458,14 @@ class MessageCursor {
     let value = 0;
     let complement = 0;
     for (let scale = 1;scale < 2 ** 63; scale *= 128) {
-      const byte = this.#byte();
+      const byte = this.#readByte();
       const group = byte & 127;
       value += group * scale;
       if (byte < 128)
         return Math.min(value, MAX_INTEGER);
       complement += (127 - group) * scale;
     }
-    const sign = this.#byte();
+    const sign = this.#readByte();
     if (sign > 1)
       throw malformed("an integer has more than 64 bits");
     return sign === 0 ? Math.min(value, MAX_INTEGER) : -complement - 1;
@@ -489,7 +489,7 @@ class MessageCursor {
     let low = 0;
     let high = 0;
     for (let shift = 0;shift < 70; shift += 7) {
-      const byte = this.#byte();
+      const byte = this.#readByte();
       const group = byte & 127;
       if (shift < 32)
         low |= group << shift;
@@ -547,7 +547,7 @@ class MessageCursor {
     this.advance(length);
     return start;
   }
-  #byte() {
+  #readByte() {
     if (this.at >= this.end)
       throw malformed("it ends within a field");
     return this.bytes[this.at++] ?? 0;
@@ -601,18 +601,18 @@ class MessageWriter {
     if (value >= 0 && value < 128 && this.#start > 0)
       this.#bytes[--this.#start] = value;
     else if (value >= 0 && value < 2 ** 31)
-      this.#longInteger(value | 0);
+      this.#writeVarint32(value | 0);
     else
-      this.#hugeInteger(value);
+      this.#writeVarint64(value);
   }
-  #longInteger(value) {
+  #writeVarint32(value) {
     let at = this.reserve((38 - Math.clz32(value | 1)) / 7 | 0);
     let rest = value;
     for (;rest >= 128; rest >>= 7)
       this.#bytes[at++] = rest | 128;
     this.#bytes[at] = rest;
   }
-  #hugeInteger(value) {
+  #writeVarint64(value) {
     let groups = 1;
     if (value < 0)
       groups = 10;
@@ -710,36 +710,36 @@ class MessageWriter {
 var writer = new MessageWriter;
 
 // src/base/protobuf/chain-writer.ts
-var MIN_LINKED_BYTES = 1024;
+var MIN_REFERENCED_FIELD_BYTES = 1024;
 
 class ChainWriter extends MessageWriter {
-  #links = [];
-  #linkedBytes = 0;
+  #referencedFields = [];
+  #referencedBytes = 0;
   get byteLength() {
-    return this.#ownBytes + this.#linkedBytes;
+    return this.#ownBytes + this.#referencedBytes;
   }
   get #ownBytes() {
     return this.buffer.length - this.start;
   }
   clear() {
     super.clear();
-    if (this.#linkedBytes > 0)
-      [this.#links, this.#linkedBytes] = [[], 0];
+    if (this.#referencedBytes > 0)
+      [this.#referencedFields, this.#referencedBytes] = [[], 0];
   }
   bytes(value) {
-    if (value.length < MIN_LINKED_BYTES || !Buffer.isBuffer(value))
+    if (value.length < MIN_REFERENCED_FIELD_BYTES || !Buffer.isBuffer(value))
       super.bytes(value);
     else
       this.range({ bytes: value, start: 0, length: value.length });
   }
   range(range) {
-    if (range.length < MIN_LINKED_BYTES)
+    if (range.length < MIN_REFERENCED_FIELD_BYTES)
       return super.range(range);
-    this.#links.push({ range, followingBytes: this.#ownBytes });
-    this.#linkedBytes += range.length;
+    this.#referencedFields.push({ range, followingBytes: this.#ownBytes });
+    this.#referencedBytes += range.length;
   }
   toBuffer(freeBytes) {
-    if (this.#linkedBytes === 0)
+    if (this.#referencedBytes === 0)
       return super.toBuffer(freeBytes);
     const chain = this.#chainWith(this.buffer, this.start);
     const copy = Buffer.allocUnsafe(freeBytes + chain.length);
@@ -748,12 +748,12 @@ class ChainWriter extends MessageWriter {
   }
   toChain() {
     const own = super.toBuffer(0);
-    return this.#linkedBytes === 0 ? own : this.#chainWith(own, 0);
+    return this.#referencedBytes === 0 ? own : this.#chainWith(own, 0);
   }
   #chainWith(bytes, first) {
     const ranges = [];
     let start = first;
-    for (const { range, followingBytes } of this.#links.toReversed()) {
+    for (const { range, followingBytes } of this.#referencedFields.toReversed()) {
       const end = bytes.length - followingBytes;
       ranges.push({ bytes, start, length: end - start }, range);
       start = end;
@@ -795,7 +795,7 @@ var PAYLOAD_BYTES = new Map([
 
 // src/net/grpc/spare-buffers.ts
 var MAX_SPARE_BYTES = 8 * 1024 * 1024;
-var spare = new Map;
+var buffersBySizeClass = new Map;
 
 // src/net/grpc/status.ts
 var STATUS = {
@@ -844,10 +844,10 @@ function lengthPrefixOf(byteLength) {
 function writePrefix(writer) {
   writer.bytes(lengthPrefixOf(writer.byteLength));
 }
-var MIN_VIEWED_SHARE = 7 / 8;
+var MIN_ZERO_COPY_FRACTION = 7 / 8;
 
 // src/net/wire/fast-codecs.ts
-var CLUSTER_ID = 16;
+var CLUSTER_ID_FIELD = 16;
 var MAX_FIELDS = 2048;
 var NO_BYTES = Buffer.alloc(0);
 var NONE = [];
@@ -857,8 +857,8 @@ class ScannedFields {
   list = [];
   #integers = Array.from({ length: 32 }, () => 0);
   #presentBits = 0;
-  #knownId = "";
-  #knownIdBytes = NO_BYTES;
+  #cachedClusterId = "";
+  #cachedClusterIdBytes = NO_BYTES;
   scan(cursor, integerBits, listTag = -1) {
     this.clusterId = "";
     this.#presentBits = 0;
@@ -871,8 +871,8 @@ class ScannedFields {
       const number = tag >>> 3;
       if (tag === listTag)
         this.list.push(cursor.message());
-      else if (tag === bytesTag(CLUSTER_ID) && (integerBits & HAS_CLUSTER_ID) !== 0)
-        this.#readId(cursor);
+      else if (tag === bytesTag(CLUSTER_ID_FIELD) && (integerBits & HAS_CLUSTER_ID) !== 0)
+        this.#readClusterId(cursor);
       else if (number === 0 || number >= 32 || tag !== integerTag(number))
         return false;
       else if ((integerBits & 1 << number) === 0)
@@ -901,30 +901,30 @@ class ScannedFields {
     return this.integer(number) !== 0;
   }
   writeId(out, clusterId = "") {
-    if (clusterId !== this.#knownId)
-      this.#learnId(clusterId);
+    if (clusterId !== this.#cachedClusterId)
+      this.#cacheClusterId(clusterId);
     if (clusterId !== "")
-      out.field(CLUSTER_ID, this.#knownIdBytes);
+      out.field(CLUSTER_ID_FIELD, this.#cachedClusterIdBytes);
   }
-  #readId(cursor) {
+  #readClusterId(cursor) {
     const length = cursor.integer();
     const { bytes, at } = cursor;
     cursor.advance(length);
-    const known = this.#knownIdBytes;
+    const known = this.#cachedClusterIdBytes;
     let same = 0;
     while (same < length && bytes[at + same] === known[same])
       same++;
     const isKnown = same === length && length === known.length;
-    this.clusterId = isKnown ? this.#knownId : bytes.toString("utf8", at, at + length);
+    this.clusterId = isKnown ? this.#cachedClusterId : bytes.toString("utf8", at, at + length);
   }
-  #learnId(clusterId) {
-    this.#knownId = clusterId;
-    this.#knownIdBytes = Buffer.from(clusterId);
+  #cacheClusterId(clusterId) {
+    this.#cachedClusterId = clusterId;
+    this.#cachedClusterIdBytes = Buffer.from(clusterId);
   }
 }
 var scanned = new ScannedFields;
 var HAS_CLUSTER_ID = 1;
-function bitsOf(numbers) {
+function fieldMaskOf(numbers) {
   return Object.values(numbers).reduce((bits, number) => bits | 1 << number, 0);
 }
 function writeOptional(out, number, value) {
@@ -951,8 +951,8 @@ var APPEND = {
   toIncarnation: 18,
   runId: 31
 };
-var APPEND_BITS = bitsOf(APPEND) | HAS_CLUSTER_ID;
-var ENTRIES = 5;
+var APPEND_BITS = fieldMaskOf(APPEND) | HAS_CLUSTER_ID;
+var ENTRIES_FIELD = 5;
 var appendEntries = {
   write(out, message) {
     const { entries } = message;
@@ -963,7 +963,7 @@ var appendEntries = {
     writeOptional(out, APPEND.to, message.to);
     scanned.writeId(out, message.clusterId);
     writeInteger(out, APPEND.leaderCommit, message.leaderCommit);
-    entries(out, ENTRIES);
+    entries(out, ENTRIES_FIELD);
     writeInteger(out, APPEND.prevLogTerm, message.prevLogTerm);
     writeInteger(out, APPEND.prevLogIndex, message.prevLogIndex);
     writeInteger(out, APPEND.leaderId, message.leaderId);
@@ -971,7 +971,7 @@ var appendEntries = {
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, APPEND_BITS, bytesTag(ENTRIES)))
+    if (!scanned.scan(cursor, APPEND_BITS, bytesTag(ENTRIES_FIELD)))
       return null;
     return {
       term: scanned.integer(APPEND.term),
@@ -1001,7 +1001,7 @@ var APPEND_REPLY = {
   isWatched: 27,
   electionTimeoutMs: 28
 };
-var APPEND_REPLY_BITS = bitsOf(APPEND_REPLY);
+var APPEND_REPLY_BITS = fieldMaskOf(APPEND_REPLY);
 var appendEntriesReply = {
   write(out, message) {
     if (message.history !== undefined)
@@ -1039,8 +1039,8 @@ var appendEntriesReply = {
   }
 };
 var FORWARD = { checkedIndex: 2, from: 3, to: 17 };
-var FORWARD_BITS = bitsOf(FORWARD) | HAS_CLUSTER_ID;
-var COMMANDS = 1;
+var FORWARD_BITS = fieldMaskOf(FORWARD) | HAS_CLUSTER_ID;
+var COMMANDS_FIELD = 1;
 var forward = {
   write(out, message) {
     const { commands } = message;
@@ -1050,11 +1050,11 @@ var forward = {
     scanned.writeId(out, message.clusterId);
     writeOptional(out, FORWARD.from, message.from);
     writeInteger(out, FORWARD.checkedIndex, message.checkedIndex);
-    commands(out, COMMANDS);
+    commands(out, COMMANDS_FIELD);
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, FORWARD_BITS, bytesTag(COMMANDS)))
+    if (!scanned.scan(cursor, FORWARD_BITS, bytesTag(COMMANDS_FIELD)))
       return null;
     return {
       commands: scanned.takeList().map(({ bytes, at, end }) => sliceOrCopy(bytes, at, end)),
@@ -1066,7 +1066,7 @@ var forward = {
   }
 };
 var FORWARD_REPLY = { accepted: 1, rightsIndex: 3, committedIndex: 4, committedTerm: 5 };
-var FORWARD_REPLY_BITS = bitsOf(FORWARD_REPLY);
+var FORWARD_REPLY_BITS = fieldMaskOf(FORWARD_REPLY);
 var leaderReply = {
   write(out, message) {
     const { refusal = "", answer, status, error, reason, withheld } = message;
@@ -1096,7 +1096,7 @@ var leaderReply = {
   }
 };
 var READ_INDEX = { supportedVersion: 17, askerId: 18, askerTerm: 19, runId: 31 };
-var READ_INDEX_BITS = bitsOf(READ_INDEX) | HAS_CLUSTER_ID;
+var READ_INDEX_BITS = fieldMaskOf(READ_INDEX) | HAS_CLUSTER_ID;
 var readIndex = {
   write(out, message) {
     writeOptional(out, READ_INDEX.runId, message.runId);
@@ -1119,7 +1119,7 @@ var readIndex = {
   }
 };
 var READ_INDEX_REPLY = { index: 1, indexTerm: 24 };
-var READ_INDEX_REPLY_BITS = bitsOf(READ_INDEX_REPLY);
+var READ_INDEX_REPLY_BITS = fieldMaskOf(READ_INDEX_REPLY);
 var readIndexReply = {
   write(out, message) {
     if ((message.error ?? message.code ?? message.leaderId) !== undefined)
@@ -1156,7 +1156,7 @@ function invalid(message) {
 
 // src/net/wire/message-codec.ts
 var INTEGER2 = 0;
-var WITH_LENGTH = 2;
+var LENGTH_DELIMITED2 = 2;
 var AS_CURSOR = "asCursor";
 var INTEGER_KINDS = ["number", "bigint", "unsigned", "decimal", "bool", "enum"];
 var RAFT_OPTIONS = {
@@ -1164,7 +1164,7 @@ var RAFT_OPTIONS = {
   maxFields: 1e4,
   shortcuts: FAST_CODECS
 };
-var ABSENT = {
+var DEFAULT_VALUES = {
   number: 0,
   bigint: 0n,
   unsigned: 0n,
@@ -1183,22 +1183,22 @@ var codecs = new Map;
 class MessageCodec {
   #fields;
   #byNumber;
-  #absent;
+  #defaults;
   #maxFields;
-  #shortcut;
+  #fastCodec;
   static of(type, options = RAFT_OPTIONS) {
     return codecs.get(options)?.get(type) ?? new MessageCodec(type, options);
   }
   constructor(type, options) {
     codecs.set(options, (codecs.get(options) ?? new Map).set(type, this));
     this.#maxFields = options.maxFields;
-    this.#shortcut = options.shortcuts?.[type.fullName];
+    this.#fastCodec = options.shortcuts?.[type.fullName];
     this.#fields = type.fieldsArray.map((field) => fieldOf(field, options)).toSorted((a, b) => b.tag - a.tag);
     const byNumber = [];
     for (const field of this.#fields)
       byNumber[field.tag >>> 3] = field;
     this.#byNumber = byNumber;
-    this.#absent = Object.fromEntries(this.#fields.filter(({ absent }) => absent !== undefined).map(({ name, absent }) => [name, absent]));
+    this.#defaults = Object.fromEntries(this.#fields.filter(({ absent }) => absent !== undefined).map(({ name, absent }) => [name, absent]));
   }
   encode(message, freeBytes = 0) {
     this.#writeWhole(message);
@@ -1210,11 +1210,11 @@ class MessageCodec {
     return writer2.toChain();
   }
   decode(bytes) {
-    const usual = this.#shortcut?.read(new MessageCursor(bytes, 0, bytes.length)) ?? null;
+    const usual = this.#fastCodec?.read(new MessageCursor(bytes, 0, bytes.length)) ?? null;
     return usual === null ? this.read(new MessageCursor(bytes, 0, bytes.length)) : usual;
   }
   read(cursor) {
-    const message = { ...this.#absent };
+    const message = { ...this.#defaults };
     for (let fields = 0;cursor.at < cursor.end; fields++) {
       if (fields === this.#maxFields)
         throw invalid(`a message has more than ${fields} fields`);
@@ -1232,19 +1232,19 @@ class MessageCodec {
     return message;
   }
   readFirst(cursor, name) {
-    const field = this.#named(name);
+    const field = this.#fieldByName(name);
     assert(!field.isRepeated, "a repeated field needs the whole message");
     return cursor.find(field.tag) ? readValue(field, cursor) : field.absent;
   }
   numberOf(name) {
-    return this.#named(name).tag >>> 3;
+    return this.#fieldByName(name).tag >>> 3;
   }
-  #named(name) {
+  #fieldByName(name) {
     return defined(this.#fields.find((field) => field.name === name), "the generated types are stale");
   }
   #writeWhole(message) {
     writer2.clear();
-    if (this.#shortcut?.write(writer2, message) !== true)
+    if (this.#fastCodec?.write(writer2, message) !== true)
       this.#write(message);
   }
   #write(message) {
@@ -1298,7 +1298,7 @@ class MessageCodec {
         if (field.message !== null)
           field.message.#write(value);
     }
-    if ((field.tag & 7) === WITH_LENGTH)
+    if ((field.tag & 7) === LENGTH_DELIMITED2)
       writer2.integer(writer2.byteLength - before);
     writer2.integer(field.tag);
   }
@@ -1347,14 +1347,14 @@ function fieldOf(field, options) {
   const hasLength = !INTEGER_KINDS.includes(kind);
   assert(hasLength || !field.repeated || field.name === "filters", `${field.fullName} is a packed list`);
   const names = values?.valuesById ?? {};
-  let absent = kind === "enum" ? names[0] : ABSENT[kind];
+  let absent = kind === "enum" ? names[0] : DEFAULT_VALUES[kind];
   if (field.repeated)
     absent = NONE2;
   else if (field.partOf !== null)
     absent = undefined;
   return {
     name: field.name,
-    tag: 8 * field.id + (hasLength ? WITH_LENGTH : INTEGER2),
+    tag: 8 * field.id + (hasLength ? LENGTH_DELIMITED2 : INTEGER2),
     kind,
     isRepeated: field.repeated,
     absent,
@@ -1531,8 +1531,8 @@ function warn(message) {
 }
 
 // src/sdk/client-resources.ts
-var RELEASE_MS = 250;
-var CLOSE_MS = 5000;
+var LOCK_RELEASE_TIMEOUT_MS = 250;
+var DEFAULT_CLOSE_TIMEOUT_MS = 5000;
 
 class ClientResources {
   #connection;
@@ -1624,7 +1624,7 @@ class ClientResources {
     this.#deadline ??= deadline;
     if (this.#deadline === Infinity)
       for (const { awaited } of this.#enclosingCallbacks())
-        sleep(CLOSE_MS, { signal: awaited.signal }).then(() => awaited.abort());
+        sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: awaited.signal }).then(() => awaited.abort());
     this.#closed ??= this.#releaseAll(deadline);
     this.#closing.abort(new KvError("closed", "the client is closed"));
     return this.#closed;
@@ -1634,7 +1634,7 @@ class ClientResources {
     const locks = this.#livingLeases().flatMap((lease) => this.#manualLocks.get(lease)?.released ?? []);
     await Promise.all([
       allAborted(works, deadline),
-      allAborted(locks, Math.min(deadline, performance.now() + RELEASE_MS))
+      allAborted(locks, Math.min(deadline, performance.now() + LOCK_RELEASE_TIMEOUT_MS))
     ]);
     this.#refusesWrites = true;
     if (this.#openWrites > 0)
@@ -1734,8 +1734,8 @@ function backoffMs({ firstMs, maxMs = Infinity }, failures) {
 }
 
 // src/net/wire/etcd-errors.ts
-var STANDBY = "this cluster is a standby: until its takeover, it refuses writes, renewals and linearizable reads";
-var STALE_USERS = "this standby serves only root until it has the latest users and roles of its source";
+var STANDBY_ERROR_TEXT = "this cluster is a standby: until its takeover, it refuses writes, renewals and linearizable reads";
+var STALE_USERS_ERROR_TEXT = "this standby serves only root until it has the latest users and roles of its source";
 var ETCD_ERRORS = {
   "key is not provided": [STATUS.invalidArgument],
   "key not found": [STATUS.invalidArgument, "verdict"],
@@ -1785,8 +1785,8 @@ var ETCD_ERRORS = {
   "request timed out, possibly due to previous leader failure": [STATUS.unavailable, "answerLost"],
   "request timed out, possibly due to connection lost": [STATUS.unavailable],
   "server stopped": [STATUS.unavailable],
-  [STANDBY]: [STATUS.failedPrecondition],
-  [STALE_USERS]: [STATUS.unavailable],
+  [STANDBY_ERROR_TEXT]: [STATUS.failedPrecondition],
+  [STALE_USERS_ERROR_TEXT]: [STATUS.unavailable],
   "the cluster is not empty": [STATUS.failedPrecondition, "verdict"],
   "another agent has claimed the standby": [STATUS.failedPrecondition, "verdict"],
   "the changes do not continue those of the standby": [STATUS.failedPrecondition, "verdict"]
@@ -1809,7 +1809,7 @@ var REFUSALS = {
   leaseNotFound: "requested lease not found",
   leaseExists: "lease already exists",
   corrupt: "corrupt cluster",
-  standby: STANDBY,
+  standby: STANDBY_ERROR_TEXT,
   notEmpty: "the cluster is not empty",
   superseded: "another agent has claimed the standby",
   misfit: "the changes do not continue those of the standby",
@@ -1988,8 +1988,8 @@ async function reportsProgress(connection, endpoint, options) {
 
 // src/sdk/watch.ts
 var MAX_QUEUED_BYTES = 8 * 1024 * 1024;
-var BYTES_PER_CHANGE = 400;
-var PROGRESS_MS = 5000;
+var EVENT_OVERHEAD_BYTES = 400;
+var PROGRESS_INTERVAL_MS = 5000;
 var RETRY = { firstMs: 10, maxMs: 1000 };
 var NEEDS_LOGIN = new Set(["invalidToken", "noUser", "oldToken"]);
 
@@ -2068,7 +2068,7 @@ class ResumingWatch {
     const state = {};
     const askForProgress = () => void stream.write({ progress_request: {} });
     this.#stream = { endpoint, askForProgress };
-    const asking = endpoint.isRaftKv ? setInterval(askForProgress, PROGRESS_MS) : undefined;
+    const asking = endpoint.isRaftKv ? setInterval(askForProgress, PROGRESS_INTERVAL_MS) : undefined;
     const finish = (error = null) => {
       if (state.end !== undefined)
         return;
@@ -2159,7 +2159,7 @@ class ResumingWatch {
   }
 }
 function heldBytes(kv) {
-  return kv ? BYTES_PER_CHANGE + kv.key.length + kv.value.length : 0;
+  return kv ? EVENT_OVERHEAD_BYTES + kv.key.length + kv.value.length : 0;
 }
 function falseIfTransient(error) {
   if (hasCode(error, "unavailable", "overloaded"))
@@ -2182,7 +2182,7 @@ function clusterChanged() {
 }
 
 // src/sdk/locks.ts
-var RETRY_MS = 100;
+var RETRY_DELAY_MS = 100;
 function acquire(contender, budget) {
   return acquireBy(waitForTurn, contender, budget);
 }
@@ -2203,7 +2203,7 @@ async function acquireBy(takeTurn, contender, budget) {
   const queue = queueOf(name);
   for (let isFirst = true;; isFirst = false) {
     const lease = await contender.newLease(callBudgetOf(connection, budget)).catch((error) => {
-      if (isFirst || leftMs(budget) <= RETRY_MS)
+      if (isFirst || leftMs(budget) <= RETRY_DELAY_MS)
         throw error;
       return falseIfTransient(error);
     });
@@ -2217,16 +2217,16 @@ async function acquireBy(takeTurn, contender, budget) {
       });
       lease.checkExpiry();
       waiting.signal.throwIfAborted();
-      return hold(connection, lease, guard, revision);
+      return newHeldLock(connection, lease, guard, revision);
     } catch (error) {
       await lease[Symbol.asyncDispose]();
       if (budget.signal?.aborted === true)
         throw abortError(budget.signal);
       if (!hasCode(error, "leaseExpired", "lockLost", "unknownOutcome", "unavailable"))
         throw error;
-      if (leftMs(budget) <= RETRY_MS)
+      if (leftMs(budget) <= RETRY_DELAY_MS)
         throw new KvError("unavailable", `timed out: ${error.message}`, { cause: error });
-      await sleep(RETRY_MS, budget);
+      await sleep(RETRY_DELAY_MS, budget);
     } finally {
       waiting.abort();
     }
@@ -2270,7 +2270,7 @@ async function waitForTurn({ connection, name, value }, queue, lease, budget) {
       throw new KvError("conflict", `the lock ${JSON.stringify(name)} did not become free in time`);
   }
 }
-function hold(connection, lease, guard, revision) {
+function newHeldLock(connection, lease, guard, revision) {
   const held = new AbortController;
   const { signal } = held;
   const lose = (cause) => held.abort(new KvError("lockLost", `the lock ${guard.key} is not held: ${cause.message}`, { cause }));
@@ -2366,7 +2366,7 @@ class HeldRegistration {
   #lease;
   #keyLeaseId;
   #connection;
-  #reclaims = false;
+  #overwritesForeignKey = false;
   #warning;
   constructor(registrant, lease) {
     this.#registrant = registrant;
@@ -2453,7 +2453,7 @@ class HeldRegistration {
     this.#warn("starts over, because a restored or different cluster has answered");
     this.#lease.stopRenewing();
     this.#connection = this.#connection.latest;
-    this.#reclaims ||= this.#keyLeaseId === undefined || this.#leases.has(this.#keyLeaseId);
+    this.#overwritesForeignKey ||= this.#keyLeaseId === undefined || this.#leases.has(this.#keyLeaseId);
   }
   #warn(what) {
     if (what === this.#warning || this.signal.aborted)
@@ -2471,12 +2471,12 @@ class HeldRegistration {
     for (const id of this.#leases.keys())
       if (id !== lease.id && id !== this.#keyLeaseId)
         this.#leases.delete(id);
-    if (stored === undefined || stored.lease !== lease.id && (this.#reclaims || this.#leases.has(stored.lease))) {
+    if (stored === undefined || stored.lease !== lease.id && (this.#overwritesForeignKey || this.#leases.has(stored.lease))) {
       const isUnchanged = { key, target: "MOD", mod_revision: stored?.mod_revision ?? 0 };
       const put = { request_put: { key, value, lease: lease.id } };
       await connection.write(RPCS.txn, { compare: [isUnchanged], success: [put] }, budget);
     } else {
-      this.#reclaims = false;
+      this.#overwritesForeignKey = false;
       this.#warning = undefined;
       await nextChange(connection, { key }, responseRevision(response), lease.signal);
     }
@@ -2782,7 +2782,7 @@ function listing(connection, request, options, itemOf) {
 }
 
 // src/sdk/reading/replica.ts
-var ABSENT2 = /* @__PURE__ */ Symbol("absent");
+var ABSENT = /* @__PURE__ */ Symbol("absent");
 
 class Replica {
   entries = new Map;
@@ -2798,7 +2798,7 @@ class Replica {
   async stage(kvs) {
     for (const kv of kvs) {
       const key = keyToString(kv.key);
-      let value = ABSENT2;
+      let value = ABSENT;
       try {
         if (kv.version > 0n)
           value = await this.#codec.decode(kv.value);
@@ -2808,7 +2808,7 @@ class Replica {
         this.invalid.set(key, error);
         this.#onInvalid(error);
       }
-      if (value === ABSENT2 && !this.entries.has(key))
+      if (value === ABSENT && !this.entries.has(key))
         this.#staged.delete(key);
       else
         this.#staged.set(key, value);
@@ -2817,7 +2817,7 @@ class Replica {
   publish() {
     const hasChanges = this.#staged.size > 0;
     for (const [key, value] of this.#staged)
-      if (value === ABSENT2)
+      if (value === ABSENT)
         this.entries.delete(key);
       else
         this.entries.set(key, value);
@@ -2828,10 +2828,10 @@ class Replica {
 }
 
 // src/sdk/reading/mirror.ts
-var CHECK_MS = 1000;
+var FRESHNESS_POLL_MS = 1000;
 var FRESHNESS_MS = 5000;
 var RETRY3 = { firstMs: 10, maxMs: 1000 };
-var START_OVER_MS = 100;
+var RESTART_DELAY_MS = 100;
 var PROGRESS_BACKOFF = { firstMs: 4, maxMs: 250 };
 var MAX_FIRST_LISTS = 10;
 var SCAN_PAUSE_FACTOR = 10;
@@ -2993,7 +2993,7 @@ class LiveMirror {
     this.#sessionRevision = 0;
     this.#confirmedAt = NEVER;
     this.#notifyListeners();
-    await sleep(START_OVER_MS * (0.5 + Math.random()), this.#callOptions);
+    await sleep(RESTART_DELAY_MS * (0.5 + Math.random()), this.#callOptions);
     this.#connection = this.#connection.latest;
   }
   async #load() {
@@ -3012,7 +3012,7 @@ class LiveMirror {
     }
     this.#publish(source);
     if (this.#error === undefined)
-      this.#confirm(began);
+      this.#markFreshAt(began);
     return source;
   }
   async #follow(source) {
@@ -3054,7 +3054,7 @@ class LiveMirror {
   async #pollFreshness() {
     const request = { key: this.#range.key, count_only: true };
     for (let began = this.#confirmedAt;!this.#session.signal.aborted; ) {
-      await sleep(CHECK_MS - ageMs(began), this.#callOptions);
+      await sleep(FRESHNESS_POLL_MS - ageMs(began), this.#callOptions);
       began = now();
       const least = this.#sessionRevision;
       const budget = this.#connection.budgetOf(this.#callOptions);
@@ -3064,10 +3064,10 @@ class LiveMirror {
       if (responseRevision(response) < least)
         throw clusterChanged();
       await this.#reach(responseRevision(response), { deadline: Infinity });
-      this.#confirm(began);
+      this.#markFreshAt(began);
     }
   }
-  #confirm(moment) {
+  #markFreshAt(moment) {
     if (moment.monotonicMs > this.#confirmedAt.monotonicMs)
       this.#confirmedAt = moment;
     this.#scheduleStaleness();
@@ -3093,7 +3093,7 @@ class LiveMirror {
         throw this.#error ?? new KvError("unavailable", `timed out: the mirror has revision ${this.#revision}, not ${revision}`);
       const before = this.#sessionRevision;
       if (waits > 1)
-        this.#askForProgress(performance.now() - movedMs > CHECK_MS);
+        this.#askForProgress(performance.now() - movedMs > FRESHNESS_POLL_MS);
       const deadline = Math.min(budget.deadline, performance.now() + backoffMs(PROGRESS_BACKOFF, waits));
       await this.#wait(revision, { ...budget, deadline });
       if (this.#sessionRevision > before)
@@ -3410,7 +3410,7 @@ function newClient(connection) {
     requireOptions(options, "ttl");
     return resources.holdLock(await waitForLock(name, value, options));
   };
-  const close = async (options) => resources.close(budgetOf({ timeoutMs: options?.timeoutMs }, CLOSE_MS).deadline);
+  const close = async (options) => resources.close(budgetOf({ timeoutMs: options?.timeoutMs }, DEFAULT_CLOSE_TIMEOUT_MS).deadline);
   return {
     ...newStore(connection, TEXT, resources, updateQueues),
     bytes: newStore(connection, BYTES, resources, updateQueues),
@@ -3478,7 +3478,7 @@ async function makeCall(route) {
 }
 
 // src/client-core/login.ts
-var PAUSE_MS = 1000;
+var MIN_LOGIN_INTERVAL_MS = 1000;
 
 class Login {
   #accounts;
@@ -3527,11 +3527,11 @@ class Login {
     }
     try {
       const hasAccount = await this.logIn(authenticate);
-      this.#pause = { untilMs: this.#clock.nowMs() + PAUSE_MS };
+      this.#pause = { untilMs: this.#clock.nowMs() + MIN_LOGIN_INTERVAL_MS };
       return hasAccount;
     } catch (refusal) {
       if (isPermanentError(refusal))
-        this.#pause = { untilMs: this.#clock.nowMs() + PAUSE_MS, refusal };
+        this.#pause = { untilMs: this.#clock.nowMs() + MIN_LOGIN_INTERVAL_MS, refusal };
       throw refusal;
     }
   }
@@ -3560,7 +3560,7 @@ function isPermanentError(error) {
 }
 
 // src/net/wire/client-call.ts
-var CLIENT_CALL = "raftkv-client-call";
+var RETRY_IDS_HEADER = "raftkv-client-call";
 function formatClientCall({ secret, user, call, pending, sinceRevision }) {
   return `${secret}/${user}/${call}/${pending}/${sinceRevision ?? ""}`;
 }
@@ -3606,8 +3606,8 @@ function failed(status) {
 }
 
 // src/client-core/silence.ts
-var CHECK_MS2 = 500;
-var SMALL_BYTES = 16 * 1024;
+var CHECK_MS = 500;
+var MAX_SMALL_REQUEST_BYTES = 16 * 1024;
 var CONTROL_BYTES = 256;
 var CONTROL_BYTES_PER_CALL = 32;
 var BYTES_PER_TIMEOUT = 32 * 1024;
@@ -3617,7 +3617,7 @@ class SilenceDetector {
   #timeoutMs;
   #silentMs = 0;
   #uploadBytes = 0;
-  #endedBytes = 0;
+  #endedUploadBytes = 0;
   #downloadBytes = 0;
   #receivedBytes = 0;
   #callsSinceCheck = 0;
@@ -3626,23 +3626,23 @@ class SilenceDetector {
     this.#timeoutMs = timeoutMs;
   }
   get isTooLong() {
-    const transitBytes = this.#uploadBytes + this.#endedBytes + this.#downloadBytes;
+    const transitBytes = this.#uploadBytes + this.#endedUploadBytes + this.#downloadBytes;
     const timeouts = Math.min(MAX_TIMEOUTS, 1 + Math.floor(transitBytes / BYTES_PER_TIMEOUT));
     return this.#silentMs >= timeouts * this.#timeoutMs;
   }
   callStarted(requestBytes) {
     this.#callsSinceCheck += 1;
-    if (requestBytes > SMALL_BYTES)
+    if (requestBytes > MAX_SMALL_REQUEST_BYTES)
       this.#uploadBytes += requestBytes;
   }
   callEnded(requestBytes) {
-    const largeBytes = requestBytes > SMALL_BYTES ? requestBytes : 0;
+    const largeBytes = requestBytes > MAX_SMALL_REQUEST_BYTES ? requestBytes : 0;
     this.#uploadBytes -= largeBytes;
-    this.#endedBytes += largeBytes;
+    this.#endedUploadBytes += largeBytes;
   }
   recordAnswer() {
     this.#hasAnswerSinceCheck = true;
-    this.#endedBytes = 0;
+    this.#endedUploadBytes = 0;
     this.#downloadBytes = 0;
   }
   probeStarted() {
@@ -3650,12 +3650,12 @@ class SilenceDetector {
   }
   check(receivedBytes) {
     const newBytes = receivedBytes - this.#receivedBytes;
-    const isUploading = newBytes > 0 && this.#uploadBytes + this.#endedBytes > 0;
+    const isUploading = newBytes > 0 && this.#uploadBytes + this.#endedUploadBytes > 0;
     const isDownloading = newBytes > CONTROL_BYTES + CONTROL_BYTES_PER_CALL * this.#callsSinceCheck;
     if (isDownloading && !this.#hasAnswerSinceCheck)
       this.#downloadBytes += newBytes;
     const isMoving = this.#hasAnswerSinceCheck || isUploading || isDownloading;
-    this.#silentMs = isMoving ? 0 : this.#silentMs + CHECK_MS2;
+    this.#silentMs = isMoving ? 0 : this.#silentMs + CHECK_MS;
     this.#receivedBytes = receivedBytes;
     this.#callsSinceCheck = 0;
     this.#hasAnswerSinceCheck = false;
@@ -3694,7 +3694,7 @@ function tlsProblemOf(error) {
 }
 
 // src/client-core/endpoint.ts
-var IDLE_MS = 2000;
+var MAX_IDLE_MS = 2000;
 
 class Endpoint {
   address;
@@ -3705,7 +3705,7 @@ class Endpoint {
   #dialing;
   #channel;
   #silence;
-  #probeMs;
+  #livenessTimeoutMs;
   #calls = new Set;
   #livenessTimer;
   #lastAnswerMs = 0;
@@ -3716,7 +3716,7 @@ class Endpoint {
   constructor(dialing, address, probeMs, round = 0) {
     this.address = address;
     this.#dialing = dialing;
-    this.#probeMs = probeMs;
+    this.#livenessTimeoutMs = probeMs;
     this.#channel = dialing.dial(address, round);
     this.#silence = new SilenceDetector(probeMs);
   }
@@ -3735,7 +3735,7 @@ class Endpoint {
     }
   }
   async open(signal) {
-    const attempt = await this.send(RPCS.whoAmI, {}, { deadline: performance.now() + this.#probeMs, signal });
+    const attempt = await this.send(RPCS.whoAmI, {}, { deadline: performance.now() + this.#livenessTimeoutMs, signal });
     if ("response" in attempt) {
       this.sourceClusterId = attempt.response.continues;
       [this.isRaftKv, this.retryScope, this.user] = [
@@ -3749,7 +3749,7 @@ class Endpoint {
     }
     this.#channel.forbidReconnect();
     if (!this.#isAbandoned)
-      this.#livenessTimer = setInterval(() => this.#checkLiveness(), CHECK_MS2).unref();
+      this.#livenessTimer = setInterval(() => this.#checkLiveness(), CHECK_MS).unref();
   }
   askForScope() {
     const ask = async () => {
@@ -3761,7 +3761,7 @@ class Endpoint {
       if ("response" in attempt)
         this.retryScope = attempt.response.retryScope;
       if (!this.#isAbandoned)
-        this.#scopeExpiry = setTimeout(() => this.#scopeRequest = null, IDLE_MS).unref();
+        this.#scopeExpiry = setTimeout(() => this.#scopeRequest = null, MAX_IDLE_MS).unref();
     };
     return this.#scopeRequest ??= this.isRaftKv ? ask() : Promise.resolve();
   }
@@ -3831,9 +3831,9 @@ class Endpoint {
       return this.abandon();
     const nowMs = performance.now();
     const silentMs = nowMs - this.#lastAnswerMs;
-    if (this.#isProbing || this.#calls.size === 0 || silentMs < CHECK_MS2)
+    if (this.#isProbing || this.#calls.size === 0 || silentMs < CHECK_MS)
       return;
-    if (silentMs < IDLE_MS && [...this.#calls].every(({ sentMs }) => nowMs - sentMs < CHECK_MS2))
+    if (silentMs < MAX_IDLE_MS && [...this.#calls].every(({ sentMs }) => nowMs - sentMs < CHECK_MS))
       return;
     this.#probe();
   }
@@ -3886,9 +3886,9 @@ class EndpointPicker {
   #firstIndex;
   #endpoint = null;
   #pending = null;
-  #dials = 0;
+  #dialCount = 0;
   #silentDials = 0;
-  #dialedMs = Infinity;
+  #lastDialAtMs = Infinity;
   constructor(dialing, addresses, firstIndex) {
     this.#dialing = dialing;
     this.#addresses = addresses;
@@ -3902,19 +3902,19 @@ class EndpointPicker {
   }
   recordAnswer() {
     this.#silentDials = 0;
-    this.#dialedMs = Infinity;
+    this.#lastDialAtMs = Infinity;
   }
   openNext(closed) {
     return this.#shareAttempt(async () => {
       this.#endpoint?.abandon();
-      const sinceMs = performance.now() - this.#dialedMs;
+      const sinceMs = performance.now() - this.#lastDialAtMs;
       if (sinceMs >= PROBE_TIMEOUT.firstMs)
         this.#silentDials += 1;
       else if (sinceMs >= 0)
         await sleep(MIN_DIAL_INTERVAL_MS - sinceMs, { signal: closed });
-      this.#dialedMs = performance.now();
+      this.#lastDialAtMs = performance.now();
       const silentRounds = Math.floor(this.#silentDials / this.#addresses.length);
-      const endpoint = this.#dial(this.#dials++, backoffMs(PROBE_TIMEOUT, 1 + silentRounds));
+      const endpoint = this.#dial(this.#dialCount++, backoffMs(PROBE_TIMEOUT, 1 + silentRounds));
       await endpoint.open(closed);
       if (closed.aborted)
         endpoint.abandon();
@@ -3980,10 +3980,10 @@ var import_node_crypto = require("node:crypto");
 class WriteIdAllocator {
   #secret = import_node_crypto.randomBytes(16).toString("hex");
   #unanswered = new Set;
-  #newest = 0;
+  #lastWriteNumber = 0;
   #oldestUnanswered = 1;
   next(user, revision) {
-    const call = ++this.#newest;
+    const call = ++this.#lastWriteNumber;
     const ids = {
       secret: this.#secret,
       user: user && Buffer.from(user).toString("hex"),
@@ -3995,7 +3995,7 @@ class WriteIdAllocator {
       header: (isRepeated) => formatClientCall({ ...ids, sinceRevision: isRepeated ? revision : null }),
       finish: () => {
         this.#unanswered.delete(call);
-        while (this.#oldestUnanswered <= this.#newest && !this.#unanswered.has(this.#oldestUnanswered))
+        while (this.#oldestUnanswered <= this.#lastWriteNumber && !this.#unanswered.has(this.#oldestUnanswered))
           this.#oldestUnanswered += 1;
       }
     };
@@ -4310,7 +4310,7 @@ class FailoverConnection {
     if (retryScope === undefined)
       return { until: this.closed };
     write.id ??= this.#ids.next(this.#settings.login?.name ?? user, this.#revision);
-    return { headers: { [CLIENT_CALL]: write.id.header(write.mayHaveApplied) } };
+    return { headers: { [RETRY_IDS_HEADER]: write.id.header(write.mayHaveApplied) } };
   }
   #throwIfEnded(budget, last) {
     if (budget.signal?.aborted === true)

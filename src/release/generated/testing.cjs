@@ -86,7 +86,7 @@ async function reservePort() {
 }
 
 // src/sdk/testing/member.ts
-var PROBE_MS = 1000;
+var HEALTH_TIMEOUT_MS = 1000;
 async function newMember(sandbox, index) {
   return {
     name: `member-${index}`,
@@ -125,7 +125,7 @@ function get({ metricsPort }, path) {
   return new Promise((resolve) => {
     let response = "";
     const socket = import_node_net2.connect(metricsPort, HOST).setEncoding("utf8");
-    socket.setTimeout(PROBE_MS, () => socket.destroy());
+    socket.setTimeout(HEALTH_TIMEOUT_MS, () => socket.destroy());
     socket.on("data", (text) => response += text);
     socket.on("error", () => resolve(null));
     socket.on("close", () => resolve(response.startsWith("HTTP/1.1 200") ? response : null));

@@ -28,11 +28,11 @@ import { ResumingWatch, clusterChanged, falseIfTransient } from "../watch.ts";
 import { FIRST_PAGE_KEYS, readPage, type PageRequest } from "./pages.ts";
 import { Replica } from "./replica.ts";
 
-const CHECK_MS = 1000;
+const FRESHNESS_POLL_MS = 1000;
 /** How long `isInTouch` stays true after a successful check. It covers the next check and a leader election. */
 const FRESHNESS_MS = 5000;
 const RETRY: Backoff = { firstMs: 10, maxMs: 1000 };
-const START_OVER_MS = 100;
+const RESTART_DELAY_MS = 100;
 const PROGRESS_BACKOFF: Backoff = { firstMs: 4, maxMs: 250 };
 /** How often `open` tries to list the keys, if a compaction interrupts each attempt. */
 const MAX_FIRST_LISTS = 10;
@@ -246,7 +246,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
     this.#sessionRevision = 0;
     this.#confirmedAt = NEVER;
     this.#notifyListeners();
-    await sleep(START_OVER_MS * (0.5 + Math.random()), this.#callOptions);
+    await sleep(RESTART_DELAY_MS * (0.5 + Math.random()), this.#callOptions);
     this.#connection = this.#connection.latest;
   }
 
@@ -265,7 +265,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
       request = page.next;
     }
     this.#publish(source);
-    if (this.#error === undefined) this.#confirm(began);
+    if (this.#error === undefined) this.#markFreshAt(began);
     return source;
   }
 
@@ -309,7 +309,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
   async #pollFreshness(): Promise<void> {
     const request = { key: this.#range.key, count_only: true };
     for (let began = this.#confirmedAt; !this.#session.signal.aborted;) {
-      await sleep(CHECK_MS - ageMs(began), this.#callOptions);
+      await sleep(FRESHNESS_POLL_MS - ageMs(began), this.#callOptions);
       began = now();
       const least = this.#sessionRevision;
       const budget = this.#connection.budgetOf(this.#callOptions);
@@ -317,11 +317,11 @@ export class LiveMirror<Value> implements Mirror<Value> {
       if (response === false) continue;
       if (responseRevision(response) < least) throw clusterChanged();
       await this.#reach(responseRevision(response), { deadline: Infinity });
-      this.#confirm(began);
+      this.#markFreshAt(began);
     }
   }
 
-  #confirm(moment: Moment): void {
+  #markFreshAt(moment: Moment): void {
     if (moment.monotonicMs > this.#confirmedAt.monotonicMs) this.#confirmedAt = moment;
     this.#scheduleStaleness();
   }
@@ -351,7 +351,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
           new KvError("unavailable", `timed out: the mirror has revision ${this.#revision}, not ${revision}`)
         );
       const before = this.#sessionRevision;
-      if (waits > 1) void this.#askForProgress(performance.now() - movedMs > CHECK_MS);
+      if (waits > 1) void this.#askForProgress(performance.now() - movedMs > FRESHNESS_POLL_MS);
       const deadline = Math.min(budget.deadline, performance.now() + backoffMs(PROGRESS_BACKOFF, waits));
       await this.#wait(revision, { ...budget, deadline });
       if (this.#sessionRevision > before) movedMs = performance.now();

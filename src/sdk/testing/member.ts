@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { HOST } from "./ports.ts";
 import type { SandboxProcess, Sandbox } from "./sandbox.ts";
 
-const PROBE_MS = 1000;
+const HEALTH_TIMEOUT_MS = 1000;
 
 export interface TestMember {
   readonly name: string;
@@ -73,7 +73,7 @@ function get({ metricsPort }: TestMember, path: string): Promise<string | null> 
   return new Promise((resolve) => {
     let response = "";
     const socket = connect(metricsPort, HOST).setEncoding("utf8");
-    socket.setTimeout(PROBE_MS, () => socket.destroy());
+    socket.setTimeout(HEALTH_TIMEOUT_MS, () => socket.destroy());
     socket.on("data", (text: string) => (response += text));
     socket.on("error", () => resolve(null));
     socket.on("close", () => resolve(response.startsWith("HTTP/1.1 200") ? response : null));

@@ -2,7 +2,7 @@
 import type { Handlers } from "../../api/rpc-server.ts";
 import { defined, unreachable } from "../../base/assert.ts";
 import { RaftKvError, expectedError, nullIfExpected } from "../../base/errors.ts";
-import { ADVISED_BUMP } from "../../health/advice.ts";
+import { ADVISED_REVISION_BUMP } from "../../health/advice.ts";
 import { memberOf } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { listServers } from "../../engine/storage/server-files.ts";
@@ -21,7 +21,7 @@ import {
   type ClusterOrigin,
   type RejoinStep,
   asAutomaticIntent,
-  acceptsClaims,
+  prefersExistingCluster,
 } from "./model/intent.ts";
 import type { RecoveryOrder } from "./model/order.ts";
 import { isInUse } from "./model/own-peer-state.ts";
@@ -89,14 +89,14 @@ export class StepRunner {
   }
 
   async bootstrap(step: BootstrapStep, stop: AbortSignal, isHeld: () => boolean): Promise<void> {
-    const calls = acceptsClaims(this.#options.intent)
+    const calls = prefersExistingCluster(this.#options.intent)
       ? { handlers: this.#member.callerHandlers(), isHeld }
       : null;
     const calledBy = this.#member.callers.lastCaller;
     const { log } = this.#member.process(step.id);
     if (calledBy !== null)
       log.warn("another cluster has called this address: check the data directory and DNS", { calledBy });
-    await this.#create(step.id, (server) => bootstrap(server, step, stop, calls));
+    await this.#createMemberFiles(step.id, (server) => bootstrap(server, step, stop, calls));
   }
 
   /** Returns the Restore RPC handler, through which a waiting member receives the backup for a recovery order. */
@@ -126,16 +126,16 @@ export class StepRunner {
   }
 
   async #join({ id, contacts, clusterId }: JoinStep, stop: AbortSignal): Promise<void> {
-    this.#logChoice(id, "join");
-    await this.#create(id, (server) => join(server, contacts, stop, clusterId));
+    this.#warnOfUnrequestedJoin(id, "join");
+    await this.#createMemberFiles(id, (server) => join(server, contacts, stop, clusterId));
   }
 
   async #rejoin(step: RejoinStep): Promise<void> {
     const { intent, asksForRestore } = this.#options;
     const { id, clusterId, members } = step;
     const isVoter = memberOf(members, id) !== null;
-    this.#logChoice(id, isVoter || intent.kind === "manual" ? "rejoin" : null);
-    await this.#create(id, async (server) => {
+    this.#warnOfUnrequestedJoin(id, isVoter || intent.kind === "manual" ? "rejoin" : null);
+    await this.#createMemberFiles(id, async (server) => {
       if (intent.kind === "automatic")
         await writeMembershipMark(server, { clusterId, id, standing: isVoter ? "member" : "new" });
       await rejoin(server, step);
@@ -148,9 +148,9 @@ export class StepRunner {
    * Warns that the member joins or rejoins although its flags did not ask for it. `way` is null for a new learner,
    * which has lost nothing.
    */
-  #logChoice(id: MemberId, way: "join" | "rejoin" | null): void {
+  #warnOfUnrequestedJoin(id: MemberId, way: "join" | "rejoin" | null): void {
     const { intent, asksForRestore } = this.#options;
-    if (!acceptsClaims(intent)) return;
+    if (!prefersExistingCluster(intent)) return;
     const { log } = this.#member.process(id);
     if (way !== null) log.warn(`this member has no data, and will ${way} its cluster`, { id });
     if (asksForRestore) log.warn("nothing was restored: the data comes from the running cluster");
@@ -184,9 +184,9 @@ export class StepRunner {
     const { backupPath, bump } = intent.origin;
     const found = (origin: ClusterOrigin): Promise<void> => {
       const id = bootstrapIdOf(intent);
-      // `#create` is a callback, so that the current files are set aside only after the backup has been opened.
+      // `#createMemberFiles` is a callback, so that the current files are set aside only after the backup has been opened.
       return bootstrapAlone(this.#member.server(id), intent.self, order, origin, (create) =>
-        this.#create(id, create),
+        this.#createMemberFiles(id, create),
       );
     };
     if (order === null) return found(intent.origin);
@@ -196,7 +196,7 @@ export class StepRunner {
     const origin = {
       ...intent.origin,
       backupPath: backupPath ?? this.#receiver.path,
-      bump: bump || ADVISED_BUMP,
+      bump: bump || ADVISED_REVISION_BUMP,
     };
     await this.#attemptOrder(text, () => found(origin)).finally(() =>
       this.#receiver.expect("").catch(nullIfExpected),
@@ -220,9 +220,9 @@ export class StepRunner {
     const { id, condition } = filesOf(facts);
     const server = this.#member.server(id);
     const announce: ForceAnnouncer = (former, notice) =>
-      announceForce(server, former, notice, acceptsClaims(intent));
+      announceForce(server, former, notice, prefersExistingCluster(intent));
     const force = async (): Promise<void> => {
-      this.#member.beginChange();
+      this.#member.stopReportingState();
       if (condition === "retired")
         server.log.warn(
           "forcing a cluster from retired files: the files with which this member has rejoined have later writes",
@@ -258,11 +258,11 @@ export class StepRunner {
   }
 
   /** Prepares the directory for the files of member `id`, which `create` writes. */
-  async #create(id: MemberId, create: (server: NewServer) => Promise<void>): Promise<void> {
+  async #createMemberFiles(id: MemberId, create: (server: NewServer) => Promise<void>): Promise<void> {
     const { intent, stateDirectory, hasPlaceholderDb } = this.#options;
     const server = this.#member.server(id);
     const { fs } = server;
-    this.#member.beginChange();
+    this.#member.stopReportingState();
     if (intent.kind === "automatic") {
       // Set aside what an interrupted creation has left, because the new files may get another member id.
       const local = await readLocalState(server, intent);

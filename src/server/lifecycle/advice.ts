@@ -8,7 +8,7 @@ import { clustersAmong } from "./model/clusters.ts";
 import { type Facts, type ReplicaState, EMPTY_SURVEY, replicasAmong, ownLog } from "./model/facts.ts";
 import { type AutomaticIntent, asAutomaticIntent } from "./model/intent.ts";
 import {
-  NO_CLUSTER,
+  NO_CLUSTER_ID,
   type ForceOrder,
   type RecoveryOrder,
   type OrderTarget,
@@ -18,7 +18,7 @@ import {
 import { isFromOtherInstallation } from "./model/own-peer-state.ts";
 import type { PeerName, PlatformView } from "./model/platform.ts";
 import type { Advice, WaitStep } from "./model/step.ts";
-import { LEADERLESS_MS, PARTITION_MS, hasUnknownFiles } from "./model/verdict.ts";
+import { LEADERLESS_THRESHOLD_MS, PARTITION_GRACE_MS, hasUnknownFiles } from "./model/verdict.ts";
 
 /**
  * Returns the log message that says why the member waits, and what the operator should do. `failure` is the error from
@@ -61,8 +61,11 @@ export function waitingText(
         `unless it has had this member. Only for a new cluster without data, start ${namesOf(wanted) || "its first members"}`
       );
     case "earlierCluster": {
-      const how = restoreText(asAutomaticIntent(facts.intent), view, { clusterId: NO_CLUSTER, term: null });
-      const noEffect = advice === null ? "" : noEffectText(advice, facts);
+      const how = restoreText(asAutomaticIntent(facts.intent), view, {
+        clusterId: NO_CLUSTER_ID,
+        term: null,
+      });
+      const noEffect = advice === null ? "" : ineffectiveOrderText(advice, facts);
       return `${noEffect || "there has been a cluster here before."} ${how}`;
     }
     case "noLeader": {
@@ -97,7 +100,7 @@ export function waitingText(
   }
 }
 
-export function givenUpText(standing: "removed" | "replaced" | "outdated", clusterId: string): string {
+export function abandonedFilesText(standing: "removed" | "replaced" | "outdated", clusterId: string): string {
   return {
     removed: "this member has been removed from its cluster",
     replaced: `cluster ${clusterId} has been replaced`,
@@ -108,17 +111,17 @@ export function givenUpText(standing: "removed" | "replaced" | "outdated", clust
 /** Returns the message for a cluster without a leader; "" if there is nothing to advise. */
 export function leaderlessText(advice: Advice, facts: Facts): string {
   const text = adviceText(advice, facts);
-  const cluster = advice.clusterId === NO_CLUSTER ? "an earlier cluster" : `cluster ${advice.clusterId}`;
+  const cluster = advice.clusterId === NO_CLUSTER_ID ? "an earlier cluster" : `cluster ${advice.clusterId}`;
   return text && `${cluster} has no leader. ${text}`;
 }
 
 /** Returns the recovery advice for the operator, as shown in the log, `raftkv check` and the dashboard; "" if there is none. */
 export function adviceText(advice: Advice, facts: Facts): string {
-  return `${noEffectText(advice, facts)} ${remedyText(advice, facts)}`.trim();
+  return `${ineffectiveOrderText(advice, facts)} ${remedyText(advice, facts)}`.trim();
 }
 
 /** Explains why the recovery order has no effect. Returns "" if there is no order, or if it can take effect. */
-export function noEffectText({ order, objection }: Advice, { survey, local }: Facts): string {
+export function ineffectiveOrderText({ order, objection }: Advice, { survey, local }: Facts): string {
   const replaced = survey?.view?.record?.replaced ?? (local.kind === "files" ? local.formerClusters : []);
   if (replaced.includes(parseOrder(order)?.clusterId ?? ""))
     return `The order ${order} has been carried out, and does not act again.`;
@@ -160,7 +163,7 @@ function remedyText(advice: Advice, facts: Facts): string {
     }
     case "restore":
     case "empty":
-      return allLostText(intent, view, remedy);
+      return allFilesLostText(intent, view, remedy);
   }
 }
 
@@ -188,7 +191,7 @@ function unreachableMembersText({ members, mayServeElsewhere, remedy }: Advice):
   if (!mayServeElsewhere) return `${noAnswer}, which may still be running.`;
   const later =
     remedy === null
-      ? ` If they are lost for good, this member prints a command ${PARTITION_MS / 1000} s after its last leader.`
+      ? ` If they are lost for good, this member prints a command ${PARTITION_GRACE_MS / 1000} s after its last leader.`
       : "";
   return (
     `${noAnswer}, which are a majority, and may be serving behind a broken network. Wait, and check them first: run "raftkv check" on their machines. ` +
@@ -200,9 +203,9 @@ function unreachableMembersText({ members, mayServeElsewhere, remedy }: Advice):
  * Returns advice on forcing versus restoring for a member without --auto-join; "" unless it has no leader and knows of
  * an archive.
  */
-export function manualChoiceText({ local, leaderlessMs }: Facts): string {
+export function manualRecoveryAdviceText({ local, leaderlessMs }: Facts): string {
   const own = ownLog(local);
-  if (!own?.archives?.length || leaderlessMs < LEADERLESS_MS) return "";
+  if (!own?.archives?.length || leaderlessMs < LEADERLESS_THRESHOLD_MS) return "";
   const choice = forceOrRestoreText(survivingLog("this member", own), own.archives, (location) => ({
     ...manualArchiveSteps(location, null),
     restore: 'follow "raftkv check"',
@@ -255,13 +258,13 @@ function forceChoiceText(
   );
 }
 
-function allLostText(intent: AutomaticIntent, view: PlatformView | null, target: OrderTarget): string {
+function allFilesLostText(intent: AutomaticIntent, view: PlatformView | null, target: OrderTarget): string {
   const how = restoreText(intent, view, target);
   if (view === null) return `No member has usable files. ${how}`;
   const anew = ` To restore the source of ${view.order} instead, run ${kubectl(intent.self, `delete configmap ${statefulSetName(intent)}-cluster`)}.`;
   return (
     "No wanted member has usable files. Bringing the volumes back, also those beyond the wanted size, loses nothing. " +
-    `Go on only if they are lost for good. ${how}${view.order === `${NO_CLUSTER}:restore` ? anew : ""}`
+    `Go on only if they are lost for good. ${how}${view.order === `${NO_CLUSTER_ID}:restore` ? anew : ""}`
   );
 }
 

@@ -13,12 +13,12 @@ import type { MemberOptions, MemberProcess } from "../options.ts";
 import { loadSavedAddresses } from "../peer-hint.ts";
 import { type ServingMember, startServer } from "../server.ts";
 import { StepRunner } from "./act.ts";
-import { leaderlessText, noEffectText, waitingText } from "./advice.ts";
+import { leaderlessText, ineffectiveOrderText, waitingText } from "./advice.ts";
 import { type Decision, Observer } from "./facts/observer.ts";
 import { finishSettingAside } from "./facts/own-files.ts";
 import { examineLog, readLocalState } from "./facts/read-local.ts";
 import { type Facts, type NoFiles, type OwnFiles, type PeerState, filesOf } from "./model/facts.ts";
-import { type BootstrapStep, type ManualIntent, acceptsClaims } from "./model/intent.ts";
+import { type BootstrapStep, type ManualIntent, prefersExistingCluster } from "./model/intent.ts";
 import { UNKNOWN_PEER_STATE, peerStateWhileWaiting } from "./model/own-peer-state.ts";
 import type { Action, ServeStep, WaitStep } from "./model/step.ts";
 import { withNextStep } from "./next-step.ts";
@@ -31,9 +31,9 @@ const RETRY_MS = 1000;
 /** The poll interval for waits that end by themselves within seconds. */
 const SHORT_RETRY_MS = 200;
 /** While a startup action waits for other members, it is checked at this interval whether it is still the right action. */
-const RECONSIDER_MS = 2000;
+const DECISION_RECHECK_INTERVAL_MS = 2000;
 /** The delay before the process restarts after a failed start. A retry needs a new process, because files may still be open. */
-const RESTART_MS = 30_000;
+const RESTART_DELAY_MS = 30_000;
 
 /**
  * Resolves when the member serves. Rejects with RaftKvError: "unavailable" when `options.stop` is aborted, "io" if a port cannot be opened,
@@ -58,7 +58,7 @@ class MemberLoop {
   readonly #actions: StepRunner;
   readonly #log: RepeatingLog;
   /** What this process has learned about its files beyond what `readLocalState` reports. */
-  #findings: Partial<Pick<OwnFiles, "log" | "condition" | "standing">> = {};
+  #learnedFileState: Partial<Pick<OwnFiles, "log" | "condition" | "standing">> = {};
   #failedStart: { readonly error: RaftKvError; readonly atMs: number } | null = null;
   #hasEtcdFiles: boolean;
   #hasReviewedFlags = false;
@@ -98,7 +98,8 @@ class MemberLoop {
     this.#hasReviewedFlags = true;
     // Open the ports and report an empty directory first, because other starting members may be surveying this one at
     // the same time.
-    if (intent.kind === "automatic" && local.kind === "empty") await this.#answerAs({ kind: "empty" });
+    if (intent.kind === "automatic" && local.kind === "empty")
+      await this.#reportStateToPeers({ kind: "empty" });
     return this.#observer.decide(local);
   }
 
@@ -107,7 +108,7 @@ class MemberLoop {
     const place = { fs: system.fileSystem(), stateDirectory };
     if (intent.kind === "automatic") await finishSettingAside(place);
     const local = await readLocalState(place, intent);
-    return local.kind === "files" ? { ...local, ...this.#findings } : local;
+    return local.kind === "files" ? { ...local, ...this.#learnedFileState } : local;
   }
 
   /** Carries out a decision. Resolves to the running server if the member now serves, and to null otherwise. */
@@ -126,28 +127,31 @@ class MemberLoop {
     await this.#actions.run(step, facts);
     if (step.kind === "convert") this.#hasEtcdFiles = false;
     // Keep the new membership status in memory too, because a full disk may have failed to store it.
-    if (step.kind === "giveUp") this.#findings = { standing: step.standing };
+    if (step.kind === "giveUp") this.#learnedFileState = { standing: step.standing };
     else if (step.kind !== "refuseOrder") {
-      this.#findings = {};
+      this.#learnedFileState = {};
       this.#failedStart = null;
     }
   }
 
   async #examine(local: OwnFiles): Promise<void> {
-    this.#findings = { ...this.#findings, log: await examineLog(this.#member.server(), local) };
+    this.#learnedFileState = {
+      ...this.#learnedFileState,
+      log: await examineLog(this.#member.server(), local),
+    };
   }
 
   async #wait(step: WaitStep, facts: Facts): Promise<void> {
     const why = waitingText(step, facts, this.#options.stateDirectory, this.#failedStart?.error ?? null);
     const isShort = step.obstacle === "listening" || step.obstacle === "searching";
     this.#member.suppliesFiles = step.obstacle === "namedAsLost";
-    await this.#answerAs(peerStateWhileWaiting(facts, step), why);
+    await this.#reportStateToPeers(peerStateWhileWaiting(facts, step), why);
     if (!isShort) this.#log.warn(`this member waits: ${why}`);
     await pause(this.#options.system.clock, isShort ? SHORT_RETRY_MS : RETRY_MS);
   }
 
-  async #answerAs(presence: PeerState, why?: string): Promise<void> {
-    await this.#member.answerAs(presence, this.#actions.handlers(), why);
+  async #reportStateToPeers(presence: PeerState, why?: string): Promise<void> {
+    await this.#member.reportStateToPeers(presence, this.#actions.handlers(), why);
     this.#observer.beginWaiting();
   }
 
@@ -157,16 +161,16 @@ class MemberLoop {
    */
   async #bootstrap(step: BootstrapStep, facts: Facts): Promise<void> {
     const { callers } = this.#member;
-    let weighedCalls = callers.count;
+    let weighedCalls = callers.receivedCallCount;
     const isStillChosen = async (): Promise<boolean> => {
-      const { count } = callers;
-      if (!acceptsClaims(facts.intent)) return true;
+      const { receivedCallCount } = callers;
+      if (!prefersExistingCluster(facts.intent)) return true;
       if ((await this.#observer.decide(facts.local)).step.kind !== "bootstrap") return false;
-      weighedCalls = count;
+      weighedCalls = receivedCallCount;
       return true;
     };
-    await this.#whileChosen(isStillChosen, (stop) =>
-      this.#actions.bootstrap(step, stop, () => callers.count !== weighedCalls),
+    await this.#runUntilDecisionChanges(isStillChosen, (stop) =>
+      this.#actions.bootstrap(step, stop, () => callers.receivedCallCount !== weighedCalls),
     );
   }
 
@@ -174,20 +178,20 @@ class MemberLoop {
     const { clock } = this.#options.system;
     if (this.#failedStart !== null) {
       const { error, atMs } = this.#failedStart;
-      if (clock.nowMs() < atMs + RESTART_MS) throw error;
+      if (clock.nowMs() < atMs + RESTART_DELAY_MS) throw error;
       throw new NeedsRebuildError(error, "the files could not be used: starting again to check them");
     }
-    if (step.advice !== null) this.#log.warn(noEffectText(step.advice, facts));
-    this.#member.beginChange();
+    if (step.advice !== null) this.#log.warn(ineffectiveOrderText(step.advice, facts));
+    this.#member.stopReportingState();
     const process = this.#member.process(local.id);
     try {
       const files = await this.#openFiles(process, local);
-      this.#findings = {};
+      this.#learnedFileState = {};
       return files && (await startServer(process, files, (parts) => new ServingLoop(process, local, parts)));
     } catch (cause) {
       const error = expectedError(cause);
       this.#failedStart = { error, atMs: clock.nowMs() };
-      this.#findings = error.code === "corruption" ? { condition: "beyondRepair" } : {};
+      this.#learnedFileState = error.code === "corruption" ? { condition: "beyondRepair" } : {};
       this.#member.forgetProcess();
       throw error;
     }
@@ -208,7 +212,7 @@ class MemberLoop {
     const onWaiting = (): void => {
       repairing ??= { ...local, log: "unread", phase: "repairing" };
     };
-    return this.#whileChosen(isStillChosen, (stop) =>
+    return this.#runUntilDecisionChanges(isStillChosen, (stop) =>
       openFiles({ ...process, options: { ...process.options, stop } }, local.condition, onWaiting),
     );
   }
@@ -217,7 +221,7 @@ class MemberLoop {
    * Runs a step that may wait for peers indefinitely. Aborts it and resolves to null if `isStillChosen` is false twice
    * in a row.
    */
-  async #whileChosen<T>(
+  async #runUntilDecisionChanges<T>(
     isStillChosen: () => Promise<boolean>,
     run: (stop: AbortSignal) => Promise<T>,
   ): Promise<T | null> {
@@ -225,7 +229,7 @@ class MemberLoop {
     const ended = new AbortController();
     const watch = async (): Promise<void> => {
       for (let others = 0; others < 2; others = (await isStillChosen()) ? 0 : others + 1) {
-        await pause(this.#options.system.clock, RECONSIDER_MS);
+        await pause(this.#options.system.clock, DECISION_RECHECK_INTERVAL_MS);
         if (ended.signal.aborted) return;
       }
       outdated.abort();
@@ -255,7 +259,7 @@ class MemberLoop {
     if (!mayRetry) throw Object.assign(error, { message: advised });
     const local = await this.#readLocal().catch(nullIfExpected);
     const why = withoutAdvice(advised);
-    await this.#answerAs(
+    await this.#reportStateToPeers(
       decision && local ? peerStateWhileWaiting({ ...decision.facts, local }, null) : UNKNOWN_PEER_STATE,
       why,
     );

@@ -25,7 +25,7 @@ import { formatAddress } from "../../base/config/peers.ts";
 import { type SurveyDependencies, takeSurvey } from "./facts/survey.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
-const NO_ANSWER =
+const NO_PEERS_ADVICE =
   'No other member answers. If one runs, "raftkv check" with its address prints the next command. If none has its files, restore a backup';
 
 /** Resolves to the cluster that runs at `contacts`, without member `id`; to null if none answers. */
@@ -71,7 +71,7 @@ function flagsFor(address: string, { tls }: Dialer): CallFlags {
 /** Returns the operator's next step for member `id`, which has no files. */
 export function noFilesAdvice(situation: AdviceContext | null, id: MemberId): string {
   const member = situation?.members.find((each) => each.id === id);
-  if (situation === null || member === undefined) return NO_ANSWER;
+  if (situation === null || member === undefined) return NO_PEERS_ADVICE;
   const replacement = replacementAdvice(situation, member);
   return replacement === null
     ? `It cannot get the data now, because no majority runs without it. ${majorityAdvice(situation)}`
@@ -95,14 +95,14 @@ async function nextStep(server: MemberProcess, error: unknown, known: Configurat
   const { id, stateDirectory, stop } = server.options;
   if (stop.aborted || error instanceof NeedsRebuildError) return null;
   if (error instanceof NoFilesError) {
-    const situation = await situationOf(server, known);
+    const situation = await gatherAdviceContext(server, known);
     return situation === null && mayBeNew(server) ? firstStartAdvice(id) : noFilesAdvice(situation, id);
   }
   if (error instanceof LeftBehindError)
     return `${await backupAdvice(server)} Then add it again with an empty directory: see "A lost majority" in the manual`;
   if (error instanceof CorruptStateError || error instanceof OtherHistoryError) {
-    const situation = await situationOf(server, known);
-    const discard = situation === null ? NO_ANSWER : discardAdvice(situation, id);
+    const situation = await gatherAdviceContext(server, known);
+    const discard = situation === null ? NO_PEERS_ADVICE : discardAdvice(situation, id);
     return error instanceof OtherHistoryError ? `${await backupAdvice(server)} ${discard}` : discard;
   }
   const { stateFile } = serverFiles(stateDirectory, id);
@@ -142,7 +142,10 @@ async function backupAdvice({ options: { id, stateDirectory }, system }: MemberP
   return `First run ${quotedCommand("mkdir", aside)}, ${quotedCommand("mv", stateFile, directory, aside)} and ${saveCommand(aside)}.`;
 }
 
-async function situationOf(server: MemberProcess, known: Configuration): Promise<AdviceContext | null> {
+async function gatherAdviceContext(
+  server: MemberProcess,
+  known: Configuration,
+): Promise<AdviceContext | null> {
   const { id, stateDirectory, contacts, config } = server.options;
   const fs = server.system.fileSystem();
   const identities = (await readIdentities(fs, stateDirectory).catch(nullIfExpected)) ?? [];

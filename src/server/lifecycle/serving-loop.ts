@@ -13,10 +13,10 @@ import type { MemberProcess } from "../options.ts";
 import type { MemberSupervision, ServingParts } from "../server.ts";
 import {
   adviceText,
-  givenUpText,
+  abandonedFilesText,
   leaderlessText,
-  manualChoiceText,
-  noEffectText,
+  manualRecoveryAdviceText,
+  ineffectiveOrderText,
   waitingText,
 } from "./advice.ts";
 import { type Decision, Observer } from "./facts/observer.ts";
@@ -37,7 +37,7 @@ import { RepeatingLog } from "./repeating-log.ts";
 import { saveMark } from "./steps/marking.ts";
 
 const POLL_MS = 1000;
-const LEADER_SURVEY_MS = 5000;
+const LEADER_SURVEY_INTERVAL_MS = 5000;
 const STATUS_TIMEOUT_MS = 1000;
 /**
  * The maximum age of the cached platform state, because a watch can fail silently. The leader must see a scale-down
@@ -55,7 +55,7 @@ export class ServingLoop implements MemberSupervision {
   readonly #resizer: Resizer | null;
   readonly #log: RepeatingLog;
   #local: OwnFiles;
-  #surveyAtMs = -Infinity;
+  #nextSurveyAtMs = -Infinity;
 
   constructor(server: MemberProcess, local: OwnFiles, { files, node, members }: ServingParts) {
     const { options, callers, incidents } = server;
@@ -132,7 +132,7 @@ export class ServingLoop implements MemberSupervision {
     // A forced cluster or a sole voter also surveys addresses outside its membership. A competing forced cluster could
     // run there, or the real cluster if these files are an old copy.
     const looksFurther = isForced || (intent.kind === "automatic" && isOnlyVoter(own));
-    const isDue = clock.nowMs() >= this.#surveyAtMs || (looksFurther && isOnlyVoter(own));
+    const isDue = clock.nowMs() >= this.#nextSurveyAtMs || (looksFurther && isOnlyVoter(own));
     const asksPeers = own.leaderId === null || (isLeading(own) && isDue);
     const searches = intent.kind === "automatic" && own.leaderId === null;
     const hasPlatform = intent.kind === "automatic" && intent.platform !== null;
@@ -141,7 +141,7 @@ export class ServingLoop implements MemberSupervision {
         ? await this.#observer.readDesiredMembers({ maxAgeMs: maxViewAgeMs(own) })
         : EMPTY_SURVEY;
     if (!asksPeers) return { ...EMPTY_SURVEY, ...wanted };
-    this.#surveyAtMs = clock.nowMs() + LEADER_SURVEY_MS;
+    this.#nextSurveyAtMs = clock.nowMs() + LEADER_SURVEY_INTERVAL_MS;
     const onAnswer = (answer: SurveyAnswer): boolean => this.#handleAnswer(answer);
     if (searches) return this.#observer.survey(this.#currentFiles(), wanted, { onAnswer });
     const further = intent.kind === "manual" ? contacts : wanted.wanted.map(({ address }) => address);
@@ -193,7 +193,7 @@ export class ServingLoop implements MemberSupervision {
         incidents.refusedOrder = step.text;
         return null;
       case "giveUp": {
-        const why = givenUpText(step.standing, this.#local.clusterId);
+        const why = abandonedFilesText(step.standing, this.#local.clusterId);
         gate.close(why);
         this.#local = { ...this.#local, standing: step.standing };
         await saveMark(this.#location, step, facts);
@@ -222,11 +222,11 @@ export class ServingLoop implements MemberSupervision {
   #report({ advice, rival }: ServeStep, facts: Facts): void {
     const { incidents, options } = this.#server;
     if (rival !== null) incidents.recordRival(rival.clusterId, rival.members);
-    if (options.intent.kind === "manual") return this.#log.warn(manualChoiceText(facts));
+    if (options.intent.kind === "manual") return this.#log.warn(manualRecoveryAdviceText(facts));
     const hasLeader = this.#node.status().leaderId !== null;
     incidents.recoveryAdvice = advice === null || hasLeader ? "" : adviceText(advice, facts);
     if (advice === null) return;
-    if (hasLeader) this.#log.warn(noEffectText(advice, facts), Infinity);
+    if (hasLeader) this.#log.warn(ineffectiveOrderText(advice, facts), Infinity);
     else this.#log.warn(leaderlessText(advice, facts));
   }
 

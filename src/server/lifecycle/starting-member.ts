@@ -16,7 +16,7 @@ import { newProcess } from "../server.ts";
 import { CallingClusters } from "./facts/callers.ts";
 import { WAITING_REPLICA_STATE } from "./facts/survey.ts";
 import type { PeerState } from "./model/facts.ts";
-import { type Intent, acceptsClaims } from "./model/intent.ts";
+import { type Intent, prefersExistingCluster } from "./model/intent.ts";
 import { type NewServer, serveWaiting } from "./steps/new-server.ts";
 import { readFileHandler } from "../../api/peer/member-files.ts";
 
@@ -37,8 +37,8 @@ export class StartingMember {
   #id: MemberId;
   #process: MemberProcess | null = null;
   /** The state reported to peers; null while a step uses the ports, or they are closed. */
-  #presence: PeerState | null = null;
-  #why = "it is looking for its cluster";
+  #reportedState: PeerState | null = null;
+  #waitReason = "it is looking for its cluster";
 
   constructor(options: MemberOptions) {
     const { intent, system, dialer } = options;
@@ -80,17 +80,21 @@ export class StartingMember {
   }
 
   /** Reports `presence` to peers, and opens the ports if necessary. `why` completes "server 1 waits: ". Rejects with RaftKvError "io". */
-  async answerAs(presence: PeerState, further: PeerHandlers, why: string = this.#why): Promise<void> {
-    const wasAnswering = this.#presence !== null;
-    this.#presence = presence;
-    this.#why = why;
+  async reportStateToPeers(
+    presence: PeerState,
+    further: PeerHandlers,
+    why: string = this.#waitReason,
+  ): Promise<void> {
+    const wasAnswering = this.#reportedState !== null;
+    this.#reportedState = presence;
+    this.#waitReason = why;
     if (wasAnswering) return;
     const handlers: PeerHandlers = {
       ...further,
       ...this.callerHandlers(),
       Status: async () => this.#status(),
       ReadFile: async (request, call) => {
-        const holder = this.#presence?.kind === "holder" ? this.#presence : null;
+        const holder = this.#reportedState?.kind === "holder" ? this.#reportedState : null;
         if (holder !== null && request.name === WAITING_REPLICA_STATE)
           return { data: encodeTextRecord(JSON.stringify(holder)) };
         const { fs, stateDirectory, id, authenticator } = this.server();
@@ -103,23 +107,23 @@ export class StartingMember {
     };
     await serveWaiting(this.server(), this.ports, handlers, () => this.#whyWaiting).catch(
       (error: unknown) => {
-        this.#presence = null;
+        this.#reportedState = null;
         throw error;
       },
     );
   }
 
   callerHandlers(): PeerHandlers {
-    return acceptsClaims(this.options.intent) ? this.callers.handlers(this.addresses) : {};
+    return prefersExistingCluster(this.options.intent) ? this.callers.handlers(this.addresses) : {};
   }
 
   /** Stops reporting the state of the files to peers, because a startup action is about to change the files. */
-  beginChange(): void {
-    this.#presence = null;
+  stopReportingState(): void {
+    this.#reportedState = null;
   }
 
   get #whyWaiting(): string {
-    return this.#presence === null ? "is starting" : `waits: ${this.#why}`;
+    return this.#reportedState === null ? "is starting" : `waits: ${this.#waitReason}`;
   }
 
   /**
@@ -127,7 +131,7 @@ export class StartingMember {
    * are lost.
    */
   #status(): Partial<ServerStatus> {
-    const kind = this.#presence?.kind;
+    const kind = this.#reportedState?.kind;
     if (kind !== "empty" && kind !== "stopped")
       throw new GrpcError(STATUS.unavailable, this.#whyWaiting, [], STARTING_REASON);
     const role = kind === "empty" ? "waiting" : "stopped";

@@ -5,7 +5,7 @@ const AWAITING_STANDBY_MESSAGE =
   'a new cluster with --await-standby serves when "raftkv follow run" has claimed it, at a peer port';
 
 /** Refuses clients of an unused cluster, because one write would keep it from becoming a standby. Call it before the ports open. */
-export function closeUntilStandby(
+export function refuseClientsUntilStandby(
   { options, gate, log }: MemberProcess,
   { machine, onApplied }: Engine,
 ): void {

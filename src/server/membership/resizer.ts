@@ -14,10 +14,10 @@ import { writeMembershipMark, type StateLocation } from "../lifecycle/facts/own-
 import type { AutoJoin, PlatformView } from "../lifecycle/model/platform.ts";
 import {
   isSurplus,
-  isUnwanted,
+  isBeyondDesiredSize,
   mayServeClients,
   nextResize,
-  type SizedMember,
+  type ResizeMember,
   type WantedSize,
 } from "./resizing.ts";
 import { readPlatformWithTimeout } from "../lifecycle/facts/observer.ts";
@@ -34,12 +34,12 @@ const REMOVAL_TIMEOUT_MS = 20_000;
  * Removal is delayed by this time, so that the member can finish its in-flight calls. Once removed, it learns of no
  * further commit.
  */
-const DRAIN_MS = 3000;
+const REMOVAL_DRAIN_DELAY_MS = 3000;
 /**
  * A learner within this many entries counts as caught up, because under load it always lags. Raft checks its pace again
  * before promotion.
  */
-const LAG_ENTRIES = 4096;
+const MAX_LEARNER_LAG_ENTRIES = 4096;
 
 const ADVICE_INTERVAL_MS = 20_000;
 
@@ -57,7 +57,7 @@ export class Resizer {
   readonly #node: Node;
   readonly #members: Members;
   readonly #formerClusters: readonly string[];
-  #mark: MembershipMark;
+  #membershipMark: MembershipMark;
   /**
    * These two functions let the member accept client calls again, which it refuses while it joins or leaves. Each is
    * null if calls were not refused for that reason.
@@ -65,9 +65,9 @@ export class Resizer {
   #reopenAfterJoining: (() => void) | null = null;
   #reopenAfterLeaving: (() => void) | null = null;
   /** The last desired size read from the platform, and when it was first seen. */
-  #size: { readonly wanted: number; readonly sinceMs: number } | null = null;
+  #desiredSize: { readonly wanted: number; readonly sinceMs: number } | null = null;
   #isPlatformDown = false;
-  #adviseAtMs: number | null = null;
+  #nextVoterWarningAtMs: number | null = null;
 
   /** A member that has never served refuses client calls from now on, until it has joined. */
   constructor(
@@ -85,14 +85,14 @@ export class Resizer {
     this.#node = node;
     this.#members = members;
     this.#formerClusters = own.formerClusters;
-    this.#mark = own;
+    this.#membershipMark = own;
     if (own.standing === "new") this.#reopenAfterJoining = server.gate.close(JOINING_MESSAGE);
     server.gate.servesAsLearner = autoJoin.platform !== null;
   }
 
   /** How often the caller should call `update`; null for the default interval. */
   get pollMs(): number | null {
-    if (this.#mark.standing === "new" || this.#reopenAfterLeaving !== null) return BUSY_POLL_MS;
+    if (this.#membershipMark.standing === "new" || this.#reopenAfterLeaving !== null) return BUSY_POLL_MS;
     return this.#autoJoin.platform === null ? null : PLATFORM_POLL_MS;
   }
 
@@ -101,13 +101,13 @@ export class Resizer {
    * joining or leaving. Rejects with RaftKvError.
    */
   async update({ view, failure }: Pick<PeerSurvey, "view" | "failure">): Promise<void> {
-    this.#noteSize(view, failure);
+    this.#updateDesiredSize(view, failure);
     if (this.#node.status().role === "leader") {
       if (view?.record === null) await this.#restoreRecord().catch(nullIfExpected);
-      if (this.#grownAt(view) === 0) await this.#recordGrowth(view).catch(nullIfExpected);
+      if (this.#recordedGrowthIndex(view) === 0) await this.#recordGrowth(view).catch(nullIfExpected);
       while (await this.#resize());
     }
-    await this.#updateGate(this.#sizeOf(view));
+    await this.#updateGate(this.#desiredSizeOf(view));
   }
 
   /**
@@ -118,7 +118,7 @@ export class Resizer {
     const clock = this.#clock;
     const { log, gate } = this.#server;
     const endMs = clock.nowMs() + REMOVAL_TIMEOUT_MS;
-    await this.#readView();
+    await this.#readPlatform();
     if (!this.#isNeededForScaleDown()) return;
     log.info("the wanted size has fallen: this member votes until the cluster has shrunk");
     await drain();
@@ -130,34 +130,40 @@ export class Resizer {
   }
 
   #isNeededForScaleDown(): boolean {
-    const size = this.#size?.wanted ?? null;
+    const size = this.#desiredSize?.wanted ?? null;
     const { peers, self } = this.#autoJoin;
     const { configurationIndex, commitIndex } = this.#node.status();
-    if (!isUnwanted({ ordinal: peers.ordinalOf(self.address) }, size)) return false;
-    return configurationIndex > commitIndex || this.#sizedMembers().some((member) => isSurplus(member, size));
+    if (!isBeyondDesiredSize({ ordinal: peers.ordinalOf(self.address) }, size)) return false;
+    return (
+      configurationIndex > commitIndex || this.#membersForResize().some((member) => isSurplus(member, size))
+    );
   }
 
   /** Resolves to null if there is no platform, or it does not answer. */
-  async #readView(): Promise<PlatformView | null> {
+  async #readPlatform(): Promise<PlatformView | null> {
     const { platform } = this.#autoJoin;
     const answer = platform && (await readPlatformWithTimeout(platform, this.#clock).catch(expectedError));
     const view = answer instanceof RaftKvError ? null : answer;
-    this.#noteSize(view, answer instanceof RaftKvError ? answer.message : "");
+    this.#updateDesiredSize(view, answer instanceof RaftKvError ? answer.message : "");
     return view;
   }
 
-  #noteSize(view: PlatformView | null, reason: string): void {
-    const wanted = this.#sizeOf(view);
+  #updateDesiredSize(view: PlatformView | null, reason: string): void {
+    const wanted = this.#desiredSizeOf(view);
     if (wanted === null && !this.#isPlatformDown)
       this.#server.log.warn("the wanted size cannot be read, so the cluster keeps its members", { reason });
     this.#isPlatformDown = wanted === null;
-    if (wanted === null || wanted === this.#size?.wanted) return;
-    this.#size = { wanted, sinceMs: this.#clock.nowMs() };
-    if (this.#sizedMembers().some((member) => isUnwanted(member, wanted) && !isSurplus(member, wanted)))
+    if (wanted === null || wanted === this.#desiredSize?.wanted) return;
+    this.#desiredSize = { wanted, sinceMs: this.#clock.nowMs() };
+    if (
+      this.#membersForResize().some(
+        (member) => isBeyondDesiredSize(member, wanted) && !isSurplus(member, wanted),
+      )
+    )
       this.#server.log.warn("a cluster never shrinks below three voters: scale back to 3", { wanted });
   }
 
-  #sizeOf(view: PlatformView | null): WantedSize {
+  #desiredSizeOf(view: PlatformView | null): WantedSize {
     return this.#autoJoin.platform === null ? Infinity : (view?.wantedSize ?? null);
   }
 
@@ -166,14 +172,14 @@ export class Resizer {
    * volume.
    */
   async #restoreRecord(): Promise<void> {
-    const { clusterId } = this.#mark;
+    const { clusterId } = this.#membershipMark;
     if ((await this.#node.read()).kind !== "ready") return;
     if (await this.#autoJoin.platform?.swap(null, { clusterId, replaced: this.#formerClusters }))
       this.#server.log.info("recorded the running cluster", { clusterId });
   }
 
-  #grownAt(view: PlatformView | null): number {
-    return view?.record?.clusterId === this.#mark.clusterId ? (view.record.grownAt ?? 0) : 0;
+  #recordedGrowthIndex(view: PlatformView | null): number {
+    return view?.record?.clusterId === this.#membershipMark.clusterId ? (view.record.grownAt ?? 0) : 0;
   }
 
   /**
@@ -184,14 +190,14 @@ export class Resizer {
   async #recordGrowth(view: PlatformView | null): Promise<boolean> {
     const { platform } = this.#autoJoin;
     const { configuration, configurationIndex: grownAt, commitIndex } = this.#node.status();
-    if (platform === null || this.#grownAt(view) >= grownAt) return true;
-    if (view?.record?.clusterId !== this.#mark.clusterId) return false;
+    if (platform === null || this.#recordedGrowthIndex(view) >= grownAt) return true;
+    if (view?.record?.clusterId !== this.#membershipMark.clusterId) return false;
     if (votersOf(configuration).length < 2 || grownAt > commitIndex) return false;
     return platform.swap(view.record, { ...view.record, grownAt });
   }
 
   async #updateGate(size: WantedSize): Promise<void> {
-    const self = this.#sizedMembers().find(({ id }) => id === this.#mark.id);
+    const self = this.#membersForResize().find(({ id }) => id === this.#membershipMark.id);
     if (self === undefined) return;
     if (isSurplus(self, size)) {
       this.#reopenAfterLeaving ??= this.#server.gate.close(LEAVING_MESSAGE);
@@ -200,46 +206,53 @@ export class Resizer {
     this.#reopenAfterLeaving?.();
     this.#reopenAfterLeaving = null;
     const { configuration, configurationIndex, commitIndex, abstains } = this.#node.status();
-    if (this.#mark.standing !== "new" || abstains || configurationIndex > commitIndex) return;
+    if (this.#membershipMark.standing !== "new" || abstains || configurationIndex > commitIndex) return;
     if (!mayServeClients(self.voter, votersOf(configuration).length, size)) return this.#adviseOnVoters();
-    this.#mark = { ...this.#mark, standing: "member" };
-    await writeMembershipMark(this.#location, this.#mark).catch(nullIfExpected);
+    this.#membershipMark = { ...this.#membershipMark, standing: "member" };
+    await writeMembershipMark(this.#location, this.#membershipMark).catch(nullIfExpected);
     this.#reopenAfterJoining?.();
   }
 
   #adviseOnVoters(): void {
     const nowMs = this.#clock.nowMs();
-    this.#adviseAtMs ??= nowMs + ADVICE_INTERVAL_MS;
-    if (nowMs < this.#adviseAtMs || this.#node.status().role !== "leader") return;
-    this.#adviseAtMs = nowMs + ADVICE_INTERVAL_MS;
+    this.#nextVoterWarningAtMs ??= nowMs + ADVICE_INTERVAL_MS;
+    if (nowMs < this.#nextVoterWarningAtMs || this.#node.status().role !== "leader") return;
+    this.#nextVoterWarningAtMs = nowMs + ADVICE_INTERVAL_MS;
     this.#server.log.warn(TOO_FEW_VOTERS, { joined: this.#members.list().map(({ address }) => address) });
   }
 
   /** Makes the next membership change or leadership transfer. Resolves to whether it made one. */
   async #resize(): Promise<boolean> {
     const { id, role, configuration, configurationIndex, commitIndex } = this.#node.status();
-    const listed = this.#sizedMembers();
+    const listed = this.#membersForResize();
     // Skip the Status calls to all members if no membership change would be due even with all of them caught up.
-    if (role !== "leader" || nextResize(listed, id, this.#size?.wanted ?? null) === null) return false;
-    const statuses = await probeAll(this.#server, configuration, this.#mark.clusterId, STATUS_TIMEOUT_MS);
+    if (role !== "leader" || nextResize(listed, id, this.#desiredSize?.wanted ?? null) === null) return false;
+    const statuses = await probeAll(
+      this.#server,
+      configuration,
+      this.#membershipMark.clusterId,
+      STATUS_TIMEOUT_MS,
+    );
     const unstarted = this.#members.unstarted();
     const members = Array.from(listed, (member, at) => {
       const status = statuses[at];
       const keepsUp =
-        status?.abstains === false && !status.diskFull && status.lastLogIndex + LAG_ENTRIES >= commitIndex;
+        status?.abstains === false &&
+        !status.diskFull &&
+        status.lastLogIndex + MAX_LEARNER_LAG_ENTRIES >= commitIndex;
       return {
         ...member,
         isCaughtUp: member.id === id || (keepsUp && memberOf(unstarted, member.id) === null),
       };
     });
-    const view = await this.#readView();
-    const change = nextResize(members, id, this.#sizeOf(view));
+    const view = await this.#readPlatform();
+    const change = nextResize(members, id, this.#desiredSizeOf(view));
     // Before promoting the third voter, store on the platform that the cluster has grown. From then on writes can
     // commit without the first voter, whose old files must no longer start alone.
     const addsThird = change?.kind === "promote" && votersOf(configuration).length === 2;
     if (addsThird && !(await this.#recordGrowth(view))) return false;
     if (change === null || this.#node.status().configurationIndex !== configurationIndex) return false;
-    const isDraining = this.#clock.nowMs() < (this.#size?.sinceMs ?? 0) + DRAIN_MS;
+    const isDraining = this.#clock.nowMs() < (this.#desiredSize?.sinceMs ?? 0) + REMOVAL_DRAIN_DELAY_MS;
     if (change.kind === "remove" && isDraining) return false;
     if (change.kind === "remove") reserveId({ node: this.#node }, change.id);
     const outcome = await (change.kind === "transfer"
@@ -251,7 +264,7 @@ export class Resizer {
   }
 
   /** Returns the members in the order of the configuration, as if all had caught up. */
-  #sizedMembers(): readonly SizedMember[] {
+  #membersForResize(): readonly ResizeMember[] {
     const { peers, platform } = this.#autoJoin;
     return this.#members.list().map(({ id, address, voter, isSelfJoined = false }) => {
       const ordinal = platform === null ? null : peers.ordinalOf(address);
@@ -261,7 +274,7 @@ export class Resizer {
 }
 
 /** Resolves to why the leader of a cluster adds no member at `address`; null if it does. Rejects if the platform does not answer. */
-export async function whyUnwanted(
+export async function reasonToRefuseAdmission(
   { options: { intent }, system }: MemberProcess,
   clusterId: string,
   address: string,

@@ -7,7 +7,7 @@
 import { MIN_VOTERS } from "../../health/advice.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 
-export interface SizedMember {
+export interface ResizeMember {
   readonly id: MemberId;
   /** The member's pod ordinal; null if the platform did not start it, in which case it is never removed. */
   readonly ordinal: number | null;
@@ -26,29 +26,32 @@ export interface Resize {
   readonly id: MemberId;
 }
 
-type MemberPlacement = Pick<SizedMember, "ordinal" | "voter">;
+type MemberPlacement = Pick<ResizeMember, "ordinal" | "voter">;
 
 /**
  * Returns whether a member's pod ordinal is beyond the desired cluster size. Scaling to 0 only stops the cluster, and
  * removes no member.
  */
-export function isUnwanted({ ordinal }: Pick<MemberPlacement, "ordinal">, size: WantedSize): boolean {
+export function isBeyondDesiredSize(
+  { ordinal }: Pick<MemberPlacement, "ordinal">,
+  size: WantedSize,
+): boolean {
   return size !== null && size > 0 && ordinal !== null && ordinal >= size;
 }
 
 /** Returns whether a member is to be removed. The first three voters stay at any size. */
 export function isSurplus(member: MemberPlacement, size: WantedSize): boolean {
-  return isUnwanted(member, size) && (!member.voter || isUnwanted(member, MIN_VOTERS));
+  return isBeyondDesiredSize(member, size) && (!member.voter || isBeyondDesiredSize(member, MIN_VOTERS));
 }
 
 /** Returns the leader's next change; null if there is none now. */
 export function nextResize(
-  members: readonly SizedMember[],
+  members: readonly ResizeMember[],
   leaderId: MemberId,
   size: WantedSize,
 ): Resize | null {
   const voters = members.filter(({ voter }) => voter);
-  const staying = members.filter((member) => member.isCaughtUp && !isUnwanted(member, size));
+  const staying = members.filter((member) => member.isCaughtUp && !isBeyondDesiredSize(member, size));
   const [first, second] = staying.filter(({ voter, isSelfJoined }) => !voter && isSelfJoined);
   // Two voters tolerate no failure, so a second one is promoted only if a third is ready. The third then follows at any
   // desired size.

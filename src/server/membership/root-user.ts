@@ -26,7 +26,7 @@ const AUTH_REQUIRED_MESSAGE =
  * Implements --require-auth: refuses clients while authentication is disabled, as it may be in existing, restored or
  * standby data. Call it before the ports open.
  */
-export function closeWithoutAuth(
+export function refuseClientsWhileAuthDisabled(
   { options, gate, log }: MemberProcess,
   { machine, onApplied }: Engine,
 ): void {
@@ -46,7 +46,10 @@ export function closeWithoutAuth(
 }
 
 /** Refuses clients until the user root is set up. Call it before the ports open. */
-export function closeUntilRoot({ options, gate }: MemberProcess, { machine, onApplied }: Engine): void {
+export function refuseClientsUntilRootExists(
+  { options, gate }: MemberProcess,
+  { machine, onApplied }: Engine,
+): void {
   if (options.rootPassword === null || nextStep(machine) === null) return;
   const open = gate.close("a new cluster serves when it has the user root");
   onApplied(() => {

@@ -37,10 +37,10 @@ export class UsersWatch {
   readonly #services: Pick<Services, "users" | "rights">;
   readonly #clusterId: string;
   readonly #firstPollDone = Promise.withResolvers<boolean>();
-  readonly #reported = new Map<MemberId, Answer["users"]>();
+  readonly #usersByPeer = new Map<MemberId, Answer["users"]>();
   #isPollingPeers = false;
   /** An authentication state that rejects every client, used while a peer withholds its users. */
-  #noUsers: AuthState | null = null;
+  #denyAllAuth: AuthState | null = null;
 
   constructor(server: MemberProcess, { node, machine }: Engine, services: Services, clusterId: string) {
     this.#server = server;
@@ -78,7 +78,7 @@ export class UsersWatch {
     if (stop.aborted) return;
     stop.removeEventListener("abort", giveUp);
     caughtUp.abort();
-    this.#reported.clear();
+    this.#usersByPeer.clear();
     this.#applyPeerUsers();
     this.#firstPollDone.resolve(true);
   }
@@ -92,7 +92,7 @@ export class UsersWatch {
     const learnFrom = async (member: Member): Promise<void> => {
       const answer = await this.#ask(member).catch(nullIfExpected);
       if (answer === null || stop.aborted) return;
-      this.#reported.set(member.id, answer.users);
+      this.#usersByPeer.set(member.id, answer.users);
       this.#applyPeerUsers();
       // Trust "authentication is disabled" at once only from the leader: a follower may have missed AuthEnable too.
       if (answer.isLeader || this.#services.users.auth.isEnabled) this.#firstPollDone.resolve(true);
@@ -121,24 +121,24 @@ export class UsersWatch {
 
   #applyPeerUsers(): void {
     const { users, rights } = this.#services;
-    const reported = [...this.#reported.values()];
+    const reported = [...this.#usersByPeer.values()];
     const [newest = null] = reported
       .filter((each) => each instanceof AuthState)
       .toSorted((a, b) => b.revision - a.revision);
     const wasEnabled = users.auth.isEnabled;
-    users.borrow(newest, reported.includes("withheld") ? this.#withoutUsers() : null);
+    users.borrow(newest, reported.includes("withheld") ? this.#denyAllAuthState() : null);
     rights.applied();
     if (!wasEnabled && users.auth.isEnabled)
       this.#server.log.info("clients need a login: another member reports that authentication is enabled");
   }
 
-  #withoutUsers(): AuthState {
-    this.#noUsers ??= new AuthState({
+  #denyAllAuthState(): AuthState {
+    this.#denyAllAuth ??= new AuthState({
       revision: 1,
       tokenKey: this.#server.system.newSecret(),
       users: new Map(),
       roles: new Map(),
     });
-    return this.#noUsers;
+    return this.#denyAllAuth;
   }
 }

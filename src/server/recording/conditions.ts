@@ -12,14 +12,14 @@ const MIN_JUMP_MS = 2000;
  * How long a state must last to be recorded: a full disk has space briefly after each deletion, and a backup agent
  * needs seconds to find a new leader.
  */
-const SETTLE_MS = 5000;
+const MIN_STATE_DURATION_MS = 5000;
 
 export class ConditionRecorder {
   readonly #parts: RecordingParts;
   #polledAtMs: number;
   #timeOfDayMs: number;
   /** When the disk was last seen full; null if the journal says that it has space. */
-  #fullAtMs: number | null = null;
+  #diskLastFullAtMs: number | null = null;
   /** The last seen state of each archive, by name. `sinceMs` is Infinity once it is in the journal. */
   readonly #archives = new Map<string, { readonly cause: string; sinceMs: number }>();
 
@@ -54,18 +54,22 @@ export class ConditionRecorder {
     const { diskFull, role } = node.status();
     this.#pollClock();
     if (diskFull || node.health.isDiskShort) this.#sawFullDisk();
-    else if (this.#fullAtMs !== null && (isLast || clock.nowMs() - this.#fullAtMs >= SETTLE_MS)) {
-      const atMs = Math.min(this.#fullAtMs + RECORDER_POLL_MS, clock.nowMs());
+    else if (
+      this.#diskLastFullAtMs !== null &&
+      (isLast || clock.nowMs() - this.#diskLastFullAtMs >= MIN_STATE_DURATION_MS)
+    ) {
+      const atMs = Math.min(this.#diskLastFullAtMs + RECORDER_POLL_MS, clock.nowMs());
       journal.record({ kind: "diskHasSpace", atMs, text: "has free disk space again" });
-      this.#fullAtMs = null;
+      this.#diskLastFullAtMs = null;
     }
     if (role === "leader") for (const archive of node.feed.archive.statuses()) this.#pollArchive(archive);
     else this.#archives.clear();
   }
 
   #sawFullDisk(): void {
-    if (this.#fullAtMs === null) this.#parts.journal.record({ kind: "diskFull", text: "has a full disk" });
-    this.#fullAtMs = this.#parts.clock.nowMs();
+    if (this.#diskLastFullAtMs === null)
+      this.#parts.journal.record({ kind: "diskFull", text: "has a full disk" });
+    this.#diskLastFullAtMs = this.#parts.clock.nowMs();
   }
 
   #pollClock(): void {
@@ -95,7 +99,7 @@ export class ConditionRecorder {
     const seen = this.#archives.get(archive.name);
     if (seen?.cause !== cause)
       return void this.#archives.set(archive.name, { cause, sinceMs: clock.nowMs() });
-    if (clock.nowMs() - seen.sinceMs < SETTLE_MS) return;
+    if (clock.nowMs() - seen.sinceMs < MIN_STATE_DURATION_MS) return;
     // Skip the event if an earlier leader has already recorded this state.
     if (journal.events.findLast((event) => event.text.startsWith(`${subject} `))?.cause !== cause)
       journal.record({

@@ -11,14 +11,14 @@ const DAY_MS = 86_400_000;
  * How long `raftkv check` reports that another cluster lists this address as its member. That cluster repeats its Claim
  * RPC every five seconds while it runs.
  */
-const CLAIM_LASTS_MS = 15_000;
+const ADDRESS_CONFLICT_TTL_MS = 15_000;
 
-const UNDONE_TEXTS = {
+const IGNORED_RESTORE_TEXTS = {
   flag: "was started with --restore, but rejoined the running cluster: nothing was restored",
   retired: "was started with files from before a rejoin, and set them aside: nothing was restored from them",
 } as const;
 
-type UndoneCause = keyof typeof UNDONE_TEXTS;
+type IgnoredRestoreCause = keyof typeof IGNORED_RESTORE_TEXTS;
 
 const LOSSY_STARTS: ReadonlySet<string> = new Set(["replacedCluster", "restored", "startedFromCopy"]);
 
@@ -39,9 +39,10 @@ export class Incidents {
   readonly #journal: Journal;
   readonly #system: Pick<System, "clock" | "timeOfDay">;
   /** The wall-clock times of the crashes since the last clean stop. */
-  #crashesMs: readonly number[] = [];
-  #undone: { readonly cause: UndoneCause; readonly atMs: number } | null = null;
-  #claim: (Pick<Vitals, "claimedBy" | "claimedAt" | "hasRival"> & { readonly atMs: number }) | null = null;
+  #crashTimesMs: readonly number[] = [];
+  #ignoredRestore: { readonly cause: IgnoredRestoreCause; readonly atMs: number } | null = null;
+  #conflictingCluster:
+    (Pick<Vitals, "claimedBy" | "claimedAt" | "hasRival"> & { readonly atMs: number }) | null = null;
   #lossyStart: JournalEvent | undefined;
 
   constructor(journal: Journal, system: Pick<System, "clock" | "timeOfDay">) {
@@ -56,29 +57,34 @@ export class Incidents {
   loadFromJournal(id: MemberId): void {
     const own = this.#journal.events.filter(({ member }) => member === id);
     this.#lossyStart = own.findLast(({ kind }) => LOSSY_STARTS.has(kind));
-    this.#crashesMs = own
+    this.#crashTimesMs = own
       .slice(own.findLastIndex(({ kind }) => kind === "stopped") + 1)
       .filter(({ kind }) => kind === "crashed" || kind === "failed")
       .map(({ timeMs }) => timeMs);
   }
 
   /** Records that a restore had no effect, because the member has rejoined its running cluster instead. */
-  recordIgnoredRestore(cause: UndoneCause): void {
-    this.#undone = { cause, atMs: this.#system.clock.nowMs() };
-    this.#journal.record({ kind: "restoreUndone", cause, text: UNDONE_TEXTS[cause] });
+  recordIgnoredRestore(cause: IgnoredRestoreCause): void {
+    this.#ignoredRestore = { cause, atMs: this.#system.clock.nowMs() };
+    this.#journal.record({ kind: "restoreUndone", cause, text: IGNORED_RESTORE_TEXTS[cause] });
   }
 
   /** Records that another cluster lists a member at the address of this one. */
   claimed({ clusterId, id, members }: ClaimArgs): void {
     const others = members.filter((member) => member.id !== id);
     const claimedAt = others.map(({ address }) => address).join();
-    this.#claim = { claimedBy: clusterId, claimedAt, atMs: this.#system.clock.nowMs() };
+    this.#conflictingCluster = { claimedBy: clusterId, claimedAt, atMs: this.#system.clock.nowMs() };
   }
 
   /** Records that another running cluster has replaced the same cluster as this one. */
   recordRival(clusterId: string, members: readonly { readonly address: string }[]): void {
     const claimedAt = members.map(({ address }) => address).join();
-    this.#claim = { claimedBy: clusterId, claimedAt, hasRival: true, atMs: this.#system.clock.nowMs() };
+    this.#conflictingCluster = {
+      claimedBy: clusterId,
+      claimedAt,
+      hasRival: true,
+      atMs: this.#system.clock.nowMs(),
+    };
   }
 
   metrics(): readonly Metric[] {
@@ -94,10 +100,10 @@ export class Incidents {
   get vitals(): Partial<Vitals> {
     const { clock, timeOfDay } = this.#system;
     const isRecent = (timeMs: number): boolean => Math.abs(timeOfDay() - timeMs) < DAY_MS;
-    const crashes = this.#crashesMs.filter(isRecent).length;
+    const crashes = this.#crashTimesMs.filter(isRecent).length;
     const { writes, lostEnd } = Object.groupBy(this.keptDirectories(), ({ kind }) => kind);
-    const { cause, atMs: undoneMs = 0 } = this.#undone ?? {};
-    const { atMs: claimedMs, ...claim } = this.#claim ?? { atMs: -Infinity };
+    const { cause, atMs: undoneMs = 0 } = this.#ignoredRestore ?? {};
+    const { atMs: claimedMs, ...claim } = this.#conflictingCluster ?? { atMs: -Infinity };
     return {
       ...(this.recoveryAdvice !== null && { recoveryAdvice: this.recoveryAdvice }),
       ...(this.refusedOrder !== "" && { refusedOrder: this.refusedOrder }),
@@ -108,7 +114,7 @@ export class Incidents {
       ...(crashes > 0 && { crashes }),
       ...(cause === "flag" && { ignoresRestore: true }),
       ...(cause === "retired" && clock.nowMs() - undoneMs < DAY_MS && { hadRetiredFiles: true }),
-      ...(clock.nowMs() - claimedMs < CLAIM_LASTS_MS && claim),
+      ...(clock.nowMs() - claimedMs < ADDRESS_CONFLICT_TTL_MS && claim),
     };
   }
 }

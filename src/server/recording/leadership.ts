@@ -18,8 +18,8 @@ const START_GRACE_MS = 10_000;
  * If a new leader never reaches a member, that member is assumed to have failed before the election. Its "unreachable"
  * event is dated this long before it.
  */
-const BEFORE_ELECTION_MS = 10;
-const PRESENCE_KINDS: ReadonlySet<string> = new Set([
+const OUTAGE_BACKDATE_MS = 10;
+const REACHABILITY_EVENT_KINDS: ReadonlySet<string> = new Set([
   "unreachable",
   "reachable",
   "started",
@@ -55,7 +55,7 @@ export class LeadershipRecorder {
   readonly #parts: RecordingParts;
   /** The last leader that this member knew. */
   #leader: { readonly id: MemberId; readonly term: Term } | null = null;
-  #loss: LeaderLoss | null;
+  #leaderLoss: LeaderLoss | null;
   /** When this member was last elected, and since when the former leader was unreachable, if it was. */
   #election: { readonly atMs: number; readonly silent: ReadonlyMap<MemberId, number> } | null = null;
   /** Whether each follower was unreachable at the last poll. */
@@ -64,7 +64,11 @@ export class LeadershipRecorder {
   constructor(parts: RecordingParts) {
     this.#parts = parts;
     const atMs = parts.clock.nowMs();
-    this.#loss = { cause: "start", atMs, dueMs: atMs + Math.max(START_GRACE_MS, parts.outageThresholdMs) };
+    this.#leaderLoss = {
+      cause: "start",
+      atMs,
+      dueMs: atMs + Math.max(START_GRACE_MS, parts.outageThresholdMs),
+    };
   }
 
   onNodeEvent(event: NodeEvent): void {
@@ -100,17 +104,17 @@ export class LeadershipRecorder {
     if (leaderId !== null || configuration.length === 0) return;
     // Detect the loss here too: a member that cannot campaign forgets its leader without an event.
     this.#onLeaderLost("silent");
-    if (this.#loss === null || clock.nowMs() < this.#loss.dueMs) return;
-    this.#recordGone();
-    this.#loss.dueMs = Infinity;
+    if (this.#leaderLoss === null || clock.nowMs() < this.#leaderLoss.dueMs) return;
+    this.#recordLeaderPortClosed();
+    this.#leaderLoss.dueMs = Infinity;
     const text = "had no leader: it reached no majority that could elect one";
-    this.#loss.event = journal.record({
+    this.#leaderLoss.event = journal.record({
       kind: "noLeader",
-      cause: this.#loss.cause === "start" ? "start" : "",
-      atMs: this.#loss.atMs + 1,
+      cause: this.#leaderLoss.cause === "start" ? "start" : "",
+      atMs: this.#leaderLoss.atMs + 1,
       text,
     });
-    if (this.#loss.cause !== "start") void this.#recordAbsent(this.#loss.event);
+    if (this.#leaderLoss.cause !== "start") void this.#recordAbsent(this.#leaderLoss.event);
   }
 
   /**
@@ -135,7 +139,8 @@ export class LeadershipRecorder {
 
   #isKnownAbsent(member: MemberId): boolean {
     const last = this.#parts.journal.events.findLast(
-      (event) => event.member === member && PRESENCE_KINDS.has(event.kind) && event.seenDuring === undefined,
+      (event) =>
+        event.member === member && REACHABILITY_EVENT_KINDS.has(event.kind) && event.seenDuring === undefined,
     );
     return last?.kind === "unreachable";
   }
@@ -144,28 +149,28 @@ export class LeadershipRecorder {
     const { clock, node, outageThresholdMs } = this.#parts;
     const nowMs = clock.nowMs();
     const atMs = cause === "gone" || cause === "transfer" ? nowMs : (node.health.leaderSeenMs ?? nowMs);
-    this.#loss ??= { cause, atMs, dueMs: nowMs + outageThresholdMs };
+    this.#leaderLoss ??= { cause, atMs, dueMs: nowMs + outageThresholdMs };
   }
 
   #onLeaderFound(id: MemberId, term: Term): void {
     const { journal, clock } = this.#parts;
-    if (this.#loss?.dueMs === Infinity) {
-      const text = `has a leader again, after ${spanText(clock.nowMs() - this.#loss.atMs)}`;
+    if (this.#leaderLoss?.dueMs === Infinity) {
+      const text = `has a leader again, after ${spanText(clock.nowMs() - this.#leaderLoss.atMs)}`;
       journal.record({ kind: "leaderFound", text });
       // Send the "noLeader" event to the peers again, because no majority was reachable when it happened.
-      if (this.#loss.event !== undefined) journal.share(this.#loss.event);
-    } else if (term !== this.#leader?.term) this.#recordGone();
-    [this.#leader, this.#loss] = [{ id, term }, null];
+      if (this.#leaderLoss.event !== undefined) journal.share(this.#leaderLoss.event);
+    } else if (term !== this.#leader?.term) this.#recordLeaderPortClosed();
+    [this.#leader, this.#leaderLoss] = [{ id, term }, null];
   }
 
-  #recordGone(): void {
-    if (this.#loss?.cause !== "gone" || this.#leader === null) return;
+  #recordLeaderPortClosed(): void {
+    if (this.#leaderLoss?.cause !== "gone" || this.#leader === null) return;
     const text = "stopped responding: its port was closed, as after a crash";
     this.#parts.journal.record({
       kind: "unreachable",
       member: this.#leader.id,
       cause: "gone",
-      atMs: this.#loss.atMs,
+      atMs: this.#leaderLoss.atMs,
       text,
     });
   }
@@ -173,7 +178,7 @@ export class LeadershipRecorder {
   #onElected(term: Term): void {
     const { journal, clock, node } = this.#parts;
     const nowMs = clock.nowMs();
-    const { cause = "start", atMs = nowMs } = this.#loss ?? {};
+    const { cause = "start", atMs = nowMs } = this.#leaderLoss ?? {};
     const former = this.#leader;
     const election = {
       term,
@@ -223,7 +228,7 @@ export class LeadershipRecorder {
           ...(atMs === undefined
             ? {
                 cause: "absent",
-                atMs: election.atMs - BEFORE_ELECTION_MS,
+                atMs: election.atMs - OUTAGE_BACKDATE_MS,
                 text: "did not respond to the next leader",
               }
             : { cause: "silent", atMs, text: "stopped responding to the leader" }),

@@ -24,27 +24,30 @@ import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { JournalEvent } from "../../../proto/raft.ts";
 
 /** At shutdown, a member waits at most this long for its last journal events to reach the other members. */
-const LAST_SHARE_MS = 200;
+const SHUTDOWN_BROADCAST_TIMEOUT_MS = 200;
 const PROBE_TIMEOUT_MS = 1000;
-const SHARE_TIMEOUT_MS = 2000;
+const BROADCAST_TIMEOUT_MS = 2000;
 /** The limit on events being sent to peers at once. Further events stay in this member's journal only. */
-const MAX_SHARES_IN_FLIGHT = 16;
-const RUN_KINDS: ReadonlySet<string> = new Set(["started", "stopped", "failed"]);
+const MAX_BROADCASTS_IN_FLIGHT = 16;
+const START_STOP_EVENT_KINDS: ReadonlySet<string> = new Set(["started", "stopped", "failed"]);
 
 export class JournalRecorder {
   readonly #server: MemberProcess;
   readonly #files: MemberFiles;
   readonly #node: Node;
-  readonly #shares = new Set<Promise<unknown>>();
+  readonly #pendingBroadcasts = new Set<Promise<unknown>>();
   /** The recorders that poll; null until the member serves. */
-  #running: { readonly leadership: LeadershipRecorder; readonly conditions: ConditionRecorder } | null = null;
+  #pollingRecorders: {
+    readonly leadership: LeadershipRecorder;
+    readonly conditions: ConditionRecorder;
+  } | null = null;
   #timer: Timer | null = null;
   #hasEnded = false;
 
   /** Create the recorder before the log is replayed, so that it sees the changes that a crash has kept from the journal. */
   constructor(server: MemberProcess, files: MemberFiles, node: Node, members: Members) {
     [this.#server, this.#files, this.#node] = [server, files, node];
-    server.journal.share = (event) => this.#share(event);
+    server.journal.share = (event) => this.#broadcastEvent(event);
     node.observe({
       changed: (entry, command) => this.#recordChange(entry, command, changeEvent(command, members)),
       reconfigured: (entry, before, after) => this.#recordMembers(entry, before, after),
@@ -72,7 +75,9 @@ export class JournalRecorder {
       unmeteredFs,
       `${serverFiles(options.stateDirectory, options.id).directory}/${EVENTS_FILE}`,
       (earlier) => {
-        const last = earlier.findLast(({ member, kind }) => member === options.id && RUN_KINDS.has(kind));
+        const last = earlier.findLast(
+          ({ member, kind }) => member === options.id && START_STOP_EVENT_KINDS.has(kind),
+        );
         if (last?.kind === "started" && recovered.committed?.coversServed !== true)
           journal.record({ kind: "crashed", atMs, text: "had crashed, at some time before this start" });
         this.#server.incidents.loadFromJournal(options.id);
@@ -89,7 +94,7 @@ export class JournalRecorder {
       absentVoters: () => this.#absentVoters(),
     };
     const [leadership, conditions] = [new LeadershipRecorder(parts), new ConditionRecorder(parts)];
-    this.#running = { leadership, conditions };
+    this.#pollingRecorders = { leadership, conditions };
     let standby = standbyState(machine, 0);
     const poll = (): void => {
       const before = standby;
@@ -104,17 +109,17 @@ export class JournalRecorder {
   }
 
   onNodeEvent(event: NodeEvent): void {
-    this.#running?.conditions.onNodeEvent(event);
-    this.#running?.leadership.onNodeEvent(event);
+    this.#pollingRecorders?.conditions.onNodeEvent(event);
+    this.#pollingRecorders?.leadership.onNodeEvent(event);
   }
 
   /** Records why the member ends: `failure`, or a clean stop for null. Only the first call counts. */
   end(failure: unknown): void {
-    if (this.#hasEnded || this.#running === null) return;
+    if (this.#hasEnded || this.#pollingRecorders === null) return;
     this.#hasEnded = true;
     this.#timer?.cancel();
-    this.#running.leadership.isStopping = true;
-    this.#running.conditions.poll(true);
+    this.#pollingRecorders.leadership.isStopping = true;
+    this.#pollingRecorders.conditions.poll(true);
     this.#server.journal.record(
       failure === null
         ? { kind: "stopped", text: "was stopped cleanly" }
@@ -127,7 +132,10 @@ export class JournalRecorder {
     const { journal, system } = this.#server;
     await Promise.all([
       journal.close(),
-      Promise.race([Promise.all(this.#shares), pause(system.clock, LAST_SHARE_MS)]),
+      Promise.race([
+        Promise.all(this.#pendingBroadcasts),
+        pause(system.clock, SHUTDOWN_BROADCAST_TIMEOUT_MS),
+      ]),
     ]);
   }
 
@@ -139,7 +147,7 @@ export class JournalRecorder {
     if (event === null || (!timeMs && entry.term !== this.#termIfLeader())) return;
     const id = this.#idOf(entry, timeMs);
     const kept = journal.keep({ ...event, id, ...(timeMs ? { timeMs } : {}), ...authorFields(author) });
-    if (this.#running !== null) journal.log(kept);
+    if (this.#pollingRecorders !== null) journal.log(kept);
   }
 
   /**
@@ -175,8 +183,8 @@ export class JournalRecorder {
     return `${timeMs || this.#files.identity.clusterId.slice(0, 8)}-${term}-${index}`;
   }
 
-  #share(event: JournalEvent): void {
-    if (this.#shares.size >= MAX_SHARES_IN_FLIGHT) return;
+  #broadcastEvent(event: JournalEvent): void {
+    if (this.#pendingBroadcasts.size >= MAX_BROADCASTS_IN_FLIGHT) return;
     const { options, addresses, authenticator } = this.#server;
     const request = { clusterId: this.#files.identity.clusterId, events: [event] };
     const others = this.#node.status().configuration.filter(({ id }) => id !== options.id);
@@ -186,10 +194,10 @@ export class JournalRecorder {
         addresses.reached(member),
         "ShareEvents",
         request,
-        SHARE_TIMEOUT_MS,
+        BROADCAST_TIMEOUT_MS,
       ),
-    ).then(() => this.#shares.delete(share));
-    this.#shares.add(share);
+    ).then(() => this.#pendingBroadcasts.delete(share));
+    this.#pendingBroadcasts.add(share);
   }
 }
 

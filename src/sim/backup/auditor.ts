@@ -33,7 +33,7 @@ interface TimedState {
 export class RestoreAuditor {
   readonly past: ObservedStates = new ObservedStates();
   readonly #site: Site;
-  readonly #moments: TimedState[] = [];
+  readonly #timedStates: TimedState[] = [];
 
   constructor(site: Site) {
     this.#site = site;
@@ -42,7 +42,8 @@ export class RestoreAuditor {
   /** Remembers the present time with its state. No write may be in flight. */
   async recordCurrentState(): Promise<void> {
     const state = await this.read(this.#site.machines[0]);
-    if (state !== null) this.#moments.push({ timeMs: trueTimeMs(this.#site.environment.timeline), state });
+    if (state !== null)
+      this.#timedStates.push({ timeMs: trueTimeMs(this.#site.environment.timeline), state });
     // A leader with a wrong clock takes timestamps from a follower's clock, which lags by one message delay.
     await this.#site.sleep(MESSAGE_DELAY_MS);
   }
@@ -61,8 +62,8 @@ export class RestoreAuditor {
     ])
       await this.#checkRevision(reading, revision);
     await this.#checkTimes(reading, present, [
-      ...random.shuffle(this.#moments).slice(0, 3),
-      ...this.#moments.slice(-2),
+      ...random.shuffle(this.#timedStates).slice(0, 3),
+      ...this.#timedStates.slice(-2),
     ]);
   }
 
@@ -96,7 +97,7 @@ export class RestoreAuditor {
       });
       const incomplete = archive.openCopy((copy) => copy.objects.delete(name));
       for (const reading of [damaged, incomplete])
-        await this.#checkTimes(reading, present, this.#moments.slice(-4));
+        await this.#checkTimes(reading, present, this.#timedStates.slice(-4));
     }
   }
 
@@ -213,7 +214,7 @@ export class RestoreAuditor {
     });
     if (restored === null) return null;
     const state = this.past.findStored(restored.replay.state.store) ?? null;
-    this.#site.record(`restores ${what}: revision ${restored.replay.mark.revision}`);
+    this.#site.record(`restores ${what}: revision ${restored.replay.appliedPosition.revision}`);
     check(
       "Restores are true",
       state !== null && (point?.kind !== "revision" || point.revision === state.revision),

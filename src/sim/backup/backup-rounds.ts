@@ -18,7 +18,7 @@ import { SimArchive } from "./sim-archive.ts";
 
 /** The number of keys that the rounds overwrite. They are separate from the keys of `Clients`, which are written once. */
 const KEYS = 24;
-const FOREIGN_KEY = -1;
+const WRONG_ENCRYPTION_KEY = -1;
 const FIVE_YEARS_MS = 5 * 365 * 86_400_000;
 /** Most safeguards of an archive protect against these faults, so they are injected three times as often. */
 const FREQUENT_FAULTS = ["allRolledBack", "archivesMixed", "clockJump"] as const;
@@ -30,8 +30,8 @@ export class BackupRounds {
   readonly #auditor: RestoreAuditor;
   readonly #archives: [SimArchive, ...SimArchive[]];
   /** The error of each wrong wall clock, by host. */
-  readonly #offsetsMs = new Map<string, number>();
-  #serial = 0;
+  readonly #clockOffsetsMs = new Map<string, number>();
+  #lastUniqueSuffix = 0;
 
   constructor(site: Site, outcomes: OutcomeCounts) {
     [this.#site, this.#outcomes, this.#auditor] = [site, outcomes, new RestoreAuditor(site)];
@@ -153,7 +153,7 @@ export class BackupRounds {
     twoKeys: (archive) => {
       // The fault needs two agents: a single agent with another encryption key would be an ordinary key rotation.
       if (archive.noAgentSinceMs < Infinity) archive.startAgent();
-      archive.startAgent(FOREIGN_KEY);
+      archive.startAgent(WRONG_ENCRYPTION_KEY);
       return () => this.#restartAgent(archive, 0);
     },
     secondArchive: () => {
@@ -167,8 +167,8 @@ export class BackupRounds {
       const hosts = ["agent", ...this.#site.machines.map(({ host }) => host)] as const;
       const offsetMs = random.pick([FIVE_YEARS_MS, 60_000 - trueTimeMs(timeline)]);
       for (const host of random.chance(0.6) ? hosts : [random.pick(hosts)])
-        this.#offsetsMs.set(host, offsetMs);
-      return () => this.#offsetsMs.clear();
+        this.#clockOffsetsMs.set(host, offsetMs);
+      return () => this.#clockOffsetsMs.clear();
     },
     memberRestart: async () => {
       const machine = this.#site.environment.random.pick(this.#site.machines);
@@ -269,7 +269,11 @@ export class BackupRounds {
     const site = this.#site;
     const { random } = site.environment;
     for (let left = random.int(2, 10); left > 0; left--) {
-      const put = request("KV/Put", [1, `hot${random.int(1, KEYS)}`], [2, `value${(this.#serial += 1)}`]);
+      const put = request(
+        "KV/Put",
+        [1, `hot${random.int(1, KEYS)}`],
+        [2, `value${(this.#lastUniqueSuffix += 1)}`],
+      );
       const isDone = site.isFromRealCluster(await site.call(random.pick(site.machines), put));
       this.#outcomes[isDone ? "done" : "unknown"] += 1;
       if (isDone && (left === 1 || random.chance(0.2))) await this.#auditor.recordCurrentState();
@@ -278,11 +282,11 @@ export class BackupRounds {
   }
 
   #newArchive(): SimArchive {
-    return new SimArchive(this.#site, `archive${(this.#serial += 1)}`, () => this.#timeAt("agent"));
+    return new SimArchive(this.#site, `archive${(this.#lastUniqueSuffix += 1)}`, () => this.#timeAt("agent"));
   }
 
   #timeAt(host: string): number {
-    return trueTimeMs(this.#site.environment.timeline) + (this.#offsetsMs.get(host) ?? 0);
+    return trueTimeMs(this.#site.environment.timeline) + (this.#clockOffsetsMs.get(host) ?? 0);
   }
 }
 

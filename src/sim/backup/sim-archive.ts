@@ -80,7 +80,7 @@ export class SimArchive {
       intervalMs: 400,
       listEveryMs: LIST_EVERY_MS,
       proveEveryMs: 6000,
-      prove: (base) => testRestoreArchive(readingOf(store.newHandle?.() ?? store, this.#wallMs), base),
+      prove: (base) => testRestoreArchive(readContextOf(store.newHandle?.() ?? store, this.#wallMs), base),
     });
     log("an agent starts");
     this.#agents.set(agent, clock);
@@ -132,7 +132,7 @@ export class SimArchive {
     copy.objects = this.copyObjects();
     change?.(copy);
     copy.before = this.store.before;
-    return readingOf(
+    return readContextOf(
       this.#open(copy, this.key, async () => {}),
       this.store.nowMs,
     );
@@ -180,7 +180,7 @@ export class SimArchive {
   }
 }
 
-function readingOf(store: ObjectStore, wallMs: () => number): ArchiveReadContext {
+function readContextOf(store: ObjectStore, wallMs: () => number): ArchiveReadContext {
   return { store, wallMs, directory: "memory", createScratch };
 }
 

@@ -19,7 +19,7 @@ export interface CampaignSummary {
 
 /** The report lists at most this many failing seeds, and counts the rest. */
 const MAX_LISTED = 20;
-const RARE_PAIRS = 8;
+const MAX_LISTED_FAULT_PAIRS = 8;
 
 export function describeCampaign(summary: CampaignSummary): readonly string[] {
   const { tally } = summary;
@@ -36,7 +36,7 @@ export function describeCampaign(summary: CampaignSummary): readonly string[] {
     "",
     "These faults happened together in the fewest seeds:",
     ...tally.pairs
-      .slice(0, RARE_PAIRS)
+      .slice(0, MAX_LISTED_FAULT_PAIRS)
       .map(({ pair, seeds }) => `${formatCount(seeds).padStart(6)}  ${pair}`),
     ...describeMissingFaults(tally),
     ...describeFailures(tally),

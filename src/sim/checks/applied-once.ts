@@ -14,7 +14,7 @@ import { check } from "./violation.ts";
 
 type Result = ApplyResult["kind"];
 
-interface Frontend {
+interface FrontendCalls {
   /** Maps the number of each call that took effect to its position among the applied calls of all frontends. */
   readonly applied: Map<number, number>;
   /** The frontend sends no call below this number again. */
@@ -28,10 +28,10 @@ interface AllowedOutcomes {
 
 export class AppliedOnce {
   readonly #retryWindow: number;
-  readonly #frontends = new Map<number, Frontend>();
+  readonly #frontends = new Map<number, FrontendCalls>();
   /** The last write under each pair (clientId, requestId). */
   readonly #lastWriteByRequest = new Map<string, string>();
-  #calls = 0;
+  #appliedCallCount = 0;
   /** The entry that wrote each value. Clients never write a value twice. */
   readonly #writtenAt = new Map<string, LogIndex>();
 
@@ -99,14 +99,14 @@ export class AppliedOnce {
 
   /** Returns whether the servers may have forgotten the call that was the `order`-th to take effect. */
   #mayBeForgotten(order: number): boolean {
-    return this.#calls - order >= this.#retryWindow;
+    return this.#appliedCallCount - order >= this.#retryWindow;
   }
 
   #remember({ routerId, routerCall, pending }: RoutedCall): void {
-    this.#calls += 1;
+    this.#appliedCallCount += 1;
     const frontend = this.#frontends.get(routerId) ?? { applied: new Map<number, number>(), pending };
     this.#frontends.set(routerId, frontend);
     frontend.pending = Math.max(frontend.pending, pending);
-    frontend.applied.set(routerCall, this.#calls);
+    frontend.applied.set(routerCall, this.#appliedCallCount);
   }
 }

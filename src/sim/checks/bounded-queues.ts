@@ -39,7 +39,7 @@ export class BoundedQueues {
   }
 
   /** The server sends a request. Returns the function to call when the request has an outcome. */
-  sending(to: MemberId, request: PeerRequest): () => void {
+  onSend(to: MemberId, request: PeerRequest): () => void {
     this.#checkSize(request);
     const window = this.#windowOf(to, request);
     if (window === null) return () => {};
@@ -54,7 +54,7 @@ export class BoundedQueues {
 
   /** How many messages with entries to a peer have no outcome yet. */
   entriesInFlight(to: MemberId, term: Term): number {
-    return this.#inFlight.get(this.#entriesTo(to, term)) ?? 0;
+    return this.#inFlight.get(this.#entryWindowName(to, term)) ?? 0;
   }
 
   #checkSize(request: PeerRequest): void {
@@ -72,18 +72,22 @@ export class BoundedQueues {
 
   /** Returns the in-flight window that limits the request, or null. */
   #windowOf(to: MemberId, request: PeerRequest): InflightWindow | null {
-    if (request.kind === "snapshotChunk") return { name: `snapshot chunks to ${this.#peer(to)}`, limit: 1 };
+    if (request.kind === "snapshotChunk")
+      return { name: `snapshot chunks to ${this.#peerLabel(to)}`, limit: 1 };
     if (request.kind !== "appendEntries" || request.entries.length === 0) return null;
     const pipelined = pipelinesOnlyFullBatches(this.#settings) ? MAX_PIPELINED_MESSAGES : 0;
     // While the leader searches for a follower's match index, it may send one AppendEntries beyond `maxInflight`.
-    return { name: this.#entriesTo(to, request.term), limit: this.#settings.maxInflight + 1 + pipelined };
+    return {
+      name: this.#entryWindowName(to, request.term),
+      limit: this.#settings.maxInflight + 1 + pipelined,
+    };
   }
 
-  #entriesTo(to: MemberId, term: Term): string {
-    return `entries to ${this.#peer(to)} in term ${term}`;
+  #entryWindowName(to: MemberId, term: Term): string {
+    return `entries to ${this.#peerLabel(to)} in term ${term}`;
   }
 
-  #peer(to: MemberId): string {
+  #peerLabel(to: MemberId): string {
     return `${to}/${this.#removals.get(to) ?? 0}`;
   }
 }

@@ -86,7 +86,7 @@ export class Checks {
   started(id: MemberId, recovered: RecoveredStorage, damaged: boolean): void {
     this.#statuses.delete(id);
     this.elections.started(id);
-    this.diskOf(id).recovered(recovered, damaged);
+    this.diskOf(id).onRecovered(recovered, damaged);
     const { members: configuration, membersFrom: index = 0 } = recovered.identity;
     this.configurations.started(id, { index, configuration });
     const { snapshot } = recovered;
@@ -126,14 +126,14 @@ export class Checks {
   /** Server `id` has lost its disk and gets new files under its old id. */
   onDiskReplaced(id: MemberId, hardState: HardState): void {
     this.configurations.forget(id);
-    this.elections.replaced(id, hardState);
-    this.diskOf(id).replaced(hardState);
+    this.elections.onDiskReplaced(id, hardState);
+    this.diskOf(id).onDiskReplaced(hardState);
   }
 
   /** Records that server `id` gets new files to join the cluster. `committed` is the cluster's commit index at that time. */
   joined(id: MemberId, hardState: HardState, committed: LogIndex): void {
     this.configurations.forget(id);
-    this.elections.replaced(id, hardState);
+    this.elections.onDiskReplaced(id, hardState);
     this.elections.joined(id, committed);
     this.#disks[id] = new ExpectedDisk(hardState);
   }
@@ -146,23 +146,23 @@ export class Checks {
 
   /** Called when the storage of server `id` begins a write. */
   onPersistBegin(id: MemberId, persist: Persist, node: ObservedNode): void {
-    this.elections.persisting(id, persist.hardState);
-    this.diskOf(id).persisting(persist);
+    this.elections.onPersistBegin(id, persist.hardState);
+    this.diskOf(id).onPersistBegin(persist);
     for (const write of persist.writes) {
       if (write.kind === "append")
-        for (const entry of write.entries) this.#logMatching.appending(entry, node);
+        for (const entry of write.entries) this.#logMatching.checkAppend(entry, node);
     }
   }
 
   /** Server `id` sends a request for votes only when its own vote is durable. */
   checkRequest(id: MemberId, request: PeerRequest): void {
-    if (request.kind === "requestVote") this.elections.voting(id, request, id);
+    if (request.kind === "requestVote") this.elections.onVote(id, request, id);
   }
 
   /** Checks that the vote or the entries that a reply of server `id` acknowledges are durable. */
   checkReply(id: MemberId, request: PeerRequest, reply: PeerReply, currentTerm: Term): void {
     if (request.kind === "requestVote" && reply.kind === "requestVoteReply") {
-      if (reply.voteGranted) this.elections.voting(id, request, request.candidateId);
+      if (reply.voteGranted) this.elections.onVote(id, request, request.candidateId);
     } else if (request.kind === "appendEntries" && reply.kind === "appendEntriesReply") {
       const index = request.prevLogIndex + request.entries.length;
       const term = request.entries.at(-1)?.term ?? request.prevLogTerm;
@@ -215,7 +215,7 @@ export class Checks {
     if (before !== undefined) this.#leaderCompleteness.stepped(before, status, node);
     for (let index = (before?.commitIndex ?? 0) + 1; index <= status.commitIndex; index += 1) {
       // Skip compacted entries: `checkSnapshot` has verified the index and term of the snapshot that covers them.
-      if (index >= status.firstLogIndex) this.#committedEntry(node.entryAt(index), status);
+      if (index >= status.firstLogIndex) this.#onCommit(node.entryAt(index), status);
     }
     this.#membership.stepped(before, status);
   }
@@ -245,7 +245,7 @@ export class Checks {
     };
   }
 
-  #committedEntry(entry: Entry, { id, currentTerm }: RaftStatus): void {
+  #onCommit(entry: Entry, { id, currentTerm }: RaftStatus): void {
     const known = this.committed.entryAt(entry.index);
     if (known !== undefined) {
       this.stateMachine.checkSameEntry(id, entry, known);

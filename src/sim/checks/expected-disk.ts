@@ -26,7 +26,7 @@ export class ExpectedDisk {
   #terms: Term[] = [];
   #snapshotIndex: LogIndex = 0;
   /** The index of a snapshot that is being installed. The log after it may already be gone. */
-  #installing: LogIndex | null = null;
+  #installingIndex: LogIndex | null = null;
   /** The entryKey of every entry that was ever durable, also of entries truncated since. */
   readonly #onceDurable = new Set<number>();
   #hardState: HardState;
@@ -52,7 +52,7 @@ export class ExpectedDisk {
 
   /** Whether the store is installing a leader's snapshot. */
   get isInstalling(): boolean {
-    return this.#installing !== null;
+    return this.#installingIndex !== null;
   }
 
   /** The last durable entry. */
@@ -89,11 +89,11 @@ export class ExpectedDisk {
   }
 
   /** The store begins to write. From now on, entries that it truncates may be gone. */
-  persisting({ hardState, writes }: Persist): void {
+  onPersistBegin({ hardState, writes }: Persist): void {
     this.#requestedHardState = hardState ?? this.#requestedHardState;
     for (const write of writes) {
       if (write.kind === "truncate") this.#truncate(write.from - 1);
-      else if (write.kind === "install") this.#installing = write.snapshot.index;
+      else if (write.kind === "install") this.#installingIndex = write.snapshot.index;
     }
   }
 
@@ -101,7 +101,7 @@ export class ExpectedDisk {
   persisted({ hardState, writes }: Persist): void {
     if (this.#hardState.abstainsUntil !== null && hardState?.abstainsUntil === null) this.#lostDisks = [];
     this.#hardState = hardState ?? this.#hardState;
-    this.#installing = null;
+    this.#installingIndex = null;
     for (const write of writes) this.#apply(write);
     // Record durable entries only after all writes: an entry that one batch appends and truncates is never durable.
     for (const write of writes) {
@@ -150,7 +150,7 @@ export class ExpectedDisk {
    * If a fault removed the log's tail, the log may end earlier than expected, but not before the snapshot. The server
    * cannot notice that loss: only a later record shows that a record was durable, and the later records are gone too.
    */
-  recovered(found: RecoveredStorage, damaged: boolean): void {
+  onRecovered(found: RecoveredStorage, damaged: boolean): void {
     const { hardState, snapshot, log } = found;
     const { base } = log;
     const terms = termsOf(log);
@@ -159,7 +159,7 @@ export class ExpectedDisk {
     this.checkRecovery(found, damaged);
     this.#hardState = hardState;
     this.#requestedHardState = hardState;
-    this.#installing = null;
+    this.#installingIndex = null;
     this.#replaceBySnapshot(base);
     this.#snapshotIndex = snapshot?.info.position.index ?? 0;
     for (let index = base.index + 1; index <= terms.lastIndex; index += 1) {
@@ -194,7 +194,7 @@ export class ExpectedDisk {
 
   /** Checks that every durable entry after the snapshot was recovered. */
   #checkEntries(snapshotIndex: LogIndex, recoveredTermAt: (index: LogIndex) => Term | undefined): void {
-    const wasInstalled = this.#installing !== null && snapshotIndex >= this.#installing;
+    const wasInstalled = this.#installingIndex !== null && snapshotIndex >= this.#installingIndex;
     const lastIndex = wasInstalled ? 0 : this.#terms.length;
     for (let index = snapshotIndex + 1; index <= lastIndex; index += 1) {
       const term = this.#terms[index - 1];
@@ -223,7 +223,7 @@ export class ExpectedDisk {
     if (hardState.currentTerm > this.#hardState.currentTerm) this.#requestedHardState = hardState;
     if (this.#abstainsForLostTail(hardState)) this.#recordTruncatedTail(hardState);
     const { index, term } = snapshot;
-    if ((this.termAt(index) || term) !== term) this.#installing = index;
+    if ((this.termAt(index) || term) !== term) this.#installingIndex = index;
   }
 
   /**
@@ -246,12 +246,12 @@ export class ExpectedDisk {
   }
 
   /** The disk was lost, and the server got new files with this hard state. */
-  replaced(hardState: HardState): void {
+  onDiskReplaced(hardState: HardState): void {
     this.#rememberLostDisk();
     this.#hasLostLogEnd = false;
     this.#terms = [];
     this.#snapshotIndex = 0;
-    this.#installing = null;
+    this.#installingIndex = null;
     this.#onceDurable.clear();
     this.#hardState = hardState;
     this.#requestedHardState = hardState;

@@ -25,19 +25,19 @@ export interface ReceivedWatchEvent {
 export class ExpectedEvents {
   readonly #model: StoreModel;
   readonly #filter: WatchFilter;
-  #start: Revision;
+  #nextRevision: Revision;
   /** The index, in the model's history, of the first change that the watch may not have received. */
   #nextChangeIndex = 0;
 
   constructor(model: StoreModel, filter: WatchFilter, startRevision: Revision) {
     this.#model = model;
     this.#filter = filter;
-    this.#start = startRevision;
+    this.#nextRevision = startRevision;
   }
 
   /** The first revision that was not received. */
   get nextRevision(): Revision {
-    return this.#start;
+    return this.#nextRevision;
   }
 
   /** Whether the watch has received all of its events so far. */
@@ -57,7 +57,7 @@ export class ExpectedEvents {
       return `a watch gets revision ${last} without ${describeKeyValue(following)}`;
     });
     check("Watches", revision >= last, () => `a watch gets revision ${last} under the header ${revision}`);
-    this.#start = last + 1;
+    this.#nextRevision = last + 1;
   }
 
   /** Throws a Violation if a change up to `revision` is missing, or if a client that continues there would get one twice. */
@@ -66,26 +66,26 @@ export class ExpectedEvents {
     check("Watches", missing === null || missing.modRevision > revision, () => {
       return `a watch is told that it has everything up to revision ${revision}, and lacks ${describeKeyValue(missing)}`;
     });
-    check("Watches", revision + 1 >= this.#start, () => {
-      return `a watch from revision ${this.#start} on is told that it has everything up to ${revision}`;
+    check("Watches", revision + 1 >= this.#nextRevision, () => {
+      return `a watch from revision ${this.#nextRevision} on is told that it has everything up to ${revision}`;
     });
-    this.#start = revision + 1;
+    this.#nextRevision = revision + 1;
   }
 
   /** Checks a "compacted" response, and expects events from `revision` on. */
-  compacted(revision: Revision): void {
+  checkCompacted(revision: Revision): void {
     const { compactedRevision } = this.#model;
-    check("Watches", this.#start < revision && revision <= compactedRevision, () => {
-      return `a watch from revision ${this.#start} on is told that ${revision} was compacted; it is ${compactedRevision}`;
+    check("Watches", this.#nextRevision < revision && revision <= compactedRevision, () => {
+      return `a watch from revision ${this.#nextRevision} on is told that ${revision} was compacted; it is ${compactedRevision}`;
     });
-    this.#start = revision;
+    this.#nextRevision = revision;
   }
 
   #checkEvent({ isDeletion, pair, former }: ReceivedWatchEvent): void {
     const change = this.#next();
     const [found, expected] = [describeKeyValue(pair), describeKeyValue(change)];
     check("Watches", found === expected && isDeletion === (pair.version === 0), () => {
-      return `a watch from revision ${this.#start} on gets ${isDeletion ? "the deletion" : "the put"} ${found} instead of ${expected}`;
+      return `a watch from revision ${this.#nextRevision} on gets ${isDeletion ? "the deletion" : "the put"} ${found} instead of ${expected}`;
     });
     if (former === null && pair.modRevision <= this.#model.compactedRevision) return;
     const expectedFormer = describeKeyValue(this.#filter.wantsFormer ? (change?.former ?? null) : null);
@@ -103,7 +103,7 @@ export class ExpectedEvents {
       change = changes[++this.#nextChangeIndex]
     ) {
       const isWanted = change.version === 0 ? wantsDeletions : wantsPuts;
-      if (isWanted && change.modRevision >= this.#start && contains(range, change.key)) return change;
+      if (isWanted && change.modRevision >= this.#nextRevision && contains(range, change.key)) return change;
     }
     return null;
   }

@@ -42,13 +42,13 @@ export class LeaseChecker {
   readonly #timeline: Timeline;
   readonly #model: StoreModel;
   /** The shortest virtual time in which a leader may count down one second of TTL. */
-  readonly #secondUs: number;
+  readonly #minUsPerTtlSecond: number;
   readonly #lifetimes = new Map<LeaseId, LeaseLifetime[]>();
 
   constructor(timeline: Timeline, model: StoreModel, leaseSpeed: number) {
     this.#timeline = timeline;
     this.#model = model;
-    this.#secondUs = 1_000_000 / MAX_CLOCK_RATE / leaseSpeed;
+    this.#minUsPerTtlSecond = 1_000_000 / MAX_CLOCK_RATE / leaseSpeed;
   }
 
   get now(): TimeAndRevision {
@@ -59,7 +59,7 @@ export class LeaseChecker {
   applied(command: Command, moment: TimeAndRevision): void {
     if (command.kind === "grantLease") {
       const { lease, ttlSeconds } = command;
-      const promisedUs = moment.atUs + ttlSeconds * this.#secondUs;
+      const promisedUs = moment.atUs + ttlSeconds * this.#minUsPerTtlSecond;
       this.#lifetimes.set(lease, [
         ...this.#lifetimesOf(lease),
         { ttlSeconds, granted: moment, promisedUs, formerPromises: [], ended: null },
@@ -83,7 +83,7 @@ export class LeaseChecker {
     );
     if (life === undefined || others.length > 0) return;
     life.formerPromises.push({ promisedUs: life.promisedUs, replacedUs: this.#timeline.nowUs });
-    life.promisedUs = Math.max(life.promisedUs, sent.atUs + seconds * this.#secondUs);
+    life.promisedUs = Math.max(life.promisedUs, sent.atUs + seconds * this.#minUsPerTtlSecond);
     // The lease may have expired while the response was in transit, so check that expiry against the new deadline.
     this.#checkExpiry(lease, life);
   }
@@ -148,7 +148,7 @@ export class LeaseChecker {
     // A renewal that was acknowledged during the call may have been served after it.
     const promisedUs =
       (life?.formerPromises.find(({ replacedUs }) => replacedUs > sent.atUs) ?? life)?.promisedUs ?? 0;
-    const earlyUs = promisedUs - this.#timeline.nowUs - maxSeconds * this.#secondUs;
+    const earlyUs = promisedUs - this.#timeline.nowUs - maxSeconds * this.#minUsPerTtlSecond;
     check("Leases", earlyUs <= 0, () => `lease ${lease} ${what} ${earlyUs / 1000} ms too early`);
   }
 

@@ -52,7 +52,7 @@ export class ObservedMachine extends KvStateMachine {
     const { revision } = this;
     const result = super.begin(index, command);
     if (result !== null) {
-      this.#applied(index, command, result);
+      this.#checkApplied(index, command, result);
       return result;
     }
     this.#commandInProgress = command;
@@ -78,11 +78,11 @@ export class ObservedMachine extends KvStateMachine {
     const command = this.#commandInProgress;
     if (result === null || command === null) return result;
     this.#commandInProgress = null;
-    this.#applied(this.appliedIndex, command, result);
+    this.#checkApplied(this.appliedIndex, command, result);
     return result;
   }
 
-  #applied(index: LogIndex, command: Command, result: ApplyResult): void {
+  #checkApplied(index: LogIndex, command: Command, result: ApplyResult): void {
     const alarm = this.clusterInfo.alarms.find(({ type }) => type === CORRUPT);
     check(
       "Equal hashes",
@@ -292,9 +292,9 @@ export function observeTransport(
     send: (to, request, settle) => {
       checks.checkRequest(id, request);
       if (request.kind === "timeoutNow" && server.node !== null)
-        checks.transfer.askingToTakeOver(server.node, to);
-      const onOutcome = queues.sending(to, request);
-      const onReply = checks.reads.sending(id, to, request);
+        checks.transfer.onTimeoutNowSent(server.node, to);
+      const onOutcome = queues.onSend(to, request);
+      const onReply = checks.reads.onSend(id, to, request);
       transport.send(to, request, (reply) => {
         onOutcome();
         onReply(reply);

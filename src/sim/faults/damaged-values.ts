@@ -7,7 +7,7 @@ import { areFilesValid, runNow, valueFilePaths } from "./file-damage.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 
 /** The time allowed for a repair: the pause between two scrub passes, a pass, and a checkpoint. */
-const REPAIR_US = 30_000_000;
+const REPAIR_TIMEOUT_US = 30_000_000;
 const POLL_INTERVAL_US = 1_000_000;
 
 /**
@@ -31,7 +31,7 @@ export function damageValues(healed: HealedCluster): void {
     server.kill();
     server.start();
   }
-  const endUs = timeline.nowUs + REPAIR_US + healed.catchUpUs;
+  const endUs = timeline.nowUs + REPAIR_TIMEOUT_US + healed.catchUpUs;
   while (!servers.every(isIntact)) {
     check("Damage is repaired", timeline.nowUs < endUs, () => `values stay damaged: ${healed.describe()}`);
     healed.run(POLL_INTERVAL_US);

@@ -55,7 +55,7 @@ export const flipBit: DamageInjector = (parts) => {
  */
 export const flipBitAtLogEnd: DamageInjector = (parts) => {
   const { random } = parts;
-  return changeFile(parts, lastSegmentPath(parts), (bytes) =>
+  return changeFile(parts, lastLogFilePath(parts), (bytes) =>
     withFlippedBit(bytes, bytes.length - random.skewed(1, bytes.length), random.int(0, 7)),
   );
 };
@@ -67,7 +67,7 @@ export const flipBitAtLogEnd: DamageInjector = (parts) => {
 export const truncateFile: DamageInjector = (parts) =>
   changeFile(
     parts,
-    pickFile(parts, (name) => name !== lastSegment(parts)),
+    pickFile(parts, (name) => name !== lastLogFile(parts)),
     (bytes) => {
       const { random } = parts;
       // Half of the cuts are at a line end, so that every remaining line is valid.
@@ -84,7 +84,7 @@ export const truncateFile: DamageInjector = (parts) =>
  */
 export const loseLogEnd: DamageInjector = (parts) => {
   const { random } = parts;
-  return changeFile(parts, lastSegmentPath(parts), (bytes) => {
+  return changeFile(parts, lastLogFilePath(parts), (bytes) => {
     const size = random.pick([
       random.int(0, bytes.length - 1),
       bytes.length - random.skewed(1, bytes.length),
@@ -176,7 +176,7 @@ export const loseDisk: DamageInjector = ({ disk }) => {
  * Returns the last log file that the state file names. Later ones were left over, and count for nothing. Returns null if the state
  * file is damaged, because the name may be wrong then.
  */
-function lastSegment({ disk, serverId }: DamageParts): string | null {
+function lastLogFile({ disk, serverId }: DamageParts): string | null {
   const state = runNow(() => disk.files.readFile(`${STATE_DIRECTORY}/server_${serverId}.json`));
   try {
     return decodeStateFile("", state ?? new Uint8Array()).log.at(-1) ?? null;
@@ -186,8 +186,8 @@ function lastSegment({ disk, serverId }: DamageParts): string | null {
   }
 }
 
-function lastSegmentPath(parts: DamageParts): string | null {
-  const segment = lastSegment(parts);
+function lastLogFilePath(parts: DamageParts): string | null {
+  const segment = lastLogFile(parts);
   return segment === null ? null : `${STATE_DIRECTORY}/server_${parts.serverId}/${segment}`;
 }
 
@@ -198,7 +198,7 @@ function lastSegmentPath(parts: DamageParts): string | null {
  */
 function pickFile(parts: DamageParts, isAllowed: (name: string) => boolean): string | null {
   const { disk, serverId, random } = parts;
-  const last = lastSegment(parts) ?? "";
+  const last = lastLogFile(parts) ?? "";
   const directory = `${STATE_DIRECTORY}/server_${serverId}`;
   const names = runNow(() => disk.files.listDirectory(directory)) ?? [];
   const allowed = names.filter(isAllowed);

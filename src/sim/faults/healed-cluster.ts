@@ -22,7 +22,7 @@ const OPERATIONS_PER_LOG_FILE = 9;
 /** The disk operations with which a value segment is made durable, sent, received and loaded. */
 const OPERATIONS_PER_VALUE_SEGMENT = 24;
 /** The mean size of an entry in the log. */
-const ENTRY_BYTES = 300;
+const MEAN_ENTRY_BYTES = 300;
 
 export interface HealedClusterParts {
   readonly cluster: SimCluster;
@@ -285,7 +285,7 @@ export class HealedCluster {
   /** About how long it takes to send one entry to a follower, to write it there, and to reply. */
   get replicationUs(): number {
     const { network, disk, maxSegmentBytes } = this.cluster.settings;
-    const operations = 1 + (OPERATIONS_PER_LOG_FILE * ENTRY_BYTES) / maxSegmentBytes;
+    const operations = 1 + (OPERATIONS_PER_LOG_FILE * MEAN_ENTRY_BYTES) / maxSegmentBytes;
     return 2 * meanLatencyUs(network) + operations * meanLatencyUs(disk);
   }
 

@@ -141,11 +141,11 @@ function checkFiles(healed: HealedCluster): void {
         ),
       ];
     });
-  let needless = repeatWhileAny(healed, findNeedless);
+  let needless = retryUntilNoProblems(healed, findNeedless);
   if (needless.length > 0 && transfers > 0) {
     // A transfer keeps the segments of its snapshot while it waits for a follower that has stopped.
     healed.run(MAX_SILENCE_MS * 1000);
-    needless = repeatWhileAny(healed, findNeedless);
+    needless = retryUntilNoProblems(healed, findNeedless);
   }
   check(
     "Bounded files",
@@ -192,7 +192,7 @@ function checkCapacity(healed: HealedCluster): void {
   // Disable authentication: with it, each watch message needs a read, which would occupy the read queue.
   if (healed.cluster.checks.stateMachine.model.present.users.isEnabled)
     commit(healed, { kind: "auth", change: { kind: "disable" } });
-  const refusals = repeatWhileAny(healed, (attempt) => [
+  const refusals = retryUntilNoProblems(healed, (attempt) => [
     ...refusedReads(healed),
     ...refusedWrites(healed, attempt),
     ...refusedChunks(healed),
@@ -205,7 +205,7 @@ function checkCapacity(healed: HealedCluster): void {
  * temporary: the leader may just have expired a lease, or a snapshot may be due. An attempt is not counted while the
  * stores shrink, because on a nearly full disk each garbage collection waits for a checkpoint.
  */
-function repeatWhileAny(
+function retryUntilNoProblems(
   healed: HealedCluster,
   find: (attempt: number) => readonly string[],
 ): readonly string[] {

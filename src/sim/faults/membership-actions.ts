@@ -24,7 +24,7 @@ import type { LeaderCalls } from "./leader-calls.ts";
 const RETRY_DELAY_US = 200_000;
 const MAX_ATTEMPTS = 15;
 /** The longest pause between two steps of an operator. */
-const STEP_US = 300_000;
+const MAX_OPERATOR_PAUSE_US = 300_000;
 /** The longest delay from a requested change to the loss of its leader. The change is then appended, but perhaps uncommitted. */
 const LOSS_DELAY_US = 20_000;
 /** How long a lost leader is away: long enough for an election. */
@@ -76,7 +76,7 @@ export class MembershipActions {
     this.#loseDisk = loseDisk;
     this.#damaged = damaged;
     this.#leaders = leaders;
-    if (cluster.settings.faults.includes("membership")) this.#work().catch(cluster.fail);
+    if (cluster.settings.faults.includes("membership")) this.#runActionLoop().catch(cluster.fail);
   }
 
   /** Abandons all sequences at their next step: no server may be stopped or lose its files from now on. */
@@ -86,19 +86,19 @@ export class MembershipActions {
 
   /** Starts a random membership action, concurrently with any that is in progress. */
   begin(): void {
-    this.#act().catch(this.#cluster.fail);
+    this.#runRandomAction().catch(this.#cluster.fail);
   }
 
   /** Runs random membership actions one after another, with pauses between them. */
-  async #work(): Promise<void> {
-    const restUs = this.#cluster.random.pick([STEP_US, 10 * STEP_US]);
+  async #runActionLoop(): Promise<void> {
+    const restUs = this.#cluster.random.pick([MAX_OPERATOR_PAUSE_US, 10 * MAX_OPERATOR_PAUSE_US]);
     for (;;) {
       await this.#pause(restUs);
-      await this.#act();
+      await this.#runRandomAction();
     }
   }
 
-  async #act(): Promise<void> {
+  async #runRandomAction(): Promise<void> {
     const { random, servers } = this.#cluster;
     const leader = this.#leaders.findLeader();
     if (leader === null) return;
@@ -114,7 +114,7 @@ export class MembershipActions {
       () => this.#removeForAWhile(member),
       () => this.#removeForAWhile(member),
       () => this.#changeAcrossElection(member, outsider),
-      // A lost disk makes the server get new files, after which `replaced` usually removes it from the cluster.
+      // A lost disk makes the server get new files, after which `onFilesReplaced` usually removes it from the cluster.
       async () => this.#loseDisk(member),
       async () => this.#loseDisk(member),
       async () => this.#loseDisk(member),
@@ -124,7 +124,7 @@ export class MembershipActions {
   }
 
   /** A server has got new files in place of damaged ones. Sometimes an operator removes it soon. */
-  replaced(server: SimServer): void {
+  onFilesReplaced(server: SimServer): void {
     const { random, settings, fail } = this.#cluster;
     this.#replaced.add(server.id);
     if (!this.#isStopped && settings.faults.includes("membership") && random.chance(0.9))
@@ -142,7 +142,7 @@ export class MembershipActions {
   async #removeForAWhile(server: SimServer): Promise<void> {
     if (this.#cluster.random.chance(0.3)) server.kill();
     const isRemoved = await this.#remove(server);
-    await this.#pause(STEP_US);
+    await this.#pause(MAX_OPERATOR_PAUSE_US);
     if (isRemoved) await this.#add(server);
     else server.start();
   }

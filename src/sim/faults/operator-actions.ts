@@ -72,8 +72,8 @@ export class OperatorActions {
   }
 
   /** A server has got new files in place of damaged ones. */
-  replaced(server: SimServer): void {
+  onFilesReplaced(server: SimServer): void {
     this.#cluster.faults.count("serverReplaced");
-    this.#membership.replaced(server);
+    this.#membership.onFilesReplaced(server);
   }
 }

@@ -65,8 +65,8 @@ export class RandomFaults {
     return this.#operator.isBusy;
   }
 
-  replaced(server: SimServer): void {
-    this.#operator.replaced(server);
+  onFilesReplaced(server: SimServer): void {
+    this.#operator.onFilesReplaced(server);
   }
 
   /** A server refused to start with its damaged files. It tries again and again to get usable ones. */

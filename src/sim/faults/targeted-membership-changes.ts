@@ -24,7 +24,7 @@ const WAIT_US = 1_200_000;
 /** Enough time for a few heartbeats. */
 const HEARTBEATS_US = 300_000;
 /** Each run makes about half of the changes, to keep runs short. */
-const PROBABILITY = 0.5;
+const CHANGE_CHANCE = 0.5;
 /** With a slow network and slow disks, the first attempts may time out. */
 const MAX_ATTEMPTS = 5;
 
@@ -41,7 +41,7 @@ export function makeTargetedMembershipChanges(healed: HealedCluster): void {
   ];
   // A server may have been silent until its disk had free space again. The leader must hear from it first.
   healed.run(HEARTBEATS_US);
-  for (const change of healed.cluster.random.some(changes, PROBABILITY)) change(healed);
+  for (const change of healed.cluster.random.some(changes, CHANGE_CHANCE)) change(healed);
 }
 
 function transferLeadership(healed: HealedCluster): void {

@@ -7,7 +7,7 @@ import type { SimMachine } from "./machine.ts";
 import type { Site } from "./site.ts";
 import { Volume } from "./volume.ts";
 
-export const SYNC_MS = 500;
+export const FSYNC_WAIT_MS = 500;
 const COMPARED_VALUE = "a value that a transaction compares";
 const BACKUP_PATH = "/backup";
 /** The time until all in-flight calls have ended: longer than a client's timeout. */
@@ -27,7 +27,7 @@ export async function forceCluster(
   const kept = [...ledger.acknowledged];
   await site.requireEventually(`${survivor.host} has all writes`, () => hasRead(survivor));
   // Wait for the survivor's fsync: a member can serve a committed write before its own disk has it.
-  await site.sleep(SYNC_MS);
+  await site.sleep(FSYNC_WAIT_MS);
   site.record(`forces a new cluster at ${survivor.host}`);
   environment.faults.count("forcedCluster");
   await abandonCluster(site, kept);

@@ -14,8 +14,8 @@ const VALUES_FILE = /\.values$/;
 const LOG_FILE = /log-\d+\.bin$/;
 const STATE_FILE = /^server_\d+\.json$/;
 const SECTOR_BYTES = 512;
-const ELECTION_MS = 2000;
-const CATCH_UP_MS = 10_000;
+const ELECTION_WAIT_MS = 2000;
+const CATCH_UP_TIMEOUT_MS = 10_000;
 const ANY_FILE = /./;
 /** The kinds of files that a fault may hit. A kind is listed several times to make it more likely. */
 const FILE_KINDS = [
@@ -63,31 +63,37 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
     const undo = await loseLastSectors(context, machine);
     // Keep the member down while the others elect a leader and replicate. It may not notice its lost writes, and could
     // otherwise vote for a follower that lacks them too.
-    await context.site.sleep(ELECTION_MS);
+    await context.site.sleep(ELECTION_WAIT_MS);
     machine.start();
     return undo;
   },
   /** Rolls back only the state file, to its content before an election. */
   async olderStateFile(context, machine) {
-    const { site, exposure, displaced } = context;
+    const { site, exposure, withVolumeFault } = context;
     const find = (): VolumeFile | undefined =>
       machine.drive.volume.files().find(({ path }) => STATE_FILE.test(path));
     const former = find()?.file.read();
-    if (former === undefined || displaced.has(machine)) return null;
+    if (former === undefined || withVolumeFault.has(machine)) return null;
     for (const each of site.machines) {
       if ((await site.statusOf(each))?.role !== "leader") continue;
       exposure.add(each);
       await halt(context, each);
       each.start();
     }
-    await site.sleep(ELECTION_MS);
+    await site.sleep(ELECTION_WAIT_MS);
     const found = find();
     if (found === undefined) return null;
     machine.kill();
-    apply(context, machine, "loses the writes to", { ...found, offset: 0, length: former.length }, () => {
-      found.file.truncate(0);
-      found.file.append(former);
-    });
+    damageBlock(
+      context,
+      machine,
+      "loses the writes to",
+      { ...found, offset: 0, length: former.length },
+      () => {
+        found.file.truncate(0);
+        found.file.append(former);
+      },
+    );
     machine.start();
     return () => {};
   },
@@ -95,9 +101,9 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
   async lastCopy(context, spared) {
     for (const machine of context.site.machines.filter((each) => each !== spared)) {
       const found = machine.drive.volume.dataFiles().find(({ name }) => VALUES_FILE.test(name));
-      if (found === undefined || context.displaced.has(machine)) continue;
+      if (found === undefined || context.withVolumeFault.has(machine)) continue;
       const block = { ...found, offset: 0, length: Math.min(4096, found.file.size) };
-      apply(context, machine, "zeroes", block, () => fill(block, undefined));
+      damageBlock(context, machine, "zeroes", block, () => fill(block, undefined));
     }
     return () => {};
   },
@@ -126,7 +132,7 @@ export async function giveUpMissingValues(site: Site): Promise<void> {
   const missingAt = ({ drive }: SimMachine): readonly VolumeFile[] =>
     site.ledger.irreplaceableFiles(drive.volume);
   const waiting = site.machines.filter((machine) => missingAt(machine).length > 0);
-  if (waiting.length === 0 || (await site.until(() => haveCaughtUp(site), CATCH_UP_MS))) return;
+  if (waiting.length === 0 || (await site.until(() => haveCaughtUp(site), CATCH_UP_TIMEOUT_MS))) return;
   for (const machine of waiting) {
     await machine.stop();
     for (const { parent, name, path } of missingAt(machine)) {
@@ -146,11 +152,11 @@ async function haveCaughtUp(site: Site): Promise<boolean> {
 /** Zeroes the last sectors of the log, as if the disk had acknowledged their fsync without writing them. */
 async function loseLastSectors(context: FaultContext, machine: SimMachine): Promise<UndoFault | null> {
   const found = machine.drive.volume.logFiles().at(-1);
-  if (found === undefined || context.displaced.has(machine)) return null;
+  if (found === undefined || context.withVolumeFault.has(machine)) return null;
   const sector = Math.floor(lastWrittenByte(found) / SECTOR_BYTES) - context.random.int(0, 7);
   const offset = Math.min(found.file.size, Math.max(1, sector) * SECTOR_BYTES);
   const block = { ...found, offset, length: found.file.size - offset };
-  apply(context, machine, "zeroes", block, () => fill(block, undefined));
+  damageBlock(context, machine, "zeroes", block, () => fill(block, undefined));
   return () => {};
 }
 
@@ -185,13 +191,13 @@ function blockFault(
 ): FaultInjector {
   return runningOrStopped(async (context, machine) => {
     const block = pickBlock(context.random, machine);
-    if (block === null || context.displaced.has(machine)) return null;
-    apply(context, machine, verb, block, () => change(block, context, machine));
+    if (block === null || context.withVolumeFault.has(machine)) return null;
+    damageBlock(context, machine, verb, block, () => change(block, context, machine));
     return () => {};
   });
 }
 
-function apply(
+function damageBlock(
   { site, exposure }: FaultContext,
   machine: SimMachine,
   verb: string,

@@ -33,12 +33,12 @@ export class FaultExposure {
     this.#members = members;
   }
 
-  add(machine: SimMachine, ...harms: readonly FaultEffect[]): void {
-    this.#effects.set(machine, new Set([...(this.#effects.get(machine) ?? []), "disturbed", ...harms]));
+  add(machine: SimMachine, ...effects: readonly FaultEffect[]): void {
+    this.#effects.set(machine, new Set([...(this.#effects.get(machine) ?? []), "disturbed", ...effects]));
   }
 
-  has(machine: SimMachine, harm: FaultEffect): boolean {
-    return this.#effects.get(machine)?.has(harm) === true;
+  has(machine: SimMachine, effect: FaultEffect): boolean {
+    return this.#effects.get(machine)?.has(effect) === true;
   }
 
   get isMajorityDisturbed(): boolean {
@@ -66,7 +66,7 @@ export class FaultExposure {
   }
 
   /** Returns the number of members that suffer from all of the given fault effects. */
-  #count(...harms: readonly FaultEffect[]): number {
-    return [...this.#effects.values()].filter((own) => harms.every((harm) => own.has(harm))).length;
+  #count(...effects: readonly FaultEffect[]): number {
+    return [...this.#effects.values()].filter((own) => effects.every((effect) => own.has(effect))).length;
   }
 }

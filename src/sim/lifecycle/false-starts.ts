@@ -3,14 +3,14 @@ import { defined } from "../../base/assert.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
 import { request } from "../world/clients/etcd-messages.ts";
-import { forceAgain, SYNC_MS } from "./disasters.ts";
+import { forceAgain, FSYNC_WAIT_MS } from "./disasters.ts";
 import type { Site } from "./site.ts";
 import { Volume } from "./volume.ts";
 
 /** How long to watch for a wrong bootstrap: longer than a member listens for its cluster before it bootstraps alone. */
-const BOOTSTRAP_MS = 4000;
+const BOOTSTRAP_WAIT_MS = 4000;
 /** Time for the service manager to start a member twice. */
-const RETRIES_MS = 5000;
+const RESTARTS_WAIT_MS = 5000;
 
 /** Checks that --force-new-cluster is refused beside a leader, and still after the other members go down (rule B6). */
 export async function forceBesideLeader(site: Site): Promise<void> {
@@ -33,9 +33,9 @@ export async function forceBesideLeader(site: Site): Promise<void> {
   await site.requireEventually(`${ahead.host} has a later write`, async () =>
     site.isFromRealCluster(await site.call(ahead, request("KV/Put", [1, "churn"]))),
   );
-  await site.sleep(SYNC_MS);
+  await site.sleep(FSYNC_WAIT_MS);
   for (const other of others) other.kill();
-  await site.sleep(RETRIES_MS);
+  await site.sleep(RESTARTS_WAIT_MS);
   check("One cluster", !machine.isServing, () => `${machine.host} has forced a cluster after a refusal`);
 
   machine.kill();
@@ -67,7 +67,7 @@ export async function startWithoutVolumes(site: Site): Promise<void> {
     machine.drive.mount(new Volume());
     machine.start();
   }
-  await site.sleep(BOOTSTRAP_MS);
+  await site.sleep(BOOTSTRAP_WAIT_MS);
   for (const { host, flags, isServing } of unmounted) {
     const mayServe = flags.initialCluster.length === 1;
     check("One cluster", mayServe || !isServing, () => `${host} serves without the members that have data`);

@@ -13,7 +13,7 @@ export interface FaultContext {
   /** Copies of the volumes, taken before this round of faults began. */
   readonly backups: ReadonlyMap<SimMachine, Volume>;
   /** The machines that run on a wrong volume, or that have a running clone. No further volume fault is injected into them. */
-  readonly displaced: Set<SimMachine>;
+  readonly withVolumeFault: Set<SimMachine>;
 }
 
 /** Reverts a fault as far as that is possible. */

@@ -8,7 +8,7 @@ import type { Site } from "./site.ts";
 import { Volume } from "./volume.ts";
 
 /** The longest time that copying one member takes. Members keep replaced files for longer than this. */
-const COPYING_MS = 6000;
+const MAX_COPY_DURATION_MS = 6000;
 /** Limits the puts during a copy. On a fast network they would otherwise exceed the run's event limit. */
 const MAX_PUTS = 300;
 const CHUNK_BYTES = 1024;
@@ -27,7 +27,7 @@ export async function restoreFileCopies(site: Site, clients: Clients): Promise<v
   const copies = new Map<SimMachine, MemoryDirectory>();
   for (const machine of copied) {
     site.record(`copies the files of ${machine.host}`);
-    const endMs = site.clock.nowMs() + COPYING_MS;
+    const endMs = site.clock.nowMs() + MAX_COPY_DURATION_MS;
     let puts = 0;
     const meanwhile = async (): Promise<void> => {
       for (let left = random.pick([0, 0, 0, 1, 8]); left > 0 && site.clock.nowMs() < endMs; left--)

@@ -28,7 +28,7 @@ export class WriteLedger {
    */
   readonly #damagedWrites = new Map<Volume, ReadonlySet<number>>();
   /** The files of values that faults have removed, with the writes that they had. */
-  readonly #removed = new Map<VolumeFile, readonly number[]>();
+  readonly #removedValueFiles = new Map<VolumeFile, readonly number[]>();
   /** For each `.values` file, the content of its `.keys` file before that was damaged. */
   readonly #intactKeys = new Map<MemoryFile, string>();
   readonly #environment: SimEnvironment;
@@ -54,13 +54,13 @@ export class WriteLedger {
       .map(([, write]) => write);
     this.#damagedWrites.set(volume, new Set([...(this.#damagedWrites.get(volume) ?? []), ...hit]));
     this.#noteDestroyed(hit);
-    if (after === null && name.endsWith(".values")) this.#removed.set(damaged, hit);
+    if (after === null && name.endsWith(".values")) this.#removedValueFiles.set(damaged, hit);
   }
 
   /** Returns the files of values that the volume lacks, and that no other copies can replace. */
   irreplaceableFiles(volume: Volume): readonly VolumeFile[] {
     const directories = new Set(volume.files().map(({ parent }) => parent));
-    return [...this.#removed]
+    return [...this.#removedValueFiles]
       .filter(([, writes]) => writes.some((write) => this.destroyed.has(write)))
       .map(([removed]) => removed)
       .filter(({ parent, name }) => directories.has(parent) && parent.get(name) === null);
@@ -88,7 +88,7 @@ export class WriteLedger {
   markRepaired(): void {
     for (const volume of this.volumes) volume.noteRepair();
     this.#damagedWrites.clear();
-    this.#removed.clear();
+    this.#removedValueFiles.clear();
     this.#intactKeys.clear();
   }
 

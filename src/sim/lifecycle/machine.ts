@@ -18,11 +18,11 @@ import { PORT, simulatedOptions } from "../world/rpc/system.ts";
 import { startMember } from "../../server/lifecycle/member-loop.ts";
 import type { Creation, Intent } from "../../server/lifecycle/model/intent.ts";
 
-/** The service manager's restart delay. `REBUILD_US` applies instead when a member exits to rebuild its files. */
-const RESTART_US = 2_000_000;
-const REBUILD_US = 500_000;
+/** The service manager's restart delay. `REBUILD_RESTART_DELAY_US` applies instead when a member exits to rebuild its files. */
+const RESTART_DELAY_US = 2_000_000;
+const REBUILD_RESTART_DELAY_US = 500_000;
 /** The grace period between SIGTERM and SIGKILL. */
-const STOP_MS = 3000;
+const STOP_GRACE_MS = 3000;
 
 export interface MachineFlags {
   /** The addresses in --initial-cluster. */
@@ -112,7 +112,7 @@ export class SimMachine {
   }
 
   /** Sends SIGTERM, and resolves when the process has ended. */
-  async stop(graceMs: number = STOP_MS): Promise<void> {
+  async stop(graceMs: number = STOP_GRACE_MS): Promise<void> {
     this.#isEnabled = false;
     const member = this.#process;
     if (member === null) return;
@@ -169,9 +169,12 @@ export class SimMachine {
     this.drive.disk.killAll();
     this.#network.processEnded(member.clock);
     member.exited.resolve();
-    timeline.schedule(error instanceof NeedsRebuildError ? REBUILD_US : RESTART_US, () => {
-      if (this.#isEnabled) this.start();
-    });
+    timeline.schedule(
+      error instanceof NeedsRebuildError ? REBUILD_RESTART_DELAY_US : RESTART_DELAY_US,
+      () => {
+        if (this.#isEnabled) this.start();
+      },
+    );
   }
 
   /** Checks the `synced-end` file as a power cut would leave it now. */

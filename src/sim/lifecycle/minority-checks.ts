@@ -9,7 +9,7 @@ import type { Site } from "./site.ts";
 
 /** A reserve file of this size must suffice for a start: it is far larger than all other files of a simulated member. */
 const AMPLE_RESERVE_BYTES = 2 * 1024 * 1024;
-const STARTING_MS = 1000;
+const STARTUP_WAIT_MS = 1000;
 const DETECTION_TIMEOUT_MS = 20_000;
 
 /** Checks that undisturbed members accept writes, and that no second cluster goes unnoticed. Rejects with Violation. */
@@ -44,9 +44,9 @@ export async function checkStableLeader(
 }
 
 /** Checks that a member on a wrong volume serves no second cluster. Without --auto-rejoin it may, but must report that. */
-async function checkOneCluster({ site, displaced }: FaultContext, machine: SimMachine): Promise<void> {
-  if (!displaced.has(machine)) return;
-  await site.sleep(STARTING_MS);
+async function checkOneCluster({ site, withVolumeFault }: FaultContext, machine: SimMachine): Promise<void> {
+  if (!withVolumeFault.has(machine)) return;
+  await site.sleep(STARTUP_WAIT_MS);
   if (!machine.flags.autoRejoin) return checkSecondClusterReported(site, machine);
   const hasNoOther = async (): Promise<boolean> =>
     ["", site.clusterId].includes((await site.statusOf(machine))?.clusterId ?? "");

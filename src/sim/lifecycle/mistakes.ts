@@ -7,9 +7,9 @@ import { Volume } from "./volume.ts";
 
 /** How long a member is down while an older copy is put back. The others elect a leader and replicate meanwhile. */
 const COPYING_MS = 2000;
-const STARTING_MS = 1000;
+const STARTUP_WAIT_MS = 1000;
 /** Roughly the most file operations matching `INTERRUPTIBLE_OPERATION` in one rebuild or rejoin. */
-const MAX_STEPS = 20;
+const MAX_FILE_OPERATIONS = 20;
 const INTERRUPTIBLE_OPERATION = /^(?:rename|removeFile|syncDirectory|append\.truncate)$/;
 
 export const OUTAGE_ACTIONS: Readonly<Record<Outage, FaultInjector>> = {
@@ -74,10 +74,10 @@ export const MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInjector>> =
    * after the cluster has recovered.
    */
   clonedVolume: exclusiveVolumeFault(async (context, machine) => {
-    const { site, random, exposure, displaced } = context;
+    const { site, random, exposure, withVolumeFault } = context;
     const { spare } = site;
-    if (site.machines.length === 1 || displaced.has(spare) || exposure.isMajorityDisturbed) return null;
-    displaced.add(spare);
+    if (site.machines.length === 1 || withVolumeFault.has(spare) || exposure.isMajorityDisturbed) return null;
+    withVolumeFault.add(spare);
     if (random.chance(0.5)) await halt(context, machine);
     // Whenever the original does not answer, the clone passes for a member that has moved. Each then lacks the other's writes.
     exposure.add(machine, "impaired", "rolledBack");
@@ -93,10 +93,11 @@ export const MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInjector>> =
    * swap addresses.
    */
   swappedVolumes: exclusiveVolumeFault(async (context, machine) => {
-    const { site, random, exposure, displaced } = context;
+    const { site, random, exposure, withVolumeFault } = context;
     const other = random.pick(site.machines);
-    if (displaced.has(other) || other.flags.forceNewCluster !== machine.flags.forceNewCluster) return null;
-    displaced.add(other);
+    if (withVolumeFault.has(other) || other.flags.forceNewCluster !== machine.flags.forceNewCluster)
+      return null;
+    withVolumeFault.add(other);
     exposure.add(other);
     const swap = async (): Promise<void> => {
       await halt(context, other);
@@ -105,12 +106,12 @@ export const MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInjector>> =
     };
     await swap();
     if (random.chance(0.5) && site.cutOff.size === 0) {
-      await site.sleep(STARTING_MS);
+      await site.sleep(STARTUP_WAIT_MS);
       const worksOrExits = async (): Promise<boolean> =>
         !machine.isServing || (await site.statusOf(machine))?.leaderId !== undefined;
       await site.requireEventually(`${machine.host} follows a leader or exits`, worksOrExits);
     }
-    return () => swap().then(() => void displaced.delete(other));
+    return () => swap().then(() => void withVolumeFault.delete(other));
   }),
 };
 
@@ -127,7 +128,7 @@ export function interruptStart({ site, random }: FaultContext, machine: SimMachi
     }
     machine.start();
   };
-  let stepsLeft = random.skewed(1, MAX_STEPS);
+  let stepsLeft = random.skewed(1, MAX_FILE_OPERATIONS);
   machine.drive.onOperation = (name) => {
     if (machine.isServing || !machine.hasStartedWithFiles || !INTERRUPTIBLE_OPERATION.test(name)) return;
     stepsLeft -= 1;
@@ -138,16 +139,16 @@ export function interruptStart({ site, random }: FaultContext, machine: SimMachi
 
 function exclusiveVolumeFault(fault: FaultInjector): FaultInjector {
   return async (context, machine) => {
-    const { displaced } = context;
-    if (displaced.has(machine)) return null;
-    displaced.add(machine);
+    const { withVolumeFault } = context;
+    if (withVolumeFault.has(machine)) return null;
+    withVolumeFault.add(machine);
     const undo = await fault(context, machine);
-    if (undo === null) displaced.delete(machine);
+    if (undo === null) withVolumeFault.delete(machine);
     return (
       undo &&
       (async () => {
         await undo();
-        displaced.delete(machine);
+        withVolumeFault.delete(machine);
       })
     );
   };

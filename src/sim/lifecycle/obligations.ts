@@ -25,7 +25,7 @@ export class DurabilityObligations {
   /** Whether a fault has damaged the log since the cluster last recovered. */
   isLogDamaged = false;
   /** Whether a fault has damaged the `synced-end` file, which records the last synced entry, since the cluster last recovered. */
-  isMarkDamaged = false;
+  isSyncedEndDamaged = false;
   /** Whether the power was cut since the last start, so that the `synced-end` file may lag. */
   hasLostPower = false;
   #identity: ServerIdentity | null = null;
@@ -62,7 +62,7 @@ export class DurabilityObligations {
       (this.#identity.incarnation ?? 0) === incarnation
     ) {
       this.#checkHardState(host, recovered);
-      if (!this.isLogDamaged || !this.isMarkDamaged) this.#checkLog(host, recovered);
+      if (!this.isLogDamaged || !this.isSyncedEndDamaged) this.#checkLog(host, recovered);
     }
     this.hasLostPower = false;
     this.#identity = identity;
@@ -77,7 +77,7 @@ export class DurabilityObligations {
   /** Checks that a `synced-end` file which claims to be exact covers the last durable entry. Rejects with Violation. */
   async checkSyncedEnd(host: string, fs: FileSystem, stateDirectory: string): Promise<void> {
     const [identity, end] = [this.#identity, this.#log.at(-1)];
-    if (identity === null || end === undefined || this.isMarkDamaged) return;
+    if (identity === null || end === undefined || this.isSyncedEndDamaged) return;
     const { directory } = serverFiles(stateDirectory, identity.serverId);
     const mark = await readSyncedEnd(fs, directory, { identity }).catch(nullIfExpected);
     if (mark?.isExact !== true) return;

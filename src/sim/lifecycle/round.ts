@@ -57,7 +57,7 @@ export class Round {
       random: site.environment.random,
       exposure: this.exposure,
       backups: new Map(site.machines.map((machine) => [machine, machine.drive.volume.copy()])),
-      displaced: new Set(),
+      withVolumeFault: new Set(),
     };
   }
 
@@ -77,10 +77,10 @@ export class Round {
     // Seldom restart all members after a volume was rolled back. That combination may legitimately lose writes, which
     // disables most checks.
     if (random.chance(this.exposure.has(this.#victim, "rolledBack") ? 0.1 : 0.65)) {
-      const order = await this.#stopInTurn();
+      const order = await this.#stopOneByOne();
       for (let left = random.int(0, 3); left > 0; left--) await this.#injectAny();
       while (this.#undos.length > 0 && random.chance(0.85)) await this.#undoOne();
-      await this.#startInTurn(random.chance(0.7) ? order : random.shuffle(order));
+      await this.#startOneByOne(random.chance(0.7) ? order : random.shuffle(order));
     }
     while (this.#undos.length > 0) await this.#undoOne();
     const isHealthy = await this.#recover();
@@ -135,7 +135,7 @@ export class Round {
    * the stop order. The victim stops in the middle, so the members stopped earlier lag behind it and form a majority
    * with it.
    */
-  async #stopInTurn(): Promise<readonly SimMachine[]> {
+  async #stopOneByOne(): Promise<readonly SimMachine[]> {
     const others = this.#context.random.shuffle(this.#site.machines.filter((each) => each !== this.#victim));
     const order = others.toSpliced(others.length >> 1, 0, this.#victim);
     this.#clients.areWriting = true;
@@ -151,7 +151,7 @@ export class Round {
   }
 
   /** Starts the members one by one, so that the first majority must recover without the rest. */
-  async #startInTurn(order: readonly SimMachine[]): Promise<void> {
+  async #startOneByOne(order: readonly SimMachine[]): Promise<void> {
     for (const machine of order) {
       machine.isMasked = false;
       machine.start();

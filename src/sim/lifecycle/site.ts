@@ -21,10 +21,10 @@ import { OPERATOR } from "../world/rpc/address-plan.ts";
 import { SECRET } from "../world/rpc/system.ts";
 import { pathOf } from "../world/clients/etcd-call.ts";
 
-const CALL_MS = 2000;
+const CALL_TIMEOUT_MS = 2000;
 const POLL_MS = 250;
 /** The default timeout for recovery: enough for each member to rebuild or rejoin in turn, and for a scrub pass. */
-const RECOVERY_MS = 90_000;
+const RECOVERY_TIMEOUT_MS = 90_000;
 
 export class Site {
   readonly environment: SimEnvironment;
@@ -100,7 +100,7 @@ export class Site {
     const [first = this.machines[0]] = initialMembers;
     for (const machine of this.machines.filter((each) => !initialMembers.includes(each))) {
       this.record(`adds ${machine.host}`);
-      await this.#change(first, request("Cluster/MemberAdd", [1, `http://${machine.address}`]));
+      await this.#callUntilApplied(first, request("Cluster/MemberAdd", [1, `http://${machine.address}`]));
       members.push(machine);
       machine.flags.initialCluster = members.map(({ address }) => address);
       machine.flags.state = "existing";
@@ -112,14 +112,14 @@ export class Site {
   async enableAuthentication(): Promise<void> {
     const [first] = this.machines;
     this.record("enables authentication");
-    await this.#change(first, request("Auth/UserAdd", [1, "root"], nestedField(3, [1, 1])));
-    await this.#change(first, request("Auth/UserGrantRole", [1, "root"], [2, "root"]));
-    await this.#change(first, request("Auth/AuthEnable"));
+    await this.#callUntilApplied(first, request("Auth/UserAdd", [1, "root"], nestedField(3, [1, 1])));
+    await this.#callUntilApplied(first, request("Auth/UserGrantRole", [1, "root"], [2, "root"]));
+    await this.#callUntilApplied(first, request("Auth/AuthEnable"));
     await this.sleep(1000);
     this.hasUsers = true;
   }
 
-  #change(machine: SimMachine, change: SimEtcdRequest): Promise<void> {
+  #callUntilApplied(machine: SimMachine, change: SimEtcdRequest): Promise<void> {
     return this.requireEventually(`${change.method} succeeds`, async () => {
       const answer = await this.call(machine, change);
       return typeof answer !== "string" || answer.includes("already exist");
@@ -138,7 +138,7 @@ export class Site {
         grpc,
         pathOf(method),
         frameMessage(body),
-        { timeoutMs: CALL_MS },
+        { timeoutMs: CALL_TIMEOUT_MS },
         (answer, { error }) => {
           grpc.close();
           resolve(answer === null ? (error?.message ?? "") : new ProtoFields(answer));
@@ -153,7 +153,7 @@ export class Site {
   }
 
   async statusOf({ address }: SimMachine): Promise<ServerStatus | null> {
-    const status = await askStatus(this.authenticator.dialer, address, CALL_MS);
+    const status = await askStatus(this.authenticator.dialer, address, CALL_TIMEOUT_MS);
     return status instanceof RaftKvError ? null : status;
   }
 
@@ -164,7 +164,10 @@ export class Site {
   }
 
   /** Resolves to whether the condition has held in time. */
-  async until(holds: () => Promise<boolean> | boolean, timeoutMs: number = RECOVERY_MS): Promise<boolean> {
+  async until(
+    holds: () => Promise<boolean> | boolean,
+    timeoutMs: number = RECOVERY_TIMEOUT_MS,
+  ): Promise<boolean> {
     for (const endMs = this.clock.nowMs() + timeoutMs; !(await holds()); await this.sleep(POLL_MS))
       if (this.clock.nowMs() > endMs) return false;
     return true;

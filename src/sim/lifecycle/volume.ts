@@ -54,14 +54,14 @@ export class Volume {
   /** Must be called after a fault has changed the file. */
   noteDamage({ path }: VolumeFile): void {
     this.obligations.isLogDamaged ||= LOG_PATH.test(path);
-    this.obligations.isMarkDamaged ||= SYNCED_END_PATH.test(path);
+    this.obligations.isSyncedEndDamaged ||= SYNCED_END_PATH.test(path);
     this.#tolerateUndetectableLoss();
   }
 
   /** Notes that the member has started since the last damage. */
   noteRepair(): void {
     this.obligations.isLogDamaged = false;
-    this.obligations.isMarkDamaged = false;
+    this.obligations.isSyncedEndDamaged = false;
   }
 
   /** Tolerates lost entries after a power cut if the log still reaches `synced-end`. Such damage looks like a torn write. */

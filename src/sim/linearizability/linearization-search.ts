@@ -166,7 +166,7 @@ class LinearizationSearch {
    */
   #releaseValue(): void {
     this.#currentValue = null;
-    this.#pending.sweep(({ needs, sets, required }) => required && needs === null && sets?.needs === 0);
+    this.#pending.sweep(({ needs, sets, required }) => required && needs === null && sets?.readerCount === 0);
   }
 
   #returnTo(placedCount: number, held: RegisterValue | null): void {
@@ -187,7 +187,7 @@ class LinearizationSearch {
 
   /** Returns the compare-and-swaps that expect `held` and can be linearized next, one for each new value. */
   #nextSwaps(held: RegisterValue): readonly RegisterAccess[] {
-    if (held.needs === 0) return [];
+    if (held.readerCount === 0) return [];
     const swaps = new Map<RegisterValue, RegisterAccess>();
     this.#pending.sweep((access) => {
       if (access.needs === held) keepFirstToEnd(swaps, access);
@@ -207,7 +207,7 @@ class LinearizationSearch {
       const { needs, sets, end } = access;
       const value = needs ?? sets;
       if (value !== null) urgency.set(value, Math.min(end, urgency.get(value) ?? Infinity));
-      if (needs === null && sets !== null && sets.needs > 0) keepFirstToEnd(writes, access);
+      if (needs === null && sets !== null && sets.readerCount > 0) keepFirstToEnd(writes, access);
       return false;
     });
     const urgencyOf = (value: RegisterValue): number => urgency.get(value) ?? Infinity;
@@ -223,8 +223,8 @@ class LinearizationSearch {
   #placeWithDependents(write: RegisterAccess): boolean {
     const start = this.#pending.placedCount;
     this.#applyMove(write);
-    while (this.#currentValue !== null && this.#currentValue.needs > 0) {
-      const [swap] = this.#currentValue.needs === 1 ? this.#nextSwaps(this.#currentValue) : [];
+    while (this.#currentValue !== null && this.#currentValue.readerCount > 0) {
+      const [swap] = this.#currentValue.readerCount === 1 ? this.#nextSwaps(this.#currentValue) : [];
       if (swap === undefined || !swap.required) {
         this.#returnTo(start, null);
         return false;

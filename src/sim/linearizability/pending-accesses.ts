@@ -13,18 +13,18 @@ import type { RegisterAccess, RegisterValue } from "./register-access.ts";
 
 /** Limits the time and memory of a search. */
 export class StepBudget {
-  #left: number;
+  #stepsLeft: number;
 
   constructor(maxSteps: number) {
-    this.#left = maxSteps;
+    this.#stepsLeft = maxSteps;
   }
 
   get exhausted(): boolean {
-    return this.#left < 0;
+    return this.#stepsLeft < 0;
   }
 
   spend(steps: number): void {
-    this.#left -= steps;
+    this.#stepsLeft -= steps;
   }
 }
 
@@ -127,8 +127,8 @@ export class PendingAccesses {
 
   /** Returns whether an access that sets `value` starts before the first required access that needs it ends. */
   isSetInTime(value: RegisterValue): boolean {
-    if (value.requiredNeeds === 0) return true;
-    if (value.setters === 0) return false;
+    if (value.requiredReaderCount === 0) return true;
+    if (value.writerCount === 0) return false;
     let steps = 1;
     let link = this.#sentinel.next;
     while (link.starting?.access.sets !== value && link.ending?.access.needs !== value) {
@@ -159,16 +159,16 @@ export class PendingAccesses {
     if (pending.access.required) pending.end.remove();
     pending.start.remove();
     this.#placed.push(pending);
-    this.#record(pending, -1);
+    this.#updateCounts(pending, -1);
   }
 
   #putBack(pending: PendingAccess): void {
     pending.start.putBack();
     if (pending.access.required) pending.end.putBack();
-    this.#record(pending, 1);
+    this.#updateCounts(pending, 1);
   }
 
-  #record({ access, bit }: PendingAccess, change: 1 | -1): void {
+  #updateCounts({ access, bit }: PendingAccess, change: 1 | -1): void {
     count(access, change);
     if (access.required) this.#requiredCount += change;
     const bits = access.required ? this.placedRequired : this.placedOptional;
@@ -178,10 +178,10 @@ export class PendingAccesses {
 
 function count({ needs, sets, required }: RegisterAccess, change: 1 | -1): void {
   if (needs !== null) {
-    needs.needs += change;
-    if (required) needs.requiredNeeds += change;
+    needs.readerCount += change;
+    if (required) needs.requiredReaderCount += change;
   }
-  if (sets !== null) sets.setters += change;
+  if (sets !== null) sets.writerCount += change;
 }
 
 function byTime(pending: readonly PendingAccess[]): readonly Link[] {

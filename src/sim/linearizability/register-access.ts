@@ -19,11 +19,11 @@ export interface RegisterValue {
   readonly id: number;
   readonly value: Value;
   /** The number of accesses that read this value and are not linearized yet. */
-  needs: number;
+  readerCount: number;
   /** The number of accesses that read this value, certainly took effect, and are not linearized yet. */
-  requiredNeeds: number;
+  requiredReaderCount: number;
   /** The number of accesses that write this value and are not linearized yet. */
-  setters: number;
+  writerCount: number;
 }
 
 export interface RegisterAccess {
@@ -71,7 +71,7 @@ class ValueTable {
   /** Returns a value that no other access uses. */
   fresh(value: Value): RegisterValue {
     this.#count += 1;
-    return { id: this.#count, value, needs: 0, requiredNeeds: 0, setters: 0 };
+    return { id: this.#count, value, readerCount: 0, requiredReaderCount: 0, writerCount: 0 };
   }
 }
 

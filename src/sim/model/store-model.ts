@@ -88,7 +88,7 @@ export class StoreModel implements ModelState {
   }
 
   /** Returns the model's state after the entry `index`, and after each later entry. */
-  pointsFrom(index: LogIndex): readonly [ModelSnapshot, ...ModelEntry[]] {
+  statesFrom(index: LogIndex): readonly [ModelSnapshot, ...ModelEntry[]] {
     const at = this.entries.findLastIndex((entry) => entry.index <= index);
     return [this.entries[at] ?? ORIGIN, ...this.entries.slice(at + 1)];
   }

@@ -4,7 +4,7 @@ import type { SimMachine } from "../lifecycle/machine.ts";
 import type { Site } from "../lifecycle/site.ts";
 import type { NameFault } from "../world/rpc/address-plan.ts";
 
-const STALE_MS = 5000;
+const STALE_DNS_DURATION_MS = 5000;
 
 export interface NetworkFaultContext {
   readonly site: Site;
@@ -110,7 +110,7 @@ async function move(context: NetworkFaultContext, ips: ReadonlyMap<SimMachine, s
 }
 
 async function restoreDns({ site }: NetworkFaultContext): Promise<void> {
-  await site.sleep(STALE_MS);
+  await site.sleep(STALE_DNS_DURATION_MS);
   site.network.addresses.records.clear();
   site.network.addresses.faults.clear();
 }

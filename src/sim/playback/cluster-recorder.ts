@@ -10,7 +10,7 @@ import type { RecordedMessage } from "./recording.ts";
 export const LATENCY_MS = 20;
 
 /** Virtual milliseconds per second of playback, chosen so that a message takes half a second on screen. */
-const PACE = 2 * LATENCY_MS;
+const VIRTUAL_MS_PER_SECOND = 2 * LATENCY_MS;
 
 /** Records the cluster of a scenario, or the live one. */
 export class ClusterRecorder extends PlaybackRecorder {
@@ -18,7 +18,7 @@ export class ClusterRecorder extends PlaybackRecorder {
   readonly #recorded = new WeakMap<Message, RecordedMessage>();
 
   constructor(cluster: ScenarioCluster) {
-    super(PACE, (payload) => commandText(payload) ?? "");
+    super(VIRTUAL_MS_PER_SECOND, (payload) => commandText(payload) ?? "");
     this.cluster = cluster;
     this.addChanges();
   }
@@ -41,11 +41,11 @@ export class ClusterRecorder extends PlaybackRecorder {
       );
     }
     this.addCuts((from, to) => cluster.connects(from, to));
-    for (const message of cluster.messages) this.recorded(message);
+    for (const message of cluster.messages) this.ensureRecorded(message);
   }
 
   /** Returns the record of a message. A new message is recorded as sent now, to arrive after the usual latency. */
-  recorded(message: Message): RecordedMessage {
+  ensureRecorded(message: Message): RecordedMessage {
     const known = this.#recorded.get(message);
     if (known !== undefined) return known;
     const { from, to, call, reply } = message;
@@ -66,6 +66,6 @@ export class ClusterRecorder extends PlaybackRecorder {
   }
 
   endMessage(message: Message, isLost: boolean): void {
-    Object.assign(this.recorded(message), { endsAt: this.recording.end, isLost });
+    Object.assign(this.ensureRecorded(message), { endsAt: this.recording.end, isLost });
   }
 }

@@ -9,7 +9,7 @@ import { commandText } from "../scenario/text-command.ts";
 import { ClusterRecorder, LATENCY_MS } from "./cluster-recorder.ts";
 import type { Recording, RecordedServerState } from "./recording.ts";
 
-const SIZE = 5;
+const SERVER_COUNT = 5;
 /** This tick length gives the election timeouts of the Raft paper, 150 to 300 ms. */
 const TICK_MS = 15;
 const HEARTBEAT_TICKS = 5;
@@ -25,9 +25,9 @@ export class LiveCluster {
 
   constructor(seed: number) {
     this.#random = new Random(seed);
-    const timeouts = Array.from({ length: SIZE }, () => this.#randomTimeout());
+    const timeouts = Array.from({ length: SERVER_COUNT }, () => this.#randomTimeout());
     const options = { heartbeatTicks: HEARTBEAT_TICKS };
-    this.#cluster = new ScenarioCluster({ size: SIZE, timeouts, options, servers: [] });
+    this.#cluster = new ScenarioCluster({ size: SERVER_COUNT, timeouts, options, servers: [] });
     this.#recorder = new ClusterRecorder(this.#cluster);
     this.recording = this.#recorder.recording;
     this.#recorder.addEvent("Five servers start as followers, each with a random election timeout.");
@@ -134,7 +134,8 @@ export class LiveCluster {
     let hasEnded = false;
     for (const message of this.#cluster.messages.slice()) {
       const isLost = !this.#cluster.connects(message.from, message.to);
-      if (now < this.#recorder.recorded(message).sentAt + (isLost ? LATENCY_MS / 2 : LATENCY_MS)) continue;
+      if (now < this.#recorder.ensureRecorded(message).sentAt + (isLost ? LATENCY_MS / 2 : LATENCY_MS))
+        continue;
       this.#recorder.endMessage(message, isLost);
       this.#cluster.deliver(message);
       hasEnded = true;

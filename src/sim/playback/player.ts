@@ -8,7 +8,7 @@ const MAX_STEP_SECONDS = 3;
 export class Player {
   readonly recording: Recording;
   readonly #live: LiveCluster | null;
-  #at = 0;
+  #playheadMs = 0;
   /** The recording time at which playback stops, and its speed in virtual milliseconds per second; null while paused. */
   #motion: { readonly until: number; readonly pace: number } | null = null;
   speed = 1;
@@ -19,7 +19,7 @@ export class Player {
   }
 
   get at(): number {
-    return this.#at;
+    return this.#playheadMs;
   }
 
   get isPlaying(): boolean {
@@ -32,33 +32,33 @@ export class Player {
   }
 
   get hasEnded(): boolean {
-    return this.#live === null && this.#at === this.recording.end;
+    return this.#live === null && this.#playheadMs === this.recording.end;
   }
 
   play(): void {
-    if (this.hasEnded) this.#at = this.recording.start;
+    if (this.hasEnded) this.#playheadMs = this.recording.start;
     this.#motion = { until: Infinity, pace: this.recording.pace };
   }
 
   /** Pauses at this time. */
   seek(at: number): void {
-    this.#at = Math.max(this.recording.start, Math.min(at, this.recording.end));
+    this.#playheadMs = Math.max(this.recording.start, Math.min(at, this.recording.end));
     this.#motion = null;
   }
 
   /** Jumps to the end of the recording, without pausing playback. */
   jumpToEnd(): void {
     this.finishStep();
-    this.#at = this.recording.end;
+    this.#playheadMs = this.recording.end;
   }
 
   /** Plays until the next recorded event or message arrival, and pauses there. */
   step(): void {
     this.finishStep();
     const { recording } = this;
-    if ((recording.stops.at(-1) ?? 0) <= this.#at) this.#live?.runStep();
-    const until = recording.stops.find((at) => at > this.#at) ?? recording.end;
-    this.#motion = { until, pace: Math.max(recording.pace, (until - this.#at) / MAX_STEP_SECONDS) };
+    if ((recording.stops.at(-1) ?? 0) <= this.#playheadMs) this.#live?.runStep();
+    const until = recording.stops.find((at) => at > this.#playheadMs) ?? recording.end;
+    this.#motion = { until, pace: Math.max(recording.pace, (until - this.#playheadMs) / MAX_STEP_SECONDS) };
   }
 
   finishStep(): void {
@@ -66,16 +66,16 @@ export class Player {
   }
 
   stepBack(): void {
-    this.seek(this.recording.stops.findLast((at) => at < this.#at) ?? 0);
+    this.seek(this.recording.stops.findLast((at) => at < this.#playheadMs) ?? 0);
   }
 
   /** Advances playback by `seconds` of real time. */
   advance(seconds: number): void {
     if (this.#motion === null) return;
     const { until, pace } = this.#motion;
-    const at = Math.min(until, this.#at + seconds * pace * this.speed);
+    const at = Math.min(until, this.#playheadMs + seconds * pace * this.speed);
     this.#live?.runUntil(at);
-    this.#at = Math.min(at, this.recording.end);
+    this.#playheadMs = Math.min(at, this.recording.end);
     if (at === until || this.hasEnded) this.#motion = null;
   }
 }

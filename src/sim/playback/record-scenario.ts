@@ -60,7 +60,7 @@ class ScenarioRecorder extends ClusterRecorder implements ScenarioObserver {
   }
 
   beforeMessageEnds(message: Message, isLost: boolean): void {
-    this.#advanceTime(Math.max(0, this.recorded(message).sentAt + LATENCY_MS - this.recording.end));
+    this.#advanceTime(Math.max(0, this.ensureRecorded(message).sentAt + LATENCY_MS - this.recording.end));
     this.endMessage(message, isLost);
   }
 
@@ -70,7 +70,7 @@ class ScenarioRecorder extends ClusterRecorder implements ScenarioObserver {
     this.addStop();
     // Keep undelivered messages in flight on screen, because the scenario may never deliver them.
     for (const message of this.cluster.messages)
-      this.recorded(message).endsAt = this.recording.end + LATENCY_MS;
+      this.ensureRecorded(message).endsAt = this.recording.end + LATENCY_MS;
     return this.recording.end;
   }
 

@@ -10,7 +10,7 @@ import { ServiceClients } from "./service-clients.ts";
 import { StatefulSet } from "./stateful-set.ts";
 
 const MAX_DISTURBANCE_MS = 6000;
-const RESIZE_MS = 60_000;
+const RESIZE_TIMEOUT_MS = 60_000;
 /** Roughly the number of file operations in a bootstrap or a forced recovery. */
 const MAX_OPERATIONS = 90;
 
@@ -81,7 +81,7 @@ export class Installation {
     const { site, set, clients } = this;
     const before = this.#settledLeaderStatus;
     const voters = set.pods.length < 3 ? set.pods.slice(0, 1) : set.pods;
-    check("Wanted size is reached", await site.until(() => this.#hasSize(voters), RESIZE_MS), () => {
+    check("Wanted size is reached", await site.until(() => this.#hasSize(voters), RESIZE_TIMEOUT_MS), () => {
       return [`the cluster does not get ${set.pods.length} members`, ...set.log.slice(-5)].join("\n");
     });
     for (const pod of site.machines) pod.drive.onOperation = () => {};

@@ -6,7 +6,7 @@ import { defined } from "../../base/assert.ts";
 import { nullIfExpected } from "../../base/errors.ts";
 import { keepSendingRestore } from "../../server/lifecycle/steps/restore-transfer.ts";
 import { check } from "../checks/violation.ts";
-import { SYNC_MS, takeBackup } from "../lifecycle/disasters.ts";
+import { FSYNC_WAIT_MS, takeBackup } from "../lifecycle/disasters.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import { Volume } from "../lifecycle/volume.ts";
 import type { Installation } from "./installation.ts";
@@ -15,7 +15,7 @@ const RECOVERY_ORDER_PATTERN = /recover=([^\s"']+)/;
 const REPLICAS_PATTERN = /--replicas=(\d+)/;
 /** The time until all in-flight calls have ended: longer than a client's timeout. */
 export const CALL_DRAIN_MS = 2500;
-const REPEAT_MS = 20_000;
+const RECOVERY_WAIT_MS = 20_000;
 const SILENT_LOG = { debug: () => {}, info: () => {}, warn: () => {}, error: () => {} };
 
 /** Waits for a pod to log a line that matches `pattern`, and resolves to the first capture group of the latest match. */
@@ -51,7 +51,7 @@ export async function restoreSingleMemberCopy(installation: Installation): Promi
   const others = set.pods.slice(1);
   for (const { host } of others) site.cutOff.add(host);
   set.replaceVolume(first, copy);
-  await Promise.all([installation.injectTransientFault(), site.sleep(REPEAT_MS)]);
+  await Promise.all([installation.injectTransientFault(), site.sleep(RECOVERY_WAIT_MS)]);
   for (const { host } of others) site.cutOff.delete(host);
 }
 
@@ -64,7 +64,7 @@ export async function loseMajority(installation: Installation): Promise<void> {
   const kept = [...site.ledger.acknowledged];
   for (const pod of survivors)
     await site.requireEventually(`${pod.host} has all writes`, () => clients.readAll(pod));
-  await site.sleep(SYNC_MS);
+  await site.sleep(FSYNC_WAIT_MS);
   if (installation.drawFault("orderOutdated", 0.3)) await issueStaleOrder(installation, lost);
   // Sometimes one lost pod never starts, as if its node were gone. The recovery order must then name that pod.
   const stuck = random.chance(0.3) ? lost.slice(0, 1) : [];
@@ -147,6 +147,6 @@ async function recover(
     if (installation.drawFault("founderCrashed", 0.4))
       for (const pod of bootstrapPods) installation.crashSoon(pod);
     await installation.injectTransientFault();
-    return site.until(() => platform.record?.clusterId !== former, REPEAT_MS);
+    return site.until(() => platform.record?.clusterId !== former, RECOVERY_WAIT_MS);
   });
 }

@@ -17,7 +17,7 @@ import { loseMajorityWithoutPlatform } from "./without-platform.ts";
 
 type ResizingEvent = (typeof RESIZING_EVENTS)[number];
 
-const SILENCE_MS = 12_000;
+const PARTITION_DURATION_MS = 12_000;
 const ADVISED_FORCE = /(?:recover=|--replace-cluster )\S+:force:/;
 
 const EVENTS: Readonly<Record<ResizingEvent, (installation: Installation) => Promise<void>>> = {
@@ -48,7 +48,7 @@ const EVENTS: Readonly<Record<ResizingEvent, (installation: Installation) => Pro
   async podSilent({ site, set }) {
     const { host } = set.anyPod();
     site.cutOff.add(host);
-    await site.sleep(SILENCE_MS);
+    await site.sleep(PARTITION_DURATION_MS);
     site.cutOff.delete(host);
     // The isolated pod must not advise a forced recovery, which would discard the majority's writes.
     const isHasty = (line: string): boolean => line.startsWith(`${host}:`) && ADVISED_FORCE.test(line);

@@ -16,7 +16,7 @@ export class SimPlatform {
   /** Called when a compare-and-swap of the cluster record arrives. */
   onSwap: () => void = () => {};
   readonly #environment: SimEnvironment;
-  #versions = 0;
+  #lastRecordVersion = 0;
 
   constructor(environment: SimEnvironment) {
     this.#environment = environment;
@@ -37,8 +37,8 @@ export class SimPlatform {
   #swap(former: PlatformClusterRecord | null, next: Omit<PlatformClusterRecord, "version">): boolean {
     this.onSwap();
     if (former?.version !== this.record?.version) return false;
-    this.#versions += 1;
-    this.record = { ...next, version: String(this.#versions) };
+    this.#lastRecordVersion += 1;
+    this.record = { ...next, version: String(this.#lastRecordVersion) };
     this.#environment.record({ subject: "platform", what: `records ${JSON.stringify(this.record)}` });
     return true;
   }

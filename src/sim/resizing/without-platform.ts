@@ -1,12 +1,12 @@
 /** Majority loss with --auto-join outside Kubernetes. The operator adds the logged --replace-cluster flag member by member. */
-import { SYNC_MS } from "../lifecycle/disasters.ts";
+import { FSYNC_WAIT_MS } from "../lifecycle/disasters.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import { Volume } from "../lifecycle/volume.ts";
 import type { Installation } from "./installation.ts";
 import { CALL_DRAIN_MS, awaitLoggedAdvice } from "./losses.ts";
 
 const REPLACE_FLAG_PATTERN = /--replace-cluster ([^\s"'\\]+)/;
-const REPEAT_MS = 40_000;
+const RECOVERY_WAIT_MS = 40_000;
 const CUT_OFF_MS = 12_000;
 
 /** Wipes or stops a majority, and recovers. Stopped members return with --replace-cluster while the survivors are cut off. */
@@ -21,7 +21,7 @@ export async function loseMajorityWithoutPlatform(installation: Installation): P
   const kept = [...site.ledger.acknowledged];
   for (const pod of survivors)
     await site.requireEventually(`${pod.host} has all writes`, () => clients.readAll(pod));
-  await site.sleep(SYNC_MS);
+  await site.sleep(FSYNC_WAIT_MS);
   for (const pod of lost) {
     pod.isMasked = down.includes(pod);
     if (pod.isMasked) pod.kill();
@@ -58,10 +58,10 @@ async function followAdvice(installation: Installation, survivors: readonly SimM
     order = await awaitLoggedAdvice(installation, REPLACE_FLAG_PATTERN);
     if (installation.drawFault("orderForSome", 0.5)) {
       await give(random.some(set.pods, 0.5));
-      if (await site.until(serves, random.int(0, REPEAT_MS))) return true;
+      if (await site.until(serves, random.int(0, RECOVERY_WAIT_MS))) return true;
     }
     await give(set.pods);
-    return site.until(serves, REPEAT_MS);
+    return site.until(serves, RECOVERY_WAIT_MS);
   });
   return order;
 }

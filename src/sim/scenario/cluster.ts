@@ -125,7 +125,7 @@ export class ManualCluster {
         }),
       );
     }
-    for (const message of messages) if (!arriving.includes(message)) this.giveUp(message.call);
+    for (const message of messages) if (!arriving.includes(message)) this.reportCallLost(message.call);
   }
 
   #canPass({ from, to }: Message): boolean {
@@ -148,7 +148,7 @@ export class ManualCluster {
 
   lose(message: Message): void {
     this.messages = this.messages.filter((other) => other !== message);
-    this.giveUp(message.call);
+    this.reportCallLost(message.call);
   }
 
   /** Lets a request arrive once more. Its second reply is ignored. */
@@ -157,7 +157,7 @@ export class ManualCluster {
     this.messages.push({ ...message, call: { ...message.call, settled: true } });
   }
 
-  protected giveUp(call: Call): void {
+  protected reportCallLost(call: Call): void {
     if (call.settled) return;
     call.settled = true;
     this.act(call.from, (server) => server.lose(call.to, call.request));
@@ -263,7 +263,7 @@ export class ManualCluster {
     }
     const unanswered = [...this.#unansweredCallsAt(id).values()];
     this.#unansweredCallsAt(id).clear();
-    for (const call of unanswered) this.giveUp(call);
+    for (const call of unanswered) this.reportCallLost(call);
   }
 
   /** Restarts a crashed server. Some of its pending writes may have become durable. */

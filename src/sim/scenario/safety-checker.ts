@@ -79,7 +79,7 @@ export class SafetyChecker {
       entryAt: server.entryAt.bind(server),
       termAt: server.termAt.bind(server),
     };
-    for (const entry of server.log) this.#logMatching.appending(entry, node);
+    for (const entry of server.log) this.#logMatching.checkAppend(entry, node);
   }
 
   /** State Machine Safety: no two servers apply different entries at the same index. */

@@ -47,7 +47,7 @@ class ElectionClocks {
    * servers draw in id order.
    */
   acting: MemberId | null = null;
-  #created = 0;
+  #createdServerCount = 0;
 
   constructor(timeouts: readonly number[]) {
     for (const timeout of timeouts) checkTimeout(timeout);
@@ -56,8 +56,8 @@ class ElectionClocks {
   }
 
   draw(): number {
-    const id = this.acting ?? this.#created;
-    if (this.acting === null) this.#created += 1;
+    const id = this.acting ?? this.#createdServerCount;
+    if (this.acting === null) this.#createdServerCount += 1;
     this.#elapsed[id] = 0;
     this.#activeTimeouts[id] = defined(this.#timeouts[id], `a timeout of server ${id}`);
     return this.#activeTimeouts[id];
@@ -109,7 +109,7 @@ export class ScenarioCluster extends ManualCluster {
   readonly created: Configuration;
   readonly #clocks: ElectionClocks;
   readonly #pausedDisks = new Set<MemberId>();
-  #handWritten: Message["call"][] = [];
+  #scriptedCalls: Message["call"][] = [];
   /** Whether to note every message that is sent. */
   tracing = false;
   observer: ScenarioObserver | null = null;
@@ -286,7 +286,7 @@ export class ScenarioCluster extends ManualCluster {
   sendByHand(id: MemberId, request: Request): void {
     assert(this.isUp(id), `server ${id} is down`);
     const call = { from: SCRIPT_SENDER_ID, to: id, request, settled: false };
-    this.#handWritten.push(call);
+    this.#scriptedCalls.push(call);
     this.deliver({ call, from: SCRIPT_SENDER_ID, to: id, reply: null });
   }
 
@@ -301,7 +301,7 @@ export class ScenarioCluster extends ManualCluster {
 
   /** Crashes a server. Of its pending writes only the `keep` oldest are saved. */
   crashKeeping(id: MemberId, keep: number): void {
-    for (const call of this.#handWritten) if (call.to === id) call.settled = true;
+    for (const call of this.#scriptedCalls) if (call.to === id) call.settled = true;
     this.crash(id);
     const { disk } = this.server(id);
     if (keep > 0) disk.complete(keep);

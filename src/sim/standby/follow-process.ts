@@ -13,7 +13,7 @@ import { SimDialer } from "../world/rpc/sim-dialer.ts";
 import { SECRET } from "../world/rpc/system.ts";
 
 export const FOLLOW_HOST = "follow";
-const PROBE_MS = 1000;
+const PORT_PROBE_TIMEOUT_MS = 1000;
 
 export type FollowCommand = (parts: FollowDependencies) => Promise<unknown>;
 
@@ -70,7 +70,7 @@ function partsOf(source: Site, standby: Site, subject: string, clock: SimProcess
     probePort: async (address) => {
       const isCut = network.isCut(FOLLOW_HOST, address.split(":")[0] ?? "");
       const state = network.ports.has(address) ? "open" : "refused";
-      await pause(clock, isCut ? PROBE_MS : network.latencyUs() / 1000);
+      await pause(clock, isCut ? PORT_PROBE_TIMEOUT_MS : network.latencyUs() / 1000);
       return isCut ? "unknown" : state;
     },
     newAgentId: () => random.int(1, 2 ** 31),

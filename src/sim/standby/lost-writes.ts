@@ -27,37 +27,37 @@ export const wipeSource: WriteLossFault = async (source, write) => {
 
 /** Makes the source lose writes, and checks that the standby keeps them and asks for --reload. Rejects with Violation. */
 export async function loseWrites(pair: SitePair, loss: WriteLossFault): Promise<void> {
-  const { source, workload, witness } = pair;
+  const { source, workload, checker } = pair;
   const { random } = source.environment;
   await pair.settle();
   await loss(source, async () => {
     await workload.write();
     // Lose at least three revisions, because two lease expiries may recur identically in the new history.
-    await workload.advanceTo(witness.revision + 3);
+    await workload.advanceTo(checker.revision + 3);
     await source.requireEventually("the source has a key", () => workload.putPermanentKey());
     await pair.catchUp();
     if (random.chance(0.7)) await pair.endAgents();
-    witness.acknowledged = [];
-    witness.onlyCopies = workload.permanentKeys.splice(0);
+    checker.acknowledged = [];
+    checker.keysOnlyOnStandby = workload.permanentKeys.splice(0);
   });
-  if (witness.onlyCopies.length === 0) return;
+  if (checker.keysOnlyOnStandby.length === 0) return;
   for (const machine of source.machines) machine.start();
   for (const machine of source.machines) await source.adoptClusterOf(machine);
   // Write a key that survives compaction. Without one, the new history could look like a continuation of the old.
   await source.requireEventually("the source has a key", () => workload.putPermanentKey());
   await workload.write();
   if (random.chance(0.7)) {
-    await workload.advanceTo(witness.revision + 2);
+    await workload.advanceTo(checker.revision + 2);
     if (random.chance(0.7)) await hideLoss(pair);
   }
   const isHeld = await source.until(() => {
     pair.ensureAgentRunning();
-    return witness.notes?.hasParted === true && witness.notes.fault.includes("--reload");
+    return checker.notes?.hasParted === true && checker.notes.fault.includes("--reload");
   });
-  check("Standby is true", isHeld, () => `the loss is not reported: ${JSON.stringify(witness.notes)}`);
+  check("Standby is true", isHeld, () => `the loss is not reported: ${JSON.stringify(checker.notes)}`);
   await workload.compact();
   await source.sleep(random.pick([0, 2000]));
-  witness.onlyCopies = [];
+  checker.keysOnlyOnStandby = [];
   pair.hasDiverged = true;
 }
 

@@ -13,7 +13,7 @@ import { reload, UNPROVEN_ANCESTRY_MESSAGE } from "../../standby/loading.ts";
 export class SitePair {
   readonly source: Site;
   readonly standby: Site;
-  readonly witness: StandbyChecker;
+  readonly checker: StandbyChecker;
   readonly meter: SourceMeter;
   readonly workload: StandbyWorkload;
   /** Whether the source has changed its history since the standby last caught up. */
@@ -25,9 +25,9 @@ export class SitePair {
   constructor(source: Site, outcomes: OutcomeCounts) {
     this.source = source;
     this.standby = new Site(source.environment, source.machines.length, source);
-    this.witness = new StandbyChecker(source, this.standby);
-    this.meter = new SourceMeter(source, this.witness);
-    this.workload = new StandbyWorkload(source, this.standby, this.witness, outcomes);
+    this.checker = new StandbyChecker(source, this.standby);
+    this.meter = new SourceMeter(source, this.checker);
+    this.workload = new StandbyWorkload(source, this.standby, this.checker, outcomes);
   }
 
   start(name: string, command: FollowCommand): FollowProcess {
@@ -39,7 +39,7 @@ export class SitePair {
     const process = this.start(`agent${this.#processes.length}`, async (parts) => {
       if (reloads) await reload(parts);
       const budget = new SourceBudget(parts.clock, { ...parts.source.budget.allowance, ...allowance });
-      this.meter.agents.set(parts.clock, budget.allowance.backlogBytes);
+      this.meter.backlogLimitsByAgent.set(parts.clock, budget.allowance.backlogBytes);
       const agent = new StandbyAgent({ ...parts, source: { ...parts.source, budget } });
       await agent.begin();
       this.#agents.push(agent);
@@ -75,20 +75,20 @@ export class SitePair {
 
   /** Waits until the standby equals the source, using --reload where it rightly asks for that. Rejects with Violation. */
   async catchUp(): Promise<void> {
-    const { source, witness } = this;
-    const formerMs = witness.notes?.currentMs ?? 0;
+    const { source, checker } = this;
+    const formerMs = checker.notes?.currentMs ?? 0;
     const isCurrent = (): boolean =>
-      witness.notes?.fault === "" && witness.notes.currentMs > formerMs && witness.areEqual;
+      checker.notes?.fault === "" && checker.notes.currentMs > formerMs && checker.areEqual;
     const hasCaughtUp = await source.until(async () => {
       this.ensureAgentRunning();
-      if (witness.notes?.fault.includes(this.hasDiverged ? "--reload" : UNPROVEN_ANCESTRY_MESSAGE)) {
+      if (checker.notes?.fault.includes(this.hasDiverged ? "--reload" : UNPROVEN_ANCESTRY_MESSAGE)) {
         await this.endAgents();
         this.startAgent(true);
         await source.until(isCurrent, 20_000);
       }
       return isCurrent();
     });
-    check("Standby catches up", hasCaughtUp, () => `it stays behind: ${JSON.stringify(witness.notes)}`);
+    check("Standby catches up", hasCaughtUp, () => `it stays behind: ${JSON.stringify(checker.notes)}`);
     this.hasDiverged = false;
   }
 }

@@ -3,38 +3,46 @@ import { check } from "../checks/violation.ts";
 import { request } from "../world/clients/etcd-messages.ts";
 import type { SitePair } from "./site-pair.ts";
 
-const FAR_REVISIONS = 24;
+const LAG_REVISIONS = 24;
 /** How long the restart loop lasts. An agent whose rate limit were reset by restarts would request a snapshot every 3 s. */
-const LOOP_MS = 12_000;
-const SNAPSHOTS_IN_LOOP = 2;
+const RESTART_LOOP_DURATION_MS = 12_000;
+const MAX_SNAPSHOTS_IN_LOOP = 2;
 const ALARM = { activate: 1, deactivate: 2, noSpace: 1 } as const;
 
 /** Lets the standby fall far behind. It must keep its history, even if it catches up from a snapshot. */
 export async function fallFarBehind(pair: SitePair): Promise<void> {
-  const { workload, witness } = pair;
+  const { workload, checker } = pair;
   await pair.settle();
   await pair.endAgents();
-  const { loads, revision } = witness;
-  await workload.advanceTo(revision + FAR_REVISIONS);
+  const { loads, revision } = checker;
+  await workload.advanceTo(revision + LAG_REVISIONS);
   await Promise.all([workload.write(), pair.catchUp()]);
-  const isCompacted = witness.states.values().some(({ store }) => store.compactedRevision > revision);
-  check("Standby catches up", isCompacted || witness.loads === loads, () => "it was replaced without need");
+  const isCompacted = checker.states.values().some(({ store }) => store.compactedRevision > revision);
+  check("Standby catches up", isCompacted || checker.loads === loads, () => "it was replaced without need");
 }
 
 /** Kills each agent when it requests a snapshot, as an out-of-memory kill would. The requests must stay rate-limited. */
 export async function restartInLoop(pair: SitePair): Promise<void> {
-  const { source, workload, witness, meter } = pair;
+  const { source, workload, checker, meter } = pair;
   await pair.settle();
   await pair.endAgents();
-  await workload.advanceTo(witness.revision + 2);
+  await workload.advanceTo(checker.revision + 2);
   await workload.compact();
   const before = meter.snapshotTimesMs.length;
   meter.onSnapshot = () => pair.killAgents();
-  for (const endMs = source.clock.nowMs() + LOOP_MS; source.clock.nowMs() < endMs; await source.sleep(100))
-    pair.ensureAgentRunning({ maxRestMs: LOOP_MS });
+  for (
+    const endMs = source.clock.nowMs() + RESTART_LOOP_DURATION_MS;
+    source.clock.nowMs() < endMs;
+    await source.sleep(100)
+  )
+    pair.ensureAgentRunning({ maxRestMs: RESTART_LOOP_DURATION_MS });
   meter.onSnapshot = () => {};
   const count = meter.snapshotTimesMs.length - before;
-  check("Source is spared", count <= SNAPSHOTS_IN_LOOP, () => `a restart loop asks for ${count} snapshots`);
+  check(
+    "Source is spared",
+    count <= MAX_SNAPSHOTS_IN_LOOP,
+    () => `a restart loop asks for ${count} snapshots`,
+  );
 }
 
 export async function fillStandby(pair: SitePair): Promise<void> {

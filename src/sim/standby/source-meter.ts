@@ -7,10 +7,10 @@ import type { ArrivedCall } from "../world/rpc/rpc-network.ts";
 import { FOLLOW_HOST } from "./follow-process.ts";
 import type { StandbyChecker } from "./standby-checker.ts";
 
-const SNAPSHOTS_AT_ONCE = 4;
+const MAX_SNAPSHOT_BURST = 4;
 const SNAPSHOT_EVERY_MS = 5000;
 /** The fewest bytes that one missed revision counts against an agent's limit on its watch backlog. */
-const REVISION_BYTES = 512;
+const MIN_BYTES_PER_REVISION = 512;
 const WATCH = { create: 1, startRevision: 3, fragment: 8 } as const;
 
 export class SourceMeter {
@@ -20,7 +20,7 @@ export class SourceMeter {
   readonly snapshotTimesMs: number[] = [];
   onSnapshot: () => void = () => {};
   /** Each agent's limit on its watch backlog in bytes, keyed by its clock. One-off commands have no limit. */
-  readonly agents: WeakMap<object, number> = new WeakMap();
+  readonly backlogLimitsByAgent: WeakMap<object, number> = new WeakMap();
   readonly #source: Site;
   /** The latest Watch call of each `raftkv follow` process, keyed by the process's clock. */
   readonly #watches = new WeakMap<object, ArrivedCall>();
@@ -50,7 +50,8 @@ export class SourceMeter {
     const [request] = new ProtoFields(message).messages(WATCH.create);
     check("Source is spared", request?.integer(WATCH.fragment) === 0, () => "a watch asks for fragments");
     const behind = revision - (request?.integer(WATCH.startRevision) ?? 0);
-    const isNear = behind * REVISION_BYTES <= (this.agents.get(caller.clock) ?? Infinity);
+    const isNear =
+      behind * MIN_BYTES_PER_REVISION <= (this.backlogLimitsByAgent.get(caller.clock) ?? Infinity);
     check("Source is spared", isNear, () => `a watch begins ${behind} revisions behind`);
     if (call.isOver) return;
     const isAlone = this.#watches.get(caller.clock)?.call.isOver ?? true;
@@ -59,11 +60,11 @@ export class SourceMeter {
   }
 
   #checkSnapshotRate({ caller }: ArrivedCall): void {
-    if (!this.agents.has(caller.clock)) return;
+    if (!this.backlogLimitsByAgent.has(caller.clock)) return;
     const nowMs = this.#source.clock.nowMs();
     const total = this.snapshotTimesMs.push(nowMs);
     for (const [at, timeMs] of this.snapshotTimesMs.entries()) {
-      const allowed = SNAPSHOTS_AT_ONCE + Math.ceil((nowMs - timeMs) / SNAPSHOT_EVERY_MS);
+      const allowed = MAX_SNAPSHOT_BURST + Math.ceil((nowMs - timeMs) / SNAPSHOT_EVERY_MS);
       check("Source is spared", total - at <= allowed, () => {
         return `the agents ask for ${total - at} snapshots in ${Math.round(nowMs - timeMs)} ms`;
       });

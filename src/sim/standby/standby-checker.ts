@@ -30,7 +30,7 @@ export class StandbyChecker {
   /** When a takeover opened the standby for writes, and the TTLs of its leases then. */
   opening: { readonly atMs: number; readonly ttls: ReadonlyMap<bigint, number> } | null = null;
   /** Keys that the source may have lost. The standby must keep them until the operator passes --reload. */
-  onlyCopies: readonly string[] = [];
+  keysOnlyOnStandby: readonly string[] = [];
   /** Whether the operator has agreed, with --source-is-lost, to lose the writes that the standby has not copied yet. */
   acceptsLoss = false;
   /** The revision and wall-clock time of each write that the source has acknowledged since it last lost data. */
@@ -47,13 +47,13 @@ export class StandbyChecker {
    * Maps each state of the source's keys to the first auth revision at which it was seen. The next map holds the last
    * auth revision of each state of its users. Together they reveal a standby whose users are older than its keys.
    */
-  readonly #keysSince = new Map<string, number>();
-  readonly #usersUntil = new Map<string, number>();
+  readonly #firstAuthRevisionByKeys = new Map<string, number>();
+  readonly #lastAuthRevisionByUsers = new Map<string, number>();
   /** The highest revision that the source has ever had, including rolled-back ones. */
   #highestRevision = 0;
   /** The standby's state hash by log index. All its members must agree on it. */
   readonly #hashes = new Map<number, string>();
-  #last = { index: 0, step: "", content: "" };
+  #lastCheckedEntry = { index: 0, step: "", content: "" };
 
   constructor(source: Site, standby: Site) {
     [this.#source, this.#standby] = [source, standby];
@@ -103,8 +103,14 @@ export class StandbyChecker {
   #recordSourceState(state: KvStateMachine): void {
     const [keys, users, { revision }] = [keysOf(state), usersOf(state), state.auth];
     this.#sourceKeyStates.add(keys);
-    this.#keysSince.set(keys, Math.min(revision, this.#keysSince.get(keys) ?? Infinity));
-    this.#usersUntil.set(users, Math.max(revision, this.#usersUntil.get(users) ?? 0));
+    this.#firstAuthRevisionByKeys.set(
+      keys,
+      Math.min(revision, this.#firstAuthRevisionByKeys.get(keys) ?? Infinity),
+    );
+    this.#lastAuthRevisionByUsers.set(
+      users,
+      Math.max(revision, this.#lastAuthRevisionByUsers.get(users) ?? 0),
+    );
     for (const { id, ttlSeconds } of state.store.leases.all()) this.#leases.add(`${id}:${ttlSeconds}`);
     this.#highestRevision = Math.max(this.#highestRevision, state.revision);
     if (state.clusterInfo.alarms.some(({ type }) => type === CORRUPT))
@@ -123,17 +129,17 @@ export class StandbyChecker {
       );
     }
     if (!standby.isOpen) this.#checkKeys(host, keysOf(state));
-    if (index <= this.#last.index || this.isOpen) return;
+    if (index <= this.#lastCheckedEntry.index || this.isOpen) return;
     const [step, content] = [`${standby.agent} ${standby.sequence}`, contentOf(state)];
-    const isPassive = step !== this.#last.step || content === this.#last.content;
+    const isPassive = step !== this.#lastCheckedEntry.step || content === this.#lastCheckedEntry.content;
     check("Standby is passive", isPassive, () => `entry ${index} is no new step, but changes ${host}`);
-    this.#last = { index, step, content };
+    this.#lastCheckedEntry = { index, step, content };
     [this.loads, this.isOpen] = [standby.loads, standby.isOpen];
     const notes = raftCodecOf("raft.StandbyNotes").decode(Buffer.from(standby.notes, "base64"));
     this.#checkNotes(notes, state.revision, content);
     if (!standby.isOpen && standby.loads > 0) this.#checkUsers(state, notes);
     this.notes = notes;
-    const lost = this.onlyCopies.filter((key) => state.store.get(key) === null);
+    const lost = this.keysOnlyOnStandby.filter((key) => state.store.get(key) === null);
     check(
       "Last copy is kept",
       lost.length === 0,
@@ -150,7 +156,9 @@ export class StandbyChecker {
     if (notes.sessionFault !== "") return;
     if (state.revision === this.revision && this.notes?.awaitsUsers !== true) return;
     const users = usersOf(state);
-    const isCurrent = (this.#usersUntil.get(users) ?? 0) >= (this.#keysSince.get(keysOf(state)) ?? 0);
+    const isCurrent =
+      (this.#lastAuthRevisionByUsers.get(users) ?? 0) >=
+      (this.#firstAuthRevisionByKeys.get(keysOf(state)) ?? 0);
     check("Rights", isCurrent, () => `the standby serves revision ${state.revision} with the older ${users}`);
   }
 

@@ -33,7 +33,7 @@ export class StandbyRounds {
     // agent verify that both have the same history.
     await source.requireEventually("the source has a key", () => workload.putPermanentKey());
     await workload.write();
-    workload.probe().catch(fail);
+    workload.checkStandbyUntilTakeover().catch(fail);
     for (let round = 0; round < rounds; round++) {
       for (const kind of random.shuffle(kinds).slice(0, random.int(2, 3))) {
         pair.ensureAgentRunning();
@@ -52,11 +52,11 @@ export class StandbyRounds {
 
   /** One function per kind of fault. Each injects the fault and ends it before resolving. */
   readonly #faults: Readonly<Record<FollowFault, () => Promise<void>>> = {
-    followerKilled: () => this.#underWrites(() => this.#pair.endAgents()),
-    secondFollower: () => this.#underWrites(() => this.#pair.startAgent()),
+    followerKilled: () => this.#injectDuringWrites(() => this.#pair.endAgents()),
+    secondFollower: () => this.#injectDuringWrites(() => this.#pair.startAgent()),
     sideCrashed: async () => {
       const machines = this.#someOf(this.#anySide());
-      await this.#underWrites(() => {
+      await this.#injectDuringWrites(() => {
         for (const machine of machines) machine[this.#random.pick(["kill", "losePower"] as const)]();
       });
       for (const machine of machines) machine.start();
@@ -66,16 +66,16 @@ export class StandbyRounds {
       const hosts = this.#random.chance(0.2)
         ? [FOLLOW_HOST]
         : this.#someOf(this.#anySide()).map(({ host }) => host);
-      await this.#underWrites(() => hosts.forEach((host) => cutOff.add(host)));
+      await this.#injectDuringWrites(() => hosts.forEach((host) => cutOff.add(host)));
       cutOff.clear();
     },
     standbyDiskFull: async () => {
       const disks = this.#someOf(this.#pair.standby).map(({ drive }) => drive.disk);
-      await this.#underWrites(() => disks.forEach((disk) => (disk.capacityBytes = disk.usedBytes)));
+      await this.#injectDuringWrites(() => disks.forEach((disk) => (disk.capacityBytes = disk.usedBytes)));
       for (const disk of disks) disk.capacityBytes = Infinity;
     },
     loadDisturbed: async () => {
-      await this.#reloadUntil((machine) => this.#hasStaged(machine));
+      await this.#reloadUntil((machine) => this.#hasPartialBulkCopy(machine));
       await this.#faults[
         this.#random.pick(["followerKilled", "sideCrashed", "sideCutOff", "standbyDiskFull"] as const)
       ]();
@@ -83,7 +83,7 @@ export class StandbyRounds {
     rejoinDuringLoad: async () => {
       const { standby } = this.#pair;
       if (standby.machines.length === 1) return;
-      await this.#reloadUntil((machine) => this.#hasStaged(machine));
+      await this.#reloadUntil((machine) => this.#hasPartialBulkCopy(machine));
       // Take snapshots, so that the rejoining member receives the unfinished bulk copy in a snapshot instead of through
       // the log.
       await Promise.all(
@@ -118,7 +118,7 @@ export class StandbyRounds {
     sourceEmptied: () => loseWrites(this.#pair, wipeSource),
   };
 
-  async #underWrites(strike: () => Promise<void> | void): Promise<void> {
+  async #injectDuringWrites(strike: () => Promise<void> | void): Promise<void> {
     const { source, workload } = this.#pair;
     await Promise.all([workload.write(), source.sleep(this.#random.skewed(1, 400)).then(strike)]);
     await source.sleep(this.#random.pick([0, 1000, 4000]));
@@ -126,16 +126,16 @@ export class StandbyRounds {
 
   /** Starts an agent with --reload, and waits until `holds` is true for a standby member or the reload is over. */
   async #reloadUntil(holds: (machine: SimMachine) => boolean): Promise<void> {
-    const { standby, witness } = this.#pair;
+    const { standby, checker } = this.#pair;
     await this.#pair.endAgents();
     this.#pair.startAgent(true);
-    const [{ loads }, endMs] = [witness, standby.clock.nowMs() + 5000];
-    while (witness.loads === loads && standby.clock.nowMs() < endMs && !standby.machines.some(holds))
+    const [{ loads }, endMs] = [checker, standby.clock.nowMs() + 5000];
+    while (checker.loads === loads && standby.clock.nowMs() < endMs && !standby.machines.some(holds))
       await standby.sleep(20);
   }
 
-  #hasStaged(machine: SimMachine): boolean {
-    return (this.#pair.witness.states.get(machine)?.store.staged.count ?? 0) > 0;
+  #hasPartialBulkCopy(machine: SimMachine): boolean {
+    return (this.#pair.checker.states.get(machine)?.store.staged.count ?? 0) > 0;
   }
 
   /**
@@ -143,7 +143,7 @@ export class StandbyRounds {
    * file yet.
    */
   #damageStagedPart(machine: SimMachine): boolean {
-    const part = machine.isServing && this.#pair.witness.states.get(machine)?.store.staged.read(0);
+    const part = machine.isServing && this.#pair.checker.states.get(machine)?.store.staged.read(0);
     if (!part) return false;
     for (const { name, file } of machine.drive.volume.dataFiles().toReversed()) {
       const offset = name.endsWith(".values") ? Buffer.from(file.read()).lastIndexOf(part) : -1;

@@ -17,9 +17,9 @@ import type { SitePair } from "./site-pair.ts";
 
 /** The probability of each recoverable takeover fault. It is high because few seeds reach a takeover. */
 const RECOVERABLE_FAULT_CHANCE = 0.75;
-const NOTICE_MS = 10_000;
+const DETECTION_TIMEOUT_MS = 10_000;
 /** How long a supervisor may wait before a restart. */
-const RESTART_MS = [1000, 1000, 5000, 25_000] as const;
+const RESTART_DELAYS_MS = [1000, 1000, 5000, 25_000] as const;
 const UNREACHABLE_MS = 4000;
 
 const abort: FollowCommand = (parts) => abortTakeover(parts, new StandbyClient(parts));
@@ -28,7 +28,7 @@ const onlyPlan: FollowCommand = (parts) => new Takeover(parts, new StandbyClient
 
 export class Takeovers {
   readonly #pair: SitePair;
-  #running: FollowProcess | null = null;
+  #takeoverProcess: FollowProcess | null = null;
   /** Whether the last takeover has told the operator to stop the source. */
   #mayStopSource = false;
   /**
@@ -51,7 +51,7 @@ export class Takeovers {
 
   /** Runs the failing takeovers, then the final one, and checks its result. Rejects with Violation. */
   async run(): Promise<void> {
-    const { workload, witness } = this.#pair;
+    const { workload, checker } = this.#pair;
     await workload.write();
     await workload.grantLongLease();
     workload.changesUsers = false;
@@ -64,8 +64,8 @@ export class Takeovers {
     await (this.#drawFault("sourceLost", 0.3) ? this.#loseSource() : this.#complete());
     await workload.checkAfterTakeover();
     await workload.checkLeases();
-    this.#running?.kill();
-    if (!witness.acceptsLoss && this.#drawFault("sourceReturned", RECOVERABLE_FAULT_CHANCE))
+    this.#takeoverProcess?.kill();
+    if (!checker.acceptsLoss && this.#drawFault("sourceReturned", RECOVERABLE_FAULT_CHANCE))
       await this.#returnSource();
   }
 
@@ -77,19 +77,19 @@ export class Takeovers {
   }
 
   async #abort(): Promise<void> {
-    const { source, workload, witness } = this.#pair;
+    const { source, workload, checker } = this.#pair;
     await this.#begin();
     if (source.environment.random.chance(0.6)) {
       await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
       // Stop the agents: they would react to the lifted fence, and so mask an incomplete abort.
       await this.#pair.endAgents();
     }
-    await this.#repeat("abort", abort);
+    await this.#retryUntilSuccess("abort", abort);
     // Kill the takeover and abort again, because a takeover that was still planning is not stopped by an abort.
-    this.#running?.kill();
+    this.#takeoverProcess?.kill();
     await source.sleep(500);
-    await this.#repeat("abort", abort);
-    check("Takeover is safe", witness.notes?.sealedMs === 0, () => "the standby is sealed after an abort");
+    await this.#retryUntilSuccess("abort", abort);
+    check("Takeover is safe", checker.notes?.sealedMs === 0, () => "the standby is sealed after an abort");
     this.#pair.ensureAgentRunning();
     await source.requireEventually("the source takes writes after an abort", () =>
       workload.putPermanentKey(),
@@ -102,37 +102,37 @@ export class Takeovers {
     await this.#pair.endAgents();
     await workload.putPermanentKey();
     for (const machine of source.machines) machine.kill();
-    this.#keepRunning();
-    await source.requireEventually("the takeover refuses", () => this.#running?.hasEnded === true);
+    this.#ensureTakeoverRunning();
+    await source.requireEventually("the takeover refuses", () => this.#takeoverProcess?.hasEnded === true);
     await this.#startSource();
     await this.#pair.catchUp();
   }
 
   /** Makes changes that create no revision: a lease just before the source is fenced, and a user afterwards. */
   async #changeBehindFence(): Promise<void> {
-    const { workload, witness } = this.#pair;
+    const { workload, checker } = this.#pair;
     await workload.addLease();
     await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
     await workload.addUser();
     await this.#runTakeoverUntil(
       "the standby has the new user",
-      () => witness.areEqual && this.#mayStopSource,
+      () => checker.areEqual && this.#mayStopSource,
     );
   }
 
   /** Clears the alarm that fences the source. The takeover or an agent must notice that even before any write. */
   async #liftFence(): Promise<void> {
-    const { source, standby, workload, witness } = this.#pair;
+    const { source, standby, workload, checker } = this.#pair;
     await this.#begin();
-    await this.#repeat("disarm", async (parts) =>
+    await this.#retryUntilSuccess("disarm", async (parts) =>
       setFence(await connectSource(parts.source, parts.clock), fenceIdOf(standby.clusterId), false),
     );
     const liftedMs = trueTimeMs(source.environment.timeline);
     // `sealedMs` is when the standby last matched the fenced source. It must be cleared, or be renewed by a takeover
     // that has fenced the source again.
     const isNoticed = (): boolean =>
-      witness.notes?.sealedMs === 0 || (witness.notes?.sealedMs ?? 0) > liftedMs;
-    check("Takeover is safe", await source.until(isNoticed, NOTICE_MS), () => {
+      checker.notes?.sealedMs === 0 || (checker.notes?.sealedMs ?? 0) > liftedMs;
+    check("Takeover is safe", await source.until(isNoticed, DETECTION_TIMEOUT_MS), () => {
       return "the standby stays sealed without a fence";
     });
     await workload.write();
@@ -158,20 +158,20 @@ export class Takeovers {
     await source.sleep(UNREACHABLE_MS);
     for (const machine of source.machines) machine.kill();
     source.network.unreachable.clear();
-    await source.requireEventually("the takeover ends", () => this.#running?.hasEnded === true);
+    await source.requireEventually("the takeover ends", () => this.#takeoverProcess?.hasEnded === true);
     await this.#startSource();
     await this.#pair.catchUp();
   }
 
   /** Restarts all source members as a supervisor would. The takeover must not mistake that for their final stop. */
   async #restartSource(): Promise<void> {
-    const { source, workload, witness } = this.#pair;
+    const { source, workload, checker } = this.#pair;
     this.#confirmsStop = false;
     for (const machine of source.machines) machine.kill();
-    await source.sleep(source.environment.random.pick(RESTART_MS));
+    await source.sleep(source.environment.random.pick(RESTART_DELAYS_MS));
     await this.#startSource();
     await workload.renew();
-    check("Takeover is safe", !witness.isOpen, () => "a restart of the source counts as its stop");
+    check("Takeover is safe", !checker.isOpen, () => "a restart of the source counts as its stop");
     await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
   }
 
@@ -198,7 +198,7 @@ export class Takeovers {
   }
 
   async #complete(): Promise<void> {
-    const { source, standby, witness } = this.#pair;
+    const { source, standby, checker } = this.#pair;
     const { random } = source.environment;
     await this.#begin();
     await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
@@ -213,7 +213,7 @@ export class Takeovers {
       await (random.chance(0.5) ? machine.stop() : machine.kill());
       await source.sleep(random.skewed(1, 500));
     }
-    if (this.#drawFault("takeoverKilled")) this.#running?.kill();
+    if (this.#drawFault("takeoverKilled")) this.#takeoverProcess?.kill();
     if (random.chance(0.3)) {
       const machine = random.pick(standby.machines);
       machine.losePower();
@@ -225,30 +225,33 @@ export class Takeovers {
     source.cutOff.clear();
     // Give the first takeover a timeout of its own. It waits for possible restarts and then refuses, because a source
     // member was unreachable; the next takeover waits as long again.
-    const first = this.#running;
+    const first = this.#takeoverProcess;
     if (hidden !== null && !this.#confirmsStop)
-      await this.#runTakeoverUntil("the takeover ends", () => witness.isOpen || this.#running !== first);
-    await this.#runTakeoverUntil("the standby opens", () => witness.isOpen);
+      await this.#runTakeoverUntil(
+        "the takeover ends",
+        () => checker.isOpen || this.#takeoverProcess !== first,
+      );
+    await this.#runTakeoverUntil("the standby opens", () => checker.isOpen);
   }
 
   async #loseSource(): Promise<void> {
-    const { source, witness, workload } = this.#pair;
-    this.#running?.kill();
+    const { source, checker, workload } = this.#pair;
+    this.#takeoverProcess?.kill();
     await this.#pair.catchUp();
     const kept = [...workload.permanentKeys];
     const { random } = source.environment;
     if (random.chance(0.5)) await this.#pair.endAgents();
     await workload.write();
     for (const machine of source.machines) machine.losePower();
-    [witness.acceptsLoss, workload.permanentKeys] = [true, kept];
+    [checker.acceptsLoss, workload.permanentKeys] = [true, kept];
     if (random.chance(0.5)) this.#pair.ensureAgentRunning();
-    await this.#repeat("takeover", this.#takeOverLost);
+    await this.#retryUntilSuccess("takeover", this.#takeOverLost);
     const [, revision = "", time = ""] =
       /revision (\d+), with every write up to (\S+Z)/.exec(this.#lostSourcePlan) ?? [];
-    const promised = witness.acknowledged.filter(({ timeMs }) => isoTimeText(timeMs) < time);
+    const promised = checker.acknowledged.filter(({ timeMs }) => isoTimeText(timeMs) < time);
     const needed = Math.max(Number.parseInt(revision), ...promised.map((each) => each.revision));
-    check("Takeover is safe", needed <= witness.revision, () => {
-      return `the standby had revision ${witness.revision}, but its plan promises ${needed}: ${this.#lostSourcePlan}`;
+    check("Takeover is safe", needed <= checker.revision, () => {
+      return `the standby had revision ${checker.revision}, but its plan promises ${needed}: ${this.#lostSourcePlan}`;
     });
   }
 
@@ -256,27 +259,27 @@ export class Takeovers {
   async #begin(): Promise<void> {
     const { source, workload } = this.#pair;
     const { random, fail } = source.environment;
-    this.#keepRunning();
+    this.#ensureTakeoverRunning();
     workload
       .write()
       .then(() => workload.write())
       .then(() => workload.write())
       .catch(fail);
     await source.sleep(random.int(0, 2000));
-    if (this.#drawFault("takeoverKilled")) this.#running?.kill();
+    if (this.#drawFault("takeoverKilled")) this.#takeoverProcess?.kill();
   }
 
   #runTakeoverUntil(what: string, holds: () => boolean): Promise<void> {
     return this.#pair.standby.requireEventually(what, () => {
-      this.#keepRunning();
+      this.#ensureTakeoverRunning();
       return holds();
     });
   }
 
-  #keepRunning(): void {
-    if (this.#running?.hasEnded === false) return;
+  #ensureTakeoverRunning(): void {
+    if (this.#takeoverProcess?.hasEnded === false) return;
     this.#mayStopSource = false;
-    this.#running = this.#pair.start("takeover", async (parts) => {
+    this.#takeoverProcess = this.#pair.start("takeover", async (parts) => {
       using takeover = new Takeover(parts, new StandbyClient(parts), []);
       const plan = await takeover.plan();
       await plan.run(
@@ -304,7 +307,7 @@ export class Takeovers {
     return attempt.hasSucceeded;
   }
 
-  #repeat(name: string, command: FollowCommand): Promise<void> {
+  #retryUntilSuccess(name: string, command: FollowCommand): Promise<void> {
     let attempt = this.#pair.start(name, command);
     return this.#pair.standby.requireEventually(`the ${name} succeeds`, () => {
       if (attempt.hasEnded && !attempt.hasSucceeded) attempt = this.#pair.start(name, command);

@@ -35,14 +35,14 @@ export class StandbyWorkload {
   changesUsers = true;
   readonly #source: Site;
   readonly #standby: Site;
-  readonly #witness: StandbyChecker;
+  readonly #checker: StandbyChecker;
   readonly #outcomes: OutcomeCounts;
-  #serial = 0;
+  #lastUniqueSuffix = 0;
   /** The revision of the last acknowledged change. */
   #revision = 1;
 
   constructor(source: Site, standby: Site, witness: StandbyChecker, outcomes: OutcomeCounts) {
-    this.#witness = witness;
+    this.#checker = witness;
     [this.#source, this.#standby, this.#outcomes] = [source, standby, outcomes];
   }
 
@@ -57,7 +57,7 @@ export class StandbyWorkload {
   }
 
   async putPermanentKey(): Promise<boolean> {
-    const key = `kept${(this.#serial += 1)}`;
+    const key = `kept${(this.#lastUniqueSuffix += 1)}`;
     const isDone = await this.#send(request("KV/Put", [1, key], [2, key]));
     if (isDone) this.permanentKeys.push(key);
     return isDone;
@@ -65,18 +65,20 @@ export class StandbyWorkload {
 
   /** Adds a user at the source. That creates no revision, and succeeds even while the source is fenced. */
   addUser(): Promise<boolean> {
-    return this.#send(request("Auth/UserAdd", [1, `late${(this.#serial += 1)}`], nestedField(3, [1, 1])));
+    return this.#send(
+      request("Auth/UserAdd", [1, `late${(this.#lastUniqueSuffix += 1)}`], nestedField(3, [1, 1])),
+    );
   }
 
   /** Grants a lease without keys at the source. It causes no event, so the standby's agent cannot learn of it by watching. */
   addLease(): Promise<boolean> {
-    return this.#send(leaseGrantRequest(BigInt(100 + (this.#serial += 1)), 600));
+    return this.#send(leaseGrantRequest(BigInt(100 + (this.#lastUniqueSuffix += 1)), 600));
   }
 
   /** Overwrites one key until the source has this revision. */
   advanceTo(revision: number): Promise<void> {
     const put = (): Promise<boolean> =>
-      this.#send(request("KV/Put", [1, "hot1"], [2, `value${(this.#serial += 1)}`]));
+      this.#send(request("KV/Put", [1, "hot1"], [2, `value${(this.#lastUniqueSuffix += 1)}`]));
     return this.#source.requireEventually(`the source has revision ${revision}`, async () => {
       while (await put()) if (this.#revision >= revision) return true;
       return false;
@@ -89,7 +91,7 @@ export class StandbyWorkload {
 
   /** Renews the long lease at the source, which no fence prevents. Rejects with Violation. */
   async renew(): Promise<void> {
-    const { isOpen } = this.#witness;
+    const { isOpen } = this.#checker;
     const answer = await this.#source.call(this.#source.machines[0], leaseKeepAliveRequest(LONG_LEASE));
     const isRenewed = typeof answer !== "string" && leaseTtlOf(answer) > 0;
     check("Leases", !(isOpen && isRenewed), () => "the source renews a lease after the standby has opened");
@@ -98,7 +100,7 @@ export class StandbyWorkload {
   /** Checks that each lease got its full TTL at the takeover, because the source may have renewed it until it stopped. */
   async checkLeases(): Promise<void> {
     const site = this.#standby;
-    const { atMs, ttls } = defined(this.#witness.opening, "the standby has opened");
+    const { atMs, ttls } = defined(this.#checker.opening, "the standby has opened");
     for (const [id, ttl] of ttls) {
       await site.requireEventually(`the TTL of lease ${id} is known`, async () => {
         const answer = await site.call(site.machines[0], request("Lease/LeaseTimeToLive", [1, id]));
@@ -119,8 +121,8 @@ export class StandbyWorkload {
   }
 
   /** Checks, until the takeover, that the standby serves correct serializable reads and refuses other calls. */
-  async probe(): Promise<void> {
-    const [site, witness] = [this.#standby, this.#witness];
+  async checkStandbyUntilTakeover(): Promise<void> {
+    const [site, witness] = [this.#standby, this.#checker];
     const { random } = site.environment;
     for (;;) {
       await site.sleep(random.int(50, 800));
@@ -174,7 +176,7 @@ export class StandbyWorkload {
     this.#outcomes[isDone ? "done" : "unknown"] += 1;
     if (!isDone) return false;
     this.#revision = headerOf(answer).revision;
-    this.#witness.acknowledged.push({
+    this.#checker.acknowledged.push({
       timeMs: trueTimeMs(site.environment.timeline),
       revision: this.#revision,
     });
@@ -185,7 +187,7 @@ export class StandbyWorkload {
   #randomChange(): SimEtcdRequest {
     const { random } = this.#source.environment;
     const [number, lease] = [random.int(1, 6), BigInt(random.int(1, 2))];
-    const value = `value${(this.#serial += 1)}`.padEnd(random.skewed(1, 100), ".");
+    const value = `value${(this.#lastUniqueSuffix += 1)}`.padEnd(random.skewed(1, 100), ".");
     const pairAt = (offset: number): Field[] => [
       [1, `hot${number + offset}`],
       [2, value],

@@ -62,7 +62,7 @@ export class SimDisk {
       return () => (this.openFiles -= 1);
     };
     const onRead = (): void => clock.block(this.readUs);
-    return new DelayedFileSystem(this.#disk.mount(this.#plan), delayed, this.#sync, onOpen, onRead);
+    return new DelayedFileSystem(this.#disk.mount(this.#faultPlan), delayed, this.#sync, onOpen, onRead);
   }
 
   /** The files without delays and faults, to prepare or damage them. */
@@ -158,7 +158,7 @@ export class SimDisk {
     return disk;
   }
 
-  readonly #plan: FaultPlan = (operation) => {
+  readonly #faultPlan: FaultPlan = (operation) => {
     const { name, path } = operation;
     this.#hooks.onOperation(operation);
     if (name === "removeFile" && path.endsWith(".values") && this.files.exists(path))
@@ -199,7 +199,7 @@ function isNeeded(name: string): boolean {
  * Appends up to this size complete immediately, and larger ones asynchronously, as in os-file-system.ts. The limit is
  * lower here because simulated values are small.
  */
-const MAX_DIRECT_BYTES = 512;
+const MAX_INSTANT_APPEND_BYTES = 512;
 
 type Delay = <T>(operation: () => Promise<T>) => Promise<T>;
 /** Called when a file was opened. Returns the function to call when it is closed. */
@@ -290,7 +290,7 @@ export class DelayedFileSystem implements FileSystem {
         return file.size;
       },
       append: (data) =>
-        buffersOf(data).reduce((sum, { length }) => sum + length, 0) <= MAX_DIRECT_BYTES
+        buffersOf(data).reduce((sum, { length }) => sum + length, 0) <= MAX_INSTANT_APPEND_BYTES
           ? file.append(data)
           : delayed(() => file.append(data)),
       pad: (byteLength) => file.pad(byteLength),

@@ -18,7 +18,7 @@ const CHUNK_TIMEOUT_MS = 500;
 const LAST_CHUNK_TIMEOUT_MS = 2000;
 
 /** The longest delay between the end of a partition and the delivery of the messages that it delayed. */
-const LATE_MAX_US = 1_000_000;
+const MAX_LATE_DELIVERY_US = 1_000_000;
 
 /** A running server, as the network sees it. */
 export interface PeerEndpoint {
@@ -49,7 +49,7 @@ export class SimNetwork {
   /** The number of messages that a partition has delayed and that have not arrived yet. */
   #lateMessageCount = 0;
   settings: NetworkSettings;
-  readonly held: HeldConnections;
+  readonly idleConnections: HeldConnections;
 
   /** `endpointOf` returns the server `id` if it is running. */
   constructor(
@@ -60,7 +60,7 @@ export class SimNetwork {
     this.#environment = environment;
     this.settings = settings;
     this.endpointOf = endpointOf;
-    this.held = new HeldConnections(environment, {
+    this.idleConnections = new HeldConnections(environment, {
       isRunning: (id) => endpointOf(id) !== null,
       connects: (from, to) => this.connects(from, to),
       latencyUs: () => this.#latencyUs(),
@@ -73,7 +73,7 @@ export class SimNetwork {
    */
   cut(from: MemberId, to: MemberId): void {
     this.#cuts.add(`${from}>${to}`);
-    this.held.cut(from, to);
+    this.idleConnections.cut(from, to);
   }
 
   /** Cuts the links between a server and each of the others, in both directions. */
@@ -118,8 +118,8 @@ export class SimNetwork {
     this.#bandwidths.clear();
     this.#busyUntilUs.clear();
     this.#heldMessages = [];
-    this.held.heal();
-    for (const arrive of held) timeline.schedule(random.int(1, LATE_MAX_US), arrive);
+    this.idleConnections.heal();
+    for (const arrive of held) timeline.schedule(random.int(1, MAX_LATE_DELIVERY_US), arrive);
   }
 
   /** Whether any message that a partition has delayed has yet to arrive. */
@@ -135,9 +135,9 @@ export class SimNetwork {
   /** Returns the transport of server `from`. It stops working with the server's process. */
   transport(from: MemberId, process: SimProcess): Transport {
     let peers: Configuration = [];
-    this.held.processStarted(from);
+    this.idleConnections.processStarted(from);
     return {
-      hold: (to, onEnd) => this.held.open(from, process, to, onEnd),
+      hold: (to, onEnd) => this.idleConnections.open(from, process, to, onEnd),
       send: (to, request, settle) => {
         const peer = memberOf(peers, to);
         if (peer === null || !isReachable(peer)) return process.input(0, () => settle(null));

@@ -55,7 +55,7 @@ export class PeerRequests {
     answered.catch(() => {});
     const after = node.status();
     if (request.kind === "timeoutNow" && before !== null)
-      checks.transfer.askedToTakeOver(request, before, after);
+      checks.transfer.onTimeoutNow(request, before, after);
     // The member need not adopt a leader's term yet if it has not verified that leader's lineage. Until then, the
     // leader's messages do not reach the Raft core.
     const isFromLeader = request.kind === "appendEntries" || request.kind === "snapshotChunk";
@@ -63,7 +63,7 @@ export class PeerRequests {
     // A member that learns from the request that its files are outdated exits without adopting the term.
     const isEnding = this.#server.isStopping || this.#server.node !== node;
     if (!isEnding && !isKeptOut) checks.checkTermAdopted(termOfRequest(request), after);
-    const hasVoted = checks.timeouts.handled(request, after) && request.kind === "requestVote";
+    const hasVoted = checks.timeouts.onRequest(request, after) && request.kind === "requestVote";
     if (hasVoted) this.#onVoted();
     void this.#answer(request, answered, reply);
   }

@@ -14,7 +14,7 @@ export class SimProcess implements Clock {
   busyUs: () => number = () => 0;
   onTimer: () => void = () => {};
   readonly #timeline: Timeline;
-  readonly #rate: number;
+  readonly #clockRate: number;
   readonly #onRan: () => void;
   #alive = true;
   #paused = false;
@@ -25,7 +25,7 @@ export class SimProcess implements Clock {
   /** `rate` is the speed of the clock; 1 is exact. `onRan` is called after each action that ran in the process. */
   constructor(timeline: Timeline, rate: number, onRan: () => void) {
     this.#timeline = timeline;
-    this.#rate = rate;
+    this.#clockRate = rate;
     this.#onRan = onRan;
   }
 
@@ -48,17 +48,17 @@ export class SimProcess implements Clock {
   }
 
   nowMs(): number {
-    return ((this.#timeline.nowUs + this.#blockedUs) / 1000) * this.#rate;
+    return ((this.#timeline.nowUs + this.#blockedUs) / 1000) * this.#clockRate;
   }
 
   setTimer(delayMs: number, action: () => void): Timer {
     let pending: (() => void) | null = action;
     const run = (): void => pending?.();
-    this.#timeline.schedule(this.#blockedUs + (delayMs * 1000) / this.#rate, () => {
+    this.#timeline.schedule(this.#blockedUs + (delayMs * 1000) / this.#clockRate, () => {
       // Most timers are timeouts that were cancelled. Nothing runs in the process then, so nothing needs to be checked.
       if (pending === null) return;
       this.onTimer();
-      this.#enter(run, this.#queuedTimers);
+      this.#runOrQueue(run, this.#queuedTimers);
     });
     return { cancel: () => (pending = null) };
   }
@@ -69,7 +69,7 @@ export class SimProcess implements Clock {
 
   /** Runs `action` in the process after `delayUs`: a message arrives, or a disk operation ends. */
   input(delayUs: number, action: () => void): void {
-    this.#timeline.schedule(delayUs, () => this.#enter(action, this.#queuedInput));
+    this.#timeline.schedule(delayUs, () => this.#runOrQueue(action, this.#queuedInput));
   }
 
   pause(): void {
@@ -89,10 +89,10 @@ export class SimProcess implements Clock {
     this.#alive = false;
   }
 
-  #enter(action: () => void, queue: (() => void)[]): void {
+  #runOrQueue(action: () => void, queue: (() => void)[]): void {
     if (!this.#alive) return;
     if (this.isBlocked) {
-      this.#timeline.schedule(this.#blockedUs, () => this.#enter(action, queue));
+      this.#timeline.schedule(this.#blockedUs, () => this.#runOrQueue(action, queue));
       return;
     }
     if (this.#paused) {

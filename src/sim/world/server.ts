@@ -83,7 +83,7 @@ export class SimServer implements PeerEndpoint {
   readonly recovery: FileRecovery;
   readonly #parts: ServerParts;
   readonly #clockRate: number;
-  readonly #served = new ServedStates();
+  readonly #servedStateCheck = new ServedStates();
   #state: ServerState = { kind: "empty" };
   /** The files were damaged since the server last started, so it may end, and refuse to start. */
   isDamaged = false;
@@ -216,7 +216,7 @@ export class SimServer implements PeerEndpoint {
     if (this.#state.kind !== "down") return;
     const process = new SimProcess(this.#parts.timeline, this.#clockRate, () => {
       this.#parts.onRan(this);
-      this.#served.stepped(this.node);
+      this.#servedStateCheck.stepped(this.node);
     });
     this.#state = { kind: "starting", process };
     this.#record("starts");
@@ -234,7 +234,7 @@ export class SimServer implements PeerEndpoint {
     };
     void openServerStorage(fs, STATE_DIRECTORY, this.id, options)
       .then((opened) => this.#run(process, { ...opened, ...reserved, diskSpace }))
-      .catch((error: unknown) => this.#cannotStart(error));
+      .catch((error: unknown) => this.#onStartFailed(error));
   }
 
   #run(process: SimProcess, { diskSpace, reserve, storage, recovered }: OpenFiles): void {
@@ -263,7 +263,7 @@ export class SimServer implements PeerEndpoint {
         faults: this.#parts.faults,
         files: serverFiles(STATE_DIRECTORY, this.id),
         durableFiles: () => (this.isDamaged ? null : this.disk.filesAfterPowerLoss),
-        onPersisted: () => this.#persisted(),
+        onPersisted: () => this.#onPersisted(),
       }),
       diskSpace,
       reserve,
@@ -285,7 +285,7 @@ export class SimServer implements PeerEndpoint {
   }
 
   /** Checks the files after each durable write, and reports when a server with new files has durably stopped abstaining. */
-  #persisted(): void {
+  #onPersisted(): void {
     checkPowerLoss(this, this.#parts);
     const { checks, onCaughtUp } = this.#parts;
     if (!this.#isCatchingUp || checks.elections.abstains(this.id)) return;
@@ -309,7 +309,7 @@ export class SimServer implements PeerEndpoint {
     if (point !== null) this.#parts.onCrashPoint(this, point);
   }
 
-  #cannotStart(error: unknown): void {
+  #onStartFailed(error: unknown): void {
     const code = error instanceof RaftKvError ? error.code : null;
     if (code === null) {
       this.#parts.fail(error);
@@ -399,14 +399,14 @@ export class SimServer implements PeerEndpoint {
       this.#state = { kind: "down" };
     }
     this.disk.processDied();
-    this.#parts.network.held.processEnded(this.id);
+    this.#parts.network.idleConnections.processEnded(this.id);
     this.#record("is killed");
   }
 
   /** Kills the process and drops a random part of the unsynced writes. */
   losePower(): void {
     this.kill();
-    this.#parts.network.held.powerLost(this.id);
+    this.#parts.network.idleConnections.powerLost(this.id);
     this.disk.losePower();
     this.#record("loses power");
   }

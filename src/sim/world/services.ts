@@ -28,7 +28,7 @@ import { Audit } from "../../api/journal/audit.ts";
 import { Journal } from "../../api/journal/journal.ts";
 
 /** The possible sizes of a watch response. Most are small, so that lagging watches need several messages and fragments. */
-const SLICE_BYTES = [100, 100, 3000] as const;
+const WATCH_RESPONSE_SIZES = [100, 100, 3000] as const;
 
 /** How long a busy server takes until its next turn, at most. */
 const MAX_BUSY_US = 2000;
@@ -39,7 +39,7 @@ const MAX_BUSY_US = 2000;
 const MAX_TASK_MS = 10;
 
 /** The interval of watch progress notifications, short enough that most simulated connections get one. */
-const PROGRESS_MS = 100;
+const WATCH_PROGRESS_INTERVAL_MS = 100;
 
 /** A password is its own hash, because bcrypt would take real time. */
 const PLAIN_HASHER: PasswordHasher = {
@@ -136,9 +136,9 @@ export function startServices(
     authenticator: NO_AUTHENTICATOR,
     rights,
     queue,
-    watchSliceBytes: random.pick(SLICE_BYTES),
+    watchSliceBytes: random.pick(WATCH_RESPONSE_SIZES),
     leaseTime: acceleratedClock(clock, settings.leaseSpeed),
-    progressMs: PROGRESS_MS,
+    progressMs: WATCH_PROGRESS_INTERVAL_MS,
     requestLimits: DEFAULT_REQUEST_LIMITS,
     maxLearners: Infinity,
     newSecret: () => `${random.int(0, 2 ** 30)}`,

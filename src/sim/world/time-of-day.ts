@@ -4,7 +4,7 @@ import { FIRST_TIME_MS, WRONG_TIMES_MS } from "../checks/stamps.ts";
 
 const JUMP_EVERY_MS = 700;
 const JUMPS_MS = [0, 900, -900, 30_000, 0];
-const YEARS_MS = 1e12;
+const FAR_FUTURE_OFFSET_MS = 1e12;
 const ALL_JUMP_EVERY_MS = 1100;
 const ORIGINS_MS = WRONG_TIMES_MS.flatMap((wrongMs) => [FIRST_TIME_MS, FIRST_TIME_MS, wrongMs]);
 
@@ -16,7 +16,7 @@ export function timeOfDayAt(id: MemberId, clock: Clock, isDrifting: boolean, vot
   const nowMs = clock.nowMs();
   if (!isDrifting) return FIRST_TIME_MS + nowMs;
   const phase = Math.floor(nowMs / JUMP_EVERY_MS) + id;
-  if (id === 0 && voters >= 3 && phase % 3 > 0) return FIRST_TIME_MS + YEARS_MS;
+  if (id === 0 && voters >= 3 && phase % 3 > 0) return FIRST_TIME_MS + FAR_FUTURE_OFFSET_MS;
   const originMs = ORIGINS_MS[Math.floor(nowMs / ALL_JUMP_EVERY_MS) % ORIGINS_MS.length] ?? FIRST_TIME_MS;
   return originMs + nowMs + (JUMPS_MS[phase % JUMPS_MS.length] ?? 0);
 }

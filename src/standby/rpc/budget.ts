@@ -19,7 +19,7 @@ const CALL_COST_MS = 1;
 const CALL_BURST = 1000;
 const LOG_ENTRY_COST_MS = 1000;
 const LOG_ENTRY_BURST = 30;
-const MIN_SNAPSHOT_MS = 5000;
+const MIN_SNAPSHOT_COST_MS = 5000;
 const SNAPSHOT_BYTES_PER_MS = 1024;
 /** How many snapshots may be downloaded in a burst, by purpose. Copying users leaves one in reserve for copying keys. */
 const SNAPSHOT_BURST = { users: 3, keys: 4 } as const;
@@ -61,7 +61,7 @@ export class SourceBudget {
   readonly #clock: Clock;
   readonly #totals: Totals = { calls: 0, bytes: 0, logEntries: 0, snapshots: 0 };
   #savedTotals: Totals = { ...this.#totals };
-  readonly #paidAtMs = new Map<Debt, number>();
+  readonly #debtDrainedAtMs = new Map<Debt, number>();
   #unusedSnapshots = 0;
   #failedSessions = 0;
 
@@ -73,7 +73,7 @@ export class SourceBudget {
   /** Restores the state that `save` returned `ageMs` ago, possibly in another process. */
   resume(saved: SourceCost, ageMs: number): void {
     for (const name of TOTALS) this.#totals[name] += saved[name] - this.#savedTotals[name];
-    for (const name of DEBTS) this.#paidAtMs.set(name, this.#clock.nowMs() + saved[name] - ageMs);
+    for (const name of DEBTS) this.#debtDrainedAtMs.set(name, this.#clock.nowMs() + saved[name] - ageMs);
     this.#savedTotals = saved;
     this.#unusedSnapshots = saved.unusedSnapshots;
     this.#failedSessions = saved.failedSessions;
@@ -135,19 +135,22 @@ export class SourceBudget {
   /** Returns how long a snapshot of this size must wait. */
   snapshotWaitMs(bytes: number, use: SnapshotUse): number {
     const credit = this.#unusedSnapshots > 1 ? 0 : SNAPSHOT_BURST[use] - 1;
-    return this.isThrottled ? this.#debt("snapshotsMs") - credit * this.#snapshotMs(bytes, 0) : 0;
+    return this.isThrottled ? this.#debt("snapshotsMs") - credit * this.#snapshotCostMs(bytes, 0) : 0;
   }
 
   snapshotBegun(bytes: number): void {
     this.#totals.snapshots += 1;
-    if (this.isThrottled) this.#addDebt("snapshotsMs", this.#snapshotMs(bytes, this.#unusedSnapshots++));
+    if (this.isThrottled) this.#addDebt("snapshotsMs", this.#snapshotCostMs(bytes, this.#unusedSnapshots++));
   }
 
   /** Refunds the cost of the bytes that the source did not send, after a download has failed. */
   refundUnsentBytes(bytes: number, receivedBytes: number): void {
     const unused = this.#unusedSnapshots - 1;
     if (this.isThrottled)
-      this.#addDebt("snapshotsMs", this.#snapshotMs(receivedBytes, unused) - this.#snapshotMs(bytes, unused));
+      this.#addDebt(
+        "snapshotsMs",
+        this.#snapshotCostMs(receivedBytes, unused) - this.#snapshotCostMs(bytes, unused),
+      );
   }
 
   snapshotUsed(): void {
@@ -169,11 +172,12 @@ export class SourceBudget {
 
   resetSessionBackoff(): void {
     this.#failedSessions = 0;
-    this.#paidAtMs.delete("sessionsMs");
+    this.#debtDrainedAtMs.delete("sessionsMs");
   }
 
-  #snapshotMs(bytes: number, unused: number): number {
-    const ms = Math.max(MIN_SNAPSHOT_MS, bytes / SNAPSHOT_BYTES_PER_MS) * UNUSED_SNAPSHOT_PENALTY ** unused;
+  #snapshotCostMs(bytes: number, unused: number): number {
+    const ms =
+      Math.max(MIN_SNAPSHOT_COST_MS, bytes / SNAPSHOT_BYTES_PER_MS) * UNUSED_SNAPSHOT_PENALTY ** unused;
     return Math.min(ms, this.allowance.maxRestMs);
   }
 
@@ -185,11 +189,14 @@ export class SourceBudget {
   }
 
   #addDebt(name: Debt, ms: number): void {
-    this.#paidAtMs.set(name, Math.max(this.#clock.nowMs(), this.#paidAtMs.get(name) ?? -Infinity) + ms);
+    this.#debtDrainedAtMs.set(
+      name,
+      Math.max(this.#clock.nowMs(), this.#debtDrainedAtMs.get(name) ?? -Infinity) + ms,
+    );
   }
 
   #debt(name: Debt): number {
-    return Math.max(0, Math.floor((this.#paidAtMs.get(name) ?? -Infinity) - this.#clock.nowMs()));
+    return Math.max(0, Math.floor((this.#debtDrainedAtMs.get(name) ?? -Infinity) - this.#clock.nowMs()));
   }
 }
 

@@ -25,7 +25,7 @@ export const LINK_CALL_TIMEOUT_MS = 3000;
 export const LONG_CALL_TIMEOUT_MS = 30_000;
 export const MAX_LINK_MESSAGE_BYTES = 32 * 1024 * 1024;
 const WINDOW_BYTES = 4 * 1024 * 1024;
-const SILENCE_MS = 5000;
+const SILENCE_TIMEOUT_MS = 5000;
 
 /** The fixed overhead charged for reading one key from the source, in addition to its size. */
 const KEY_COST_BYTES = 256;
@@ -109,14 +109,14 @@ export class ClusterLink implements Disposable {
   /** Caches whether no member runs an older minor version than the connected one. It is null until checked. */
   hasOldestVersion: boolean | null = null;
   readonly budget: SourceBudget | null;
-  readonly #side: ClusterAccess;
+  readonly #access: ClusterAccess;
   readonly #waits: ConditionVariable;
   readonly #transport: DirectTransport;
   readonly #login: Login;
   #connections = 0;
 
   constructor(side: ClusterAccess, address: string) {
-    this.#side = side;
+    this.#access = side;
     this.address = address;
     this.budget = side.budget ?? null;
     this.#waits = new ConditionVariable(side.dialer.network.clock);
@@ -124,7 +124,7 @@ export class ClusterLink implements Disposable {
     const client = side.dialer.newClient(address, {
       maxMessageBytes: MAX_LINK_MESSAGE_BYTES,
       streamWindowBytes: WINDOW_BYTES,
-      silenceMs: SILENCE_MS,
+      silenceMs: SILENCE_TIMEOUT_MS,
       metadata: () => {
         this.#connections += 1;
         return [];
@@ -138,7 +138,7 @@ export class ClusterLink implements Disposable {
 
   /** Whether this connection has neither a login token nor a client certificate with a user name. */
   get isAnonymous(): boolean {
-    return this.#login.token === null && !this.#side.certificateName;
+    return this.#login.token === null && !this.#access.certificateName;
   }
 
   call<Request, Response extends object>(
@@ -172,7 +172,7 @@ export class ClusterLink implements Disposable {
   /** Resolves to a value from the server's /metrics, or to null if the server does not expose it. */
   async metric(name: string): Promise<number | null> {
     await this.#wait(this.budget?.chargeCall(false));
-    const text = (await this.#side.metrics?.(this.address)) ?? "";
+    const text = (await this.#access.metrics?.(this.address)) ?? "";
     this.budget?.countReceivedBytes(text.length);
     const line = text.split("\n").find((each) => each.startsWith(`${name} `));
     const value = Number.parseFloat(line?.slice(name.length) ?? "");
@@ -200,7 +200,7 @@ export class ClusterLink implements Disposable {
   }
 
   failure(why: string): SideError {
-    return new SideError(this.#side, this.address, new GrpcError(STATUS.unavailable, why));
+    return new SideError(this.#access, this.address, new GrpcError(STATUS.unavailable, why));
   }
 
   [Symbol.dispose](): void {
@@ -215,7 +215,7 @@ export class ClusterLink implements Disposable {
     request: Request,
     timeoutMs: number = LINK_CALL_TIMEOUT_MS,
   ): Promise<Response> {
-    await this.#wait(this.budget?.chargeCall(this.#isLogged(rpc, request)));
+    await this.#wait(this.budget?.chargeCall(this.#addsLogEntry(rpc, request)));
     const response = await this.#transport.send(rpc, request, {
       timeoutMs,
       metadata: this.#metadata(rpc.path),
@@ -225,7 +225,7 @@ export class ClusterLink implements Disposable {
     return response;
   }
 
-  #isLogged<Request>({ path, requestSerialize }: Rpc<Request, unknown>, request: Request): boolean {
+  #addsLogEntry<Request>({ path, requestSerialize }: Rpc<Request, unknown>, request: Request): boolean {
     if (this.isRaftKv && path.includes(".Auth/")) return false;
     return (
       RAFT_LOGGED_CALLS.test(path) &&
@@ -245,6 +245,6 @@ export class ClusterLink implements Disposable {
   #metadata(path: string): Metadata {
     // etcd refuses a login that comes with an invalid token.
     const token = path === RPCS.authenticate.path ? null : this.#login.token;
-    return token === null ? this.#side.dialer.credentials(this.address) : [["token", token]];
+    return token === null ? this.#access.dialer.credentials(this.address) : [["token", token]];
   }
 }

@@ -6,9 +6,9 @@ import { revisionSize, type RevisionChanges } from "./changes.ts";
 import { backlogBytes } from "./position.ts";
 
 /** The time that the watch has to deliver a revision that the source has reported. */
-const ROUND_MS = 1000;
+const DELIVERY_TIMEOUT_MS = 1000;
 /** If a timer fires this much too late, the process was suspended, and the watch's backlog is unknown. */
-const SUSPENSION_MS = 2000;
+const MAX_TIMER_DELAY_MS = 2000;
 /** The moving average of the revision size spans about this many revisions. */
 const AVERAGE_WINDOW = 64;
 
@@ -37,8 +37,8 @@ export class WatchGuard {
       const bytesEach = backlogBytes(former, now, added, this.revisionBytes) / added;
       const due = Math.max(this.#dueRevision, now.revision - this.#maxBacklogBytes / bytesEach);
       if (this.#wasSuspended()) this.#dueRevision = due;
-      this.#suspendedAfterMs = this.#clock.nowMs() + ROUND_MS + SUSPENSION_MS;
-      await pause(ROUND_MS);
+      this.#suspendedAfterMs = this.#clock.nowMs() + DELIVERY_TIMEOUT_MS + MAX_TIMER_DELAY_MS;
+      await pause(DELIVERY_TIMEOUT_MS);
       this.#dueRevision = due;
       if (!this.#wasSuspended()) this.#suspendedAfterMs = Infinity;
       former = now;

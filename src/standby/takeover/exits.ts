@@ -45,7 +45,7 @@ export async function abortTakeover(parts: FollowDependencies, standby: StandbyC
   let warning = "";
   if (isTakingOver(phaseOf(state)) || alarms.includes(fence)) {
     using claim = await StandbyClaim.takeWithRetries(parts, standby);
-    claim.observe({ kind: "fencing" });
+    claim.applyPhaseEvent({ kind: "fencing" });
     // Mark the standby's copy as incomplete before lifting the fence, so that no takeover can finish without fencing
     // the source again.
     await claim.save({}, { kind: "changed" });

@@ -17,7 +17,7 @@ import { fenceSuspendsRights, FROZEN_USERS_MESSAGE, lacksUsers } from "../users.
 import { RESTART_WAIT_MS, probeSourceMembers, type StopCheck } from "./stop-check.ts";
 
 /** A takeover is refused if the standby needs longer than this to reach the source's current revision. */
-export const CATCH_UP_MS = 3000;
+export const STANDBY_CATCH_UP_TIMEOUT_MS = 3000;
 export const POLL_MS = 100;
 
 export const NOT_COPIED_NOTICE =
@@ -155,7 +155,7 @@ async function requireRevision(
   { parts: { clock }, standby }: TakeoverContext,
   wanted: number,
 ): Promise<void> {
-  for (const endMs = clock.nowMs() + CATCH_UP_MS; ; await pause(clock, POLL_MS)) {
+  for (const endMs = clock.nowMs() + STANDBY_CATCH_UP_TIMEOUT_MS; ; await pause(clock, POLL_MS)) {
     const { revision } = await standby.requireState();
     if (revision >= wanted) return;
     if (clock.nowMs() > endMs) throw standbyBehindError(revision, wanted);

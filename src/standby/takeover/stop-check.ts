@@ -91,18 +91,18 @@ export type NotStoppedReason = keyof typeof NOT_STOPPED_TEXTS | null;
 export class StopCheck {
   /** Prints a message for the operator. */
   tell: (line: string) => void = () => {};
-  readonly #parts: FollowDependencies;
+  readonly #dependencies: FollowDependencies;
   readonly #declaredStopped: readonly string[];
   /** The time since which each member has been down, by member id. */
   readonly #closedSinceMs = new Map<string, number>();
   /** The ids of the members that were seen running after the operator's last confirmation. */
   readonly #seenRunning = new Set<string>();
   #isConfirmed = false;
-  #restartMs = RESTART_WAIT_MS;
+  #requiredDowntimeMs = RESTART_WAIT_MS;
 
   /** `vouched`: the names or ids of the members that the operator knows to be stopped. */
   constructor(parts: FollowDependencies, vouched: readonly string[]) {
-    this.#parts = parts;
+    this.#dependencies = parts;
     this.#declaredStopped = vouched;
   }
 
@@ -148,7 +148,7 @@ export class StopCheck {
   }
 
   async #notStoppedReason(member: SourceMember, addresses: readonly string[]): Promise<NotStoppedReason> {
-    const { clock, probePort } = this.#parts;
+    const { clock, probePort } = this.#dependencies;
     const ports = await Promise.all(addresses.map((address) => this.#portOf(member, address)));
     if (ports.includes("open")) return this.#recordOpenPort(member, ports.includes("refused"));
     // A member whose ports neither accept nor refuse connections counts as down only if --stopped names it.
@@ -158,7 +158,7 @@ export class StopCheck {
     }
     const closedMs = clock.nowMs() - this.#closedSinceMs.getOrInsert(member.id, clock.nowMs());
     if (!(this.#isConfirmed || this.#isDeclaredStopped(member)) || this.#seenRunning.has(member.id))
-      return closedMs < this.#restartMs ? "recent" : null;
+      return closedMs < this.#requiredDowntimeMs ? "recent" : null;
     const hasEnded = areRefused(ports) && areRefused(await Promise.all(member.peerAddresses.map(probePort)));
     return hasEnded || closedMs >= DRAINING_MS ? null : "draining";
   }
@@ -167,8 +167,8 @@ export class StopCheck {
     const closedSinceMs = this.#closedSinceMs.get(id);
     if (closedSinceMs === undefined && isPartlyClosed) return "draining";
     if (closedSinceMs !== undefined) {
-      const downMs = this.#parts.clock.nowMs() - closedSinceMs;
-      this.#restartMs = Math.max(this.#restartMs, DOWNTIME_FACTOR * downMs);
+      const downMs = this.#dependencies.clock.nowMs() - closedSinceMs;
+      this.#requiredDowntimeMs = Math.max(this.#requiredDowntimeMs, DOWNTIME_FACTOR * downMs);
       this.tell(
         `Member ${name} has returned after ${Math.ceil(downMs / 1000)} s. Stop whatever restarts it.`,
       );
@@ -183,9 +183,9 @@ export class StopCheck {
    * moved while the member still runs.
    */
   async #portOf({ id, clientAddresses }: SourceMember, address: string): Promise<PortState> {
-    const port = await this.#parts.probePort(address);
+    const port = await this.#dependencies.probePort(address);
     if (port !== "open" || !clientAddresses.includes(address)) return port;
-    const answerer = await identifyServerAt(this.#parts.source, address, "callOnce");
+    const answerer = await identifyServerAt(this.#dependencies.source, address, "callOnce");
     return (answerer?.id || id) === id ? "open" : "unknown";
   }
 }

@@ -27,7 +27,7 @@ import { invalidateUsersMark, leaveTakeover, FROZEN_USERS_MESSAGE, lacksUsers } 
 import { respondingAddresses } from "./exits.ts";
 import {
   standbyBehindError,
-  CATCH_UP_MS,
+  STANDBY_CATCH_UP_TIMEOUT_MS,
   hasSourceChanged,
   hasNewMember,
   planTakeover,
@@ -49,12 +49,12 @@ const MAX_FENCE_UNCHECKED_MS = 15_000;
 type Ask = Parameters<TakeoverPlan["run"]>[1];
 
 export class Takeover implements Disposable {
-  readonly #parts: FollowDependencies;
+  readonly #dependencies: FollowDependencies;
   readonly #standby: StandbyClient;
   readonly #stopCheck: StopCheck;
   readonly #condition: ConditionVariable;
   #source: ClusterLink | null = null;
-  #tell: (line: string) => void = () => {};
+  #printProgress: (line: string) => void = () => {};
   /** Whether this command has raised the fence, or seen it at the source. */
   #wasFenced = false;
   /** Whether the operator has been told to stop the source. */
@@ -64,7 +64,7 @@ export class Takeover implements Disposable {
 
   /** `stopped` has the names or ids of the members that the operator has declared stopped with --stopped. */
   constructor(parts: FollowDependencies, standby: StandbyClient, stopped: readonly string[]) {
-    this.#parts = parts;
+    this.#dependencies = parts;
     this.#standby = standby;
     this.#stopCheck = new StopCheck(parts, stopped);
     this.#condition = new ConditionVariable(parts.clock);
@@ -72,7 +72,7 @@ export class Takeover implements Disposable {
 
   /** Resolves to the plan for the operator to confirm. Rejects with RaftKvError if the standby must not take over. */
   async plan(): Promise<TakeoverPlan> {
-    const [parts, standby] = [this.#parts, this.#standby];
+    const [parts, standby] = [this.#dependencies, this.#standby];
     const state = await standby.requireState();
     if (state.isOpen) return planWhenOpen(parts, state);
     const { lines, hasSource } = await planTakeover({ parts, standby, stops: this.#stopCheck }, state);
@@ -85,16 +85,16 @@ export class Takeover implements Disposable {
   }
 
   async #run(tell: (line: string) => void, ask: Ask, hasSource: boolean): Promise<string> {
-    this.#tell = this.#stopCheck.tell = tell;
+    this.#printProgress = this.#stopCheck.tell = tell;
     if (!hasSource) await this.#pause(AGENT_REPORT_WAIT_MS);
     const state = await this.#standby.requireState();
-    if (state.isOpen) return (await planWhenOpen(this.#parts, state)).run(tell);
+    if (state.isOpen) return (await planWhenOpen(this.#dependencies, state)).run(tell);
     requireIntact(state);
     if (!hasSource && phaseOf(state).name !== "sealed")
       throw followRefusal("the source has changed or lost its fence before it stopped: start it again");
-    using claim = await StandbyClaim.takeWithRetries(this.#parts, this.#standby);
+    using claim = await StandbyClaim.takeWithRetries(this.#dependencies, this.#standby);
     this.#hasAskedToStop = !hasSource && claim.phase.name === "sealed";
-    const tasks = [this.#keepSealed(claim), this.#untilStopped(claim, ask)];
+    const tasks = [this.#keepFencedAndCopied(claim), this.#untilStopped(claim, ask)];
     try {
       await Promise.race(tasks).finally(() => this[Symbol.dispose]());
       await Promise.allSettled(tasks);
@@ -118,7 +118,7 @@ export class Takeover implements Disposable {
   async #requireOpenedByOther(claim: StandbyClaim, { code, message }: RaftKvError): Promise<void> {
     await claim.release();
     if (claim.failure?.code === "failedPrecondition") {
-      const { clock } = this.#parts;
+      const { clock } = this.#dependencies;
       const read = (): Promise<StandbyState | null> => this.#standby.requireState().catch(nullIfExpected);
       let now = await read();
       // A second takeover command with --stopped may have replaced this one. Give that command time to finish, since it
@@ -140,8 +140,8 @@ export class Takeover implements Disposable {
     throw new RaftKvError(code, `${message}. ${advice}`);
   }
 
-  async #keepSealed(claim: StandbyClaim): Promise<never> {
-    const parts = this.#parts;
+  async #keepFencedAndCopied(claim: StandbyClaim): Promise<never> {
+    const parts = this.#dependencies;
     const { clock, patienceMs } = parts;
     for (let endMs = clock.nowMs() + patienceMs; ; await this.#pause()) {
       try {
@@ -153,7 +153,7 @@ export class Takeover implements Disposable {
         await this.#requireContinuation(source, claim);
         const running = new FollowSession({ parts, source, claim }).run(
           async () => {},
-          (session) => this.#seal(session),
+          (session) => this.#fenceAndCopy(session),
         );
         await running.finally(() => (endMs = clock.nowMs() + patienceMs));
       } catch (error) {
@@ -164,37 +164,37 @@ export class Takeover implements Disposable {
   }
 
   async #requireContinuation(source: ClusterLink, claim: StandbyClaim): Promise<void> {
-    await requireSource(this.#parts, source, claim.state);
-    if ((await latestRevision(source)) !== claim.state.revision) await this.#unseal(claim);
+    await requireSource(this.#dependencies, source, claim.state);
+    if ((await latestRevision(source)) !== claim.state.revision) await this.#markCopyIncomplete(claim);
     if (claim.phase.name === "sealed" && this.#wasFenced) return;
     const verdict = await compareHistories(source, claim);
-    if (verdict === "continued") return claim.observe({ kind: "continued" });
-    await this.#unseal(claim);
+    if (verdict === "continued") return claim.applyPhaseEvent({ kind: "continued" });
+    await this.#markCopyIncomplete(claim);
     throw followRefusal(
       `the standby ${verdict === "compacted" ? "is behind" : "differs from"} the source: see "raftkv follow status"`,
     );
   }
 
-  async #seal(session: FollowSession): Promise<never> {
+  async #fenceAndCopy(session: FollowSession): Promise<never> {
     const { source, claim } = session;
     const fence = fenceIdOf(this.#standby.clusterId);
     for (let isFirst = !this.#wasFenced; ; isFirst = false) {
       const atMs = claim.timeMs;
       if (!(await hasOnlyFence(source, fence))) {
-        await this.#unseal(claim);
+        await this.#markCopyIncomplete(claim);
         await this.#raiseFence(session, fence);
         continue;
       }
       this.#wasFenced = true;
       if (!(await refusesWrites(source))) {
-        await this.#unseal(claim);
+        await this.#markCopyIncomplete(claim);
         throw followRefusal(FENCE_INEFFECTIVE_MESSAGE);
       }
-      if (await hasSourceChanged(session)) await this.#unseal(claim);
+      if (await hasSourceChanged(session)) await this.#markCopyIncomplete(claim);
       // The first iteration always copies the last revisions, leases and users, because the fence may have been lifted
       // for a while before this command began.
       if (isFirst || claim.phase.name !== "sealed") await this.#copyRest(session, fence);
-      else claim.observe({ kind: "copied", atMs });
+      else claim.applyPhaseEvent({ kind: "copied", atMs });
       this.#fenceUncheckedMs = 0;
       if (claim.phase.name === "sealed") this.#askToStop(claim);
       await session.pause(POLL_MS);
@@ -213,7 +213,7 @@ export class Takeover implements Disposable {
     await session.copyUsers("final");
     const members = await probeSourceMembers(parts, source, []);
     const revision = await session.sourceRevision();
-    if (!(await session.waitForRevision(revision, CATCH_UP_MS)))
+    if (!(await session.waitForRevision(revision, STANDBY_CATCH_UP_TIMEOUT_MS)))
       throw standbyBehindError(claim.state.revision, revision);
     // Check the users once more: after fencing, a legitimate change cannot be told from one that bypassed permission
     // checks.
@@ -221,12 +221,12 @@ export class Takeover implements Disposable {
     await claim.save({ source: { members } }, { kind: "fencing" });
     await setFence(source, fence, true);
     this.#wasFenced = true;
-    this.#tell("The source is fenced.");
+    this.#printProgress("The source is fenced.");
   }
 
   async #copyRest(session: FollowSession, fence: bigint): Promise<void> {
     const { parts, source, claim } = session;
-    claim.observe({ kind: "fencing" });
+    claim.applyPhaseEvent({ kind: "fencing" });
     const revision = await session.sourceRevision();
     await session.waitForRevision(revision);
     const leases = await sourceLeases(source, new Map());
@@ -243,14 +243,14 @@ export class Takeover implements Disposable {
         (await countKeysAtRevision(this.#standby, revision)) &&
       (await new KeyspaceComparison(source, this.#standby).isEqual(revision, "first"));
     const isUnchanged = (await hasOnlyFence(source, fence)) && !(await hasSourceChanged(session));
-    if (!isUnchanged || session.receivedRevision > revision) return this.#unseal(claim);
+    if (!isUnchanged || session.receivedRevision > revision) return this.#markCopyIncomplete(claim);
     if (isEqual) await claim.save({}, { kind: "copied", atMs: claim.timeMs });
     else await claim.save({ comparison: { differentRevision: revision } }, { kind: "changed" });
     requireIntact(claim.state);
   }
 
-  async #unseal(claim: StandbyClaim): Promise<void> {
-    if (this.#hasAskedToStop) this.#tell("Wait: the source has changed, and must keep running.");
+  async #markCopyIncomplete(claim: StandbyClaim): Promise<void> {
+    if (this.#hasAskedToStop) this.#printProgress("Wait: the source has changed, and must keep running.");
     this.#hasAskedToStop = false;
     await claim.save({}, { kind: "changed" });
   }
@@ -258,14 +258,14 @@ export class Takeover implements Disposable {
   #askToStop({ state, notes }: StandbyClaim): void {
     if (this.#hasAskedToStop) return;
     this.#hasAskedToStop = true;
-    if (notes.users.isFrozen) this.#tell(`Not copied: ${FROZEN_USERS_MESSAGE}.`);
-    this.#tell(
+    if (notes.users.isFrozen) this.#printProgress(`Not copied: ${FROZEN_USERS_MESSAGE}.`);
+    this.#printProgress(
       `The standby has everything, up to revision ${state.revision}. Stop every member of the source now, so that it stays stopped.`,
     );
   }
 
   async #untilStopped(claim: StandbyClaim, ask: Ask): Promise<void> {
-    const { clock, source } = this.#parts;
+    const { clock, source } = this.#dependencies;
     for (let [told, hasOffered] = ["", false]; ;) {
       const startMs = clock.nowMs();
       await this.#pause();
@@ -280,11 +280,11 @@ export class Takeover implements Disposable {
         doubt === null ? [] : `${members[at]?.name} ${NOT_STOPPED_TEXTS[doubt]}`,
       );
       if (texts.length === 0)
-        texts = (await respondingAddresses(this.#parts, this.#standby, source.addresses)).map(
+        texts = (await respondingAddresses(this.#dependencies, this.#standby, source.addresses)).map(
           (address) => `${address} still answers`,
         );
       if (texts.length === 0 && members === claim.notes.source.members) return;
-      if (texts.join("; ") !== told) this.#tell(`Waiting: ${(told = texts.join("; "))}.`);
+      if (texts.join("; ") !== told) this.#printProgress(`Waiting: ${(told = texts.join("; "))}.`);
       if (hasOffered || !doubts.includes("recent") || doubts.some((doubt) => doubt && doubt !== "recent"))
         continue;
       hasOffered = true;
@@ -296,7 +296,9 @@ export class Takeover implements Disposable {
     const wait = `The standby opens when the source has been down for ${RESTART_WAIT_MS / 1000} s.`;
     const names = notes.source.members.map(({ name }) => name).join();
     if (ask === undefined)
-      this.#tell(`${wait} If nothing can restart it, a second command with --stopped ${names} opens it now.`);
+      this.#printProgress(
+        `${wait} If nothing can restart it, a second command with --stopped ${names} opens it now.`,
+      );
     else if (await ask(`${wait} Open it now, because nothing can restart the source?`))
       this.#stopCheck.confirm();
   }

@@ -1,5 +1,5 @@
 import { expect, mock, test } from "bun:test";
-import { lossOfLeader } from "../../../src/api/etcd/leader-requirement.ts";
+import { rejectOnLeaderLoss } from "../../../src/api/etcd/leader-requirement.ts";
 import type { ServerCall } from "../../../src/net/grpc/server/server-call.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
@@ -14,7 +14,7 @@ test.each([
     const hasLeader = mock(() => true);
     const failed = mock();
     const call = { isOver: false, header: () => "true" } as unknown as ServerCall;
-    lossOfLeader({ clock, hasLeader, electionTimeoutMs }, call).catch(failed);
+    rejectOnLeaderLoss({ clock, hasLeader, electionTimeoutMs }, call).catch(failed);
     hasLeader.mockReturnValue(false);
     await clock.advance(patienceMs);
     expect(failed).not.toHaveBeenCalled();

@@ -54,7 +54,7 @@ function damagedMachine(): KvStateMachine {
       read(target, at, length, ...rest);
     };
   }
-  segments.damaged.onFound = () =>
+  segments.damaged.onDamageFound = () =>
     setImmediate(() => {
       for (const damaged of segments.damaged.missing.values()) {
         damaged.search = "lost";

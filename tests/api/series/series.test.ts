@@ -5,7 +5,7 @@ import { FinishedCalls } from "../../../src/api/load/finished-calls.ts";
 import { LoadCounters } from "../../../src/api/load/load-counters.ts";
 import { LoadTables } from "../../../src/api/load/load-tables.ts";
 import { CallMetrics } from "../../../src/api/metrics/call-metrics.ts";
-import { KEPT_MS, MINUTE_MS, RECENT_MS } from "../../../src/api/series/points.ts";
+import { SERIES_RETENTION_MS, MINUTE_MS, RECENT_MS } from "../../../src/api/series/points.ts";
 import { SeriesRecorder } from "../../../src/api/series/series-recorder.ts";
 import { NO_AUTHENTICATOR } from "../../../src/auth/identity.ts";
 import { defined } from "../../../src/base/assert.ts";
@@ -173,7 +173,7 @@ longTest(
     const { series, pass, warnings } = await member(disk);
     await pass(6000);
     const point = { ...defined(series.minutes.points()[0], "no point"), durationMs: MINUTE_MS };
-    const endMs = START_MS + 3 * KEPT_MS;
+    const endMs = START_MS + 3 * SERIES_RETENTION_MS;
     for (let timeMs = START_MS; timeMs < endMs; timeMs += MINUTE_MS) {
       const tables = new LoadTables();
       for (let port = 1; port <= 12; port++) {
@@ -197,7 +197,10 @@ longTest(
     expect(warnings).toEqual([]);
     const { minutes } = (await member(disk, endMs)).series;
     expect(minutes.points()).toHaveLength(1441);
-    const { clients, prefixes } = defined(minutes.loadAt(endMs - KEPT_MS), "no record").tables.raw();
+    const { clients, prefixes } = defined(
+      minutes.loadAt(endMs - SERIES_RETENTION_MS),
+      "no record",
+    ).tables.raw();
     expect(clients[0]?.port).toBe(1);
     expect(prefixes[0]?.prefix.toString("latin1")).toBe(noise("p1", "binary").slice(0, 128));
   },

@@ -133,9 +133,9 @@ test.each([
   [true, false, null],
 ])(
   "another cluster (at a given address: %p, with a leader: %p) makes the successor %p after half a second",
-  async (isGiven, isCurrent, successor) => {
+  async (isConfigured, isCurrent, successor) => {
     const { time, reader, running } = reading((first, second) => {
-      Object.assign(first, { isGiven, reply: { clusterId: "b", isCurrent } });
+      Object.assign(first, { isConfigured, reply: { clusterId: "b", isCurrent } });
       second.fail();
     });
     expect(await time.outcomeOf(running, 450)).toBe("pending");

@@ -62,7 +62,7 @@ test("K6: lasting damage is logged once, and new bases become rarer", async () =
     [0, 1, 3, 6, 10, 15, 21, 28],
     [0, 1, 6, 28],
   ]);
-  expect([prover.provenMs, time.lines]).toEqual([
+  expect([prover.passedAtMs, time.lines]).toEqual([
     null,
     [expect.stringContaining("cannot be restored: it is cut")],
   ]);

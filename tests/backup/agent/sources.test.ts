@@ -90,7 +90,7 @@ test("a frontend gives a source for each member, and passes a report to all of t
   for (const source of sources.all) await source.call("ReadLog", {}, 1);
   await first().call("ReportArchived", {}, 1);
   expect(call.mock.calls.map((each) => each[1] as object)).toEqual([{ to: 4 }, { to: 5 }, {}]);
-  expect(sources.all).toMatchObject([{ isGiven: true }, { isGiven: true }]);
+  expect(sources.all).toMatchObject([{ isConfigured: true }, { isConfigured: true }]);
 });
 
 test("a member is added at once, and is dropped with its connection only on the word of one that has a leader", async () => {

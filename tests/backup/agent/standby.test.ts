@@ -8,7 +8,7 @@ import { inspectLog } from "../../../src/backup/inspection.ts";
 import { defined } from "../../../src/base/assert.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
-import { isPastOf } from "../../../src/cli/commands/keys/undo-source.ts";
+import { isHistoryOfCluster } from "../../../src/cli/commands/keys/undo-source.ts";
 import { versionItem } from "../../../src/engine/kv/standby/items.ts";
 import { EMPTY_STEP, type StandbyStep } from "../../../src/engine/kv/standby/standby-step.ts";
 import { restoredInitialState } from "../../../src/engine/storage/recovery/restored-state.ts";
@@ -135,7 +135,7 @@ test.each([
   await expect(restored(cluster, 10)).rejects.toThrow("does not cover");
   const { appliedIndex, feed } = cluster.member().node;
   const running = { clusterId: "c", appliedIndex, waypoints: feed.waypoints };
-  expect([isPastOf(former, running), sharedIndex(former, running)]).toEqual([false, 0]);
+  expect([isHistoryOfCluster(former, running), sharedIndex(former, running)]).toEqual([false, 0]);
   expect(cluster.lines.filter((line) => line.startsWith("error"))).toEqual([]);
 });
 

@@ -18,7 +18,12 @@ const second = (at: number): ArchivePoint => ({ kind: "time", timeMs: START_MS +
 async function restored(store: ObjectStore, point: ArchivePoint | null, clusterId: string | null = null) {
   await using state = await openArchivedState({ store, directory: tmpdir() }, clusterId, point);
   const { replay, warnings } = state;
-  return { ...replay.mark, digest: stateDigest(replay.state), clusterId: replay.base.clusterId, warnings };
+  return {
+    ...replay.appliedPosition,
+    digest: stateDigest(replay.state),
+    clusterId: replay.base.clusterId,
+    warnings,
+  };
 }
 
 function randomCommand(random: Random, present: number): Command {

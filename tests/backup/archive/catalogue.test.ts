@@ -25,13 +25,13 @@ import {
 } from "../../../src/backup/archive/layout.ts";
 import {
   hasClockJumps,
-  mayInclude,
+  mayIncludeTime,
   timesForLogName,
   timeSinceBase,
   timesOf,
 } from "../../../src/backup/archive/times.ts";
 import { defined } from "../../../src/base/assert.ts";
-import { BEFORE_LOAD } from "../../../src/engine/kv/state/lineage.ts";
+import { BEFORE_FULL_COPY_CHECKSUM } from "../../../src/engine/kv/state/lineage.ts";
 import {
   atSecond,
   atWaypoint,
@@ -217,7 +217,7 @@ test("H7: names show a step back of the clocks", () => {
     hashName(40),
   );
   expect(timesOf(steady.objects)).toEqual([30, 31, 32, 40].map(secondMs));
-  expect([29, 30, 35, 40, 41].map((at) => mayInclude(steady, secondMs(at), secondMs(99)))).toEqual([
+  expect([29, 30, 35, 40, 41].map((at) => mayIncludeTime(steady, secondMs(at), secondMs(99)))).toEqual([
     false,
     true,
     true,
@@ -233,7 +233,7 @@ test("H7: names show a step back of the clocks", () => {
 const MEMBER = {
   appliedIndex: 20,
   waypoints: [
-    { index: 3, checksum: BEFORE_LOAD },
+    { index: 3, checksum: BEFORE_FULL_COPY_CHECKSUM },
     { index: 5, checksum: 50 },
     { index: 10, checksum: 100 },
   ],

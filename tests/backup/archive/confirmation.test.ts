@@ -27,7 +27,7 @@ async function restored(
   using reading = countedReading(store);
   try {
     await using state = await openArchivedState({ ...reading, wallMs: () => secondMs(60) }, clusterId, point);
-    return [`entry ${state.replay.mark.index}`, ...state.warnings].join("; ");
+    return [`entry ${state.replay.appliedPosition.index}`, ...state.warnings].join("; ");
   } catch (error) {
     return describeError(error);
   }

@@ -28,7 +28,7 @@ test("a replay follows terms, members and compactions, hides those from a histor
   );
   expect(replay.header).toMatchObject({ position: { index: 1, term: 1 }, configuration: [{ id: 0 }] });
   await replay.advance(logs, { kind: "entry", index: 2 }, new Map());
-  expect([2, 3, 4].map((revision) => replay.hasJustMade(revision))).toEqual([false, true, false]);
+  expect([2, 3, 4].map((revision) => replay.isRevisionOfLastEntry(revision))).toEqual([false, true, false]);
   await replay.advance(logs, { kind: "entry", index: 3 }, new Map());
   expect(replay.history().compactedRevision).toBe(replay.baseCompactedRevision);
   expect(await replay.advance(logs, { kind: "entry", index: 5 }, new Map())).toBe(false);

@@ -30,7 +30,7 @@ async function restored(reading: ArchiveReadContext, second: number): Promise<st
       kind: "time",
       timeMs: START_MS + 1000 * second + 1,
     });
-    return `gives ${state.replay.mark.revision}.`;
+    return `gives ${state.replay.appliedPosition.revision}.`;
   } catch (error) {
     return String(error);
   }

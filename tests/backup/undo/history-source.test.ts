@@ -1,6 +1,10 @@
 import { expect, test } from "bun:test";
 import { mayBeTooLarge } from "../../../src/backup/undo/cluster-history-source.ts";
-import { findPoint, momentBefore, type HistorySource } from "../../../src/backup/undo/history-source.ts";
+import {
+  resolvePastPoint,
+  revisionBeforePoint,
+  type HistorySource,
+} from "../../../src/backup/undo/history-source.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import type { RevisionTime } from "../../../src/engine/kv/history/history-types.ts";
 import { STATUS } from "../../../src/net/grpc/status.ts";
@@ -16,14 +20,15 @@ const UNKNOWN: RevisionTime = { outcome: "unknown", revision: 1009, timeMs: 5000
 
 test("a history since a time is known to be compacted, also if the oldest revision has no time", async () => {
   const compacted: RevisionTime = { outcome: "compacted", revision: 1008, timeMs: 0 };
-  expect(await momentBefore(pastWith(compacted, UNKNOWN), SINCE)).toEqual(compacted);
+  expect(await revisionBeforePoint(pastWith(compacted, UNKNOWN), SINCE)).toEqual(compacted);
   const whole: RevisionTime = { outcome: "found", revision: 1, timeMs: 0 };
-  expect(await momentBefore(pastWith(whole, UNKNOWN), SINCE)).toEqual(UNKNOWN);
+  expect(await revisionBeforePoint(pastWith(whole, UNKNOWN), SINCE)).toEqual(UNKNOWN);
 });
 
 test("seconds since 1970 that were taken for a revision are refused with their form", async () => {
   const past = pastWith({ outcome: "future", revision: 11, timeMs: 0 }, UNKNOWN);
-  const find = (revision: number) => findPoint(past, { kind: "revision", revision }, 1_772_373_999_000);
+  const find = (revision: number) =>
+    resolvePastPoint(past, { kind: "revision", revision }, 1_772_373_999_000);
   await expect(find(1_772_373_900)).rejects.toThrow("For seconds since 1970, write @1772373900");
   await expect(find(12)).rejects.toThrow(/the newest is revision 11$/);
 });

@@ -1,6 +1,10 @@
 import { expect, test } from "bun:test";
 import { parsePastPoint, zoneOf } from "../../../src/backup/undo/past-point.ts";
-import { findPoint, momentBefore, type HistorySource } from "../../../src/backup/undo/history-source.ts";
+import {
+  resolvePastPoint,
+  revisionBeforePoint,
+  type HistorySource,
+} from "../../../src/backup/undo/history-source.ts";
 import { clockWarnings } from "../../../src/health/clocks.ts";
 import type { RevisionTime } from "../../../src/engine/kv/history/history-types.ts";
 import type { ServerStatus } from "../../../src/net/wire/wire.ts";
@@ -35,8 +39,8 @@ test.each<[Partial<RevisionTime>, string]>([
     moment: (query) => Promise.resolve("revision" in query ? later : { revision: 5, timeMs: 1, ...answer }),
   } as HistorySource;
   const point = { kind: "time", timeMs: Date.now() - 1000, zone: "UTC" } as const;
-  await expect(findPoint(past, point)).rejects.toThrow(text);
-  await expect(momentBefore(past, point)).rejects.toThrow(text);
+  await expect(resolvePastPoint(past, point)).rejects.toThrow(text);
+  await expect(revisionBeforePoint(past, point)).rejects.toThrow(text);
 });
 
 test.each<[seconds: number[], callerMs: number | null, warnings: number[]]>([

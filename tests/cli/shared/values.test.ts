@@ -1,15 +1,15 @@
 import { expect, test } from "bun:test";
 import {
-  duration,
+  ttlSecondsReader,
   members,
   reachableAddresses,
-  seconds,
+  timeoutMsReader,
   serverList,
 } from "../../../src/cli/shared/values.ts";
 
 test("a time has units, and is seconds without one", () => {
   const waits = ["5", "2.5", "0", "5s", "500ms", "1m30s", "1h", "61m", "-1", "5x", "."];
-  expect(waits.map(seconds.read)).toEqual([
+  expect(waits.map(timeoutMsReader.read)).toEqual([
     5000,
     2500,
     0,
@@ -23,7 +23,7 @@ test("a time has units, and is seconds without one", () => {
     null,
   ]);
   const leases = ["30", "30s", "1d", "1.5d", "1d12h", "0", "1500ms", "d"];
-  expect(leases.map(duration.read)).toEqual([30, 30, 86_400, 129_600, 129_600, null, null, null]);
+  expect(leases.map(ttlSecondsReader.read)).toEqual([30, 30, 86_400, 129_600, 129_600, null, null, null]);
 });
 
 test("an address may be a URL, also in a list", () => {

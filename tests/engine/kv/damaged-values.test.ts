@@ -12,7 +12,7 @@ const VALUE: ValueIdentity = { key: "k", modRevision: 2, valueLength: 1, valueCh
 
 test("G6: a reader waits for a damaged value until its search is abandoned", () => {
   const values = new DamagedValues();
-  values.onFound = () => {};
+  values.onDamageFound = () => {};
   const damaged = values.recordDamage(1, VALUE, "bad checksum");
   expect(damaged).toMatchObject({ id: 1, value: VALUE, search: "sought" });
   expect(repairableOrThrow(damaged)).toBe(damaged);
@@ -32,7 +32,7 @@ test("G6: an entry names the damaged value that it waits for, until a copy arriv
   const machine = new Stamped();
   machine.put("k", "v", 1000);
   const values = machine.store.segments.damaged;
-  values.onFound = () => {};
+  values.onDamageFound = () => {};
   const id = machine.store.idAt("k", Infinity) ?? expect.unreachable();
   const damaged = values.recordDamage(id, { ...VALUE, valueChecksum: crc32("v") }, "bad checksum");
   const compare = [{ range: FULL_KEY_RANGE, field: "value", relation: "equal", operand: "v" }] as const;

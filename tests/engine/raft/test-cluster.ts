@@ -15,7 +15,7 @@ export class TestCluster extends ManualCluster {
 
   /** Reports a message as lost to its sender, but still delivers it later. */
   expire(message: Message): void {
-    this.giveUp(message.call);
+    this.reportCallLost(message.call);
   }
 
   isolate(id: MemberId): void {

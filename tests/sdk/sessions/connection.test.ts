@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { pause } from "../../../src/base/clock.ts";
 import { STATUS } from "../../../src/net/grpc/status.ts";
-import { CLIENT_CALL } from "../../../src/net/wire/client-call.ts";
+import { RETRY_IDS_HEADER } from "../../../src/net/wire/client-call.ts";
 import type { FailoverConnection } from "../../../src/client-core/connection.ts";
 import { RPCS } from "../../../src/client-core/rpcs.ts";
 import type { CallOptions } from "../../../src/sdk/types.ts";
@@ -275,7 +275,7 @@ test("C1: the ids of a write name its user", async () => {
   const users: unknown[] = [];
   servers.a.identity = { retryScope: "scope", user: "c" };
   servers.a.before = (method, metadata) =>
-    method === "Put" && users.push(metadata.get(CLIENT_CALL)?.split("/")[1]);
+    method === "Put" && users.push(metadata.get(RETRY_IDS_HEADER)?.split("/")[1]);
   for (const settings of [LOGIN, {}]) await servers.resultOf(write(servers.connect(settings)));
   expect(users).toEqual(["75", "63"]);
 });

@@ -3,7 +3,7 @@ import { EventEmitter } from "node:events";
 import { expect, mock, spyOn } from "bun:test";
 import { pause, type Clock, type Timer } from "../../../src/base/clock.ts";
 import { STATUS } from "../../../src/net/grpc/status.ts";
-import { CLIENT_CALL } from "../../../src/net/wire/client-call.ts";
+import { RETRY_IDS_HEADER } from "../../../src/net/wire/client-call.ts";
 import type { Channel } from "../../../src/client-core/channel.ts";
 import { FailoverConnection, type FailoverSettings } from "../../../src/client-core/connection.ts";
 import type { KvError } from "../../../src/client-core/errors.ts";
@@ -161,7 +161,7 @@ export class ScriptedServers extends VirtualTime implements Disposable {
   async #serve(name: "a" | "b", method: string, request: ModelRequest, metadata: Metadata): Promise<object> {
     const server = this[name];
     this.calls.push(
-      `${name} ${method} ${metadata.get(CLIENT_CALL)?.split("/").slice(2).join("/") ?? ""}`.trim(),
+      `${name} ${method} ${metadata.get(RETRY_IDS_HEADER)?.split("/").slice(2).join("/") ?? ""}`.trim(),
     );
     await pause(this.clock, 1);
     await server.before(method, metadata);

@@ -144,5 +144,5 @@ test.each([[[]], [[1]], [[0, 2]]])("P19: a claim of member 1 that lists the memb
   expect(() => claim(ids)).toThrow("a claim lists the claimed member and its sender");
   expect(callers.takeClaim()).toBeNull();
   claim([0, 1]);
-  expect([callers.takeClaim()?.id, callers.takeClaim(), callers.count]).toEqual([1, null, 1]);
+  expect([callers.takeClaim()?.id, callers.takeClaim(), callers.receivedCallCount]).toEqual([1, null, 1]);
 });

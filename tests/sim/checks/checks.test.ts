@@ -264,9 +264,9 @@ test("L1, L3: a leader confirms a read index when a majority has replied to mess
     diskFull: false,
     diskStalled: false,
   } as const;
-  const onEarlierReply = checks.reads.sending(0, 1, request);
+  const onEarlierReply = checks.reads.onSend(0, 1, request);
   const { sent } = checks.reads;
-  const onReply = checks.reads.sending(0, 1, request);
+  const onReply = checks.reads.onSend(0, 1, request);
   onEarlierReply(reply);
   expect(() => checks.reads.checkConfirmation(status, sent, true)).toThrow(
     "no majority of 0 1 2 has replied",

@@ -62,12 +62,12 @@ function newDisk(): ExpectedDisk {
 }
 
 function persist(disk: ExpectedDisk, done: Persist): void {
-  disk.persisting(done);
+  disk.onPersistBegin(done);
   disk.persisted(done);
 }
 
 function recover(disk: ExpectedDisk, files: RecoveredStorage, damaged = false): void {
-  disk.recovered(files, damaged);
+  disk.onRecovered(files, damaged);
 }
 
 test("P1: everything that the store reported as persisted must be recovered", () => {
@@ -88,7 +88,7 @@ test("E2: a persisted vote must be the same after a restart", () => {
     expect(() => recover(newDisk(), files)).toThrow(/vote/);
   }
   const voting = newDisk();
-  voting.persisting(group({ ...HARD_STATE, currentTerm: 4, votedFor: 2 }, []));
+  voting.onPersistBegin(group({ ...HARD_STATE, currentTerm: 4, votedFor: 2 }, []));
   recover(voting, vote(4, 2));
 });
 
@@ -101,7 +101,7 @@ test("more entries than reported may be recovered, and count as persisted from t
 
 test("entries that are being truncated may be lost", () => {
   const truncating = newDisk();
-  truncating.persisting(group(null, [{ kind: "truncate", from: 2 }]));
+  truncating.onPersistBegin(group(null, [{ kind: "truncate", from: 2 }]));
   expect(truncating.termAt(2)).toBeUndefined();
   recover(truncating, recovered(HARD_STATE, [noop(1, 1)]));
 });
@@ -134,7 +134,7 @@ test("S2: log entries may be discarded only when a persisted snapshot contains t
   const files = recovered(HARD_STATE, [], { snapshot: SECOND, base: SECOND });
   recover(compacted(), files);
   const going = newDisk();
-  going.persisting(group(null, [{ kind: "compact", snapshot: SECOND, through: 2 }]));
+  going.onPersistBegin(group(null, [{ kind: "compact", snapshot: SECOND, through: 2 }]));
   recover(going, files);
   const first = { index: 1, term: 1 };
   const lost = recovered(HARD_STATE, [], { snapshot: first, base: first });
@@ -165,7 +165,7 @@ test("P4: a log whose end was lost must still reach the snapshot", () => {
 test("S1: an interrupted installation leaves either the whole log or the snapshot", () => {
   const installing = (): ExpectedDisk => {
     const disk = newDisk();
-    disk.persisting(group(null, [{ kind: "install", snapshot: NINTH }]));
+    disk.onPersistBegin(group(null, [{ kind: "install", snapshot: NINTH }]));
     return disk;
   };
   recover(installing(), recovered(HARD_STATE, [noop(1, 1), noop(2, 3)]));
@@ -182,7 +182,7 @@ test("S3: after an installation the disk holds the entries of the snapshot and n
 
 test("P9: entries of a lost disk count for earlier commits until the server has caught up", () => {
   const disk = newDisk();
-  disk.replaced({ currentTerm: 9, votedFor: 0, abstainsUntil: { index: 1, term: 9 } });
+  disk.onDiskReplaced({ currentTerm: 9, votedFor: 0, abstainsUntil: { index: 1, term: 9 } });
   expect([disk.holds(2, 3), disk.heldOnAnyDisk(2, 3)]).toEqual([false, true]);
   persist(disk, group({ currentTerm: 9, votedFor: 0, abstainsUntil: null }, []));
   expect(disk.heldOnAnyDisk(2, 3)).toBe(false);
@@ -194,8 +194,8 @@ test("P14: a rebuild may change the entries before a snapshot only if the snapsh
     const disk = newDisk();
     persist(disk, group(null, [{ kind: "append", entries: [noop(3, 3)] }]));
     disk.rebuilt(HARD_STATE, snapshot);
-    disk.recovered(recovered(HARD_STATE, [], { snapshot, base: snapshot }), true);
-    return () => disk.recovered(recovered(HARD_STATE, committed), true);
+    disk.onRecovered(recovered(HARD_STATE, [], { snapshot, base: snapshot }), true);
+    return () => disk.onRecovered(recovered(HARD_STATE, committed), true);
   };
   expect(rebuiltAfter({ index: 3, term: 2 })).not.toThrow();
   expect(rebuiltAfter({ index: 3, term: 3 })).toThrow("entry 2 of term 3 was durable, recovered: 2");

@@ -25,7 +25,7 @@ longTest(
       expect(standbyState(pair).revision).toBeLessThan(highest);
 
       for (const machine of source.machines) machine.kill();
-      pair.witness.acceptsLoss = true;
+      pair.checker.acceptsLoss = true;
       await run(pair, async (parts) =>
         (await planWithLostSource(parts, new StandbyClient(parts))).run(() => {}),
       );
@@ -39,7 +39,7 @@ test("a takeover without the source succeeds although the agent renews its claim
     const pair = await following(source);
     await pair.endAgents();
     for (const machine of source.machines) machine.kill();
-    pair.witness.acceptsLoss = true;
+    pair.checker.acceptsLoss = true;
     const refusal = await refusalOf(pair, async (parts) => {
       const standby = new StandbyClient(parts);
       const plan = await planWithLostSource(parts, standby);
@@ -62,7 +62,7 @@ longTest("a takeover without the source is refused if the agent has reached the 
     const pair = await following(source);
     await pair.endAgents();
     for (const machine of source.machines) machine.kill();
-    pair.witness.acceptsLoss = true;
+    pair.checker.acceptsLoss = true;
     const refusal = await refusalOf(pair, async (parts) => {
       const plan = await planWithLostSource(parts, new StandbyClient(parts));
       for (const machine of source.machines) machine.start();

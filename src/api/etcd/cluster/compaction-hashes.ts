@@ -16,7 +16,7 @@ import { keyHash } from "../../../etcd-files/key-hash.ts";
 import type { TurnQueue } from "../../../net/grpc/server/turn-queue.ts";
 
 const KEPT_COMPACTIONS = 10;
-const KEPT_ANSWERS = 1024;
+const MAX_CACHED_HASHES = 1024;
 
 /** A store up to this size is hashed whenever a client requests a compaction. */
 const SMALL_STORE_BYTES = 16 * 1024 * 1024;
@@ -27,7 +27,7 @@ export interface RevisionHash {
 }
 
 class StoreHashes {
-  readonly answers = new FifoMap<RevisionHash, Revision>(KEPT_ANSWERS);
+  readonly answers = new FifoMap<RevisionHash, Revision>(MAX_CACHED_HASHES);
   /** The hashes of recently compacted revisions. A hash is null if it could not be computed. */
   readonly compactions = new FifoMap<Promise<RevisionHash | null>, Revision>(KEPT_COMPACTIONS);
 }
@@ -45,7 +45,7 @@ export class CompactionHashes {
   }
 
   /** Returns the saved hash of a revision, or undefined unless a recent compaction was to that revision. */
-  at(revision: Revision): Promise<RevisionHash | null> | undefined {
+  savedHashAt(revision: Revision): Promise<RevisionHash | null> | undefined {
     return this.#hashesOf(this.#machine.store).compactions.get(revision);
   }
 
@@ -76,7 +76,7 @@ export class CompactionHashes {
     const { store } = this.#machine;
     const { compactedRevision } = store;
     const steps: Steps<number | null> = keyHash(this.#machine, revision, store.newPace());
-    const isWanted = (): boolean => !this.#isStopped && this.at(revision) !== undefined;
+    const isWanted = (): boolean => !this.#isStopped && this.savedHashAt(revision) !== undefined;
     try {
       let step = steps.next();
       while (step.done !== true) {

@@ -64,7 +64,7 @@ function hashKv(
     }
     const revision = wanted > 0 ? wanted : machine.revision;
     const isOfIndex = call.header(INDEX_HASH_HEADER) !== null;
-    const earlier = isOfIndex ? undefined : kept.at(wanted);
+    const earlier = isOfIndex ? undefined : kept.savedHashAt(wanted);
     const compute = async (): Promise<RevisionHash> => {
       const { store } = machine;
       const { compactedRevision } = store;

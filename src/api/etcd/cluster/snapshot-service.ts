@@ -9,11 +9,11 @@ import type { Logger } from "../../../base/observability/logger.ts";
 import { lengthPrefixOf } from "../../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
-import { etcdError, NOT_LOADED } from "../../../net/wire/etcd-errors.ts";
+import { etcdError, EMPTY_STANDBY_ERROR_TEXT } from "../../../net/wire/etcd-errors.ts";
 import { NEW_PASSWORD_NEEDED, usersWithoutBcrypt } from "../../../engine/kv/auth/password-hash.ts";
 import type { StateParts } from "../../../engine/kv/state/kv-state.ts";
 import { repairableOrThrow, DamagedValue } from "../../../engine/kv/damaged-values.ts";
-import type { GiveWay } from "../../../engine/kv/store/store-reader.ts";
+import type { PinEvictionHandler } from "../../../engine/kv/store/store-reader.ts";
 import { SNAPSHOT_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
 import { pause } from "../../../base/clock.ts";
 import type { Node } from "../../../engine/node/node.ts";
@@ -32,11 +32,11 @@ import type { ServedMethod } from "../../calls/pipeline.ts";
 /** How long a snapshot waits for a leader: enough for an election. */
 const LEADER_WAIT_MS = 2000;
 /** How long a member that has a leader may take to catch up. */
-const CATCH_UP_MS = 7000;
+const CATCH_UP_TIMEOUT_MS = 7000;
 /** A client that stops reading for this long is dropped, because its snapshot keeps history from being freed. */
-const IDLE_MS = 5 * 60_000;
+const IDLE_TIMEOUT_MS = 5 * 60_000;
 /** While the store is near a size limit, a snapshot is aborted unless its client has read a chunk within this time. */
-const PROGRESS_MS = 2000;
+const IDLE_TIMEOUT_NEAR_LIMIT_MS = 2000;
 
 const SNAPSHOT_ABORTED = new GrpcError(
   STATUS.unavailable,
@@ -67,10 +67,10 @@ async function sendBackup(context: SnapshotContext, stream: ServerStream): Promi
   checkLeader(context, call);
   const isCurrent = await catchUp(context, stream);
   rights.check(call, NO_PERMISSIONS);
-  if (context.node.feed.awaitsLoad) throw new GrpcError(STATUS.failedPrecondition, NOT_LOADED);
+  if (context.node.feed.awaitsLoad) throw new GrpcError(STATUS.failedPrecondition, EMPTY_STANDBY_ERROR_TEXT);
   let progressMs = clock.nowMs();
   const { header, state } = await freeze(context, (pressure) => {
-    if (pressure === "near" && clock.nowMs() - progressMs < PROGRESS_MS) return;
+    if (pressure === "near" && clock.nowMs() - progressMs < IDLE_TIMEOUT_NEAR_LIMIT_MS) return;
     state.store.release();
     call.fail(SNAPSHOT_ABORTED);
   });
@@ -130,7 +130,7 @@ async function catchUp({ node, rights, clock }: SnapshotContext, stream: ServerS
     // A new leader with a full disk commits nothing, and confirms no read.
     const lacksLeader = leaderId === null || (role === "leader" && diskFull);
     if (lacksLeader && waitedMs >= leaderMs && !rights.isCatchingUp) return false;
-    if (waitedMs >= CATCH_UP_MS || stream.signal.aborted) {
+    if (waitedMs >= CATCH_UP_TIMEOUT_MS || stream.signal.aborted) {
       const why = diskFull ? "its disk is full" : "it has not caught up";
       throw new GrpcError(
         STATUS.unavailable,
@@ -144,7 +144,7 @@ async function catchUp({ node, rights, clock }: SnapshotContext, stream: ServerS
 /** Pins the state for a snapshot, as soon as no log entry is partly applied. */
 async function freeze(
   context: SnapshotContext,
-  onPressure: GiveWay,
+  onPressure: PinEvictionHandler,
 ): Promise<{ readonly header: SnapshotHeader; readonly state: StateParts }> {
   const { node, machine, clusterId, clock } = context;
   for (;;) {
@@ -176,7 +176,7 @@ async function sendChunk(
   fields.bytes(lengthPrefixOf(fields.byteLength + bytes.length));
   stream.call.sendPart(fields.toBuffer(0));
   const idle = Promise.withResolvers<never>();
-  const timer = clock.setTimer(IDLE_MS, () => {
+  const timer = clock.setTimer(IDLE_TIMEOUT_MS, () => {
     idle.reject(new GrpcError(STATUS.deadlineExceeded, "the client has stopped reading the snapshot"));
   });
   await Promise.race([stream.send(bytes), idle.promise]).finally(() => timer.cancel());

@@ -14,7 +14,7 @@ import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
  * The bytes that a call with a possibly large response reserves in the server's memory budget for calls. That budget
  * then fits 128 such calls per connection, and 256 in total.
  */
-const EXPECTED_BYTES = 28 * 1024;
+const RESERVED_RESPONSE_BYTES = 28 * 1024;
 
 /** A response up to this size reserves no extra memory: the call's base reservation roughly covers it. */
 export const SMALL_RESPONSE_BYTES = 32 * 1024;
@@ -22,7 +22,7 @@ export const SMALL_RESPONSE_BYTES = 32 * 1024;
 /** No size limit applies here, because the handler checks the configured one. */
 const ANY_SIZE: RequestLimits = { ...DEFAULT_REQUEST_LIMITS, maxBytes: Infinity };
 
-const MAY_BE_LARGE: AnswerSize = () => EXPECTED_BYTES;
+const MAY_BE_LARGE: AnswerSize = () => RESERVED_RESPONSE_BYTES;
 
 /** Returns a method's size estimator, which throws GrpcError for a malformed request; null if the method returns no values. */
 export function answerSizeOf({ path, largeAnswer }: Declaration): AnswerSize | null {
@@ -30,7 +30,7 @@ export function answerSizeOf({ path, largeAnswer }: Declaration): AnswerSize | n
   const field = PREV_KV[path];
   if (field === undefined) return null;
   const hasField = (cursor: MessageCursor): boolean => cursor.find(integerTag(field));
-  return (request) => (decodeWithinLimits(request, hasField, ANY_SIZE) ? EXPECTED_BYTES : 0);
+  return (request) => (decodeWithinLimits(request, hasField, ANY_SIZE) ? RESERVED_RESPONSE_BYTES : 0);
 }
 
 /** The number of the field `prev_kv`. */

@@ -22,13 +22,13 @@ import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-ca
 import { GrpcError, STATUS, DATA_LOSS_TRAILER } from "../../../net/grpc/status.ts";
 import { checkComparisons, hasLowerLimits } from "../../legacy/first-version-limits.ts";
 import { inSteps, inTurns, guardedByPin } from "../long-range.ts";
-import { responseInSteps, SMALL_BYTES, versionCount } from "../long-result.ts";
+import { responseInSteps, MAX_EAGER_ENCODE_BYTES, versionCount } from "../long-result.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
 import type { StoreCaller } from "../store-access.ts";
 import { tokenOf } from "../../../auth/identity.ts";
 import { ordersValues, readOrdered, keepsDamagedValue } from "./ordered-values.ts";
 import { rangeStream } from "./range-stream.ts";
-import { repeatedAt } from "./repeated-read.ts";
+import { retryReadRevisionOf } from "./repeated-read.ts";
 import { checkChanges, checkOverlap, comparesRanges, maxScansOf } from "./transaction-check.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
@@ -89,11 +89,11 @@ function applyWrite(
   return context.access.apply(call, content, ({ revision, response }, long) =>
     long === undefined
       ? context.headers.responseWith(revision, response)
-      : longAnswer(context, call, content, revision, long),
+      : buildLargeWriteResponse(context, call, content, revision, long),
   );
 }
 
-function longAnswer(
+function buildLargeWriteResponse(
   context: EtcdContext,
   call: ServerCall,
   content: CommandContent,
@@ -257,7 +257,7 @@ function serveTransaction(
   const isReady = isSerializable(operation) ? access.local(reader, needs) : access.ready(reader, needs);
   return isReady.then(() => {
     if (!isSerializable(operation)) requireNotStandby(context);
-    return read(context, call, operation, repeatedAt(request));
+    return read(context, call, operation, retryReadRevisionOf(request));
   });
 }
 
@@ -294,7 +294,8 @@ function answerRange(
   if (!operation.serializable) requireNotStandby(context);
   // Fast path for a single key, the most common range. Reading and encoding it in steps would add 2 µs.
   const found = operation.revision === 0 ? readSingleKey(machine.store, operation, machine.revision) : null;
-  if (found === null || !found.versions.haveValuesUpTo(SMALL_BYTES)) return read(context, call, operation);
+  if (found === null || !found.versions.haveValuesUpTo(MAX_EAGER_ENCODE_BYTES))
+    return read(context, call, operation);
   try {
     // Reply synchronously. Through a promise, the response would wait for all other reads of the same ReadIndex batch.
     call.reply(headers.response(found.revision, (out) => writeResult(out, found)));

@@ -26,7 +26,7 @@ export function keepsDamagedValue(machine: StateReader, operation: KvOperation):
     );
   if (operation.kind !== "put" || operation.value !== null) return false;
   try {
-    return readKept(machine, operation.key).next().done !== true;
+    return readRetainedValue(machine, operation.key).next().done !== true;
   } catch (error) {
     if (error instanceof DamagedValue) return true;
     throw error;
@@ -37,13 +37,13 @@ export function keepsDamagedValue(machine: StateReader, operation: KvOperation):
 export function* readOrdered(machine: StateReader, operation: KvOperation): Steps<void> {
   if (operation.kind === "range" && operation.sortBy === "value")
     yield* readAll(machine, operation.range, operation.revision);
-  if (operation.kind === "put" && operation.value === null) yield* readKept(machine, operation.key);
+  if (operation.kind === "put" && operation.value === null) yield* readRetainedValue(machine, operation.key);
   if (operation.kind !== "transaction") return;
   for (const { range } of operation.compare.filter(isOrdering)) yield* readAll(machine, range, 0);
   for (const inner of [...operation.success, ...operation.failure]) yield* readOrdered(machine, inner);
 }
 
-function* readKept({ store }: StateReader, key: ByteString): Steps<void> {
+function* readRetainedValue({ store }: StateReader, key: ByteString): Steps<void> {
   try {
     yield* retryAfterRepair(() => store.get(key)?.value);
   } catch (error) {

@@ -23,7 +23,7 @@ export function repeatedTransaction(request: Buffer, revision: Revision): Buffer
 }
 
 /** Returns the read revision that `repeatedTransaction` has added to a TxnRequest, or 0 if there is none. */
-export function repeatedAt(request: Buffer): Revision {
+export function retryReadRevisionOf(request: Buffer): Revision {
   const cursor = new MessageCursor(request);
   return cursor.find(integerTag(READ_REVISION_FIELD)) ? cursor.integer() : 0;
 }

@@ -12,7 +12,7 @@ import { NO_PERMISSIONS, readPermissionsFor, type RequiredPermissions } from "..
 import { encodeFields, fieldDecoder, type Etcd } from "../../../net/wire/etcd-codec.ts";
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
 import type { LeaderRequestHandler, UrgentRequestHooks } from "../../../routing/forward-handler.ts";
-import { lossOfLeader } from "../leader-requirement.ts";
+import { rejectOnLeaderLoss } from "../leader-requirement.ts";
 import { grantLease } from "./lease-grant.ts";
 import { RenewalBatcher } from "./renewal-batcher.ts";
 import { inSteps } from "../long-range.ts";
@@ -35,7 +35,7 @@ const writer = new MessageWriter();
 
 // Read the first occurrence of each field: an older member checks permissions for that one and forwards the request
 // unchanged.
-const askedId = fieldDecoder("LeaseTimeToLiveRequest", "ID");
+const decodeRequestedLeaseId = fieldDecoder("LeaseTimeToLiveRequest", "ID");
 const wantsKeys = fieldDecoder("LeaseTimeToLiveRequest", "keys");
 
 export function leaseService(context: EtcdContext): readonly ServedMethod[] {
@@ -71,7 +71,7 @@ function timeToLive({
   queue,
 }: EtcdContext): Handler<Etcd["LeaseTimeToLiveRequest"]> {
   const ask = access.atLeader(RPC.Lease.LeaseTimeToLive.path, async (request) => {
-    const id = decodeWithinLimits(request, askedId);
+    const id = decodeWithinLimits(request, decodeRequestedLeaseId);
     const lease = machine.store.leases.get(id);
     const keys = lease !== null && decodeWithinLimits(request, wantsKeys) ? [...lease.keys] : [];
     const times = encodeFields("LeaseTimeToLiveResponse", {
@@ -179,10 +179,10 @@ function keepAlive(context: EtcdContext): Method {
   };
   const batcher = new RenewalBatcher(context.clock);
   return requestResponseStream((call, fail) => {
-    lossOfLeader(context, call).catch(fail);
+    rejectOnLeaderLoss(context, call).catch(fail);
     const renewOne = batcher.forStream({
       renew: (ids) => renew(call, ids),
-      mayShare: (id) =>
+      mayShareRequest: (id) =>
         machine.clusterInfo.version >= SHARED_RENEWALS_VERSION &&
         machine.store.leases.has(id) &&
         (!rights.isEnabled || rights.allows(call, needsOf([id]))),

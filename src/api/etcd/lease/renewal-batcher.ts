@@ -13,13 +13,13 @@ import { pause, type Clock } from "../../../base/clock.ts";
 const BATCH_INTERVAL_MS = 25;
 
 /** A renewal that arrives this soon after the previous response is assumed to come from a waiting caller. */
-const CHAINED_MS = 100;
+const BACK_TO_BACK_WINDOW_MS = 100;
 
 export interface Renewer {
   /** Resolves to the new TTL of each lease, in seconds. */
   renew(ids: readonly LeaseId[]): Promise<readonly number[]>;
   /** Returns whether a lease's renewal may share a request with other renewals: false if it could delay or fail them. */
-  mayShare(id: LeaseId): boolean;
+  mayShareRequest(id: LeaseId): boolean;
 }
 
 interface RenewalBatch {
@@ -30,14 +30,17 @@ interface RenewalBatch {
 export class RenewalBatcher {
   readonly #clock: Clock;
   #nextBatch: Promise<void> | null = null;
-  #nextMs = 0;
+  #nextBatchAtMs = 0;
 
   constructor(clock: Clock) {
     this.#clock = clock;
   }
 
   /** Returns the renewal function for one stream. That function passes the new TTL to `answer` and resolves to the result. */
-  forStream({ renew, mayShare }: Renewer): <R>(id: LeaseId, answer: (seconds: number) => R) => Promise<R> {
+  forStream({
+    renew,
+    mayShareRequest,
+  }: Renewer): <R>(id: LeaseId, answer: (seconds: number) => R) => Promise<R> {
     const clock = this.#clock;
     let inFlight = 0;
     let hasOverlapped = false;
@@ -55,11 +58,11 @@ export class RenewalBatcher {
       hasOverlapped ||= inFlight > 0;
       inFlight += 1;
       const isAwaited = !hasOverlapped && clock.nowMs() < chainedUntilMs;
-      const leaderRequest = isAwaited ? null : mayShare(id) ? (shared ??= gathered()) : gathered();
+      const leaderRequest = isAwaited ? null : mayShareRequest(id) ? (shared ??= gathered()) : gathered();
       const at = leaderRequest === null ? 0 : leaderRequest.ids.push(id) - 1;
       return (leaderRequest?.times ?? renew([id])).then((times) => {
         inFlight -= 1;
-        if (!hasOverlapped) chainedUntilMs = clock.nowMs() + CHAINED_MS;
+        if (!hasOverlapped) chainedUntilMs = clock.nowMs() + BACK_TO_BACK_WINDOW_MS;
         return answer(times[at] ?? 0);
       });
     };
@@ -67,8 +70,8 @@ export class RenewalBatcher {
 
   #waitForBatch(): Promise<void> {
     const clock = this.#clock;
-    return (this.#nextBatch ??= pause(clock, this.#nextMs - clock.nowMs()).finally(() => {
-      this.#nextMs = clock.nowMs() + BATCH_INTERVAL_MS;
+    return (this.#nextBatch ??= pause(clock, this.#nextBatchAtMs - clock.nowMs()).finally(() => {
+      this.#nextBatchAtMs = clock.nowMs() + BATCH_INTERVAL_MS;
       this.#nextBatch = null;
     }));
   }

@@ -14,7 +14,7 @@ import { RangeWatch, type WatchReceiver } from "../../../engine/watch/range-watc
 import { fieldDecoder, fieldNumber } from "../../../net/wire/etcd-codec.ts";
 import { errorWith, type Reason } from "../../../net/wire/etcd-errors.ts";
 import { encodedResponseRevision } from "../header.ts";
-import { lossOfLeader } from "../leader-requirement.ts";
+import { rejectOnLeaderLoss } from "../leader-requirement.ts";
 import { damageToGrpcError } from "../damaged-value.ts";
 import { inSteps } from "../long-range.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
@@ -98,7 +98,7 @@ function observe(context: EtcdContext): ServedMethod {
     });
     observer.start();
     try {
-      await Promise.race([stream.whenAborted(), lossOfLeader(context, stream.call), loss.promise]);
+      await Promise.race([stream.whenAborted(), rejectOnLeaderLoss(context, stream.call), loss.promise]);
     } finally {
       forget();
       observer.close();
@@ -153,7 +153,7 @@ class Observer implements WatchReceiver {
   }
 
   send(changes: ChangeList): void {
-    this.#run(changes.store, changes.firstRevision, this.#follow(changes));
+    this.#run(changes.store, changes.firstRevision, this.#sendLeaderChanges(changes));
   }
 
   caughtUp(): void {}
@@ -189,7 +189,7 @@ class Observer implements WatchReceiver {
   }
 
   /** Reports leader changes. While there is a leader only its own key matters, because new keys queue behind it. */
-  *#follow(changes: ChangeList): Steps<void> {
+  *#sendLeaderChanges(changes: ChangeList): Steps<void> {
     const { store } = changes;
     const pace = new Pace(store.stepKeys);
     let told = 0;

@@ -23,7 +23,7 @@ import { ROUTED_CALL } from "../../../routing/call-ids.ts";
 import type { StoreCaller } from "../store-access.ts";
 import { fieldDecoder } from "../../../net/wire/etcd-codec.ts";
 import { encodedResponseRevision } from "../header.ts";
-import { lossOfLeader } from "../leader-requirement.ts";
+import { rejectOnLeaderLoss } from "../leader-requirement.ts";
 import { grantLease } from "../lease/lease-grant.ts";
 import { inSteps } from "../long-range.ts";
 import type { EtcdContext } from "../context.ts";
@@ -32,7 +32,7 @@ import type { Declaration } from "../../../net/declaration.ts";
 import { type ServedMethod, serveStream } from "../../calls/pipeline.ts";
 import { keyInQueue, queueOf } from "../../../net/requests/etcd-requests.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
-import { CLIENT_CALL } from "../../../net/wire/client-call.ts";
+import { RETRY_IDS_HEADER } from "../../../net/wire/client-call.ts";
 
 /** The TTL of the lease that is granted when the client supplies none. */
 export const NEW_LEASE_SECONDS = 60;
@@ -52,7 +52,7 @@ function withoutDeadline({ call }: ServerStream): StoreCaller {
   const { connection, record } = call;
   // Hide the call's retry ids: it causes several writes here, which must not be deduplicated as one.
   const header = (name: string): string | null =>
-    name === ROUTED_CALL || name === CLIENT_CALL ? null : call.header(name);
+    name === ROUTED_CALL || name === RETRY_IDS_HEADER ? null : call.header(name);
   return { connection, header, record, remainingMs: null };
 }
 
@@ -71,7 +71,7 @@ export function serveBlocking<Request>(
   serve: (request: Request, stream: ServerStream) => Promise<Buffer>,
 ): ServedMethod {
   return serveStream(context, rpc, async (request, stream) => {
-    const response = await Promise.race([serve(request, stream), lossOfLeader(context, stream.call)]);
+    const response = await Promise.race([serve(request, stream), rejectOnLeaderLoss(context, stream.call)]);
     await stream.send(frameMessage(response));
   });
 }

@@ -2,7 +2,7 @@ import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import { DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import { Pace, type Steps } from "../../../engine/kv/steps.ts";
-import type { ShownVersion, VersionView } from "../../../engine/kv/store/store-reader.ts";
+import type { EncodableVersion, VersionView } from "../../../engine/kv/store/store-reader.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
 import { PAUSE, type LongMessage } from "../../../net/grpc/server/server-call.ts";
 import { waitOrThrow } from "../damaged-value.ts";
@@ -32,14 +32,14 @@ export class Selection {
   readonly chunks: EventChunk[] = [];
   bytes = 0;
   /** A reusable view for reading previous values. null if the watch did not ask for `prev_kv`. */
-  readonly #former: VersionView | null;
+  readonly #previousView: VersionView | null;
   readonly #chunkBytes: number;
   #steps: Steps<void> | null;
-  #lost: DamagedValue | null = null;
+  #lostValue: DamagedValue | null = null;
 
   constructor(changes: ChangeList, creation: WatchCreation, pieceBytes: number, newNumber: () => number) {
     this.#chunkBytes = pieceBytes;
-    this.#former = creation.wantsFormer ? changes.store.newView() : null;
+    this.#previousView = creation.wantsFormer ? changes.store.newView() : null;
     this.#steps = this.#measure(changes, creation, newNumber);
   }
 
@@ -54,22 +54,22 @@ export class Selection {
 
   /** The error for an event whose value is corrupt beyond repair, or null if none is known. */
   get lostValue(): DamagedValue | null {
-    return this.#lost?.search === "lost" && !this.#lost.isResolved ? this.#lost : null;
+    return this.#lostValue?.search === "lost" && !this.#lostValue.isResolved ? this.#lostValue : null;
   }
 
   /** Handles an error from reading a value: remembers irreparable damage, and rethrows anything but DamagedValue. */
   noteDamage(error: unknown): void {
     if (!(error instanceof DamagedValue)) throw error;
-    if (error.search === "lost") this.#lost = error;
+    if (error.search === "lost") this.#lostValue = error;
   }
 
   /** Returns the version that a change replaced, if the watch wants it. The next call overwrites the result. */
-  formerOf(changes: ChangeList, change: ShownVersion): ShownVersion | null {
-    return this.#previousVersionView(this.#former === null ? null : changes.formerIdOf(change));
+  formerOf(changes: ChangeList, change: EncodableVersion): EncodableVersion | null {
+    return this.#previousVersionView(this.#previousView === null ? null : changes.formerIdOf(change));
   }
 
-  #previousVersionView(id: number | null): ShownVersion | null {
-    return id === null ? null : (this.#former?.moveTo(id) ?? null);
+  #previousVersionView(id: number | null): EncodableVersion | null {
+    return id === null ? null : (this.#previousView?.moveTo(id) ?? null);
   }
 
   *#measure(changes: ChangeList, creation: WatchCreation, newNumber: () => number): Steps<void> {
@@ -79,7 +79,7 @@ export class Selection {
     for (const id of changes.ids()) {
       const change = view.moveTo(id);
       if (change.version !== 0 ? creation.wantsPuts : creation.wantsDeletions) {
-        const formerId = this.#former === null ? null : changes.formerIdOf(change);
+        const formerId = this.#previousView === null ? null : changes.formerIdOf(change);
         const bytes = eventBytes(change, this.#previousVersionView(formerId));
         try {
           changes.store.throwIfDamaged(id);
@@ -115,8 +115,8 @@ export class EventResponses {
   /** The cached selections from `#changes`, keyed by watch options (`kindOf`). */
   readonly #selections = new Map<number, Selection>();
   /** Recently encoded chunks, oldest first. remove.ts explains why this is an array and not a Map. */
-  readonly #encoded: { readonly number: number; readonly bytes: Buffer }[] = [];
-  #encodedBytes = 0;
+  readonly #cachedChunks: { readonly number: number; readonly bytes: Buffer }[] = [];
+  #cachedBytes = 0;
   #nextChunkNumber = 0;
 
   /** `fragmentBytes`: the size at which a response is split, if the client allows that. A chunk is half that size. */
@@ -169,7 +169,7 @@ export class EventResponses {
   ): Generator<Uint8Array> {
     yield start;
     for (const chunk of pieces) {
-      yield this.#encoded.find(({ number }) => number === chunk.number)?.bytes ??
+      yield this.#cachedChunks.find(({ number }) => number === chunk.number)?.bytes ??
         (yield* this.#encode(selection, chunk, pace));
     }
   }
@@ -195,15 +195,15 @@ export class EventResponses {
       }
       if (pace.isOverdue()) yield PAUSE;
     }
-    const encoded = this.#encoded;
+    const encoded = this.#cachedChunks;
     while (
       encoded.length >= MAX_CACHED_CHUNKS ||
-      (encoded.length > 0 && this.#encodedBytes + bytes > MAX_CACHED_BYTES)
+      (encoded.length > 0 && this.#cachedBytes + bytes > MAX_CACHED_BYTES)
     ) {
-      this.#encodedBytes -= encoded.shift()?.bytes.length ?? 0;
+      this.#cachedBytes -= encoded.shift()?.bytes.length ?? 0;
     }
     encoded.push({ number, bytes: out.buffer });
-    this.#encodedBytes += bytes;
+    this.#cachedBytes += bytes;
     return out.buffer;
   }
 }

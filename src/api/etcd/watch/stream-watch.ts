@@ -11,13 +11,13 @@ import type { EventResponses, Selection } from "./event-responses.ts";
 import type { StreamSteps } from "../../load/finished-calls.ts";
 import { REPAIR_PAUSE, damageToGrpcError } from "../damaged-value.ts";
 import { guardedByPin } from "../long-range.ts";
-import { SMALL_BYTES } from "../long-result.ts";
+import { MAX_EAGER_ENCODE_BYTES } from "../long-result.ts";
 import type { WatchCreation, WatchId } from "./watch-messages.ts";
 import type { WatchOutbox } from "./watch-outbox.ts";
 import { MAX_RESPONSE_BYTES } from "../../calls/responses.ts";
 
 /** The most change lists that one watch may queue. Beyond that it becomes a lagging watch, and shares no encoded chunks. */
-const MAX_WAITING = 4;
+const MAX_QUEUED_LISTS = 4;
 
 /** What the watches of a stream have in common. */
 export interface WatchOwner {
@@ -73,7 +73,7 @@ export class StreamWatch implements WatchReceiver {
     this.#addPending(-this.#pendingEvents);
   }
 
-  knows(revision: Revision): boolean {
+  isSyncedTo(revision: Revision): boolean {
     return this.#watch.isSyncedTo(revision);
   }
 
@@ -82,13 +82,13 @@ export class StreamWatch implements WatchReceiver {
    * interval.
    */
   needsProgress(revision: Revision): boolean {
-    const isIdle = !this.#hasSent && this.knows(revision);
+    const isIdle = !this.#hasSent && this.isSyncedTo(revision);
     this.#hasSent = false;
     return isIdle && this.#creation.wantsProgress;
   }
 
   get isDrained(): boolean {
-    return this.#queuedLists < MAX_WAITING;
+    return this.#queuedLists < MAX_QUEUED_LISTS;
   }
 
   whenDrained(action: () => void): void {
@@ -113,7 +113,7 @@ export class StreamWatch implements WatchReceiver {
         selection,
         first,
         revision,
-        selection.bytes > SMALL_BYTES ? hub.pinChanges(first) : null,
+        selection.bytes > MAX_EAGER_ENCODE_BYTES ? hub.pinChanges(first) : null,
       );
     }
     const pin = hub.pinChanges(first);
@@ -171,7 +171,7 @@ export class StreamWatch implements WatchReceiver {
       // forever.
       pin?.release();
       this.#owner.fail(damageToGrpcError(selection.lostValue));
-    } else if (pin !== null && selection.bytes > SMALL_BYTES) this.#sendLong(messages, pin);
+    } else if (pin !== null && selection.bytes > MAX_EAGER_ENCODE_BYTES) this.#sendLong(messages, pin);
     else if (this.#sendAtOnce(messages)) pin?.release();
     else {
       const again = responses.messages(selection, this.#id, revision, this.#creation.mayBeSplit);

@@ -3,7 +3,7 @@ import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf
 import { encodeMessage, type Field, type MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
-import type { ShownVersion } from "../../../engine/kv/store/store-reader.ts";
+import type { EncodableVersion } from "../../../engine/kv/store/store-reader.ts";
 import { versionBytes, writeVersion } from "../../../engine/kv/txn/result-codec.ts";
 import { keyRangeFromEtcd } from "../../../engine/kv/txn/transaction-codec.ts";
 import {
@@ -121,7 +121,11 @@ export function encodeEventsStart(header: Buffer, watchId: WatchId, isFragment: 
 const DELETE = 1;
 
 /** Writes the field `events` of a WatchResponse. `former`: the version before the change, if the client wants it. */
-export function writeEvent(out: MessageWriter, change: ShownVersion, former: ShownVersion | null): void {
+export function writeEvent(
+  out: MessageWriter,
+  change: EncodableVersion,
+  former: EncodableVersion | null,
+): void {
   const before = out.byteLength;
   if (former !== null && former.version !== 0) writeVersion(out, EVENT.prev_kv, former);
   // A deletion has only its key and its revision: the other fields are 0, and are left out.
@@ -131,7 +135,7 @@ export function writeEvent(out: MessageWriter, change: ShownVersion, former: Sho
 }
 
 /** Returns how many bytes `writeEvent` writes. */
-export function eventBytes(change: ShownVersion, former: ShownVersion | null): number {
+export function eventBytes(change: EncodableVersion, former: EncodableVersion | null): number {
   const content =
     versionBytes(change) +
     (change.version === 0 ? 2 : 0) +

@@ -13,7 +13,7 @@ import { NO_PERMISSIONS, type AuthorizedCaller, type Authorizer } from "../../..
 import { argumentError } from "../../../net/wire/etcd-errors.ts";
 import { EventResponses } from "./event-responses.ts";
 import type { ResponseHeaders } from "../header.ts";
-import { lossOfLeader, type LeaderContext } from "../leader-requirement.ts";
+import { rejectOnLeaderLoss, type LeaderContext } from "../leader-requirement.ts";
 import type { StoreAccess } from "../store-access.ts";
 import type { OpenWatches, StreamSteps } from "../../load/finished-calls.ts";
 import { StreamWatch, type WatchOwner } from "./stream-watch.ts";
@@ -40,7 +40,7 @@ export interface WatchContext extends LeaderContext {
 }
 
 /** etcd's default interval between progress notifications. */
-const PROGRESS_MS = 10 * 60_000;
+const PROGRESS_INTERVAL_MS = 10 * 60_000;
 /** The id of responses that concern no single watch. */
 const NO_WATCH = -1;
 
@@ -50,7 +50,11 @@ export function watchMethod(context: WatchContext): Method {
     const watches = new WatchStream(context, responses, stream);
     context.hub.counts.streams += 1;
     try {
-      await Promise.race([watches.serve(), watches.failure.promise, lossOfLeader(context, stream.call)]);
+      await Promise.race([
+        watches.serve(),
+        watches.failure.promise,
+        rejectOnLeaderLoss(context, stream.call),
+      ]);
     } finally {
       context.hub.counts.streams -= 1;
       watches.close();
@@ -64,7 +68,7 @@ class WatchStream implements WatchOwner {
   readonly call: ServerCall;
   readonly outbox: WatchOutbox;
   readonly finished: StreamSteps | undefined;
-  readonly #open: OpenWatches;
+  readonly #openWatches: OpenWatches;
   readonly failure = Promise.withResolvers<never>();
   readonly #context: WatchContext;
   readonly #stream: ServerStream;
@@ -72,10 +76,10 @@ class WatchStream implements WatchOwner {
   /** The lowest id that a watch may get if its client has chosen none. */
   #nextId = 0;
   /** Counts how often queued events were dropped. A progress notification queued before a drop must not be sent. */
-  #drops = 0;
-  #progress: Timer | null = null;
+  #dropCount = 0;
+  #progressTimer: Timer | null = null;
   /** The identity that created the latest watch. It is checked again when permissions change. */
-  #holder: AuthorizedCaller | null = null;
+  #authorizedCaller: AuthorizedCaller | null = null;
   readonly #unsubscribe: () => void;
 
   constructor(context: WatchContext, responses: EventResponses, stream: ServerStream) {
@@ -86,8 +90,8 @@ class WatchStream implements WatchOwner {
     this.outbox = new WatchOutbox(stream, context.queue);
     this.#stream = stream;
     this.finished = context.finished;
-    this.#open = { call: stream.call, watches: this.#watches };
-    this.finished?.watchStreams.add(this.#open);
+    this.#openWatches = { call: stream.call, watches: this.#watches };
+    this.finished?.watchStreams.add(this.#openWatches);
     this.#unsubscribe = context.rights.onChange(() => this.#rightsChanged());
     this.hub.onLoad.add(this.#endAll);
   }
@@ -111,15 +115,15 @@ class WatchStream implements WatchOwner {
   close(): void {
     this.#unsubscribe();
     this.hub.onLoad.delete(this.#endAll);
-    this.finished?.watchStreams.delete(this.#open);
+    this.finished?.watchStreams.delete(this.#openWatches);
     this.outbox.close();
-    this.#progress?.cancel();
+    this.#progressTimer?.cancel();
     for (const watch of this.#watches.values()) watch.close();
     this.#watches.clear();
   }
 
   dropped(): void {
-    this.#drops += 1;
+    this.#dropCount += 1;
   }
 
   fail(error: GrpcError): void {
@@ -158,7 +162,8 @@ class WatchStream implements WatchOwner {
     const { revision } = this.hub;
     const watches = [...this.#watches.values()];
     // Report progress only if every watch is up to date. A client that gets no response asks again.
-    if (watches.length > 0 && watches.every((watch) => watch.knows(revision))) this.#notifyProgress(NO_WATCH);
+    if (watches.length > 0 && watches.every((watch) => watch.isSyncedTo(revision)))
+      this.#notifyProgress(NO_WATCH);
   }
 
   #create(creation: WatchCreation): void {
@@ -167,10 +172,12 @@ class WatchStream implements WatchOwner {
     };
     if (creation.startRevision < 0) return refuse("etcdserver: mvcc: required revision has been compacted");
     try {
-      this.#holder = this.#context.rights.check(this.#stream.call, () => readPermissionFor(creation.range));
+      this.#authorizedCaller = this.#context.rights.check(this.#stream.call, () =>
+        readPermissionFor(creation.range),
+      );
     } catch (error) {
       if (!(error instanceof GrpcError) || isTemporary(error)) throw error;
-      return refuse(withStatus(error));
+      return refuse(cancelReasonOf(error));
     }
     if (isEmptyRange(creation.range)) return refuse("mvcc: watcher range is empty");
     let { watchId } = creation;
@@ -184,7 +191,7 @@ class WatchStream implements WatchOwner {
     this.#notify({ watchId, created: true });
     const watch = new StreamWatch(this, watchId, creation);
     this.#watches.set(watchId, watch);
-    if (creation.wantsProgress && this.#progress === null) this.#planProgress();
+    if (creation.wantsProgress && this.#progressTimer === null) this.#planProgress();
     watch.start();
   }
 
@@ -200,12 +207,13 @@ class WatchStream implements WatchOwner {
   #rightsChanged(): void {
     for (const [watchId, watch] of this.#watches) {
       const refusal =
-        this.#holder && this.#context.rights.refusalOf(this.#holder, () => readPermissionFor(watch.range));
+        this.#authorizedCaller &&
+        this.#context.rights.refusalOf(this.#authorizedCaller, () => readPermissionFor(watch.range));
       if (refusal === null) continue;
       if (isTemporary(refusal)) return this.fail(refusal);
       watch.close();
       this.#watches.delete(watchId);
-      this.#notify({ watchId, canceled: true, cancelReason: withStatus(refusal) });
+      this.#notify({ watchId, canceled: true, cancelReason: cancelReasonOf(refusal) });
     }
   }
 
@@ -228,18 +236,21 @@ class WatchStream implements WatchOwner {
   }
 
   #notifyProgress(watchId: WatchId): void {
-    const drops = this.#drops;
-    this.#notify({ watchId }, this.hub.revision, () => drops === this.#drops);
+    const drops = this.#dropCount;
+    this.#notify({ watchId }, this.hub.revision, () => drops === this.#dropCount);
   }
 
   #planProgress(): void {
-    this.#progress = this.#context.clock.setTimer(this.#context.progressMs ?? PROGRESS_MS, () => {
-      const { revision } = this.#context.hub;
-      for (const [watchId, watch] of this.#watches) {
-        if (watch.needsProgress(revision)) this.#notifyProgress(watchId);
-      }
-      this.#planProgress();
-    });
+    this.#progressTimer = this.#context.clock.setTimer(
+      this.#context.progressMs ?? PROGRESS_INTERVAL_MS,
+      () => {
+        const { revision } = this.#context.hub;
+        for (const [watchId, watch] of this.#watches) {
+          if (watch.needsProgress(revision)) this.#notifyProgress(watchId);
+        }
+        this.#planProgress();
+      },
+    );
   }
 }
 
@@ -248,7 +259,7 @@ function readPermissionFor(range: KeyRange): readonly RequiredPermission[] {
 }
 
 /** Formats an error as gRPC-Go does, because etcd's clients look for the status name in a watch's cancel reason. */
-function withStatus({ status, message }: GrpcError): string {
+function cancelReasonOf({ status, message }: GrpcError): string {
   return `rpc error: code = ${STATUS_NAMES[status]} desc = ${message}`;
 }
 

@@ -20,7 +20,7 @@ const ATTEMPT_TIMEOUT_FACTOR = 60;
 
 /** An upload's idle timeout, as a multiple of `silenceMs`. It is longer because kernel buffers hide the progress. */
 const UPLOAD_IDLE_FACTOR = 3;
-const WRITE_BYTES = 64 * 1024;
+const UPLOAD_SLICE_BYTES = 64 * 1024;
 
 interface UploadBody {
   readonly Body: Readable;
@@ -84,7 +84,7 @@ export class S3Requests {
       const stall = new AbortController();
       const timer = setTimeout(() => stall.abort(), this.#retryPolicy.silenceMs * UPLOAD_IDLE_FACTOR);
       const Body = Readable.from(
-        writesOf(chunks, () => timer.refresh()),
+        uploadSlices(chunks, () => timer.refresh()),
         { objectMode: false },
       );
       return request(client, { Body, ContentLength, ContentMD5 }, { abortSignal: stall.signal }).finally(
@@ -100,7 +100,7 @@ export class S3Requests {
   async backOff(what: string, cause: unknown, attempt: number): Promise<void> {
     const code = codeOf(cause);
     // The next request reads the credentials again, because their file may have changed.
-    if (code === "permissionDenied" || isExpired(cause)) this.#client = null;
+    if (code === "permissionDenied" || isExpiredTokenError(cause)) this.#client = null;
     if (code !== "unavailable" || attempt >= this.#retryPolicy.attempts) {
       throw new RaftKvError(code, `cannot ${what}: ${reasonOf(cause)}`, { cause });
     }
@@ -119,11 +119,11 @@ export class S3Requests {
   }
 }
 
-function* writesOf(chunks: readonly Uint8Array[], onWrite: () => void): Generator<Uint8Array> {
+function* uploadSlices(chunks: readonly Uint8Array[], onWrite: () => void): Generator<Uint8Array> {
   for (const chunk of chunks) {
-    for (let at = 0; at < chunk.length; at += WRITE_BYTES) {
+    for (let at = 0; at < chunk.length; at += UPLOAD_SLICE_BYTES) {
       onWrite();
-      yield chunk.subarray(at, at + WRITE_BYTES);
+      yield chunk.subarray(at, at + UPLOAD_SLICE_BYTES);
     }
   }
 }
@@ -142,29 +142,30 @@ function bucketRegionOf(error: unknown): string | null {
   return typeof region === "string" && /^[a-z\d][a-z\d-]*$/i.test(region) ? region : null;
 }
 
-function isExpired(error: unknown): boolean {
+function isExpiredTokenError(error: unknown): boolean {
   return error instanceof S3ServiceException && /ExpiredToken|TokenRefreshRequired/.test(error.name);
 }
 
-function isUntrusted(error: unknown): boolean {
+function isCertificateError(error: unknown): boolean {
   return error instanceof Error && "code" in error && /CERT|UNABLE_TO_VERIFY/.test(String(error.code));
 }
 
 /** Maps an SDK error to an error code. Only "unavailable" is retried. */
 function codeOf(error: unknown): ErrorCode {
-  if (isUntrusted(error)) return "failedPrecondition";
+  if (isCertificateError(error)) return "failedPrecondition";
   if (!(error instanceof S3ServiceException)) return "unavailable";
   const status = error.$metadata.httpStatusCode ?? 500;
   if (status === 507 || /Quota|StorageFull/.test(error.name)) return "diskFull";
   // RequestTimeTooSkewed is transient, because the SDK then signs with the server's time.
   const isTransient = /RequestTime|BadDigest|IncompleteBody|OperationAborted|NoSuchUpload/.test(error.name);
-  if (isTransient || isExpired(error) || [200, 408, 412, 429].includes(status) || status >= 500)
+  if (isTransient || isExpiredTokenError(error) || [200, 408, 412, 429].includes(status) || status >= 500)
     return "unavailable";
   return status === 401 || status === 403 ? "permissionDenied" : "failedPrecondition";
 }
 
 function reasonOf(error: unknown): string {
-  if (isUntrusted(error)) return `${describeError(error)}: give the CA of the endpoint with --s3-ca FILE`;
+  if (isCertificateError(error))
+    return `${describeError(error)}: give the CA of the endpoint with --s3-ca FILE`;
   if (error instanceof S3ServiceException) {
     return `${error.name} (HTTP ${error.$metadata.httpStatusCode}): ${describeError(error)}`;
   }

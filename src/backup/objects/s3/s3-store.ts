@@ -37,7 +37,7 @@ const MIN_PART_MIB = 8;
 const PLANNED_PARTS = 9000;
 const PARTS_IN_FLIGHT = 2;
 /** Multipart uploads older than this are aborted, because the parts left by a dead agent are invisible but billed. */
-const ABANDONED_MS = 24 * 3_600_000;
+const UPLOAD_ABANDONED_AFTER_MS = 24 * 3_600_000;
 
 interface Target {
   readonly Bucket: string;
@@ -207,7 +207,11 @@ export class S3Store implements ObjectStore {
       s3.send(new ListMultipartUploadsCommand({ Bucket, Prefix })),
     );
     for (const { Key: key, UploadId, Initiated } of found.Uploads ?? []) {
-      if (key === undefined || Initiated === undefined || Date.now() - Initiated.getTime() < ABANDONED_MS)
+      if (
+        key === undefined ||
+        Initiated === undefined ||
+        Date.now() - Initiated.getTime() < UPLOAD_ABANDONED_AFTER_MS
+      )
         continue;
       await this.#abort(what, { Bucket, Key: key }, UploadId);
     }

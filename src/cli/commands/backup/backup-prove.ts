@@ -16,7 +16,7 @@ import { freeText } from "../../shared/values.ts";
 import { ArchiveKey } from "../../../backup/objects/encryption.ts";
 
 const NAME = "backup-prove";
-const PROVEN = "proven";
+const SUCCESS_OUTPUT = "proven";
 const KEY_MISMATCH_TEXT = "its newest base is for other keys than the key file has";
 const LOWEST_PRIORITY = 19;
 
@@ -37,7 +37,7 @@ export const backupProveCommand = command({
     const store = await openArchiveObjects(archive, values, "read", key);
     if (await store.hasOtherKeys(base)) return done(KEY_MISMATCH_TEXT, { damage: KEY_MISMATCH_TEXT });
     const damage = await testRestoreArchive({ store, directory: spoolDirectory(), onProgress }, base);
-    return done(damage ?? PROVEN, { damage });
+    return done(damage ?? SUCCESS_OUTPUT, { damage });
   },
 });
 
@@ -63,7 +63,7 @@ export async function testRestoreInChild(
       child.stderr.text(),
       child.exited,
     ]);
-    if (code === 0) return verdict.trim() === PROVEN ? null : verdict.trim();
+    if (code === 0) return verdict.trim() === SUCCESS_OUTPUT ? null : verdict.trim();
     throw new Error(
       complaint.trim() ||
         `its process has ended with ${child.signalCode ?? code}. It needs the memory of "raftkv backup verify"`,

@@ -18,13 +18,13 @@ import {
 } from "../../shared/archive/archive-options.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command, hidden, option } from "../../shared/command.ts";
-import { retention, freeText, seconds } from "../../shared/values.ts";
+import { retention, freeText, timeoutMsReader } from "../../shared/values.ts";
 import { longLivedConnection } from "./long-lived-connection.ts";
 import { testRestoreInChild } from "./backup-prove.ts";
 import { ArchiveKey } from "../../../backup/objects/encryption.ts";
 import { refuseCopiedPod } from "../../kubernetes/copied-pod.ts";
 
-const NOT_ENCRYPTED =
+const UNENCRYPTED_WARNING =
   "the archive is not encrypted, and holds secrets: every value, the hashes of passwords, and the key that signs tokens. Encrypt it with --archive-key";
 
 const agentTls: ValueReader<AgentTls> = { expected: "JSON", read: (text) => JSON.parse(text) as AgentTls };
@@ -43,7 +43,12 @@ export const backupRunCommand = command({
       "How far back the archive stays restorable. Older objects are removed",
       "7d",
     ),
-    interval: option("TIME", seconds, "How often writes are uploaded. A disaster loses so much", "400ms"),
+    interval: option(
+      "TIME",
+      timeoutMsReader,
+      "How often writes are uploaded. A disaster loses so much",
+      "400ms",
+    ),
     "prove-every": option(
       "TIME",
       retention,
@@ -80,7 +85,7 @@ export const backupRunCommand = command({
       kind: "service",
       name: "backup",
       async start() {
-        if (!store.isEncrypting) log.warn(NOT_ENCRYPTED, { archive });
+        if (!store.isEncrypting) log.warn(UNENCRYPTED_WARNING, { archive });
         const sources = new RemoteSources(addresses, dialer, ofFrontend === null ? connection.user : null);
         const [isBucket, ended] = [archive.startsWith("s3://"), new AbortController()];
         const server = URL.parse(values["s3-endpoint"] ?? "")?.host;

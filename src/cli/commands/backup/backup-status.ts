@@ -8,7 +8,7 @@ import {
 } from "../../shared/archive/archive-options.ts";
 import { FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
 import { command } from "../../shared/command.ts";
-import { clusterText, coverageJson, coverageRows, shownClusters, type Row } from "./coverage.ts";
+import { clusterText, coverageJson, coverageRows, readSelectedHistories, type Row } from "./coverage.ts";
 import { historyId, lastKeyCount, isoTimeText } from "../../../backup/archive/coverage-text.ts";
 import { quietUntilMs } from "../../../backup/archive/quiet-time.ts";
 import { candidateHistories } from "../../../backup/archive/choice.ts";
@@ -25,7 +25,7 @@ export const backupStatusCommand = command({
   examples: ["backup status /mnt/backups/raftkv", "backup status s3://backups/raftkv --json"],
   async run({ archive, ...values }) {
     const store = await openArchiveObjects(archive, values, "read");
-    const clusters = await shownClusters(store, values["from-cluster"]);
+    const clusters = await readSelectedHistories(store, values["from-cluster"]);
     const nowMs = Date.now();
     const ok = clusters.every(({ spans, gaps }) => spans.length > 0 && gaps.at(-1)?.before !== null);
     const texts = clusters.map((cluster) => clusterText(historyId(cluster), rowsOf(cluster, nowMs)));

@@ -4,7 +4,14 @@ import { ARCHIVE, ARCHIVE_OPTIONS, openArchiveObjects } from "../../shared/archi
 import { commandReadContext, FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
 import { command } from "../../shared/command.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
-import { clusterText, coverageJson, coverageRows, markJson, shownClusters, type Row } from "./coverage.ts";
+import {
+  clusterText,
+  coverageJson,
+  coverageRows,
+  archivePositionJson,
+  readSelectedHistories,
+  type Row,
+} from "./coverage.ts";
 
 export const backupVerifyCommand = command({
   name: "backup verify",
@@ -22,7 +29,7 @@ export const backupVerifyCommand = command({
       using line = new ProgressLine();
       const store = await openArchiveObjects(archive, values, "read");
       const results: Verification[] = [];
-      for (const cluster of await shownClusters(store, values["from-cluster"]))
+      for (const cluster of await readSelectedHistories(store, values["from-cluster"]))
         results.push(await verifyCluster({ ...commandReadContext(line, signal), store }, cluster));
       const isIntact = results.every(isSound);
       const ok = isIntact && results.at(-1)?.matches !== 0;
@@ -63,8 +70,8 @@ function jsonOf(verification: Verification): object {
     ...coverageJson(intact),
     ok: isSound(verification),
     problems,
-    restored: last === null ? null : { ...markJson(last), keys: last.keys, hash: last.hash },
+    restored: last === null ? null : { ...archivePositionJson(last), keys: last.keys, hash: last.hash },
     matchingHashes: matches,
-    lastMatch: markJson(lastMatch),
+    lastMatch: archivePositionJson(lastMatch),
   };
 }

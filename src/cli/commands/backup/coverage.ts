@@ -13,7 +13,7 @@ import type { ArchivePosition } from "../../../backup/archive/layout.ts";
 import type { ObjectStore } from "../../../backup/objects/object-store.ts";
 
 /** Resolves to the histories with this id, or to all. Rejects with RaftKvError if there are none. */
-export async function shownClusters(
+export async function readSelectedHistories(
   store: ObjectStore,
   clusterId: string | null,
 ): Promise<readonly HistoryCatalogue[]> {
@@ -68,16 +68,19 @@ export function coverageJson(history: HistoryCatalogue): object {
     history: `${clusterId}.${branch}`,
     origins: originsOf(history),
     keys: lastKeyCount(history),
-    restorable: spans.map(({ first, last }) => ({ from: markJson(first), to: markJson(last) })),
+    restorable: spans.map(({ first, last }) => ({
+      from: archivePositionJson(first),
+      to: archivePositionJson(last),
+    })),
     gaps: gaps.map((gap) => ({
-      after: markJson(gap.after),
-      before: markJson(gap.before),
+      after: archivePositionJson(gap.after),
+      before: archivePositionJson(gap.before),
       why: missingText(clusterId, gap, branch),
     })),
   };
 }
 
-export function markJson(mark: ArchivePosition | null): object | null {
+export function archivePositionJson(mark: ArchivePosition | null): object | null {
   if (mark === null) return null;
   return {
     index: mark.index,

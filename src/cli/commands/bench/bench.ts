@@ -9,7 +9,7 @@ import { OLD_BENCH_OPTIONS } from "../../legacy/spellings.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
-import { seconds, serverList, share } from "../../shared/values.ts";
+import { timeoutMsReader, serverList, fractionReader } from "../../shared/values.ts";
 
 /** A server accepts this many calls at once on one connection. */
 const CLIENTS_PER_CONNECTION = 256;
@@ -22,14 +22,19 @@ export const benchCommand = clientCommand({
     "With --rate calls are due at fixed times, and their latency counts from then: use this to see how the cluster " +
     "answers under a given load. No call is retried. Ctrl-C ends the run and prints the result so far.",
   options: {
-    reads: option("SHARE", share, "Share of the calls that read, from 0 (only puts) to 1 (only gets)", "0"),
+    reads: option(
+      "SHARE",
+      fractionReader,
+      "Share of the calls that read, from 0 (only puts) to 1 (only gets)",
+      "0",
+    ),
     consistency: option("LEVEL", oneOf(["linearizable", "local"]), "Consistency of the gets", "linearizable"),
     clients: option("N", integer(1, 100_000), "Number of clients. Each has one call in flight", "64"),
     rate: option("N", integer(1, 10_000_000), "Calls per second of all clients together"),
     keys: option("N", integer(1, 100_000_000), "Number of keys", "10000"),
     "value-size": option("BYTES", integer(0, 4_194_304), "Size of each value", "256"),
-    duration: option("TIME", seconds, "How long to measure", "10"),
-    "warm-up": option("TIME", seconds, "How long to load the cluster before the measurement", "2"),
+    duration: option("TIME", timeoutMsReader, "How long to measure", "10"),
+    "warm-up": option("TIME", timeoutMsReader, "How long to load the cluster before the measurement", "2"),
     servers: option(
       "ADDRESSES",
       serverList,

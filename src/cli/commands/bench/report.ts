@@ -3,13 +3,13 @@ import type { RecordableHistogram } from "node:perf_hooks";
 import type { BenchResult } from "./run.ts";
 
 /** Above this share of a CPU core, the report warns that the benchmark process itself may limit the throughput. */
-const BUSY_SHARE = 0.9;
+const CPU_WARNING_SHARE = 0.9;
 
 const PERCENTILES = [50, 90, 99, 99.9] as const;
 
 export function benchText(result: BenchResult): string {
   const { seconds, answered, puts, gets, errors, elections, cpuShare } = result;
-  const busy = cpuShare > BUSY_SHARE ? ": it may be the limit, run several benchmarks at once" : "";
+  const busy = cpuShare > CPU_WARNING_SHARE ? ": it may be the limit, run several benchmarks at once" : "";
   return [
     `throughput  ${formatInteger(perSecond(result))} /s: ${formatInteger(answered)} calls in ${seconds.toFixed(1)} s`,
     ...[...errors].map(

@@ -72,7 +72,7 @@ export async function runBench(
   const term = await target.term();
   const workload = new BenchWorkload(options);
   if (options.reads > 0) await writeKeys(target, options, workload, signal, onProgress);
-  const load = new Load(target, options, workload);
+  const load = new LoadGenerator(target, options, workload);
   const reporting = setInterval(() => onProgress(load.progress), 200);
   const cpuBefore = process.cpuUsage();
   const startMs = performance.now();
@@ -104,19 +104,19 @@ async function writeKeys(
   }
 }
 
-class Load {
+class LoadGenerator {
   readonly #target: BenchTarget;
   readonly #options: BenchOptions;
   readonly #workload: BenchWorkload;
   readonly #startMs = performance.now();
   /** When the measurement begins. */
-  readonly #fromMs: number;
+  readonly #measureStartMs: number;
   /** When the measurement ends. */
-  #untilMs: number;
+  #measureEndMs: number;
   #sent = 0;
-  #measured = 0;
-  #answered = 0;
-  #found = 0;
+  #measuredCalls = 0;
+  #succeededCalls = 0;
+  #getHits = 0;
   #longestLagMs = 0;
   /** For each client, the scheduled start time of its in-flight call; null if it has no measured call in flight. */
   readonly #waitingSinceMs: (number | null)[] = [];
@@ -127,13 +127,15 @@ class Load {
     this.#target = target;
     this.#options = options;
     this.#workload = workload;
-    this.#fromMs = this.#startMs + options.warmUpMs;
-    this.#untilMs = this.#fromMs + options.durationMs;
+    this.#measureStartMs = this.#startMs + options.warmUpMs;
+    this.#measureEndMs = this.#measureStartMs + options.durationMs;
   }
 
   get progress(): string {
-    const seconds = ((performance.now() - this.#fromMs) / 1000).toFixed(0);
-    return performance.now() < this.#fromMs ? "warming up" : `${seconds} s, ${this.#answered} calls answered`;
+    const seconds = ((performance.now() - this.#measureStartMs) / 1000).toFixed(0);
+    return performance.now() < this.#measureStartMs
+      ? "warming up"
+      : `${seconds} s, ${this.#succeededCalls} calls answered`;
   }
 
   /** Resolves when every call has ended, or at once when the signal is aborted. */
@@ -143,22 +145,25 @@ class Load {
     if (signal.aborted) interrupted.resolve();
     const clients = Array.from({ length: this.#options.clients }, (_, client) => this.#runClient(client));
     await Promise.race([Promise.all(clients), interrupted.promise]);
-    this.#untilMs = Math.min(this.#untilMs, performance.now());
+    this.#measureEndMs = Math.min(this.#measureEndMs, performance.now());
   }
 
   result(): Omit<BenchResult, "cpuShare" | "elections"> {
     const { ratePerSecond, count } = this.#options;
-    const seconds = Math.max(0, this.#untilMs - this.#fromMs) / 1000;
+    const seconds = Math.max(0, this.#measureEndMs - this.#measureStartMs) / 1000;
     const due = Math.min(count ?? Infinity, Math.floor(seconds * (ratePerSecond ?? 0)));
     const waiting = this.#waitingSinceMs.filter((sinceMs) => sinceMs !== null);
-    const longestMs = waiting.reduce((longest, sinceMs) => Math.max(longest, this.#untilMs - sinceMs), 0);
+    const longestMs = waiting.reduce(
+      (longest, sinceMs) => Math.max(longest, this.#measureEndMs - sinceMs),
+      0,
+    );
     return {
       seconds,
-      found: this.#found,
+      found: this.#getHits,
       longestLagMs: this.#longestLagMs,
-      unsent: Math.max(0, due - this.#measured),
+      unsent: Math.max(0, due - this.#measuredCalls),
       unanswered: { calls: waiting.length, longestMs },
-      answered: this.#answered,
+      answered: this.#succeededCalls,
       puts: this.#latencies.put,
       gets: this.#latencies.get,
       all: this.#latencies.all,
@@ -171,10 +176,10 @@ class Load {
     for (;;) {
       const nowMs = performance.now();
       const dueMs = ratePerSecond === null ? nowMs : this.#startMs + (this.#sent / ratePerSecond) * 1000;
-      if (dueMs >= this.#untilMs) return;
-      const isMeasured = dueMs >= this.#fromMs;
-      if (isMeasured && this.#measured === this.#options.count) return;
-      if (isMeasured) this.#measured += 1;
+      if (dueMs >= this.#measureEndMs) return;
+      const isMeasured = dueMs >= this.#measureStartMs;
+      if (isMeasured && this.#measuredCalls === this.#options.count) return;
+      if (isMeasured) this.#measuredCalls += 1;
       this.#sent += 1;
       // Timers count whole milliseconds: call up to 1 ms too early rather than too late.
       if (dueMs - nowMs > 1) await Bun.sleep(Math.floor(dueMs - nowMs));
@@ -196,14 +201,16 @@ class Load {
     isMeasured: boolean,
   ): void {
     const nowMs = performance.now();
-    const counts = this.#options.count ? isMeasured : nowMs >= this.#fromMs && nowMs < this.#untilMs;
-    if (code === "OK" && counts) this.#answered += 1;
+    const counts = this.#options.count
+      ? isMeasured
+      : nowMs >= this.#measureStartMs && nowMs < this.#measureEndMs;
+    if (code === "OK" && counts) this.#succeededCalls += 1;
     if (!isMeasured) return;
     if (code === "OK") {
       const us = Math.max(1, Math.round((nowMs - fromMs) * 1000));
       this.#latencies[kind].record(us);
       this.#latencies.all.record(us);
-      if (kind === "get" && found === true) this.#found += 1;
+      if (kind === "get" && found === true) this.#getHits += 1;
       return;
     }
     const known = this.#errors.get(code);

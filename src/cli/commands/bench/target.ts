@@ -49,14 +49,16 @@ export class FrontendTarget implements BenchTarget {
     const client = roundRobin(this.#clients, this.#calls++);
     const { key } = operation;
     if (operation.kind === "put") {
-      return client.call("Put", { key, value: operation.value }, timeoutMs).catch(resultOf);
+      return client.call("Put", { key, value: operation.value }, timeoutMs).catch(replyForError);
     }
     const level = consistency === "local" ? "LOCAL" : "LINEARIZABLE";
-    return client.call("Get", { key, consistency: level }, timeoutMs).catch(resultOf);
+    return client.call("Get", { key, consistency: level }, timeoutMs).catch(replyForError);
   }
 
   putMany(writes: readonly Buffer[]): Promise<BenchReply> {
-    return roundRobin(this.#clients, 0).call("PutMany", { writes }, this.#options.timeoutMs).catch(resultOf);
+    return roundRobin(this.#clients, 0)
+      .call("PutMany", { writes }, this.#options.timeoutMs)
+      .catch(replyForError);
   }
 
   async term(): Promise<number> {
@@ -99,7 +101,7 @@ export class ServersTarget implements BenchTarget {
     if (kind === "get" && consistency === "local") {
       const server = roundRobin(this.#servers, turn);
       const client = roundRobin(server, Math.floor(turn / this.#servers.length));
-      return client.call("Get", { arg: key, consistency: "LOCAL" }, timeoutMs).catch(resultOf);
+      return client.call("Get", { arg: key, consistency: "LOCAL" }, timeoutMs).catch(replyForError);
     }
     return this.#callLeader(turn, (leader) =>
       kind === "put"
@@ -137,7 +139,7 @@ export class ServersTarget implements BenchTarget {
     send: (leader: RpcClient<"KeyValueStore">) => Promise<BenchReply>,
   ): Promise<BenchReply> {
     const leader = this.#leader;
-    const result = await send(roundRobin(roundRobin(this.#servers, leader), turn)).catch(resultOf);
+    const result = await send(roundRobin(roundRobin(this.#servers, leader), turn)).catch(replyForError);
     const isGone = result.code === "NOT_LEADER" || result.code === "unavailable";
     // Only the first of several concurrent failures advances to the next server.
     if (isGone && leader === this.#leader) this.#leader = (leader + 1) % this.#servers.length;
@@ -145,7 +147,7 @@ export class ServersTarget implements BenchTarget {
   }
 }
 
-function resultOf(error: unknown): BenchReply {
+function replyForError(error: unknown): BenchReply {
   if (error instanceof RaftKvError) return { code: error.code, error: error.message };
   throw error;
 }

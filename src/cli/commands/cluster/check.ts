@@ -29,7 +29,7 @@ import type { CallFlags } from "../../../health/command-text.ts";
 import { printable } from "../../../base/observability/printable.ts";
 
 /** How long the followers get to receive what was committed when the command began. */
-const CATCH_UP_MS = 500;
+const CATCH_UP_WAIT_MS = 500;
 
 export const checkClusterCommand = clientCommand({
   name: "check",
@@ -57,7 +57,7 @@ export const checkClusterCommand = clientCommand({
     const flags = callFlagsOf(values, address);
     using frontend = new FrontendClient(address, timeout, dialer);
     if (stop !== null)
-      return await stopAnswer(frontend, members, await resolveServerId(frontend, stop), flags);
+      return await checkSafeToStop(frontend, members, await resolveServerId(frontend, stop), flags);
     const leftMs = (): number => Math.max(1, Math.ceil(endMs - systemClock.nowMs()));
     const takenOver = members.find(({ server }) => server?.takenOver)?.server?.takenOver;
     const [verdicts, clientNotes, source] = await Promise.all([
@@ -120,7 +120,7 @@ function healthReport(
   };
 }
 
-async function stopAnswer(
+async function checkSafeToStop(
   frontend: FrontendClient,
   first: readonly MemberStatus[],
   id: number,
@@ -133,7 +133,7 @@ async function stopAnswer(
   const committedIndex = committedIndexOf(first);
   let members = first;
   if (members.some(({ server }) => server !== null && server.lastLogIndex < committedIndex)) {
-    await sleep(CATCH_UP_MS);
+    await sleep(CATCH_UP_WAIT_MS);
     ({ members } = await frontend.call("Status", {}));
   }
   const { canStop, reasons } = stopVerdict(members, id, committedIndex, flags);

@@ -9,7 +9,7 @@ import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import { clusterStatus } from "./status.ts";
 
 /** The timeout for addresses after the first, so that a silent one leaves time to compare the members. */
-const FURTHER_ADDRESS_MS = 3000;
+const EXTRA_ADDRESS_TIMEOUT_MS = 3000;
 
 interface Connection {
   /** The addresses to ask. The first is known to respond. */
@@ -36,7 +36,7 @@ export async function surveyEndpoints({
   tlsFiles,
 }: Connection): Promise<EndpointSurvey> {
   const outcomes = await askAll(addresses, async (address) => {
-    const timeoutMs = address === addresses[0] ? timeout : Math.min(timeout / 2, FURTHER_ADDRESS_MS);
+    const timeoutMs = address === addresses[0] ? timeout : Math.min(timeout / 2, EXTRA_ADDRESS_TIMEOUT_MS);
     using frontend = new FrontendClient(address, timeoutMs, dialer);
     const status = await clusterStatus(frontend, address, tlsFiles);
     const problems = certificateWarnings(status).map(([kind, text]) =>

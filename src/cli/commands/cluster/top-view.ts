@@ -19,7 +19,7 @@ interface Row {
 interface Column {
   readonly heading: string;
   /** The drop order in a narrow terminal: all-zero columns go first, then those with the highest rank. */
-  readonly rank: number;
+  readonly dropPriority: number;
   readonly text: (load: LoadFigures, reply: TopReply) => string;
 }
 
@@ -29,23 +29,23 @@ const rate =
     `${compactNumber((1000 * load[field]) / windowMs)}${unit}`;
 
 const COLUMNS: readonly Column[] = [
-  { heading: "LOAD", rank: 0, text: loadShareText },
-  { heading: "CALLS", rank: 1, text: rate("calls") },
-  { heading: "WRITES", rank: 3, text: rate("writes") },
-  { heading: "EVENTS", rank: 9, text: rate("events") },
-  { heading: "IN", rank: 5, text: rate("bytesIn", "B") },
-  { heading: "OUT", rank: 4, text: rate("bytesOut", "B") },
-  { heading: "TIME", rank: 7, text: ({ timeUs }, { windowMs }) => durationText(timeUs / windowMs) },
-  { heading: "ERRORS", rank: 2, text: rate("errors") },
-  { heading: "WATCHES", rank: 8, text: ({ watches }) => compactNumber(watches) },
-  { heading: "LAGGING", rank: 6, text: ({ laggingWatches }) => compactNumber(laggingWatches) },
+  { heading: "LOAD", dropPriority: 0, text: loadShareText },
+  { heading: "CALLS", dropPriority: 1, text: rate("calls") },
+  { heading: "WRITES", dropPriority: 3, text: rate("writes") },
+  { heading: "EVENTS", dropPriority: 9, text: rate("events") },
+  { heading: "IN", dropPriority: 5, text: rate("bytesIn", "B") },
+  { heading: "OUT", dropPriority: 4, text: rate("bytesOut", "B") },
+  { heading: "TIME", dropPriority: 7, text: ({ timeUs }, { windowMs }) => durationText(timeUs / windowMs) },
+  { heading: "ERRORS", dropPriority: 2, text: rate("errors") },
+  { heading: "WATCHES", dropPriority: 8, text: ({ watches }) => compactNumber(watches) },
+  { heading: "LAGGING", dropPriority: 6, text: ({ laggingWatches }) => compactNumber(laggingWatches) },
 ];
 
 /** In a narrow terminal, numeric columns are dropped until the name column and the example call column get these widths. */
 const NAME_WIDTH = 26;
 const EXAMPLE_WIDTH = 18;
 /** This many numeric columns are kept even if the column with a client's example call then does not fit. */
-const MAIN_COLUMNS = 4;
+const MIN_NUMERIC_COLUMNS = 4;
 const MAX_HOSTS = 5;
 
 export function topText(reply: TopReply, screen: Screen, zone: string = "UTC"): string {
@@ -100,8 +100,10 @@ function tableLines(
   const leastWidth = Math.min(longest, NAME_WIDTH);
   const isZero = ({ text }: Column): number =>
     Number(all.every(({ load }) => !/[1-9]/.test(text(load, reply))));
-  for (const dropped of COLUMNS.slice(1).toSorted((a, b) => isZero(b) - isZero(a) || b.rank - a.rank)) {
-    if (freeWidth() >= leastWidth + (columns.length > MAIN_COLUMNS ? EXAMPLE_WIDTH : 0)) break;
+  for (const dropped of COLUMNS.slice(1).toSorted(
+    (a, b) => isZero(b) - isZero(a) || b.dropPriority - a.dropPriority,
+  )) {
+    if (freeWidth() >= leastWidth + (columns.length > MIN_NUMERIC_COLUMNS ? EXAMPLE_WIDTH : 0)) break;
     columns = columns.filter(({ column }) => column !== dropped);
   }
   const nameWidth = Math.max(

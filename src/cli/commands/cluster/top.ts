@@ -7,12 +7,12 @@ import { isUnimplemented } from "../../../client-core/classify.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import { nativeRpc } from "../../../net/rpc-client.ts";
 import type { TopReply } from "../../../net/wire/wire.ts";
-import { MAX_ROWS, MAX_SECONDS } from "../../../net/wire/arguments.ts";
+import { MAX_TOP_ROWS, MAX_TOP_SECONDS } from "../../../net/wire/arguments.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { flag, option } from "../../shared/command.ts";
 import { done } from "../../shared/result.ts";
 import { printRemark, printText, trustedCodes, printData } from "../../shared/terminal.ts";
-import { pastTime, seconds } from "../../shared/values.ts";
+import { pastTime, timeoutMsReader } from "../../shared/values.ts";
 import { topJson, topText, type Screen } from "./top-view.ts";
 
 /** Escape codes that enter and leave the alternate screen, with the cursor and line wrapping off. */
@@ -34,9 +34,9 @@ export const topCommand = clientCommand({
   options: {
     once: flag("Print the tables once, and exit"),
     at: option("TIME", pastTime, 'Print a minute of the last 24 hours, such as 03:10 or "10m ago", and exit'),
-    interval: option("TIME", seconds, "The time between two updates", "1"),
-    window: option("SECONDS", integer(1, MAX_SECONDS), "How far to look back, without --at", "5"),
-    limit: option("ROWS", integer(1, MAX_ROWS), "The most rows of each table", "20"),
+    interval: option("TIME", timeoutMsReader, "The time between two updates", "1"),
+    window: option("SECONDS", integer(1, MAX_TOP_SECONDS), "How far to look back, without --at", "5"),
+    limit: option("ROWS", integer(1, MAX_TOP_ROWS), "The most rows of each table", "20"),
   },
   withoutLogin: "Instead of --user, use --secret FILE on the machine of a member, or a client certificate",
   timeoutSeconds: 5,
@@ -65,11 +65,14 @@ export const topCommand = clientCommand({
         const ended = AbortSignal.any([signal, quit.signal]);
         // Close the connection on quit, so that a hung call does not delay the exit.
         ended.addEventListener("abort", () => connection[Symbol.dispose]());
-        await follow(() => ask(connection), Math.max(MIN_INTERVAL_MS, interval), json, ended).catch(
-          (error: unknown) => {
-            if (!ended.aborted) throw error;
-          },
-        );
+        await keepRefreshingDisplay(
+          () => ask(connection),
+          Math.max(MIN_INTERVAL_MS, interval),
+          json,
+          ended,
+        ).catch((error: unknown) => {
+          if (!ended.aborted) throw error;
+        });
         return { kind: "done", exitCode: 0, output: { stdout: null, stderr: null, json: null } };
       },
     };
@@ -114,7 +117,7 @@ function isInForeground(): boolean {
 }
 
 /** Refreshes the display until aborted. Failures after the first call are shown and retried, except for denied permission. */
-async function follow(
+async function keepRefreshingDisplay(
   ask: () => Promise<TopReply>,
   intervalMs: number,
   json: boolean,

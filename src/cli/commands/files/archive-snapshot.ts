@@ -22,7 +22,7 @@ export async function saveArchivedState(
   using line = new ProgressLine();
   const reading = { ...commandReadContext(line, signal), store: await open(signal) };
   await using archived = await openArchivedState(reading, chosen, point);
-  const { header, machine, mark } = archived.replay;
+  const { header, machine, appliedPosition } = archived.replay;
   let [bytes, checksum] = [0, 0];
   async function* chunks(): AsyncGenerator<Uint8Array> {
     for (const chunk of etcdSnapshot(header, machine.freezeWithHistory())) {
@@ -41,7 +41,7 @@ export async function saveArchivedState(
     ...(await writeBackup(fs, file, chunks())),
   ];
   const { clusterId, position } = header;
-  const text = `saved cluster ${clusterId} at ${archivePositionText(mark)} to ${outputName(file)} in etcd's format, ${bytes} bytes`;
+  const text = `saved cluster ${clusterId} at ${archivePositionText(appliedPosition)} to ${outputName(file)} in etcd's format, ${bytes} bytes`;
   const json = {
     ok: true,
     file,
@@ -51,8 +51,8 @@ export async function saveArchivedState(
     leaderId: null,
     clusterId,
     keys: machine.size,
-    revision: mark.revision,
-    timeMs: mark.timeMs || null,
+    revision: appliedPosition.revision,
+    timeMs: appliedPosition.timeMs || null,
   };
   return { kind: "done", exitCode: 0, output: backupOutput(file, text, warnings, json) };
 }

@@ -6,7 +6,7 @@ import { archivePositionText } from "../../../backup/archive/coverage-text.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { configureLogging, createLogger, type Logger } from "../../../base/observability/logger.ts";
-import { NO_CLUSTER, parseOrder } from "../../../server/lifecycle/model/order.ts";
+import { NO_CLUSTER_ID, parseOrder } from "../../../server/lifecycle/model/order.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { readFileInChunks } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { etcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
@@ -49,7 +49,7 @@ export function restoreTo(source: string, values: Values): Service {
   const files = { ca: `${tls}/ca.crt`, cert: `${tls}/tls.crt`, key: `${tls}/tls.key` };
   const plain = new Dialer(clientTls({ files, allowsPlain: false, allowsWeak, onProblem: () => {} }));
   const dialer = new Authenticator({ dialer: plain, secretPath: null }).asServer;
-  const replaced = parsed.clusterId === NO_CLUSTER ? null : parsed.clusterId;
+  const replaced = parsed.clusterId === NO_CLUSTER_ID ? null : parsed.clusterId;
   const read = (): AsyncIterable<Uint8Array> => snapshotOf(source, values, replaced, log);
   return {
     kind: "service",
@@ -84,9 +84,11 @@ async function* snapshotOf(
   }
   const reading = { directory: spoolDirectory(), store: await archive.open() };
   await using archived = await openArchivedState(reading, archive.clusterId ?? replaced, archive.point);
-  const { header, machine, mark } = archived.replay;
+  const { header, machine, appliedPosition } = archived.replay;
   for (const warning of archived.warnings) log.warn(warning);
-  log.info(`sending cluster ${header.clusterId} at ${archivePositionText(mark)}`, { keys: machine.size });
+  log.info(`sending cluster ${header.clusterId} at ${archivePositionText(appliedPosition)}`, {
+    keys: machine.size,
+  });
   for (const chunk of etcdSnapshot(header, machine.freezeWithHistory()))
     if (chunk !== null) yield chunk.bytes;
 }

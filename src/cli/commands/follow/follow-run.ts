@@ -4,7 +4,7 @@ import { configureLogging } from "../../../base/observability/logger.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command, flag, option } from "../../shared/command.ts";
 import { retention } from "../../shared/values.ts";
-import { COPY_OPTIONS, followParts, SOURCE } from "./sides.ts";
+import { COPY_OPTIONS, createFollowDependencies, SOURCE } from "./sides.ts";
 import { StandbyAgent } from "../../../standby/agent.ts";
 import { reload } from "../../../standby/loading.ts";
 import { done } from "../../shared/result.ts";
@@ -13,18 +13,18 @@ import { done } from "../../shared/result.ts";
  * Garbage collection is forced above this RSS. Otherwise buffers of snapshots and comparisons pile up to hundreds of
  * megabytes.
  */
-const COLLECT_FROM_BYTES = 160 * 1024 * 1024;
-const COLLECT_EVERY_MS = 250;
+const GC_THRESHOLD_RSS_BYTES = 160 * 1024 * 1024;
+const GC_CHECK_INTERVAL_MS = 250;
 
 function limitGarbage(): void {
   let collectedBytes = 0;
   setInterval(() => {
     const bytes = process.memoryUsage.rss();
     collectedBytes = Math.min(collectedBytes, bytes);
-    if (bytes < Math.max(COLLECT_FROM_BYTES, 1.05 * collectedBytes)) return;
+    if (bytes < Math.max(GC_THRESHOLD_RSS_BYTES, 1.05 * collectedBytes)) return;
     Bun.gc(true);
     collectedBytes = process.memoryUsage.rss();
-  }, COLLECT_EVERY_MS).unref();
+  }, GC_CHECK_INTERVAL_MS).unref();
 }
 
 export const followRunCommand = command({
@@ -47,7 +47,7 @@ export const followRunCommand = command({
   ],
   async run(values) {
     configureLogging(values["log-level"]);
-    const parts = await followParts(values, 1000 * values["compare-every"]);
+    const parts = await createFollowDependencies(values, 1000 * values["compare-every"]);
     await (await parts.createScratch()).close();
     limitGarbage();
     if (values.reload) {

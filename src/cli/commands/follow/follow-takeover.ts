@@ -24,10 +24,10 @@ import { ALLOW_WEAK } from "../../shared/options.ts";
 import { done, UsageError, type Job } from "../../shared/result.ts";
 import { askAtTerminal, printRemark } from "../../shared/terminal.ts";
 import { freeText } from "../../shared/values.ts";
-import { COPY_OPTIONS, followParts, SOURCE, SOURCE_OPTIONS, sourceSide } from "./sides.ts";
+import { COPY_OPTIONS, createFollowDependencies, SOURCE, SOURCE_OPTIONS, sourceSide } from "./sides.ts";
 
 const YES = flag("Go on without asking");
-const OWN_FENCE = fenceIdOf("");
+const STANDALONE_FENCE_ID = fenceIdOf("");
 
 export const followTakeoverCommand = command({
   name: "follow takeover",
@@ -57,7 +57,7 @@ export const followTakeoverCommand = command({
     const modes = ["abort", "stopped", "source-is-lost"].filter((name) => name in values.given);
     if (modes.length > 1) throw new UsageError(`--${modes[0]} and --${modes[1]} exclude each other`);
     configureLogging("warn");
-    const parts = await followParts(values, 0);
+    const parts = await createFollowDependencies(values, 0);
     const standby = new StandbyClient(parts);
     if (values.abort) return jobOf({ lines: [], run: () => abortTakeover(parts, standby) }, true);
     if (values["source-is-lost"]) return jobOf(await planWithLostSource(parts, standby), values.yes);
@@ -93,7 +93,7 @@ export const followFenceCommand = command({
 });
 
 async function planFence(side: ClusterAccess, source: ClusterLink): Promise<TakeoverPlan> {
-  await hasOnlyFence(source, OWN_FENCE);
+  await hasOnlyFence(source, STANDALONE_FENCE_ID);
   const members = (await advertisedAddresses(source)).join() || "MEMBER";
   const lines = [
     `The cluster at ${source.address} will refuse all writes until it is converted, or you use --abort.`,
@@ -104,7 +104,7 @@ async function planFence(side: ClusterAccess, source: ClusterLink): Promise<Take
       `${UNSAFE_FENCE_WARNING} The conversion keeps such a change. If you do not trust all clients, stop them instead.`,
     );
   const run = async (): Promise<string> => {
-    await setFence(source, OWN_FENCE, true);
+    await setFence(source, STANDALONE_FENCE_ID, true);
     if (await refusesWrites(source)) return "The source is fenced.";
     throw followRefusal(FENCE_INEFFECTIVE_MESSAGE);
   };
@@ -126,7 +126,7 @@ async function planUnfence(side: ClusterAccess, source: ClusterLink): Promise<Ta
       throw followRefusal("the source still has an alarm CORRUPT, and refuses writes");
     return fences.length > 0 ? `The fence is lifted.${warning}` : "The source is not fenced.";
   };
-  return { lines: fences.some((fence) => fence !== OWN_FENCE) ? [risk] : [], run };
+  return { lines: fences.some((fence) => fence !== STANDALONE_FENCE_ID) ? [risk] : [], run };
 }
 
 function jobOf(plan: TakeoverPlan, isAgreed: boolean, interrupt: () => void = () => {}): Job {

@@ -24,7 +24,7 @@ import { UsageError } from "../../shared/result.ts";
 import { directoryPath, filePath, reachableAddresses, utf8Text } from "../../shared/values.ts";
 import { refuseCopiedPod } from "../../kubernetes/copied-pod.ts";
 
-const STEP_BYTES = 512 * 1024;
+const REPLICATION_BATCH_BYTES = 512 * 1024;
 const SOURCE_LOAD_LIMITS = { maxRestMs: 3_600_000, backlogBytes: 8 * 1024 * 1024 };
 
 /** The SOURCE argument. It stays unparsed text, because an "https://" scheme enables TLS. */
@@ -153,7 +153,7 @@ function loginsOf(first: readonly Account[], file: string | null): ClusterAccess
 }
 
 /** Builds the dependencies of the standby's agent from the flags. Rejects with UsageError or RaftKvError. */
-export async function followParts(
+export async function createFollowDependencies(
   values: SourceValues & StandbyValues & ValuesOf<typeof COPY_OPTIONS>,
   compareEveryMs: number,
 ): Promise<FollowDependencies> {
@@ -173,7 +173,7 @@ export async function followParts(
     log: createLogger("follow"),
     patienceMs: values.timeout,
     compareEveryMs,
-    stepBytes: STEP_BYTES,
+    stepBytes: REPLICATION_BATCH_BYTES,
     createScratch: (bytes = 0) => createScratch(directory, bytes),
     probePort,
     newAgentId: () => randomInt(1, 2 ** 48),

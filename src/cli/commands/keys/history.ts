@@ -1,8 +1,8 @@
 import {
-  findPoint,
-  momentBefore,
+  resolvePastPoint,
+  revisionBeforePoint,
   revisionText,
-  USE_ARCHIVE,
+  USE_ARCHIVE_HINT,
   type HistorySource,
 } from "../../../backup/undo/history-source.ts";
 import { formatZonedTime, localZone, type PastPoint } from "../../../backup/undo/past-point.ts";
@@ -49,7 +49,7 @@ export const historyCommand = clientCommand({
     await using cleanup = new AsyncDisposableStack();
     const past = await openHistorySource(values, null, cleanup);
     const zone = since?.kind === "time" ? since.zone : localZone();
-    const start = await momentBefore(past, since);
+    const start = await revisionBeforePoint(past, since);
     const first = await firstRevisionOf(past, since, start, zone);
     const range = prefix ? keysWithPrefix(key) : singleKey(key);
     const query = { range, withValues: true, ...(first === null ? {} : { firstRevision: first }) };
@@ -87,14 +87,14 @@ async function firstRevisionOf(
     const oldest = revisionText({ revision, timeMs: timeMs || null, zone });
     await printRemark(
       past.kind === "cluster"
-        ? `the history before ${oldest} is compacted. ${USE_ARCHIVE}`
+        ? `the history before ${oldest} is compacted. ${USE_ARCHIVE_HINT}`
         : `the archive begins at ${oldest}`,
     );
   }
   if (since === null || outcome === "compacted" || outcome === "unknown") return null;
   if (outcome === "found") return revision;
-  // `findPoint` rejects a point in the future, unless clock skew alone explains it.
-  await findPoint(past, since);
+  // `resolvePastPoint` rejects a point in the future, unless clock skew alone explains it.
+  await resolvePastPoint(past, since);
   return Infinity;
 }
 

@@ -7,7 +7,7 @@ import { acquire, type Contender, type HeldLock } from "../../../sdk/locks.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, option } from "../../shared/command.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
-import { duration, utf8Text } from "../../shared/values.ts";
+import { ttlSecondsReader, utf8Text } from "../../shared/values.ts";
 
 export const lockCommand = clientCommand({
   name: "lock",
@@ -22,7 +22,7 @@ export const lockCommand = clientCommand({
   arguments: { name: argument(utf8Text, "The name of the lock") },
   rest: "COMMAND",
   options: {
-    ttl: option("TIME", duration, "How long the lock stays taken if this machine fails", "30s"),
+    ttl: option("TIME", ttlSecondsReader, "How long the lock stays taken if this machine fails", "30s"),
   },
   timeoutSeconds: 5,
   examples: ["lock backup -- ./backup.sh --full", "lock deploy --ttl 2m -- sh -c 'git pull && make install'"],

@@ -5,7 +5,7 @@ import { chooseCluster } from "../../../backup/archive/choice.ts";
 import { ArchiveHistorySource } from "../../../backup/archive/archive-history-source.ts";
 import { ClusterHistorySource, MAX_PAGE_BYTES } from "../../../backup/undo/cluster-history-source.ts";
 import {
-  findPoint,
+  resolvePastPoint,
   newestRevision,
   revisionText,
   type ResolvedPoint,
@@ -122,7 +122,7 @@ export async function openReadTarget(
 ): Promise<ReadTarget> {
   const past = await openHistorySource(values, values.at, cleanup, signal);
   if (values.at === null && past.kind === "cluster") return { past, revision: null, fields: {} };
-  const found = await findPoint(
+  const found = await resolvePastPoint(
     past,
     values.at ?? { kind: "revision", revision: await newestRevision(past) },
   );

@@ -4,7 +4,7 @@ import { clientCommand } from "../../shared/client-command.ts";
 import { argument, option } from "../../shared/command.ts";
 import { done } from "../../shared/result.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson } from "../../shared/keys.ts";
-import { duration, utf8Text } from "../../shared/values.ts";
+import { ttlSecondsReader, utf8Text } from "../../shared/values.ts";
 
 const NEWLINE = 0x0a;
 
@@ -17,7 +17,7 @@ export const putCommand = clientCommand({
     value: argument(utf8Text, 'The value. "-" reads it from stdin, without the newline at its end'),
   },
   options: {
-    ttl: option("TIME", duration, "Delete the key after this time, unless it is set again"),
+    ttl: option("TIME", ttlSecondsReader, "Delete the key after this time, unless it is set again"),
     ...BASE64_OPTION,
   },
   timeoutSeconds: 5,

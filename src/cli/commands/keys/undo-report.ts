@@ -13,7 +13,7 @@ const REASONS = {
 } as const;
 
 /** How many skipped keys the plan lists per reason. The final result lists all recorded keys. */
-const PLAN_KEYS = 20;
+const MAX_SKIPPED_KEYS_IN_PLAN = 20;
 
 export function planText(tally: UndoTally): string {
   const writes = tally.samples.map(({ key, value }) =>
@@ -22,7 +22,7 @@ export function planText(tally: UndoTally): string {
   return [
     `would put ${keyCountText(tally.counts.put)} and delete ${tally.counts.delete}:`,
     ...indented(writes, tally.writes),
-    ...skippedKeyLines(tally, PLAN_KEYS),
+    ...skippedKeyLines(tally, MAX_SKIPPED_KEYS_IN_PLAN),
   ].join("\n");
 }
 

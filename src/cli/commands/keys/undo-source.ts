@@ -5,7 +5,7 @@ import { chooseCluster, isBeforeEntry } from "../../../backup/archive/choice.ts"
 import { coverageText, historyId } from "../../../backup/archive/coverage-text.ts";
 import type { PastPoint } from "../../../backup/undo/past-point.ts";
 import {
-  findPoint,
+  resolvePastPoint,
   type ResolvedPoint,
   type HistorySource,
   newestRevision,
@@ -32,7 +32,7 @@ export function historyToUndoFrom(
 ): HistoryCatalogue {
   if (namedId !== null || histories.length === 0) {
     const named = chooseCluster(location, histories, namedId, point);
-    if (kind === "to" || isPastOf(named, running)) return named;
+    if (kind === "to" || isHistoryOfCluster(named, running)) return named;
     throw refusal(
       `a revision of cluster ${historyId(named)} cannot be undone in cluster ${running.clusterId}, which has another history`,
     );
@@ -46,7 +46,8 @@ export function historyToUndoFrom(
     const shared = sharedIndex(each, running);
     // If no checksum links the archive to the cluster, trust only its newest history. An agent starts a new history
     // when it cannot confirm that the cluster continues the previous one.
-    if (isPastOf(each, running)) return shared > 0 || own.every(({ branch }) => branch <= each.branch);
+    if (isHistoryOfCluster(each, running))
+      return shared > 0 || own.every(({ branch }) => branch <= each.branch);
     return kind === "to" && isBeforeEntry(each, point, shared);
   });
   if (usable.length > 0) return chooseCluster(location, usable, null, point, Date.now(), histories);
@@ -55,7 +56,10 @@ export function historyToUndoFrom(
   );
 }
 
-export function isPastOf({ clusterId, objects }: HistoryCatalogue, running: RunningCluster): boolean {
+export function isHistoryOfCluster(
+  { clusterId, objects }: HistoryCatalogue,
+  running: RunningCluster,
+): boolean {
   return (
     clusterId === running.clusterId &&
     objects.every((each) => checkObjectAncestry(each, running) !== "foreign")
@@ -92,9 +96,9 @@ export async function findArchivedPoint(
   point: PastPoint,
 ): Promise<ResolvedPoint> {
   const known = point.kind === "time" ? await cluster.moment({ timeMs: point.timeMs }) : null;
-  if (known?.outcome !== "found") return findPoint(archive, point);
-  await findPoint(archive, { kind: "revision", revision: known.revision });
-  return findPoint(cluster, point);
+  if (known?.outcome !== "found") return resolvePastPoint(archive, point);
+  await resolvePastPoint(archive, { kind: "revision", revision: known.revision });
+  return resolvePastPoint(cluster, point);
 }
 
 function refusal(problem: string): RaftKvError {

@@ -1,7 +1,7 @@
 import { isTerminal } from "../../../base/observability/is-terminal.ts";
 import type { HistoryCatalogue } from "../../../backup/archive/catalogue.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
-import { findPoint, type ResolvedPoint } from "../../../backup/undo/history-source.ts";
+import { resolvePastPoint, type ResolvedPoint } from "../../../backup/undo/history-source.ts";
 import type { PastPoint } from "../../../backup/undo/past-point.ts";
 import { BatchFile } from "../../../backup/batch-file.ts";
 import type { UndoStep } from "../../../backup/undo/undo-step.ts";
@@ -21,7 +21,7 @@ import { askAtTerminal, printRemark, printText } from "../../shared/terminal.ts"
 import { pastPoint, utf8Text } from "../../shared/values.ts";
 import { FROM_OPTIONS, openArchive, openCluster, pointToJson, pointToText } from "./past-options.ts";
 import { commandToUndo, planText, resultText, samplesToJson, tallyToJson } from "./undo-report.ts";
-import { findArchivedPoint, historyToUndoFrom, isPastOf, hasSameStamp } from "./undo-source.ts";
+import { findArchivedPoint, historyToUndoFrom, isHistoryOfCluster, hasSameStamp } from "./undo-source.ts";
 import { callBackup } from "../../shared/archive/backup-calls.ts";
 import { sharedIndex } from "../../../backup/archive/ancestry.ts";
 
@@ -77,7 +77,7 @@ export const undoCommand = clientCommand({
             kind,
             point,
           });
-          isOwnArchive = isPastOf(history, running);
+          isOwnArchive = isHistoryOfCluster(history, running);
           isTraced = sharedIndex(history, running) > 0;
           return history;
         };
@@ -86,13 +86,13 @@ export const undoCommand = clientCommand({
           isOwnArchive = await hasSameStamp(source, cluster, values["from-cluster"] !== null, kind);
         const found = await (isOwnArchive
           ? findArchivedPoint(source, cluster, point)
-          : findPoint(source, point));
+          : resolvePastPoint(source, point));
         if (!values.json) await printRemark(pointToText(found));
         const file = cleanup.use(await BatchFile.create<UndoStep>(spoolDirectory()));
         const progress = cleanup.use(new Progress());
         const context = { etcd, cluster, source, file, signal, mayRetry, onProgress: progress.show };
         const undo = await UndoOperation.plan(context, { kind, revision: found.revision, range });
-        progress.planned(undo.planned.total);
+        progress.endPlanning(undo.planned.total);
         if (undo.isPartial) await printRemark("keys that you may not read are left out");
         if (undo.planned.writes === 0 || values["dry-run"]) return planResult(undo, found);
         if (!values.json) await printText(`${planText(undo.planned)}\n`);
@@ -207,7 +207,7 @@ class Progress implements Disposable {
   };
 
   /** Records the plan's number of keys, and clears the progress line so that the plan can be printed. */
-  planned(total: number): void {
+  endPlanning(total: number): void {
     this.#total = total;
     this.#line[Symbol.dispose]();
   }

@@ -3,7 +3,7 @@ import type { CliCommand } from "../../shared/command.ts";
 import { UsageError } from "../../shared/result.ts";
 
 interface UserOption {
-  readonly at: number;
+  readonly argIndex: number;
   readonly text: string;
 }
 
@@ -19,7 +19,7 @@ function rewriteUserFlag({ options }: CliCommand, args: readonly string[]): read
     if (name === undefined || name === "for-user") return args;
     if (name === "user")
       users.push({
-        at,
+        argIndex: at,
         text: value === undefined ? (args[at + 1] ?? "") : (args[at] ?? "").slice("--user=".length),
       });
     if (value === undefined && typeof options[name]?.placeholder === "string") at += 1;
@@ -32,5 +32,5 @@ function rewriteUserFlag({ options }: CliCommand, args: readonly string[]): read
     throw new UsageError(
       "the --user to limit has a colon, so it may contain a password. Give only the name. If the name itself has a colon, use --for-user NAME",
     );
-  return args.map((arg, at) => (at === subject?.at ? arg.replace("--user", "--for-user") : arg));
+  return args.map((arg, at) => (at === subject?.argIndex ? arg.replace("--user", "--for-user") : arg));
 }

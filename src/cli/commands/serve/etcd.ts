@@ -28,7 +28,7 @@ import { clientPorts, peerPort } from "../../etcd/ports.ts";
 import { openLogOutputs, withUsableLogFlags } from "../../etcd/log-outputs.ts";
 import { MEMBER_SETTINGS } from "../../../base/config/runtime-settings.ts";
 import { ensureRuntimeSettings } from "../../shared/execute-again.ts";
-import { checksSourcesByDefault, keepCheckingSources } from "../../etcd/source-check.ts";
+import { verifiesPeerAddressesByDefault, persistPeerAddressCheck } from "../../etcd/source-check.ts";
 import { timingOf } from "../../etcd/timing.ts";
 import {
   CLIENT_PORT_FLAGS,
@@ -87,7 +87,7 @@ async function startAsEtcd(settings: Settings, stop: AbortSignal): Promise<Servi
   const stateDirectory = dataDirectoryOf(given);
   await followMemberDirectory(new OsFileSystem(), stateDirectory, given["force-new-cluster"]);
   await checkDiscovery(settings, stateDirectory);
-  const checksSources = await checksSourcesByDefault(stateDirectory);
+  const checksSources = await verifiesPeerAddressesByDefault(stateDirectory);
   const skips = given["peer-skip-client-san-verification"] ?? !checksSources;
   const identity = await waitForIdentity(settings, stop);
   const flags = { ...identity.flags, "peer-skip-client-san-verification": skips };
@@ -98,7 +98,7 @@ async function startAsEtcd(settings: Settings, stop: AbortSignal): Promise<Servi
     intent,
     conversion: await conversionOf(flags, stateDirectory),
   });
-  if (checksSources) await keepCheckingSources(stateDirectory);
+  if (checksSources) await persistPeerAddressCheck(stateDirectory);
   return server;
 }
 

@@ -28,7 +28,7 @@ import {
 } from "../../shared/options.ts";
 import { UsageError, type Output, type Service } from "../../shared/result.ts";
 import { BUMP_OPTIONS, bumpOf } from "../../shared/revision-bump.ts";
-import { directoryPath, filePath, retention, serverList, seconds } from "../../shared/values.ts";
+import { directoryPath, filePath, retention, serverList, timeoutMsReader } from "../../shared/values.ts";
 import { pageResponse } from "../../../web/pages.ts";
 import { RAFTKV_VERSION } from "../version.ts";
 import type { ForcedStart } from "../../../server/lifecycle/model/intent.ts";
@@ -59,7 +59,11 @@ export const frontendCommand = command({
       archiveLocationReader,
       'Run "raftkv backup run" beside the servers: copy every write to this directory, or to s3://BUCKET/PREFIX',
     ),
-    interval: option("TIME", seconds, "How often writes are uploaded to that archive. If not given, 400ms"),
+    interval: option(
+      "TIME",
+      timeoutMsReader,
+      "How often writes are uploaded to that archive. If not given, 400ms",
+    ),
     "prove-every": option(
       "TIME",
       retention,
@@ -159,7 +163,7 @@ function supervisingFrontend(
       return {
         announcement: announcement(config, {
           servers: `servers from ${serverAddress(config, 0)} up, files in ${config.stateDirectory}/`,
-          notes: forced === null ? adoptionNotes(frontend.adoptedSize, initialServers) : [],
+          notes: forced === null ? existingClusterNotice(frontend.adoptedSize, initialServers) : [],
           examples: frontend.adoptedSize === null && initialServers === null ? ["new-cluster 3"] : [],
           end: "Ctrl-C stops the frontend and its servers.",
         }),
@@ -171,7 +175,7 @@ function supervisingFrontend(
 }
 
 /** Returns the startup notice for an existing cluster of `size` servers, if --start is missing or asks for another size. */
-function adoptionNotes(size: number | null, requested: number | null): readonly string[] {
+function existingClusterNotice(size: number | null, requested: number | null): readonly string[] {
   if (size === null || size === requested) return [];
   if (requested === null) {
     return [

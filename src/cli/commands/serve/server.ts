@@ -47,7 +47,7 @@ import { OtherIdError } from "../../../server/lifecycle/steps/refusing.ts";
 const MAX_PORT = 65_535;
 
 /** Hosts that expand to several listen addresses. */
-const SEVERAL_HOSTS: ReadonlySet<string> = new Set(["localhost", "0.0.0.0", "::"]);
+const MULTI_ADDRESS_HOSTS: ReadonlySet<string> = new Set(["localhost", "0.0.0.0", "::"]);
 
 export const serverCommand = command({
   name: "--mode server",
@@ -130,7 +130,7 @@ export const serverCommand = command({
     if (bump > 0 && values.restore === null && forced === null) {
       throw new UsageError("--bump-revision needs --restore or --force-new-cluster");
     }
-    const creation = creationOf({
+    const creation = creationModeOf({
       id,
       peers,
       clusterId: values["cluster-id"],
@@ -141,14 +141,15 @@ export const serverCommand = command({
     if (values["auto-rejoin"] && !values.bootstrap)
       throw new UsageError("--auto-rejoin needs --bootstrap and --peers");
     const { config, tls, dialer } = await configure("server", values);
-    const clientAddress = values["listen-client"] ?? numberedAddress(config, values["client-base-port"], id);
+    const clientAddress =
+      values["listen-client"] ?? clientAddressFromBasePort(config, values["client-base-port"], id);
     if (values["advertise-client"] !== null && clientAddress === null) {
       throw new UsageError("--advertise-client needs --listen-client");
     }
     const stateDirectory = resolve(values["state-dir"] ?? config.stateDirectory);
     const ownAddress = peers?.find((peer) => peer.id === id)?.address ?? "";
     const listening = { ...listeningOf(id, config, values.listen ?? parseHostAndPort(ownAddress)), tls };
-    takeServerName(id, stateDirectory);
+    reexecWithServerName(id, stateDirectory);
     return {
       kind: "service",
       name: "server",
@@ -224,7 +225,7 @@ interface CreationValues {
 }
 
 /** Returns whether a server without files should bootstrap, join or rejoin a cluster; null if no flag asks for any of these. */
-function creationOf({
+function creationModeOf({
   id,
   bootstrap,
   rejoin,
@@ -275,11 +276,15 @@ function listeningOf(id: number, config: Config, address: HostAndPort | null): O
 }
 
 function hostsOf({ host }: HostAndPort): readonly string[] {
-  return SEVERAL_HOSTS.has(host) ? listenHosts(host) : [host];
+  return MULTI_ADDRESS_HOSTS.has(host) ? listenHosts(host) : [host];
 }
 
 /** Returns the address that --client-base-port gives a server. */
-function numberedAddress({ baseAddress }: Config, basePort: number | null, id: number): HostAndPort | null {
+function clientAddressFromBasePort(
+  { baseAddress }: Config,
+  basePort: number | null,
+  id: number,
+): HostAndPort | null {
   if (basePort === null) return null;
   if (basePort + id <= MAX_PORT) return { host: baseAddress, port: basePort + id };
   throw new UsageError(`server ${id} would have the client port ${basePort + id}: lower --client-base-port`);
@@ -312,7 +317,7 @@ function waitingAnnouncement(
   listen: HostAndPort | null,
   advertise: string | null,
 ): Output {
-  const isSpecific = listen !== null && !SEVERAL_HOSTS.has(listen.host);
+  const isSpecific = listen !== null && !MULTI_ADDRESS_HOSTS.has(listen.host);
   const address = advertise ?? (isSpecific ? formatAddress(listen) : serverAddress(config, id));
   const stdout = `server ${id} waits to be added to the cluster: raftkv member add ${id} --at ${address}`;
   return { stdout, stderr: null, json: { ok: true, id, waits: true, address } };
@@ -323,7 +328,7 @@ function waitingAnnouncement(
  * servers. Frontends start servers under that name. A server that was started by hand replaces itself with the same
  * program under that name, in the same process.
  */
-function takeServerName(id: number, stateDirectory: string): void {
+function reexecWithServerName(id: number, stateDirectory: string): void {
   const name = processName(id);
   if (process.argv0 === name) return;
   const identity = ["--mode", "server", "--id", String(id), "--state-dir", stateDirectory];

@@ -14,11 +14,11 @@ import { UsageError } from "../../shared/result.ts";
 import { lazyShape } from "../../../base/shapes/lazy-shape.ts";
 
 /** The upper limit of every duration setting: an hour of simulated time. */
-const MAX_US = 3_600_000_000;
+const MAX_DURATION_US = 3_600_000_000;
 
 const settingsShape = lazyShape((z) => {
   const positive = (max: number) => z.int().min(1).max(max);
-  const microseconds = z.int().min(1).max(MAX_US);
+  const microseconds = z.int().min(1).max(MAX_DURATION_US);
   const probability = z.number().min(0).max(1);
 
   const latency = { latencyMinUs: microseconds, latencyMaxUs: microseconds };

@@ -41,7 +41,11 @@ export const certServerCommand = command({
   },
   examples: ["cert server 10.0.0.1,10.0.0.2,10.0.0.3"],
   run: ({ hosts, out, days }) =>
-    create(out, { name: hosts[0] ?? "", hosts: [...new Set([...hosts, ...LOOPBACK_HOSTS])], days }),
+    issueCertificateFiles(out, {
+      name: hosts[0] ?? "",
+      hosts: [...new Set([...hosts, ...LOOPBACK_HOSTS])],
+      days,
+    }),
 });
 
 export const certClientCommand = command({
@@ -51,7 +55,7 @@ export const certClientCommand = command({
   arguments: { name: argument(clientName, "The name in the certificate, and of the new directory") },
   options: { days: option("N", days, "How long the certificate is valid", "365") },
   examples: ["cert client alice", "get greeting --tls alice"],
-  run: ({ name, days }) => create(name, { name, hosts: [], days }),
+  run: ({ name, days }) => issueCertificateFiles(name, { name, hosts: [], days }),
 });
 
 export const certCaCommand = command({
@@ -67,7 +71,7 @@ export const certCaCommand = command({
     const fs = new OsFileSystem();
     const old = (await readText(fs, CA_CERT)) ?? "";
     const ca = await createCa();
-    const oldFiles = old === "" ? null : await keepCopies(fs, CA_DIRECTORY, ["ca.key", "ca.crt"]);
+    const oldFiles = old === "" ? null : await backUpFiles(fs, CA_DIRECTORY, ["ca.key", "ca.crt"]);
     await write(fs, CA_DIRECTORY, { "ca.key": ca.key, "ca.crt": ca.cert + old });
     const next = old === "" ? "" : ': "raftkv cert ca --help" tells how to change to it';
     const kept = oldFiles === null ? "" : `\nthe old CA is in ${oldFiles}/: delete it after the change`;
@@ -79,7 +83,7 @@ export const certCaCommand = command({
   },
 });
 
-async function create(directory: string, subject: Subject): Promise<CliResult> {
+async function issueCertificateFiles(directory: string, subject: Subject): Promise<CliResult> {
   const fs = new OsFileSystem();
   const old = await certificateIn(fs, directory);
   // Never overwrite a server certificate with a client's: running servers would reload it and lose their peer
@@ -94,7 +98,7 @@ async function create(directory: string, subject: Subject): Promise<CliResult> {
   const { cert, key } = await createCertificate(ca, subject);
   // Back up a certificate from another CA, because it cannot be reissued here.
   const isForeign = old !== null && !isIssuedByOneOf(old, ca.cert);
-  const oldFiles = isForeign ? await keepCopies(fs, directory, ["ca.crt", "tls.key", "tls.crt"]) : null;
+  const oldFiles = isForeign ? await backUpFiles(fs, directory, ["ca.crt", "tls.key", "tls.crt"]) : null;
   await write(fs, directory, { "ca.crt": ca.cert, "tls.key": key, "tls.crt": cert });
   const until = new Date(Date.now() + subject.days * 86_400_000).toISOString().slice(0, 10);
   const lines = [
@@ -125,7 +129,7 @@ function isIssuedByOneOf(certificate: X509Certificate, cas: string): boolean {
 }
 
 /** Copies files that are about to be replaced, and resolves to the directory of the copies. */
-async function keepCopies(fs: OsFileSystem, directory: string, names: readonly string[]): Promise<string> {
+async function backUpFiles(fs: OsFileSystem, directory: string, names: readonly string[]): Promise<string> {
   const aside = replacedPath(directory, new Date());
   for (const name of names) {
     const text = await readText(fs, join(directory, name));

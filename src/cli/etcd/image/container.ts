@@ -30,7 +30,7 @@ export function isOnVolume({ volumes }: Container, path: string): boolean {
  * Returns whether the directory has data of etcd or RaftKV. An unreadable directory counts as used, so that the member
  * does not start empty elsewhere.
  */
-export function isUsed(directory: string): boolean {
+export function mayHoldMemberData(directory: string): boolean {
   try {
     return readdirSync(directory).some((name) => /^(?:member|raftkv-id|server_\d+(?:\.json)?)$/.test(name));
   } catch (error) {

@@ -10,7 +10,7 @@ import { dataDirectoryOf, readFlags, type EnvVariables } from "../flags.ts";
 import { MEMBER_SETTINGS } from "../../../base/config/runtime-settings.ts";
 import { executeAgain } from "../../shared/execute-again.ts";
 import { BITNAMI_DATA, translateBitnamiEnv, userFor } from "./bitnami.ts";
-import { containerOf, isOnVolume, isUsed, type Container } from "./container.ts";
+import { containerOf, isOnVolume, mayHoldMemberData, type Container } from "./container.ts";
 
 /** Where to look for NAME.etcd: the working directories of other etcd images, and the volume in etcd's manual. */
 const DATA_DIR_PARENTS = ["var/lib/etcd", "var/etcd", "", "etcd-data", "opt/bitnami/etcd", "var/lib/raftkv"];
@@ -43,11 +43,11 @@ function chooseDirectory({ flags, sources }: Settings, container: Container): st
       resolve(container.root, flags["data-dir"]),
       ...(sources.get("data-dir") === "ETCD_DATA_DIR" ? [bitnami] : []),
     ];
-    return meant.find(isUsed) ?? meant.find(isKept) ?? own;
+    return meant.find(mayHoldMemberData) ?? meant.find(isKept) ?? own;
   }
   const named = DATA_DIR_PARENTS.map((parent) => resolve(container.root, parent, `${flags.name}.etcd`));
   const candidates = [...new Set([bitnami, own, ...named, join(container.root, "opt", BITNAMI_DATA)])];
-  const [used, other] = candidates.filter(isUsed);
+  const [used, other] = candidates.filter(mayHoldMemberData);
   if (other !== undefined)
     throw new UsageError(`both ${used} and ${other} have data: choose one with ETCD_DATA_DIR`);
   return used ?? candidates.find(isKept) ?? own;

@@ -26,11 +26,11 @@ import {
   patternPeers,
   peerNameOf,
 } from "./peer-lists.ts";
-import { asInitialCluster, namedByHosts, ownRecord, srvUrls } from "./srv-records.ts";
+import { asInitialCluster, namedByHosts, findOwnSrvRecord, srvUrls } from "./srv-records.ts";
 
 const RETRY_MS = 2000;
 /** A file in the data directory that caches the URL of the member's SRV record, so that a restart needs no DNS. */
-const RECORD_FILE = "raftkv-srv-record";
+const SRV_CACHE_FILE = "raftkv-srv-record";
 
 export interface DiscoveredIdentity {
   /** The flags, completed with the discovered name, URLs and initial cluster. */
@@ -109,7 +109,7 @@ function ownUrlFromList(
   const named = listed.find((url) => url.name === name);
   if (named !== undefined) return named;
   const [given] = givenUrls(settings);
-  const own = { ...(given ?? urlLike(listed[0], name, machine)), name };
+  const own = { ...(given ?? deriveUrlFromPeer(listed[0], name, machine)), name };
   const isHere = ({ host }: ServerUrl): boolean => shortName(host) === name || machine.hasAddress(host);
   const [same, ...further] = listed.filter(
     (url) => formatAddress(url) === formatAddress(own) || (given === undefined && isHere(url)),
@@ -126,7 +126,7 @@ function ownUrlFromList(
  * Derives the URL of an unlisted member from a listed one. For example, a=http://a.example:2380 gives
  * http://d.example:2380 for d.
  */
-function urlLike(other: NamedUrl, name: string, { hostName }: LocalHost): ServerUrl {
+function deriveUrlFromPeer(other: NamedUrl, name: string, { hostName }: LocalHost): ServerUrl {
   const host = shortName(other.host) === other.name ? name + other.host.slice(other.name.length) : hostName;
   const url = parseUrl(formatUrl({ ...other, host }));
   if (url === null)
@@ -152,13 +152,13 @@ async function identityFromDns(settings: Settings, machine: LocalHost): Promise<
     if (!flags["auto-join"]) return { flags, found: null };
   }
   const urls = await srvUrls(flags, machine);
-  const own = await ownRecord(urls, givenUrls(settings), flags, machine);
+  const own = await findOwnSrvRecord(urls, givenUrls(settings), flags, machine);
   checkReachable(settings, own);
   return identityAt(own, urls);
 }
 
 async function readCachedSrvRecord(flags: EtcdFlags): Promise<ServerUrl | null> {
-  const bytes = await new OsFileSystem().readFile(`${dataDirectoryOf(flags)}/${RECORD_FILE}`);
+  const bytes = await new OsFileSystem().readFile(`${dataDirectoryOf(flags)}/${SRV_CACHE_FILE}`);
   return bytes && parseUrl(Buffer.from(bytes).toString());
 }
 
@@ -166,7 +166,7 @@ async function cacheSrvRecord({ flags, found }: DiscoveredIdentity): Promise<voi
   if (found === null || flags["discovery-srv"] === null || flags["initial-cluster"] === null) return;
   const fs = new OsFileSystem();
   await makeDirectoryDurably(fs, dataDirectoryOf(flags));
-  await replaceFile(fs, `${dataDirectoryOf(flags)}/${RECORD_FILE}`, Buffer.from(found.self.url));
+  await replaceFile(fs, `${dataDirectoryOf(flags)}/${SRV_CACHE_FILE}`, Buffer.from(found.self.url));
 }
 
 /** Returns this member's explicitly configured peer URLs: the advertised URLs, or else the listen URLs without wildcards. */

@@ -3,7 +3,7 @@ import { formatAddress, formatUrl } from "../../../base/config/peers.ts";
 import { type PeerList, type PeerName, numbersIn } from "../../../server/lifecycle/model/platform.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import { UsageError } from "../../shared/result.ts";
-import { memberAt, type NamedUrl } from "../flag-values.ts";
+import { expandMemberPattern, type NamedUrl } from "../flag-values.ts";
 
 export function peerNameOf(url: NamedUrl): PeerName {
   return { name: url.name, address: formatAddress(url), url: formatUrl(url) };
@@ -33,7 +33,7 @@ export function listedPeers(urls: () => Promise<readonly NamedUrl[]>): PeerList 
 
 export function patternPeers(pattern: string, founders: readonly NamedUrl[]): PeerList {
   const at = (ordinal: number): PeerName | null => {
-    const url = memberAt(pattern, ordinal);
+    const url = expandMemberPattern(pattern, ordinal);
     return url && peerNameOf(url);
   };
   return {
@@ -45,6 +45,6 @@ export function patternPeers(pattern: string, founders: readonly NamedUrl[]): Pe
 
 /** Returns the member with this name in an --initial-cluster pattern; null if the name does not fit the pattern. */
 export function memberNamed(pattern: string, name: string): NamedUrl | null {
-  const members = numbersIn(name).map((n) => memberAt(pattern, n));
+  const members = numbersIn(name).map((n) => expandMemberPattern(pattern, n));
   return members.find((member) => member?.name === name) ?? null;
 }

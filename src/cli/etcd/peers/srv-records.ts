@@ -61,7 +61,7 @@ export function asInitialCluster(urls: readonly ServerUrl[], own: NamedUrl): Etc
  * addresses. Rejects with RaftKvError "unavailable" unless exactly one record fits. With --auto-join, a member with a
  * configured URL needs no record.
  */
-export async function ownRecord(
+export async function findOwnSrvRecord(
   urls: readonly ServerUrl[],
   given: readonly ServerUrl[],
   flags: EtcdFlags,

@@ -18,11 +18,14 @@ export type EtcdctlVariables = { readonly [Name in (typeof NAMES)[number]]?: str
 
 const DEFAULT_ENDPOINT = "127.0.0.1:2379";
 /** Credential options that etcdctl lacks. Without an address, they imply the local frontend. */
-const OWN_OPTIONS: readonly string[] = ["tls", "secret", "password-file"];
-const OWN_FILES: readonly string[] = ["config.ini", SETTINGS.Servers.persistent_state_path.default];
+const RAFTKV_ONLY_OPTIONS: readonly string[] = ["tls", "secret", "password-file"];
+const LOCAL_FRONTEND_FILES: readonly string[] = [
+  "config.ini",
+  SETTINGS.Servers.persistent_state_path.default,
+];
 
 const HTTP2_PREFACE = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const PROBE_MS = 1000;
+const FRONTEND_PROBE_TIMEOUT_MS = 1000;
 
 /**
  * Resolves to the ETCDCTL_* variables that apply to this command. Says on stderr if they are ignored, or if they choose
@@ -63,10 +66,10 @@ function addressesIn(endpoints: string): readonly string[] {
 
 /** Resolves to why the command is meant for the local frontend; null: nothing suggests that. */
 async function localFrontendHint(given: GivenOptions): Promise<string | null> {
-  const option = OWN_OPTIONS.find((name) => name in given);
+  const option = RAFTKV_ONLY_OPTIONS.find((name) => name in given);
   if (option !== undefined) return `--${option} is given`;
   if (process.env["RAFTKV_PASSWORD"]) return "RAFTKV_PASSWORD is set";
-  const file = OWN_FILES.find((path) => existsSync(path));
+  const file = LOCAL_FRONTEND_FILES.find((path) => existsSync(path));
   if (file !== undefined) return `this directory has ${file}`;
   return (await mayBeFrontend(DEFAULT_ADDRESS)) ? `a frontend seems to run at ${DEFAULT_ADDRESS}` : null;
 }
@@ -78,7 +81,7 @@ async function localFrontendHint(given: GivenOptions): Promise<string | null> {
 function mayBeFrontend(address: string): Promise<boolean> {
   const socket = connect(splitAddress(address), () => socket.write(HTTP2_PREFACE));
   return new Promise<boolean>((resolve) => {
-    setTimeout(() => resolve(true), PROBE_MS).unref();
+    setTimeout(() => resolve(true), FRONTEND_PROBE_TIMEOUT_MS).unref();
     // The first frame of HTTP/2 is short, so its length begins with a zero byte.
     socket.on("data", (bytes) => resolve(bytes[0] === 0));
     socket.on("error", (error: NodeJS.ErrnoException) => resolve(error.code !== "ECONNREFUSED"));

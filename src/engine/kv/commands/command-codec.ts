@@ -199,7 +199,7 @@ export class ZeroCopyPut implements PutCommand {
 /** Validates a command and returns its kind. Throws like `decodeCommand`, but creates no strings for a put. */
 export function validateEncodedCommand(bytes: Buffer): Command["kind"] {
   const command = readCommand(bytes, "nothing");
-  if (command.kind === "operation" && bytes.length <= MAX_CACHED_BYTES && isSimple(command.operation))
+  if (command.kind === "operation" && bytes.length <= MAX_CACHED_BYTES && isCacheable(command.operation))
     decodedCache.set(bytes, command);
   return command.kind;
 }
@@ -218,7 +218,7 @@ export function mayChangeClusterInfo(bytes: Buffer): boolean {
   return new MessageCursor(bytes).find(bytesTag(INFO_CHANGE));
 }
 
-function isSimple(operation: KvOperation): boolean {
+function isCacheable(operation: KvOperation): boolean {
   if (operation.kind !== "transaction") return true;
   const { compare, success, failure } = operation;
   const isFlat = !success.some(isTransaction) && !failure.some(isTransaction);

@@ -19,9 +19,9 @@ export interface Visibility {
 
 export const FULL_VISIBILITY: Visibility = { ranges: null, hasAddresses: true };
 
-const PAGE_CHANGES = 4096;
+const MAX_CHANGES_PER_PAGE = 4096;
 /** The size overhead of a change in a page, excluding its key, values and author. */
-const CHANGE_BYTES = 100;
+const CHANGE_OVERHEAD_BYTES = 100;
 /** A page ends after this many steps, so that it is ready within a second. */
 const MAX_STEPS = 200;
 
@@ -29,7 +29,7 @@ const MAX_STEPS = 200;
  * The revisions that a query still covers (`first` to `last`), and the positions of their changes in the store's
  * history (`from` up to, but excluding, `end`).
  */
-interface Span {
+interface HistoryRange {
   readonly first: Revision;
   readonly last: Revision;
   readonly from: ChangeNumber;
@@ -46,11 +46,11 @@ export function* changesPage(
   visibility: Visibility = FULL_VISIBILITY,
 ): Steps<ChangesPage> {
   const { revision, compactedRevision, history } = store;
-  const span = spanOf(store, query);
+  const span = remainingRangeOf(store, query);
   const unpin = store.pin(compactedRevision);
   try {
     const pace = store.newPace();
-    const limit = Math.min(query.limit || PAGE_CHANGES, PAGE_CHANGES);
+    const limit = Math.min(query.limit || MAX_CHANGES_PER_PAGE, MAX_CHANGES_PER_PAGE);
     const isVisible = (key: string): boolean =>
       isInRange(key, query.range) && (visibility.ranges?.some((range) => isInRange(key, range)) ?? true);
     const candidates = yield* candidatesOf(store, query, span, limit + 1, isVisible, pace);
@@ -72,7 +72,7 @@ export function* changesPage(
           changeOf(store, id, query, visibility, compactedRevision),
         );
         changes.push(change);
-        bytes += CHANGE_BYTES + change.key.length + change.value.length;
+        bytes += CHANGE_OVERHEAD_BYTES + change.key.length + change.value.length;
         bytes += (change.previous?.value.length ?? 0) + (change.stamp?.user.length ?? 0);
       } else skipped += 1;
       if (!pace.spend(isWanted ? 1 + (bytes - before) / BYTES_PER_KEY : 1 / 4)) continue;
@@ -86,7 +86,7 @@ export function* changesPage(
 }
 
 /** Returns the range of the history that the query has yet to read. A cursor is "next revision.position in that revision.last revision of the query". */
-function spanOf(store: StoreReader, query: ChangesQuery): Span {
+function remainingRangeOf(store: StoreReader, query: ChangesQuery): HistoryRange {
   const { history, revision, compactedRevision } = store;
   const { firstRevision = 0, lastRevision = 0, newestFirst = false, cursor = "" } = query;
   const [, at = 0, position = 0, end = 0] =
@@ -117,7 +117,7 @@ function spanOf(store: StoreReader, query: ChangesQuery): Span {
 function* candidatesOf(
   store: StoreReader,
   query: ChangesQuery,
-  span: Span,
+  span: HistoryRange,
   count: number,
   isVisible: (key: string) => boolean,
   pace: Pace,
@@ -164,7 +164,11 @@ function* candidatesOf(
   return newestFirst ? [...ids, base] : [base, ...ids];
 }
 
-function* scan({ history }: StoreReader, { from, end }: Span, isBackwards: boolean): Generator<VersionId> {
+function* scan(
+  { history }: StoreReader,
+  { from, end }: HistoryRange,
+  isBackwards: boolean,
+): Generator<VersionId> {
   for (let n = 0; n < end - from; n++) yield history.idOf(isBackwards ? end - 1 - n : from + n);
 }
 

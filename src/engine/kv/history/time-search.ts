@@ -42,7 +42,7 @@ interface TimeSpan {
   lastMs: number;
 }
 
-interface Run extends TimeSpan {
+interface AscendingTimeRun extends TimeSpan {
   /**
    * The last revision or log index in this run of ascending timestamps that is not after the queried time. If there is
    * none, it is the one just before the run.
@@ -73,8 +73,8 @@ export function isImpossibleTime(timeMs: number, nowMs: number): boolean {
 
 export class TimeSearch {
   readonly #soughtMs: number;
-  readonly #runs: Run[] = [];
-  #last = 0;
+  readonly #runs: AscendingTimeRun[] = [];
+  #lastPosition = 0;
 
   constructor(soughtMs: number) {
     this.#soughtMs = soughtMs;
@@ -82,7 +82,7 @@ export class TimeSearch {
 
   /** Adds the timestamp of a revision or log index, or 0 if it has none. Positions must ascend. */
   add(position: number, timeMs: number): void {
-    this.#last = position;
+    this.#lastPosition = position;
     if (timeMs === 0) return;
     let run = this.#runs.at(-1);
     if (run === undefined || timeMs < run.lastMs || timeMs > run.lastMs + STAMP_TOLERANCE_MS)
@@ -101,7 +101,7 @@ export class TimeSearch {
     const before = runs.findLastIndex((run, at) => !doubted[at] && run.firstMs <= this.#soughtMs);
     const found = runs.findIndex((run, at) => !doubted[at] && run.lastMs > this.#soughtMs);
     const after = found < 0 ? runs.length : found;
-    const [a, b] = [runs[before]?.reached ?? 0, runs[after]?.reached ?? this.#last];
+    const [a, b] = [runs[before]?.reached ?? 0, runs[after]?.reached ?? this.#lastPosition];
     const isCertain = after === before || after === before + 1;
     return { first: Math.min(a, b), last: Math.max(a, b), isCertain };
   }

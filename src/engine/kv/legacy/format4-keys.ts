@@ -16,7 +16,7 @@ import { decodeChange, encodeChange, type ChangeRecord } from "./format4-change.
 import type { VersionNumbers } from "../store/writing/store-writer.ts";
 
 /** About how large a section of changes is. */
-const PART_BYTES = 48 * 1024;
+const TARGET_SECTION_BYTES = 48 * 1024;
 
 export function* format4Sections(store: FrozenStore): Generator<string, void, undefined> {
   yield* packSections(
@@ -32,7 +32,7 @@ export function* format4Sections(store: FrozenStore): Generator<string, void, un
     const record = encodeChange(change, store.formerOf(change));
     records.push(record);
     bytes += record.length;
-    if (bytes < PART_BYTES) continue;
+    if (bytes < TARGET_SECTION_BYTES) continue;
     yield section();
     [records, bytes] = [[], 0];
   }
@@ -53,12 +53,12 @@ export class Format4Keys {
   /** The keys whose last change has created them. */
   readonly #created = new Set<ByteString>();
   /** The revision of the last change read. Every revision after the compacted one must have a change. */
-  #changedAt: Revision;
+  #lastChangeRevision: Revision;
 
   constructor(revision: Revision, compactedRevision: Revision) {
     this.#revision = revision;
     this.#compactedRevision = compactedRevision;
-    this.#changedAt = Math.max(1, compactedRevision);
+    this.#lastChangeRevision = Math.max(1, compactedRevision);
   }
 
   addKeys(values: readonly unknown[]): boolean {
@@ -80,15 +80,15 @@ export class Format4Keys {
     try {
       while (cursor.at < cursor.end) {
         const record = decodeChange(cursor);
-        const isSame = record.revision === this.#changedAt && record.revision > 1;
-        if (!isSame && record.revision !== this.#changedAt + 1) return false;
+        const isSame = record.revision === this.#lastChangeRevision && record.revision > 1;
+        if (!isSame && record.revision !== this.#lastChangeRevision + 1) return false;
         if (record.former !== null) this.#created.delete(record.key);
         else if (this.#created.has(record.key)) return false;
         else this.#created.add(record.key);
-        this.#changedAt = record.revision;
+        this.#lastChangeRevision = record.revision;
         this.#changes.push(record);
       }
-      return this.#changedAt <= this.#revision;
+      return this.#lastChangeRevision <= this.#revision;
     } catch (error) {
       if (error instanceof RaftKvError) return false;
       throw error;
@@ -97,7 +97,7 @@ export class Format4Keys {
 
   /** Fills an empty store. Returns false if changes are missing, or do not fit the keys. */
   finish(store: RevisionStore): boolean {
-    if (this.#changedAt !== this.#revision) return false;
+    if (this.#lastChangeRevision !== this.#revision) return false;
     const versions = this.#latest;
     const historyStart = this.#changes[0]?.revision ?? this.#revision + 1;
     // Undo the changes, the last one first. What is left is the store before the history.

@@ -2,7 +2,7 @@
 import { firstWhere } from "../../../base/bisect.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { singleKey } from "../key-range.ts";
-import { IMPLIED_MAX_RESULT_BYTES, KEY_BYTES } from "../log-rules.ts";
+import { IMPLIED_MAX_RESULT_BYTES, RESULT_BYTES_PER_KEY } from "../log-rules.ts";
 import type { StoreReader } from "../store/store-reader.ts";
 import type { KvOperation, PutOperation, RangeOperation, TxnOperation } from "../txn/transaction.ts";
 
@@ -37,14 +37,14 @@ function sizeOfRange(
   for (const version of store.versionsAt(range, revision > 0 ? revision : Infinity)) {
     // Deleted keys do not count, because servers free them at different times but must compute the same size.
     if (version !== null) sizes.push(extraBytes(version.key, version.valueLength));
-    if (sizes.length * KEY_BYTES > IMPLIED_MAX_RESULT_BYTES) return Infinity;
+    if (sizes.length * RESULT_BYTES_PER_KEY > IMPLIED_MAX_RESULT_BYTES) return Infinity;
   }
   // Assume the worst case: sorting and filters may select the largest keys.
   const returned = limit > 0 ? sizes.toSorted((a, b) => b - a).slice(0, limit) : sizes;
-  return returned.reduce((sum, size) => sum + size, sizes.length * KEY_BYTES);
+  return returned.reduce((sum, size) => sum + size, sizes.length * RESULT_BYTES_PER_KEY);
 }
 
-/** Returns the bytes that a returned key adds to the result size, beyond the fixed cost of `KEY_BYTES`. */
+/** Returns the bytes that a returned key adds to the result size, beyond the fixed cost of `RESULT_BYTES_PER_KEY`. */
 function extraBytes(key: ByteString, valueLength: number): number {
-  return Math.max(0, key.length - KEY_BYTES) + valueLength;
+  return Math.max(0, key.length - RESULT_BYTES_PER_KEY) + valueLength;
 }

@@ -68,10 +68,10 @@ class Ranking {
   readonly others: Sum = new Sum();
   otherChildren = 0;
   readonly #query: SizesQuery;
-  readonly #kept: Group[] = [];
-  #keptBytes = 0;
+  readonly #topChildren: Group[] = [];
+  #topNameBytes = 0;
   /** The highest score of any child dropped from the ranking. A later child must exceed it to be kept. */
-  #floor = -1;
+  #highestDroppedScore = -1;
 
   constructor(query: SizesQuery) {
     this.#query = query;
@@ -79,24 +79,27 @@ class Ranking {
 
   offer(group: Group): void {
     if (this.#query.withoutDeleted && group.keys === 0) return;
-    if (this.#scoreOf(group) <= this.#floor) return this.#addToOthers(group);
-    this.#kept.push(group);
-    this.#keptBytes += nameBytesOf(group);
-    if (this.#kept.length > 2 * this.#query.limit || this.#keptBytes > 2 * THRESHOLDS.childNameBytes)
+    if (this.#scoreOf(group) <= this.#highestDroppedScore) return this.#addToOthers(group);
+    this.#topChildren.push(group);
+    this.#topNameBytes += nameBytesOf(group);
+    if (
+      this.#topChildren.length > 2 * this.#query.limit ||
+      this.#topNameBytes > 2 * THRESHOLDS.childNameBytes
+    )
       this.trimToTop();
   }
 
   trimToTop(): readonly Group[] {
     // The sort is stable, so equal children stay in the order of their names.
-    const kept = this.#kept;
+    const kept = this.#topChildren;
     kept.sort((a, b) => this.#scoreOf(b) - this.#scoreOf(a));
     while (
       kept.length > this.#query.limit ||
-      (kept.length > 1 && this.#keptBytes > THRESHOLDS.childNameBytes)
+      (kept.length > 1 && this.#topNameBytes > THRESHOLDS.childNameBytes)
     ) {
       const group = kept.pop() as Group;
-      this.#keptBytes -= nameBytesOf(group);
-      this.#floor = this.#scoreOf(group);
+      this.#topNameBytes -= nameBytesOf(group);
+      this.#highestDroppedScore = this.#scoreOf(group);
       this.#addToOthers(group);
     }
     return kept;

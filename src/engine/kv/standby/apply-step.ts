@@ -80,7 +80,7 @@ function* applyToStore(context: StepContext, step: StandbyStep): Steps<RevisionS
       store.staged.add(step.items);
       return store;
     case "load":
-      return yield* load(context, step);
+      return yield* loadFullCopy(context, step);
     case "apply":
       if (!(yield* stepMatchesStore(store, step))) return null;
       yield* apply(context, step);
@@ -161,7 +161,10 @@ function setLease({ leases }: RevisionStore, { id, ttlSeconds }: LeaseItem, inde
 }
 
 /** Builds a new store from the items: leases first, then versions by revision. The old store serves reads meanwhile. */
-function* load({ store: old, index, newStore }: StepContext, step: StandbyStep): Steps<RevisionStore | null> {
+function* loadFullCopy(
+  { store: old, index, newStore }: StepContext,
+  step: StandbyStep,
+): Steps<RevisionStore | null> {
   const { revision, compactedRevision } = step;
   const store = newStore();
   const placeholders: LeaseId[] = [];

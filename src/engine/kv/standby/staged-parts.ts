@@ -20,7 +20,7 @@ export class StagedParts {
   /** The record of each part, keyed by part number from 0. */
   readonly #ids = new Map<number, VersionId>();
   /** The empty key that all these records share, or 0 until it is allocated. */
-  #key: KeyRef = 0;
+  #emptyKeyRef: KeyRef = 0;
 
   constructor(tables: StoreTables) {
     this.#tables = tables;
@@ -71,7 +71,7 @@ export class StagedParts {
 
   #newRow(number: number): VersionId {
     const { keys, versions } = this.#tables;
-    const id = versions.allocateKeyless((this.#key ||= keys.add("")), 1, FIRST_VERSION + number);
+    const id = versions.allocateKeyless((this.#emptyKeyRef ||= keys.add("")), 1, FIRST_VERSION + number);
     this.#ids.set(number, id);
     return id;
   }

@@ -77,8 +77,15 @@ const ACTION = 1;
 const ITEMS = 2;
 const USERS = 3;
 const NOTES = 4;
-const FIRST_COUNT = 5;
-const COUNTS = ["agent", "sequence", "formerAgent", "parts", "revision", "compactedRevision"] as const;
+const FIRST_INTEGER_FIELD = 5;
+const INTEGER_FIELDS = [
+  "agent",
+  "sequence",
+  "formerAgent",
+  "parts",
+  "revision",
+  "compactedRevision",
+] as const;
 
 export function addsData({ items, parts }: StandbyStep): boolean {
   return items.length > 0 || parts > 0;
@@ -90,7 +97,7 @@ export function encodeStep(step: StandbyStep): Buffer {
     [ITEMS, step.items],
     [USERS, step.users],
     [NOTES, step.notes],
-    ...COUNTS.map((name, at) => [FIRST_COUNT + at, step[name]] as const),
+    ...INTEGER_FIELDS.map((name, at) => [FIRST_INTEGER_FIELD + at, step[name]] as const),
   ]);
 }
 
@@ -99,7 +106,7 @@ export function decodeStep(cursor: MessageCursor): StandbyStep {
   const step = { ...EMPTY_STEP };
   let action: StandbyStep["action"] | undefined = ACTIONS[0];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    const count = COUNTS.find((_, at) => tag === integerTag(FIRST_COUNT + at));
+    const count = INTEGER_FIELDS.find((_, at) => tag === integerTag(FIRST_INTEGER_FIELD + at));
     if (count !== undefined) step[count] = cursor.wideInteger();
     else if (tag === integerTag(ACTION)) action = ACTIONS[cursor.integer()];
     else if (tag === bytesTag(ITEMS)) step.items = cursor.view();
@@ -107,7 +114,7 @@ export function decodeStep(cursor: MessageCursor): StandbyStep {
     else if (tag === bytesTag(NOTES)) step.notes = cursor.byteString();
     else cursor.skip(tag & 7);
   }
-  const hasCounts = COUNTS.every((name) => Number.isSafeInteger(step[name]) && step[name] >= 0);
+  const hasCounts = INTEGER_FIELDS.every((name) => Number.isSafeInteger(step[name]) && step[name] >= 0);
   if (action === undefined || !hasCounts || step.agent === 0)
     throw invalid("a step of a standby is malformed");
   return { ...step, action };

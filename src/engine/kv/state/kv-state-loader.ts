@@ -46,7 +46,7 @@ export class KvStateLoader {
   #compactedRevision: Revision = 0;
   /** Collects the keys of a format 4 snapshot. Null before the "revisions" section, and if the keys are in segments. */
   #keys: Format4Keys | null = null;
-  #list: (SegmentList & { readonly segments: SegmentInfo[] }) | null = null;
+  #segmentList: (SegmentList & { readonly segments: SegmentInfo[] }) | null = null;
   /** The retry window is null until the first section gives its capacity. */
   #retries: RetryWindow | null = null;
   #kind: Kind = "revisions";
@@ -78,13 +78,13 @@ export class KvStateLoader {
 
   /** The segments that the caller must load into the store after `finish`; null if the sections have the keys themselves. */
   get segmentList(): SegmentList | null {
-    return this.#list;
+    return this.#segmentList;
   }
 
   /** Returns null if a section is missing. */
   finish(): KvState | null {
     if (this.#retries === null || this.#revision === 0) return null;
-    if (this.#list !== null && this.#clusterInfo.version < SEGMENTS_VERSION) return null;
+    if (this.#segmentList !== null && this.#clusterInfo.version < SEGMENTS_VERSION) return null;
     if (this.#keys?.finish(this.#store) === false) return null;
     if (this.#keys !== null && this.#lacksCompactedChange()) return null;
     const auth = this.#auth.finish();
@@ -132,7 +132,7 @@ export class KvStateLoader {
       case "history": {
         const [historyStart] = values;
         if (this.#keys === null || !isCount(historyStart) || historyStart > this.#revision + 1) return false;
-        [this.#keys, this.#list] = [null, { historyStart, segments: [] }];
+        [this.#keys, this.#segmentList] = [null, { historyStart, segments: [] }];
         return true;
       }
       case "segments":
@@ -186,7 +186,7 @@ export class KvStateLoader {
       values: { size, checksum },
       dead: Buffer.from(dead, "base64"),
     };
-    return this.#list?.segments.push(info) !== undefined;
+    return this.#segmentList?.segments.push(info) !== undefined;
   }
 
   /** Checks that the log indexes of remembered calls strictly ascend, and do not exceed the applied index. */

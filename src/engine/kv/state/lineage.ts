@@ -58,7 +58,7 @@ export function sampleChecksumAt(waypoints: readonly LineageSample[], index: num
  * A sentinel checksum for entries from before a standby's last full copy of its source. The copy replaced all keys, so
  * the current state does not descend from those entries.
  */
-export const BEFORE_LOAD = 2 ** 32;
+export const BEFORE_FULL_COPY_CHECKSUM = 2 ** 32;
 
 /**
  * Returns the lineage samples for backup archives, whose history begins at a standby's last full copy of its source.
@@ -69,7 +69,7 @@ export function samplesSinceLoad(
   loadIndex: number,
 ): readonly LineageSample[] {
   return [
-    { index: 1, checksum: BEFORE_LOAD },
+    { index: 1, checksum: BEFORE_FULL_COPY_CHECKSUM },
     { index: loadIndex, checksum: sampleChecksumAt(waypoints, loadIndex) },
     ...waypoints.filter(({ index }) => index > loadIndex),
   ];

@@ -12,7 +12,7 @@ import type { FrozenStore } from "../store/frozen-store.ts";
 
 /** Hashing yields after this many bytes, which take a millisecond or two. That is 1,024 small items, or 1 MiB of large ones. */
 const STEP_BYTES = 1024 * 1024;
-const ITEM_BYTES = 1024;
+const ITEM_OVERHEAD_BYTES = 1024;
 
 type HashedParts = Omit<StateParts, "retryCapacity">;
 
@@ -39,7 +39,7 @@ export class StateHash {
       const [fields] = next.value;
       const text = fields === null ? "" : JSON.stringify(fields);
       this.#hash.update(text);
-      bytes += ITEM_BYTES + text.length;
+      bytes += ITEM_OVERHEAD_BYTES + text.length;
     }
     return null;
   }

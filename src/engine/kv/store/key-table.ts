@@ -23,11 +23,11 @@ const NO_BUFFER = Buffer.alloc(0);
 
 export class KeyTable {
   readonly #buffers: Buffer[] = [NO_BUFFER];
-  readonly #unusedNumbers: number[] = [];
+  readonly #freeBufferNumbers: number[] = [];
   /** The head of the free list for each cell size. A free cell stores the next one in its length field. */
   readonly #free = new Map<number, KeyRef>();
-  #current = 0;
-  #used = BUFFER_BYTES;
+  #currentBuffer = 0;
+  #nextCellOffset = BUFFER_BYTES;
   #usedBytes = 0;
 
   /** The memory used by the stored keys. */
@@ -37,7 +37,7 @@ export class KeyTable {
 
   /** The number of buffers in use. Each holds 64 KiB of short keys, or one key of more than 16 KiB. */
   get bufferCount(): number {
-    return this.#buffers.length - this.#unusedNumbers.length;
+    return this.#buffers.length - this.#freeBufferNumbers.length;
   }
 
   add(key: ByteString): KeyRef {
@@ -61,7 +61,7 @@ export class KeyTable {
     this.#usedBytes -= size;
     if (size > MAX_CELL_BYTES) {
       this.#buffers[ref >>> UNIT_BITS] = NO_BUFFER;
-      this.#unusedNumbers.push(ref >>> UNIT_BITS);
+      this.#freeBufferNumbers.push(ref >>> UNIT_BITS);
     } else {
       this.bufferOf(ref).writeUInt32LE(this.#free.get(size) ?? 0, cellOf(ref));
       this.#free.set(size, ref);
@@ -133,14 +133,15 @@ export class KeyTable {
       this.#free.set(size, this.lengthOf(free));
       return free;
     }
-    if (this.#used + size > BUFFER_BYTES) [this.#current, this.#used] = [this.#addBuffer(BUFFER_BYTES), 0];
-    const ref = ((this.#current << UNIT_BITS) | (this.#used >>> 3)) >>> 0;
-    this.#used += size;
+    if (this.#nextCellOffset + size > BUFFER_BYTES)
+      [this.#currentBuffer, this.#nextCellOffset] = [this.#addBuffer(BUFFER_BYTES), 0];
+    const ref = ((this.#currentBuffer << UNIT_BITS) | (this.#nextCellOffset >>> 3)) >>> 0;
+    this.#nextCellOffset += size;
     return ref;
   }
 
   #addBuffer(size: number): number {
-    const number = this.#unusedNumbers.pop() ?? this.#buffers.length;
+    const number = this.#freeBufferNumbers.pop() ?? this.#buffers.length;
     assert(number < MAX_KEY_BUFFERS, "new keys are refused before their references run out");
     this.#buffers[number] = Buffer.allocUnsafeSlow(size);
     return number;

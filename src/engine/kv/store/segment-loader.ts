@@ -117,7 +117,7 @@ export class SegmentLoader {
     if (unsorted === null)
       return this.#store.writer.restore(bytes.toString("latin1", start, end), head, locate, isChange);
     const { latest, refs } = unsorted;
-    const key = unsorted.numberOf(bytes, start, end, hash);
+    const key = unsorted.internKey(bytes, start, end, hash);
     return (latest[key] = this.#store.writer.restoreUnindexed(
       latest[key] as VersionId,
       refs[key] as number,

@@ -34,8 +34,8 @@ const MAX_SEGMENT_BYTES = 128 * 1024 * 1024;
 const ZERO_COPY_FRACTION = 1 / 8;
 
 /** When garbage collection hits a damaged value, it scans this far ahead for more, so that they are repaired together. */
-const LOOK_AHEAD_RECORDS = 512;
-const LOOK_AHEAD_BYTES = 2 * 1024 * 1024;
+const MAX_SCAN_RECORDS = 512;
+const MAX_SCAN_BYTES = 2 * 1024 * 1024;
 
 /** A placeholder for a value of which no member has a copy. The record keeps the checksum, so these bytes are never served. */
 export interface LostValue extends ByteRange {
@@ -61,7 +61,7 @@ export class SegmentSet {
   /** Segments that were garbage-collected, or whose store was replaced. They stay here until storage closes their files. */
   #retired: ValueSegment[] = [];
   /** The damaged value at which the last scan for further damage began, to avoid repeating it. */
-  #lookAheadStart: VersionId = NO_VERSION;
+  #damageScanStart: VersionId = NO_VERSION;
   #size = 0;
   #liveBytes = 0;
   #collectedBytes = 0;
@@ -295,7 +295,7 @@ export class SegmentSet {
       const isChange = this.#versions.wide(id, MOD) >= historyStart;
       const value = this.#valueToMove(id, victim);
       if (value === null) {
-        this.#lookAhead(segment, --victim.record);
+        this.#scanDamage(segment, --victim.record);
         // A file may stay unreadable indefinitely, so move on to the other segments.
         if (this.damaged.missing.get(id)?.search === "unreadable") this.#endCollection(victim);
         return false;
@@ -347,8 +347,8 @@ export class SegmentSet {
   }
 
   #chooseVictim(historyStart: Revision): Victim | null {
-    if (this.damaged.hasNewSegment) this.#nothingToCollectAt = null;
-    this.damaged.hasNewSegment = false;
+    if (this.damaged.hasNewDamagedSegment) this.#nothingToCollectAt = null;
+    this.damaged.hasNewDamagedSegment = false;
     if (this.#nothingToCollectAt === historyStart) return null;
     const readable = new Map(this.#segments);
     for (const { id, search } of this.damaged.missing.values())
@@ -398,11 +398,11 @@ export class SegmentSet {
     return bytes;
   }
 
-  #lookAhead(segment: ValueSegment, from: number): void {
-    if (this.#lookAheadStart === segment.idOf(from)) return;
-    this.#lookAheadStart = segment.idOf(from);
+  #scanDamage(segment: ValueSegment, from: number): void {
+    if (this.#damageScanStart === segment.idOf(from)) return;
+    this.#damageScanStart = segment.idOf(from);
     const pace = new Pace(Infinity, this.tuning.nowMs);
-    for (let [at, bytes] = [from, 0]; at < from + LOOK_AHEAD_RECORDS && bytes < LOOK_AHEAD_BYTES; at++) {
+    for (let [at, bytes] = [from, 0]; at < from + MAX_SCAN_RECORDS && bytes < MAX_SCAN_BYTES; at++) {
       const id = segment.idOf(at);
       if (id === NO_VERSION) continue;
       const length = this.#versions.get(id, LENGTH);

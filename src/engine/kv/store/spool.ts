@@ -20,8 +20,8 @@ interface Chunk {
 
 /** A pool of written chunk buffers. Reusing them helps the CPU cache, and reduces garbage. */
 const bufferPool: Buffer[] = [];
-const MAX_SPARE = 4;
-const MAX_SPARE_BYTES = 256 * 1024;
+const MAX_POOLED_BUFFERS = 4;
+const MAX_POOLED_BUFFER_BYTES = 256 * 1024;
 
 /**
  * An append-only byte stream with a write-behind buffer. Bytes stay in memory until storage has written them to the
@@ -36,7 +36,7 @@ export class Spool {
   #checksum: number;
   /** How many bytes `#checksum` covers. */
   #summedBytes: number;
-  #isOpen = false;
+  #hasOpenChunk = false;
   #isLastShared = false;
 
   /** `size` and `checksum` describe the file's existing content. */
@@ -68,7 +68,7 @@ export class Spool {
 
   /** Whether a chunk is complete and not written. */
   get hasFullChunk(): boolean {
-    return this.#chunks.length > Number(this.#isOpen);
+    return this.#chunks.length > Number(this.#hasOpenChunk);
   }
 
   /** The buffer in which the last `reserve` allocated. */
@@ -79,7 +79,7 @@ export class Spool {
   /** Appends `length` bytes, which the caller must fill at once. Returns where they begin in `tail`. */
   reserve(length: number, chunkBytes: number): number {
     let last = this.#chunks.at(-1);
-    if (!this.#isOpen || last === undefined || this.#size + length > last.offset + last.bytes.length) {
+    if (!this.#hasOpenChunk || last === undefined || this.#size + length > last.offset + last.bytes.length) {
       this.closeChunk();
       // Chunks start small, so that a small store, or a small value between large ones, wastes little memory.
       const size = Math.max(
@@ -91,7 +91,7 @@ export class Spool {
         bufferPool.at(-1)?.length === size ? (bufferPool.pop() as Buffer) : Buffer.allocUnsafeSlow(size);
       last = { bytes: whole, whole, offset: this.#size };
       this.#chunks.push(last);
-      this.#isOpen = true;
+      this.#hasOpenChunk = true;
     }
     this.#size += length;
     return this.#size - length - last.offset;
@@ -109,11 +109,11 @@ export class Spool {
 
   /** Lets the last chunk be written and dropped, although it is not full. */
   closeChunk(): void {
-    if (!this.#isOpen) return;
+    if (!this.#hasOpenChunk) return;
     void this.checksum;
     const { bytes, whole, offset } = this.#chunks.pop() as Chunk;
     this.#chunks.push({ bytes: bytes.subarray(0, this.#size - offset), whole, offset });
-    this.#isOpen = false;
+    this.#hasOpenChunk = false;
     this.markWritten(this.#writtenBytes);
   }
 
@@ -123,7 +123,7 @@ export class Spool {
    */
   unwritten(end: number): readonly Buffer[] {
     return this.#chunks.flatMap(({ bytes, offset }, number) => {
-      const isFull = number < this.#chunks.length - Number(this.#isOpen);
+      const isFull = number < this.#chunks.length - Number(this.#hasOpenChunk);
       const [from, until] = [Math.max(0, this.#writtenBytes - offset), isFull ? bytes.length : end - offset];
       return from < until ? [bytes.subarray(from, until)] : [];
     });
@@ -136,7 +136,11 @@ export class Spool {
       if (first.offset + first.bytes.length > size) return;
       this.#chunks.shift();
       const { whole } = first;
-      if (whole !== null && whole.length <= MAX_SPARE_BYTES && bufferPool.push(whole) > MAX_SPARE)
+      if (
+        whole !== null &&
+        whole.length <= MAX_POOLED_BUFFER_BYTES &&
+        bufferPool.push(whole) > MAX_POOLED_BUFFERS
+      )
         bufferPool.shift();
     }
   }

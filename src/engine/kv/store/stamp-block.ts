@@ -31,7 +31,7 @@ export class StampBlock {
   readonly start: Revision;
   readonly #authors: ByteString[] = [];
   /** The author number and the time of each revision in the block. */
-  readonly #numbers: number[] = [];
+  readonly #authorNumbers: number[] = [];
   readonly #times: number[] = [];
 
   constructor(start: Revision) {
@@ -44,11 +44,11 @@ export class StampBlock {
     const block = new StampBlock(cursor.wideInteger());
     for (let left = cursor.integer(); left > 0; left--) block.#authors.push(cursor.byteString());
     for (let timeMs = 0; cursor.at < cursor.end;) {
-      block.#numbers.push(cursor.integer());
+      block.#authorNumbers.push(cursor.integer());
       block.#times.push((timeMs += cursor.wideInteger()));
     }
-    const hasAuthors = block.#numbers.every((number) => number >= 0 && number <= block.#authors.length);
-    if (!hasAuthors || block.#numbers.length > BLOCK_REVISIONS || block.start % BLOCK_REVISIONS !== 0)
+    const hasAuthors = block.#authorNumbers.every((number) => number >= 0 && number <= block.#authors.length);
+    if (!hasAuthors || block.#authorNumbers.length > BLOCK_REVISIONS || block.start % BLOCK_REVISIONS !== 0)
       throw invalid("a block of stamps is malformed");
     return block;
   }
@@ -59,23 +59,23 @@ export class StampBlock {
 
   /** Adds a stamp. Revisions must be added in ascending order. */
   add(revision: Revision, timeMs: number, author: ByteString): void {
-    while (this.start + this.#numbers.length < revision) {
-      this.#numbers.push(0);
+    while (this.start + this.#authorNumbers.length < revision) {
+      this.#authorNumbers.push(0);
       this.#times.push(timeMs);
     }
     const known = this.#authors.lastIndexOf(author);
-    this.#numbers.push(known === -1 ? this.#authors.push(author) : known + 1);
+    this.#authorNumbers.push(known === -1 ? this.#authors.push(author) : known + 1);
     this.#times.push(timeMs);
   }
 
   at(revision: Revision): StoredStamp | null {
-    const author = this.#authors[(this.#numbers[revision - this.start] ?? 0) - 1];
+    const author = this.#authors[(this.#authorNumbers[revision - this.start] ?? 0) - 1];
     return author === undefined ? null : { timeMs: this.#times[revision - this.start] as number, author };
   }
 
   /** Returns a [revision, stamp] pair for each revision that has a stamp. */
   entries(): readonly (readonly [Revision, StoredStamp])[] {
-    return this.#numbers.flatMap((_, at) => {
+    return this.#authorNumbers.flatMap((_, at) => {
       const stamp = this.at(this.start + at);
       return stamp === null ? [] : [[this.start + at, stamp] as const];
     });
@@ -83,9 +83,9 @@ export class StampBlock {
 
   encode(): Buffer {
     writer.clear();
-    for (let at = this.#numbers.length - 1; at >= 0; at--) {
+    for (let at = this.#authorNumbers.length - 1; at >= 0; at--) {
       writer.integer((this.#times[at] as number) - (at === 0 ? 0 : (this.#times[at - 1] as number)));
-      writer.integer(this.#numbers[at] as number);
+      writer.integer(this.#authorNumbers[at] as number);
     }
     for (const author of this.#authors.toReversed()) {
       writer.byteString(author);

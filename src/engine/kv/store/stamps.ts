@@ -56,7 +56,7 @@ export class Stamps {
   #newest: StampBlock | null = null;
   #lastRead: StampBlock | null = null;
   /** The empty key that all block records share, or 0 until it is allocated. */
-  #key: KeyRef = 0;
+  #emptyKeyRef: KeyRef = 0;
 
   constructor(tables: StoreTables) {
     this.#tables = tables;
@@ -212,7 +212,7 @@ export class Stamps {
 
   #newRow(start: Revision): VersionId {
     const { keys, versions } = this.#tables;
-    return versions.allocateKeyless((this.#key ||= keys.add("")), start + BLOCK_REVISIONS - 1, 1);
+    return versions.allocateKeyless((this.#emptyKeyRef ||= keys.add("")), start + BLOCK_REVISIONS - 1, 1);
   }
 
   #free(held: BlockRef): void {

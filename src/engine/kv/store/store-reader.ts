@@ -17,13 +17,7 @@ import type { VersionId } from "./version-table.ts";
 import type { EncodableVersion, VersionView } from "./version-view.ts";
 import type { StagedParts } from "../standby/staged-parts.ts";
 
-export type {
-  ChangeNumber,
-  PinEvictionHandler as GiveWay,
-  EncodableVersion as ShownVersion,
-  VersionId,
-  VersionView,
-};
+export type { ChangeNumber, PinEvictionHandler, EncodableVersion, VersionId, VersionView };
 
 export type VersionNumber = "version" | "createRevision" | "modRevision" | "keyLength" | "valueLength";
 

@@ -117,7 +117,7 @@ export class ValueSegment {
   #dead: Buffer;
   #records = 0;
   #liveBytes = 0;
-  #holds = 0;
+  #holderCount = 0;
 
   /** Pass `info` to open a segment whose files exist. The caller must then `add` each of its records. */
   constructor(isBase: boolean, info: SegmentInfo | null = null) {
@@ -142,7 +142,7 @@ export class ValueSegment {
   }
 
   get isHeld(): boolean {
-    return this.#holds > 0;
+    return this.#holderCount > 0;
   }
 
   idOf(record: number): VersionId {
@@ -171,9 +171,9 @@ export class ValueSegment {
   /** Keeps the files open, even after garbage collection, until the returned idempotent function is called. */
   hold(): () => void {
     let isHeld = true;
-    this.#holds += 1;
+    this.#holderCount += 1;
     return () => {
-      this.#holds -= Number(isHeld);
+      this.#holderCount -= Number(isHeld);
       isHeld = false;
     };
   }

@@ -1,7 +1,7 @@
 import { assert } from "../../../base/assert.ts";
 import type { LiveVersion } from "../key-version.ts";
 import { complete, type Steps } from "../steps.ts";
-import type { ShownVersion, StoreReader, VersionId, VersionView } from "./store-reader.ts";
+import type { EncodableVersion, StoreReader, VersionId, VersionView } from "./store-reader.ts";
 import { THRESHOLDS } from "./tuning.ts";
 
 /** Which fields of each version a response includes. */
@@ -59,7 +59,7 @@ export class VersionList {
   }
 
   /** Returns a reusable view of the version at `position`. The next call overwrites it. */
-  view(position: number): ShownVersion {
+  view(position: number): EncodableVersion {
     const view = (this.#view ??= this.#store.newView());
     const start = position & -PREFETCH_ROWS;
     if (start !== this.#prefetchedFrom && this.length > THRESHOLDS.cachedRows) {

@@ -42,8 +42,8 @@ export class VersionTable {
   /** 64-bit and 32-bit views of the same pages. */
   readonly #wide: Float64Array[] = [];
   readonly #narrow: Uint32Array[] = [];
-  #end: VersionId = 1;
-  #free: VersionId = NO_VERSION;
+  #nextUnusedId: VersionId = 1;
+  #freeListHead: VersionId = NO_VERSION;
   #count = 0;
 
   get count(): number {
@@ -53,8 +53,8 @@ export class VersionTable {
   /** Allocates an uninitialized row. The caller must set all fields. */
   allocate(): VersionId {
     this.#count += 1;
-    const id = this.#free === NO_VERSION ? this.#end++ : this.#free;
-    if (id === this.#free) this.#free = this.get(id, PREVIOUS);
+    const id = this.#freeListHead === NO_VERSION ? this.#nextUnusedId++ : this.#freeListHead;
+    if (id === this.#freeListHead) this.#freeListHead = this.get(id, PREVIOUS);
     if (id >>> PAGE_BITS === this.#wide.length) {
       const page = new ArrayBuffer(ROW_BYTES << PAGE_BITS);
       this.#wide.push(new Float64Array(page));
@@ -90,8 +90,8 @@ export class VersionTable {
 
   free(id: VersionId): void {
     this.setWide(id, MOD, 0);
-    this.set(id, PREVIOUS, this.#free);
-    this.#free = id;
+    this.set(id, PREVIOUS, this.#freeListHead);
+    this.#freeListHead = id;
     this.#count -= 1;
   }
 

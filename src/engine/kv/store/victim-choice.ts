@@ -3,7 +3,7 @@ import type { StoreTuning } from "./tuning.ts";
 import type { ValueSegment } from "./value-segment.ts";
 
 /** A segment is garbage-collected when this fraction of it is dead, so segments take at most 1.5 times their live bytes. */
-const DEAD_SHARE = 1 / 3;
+const MIN_DEAD_FRACTION = 1 / 3;
 /** Each restart opens new segments. Small ones are merged when there are more than this many. */
 const MAX_SMALL_SEGMENTS = 8;
 /**
@@ -34,7 +34,7 @@ export function chooseVictim(
   const old = [...segments].filter(([, { lastRevision }]) => lastRevision < historyStart);
   const small = old.filter(([, { isSealed, size }]) => isSealed && size < smallBytes);
   let victim = small.length > MAX_SMALL_SEGMENTS ? small[0] : undefined;
-  let mostDead = DEAD_SHARE;
+  let mostDead = MIN_DEAD_FRACTION;
   for (const each of segments) {
     const [, { size, liveBytes, isSealed, lastRevision }] = each;
     const hasHistory = lastRevision >= historyStart;

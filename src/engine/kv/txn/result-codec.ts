@@ -4,7 +4,7 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import { bytesTag } from "../../../base/protobuf/message-cursor.ts";
 import { NO_LEASE, type LeaseId, type LiveVersion } from "../key-version.ts";
-import type { ShownVersion } from "../store/store-reader.ts";
+import type { EncodableVersion } from "../store/store-reader.ts";
 import type { IncludedFields, VersionList } from "../store/version-list.ts";
 import {
   DELETE_RANGE_RESPONSE,
@@ -122,7 +122,7 @@ export function encodeVersion(field: number, version: LiveVersion): Buffer {
 export function writeVersion(
   out: MessageWriter,
   field: number,
-  version: ShownVersion,
+  version: EncodableVersion,
   shown: IncludedFields = "all",
   isAlone = false,
 ): void {
@@ -134,7 +134,7 @@ export function writeVersion(
 /** Writes the fields of a KeyValue. Its value is read straight into the message. */
 export function writeKeyValue(
   out: MessageWriter,
-  version: ShownVersion,
+  version: EncodableVersion,
   shown: IncludedFields,
   isAlone: boolean,
 ): void {
@@ -154,12 +154,12 @@ export function writeKeyValue(
 }
 
 /** Returns how many bytes `writeVersion` writes, for a field up to 15. */
-export function versionBytes(version: ShownVersion, shown: IncludedFields = "all"): number {
+export function versionBytes(version: EncodableVersion, shown: IncludedFields = "all"): number {
   return fieldBytes(keyValueBytes(version, shown));
 }
 
 /** Returns the size of a KeyValue. */
-export function keyValueBytes(version: ShownVersion, shown: IncludedFields = "all"): number {
+export function keyValueBytes(version: EncodableVersion, shown: IncludedFields = "all"): number {
   const { key, valueLength, createRevision, modRevision, lease } = version;
   const texts =
     (key.length === 0 ? 0 : fieldBytes(key.length)) +

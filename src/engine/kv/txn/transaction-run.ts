@@ -88,7 +88,7 @@ export function* runTransaction(run: TxnContext, transaction: TxnOperation): Ste
   if (isTooLarge) return { kind: "refused", why: "resultTooLarge" };
   if (operations.length > 1) store.counts.transactions += 1;
   for (const { kind } of operations) if (kind === "range") store.counts.ranges += 1;
-  return { kind: "done", result: yield* perform(run, decided, operations) };
+  return { kind: "done", result: yield* executeBranch(run, decided, operations) };
 }
 
 /** Returns the operations that the comparisons choose. Changes nothing. */
@@ -186,7 +186,7 @@ function costOf(version: LiveVersion | null, { field }: TxnComparison): number {
 function matches(version: LiveVersion | null, { field, relation, operand }: TxnComparison): boolean {
   if (version === null && field === "value") return false;
   if (version === null || field !== "value")
-    return holds(
+    return satisfiesRelation(
       version?.[field] ?? (field === "lease" ? NO_LEASE : 0),
       relation,
       operand as number | bigint,
@@ -195,11 +195,11 @@ function matches(version: LiveVersion | null, { field, relation, operand }: TxnC
   const asksOrder = relation === "less" || relation === "greater";
   if (!asksOrder && version.valueLength !== other.length) return relation === "notEqual";
   return typeof other === "string"
-    ? holds(version.value, relation, other)
-    : holds(compareValue(version, other), relation, 0);
+    ? satisfiesRelation(version.value, relation, other)
+    : satisfiesRelation(compareValue(version, other), relation, 0);
 }
 
-function holds<T extends number | bigint | ByteString>(
+function satisfiesRelation<T extends number | bigint | ByteString>(
   value: T,
   relation: TxnComparison["relation"],
   operand: T,
@@ -258,7 +258,7 @@ function* resultKeys(
 }
 
 /** Executes the chosen branch. `all` lists the operations of the outermost transaction, flattened. */
-function* perform(
+function* executeBranch(
   run: TxnContext,
   { succeeded, operations }: ChosenBranch,
   all: readonly SingleOperation[],
@@ -266,7 +266,7 @@ function* perform(
   const { store, writer, pace, revision } = run;
   const results: OperationResult[] = [];
   for (const operation of operations) {
-    if (operation.kind === "decided") results.push(yield* perform(run, operation, all));
+    if (operation.kind === "decided") results.push(yield* executeBranch(run, operation, all));
     else if (operation.kind === "put") {
       const value = operation.value ?? (yield* keptValue(store, operation));
       results.push(put(store, writerOf(run), operation, value));

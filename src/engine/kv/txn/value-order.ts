@@ -18,8 +18,8 @@ import type { VersionIds } from "../store/version-list.ts";
  * bytes after their common prefix, and the number of those bytes (25 if the value is longer).
  */
 const SUMMARY_WORDS = 8;
-const NEXT_BYTES = 4 * (SUMMARY_WORDS - 2);
-const LENGTH_IF_TRUNCATED = NEXT_BYTES + 1;
+const SUMMARY_VALUE_BYTES = 4 * (SUMMARY_WORDS - 2);
+const LENGTH_IF_TRUNCATED = SUMMARY_VALUE_BYTES + 1;
 
 /**
  * Sorts `ids` by value, stably, until at least the first `count` are in order. `direction` is 1 for ascending or -1 for
@@ -117,7 +117,7 @@ function summarize(value: Buffer, length: number, pivot: Buffer, summaries: Int3
   const difference = (shared < length ? (value[shared] as number) : -1) - (pivot[shared] ?? -1);
   // The longer its common prefix with the pivot, the closer a value ranks to it, on either side.
   summaries[at] = Math.sign(difference) * (pivot.length + 1 - shared);
-  for (let n = 0, word = 0; n < NEXT_BYTES; n++) {
+  for (let n = 0, word = 0; n < SUMMARY_VALUE_BYTES; n++) {
     word = (word << 8) | (shared + n < length ? (value[shared + n] as number) : 0);
     // With the highest bit inverted, signed words have the order of their bytes.
     if (n % 4 === 3) summaries[at + 1 + (n >> 2)] = word ^ (1 << 31);

@@ -1,5 +1,5 @@
 /** Decides which CORRUPT alarms to raise or clear from the members' state hashes at one index (rules D3, D4). */
-import { CORRUPT, WHOLE_CLUSTER, type Alarm, type InfoChange } from "../../kv/cluster-info.ts";
+import { CORRUPT, UNKNOWN_MEMBER_ID, type Alarm, type InfoChange } from "../../kv/cluster-info.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 import type { LogIndex, MemberId } from "../../raft/entry.ts";
 import { smallIdOf } from "../../storage/member-ids.ts";
@@ -23,8 +23,8 @@ export function alarmChanges(
   const votes = voters.flatMap(({ id }) => hashes.get(id) ?? []);
   const hash = votes.find((vote) => 2 * votes.filter((other) => other === vote).length > voters.length);
   if (hash === undefined) {
-    const isNew = new Set(votes).size > 1 && !active.has(WHOLE_CLUSTER);
-    return isNew ? [{ kind: "alarm", alarm: alarmOf(WHOLE_CLUSTER), isActive: true }] : [];
+    const isNew = new Set(votes).size > 1 && !active.has(UNKNOWN_MEMBER_ID);
+    return isNew ? [{ kind: "alarm", alarm: alarmOf(UNKNOWN_MEMBER_ID), isActive: true }] : [];
   }
   const unconfirmed = configuration.map(({ id }) => id).filter((id) => hashes.get(id) !== hash);
   const ended = [...active.values()].filter(

@@ -12,7 +12,7 @@ import { alarmChanges, alarmMemberOf } from "./corruption-alarms.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { HashState, PeerReply } from "../peer-message.ts";
 import type { StateHasher } from "./state-hasher.ts";
-import { WHOLE_CLUSTER } from "../../kv/cluster-info.ts";
+import { UNKNOWN_MEMBER_ID } from "../../kv/cluster-info.ts";
 
 const POLL_MS = 250;
 const IDLE_POLL_MS = 1000;
@@ -24,9 +24,9 @@ const HASH_TIMEOUT_MS = 10_000;
 /** How often a corruption check is retried at once because a member had already applied entries beyond the index to hash. */
 const MAX_REPEATS = 3;
 /** A dummy hash request for index 0. Its reply shows whether a member is running and has applied any entry. */
-const PROBE: HashState = { kind: "hashState", index: 0, round: 0 };
+const LIVENESS_REQUEST: HashState = { kind: "hashState", index: 0, round: 0 };
 
-interface Round {
+interface HashComparison {
   readonly request: HashState;
   readonly term: Term;
   readonly sinceMs: number;
@@ -42,7 +42,7 @@ export class CorruptionCheck {
   readonly #propose: (command: Command) => unknown;
   readonly #intervalMs: number;
   #timer: Timer | null = null;
-  #round: Round | null = null;
+  #round: HashComparison | null = null;
   #rounds = 0;
   #repeats = 0;
   #dueMs: number;
@@ -78,7 +78,7 @@ export class CorruptionCheck {
     if (round === null) {
       if (clock.nowMs() >= this.#dueMs) this.#begin();
       else this.#probeAlarmed();
-    } else if (round.pending.size > 0 && clock.nowMs() < round.deadlineMs) this.#ask(round);
+    } else if (round.pending.size > 0 && clock.nowMs() < round.deadlineMs) this.#requestHashes(round);
     else this.#end(round);
   }
 
@@ -96,10 +96,10 @@ export class CorruptionCheck {
       deadlineMs: Infinity,
       isMissed: false,
     };
-    this.#ask(this.#round);
+    this.#requestHashes(this.#round);
   }
 
-  #ask(round: Round): void {
+  #requestHashes(round: HashComparison): void {
     const { transport, raftOptions } = this.#node;
     for (const id of round.pending) {
       if (id === raftOptions.id) this.#handleReply(round, id, this.#hasher.handle(round.request));
@@ -107,7 +107,7 @@ export class CorruptionCheck {
     }
   }
 
-  #handleReply(round: Round, id: MemberId, reply: PeerReply | null): void {
+  #handleReply(round: HashComparison, id: MemberId, reply: PeerReply | null): void {
     if (reply?.kind !== "hashStateReply" || reply.isPast) {
       if (round.pending.delete(id) && reply !== null) round.isMissed = true;
     } else if (reply.hash !== "") {
@@ -118,7 +118,7 @@ export class CorruptionCheck {
     }
   }
 
-  #end({ request: { index }, hashes, isMissed }: Round): void {
+  #end({ request: { index }, hashes, isMissed }: HashComparison): void {
     const { raft, machine, clock, onEvent } = this.#node;
     this.#round = null;
     this.#repeats = isMissed && this.#repeats < MAX_REPEATS ? this.#repeats + 1 : 0;
@@ -135,11 +135,11 @@ export class CorruptionCheck {
     const { raft, machine, transport } = this.#node;
     const { id, configuration } = raft.status();
     for (const { member, isAutomatic } of machine.clusterInfo.alarms) {
-      if (member === WHOLE_CLUSTER || isAutomatic !== true) continue;
+      if (member === UNKNOWN_MEMBER_ID || isAutomatic !== true) continue;
       const named = configuration.find((each) => alarmMemberOf(each.id) === member);
       if (named === undefined || named.id === id) this.#dueMs = 0;
       else {
-        transport.send(named.id, PROBE, (reply) => {
+        transport.send(named.id, LIVENESS_REQUEST, (reply) => {
           // A reply with a hash also shows that the member is running. If it was first asked while its state was empty,
           // it keeps returning the hash that it cached then.
           if (reply?.kind === "hashStateReply" && (reply.isPast || reply.hash !== "")) this.#dueMs = 0;

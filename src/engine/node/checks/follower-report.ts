@@ -15,7 +15,7 @@ const CALL_EVERY_MS = 1000;
 /** The delay before a failed call to the leader is retried. */
 const RETRY_MS = 200;
 /** The leader is reported unreachable after this long. It exceeds a call's deadline, so one lost call is not enough. */
-const UNANSWERED_MS = 2000;
+const UNREACHABLE_AFTER_MS = 2000;
 const SLOW_WRITE_MS = 500;
 
 /**
@@ -35,25 +35,27 @@ export class FollowerReport {
   readonly #unansweredMs: number;
   /** A clock that advances by ticks, so that a pause of this process is not blamed on the leader. */
   #nowMs = 0;
-  #calls: LeaderProbes | null = null;
+  #leaderProbes: LeaderProbes | null = null;
   #durableIndex = 0;
-  #writtenMs = 0;
+  #lastDiskProgressMs = 0;
   #cannotCallLeader = false;
   #isWritingSlowly = false;
 
   constructor(transport: Pick<Transport, "send">, electionTimeoutMs: number) {
     this.#transport = transport;
-    this.#unansweredMs = Math.max(UNANSWERED_MS, electionTimeoutMs);
+    this.#unansweredMs = Math.max(UNREACHABLE_AFTER_MS, electionTimeoutMs);
   }
 
   update(status: RaftStatus, elapsedMs: number): void {
     const { durableIndex, lastLogIndex } = status;
     this.#nowMs += elapsedMs;
-    if (durableIndex === lastLogIndex || durableIndex !== this.#durableIndex) this.#writtenMs = this.#nowMs;
+    if (durableIndex === lastLogIndex || durableIndex !== this.#durableIndex)
+      this.#lastDiskProgressMs = this.#nowMs;
     this.#durableIndex = durableIndex;
-    this.#isWritingSlowly = this.#nowMs - this.#writtenMs >= SLOW_WRITE_MS;
+    this.#isWritingSlowly = this.#nowMs - this.#lastDiskProgressMs >= SLOW_WRITE_MS;
     this.#callLeader(status);
-    this.#cannotCallLeader = this.#nowMs - (this.#calls?.unansweredSinceMs ?? Infinity) >= this.#unansweredMs;
+    this.#cannotCallLeader =
+      this.#nowMs - (this.#leaderProbes?.unansweredSinceMs ?? Infinity) >= this.#unansweredMs;
   }
 
   get isWritingSlowly(): boolean {
@@ -61,13 +63,17 @@ export class FollowerReport {
   }
 
   cannotCallLeaderOf(term: Term): boolean {
-    return this.#cannotCallLeader && term === this.#calls?.term;
+    return this.#cannotCallLeader && term === this.#leaderProbes?.term;
   }
 
   #callLeader({ id, leaderId, currentTerm: term, configuration }: RaftStatus): void {
-    if (leaderId === null || this.#calls?.term !== term) this.#calls = null;
+    if (leaderId === null || this.#leaderProbes?.term !== term) this.#leaderProbes = null;
     if (leaderId === null || leaderId === id) return;
-    const calls = (this.#calls ??= { term, dueMs: this.#nowMs + CALL_EVERY_MS, unansweredSinceMs: Infinity });
+    const calls = (this.#leaderProbes ??= {
+      term,
+      dueMs: this.#nowMs + CALL_EVERY_MS,
+      unansweredSinceMs: Infinity,
+    });
     if (this.#nowMs < calls.dueMs) return;
     calls.dueMs = Infinity;
     // Test the connection with ReadIndex if this follower and the leader form a majority, because the leader can then

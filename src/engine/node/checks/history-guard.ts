@@ -39,12 +39,12 @@ export class HistoryGuard {
   readonly #reader: HistoryReader;
   /** Distinguishes this process from other runs of the member, which may lead the same term after a disk rollback. */
   readonly #runId: number;
-  #accepted: { readonly leaderId: MemberId; readonly term: Term; readonly runId: number } | null = null;
+  #acceptedLeader: { readonly leaderId: MemberId; readonly term: Term; readonly runId: number } | null = null;
   /** The term in which each follower has confirmed that its log is consistent with this leader's. */
   readonly #acceptedBy = new Map<MemberId, Term>();
   /** The log checksum of each diverged member whose alarm is committed. It is undefined while the alarm is in flight. */
   readonly #divergedChecksums = new Map<MemberId, number | undefined>();
-  readonly #contradictedMs = new Map<MemberId, number>();
+  readonly #lastConflictAtMs = new Map<MemberId, number>();
 
   constructor(node: NodeContext, execute: (command: Command) => Promise<CommandOutcome>) {
     const { transport } = node;
@@ -65,7 +65,7 @@ export class HistoryGuard {
 
   /** Returns whether a member has recently sent a history that conflicts with this member's. */
   isContradictedBy(id: MemberId): boolean {
-    return this.#node.clock.nowMs() < (this.#contradictedMs.get(id) ?? -Infinity) + CONFLICT_EXPIRY_MS;
+    return this.#node.clock.nowMs() < (this.#lastConflictAtMs.get(id) ?? -Infinity) + CONFLICT_EXPIRY_MS;
   }
 
   /** Returns the rejection for a request from a diverged or unverified peer, or null if the node may handle it. */
@@ -84,7 +84,7 @@ export class HistoryGuard {
   }
 
   isAccepted({ runId, term, leaderId }: AppendEntries | SnapshotChunk): boolean {
-    const known = this.#accepted;
+    const known = this.#acceptedLeader;
     return (
       runId === undefined || (known?.runId === runId && known.term === term && known.leaderId === leaderId)
     );
@@ -94,8 +94,8 @@ export class HistoryGuard {
     const own = this.#reader.read();
     if (history !== undefined && !contradicts(own, history)) {
       // Do not record a leader of an earlier term as accepted: the Raft core will reject its request.
-      if (term >= own.term) this.#accepted = { leaderId, term, runId };
-      this.#contradictedMs.delete(leaderId);
+      if (term >= own.term) this.#acceptedLeader = { leaderId, term, runId };
+      this.#lastConflictAtMs.delete(leaderId);
       return null;
     }
     if (history?.outvoted === own.checksum) this.#node.fail(new OtherHistoryError(this.#node.raftOptions.id));
@@ -105,7 +105,7 @@ export class HistoryGuard {
 
   #checkCandidate({ history, candidateId }: RequestVote): Promise<PeerReply> | null {
     if (history === undefined || !areForked(this.#reader.read(), history)) return null;
-    this.#report(candidateId, history);
+    this.#recordDivergence(candidateId, history);
     return Promise.resolve({ kind: "requestVoteReply", term: 0, voteGranted: false });
   }
 
@@ -115,8 +115,8 @@ export class HistoryGuard {
     else if (request.kind === "snapshotChunk") transport.send(to, { ...request, runId: this.#runId }, settle);
     else if (request.kind === "requestVote")
       transport.send(to, { ...request, history: this.#reader.read() }, settle);
-    else if (request.kind === "readIndex" && this.#accepted?.leaderId === to)
-      transport.send(to, { ...request, runId: this.#accepted.runId }, settle);
+    else if (request.kind === "readIndex" && this.#acceptedLeader?.leaderId === to)
+      transport.send(to, { ...request, runId: this.#acceptedLeader.runId }, settle);
     else transport.send(to, request, settle);
   }
 
@@ -150,7 +150,7 @@ export class HistoryGuard {
       if (history !== undefined) {
         this.#acceptedBy.set(to, term);
         this.#divergedChecksums.delete(to);
-        this.#contradictedMs.delete(to);
+        this.#lastConflictAtMs.delete(to);
       }
       settle(reply);
     });
@@ -158,7 +158,7 @@ export class HistoryGuard {
 
   #raiseAlarmIfDiverged(id: MemberId, history: LogHistory): void {
     if (this.#node.raft.status().role !== "leader" || !contradicts(history, this.#reader.read())) return;
-    this.#report(id, history);
+    this.#recordDivergence(id, history);
     if (
       this.#divergedChecksums.has(id) &&
       (this.#divergedChecksums.get(id) ?? history.checksum) === history.checksum
@@ -174,8 +174,8 @@ export class HistoryGuard {
     );
   }
 
-  #report(id: MemberId, { commitIndex }: LogHistory): void {
+  #recordDivergence(id: MemberId, { commitIndex }: LogHistory): void {
     if (!this.isContradictedBy(id)) this.#node.onEvent({ kind: "otherHistory", memberId: id, commitIndex });
-    this.#contradictedMs.set(id, this.#node.clock.nowMs());
+    this.#lastConflictAtMs.set(id, this.#node.clock.nowMs());
   }
 }

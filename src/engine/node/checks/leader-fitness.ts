@@ -46,7 +46,7 @@ export class LeaderFitness {
   readonly #replies = new Map<MemberId, AppendEntriesReply>();
   #waits = new Map<MemberId, ReplicationWait>();
   #term: Term = 0;
-  #uncheckedMs = 0;
+  #sinceLastCheckMs = 0;
   /** For how long this term has had a leader without a known fault. */
   #healthyMs = 0;
   /** The remaining cooldown before this member may give up leadership again. */
@@ -64,10 +64,10 @@ export class LeaderFitness {
   }
 
   tick(): void {
-    this.#uncheckedMs += this.#parts.tickMs;
-    if (this.#uncheckedMs < CHECK_EVERY_MS) return;
-    this.#check(this.#parts.raft.status(), this.#uncheckedMs);
-    this.#uncheckedMs = 0;
+    this.#sinceLastCheckMs += this.#parts.tickMs;
+    if (this.#sinceLastCheckMs < CHECK_EVERY_MS) return;
+    this.#check(this.#parts.raft.status(), this.#sinceLastCheckMs);
+    this.#sinceLastCheckMs = 0;
   }
 
   #check(status: RaftStatus, elapsedMs: number): void {

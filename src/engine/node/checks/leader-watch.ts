@@ -77,17 +77,17 @@ export class LeaderWatch {
     this.#parts.catchUp();
     if (this.#watched !== watched) return;
     watched.close = null;
-    if (end === "refused" && this.#isSuspect(watched)) this.#report(watched);
+    if (end === "refused" && this.#isSuspect(watched)) this.#reportLeaderGone(watched);
     if (end !== "closed") return;
     watched.closedTick = this.#nowTick;
     // At most one attempt per tick, in case the leader closes every connection at once.
     if (watched.openedTick < this.#nowTick) this.#connect(watched);
     this.#parts.transport.send(watched.id, { kind: "readIndex" }, (reply) => {
-      if (reply?.kind === "readIndexReply" && reply.readIndex === null) this.#report(watched);
+      if (reply?.kind === "readIndexReply" && reply.readIndex === null) this.#reportLeaderGone(watched);
     });
   }
 
-  #report(watched: WatchedLeader): void {
+  #reportLeaderGone(watched: WatchedLeader): void {
     if (this.#watched !== watched) return;
     this.#parts.raft.leaderGone(watched.id, watched.term);
     this.#parts.wake();

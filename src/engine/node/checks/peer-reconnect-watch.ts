@@ -13,7 +13,7 @@ import type { Transport } from "../transport.ts";
  * No early election starts for this long after startup, so that the member can first find out whether it is a duplicate
  * or its cluster was replaced.
  */
-const START_MS = 150;
+const STARTUP_DELAY_MS = 150;
 
 interface Parts extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
   readonly raftOptions: Pick<RaftOptions, "electionTimeoutMinTicks" | "heartbeatTicks">;
@@ -37,7 +37,7 @@ export class PeerReconnectWatch {
     this.#parts = parts;
     this.#term = parts.raft.status().currentTerm;
     this.#hasVoted = parts.raft.status().votedFor !== null;
-    this.#waitTicks = Math.floor(START_MS / parts.tickMs);
+    this.#waitTicks = Math.floor(STARTUP_DELAY_MS / parts.tickMs);
   }
 
   tick(): void {

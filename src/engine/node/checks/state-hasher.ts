@@ -4,7 +4,7 @@ import type { NodeContext } from "../node-parts.ts";
 import type { HashState, HashStateReply } from "../peer-message.ts";
 
 /** How long `hashWithoutKeys` waits for the requested log index to be applied. */
-const WAIT_MS = 250;
+const APPLY_TIMEOUT_MS = 250;
 
 export interface IndexedHash {
   readonly index: LogIndex;
@@ -27,7 +27,7 @@ interface Job {
 export class StateHasher {
   readonly #node: Pick<NodeContext, "machine" | "clock">;
   #job: Job | null = null;
-  #last: IndexedHash | null = null;
+  #lastHash: IndexedHash | null = null;
   readonly #waiters = new Set<Waiter>();
 
   constructor(node: Pick<NodeContext, "machine" | "clock">) {
@@ -55,7 +55,7 @@ export class StateHasher {
       const waiter: Waiter = { index, hashing: null, resolve };
       this.#waiters.add(waiter);
       this.#serveWaiters();
-      this.#node.clock.setTimer(WAIT_MS, () => {
+      this.#node.clock.setTimer(APPLY_TIMEOUT_MS, () => {
         waiter.index = 0;
         this.#serveWaiters();
       });
@@ -84,7 +84,7 @@ export class StateHasher {
    * the same alarm.
    */
   differsFromMajority(): boolean {
-    const last = this.#last;
+    const last = this.#lastHash;
     const { alarms } = this.#node.machine.clusterInfo;
     return (
       last !== null &&
@@ -121,7 +121,7 @@ export class StateHasher {
       if (job.hash === null) return this.#continue(job, hashing);
       hashing.release();
       job.hashing = null;
-      this.#last = { index: job.request.index, hash: job.hash };
+      this.#lastHash = { index: job.request.index, hash: job.hash };
     });
   }
 }

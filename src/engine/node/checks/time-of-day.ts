@@ -31,8 +31,8 @@ export class TimeOfDay {
    * The wall-clock offsets of the two peers around the median. If this member's offset lies between them, its own clock
    * is the median.
    */
-  #lowest = -Infinity;
-  #highest = Infinity;
+  #lowerMedianOffsetMs = -Infinity;
+  #upperMedianOffsetMs = Infinity;
   /** The configuration for which the median was last computed. */
   #configuration: RaftStatus["configuration"] = [];
   #usesMedian = false;
@@ -49,7 +49,10 @@ export class TimeOfDay {
     if (this.#usesMedian) this.#findMedian();
     const ownMs = timeOfDay();
     const steadyMs = clock.nowMs();
-    const medianMs = Math.min(Math.max(ownMs, steadyMs + this.#lowest), steadyMs + this.#highest);
+    const medianMs = Math.min(
+      Math.max(ownMs, steadyMs + this.#lowerMedianOffsetMs),
+      steadyMs + this.#upperMedianOffsetMs,
+    );
     const isOverruled = Math.abs(ownMs - medianMs) > TOLERANCE_MS;
     if (isOverruled && !this.#usesMedian)
       onEvent({ kind: "clockDiffers", aheadMs: Math.round(ownMs - medianMs) });
@@ -79,7 +82,7 @@ export class TimeOfDay {
       .flatMap(({ id, voter }) => (voter ? (this.#offsets.get(id) ?? []) : []))
       .toSorted((a, b) => b - a);
     const middle = Math.floor((latestFirst.length + 1) / 2);
-    this.#highest = latestFirst[middle - 1] ?? Infinity;
-    this.#lowest = latestFirst[middle] ?? -Infinity;
+    this.#upperMedianOffsetMs = latestFirst[middle - 1] ?? Infinity;
+    this.#lowerMedianOffsetMs = latestFirst[middle] ?? -Infinity;
   }
 }

@@ -13,7 +13,7 @@ import type { RaftStatus } from "../../raft/raft.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { VersionsReply } from "../peer-message.ts";
 
-const PAUSE_MS = 250;
+const POLL_INTERVAL_MS = 250;
 /**
  * A poll of the members' versions is discarded if it takes longer than this, because a member may have been downgraded
  * since it answered.
@@ -65,7 +65,7 @@ export class VersionCheck {
     if (role !== "leader") {
       if (!this.#hasLeaderAnswered && leaderId !== null) this.#run(() => this.#askLeader(leaderId));
     } else if (version < this.#supported && noopIndex !== null && machine.appliedIndex >= noopIndex) {
-      this.#run(() => this.#round(status, noopIndex));
+      this.#run(() => this.#tryRaiseVersion(status, noopIndex));
     }
   }
 
@@ -73,16 +73,16 @@ export class VersionCheck {
     const { clock, fail } = this.#node;
     if (this.#isBusy || clock.nowMs() < this.#notBeforeMs) return;
     this.#isBusy = true;
-    this.#notBeforeMs = clock.nowMs() + PAUSE_MS;
+    this.#notBeforeMs = clock.nowMs() + POLL_INTERVAL_MS;
     step().then(() => (this.#isBusy = false), fail);
   }
 
   async #askLeader(leaderId: MemberId): Promise<void> {
-    const reply = await this.#ask(leaderId);
+    const reply = await this.#requestVersions(leaderId);
     this.#hasLeaderAnswered = reply !== null && !this.stopIfUnsupported(reply.cluster);
   }
 
-  async #round(before: RaftStatus, noopIndex: LogIndex): Promise<void> {
+  async #tryRaiseVersion(before: RaftStatus, noopIndex: LogIndex): Promise<void> {
     const { raft, machine, clock } = this.#node;
     const { configuration, configurationIndex, commitIndex, currentTerm } = before;
     // Wait for a pending membership change: the removal of a member on an old release could still be undone.
@@ -91,7 +91,7 @@ export class VersionCheck {
     const needed = Math.max(noopIndex - 1, this.#earlierCommit);
     this.#earlierCommit = commitIndex;
     const sinceMs = clock.nowMs();
-    const replies = await Promise.all(configuration.map(({ id }) => this.#ask(id)));
+    const replies = await Promise.all(configuration.map(({ id }) => this.#requestVersions(id)));
     const version = Math.min(
       this.#supported,
       ...replies.map((reply) => (reply !== null && reply.appliedIndex >= needed ? reply.supported : 0)),
@@ -107,7 +107,7 @@ export class VersionCheck {
     });
   }
 
-  #ask(id: MemberId): Promise<VersionsReply | null> {
+  #requestVersions(id: MemberId): Promise<VersionsReply | null> {
     const { transport, raftOptions } = this.#node;
     if (id === raftOptions.id) return Promise.resolve(this.reply());
     return new Promise((resolve) => {

@@ -9,7 +9,7 @@ import type { Clock } from "../../../base/clock.ts";
  */
 const AGENT_SILENCE_MS = 30_000;
 /** If several backup agents send progress reports for one archive within this time, the worst status counts. */
-const CONCURRENT_MS = 1000;
+const CONCURRENT_REPORT_WINDOW_MS = 1000;
 const MAX_AGENTS = 128;
 export const MAX_ARCHIVES = 64;
 /**
@@ -19,7 +19,7 @@ export const MAX_ARCHIVES = 64;
 export const ACCEPTED_LOSS = "accepted-loss:";
 
 /** The resolution of the archive lag. Beyond MAX_PERIODS periods of unarchived writes, the lag may be overestimated. */
-const PERIOD_MS = 100;
+const LAG_RESOLUTION_MS = 100;
 const MAX_PERIODS = 1024;
 
 /** The progress report that a backup agent sends to the members (ReportArchivedArgs in raft.proto). */
@@ -82,7 +82,7 @@ export class ArchiveProgress {
   readonly #clock: Clock;
   readonly #startMs: number;
   readonly #archives = new Map<string, Archive>();
-  #expected: ClusterInfo["archives"] = [];
+  #registeredNames: ClusterInfo["archives"] = [];
   /** The latest report of each agent, oldest first. */
   #reports: readonly TimedReport[] = [];
   #writeIndex: LogIndex = 0;
@@ -121,15 +121,15 @@ export class ArchiveProgress {
   }
 
   isExpected(name: string): boolean {
-    return this.#expected.some((each) => nameAsText(each) === name);
+    return this.#registeredNames.some((each) => nameAsText(each) === name);
   }
 
   /** Updates the tracked archives to match the replicated list of names. */
   setExpected(names: ClusterInfo["archives"]): void {
-    if (names === this.#expected) return;
-    for (const name of this.#expected) if (!names.includes(name)) this.#forget(nameAsText(name));
+    if (names === this.#registeredNames) return;
+    for (const name of this.#registeredNames) if (!names.includes(name)) this.#forget(nameAsText(name));
     for (const name of names) if (!name.startsWith(ACCEPTED_LOSS)) this.#archive(nameAsText(name));
-    this.#expected = names;
+    this.#registeredNames = names;
   }
 
   /** Records when the user writes up to `index` were applied, to compute the lag. */
@@ -141,7 +141,7 @@ export class ArchiveProgress {
       if (index <= archivedIndex) continue;
       const last = periods.at(-1);
       const isRecent =
-        last !== undefined && nowMs < last.startMs + PERIOD_MS && last.mayBeOlder === mayBeOlder;
+        last !== undefined && nowMs < last.startMs + LAG_RESOLUTION_MS && last.mayBeOlder === mayBeOlder;
       if (last !== undefined && (isRecent || periods.length >= MAX_PERIODS)) last.lastIndex = index;
       else periods.push({ startMs: nowMs, lastIndex: index, mayBeOlder });
     }
@@ -157,7 +157,7 @@ export class ArchiveProgress {
       (other) => other.agentId !== agentId && atMs - other.atMs < AGENT_SILENCE_MS,
     );
     this.#reports = [...others, timed].slice(-MAX_AGENTS);
-    const recent = this.#reports.filter((each) => atMs - each.atMs < CONCURRENT_MS);
+    const recent = this.#reports.filter((each) => atMs - each.atMs < CONCURRENT_REPORT_WINDOW_MS);
     // Backup agents of release 0.3 report under the archive name "". If they fall silent and a named archive appears,
     // assume that they were upgraded, and drop the unnamed archive.
     const unnamedMs = this.#archives.get("")?.report?.atMs ?? Infinity;

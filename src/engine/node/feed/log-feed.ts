@@ -14,7 +14,7 @@ import { samplesSinceLoad, type LineageSample } from "../../kv/state/lineage.ts"
 import { isUserWrite } from "../../kv/commands/declarations.ts";
 
 /** The number of state summaries kept. With one per 512 KiB of entries, they cover 2 GiB of log. */
-const MAX_MARKS = 4096;
+const MAX_STATE_SUMMARIES = 4096;
 
 /** A summary of the state machine after one log entry. `timeMs` is the latest entry timestamp, or 0 if no entry has one. */
 export interface LogMark {
@@ -38,10 +38,10 @@ export class LogFeed {
   readonly archive: ArchiveProgress;
   readonly #node: NodeContext;
   /** Summaries of the state at past log indexes, in ascending order. */
-  readonly #marks: LogMark[] = [];
+  readonly #stateSummaries: LogMark[] = [];
   /** The last log index at startup. */
   readonly #recoveredIndex: LogIndex;
-  #unmarkedBytes = 0;
+  #bytesSinceSummary = 0;
   /** The log index of this turn's last user write, or 0. */
   #writeIndex: LogIndex = 0;
   readonly #waiters = new Set<() => void>();
@@ -81,8 +81,8 @@ export class LogFeed {
   applied(entry: Entry, command: Command | null): void {
     if (command !== null && isUserWrite(command)) this.#writeIndex = entry.index;
     this.#appliedTimeMs = this.#node.machine.timeMs;
-    this.#unmarkedBytes += entryByteLength(entry);
-    if (this.#unmarkedBytes >= THRESHOLDS.feedMarkBytes) this.mark();
+    this.#bytesSinceSummary += entryByteLength(entry);
+    if (this.#bytesSinceSummary >= THRESHOLDS.feedMarkBytes) this.mark();
   }
 
   /** Called when a leader's snapshot has replaced the state. */
@@ -105,9 +105,9 @@ export class LogFeed {
   /** Saves a summary of the current state, which `markAt` can later return. It is also called for each snapshot. */
   mark(): void {
     this.#appliedTimeMs = this.currentMark.timeMs;
-    this.#unmarkedBytes = 0;
-    if (this.#marks.at(-1)?.index === this.#node.machine.appliedIndex) return;
-    if (this.#marks.push(this.currentMark) > MAX_MARKS) this.#marks.shift();
+    this.#bytesSinceSummary = 0;
+    if (this.#stateSummaries.at(-1)?.index === this.#node.machine.appliedIndex) return;
+    if (this.#stateSummaries.push(this.currentMark) > MAX_STATE_SUMMARIES) this.#stateSummaries.shift();
   }
 
   markAt(index: LogIndex): LogMark | null {
@@ -196,7 +196,7 @@ export class LogFeed {
 
   /** Returns the first saved state summary at or after `index`, or else a summary of the current state. */
   #markFrom(index: LogIndex): LogMark {
-    const marks = this.#marks;
+    const marks = this.#stateSummaries;
     return marks[firstWhere(0, marks.length, (at) => (marks[at]?.index ?? 0) >= index)] ?? this.currentMark;
   }
 }

@@ -18,7 +18,7 @@ import { MIN_HISTORY_BYTES } from "./disk-policy.ts";
 const FIRST_VERSION_HISTORY: HistoryOptions = { revisions: 1_000_000, bytes: 256 * 1024 * 1024 };
 
 /** The minimum fraction of a full history to compact at once. It is small because freeing takes time. */
-const COMPACTED_SHARE = 1 / 32;
+const MIN_COMPACTION_FRACTION = 1 / 32;
 
 /** The index memory used by one change. */
 export const CHANGE_BYTES = 72;
@@ -26,13 +26,13 @@ export const CHANGE_BYTES = 72;
  * History is compacted when the index uses more than this fraction of its memory limit. History may always use the
  * fraction `MIN_HISTORY_SHARE`, so that watches keep working.
  */
-const COMPACTING_SHARE = 0.9;
+const COMPACT_AT_MEMORY_FRACTION = 0.9;
 const MIN_HISTORY_SHARE = 0.05;
 
 /** How often revision-based retention compacts. Compacting at every revision would cancel lagging watches. */
 const REVISION_INTERVAL_MS = 5000;
 /** Time-based retention compacts this many times per retention period, within the interval limits below. */
-const INTERVALS = 10;
+const COMPACTIONS_PER_PERIOD = 10;
 const MIN_INTERVAL_MS = 100;
 const MAX_INTERVAL_MS = 360_000;
 
@@ -57,7 +57,7 @@ export class Compactor implements HistoryOptions {
   get revisions(): number {
     const { history, memoryBytes } = this.#machine.store;
     const max = this.#capacity.maxIndexBytes;
-    const fitting = history.length + (COMPACTING_SHARE * max - memoryBytes) / CHANGE_BYTES;
+    const fitting = history.length + (COMPACT_AT_MEMORY_FRACTION * max - memoryBytes) / CHANGE_BYTES;
     return Math.min(
       this.#configuredLimit("revisions"),
       Math.max(fitting, (MIN_HISTORY_SHARE * max) / CHANGE_BYTES),
@@ -98,7 +98,11 @@ export class Compactor implements HistoryOptions {
     // Wait until the last compaction's versions are freed, because they still count towards the history's size.
     if (this.#isCompacting || reclaimer.isFreeing) return;
     // Compact at least the whole excess, which can be large if recent changes are big or a limit has dropped.
-    const share = Math.max(COMPACTED_SHARE, 1 - bytes / history.byteLength, 1 - revisions / history.length);
+    const share = Math.max(
+      MIN_COMPACTION_FRACTION,
+      1 - bytes / history.byteLength,
+      1 - revisions / history.length,
+    );
     // Advance by at least one revision, because a single revision can hold more changes than the computed share.
     const revision = Math.max(
       history.revisionAfter(Math.ceil(history.length * share)) ?? latest,
@@ -111,7 +115,7 @@ export class Compactor implements HistoryOptions {
     const intervalMs =
       retention.mode === "revision"
         ? REVISION_INTERVAL_MS
-        : Math.min(MAX_INTERVAL_MS, Math.max(MIN_INTERVAL_MS, retention.ms / INTERVALS));
+        : Math.min(MAX_INTERVAL_MS, Math.max(MIN_INTERVAL_MS, retention.ms / COMPACTIONS_PER_PERIOD));
     this.#timer = clock.setTimer(intervalMs, () => this.#enforceRetention(node, clock, retention));
     const revision = this.#oldestKept(retention, clock.nowMs());
     if (revision > Math.max(1, this.#machine.store.compactedRevision)) this.#compact(node, revision);

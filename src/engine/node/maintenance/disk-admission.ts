@@ -13,7 +13,7 @@ import {
   IN_FLIGHT_SHARE,
   SMALL_ADDITION_BYTES,
   SMALL_UPDATE_BYTES,
-  SUCCESSOR_BYTES,
+  MIN_SUCCESSOR_FREE_BYTES,
   UPDATES_ONLY_SHARE,
   updateShareOf,
 } from "./disk-policy.ts";
@@ -35,9 +35,9 @@ export class DiskAdmission {
   readonly #transfer: (to: MemberId) => void;
   readonly #reports = new Map<MemberId, Report>();
   /** Whether any follower reports low disk space. */
-  #isAnyTight = false;
+  #isAnyFollowerLowOnDisk = false;
   /** The free space of the followers that this leader needs for a majority. */
-  #majorityBytes = Infinity;
+  #majorityFreeBytes = Infinity;
   /** The follower with the most free space, if a majority could continue without this leader's disk. */
   #successor: MemberId | null = null;
   #nextTransferMs = 0;
@@ -45,7 +45,7 @@ export class DiskAdmission {
    * The bytes that small writes have taken from the emergency disk reserve. The leader counts them itself, because
    * followers with full disks only report 0 free bytes.
    */
-  #updatedBytes = 0;
+  #usedReserveBytes = 0;
   #nextCompactorMs = 0;
 
   constructor(node: Parts, transfer: (to: MemberId) => void) {
@@ -53,22 +53,25 @@ export class DiskAdmission {
     this.#transfer = transfer;
   }
 
-  reported(from: MemberId, availableBytes: number): void {
+  recordFreeSpace(from: MemberId, availableBytes: number): void {
     let report = this.#reports.get(from);
     if (report === undefined) this.#reports.set(from, (report = { availableBytes: Infinity, atMs: 0 }));
     const hasChanged = report.availableBytes !== availableBytes;
     report.availableBytes = availableBytes;
     report.atMs = this.#node.clock.nowMs();
     if (!hasChanged) return;
-    this.#isAnyTight = this.#reports.values().some((each) => each.availableBytes < Infinity);
+    this.#isAnyFollowerLowOnDisk = this.#reports.values().some((each) => each.availableBytes < Infinity);
     this.#updateMajoritySpace();
   }
 
   tick(): void {
     const { diskSpace, clock } = this.#node;
-    if (this.#isAnyTight || diskSpace.isShort) this.#updateMajoritySpace();
-    if (Math.min(diskSpace.availableBytes, this.#majorityBytes) > WRITE_AMPLIFICATION * SMALL_UPDATE_BYTES)
-      this.#updatedBytes = 0;
+    if (this.#isAnyFollowerLowOnDisk || diskSpace.isShort) this.#updateMajoritySpace();
+    if (
+      Math.min(diskSpace.availableBytes, this.#majorityFreeBytes) >
+      WRITE_AMPLIFICATION * SMALL_UPDATE_BYTES
+    )
+      this.#usedReserveBytes = 0;
     if (this.#successor === null || !diskSpace.isShort || clock.nowMs() < this.#nextTransferMs) return;
     this.#nextTransferMs = clock.nowMs() + this.#silentMs;
     this.#transfer(this.#successor);
@@ -80,7 +83,7 @@ export class DiskAdmission {
    */
   refusalOf(command: Buffer, inFlightBytes: number): "diskFull" | "overloaded" | null {
     const { diskSpace, raft } = this.#node;
-    const availableBytes = Math.min(diskSpace.availableBytes, this.#majorityBytes);
+    const availableBytes = Math.min(diskSpace.availableBytes, this.#majorityFreeBytes);
     if (WRITE_AMPLIFICATION * (command.length + inFlightBytes) <= IN_FLIGHT_SHARE * availableBytes)
       return null;
     if (raft.status().role !== "leader") return null;
@@ -107,9 +110,9 @@ export class DiskAdmission {
     const addsKeys = !isOfCompactor && puts.some(({ key }) => store.get(key) === null);
     if (addsKeys && bytes > SMALL_ADDITION_BYTES) return false;
     const shareBytes = updateShareOf(store.segments.size);
-    const leftBytes = Math.min(diskSpace.updateBytes, shareBytes - this.#updatedBytes);
+    const leftBytes = Math.min(diskSpace.updateBytes, shareBytes - this.#usedReserveBytes);
     if (WRITE_AMPLIFICATION * bytes <= leftBytes - (addsKeys ? UPDATES_ONLY_SHARE * shareBytes : 0)) {
-      this.#updatedBytes += WRITE_AMPLIFICATION * bytes;
+      this.#usedReserveBytes += WRITE_AMPLIFICATION * bytes;
       return true;
     }
     if (!isOfCompactor || clock.nowMs() < this.#nextCompactorMs) return false;
@@ -124,7 +127,7 @@ export class DiskAdmission {
   #updateMajoritySpace(): void {
     const { raft, clock } = this.#node;
     const { id, role, configuration } = raft.status();
-    this.#majorityBytes = Infinity;
+    this.#majorityFreeBytes = Infinity;
     this.#successor = null;
     if (role !== "leader") return;
     const voters = configuration.filter(({ voter }) => voter);
@@ -138,7 +141,8 @@ export class DiskAdmission {
         (a, b) => Number(a.availableBytes < b.availableBytes) - Number(a.availableBytes > b.availableBytes),
       );
     const needed = majority(voters.length);
-    this.#majorityBytes = others[needed - 2]?.availableBytes ?? Infinity;
-    if ((others[needed - 1]?.availableBytes ?? 0) >= SUCCESSOR_BYTES) this.#successor = others[0]?.id ?? null;
+    this.#majorityFreeBytes = others[needed - 2]?.availableBytes ?? Infinity;
+    if ((others[needed - 1]?.availableBytes ?? 0) >= MIN_SUCCESSOR_FREE_BYTES)
+      this.#successor = others[0]?.id ?? null;
   }
 }

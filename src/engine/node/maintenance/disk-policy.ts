@@ -15,7 +15,7 @@ export const EARLY_RECLAIM_BYTES = 256 * MIB;
  */
 export const IN_FLIGHT_SHARE = 1 / 4;
 /** The free space that followers need to take over, so that leadership does not circle among equally full disks. */
-export const SUCCESSOR_BYTES = 8 * MIB;
+export const MIN_SUCCESSOR_FREE_BYTES = 8 * MIB;
 /** Programs often update a key before they delete it, as Kubernetes does. Updates up to this size may therefore use the emergency disk reserve when the disk is full. */
 export const SMALL_UPDATE_BYTES = 64 * 1024;
 /** New keys up to this size may also use the emergency disk reserve, so that a briefly full disk rejects few writes. */

@@ -15,7 +15,7 @@ import type { ReplacedFiles, RetentionPolicy } from "../../storage/retention/rep
 import {
   applyRetentionRule,
   totalFileBytes,
-  type Hold,
+  type RetentionRequest,
   type ReplacedFile,
 } from "../../storage/retention/retention-rule.ts";
 import type { Timer } from "../../../base/clock.ts";
@@ -46,7 +46,7 @@ const COPIED_BYTES_PER_MS = 20_000;
 
 const SWEEP_MS = 1000;
 /** The pause between two chunks when segments are read back for verification: at most 200 MB/s. */
-const READ_BACK_MS = 5;
+const VERIFY_PAUSE_MS = 5;
 
 /** Returns the size of the old log files above which a follower that lacks the entry `from` gets the snapshot. */
 export function maxCatchUpBytes({ storage, snapshots }: NodeContext, from: LogIndex): number {
@@ -76,7 +76,7 @@ export class FileRetention implements RetentionPolicy {
     this.#archives = archives;
     files.policy = this;
     files.onDamage = (path) => node.onEvent({ kind: "heldFileDamaged", path });
-    if (!files.isEmpty) this.#plan(SWEEP_MS);
+    if (!files.isEmpty) this.#scheduleSweep(SWEEP_MS);
   }
 
   nowMs(): number {
@@ -101,7 +101,7 @@ export class FileRetention implements RetentionPolicy {
       this.#isOnlyVoter &&
       (totalFileBytes(unchecked) > REPAIR_SHARE * budgetBytes ||
         withoutRepair.toDelete.some((file) => unchecked.includes(file)));
-    if (toDelete.length < files.length) this.#plan(SWEEP_MS);
+    if (toDelete.length < files.length) this.#scheduleSweep(SWEEP_MS);
     return toDelete;
   }
 
@@ -138,7 +138,7 @@ export class FileRetention implements RetentionPolicy {
    * Returns which old log files to keep for repairing damaged values. The oldest are preferred, because they most
    * likely predate the damage.
    */
-  #repairHolds(budgetBytes: number): readonly Hold[] {
+  #repairHolds(budgetBytes: number): readonly RetentionRequest[] {
     // The only voter has no other copy, so its repair comes before any archive.
     const maxBytes = this.#isOnlyVoter ? Infinity : REPAIR_SHARE * budgetBytes;
     if (this.#node.storage.hasDamagedValues)
@@ -151,10 +151,10 @@ export class FileRetention implements RetentionPolicy {
    * Returns which old log files to keep for backup archives and followers. Readers whose log position is known have
    * priority. For the others, the newest files are kept.
    */
-  #readerHolds(): readonly Hold[] {
+  #readerHolds(): readonly RetentionRequest[] {
     const { raft } = this.#node;
-    const known: Hold[] = [];
-    const unknown: Hold[] = [];
+    const known: RetentionRequest[] = [];
+    const unknown: RetentionRequest[] = [];
     for (const [name, from] of this.#archives.neededIndexes) {
       if (from === 0) unknown.push(logHold(`archive ${name}`, 1, Infinity, "newest"));
       else known.push(logHold(`archive ${name}`, from, Infinity, "none"));
@@ -170,7 +170,7 @@ export class FileRetention implements RetentionPolicy {
     return [...known.filter((hold) => !this.#hasLostFile(hold)), ...unknown];
   }
 
-  #copyHolds(budgetBytes: number): readonly Hold[] {
+  #copyHolds(budgetBytes: number): readonly RetentionRequest[] {
     const { copyMs } = this.#options;
     const { isTight, availableBytes } = this.#node.diskSpace;
     if (copyMs === 0 || this.#isStopped || isTight) return [];
@@ -185,11 +185,11 @@ export class FileRetention implements RetentionPolicy {
     ];
   }
 
-  #hasLostFile(hold: Hold): boolean {
+  #hasLostFile(hold: RetentionRequest): boolean {
     return hold.holder !== null && this.#dropped.get(hold.holder) === fromIndexOf(hold);
   }
 
-  #report(hold: Hold, budgetBytes: number): void {
+  #report(hold: RetentionRequest, budgetBytes: number): void {
     const { holder, maxBytes } = hold;
     if (holder === null || this.#hasLostFile(hold)) return;
     this.#dropped.set(holder, fromIndexOf(hold));
@@ -200,12 +200,12 @@ export class FileRetention implements RetentionPolicy {
     });
   }
 
-  #plan(delayMs: number): void {
+  #scheduleSweep(delayMs: number): void {
     if (this.#isStopped || this.#timer !== null) return;
     this.#timer = this.#node.clock.setTimer(delayMs, () => {
       this.#running = this.#step().then((nextMs) => {
         this.#timer = null;
-        return this.#files.isEmpty ? undefined : this.#plan(nextMs);
+        return this.#files.isEmpty ? undefined : this.#scheduleSweep(nextMs);
       }, this.#node.fail);
     });
   }
@@ -215,7 +215,7 @@ export class FileRetention implements RetentionPolicy {
     if (this.#isReadBackDue) {
       try {
         const index = await this.#node.storage.readBack();
-        if (index === null) return READ_BACK_MS;
+        if (index === null) return VERIFY_PAUSE_MS;
         this.#readBackIndex = index;
       } catch (error) {
         if (!isDiskFull(error)) throw error;
@@ -223,19 +223,19 @@ export class FileRetention implements RetentionPolicy {
     }
     const wasDue = this.#isReadBackDue;
     await this.#files.sweep();
-    return this.#isReadBackDue && !wasDue ? READ_BACK_MS : SWEEP_MS;
+    return this.#isReadBackDue && !wasDue ? VERIFY_PAUSE_MS : SWEEP_MS;
   }
 }
 
 function logHold(
-  holder: Hold["holder"],
+  holder: RetentionRequest["holder"],
   fromIndex: LogIndex,
   maxBytes: number,
-  ifTooLarge: Hold["ifTooLarge"],
-): Hold {
+  ifTooLarge: RetentionRequest["ifTooLarge"],
+): RetentionRequest {
   return { holder, kinds: ["log"], needs: { fromIndex }, maxBytes, ifTooLarge };
 }
 
-function fromIndexOf({ needs }: Hold): LogIndex {
+function fromIndexOf({ needs }: RetentionRequest): LogIndex {
   return "fromIndex" in needs ? needs.fromIndex : 0;
 }

@@ -10,7 +10,7 @@ import type { NodeContext } from "../node-parts.ts";
  * Slow readers are cancelled when the store uses this fraction of its quota, memory or disk. It is above the threshold
  * for automatic compaction, and below that of etcd's quota alert.
  */
-const NEAR_SHARE = 0.92;
+const EVICT_AT_USED_FRACTION = 0.92;
 
 /**
  * While a reader's pin blocks freeing, the store may use up this fraction of its remaining space before the reader is
@@ -25,7 +25,7 @@ const FREE_SPACE_SHARE = 1 / 4;
 const GROWTH_SHARE = 1 / 8;
 
 /** The pause after an eviction attempt that released nothing. Each attempt visits all pins, and an active backup may refuse. */
-const REPEAT_MS = 100;
+const EVICTION_RETRY_MS = 100;
 
 /** How long a write waits for compacted versions to be freed. A client waits 7 s in all. */
 const MAX_WAIT_MS = 4000;
@@ -42,7 +42,7 @@ export class PinLimit {
   /** The pins of stores that a snapshot has replaced. */
   #retired: Pins[] = [];
   /** The store's size when pins began to block the freeing of compacted versions, or null if none do. */
-  #whenPinned: (HistorySize & { readonly usedShare: number }) | null = null;
+  #sizeWhenPinned: (HistorySize & { readonly usedShare: number }) | null = null;
   #waiting: { readonly freed: PromiseWithResolvers<void>; readonly timer: Timer } | null = null;
   #nextEvictionMs = 0;
 
@@ -81,9 +81,9 @@ export class PinLimit {
     const { reclaimer, compactedRevision, history, segments } = machine.store;
     if (!reclaimer.isFreeing) this.stop();
     const isPinned = reclaimer.isFreeing && segments.pins.revision < compactedRevision;
-    if (!isPinned) this.#whenPinned = null;
+    if (!isPinned) this.#sizeWhenPinned = null;
     else
-      this.#whenPinned ??= {
+      this.#sizeWhenPinned ??= {
         length: history.length,
         byteLength: history.byteLength,
         usedShare: limits.usedShare ?? 0,
@@ -95,7 +95,7 @@ export class PinLimit {
     let readers = segments.pins.evictBefore(compactedRevision, pressure);
     for (const pins of this.#retired) readers += pins.evictBefore(Infinity, pressure);
     if (readers === 0) {
-      this.#nextEvictionMs = clock.nowMs() + REPEAT_MS;
+      this.#nextEvictionMs = clock.nowMs() + EVICTION_RETRY_MS;
       return;
     }
     onEvent({ kind: "slowClientsDropped", readers, compactedRevision });
@@ -107,11 +107,11 @@ export class PinLimit {
     const { usedShare = 0 } = limits;
     if (usedShare >= 1 || diskSpace.isFull || this.#waiting !== null) return "reached";
     const { history } = machine.store;
-    const before = this.#whenPinned ?? history;
+    const before = this.#sizeWhenPinned ?? history;
     const isBeyond = (size: keyof HistorySize, limit: number): boolean =>
       history[size] > Math.max(limit, before[size] + GROWTH_SHARE * limit);
-    const shareBefore = this.#whenPinned?.usedShare ?? 0;
-    const nearShare = Math.max(NEAR_SHARE, shareBefore + FREE_SPACE_SHARE * (1 - shareBefore));
+    const shareBefore = this.#sizeWhenPinned?.usedShare ?? 0;
+    const nearShare = Math.max(EVICT_AT_USED_FRACTION, shareBefore + FREE_SPACE_SHARE * (1 - shareBefore));
     const isNear =
       usedShare >= nearShare || isBeyond("length", limits.revisions) || isBeyond("byteLength", limits.bytes);
     return isNear ? "near" : null;

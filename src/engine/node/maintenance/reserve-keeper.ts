@@ -3,8 +3,8 @@ import type { Reserve } from "../../storage/fs/reserve.ts";
 import type { NodeContext } from "../node-parts.ts";
 import { WRITE_AMPLIFICATION, diskBudget, type DiskMeasurement } from "./disk-policy.ts";
 
-const MEASURE_MS = 1000;
-const TIGHT_MEASURE_MS = 100;
+const MEASURE_INTERVAL_MS = 1000;
+const LOW_DISK_INTERVAL_MS = 100;
 /** Measure again after writing this fraction of the available space, because several members may share a disk. */
 const MEASURE_SHARE = 1 / 16;
 
@@ -93,7 +93,7 @@ export class ReserveKeeper {
     this.#segmentBytes = disk.segmentBytes;
     this.update();
     const isHurried = diskSpace.isTight || reserve.size < reserveBytes;
-    this.#dueMs = clock.nowMs() + (isHurried ? TIGHT_MEASURE_MS : MEASURE_MS);
+    this.#dueMs = clock.nowMs() + (isHurried ? LOW_DISK_INTERVAL_MS : MEASURE_INTERVAL_MS);
     if (isShort !== diskSpace.isShort) onEvent({ kind: isShort ? "diskShort" : "diskHasRoom", reserveBytes });
     diskSpace.isShort = isShort;
     if (diskSpace.isTight) wake();

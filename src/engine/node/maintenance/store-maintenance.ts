@@ -23,8 +23,8 @@ export class StoreMaintenance {
   /** The segments of replaced stores, kept until their last readers finish. */
   #retired: SegmentSet[] = [];
   /** The segments of the store that a standby is building from a full copy of its source. */
-  #next: SegmentSet | null = null;
-  #spilling: Promise<void> | null = null;
+  #fullCopySegments: SegmentSet | null = null;
+  #segmentWrite: Promise<void> | null = null;
   /** The store's count of bytes copied by `ignore_value` puts when the current segment write began. */
   #copiedBeforeSpill = 0;
   #writingBack: Promise<void> | null = null;
@@ -45,7 +45,7 @@ export class StoreMaintenance {
   update(owesCheckpoint: boolean = false): void {
     const { machine, clock, wake, diskSpace, fail, meter } = this.#node;
     const { store } = machine;
-    const isWriting = this.#spilling !== null || this.#retry !== null;
+    const isWriting = this.#segmentWrite !== null || this.#retry !== null;
     try {
       const startMs = clock.nowMs();
       const lacksSpace = diskSpace.isFull || (diskSpace.isTight && owesCheckpoint);
@@ -70,10 +70,10 @@ export class StoreMaintenance {
     if (isWriting) return;
     const segments = store.segments.needsStorage
       ? store.segments
-      : this.#next?.needsStorage
-        ? this.#next
+      : this.#fullCopySegments?.needsStorage
+        ? this.#fullCopySegments
         : this.#retired.find((each) => each.needsStorage);
-    if (segments !== undefined) this.#spilling = this.#spill(segments);
+    if (segments !== undefined) this.#segmentWrite = this.#spill(segments);
   }
 
   /**
@@ -84,7 +84,7 @@ export class StoreMaintenance {
     if (this.#hasManyCopies) return true;
     return (
       this.#node.machine.nextStore?.segments.needsStorage === true &&
-      (this.#spilling !== null || this.#retry !== null)
+      (this.#segmentWrite !== null || this.#retry !== null)
     );
   }
 
@@ -93,14 +93,14 @@ export class StoreMaintenance {
    * retries on a full disk, because later entries may free space.
    */
   get #hasManyCopies(): boolean {
-    if (this.#spilling === null) return false;
+    if (this.#segmentWrite === null) return false;
     const { counts, segments } = this.#node.machine.store;
     return counts.copiedBytes - this.#copiedBeforeSpill > MAX_COPIED_CHUNKS * segments.tuning.chunkBytes;
   }
 
   /** Retires the current store's segments and pins, before the store is replaced. */
   retire(): void {
-    if (this.#next === this.#node.machine.store.segments) this.#next = null;
+    if (this.#fullCopySegments === this.#node.machine.store.segments) this.#fullCopySegments = null;
     this.#retireSegments(this.#node.machine.store.segments);
     this.pinLimit.retire();
   }
@@ -117,9 +117,13 @@ export class StoreMaintenance {
   #followNextStore(): void {
     const { store, nextStore } = this.#node.machine;
     const next = nextStore?.segments ?? null;
-    if (this.#next !== null && this.#next !== next && this.#next !== store.segments)
-      this.#retireSegments(this.#next);
-    this.#next = next;
+    if (
+      this.#fullCopySegments !== null &&
+      this.#fullCopySegments !== next &&
+      this.#fullCopySegments !== store.segments
+    )
+      this.#retireSegments(this.#fullCopySegments);
+    this.#fullCopySegments = next;
   }
 
   /** Resolves when this object no longer uses the storage. */
@@ -127,7 +131,7 @@ export class StoreMaintenance {
     this.#isStopped = true;
     this.pinLimit.stop();
     for (const timer of [this.#retry, this.#pause]) timer?.cancel();
-    await this.#spilling;
+    await this.#segmentWrite;
     await this.#writingBack;
   }
 
@@ -143,13 +147,17 @@ export class StoreMaintenance {
       if (this.#isTemporary(error))
         this.#retry = clock.setTimer(RETRY_MS, () => {
           this.#retry = null;
-          if (this.#next !== null) wake();
+          if (this.#fullCopySegments !== null) wake();
         });
     }
     this.#retired = this.#retired.filter(({ hasRetired }) => hasRetired);
     if (this.#hasManyCopies) wake();
-    this.#spilling = null;
-    if (this.#pause === null && this.#retry === null && (segments.needsStorage || this.#next !== null))
+    this.#segmentWrite = null;
+    if (
+      this.#pause === null &&
+      this.#retry === null &&
+      (segments.needsStorage || this.#fullCopySegments !== null)
+    )
       wake();
   }
 

@@ -24,7 +24,7 @@ export class Repairs {
   readonly #clock: Pick<Clock, "nowMs">;
   readonly #counts = new Map<RepairKind, number>();
   /** The times of the most recent repairs. */
-  #timesMs: readonly number[] = [];
+  #recentRepairTimesMs: readonly number[] = [];
 
   constructor(log: Pick<Logger, "warn" | "error">, clock: Pick<Clock, "nowMs">) {
     this.#log = log;
@@ -39,12 +39,15 @@ export class Repairs {
   /** Whether repairs are so frequent that the disk should be replaced. */
   get areRepeated(): boolean {
     if (this.countOf("rebuild") >= FAILING_DISK_REPAIRS) return true;
-    return this.#timesMs.filter((atMs) => this.#clock.nowMs() - atMs < DAY_MS).length >= FAILING_DISK_REPAIRS;
+    return (
+      this.#recentRepairTimesMs.filter((atMs) => this.#clock.nowMs() - atMs < DAY_MS).length >=
+      FAILING_DISK_REPAIRS
+    );
   }
 
   /** Whether there was a repair within a day. */
   get areRecent(): boolean {
-    return this.#timesMs.some((atMs) => this.#clock.nowMs() - atMs < DAY_MS);
+    return this.#recentRepairTimesMs.some((atMs) => this.#clock.nowMs() - atMs < DAY_MS);
   }
 
   countOf(kind: RepairKind): number {
@@ -59,7 +62,9 @@ export class Repairs {
   /** Counts and logs a repair. A node reports its repairs through the "repaired" event. */
   record({ what, why, count = 1 }: Repair): void {
     this.#counts.set(what, this.countOf(what) + count);
-    this.#timesMs = [...this.#timesMs, this.#clock.nowMs()].slice(-FAILING_DISK_REPAIRS);
+    this.#recentRepairTimesMs = [...this.#recentRepairTimesMs, this.#clock.nowMs()].slice(
+      -FAILING_DISK_REPAIRS,
+    );
     const fields = { what, count, why };
     if (this.areRepeated)
       this.#log.error("damage was repaired again: replace the disk of this member", fields, "repaired");

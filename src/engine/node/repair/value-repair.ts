@@ -34,7 +34,7 @@ const OVERDUE_MS = 5000;
  * A lagging member may get a copy of the damaged value by applying more entries. Stop waiting for that if it applies
  * nothing for this long: it then needs a snapshot, which the damage may block.
  */
-const STANDSTILL_MS = 10_000;
+const PEER_PROGRESS_TIMEOUT_MS = 10_000;
 
 const BLOCKED_ADVICE =
   "No member has a copy. Put the file back, or restore a backup. To go on without the value, and at worst without that entry, stop all " +
@@ -65,12 +65,12 @@ export class ValueRepair {
   #segments: SegmentSet | null = null;
   readonly #attempts = new WeakMap<DamagedValue, Attempts>();
   /** The members with a request in flight. */
-  readonly #asked = new Set<MemberId>();
+  readonly #awaitedMembers = new Set<MemberId>();
   /** What each member had applied at its last answer, and since when. */
   readonly #progress = new Map<MemberId, { readonly index: LogIndex; readonly sinceMs: number }>();
-  #round: readonly DamagedValue[] | null = null;
+  #batchInFlight: readonly DamagedValue[] | null = null;
   /** The last lost value that was logged as blocking the state machine. It is remembered so that it is logged only once. */
-  #blocking: DamagedValue | null = null;
+  #loggedBlockingValue: DamagedValue | null = null;
   #timer: Timer | null = null;
   #isStopped = false;
 
@@ -85,7 +85,7 @@ export class ValueRepair {
     if (this.#segments === machine.store.segments) return;
     this.#segments?.damaged.abandon();
     this.#segments = machine.store.segments;
-    this.#segments.damaged.onFound = wake;
+    this.#segments.damaged.onDamageFound = wake;
     this.#segments.onRepaired = ({ part, why }, count) =>
       onEvent({ kind: "repaired", what: part === "keys" ? "keys" : "value", why: withoutAdvice(why), count });
   }
@@ -99,9 +99,10 @@ export class ValueRepair {
   /** Requests copies of the damaged values that are due for an attempt. Called during housekeeping. */
   update(): void {
     const { machine, clock, wake } = this.#node;
-    if (machine.store.segments.damaged.missing.size === 0 || this.#round !== null || this.#isStopped) return;
+    if (machine.store.segments.damaged.missing.size === 0 || this.#batchInFlight !== null || this.#isStopped)
+      return;
     const batch = this.#dueValues();
-    if (batch.length > 0) this.#ask(batch);
+    if (batch.length > 0) this.#requestCopies(batch);
     this.#timer ??= clock.setTimer(RETRY_MS, () => {
       this.#timer = null;
       wake();
@@ -162,17 +163,17 @@ export class ValueRepair {
    * Requests copies of the damaged values from all other members in parallel, so that a member that is down does not
    * delay the repair.
    */
-  #ask(batch: readonly DamagedValue[]): void {
+  #requestCopies(batch: readonly DamagedValue[]): void {
     const { raft, transport, machine, wake } = this.#node;
     const { segments } = machine.store;
     const { id: own, configuration } = raft.status();
     const others = configuration.map(({ id }) => id).filter((id) => id !== own);
-    const pending = new Set(others.filter((id) => !this.#asked.has(id)));
+    const pending = new Set(others.filter((id) => !this.#awaitedMembers.has(id)));
     const replies = new Map<MemberId, FetchValuesReply>();
     const endIfDone = (): void => {
       const missing = batch.filter(({ isResolved }) => !isResolved);
-      if (this.#round !== batch || (pending.size > 0 && missing.length > 0)) return;
-      this.#round = null;
+      if (this.#batchInFlight !== batch || (pending.size > 0 && missing.length > 0)) return;
+      this.#batchInFlight = null;
       if (segments !== machine.store.segments) return;
       const isComplete = configuration.length > 0 && replies.size === others.length;
       for (const damaged of missing) {
@@ -183,11 +184,11 @@ export class ValueRepair {
         else segments.repairValue(damaged, own);
       }
     };
-    this.#round = batch;
+    this.#batchInFlight = batch;
     for (const to of others.filter((id) => pending.has(id))) {
-      this.#asked.add(to);
+      this.#awaitedMembers.add(to);
       transport.send(to, { kind: "fetchValues", values: batch.map(({ value }) => value) }, (reply) => {
-        this.#asked.delete(to);
+        this.#awaitedMembers.delete(to);
         pending.delete(to);
         if (this.#isStopped) return;
         if (reply?.kind === "fetchValuesReply" && reply.values.length === batch.length) {
@@ -239,8 +240,8 @@ export class ValueRepair {
     const ahead = [...replies].flatMap(([id, { appliedIndex }]) =>
       appliedIndex > machine.appliedIndex ? [id] : [],
     );
-    if (isLost && ahead.length === 0 && this.#blocking !== damaged) {
-      this.#blocking = damaged;
+    if (isLost && ahead.length === 0 && this.#loggedBlockingValue !== damaged) {
+      this.#loggedBlockingValue = damaged;
       const what = `entry ${machine.appliedIndex + 1} and all later writes wait for ${damaged.subject}. ${BLOCKED_ADVICE}`;
       onEvent({ kind: "valueMissing", what, why: withoutAdvice(damaged.message) });
     }
@@ -255,7 +256,7 @@ export class ValueRepair {
   #isFinal(damaged: DamagedValue, from: MemberId, reply: FetchValuesReply): boolean {
     const { machine, clock } = this.#node;
     if (reply.revision < damaged.value.modRevision)
-      return clock.nowMs() - (this.#progress.get(from)?.sinceMs ?? Infinity) >= STANDSTILL_MS;
+      return clock.nowMs() - (this.#progress.get(from)?.sinceMs ?? Infinity) >= PEER_PROGRESS_TIMEOUT_MS;
     // If the peer has compacted further, keep waiting: the same compaction may discard the damaged version here. It
     // cannot be applied while an entry is blocked, though.
     return reply.compactedRevision <= machine.store.compactedRevision || machine.blockingValue !== null;

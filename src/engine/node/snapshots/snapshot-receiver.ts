@@ -45,7 +45,7 @@ export class SnapshotReceiver {
   #waitingChunks = 0;
   #incoming: Incoming | null = null;
   /** The received snapshot, while the Raft core decides whether to install it. */
-  #offered: SnapshotContent | null = null;
+  #pendingInstall: SnapshotContent | null = null;
   /** The index of the last snapshot that the core has installed. */
   #installedIndex: LogIndex = 0;
   #notBeforeMs = 0;
@@ -69,14 +69,14 @@ export class SnapshotReceiver {
 
   /** Returns the state of the snapshot that the core has installed. */
   takeState(position: SnapshotPosition): KvState {
-    const offered = this.#offered;
+    const offered = this.#pendingInstall;
     assert(
       offered !== null &&
         offered.info.position.index === position.index &&
         offered.info.position.term === position.term,
       `the core installs snapshot ${position.index}, which it was not given`,
     );
-    this.#offered = null;
+    this.#pendingInstall = null;
     this.#incoming = null;
     this.#installedIndex = position.index;
     return offered.state;
@@ -147,13 +147,13 @@ export class SnapshotReceiver {
 
   async #finish(chunk: SnapshotChunk, file: IncomingSnapshot): Promise<SnapshotChunkReply> {
     const content = await file.finish();
-    this.#offered = content;
+    this.#pendingInstall = content;
     try {
       return await this.#offer(chunk, content.configuration);
     } finally {
       // If takeState was not called, the core did not need the snapshot.
-      if (this.#offered !== null) await this.#abandon();
-      this.#offered = null;
+      if (this.#pendingInstall !== null) await this.#abandon();
+      this.#pendingInstall = null;
     }
   }
 

@@ -27,7 +27,7 @@ const BACKOFF: Backoff = { firstMs: 50 };
 export const MAX_SILENCE_MS = 60_000;
 
 /** Chunks are sized to take about this long at the measured rate, so an interruption loses little. */
-const CHUNK_MS = 1000;
+const TARGET_CHUNK_DURATION_MS = 1000;
 const MIN_CHUNK_BYTES = 32 * 1024;
 
 /** Keeps chunks small under a low rate limit, so that each occupies the link only briefly. */
@@ -46,10 +46,10 @@ export class SnapshotSender {
   readonly #waits = new CancellableWaits();
   /** The latest transfer to each follower. The one before it may be about to end. */
   readonly #transfers = new Map<MemberId, Transfer>();
-  readonly #rate: TransferRate;
+  readonly #rateLimiter: TransferRate;
 
   constructor(node: NodeContext, rate: TransferRate) {
-    this.#rate = rate;
+    this.#rateLimiter = rate;
     this.#node = node;
   }
 
@@ -125,7 +125,7 @@ export class SnapshotSender {
     let isProbing = true;
     while (failedAttempts < MAX_FAILED_ATTEMPTS && this.#mayContinue(request)) {
       const data = isProbing ? NO_DATA : await source.read(offset, chunkBytes);
-      await this.#pause(this.#rate.reserve(data.length));
+      await this.#pause(this.#rateLimiter.reserve(data.length));
       const sentAtMs = clock.nowMs();
       const reply = await this.#exchange(to, { kind: "snapshotChunk", term, leaderId, info, offset, data });
       if (!isProbing)
@@ -201,7 +201,7 @@ function isRequested({ info: { position } }: SnapshotSource, { snapshot }: Insta
 
 /** Returns the size of the chunk after one of `bytes` that took `ms`. */
 function nextChunkBytes(bytes: number, ms: number): number {
-  return Math.max(MIN_CHUNK_BYTES, Math.floor(bytes * Math.min(2, CHUNK_MS / ms)));
+  return Math.max(MIN_CHUNK_BYTES, Math.floor(bytes * Math.min(2, TARGET_CHUNK_DURATION_MS / ms)));
 }
 
 function replyOf(term: Term, success: boolean): InstallSnapshotReply {

@@ -41,8 +41,8 @@ const IDLE_SHARE = 1 / 8;
 const IDLE_MS = 10_000;
 
 /** The minimum interval between checkpoints that are taken only so that garbage-collected segments can be deleted. */
-const RECLAIM_MS = 1000;
-const TIGHT_RECLAIM_MS = 50;
+const RECLAIM_INTERVAL_MS = 1000;
+const LOW_DISK_RECLAIM_INTERVAL_MS = 50;
 
 /**
  * An idle server drops its whole log if it exceeds this fraction of the store's size (at least one segment), unless
@@ -73,7 +73,7 @@ export class SnapshotTaker {
    * The wait for the new snapshot's activation. `done` is called once storage has replaced the snapshot `before` with
    * one that covers `index`.
    */
-  #onUsed: {
+  #activationWaiter: {
     readonly index: LogIndex;
     readonly before: SnapshotInfo | null;
     readonly done: (info: SnapshotInfo) => void;
@@ -86,13 +86,13 @@ export class SnapshotTaker {
   #appliedBytes = 0;
   #coveredBytes = 0;
   /** The time at which new entries were last applied, and the total of applied bytes at that time. */
-  #busyMs = 0;
-  #busyBytes = 0;
+  #lastApplyAtMs = 0;
+  #bytesAtLastApply = 0;
   /** The start of the current period with almost no writes, and the total of applied bytes at that time. */
-  #quietMs = 0;
-  #quietBytes = 0;
+  #quietSinceMs = 0;
+  #bytesAtQuietStart = 0;
   /** When the last snapshot began, and the total size of the segments that had been garbage-collected by then. */
-  #lastMs = -Infinity;
+  #lastSnapshotAtMs = -Infinity;
   #collectedBytes = 0;
   /** Since when garbage-collected segments have been waiting for a checkpoint. */
   #checkpointNeededSinceMs: number | null = null;
@@ -116,11 +116,14 @@ export class SnapshotTaker {
   update(status: RaftStatus): void {
     const { clock, diskSpace, machine } = this.#node;
     const nowMs = clock.nowMs();
-    if (this.#busyBytes !== this.#appliedBytes) {
-      [this.#busyMs, this.#busyBytes] = [nowMs, this.#appliedBytes];
+    if (this.#bytesAtLastApply !== this.#appliedBytes) {
+      [this.#lastApplyAtMs, this.#bytesAtLastApply] = [nowMs, this.#appliedBytes];
     }
-    if (this.#appliedBytes - this.#quietBytes > QUIET_SHARE * machine.store.segments.tuning.segmentBytes) {
-      [this.#quietMs, this.#quietBytes] = [nowMs, this.#appliedBytes];
+    if (
+      this.#appliedBytes - this.#bytesAtQuietStart >
+      QUIET_SHARE * machine.store.segments.tuning.segmentBytes
+    ) {
+      [this.#quietSinceMs, this.#bytesAtQuietStart] = [nowMs, this.#appliedBytes];
     }
     this.#checkpointNeededSinceMs = this.owesCheckpoint ? (this.#checkpointNeededSinceMs ?? nowMs) : null;
     if (this.#waits.isCancelled || this.#running !== null || diskSpace.isFull) return;
@@ -128,7 +131,7 @@ export class SnapshotTaker {
     // Wait until a large range deletion has written its tombstones. Freezing the state now would write them all at
     // once, and block the event loop.
     if (machine.store.deletions.hasDeferredRecords) return;
-    const share = nowMs - this.#busyMs < IDLE_MS ? LOG_GROWTH_SHARE : IDLE_SHARE;
+    const share = nowMs - this.#lastApplyAtMs < IDLE_MS ? LOG_GROWTH_SHARE : IDLE_SHARE;
     const dropsLog = this.#mayDropLog(status, nowMs) || this.#mustDropLog(status, nowMs);
     const isWanted = dropsLog || this.#callers.length > 0;
     if (
@@ -153,8 +156,12 @@ export class SnapshotTaker {
     const info = this.#node.storage.snapshotInfo;
     if (info === null) return;
     const { index } = info.position;
-    if (this.#onUsed !== null && this.#onUsed.index <= index && this.#onUsed.before !== info)
-      this.#onUsed.done(info);
+    if (
+      this.#activationWaiter !== null &&
+      this.#activationWaiter.index <= index &&
+      this.#activationWaiter.before !== info
+    )
+      this.#activationWaiter.done(info);
     if (this.#callers.length === 0 || this.#isCheckpointDamaged) return;
     for (const caller of this.#callers) if (caller.index <= index) caller.resolve(info);
     this.#callers = this.#callers.filter((caller) => caller.index > index);
@@ -234,11 +241,12 @@ export class SnapshotTaker {
   /** Returns whether a checkpoint would allow deleting files: collected segments, or a snapshot from before the cluster version rose. */
   #freesSpace(status: RaftStatus, nowMs: number): boolean {
     const { storage, diskSpace } = this.#node;
-    const pauseMs = diskSpace.isTight ? TIGHT_RECLAIM_MS : RECLAIM_MS;
-    if (!this.#takesCheckpoints || nowMs < this.#lastMs + pauseMs) return false;
+    const pauseMs = diskSpace.isTight ? LOW_DISK_RECLAIM_INTERVAL_MS : RECLAIM_INTERVAL_MS;
+    if (!this.#takesCheckpoints || nowMs < this.#lastSnapshotAtMs + pauseMs) return false;
     // Stagger the checkpoints, because after a compaction all members collect segments at the same time.
-    const isBusy = nowMs < this.#busyMs + RECLAIM_MS;
-    const turnMs = (this.#checkpointNeededSinceMs ?? -Infinity) + staggerFraction(status) * RECLAIM_MS;
+    const isBusy = nowMs < this.#lastApplyAtMs + RECLAIM_INTERVAL_MS;
+    const turnMs =
+      (this.#checkpointNeededSinceMs ?? -Infinity) + staggerFraction(status) * RECLAIM_INTERVAL_MS;
     if (isBusy && !diskSpace.isTight && nowMs < turnMs) return false;
     return this.owesCheckpoint || storage.snapshotFile?.hasKeys === true;
   }
@@ -247,14 +255,17 @@ export class SnapshotTaker {
   #mustDropLog({ snapshotIndex }: RaftStatus, nowMs: number): boolean {
     const { machine, storage, diskSpace } = this.#node;
     if (!diskSpace.isTight || !this.#takesCheckpoints) return false;
-    const pauseMs = machine.appliedIndex > snapshotIndex ? TIGHT_RECLAIM_MS : QUIET_MS;
-    return nowMs >= this.#lastMs + pauseMs && storage.logBytes > tightLogBytes(diskSpace.availableBytes);
+    const pauseMs = machine.appliedIndex > snapshotIndex ? LOW_DISK_RECLAIM_INTERVAL_MS : QUIET_MS;
+    return (
+      nowMs >= this.#lastSnapshotAtMs + pauseMs && storage.logBytes > tightLogBytes(diskSpace.availableBytes)
+    );
   }
 
   /** Returns whether a snapshot would replace a damaged file. */
   #repairsDamagedFile(nowMs: number): boolean {
     const { storage, machine } = this.#node;
-    if (storage.fileScrubber?.hasDamage !== true || nowMs < this.#lastMs + RECLAIM_MS) return false;
+    if (storage.fileScrubber?.hasDamage !== true || nowMs < this.#lastSnapshotAtMs + RECLAIM_INTERVAL_MS)
+      return false;
     // Release 0.1 does not support a second snapshot at the same index.
     if (!this.#takesCheckpoints && machine.appliedIndex === storage.snapshotInfo?.position.index)
       return false;
@@ -273,7 +284,8 @@ export class SnapshotTaker {
   #mayDropLog({ lastLogIndex }: RaftStatus, nowMs: number): boolean {
     const { machine, storage, raft, snapshots } = this.#node;
     if (snapshots.keepsWhenQuiet === true) return false;
-    if (!this.#takesCheckpoints || nowMs < Math.max(this.#quietMs, this.#lastMs) + QUIET_MS) return false;
+    if (!this.#takesCheckpoints || nowMs < Math.max(this.#quietSinceMs, this.#lastSnapshotAtMs) + QUIET_MS)
+      return false;
     const { size, tuning } = machine.store.segments;
     return (
       storage.logBytes > MAX_IDLE_LOG_SHARE * Math.max(size, tuning.segmentBytes) &&
@@ -295,7 +307,7 @@ export class SnapshotTaker {
     const appliedBytes = this.#appliedBytes;
     const { segments } = machine.store;
     const { collectedBytes } = segments;
-    this.#lastMs = clock.nowMs();
+    this.#lastSnapshotAtMs = clock.nowMs();
     this.#feed.mark();
     const frozen = machine.freeze();
     this.#frozen = frozen;
@@ -304,7 +316,7 @@ export class SnapshotTaker {
       if (info === null) return;
       this.#coveredBytes = Math.max(this.#coveredBytes, appliedBytes);
       if (machine.store.segments === segments) this.#collectedBytes = collectedBytes;
-      this.#node.meter?.snapshotSaved(clock.nowMs() - this.#lastMs);
+      this.#node.meter?.snapshotSaved(clock.nowMs() - this.#lastSnapshotAtMs);
       onEvent({ kind: "snapshotTaken", ...info.position, bytes: info.totalBytes });
     } catch (error) {
       if (!isTemporary(error)) {
@@ -333,7 +345,9 @@ export class SnapshotTaker {
     try {
       if ((await this.#writeSections(frozen, writer)) && this.#compact(position, store)) {
         const before = this.#node.storage.snapshotInfo;
-        return await this.#waits.until((done) => (this.#onUsed = { index: position.index, before, done }));
+        return await this.#waits.until(
+          (done) => (this.#activationWaiter = { index: position.index, before, done }),
+        );
       }
     } catch (error) {
       // Stop the node before cleaning up: after a failed directory fsync, the log's next fsync would falsely succeed.
@@ -342,7 +356,7 @@ export class SnapshotTaker {
       if (isTemporary(error)) throw error;
       return null;
     } finally {
-      this.#onUsed = null;
+      this.#activationWaiter = null;
     }
     await writer.abandon();
     return null;
@@ -366,7 +380,10 @@ export class SnapshotTaker {
   /** Tells the core to compact its log. Returns false if the core no longer needs the snapshot. */
   #compact(snapshot: SnapshotPosition, store: RevisionStore): boolean {
     const { raft, wake, machine } = this.#node;
-    const through = Math.max(this.#lastUnneeded(snapshot.index), this.#repairedThrough(snapshot.index) ?? 0);
+    const through = Math.max(
+      this.#lastDiscardableIndex(snapshot.index),
+      this.#repairedThrough(snapshot.index) ?? 0,
+    );
     const compacted = raft.compact(snapshot, through, store === machine.store);
     wake();
     return compacted;
@@ -377,7 +394,7 @@ export class SnapshotTaker {
    * snapshot, up to half of `bytes`. Reachable followers keep all that they lack, up to `bytes`, or up to the size of a snapshot of
    * format 4. Unlike the files that are held for followers (maintenance/file-retention.ts), these entries also stay on a full disk.
    */
-  #lastUnneeded(snapshotIndex: LogIndex): LogIndex {
+  #lastDiscardableIndex(snapshotIndex: LogIndex): LogIndex {
     const { raft, snapshots, storage } = this.#node;
     const totalBytes = this.#takesCheckpoints ? 0 : (storage.snapshotInfo?.totalBytes ?? 0);
     const before = (bytes: number): LogIndex => storage.firstIndexWithin(snapshotIndex, bytes) - 1;

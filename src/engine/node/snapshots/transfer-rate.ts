@@ -3,7 +3,7 @@ import type { NodeContext } from "../node-parts.ts";
 /** Keeps all snapshots and old entries that a leader sends within `transferBytesPerSecond`. */
 export class TransferRate {
   readonly #node: Pick<NodeContext, "clock" | "snapshots">;
-  #nextMs = 0;
+  #nextSendAtMs = 0;
 
   constructor(node: Pick<NodeContext, "clock" | "snapshots">) {
     this.#node = node;
@@ -13,8 +13,8 @@ export class TransferRate {
   reserve(bytes: number): number {
     const { clock, snapshots } = this.#node;
     const nowMs = clock.nowMs();
-    const startMs = Math.max(nowMs, this.#nextMs);
-    this.#nextMs = startMs + bytes / (snapshots.transferBytesPerSecond / 1000);
+    const startMs = Math.max(nowMs, this.#nextSendAtMs);
+    this.#nextSendAtMs = startMs + bytes / (snapshots.transferBytesPerSecond / 1000);
     return startMs - nowMs;
   }
 }

@@ -14,7 +14,7 @@ import { END_MARK, LOCK_NAME } from "../server-files.ts";
 import { checksumText } from "../text-record.ts";
 
 /** A tool writes a small file within this time of creating it, also on a busy machine. */
-const COPYING_MS = 250;
+const MAX_COPY_DURATION_MS = 250;
 
 export interface Provenance {
   readonly kind: "original" | "copy" | "touched";
@@ -38,7 +38,7 @@ export function directoryFingerprint(fs: FileSystem, directory: string): string 
 export function provenanceOf(fs: FileSystem, directory: string, recorded: string | undefined): Provenance {
   if (recorded === undefined) {
     const { createdMs = 0, modifiedMs = 0 } = fs.stampOf(`${directory}/${END_MARK}`) ?? {};
-    const isCopy = createdMs > 0 && modifiedMs < createdMs + COPYING_MS;
+    const isCopy = createdMs > 0 && modifiedMs < createdMs + MAX_COPY_DURATION_MS;
     return { kind: isCopy ? "copy" : "original", isInPlace: !isCopy };
   }
   const present = directoryFingerprint(fs, directory).split(" ");

@@ -1,7 +1,7 @@
 /** A cache of file descriptors for long-lived files, so that the descriptor limit does not limit the amount of data. */
 import { assert } from "../../../base/assert.ts";
 
-const NO_DESCRIPTOR: ReadonlySet<string | undefined> = new Set(["EMFILE", "ENFILE"]);
+const OUT_OF_DESCRIPTORS_ERRORS: ReadonlySet<string | undefined> = new Set(["EMFILE", "ENFILE"]);
 
 /** The calls of the operating system. */
 export interface DescriptorCalls {
@@ -32,7 +32,8 @@ export class OpenFiles {
         this.#files.add(file);
         return descriptor;
       } catch (error) {
-        if (!NO_DESCRIPTOR.has((error as NodeJS.ErrnoException).code) || this.#files.size === 0) throw error;
+        if (!OUT_OF_DESCRIPTORS_ERRORS.has((error as NodeJS.ErrnoException).code) || this.#files.size === 0)
+          throw error;
         this.#closeOldest();
       }
     }

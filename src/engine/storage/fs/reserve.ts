@@ -8,14 +8,14 @@ import { retryingFileSystem } from "./retrying-file-system.ts";
 import { cutFile, removeFile } from "./removal.ts";
 
 /** Every release knows this name in a member's directory, and deletes the file with the member. */
-const NAME = "reserve";
+const RESERVE_FILE_NAME = "reserve";
 const MIB = 1024 * 1024;
 /**
  * The reserve file shrinks by only a fraction of `unitBytes` at a time, because another program may take whatever space
  * is free.
  */
-const STEPS_PER_UNIT = 4;
-const NOISE_BYTES = 256 * 1024;
+const SHRINK_STEPS_PER_UNIT = 4;
+const RANDOM_FILL_BYTES = 256 * 1024;
 /** The growth per `resize` is limited, because a write that needs the reserve must wait for it. */
 const MAX_GROWTH_BYTES = 4 * MIB;
 /** A larger reserve is synced as it grows. The kernel would otherwise write all of it at once, and delay the fsyncs of the log. */
@@ -44,7 +44,7 @@ export class Reserve {
   constructor(fs: FileSystem, directory: string, freeBytes: Reserve["freeBytes"], unitBytes: number = MIB) {
     this.unitBytes = unitBytes;
     this.#fs = fs;
-    this.#path = `${directory}/${NAME}`;
+    this.#path = `${directory}/${RESERVE_FILE_NAME}`;
     this.freeBytes = freeBytes;
   }
 
@@ -62,7 +62,7 @@ export class Reserve {
   }
 
   /** Frees some space for a write that has failed with `error`. Resolves to whether the write should be repeated. */
-  async draw(error: RaftKvError): Promise<boolean> {
+  async releaseSpace(error: RaftKvError): Promise<boolean> {
     if (!isDiskFull(error) || lacksDescriptors(error)) return false;
     const before = this.#releases;
     if (!this.#fs.exists(this.#path)) {
@@ -71,9 +71,9 @@ export class Reserve {
       return this.#releases > before;
     }
     this.onDrawn();
-    await this.#change(async (file) => {
+    await this.#queueFileChange(async (file) => {
       if (file.size === 0) return;
-      await this.#cut(file, Math.max(0, file.size - this.unitBytes / STEPS_PER_UNIT));
+      await this.#cut(file, Math.max(0, file.size - this.unitBytes / SHRINK_STEPS_PER_UNIT));
       this.#releases += 1;
     });
     return this.#releases > before;
@@ -82,7 +82,7 @@ export class Reserve {
   /** Returns a view of `fs` whose writes find the disk full only when the reserve is used up. */
   wrapFileSystem(fs: FileSystem): FileSystem {
     const drawOrFail = async (error: RaftKvError): Promise<void> => {
-      if (!(await this.draw(error))) throw error;
+      if (!(await this.releaseSpace(error))) throw error;
     };
     return retryingFileSystem(fs, drawOrFail, this);
   }
@@ -92,7 +92,7 @@ export class Reserve {
    * from the current size.
    */
   resize(sizeFor: (size: number) => number): Promise<void> {
-    return this.#change(async (file) => {
+    return this.#queueFileChange(async (file) => {
       const size = Math.min(sizeFor(file.size), file.size + MAX_GROWTH_BYTES);
       if (size < file.size) return this.#cut(file, size);
       if (size === file.size || this.refusedCalls.size > 0) return;
@@ -112,7 +112,7 @@ export class Reserve {
     }
   }
 
-  #change(work: (file: AppendFile) => Promise<void>): Promise<void> {
+  #queueFileChange(work: (file: AppendFile) => Promise<void>): Promise<void> {
     const run = async (): Promise<void> => {
       const file = await this.#fs.openAppend(this.#path);
       await work(file).finally(() => {
@@ -130,7 +130,7 @@ export class Reserve {
 
 /** Returns bytes that a file system cannot compress. */
 function makeNoise(): Uint8Array {
-  const words = new Int32Array(NOISE_BYTES / 4);
+  const words = new Int32Array(RANDOM_FILL_BYTES / 4);
   for (let at = 0, word = 1; at < words.length; at++) {
     word ^= word << 13;
     word ^= word >>> 17;

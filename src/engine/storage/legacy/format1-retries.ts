@@ -8,7 +8,7 @@ import type { Format1Ids } from "./format1-log-file.ts";
 interface Session {
   /** The lowest call number that the frontend may still retry. */
   readonly pending: number;
-  /** Calls below this number are forgotten. It advances towards `pending` by at most MAX_RELEASED per call. */
+  /** Calls below this number are forgotten. It advances towards `pending` by at most MAX_CALLS_FORGOTTEN_AT_ONCE per call. */
   readonly released: number;
   /** The highest call number that was evicted from the full table of applied calls while the frontend could still retry it. */
   forgotten: number;
@@ -19,7 +19,7 @@ interface Session {
   readonly opener: number;
 }
 
-const MAX_RELEASED = 256;
+const MAX_CALLS_FORGOTTEN_AT_ONCE = 256;
 
 export class Format1Retries {
   /** Fingerprints by "clientId/requestId". */
@@ -28,13 +28,13 @@ export class Format1Retries {
   readonly calls: FifoMap<string>;
   /** The session of each frontend, by router id. */
   readonly sessions: FifoMap<Session>;
-  #hasExpired: boolean;
+  #hasExpiredSessions: boolean;
 
   constructor(retryCapacity = 65_536, sessionCapacity = 1024, expiredSessions = 0) {
     this.requests = new FifoMap(retryCapacity);
     this.calls = new FifoMap(retryCapacity);
     this.sessions = new FifoMap(sessionCapacity);
-    this.#hasExpired = expiredSessions > 0;
+    this.#hasExpiredSessions = expiredSessions > 0;
   }
 
   /** Returns whether the next write of the log takes effect, and remembers it. */
@@ -69,16 +69,16 @@ export class Format1Retries {
     if (routerPending === 0) return true;
     const session = this.sessions.get(`${routerId}`);
     if (session === undefined) {
-      if (routerRetried && this.#hasExpired) return false;
-      const opener = this.#hasExpired ? routerCall : 0;
+      if (routerRetried && this.#hasExpiredSessions) return false;
+      const opener = this.#hasExpiredSessions ? routerCall : 0;
       const opened = { pending: routerPending, released: routerPending, forgotten: 0, opener };
-      if (this.sessions.set(`${routerId}`, opened) !== null) this.#hasExpired = true;
+      if (this.sessions.set(`${routerId}`, opened) !== null) this.#hasExpiredSessions = true;
       return true;
     }
     if (routerCall < session.pending || routerCall <= session.forgotten) return false;
     if (routerRetried && routerPending <= session.opener) return false;
     const pending = Math.max(session.pending, routerPending);
-    const released = Math.min(pending, session.released + MAX_RELEASED);
+    const released = Math.min(pending, session.released + MAX_CALLS_FORGOTTEN_AT_ONCE);
     for (let call = session.released; call < released; call++) this.calls.delete(`${routerId}/${call}`);
     this.sessions.set(`${routerId}`, { ...session, pending, released });
     return true;

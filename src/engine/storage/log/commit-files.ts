@@ -31,7 +31,7 @@ export class CommitFiles {
    * The position last known to be in the commit hint file; null during a write. The file is checked for damage only
    * while this is set, because a power loss may have torn it.
    */
-  #hinted: SnapshotPosition | null = null;
+  #hintPosition: SnapshotPosition | null = null;
   #rewriting: Promise<boolean> | null = null;
 
   constructor(fs: FileSystem, directory: string, clusterId: string) {
@@ -45,18 +45,18 @@ export class CommitFiles {
     return {
       path,
       isDamaged: async () => {
-        const hinted = this.#hinted;
+        const hinted = this.#hintPosition;
         if (hinted === null) return false;
         let isIntact = false;
         await readsIntact(async () => {
           const bytes = await this.#fs.readFile(path);
           isIntact = bytes === null || firstRecordOf(bytes) !== null;
         });
-        return !isIntact && this.#hinted === hinted;
+        return !isIntact && this.#hintPosition === hinted;
       },
       rewrite: async () => {
-        if (this.#hinted === null) return true;
-        this.#rewriting = this.#writeHint(this.#hinted);
+        if (this.#hintPosition === null) return true;
+        this.#rewriting = this.#writeHint(this.#hintPosition);
         return this.#rewriting.finally(() => (this.#rewriting = null));
       },
     };
@@ -70,8 +70,8 @@ export class CommitFiles {
     const marked = await this.#read(STOP_MARK, terms);
     const mark = `${this.#directory}/${STOP_MARK}`;
     if (this.#fs.exists(mark)) await removeFile(this.#fs, mark, "noData");
-    this.#hinted = await this.#read(COMMIT_HINT, terms);
-    const index = (marked ?? this.#hinted)?.index ?? null;
+    this.#hintPosition = await this.#read(COMMIT_HINT, terms);
+    const index = (marked ?? this.#hintPosition)?.index ?? null;
     return index === null ? {} : { committed: { index, coversServed: marked !== null } };
   }
 
@@ -85,9 +85,9 @@ export class CommitFiles {
   }
 
   async #writeHint({ index, term }: SnapshotPosition): Promise<boolean> {
-    this.#hinted = null;
+    this.#hintPosition = null;
     const isWritten = await this.#write(COMMIT_HINT, { index, term });
-    if (isWritten) this.#hinted = { index, term };
+    if (isWritten) this.#hintPosition = { index, term };
     return isWritten;
   }
 

@@ -39,9 +39,9 @@ const DEFAULT_MAX_LOG_FILE_BYTES = 16 * 1024 * 1024;
 const MAX_PADDING_BYTES = 128 * 1024;
 const MIN_PADDED_APPENDS = 8;
 /** A common divisor of the block size and of the size of a full log file (`logFileBytes`). */
-const SIZE_UNIT_BYTES = 16;
+const FILE_SIZE_ALIGNMENT_BYTES = 16;
 /** Large appends are split into writes of about this size, so that one reused buffer is enough. */
-const WRITE_BYTES = 1024 * 1024;
+const TARGET_WRITE_BYTES = 1024 * 1024;
 
 export interface LogOptions {
   /** A log file of this size is full. At least 1. */
@@ -82,7 +82,7 @@ type DroppedFilesHandler = (logFiles: readonly LogFile[]) => Promise<void>;
 export class DiskLog {
   /** Called for each log file that is found damaged. */
   onDamage: (logFile: LogFile) => Promise<void> = async () => {};
-  readonly #parts: DiskLogDependencies;
+  readonly #dependencies: DiskLogDependencies;
   readonly #maxLogFileBytes: number;
   /** The index and term of the entry just before the log's first entry. */
   #base: SnapshotPosition;
@@ -96,7 +96,7 @@ export class DiskLog {
   /** The records that are being appended. */
   readonly #records = new LogRecords();
   /** The first entry that is being appended or removed. */
-  #changingFrom: LogIndex = Infinity;
+  #firstChangingIndex: LogIndex = Infinity;
   /** Counts truncations, so that a read which races with one is not taken for damage. */
   #truncations = 0;
   readonly #damaged = new WeakSet<LogFile>();
@@ -108,7 +108,7 @@ export class DiskLog {
     file: AppendFile | null,
     { maxLogFileBytes = DEFAULT_MAX_LOG_FILE_BYTES }: LogOptions,
   ) {
-    this.#parts = parts;
+    this.#dependencies = parts;
     this.#base = base;
     this.#logFiles = logFiles;
     this.#file = file;
@@ -141,7 +141,7 @@ export class DiskLog {
 
   /** The index of the last entry that is safe to read from the files. Excludes entries that are being appended or truncated. */
   get writtenIndex(): LogIndex {
-    return Math.min(this.lastIndex, this.#changingFrom - 1);
+    return Math.min(this.lastIndex, this.#firstChangingIndex - 1);
   }
 
   get logFiles(): readonly LogFile[] {
@@ -183,42 +183,46 @@ export class DiskLog {
 
   /** Implements Storage.readLog. */
   async read(from: LogIndex, limits: EntryLimits): Promise<FetchedEntries | null> {
-    const { fs, readingFs = fs, replaced } = this.#parts;
+    const { fs, readingFs = fs, replaced } = this.#dependencies;
     const logFile = this.#logFiles.find(
       ({ firstIndex, terms }) => firstIndex <= from && from <= terms.lastIndex,
     );
     if (logFile === undefined) return replaced.read(from, limits);
     const truncations = this.#truncations;
     const isWritten = Math.min(limits.through, logFile.terms.lastIndex) <= this.writtenIndex;
-    const read = await readEntries(readingFs, pathOf(this.#parts, logFile), logFile, from, limits);
+    const read = await readEntries(readingFs, pathOf(this.#dependencies, logFile), logFile, from, limits);
     if (read === null && isWritten && truncations === this.#truncations) await this.markDamaged(logFile);
     return read;
   }
 
   /** Marks a file as damaged. It gets no more appends, so that a checkpoint can replace it. May be called at any time. */
   async markDamaged(logFile: LogFile): Promise<void> {
-    if (!this.#logFiles.includes(logFile) || !this.#parts.fs.exists(pathOf(this.#parts, logFile))) return;
+    if (
+      !this.#logFiles.includes(logFile) ||
+      !this.#dependencies.fs.exists(pathOf(this.#dependencies, logFile))
+    )
+      return;
     this.#damaged.add(logFile);
     await this.onDamage(logFile);
   }
 
   /** Appends entries that follow the last one. They are durable after `sync`. */
   async append(entries: readonly Entry[]): Promise<void> {
-    this.#changingFrom = this.lastIndex + 1;
+    this.#firstChangingIndex = this.lastIndex + 1;
     for (let at = 0; at < entries.length;) {
-      if (this.#needsLogFile) await this.#roll();
+      if (this.#needsNewLogFile) await this.#roll();
       at = await this.#appendFrom(entries, at);
     }
-    this.#changingFrom = Infinity;
+    this.#firstChangingIndex = Infinity;
   }
 
   /** Removes the entry at `from` and all after it, durably. */
   async truncate(from: LogIndex): Promise<void> {
     assert(from > this.#base.index && from <= this.lastIndex, `the log has no entry ${from}`);
     this.#truncations += 1;
-    this.#changingFrom = from;
+    this.#firstChangingIndex = from;
     await this.#cut(from);
-    this.#changingFrom = Infinity;
+    this.#firstChangingIndex = Infinity;
   }
 
   async #cut(from: LogIndex): Promise<void> {
@@ -241,7 +245,7 @@ export class DiskLog {
     const { lastIndex, lastTerm } = this;
     const kept = this.#logFiles.filter(({ terms }) => terms.lastIndex > through);
     await save(kept.map(({ name }) => name));
-    await this.#dropAllExcept(kept, (covered) => this.#parts.replaced.addLogFiles(covered));
+    await this.#dropAllExcept(kept, (covered) => this.#dependencies.replaced.addLogFiles(covered));
     this.#base = kept[0]?.terms.base ?? { index: lastIndex, term: lastTerm };
   }
 
@@ -268,11 +272,18 @@ export class DiskLog {
   async #restoreDeleted(): Promise<void> {
     const [last, bytes] = [this.logFiles.at(-1), await this.#file?.readIfDeleted?.()];
     if (last === undefined || !bytes) return;
-    const [fs, path] = [this.#parts.readingFs ?? this.#parts.fs, pathOf(this.#parts, last)];
-    await replaceFile(fs, fs.exists(path) ? `${this.#parts.directory}/deleted-${last.name}` : path, bytes);
+    const [fs, path] = [
+      this.#dependencies.readingFs ?? this.#dependencies.fs,
+      pathOf(this.#dependencies, last),
+    ];
+    await replaceFile(
+      fs,
+      fs.exists(path) ? `${this.#dependencies.directory}/deleted-${last.name}` : path,
+      bytes,
+    );
   }
 
-  get #needsLogFile(): boolean {
+  get #needsNewLogFile(): boolean {
     if (this.#file === null) return true;
     const last = this.#logFiles.at(-1) as LogFile;
     return (this.#file.size >= this.#maxLogFileBytes || this.#damaged.has(last)) && last.offsets.length !== 0;
@@ -284,7 +295,7 @@ export class DiskLog {
     const last = defined(this.#logFiles.at(-1), "there is a log file");
     const start = file.size;
     let next = at;
-    const availableBytes = Math.min(WRITE_BYTES, this.#maxLogFileBytes - start);
+    const availableBytes = Math.min(TARGET_WRITE_BYTES, this.#maxLogFileBytes - start);
     while (next < entries.length && (next === at || this.#records.size < availableBytes)) {
       const entry = defined(entries[next], "the position is inside the array");
       last.terms.append(entry.index, entry.term);
@@ -317,13 +328,13 @@ export class DiskLog {
       this.#dirty = true;
     }
     await this.sync();
-    const { fs, directory, owner, saveNames } = this.#parts;
+    const { fs, directory, owner, saveNames } = this.#dependencies;
     const firstIndex = this.lastIndex + 1;
     const name = logFileName(firstIndex);
     const header = encodeLogFileHeader(owner, firstIndex, this.lastTerm);
     const terms = new TermRuns({ index: this.lastIndex, term: this.lastTerm });
     const next: LogFile = { name, firstIndex, terms, offsets: [], end: header.length };
-    const file = await fs.openAppend(pathOf(this.#parts, next));
+    const file = await fs.openAppend(pathOf(this.#dependencies, next));
     await closeOnError(file, async () => {
       assert(file.size === 0, "a new log file did not exist");
       await file.append(header);
@@ -339,7 +350,7 @@ export class DiskLog {
   /** Names only these log files in the state file, then deletes the others. */
   async #keepOnly(kept: readonly LogFile[]): Promise<void> {
     if (kept.length === this.#logFiles.length) return;
-    await this.#parts.saveNames(kept.map(({ name }) => name));
+    await this.#dependencies.saveNames(kept.map(({ name }) => name));
     await this.#dropAllExcept(kept);
   }
 
@@ -351,14 +362,15 @@ export class DiskLog {
       await this.#file?.close();
       this.#file = null;
       if (last !== undefined)
-        this.#file = await reopen(this.#parts, last, (size) => size > (last.offsets.at(-1) ?? 0));
+        this.#file = await reopen(this.#dependencies, last, (size) => size > (last.offsets.at(-1) ?? 0));
       // Every log file but the last was synced when it was full.
       this.#dirty = false;
       this.#paddingEnd = 0;
     }
     this.#logFiles = kept;
     if (takeOver !== undefined) return takeOver(dropped);
-    for (const logFile of dropped) await removeFile(this.#parts.fs, pathOf(this.#parts, logFile), "covered");
+    for (const logFile of dropped)
+      await removeFile(this.#dependencies.fs, pathOf(this.#dependencies, logFile), "covered");
   }
 }
 
@@ -367,7 +379,7 @@ export class DiskLog {
  * record, or at the end of the padding after a record.
  */
 export function isPossibleLogFileSize(size: number, recordEnds: readonly number[]): boolean {
-  if (size % SIZE_UNIT_BYTES === 0) return true;
+  if (size % FILE_SIZE_ALIGNMENT_BYTES === 0) return true;
   return recordEnds.some((end) => size === end || size === end + Math.min(MAX_PADDING_BYTES, end));
 }
 

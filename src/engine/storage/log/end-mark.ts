@@ -66,10 +66,10 @@ export class EndMark {
   readonly #fs: FileSystem;
   readonly #path: string;
   #file: AppendFile;
-  readonly #cluster: number;
+  readonly #clusterIdChecksum: number;
   readonly #record = new FixedTextRecord(JSON_LENGTH);
   #bootId: string;
-  #origin: string;
+  #directoryFingerprint: string;
   #end: SnapshotPosition;
   #syncing: Promise<void> = Promise.resolve();
 
@@ -83,9 +83,9 @@ export class EndMark {
     this.#fs = fs;
     this.#path = path;
     this.#file = file;
-    this.#cluster = crc32(clusterId);
+    this.#clusterIdChecksum = crc32(clusterId);
     this.#bootId = fs.bootId();
-    this.#origin = directoryFingerprint(fs, dirname(path));
+    this.#directoryFingerprint = directoryFingerprint(fs, dirname(path));
     this.#end = end;
   }
 
@@ -148,7 +148,7 @@ export class EndMark {
   }
 
   /** Records a clean stop durably: the member acknowledges no further entries. */
-  seal(): Promise<void> {
+  recordCleanStop(): Promise<void> {
     this.#bootId = "";
     this.#write();
     return this.sync();
@@ -162,7 +162,7 @@ export class EndMark {
   async #createAgain(): Promise<void> {
     const deleted = this.#file;
     this.#file = await this.#fs.openAppend(this.#path);
-    this.#origin = directoryFingerprint(this.#fs, dirname(this.#path));
+    this.#directoryFingerprint = directoryFingerprint(this.#fs, dirname(this.#path));
     this.#write();
     await deleted.close();
   }
@@ -171,11 +171,11 @@ export class EndMark {
   #write(): boolean {
     const { index, term } = this.#end;
     const fields: EndMarkFields = {
-      cluster: this.#cluster,
+      cluster: this.#clusterIdChecksum,
       index,
       term,
       bootId: this.#bootId,
-      origin: this.#origin,
+      origin: this.#directoryFingerprint,
     };
     try {
       this.#file.overwrite(this.#record.encode(JSON.stringify(fields)));

@@ -29,7 +29,7 @@ const ESCAPE_XOR_MASK = 0x20;
 const CHECKSUM_BYTES = 4;
 /** Zeros stand in for the checksum while it is computed. */
 const CRC_OF_NO_CHECKSUM = crc32(Buffer.alloc(CHECKSUM_BYTES));
-const ONLY_END = Buffer.of(END);
+const END_BYTE_BUFFER = Buffer.of(END);
 
 const INITIAL_BUFFER_BYTES = 16 * 1024;
 /**
@@ -39,7 +39,7 @@ const INITIAL_BUFFER_BYTES = 16 * 1024;
 const MAX_REUSED_BUFFER_BYTES = 4 * 1024 * 1024;
 
 /** A command above this size is escaped straight from its own buffer, which saves a copy. */
-const SHORT_BYTES = 768;
+const MAX_SHORT_RECORD_BYTES = 768;
 const EMPTY_COMMAND: Payload = { kind: "command", command: Buffer.alloc(0) };
 
 /** Caches the DataView of the most recently used buffer. */
@@ -57,7 +57,7 @@ class DataViewCache {
 const writer = new MessageWriter();
 const sourceView = new DataViewCache();
 
-const SHARED_BYTES = 16 * 1024;
+const DECODE_BUFFER_BYTES = 16 * 1024;
 /** Short records are decoded into this buffer, from `sharedSize` on. */
 let sharedBuffer = Buffer.alloc(0);
 let sharedSize = 0;
@@ -92,7 +92,8 @@ export class LogRecords {
   add({ entry, followsSync }: LogRecord): void {
     const { payload } = entry;
     // The command comes last in an encoded entry, so a long one can be appended separately.
-    const long = payload.kind === "command" && payload.command.length > SHORT_BYTES ? payload.command : null;
+    const long =
+      payload.kind === "command" && payload.command.length > MAX_SHORT_RECORD_BYTES ? payload.command : null;
     writer.clear();
     const endAt = writer.reserve(1);
     writer.buffer[endAt] = END;
@@ -104,15 +105,15 @@ export class LogRecords {
     const checksum =
       long === null
         ? crc32(buffer.subarray(start))
-        : crc32(ONLY_END, crc32(long, crc32(buffer.subarray(start, -1))));
+        : crc32(END_BYTE_BUFFER, crc32(long, crc32(buffer.subarray(start, -1))));
     buffer.writeUInt32LE(checksum, start);
     this.#reserve(2 * (writer.byteLength + (long?.length ?? 0)));
     this.#addEscaped(buffer, start, buffer.length - 1);
-    if (long !== null) this.#addLong(long);
+    if (long !== null) this.#addLongCommand(long);
     this.#bytes[this.#size++] = END;
   }
 
-  #addLong(command: Buffer): void {
+  #addLongCommand(command: Buffer): void {
     const vectors = vectorEscape();
     if (vectors === null) this.#addEscaped(command, 0, command.length);
     else this.#size = vectors.escape(command, this.#bytes, this.#size);
@@ -154,9 +155,11 @@ export class LogRecords {
 /** Returns the content of the record from `start` to its END at `end`; null if it is damaged. */
 export function decodeLogRecord(bytes: Buffer, start: number, end: number): LogRecord | null {
   const content =
-    end - start <= SHORT_BYTES ? unescapedShort(bytes, start, end) : unescaped(bytes.subarray(start, end));
+    end - start <= MAX_SHORT_RECORD_BYTES
+      ? unescapedShort(bytes, start, end)
+      : unescaped(bytes.subarray(start, end));
   if (content.length <= CHECKSUM_BYTES) return null;
-  const checksum = crc32(ONLY_END, crc32(content.subarray(CHECKSUM_BYTES), CRC_OF_NO_CHECKSUM));
+  const checksum = crc32(END_BYTE_BUFFER, crc32(content.subarray(CHECKSUM_BYTES), CRC_OF_NO_CHECKSUM));
   if (content.readUInt32LE() !== checksum) return null;
   const cursor = new MessageCursor(content, CHECKSUM_BYTES);
   const position = cursor.integer();
@@ -167,7 +170,7 @@ export function decodeLogRecord(bytes: Buffer, start: number, end: number): LogR
 /** Unescapes a short record into a shared buffer, because an allocation costs more than the decoding. */
 function unescapedShort(bytes: Buffer, start: number, end: number): Buffer {
   if (sharedSize + end - start > sharedBuffer.length)
-    [sharedBuffer, sharedSize] = [Buffer.allocUnsafeSlow(SHARED_BYTES), 0];
+    [sharedBuffer, sharedSize] = [Buffer.allocUnsafeSlow(DECODE_BUFFER_BYTES), 0];
   const first = sharedSize;
   sharedSize = unescapeBytes(bytes, start, end, sharedBuffer, first);
   return sharedBuffer.subarray(first, sharedSize);

@@ -7,7 +7,7 @@ import { VECTOR_ESCAPE_WASM } from "./vector-escape-wasm.ts";
 /** The memory is one page of 64 KiB: a block of input, then its output, which is up to twice as long. */
 const BLOCK_BYTES = 16 * 1024;
 const VECTOR_BYTES = 16;
-const OUTPUT_AT = BLOCK_BYTES + VECTOR_BYTES;
+const OUTPUT_OFFSET = BLOCK_BYTES + VECTOR_BYTES;
 
 /** Fills the last vector of a block. It needs no escaping. */
 const FILLER = 1;
@@ -39,8 +39,8 @@ class VectorEscape {
       size += this.#memory.copy(
         target,
         size,
-        OUTPUT_AT,
-        this.#exports.escape(0, length, OUTPUT_AT) - fillers,
+        OUTPUT_OFFSET,
+        this.#exports.escape(0, length, OUTPUT_OFFSET) - fillers,
       );
     }
     return size;
@@ -54,7 +54,12 @@ class VectorEscape {
       // Do not split a two-byte escape sequence between blocks.
       if (end < source.length && source[end - 1] === ESCAPE) end -= 1;
       const length = this.#load(source, start, end);
-      size += this.#memory.copy(target, size, OUTPUT_AT, this.#exports.unescape(0, length, OUTPUT_AT));
+      size += this.#memory.copy(
+        target,
+        size,
+        OUTPUT_OFFSET,
+        this.#exports.unescape(0, length, OUTPUT_OFFSET),
+      );
       start = end;
     }
     return size;

@@ -17,7 +17,7 @@ import { plausibleHeadsOf } from "./key-records.ts";
  * A lost value is located through its neighbours in the file, called anchors. This many on each side are used, because
  * the nearest one may be damaged too.
  */
-const NEIGHBOURS = 2;
+const ANCHORS_PER_SIDE = 2;
 /** These two limits bound the offsets tried per value and file, and so the chance of a false match. */
 const MAX_ANCHORS = 16;
 const MAX_OCCURRENCES = 8;
@@ -27,9 +27,9 @@ const MAX_COLLISION_FREE_BYTES = 4;
 const CHUNK_BYTES = 256 * 1024;
 const FILTER_MASK = 0xffff;
 
-type ValueSum = Pick<ValueIdentity, "valueLength" | "valueChecksum">;
+type LengthAndChecksum = Pick<ValueIdentity, "valueLength" | "valueChecksum">;
 
-interface Anchor extends ValueSum {
+interface Anchor extends LengthAndChecksum {
   readonly wanted: ValueIdentity;
   /** The offset of the wanted value relative to the anchor's start, in bytes. */
   readonly distance: number;
@@ -43,7 +43,7 @@ export class AnchorSearch {
 
   constructor(allNames: readonly ValueIdentity[]) {
     // Search for equal values only once. Otherwise the work would be quadratic in the number of equal values.
-    const names = [...new Map(allNames.map((name) => [sumOf(name), name])).values()];
+    const names = [...new Map(allNames.map((name) => [lengthAndChecksumKey(name), name])).values()];
     this.#byChecksum = Map.groupBy(names, ({ valueChecksum }) => valueChecksum);
     this.#anchors = new Map(names.map((name) => [name, new Map()]));
     for (const name of names)
@@ -51,13 +51,13 @@ export class AnchorSearch {
   }
 
   copyOf(name: ValueIdentity): Uint8Array | null {
-    return this.#found.get(sumOf(name)) ?? null;
+    return this.#found.get(lengthAndChecksumKey(name)) ?? null;
   }
 
   /** Reads a keys file, which may be damaged, and records the neighbours of each wanted value as anchors for the search. */
   async readKeys(chunks: AsyncIterable<Uint8Array>): Promise<void> {
     /** The preceding records, nearest first. */
-    const recent: ValueSum[] = [];
+    const recent: LengthAndChecksum[] = [];
     for await (const heads of plausibleHeadsOf(chunks)) {
       for (const head of heads.filter(({ valueLength }) => valueLength > 0)) {
         let distance = 0;
@@ -66,7 +66,7 @@ export class AnchorSearch {
           this.#addAnchor(head, earlier, distance);
           this.#addAnchor(earlier, head, -distance);
         }
-        if (recent.unshift(head) > NEIGHBOURS) recent.pop();
+        if (recent.unshift(head) > ANCHORS_PER_SIDE) recent.pop();
       }
     }
   }
@@ -77,7 +77,7 @@ export class AnchorSearch {
    */
   async searchValues(file: ReadFile, failedAnchors: Set<string>): Promise<void> {
     const all = [...this.#anchors.values()].flatMap((anchors) => anchors.values().toArray());
-    const bySum = Map.groupBy(all, sumOf);
+    const bySum = Map.groupBy(all, lengthAndChecksumKey);
     for (const name of this.#anchors.keys())
       for (const offset of [0, file.size - name.valueLength])
         await this.#tryOffset(file, name, offset, bySum);
@@ -98,7 +98,11 @@ export class AnchorSearch {
     }
   }
 
-  #addAnchor(value: ValueSum, { valueLength, valueChecksum }: ValueSum, distance: number): void {
+  #addAnchor(
+    value: LengthAndChecksum,
+    { valueLength, valueChecksum }: LengthAndChecksum,
+    distance: number,
+  ): void {
     for (const wanted of this.#byChecksum.get(value.valueChecksum) ?? []) {
       const anchors = this.#anchors.get(wanted);
       if (anchors !== undefined && anchors.size < MAX_ANCHORS)
@@ -123,19 +127,19 @@ export class AnchorSearch {
       if (this.copyOf(name) !== null || offset < 0 || offset + name.valueLength > file.size) continue;
       const bytes = await file.read(offset, name.valueLength);
       if (!isIntactCopy(name, bytes)) continue;
-      this.#found.set(sumOf(name), bytes);
-      for (const { wanted, distance } of bySum.get(sumOf(name)) ?? [])
+      this.#found.set(lengthAndChecksumKey(name), bytes);
+      for (const { wanted, distance } of bySum.get(lengthAndChecksumKey(name)) ?? [])
         candidates.push({ name: wanted, offset: offset + distance });
     }
   }
 }
 
-function sumOf({ valueLength, valueChecksum }: ValueSum): string {
+function lengthAndChecksumKey({ valueLength, valueChecksum }: LengthAndChecksum): string {
   return `${valueLength} ${valueChecksum}`;
 }
 
 function idOf(anchor: Anchor): string {
-  return `${sumOf(anchor)} ${anchor.distance} ${sumOf(anchor.wanted)}`;
+  return `${lengthAndChecksumKey(anchor)} ${anchor.distance} ${lengthAndChecksumKey(anchor.wanted)}`;
 }
 
 /** Resolves to the first offsets at which `length` bytes have each of the checksums. */

@@ -25,7 +25,7 @@ import { removeFile } from "../fs/removal.ts";
  * The largest state file in which a flipped bit is corrected. The repair tries every bit, which would take too many
  * seconds for a larger file.
  */
-const MAX_CORRECTED_BYTES = 8 * 1024;
+const MAX_BIT_REPAIR_FILE_BYTES = 8 * 1024;
 
 /** Ends a running member that cannot go on with its files. The process starts again, and rebuilds its files. */
 export class NeedsRebuildError extends RaftKvError {
@@ -133,7 +133,7 @@ export async function correctStateFile(fs: FileSystem, files: ServerFiles): Prom
 
 /** Returns the state file that differs from the damaged `bytes` in one bit, as its checksum proves; null if there is none. */
 function correctedStateFile(bytes: Uint8Array): Uint8Array | null {
-  if (bytes.length > MAX_CORRECTED_BYTES) return null;
+  if (bytes.length > MAX_BIT_REPAIR_FILE_BYTES) return null;
   const trial = Buffer.from(bytes);
   for (const [at, byte] of bytes.entries()) {
     for (let bit = 0; bit < 8; bit++) {

@@ -14,7 +14,7 @@ import {
 import { nullIfExpected } from "../../../base/errors.ts";
 import { removeFile } from "../fs/removal.ts";
 
-const KEPT_FILES = 3;
+const MAX_KEPT_COPIES = 3;
 const MAX_KEPT_BYTES = 32 * 1024 * 1024;
 
 export interface DamagedFile {
@@ -72,7 +72,7 @@ async function writeCopy(
 ): Promise<string> {
   const number = (await lastNumber(fs, directory, series)) + 1;
   for (const each of (await fs.listDirectory(directory)) ?? []) {
-    if ((damagedCopyNumber(each, series) ?? number) <= number - KEPT_FILES)
+    if ((damagedCopyNumber(each, series) ?? number) <= number - MAX_KEPT_COPIES)
       await removeFile(fs, `${directory}/${each}`, "covered");
   }
   const path = `${directory}/${damagedCopyName(number, name, series)}`;

@@ -156,7 +156,7 @@ function positionAsFragment(position: SnapshotPosition | null): readonly KnownEn
   return [{ entries: new Map(), terms }];
 }
 
-function indexOf({ state }: Donor): LogIndex | null {
+function donorSnapshotIndex({ state }: Donor): LogIndex | null {
   return snapshotIndexOf(state.snapshot ?? "");
 }
 
@@ -169,7 +169,9 @@ async function rebuildFromRepairedSnapshot(rebuild: RebuildContext, suffix: LogS
   for (const donor of rebuild.donors) {
     const bytes = await snapshotOf(donor);
     if (bytes === null || (await loadSnapshot("", chunkOf(bytes)).catch(nullIfExpected)) !== null) continue;
-    const alike = rebuild.donors.filter((each) => each !== donor && indexOf(each) === indexOf(donor));
+    const alike = rebuild.donors.filter(
+      (each) => each !== donor && donorSnapshotIndex(each) === donorSnapshotIndex(donor),
+    );
     const copies = (await Promise.all(alike.map(snapshotOf))).filter((copy) => copy !== null);
     // Clone the donor, so that the repaired snapshot counts as a peer's: it is not on this disk, and may list other
     // segments.
@@ -243,7 +245,7 @@ async function gatherSegments(
     for (const [at, info] of (segmentList?.segments ?? []).entries()) {
       const damaged: SegmentPart[] = [];
       for (const part of SEGMENT_PARTS)
-        if (!matchesFileSum(await readPart(own, at, info, part), info[part])) damaged.push(part);
+        if (!matchesFileSum(await readSegmentFile(own, at, info, part), info[part])) damaged.push(part);
       const staysInPlace = donor === own || damaged.length === 0;
       const number = (staysInPlace ? own.state.segments?.[at] : undefined) ?? firstNew + at;
       numbers.push(number);
@@ -252,7 +254,7 @@ async function gatherSegments(
         if (!damaged.includes(part) && info[part].size > 0)
           await fs.syncFile(`${files.directory}/${valueFileName(number, part)}`);
       for (const part of number < firstNew ? damaged : SEGMENT_PARTS) {
-        const readers = rebuild.donors.map((each) => () => readPart(each, at, info, part));
+        const readers = rebuild.donors.map((each) => () => readSegmentFile(each, at, info, part));
         const bytes = await intactCopy(info[part], readers);
         // Keep this member's own damaged values file, because single values can be repaired once it runs. A peer's file
         // is accepted only if it is intact.
@@ -274,7 +276,7 @@ async function gatherSegments(
  * Reads a file of the donor's segment at position `at`. Members that have applied the same entries usually have the
  * same segments in the same order.
  */
-async function readPart(
+async function readSegmentFile(
   { source, state }: Donor,
   at: number,
   info: SegmentInfo,

@@ -22,7 +22,7 @@ import { readSyncedEnd } from "../recovery/log-recovery.ts";
 import type { SyncedEnd } from "../log/end-mark.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
 
-const HEADER_BYTES = 64 * 1024;
+const MAX_HEADER_BYTES = 64 * 1024;
 
 export interface RecoverableState {
   /** The state file's content; null if it is lost or outdated. */
@@ -145,7 +145,7 @@ export function lastIndexBeforeDamage({ state, log, synced }: RecoverableState):
 }
 
 async function snapshotNamed(source: FileSource, name: string | null): Promise<FoundSnapshot> {
-  return name === null ? { name } : { ...headerOf(await readFrom(source, name, HEADER_BYTES)), name };
+  return name === null ? { name } : { ...headerOf(await readFrom(source, name, MAX_HEADER_BYTES)), name };
 }
 
 /**
@@ -162,7 +162,7 @@ async function newestSnapshot(
     const found = await snapshotNamed(source, name);
     if (found.clusterId === undefined) continue;
     if (found.clusterId === clusterId) return found;
-    const logged = lastLog === undefined ? {} : headerOf(await readFrom(source, lastLog, HEADER_BYTES));
+    const logged = lastLog === undefined ? {} : headerOf(await readFrom(source, lastLog, MAX_HEADER_BYTES));
     const expected = logged.clusterId ?? clusterId;
     if (expected === undefined || found.clusterId === expected) return found;
   }

@@ -5,7 +5,7 @@ import type { SizeAndChecksum } from "../../kv/store/value-segment.ts";
 /** Copies that differ in more ranges than this are not combined: each range doubles the work and the chance of a false match. */
 const MAX_DIFF_RANGES = 6;
 /** Differences closer than this count as one range, and so do those in one run of zeros, such as a lost block. */
-const NEARBY_BYTES = 8;
+const DIFF_MERGE_DISTANCE_BYTES = 8;
 
 /** A byte range in which two copies differ. */
 interface DiffRange {
@@ -39,7 +39,7 @@ export async function intactCopy(
 
 /** Returns whether the difference at `at` extends the preceding range. */
 function extendsRange({ end }: DiffRange, at: number, base: Buffer, other: Buffer): boolean {
-  if (at < end + NEARBY_BYTES) return true;
+  if (at < end + DIFF_MERGE_DISTANCE_BYTES) return true;
   return [base, other].some((copy) => copy.subarray(end - 1, at + 1).every((byte) => byte === 0));
 }
 

@@ -17,8 +17,8 @@ import { listSetAside } from "./set-aside.ts";
 import { possiblePuts } from "../../kv/commands/declarations.ts";
 
 /** Limits for the cache of search results. An evicted value is searched for again. */
-const MAX_FOUND_BYTES = 16 * 1024 * 1024;
-const MAX_ABSENT = 1_000_000;
+const MAX_CACHED_COPY_BYTES = 16 * 1024 * 1024;
+const MAX_CACHED_MISSES = 1_000_000;
 
 /** The values to search for, by key. */
 type WantedValues = ReadonlyMap<ByteString, readonly ValueIdentity[]>;
@@ -32,8 +32,8 @@ export class SpareCopies {
   readonly #fs: FileSystem;
   readonly #files: ServerFiles;
   readonly #readsOwnSegments: boolean;
-  readonly #found = new Map<string, Uint8Array>();
-  #absent = new Set<string>();
+  readonly #foundCopies = new Map<string, Uint8Array>();
+  #cachedMisses = new Set<string>();
   /**
    * For each values file, the anchors (neighbours of a wanted value) that were searched for in vain. A repeated search
    * skips them.
@@ -70,34 +70,34 @@ export class SpareCopies {
   }
 
   /** Forgets which values were not found. The keys files of a received snapshot may locate them. */
-  searchAgain(): void {
-    this.#absent = new Set();
+  clearCachedMisses(): void {
+    this.#cachedMisses = new Set();
     this.#failedAnchors.clear();
   }
 
   #cachedResult(id: string): CopyLookup | null {
-    return this.#found.get(id) ?? (this.#absent.has(id) ? "none" : null);
+    return this.#foundCopies.get(id) ?? (this.#cachedMisses.has(id) ? "none" : null);
   }
 
   async #searchQueued(): Promise<void> {
     this.#isSearching = true;
     const aside = await listSetAside(this.#fs, this.#files).catch(nullIfExpected);
     const names = [...this.#queued]
-      .filter(([id]) => !this.#found.has(id) && !this.#absent.has(id))
+      .filter(([id]) => !this.#foundCopies.has(id) && !this.#cachedMisses.has(id))
       .map(([, name]) => name);
     this.#queued.clear();
-    if (this.#found.values().reduce((sum, { length }) => sum + length, 0) > MAX_FOUND_BYTES)
-      this.#found.clear();
-    if (this.#absent.size > MAX_ABSENT) this.#absent.clear();
-    // Capture the current set, so that `searchAgain` also discards the result of this search.
-    const absent = this.#absent;
+    if (this.#foundCopies.values().reduce((sum, { length }) => sum + length, 0) > MAX_CACHED_COPY_BYTES)
+      this.#foundCopies.clear();
+    if (this.#cachedMisses.size > MAX_CACHED_MISSES) this.#cachedMisses.clear();
+    // Capture the current set, so that `clearCachedMisses` also discards the result of this search.
+    const absent = this.#cachedMisses;
     const hasReadAll =
       aside !== null &&
       (await this.#search(
         aside,
         Map.groupBy(names, ({ key }) => key),
       ));
-    for (const id of hasReadAll ? names.map(idOf) : []) if (!this.#found.has(id)) absent.add(id);
+    for (const id of hasReadAll ? names.map(idOf) : []) if (!this.#foundCopies.has(id)) absent.add(id);
     if (hasReadAll) this.#failedAnchors.clear();
     this.#isSearching = false;
   }
@@ -149,7 +149,11 @@ export class SpareCopies {
         for (const record of records) {
           size += record.valueLength;
           for (const name of [...(wanted.get(record.key) ?? []), ...(byWrite.get(writeIdOf(record)) ?? [])])
-            if (mayDescribeValue(record, name) && record.offset <= file.size && !this.#found.has(idOf(name)))
+            if (
+              mayDescribeValue(record, name) &&
+              record.offset <= file.size &&
+              !this.#foundCopies.has(idOf(name))
+            )
               this.#keepIfMatching(name, await file.read(record.offset, name.valueLength));
         }
       }
@@ -185,7 +189,7 @@ export class SpareCopies {
   }
 
   #missing(wanted: WantedValues): readonly ValueIdentity[] {
-    return [...wanted.values()].flat().filter((name) => !this.#found.has(idOf(name)));
+    return [...wanted.values()].flat().filter((name) => !this.#foundCopies.has(idOf(name)));
   }
 
   async #searchLog(source: FileSource, fileName: string, wanted: WantedValues): Promise<void> {
@@ -206,7 +210,7 @@ export class SpareCopies {
   }
 
   #keepIfMatching(name: ValueIdentity, bytes: Uint8Array): void {
-    if (isIntactCopy(name, bytes)) this.#found.set(idOf(name), bytes);
+    if (isIntactCopy(name, bytes)) this.#foundCopies.set(idOf(name), bytes);
   }
 }
 

@@ -25,7 +25,7 @@ import { readRequiredFile, type RecoveredLog } from "./log-recovery.ts";
 import { removeFile } from "../fs/removal.ts";
 
 /** Large enough for a snapshot's first line, which lists all members. */
-const HEADER_BYTES = 16 * 1024;
+const MAX_HEADER_BYTES = 16 * 1024;
 
 export interface LeftOvers {
   readonly names: readonly string[];
@@ -126,7 +126,7 @@ export async function clearLeftOvers(
 /** Resolves to false for a log file or a snapshot from before --force-new-cluster. Rejects for a foreign one. */
 async function isOfThisCluster(fs: FileSystem, path: string, { identity }: ServerState): Promise<boolean> {
   const file = await fs.openRead(path);
-  const start = file === null ? null : await file.read(0, HEADER_BYTES).finally(() => file.close());
+  const start = file === null ? null : await file.read(0, MAX_HEADER_BYTES).finally(() => file.close());
   const { clusterId = identity.clusterId, serverId = identity.serverId } = JSON.parse(
     firstRecordOf(start) ?? "{}",
   );

@@ -20,7 +20,7 @@ export async function applyOffline(
     return null;
   }
   const { damaged } = machine.store.segments;
-  damaged.onFound = () => {};
+  damaged.onDamageFound = () => {};
   try {
     let result = machine.begin(index, decodeCommand(payload.command));
     for (; result === null; result = machine.resume()) {
@@ -34,7 +34,7 @@ export async function applyOffline(
     }
     return null;
   } finally {
-    damaged.onFound = null;
+    damaged.onDamageFound = null;
   }
 }
 

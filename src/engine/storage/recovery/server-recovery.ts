@@ -30,7 +30,7 @@ import { findLeftOvers, type LeftOvers, describeLeftOvers, keepingReplacedLog } 
 import type { Configuration } from "../../raft/configuration.ts";
 
 /** Startup verifies only this much of the newest values, so that a large store starts quickly. The scrubber checks the rest. */
-const VERIFIED_BYTES = 64 * 1024 * 1024;
+const MAX_STARTUP_VERIFY_BYTES = 64 * 1024 * 1024;
 
 /** Everything that a server's files hold. */
 export interface ServerContent {
@@ -52,7 +52,7 @@ export async function readServer(
   fs: FileSystem,
   files: ServerFiles,
   serverId: MemberId,
-  verifiedBytes: number = VERIFIED_BYTES,
+  verifiedBytes: number = MAX_STARTUP_VERIFY_BYTES,
   repairsValues = false,
   keeps: EntryFilter = ALL_ENTRIES,
 ): Promise<ServerContent> {
@@ -66,7 +66,7 @@ export async function withSegments(
   fs: FileSystem,
   files: ServerFiles,
   content: Omit<ServerContent, "segments">,
-  verifiedBytes: number = VERIFIED_BYTES,
+  verifiedBytes: number = MAX_STARTUP_VERIFY_BYTES,
   repairsValues: boolean = false,
 ): Promise<ServerContent> {
   const { snapshot, state } = content;

@@ -102,7 +102,7 @@ export class ReplacedFiles {
    * to the next start.
    */
   sweep(): Promise<void> {
-    const unheld = this.#takeUnheld(this.#files);
+    const unheld = this.#takeDeletableFiles(this.#files);
     if (unheld.length > 0) this.#sweeping = this.#sweeping.then(() => this.#deleteAll(unheld));
     return this.#sweeping;
   }
@@ -137,10 +137,10 @@ export class ReplacedFiles {
    */
   async #add(added: readonly ReplacedFile[]): Promise<void> {
     this.#files = [...this.#files, ...added];
-    for (const { path } of this.#takeUnheld(added)) await removeFile(this.#fs, path, "covered");
+    for (const { path } of this.#takeDeletableFiles(added)) await removeFile(this.#fs, path, "covered");
   }
 
-  #takeUnheld(among: readonly ReplacedFile[]): readonly ReplacedFile[] {
+  #takeDeletableFiles(among: readonly ReplacedFile[]): readonly ReplacedFile[] {
     const unheld = this.policy.toDelete(this.#files).filter((file) => among.includes(file));
     this.#files = this.#files.filter((file) => !unheld.includes(file));
     return unheld;

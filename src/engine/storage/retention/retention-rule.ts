@@ -18,7 +18,7 @@ export interface ReplacedFile {
 }
 
 /** The replaced files that one consumer, such as a follower or an archive, still needs. */
-export interface Hold {
+export interface RetentionRequest {
   /**
    * The name of the consumer that needs the files. null for one that may not exist, such as a running rsync: no warning
    * is logged when its files are deleted.
@@ -36,13 +36,13 @@ export interface Hold {
 export interface RetentionDecision {
   readonly toDelete: readonly ReplacedFile[];
   /** The consumers that still need a file in `toDelete`. */
-  readonly dropped: readonly Hold[];
+  readonly dropped: readonly RetentionRequest[];
 }
 
 /** Decides which replaced files to delete. `files` must be ordered oldest first. */
 export function applyRetentionRule(
   files: readonly ReplacedFile[],
-  holds: readonly Hold[],
+  holds: readonly RetentionRequest[],
   budgetBytes: number,
 ): RetentionDecision {
   const kept = new Set<ReplacedFile>();
@@ -57,7 +57,7 @@ export function applyRetentionRule(
   return { toDelete, dropped: holds.filter((hold) => toDelete.some((file) => isNeeded(file, hold))) };
 }
 
-function isNeeded({ kind, lastIndex, sinceMs }: ReplacedFile, { kinds, needs }: Hold): boolean {
+function isNeeded({ kind, lastIndex, sinceMs }: ReplacedFile, { kinds, needs }: RetentionRequest): boolean {
   return (
     kinds.includes(kind) && ("fromIndex" in needs ? lastIndex >= needs.fromIndex : sinceMs > needs.afterMs)
   );

@@ -34,7 +34,7 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
   readonly release: () => Promise<void>;
   readonly #destination: SnapshotDestination;
   readonly #file: DraftFile;
-  readonly #end = new SnapshotEndDetector();
+  readonly #endDetector = new SnapshotEndDetector();
   /** The parsed snapshot file; null until it has been received completely. */
   #content: SnapshotContent | null = null;
   /** The files still to be received, as a stack with the next one at the end. */
@@ -46,7 +46,7 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
     this.info = info;
     this.#destination = to;
     this.#file = file;
-    this.release = to.valueFiles.hold(this.numbers);
+    this.release = to.valueFiles.retainSegments(this.numbers);
   }
 
   /** Starts the file at `path`. Rejects with RaftKvError "io" or "diskFull". */
@@ -82,9 +82,9 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
     if (start + data.length > this.info.totalBytes)
       throw corruptFileError(this.path, null, "it is longer than announced");
     if (this.#content === null) {
-      await this.#file.append(data.subarray(0, this.#end.take(data)));
-      if (!this.#end.isReached) return;
-      await this.#readFirstFile();
+      await this.#file.append(data.subarray(0, this.#endDetector.take(data)));
+      if (!this.#endDetector.isReached) return;
+      await this.#loadSnapshotFile();
     }
     for (let next = this.#expected.at(-1); next !== undefined; next = this.#expected.at(-1)) {
       const from = this.size - start;
@@ -118,7 +118,7 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
     await this.release();
   }
 
-  async #readFirstFile(): Promise<void> {
+  async #loadSnapshotFile(): Promise<void> {
     await this.#file.finish();
     const content = await readSnapshotFile(this.#destination.fs, this.path);
     if (content.clusterId !== this.#destination.clusterId) {
@@ -128,16 +128,16 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
       const [received, announced] = [content.info, this.info].map((info) => JSON.stringify(info));
       throw new RaftKvError("corruption", `${this.path}: received ${received} instead of ${announced}`);
     }
-    this.#expect(content.segmentList?.segments ?? []);
+    this.#planSegmentFiles(content.segmentList?.segments ?? []);
     this.#content = content;
   }
 
-  #expect(segments: readonly SegmentInfo[]): void {
+  #planSegmentFiles(segments: readonly SegmentInfo[]): void {
     const { valueFiles } = this.#destination;
     let start = this.#file.size;
     for (const info of segments) {
       const found = valueFiles.find(info);
-      const number = found ?? valueFiles.newNumber();
+      const number = found ?? valueFiles.allocateSegmentNumber();
       this.numbers.push(number);
       for (const part of SEGMENT_PARTS) {
         if (found === null)

@@ -67,7 +67,7 @@ const CHUNK_BYTES = 256 * 1024;
 const NEWLINE = 0x0a;
 const END = '{"end":';
 /** The offset of `END` in the last line, after the checksum and a space. */
-const END_AT = 9;
+const END_MARKER_OFFSET = 9;
 
 export function encodeSnapshotHeader({
   clusterId,
@@ -152,7 +152,7 @@ export async function loadSnapshot(
 /** Finds the end of the snapshot file in a stream that continues with segments. */
 export class SnapshotEndDetector {
   /** The beginning of the current line. */
-  #start = "";
+  #linePrefix = "";
   #isReached = false;
 
   get isReached(): boolean {
@@ -165,13 +165,13 @@ export class SnapshotEndDetector {
     let at = 0;
     while (!this.#isReached && at < chunk.length) {
       const end = chunk.indexOf(NEWLINE, at) + 1;
-      this.#start += chunk.toString(
+      this.#linePrefix += chunk.toString(
         "latin1",
         at,
-        Math.min(end || chunk.length, at + END_AT + END.length - this.#start.length),
+        Math.min(end || chunk.length, at + END_MARKER_OFFSET + END.length - this.#linePrefix.length),
       );
       if (end === 0) return chunk.length;
-      [this.#isReached, this.#start, at] = [this.#start.endsWith(END), "", end];
+      [this.#isReached, this.#linePrefix, at] = [this.#linePrefix.endsWith(END), "", end];
     }
     return at;
   }

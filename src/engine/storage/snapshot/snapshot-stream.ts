@@ -49,12 +49,12 @@ export function snapshotInfoOf(
 export class SnapshotStream implements SnapshotSource {
   readonly info: SnapshotInfo;
   readonly #fs: FileSystem;
-  readonly #first: FilePart;
+  readonly #snapshotFile: FilePart;
   readonly #files: readonly StreamedFile[];
   readonly #release: () => Promise<void>;
   readonly #onDamage: (path: string, error: unknown) => void;
-  readonly #onFirstDamaged: () => Promise<void>;
-  readonly #firstCheck: ChecksumVerifier;
+  readonly #onSnapshotFileDamaged: () => Promise<void>;
+  readonly #snapshotFileVerifier: ChecksumVerifier;
   #open: { readonly number: number; readonly part: FilePart; readonly check: ChecksumVerifier } | null = null;
   #lastRead: Promise<unknown> = Promise.resolve();
 
@@ -73,12 +73,15 @@ export class SnapshotStream implements SnapshotSource {
   ) {
     this.info = info;
     this.#fs = fs;
-    this.#first = first;
+    this.#snapshotFile = first;
     this.#files = files;
     this.#release = release;
     this.#onDamage = onDamage;
-    this.#onFirstDamaged = onFirstDamaged;
-    this.#firstCheck = new ChecksumVerifier(first.path, defined(files[0], "a snapshot has a file").sum);
+    this.#onSnapshotFileDamaged = onFirstDamaged;
+    this.#snapshotFileVerifier = new ChecksumVerifier(
+      first.path,
+      defined(files[0], "a snapshot has a file").sum,
+    );
   }
 
   read(offset: number, maxBytes: number): Promise<Uint8Array> {
@@ -90,7 +93,7 @@ export class SnapshotStream implements SnapshotSource {
   async close(): Promise<void> {
     await this.#lastRead;
     await this.#closeCurrentFile();
-    await this.#first.file.close();
+    await this.#snapshotFile.file.close();
     await this.#release();
   }
 
@@ -112,7 +115,7 @@ export class SnapshotStream implements SnapshotSource {
     from: number,
     length: number,
   ): Promise<Uint8Array> {
-    if (number === 0) return this.#readFirst(from, length);
+    if (number === 0) return this.#readSnapshotFile(from, length);
     try {
       if (this.#open?.number !== number) {
         await this.#closeCurrentFile();
@@ -132,13 +135,13 @@ export class SnapshotStream implements SnapshotSource {
     }
   }
 
-  async #readFirst(from: number, length: number): Promise<Uint8Array> {
+  async #readSnapshotFile(from: number, length: number): Promise<Uint8Array> {
     try {
-      const bytes = await this.#first.file.read(from, length);
-      if (this.#firstCheck.size === from) this.#firstCheck.add(bytes);
+      const bytes = await this.#snapshotFile.file.read(from, length);
+      if (this.#snapshotFileVerifier.size === from) this.#snapshotFileVerifier.add(bytes);
       return bytes;
     } catch (error) {
-      if (error instanceof RaftKvError && error.code !== "diskFull") await this.#onFirstDamaged();
+      if (error instanceof RaftKvError && error.code !== "diskFull") await this.#onSnapshotFileDamaged();
       throw error;
     }
   }

@@ -8,7 +8,7 @@ export class Scrubber {
   readonly #onError: (path: string, error: unknown) => boolean;
   /** The files left in this pass, as a stack with the next one at the end. */
   #files: StreamedFile[] = [];
-  #check: ChecksumVerifier | null = null;
+  #verifier: ChecksumVerifier | null = null;
 
   /** `onError` returns whether it has dealt with the error. Then the pass goes on with the next file. */
   constructor(fs: FileSystem, onError: (path: string, error: unknown) => boolean) {
@@ -25,7 +25,7 @@ export class Scrubber {
     for (let left = SEGMENT_CHUNK_BYTES; left > 0;) {
       const next = this.#files.at(-1);
       if (next === undefined) break;
-      const check = (this.#check ??= new ChecksumVerifier(next.path, next.sum));
+      const check = (this.#verifier ??= new ChecksumVerifier(next.path, next.sum));
       try {
         if (named.some(({ path }) => path === next.path)) {
           const { file } = await openPart(this.#fs, next.path, next.sum.size);
@@ -38,7 +38,7 @@ export class Scrubber {
         if (!this.#onError(next.path, error)) throw error;
       }
       this.#files.pop();
-      this.#check = null;
+      this.#verifier = null;
     }
     return this.#files.length === 0;
   }

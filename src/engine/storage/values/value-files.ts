@@ -47,23 +47,23 @@ export class ValueFiles {
   readonly #directory: string;
   readonly #segmentFiles = new Map<ValueSegment, SegmentFiles>();
   readonly #replaced: ReplacedFiles | undefined;
-  readonly #onDisk: Set<number>;
+  readonly #segmentNumbersOnDisk: Set<number>;
   readonly #setAside: ((names: readonly string[]) => Promise<unknown>) | null;
   /**
    * The file numbers of garbage-collected segments with a value that was too damaged to copy. Their files are set
    * aside, not deleted.
    */
-  readonly #withLostValues = new Set<number>();
+  readonly #segmentsWithLostValues = new Set<number>();
   /** The numbers of closed segments that were damaged. The state file names them until the next checkpoint. */
   readonly #damaged = new Set<number>();
   /** The sizes of closed segments whose files are not deleted yet, by segment number. */
-  readonly #closedBytes = new Map<number, Record<SegmentPart, number>>();
-  #referenced: readonly number[];
-  readonly #holds = new Set<{ readonly numbers: readonly number[] }>();
+  readonly #closedSegmentSizes = new Map<number, Record<SegmentPart, number>>();
+  #segmentsInStateFile: readonly number[];
+  readonly #deletionGuards = new Set<{ readonly numbers: readonly number[] }>();
   #nextNumber: number;
   #needsDirectorySync = false;
   /** The tail of the queue that serializes file operations. It never rejects. */
-  #lastStep: Promise<unknown> = Promise.resolve();
+  #queueTail: Promise<unknown> = Promise.resolve();
 
   /** `named` must list every segment in the directory. `setAside` is null for a store that never garbage-collects segments. */
   constructor(
@@ -77,9 +77,10 @@ export class ValueFiles {
     this.#setAside = setAside;
     this.#fs = fs;
     this.#directory = directory;
-    this.#referenced = named.map(({ number }) => number);
-    this.#onDisk = new Set(this.#referenced);
-    this.#nextNumber = this.#referenced.reduce((highest, number) => Math.max(highest, number), 0) + 1;
+    this.#segmentsInStateFile = named.map(({ number }) => number);
+    this.#segmentNumbersOnDisk = new Set(this.#segmentsInStateFile);
+    this.#nextNumber =
+      this.#segmentsInStateFile.reduce((highest, number) => Math.max(highest, number), 0) + 1;
     this.adopt(named);
   }
 
@@ -107,8 +108,8 @@ export class ValueFiles {
   }
 
   /** Allocates a file number for a new segment. The caller creates the files, and must protect them from deletion with `hold`. */
-  newNumber(): number {
-    this.#onDisk.add(this.#nextNumber);
+  allocateSegmentNumber(): number {
+    this.#segmentNumbersOnDisk.add(this.#nextNumber);
     return this.#nextNumber++;
   }
 
@@ -116,15 +117,16 @@ export class ValueFiles {
    * Protects the segment files with these numbers from deletion, until the returned function is called. Numbers that
    * are later added to the array are protected too.
    */
-  hold(numbers: readonly number[]): () => Promise<void> {
+  retainSegments(numbers: readonly number[]): () => Promise<void> {
     const hold = { numbers };
-    this.#holds.add(hold);
-    return () => (this.#holds.delete(hold) ? this.#enqueue(() => this.#sweep()) : Promise.resolve());
+    this.#deletionGuards.add(hold);
+    return () =>
+      this.#deletionGuards.delete(hold) ? this.#enqueue(() => this.#removeUnusedFiles()) : Promise.resolve();
   }
 
   /** Records which segments the state file now lists. */
   setReferenced(numbers: readonly number[]): void {
-    this.#referenced = numbers;
+    this.#segmentsInStateFile = numbers;
   }
 
   /** Returns the number of durable files with the content that `info` describes; null if there are none. */
@@ -135,7 +137,8 @@ export class ValueFiles {
         syncedBytes[part] === info[part].size &&
         segment[part].checksum === info[part].checksum;
       if (segment.damage !== null) continue;
-      if (segment.isSealed && this.#referenced.includes(number) && SEGMENT_PARTS.every(isSame)) return number;
+      if (segment.isSealed && this.#segmentsInStateFile.includes(number) && SEGMENT_PARTS.every(isSame))
+        return number;
     }
     return null;
   }
@@ -172,9 +175,9 @@ export class ValueFiles {
     const release = holdSegments(frozen);
     return this.#enqueue(async () => {
       for (const { segment, info } of frozen) {
-        const filed = await this.#write(segment, info);
-        numbers.push(filed.number);
-        for (const part of SEGMENT_PARTS) await this.#sync(segment, filed, part, info[part].size);
+        const segmentFiles = await this.#write(segment, info);
+        numbers.push(segmentFiles.number);
+        for (const part of SEGMENT_PARTS) await this.#sync(segment, segmentFiles, part, info[part].size);
       }
       if (this.#needsDirectorySync) await this.#fs.syncDirectory(this.#directory);
       this.#needsDirectorySync = false;
@@ -189,7 +192,7 @@ export class ValueFiles {
   /** Closes the files, unless `keepsValues` is set. Unused files are left for the next start to delete. */
   close(keepsValues = false): Promise<void> {
     return this.#enqueue(async () => {
-      this.#onDisk.clear();
+      this.#segmentNumbersOnDisk.clear();
       if (!keepsValues) await this.#close([...this.#segmentFiles.keys()]);
     });
   }
@@ -198,97 +201,112 @@ export class ValueFiles {
   get hasDamage(): boolean {
     return (
       this.#segmentFiles.keys().some(({ damage }) => damage !== null) ||
-      this.#referenced.some((number) => this.#damaged.has(number))
+      this.#segmentsInStateFile.some((number) => this.#damaged.has(number))
     );
   }
 
   #enqueue<T>(step: () => Promise<T>): Promise<T> {
-    const result = this.#lastStep.then(step);
-    this.#lastStep = result.catch(() => null);
+    const result = this.#queueTail.then(step);
+    this.#queueTail = result.catch(() => null);
     return result;
   }
 
   /** Writes a segment's full buffers to its files. With `info`, also writes partly filled buffers, up to the sizes in `info`. */
   async #write(segment: ValueSegment, info: SegmentInfo | null): Promise<SegmentFiles> {
-    let filed = this.#segmentFiles.get(segment);
-    if (filed === undefined) {
+    let segmentFiles = this.#segmentFiles.get(segment);
+    if (segmentFiles === undefined) {
       assert(
         segment.keys.writtenBytes + segment.values.writtenBytes === 0,
         "a closed segment is not written",
       );
-      filed = { number: this.newNumber(), values: null, appenders: {}, syncedBytes: { keys: 0, values: 0 } };
-      this.#segmentFiles.set(segment, filed);
+      segmentFiles = {
+        number: this.allocateSegmentNumber(),
+        values: null,
+        appenders: {},
+        syncedBytes: { keys: 0, values: 0 },
+      };
+      this.#segmentFiles.set(segment, segmentFiles);
     }
-    if (filed.values === null) {
+    if (segmentFiles.values === null) {
       this.#needsDirectorySync = true;
       for (const part of SEGMENT_PARTS)
-        filed.appenders[part] ??= new GrowingFile(await this.#fs.openAppend(this.pathOf(filed.number, part)));
-      filed.values = await openPart(this.#fs, this.pathOf(filed.number, "values"), 0, true);
-      segment.values.file = spoolFileOf(filed.values);
+        segmentFiles.appenders[part] ??= new GrowingFile(
+          await this.#fs.openAppend(this.pathOf(segmentFiles.number, part)),
+        );
+      segmentFiles.values = await openPart(this.#fs, this.pathOf(segmentFiles.number, "values"), 0, true);
+      segment.values.file = spoolFileOf(segmentFiles.values);
     }
     for (const part of SEGMENT_PARTS) {
-      const [spool, file, end] = [segment[part], filed.appenders[part], info?.[part].size ?? 0];
+      const [spool, file, end] = [segment[part], segmentFiles.appenders[part], info?.[part].size ?? 0];
       if (file === undefined) continue;
       const bytes = spool.unwritten(end);
       // A full disk may accept part of the bytes, so record the file's size after a failure too.
       if (bytes.length > 0) await file.append(bytes).finally(() => spool.markWritten(file.size));
     }
-    return filed;
+    return segmentFiles;
   }
 
   async #sync(
     segment: ValueSegment,
-    filed: SegmentFiles,
+    segmentFiles: SegmentFiles,
     part: SegmentPart,
     neededBytes: number,
   ): Promise<void> {
-    const file = filed.appenders[part];
+    const file = segmentFiles.appenders[part];
     if (file === undefined) return;
-    if (filed.syncedBytes[part] < neededBytes) {
+    if (segmentFiles.syncedBytes[part] < neededBytes) {
       const { size } = file;
       await file.sync();
-      filed.syncedBytes[part] = size;
+      segmentFiles.syncedBytes[part] = size;
     }
-    if (!segment.isSealed || filed.syncedBytes[part] < segment[part].size) return;
-    delete filed.appenders[part];
+    if (!segment.isSealed || segmentFiles.syncedBytes[part] < segment[part].size) return;
+    delete segmentFiles.appenders[part];
     await file.close();
   }
 
   async #close(segments: readonly ValueSegment[]): Promise<void> {
     for (const segment of segments) {
-      const filed = this.#segmentFiles.get(segment);
-      if (filed?.values && segment.hasLostValues && !(await isValuesFileIntact(segment, filed.values)))
-        this.#withLostValues.add(filed.number);
-      if (filed !== undefined && segment.damage !== null) this.#damaged.add(filed.number);
-      if (filed !== undefined)
-        this.#closedBytes.set(filed.number, { keys: segment.keys.size, values: segment.values.size });
+      const segmentFiles = this.#segmentFiles.get(segment);
+      if (
+        segmentFiles?.values &&
+        segment.hasLostValues &&
+        !(await isValuesFileIntact(segment, segmentFiles.values))
+      )
+        this.#segmentsWithLostValues.add(segmentFiles.number);
+      if (segmentFiles !== undefined && segment.damage !== null) this.#damaged.add(segmentFiles.number);
+      if (segmentFiles !== undefined)
+        this.#closedSegmentSizes.set(segmentFiles.number, {
+          keys: segment.keys.size,
+          values: segment.values.size,
+        });
       this.#segmentFiles.delete(segment);
-      for (const file of [filed?.values?.file, ...Object.values(filed?.appenders ?? {})]) await file?.close();
+      for (const file of [segmentFiles?.values?.file, ...Object.values(segmentFiles?.appenders ?? {})])
+        await file?.close();
     }
-    if (segments.length > 0) await this.#sweep();
+    if (segments.length > 0) await this.#removeUnusedFiles();
   }
 
   /** Hands a segment's file to the retention rule, or deletes it at once if no store has ever used it. */
   #remove(number: number, part: SegmentPart): Promise<void> {
     const path = this.pathOf(number, part);
-    const bytes = this.#closedBytes.get(number)?.[part];
+    const bytes = this.#closedSegmentSizes.get(number)?.[part];
     if (this.#replaced === undefined || bytes === undefined) return removeFile(this.#fs, path, "covered");
     return this.#replaced.add("segment", path, bytes);
   }
 
-  async #sweep(): Promise<void> {
-    const held = [...this.#holds].flatMap(({ numbers }) => numbers);
+  async #removeUnusedFiles(): Promise<void> {
+    const held = [...this.#deletionGuards].flatMap(({ numbers }) => numbers);
     const used = new Set([
-      ...this.#referenced,
+      ...this.#segmentsInStateFile,
       ...held,
       ...[...this.#segmentFiles.values()].map(({ number }) => number),
     ]);
-    for (const number of [...this.#onDisk].filter((each) => !used.has(each))) {
-      if (this.#withLostValues.has(number))
+    for (const number of [...this.#segmentNumbersOnDisk].filter((each) => !used.has(each))) {
+      if (this.#segmentsWithLostValues.has(number))
         await this.#setAside?.(SEGMENT_PARTS.map((part) => valueFileName(number, part)));
       else for (const part of SEGMENT_PARTS) await this.#remove(number, part);
-      this.#onDisk.delete(number);
-      this.#closedBytes.delete(number);
+      this.#segmentNumbersOnDisk.delete(number);
+      this.#closedSegmentSizes.delete(number);
     }
   }
 }

@@ -70,7 +70,7 @@ export class ClientCall implements StreamListener {
    * The pacer's count of sent bytes after this request left the queue. Once that many bytes are acknowledged, the
    * server has read the whole request.
    */
-  #pacedEnd = Infinity;
+  #requestEndOffset = Infinity;
   #stream: Stream | null = null;
   #sentAtMs = Infinity;
   #headers: readonly HeaderField[] = [];
@@ -78,7 +78,7 @@ export class ClientCall implements StreamListener {
   /** Parses the response messages. Null until the response headers arrive. */
   #reader: MessageReader | null = null;
   /** Messages that wait for a connection. */
-  #unsent: { readonly content: SharedContent; readonly isLast: boolean }[] = [];
+  #unsentMessages: { readonly content: SharedContent; readonly isLast: boolean }[] = [];
   #isOver = false;
 
   /** `onTimeout` is called when the deadline has passed, before the handler. */
@@ -108,7 +108,7 @@ export class ClientCall implements StreamListener {
 
   /** Whether everything that was sent has left the call's queue. */
   get isDrained(): boolean {
-    return this.#stream === null ? this.#unsent.length === 0 : this.#stream.queue.length === 0;
+    return this.#stream === null ? this.#unsentMessages.length === 0 : this.#stream.queue.length === 0;
   }
 
   /** The metadata in the response headers. */
@@ -125,7 +125,7 @@ export class ClientCall implements StreamListener {
   send(content: SharedContent, isLast = false): void {
     if (this.#isOver) return;
     this.lastMessageBytes = content.length;
-    if (this.#stream === null) this.#unsent.push({ content, isLast });
+    if (this.#stream === null) this.#unsentMessages.push({ content, isLast });
     else this.#stream.sendData(content, isLast);
   }
 
@@ -163,8 +163,8 @@ export class ClientCall implements StreamListener {
         ? fields
         : [new HeaderField("grpc-timeout", formatTimeout(remainingMs)), ...fields],
     );
-    for (const { content, isLast } of this.#unsent) stream.sendData(content, isLast);
-    this.#unsent = [];
+    for (const { content, isLast } of this.#unsentMessages) stream.sendData(content, isLast);
+    this.#unsentMessages = [];
   }
 
   /** Ends the call from this side. */
@@ -246,8 +246,8 @@ export class ClientCall implements StreamListener {
     const remainingMs = pacer.silentFromMs + this.#options.timeoutMs - performance.now();
     if (remainingMs <= 0) return false;
     if (this.isDrained) {
-      this.#pacedEnd = Math.min(this.#pacedEnd, pacer.sentBytes);
-      if (pacer.isAcked(this.#pacedEnd)) this.#pacer = null;
+      this.#requestEndOffset = Math.min(this.#requestEndOffset, pacer.sentBytes);
+      if (pacer.isAcked(this.#requestEndOffset)) this.#pacer = null;
     }
     this.#timer = setTimeout(() => this.#expire(), remainingMs);
     return true;

@@ -7,7 +7,7 @@ import { connectTcp, isSocketPath, raise, type ByteStream, type TcpSocket } from
 import {
   isForHost,
   nameRefusal,
-  validNames,
+  describeValidHosts,
   type AllowedNames,
   type RevocationList,
 } from "../tls/tls-admission.ts";
@@ -29,7 +29,7 @@ export interface ClientTls {
   readonly onFailure?: (address: string, problem: string) => void;
 }
 
-const PROTOCOLS = Buffer.from("\x02h2", "latin1");
+const ALPN_PROTOCOLS = Buffer.from("\x02h2", "latin1");
 
 /** How long to dial a server in plaintext after it turned out not to speak TLS. */
 const PLAINTEXT_FALLBACK_MS = 1000;
@@ -54,7 +54,7 @@ export function openTls(address: string, tls: ClientTls, ip?: string): ByteStrea
   const options = {
     // `secureContext` is missing from Bun's types, but Bun's `node:tls` passes it the same way.
     secureContext: tls.credentials.context.context,
-    ALPNProtocols: PROTOCOLS,
+    ALPNProtocols: ALPN_PROTOCOLS,
     // The name that is sent to the server must not be an IP address.
     serverName: isIP(certified) === 0 ? certified : undefined,
     // `serverRefusal` verifies the certificate after the handshake instead.
@@ -120,10 +120,10 @@ export function serverRefusal(
   const [leaf] = chain;
   if (leaf === undefined || certificate === undefined) return "there was no certificate";
   const mismatch = checkServerIdentity(host, certificate);
-  if (mismatch !== undefined) return `the certificate does not match ${host}: ${validNames(leaf)}`;
+  if (mismatch !== undefined) return `the certificate does not match ${host}: ${describeValidHosts(leaf)}`;
   // `checkServerIdentity` also takes the common name, which `verifiedChain` has not compared with name constraints.
   if (error !== null && !isForHost(leaf, host))
-    return `the certificate lacks the alternative name ${host}: ${validNames(leaf)}`;
+    return `the certificate lacks the alternative name ${host}: ${describeValidHosts(leaf)}`;
   return nameRefusal(leaf, tls.allowedNames) ?? tls.revoked?.refusal(chain) ?? null;
 }
 

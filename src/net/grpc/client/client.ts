@@ -41,11 +41,11 @@ export class GrpcClient {
   /** Why the last attempt has failed. */
   #lastDialError = "";
   #failedAttempts = 0;
-  #pauseEndsAtMs = 0;
+  #backoffEndsAtMs = 0;
   /** Calls that wait for a connection or a free stream, with their method paths. */
-  readonly #waiting = new Map<ClientCall, string>();
+  readonly #waitingCalls = new Map<ClientCall, string>();
   readonly #onTimeout = (call: ClientCall): void => {
-    this.#waiting.delete(call);
+    this.#waitingCalls.delete(call);
     this.#replaceSilentConnection(call.sentAtMs);
   };
   #isClosed = false;
@@ -70,7 +70,7 @@ export class GrpcClient {
       this.#connection.start(call, path);
       return call;
     }
-    this.#waiting.set(call, path);
+    this.#waitingCalls.set(call, path);
     if (this.#connection === null) this.#connect();
     return call;
   }
@@ -108,16 +108,16 @@ export class GrpcClient {
   #connect(): void {
     if (this.#cancelAttempt !== null) return;
     if (this.#isClosed) return this.#failSoon(CLOSED);
-    if (this.#connector.nowMs() < this.#pauseEndsAtMs) return this.#failSoon(this.#lastDialError);
+    if (this.#connector.nowMs() < this.#backoffEndsAtMs) return this.#failSoon(this.#lastDialError);
     const timeoutMs = backoffMs(CONNECT_TIMEOUT, this.#failedAttempts + 1);
     this.#cancelAttempt = this.#connector.connect(timeoutMs, (outcome) => {
       this.#cancelAttempt = null;
       if (typeof outcome === "string") this.#attemptFailed(outcome);
-      else this.#ready(outcome);
+      else this.#adoptConnection(outcome);
     });
   }
 
-  #ready(connection: ClientConnection): void {
+  #adoptConnection(connection: ClientConnection): void {
     const former = this.#connection;
     this.#connection = connection;
     connection.assign({
@@ -133,7 +133,7 @@ export class GrpcClient {
 
   #attemptFailed(reason: string): void {
     this.#failedAttempts += 1;
-    this.#pauseEndsAtMs = this.#connector.nowMs() + backoffMs(BACKOFF, this.#failedAttempts);
+    this.#backoffEndsAtMs = this.#connector.nowMs() + backoffMs(BACKOFF, this.#failedAttempts);
     this.#lastDialError = `cannot reach ${this.address}: ${reason}`;
     if (this.#connection === null) this.#failWaiting(this.#lastDialError);
   }
@@ -142,13 +142,13 @@ export class GrpcClient {
   #retireConnection(connection: ClientConnection): void {
     if (this.#connection !== connection) return;
     this.#connection = null;
-    if (this.#waiting.size > 0) this.#connect();
+    if (this.#waitingCalls.size > 0) this.#connect();
   }
 
   #startWaiting(): void {
-    for (const [call, path] of this.#waiting) {
+    for (const [call, path] of this.#waitingCalls) {
       if (this.#connection?.canOpen !== true) return;
-      this.#waiting.delete(call);
+      this.#waitingCalls.delete(call);
       if (!call.isOver) this.#connection.start(call, path);
     }
   }
@@ -161,8 +161,8 @@ export class GrpcClient {
   }
 
   #failWaiting(message: string): void {
-    const waiting = [...this.#waiting.keys()];
-    this.#waiting.clear();
+    const waiting = [...this.#waitingCalls.keys()];
+    this.#waitingCalls.clear();
     for (const call of waiting) call.fail(new GrpcError(STATUS.unavailable, message));
   }
 

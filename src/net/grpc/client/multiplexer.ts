@@ -5,7 +5,7 @@ import { SequenceMap } from "../../../base/sequence-map.ts";
 import type { Http2Connection } from "../http2/connection.ts";
 import type { FixedFields } from "../http2/hpack/header-encoder.ts";
 import { PREFIX_BYTES } from "../message.ts";
-import { decodeError, ID_BYTES, MULTIPLEXED } from "../multiplexing.ts";
+import { decodeError, ID_BYTES, MULTIPLEXED_HEADER } from "../multiplexing.ts";
 import { GrpcError, STATUS } from "../status.ts";
 import { MAX_TIMER_MS } from "../timeout.ts";
 import {
@@ -16,12 +16,12 @@ import {
   type UnaryDone,
 } from "./client-call.ts";
 
-const OPTIONS: GrpcCallOptions = { timeoutMs: Infinity, metadata: [[MULTIPLEXED, "1"]] };
+const STREAM_CALL_OPTIONS: GrpcCallOptions = { timeoutMs: Infinity, metadata: [[MULTIPLEXED_HEADER, "1"]] };
 const SUCCESS: CallEnd = { error: null, isUnprocessed: false };
 /** Call ids wrap at 30 bits to stay unboxed integers. No call remains in flight long enough for its id to be reused. */
 const ID_MASK = 2 ** 30 - 1;
 /** A scratch buffer for the length prefix and the call id, shared by all calls. */
-const HEAD = Buffer.alloc(PREFIX_BYTES + ID_BYTES);
+const HEADER_SCRATCH = Buffer.alloc(PREFIX_BYTES + ID_BYTES);
 
 interface PendingCall {
   readonly id: number;
@@ -55,7 +55,7 @@ export class Multiplexer implements ResponseHandler {
   ) {
     this.#connection = connection;
     this.#onTimeout = onTimeout;
-    this.#stream = new ClientCall(this, OPTIONS, maxMessageBytes, () => {});
+    this.#stream = new ClientCall(this, STREAM_CALL_OPTIONS, maxMessageBytes, () => {});
     this.#stream.start(connection, fields);
     this.#setIdle(true);
   }
@@ -73,9 +73,9 @@ export class Multiplexer implements ResponseHandler {
     if (this.#state !== "open") return false;
     const id = this.#nextId;
     this.#connection.beforeRequest();
-    HEAD.writeUInt32BE(ID_BYTES + request.length, 1);
-    HEAD.writeUInt32BE(id, PREFIX_BYTES);
-    if (!this.#stream.sendAtOnce(HEAD, request)) return false;
+    HEADER_SCRATCH.writeUInt32BE(ID_BYTES + request.length, 1);
+    HEADER_SCRATCH.writeUInt32BE(id, PREFIX_BYTES);
+    if (!this.#stream.sendAtOnce(HEADER_SCRATCH, request)) return false;
     const sentAtMs = performance.now();
     const deadlineMs = sentAtMs + timeoutMs;
     this.#nextId = (id + 1) & ID_MASK;

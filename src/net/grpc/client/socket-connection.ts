@@ -39,7 +39,7 @@ const STREAM_WINDOW_BYTES = 1024 * 1024;
 const LARGE_REQUEST_BYTES = 16 * 1024;
 
 /** Clients need no memory budget, because they control how much they request. */
-const UNLIMITED = new MemoryBudget(Infinity);
+const UNLIMITED_MEMORY = new MemoryBudget(Infinity);
 
 export class SocketConnection implements ClientConnection {
   isClosed = false;
@@ -53,7 +53,7 @@ export class SocketConnection implements ClientConnection {
   #user: ConnectionUser | null = null;
   #isDraining = false;
   /** The value of `receivedAtMs` when the last call started. While both are equal, nothing has been received since that call. */
-  #calledAfterMs = -Infinity;
+  #receivedAtLastCallMs = -Infinity;
 
   /** `timeoutMs`: how long the server may take for its first frame. */
   constructor(
@@ -71,7 +71,7 @@ export class SocketConnection implements ClientConnection {
     for (const event of ["end", "close"]) socket.on(event, () => (state ??= "refused"));
     this.#connection = new Http2Connection(socket, {
       role: "client",
-      memory: UNLIMITED,
+      memory: UNLIMITED_MEMORY,
       streamWindowBytes: settings.streamWindowBytes ?? STREAM_WINDOW_BYTES,
       maxStreams: 0,
       handshakeMs: timeoutMs,
@@ -99,7 +99,7 @@ export class SocketConnection implements ClientConnection {
   }
 
   get awaitsAnswer(): boolean {
-    return this.#calledAfterMs === this.receivedAtMs;
+    return this.#receivedAtLastCallMs === this.receivedAtMs;
   }
 
   get hasLargeRequest(): boolean {
@@ -114,12 +114,12 @@ export class SocketConnection implements ClientConnection {
   }
 
   start(call: ClientCall, path: string): void {
-    this.#calledAfterMs = this.receivedAtMs;
+    this.#receivedAtLastCallMs = this.receivedAtMs;
     call.start(this.#connection, this.#fixedFieldsOf(path));
   }
 
   multiplex(path: string, request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryDone): boolean {
-    this.#calledAfterMs = this.receivedAtMs;
+    this.#receivedAtLastCallMs = this.receivedAtMs;
     const multiplexer = this.#multiplexers.get(path);
     if (multiplexer?.needsReplacement === false) return multiplexer.call(request, timeoutMs, done);
     this.#offerMultiplexing(path);

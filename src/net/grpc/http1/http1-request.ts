@@ -49,13 +49,13 @@ export class RequestReader {
   head: Head | null = null;
   /** The estimated memory that the request occupies so far, in bytes. */
   heldBytes = 0;
-  #part: ParserState = "head";
+  #state: ParserState = "head";
   /** The bytes received so far of an incomplete header section or line. */
   #partial = EMPTY_BUFFER;
   #chunks: Buffer[] = [];
   #bodyBytes = 0;
   #missingBytes = 0;
-  #lines = 0;
+  #lineCount = 0;
   readonly #maxBodyBytes: number;
 
   constructor(maxBodyBytes: number) {
@@ -72,8 +72,8 @@ export class RequestReader {
     const bytes = this.#partial.length === 0 ? arrived : Buffer.concat([this.#partial, arrived]);
     this.heldBytes += arrived.length + CHUNK_OVERHEAD_BYTES;
     let at = 0;
-    while (this.#part !== "complete") {
-      const isData = this.#part === "body" || this.#part === "chunk";
+    while (this.#state !== "complete") {
+      const isData = this.#state === "body" || this.#state === "chunk";
       const next = isData ? this.#readData(bytes, at) : this.#readText(bytes, at);
       if (next === at) {
         this.#partial = Buffer.from(bytes.subarray(at));
@@ -89,17 +89,17 @@ export class RequestReader {
     const end = Math.min(bytes.length, at + this.#missingBytes);
     if (end > at) this.#chunks.push(bytes.subarray(at, end));
     this.#missingBytes -= end - at;
-    if (this.#missingBytes === 0) this.#part = this.#part === "body" ? "complete" : "chunkEnd";
+    if (this.#missingBytes === 0) this.#state = this.#state === "body" ? "complete" : "chunkEnd";
     return end;
   }
 
   #readText(bytes: Buffer, at: number): number {
-    const end = this.#part === "head" ? endOfHead(bytes, at) : bytes.indexOf(LF, at);
+    const end = this.#state === "head" ? endOfHead(bytes, at) : bytes.indexOf(LF, at);
     if ((end === -1 ? bytes.length : end) - at > MAX_HEAD_BYTES)
       throw new BadRequest(431, `the headers have more than ${MAX_HEAD_BYTES} bytes`);
     if (end === -1) return at;
     const text = bytes.toString("latin1", at, end);
-    if (this.#part === "head") this.#beginBody(parseHead(text));
+    if (this.#state === "head") this.#beginBody(parseHead(text));
     else if (text.endsWith("\r")) this.#readLine(text.slice(0, -1));
     else throw new BadRequest(400, "the lines of a chunked body must end with CRLF");
     return end + 1;
@@ -114,34 +114,34 @@ export class RequestReader {
         throw new BadRequest(400, "transfer-encoding needs HTTP/1.1, and no content-length");
       if (coding.toLowerCase() !== "chunked")
         throw new BadRequest(501, 'the only supported transfer-encoding is "chunked"');
-      this.#part = "size";
+      this.#state = "size";
     } else {
       if (length !== null && !/^\d+$/.test(length))
         throw new BadRequest(400, "content-length must be one number");
-      this.#part = this.#expect(Number(length)) ? "body" : "complete";
+      this.#state = this.#expectBodyBytes(Number(length)) ? "body" : "complete";
     }
   }
 
   #readLine(line: string): void {
-    this.#lines += 1;
+    this.#lineCount += 1;
     this.heldBytes += CHUNK_OVERHEAD_BYTES;
     if (
-      this.#lines > 2 * MAX_CHUNKS ||
+      this.#lineCount > 2 * MAX_CHUNKS ||
       this.heldBytes > 4 * this.#maxBodyBytes + 4 * MAX_CHUNKS * CHUNK_OVERHEAD_BYTES
     )
       throw new BadRequest(413, `the body has more than ${MAX_CHUNKS} chunks, or too much between them`);
-    if (this.#part === "size") {
+    if (this.#state === "size") {
       const size = /^([\da-f]+)[ \t]*(?:;.*)?$/i.exec(line)?.[1];
       if (size === undefined) throw new BadRequest(400, "a chunk must begin with its size");
-      this.#part = this.#expect(Number.parseInt(size, 16)) ? "chunk" : "trailers";
-    } else if (this.#part === "chunkEnd") {
+      this.#state = this.#expectBodyBytes(Number.parseInt(size, 16)) ? "chunk" : "trailers";
+    } else if (this.#state === "chunkEnd") {
       if (line !== "") throw new BadRequest(400, "a chunk is longer than its size");
-      this.#part = "size";
-    } else if (line === "") this.#part = "complete";
+      this.#state = "size";
+    } else if (line === "") this.#state = "complete";
   }
 
   /** Prepares to read `byteLength` body bytes, and enforces the size limit. Returns false if the length is 0. */
-  #expect(byteLength: number): boolean {
+  #expectBodyBytes(byteLength: number): boolean {
     this.#missingBytes = byteLength;
     this.#bodyBytes += byteLength;
     if (this.#bodyBytes > this.#maxBodyBytes)
@@ -151,7 +151,7 @@ export class RequestReader {
 }
 
 /** Matches a header line. Values exclude NUL, CR and LF, so that they can be forwarded over HTTP/2. */
-const FIELD = /^([\w!#$%&'*+.^`|~-]+):([^\0\r\n]*)$/;
+const HEADER_LINE_PATTERN = /^([\w!#$%&'*+.^`|~-]+):([^\0\r\n]*)$/;
 
 /** Returns the position of the LF of the first empty line after `start`; -1: it has not arrived. */
 function endOfHead(bytes: Buffer, start: number): number {
@@ -169,7 +169,7 @@ function parseHead(text: string): Head {
   if (method === undefined || target === undefined) throw new BadRequest(null, "this is not HTTP/1");
   const fields = new Map<string, string>();
   for (const line of lines) {
-    const [, given, value] = FIELD.exec(line) ?? [];
+    const [, given, value] = HEADER_LINE_PATTERN.exec(line) ?? [];
     if (given === undefined || value === undefined) throw new BadRequest(400, "a header is malformed");
     const name = given.toLowerCase();
     const earlier = fields.get(name);

@@ -37,10 +37,10 @@ export interface HttpRequest {
 export type HttpHandler = (request: HttpRequest) => Response | Promise<Response>;
 
 /** How long a client may take for a request, and to close its side after the last answer. */
-const REQUEST_MS = 10_000;
+const REQUEST_TIMEOUT_MS = 10_000;
 
 /** The keep-alive timeout. It exceeds that of clients, so that the server's close never races with a new request. */
-const IDLE_MS = 10 * 60_000;
+const IDLE_TIMEOUT_MS = 10 * 60_000;
 
 /** The limit on buffered pipelined requests. Above it, the socket is paused. */
 const MAX_PIPELINED_BYTES = 64 * 1024;
@@ -98,7 +98,7 @@ export class Http1Connection {
   receive(bytes: Buffer): void {
     if (this.#hasEnded || bytes.length === 0) return;
     if (this.#exchange !== null) return this.#bufferPipelined(bytes);
-    if (this.#reader === null) this.#options.closeAfter(REQUEST_MS);
+    if (this.#reader === null) this.#options.closeAfter(REQUEST_TIMEOUT_MS);
     const reader = (this.#reader ??= new RequestReader(this.#options.maxBodyBytes));
     const { heldBytes, head: earlierHead } = reader;
     let rest: Buffer | null;
@@ -148,7 +148,7 @@ export class Http1Connection {
     // Abort a streamed response: an idle watch writes nothing, so it would never notice that its client is gone.
     else if (this.#exchange.isOpenEnded) this.#socket.destroy();
     // A half-closed client may still be reading, so allow time for the response.
-    else this.#options.closeAfter(REQUEST_MS);
+    else this.#options.closeAfter(REQUEST_TIMEOUT_MS);
   }
 
   async #serve(head: Head, reader: RequestReader): Promise<void> {
@@ -160,7 +160,7 @@ export class Http1Connection {
       memory.add(bytes);
     };
     exchange.heldBytes = reader.heldBytes;
-    closeAfter(this.#hasHungUp ? REQUEST_MS : null);
+    closeAfter(this.#hasHungUp ? REQUEST_TIMEOUT_MS : null);
     const onHangUp = (listener: () => void): void =>
       this.#hasHungUp ? listener() : void exchange.once("hangUp", listener);
     const request = { ...head, body: reader.takeBody(), connection: this.#socket, exchange, onHangUp, hold };
@@ -169,7 +169,7 @@ export class Http1Connection {
       this.#closeExchange();
       return this.#end();
     }
-    closeAfter(IDLE_MS);
+    closeAfter(IDLE_TIMEOUT_MS);
     // Backpressure: serve no further request until the socket has accepted this response.
     if (this.#unsentBytes > 0) await new Promise((sent) => exchange.once("drain", sent).once("close", sent));
     // Serve one pipelined request per turn of the event loop, so that other work is not starved.
@@ -237,7 +237,7 @@ export class Http1Connection {
   #end(): void {
     if (this.#hasEnded || this.#socket.destroyed) return;
     this.#hasEnded = true;
-    this.#options.closeAfter(REQUEST_MS);
+    this.#options.closeAfter(REQUEST_TIMEOUT_MS);
     this.#pipelined.length = 0;
     this.#countPipelined(-this.#pipelinedBytes);
     this.#socket.end();
@@ -262,13 +262,13 @@ function hasToken({ header }: Head, name: string, token: string): boolean {
 }
 
 function headOf({ status, headers }: Response, more: readonly string[]): Buffer {
-  const lines = [`HTTP/1.1 ${status} ${REASONS[status] ?? ""}`, ...more];
+  const lines = [`HTTP/1.1 ${status} ${REASON_PHRASES[status] ?? ""}`, ...more];
   for (const [name, value] of headers.entries()) lines.push(`${name}: ${value}`);
   return Buffer.from(`${lines.join("\r\n")}\r\n\r\n`, "latin1");
 }
 
 /** The reason phrases that scripts match on. node:http has the full list, but is slow to load. */
-const REASONS: Readonly<Record<number, string>> = {
+const REASON_PHRASES: Readonly<Record<number, string>> = {
   200: "OK",
   400: "Bad Request",
   404: "Not Found",

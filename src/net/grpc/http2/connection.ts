@@ -38,7 +38,7 @@ import { MAX_STREAM_ID, StreamTable } from "./stream-table.ts";
 export const PREFACE = Buffer.from("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "latin1");
 
 /** The estimated memory overhead of an open stream and its call. */
-const STREAM_BYTES = 1024;
+const STREAM_OVERHEAD_BYTES = 1024;
 
 /** The size of an empty gRPC message. Smaller DATA frames count towards the flood limit. */
 const MIN_DATA_BYTES = 5;
@@ -152,7 +152,7 @@ export class Http2Connection implements StreamOwner {
   }
 
   beforeRequest(): void {
-    if (this.#streams.size === this.idleStreams) this.outbox.pacer?.idle();
+    if (this.#streams.size === this.idleStreams) this.outbox.pacer?.refreshRtt();
   }
 
   /** Refuses new streams, and closes the connection when the open ones have ended. */
@@ -362,7 +362,7 @@ export class Http2Connection implements StreamOwner {
     // The new window applies to open streams, too (RFC 9113 §6.9.2).
     const growth = this.#peer.initialWindowBytes - windowBefore;
     if (growth !== 0) {
-      this.#flood.countVisits(this.#streams.size);
+      this.#flood.countStreamUpdates(this.#streams.size);
       for (const stream of this.#streams) {
         stream.sendWindowBytes = grownWindow(stream.sendWindowBytes, growth);
       }
@@ -426,7 +426,7 @@ export class Http2Connection implements StreamOwner {
   #addStream(streamId: number): Stream {
     const stream = new Stream(this, streamId, this.#peer.initialWindowBytes);
     this.#streams.add(stream);
-    stream.hold(STREAM_BYTES);
+    stream.hold(STREAM_OVERHEAD_BYTES);
     return stream;
   }
 

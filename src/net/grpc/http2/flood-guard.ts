@@ -5,17 +5,17 @@ import { ConnectionError, ERROR } from "./frame.ts";
  * Handling one takes a few microseconds, so a flood within the limit takes a few percent of a core. A client that
  * cancels thousands of late calls stays below the limit.
  */
-const BURST = 10_000;
-const PER_SECOND = 10_000;
+const MAX_BURST_FRAMES = 10_000;
+const MAX_FRAMES_PER_SECOND = 10_000;
 
 /**
  * Each time data is sent, the peer may send this many more control frames without counting as a flood. grpc-go answers
  * most data with a PING and a WINDOW_UPDATE.
  */
-const CREDIT_PER_PROGRESS = 4;
+const FRAME_CREDIT_PER_SEND = 4;
 
 /** Updating this many streams counts as one frame towards the flood limit, because it takes about as long. */
-const VISITS_PER_FRAME = 16;
+const STREAM_UPDATES_PER_FRAME = 16;
 
 /** For flood detection, a DATA frame or WINDOW_UPDATE below this size does not count as useful, unless it completes a message. */
 export const MIN_USEFUL_BYTES = 1024;
@@ -27,7 +27,7 @@ export const MIN_USEFUL_BYTES = 1024;
  */
 export class FloodGuard {
   readonly #nowMs: () => number;
-  #count = 0;
+  #uselessFrames = 0;
   #countedAtMs: number;
 
   constructor(nowMs: () => number = () => performance.now()) {
@@ -37,24 +37,28 @@ export class FloodGuard {
 
   /** Counts useless frames. Throws ConnectionError if there were too many. */
   count(frames = 1): void {
-    this.#count += frames;
-    if (this.#count <= BURST) return;
+    this.#uselessFrames += frames;
+    if (this.#uselessFrames <= MAX_BURST_FRAMES) return;
     const nowMs = this.#nowMs();
-    this.#count = Math.max(0, this.#count - ((nowMs - this.#countedAtMs) / 1000) * PER_SECOND);
+    this.#uselessFrames = Math.max(
+      0,
+      this.#uselessFrames - ((nowMs - this.#countedAtMs) / 1000) * MAX_FRAMES_PER_SECOND,
+    );
     this.#countedAtMs = nowMs;
-    if (this.#count > BURST) throw new ConnectionError(ERROR.enhanceYourCalm, "too many useless frames");
+    if (this.#uselessFrames > MAX_BURST_FRAMES)
+      throw new ConnectionError(ERROR.enhanceYourCalm, "too many useless frames");
   }
 
   /**
    * Charges the flood limit for a frame that updates this many streams, as SETTINGS can. Throws ConnectionError above
    * the limit.
    */
-  countVisits(streams: number): void {
-    this.count(streams / VISITS_PER_FRAME);
+  countStreamUpdates(streams: number): void {
+    this.count(streams / STREAM_UPDATES_PER_FRAME);
   }
 
   /** Lowers the flood count after the connection has made real progress. */
   creditProgress(): void {
-    this.#count = Math.max(0, this.#count - CREDIT_PER_PROGRESS);
+    this.#uselessFrames = Math.max(0, this.#uselessFrames - FRAME_CREDIT_PER_SEND);
   }
 }

@@ -16,11 +16,11 @@ interface Pool {
   readonly buffers: Buffer[];
 }
 
-const SMALL: Pool = { byteLength: 16 * 1024, maxCount: 32, buffers: [] };
-const LARGE: Pool = { byteLength: 384 * 1024, maxCount: 4, buffers: [] };
+const SMALL_BUFFER_POOL: Pool = { byteLength: 16 * 1024, maxCount: 32, buffers: [] };
+const LARGE_BUFFER_POOL: Pool = { byteLength: 384 * 1024, maxCount: 4, buffers: [] };
 
 function poolFor(byteLength: number): Pool {
-  return byteLength <= SMALL.byteLength ? SMALL : LARGE;
+  return byteLength <= SMALL_BUFFER_POOL.byteLength ? SMALL_BUFFER_POOL : LARGE_BUFFER_POOL;
 }
 
 /** Gathers the frames that a connection sends in one write. */
@@ -41,7 +41,7 @@ export class FrameWriter {
     const taken =
       this.#pool === null ? sliceOrCopy(bytes, 0, length) : Buffer.copyBytesFrom(bytes, 0, length);
     this.#length = 0;
-    this.#replace(EMPTY, null);
+    this.#replaceBuffer(EMPTY, null);
     return taken;
   }
 
@@ -69,12 +69,12 @@ export class FrameWriter {
   }
 
   frame(type: number, flags: number, streamId: number, payload: Uint8Array): void {
-    this.#copy(payload, this.#header(type, flags, streamId, payload.length));
+    this.#copy(payload, this.#writeHeader(type, flags, streamId, payload.length));
   }
 
   /** Writes a DATA frame whose payload has two parts. */
   data(streamId: number, head: Uint8Array, rest: Uint8Array | ByteChain): void {
-    const at = this.#header(FRAME.data, 0, streamId, head.length + rest.length);
+    const at = this.#writeHeader(FRAME.data, 0, streamId, head.length + rest.length);
     this.#copy(head, at);
     if (rest instanceof ByteChain) rest.copy(this.#bytes, at + head.length, 0, rest.length);
     else this.#copy(rest, at + head.length);
@@ -82,7 +82,7 @@ export class FrameWriter {
 
   /** Writes a DATA frame with `content[start..end)`. */
   dataOf(flags: number, streamId: number, content: Uint8Array | ByteChain, start: number, end: number): void {
-    const at = this.#header(FRAME.data, flags, streamId, end - start);
+    const at = this.#writeHeader(FRAME.data, flags, streamId, end - start);
     if (content instanceof ByteChain) content.copy(this.#bytes, at, start, end);
     else this.#copy(end - start === content.length ? content : content.subarray(start, end), at);
   }
@@ -103,16 +103,16 @@ export class FrameWriter {
   }
 
   resetStream(streamId: number, code: number): void {
-    this.#integer(FRAME.resetStream, streamId, code);
+    this.#writeUint32Frame(FRAME.resetStream, streamId, code);
   }
 
   windowUpdate(streamId: number, increment: number): void {
-    this.#integer(FRAME.windowUpdate, streamId, increment);
+    this.#writeUint32Frame(FRAME.windowUpdate, streamId, increment);
   }
 
   goAway(lastStreamId: number, code: number, reason: string): void {
     const text = Buffer.from(reason);
-    const at = this.#header(FRAME.goAway, 0, 0, 8 + text.length);
+    const at = this.#writeHeader(FRAME.goAway, 0, 0, 8 + text.length);
     this.#bytes.writeUInt32BE(lastStreamId, at);
     this.#bytes.writeUInt32BE(code, at + 4);
     this.#bytes.set(text, at + 8);
@@ -120,7 +120,7 @@ export class FrameWriter {
 
   /** Each setting is an identifier and its value (RFC 9113 §6.5.1). */
   settings(settings: readonly (readonly [id: number, value: number])[]): void {
-    let at = this.#header(FRAME.settings, 0, 0, 6 * settings.length);
+    let at = this.#writeHeader(FRAME.settings, 0, 0, 6 * settings.length);
     for (const [id, value] of settings) {
       this.#bytes.writeUInt16BE(id, at);
       this.#bytes.writeUInt32BE(value, at + 2);
@@ -135,13 +135,13 @@ export class FrameWriter {
     else for (let n = 0; n < source.length; n++) bytes[at + n] = source[n] as number;
   }
 
-  #integer(type: number, streamId: number, value: number): void {
-    const at = this.#header(type, 0, streamId, 4);
+  #writeUint32Frame(type: number, streamId: number, value: number): void {
+    const at = this.#writeHeader(type, 0, streamId, 4);
     this.#bytes.writeUInt32BE(value, at);
   }
 
   /** Appends a frame header and space for the payload. Returns the payload's offset. */
-  #header(type: number, flags: number, streamId: number, payloadBytes: number): number {
+  #writeHeader(type: number, flags: number, streamId: number, payloadBytes: number): number {
     const at = this.#grow(FRAME_HEADER_BYTES + payloadBytes);
     const bytes = this.#bytes;
     bytes.writeUInt32BE(payloadBytes * 256 + type, at);
@@ -154,20 +154,20 @@ export class FrameWriter {
   #grow(byteLength: number): number {
     const at = this.#length;
     this.#length += byteLength;
-    if (this.#length > this.#bytes.length) this.#enlarge(at);
+    if (this.#length > this.#bytes.length) this.#reallocate(at);
     return at;
   }
 
-  #enlarge(usedBytes: number): void {
+  #reallocate(usedBytes: number): void {
     const pool = poolFor(this.#length);
     const spare = this.#length <= pool.byteLength ? pool.buffers.pop() : undefined;
     const larger =
       spare ?? Buffer.allocUnsafe(Math.max(MIN_CAPACITY_BYTES, this.#length, 2 * this.#bytes.length));
     if (usedBytes > 0) this.#bytes.copy(larger, 0, 0, usedBytes);
-    this.#replace(larger, spare === undefined ? null : pool);
+    this.#replaceBuffer(larger, spare === undefined ? null : pool);
   }
 
-  #replace(bytes: Buffer, pool: Pool | null): void {
+  #replaceBuffer(bytes: Buffer, pool: Pool | null): void {
     const former = this.#pool;
     if (former !== null && former.buffers.length < former.maxCount) former.buffers.push(this.#bytes);
     this.#bytes = bytes;

@@ -11,12 +11,12 @@ export type ReadSome = (bytes: Buffer, start: number) => number;
  */
 export class Inbox implements Task {
   readonly #socket: ByteStream;
-  readonly #turns: TurnQueue | null;
+  readonly #scheduler: TurnQueue | null;
   readonly #memory: MemoryAccount;
   readonly #readSome: ReadSome;
   readonly #unread: Buffer[] = [];
   /** The read offset in the first buffer of `#unread`. */
-  #start = 0;
+  #readOffset = 0;
   #isPaused = false;
 
   /**
@@ -25,39 +25,39 @@ export class Inbox implements Task {
    */
   constructor(socket: ByteStream, turns: TurnQueue | null, memory: MemoryAccount, readSome: ReadSome) {
     this.#socket = socket;
-    this.#turns = turns;
+    this.#scheduler = turns;
     this.#memory = memory;
     this.#readSome = readSome;
   }
 
   receive(bytes: Buffer): void {
     if (this.#unread.length > 0) {
-      this.#keep(bytes);
+      this.#bufferUnread(bytes);
       if (!this.#isPaused) this.#socket.pause?.();
       this.#isPaused = true;
       return;
     }
-    this.#start = this.#read(bytes, 0);
-    if (this.#start === bytes.length) return;
-    this.#keep(bytes);
-    this.#turns?.add(this, this);
+    this.#readOffset = this.#read(bytes, 0);
+    if (this.#readOffset === bytes.length) return;
+    this.#bufferUnread(bytes);
+    this.#scheduler?.add(this, this);
   }
 
   run(): void {
     const [bytes] = this.#unread;
     if (bytes === undefined) return;
-    this.#start = this.#read(bytes, this.#start);
-    if (this.#start === bytes.length) {
+    this.#readOffset = this.#read(bytes, this.#readOffset);
+    if (this.#readOffset === bytes.length) {
       this.#unread.shift();
       this.#memory.add(-bytes.length);
-      this.#start = 0;
+      this.#readOffset = 0;
     }
-    if (this.#unread.length > 0) return this.#turns?.add(this, this);
+    if (this.#unread.length > 0) return this.#scheduler?.add(this, this);
     if (this.#isPaused) this.#socket.resume?.();
     this.#isPaused = false;
   }
 
-  #keep(bytes: Buffer): void {
+  #bufferUnread(bytes: Buffer): void {
     this.#unread.push(bytes);
     this.#memory.add(bytes.length);
   }
@@ -65,7 +65,10 @@ export class Inbox implements Task {
   #read(bytes: Buffer, start: number): number {
     let at = start;
     do at = this.#readSome(bytes, at);
-    while (at < bytes.length && (this.#turns === null || this.#memory.isUrgent || this.#turns.hasTime));
+    while (
+      at < bytes.length &&
+      (this.#scheduler === null || this.#memory.isUrgent || this.#scheduler.hasTime)
+    );
     return at;
   }
 }

@@ -12,7 +12,7 @@ export class Liveness {
   readonly #giveUp: (reason: string) => void;
   #receivedAtMs = performance.now();
   /** Whether a PING was sent, and nothing has arrived since. */
-  #isPinged = false;
+  #awaitsPingAck = false;
   #timer: ReturnType<typeof setTimeout> | undefined;
 
   constructor(options: LivenessOptions, ping: () => void, giveUp: (reason: string) => void) {
@@ -30,7 +30,7 @@ export class Liveness {
 
   received(): void {
     this.#receivedAtMs = performance.now();
-    this.#isPinged = false;
+    this.#awaitsPingAck = false;
   }
 
   /** Replaces the handshake timeout with keepalive checks, once the first frame has arrived. */
@@ -46,8 +46,8 @@ export class Liveness {
   #check(): void {
     if (performance.now() - this.#receivedAtMs < this.#silenceMs) return;
     // Give up only after an unanswered PING: silence alone may mean that this process was paused.
-    if (this.#isPinged) return this.#giveUp("the peer is silent");
-    this.#isPinged = true;
+    if (this.#awaitsPingAck) return this.#giveUp("the peer is silent");
+    this.#awaitsPingAck = true;
     this.#ping();
   }
 }

@@ -38,7 +38,7 @@ export class MemoryBudget {
   readonly #accounts = new Set<MemoryAccount>();
   #heldBytes = 0;
   #isCheckDue = false;
-  #isWatching = false;
+  #isStallCheckScheduled = false;
 
   /**
    * `maxBytes` limits the memory of all connections together. Under memory pressure, a client that reads none of its
@@ -104,14 +104,14 @@ export class MemoryBudget {
 
   /** While memory is short, closes connections that have a large backlog of responses and read nothing for `stallMs`. */
   #watchForStalls(): void {
-    if (this.#isWatching) return;
-    this.#isWatching = true;
-    for (const account of this.#accounts) account.hasRead = false;
+    if (this.#isStallCheckScheduled) return;
+    this.#isStallCheckScheduled = true;
+    for (const account of this.#accounts) account.hasPeerRead = false;
     const unread = [...this.#accounts].filter(({ unsentBytes }) => unsentBytes >= this.maxBytes / 1024);
     setTimeout(() => {
-      const stalled = unread.filter(({ hasRead, unsentBytes }) => !hasRead && unsentBytes > 0);
+      const stalled = unread.filter(({ hasPeerRead, unsentBytes }) => !hasPeerRead && unsentBytes > 0);
       this.#closeLargest(stalled, this.maxBytes / 4, "the client does not read its answers");
-      this.#isWatching = false;
+      this.#isStallCheckScheduled = false;
       if (this.#isUnderPressure) this.#watchForStalls();
     }, this.stallMs).unref();
   }
@@ -138,7 +138,7 @@ export class MemoryAccount {
   /** Whether the connection has priority: it bypasses fair scheduling, and never waits for other connections' memory. */
   isUrgent = false;
   /** Whether the peer has read any data since the last stall check began. */
-  hasRead = false;
+  hasPeerRead = false;
   /** The part of `heldBytes` that is outgoing data, buffered until the peer reads it. */
   unsentBytes = 0;
   #heldBytes = 0;
@@ -167,7 +167,7 @@ export class MemoryAccount {
   /** Charges bytes that are buffered because the socket is full, or releases them if negative. */
   addUnsent(bytes: number): void {
     this.unsentBytes += bytes;
-    if (bytes < 0) this.hasRead = true;
+    if (bytes < 0) this.hasPeerRead = true;
     this.add(bytes);
   }
 

@@ -32,14 +32,14 @@ export class MemorySemaphore {
   /** The bytes of private reservations, which count against their client's limit but not against the total. */
   privateBytes = 0;
   /** The bytes reserved against `totalBytes`. This member and the following ones are internal to this file. */
-  claimedBytes = 0;
-  waitingClaims = 0;
+  reservedBytes = 0;
+  waitingReservations = 0;
   /** The granted reservations that are checked for timeouts. Empty if the limits set no timeout. */
-  readonly watched: MemoryReservation[] = [];
+  readonly timedReservations: MemoryReservation[] = [];
   /** The FIFO of clients that are below their own limit, and wait only for the total to drop. */
   readonly waitingShares: ClientShare[] = [];
   #isGranting = false;
-  #isWatching = false;
+  #isTimeoutCheckScheduled = false;
 
   constructor(limits: SemaphoreLimits) {
     this.limits = limits;
@@ -49,20 +49,21 @@ export class MemorySemaphore {
     // Guard against re-entry: the callback of a grant may release another reservation.
     if (this.#isGranting) return;
     this.#isGranting = true;
-    while (this.waitingShares.length > 0 && this.claimedBytes < this.limits.totalBytes)
+    while (this.waitingShares.length > 0 && this.reservedBytes < this.limits.totalBytes)
       this.waitingShares.shift()?.grantNext();
     this.#isGranting = false;
   }
 
   /** Periodically checks granted reservations for timeouts, as long as others are waiting. */
-  watch(): void {
+  scheduleTimeoutCheck(): void {
     const { holdTimeoutMs } = this.limits;
-    if (holdTimeoutMs === undefined || this.#isWatching || this.waitingClaims === 0) return;
-    this.#isWatching = true;
+    if (holdTimeoutMs === undefined || this.#isTimeoutCheckScheduled || this.waitingReservations === 0)
+      return;
+    this.#isTimeoutCheckScheduled = true;
     setTimeout(() => {
-      for (const claim of this.watched.slice()) claim.age();
-      this.#isWatching = false;
-      this.watch();
+      for (const claim of this.timedReservations.slice()) claim.checkTimeout();
+      this.#isTimeoutCheckScheduled = false;
+      this.scheduleTimeoutCheck();
     }, holdTimeoutMs).unref();
   }
 }
@@ -71,28 +72,29 @@ export class MemorySemaphore {
 export class ClientShare {
   readonly semaphore: MemorySemaphore;
   /** The bytes granted to this client. Only its reservations update this. */
-  claimedBytes = 0;
+  reservedBytes = 0;
   readonly #waiting: MemoryReservation[] = [];
-  #isDue = false;
+  #isQueuedForGrant = false;
 
   constructor(semaphore: MemorySemaphore) {
     this.semaphore = semaphore;
   }
 
   /** Reserves `bytes`. `onGranted` is called only if the reservation is not granted immediately. */
-  claim(bytes: number, onGranted: () => void): MemoryReservation {
+  reserve(bytes: number, onGranted: () => void): MemoryReservation {
     const claim = new MemoryReservation(this, bytes);
-    const { claimedBytes, waitingShares, limits } = this.semaphore;
-    const isFree = waitingShares.length === 0 && claimedBytes < limits.totalBytes;
+    const { reservedBytes, waitingShares, limits } = this.semaphore;
+    const isFree = waitingShares.length === 0 && reservedBytes < limits.totalBytes;
     const isLight =
-      this.claimedBytes + bytes <= LIGHT_CLIENT_BYTES && claimedBytes < OVERCOMMIT_FACTOR * limits.totalBytes;
+      this.reservedBytes + bytes <= LIGHT_CLIENT_BYTES &&
+      reservedBytes < OVERCOMMIT_FACTOR * limits.totalBytes;
     if (this.#waiting.length === 0 && this.#isBelowLimit && (isFree || isLight)) {
       claim.grant();
     } else {
       claim.wait(onGranted);
       this.#waiting.push(claim);
       this.#enqueueIfEligible();
-      this.semaphore.watch();
+      this.semaphore.scheduleTimeoutCheck();
     }
     return claim;
   }
@@ -102,35 +104,35 @@ export class ClientShare {
   }
 
   /** Grants waiting reservations beyond the limits while `mayGrant` returns true. They do not count against the total. */
-  overdraw(mayGrant: () => boolean): void {
+  grantBeyondLimits(mayGrant: () => boolean): void {
     while (this.isWaiting && mayGrant()) {
       const claim = this.#waiting.shift();
       claim?.grant();
-      claim?.makePrivate();
+      claim?.excludeFromTotal();
     }
   }
 
   /** Grants this client's oldest waiting reservation. Only MemorySemaphore calls this. */
   grantNext(): void {
-    this.#isDue = false;
+    this.#isQueuedForGrant = false;
     if (this.#isBelowLimit) this.#waiting.shift()?.grant();
     this.#enqueueIfEligible();
   }
 
   /** Wakes waiters after one of this client's reservations was resized or released. */
-  changed(): void {
+  wakeWaiters(): void {
     this.#enqueueIfEligible();
     this.semaphore.grantWaiting();
   }
 
   get #isBelowLimit(): boolean {
-    return this.claimedBytes < this.semaphore.limits.shareBytes;
+    return this.reservedBytes < this.semaphore.limits.shareBytes;
   }
 
   #enqueueIfEligible(): void {
     while (this.#waiting[0]?.isReleased === true) this.#waiting.shift();
-    if (this.#isDue || this.#waiting.length === 0 || !this.#isBelowLimit) return;
-    this.#isDue = true;
+    if (this.#isQueuedForGrant || this.#waiting.length === 0 || !this.#isBelowLimit) return;
+    this.#isQueuedForGrant = true;
     this.semaphore.waitingShares.push(this);
   }
 }
@@ -146,7 +148,7 @@ export class MemoryReservation {
   /** A "private" reservation counts against its client's limit, but not against the semaphore's total. */
   #state: "waiting" | "granted" | "private" | "released" = "waiting";
   #onGranted: (() => void) | null = null;
-  #isOld = false;
+  #hasSeenTimeoutCheck = false;
 
   constructor(share: ClientShare, bytes: number) {
     this.#share = share;
@@ -163,9 +165,9 @@ export class MemoryReservation {
 
   /** Changes the reserved size, even if that exceeds the limits. */
   resize(bytes: number): void {
-    this.#count(bytes - this.#bytes);
+    this.#adjustTotals(bytes - this.#bytes);
     this.#bytes = bytes;
-    this.#share.changed();
+    this.#share.wakeWaiters();
   }
 
   growTo(bytes: number): void {
@@ -173,29 +175,30 @@ export class MemoryReservation {
   }
 
   /** Stops counting the reservation against the total, so that other clients do not wait for a slow one. */
-  makePrivate(): void {
+  excludeFromTotal(): void {
     if (this.#state !== "granted") return;
-    this.#share.semaphore.claimedBytes -= this.#bytes;
+    this.#share.semaphore.reservedBytes -= this.#bytes;
     this.#share.semaphore.privateBytes += this.#bytes;
     this.#state = "private";
-    this.#share.changed();
+    this.#share.wakeWaiters();
   }
 
   /** Releases the memory, or cancels the wait for it. */
   release(): void {
     if (this.isReleased) return;
     const { semaphore } = this.#share;
-    if (this.isGranted && semaphore.limits.holdTimeoutMs !== undefined) remove(semaphore.watched, this);
-    this.#count(-this.#bytes);
+    if (this.isGranted && semaphore.limits.holdTimeoutMs !== undefined)
+      remove(semaphore.timedReservations, this);
+    this.#adjustTotals(-this.#bytes);
     this.#state = "released";
     this.#stopWaiting();
-    this.#share.changed();
+    this.#share.wakeWaiters();
   }
 
   /** Marks the reservation as waiting. Only its `ClientShare` calls this. */
   wait(onGranted: () => void): void {
     this.#onGranted = onGranted;
-    this.#share.semaphore.waitingClaims += 1;
+    this.#share.semaphore.waitingReservations += 1;
   }
 
   /** Grants the reservation and notifies its waiter. Only its `ClientShare` calls this. */
@@ -203,8 +206,8 @@ export class MemoryReservation {
     if (this.isReleased) return;
     const { semaphore } = this.#share;
     this.#state = "granted";
-    this.#count(this.#bytes);
-    if (semaphore.limits.holdTimeoutMs !== undefined) semaphore.watched.push(this);
+    this.#adjustTotals(this.#bytes);
+    if (semaphore.limits.holdTimeoutMs !== undefined) semaphore.timedReservations.push(this);
     this.#stopWaiting()?.();
   }
 
@@ -212,22 +215,22 @@ export class MemoryReservation {
    * Runs once per timeout period. Releases the reservation if its client has stopped reading. Otherwise, from the
    * second period on, counts it only against its own client's limit.
    */
-  age(): void {
+  checkTimeout(): void {
     if (this.isStalled?.() === true) this.release();
-    else if (this.#isOld) this.makePrivate();
-    this.#isOld = true;
+    else if (this.#hasSeenTimeoutCheck) this.excludeFromTotal();
+    this.#hasSeenTimeoutCheck = true;
   }
 
   #stopWaiting(): (() => void) | null {
     const onGranted = this.#onGranted;
-    if (onGranted !== null) this.#share.semaphore.waitingClaims -= 1;
+    if (onGranted !== null) this.#share.semaphore.waitingReservations -= 1;
     this.#onGranted = null;
     return onGranted;
   }
 
-  #count(bytes: number): void {
-    if (this.isGranted) this.#share.claimedBytes += bytes;
-    if (this.#state === "granted") this.#share.semaphore.claimedBytes += bytes;
+  #adjustTotals(bytes: number): void {
+    if (this.isGranted) this.#share.reservedBytes += bytes;
+    if (this.#state === "granted") this.#share.semaphore.reservedBytes += bytes;
     else if (this.#state === "private") this.#share.semaphore.privateBytes += bytes;
   }
 }

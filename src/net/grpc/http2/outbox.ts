@@ -26,14 +26,14 @@ const UNSCHEDULED_WRITE_BYTES = 16 * 1024;
 const ASSUMED_CHUNK_BYTES = 256 * 1024;
 
 /** The bytes that one stream may send before the next stream's turn, so that large responses do not hold up small ones. */
-const MAX_TURN_BYTES = 64 * 1024;
+const STREAM_QUANTUM_BYTES = 64 * 1024;
 
 /** How long a PING acknowledgement is delayed. This is harmless, because keepalive timeouts are seconds long. */
-const PING_DELAY_MS = 25;
+const PING_ACK_DELAY_MS = 25;
 
 /**
  * The payload of grpc-go's BDP probe. Its acknowledgement is delayed further if less than half a window was sent in
- * PING_DELAY_MS, since the window is then no bottleneck. Each acknowledgement costs two wake-ups: its timer, and the
+ * PING_ACK_DELAY_MS, since the window is then no bottleneck. Each acknowledgement costs two wake-ups: its timer, and the
  * next PING.
  */
 const BANDWIDTH_PING = Buffer.from([2, 4, 16, 16, 9, 14, 7, 7]);
@@ -51,7 +51,7 @@ const MAX_UNREAD_BYTES = 256 * 1024;
 const EARLY_WRITE_BYTES = 1024;
 
 /** Flushes the connection that buffered a response most recently. It is called when another connection buffers one. */
-let writeLastAnswers: (() => void) | null = null;
+let flushLastSender: (() => void) | null = null;
 
 /** The flush functions of the connections that have buffered frames, in the order in which they were scheduled. */
 let dueWrites: (() => void)[] = [];
@@ -99,9 +99,9 @@ export class Outbox implements Task {
   readonly #listener: OutboxListener;
   readonly #encoder = new HeaderEncoder();
   /** Streams whose queues may have something that can be sent. */
-  readonly #ready: Stream[] = [];
+  readonly #readyStreams: Stream[] = [];
   readonly #turns: TurnQueue | null;
-  #turn: "none" | "awaited" | "own" = "none";
+  #timeSlice: "none" | "awaited" | "own" = "none";
   readonly #flush = (): void => this.#write();
   readonly #writeEarly = (): void => {
     if (this.frames.length >= EARLY_WRITE_BYTES) this.#writeFrames();
@@ -111,7 +111,7 @@ export class Outbox implements Task {
   #isSending = false;
   #isFlushDue = false;
   /** The payload of the PING that is not answered yet. */
-  #ping: Buffer | null = null;
+  #unackedPing: Buffer | null = null;
   /** The data bytes sent since the unacknowledged PING arrived. */
   #bytesSincePing = 0;
   /** One callback for each PING that the peer has not acknowledged, oldest first. */
@@ -167,7 +167,7 @@ export class Outbox implements Task {
 
   /** Whether a small frame can be buffered right away: no stream is queued before it, and the current write is not full. */
   get isFree(): boolean {
-    return this.#ready.length === 0 && !this.#isFull && this.#writeBytes < UNSCHEDULED_WRITE_BYTES;
+    return this.#readyStreams.length === 0 && !this.#isFull && this.#writeBytes < UNSCHEDULED_WRITE_BYTES;
   }
 
   /**
@@ -186,8 +186,8 @@ export class Outbox implements Task {
     this.frames.data(stream.id, head, rest);
     this.#accountForData(stream, byteLength, true);
     // Flush the previous connection, so that its client can read while the remaining responses are produced.
-    if (writeLastAnswers !== this.#writeEarly) writeLastAnswers?.();
-    writeLastAnswers = this.#writeEarly;
+    if (flushLastSender !== this.#writeEarly) flushLastSender?.();
+    flushLastSender = this.#writeEarly;
     return true;
   }
 
@@ -212,9 +212,9 @@ export class Outbox implements Task {
 
   /** Runs this connection's slot in the fair scheduler. Includes the socket write, so that its time is accounted for. */
   run(): void {
-    this.#turn = "own";
+    this.#timeSlice = "own";
     this.send();
-    if (this.#turn === "own") this.#turn = "none";
+    if (this.#timeSlice === "own") this.#timeSlice = "none";
     this.#write();
   }
 
@@ -225,11 +225,11 @@ export class Outbox implements Task {
     this.#isSending = true;
     // Round-robin: a stream with more to send goes to the back of the queue.
     while (
-      this.#ready.length > 0 &&
+      this.#readyStreams.length > 0 &&
       !this.#isFull &&
       (this.#writeBytes < UNSCHEDULED_WRITE_BYTES || this.#acquireTimeSlice())
     ) {
-      const stream = this.#ready.shift();
+      const stream = this.#readyStreams.shift();
       if (stream === undefined) break;
       stream.isReady = false;
       if (!this.#sendSome(stream)) continue;
@@ -254,15 +254,15 @@ export class Outbox implements Task {
    * gets data and its last PING was answered. With prompt answers, that is a second write and read for every call.
    */
   answerPing(payload: Uint8Array): void {
-    if (this.#ping === null) setTimeout(() => this.#pingIsDue(), PING_DELAY_MS);
+    if (this.#unackedPing === null) setTimeout(() => this.#pingIsDue(), PING_ACK_DELAY_MS);
     else this.#acknowledgePing();
-    this.#ping = Buffer.from(payload);
+    this.#unackedPing = Buffer.from(payload);
     this.#bytesSincePing = 0;
   }
 
   #pingIsDue(): void {
     const canWait =
-      this.#bytesSincePing < DEFAULT_WINDOW_BYTES / 2 && this.#ping?.equals(BANDWIDTH_PING) === true;
+      this.#bytesSincePing < DEFAULT_WINDOW_BYTES / 2 && this.#unackedPing?.equals(BANDWIDTH_PING) === true;
     if (canWait) setTimeout(() => this.#acknowledgePing(), BANDWIDTH_PING_DELAY_MS);
     else this.#acknowledgePing();
   }
@@ -279,8 +279,8 @@ export class Outbox implements Task {
   }
 
   #acknowledgePing(): void {
-    if (this.#ping !== null) this.frames.frame(FRAME.ping, FLAG.ack, 0, this.#ping);
-    this.#ping = null;
+    if (this.#unackedPing !== null) this.frames.frame(FRAME.ping, FLAG.ack, 0, this.#unackedPing);
+    this.#unackedPing = null;
     this.flushSoon();
   }
 
@@ -293,13 +293,13 @@ export class Outbox implements Task {
   }
 
   #addReady(stream: Stream): void {
-    if (!stream.isReady) this.#ready.push(stream);
+    if (!stream.isReady) this.#readyStreams.push(stream);
     stream.isReady = true;
   }
 
   #addFirst(stream: Stream): void {
     stream.isReady = true;
-    this.#ready.unshift(stream);
+    this.#readyStreams.unshift(stream);
   }
 
   get #isFull(): boolean {
@@ -307,25 +307,25 @@ export class Outbox implements Task {
       this.pacer?.isFull === true ||
       this.#congestedBytes > 0 ||
       this.#writeBytes >= MAX_WRITE_BYTES ||
-      this.#turn === "awaited" ||
+      this.#timeSlice === "awaited" ||
       this.#isClosed
     );
   }
 
   /** Returns whether the connection may do heavy work now. Otherwise queues it in the scheduler, which later calls `run`. */
   #acquireTimeSlice(): boolean {
-    if (this.#turns === null || this.#turn === "own" || this.#memory.isUrgent || this.#turns.hasTime)
+    if (this.#turns === null || this.#timeSlice === "own" || this.#memory.isUrgent || this.#turns.hasTime)
       return true;
-    if (this.#turn === "none") this.#turns.add(this, this);
-    this.#turn = "awaited";
+    if (this.#timeSlice === "none") this.#turns.add(this, this);
+    this.#timeSlice = "awaited";
     return false;
   }
 
   /** Yields to the scheduler, which later calls `run`. A producer requests this with an empty chunk when its work is slow. */
   #pause(stream: Stream, turns: TurnQueue): void {
     this.#addReady(stream);
-    if (this.#turn !== "awaited") turns.add(this, this);
-    this.#turn = "awaited";
+    if (this.#timeSlice !== "awaited") turns.add(this, this);
+    this.#timeSlice = "awaited";
   }
 
   /**
@@ -348,9 +348,9 @@ export class Outbox implements Task {
     return false;
   }
 
-  /** Sends about MAX_TURN_BYTES of a stream. Returns false if it has nothing more to send, or is blocked. */
+  /** Sends about STREAM_QUANTUM_BYTES of a stream. Returns false if it has nothing more to send, or is blocked. */
   #sendSome(stream: Stream): boolean {
-    for (let turnBytes = 0; turnBytes < MAX_TURN_BYTES;) {
+    for (let turnBytes = 0; turnBytes < STREAM_QUANTUM_BYTES;) {
       const next = stream.queue[0];
       if (next === undefined) return false;
       if (next.kind === "trailers") {
@@ -368,7 +368,10 @@ export class Outbox implements Task {
 
   /** Sends a DATA frame. Returns its size, or null if it has to wait for a window or for memory. */
   #sendData(stream: Stream, next: OutgoingData): number | null {
-    const windowBytes = Math.max(0, Math.min(stream.sendWindowBytes, this.#windowBytes, MAX_TURN_BYTES));
+    const windowBytes = Math.max(
+      0,
+      Math.min(stream.sendWindowBytes, this.#windowBytes, STREAM_QUANTUM_BYTES),
+    );
     // Wait for the flow-control window before encoding a response, which saves memory. An empty DATA frame needs no
     // window.
     if (windowBytes === 0 && (typeof next.content === "function" || next.content.length > 0)) return null;
@@ -417,7 +420,7 @@ export class Outbox implements Task {
     this.#bytesSincePing += byteLength;
     if (!isComplete && byteLength < MIN_USEFUL_BYTES) return;
     stream.sentFrames += 1;
-    this.#memory.hasRead = true;
+    this.#memory.hasPeerRead = true;
     this.#listener.progressed();
   }
 
@@ -427,7 +430,7 @@ export class Outbox implements Task {
       restBytes,
       stream.sendWindowBytes,
       this.#windowBytes,
-      MAX_WRITE_BYTES + MAX_TURN_BYTES,
+      MAX_WRITE_BYTES + STREAM_QUANTUM_BYTES,
     );
     this.frames.reserve(bytes + Math.ceil(bytes / this.#peer.maxFrameBytes) * FRAME_HEADER_BYTES + 64);
   }
@@ -453,7 +456,7 @@ export class Outbox implements Task {
   #write(): void {
     this.#isFlushDue = false;
     this.#writeBytes = 0;
-    writeLastAnswers = null;
+    flushLastSender = null;
     if (this.#isClosed || this.#socket.destroyed) return;
     if (this.#congestedBytes > 0) {
       if (this.frames.length > MAX_UNREAD_BYTES) this.#listener.overflowed();

@@ -7,17 +7,17 @@
  * earlier bytes.
  *
  *   DATA DATA ... DATA PING -------------------> ack
- *   |<---- BURST_MS ----->|<---- round trip ---->|
+ *   |<---- TARGET_BURST_MS ----->|<---- round trip ---->|
  *
  * The acks give the bandwidth. The window limits the bytes in flight to what the link carries in a round trip plus
- * BURST_MS. The round-trip time is measured by a probe: a PING while nothing is in flight.
+ * TARGET_BURST_MS. The round-trip time is measured by a probe: a PING while nothing is in flight.
  *
  * Example: at 1 MB/s with a round trip of 20 ms, the window settles at 60 KB and a burst at 40 KB, so a heartbeat waits
  * about 40 ms.
  *
  * When acks suddenly come late, either the bandwidth has dropped or the latency has risen. The window shrinks in both
  * cases, and probes follow as soon as it is small. If two probes are just as late, the cause is latency, and the window
- * is restored. On a saturated link, probes are PROBE_MS apart, because frequent ones would mistake other senders'
+ * is restored. On a saturated link, probes are RTT_PROBE_INTERVAL_MS apart, because frequent ones would mistake other senders'
  * queues for latency.
  *
  * Small messages are sent without PINGs, as long as few bytes are unacknowledged.
@@ -27,7 +27,7 @@
  * The target transmission time of one burst, a run of DATA frames followed by a PING. Raft heartbeats on the same link
  * queue behind a burst for about this long.
  */
-const BURST_MS = 40;
+const TARGET_BURST_MS = 40;
 const MIN_BURST_BYTES = 2 * 1024;
 const FIRST_WINDOW_BYTES = 8 * 1024;
 
@@ -35,22 +35,22 @@ const FIRST_WINDOW_BYTES = 8 * 1024;
  * After the connection has been idle this long, the send window returns to its initial size, because the bandwidth may
  * have changed.
  */
-const IDLE_MS = 1000;
+const IDLE_RESET_MS = 1000;
 
 /** How long a measured round-trip time stays valid before another PING is sent to measure it. */
-const PROBE_MS = 2000;
+const RTT_PROBE_INTERVAL_MS = 2000;
 
 /**
  * A PING ack counts as late if it takes this much longer than 1.25 round trips. A smaller margin would pause data for
  * needless round-trip measurements.
  */
-const LATE_MS = 0.75 * BURST_MS;
+const LATE_ACK_MARGIN_MS = 0.75 * TARGET_BURST_MS;
 
 /**
  * While the send window allows this throughput, a late PING ack does not trigger a new round-trip measurement. A busy
  * peer is often late, and each measurement pauses the data.
  */
-const AMPLE_BYTES_PER_MS = 2500;
+const FAST_LINK_BYTES_PER_MS = 2500;
 
 /**
  * Small messages bypass pacing, and need no PING, while their unacknowledged bytes stay within both this limit and half
@@ -59,7 +59,7 @@ const AMPLE_BYTES_PER_MS = 2500;
 const MAX_UNPACED_BYTES = 32 * 1024;
 
 /** The interval of extra PINGs within a large burst, so that progress stays visible if the bandwidth suddenly drops. */
-const STEP_BYTES = 64 * 1024;
+const PING_INTERVAL_BYTES = 64 * 1024;
 
 /**
  * The lowest supported bandwidth, used to tell a slow peer from a silent one. It corresponds to four followers sharing
@@ -67,9 +67,9 @@ const STEP_BYTES = 64 * 1024;
  */
 const MIN_BYTES_PER_MS = 32;
 
-/** A link is reported as slow if its throughput averages less than this (10 Mbit/s) over `SLOW_MS` of sending. */
+/** A link is reported as slow if its throughput averages less than this (10 Mbit/s) over `SLOW_LINK_SAMPLE_MS` of sending. */
 const SLOW_BYTES_PER_MS = 1250;
-const SLOW_MS = 2000;
+const SLOW_LINK_SAMPLE_MS = 2000;
 
 /** Receives reports about the progress and the speed of a client's uploads, from all its connections. */
 export interface PaceListener {
@@ -114,14 +114,14 @@ export class Pacer {
   readonly #listener: PaceListener;
   readonly #nowMs: () => number;
   /** How many of `sentBytes` have a PING after them, and how many the peer has read. */
-  #markedBytes = 0;
+  #sentBytesAtLastPing = 0;
   #ackedBytes = 0;
   /** The total bytes of small messages that bypassed pacing, and how many of those bytes the peer has read. */
   #unpacedBytes = 0;
   #unpacedAckedBytes = 0;
-  #answeredAtMs = -Infinity;
+  #lastAckAtMs = -Infinity;
   #measuredAtMs = -Infinity;
-  #usedAtMs = -Infinity;
+  #lastSendAtMs = -Infinity;
   #windowBytes = FIRST_WINDOW_BYTES;
   /** The window size estimated from the previous PING ack. */
   #lastWindowEstimate = Infinity;
@@ -130,14 +130,14 @@ export class Pacer {
    * single PING may queue behind other traffic.
    */
   #roundTripMs = 0;
-  #lastProbe = { ms: Infinity, atMs: -Infinity };
+  #lastRttProbe = { ms: Infinity, atMs: -Infinity };
   /**
    * The state of the round-trip probe. When it is "due", data is held back until nothing is in flight and the probe has
    * returned.
    */
-  #probe: "none" | "due" | "sent" = "none";
+  #rttProbeState: "none" | "due" | "sent" = "none";
   /** When the last late ack arrived, or -Infinity if the link's queue has been empty since. */
-  #lateAtMs = -Infinity;
+  #lastLateAckAtMs = -Infinity;
   /**
    * The current episode of late PING acks. It is kept until new round-trip measurements show whether bandwidth or
    * latency has changed.
@@ -146,7 +146,7 @@ export class Pacer {
   /** The burst (a run of DATA frames that ends with a PING) being sent, or null between bursts. */
   #burst: Burst | null = null;
   /** The total size and duration of bursts since the last check for a slow link. */
-  #measured = { bytes: 0, ms: 0 };
+  #throughputSample = { bytes: 0, ms: 0 };
 
   constructor(link: PacedLink, listener: PaceListener, nowMs: () => number = () => performance.now()) {
     this.#link = link;
@@ -157,7 +157,7 @@ export class Pacer {
   /** Whether all data must wait for `resume`. */
   get isFull(): boolean {
     if (this.#burst !== null) return false;
-    if (this.#probe !== "none") return true;
+    if (this.#rttProbeState !== "none") return true;
     if (this.sentBytes === this.#ackedBytes) return false;
     return this.#availableBytes < Math.max(MIN_BURST_BYTES, this.#fullBurstBytes / 4);
   }
@@ -169,7 +169,7 @@ export class Pacer {
   get #fullBurstBytes(): number {
     return Math.max(
       MIN_BURST_BYTES,
-      Math.floor((this.#windowBytes * BURST_MS) / (BURST_MS + this.#roundTripMs)),
+      Math.floor((this.#windowBytes * TARGET_BURST_MS) / (TARGET_BURST_MS + this.#roundTripMs)),
     );
   }
 
@@ -178,24 +178,28 @@ export class Pacer {
    * the next PING.
    */
   get silentFromMs(): number {
-    return this.#answeredAtMs + Math.min(this.#markedBytes - this.#ackedBytes, STEP_BYTES) / MIN_BYTES_PER_MS;
+    return (
+      this.#lastAckAtMs +
+      Math.min(this.#sentBytesAtLastPing - this.#ackedBytes, PING_INTERVAL_BYTES) / MIN_BYTES_PER_MS
+    );
   }
 
   /** Returns whether the peer has read what was sent when `sentBytes` had this value. */
   isAcked(sentBytes: number): boolean {
-    return this.#ackedBytes >= Math.min(sentBytes, this.#markedBytes);
+    return this.#ackedBytes >= Math.min(sentBytes, this.#sentBytesAtLastPing);
   }
 
   /**
    * Measures the round-trip time with a PING if the last value is stale. Called while no request is outstanding, so
    * that the measurement delays no data.
    */
-  idle(): void {
+  refreshRtt(): void {
     this.#unpacedAckedBytes = this.#unpacedBytes;
     const sentAtMs = this.#nowMs();
-    if (sentAtMs - this.#lastProbe.atMs <= PROBE_MS || this.sentBytes > this.#ackedBytes) return;
-    this.#lastProbe.atMs = sentAtMs;
-    this.#link.ping(() => this.#probed(sentAtMs, this.#nowMs()));
+    if (sentAtMs - this.#lastRttProbe.atMs <= RTT_PROBE_INTERVAL_MS || this.sentBytes > this.#ackedBytes)
+      return;
+    this.#lastRttProbe.atMs = sentAtMs;
+    this.#link.ping(() => this.#recordRoundTrip(sentAtMs, this.#nowMs()));
     this.#link.ping();
   }
 
@@ -204,7 +208,7 @@ export class Pacer {
     if (this.#burst === null) {
       if (this.#needsNoBurst(restBytes)) return restBytes;
       const maxBytes = Math.max(MIN_BURST_BYTES, Math.min(this.#fullBurstBytes, this.#availableBytes));
-      this.#burst = { start: this.sentBytes, maxBytes, beganAtMs: this.#usedAtMs };
+      this.#burst = { start: this.sentBytes, maxBytes, beganAtMs: this.#lastSendAtMs };
     }
     return this.#burst.start + this.#burst.maxBytes - this.sentBytes;
   }
@@ -218,10 +222,10 @@ export class Pacer {
     const unpacedBytes = this.#unpacedBytes - this.#unpacedAckedBytes + byteLength;
     if (unpacedBytes <= MIN_BURST_BYTES / 2) return true;
     const nowMs = this.#nowMs();
-    if (nowMs - Math.max(this.#usedAtMs, this.#answeredAtMs) > IDLE_MS) {
+    if (nowMs - Math.max(this.#lastSendAtMs, this.#lastAckAtMs) > IDLE_RESET_MS) {
       this.#windowBytes = Math.min(this.#windowBytes, FIRST_WINDOW_BYTES);
     }
-    this.#usedAtMs = nowMs;
+    this.#lastSendAtMs = nowMs;
     return unpacedBytes <= Math.min(this.#windowBytes / 2, MAX_UNPACED_BYTES);
   }
 
@@ -235,35 +239,35 @@ export class Pacer {
       const flightBytes = this.sentBytes - this.#ackedBytes;
       this.#burst = null;
       this.#sendPromptProgressPing((nowMs) => {
-        this.#resize(flightBytes, nowMs - burst.beganAtMs);
+        this.#resizeWindow(flightBytes, nowMs - burst.beganAtMs);
         this.#detectSlowLink(bytes, burst.beganAtMs, nowMs);
       });
-    } else if (this.sentBytes - this.#markedBytes >= STEP_BYTES) {
+    } else if (this.sentBytes - this.#sentBytesAtLastPing >= PING_INTERVAL_BYTES) {
       this.#sendProgressPing(() => {});
     }
   }
 
   #sendProbe(): void {
     const sentAtMs = this.#nowMs();
-    this.#probe = "sent";
+    this.#rttProbeState = "sent";
     this.#sendPromptProgressPing((atMs) => {
-      this.#probed(sentAtMs, atMs);
+      this.#recordRoundTrip(sentAtMs, atMs);
       this.#classifyDelay(atMs - sentAtMs);
-      this.#probe = this.#suddenDelay === null ? "none" : "due";
+      this.#rttProbeState = this.#suddenDelay === null ? "none" : "due";
     });
   }
 
-  #probed(sentAtMs: number, atMs: number): void {
+  #recordRoundTrip(sentAtMs: number, atMs: number): void {
     const ms = atMs - sentAtMs;
-    this.#roundTripMs = Math.min(ms, this.#lastProbe.ms);
-    this.#lastProbe = { ms, atMs };
+    this.#roundTripMs = Math.min(ms, this.#lastRttProbe.ms);
+    this.#lastRttProbe = { ms, atMs };
   }
 
   #classifyDelay(probeMs: number): void {
     const delay = this.#suddenDelay;
     if (delay === null) return;
-    if (Math.abs(probeMs - delay.ms) <= BURST_MS) {
-      const isConfirmed = ++delay.probes === 2 || probeMs < this.#roundTripMs + BURST_MS / 4;
+    if (Math.abs(probeMs - delay.ms) <= TARGET_BURST_MS) {
+      const isConfirmed = ++delay.probes === 2 || probeMs < this.#roundTripMs + TARGET_BURST_MS / 4;
       if (!isConfirmed) return;
       this.#windowBytes = Math.max(this.#windowBytes, delay.windowBytes);
     }
@@ -273,14 +277,14 @@ export class Pacer {
   #sendProgressPing(onAnswer: (nowMs: number) => void): void {
     const { sentBytes } = this;
     const unpacedBytes = this.#unpacedBytes;
-    this.#markedBytes = sentBytes;
+    this.#sentBytesAtLastPing = sentBytes;
     this.#link.ping(() => {
-      this.#answeredAtMs = this.#nowMs();
+      this.#lastAckAtMs = this.#nowMs();
       if (sentBytes > this.#ackedBytes) this.#listener.progressed?.();
       this.#ackedBytes = sentBytes;
       this.#unpacedAckedBytes = Math.max(this.#unpacedAckedBytes, unpacedBytes);
-      onAnswer(this.#answeredAtMs);
-      if (this.#probe === "due" && this.#ackedBytes === this.sentBytes) this.#sendProbe();
+      onAnswer(this.#lastAckAtMs);
+      if (this.#rttProbeState === "due" && this.#ackedBytes === this.sentBytes) this.#sendProbe();
       this.#link.resume();
     });
   }
@@ -295,12 +299,12 @@ export class Pacer {
   }
 
   /** Adjusts the window after a burst's ack, which took `ms` and covers `bytes`: the burst plus the data in flight before it. */
-  #resize(bytes: number, ms: number): void {
+  #resizeWindow(bytes: number, ms: number): void {
     this.#roundTripMs = Math.min(this.#roundTripMs, ms);
     const queuedMs = ms - this.#roundTripMs;
-    if (queuedMs >= LATE_MS + this.#roundTripMs / 4) this.#noteLate(ms);
-    else this.#noteTimely(ms);
-    const gain = queuedMs < BURST_MS / 4 ? 2 : Math.min(2, (this.#roundTripMs + BURST_MS) / ms);
+    if (queuedMs >= LATE_ACK_MARGIN_MS + this.#roundTripMs / 4) this.#recordLateAck(ms);
+    else this.#recordTimelyAck(ms);
+    const gain = queuedMs < TARGET_BURST_MS / 4 ? 2 : Math.min(2, (this.#roundTripMs + TARGET_BURST_MS) / ms);
     // Count at least a minimal burst, or a window that fits only one short burst would never grow.
     const fittingBytes = Math.floor(gain * Math.max(bytes, MIN_BURST_BYTES));
     if (gain >= 1) {
@@ -309,37 +313,39 @@ export class Pacer {
       // Shrink only to the larger of the last two estimates: a single late ack may be just a busy event loop.
       const shownBytes = Math.max(MIN_BURST_BYTES, fittingBytes, this.#lastWindowEstimate);
       this.#windowBytes = Math.min(this.#windowBytes, shownBytes);
-      if (this.#probe === "none" && this.#nowMs() - this.#lastProbe.atMs > PROBE_MS) this.#probe = "due";
+      if (this.#rttProbeState === "none" && this.#nowMs() - this.#lastRttProbe.atMs > RTT_PROBE_INTERVAL_MS)
+        this.#rttProbeState = "due";
     }
     this.#lastWindowEstimate = fittingBytes;
   }
 
-  #noteLate(ms: number): void {
+  #recordLateAck(ms: number): void {
     const nowMs = this.#nowMs();
-    const isVeryLate = ms > 2 * (this.#roundTripMs + LATE_MS);
+    const isVeryLate = ms > 2 * (this.#roundTripMs + LATE_ACK_MARGIN_MS);
     if (this.#suddenDelay !== null) this.#suddenDelay.ms = ms;
-    else if (isVeryLate || nowMs - this.#lateAtMs > PROBE_MS)
+    else if (isVeryLate || nowMs - this.#lastLateAckAtMs > RTT_PROBE_INTERVAL_MS)
       this.#suddenDelay = { ms, windowBytes: this.#windowBytes, probes: 0 };
-    if (this.#suddenDelay !== null && this.#windowBytes < AMPLE_BYTES_PER_MS * ms) this.#probe = "due";
-    this.#lateAtMs = nowMs;
+    if (this.#suddenDelay !== null && this.#windowBytes < FAST_LINK_BYTES_PER_MS * ms)
+      this.#rttProbeState = "due";
+    this.#lastLateAckAtMs = nowMs;
   }
 
-  #noteTimely(ms: number): void {
-    if (this.#probe === "none") this.#suddenDelay = null;
-    if (ms < BURST_MS / 4) this.#lateAtMs = -Infinity;
+  #recordTimelyAck(ms: number): void {
+    if (this.#rttProbeState === "none") this.#suddenDelay = null;
+    if (ms < TARGET_BURST_MS / 4) this.#lastLateAckAtMs = -Infinity;
   }
 
   /** Measures throughput and reports a slow link. Ignores short bursts whose duration is dominated by latency. */
   #detectSlowLink(bytes: number, beganAtMs: number, nowMs: number): void {
     const ms = nowMs - Math.max(beganAtMs, this.#measuredAtMs);
     this.#measuredAtMs = nowMs;
-    if (nowMs - beganAtMs < this.#roundTripMs + BURST_MS / 2 && bytes < SLOW_BYTES_PER_MS * ms) return;
-    const measured = this.#measured;
+    if (nowMs - beganAtMs < this.#roundTripMs + TARGET_BURST_MS / 2 && bytes < SLOW_BYTES_PER_MS * ms) return;
+    const measured = this.#throughputSample;
     measured.bytes += bytes;
     measured.ms += ms;
-    if (measured.ms < SLOW_MS) return;
+    if (measured.ms < SLOW_LINK_SAMPLE_MS) return;
     const bytesPerMs = measured.bytes / measured.ms;
     if (bytesPerMs < SLOW_BYTES_PER_MS) this.#listener.slow(Math.round(1000 * bytesPerMs));
-    this.#measured = { bytes: 0, ms: 0 };
+    this.#throughputSample = { bytes: 0, ms: 0 };
   }
 }

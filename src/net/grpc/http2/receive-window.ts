@@ -14,7 +14,7 @@ const CLIENT_CONNECTION_WINDOW = 1024 * 1024;
 const TRUSTED_CONNECTION_WINDOW = 16 * 1024 * 1024;
 
 /** A client gets a WINDOW_UPDATE after this many bytes. During a slow upload, nothing else shows it that the server is alive. */
-const CLIENT_UPDATE_BYTES = 64 * 1024;
+const WINDOW_UPDATE_THRESHOLD_BYTES = 64 * 1024;
 
 /**
  * The stream window on priority connections from other members. A batch of entries that does not fit costs another
@@ -33,7 +33,7 @@ const LOW_MEMORY_THRESHOLD_BYTES = 128 * 1024;
 const IDLE_STREAM_BYTES = 2048;
 
 /** The minimum memory reservation, which keeps small messages from holding thousands of reservations at once. */
-const MIN_CLAIM_BYTES = 16 * 1024;
+const MIN_RESERVATION_BYTES = 16 * 1024;
 
 export class ReceiveWindow {
   /** The current initial window of a stream. */
@@ -78,7 +78,7 @@ export class ReceiveWindow {
       this.#resize(this.#memory.isUrgent ? URGENT_WINDOW_BYTES : this.#defaultWindowBytes);
     this.#windowBytes -= byteLength;
     const fullBytes = isTrusted ? TRUSTED_CONNECTION_WINDOW : CLIENT_CONNECTION_WINDOW;
-    if (fullBytes - this.#windowBytes < (isTrusted ? fullBytes / 2 : CLIENT_UPDATE_BYTES)) return;
+    if (fullBytes - this.#windowBytes < (isTrusted ? fullBytes / 2 : WINDOW_UPDATE_THRESHOLD_BYTES)) return;
     this.updateWindow(0, fullBytes - this.#windowBytes);
     this.#windowBytes = fullBytes;
   }
@@ -98,10 +98,13 @@ export class ReceiveWindow {
       stream.openWindow(stream.missingBytes);
       this.stalls.progressed();
     };
-    this.stalls.beforeClaim();
-    stream.inboundMemory = this.#memory.arriving.claim(Math.max(stream.missingBytes, MIN_CLAIM_BYTES), open);
+    this.stalls.resetAllowanceIfIdle();
+    stream.inboundMemory = this.#memory.arriving.reserve(
+      Math.max(stream.missingBytes, MIN_RESERVATION_BYTES),
+      open,
+    );
     if (stream.inboundMemory.isGranted) open();
-    else this.stalls.waiting();
+    else this.stalls.onMemoryWait();
   }
 
   /** Changes the windows of all streams (RFC 9113 §6.9.2). */

@@ -15,7 +15,7 @@ import type { Outbox } from "./outbox.ts";
 import type { ClientShare } from "./memory-semaphore.ts";
 import type { Stream } from "./stream.ts";
 
-const CHECK_MS = 10;
+const CHECK_INTERVAL_MS = 10;
 
 /** A peer that does not answer the PING counts as stalled after this many checks. */
 const MAX_PING_CHECKS = 100;
@@ -24,13 +24,13 @@ const MAX_PING_CHECKS = 100;
  * The fraction of the server's memory budget that one stalled connection may reserve. It is enough for HAProxy's 100
  * streams with 1.5 MiB each.
  */
-const MAX_OWN_FRACTION = 3 / 8;
+const MAX_CONNECTION_MEMORY_FRACTION = 3 / 8;
 
 /**
  * A stalled connection gets more memory only while other connections hold less than this fraction of the budget. The
  * one that grew last can then always finish, instead of several stopping halfway.
  */
-const MAX_OTHERS_FRACTION = 1 / 4;
+const MAX_OTHERS_MEMORY_FRACTION = 1 / 4;
 
 const TOO_MANY_REQUESTS_MESSAGE =
   "too many large requests arrive at once on this connection: send fewer at a time";
@@ -69,41 +69,41 @@ export class StallWatch {
   }
 
   /** Resets the raised memory allowance if the connection has no reservations left. Called before a request reserves memory. */
-  beforeClaim(): void {
-    if (this.#share.claimedBytes === 0) this.#allowedBytes = 0;
+  resetAllowanceIfIdle(): void {
+    if (this.#share.reservedBytes === 0) this.#allowedBytes = 0;
   }
 
   /** Called when a request has to wait for memory. */
-  waiting(): void {
-    this.#overdraw(false);
-    this.#watch();
+  onMemoryWait(): void {
+    this.#grantBeyondLimits(false);
+    this.#scheduleCheck();
   }
 
   /** Called when a request is granted memory, and when data arrives for such a request. */
   progressed(): void {
     this.#hasProgress = true;
-    this.#watch();
+    this.#scheduleCheck();
   }
 
-  #overdraw(isStalled: boolean): void {
+  #grantBeyondLimits(isStalled: boolean): void {
     const share = this.#share;
-    const maxOthersBytes = MAX_OTHERS_FRACTION * this.#memory.budget.maxBytes;
-    share.overdraw(
+    const maxOthersBytes = MAX_OTHERS_MEMORY_FRACTION * this.#memory.budget.maxBytes;
+    share.grantBeyondLimits(
       () =>
-        share.claimedBytes < this.#allowedBytes &&
-        share.semaphore.privateBytes - (isStalled ? share.claimedBytes : 0) < maxOthersBytes,
+        share.reservedBytes < this.#allowedBytes &&
+        share.semaphore.privateBytes - (isStalled ? share.reservedBytes : 0) < maxOthersBytes,
     );
   }
 
-  #watch(): void {
+  #scheduleCheck(): void {
     if (this.#isWatching || !this.#share.isWaiting) return;
     this.#isWatching = true;
     setTimeout(() => {
       this.#isWatching = false;
-      this.#overdraw(false);
-      if (this.#check()) this.#watch();
+      this.#grantBeyondLimits(false);
+      if (this.#check()) this.#scheduleCheck();
       else this.#silence = null;
-    }, CHECK_MS).unref();
+    }, CHECK_INTERVAL_MS).unref();
   }
 
   /** Advances the stall detection. Returns false to stop polling, when no data is expected from the peer or nothing waits. */
@@ -125,7 +125,7 @@ export class StallWatch {
       this.#silence = begun;
       this.#outbox.ping(() => (begun.isPingAnswered = true));
     } else if (silence.isStall) {
-      this.#stalled(silence);
+      this.#handleStall(silence);
     } else {
       // Act on a stall only at the next check, because data may arrive right after the PING ack.
       silence.checks += 1;
@@ -134,15 +134,15 @@ export class StallWatch {
     return true;
   }
 
-  #stalled(silence: Silence): void {
-    const { claimedBytes, semaphore } = this.#share;
+  #handleStall(silence: Silence): void {
+    const { reservedBytes, semaphore } = this.#share;
     const { maxBytes, stallMs } = this.#memory.budget;
-    this.#allowedBytes = Math.min(2 * claimedBytes, MAX_OWN_FRACTION * maxBytes);
-    this.#overdraw(true);
+    this.#allowedBytes = Math.min(2 * reservedBytes, MAX_CONNECTION_MEMORY_FRACTION * maxBytes);
+    this.#grantBeyondLimits(true);
     if (this.#hasProgress) return;
     // Restart the timeout while the memory held beyond the shared limit is changing, because other connections may
     // still free enough.
-    if (claimedBytes < this.#allowedBytes && semaphore.privateBytes !== silence.privateBytes) {
+    if (reservedBytes < this.#allowedBytes && semaphore.privateBytes !== silence.privateBytes) {
       silence.privateBytes = semaphore.privateBytes;
       silence.sinceMs = performance.now();
     }

@@ -11,13 +11,13 @@ export const MAX_STREAM_ID = 2 ** 31 - 1;
  */
 export class StreamTable {
   /** The open streams, sorted by id. */
-  readonly #open: Stream[] = [];
+  readonly #openStreams: Stream[] = [];
   readonly #isClient: boolean;
   #nextLocalId = 1;
   /** The highest stream id that the peer has used. */
   #lastPeerId = 0;
   /** Streams that are closed although their handlers still work. */
-  #abandoned = 0;
+  #closedBusyCount = 0;
 
   constructor(isClient: boolean) {
     this.#isClient = isClient;
@@ -25,11 +25,11 @@ export class StreamTable {
 
   /** Streams that are open or still cause work. */
   get size(): number {
-    return this.#open.length + this.#abandoned;
+    return this.#openStreams.length + this.#closedBusyCount;
   }
 
   get isEmpty(): boolean {
-    return this.#open.length === 0;
+    return this.#openStreams.length === 0;
   }
 
   get hasUnusedIds(): boolean {
@@ -37,7 +37,7 @@ export class StreamTable {
   }
 
   get(id: number): Stream | undefined {
-    const open = this.#open;
+    const open = this.#openStreams;
     // Most frames open a stream, or belong to the newest one.
     let stream = open.at(-1);
     if (stream !== undefined && stream.id > id) stream = open[this.#indexOf(id)];
@@ -46,7 +46,7 @@ export class StreamTable {
 
   /** Iterates over a copy, so the caller may close streams while iterating. */
   [Symbol.iterator](): IterableIterator<Stream> {
-    return this.#open.slice().values();
+    return this.#openStreams.slice().values();
   }
 
   /** Returns the id for a new stream of a client. */
@@ -69,18 +69,18 @@ export class StreamTable {
   }
 
   add(stream: Stream): void {
-    this.#open.push(stream);
+    this.#openStreams.push(stream);
   }
 
   /** Removes a stream that is closed. If its handler still works, `forgetAbandoned` must follow. */
   remove(stream: Stream): void {
-    if (this.#open[0] === stream) this.#open.shift();
-    else this.#open.splice(this.#indexOf(stream.id), 1);
-    if (stream.isBusy) this.#abandoned += 1;
+    if (this.#openStreams[0] === stream) this.#openStreams.shift();
+    else this.#openStreams.splice(this.#indexOf(stream.id), 1);
+    if (stream.isBusy) this.#closedBusyCount += 1;
   }
 
   forgetAbandoned(): void {
-    this.#abandoned -= 1;
+    this.#closedBusyCount -= 1;
   }
 
   /** Throws ConnectionError if no side has used the stream yet: the peer cannot send anything for it but HEADERS. */
@@ -91,7 +91,7 @@ export class StreamTable {
   }
 
   #indexOf(id: number): number {
-    const open = this.#open;
+    const open = this.#openStreams;
     return firstWhere(0, open.length, (at) => (open[at]?.id ?? 0) >= id);
   }
 }

@@ -222,7 +222,7 @@ export class Stream {
 
   /** Reserves memory for an outgoing message. It is released if the peer stops reading this stream while others wait. */
   reserveOutbound(bytes: number, onGranted: () => void): MemoryReservation {
-    const claim = this.memory.leaving.claim(bytes, onGranted);
+    const claim = this.memory.leaving.reserve(bytes, onGranted);
     let seenFrames = -1;
     claim.isStalled = () => {
       const hasMoved = seenFrames !== this.sentFrames;

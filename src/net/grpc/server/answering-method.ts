@@ -25,17 +25,17 @@ export function requestResponseStream(
   begin: (call: ServerCall, fail: (error: unknown) => void) => ServeMessage,
   turns: TurnQueue,
 ): Method {
-  return (call) => new AnsweredStream(call, begin, turns);
+  return (call) => new RequestResponseHandler(call, begin, turns);
 }
 
-class AnsweredStream implements CallHandler, Task {
+class RequestResponseHandler implements CallHandler, Task {
   readonly #call: ServerCall;
   readonly #serve: ServeMessage;
-  readonly #turns: TurnQueue;
+  readonly #scheduler: TurnQueue;
   readonly #deadline: { cancel(): void } | null;
   /** The received requests, and how many of them have been started. */
   #requests: Buffer[] = [];
-  #begun = 0;
+  #startedCount = 0;
   /** One response slot for each request in flight, in request order. */
   readonly #answers: { response: Buffer | null }[] = [];
   #isQueued = false;
@@ -43,7 +43,7 @@ class AnsweredStream implements CallHandler, Task {
 
   constructor(call: ServerCall, begin: Parameters<typeof requestResponseStream>[0], turns: TurnQueue) {
     this.#call = call;
-    this.#turns = turns;
+    this.#scheduler = turns;
     const { remainingMs } = call;
     this.#deadline = remainingMs === null ? null : turns.clock.setTimer(remainingMs, () => this.#expire());
     call.beginWork();
@@ -81,18 +81,18 @@ class AnsweredStream implements CallHandler, Task {
   #advance(isOwnTurn: boolean): void {
     const call = this.#call;
     for (let hasTime = isOwnTurn; !call.isOver && !this.#isQueued; hasTime = false) {
-      const request = this.#requests[this.#begun];
+      const request = this.#requests[this.#startedCount];
       if (request === undefined) return this.#awaitMore();
       if (this.#answers.length >= MAX_IN_FLIGHT || !call.isDrained) return;
-      this.#isQueued = !hasTime && !this.#turns.hasTime;
-      if (this.#isQueued) this.#turns.add(this, call.connection);
+      this.#isQueued = !hasTime && !this.#scheduler.hasTime;
+      if (this.#isQueued) this.#scheduler.add(this, call.connection);
       else this.#begin(request);
     }
   }
 
   #awaitMore(): void {
-    if (this.#begun > 0) this.#requests = [];
-    this.#begun = 0;
+    if (this.#startedCount > 0) this.#requests = [];
+    this.#startedCount = 0;
     if (!this.#hasEnded) return this.#call.allowMore();
     if (this.#answers.length > 0) return;
     this.#deadline?.cancel();
@@ -101,7 +101,7 @@ class AnsweredStream implements CallHandler, Task {
 
   #begin(request: Buffer): void {
     const answer: { response: Buffer | null } = { response: null };
-    this.#begun += 1;
+    this.#startedCount += 1;
     this.#answers.push(answer);
     this.#serve(request).then((response) => {
       answer.response = response;

@@ -13,7 +13,7 @@ export class CallMemory {
   /** The call's decompressor, which holds a memory reservation of its own. Null without compression. */
   gzip: Pick<GzipRequests, "releaseMemory"> | null = null;
   readonly #stream: Stream;
-  #claim: MemoryReservation | null = null;
+  #handlerReservation: MemoryReservation | null = null;
   #onGranted: (() => void) | null = null;
   #isOver = false;
 
@@ -32,12 +32,12 @@ export class CallMemory {
    */
   claim(bytes: number, waiter: { granted(): void }): boolean {
     const stream = this.#stream;
-    this.#claim = stream.memory.serving.claim(bytes, () => {
+    this.#handlerReservation = stream.memory.serving.reserve(bytes, () => {
       stream.releaseInbound();
       waiter.granted();
     });
-    if (this.#claim.isGranted) stream.releaseInbound();
-    return this.#claim.isGranted;
+    if (this.#handlerReservation.isGranted) stream.releaseInbound();
+    return this.#handlerReservation.isGranted;
   }
 
   /**
@@ -45,7 +45,7 @@ export class CallMemory {
    * that thousands of waiting calls do not exhaust the server's memory budget.
    */
   releaseClaim(): void {
-    this.#claim?.release();
+    this.#handlerReservation?.release();
   }
 
   /**
@@ -78,12 +78,12 @@ export class CallMemory {
     if (this.#isOver) return false;
     const stream = this.#stream;
     stream.keepsOutbound = true;
-    const departure = (stream.outboundMemory ??= stream.memory.leaving.claim(bytes, () =>
+    const departure = (stream.outboundMemory ??= stream.memory.leaving.reserve(bytes, () =>
       this.#onGranted?.(),
     ));
     departure.resize(bytes);
-    this.#claim?.makePrivate();
-    this.#claim?.resize(CALL_OVERHEAD_BYTES + keptBytes);
+    this.#handlerReservation?.excludeFromTotal();
+    this.#handlerReservation?.resize(CALL_OVERHEAD_BYTES + keptBytes);
     return departure.isGranted;
   }
 
@@ -103,7 +103,7 @@ export class CallMemory {
     const { unsentBytes, keepsOutbound } = this.#stream;
     if (unsentBytes === 0 || hasLongMessage || keepsOutbound) return this.releaseClaim();
     // Unread responses count against this client's limit, so it cannot request more without reading.
-    this.#claim?.makePrivate();
-    this.#claim?.resize(unsentBytes);
+    this.#handlerReservation?.excludeFromTotal();
+    this.#handlerReservation?.resize(unsentBytes);
   }
 }

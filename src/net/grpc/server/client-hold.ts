@@ -10,9 +10,9 @@ import type { ByteStream } from "../tcp-socket.ts";
  */
 export type HoldEnd = "closed" | "refused" | "failed";
 
-const HANDSHAKE_MS = 4000;
+const HANDSHAKE_TIMEOUT_MS = 4000;
 /** PINGs at this interval keep proxies and NAT from dropping the connection. */
-const SILENCE_MS = 10_000;
+const KEEPALIVE_INTERVAL_MS = 10_000;
 const STREAM_WINDOW_BYTES = 65_535;
 
 /** Keeps a new socket open, and calls `onEnd` once when it ends. Returns a function that closes it without that call. */
@@ -27,8 +27,8 @@ export function holdConnection(socket: ByteStream, onEnd: (end: HoldEnd) => void
     memory: new MemoryBudget(Infinity),
     streamWindowBytes: STREAM_WINDOW_BYTES,
     maxStreams: 0,
-    handshakeMs: HANDSHAKE_MS,
-    silenceMs: SILENCE_MS,
+    handshakeMs: HANDSHAKE_TIMEOUT_MS,
+    silenceMs: KEEPALIVE_INTERVAL_MS,
     onReady: () => (end = "closed"),
     onClose: () => {
       if (!isCancelled) onEnd(end ?? "failed");

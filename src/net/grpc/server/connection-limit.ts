@@ -24,7 +24,7 @@ export class ConnectionLimit {
    * Connections that have not yet been checked for a TLS rejection, oldest first. Rejected ones are closed when the
    * limit is reached.
    */
-  readonly #unchecked = new Set<ByteStream>();
+  readonly #tlsUncheckedSockets = new Set<ByteStream>();
 
   /**
    * `maxSpare` is the number of connections allowed beyond `max` for members and health checks. It is divided equally
@@ -44,22 +44,22 @@ export class ConnectionLimit {
     return Math.floor(this.#maxSpare / Math.max(1, this.#ports.size));
   }
 
-  opened(port: PortConnections): void {
+  addPort(port: PortConnections): void {
     this.#ports.add(port);
   }
 
-  closed(port: PortConnections): void {
+  removePort(port: PortConnections): void {
     this.#ports.delete(port);
   }
 
   /** Counts the connection until it closes. Returns false if the limit is reached. */
   add(socket: ByteStream): boolean {
-    if (this.#sockets.size >= this.max && !this.#closeRefused()) return false;
+    if (this.#sockets.size >= this.max && !this.#closeOldestTlsRejected()) return false;
     this.#sockets.add(socket);
-    this.#unchecked.add(socket);
+    this.#tlsUncheckedSockets.add(socket);
     socket.once("close", () => {
       this.#sockets.delete(socket);
-      this.#unchecked.delete(socket);
+      this.#tlsUncheckedSockets.delete(socket);
     });
     return true;
   }
@@ -68,9 +68,9 @@ export class ConnectionLimit {
    * Closes the oldest connection that TLS has not admitted. Returns false if there is none. Otherwise clients without a certificate could
    * take all connections.
    */
-  #closeRefused(): boolean {
-    for (const socket of this.#unchecked) {
-      this.#unchecked.delete(socket);
+  #closeOldestTlsRejected(): boolean {
+    for (const socket of this.#tlsUncheckedSockets) {
+      this.#tlsUncheckedSockets.delete(socket);
       if ((socket.refusal ?? null) === null) continue;
       socket.destroy();
       return true;
@@ -84,7 +84,7 @@ export class PortConnections {
   readonly limit: ConnectionLimit;
   readonly #onRefused: (socket: ByteStream, reason: string) => void;
   /** The connections accepted beyond the limit, oldest first, each mapped to whether a member uses it. */
-  readonly #spare = new Map<ByteStream, boolean>();
+  readonly #spareConnections = new Map<ByteStream, boolean>();
 
   constructor(limit: ConnectionLimit, onRefused: (socket: ByteStream, reason: string) => void) {
     this.limit = limit;
@@ -98,18 +98,18 @@ export class PortConnections {
   /** Admits a new connection, as a spare one if the limit is reached. Returns false if it had to be closed. */
   admit(socket: ByteStream): boolean {
     if (this.limit.add(socket)) return true;
-    this.#spare.set(socket, false);
-    socket.once("close", () => this.#spare.delete(socket));
-    if (this.#spare.size <= this.limit.sparePerPort) return true;
-    const [oldest] = this.#spare.entries().find(([, isMember]) => !isMember) ?? [socket];
-    this.#spare.delete(oldest);
-    this.#refused(oldest);
+    this.#spareConnections.set(socket, false);
+    socket.once("close", () => this.#spareConnections.delete(socket));
+    if (this.#spareConnections.size <= this.limit.sparePerPort) return true;
+    const [oldest] = this.#spareConnections.entries().find(([, isMember]) => !isMember) ?? [socket];
+    this.#spareConnections.delete(oldest);
+    this.#recordRefusal(oldest);
     oldest.destroy();
     return oldest !== socket;
   }
 
   isSpare(socket: ByteStream): boolean {
-    return this.#spare.size > 0 && this.#spare.has(socket);
+    return this.#spareConnections.size > 0 && this.#spareConnections.has(socket);
   }
 
   /**
@@ -117,14 +117,14 @@ export class PortConnections {
    * ordinary one if a slot has been freed meanwhile.
    */
   admitCall(socket: ByteStream, caller: CallerClass): boolean {
-    if (this.limit.add(socket)) return this.#spare.delete(socket);
-    if (caller === "member") this.#spare.set(socket, true);
-    if (caller !== "client" || this.#spare.get(socket) === true) return true;
-    this.#refused(socket);
+    if (this.limit.add(socket)) return this.#spareConnections.delete(socket);
+    if (caller === "member") this.#spareConnections.set(socket, true);
+    if (caller !== "client" || this.#spareConnections.get(socket) === true) return true;
+    this.#recordRefusal(socket);
     return false;
   }
 
-  #refused(socket: ByteStream): void {
+  #recordRefusal(socket: ByteStream): void {
     this.limit.refusals += 1;
     this.#onRefused(socket, this.reason);
   }

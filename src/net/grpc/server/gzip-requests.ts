@@ -10,13 +10,13 @@ import type { MessageReceiver } from "../message.ts";
 import { GrpcError, STATUS } from "../status.ts";
 
 /** The estimated memory overhead of a message queued for decompression, in addition to its content. */
-const MESSAGE_BYTES = 128;
+const MESSAGE_OVERHEAD_BYTES = 128;
 
 /**
  * The minimum memory reserved per compressed message. With 4 MiB of decompression memory per connection, at most 256
  * messages are queued for decompression.
  */
-const MIN_CLAIM_BYTES = 16 * 1024;
+const MIN_RESERVATION_BYTES = 16 * 1024;
 
 interface Handler extends MessageReceiver {
   ended(): void;
@@ -30,7 +30,7 @@ export class GzipRequests implements Handler {
   readonly #fail: (error: GrpcError) => void;
   /** The undelivered messages. The first is being decompressed. */
   #waiting: { readonly bytes: Buffer; readonly isCompressed: boolean }[] = [];
-  #claim: MemoryReservation | null = null;
+  #reservation: MemoryReservation | null = null;
   #hasEnded = false;
   #isClosed = false;
 
@@ -62,30 +62,31 @@ export class GzipRequests implements Handler {
 
   /** Releases the decompression memory, once all messages have been delivered. */
   releaseMemory(): void {
-    if (!this.isBusy) this.#claim?.release();
+    if (!this.isBusy) this.#reservation?.release();
   }
 
   /** Drops undelivered messages and releases their memory, when the call ends. */
   close(): void {
     this.#isClosed = true;
-    for (const { bytes } of this.#waiting.splice(0)) this.#stream.hold(-bytes.length - MESSAGE_BYTES);
-    this.#claim?.release();
+    for (const { bytes } of this.#waiting.splice(0))
+      this.#stream.hold(-bytes.length - MESSAGE_OVERHEAD_BYTES);
+    this.#reservation?.release();
   }
 
   #add(bytes: Buffer, isCompressed: boolean): void {
     if (this.#isClosed) return;
-    this.#stream.hold(bytes.length + MESSAGE_BYTES);
-    if (this.#waiting.push({ bytes, isCompressed }) === 1) this.#claimFor(bytes);
+    this.#stream.hold(bytes.length + MESSAGE_OVERHEAD_BYTES);
+    if (this.#waiting.push({ bytes, isCompressed }) === 1) this.#reserveAndInflate(bytes);
   }
 
-  #claimFor(bytes: Buffer): void {
+  #reserveAndInflate(bytes: Buffer): void {
     // The gzip trailer's last four bytes give the uncompressed size.
     const announced = bytes.length < 4 ? 0 : bytes.readUInt32LE(bytes.length - 4);
-    const claimed = Math.max(MIN_CLAIM_BYTES, Math.min(announced, this.#maxMessageBytes));
+    const claimed = Math.max(MIN_RESERVATION_BYTES, Math.min(announced, this.#maxMessageBytes));
     const start = (): void => runSerially(() => this.#inflate(bytes));
-    this.#claim?.release();
-    this.#claim = this.#stream.memory.inflating.claim(claimed, start);
-    if (this.#claim.isGranted) start();
+    this.#reservation?.release();
+    this.#reservation = this.#stream.memory.inflating.reserve(claimed, start);
+    if (this.#reservation.isGranted) start();
   }
 
   async #inflate(bytes: Buffer): Promise<void> {
@@ -95,11 +96,11 @@ export class GzipRequests implements Handler {
     try {
       if (outcome instanceof GrpcError) throw outcome;
       // A unary call keeps its reservation until it ends, because its request may still be queued.
-      if (this.#stream.keepsInbound) this.#claim?.resize(outcome.length);
-      else this.#claim?.release();
-      this.#passFirst(outcome);
-      while (this.#waiting[0]?.isCompressed === false) this.#passFirst(this.#waiting[0].bytes);
-      if (this.#waiting[0] !== undefined) this.#claimFor(this.#waiting[0].bytes);
+      if (this.#stream.keepsInbound) this.#reservation?.resize(outcome.length);
+      else this.#reservation?.release();
+      this.#deliverFirst(outcome);
+      while (this.#waiting[0]?.isCompressed === false) this.#deliverFirst(this.#waiting[0].bytes);
+      if (this.#waiting[0] !== undefined) this.#reserveAndInflate(this.#waiting[0].bytes);
       else if (this.#hasEnded && !this.#isClosed) this.#handler.ended();
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
@@ -107,8 +108,8 @@ export class GzipRequests implements Handler {
     }
   }
 
-  #passFirst(message: Buffer): void {
-    this.#stream.hold(-(this.#waiting.shift()?.bytes.length ?? 0) - MESSAGE_BYTES);
+  #deliverFirst(message: Buffer): void {
+    this.#stream.hold(-(this.#waiting.shift()?.bytes.length ?? 0) - MESSAGE_OVERHEAD_BYTES);
     this.#handler.message(message);
   }
 }

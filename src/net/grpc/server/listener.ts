@@ -3,7 +3,7 @@ import type { TCPSocketListener } from "bun";
 import { describeError, isUnsupported, RaftKvError } from "../../../base/errors.ts";
 import { INHERITED_UMASK } from "../../../base/process/umask.ts";
 import type { PortConnections } from "./connection-limit.ts";
-import { withOffers } from "./offered-connection.ts";
+import { withReverseConnections } from "./offered-connection.ts";
 import { isSocketPath, listenTcp, type ByteStream } from "../tcp-socket.ts";
 import { listenTls, type ServerTls } from "../tls/tls-port.ts";
 
@@ -28,7 +28,7 @@ export class Listener {
    */
   async listen(hosts: readonly string[], port: number): Promise<number> {
     let chosen = port;
-    this.#admission.limit.opened(this.#admission);
+    this.#admission.limit.addPort(this.#admission);
     for (const [position, host] of hosts.entries()) {
       try {
         const listener = this.#open(host, chosen);
@@ -36,9 +36,9 @@ export class Listener {
         if (isSocketPath(host)) applyUmask(host);
         else chosen = listener.port;
       } catch (error) {
-        if (position > 0 && (port === 0 || !isTaken(error))) continue;
+        if (position > 0 && (port === 0 || !isAddressInUse(error))) continue;
         this.close();
-        const why = isTaken(error)
+        const why = isAddressInUse(error)
           ? "is in use by another process: stop it, or choose another port"
           : `cannot be opened: ${describeError(error)}`;
         const what = isSocketPath(host) ? `the socket ${host}` : `port ${port} on ${host}`;
@@ -50,7 +50,7 @@ export class Listener {
 
   /** Accepts no new connections. Open ones stay. */
   close(): void {
-    this.#admission.limit.closed(this.#admission);
+    this.#admission.limit.removePort(this.#admission);
     for (const listener of this.#ports.splice(0)) listener.stop();
   }
 
@@ -68,10 +68,10 @@ export class Listener {
     if (isSocketPath(host)) removeOldSocket(host);
     try {
       return this.#tls === null
-        ? listenTcp(host, port, accept, withOffers)
+        ? listenTcp(host, port, accept, withReverseConnections)
         : listenTls(host, port, accept, this.#tls);
     } catch (error) {
-      if (host === "::" && !isTaken(error)) return this.#open("0.0.0.0", port);
+      if (host === "::" && !isAddressInUse(error)) return this.#open("0.0.0.0", port);
       throw error;
     }
   }
@@ -93,7 +93,7 @@ function applyUmask(socketPath: string): void {
   }
 }
 
-function isTaken(error: unknown): boolean {
+function isAddressInUse(error: unknown): boolean {
   return error instanceof Error && "code" in error && error.code === "EADDRINUSE";
 }
 

@@ -1,7 +1,7 @@
 /** The server's end of a stream of multiplexed calls (../multiplexing.ts). */
 import { sliceOrCopy } from "../../../base/slice-or-copy.ts";
 import { PREFIX_BYTES } from "../message.ts";
-import { encodeError, ID_BYTES, MULTIPLEXED } from "../multiplexing.ts";
+import { encodeError, ID_BYTES, MULTIPLEXED_HEADER } from "../multiplexing.ts";
 import { GrpcError, STATUS } from "../status.ts";
 import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
 import type { CallHandler, Method, ServerCall } from "./server-call.ts";
@@ -18,14 +18,15 @@ export type ServeMultiplexed = (
 
 const REQUEST_START = ID_BYTES + PREFIX_BYTES;
 /** A scratch buffer for the length prefix, call id and status, shared by all responses. */
-const HEAD = Buffer.alloc(PREFIX_BYTES + ID_BYTES + 1);
+const HEADER_SCRATCH = Buffer.alloc(PREFIX_BYTES + ID_BYTES + 1);
 
 /**
  * Wraps `method` so that it also accepts many calls multiplexed on one stream. Such calls bypass the fair scheduler, so
  * use this only for high-priority methods between members.
  */
 export function multiplexed(method: Method, serve: ServeMultiplexed): Method {
-  return (call) => (call.header(MULTIPLEXED) === null ? method(call) : new MultiplexedCalls(call, serve));
+  return (call) =>
+    call.header(MULTIPLEXED_HEADER) === null ? method(call) : new MultiplexedCalls(call, serve);
 }
 
 class MultiplexedCalls implements CallHandler {
@@ -73,9 +74,10 @@ class MultiplexedCalls implements CallHandler {
   }
 
   #send(id: number, status: number, content: Uint8Array): void {
-    HEAD.writeUInt32BE(ID_BYTES + 1 + content.length, 1);
-    HEAD.writeUInt32BE(id, PREFIX_BYTES);
-    HEAD[PREFIX_BYTES + ID_BYTES] = status;
-    if (!this.#stream.sendAtOnce(HEAD, content)) this.#stream.send(Buffer.concat([HEAD, content]));
+    HEADER_SCRATCH.writeUInt32BE(ID_BYTES + 1 + content.length, 1);
+    HEADER_SCRATCH.writeUInt32BE(id, PREFIX_BYTES);
+    HEADER_SCRATCH[PREFIX_BYTES + ID_BYTES] = status;
+    if (!this.#stream.sendAtOnce(HEADER_SCRATCH, content))
+      this.#stream.send(Buffer.concat([HEADER_SCRATCH, content]));
   }
 }

@@ -64,11 +64,11 @@ export interface LongMessage {
   readonly isRepeatable?: boolean;
 }
 
-const RESPONSE: FixedFields = [
+const RESPONSE_HEADERS: FixedFields = [
   new HeaderField(":status", "200"),
   new HeaderField("content-type", "application/grpc"),
 ];
-const SUCCESS: FixedFields = [new HeaderField("grpc-status", "0")];
+const OK_TRAILERS: FixedFields = [new HeaderField("grpc-status", "0")];
 const ACCEPT_ENCODING = new HeaderField("grpc-accept-encoding", "identity,gzip");
 
 /**
@@ -90,7 +90,7 @@ export class ServerCall implements StreamListener {
   readonly connection: ByteStream;
   readonly #fields: readonly HeaderField[];
   /** A bitmask of the lengths of the header names. It rules out most lookups of absent headers without a search. */
-  #nameLengths = 0;
+  #headerNameLengthMask = 0;
   readonly #stream: Stream;
   /** The call's deadline as a `performance.now()` time, or null if it has none. */
   readonly #deadlineMs: number | null;
@@ -109,14 +109,14 @@ export class ServerCall implements StreamListener {
 
   #onDrained: (() => void) | null = null;
   /** Cleanup callbacks of the chunked messages still being sent. Null if the call has sent no chunked message. */
-  #releases: Set<() => void> | null = null;
+  #messageCleanups: Set<() => void> | null = null;
 
   /** `fields` are the headers of the request. */
   constructor(connection: ByteStream, stream: Stream, fields: readonly HeaderField[]) {
     this.connection = connection;
     this.#stream = stream;
     this.#fields = fields;
-    for (const { name } of fields) this.#nameLengths |= 1 << name.length;
+    for (const { name } of fields) this.#headerNameLengthMask |= 1 << name.length;
     this.memory = new CallMemory(stream);
     const timeout = headerValue(fields, "grpc-timeout");
     const timeoutMs = timeout === null ? null : parseTimeout(timeout);
@@ -158,7 +158,7 @@ export class ServerCall implements StreamListener {
 
   /** Returns the first value of a name in the metadata; null if there is none. */
   header(name: string): string | null {
-    return (this.#nameLengths & (1 << name.length)) === 0 ? null : headerValue(this.#fields, name);
+    return (this.#headerNameLengthMask & (1 << name.length)) === 0 ? null : headerValue(this.#fields, name);
   }
 
   /** Milliseconds until the client gives up, 0 when it has; null: it has no deadline. */
@@ -215,7 +215,7 @@ export class ServerCall implements StreamListener {
   sendHeaders(metadata: Metadata = NO_METADATA): void {
     if (this.#hasSentHeaders || this.#isOver) return;
     this.#hasSentHeaders = true;
-    this.#stream.sendHeaders(RESPONSE, metadataFields(metadata));
+    this.#stream.sendHeaders(RESPONSE_HEADERS, metadataFields(metadata));
   }
 
   /** Sends a framed message (message.ts). If `message` is a function, it is called once its result can be sent. */
@@ -239,7 +239,7 @@ export class ServerCall implements StreamListener {
     if (stream.messages !== null) stream.messages.sent += 1;
     this.record.countSent(PREFIX_BYTES + byteLength);
     const iterator = pieces[Symbol.iterator]();
-    const releases = (this.#releases ??= new Set());
+    const releases = (this.#messageCleanups ??= new Set());
     const finish = (): void => {
       if (!releases.delete(finish)) return;
       if (restBytes > 0) this.record.onAnswer?.(-restBytes);
@@ -314,7 +314,7 @@ export class ServerCall implements StreamListener {
     if (!this.#isOver) {
       this.sendHeaders();
       this.#markEnded(STATUS.ok);
-      this.#stream.sendTrailers(SUCCESS, metadataFields(trailers));
+      this.#stream.sendTrailers(OK_TRAILERS, metadataFields(trailers));
     }
     this.#reader?.releaseBuffer();
     this.#finishWork();
@@ -367,7 +367,7 @@ export class ServerCall implements StreamListener {
   }
 
   closed({ kind }: StreamEnd): void {
-    if (this.#releases !== null) for (const finish of this.#releases) finish();
+    if (this.#messageCleanups !== null) for (const finish of this.#messageCleanups) finish();
     if (!this.#isWorking) this.memory.releaseClaim();
     if (kind !== "complete") this.#cancel(STATUS.cancelled, kind === "lost");
   }
@@ -416,7 +416,7 @@ export class ServerCall implements StreamListener {
 
   #finishWork(): void {
     this.#isWorking = false;
-    this.memory.workEnded(this.#releases !== null);
+    this.memory.workEnded(this.#messageCleanups !== null);
     if (!this.#isErrorQueued) this.#stream.finishWork();
   }
 
@@ -425,7 +425,7 @@ export class ServerCall implements StreamListener {
     const fields = trailersOf(error);
     // If no headers were sent yet, use gRPC's Trailers-Only response.
     if (this.#hasSentHeaders) this.#stream.sendTrailers(NO_FIELDS, fields);
-    else this.#stream.sendHeaders(RESPONSE, fields, true);
+    else this.#stream.sendHeaders(RESPONSE_HEADERS, fields, true);
   }
 }
 

@@ -21,7 +21,7 @@ import { Listener } from "./listener.ts";
 import { ServerCall, type Method } from "./server-call.ts";
 import { socketProblem } from "../socket-problem.ts";
 import { GrpcError, NEEDS_HTTP2, STATUS } from "../status.ts";
-import { TLS_START, type ServerTls } from "../tls/tls-port.ts";
+import { TLS_HANDSHAKE_BYTE, type ServerTls } from "../tls/tls-port.ts";
 import { TurnQueue } from "./turn-queue.ts";
 
 export interface GrpcServerOptions {
@@ -83,12 +83,12 @@ export interface GrpcServerOptions {
 const STREAM_WINDOW_BYTES = 65_535;
 
 /** How long a new connection may take to show its protocol. */
-const HANDSHAKE_MS = 10_000;
+const HANDSHAKE_TIMEOUT_MS = 10_000;
 
 /** The first three bytes of the HTTP/2 preface. They identify the protocol, because no HTTP/1 method begins with them. */
 const HTTP2_START = PREFACE.subarray(0, 3);
 
-const DRAIN_CHECK_MS = 5;
+const DRAIN_POLL_INTERVAL_MS = 5;
 
 export class GrpcServer {
   readonly #options: GrpcServerOptions;
@@ -96,7 +96,7 @@ export class GrpcServer {
   readonly #admission: PortConnections;
   readonly #connections = new Map<{ drain(): void }, ByteStream>();
   readonly #memory: MemoryBudget;
-  readonly #turns: TurnQueue;
+  readonly #scheduler: TurnQueue;
   readonly #maxBodyBytes: number;
   #state: "serving" | "draining" | "closing" = "serving";
   #defersHandshake: boolean;
@@ -109,9 +109,9 @@ export class GrpcServer {
     this.#options = options;
     this.#maxBodyBytes = options.maxBodyBytes ?? 4 * 1024 * 1024;
     this.#memory = new MemoryBudget(options.maxHeldBytes ?? 512 * 1024 * 1024, options.stallMs);
-    this.#turns = options.turns ?? new TurnQueue();
+    this.#scheduler = options.turns ?? new TurnQueue();
     const limit = options.connectionLimit ?? processConnectionLimit();
-    this.#admission = new PortConnections(limit, (socket, reason) => this.#refused(socket, reason));
+    this.#admission = new PortConnections(limit, (socket, reason) => this.#reportRefused(socket, reason));
     this.#listener = new Listener(this.#admission, options.tls ?? null, (socket) =>
       this.#serve(socket, this.#defersHandshake),
     );
@@ -142,7 +142,7 @@ export class GrpcServer {
 
   #serve(socket: ByteStream, speaksLast: boolean): void {
     const giveUp = (): void => socket.destroy();
-    let timer = setTimeout(giveUp, HANDSHAKE_MS);
+    let timer = setTimeout(giveUp, HANDSHAKE_TIMEOUT_MS);
     const closeAfter = (delayMs: number | null): void => {
       clearTimeout(timer);
       if (delayMs !== null && !socket.destroyed) timer = setTimeout(giveUp, delayMs);
@@ -154,13 +154,13 @@ export class GrpcServer {
       clearTimeout(timer);
       this.#deferredHandshakes.delete(resume);
     });
-    const failed = (error: Error): void => this.#refused(socket, socketProblem(error));
+    const failed = (error: Error): void => this.#reportRefused(socket, socketProblem(error));
     socket.on("error", failed);
     socket.once("end", giveUp);
     let start: Buffer = Buffer.alloc(0);
     const detectProtocol = (bytes: Buffer): void => {
       const received = Buffer.concat([start, bytes]);
-      const isUnanswered = speaksLast && this.#defersHandshake && awaitsServer(received);
+      const isUnanswered = speaksLast && this.#defersHandshake && isHttp2WithoutRequest(received);
       if (isUnanswered) this.#deferredHandshakes.add(resume);
       if (isUnanswered && (socket.refusal ?? null) === null) clearTimeout(timer);
       if (received.length < HTTP2_START.length || isUnanswered) {
@@ -175,19 +175,19 @@ export class GrpcServer {
       socket.on("error", () => {});
       socket.off("error", failed);
       const refusal = socket.refusal ?? null;
-      if (refusal !== null) this.#refused(socket, refusal);
+      if (refusal !== null) this.#reportRefused(socket, refusal);
       if (received.subarray(0, HTTP2_START.length).equals(HTTP2_START)) {
         if (refusal === null) clearTimeout(timer);
         this.#serveHttp2(socket, refusal).receive(received);
-      } else if (received[0] === TLS_START) {
-        this.#refused(socket, "the client uses TLS, but this port does not");
+      } else if (received[0] === TLS_HANDSHAKE_BYTE) {
+        this.#reportRefused(socket, "the client uses TLS, but this port does not");
         // Reply in plaintext, so that the client's TLS library reports a protocol mismatch rather than a closed
         // connection.
         socket.write(Buffer.from("HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n"));
         socket.end();
       } else {
         const memory = this.#memory.open((reason) => {
-          this.#dropped(socket, reason);
+          this.#reportDropped(socket, reason);
           socket.destroy();
         });
         const handle = refusal === null ? this.#http1Handler(socket) : this.#httpHandler(refusal);
@@ -224,7 +224,7 @@ export class GrpcServer {
     for (let waitedMs = 0; waitedMs < unaryMs; waitedMs = performance.now() - startMs) {
       const clients = this.#connections.keys().filter((each) => !isUrgent(each));
       if (!clients.some((each) => waitedMs < streamsMs || hasUnaryCall(each))) return;
-      await Bun.sleep(DRAIN_CHECK_MS);
+      await Bun.sleep(DRAIN_POLL_INTERVAL_MS);
     }
   }
 
@@ -241,11 +241,11 @@ export class GrpcServer {
     socket.once("close", () => this.#connections.delete(connection));
   }
 
-  #refused(socket: ByteStream, reason: string): void {
+  #reportRefused(socket: ByteStream, reason: string): void {
     this.#options.onRefused?.(socket.remoteAddress ?? "", reason);
   }
 
-  #dropped(socket: ByteStream, reason: string): void {
+  #reportDropped(socket: ByteStream, reason: string): void {
     this.#options.onDropped?.(socket.remoteAddress ?? "", reason);
   }
 
@@ -258,7 +258,7 @@ export class GrpcServer {
     return (request) => {
       const isCall = request.method === "POST" && isGrpc(request.header("content-type"));
       if (!isCall) return this.#options.http(request);
-      this.#refused(socket, NEEDS_HTTP2.message);
+      this.#reportRefused(socket, NEEDS_HTTP2.message);
       return new Response(`${NEEDS_HTTP2.message}\n`, { status: 505 });
     };
   }
@@ -271,18 +271,18 @@ export class GrpcServer {
     const connection: Http2Connection = new Http2Connection(socket, {
       role: "server",
       memory: this.#memory,
-      turns: this.#turns,
-      onDropped: (reason) => this.#dropped(socket, reason),
+      turns: this.#scheduler,
+      onDropped: (reason) => this.#reportDropped(socket, reason),
       streamWindowBytes: STREAM_WINDOW_BYTES,
       maxStreams: this.#options.maxCallsPerConnection ?? 256,
-      handshakeMs: HANDSHAKE_MS,
+      handshakeMs: HANDSHAKE_TIMEOUT_MS,
       silenceMs: this.#options.silenceMs ?? 60_000,
       accept: (stream, fields, isLast) => {
         if (!this.#accept(socket, stream, fields, isLast) || refusal !== null) connection.drain();
       },
       onClose: () => this.#connections.delete(connection),
     });
-    connection.receiveWindow.stalls.onRefused = (reason) => this.#refused(socket, reason);
+    connection.receiveWindow.stalls.onRefused = (reason) => this.#reportRefused(socket, reason);
     this.#connections.set(connection, socket);
     if (this.#state === "closing") connection.drain();
     else if (this.#state === "draining" && socket.isInternal !== true) connection.announceDrain();
@@ -340,7 +340,7 @@ function hasUnaryCall(connection: object): boolean {
 }
 
 /** Returns whether the first bytes of a connection are HTTP/2 without a request. */
-function awaitsServer(received: Buffer): boolean {
+function isHttp2WithoutRequest(received: Buffer): boolean {
   if (!received.subarray(0, HTTP2_START.length).equals(HTTP2_START) || received.length > 1024) return false;
   let at = PREFACE.length;
   // A frame begins with its length and its type.

@@ -47,11 +47,11 @@ export class ServerStream extends MessageStream implements CallHandler {
   readonly call: ServerCall;
   readonly #cancellation = new AbortController();
   readonly #deadline: { cancel(): void } | null;
-  readonly #turns: TurnQueue;
+  readonly #scheduler: TurnQueue;
 
   constructor(call: ServerCall, turns: TurnQueue) {
     super();
-    this.#turns = turns;
+    this.#scheduler = turns;
     this.call = call;
     const { remainingMs } = call;
     this.#deadline = remainingMs === null ? null : turns.clock.setTimer(remainingMs, () => this.#expire());
@@ -65,8 +65,8 @@ export class ServerStream extends MessageStream implements CallHandler {
   override async *[Symbol.asyncIterator](): AsyncGenerator<Buffer> {
     for await (const message of super[Symbol.asyncIterator]()) {
       yield message;
-      if (!this.#turns.hasTime)
-        await new Promise<void>((run) => this.#turns.add({ run }, this.call.connection));
+      if (!this.#scheduler.hasTime)
+        await new Promise<void>((run) => this.#scheduler.add({ run }, this.call.connection));
       if (this.call.isOver) throw new GrpcError(STATUS.cancelled, "the call was cancelled");
     }
   }

@@ -1,19 +1,19 @@
 import { firstWhere } from "../../../base/bisect.ts";
 
 /** How long queued tasks may run in one turn of the event loop. */
-const TURN_MS = 5;
+const TIME_SLICE_MS = 5;
 
-/** The pause after bulk work (`pauseAfterBulkWork`) lasts at most this many turns of the event loop, and at most about REST_MS. */
-const REST_TURNS = 3;
-const REST_MS = 1;
+/** The pause after bulk work (`pauseAfterBulkWork`) lasts at most this many turns of the event loop, and at most about MAX_PAUSE_MS. */
+const MAX_PAUSE_TURNS = 3;
+const MAX_PAUSE_MS = 1;
 
 /**
  * `pauseAfterBulkWork` takes effect only once queued tasks have run this many times as long as the event loop's other
  * work. This keeps the tasks from being starved.
  */
-const TASK_SHARE = 2;
+const MIN_TASK_TIME_RATIO = 2;
 /** The event loop's other work is estimated as the shortest of this many recent gaps between runs of tasks. */
-const COMPARED_PAUSES = 12;
+const GAP_SAMPLE_COUNT = 12;
 
 export interface Task {
   run(): void;
@@ -37,7 +37,7 @@ const EVENT_LOOP: TurnClock = {
 };
 
 /** The queued tasks of one owner, such as a connection. */
-interface Lane {
+interface OwnerQueue {
   readonly tasks: Task[];
   /** The owner's virtual runtime. After being idle it is raised to that of the active owners, so idling earns no credit. */
   usedMs: number;
@@ -54,30 +54,30 @@ interface Lane {
  */
 export class TurnQueue {
   readonly clock: TurnClock;
-  readonly #lanes = new WeakMap<object, Lane>();
+  readonly #queuesByOwner = new WeakMap<object, OwnerQueue>();
   /** The per-owner queues that have tasks, sorted so that the owner that has used the least time comes first. */
-  readonly #runnable: Lane[] = [];
+  readonly #runnable: OwnerQueue[] = [];
   /** The scheduler's virtual time: the `usedMs` that the most recently run lane had when it was picked. */
-  #usedMs = 0;
-  #running: Lane | null = null;
+  #virtualTimeMs = 0;
+  #running: OwnerQueue | null = null;
   /** When the time slice for tasks ends in this turn of the event loop, or null if no slice has begun. */
-  #endsAtMs: number | null = null;
-  #restingTurns = 0;
+  #sliceEndsAtMs: number | null = null;
+  #pauseTurnsLeft = 0;
   /** When tasks ran last. */
-  #leftAtMs = 0;
+  #lastRunAtMs = 0;
   /** The recent gaps between runs of tasks. Only the shortest is used, because on a busy machine most include preemption. */
-  readonly #pausesMs: number[] = Array.from({ length: COMPARED_PAUSES }, () => 0);
+  readonly #recentGapsMs: number[] = Array.from({ length: GAP_SAMPLE_COUNT }, () => 0);
   readonly #nextTurn = (): void => {
-    const pauseMs = this.clock.nowMs() - this.#leftAtMs;
-    if (this.#restingTurns > 0 && pauseMs < REST_MS) {
-      this.#restingTurns -= 1;
+    const pauseMs = this.clock.nowMs() - this.#lastRunAtMs;
+    if (this.#pauseTurnsLeft > 0 && pauseMs < MAX_PAUSE_MS) {
+      this.#pauseTurnsLeft -= 1;
       return this.clock.defer(this.#nextTurn);
     }
-    this.#restingTurns = 0;
-    this.#endsAtMs = null;
+    this.#pauseTurnsLeft = 0;
+    this.#sliceEndsAtMs = null;
     if (this.#runnable.length === 0) return;
-    this.#pausesMs.shift();
-    this.#pausesMs.push(pauseMs);
+    this.#recentGapsMs.shift();
+    this.#recentGapsMs.push(pauseMs);
     this.#runTasks();
   };
 
@@ -91,10 +91,10 @@ export class TurnQueue {
   }
 
   add(task: Task, owner: object = this): void {
-    let lane = this.#lanes.get(owner);
-    if (lane === undefined) this.#lanes.set(owner, (lane = { tasks: [], usedMs: 0 }));
+    let lane = this.#queuesByOwner.get(owner);
+    if (lane === undefined) this.#queuesByOwner.set(owner, (lane = { tasks: [], usedMs: 0 }));
     lane.tasks.push(task);
-    if (lane.tasks.length === 1 && lane !== this.#running) this.#enter(lane);
+    if (lane.tasks.length === 1 && lane !== this.#running) this.#makeRunnable(lane);
     this.#turnEndsAtMs();
   }
 
@@ -103,12 +103,12 @@ export class TurnQueue {
    * another client's write needs two or three turns at each server, and would otherwise wait behind bulk work in each.
    */
   pauseAfterBulkWork(): void {
-    const startMs = this.#turnEndsAtMs() - TURN_MS;
+    const startMs = this.#turnEndsAtMs() - TIME_SLICE_MS;
     const nowMs = this.clock.nowMs();
-    if (nowMs - startMs < TASK_SHARE * Math.min(...this.#pausesMs)) return;
-    this.#endsAtMs = -Infinity;
-    this.#restingTurns = REST_TURNS;
-    this.#leftAtMs = nowMs;
+    if (nowMs - startMs < MIN_TASK_TIME_RATIO * Math.min(...this.#recentGapsMs)) return;
+    this.#sliceEndsAtMs = -Infinity;
+    this.#pauseTurnsLeft = MAX_PAUSE_TURNS;
+    this.#lastRunAtMs = nowMs;
   }
 
   /** Queues `work`, and settles with its outcome. */
@@ -118,9 +118,9 @@ export class TurnQueue {
     });
   }
 
-  #enter(lane: Lane): void {
+  #makeRunnable(lane: OwnerQueue): void {
     const due = this.#runnable;
-    lane.usedMs = Math.max(lane.usedMs, this.#usedMs);
+    lane.usedMs = Math.max(lane.usedMs, this.#virtualTimeMs);
     const place = firstWhere(0, due.length, (at) => (due[at]?.usedMs ?? 0) > lane.usedMs);
     due.splice(place, 0, lane);
   }
@@ -130,26 +130,26 @@ export class TurnQueue {
    * remaining tasks.
    */
   #turnEndsAtMs(): number {
-    if (this.#endsAtMs === null) {
-      this.#endsAtMs = this.clock.nowMs() + TURN_MS;
+    if (this.#sliceEndsAtMs === null) {
+      this.#sliceEndsAtMs = this.clock.nowMs() + TIME_SLICE_MS;
       this.clock.defer(this.#nextTurn);
     }
-    return this.#endsAtMs;
+    return this.#sliceEndsAtMs;
   }
 
   #runTasks(): void {
     for (let nowMs = this.clock.nowMs(); nowMs < this.#turnEndsAtMs();) {
       const lane = this.#runnable.shift();
       if (lane === undefined) return;
-      this.#usedMs = lane.usedMs;
+      this.#virtualTimeMs = lane.usedMs;
       this.#running = lane;
       lane.tasks.shift()?.run();
       this.#running = null;
       const startMs = nowMs;
       nowMs = this.clock.nowMs();
-      this.#leftAtMs = nowMs;
+      this.#lastRunAtMs = nowMs;
       lane.usedMs += nowMs - startMs;
-      if (lane.tasks.length > 0) this.#enter(lane);
+      if (lane.tasks.length > 0) this.#makeRunnable(lane);
     }
   }
 }

@@ -42,14 +42,14 @@ export function isForHost(certificate: X509Certificate, host: string): boolean {
  */
 export class RevocationList {
   readonly #path: string;
-  #version = "";
+  #fileVersion = "";
   #lists: readonly RevokedSerials[] = [];
 
   /** Throws RaftKvError "failedPrecondition" if the file cannot be used. */
   constructor(path: string) {
     this.#path = path;
     try {
-      this.#read();
+      this.#reloadIfChanged();
     } catch (error) {
       const what = `${path} cannot be used for TLS: ${describeError(error)}`;
       throw new RaftKvError("failedPrecondition", what, { cause: error });
@@ -62,7 +62,7 @@ export class RevocationList {
    */
   refusal(chain: Chain): string | null {
     try {
-      this.#read();
+      this.#reloadIfChanged();
     } catch {
       return "the server cannot read its certificate revocation list";
     }
@@ -72,12 +72,12 @@ export class RevocationList {
       : `the certificate with the serial number ${revoked.serialNumber} is revoked`;
   }
 
-  #read(): void {
+  #reloadIfChanged(): void {
     const { ino, size, ctimeMs } = statSync(this.#path);
     const version = `${ino} ${size} ${ctimeMs}`;
-    if (version === this.#version) return;
+    if (version === this.#fileVersion) return;
     this.#lists = revokedSerials(readFileSync(this.#path));
-    this.#version = version;
+    this.#fileVersion = version;
   }
 }
 
@@ -105,7 +105,7 @@ export function commonNameOf(certificate: X509Certificate): string {
  * Lists the hosts of a certificate for an error message. The names are untrusted input, so their number and their
  * characters are restricted.
  */
-export function validNames({ subjectAltName = "" }: X509Certificate): string {
+export function describeValidHosts({ subjectAltName = "" }: X509Certificate): string {
   const names = subjectAltName
     .split(", ")
     .flatMap((entry) => /^(?:DNS|IP Address):([!-~]{1,253})$/.exec(entry)?.[1] ?? []);

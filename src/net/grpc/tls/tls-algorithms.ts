@@ -11,7 +11,7 @@ export const HANDSHAKE_SIGNATURES: string = [
 ].join(":");
 
 /** The accepted certificate signatures. Each pattern in this file matches the content of an AlgorithmIdentifier, in hex DER. */
-const SIGNATURES: readonly RegExp[] = [
+const ALLOWED_SIGNATURES: readonly RegExp[] = [
   // ECDSA and RSA with SHA-256, SHA-384 or SHA-512, and Ed25519.
   /^(?:06082a8648ce3d04030[234]|06092a864886f70d01010[bcd]|06032b6570$)/,
   // RSA-PSS with one of these hashes, the same hash in the mask, and a salt of the hash's length.
@@ -27,7 +27,7 @@ const RSA_KEY = /^06092a864886f70d010101/;
 const NIST_KEY = /^06072a8648ce3d0201(?:06082a8648ce3d030107|06052b8104002[123])$/;
 const ED25519_KEY = /^06032b6570$/;
 
-const REFUSED_NAMES: Readonly<Record<string, RegExp>> = {
+const REFUSED_ALGORITHMS: Readonly<Record<string, RegExp>> = {
   MD5: /^06092a864886f70d010104/,
   "SHA-1": /^(?:06092a864886f70d010105|06072a8648ce3d0401|06052b0e03021d)/,
   "SHA-224": /^(?:06092a864886f70d01010e|06082a8648ce3d040301)/,
@@ -52,17 +52,17 @@ export function algorithmProblem(chain: readonly X509Certificate[]): string | nu
   for (const [at, certificate] of chain.entries()) {
     const { algorithm, publicKey } = fieldsOf(certificate);
     const isTrusted = at === chain.length - 1;
-    const key = refusedKey(publicKey, isTrusted && at > 0 ? Infinity : MAX_RSA_BITS);
+    const key = keyProblem(publicKey, isTrusted && at > 0 ? Infinity : MAX_RSA_BITS);
     if (key !== null)
       return `${titleOf(certificate)} has ${key}: issue it again with a key for P-256 or RSA-2048`;
-    if (!isTrusted && !SIGNATURES.some((pattern) => pattern.test(algorithm)))
+    if (!isTrusted && !ALLOWED_SIGNATURES.some((pattern) => pattern.test(algorithm)))
       return `${titleOf(certificate)} is signed with ${nameOf(algorithm)}: issue it again with SHA-256 and RSA or ECDSA`;
   }
   return null;
 }
 
 /** Returns a description of a key that is refused. It reads the DER, because `node:crypto` throws on the keys that it does not know. */
-function refusedKey(publicKey: Element | undefined, maxRsaBits: number): string | null {
+function keyProblem(publicKey: Element | undefined, maxRsaBits: number): string | null {
   const [identifier, bitString] = childrenOf(publicKey);
   const algorithm = identifier?.content.toString("hex") ?? "";
   const content = bitString?.content.subarray(1) ?? Buffer.alloc(0);
@@ -81,7 +81,7 @@ function bitLength({ content }: Element): number {
 
 function nameOf(algorithm: string): string {
   return (
-    Object.entries(REFUSED_NAMES).find(([, pattern]) => pattern.test(algorithm))?.[0] ??
+    Object.entries(REFUSED_ALGORITHMS).find(([, pattern]) => pattern.test(algorithm))?.[0] ??
     "an unknown algorithm"
   );
 }

@@ -8,7 +8,7 @@
  */
 import { X509Certificate } from "node:crypto";
 import type { DetailedPeerCertificate } from "node:tls";
-import { HOW_TO_ALLOW_SIGNATURES, UNTRUSTED } from "../socket-problem.ts";
+import { HOW_TO_ALLOW_SIGNATURES, UNTRUSTED_CA_MESSAGE } from "../socket-problem.ts";
 import { algorithmProblem } from "./tls-algorithms.ts";
 import { constrainsAddresses, constraintProblem } from "./tls-constraints.ts";
 import { childrenOf, EXTENSION, fieldsOf, forbidsSignatures, type CertificateFields } from "./tls-der.ts";
@@ -40,7 +40,7 @@ const KNOWN_EXTENSIONS: ReadonlySet<string> = new Set(Object.values(EXTENSION));
 /** policyMappings, policyConstraints and inhibitAnyPolicy restrict a chain also if they are not critical. */
 const POLICY_RULES: ReadonlySet<string> = new Set(["551d21", "551d24", "551d36"]);
 /** What the TLS library reports when it has taken the wrong one of two CAs with the same name. */
-const WRONG_CA: ReadonlySet<string> = new Set([
+const WRONG_CA_ERROR_CODES: ReadonlySet<string> = new Set([
   "CERT_SIGNATURE_FAILURE",
   "CERT_HAS_EXPIRED",
   "CERT_NOT_YET_VALID",
@@ -48,13 +48,13 @@ const WRONG_CA: ReadonlySet<string> = new Set([
   "UNABLE_TO_GET_ISSUER_CERT_LOCALLY",
 ]);
 /** This error means that the chain is valid and only the host name differs, which callers check themselves. */
-const WRONG_HOST = "ERR_TLS_CERT_ALTNAME_INVALID";
+const HOST_MISMATCH_CODE = "ERR_TLS_CERT_ALTNAME_INVALID";
 
-const HOW_TO_ALLOW = "until it is replaced, give the refusing process --allow-weak-certificates";
+const ALLOW_WEAK_HINT = "until it is replaced, give the refusing process --allow-weak-certificates";
 
 /** Limits on the certificates and signature checks in one handshake, because an unauthenticated peer can send any chain. */
-const MAX_PRESENTED = 8;
-const MAX_SIGNATURES = 32;
+const MAX_PEER_CERTIFICATES = 8;
+const MAX_SIGNATURE_CHECKS = 32;
 
 /**
  * Caches, for each list of trusted CAs, the fingerprints of chains without weak algorithms. That check costs a tenth of
@@ -84,13 +84,15 @@ export function verifiedChain(
   purpose: Purpose,
 ): Chain | string {
   if (presented.length === 0) return "there was no certificate";
-  const isAccepted = libraryError === null || libraryError === WRONG_HOST;
+  const isAccepted = libraryError === null || libraryError === HOST_MISMATCH_CODE;
   if (isAccepted && allowsWeak) return presented;
   try {
     const strong = strongChains.getOrInsertComputed(trusted, () => new Set());
     const fingerprints = presented.map(({ fingerprint256 }) => fingerprint256).join();
     if (isAccepted && strong.has(fingerprints)) return presented;
-    const considered = isAccepted ? presented : unionOf(presented.slice(0, MAX_PRESENTED), intermediates);
+    const considered = isAccepted
+      ? presented
+      : unionOf(presented.slice(0, MAX_PEER_CERTIFICATES), intermediates);
     const { chains, deadEnd } = signedChains(considered, trusted);
     const weakness = chains.map(algorithmProblem).find((problem) => problem !== null);
     // The TLS library does not reveal which chain it verified. Its result is therefore trusted only if no candidate
@@ -108,9 +110,9 @@ export function verifiedChain(
       (isAccepted || isFalseRejection(libraryError, chain, [...trusted, ...considered]));
     const cause =
       weakness ?? (isAccepted ? deadEnd : `the TLS library refuses the certificate (${libraryError})`);
-    return valid.find((chain) => allowsWeak || isAllowed(chain)) ?? `${cause}; ${HOW_TO_ALLOW}`;
+    return valid.find((chain) => allowsWeak || isAllowed(chain)) ?? `${cause}; ${ALLOW_WEAK_HINT}`;
   } catch {
-    return `a certificate is malformed${isAccepted ? `; ${HOW_TO_ALLOW}` : ""}`;
+    return `a certificate is malformed${isAccepted ? `; ${ALLOW_WEAK_HINT}` : ""}`;
   }
 }
 
@@ -120,7 +122,7 @@ function signedChains(
   trusted: Chain,
 ): { readonly chains: readonly Chain[]; readonly deadEnd: string } {
   let signatures = 0;
-  let deadEnd = UNTRUSTED;
+  let deadEnd = UNTRUSTED_CA_MESSAGE;
   const issuers = unionOf(trusted, intermediates);
   const extend = (chain: Chain, last: X509Certificate): readonly Chain[] => {
     if (includes(trusted, last)) return [chain];
@@ -128,7 +130,7 @@ function signedChains(
       // `checkIssued` ignores letter case and spacing in names, as the library does.
       if (!(issuer.subject === last.issuer || last.checkIssued(issuer)) || includes(chain, issuer)) return [];
       signatures += 1;
-      if (signatures > MAX_SIGNATURES) return [];
+      if (signatures > MAX_SIGNATURE_CHECKS) return [];
       if (isSignedBy(last, issuer)) return extend([...chain, issuer], issuer);
       deadEnd = algorithmProblem([last, issuer]) ?? deadEnd;
       return [];
@@ -166,7 +168,7 @@ function isFalseRejection(libraryError: string, chain: Chain, known: Chain): boo
   if (libraryError === "UNSPECIFIED") return chain.map(fieldsOf).some(constrainsAddresses);
   const hasNamesake = ({ subject, raw }: X509Certificate): boolean =>
     known.some((other) => other.subject === subject && !other.raw.equals(raw));
-  return WRONG_CA.has(libraryError) && chain.slice(1).some(hasNamesake);
+  return WRONG_CA_ERROR_CODES.has(libraryError) && chain.slice(1).some(hasNamesake);
 }
 
 /** Checks the validity periods, usages and constraints of a chain whose signatures are verified. Returns the problem, or null. */

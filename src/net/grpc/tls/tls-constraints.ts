@@ -8,15 +8,15 @@ const PERMITTED = 0xa0;
 const EXCLUDED = 0xa1;
 
 /** The tags of a GeneralName. */
-const HOST = 0x82;
-const DIRECTORY = 0xa4;
-const ADDRESS = 0x87;
+const DNS_NAME_TAG = 0x82;
+const DIRECTORY_NAME_TAG = 0xa4;
+const IP_ADDRESS_TAG = 0x87;
 const TYPE_BITS = 0x1f;
 
 const WELL_FORMED_HOST = /^(?:\*\.)?[\w-]+(?:\.[\w-]+)*$/;
 
-const VIOLATED = "a certificate has a name that the name constraints of its CA do not allow";
-const UNSUPPORTED =
+const VIOLATION_MESSAGE = "a certificate has a name that the name constraints of its CA do not allow";
+const UNSUPPORTED_MESSAGE =
   "the name constraints of a CA cannot be checked: constrain only host names and IP addresses";
 
 /** Checks the certificates `below` a CA against its name constraints. Returns the violation, or null if there is none. */
@@ -30,14 +30,18 @@ export function constraintProblem(ca: CertificateFields, below: readonly Certifi
     const isKnown = list.tag === PERMITTED || list.tag === EXCLUDED;
     // Directory name constraints are not implemented. They apply to the subject of every certificate, so a chain that
     // has one is always refused.
-    if (!isKnown || subtrees.some(({ length }) => length !== 1) || bases.some(({ tag }) => tag === DIRECTORY))
-      return UNSUPPORTED;
+    if (
+      !isKnown ||
+      subtrees.some(({ length }) => length !== 1) ||
+      bases.some(({ tag }) => tag === DIRECTORY_NAME_TAG)
+    )
+      return UNSUPPORTED_MESSAGE;
     for (const name of names) {
       const ofType = bases.filter(({ tag }) => (tag & TYPE_BITS) === (name.tag & TYPE_BITS));
       if (ofType.length === 0) continue;
-      if (!isComparable(name) || ofType.some(({ tag }) => tag !== name.tag)) return UNSUPPORTED;
+      if (!isComparable(name) || ofType.some(({ tag }) => tag !== name.tag)) return UNSUPPORTED_MESSAGE;
       const isExclusion = list.tag === EXCLUDED;
-      if (ofType.some((base) => covers(base, name, isExclusion)) === isExclusion) return VIOLATED;
+      if (ofType.some((base) => covers(base, name, isExclusion)) === isExclusion) return VIOLATION_MESSAGE;
     }
   }
   return null;
@@ -48,11 +52,13 @@ export function constrainsAddresses({ extensions }: CertificateFields): boolean 
   return lists
     .flatMap(childrenOf)
     .flatMap(childrenOf)
-    .some(({ tag }) => tag === ADDRESS);
+    .some(({ tag }) => tag === IP_ADDRESS_TAG);
 }
 
 function isComparable({ tag, content }: Element): boolean {
-  return tag === ADDRESS || (tag === HOST && WELL_FORMED_HOST.test(content.toString("latin1")));
+  return (
+    tag === IP_ADDRESS_TAG || (tag === DNS_NAME_TAG && WELL_FORMED_HOST.test(content.toString("latin1")))
+  );
 }
 
 /**
@@ -61,7 +67,7 @@ function isComparable({ tag, content }: Element): boolean {
  */
 function covers({ content: base }: Element, { tag, content: name }: Element, mayBePart: boolean): boolean {
   // An IP address constraint consists of a network address followed by its mask.
-  if (tag === ADDRESS)
+  if (tag === IP_ADDRESS_TAG)
     return (
       base.length === 2 * name.length &&
       name.every((byte, at) => ((byte ^ base.readUInt8(at)) & base.readUInt8(name.length + at)) === 0)

@@ -49,7 +49,7 @@ export class TlsCredentials implements ChainPolicy {
   readonly #files: TlsFiles;
   readonly #onProblem: (message: string) => void;
   readonly #protocol: TlsProtocol;
-  #texts: readonly string[];
+  #pemTexts: readonly string[];
   #context: SecureContext;
   /** These three are parsed on first use, and reset to null when the files change. */
   #trusted: Chain | null = null;
@@ -57,7 +57,7 @@ export class TlsCredentials implements ChainPolicy {
   #expiries: readonly CertificateExpiry[] | null = null;
   #nextReadAtMs: number;
   /** The number of consecutive failed attempts to reload the certificate files. */
-  #failures = 0;
+  #reloadFailures = 0;
 
   /**
    * Throws RaftKvError "failedPrecondition" if the files cannot be used. If that happens to later versions of them, the last
@@ -73,8 +73,8 @@ export class TlsCredentials implements ChainPolicy {
     this.#files = files;
     this.#protocol = allowsWeak ? protocol : { sigalgs: HANDSHAKE_SIGNATURES, ...protocol };
     this.#onProblem = onProblem;
-    this.#texts = readTexts(files);
-    this.#context = contextOf(files, this.#texts, this.#protocol);
+    this.#pemTexts = readTexts(files);
+    this.#context = contextOf(files, this.#pemTexts, this.#protocol);
     this.#nextReadAtMs = performance.now() + READ_INTERVAL_MS;
   }
 
@@ -94,12 +94,12 @@ export class TlsCredentials implements ChainPolicy {
 
   /** The trusted CA certificates currently in use. */
   get trusted(): Chain {
-    this.#trusted ??= certificatesIn(this.#texts[0]);
+    this.#trusted ??= certificatesIn(this.#pemTexts[0]);
     return this.#trusted;
   }
 
   get intermediates(): Chain {
-    this.#intermediates ??= certificatesIn(this.#texts[1]).slice(1);
+    this.#intermediates ??= certificatesIn(this.#pemTexts[1]).slice(1);
     return this.#intermediates;
   }
 
@@ -110,7 +110,7 @@ export class TlsCredentials implements ChainPolicy {
   get ends(): readonly CertificateExpiry[] {
     if (performance.now() >= this.#nextReadAtMs) this.#reload();
     if (this.#expiries !== null) return this.#expiries;
-    const chain = certificatesIn(this.#texts[1]);
+    const chain = certificatesIn(this.#pemTexts[1]);
     const issuers = this.trusted.filter((ca) => chain.some(({ issuer }) => issuer === ca.subject));
     this.#expiries = [
       { file: this.#files.cert ?? "", endMs: Math.min(...chain.map(expiryOf)) },
@@ -126,18 +126,18 @@ export class TlsCredentials implements ChainPolicy {
     this.#nextReadAtMs = performance.now() + READ_INTERVAL_MS;
     try {
       const texts = readTexts(this.#files);
-      if (texts.some((text, at) => text !== this.#texts[at])) {
+      if (texts.some((text, at) => text !== this.#pemTexts[at])) {
         this.#context = contextOf(this.#files, texts, this.#protocol);
-        this.#texts = texts;
+        this.#pemTexts = texts;
         this.#trusted = null;
         this.#intermediates = null;
         this.#expiries = null;
       }
-      this.#failures = 0;
+      this.#reloadFailures = 0;
     } catch (error) {
-      this.#failures += 1;
+      this.#reloadFailures += 1;
       // Report only the second failure in a row: one is normal if the certificate is replaced just before its key.
-      if (this.#failures === 2) this.#onProblem(describeError(error));
+      if (this.#reloadFailures === 2) this.#onProblem(describeError(error));
     }
   }
 }

@@ -4,8 +4,8 @@ import { pemText } from "./tls-pem.ts";
 
 const INTEGER = 0x02;
 const SEQUENCE = 0x30;
-const TIMES: ReadonlySet<number> = new Set([0x17, 0x18]);
-const EXTENSIONS = 0xa3;
+const TIME_TAGS: ReadonlySet<number> = new Set([0x17, 0x18]);
+const EXTENSIONS_TAG = 0xa3;
 const DIGITAL_SIGNATURE = 0x80;
 const COMMON_NAME = "550403";
 
@@ -54,7 +54,7 @@ export interface RevokedSerials {
 export function fieldsOf({ raw }: X509Certificate): CertificateFields {
   const fields = signedFields(elementsOf(raw)[0]);
   const [algorithm, issuer, , , publicKey] = fields.filter(({ tag }) => tag === SEQUENCE);
-  const [list] = childrenOf(fields.find(({ tag }) => tag === EXTENSIONS));
+  const [list] = childrenOf(fields.find(({ tag }) => tag === EXTENSIONS_TAG));
   const extensions = new Map<string, Extension>();
   for (const [id, ...rest] of childrenOf(list).map(childrenOf)) {
     const name = id?.content.toString("hex") ?? "";
@@ -102,7 +102,7 @@ const NOT_A_CRL = "it is no certificate revocation list";
 function serialsOf(list: Element): readonly string[] {
   const fields = signedFields(list);
   // A CRL's entries follow thisUpdate and nextUpdate. A certificate has no times at this level, so it is rejected here.
-  const lastTime = fields.findLastIndex(({ tag }) => TIMES.has(tag));
+  const lastTime = fields.findLastIndex(({ tag }) => TIME_TAGS.has(tag));
   if (lastTime < 0) throw new Error(NOT_A_CRL);
   const entries = fields[lastTime + 1];
   return childrenOf(entries?.tag === SEQUENCE ? entries : undefined).map((entry) => {

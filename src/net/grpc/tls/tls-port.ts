@@ -28,9 +28,9 @@ export interface ServerTls {
 }
 
 /** The first byte of a connection with TLS. No other protocol that we serve begins like this. */
-export const TLS_START = 0x16;
+export const TLS_HANDSHAKE_BYTE = 0x16;
 
-const PROTOCOLS = Buffer.from("\x02h2\x08http/1.1", "latin1");
+const ALPN_PROTOCOLS = Buffer.from("\x02h2\x08http/1.1", "latin1");
 
 /** The limit on bytes buffered before the handshake starts. A ClientHello is about 2 KB, and the client then waits. */
 const MAX_HELLO_BYTES = 16_384;
@@ -72,11 +72,11 @@ export function listenTls(
       ...plain,
       data(socket, bytes) {
         const { data: connection } = socket;
-        if (connection.hasBegun) return deliver(connection, bytes);
-        if (bytes[0] === TLS_START || pendingClientHellos.has(connection)) {
+        if (connection.hasReceivedBytes) return deliver(connection, bytes);
+        if (bytes[0] === TLS_HANDSHAKE_BYTE || pendingClientHellos.has(connection)) {
           return queueHandshake(connection, bytes, (hello) => startTls(socket, hello, tls, encrypted));
         }
-        connection.hasBegun = true;
+        connection.hasReceivedBytes = true;
         connection.refusal = tls.allowsPlain ? null : "this port accepts only connections with TLS";
         deliver(connection, bytes);
       },
@@ -112,7 +112,7 @@ function queueHandshake(connection: TcpSocket, bytes: Buffer, start: (hello: Buf
   if (earlier !== undefined) return;
   handshakes.add({
     run() {
-      connection.hasBegun = true;
+      connection.hasReceivedBytes = true;
       if (!connection.destroyed) start(pendingClientHellos.get(connection) ?? hello);
       pendingClientHellos.delete(connection);
     },
@@ -132,7 +132,7 @@ function startTls(
   const { data: connection } = socket;
   const tls = {
     secureContext: credentials.context.context,
-    ALPNProtocols: PROTOCOLS,
+    ALPNProtocols: ALPN_PROTOCOLS,
     requestCert: needsClientCertificate,
     // Complete the handshake even if the client's certificate is invalid, so that the response can give the reason. Bun
     // would just close the connection.
@@ -143,10 +143,10 @@ function startTls(
   const options = { tls: tls as TLSOptions, isServer: true, initialData: firstBytes, data: connection };
   const upgrade: TLSUpgradeOptions<TcpSocket> = { ...options, socket: handler };
   const [encrypted, decrypted] = socket.upgradeTLS(upgrade);
-  connection.secured(decrypted);
+  connection.switchToTlsSocket(decrypted);
   // The raw socket keeps emitting ciphertext, so attach it to a dummy stream without listeners.
   encrypted.data = new TcpSocket(encrypted);
-  encrypted.data.hasBegun = true;
+  encrypted.data.hasReceivedBytes = true;
 }
 
 function tlsHandler(plain: SocketHandler<TcpSocket>, tls: ServerTls): SocketHandler<TcpSocket> {

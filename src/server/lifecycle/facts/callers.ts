@@ -30,13 +30,13 @@ export class CallingClusters {
    * The number of Raft messages and Claim RPCs received. A change shows that an existing cluster has contacted this
    * member since it decided how to start.
    */
-  count = 0;
+  receivedCallCount = 0;
   readonly #clock: Clock;
   readonly #resolver: Resolver;
-  #call: { readonly clusterId: string; readonly atMs: number } | null = null;
+  #lastRaftMessage: { readonly clusterId: string; readonly atMs: number } | null = null;
   #claim: ClaimArgs | null = null;
   /** The id of the last cluster that has sent a Claim RPC, to say that it lists this address as a member. */
-  #claimant: string | null = null;
+  #claimingClusterId: string | null = null;
 
   constructor(clock: Clock, resolver: Resolver) {
     this.#clock = clock;
@@ -45,7 +45,7 @@ export class CallingClusters {
 
   /** The id of the last cluster that has sent a Raft message here; null if none has. */
   get lastCaller(): string | null {
-    return this.#call?.clusterId ?? null;
+    return this.#lastRaftMessage?.clusterId ?? null;
   }
 
   /**
@@ -54,8 +54,8 @@ export class CallingClusters {
    * It does not expire at a single member that restores a backup, whose new cluster would ignore a later Claim.
    */
   calledBy(intent: Intent): string | null {
-    const call = this.#call;
-    if (call === null || call.clusterId === this.#claimant) return null;
+    const call = this.#lastRaftMessage;
+    if (call === null || call.clusterId === this.#claimingClusterId) return null;
     const creation = intent.kind === "manual" ? intent.creation : null;
     const restoresAlone =
       creation?.kind === "bootstrap" && creation.members.length === 1 && creation.origin?.backupPath;
@@ -77,13 +77,13 @@ export class CallingClusters {
     const claimed = memberOf(claim.members, claim.id);
     if (claimed === null || claim.members.length < 2)
       throw invalid("a claim lists the claimed member and its sender");
-    this.#claimant = claim.clusterId;
+    this.#claimingClusterId = claim.clusterId;
     const { host } = splitAddress(claimed.address);
     const isOwn =
       ownAddresses.length === 0 || ownAddresses.some((address) => splitAddress(address).host === host);
     if (!isOwn && !this.#resolver.isAddress(host)) return false;
     this.#claim = claim;
-    this.count += 1;
+    this.receivedCallCount += 1;
     return true;
   }
 
@@ -92,9 +92,9 @@ export class CallingClusters {
     ownAddresses: readonly string[],
   ): Pick<Handlers<"KeyValueStore">, "AppendEntries" | "RequestVote" | "Claim"> {
     const called = async ({ clusterId }: Recipient): Promise<never> => {
-      if (clusterId !== "" && clusterId !== this.#claimant) {
-        this.#call = { clusterId, atMs: this.#clock.nowMs() };
-        this.count += 1;
+      if (clusterId !== "" && clusterId !== this.#claimingClusterId) {
+        this.#lastRaftMessage = { clusterId, atMs: this.#clock.nowMs() };
+        this.receivedCallCount += 1;
       }
       throw new RaftKvError("unavailable", "the server is being created");
     };

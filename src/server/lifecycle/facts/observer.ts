@@ -46,7 +46,7 @@ export class Observer {
   readonly #surveyor: () => SurveyDependencies;
   readonly #callers: CallingClusters;
   readonly #clock: Clock;
-  #recalled: RememberedFacts = NO_REMEMBERED_FACTS;
+  #rememberedFacts: RememberedFacts = NO_REMEMBERED_FACTS;
   #waitingSinceMs: number | null = null;
   #leaderSeenAtMs: number;
 
@@ -79,20 +79,20 @@ export class Observer {
     const { intent } = this.#options;
     const nowMs = this.#clock.nowMs();
     if (survey !== null && intent.kind === "automatic")
-      this.#recalled = rememberSurvey(this.#recalled, survey);
+      this.#rememberedFacts = rememberSurvey(this.#rememberedFacts, survey);
     if (this.#seesLeader(local, survey)) this.#leaderSeenAtMs = nowMs;
     const facts: Facts = {
       intent,
       local,
       survey,
-      recalled: this.#withCallers(),
+      recalled: this.#factsWithIncomingCalls(),
       waitedMs: nowMs - (this.#waitingSinceMs ?? nowMs),
       leaderlessMs: nowMs - this.#leaderSeenAtMs,
     };
     // Forget that another cluster has listed this address as its member. That cluster repeats its Claim RPC as long as
     // this is true.
     if (local.kind === "files" && local.phase === "serving")
-      this.#recalled = { ...this.#recalled, claimedAs: null };
+      this.#rememberedFacts = { ...this.#rememberedFacts, claimedAs: null };
     return { step: decide(facts), facts };
   }
 
@@ -130,7 +130,7 @@ export class Observer {
 
   #queryOf(local: NoFiles | OwnFiles, wanted: DesiredMembers): SurveyQuery {
     const { intent, contacts } = this.#options;
-    const recalled = this.#withCallers();
+    const recalled = this.#factsWithIncomingCalls();
     const own = local.kind === "files" && isInUse(local) ? local : null;
     const query = { ownId: own?.id ?? null, timeoutMs: ANSWER_TIMEOUT_MS };
     if (intent.kind === "manual") {
@@ -188,10 +188,10 @@ export class Observer {
     );
   }
 
-  #withCallers(): RememberedFacts {
+  #factsWithIncomingCalls(): RememberedFacts {
     const claim = this.#callers.takeClaim();
-    if (claim !== null) this.#recalled = rememberClaim(this.#recalled, claim);
-    return { ...this.#recalled, calledBy: this.#callers.calledBy(this.#options.intent) };
+    if (claim !== null) this.#rememberedFacts = rememberClaim(this.#rememberedFacts, claim);
+    return { ...this.#rememberedFacts, calledBy: this.#callers.calledBy(this.#options.intent) };
   }
 }
 

@@ -28,7 +28,7 @@ import type { KnownCluster, MembershipMark } from "../model/facts.ts";
 const MARK_FILE = "raftkv-standing.json";
 const MEMBER_FILE = /^(?:server_\d+(?:\.json|\.json\.tmp|\.forced)?|users_\d+\.jsonl)$/;
 const SET_ASIDE_NAME = /^raftkv-(?:removed|replaced)-(?!unknown-)([\w-]+)-\d+$/;
-const UNFINISHED = /^(raftkv-(?:removed|replaced)-.*)\.tmp$/;
+const UNFINISHED_MOVE_NAME = /^(raftkv-(?:removed|replaced)-.*)\.tmp$/;
 
 export interface StateLocation {
   readonly fs: FileSystem;
@@ -98,7 +98,7 @@ export async function earlierCluster({ fs, stateDirectory }: StateLocation): Pro
 /** Finishes a `setMemberFilesAside` that was interrupted. */
 export async function finishSettingAside(place: StateLocation): Promise<void> {
   for (const name of (await place.fs.listDirectory(place.stateDirectory)) ?? []) {
-    const target = UNFINISHED.exec(name)?.[1];
+    const target = UNFINISHED_MOVE_NAME.exec(name)?.[1];
     if (target !== undefined) await moveAll(place, `${place.stateDirectory}/${target}`);
   }
 }

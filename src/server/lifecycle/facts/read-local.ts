@@ -31,7 +31,7 @@ import { closeSegments } from "../../../engine/storage/snapshot/checkpoint-loadi
 import { decodeStateFile, readIdentities } from "../../../engine/storage/state-file.ts";
 import { PeerHint } from "../../peer-hint.ts";
 import type { FilesCondition, ReplicaState, NoFiles, OwnFiles } from "../model/facts.ts";
-import { type Intent, acceptsClaims } from "../model/intent.ts";
+import { type Intent, prefersExistingCluster } from "../model/intent.ts";
 import { ForceMark } from "./force-mark.ts";
 import { type StateLocation, earlierCluster, readMembershipMark } from "./own-files.ts";
 import { replicaStateOf } from "./survey.ts";
@@ -78,7 +78,7 @@ function conditionOf(
   isStateDamaged: boolean,
 ): FilesCondition {
   if (fs.exists(`${files.directory}/${OTHER_HISTORY_MARK}`)) return "forked";
-  if (acceptsClaims(intent) && fs.exists(`${files.directory}/${CLAIMED_MARK}`)) return "claimed";
+  if (prefersExistingCluster(intent) && fs.exists(`${files.directory}/${CLAIMED_MARK}`)) return "claimed";
   if (isMarkedRetired(fs, files)) return "retired";
   return isStateDamaged || isMarkedDamaged(fs, files) ? "damaged" : "intact";
 }

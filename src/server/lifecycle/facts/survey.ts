@@ -25,7 +25,7 @@ import { askStatus } from "../../../net/probe.ts";
 import { type ReplicaState, type PeerState, type SurveyedPeer, minimalReplicaState } from "../model/facts.ts";
 
 /** A call that fails within this time counts as refused. A connection to an unresponsive port times out after a second. */
-const MAX_REFUSAL_MS = 900;
+const REFUSED_CALL_THRESHOLD_MS = 900;
 
 /**
  * The names of two virtual files that peers read through the ReadFile RPC: the `ReplicaState` of a waiting member, and
@@ -100,7 +100,7 @@ export async function takeSurvey(
   const visit = async (address: string): Promise<void> => {
     if (answers.has(address)) return;
     answers.set(address, null);
-    const answer = await ask(surveyor.authenticator, query, address, known);
+    const answer = await surveyPeer(surveyor.authenticator, query, address, known);
     answers.set(address, answer);
     if (query.onAnswer?.(answer) === true) return enough.resolve();
     if (answer.kind !== "holder") return;
@@ -114,7 +114,7 @@ export async function takeSurvey(
   return [...answers.values()].filter((answer) => answer !== null);
 }
 
-async function ask(
+async function surveyPeer(
   authenticator: Authenticator,
   query: SurveyQuery,
   address: string,
@@ -129,8 +129,8 @@ async function ask(
   const status = typeof reply === "string" ? null : reply;
   const found =
     typeof reply === "string"
-      ? await presenceInFiles(remote.source, query, reply)
-      : await presenceInStatus(authenticator, remote.source, query, address, reply);
+      ? await peerStateFromFiles(remote.source, query, reply)
+      : await peerStateFromStatus(authenticator, remote.source, query, address, reply);
   // Ignore a peer whose membership has no address that this member knows. Stale DNS may lead to an unrelated cluster,
   // and the addresses in copied files lead to the original cluster.
   const mustListKnown =
@@ -155,12 +155,12 @@ async function statusOrFailure(
     const status = await askStatus(dialer, address, timeoutMs);
     if (!(status instanceof RaftKvError)) return status;
     if (startupWaitReason(status) !== null) return "starting";
-    if (clock.nowMs() - askedMs < MAX_REFUSAL_MS) return "refused";
+    if (clock.nowMs() - askedMs < REFUSED_CALL_THRESHOLD_MS) return "refused";
     if (asks !== "patiently" || clock.nowMs() >= endMs) return "timedOut";
   }
 }
 
-async function presenceInStatus(
+async function peerStateFromStatus(
   authenticator: Authenticator,
   files: FileSource,
   { clusterId, ownId, asks }: SurveyQuery,
@@ -184,7 +184,7 @@ async function presenceInStatus(
 }
 
 /** Finds out a peer's state through ReadFile, because a member that is waiting with files answers no status request. */
-async function presenceInFiles(
+async function peerStateFromFiles(
   files: FileSource,
   { clusterId, asks }: SurveyQuery,
   failure: Failure,

@@ -17,9 +17,9 @@
  *   any              an order may act (verdict.ts), and is this member's job      see `stepOfOrder`
  *   in use           unless they are a copy from elsewhere, or beyond repair      serve
  */
-import { ADVISED_BUMP, MIN_VOTERS } from "../../../health/advice.ts";
+import { ADVISED_REVISION_BUMP, MIN_VOTERS } from "../../../health/advice.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
-import { LISTEN_MS, awaitCallers, serveUnlessSplitBrain } from "./clusters.ts";
+import { PRE_BOOTSTRAP_WAIT_MS, waitStepBeforeBootstrap, serveUnlessSplitBrain } from "./clusters.ts";
 import {
   type ReplicaState,
   type NoFiles,
@@ -29,12 +29,12 @@ import {
   isOnlyVoter,
   ownLog,
 } from "./facts.ts";
-import { type ForceOrder, isRefused, orderText, parseOrder } from "./order.ts";
+import { type ForceOrder, isOrderInvalidated, orderText, parseOrder } from "./order.ts";
 import { isFromOtherInstallation, isInUse, needsOperator } from "./own-peer-state.ts";
 import { type DecisionContext, VOID_ORDER_REASON } from "./decision-context.ts";
 import { type SurveyedMember, type WaitReason, type Step, waitStep } from "./step.ts";
 import {
-  LEADERLESS_MS,
+  LEADERLESS_THRESHOLD_MS,
   adviceFor,
   hasOrCanElectLeader,
   hasTermAfterOrder,
@@ -45,17 +45,17 @@ import {
  * How long a starting member with files waits for unreachable peers, whose answers it needs to carry out a recovery
  * order. Then it serves with its old files, because the cluster may need it for a majority.
  */
-const ORDER_TIMEOUT_MS = 10_000;
+const ORDER_SURVEY_TIMEOUT_MS = 10_000;
 /**
  * How long a sole voter waits for the platform before it starts anyway. Only the cluster record on the platform can
  * show that its files are an old copy from before the cluster grew.
  */
-const RECORD_TIMEOUT_MS = 20_000;
+const CLUSTER_RECORD_TIMEOUT_MS = 20_000;
 
 export function decideAutomatic(context: DecisionContext): Step {
   const { local } = context;
   if (local.kind === "empty") return decideWithoutFiles(context, local);
-  const standing = reasonToGiveUp(context, local);
+  const standing = reasonToAbandonFiles(context, local);
   if (standing !== null && standing !== local.standing) return { kind: "giveUp", standing };
   if (local.standing === "pending") return decideWithPendingFiles(context, local);
   if (local.standing !== "replaced" && isForeign(context, local)) return waitStep("otherCluster");
@@ -100,9 +100,17 @@ function bootstrapStep(context: DecisionContext): Step {
   const members = survey.wanted.map(({ address }, id) => ({ id, address, voter: true }));
   const id = members.findIndex(({ address }) => address === intent.self.address);
   if (id === -1) return waitStep("noCluster");
-  const bump = intent.origin.bump || (order?.kind === "restore" ? ADVISED_BUMP : 0);
+  const bump = intent.origin.bump || (order?.kind === "restore" ? ADVISED_REVISION_BUMP : 0);
   const origin = { ...intent.origin, bump };
-  return awaitCallers(context, LISTEN_MS) ?? { kind: "bootstrap", id, members, origin, sharedFlags: "flags" };
+  return (
+    waitStepBeforeBootstrap(context, PRE_BOOTSTRAP_WAIT_MS) ?? {
+      kind: "bootstrap",
+      id,
+      members,
+      origin,
+      sharedFlags: "flags",
+    }
+  );
 }
 
 /** Returns the step with which a member without files gets into the cluster; null if that has no leader. */
@@ -150,7 +158,7 @@ function decideWithPendingFiles(context: DecisionContext, local: OwnFiles): Step
 function decideWithFilesInUse(context: DecisionContext, local: OwnFiles): Step {
   const { intent, survey, order, self, members } = context;
   const isServing = local.phase === "serving";
-  const isLeaderless = context.leaderlessMs >= LEADERLESS_MS;
+  const isLeaderless = context.leaderlessMs >= LEADERLESS_THRESHOLD_MS;
   const hasLeader = replicasAmong(members).some(({ leaderId }) => leaderId !== null);
   const isCopy = isFromOtherInstallation(intent, local);
   const isNamedAsLost = order?.kind === "force" && order.lost.includes(self.name);
@@ -164,7 +172,7 @@ function decideWithFilesInUse(context: DecisionContext, local: OwnFiles): Step {
   if (isNamedAsLost && (!isServing || isLeaderless)) return decideAsLostMember(context, order);
   if (intent.platform !== null && survey.view === null) {
     const mayBeOldCopy = local.phase === "opened" && self.kind === "holder" && isOnlyVoter(self);
-    if (mayBeOldCopy && context.waitedMs < RECORD_TIMEOUT_MS) return waitStep("noPlatform");
+    if (mayBeOldCopy && context.waitedMs < CLUSTER_RECORD_TIMEOUT_MS) return waitStep("noPlatform");
     return serveUnlessSplitBrain(context, local);
   }
   if (isServing && self.kind === "holder" && self.leaderId !== null)
@@ -206,7 +214,7 @@ function decideWithIneffectiveOrder(context: DecisionContext, local: OwnFiles): 
   const cannotRun = needsOperator(local) || (local.log === "unreadable" && order !== null);
   if (cannotRun && !hasOrCanElectLeader(members)) return waitStep("cannotRun", advice);
   const wouldAct = order?.kind === "force" ? isSurvivor : intent.platform === null;
-  const mayStillWait = local.phase === "closed" && context.waitedMs < ORDER_TIMEOUT_MS;
+  const mayStillWait = local.phase === "closed" && context.waitedMs < ORDER_SURVEY_TIMEOUT_MS;
   if (wouldAct && mayStillWait && objection?.kind === "silence") return waitStep("noLeader", advice);
   return serveUnlessSplitBrain(context, local, advice);
 }
@@ -245,7 +253,7 @@ function hasSurvivorDroppedOrder(
   const survivor = members.find(({ name }) => name === order.survivor);
   // It is not enough that the survivor has a leader now: it could still carry out the order after losing that leader.
   if (survivor?.kind === "holder" && survivor.forceState === null)
-    return hasTermAfterOrder(survivor, order) || isRefused(order, survivor.refusedOrder);
+    return hasTermAfterOrder(survivor, order) || isOrderInvalidated(order, survivor.refusedOrder);
   const led = clusters.find((cluster) => cluster.clusterId === clusterId && cluster.leader !== null);
   // The order is also void if an operator has since removed the survivor from the cluster.
   return led?.members.every(({ address }) => address !== survivor?.address) === true;
@@ -255,7 +263,7 @@ function hasSurvivorDroppedOrder(
 function decideWithoutLeader(context: DecisionContext): Step {
   const { intent, survey, order, leaderlessMs } = context;
   if (intent.platform !== null && survey.view === null) return waitStep("noPlatform");
-  if (order === null && leaderlessMs < LEADERLESS_MS) return waitStep("noLeader");
+  if (order === null && leaderlessMs < LEADERLESS_THRESHOLD_MS) return waitStep("noLeader");
   return stepOfOrder(context) ?? waitStep("noLeader", adviceFor(context));
 }
 
@@ -284,7 +292,7 @@ function stepOfOrder(context: DecisionContext): Step | null {
   return context.clusters.length === 0 ? bootstrapStep(context) : null;
 }
 
-function reasonToGiveUp(
+function reasonToAbandonFiles(
   context: DecisionContext,
   local: OwnFiles,
 ): "replaced" | "removed" | "outdated" | null {

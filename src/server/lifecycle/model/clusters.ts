@@ -11,11 +11,11 @@ import {
   isLeading,
   ownLog,
 } from "./facts.ts";
-import { acceptsClaims } from "./intent.ts";
+import { prefersExistingCluster } from "./intent.ts";
 import { type Advice, type Step, type WaitStep, waitStep } from "./step.ts";
 
 /** How long an empty member listens before it bootstraps. A running cluster calls a restarted member within one second. */
-export const LISTEN_MS = 3000;
+export const PRE_BOOTSTRAP_WAIT_MS = 3000;
 
 export interface SeenCluster {
   readonly clusterId: string;
@@ -49,7 +49,7 @@ export function clustersAmong(peers: readonly SurveyedPeer[]): readonly SeenClus
  * Delays a bootstrap, so that an existing cluster which the flags do not name can contact this member. Returns null
  * when the wait is over.
  */
-export function awaitCallers({ recalled, waitedMs }: Facts, listenMs: number): WaitStep | null {
+export function waitStepBeforeBootstrap({ recalled, waitedMs }: Facts, listenMs: number): WaitStep | null {
   if (recalled.calledBy !== null) return waitStep("called");
   return waitedMs < listenMs ? waitStep("listening") : null;
 }
@@ -69,7 +69,7 @@ export function serveUnlessSplitBrain(
   const peers = survey?.view ? [] : (survey?.peers ?? []);
   const rivals = rivalsOf(local, peers);
   if (log?.members.length === 1) {
-    if (local.yieldsToClaims && acceptsClaims(intent) && recalled.claimedAs !== null)
+    if (local.yieldsToClaims && prefersExistingCluster(intent) && recalled.claimedAs !== null)
       return { kind: "fence", why: "claimed", address: recalled.claimedAs };
     const ahead = rivals.find((rival) => isAhead(rival, log));
     if (ahead !== undefined) return { kind: "fence", why: "rival", address: ahead.address };

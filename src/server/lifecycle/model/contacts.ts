@@ -15,12 +15,12 @@ import { isInUse } from "./own-peer-state.ts";
 import { type PeerName, addressNamed, peersBetween } from "./platform.ts";
 
 /** How many peers to contact by a name pattern such as kv-{n}, if the cluster's size is unknown. */
-const USUAL_SIZE = 5;
+const ASSUMED_CLUSTER_SIZE = 5;
 /**
  * The minimum number of peer names to try beyond the initial members, because members may have been added while this
  * one was down.
  */
-const USUAL_GROWTH = 2;
+const EXTRA_PEERS_TO_TRY = 2;
 
 /** Returns the addresses with which a survey begins, besides those of the members that the own log lists. */
 export function surveyContacts(
@@ -55,14 +55,18 @@ function guessedPeers(
   local: NoFiles | OwnFiles,
   initialMembers: readonly PeerName[],
 ): readonly PeerName[] {
-  const first = peersBetween(intent.peers, 0, Math.max(USUAL_SIZE, initialMembers.length + USUAL_GROWTH));
+  const first = peersBetween(
+    intent.peers,
+    0,
+    Math.max(ASSUMED_CLUSTER_SIZE, initialMembers.length + EXTRA_PEERS_TO_TRY),
+  );
   const isInitialMember = initialMembers.some(({ address }) => address === intent.self.address);
   if (isInitialMember || (local.kind === "files" && isInUse(local))) return first;
   const ordinal = intent.peers.ordinalOf(intent.self.address) ?? 0;
   return [
     ...first,
-    ...peersBetween(intent.peers, Math.max(0, ordinal - USUAL_SIZE), ordinal),
-    ...peersBetween(intent.peers, ordinal, ordinal + USUAL_SIZE),
+    ...peersBetween(intent.peers, Math.max(0, ordinal - ASSUMED_CLUSTER_SIZE), ordinal),
+    ...peersBetween(intent.peers, ordinal, ordinal + ASSUMED_CLUSTER_SIZE),
   ];
 }
 

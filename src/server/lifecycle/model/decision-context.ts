@@ -13,7 +13,7 @@ import {
   replicasAmong,
 } from "./facts.ts";
 import type { AutomaticIntent } from "./intent.ts";
-import { NO_CLUSTER, ORDER_SYNTAX, type RecoveryOrder, isRefused, parseOrder } from "./order.ts";
+import { NO_CLUSTER_ID, ORDER_SYNTAX, type RecoveryOrder, isOrderInvalidated, parseOrder } from "./order.ts";
 import { isInUse, ownPeerState } from "./own-peer-state.ts";
 import { addressNamed, nameInOrder } from "./platform.ts";
 import type { SurveyedMember } from "./step.ts";
@@ -27,7 +27,7 @@ export interface DecisionContext extends Facts {
   /** The clusters that respond and have not been replaced. */
   readonly clusters: readonly SeenCluster[];
   readonly replaced: readonly string[];
-  /** The cluster that this member belongs to, or would join; NO_CLUSTER if none is known. */
+  /** The cluster that this member belongs to, or would join; NO_CLUSTER_ID if none is known. */
   readonly clusterId: string;
   /** The target cluster's actual and desired members, sorted by name. */
   readonly members: readonly SurveyedMember[];
@@ -88,19 +88,21 @@ function targetClusterId(
   { intent, local, clusters, recalled }: PartialContext,
   order: RecoveryOrder | null,
 ): string {
-  if (local.kind === "files" && local.standing === "pending") return local.replaces ?? NO_CLUSTER;
+  if (local.kind === "files" && local.standing === "pending") return local.replaces ?? NO_CLUSTER_ID;
   if (local.kind === "files" && isInUse(local) && local.clusterId !== "") return local.clusterId;
   if (clusters[0] !== undefined) return clusters[0].clusterId;
-  if (local.kind === "files") return local.clusterId || NO_CLUSTER;
-  if (intent.platform !== null) return NO_CLUSTER;
-  return (recalled.cluster ?? order ?? local.earlier)?.clusterId ?? NO_CLUSTER;
+  if (local.kind === "files") return local.clusterId || NO_CLUSTER_ID;
+  if (intent.platform !== null) return NO_CLUSTER_ID;
+  return (recalled.cluster ?? order ?? local.earlier)?.clusterId ?? NO_CLUSTER_ID;
 }
 
 function whyOrderInvalid(order: RecoveryOrder | null, clusterId: string, refused: string): string {
   if (order === null) return `it must be ${ORDER_SYNTAX}`;
   if (order.clusterId !== clusterId)
-    return clusterId === NO_CLUSTER ? "no cluster is recorded" : `the cluster is ${clusterId} now. Remove it`;
-  return isRefused(order, refused) ? VOID_ORDER_REASON : "";
+    return clusterId === NO_CLUSTER_ID
+      ? "no cluster is recorded"
+      : `the cluster is ${clusterId} now. Remove it`;
+  return isOrderInvalidated(order, refused) ? VOID_ORDER_REASON : "";
 }
 
 /**

@@ -30,7 +30,7 @@ export type ForceVerdict =
 
 type Answer = SurveyedPeer & ReplicaState;
 
-const ADD_THERE = "Remove the flag, and add this member there with an empty directory";
+const JOIN_FORCED_CLUSTER_ADVICE = "Remove the flag, and add this member there with an empty directory";
 
 export function judgeForce(own: ForcedMember, peers: readonly SurveyedPeer[]): ForceVerdict {
   // Ignore this member's own announcement, which stale DNS may lead back to.
@@ -40,8 +40,10 @@ export function judgeForce(own: ForcedMember, peers: readonly SurveyedPeer[]): F
     ({ forceState, formerClusters }) => forceState === "decided" || formerClusters.includes(own.clusterId),
   );
   if (forced !== undefined)
-    return refusal(`the member at ${forced.address} has already forced a new cluster. ${ADD_THERE}`);
-  const alive = signOfLife(own.id, members);
+    return refusal(
+      `the member at ${forced.address} has already forced a new cluster. ${JOIN_FORCED_CLUSTER_ADVICE}`,
+    );
+  const alive = liveClusterEvidence(own.id, members);
   if (alive !== null) return refusal(`${alive}, so two clusters would accept writes. Remove the flag`);
   const rivals = members.filter(({ forceState }) => forceState === "asking");
   const winner = rivals.find(({ id, last }) =>
@@ -49,7 +51,7 @@ export function judgeForce(own: ForcedMember, peers: readonly SurveyedPeer[]): F
   );
   if (winner !== undefined)
     return refusal(
-      `${nameOf(winner)} is being forced, too, and its log is at least as complete. ${ADD_THERE}`,
+      `${nameOf(winner)} is being forced, too, and its log is at least as complete. ${JOIN_FORCED_CLUSTER_ADVICE}`,
     );
   const best = rankSurvivors(members).find(({ last }) => isLessComplete(own.last, last));
   if (best !== undefined) {
@@ -67,7 +69,7 @@ export function judgeForce(own: ForcedMember, peers: readonly SurveyedPeer[]): F
 }
 
 /** Returns what shows that the cluster goes on without server `ownId`; null if nothing does. */
-function signOfLife(ownId: MemberId, members: readonly Answer[]): string | null {
+function liveClusterEvidence(ownId: MemberId, members: readonly Answer[]): string | null {
   const leader = members.find(isLeading);
   if (leader !== undefined) return `${nameOf(leader)} leads the cluster`;
   const follower = members.find(({ leaderId }) => (leaderId ?? ownId) !== ownId);

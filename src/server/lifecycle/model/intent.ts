@@ -108,7 +108,7 @@ export const RESUME_ONLY: ManualIntent = {
 };
 
 /** Returns whether a cluster that lists this member's address takes precedence over its flags. */
-export function acceptsClaims(intent: Intent): boolean {
+export function prefersExistingCluster(intent: Intent): boolean {
   return intent.kind === "automatic" || intent.rejoinsIfListed;
 }
 

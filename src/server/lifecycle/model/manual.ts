@@ -16,9 +16,9 @@
  */
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import {
-  LISTEN_MS,
+  PRE_BOOTSTRAP_WAIT_MS,
   type SeenCluster,
-  awaitCallers,
+  waitStepBeforeBootstrap,
   clustersAmong,
   serveUnlessSplitBrain,
 } from "./clusters.ts";
@@ -27,9 +27,9 @@ import type { JoinStep, ManualIntent, RejoinStep } from "./intent.ts";
 import { type Step, waitStep } from "./step.ts";
 
 /** How long to look for the cluster. It allows for an election, if a majority is running. */
-const SEARCH_MS = 10_000;
+const CLUSTER_SEARCH_TIMEOUT_MS = 10_000;
 
-interface Listing {
+interface ListedMembership {
   readonly cluster: SeenCluster;
   readonly id: MemberId;
 }
@@ -54,8 +54,8 @@ function decideWithoutFiles(intent: ManualIntent, facts: Facts): Step {
     case "bootstrap": {
       // With several initial members, the peers would reveal an existing cluster. A single member can only wait for
       // that cluster's calls.
-      const listenMs = creation.members.length === 1 ? LISTEN_MS : 0;
-      return (rejoinsIfListed ? awaitCallers(facts, listenMs) : null) ?? creation;
+      const listenMs = creation.members.length === 1 ? PRE_BOOTSTRAP_WAIT_MS : 0;
+      return (rejoinsIfListed ? waitStepBeforeBootstrap(facts, listenMs) : null) ?? creation;
     }
     case "join":
     case "rejoin":
@@ -96,12 +96,12 @@ function findOwnId({ addresses }: ManualIntent, kind: "added" | "lost", { survey
   if (listing?.cluster.unstarted.includes(listing.id)) return joinAs(listing, survey);
   const clusters = clustersAmong(survey.peers);
   const isFinal = clusters.length > 0 && clusters.every(({ leader }) => leader !== null);
-  if (!isFinal && waitedMs < SEARCH_MS) return waitStep("searching");
+  if (!isFinal && waitedMs < CLUSTER_SEARCH_TIMEOUT_MS) return waitStep("searching");
   if (listing === null) return { kind: "refuse", why: "notListed" };
   return { kind: "refuse", why: "hasRunBefore", listedId: listing.id };
 }
 
-function listingOf({ peers }: PeerSurvey, addresses: readonly string[]): Listing | null {
+function listingOf({ peers }: PeerSurvey, addresses: readonly string[]): ListedMembership | null {
   for (const cluster of clustersAmong(peers)) {
     const member = cluster.members.find(({ address }) => addresses.includes(address));
     if (member !== undefined) return { cluster, id: member.id };
@@ -109,10 +109,10 @@ function listingOf({ peers }: PeerSurvey, addresses: readonly string[]): Listing
   return null;
 }
 
-function joinAs({ cluster: { clusterId }, id }: Listing, { peers }: PeerSurvey): JoinStep {
+function joinAs({ cluster: { clusterId }, id }: ListedMembership, { peers }: PeerSurvey): JoinStep {
   return { kind: "join", id, clusterId, contacts: replicasAmong(peers).map(({ address }) => address) };
 }
 
-function rejoinAs({ cluster: { clusterId, members }, id }: Listing): RejoinStep {
+function rejoinAs({ cluster: { clusterId, members }, id }: ListedMembership): RejoinStep {
   return { kind: "rejoin", id, clusterId, members: members.filter(({ voter }) => voter) };
 }

@@ -10,7 +10,7 @@
  */
 
 /** The cluster id in a recovery order for an installation that has never had a cluster. */
-export const NO_CLUSTER = "none";
+export const NO_CLUSTER_ID = "none";
 export const ORDER_SYNTAX = "ID[@TERM]:force:SURVIVOR[:LOST+LOST], ID[@TERM]:restore or ID[@TERM]:empty";
 
 const ORDER = /^([^:@\s]+)(?:@(\d{1,15}))?:(?:(restore|empty)|force:([^:]+)(?::([^:]+))?)$/;
@@ -50,6 +50,6 @@ export function firstValidTerm(clusterId: string, refused: string): number {
   return order?.clusterId === clusterId ? (order.term ?? 0) + 1 : 0;
 }
 
-export function isRefused({ clusterId, term }: OrderTarget, refused: string): boolean {
+export function isOrderInvalidated({ clusterId, term }: OrderTarget, refused: string): boolean {
   return (term ?? 0) < firstValidTerm(clusterId, refused);
 }

@@ -8,9 +8,9 @@ import { type DecisionContext, VOID_ORDER_REASON } from "./decision-context.ts";
 import type { Advice, SurveyedMember, Remedy } from "./step.ts";
 
 /** A cluster counts as leaderless after this time, which is longer than an election. */
-export const LEADERLESS_MS = 5000;
+export const LEADERLESS_THRESHOLD_MS = 5000;
 /** Most partitions end within this time. Until then, no recovery order is advised that could cut off a serving majority. */
-export const PARTITION_MS = 20_000;
+export const PARTITION_GRACE_MS = 20_000;
 
 export interface Objection {
   readonly kind: "goesOn" | "silence" | "betterData";
@@ -33,7 +33,7 @@ export function objectionToOrder(
   if (order.kind === "force" && inOtherCluster.length > 0)
     return { kind: "betterData", why: "it would make a second cluster" };
   const lost = order.kind === "force" ? order.lost : inOtherCluster.map(({ name }) => name);
-  const unknown = namesOfSilent(members.filter((member) => member !== self)).filter(
+  const unknown = namesWithUnknownFiles(members.filter((member) => member !== self)).filter(
     (name) => !lost.includes(name),
   );
   if (unknown.length > 0)
@@ -77,7 +77,7 @@ export function adviceFor(context: DecisionContext): Advice {
     order?.kind === "force" &&
     actor !== undefined &&
     hasUnknownFiles(actor) &&
-    context.leaderlessMs < PARTITION_MS;
+    context.leaderlessMs < PARTITION_GRACE_MS;
   if (
     order !== null &&
     actor !== undefined &&
@@ -107,7 +107,7 @@ function remedyFor({ clusterId, members, survey, refused, leaderlessMs }: Decisi
     ...holders.map((each) => each.term),
   );
   const [best] = survivorsAmong(members);
-  const lost = namesOfSilent(members);
+  const lost = namesWithUnknownFiles(members);
   if (best === undefined) return lost.length > 0 ? null : { kind: "restore", clusterId, term: term || null };
   const voters = votersAmong(members);
   const size = 1 + Math.max(0, ...voters.map(({ ordinal }) => ordinal ?? 0));
@@ -115,7 +115,7 @@ function remedyFor({ clusterId, members, survey, refused, leaderlessMs }: Decisi
   // Check whether the unreachable members could be a majority behind a partition. If no peer has reported the voters,
   // as during a repair, assume so whenever any member is unreachable.
   const mayBeCutOff = voters.length === 0 ? lost.length > 0 : mayServeElsewhere(members);
-  if (mayBeCutOff && leaderlessMs < PARTITION_MS) return null;
+  if (mayBeCutOff && leaderlessMs < PARTITION_GRACE_MS) return null;
   return { kind: "force", clusterId, term, survivor: best.name, lost };
 }
 
@@ -124,7 +124,7 @@ export function hasUnknownFiles({ kind }: PeerState): boolean {
   return kind === "silent" || kind === "starting" || kind === "stranger";
 }
 
-function namesOfSilent(members: readonly SurveyedMember[]): readonly string[] {
+function namesWithUnknownFiles(members: readonly SurveyedMember[]): readonly string[] {
   return members.filter(hasUnknownFiles).map(({ name }) => name);
 }
 

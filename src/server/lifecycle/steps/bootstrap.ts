@@ -37,7 +37,7 @@ import {
   eraseServer,
   type InitialServerState,
 } from "../../../engine/storage/server-storage.ts";
-import { NEW_CLUSTER } from "../../../engine/storage/storage.ts";
+import { NEW_CLUSTER_IDENTITY_FIELDS } from "../../../engine/storage/storage.ts";
 import { callMemberOnce } from "../../../net/probe.ts";
 import { logRestored, openBackup, sameStateAdvice } from "./restoring.ts";
 import { whileHoldingPort, type NewServer, checkDisk } from "./new-server.ts";
@@ -57,7 +57,7 @@ const POLL_MS = 50;
  * While the lowest-id server, which coordinates the bootstrap, is absent, the other members are asked at this interval
  * whether the cluster already runs.
  */
-const SEARCH_MS = 500;
+const CLUSTER_SEARCH_INTERVAL_MS = 500;
 const LOG_INTERVAL_MS = 5000;
 
 const ALL_MEMBERS_NEEDED_ADVICE =
@@ -165,14 +165,14 @@ class WaitingServer {
   readonly #cluster: NewCluster;
   readonly #backup: RestoreSource | null;
   /** The members, token and backup as text, which must be equal at all initial members. */
-  readonly #peers: string;
+  readonly #bootstrapSettings: string;
   readonly #log: Logger;
-  readonly #calls: ExistingClusterCalls | null;
+  readonly #existingClusterCalls: ExistingClusterCalls | null;
   /** The creation of the files; null until the cluster id is known. */
   #creation: Promise<void> | null = null;
   /** A description of each missing member, as last logged. */
-  #absent: readonly string[] = [];
-  #searchAtMs = -Infinity;
+  #absenceReasons: readonly string[] = [];
+  #nextClusterSearchAtMs = -Infinity;
   /** When this server first saw a running cluster that lists it, while the bootstrap's coordinator (the lowest id) was absent. */
   #listedSinceMs: number | null = null;
   #advice: string = ALL_MEMBERS_NEEDED_ADVICE;
@@ -186,7 +186,7 @@ class WaitingServer {
     const { members, origin: { token, bump } = EMPTY_ORIGIN } = cluster;
     this.#server = server;
     this.#members = members;
-    this.#peers = [
+    this.#bootstrapSettings = [
       formatPeers(members),
       ...(token === null ? [] : [`token ${token}`]),
       ...(backup === null ? [] : [backup.name]),
@@ -196,7 +196,7 @@ class WaitingServer {
       ...(backup?.state.auth.isEnabled === true ? ["new token key"] : []),
     ].join(", ");
     this.#cluster = cluster;
-    this.#calls = calls;
+    this.#existingClusterCalls = calls;
     this.#backup = backup;
     this.#log = server.system.createLogger("server", String(server.id));
   }
@@ -216,7 +216,7 @@ class WaitingServer {
       if (isLowest || missing.length === 0) this.#listedSinceMs = null;
       else await this.#refuseIfListed();
       if (this.#creation !== null) return this.#creation;
-      if (isLowest && missing.length === 0 && this.#calls?.isHeld() !== true) {
+      if (isLowest && missing.length === 0 && this.#existingClusterCalls?.isHeld() !== true) {
         const versions = answersOf(outcomes).map((status) => reportedVersion(status.supportedVersion));
         const firstVersion = Math.min(SUPPORTED_VERSION, ...versions);
         const hasLongIds = firstVersion >= LONG_IDS_VERSION;
@@ -242,14 +242,14 @@ class WaitingServer {
   async #refuseIfListed(): Promise<void> {
     const { id, addresses } = this.#server;
     const { clock } = this.#server.system;
-    if (clock.nowMs() < this.#searchAtMs) return;
+    if (clock.nowMs() < this.#nextClusterSearchAtMs) return;
     const own = addresses.advertised(defined(memberOf(this.#members, id), "a server is a first member"));
     const isOwn = (member: Member): boolean => addresses.advertised(member) === own;
     const others = this.#members.slice(1).filter((member) => member.id !== id);
     const listing = (await askStatuses(this.#server, others)).flatMap(({ member, answer }) =>
       answer instanceof RaftKvError || !answer.members.some(isOwn) ? [] : { member, status: answer },
     );
-    this.#searchAtMs = clock.nowMs() + SEARCH_MS;
+    this.#nextClusterSearchAtMs = clock.nowMs() + CLUSTER_SEARCH_INTERVAL_MS;
     if (this.#creation !== null || listing.length === 0) return;
     this.#listedSinceMs ??= clock.nowMs();
     const isOverdue = clock.nowMs() > this.#listedSinceMs + CREATE_TIMEOUT_MS;
@@ -257,18 +257,18 @@ class WaitingServer {
     if (found !== undefined) throw this.#missedBootstrapError(found.status.clusterId, found.member);
   }
 
-  get #yieldsToClaims(): boolean {
-    return this.#calls !== null && this.#members.length === 1 && this.#backup === null;
+  get #yieldsToExistingCluster(): boolean {
+    return this.#existingClusterCalls !== null && this.#members.length === 1 && this.#backup === null;
   }
 
   get whyWaiting(): string {
-    const absent = this.#absent.length === 0 ? "" : `: ${this.#absent.join("; ")}`;
+    const absent = this.#absenceReasons.length === 0 ? "" : `: ${this.#absenceReasons.join("; ")}`;
     return `waits for the other members of a new cluster${absent}. ${this.#advice}`;
   }
 
   async #logAbsent(stop: AbortSignal): Promise<void> {
     const absent = await absentMembers(this.#server, this.#members);
-    this.#absent = absent.map(({ id, why }) => `server ${id} at ${why}`);
+    this.#absenceReasons = absent.map(({ id, why }) => `server ${id} at ${why}`);
     const { id: own } = this.#server;
     const running = absent.flatMap(({ runsAt }) => runsAt ?? []);
     const situation = await surveyRunningCluster(this.#server, running, own);
@@ -291,7 +291,7 @@ class WaitingServer {
     const { id, clusterId, peers } = status;
     if (clusterId !== "") throw this.#missedBootstrapError(clusterId, member);
     const flags = this.#cluster.sharedFlags;
-    if (peers === this.#peers) return id === member.id;
+    if (peers === this.#bootstrapSettings) return id === member.id;
     throw this.#refusal(
       `server ${id} was started with other ${flags}: ${peers}${sameStateAdvice(this.#backup, peers)}`,
     );
@@ -322,10 +322,12 @@ class WaitingServer {
     const deadlineMs = system.clock.nowMs() + CREATE_TIMEOUT_MS;
     try {
       for (;;) {
-        const error = await client.call("Bootstrap", { ...ids, peers: this.#peers }, CREATE_TIMEOUT_MS).then(
-          () => null,
-          (reason: unknown) => reason,
-        );
+        const error = await client
+          .call("Bootstrap", { ...ids, peers: this.#bootstrapSettings }, CREATE_TIMEOUT_MS)
+          .then(
+            () => null,
+            (reason: unknown) => reason,
+          );
         if (error === null) return;
         const hasNotArrived = error instanceof RaftKvError && error.code === "unavailable";
         if (!hasNotArrived || system.clock.nowMs() >= deadlineMs) {
@@ -346,8 +348,8 @@ class WaitingServer {
       clusterId,
       serverId: id,
       members: this.#members,
-      ...(hasLongIds ? { ...NEW_CLUSTER, firstVersion } : {}),
-      ...(this.#yieldsToClaims ? { yieldsToClaims: true } : {}),
+      ...(hasLongIds ? { ...NEW_CLUSTER_IDENTITY_FIELDS, firstVersion } : {}),
+      ...(this.#yieldsToExistingCluster ? { yieldsToClaims: true } : {}),
     };
     const beginning = this.#backup === null ? {} : restoredInitialState(this.#backup, identity);
     this.#creation = fetchSecret(this.#server, addresses.reached(lowest)).then(() =>
@@ -359,18 +361,20 @@ class WaitingServer {
   handlers(): Partial<Handlers<"KeyValueStore">> {
     const { id, secretPath } = this.#server;
     return {
-      ...this.#calls?.handlers,
+      ...this.#existingClusterCalls?.handlers,
       CheckPeer: async () => ({ secretPath }),
       Status: async () => ({
         id,
         role: "waiting",
-        peers: this.#peers,
-        ...(this.#calls?.isHeld() === true && { waitingAt: memberOf(this.#members, id)?.address ?? "" }),
+        peers: this.#bootstrapSettings,
+        ...(this.#existingClusterCalls?.isHeld() === true && {
+          waitingAt: memberOf(this.#members, id)?.address ?? "",
+        }),
         pid: process.pid,
         supportedVersion: SUPPORTED_VERSION,
       }),
       Bootstrap: async ({ peers, ...ids }) => {
-        if (this.#creation !== null || peers !== this.#peers) {
+        if (this.#creation !== null || peers !== this.#bootstrapSettings) {
           throw this.#refusal("it has received an id already, or was started with other --peers");
         }
         await this.#create(ids);

@@ -18,7 +18,7 @@ import { systemClock } from "../../system.ts";
 
 const MAX_ATTEMPTS = 3;
 /** How long to wait before checking whether etcd has written. It commits its database every 100 ms. */
-const SETTLE_MS = 300;
+const ETCD_COMMIT_WAIT_MS = 300;
 
 export interface CheckedDirectory {
   readonly fs: FileSystem;
@@ -133,7 +133,7 @@ class ConversionCheck {
         await using etcd = await inspectEtcdDirectory(fs, path, this.#logDirectory);
         return await use(etcd);
       } catch (error) {
-        await pause(systemClock, SETTLE_MS);
+        await pause(systemClock, ETCD_COMMIT_WAIT_MS);
         if ((await this.#modificationTimes()) === before) {
           if (!(error instanceof RaftKvError)) throw error;
           this.#findings.refusals.push(error.message);

@@ -12,7 +12,7 @@ import { FORCE_NOTICE, type ForceNotice, readRecord } from "../facts/survey.ts";
 import { type NewServer, serveWaiting } from "./new-server.ts";
 
 /** How long to wait for this pod's DNS name to be updated. Kubernetes caches a name for 30 s. */
-const STALE_NAME_MS = 35_000;
+const DNS_UPDATE_TIMEOUT_MS = 35_000;
 const POLL_MS = 1000;
 
 /**
@@ -35,7 +35,11 @@ export async function announceForce(
   await serveWaiting(server, openPorts, { ReadFile }, () => "is forcing a new cluster");
   if (!mayBePod) return;
   const { clock } = system;
-  for (const endMs = clock.nowMs() + STALE_NAME_MS; clock.nowMs() < endMs; await pause(clock, POLL_MS)) {
+  for (
+    const endMs = clock.nowMs() + DNS_UPDATE_TIMEOUT_MS;
+    clock.nowMs() < endMs;
+    await pause(clock, POLL_MS)
+  ) {
     using own = remoteSource(authenticator.asServer, addresses.advertised(former.own), former.clusterId);
     if ((await readRecord<ForceNotice>(own.source, FORCE_NOTICE))?.id === notice.id) return;
   }

@@ -1,7 +1,7 @@
 /** Makes the survivor of a cluster that has lost its majority go on alone (storage/recovery/forced-cluster.ts), if the others allow it. */
 import { RaftKvError } from "../../../base/errors.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
-import { ADVISED_BUMP } from "../../../health/advice.ts";
+import { ADVISED_REVISION_BUMP } from "../../../health/advice.ts";
 import { pause } from "../../../base/clock.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import {
@@ -17,7 +17,7 @@ import type { AutomaticIntent } from "../model/intent.ts";
 
 /** A peer that does not answer within this time counts as lost. */
 const ANSWER_TIMEOUT_MS = 10_000;
-const RIVAL_POLL_MS = 200;
+const CONCURRENT_FORCE_POLL_MS = 200;
 
 const LOST_WRITES_WARNING =
   "forced a new cluster of one member. Writes that only the lost members had are gone, even if they were acknowledged.";
@@ -88,7 +88,7 @@ export async function forceByOrder(
         forcedAt: former.last,
       });
   };
-  const forcing = { clusterId, bump: ADVISED_BUMP, check, ...(isCopy && { address: self.address }) };
+  const forcing = { clusterId, bump: ADVISED_REVISION_BUMP, check, ...(isCopy && { address: self.address }) };
   const forced = await forceServerStorage(fs, stateDirectory, id, forcing);
   logForced(log, forced, clusterId, "The other members join by themselves");
 }
@@ -103,7 +103,7 @@ async function findForceObjection(
   const { clusterId, last, others } = former;
   const notice: ForceNotice = { id, last, state: "asking" };
   await announce?.(former, notice);
-  for (; ; await pause(server.authenticator.dialer.network.clock, RIVAL_POLL_MS)) {
+  for (; ; await pause(server.authenticator.dialer.network.clock, CONCURRENT_FORCE_POLL_MS)) {
     const peers = await takeSurvey(server, {
       members: others,
       clusterId,

@@ -36,7 +36,7 @@ import { fetchSecret } from "../../shared-secret.ts";
 import { NoFilesError } from "../../../engine/storage/refusal.ts";
 
 /** How long to look for the leader. It allows for an election, if a majority is running. */
-const FIND_LEADER_MS = 10_000;
+const FIND_LEADER_TIMEOUT_MS = 10_000;
 const ANSWER_TIMEOUT_MS = 1000;
 const RETRY_MS = 50;
 
@@ -86,9 +86,9 @@ async function findLeader(
   stop: AbortSignal,
   knownId: string | null,
 ): Promise<ConfirmedLeader> {
-  const giveUpAtMs = server.system.clock.nowMs() + FIND_LEADER_MS;
+  const giveUpAtMs = server.system.clock.nowMs() + FIND_LEADER_TIMEOUT_MS;
   for (;;) {
-    const found = await askOnce(server, contacts, knownId);
+    const found = await tryFindLeader(server, contacts, knownId);
     if (typeof found !== "string") return found;
     if (stop.aborted || server.system.clock.nowMs() > giveUpAtMs) throw refusal(server.id, found);
     await pause(server.system.clock, RETRY_MS);
@@ -96,7 +96,7 @@ async function findLeader(
 }
 
 /** Makes one attempt to find and confirm the leader. Resolves to the reason if it fails. */
-async function askOnce(
+async function tryFindLeader(
   server: NewServer,
   contacts: readonly string[],
   knownId: string | null,

@@ -28,7 +28,7 @@ import { STARTING_REASON } from "../../../leader-proxy/server-clients.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 
-const STATUS_TARGET = "/v3/raftkv/Status";
+const STATUS_URL_PATH = "/v3/raftkv/Status";
 
 type PeerHandlers = Partial<Handlers<"KeyValueStore">>;
 
@@ -128,7 +128,7 @@ export async function serveWaiting(
     return server;
   };
   for (const [position, { hosts, port, tls }] of [newServer, ...further].entries()) {
-    const open = ports.at("peer", position);
+    const open = ports.portAt("peer", position);
     const server = newRpcServer(open, { hosts, port, tls, serves: "all", trustsServerCertificates: true });
     server.add("KeyValueStore", {
       ...refusals("KeyValueStore"),
@@ -139,7 +139,7 @@ export async function serveWaiting(
     await open.serve(server, { hosts, port }, "waiting");
   }
   for (const [position, at] of (options?.clientPorts ?? []).entries()) {
-    const open = ports.at("client", position);
+    const open = ports.portAt("client", position);
     await open.serve(newRpcServer(open, at), at, "waiting");
   }
 }
@@ -164,7 +164,7 @@ function waitingHttp({ options }: NewServer, at: ClientPort, server: () => RpcSe
   const withJson = serviceWith(true);
   if (options?.servesJson !== false && at.serves !== "grpc") return withJson;
   const withoutJson = serviceWith(false);
-  return (request) => (request.target === STATUS_TARGET ? withJson : withoutJson)(request);
+  return (request) => (request.target === STATUS_URL_PATH ? withJson : withoutJson)(request);
 }
 
 /** Rejects if the server cannot write. That must be known before the other members count on its new files. */

@@ -13,7 +13,7 @@ const STUCK_TIMEOUT_MS = 10_000;
  * A member that has started empty waits this long before it discards its files again, because each time costs a
  * snapshot transfer.
  */
-const REPEAT_MS = 600_000;
+const MIN_DISCARD_INTERVAL_MS = 600_000;
 
 export type OtherVoter = Pick<
   ServerStatus,
@@ -56,7 +56,7 @@ export async function waitUntilSnapshotCannotFit(
   stop: AbortSignal,
 ): Promise<boolean> {
   const { clock, diskSpace } = follower;
-  const notBeforeMs = clock.nowMs() + (follower.hasBegunEmpty ? REPEAT_MS : 0);
+  const notBeforeMs = clock.nowMs() + (follower.hasBegunEmpty ? MIN_DISCARD_INTERVAL_MS : 0);
   let stuck: { readonly index: number; readonly sinceMs: number } | null = null;
   let reason = "";
   for (; !stop.aborted; await nextPoll(clock, POLL_MS)) {
@@ -75,7 +75,7 @@ export async function waitUntilSnapshotCannotFit(
     if (neededBytes > (await follower.emptyDiskBytes()))
       obstacle = "the data would not fit without them either: enlarge the disk, or delete keys and compact";
     else if (clock.nowMs() < notBeforeMs) obstacle = "it began empty less than 10 minutes ago";
-    else obstacle = obstacleAmong(others, follower.voterCount(), snapshotIndex);
+    else obstacle = reasonToKeepFiles(others, follower.voterCount(), snapshotIndex);
     if (obstacle === null && (await follower.isLeaderIntact())) return !stop.aborted;
     obstacle ??=
       "the leader's checkpoint could not be verified, and these files may have the last copy of a value";
@@ -86,7 +86,11 @@ export async function waitUntilSnapshotCannotFit(
 }
 
 /** Returns why the cluster may still need the files of a member that lacks entry `index`; null if it does not. */
-function obstacleAmong(others: readonly (OtherVoter | null)[], voters: number, index: number): string | null {
+function reasonToKeepFiles(
+  others: readonly (OtherVoter | null)[],
+  voters: number,
+  index: number,
+): string | null {
   if (voters < MIN_VOTERS) return "the cluster has fewer than three voters";
   const voting = others.filter((other): other is OtherVoter => other !== null && !other.abstains);
   if (voting.length < others.length) return "not all other voters are running and voting";

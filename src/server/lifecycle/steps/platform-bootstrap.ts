@@ -7,12 +7,12 @@ import { defined } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { ServerIdentity } from "../../../engine/storage/identity.ts";
 import { restoredInitialState } from "../../../engine/storage/recovery/restored-state.ts";
-import { NEW_CLUSTER } from "../../../engine/storage/storage.ts";
+import { NEW_CLUSTER_IDENTITY_FIELDS } from "../../../engine/storage/storage.ts";
 import type { MemberProcess } from "../../options.ts";
 import { writeMembershipMark } from "../facts/own-files.ts";
 import { type Facts, filesOf } from "../model/facts.ts";
 import type { AutomaticIntent, ClusterOrigin } from "../model/intent.ts";
-import { NO_CLUSTER, type RecoveryOrder, orderText } from "../model/order.ts";
+import { NO_CLUSTER_ID, type RecoveryOrder, orderText } from "../model/order.ts";
 import type { PeerName } from "../model/platform.ts";
 import { createOrLeaveNothing } from "./bootstrap.ts";
 import { type NewServer, checkDisk } from "./new-server.ts";
@@ -30,13 +30,13 @@ export async function bootstrapAlone(
   inEmptyDirectory: (create: () => Promise<void>) => Promise<void>,
 ): Promise<void> {
   const { id, system, options, log } = server;
-  const replaces = order === null || order.clusterId === NO_CLUSTER ? null : order.clusterId;
+  const replaces = order === null || order.clusterId === NO_CLUSTER_ID ? null : order.clusterId;
   const clusterId = system.randomId();
   const identity: ServerIdentity = {
     clusterId,
     serverId: id,
     members: [{ id, address, voter: true }],
-    ...NEW_CLUSTER,
+    ...NEW_CLUSTER_IDENTITY_FIELDS,
     ...(replaces === null ? {} : { formerClusters: [replaces] }),
   };
   await checkDisk(server);
@@ -72,7 +72,7 @@ export async function recordCluster(
   const platform = defined(intent.platform, "only a platform has a record");
   const { record, order } = defined(facts.survey?.view, "the platform has answered");
   const { clusterId, id, replaces } = filesOf(facts);
-  const former = replaces ?? (order === `${NO_CLUSTER}:restore` ? NO_CLUSTER : null);
+  const former = replaces ?? (order === `${NO_CLUSTER_ID}:restore` ? NO_CLUSTER_ID : null);
   const replaced = [...(record?.replaced ?? []), ...(former ? [former] : [])];
   if (record?.clusterId !== clusterId && !(await platform.swap(record, { clusterId, replaced })))
     throw new RaftKvError("unavailable", "the record of the cluster has just changed");

@@ -61,7 +61,7 @@ const BACKOFF: Backoff = { firstMs: 250, maxMs: 4000 };
  * The timeout for finding a leader to rejoin through. It is short, because the cluster may be unable to elect one until
  * a later attempt has repaired this member's files.
  */
-const FIND_LEADER_MS = 2000;
+const FIND_LEADER_TIMEOUT_MS = 2000;
 const RETIRED_MESSAGE =
   "the files of this member are retired. It rejoins as soon as a majority of the voters runs without it: start all members";
 const DAMAGED_MESSAGE =
@@ -151,11 +151,12 @@ async function rebuildFromOthers(server: DamagedServer, damage: StorageDamage): 
   let copy = isRetired ? null : await pendingCopy(server);
   const keepTrying = async (): Promise<void> => {
     for (let attempts = 1; ; attempts++) {
-      const unanswered = copy === null ? "" : await attemptCopy(server, copy);
+      const unanswered = copy === null ? "" : await tryStartFromCopy(server, copy);
       if (unanswered === null) return;
       const failure = await attemptRebuild(server, recoverable, clusterId, contacts, isRetired);
       if (failure === null) return;
-      if (!isRetired && copy === null && (await attemptLostState(server, recoverable, clusterId))) return;
+      if (!isRetired && copy === null && (await tryReplaceLostStateFile(server, recoverable, clusterId)))
+        return;
       const obstacle = unanswered || failure;
       if (obstacle !== reason) process.log.error(message, { reason: obstacle }, event);
       reason = obstacle;
@@ -218,7 +219,7 @@ async function attemptRebuild(
     const { identity, hardState } = await planRejoin(
       server,
       { clusterId, members: voters },
-      isRetired ? undefined : FIND_LEADER_MS,
+      isRetired ? undefined : FIND_LEADER_TIMEOUT_MS,
     );
     const { formerClusters } = recoverable.state?.identity ?? {};
     await resetFilesForRejoin(
@@ -236,7 +237,7 @@ async function attemptRebuild(
 }
 
 /** Tries once to start from copied files. Resolves to null on success, or else to what the member waits for. */
-async function attemptCopy(server: DamagedServer, copy: RecoveryCandidate): Promise<string | null> {
+async function tryStartFromCopy(server: DamagedServer, copy: RecoveryCandidate): Promise<string | null> {
   const poll = await pollTerms(server, copy.state.identity.clusterId, copy.configuration);
   if (await adoptCopy(server, copy, poll)) return null;
   const silent = poll.absent.map(
@@ -249,7 +250,7 @@ async function attemptCopy(server: DamagedServer, copy: RecoveryCandidate): Prom
  * Replaces a lost state file if there is no leader and all voters report their terms. Resolves to whether the files are
  * usable.
  */
-async function attemptLostState(
+async function tryReplaceLostStateFile(
   server: DamagedServer,
   { state, configuration }: RecoverableState,
   clusterId: string,

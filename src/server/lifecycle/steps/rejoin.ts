@@ -43,7 +43,7 @@ import type { ServerStatus } from "../../../../proto/raft.ts";
 
 const ANSWER_TIMEOUT_MS = 5000;
 /** How long to look for the leader. It allows for an election, if a majority is running. */
-const FIND_LEADER_MS = 10_000;
+const FIND_LEADER_TIMEOUT_MS = 10_000;
 const RETRY_MS = 100;
 
 type NewState = Pick<ServerState, "identity" | "hardState">;
@@ -94,7 +94,7 @@ export async function rejoin(server: NewServer, cluster: DamagedCluster): Promis
 export async function planRejoin(
   server: NewServer,
   cluster: DamagedCluster,
-  findLeaderMs: number = FIND_LEADER_MS,
+  findLeaderMs: number = FIND_LEADER_TIMEOUT_MS,
 ): Promise<NewState> {
   const {
     id,
@@ -108,7 +108,7 @@ export async function planRejoin(
     if (unsupported !== null) throw refusal(id, unsupported.message);
     if (voters.length > 0 && version < INCARNATIONS_VERSION) {
       if (absent.length > 0) throw refusal(id, `${absent.join("; ")}; all other members must be running`);
-      return planByTerm(server, cluster, voters);
+      return planLegacyRejoin(server, cluster, voters);
     }
     if (voters.length < majority(cluster.members.length))
       throw tooFewVoters(
@@ -180,7 +180,7 @@ async function reincarnate(server: NewServer, leader: Voter): Promise<NewState |
 }
 
 /** Plans a rejoin at a cluster version without incarnations (legacy/rejoin-by-term.ts). */
-async function planByTerm(
+async function planLegacyRejoin(
   server: NewServer,
   { clusterId, members: named }: DamagedCluster,
   voters: readonly Voter[],

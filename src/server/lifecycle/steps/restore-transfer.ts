@@ -76,7 +76,7 @@ export class RestoreReceiver {
   /** The recovery order whose backup is expected; "" if there is none. */
   #order = "";
   #transfer: { readonly id: string; bytes: number; isComplete: boolean } | null = null;
-  #lastStep: Promise<unknown> = Promise.resolve();
+  #queueTail: Promise<unknown> = Promise.resolve();
 
   constructor(fs: FileSystem, stateDirectory: string) {
     this.#fs = fs;
@@ -125,8 +125,8 @@ export class RestoreReceiver {
   }
 
   #enqueue(step: () => Promise<void>): Promise<void> {
-    const result = this.#lastStep.then(step);
-    this.#lastStep = result.catch(() => {});
+    const result = this.#queueTail.then(step);
+    this.#queueTail = result.catch(() => {});
     return result;
   }
 }

@@ -12,7 +12,7 @@ import { resetFilesForRejoin } from "../../../engine/storage/rebuild/rebuild.ts"
 import { isValueFile, serverFiles } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import { probeAll } from "../../../net/probe.ts";
-import { emptyDiskBytes, freeDiskBytes } from "../../disk-sizes.ts";
+import { freeBytesWithoutDirectory, freeDiskBytes } from "../../disk-sizes.ts";
 import type { MemberFiles } from "../../files.ts";
 import type { MemberProcess } from "../../options.ts";
 import { whileHoldingPort } from "./new-server.ts";
@@ -48,7 +48,8 @@ export async function rejoinIfSnapshotCannotFit(
     appliedIndex: () => node.appliedIndex,
     voterCount: () => voters().length,
     freeBytes: async () => (await freeDiskBytes(system, options.stateDirectory)) ?? Infinity,
-    emptyDiskBytes: () => emptyDiskBytes(system, serverFiles(options.stateDirectory, options.id).directory),
+    emptyDiskBytes: () =>
+      freeBytesWithoutDirectory(system, serverFiles(options.stateDirectory, options.id).directory),
     askOtherVoters: () => {
       const others = voters().filter(({ id }) => id !== options.id);
       return probeAll(process, others, member.identity.clusterId, STATUS_TIMEOUT_MS);
@@ -58,7 +59,7 @@ export async function rejoinIfSnapshotCannotFit(
   if (!(await waitUntilSnapshotCannotFit(follower, stop))) return;
   const members = voters();
   const outcome = await halt()
-    .then(() => giveUpFiles(process, member, members))
+    .then(() => discardFilesAndRejoin(process, member, members))
     .then(
       () => "it has given them up, and rejoins",
       (error: unknown) => `it could not give them up: ${describeError(error)}`,
@@ -66,7 +67,7 @@ export async function rejoinIfSnapshotCannotFit(
   throw new NeedsRebuildError(new RaftKvError("diskFull", outcome), `${NO_SPACE_MESSAGE}: starting again`);
 }
 
-async function giveUpFiles(
+async function discardFilesAndRejoin(
   process: MemberProcess,
   { fs: plainFs, identity: { clusterId, formerClusters } }: MemberFiles,
   members: Configuration,

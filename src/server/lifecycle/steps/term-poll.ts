@@ -31,7 +31,7 @@ const ANSWER_TIMEOUT_MS = 2000;
  * The minimum uptime for a voter to count towards a running majority. If it has only just started, the unreachable
  * voters may be starting too, and are worth waiting for.
  */
-const STARTING_MS = 1000;
+const MIN_VOTER_UPTIME_MS = 1000;
 
 export interface TermPoll {
   /** The other voters that have not answered. */
@@ -92,7 +92,7 @@ function answerOf(peers: readonly SurveyAnswer[], clusterId: string, id: MemberI
 }
 
 function isVoting(status: ServerStatus | null): boolean {
-  return status !== null && !status.abstains && (status.uptimeMs ?? Infinity) >= STARTING_MS;
+  return status !== null && !status.abstains && (status.uptimeMs ?? Infinity) >= MIN_VOTER_UPTIME_MS;
 }
 
 function laterPosition(a: SnapshotPosition, b: SnapshotPosition): SnapshotPosition {

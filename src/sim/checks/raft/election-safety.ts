@@ -58,7 +58,7 @@ export class ElectionSafety {
    * Forgets the votes that server `id` cast for itself in terms above the term of its new files. No other server knows
    * those terms, and the campaigns ended with the process, so it may vote in them again.
    */
-  replaced(id: MemberId, { currentTerm }: HardState): void {
+  onDiskReplaced(id: MemberId, { currentTerm }: HardState): void {
     for (const [vote, candidate] of this.#votes) {
       const [voter, term = 0] = vote.split("/").map(Number);
       if (voter === id && candidate === id && term > currentTerm) this.#votes.delete(vote);
@@ -71,7 +71,7 @@ export class ElectionSafety {
   }
 
   /** Checks that a server which lost its disk votes again only when it holds all that it may have acknowledged (rule P9). */
-  persisting(id: MemberId, hardState: HardState | null): void {
+  onPersistBegin(id: MemberId, hardState: HardState | null): void {
     const disk = this.#diskOf(id);
     const { abstainsUntil } = disk.hardState;
     if (abstainsUntil === null || hardState === null) return;
@@ -95,7 +95,7 @@ export class ElectionSafety {
   }
 
   /** Server `id` sends its vote for `candidate`, or asks for votes as the candidate itself. */
-  voting(id: MemberId, { term, preVote, lastLogIndex, lastLogTerm }: RequestVote, candidate: MemberId): void {
+  onVote(id: MemberId, { term, preVote, lastLogIndex, lastLogTerm }: RequestVote, candidate: MemberId): void {
     // A server that has lost only its log tail may vote for a candidate whose log covers that tail (rule P17).
     const { hasLostEnd, abstainsUntil: end } = this.#diskOf(id).hardState;
     const hasEnd =

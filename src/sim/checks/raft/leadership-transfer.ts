@@ -16,7 +16,7 @@ export class LeadershipTransfer {
   }
 
   /** A leader asks server `to` to take over. `to` must have the whole log: otherwise it cannot win. */
-  askingToTakeOver(node: ObservedNode, to: MemberId): void {
+  onTimeoutNowSent(node: ObservedNode, to: MemberId): void {
     const { id, lastLogIndex } = node.status();
     const term = node.termAt(lastLogIndex) ?? 0;
     check("Leadership transfer", this.#diskOf(to).heldOnAnyDisk(lastLogIndex, term), () => {
@@ -25,7 +25,7 @@ export class LeadershipTransfer {
   }
 
   /** Checks that a TimeoutNow starts an election only if it comes from the leader of the server's current term. */
-  askedToTakeOver({ term }: TimeoutNow, before: RaftStatus, after: RaftStatus): void {
+  onTimeoutNow({ term }: TimeoutNow, before: RaftStatus, after: RaftStatus): void {
     const isNewCandidate = after.role === "candidate" && before.role !== "candidate";
     check("Leadership transfer", !isNewCandidate || term === before.currentTerm, () => {
       return `server ${after.id} was in term ${before.currentTerm} and starts an election because the leader of term ${term} asked for it`;

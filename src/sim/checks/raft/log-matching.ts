@@ -13,7 +13,7 @@ export class LogMatching {
   readonly #entries = new Map<number, { readonly entry: Entry; readonly previousTerm: Term }>();
 
   /** A server begins to write `entry`, which it has appended to its log. */
-  appending(entry: Entry, node: ObservedNode): void {
+  checkAppend(entry: Entry, node: ObservedNode): void {
     const { index, term } = entry;
     const { firstLogIndex, lastLogIndex } = node.status();
     // The entry may have been truncated or discarded since. Other servers' copies are still compared.

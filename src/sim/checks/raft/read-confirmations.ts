@@ -26,15 +26,15 @@ export class ReadConfirmations {
   }
 
   /** Server `id` sends a request. Returns the function to call with the reply. */
-  sending(id: MemberId, to: MemberId, request: PeerRequest): (reply: PeerReply | null) => void {
+  onSend(id: MemberId, to: MemberId, request: PeerRequest): (reply: PeerReply | null) => void {
     this.#sent += 1;
-    const place = this.#sent;
+    const sequence = this.#sent;
     return (reply) => {
       if (request.kind !== "appendEntries" || reply?.kind !== "appendEntriesReply") return;
       if (reply.term !== request.term) return;
       const replied = this.#replied.get(id) ?? new Map<MemberId, number>();
       if (replied.size === 0) this.#replied.set(id, replied);
-      replied.set(to, Math.max(place, replied.get(to) ?? 0));
+      replied.set(to, Math.max(sequence, replied.get(to) ?? 0));
     };
   }
 
@@ -50,7 +50,7 @@ export class ReadConfirmations {
   ): void {
     check("Linearizable reads", hasLed, () => `server ${id} confirms a read index and does not lead`);
     const voters = votersOf(configuration);
-    const replied = [...(this.#replied.get(id) ?? [])].filter(([, place]) => place > sentBefore);
+    const replied = [...(this.#replied.get(id) ?? [])].filter(([, sequence]) => sequence > sentBefore);
     const confirmers = new Set([id, ...replied.map(([to]) => to)]);
     if (asker?.term === currentTerm) confirmers.add(asker.id);
     check("Linearizable reads", hasMajority(voters, confirmers), () => {

@@ -79,7 +79,7 @@ export class Timeouts {
   }
 
   /** A server has handled a request. Returns whether that must have reset its election timer. */
-  handled(request: PeerRequest, status: RaftStatus): boolean {
+  onRequest(request: PeerRequest, status: RaftStatus): boolean {
     const isReset = resetsElectionTimer(request, status);
     if (isReset) this.#timesOf(status.id).contactUs = this.#timeline.nowUs;
     return isReset;

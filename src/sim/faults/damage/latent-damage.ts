@@ -4,7 +4,7 @@ import { areFilesValid } from "../file-damage.ts";
 import type { HealedCluster } from "../healed-cluster.ts";
 
 /** The time allowed to find damage: a scrub pass that has just missed it, the pause, and the next pass. */
-const SCRUB_US = 30_000_000;
+const DETECTION_TIMEOUT_US = 30_000_000;
 const POLL_INTERVAL_US = 1_000_000;
 
 /** Checks that a running server finds damage to its segments, although no client reads them (rule G7). */
@@ -13,7 +13,7 @@ export function awaitLatentDamage(healed: HealedCluster): void {
   for (const server of servers) {
     const { id, disk, state } = server;
     if (!server.isDamaged) continue;
-    const endUs = timeline.nowUs + SCRUB_US + healed.catchUpUs;
+    const endUs = timeline.nowUs + DETECTION_TIMEOUT_US + healed.catchUpUs;
     const isUnaware = (): boolean => state.kind === "running" && server.state === state;
     // A removed server may have no peers left to fetch intact values from. It only has to detect the damage, not repair
     // it.
@@ -29,7 +29,7 @@ export function awaitLatentDamage(healed: HealedCluster): void {
     // data.
     if (isUnaware()) server.kill();
     server.start();
-    healed.runUntil(SCRUB_US, () => {
+    healed.runUntil(DETECTION_TIMEOUT_US, () => {
       server.start();
       return server.state.kind !== "starting";
     });

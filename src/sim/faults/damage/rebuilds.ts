@@ -9,8 +9,8 @@ import { runNow } from "../file-damage.ts";
 import type { HealedCluster } from "../healed-cluster.ts";
 
 /** The time allowed for all rebuilds. It covers a few attempts by each damaged server. */
-const REBUILD_US = 10_000_000;
-const ATTEMPT_US = 250_000;
+const REBUILD_TIMEOUT_US = 10_000_000;
+const RETRY_INTERVAL_US = 250_000;
 
 /** One voter falls behind. All other voters crash, and each has another record damaged, or its snapshot. */
 export function damageMajority(healed: HealedCluster): void {
@@ -29,7 +29,7 @@ export function damageMajority(healed: HealedCluster): void {
     );
   const { lastLogIndex = 0 } = healed.leader?.node.status() ?? {};
   const areLevel = (): boolean => victims.every(({ node }) => node?.status().durableIndex === lastLogIndex);
-  if (healed.runUntil(REBUILD_US, areLevel)) {
+  if (healed.runUntil(REBUILD_TIMEOUT_US, areLevel)) {
     for (const victim of victims) victim.kill();
     // Damage only entries after the newest snapshot of any victim, so that the other victims' logs hold an intact copy.
     const first =
@@ -43,10 +43,10 @@ export function damageMajority(healed: HealedCluster): void {
   }
   for (const server of [behind, ...victims]) server.start();
   const areRunning = (): boolean => victims.every(({ node }) => node !== null);
-  for (let waitedUs = 0; !healed.runUntil(ATTEMPT_US, areRunning); waitedUs += ATTEMPT_US) {
+  for (let waitedUs = 0; !healed.runUntil(RETRY_INTERVAL_US, areRunning); waitedUs += RETRY_INTERVAL_US) {
     check(
       "Damage is repaired",
-      waitedUs < REBUILD_US + healed.catchUpUs + healed.logReadingUs,
+      waitedUs < REBUILD_TIMEOUT_US + healed.catchUpUs + healed.logReadingUs,
       () => `no rebuild: ${healed.describe()}`,
     );
     for (const victim of victims) void victim.repair();

@@ -22,7 +22,7 @@ const PUT_INTERVAL_US = 100;
 /** How many times to try filling the in-flight window. After reordered messages, the leader probes with one at a time. */
 const WINDOW_ATTEMPTS = 3;
 /** How long it may take until the leader discards the entries that a missing follower needs. */
-const COMPACTION_US = 60_000_000;
+const COMPACTION_TIMEOUT_US = 60_000_000;
 /** The share of the runs in which a follower that is behind has a full disk. */
 const FULL_FOLLOWER_CHANCE = 0.3;
 
@@ -120,14 +120,14 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
   healed.isolate(follower);
   for (const client of clients) client.resume(BUSY_THINK_TIME_US);
   const discards = (): boolean =>
-    healed.runUntil(COMPACTION_US, () => (leader.node?.status().firstLogIndex ?? 0) > lastIndex + 1);
+    healed.runUntil(COMPACTION_TIMEOUT_US, () => (leader.node?.status().firstLogIndex ?? 0) > lastIndex + 1);
   // Allow a second wait: a single client may spend seconds on the isolated follower, and write too little for a
   // snapshot.
   const isShort = (): boolean =>
     (leader.node?.status().lastLogIndex ?? 0) < lastIndex + settings.snapshot.everyEntries;
   const isBehind = discards() || (isShort() && discards());
   check("Bounded log", isBehind, () => {
-    return `server ${leader.id} still has entry ${lastIndex + 1} in its log after ${COMPACTION_US / 1e6} s: ${healed.describe()}`;
+    return `server ${leader.id} still has entry ${lastIndex + 1} in its log after ${COMPACTION_TIMEOUT_US / 1e6} s: ${healed.describe()}`;
   });
   // Keep the partition until all messages in transit have been dropped.
   healed.run(settings.network.latencyMaxUs);

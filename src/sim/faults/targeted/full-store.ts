@@ -8,9 +8,9 @@ import { check } from "../../checks/violation.ts";
 import { CONVERGENCE_US, type HealedCluster } from "../healed-cluster.ts";
 import { FAULT_US } from "./durations.ts";
 
-const UNIT_BYTES = 16 * 1024;
-const FREE_BYTES = 16 * UNIT_BYTES;
-const VALUE_BYTES = UNIT_BYTES / 4;
+const RESERVE_UNIT_BYTES = 16 * 1024;
+const FREE_BYTES = 16 * RESERVE_UNIT_BYTES;
+const VALUE_BYTES = RESERVE_UNIT_BYTES / 4;
 /** The most puts needed to fill the disks. The bound is generous because compaction frees space meanwhile. */
 const MAX_PUTS = 2000;
 /** Larger clusters skip this fault, because it would take too long. */
@@ -29,7 +29,7 @@ export function fillWithStore(healed: HealedCluster): void {
   healed.beginPhase("the store fills all disks: deleting and compacting must make room again");
   const servers = healed.members.map(({ server }) => server);
   for (const server of servers) {
-    server.reserveUnitBytes = UNIT_BYTES;
+    server.reserveUnitBytes = RESERVE_UNIT_BYTES;
     server.kill();
     server.start();
   }

@@ -63,7 +63,7 @@ export function reachLimits(healed: HealedCluster): void {
       () => "a quota refuses a put that has taken effect",
     );
   }
-  const flooded = floodRate(healed);
+  const flooded = exceedRateLimit(healed);
 
   commit(healed, { kind: "clusterInfo", change: { kind: "noLimit", subject: SUBJECT } });
   expectLimits(healed, []);
@@ -121,7 +121,7 @@ function raceForQuota(healed: HealedCluster): readonly Put[] {
 }
 
 /** Floods one member with puts. The rate limit must admit some, and refuse the others at their deadline (rule Q3). */
-function floodRate(healed: HealedCluster): readonly Put[] {
+function exceedRateLimit(healed: HealedCluster): readonly Put[] {
   const limit = { ...SUBJECT, writesPerSecond: WRITES_PER_SECOND, isDryRun: false };
   commit(healed, { kind: "clusterInfo", change: { kind: "limit", limit } });
   expectLimits(healed, [limit]);

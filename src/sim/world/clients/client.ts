@@ -38,8 +38,8 @@ export type ClientKind =
   /** Calls etcd's API at any member, with the ids of a frontend. */
   | "etcdThroughFrontend";
 
-const ATTEMPT_MIN_US = 200_000;
-const ATTEMPT_MAX_US = 1_200_000;
+const MIN_ATTEMPT_TIMEOUT_US = 200_000;
+const MAX_ATTEMPT_TIMEOUT_US = 1_200_000;
 /** The longest timeout of an etcd call. It is long because the member waits for a leader and retries by itself. */
 export const ETCD_ATTEMPT_MAX_US = 2_500_000;
 const RETRY_DELAY_MAX_US = 60_000;
@@ -82,7 +82,7 @@ export class SimClient {
   readonly #frontend: SimFrontend;
   #operations = 0;
   /** The value that the client last saw for each key. */
-  readonly #seen = new Map<string, Value>();
+  readonly #lastSeenValues = new Map<string, Value>();
   /** The server that the client calls next. A client of raft.proto takes it for the leader. */
   #server: MemberId;
   #busy = false;
@@ -172,7 +172,7 @@ export class SimClient {
   /** Sets the key if it still has the value that the client saw last. */
   #swap(key: string): void {
     const { timeline } = this.#cluster;
-    const [expected, value] = [this.#seen.get(key) ?? null, `c${this.#id}-${this.#operations}`];
+    const [expected, value] = [this.#lastSeenValues.get(key) ?? null, `c${this.#id}-${this.#operations}`];
     this.#record("swaps", { key, expected, value });
     const invocation = { client: `c${this.#id}`, key, invokedAt: timeline.nowUs };
     const observe = this.#history.compareAndSwap(invocation, expected, value);
@@ -183,10 +183,10 @@ export class SimClient {
         : { range, field: "value", relation: "equal", operand: expected };
     const [success, failure] = [[plainPut({ key, value })], [plainRange(range)]];
     const swap: KvOperation = { kind: "transaction", compare: [comparison], success, failure };
-    this.#operate(key, swap, {
+    this.#callEtcd(key, swap, {
       onDone: ({ succeeded, responses }) => {
         const found = succeeded ? value : (responses[0]?.pairs[0]?.value ?? null);
-        this.#seen.set(key, found);
+        this.#lastSeenValues.set(key, found);
         const completedAt = timeline.nowUs;
         observe(
           succeeded ? { kind: "swapped", completedAt } : { kind: "notSwapped", completedAt, value: found },
@@ -199,18 +199,18 @@ export class SimClient {
   #delete(key: string): void {
     this.#record("deletes", { key });
     const deletion: KvOperation = { kind: "delete", range: singleKey(key), wantsFormer: false };
-    this.#operate(key, deletion, this.#beginWrites([{ key, value: null }]));
+    this.#callEtcd(key, deletion, this.#beginWrites([{ key, value: null }]));
   }
 
   /** Puts a key with the value that it has. Servers refuse that while the key is missing. */
   #touch(key: string): void {
     this.#record("touches", { key });
     const touch: KvOperation = { kind: "put", key, value: null, lease: null, wantsFormer: false };
-    this.#operate(key, touch, this.#beginWrites([]));
+    this.#callEtcd(key, touch, this.#beginWrites([]));
   }
 
   /** Sends a request of etcd's API. */
-  #operate(key: string, operation: KvOperation, { onDone, onGivenUp }: Observer<ModelResponse>): void {
+  #callEtcd(key: string, operation: KvOperation, { onDone, onGivenUp }: Observer<ModelResponse>): void {
     const request = operationRequest(operation);
     const responded = this.#cluster.checks.answers.beginCall();
     this.#begin(key, operation.kind !== "range", (routed) => ({ kind: "etcd", request, routed }), {
@@ -234,7 +234,7 @@ export class SimClient {
     const success = puts.map(plainPut);
     const [only] = writes.length === 1 ? success : [];
     const { onDone, onGivenUp } = this.#beginWrites(puts);
-    this.#operate(keysOf(puts), only ?? { kind: "transaction", compare: [], success, failure: [] }, {
+    this.#callEtcd(keysOf(puts), only ?? { kind: "transaction", compare: [], success, failure: [] }, {
       onDone: ({ revision }) => {
         const { history } = this.#cluster.checks.stateMachine.model;
         for (const { key, value } of puts) {
@@ -284,13 +284,13 @@ export class SimClient {
     const observe = this.#history.get({ client: `c${this.#id}`, key, invokedAt: timeline.nowUs });
     this.#record("gets", { key });
     const found = (value: Value): void => {
-      this.#seen.set(key, value);
+      this.#lastSeenValues.set(key, value);
       observe({ kind: "ok", completedAt: timeline.nowUs, value });
     };
     const onGivenUp = (): void => observe({ kind: "unanswered" });
     if (this.#callsEtcd) {
       const onDone = ({ pairs }: ModelResponse): void => found(pairs[0]?.value ?? null);
-      return this.#operate(key, plainRange(singleKey(key)), { onDone, onGivenUp });
+      return this.#callEtcd(key, plainRange(singleKey(key)), { onDone, onGivenUp });
     }
     const onDone = (answer: ClientAnswer): void => found(answer.kind === "done" ? answer.value : null);
     this.#begin(key, false, () => ({ kind: "get", key }), { onDone, onGivenUp });
@@ -316,8 +316,8 @@ export class SimClient {
       return;
     }
     const timeoutUs = random.int(
-      ATTEMPT_MIN_US,
-      this.#kind === "etcd" ? ETCD_ATTEMPT_MAX_US : ATTEMPT_MAX_US,
+      MIN_ATTEMPT_TIMEOUT_US,
+      this.#kind === "etcd" ? ETCD_ATTEMPT_MAX_US : MAX_ATTEMPT_TIMEOUT_US,
     );
     this.#send(
       operation.call,
@@ -336,7 +336,7 @@ export class SimClient {
     const { network, random } = this.#cluster;
     const older = this.#frontend.answeredSince(call);
     if (older !== null && random.chance(network.settings.lateCalls))
-      this.#send(older, ATTEMPT_MAX_US, () => {});
+      this.#send(older, MAX_ATTEMPT_TIMEOUT_US, () => {});
   }
 
   /** `answer` is null when the attempt timed out. */

@@ -12,7 +12,7 @@ export class DirectClient {
   readonly servers: readonly SimServer[];
   readonly #timeoutUs: number;
   readonly #name: string;
-  #calls = 0;
+  #inFlightCalls = 0;
   #isStopped = false;
 
   constructor(
@@ -29,7 +29,7 @@ export class DirectClient {
 
   /** Whether no call is in progress. */
   get idle(): boolean {
-    return this.#calls === 0;
+    return this.#inFlightCalls === 0;
   }
 
   /** Sleeps in virtual time. Resolves to false if the client has been stopped. */
@@ -49,11 +49,11 @@ export class DirectClient {
     server: SimServer = this.pickServer(),
     caller?: TokenCaller,
   ): Promise<ProtoFields | GrpcError | null> {
-    this.#calls += 1;
+    this.#inFlightCalls += 1;
     const answer = await new Promise<ProtoFields | GrpcError | null>((resolve) => {
       callEtcdOnce(this.cluster, server, request, { timeoutUs: this.#timeoutUs, caller }, resolve);
     });
-    this.#calls -= 1;
+    this.#inFlightCalls -= 1;
     const outcome = answer instanceof GrpcError ? answer.message : answer === null ? "no answer" : "done";
     this.record(`${request.method}: ${outcome}`, { server: server.id, ...detail });
     return answer;

@@ -14,10 +14,10 @@ import type { RunningSimServer } from "../running-server.ts";
 import type { SimServer } from "../server.ts";
 import { CallRecord } from "../../../net/grpc/server/call-record.ts";
 import { UNLIMITED_MEMORY } from "../rpc/served-call.ts";
-import { CLIENT_CALL, formatClientCall } from "../../../net/wire/client-call.ts";
+import { RETRY_IDS_HEADER, formatClientCall } from "../../../net/wire/client-call.ts";
 
 /** Simulates flow control: a server stops sending while more than this many responses are unread. */
-const MAX_UNREAD = 2;
+const MAX_UNREAD_RESPONSES = 2;
 
 /** The server's deadline as a fraction of the client's timeout. The rest gives its error time to arrive. */
 const DEADLINE_SHARE = 0.9;
@@ -62,7 +62,7 @@ export interface EtcdCallOptions {
 /** The client's end of a call. Responses arrive in order until it is closed. */
 export class EtcdCall {
   readonly #cluster: SimCluster;
-  #served: MemoryCall | null = null;
+  #serverCall: MemoryCall | null = null;
   #isOpen = true;
 
   constructor(cluster: SimCluster, server: SimServer, request: SimEtcdRequest, options: EtcdCallOptions) {
@@ -78,24 +78,24 @@ export class EtcdCall {
       // A unary call is served even if its client has given up. A stream is not, because nothing would end it.
       if (!this.#isOpen && !options.isUnary) return;
       const served = new MemoryCall(cluster, state, options, arrive);
-      this.#served = served;
+      this.#serverCall = served;
       state.process.input(0, () => served.begin(request));
     });
   }
 
   /** Sends another message, which may be lost. */
   send(message: Buffer): void {
-    this.#cluster.network.sendForClient(() => this.#served?.input((handler) => handler.message(message)));
+    this.#cluster.network.sendForClient(() => this.#serverCall?.input((handler) => handler.message(message)));
   }
 
   /** Makes the client stop reading for `durationUs`. */
   stall(durationUs: number): void {
-    if (this.#served !== null) this.#served.readsFromUs = this.#cluster.timeline.nowUs + durationUs;
+    if (this.#serverCall !== null) this.#serverCall.readsFromUs = this.#cluster.timeline.nowUs + durationUs;
   }
 
   close(): void {
     this.#isOpen = false;
-    this.#served?.cancel();
+    this.#serverCall?.cancel();
   }
 }
 
@@ -153,7 +153,7 @@ export class MemoryCall {
   readonly #cluster: SimCluster;
   readonly #server: RunningSimServer;
   readonly #options: EtcdCallOptions;
-  readonly #arrive: (action: () => void) => void;
+  readonly #deliverToClient: (action: () => void) => void;
   readonly #deadlineMs: number | null;
   #path = "";
   #handler: CallHandler | null = null;
@@ -165,7 +165,7 @@ export class MemoryCall {
   #chunks: string | null = null;
   /** The responses in transit, each as the action that the client runs when it arrives. */
   readonly #unread: (() => void)[] = [];
-  readonly #setbacksBefore: number;
+  readonly #historyLossesAtStart: number;
 
   constructor(
     cluster: SimCluster,
@@ -176,8 +176,8 @@ export class MemoryCall {
     this.#cluster = cluster;
     this.#server = server;
     this.#options = options;
-    this.#arrive = arrive;
-    this.#setbacksBefore = server.machine.setbacks;
+    this.#deliverToClient = arrive;
+    this.#historyLossesAtStart = server.machine.setbacks;
     const { timeoutUs, caller } = options;
     this.connection = caller ? { remoteAddress: caller.address } : { certificate: SERVER_CERTIFICATE };
     this.#deadlineMs =
@@ -189,7 +189,7 @@ export class MemoryCall {
    * its history limit.
    */
   get mayHaveLostHistory(): boolean {
-    return this.#server.machine.setbacks > this.#setbacksBefore;
+    return this.#server.machine.setbacks > this.#historyLossesAtStart;
   }
 
   begin({ method, body }: SimEtcdRequest): void {
@@ -222,7 +222,7 @@ export class MemoryCall {
   }
 
   get isDrained(): boolean {
-    return this.#unread.length <= MAX_UNREAD && this.#queue.length === 0;
+    return this.#unread.length <= MAX_UNREAD_RESPONSES && this.#queue.length === 0;
   }
 
   header(name: string): string | null {
@@ -235,7 +235,9 @@ export class MemoryCall {
     const { sinceRevision } = this.#options;
     if (sinceRevision === undefined) return name === ROUTED_CALL ? formatCallIds(routed) : null;
     const secret = String(routerId).padStart(32, "0");
-    return name === CLIENT_CALL ? formatClientCall({ secret, user: "", call, pending, sinceRevision }) : null;
+    return name === RETRY_IDS_HEADER
+      ? formatClientCall({ secret, user: "", call, pending, sinceRevision })
+      : null;
   }
 
   send(content: Content): void {
@@ -298,7 +300,7 @@ export class MemoryCall {
         return this.cancel();
       }
       if (this.#queue.length > 0) this.#scheduleNextChunk();
-      else if (this.#unread.length <= MAX_UNREAD) this.input((handler) => handler.drained());
+      else if (this.#unread.length <= MAX_UNREAD_RESPONSES) this.input((handler) => handler.drained());
     });
   }
 
@@ -353,8 +355,8 @@ export class MemoryCall {
     const { timeline } = this.#cluster;
     if (timeline.nowUs < this.readsFromUs)
       return timeline.schedule(this.readsFromUs - timeline.nowUs, () => this.#read());
-    this.#arrive(defined(this.#unread.shift(), "each message arrives once"));
-    if (this.#unread.length === MAX_UNREAD) this.input((handler) => handler.drained());
+    this.#deliverToClient(defined(this.#unread.shift(), "each message arrives once"));
+    if (this.#unread.length === MAX_UNREAD_RESPONSES) this.input((handler) => handler.drained());
   }
 }
 

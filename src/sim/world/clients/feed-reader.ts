@@ -19,7 +19,7 @@ export function readFeed(client: DirectClient): void {
       return known?.index === entry.index && known.term === entry.term && isSameEntry(known, entry);
     });
     const { model, stamps } = checks.stateMachine;
-    const [{ revision }] = model.pointsFrom(from + entries.length - 1);
+    const [{ revision }] = model.statesFrom(from + entries.length - 1);
     const isMarked =
       mark === null || (mark.revision === revision && mark.timeMs === stamps.timeAfterEntry(mark.index));
     check("Log feed", areCommitted && isMarked, () => {

@@ -112,7 +112,7 @@ async function readChanges(client: DirectClient, userOf: UserOf, range: KeyRange
       (query.firstRevision || Infinity) >= first.compactedRevision;
     const isRight =
       page.changes.length <= (query.limit || Infinity) &&
-      model.pointsFrom(before.index).some(({ users }) => isRightFor(users));
+      model.statesFrom(before.index).some(({ users }) => isRightFor(users));
     check("History", isReadable && isRight, () => describe({ ...query, user, cursor }, page));
     cursor = page.cursor;
     if (cursor === "" || !(await client.sleep(1))) return;
@@ -129,7 +129,7 @@ async function readMoment(client: DirectClient): Promise<void> {
     stamps.timeOf(revision - 1) > 0 && timeMs > 0 && random.chance(0.7) ? { timeMs } : { revision };
   const found = await ask(client, MOMENT, query);
   if (found === null || stamps.mayBeLost) return;
-  const isRight = model.pointsFrom(index).some((point) => {
+  const isRight = model.statesFrom(index).some((point) => {
     let at = query.revision ?? point.revision;
     if ("timeMs" in query && stamps.hasSteppedBack) {
       // After clocks have jumped back, a lookup by time may be refused. A result must still have timestamps that
@@ -165,7 +165,7 @@ async function readSizes(client: DirectClient, user: string, range: KeyRange): P
   const found = isEmptyRange(within) ? null : await ask(client, CHILDREN, query);
   if (found === null) return;
   const children = found.children.map(({ name, size }) => ({ name, size }));
-  const isRight = model.pointsFrom(index).some((point) => {
+  const isRight = model.statesFrom(index).some((point) => {
     if (point.revision !== found.revision) return false;
     const { isPartial, isVisible } = visibilityFor(point.users, user, within);
     const all = childrenFor(model.history, query, point, isVisible);

@@ -89,7 +89,10 @@ export class RandomOperations {
   revision(): Revision {
     const { compactedRevision, revision } = this.#model;
     const readable = this.#random.int(compactedRevision, revision);
-    return Math.max(1, this.#random.pick([readable, readable, revision, compactedRevision]) + this.#offset());
+    return Math.max(
+      1,
+      this.#random.pick([readable, readable, revision, compactedRevision]) + this.#randomOffByOne(),
+    );
   }
 
   /** Returns a put of a unique value or, with the probability `withOptions`, one with a random value, lease and flags. */
@@ -137,7 +140,7 @@ export class RandomOperations {
     const random = this.#random;
     const range = this.anyRange();
     const bound = (field: "modRevision" | "createRevision"): Revision =>
-      random.chance(0.1) ? Math.max(0, (this.#pairIn(range)?.[field] ?? 1) + this.#offset()) : 0;
+      random.chance(0.1) ? Math.max(0, (this.#pairIn(range)?.[field] ?? 1) + this.#randomOffByOne()) : 0;
     return {
       kind: "range",
       range,
@@ -193,8 +196,8 @@ export class RandomOperations {
     if (field === "value")
       return { range, field, relation, operand: random.pick([pair?.value ?? "", "", "x"]) };
     if (field === "lease")
-      return { range, field, relation, operand: (pair?.lease ?? 0n) + BigInt(this.#offset()) };
-    return { range, field, relation, operand: (pair?.[field] ?? 0) + this.#offset() };
+      return { range, field, relation, operand: (pair?.lease ?? 0n) + BigInt(this.#randomOffByOne()) };
+    return { range, field, relation, operand: (pair?.[field] ?? 0) + this.#randomOffByOne() };
   }
 
   #pairIn(range: KeyRange): ReturnType<StoreModel["history"]["at"]> {
@@ -208,7 +211,7 @@ export class RandomOperations {
       : this.#random.pick([NO_LEASE, ...this.#model.leases.keys()]);
   }
 
-  #offset(): number {
+  #randomOffByOne(): number {
     return this.#random.pick([-1, 0, 0, 0, 1]);
   }
 }

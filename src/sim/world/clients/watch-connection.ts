@@ -30,7 +30,7 @@ interface StreamWatch {
   /** The events of the fragments so far. */
   readonly fragments: ReceivedWatchEvent[];
   /** Whether the server has reported that the watch is caught up. */
-  wasInStep: boolean;
+  wasCaughtUp: boolean;
 }
 
 /**
@@ -46,7 +46,7 @@ export class WatchConnection {
   /** The watches on this stream, by watch id. */
   readonly #watches = new Map<number, StreamWatch>();
   /** The number of deliberately invalid watch requests whose refusal has not arrived yet. */
-  #refusals = 0;
+  #expectedRefusals = 0;
 
   constructor(
     cluster: SimCluster,
@@ -84,7 +84,7 @@ export class WatchConnection {
   /** Requests a watch that the server must refuse, because its range is empty or its id is already in use. */
   addInvalid(options: SimWatchOptions): void {
     if (!isEmptyRange(options.range) && this.#watches.get(1)?.state !== "created") return;
-    this.#refusals += 1;
+    this.#expectedRefusals += 1;
     this.call.send(watchCreateMessage(1, options, 0));
   }
 
@@ -107,7 +107,7 @@ export class WatchConnection {
       state: "requested",
       mayBeCancelled: false,
       fragments: [],
-      wasInStep: false,
+      wasCaughtUp: false,
     });
     this.#record("watches", { id, ...watch.options, from });
     return watchCreateMessage(size < 2 ? 0 : id, watch.options, from);
@@ -118,8 +118,8 @@ export class WatchConnection {
     for (const [openedId, opened] of this.#watches) {
       const isTold = id === openedId || (id === NO_WATCH && opened.state === "created");
       if (!isTold) continue;
-      if (kind === "progress" || (kind === "created" && opened.isFromNow)) opened.wasInStep = true;
-      check("Watches", kind !== "compacted" || !opened.wasInStep || hasSetback, () => {
+      if (kind === "progress" || (kind === "created" && opened.isFromNow)) opened.wasCaughtUp = true;
+      check("Watches", kind !== "compacted" || !opened.wasCaughtUp || hasSetback, () => {
         return "a server ends a watch that had every change";
       });
     }
@@ -133,8 +133,8 @@ export class WatchConnection {
       events: events.map(({ pair }) => `${pair.key}@${pair.modRevision}`),
     });
     if (kind === "refused") {
-      this.#refusals -= 1;
-      return check("Watches", this.#refusals >= 0, () => "a valid watch is refused");
+      this.#expectedRefusals -= 1;
+      return check("Watches", this.#expectedRefusals >= 0, () => "a valid watch is refused");
     }
     if (kind === "progress" && id === NO_WATCH) {
       for (const { state, watch } of this.#watches.values())
@@ -143,7 +143,8 @@ export class WatchConnection {
     }
     const opened = this.#watches.get(id);
     // A deliberately duplicate id became valid, because the original watch ended first. Give up this connection.
-    if (kind === "created" && opened?.state === "ended" && this.#refusals > 0) return this.call.close();
+    if (kind === "created" && opened?.state === "ended" && this.#expectedRefusals > 0)
+      return this.call.close();
     check("Watches", opened !== undefined && isExpected(opened, message), () => {
       return `watch ${id}, which is ${opened?.state ?? "unknown"}, gets "${kind}" without having asked for that`;
     });
@@ -161,7 +162,7 @@ export class WatchConnection {
     fragments.push(...events);
     if (kind === "events" && !isFragment) watch.expected.checkEvents(fragments.splice(0), revision);
     else if (kind === "progress") watch.expected.checkProgress(revision);
-    else if (kind === "compacted") watch.expected.compacted(revision);
+    else if (kind === "compacted") watch.expected.checkCompacted(revision);
   }
 }
 

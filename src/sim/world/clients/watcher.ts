@@ -14,7 +14,7 @@ import { PROGRESS, type SimWatchOptions } from "./watch-messages.ts";
 const MAX_CONNECTION_US = 2_000_000;
 const MIN_CONNECTION_US = 100_000;
 /** How long the client waits for the next fragment before it closes the connection. */
-const FRAGMENT_US = 250_000;
+const FRAGMENT_TIMEOUT_US = 250_000;
 const MAX_WATCHES = 4;
 /** How often a client begins a new watch, instead of continuing the last one. */
 const NEW_WATCH_CHANCE = 0.1;
@@ -95,7 +95,7 @@ export class SimWatcher {
   #end(connection: WatchConnection, fragmentedBefore: number): void {
     const { fragmentedEvents } = connection;
     if (this.reliableServers !== null && fragmentedEvents > fragmentedBefore) {
-      this.#cluster.timeline.schedule(FRAGMENT_US, () => this.#end(connection, fragmentedEvents));
+      this.#cluster.timeline.schedule(FRAGMENT_TIMEOUT_US, () => this.#end(connection, fragmentedEvents));
       return;
     }
     connection.call.close();

@@ -12,7 +12,7 @@ export const OPERATOR = "operator";
 
 const DOMAIN = ".test";
 const LOOKUP_MS = 2;
-const SLOW_MS = 3000;
+const SLOW_LOOKUP_MS = 3000;
 /** The retry interval of DNS queries, equal to that in net/dialing/system-names.ts. */
 const RESEND_MS = 1000;
 const RESENDS = 10;
@@ -51,7 +51,7 @@ export class AddressPlan {
         const fault = this.faults.get(asker);
         const host = name.slice(0, -DOMAIN.length);
         const addresses = (asker === OPERATOR ? null : this.records.get(host)) ?? [this.ipOf(host)];
-        await pause(clock, fault === "slow" ? SLOW_MS : LOOKUP_MS);
+        await pause(clock, fault === "slow" ? SLOW_LOOKUP_MS : LOOKUP_MS);
         return fault === "unknown" ? "the name does not exist" : addresses;
       },
     };

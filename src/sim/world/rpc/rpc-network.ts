@@ -46,7 +46,7 @@ export class RpcNetwork {
   /** Maps a host to the hosts that it cannot reach, although other hosts can. */
   readonly unreachable: Map<string, readonly string[]> = new Map();
   /** For each machine, when its firewall last lost its state. Packets of older connections are dropped. */
-  readonly #forgottenAtUs = new Map<string, number>();
+  readonly #firewallResetAtUs = new Map<string, number>();
 
   constructor(environment: SimEnvironment, isCut: RpcNetwork["isCut"]) {
     this.environment = environment;
@@ -85,12 +85,15 @@ export class RpcNetwork {
 
   /** Drops all further packets of the connections that a machine has now, as a firewall does that has lost its state. */
   blackholeConnections(host: string): void {
-    this.#forgottenAtUs.set(host, this.environment.timeline.nowUs);
+    this.#firewallResetAtUs.set(host, this.environment.timeline.nowUs);
   }
 
   /** Returns whether the packets of a connection are dropped. */
   drops(from: string, to: string, madeAtUs: number): boolean {
-    const forgottenAtUs = Math.max(this.#forgottenAtUs.get(from) ?? 0, this.#forgottenAtUs.get(to) ?? 0);
+    const forgottenAtUs = Math.max(
+      this.#firewallResetAtUs.get(from) ?? 0,
+      this.#firewallResetAtUs.get(to) ?? 0,
+    );
     return madeAtUs < forgottenAtUs || this.isCut(from, to);
   }
 

@@ -8,7 +8,7 @@ import { callErrorOf, GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { CallMemory } from "../../../net/grpc/server/call-memory.ts";
 import { CallRecord } from "../../../net/grpc/server/call-record.ts";
 
-export const PAUSE_MS = 5;
+export const CHUNK_RETRY_DELAY_MS = 5;
 
 export const UNLIMITED_MEMORY: Partial<CallMemory> = {
   claim: () => true,
@@ -87,7 +87,7 @@ export class ServedCall {
       this.orFail(() => {
         for (let chunk = rest.next(); chunk.done !== true; chunk = rest.next()) {
           // An empty chunk asks for a pause, for example until a damaged value is repaired.
-          if (chunk.value.length === 0) return void this.clock.setTimer(PAUSE_MS, sendRest);
+          if (chunk.value.length === 0) return void this.clock.setTimer(CHUNK_RETRY_DELAY_MS, sendRest);
           this.send(chunk.value);
         }
         this.#isSendingLong = false;

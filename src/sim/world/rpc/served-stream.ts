@@ -1,7 +1,7 @@
 import type { Content } from "../../../net/grpc/http2/stream.ts";
 import { PREFIX_BYTES, lengthPrefixOf } from "../../../net/grpc/message.ts";
 import type { LongMessage } from "../../../net/grpc/server/server-call.ts";
-import { PAUSE_MS, ServedCall } from "./served-call.ts";
+import { CHUNK_RETRY_DELAY_MS, ServedCall } from "./served-call.ts";
 
 /** The server's end of a call with one request and many responses, without flow control. */
 export class ServedStream extends ServedCall {
@@ -53,7 +53,7 @@ export class ServedStream extends ServedCall {
     if (this.isOver) for (const { release } of this.#queue.splice(0)) release?.();
     this.isDrained = this.#queue.length === 0;
     if (this.isDrained) this.handler?.drained();
-    else this.clock.setTimer(PAUSE_MS, () => this.#flush());
+    else this.clock.setTimer(CHUNK_RETRY_DELAY_MS, () => this.#flush());
   }
 
   #write(bytes: Uint8Array): void {

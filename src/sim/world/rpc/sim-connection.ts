@@ -13,9 +13,9 @@ import { ServedCall } from "./served-call.ts";
 import { ServedStream } from "./served-stream.ts";
 
 /** TCP's keepalive closes a connection whose packets are dropped for so long (net/grpc/tcp-socket.ts). */
-const DEAD_CONNECTION_MS = 40_000;
+const KEEPALIVE_TIMEOUT_MS = 40_000;
 /** The interval at which an unanswered TCP SYN is retransmitted. */
-const SYN_MS = 1000;
+const SYN_RETRY_INTERVAL_MS = 1000;
 
 const REFUSED = new GrpcError(STATUS.unavailable, "connection refused");
 const RESET = new GrpcError(STATUS.unavailable, "the connection was closed");
@@ -93,12 +93,12 @@ export class SimConnection implements ClientConnection {
   #host: string | null = null;
   #port: SimPort | null = null;
   readonly #latencyUs: number;
-  #madeAtUs = 0;
+  #connectedAtUs = 0;
   readonly #calls = new Set<SimCall>();
   readonly #reset = (): void => this.#toClient(() => this.close());
   #user: ConnectionUser | null = null;
   /** Whether a message was dropped. All later ones are dropped too, because TCP delivers in order. */
-  #hasGap = false;
+  #hasDroppedMessage = false;
 
   constructor(network: RpcNetwork, owner: RpcEndpoint, address: string, ip: string) {
     this.address = address;
@@ -130,8 +130,8 @@ export class SimConnection implements ClientConnection {
     const { addresses, ports, environment, isCut } = this.#network;
     this.#host = addresses.hostAt(this.#ip);
     if (this.#host === null || isCut(this.#owner.host, this.#host))
-      return void this.#owner.clock.setTimer(SYN_MS, () => this.#sendSyn(onReady));
-    this.#madeAtUs = environment.timeline.nowUs;
+      return void this.#owner.clock.setTimer(SYN_RETRY_INTERVAL_MS, () => this.#sendSyn(onReady));
+    this.#connectedAtUs = environment.timeline.nowUs;
     this.#port = ports.get(`${this.#host}:${splitAddress(this.address).port}`) ?? null;
     if (this.#port === null) this.#reset();
     this.#port?.onClose.add(this.#reset);
@@ -235,10 +235,11 @@ export class SimConnection implements ClientConnection {
    * the connection.
    */
   #tryTransmit(): boolean {
-    if (this.#hasGap) return false;
-    this.#hasGap = this.#host === null || this.#network.drops(this.#owner.host, this.#host, this.#madeAtUs);
-    if (this.#hasGap) this.#owner.clock.setTimer(DEAD_CONNECTION_MS, () => this.close());
-    return !this.#hasGap;
+    if (this.#hasDroppedMessage) return false;
+    this.#hasDroppedMessage =
+      this.#host === null || this.#network.drops(this.#owner.host, this.#host, this.#connectedAtUs);
+    if (this.#hasDroppedMessage) this.#owner.clock.setTimer(KEEPALIVE_TIMEOUT_MS, () => this.close());
+    return !this.#hasDroppedMessage;
   }
 }
 

@@ -9,7 +9,7 @@ import type { RpcEndpoint, RpcNetwork } from "./rpc-network.ts";
 import { SimCall, SimConnection } from "./sim-connection.ts";
 
 /** The handshake timeout of a follower's idle connection to its leader, equal to the real one. */
-const HOLD_HANDSHAKE_MS = 4000;
+const IDLE_HANDSHAKE_TIMEOUT_MS = 4000;
 
 /** The real dialer, with simulated connections and lookups. */
 export class SimDialer extends Dialer {
@@ -29,7 +29,7 @@ function networkOf(network: RpcNetwork, owner: RpcEndpoint): Network {
     hold({ address }, ip, onEnd) {
       let isHeld = true;
       const connection = new SimConnection(network, owner, address, ip);
-      connection.open(HOLD_HANDSHAKE_MS, (failure) => {
+      connection.open(IDLE_HANDSHAKE_TIMEOUT_MS, (failure) => {
         if (failure === null) connection.onClose = () => void (isHeld && onEnd("closed"));
         else if (isHeld) onEnd(failure.cause === "refused" ? "refused" : "failed");
       });

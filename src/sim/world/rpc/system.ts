@@ -21,7 +21,7 @@ const FIRST_DAY_MS = 1_700_000_000_000;
 const LOG_FILES_PER_DISK = 64;
 const MIN_LOG_FILE_BYTES = 2000;
 /** Log messages that are rate-limited by real time. They are dropped to keep the trace deterministic. */
-const THROTTLED = /^(?:call|server|connection) refused|slow/;
+const THROTTLED_LOG_PATTERN = /^(?:call|server|connection) refused|slow/;
 
 /** A stub for authentication with the cluster's shared secret, which all members and the operator pass. */
 export const SECRET: SecretProofs = { proofFor: () => "proof", isProven: (proof) => proof === "proof" };
@@ -65,7 +65,7 @@ function simulatedSystem(
   const { host, clock } = owner;
   const randomNumber = (): number => random.int(1, 2 ** 31);
   const log = (what: string, detail?: LogFields): void => {
-    if (THROTTLED.test(what)) return;
+    if (THROTTLED_LOG_PATTERN.test(what)) return;
     record({ subject: host, what, detail });
     onLog?.(
       [`${host}:`, what, ...Object.values(detail ?? {}).filter((each) => typeof each === "string")].join(" "),

@@ -4,11 +4,11 @@ import type { Polled } from "../hooks.ts";
 import { MissingMembers } from "../missing-members.tsx";
 import type { ShownJournal } from "./journal.ts";
 
-const PAGE = 100;
+const EVENTS_PER_PAGE = 100;
 
 export function EventsCard({ value: journal, error }: Polled<ShownJournal>) {
   const [search, setSearch] = useState("");
-  const [limit, setLimit] = useState(PAGE);
+  const [limit, setLimit] = useState(EVENTS_PER_PAGE);
   const [showsWarnings, setShowsWarnings] = useState(false);
   const { events = [], withLogWarnings = [] } = journal ?? {};
   const warnings = withLogWarnings.length - events.length;
@@ -52,7 +52,9 @@ export function EventsCard({ value: journal, error }: Polled<ShownJournal>) {
             </li>
           ))}
       </ol>
-      {found.length > limit && <button onClick={() => setLimit(limit + PAGE)}>Show older events</button>}
+      {found.length > limit && (
+        <button onClick={() => setLimit(limit + EVENTS_PER_PAGE)}>Show older events</button>
+      )}
     </section>
   );
 }

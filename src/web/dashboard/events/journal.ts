@@ -12,7 +12,7 @@ const POLL_MS = 30_000;
 
 /** The poll interval just after a term or role has changed, because members record the related events within seconds. */
 const FAST_POLL_MS = 1000;
-const FAST_FOR_MS = 6000;
+const FAST_POLL_DURATION_MS = 6000;
 
 const TONES = { info: "muted", warn: "warning", error: "bad" } as const;
 
@@ -44,7 +44,7 @@ export function useJournal(
   const state = members.map(({ server }) => `${server?.term} ${server?.role}`).join();
   const [settled, setSettled] = useState(state);
   useEffect(() => {
-    const timer = setTimeout(() => setSettled(state), FAST_FOR_MS);
+    const timer = setTimeout(() => setSettled(state), FAST_POLL_DURATION_MS);
     return () => clearTimeout(timer);
   }, [state]);
   const fetchJournal = async (): Promise<ShownJournal> => {

@@ -6,7 +6,7 @@ import { editableText, escaped, formatCount } from "../format.ts";
 /** Limits for the diff, which blocks the page while it runs. Beyond them, a coarser diff is shown. */
 const DIFF_LIMITS = { maxEditLength: 1000, timeout: 250 };
 /** The common prefix and suffix are left out of the diff, except for this many characters, which keep changed words whole. */
-const MARGIN = 40;
+const CONTEXT_CHARS = 40;
 /**
  * How many characters are shown at each end of a long unchanged, removed or added section of a diff. An escaped byte
  * counts as four.
@@ -20,7 +20,7 @@ export interface DifferencePart {
   readonly text: string;
 }
 
-interface Run extends DifferencePart {
+interface DiffSection extends DifferencePart {
   readonly kind: keyof typeof SHOWN_ENDS;
 }
 
@@ -43,17 +43,17 @@ const compareText: Compare = (before, after) =>
 
 const compareBytes: Compare = (before, after) => diffChars(before, after, DIFF_LIMITS);
 
-function runsOf(before: string, after: string, compare: Compare): readonly Run[] {
+function runsOf(before: string, after: string, compare: Compare): readonly DiffSection[] {
   const [old, next] = [Array.from(before), Array.from(after)];
   const shorter = Math.min(old.length, next.length);
   let [head, tail] = [0, 0];
   while (head < shorter && old[head] === next[head]) head++;
   while (head + tail < shorter && old.at(-1 - tail) === next.at(-1 - tail)) tail++;
-  [head, tail] = [Math.max(0, head - MARGIN), Math.max(0, tail - MARGIN)];
+  [head, tail] = [Math.max(0, head - CONTEXT_CHARS), Math.max(0, tail - CONTEXT_CHARS)];
   const middleOf = (characters: readonly string[]): string =>
     characters.slice(head, characters.length - tail).join("");
 
-  const middle: readonly Run[] = compare(middleOf(old), middleOf(next))?.map(runOf) ?? [
+  const middle: readonly DiffSection[] = compare(middleOf(old), middleOf(next))?.map(runOf) ?? [
     { kind: "removed", text: middleOf(old) },
     { kind: "added", text: middleOf(next) },
   ];
@@ -64,14 +64,14 @@ function runsOf(before: string, after: string, compare: Compare): readonly Run[]
   ]);
 }
 
-function runOf({ added, removed, value }: Change): Run {
+function runOf({ added, removed, value }: Change): DiffSection {
   if (added) return { kind: "added", text: value };
   return { kind: removed ? "removed" : "same", text: value };
 }
 
 /** Drops empty sections of a diff, and joins adjacent sections of the same kind. */
-function mergeRuns(runs: readonly Run[]): readonly Run[] {
-  const result: Run[] = [];
+function mergeRuns(runs: readonly DiffSection[]): readonly DiffSection[] {
+  const result: DiffSection[] = [];
   for (const { kind, text } of runs) {
     const earlier = result.at(-1)?.kind === kind ? result.pop()?.text : "";
     if (earlier + text !== "") result.push({ kind, text: earlier + text });
@@ -79,7 +79,7 @@ function mergeRuns(runs: readonly Run[]): readonly Run[] {
   return result;
 }
 
-function elideMiddle({ kind, text }: Run, isText: boolean): readonly DifferencePart[] {
+function elideMiddle({ kind, text }: DiffSection, isText: boolean): readonly DifferencePart[] {
   const part = (shown: string): DifferencePart => ({ kind, text: isText ? shown : escaped(shown) });
   const [characters, ends] = [Array.from(text), SHOWN_ENDS[kind] / (isText ? 1 : 4)];
   if (characters.length <= 3 * ends) return [part(text)];

@@ -7,7 +7,7 @@ import { listKeys, watchKeys, type Version } from "./store.ts";
 const MAX_CHANGES = 100;
 const RETRY_MS = 2000;
 /** Changes that arrive within this time are rendered together. */
-const RENDER_MS = 50;
+const RENDER_DELAY_MS = 50;
 
 /** Above this rate the watch pauses: nobody can read along, and the frontend would encode every write as JSON. */
 export const MAX_CHANGES_PER_SECOND = 500;
@@ -56,7 +56,7 @@ export function useLiveKeys({ range, isLive, reloads, onFlood }: LiveKeysOptions
         const { value, ...rest } = change;
         changes = [{ ...rest, preview: valueSummary(value) }, ...changes].slice(0, MAX_CHANGES);
         revision = change.revision;
-        rendering ??= window.setTimeout(render, RENDER_MS);
+        rendering ??= window.setTimeout(render, RENDER_DELAY_MS);
       }
       render();
       onFlood();

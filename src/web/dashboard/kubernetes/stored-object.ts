@@ -12,8 +12,8 @@ import { bytesAt, protobufFields, textOrSize, wireMessageOf, type DisplayField }
 
 const MAX_LINES = 1000;
 const MAX_DEPTH = 16;
-const MAX_TEXT = 1000;
-const MAX_TITLE = 200;
+const MAX_TEXT_CHARS = 1000;
+const MAX_TITLE_CHARS = 200;
 
 /** The fields of a Secret that are always visible. Annotations are not, because `kubectl apply` copies the data into one. */
 const VISIBLE_SECRET_FIELDS =
@@ -63,7 +63,7 @@ function protobufObject(envelope: ByteString): KubernetesValue {
   const object = bytesAt(envelope, 2);
   return {
     title: titleOf(kind, textOrSize(bytesAt(object, 1, 3)), textOrSize(bytesAt(object, 1, 1))),
-    format: `${oneLine(apiVersion || "no version", MAX_TITLE)}, ${wireMessageOf(envelope).isWhole ? "" : "malformed "}protobuf`,
+    format: `${oneLine(apiVersion || "no version", MAX_TITLE_CHARS)}, ${wireMessageOf(envelope).isWhole ? "" : "malformed "}protobuf`,
     // Without a kind, the value may be a damaged Secret.
     isSecret: kind === "Secret" || kind === "",
     fields: () =>
@@ -106,7 +106,7 @@ function jsonObject(value: ByteString): KubernetesValue | null {
       typeof namespace === "string" ? namespace : "",
       typeof name === "string" ? name : "",
     ),
-    format: `${oneLine(apiVersion, MAX_TITLE)}, JSON`,
+    format: `${oneLine(apiVersion, MAX_TITLE_CHARS)}, JSON`,
     isSecret: kind === "Secret",
     fields: () => jsonFields(rest),
   };
@@ -124,7 +124,7 @@ function jsonFields(object: object): readonly DisplayField[] {
 function titleOf(kind: string, namespace: string, name: string): string {
   return oneLine(
     `${kind || "Unknown kind"} ${namespace === "" ? "" : `${namespace}/`}${name}`.trim(),
-    MAX_TITLE,
+    MAX_TITLE_CHARS,
   );
 }
 
@@ -145,10 +145,10 @@ export function outlineOf({ fields, isSecret }: KubernetesValue, isRevealed: boo
   const add = (children: readonly DisplayField[], path: string, depth: number): void => {
     for (const { name, content } of children) {
       if (budget-- <= 0) return;
-      const label = `${"  ".repeat(depth)}${oneLine(name, MAX_TITLE)}:`;
+      const label = `${"  ".repeat(depth)}${oneLine(name, MAX_TITLE_CHARS)}:`;
       if (typeof content === "string") {
         const isHidden = isSecret && !isRevealed && !VISIBLE_SECRET_FIELDS.test(path + name);
-        lines.push(`${label} ${isHidden ? HIDDEN : oneLine(content, MAX_TEXT)}`);
+        lines.push(`${label} ${isHidden ? HIDDEN : oneLine(content, MAX_TEXT_CHARS)}`);
       } else if (depth === MAX_DEPTH) lines.push(`${label} …`);
       else {
         const count = lines.push(label);

@@ -26,7 +26,7 @@ function member(value: string = "v", clusterVersion: number = 4) {
 test("the hashes of compactions are those of etcd 3.7.4, and refused compactions change none", async () => {
   const { store, hashes, compact } = member();
   compact(4, 6, 6, 5, 9, 100);
-  expect(await Promise.all([4, 6, 9, 5, 100].map(async (revision) => hashes.at(revision)))).toEqual([
+  expect(await Promise.all([4, 6, 9, 5, 100].map(async (revision) => hashes.savedHashAt(revision)))).toEqual([
     { hash: 2085785225, compactedRevision: 0 },
     { hash: 882627895, compactedRevision: 4 },
     { hash: 175608190, compactedRevision: 6 },
@@ -40,7 +40,11 @@ test("ten hashes are kept, and a stop ends their computation", async () => {
   const { store, hashes, compact } = member();
   compact(2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12);
   hashes.stop();
-  expect([await hashes.at(2), await hashes.at(3), await hashes.at(12)]).toEqual([undefined, null, null]);
+  expect([await hashes.savedHashAt(2), await hashes.savedHashAt(3), await hashes.savedHashAt(12)]).toEqual([
+    undefined,
+    null,
+    null,
+  ]);
   expect(store.usage.pins).toBe(0);
 });
 
@@ -50,11 +54,11 @@ test("a large store reads nothing, and keeps an answer that was valid until the 
   for (const revision of [4, 6]) hashes.rememberHash(store, revision, answer);
   compact(4, 6);
   expect(store.usage.pins).toBe(0);
-  expect([await hashes.at(4), await hashes.at(6)]).toEqual([answer, undefined]);
+  expect([await hashes.savedHashAt(4), await hashes.savedHashAt(6)]).toEqual([answer, undefined]);
 });
 
 test("no hash is kept while a member may be of release 0.3", () => {
   const { hashes, compact } = member("v", 3);
   compact(4);
-  expect(hashes.at(4)).toBeUndefined();
+  expect(hashes.savedHashAt(4)).toBeUndefined();
 });

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { crc32 } from "node:zlib";
 import {
-  BEFORE_LOAD,
+  BEFORE_FULL_COPY_CHECKSUM,
   checksumAfter,
   lineageFields,
   lineageOf,
@@ -42,7 +42,7 @@ test("K5: the checksum covers the members of a configuration", () => {
 test("K8: a load hides the waypoints before it", () => {
   const { waypoints } = lineageAfter("a-b-");
   expect(samplesSinceLoad(waypoints, 3)).toEqual([
-    { index: 1, checksum: BEFORE_LOAD },
+    { index: 1, checksum: BEFORE_FULL_COPY_CHECKSUM },
     ...waypoints.slice(2),
   ]);
 });

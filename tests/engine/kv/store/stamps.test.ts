@@ -88,7 +88,7 @@ test("D2: the hash of a state covers the stamps of old revisions, whatever is fr
 test("G6: a damaged block is replaced by the copy of another member, and a lost one is given up", () => {
   const [machine, other] = [filled(), filled()];
   const { segments, stamps } = machine.store;
-  segments.damaged.onFound = () => {};
+  segments.damaged.onDamageFound = () => {};
   const damage = (revision: number) => {
     const record = stamps.recordOf(revision) ?? expect.unreachable();
     return segments.damaged.recordDamage(record.id, record, "damaged");

@@ -1,7 +1,7 @@
 import { expect, spyOn, test } from "bun:test";
 import { setImmediate } from "node:timers/promises";
 import { defined } from "../../../../src/base/assert.ts";
-import { CORRUPT, WHOLE_CLUSTER, type Alarm } from "../../../../src/engine/kv/cluster-info.ts";
+import { CORRUPT, UNKNOWN_MEMBER_ID, type Alarm } from "../../../../src/engine/kv/cluster-info.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { CorruptionCheck } from "../../../../src/engine/node/checks/corruption-check.ts";
 import type { HashState, PeerReply } from "../../../../src/engine/node/peer-message.ts";
@@ -122,7 +122,7 @@ test.each<[string, PeerReply | null, boolean]>([
 });
 
 test.each<[string, Alarm]>([
-  ["names no member", { member: WHOLE_CLUSTER, type: CORRUPT, isAutomatic: true }],
+  ["names no member", { member: UNKNOWN_MEMBER_ID, type: CORRUPT, isAutomatic: true }],
   ["a client has activated", { member: "2", type: CORRUPT, majority: { index: 1, hash: "h" } }],
 ])("D4: an alarm that %s causes no probe and no early round", async (_, alarm) => {
   expect(await roundsWith(alarm, null)).toEqual([]);

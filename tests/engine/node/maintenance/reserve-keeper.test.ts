@@ -36,7 +36,7 @@ test("I8: writes draw on the reserve in steps, and it comes back with the free s
     return [reserve.size / MIB, diskSpace.availableBytes / MIB];
   };
   const drawing = retryingFileSystem(fs, async (error) => {
-    if (!(await reserve.draw(error))) throw error;
+    if (!(await reserve.releaseSpace(error))) throw error;
   });
 
   expect(await stateAt(16 * MIB)).toEqual([3, 12]);

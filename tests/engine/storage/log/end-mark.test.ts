@@ -32,7 +32,7 @@ test("P17: a mark is exact after a kill or a stop, and only a lower bound after 
     { ...at(7), isExact: true },
     { ...at(5), isExact: false },
   ]);
-  await mark.seal();
+  await mark.recordCleanStop();
   expect(await afterPowerCut()).toEqual({ ...at(7), isExact: true });
   await EndMark.open(fs, "d", "c", at(7));
   expect(await afterPowerCut()).toEqual({ ...at(7), isExact: false });

@@ -60,7 +60,7 @@ async function setAsideSegment(values: readonly string[], keys: Uint8Array | nul
     /** The records are in a segment of another number, at other offsets. */
     async receiveSnapshot(listed: readonly string[]) {
       await fs.writeFile(`${FILES.directory}/${valueFileName(7, "keys")}`, keysOf(["another", ...listed]));
-      spares.searchAgain();
+      spares.clearCachedMisses();
     },
     async copiesOf(wanted: readonly string[]) {
       const copies: string[] = [];

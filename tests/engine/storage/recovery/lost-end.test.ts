@@ -59,7 +59,7 @@ test("P17: with a mark that may lag, is missing or is outdated, the files stay a
   await withoutMark.fs.removeFile(`${FILES.directory}/${END_MARK}`);
   await (
     await EndMark.open(withOldMark.fs, FILES.directory, IDENTITY.clusterId, { index: 2, term: 2 })
-  ).seal();
+  ).recordCleanStop();
   for (const { fs, intact, loseFrom } of [afterPowerCut, withoutMark, withOldMark]) {
     await loseFrom(7);
     expect(await cutLostEnd(fs, FILES)).toBe(false);

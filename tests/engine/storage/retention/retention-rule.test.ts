@@ -3,7 +3,7 @@ import * as fc from "fast-check";
 import {
   applyRetentionRule,
   totalFileBytes,
-  type Hold,
+  type RetentionRequest,
   type ReplacedFile,
 } from "../../../../src/engine/storage/retention/retention-rule.ts";
 
@@ -18,9 +18,9 @@ const FILES = [..."ABCD"].map((path, at): ReplacedFile => ({
 function hold(
   holder: string,
   fromIndex: number,
-  ifTooLarge: Hold["ifTooLarge"] = "none",
+  ifTooLarge: RetentionRequest["ifTooLarge"] = "none",
   maxBytes = Infinity,
-): Hold {
+): RetentionRequest {
   return { holder, kinds: ["log"], needs: { fromIndex }, maxBytes, ifTooLarge };
 }
 

@@ -42,7 +42,7 @@ class Link {
       { slow: (rate) => this.slowRates.push(rate) },
       () => this.nowMs,
     );
-    if (probes) pacer.idle();
+    if (probes) pacer.refreshRtt();
     return (bytes, onAnswer) => {
       waiting.push(bytes);
       callbacks.push(onAnswer);

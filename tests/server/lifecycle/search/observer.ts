@@ -22,13 +22,17 @@ import {
   isOnlyVoter,
   ownLog,
 } from "../../../../src/server/lifecycle/model/facts.ts";
-import { type Intent, RESUME_ONLY, acceptsClaims } from "../../../../src/server/lifecycle/model/intent.ts";
+import {
+  type Intent,
+  RESUME_ONLY,
+  prefersExistingCluster,
+} from "../../../../src/server/lifecycle/model/intent.ts";
 import {
   UNKNOWN_PEER_STATE,
   peerStateWhileWaiting,
 } from "../../../../src/server/lifecycle/model/own-peer-state.ts";
 import type { Step } from "../../../../src/server/lifecycle/model/step.ts";
-import { LEADERLESS_MS } from "../../../../src/server/lifecycle/model/verdict.ts";
+import { LEADERLESS_THRESHOLD_MS } from "../../../../src/server/lifecycle/model/verdict.ts";
 import { PLATFORM, addressOf, automatic, bootstrapOf, peerName } from "../model/examples.ts";
 import { leaderIdOf, lists, mayVote, termOf } from "./raft.ts";
 import { isManual } from "./scenarios.ts";
@@ -37,7 +41,7 @@ import { type Files, type Machine, type World, idsOf, machineOf, reaches } from 
 
 export const LONG_MS = 60_000;
 /** States have no clocks. At each step, a member may have waited for any of these times. */
-export const WAITS_MS = [LONG_MS, LEADERLESS_MS, 0];
+export const WAITS_MS = [LONG_MS, LEADERLESS_THRESHOLD_MS, 0];
 
 const SILENT: PeerState = { kind: "silent" };
 
@@ -133,7 +137,7 @@ function decisionFrom(step: Step, facts: Facts): Decision {
   return {
     step: "advice" in step && step.advice ? { ...step, advice: { ...step.advice, members: [] } } : step,
     waitedMs,
-    heedsClaims: acceptsClaims(intent),
+    heedsClaims: prefersExistingCluster(intent),
     answer: serves ? SILENT : shared(peerStateWhileWaiting(facts, step.kind === "wait" ? step : null)),
     recalled: serves ? NO_REMEMBERED_FACTS : shared(facts.recalled),
     contacts: step.kind === "giveUp" ? holders.map(({ address }) => address) : NOBODY,
@@ -146,7 +150,7 @@ function decideAnew(world: World, own: Machine, waitedMs: number): Decision {
   const intent = intentOf(world, own);
   let recalled = recalledBy(own);
   const [claimant] =
-    waitedMs > 0 && own.disk.files === null && acceptsClaims(intent) ? callersOf(world, own.id) : [];
+    waitedMs > 0 && own.disk.files === null && prefersExistingCluster(intent) ? callersOf(world, own.id) : [];
   if (claimant) recalled = rememberClaim(recalled, { ...holderOf(claimant, null), id: own.id });
   let local = localOf(own, knowsLog(own));
   let asks = process.kind === "serving";

@@ -6,7 +6,11 @@ import {
   minimalReplicaState,
 } from "../../../../src/server/lifecycle/model/facts.ts";
 import { judgeForce } from "../../../../src/server/lifecycle/model/force-guard.ts";
-import { NO_CLUSTER, type RecoveryOrder, orderText } from "../../../../src/server/lifecycle/model/order.ts";
+import {
+  NO_CLUSTER_ID,
+  type RecoveryOrder,
+  orderText,
+} from "../../../../src/server/lifecycle/model/order.ts";
 import { UNKNOWN_PEER_STATE } from "../../../../src/server/lifecycle/model/own-peer-state.ts";
 import { type Decision, answerOf, ask, holderOf } from "./observer.ts";
 import { addLearner, leadersOf, lists, reconfigure, termOf } from "./raft.ts";
@@ -209,7 +213,7 @@ function enter(
 }
 
 function found(world: World, id: number, order: RecoveryOrder | null): Outcomes {
-  const replaces = order === null || order.clusterId === NO_CLUSTER ? null : order.clusterId;
+  const replaces = order === null || order.clusterId === NO_CLUSTER_ID ? null : order.clusterId;
   const mark: MembershipMark = {
     clusterId: nextClusterId(world),
     id,

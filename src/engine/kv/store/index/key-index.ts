@@ -13,7 +13,7 @@ import { KEY, MOD, NO_VERSION, type VersionId, type VersionTable } from "../vers
 const LEAF_BITS = 7;
 const LEAF_KEYS = 1 << LEAF_BITS;
 const SLOT_MASK = 2 * LEAF_KEYS - 1;
-const NEAR_KEYS = 2;
+const MAX_LINEAR_SEARCH_KEYS = 2;
 
 /** A position in the index: a leaf number and a slot, possibly one past the end. Valid until a key is inserted or removed. */
 export type IndexPosition = number;
@@ -32,13 +32,13 @@ export class KeyIndex {
   readonly #sizes: number[] = [0];
   readonly #liveCounts: number[] = [0];
   /** For each leaf, an upper bound on the revisions of its versions. */
-  readonly #changedAt: Revision[] = [0];
+  readonly #leafRevisions: Revision[] = [0];
   readonly #hints = new PositionHints();
   /** Whether the last `seek` has found its key. */
   #isExact = false;
   /** Caches the last `seek`, because a transaction often compares a key and then sets it. */
-  #soughtKey: ByteString | null = null;
-  #soughtPlace: IndexPosition = 0;
+  #lastSeekKey: ByteString | null = null;
+  #lastSeekPosition: IndexPosition = 0;
 
   constructor(keys: KeyTable, versions: VersionTable) {
     this.#keys = keys;
@@ -51,9 +51,9 @@ export class KeyIndex {
 
   /** Returns where the key is, or would be inserted. */
   seek(key: ByteString): IndexPosition {
-    if (key !== this.#soughtKey) this.#soughtPlace = this.#find(key);
-    this.#soughtKey = key;
-    return this.#soughtPlace;
+    if (key !== this.#lastSeekKey) this.#lastSeekPosition = this.#find(key);
+    this.#lastSeekKey = key;
+    return this.#lastSeekPosition;
   }
 
   #find(key: ByteString): IndexPosition {
@@ -103,7 +103,7 @@ export class KeyIndex {
       const order = this.#keys.compare(leaf[2 * middle] as KeyRef, key, Math.min(sharedBelow, sharedAbove));
       if (order === 0) {
         this.#isExact = true;
-        return placeOf(number, middle);
+        return packPosition(number, middle);
       }
       if (order < 0) {
         slot = middle + 1;
@@ -113,7 +113,7 @@ export class KeyIndex {
         sharedAbove = order - 1;
       }
     }
-    return placeOf(number, slot);
+    return packPosition(number, slot);
   }
 
   /** Returns the latest version of the key of the last `seek`, which has returned `place`. */
@@ -148,7 +148,7 @@ export class KeyIndex {
     const leaf = this.#leaves[number] as Uint32Array;
     const at = 2 * (place & SLOT_MASK);
     const size = this.#sizes[number] as number;
-    this.#soughtKey = null;
+    this.#lastSeekKey = null;
     leaf.copyWithin(at + 2, at, 2 * size);
     leaf[at] = this.#versions.get(id, KEY);
     leaf[at + 1] = id;
@@ -161,14 +161,14 @@ export class KeyIndex {
   /** Fills an empty index with pairs of a key and its latest version, in the order of the keys. Each leaf keeps free slots. */
   fill(pairs: Uint32Array): void {
     const leafKeys = Math.floor((3 / 4) * this.leafKeys);
-    this.#soughtKey = null;
+    this.#lastSeekKey = null;
     for (let first = 0, number = 0; first < pairs.length; first += 2 * leafKeys, number++) {
       const leaf = (this.#leaves[number] = new Uint32Array(2 * LEAF_KEYS));
       const size = (this.#sizes[number] = Math.min(leafKeys, (pairs.length - first) >> 1));
       leaf.set(pairs.subarray(first, first + 2 * size));
       this.#bounds[number] = number === 0 ? 0 : this.#boundKeys.add(this.#keys.text(leaf[0] as KeyRef));
-      this.#liveCounts[number] = this.#liveBefore(placeOf(number, size));
-      this.#changedAt[number] = 0;
+      this.#liveCounts[number] = this.#liveBefore(packPosition(number, size));
+      this.#leafRevisions[number] = 0;
       for (let slot = 0; slot < size; slot++) this.#noteChange(number, leaf[2 * slot + 1] as VersionId);
       this.#hints.growFor(LEAF_KEYS * this.#leaves.length);
     }
@@ -179,12 +179,12 @@ export class KeyIndex {
     const number = leafOf(place);
     const at = 2 * (place & SLOT_MASK);
     const size = this.#sizes[number] as number;
-    this.#soughtKey = null;
+    this.#lastSeekKey = null;
     (this.#leaves[number] as Uint32Array).copyWithin(at, at + 2, 2 * size);
     this.#sizes[number] = size - 1;
     if (size > 1 || number === 0) return;
     this.#boundKeys.free(this.#bounds[number] as KeyRef);
-    for (const list of [this.#leaves, this.#bounds, this.#sizes, this.#liveCounts, this.#changedAt])
+    for (const list of [this.#leaves, this.#bounds, this.#sizes, this.#liveCounts, this.#leafRevisions])
       list.splice(number, 1);
   }
 
@@ -200,7 +200,7 @@ export class KeyIndex {
     visit: (latest: VersionId, place: IndexPosition) => boolean,
     since: Revision = 0,
   ): KeyRange | null {
-    const [start, end] = this.#placesOf(range);
+    const [start, end] = this.#positionsOf(range);
     if (end <= start) return null;
     const step = isBackwards ? -1 : 1;
     let left = maxKeys;
@@ -208,13 +208,13 @@ export class KeyIndex {
       const leaf = this.#leaves[number] as Uint32Array;
       const first = number === leafOf(start) ? start & SLOT_MASK : 0;
       const size = number === leafOf(end) ? end & SLOT_MASK : (this.#sizes[number] as number);
-      const last = (this.#changedAt[number] as Revision) < since ? -1 : size - 1;
+      const last = (this.#leafRevisions[number] as Revision) < since ? -1 : size - 1;
       for (let slot = isBackwards ? last : first; slot >= first && slot <= last; slot += step) {
         if (left-- === 0) {
           const key = this.#keys.text(leaf[2 * slot] as KeyRef);
           return isBackwards ? { start: range.start, end: `${key}\0` } : { start: key, end: range.end };
         }
-        if (!visit(leaf[2 * slot + 1] as VersionId, placeOf(number, slot))) return null;
+        if (!visit(leaf[2 * slot + 1] as VersionId, packPosition(number, slot))) return null;
       }
       if (number === leafOf(isBackwards ? start : end)) return null;
     }
@@ -222,7 +222,7 @@ export class KeyIndex {
 
   /** Returns how many keys of the range exist by their latest versions, and how many are in the index. */
   count(range: KeyRange): { readonly live: number; readonly all: number } {
-    const [start, end] = this.#placesOf(range);
+    const [start, end] = this.#positionsOf(range);
     if (end <= start) return { live: 0, all: 0 };
     let all = (end & SLOT_MASK) - (start & SLOT_MASK);
     if (leafOf(start) === leafOf(end)) return { live: this.#liveBefore(end, start & SLOT_MASK), all };
@@ -234,12 +234,15 @@ export class KeyIndex {
     return { live, all };
   }
 
-  #placesOf({ start, end }: KeyRange): readonly [start: IndexPosition, end: IndexPosition] {
+  #positionsOf({ start, end }: KeyRange): readonly [start: IndexPosition, end: IndexPosition] {
     const last = this.#leaves.length - 1;
     const first = this.seek(start);
-    if (end === null) return [first, placeOf(last, this.#sizes[last] as number)];
+    if (end === null) return [first, packPosition(last, this.#sizes[last] as number)];
     // A range of few keys needs no second search.
-    const near = Math.min(first + NEAR_KEYS, placeOf(leafOf(first), this.#sizes[leafOf(first)] as number));
+    const near = Math.min(
+      first + MAX_LINEAR_SEARCH_KEYS,
+      packPosition(leafOf(first), this.#sizes[leafOf(first)] as number),
+    );
     for (let place = first; place < near; place++)
       if (this.#keys.compare(this.#keyAt(place), end, 0) >= 0) return [first, place];
     return [first, this.seek(end)];
@@ -261,24 +264,24 @@ export class KeyIndex {
 
   #noteChange(number: number, id: VersionId): void {
     const revision = this.#versions.wide(id, MOD);
-    if (revision > (this.#changedAt[number] as Revision)) this.#changedAt[number] = revision;
+    if (revision > (this.#leafRevisions[number] as Revision)) this.#leafRevisions[number] = revision;
   }
 
   #split(number: number, size: number): void {
     const half = size >> 1;
     const next = new Uint32Array(2 * LEAF_KEYS);
     next.set((this.#leaves[number] as Uint32Array).subarray(2 * half));
-    const live = this.#liveCounts[number] === size ? half : this.#liveBefore(placeOf(number, half));
+    const live = this.#liveCounts[number] === size ? half : this.#liveBefore(packPosition(number, half));
     this.#leaves.splice(number + 1, 0, next);
     this.#bounds.splice(number + 1, 0, this.#boundKeys.add(this.#keys.text(next[0] as KeyRef)));
     this.#sizes.splice(number, 1, half, size - half);
     this.#liveCounts.splice(number, 1, live, (this.#liveCounts[number] as number) - live);
-    this.#changedAt.splice(number, 0, this.#changedAt[number] as Revision);
+    this.#leafRevisions.splice(number, 0, this.#leafRevisions[number] as Revision);
     this.#hints.growFor(LEAF_KEYS * this.#leaves.length);
   }
 }
 
-function placeOf(leaf: number, slot: number): IndexPosition {
+function packPosition(leaf: number, slot: number): IndexPosition {
   return (leaf << (LEAF_BITS + 1)) | slot;
 }
 

@@ -8,19 +8,19 @@ import type { KeyIndex } from "./key-index.ts";
 import { THRESHOLDS } from "../tuning.ts";
 
 /** A temporary id of a key. Ids start at 1, in order of first appearance. */
-export type KeyNumber = number;
+export type KeyId = number;
 
 const SLOTS_PER_RECORD = 1.5;
 
 export class UnsortedKeys {
-  /** Each key's reference and latest version, indexed by KeyNumber. The caller updates `latest`, which starts as NO_VERSION. */
+  /** Each key's reference and latest version, indexed by KeyId. The caller updates `latest`, which starts as NO_VERSION. */
   readonly refs: Uint32Array;
   readonly latest: Uint32Array;
   readonly #keys: KeyTable;
   readonly #seed: number;
-  /** An open-addressing table. A slot is 0 if empty, or has a KeyNumber in its low bits and a hash tag in its high bits. */
+  /** An open-addressing table. A slot is 0 if empty, or has a KeyId in its low bits and a hash tag in its high bits. */
   readonly #slots: Int32Array;
-  readonly #numberMask: number;
+  readonly #keyIdMask: number;
   #count = 0;
 
   /** There are at most `records` keys. `seed` varies the hash, so that clients cannot choose keys that collide. */
@@ -30,7 +30,7 @@ export class UnsortedKeys {
     this.#keys = keys;
     this.#seed = seed | 0;
     this.#slots = new Int32Array(Math.ceil(SLOTS_PER_RECORD * records) + 1);
-    this.#numberMask = -1 >>> Math.clz32(records | 1);
+    this.#keyIdMask = -1 >>> Math.clz32(records | 1);
   }
 
   /** Returns the hash of the key in `bytes[start..end)`. */
@@ -53,9 +53,9 @@ export class UnsortedKeys {
    * Returns the id of the key in `bytes[start..end)`, whose hash is `hash`. An unknown key is added to the KeyTable and
    * gets the next id.
    */
-  numberOf(bytes: Buffer, start: number, end: number, hash: number): KeyNumber {
+  internKey(bytes: Buffer, start: number, end: number, hash: number): KeyId {
     const slots = this.#slots;
-    const mask = this.#numberMask;
+    const mask = this.#keyIdMask;
     const tag = Math.imul(hash, 0x297a2d39) & ~mask;
     let slot = this.#slotOf(hash);
     for (; slots[slot] !== 0; slot = slot + 1 === slots.length ? 0 : slot + 1) {
@@ -72,7 +72,7 @@ export class UnsortedKeys {
   sortInto(index: KeyIndex): void {
     const pairs = this.#sorted();
     for (let at = 0; at < pairs.length; at += 2) {
-      const number = pairs[at] as KeyNumber;
+      const number = pairs[at] as KeyId;
       pairs[at] = this.refs[number] as KeyRef;
       pairs[at + 1] = this.latest[number] as VersionId;
     }
@@ -83,7 +83,7 @@ export class UnsortedKeys {
     return (((hash >>> 1) / 2 ** 31) * this.#slots.length) | 0;
   }
 
-  #isKey(number: KeyNumber, bytes: Buffer, start: number, end: number): boolean {
+  #isKey(number: KeyId, bytes: Buffer, start: number, end: number): boolean {
     const ref = this.refs[number] as KeyRef;
     if (this.#keys.lengthOf(ref) !== end - start) return false;
     const stored = this.#keys.bufferOf(ref);
@@ -98,7 +98,7 @@ export class UnsortedKeys {
    */
   #sorted(): Uint32Array {
     const count = this.#count;
-    // Use the native 64-bit sort: the high half holds the 4 key bytes, and the low half the KeyNumber.
+    // Use the native 64-bit sort: the high half holds the 4 key bytes, and the low half the KeyId.
     const pairs = new BigUint64Array(count);
     const halves = new Uint32Array(pairs.buffer);
     for (let at = 0; at < count; at++) halves[2 * at] = at + 1;
@@ -125,8 +125,7 @@ export class UnsortedKeys {
    */
   #prefetchKeys(halves: Uint32Array, first: number, end: number): void {
     let fetched = 0;
-    for (let at = first; at < end; at++)
-      halves[2 * at + 1] = this.refs[halves[2 * at] as KeyNumber] as KeyRef;
+    for (let at = first; at < end; at++) halves[2 * at + 1] = this.refs[halves[2 * at] as KeyId] as KeyRef;
     for (let at = first; at < end; at++) fetched ^= this.#keys.touch(halves[2 * at + 1] as KeyRef);
     prefetchSink[0] = fetched;
   }
@@ -134,11 +133,11 @@ export class UnsortedKeys {
   /** Returns the length of the common prefix of the keys at sort positions `first` to `end`, which is at least `known`. */
   #commonPrefixLength(halves: Uint32Array, first: number, end: number, known: number): number {
     const keys = this.#keys;
-    const one = this.refs[halves[2 * first] as KeyNumber] as KeyRef;
+    const one = this.refs[halves[2 * first] as KeyId] as KeyRef;
     const [bytes, start] = [keys.bufferOf(one), keys.startOf(one)];
     let shared = keys.lengthOf(one);
     for (let at = first + 1; at < end && shared > known; at++) {
-      const ref = this.refs[halves[2 * at] as KeyNumber] as KeyRef;
+      const ref = this.refs[halves[2 * at] as KeyId] as KeyRef;
       const other = keys.bufferOf(ref);
       const otherStart = keys.startOf(ref);
       const most = Math.min(shared, keys.lengthOf(ref));
@@ -158,7 +157,7 @@ export class UnsortedKeys {
     const keys = this.#keys;
     let longest = 0;
     for (let at = first; at < end; at++) {
-      const ref = this.refs[halves[2 * at] as KeyNumber] as KeyRef;
+      const ref = this.refs[halves[2 * at] as KeyId] as KeyRef;
       const bytes = keys.bufferOf(ref);
       const start = keys.startOf(ref);
       const length = keys.lengthOf(ref);
@@ -171,6 +170,6 @@ export class UnsortedKeys {
     }
     if (longest > depth) return;
     for (let at = first; at < end; at++)
-      halves[2 * at + 1] = keys.lengthOf(this.refs[halves[2 * at] as KeyNumber] as KeyRef);
+      halves[2 * at + 1] = keys.lengthOf(this.refs[halves[2 * at] as KeyId] as KeyRef);
   }
 }

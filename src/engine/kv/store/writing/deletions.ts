@@ -28,7 +28,7 @@ interface DeferredRecords {
 
 export class KeyDeleter {
   readonly #store: WritableStore;
-  #unrecorded: DeferredRecords | null = null;
+  #deferredTombstones: DeferredRecords | null = null;
   /** Whether the range deletion in progress defers writing its tombstones to a segment. */
   #isPostponing = false;
 
@@ -37,14 +37,14 @@ export class KeyDeleter {
   }
 
   get hasDeferredRecords(): boolean {
-    return this.#unrecorded !== null;
+    return this.#deferredTombstones !== null;
   }
 
   /** Deletes the live keys at these index positions. Returns how many there were. */
   remove(places: readonly IndexPosition[], revision: Revision, deleted: OnDeleted): number {
     const { history } = this.#store;
     const first = history.end;
-    const postponed = this.#isPostponing ? this.#unrecorded : null;
+    const postponed = this.#isPostponing ? this.#deferredTombstones : null;
     for (let start = 0; start < places.length; start += THRESHOLDS.deletionBatchKeys)
       this.#link(
         places.slice(start, start + THRESHOLDS.deletionBatchKeys),
@@ -53,7 +53,7 @@ export class KeyDeleter {
         deleted,
       );
     if (postponed !== null) postponed.end = history.end;
-    else this.#record(first, history.end, null);
+    else this.#writeTombstones(first, history.end, null);
     return history.end - first;
   }
 
@@ -63,7 +63,7 @@ export class KeyDeleter {
     const recordBytes = RECORD_HEAD_BYTES * this.#store.count(rest);
     if (recordBytes < THRESHOLDS.postponedSegmentShare * segments.tuning.segmentBytes) return;
     while (this.writeDeferredBatch()) if (pace.spend(pace.stepKeys)) yield;
-    this.#unrecorded = { next: history.end, end: history.end, handle: segments.reserve() };
+    this.#deferredTombstones = { next: history.end, end: history.end, handle: segments.reserve() };
     this.#isPostponing = true;
   }
 
@@ -76,14 +76,14 @@ export class KeyDeleter {
    * is still running.
    */
   writeDeferredBatch(): boolean {
-    const unrecorded = this.#unrecorded;
+    const unrecorded = this.#deferredTombstones;
     if (unrecorded === null || this.#isPostponing) return false;
     const end = Math.min(unrecorded.end, unrecorded.next + this.#store.stepKeys);
-    unrecorded.handle = this.#record(unrecorded.next, end, unrecorded.handle) ?? unrecorded.handle;
+    unrecorded.handle = this.#writeTombstones(unrecorded.next, end, unrecorded.handle) ?? unrecorded.handle;
     unrecorded.next = end;
     if (end < unrecorded.end) return true;
     this.#store.segments.seal(unrecorded.handle);
-    this.#unrecorded = null;
+    this.#deferredTombstones = null;
     return true;
   }
 
@@ -114,7 +114,7 @@ export class KeyDeleter {
   }
 
   /** Writes deletion records. Returns the reserved segment in which to continue, or null if none was reserved. */
-  #record(first: ChangeNumber, end: ChangeNumber, reserved: number | null): number | null {
+  #writeTombstones(first: ChangeNumber, end: ChangeNumber, reserved: number | null): number | null {
     let handle = reserved;
     for (let start = first; start < end; start += THRESHOLDS.deletionBatchKeys) {
       const used = this.#store.segments.appendRecords(handle, (segment, itsHandle) =>

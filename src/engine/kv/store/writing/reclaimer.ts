@@ -8,7 +8,7 @@ export class Reclaimer {
   readonly #store: WritableStore;
   readonly #deletions: KeyDeleter;
   /** For all changes before this number, the replaced version has been freed. */
-  #released = 0;
+  #freedUpToChange = 0;
 
   constructor(store: WritableStore, deletions: KeyDeleter) {
     this.#store = store;
@@ -33,7 +33,7 @@ export class Reclaimer {
 
   #hasUnfreed(end: Revision): boolean {
     const { history } = this.#store;
-    const next = Math.max(this.#released, history.start);
+    const next = Math.max(this.#freedUpToChange, history.start);
     return this.#store.historyStart < end || (next < history.end && history.revisionOf(next) <= end);
   }
 
@@ -51,9 +51,13 @@ export class Reclaimer {
       this.freeFormer(id);
       if (!versions.isLive(id)) this.#freeDeletion(id);
     }
-    this.#released = Math.max(this.#released, history.start);
-    for (; left > 0 && this.#released < history.end && history.revisionOf(this.#released) <= end; left--) {
-      const id = history.idOf(this.#released++);
+    this.#freedUpToChange = Math.max(this.#freedUpToChange, history.start);
+    for (
+      ;
+      left > 0 && this.#freedUpToChange < history.end && history.revisionOf(this.#freedUpToChange) <= end;
+      left--
+    ) {
+      const id = history.idOf(this.#freedUpToChange++);
       const former = versions.get(id, PREVIOUS);
       // Keep a replaced version of the same revision, because it is still part of the history.
       if (former !== NO_VERSION && versions.wide(former, MOD) < end) this.freeFormer(id);

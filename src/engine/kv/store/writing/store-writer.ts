@@ -28,11 +28,11 @@ export class StoreWriter {
   readonly #deletions: KeyDeleter;
   readonly #reclaimer: Reclaimer;
   #revision: Revision = 1;
-  #size = 0;
+  #keyCount = 0;
   /** The number of keys after the changes of the running transaction. */
-  #pendingSize = 0;
+  #keyCountAfterTxn = 0;
   /** How many changes the running transaction has made. */
-  #changes = 0;
+  #txnChangeCount = 0;
 
   constructor(store: WritableStore, deletions: KeyDeleter, reclaimer: Reclaimer) {
     this.#store = store;
@@ -47,12 +47,12 @@ export class StoreWriter {
 
   /** The number of keys at the last commit. */
   get size(): number {
-    return this.#size;
+    return this.#keyCount;
   }
 
   /** The revision that a running transaction has reached: the next one as soon as it has changed something. */
   get pendingRevision(): Revision {
-    return this.#revision + Number(this.#changes > 0);
+    return this.#revision + Number(this.#txnChangeCount > 0);
   }
 
   /** Sets a key in the next revision. The transaction ends with `commit`. */
@@ -67,7 +67,7 @@ export class StoreWriter {
     const id = this.#newVersion(former, key, { createRevision, modRevision, version, lease });
     this.#store.segments.append(id, value, false);
     this.#link(place, id, key, true);
-    this.#changes += 1;
+    this.#txnChangeCount += 1;
     this.#store.counts.puts += 1;
     this.#store.counts.putBytes += key.length + value.length;
   }
@@ -88,12 +88,12 @@ export class StoreWriter {
   *deleteRange(range: KeyRange, pace: Pace, deleted: (former: VersionId) => void): Steps<void> {
     this.#store.counts.deletes += 1;
     for (let rest: KeyRange | null = range, isFirst = true; rest !== null; isFirst = false) {
-      const before = this.#changes;
+      const before = this.#txnChangeCount;
       const places: IndexPosition[] = [];
       rest = this.#store.index.visit(rest, pace.stepKeys, false, (_, place) => places.push(place) > 0);
       this.#remove(places, deleted);
       if (isFirst && rest !== null) yield* this.#deletions.beginRange(rest, pace);
-      if (pace.spend(rest === null ? this.#changes - before : pace.stepKeys)) yield;
+      if (pace.spend(rest === null ? this.#txnChangeCount - before : pace.stepKeys)) yield;
     }
     this.#deletions.endRange();
   }
@@ -110,16 +110,16 @@ export class StoreWriter {
 
   #remove(places: readonly IndexPosition[], deleted: (former: VersionId) => void): void {
     const count = this.#deletions.remove(places, this.#revision + 1, deleted);
-    this.#changes += count;
-    this.#pendingSize -= count;
+    this.#txnChangeCount += count;
+    this.#keyCountAfterTxn -= count;
   }
 
   /** Commits a transaction. The revision advances only if something changed, and gets a stamp only if there is an author. */
   commit(author: ByteString | null = null): void {
-    if (this.#changes > 0) this.#store.stamps.add(this.#revision + 1, this.#changes, author);
+    if (this.#txnChangeCount > 0) this.#store.stamps.add(this.#revision + 1, this.#txnChangeCount, author);
     this.#revision = this.pendingRevision;
-    this.#size = this.#pendingSize;
-    this.#changes = 0;
+    this.#keyCount = this.#keyCountAfterTxn;
+    this.#txnChangeCount = 0;
   }
 
   /**
@@ -159,7 +159,7 @@ export class StoreWriter {
   /** Makes the restored versions visible. */
   commitRestored(revision: Revision): void {
     this.#revision = revision;
-    this.#size = this.#pendingSize;
+    this.#keyCount = this.#keyCountAfterTxn;
   }
 
   #newVersion(former: VersionId, key: ByteString | KeyRef, numbers: VersionNumbers): VersionId {
@@ -190,7 +190,7 @@ export class StoreWriter {
     const wasLive = versions.isLive(former);
     if (isChange) history.add(id);
     history.byteLength += (isLive ? 0 : segments.bytesOf(id)) + (wasLive ? segments.bytesOf(former) : 0);
-    this.#pendingSize += Number(isLive) - Number(wasLive);
+    this.#keyCountAfterTxn += Number(isLive) - Number(wasLive);
     const from = wasLive ? versions.lease(former) : NO_LEASE;
     const to = versions.lease(id);
     if (from !== to) this.#store.leases.move(key ?? this.#store.keyOf(id), from, to);

@@ -28,7 +28,7 @@ export class HeaderDecoder {
   readonly #maxListBytes: number;
   /** The block that is being decoded ends at `#end`. */
   #bytes = NO_BYTES;
-  #at = 0;
+  #readOffset = 0;
   #end = 0;
 
   /** `maxListBytes` limits the total decoded size of the fields in one header block. */
@@ -42,19 +42,19 @@ export class HeaderDecoder {
    */
   decode(bytes: Buffer, start = 0, end = bytes.length): HeaderList {
     this.#bytes = bytes;
-    this.#at = start;
+    this.#readOffset = start;
     this.#end = end;
     const fields: HeaderField[] = [];
     let byteLength = 0;
     let isValid = true;
-    while (this.#at < end) {
-      const first = bytes[this.#at] ?? 0;
+    while (this.#readOffset < end) {
+      const first = bytes[this.#readOffset] ?? 0;
       if ((first & 0xe0) === 0x20) {
         if (byteLength > 0) throw malformed("a table size after a field");
-        this.#resizeTable(this.#integer(5));
+        this.#resizeTable(this.#readInteger(5));
         continue;
       }
-      const field = this.#field(first);
+      const field = this.#readField(first);
       byteLength += field.byteLength;
       isValid &&= field.isValid;
       // Guard against HPACK bombs: one byte can expand to 4 KB. Fields over the limit update the table, but are
@@ -66,17 +66,17 @@ export class HeaderDecoder {
     return { fields, byteLength, isValid };
   }
 
-  #field(first: number): HeaderField {
-    if (first >= 0x80) return this.#indexed(this.#integer(7));
+  #readField(first: number): HeaderField {
+    if (first >= 0x80) return this.#fieldAtIndex(this.#readInteger(7));
     const isAdded = first >= 0x40;
-    const nameIndex = this.#integer(isAdded ? 6 : 4);
-    const known = nameIndex === 0 ? null : this.#indexed(nameIndex);
-    const field = new HeaderField(known?.name ?? this.#text(), this.#text(), known);
+    const nameIndex = this.#readInteger(isAdded ? 6 : 4);
+    const known = nameIndex === 0 ? null : this.#fieldAtIndex(nameIndex);
+    const field = new HeaderField(known?.name ?? this.#readString(), this.#readString(), known);
     if (isAdded) this.#table.add(field);
     return field;
   }
 
-  #indexed(index: number): HeaderField {
+  #fieldAtIndex(index: number): HeaderField {
     const field = this.#table.at(index);
     if (field === null) throw malformed(`no field at index ${index}`);
     return field;
@@ -88,12 +88,12 @@ export class HeaderDecoder {
   }
 
   /** Reads the number in the lowest `prefixBits` bits of the next byte, and in what follows (RFC 7541 §5.1). */
-  #integer(prefixBits: number): number {
+  #readInteger(prefixBits: number): number {
     const prefix = (1 << prefixBits) - 1;
-    let value = this.#byte() & prefix;
+    let value = this.#readByte() & prefix;
     if (value < prefix) return value;
     for (let shift = 0; shift <= 21; shift += 7) {
-      const byte = this.#byte();
+      const byte = this.#readByte();
       value += (byte & 0x7f) << shift;
       if (byte < 0x80) return value;
     }
@@ -101,19 +101,19 @@ export class HeaderDecoder {
   }
 
   /** Reads a string: whether it is Huffman-coded (1 bit), its length, its bytes (RFC 7541 §5.2). */
-  #text(): string {
-    const isCoded = (this.#bytes[this.#at] ?? 0) >= 0x80;
-    const length = this.#integer(7);
-    const start = this.#at;
+  #readString(): string {
+    const isCoded = (this.#bytes[this.#readOffset] ?? 0) >= 0x80;
+    const length = this.#readInteger(7);
+    const start = this.#readOffset;
     const end = start + length;
     if (end > this.#end) throw malformed("a string that ends after the block");
-    this.#at = end;
+    this.#readOffset = end;
     return isCoded ? decodeHuffman(this.#bytes, start, end) : this.#bytes.toString("latin1", start, end);
   }
 
-  #byte(): number {
-    if (this.#at >= this.#end) throw malformed("a field that ends after the block");
-    return this.#bytes[this.#at++] ?? 0;
+  #readByte(): number {
+    if (this.#readOffset >= this.#end) throw malformed("a field that ends after the block");
+    return this.#bytes[this.#readOffset++] ?? 0;
   }
 }
 

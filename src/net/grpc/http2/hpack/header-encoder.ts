@@ -10,17 +10,17 @@ export type FixedFields = readonly HeaderField[];
 export class HeaderEncoder {
   readonly #table = new HeaderTable();
   /** Caches the encoded block of each set of fixed fields. Cleared whenever the dynamic table changes. */
-  readonly #blocks = new Map<FixedFields, Buffer>();
+  readonly #cachedBlocks = new Map<FixedFields, Buffer>();
   /** The smallest table size since the last block if the peer must be told that the size changed, else null. */
-  #smallestBytes: number | null = null;
+  #pendingMinTableBytes: number | null = null;
 
   /** Applies the peer's SETTINGS_HEADER_TABLE_SIZE. */
   resizeTable(maxBytes: number): void {
     const bytes = Math.min(maxBytes, DEFAULT_TABLE_BYTES);
     if (bytes === this.#table.maxBytes) return;
     this.#table.resize(bytes);
-    this.#blocks.clear();
-    this.#smallestBytes = Math.min(bytes, this.#smallestBytes ?? bytes);
+    this.#cachedBlocks.clear();
+    this.#pendingMinTableBytes = Math.min(bytes, this.#pendingMinTableBytes ?? bytes);
   }
 
   /**
@@ -28,36 +28,37 @@ export class HeaderEncoder {
    * The others are not: values that change, such as timeouts, would only push useful fields out.
    */
   encode(fixed: FixedFields, others: readonly HeaderField[] = []): Buffer {
-    const block = this.#blocks.get(fixed) ?? this.#encodeFixed(fixed);
+    const block = this.#cachedBlocks.get(fixed) ?? this.#encodeFixed(fixed);
     return others.length === 0 ? block : Buffer.concat([block, encodeWithoutTable(others)]);
   }
 
   #encodeFixed(fields: FixedFields): Buffer {
     const bytes: number[] = [];
     let isStable = true;
-    if (this.#smallestBytes !== null) {
+    if (this.#pendingMinTableBytes !== null) {
       // Signal the smallest size as well as the final one, so that the peer evicts the same fields (RFC 7541 §4.2).
-      if (this.#smallestBytes < this.#table.maxBytes) integer(bytes, 0x20, 5, this.#smallestBytes);
-      integer(bytes, 0x20, 5, this.#table.maxBytes);
-      this.#smallestBytes = null;
+      if (this.#pendingMinTableBytes < this.#table.maxBytes)
+        writeInteger(bytes, 0x20, 5, this.#pendingMinTableBytes);
+      writeInteger(bytes, 0x20, 5, this.#table.maxBytes);
+      this.#pendingMinTableBytes = null;
       isStable = false;
     }
     for (const field of fields) {
       const { index, isSame } = this.#table.find(field);
       if (isSame) {
-        integer(bytes, 0x80, 7, index);
+        writeInteger(bytes, 0x80, 7, index);
       } else {
-        integer(bytes, 0x40, 6, index);
-        if (index === 0) text(bytes, field.name);
-        text(bytes, field.value);
+        writeInteger(bytes, 0x40, 6, index);
+        if (index === 0) writeString(bytes, field.name);
+        writeString(bytes, field.value);
         this.#table.add(field);
         // Adding a field shifts all dynamic indexes, which invalidates the cached blocks.
-        this.#blocks.clear();
+        this.#cachedBlocks.clear();
         isStable = false;
       }
     }
     const block = Buffer.from(bytes);
-    if (isStable) this.#blocks.set(fields, block);
+    if (isStable) this.#cachedBlocks.set(fields, block);
     return block;
   }
 }
@@ -65,14 +66,14 @@ export class HeaderEncoder {
 function encodeWithoutTable(fields: readonly HeaderField[]): Buffer {
   const bytes: number[] = [];
   for (const { name, value } of fields) {
-    integer(bytes, 0x00, 4, 0);
-    text(bytes, name);
-    text(bytes, value);
+    writeInteger(bytes, 0x00, 4, 0);
+    writeString(bytes, name);
+    writeString(bytes, value);
   }
   return Buffer.from(bytes);
 }
 
-function integer(bytes: number[], pattern: number, prefixBits: number, value: number): void {
+function writeInteger(bytes: number[], pattern: number, prefixBits: number, value: number): void {
   const prefix = (1 << prefixBits) - 1;
   if (value < prefix) {
     bytes.push(pattern | value);
@@ -84,7 +85,7 @@ function integer(bytes: number[], pattern: number, prefixBits: number, value: nu
   bytes.push(rest);
 }
 
-function text(bytes: number[], value: string): void {
-  integer(bytes, 0x00, 7, value.length);
+function writeString(bytes: number[], value: string): void {
+  writeInteger(bytes, 0x00, 7, value.length);
   for (let at = 0; at < value.length; at++) bytes.push(value.charCodeAt(at));
 }

@@ -113,8 +113,8 @@ export const DEFAULT_TABLE_BYTES = 4096;
 /** The static table, followed by the fields that the encoder added most recently, newest first. */
 export class HeaderTable {
   /** The dynamic table, oldest field first. */
-  readonly #added: HeaderField[] = [];
-  #addedBytes = 0;
+  readonly #dynamicFields: HeaderField[] = [];
+  #dynamicBytes = 0;
   #maxBytes = DEFAULT_TABLE_BYTES;
 
   get maxBytes(): number {
@@ -126,14 +126,14 @@ export class HeaderTable {
     const field =
       index <= STATIC_TABLE.length
         ? STATIC_TABLE[index - 1]
-        : this.#added[this.#added.length - (index - STATIC_TABLE.length)];
+        : this.#dynamicFields[this.#dynamicFields.length - (index - STATIC_TABLE.length)];
     return field ?? null;
   }
 
   /** Returns the index of the field, or of one with the same name; 0: the table has neither. */
   find({ name, value }: HeaderField): { readonly index: number; readonly isSame: boolean } {
     let sameName = 0;
-    for (let index = 1; index <= STATIC_TABLE.length + this.#added.length; index++) {
+    for (let index = 1; index <= STATIC_TABLE.length + this.#dynamicFields.length; index++) {
       const field = this.at(index);
       if (field?.name !== name) continue;
       if (field.value === value) return { index, isSame: true };
@@ -144,8 +144,8 @@ export class HeaderTable {
 
   /** Adds a field and drops the oldest ones for it. A field larger than the table empties it (RFC 7541 §4.4). */
   add(field: HeaderField): void {
-    this.#added.push(field);
-    this.#addedBytes += field.byteLength;
+    this.#dynamicFields.push(field);
+    this.#dynamicBytes += field.byteLength;
     this.#evict();
   }
 
@@ -155,6 +155,7 @@ export class HeaderTable {
   }
 
   #evict(): void {
-    while (this.#addedBytes > this.#maxBytes) this.#addedBytes -= this.#added.shift()?.byteLength ?? 0;
+    while (this.#dynamicBytes > this.#maxBytes)
+      this.#dynamicBytes -= this.#dynamicFields.shift()?.byteLength ?? 0;
   }
 }

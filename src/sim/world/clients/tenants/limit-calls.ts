@@ -22,7 +22,7 @@ const BURST_ALLOWANCE_SECONDS = 0.2;
  * Extra seconds of a rate limit's allowance that the checks tolerate. An earlier call can refund its tokens to the
  * limiter until it times out, which admits more calls.
  */
-const REFUNDED_SECONDS = 1;
+const REFUND_SLACK_SECONDS = 1;
 
 /** Sets or removes a limit. Quotas are near the present usage, so that the next writes reach them. */
 export async function changeLimit(client: DirectClient, user: string): Promise<void> {
@@ -49,7 +49,7 @@ export async function changeLimit(client: DirectClient, user: string): Promise<v
   const [isRemoval, { index }] = [random.chance(0.2), model.present];
   const answer = await client.call(nativeRequest(isRemoval ? REMOVE_LIMIT : SET_LIMIT, limit), limit);
   const isDone = model
-    .pointsFrom(index)
+    .statesFrom(index)
     .some(
       ({ limits }) =>
         textOf(limits.filter((each) => each.name === limit.name)) === textOf(isRemoval ? [] : [limit]),
@@ -70,7 +70,7 @@ export async function listLimits(client: DirectClient): Promise<void> {
   const answer = await client.call(nativeRequest(LIST_LIMITS, { local: true }), {}, server);
   if (!(answer instanceof ProtoFields) || server.node !== node) return;
   const { limits } = LIST_LIMITS.responseDeserialize(answer.encoded);
-  const [points, found] = [model.pointsFrom(index), textOf(limits.map(({ limit }) => limit))];
+  const [points, found] = [model.statesFrom(index), textOf(limits.map(({ limit }) => limit))];
   check(
     "Limits",
     points.some((point) => textOf(point.limits) === found),
@@ -119,7 +119,7 @@ export async function burst(tenant: Tenant): Promise<void> {
     operations.map((each) => tenant.call(operationRequest(each), each, server)),
   );
   const passed = operations.filter((_, n) => answers[n] instanceof ProtoFields);
-  const points = model.pointsFrom(index);
+  const points = model.statesFrom(index);
   // Skip the check if a call may have bypassed the rate limit. Members take no tokens for calls that they expect to
   // fail authorization, and a clock jump can make an expired auth token valid again.
   const isCharged = points.every(
@@ -128,7 +128,7 @@ export async function burst(tenant: Tenant): Promise<void> {
   if (server.node !== node || !isCharged || settings.clockDrift > 0) return;
   // With several rate limits, a call that one refuses returns the tokens that it took from another.
   const mayRefund = points.some(({ limits }) => limits.filter(isEnforcedRate).length > 1);
-  const seconds = (timeline.nowUs - beganUs) / 1e6 + (mayRefund ? REFUNDED_SECONDS : 0);
+  const seconds = (timeline.nowUs - beganUs) / 1e6 + (mayRefund ? REFUND_SLACK_SECONDS : 0);
   const user = points.every(({ users }) => users.isEnabled) ? session?.user : null;
   for (const limit of points[0].limits.filter(
     (each) => !each.isDryRun && model.present.limits.includes(each),
@@ -152,7 +152,7 @@ export async function checkReadBytesLimit(root: DirectClient): Promise<void> {
   const server = root.pickServer();
   const [{ node }, beganUs] = [server, timeline.nowUs];
   const limit = model
-    .pointsFrom(node?.appliedIndex ?? 0)[0]
+    .statesFrom(node?.appliedIndex ?? 0)[0]
     .limits.find((each) => each.scope === "prefix" && each.readBytesPerSecond && !each.isDryRun);
   if (limit === undefined) return;
   const list = operationRequest(plainRange(keysWithPrefix("r/")));
@@ -164,7 +164,7 @@ export async function checkReadBytesLimit(root: DirectClient): Promise<void> {
   )
     return;
   const seconds =
-    ((timeline.nowUs - beganUs) / 1e6 + REFUNDED_SECONDS) * (1 + settings.clockDrift) +
+    ((timeline.nowUs - beganUs) / 1e6 + REFUND_SLACK_SECONDS) * (1 + settings.clockDrift) +
     BURST_ALLOWANCE_SECONDS;
   check(
     "Limits",

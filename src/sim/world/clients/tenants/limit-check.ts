@@ -54,13 +54,13 @@ export class LimitCheck {
     );
     const index = Math.min(model.present.index, ...leaders.map(({ appliedIndex }) => appliedIndex));
     const { currentTerm: term = 0, lastLogIndex = Infinity } = leaders[0]?.status() ?? {};
-    const enforced = model.pointsFrom(index)[0].limits.filter((limit) => {
+    const enforced = model.statesFrom(index)[0].limits.filter((limit) => {
       if (this.#enforcedSince.get(limit)?.term !== term)
         this.#enforcedSince.set(limit, { term, index: lastLogIndex });
       return !limit.isDryRun && index >= (this.#enforcedSince.get(limit)?.index ?? Infinity);
     });
     return (answer, own) => {
-      const points = model.pointsFrom(index);
+      const points = model.statesFrom(index);
       for (const entry of own.filter((each) => this.#cluster.checks.committed.termAt(each.index) === term))
         for (const limit of enforced)
           if (entry.limits.includes(limit)) this.#checkAdmitted(limit, entry, points);
@@ -69,7 +69,7 @@ export class LimitCheck {
       const isJustified = message.includes("quota")
         ? points.some((point) => this.#exceedsQuota(message, asked, point))
         : model
-            .pointsFrom(call.appliedIndex)
+            .statesFrom(call.appliedIndex)
             .some((point) => isRateRefusalJustified(message, asked, call, point));
       check(
         "Limits",

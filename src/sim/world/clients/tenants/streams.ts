@@ -36,7 +36,7 @@ export function openStream(tenant: Tenant, watched: KeyRange | null): void {
     verdictAt(point, model.history, session && { ...session, epoch: point.users.epoch }, rights) ===
     "allowed";
   const judge = (error: string, revision: number): void => {
-    const [found, points] = [verdictIn(error), model.pointsFrom(caller.appliedIndex)];
+    const [found, points] = [verdictIn(error), model.statesFrom(caller.appliedIndex)];
     tenant.record(`${asked.method}: ${found}`, { user: session?.user, range, revision });
     // A stream from before authentication was enabled has no user.
     if (found === "permission denied" && points.some((point) => !point.users.isEnabled || !mayGoOn(point)))

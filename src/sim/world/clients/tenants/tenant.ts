@@ -31,7 +31,7 @@ export class Tenant extends DirectClient {
     const asked = request("Auth/Authenticate", [1, user], [2, password]);
     const answer = await super.call(asked, { user, password }, this.pickServer(), new TenantCall(this));
     const found = answer instanceof GrpcError ? refusalOf(answer) : answer && "a token";
-    const states = this.model.pointsFrom(index).map(({ users }) => users);
+    const states = this.model.statesFrom(index).map(({ users }) => users);
     const possible = states.map(({ isEnabled, passwords }): string => {
       if (!isEnabled) return "authentication is not enabled";
       return passwords.get(user) === password
@@ -59,13 +59,13 @@ export class Tenant extends DirectClient {
     const [call, { index }, { method }] = [new TenantCall(this), this.model.present, asked];
     const checkLimits = this.#limits.begin(asked, call);
     const answer = await super.call(asked, { user: call.session?.user, ...detail }, server, call);
-    const [, ...entries] = this.model.pointsFrom(index);
+    const [, ...entries] = this.model.statesFrom(index);
     const own = entries.filter(({ command }) => command.author?.split(" ")[0] === call.address);
     checkLimits(answer, own);
     const error = answer instanceof GrpcError ? refusalOf(answer) : answer && "";
     if ((error === null && own.length === 0) || error?.includes("duplicate key")) return answer;
     const found = verdictIn(error ?? "");
-    const points = this.model.pointsFrom(isCheckedLocally(asked) ? call.appliedIndex : index);
+    const points = this.model.statesFrom(isCheckedLocally(asked) ? call.appliedIndex : index);
     // Without a token, raft.proto methods answer "needs the user root" where etcd's answer "user name is empty".
     const lacksToken = call.token === null && error?.includes("needs the user root") === true;
     if (method === "Auth/AuthStatus" && call.token === null) return answer;

@@ -30,7 +30,7 @@ const WIDE_RANGES: readonly [KeyRange, ...KeyRange[]] = [
 
 const UNKNOWN_MEMBER = 999;
 /** Calls that change nothing, and of which only the authorization is checked. */
-const PROBES: readonly [SimEtcdRequest, ...SimEtcdRequest[]] = [
+const AUTH_CHECK_REQUESTS: readonly [SimEtcdRequest, ...SimEtcdRequest[]] = [
   request("Cluster/MemberList"),
   request("Maintenance/MoveLeader", [1, UNKNOWN_MEMBER]),
   request("Maintenance/Alarm", [1, 2], [2, UNKNOWN_MEMBER], [3, 1]),
@@ -131,7 +131,7 @@ async function runTenant(tenant: Tenant, maxPauseUs: number): Promise<void> {
     () => writeSome(tenant, operations),
     () => checkedOperation(tenant, operations.put()),
     () => queryHistoryOrSizes(tenant, () => tenant.session?.user ?? ""),
-    () => tenant.call(random.pick(PROBES), {}),
+    () => tenant.call(random.pick(AUTH_CHECK_REQUESTS), {}),
     async () =>
       random.chance(0.5)
         ? burst(tenant)
