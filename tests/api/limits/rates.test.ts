@@ -14,7 +14,7 @@ const LIST: ChargedAccess = { isWrite: false, range: keysWithPrefix("/"), bytes:
 function clusterWith(numbers: Partial<Limit>) {
   const clock = new VirtualClock();
   const state = { served: [0, 0, 0], reached: 0, reports: 0, down: -1 };
-  const tally = { reached: () => void (state.reached += 1), overflowed: () => {} };
+  const tally = { reached: () => void (state.reached += 1), logQueueOverflow: () => {} };
   const members: Rates[] = [0, 1, 2].map(
     (id) =>
       new Rates({
