@@ -32,8 +32,8 @@ export const backupMutants: readonly Mutant[] = [
     violates: "Gaps are reported",
     what: "An agent forgets a gap when it has stored a base after it.",
     file: "src/backup/agent/cluster-backup.ts",
-    find: "certainGaps(folder.gaps,",
-    replace: "certainGaps(folder.gaps.filter((gap) => gap.before === null),",
+    find: "confirmedGaps(folder.gaps,",
+    replace: "confirmedGaps(folder.gaps.filter((gap) => gap.before === null),",
     focus: among(3, "objectMissing"),
   },
   {
@@ -66,8 +66,8 @@ export const backupMutants: readonly Mutant[] = [
     violates: "Histories stay apart",
     what: "Two histories that begin the same term at the same index have the same waypoints.",
     file: "src/engine/kv/state/lineage.ts",
-    find: "this.#isOpen = !isCommand;",
-    replace: "this.#isOpen = false;",
+    find: "this.#samplesNextEntry = !isCommand;",
+    replace: "this.#samplesNextEntry = false;",
     focus: among(3, "allRolledBack"),
   },
 ];

@@ -30,9 +30,9 @@ export const diskMutants: readonly Mutant[] = [
     violates: "Recovery",
     what: "A torn write is treated as corruption.",
     file: "src/engine/storage/log/log-file.ts",
-    find: "    throw corrupted(path, offset, `the end of entry ${index} is damaged`);\n  }\n",
+    find: "    throw corruptFileError(path, offset, `the end of entry ${index} is damaged`);\n  }\n",
     replace:
-      '    throw corrupted(path, offset, `the end of entry ${index} is damaged`);\n  }\n  throw corrupted(path, offset, "the file ends within this entry");\n',
+      '    throw corruptFileError(path, offset, `the end of entry ${index} is damaged`);\n  }\n  throw corruptFileError(path, offset, "the file ends within this entry");\n',
     focus: TORN_WRITES,
   },
   {

@@ -27,7 +27,7 @@ export const lifecycleMutants: readonly Mutant[] = [
     also: [
       {
         file: "src/engine/storage/values/value-files.ts",
-        find: "if (this.#unreplaced.has(number))",
+        find: "if (this.#segmentsWithLostValues.has(number))",
         replace: "if (false)",
       },
     ],

@@ -16,7 +16,8 @@ export const outageMutants: readonly Mutant[] = [
       {
         file: "src/net/dialing/dial.ts",
         find: "this.#plan.candidates(resolved)",
-        replace: "(this.#leaveLookup === null && resolver.problemOf(this.#host) === null ? resolved : [])",
+        replace:
+          "(this.#unsubscribeLookup === null && resolver.problemOf(this.#host) === null ? resolved : [])",
       },
     ],
     focus: among(3, "namesSilent"),

@@ -10,8 +10,8 @@ export const resizingMutants: readonly Mutant[] = [
     violates: "One cluster",
     what: "Empty members found a cluster although the record names another one.",
     file: "src/server/lifecycle/model/automatic.ts",
-    find: "if (clusters.length > 0 || survey.view?.record) return",
-    replace: "if (clusters.length > 0) return",
+    find: "if (clusters.length > 0 || survey.view?.record)",
+    replace: "if (clusters.length > 0)",
     also: [
       {
         file: "src/server/lifecycle/model/automatic.ts",
@@ -34,7 +34,7 @@ export const resizingMutants: readonly Mutant[] = [
     also: [
       {
         file: "src/server/membership/resizer.ts",
-        find: "nextResize(listed, id, this.#size?.wanted ?? null) === null",
+        find: "nextResize(listed, id, this.#desiredSize?.wanted ?? null) === null",
         replace: "false",
       },
     ],

@@ -54,8 +54,8 @@ export const storeMutants: readonly Mutant[] = [
     violates: "Leases",
     what: "A server that leads again uses the times of its earlier term.",
     file: "src/engine/lease/lease-clock.ts",
-    find: "this.#times?.close();\n    this.#times = null;",
-    replace: "if (this.#times?.leases !== this.#machine.store.leases) this.#times = null;",
+    find: "this.#deadlines?.close();\n    this.#deadlines = null;",
+    replace: "if (this.#deadlines?.leases !== this.#machine.store.leases) this.#deadlines = null;",
     focus: { ...LEASES, faults: ["transfer"] },
   },
   {
