@@ -26,7 +26,11 @@ try {
     const log = commands.map((each) =>
       typeof each === "number" ? each : encodeCommand(each).toString("base64"),
     );
-    const outcome = replay(new KvStateMachine(), decodeCommand, log);
+    const machine = new KvStateMachine();
+    // The store of release 0.1 lacks this method, which `replay` needs.
+    machine.store.versionsAt ??= (range: unknown, revision: number): unknown[] =>
+      Array.from(machine.store.keys(range), (key) => machine.store.at(key, revision));
+    const outcome = replay(machine, decodeCommand, log);
     return { name, log, outcome };
   });
   await Bun.write(fixtureOf(commit), brotliCompressSync(JSON.stringify(recordings)));
