@@ -10,7 +10,7 @@ test("I4: the frontend keeps no further requests of a client that does not read 
   const end = Promise.withResolvers<{ done: true }>();
   const upstream = {
     call: { send() {} },
-    room: async () => {},
+    waitUntilDrained: async () => {},
     [Symbol.asyncIterator]: () => ({ next: () => end.promise }),
   };
   const leaders = {
