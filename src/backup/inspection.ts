@@ -206,8 +206,8 @@ function withoutSecrets(command: Command): Command | InspectedStep {
 }
 
 /**
- * Decodes the changes in a standby's replication command. A malformed change is not log damage, because the cluster
- * refused the command.
+ * Decodes the changes in a standby's replication command. A malformed change is not log damage, because the log
+ * also keeps commands that the state machine has refused.
  */
 function inspectItems(items: Buffer): readonly object[] {
   try {

@@ -138,7 +138,7 @@ function decodeMinute(json: string): Minute | null {
   }
 }
 
-/** Returns null for a record without tables, or of another format. */
+/** Decodes the tables of `raftkv top` that were saved for one minute. Returns null if they are absent or unreadable. */
 function decodeTables(json: string): TopReply | null {
   try {
     const packed = partOf(json, 1);

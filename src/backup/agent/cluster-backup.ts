@@ -73,7 +73,7 @@ export class ClusterBackup {
   /** The index after which the log was read without a gap. A usable base snapshot must not be older. */
   #runStart: LogIndex = 0;
   #isBaseDue = false;
-  /** The value of the queue's `uploadedBytes` that triggers an early listing of the folder. */
+  /** Once this many log bytes are uploaded, the archive is listed at once, to see whether a new base is due. */
   #listAtBytes = 0;
   /** When the last complete listing began. */
   #listedMs = -Infinity;

@@ -13,7 +13,7 @@ const MAX_PREFETCH_ENTRIES = 16_384;
 const MAX_PREFETCH_BYTES = 8 * 1024 * 1024;
 
 /**
- * Yields the entries after `index`, one checked object at a time, as far as intact objects lead without a gap. `logs` are sorted by their
+ * Yields the entries after `index`, one archive object at a time. Stops at the first entry that no intact object has. `logs` are sorted by their
  * first entry. A damaged object is added to `damaged`, and an overlapping object is used instead. Other store errors propagate.
  */
 export async function* archivedEntriesAfter(

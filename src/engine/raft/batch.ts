@@ -30,7 +30,7 @@ export type LogWrite =
    */
   | { readonly kind: "install"; readonly snapshot: SnapshotPosition };
 
-/** What has to become durable, in this order: the hard state, then the writes one after the other. */
+/** What has to become durable, in this order: the hard state, then each change of the log. */
 export interface Persist {
   /** The new term and vote, or null if they are unchanged. */
   readonly hardState: HardState | null;

@@ -20,7 +20,7 @@ const SUCCESS_OUTPUT = "proven";
 const KEY_MISMATCH_TEXT = "its newest base is for other keys than the key file has";
 const LOWEST_PRIORITY = 19;
 
-/** The internal command of the child process, hidden from `raftkv --help`. */
+/** The backup agent runs this command in a child process for a test restore. It is hidden from `raftkv --help`. */
 export const backupProveCommand = command({
   name: NAME,
   summary: 'Make a proof for "raftkv backup run"',

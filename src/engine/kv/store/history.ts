@@ -55,7 +55,7 @@ export class ChangeHistory {
     ] as VersionId;
   }
 
-  /** Returns the change that has made a version. */
+  /** Returns the position in the history of the put or delete that created this version of a key. */
   changeOf(id: VersionId): ChangeNumber {
     // An ordinal has the lowest 32 bits of the change's number.
     return this.#start + ((this.#tables.versions.get(id, ORDINAL) - this.#start) >>> 0);

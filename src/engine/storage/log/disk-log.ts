@@ -347,7 +347,7 @@ export class DiskLog {
     this.#paddingEnd = 0;
   }
 
-  /** Names only these log files in the state file, then deletes the others. */
+  /** Rewrites the state file so that it lists only the `kept` log files, and then deletes the other log files. */
   async #keepOnly(kept: readonly LogFile[]): Promise<void> {
     if (kept.length === this.#logFiles.length) return;
     await this.#dependencies.saveNames(kept.map(({ name }) => name));

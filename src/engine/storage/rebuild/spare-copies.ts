@@ -223,7 +223,7 @@ function writeIdOf({ modRevision, valueChecksum }: ValueIdentity): string {
   return `${modRevision} ${valueChecksum}`;
 }
 
-/** Returns whether two of the key, the checksum and the revision agree. The third may be damaged in the record. */
+/** Returns whether the record matches the wanted value in at least two of three fields. One field may be damaged. */
 function mayDescribeValue(record: ValueIdentity, name: ValueIdentity): boolean {
   const fields = ["key", "valueChecksum", "modRevision"] as const;
   return fields.filter((field) => record[field] === name[field]).length >= 2;

@@ -227,7 +227,7 @@ export async function* readLinesWithOffsets(
   chunks: AsyncIterable<Uint8Array>,
 ): AsyncGenerator<{ readonly offset: number; readonly line: Buffer }> {
   let offset = 0;
-  /** The beginning of the current line, joined only once: a line may come in many chunks. */
+  /** The chunks of the current line so far. They are concatenated at its end, to avoid repeated copying. */
   let pieces: Buffer[] = [];
   let length = 0;
   for await (const bytes of chunks) {

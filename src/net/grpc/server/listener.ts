@@ -22,8 +22,9 @@ export class Listener {
   }
 
   /**
-   * Listens on `port` at every host. The first must work; others may be missing on this machine, as `::1` without
-   * IPv6. "::" means all addresses, also without IPv6. Rejects with RaftKvError "io" when the port is taken, and listens nowhere then.
+   * Listens on `port` at every host. A host after the first is skipped if this machine lacks its address, such as `::1`.
+   * The host "::" means all addresses, even on a machine without IPv6.
+   * If the port is taken, closes all listeners and rejects with RaftKvError "io".
    * Resolves to the port, which the system chooses if `port` is 0.
    */
   async listen(hosts: readonly string[], port: number): Promise<number> {

@@ -30,7 +30,7 @@ function valueOf({ text, isBase64 }: Draft): ByteString {
   }
 }
 
-/** Writes an old value, unless the key has changed since `seen`. An existing key keeps its lease, and a deleted one gets its old lease. */
+/** Writes an old value, unless the key has changed since the page read it. An existing key keeps its lease. A deleted key gets its old lease back. */
 async function restoreVersion({ key, value, lease }: Version, seen: KeyState): Promise<void> {
   if (seen.current !== null) return writeKey(key, value, seen.current);
   // The history is checked, because a transaction cannot detect that a missing key was created and deleted meanwhile.
