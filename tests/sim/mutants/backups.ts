@@ -27,7 +27,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "gaps-not-reported",
-    seed: 1,
+    seed: 2,
     rule: "K7",
     violates: "Gaps are reported",
     what: "An agent forgets a gap when it has stored a base after it.",

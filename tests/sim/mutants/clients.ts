@@ -5,7 +5,7 @@ import type { Mutant } from "./mutant.ts";
 export const clientMutants: readonly Mutant[] = [
   {
     name: "routed-retry-applied-twice",
-    seed: 1,
+    seed: 3,
     rule: "C1",
     violates: "Applied once",
     what: "A call that a frontend repeats takes effect again.",
@@ -36,7 +36,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "missing-is-empty",
-    seed: 41436,
+    seed: 1,
     rule: "C4",
     violates: "Linearizability",
     what: "A missing key reads as the empty string.",
@@ -46,7 +46,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "replaced-put-done",
-    seed: 3634,
+    seed: 1,
     rule: "C2",
     violates: "Committed before acknowledged",
     what: "A put is reported as done when another leader's entry was committed at its index.",

@@ -43,7 +43,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "denied-vote-resets-timer",
-    seed: 3634,
+    seed: 1,
     rule: "E4",
     violates: "Follower without a leader starts an election",
     what: "A denied vote or pre-vote resets the election timer.",
@@ -97,7 +97,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "leader-without-majority-stays",
-    seed: 6,
+    seed: 4,
     rule: "E8",
     violates: "Leader without a majority steps down",
     what: "A leader that reaches no other server stays leader.",
@@ -108,7 +108,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "half-is-a-majority",
-    seed: 9,
+    seed: 7,
     rule: "E1",
     violates: "Election Safety",
     what: "Half of an even number of votes wins an election.",

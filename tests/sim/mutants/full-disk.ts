@@ -5,7 +5,7 @@ import type { Mutant } from "./mutant.ts";
 export const fullDiskMutants: readonly Mutant[] = [
   {
     name: "vote-acknowledged-while-full",
-    seed: 3914,
+    seed: 1,
     rule: "P6",
     violates: "No crash",
     what: "A write that a full disk refused is reported as done.",

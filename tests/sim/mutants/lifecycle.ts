@@ -17,7 +17,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "unreadable-values-collected",
-    seed: 6,
+    seed: 1,
     rule: "P15",
     violates: "Last copy is kept",
     what: "A values file that cannot be read is replaced with zeros.",

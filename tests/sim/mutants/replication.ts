@@ -5,7 +5,7 @@ import type { Mutant } from "./mutant.ts";
 export const replicationMutants: readonly Mutant[] = [
   {
     name: "commits-earlier-term-by-counting",
-    seed: 3914,
+    seed: 1,
     rule: "R1",
     violates: "Leader Completeness",
     what: "A leader commits an entry of an earlier term once a majority holds it.",
@@ -26,7 +26,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "log-not-matched",
-    seed: 3,
+    seed: 11,
     rule: "R6",
     violates: "State Machine Safety",
     what: "A follower accepts entries whatever the term of the previous one.",
