@@ -247,7 +247,9 @@ export class SnapshotTaker {
     const isBusy = nowMs < this.#lastApplyAtMs + RECLAIM_INTERVAL_MS;
     const turnMs =
       (this.#checkpointNeededSinceMs ?? -Infinity) + staggerFraction(status) * RECLAIM_INTERVAL_MS;
-    if (isBusy && !diskSpace.isTight && nowMs < turnMs) return false;
+    // A repaired value is durable only after the checkpoint, so a repair does not wait for the other members.
+    const isUrgent = diskSpace.isTight || storage.hasDamagedValues;
+    if (isBusy && !isUrgent && nowMs < turnMs) return false;
     return this.owesCheckpoint || storage.snapshotFile?.hasKeys === true;
   }
 

@@ -56,27 +56,39 @@ longTest("S8: three members take their snapshots at different entries, before th
   expect(smallestGap(indexes)).toBeGreaterThanOrEqual(5);
 });
 
+/** Returns when each of three members takes its checkpoint, after they have collected segments together. */
+async function checkpointTimes(hasDamagedValues: boolean): Promise<readonly number[]> {
+  const cluster = new NodeCluster(3);
+  const ids = [0, 1, 2];
+  for (const id of ids) {
+    cluster.versions.set(id, 2);
+    cluster.killAndStart(id);
+  }
+  await cluster.until(() => ids.every((id) => cluster.machines.get(id)?.clusterInfo.version === 2));
+  const leader = ids.findIndex((id) => cluster.node(id).status().role === "leader");
+  for (const { store } of cluster.machines.values())
+    Object.defineProperty(store.segments, "collectedBytes", { value: 1 });
+  for (const storage of cluster.storages.values())
+    Object.defineProperty(storage, "hasDamagedValues", { value: hasDamagedValues });
+  const takenMs = new Map<number, number>();
+  for (const endMs = cluster.clock.nowMs() + 1200; cluster.clock.nowMs() < endMs;) {
+    await fill(cluster, leader, 1);
+    await cluster.clock.advance(10);
+    for (const id of ids)
+      if (cluster.count("snapshotTaken", id) > 0) takenMs.getOrInsert(id, cluster.clock.nowMs());
+  }
+  expect(takenMs.size).toBe(3);
+  return [...takenMs.values()];
+}
+
 longTest(
   "S8: three members that collect segments together take their checkpoints one after the other",
   async () => {
-    const cluster = new NodeCluster(3);
-    const ids = [0, 1, 2];
-    for (const id of ids) {
-      cluster.versions.set(id, 2);
-      cluster.killAndStart(id);
-    }
-    await cluster.until(() => ids.every((id) => cluster.machines.get(id)?.clusterInfo.version === 2));
-    const leader = ids.findIndex((id) => cluster.node(id).status().role === "leader");
-    for (const { store } of cluster.machines.values())
-      Object.defineProperty(store.segments, "collectedBytes", { value: 1 });
-    const takenMs = new Map<number, number>();
-    for (const endMs = cluster.clock.nowMs() + 1200; cluster.clock.nowMs() < endMs;) {
-      await fill(cluster, leader, 1);
-      await cluster.clock.advance(10);
-      for (const id of ids)
-        if (cluster.count("snapshotTaken", id) > 0) takenMs.getOrInsert(id, cluster.clock.nowMs());
-    }
-    expect(takenMs.size).toBe(3);
-    expect(smallestGap([...takenMs.values()])).toBeGreaterThanOrEqual(200);
+    expect(smallestGap(await checkpointTimes(false))).toBeGreaterThanOrEqual(200);
   },
 );
+
+longTest("S8: a checkpoint that makes repaired values durable waits for no other member", async () => {
+  const times = await checkpointTimes(true);
+  expect(Math.max(...times) - Math.min(...times)).toBeLessThan(200);
+});
