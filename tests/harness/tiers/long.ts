@@ -10,14 +10,15 @@ import { conclude, REPORTS, saveResults, withoutSkips } from "./summary.ts";
 const TIMES = `${REPORTS}/long-times.txt`;
 
 mkdirSync(REPORTS, { recursive: true });
-rmSync(LONG_REPORT, { force: true });
 rmSync(TIMES, { force: true });
 const results: TestResult[] = [];
 for (const part of chooseParts(LONG_PARTS, Bun.argv.slice(2))) {
+  rmSync(LONG_REPORT, { force: true });
   const fromMs = performance.now();
   const hasPassed = await runPart(part);
   appendFileSync(TIMES, timeRow(Math.round((performance.now() - fromMs) / 1000), part.name));
-  if (part === LONG_TESTS) results.push(...readReport(LONG_REPORT, hasPassed ? 0 : 1).filter(isOfThisTier));
+  if (LONG_TESTS.includes(part))
+    results.push(...readReport(LONG_REPORT, hasPassed ? 0 : 1).filter(isOfThisTier));
   else results.push({ name: part.name, outcome: hasPassed ? "passed" : "failed" });
 }
 saveResults("test-long", results);

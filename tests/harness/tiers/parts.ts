@@ -18,21 +18,30 @@ function simulateEvery32nd(first: number, count: number): string {
   return `seq ${first} 32 ${first + 32 * (count - 1)} | xargs -P $(nproc) -n 1 sh -c '${run}'`;
 }
 
-/** Loads every test file, so that no long test can be left out. Each worker loads and compiles the sources only once. */
-export const LONG_TESTS: Part = {
-  name: "tests",
-  minutes: 15,
-  command: [
-    "RAFTKV_LONG_TESTS=1 TEST_TIMEOUT_MS=600000 bun test --parallel=4 --no-isolate --dots",
-    `--reporter=junit --reporter-outfile=${LONG_REPORT}`,
-    `--test-name-pattern '${RegExp.escape(LONG_LABEL)}'`,
-  ].join(" "),
-  tools: [...NETWORKS, "chromium", "go", "helm", "openssl", "prometheus", "promtool", "strace"],
-};
+/** Each worker loads and compiles the sources only once. */
+const RUN_LONG_TESTS = [
+  "RAFTKV_LONG_TESTS=1 TEST_TIMEOUT_MS=600000 bun test --parallel=4 --no-isolate --dots",
+  `--reporter=junit --reporter-outfile=${LONG_REPORT}`,
+  `--test-name-pattern '${RegExp.escape(LONG_LABEL)}'`,
+].join(" ");
+
+/**
+ * Together these parts load every test file, so that no long test can be left out. The browser's tests run apart, because Chromium
+ * aborts its requests when another test adds a network interface.
+ */
+export const LONG_TESTS: readonly Part[] = [
+  {
+    name: "tests/main",
+    minutes: 15,
+    command: `${RUN_LONG_TESTS} --path-ignore-patterns '**/web/**'`,
+    tools: [...NETWORKS, "go", "helm", "openssl", "prometheus", "promtool", "strace"],
+  },
+  { name: "tests/browser", minutes: 3, command: `${RUN_LONG_TESTS} ./tests/web`, tools: ["chromium"] },
+];
 
 /** All seeds are fixed here, so that a failure is caused by the commit. */
 export const LONG_PARTS: readonly Part[] = [
-  LONG_TESTS,
+  ...LONG_TESTS,
   { name: "night", minutes: 1, command: "bun test ./tests/server/recording/night.alone.ts", tools: NETWORKS },
   {
     name: "chaos",
