@@ -132,7 +132,7 @@ export function isSameAlarm(left: Alarm, right: Alarm): boolean {
   return left.member === right.member && left.type === right.type;
 }
 
-/** Returns null if the text is not an InfoChange in JSON. */
+/** Parses a change from JSON. Returns null if it is malformed. */
 export function parseInfoChange(text: string): InfoChange | null {
   try {
     const change: InfoChange = JSON.parse(text);

@@ -54,7 +54,7 @@ export const STANDBY_VERSION = 4;
 /** The highest cluster version that this program understands. */
 export const SUPPORTED_VERSION = 4;
 
-/** Returns the version in a field of a message, which release 0.1 leaves out. */
+/** Returns the version that a peer's message reports. Release 0.1 omits the field, which means the first version. */
 export function reportedVersion(field: number | undefined): number {
   return field ?? FIRST_VERSION;
 }

@@ -35,7 +35,7 @@ export class DamagedValue extends RaftKvError {
   readonly id: VersionId;
   readonly value: ValueIdentity;
   search: CopySearchState;
-  /** Whether a copy has arrived, or the version is freed. */
+  /** Whether the repair is over, because an intact copy has arrived or the value was compacted away. */
   isResolved = false;
   /**
    * Whether log entries that read this value are applied without waiting for a repair. That is safe only once the value

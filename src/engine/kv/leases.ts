@@ -51,7 +51,7 @@ export class Leases {
     return this.#leases.values();
   }
 
-  /** Returns false if the lease exists. */
+  /** Adds a lease. Returns false if its id is already in use. */
   grant(id: LeaseId, ttlSeconds: number, grantIndex: number = 0): boolean {
     if (this.#leases.has(id)) return false;
     const lease = { id, ttlSeconds, remainingSeconds: null, grantIndex, keys: new Set<ByteString>() };

@@ -21,7 +21,7 @@ export type Measure = Quota | Rate;
 /** The key prefix or user to which a quota or rate limit applies. Each subject has at most one Limit. */
 export interface LimitSubject {
   readonly scope: "prefix" | "user";
-  /** The prefix "" stands for all keys. */
+  /** The key prefix or user name. The empty prefix covers all keys. */
   readonly name: ByteString;
 }
 

@@ -19,7 +19,7 @@ export const RETRY_WINDOW_CAPACITY = 65_536;
 /** The maximum number of retry sessions. */
 export const SESSION_CAPACITY = 1024;
 
-/** The sessions of clients have ids from here to twice that. Those of frontends and members have 48 bits. */
+/** Client sessions have ids from 2^51 to 2^52. They cannot collide with the 48-bit session ids of frontends and members. */
 export const FIRST_CLIENT_SESSION = 2 ** 51;
 
 export function isClientSession(routerId: number): boolean {

@@ -8,7 +8,7 @@ import type { Pace, Steps } from "./steps.ts";
  */
 const MAX_BATCH_ITEMS = 256;
 
-/** Sorts by merging, a part in each step. Equal items keep their order. */
+/** Runs a stable merge sort that yields regularly. */
 export function* sortedInSteps<T>(
   items: readonly T[],
   order: (a: T, b: T) => number,
@@ -54,8 +54,8 @@ export function* sortedKeys(keys: readonly ByteString[], pace: Pace): Steps<Byte
 const MAX_DIGIT_BITS = 11;
 
 /**
- * Returns the positions from 0 to `count` - 1 in the order of their numbers, which are integers up to 2^53 apart. Equal ones keep
- * their order. It is a radix sort, and asks for each number once.
+ * Returns the positions 0 to `count` - 1, sorted by `numberAt` with a stable radix sort. `numberAt` is called once for
+ * each position, and must return integers that differ by at most 2^53.
  */
 export function* positionsByNumber(
   count: number,

@@ -38,11 +38,11 @@ import type { CachedResponse, RememberedCall } from "./retries/remembered-calls.
 import type { StandbyStep } from "./standby/standby-step.ts";
 import { applyStandbyStep } from "./standby/apply-step.ts";
 
-/** The result of a command. For the client, the first two are success. */
+/** The result of a command. The client sees both "applied" and "repeated" as success. */
 export type ApplyResult =
   /** The command took effect. `long` holds the result if the response is too large to cache for retries. */
   | { readonly kind: "applied"; readonly answer: CachedResponse; readonly long?: OperationResult }
-  /** The command repeats an earlier one, and changed nothing. `answer`: what the first one got; null: it is not known. */
+  /** The command is a retry, and changed nothing. `answer` is the original response, or null if that was not cached. */
   | { readonly kind: "repeated"; readonly answer: RememberedCall["answer"] }
   /** The command may have taken effect before; this is no longer known. Nothing changed. */
   | { readonly kind: "expired" }
@@ -83,7 +83,7 @@ export class KvStateMachine {
     this.#retries = new RetryWindow(retryWindowCapacity);
   }
 
-  /** Sets the cluster version of the empty state. Absent: the first version. */
+  /** Sets the cluster version before any entry is applied. Undefined means the first version. */
   beginAt(version: number | undefined): void {
     assert(this.#appliedIndex === 0, "only an entry raises the version of a state that has entries");
     this.#clusterInfo = new ClusterInfo(new Map(), [], version);
@@ -145,7 +145,7 @@ export class KvStateMachine {
     return this.#blockingValue;
   }
 
-  /** Returns undefined for a missing key, which is different from the value "". */
+  /** Returns a key's value, or undefined if the key does not exist. */
   get(key: ByteString): ByteString | undefined {
     const version = this.#store.get(key);
     return version === null ? undefined : textOfValue(version, true);
@@ -192,7 +192,7 @@ export class KvStateMachine {
     return result === null ? this.resume() : this.#finish(command, result);
   }
 
-  /** Takes the next step of the entry that was begun. See `begin`. */
+  /** Continues to apply the entry that `begin` has left unfinished. Returns null if it is still unfinished. */
   resume(): ApplyResult | null {
     const { command, steps } = defined(this.#entryInProgress, "an entry was begun");
     const step = steps.next();
@@ -236,12 +236,15 @@ export class KvStateMachine {
     return freezeState(this.#settledState());
   }
 
-  /** Like `freeze`, for a reader of versions instead of segments. The caller releases the store. */
+  /** Returns a point-in-time view of the state from which keys and history can be read. The caller must release its `store`. */
   freezeWithHistory(onEvict: PinEvictionHandler | null = null): StateParts {
     return freezeParts(this.#settledState(), new FrozenStore(this.#store, "history", onEvict));
   }
 
-  /** Freezes the store alone, which is possible between the steps of an entry, too. The caller releases it. */
+  /**
+   * Returns a point-in-time view of the store only. Unlike `freeze`, it works while an entry is partly applied. The
+   * caller must release it.
+   */
   freezeStore(): FrozenStore {
     return new FrozenStore(this.#store, "history");
   }

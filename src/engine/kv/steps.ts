@@ -25,7 +25,7 @@ export class Pace {
   readonly stepKeys: number;
   readonly #nowMs: (() => number) | undefined;
   #keysInStep = 0;
-  /** Set by the first `spend` of a step, so that the time between steps does not count. */
+  /** The deadline of the current step. The step's first work sets it, so that the pause between steps does not count. */
   #endsAtMs: number | null = null;
 
   /** Without the clock `nowMs`, only the key count limits a step. */

@@ -37,7 +37,7 @@ export class LeaseClock {
   readonly #clock: Clock;
   readonly #savedTtls: SavedTtls;
   readonly #revocations: PendingRevocations;
-  /** When the last check ran, and the total stall time, which does not age leases. */
+  /** The time of the last expiry check. A long gap after it counts as a process stall, during which leases do not age. */
   #checkedMs = Infinity;
   #stalledMs = 0;
   /** The lease deadlines, or null while this server is not the leader. */

@@ -4,8 +4,8 @@ import type { Node } from "../node/node.ts";
 import type { LogIndex } from "../raft/entry.ts";
 
 /**
- * Finds the leases that a leader's log revokes after the applied entry. Any other lease of the applied state is still the same
- * one at the end of the log, because only a revocation frees its id.
+ * Finds the leases that unapplied entries in the leader's log will revoke. Every other existing lease survives to the
+ * end of the log, and its id cannot be reused before then.
  */
 export class PendingRevocations {
   readonly #node: Pick<Node, "status" | "entryAt">;

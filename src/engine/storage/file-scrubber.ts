@@ -88,7 +88,10 @@ export class FileScrubber {
     return this.#currentScan === null;
   }
 
-  /** Returns up to which entry a checkpoint at `index` must drop the log; null if it would replace no damaged file. */
+  /**
+   * Returns the index through which a checkpoint at `index` must compact the log to get rid of damaged files. Returns
+   * null if that checkpoint would replace no damaged file.
+   */
   compactionIndexForRepair(index: LogIndex): LogIndex | null {
     const needed = this.#damaged.filter((each) => !each.isReplaced() && each.through() <= index);
     return needed.length === 0 ? null : Math.max(...needed.map(({ through }) => through()));

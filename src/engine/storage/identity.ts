@@ -8,7 +8,7 @@ export interface ServerIdentity {
   /** A random id, generated anew by every StartRaft call. */
   readonly clusterId: string;
   readonly serverId: MemberId;
-  /** See Member.incarnation. Absent: 0. */
+  /** A number that grows each time the member rejoins with new files. Absent means 0. */
   readonly incarnation?: number;
   /** The members when the server was created. Empty if it is to be added to a cluster, whose log names them. */
   readonly members: Configuration;
@@ -17,12 +17,16 @@ export interface ServerIdentity {
   /** The server's cluster ids before each --force-new-cluster (forced-cluster.ts), oldest first; absent if there are none. */
   readonly formerClusters?: readonly string[];
   /**
-   * Set if --auto-rejoin bootstrapped an empty one-member cluster, maybe only because the files were lost. The server
-   * then yields to an existing cluster that contacts it as a member (server/lifecycle/facts/callers.ts).
+   * Set if --auto-rejoin has bootstrapped an empty one-member cluster. That may have been a mistake caused by lost
+   * files, so the server gives up this cluster if an existing one contacts it as its member
+   * (server/lifecycle/facts/callers.ts).
    */
   readonly yieldsToClaims?: true;
   /** How members get their long, etcd-style ids (member-ids.ts). Absent if the cluster uses small ids. */
   readonly longIds?: LongIds;
-  /** The cluster version before the first entry of the log, and so the same at all members. Absent: 1. A snapshot has its own. */
+  /**
+   * The cluster version before the first log entry, which is the same at all members. Absent means 1. A snapshot's
+   * version takes precedence.
+   */
   readonly firstVersion?: number;
 }

@@ -15,6 +15,7 @@ import type { MemberId } from "../raft/entry.ts";
 export interface LongIds {
   /** The inherited etcd cluster id; "" if it is derived from `clusterId`. */
   readonly keptCluster: string;
+  /** The member ids that were inherited from etcd, or from before --force-new-cluster. */
   readonly keptMembers: readonly { readonly id: MemberId; readonly etcdId: string }[];
 }
 

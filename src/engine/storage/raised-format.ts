@@ -1,7 +1,10 @@
 /**
- * Each cluster version has a file format, because that is what earlier programs check first: they then call a file newer, not
- * damaged. The state file has the format of the highest version in the log or the snapshot (rule V3). It changes before the entry is
- * appended, and back if a leader replaces the entry.
+ * Maps cluster versions to file format numbers. Earlier releases check the format first, so they report a newer file as
+ * unsupported instead of damaged.
+ *
+ * The state file has the format of the highest cluster version in the log or the snapshot (rule V3). Its format is
+ * raised
+ * before the entry with the new version is appended, and lowered again if a leader replaces that entry.
  */
 import { FIRST_VERSION, SUPPORTED_VERSION } from "../kv/cluster-version.ts";
 import { decodeCommand, mayChangeClusterInfo } from "../kv/commands/command-codec.ts";

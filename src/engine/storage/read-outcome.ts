@@ -28,20 +28,23 @@ export function classifyReadError(error: unknown): ReadFault {
   return { kind: isForeign ? "foreign" : "unreadable", error };
 }
 
-/** Returns whether a running member writes a file anew after this error. A lack of descriptors is not the fault of the file. */
+/**
+ * Returns whether an error means that the file is damaged or unreadable, so that a running member must rewrite it.
+ * Running out of file descriptors does not count.
+ */
 export function needsReplacement(error: unknown): error is RaftKvError {
   return (
     error instanceof RaftKvError && error.code !== "diskFull" && classifyReadError(error).kind !== "foreign"
   );
 }
 
-/** Returns null for an error after which a file needs a replacement, and throws any other. */
+/** Returns null if the error means that a file is damaged or unreadable. Rethrows any other error. */
 export function nullIfUnreadable(error: unknown): null {
   if (needsReplacement(error)) return null;
   throw error;
 }
 
-/** Resolves to false if `read` finds that a file needs a replacement. Rejects with its other errors. */
+/** Runs `read`, and resolves to false if the file is damaged or unreadable. Rejects for any other error. */
 export async function readsIntact(read: () => Promise<unknown>): Promise<boolean> {
   const outcome = await tryRead(read);
   if (outcome.kind !== "intact" && !needsReplacement(outcome.error)) throw outcome.error;

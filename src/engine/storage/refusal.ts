@@ -11,7 +11,7 @@ export const LOST_END_ADVICE =
   "Put an intact copy of the file back, or start the other members. Otherwise restore a backup, or accept the loss: " +
   "start once with --force-new-cluster --bump-revision 1000000000 --mark-compacted";
 
-/** Returns the message of an error without its advice, for damage that needs no operator. */
+/** Strips the advice for operators from an error message, for damage that is repaired automatically. */
 export function withoutAdvice(message: string): string {
   return message.replace(`. ${RESTORE_COPY_ADVICE}`, "").replace(`. ${LOST_END_ADVICE}`, "");
 }

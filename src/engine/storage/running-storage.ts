@@ -268,7 +268,7 @@ export class RunningStorage implements Storage {
   }
 
   async close(keepsValues = false): Promise<void> {
-    // A stop may come while a failure is closing the files.
+    // Release the files only once, because a shutdown and a failure may both call `close`.
     await this.#parts.valueFiles.close(keepsValues).finally(() => (this.#closePromise ??= this.#release()));
   }
 

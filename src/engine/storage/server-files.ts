@@ -14,7 +14,7 @@ export type DamagedCopyPrefix = "damaged" | "damaged-running";
 export interface ServerFiles {
   readonly stateDir: string;
   readonly serverId: MemberId;
-  /** A server exists if this file does. */
+  /** The path of the state file. A server exists only while this file does. */
   readonly stateFile: string;
   readonly stateFileTemporary: string;
   /** The directory with the log, snapshots, segments and lock. */
@@ -46,12 +46,15 @@ export function logFileName(firstIndex: LogIndex): string {
   return `log-${String(firstIndex).padStart(16, "0")}.bin`;
 }
 
-/** Reverses `logFileName`. */
+/** Parses the first log index from a log file's name. */
 export function firstIndexOfLogFile(name: string): LogIndex {
   return Number.parseInt(name.slice("log-".length), 10);
 }
 
-/** Returns the name of the snapshot that covers the log up to `index`, and follows the one called `previous`. */
+/**
+ * Returns the file name for a snapshot at `index`. If the `previous` snapshot has the same index, a counter is added to
+ * keep the name unique.
+ */
 export function snapshotName(index: LogIndex, previous: string | null = null): string {
   const [, previousIndex, repetition = "1"] = SNAPSHOT_NAME.exec(previous ?? "") ?? [];
   return `snapshot-${index}${Number(previousIndex) === index ? `-${Number(repetition) + 1}` : ""}.jsonl`;
@@ -81,13 +84,19 @@ export function damagedCopyNumber(name: string, series: DamagedCopyPrefix): numb
   return found === series ? Number(number) : null;
 }
 
-/** An empty file. A running member has found damage, so the next start reads all values, and not only the newest. */
+/**
+ * An empty marker file that a running member leaves when it finds damage. The next start then verifies all values, not
+ * only the newest.
+ */
 export const DAMAGE_MARK = "damage-found";
 
 /** An empty marker file: the cluster has a later incarnation of the member, so the next start rejoins. */
 export const RETIRED_MARK = "retired";
 
-/** An empty file. Another cluster lists a member at this one's address (server/lifecycle/facts/callers.ts). */
+/**
+ * An empty marker file, which records that another cluster lists a member at this member's address
+ * (server/lifecycle/facts/callers.ts).
+ */
 export const CLAIMED_MARK = "claimed";
 
 /** The file that records how far the log was synced (log/end-mark.ts). */
@@ -129,7 +138,7 @@ export function receivedSnapshotName(index: LogIndex): string {
   return `${snapshotName(index)}.part`;
 }
 
-/** See server/peer-hint.ts. */
+/** The file with the last known addresses of the other members (server/peer-hint.ts). */
 export const PEER_HINT = "peer-hint";
 
 /** The member's history of events and metrics (api/journal/record-file.ts). These files have no data of clients, and outlast a rejoin. */

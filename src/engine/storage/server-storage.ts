@@ -104,7 +104,7 @@ import { loadWindow } from "./recovery/log-window.ts";
 import { ReplacedFiles } from "./retention/replaced-files.ts";
 import type { ServerIdentity } from "./identity.ts";
 
-/** The small files that describe a server's other files. They must not outlive them. */
+/** The small metadata files of a server. They are deleted before the data files that they describe. */
 const MARKER_FILES: readonly string[] = [
   PEER_HINT,
   CLAIMED_MARK,
@@ -203,7 +203,8 @@ export async function openServerStorage(
       replacedFiles,
     );
     const { identity, hardState } = state;
-    // Startup does not wait for free space: it deletes the held files, and fails if that is not enough.
+    // Startup does not wait on a full disk. It deletes the old files that were kept for followers and backups, and
+    // fails if that is not enough.
     const { whenFull } = options;
     let isOpen = false;
     const drawOrWait: DiskFullHandler = async (error) => {
@@ -341,7 +342,7 @@ async function writeFirstSnapshot(
   }
 }
 
-/** Rejects with RaftKvError "failedPrecondition" while another process has the lock. */
+/** Locks a server's directory. Rejects with RaftKvError "failedPrecondition" while another process has the lock. */
 export async function takeLock(fs: FileSystem, files: ServerFiles, serverId: MemberId): Promise<FileLock> {
   const lock = await fs.lock(files.lock);
   if (lock !== null) return lock;

@@ -53,7 +53,7 @@ export interface ServerState {
   readonly segments?: readonly number[] | undefined;
 }
 
-/** The state file of a running server. One call at a time. */
+/** The state file of a running server. Calls of `save` must not overlap. */
 export class StateFile {
   readonly path: string;
   readonly #fs: FileSystem;
@@ -99,7 +99,7 @@ export async function writeStateCopy(fs: FileSystem, directory: string, state: S
   await fs.writeFile(`${directory}/${STATE_COPY}`, encodeStateFile(state)).catch(nullIfExpected);
 }
 
-/** Resolves to null if the copy is missing or damaged. Rejects if it cannot be read. */
+/** Reads the copy of the state file. Resolves to null if it is missing or damaged, and rejects on an I/O error. */
 export async function readStateCopy(fs: FileSystem, directory: string): Promise<ServerState | null> {
   const bytes = (await fs.readFile(`${directory}/${STATE_COPY}`)) ?? new Uint8Array();
   const copy = await tryRead(async () => decodeStateFile(STATE_COPY, bytes));
@@ -132,7 +132,7 @@ export function encodeStateFile({
   return Buffer.from(`${JSON.stringify({ ...fields, checksum: checksumOf(fields) }, null, 2)}\n`);
 }
 
-/** Reads the content back. Throws RaftKvError "corruption", or "failedPrecondition" for a file of another format. */
+/** Decodes a state file. Throws RaftKvError "corruption", or "failedPrecondition" for an unsupported format. */
 export function decodeStateFile(path: string, bytes: Uint8Array): ServerState {
   if (bytes.length === 0) throw corruptFileError(path, 0, "the file is empty");
   const { checksum, ...fields } = parseObject(path, bytes);
@@ -155,7 +155,7 @@ export function decodeStateFile(path: string, bytes: Uint8Array): ServerState {
   };
 }
 
-/** Returns null for a damaged file. Throws as decodeStateFile for another format. */
+/** Decodes a state file, or returns null if it is damaged. Throws RaftKvError for an unsupported format. */
 export function stateOrNull(path: string, bytes: Uint8Array): ServerState | null {
   try {
     return decodeStateFile(path, bytes);
@@ -166,9 +166,9 @@ export function stateOrNull(path: string, bytes: Uint8Array): ServerState | null
 }
 
 /**
- * Returns the identities of all servers that have a state file in the directory. Takes no lock: the files are replaced
- * atomically. Rejects with RaftKvError as decodeStateFile, and with
- * "failedPrecondition" for a file that has another server's name.
+ * Returns the identities of all servers that have a state file in the directory. Needs no lock, because state files are
+ * replaced atomically. Rejects with RaftKvError "corruption" for a damaged file, and "failedPrecondition" for an
+ * unsupported format or a wrong server id.
  */
 export async function readIdentities(fs: FileSystem, stateDir: string): Promise<readonly ServerIdentity[]> {
   const identities: ServerIdentity[] = [];
@@ -187,7 +187,7 @@ export async function readIdentities(fs: FileSystem, stateDir: string): Promise<
   return identities;
 }
 
-/** The fields as they are in the file; none of them is known to be right before the checksum is. */
+/** The raw fields of a state file. They must not be trusted until the checksum is verified. */
 interface StateFileFields extends Omit<ServerState, "raisedAt"> {
   readonly raisedAt?: LogIndex | VersionRaiseIndexes;
   readonly format: number;

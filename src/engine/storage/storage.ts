@@ -73,8 +73,8 @@ export interface Storage {
   persist(persist: Persist): Promise<void>;
   /**
    * Stores the commit index for the next start, unless the disk is full. Set `coversServed` at a clean stop, if no
-   * client has seen a later state. By default, also syncs the file that records the log's end. One call at a time,
-   * concurrently with `persist`, and rejects like it.
+   * client has seen a later state. By default, also syncs the file that records the log's end. Calls must not overlap
+   * each other, but may overlap `persist`, whose errors they share.
    */
   saveCommitted(position: SnapshotPosition, coversServed: boolean, syncsEndMark?: boolean): Promise<void>;
   /** The snapshot in use; null if there is none. */
@@ -90,7 +90,7 @@ export interface Storage {
    * first one. Rejects with RaftKvError "diskFull" if there is no free file descriptor.
    */
   readLog(from: LogIndex, limits: EntryLimits): Promise<FetchedEntries | null>;
-  /** The files that a checkpoint has replaced, and that are not deleted yet. Absent: there are none. */
+  /** The files that a checkpoint has replaced, and that are not deleted yet. Absent if the storage keeps no such files. */
   readonly replacedFiles?: ReplacedFiles | undefined;
   /**
    * Writes buffered segment data and closes unused files, without a sync. Call it when `segments.needsStorage`. Rejects
@@ -130,7 +130,10 @@ export interface Storage {
   close(keepsValues?: boolean): Promise<void>;
 }
 
-/** A snapshot that is being written. Rejects with RaftKvError "diskFull": then abandon it; or "io", as `persist`. */
+/**
+ * A snapshot that is being written. If a method rejects with RaftKvError "diskFull", the caller must abandon the
+ * snapshot. After "io", the process must end.
+ */
 export interface SnapshotWriter {
   /**
    * Writes and syncs the segment files that the snapshot refers to. Call it before `finish`, while the segments are
@@ -145,7 +148,7 @@ export interface SnapshotWriter {
   abandon(): Promise<void>;
 }
 
-/** A snapshot that is being received. Rejects as SnapshotWriter does. */
+/** A snapshot that is being received. Errors must be handled like those of a SnapshotWriter. */
 export interface IncomingSnapshot {
   readonly info: SnapshotInfo;
   /** The offset in the snapshot stream of the next byte to receive. It jumps over segments that this server already has. */

@@ -62,8 +62,9 @@ export async function savedUsers(
 }
 
 /**
- * Returns the latest users and roles that the servers of a directory have saved. A cluster continues the revisions of the one before, so
- * the highest is the latest. With `clusterId`, only this cluster counts. Rejects as `savedUsers`.
+ * Returns the newest users and roles that any server in the directory has saved, or only a server of `clusterId` if
+ * that is given. The highest auth revision wins, because a new cluster continues the revisions of the previous one.
+ * Rejects with RaftKvError "corruption" for a damaged file.
  */
 export async function latestUsers(
   fs: FileSystem,
@@ -79,7 +80,7 @@ export async function latestUsers(
   return latest;
 }
 
-/** Returns a server's file for the scrubber. `save` writes it again, and never rejects. */
+/** Lets the scrubber check and repair a users file. `save` rewrites the file, and must not reject. */
 export function usersFileForScrubber(fs: FileSystem, path: string, save: () => Promise<void>): SmallFile {
   const isIntact = (): Promise<boolean> => readsIntact(() => read(fs, path));
   return { path, isDamaged: async () => !(await isIntact()), rewrite: () => save().then(isIntact) };

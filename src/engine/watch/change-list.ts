@@ -40,7 +40,7 @@ export class ChangeList {
     this.#length += end - first;
   }
 
-  /** Appends the change that has made a version. */
+  /** Appends the put or deletion that created the version `id`. */
   addVersion(id: VersionId): void {
     this.add(this.store.history.changeOf(id));
   }
@@ -61,7 +61,10 @@ export class ChangeList {
     return new ChangeList(this.store, this.#compactedRevision);
   }
 
-  /** Returns the changes from a revision on: the same list if those are all, so that it is encoded once for many watches. */
+  /**
+   * Returns the changes at or after `revision`. Returns this list itself if none are dropped, so that many watches can
+   * share its encoding.
+   */
   from(revision: Revision): ChangeList {
     if (this.firstRevision >= revision) return this;
     const first = this.store.history.firstFrom(revision);
@@ -85,7 +88,7 @@ export class ChangeList {
     return former;
   }
 
-  /** Yields the versions that the changes have made. */
+  /** Yields the id of the key version that each change created. */
   *ids(): Generator<VersionId, void, undefined> {
     const { history } = this.store;
     for (let at = 0; at < this.#runs.length; at += 2) {

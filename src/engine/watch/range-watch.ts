@@ -24,7 +24,7 @@ export class RangeWatch implements HubWatch {
   readonly range: KeyRange;
   readonly #hub: WatchHub;
   readonly #receiver: WatchReceiver;
-  /** The first revision of which the client may not know all changes. */
+  /** The first revision that has not been fully sent to the client. */
   #nextRevision: Revision;
   #state: "inStep" | "behind" | "closed" = "behind";
   /**
@@ -55,7 +55,10 @@ export class RangeWatch implements HubWatch {
     this.#unpin();
   }
 
-  /** Whether the client has got all changes up to `revision`, and its watch does not begin later. */
+  /**
+   * Returns whether the client has been sent all changes up to `revision`. Returns false for a watch whose start
+   * revision is still further in the future.
+   */
   isSyncedTo(revision: Revision): boolean {
     return this.#state === "inStep" && this.#nextRevision <= revision + 1;
   }

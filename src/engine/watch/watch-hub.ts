@@ -103,7 +103,10 @@ export class WatchHub {
     return this.#deliveredRevision;
   }
 
-  /** Keeps the changes from a revision on, and the versions that they have replaced, for a client. */
+  /**
+   * Protects the changes from revision `first` on, and the versions that they replaced, from being freed while a client
+   * reads them.
+   */
   pinChanges(first: Revision): ClientPin {
     return new ClientPin(this.#machine, this.#scheduler?.clock ?? null, first - 1);
   }
@@ -173,7 +176,10 @@ export class WatchHub {
     }
   }
 
-  /** Finds the watches of the next changes: whole revisions, up to a limit. Returns the last revision. */
+  /**
+   * Matches the next batch of undelivered changes to their watches. A batch has whole revisions only. Returns its last
+   * revision.
+   */
   *#match(store: StoreReader, changesByWatches: Map<Watches, ChangeList>, pace: Pace): Steps<Revision> {
     const { history, revision } = store;
     let change = history.firstFrom(this.#deliveredRevision + 1);

@@ -71,7 +71,7 @@ function secretOf(change: AuthChange): string {
   return "passwordHash" in change ? (change.passwordHash ?? "") : "";
 }
 
-/** Throws RaftKvError "invalidArgument". */
+/** Decodes a change of users or roles. Throws RaftKvError "invalidArgument" if it is malformed. */
 export function decodeAuthChange(cursor: MessageCursor): AuthChange {
   let [kindAt, user, role, secret] = [0, "", "", ""];
   let [start, end, hasNoEnd, accessAt] = ["", "", false, 0];

@@ -28,7 +28,7 @@ const VALUES_PER_ITEM: Readonly<Record<AuthSection, number>> = {
   userRoles: 2,
 };
 
-/** Returns the items of each section. */
+/** Returns the users and roles as the items of each snapshot section. */
 export function authItems(state: AuthState): readonly (readonly [AuthSection, readonly Item[]])[] {
   const { revision, tokenKey, users, roles } = state;
   if (state.isInitial) return [];

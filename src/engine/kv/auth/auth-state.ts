@@ -6,7 +6,7 @@ import type { AuthChange } from "./auth-change.ts";
 import { byRange, PermittedKeys, type Permission } from "./permission.ts";
 
 export interface User {
-  /** null: the user cannot log in with a password. */
+  /** The hash of the password, or null if the user cannot log in with a password. */
   readonly passwordHash: string | null;
   /** The auth revision at which the password was set. Tokens issued before it are invalid. */
   readonly passwordRevision: number;
@@ -30,7 +30,7 @@ export type AuthRefusal =
 interface AuthContent {
   /** The auth revision. It starts at 1 and grows with each change. */
   readonly revision: number;
-  /** Signs the tokens of users. null: authentication is not enabled. */
+  /** The key that signs the users' tokens, or null while authentication is disabled. */
   readonly tokenKey: string | null;
   readonly users: ReadonlyMap<ByteString, User>;
   readonly roles: ReadonlyMap<ByteString, readonly Permission[]>;
@@ -66,7 +66,7 @@ export class AuthState implements AuthContent {
     this.roles = roles;
   }
 
-  /** Whether there has never been a change. */
+  /** Whether users and roles have never been changed. */
   get isInitial(): boolean {
     return this.revision === INITIAL_CONTENT.revision;
   }

@@ -35,7 +35,7 @@ export class PermittedKeys {
   }
 }
 
-/** Compares ends of ranges, or an end with a key. null: there is no end. */
+/** Returns whether a range's end sorts before a key or another end. A null end is unbounded, and sorts last. */
 function isBefore(end: ByteString | null, other: ByteString | null): boolean {
   return end !== null && (other === null || end < other);
 }

@@ -87,7 +87,7 @@ export interface RevokeLeaseCommand extends CommandIds {
 /** Saves or clears the remaining TTL of leases, like etcd's lease checkpoint. Leaders propose it from cluster version 2 on. */
 export interface LeaseTimesCommand extends CommandIds {
   readonly kind: "leaseTimes";
-  /** A TTL is skipped if its lease has since been revoked or granted again. */
+  /** The TTLs to save. A TTL is skipped if its lease has since been revoked or granted again. */
   readonly savedTtls: readonly SavedTtl[];
 }
 
@@ -119,7 +119,7 @@ export type CommandContent = WithoutIds<Command>;
 
 type WithoutIds<C> = C extends unknown ? Omit<C, keyof CommandIds> : never;
 
-/** Why a command was refused. Then it has changed nothing. */
+/** Why a command was refused. A refused command changes nothing. */
 export type CommandRefusal =
   TransactionRefusal | AuthRefusal | StepRefusal | "standby" | "leaseExists" | "noSpace" | "corrupt";
 

@@ -64,7 +64,7 @@ interface Declaration<C extends CommandContent> {
 
 interface Codec<C> {
   encode(command: C): readonly Field[];
-  /** Throws RaftKvError "invalidArgument" if the fields are not valid. */
+  /** Decodes the command from a log entry. Throws RaftKvError "invalidArgument" if its fields are invalid. */
   decode(entry: Buffer, ids: CommandIds): C;
 }
 

@@ -33,7 +33,7 @@ export function proposalOf(
   return { bytes, changesRights: declaration.changes === "rights" };
 }
 
-/** Checks a command that another member has encoded with `proposalOf`. Throws as `validateEncodedCommand` does. */
+/** Validates a command that another member has encoded. Throws RaftKvError "invalidArgument" if it is malformed. */
 export function forwardedProposal(bytes: Buffer): Proposal {
   return { bytes, changesRights: COMMAND_DECLARATIONS[validateEncodedCommand(bytes)].changes === "rights" };
 }

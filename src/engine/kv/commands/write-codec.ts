@@ -27,7 +27,7 @@ export function encodeWrite({ key, value }: Write | EncodedWrite): Buffer {
   ]);
 }
 
-/** Throws RaftKvError "invalidArgument" if the bytes are not a message Write. */
+/** Splits an encoded Write into its key and value. Throws RaftKvError "invalidArgument" if it is malformed. */
 export function splitWrite(bytes: Buffer): EncodedWrite {
   let [key, value] = [EMPTY, EMPTY];
   const cursor = new MessageCursor(bytes);
@@ -43,7 +43,7 @@ export function encodeWriteList(writes: readonly Write[]): Buffer {
   return encodeMessage(writes.map((write) => [WRITES, encodeWrite(write)]));
 }
 
-/** Throws RaftKvError "invalidArgument" if the bytes are not a message WriteList, or a key or value is not valid UTF-8. */
+/** Decodes a WriteList. Throws RaftKvError "invalidArgument" if it is malformed. */
 export function decodeWriteList(bytes: Buffer): readonly Write[] {
   const writes: Write[] = [];
   const cursor = new MessageCursor(bytes);

@@ -1,4 +1,4 @@
-/** Checks the ids of a write, as messages contain them. The functions throw RaftKvError "invalidArgument". */
+/** Validates the ids by which retries of a write are recognised. The functions throw RaftKvError "invalidArgument". */
 import { invalid } from "../../../base/received.ts";
 import type { RequestId, RoutedCall } from "./command.ts";
 import { isClientSession } from "../log-rules.ts";
@@ -9,14 +9,14 @@ interface RoutedCallFields {
   readonly routerPending: number;
 }
 
-/** Returns null if both ids are 0, which proto3 cannot tell from absent. */
+/** Validates a client's request id. Returns null if both numbers are 0, because proto3 cannot tell 0 from an absent field. */
 export function parseRequestId({ clientId, requestId }: RequestId): RequestId | null {
   checkInteger("clientId", clientId);
   checkInteger("requestId", requestId);
   return clientId === 0 && requestId === 0 ? null : { clientId, requestId };
 }
 
-/** Returns null for a write that did not come from a frontend. */
+/** Validates the ids that a frontend has given to a write. Returns null if the write did not come from a frontend. */
 export function parseRoutedCall({
   routerId,
   routerCall,
@@ -38,7 +38,7 @@ export function parseFrontendCall(fields: RoutedCallFields): RoutedCall | null {
   return parseRoutedCall(fields);
 }
 
-/** 64-bit integers are decoded as doubles, which are exact only up to 2^53. */
+/** Throws unless `value` is a safe integer. 64-bit fields are decoded as doubles, which are exact only up to 2^53. */
 function checkInteger(name: string, value: number): void {
   if (!Number.isSafeInteger(value)) throw invalid(`${name} must be from -(2^53 - 1) to 2^53 - 1`);
 }

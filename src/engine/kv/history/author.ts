@@ -27,7 +27,7 @@ export function authorOfClient(address: string, user: ByteString): ByteString {
 export function authorOfCommand(command: Command): ByteString {
   const { author = "" } = command;
   if (command.kind !== "revokeLease") return author;
-  // Only an expiry is proposed by the leader itself, and so has no routing ids.
+  // A revocation without routing ids was proposed by the leader itself, which means that the lease has expired.
   return command.routed === null ? `expired ${command.lease}` : `revoked ${command.lease} ${author}`;
 }
 

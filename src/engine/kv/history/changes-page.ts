@@ -85,7 +85,10 @@ export function* changesPage(
   }
 }
 
-/** Returns the range of the history that the query has yet to read. A cursor is "next revision.position in that revision.last revision of the query". */
+/**
+ * Returns the range of the history that the query has yet to read. A cursor has three numbers, separated by dots: the
+ * next revision, the position within that revision, and the query's last revision.
+ */
 function remainingRangeOf(store: StoreReader, query: ChangesQuery): HistoryRange {
   const { history, revision, compactedRevision } = store;
   const { firstRevision = 0, lastRevision = 0, newestFirst = false, cursor = "" } = query;
@@ -113,7 +116,10 @@ function remainingRangeOf(store: StoreReader, query: ChangesQuery): HistoryRange
     : { ...span, from: Math.max(from, next) };
 }
 
-/** Returns candidate versions in page order. They include at least the first `count` visible ones, with no gaps. */
+/**
+ * Returns the versions from which a page is built, in page order. They include at least the first `count` that the
+ * caller may see.
+ */
 function* candidatesOf(
   store: StoreReader,
   query: ChangesQuery,

@@ -9,9 +9,9 @@ export interface Stamp {
   readonly timeMs: number;
   /** The user name. Empty for an unauthenticated caller or a lease expiry. */
   readonly user: string;
-  /** The client's IP address. "": a lease has expired, or the reader may not see addresses. */
+  /** The client's IP address. It is empty for a lease expiry, or if the reader may not see addresses. */
   readonly address: string;
-  /** The lease whose end has deleted the keys; NO_LEASE for any other write. */
+  /** The lease whose expiry or revocation has deleted the keys, or NO_LEASE for any other write. */
   readonly lease: LeaseId;
   /** True if the lease expired, false if the caller revoked it. */
   readonly isExpiry: boolean;
@@ -84,6 +84,7 @@ export interface RevisionTime {
   readonly revision: Revision;
   /** The commit time of `revision`, or 0 if it is unknown. */
   readonly timeMs: number;
+  /** The last revision that may be the answer, if the outcome is "ambiguous". */
   readonly lastCandidate?: Revision;
   /** The server's wall-clock time, set for queries by time. Release 0.3 omits it. */
   readonly clockMs?: number;

@@ -24,7 +24,7 @@ export function* resolveRevisionTime(
   function* answer(outcome: RevisionTime["outcome"], revision: Revision): Steps<RevisionTime> {
     return { outcome, revision, timeMs: yield* timeOf(revision) };
   }
-  /** Returns the first revision from `from` on that has a time; one after the present if there is none. */
+  /** Returns the first revision at or after `from` that has a timestamp, or the current revision plus 1 if none has. */
   function* nextKnown(from: Revision): Steps<Revision> {
     if (stamps.firstRevision === 0) return present + 1;
     let revision = Math.max(from, stamps.firstRevision);

@@ -13,12 +13,12 @@
 /** Clocks that differ by no more than this count as equal. The stamps of cluster version 4 depend on it, so it must not change. */
 export const STAMP_TOLERANCE_MS = 10_000;
 
-/** The start of 2001. A machine that has lost its time begins in 1970 or 2000. */
+/** The start of 2001. Earlier timestamps are implausible, because a clock that was reset starts in 1970 or 2000. */
 const EARLIEST_PLAUSIBLE_MS = 978_307_200_000;
 
 /**
- * After a backward clock jump, the forward jump that it corrects is searched within this multiple of the jump's size.
- * The limit keeps a jump of seconds from casting doubt on weeks of timestamps.
+ * A backward clock jump often corrects an earlier forward jump. The search for that forward jump covers this many times
+ * the size of the backward jump, so that a jump of seconds does not cast doubt on weeks of timestamps.
  */
 const SEARCH_RADIUS_FACTOR = 100;
 
@@ -29,8 +29,8 @@ const SEARCH_RADIUS_FACTOR = 100;
 const LONG_PAUSE_MS = 30 * 86_400_000;
 
 /**
- * If no single gap between timestamps explains a backward clock jump, gaps of at least this fraction of the jump are
- * added up.
+ * A clock may have run ahead in several small jumps before it was set back. A gap between timestamps counts as such a
+ * jump if it is at least this fraction of the backward jump.
  */
 const MIN_GAP_FRACTION = 1 / 8;
 
@@ -44,8 +44,8 @@ interface TimeSpan {
 
 interface AscendingTimeRun extends TimeSpan {
   /**
-   * The last revision or log index in this run of ascending timestamps that is not after the queried time. If there is
-   * none, it is the one just before the run.
+   * The last revision or log index in this run whose timestamp is at or before the queried time. If the whole run is
+   * later, this is the position just before the run.
    */
   reached: number;
 }

@@ -40,7 +40,7 @@ export function* format4Sections(store: FrozenStore): Generator<string, void, un
 }
 
 interface Version extends VersionNumbers {
-  /** The value is empty for a deletion. */
+  /** The value, which is empty for a deletion. */
   readonly value: ByteString;
 }
 
@@ -50,7 +50,7 @@ export class Format4Keys {
   readonly #compactedRevision: Revision;
   readonly #latest = new Map<ByteString, Version>();
   readonly #changes: ChangeRecord[] = [];
-  /** The keys whose last change has created them. */
+  /** The keys that were created by their most recent change. */
   readonly #created = new Set<ByteString>();
   /** The revision of the last change read. Every revision after the compacted one must have a change. */
   #lastChangeRevision: Revision;
@@ -100,7 +100,7 @@ export class Format4Keys {
     if (this.#lastChangeRevision !== this.#revision) return false;
     const versions = this.#latest;
     const historyStart = this.#changes[0]?.revision ?? this.#revision + 1;
-    // Undo the changes, the last one first. What is left is the store before the history.
+    // Undo the changes from newest to oldest. That leaves each key as it was before the first change in the history.
     const made: (readonly [key: ByteString, version: Version])[] = [];
     for (let change = this.#changes.pop(); change !== undefined; change = this.#changes.pop()) {
       const { key, revision, former } = change;

@@ -6,7 +6,7 @@ import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
 import { retryAfterRepair } from "../damaged-values.ts";
 import { FULL_KEY_RANGE } from "../store/revision-store.ts";
 
-/** Hashes the keys of a revision, which must be readable in the first step. Throws RaftKvError if a value is damaged. */
+/** Hashes the keys at a revision, which must not be compacted when hashing starts. Throws RaftKvError if a value is damaged. */
 export function* legacyKeyHash({ store }: StateReader, revision: Revision, pace: Pace): Steps<number> {
   let checksum = crc32(String(revision));
   const release = store.pin(revision);

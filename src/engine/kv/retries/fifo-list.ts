@@ -26,7 +26,6 @@ export class FifoList<V> {
     return this.#append({ value, older: null, newer: null });
   }
 
-  /** Makes a value the newest. */
   moveToNewest(link: FifoNode<V>): void {
     if (link === this.#newest) return;
     this.remove(link);

@@ -3,13 +3,13 @@ import { FifoList, type FifoNode } from "./fifo-list.ts";
 
 type MapEntry<K, V> = readonly [name: K, value: V];
 
-/** A map of bounded size. Setting a name makes it the newest; when the map is full, the oldest is dropped. */
+/** A map of bounded size. Setting a key makes it the newest. When the map is full, the oldest key is evicted. */
 export class FifoMap<V, K extends string | number = string> {
   readonly capacity: number;
   readonly #links = new Map<K, FifoNode<MapEntry<K, V>>>();
   readonly #list = new FifoList<MapEntry<K, V>>();
 
-  /** `capacity`: the maximum number of names, at least 1. */
+  /** `capacity` is the maximum number of keys, at least 1. */
   constructor(capacity: number) {
     assert(Number.isSafeInteger(capacity) && capacity >= 1, `a capacity of at least 1, not ${capacity}`);
     this.capacity = capacity;
@@ -41,7 +41,7 @@ export class FifoMap<V, K extends string | number = string> {
     return dropped === null ? null : dropped[1];
   }
 
-  /** Sets a name that is not in the map. Returns false and changes nothing if it is, or if the map is full. */
+  /** Adds a new key. Returns false and changes nothing if the key exists or the map is full. */
   add(name: K, value: V): boolean {
     if (this.#links.has(name) || this.#links.size === this.capacity) return false;
     this.set(name, value);

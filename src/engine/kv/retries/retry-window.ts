@@ -29,7 +29,7 @@ import { Sessions, type FrozenSessions } from "./sessions.ts";
 
 /** The last write that took effect under a (clientId, requestId) pair. */
 export interface RememberedRequest {
-  /** The SHA-256 of its keys and values. */
+  /** The SHA-256 of the write's keys and values. */
   readonly fingerprint: string;
   /** The write's log index. */
   readonly index: number;
@@ -73,7 +73,7 @@ export class RetryWindow {
     );
   }
 
-  /** Returns whether the write repeats one from the release whose keys and values were text. */
+  /** Returns whether the write matches a legacy fingerprint, from the release that stored keys and values as text. */
   #matchesTextFingerprint(name: string, write: Command): boolean {
     const known = this.#requests.get(name)?.fingerprint;
     if (known?.startsWith(TEXT_FINGERPRINT_PREFIX) !== true) return false;
@@ -124,7 +124,10 @@ function fingerprintOf(write: Command): string {
   return hash("sha256", JSON.stringify(contentOf(write)), "base64url");
 }
 
-/** Returns the data to fingerprint. A put and a batch of one key differ. Other commands carry no request id. */
+/**
+ * Returns the keys and values to hash. A put hashes differently from a batch of one key. Only puts and batches carry a
+ * request id.
+ */
 function contentOf(write: Command): unknown {
   return write.kind === "put"
     ? [write.key, write.value]

@@ -29,7 +29,7 @@ import { MAX_EVICTIONS_PER_CALL, SESSION_CAPACITY, isClientSession } from "../lo
 import { RememberedCalls, type RememberedCall } from "./remembered-calls.ts";
 
 export interface RetrySession {
-  /** The frontend sends no call below this number again. */
+  /** The lowest call number that the frontend may still retry. */
   readonly pending: number;
   /** The highest call number that was evicted while still pending, or 0. */
   readonly forgotten: number;
@@ -52,7 +52,10 @@ export class Sessions {
     this.#capacity = capacity;
   }
 
-  /** Classifies a call. The caller must `remember` a new one. `hasClientSessions` is true from CLIENT_SESSIONS_VERSION on. */
+  /**
+   * Returns whether a call is new or a duplicate. The caller must `remember` a new call. `hasClientSessions` is true
+   * from CLIENT_SESSIONS_VERSION on.
+   */
   admission({ routerId, routerCall }: RoutedCall, hasClientSessions: boolean = false): Admission {
     if (this.#calls.get(routerId, routerCall) !== undefined) return "repeated";
     const session = this.#sessions.get(routerId);
@@ -70,7 +73,7 @@ export class Sessions {
    * wrongly be applied again.
    */
   mayHaveForgotten({ routerId, routerCall }: RoutedCall, sinceRevision: number): boolean {
-    // Calls are dropped only at the capacity, the oldest first.
+    // Pending calls are evicted only when the table is full, and the oldest ones go first.
     if (this.#calls.get(routerId, routerCall) !== undefined || this.#calls.size < this.#capacity / 2)
       return false;
     for (const { answer } of this.#calls.oldestFirst())

@@ -24,7 +24,7 @@ export interface SizesQuery {
   readonly separator: ByteString;
   /** The most children to return. */
   readonly limit: number;
-  /** Returns the first children by name, instead of the largest with their history. */
+  /** Whether children are ranked by name. Otherwise they are ranked by size, including their history. */
   readonly byName: boolean;
   /** Children whose keys are all deleted count only in the total. */
   readonly withoutDeleted: boolean;
@@ -35,8 +35,8 @@ export interface PrefixChild<Bytes = ByteString> {
   readonly name: Bytes;
   readonly isPrefix: boolean;
   /**
-   * The longest common prefix of the live keys that ends with the separator. With one live key it is that key, with
-   * none `name`.
+   * The longest prefix that all live keys of this child share and that ends with the separator. It is the key itself if
+   * there is one live key, and `name` if there is none.
    */
   readonly stem: Bytes;
   readonly size: Size;
@@ -46,9 +46,9 @@ export interface Sizes<Bytes = ByteString> {
   readonly revision: Revision;
   readonly total: Size;
   readonly children: readonly PrefixChild<Bytes>[];
-  /** How many children are left out, and their sum. */
+  /** The number of children that are not listed. `others` is their total size. */
   readonly otherChildren: number;
   readonly others: Size;
-  /** The caller may read only a part of the keys. */
+  /** Whether the sizes cover only the keys that the caller has permission to read. */
   readonly partial: boolean;
 }

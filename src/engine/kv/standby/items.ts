@@ -47,7 +47,7 @@ export function* itemsIn(bytes: Buffer): Generator<VersionItem | LeaseItem, void
   }
 }
 
-/** Throws RaftKvError "invalidArgument". */
+/** Decodes an etcd KeyValue. Throws RaftKvError "invalidArgument" if it is malformed. */
 function decodeVersion(cursor: MessageCursor): VersionItem {
   let [key, start, end] = ["", 0, 0];
   let [createRevision, modRevision, version, lease] = [0, 0, 0, NO_LEASE];

@@ -41,7 +41,7 @@ export class StagedParts {
     this.#tables.segments.append(this.#newRow(this.count), { bytes, start: 0, length: bytes.length }, true);
   }
 
-  /** Returns null if there is no such part. Throws DamagedValue. */
+  /** Reads a staged part, or returns null if it does not exist. Throws DamagedValue. */
   read(number: number): Buffer | null {
     const id = this.#ids.get(number);
     if (id === undefined) return null;

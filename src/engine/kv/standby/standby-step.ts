@@ -29,6 +29,7 @@ export interface Standby {
    * became a standby.
    */
   readonly loadIndex: number;
+  /** Whether the standby was promoted to an ordinary cluster, which accepts client writes. */
   readonly isOpen: boolean;
   /** The agent's stored progress: a StandbyNotes message (raft.proto) in base64, opaque to the engine. */
   readonly notes: string;
@@ -101,7 +102,10 @@ export function encodeStep(step: StandbyStep): Buffer {
   ]);
 }
 
-/** Throws RaftKvError "invalidArgument". Items and users are checked when the step is applied. */
+/**
+ * Decodes a step. Throws RaftKvError "invalidArgument" if it is malformed. Its items and users are validated later,
+ * when it is applied.
+ */
 export function decodeStep(cursor: MessageCursor): StandbyStep {
   const step = { ...EMPTY_STEP };
   let action: StandbyStep["action"] | undefined = ACTIONS[0];

@@ -3,7 +3,7 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import { AUTH_SECTIONS, authItems, AuthLoader } from "../auth/auth-sections.ts";
 import { AuthState } from "../auth/auth-state.ts";
 
-/** Returns the values of each section, in JSON. */
+/** Encodes users and roles as a JSON array, with one element for each of their snapshot sections. */
 export function usersText(auth: AuthState): ByteString {
   return JSON.stringify(authItems(auth).map(([, items]) => items.flat()));
 }

@@ -10,7 +10,10 @@ import { THRESHOLDS } from "../store/tuning.ts";
 
 const writer = new MessageWriter();
 
-/** Hashes the keys of a revision, which must be readable in the first step. A value counts by its checksum, so none is read. */
+/**
+ * Hashes the keys at a revision, which must not be compacted when hashing starts. It uses the stored checksums, so it
+ * reads no value.
+ */
 export function* indexHash({ store }: StateReader, revision: Revision, pace: Pace): Steps<number> {
   const view = store.newView();
   const run: VersionId[] = [];

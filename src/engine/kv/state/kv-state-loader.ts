@@ -50,7 +50,7 @@ export class KvStateLoader {
   /** The retry window is null until the first section gives its capacity. */
   #retries: RetryWindow | null = null;
   #kind: Kind = "revisions";
-  /** The last log index in the sections of the present kind. */
+  /** The log index of the last request or call that was loaded. It is reset when the kind of section changes. */
   #lastIndex = 0;
 
   /** `appliedIndex`: the log index of the last entry that the state contains. */
@@ -81,7 +81,7 @@ export class KvStateLoader {
     return this.#segmentList;
   }
 
-  /** Returns null if a section is missing. */
+  /** Returns the loaded state, or null if the sections are incomplete or inconsistent. */
   finish(): KvState | null {
     if (this.#retries === null || this.#revision === 0) return null;
     if (this.#segmentList !== null && this.#clusterInfo.version < SEGMENTS_VERSION) return null;
@@ -226,7 +226,7 @@ function refusalOf(text: string): CommandRefusal | undefined {
   return Object.hasOwn(REFUSALS, text) ? (text as CommandRefusal) : undefined;
 }
 
-/** Returns the only field of a JSON object, or nothing. */
+/** Parses a section, a JSON object with one field, into its name and content. Returns an empty array if it is malformed. */
 function parseSection(section: string): readonly unknown[] {
   try {
     const parsed: unknown = JSON.parse(section);

@@ -91,7 +91,7 @@ export function freezeState(state: KvState): FrozenState {
   };
 }
 
-/** Freezes the rest of a state whose store is `frozen`. */
+/** Combines an already frozen store with a point-in-time copy of the rest of the state. */
 export function freezeParts(
   { retries, auth, clusterInfo, lineage = NO_LINEAGE }: KvState,
   frozen: FrozenStore,

@@ -64,7 +64,7 @@ export function restoreStamps(stamps: Stamps, values: readonly unknown[]): boole
   }
 }
 
-/** An integer of 64 bits as JavaScript writes it. */
+/** Matches a 64-bit integer in decimal, without leading zeros. */
 const ID = "(?:0|-?[1-9][0-9]{0,18})";
 const ONE_ID = new RegExp(`^${ID}$`);
 const TWO_IDS = new RegExp(`^${ID}/${ID}$`);

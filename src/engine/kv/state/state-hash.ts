@@ -1,7 +1,7 @@
 /**
- * The hash by which members compare their states (rule D2). Members of different versions compare it, too, so its definition can only
- * change with the cluster version. It does not depend on how the state is stored, and covers only the stamps of older
- * revisions.
+ * The hash by which members compare their states (rule D2). Members of different releases compare it too, so its
+ * definition can change only with the cluster version. It does not depend on how the state is stored. It covers the
+ * times and authors of older revisions, but not their values.
  */
 import { createHash } from "node:crypto";
 import { authItems } from "../auth/auth-sections.ts";

@@ -103,8 +103,9 @@ export class FrozenStore {
   }
 
   /**
-   * Finds the stamp blocks for `base` and the changes, except the newest block. Returns a function that yields the same
-   * blocks in order on each call, and throws RaftKvError if one is damaged.
+   * Finds the blocks of timestamps and authors for the versions in `base` and in the history, except the newest block.
+   * The returned function yields those blocks in order each time it is called, and throws RaftKvError if one is
+   * damaged.
    */
   *stampBlocks(base: Uint32Array, pace: Pace): Steps<() => Iterable<Buffer>> {
     const { stamps } = this.#store;

@@ -5,13 +5,13 @@ import { StoredVersion, type StoreTables } from "./stored-version.ts";
 import { PREVIOUS, MOD, NO_VERSION, ORDINAL, type VersionId } from "./version-table.ts";
 import { THRESHOLDS } from "./tuning.ts";
 
-/** Counts the changes since the store was loaded. */
+/** The sequence number of a put or deletion in the history, counted since the store was loaded. */
 export type ChangeNumber = number;
 
 export class ChangeHistory {
   readonly #tables: StoreTables;
   readonly #pages: Uint32Array[] = [];
-  /** The first change of the first page. */
+  /** The number of the change in the first slot of `#pages`. */
   #base: ChangeNumber = 0;
   #start: ChangeNumber = 0;
   #end: ChangeNumber = 0;
@@ -57,7 +57,7 @@ export class ChangeHistory {
 
   /** Returns the position in the history of the put or delete that created this version of a key. */
   changeOf(id: VersionId): ChangeNumber {
-    // An ordinal has the lowest 32 bits of the change's number.
+    // The version table stores only the low 32 bits of the change number, so restore the high bits from `#start`.
     return this.#start + ((this.#tables.versions.get(id, ORDINAL) - this.#start) >>> 0);
   }
 
@@ -65,7 +65,7 @@ export class ChangeHistory {
     return this.#tables.versions.wide(this.idOf(change), MOD);
   }
 
-  /** Returns the revision of the change that follows the `count` oldest, or null if there is none. */
+  /** Returns the revision of the change at offset `count` from the oldest one, or null if the history is shorter. */
   revisionAfter(count: number): Revision | null {
     return count < this.length ? this.revisionOf(this.#start + count) : null;
   }

@@ -148,7 +148,7 @@ export class KeyTable {
   }
 }
 
-/** For short keys, a loop is quicker than a call of `copy`. */
+/** Copies a key between buffers. Short keys use a loop, which is faster than `Buffer.copy`. */
 function copyKey(source: Buffer, start: number, length: number, target: Buffer, at: number): void {
   if (length > 256) return void source.copy(target, at, start, start + length);
   let n = 0;

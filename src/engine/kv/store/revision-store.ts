@@ -240,7 +240,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
     return this.segments.pins.add(revision, onEvict);
   }
 
-  /** Completes a store that is being built. */
+  /** Sets the current and the compacted revision, as the last step of loading a store. */
   restoreRevisions(revision: Revision, compactedRevision: Revision): void {
     this.writer.commitRestored(revision);
     this.#compactedRevision = compactedRevision;

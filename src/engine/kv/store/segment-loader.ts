@@ -16,7 +16,7 @@ import { isStagedRecord } from "../standby/staged-parts.ts";
 
 /** The description of a store's segments in a checkpoint. */
 export interface SegmentList {
-  /** Base segments first. */
+  /** The segments in loading order: first those with versions older than the history, then those with changes. */
   readonly segments: readonly SegmentInfo[];
   readonly historyStart: Revision;
 }
@@ -75,7 +75,10 @@ export class SegmentLoader {
     return at;
   }
 
-  /** Returns the hashes of the keys of the whole records, if `unsorted` needs them, and prefetches their slots. */
+  /**
+   * Hashes the key of each complete record in `bytes`, and prefetches its hash table slot. Returns no hashes if keys go
+   * straight into the index.
+   */
   #hashesOf(bytes: Buffer): readonly number[] {
     const unsorted = this.#unsorted;
     const hashes: number[] = [];

@@ -54,7 +54,7 @@ export class SegmentSet {
   /** All segments by handle. Change segments are in revision order. */
   #segments = new Map<number, ValueSegment>();
   #nextHandle = 0;
-  /** The handles of the segments that get the next change, and the next base version. */
+  /** The segments being appended to: one for new changes, and one for versions older than the history. */
   #changesHead = -1;
   #baseHead = -1;
   #victim: Victim | null = null;
@@ -75,7 +75,6 @@ export class SegmentSet {
     this.#versions = versions;
   }
 
-  /** The bytes of all segments. */
   get size(): number {
     return this.#size;
   }
@@ -119,7 +118,7 @@ export class SegmentSet {
     return unused;
   }
 
-  /** Reads a value from where it is now. Throws DamagedValue. */
+  /** Reads a value without the read-ahead cache. Throws DamagedValue. */
   readValue(id: VersionId, target: Buffer, at: number): void {
     const versions = this.#versions;
     const segment = this.#segmentOf(id);
@@ -153,7 +152,6 @@ export class SegmentSet {
     }
   }
 
-  /** Throws DamagedValue if the value is known to be damaged and has not been repaired. */
   throwIfDamaged(id: VersionId): void {
     const known = this.damaged.missing.get(id);
     if (known !== undefined) throw known;
@@ -164,7 +162,6 @@ export class SegmentSet {
     if (this.damaged.accept(damaged, bytes)) this.#segmentOf(damaged.id).markDamaged(damaged.message);
   }
 
-  /** Whether a segment is known to be damaged, and still to be collected. */
   get hasDamagedSegment(): boolean {
     return this.#segments.values().some(({ damage }) => damage !== null);
   }
@@ -269,7 +266,6 @@ export class SegmentSet {
     this.#nothingToCollectAt = null;
   }
 
-  /** Returns the size of a version on disk. */
   bytesOf(id: VersionId): number {
     return (
       RECORD_HEAD_BYTES + this.#keys.lengthOf(this.#versions.get(id, KEY)) + this.#versions.get(id, LENGTH)
@@ -309,7 +305,7 @@ export class SegmentSet {
     this.#retired.push(segment);
     this.#size -= segment.size;
     this.#collectedBytes += segment.size;
-    // If no value was repaired or lost, only dead data was damaged. That counts as one repair.
+    // If only dead records were damaged, no value was repaired or lost. Report that as one repair.
     if (segment.damage !== null && (victim.repairedValues > 0 || !segment.hasLostValues))
       this.onRepaired?.(segment.damage, Math.max(1, victim.repairedValues));
     return true;
@@ -372,7 +368,7 @@ export class SegmentSet {
     };
   }
 
-  /** Reads a value, or returns null while it awaits repair. Lost values move as is, to unblock checkpoints. */
+  /** Returns the bytes to move, or null during a repair. A lost value moves unverified, or it would block checkpoints. */
   #valueToMove(id: VersionId, victim: Victim): Buffer | null {
     const value = Buffer.allocUnsafe(this.#versions.get(id, LENGTH));
     const damaged = this.#tryRead(id, value);
@@ -444,7 +440,7 @@ export class SegmentSet {
     return victim.replacement;
   }
 
-  /** Adds a segment of changes right before another one (0) or after it (1). Returns its handle. */
+  /** Inserts a new segment before `neighbour` if `side` is 0, or after it if `side` is 1. Returns its handle. */
   #insertBeside(neighbour: number, side: 0 | 1): number {
     const segment = new ValueSegment(false);
     segment.damaged = this.damaged;
@@ -479,7 +475,6 @@ export class SegmentSet {
     this.#hasUnwritten ||= keys.hasFullChunk || values.hasFullChunk;
   }
 
-  /** Returns the handle of the segment that gets the next version. */
   #headFor(isBase: boolean): number {
     const head = isBase ? this.#baseHead : this.#changesHead;
     if (!this.#sealIfFull(head)) return head;

@@ -6,13 +6,13 @@ import { combineCrc32 } from "../../../base/crc/crc-combine.ts";
 export interface SpoolFile {
   /** Fills `target[at..at+length)` with the bytes from `offset` on. */
   readInto(target: Buffer, at: number, length: number, offset: number): void;
-  /** Reports that the bytes at `offset` are not those that were written. */
+  /** Throws the error for a checksum mismatch at `offset`. */
   damaged(offset: number): never;
 }
 
 interface Chunk {
   readonly bytes: Buffer;
-  /** The offset of its first byte. */
+  /** The offset of the chunk's first byte in the file. */
   readonly offset: number;
   /** The reusable buffer behind `bytes`, or null if a caller of `share` owns the bytes. */
   readonly whole: Buffer | null;
@@ -107,7 +107,7 @@ export class Spool {
     this.#isLastShared = true;
   }
 
-  /** Lets the last chunk be written and dropped, although it is not full. */
+  /** Closes the last chunk before it is full, so that it can be written to the file and freed. */
   closeChunk(): void {
     if (!this.#hasOpenChunk) return;
     void this.checksum;

@@ -38,7 +38,7 @@ export class StampBlock {
     this.start = start;
   }
 
-  /** Throws RaftKvError "invalidArgument" if the bytes are no block. */
+  /** Decodes a block. Throws RaftKvError "invalidArgument" if it is malformed. */
   static decode(bytes: Buffer): StampBlock {
     const cursor = new MessageCursor(bytes);
     const block = new StampBlock(cursor.wideInteger());

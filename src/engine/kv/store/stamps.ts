@@ -18,13 +18,13 @@ type StepBack = readonly [revision: Revision, fromMs: number];
 
 /** The state of the stamps, as saved in a checkpoint. */
 export interface StampState {
-  /** The first revision that has got a stamp; 0: none. */
+  /** The first revision with a timestamp, or 0 if there is none. */
   readonly firstRevision: Revision;
   /** The timestamp of the applied log, or 0 if there is none. */
   readonly timeMs: number;
-  /** The CRC-32 of all earlier blocks, also of those that are freed. */
+  /** The running CRC-32 of all blocks before the newest one, including freed blocks. */
   readonly checksum: number;
-  /** The encoded newest block; empty: none. */
+  /** The newest block in encoded form, or an empty buffer if there is no block. */
   readonly newest: Buffer;
   /** The most recent backward clock jump, or null if there was none. */
   readonly stepBack: StepBack | null;
@@ -87,7 +87,10 @@ export class Stamps {
     return { firstRevision, timeMs, checksum: this.#checksum, newest, stepBack };
   }
 
-  /** Returns the stamp of a revision of which the store has a version; null if it has none, or that is lost. Throws DamagedValue. */
+  /**
+   * Returns a revision's time and author, or null if they were not recorded or are lost. The store must still have a
+   * version from that revision. Throws DamagedValue.
+   */
   at(revision: Revision): StoredStamp | null {
     const start = blockStartOf(revision);
     if (start === this.#newest?.start) return this.#newest.at(revision);
@@ -176,8 +179,8 @@ export class Stamps {
   }
 
   /**
-   * Counts references and adds the blocks, for a store whose versions were loaded before `restore`. Throws on a
-   * malformed block.
+   * Adds encoded blocks to a store whose key versions are already loaded, and computes their reference counts. Throws
+   * on a malformed block.
    */
   restoreBlocks(blocks: Iterable<Buffer>): void {
     const { segments, versions } = this.#tables;
@@ -190,7 +193,7 @@ export class Stamps {
     for (const bytes of blocks) this.#store(StampBlock.decode(bytes).start, bytes);
   }
 
-  /** Appends the record of an encoded block, unless no version needs it. */
+  /** Appends an encoded block to a segment, unless no stored version refers to it. */
   #store(start: Revision, bytes: Buffer): void {
     const held = this.#blockRefs.get(start);
     if (held?.id !== NO_VERSION) return;

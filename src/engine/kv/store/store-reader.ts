@@ -23,7 +23,7 @@ export type VersionNumber = "version" | "createRevision" | "modRevision" | "keyL
 
 export interface StoreReader {
   readonly revision: Revision;
-  /** The oldest revision that can be read; 0: every one. */
+  /** The oldest readable revision, or 0 if the store was never compacted. */
   readonly compactedRevision: Revision;
   readonly staged: Pick<StagedParts, "read" | "byteLength">;
   readonly leases: LeaseReader;
@@ -36,7 +36,7 @@ export interface StoreReader {
   readonly usage: StoreUsage;
   /** Called for each change of a key, with the size difference of its key and value. api/limits/ uses it to track quotas. */
   onResize: ((key: ByteString, bytes: number) => void) | null;
-  /** How many keys long work may handle in one step. */
+  /** How many keys a long operation may process before it yields to the event loop. */
   readonly stepKeys: number;
   /** Returns a new `Pace`, which tells one long computation when to yield to the event loop. */
   newPace(): Pace;
@@ -66,7 +66,7 @@ export interface StoreReader {
   ): Steps<void>;
   /** Returns how many keys a range had at a pinned revision. */
   countAt(range: KeyRange, revision: Revision, pace: Pace): Steps<number>;
-  /** Returns at once how many keys a range has, with the changes of a running transaction. */
+  /** Counts the keys in a range synchronously, including the uncommitted changes of a running transaction. */
   count(range: KeyRange): number;
   /** Yields the committed changes of a range from a revision on, in their order, and null at the end of each step. */
   changesOf(range: KeyRange, since: Revision, pace: Pace): Iterable<ChangeNumber | null>;
@@ -88,7 +88,7 @@ export interface StoreReader {
   newView(): VersionView;
   /** Returns a sort key that groups values by their location on this member's disk. */
   fileOrderOf(id: VersionId): number;
-  /** Reads one of many values into the beginning of `target`. Throws DamagedValue. */
+  /** Copies a value to the start of `target`, through the read-ahead cache. Throws DamagedValue. */
   readValue(id: VersionId, target: Buffer): void;
   /** Throws DamagedValue if the value is known to be damaged. Reads nothing. */
   throwIfDamaged(id: VersionId): void;
@@ -108,6 +108,5 @@ export interface StoreUsage {
   /** The approximate memory use of the index. */
   readonly memoryBytes: number;
   readonly pins: number;
-  /** Whether compacted versions are still to be freed. */
   readonly isFreeing: boolean;
 }

@@ -81,7 +81,7 @@ export function textOfValue(version: KeyVersion, isAlone: boolean): ByteString {
   return readIntoScratch(version, isAlone).toString("latin1", 0, version.valueLength);
 }
 
-/** Returns -1, 0 or 1, as the value comes before `other`, equals it, or comes after it. */
+/** Compares a version's value with the given bytes. Returns -1 if the value sorts first, 0 if they are equal, and 1 otherwise. */
 export function compareValue(version: KeyVersion, { bytes, start, length }: ByteRange): number {
   return readIntoScratch(version, false).compare(bytes, start, start + length, 0, version.valueLength);
 }

@@ -4,7 +4,7 @@ export interface StoreTuning {
   readonly segmentBytes: number;
   /** How much is appended to a file at once. */
   readonly chunkBytes: number;
-  /** How many keys long work handles before it lets the server do other things. That takes a millisecond or two. */
+  /** How many keys a long operation processes before it yields to the event loop. They take a millisecond or two. */
   readonly stepKeys: number;
   /** The clock for the time limit of a step. Without it, only `stepKeys` limits a step. */
   readonly nowMs?: () => number;
@@ -40,15 +40,15 @@ const thresholds = {
   revisionRadix: 4096,
   /** Results with more rows than this are prefetched during encoding, because they do not fit in the CPU cache. */
   cachedRows: 4096,
-  /** From this length on, making a string of stored bytes and comparing that is faster than a loop. */
+  /** Long keys are compared as strings, in slices of at least this length, which is faster than a loop over their bytes. */
   keyRunBytes: 128,
   /** The Hash RPC prefetches and hashes keys in batches of this size. */
   hashRunKeys: 64,
   /** Below this many values, a sort by value skips ordering its disk reads, and uses a merge sort instead of a radix sort. */
   radixSortValues: 64,
-  /** Shorter parts of values are compared in a loop, longer ones by the runtime. */
+  /** Values are compared in a loop up to this many bytes, and with `Buffer.compare` beyond that. */
   valueLoopBytes: 64,
-  /** A page of changes ends with the change that reaches this size. */
+  /** The size limit of a page of history. The page's last change may exceed it. */
   pageBytes: 1024 * 1024,
   /** A history page skips at most this many unrelated changes, so that it is ready within a second. */
   pageSkippedChanges: 200_000,

@@ -5,7 +5,10 @@ import { DamagedValue, type ValueIdentity } from "../damaged-values.ts";
 import { CHECKSUM, PREVIOUS, MOD, NO_VERSION } from "./version-table.ts";
 import type { RevisionStore } from "./revision-store.ts";
 
-/** Returns a value for another member, also one that is compacted but not freed; null if the store lacks it. */
+/**
+ * Returns a value that another member needs for a repair, or null if the store lacks it. Compacted values are found
+ * until they are freed.
+ */
 export function copyOf(
   store: RevisionStore,
   { key, modRevision, valueLength, valueChecksum }: ValueIdentity,

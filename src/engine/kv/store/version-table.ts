@@ -118,7 +118,7 @@ export class VersionTable {
     return this.get(id, LEASE_HIGH) ^ this.get(id, LENGTH);
   }
 
-  /** Returns whether there is such a version, and it is no deletion. */
+  /** Returns false for NO_VERSION and for a deletion. */
   isLive(id: VersionId): boolean {
     return id !== NO_VERSION && this.wide(id, KEY_VERSION) !== 0;
   }

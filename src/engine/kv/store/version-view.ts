@@ -14,7 +14,7 @@ import {
 
 const NO_BYTES = Buffer.alloc(0);
 
-/** What a response needs of a version. */
+/** The fields of a key version that are needed to encode a KeyValue. */
 export interface EncodableVersion extends Omit<KeyVersion, "key" | "value" | "valueChecksum"> {
   readonly key: ByteString | ByteRange;
 }

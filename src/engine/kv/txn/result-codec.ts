@@ -111,14 +111,14 @@ function writeVersions(out: MessageWriter, field: number, versions: VersionList,
     writeVersion(out, field, versions.view(at), versions.shown, isAlone && versions.length === 1);
 }
 
-/** Returns a field that is a KeyValue. */
+/** Encodes a version as an etcd KeyValue in the protobuf field `field`. */
 export function encodeVersion(field: number, version: LiveVersion): Buffer {
   writer.clear();
   writeVersion(writer, field, version);
   return writer.toBuffer(0);
 }
 
-/** Writes a field that is a KeyValue. */
+/** Writes a version as an etcd KeyValue in the protobuf field `field`. */
 export function writeVersion(
   out: MessageWriter,
   field: number,
@@ -153,7 +153,7 @@ export function writeKeyValue(
   else out.rangeField(KEY_VALUE.key, key);
 }
 
-/** Returns how many bytes `writeVersion` writes, for a field up to 15. */
+/** Returns how many bytes `writeVersion` writes. Assumes a field number up to 15, whose tag takes one byte. */
 export function versionBytes(version: EncodableVersion, shown: IncludedFields = "all"): number {
   return fieldBytes(keyValueBytes(version, shown));
 }
@@ -168,12 +168,12 @@ export function keyValueBytes(version: EncodableVersion, shown: IncludedFields =
   return texts + numbers + (shown === "keys" || lease === NO_LEASE ? 0 : leaseBytes(lease));
 }
 
-/** The size of a field with content of this size. */
+/** Returns the encoded size of a length-delimited protobuf field with `byteLength` bytes of content. */
 function fieldBytes(byteLength: number): number {
   return Math.max(2, numberBytes(byteLength)) + byteLength;
 }
 
-/** The size of a field with an integer. 0 is left out. */
+/** Returns the encoded size of a varint field. The value 0 takes no bytes, because protobuf omits it. */
 function numberBytes(value: number): number {
   if (value === 0) return 0;
   if (value < 0) return 11;

@@ -146,7 +146,10 @@ function* isTrueOfRange(run: TxnContext, comparison: TxnComparison): Steps<boole
   return !isEmpty || matches(null, comparison);
 }
 
-/** Compares a value, waiting for its repair if needed. For a lost value, a write decides equality by length and checksum. */
+/**
+ * Compares a value, and waits for its repair if it is damaged. If no member has a copy, a writing transaction tests
+ * equality by length and checksum.
+ */
 function* matchesValue(
   run: TxnContext,
   version: LiveVersion | null,
@@ -171,7 +174,10 @@ function* matchesValue(
   }
 }
 
-/** Returns the damaged value to wait for, or rethrows. A log entry waits even for a lost value, or members could diverge. */
+/**
+ * Returns the damaged value to wait for, or rethrows `error`. A log entry waits even for a lost value, because members
+ * could otherwise diverge.
+ */
 function blockingValueOrThrow({ writer }: TxnContext, error: unknown): DamagedValue {
   if (error instanceof DamagedValue && (error.mayBeRepaired || (writer !== undefined && error.hasNoCopy)))
     return error;

@@ -106,11 +106,11 @@ export interface TxnOperationResult {
   readonly results: readonly OperationResult[];
 }
 
-/** Why a transaction was refused. Then it has changed nothing. */
+/** Why a transaction was refused. A refused transaction changes nothing. */
 export type TransactionRefusal =
   /** A put names a lease that does not exist. */
   | "leaseNotFound"
-  /** A put keeps the value or the lease of a key that does not exist. */
+  /** A put sets `ignore_value` or `ignore_lease` for a key that does not exist. */
   | "keyNotFound"
   /** A range asks for a revision that was compacted, or is in the future. */
   | "compacted"

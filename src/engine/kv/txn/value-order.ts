@@ -119,7 +119,7 @@ function summarize(value: Buffer, length: number, pivot: Buffer, summaries: Int3
   summaries[at] = Math.sign(difference) * (pivot.length + 1 - shared);
   for (let n = 0, word = 0; n < SUMMARY_VALUE_BYTES; n++) {
     word = (word << 8) | (shared + n < length ? (value[shared + n] as number) : 0);
-    // With the highest bit inverted, signed words have the order of their bytes.
+    // Flip the sign bit, so that comparing the words as signed integers gives byte order.
     if (n % 4 === 3) summaries[at + 1 + (n >> 2)] = word ^ (1 << 31);
   }
   summaries[at + SUMMARY_WORDS - 1] = Math.min(length - shared, LENGTH_IF_TRUNCATED);

@@ -38,8 +38,8 @@ export async function findCopy(fs: FileSystem, files: ServerFiles): Promise<Copi
   const mark = await readMarkFields(fs, files.directory, state.identity.clusterId);
   if (mark === null) return null;
   const provenance = provenanceOf(fs, files.directory, mark.origin);
-  // Changed attributes come from `cp -a` or from a chown. A copy would not damage the state file, so treat this as
-  // damage after a chown.
+  // Both `cp -a` and chown change file attributes. Copying does not damage the state file, so a damaged one means that
+  // these are the original files.
   if (provenance.kind === "touched" && (await hasDamagedState(fs, files))) return null;
   return provenance.kind === "original"
     ? null
@@ -75,7 +75,8 @@ function mayEndBeforeMark(
 ): boolean {
   if (copy.wasStopped) return false;
   if (copy.kind === "copy") return true;
-  // A chown must not hide damage, such as a lost block, a deleted file, a later change of the log, or the loss of a disk's cache.
+  // The files may only have been chowned, not copied. So accept the short log only if there is no sign of damage: a
+  // torn record, a reboot, a missing log file, or a log modified after the end mark.
   const name = state.log.at(-1) ?? "";
   const modifiedMs = (each: string): number => fs.stampOf(`${directory}/${each}`)?.modifiedMs ?? 0;
   return (

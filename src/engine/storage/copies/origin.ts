@@ -13,12 +13,12 @@ import type { FileSystem } from "../fs/file-system.ts";
 import { END_MARK, LOCK_NAME } from "../server-files.ts";
 import { checksumText } from "../text-record.ts";
 
-/** A tool writes a small file within this time of creating it, also on a busy machine. */
+/** A copy tool finishes a small file within this time of creating it, even on a busy machine. */
 const MAX_COPY_DURATION_MS = 250;
 
 export interface Provenance {
   readonly kind: "original" | "copy" | "touched";
-  /** Whether the directory is the original one, and so may have files that are newer than a copy in it. */
+  /** Whether this is the member's original directory. Files that were copied back into it may then be mixed with newer ones. */
   readonly isInPlace: boolean;
 }
 

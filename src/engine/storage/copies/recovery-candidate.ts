@@ -46,7 +46,10 @@ export interface RecoveryCandidate {
   readonly isTorn: boolean;
   /** Whether the last log file ends inside a record, at a size that it never had while it was written. */
   readonly isTruncated: boolean;
-  /** Whether the last log file has entries after a run of NULs: a copy tool has read the padding, and then what was appended meanwhile. */
+  /**
+   * Whether the last log file has entries after a run of NULs. That happens if the member appends while a copy tool
+   * reads the file's padding.
+   */
   readonly hasHole: boolean;
   /** The earliest entry after `last` that another file proves to have existed; Infinity if there is none. */
   readonly gapAt: LogIndex;
@@ -91,7 +94,10 @@ export async function* recoveryCandidates(
   }
 }
 
-/** Resolves to the first candidate that lacks no entry of any other file; null if there is none. Rejects as `recoveryCandidates` throws. */
+/**
+ * Resolves to the first candidate with all entries that the directory's files show to exist, or to null. Rejects if a
+ * file is unreadable or belongs to another member.
+ */
 export async function findCompleteCandidate(
   fs: FileSystem,
   path: string,
@@ -147,7 +153,10 @@ function lastIndexImpliedBy(name: string): LogIndex {
   return isLogFile(name) ? fileNumberOf(name) - 1 : (snapshotIndexOf(name) ?? 0);
 }
 
-/** Resolves to the log files that continue `base` without a gap. Rejects with damage that reading a growing file does not explain. */
+/**
+ * Resolves to the log files that follow the entry `base` without a gap. Rejects for a damaged record, unless it was
+ * merely copied while it was being written.
+ */
 async function logAfter(directory: Directory, base: SnapshotPosition): Promise<LogChain> {
   const { fs, path, names, state, stopsAtDamage } = directory;
   let chain: LogChain = {

@@ -1,7 +1,10 @@
 import type { AppendFile, FileSystem } from "./file-system.ts";
 import { removeFile } from "./removal.ts";
 
-/** Syncing more at once would delay the log's fsyncs on the same disk until followers start an election. */
+/**
+ * A large file is synced each time it has grown by this much. One big sync would stall the log's fsyncs on the same
+ * disk for long enough to cause an election.
+ */
 const SYNC_EVERY_BYTES = 4 * 1024 * 1024;
 
 /**

@@ -29,7 +29,8 @@ export async function replaceFile(
   syncReferenced?: SyncReferencedFiles,
 ): Promise<void> {
   const temporary = temporaryPath(path);
-  // After a power loss during the last rename, this name may still belong to the file that is now at `path`.
+  // Delete an old temporary file instead of overwriting it. After a power loss during a rename, both names may refer to
+  // the same file.
   if (fs.exists(temporary)) await removeFile(fs, temporary, "noData");
   await fs.writeFile(temporary, data);
   // Sync before the rename. Otherwise a power loss could leave partial content under the final name.
@@ -50,7 +51,7 @@ export async function makeDirectoryDurably(fs: FileSystem, path: string): Promis
   await syncParent(fs, path);
 }
 
-/** Resolves to whether a directory is missing. One that this process may not list, such as with mode 0711, exists. */
+/** Resolves to whether a directory is missing. A permission error, as with mode 0711, means that it exists. */
 async function isMissing(fs: FileSystem, path: string): Promise<boolean> {
   try {
     return (await fs.listDirectory(path)) === null;

@@ -38,9 +38,9 @@ export interface FileSystem {
   bootId(): string;
   /** Returns whether there is a file at `path`. Synchronous, as it takes only 2 µs. */
   exists(path: string): boolean;
-  /** Returns what tells the file or directory at `path` from any other one, such as its device and inode; null if there is none. */
+  /** Returns a unique id of the file or directory at `path`, such as its device and inode, or null if it does not exist. */
   identityOf(path: string): string | null;
-  /** Returns null if there is no file or directory at `path`. */
+  /** Returns the id and timestamps of a file or directory, or null if it does not exist. */
   stampOf(path: string): FileStamp | null;
   /** Resolves to the content of the file; null if it does not exist. */
   readFile(path: string): Promise<Uint8Array | null>;
@@ -49,9 +49,9 @@ export interface FileSystem {
   syncFile(path: string): Promise<void>;
   /** Renames atomically, and replaces `to` if it exists. A directory can only be renamed to an unused name. */
   rename(from: string, to: string): Promise<void>;
-  /** Does nothing if the file does not exist. */
+  /** Deletes a file, if it exists. */
   removeFile(path: string): Promise<void>;
-  /** Does nothing if the directory does not exist or is not empty. */
+  /** Deletes a directory, if it exists and is empty. */
   removeDirectory(path: string): Promise<void>;
   /** Creates the directory and its missing parents. Does nothing if it exists. */
   makeDirectory(path: string): Promise<void>;
@@ -59,8 +59,9 @@ export interface FileSystem {
   listDirectory(path: string): Promise<readonly string[] | null>;
   syncDirectory(path: string): Promise<void>;
   /**
-   * Resolves to null if the file does not exist. An open file stays readable after it is removed. With `staysOnDisk`, the caller
-   * keeps the file at its path until it is closed. Any number of such files can be open.
+   * Opens a file for reading, or resolves to null if it does not exist. An open file stays readable after it is
+   * removed. With `staysOnDisk`, the caller promises not to move or remove the file. It can then be reopened on demand,
+   * so any number of such files can be open.
    */
   openRead(path: string, staysOnDisk?: boolean): Promise<ReadFile | null>;
   /**
@@ -98,8 +99,8 @@ export interface AppendFile {
   /** The size of the appended data in bytes, without the preallocated padding. */
   readonly size: number;
   /**
-   * Appends the data. It must stay as it is until this resolves, and is then in the page cache. After a rejection, a part of the data
-   * may be in the file.
+   * Appends the data to the page cache. The caller must not modify `data` until this resolves. After a rejection, the
+   * file may contain a part of it.
    */
   append(data: AppendData): Promise<void>;
   /**
@@ -107,13 +108,16 @@ export interface AppendFile {
    * the disk is full.
    */
   pad(byteLength: number): Promise<void>;
-  /** Replaces the first bytes of the file in the page cache, at once. May be called during a `sync`. Throws as `append` rejects. */
+  /**
+   * Overwrites the start of the file synchronously, without an fsync. May be called during a `sync`. Fails with the
+   * same errors as `append`.
+   */
   overwrite(data: Uint8Array): void;
   /** Resolves to the content of a file that was deleted while it was open; to null if it still has a name. */
   readIfDeleted?(): Promise<Uint8Array | null>;
   /**
-   * Makes everything durable that was appended before the call. Also rejects if the file was deleted, moved or replaced
-   * since it was opened, and at least 5 ms ago: a restart would not find the data.
+   * Makes everything durable that was appended before the call. Also rejects if the file was deleted, moved or
+   * replaced, because a restart would not find the data. Detecting that can lag by 5 ms.
    */
   sync(): Promise<void>;
   /** Cuts the file to `size` bytes. Not durable before the next `sync`. */

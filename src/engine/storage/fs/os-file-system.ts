@@ -71,7 +71,7 @@ let openFiles: OpenFiles | null = null;
 export class OsFileSystem implements FileSystem {
   readonly #meterOf: (path: string) => FileMeter | null;
 
-  /** `meterOf` is called for each file that is opened to grow. */
+  /** `meterOf` returns the recorder of write and sync durations for a file that is opened for appending. */
   constructor(meterOf: (path: string) => FileMeter | null = () => null) {
     this.#meterOf = meterOf;
     // The files have keys and values. Other users of the machine must not read them, nor the logs of the servers.
@@ -334,7 +334,7 @@ class ReopenedReadFile implements ReadFile {
     this.size = size;
   }
 
-  /** Uses a descriptor of its own, because the shared one may be closed during the read. */
+  /** Opens the file again for this read, because the cached descriptor may be closed meanwhile. */
   async read(offset: number, maxBytes: number): Promise<Uint8Array> {
     const { path } = this.#file;
     const file = new OsReadFile(
@@ -364,7 +364,7 @@ function skipBytes(buffers: readonly Uint8Array[], byteLength: number): readonly
   return [];
 }
 
-/** See `ReadFile.readInto`. */
+/** Reads until it has `maxBytes` or the file ends. Returns the number of bytes read. */
 function readFullySync(
   path: string,
   file: { readonly fd: number },
@@ -483,7 +483,7 @@ function errnoName(error: unknown): string {
   return error instanceof Error && "code" in error ? String(error.code) : "";
 }
 
-/** Converts an error of any call but a sync, which must not be repeated and so is always "io". */
+/** Converts a system error to "diskFull" or "io". Not for sync errors, because a failed sync must never be retried. */
 function asRaftKvError(what: string, error: unknown): RaftKvError {
   return TRANSIENT_ERRORS.has(errnoName(error))
     ? new RaftKvError("diskFull", `${what}: ${describeError(error)}`, { cause: error })

@@ -8,9 +8,12 @@ import { assert } from "../../../base/assert.ts";
 import type { AppendFile, FileSystem } from "./file-system.ts";
 
 export type RemovalEvidence =
-  /** The file is a mark, a lock or a reserve, or has a temporary name. Or the bytes were read, and contain no record. */
+  /**
+   * The file holds no data: it is a marker, lock, reserve or temporary file. This also covers bytes that were read and
+   * contain no record.
+   */
   | "noData"
-  /** The caller has written the bytes itself, and no state file has named them. */
+  /** The caller has just written the file, and the state file has never referred to it. */
   | "neverUsed"
   /** The bytes are a torn write, or entries that a leader has replaced. */
   | "uncommitted"
@@ -23,13 +26,13 @@ export type RemovalEvidence =
 
 const DATA_FILE = /^(?:log-\d+\.bin|snapshot-[\d-]+\.jsonl|segment-\d+\.(?:keys|values)|server_\d+\.json)$/;
 
-/** Does nothing if the file does not exist. Not durable. */
+/** Deletes a file, if it exists. The deletion is not durable until the directory is synced. */
 export function removeFile(fs: FileSystem, path: string, evidence: RemovalEvidence): Promise<void> {
   assertEvidenceApplies(path, evidence);
   return fs.removeFile(path);
 }
 
-/** Gives the complete and durable file `from` the name `path`, which another file may have. Not durable. */
+/** Renames the complete and synced file `from` to `path`, replacing any file there. Does not sync the directory. */
 export function renameOver(
   fs: FileSystem,
   from: string,
@@ -40,13 +43,13 @@ export function renameOver(
   return fs.rename(from, path);
 }
 
-/** Gives a file a name that is not in use. Not durable. */
+/** Renames a file to an unused name. Does not sync the directory. */
 export function moveFile(fs: FileSystem, from: string, to: string): Promise<void> {
   assert(!fs.exists(to), `${to} would be replaced`);
   return fs.rename(from, to);
 }
 
-/** Cuts a file to `size` bytes. Not durable. */
+/** Truncates a file to `size` bytes, without syncing it. */
 export function cutFile(file: AppendFile, size: number, evidence: RemovalEvidence): Promise<void> {
   assert(size <= file.size, `a cut of bytes that are ${evidence} would extend the file`);
   return file.truncate(size);

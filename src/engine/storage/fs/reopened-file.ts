@@ -3,7 +3,6 @@ import { assert } from "../../../base/assert.ts";
 
 const OUT_OF_DESCRIPTORS_ERRORS: ReadonlySet<string | undefined> = new Set(["EMFILE", "ENFILE"]);
 
-/** The calls of the operating system. */
 export interface DescriptorCalls {
   open(path: string): number;
   close(descriptor: number): void;

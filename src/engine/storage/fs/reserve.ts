@@ -7,7 +7,7 @@ import type { AppendFile, FileSystem } from "./file-system.ts";
 import { retryingFileSystem } from "./retrying-file-system.ts";
 import { cutFile, removeFile } from "./removal.ts";
 
-/** Every release knows this name in a member's directory, and deletes the file with the member. */
+/** The name must not change, because earlier releases delete this file by name when they erase a member. */
 const RESERVE_FILE_NAME = "reserve";
 const MIB = 1024 * 1024;
 /**
@@ -18,7 +18,10 @@ const SHRINK_STEPS_PER_UNIT = 4;
 const RANDOM_FILL_BYTES = 256 * 1024;
 /** The growth per `resize` is limited, because a write that needs the reserve must wait for it. */
 const MAX_GROWTH_BYTES = 4 * MIB;
-/** A larger reserve is synced as it grows. The kernel would otherwise write all of it at once, and delay the fsyncs of the log. */
+/**
+ * A reserve above this size is synced as it grows. The kernel would otherwise flush all of it at once, and delay the
+ * fsyncs of the log.
+ */
 const MAX_UNSYNCED_BYTES = 4 * MIB;
 
 let noise: Uint8Array | null = null;
@@ -31,8 +34,8 @@ export class Reserve {
   /** The unit of the reserve's target size: 1 MiB, or less on the simulator's small disks. */
   readonly unitBytes: number;
   /**
-   * The calls that are being retried after a full disk. The reserve does not grow meanwhile: a call that space cannot
-   * help, as without free inodes, would otherwise draw on it for ever.
+   * The file operations that have failed on a full disk and are being retried. The reserve does not grow meanwhile.
+   * Otherwise an operation that lacks inodes, not space, would drain the refilled reserve for ever.
    */
   readonly refusedCalls = new Set<object>();
   readonly #fs: FileSystem;
@@ -66,7 +69,7 @@ export class Reserve {
     if (!isDiskFull(error) || lacksDescriptors(error)) return false;
     const before = this.#releases;
     if (!this.#fs.exists(this.#path)) {
-      // Another call may just be deleting the file.
+      // A concurrent call may be deleting the reserve file. Wait for it, because that frees space too.
       await this.#lastChange;
       return this.#releases > before;
     }
@@ -107,7 +110,7 @@ export class Reserve {
       await cutFile(file, size, "noData");
     } catch (error) {
       if (!isDiskFull(error)) throw error;
-      // File systems that copy on write need space even to cut a file.
+      // A copy-on-write file system needs free space even to truncate a file, so delete the reserve instead.
       await removeFile(this.#fs, this.#path, "noData");
     }
   }

@@ -6,7 +6,7 @@ export type DiskFullHandler = (error: RaftKvError) => Promise<void>;
 
 /** The reserve file (reserve.ts), which frees disk space for calls that have failed on a full disk. */
 interface SpaceSource {
-  /** How often space was freed. If that has happened during a call, its failure is outdated, and it is repeated at once. */
+  /** How many times the reserve has freed space. A failed call is retried at once if this count has grown while it ran. */
   readonly releases: number;
   /** The calls that have failed with "diskFull" and are still being retried. */
   readonly refusedCalls: Set<object>;
@@ -47,13 +47,13 @@ export function retryingFileSystem(
 }
 
 function retryingFile(file: AppendFile, repeat: RetryCall): AppendFile {
-  // File systems that copy on write need space even to cut a file.
+  // Truncation is retried too, because it needs free space on a copy-on-write file system.
   const truncate = (size: number): Promise<void> => repeat(() => file.truncate(size));
   return {
     get size() {
       return file.size;
     },
-    // A part that was written before the disk was full is undone.
+    // Before a retry, truncate whatever the failed append has written.
     append(data) {
       const { size } = file;
       return repeat(

@@ -43,7 +43,7 @@ interface Header extends LogOwner {
 
 export interface Format1LogFile {
   readonly header: Header;
-  /** The last entry, or the one before the file. */
+  /** The position of the file's last entry. If the file has none, it is the position of the preceding entry. */
   readonly last: SnapshotPosition;
   /** Where the last entry ends, in bytes. */
   readonly end: number;
@@ -55,7 +55,7 @@ type Line = Format1Entry & { readonly synced?: LogIndex; readonly nextIndex?: Lo
 
 const NEWLINE = 0x0a;
 const KINDS: ReadonlySet<string> = new Set(["noop", "configuration", "put", "putMany"]);
-/** A header is written and synced alone, so a longer file had a complete one. */
+/** The header is synced before any entry is appended, so a file above this size once had a complete header. */
 const MAX_HEADER_BYTES = 512;
 
 /** Returns whether the file is what a crash leaves while its header is written. */
@@ -95,7 +95,7 @@ export function scanFormat1LogFile(
 
 function requireTorn(path: string, bytes: Buffer, offset: number, index: LogIndex): void {
   for (let start = offset; start < bytes.length; start = nextLine(bytes, start)) {
-    // A lost sector swallows the newline before the next record.
+    // A zeroed sector may have erased a newline, so the next record may start right after the NULs.
     const afterNuls = start + bytes.subarray(start, nextLine(bytes, start)).lastIndexOf(0) + 1;
     const { synced = 0, nextIndex = 0 } = (recordAt(bytes, afterNuls) ?? {}) as Line;
     if (synced >= index || nextIndex > index) {
@@ -112,7 +112,7 @@ function requireTorn(path: string, bytes: Buffer, offset: number, index: LogInde
   }
 }
 
-/** Returns null if the line is damaged or has no end. */
+/** Parses the line at `start`. Returns null if it is damaged or lacks its newline. */
 function recordAt(bytes: Buffer, start: number): object | null {
   const json = decodeTextRecord(bytes, start, bytes.indexOf(NEWLINE, start));
   return json === null ? null : parseFields(json);

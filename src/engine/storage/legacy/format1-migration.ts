@@ -23,8 +23,8 @@ import { readFormat1Server, readFormat1State, type Format1Server } from "./forma
 import { removeFile } from "../fs/removal.ts";
 
 /**
- * Migrates the files if they have format 1. The caller holds the server's lock. Resolves to one line for each change. Rejects
- * as readServer, and with RaftKvError "diskFull" or "io".
+ * Migrates the files if they have format 1, and resolves to a log message for each change. The caller holds the
+ * server's lock. Rejects with the errors of `readServer`, or with RaftKvError "diskFull" or "io".
  */
 export async function migrateFormat1(
   fs: FileSystem,
@@ -45,7 +45,7 @@ export async function migrateFormat1(
     return server.repairs;
   } catch (error) {
     if (!(error instanceof RaftKvError) || error.code !== "diskFull") throw error;
-    // The error may have come after the rename. Then the new files are the ones that count.
+    // If the state file was already replaced, the new files are in use and must not be deleted.
     if ((await readFormat1State(fs, files)) === null) throw error;
     await removePartialMigration(fs, files);
     const advice = "The old files are unchanged: make room for a second copy of them, and start again";

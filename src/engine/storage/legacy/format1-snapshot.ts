@@ -63,7 +63,7 @@ export async function isFormat1Snapshot(fs: FileSystem, path: string): Promise<b
   return false;
 }
 
-/** Reads and checks the whole file. Rejects as readSnapshotFile. */
+/** Reads and verifies a format 1 snapshot. Rejects with the same errors as `readSnapshotFile`. */
 export async function readFormat1Snapshot(
   fs: FileSystem,
   path: string,

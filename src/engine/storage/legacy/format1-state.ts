@@ -43,7 +43,10 @@ interface Fields extends MemberFields {
   readonly checksum: string;
 }
 
-/** Returns null if the file does not say that it has format 1. Throws RaftKvError "corruption". */
+/**
+ * Decodes a format 1 state file. Returns null for any other format, and throws RaftKvError "corruption" if the checksum
+ * is wrong.
+ */
 export function decodeFormat1State(path: string, bytes: Uint8Array): Format1State | null {
   const { checksum, ...fields } = parseFields(Buffer.from(bytes).toString()) as Fields;
   if (fields.format !== 1) return null;
@@ -74,7 +77,7 @@ export function membersOf({ servers = [], members }: MemberFields): Configuratio
   return members ?? initialConfiguration(servers);
 }
 
-/** Returns an object without fields for text that is not JSON. */
+/** Parses a JSON object. Returns an empty object if the text is not JSON. */
 export function parseFields(json: string): object {
   return Object(jsonOrNull(json));
 }

@@ -109,7 +109,10 @@ export class CommitFiles {
   }
 }
 
-/** Resolves to null if the file is missing, damaged, or of another cluster. */
+/**
+ * Reads the position of a committed entry from the hint file. Resolves to null if the file is missing, damaged, or from
+ * another cluster.
+ */
 export async function readCommitHint(
   fs: FileSystem,
   directory: string,

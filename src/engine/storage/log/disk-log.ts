@@ -38,13 +38,13 @@ const DEFAULT_MAX_LOG_FILE_BYTES = 16 * 1024 * 1024;
  */
 const MAX_PADDING_BYTES = 128 * 1024;
 const MIN_PADDED_APPENDS = 8;
-/** A common divisor of the block size and of the size of a full log file (`logFileBytes`). */
+/** Both a disk block and a full log file are a multiple of this size, so a log file may legitimately end at any such multiple. */
 const FILE_SIZE_ALIGNMENT_BYTES = 16;
 /** Large appends are split into writes of about this size, so that one reused buffer is enough. */
 const TARGET_WRITE_BYTES = 1024 * 1024;
 
 export interface LogOptions {
-  /** A log file of this size is full. At least 1. */
+  /** The size at which a new log file is started, at least 1. */
   readonly maxLogFileBytes?: number | undefined;
 }
 
@@ -91,7 +91,7 @@ export class DiskLog {
   #file: AppendFile | null;
   /** Whether entries were appended since the last sync. */
   #dirty = false;
-  /** Where the padding of the last log file ends; 0: none was written since it was opened or cut. */
+  /** The offset at which the last log file's padding ends, or 0 if it has not been padded since it was opened or truncated. */
   #paddingEnd = 0;
   /** The records that are being appended. */
   readonly #records = new LogRecords();
@@ -240,7 +240,10 @@ export class DiskLog {
     this.#dirty = false;
   }
 
-  /** Removes the log files that have no entry after `through`, durably. `save` also names the snapshot that covers them. */
+  /**
+   * Durably removes the log files that have no entry after `through`. `save` must record both the remaining files and
+   * the new snapshot in the state file.
+   */
   async compact(through: LogIndex, save: DiskLogDependencies["saveNames"]): Promise<void> {
     const { lastIndex, lastTerm } = this;
     const kept = this.#logFiles.filter(({ terms }) => terms.lastIndex > through);
@@ -249,7 +252,10 @@ export class DiskLog {
     this.#base = kept[0]?.terms.base ?? { index: lastIndex, term: lastTerm };
   }
 
-  /** Removes all entries, durably, and continues after `snapshot`. `save` names the snapshot in the state file, too. */
+  /**
+   * Durably removes all entries, so that the log continues after `snapshot`. `save` must also record that snapshot in
+   * the state file.
+   */
   async replace(snapshot: SnapshotPosition, save: DiskLogDependencies["saveNames"]): Promise<void> {
     await save([]);
     await this.#dropAllExcept([]);
@@ -354,7 +360,7 @@ export class DiskLog {
     await this.#dropAllExcept(kept);
   }
 
-  /** Deletes all log files but these, which are the only ones that the state file names. */
+  /** Deletes the log files that are not in `kept`, or passes them to `takeOver`. The state file must already list only `kept`. */
   async #dropAllExcept(kept: readonly LogFile[], takeOver?: DroppedFilesHandler): Promise<void> {
     const dropped = this.#logFiles.filter((logFile) => !kept.includes(logFile));
     const last = kept.at(-1);
@@ -363,7 +369,7 @@ export class DiskLog {
       this.#file = null;
       if (last !== undefined)
         this.#file = await reopen(this.#dependencies, last, (size) => size > (last.offsets.at(-1) ?? 0));
-      // Every log file but the last was synced when it was full.
+      // The remaining files need no sync, because each was synced before the next one was started.
       this.#dirty = false;
       this.#paddingEnd = 0;
     }

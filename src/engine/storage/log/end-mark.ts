@@ -30,6 +30,7 @@ export interface SyncedEnd extends SnapshotPosition {
 }
 
 export interface EndMarkFields extends SnapshotPosition {
+  /** The CRC-32 of the cluster id. */
   readonly cluster: number;
   readonly bootId: string;
   /** The directory's fingerprint, which reveals a copy (copies/origin.ts). Release 0.4 wrote none. */
@@ -90,8 +91,8 @@ export class EndMark {
   }
 
   /**
-   * Opens the mark and sets it to `end`, up to which the log must be durable. Syncs it, so that a power loss cannot
-   * bring back the mark of a clean stop.
+   * Opens the end mark, and records that the log is durable up to `end`. The mark is synced at once, because after a
+   * power loss its old content could wrongly indicate a clean stop.
    */
   static async open(
     fs: FileSystem,
@@ -167,7 +168,7 @@ export class EndMark {
     await deleted.close();
   }
 
-  /** Returns false if the disk is full. */
+  /** Writes the end mark without syncing it. Returns false if the disk is full. */
   #write(): boolean {
     const { index, term } = this.#end;
     const fields: EndMarkFields = {

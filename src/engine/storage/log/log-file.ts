@@ -29,7 +29,7 @@ export interface LogFile {
   readonly name: string;
   readonly firstIndex: LogIndex;
   readonly terms: TermRuns;
-  /** Where the record of each entry starts, in bytes. They are all kept, so that a truncation depends on no read. */
+  /** The byte offset of each entry's record. With all offsets in memory, a truncation does not have to read the file. */
   readonly offsets: number[];
   /** Where the last entry ends, in bytes. */
   end: number;
@@ -88,7 +88,10 @@ export function readLogFile(path: string, file: Buffer, owner: LogOwner): LogFil
   return content;
 }
 
-/** Reads a log file up to its first damaged record. The rest counts as `tornBytes`. Throws as readLogFile for the header. */
+/**
+ * Reads a log file up to its first damaged record, and counts the rest as `tornBytes`. Throws RaftKvError if the header
+ * is damaged or from another server, cluster or format.
+ */
 export function readIntactPart(
   path: string,
   file: Buffer,
@@ -129,7 +132,10 @@ export function readIntactPart(
   };
 }
 
-/** Calls `onEntry` for each entry before the first damage, whatever server the log file belongs to. Throws as readLogFile. */
+/**
+ * Calls `onEntry` for each entry, without checking which server owns the file. Throws RaftKvError at the first damage,
+ * or for another format.
+ */
 export function scanLogFile(path: string, file: Buffer, onEntry: (entry: Entry) => void): void {
   const bytes = stripLogPadding(file);
   const { header, headerEnd } = readHeader(path, bytes);
@@ -151,7 +157,7 @@ interface ParsedHeader {
   readonly headerEnd: number;
 }
 
-/** Reads the header from the first bytes of a log file. Throws as readLogFile. */
+/** Reads a log file's header. Throws RaftKvError if it is damaged or from another server, cluster or format. */
 export function readOwnHeader(path: string, bytes: Buffer, owner: LogOwner): ParsedHeader {
   const placed = readHeader(path, bytes);
   const { clusterId, serverId } = placed.header;

@@ -15,7 +15,7 @@ import {
 } from "./log-file.ts";
 import { decodeLogRecord, END } from "./log-record.ts";
 
-/** Decoding a slice of small entries delays other work by about a millisecond. */
+/** Log files are read in slices of this size, so that decoding one blocks the event loop for only about a millisecond. */
 const SLICE_BYTES = 256 * 1024;
 
 /**
@@ -48,8 +48,9 @@ export async function readEntries(
 }
 
 /**
- * Reads a whole log file, and keeps only the entries that `keeps` selects. Resolves to null if it is missing, or has anything but
- * intact records and padding: `readIntactPart` can tell why. Rejects as FileSystem, and for a foreign file as `readLogFile` throws.
+ * Reads a whole log file, and keeps only the entries that `keeps` selects. Resolves to null if the file is missing,
+ * torn or damaged; `readIntactPart` gives the details. Rejects on a file system error, or for a file of another server,
+ * cluster or format.
  */
 export function scanIntactFile(
   fs: FileSystem,

@@ -79,7 +79,7 @@ export class LogRecords {
     return this.#size;
   }
 
-  /** Returns the records as the file has them. The next change overwrites them. */
+  /** The encoded records. The buffer is reused, so it is valid only until the next `add` or `clear`. */
   get bytes(): Buffer {
     return this.#bytes.subarray(0, this.#size);
   }

@@ -9,7 +9,7 @@ const BLOCK_BYTES = 16 * 1024;
 const VECTOR_BYTES = 16;
 const OUTPUT_OFFSET = BLOCK_BYTES + VECTOR_BYTES;
 
-/** Fills the last vector of a block. It needs no escaping. */
+/** The byte that pads the input to a whole 16-byte vector. This value needs no escaping. */
 const FILLER = 1;
 
 export const ESCAPE = 0xfe;
@@ -75,7 +75,10 @@ class VectorEscape {
 
 let instance: VectorEscape | null | undefined;
 
-/** Returns null where WebAssembly cannot run: without executable memory, address space or vector instructions. */
+/**
+ * Returns the shared SIMD implementation, or null if WebAssembly cannot run for lack of executable memory, address
+ * space or vector instructions.
+ */
 export function vectorEscape(): VectorEscape | null {
   if (instance !== undefined) return instance;
   try {

@@ -142,7 +142,10 @@ function idOf(anchor: Anchor): string {
   return `${lengthAndChecksumKey(anchor)} ${anchor.distance} ${lengthAndChecksumKey(anchor.wanted)}`;
 }
 
-/** Resolves to the first offsets at which `length` bytes have each of the checksums. */
+/**
+ * Scans the file with a rolling CRC-32 over `length` bytes. Resolves to the first few offsets at which each of
+ * `checksums` matches.
+ */
 async function offsetsOf(
   file: ReadFile,
   length: number,

@@ -63,7 +63,8 @@ export async function findDamage(
 ): Promise<StorageDamage | null> {
   const names = await fs.listDirectory(files.directory);
   if (names?.some((name) => name === CORRUPT_MARK || isFormat1Data(name)) === true) return null;
-  // Values are verified only if the member has stopped for a damaged one. Otherwise it repairs them while it runs.
+  // Verify the values only if a damaged value has stopped the member. Otherwise the member repairs values while it
+  // runs.
   const isMarked = isMarkedDamaged(fs, files);
   const found = await tryRead(async () =>
     closeSegments(

@@ -1,7 +1,7 @@
 /**
- * Keeps the damaged file of each of the last rebuilds for inspection, as `damaged-<number of the rebuild>-<name>` in the member's
- * directory. The highest number is the count of rebuilds, which so survives restarts. Files that a running member has written anew
- * have a series of their own, `damaged-running-<number>-<name>`.
+ * Keeps copies of the most recent damaged files in the member's directory, for inspection. A rebuild saves
+ * `damaged-<number>-<name>`, so the highest number also counts the rebuilds across restarts. A repair by a running
+ * member saves `damaged-running-<number>-<name>`, with separate numbers.
  */
 import { basename } from "node:path";
 import type { FileSystem } from "../fs/file-system.ts";
@@ -36,7 +36,10 @@ export function countRebuilds(fs: FileSystem, { directory }: ServerFiles): Promi
   return lastNumber(fs, directory, "damaged");
 }
 
-/** Counts a rebuild, and resolves to the path of the copy. On a full disk the copy is empty, or missing. */
+/**
+ * Saves a copy of a damaged file under the next rebuild number, and resolves to its path. On a full disk the copy is
+ * empty or missing.
+ */
 export async function keepDamagedFile(
   fs: FileSystem,
   { directory }: ServerFiles,

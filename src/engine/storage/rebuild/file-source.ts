@@ -50,7 +50,7 @@ export async function readLatestState(source: FileSource): Promise<ServerState |
   return readBoth().catch(nullIfExpected);
 }
 
-/** Resolves to null if the file is missing or damaged. */
+/** Reads the state file or its copy. Resolves to null if it is missing or damaged. */
 export async function readState(source: FileSource, name: string): Promise<ServerState | null> {
   return stateOrNull(name, await readWholeFile(source, name));
 }
@@ -59,7 +59,7 @@ export async function readWholeFile(source: FileSource, name: string): Promise<B
   return Buffer.concat(await Array.fromAsync(readSourceChunks(source, name)));
 }
 
-/** Yields a whole file. Throws as `source`. */
+/** Yields a whole file in chunks. Errors of `source` are passed on. */
 export async function* readSourceChunks(source: FileSource, name: string): AsyncGenerator<Uint8Array> {
   for (let offset = 0; ; offset += CHUNK_BYTES) {
     const chunk = await source(name, offset);

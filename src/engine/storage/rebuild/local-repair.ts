@@ -14,7 +14,10 @@ import { encodeStateFile } from "../state-file.ts";
 import { COMMIT_HINT } from "../log/commit-files.ts";
 import type { MemberId } from "../../raft/entry.ts";
 
-/** Replaces the state file of the only voter with its copy, if that fits the other files. Any other member may have voted since. */
+/**
+ * Restores the state file from its copy, if the copy is consistent with the other files. Only a cluster's sole voter
+ * may do so, because the copy may lack the latest vote.
+ */
 export async function restoreStateFile(fs: FileSystem, files: ServerFiles): Promise<boolean> {
   const copy = { ...files, stateFile: `${files.directory}/${STATE_COPY}` };
   const found = await tryRead(() => readWithoutSegments(fs, copy));

@@ -7,7 +7,10 @@ import { nullIfExpected } from "../../../base/errors.ts";
 import { readState, STATE_FILE, readWholeFile, type FileSource } from "./file-source.ts";
 import { readFragment } from "./log-fragment.ts";
 
-/** Resolves to the last readable entry; null if nothing names the files of the log. Rejects as `source`. */
+/**
+ * Resolves to the position of the last readable entry, or to null if neither the state file nor its copy is readable.
+ * Rejects if `source` fails.
+ */
 export async function readLogEnd(source: FileSource): Promise<SnapshotPosition | null> {
   let end: SnapshotPosition | null = null;
   // Read both the state file and its copy, because either may be damaged or outdated.
@@ -15,7 +18,7 @@ export async function readLogEnd(source: FileSource): Promise<SnapshotPosition |
     const state = await readState(source, name).catch(nullIfExpected);
     if (state !== null) end = laterPosition(end ?? ORIGIN, await lastPositionInFiles(source, state));
   }
-  // Follow log files that were created after both state files were written.
+  // The log may continue in newer files that neither the state file nor its copy lists.
   while (end !== null) {
     const next = await lastPositionInFiles(source, { snapshot: null, log: [logFileName(end.index + 1)] });
     if (!endsBefore(end, next)) break;

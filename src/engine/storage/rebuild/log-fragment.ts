@@ -98,7 +98,7 @@ export function hasIntactEnd({ terms, hasDamagedEnd, lastIndex }: LogFragment): 
   return terms.has(lastIndex) && !hasDamagedEnd;
 }
 
-/** Returns as much of the log that ends at `lastIndex` as the fragments prove. */
+/** Reconstructs the log backwards from `lastIndex`, for as long as some member has an entry that provably belongs to it. */
 export function reconstructLogSuffix(
   lastIndex: LogIndex,
   own: readonly KnownEntries[],

@@ -16,8 +16,8 @@ import { encodeStateFile, readStateCopy } from "../state-file.ts";
 import { hasDamagedState } from "./damage.ts";
 
 /**
- * The term is raised by this much, past any forgotten vote. The state file's copy lags only by what a power loss takes
- * from the page cache, and no cluster holds this many elections in that time.
+ * A member that has lost its state file skips this many terms, so that it cannot vote twice in one term. The file's
+ * unsynced copy lacks only the last writes before a power loss, and no cluster holds this many elections in that time.
  */
 const SKIPPED_TERMS = 1000;
 

@@ -72,8 +72,8 @@ interface RebuildContext {
 }
 
 /**
- * Resolves to whether the files are whole again. If not, nothing is lost: `others` may have more later. The caller holds the
- * member's lock. Rejects with RaftKvError "io" or "diskFull".
+ * Rebuilds damaged files with data from `others`, and resolves to whether that succeeded. A failed attempt loses
+ * nothing, and can be repeated later. The caller holds the member's lock. Rejects with RaftKvError "io" or "diskFull".
  */
 export async function rebuildFiles(
   fs: FileSystem,
@@ -100,8 +100,8 @@ export async function rebuildFiles(
     ...positionAsFragment(synced?.isExact === true ? synced : null),
   ];
   const suffix = reconstructLogSuffix(lastIndex, [...withoutMisplacedEntries(log), ...anchors], fragments);
-  // A member that has stopped for a damaged value would hit it again, so it first looks for a state without that
-  // damage.
+  // If a damaged value has stopped the member, it would do so again. In that case, first try to rebuild with intact
+  // values only.
   const rebuild = { fs, files, own, donors, keepsDamage: !isMarkedDamaged(fs, files) };
   for (const donor of donors)
     if (await rebuildFrom(rebuild, donor, await snapshotOf(donor), suffix)) return true;
@@ -218,7 +218,10 @@ async function rebuildFrom(
   return true;
 }
 
-/** Returns the entries that stay in the log with a snapshot at this position; null if the snapshot does not reach them. */
+/**
+ * Returns the entries to keep after a snapshot at this position. Returns null if they cannot be shown to follow the
+ * snapshot without a gap.
+ */
 function entriesAfter({ index, term }: SnapshotPosition, suffix: LogSuffix): readonly Entry[] | null {
   const { baseIndex, baseTerm, entries } = suffix;
   if (index < baseIndex) return null;
@@ -229,7 +232,10 @@ function entriesAfter({ index, term }: SnapshotPosition, suffix: LogSuffix): rea
   return ownTerm === term ? later : [];
 }
 
-/** Resolves to the numbers of intact files for the segments of a checkpoint; null if no member can supply one. */
+/**
+ * Fetches the missing or damaged segment files of a checkpoint. Resolves to all its segment numbers, or to null if no
+ * member can supply one of the files.
+ */
 async function gatherSegments(
   rebuild: RebuildContext,
   donor: Donor,
@@ -249,7 +255,8 @@ async function gatherSegments(
       const staysInPlace = donor === own || damaged.length === 0;
       const number = (staysInPlace ? own.state.segments?.[at] : undefined) ?? firstNew + at;
       numbers.push(number);
-      // Another member's checkpoint may name bytes that this one has written, but never synced.
+      // Sync the local files that are reused, because a peer's checkpoint may cover bytes that this member has never
+      // synced.
       for (const part of number < firstNew ? SEGMENT_PARTS : [])
         if (!damaged.includes(part) && info[part].size > 0)
           await fs.syncFile(`${files.directory}/${valueFileName(number, part)}`);

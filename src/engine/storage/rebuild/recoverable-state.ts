@@ -54,7 +54,10 @@ interface FoundSnapshot extends Header {
   readonly name: string | null;
 }
 
-/** Rejects with RaftKvError "failedPrecondition" for files of another member, cluster or format, and "io" for unreadable ones. */
+/**
+ * Reads whatever is intact in a member's files. Rejects with RaftKvError "failedPrecondition" for files of another
+ * member, cluster or format, and "io" for unreadable ones.
+ */
 export async function readRecoverableState(
   fs: FileSystem,
   files: ServerFiles,
@@ -79,7 +82,7 @@ export async function readRecoverableState(
     // Read the file directly. `readFrom` hides read errors, so a partial read would be mistaken for the whole log.
     const bytes = Buffer.from((await fs.readFile(path)) ?? []);
     clusterId ??= headerOf(bytes).clusterId;
-    // A left-over file may be from before --force-new-cluster.
+    // Skip a leftover log file from before --force-new-cluster.
     if (
       identity?.formerClusters?.includes(headerOf(bytes).clusterId ?? "") === true &&
       !state?.log.includes(name)
@@ -149,8 +152,9 @@ async function snapshotNamed(source: FileSource, name: string | null): Promise<F
 }
 
 /**
- * Replaced snapshots stay for a while (retention/retention-rule.ts), and a forced start may leave one of another cluster. So this finds the
- * newest one whose header names `clusterId` or the cluster of the last log file, if either is known.
+ * Finds the newest snapshot of this member's cluster, as identified by `clusterId` or by the last log file. The
+ * directory may also have older snapshots (retention/retention-rule.ts), and one of another cluster from
+ * --force-new-cluster.
  */
 async function newestSnapshot(
   source: FileSource,

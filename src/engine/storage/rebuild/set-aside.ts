@@ -120,7 +120,10 @@ export async function discardSetAside(
   for (const path of [aside.directory, aside.stateDir]) await fs.removeDirectory(path);
 }
 
-/** Resolves to the directory from `beginSetAside` if it has none of `names`, or else to a new one. */
+/**
+ * Resolves to the directory for files that are set aside. Reuses the one from `beginSetAside`, unless it already
+ * contains one of `names`.
+ */
 async function openDirectory(
   fs: FileSystem,
   files: ServerFiles,

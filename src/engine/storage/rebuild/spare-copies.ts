@@ -112,7 +112,7 @@ export class SpareCopies {
       return nullIfExpected(error);
     };
     const keysFiles: KeysFile[] = [];
-    /** The paths of the values files that the keys file beside them does not describe to the end. */
+    /** The paths of the values files whose keys file is missing, damaged or incomplete. */
     const unindexed: string[] = [];
     for (const place of places) {
       const source = localSource(this.#fs, place);

@@ -61,9 +61,9 @@ export interface ForceOptions {
   readonly clusterId: string;
   /** The amount added to the revision (--bump-revision). Unless it is 0, all earlier revisions are compacted. */
   readonly bump: number;
-  /** Where the server is from now on. Default: where its former cluster lists it. */
+  /** The server's address in the new cluster. By default it keeps its former address. */
   readonly address?: string;
-  /** Called before anything is changed. May reject. */
+  /** Called before any file is changed. It rejects to abort the operation. */
   readonly check: (former: FormerCluster) => Promise<void>;
 }
 
@@ -71,8 +71,9 @@ export interface ForcedCluster {
   readonly former: FormerCluster;
   /** The last entry of the former cluster that the server had. */
   readonly last: SnapshotPosition;
-  /** A description of the log's lost end; null if nothing is lost. */
+  /** Describes the entries that are missing from the end of the log, or null if none are. */
   readonly lostEnd: string | null;
+  /** Why the state file was not used; null if it was. */
   readonly stateDamage: string | null;
   /** The transactions that needed a lost value, one line for each. */
   readonly leftOut: readonly string[];
@@ -173,7 +174,10 @@ async function force(
   };
 }
 
-/** Returns this server's member record, from an earlier configuration if its log has its removal. */
+/**
+ * Returns this server's entry in the latest membership that includes it. That is an older membership if the server was
+ * removed.
+ */
 function ownMember({ files, identity: { serverId }, configurations }: StoppedServer): Member {
   const own = configurations.map((members) => memberOf(members, serverId)).find((found) => found !== null);
   if (own !== undefined) return own;

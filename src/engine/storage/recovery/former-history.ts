@@ -30,8 +30,8 @@ export interface FormerHistory {
 }
 
 /**
- * Reads the lineage of unused files. Files of `clusterId`, if given, are presumed redundant. Rejects with RaftKvError
- * if the directory cannot be read.
+ * Reads the lineage of files that a member no longer uses. If they belong to the running cluster `clusterId`, that
+ * cluster is presumed to have their writes. Rejects with RaftKvError if the directory cannot be read.
  */
 export async function readFormerHistory(
   fs: FileSystem,

@@ -1,6 +1,6 @@
 /**
- * Chooses the snapshot and log files of a stopped server that can be read furthest. The state file and its copy only propose some:
- * either may be older than the other files, or name files that are lost.
+ * Chooses the snapshot and log files from which the most entries of a stopped server can be recovered. The state file
+ * and its copy are only hints, because either may be outdated or list lost files.
  */
 import { expectedError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
 import type { Entry, LogIndex } from "../../raft/entry.ts";
@@ -18,7 +18,7 @@ import { readRequiredFile } from "./log-recovery.ts";
 export interface LatestState {
   /** The chosen files. Unreadable later log files stay listed, so that the reader detects the loss. */
   readonly state: ServerState;
-  /** Why a snapshot with later entries cannot be loaded; null if the state files name none. */
+  /** Why the snapshot in the state file cannot be loaded, if it is newer than the chosen files. Otherwise null. */
   readonly snapshotDamage: string | null;
 }
 
@@ -28,8 +28,8 @@ interface Candidate {
 }
 
 /**
- * Chooses the files that reach the latest entry. If none is readable, returns those of the state file, whose read
- * errors say why.
+ * Chooses the set of files that is readable up to the latest entry. If no set is readable, returns the files that the
+ * state file lists, so that the caller gets their read errors.
  */
 export async function latestState(
   fs: FileSystem,

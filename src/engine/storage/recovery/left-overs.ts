@@ -1,6 +1,7 @@
 /**
- * Decides what becomes of the files that a state file does not name. A crash leaves such files, and the named ones cover them. An older
- * copy of the state file, or a mistake of an operator, leaves files that may be the last copy of their data (rule P15).
+ * Decides whether to delete or set aside the files that the state file does not list. After a crash, such files are
+ * redundant. After an operator's mistake, such as restoring an old state file, they may be the last copy of their data
+ * (rule P15).
  */
 import { SEGMENT_PARTS } from "../../kv/store/value-segment.ts";
 import type { LogIndex } from "../../raft/entry.ts";
@@ -95,7 +96,10 @@ export function keepingReplacedLog(leftOvers: LeftOvers): LeftOvers {
   return { ...leftOvers, collected: [...collected, ...replaced.filter(isLogFile)] };
 }
 
-/** Returns a line for each file that `clearLeftOvers` changes, except for those that every stop or crash leaves. */
+/**
+ * Returns a log message for each file that `clearLeftOvers` deletes or sets aside. Routine leftovers of a stop or crash
+ * get none.
+ */
 export function describeLeftOvers(
   { directory }: ServerFiles,
   { names, areCovered, collected = [], replaced = [] }: LeftOvers,
@@ -123,7 +127,10 @@ export async function clearLeftOvers(
     await removeFile(fs, `${files.directory}/${name}`, "covered");
 }
 
-/** Resolves to false for a log file or a snapshot from before --force-new-cluster. Rejects for a foreign one. */
+/**
+ * Resolves to whether a log or snapshot file belongs to this cluster, and to false if it predates --force-new-cluster.
+ * Rejects if it is from an unrelated cluster or another server.
+ */
 async function isOfThisCluster(fs: FileSystem, path: string, { identity }: ServerState): Promise<boolean> {
   const file = await fs.openRead(path);
   const start = file === null ? null : await file.read(0, MAX_HEADER_BYTES).finally(() => file.close());

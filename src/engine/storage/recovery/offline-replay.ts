@@ -6,9 +6,9 @@ import type { Entry } from "../../raft/entry.ts";
 import type { SpareCopies } from "../rebuild/spare-copies.ts";
 
 /**
- * Applies the next entry. It has the effect that it has at a running member, except that it never waits: a transaction that compares
- * a lost value for order is left out. Resolves to a line that says so, or else to null. Rejects with DamagedValue if a file that may
- * have the value cannot be read.
+ * Applies the next entry as a running member would, but never waits for a repair. A transaction with a less-than or
+ * greater-than comparison of a lost value is skipped. Resolves to a message about that skip, or to null. Rejects with
+ * DamagedValue if a file that may have the value cannot be read.
  */
 export async function applyOffline(
   machine: KvStateMachine,

@@ -61,7 +61,7 @@ export async function readServer(
   return withSegments(fs, files, content, verifiedBytes, repairsValues);
 }
 
-/** Completes the result of `readWithoutSegments`. Rejects as `loadCheckpoint`. */
+/** Loads the segments, and adds them to the result of `readWithoutSegments`. Rejects with RaftKvError "corruption" or "io". */
 export async function withSegments(
   fs: FileSystem,
   files: ServerFiles,

@@ -1,6 +1,6 @@
 /**
- * Reads what a stopped server has when its cluster can no longer tell which entries are committed. Its whole log counts then: a
- * follower learns of a commit only after the client has, so any entry may have been acknowledged.
+ * Reads a stopped server's data without a cluster to say which entries are committed. The whole log is treated as
+ * committed: a follower learns of a commit later than the client does, so any entry may have been acknowledged.
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import { AuthState } from "../../kv/auth/auth-state.ts";
@@ -52,7 +52,10 @@ export interface StoppedServer {
   readonly configurations: readonly Configuration[];
 }
 
-/** Reads files of any format, and changes nothing. Rejects as readSurvivingFiles. */
+/**
+ * Reads a stopped server's files in any supported format, without changing them. Rejects with RaftKvError if no
+ * consistent set of files exists.
+ */
 export async function readStoppedServer(
   fs: FileSystem,
   stateDir: string,
@@ -103,8 +106,8 @@ export interface AppliedLog {
 }
 
 /**
- * Returns the state after the last entry. It takes over the state of the snapshot. `spill` may move new values to the disk. Rejects
- * as `applyOffline`, and with RaftKvError if this program is too old for an entry.
+ * Applies all log entries to the snapshot's state, in place, and returns the result. `spill` may write new values to
+ * disk. Rejects with the errors of `applyOffline`, or with RaftKvError if this program is too old for an entry.
  */
 export async function applyWholeLog(
   fs: FileSystem,

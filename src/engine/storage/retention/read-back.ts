@@ -23,7 +23,10 @@ export class ReadBack {
     this.#onError = onError;
   }
 
-  /** Checks the next chunk. Resolves to whether each of the files is read or marked as damaged. Rejects as FileSystem. */
+  /**
+   * Verifies the next chunk. Resolves to true once every file is verified or marked as damaged. Rejects with file
+   * system errors.
+   */
   async step(files: readonly StreamedFile[]): Promise<boolean> {
     const next = files.find(({ path, sum }) => this.#verifiedPrefixOf(path).size < sum.size);
     if (next === undefined) {

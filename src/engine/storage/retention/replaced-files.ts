@@ -60,7 +60,7 @@ export class ReplacedFiles {
   }
 
   /**
-   * Takes over the old log files that a start has found, so that holds outlast a restart. Resolves to their names.
+   * Takes over the old log files that a start has found, so that they stay available after a restart. Resolves to their names.
    *
    * A crash while a leader's snapshot is installed leaves log files whose entries may never have been committed. So the files count only
    * if the last one has `base`, the entry before the log (Log Matching, Raft §5.3).
@@ -80,7 +80,10 @@ export class ReplacedFiles {
     return names;
   }
 
-  /** Takes over log files that have left the log. They can be read here from the moment of the call. Rejects as FileSystem. */
+  /**
+   * Takes over log files that a compaction has dropped. Their entries are readable through `read` as soon as this is
+   * called. Rejects with file system errors.
+   */
   async addLogFiles(logFiles: readonly LogFile[]): Promise<void> {
     const nowMs = this.policy.nowMs();
     const filled = logFiles.filter(({ offsets }) => offsets.length > 0);

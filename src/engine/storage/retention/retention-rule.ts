@@ -1,9 +1,12 @@
 /**
- * The one rule for files that a checkpoint has replaced: a file stays while a holder needs it, and all holders share one budget.
- * They are served in the order of their holds, and a file that several need counts once.
+ * Decides how long to keep the files that a checkpoint has replaced. A file stays while a consumer needs it, within one
+ * disk budget for all consumers. Requests are served in order, and a file that several consumers need counts once.
  *
- * Example: the budget is 48 MiB, and there are four old log files of 16 MiB, A to D. An archive needs C and D, and gets them. A follower
- * needs all four, which do not fit. B is of no use to it without A, so its hold is dropped. A copy needs D. So A and B are deleted.
+ * Example: the budget is 48 MiB, and there are four old log files of 16 MiB, A to D. An archive needs C and D, and gets
+ * them.
+ * A follower needs all four, which do not fit. B is of no use to it without A, so its request is dropped. A running
+ * rsync
+ * needs D. So A and B are deleted.
  */
 import type { LogIndex } from "../../raft/entry.ts";
 
@@ -20,8 +23,8 @@ export interface ReplacedFile {
 /** The replaced files that one consumer, such as a follower or an archive, still needs. */
 export interface RetentionRequest {
   /**
-   * The name of the consumer that needs the files. null for one that may not exist, such as a running rsync: no warning
-   * is logged when its files are deleted.
+   * The consumer's name, for the warning that files it needs were deleted. Null means no warning, for a consumer that
+   * is only assumed to exist, such as a running rsync.
    */
   readonly holder: string | null;
   readonly kinds: readonly ReplacedFile["kind"][];
@@ -63,7 +66,7 @@ function isNeeded({ kind, lastIndex, sinceMs }: ReplacedFile, { kinds, needs }: 
   );
 }
 
-/** Returns the first files that fit into `maxBytes`, and into the budget beside those that are kept already. */
+/** Returns the longest prefix of `files` that fits into `maxBytes`, and that together with `kept` fits into `budgetBytes`. */
 function fittingFiles(
   files: readonly ReplacedFile[],
   maxBytes: number,

@@ -43,7 +43,7 @@ interface SegmentSource {
   values(info: SegmentInfo, at: number, segment: ValueSegment): Promise<MovableFile>;
 }
 
-/** Completes the store of a snapshot with its segments. Rejects as `source`, and with RaftKvError "corruption" or "io". */
+/** Loads a snapshot's segments into its store. Rejects with the errors of `source`, or with RaftKvError "corruption" or "io". */
 export async function loadSegments(
   { state: { store }, segmentList }: SnapshotContent,
   source: SegmentSource,
@@ -67,11 +67,12 @@ export async function loadSegments(
 }
 
 /**
- * Completes the store of a snapshot with the segments that have these numbers in a server's directory. The values of the newest
- * segments are checked, up to `verifiedBytes`. With `repairsValues`, a damaged values file only marks its segment. One that
- * cannot be opened is refused all the same.
- * `mayBlock`: the process has nothing else to do, so each file is read and the keys are sorted in one turn, which is quicker.
- * The caller must close the result. Rejects with RaftKvError "corruption" or "io".
+ * Loads the segment files with these numbers into a snapshot's store. The caller must close the result. Rejects with
+ * RaftKvError "corruption" or "io".
+ *
+ * - `verifiedBytes` limits how much of the newest values is verified.
+ * - With `repairsValues`, a damaged values file marks its segment for repair. An I/O error on opening it still rejects.
+ * - With `mayBlock`, reading and sorting block the event loop, which is faster for a process that is not serving yet.
  */
 export async function loadCheckpoint(
   fs: FileSystem,

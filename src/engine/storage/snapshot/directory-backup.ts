@@ -17,8 +17,9 @@ export interface DirectoryBackup extends AsyncDisposable {
   readonly clusterId: string;
   readonly position: SnapshotPosition;
   readonly keys: number;
-  /** A description of the log's lost end; null if nothing is lost. */
+  /** Describes the entries that are missing from the end of the log, or null if none are. */
   readonly lostEnd: string | null;
+  /** Why the state file was not used; null if it was. */
   readonly stateDamage: string | null;
   /** Yields the bytes of the backup. Throws RaftKvError "corruption" at a damaged segment. */
   chunks(): AsyncGenerator<Uint8Array>;

@@ -61,7 +61,7 @@ export type SnapshotPart =
   | { readonly kind: "header"; readonly header: SnapshotHeader }
   | { readonly kind: "section"; readonly section: string };
 
-/** Enough for the largest key and value that can be configured. Without a limit, a file without newlines fills the memory. */
+/** Limits a line, so that a file without newlines cannot exhaust the memory. The largest configurable key and value fit. */
 const MAX_LINE_BYTES = 64 * 1024 * 1024;
 const CHUNK_BYTES = 256 * 1024;
 const NEWLINE = 0x0a;

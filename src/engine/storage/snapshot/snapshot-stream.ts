@@ -11,7 +11,7 @@ import type { FileSystem } from "../fs/file-system.ts";
 import { openPart, ChecksumVerifier, type FilePart } from "../values/segment-reading.ts";
 import { checksumText } from "../text-record.ts";
 
-/** Identifies a snapshot with its segments (snapshot-stream.ts): two with the same info have the same content. */
+/** Identifies a snapshot, including its segments. Two snapshots with equal info have the same content. */
 export interface SnapshotInfo {
   readonly position: SnapshotPosition;
   readonly totalBytes: number;

@@ -21,7 +21,10 @@ export interface FilePart {
   readonly start: number;
 }
 
-/** Rejects with RaftKvError "corruption" if the file is missing, or has fewer than `size` bytes. `staysOnDisk`: see `openRead`. */
+/**
+ * Opens a file for reading, and passes `staysOnDisk` to `openRead`. Rejects with RaftKvError "corruption" if the file
+ * is missing or shorter than `size`.
+ */
 export async function openPart(
   fs: FileSystem,
   path: string,

@@ -97,7 +97,7 @@ export class ValueFiles {
     }
   }
 
-  /** Marks the file's segment for garbage collection if `error` means damage. Returns whether it does. */
+  /** If `error` shows that the file is damaged or unreadable, marks its segment for repair and returns true. */
   reportDamage(path: string, error: unknown): boolean {
     if (!needsReplacement(error)) return false;
     for (const [segment, { number }] of this.#segmentFiles) {
@@ -107,7 +107,10 @@ export class ValueFiles {
     return true;
   }
 
-  /** Allocates a file number for a new segment. The caller creates the files, and must protect them from deletion with `hold`. */
+  /**
+   * Allocates a file number for a new segment. The caller creates the files, and must protect them from deletion with
+   * `retainSegments`.
+   */
   allocateSegmentNumber(): number {
     this.#segmentNumbersOnDisk.add(this.#nextNumber);
     return this.#nextNumber++;
@@ -129,7 +132,7 @@ export class ValueFiles {
     this.#segmentsInStateFile = numbers;
   }
 
-  /** Returns the number of durable files with the content that `info` describes; null if there are none. */
+  /** Returns the file number of a durable local segment with the content that `info` describes, or null if there is none. */
   find(info: SegmentInfo): number | null {
     for (const [segment, { number, syncedBytes }] of this.#segmentFiles) {
       const isSame = (part: SegmentPart): boolean =>
@@ -143,7 +146,10 @@ export class ValueFiles {
     return null;
   }
 
-  /** Writes the full chunks of a store's segments, and closes those that nothing reads any more. Rejects as AppendFile. */
+  /**
+   * Writes the segments' full buffers to disk, and closes the segments that are no longer read. Rejects with file
+   * system errors.
+   */
   spill(segments: SegmentSet): Promise<void> {
     return this.#enqueue(async () => {
       await this.#close(segments.takeUnused());
@@ -318,7 +324,10 @@ async function isValuesFileIntact({ values }: ValueSegment, part: FilePart): Pro
 
 /** A file of a sealed segment, which a restore has written for a new server. */
 export interface MovableFile extends SpoolFile {
-  /** Renames the file, whose content is then durable. Resolves to false if it must be copied. It stays readable. */
+  /**
+   * Moves the file to `path` and makes its content durable. The file stays readable. Resolves to false if the caller
+   * must copy it instead.
+   */
   readonly moveTo?: (path: string) => Promise<boolean>;
 }
 

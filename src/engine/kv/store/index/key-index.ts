@@ -34,7 +34,6 @@ export class KeyIndex {
   /** For each leaf, an upper bound on the revisions of its versions. */
   readonly #leafRevisions: Revision[] = [0];
   readonly #hints = new PositionHints();
-  /** Whether the last `seek` has found its key. */
   #isExact = false;
   /** Caches the last `seek`, because a transaction often compares a key and then sets it. */
   #lastSeekKey: ByteString | null = null;
@@ -116,7 +115,10 @@ export class KeyIndex {
     return packPosition(number, slot);
   }
 
-  /** Returns the latest version of the key of the last `seek`, which has returned `place`. */
+  /**
+   * Returns the latest version of the key that the last `seek` looked for, or NO_VERSION if it is absent. `place` is
+   * that seek's result.
+   */
   versionAtSeek(place: IndexPosition): VersionId {
     return this.#isExact ? this.latestAt(place) : NO_VERSION;
   }
@@ -220,7 +222,7 @@ export class KeyIndex {
     }
   }
 
-  /** Returns how many keys of the range exist by their latest versions, and how many are in the index. */
+  /** Counts the keys in a range. `live` excludes deleted keys, while `all` includes those that are still in the index. */
   count(range: KeyRange): { readonly live: number; readonly all: number } {
     const [start, end] = this.#positionsOf(range);
     if (end <= start) return { live: 0, all: 0 };
@@ -238,7 +240,7 @@ export class KeyIndex {
     const last = this.#leaves.length - 1;
     const first = this.seek(start);
     if (end === null) return [first, packPosition(last, this.#sizes[last] as number)];
-    // A range of few keys needs no second search.
+    // Look for the range's end in the next few slots first, which saves a second binary search for short ranges.
     const near = Math.min(
       first + MAX_LINEAR_SEARCH_KEYS,
       packPosition(leafOf(first), this.#sizes[leafOf(first)] as number),

@@ -19,7 +19,7 @@ export class PositionHints {
     if (slots < Math.min(2 * keys, MAX_SLOTS)) this.#slots = new Int32Array(4 * slots);
   }
 
-  /** Returns -1 if there is no hint. */
+  /** Returns the cached index position for a key's hash, or -1 if there is none. */
   get(hash: number): number {
     const at = hash & (this.#slots.length - 2);
     return this.#slots[at] === hash ? (this.#slots[at + 1] as number) : -1;

@@ -24,7 +24,10 @@ export class SkipPointers {
     this.#byKey.clear();
   }
 
-  /** Returns the newest version up to a readable revision, which may be a deletion; else NO_VERSION. `latest` is after the revision. */
+  /**
+   * Returns the key's newest version at or before `revision`, which may be a deletion, or NO_VERSION if there is none.
+   * `revision` must be readable, and older than the version `latest`.
+   */
   find(latest: VersionId, revision: Revision): VersionId {
     const versions = this.#versions;
     const key = versions.get(latest, KEY);

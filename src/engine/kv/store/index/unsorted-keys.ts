@@ -23,7 +23,10 @@ export class UnsortedKeys {
   readonly #keyIdMask: number;
   #count = 0;
 
-  /** There are at most `records` keys. `seed` varies the hash, so that clients cannot choose keys that collide. */
+  /**
+   * `records` is an upper bound on the number of keys. `seed` varies the hash, so that clients cannot choose keys that
+   * collide.
+   */
   constructor(keys: KeyTable, records: number, seed: number) {
     this.refs = new Uint32Array(records + 1);
     this.latest = new Uint32Array(records + 1);

@@ -15,7 +15,6 @@ export class Reclaimer {
     this.#deletions = deletions;
   }
 
-  /** Whether some compacted versions have yet to be freed. */
   get isFreeing(): boolean {
     return this.#hasUnfreed(this.#store.compactedRevision);
   }

@@ -20,7 +20,7 @@ import {
 import type { WritableStore } from "./writable-store.ts";
 import type { Reclaimer } from "./reclaimer.ts";
 
-/** The numbers of a version. `version` is 0 for a deletion. */
+/** The numeric metadata of a key version. `version` is 0 for a deletion. */
 export type VersionNumbers = Pick<KeyVersion, "createRevision" | "modRevision" | "version" | "lease">;
 
 export class StoreWriter {
