@@ -24,7 +24,8 @@ const DROPPED_FIELD_WARNINGS = {
 };
 
 /**
- * Yields the records in order, several at a time, and at the end calls `warn` for what the import lacks. Throws LineError for
+ * Yields the records in order, several at a time, and at the end calls `warn` about data that could not be imported,
+ * such as leases. Throws LineError for
  * a bad record after it has yielded all before it.
  */
 export async function* readImportFile(

@@ -57,7 +57,7 @@ export interface FileInspection {
   readonly path: string;
   /** null if the file is damaged or cannot be read. */
   readonly content: FileContent | null;
-  /** Why the content is null. Begins with the path. */
+  /** Why the file is unusable; null if it is intact. The message begins with the file's path. */
   readonly damage: FileFault | null;
 }
 
@@ -74,7 +74,7 @@ export type FileContent =
       /** The users of a backup who could not log in to etcd; absent if there are none. */
       readonly usersWithoutBcrypt?: readonly string[];
     }
-  /** A file of a value segment, as far as the checkpoint covers it. */
+  /** A segment's keys or values file. Only the bytes that the checkpoint refers to are checked. */
   | { readonly kind: SegmentPart; readonly records: number; readonly checkedBytes: number }
   /** `lastIndex` is `firstIndex` - 1 if there is no entry. */
   | { readonly kind: "log"; readonly firstIndex: LogIndex; readonly lastIndex: LogIndex };
@@ -95,7 +95,7 @@ interface InspectedStep {
 export interface LogInspection {
   /** The entries before the first damage. */
   readonly entries: readonly InspectedEntry[];
-  /** null if the file is not damaged. Begins with the path. */
+  /** The first damage in the file; null if there is none. The message begins with the file's path. */
   readonly damage: FileFault | null;
 }
 
@@ -169,7 +169,7 @@ export async function inspectLog(fs: FileSystem, path: string): Promise<LogInspe
   try {
     const bytes = await readRequiredFile(fs, path);
     const add = (entry: Entry): number => entries.push(inspectEntry(entry));
-    // All writes are shown, because one file is not enough to identify duplicate retries.
+    // Show retried writes too. Recognizing them as duplicates would need the earlier log files.
     if (isFormat1LogFile(basename(path)))
       scanFormat1LogFile(path, bytes, (entry) => add(convertEntry(entry, { admit: () => true })));
     else scanLogFile(path, bytes, add);
@@ -317,7 +317,7 @@ export function inspectCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promi
   });
 }
 
-/** Checks the files of a checkpoint's segments, a chunk at a time. Leaves out those that a running server has collected since. */
+/** Checks the files of a checkpoint's segments, a chunk at a time. Skips files that a running server has garbage-collected meanwhile. */
 export async function inspectSegments(
   fs: FileSystem,
   { path, segments }: Checkpoint,

@@ -121,7 +121,7 @@ export class KeyCursor<Item extends Keyed> implements AsyncDisposable {
     }
   }
 
-  /** Returns the head and moves on, if the head has this key. */
+  /** Consumes and returns the cursor's current item if it has this key. Otherwise returns null. */
   take(key: ByteString): Item | null {
     const { head } = this;
     if (head?.key !== key) return null;

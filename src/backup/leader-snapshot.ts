@@ -61,7 +61,10 @@ export async function takeLeaderSnapshot(
   }
 }
 
-/** Returns the member that was called, or behind a frontend the running server that has applied the most. */
+/**
+ * Chooses the server for a snapshot without a leader: the addressed member or, behind a frontend, the one with the
+ * highest applied index.
+ */
 function mostAdvanced({ members, memberId }: ClusterStatus): MemberStatus | undefined {
   if (memberId !== undefined) return members.find(({ id }) => id === memberId);
   return members

@@ -1,6 +1,6 @@
 /**
- * Reads the present keys of a snapshot that a member has sent, in their order. Unlike readBackupFile it builds no index, which would
- * take as much memory as the member's: the records of the segments are sorted in a temporary file.
+ * Reads the current keys of a downloaded snapshot in key order, by sorting its records in a temporary file.
+ * `readBackupFile` builds an index instead, which takes as much memory as it does in a member.
  */
 import { crc32 } from "node:zlib";
 import type { ByteString } from "../base/byte-string.ts";

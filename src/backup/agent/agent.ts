@@ -30,7 +30,10 @@ export class BackupAgent {
     this.#condition = new ConditionVariable(parts.clock);
   }
 
-  /** Resolves after `stop` or `end`. Rejects with RaftKvError if all members refuse the agent at first, or it cannot go on. */
+  /**
+   * Archives until `stop` or `end` is called. Rejects with RaftKvError after a permanent error, as when all members
+   * refuse the agent at its start.
+   */
   async run(): Promise<void> {
     try {
       await Promise.race([this.#archiveClusters(), this.#keepRefreshing()]);

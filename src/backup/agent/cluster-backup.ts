@@ -4,10 +4,10 @@
  *   read     the log, into a bounded queue (log-reader.ts)
  *   upload   the queue (log-queue.ts)
  *   list     the folder: find where to continue (continuation.ts), and notice objects that are lost or altered (folder-watch.ts)
- *   note     after each listing that the cluster is still quiet (quiet-notes.ts)
- *   tend     the folder: add bases (full snapshots) and state hashes
- *   prove    the archive with a test restore (restore-tester.ts)
- *   tidy     the archive: remove old objects, and merge small ones (maintenance.ts)
+ *   record   after each listing that the cluster is still idle (quiet-notes.ts)
+ *   store    bases (full snapshots) and state hashes
+ *   verify   the archive with a test restore (restore-tester.ts)
+ *   prune    the archive: remove old objects, and merge small ones (maintenance.ts)
  *   report   to all members what is archived (reporting.ts)
  *
  * Each object is complete by itself, and the listing says where to continue. So the agent has no state to lose.
@@ -68,9 +68,9 @@ export class ClusterBackup {
   #history: HistoryName;
   /** The name of the newest base snapshot whose archived log continues without a gap up to the queue. */
   #base: string | null = null;
-  /** The last entry that the folder can restore while `#base` is null. */
+  /** While there is no usable base snapshot: the last log index that the archive can still restore. */
   #restorableIndex: LogIndex = 0;
-  /** The index after which the log was read without a gap. A usable base snapshot must not be older. */
+  /** The agent has read all entries after this index, so a new base snapshot must be at this index or later. */
   #runStart: LogIndex = 0;
   #isBaseDue = false;
   /** Once this many log bytes are uploaded, the archive is listed at once, to see whether a new base is due. */
@@ -133,8 +133,8 @@ export class ClusterBackup {
   }
 
   /**
-   * Resolves to the cluster that has replaced this one, which has the same id if only its history differs; to null after `end`. Rejects
-   * with RaftKvError if it cannot go on.
+   * Runs the backup. Resolves to the id of the cluster that has replaced this one (the same id if only the history has
+   * diverged), or to null after `end`. Rejects with RaftKvError after a permanent error.
    */
   async run(): Promise<string | null> {
     const reader = this.#reader;
@@ -197,7 +197,7 @@ export class ClusterBackup {
     this.end();
   }
 
-  /** Resolves when the queue waits for its volume, or the backup has ended. */
+  /** Resolves when uploads have paused because the archive's volume was replaced, or when the backup has ended. */
   async untilAwaitingVolume(): Promise<void> {
     await this.#condition.until(() => this.#queue.awaitsVolume && !this.#queue.isUploading);
   }
@@ -332,7 +332,7 @@ export class ClusterBackup {
     await this.#watch.checkOtherHistories(this.#parts, folder, () => reader.isInCluster());
   }
 
-  /** Schedules a new base snapshot if objects are lost or the log has grown. Arguments 2 to 4 predate the listing. */
+  /** Schedules a base snapshot if objects are lost or the log has grown. Read the last three arguments before listing. */
   #planBase(
     { clusterId, spans }: HistoryCatalogue,
     base: string | null,
@@ -343,7 +343,7 @@ export class ClusterBackup {
     const span = spans.at(-1);
     const { baseBytes, logBytes } = span === undefined ? { baseBytes: 0, logBytes: 0 } : sizesSinceBase(span);
     const dueBytes = Math.max(baseBytes, minLogBytes);
-    // Listed sizes are compressed and `uploadedBytes` is not, so a new base is unlikely to be due sooner.
+    // List again when a new base may be due. This errs early, because `uploadedBytes` counts uncompressed bytes.
     this.#listAtBytes = uploadedBytes + Math.max(dueBytes - logBytes, dueBytes / 4);
     if (base === null || base !== this.#base) return;
     if (span === undefined || span.last.index < neededIndex - 1) {

@@ -8,7 +8,7 @@ const BACKOFF: Backoff = { firstMs: 100, maxMs: 3000 };
 
 /** Logs the failures of a task that is repeated: at most one a minute, and the recovery after each that was logged. */
 export class FailureLog {
-  /** Why the task has failed twice in a row; null if it has not. */
+  /** The latest error message, once the task has failed at least twice in a row; otherwise null. */
   cause: string | null = null;
   readonly #clock: Clock;
   readonly #log: Logger;

@@ -62,7 +62,7 @@ export class FolderWatch {
     return found;
   }
 
-  /** Resolves to whether an object is not as it was uploaded or last listed, or a new one does not open. */
+  /** Resolves to whether an object has changed since its upload or the last listing, or a new object is unreadable. */
   async detectDamage(listing: readonly ArchiveObject[]): Promise<boolean> {
     const objects = listing.filter(({ kind }) => kind !== "hash");
     const before = this.#fingerprints;

@@ -1,4 +1,4 @@
-/** Decides which gaps of its history an agent reports, and describes them (rule K2). */
+/** Decides which gaps (ranges of the log that cannot be restored) a backup agent reports, and describes them (rule K2). */
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import type { Gap } from "../archive/catalogue.ts";
 import type { AgentParts } from "./agent-parts.ts";
@@ -21,7 +21,7 @@ export class GapWatch {
   areKnown = false;
   readonly #parts: AgentParts;
   #gaps: readonly Gap[] = [];
-  /** Where and when this agent has begun a new history. */
+  /** The log index and the time at which this agent began to archive a new history. */
   #historyStart = { index: 0, atMs: -Infinity };
 
   constructor(parts: AgentParts) {
@@ -57,9 +57,9 @@ export class GapWatch {
 }
 
 /**
- * Returns the gaps that no outstanding upload explains. A listing may have a base or a hash, and lack the log that was stored just
- * before. `neededIndex` is the first entry that was not uploaded when the listing began; 0: unknown. Another agent may still be
- * uploading the entries up to `sharedIndex`.
+ * Returns the gaps that are real, and not just uploads that the listing has missed. Entries may still be on their way
+ * from `neededIndex` on (this agent's next upload when the listing began; 0 if unknown), and up to `sharedIndex`
+ * (another agent's uploads).
  */
 export function confirmedGaps(
   gaps: readonly Gap[],
@@ -72,8 +72,8 @@ export function confirmedGaps(
 }
 
 /**
- * Returns text that completes "The archive …"; null if no gap reaches into the kept period. Older gaps do not count, because the removal of
- * expired objects leaves such gaps while it runs, and for as long as the storage refuses some deletes.
+ * Describes the gaps within the retention period, as text that completes "The archive …"; null if there are none. Older
+ * gaps are ignored, because an unfinished or partly refused deletion of expired objects causes them.
  */
 function gapsText(all: readonly Gap[], nowMs: number, keepMs: number): string | null {
   const gaps = all.filter((gap) => nowMs < endMs(gap) + keepMs);

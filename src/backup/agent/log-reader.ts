@@ -36,7 +36,7 @@ export class LogReader {
   /** The member that most recently served the log. */
   source: Source | null = null;
   isAtLeader = false;
-  /** When the last call began whose answer had every acknowledged write. */
+  /** The start time of the last ReadLog call that brought the reader fully up to date. */
   caughtUpMs = -Infinity;
   /** The member's wall-clock time for the call of `caughtUpMs`; Infinity if the member did not report it. */
   caughtUpTimeOfDayMs = Infinity;

@@ -1,4 +1,7 @@
-/** Records until when a cluster had no further write. Without that, an archive cannot tell a quiet cluster from a dead agent (rule K3). */
+/**
+ * Writes idle markers, which record that a cluster had no write until a certain time. Without them, a restore could not
+ * tell an idle cluster from a dead backup agent (rule K3).
+ */
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { writeNote } from "../archive/archive-objects.ts";
 import type { HistoryCatalogue } from "../archive/catalogue.ts";
@@ -50,7 +53,8 @@ export class QuietNotes {
       });
     this.#wasThrottled = hasMany;
     if (hasMany && clock.nowMs() < this.#lastNoteAtMs + THROTTLED_NOTE_INTERVAL_MS) return;
-    // Both clocks are read before the member is asked: the monotonic clock may stand still while this machine is suspended.
+    // Read the wall clock before asking the member. It cannot be derived from the monotonic clock afterwards, which may
+    // stand still while this machine is suspended.
     const agentMs = wallMs();
     const startMs = clock.nowMs();
     this.#isWritingNote = true;
@@ -90,7 +94,7 @@ export class QuietNotes {
     if (this.#isStopping || this.#condition.hasEnded() || this.#reader.successor !== null) return false;
     const { neededIndex, writtenIndex, nextIndex } = this.#queue;
     const isWriteQueued = writtenIndex < nextIndex - 1;
-    // Another agent may have uploaded the queued entries that are not user writes.
+    // The archive may end within this agent's queue, because another agent may already have uploaded those entries.
     return !isWriteQueued && neededIndex - 1 <= index && index < nextIndex;
   }
 

@@ -1,4 +1,4 @@
-/** The members that an agent reads from: those at its addresses, those behind a frontend, and those that a member names. */
+/** Finds the members that a backup agent can read from: at the configured addresses, behind a frontend, or in a member list. */
 import { askAll } from "../../base/ask-all.ts";
 import { defined } from "../../base/assert.ts";
 import { nullIfExpected, RaftKvError, expectedError } from "../../base/errors.ts";

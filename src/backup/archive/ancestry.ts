@@ -13,7 +13,10 @@ export interface AppliedLineage {
   readonly waypoints: readonly LineageSample[];
 }
 
-/** Checks whether an object belongs to the member's own history. The member must have been up to date after the listing. */
+/**
+ * Checks whether an archive object belongs to a member's history. Read the lineage from an up-to-date member after
+ * listing the object, or a recent object would look foreign.
+ */
 export function checkObjectAncestry(
   object: ArchiveObject,
   { appliedIndex, waypoints }: AppliedLineage,
@@ -25,7 +28,10 @@ export function checkObjectAncestry(
   return object.trace.waypoint === waypoint ? "own" : "foreign";
 }
 
-/** Returns whether a folder has anything outside the member's history. The member must have been up to date after the listing. */
+/**
+ * Returns whether a folder has objects from another history. Read `member` from an up-to-date member after listing the
+ * folder.
+ */
 export function hasForeignObjects({ objects, notes }: HistoryCatalogue, member: AppliedLineage): boolean {
   return (
     quietIndex(notes) > member.appliedIndex ||

@@ -32,7 +32,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   #currentReplay: ArchiveReplay | null = null;
   /** The archive's last revision, cached when no object name has it and a replay had to find it. */
   #lastRevision: Revision | null = null;
-  /** The replays that iterations are reading, once per iteration. They must stay open. */
+  /** The replays that running iterators still read, and that must therefore stay open. A replay is listed once per iterator. */
   readonly #replaysInUse: ArchiveReplay[] = [];
 
   /** `warn` receives a message for each incomplete result and each damaged object that was skipped. */
@@ -70,7 +70,8 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
         nowMs,
       ),
     );
-    // The point is in a gap, not before the archive's start. The restore throws the error that describes the gap.
+    // If the requested revision or time is in a gap of the archive, attempt a restore to get the error that describes
+    // the gap.
     if (
       moment.outcome !== "found" &&
       spanBefore(this.#intactCatalogue(), point) !== null &&
@@ -161,7 +162,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     return span !== null && spanReaches(span, point, this.#catalogue) ? span : null;
   }
 
-  /** Resolves to the highest revision that any object shows, also one beyond a gap. */
+  /** Resolves to the highest revision in the archive, even if a gap makes it impossible to restore. */
   async #newestRevision(): Promise<Revision> {
     const marks = this.#catalogue.objects.filter((each) => each.kind !== "hash");
     const named = marks.reduce((most, { revision }) => Math.max(most, revision), 0);
@@ -176,7 +177,10 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     return this.#lastRevision;
   }
 
-  /** Resolves to the first revision from `revision` on that is in no gap; Infinity if there is none. Rejects for damage. */
+  /**
+   * Resolves to the first readable revision at or after `revision`, skipping gaps; Infinity if there is none. Damaged
+   * objects are not skipped, so that the read reports them.
+   */
   async #readableFrom(revision: Revision): Promise<Revision> {
     const point = { kind: "revision", revision } as const;
     if (this.#spanOf(point) !== null || this.#damaged.size > 0) return revision;

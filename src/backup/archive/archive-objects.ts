@@ -38,6 +38,7 @@ const ENTRIES_FIELD = 1;
 export type ReadableStore = Pick<ObjectStore, "location" | "get" | "list">;
 
 export interface LogBatch extends HistoryName {
+  /** The checksums that identify the object's history; absent if the cluster records no lineage. */
   readonly trace?: ObjectLineage;
   /** One or more consecutive, committed entries. */
   readonly entries: readonly Entry[];

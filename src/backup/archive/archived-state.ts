@@ -98,7 +98,10 @@ export async function timeAcrossJumps(
   };
 }
 
-/** Returns whether the point is a time after the last entry, and no agent has seen the cluster quiet until then. */
+/**
+ * Returns whether the requested time is after both the archive's last entry and its last idle marker, so that writes
+ * may be missing.
+ */
 export function endsBeforeTime(
   { wallMs = Date.now }: ArchiveReadContext,
   history: HistoryCatalogue,

@@ -39,7 +39,7 @@ export interface RestorableSpan {
   readonly logs: readonly LogObject[];
 }
 
-/** States that cannot be restored, although the archive has something later. */
+/** A range of the log that cannot be restored, because objects are missing from the archive. */
 export interface Gap {
   /** The last restorable state before the gap, or null. */
   readonly after: ArchivePosition | null;
@@ -100,8 +100,8 @@ export function historyCatalogueOf(
     bases = bases.slice(span.bases.length);
   }
   const bytes = objects.reduce((sum, { size }) => sum + size, 0);
-  // Log before the first base is a gap only if a hash shows that an earlier base existed. Otherwise that base's upload
-  // failed.
+  // Log objects before the first base snapshot count as a gap only if an earlier snapshot was lost, which a state hash
+  // from that time proves. Otherwise the first snapshot's upload has merely failed.
   const hadBase = ({ index }: ArchivePosition): boolean =>
     objects.some((each) => each.kind === "hash" && each.index < index);
   const gaps = gapsOf(spans, logs, Math.max(objects.at(-1)?.index ?? 0, quietIndex(notes))).filter(
@@ -110,7 +110,7 @@ export function historyCatalogueOf(
   return { clusterId, branch, notes, spans, gaps, objects, bytes };
 }
 
-/** Returns the highest index in the "quiet" notes, which record that the cluster was idle after that entry. */
+/** Returns the highest log index that an idle marker names; 0 if there is no marker. */
 export function quietIndex(notes: HistoryCatalogue["notes"]): LogIndex {
   return notes.reduce((most, { kind, index }) => (kind === "quiet" ? Math.max(most, index) : most), 0);
 }
@@ -140,7 +140,10 @@ function spanFrom(
   return { first: { index, revision, timeMs }, last, bases, logs };
 }
 
-/** Returns the gaps around the spans. `lastIndex` may come from a hash object, which is stored only after its entry. */
+/**
+ * Returns the gaps before, between and after the restorable ranges. `lastIndex` is the last entry known to have been
+ * archived: a state hash proves that too, because it is uploaded after its entry.
+ */
 function gapsOf(
   spans: readonly RestorableSpan[],
   logs: readonly LogObject[],

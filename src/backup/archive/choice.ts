@@ -15,7 +15,10 @@ import { hasClockJumps, mayIncludeTime, timesOf } from "./times.ts";
 import { isImpossibleTime } from "../../engine/kv/history/time-search.ts";
 
 export type ArchivePoint =
-  /** The state after the entry that made this revision. `cutsEntry` drops that entry's later revisions, which ends the replay. */
+  /**
+   * The state after the entry that created this revision. With `cutsEntry`, later revisions of the same entry are left
+   * out, and the replay cannot be continued.
+   */
   | { readonly kind: "revision"; readonly revision: Revision; readonly cutsEntry?: boolean }
   /** The state after the last entry at or before this time. */
   | { readonly kind: "time"; readonly timeMs: number }
@@ -26,14 +29,15 @@ export function pointText(point: ArchivePoint): string {
   return point.kind === "revision" ? `revision ${point.revision}` : `entry ${point.index}`;
 }
 
-/** Returns the highest committed index that any object or note names. */
+/** Returns the highest committed index in the name of any object or idle marker. */
 export function lastKnownIndex({ objects, notes }: HistoryCatalogue): LogIndex {
   return Math.max(objects.at(-1)?.index ?? 0, quietIndex(notes));
 }
 
 /**
- * Returns the history with this id, or else the only one that the point can mean. A null point means the history that has replaced all
- * others. Throws RaftKvError "failedPrecondition" if there is none, or if it is not clear. `known` has all histories of the archive.
+ * Chooses the history to restore: the one with `clusterId`, or else the only one that can contain `point`. For a null
+ * point, that is the history which has replaced all others. Throws RaftKvError "failedPrecondition" unless exactly one
+ * fits. `known` has all histories of the archive.
  */
 export function chooseCluster(
   location: string,
@@ -83,7 +87,7 @@ export function namedHistories(
   );
 }
 
-/** Returns the note that records where `child` diverged from `parent`. Of several notes, the lowest index wins. */
+/** Returns the marker that records where `child` diverged from `parent`. If there are several, the lowest index wins. */
 export function findOriginNote(
   child: HistoryCatalogue,
   parent: HistoryCatalogue,
@@ -95,7 +99,7 @@ export function findOriginNote(
 }
 
 /**
- * Returns whether `child` supersedes `other`. It does if it has all of its entries. A restored or forced cluster also
+ * Returns whether `child` supersedes `other`. That is so if `child` has all entries of `other`. A restored or forced cluster also
  * supersedes its parent and earlier histories that never had a key, unless they kept running. A standby supersedes its
  * own empty history from before it copied its source.
  */
@@ -130,7 +134,7 @@ function mayHaveMadeRevision(child: HistoryCatalogue, parent: HistoryCatalogue, 
   return first === undefined || first.revision - (first.index - shared) < revision;
 }
 
-/** Returns whether the object names show that a history has reached the point by this entry. */
+/** Returns whether the restore point is at or before log index `index`, as far as the object names show. */
 export function isBeforeEntry({ objects }: HistoryCatalogue, point: ArchivePoint, index: LogIndex): boolean {
   if (point.kind === "entry") return point.index <= index;
   if (point.kind === "time" && hasClockJumps({ objects }, Infinity)) return false;
@@ -154,8 +158,8 @@ export function candidateHistories(
   }
   if (point.kind === "revision") {
     const reaching = clusters.filter((history) => hasRevision(history, (each) => each >= point.revision));
-    // A history stays a candidate if the revision is in a gap or before its first base: another history's revision has
-    // other data.
+    // Keep a history as a candidate even if it cannot restore the revision. Otherwise the restore would silently use
+    // another history, in which the same revision has different data.
     const covering = reaching.filter((history) => hasRevision(history, (each) => each <= point.revision));
     return reaching
       .filter((history) =>
@@ -178,7 +182,7 @@ export function candidateHistories(
   return clusters.filter((each) => writing.some((other) => each === other || isBeside(each, other)));
 }
 
-/** Throws RaftKvError "failedPrecondition" for a time at which another history may have run, or this one had not begun. */
+/** Throws RaftKvError "failedPrecondition" if the requested time may belong to another history than the chosen one. */
 function checkTimeIsUnambiguous(
   history: HistoryCatalogue,
   all: readonly HistoryCatalogue[],
@@ -209,7 +213,10 @@ function checkTimeIsUnambiguous(
   );
 }
 
-/** Returns an origin note's time by the agent's clock, or by the storage's clock if the former is impossible. */
+/**
+ * Returns when an origin marker was written: by the agent's clock, or by the storage's clock if the agent's time is
+ * impossible.
+ */
 function beganMs({ timeMs, modifiedMs }: OriginName & ListedObject): number {
   return modifiedMs && isImpossibleTime(timeMs, modifiedMs) ? modifiedMs : timeMs;
 }
@@ -241,7 +248,10 @@ interface HistoryActivity {
   readonly history: HistoryCatalogue;
   /** The history's latest timestamp up to the queried time; 0 if it has none. */
   readonly lastActiveAtMs: number;
-  /** Whether the log has an entry up to the queried time. Bases do not count: a restore inherits their time from the parent. */
+  /**
+   * Whether the history has a log entry at or before the queried time. Base snapshots do not count, because a restored
+   * cluster's snapshot has the timestamp of the original.
+   */
   readonly hasWritten: boolean;
   readonly isActiveLater: boolean;
 }

@@ -9,9 +9,9 @@ export function mixedHistoriesText(one: ListedObject, other: ListedObject): stri
 }
 
 /**
- * Marks all objects from the first fork on as damaged, because the intended history is unknown. Reads only log objects
- * that overlap the end of an object with a different lineage sample. Resolves to true if all of those were readable and
- * no fork was found.
+ * Finds where two histories diverge within one folder, and marks all objects from there on as damaged, because it is
+ * unknown which history is wanted. Resolves to true if the folder certainly has no such fork. Only log objects that
+ * overlap an object with another lineage sample need to be read.
  */
 export async function markForksDamaged(
   store: ReadableStore,

@@ -7,8 +7,9 @@
  *   <history>/origin/<index>-<parent index>-<time>-<parent>.v2                empty: see OriginName
  *   <history>/quiet/<index>-<time>.v2                                         empty: see QuietName
  *
- * <history> is the id of the cluster, with ".2" for its second history. Without a trace, a base or log has the format 1.
- * So have the notes of such a cluster, which can still return to release 0.3: that ignores them, but refuses an archive with any ".v2".
+ * <history> is the id of the cluster, with ".2" for its second history. <trace> holds the fields of ObjectLineage.
+ * A cluster without a lineage omits it, and writes all objects in format 1, so that it can return to release 0.3. That release ignores
+ * origin and quiet markers, but refuses an archive with any ".v2".
  * Indexes have 16 digits, so that names sort in the order of the log. <revision> and <time> are those after the last entry. Times are
  * milliseconds since 1970. 0 means unknown. <first time> is 1 if the clocks were set back within the object.
  * The number after "v" is the format. Every object is in an envelope (../objects/).
@@ -31,11 +32,13 @@ export interface HistoryName {
 export interface ObjectLineage {
   /** The number of keys. Valid only if the object's revision is known. */
   readonly keys: number;
+  /** The running checksum of the log after the object's last entry. */
   readonly checksum: number;
+  /** The checksum of the latest lineage sample at or before the object's last entry. */
   readonly waypoint: number;
 }
 
-/** Returns the `trace` field for an object name, or no field for a state without a lineage. */
+/** Returns the lineage fields of an object name, as `trace`. Returns no field if the cluster records no lineage yet. */
 export function traceField(
   keys: number,
   checksum: number,
@@ -55,6 +58,7 @@ export interface ArchivePosition {
 
 export interface BaseName extends ArchivePosition, HistoryName {
   readonly kind: "base";
+  /** The checksums that identify the object's history; absent if the cluster records no lineage. */
   readonly trace?: ObjectLineage;
   /** Distinguishes several bases at the same index. */
   readonly checksum: string;
@@ -63,6 +67,7 @@ export interface BaseName extends ArchivePosition, HistoryName {
 /** The name of a log object. `index`, `revision` and `timeMs` describe its last entry. */
 export interface LogName extends ArchivePosition, HistoryName {
   readonly kind: "log";
+  /** The checksums that identify the object's history; absent if the cluster records no lineage. */
   readonly trace?: ObjectLineage;
   readonly firstIndex: LogIndex;
   readonly firstTimeMs: number;
@@ -74,7 +79,7 @@ export interface HashName extends HistoryName {
 }
 
 interface NoteFormat {
-  /** The note's format version. Defaults to 2. */
+  /** The format version in the marker's name. Defaults to 2. */
   readonly format?: 1;
 }
 
@@ -96,7 +101,7 @@ export interface OriginName extends HistoryName, NoteFormat {
   readonly index: LogIndex;
   readonly parent: string;
   readonly parentIndex: LogIndex;
-  /** When the agent wrote the note. Kept in the name, because copying an archive changes modification times. */
+  /** When the agent wrote the marker. Kept in the name, because copying an archive changes modification times. */
   readonly timeMs: number;
 }
 

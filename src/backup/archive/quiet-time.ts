@@ -1,4 +1,4 @@
-/** Computes how far an archive covers the idle time after its last write, from the agents' "quiet" notes (rule K3). */
+/** Computes how far an archive covers the idle time after its last write, from the agents' idle markers (rule K3). */
 import { readCatalogue, type ReadableStore } from "./archive-objects.ts";
 import type { HistoryCatalogue } from "./catalogue.ts";
 import { lastKnownIndex } from "./choice.ts";

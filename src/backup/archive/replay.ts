@@ -22,7 +22,7 @@ import { archivedEntriesAfter, type DamagedObjects } from "./log-reading.ts";
 import { ScratchFile } from "./scratch-file.ts";
 import { cutAfter } from "./step-cutting.ts";
 
-/** An archive that is being read. */
+/** The store, the temporary directory and the callbacks that reading an archive needs. */
 export interface ArchiveReadContext {
   readonly store: ReadableStore;
   /** The directory for the restored values. It needs free space for a base and the log after it. */
@@ -41,7 +41,7 @@ export interface ArchiveReadContext {
 export class ArchiveReplay implements AsyncDisposable {
   readonly machine = new KvStateMachine();
   readonly base: BaseObject;
-  /** The store has every change from this revision on. */
+  /** The compacted revision of the base snapshot. This replay can read every revision from here on. */
   readonly baseCompactedRevision: Revision;
   /** The last log index at which the replayed state matched a state hash from the cluster; 0 if there is none. */
   confirmedIndex = 0;
@@ -119,7 +119,10 @@ export class ArchiveReplay implements AsyncDisposable {
     return { appliedIndex, store, retries, auth, clusterInfo, lineage };
   }
 
-  /** Applies entries up to the point. Resolves to false if the intact objects end before it is known to be reached. */
+  /**
+   * Applies log entries up to the restore point. Resolves to whether the point was certainly reached before the
+   * undamaged log ended.
+   */
   async advance(logs: readonly LogObject[], point: ArchivePoint, damaged: DamagedObjects): Promise<boolean> {
     if (this.#isAt(point)) return true;
     const { machine } = this;
@@ -168,7 +171,10 @@ export class ArchiveReplay implements AsyncDisposable {
     );
   }
 
-  /** Returns the store as if the log had no compactions. Until the next `advance`, it is only for reading keys and their history. */
+  /**
+   * Returns a view of the store that ignores the replayed compactions. Until the next `advance`, use the state only to
+   * read keys and their history.
+   */
   history(): StoreReader {
     this.machine.store.compact(this.baseCompactedRevision);
     return this.machine.store;

@@ -7,7 +7,7 @@ import type { Spool, SpoolFile } from "../../engine/kv/store/spool.ts";
 import { SEGMENT_PARTS } from "../../engine/kv/store/value-segment.ts";
 import type { ReadFile } from "../../engine/storage/fs/file-system.ts";
 
-/** Maps a run of a segment's bytes, which begins at `offset` in the segment, to its `position` in the scratch file. */
+/** Maps a contiguous range of a segment's bytes to its location in the scratch file. */
 interface Extent {
   readonly offset: number;
   readonly position: number;
@@ -138,7 +138,7 @@ export class ScratchFile implements ReadFile {
   }
 }
 
-/** Returns the number of the last extent that begins before `end`. */
+/** Returns the array index of the last extent that begins before the segment offset `end`. */
 function lastBefore(extents: readonly Extent[], end: number): number {
   let [low, high] = [0, extents.length];
   while (low < high) {

@@ -13,7 +13,8 @@ export function cutAfter(revision: Revision, command: Command | null, store: Rev
   if (command?.kind !== "standby" || command.step.action !== "apply") return null;
   const { step } = command;
   if (complete(everyItem(store, step, (item) => "id" in item || item.modRevision <= revision))) return null;
-  // Do not truncate a replication command that the cluster refused, because the replay might accept its prefix.
+  // Leave a command whole if the cluster has refused it. A truncated version might be valid, and the replay would then
+  // apply it.
   const hasParts = step.parts === 0 || step.parts === store.staged.count;
   if (!hasParts || !complete(stepMatchesStore(store, step))) return null;
   const parts = Array.from({ length: step.parts }, (_, at) => defined(store.staged.read(at), "it is staged"));

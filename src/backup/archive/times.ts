@@ -1,7 +1,7 @@
 /**
- * Maps times to positions in an archive. While times ascend, object names suffice. After a clock jump, the entries are
- * searched the same way as the store's stamps (rule H7). Entries carry the leader's real clock, even where release 0.3
- * kept the stamps in the future.
+ * Maps times to positions in an archive. While timestamps ascend, object names suffice. After a clock jump, the log
+ * entries are searched with the algorithm that members use for revision times (rule H7). An entry always has the
+ * leader's real time, even if release 0.3 gave its revision a timestamp in the future.
  */
 import { nullIfExpected } from "../../base/errors.ts";
 import { timeOfCommand } from "../../engine/kv/commands/command-codec.ts";
@@ -19,7 +19,10 @@ import { archivedEntriesAfter, type DamagedObjects } from "./log-reading.ts";
 /** A sentinel for `firstTimeMs` in a log object's name: the clocks were set back within the object. */
 const CLOCK_SET_BACK = 1;
 
-/** Returns the times for the name of a log object, from those of its parts. `knownMs` is the time after its last entry, or 0. */
+/**
+ * Computes the first and last timestamp for a log object's name from the `times` of its content. `knownMs`, unless 0,
+ * is used as the last timestamp.
+ */
 export function timesForLogName(
   times: readonly number[],
   knownMs: number = 0,
@@ -50,7 +53,7 @@ function hasBackwardJump(times: readonly number[]): boolean {
   return times.some((timeMs) => timeMs > 0 && reachedMs > (reachedMs = timeAfter(reachedMs, timeMs)));
 }
 
-/** Returns whether the names of a cluster's objects show a wrong clock. */
+/** Returns whether the timestamps in a history's object names jump back, or are impossible. */
 export function hasClockJumps({ objects }: Pick<HistoryCatalogue, "objects">, nowMs: number): boolean {
   const times = timesOf(objects);
   return (
@@ -58,7 +61,10 @@ export function hasClockJumps({ objects }: Pick<HistoryCatalogue, "objects">, no
   );
 }
 
-/** Returns how much time the log after the newest base covers, in either direction. Only a newer base lets that log expire. */
+/**
+ * Returns the time between the first and the last entry after the newest base snapshot, as an absolute value because
+ * clocks can jump back. Those entries cannot expire until a newer snapshot is stored.
+ */
 export function timeSinceBase({ bases, logs }: RestorableSpan): number {
   const { index = 0 } = bases.at(-1) ?? {};
   const later = logs.filter((log) => log.index > index);
@@ -68,7 +74,7 @@ export function timeSinceBase({ bases, logs }: RestorableSpan): number {
   return Math.abs((times.at(-1) ?? 0) - (times[0] ?? 0));
 }
 
-/** Returns false if the names show that a history has begun after a time, or has ended before it. */
+/** Returns whether `timeMs` may be within a history's lifetime, judging by the timestamps in its object names. */
 export function mayIncludeTime({ objects }: HistoryCatalogue, timeMs: number, nowMs: number): boolean {
   const [search, times] = [new TimeSearch(timeMs), timesOf(objects)];
   for (const [at, each] of times.entries()) search.add(at + 1, each);

@@ -18,7 +18,7 @@ export interface Verification {
   readonly intact: HistoryCatalogue;
   /** One line for each object that is damaged, and for each state that differs from the cluster's. */
   readonly problems: readonly string[];
-  /** How many restored states have the hash that came from the cluster, and the last of them. */
+  /** The number of restored states whose hash matched the hash that the cluster had computed. */
   readonly matches: number;
   readonly lastMatch: ArchivePosition | null;
   /** The last state that can be restored; null: there is none. */

@@ -96,8 +96,9 @@ export class ObjectAges {
 }
 
 /**
- * Returns the objects that later objects show to be at least `keepMs` old. Any time step between two objects may be a
- * past clock jump, so steps above `keepMs` are ignored, as is the longest remaining step.
+ * Returns the objects that are at least `keepMs` old, by adding up the intervals between the timestamps of later
+ * objects. An interval may really be a clock jump, so those above `keepMs` are left out, as is the longest remaining
+ * one.
  */
 function objectsPastRetention(
   objects: readonly ArchiveObject[],

@@ -79,8 +79,8 @@ export class ArchiveMaintenance {
     const { checks } = this.#merging;
     [checks.failure, this.#refusals] = [null, 0];
     const silent = others.filter((each) => each.objects.every(isOld));
-    // Skip folders that mix two diverged histories, or have a gap that may hide this. Their newest base snapshot
-    // replaces only one history.
+    // Delete nothing from a folder that mixes two histories, or has a gap that could hide such a mix. Its newest base
+    // snapshot has the data of only one of them.
     const unforked: HistoryCatalogue[] = [];
     for (const each of silent)
       if (each.spans.length <= 1 && (await markForksDamaged(store, each, new Map()))) unforked.push(each);

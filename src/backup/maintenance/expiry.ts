@@ -26,7 +26,7 @@ export async function expiredObjects(
   return expired.flat();
 }
 
-/** Returns the "quiet" notes that a later note supersedes. The newest note that is not from the future is always kept. */
+/** Returns the idle markers that a later marker supersedes. The newest marker that is not dated in the future is always kept. */
 export function outdatedNotes({ notes }: HistoryCatalogue, nowMs: number): readonly ListedObject[] {
   const quiet = notes
     .filter(({ kind }) => kind === "quiet")

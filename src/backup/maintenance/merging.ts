@@ -63,8 +63,8 @@ class MergedLog {
   }
 
   /**
-   * Returns whether `log` may be appended. A merged object's checksum must not cover unchecksummed entries or another
-   * history.
+   * Returns whether `log` may be appended to this merged object. Both must be from the same history, and either both or
+   * neither must have a running checksum.
    */
   isContinuedBy(log: LogObject, entries: readonly Entry[]): boolean {
     const last = this.#sources.at(-1);
@@ -120,7 +120,10 @@ function sequencesToMerge(
   return runs.map(withoutLargeHead).filter(({ length }) => length >= MIN_OBJECTS_PER_MERGE);
 }
 
-/** Drops leading objects that are larger than the rest of the run, so that an entry is not copied again in every round. */
+/**
+ * Leaves out leading objects that are larger than all later ones together. Otherwise every merge would rewrite the
+ * previous merge's result.
+ */
 function withoutLargeHead(run: readonly LogObject[]): readonly LogObject[] {
   let rest = run.reduce((sum, { size }) => sum + size, 0);
   const first = run.findIndex(({ size }) => size <= (rest -= size));

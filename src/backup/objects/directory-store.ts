@@ -133,7 +133,7 @@ export class DirectoryStore implements ObjectStore {
     try {
       for (let above = dirname(path); above !== this.#root; above = dirname(above)) await rmdir(above);
     } catch {
-      // The directory has other objects.
+      // Stop at the first parent directory that is not empty.
     }
   }
 

@@ -110,7 +110,10 @@ export class ArchiveKey {
     return named.toSorted().join() === this.#recipients.map(fingerprintOf).toSorted().join();
   }
 
-  /** Returns the file key, or "otherKey" if the header names none of these keys. */
+  /**
+   * Decrypts the file key in an age header. Resolves to "otherKey" if the file was encrypted for other keys, and to
+   * "altered" if the header is damaged.
+   */
   async fileKeyOf(header: Uint8Array): Promise<Uint8Array | "otherKey" | "altered"> {
     const decrypter = new (await import("age-encryption")).Decrypter();
     let isUnmatched = false;

@@ -11,7 +11,7 @@ export class MountGuard {
   readonly #directory: string;
   readonly #table: MountTable;
   #mountPoints: readonly string[] = [];
-  /** The device and inode of the directory. While they stay the same, the table is not read. */
+  /** The device and inode of the directory. While they stay the same, the mount table is not read again. */
   #identity = "";
   #hasExisted = false;
 
@@ -20,7 +20,7 @@ export class MountGuard {
     this.#table = table;
   }
 
-  /** Rejects while a volume is missing that held the directory at an earlier call. */
+  /** Rejects if a volume that contained the directory at an earlier check is no longer mounted. */
   async check(): Promise<void> {
     // The dot makes an automounter mount an idle volume again.
     const found = await stat(`${this.#directory}/.`).catch(() => null);

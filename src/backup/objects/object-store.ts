@@ -33,8 +33,8 @@ export interface ObjectStore {
   /** Does nothing if there is no such object. */
   delete(name: string): Promise<void>;
   /**
-   * Resolves to whether an object's encryption keys differ from the store's. Rejects with MissingKey if only the object
-   * has keys.
+   * Resolves to whether an object was written with other encryption keys than this store has. Rejects with MissingKey
+   * if the object is encrypted and the store has no key.
    */
   hasOtherKeys?(name: string): Promise<boolean>;
   /** Accepts the currently mounted volume, so that calls stop failing with ReplacedArchive. */
@@ -62,7 +62,7 @@ export class ReplacedArchive extends RaftKvError {
   }
 }
 
-/** Returns whether every store takes this name. Other files in an archive are not listed. */
+/** Returns whether `name` is a valid object name in both a directory and a bucket. Listings skip files with other names. */
 export function isObjectName(name: string): boolean {
   return /^\w[\w.=+-]*(?:\/\w[\w.=+-]*)*$/.test(name);
 }

@@ -6,7 +6,7 @@ import { ArchiveKey } from "./encryption.ts";
 import { EnvelopeStore } from "./envelope.ts";
 import type { S3Settings } from "./s3/s3-client.ts";
 
-/** How to reach and open an archive. It has no secrets, only the names of files. null: the default. */
+/** The settings for opening an archive. They name the files with secrets, but contain none. A null field selects the default. */
 export interface ArchiveAccess {
   readonly keyFile: string | null;
   readonly s3: S3Settings;

@@ -27,7 +27,7 @@ const TARGET_PAGE_BYTES = 2 * 1024 * 1024;
 export const MAX_PAGE_BYTES: number = 2 * TARGET_PAGE_BYTES;
 /** The estimated memory of a key-value pair beyond its bytes. This also exceeds its overhead in a message. */
 const OVERHEAD_BYTES = 256;
-/** The number of keys of the first page, and how many times more the next page may have. */
+/** The factor by which the key limit may grow from one page to the next. It is also the key limit of the first page. */
 const PAGE_GROWTH_FACTOR = 8;
 
 /** Reads past revisions from a running cluster, as far as they are not compacted. */

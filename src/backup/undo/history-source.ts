@@ -60,14 +60,13 @@ export interface ResolvedPoint {
 
 export const USE_ARCHIVE_HINT = "--from ARCHIVE reads older revisions from a continuous backup";
 
-/** Resolves to the newest revision. */
 export async function newestRevision(past: HistorySource): Promise<Revision> {
   return (await past.moment({ revision: Number.MAX_SAFE_INTEGER })).revision;
 }
 
 /**
- * Resolves to the revision from which to list the changes since `since`, or all changes for null. The outcome is
- * "compacted" if some of those changes may be gone.
+ * Resolves to the revision at which a listing of the changes since `since` starts; for null, to the oldest revision.
+ * The outcome is "compacted" if some of those changes may be gone.
  */
 export async function revisionBeforePoint(
   past: HistorySource,
@@ -76,8 +75,8 @@ export async function revisionBeforePoint(
   if (since?.kind !== "time") return past.moment({ revision: since?.revision ?? 1 });
   const moment = await unambiguousMoment(past, since, since.timeMs - 1);
   if (moment.outcome !== "unknown") return moment;
-  // The oldest revisions have no time, as after a restore with a bump, so changes since that time may have been
-  // compacted.
+  // The requested time is before the first revision with a timestamp, as after a restore with --bump-revision. If older
+  // revisions were compacted, some requested changes may be gone.
   const oldest = await past.moment({ revision: 1 });
   return oldest.outcome === "compacted" ? oldest : moment;
 }
@@ -145,7 +144,7 @@ export async function resolvePastPoint(
     case "future":
       if (!isCluster)
         throw preconditionError(`the archive ends before ${asked}: the newest that it has is ${nearest}`);
-      // The time is in the future only for the leader, whose clock is behind, so use the newest revision.
+      // The requested time has passed on this machine, so the leader's clock is merely behind. Use the newest revision.
       if (askedMs !== null && askedMs <= nowMs) return found;
       throw preconditionError(
         `${asked} is in the future: the newest is ${nearest}${futureAdvice(point, nowMs)}`,

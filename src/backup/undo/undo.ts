@@ -126,7 +126,7 @@ export class UndoOperation {
       waiting = waiting.slice(MAX_IN_FLIGHT);
     };
     for await (const steps of this.#context.file.batches()) {
-      // Regroup the last transaction with the new steps, because it may not be full.
+      // The last pending transaction may not be full, so fill it up with the new writes.
       waiting = [...waiting.slice(0, -1), ...transactionsOf([...(waiting.at(-1) ?? []), ...steps])];
       while (waiting.length > MAX_IN_FLIGHT) await next();
     }
@@ -166,7 +166,7 @@ export class UndoOperation {
           return this.applied.add(first, "tooLarge");
         if (hasErrorName(error, "leaseNotFound")) {
           for (const { lease } of steps) this.#leases.delete(lease);
-          // Each refusal means that another lease has ended, so the number of steps bounds these retries.
+          // Each "lease not found" error rules out at least one key, so there are at most as many retries as keys.
           if ((refusals += 1) <= all.length) continue;
         }
         if (error.code === "unknownOutcome") isDoubtful = this.hasLostAnswer = true;
