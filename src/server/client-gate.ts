@@ -1,6 +1,6 @@
 /**
- * Refuses clients while a member runs, but must not serve them. A failing readiness probe is not enough, because clients also use the
- * names of single members. Other members and probes get their answers.
+ * Refuses client calls while a running member must not serve them. A failing readiness probe is not enough, because
+ * clients can also address a member directly. Peers and health checks are still answered.
  */
 import type { HealthSource } from "../api/http/probes.ts";
 import type { AuthGuard } from "../auth/guard.ts";

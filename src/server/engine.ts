@@ -1,4 +1,7 @@
-/** The second stage of a start: the node, and what runs on it without any client. The simulator starts its members with this, too. */
+/**
+ * Creates the Raft node and the components that run without any client, as the second stage of a start. The simulator
+ * uses this too.
+ */
 import type { Config } from "../base/config/config.ts";
 import type { KvStateMachine } from "../engine/kv/state-machine.ts";
 import type { NodeParts } from "../engine/node/node-parts.ts";

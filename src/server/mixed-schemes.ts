@@ -1,8 +1,9 @@
 /**
- * Keeps a cluster whole while its members change between http and https.
+ * Keeps all members connected while their peer URLs change between http and https.
  *
- * A member without certificates cannot connect to one that demands them. In etcd it suffices that one of two members can connect
- * to the other. So here a member with https offers connections to the members with http, which make their calls on these.
+ * A member without certificates cannot connect to one that requires them. etcd tolerates that, because one working
+ * direction is enough there. To match it, an https member opens reverse connections to the http members, which send
+ * their calls over them.
  */
 import type { Authenticator } from "../auth/identity.ts";
 import type { Members } from "../api/members.ts";

@@ -4,7 +4,7 @@
  *
  *   waiting     the member has no usable files yet (lifecycle/steps/new-server.ts). Probes and other members get answers.
  *   starting    it has its services (ports.ts), and looks for its leader.
- *   ready       the first stage of a member that starts from intact files.
+ *   ready       it serves clients. A member with intact files begins in this stage.
  *
  * As at etcd, a client's call is held until the member is ready. Its rights are checked then.
  */

@@ -51,16 +51,16 @@ interface RequiredOptions {
   readonly version: string;
   /** The dashboard and the playground. */
   readonly pages: Pages;
-  /** Ends a start that waits for other servers. */
+  /** Aborts a start that is still waiting for other servers. */
   readonly stop: AbortSignal;
 }
 
 interface DefaultedOptions extends PortPolicy {
-  /** What the member may do to get into a cluster. */
+  /** Whether the flags allow the member to bootstrap, join, rejoin or force a cluster. */
   readonly intent: Intent;
   /** The files of a stopped member of etcd, which are converted first; null: the directory has none. */
   readonly conversion: Conversion | null;
-  /** Whether the server runs with --restore, even if the intent does not use it. */
+  /** Whether --restore was given, even if the member ends up not restoring anything. */
   readonly asksForRestore: boolean;
   /** Whether the server was started with etcd's flags. This only affects which flags its messages suggest. */
   readonly hasEtcdFlags: boolean;
@@ -77,7 +77,7 @@ interface DefaultedOptions extends PortPolicy {
   readonly via: readonly PeerAddress[];
   /** The file with the secret that all servers of the cluster share. null: a copy in the state directory (shared-secret.ts). */
   readonly secretPath: string | null;
-  /** See AuthenticatorOptions. */
+  /** This member's peer certificate. Its key usage decides which other certificates are accepted as a peer's. */
   readonly ownCertificate: X509Certificate | null;
   /** Whether the server ends by itself when it has been removed from its cluster. */
   readonly stopsWhenRemoved: boolean;
@@ -161,10 +161,7 @@ export const DEFAULT_OPTIONS: DefaultedOptions = {
   progressMs: undefined,
 };
 
-/**
- * The addresses of the peer port. The first host must be an address of this machine. Further hosts are skipped if they
- * are not.
- */
+/** Where the peer port listens. The first host must be an address of this machine. Any other host is skipped if it is not. */
 export interface Listening {
   readonly hosts: readonly string[];
   readonly port: number;
@@ -180,6 +177,9 @@ export interface ClientPort extends Pick<Listening, "hosts" | "port"> {
   readonly tls: ServerTls | null;
   /** What the port serves. "http" includes the JSON API, and "metrics" includes the health checks. */
   readonly serves: "all" | "grpc" | "http" | "metrics";
-  /** Whether a certificate for servers has all rights here. Otherwise it names a user, like any other. */
+  /**
+   * Whether a client with a member's certificate has all rights at this port. Otherwise that certificate identifies an
+   * ordinary user.
+   */
   readonly trustsServerCertificates: boolean;
 }

@@ -1,4 +1,4 @@
-/** Reports why a member cannot connect to another one, and tells the others where it is, in case their name servers do not. */
+/** Logs failed connections to peers, and announces this member's IP address to them in case their DNS is stale or down. */
 import { nullIfExpected } from "../base/errors.ts";
 import { nextPoll } from "../base/clock.ts";
 import type { Node } from "../engine/node/node.ts";
@@ -40,7 +40,7 @@ interface PeerObservation {
   failingSinceMs: number | null;
   /** The failure causes logged since the peer last answered. */
   readonly loggedCauses: Set<string>;
-  /** The times of a logged DNS failure for the peer's name; null if there is none. */
+  /** When the DNS lookup of the peer's name last failed, and was last retried; null while no failure is being reported. */
   lookups: { failedAtMs: number; retriedAtMs: number } | null;
   /**
    * The last connection to the peer for which this member has announced its IP address. A new connection triggers a new
@@ -138,8 +138,8 @@ export class PeerWatch {
   }
 
   /**
-   * Tells a peer this member's IP address. Unlike in etcd, each member dials for its own calls, so one with a new
-   * address would otherwise have to wait for the peer's DNS. Earlier releases do not implement the call.
+   * Tells a peer this member's IP address. Each member opens its own connections, so after an address change the peer
+   * could otherwise not call this member until its DNS is updated. Earlier releases do not implement the call.
    */
   async #announce(address: string): Promise<void> {
     const { authenticator, addresses, processId } = this.#server;

@@ -1,4 +1,4 @@
-/** The last stage of a start: the ports, and which calls each of them serves. */
+/** Opens the ports and assigns the services to them, as the last stage of a start. */
 import { connectionLog } from "../base/observability/connection-log.ts";
 import type { RpcServer, RpcServerOptions } from "../api/rpc-server.ts";
 import { httpService } from "../api/http/http-service.ts";
@@ -92,7 +92,7 @@ export class Ports {
     return this.#portNumbers.get(this.main);
   }
 
-  /** Logs the address of each port in the words of etcd, which programs search for. */
+  /** Logs the address of each port with etcd's exact messages, because other programs search the log for them. */
   logAddresses(log: Logger): void {
     for (const { server, at, isForClients } of this.#servedPorts) {
       const [host = ""] = at.hosts;

@@ -34,8 +34,9 @@ export async function publish(membership: Membership, stop: AbortSignal, onReady
 }
 
 /**
- * Logs etcd's line for the first peers that respond. Bitnami's entry script concludes from it that this member has not been removed,
- * so it waits for a leader, which a removed member never has.
+ * Logs etcd's "established TCP streaming connection" message for the first peers that respond. Bitnami's entry script
+ * takes it as proof that this member has not been removed. So it is logged only once the member has a leader, which a
+ * removed member never gets.
  */
 export async function logFirstPeers(membership: Membership, stop: AbortSignal): Promise<void> {
   const { node, members, clock, clusterId, log } = membership;
@@ -94,8 +95,8 @@ async function publishOnce({
 export async function waitUntilRemoved(membership: Membership, stop: AbortSignal): Promise<void> {
   while (!stop.aborted && !(await isRemoved(membership))) await nextPoll(membership.clock, REMOVAL_POLL_MS);
   if (stop.aborted) return;
-  // Advise emptying the whole directory: one from release 0.1 has no `member` placeholder to delete
-  // (placeholder-db.ts).
+  // Deleting only `member`, as for etcd, is not always enough: a data directory from release 0.1 has no such
+  // placeholder (placeholder-db.ts).
   membership.log.warn(
     "this member has been removed from the cluster. To add it again, empty its whole data directory",
     // Bitnami's entry script waits for this text of etcd.

@@ -91,7 +91,7 @@ export interface ServingParts {
 
 /** Decides whether the member may go on serving (lifecycle/serving-loop.ts). */
 export interface MemberSupervision {
-  /** Called before the node starts. Rejects with NeedsRebuildError if it must not. */
+  /** Called before the Raft node starts. Rejects with NeedsRebuildError if the process must restart instead. */
   prepare(): Promise<void>;
   /** Resolves to why the process must start again, or to null when `stop` is aborted. Rejects if it must end. */
   run(stop: AbortSignal): Promise<string | null>;
@@ -171,7 +171,7 @@ export async function startServer(
     unwatchCertificates();
     // Stop the node before the RPC server, because a leadership transfer needs messages from the peers.
     await node.stop(true, async (transfer) => {
-      // A new leader must connect before the ports close. A read completes when its first entry has arrived.
+      // Keep the ports open until the new leader has connected, which a completed linearizable read shows.
       if (transfer.kind === "done") await Promise.race([node.read(), pause(clock, SUCCESSOR_TIMEOUT_MS)]);
       await ports.drain();
     });
@@ -202,8 +202,8 @@ export async function startServer(
   files.diskSpace.onMeasured(null);
   log.info("serving", { hosts: listening.hosts, port: ports.mainPort, pid: process.pid, version });
   const membership = { clock, node, members, addresses: server.addresses, authenticator, log, clusterId };
-  // The published name and URLs may need an update if the server was added through etcd's API, or has published others
-  // before.
+  // The cluster may list an outdated name or URLs for this member if it was added through etcd's API, or has published
+  // them at an earlier start.
   const mayDiffer = files.identity.members.length === 0 || machine.clusterInfo.members.has(id);
   supervision.run(stopping.signal).then(restart).catch(ended.reject);
   watchOwnAddress({ ...membership, processId: server.processId }, stopping.signal).catch(ended.reject);

@@ -1,4 +1,4 @@
-/** The third stage of a start: who may call what, and the handlers of all calls. */
+/** Builds the access control and all RPC handlers, as the third stage of a start. */
 import { Passwords } from "../auth/passwords.ts";
 import { connectionLog } from "../base/observability/connection-log.ts";
 import type { Logger } from "../base/observability/logger.ts";

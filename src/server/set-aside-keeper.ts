@@ -1,9 +1,10 @@
 /**
- * Deletes the files that a member has set aside, when it has read every value of their replacement (rule P15). They stay for a day, so that an
- * operator can take a repair back, unless their space is needed. The only voter deletes only collected segments: no majority vouches that it
- * has every write.
+ * Deletes a member's set-aside files once every value of the data that replaces them has been verified (rule P15). They
+ * are kept for a day, so that an operator can undo a repair, unless their space is needed. A sole voter deletes only
+ * garbage-collected segments, because no majority confirms that it has every write.
  *
- * Files that may have writes which the cluster lacks are never deleted. `raftkv check` reports them until an operator does that.
+ * Files that may have writes which the cluster lacks are never deleted. `raftkv check` reports them until an operator
+ * removes them.
  */
 import { remoteSource } from "../api/peer/member-files.ts";
 import { nullIfExpected } from "../base/errors.ts";
@@ -168,7 +169,7 @@ export class SetAsideKeeper {
   async #isOwnStateIntact(): Promise<boolean> {
     const { node, machine } = this.#engine;
     const damaged = await damagedValuesOf(localSource(this.#member.fs, this.#files), this.#verifiedSegments);
-    // Reading a damaged value begins its repair.
+    // Read each damaged value through the store, which triggers its repair.
     for (const name of damaged) copyOf(machine.store, name);
     return damaged.length === 0 && node.health.damagedValues === 0 && (await node.read()).kind === "ready";
   }
@@ -188,7 +189,10 @@ async function historiesIn(
   return histories;
 }
 
-/** Resolves to whether the leader's checkpoint has every value, for a member that has no space to receive it first. Rejects with RaftKvError. */
+/**
+ * Reads the leader's checkpoint remotely, and resolves to whether all its values are intact. A member needs this if it
+ * must delete its own files to make space for that checkpoint. Rejects with RaftKvError.
+ */
 export async function isLeaderIntact(
   { authenticator, addresses }: MemberProcess,
   { identity }: MemberFiles,

@@ -1,4 +1,7 @@
-/** Puts the results of `decide` into words: why a member waits, the one command that ends that, and what the command loses. */
+/**
+ * Turns a startup decision into messages for the operator: why the member waits, which command ends the wait, and which
+ * data that command loses.
+ */
 import { defined, unreachable } from "../../base/assert.ts";
 import { manualArchiveSteps } from "../../health/advice.ts";
 import { type ArchiveSteps, type SurvivingLog, forceOrRestoreText } from "../../health/archive-choice.ts";
@@ -168,8 +171,8 @@ function remedyText(advice: Advice, facts: Facts): string {
 }
 
 /**
- * Returns advice for a stuck rollout, in which pods with old settings do not respond while this one runs with the new
- * ones; otherwise "".
+ * Returns advice for a stuck Kubernetes rollout, or "". A rollout is stuck if this pod has the new settings while pods
+ * with the old settings do not respond.
  */
 function rolloutText({ intent, survey }: Facts): string {
   const { self } = asAutomaticIntent(intent);

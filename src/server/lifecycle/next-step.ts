@@ -28,7 +28,10 @@ const STATUS_TIMEOUT_MS = 1000;
 const NO_PEERS_ADVICE =
   'No other member answers. If one runs, "raftkv check" with its address prints the next command. If none has its files, restore a backup';
 
-/** Resolves to the cluster that runs at `contacts`, without member `id`; to null if none answers. */
+/**
+ * Resolves to the status of the running cluster that lists member `id`, as reported by its other members; null if none
+ * answers.
+ */
 export async function surveyRunningCluster(
   surveyor: SurveyDependencies,
   contacts: readonly string[],

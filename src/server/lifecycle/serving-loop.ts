@@ -40,8 +40,8 @@ const POLL_MS = 1000;
 const LEADER_SURVEY_INTERVAL_MS = 5000;
 const STATUS_TIMEOUT_MS = 1000;
 /**
- * The maximum age of the cached platform state, because a watch can fail silently. The leader must see a scale-down
- * within the 20 s for which departing members wait.
+ * How long the platform's state is cached, in case its watch fails silently. The leader needs it fresher, because
+ * departing members wait only 20 s to be removed.
  */
 const LEADER_MAX_VIEW_AGE_MS = 10_000;
 const FOLLOWER_MAX_VIEW_AGE_MS = 60_000;

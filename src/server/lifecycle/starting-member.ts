@@ -127,8 +127,8 @@ export class StartingMember {
   }
 
   /**
-   * Answers Status only without usable files, because peers take a status without a cluster id to mean that the files
-   * are lost.
+   * Answers the Status RPC, but only if this member has no usable files. The answer has no cluster id, which peers take
+   * to mean that the member's data is lost.
    */
   #status(): Partial<ServerStatus> {
     const kind = this.#reportedState?.kind;

@@ -1,8 +1,9 @@
 /**
- * Keeps a member in its cluster that was restarted at a new peer URL before "etcdctl member update".
+ * Keeps a member reachable if it was restarted at a new peer URL before "etcdctl member update".
  *
- * In etcd it suffices that this member can connect to the others. Here the leader connects, so the member reports where it is
- * until the cluster lists that URL. The others keep the report in memory, and use it when the listed URLs fail (net/peer-urls.ts).
+ * In etcd it is enough that the member can connect to its peers. In RaftKV the leader opens the connection, so the
+ * member reports its new URL until the cluster lists it. The peers keep that URL in memory, and use it when the listed
+ * URLs fail (net/peer-urls.ts).
  */
 import type { Authenticator } from "../../auth/identity.ts";
 import { askAll } from "../../base/ask-all.ts";
@@ -50,7 +51,7 @@ export async function reportMove(
       hasWarned = true;
     }
     const others = members.filter((member) => member !== self);
-    // The request has no member name, so earlier releases refuse it.
+    // Earlier releases do not support this use of Publish. They refuse the request, because it has no member name.
     const request = { clusterId, id, peerUrl };
     await askAll(others, ({ address }) =>
       callMemberOnce(authenticator.asServer, address, "Publish", request, TIMEOUT_MS),

@@ -15,7 +15,7 @@ import type { ServerStatus } from "../../net/wire/wire.ts";
 const POLL_MS = 500;
 const TIMEOUT_MS = 1000;
 
-/** Ends a process whose member is running elsewhere. */
+/** The fatal error of a process that finds another process already running as the same member. */
 export class DuplicateError extends RaftKvError {
   constructor(id: MemberId, address: string) {
     super(
@@ -82,7 +82,7 @@ async function ownerOfAddress(
   )?.member;
   if (owner === undefined) return null;
   const address = addresses.advertised(owner);
-  // The addresses are not swapped if the cluster has reassigned this address to this member while it was down.
+  // There is no conflict if the cluster has assigned the address to this member while it was down.
   const isGiven = answersOf(outcomes).some(
     (status) => memberOf(status?.members ?? [], self.id)?.address === address,
   );

@@ -183,9 +183,9 @@ export class Resizer {
   }
 
   /**
-   * Stores in the platform's cluster record that the cluster has several voters, so that an old copy of the first voter
-   * cannot start alone. Resolves to whether the record has it. Only a committed configuration is stored, which the
-   * first voter has on disk, so its current files are never refused.
+   * Stores the index of a configuration with several voters in the platform's cluster record, so that an old copy of
+   * the first voter cannot start alone. Resolves to whether the index is stored. It waits for the configuration to be
+   * committed, or the first voter's current files could be taken for an old copy.
    */
   async #recordGrowth(view: PlatformView | null): Promise<boolean> {
     const { platform } = this.#autoJoin;
@@ -263,7 +263,7 @@ export class Resizer {
     return outcome.kind === "done";
   }
 
-  /** Returns the members in the order of the configuration, as if all had caught up. */
+  /** Returns the members as input for `nextResize`, in the order of the configuration. All are assumed to have caught up. */
   #membersForResize(): readonly ResizeMember[] {
     const { peers, platform } = this.#autoJoin;
     return this.#members.list().map(({ id, address, voter, isSelfJoined = false }) => {
@@ -273,7 +273,10 @@ export class Resizer {
   }
 }
 
-/** Resolves to why the leader of a cluster adds no member at `address`; null if it does. Rejects if the platform does not answer. */
+/**
+ * Resolves to why the leader must not add a member at `address`, or to null if it may. Rejects if the platform does not
+ * answer.
+ */
 export async function reasonToRefuseAdmission(
   { options: { intent }, system }: MemberProcess,
   clusterId: string,

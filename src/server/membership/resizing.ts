@@ -53,8 +53,8 @@ export function nextResize(
   const voters = members.filter(({ voter }) => voter);
   const staying = members.filter((member) => member.isCaughtUp && !isBeyondDesiredSize(member, size));
   const [first, second] = staying.filter(({ voter, isSelfJoined }) => !voter && isSelfJoined);
-  // Two voters tolerate no failure, so a second one is promoted only if a third is ready. The third then follows at any
-  // desired size.
+  // Two voters tolerate no failure, so promote a second voter only if a third is ready. Once there are two, promote the
+  // third even if the platform's desired size is unknown.
   const mayGrow = size !== null && size > 0 && (voters.length > 1 || second !== undefined);
   if (first !== undefined && (mayGrow || voters.length === 2)) return { kind: "promote", id: first.id };
 

@@ -81,7 +81,7 @@ export async function addRoot(
     return { kind, user: ROOT, passwordHash: await passwords.hash(rootPassword) };
   };
   for (; !stop.aborted && !machine.auth.isEnabled; await pause(system.clock, POLL_MS)) {
-    // Catch up first, or a lagging member would take an old cluster for a new one.
+    // Catch up first. Otherwise a lagging member would mistake a cluster that already has data for a new one.
     if ((await node.read()).kind !== "ready" || machine.auth.isEnabled) continue;
     const step = nextStep(machine);
     if (step === null)

@@ -24,8 +24,8 @@ const LEADER_POLL_MS = 50;
 interface Answer {
   readonly isLeader: boolean;
   /**
-   * The peer's users; null if they cannot be newer, and "withheld" if the peer has authentication enabled but does not
-   * trust this member.
+   * The peer's users and roles. "withheld" means that the peer has authentication enabled, but does not trust this
+   * member. null means that the peer has authentication disabled, or nothing newer.
    */
   readonly users: AuthState | "withheld" | null;
 }

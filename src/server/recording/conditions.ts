@@ -79,7 +79,8 @@ export class ConditionRecorder {
     const jumpMs = timeOfDayMs - this.#timeOfDayMs - elapsedMs;
     if (Math.abs(jumpMs) >= MIN_JUMP_MS) {
       const text = `had its clock jump ${spanText(Math.abs(jumpMs))} ${jumpMs > 0 ? "forward" : "back"}`;
-      // Date the event before the jump, so that a jump into the past still falls within a query's time range.
+      // Give the event the time before the jump. After a jump into the past, the new time could be outside the range
+      // that a query asks for.
       const [timeMs, lastMs] = [Math.round(timeOfDayMs - jumpMs), Math.round(timeOfDayMs)];
       journal.record({ kind: "clockJumped", timeMs, lastMs, text });
     }

@@ -1,4 +1,7 @@
-/** What `raftkv check` must know of a member's recent past, although the member works now (health/incidents.ts). */
+/**
+ * Tracks a member's recent incidents, such as crashes, which `raftkv check` reports even if the member is healthy now
+ * (health/incidents.ts).
+ */
 import { gauge, type Metric } from "../../base/observability/metrics.ts";
 import { resolve } from "node:path";
 import type { Journal } from "../../api/journal/journal.ts";

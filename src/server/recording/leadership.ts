@@ -14,10 +14,7 @@ import { memberOf } from "../../engine/raft/configuration.ts";
  * moment.
  */
 const START_GRACE_MS = 10_000;
-/**
- * If a new leader never reaches a member, that member is assumed to have failed before the election. Its "unreachable"
- * event is dated this long before it.
- */
+/** A member that a new leader never reaches is assumed to have failed this long before the election. */
 const OUTAGE_BACKDATE_MS = 10;
 const REACHABILITY_EVENT_KINDS: ReadonlySet<string> = new Set([
   "unreachable",
@@ -77,8 +74,8 @@ export class LeadershipRecorder {
         return this.#onLeaderLost("gone");
       case "becamePreCandidate":
         return this.#onLeaderLost("silent");
-      // "transfer" counts only if no cause is set yet. An ordinary election has set one at its pre-vote, which only a
-      // leadership transfer skips.
+      // Only a leadership transfer skips the pre-vote. In any other election, the pre-vote has already set the cause,
+      // and this call changes nothing.
       case "becameCandidate":
         return this.#onLeaderLost("transfer");
       case "becameFollower":
@@ -118,8 +115,8 @@ export class LeadershipRecorder {
   }
 
   /**
-   * Records the unreachable voters when there is no leader to do so. Merging the journals drops these events if this
-   * member was the one cut off.
+   * Records which voters are unreachable while there is no leader, which normally does that. If this member turns out
+   * to be the partitioned one, the events are dropped when the members' journals are merged.
    */
   async #recordAbsent({ id: seenDuring, timeMs }: JournalEvent): Promise<void> {
     const { journal, absentVoters } = this.#parts;

@@ -1,4 +1,4 @@
-/** Fills the journal of a running member: with its starts and ends, the changes in its log, and what the other recorders see. */
+/** Records a member's events in its journal: starts, stops, administrative log entries, elections, and disk or clock problems. */
 import { authorFields } from "../../api/journal/audit.ts";
 import type { NewEvent } from "../../api/journal/journal.ts";
 import { type Timer, pause, untilPollMs } from "../../base/clock.ts";
@@ -44,7 +44,7 @@ export class JournalRecorder {
   #timer: Timer | null = null;
   #hasEnded = false;
 
-  /** Create the recorder before the log is replayed, so that it sees the changes that a crash has kept from the journal. */
+  /** Create the recorder before the log is replayed, so that it can add the events that a crash left unrecorded. */
   constructor(server: MemberProcess, files: MemberFiles, node: Node, members: Members) {
     [this.#server, this.#files, this.#node] = [server, files, node];
     server.journal.share = (event) => this.#broadcastEvent(event);

@@ -1,6 +1,8 @@
 /**
- * The clusters that have called this process (rule P19). The flags of a member may name none of its present peers, so the cluster has to find
- * the member: it sends a Claim to a listed address at which a server without files, or of another cluster, responds.
+ * Tracks the calls that this process receives from existing clusters (rule P19). A member's flags may name none of its
+ * current peers, so the cluster has to find the member. If an empty server, or one of another cluster, answers at a
+ * member's address, the cluster sends it a membership notice: the Claim RPC, which says "this address is one of my
+ * members".
  */
 import type { ClaimArgs } from "../../../../proto/raft.ts";
 import type { Handlers } from "../../../api/rpc-server.ts";
@@ -49,9 +51,10 @@ export class CallingClusters {
   }
 
   /**
-   * Returns the cluster that has recently sent Raft messages here, but no Claim RPC with its membership; otherwise
-   * null. Such a cluster blocks a bootstrap. The block expires, because the messages may have come through stale DNS.
-   * It does not expire at a single member that restores a backup, whose new cluster would ignore a later Claim.
+   * Returns the id of a cluster that has recently sent Raft messages here, but not yet its member list (the Claim RPC);
+   * otherwise null. Such a cluster blocks a bootstrap, but only for a while, because stale DNS may have misdirected the
+   * messages. If a single member restores a backup, the block never expires, because the restored cluster would not
+   * stop for the existing one later.
    */
   calledBy(intent: Intent): string | null {
     const call = this.#lastRaftMessage;

@@ -80,7 +80,7 @@ export class ForceMark {
     await this.#fs.syncDirectory(dirname(this.path));
   }
 
-  /** Deletes the mark. The caller must hold the member's lock, so that a second process which fails to start cannot clear it. */
+  /** Deletes the marker file. The caller must hold the member's lock, so that a second process which fails to start cannot clear it. */
   async clear(): Promise<void> {
     if (!this.#fs.exists(this.path)) return;
     await removeFile(this.#fs, this.path, "noData");

@@ -1,4 +1,4 @@
-/** Gathers the facts for `decide`, and keeps those that outlast one round of the member's loop. */
+/** Gathers the facts from which a member decides its next step, and remembers those that later decisions need. */
 import { assert } from "../../../base/assert.ts";
 import { RaftKvError, expectedError } from "../../../base/errors.ts";
 import type { Clock } from "../../../base/clock.ts";
@@ -68,8 +68,8 @@ export class Observer {
     const unasked = this.decideWith(local, null);
     if (unasked.step.kind !== "survey") return unasked;
     assert(local.kind !== "etcd", "a conversion needs no survey");
-    // Just before serving, read the platform without its retry backoff. A sole voter waits only briefly for the cluster
-    // id stored there, so it must notice at once when the platform is reachable again.
+    // Just before serving, read the platform even if it is backing off after a failure. A sole voter waits only briefly
+    // for the platform's cluster record, and must not miss it.
     const isAboutToServe = local.kind === "files" && local.phase === "opened";
     const wanted = await this.readDesiredMembers(isAboutToServe ? undefined : UNCACHED_READ);
     return this.decideWith(local, await this.survey(local, wanted));
@@ -119,8 +119,8 @@ export class Observer {
     const { intent } = this.#options;
     const answers = await takeSurvey(this.#surveyor(), { ...this.#queryOf(local, wanted), ...changes });
     if (intent.kind === "manual") return { ...wanted, peers: answers, isRemoved: false };
-    // On a platform, a member that waits without files always reports `waitingAt`. A peer that looks empty without it
-    // is converting etcd's data, and so has files.
+    // On a platform, an empty peer always reports `waitingAt`. If that field is missing, the peer only looks empty
+    // because it is still converting etcd's files.
     const peers = answers.map((answer): SurveyedPeer => {
       const isConverting = intent.platform !== null && answer.kind === "empty" && !answer.status?.waitingAt;
       return isConverting ? { kind: "starting", hasFiles: true, address: answer.address } : answer;

@@ -133,7 +133,7 @@ export async function listRemoved(place: StateLocation, clusterId: string): Prom
   return found;
 }
 
-/** Deletes files of `listRemoved`, whose replacement the caller has verified. */
+/** Deletes a removed member's set-aside files. The caller must have verified that the cluster has their data. */
 export async function discardRemoved(fs: FileSystem, files: ServerFiles): Promise<void> {
   for (const nested of await listSetAside(fs, files)) await discardSetAside(fs, nested, "verifiedCopy");
   for (const name of (await fs.listDirectory(files.stateDir)) ?? [])

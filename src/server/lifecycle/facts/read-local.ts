@@ -40,7 +40,7 @@ export const REFUSED_ORDER_FILE = "raftkv-refused-order";
 
 /**
  * Describes the data directory. Reads only small files, unless the state file is damaged. Rejects with RaftKvError if
- * they cannot be read, or are foreign.
+ * the files cannot be read, or do not belong to this member.
  */
 export async function readLocalState(place: StateLocation, intent: Intent): Promise<NoFiles | OwnFiles> {
   const { fs, stateDirectory } = place;

@@ -144,8 +144,8 @@ function decideWithPendingFiles(context: DecisionContext, local: OwnFiles): Step
   }
   if (!isWanted(context, context.self)) return waitStep("notWanted");
   if (local.forcedAt !== undefined) return decideWithoutLeader(context);
-  // Release 0.5 does not store which recovery order created the files. They may be the only data, so use them unless
-  // the order is void.
+  // Release 0.5 does not store which recovery order created the new cluster. Its files may be the only data, so
+  // register it unless the current order has been invalidated.
   if (local.order === undefined)
     return { kind: context.whyInvalid === VOID_ORDER_REASON ? "putAway" : "record" };
   const objection = context.order && objectionToOrder(context.order, context);
@@ -201,7 +201,7 @@ function decideWithLeader(context: DecisionContext, local: OwnFiles, self: Repli
   return serveUnlessSplitBrain(context, local, advice);
 }
 
-/** Returns the step for files in use whose cluster has no leader, if this member has no order to carry out now. */
+/** Returns the next step of an active member whose cluster has no leader, when it has no recovery order to carry out now. */
 function decideWithIneffectiveOrder(context: DecisionContext, local: OwnFiles): Step {
   const { intent, order, given, self, members } = context;
   const objection = order && objectionToOrder(order, context);
@@ -242,8 +242,8 @@ function hasSurvivorDroppedOrder(
   { members, clusters, clusterId, given }: DecisionContext,
   order: ForceOrder,
 ): boolean {
-  // Another member that the order declares lost invalidates the order only after the survivor has dropped it, so that
-  // counts as evidence.
+  // Members that are declared lost invalidate the recovery order only after the survivor has cancelled it. So it is
+  // enough that one of them has done so.
   if (
     replicasAmong(members).some(
       ({ name, refusedOrder }) => refusedOrder === given && order.lost.includes(name),

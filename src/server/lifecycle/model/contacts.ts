@@ -22,7 +22,7 @@ const ASSUMED_CLUSTER_SIZE = 5;
  */
 const EXTRA_PEERS_TO_TRY = 2;
 
-/** Returns the addresses with which a survey begins, besides those of the members that the own log lists. */
+/** Returns the addresses to survey first, in addition to the members in this member's own configuration. */
 export function surveyContacts(
   intent: AutomaticIntent,
   local: NoFiles | OwnFiles,

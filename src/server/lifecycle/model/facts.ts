@@ -66,7 +66,7 @@ export type FilesCondition =
   /** The files belong to a cluster of one, at an address that another cluster lists as a member. */
   | "claimed";
 
-/** The membership status of a member's files. With a manual intent, it is always "member". */
+/** Whether a member's files still belong to a live cluster. Without --auto-join, the status is always "member". */
 export type MembershipStatus =
   /** The files belong to a new cluster, and must not run until the platform's cluster record names it. */
   | "pending"
@@ -85,6 +85,7 @@ export interface MembershipMark {
   /** The files' cluster id; "" if they are too damaged to tell. */
   readonly clusterId: string;
   readonly id: MemberId;
+  /** Whether the files may still serve, and if not, why. */
   readonly standing: MembershipStatus;
   /** While a new cluster awaits registration on the platform ("pending"): the id of the cluster that it replaces, if any. */
   readonly replaces?: string | null;
@@ -110,13 +111,13 @@ export interface PeerSurvey {
 
 export type SurveyedPeer = PeerState & { readonly address: string };
 
-/** What a survey finds at an address. Only "holder", "empty" and "stopped" describe the files there. */
+/** What a survey finds at an address. Only "holder" (a peer with data), "empty" and "stopped" say what is on the peer's disk. */
 export type PeerState =
   | ReplicaState
   | { readonly kind: "empty" }
   /** The peer has files that will never run again. */
   | { readonly kind: "stopped" }
-  /** A member runs, but does not tell where its log ends. */
+  /** The peer is still starting, and does not report its last log entry. */
   | { readonly kind: "starting"; readonly hasFiles: boolean }
   /** Stale DNS has led to an unrelated server. */
   | { readonly kind: "stranger" }
@@ -135,7 +136,9 @@ export interface ReplicaState extends RankedFiles {
   readonly configurationIndex: number;
   /** The members that were added, and have never started. */
   readonly unstarted: readonly MemberId[];
+  /** The ids of the clusters that this member's cluster has replaced. */
   readonly formerClusters: readonly string[];
+  /** The last recovery order that this member has invalidated; "" if there is none. */
   readonly refusedOrder: string;
   /** Whether the member has joined but lacks the entry that adds it, so that no cluster can be forced from it. */
   readonly isBlank: boolean;
@@ -175,7 +178,7 @@ export const NO_REMEMBERED_FACTS: RememberedFacts = {
 
 export const EMPTY_SURVEY: PeerSurvey = { peers: [], view: null, wanted: [], failure: "", isRemoved: false };
 
-/** Returns a member that cannot vote, and of which only the end of its log is known. */
+/** Returns the state of a replica whose last log entry is all that is known. It counts as unable to vote. */
 export function minimalReplicaState(clusterId: string, last: LogEnd): ReplicaState {
   return {
     kind: "holder",

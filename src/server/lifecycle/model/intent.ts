@@ -46,13 +46,13 @@ export type Creation =
   /** The flags allow no way to create files. `error` says why. */
   | { readonly kind: "invalid"; readonly error: Error };
 
-/** Creates one of the first members of a cluster, when all of them are running. */
+/** Creates the files of an initial member of a new cluster, once all initial members are running. */
 export interface BootstrapStep extends NewCluster {
   readonly kind: "bootstrap";
   readonly id: MemberId;
 }
 
-/** Creates a member that is to be added. With `clusterId`, other clusters at the `contacts` are ignored. */
+/** Creates the files of a new member of a running cluster. If `clusterId` is set, contacts from other clusters are ignored. */
 export interface JoinStep {
   readonly kind: "join";
   readonly id: MemberId;
@@ -71,7 +71,7 @@ export interface RejoinStep {
   readonly formerClusters?: readonly string[];
 }
 
-/** What the first members must agree on besides their addresses. */
+/** The token and the initial data of a new cluster. They must be the same at all initial members. */
 export interface ClusterOrigin {
   /** A token that distinguishes clusters with the same addresses; null if there is none. */
   readonly token: string | null;

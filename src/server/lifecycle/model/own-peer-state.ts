@@ -21,15 +21,16 @@ export function isInUse({ standing }: MembershipMark): boolean {
   return standing === "new" || standing === "member";
 }
 
-/** Returns whether no repair can make the files run. */
+/** Returns whether the files cannot be used again without an operator's action. */
 export function needsOperator({ condition }: OwnFiles): boolean {
   return condition === "beyondRepair" || condition === "forked" || condition === "claimed";
 }
 
 /**
- * Returns whether the files were copied from another installation on the platform, as when a namespace is restored under another name.
- * They list the members of the original, in which this process would take a member's place. The copy of a single member would send
- * new members there. But a single member that has no pod's address, such as a converted etcd at localhost, is no copy.
+ * Returns whether the files were copied from another installation on the platform, as when a namespace is restored
+ * under another name. Such files list the original's addresses, so this process would impersonate a member there, or
+ * direct new members there. A single member whose address is not a pod's, such as a converted etcd at localhost, does
+ * not count as a copy.
  */
 export function isFromOtherInstallation({ platform, peers }: AutomaticIntent, local: OwnFiles): boolean {
   const listed = ownLog(local)?.members.map(({ address }) => address) ?? local.listed;

@@ -27,7 +27,7 @@ export interface PeerList {
 /** The cluster record, which the platform stores outside all volumes. It names the only cluster that may serve. */
 export interface PlatformClusterRecord {
   readonly clusterId: string;
-  /** The clusters that a force, a restore or a fresh start has replaced. "none" if it began with the order none:restore. */
+  /** The ids of the clusters that recoveries have replaced. Includes "none" if the first cluster was restored from a backup. */
   readonly replaced: readonly string[];
   /** The last recovery order that was invalidated because this cluster had a leader. */
   readonly refused?: string;
@@ -44,7 +44,7 @@ export interface PlatformView {
   /** The desired number of members. Those with an ordinal below it should run. */
   readonly wantedSize: number;
   readonly record: PlatformClusterRecord | null;
-  /** The operator's order to recover; "": none. */
+  /** The operator's recovery order (order.ts); "" if there is none. */
   readonly order: string;
   /** The location of the backup agent's archive, and the flags that open it. Empty: no agent is installed. Absent: unknown. */
   readonly archive?: readonly string[];
@@ -78,7 +78,7 @@ export interface AutoJoin {
   readonly order: string;
 }
 
-/** Returns the members of a pattern with the ordinals from `first` to below `end`. */
+/** Returns the peers that the name pattern gives for the ordinals from `first` up to, but excluding, `end`. */
 export function peersBetween(peers: PeerList, first: number, end: number): readonly PeerName[] {
   const length = Math.min(end - first, MAX_MEMBERS);
   return Array.from({ length }, (_, at) => peers.at(first + at) ?? []).flat();
@@ -90,7 +90,10 @@ export function peerNamed(peers: PeerList, name: string): PeerName | null {
   return candidates.find((peer) => peer?.name === name) ?? null;
 }
 
-/** Returns every number that a part of the text spells, because a pattern can have digits beside {n}, as in 10.0.0.1{n}. */
+/**
+ * Returns every substring of digits as a number. Any of them may be the ordinal, because a name pattern can have other
+ * digits next to {n}, as in 10.0.0.1{n}.
+ */
 export function numbersIn(text: string): readonly number[] {
   return [...text.matchAll(/(?=(\d+))/g)].flatMap(([, digits = ""]) =>
     Array.from(digits, (_, last) => Number(digits.slice(0, last + 1))),
@@ -107,7 +110,7 @@ export function nameInOrder({ peers }: AutoJoin, wanted: readonly PeerName[], ad
   return peer?.name ?? address.replaceAll(":", "_");
 }
 
-/** Reverses `nameInOrder`. Returns null for any other name. */
+/** Returns the address of the member that a recovery order calls `name`; null if the name is unknown. */
 export function addressNamed({ peers }: AutoJoin, wanted: readonly PeerName[], name: string): string | null {
   const peer = wanted.find((each) => each.name === name) ?? peerNamed(peers, name);
   if (peer !== null) return peer.address;

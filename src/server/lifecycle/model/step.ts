@@ -5,7 +5,7 @@ import type { BootstrapStep, JoinStep, RejoinStep } from "./intent.ts";
 import type { RecoveryOrder } from "./order.ts";
 
 export type Step =
-  /** `decide` needs more facts: the answers of the other members, or the end of the own log. */
+  /** Requests for more facts: "survey" asks the peers for their state, and "examine" reads this member's log. */
   { readonly kind: "survey" } | { readonly kind: "examine" } | ServeStep | WaitStep | Action;
 
 /** Steps that change files or the cluster record, or that fail with a reason. */
@@ -21,8 +21,8 @@ export type Action =
   /** Registers this member's newly created cluster on the platform, as the only cluster that may serve. */
   | { readonly kind: "record" }
   /**
-   * Forces a cluster of one from this member's files. Files copied from another installation take this member's
-   * address, and their former peers are not asked.
+   * Forces a one-member cluster from this member's files. With `isCopy`, the files come from another installation:
+   * their address is replaced with this member's, and the original's members are not contacted.
    */
   | { readonly kind: "force"; readonly isCopy: boolean }
   /**
@@ -91,7 +91,7 @@ export interface Advice {
   readonly clusterId: string;
   /** The recovery order's text; "" if there is none. */
   readonly order: string;
-  /** Why the order has no effect; "" if it has. */
+  /** Why the recovery order is ignored; "" if it is not. */
   readonly objection: string;
   readonly members: readonly SurveyedMember[];
   /** Whether the unreachable voters are a majority, and so may be serving behind a partition. */

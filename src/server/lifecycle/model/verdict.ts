@@ -13,6 +13,7 @@ export const LEADERLESS_THRESHOLD_MS = 5000;
 export const PARTITION_GRACE_MS = 20_000;
 
 export interface Objection {
+  /** "goesOn": the cluster still works. "silence": members are unreachable. "betterData": other data takes precedence. */
   readonly kind: "goesOn" | "silence" | "betterData";
   readonly why: string;
 }
@@ -133,7 +134,10 @@ function survivorsAmong(members: readonly SurveyedMember[]): readonly (SurveyedM
   return rankSurvivors(replicasAmong(members).filter(({ isBlank }) => !isBlank));
 }
 
-/** Returns whether the members that answer have a leader or can elect one, without the member named `absent`. */
+/**
+ * Returns whether the responding members have a leader or can elect one. If `absent` names a member, they must form a
+ * majority without it.
+ */
 export function hasOrCanElectLeader(
   members: readonly SurveyedMember[],
   absent: string | null = null,

@@ -191,8 +191,8 @@ class WaitingServer {
       ...(token === null ? [] : [`token ${token}`]),
       ...(backup === null ? [] : [backup.name]),
       ...(bump === 0 ? [] : [`--bump-revision ${bump}`]),
-      // Release 0.1 keeps the backup's token key, and so would start with a different state. It does not add this text,
-      // so its settings mismatch and the bootstrap is refused.
+      // This text makes a bootstrap with a member of release 0.1 fail, because that release does not send it. Such a
+      // member would keep the backup's key for signing tokens, and so start with a different state.
       ...(backup?.state.auth.isEnabled === true ? ["new token key"] : []),
     ].join(", ");
     this.#cluster = cluster;

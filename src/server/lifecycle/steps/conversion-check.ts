@@ -43,7 +43,7 @@ export interface ConversionPlan {
   readonly cluster: ConvertedMembers | null;
   /** The amount of data to convert; null if the keys could not be read. */
   readonly data: { readonly revision: number; readonly keys: number; readonly bytes: number } | null;
-  /** Whether etcd's writes have kept a step from being checked. */
+  /** Whether a check was skipped because etcd kept writing to its files. */
   readonly isIncomplete: boolean;
 }
 
@@ -84,8 +84,8 @@ class ConversionCheck {
     } catch (error) {
       this.#findings.refusals.push(describeError(error));
     }
-    // A running etcd's database may lag its WAL until it stops, so do not compare them then. etcd 3.4 is checked
-    // anyway: its database never records an entry that changed nothing, so stopping it would not close the gap.
+    // While etcd runs, its database may lag its WAL, so skip the comparison. Compare for etcd 3.4 anyway: its database
+    // does not record entries that changed nothing, so it would still lag after a stop.
     const isRunning = await isLocked(this.#databasePath);
     await this.#read("whether the database has every write of the log", async (etcd) => {
       if (!(isRunning && etcd.recordsEveryEntry)) etcd.requireWholeLog();

@@ -220,8 +220,8 @@ class ConvertingServer {
       }),
       CheckPeer: async (_, call) => {
         const { auth } = read().state;
-        // Without authentication or certificates the users are no secret, because this port will serve a whole snapshot
-        // to any caller.
+        // If neither authentication nor certificates are in use, any caller may get the users: it could also download a
+        // whole snapshot from this port later.
         const mayKnow =
           this.#server.authenticator.isFromServer(call) ||
           !(auth.isEnabled || acceptsOnlyCertificates(this.#server));

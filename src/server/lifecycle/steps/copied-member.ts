@@ -1,8 +1,10 @@
 /**
  * Starts a member from a copy of its files (rule P20). It asks all voters what the original may have voted for or
- * acknowledged since (term-poll.ts). If some do not respond, the copy starts with the same risks as a volume snapshot:
- * at once if a running majority has the entries up to its end mark, or else later if its files are consistent. Any
- * other copy keeps asking in rebuilding.ts.
+ * acknowledged since (term-poll.ts).
+ *
+ * If some voters do not respond, the copy starts with the same risks as a volume snapshot. It does so at once if a
+ * running majority has all entries that the copy records as synced, and otherwise after a timeout, provided that its
+ * files are consistent. An inconsistent copy keeps asking in rebuilding.ts.
  */
 import { readFileHandler } from "../../../api/peer/member-files.ts";
 import { NO_USERS } from "../../../auth/guard.ts";
@@ -66,10 +68,7 @@ export async function startFromCopy(server: CopiedServer): Promise<boolean> {
   }
 }
 
-/**
- * If the member's files are a copy that still awaits the term poll, resolves to the consistent checkpoint and log in
- * them. Otherwise resolves to null.
- */
+/** Resolves to the consistent checkpoint and log in copied files that the member has not adopted yet; null if there are none. */
 export async function pendingCopy(server: CopiedServer): Promise<RecoveryCandidate | null> {
   const copy = await findCopy(server.fs, server.files);
   return copy && findStartableCandidate(server, copy);
@@ -84,8 +83,8 @@ async function findStartableCandidate(
   copy: CopiedFiles,
 ): Promise<RecoveryCandidate | null> {
   const candidate = await findCandidateInCopy(fs, files, copy);
-  // A truncated log file is recognized by its size, which depends on how the release pads log files. That is unknown
-  // for older releases, whose end mark has no `origin`.
+  // Skip the truncation check for files of older releases, which record no `origin`. The check relies on the size of
+  // log files, and their padding in those releases is unknown.
   if (copy.mark.origin === undefined) return candidate;
   return candidate?.isTruncated && endsBefore(candidate.last, copy.mark) ? null : candidate;
 }

@@ -1,6 +1,7 @@
 /**
- * Gives a new server the users and roles of its cluster before it serves. Otherwise it would be open until it has caught up. Without
- * TLS, any program could send it a forged log with the right terms, which the leader would never replace.
+ * Gives a new server the users and roles of its cluster before it serves. Otherwise it would require no authentication
+ * until it has caught up. Without TLS, any program could then send it a forged log with the right terms, which the
+ * leader would never replace.
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import { authItems, AuthLoader } from "../../../engine/kv/auth/auth-sections.ts";

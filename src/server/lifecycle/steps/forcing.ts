@@ -1,4 +1,7 @@
-/** Makes the survivor of a cluster that has lost its majority go on alone (storage/recovery/forced-cluster.ts), if the others allow it. */
+/**
+ * Turns a surviving member into a one-member cluster after the loss of a majority (storage/recovery/forced-cluster.ts),
+ * unless the peers' state forbids that.
+ */
 import { RaftKvError } from "../../../base/errors.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
 import { ADVISED_REVISION_BUMP } from "../../../health/advice.ts";

@@ -127,10 +127,9 @@ function leaderOf({ members, leaderId }: ServerStatus): WireMember | null {
 }
 
 /**
- * Confirms a leader, or resolves to why that failed. Asks for the status only after ReadIndex, so that the
- * configuration in it is not older than the confirmation.
- * A leader that has just been elected may not have committed the log up to its read index yet. Until then a removal
- * in it could still be undone.
+ * Confirms a leader with ReadIndex and then reads its status, so that the configuration in the status is up to date.
+ * Resolves to the reason if that fails. A new leader is refused until it has committed up to its read index, because a
+ * member's removal could still be undone before then.
  */
 export async function confirmLeader(
   authenticator: Authenticator,

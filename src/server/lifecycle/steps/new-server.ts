@@ -45,6 +45,7 @@ export interface NewServer extends TlsPorts {
   /** The hosts on which the peer port listens. */
   readonly hosts: readonly string[];
   readonly port: number;
+  /** Additional peer ports, with another number or scheme. */
   readonly further?: NonNullable<Listening["further"]>;
   /** The process's open ports. If absent, the ports are closed once the files exist. */
   readonly openPorts?: OpenPorts;

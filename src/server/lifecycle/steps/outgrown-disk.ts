@@ -7,7 +7,10 @@ import type { ServerStatus } from "../../../net/wire/wire.ts";
 import { MIN_VOTERS } from "../../../health/advice.ts";
 
 const POLL_MS = 1000;
-/** How long a follower must be stuck first, because a checkpoint or garbage collection may still free space. */
+/**
+ * How long a follower with a full disk must make no progress before it may discard its files. Until then, a checkpoint
+ * or garbage collection may free space.
+ */
 const STUCK_TIMEOUT_MS = 10_000;
 /**
  * A member that has started empty waits this long before it discards its files again, because each time costs a
@@ -43,7 +46,7 @@ export interface FullDiskFollower {
   readonly askOtherVoters: () => Promise<readonly (OtherVoter | null)[]>;
   /** Resolves to whether every value of the leader's checkpoint was read, and is intact. */
   readonly isLeaderIntact: () => Promise<boolean>;
-  /** Called whenever the reason changes why the member cannot discard its files to make space for the snapshot. */
+  /** Called with each new reason why the member must keep its files, although the snapshot does not fit beside them. */
   readonly onObstacle: (reason: string) => void;
 }
 

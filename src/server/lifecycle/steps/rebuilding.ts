@@ -1,16 +1,14 @@
 /**
- * Starts a member whose files are damaged, or retired by a later incarnation (rules P4, P18). It holds its ports,
- * supplies the other members from its files, and tries
- * these in turn until one succeeds. For retired files there is only the third.
+ * Starts a member whose files are damaged, or retired by a later incarnation (rules P4, P18). The member keeps its
+ * ports open, lets peers read its files, and tries these repairs in turn. Retired files allow only the third.
  *
- *   1. Correct a flipped bit in the state file, or make another repair that needs no other member (storage/rebuild/local-repair.ts).
- *   2. Fetch what is damaged from any members, so that nothing is forgotten (storage/rebuild/rebuild.ts).
+ *   1. Correct a flipped bit in the state file, or make another local repair (storage/rebuild/local-repair.ts).
+ *   2. Fetch the damaged data from any members, so that nothing is forgotten (storage/rebuild/rebuild.ts).
  *   3. Set the files aside, and rejoin as after a lost disk (rejoin.ts).
  *   4. Without a leader, replace a lost state file when all voters answer (term-poll.ts).
  *
- * A copy of a running member begins each attempt with that term poll (copied-member.ts).
- *
- * Until then it gives up none of its files: they may have the last copy of an entry.
+ * A copy of a running member begins each attempt with that term poll (copied-member.ts). No file is discarded before a
+ * repair succeeds, because it may have the last copy of an entry.
  */
 import { once } from "node:events";
 import { NO_USERS } from "../../../auth/guard.ts";
@@ -99,8 +97,8 @@ export async function rebuild(server: DamagedServer): Promise<boolean> {
   try {
     const damaged = await readDamagedFile(fs, damage.path);
     let left: StorageDamage | null = damage;
-    // Do not truncate the log of copied files. Their recorded log end may name entries that no member has, and the
-    // member would abstain for ever while it waits for those.
+    // Skip the repair of a lost log tail for copied files. It makes the member abstain until it has the missing entries
+    // again, and in a copy those may be entries that no member has.
     const cuts = (await pendingCopy(server)) === null ? [cutLostEnd] : [];
     for (const repair of [correctStateFile, restoreStateFile, ...cuts])
       if (left !== null && (await repair(fs, files))) left = await findDamage(fs, files, id);
@@ -111,13 +109,15 @@ export async function rebuild(server: DamagedServer): Promise<boolean> {
       ...damaged,
       bytes: damaged.bytes.subarray(0, maxCopyBytes),
     });
-    // Mention the saved copy only if it is of the damaged file. For a missing file, the state file was saved instead.
+    // Mention the saved copy only if it holds the damaged file. If that file is missing, the state file was saved
+    // instead.
     const isCopy = damaged.bytes.length > 0 && refusedFile(damage.error) === damage.path;
     const why = isCopy ? `${causeOf(damage)}. A copy is in ${kept}` : causeOf(damage);
     process.metrics.repairs.record({ what: "rebuild", why });
     return true;
   } catch (error) {
-    // Remove the directory created above, or an operator's `mv` would put the missing directory inside it.
+    // Remove the empty directory that this repair has created. Otherwise an operator who moves the original back with
+    // `mv` would put it inside the empty one.
     if (!hadDirectory) {
       await removeFile(fs, files.lock, "noData");
       await fs.removeDirectory(files.directory);

@@ -141,7 +141,8 @@ async function askVoters(
   const others = members.filter((member) => member.id !== id);
   const answers = answersOf(await askAll(others, ask));
   const voters = answers.filter((answer) => typeof answer !== "string");
-  // The member may still run elsewhere: binding its port rules that out only on the machine that has its address.
+  // Check that this member is not already running at its listed address. Binding the local port does not rule that out
+  // if the address belongs to another machine.
   const listed = memberOf(voters[0]?.members ?? [], id);
   const original = listed === null ? "" : await ask(listed);
   if (typeof original !== "string") throw new DuplicateError(id, original.address);

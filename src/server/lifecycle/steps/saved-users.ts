@@ -1,6 +1,7 @@
 /**
- * Reads the users that a member knows at its start. A damaged file is replaced with the latest users of the other members, or else with
- * those of the snapshot and the log. If neither is certain, the member does not start: it might serve clients that have not logged in.
+ * Loads a member's saved users and roles at startup. If the users file is damaged, they come from the peers, or else
+ * from the snapshot and the log. If neither source is certainly up to date, the member does not start, because it might
+ * serve clients that should have to log in.
  */
 import { checkPeer } from "../../../api/peer/peer-check.ts";
 import { answersOf, askAll } from "../../../base/ask-all.ts";
@@ -57,7 +58,10 @@ async function usersOfOthers(
   return states.toSorted((a, b) => b.revision - a.revision)[0] ?? null;
 }
 
-/** Returns the snapshot's users if every later change to them is replayed before the ports open; otherwise null. */
+/**
+ * Returns the users in the snapshot, or null if starting with them is unsafe. It is safe if the log replay applies all
+ * later changes of users before the ports open.
+ */
 function usersBeforeReplay({ hardState, snapshot, log, committed }: RecoveredStorage): AuthState | null {
   const replayed = Math.max(committed?.index ?? 0, snapshot?.info.position.index ?? 0);
   const isUncertain =

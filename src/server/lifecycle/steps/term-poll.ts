@@ -38,15 +38,18 @@ export interface TermPoll {
   readonly absent: Configuration;
   readonly hasLeader: boolean;
   readonly highestTerm: Term;
-  /** The last entry that any other voter may have acknowledged; null if one of them cannot tell. */
+  /**
+   * The highest log position that any other voter has, or had before it lost entries; null unless all of them have
+   * reported one.
+   */
   readonly bound: SnapshotPosition | null;
-  /** The last entry that a responding voter may have acknowledged; null unless the running voters and this member form a majority. */
+  /** The highest log position among the responding voters; null unless the running voters and this member form a majority. */
   readonly majorityBound: SnapshotPosition | null;
 }
 
 interface Answer extends Pick<TermPoll, "bound"> {
   readonly term: Term;
-  /** The voter's status; null if it is not serving either. */
+  /** The voter's status; null if the voter is not serving yet. */
   readonly status: ServerStatus | null;
 }
 
@@ -75,7 +78,7 @@ export async function pollTerms(
   };
 }
 
-/** Returns null unless the voter has supplied its state file. */
+/** Returns the term and log position that voter `id` has reported; null if it has not supplied its state file. */
 function answerOf(peers: readonly SurveyAnswer[], clusterId: string, id: MemberId): Answer | null {
   const peer = peers.find(
     ({ saved }) => saved?.state.identity.serverId === id && saved.state.identity.clusterId === clusterId,
