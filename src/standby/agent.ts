@@ -26,8 +26,8 @@ import { comparePeriodically, pollFence, pollLeases, pollSourceMembers, pollUser
 
 const POLL_MS = 250;
 /**
- * If the active agent writes nothing to the standby for this long, another agent takes its exclusive right to write
- * (the claim). The timeout is longer during a takeover.
+ * If the active agent writes nothing to the standby for this long, another agent replaces it as the writer. The timeout
+ * is longer during a takeover.
  */
 const CLAIM_TIMEOUT_MS = 3000;
 const TAKEOVER_CLAIM_TIMEOUT_MS = 15_000;
@@ -84,7 +84,8 @@ export class StandbyAgent {
     // A supervisor may start the agent again after the takeover. It then ends without an error, so that it does not loop.
     if (isKnown && state?.isOpen === true) return;
     if (state?.isOpen === true) throw notEmptyError("has taken over, and is no standby any more");
-    // An agent that is restarted in a loop must not log in each time.
+    // Skip the startup checks if the agent is being restarted in a loop, because each login adds an entry to the
+    // source's log.
     if (isKnown && cost && (cost.sessionsMs > 0 || cost.logEntriesMs > RESTART_LOOP_DEBT_MS)) return;
     // A standby with an alarm or a full disk cannot store data, so the agent does not call the source.
     if (isKnown && (await this.#standby.call(STATUS_CALL, {})).errors.length > 0) return;

@@ -45,8 +45,8 @@ export async function checkSnapshotAncestry(
   const { samples, common } = await samplesOf(snapshot, claim);
   if (!(await samplesMatchStandby(samples, snapshot, claim))) return "other";
   const { keys, hasNewKey } = await keysChangedAfter(common, claim);
-  // The standby has changed these keys after `common`. An older version in the snapshot means that the source lost that
-  // write.
+  // The standby has recent writes to these keys. If the snapshot has only an older version of one, the source has lost
+  // that write.
   for await (const [{ key, version, modRevision }] of snapshot.versions())
     if (version > 0 && modRevision <= common && keys.has(key.toString("latin1"))) return "other";
   return hasNewKey ? "unproven" : "kin";
@@ -115,7 +115,8 @@ async function samplesOf(snapshot: SourceSnapshot, claim: StandbyClaim): Promise
   for await (const [head] of snapshot.versions()) {
     const { createRevision, modRevision, version, valueChecksum } = head;
     const key = head.key.toString("latin1");
-    // etcd removes compacted versions slowly, so a key may still have several.
+    // Keep only the key's newest version up to the standby's revision. Older ones can remain, because etcd removes
+    // compacted versions slowly.
     if (modRevision <= revision) samples.delete(key);
     if (version === 0 || createRevision > revision || samples.has(key)) continue;
     common = Math.max(common, modRevision > revision ? createRevision : modRevision);

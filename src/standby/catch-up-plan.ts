@@ -32,8 +32,8 @@ export async function planCatchUp(connected: FollowContext): Promise<CatchUpPlan
   if (claim.state.loads === 0)
     return planWithSnapshot(connected, (session) => loadSourceSnapshot(session, "first"));
   const isMember = (address: string): boolean => claim.notes.source.advertised.includes(address);
-  // A different cluster id at this address may mean that the source was restored. But if the operator's address list
-  // also has known members of the source, this address is a mistake.
+  // Normally, another cluster id at this address may mean that the source was restored. But if the operator has also
+  // listed known members of the source, it means that this address is wrong.
   const isListedWithMembers = !isMember(source.address) && parts.source.addresses.some(isMember);
   await requireSource(parts, source, claim.state, "elsewhere", isListedWithMembers ? "source" : "stranger");
   const latest = await latestRevision(source);
@@ -69,8 +69,8 @@ async function planForSameHistory(connected: FollowContext): Promise<CatchUpPlan
   const { position, revisionBytes } = claim.notes.progress;
   const [own, now] = [claim.state.revision, await readSourcePosition(source)];
   claim.applyPhaseEvent({ kind: "continued" });
-  // A standby that stopped following (phase "held") has forgotten any unfinished takeover. If its fence is still at the
-  // source, the takeover is recorded again.
+  // If the source is still fenced for this standby, record the unfinished takeover again. The standby forgets it when
+  // it stops following (phase "held").
   if ((await corruptAlarmIds(source)).includes(fenceIdOf(claim.standby.clusterId)))
     claim.applyPhaseEvent({ kind: "fencing" });
   claim.updateNotes({ source: { addresses: parts.source.addresses } });

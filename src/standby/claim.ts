@@ -1,11 +1,10 @@
 /**
- * A claim is the exclusive right to write to a standby. Each write is a step: one numbered entry in the standby's Raft
- * log, which also stores the agent's progress (notes.ts).
- * A claim ends when another claim is taken, or when a step fails, because the failed step may still be applied later.
+ * Only one agent at a time may write to a standby. Each write is a numbered entry in the standby's Raft log, which also
+ * stores the agent's progress (notes.ts). A writer loses its right when another one registers (the "claim" action), or
+ * when a write fails, because that write may still be applied later.
  *
- * Example: step 5 of agent id 71 times out. The process takes a new claim with id 93. If step 5 was applied before
- * that, the reply shows its revisions. If it arrives later, the standby refuses it, because 71 no longer holds the
- * claim.
+ * Example: write 5 of agent id 71 times out. The process registers again with id 93. If write 5 was applied before
+ * that, the reply shows its revisions. If it arrives later, the standby refuses it, because 71 is no longer the writer.
  */
 import { ConditionVariable } from "../backup/agent/condition.ts";
 import { assert, defined } from "../base/assert.ts";
@@ -36,7 +35,7 @@ const UNUSED_LEASE = 0x52414654_524f4f4dn;
 
 type Step = Partial<Omit<StandbyStep, "agent" | "sequence" | "notes">>;
 
-/** What copying needs: a connection to the source, and the exclusive right to write to the standby (the claim). */
+/** What copying needs: a connection to the source, and the standby's exclusive writer. */
 export interface FollowContext<C = StandbyClaim> {
   readonly parts: FollowDependencies;
   readonly source: ClusterLink;
@@ -217,7 +216,7 @@ export class StandbyClaim implements Disposable {
     const { agent, standby } = this;
     const { clock, patienceMs, source } = this.#dependencies;
     const phase = observation ? nextPhase(this.phase, observation) : this.phase;
-    // A "claim" write only registers the agent and stores no notes, so the rate limiter must not count its totals as
+    // The write that registers the agent ("claim") stores no progress, so it must not mark the rate limiter's state as
     // saved.
     const cost = step.action === "claim" ? null : source.budget.save();
     const stored = toStoredNotes({ ...updatedNotes(this.#notes, outcome), phase });

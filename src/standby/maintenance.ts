@@ -121,7 +121,8 @@ export async function compareAllKeys(session: FollowSession): Promise<void> {
   while (!comparison.isOver) {
     try {
       await comparison.advance(revision);
-      // Only this attempt's running time extends the deadline, so a comparison that keeps restarting becomes overdue.
+      // Extend the deadline while the comparison makes progress. Earlier attempts do not count, so a comparison that
+      // keeps restarting is reported as overdue.
       const allowedMs = Math.ceil(clock.nowMs() - startMs + COMPARE_SLACK_MS);
       const last = claim.notes.comparison;
       const dueMs = last.equalMs === 0 ? equalMs : last.equalMs + session.parts.compareEveryMs;
@@ -145,7 +146,8 @@ export async function compareAllKeys(session: FollowSession): Promise<void> {
   }
   const isFirst = claim.notes.comparison.equalMs === 0;
   log[isFirst ? "info" : "debug"]("the standby equals the source", { revision });
-  // Only the member that differed can clear a recorded difference: equality with another member says nothing about it.
+  // Clear a recorded mismatch only if this comparison used the same source member. A match with another member does not
+  // disprove it.
   const isResolved = claim.notes.comparison.differentMember === source.address;
   await claim.save({
     comparison: { equalMs, equalRevision: revision, ...(isResolved && { differentRevision: 0 }) },

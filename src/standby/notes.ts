@@ -1,5 +1,5 @@
 /**
- * The standby's notes: the progress that an agent stores in the standby with every step, so that any other agent can continue.
+ * The standby's notes: the progress that an agent stores in the standby with every write, so that any other agent can continue.
  *
  * In memory, they are the phase with its own state, and the facts that outlast a change of phase, grouped by subject. They are
  * stored as the flat message StandbyNotes of raft.proto, which every release reads and writes. This file converts between the two.
@@ -32,7 +32,10 @@ interface ProgressNotes {
   readonly position: SourcePosition | null;
   /** How far the standby was behind the source at the last measurement: the time since `currentMs`. */
   readonly lagMs: number;
-  /** The source's log index minus its revision. This never falls within one history, so a lower value reveals a restore. */
+  /**
+   * The source's applied index minus its revision. This difference never decreases, unless the source was restored from
+   * a backup.
+   */
   readonly surplusEntries: number;
   /** The mean size of the last revisions. */
   readonly revisionBytes: number;

@@ -22,7 +22,7 @@ export type PhaseEvent =
   | { readonly kind: "opened"; readonly isSourceLost: boolean }
   /** The source is fenced, and the standby has all its revisions, leases and users. */
   | { readonly kind: "copied"; readonly atMs: number }
-  /** The source may have something that the standby lacks. */
+  /** The source may have revisions, leases or users that the standby has not copied. */
   | { readonly kind: "changed" };
 
 /**

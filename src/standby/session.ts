@@ -35,7 +35,7 @@ export class FollowSession implements FollowContext {
   readonly #backlog: Backlog;
   readonly #watchGuard: WatchGuard;
   #receivedRevision: Revision;
-  /** Whether the source's users are still unchecked, or may have a change that the standby has not recorded. */
+  /** Whether the source's users may have changed without the standby knowing. It is true until they have been checked once. */
   #usersMayBeStale = true;
   #lastUsersCopy: Promise<void> = Promise.resolve();
 
@@ -192,8 +192,8 @@ export class FollowSession implements FollowContext {
     if (this.#backlog.batchCount === 0 || this.#receivedRevision <= claim.state.revision) return;
     if (this.#usersMayBeStale || claim.notes.users.isAwaited) {
       if (!(await hasAuthEnabled(claim.standby))) return;
-      // Force the next agent to copy the users from a snapshot. Otherwise an agent of release 0.5 would never clear
-      // `isAwaited`.
+      // Make the next agent download the users again. An agent of release 0.5 would otherwise never lift the
+      // restriction to root that is set below.
       invalidateUsersMark(this);
       // `isAwaited` restricts reads to root, and must take effect before the new revisions are readable. It needs its
       // own write, because members apply a write's revisions before its notes.

@@ -38,7 +38,7 @@ export async function snapshotWaitMs({ parts, source }: FollowContext, use: Snap
 
 async function sizeOf(source: ClusterLink): Promise<number> {
   const { dbSize, dbSizeInUse } = await source.call(STATUS_CALL, {});
-  // etcd sends its free pages, too.
+  // etcd's snapshot includes the free pages of its database, and RaftKV's does not.
   return Number(source.isRaftKv ? dbSizeInUse : dbSize);
 }
 

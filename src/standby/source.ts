@@ -15,7 +15,7 @@ import type { FollowDependencies } from "./dependencies.ts";
 import { isTakingOver, phaseOf } from "./phase.ts";
 
 const LIST_LIMITS = typedRpc("raft.Limits", "ListLimits");
-/** How long the other addresses may take after the first has answered. */
+/** Once one address of the source has answered, how long to wait for the other addresses. */
 const SLOW_ADDRESS_WAIT_MS = 200;
 
 /**
@@ -151,7 +151,10 @@ async function identityOf(
   return source.includes(link.address) || !(await isAnyOpen(source)) ? "source" : "elsewhere";
 }
 
-/** Rejects with RaftKvError unless the link leads to the source, or to what is `tolerated`. */
+/**
+ * Rejects with RaftKvError unless the connected cluster is the standby's source. `tolerated` lists the kinds of
+ * mismatch that are accepted too.
+ */
 export async function requireSource(
   parts: FollowDependencies,
   link: ClusterLink,

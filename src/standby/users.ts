@@ -1,11 +1,11 @@
 /**
  * Copies users and roles. They have no watch events, and etcd writes every query about them to its log. So the agent
- * polls a mark, which consists of whether authentication is enabled and of the auth revision, if possible from etcd's
- * metrics. When the mark changes, it downloads a snapshot, because only that has the password hashes.
+ * polls the source's auth version: whether authentication is enabled, and the auth revision, if possible from etcd's
+ * metrics. When that changes, it downloads a snapshot, because only a snapshot has the password hashes.
  *
- * Example: the stored mark is "true 7". The source revokes a permission, and then writes revision 500. Before copying
- * 500, the agent reads "true 8", so it copies the users first. If the budget allows no snapshot yet, it sets
- * `isAwaited` instead, and only root can read the standby's keys until the users arrive (rule Y7).
+ * Example: the stored auth version is "true 7". The source revokes a permission, and then writes revision 500. Before
+ * copying 500, the agent reads "true 8", so it copies the users first. If the rate limiter allows no snapshot yet, it
+ * sets `isAwaited` instead, and only root can read the standby's keys until the users arrive (rule Y7).
  */
 import { typedRpc } from "../client-core/rpcs.ts";
 import { probeAuthEnabled, latestRevision, USER_LIST, type RpcTarget } from "./rpc/calls.ts";
@@ -59,7 +59,8 @@ export async function usersMarkOf(
   const { parts, source, claim } = connected;
   const revision = source.isRaftKv ? null : await source.metric("etcd_debugging_auth_revision");
   if (revision !== null) {
-    // Disabling authentication changes the revision, but enabling it does not.
+    // etcd raises the auth revision when authentication is disabled, but not when it is enabled. So a source that had
+    // it enabled at this revision still has, and needs no test login.
     const isEnabled =
       claim.notes.users.mark.endsWith(`true ${revision}`) ||
       (revision > INITIAL_AUTH_REVISION && (await probeAuthEnabled(source)));
@@ -134,9 +135,9 @@ async function haveUsersChanged({ source, claim }: FollowContext, mark: string |
 export type UsersCheckDepth = "quick" | "thorough" | "final";
 
 /**
- * Copies the users if they have changed. If the snapshot must wait, it records that the standby's users are stale
- * instead. Afterwards, the revisions received before this call may be copied. Calls must not overlap. Rejects with
- * RaftKvError.
+ * Copies the source's users if they have changed. If the rate limiter allows no snapshot yet, marks the standby's users
+ * as stale instead. Either way, it is then safe to copy the revisions received before this call. Calls must not
+ * overlap. Rejects with RaftKvError.
  */
 export async function copyUsers(connected: FollowContext, effort: UsersCheckDepth): Promise<void> {
   const { source, claim } = connected;
@@ -168,7 +169,6 @@ export async function copyUsers(connected: FollowContext, effort: UsersCheckDept
   }
 }
 
-/** Resolves to whether authentication is enabled. */
 export async function hasAuthEnabled(standby: RpcTarget): Promise<boolean> {
   return (await standby.call(AUTH_STATUS, {})).enabled;
 }

@@ -21,7 +21,10 @@ const LOG_ENTRY_COST_MS = 1000;
 const LOG_ENTRY_BURST = 30;
 const MIN_SNAPSHOT_COST_MS = 5000;
 const SNAPSHOT_BYTES_PER_MS = 1024;
-/** How many snapshots may be downloaded in a burst, by purpose. Copying users leaves one in reserve for copying keys. */
+/**
+ * The maximum burst of snapshot downloads, by purpose. The limit for users is lower, so that one download remains for
+ * copying keys.
+ */
 const SNAPSHOT_BURST = { users: 3, keys: 4 } as const;
 /** Each snapshot that was downloaded but not used multiplies the wait that the next one causes by this factor. */
 const UNUSED_SNAPSHOT_PENALTY = 4;
@@ -52,8 +55,8 @@ export interface SourceLoadLimits {
 export class SourceBudget {
   readonly allowance: SourceLoadLimits;
   /**
-   * Whether calls and snapshots are rate-limited, as they are for an agent. For an operator's command, only the reads
-   * that compare keys are.
+   * Whether all calls to the source are rate-limited, as for an agent. If false, as for an operator's command, only key
+   * comparisons are limited.
    */
   isThrottled = false;
   /** The rate limits of a RaftKV source that may apply to the agent's user. */

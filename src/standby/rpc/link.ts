@@ -1,6 +1,6 @@
 /**
- * One connection to the source or to the standby. It never reconnects, because the next process at the address may have
- * another history.
+ * One connection to the source or to the standby. It never reconnects, because the cluster may have been restored or
+ * replaced meanwhile, which the caller must check first.
  */
 import { ConditionVariable } from "../../backup/agent/condition.ts";
 import { RaftKvError, type ErrorCode } from "../../base/errors.ts";

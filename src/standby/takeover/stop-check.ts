@@ -47,8 +47,8 @@ export async function probeSourceMembers(
     const clientAddresses = [...new Set(found.flatMap((each) => each.clientAddresses))];
     const peerAddresses = [...new Set(found.flatMap((each) => each.peerAddresses))];
     const merged = { id: member.id, name: member.name, clientAddresses, peerAddresses };
-    // The addresses of a member that is already down cannot be verified. They are trusted if this machine reaches the
-    // peer ports of a majority.
+    // The addresses of a member that is already down cannot be tested. Assume that they are reachable from this machine
+    // if the peer ports of a majority are.
     return clientAddresses.length + peerAddresses.length > 0 || !arePeersVisible ? merged : member;
   });
   return [...members, ...earlier.filter(({ id }) => !members.some((each) => each.id === id))];

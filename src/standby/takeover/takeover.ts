@@ -1,10 +1,10 @@
 /**
- * Moves the writes from the source to its standby. Each phase is saved in the standby's notes, so the command can be repeated:
+ * Moves the writes from the source to its standby. Each phase is saved in the standby, so the command can be repeated:
  *
- *   1. Take the claim, catch up, and enter the phase "fenced".
- *   2. Raise the fence. Copy the last revisions, leases and users, and enter "sealed".
- *   3. Watch that the source stays as it is, until all its members are stopped.
- *   4. Open the standby. An abort takes the claim first, so only one of the two succeeds.
+ *   1. Become the standby's writer, catch up, and enter the phase "fenced".
+ *   2. Fence the source. Copy the last revisions, leases and users, and enter "sealed".
+ *   3. Check that the source does not change, until all its members are stopped.
+ *   4. Open the standby for writes. An abort replaces the writer first, so only one of the two succeeds.
  */
 import { ConditionVariable } from "../../backup/agent/condition.ts";
 import { expectedError, RaftKvError, nullIfExpected } from "../../base/errors.ts";
@@ -41,8 +41,9 @@ import { NOT_STOPPED_TEXTS, RESTART_WAIT_MS, StopCheck, probeSourceMembers } fro
 /** An agent that has seen the fence lifted records that in the standby within this time. */
 const AGENT_REPORT_WAIT_MS = 1500;
 /**
- * How long the fence may go unchecked while a majority of the source may run. An election or a restart takes less. If
- * no member can be reached, no unchecked time is tolerated.
+ * A takeover fails if a majority of the source has been running for this long without a check that it still refuses
+ * writes. An election or a restart takes less time. It fails at once if the members may be running, but none can be
+ * reached.
  */
 const MAX_FENCE_UNCHECKED_MS = 15_000;
 
@@ -121,8 +122,8 @@ export class Takeover implements Disposable {
       const { clock } = this.#dependencies;
       const read = (): Promise<StandbyState | null> => this.#standby.requireState().catch(nullIfExpected);
       let now = await read();
-      // A second takeover command with --stopped may have replaced this one. Give that command time to finish, since it
-      // may be waiting for the source's streams to end.
+      // A second takeover command, with --stopped, may have replaced this one. Wait for its result, which can take
+      // until the source has closed its streams.
       for (
         const endMs = clock.nowMs() + RESTART_WAIT_MS;
         now !== null && phaseOf(now).name === "sealed" && clock.nowMs() < endMs;
@@ -191,8 +192,8 @@ export class Takeover implements Disposable {
         throw followRefusal(FENCE_INEFFECTIVE_MESSAGE);
       }
       if (await hasSourceChanged(session)) await this.#markCopyIncomplete(claim);
-      // The first iteration always copies the last revisions, leases and users, because the fence may have been lifted
-      // for a while before this command began.
+      // Copy the remaining data at least once, even if an earlier command has finished that. The source may have been
+      // unfenced for a while since.
       if (isFirst || claim.phase.name !== "sealed") await this.#copyRest(session, fence);
       else claim.applyPhaseEvent({ kind: "copied", atMs });
       this.#fenceUncheckedMs = 0;
