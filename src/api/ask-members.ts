@@ -20,7 +20,10 @@ export interface MembersRequest<Reply> {
   readonly args: Recipient;
   /** The words that follow "its release is too old" in the error for a member that lacks the method. */
   readonly purpose: string;
-  /** The member that serves the call; null at a frontend. `read` may throw RaftKvError. */
+  /**
+   * The member that serves the call, which reads its own reply without an RPC. Null at a frontend. `read` may throw
+   * RaftKvError.
+   */
   readonly own: {
     readonly identity: Pick<ServerIdentity, "clusterId" | "serverId">;
     readonly read: () => Reply;
@@ -31,7 +34,7 @@ export interface MembersRequest<Reply> {
 export interface MemberAnswer<Reply> {
   readonly id: MemberId;
   readonly reply: Reply | null;
-  /** Why there is no reply; otherwise "". */
+  /** The reason why the member gave no reply, or "" if it replied. */
   readonly error: string;
 }
 

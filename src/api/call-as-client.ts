@@ -5,7 +5,10 @@ import type { RpcClient } from "../net/rpc-client.ts";
 import { services, type ServiceName } from "../net/wire/definition.ts";
 import type { CallContext } from "./rpc-server.ts";
 
-/** Calls a member in the name of the client of `call`. Rejects with the member's GrpcError, so that its status reaches that client. */
+/**
+ * Calls a member with the credentials of the client that made `call`. Rejects with the member's GrpcError, so that its
+ * status reaches that client.
+ */
 export async function callMemberAsClient(
   {
     authenticator,

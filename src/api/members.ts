@@ -38,7 +38,10 @@ export class Members {
   readonly #configuredDescription: Partial<Description>;
   #lastChange: Promise<unknown> = Promise.resolve();
 
-  /** Without a name in `own`, servers are named after their ids. Without URLs, clients use the same port as peers. */
+  /**
+   * `own` holds this member's configured name and client URLs. The name defaults to "server-<id>", and the client URL
+   * to the peer URL.
+   */
   constructor(
     node: Node,
     machine: Pick<StateReader, "clusterInfo">,
@@ -55,7 +58,10 @@ export class Members {
     this.#configuredDescription = own;
   }
 
-  /** Returns all members. This server describes itself correctly before it has published anything. */
+  /**
+   * Returns all members. This member's name and client URLs come from its configuration, so they are correct even
+   * before it has published them.
+   */
   list(): readonly (Member & MemberAttributes)[] {
     const { id, configuration } = this.#node.status();
     const describe = (member: Member) => ({
@@ -77,7 +83,7 @@ export class Members {
     return memberIdOf(this.cluster, id);
   }
 
-  /** Returns the member or former member with this id of etcd's API; null if there is none, as for an id of another cluster. */
+  /** Converts an etcd member id to the server id of a current or former member. Returns null for an unknown id. */
   serverIdOf(memberId: bigint): MemberId | null {
     return serverIdOf(this.cluster, this.#usedIds(), memberId);
   }
@@ -129,8 +135,8 @@ export class Members {
   }
 
   /**
-   * Records a member's description, or else promotes it if it awaits that. Runs at the leader; the member retries until
-   * it sees the result.
+   * Records a member's name and client URLs. If they are already recorded, promotes the member if it is waiting to
+   * become a voter. Runs at the leader; the member repeats the call until it sees the result.
    */
   async publish(id: MemberId, description: Description): Promise<void> {
     const member = memberOf(this.#node.status().configuration, id);
@@ -192,7 +198,7 @@ export class Members {
   }
 }
 
-/** Returns the "host:port" at which the other servers call a member: that of its first URL. null: a URL is not valid. */
+/** Returns the "host:port" of a member's first peer URL, which other members dial. Returns null if any of the URLs is invalid. */
 export function peerAddressOf(peerUrls: readonly string[]): string | null {
   const [first = null, ...others] = peerUrls.map(parseUrl);
   return first === null || others.includes(null) ? null : formatAddress(first);

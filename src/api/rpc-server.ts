@@ -92,19 +92,19 @@ export interface RpcServerOptions {
   /** Answers requests that are not gRPC. */
   readonly http?: HttpHandler;
   readonly onRefused?: (client: string, reason: string) => void;
-  /** Gets the address of a client whose connection the server has closed, and the reason. Default: `onRefused`. */
+  /** Called with the client's address and the reason when the server closes a connection. Defaults to `onRefused`. */
   readonly onDropped?: (client: string, reason: string) => void;
   readonly guard?: Pick<AuthGuard, "check"> | null;
   /** The port's TLS settings. By default it serves plaintext. */
   readonly tls?: ServerTls | null;
   /** The queue that spreads client calls over event loop turns. By default the server creates its own. */
   readonly queue?: TurnQueue;
-  /** The limit for requests to etcd's API. */
+  /** The size limit of a request to etcd's API. */
   readonly maxRequestBytes?: number;
   /** Applies rate limits to calls. */
   readonly gate?: RateGate | null;
   readonly access?: CallPipeline["access"];
-  /** Leaves out the methods that only members call. */
+  /** Whether this is a client port, which does not serve the methods that only members call. */
   readonly isForClients?: boolean;
   /** Called when a call begins. Returns a callback for its final status. */
   readonly observe?: (path: string, call: ServerCall) => (status: number) => void;
@@ -121,8 +121,8 @@ export class RpcServer {
   #graceMs = CLOSE_GRACE_MS;
 
   /**
-   * `onRefused` gets the address of a client that could not connect because of TLS, and the reason. Without a guard, anybody may
-   * call everything.
+   * `onRefused` is called with the client's address and the reason when TLS prevents a connection. Without a `guard`,
+   * all calls are allowed.
    */
   constructor({
     transport = newGrpcServer,
@@ -153,7 +153,7 @@ export class RpcServer {
       callerOf,
       methods: this.#methods,
       http: http ?? (() => new Response(null, { status: 404 })),
-      // Enough for the largest message in base64.
+      // The HTTP body limit must fit the largest request after base64 encoding.
       maxBodyBytes: 2 * (maxRequestBytes + MESSAGE_SLACK_BYTES),
       maxMessageBytes: (path) => {
         if (!NATIVE_PATHS.has(path)) return maxRequestBytes + MESSAGE_SLACK_BYTES;
@@ -198,7 +198,10 @@ export class RpcServer {
     return chosen;
   }
 
-  /** Sends clients elsewhere, and resolves when their calls in flight are answered. Other servers are served until `close`. */
+  /**
+   * Tells clients to reconnect to another member, and resolves when their in-flight calls have finished. Peers are
+   * served until `close`.
+   */
   drain(): Promise<void> {
     this.#graceMs = DRAINED_GRACE_MS;
     return this.#server.drain(CLOSE_GRACE_MS, DRAIN_TIMEOUT_MS);

@@ -12,7 +12,7 @@ const DEFAULT_TIMEOUT_MS = 60_000;
 /** The timeout for relaying a progress report. A member that misses one report gets the next. */
 const REPORT_TIMEOUT_MS = 400;
 
-/** Returns the service of a frontend. Each call goes to the member that it names, or else to the leader. */
+/** Returns the Backup service of a frontend. It relays each call to the member that the request names, or else to the leader. */
 export function relayedBackup(current: CurrentCluster): Handlers<"Backup"> {
   const relayed =
     (method: keyof ServiceRpcs["Backup"]) =>
@@ -47,7 +47,7 @@ export function broadcastArchiveReport(
   );
 }
 
-/** Rejects with the member's GrpcError, or with RaftKvError if there is no such member. */
+/** Relays one Backup call to a member. Rejects with the member's GrpcError, or with RaftKvError if there is no such member. */
 async function relay(
   { connection, authenticator, absence }: CurrentCluster,
   method: keyof ServiceRpcs["Backup"],

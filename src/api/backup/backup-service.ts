@@ -1,4 +1,7 @@
-/** The service Backup at a member: what the agent of a continuous backup reads, and what it reports. */
+/**
+ * The Backup service of a member. The agent of a continuous backup calls it to read snapshots and log entries, and to
+ * report progress.
+ */
 import { NO_PERMISSIONS, type Authorizer } from "../../auth/rights.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { checkedCounter, invalid } from "../../base/received.ts";

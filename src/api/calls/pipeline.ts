@@ -34,7 +34,10 @@ import { defined } from "../../base/assert.ts";
 /** A method with its path. */
 export type ServedMethod = readonly [path: string, method: Method];
 
-/** Resolves to a message, its bytes or a LongMessage; to null if it has replied itself. `bytes` are those of the request. */
+/**
+ * Handles a unary call; `bytes` is the encoded request. Resolves to the response as an object, a Buffer or a
+ * LongMessage. Resolves to null if the handler has already sent the response.
+ */
 export type Handler<Request = unknown> = (
   request: Request,
   call: ServerCall,
@@ -49,7 +52,10 @@ export interface CallPipeline {
   readonly hasLeader?: () => boolean;
   /** Checks permissions. Required for methods that are declared with `check: "linearizable"`. */
   readonly access?: Pick<StoreAccess, "authorize"> | undefined;
-  /** Admits each multiplexed call, because authentication may have been enabled since its stream began. Absent: anybody may call. */
+  /**
+   * Authorizes each call on a multiplexed stream, because authentication may have been enabled since the stream began.
+   * Without a guard, all calls are allowed.
+   */
   readonly guard?: Pick<AuthGuard, "check"> | null;
 }
 
@@ -112,7 +118,7 @@ function serveMultiplexed<Request>(
   };
 }
 
-/** Returns a method with one request, whose handler sends the responses, and learns when its client gives up. */
+/** Creates a server-streaming method. The handler sends its responses on the stream, which also signals cancellation. */
 export function serveStream<Request>(
   pipeline: CallPipeline,
   rpc: Declaration<Request>,

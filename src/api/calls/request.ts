@@ -11,7 +11,7 @@ import { decodeWithinLimits } from "../../net/requests/request-cursor.ts";
 
 export type Decoder<Request> = (call: Pick<ServerCall, "record">, bytes: Buffer) => Request;
 
-/** Returns the messages of a method of raft.proto. */
+/** Returns the request and response codecs of a raft.proto method, or undefined for any other method. */
 export function schemaOf({ isNative, service, name }: Declaration): FramedRpc | undefined {
   return isNative ? services[service as ServiceName][name] : undefined;
 }
@@ -25,7 +25,10 @@ export function decoderOf<Request>(
   return ({ record }, bytes) => (record.decoded ??= decode(bytes, limits)) as Request;
 }
 
-/** Returns null for a request without keys, and for a malformed one, whose handler says what is wrong. */
+/**
+ * Returns the keys that a request accesses. Returns null if it has none or is malformed; the handler reports that error
+ * later.
+ */
 export function keysOfRequest(
   rpc: Declaration,
   decode: Decoder<unknown>,
@@ -41,7 +44,7 @@ export function keysOfRequest(
 }
 
 export function schemaDecoder(rpc: Declaration): (bytes: Buffer) => unknown {
-  // gRPC's own service is not in proto/.
+  // The gRPC health service has no schema in proto/, so its handlers decode the raw bytes.
   if (rpc.service === "Health") return (bytes) => bytes;
   const schema = schemaOf(rpc);
   if (schema === undefined) {

@@ -1,4 +1,4 @@
-/** What the handlers that read or write the store need. */
+/** The dependencies shared by the handlers of etcd's API. */
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { LeaseClock } from "../../engine/lease/lease-clock.ts";
@@ -20,6 +20,7 @@ export interface EtcdContext extends LeaderContext {
   readonly rights: Authorizer;
   readonly audit: Audit;
   readonly headers: ResponseHeaders;
+  /** Reports the activity of open streams to load accounting and the call log. */
   readonly finished?: StreamSteps | undefined;
   readonly hub: WatchHub;
   readonly leaseClock: LeaseClock;

@@ -12,8 +12,8 @@ const DEADLINE_MARGIN_MS = 200;
 export const REPAIR_PAUSE: Uint8Array = new Uint8Array(0);
 
 /**
- * Returns REPAIR_PAUSE if `error` is a damaged value that is being fetched, else throws. The sender polls in every turn, so
- * this wait lasts only a few seconds.
+ * Returns REPAIR_PAUSE if `error` reports a damaged value that is being fetched from another member. Throws otherwise.
+ * The sender then polls in every turn, so the wait is limited to a few seconds.
  */
 export function waitOrThrow(error: unknown): Uint8Array {
   if (error instanceof DamagedValue && error.search === "sought") return REPAIR_PAUSE;

@@ -44,7 +44,10 @@ export class ResponseHeaders {
     return Buffer.concat([this.field(revision), encodeFields(type, fields)]);
   }
 
-  /** Returns a response. `writeFields` writes the fields after the header, the last one first. */
+  /**
+   * Encodes a response with its header. `writeFields` must write the other fields in reverse order, because
+   * MessageWriter fills its buffer backwards.
+   */
   response(revision: Revision, writeFields: (out: MessageWriter) => void): Buffer {
     writer.clear();
     writeFields(writer);

@@ -1,4 +1,4 @@
-/** Clients can ask with the metadata "hasleader: true" not to be served by a server that knows no leader. */
+/** Implements etcd's WithRequireLeader: a call with the metadata "hasleader: true" fails if this member knows no leader. */
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import type { Clock } from "../../base/clock.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";

@@ -1,4 +1,4 @@
-/** Lets a server do other things while it answers a range of many keys. */
+/** Runs large reads in short steps, so that they do not block the event loop. */
 import { DamagedValue } from "../../engine/kv/damaged-values.ts";
 import type { ClientPin } from "../../engine/watch/client-pin.ts";
 import type { LongMessage, ServerCall } from "../../net/grpc/server/server-call.ts";

@@ -1,6 +1,6 @@
 /**
- * Encodes the results of operations in chunks, as the client reads them. The bytes are those of kv/txn/result-codec.ts. Sizes come
- * first in protobuf, so they are computed without encoding anything.
+ * Encodes large results in chunks, as the client reads them. The output equals that of kv/txn/result-codec.ts. Protobuf
+ * puts a message's length before its content, so all sizes are computed first.
  */
 import { bytesTag } from "../../base/protobuf/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../base/protobuf/message-writer.ts";
@@ -167,10 +167,10 @@ function* measureList(
   return { byteLength, pieces: encodeChunks(pieces, write, versions.shown === "all" ? pace : null) };
 }
 
-/** Writes a version of a list, or a result of a transaction. */
+/** Encodes the item at `position`: a key-value pair of a range, or the result of one operation of a transaction. */
 type WriteItem = (out: MessageWriter, position: number) => void;
 
-/** The items from `start` on, up to `end`, which is not included. */
+/** A slice of a list that is encoded as one chunk. `end` is exclusive. */
 interface ListChunk {
   readonly start: number;
   readonly end: number;

@@ -1,4 +1,4 @@
-/** Everything that a server serves to etcd's clients. Every server answers every call. */
+/** Assembles the gRPC services of etcd's API. Every member serves all of them, whether or not it is the leader. */
 import type { Authenticator } from "../../auth/identity.ts";
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
@@ -56,7 +56,7 @@ export interface EtcdServicesOptions {
   readonly clock: Clock;
   /** Returns the wall-clock time in milliseconds. */
   readonly timeOfDay?: () => number;
-  /** Lets the simulator speed up the time of leases. Default: `clock`. */
+  /** The clock for lease expiry, which the simulator can run faster. Defaults to `clock`. */
   readonly leaseTime?: Clock;
   /** The size of the slices in which WatchHub delivers changes. */
   readonly watchSliceBytes?: number;

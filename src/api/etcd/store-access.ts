@@ -74,8 +74,8 @@ export class StoreAccess {
   }
 
   /**
-   * Resolves when this server has applied everything that was acknowledged before. Rejects with GrpcError, also if the caller lacks a
-   * right.
+   * Waits until this member has applied all previously acknowledged writes, then checks the caller's permissions.
+   * Rejects with GrpcError.
    */
   ready(call: StoreCaller, needs: RequiredPermissions): Promise<void> {
     return this.whenReady(call, needs, () => {});
@@ -145,8 +145,8 @@ export class StoreAccess {
         isAllowed: () => this.#rights.allows(call, needs),
         caller: call,
       };
-      // Catch up first, because the required permissions may depend on a lease's keys. An urgent request tries local
-      // state first.
+      // Catch up before checking permissions, because they may depend on the keys attached to a lease. An urgent
+      // request, such as a lease renewal, catches up only if it is denied at first.
       for (let mustCatchUp = this.#rights.isEnabled && urgency === null; ; mustCatchUp = true) {
         if (mustCatchUp) await this.ready(call, needs);
         const named = isChange ? { ...asker, author: this.#rights.authorOf(call) } : asker;
@@ -171,7 +171,10 @@ export class StoreAccess {
     answerOf(outcome.result);
   }
 
-  /** Resolves to the response when this member has applied the command. Rejects with GrpcError, also if the caller lacks a right. */
+  /**
+   * Commits a write, and resolves to the encoded response once this member has applied it. Rejects with GrpcError, for
+   * example if the caller lacks a permission.
+   */
   async write(call: StoreCaller, content: CommandContent): Promise<Buffer> {
     return this.apply(call, content, ({ revision, response }, long) =>
       this.#headers.response(revision, (out) =>
@@ -336,7 +339,8 @@ function mayUseRetryIds<R>(write: ClientWrite<R>, user: ByteString, rights: Auth
 function errorOf(outcome: Exclude<RoutedOutcome, { readonly kind: "done" }>): GrpcError {
   switch (outcome.kind) {
     case "unknown":
-      // Not ANSWER_LOST: a frontend can still learn the outcome, by sending the same ids again.
+      // Return a timeout instead of ANSWER_LOST, because a frontend can still learn the outcome by retrying with the
+      // same retry ids.
       return etcdError("request timed out");
     case "timedOut":
       if (outcome.refusal === "overloaded") return etcdError("too many requests");

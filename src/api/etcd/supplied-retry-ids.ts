@@ -38,7 +38,10 @@ export function suppliedRetryIdsOf(call: { header(name: string): string | null }
   }
 }
 
-/** Derives the session from the metadata alone, so that a member that has not yet applied AuthEnable gets the same one. */
+/**
+ * Parses a client's retry ids. The session id depends only on the metadata, not on the authenticated user, so a member
+ * that has not yet applied AuthEnable derives the same id.
+ */
 function clientIds(text: string): SuppliedRetryIds {
   const { secret, user, call, pending, sinceRevision } = parseClientCall(text);
   const name = secret + user;

@@ -28,7 +28,10 @@ export interface TakenClient {
   readonly release: (isReusable: boolean) => void;
 }
 
-/** Returns a client whose calls seem to come from `origin`. `serve` serves a new connection with gRPC. */
+/**
+ * Returns an in-process gRPC client whose calls are attributed to the HTTP connection `origin`. `serve` attaches a new
+ * connection to the gRPC server.
+ */
 export function takeClient(
   origin: ByteStream,
   serve: (connection: ByteStream) => void,

@@ -22,14 +22,14 @@ export type Pages = (path: string) => Promise<Response | null>;
 
 export interface HttpServiceOptions extends HealthSource {
   readonly version: string;
-  /** Where the port listens. */
+  /** The hosts on which this port listens. */
   readonly hosts: readonly string[];
   /** Whether the port serves only clients with TLS. Default: no. */
   readonly isEncrypted?: boolean;
   readonly sites?: Sites;
   /** Returns the metrics to export in addition to the common process metrics. */
   readonly metrics: () => readonly Metric[];
-  /** Serves a connection with gRPC. */
+  /** Attaches an in-memory connection of the JSON gateway to the gRPC server. */
   readonly serve: (connection: ByteStream) => void;
   readonly pages?: Pages | undefined;
   /** Whether etcd's API is served under /v3/. Default: it is. */

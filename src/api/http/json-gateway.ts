@@ -1,11 +1,11 @@
 /**
- * The API of etcd with JSON, for programs without gRPC:
+ * The JSON gateway to etcd's API, for programs without gRPC:
  *
  *   $ curl localhost:8001/v3/kv/put -d '{"key": "Zm9v", "value": "YmFy"}'
  *   {"header":{"cluster_id":"…","member_id":"1","revision":"2","raft_term":"1"}}
  *
- * Each request becomes a call of this process to itself, so that it has the same rights and errors. Keys and values are in base64,
- * integers of 64 bits are texts, and default values are left out.
+ * Each request becomes an in-process gRPC call, so it gets the same permission checks and errors. Keys and values are
+ * in base64, 64-bit integers are strings, and default values are omitted.
  */
 import type protobuf from "protobufjs";
 import { defined } from "../../base/assert.ts";
@@ -51,10 +51,13 @@ const HTTP_STATUS: ReadonlyMap<number, number> = new Map([
   [STATUS.unavailable, 503],
 ]);
 
-/** A longer answer is sent in chunks. */
+/** The largest response that is sent without chunked transfer encoding. */
 const MAX_UNCHUNKED_BYTES = 512 * 1024;
 
-/** The size of the chunks of an answer, after the first. Larger ones outlive minor garbage collections when many clients read at once. */
+/**
+ * The size of each chunk of a response after the first. With many concurrent clients, larger chunks would survive minor
+ * garbage collections.
+ */
 const CHUNK_BYTES = 32 * 1024;
 
 /** Some clients expect each line of a stream in one chunk. Only longer lines are split. */
@@ -183,7 +186,7 @@ class Body {
   readonly #isStream: boolean;
   readonly #accountBufferedBytes: (bytes: number) => void;
   #firstChunk: Buffer | null = null;
-  /** Whether the client has got the beginning of a response, and not its end. */
+  /** Whether a response message has been sent only in part. */
   #isMidMessage = false;
   /** A DATA_LOSS error already written into the body. The transfer must then be aborted, because status 200 has been sent. */
   #dataLossError: GrpcError | null = null;
@@ -258,7 +261,7 @@ class Body {
   }
 }
 
-/** `name` is "package.Service/Method". */
+/** Returns the protobuf definition of the method `name`, given as "package.Service/Method". */
 function methodOf(name: string): protobuf.Method {
   const [service = "", method = ""] = name.split("/");
   const root = name.startsWith("raft.") ? schema : etcdSchema();

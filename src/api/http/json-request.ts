@@ -1,6 +1,6 @@
 /**
- * Encodes requests that are in the JSON form of protobuf (https://protobuf.dev/programming-guides/json/). As in etcd, unknown names of
- * fields and of enum values are ignored. `fromObject` of protobufjs is of no use here: it takes "zz" for 0, and "false" for true.
+ * Converts JSON requests to protobuf (https://protobuf.dev/programming-guides/json/). As in etcd, unknown fields and
+ * enum names are ignored. protobufjs's `fromObject` is too lenient: it converts "zz" to 0, and "false" to true.
  */
 import { isUtf8 } from "node:buffer";
 import protobuf from "protobufjs";

@@ -1,6 +1,7 @@
 /**
- * Turns the responses of a call into JSON as they arrive. A long one is taken apart at its fields, so that it needs neither a long turn
- * nor memory of its size. The elements of a list must follow each other, as every encoder writes them.
+ * Converts a call's protobuf responses to JSON as they arrive. A large response is converted a few fields at a time, so
+ * that it neither blocks the event loop nor is buffered whole. The elements of a repeated field must be adjacent, as
+ * every encoder writes them.
  */
 import protobuf from "protobufjs";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
@@ -10,7 +11,10 @@ import { isDelayed } from "../limits/delay-notice.ts";
 import { PREFIX_BYTES } from "../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 
-/** "etcd": integers of 64 bits are texts, and default values are left out. "raft": messages look as in net/wire/wire.ts. */
+/**
+ * The JSON style of a response. "etcd" writes 64-bit integers as strings and omits default values. "raft" follows the
+ * types in net/wire/wire.ts.
+ */
 export type JsonForm = "etcd" | "raft";
 
 const RAFT_FORM: protobuf.IConversionOptions = {
@@ -182,7 +186,10 @@ export class JsonResponses implements ResponseHandler {
   }
 }
 
-/** Writes the names and commas of an object whose members come in parts. A list can go on in the next part. */
+/**
+ * Writes the field names and punctuation of a JSON object that is converted in several chunks. An array may continue in
+ * the next chunk.
+ */
 class FieldNameWriter {
   #lastFieldName: string | null = null;
   #isList = false;
@@ -246,7 +253,10 @@ function membersText(type: protobuf.Type, cursor: MessageCursor, names: FieldNam
   return text;
 }
 
-/** Returns the values by the numbers of their fields. Of a field that occurs twice and is no list, the last one counts. */
+/**
+ * Returns each field's value as JSON text, indexed by field number. If a non-repeated field occurs twice, the last
+ * value wins.
+ */
 function valueTexts(type: protobuf.Type, cursor: MessageCursor): readonly (string | undefined)[] {
   const { fieldsById } = type;
   const values: (string | undefined)[] = [];
@@ -290,7 +300,7 @@ function fieldAt(
   return { tag, start: cursor.at, end: cursor.at + ((tag & 7) === LENGTH_DELIMITED ? value : 0) };
 }
 
-/** Returns where the last field ends that fits into one step. */
+/** Returns the end offset of the last complete field within the first STEP_BYTES. */
 function wholeFieldsEnd(bytes: Buffer): number {
   const limit = Math.min(bytes.length, STEP_BYTES);
   let at = 0;

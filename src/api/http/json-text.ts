@@ -13,7 +13,7 @@ export type Json =
  */
 const MAX_ELEMENTS = 10_000;
 
-/** Transactions can be 128 deep, and each takes three levels. */
+/** The nesting limit for JSON. Transactions can be nested 128 deep, and each takes three JSON levels. */
 const MAX_DEPTH = 500;
 
 const SPACE = /[ \t\r\n]*/y;

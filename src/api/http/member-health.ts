@@ -1,4 +1,4 @@
-/** What a running server knows of its health. */
+/** Collects a member's health state for status replies and health probes. */
 import { CORRUPT } from "../../engine/kv/cluster-info.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Capacity } from "../../engine/node/maintenance/capacity.ts";

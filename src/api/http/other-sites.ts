@@ -11,7 +11,7 @@ import type { HttpRequest } from "../../net/grpc/http1/http1.ts";
 export interface Sites {
   /** Websites that may call, such as "https://example.com". */
   readonly origins: readonly string[];
-  /** If there are any, requests without TLS must have one of these names in the header Host. */
+  /** The allowed values of the Host header in requests without TLS. An empty list imposes no such restriction. */
   readonly hosts: readonly string[];
 }
 
@@ -22,7 +22,10 @@ type Request = Pick<HttpRequest, "header">;
 /** Host names that DNS rebinding cannot redirect: localhost and IP addresses. */
 const FIXED_HOST = /^(?:localhost|[\d.]*|\[[\da-f:.]+\])$/;
 
-/** Returns why a request may be from another website; null if it is not. The port listens on `hosts`. */
+/**
+ * Returns an error message if the request may come from a foreign website, and otherwise null. `hosts` are the hosts on
+ * which this port listens.
+ */
 export function otherSiteRefusal(
   { header }: Request,
   hosts: readonly string[],
@@ -44,7 +47,7 @@ export function otherSiteRefusal(
   return "this host name may belong to another website: use localhost, an IP address or TLS, or start the member with raftkv etcd --host-whitelist NAME";
 }
 
-/** Returns whether the operator has listed host names, and a request has another one. */
+/** Returns whether --host-whitelist is set and a plaintext request's Host header is not on it. */
 export function isMisdirected({ header }: Request, { hosts }: Sites, isEncrypted = false): boolean {
   return hosts.length > 0 && !isEncrypted && !isListed(nameOf(header("host") ?? ""), hosts);
 }

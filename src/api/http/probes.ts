@@ -6,7 +6,7 @@ import { isNotServing, type Problem, type ProblemKind } from "../../health/probl
 export interface HealthSource {
   /** Returns the problems that affect this process's clients. With `isUrgent`, it may skip those that take time to detect. */
   readonly problems: (isUrgent: boolean) => readonly Problem[] | Promise<readonly Problem[]>;
-  /** Resolves to why a linearizable read has failed; null if it has not. */
+  /** Tries a linearizable read. Resolves to the error message, or to null on success. */
   readonly read?: () => Promise<string | null>;
   /** Returns whether the server has not caught up since its start. */
   readonly isBehind?: () => boolean;
@@ -44,7 +44,10 @@ async function kindsOf(
   return new Set((await source.problems(isUrgent)).map(({ kind }) => kind));
 }
 
-/** Resolves to a frontend's status in gRPC's health service. As in etcd, alarms do not count: clients must reach a member to end them. */
+/**
+ * Resolves to whether a frontend reports SERVING in gRPC's health service. As in etcd, alarms are ignored, because
+ * clients must still reach a member to disarm them.
+ */
 export async function isServing(source: Pick<HealthSource, "problems">): Promise<boolean> {
   const problems = await source.problems(false);
   return !isNotServing(problems) && problems.every(({ kind }) => kind !== "noLeader");
@@ -160,7 +163,7 @@ export function plainText(
   });
 }
 
-/** Returns the counts of a check, which /metrics lists from the first call on. */
+/** Returns a check's counters, creating them if needed. Once created, they appear in /metrics. */
 function countsOf(type: string, name: string): CheckCounts {
   return checkCounts.getOrInsert(`${type}/${name}`, { type, name, isOk: null, success: 0, error: 0 });
 }

@@ -1,4 +1,7 @@
-/** Records the authors of membership changes, transfers, downloads and failed logins. The Raft log does not have them. */
+/**
+ * Records which client caused each membership change, leadership transfer, snapshot download and failed login. The Raft
+ * log lacks that information.
+ */
 import type { Clock } from "../../base/clock.ts";
 import type { Journal } from "./journal.ts";
 import type { JournalEvent } from "../../net/wire/wire.ts";
@@ -12,7 +15,7 @@ const AUTHOR_RETENTION_MS = 60_000;
 
 export type Author = Pick<JournalEvent, "user" | "address">;
 
-/** A change of a member with the term of its entry, or a transfer of this member's leadership. */
+/** Identifies an audited request: a membership change with the term of its log entry, or a leadership transfer. */
 type Subject =
   | { readonly kind: ConfigurationChange["kind"]; readonly id: MemberId; readonly term: Term }
   | { readonly kind: "transfer"; readonly id?: never; readonly term?: never };

@@ -1,4 +1,7 @@
-/** The events that a member keeps. When they exceed their budget, the largest kind loses its oldest, so a flood displaces only itself. */
+/**
+ * A member's journal events in memory. When the list is full, the oldest event of the kind that uses most space is
+ * evicted, so a flood of one kind cannot evict other kinds.
+ */
 import type { JournalEvent } from "../../net/wire/wire.ts";
 import { defined } from "../../base/assert.ts";
 
@@ -84,7 +87,7 @@ export function encodeEvent(event: JournalEvent): string {
   );
 }
 
-/** Skips records that are no events, such as those of another file that was copied here. */
+/** Parses journal records. Skips those that are not valid events, as when a different file was copied over the journal. */
 export function decodeEvents(records: readonly string[]): readonly JournalEvent[] {
   return records.flatMap((json) => {
     try {

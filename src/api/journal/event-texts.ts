@@ -1,4 +1,4 @@
-/** The texts that both a member and the merge of journals write. */
+/** Formats the descriptions of events. They are needed both when a member records an event and when journals are merged. */
 import type { JournalEvent } from "../../net/wire/wire.ts";
 
 /** The causes of an election. The new leader can observe the first five; the others come from the former leader's journal. */

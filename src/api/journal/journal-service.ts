@@ -1,4 +1,4 @@
-/** The service Journal of raft.proto, and the events of a cluster's status. */
+/** Implements the Journal service of raft.proto, and supplies the event list for the cluster's Status reply. */
 import { traitsOf } from "../../base/observability/event-kinds.ts";
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import type { ClusterEvent, EventsArgs, EventsReply, JournalEvent } from "../../net/wire/wire.ts";
@@ -46,7 +46,7 @@ export interface OwnJournal {
 type Method = keyof Handlers<"Journal">;
 export type JournalHandlers = Record<Method, (args: EventsArgs, call: CallContext) => Promise<EventsReply>>;
 
-/** `own` is null at a frontend. */
+/** Returns the handlers of the Journal service. `own` is this member's journal, or null at a frontend. */
 export function journalService(current: CurrentCluster, own: OwnJournal | null): JournalHandlers {
   const serve = (method: Method, args: EventsArgs, call: CallContext): Promise<EventsReply> =>
     askMembers(
@@ -124,7 +124,7 @@ function redacted(event: JournalEvent): JournalEvent {
   return { ...event, text: traitsOf(event.kind).redacted ?? event.text, user: "", address: "" };
 }
 
-/** Returns a timeline as the field `events` of a cluster's status, which has only the kinds of release 0.1. */
+/** Converts journal events to the `events` field of a Status reply, which supports only the event kinds of release 0.1. */
 export function statusEvents(
   events: readonly JournalEvent[],
   silentSince: ReadonlyMap<MemberId, number>,

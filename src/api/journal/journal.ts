@@ -25,7 +25,7 @@ export interface NewEvent extends Partial<Omit<JournalEvent, "member">> {
   readonly text: string;
   /** The member that the event concerns (default: this member), or null for the whole cluster. */
   readonly member?: MemberId | null;
-  /** When it happened, by `Clock.nowMs`. Default: now. */
+  /** The time of the event, as returned by `Clock.nowMs`. Defaults to now. */
   readonly atMs?: number;
 }
 
@@ -88,7 +88,7 @@ export class Journal {
     return this.#file?.fault ?? null;
   }
 
-  /** Keeps, logs and shares an event. */
+  /** Stores an event, logs it, and sends it to the other members. */
   record(given: NewEvent): JournalEvent {
     const event = this.keep(given);
     this.log(event);
@@ -128,7 +128,10 @@ export class Journal {
     this.#file?.append(encodeEvent(event));
   }
 
-  /** Keeps the first event of a topic, and counts those that follow it closely. Returns the event if it is a first one. */
+  /**
+   * Stores and returns an event, unless a recent event has the same `topic`. In that case, increments the earlier
+   * event's repeat count and returns null.
+   */
   summarise(topic: string, given: NewEvent): JournalEvent | null {
     const nowMs = Math.round(this.#parts.timeOfDay());
     const first = this.#list.get(this.#summaries.get(topic) ?? "");

@@ -10,7 +10,7 @@ import { electionText, type ElectionCause } from "./event-texts.ts";
 import { isMoreComplete } from "./journal.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 
-/** Two members' reports that are further apart concern different incidents. */
+/** Reports from two members can describe the same incident only if their times differ by less than this. */
 const SAME_INCIDENT_MS = 5000;
 /** The clock difference that is tolerated between members. It exceeds the timeout for a member's reply. */
 export const CLOCK_TOLERANCE_MS = 2000;
@@ -132,8 +132,8 @@ class Outages {
       case "alarmEnded":
         return true;
       default:
-        // The port was closed, so this event comes from a restarted process, which records the crash only once it
-        // serves.
+        // The outage began with a closed port, so the old process is dead. This event must come from its successor,
+        // which records the crash only once it serves.
         if (open?.cause === "gone") return true;
         if (open?.kind === "unreachable" && event.timeMs - open.timeMs > SAME_INCIDENT_MS)
           this.#survivedOutages.add(open);
@@ -168,7 +168,7 @@ function mergeIntoOutage(open: Incident, later: Incident): boolean {
   return later.kind === "unreachable" || later.kind === "noLeader";
 }
 
-/** Gives each election the cause that the former leader knows. */
+/** Sets the cause of each election from the event that ended the previous leadership, such as a crash or a transfer. */
 function explainElections(events: readonly Incident[]): readonly JournalEvent[] {
   const explained = new Set<JournalEvent>();
   let former: JournalEvent | null = null;

@@ -1,6 +1,7 @@
 /**
- * Saves what a member remembers for its operators, as text records in a bounded file. The owner keeps all records in memory, so nothing
- * waits for this file, and no fault of it is fatal. Records are appended, and the file is rewritten from memory when it is full.
+ * A size-limited file of text records, for diagnostic data such as the journal. The caller also keeps all records in
+ * memory, so nothing waits for this file, and its errors are not fatal. Records are appended. A full file is rewritten
+ * from memory.
  */
 import { describeError, expectedError } from "../../base/errors.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
@@ -10,7 +11,7 @@ import { removeFile } from "../../engine/storage/fs/removal.ts";
 import { decodeTextRecord, encodeTextRecord } from "../../engine/storage/text-record.ts";
 
 const RETRY_MS = 2000;
-/** How long a member that stops waits for the disk. */
+/** How long `close` waits for pending writes during shutdown. */
 const CLOSE_TIMEOUT_MS = 500;
 const NEWLINE = 0x0a;
 
@@ -27,9 +28,12 @@ export interface RecordFileParts {
   readonly path: string;
   /** The file's size limit. It must be well above the size of `all()`, which a rewrite needs as extra disk space. */
   readonly maxBytes: number;
-  /** Called once, before anything is written. A file that cannot be read is tried again, and is not replaced. */
+  /**
+   * Called once with the file's records, before anything is written. If the read fails, it is retried, and the file is
+   * not overwritten.
+   */
   readonly onLoaded: (found: Records) => void;
-  /** Called when the file begins to fail. */
+  /** Called at the first of a series of failed reads or writes. */
   readonly onFault: (why: string) => void;
   /** Returns the records to keep. */
   readonly all: () => readonly string[];
@@ -52,7 +56,7 @@ export class RecordFile {
     this.#scheduleSave();
   }
 
-  /** Why the file and the memory may differ; null if the file works. */
+  /** The reason why the file could not be loaded or saved, or null if there is no problem. */
   get fault(): string | null {
     return this.#fault ?? (this.#fileBytes === null ? `${this.#parts.path} is not read yet` : null);
   }
@@ -66,7 +70,7 @@ export class RecordFile {
     if (this.#retry === null) this.#scheduleSave();
   }
 
-  /** Makes the next write replace the file, which has records that do not belong there. */
+  /** Makes the next save rewrite the whole file, to remove invalid records from it. */
   rewriteNext(): void {
     this.#unwritten = null;
   }

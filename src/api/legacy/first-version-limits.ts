@@ -1,4 +1,4 @@
-/** What a cluster refuses at version 1, because a member may run release 0.1. Each check throws GrpcError. */
+/** Checks that apply only at cluster version 1, where a member may still run release 0.1. Each check throws GrpcError. */
 import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
 import { onlyKeyOf } from "../../engine/kv/key-range.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";

@@ -1,8 +1,7 @@
 /**
- * Routing during a rolling upgrade from release 0.1, whose leader knows neither Forward nor AskLeader. This adapter stands on both
- * sides of routing, and acts only at cluster version 1:
- *
- *   API --> notes each caller --> routing --> link: if the leader is old, sends each caller's request instead of the message
+ * Routes requests during a rolling upgrade from release 0.1, whose leader lacks the Forward and AskLeader RPCs. This
+ * adapter acts only at cluster version 1. It remembers the client call behind each routed request. If the leader runs
+ * 0.1, it sends that client's request to the leader instead of a Forward or AskLeader message.
  */
 import type { CallSource } from "../../auth/rights.ts";
 import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
@@ -26,7 +25,7 @@ import type { OldLeader, OldReply } from "./old-leader.ts";
 
 type OldLeaderClient = Pick<OldLeader, "write" | "call" | "close">;
 
-/** Returns null for a server that is no member. */
+/** Connects to a leader of release 0.1. Returns null if `id` is not a member. */
 type Connect = (id: MemberId) => OldLeaderClient | null;
 
 interface TrackedWrite {

@@ -21,7 +21,10 @@ import type { NoReplyCause } from "../../routing/leader-link.ts";
 import { etcdRequestOf, type EtcdRequest } from "./old-requests.ts";
 import { METHODS } from "../../net/methods.ts";
 
-/** The response without its header, the leader's refusal, or what is known of a call without an answer. */
+/**
+ * The result of a call to a 0.1 leader: the response without its header, the leader's error, or the reason why no reply
+ * arrived.
+ */
 export type OldReply = Buffer | GrpcError | NoReplyCause;
 
 /** Metadata that marks a call as forwarded, so that the receiving member does not forward it again. */
@@ -34,7 +37,10 @@ const UNKNOWN_OUTCOME_STATUSES: ReadonlySet<number> = new Set([
   STATUS.cancelled,
 ]);
 
-/** Returns a function that connects to a member. Both functions return null for a server that is no member. */
+/**
+ * Returns a function that connects to a 0.1 leader by its id. Like `addressOf`, that function returns null if the id is
+ * not a member.
+ */
 export function oldLeaders(
   authenticator: Authenticator,
   addressOf: (id: MemberId) => string | null,

@@ -1,4 +1,7 @@
-/** Rebuilds the request of a client from its command. A leader of release 0.1 accepts no commands. */
+/**
+ * Converts a log command back to the etcd request that caused it, because a leader of release 0.1 accepts only client
+ * requests.
+ */
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { AuthChange } from "../../engine/kv/auth/auth-change.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
@@ -13,12 +16,15 @@ const OPERATION_METHODS = { put: RPC.KV.Put, delete: RPC.KV.DeleteRange, transac
 
 const authRequests = new WeakMap<AuthChange, EtcdRequest>();
 
-/** Keeps the request for a change of users. It cannot be rebuilt: the change has only the hash of a password. */
+/**
+ * Remembers the original request of an auth change. The request cannot be rebuilt from the change, which holds only the
+ * password's hash.
+ */
 export function keepAuthRequest(change: AuthChange, request: EtcdRequest): void {
   authRequests.set(change, request);
 }
 
-/** Returns null for a command that no client of etcd can cause. */
+/** Returns the etcd request that produces a command, or null if there is no such request. */
 export function etcdRequestOf(command: Command): EtcdRequest | null {
   switch (command.kind) {
     case "put":

@@ -15,7 +15,10 @@ import type { Clock } from "../../base/clock.ts";
 
 /** The minimum interval between repeats of a warning about one quota or rate limit. */
 const LOG_INTERVAL_MS = 10_000;
-/** A limit counts as reached for this long, which bridges the pauses of a client that retries. */
+/**
+ * How long a limit is still reported as reached after its last hit, so that the report stays stable while a client
+ * pauses between retries.
+ */
 const RECENT_MS = 60_000;
 
 interface Count {
@@ -91,7 +94,10 @@ export class LimitTally {
     });
   }
 
-  /** /metrics needs no login. So with authentication it names no user or prefix, and has one sum for each kind of limit. */
+  /**
+   * Returns the counters of limit hits. /metrics needs no login, so with authentication enabled, user names and
+   * prefixes are omitted and the hits are summed per kind of limit.
+   */
   metrics(isAuthEnabled: boolean): readonly Metric[] {
     const samples = new Map<string, Sample<number>>();
     for (const limit of this.#limits()) {

@@ -58,7 +58,7 @@ export class QuotaGate implements ProposalGate {
     const { limits } = this.#parts.machine.clusterInfo;
     if (limits !== this.#limits) {
       this.#limits = limits;
-      // The longest prefix comes first, so that a refusal names it.
+      // Check longer prefixes first, so that an error names the most specific quota.
       this.#quotaLimits = limits
         .filter((limit) => QUOTAS.some((quota) => limit[quota] !== undefined))
         .toReversed();
@@ -142,7 +142,10 @@ export class QuotaGate implements ProposalGate {
     return relied.some((range) => this.#hasInFlightWrite(range)) ? "later" : "admitted";
   }
 
-  /** Returns whether a write in flight may fit only because it shrinks or deletes a key that `effect` puts again. */
+  /**
+   * Returns whether this write puts a key that an in-flight write may shrink or delete. The in-flight write may have
+   * been admitted only because it frees that space.
+   */
   #mayUndoCredit({ puts }: Effect, limit: Limit, quota: Quota): boolean {
     const reserved = this.#inFlightGrowthUnder(limit)[quota];
     if (reserved === 0) return false;

@@ -1,6 +1,7 @@
 /**
- * Knows how many keys and bytes are under the prefixes that have quotas. The index counts keys. Bytes are counted once, in steps at a
- * pinned revision, and the store reports every change after that revision. Every member does so, to be ready when it leads.
+ * Tracks the number of keys and bytes under each prefix that has a quota. Key counts come from the index. Byte counts
+ * come from one initial scan, and are then updated at every change. Followers track usage too, so that they are ready
+ * to lead.
  */
 import type { ByteString } from "../../base/byte-string.ts";
 import { keysWithPrefix } from "../../engine/kv/key-range.ts";

@@ -36,7 +36,7 @@ const MAX_WAITING_BYTES = 64 * 1024 * 1024;
  */
 const GUARANTEED_QUEUE_BYTES = 4 * 1024 * 1024;
 
-/** A waiting call is rejected before its deadline, by a third of its timeout but at most by this margin. */
+/** A rate-limited call is rejected when a third of its timeout remains, or when this much time remains if that is less. */
 const MAX_DEADLINE_MARGIN_MS = 2000;
 
 const UNITS: Readonly<Record<Rate, string>> = {

@@ -52,7 +52,7 @@ const USAGE_WINDOW_SECONDS = 3;
 export type Priority = 0 | 1 | 2;
 
 export interface Waiter {
-  /** The call's cost, or null if that is the still unknown size of its response. */
+  /** The number of tokens that the call costs. Null if the cost is the size of its response, which is not known yet. */
   readonly amount: number | null;
   readonly priority?: Priority | undefined;
   readonly sinceMs: number;
@@ -224,7 +224,10 @@ export class RateQueue {
     this.#refilledAtMs = nowMs;
   }
 
-  /** Returns the deletion that may overtake next, if other calls wait here or at another member. */
+  /**
+   * Returns the next deletion that may skip the queue. Returns undefined if there is none, or if no other calls wait at
+   * any member.
+   */
   #nextPriorityDeletion(nowMs: number): Waiter | undefined {
     const lane = this.#waitersByPriority[this.#waitersByPriority[2].size > 0 ? 2 : 1];
     const isFlooded =
@@ -232,7 +235,7 @@ export class RateQueue {
     return isFlooded ? lane.values().next().value : undefined;
   }
 
-  /** Returns how long the first call has to wait, unless something changes. */
+  /** Returns how many milliseconds the call at the head of the queue must still wait, assuming that nothing else changes. */
   #delayOf({ amount, sinceMs }: Waiter): number {
     const nowMs = this.#clock.nowMs();
     this.#subtract(0);

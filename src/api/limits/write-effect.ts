@@ -1,4 +1,7 @@
-/** What a write would do to the keys under a prefix, by the state that this member has applied. No value is read, except to compare it. */
+/**
+ * Predicts how a write would change the quota usage of a prefix, based on this member's applied state. Values are read
+ * only for a transaction's comparisons.
+ */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import { DamagedValue } from "../../engine/kv/damaged-values.ts";
@@ -17,7 +20,7 @@ const MAX_STEPS = 4;
 export type Growth = Record<Quota, number>;
 
 export interface Effect {
-  /** The bytes of each key that is put, with its value. */
+  /** Maps each key that is put to the size of that key plus its value. */
   readonly puts: Map<ByteString, number>;
   readonly deletes: KeyRange[];
   readonly compared: KeyRange[];
@@ -72,7 +75,7 @@ function effectOf(
   return effect;
 }
 
-/** Returns what the puts add, without credit for those that shrink a value. */
+/** Returns the keys and bytes that the puts add under a prefix. A put that shrinks a value counts as zero. */
 export function grossGrowth(
   store: StoreReader,
   prefix: ByteString,
@@ -88,13 +91,13 @@ export function grossGrowth(
   return sum;
 }
 
-/** Returns what the puts would add if none of their keys existed. */
+/** Returns the keys and bytes that the puts would add under a prefix if none of their keys existed. */
 export function growthIfAllKeysNew(prefix: ByteString, effects: readonly Effect[]): Growth {
   const puts = effects.flatMap((effect) => [...effect.puts]).filter(([key]) => key.startsWith(prefix));
   return { keys: puts.length, bytes: puts.reduce((sum, [, bytes]) => sum + bytes, 0) };
 }
 
-/** Returns what the puts add, less what the write frees. */
+/** Returns the keys and bytes that a write adds under a prefix, minus those that it frees. */
 export function netGrowth(store: StoreReader, prefix: ByteString, { puts, deletes }: Effect): Growth {
   const after = new Map(puts);
   const within = keysWithPrefix(prefix);

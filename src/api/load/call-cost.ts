@@ -13,14 +13,14 @@ import { MAX_USES, type KeyUse } from "./key-uses.ts";
 /** The weights for estimating a call's cost. One unit is roughly a microsecond of one member's time. */
 export const COST = {
   call: 10,
-  /** Per write, which every member logs and applies. */
+  /** The cost of each write, which every member logs and applies. */
   write: 20,
   event: 5,
   byteIn: 1 / 50,
   byteOut: 1 / 100,
-  /** A step of long work, such as a range that looks at many keys to return few. */
+  /** The cost of each time slice of a long read, such as a range that scans many keys to return few. */
   step: 500,
-  /** Per second that a watch is open. */
+  /** The cost of each second that a watch is open. */
   watch: 1,
 } as const;
 
@@ -88,7 +88,7 @@ export function loadByPrefix(
   });
 }
 
-/** Returns what all keys of the operation begin with. */
+/** Returns the prefix that all keys in the operation's range share. */
 export function keyPrefixOfUse({ key, rangeEnd }: KeyUse): ByteString {
   if (rangeEnd === "") return key;
   if (rangeEnd === "\0") return "";

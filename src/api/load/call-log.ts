@@ -63,7 +63,10 @@ export function callLog(
   };
 }
 
-/** Returns a function that logs an entry that was slow to apply. Every member applies it, also those that do not know its client. */
+/**
+ * Returns a function that logs slow applies. Unlike the slow-call log, it also covers members that did not receive the
+ * client's call.
+ */
 export function applyLog(
   log: Pick<Logger, "warn">,
   { applyMs }: Config["slow"],
@@ -76,7 +79,10 @@ export function applyLog(
   };
 }
 
-/** A breakdown of a call's duration, adding up to `tookMs`. A call that never reached the store has at most `limitMs`. */
+/**
+ * A breakdown of a call's duration, whose parts add up to `tookMs`. If the call never reached the store, the only part
+ * that may be set is `limitMs`.
+ */
 interface Times {
   readonly tookMs: number;
   /** Time spent receiving the request and queued for the event loop. */

@@ -1,4 +1,7 @@
-/** Load by client, in bounded memory. When the table is full, the light clients are dropped, so figures can only be too low. */
+/**
+ * Counts load per client in bounded memory. A full table drops the clients with the least load, so its figures may be
+ * too low but never too high.
+ */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { LoadFigures } from "../../net/wire/wire.ts";
 import { LoadCounters, costliestRows } from "./load-counters.ts";

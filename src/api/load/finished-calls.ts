@@ -23,11 +23,11 @@ export interface CallingClient {
  */
 export interface FinishedCall {
   /**
-   * "call": a call has ended. "request": a stream has served a message, such as a renewal or a new watch. "events": a watch has sent
-   * changes. The "call" of a stream has the stream's whole time and sizes, which include those already reported as "request" or "events".
+   * "call" reports the end of a call, "request" one message served on a stream, and "events" changes sent by a watch.
+   * When a stream ends, its "call" report has the totals, including what was already reported as "request" or "events".
    */
   readonly kind: "call" | "request" | "events";
-  /** "/package.Service/Method" */
+  /** The gRPC method path, "/package.Service/Method". */
   readonly path: string;
   readonly call: ServerCall;
   /** The gRPC status code. */

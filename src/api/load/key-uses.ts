@@ -24,7 +24,7 @@ const MAX_KEY_BYTES = 256;
 /** The most operations listed for one request. The rest are ignored. */
 export const MAX_USES = 256;
 
-/** The tags and lengths of a key and its value. */
+/** The approximate protobuf overhead of a key and its value: their tags and lengths. */
 const FRAMING_BYTES = 4;
 
 /** Decode without a size limit, so that the keys of a request rejected for its size can still be reported. */

@@ -1,4 +1,4 @@
-/** The figures of one row of the accounting. raft.proto documents them, as LoadFigures. */
+/** The counters in one row of a load table. The message LoadFigures in raft.proto documents each field. */
 import type { LoadFigures } from "../../net/wire/wire.ts";
 
 export class LoadCounters implements LoadFigures {
@@ -35,7 +35,7 @@ export function totalLoadOf(rows: readonly { readonly load: LoadFigures }[]): Lo
   return rows.reduce((sum, { load }) => sum.add(load), new LoadCounters());
 }
 
-/** Returns whole numbers, as the wire needs them. */
+/** Rounds all counters, because their protobuf fields are integers. */
 export function roundLoad(load: LoadFigures, isEstimate: boolean): LoadFigures {
   return {
     cost: Math.round(load.cost),

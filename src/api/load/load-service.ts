@@ -28,7 +28,7 @@ export interface OwnLoad {
   readonly names: () => Names;
 }
 
-/** `own` is null at a frontend. */
+/** Returns the handlers of the Load service. `own` is this member's load data, or null at a frontend. */
 export function loadService(current: CurrentCluster, own: OwnLoad | null): Handlers<"Load"> {
   return {
     Top: async (args, call) => {

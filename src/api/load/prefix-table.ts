@@ -1,4 +1,7 @@
-/** Load by key, in bounded memory. When the table is full, light keys are folded into the prefix that they share, so no load is lost. */
+/**
+ * Counts load per key in bounded memory. A full table merges keys with little load into a row for their common prefix,
+ * so no load is lost.
+ */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { LoadFigures } from "../../net/wire/wire.ts";
 import { LoadCounters, totalLoadOf } from "./load-counters.ts";
@@ -13,7 +16,7 @@ export interface PrefixRow {
 }
 
 export class PrefixTable {
-  /** Whether rows have been folded, so that some of a key's load may be listed under a shorter prefix. */
+  /** Whether rows have been merged, so that some of a key's load may be listed under a shorter prefix. */
   isEstimate = false;
   #rows = new Map<ByteString, PrefixRow>();
 

@@ -1,13 +1,16 @@
 /**
- * Chooses the prefixes that people think in, such as /registry/pods/. The first level gets rows, and below it the directories whose names
- * are words, not ids. Further down, only a part that has much of the load gets a row, beside the one that includes it.
+ * Groups per-key load into meaningful prefixes, such as /registry/pods/. Top-level prefixes get a row, as do
+ * second-level ones whose names are words and not ids. A deeper prefix gets an additional row only if it has a large
+ * share of the load.
  */
 import type { ByteString } from "../../base/byte-string.ts";
 import { totalLoadOf } from "./load-counters.ts";
 import { commonLength, type PrefixRow } from "./prefix-table.ts";
 
 export interface UsefulPrefix extends PrefixRow {
+  /** Whether the row excludes longer prefixes that have rows of their own. */
   readonly isRest: boolean;
+  /** Whether the row's load is also counted in the row of a shorter prefix. */
   readonly isNested: boolean;
 }
 
@@ -95,7 +98,7 @@ function stemsOf(rows: readonly PrefixRow[], start: number, equal: number): read
   return [...groupByByteAt(rows, equal)].flatMap((same) => {
     const stem = stemOf(same);
     const added = stem.slice(start);
-    // "user:" and "job-" end at their separator, and "key0017" before its number.
+    // Cut the prefix after a separator, as in "user:" or "job-", or before a number, as in "key0017".
     const word = /^.+?[:._|#-]|^\D{2,}(?=\d)/s.exec(added)?.[0] ?? added;
     if (same.length > 1 && word.length < 3 && !SEPARATOR.test(word) && !/^\D\D\d/.test(added))
       return equal - start < 2 ? stemsOf(same, start, equal + 1) : [];

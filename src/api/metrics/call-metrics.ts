@@ -49,7 +49,7 @@ const CALL_KINDS = ["read", "write", "other"] as const;
 /** Members and frontends poll each other with this call. */
 const SERVER_STATUS = RPC.KeyValueStore.Status.path;
 
-/** The calls since the start of the process. raft.proto documents them, in SeriesPoint. */
+/** Call counts since the process started. The message SeriesPoint in raft.proto documents each field. */
 export interface CallTotals extends Readonly<Record<"calls" | "reads" | "writes" | "errors", number>> {
   readonly latency: Histogram;
 }
@@ -93,7 +93,7 @@ function kindOf(path: string): (typeof CALL_KINDS)[number] | null {
   return isWrite(method) ? "write" : "read";
 }
 
-/** Counts the gRPC calls of a process. Of calls between servers it reports only the bytes, as etcd does. */
+/** Counts the gRPC calls that a process serves. As in etcd, calls from peers contribute only to the byte counters. */
 export class CallMetrics {
   /**
    * The number of failed calls that frontends have reported. It is in `totals` but not in /metrics, because frontends

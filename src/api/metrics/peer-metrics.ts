@@ -1,4 +1,4 @@
-/** Counts what a server sends to the others, and the snapshots that pass between them. */
+/** Metrics on the traffic, round-trip times and snapshot transfers between members. */
 import {
   counter,
   gauge,

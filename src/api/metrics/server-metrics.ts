@@ -34,7 +34,10 @@ export class ServerMetrics {
   readonly repairs: Repairs;
   #leaderChanges = 0;
   #failovers = 0;
-  /** Whether this member has begun a pre-vote since it last knew a leader. Only a transfer of leadership has no pre-vote. */
+  /**
+   * Whether this member has begun a pre-vote since it last knew a leader. This tells a failover from a leadership
+   * transfer, which skips the pre-vote.
+   */
   #hasPreVoted = false;
 
   constructor(repairs: Repairs, nowMs: () => number) {

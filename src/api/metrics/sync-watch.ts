@@ -33,8 +33,8 @@ export class SyncWatch {
   }
 
   /**
-   * The longest recent log fsync if the disk counts as slow, else null. That takes half of them slow or two very slow,
-   * because a single outlier may be a process pause.
+   * The longest recent fsync of the log if the disk is slow, and otherwise null. The disk is slow if half of the recent
+   * fsyncs were slow, or two were very slow. A single outlier may just be a process pause.
    */
   get slowMs(): number | null {
     if (this.#haveSamplesExpired()) return null;

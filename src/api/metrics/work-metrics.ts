@@ -1,4 +1,4 @@
-/** Times what a server does with its disk, its entries and its reads. */
+/** Metrics on the duration of a member's disk writes, applies, compactions and reads. */
 import { basename } from "node:path";
 import {
   counter,
@@ -23,7 +23,7 @@ const SLOW_READ_MS = 500;
 /** Histogram buckets for lease TTLs, from 1 s to three months. */
 const TTL_BOUNDS = Array.from({ length: 24 }, (_, exponent) => 2 ** exponent);
 
-/** For the histograms that etcd has in milliseconds: from 1 ms to 9 minutes. */
+/** Buckets from 1 ms to 9 minutes, for the histograms that etcd reports in milliseconds. */
 const MS_BOUNDS = TTL_BOUNDS.slice(0, 20);
 
 class FileWriteStats implements FileMeter {

@@ -10,7 +10,7 @@ import type { Handlers } from "../rpc-server.ts";
 
 const MAX_CLIENTS = 10;
 
-/** `identity` is null at a frontend. */
+/** Returns the handler of ExpiringClients. `identity` identifies this member, and is null at a frontend. */
 export function expiringClientsHandler(
   current: CurrentCluster,
   identity: Pick<ServerIdentity, "clusterId" | "serverId"> | null,

@@ -66,7 +66,7 @@ export interface FrontEndServiceOptions {
   readonly certificates?: Pick<CertificateWatch, "first">;
   /** Rejects with GrpcError if the caller may not start or stop servers on this machine, which may erase a cluster. */
   readonly authorizeStart: (call: CallContext) => Promise<void>;
-  /** Resolves to the rights of the caller according to the files of this machine. */
+  /** Resolves to the caller's permissions according to the users files on this machine. */
   readonly savedRightsOf: (call: CallContext) => Promise<CallerRights>;
 }
 

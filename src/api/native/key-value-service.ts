@@ -42,7 +42,7 @@ export interface ServiceContext extends WriteContext, PeerContext {
   readonly audit: Audit;
   readonly calls: Pick<CallMetrics, "frontendErrors">;
   readonly snapshots: OpenSnapshots;
-  /** Whether the port for servers serves only clients with TLS. */
+  /** Whether the peer port accepts only TLS connections. */
   readonly isEncrypted: boolean;
   readonly limits: Limits;
   readonly clock: Clock;

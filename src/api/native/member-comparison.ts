@@ -15,7 +15,7 @@ import type { Node } from "../../engine/node/node.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { Comparison } from "../../net/wire/wire.ts";
 
-/** Returns a function that delays each job, so that jobs in a row run for at most a third of the time. */
+/** Returns a function that pauses between consecutive jobs, so that they take up at most a third of the time. */
 export function throttle(clock: Clock): <T>(job: () => Promise<T>) => Promise<T> {
   let nextMs = -Infinity;
   return async (job) => {

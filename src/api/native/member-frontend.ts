@@ -1,6 +1,7 @@
 /**
- * The FrontEnd service at a member, so that commands and the dashboard need no frontend. Reads and writes take the path of etcd's
- * clients (member-keys.ts). For the status and for membership changes, the member calls the servers as a frontend does.
+ * Serves the FrontEnd service at a member, so that the CLI and the dashboard work without a frontend. Reads and writes
+ * use the same code as etcd's API (member-keys.ts). For status and membership changes, the member calls the other
+ * members as a frontend would.
  */
 import type { PeerAddress } from "../../base/config/peers.ts";
 import type { MemberStatus, ServerStatus, ReportArchivedArgs, Recipient } from "../../net/wire/wire.ts";
@@ -19,7 +20,7 @@ import { journalService } from "../journal/journal-service.ts";
 import { expiringClientsHandler } from "./expiring-clients.ts";
 
 interface MemberContext extends ServiceContext {
-  /** Servers that this one reaches at another address than the others do. */
+  /** Address overrides from --via: this member dials these peers at other addresses than their advertised ones. */
   readonly via: readonly PeerAddress[];
   readonly accounting: OwnLoad["accounting"];
   readonly series: OwnLoad["series"];
@@ -105,7 +106,10 @@ export class MemberFrontEnd {
     this.#current.set(null);
   }
 
-  /** Connects at the first call, because a server that joins learns the members after its start. */
+  /**
+   * Wraps a handler so that it connects to the cluster on first use. A joining server does not know the members yet
+   * when it starts.
+   */
   #withConnection<A extends readonly unknown[], R>(handler: (...args: A) => R): (...args: A) => R {
     return (...args) => {
       if (this.#current.connection === null && !this.#isClosed) {
@@ -137,7 +141,7 @@ export class MemberFrontEnd {
   }
 }
 
-/** Returns whether the connection has the members of this member's log. */
+/** Returns whether the connection's member list matches this member's Raft configuration. */
 function isMemberListCurrent({ connection }: CurrentCluster, { node, addresses }: MemberContext): boolean {
   const known = connection?.cluster.members.map(({ id, address }) => `${id} ${address}`);
   const own = node.status().configuration.map((member) => `${member.id} ${addresses.advertised(member)}`);

@@ -54,7 +54,7 @@ const SUCCESS = { success: true };
 
 /** The timeout of a membership change whose caller sets no deadline. */
 const DEFAULT_TIMEOUT_MS = 30_000;
-/** An answer leaves this long before the caller's deadline, or a tenth of the timeout if that is less. */
+/** The reply is sent this long before the caller's deadline. The margin is capped at a tenth of the call's timeout. */
 const ANSWER_MARGIN_MS = 500;
 const PROBE_TIMEOUT_MS = 2000;
 const POLL_MS = 20;
@@ -135,7 +135,7 @@ function checkMember({ node, addresses }: MembershipContext, added: NewMember): 
   return configuration.length < MAX_MEMBERS ? null : refusedChange(id, "tooMany");
 }
 
-/** Returns why the server at the member's address cannot be added, or else the incarnation of its files. */
+/** Probes the server that is to be added. Returns its incarnation, or an error if it cannot be added. */
 async function checkServer(
   { node, identity: { clusterId }, addresses, clock, probe: probeServer }: MembershipContext,
   member: NewMember,

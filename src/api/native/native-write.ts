@@ -1,4 +1,7 @@
-/** Put and PutMany of raft.proto. They take the path of etcd's writes. Failures are in the replies, never a gRPC status. */
+/**
+ * The Put and PutMany calls of raft.proto, which are routed like etcd writes. They report failures in the reply, never
+ * as a gRPC status.
+ */
 import { budgetFromNow } from "../../base/deadline.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import {

@@ -13,7 +13,7 @@ interface OpenSnapshot {
   readonly idle: Timer;
 }
 
-/** Keeps snapshots open that clients read. */
+/** Keeps snapshots open while clients download them. */
 export class OpenSnapshots {
   readonly #clock: Clock;
   /** The open snapshots, least recently used first. */
@@ -24,8 +24,8 @@ export class OpenSnapshots {
   }
 
   /**
-   * Makes the snapshot readable until it has not been read for 30 s, or four others are used. Closes `source` after
-   * that, or at once if the same snapshot is open already.
+   * Makes a snapshot available to `read`. It is closed after 30 s without a read, or when four other snapshots have
+   * been used since. If the same snapshot is already open, `source` is closed at once.
    */
   add(source: SnapshotSource): void {
     const name = nameOf(source.info);

@@ -25,13 +25,16 @@ export function notLeader(leaderId: MemberId | null): Refusal {
   return { error: `not the leader; server ${leaderId} leads`, code: "NOT_LEADER", leaderId };
 }
 
-/** Returns the leader that a server knows; null if that is the server itself, which could not confirm that it leads. */
+/**
+ * Returns the leader to which a client should be redirected. Returns null instead of this server's own id, because it
+ * has just failed to confirm its leadership.
+ */
 export function otherLeader(node: Pick<Node, "status">): MemberId | null {
   const { id, leaderId } = node.status();
   return leaderId === id ? null : leaderId;
 }
 
-/** Returns null if the read can be answered. */
+/** Returns the client error for a failed read, or null if the read can be served. */
 export function readRefusal(outcome: Readiness): Refusal | null {
   switch (outcome.kind) {
     case "ready":
@@ -49,7 +52,7 @@ export function readRefusal(outcome: Readiness): Refusal | null {
   }
 }
 
-/** Returns null if the write took effect. */
+/** Returns the client error for a failed write, or null if the write took effect. */
 export function putRefusal(outcome: CommandOutcome): Refusal | null {
   switch (outcome.kind) {
     case "done":
@@ -88,7 +91,10 @@ export function putRefusal(outcome: CommandOutcome): Refusal | null {
 
 export const STANDBY_REFUSAL: Refusal = { error: STANDBY_ERROR_TEXT, code: "FAILED_PRECONDITION" };
 
-/** The state machine refuses a put only during an alarm, or at a standby. */
+/**
+ * Returns the client error if the state machine refused a put, and otherwise null. It refuses puts only during an alarm
+ * or at a standby.
+ */
 function alarmRefusal(result: Exclude<ApplyResult, { kind: "expired" }>): Refusal | null {
   const why = result.kind === "refused" ? result.why : result.answer;
   if (typeof why !== "string") return null;
@@ -100,7 +106,7 @@ function alarmRefusal(result: Exclude<ApplyResult, { kind: "expired" }>): Refusa
   };
 }
 
-/** Returns null if the membership change to server `id` is done. */
+/** Returns the client error for a failed membership change of server `id`, or null if the change succeeded. */
 export function changeRefusal(id: MemberId, outcome: ConfigurationChangeOutcome): Refusal | null {
   switch (outcome.kind) {
     case "done":
@@ -157,7 +163,10 @@ function changeRefusalText(id: MemberId, why: ChangeRefusal): string {
   }
 }
 
-/** Returns null if leadership was transferred. `to` null: to any voter. */
+/**
+ * Returns the client error for a failed leadership transfer, or null if it succeeded. `to` is the target, or null for
+ * any voter.
+ */
 export function transferRefusal(to: MemberId | null, outcome: TransferOutcome): Refusal | null {
   switch (outcome.kind) {
     case "done":

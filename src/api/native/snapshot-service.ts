@@ -38,7 +38,10 @@ export function snapshotHandlers(
   };
 }
 
-/** Takes a snapshot that contains every write acknowledged before the call, or `withoutLeader` what this server has applied. */
+/**
+ * Takes a snapshot that contains every write acknowledged before the call. If `withoutLeader` is set, it may contain
+ * only what this server has applied.
+ */
 async function takeSnapshot(
   node: Node,
   snapshots: OpenSnapshots,

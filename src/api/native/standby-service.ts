@@ -49,15 +49,15 @@ export function standbyService(context: StandbyContext): readonly ServedMethod[]
   ];
 }
 
-/** Returns null if the cluster has never been a standby. `timeMs`: the time of day. */
+/** Returns the cluster's standby state, or null if it has never been a standby. `timeMs` is the current wall-clock time. */
 export function standbyState({ clusterInfo, store, auth }: StateReader, timeMs: number): StandbyState | null {
   const { standby } = clusterInfo;
   if (standby === null) return null;
   const { revision, compactedRevision } = store;
   const notes = decodeNotes(standby.notes);
-  // After a takeover with possibly stale users, the operator confirms having checked them by creating this role,
-  // because the standby's notes can no longer change. The name is unique per takeover, because a later standby copies
-  // all roles.
+  // If the users may have been stale at the takeover, the operator must review them, and creates this role to confirm
+  // the review. A role is used because the standby's notes can no longer change. Its name is unique per takeover,
+  // because a later standby copies all roles.
   const role = `users-checked-${standby.agent.toString(36)}`;
   const isUnchecked = notes.isSourceLost && hasStaleUsers(notes) && !auth.roles.has(role);
   return {

@@ -1,6 +1,7 @@
 /**
- * Adds a server with --auto-join as a learner, at its own request. The server then gets its files by rejoining, so each
- * volume has its own incarnation, and a repeated request is harmless.
+ * Adds a server that was started with --auto-join as a learner, at its own request. The server then creates its files
+ * as a member that has lost its disk would. Each volume therefore gets its own incarnation number, and a repeated
+ * request is harmless.
  */
 import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -29,7 +30,7 @@ interface JoiningServer {
   readonly peerUrl: string;
 }
 
-/** Resolves when the cluster lists a member at the applicant's address. Rejects with RaftKvError. */
+/** Adds a joining server as a learner, unless a member already has its address. Rejects with RaftKvError. */
 export async function admit(
   context: AdmissionContext,
   { name, peerUrl }: JoiningServer,

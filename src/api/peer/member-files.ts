@@ -1,4 +1,4 @@
-/** Lets a member whose files are damaged read those of this one (storage/rebuild/). */
+/** Serves this member's data files to a member that is rebuilding its own damaged files (storage/rebuild/). */
 import { RaftKvError } from "../../base/errors.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { COPY_END, localSource, type FileSource } from "../../engine/storage/rebuild/file-source.ts";
@@ -31,7 +31,7 @@ export function readFileHandler(
   };
 }
 
-/** Returns the handler with which a member that waits for a rebuild supplies values from its files. */
+/** Returns the FetchValues handler that a member uses while it waits to be rebuilt. It reads values directly from the files. */
 export function fetchValuesHandler(
   fs: FileSystem,
   files: ServerFiles,

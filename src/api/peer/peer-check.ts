@@ -1,4 +1,7 @@
-/** Finds out whether servers without certificates recognise each other, before authentication depends on it. */
+/**
+ * Checks that members without certificates can authenticate each other, so that enabling authentication does not split
+ * the cluster.
+ */
 import { RaftKvError } from "../../base/errors.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
@@ -40,7 +43,10 @@ export async function checkPeers(
   );
 }
 
-/** Tells the process at a member's address that the cluster lists it (server/lifecycle/facts/callers.ts). Resolves to whether one has responded. */
+/**
+ * Sends the Claim RPC, which tells the process at a member's address that it belongs to this cluster
+ * (server/lifecycle/facts/callers.ts). Resolves to whether the process responded.
+ */
 export async function sendClaim(
   { authenticator, addresses }: { readonly authenticator: Authenticator; readonly addresses: Addresses },
   clusterId: string,

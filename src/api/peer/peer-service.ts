@@ -34,6 +34,7 @@ export interface PeerContext extends AdmissionContext {
   readonly authenticator: Authenticator;
   readonly addresses: Addresses;
   readonly onTooOld: (call: CallContext, why: string) => void;
+  /** Handles the Claim RPC, by which a cluster tells this process that it lists a member at its address. */
   readonly onClaim: (claim: ClaimArgs, sender: string) => Promise<void>;
   readonly readFile: Handlers<"KeyValueStore">["ReadFile"];
   readonly checkPeer: (call: CallContext) => PeerCheck;
@@ -78,8 +79,8 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
 
     ReadIndex: async (args, call) => {
       checkRecipient(identity, args);
-      // Reject a too old server here: release 0.1 checks no version when it joins, but needs ReadIndex to join. Only
-      // servers set `clusterId`.
+      // Reject a server whose release is too old. The check is here because release 0.1 joins without a version check,
+      // but must call ReadIndex to do so. Clients leave `clusterId` empty, and are not checked.
       const refusal =
         args.clusterId === ""
           ? null
@@ -198,8 +199,8 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
 }
 
 /**
- * Rejects unless the member's listed address responds. An unreachable process, such as a clone, must not invalidate the
- * member's files.
+ * Rejects unless a process responds at the member's configured address. Otherwise a process elsewhere, such as a clone,
+ * could rejoin under that id and invalidate the real member's files.
  */
 async function requireAtListedAddress(
   { node, identity, ...caller }: PeerContext,

@@ -1,4 +1,4 @@
-/** Adds up the points of a series. raft.proto documents their figures, as SeriesPoint. */
+/** Merges and splits the points of a metric time series. The message SeriesPoint in raft.proto documents their fields. */
 import type { SeriesPoint } from "../../net/wire/wire.ts";
 
 /** The time between two samples. */

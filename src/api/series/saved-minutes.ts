@@ -1,9 +1,10 @@
 /**
- * The minutes that a member has recorded, in memory and in a file. They are kept in the order of recording, and are dropped by their
- * durations and sizes, so no jump of the clock removes any. A restart or a jump back can give one minute several records.
+ * A member's per-minute metric records, in memory and in a file. The oldest are dropped when the total duration or size
+ * is too large. Timestamps play no part in that, so a clock jump removes no records. After a restart or a backward
+ * jump, one minute can have several records.
  *
- * A record is a JSON array of two texts in base64: a SeriesPoint, and a deflated TopReply, which is "" without accounting. It replaces
- * the record before it if both have the same time.
+ * A record is a JSON array of two base64 strings: a SeriesPoint, and a deflated TopReply, which is "" if load
+ * accounting is off. A record replaces the previous one if both have the same time.
  */
 import { deflateRawSync, inflateRawSync } from "node:zlib";
 import type { Logger } from "../../base/observability/logger.ts";
@@ -64,12 +65,15 @@ export class SavedMinutes {
     });
   }
 
-  /** A warning if the file is failing, otherwise "". It is public, so only the log has the path and the cause. */
+  /**
+   * A warning if the file cannot be read or written, and otherwise "". Clients see this text, so it omits the path and
+   * the cause, which are logged.
+   */
   get warning(): string {
     return this.#file.fault === null ? "" : "its file of series is not read or not saved: see its log";
   }
 
-  /** Adds a minute in memory, or updates the last one. */
+  /** Adds a minute's record in memory. It replaces the latest record if both have the same time. */
   put(point: SeriesPoint, tables: LoadTables | null): void {
     if (this.#minutes.at(-1)?.point.timeMs === point.timeMs) this.#minutes.pop();
     this.#minutes.push({ point, json: encodeMinute(point, tables) });
@@ -115,7 +119,7 @@ export class SavedMinutes {
   }
 }
 
-/** Shrinks `tables` until the record fits. */
+/** Encodes one minute's record. Drops rows from `tables` until the record fits in MAX_RECORD_BYTES. */
 function encodeMinute(point: SeriesPoint, tables: LoadTables | null): string {
   const figures = raftCodecOf("raft.SeriesPoint").encode(point).toString("base64");
   if (tables !== null) {
@@ -129,7 +133,7 @@ function encodeMinute(point: SeriesPoint, tables: LoadTables | null): string {
   return JSON.stringify([figures, ""]);
 }
 
-/** Returns null for a record of another format. */
+/** Decodes one minute's record. Returns null if its format is not recognised. */
 function decodeMinute(json: string): Minute | null {
   try {
     return { point: raftCodecOf("raft.SeriesPoint").decode(partOf(json, 0)), json };

@@ -1,4 +1,4 @@
-/** Samples the counters that a member has anyway, so that the dashboard and `raftkv top --at` can show the past. */
+/** Periodically samples a member's existing counters, so that the dashboard and `raftkv top --at` can show past load. */
 import type { Histogram } from "../../base/observability/metrics.ts";
 import type { Timer } from "../../base/clock.ts";
 import type { SeriesPoint } from "../../net/wire/wire.ts";
@@ -25,7 +25,7 @@ const DELAY_MS = 10;
  */
 const MAX_STEP_MS = 2 * STEP_MS;
 
-/** Counts since the start of the process, and the present sizes. The histograms are copies. */
+/** A reading of the member's cumulative counters and its current memory and store size. The histograms are copies. */
 export interface CounterReading
   extends CallTotals, Pick<SeriesPoint, "cpuUs" | "memoryBytes" | "storeBytes"> {
   readonly fsyncs: Histogram;
@@ -48,7 +48,6 @@ export class SeriesRecorder {
   readonly #parts: SeriesParts;
   /** The recent samples, each with the start time of the per-minute record that includes it. */
   readonly #recent: { readonly step: SeriesPoint; readonly minuteMs: number }[] = [];
-  /** The sums of the present minute. */
   #minute: SeriesPoint | undefined;
   #tables = new LoadTables();
   #step: { readonly start: Sample; readonly timer: Timer } | null = null;
@@ -113,7 +112,7 @@ export class SeriesRecorder {
     this.#recent.push({ step, minuteMs: this.#minute.timeMs });
     if (this.#recent.length > RECENT_MS / STEP_MS + 1) this.#recent.shift();
     this.minutes.put(this.#minute, this.#collectLoad(this.#minute.durationMs, isLast));
-    // A record covers one stretch of time, so a pause or a jump of the clock ends it.
+    // A record must cover a continuous period, so a process pause or a clock jump ends it.
     const isInterrupted = Math.abs(end.timeMs - start.timeMs - step.durationMs) > STEP_MS / 2;
     const isComplete =
       isLast || isInterrupted || startOf(start.timeMs, MINUTE_MS) !== startOf(end.timeMs, MINUTE_MS);

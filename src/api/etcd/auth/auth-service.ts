@@ -45,7 +45,7 @@ function checkName({ name, user, role }: NamedRequest): void {
   if (textOf(subject) === null) throw argumentError("a name is not valid UTF-8");
 }
 
-/** A request about a user or role. The first of these fields that is present names it. */
+/** A request about a user or a role. The name is in the first of these fields that is present. */
 type NamedRequest = Readonly<Partial<Record<"name" | "user" | "role", ByteString>>>;
 
 /** Returns a method that changes users or roles. `changeOf` throws GrpcError. */
@@ -115,8 +115,8 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
   const { headers, machine, access } = context;
 
   /**
-   * `fieldsOf` returns the fields of the response after the header, and throws GrpcError. `isOwn` returns whether a user may
-   * read this without the role root.
+   * Creates a read-only Auth method. `fieldsOf` returns the response's fields, or throws GrpcError. `isOwn` returns
+   * whether the user may make this request without the root role.
    */
   const read = <Request extends NamedRequest, Type extends keyof Etcd>(
     rpc: Declaration<Request>,

@@ -1,4 +1,7 @@
-/** Alarms that clients activate are replicated. A full disk is listed as an alarm, too, and ends by itself. */
+/**
+ * etcd's Alarm call. Alarms that clients activate are replicated. A full disk is also listed as a NOSPACE alarm, which
+ * clears automatically.
+ */
 import { isSameAlarm, NO_SPACE, type Alarm } from "../../../engine/kv/cluster-info.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import { NO_PERMISSIONS } from "../../../auth/rights.ts";
@@ -62,7 +65,8 @@ export function alarmMethod(context: AlarmContext): ServedMethod {
     rights.check(call, NO_PERMISSIONS);
     // Fail while stalled: "etcdctl endpoint health" relies on this call, which etcd sends through the Raft log.
     if (node.health.stall !== null) throw etcdError("request timed out");
-    // Lists the full disk of this server, or else that of the leader, which stops all writes.
+    // If this member's disk is full, answer locally to report that. Otherwise ask the leader, whose full disk would
+    // stop all writes.
     const { diskFull } = node.status();
     if (diskFull) await access.resumed(call);
     const fields = diskFull ? list(bytes) : await listAtLeader(call, bytes, NO_PERMISSIONS);

@@ -124,7 +124,7 @@ const remove: Change = async (context, request) => {
   return { members: memberFields(context.members) };
 };
 
-/** Throws GrpcError if no member has the id. */
+/** Converts an etcd member id to a server id. Throws GrpcError if no member has that id. */
 function serverOf(
   { members }: ClusterContext,
   memberId: bigint,
@@ -152,7 +152,10 @@ async function recordAttributes(
   if (outcome.kind !== "done") throw etcdError("request timed out");
 }
 
-/** Records the peer URLs that earlier releases have not recorded, before the cluster gets URLs with another scheme. */
+/**
+ * Stores the members' peer URLs before a change mixes http and https in the cluster. Earlier releases did not store all
+ * URLs, and a missing URL's scheme is inferred from this member's flags.
+ */
 async function recordSchemes(context: ChangeContext, newUrls: readonly string[]): Promise<void> {
   const members = context.members.withoutRecordedUrls();
   const urls = [...newUrls, ...members.flatMap(({ peerUrls }) => peerUrls)];

@@ -1,9 +1,9 @@
 /**
- * Keeps what HashKV answered for a revision before that revision was compacted. As in etcd, the hashes of the last ten compactions
- * stay in memory. Each names the compacted revision that it was computed with, and only hashes that agree in that can be compared.
+ * Keeps the HashKV results of compacted revisions. As in etcd, the hashes of the last ten compactions stay in memory.
+ * Two hashes can be compared only if they were computed with the same compacted revision, so each hash records it.
  *
- * etcd hashes all values at every compaction. In a large store that would take seconds, and delay the freeing of space. So there, and for
- * automatic compactions, a hash is kept only if a client has asked for it.
+ * etcd hashes all values at every compaction. In a large store that would take seconds, and delay the freeing of space.
+ * So for large stores and for automatic compactions, a hash is kept only if a client has already requested it.
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import { LINEAGE_VERSION } from "../../../engine/kv/cluster-version.ts";
@@ -56,7 +56,8 @@ export class CompactionHashes {
   /** Saves the hash of a revision that is about to be compacted. Without `mayCompute`, only a cached HashKV result is saved. */
   beforeCompaction(revision: Revision, mayCompute: boolean): void {
     const { store, clusterInfo } = this.#machine;
-    // Before this version, `raftkv check` may compare these hashes, and needs the same compacted revision from all members.
+    // Save no hashes at older cluster versions. There `raftkv check` may compare HashKV results, and needs all members
+    // to report the same compacted revision.
     if (clusterInfo.version < LINEAGE_VERSION) return;
     const { answers, compactions } = this.#hashesOf(store);
     const answer = answers.get(revision);

@@ -1,4 +1,4 @@
-/** Hashes of all keys, with which clients compare the servers. */
+/** etcd's Hash and HashKV calls, with which clients check that members have the same data. */
 import type { ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
@@ -88,8 +88,8 @@ function hashKv(
 }
 
 /**
- * Hashes the keys at `revision`. The hash is equal on members with the same compacted revision. The first step pins the store, and is taken
- * at once: a snapshot may replace the store in any later turn.
+ * Hashes the keys at `revision`. Members with the same compacted revision get the same hash. The store is pinned
+ * synchronously, because a snapshot may replace it in any later turn.
  */
 function hashAt(
   { machine, queue }: EtcdContext,

@@ -50,7 +50,7 @@ export function checkOverlap(
   }
 }
 
-/** Returns the ranges that may have several keys, or are read at an older revision. */
+/** Returns the key ranges that an operation must scan: those that may contain several keys, and those read at a past revision. */
 function scansOf(operation: KvOperation): readonly KeyRange[] {
   if (operation.kind === "put") return [];
   if (operation.kind === "transaction") {
@@ -111,7 +111,8 @@ function putKeysOf(operation: KvOperation): readonly ByteString[] {
 }
 
 /**
- * Returns how many keys that the transaction puts come before this one. Ranks are quicker to compare than long keys.
+ * Returns a key's rank, which is its position among the sorted keys that the transaction puts. Ranks are quicker to
+ * compare than long keys.
  */
 type RankOf = (key: ByteString) => number;
 
@@ -126,7 +127,10 @@ interface Changes {
   readonly deletes: readonly RankRange[];
 }
 
-/** Throws GrpcError if one of the operations puts a key that another one puts or deletes. */
+/**
+ * Returns the keys that the operations put and delete. Throws GrpcError if one operation puts a key that another one
+ * puts or deletes.
+ */
 function changesOf(operations: readonly KvOperation[], rankOf: RankOf): Changes {
   const all = operations.map((operation) => changesOfOne(operation, rankOf));
   const putBy = new Map<number, Changes>();

@@ -23,7 +23,7 @@ import { RPC } from "../../../net/methods.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 import { type RequiredPermission, permissionsOfLease } from "../../../engine/kv/auth/required-permissions.ts";
 
-/** A shorter TTL is raised: the lease must outlive an election. */
+/** A shorter TTL is raised to this minimum, so that the lease outlives a leader election. */
 const MIN_TTL_SECONDS = 2;
 const MAX_TTL_SECONDS = 9_000_000_000;
 
@@ -33,8 +33,8 @@ const MAX_RENEWAL_ATTEMPTS = 3;
 
 const writer = new MessageWriter();
 
-// Read the first occurrence of each field: an older member checks permissions for that one and forwards the request
-// unchanged.
+// If a field occurs twice in the request, use the first value. A follower of an older release checks permissions for
+// the first value, and forwards the request unchanged.
 const decodeRequestedLeaseId = fieldDecoder("LeaseTimeToLiveRequest", "ID");
 const wantsKeys = fieldDecoder("LeaseTimeToLiveRequest", "keys");
 
@@ -92,7 +92,8 @@ function timeToLive({
     const { ID: id, keys: hasKeys } = request;
     const needs = (): Iterable<RequiredPermission> =>
       hasKeys ? readPermissionsFor(machine.store.leases.get(id)?.keys ?? []) : [];
-    // Encoded again, so that the leader answers for the lease whose rights are checked, even if the request has two ids.
+    // Encode the request again instead of forwarding its bytes. If it contained two lease ids, the leader could
+    // otherwise answer for a lease whose permissions were not checked.
     const fields = await ask(call, encodeFields("LeaseTimeToLiveRequest", request), needs);
     return Buffer.concat([headers.field(machine.revision), fields]);
   };

@@ -163,7 +163,10 @@ class Observer implements WatchReceiver {
     this.whenDrained(() => (this.#isClosed ? undefined : this.start()));
   }
 
-  /** Runs the first step of `work` at once, which is usually all. Further steps run in later turns with `revision` pinned. */
+  /**
+   * Runs the first step of `work` at once, which usually completes it. Further steps run in later turns with `revision`
+   * pinned.
+   */
   #run(store: StoreReader, revision: Revision, work: Steps<void>): void {
     const steps = this.#failCallOnError(work);
     if (steps.next().done === true) return;

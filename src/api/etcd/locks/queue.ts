@@ -128,7 +128,10 @@ export async function waitUntilFirstInQueue(
   }
 }
 
-/** Whether only the connection to a frontend was lost. The client still waits there. */
+/**
+ * Returns whether the call ended only because a frontend lost its connection. The frontend's client is then still
+ * waiting for the lock.
+ */
 function frontendWillRetry({ call }: ServerStream): boolean {
   return call.isLost && call.header(WILL_RETRY_HEADER) !== null;
 }
@@ -154,7 +157,7 @@ export function dequeueTransaction(key: ByteString, createRevision: Revision): T
   };
 }
 
-/** Returns the key of the range that was created last before a revision; null: there is none. */
+/** Returns the key in the range with the highest create revision below `before`, or null if there is none. */
 function findPredecessor(
   store: StoreReader,
   range: KeyRange,

@@ -125,7 +125,7 @@ export class EventResponses {
     this.#headers = headers;
   }
 
-  /** Returns the events that a watch wants. `changes` must stay as it is. */
+  /** Returns the events that pass a watch's filters. The result is cached, so `changes` must not be modified afterwards. */
   select(creation: WatchCreation, changes: ChangeList): Selection {
     if (this.#changes?.equals(changes) !== true) this.#selections.clear();
     this.#changes = changes;
@@ -136,7 +136,7 @@ export class EventResponses {
     return selection;
   }
 
-  /** Returns the responses with the events of a measured selection. Values are read when their chunk is sent. */
+  /** Builds the WatchResponses for events whose filtering is complete. Values are read only when their chunk is sent. */
   messages(
     selection: Selection,
     watchId: WatchId,

@@ -16,10 +16,13 @@ import type { WatchCreation, WatchId } from "./watch-messages.ts";
 import type { WatchOutbox } from "./watch-outbox.ts";
 import { MAX_RESPONSE_BYTES } from "../../calls/responses.ts";
 
-/** The most change lists that one watch may queue. Beyond that it becomes a lagging watch, and shares no encoded chunks. */
+/**
+ * The most batches of changes that one watch may queue. Beyond that, the watch falls behind and later reads from
+ * history, where it cannot share encoded chunks with other watches.
+ */
 const MAX_QUEUED_LISTS = 4;
 
-/** What the watches of a stream have in common. */
+/** The gRPC stream that a watch belongs to, with the state shared by all watches on it. */
 export interface WatchOwner {
   readonly hub: WatchHub;
   readonly responses: EventResponses;
@@ -45,7 +48,10 @@ export class StreamWatch implements WatchReceiver {
   #queuedLists = 0;
   /** The number of events queued in the outbox. Reset when the watch closes. */
   #pendingEvents = 0;
-  /** How many queued change lists must be skipped, because an earlier list's pin expired. */
+  /**
+   * How many queued batches of changes must be skipped. When the pin of one batch expires, the watch rewinds to it, so
+   * the batches behind it are obsolete.
+   */
   #listsToDrop = 0;
 
   constructor(owner: WatchOwner, id: WatchId, creation: WatchCreation) {
@@ -148,7 +154,10 @@ export class StreamWatch implements WatchReceiver {
     return true;
   }
 
-  /** Sends a selection's events, and releases the pin once they are encoded. Without a pin, the selection must be small. */
+  /**
+   * Sends the filtered events, and releases the pin once they are encoded. `pin` may be null only if the events are
+   * small enough to encode at once.
+   */
   #respond(selection: Selection, first: Revision, revision: Revision, pin: ClientPin | null): void {
     const { responses } = this.#owner;
     const messages = responses.messages(selection, this.#id, revision, this.#creation.mayBeSplit);

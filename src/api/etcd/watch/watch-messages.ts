@@ -38,7 +38,10 @@ export type WatchRequest =
 const NO_PUTS = 0;
 const NO_DELETIONS = 1;
 
-/** Returns null for a request without content. Throws RaftKvError "invalidArgument". */
+/**
+ * Decodes a WatchRequest. Returns null if it is neither a create, a cancel nor a progress request. Throws RaftKvError
+ * "invalidArgument" if it is malformed.
+ */
 export function decodeWatchRequest(bytes: Buffer): WatchRequest | null {
   const cursor = requestCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
@@ -95,7 +98,7 @@ export interface WatchNotice {
   readonly cancelReason?: string;
 }
 
-/** Returns a WatchResponse without events. `header` is the field of ResponseHeaders. */
+/** Encodes a WatchResponse without events. `header` is the already encoded header field. */
 export function encodeNotice(header: Buffer, notice: WatchNotice): Buffer {
   const { watchId, created = false, canceled = false, compactRevision = 0, cancelReason = "" } = notice;
   const fields: readonly Field[] = [

@@ -21,7 +21,7 @@ export class WatchOutbox implements Task {
     return this.#jobs.length === 0;
   }
 
-  /** `pin` is released if the stream ends before the job is done. */
+  /** Queues a job. If the stream ends before the job is done, the outbox releases `pin`. */
   add(job: Job, pin: ClientPin | null = null): void {
     if (this.#isClosed) pin?.release();
     else if (this.#jobs.push({ job, pin }) === 1) this.#runWhenWritable();
