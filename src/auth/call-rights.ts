@@ -1,7 +1,8 @@
 /**
- * Who may make each kind of call. net/methods.ts gives every method its kind, and guard.ts checks every call.
+ * The privilege that each class of call requires. net/methods.ts assigns each method a class, and guard.ts checks every
+ * call.
  *
- * All of it applies once a port uses TLS or authentication is enabled. Until then, anybody may call everything.
+ * These requirements apply only if the port uses TLS or authentication is enabled. Otherwise all calls are allowed.
  */
 import { METHODS } from "../net/methods.ts";
 import type { PrivilegeClass } from "../net/declaration.ts";

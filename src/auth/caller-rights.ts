@@ -8,7 +8,7 @@ import { RPC } from "../net/methods.ts";
 
 const FULL_ACCESS: Permission = { range: { start: "", end: null }, access: "readWrite" };
 
-/** Returns the answer to WhoAmI. It grants nothing: each call is checked by itself. */
+/** Returns the reply to WhoAmI. The reply is only informational: every later call is authorized separately. */
 export function callerRights(call: CallOrigin, guard: AuthGuard, auth: AuthState): CallerRights {
   const mayManage = guard.allows(call, RPC.FrontEnd.TransferLeadership.path);
   const mayUseKeys = guard.allows(call, RPC.FrontEnd.Get.path);

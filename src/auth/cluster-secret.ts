@@ -57,7 +57,8 @@ export function createClusterSecret(file: string, text = `${randomBytes(32).toSt
       // Several servers may start at the same time. Only one of them creates the file, and the others never see a part of it.
       linkSync(temporary, file);
     } catch {
-      // Some volumes have no hard links. There another server may find the file empty, and reads it again later.
+      // Some volumes do not support hard links, so write the file directly. Another server may then find it empty, and
+      // will read it again later.
       writeNewFile(file, text);
     }
   } catch (error) {
@@ -160,11 +161,12 @@ export class ClusterSecret {
     const [time = ""] = proof.split(".", 1);
     const since = listeningSince.get(port);
     if (key === null || since === undefined) return false;
-    // The wall clock may have been stepped since listening began, so accept the start time by either clock setting.
+    // The wall clock may have been adjusted since listening began. Compute the start time by the current clock too, and
+    // use the earlier of the two.
     const sinceByPresentClockMs = Math.floor(Date.now() - (performance.now() - since.steadyMs));
     const hasListened = Number(time) >= Math.min(since.dayMs, sinceByPresentClockMs);
     if (!hasListened) return false;
-    // A port on "::" reports IPv4 addresses in this form.
+    // A socket that listens on "::" reports IPv4 addresses with the prefix "::ffff:".
     const host = ipAddress.replace(/^::ffff:/, "");
     const advertised = this.#configured?.addresses.map(splitAddress) ?? [];
     const sent = Buffer.from(proof);
@@ -174,14 +176,15 @@ export class ClusterSecret {
     });
   }
 
-  /** Returns null if the file cannot be read, or has no secret. */
+  /** Returns the secret, reading its file on first use. Returns null if the file is unreadable or too short. */
   #read(): string | null {
     if (this.#secret !== null || this.#path === null) return this.#secret;
     try {
       const text = clusterSecretIn(readFileSync(this.#path));
       if (text.length >= MIN_SECRET_LENGTH) this.#secret = text;
     } catch {
-      // Expected if a command runs as another user, or a frontend starts before its servers have created the file.
+      // The file is unreadable if a command runs as another user, or if a frontend starts before its servers have
+      // created it. Neither is an error.
     }
     return this.#secret;
   }

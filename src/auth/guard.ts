@@ -41,7 +41,7 @@ export interface GuardOptions {
    * once the latest permissions are applied.
    */
   readonly checkedLater?: ReadonlySet<string>;
-  /** Gets the address of a client whose call was refused, and the reason. */
+  /** Called with the client's address and the reason when a call is refused. */
   readonly onRefused?: (client: string, reason: string) => void;
 }
 
@@ -57,7 +57,7 @@ const DENIAL_HINTS: Readonly<Record<PrivilegeLevel, string>> = {
   server: "is only for servers of the cluster",
 };
 
-/** Checks whether callers have the right to what they call (rights.ts), before any handler runs. */
+/** Checks that a caller may call a method (call-rights.ts), before its handler runs. */
 export class AuthGuard {
   readonly authenticator: Authenticator;
   readonly #options: GuardOptions;

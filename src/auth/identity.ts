@@ -88,7 +88,10 @@ export function identityOf(call: CallOrigin): CallerIdentity {
   return identityCacheOf(call)[IDENTITY] ?? ANONYMOUS;
 }
 
-/** Returns the object that caches the identity. Copies of a call with another deadline share its `record`. */
+/**
+ * Returns the object on which a call's identity is cached. That is the call's `record` if it has one, because copies of
+ * the call share it.
+ */
 function identityCacheOf(call: CallOrigin): IdentityCache {
   return call.record ?? call;
 }
@@ -101,7 +104,7 @@ export function tokenOf(call: Pick<CallOrigin, "header">): string | null {
 export interface AuthenticatorOptions {
   /** A dialer that attaches no credentials. */
   readonly dialer: Dialer;
-  /** The file with the secret of the cluster; null: none. */
+  /** The path of the cluster secret file, or null if there is none. */
   readonly secretPath: string | null;
   /** Whether forwarded calls of unauthenticated clients are marked as untrusted (`raftkv-as: stranger`). */
   readonly distrustsClients?: boolean;
@@ -176,7 +179,7 @@ export class Authenticator {
     return from !== null && this.#isTrustedProxy(call, client) ? from : client.address;
   }
 
-  /** Returns the port that belongs to `clientAddressOf`; 0: it is not known. */
+  /** Returns the TCP port of the client that `clientAddressOf` reports, or 0 if it is unknown. */
   clientPortOf(call: CallOrigin): number {
     const client = this.#clientOf(call.connection);
     if (call.header(CLIENT_ADDRESS_HEADER) === null || !this.#isTrustedProxy(call, client))
@@ -243,7 +246,7 @@ export class Authenticator {
     return true;
   }
 
-  /** Makes the certificate of a connection name a user, even if it is also for servers. */
+  /** Treats the connection's certificate as a user certificate, even if it is also valid for servers. */
   treatAsClient(connection: ByteStream): void {
     const client = this.#clientOf(connection);
     client.wasServer ??= client.isServer;

@@ -10,11 +10,17 @@ type Payload = Readonly<Record<string, unknown>>;
 export interface JwtKeys {
   /** Signs a token. Null if only a public key is configured. */
   readonly sign: ((payload: Payload) => string) | null;
-  /** Returns null unless the key has signed the token, by the configured method. The caller checks `exp`. */
+  /**
+   * Returns the token's payload if its signature is valid for the configured key and algorithm, and otherwise null. The
+   * caller must check `exp`.
+   */
   verify(token: string): Payload | null;
 }
 
-/** Rejects with RaftKvError "invalidArgument" if a key cannot be read, or does not fit the method or the other key. */
+/**
+ * Loads the JWT keys. Rejects with RaftKvError "invalidArgument" if a key is unreadable, or does not match the
+ * algorithm or the other key.
+ */
 export async function loadJwtKeys(settings: JwtSettings): Promise<JwtKeys> {
   // The JWT library is loaded lazily, because most processes never need it.
   const { createSigner, createVerifier } = await import("fast-jwt");

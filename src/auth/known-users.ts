@@ -55,7 +55,7 @@ export class KnownUsers {
     void this.saveAgain();
   }
 
-  /** Resolves when the file has the latest users again. */
+  /** Writes the users file again, and resolves when it is saved. */
   saveAgain(): Promise<void> {
     const auth = this.#saved;
     this.#saving = this.#saving.then(() => this.#save(auth));

@@ -32,7 +32,10 @@ const MAX_HASHES_OF_ADDRESS = 10_000;
 const MAX_QUEUED_HASHES = 50_000;
 /** The limit on queued login attempts for one user from one address. */
 const MAX_QUEUED_ATTEMPTS = 5;
-/** Bypass the password cache once this many addresses try one user. One machine can have millions of addresses to guess from. */
+/**
+ * Once this many addresses have queued logins for one user, the password cache is bypassed. Guesses are throttled per
+ * address, but one machine can have millions of addresses.
+ */
 const MAX_GUESSING_ADDRESSES = 10;
 const MAX_CACHED_PASSWORDS = 10_000;
 
@@ -55,7 +58,7 @@ class Queues {
     if (this.#queues.get(name)?.length === this.#capacity) throw etcdError("too many requests");
   }
 
-  /** Rejects with GrpcError if the queue is full. */
+  /** Runs `task` after the earlier tasks in the queue `name`. Rejects with GrpcError if that queue is full. */
   async run<R>(name: string, task: () => Promise<R>): Promise<R> {
     this.checkCapacity(name);
     const queue = this.#queues.get(name) ?? { length: 0, last: Promise.resolve() };
@@ -106,7 +109,7 @@ export class Passwords {
   /** In-flight password checks. Concurrent logins with the same user and password share one. */
   readonly #checks = new Map<string, Check>();
 
-  /** `processKey` is random. `cost` is that of new bcrypt hashes, from 4 to 31. */
+  /** `processKey` is a random HMAC key for the password cache. `cost` is the bcrypt cost of new hashes, from 4 to 31. */
   constructor(
     clock: Clock,
     processKey: string,
@@ -148,8 +151,8 @@ export class Passwords {
     let check = this.#checks.get(name);
     if (check === undefined) {
       const logins: Login[] = [];
-      // Cancelled logins skip the hash but not the delay: the cache miss has already told the client that its guess is
-      // wrong.
+      // A cancelled login is not hashed, but still incurs the failure delay. Otherwise a client could guess quickly by
+      // cancelling each login that the cache does not confirm at once.
       const verify = (): Promise<boolean> =>
         logins.every(({ isOver }) => isOver)
           ? Promise.reject(LOGIN_CANCELLED)
@@ -202,7 +205,8 @@ async function matches(
   const checked = hash ?? `$2b$${String(cost).padStart(2, "0")}$${DUMMY_HASH}`;
   // Bun throws on an empty password, so hash a placeholder. An empty password never matches.
   const given = Buffer.from(password === "" ? "\0" : password, "latin1");
-  // Older releases of etcd hashed the beginning of a long password. Bun would check a digest of it instead.
+  // Truncate a long password for bcrypt, as older releases of etcd did when they hashed it. Bun would otherwise verify
+  // a digest of the whole password.
   const length = bcryptCost(checked) === null ? given.length : MAX_BCRYPT_BYTES;
   // Bun rejects a malformed hash, which a database of etcd can contain.
   const isSame = await hasher.verify(given.subarray(0, length), checked).catch(() => false);

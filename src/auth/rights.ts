@@ -1,11 +1,11 @@
 /**
- * What callers may do with keys, users and roles.
+ * Checks callers' permissions for keys, users and roles.
  *
- * Rights must be as fresh as the data: one that was revoked before a call began must not help it, and one that was granted must count.
- * So a call is checked late:
+ * Every grant or revocation that completed before a call began must apply to that call. So each call is checked late:
  *
- *   a read    when the server has applied everything that was acknowledged before, and before the answer leaves.
- *   a write   just before it goes to the leader, which refuses it if the rights have changed since (routing/write-routing.ts).
+ *   a read    after this member has applied all previously acknowledged writes, and before the response is sent.
+ *   a write   just before it goes to the leader, which refuses it if permissions have changed since
+ *   (routing/write-routing.ts).
  *   a watch   when it begins, and again after every change of users and roles.
  */
 import { textOf, type ByteString } from "../base/byte-string.ts";
@@ -108,8 +108,8 @@ export class Authorizer {
     if (verdict === "permitted") return null;
     if (verdict === "stale") return etcdError(STALE_USERS_ERROR_TEXT);
     const { call, identity } = holder;
-    // A call that began before authentication was enabled was never identified. It may have a certificate or the
-    // secret.
+    // A call that began before authentication was enabled was never authenticated. Authenticate it now, because it may
+    // have a certificate or the cluster secret.
     if (identity.kind === "anonymous" && this.allows(call, needs)) return null;
     return this.reportRefusal(call, refusal(call, identity));
   }
@@ -147,7 +147,7 @@ export class Authorizer {
     return isClientCall(call) ? authorOfClient(this.#guard.authenticator.clientAddressOf(call), user) : "";
   }
 
-  /** Returns what a caller that was checked may see of the history of a range. Throws GrpcError if it may read none of it. */
+  /** Returns the parts of a range's history that an already authenticated caller may read. Throws GrpcError if there are none. */
   historyVisibilityOf(call: CallOrigin, range: KeyRange): Visibility {
     const { auth } = this.#users;
     const identity = identityOf(call);
@@ -187,13 +187,19 @@ export class Authorizer {
     return operation ? () => permissionsOfOperation(operation, this.#machine.store) : NO_PERMISSIONS;
   }
 
-  /** Whether this server has begun without data and is still behind. It may have keys from before authentication was enabled. */
+  /**
+   * Whether this member started without data and has not caught up. Its permissions are then unreliable: it may already
+   * have keys, but not yet the entry that enabled authentication.
+   */
   get isCatchingUp(): boolean {
     this.#updateCatchingUp();
     return this.#isCatchingUp;
   }
 
-  /** Waits for a linearizable read, so that permissions are current. A token may stem from an AuthEnable not yet applied here. */
+  /**
+   * Waits for a linearizable read, so that permissions are current. A call with a token waits even if authentication
+   * seems disabled, because this member may not have applied AuthEnable yet.
+   */
   async latest(call: CallSource): Promise<void> {
     if (this.isEnabled || tokenOf(call) !== null) await this.#node.read();
   }
@@ -263,7 +269,7 @@ function refusal(call: CallSource, identity: CallerIdentity): GrpcError {
   return new GrpcError(STATUS.permissionDenied, `no role of ${who} permits this`);
 }
 
-/** Returns what a user needs to read these keys. */
+/** Yields the permissions required to read these keys. */
 export function* readPermissionsFor(
   keys: Iterable<ByteString>,
 ): Generator<RequiredPermission, void, undefined> {

@@ -1,4 +1,7 @@
-/** Turns the bytes of a file into a password or a cluster secret. Setting a secret and presenting it must read a file the same way. */
+/**
+ * Parses password files and cluster secret files. The code that sets a secret and the code that logs in with it must
+ * parse the file identically.
+ */
 import { decodeTextFile } from "../base/text-encoding.ts";
 
 /** Returns the lines that are not empty. The first is the password. */
@@ -7,8 +10,9 @@ export function passwordLines(bytes: Buffer): readonly string[] {
 }
 
 /**
- * Returns the passwords to try at a login: the file's password, and then what release 0.5 may have set from the same file. That release
- * did not decode the file, and took all of it for root's first password. An ordinary file yields one password.
+ * Returns the passwords to try for a password file. The first is the normal one. The others are what release 0.5 may
+ * have set from the same file: it ignored the file's encoding, and used the whole file as root's initial password. For
+ * an ordinary file they are all equal.
  */
 export function loginPasswords(bytes: Buffer): readonly string[] {
   const [password] = passwordLines(bytes);

@@ -1,7 +1,8 @@
 /**
- * The tokens of users that have logged in. A token names its user, and the revision at which the user's password was set. Every server
- * can check it, because the key that signs it is replicated. So tokens survive restarts, failovers and changes of roles, and a new
- * password ends them. With the operator's keys (jwt.ts), a token is a JWT with the claims that etcd gives it.
+ * Issues and verifies login tokens. A token contains the user name and the revision at which the password was set. The
+ * signing key is replicated, so every member can verify it. Tokens therefore survive restarts, failovers and role
+ * changes, but a password change invalidates them. If JWT keys are configured (jwt.ts), a token is a JWT with etcd's
+ * claims.
  */
 import { createHmac, hash, timingSafeEqual } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
@@ -69,7 +70,10 @@ export class Tokens {
     this.#lifetimeMs = lifetimeMs;
   }
 
-  /** Returns a token for a user whose password, of this revision, was checked. Authentication must be enabled. Throws GrpcError. */
+  /**
+   * Issues a token after a successful password check. `passwordRevision` is the revision at which that password was
+   * set. Authentication must be enabled. Throws GrpcError.
+   */
   issue(user: ByteString, passwordRevision: number): string {
     const issuedMs = Math.round(this.#nowMs());
     const expiresMs = Math.round(issuedMs + this.#lifetimeMs);
@@ -138,7 +142,10 @@ export class Tokens {
   }
 }
 
-/** Returns whether revisions after the login show that the clocks were set back. Unlike `isRefused`, that survives a restart. */
+/**
+ * Returns whether the timestamps of revisions since the login show that the clock was set back. Unlike the cached
+ * `isRefused`, this evidence survives a restart.
+ */
 function wasClockSetBack(claim: TokenClaims, { store }: TokenState): boolean {
   if (claim.login === null || store === undefined) return false;
   const [revision, timeMs] = claim.login;
@@ -175,7 +182,7 @@ function signedJwt(
   if (sign === null)
     throw new GrpcError(STATUS.unknown, "auth: token signing attempted with verify-only key");
   const username = Buffer.from(user, "latin1").toString();
-  // A name that is not UTF-8 would come back as that of another user.
+  // Reject a name that is not valid UTF-8. JSON would alter it, so the token could name another user.
   if (Buffer.from(username).toString("latin1") !== user) {
     throw new GrpcError(STATUS.invalidArgument, "a JWT can only name a user whose name is UTF-8");
   }
