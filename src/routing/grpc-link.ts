@@ -19,8 +19,8 @@ import type {
 } from "./leader-link.ts";
 
 /**
- * The time without progress after which forwarded commands are resent. It is long to spare a busy leader duplicates; a
- * new leader gets them at once.
+ * The time without progress after which forwarded commands are resent. It is long, so that a busy leader does not also
+ * get duplicates. After a leader change, commands are resent at once.
  */
 const FORWARD_TIMEOUT_MS = 5000;
 
@@ -47,7 +47,7 @@ export class GrpcLink implements LeaderLink {
   /** The connections to the most recently known leader. */
   #clients: Clients | null = null;
 
-  /** `addressOf` returns "host:port"; null for a server that is no member. */
+  /** `addressOf` returns a member's "host:port", or null if the id is not a member. */
   constructor(
     clusterId: string,
     addressOf: (id: MemberId) => string | null,

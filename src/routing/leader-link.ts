@@ -1,4 +1,7 @@
-/** The messages from a member to the leader. The simulator has a link of its own. */
+/**
+ * The messages that a member sends to the leader, and the interface of their transport. grpc-link.ts and the simulator
+ * implement it.
+ */
 import type { LogIndex, MemberId } from "../engine/raft/entry.ts";
 import type { ReadRequester } from "../engine/raft/reads.ts";
 import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
@@ -40,7 +43,7 @@ interface LeaderReplyBase {
 /** The error value which means that the quota check cannot decide yet, so the command should be retried. */
 export const RETRY_LATER = "";
 
-/** A command that a quota has kept out of the log. Only from cluster version 3 on. */
+/** A command that the leader did not append because of a quota. Quotas exist from cluster version 3 on. */
 export interface WithheldCommand {
   /** The command's index in the forwarded batch. */
   readonly at: number;
@@ -55,7 +58,7 @@ export interface ForwardReply extends LeaderReplyBase {
   readonly withheld?: readonly WithheldCommand[] | undefined;
 }
 
-/** Asks for what only the leader knows or does outside the log, such as the renewal of a lease. */
+/** A request that only the leader can serve and that is not a log command, such as a lease renewal. */
 export interface LeaderRequest extends AuthorizedMessage {
   /** Selects the handler that was registered with `ForwardHandler.serve`. */
   readonly topic: string;

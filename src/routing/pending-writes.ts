@@ -5,7 +5,7 @@ import type { ApplyResult } from "../engine/kv/state-machine.ts";
 import type { LeaderRefusal } from "./leader-link.ts";
 import type { Proposal, UnsupportedCommand } from "../engine/kv/commands/proposal.ts";
 
-/** In all cases but "done" and "unknown", nothing was written, and nothing will be. */
+/** The result of a routed write. Except for "done" and "unknown", the write has not taken effect and never will. */
 export type WriteOutcome =
   /** The write was applied on this member. */
   | { readonly kind: "done"; readonly result: ApplyResult }
@@ -13,7 +13,7 @@ export type WriteOutcome =
   | { readonly kind: "unknown" }
   /** The caller lacks the required permissions. */
   | { readonly kind: "denied" }
-  /** No leader has accepted the write in time. `refusal`: the last one; null: there was no leader to ask. */
+  /** No leader accepted the write before its deadline. `refusal` is the leader's last refusal, or null if there was none. */
   | { readonly kind: "timedOut"; readonly refusal: LeaderRefusal | null }
   | UnsupportedCommand
   | { readonly kind: "overloaded" }
@@ -23,12 +23,12 @@ export type WriteOutcome =
   | { readonly kind: "diskFull"; readonly isOfLeader?: true }
   | { readonly kind: "stopping" };
 
-/** What routing needs to know of the caller of a write. */
+/** The caller of a write: its identity, its deadline and its permission check. */
 export interface Writer {
   /** The user and client address to record with the write (engine/kv/history/author.ts). */
   readonly author?: string | undefined;
   readonly deadlineMs: number;
-  /** Returns whether the caller has the rights, by the state that this member has applied. Asked before each attempt. */
+  /** Returns whether the caller has the required permissions in this member's applied state. Called before each attempt. */
   isAllowed(): boolean;
   /** The client's call. Absent for the member's internal writes. */
   readonly caller?: CallSource;

@@ -261,7 +261,8 @@ export class WriteRouting {
     const { node } = this.#parts;
     const { appliedIndex } = node;
     if (this.#committed.some(([index]) => index <= appliedIndex)) {
-      // A committed write that is still pending was skipped by a snapshot. Resending it fetches the stored result.
+      // If a write is still pending after its index was applied, a snapshot has replaced its entry. Resend the write to
+      // get its stored result.
       for (const [index, batch] of this.#committed) if (index <= appliedIndex) this.#requeue(batch);
       this.#committed = this.#committed.filter(([index]) => index > appliedIndex);
       if (this.#queue.length > 0) node.wake();
