@@ -60,7 +60,8 @@ export async function relayAnswer(relayed: RelayedCall): Promise<void> {
         break;
       }
       const isLong = !isBuffered(answer.byteLength);
-      // A write cannot be cancelled and retried for lack of memory, so its buffered response is charged like a request.
+      // A write's response cannot be dropped and fetched again when memory is free. So its buffer is charged to the
+      // budget as if it were part of the request.
       if (isLong)
         call.memory.reserveAnswer(
           DEDICATED_WINDOW_BYTES,

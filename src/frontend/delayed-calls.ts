@@ -44,7 +44,7 @@ export class DelayedCalls {
     announceDelay(caller);
   }
 
-  /** Returns whether the call was delayed. */
+  /** Stops tracking a call, and returns whether it had been delayed. */
   remove(caller: DelayedCaller): boolean {
     const bytes = this.#calls.size === 0 ? undefined : this.#calls.get(caller);
     if (bytes === undefined) return false;

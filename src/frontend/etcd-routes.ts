@@ -1,9 +1,9 @@
 /**
- * Routes the calls of etcd's clients to the leader, and hides its loss from them:
+ * Routes etcd clients' calls to the leader, and hides a leader failure from them:
  *
- *   a read or a write   is sent again. A write has the same ids each time, and so takes effect once (router.ts).
- *   a call that waits   is made again at the next leader (waiting-calls.ts).
- *   a stream            continues at the next leader where the client has left off (stream-relay.ts).
+ *   a read or a write   is retried. A write keeps its retry ids, so it takes effect only once (router.ts).
+ *   a blocking call     such as Lock is repeated at the next leader (waiting-calls.ts).
+ *   a stream            resumes at the next leader where it left off (stream-relay.ts).
  */
 import { defined } from "../base/assert.ts";
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
@@ -69,7 +69,7 @@ const actionIn = fieldDecoder("AlarmRequest", "action");
 const REQUEST_CLASSIFIERS: Readonly<Record<string, KindOf>> = {
   [RPC.KV.Range.path]: rangeKind,
   [RPC.Cluster.MemberList.path]: (request) => (isLinearizable(request) ? "read" : "localRead"),
-  // The action 0 lists the alarms.
+  // Action 0 is GET, which only lists the alarms.
   [RPC.Maintenance.Alarm.path]: (request) => (actionIn(request) === 0 ? "read" : "writeWithoutIds"),
 };
 
@@ -178,6 +178,6 @@ function failure({ code }: FrontendReply, kind: ForwardedCallKind, call: ServerC
   if (code === "OVERLOADED") return etcdError("too many requests");
   if (!isWrite(kind)) return etcdError("request timed out");
   if (code !== "UNKNOWN_OUTCOME") return NOT_PROPOSED;
-  // A client with retry ids can still learn the outcome.
+  // A client that sends retry ids gets a timeout, because it can safely retry to learn the outcome.
   return call.header(RETRY_IDS_HEADER) === null ? ANSWER_LOST : etcdError("request timed out");
 }

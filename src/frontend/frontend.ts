@@ -60,7 +60,7 @@ export interface FrontendOptions extends FrontendBase, Pick<SupervisorOptions, "
    * their data. null: start nothing.
    */
   readonly initialServers: number | null;
-  /** Makes the server with the most complete log a cluster of one, and starts it. */
+  /** The settings of --force-new-cluster, which starts the server with the most complete log as a one-member cluster. */
   readonly forced?: ForcedStart | null;
   readonly version: string;
   readonly pages?: Pages;
@@ -79,14 +79,14 @@ export interface Frontend {
 }
 
 export interface SupervisingFrontend extends Frontend {
-  /** The number of members of the cluster that existed before the start; null: there was none. */
+  /** The member count of the cluster that already existed when the frontend started, or null if there was none. */
   readonly adoptedSize: number | null;
 }
 
 /**
- * Starts a frontend that supervises servers. Resolves when it serves, with its initial cluster if there is one. It takes
- * its port first, so that a second frontend changes nothing. Rejects with RaftKvError "io" if the port is in use, as
- * Supervisor.adopt, or as Supervisor.newCluster.
+ * Starts a frontend that supervises servers, and resolves when it and any initial cluster are serving. It binds its
+ * port first, so that a second frontend fails before it changes anything. Rejects with RaftKvError "io" if the port is
+ * in use, or with the error from adopting or creating the cluster.
  */
 export async function startFrontend(options: FrontendOptions): Promise<SupervisingFrontend> {
   const { config, authenticator, initialServers, stop, forced = null, agentCommand = null } = options;

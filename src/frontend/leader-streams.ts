@@ -26,7 +26,7 @@ const BACKOFF_RESET_AFTER_MS = 1000;
 const BACKOFF: Backoff = { firstMs: 50, maxMs: 1000 };
 /** The most streams per connection: half the server's limit, because cancelled calls briefly still count there. */
 const MAX_STREAMS = MAX_CALLS_PER_CONNECTION / 2;
-/** After this long without any bytes, a server gets a PING, and as long to answer it. */
+/** After this long without data, the server is sent a PING. The same time is the timeout for its reply. */
 const PING_AFTER_IDLE_MS = 1000;
 /** The flow-control window, which bounds the unread response bytes that the frontend buffers per stream. */
 const WINDOW_BYTES = 64 * 1024;
@@ -46,7 +46,7 @@ interface Connection {
 
 type Client = Pick<ServerStream, "call" | "signal">;
 
-/** Relays part of a client's call. Rejects with GrpcError, also that of `upstream`. */
+/** Relays a client's call over one upstream call. Rejects with GrpcError, for example if `upstream` fails. */
 export type Relay = (upstream: ClientStream) => Promise<void>;
 
 /**
@@ -66,8 +66,8 @@ export class LeaderStreams {
   }
 
   /**
-   * Makes the call of a client at the leader, and again at the next one whenever the call is lost, until `relay` resolves.
-   * Rejects with GrpcError, but resolves if the client gives up between two leaders.
+   * Relays a client's call to the leader until `relay` resolves, and retries at the next leader if the upstream call
+   * breaks. Rejects with GrpcError, but resolves if the client cancels while there is no leader.
    */
   async relayToLeader({ call, signal }: Client, path: string, relay: Relay): Promise<void> {
     const cluster = await this.#current.connect(deadlineIn(LEADER_WAIT_MS));
@@ -178,7 +178,7 @@ export class LeaderStreams {
   }
 }
 
-/** Resolves to the member that has applied most; null if none answers. */
+/** Resolves to the member with the highest applied index, or to null if none responds. */
 async function mostAdvanced(cluster: ClusterConnection): Promise<MemberId | null> {
   const answers = (await cluster.statuses(OPTIONAL_LEADER_WAIT_MS)).flatMap(({ status }) => status ?? []);
   return answers.toSorted((a, b) => b.lastApplied - a.lastApplied)[0]?.id ?? null;

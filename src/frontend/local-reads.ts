@@ -18,11 +18,11 @@ interface Health {
 }
 
 /**
- * Reads with consistency LOCAL: any server answers with what it has applied, even without a leader. The servers take
- * turns; one that does not answer comes last for a second.
+ * Sends reads with consistency LOCAL, which any server answers from its applied state, even without a leader. Servers
+ * are used round-robin. One that fails to respond is tried last for the next second.
  *
- * A read does not name a cluster, and a server of another cluster may listen at the address by now. So each server must
- * have confirmed its identity within the last second.
+ * A read request has no cluster id, and a server of another cluster may have taken over the address. So each server
+ * must have confirmed its identity within the last second.
  */
 export class LocalReads {
   #roundRobinIndex = 0;

@@ -1,7 +1,7 @@
 /**
- * Serves RangeStream with one Range for each chunk, all at the revision of the first. So the stream outlives a leader, and the
- * frontend holds one chunk at a time. As in etcd, a compaction beyond that revision ends the stream. A sorted range has no
- * pages: it is read as a whole.
+ * Serves RangeStream by sending one Range request per chunk, all at the revision of the first. The stream therefore
+ * survives a leader change, and the frontend buffers only one chunk. As in etcd, a compaction beyond that revision ends
+ * the stream. A range that is not sorted by key is read in one request.
  */
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../base/protobuf/message-writer.ts";
@@ -63,7 +63,7 @@ async function sendPages(read: ReadRange, stream: ServerStream, request: Buffer)
     start = `${page.lastKey}\0`;
     const fitting = Math.floor((page.keys * RANGE_CHUNK_BYTES) / response.length);
     maxKeys = Math.max(1, Math.min(2 * maxKeys, fitting, MAX_CHUNK_KEYS));
-    // A copy of the header only, so that the first response is not kept.
+    // Keep only a copy of the header, so that the first response can be garbage collected.
     first = { ...first, header: Buffer.from(first.header), fields: [] };
   }
 }

@@ -15,14 +15,14 @@ import type { RelayedStream } from "./stream-relay.ts";
 
 const EVENTS = bytesTag(WATCH_RESPONSE.events);
 
-/** Asks for a response that says how far all watches of the stream are. */
+/** An encoded WatchProgressRequest. Its response has the revision that all watches of the stream have reached. */
 const PROGRESS_REQUEST = Buffer.from([bytesTag(WATCH_REQUEST.progress_request), 0]);
 
 interface RelayedWatch {
   /** The client's original create request. */
   readonly request: Buffer;
   readonly startRevision: Revision;
-  /** The id that the client has chosen; 0: none. */
+  /** The watch id that the client chose, or 0 to let the server choose. */
   readonly chosenId: WatchId;
   /** The client has all events before this revision. */
   next: Revision;
@@ -51,7 +51,6 @@ export class RelayedWatches implements RelayedStream {
   #resumingIds: WatchId[] = [];
   #isProgressWanted = false;
 
-  /** Notes a request of the client. */
   requested(request: Buffer): void {
     const content = contentOf(request);
     switch (content?.kind) {
@@ -135,7 +134,7 @@ export class RelayedWatches implements RelayedStream {
   }
 }
 
-/** Returns null for a request without content, and for a malformed one, with which the server ends the stream. */
+/** Decodes a WatchRequest. Returns null if it is empty or malformed. The server ends the stream after a malformed request. */
 function contentOf(request: Buffer): WatchRequest | null {
   try {
     return decodeWatchRequest(request);
@@ -191,7 +190,7 @@ interface Summary {
   /** The store revision in the response header. */
   readonly revision: Revision;
   readonly events: number;
-  /** The revision of the last event, and how many events of it there are. */
+  /** The revision of the response's last event. */
   readonly lastRevision: Revision;
   readonly eventsOfLast: number;
 }
@@ -222,7 +221,7 @@ function revisionOf(event: MessageCursor): Revision {
   return event.find(bytesTag(EVENT.kv)) ? revisionIn(event.message()) : 0;
 }
 
-/** Returns the revision of a ResponseHeader, or of a KeyValue, whose `mod_revision` has the same number. */
+/** Reads `revision` from a ResponseHeader or `mod_revision` from a KeyValue. Both have the same field number. */
 function revisionIn(message: MessageCursor): Revision {
   return message.find(integerTag(RESPONSE_HEADER.revision)) ? message.integer() : 0;
 }

@@ -41,7 +41,7 @@ import { isDelayed } from "../api/limits/delay-notice.ts";
 import { RETRY_IDS_HEADER } from "../net/wire/client-call.ts";
 
 export interface RouterLimits extends TextLimits {
-  /** Bytes of the keys and values of all calls in flight. */
+  /** The limit on the total size of the keys and values of all in-flight calls. */
   readonly maxPendingBytes: number;
 }
 
@@ -227,8 +227,8 @@ export class Router {
   }
 
   /**
-   * Passes a call of an etcd client on, unless the client has given up. The reply has the response as its value or as `arriving`,
-   * or the error as its status.
+   * Forwards an etcd client's call, unless the client has cancelled it. The reply has a buffered response in `value`, a
+   * streamed one in `arriving`, or an error in `status`.
    */
   async forward(
     path: string,

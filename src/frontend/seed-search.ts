@@ -12,7 +12,7 @@ import type { AddressOverrides, Cluster } from "../leader-proxy/cluster.ts";
 export interface Seed {
   /** The id of the server expected at the address, or null to accept any. */
   readonly id: MemberId | null;
-  /** "host:port". */
+  /** The seed's address, as "host:port". */
   readonly address: string;
 }
 
@@ -20,7 +20,7 @@ const STATUS_TIMEOUT_MS = 1000;
 /** The pause between two rounds of polling the seeds. */
 const PAUSE_MS = 100;
 
-/** Returns the addresses of the seeds that name their server. They override those in the cluster's configuration. */
+/** Returns the addresses of the seeds that include a server id. They override those in the cluster's configuration. */
 export function seedAddresses(seeds: readonly Seed[]): AddressOverrides {
   return new Map(seeds.flatMap(({ id, address }) => (id === null ? [] : [[id, address] as const])));
 }
@@ -47,8 +47,8 @@ export async function findCluster(
 }
 
 /**
- * Asks the servers at the seeds once. Resolves to their cluster, with the members that the most recent answer has, or to
- * the reason why there is none: "unavailable" if no server answers.
+ * Queries each seed once. Resolves to the cluster, with the member list of the most up-to-date server. Otherwise
+ * resolves to an error, whose code is "unavailable" if no server responds.
  */
 export async function askSeeds(
   dialer: Dialer,

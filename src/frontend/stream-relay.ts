@@ -8,7 +8,7 @@ import { ignoreGrpcError, type LeaderStreams } from "./leader-streams.ts";
 export interface RelayedStream {
   /** A request that the frontend sends to the server every 10 s. */
   readonly reminder?: Buffer;
-  /** Notes a request of the client. */
+  /** Records a client request, so that it can be replayed at the next leader. */
   requested(request: Buffer): void;
   /** Returns the requests to send to a new leader so that the stream resumes where it left off. */
   resume(): readonly Buffer[];
@@ -30,7 +30,7 @@ export function relayStream(leaders: LeaderStreams, path: string, begin: () => R
         await stream.waitUntilDrained();
         relayed.requested(request);
         server?.call.send(frameMessage(request));
-        // Further requests wait at the client while there is no server.
+        // Backpressure: read no further request until a server is connected and can accept it.
         await (server?.waitUntilDrained().catch(() => hasServer.promise) ?? hasServer.promise);
       }
       hasEnded = true;

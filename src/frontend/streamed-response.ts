@@ -13,7 +13,7 @@ import { GrpcError, STATUS } from "../net/grpc/status.ts";
 /** Returns whether a response of this size is buffered whole. Otherwise the caller gets a StreamedResponse. */
 export type ShouldBuffer = (byteLength: number) => boolean;
 
-/** Gets the whole answer, or one that has only begun; null if the call failed. */
+/** Called with the buffered response, with a StreamedResponse that is still arriving, or with null if the call failed. */
 export type AnswerDone = (answer: Buffer | StreamedResponse | null, end: CallEnd) => void;
 
 /** How many bytes must arrive before choosing between buffering and streaming. They include etcd's ResponseHeader. */

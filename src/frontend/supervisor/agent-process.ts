@@ -1,4 +1,7 @@
-/** Runs "raftkv backup run" for --backup-to. The agent calls the members themselves, so it can go on while the frontend stops. */
+/**
+ * Runs the backup agent ("raftkv backup run") for --backup-to. The agent connects directly to the members, so it keeps
+ * working while the frontend shuts down.
+ */
 import { backoffMs, type Backoff } from "../../base/backoff.ts";
 import type { CertificateFiles } from "../../base/config/tls.ts";
 import { describeError } from "../../base/errors.ts";
@@ -9,7 +12,7 @@ const BACKOFF: Backoff = { firstMs: 100, maxMs: 10_000 };
 /** How long a stopping agent gets before SIGKILL. It exceeds the time that the agent spends archiving the last writes. */
 const KILL_AFTER_MS = 15_000;
 
-/** How the agent connects to members: as its frontend does. */
+/** The backup agent's TLS settings, which are the same as the frontend's. */
 export interface AgentTls {
   readonly files: CertificateFiles | null;
   readonly allowsPlain: boolean;

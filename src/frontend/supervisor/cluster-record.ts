@@ -55,8 +55,8 @@ export function clusterRecordPath(stateDirectory: string): string {
 }
 
 /**
- * Returns null if there is no record. Throws RaftKvError "corruption" for a file that is not a record: it may stand for
- * a cluster, which a new one would erase. Throws "failedPrecondition" for a record of a newer format.
+ * Reads cluster.json, and returns null if it is missing. An invalid file throws RaftKvError "corruption": if it were
+ * ignored, a new cluster could erase the existing one. A newer format throws "failedPrecondition".
  */
 export async function readClusterRecord(
   fs: FileSystem,

@@ -1,12 +1,13 @@
 /**
- * --force-new-cluster in a state directory that a frontend supervises:
+ * Implements --force-new-cluster for a state directory that a frontend supervises:
  *
- *   1. Stop the servers. Make the one with the most complete log a cluster of one (server/lifecycle/steps/forcing.ts).
- *   2. Set the files of all others aside, so that their ids can be used for new members.
- *   3. Record the new cluster.
+ *   1. Stop the servers. The one with the most complete log, the survivor, becomes a one-member cluster
+ *      (server/lifecycle/steps/forcing.ts).
+ *   2. Set the other servers' files aside, so that their ids can be used for new members.
+ *   3. Write the new cluster to cluster.json.
  *
- * Every frontend that finds a survivor in its directory makes steps 2 and 3. That completes them after a crash, and after
- * `raftkv --mode server --force-new-cluster`.
+ * A frontend runs steps 2 and 3 whenever it finds a survivor in its directory. That completes the procedure after a
+ * crash, or after `raftkv --mode server --force-new-cluster`.
  */
 import { RaftKvError } from "../../base/errors.ts";
 import { withAddresses } from "../../leader-proxy/cluster.ts";

@@ -38,7 +38,7 @@ export interface ClusterReplacement {
   /** Whether the old files are moved aside instead of erased. */
   readonly keepsFiles: boolean;
   readonly deadline: Deadline;
-  /** Cancels the start with its reason. */
+  /** Aborts the wait for the new cluster, which then fails with the signal's reason. */
   readonly signal: AbortSignal;
   /**
    * Called with "changing" before the first server is stopped, and at the end with the resulting cluster, or null if
@@ -150,8 +150,8 @@ async function createCluster(
 }
 
 /**
- * Returns what the servers of a new cluster start with. Users and roles are in a snapshot, so that each server knows them before it
- * serves its first call.
+ * Returns the initial state of a new cluster's servers. Users and roles go into a snapshot, so that each server
+ * enforces them from its first call.
  */
 function initialStateWith(auth: AuthState, configuration: Configuration): InitialServerState {
   if (auth.isInitial) return {};

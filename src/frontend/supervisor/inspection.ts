@@ -16,7 +16,7 @@ export interface DirectoryInspection {
   readonly stateDir: string;
   /** The contents of cluster.json, or null if it is missing or unreadable. */
   readonly cluster: SupervisedClusterRecord | null;
-  /** The faults that are not in the files of one server. */
+  /** The faults that concern the whole directory, such as an unreadable cluster.json. */
   readonly faults: readonly FileFault[];
   readonly servers: readonly ServerInspection[];
   /** Whether nothing is damaged, and every server would start. */
@@ -62,7 +62,10 @@ function localServers(cluster: SupervisedClusterRecord | null): readonly MemberI
   return cluster.members.filter(({ address }) => address === "").map(({ id }) => id);
 }
 
-/** Finds servers of another cluster than the one in cluster.json or, without that file, than the first server's. */
+/**
+ * Reports servers whose cluster id differs from the one in cluster.json. Without that file, the first server's cluster
+ * id is expected.
+ */
 function clusterMismatches(
   servers: readonly ServerInspection[],
   cluster: SupervisedClusterRecord | null,

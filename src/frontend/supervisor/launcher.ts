@@ -68,8 +68,8 @@ export function serverLogPath(stateDirectory: string, id: MemberId): string {
 }
 
 /**
- * Starts the process of server `id`. It does not serve yet when this returns. `creation` are the arguments that let a
- * server without files create them; empty: it continues with those that it has. Throws RaftKvError "io" if the process
+ * Starts the process of server `id`, without waiting until it serves. `creation` holds flags such as --join, which
+ * allow a server to create its files; without them it uses its existing files. Throws RaftKvError "io" if the process
  * cannot be started.
  */
 export function launchServer(
@@ -88,7 +88,8 @@ export function launchServer(
     const child = Bun.spawn([...command, ...identity, ...creation], {
       argv0: name,
       env: { ...MEMBER_SETTINGS, ...environment },
-      // Ctrl-C in a terminal signals the frontend only, which then stops its servers in order.
+      // Detach the server, so that Ctrl-C in a terminal signals only the frontend, which then stops its servers
+      // cleanly.
       detached: true,
       stdin: "ignore",
       stdout: log,

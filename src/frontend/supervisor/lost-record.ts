@@ -13,12 +13,12 @@ import { statusesAt } from "../../net/probe.ts";
 const STATUS_TIMEOUT_MS = 5000;
 
 /**
- * Finds the cluster of a state directory that has no cluster.json: by the servers' state files, or else by the servers
- * that answer at the seeds. Otherwise `raftkv --start` would create an empty cluster over its data. Returns null if there
- * is none. The members may be out of date, and empty addresses stand for those of config.ini.
+ * Finds the cluster of a state directory whose cluster.json is missing, so that `raftkv --start` does not create an
+ * empty cluster over its data. Reads the servers' state files, or else queries the seeds. Returns null if there is no
+ * cluster. The member list may be stale, and an empty address means the default from config.ini.
  *
- * Rejects with RaftKvError "failedPrecondition" if the state files belong to different clusters, and as readIdentities
- * if one of them cannot be read.
+ * Rejects with RaftKvError "failedPrecondition" if the state files belong to different clusters, and with the error of
+ * `readIdentities` if one is unreadable.
  */
 export async function findUnrecordedCluster(
   dialer: Dialer,

@@ -39,7 +39,7 @@ export class ProcessTable {
     this.#stateDirectory = stateDirectory;
   }
 
-  /** Returns every running server of the state directory, ascending by id. Zombies do not run. */
+  /** Returns the running servers of the state directory, sorted by id. Zombie processes are excluded. */
   async find(): Promise<readonly SupervisedProcess[]> {
     const lines = isLinux ? await readProc() : await readPs("-axww");
     const found = lines.flatMap((line) => this.#recognise(line) ?? []);
@@ -99,8 +99,8 @@ export class ProcessTable {
   }
 
   /**
-   * Ends the process and waits until it is gone. Sends SIGTERM first, and SIGKILL after `graceMs`; 0: SIGKILL at once.
-   * Throws RaftKvError "io" if it does not end.
+   * Terminates the process and waits until it has exited. Sends SIGTERM, and SIGKILL after `graceMs`. If `graceMs` is
+   * 0, sends only SIGKILL. Throws RaftKvError "io" if the process does not exit.
    */
   async end(server: SupervisedProcess, graceMs: number): Promise<void> {
     const isGone = (): Promise<boolean> => this.isGone(server);
@@ -156,8 +156,8 @@ async function readProcEntry(pid: number): Promise<CommandLine | undefined> {
 }
 
 /**
- * Returns whether a process without a command line has released everything. An ending process loses its command line
- * before its files, and its first thread may be a zombie while others still hold them.
+ * Returns whether an exiting process has closed its files. Linux clears its command line earlier than that, and its
+ * main thread may be a zombie while other threads still hold the files.
  */
 async function hasReleasedFiles(pid: number): Promise<boolean> {
   const state = await readState(pid);

@@ -44,7 +44,7 @@ export async function prepareReplacedCluster(
   return aside;
 }
 
-/** Moves the files of every server to the prepared directory. Rejects as moveServer. */
+/** Moves every server's files into the directory `aside`. Rejects with the errors of `moveServer`. */
 export async function moveServers(fs: FileSystem, stateDirectory: string, aside: string): Promise<void> {
   for (const id of await serversWithFiles(fs, stateDirectory)) {
     await moveServer(fs, stateDirectory, id, aside);

@@ -1,4 +1,4 @@
-/** What the servers' answers to Status mean for StartRaft and ReplaceServer. */
+/** Evaluates the servers' Status replies, to decide whether StartRaft has finished and whether ReplaceServer is safe. */
 import { RaftKvError } from "../../base/errors.ts";
 import type { Cluster } from "../../leader-proxy/cluster.ts";
 import type { StatusAnswer } from "../../leader-proxy/server-clients.ts";
@@ -25,8 +25,9 @@ export function describeRoles(answers: readonly StatusAnswer[]): string {
 }
 
 /**
- * Throws RaftKvError "failedPrecondition" unless the other voters can stand in for what server `id` has lost. The server
- * checks the same when it starts with --rejoin; this check comes before its old files are set aside.
+ * Throws RaftKvError "failedPrecondition" unless there are enough other voters, and all are running and voting, so that
+ * server `id` can safely lose its files. The server checks this again when it starts with --rejoin, but by then its
+ * files have been set aside.
  */
 export function checkOtherVotersReady(
   { members }: Cluster,

@@ -1,4 +1,4 @@
-/** What the frontend does with servers' files while no server uses them. */
+/** Lists, erases and moves the files of stopped servers. */
 import { RaftKvError } from "../../base/errors.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
@@ -10,7 +10,7 @@ import { removeFile, moveFile } from "../../engine/storage/fs/removal.ts";
 /** All names of server files. Nothing else in the state directory is touched. */
 const SERVER_FILE = /^server_(0|[1-9][0-9]{0,8})(?:\.json|\.json\.tmp|\.log)?$/;
 
-/** Returns the servers of which the state directory has any file, if only a log. */
+/** Returns the ids of all servers that have any file in the state directory, even just their server_<i>.log. */
 export async function serversWithFiles(fs: FileSystem, stateDirectory: string): Promise<readonly MemberId[]> {
   const names = (await fs.listDirectory(stateDirectory)) ?? [];
   return [...new Set(names.flatMap((name) => SERVER_FILE.exec(name)?.[1] ?? []).map(Number))];
@@ -56,7 +56,10 @@ export function replacedPath(path: string, now: Date): string {
   return `${path}.replaced-${now.toISOString().replaceAll(":", "-")}`;
 }
 
-/** Moves a server's files into the directory `aside`, as setServerAside. Resolves to whether there were any. */
+/**
+ * Moves a server's files into the directory `aside`, in the order that `setServerAside` describes. Resolves to whether
+ * there were any files.
+ */
 export async function moveServer(
   fs: FileSystem,
   stateDirectory: string,

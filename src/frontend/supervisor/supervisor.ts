@@ -75,9 +75,9 @@ export class Supervisor {
   }
 
   /**
-   * Takes over the cluster of an earlier frontend, and resolves to it; null if there is none. Rejects with RaftKvError
-   * if another frontend supervises the directory or the record cannot be read, and as findUnrecordedCluster and
-   * completeForcedCluster.
+   * Takes over the cluster of an earlier frontend. Resolves to that cluster, or to null if there is none. Rejects with
+   * RaftKvError if another frontend supervises the directory, if cluster.json is unreadable, or if
+   * `findUnrecordedCluster` or `completeForcedCluster` fails.
    */
   adopt(forced: ForcedStart | null = null): Promise<Cluster | null> {
     return this.#runExclusive(async () => {
@@ -106,14 +106,14 @@ export class Supervisor {
   }
 
   /**
-   * Replaces any cluster by a fresh one of servers 0 to `servers - 1`. Resolves when all of them serve and one leads.
-   * Rejects as replaceCluster.
+   * Replaces any existing cluster with a new one of servers 0 to `servers - 1`. Resolves when all are serving and one
+   * is the leader. Rejects with the errors of `replaceCluster`.
    */
   async startRaft(servers: number): Promise<void> {
     await this.#replaceCluster(servers, false);
   }
 
-  /** As startRaft, but keeps the old files. Resolves to their directory; null if there were none. */
+  /** Works like `startRaft`, but moves the old files aside. Resolves to their new directory, or to null if there were none. */
   newCluster(servers: number): Promise<string | null> {
     return this.#replaceCluster(servers, true);
   }
@@ -143,15 +143,15 @@ export class Supervisor {
   }
 
   /**
-   * Starts server `id` with the files that it left, unless it runs, and resolves when it serves. A server that was never
-   * in the cluster is started with --join, and has to be added then. Resolves to whether a process was started. Rejects
-   * with RaftKvError; a server that does not serve before the deadline keeps running.
+   * Starts server `id` with its existing files, unless it is running, and waits until it serves. A new server is
+   * started with --join, and the caller must then add it to the cluster. Resolves to whether a process was started.
+   * Rejects with RaftKvError; a server that misses the deadline keeps running.
    */
   startServer(id: MemberId, deadline: Deadline): Promise<boolean> {
     return this.#waitUntilServing(id, null, deadline);
   }
 
-  /** Stops server `id` if it runs. `kill`: at once, with SIGKILL. Rejects with RaftKvError. */
+  /** Stops server `id` if it is running. With `kill`, sends SIGKILL at once. Rejects with RaftKvError. */
   stopServer(id: MemberId, kill: boolean): Promise<void> {
     return this.#runExclusive(async () => {
       const cluster = this.#clusterFor(id);
@@ -188,10 +188,10 @@ export class Supervisor {
   }
 
   /**
-   * Starts a stopped server without the files that it left, which are set aside. Resolves when it serves, to the
-   * directory with its old files; null if it had none. It then gets its data from the others, and votes once it has
-   * caught up (src/server/lifecycle/steps/rejoin.ts). Rejects with RaftKvError, "failedPrecondition" if the server runs or another one
-   * does not.
+   * Sets a stopped server's files aside, and starts it with --rejoin. The server then fetches its data from the other
+   * members, and votes once it has caught up (src/server/lifecycle/steps/rejoin.ts). When it serves, resolves to the
+   * directory with its old files, or to null if it had none. Rejects with RaftKvError, whose code is
+   * "failedPrecondition" if this server is running or another voter is not.
    */
   async replaceServer(id: MemberId, deadline: Deadline): Promise<string | null> {
     const { fs, stateDirectory } = this.#local;
@@ -270,8 +270,8 @@ export class Supervisor {
   }
 
   /**
-   * Resolves when server `id` serves. Starts it unless it runs or is the one `launched`, and resolves to whether it did.
-   * A paused server counts as running.
+   * Waits until server `id` serves, and starts it if it is not running. `launched` is its process if the caller has
+   * just started it. Resolves to whether the process is new. A paused server counts as serving.
    */
   async #waitUntilServing(
     id: MemberId,
