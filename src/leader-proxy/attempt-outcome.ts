@@ -36,8 +36,8 @@ export function getOutcome(result: KeyValue | RaftKvError): AttemptOutcome {
 }
 
 /**
- * Classifies the reply to a forwarded etcd call. An error gets the code OK if it is final even when an earlier
- * attempt's outcome is unknown.
+ * Classifies the reply to a forwarded etcd call. An error is wrapped in a reply with the code OK if it settles the
+ * whole call, including earlier attempts whose outcome was unknown.
  */
 export function forwardedCallOutcome(
   answer: Buffer | null,

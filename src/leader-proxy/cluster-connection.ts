@@ -41,11 +41,12 @@ interface LeaderWaiter {
 }
 
 /**
- * Connections to the servers of one cluster, its members and its leader.
+ * Holds the connections to a cluster's servers, and tracks its members and its leader.
  *
- * While a call needs a leader, all servers are asked for their status, first every 10 ms, later every 100 ms. A server
- * that does not answer is not asked again before the timeout, and delays nothing. Only what a server reports about itself
- * counts, and of two leaders the one with the higher term: what it knows about others may be out of date.
+ * While a call waits for a leader, all servers are polled for their status, every 10 ms at first and later every 100
+ * ms. An unresponsive server is not polled again until its request times out, and delays nothing. A server counts as
+ * the leader only by its own report, because the other servers' view may be stale. Of two such servers, the one with
+ * the higher term wins.
  */
 export class ClusterConnection {
   /** The members that did not respond to the last `observe`, each with the wall-clock time of its first missed poll. */
@@ -79,7 +80,7 @@ export class ClusterConnection {
     return this.#closed;
   }
 
-  /** Returns null for a server that is not a member. */
+  /** Returns the RPC client for a member, or null if `id` is not a member. */
   client(id: MemberId): ServerClient | null {
     return this.#clients.client(id);
   }
@@ -134,7 +135,7 @@ export class ClusterConnection {
 
   /** Asks all members for their status. */
   async statuses(timeoutMs: number): Promise<readonly StatusAnswer[]> {
-    // Other addresses of a member are asked, too: the answer may tell that it has moved.
+    // Also poll the alternative addresses that followers have reported, because a member may have moved there.
     const alternatives = this.#clients.connections.filter(({ id, client }) => this.client(id) !== client);
     for (const connection of alternatives) this.#pollStatus(connection);
     return Promise.all(this.#clients.ids.map((id) => this.#fetchStatus(id, timeoutMs)));

@@ -1,7 +1,7 @@
 import { initialConfiguration, type Configuration } from "../engine/raft/configuration.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 
-/** A cluster as seen from outside. Its leader may know newer members. */
+/** A cluster's id and members, as a frontend knows them. The leader may have a newer member list. */
 export interface Cluster {
   /** The cluster's id. Every StartRaft generates a new one. */
   readonly clusterId: string;
@@ -37,7 +37,7 @@ export function withoutAddresses(members: Configuration, addressOf: AddressOf): 
   );
 }
 
-/** Returns "servers 0, 2, 5". */
+/** Formats the member ids, such as "servers 0, 2, 5". */
 export function describeMembers({ members }: Cluster): string {
   return `servers ${members.map(({ id }) => id).join(", ")}`;
 }

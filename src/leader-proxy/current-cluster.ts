@@ -35,8 +35,8 @@ export class CurrentCluster {
   }
 
   /**
-   * Routes calls to this cluster from now on. null: there is none; "changing": there will be one soon. Outstanding calls
-   * to the previous cluster are not sent again.
+   * Sets the cluster to which calls are routed. null means that there is no cluster, and "changing" makes calls wait
+   * for the next one. In-flight calls to the previous cluster are not retried.
    */
   set(cluster: Cluster | "changing" | null): void {
     this.#isChanging = cluster === "changing";

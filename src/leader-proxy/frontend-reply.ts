@@ -28,7 +28,10 @@ export function refusedReply(error: RaftKvError): FrontendReply {
   return failedReply(ERRORS[error.code].wire, describeError(error));
 }
 
-/** Returns the reply to a call that starts or stops servers and failed. No leader is involved: wrongLeader=false. */
+/**
+ * Returns the error reply for a call that starts or stops servers. `wrongLeader` is false, because such a call does not
+ * involve the leader.
+ */
 export function failedStartReply(error: RaftKvError): FrontendReply {
   return { wrongLeader: false, error: describeError(error), code: ERRORS[error.code].wire };
 }

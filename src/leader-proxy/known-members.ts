@@ -6,11 +6,11 @@ import type { AddressOverrides, Cluster } from "./cluster.ts";
 type ReportedMembers = Pick<ServerStatus, "role" | "term" | "members" | "configurationIndex">;
 
 /**
- * The members of a cluster, as its leader last described them. Pure.
+ * Tracks a cluster's member list, as its leader last reported it. Does no I/O.
  *
- * Only a leader's description counts, and of several the one with the highest term and index: other servers may have an
- * old configuration, or one that will be truncated. But if none of the known members leads, the leader may be a server
- * that only they know. So the members that they name are asked as well, until a leader has answered.
+ * Only the leader's report with the highest term and index is trusted, because a follower's configuration may be stale
+ * or get truncated. However, the leader may be a new member that is not on the list yet. So members that followers
+ * report are polled too, until a leader has responded.
  */
 export class KnownMembers {
   #cluster: Cluster;

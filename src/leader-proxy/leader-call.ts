@@ -14,7 +14,7 @@ import { NOT_DONE, type AttemptOutcome } from "./attempt-outcome.ts";
 import type { ClusterConnection, TermLeader } from "./cluster-connection.ts";
 import { failedReply, type FrontendReply } from "./frontend-reply.ts";
 
-/** Sends a call to one server. Calls `done` once, with what the answer means. */
+/** Sends a call to one server, and calls `done` once with the classified outcome. */
 export type SendAttempt = (
   client: ServerClient,
   timeoutMs: number,

@@ -1,8 +1,8 @@
 /**
  * Sends membership changes and leadership transfers to the leader.
  *
- * A change is sent again only if the previous attempt was certainly not carried out: the leader would refuse one that it
- * has made already. If the outcome is unknown, the reply says so, and the caller can look at the members.
+ * A change is retried only if the previous attempt certainly had no effect, because the leader would refuse a change
+ * that it has already made. An unknown outcome is reported to the caller, which can then check the member list.
  */
 import { RaftKvError } from "../base/errors.ts";
 import { budgetFromNow, deadlineIn, remainingMs, type CallBudget, type Deadline } from "../base/deadline.ts";
@@ -169,7 +169,7 @@ function transferOutcome(result: GenericResponse | RaftKvError): AttemptOutcome 
   return { kind: "answered", reply: failedReply(result.code, result.error) };
 }
 
-/** Waits until a leader describes the members, so that the caller's next Status call shows its change. */
+/** Fetches the member list from the leader, so that the client's next Status call reflects the change that it has just made. */
 async function refreshMembers(cluster: ClusterConnection, deadline: Deadline): Promise<void> {
   for (;;) {
     const leader = await cluster.waitForLeader(deadline);

@@ -16,7 +16,7 @@ export function startupWaitReason({ cause }: RaftKvError): string | null {
 
 export type ServerClient = RpcClient<"KeyValueStore">;
 
-/** A server's answer to Status; null if none came in time, or one from a server of another cluster. */
+/** The result of a Status call to one server. `status` is null if the expected server did not respond in time. */
 export interface StatusAnswer {
   readonly id: MemberId;
   readonly status: ServerStatus | null;
@@ -65,7 +65,7 @@ export class ServerClients {
     for (const connection of before) if (!kept.has(connection)) connection.client.close();
   }
 
-  /** Returns null for a server that is not in the list. */
+  /** Returns the RPC client for a server, or null if the id is unknown. */
   client(id: MemberId): ServerClient | null {
     return this.#connections.find((connection) => connection.id === id)?.client ?? null;
   }
