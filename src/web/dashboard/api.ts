@@ -23,7 +23,10 @@ export interface ViewerRights extends Omit<CallerRights, "permissions"> {
   readonly permissions: readonly Permission[];
 }
 
-/** Resolves when the response begins. Rejects with a message for the user, whose cause is the gRPC status. */
+/**
+ * Sends a POST to the JSON gateway, and resolves when the response headers arrive. Rejects with a user-facing error
+ * whose `cause` is the gRPC error.
+ */
 export async function post(path: string, request: object, signal: AbortSignal): Promise<Response> {
   const token = sessionStorage.getItem(TOKEN_STORAGE_KEY);
   const headers = token === null ? {} : { authorization: token };

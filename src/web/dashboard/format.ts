@@ -56,7 +56,10 @@ export function utf8Of(text: string): ByteString {
 
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 
-/** Returns null for bytes that a text field would hide or change: invalid UTF-8, carriage returns and other control characters. */
+/**
+ * Decodes a value for editing. Returns null if a text field would hide or alter it: invalid UTF-8, carriage returns and
+ * other control characters.
+ */
 export function editableText(bytes: ByteString): string | null {
   const text = decoder.decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0)));
   return /(?![\n\t])[\p{Cc}\uFFFD]/u.test(text) ? null : text;

@@ -3,7 +3,7 @@ import { memberName } from "../../health/naming.ts";
 interface Source {
   readonly id: number;
   readonly name: string;
-  /** Why the member has not answered; otherwise "". */
+  /** The reason why the member gave no reply, or "" if it replied. */
   readonly error: string;
   readonly warnings?: readonly string[];
 }

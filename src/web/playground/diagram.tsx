@@ -76,7 +76,7 @@ function serverPosition(id: MemberId, places: number): Point {
   return { x: circleRadius(places) * Math.sin(angle), y: -circleRadius(places) * Math.cos(angle) };
 }
 
-/** Returns the distance between two servers, and coordinates in which the x axis leads from one to the other. */
+/** Returns the length and angle of the link between two servers, and an SVG transform that aligns the x axis with that link. */
 function linkGeometry(from: MemberId, to: MemberId, places: number) {
   const [a, b] = [serverPosition(from, places), serverPosition(to, places)];
   const degrees = (Math.atan2(b.y - a.y, b.x - a.x) * 180) / Math.PI;

@@ -98,7 +98,7 @@ function WriteForm({ live, moment, act }: ControlProps) {
   const write = (): void => {
     const why = live.write(to === "leader" ? null : Number(to), key, value);
     setRefusal(why);
-    // Different values let the user tell the entries apart.
+    // Increment a numeric value after each write, so that the user can tell the log entries apart.
     if (why === null && /^\d+$/.test(value)) setValue(`${Number(value) + 1}`);
   };
   const onSubmit = (event: Event): void => {

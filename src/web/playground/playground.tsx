@@ -12,7 +12,7 @@ const SCENARIOS = new Map(scenarioFiles().map(({ name, text }) => [name, readSce
 /** Whether the page is served by `raftkv simulate --open`, instead of by a frontend. */
 const HAS_SIMULATION = new URLSearchParams(location.search).has("simulation");
 
-/** Returns what the address selects: "live", "simulation", or the name of a scenario. */
+/** Returns the view that the URL selects: "live", "simulation", or the name of a scenario. */
 function selectedView(): string {
   const name = location.hash.slice(1);
   if (SCENARIOS.has(name) || name === "live") return name;

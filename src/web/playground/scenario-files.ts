@@ -1,4 +1,4 @@
-/** A macro: it runs while the page is bundled, and its result becomes part of the page. */
+/** A Bun macro that reads the scenario files at bundle time, and embeds them in the page. */
 import { readdirSync, readFileSync } from "node:fs";
 import { basename, join } from "node:path";
 

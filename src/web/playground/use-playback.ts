@@ -2,7 +2,10 @@ import { useLayoutEffect, useState } from "preact/hooks";
 import type { Player } from "../../sim/playback/player.ts";
 import { frameAt, type PlaybackFrame } from "../../sim/playback/recording.ts";
 
-/** A hidden tab gets no frames. Without a limit, its next frame would simulate all the time that has passed. */
+/**
+ * The most time that one animation frame may advance. A hidden tab gets no frames, so its next frame would otherwise
+ * simulate all the time that has passed.
+ */
 const MAX_FRAME_SECONDS = 0.25;
 
 export const REDUCED_MOTION = matchMedia("(prefers-reduced-motion: reduce)");

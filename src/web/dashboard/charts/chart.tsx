@@ -146,7 +146,7 @@ function drawMarks(plot: Plot, { events, atMs, times: [startMs = 0] }: ChartProp
   ctx.restore();
 }
 
-/** Returns the indexes of values between two gaps. No line would show them. */
+/** Returns the indexes of values that have a gap on both sides. They are drawn as dots, because no line reaches them. */
 function isolatedPoints({ data }: Plot, series: number): number[] {
   const has = (at: number): boolean => typeof data[series]?.[at] === "number";
   return [...data[0].keys()].filter((at) => has(at) && !has(at - 1) && !has(at + 1));

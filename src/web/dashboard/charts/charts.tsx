@@ -10,8 +10,8 @@ import { CHARTS, stepsOf } from "./series.ts";
 import { memberName, type NamedMember } from "../../../health/naming.ts";
 
 /**
- * How often the charts are refreshed within their time range. Longer ranges are refreshed less often, because each
- * refresh fetches the whole range from all members.
+ * The refresh interval is the charts' time range divided by this number. Longer ranges are refreshed less often,
+ * because each refresh fetches the whole range from all members.
  */
 const POLLS_PER_RANGE = 60;
 const MAX_POLL_MS = 60_000;

@@ -13,7 +13,7 @@ export const RANGES: ReadonlyMap<string, number> = new Map([
 
 export interface Period {
   readonly range: string;
-  /** The start of the chosen minute; null: the present. */
+  /** The start of the selected minute, or null to show the present. */
   readonly atMs: number | null;
 }
 

@@ -106,8 +106,8 @@ function sum(points: readonly SeriesPoint[], field: keyof SeriesPoint): number {
 }
 
 /**
- * Returns the rate per second: the total over the longest duration. Adding the members' rates would count a client
- * twice if it changes members.
+ * Computes a rate per second as the members' total count divided by their longest sample duration. Summing the members'
+ * own rates would count a client twice if it moves between members.
  */
 function rate(field: keyof SeriesPoint): Measure {
   return (points) => (1000 * sum(points, field)) / Math.max(...points.map(({ durationMs }) => durationMs));

@@ -1,4 +1,4 @@
-/** Reads the past of keys from the service History of raft.proto. */
+/** Reads past versions of keys through the History service of raft.proto. */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { isUnimplemented } from "../../../client-core/classify.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
@@ -49,7 +49,7 @@ export async function hasChangedAfter(key: ByteString, revision: number): Promis
 }
 
 export interface DeletionSearch extends LoadedHistory {
-  /** The keys whose last change has been seen. */
+  /** The keys that the search has already met. It runs from newest to oldest, so their further changes are ignored. */
   readonly seen: ReadonlySet<ByteString>;
 }
 

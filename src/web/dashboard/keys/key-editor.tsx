@@ -58,7 +58,7 @@ function useFocus<E extends HTMLElement>() {
 
 interface KeyEditorProps {
   readonly name: ByteString;
-  /** The last change of the key that the page has seen. */
+  /** The revision of the key's latest change that the page's watch has reported. */
   readonly latestRevision: number;
   readonly mayWrite: boolean;
   readonly onWritten: (key: ByteString) => void;

@@ -158,7 +158,7 @@ function describeSide(side: Version | null): string {
 function partElement({ kind, text }: DifferencePart) {
   if (kind === "same") return text;
   if (kind === "omitted") return <span class="badge muted">{text}</span>;
-  // A line break alone would have no width to colour.
+  // Show a symbol for each line break, which would otherwise be invisible in the highlighted text.
   const visible = text.replaceAll("\n", "↵\n");
   return kind === "added" ? <ins class="good">{visible}</ins> : <del class="bad">{visible}</del>;
 }

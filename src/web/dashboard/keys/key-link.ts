@@ -1,4 +1,4 @@
-/** The address of the page holds the search and the open key: #keys?prefix=/app/&key=/app/config. */
+/** Keeps the key search and the open key in the page's URL, such as #keys?prefix=/app/&key=/app/config. */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { utf8Of } from "../format.ts";
 
@@ -10,8 +10,8 @@ export interface KeyLink {
 }
 
 /**
- * Returns the URL fragment. It escapes bytewise, because keys need not be UTF-8, and also final punctuation, which chat
- * programs cut off.
+ * Returns the URL fragment for a link. Each byte is escaped separately, because keys need not be UTF-8. Trailing
+ * punctuation is escaped too, because chat programs cut it off links.
  */
 export function hashOfLink({ search, match, key }: KeyLink): string {
   const fields = [

@@ -9,7 +9,10 @@ const RETRY_MS = 2000;
 /** Changes that arrive within this time are rendered together. */
 const RENDER_DELAY_MS = 50;
 
-/** Above this rate the watch pauses: nobody can read along, and the frontend would encode every write as JSON. */
+/**
+ * Above this rate the watch pauses, because the list would be too fast to read, and the frontend would encode every
+ * write as JSON.
+ */
 export const MAX_CHANGES_PER_SECOND = 500;
 
 export interface ChangePreview extends Pick<Version, "key" | "revision" | "version"> {

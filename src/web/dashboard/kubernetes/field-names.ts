@@ -1,6 +1,6 @@
 /**
- * Names the protobuf fields of common kinds, after the files generated.proto of k8s.io/api and k8s.io/apimachinery.
- * Kubernetes never reuses a number. Other fields are shown by their numbers.
+ * The protobuf field names of common Kubernetes kinds, taken from generated.proto in k8s.io/api and
+ * k8s.io/apimachinery. Kubernetes never reuses a field number. Unknown fields are shown by number.
  */
 
 /** How a field is decoded. "map" is a map of strings, and "quantities" is a map of Kubernetes Quantity values. */

@@ -11,7 +11,7 @@ interface ObjectViewProps {
   readonly children: ComponentChildren;
 }
 
-/** Shows the kind and the fields above its children, if the value is from Kubernetes. */
+/** Renders `children`. If the value is a Kubernetes object, its kind and decoded fields are shown above them. */
 export function ObjectView({ value, other = "", children }: ObjectViewProps) {
   const [isRevealed, setRevealed] = useState(false);
   const object = useMemo(() => storedObjectOf(value), [value]);

@@ -29,14 +29,14 @@ export interface KubernetesValue {
   readonly fields: () => readonly DisplayField[];
 }
 
-/** Returns null for a value that is not from Kubernetes. Never throws. */
+/** Parses a value that the Kubernetes API server has stored. Returns null for any other value, and never throws. */
 export function storedObjectOf(value: ByteString): KubernetesValue | null {
   if (value.startsWith("k8s\0")) return protobufObject(value.slice(4));
   if (value.startsWith("k8s:enc:")) return encryptedObject(value);
   return /^\s*\{/.test(value) && value.includes('"kind"') ? jsonObject(value) : null;
 }
 
-/** Returns one line about any value, without the data of a Secret. */
+/** Returns a one-line summary of a value. It never includes the data of a Kubernetes Secret. */
 export function valueSummary(value: ByteString): string {
   return storedObjectOf(value)?.title ?? preview(value);
 }
