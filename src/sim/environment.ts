@@ -13,6 +13,6 @@ export interface SimEnvironment {
   readonly faults: FaultCounter;
   /** Adds an event to the trace, at the present time. */
   readonly record: (event: Omit<TraceEvent, "atUs">) => void;
-  /** Ends the run: a property was violated, or an assertion failed, where no caller catches it. */
+  /** Fails the run. Use it in asynchronous code, where no caller would catch a thrown violation. */
   readonly fail: (error: unknown) => void;
 }

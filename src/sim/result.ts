@@ -8,10 +8,12 @@ export interface SimulationResult {
   /** A hash of all events of the run. */
   readonly hash: string;
   readonly events: number;
+  /** The duration of the run in virtual time. */
   readonly virtualUs: number;
   readonly elections: number;
   /** The outcomes of the clients' operations. */
   readonly operations: { readonly done: number; readonly unknown: number; readonly failed: number };
+  /** The faults that the settings made possible. */
   readonly enabled: readonly FaultKind[];
   readonly faults: FaultCounter;
   /** The violation that ended the run; null if every property held. */

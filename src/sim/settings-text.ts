@@ -90,7 +90,7 @@ function percent(share: number): string {
   return `${Math.round(share * 10_000) / 100} %`;
 }
 
-/** Returns the fields of `settings` that differ from `other`. Of a group of fields it returns only those that differ. */
+/** Returns the fields of `settings` that differ from `other`. Nested objects are compared field by field. */
 export function settingsDifference(settings: object, other: object): Readonly<Record<string, unknown>> {
   const others = new Map<string, unknown>(Object.entries(other));
   const different = Object.entries(settings).flatMap(([name, field]: [string, unknown]) => {

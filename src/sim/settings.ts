@@ -57,12 +57,13 @@ export interface SimulationSettings {
   /** How many of `faults` begin almost together, each time. Many bugs need two or three faults at once. */
   readonly faultsAtOnce: number;
   readonly faults: readonly RandomFault[];
-  /** The faults that follow the random ones, one at a time and in this order. null: the run draws them. */
+  /** The faults to inject one at a time, in this order, after the random faults have healed. If null, the seed chooses them. */
   readonly targeted: readonly TargetedFault[] | null;
-  /** The clock of each server runs up to this share too fast or too slow. */
+  /** The largest fraction by which a server's clock runs too fast or too slow. */
   readonly clockDrift: number;
   readonly maxBatchEntries: number;
   readonly maxInflight: number;
+  /** The size limit of one log file. */
   readonly maxSegmentBytes: number;
   /** How many bytes of applied log entries a leader keeps in memory for lagging followers. Older ones are read from disk. */
   readonly windowBytes: number;
@@ -70,22 +71,28 @@ export interface SimulationSettings {
   readonly heldBytes: number;
   readonly snapshot: SnapshotSettings;
   readonly store: StoreTuning;
-  /** The index splits a leaf at this many keys. */
+  /** The number of keys at which a leaf node of the key index is split. */
   readonly leafKeys: number;
   /** Whether size thresholds are lowered, so that small data exercises the code paths for large data. */
   readonly hasSmallThresholds: boolean;
   /** The longest virtual time that a server spends on one step of applying a large write. */
   readonly stepUs: number;
-  /** How much of the past the servers keep readable. */
+  /** The limits on the revision history that servers keep before they compact it. */
   readonly history: HistoryOptions;
   /** The auto-compaction policy. If set, it replaces `history` from cluster version 2 on. */
   readonly retention: AutoCompactionRetention | null;
-  /** Clients that watch, that hold leases, that read old revisions and compact, and that change users and roles. */
+  /** The number of clients that watch keys. */
   readonly watchers: number;
+  /** The number of clients that grant, renew and revoke leases. */
   readonly leaseholders: number;
+  /** The number of clients that read old revisions and compact. */
   readonly historians: number;
+  /** The number of clients that change users and roles. */
   readonly administrators: number;
-  /** Clients that log in as users. With any, root enables authentication, and keeps changing their rights and limits. */
+  /**
+   * The number of clients that log in as users. If it is not 0, root enables authentication, and keeps changing their
+   * permissions and limits.
+   */
   readonly tenants: number;
   /** The number of clients that use the Lock and Election services. */
   readonly contenders: number;
@@ -107,14 +114,16 @@ export interface SimulationSettings {
 export interface NetworkSettings {
   readonly latencyMinUs: number;
   readonly latencyMaxUs: number;
+  /** The probability that a message between servers, or to or from a client, is lost. */
   readonly loss: number;
+  /** The probability that a message between servers arrives twice. */
   readonly duplication: number;
   /** The probability that a message takes up to `delayMaxUs` longer, so that later messages overtake it. */
   readonly delay: number;
   readonly delayMaxUs: number;
-  /** The share of the messages at a cut link that arrive when it works again. The others are lost. */
+  /** The fraction of the messages on a cut link that are delivered after it heals. The others are lost. */
   readonly holdBack: number;
-  /** How often a frontend's broken connection still delivers a call that was answered over another one. */
+  /** The probability that a frontend's call is delivered once more, late, after its retry was already answered. */
   readonly lateCalls: number;
 }
 
@@ -143,7 +152,7 @@ export const UNLIMITED_RETRY_WINDOW = 65_536;
 /** A time that no run reaches. */
 export const NEVER_US = 3_600_000_000;
 
-/** A server can be replaced from this cluster size on: the others are a majority without it. */
+/** The smallest cluster in which a server can be replaced, because the others form a majority without it. */
 export const MIN_SERVERS_TO_REPLACE_ONE = 3;
 
 const RETENTIONS: readonly [AutoCompactionRetention, AutoCompactionRetention] = [
@@ -151,7 +160,7 @@ const RETENTIONS: readonly [AutoCompactionRetention, AutoCompactionRetention] = 
   { mode: "revision", revisions: 10 },
 ];
 
-/** Returns the settings that a seed draws. */
+/** Derives a run's random settings from its seed. */
 export function settingsOf(seed: number): SimulationSettings {
   if (seed % 16 === 10) return { ...lifecycleSettingsOf(seed), lifecycle: BACKUP_FAULTS, servers: 3 };
   if (seed % 32 === 22) return { ...lifecycleSettingsOf(seed), lifecycle: STANDBY_FAULTS, servers: 3 };

@@ -225,7 +225,7 @@ class Simulation {
     return [newFrontend(), ...range(frontends - 1).map(newFrontend)];
   }
 
-  /** Runs events until `durationUs` have passed or `isDone` returns true. Returns whether it did. */
+  /** Runs the simulation until `isDone` returns true, for at most `durationUs`. Returns false on timeout. */
   #runUntil(durationUs: number, isDone: () => boolean): boolean {
     // Notify the observer now, because targeted faults change the cluster between calls of this method.
     this.#onStep?.(this.#cluster);
@@ -282,7 +282,10 @@ class Simulation {
     throw new Violation("Linearizability", message);
   }
 
-  /** Checks that each write took effect at most once, and never after a definite error, even if unread (rules C1, C2). */
+  /**
+   * Checks that each write took effect at most once, and not at all if it definitely failed (rules C1, C2). Unlike the
+   * linearizability check, this covers values that no client read.
+   */
   #checkWrites(): void {
     const { model } = this.#cluster.checks.stateMachine;
     for (const operation of this.#history.operations) {

@@ -104,7 +104,7 @@ function describeDetail(detail: unknown): string {
   return `: ${fields.map(([name, value]) => `${name} ${describeValue(value)}`).join(", ")}`;
 }
 
-/** Long values of keys are cut. Sentences, such as the reason of an error, are not. */
+/** Strings without spaces, such as stored values, are truncated to this length. Sentences, such as error messages, are not. */
 const MAX_WORD_CHARACTERS = 48;
 
 function describeValue(value: unknown): string {

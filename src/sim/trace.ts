@@ -5,8 +5,9 @@ export interface TraceEvent {
   readonly atUs: number;
   /** What the event happened to: "server 1", "client 0", "network"; "1 -> 2" for a message. */
   readonly subject: string;
+  /** What happened, such as "is killed". */
   readonly what: string;
-  /** More about the event, which must not change afterwards. It is not part of the hash. */
+  /** Extra data for display, which is not part of the hash. It must not be mutated after the event is recorded. */
   readonly detail?: unknown;
   /** The message that arrived or was lost. */
   readonly message?: PeerRequest | PeerReply;

@@ -20,7 +20,10 @@ import { statesBetween, ObservedStates, type ObservedState } from "./observed-st
 const MESSAGE_DELAY_MS = 50;
 /** Roughly the number of revisions that the workload writes after a rollback. */
 const RECENT_REVISIONS = 12;
-/** How long an archive may take to cover an idle period. After a partition, an agent waits up to 30 s for lost calls. */
+/**
+ * How long it may take until a time after the last write becomes restorable. It is long because, after a partition, the
+ * backup agent waits up to 30 s for its lost calls.
+ */
 const IDLE_COVERAGE_TIMEOUT_MS = 45_000;
 const IDLE_COVERAGE_POLL_MS = 3500;
 const MAX_DAMAGED_OBJECTS = 4;
@@ -39,12 +42,13 @@ export class RestoreAuditor {
     this.#site = site;
   }
 
-  /** Remembers the present time with its state. No write may be in flight. */
+  /** Records the current time and the cluster's state, to check a point-in-time restore later. No write may be in flight. */
   async recordCurrentState(): Promise<void> {
     const state = await this.read(this.#site.machines[0]);
     if (state !== null)
       this.#timedStates.push({ timeMs: trueTimeMs(this.#site.environment.timeline), state });
-    // A leader with a wrong clock takes timestamps from a follower's clock, which lags by one message delay.
+    // Wait, so that the next write gets a later timestamp. A leader with a wrong clock takes timestamps from a
+    // follower's clock, which lags by one message delay.
     await this.#site.sleep(MESSAGE_DELAY_MS);
   }
 
@@ -75,7 +79,7 @@ export class RestoreAuditor {
     for (let waitedMs = 0; waitedMs < IDLE_COVERAGE_TIMEOUT_MS; waitedMs += IDLE_COVERAGE_POLL_MS) {
       await this.#site.sleep(IDLE_COVERAGE_POLL_MS);
       const reading = archive.openCopy();
-      // After a jump of the clocks, a time can be ambiguous.
+      // Skip the check if the clocks have jumped, because one time may then match several states.
       if ((await readCatalogue(reading.store)).some((history) => hasClockJumps(history, timeMs))) return;
       for (const id of (await historiesIn(reading)).toReversed())
         if ((await this.#restore(reading, id, { kind: "time", timeMs })) === present) return;
@@ -116,7 +120,10 @@ export class RestoreAuditor {
     }
   }
 
-  /** Checks that a restore requires an explicit history if histories differ at `revision` (rule K3). */
+  /**
+   * Restores `revision`. If the archive has diverged histories that differ there, a restore must be refused unless it
+   * names one of them (rule K3).
+   */
   async #checkRevision(reading: ArchiveReadContext, revision: number): Promise<void> {
     const point: ArchivePoint = { kind: "revision", revision };
     const chosen = await this.#restore(reading, null, point);
@@ -144,7 +151,10 @@ export class RestoreAuditor {
     }
   }
 
-  /** Checks that the last entry shared by archive and cluster is really in the cluster's past. `undo --from` relies on it. */
+  /**
+   * Checks that the last log entry which the archive and the cluster appear to have in common restores to an ancestor
+   * of the cluster's state. `undo --from` relies on that.
+   */
   async #checkLineage(reading: ArchiveReadContext): Promise<void> {
     const { machines, authenticator, environment } = this.#site;
     const machine = environment.random.pick(machines);

@@ -1,4 +1,7 @@
-/** The rounds of a backup run: faults hit archives, agents, clocks and the cluster. After their remedies, `check` must pass again. */
+/**
+ * Simulates continuous backup. Each round injects faults into archives, backup agents, clocks and the cluster, then
+ * undoes them. `raftkv check` must then pass again.
+ */
 import { nullIfExpected } from "../../base/errors.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { createEngine } from "../../server/engine.ts";
@@ -29,7 +32,7 @@ export class BackupRounds {
   readonly #clients: Clients;
   readonly #auditor: RestoreAuditor;
   readonly #archives: [SimArchive, ...SimArchive[]];
-  /** The error of each wrong wall clock, by host. */
+  /** How far each host's wall clock is from the true time. */
   readonly #clockOffsetsMs = new Map<string, number>();
   #lastUniqueSuffix = 0;
 
@@ -115,7 +118,7 @@ export class BackupRounds {
     check("Check passes again", problems.length === 0, () => problems.join("\n"));
   }
 
-  /** One function per kind of fault. Each injects the fault, and returns its remedy if it needs one. */
+  /** One function per kind of fault. Each injects the fault, and returns an undo function if it needs one. */
   readonly #faults: Readonly<
     Record<BackupFault, (archive: SimArchive) => Promise<UndoFault | void> | UndoFault | void>
   > = {

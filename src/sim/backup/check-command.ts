@@ -18,8 +18,8 @@ const FORGET_TIMEOUT_MS = 2000;
 const MAX_AGENT_SILENCE_MS = 6000;
 
 /**
- * Resolves to the problems that `check` reports, or else to the archives without a test restore since their last
- * damage. If `check` passes, verifies that members and archives really are healthy.
+ * Runs `raftkv check`, and resolves to the problems that it reports. If it reports none, verifies that members and
+ * archives really are healthy, and resolves to a message for each archive that cannot be verified yet.
  */
 export async function runCheck(
   site: Site,
@@ -51,7 +51,8 @@ export async function runCheck(
     await machine.stop();
     machine.start();
   }
-  // The operator keeps all histories, and restores with the id that this warning names.
+  // Ignore the warning that an archive has several histories. The simulated operator keeps them all, and restores the
+  // one that the warning names.
   const faults = problems.filter(({ kind }) => kind !== "backupAmbiguous");
   if (faults.length > 0) return faults.map(({ text }) => text);
   for (const [at, machine] of site.machines.entries()) {

@@ -15,7 +15,7 @@ export type StoreOperation = "put" | "get" | "list" | "delete";
 /** The stored objects by name. `key` identifies the simulated encryption key. */
 export type Objects = Map<string, { bytes: Buffer; modifiedMs: number; key?: number }>;
 
-/** Objects in memory, with faults that a seed decides. Without settings it has none. Wrap it in an EnvelopeStore for checksums. */
+/** An in-memory object store with seeded fault injection, which is off by default. Wrap it in an EnvelopeStore for checksums. */
 export class FaultyStore implements ObjectStore {
   readonly location = "fake";
   /** Tests may damage and remove objects here. */

@@ -32,7 +32,10 @@ export async function checkGapReport(
   check("Gaps are reported", isRight, () => mistake ?? "");
 }
 
-/** Resolves to null if the report is right, or the archive does not restore the present state yet. */
+/**
+ * Resolves to a description of how `raftkv check` misreports the archive's gaps. Resolves to null if the report is
+ * right, or if the archive has not caught up yet.
+ */
 async function findReportError(
   site: Site,
   auditor: RestoreAuditor,

@@ -1,4 +1,7 @@
-/** Every state that a member has had, as a tree: a rollback or a restore begins a branch. It uses no code of the archive. */
+/**
+ * Records every key-value state that any member has had, as the reference for restores. The states form a tree, because
+ * a rollback or a restore begins a branch. No code is shared with the archive.
+ */
 import { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import { sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
 import { FULL_KEY_RANGE } from "../../engine/kv/store/revision-store.ts";

@@ -31,7 +31,7 @@ export class SimArchive {
   damagedAtMs = -Infinity;
   /** When the last agent has ended; Infinity while one runs. */
   noAgentSinceMs = Infinity;
-  /** Whether objects were removed or exchanged, or an agent has had to skip entries. */
+  /** Whether the archived log may have a gap, because objects were removed or swapped, or a backup agent had to skip entries. */
   mayHaveGap = false;
   /** The retention period of each running agent. */
   readonly retentionsMs: number[] = [];
@@ -89,7 +89,7 @@ export class SimArchive {
     agent.run().catch(nullIfExpected).catch(fail);
   }
 
-  /** Resolves to whether an agent has reported that the archive has every write. */
+  /** Stops all backup agents. Resolves to whether one of them reported that the archive has every write. */
   async endAgents(signal: "SIGTERM" | "SIGKILL"): Promise<boolean> {
     let isComplete = false;
     for (const [agent, clock] of this.#agents) {
@@ -126,7 +126,7 @@ export class SimArchive {
     return former;
   }
 
-  /** Returns a copy of the objects after `change`, without outages. Reading them takes no time. */
+  /** Opens a copy of the archive for reading, after applying `change` to the copy. The copy has no outages and no latency. */
   openCopy(change?: (copy: FaultyStore) => void): ArchiveReadContext {
     const copy = new FaultyStore();
     copy.objects = this.copyObjects();

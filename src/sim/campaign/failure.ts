@@ -6,7 +6,7 @@ import { simulate } from "../simulation.ts";
 import { minimise } from "./minimiser.ts";
 import { recordRun, replayCommand, type RecordedRun } from "./recorded-run.ts";
 
-/** Limits the search for a smaller run, in events of all its attempts. This is about half a minute. */
+/** The most events that the search for a smaller failing run may simulate in total. They take about half a minute. */
 const MAX_SEARCH_EVENTS = 6_000_000;
 
 /** A run that violates a property. */

@@ -139,7 +139,7 @@ function zeroCandidate(probability: number): readonly number[] {
   return probability === 0 ? [] : [0];
 }
 
-/** Returns no faults, then each fault alone, then all but one. */
+/** Returns smaller fault lists to try: the empty list, each fault alone, and each list that omits one fault. */
 function fewerFaults<T>(faults: readonly T[]): readonly (readonly T[])[] {
   if (faults.length === 0) return [];
   const alone = faults.length > 1 ? faults.map((fault) => [fault]) : [];
@@ -147,7 +147,7 @@ function fewerFaults<T>(faults: readonly T[]): readonly (readonly T[])[] {
   return [[], ...alone, ...allButOne];
 }
 
-/** Returns the settings without one of the faults, and with a constant latency. */
+/** Returns simpler network or disk settings to try: each with one fault disabled, and one with a constant latency. */
 function simplerIoSettings<T extends NetworkSettings | DiskSettings>(settings: T): readonly T[] {
   const faults = Object.entries(settings).filter(([name, value]) => PROBABILITIES.has(name) && value !== 0);
   const withoutOne = faults.map(([name]) => Object.assign({}, settings, { [name]: 0 }));
@@ -156,7 +156,7 @@ function simplerIoSettings<T extends NetworkSettings | DiskSettings>(settings: T
   return [...withoutOne, Object.assign({}, settings, latency)];
 }
 
-/** Returns no snapshots at all, then snapshots without entries kept in the log, then snapshots in large chunks. */
+/** Returns simpler snapshot settings to try: snapshots disabled, no log entries kept after a snapshot, and large chunks. */
 function simplerSnapshots({ snapshot }: SimulationSettings): readonly SimulationSettings["snapshot"][] {
   const { everyEntries, keepEntries, maxChunkBytes } = snapshot;
   if (everyEntries === 0) return [];

@@ -75,7 +75,8 @@ function describeNumbers({ tally, seconds }: CampaignSummary): readonly string[]
 
 function describeMissingFaults({ neverInjected, missingFaults, violations }: Tally): readonly string[] {
   const rare = neverInjected.filter((kind) => !missingFaults.includes(kind));
-  // Runs that end with a violation are short, and many faults never happen in them.
+  // Mention uninjected faults only if all seeds passed. A violation ends its run early, before many faults could
+  // happen.
   const mention = rare.length > 0 && violations.length === 0;
   return [
     ...(mention ? ["", `No seed injected ${rare.join(", ")}. That is normal for so few seeds.`] : []),

@@ -57,7 +57,7 @@ export interface Totals {
   readonly events: number;
   readonly virtualUs: number;
   readonly elections: number;
-  /** The outcomes of the clients' operations. */
+  /** The number of client operations that succeeded. `unknown` and `failed` count the other outcomes. */
   readonly done: number;
   readonly unknown: number;
   readonly failed: number;
@@ -143,7 +143,7 @@ export class Tally {
     return this.#neverInjectedIn(1);
   }
 
-  /** The faults among `neverInjected` that enough seeds enabled to expect them. They fail the campaign. */
+  /** The faults that never happened although many seeds enabled them. That indicates a simulator bug, and fails the campaign. */
   get missingFaults(): readonly FaultKind[] {
     return this.#neverInjectedIn(SEEDS_TO_EXPECT_A_FAULT);
   }

@@ -47,7 +47,7 @@ export class AppliedOnce {
 
   /** Checks the result of the command at `index`. Called once per command, in log order, when it is first applied. */
   applied(index: LogIndex, command: Command, { kind }: ApplyResult): void {
-    // A refused command counts as applied, because a retry of the same call must not run it again.
+    // For deduplication, a refused command counts as applied: a retry of the same call must not run it again.
     const result = kind === "refused" ? "applied" : kind;
     // A write that an alarm refuses does not use up its client's request id: the client's retry must take effect.
     const allowed = this.allowedResults(kind === "refused" ? { ...command, request: null } : command, result);

@@ -38,7 +38,7 @@ export class BoundedQueues {
     this.#peers = peers;
   }
 
-  /** The server sends a request. Returns the function to call when the request has an outcome. */
+  /** Checks and counts an outgoing request. Returns the function to call when the request is answered or lost. */
   onSend(to: MemberId, request: PeerRequest): () => void {
     this.#checkSize(request);
     const window = this.#windowOf(to, request);
@@ -52,7 +52,7 @@ export class BoundedQueues {
     return () => this.#inFlight.set(name, (this.#inFlight.get(name) ?? 0) - 1);
   }
 
-  /** How many messages with entries to a peer have no outcome yet. */
+  /** Returns the number of non-empty AppendEntries in flight to a peer. */
   entriesInFlight(to: MemberId, term: Term): number {
     return this.#inFlight.get(this.#entryWindowName(to, term)) ?? 0;
   }

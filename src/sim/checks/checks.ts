@@ -99,7 +99,8 @@ export class Checks {
    */
   onRepaired(id: MemberId, { hardState, snapshot, log }: RecoveredStorage): "rebuilt" | "rejoined" {
     const isEmpty = snapshot === null && log.entries.length === 0;
-    // In a cluster without any election so far, a server that rejoins does not abstain.
+    // A server that has rejoined normally abstains from elections. If the cluster has had no election yet, it is
+    // instead in term 1 with a vote for itself.
     const isNew =
       hardState.abstainsUntil !== null || (hardState.currentTerm === 1 && hardState.votedFor === id);
     if (isEmpty && isNew && hardState.hasLostEnd !== true) {
@@ -113,8 +114,8 @@ export class Checks {
   }
 
   /**
-   * Returns whether every leader needs the vote of one other server, which has all committed entries. Server `id` may
-   * then keep voting after it has lost the end of its log (rule P17).
+   * Returns whether there is only one other voter, and that voter has all committed entries. Every leader then needs
+   * its vote, so server `id` may keep voting after losing its log tail (rule P17).
    */
   #otherVoterHasAllEntries(id: MemberId): boolean {
     const [other, ...more] = votersOf(this.configurations.committed).filter((voter) => voter !== id);
@@ -154,7 +155,7 @@ export class Checks {
     }
   }
 
-  /** Server `id` sends a request for votes only when its own vote is durable. */
+  /** Checks that server `id` sends a RequestVote only after its vote for itself is durable. */
   checkRequest(id: MemberId, request: PeerRequest): void {
     if (request.kind === "requestVote") this.elections.onVote(id, request, id);
   }
@@ -228,7 +229,10 @@ export class Checks {
     });
   }
 
-  /** Returns a view of the node's whole log. The entries that have left its memory are committed, and checked when they are read. */
+  /**
+   * Returns a view of the node in which entries evicted from memory are taken from the committed log. Their copies on
+   * disk are checked when the node reads them.
+   */
   wholeLogOf(node: ObservedNode): ObservedNode {
     return {
       status: () => node.status(),

@@ -20,12 +20,12 @@ export class ClientAnswers {
     return this.#acknowledgedIndex;
   }
 
-  /** Server `id`, which has applied the log up to `appliedIndex`, tells a client that its write is done. */
+  /** Checks that server `id` has applied a write before it acknowledges the write to a client. */
   checkWriteAck(id: MemberId, command: Command, { kind }: ApplyResult, appliedIndex: LogIndex): void {
     for (const { key, value } of writesOf(command)) {
       const index = this.#appliedOnce.writtenAt(value);
-      // A call that arrives after its client gave up counts as repeated, even if it never took effect. The answer goes
-      // nowhere, and the check of linearizability covers those that clients get.
+      // A call that arrives after its client gave up is reported as "repeated", even if it never took effect. No client
+      // receives that response. The linearizability check covers the responses that clients do receive.
       if (index === undefined && kind === "repeated") continue;
       check("Committed before acknowledged", index !== undefined, () => {
         return `a client is told that ${key} = ${value} is written, but no server has applied it`;

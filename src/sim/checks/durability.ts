@@ -16,8 +16,9 @@ export class DurabilityRules {
   }
 
   /**
-   * Checks that the position which server `id` acknowledges is durable. `isStale`: the server entered a later term in the turn
-   * that sends the reply, and may have truncated the entries. The reply is as harmless as one that was delayed.
+   * Checks that the position which server `id` acknowledges is durable. `isStale` is true if the server has entered a
+   * later term since it created the reply. It may then have truncated the entries, which is as harmless as a reply that
+   * the network delays.
    */
   checkAck(id: MemberId, { index, term }: SnapshotPosition, isStale: boolean): void {
     const disk = this.#diskOf(id);
@@ -25,7 +26,8 @@ export class DurabilityRules {
     check("Durable before acknowledged", isDurable, () => {
       return `server ${id} acknowledged entry ${index} of term ${term}; durable there: ${disk.termAt(index) ?? "nothing"}`;
     });
-    // The disk does not know the term of an entry that only a snapshot contains, but such an entry is committed.
+    // The disk model has no term for an entry that is only in a snapshot. Such an entry is committed, so use the
+    // committed log.
     const committed = this.#committed.termAt(index) ?? term;
     const isSame = disk.termAt(index) === term || isStale || committed === term;
     check("Durable before acknowledged", isSame, () => {

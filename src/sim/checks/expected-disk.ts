@@ -32,7 +32,10 @@ export class ExpectedDisk {
   #hardState: HardState;
   /** The latest hard state that the store was asked to write. It may be on the disk without having been reported. */
   #requestedHardState: HardState;
-  /** The contents of earlier disks that were lost, until the server has caught up. */
+  /**
+   * The contents of the disks that this server has lost. They are kept until it has caught up, because a leader may
+   * still count their entries towards a quorum.
+   */
   #lostDisks: readonly DiskContent[] = [];
   /** The end of the log was lost since the last start. */
   #hasLostLogEnd = false;
@@ -76,8 +79,8 @@ export class ExpectedDisk {
   }
 
   /**
-   * Returns whether the entry is durable or was on a disk that was lost. The leader may have counted it there, and the
-   * server takes part in no election until it has caught up (rule P9).
+   * Returns whether the entry is durable now, or was on a disk that the server has lost. A leader may safely count
+   * either towards a quorum, because the server does not vote until it has caught up (rule P9).
    */
   heldOnAnyDisk(index: LogIndex, term: Term): boolean {
     return this.holds(index, term) || this.#lostDisks.some((lost) => holds(lost, index, term));
@@ -199,14 +202,18 @@ export class ExpectedDisk {
     for (let index = snapshotIndex + 1; index <= lastIndex; index += 1) {
       const term = this.#terms[index - 1];
       const recovered = recoveredTermAt(index);
-      // A rebuild from an older snapshot brings back entries that only the damaged one contained.
+      // Accept any term for an entry that was only in a snapshot. If that snapshot is damaged, a rebuild from an older
+      // one puts the entry back into the log.
       check("Recovery", term === UNKNOWN_TERM ? recovered !== undefined : recovered === term, () => {
         return `entry ${index} of term ${term} was durable, recovered: ${recovered ?? "nothing"}`;
       });
     }
   }
 
-  /** The end of the log was lost. Other servers have all its entries, but a leader may still count them here. */
+  /**
+   * Records that a fault has removed the log's tail. Other servers have those entries, but a leader may still count
+   * this server's earlier acknowledgements.
+   */
   lostLogEnd(): void {
     this.#hasLostLogEnd = true;
     this.#rememberLostDisk();
@@ -232,7 +239,8 @@ export class ExpectedDisk {
    */
   #abstainsForLostTail({ abstainsUntil, hasLostEnd }: HardState): boolean {
     if (abstainsUntil === null) return false;
-    // A server that has joined or rejoined waits for a committed index, or for an entry of a later term.
+    // A server that has joined or rejoined abstains until its log reaches both the index and the term, so either one
+    // being ahead of the old log suffices.
     if (hasLostEnd !== true)
       return abstainsUntil.index > this.lastIndex || abstainsUntil.term > this.lastTerm;
     return !endsBefore(abstainsUntil, { index: this.lastIndex, term: this.lastTerm });

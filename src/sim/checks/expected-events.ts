@@ -9,6 +9,7 @@ export interface WatchFilter {
   readonly range: KeyRange;
   readonly wantsPuts: boolean;
   readonly wantsDeletions: boolean;
+  /** Whether events include the previous key-value pair (etcd's `prev_kv`). */
   readonly wantsFormer: boolean;
 }
 
@@ -60,7 +61,7 @@ export class ExpectedEvents {
     this.#nextRevision = last + 1;
   }
 
-  /** Throws a Violation if a change up to `revision` is missing, or if a client that continues there would get one twice. */
+  /** Checks a progress notification. The watch must have received every change up to `revision`, and none after it. */
   checkProgress(revision: Revision): void {
     const missing = this.#next();
     check("Watches", missing === null || missing.modRevision > revision, () => {

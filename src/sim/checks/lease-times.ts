@@ -18,7 +18,7 @@ export interface TimeAndRevision {
   readonly revision: Revision;
 }
 
-/** A lease from its grant to its revocation. Clients use an id again afterwards. */
+/** One lease, from its grant to its revocation. A lease id can have several lifetimes, because clients reuse ids. */
 interface LeaseLifetime {
   readonly ttlSeconds: number;
   readonly granted: TimeAndRevision;
@@ -131,7 +131,7 @@ export class LeaseChecker {
     return this.#lifetimes.get(lease) ?? [];
   }
 
-  /** Returns the grants of this lease id and TTL that existed during a call sent at `sent`. */
+  /** Returns the lifetimes of this lease id that have a TTL of `seconds` and had not ended when the call was sent. */
   #lifetimesSince(lease: LeaseId, sent: TimeAndRevision, seconds: number): readonly LeaseLifetime[] {
     return this.#lifetimesOf(lease).filter(
       ({ ttlSeconds, ended }) => ttlSeconds === seconds && (ended === null || ended.atUs >= sent.atUs),
@@ -145,7 +145,8 @@ export class LeaseChecker {
 
   #checkRemainingTtl(lease: LeaseId, maxSeconds: number, sent: TimeAndRevision, what: string): void {
     const life = this.#lifetimeSpanningCall(lease, sent);
-    // A renewal that was acknowledged during the call may have been served after it.
+    // Use the expiry time from when the call was sent, because the server may have handled a concurrent renewal after
+    // the call.
     const promisedUs =
       (life?.formerPromises.find(({ replacedUs }) => replacedUs > sent.atUs) ?? life)?.promisedUs ?? 0;
     const earlyUs = promisedUs - this.#timeline.nowUs - maxSeconds * this.#minUsPerTtlSecond;

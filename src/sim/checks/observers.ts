@@ -1,4 +1,7 @@
-/** Wrappers for the state machine, the store and the transport of a server. They pass every call on, and report it. */
+/**
+ * Wrappers for the state machine, the storage and the transport of a server. They forward every call, and report it to
+ * the invariant checks.
+ */
 import { CORRUPT } from "../../engine/kv/cluster-info.ts";
 import { KvStateLoader } from "../../engine/kv/state/kv-state-loader.ts";
 import type { Command, PutManyCommand } from "../../engine/kv/commands/command.ts";
@@ -317,7 +320,7 @@ export function observeTransport(
   };
 }
 
-/** Returns the term that the sender of the request must enter, or 0. */
+/** Returns the term that a server must adopt when it receives this reply, or 0 if there is none. */
 function termOf(reply: PeerReply | null): Term {
   switch (reply?.kind) {
     case "appendEntriesReply":
@@ -327,7 +330,8 @@ function termOf(reply: PeerReply | null): Term {
       // A granted pre-vote has the term that was asked about, which no server has entered yet.
       return reply.voteGranted ? 0 : reply.term;
     default:
-      // Other replies force no term at once: the Raft core handles the reply to a snapshot chunk asynchronously.
+      // Other replies require no immediate term change. The Raft core handles the reply to a snapshot chunk
+      // asynchronously.
       return 0;
   }
 }

@@ -16,7 +16,10 @@ export const WRONG_TIMES_MS: readonly number[] = [FIRST_TIME_MS + 1.6e11, 60_000
 const DAY_MS = 86_400_000;
 
 export class StampCheck {
-  /** Whether stamps may be missing, because a member could not repair a damaged value that may have stored them. */
+  /**
+   * Whether the time and author of some revisions may be missing. They are stored like values, and a member has failed
+   * to repair a damaged value.
+   */
   mayBeLost = false;
   hasSteppedBack = false;
   readonly #expected = new Map<Revision, StoredStamp>();

@@ -1,7 +1,7 @@
 /**
- * State Machine Safety (Raft §5.4.3): all servers commit the same entry at each index, get the same result when they apply
- * it, and have the same state afterwards. A state machine of our own applies every entry once, and what it makes of each is
- * compared with the model. A snapshot is compared with a replay of the entries up to its index.
+ * State Machine Safety (Raft §5.4.3): all servers commit the same entry at each index, get the same result when they
+ * apply it, and have the same state afterwards. A reference state machine applies every entry once, and each result is
+ * compared with the etcd model. A snapshot is compared with a replay of the entries up to its index.
  */
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { KvState } from "../../engine/kv/state/kv-state.ts";
@@ -28,7 +28,10 @@ export class StateMachineSafety {
   readonly #commands: (Command | null)[] = [];
   /** The revision and the compacted revision after each entry; the first are those of the empty state. */
   readonly #revisions: string[] = [];
-  /** Reference state machines, each stopped at an index whose state was compared, by descending index. */
+  /**
+   * State machines that replay the log to verify snapshots, by descending applied index. They are kept so that later
+   * replays need not start at entry 1.
+   */
   readonly #replays: KvStateMachine[] = [];
   readonly #applied = new Map<LogIndex, AppliedCommand>();
   readonly #lostAnswers = new Set<LogIndex>();
@@ -58,7 +61,7 @@ export class StateMachineSafety {
     });
   }
 
-  /** Server `id` has a snapshot of the entries up to `position`, so other servers must have committed them. */
+  /** Checks that the last entry of a snapshot of server `id` is committed, with the same term. */
   checkPosition(id: MemberId, { index, term }: SnapshotPosition): void {
     const committed = this.#committed.termAt(index);
     check("State Machine Safety", committed === term, () => {
@@ -66,7 +69,10 @@ export class StateMachineSafety {
     });
   }
 
-  /** Records that a server has cached no response for an entry, because a value in it is lost. Other servers may have one. */
+  /**
+   * Excludes an entry's cached response from state comparisons. One server could not cache it because a value is lost,
+   * while other servers may have it.
+   */
   answerLost(index: LogIndex): void {
     this.#lostAnswers.add(index);
   }
@@ -102,7 +108,10 @@ export class StateMachineSafety {
     this.#record(null);
   }
 
-  /** Applies a command to the model when the first server begins it. Returns whether it was applied now and took effect. */
+  /**
+   * Applies a command to the reference state machine and the model, unless another server has reached it before.
+   * Returns true if this call applied it, and it was neither refused nor a retry.
+   */
   onApplyBegin(index: LogIndex, command: Command): boolean {
     if (index !== this.#machine.appliedIndex + 1) return false;
     const { model } = this;
@@ -111,7 +120,7 @@ export class StateMachineSafety {
     const { kind } = this.#machine.apply(index, command);
     this.stamps.recordCommand(index, command, version, this.#machine.revision === next ? next : null);
     this.#record(command);
-    // Trust the result on whether the command is a retry: `AppliedOnce` checks that separately.
+    // Take the state machine's word on whether the command is a retry. `AppliedOnce` checks that separately.
     const isNew = kind === "applied" || kind === "refused";
     const isRefused = isNew && typeof model.apply(index, command) === "string";
     const { store } = this.#machine;

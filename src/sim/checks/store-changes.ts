@@ -27,7 +27,7 @@ export function hasHistory(store: Store, history: KeyHistory): boolean {
   );
 }
 
-/** Compares values by their checksums. */
+/** Returns whether two lists of key versions are equal. Values are compared by checksum. */
 function areSame(found: readonly KeyVersion[], expected: readonly ModelChange[]): boolean {
   const fields = ["key", "modRevision", "createRevision", "version", "lease", "valueChecksum"] as const;
   return (

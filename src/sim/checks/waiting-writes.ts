@@ -21,8 +21,8 @@ interface WaitingWrite {
   readonly deadlineMs: number;
   attemptMs: number;
   /**
-   * What happened since the last attempt. "overtaken": a later write was applied. "leftBehind": others were then sent
-   * without it.
+   * What has happened since this write was last sent. "overtaken": a later write was applied. "leftBehind": after that,
+   * the member sent other writes without resending this one.
    */
   state: "sent" | "overtaken" | "leftBehind";
 }

@@ -91,7 +91,7 @@ export const DISK_FAULTS = [
   "EMFILE",
   "ENOSPC",
 ] as const;
-/** The operator mistakes of lifecycle/mistakes.ts. Unlike these, `OUTAGES` are enabled in every lifecycle run. */
+/** The operator mistakes that lifecycle/mistakes.ts injects. */
 export const OPERATOR_MISTAKES = [
   "missingVolume",
   "emptiedVolume",
@@ -309,7 +309,10 @@ export const FAULT_PAIRS: readonly FaultPair[] = PAIRED_KINDS.flatMap((first, i)
   PAIRED_KINDS.slice(i + 1).map((second): FaultPair => `${first} + ${second}`),
 );
 
-/** Two faults form a pair if the second follows within this time. Most faults last shorter, some up to 3 s. */
+/**
+ * Two faults count as overlapping if they begin within this time of each other. Most faults are shorter, but some last
+ * up to 3 s.
+ */
 const PAIR_WINDOW_US = 500_000;
 
 /** Counts how often each kind happened, and notes which ones happened together. */

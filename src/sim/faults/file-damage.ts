@@ -149,8 +149,8 @@ function removeFile(parts: DamageParts, path: string | null): string | null {
 }
 
 /**
- * Replaces the state file by the copy from before the last log file was begun. A server can notice that only if the log ends
- * with an entry of its present term.
+ * Rolls the state file back to before the last log file was created. Does nothing unless the log ends with an entry of
+ * the current term, because the server could not detect the rollback otherwise.
  */
 export const restoreOldState: DamageInjector = (parts) => {
   const { disk, serverId } = parts;
@@ -173,8 +173,8 @@ export const loseDisk: DamageInjector = ({ disk }) => {
 };
 
 /**
- * Returns the last log file that the state file names. Later ones were left over, and count for nothing. Returns null if the state
- * file is damaged, because the name may be wrong then.
+ * Returns the last log file that the state file names. Any later files are leftovers that recovery ignores. Returns
+ * null if the state file is damaged, because the name may be wrong then.
  */
 function lastLogFile({ disk, serverId }: DamageParts): string | null {
   const state = runNow(() => disk.files.readFile(`${STATE_DIRECTORY}/server_${serverId}.json`));
@@ -235,7 +235,7 @@ function changeFile(
   return `${path} ${what}`;
 }
 
-/** Returns null if no server could notice the flip. */
+/** Returns a copy with one bit flipped, or null if a server could not tell the result from a torn write. */
 function withFlippedBit(bytes: Uint8Array, at: number, bit: number): FileChange | null {
   const changed = bytes.slice();
   changed[at] = (bytes[at] ?? 0) ^ (1 << bit);
@@ -244,8 +244,9 @@ function withFlippedBit(bytes: Uint8Array, at: number, bit: number): FileChange 
 }
 
 /**
- * Returns whether a flip at `at` is the second one in the last record of a log file, and one of the two is in the record's END. That
- * looks exactly like a torn write (storage/log/log-file.ts), so it is a case of loseLogEnd.
+ * Returns whether a flip at `at`, together with an earlier flip, would damage both the content and the END marker of a
+ * log file's last record. A server cannot tell that from a torn write (storage/log/log-file.ts), so `loseLogEnd` covers
+ * the case.
  */
 function isTornByFlip(bytes: Buffer, at: number): boolean {
   const last = bytes.length - 1;

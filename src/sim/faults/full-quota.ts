@@ -29,8 +29,8 @@ export function fillQuota(healed: HealedCluster): void {
     );
   const commit = (content: CommandContent): unknown =>
     healed.outcomeOf(leader.node.execute({ ...content, request: null, routed: null }));
-  // Start a new block of revision stamps first. A block that fills up during the phase could exhaust the quota by
-  // itself.
+  // The times and authors of revisions are stored in blocks. Write until a new block begins, because a block that fills
+  // up during this test could exhaust the quota by itself.
   while (blockStartOf(model.revision + PHASE_REVISIONS) > model.revision) {
     const { revision } = model;
     commit({ kind: "put", key: "quota stamps", value: `stamp ${revision}` });

@@ -30,7 +30,7 @@ export interface HealedClusterParts {
   readonly directClients: readonly DirectClient[];
   readonly watchers: readonly SimWatcher[];
   readonly randomFaults: RandomFaults;
-  /** Runs events until `durationUs` have passed or `isDone` returns true. Returns whether it did. */
+  /** Runs the simulation until `isDone` returns true, for at most `durationUs`. Returns false on timeout. */
   readonly runUntil: (durationUs: number, isDone: () => boolean) => boolean;
 }
 
@@ -111,7 +111,7 @@ export class HealedCluster {
         voters.length >= MIN_SERVERS_TO_REPLACE_ONE &&
         this.voters.length === voters.filter((voter) => voter !== id).length;
       void server.repair();
-      // A rebuild may try the snapshot of every member.
+      // Allow one full transfer per member, because a rebuild may try the snapshot of each.
       const allowedUs = CONVERGENCE_US + this.members.length * this.catchUpUs;
       this.runUntil(allowedUs + (mustSucceed ? this.logReadingUs : 0), () => !server.recovery.isRunning);
       check("Damage is repaired", !mustSucceed || server.state.kind !== "refused", () => {
@@ -122,7 +122,7 @@ export class HealedCluster {
     }
   }
 
-  /** A member whose files were removed while it was being added cannot start. It must be removed first. */
+  /** Removes the members that cannot start because their files were deleted while they were being added. */
   #removeEmptyMembers(): void {
     for (const server of this.cluster.servers) {
       const isMember = this.configuration.some(({ id }) => id === server.id);
@@ -217,8 +217,8 @@ export class HealedCluster {
   }
 
   /**
-   * Runs the simulation until the servers agree, and each watcher has got every change. Throws a Violation if that takes too long
-   * after `what`.
+   * Runs the simulation until the servers agree and each watcher has received every change. Throws a Violation on
+   * timeout, with `what` in its message.
    */
   converge(what: string): void {
     this.#awaitConvergence(what);
@@ -312,7 +312,8 @@ export class HealedCluster {
         !status.diskFull &&
         node.hasResumed &&
         status.lastLogIndex === lastLogIndex &&
-        // After a full disk, a server may still be writing for a while, and does not answer heartbeats.
+        // Wait for durability too: a server whose disk was full may still be flushing its backlog, and answers no
+        // heartbeats meanwhile.
         status.durableIndex === lastLogIndex &&
         node.appliedIndex === lastLogIndex &&
         (status.role === "leader" || status.role === "follower")

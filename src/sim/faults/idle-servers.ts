@@ -28,7 +28,10 @@ import { commit } from "./targeted/limits.ts";
 
 /** How long the cluster may settle between attempts: several election timeouts. */
 const WAIT_US = 1_200_000;
-/** The leader keeps its log while it sends a snapshot. It gives up sending to a dead follower within this many rounds. */
+/**
+ * How many snapshots may be needed until the log is compacted. The leader keeps its log while it sends a snapshot to a
+ * dead follower, but gives that up within this many rounds.
+ */
 const MAX_SNAPSHOT_ROUNDS = 6;
 /** How many times a leak check may fail before that counts as a violation. */
 const MAX_ATTEMPTS = 4;
@@ -96,7 +99,7 @@ function checkLogLengths(healed: HealedCluster): void {
     healed.converge("after one more entry");
     for (const { node } of members) {
       node.maintenance.takeSnapshot().catch((error: unknown) => {
-        // A leader that cannot confirm its leadership refuses.
+        // Ignore expected errors: a leader refuses to take a snapshot if it cannot confirm its leadership.
         if (!(error instanceof RaftKvError)) fail(error);
       });
     }
@@ -143,7 +146,7 @@ function checkFiles(healed: HealedCluster): void {
     });
   let needless = retryUntilNoProblems(healed, findNeedless);
   if (needless.length > 0 && transfers > 0) {
-    // A transfer keeps the segments of its snapshot while it waits for a follower that has stopped.
+    // Wait until snapshot transfers to stopped followers time out, because they keep their segment files until then.
     healed.run(MAX_SILENCE_MS * 1000);
     needless = retryUntilNoProblems(healed, findNeedless);
   }
@@ -168,7 +171,7 @@ function checkHistories(healed: HealedCluster): void {
     });
   let areShort = tooLong().length === 0;
   for (let attempt = 0; attempt < MAX_ATTEMPTS && !areShort; attempt += 1) {
-    // A compaction during a snapshot frees no memory. The next write does.
+    // Write once more: if a compaction ran during a snapshot, only the next write frees its memory.
     void healed.leader?.node.execute(putOf(`history ${attempt}`));
     areShort = healed.runUntil(CONVERGENCE_US, () => tooLong().length === 0);
   }

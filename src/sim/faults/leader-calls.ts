@@ -11,7 +11,7 @@ interface PendingCall {
   readonly state: SimServer["state"];
 }
 
-/** Calls of operators to servers that claim to lead. They take their time on the network, and may get lost. */
+/** Sends an operator's calls to a server that believes it is the leader. The network may delay or lose them. */
 export class LeaderCalls {
   readonly #cluster: SimCluster;
   readonly #pending = new Set<PendingCall>();
@@ -21,12 +21,12 @@ export class LeaderCalls {
     this.#cluster = cluster;
   }
 
-  /** Makes no new calls, and passes on no more answers. Whatever waits for one is abandoned. */
+  /** Stops sending calls and delivering responses. The promises of pending calls never settle. */
   end(): void {
     this.#isStopped = true;
   }
 
-  /** Whether a running server has not answered yet. */
+  /** Whether an operator's call is still pending at a running server. */
   get isPending(): boolean {
     return [...this.#pending].some(({ server, state }) => server.state === state);
   }

@@ -64,7 +64,7 @@ export class MembershipActions {
   readonly #damaged: DamagedServers;
   readonly #leaders: LeaderCalls;
   readonly #loseDisk: MembershipParts["loseDisk"];
-  /** Removed servers: whether they still have their old files. */
+  /** For each removed server, whether it has kept its old files or was given new ones. */
   readonly #removed = new Map<MemberId, "oldFiles" | "newFiles">();
   readonly #replaced = new Set<MemberId>();
   /** The term of the leader that made the latest change. */
@@ -134,7 +134,7 @@ export class MembershipActions {
   async #remove({ id }: SimServer): Promise<boolean> {
     const { random, servers } = this.#cluster;
     const isRemoved = await this.#change({ kind: "remove", id });
-    // A frontend stops a removed server that it supervises.
+    // Sometimes kill the removed server, as a frontend does with a server that it supervises.
     if (isRemoved && random.chance(0.5)) servers[id]?.kill();
     return isRemoved;
   }
@@ -147,7 +147,7 @@ export class MembershipActions {
     else server.start();
   }
 
-  /** Adds a server with its old files, or with new ones, and mostly makes it a voter. */
+  /** Adds a server as a non-voter, with its old files or with new ones, and usually promotes it. */
   async #add(server: SimServer): Promise<void> {
     const { random, checks } = this.#cluster;
     const { id, state } = server;
@@ -172,7 +172,7 @@ export class MembershipActions {
     return true;
   }
 
-  /** Loses the leader soon after it was asked for a change, and asks the next one for another change. */
+  /** Requests a membership change, disrupts the leader right afterwards, and requests another change from the next leader. */
   async #changeAcrossElection(member: SimServer, outsider: SimServer | undefined): Promise<void> {
     const { random, servers } = this.#cluster;
     const first: Change = { kind: "remove", id: member.id };
@@ -214,7 +214,10 @@ export class MembershipActions {
     return false;
   }
 
-  /** Returns null if the change would leave too few intact copies of the data. */
+  /**
+   * Requests a membership change from `server`. Resolves to null without asking if too few intact copies of the data
+   * would remain.
+   */
   async #changeAt(server: SimServer, change: Change): Promise<ConfigurationChangeOutcome | null> {
     const { random, checks, record } = this.#cluster;
     const { configuration = [], currentTerm = 0 } = server.node?.status() ?? {};

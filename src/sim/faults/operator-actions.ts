@@ -28,7 +28,7 @@ export class OperatorActions {
     this.#membership.end();
   }
 
-  /** Whether a running server has not answered yet. */
+  /** Whether an operator's call is still pending at a running server. */
   get isBusy(): boolean {
     return this.#leaders.isPending;
   }
@@ -38,7 +38,7 @@ export class OperatorActions {
     this.#membership.begin();
   }
 
-  /** Asks a leader to transfer leadership, mostly to a certain server. */
+  /** Asks a leader to transfer leadership, usually to a randomly chosen server, and otherwise to any. */
   transferLeadership(): void {
     const { random, faults, servers, record } = this.#cluster;
     const to = random.chance(0.3) ? null : random.pick(servers).id;
@@ -54,8 +54,8 @@ export class OperatorActions {
   }
 
   /**
-   * Requests a snapshot from a running server. It must contain everything that the server has applied; the leader's also
-   * everything that was acknowledged anywhere.
+   * Requests a snapshot from a running server, and checks that it contains everything that the server has applied. A
+   * leader's snapshot must also contain every acknowledged write.
    */
   requestSnapshot({ id, node, isPaused }: SimServer): boolean {
     const { checks, fail } = this.#cluster;

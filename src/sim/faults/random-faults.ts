@@ -52,7 +52,7 @@ export class RandomFaults {
     this.#operator.end();
     this.#cluster.network.heal();
     for (const server of this.#cluster.servers) {
-      // Abort running repairs. `HealedCluster` restarts them when it is ready for their membership changes.
+      // Abort running repairs, because they can change the membership. `HealedCluster` restarts them later.
       server.recovery.end();
       server.disk.freeSpace();
       server.resume();
@@ -69,7 +69,7 @@ export class RandomFaults {
     this.#operator.onFilesReplaced(server);
   }
 
-  /** A server refused to start with its damaged files. It tries again and again to get usable ones. */
+  /** Retries the repair of a server that refused to start with damaged files, until one succeeds. */
   onStartRefused(server: SimServer): void {
     this.#later(() => {
       if (server.state.kind !== "refused") return;
@@ -83,7 +83,7 @@ export class RandomFaults {
     if (!isDamaged) this.#damaged.delete(id);
   }
 
-  /** A server has reached a crash point. If it is armed, the server crashes now or a little later, or its disk is full. */
+  /** Called when a server reaches a crash point. If that point is armed, crashes the server shortly or fills its disk. */
   onCrashPoint(server: SimServer, point: CrashPoint): void {
     const { timeline, random, faults, settings } = this.#cluster;
     if (this.#isStopped || !this.#armedCrashPoints.delete(point)) return;
@@ -93,7 +93,7 @@ export class RandomFaults {
       return;
     }
     timeline.schedule(random.skewed(0, CRASH_DELAY_US), () => this.#crash(server));
-    // Sometimes it crashes again soon after the restart, perhaps before it has done anything.
+    // Sometimes crash the server again soon after its restart, perhaps before it has done anything.
     if (random.chance(0.5))
       timeline.schedule(random.int(CRASH_DELAY_US, 10 * CRASH_DELAY_US), () => this.#crash(server));
   }
@@ -245,8 +245,8 @@ export class RandomFaults {
   }
 
   /**
-   * Returns whether the last durable entry of the server, and so its whole log, is also on intact disks of a majority. Raft
-   * tolerates only then that a server forgets entries and still votes.
+   * Returns whether a majority of the voters, not counting this server, has this server's whole log on intact disks.
+   * Only then is it safe for the server to lose entries and still vote.
    */
   #isLogOnOtherMajority({ id }: SimServer): boolean {
     const { checks } = this.#cluster;

@@ -7,7 +7,7 @@ import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
 import { blockStartOf } from "../../engine/kv/store/stamp-block.ts";
 
 const NO_IDS = { request: null, routed: null } as const;
-/** Everything but the keys of the clients whose history must be linearizable. */
+/** The key ranges to delete. They spare the prefix "k", whose keys are checked for linearizability. */
 const DELETED_RANGES = [
   { start: "\0", end: "k" },
   { start: "l", end: null },
@@ -49,7 +49,8 @@ export function reclaimSpace(healed: HealedCluster): void {
   // Allow for two segments that cannot be freed: the one with the latest write, and the one into which garbage
   // collection copies live values.
   const maxBytes = MAX_SPACE_AMPLIFICATION * liveBytes + 2 * segmentBytes;
-  // A transfer to a member that has stayed down keeps the files of its snapshot while it waits.
+  // Allow extra time if a member is down: a snapshot transfer to it keeps the snapshot's files until the transfer times
+  // out.
   const heldUs = leader.node.status().configuration.length > members.length ? 1000 * MAX_SILENCE_MS : 0;
   const endUs = cluster.timeline.nowUs + CONVERGENCE_US + healed.catchUpUs + heldUs;
   while (Math.max(...sizes()) > maxBytes) {

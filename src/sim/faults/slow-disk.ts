@@ -7,7 +7,10 @@ import { checkedOperation } from "../world/clients/checked-calls.ts";
 import { plainRange, RANGE_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
 import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
 
-/** The latency of one disk read. A heartbeat may wait behind about a dozen: two turns of range reads and garbage collection. */
+/**
+ * The latency of one disk read. A heartbeat may be delayed by about a dozen reads, which range requests and garbage
+ * collection make in two event loop turns.
+ */
 const READ_US = 4000;
 /** How many times the transaction reads all keys, so that it lasts several election timeouts. */
 const RANGES = 12;

@@ -1,6 +1,6 @@
 /**
- * A server takes long between the steps of its reads, answers and watches, while all keys are overwritten and compacted again and
- * again. A reader that has not pinned its revision then meets freed versions (rule G9).
+ * Slows down a server's reads, responses and watches, while all keys are repeatedly overwritten and compacted. A reader
+ * that failed to protect its revision from compaction would then read freed versions (rule G9).
  */
 import type { CommandContent } from "../../engine/kv/commands/command.ts";
 import { DirectClient } from "../world/clients/direct-client.ts";

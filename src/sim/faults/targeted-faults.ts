@@ -67,7 +67,7 @@ import { fillDiskAtCheckpoint, fillLeadersDisk, takeSnapshotOnFullDisk } from ".
 import { repeatForgottenCalls } from "./targeted/forgotten-calls.ts";
 import { skipForwardedWrite } from "./targeted/skipped-write.ts";
 
-/** The share of the runs in which a follower loses its disk or files. It may take long to send it everything. */
+/** The probability that a run makes a follower lose its disk or files. It is low because resending all data can take long. */
 const LOST_DISK_CHANCE = 0.2;
 const STALLED_DISK_CHANCE = 0.1;
 const DISABLED_LEADER_CHANCE = 0.15;
@@ -75,15 +75,14 @@ const DAMAGED_MAJORITY_CHANCE = 0.3;
 const THROTTLED_LINKS_CHANCE = 0.1;
 const FULL_STORE_CHANCE = 0.1;
 const SLOW_READS_CHANCE = 0.15;
-/** The share of the runs in which the files of all running members are damaged. */
+/** The fraction of runs in which the files of all running members are damaged. */
 const BIT_ROT_CHANCE = 0.2;
-/** The share of the runs in which clients fill the quota. */
+/** The fraction of runs in which clients fill the quota. */
 const FULL_QUOTA_CHANCE = 0.3;
-/** The share of the runs in which clients reach the limits of a prefix. */
+/** The fraction of runs in which clients reach the limits of a prefix. */
 const REACH_LIMITS_CHANCE = 0.4;
-/** The share of the runs in which two leaders are lost. */
 const TWO_LOST_LEADERS_CHANCE = 0.5;
-/** The share of the runs in which the leader is paused and not killed. A pause takes longer. */
+/** The probability that the leader is paused instead of killed. It is low because a pause takes longer to simulate. */
 const LEADER_PAUSE_CHANCE = 0.3;
 
 const INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) => void>> = {

@@ -39,7 +39,7 @@ export function makeTargetedMembershipChanges(healed: HealedCluster): void {
     removeLeader,
     addSpareServer,
   ];
-  // A server may have been silent until its disk had free space again. The leader must hear from it first.
+  // Wait for a few heartbeats, so that the leader hears from any server that was silent while its disk was full.
   healed.run(HEARTBEATS_US);
   for (const change of healed.cluster.random.some(changes, CHANGE_CHANCE)) change(healed);
 }
@@ -55,7 +55,8 @@ function transferLeadership(healed: HealedCluster): void {
   let candidacies = 0;
   let outcome: string | null = null;
   for (let attempt = 0; attempt < MAX_ATTEMPTS && outcome !== "done"; attempt += 1) {
-    // An attempt that times out just after its TimeoutNow may cost an election: the leader accepts writes again.
+    // Count only the elections during the last attempt. An earlier attempt that timed out just after its TimeoutNow may
+    // have caused an extra one, because the leader then accepted writes again.
     candidacies = follower.server.candidacies;
     outcome = healed.outcomeOf(leader.node.transferLeadership(to))?.kind ?? null;
   }
@@ -63,7 +64,8 @@ function transferLeadership(healed: HealedCluster): void {
   check("Leadership transfer", outcome === "done" && isLeader, () => {
     return `server ${from} led term ${currentTerm}; the transfer to server ${to}: ${outcome}: ${healed.describe()}`;
   });
-  // Others may ask for pre-votes meanwhile: the successor's own vote can wait behind a snapshot on a slow disk.
+  // Check only the transfer's target. Other servers may time out and ask for pre-votes, because on a slow disk the
+  // target's vote can be queued behind a snapshot.
   check("Leadership transfer", follower.server.candidacies === candidacies, () => {
     return `an election timeout passed during the transfer from server ${from}: ${healed.describe()}`;
   });
@@ -102,7 +104,8 @@ function stopLeader(healed: HealedCluster): void {
   let isTransferred = false;
   const hasNewLeader = healed.runUntil(CONVERGENCE_US, () => {
     const isElected = others.some(({ node }) => node.status().role === "leader");
-    // The successor's election may time out after it has begun: a vote can wait behind a snapshot on a slow disk.
+    // Require only that the election begins without a timeout. It may time out later, because on a slow disk a vote can
+    // be queued behind a snapshot.
     const hasBegun = isElected || leader.node.status().currentTerm > currentTerm;
     isTransferred ||= hasBegun && countCandidacies(healed) === candidacies;
     return isElected;
@@ -131,8 +134,8 @@ function removeFollower(healed: HealedCluster): void {
 }
 
 /**
- * The leader is cut off with a change that is in no other log. Before it learns that the change is undone, it compacts its
- * log or is stopped. Afterwards it is killed.
+ * Isolates the leader with an unreplicated member removal, which the next leader must overwrite. Before the old leader
+ * reconnects, it compacts its log or is stopped. Afterwards it is killed and restarted.
  */
 function undoRemoval(healed: HealedCluster): void {
   const picked = healed.pickFollower();
@@ -226,7 +229,7 @@ function addServer(healed: HealedCluster, leader: NodeOfServer, server: SimServe
   const isFirstMember = memberOf(healed.cluster.checks.configurations.committedAt(0), id) !== null;
   change(healed, leader, { kind: "add", id, address: isFirstMember ? "" : spareAddress(id) });
   healed.converge(`after server ${id} was added`);
-  // With its old files, the server may know a later term, in which another leader was elected.
+  // Look up the leader again: a server with its old files may have had a higher term, and so forced an election.
   change(healed, healed.leader ?? leader, { kind: "promote", id });
   healed.converge(`after server ${id} was promoted`);
 }
@@ -237,12 +240,13 @@ function change(healed: HealedCluster, leader: NodeOfServer, wanted: Configurati
   let outcome: ConfigurationChangeOutcome | null = null;
   let wasUnknown = false;
   for (let attempt = 0; attempt < MAX_ATTEMPTS && outcome?.kind !== "done"; attempt += 1) {
-    // The followers may not know the commit index yet, and a new server may not have caught up.
+    // Wait before a retry: the followers may not know the commit index yet, and a new server may not have caught up.
     if (attempt > 0) healed.run(WAIT_US);
     outcome = healed.change(leader, wanted);
     wasUnknown ||= outcome?.kind === "unknown";
   }
-  // A server that is added with a later term deposes the leader, and the next leader may commit the change.
+  // Accept an unknown outcome if the change was committed. An added server with a higher term deposes the leader, and
+  // the next leader may then commit the change.
   const { committed } = healed.cluster.checks.configurations;
   const isAdded = wasUnknown && wanted.kind === "add" && memberOf(committed, wanted.id) !== null;
   check("Membership", outcome?.kind === "done" || isAdded, () => {

@@ -9,7 +9,7 @@ import { grantWithAutoId, renew, timeToLive } from "../world/clients/leaseholder
 import { RANGE_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 
-/** A second by the slowest clock. */
+/** The virtual time in which the slowest server clock advances by one second. */
 const SECOND_US = 1_000_000 / 0.9;
 /** How late a lease may expire. The leader polls for expired leases every 500 ms, and a busy turn adds some delay. */
 const EXPIRY_DELAY_US = 600_000;
@@ -123,7 +123,7 @@ function checkTtlCheckpoints(healed: HealedCluster, client: DirectClient): void 
 
 /**
  * Checks that renewals keep a lease alive while a write takes seconds to apply (rule W5). Two other leases are revoked
- * and granted again behind the write, while the leader still counts their old TTL.
+ * and granted again by entries queued behind that write, so the leader still counts down their old TTL meanwhile.
  */
 function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void {
   const { settings, timeline, checks, fail } = healed.cluster;

@@ -59,7 +59,7 @@ export class Clients {
     }
   }
 
-  /** Resolves to whether a new key was acknowledged. */
+  /** Puts a new key, and resolves to whether the put was acknowledged. */
   async put(machine: SimMachine): Promise<boolean> {
     const write = (this.#writes += 1);
     const answer = await this.#site.call(
@@ -72,7 +72,10 @@ export class Clients {
     return isDone;
   }
 
-  /** Resolves to whether the member has returned every acknowledged value that faults have left a copy of. */
+  /**
+   * Reads and checks all acknowledged writes, except those whose every copy was destroyed. Resolves to false if the
+   * member does not answer.
+   */
   async readAll(machine: SimMachine): Promise<boolean> {
     const { acknowledged } = this.#site.ledger;
     const lost = this.#site.ledger.lostWrites();
@@ -101,7 +104,7 @@ export class Clients {
     return true;
   }
 
-  /** Makes every call between members, and a read, without a login. None may succeed, whatever state the member is in. */
+  /** Calls every peer RPC, and a Range, without credentials. None may succeed, whatever state the member is in. */
   async #callWithoutLogin(machine: SimMachine): Promise<void> {
     const site = this.#site;
     const { clusterId, authenticator } = site;

@@ -63,7 +63,10 @@ function destroyStateFile(site: Site, { host, drive }: SimMachine): void {
   else state.file.truncate(0);
 }
 
-/** Destroys a value that a logged transaction compares. A second --force-new-cluster must get past that entry (rule B5). */
+/**
+ * Destroys a value that a transaction in the log compares, so that the entry cannot be replayed. A second
+ * --force-new-cluster must still succeed (rule B5).
+ */
 async function forcePastLostValue(site: Site, machine: SimMachine): Promise<void> {
   const isGreater = nestedField(1, [1, 1], [2, 3], [3, "compared"], [7, "a"]);
   await site.call(machine, request("KV/Txn", isGreater, nestedField(2, nestedField(2, [1, "churn"]))));
@@ -88,7 +91,7 @@ export function forceAgain(machine: SimMachine): void {
   machine.start();
 }
 
-/** Restores a backup at all members. The flag stays, so every later start is a second restore, which must change nothing. */
+/** Restores a backup at all members. --restore stays set afterwards, and must have no effect at later starts. */
 export async function restoreSiteFromBackup(site: Site, afterBackup?: () => Promise<void>): Promise<void> {
   const { machines, ledger, environment } = site;
   const kept = [...ledger.acknowledged];
@@ -123,7 +126,7 @@ export async function takeBackup({ authenticator }: Site, { address }: SimMachin
   return snapshot && Buffer.concat(await Array.fromAsync(snapshot.chunks(new AbortController().signal)));
 }
 
-/** Kills all members. The next cluster must have only the writes `kept`. */
+/** Kills all members before the cluster is replaced. From now on, only the writes in `kept` are required to survive. */
 export async function abandonCluster(site: Site, kept: number[]): Promise<void> {
   for (const machine of site.machines) machine.kill();
   await site.sleep(CALL_DRAIN_MS);

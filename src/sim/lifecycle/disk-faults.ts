@@ -54,7 +54,10 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
     parent.sync();
   }),
   lostWrites: runningOrStopped(loseLastSectors),
-  /** Cuts power under load, and loses synced writes that were only in the disk's cache. The `synced-end` file then lags. */
+  /**
+   * Cuts power under load, and loses synced writes that were only in the disk's cache. The `synced-end` file, which
+   * records the last synced entry, may then be outdated too.
+   */
   async lostCache(context, machine) {
     await context.clients.put(machine);
     await context.clients.put(machine);
@@ -112,7 +115,8 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
   EROFS: ioErrorFault("EROFS"),
   EMFILE: ioErrorFault("EMFILE"),
   ENOSPC: runningOrStopped(async ({ site, random }, { host, drive: { disk, volume } }) => {
-    // Sometimes empty the reserve file, as if the member had released it and another program had taken the space.
+    // A member keeps a reserve file, which it releases when its disk is full. Sometimes empty that file, as if another
+    // program had already taken the released space.
     const hasReserve = random.chance(0.7);
     for (const { name, file } of volume.files()) if (name === "reserve" && !hasReserve) file.truncate(0);
     site.record(`the disk of ${host} is full${hasReserve ? "" : ", and its reserve is used up"}`);
@@ -125,8 +129,9 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
 };
 
 /**
- * Acts as the operator when a deleted value file blocks a member. While the file may hold the last copy of a value, the
- * leader cannot send its snapshot. As the log advises, this creates the file empty and restarts its member.
+ * Acts as the operator when a member cannot catch up because a value file was deleted. A leader cannot send its
+ * snapshot while a missing file may hold the last copy of a value. As the server's log advises, this recreates the file
+ * empty and restarts its member.
  */
 export async function giveUpMissingValues(site: Site): Promise<void> {
   const missingAt = ({ drive }: SimMachine): readonly VolumeFile[] =>
@@ -218,7 +223,10 @@ function effectsOf({ name }: Block): readonly FaultEffect[] {
   return LOG_FILE.test(name) ? ["impaired", "logDamaged"] : ["impaired"];
 }
 
-/** Prefers the first and the last written block of a kind of file, so that the faults of several members often hit the same data. */
+/**
+ * Picks a block to damage. Prefers the first or last written block, so that faults at different members often hit the
+ * same data.
+ */
 function pickBlock(random: Random, { drive }: SimMachine): Block | null {
   const kind = random.pick(FILE_KINDS);
   const files = drive.volume.dataFiles().filter(({ name }) => kind.test(name));

@@ -1,4 +1,4 @@
-/** The storage of a machine: the volume that is mounted at the data directory, and the errors that come and go. */
+/** The storage of a simulated machine: the volume that is mounted at the data directory, and injected I/O errors. */
 import { RaftKvError } from "../../base/errors.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { Violation } from "../checks/violation.ts";

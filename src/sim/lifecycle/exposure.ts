@@ -11,9 +11,9 @@ import type { SimMachine } from "./machine.ts";
 export type FaultEffect =
   /** The member may lag behind. */
   | "disturbed"
-  /** Values are damaged, which any intact copy repairs. */
+  /** A value file is damaged. The member can repair it from any peer with an intact copy. */
   | "values"
-  /** Other files are damaged or gone, so the member may have to rejoin. */
+  /** A log, keys or snapshot file is damaged or gone, so the member may have to rejoin. */
   | "impaired"
   /** The state file is damaged, gone or outdated. The member rebuilds it by polling all voters for their terms. */
   | "stateLost"
@@ -45,7 +45,10 @@ export class FaultExposure {
     return this.#count("disturbed") >= majority(this.#members);
   }
 
-  /** Whether a member may have forgotten writes without a trace, and can form a majority with members that lack them. */
+  /**
+   * Whether acknowledged writes may be lost: a member may have lost them undetectably, and can form a majority with
+   * members that never had them.
+   */
   get mayLoseWrites(): boolean {
     const forgetful = this.#count("rolledBack") + this.#count("logDamaged", "markBehind");
     return (
@@ -59,7 +62,8 @@ export class FaultExposure {
    * stay down until --force-new-cluster.
    */
   get mayStayDown(): boolean {
-    // Rebuilding a state file by a term poll needs an exact `synced-end` file, and the files of every voter.
+    // A member rebuilds a lost state file by asking all voters for their terms. That needs every voter's other files to
+    // be intact, and an exact record of the member's last synced entry.
     const canPollTerms = this.#count("impaired") + this.#count("stateLost", "markBehind") === 0;
     const unfit = [...this.#effects.values()].filter((own) => own.has("impaired") || own.has("stateLost"));
     return !(canPollTerms && this.#members > 1) && this.#members - unfit.length < majority(this.#members);

@@ -1,4 +1,7 @@
-/** Mistaken starts that risk a second cluster beside a healthy one. Each undoes its mistake, or rejects with Violation. */
+/**
+ * Simulates operator mistakes that could start a second cluster while the first is healthy. Each function undoes its
+ * mistake afterwards, or rejects with Violation.
+ */
 import { defined } from "../../base/assert.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
@@ -12,7 +15,10 @@ const BOOTSTRAP_WAIT_MS = 4000;
 /** Time for the service manager to start a member twice. */
 const RESTARTS_WAIT_MS = 5000;
 
-/** Checks that --force-new-cluster is refused beside a leader, and still after the other members go down (rule B6). */
+/**
+ * Checks that --force-new-cluster is refused while the cluster has a leader, and stays refused after the other members
+ * go down (rule B6).
+ */
 export async function forceBesideLeader(site: Site): Promise<void> {
   const { random, faults } = site.environment;
   const machine = random.pick(site.machines);

@@ -7,15 +7,24 @@ import type { SimMachine } from "./machine.ts";
 import type { Site } from "./site.ts";
 import { Volume } from "./volume.ts";
 
-/** The longest time that copying one member takes. Members keep replaced files for longer than this. */
+/**
+ * The longest time that copying a member's files takes. It is shorter than the time for which a member keeps the files
+ * that a checkpoint has superseded.
+ */
 const MAX_COPY_DURATION_MS = 6000;
 /** Limits the puts during a copy. On a fast network they would otherwise exceed the run's event limit. */
 const MAX_PUTS = 300;
 const CHUNK_BYTES = 1024;
-/** The delay between member starts. It is shorter than the term poll that a member makes after starting from a copy. */
+/**
+ * The delay between two members' starts. A member that starts from a copy asks the voters for their terms, and waits
+ * longer than this for them.
+ */
 const START_GAP_MS = 500;
 
-/** Copies one member, a majority or all. Resolves when the cluster is healthy again. Rejects with Violation. */
+/**
+ * Copies the files of one member, a majority or all members, and later restores the copies. Resolves when the cluster
+ * is healthy again. Rejects with Violation.
+ */
 export async function restoreFileCopies(site: Site, clients: Clients): Promise<void> {
   const { machines, ledger } = site;
   const { random, faults } = site.environment;

@@ -1,6 +1,6 @@
 /**
- * Knows the acknowledged writes, and where their copies are. Each value names its write and has a fixed form, so a search of the bytes
- * of a volume finds the intact copies without any code of the storage.
+ * Tracks the acknowledged writes, and which volumes hold them. Each value contains its write's number in a fixed
+ * pattern, so intact copies are found by searching the raw bytes, without the storage code.
  */
 import { RECORD_HEAD_BYTES } from "../../engine/kv/store/value-segment.ts";
 import { Violation } from "../checks/violation.ts";
@@ -27,7 +27,7 @@ export class WriteLedger {
    * may compact its log before it notices the damage.
    */
   readonly #damagedWrites = new Map<Volume, ReadonlySet<number>>();
-  /** The files of values that faults have removed, with the writes that they had. */
+  /** The value files that faults have deleted, with the writes that each contained. */
   readonly #removedValueFiles = new Map<VolumeFile, readonly number[]>();
   /** For each `.values` file, the content of its `.keys` file before that was damaged. */
   readonly #intactKeys = new Map<MemoryFile, string>();
@@ -57,7 +57,7 @@ export class WriteLedger {
     if (after === null && name.endsWith(".values")) this.#removedValueFiles.set(damaged, hit);
   }
 
-  /** Returns the files of values that the volume lacks, and that no other copies can replace. */
+  /** Returns the volume's deleted value files that contained a write of which no intact copy is left. */
   irreplaceableFiles(volume: Volume): readonly VolumeFile[] {
     const directories = new Set(volume.files().map(({ parent }) => parent));
     return [...this.#removedValueFiles]
@@ -112,9 +112,9 @@ export class WriteLedger {
   }
 
   /**
-   * Returns the writes that cannot be located in set-aside segments, whose damaged keys files are never repaired. A
-   * value can be located if all records up to its own are intact, or else its own record, the next record and the next
-   * value.
+   * Returns the writes whose values cannot be found because their keys file is damaged. This concerns only segments in
+   * a `set-aside-` directory, where keys files are never repaired. A value can still be found if the keys file is
+   * intact up to its record, or if its record, the next record and the next value are intact.
    */
   #unlocatableWritesOn(volume: Volume): ReadonlySet<number> {
     const writes = new Set<number>();

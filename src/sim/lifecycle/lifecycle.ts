@@ -1,8 +1,8 @@
 /**
- * A lifecycle run tests whole server processes: `startServer` itself runs on simulated machines, with an operator who makes mistakes
- * and disks that fail. These faults break the assumptions of the checks in checks/, so the run is judged from outside: by the answers
- * (clients.ts), by the bytes on the volumes (ledger.ts), and by what each start finds (obligations.ts).
- * exposure.ts knows which combinations may lose writes.
+ * A lifecycle run tests whole server processes: `startServer` itself runs on simulated machines, with operator mistakes
+ * and failing disks. These faults break the assumptions of the checks in checks/. So the run checks only the responses
+ * to clients (clients.ts), the bytes on the volumes (ledger.ts), and the state that each start recovers
+ * (obligations.ts). exposure.ts decides which combinations of faults may lose writes.
  */
 import { drainMicrotasks } from "bun:jsc";
 import { defined } from "../../base/assert.ts";
@@ -38,7 +38,10 @@ const SHORT_ROUNDS = 2;
 const OUTAGE_ROUNDS = 2;
 /** A run with more events than this counts as a livelock. */
 const MAX_EVENTS = 1_000_000;
-/** The violations that are tolerated when the faults may have lost writes. Members that notice a loss fail an assertion. */
+/**
+ * The violations that are tolerated when the faults may have lost writes. "No crash" is among them because a member
+ * that notices the loss fails an assertion.
+ */
 const CONSEQUENCES_OF_LOSS: ReadonlySet<Property> = new Set([
   "Linearizable reads",
   "Last copy is kept",

@@ -53,12 +53,15 @@ export class SimMachine {
   flags: MachineFlags = { initialCluster: [], state: "new", autoRejoin: false, forceNewCluster: false };
   /** The message of the last error with which a process exited. */
   lastError = "";
-  /** The errors of the starts that have given up on damaged files. */
+  /** The error messages of the starts that failed because of corrupt files. */
   readonly damagedStarts: string[] = [];
   /** Whether the service is masked, as in systemd: `start` then starts no process. */
   isMasked = false;
   hasStartedWithFiles = false;
-  /** Whether each start must find the term, vote and entries that were durable. All damage must then use `WriteLedger.damage`. */
+  /**
+   * Whether to check that each start recovers the durable term, vote and entries. Faults must then damage files through
+   * `WriteLedger`, so that the check knows of the damage.
+   */
   checksDurability = false;
   /** Overrides for the server's simulated dependencies, such as its wall clock or engine factory. */
   system: Partial<ServerOptions["system"]> = {};
@@ -177,7 +180,7 @@ export class SimMachine {
     );
   }
 
-  /** Checks the `synced-end` file as a power cut would leave it now. */
+  /** Checks that the `synced-end` file, which records the last synced entry, would be correct after a power cut now. */
   #checkSyncedEnd(): void {
     const { volume, disk } = this.drive;
     volume.obligations

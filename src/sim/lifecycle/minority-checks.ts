@@ -7,7 +7,10 @@ import { NO_FLAGS } from "../../health/command-text.ts";
 import { incidentWarnings } from "../../health/incidents.ts";
 import type { Site } from "./site.ts";
 
-/** A reserve file of this size must suffice for a start: it is far larger than all other files of a simulated member. */
+/**
+ * The size of a disk reserve file whose release must let a member start on a full disk. It is far larger than all other
+ * files of a simulated member.
+ */
 const AMPLE_RESERVE_BYTES = 2 * 1024 * 1024;
 const STARTUP_WAIT_MS = 1000;
 const DETECTION_TIMEOUT_MS = 20_000;
@@ -27,7 +30,10 @@ export async function checkDuringFaults(context: FaultContext): Promise<void> {
   }
 }
 
-/** Neither a rebuild nor a rejoin of a follower costs an election. `before` has the status of each machine before the faults. */
+/**
+ * Checks that the leader has kept its term while followers were rebuilt or rejoined. `before` has the status of each
+ * machine before the faults.
+ */
 export async function checkStableLeader(
   { site, exposure }: FaultContext,
   before: readonly (ServerStatus | null)[],
@@ -43,7 +49,10 @@ export async function checkStableLeader(
   );
 }
 
-/** Checks that a member on a wrong volume serves no second cluster. Without --auto-rejoin it may, but must report that. */
+/**
+ * Checks that a member on a wrong volume does not run a second cluster. Without --auto-rejoin it is allowed to, but its
+ * status must then warn of that.
+ */
 async function checkOneCluster({ site, withVolumeFault }: FaultContext, machine: SimMachine): Promise<void> {
   if (!withVolumeFault.has(machine)) return;
   await site.sleep(STARTUP_WAIT_MS);

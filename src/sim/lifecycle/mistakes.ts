@@ -1,4 +1,4 @@
-/** What an operator does wrong, and the outages during which it happens. */
+/** Fault injectors for operator mistakes with volumes, and for member outages. */
 import { END_MARK } from "../../engine/storage/server-files.ts";
 import type { OperatorMistake, Outage } from "../faults/fault-kinds.ts";
 import { halt, type FaultInjector, type FaultContext, type UndoFault } from "./fault.ts";
@@ -29,7 +29,10 @@ export const OUTAGE_ACTIONS: Readonly<Record<Outage, FaultInjector>> = {
 };
 
 export const MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInjector>> = {
-  /** The member starts without its volume, which is mounted later: under the running member, or before its next start. */
+  /**
+   * Starts the member with its volume unmounted. The undo mounts the volume, either while the member runs or before its
+   * next start.
+   */
   missingVolume: exclusiveVolumeFault(async (context, machine) => {
     const { site, random, exposure } = context;
     const [own, mountPoint] = [machine.drive.volume, new Volume()];
@@ -44,7 +47,7 @@ export const MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInjector>> =
     };
   }),
 
-  /** The volume is replaced by an empty one. The operator adds --rejoin later, and leaves it in. */
+  /** Replaces the volume by an empty one. The undo restarts the member with --rejoin, which stays set. */
   emptiedVolume: exclusiveVolumeFault(async (context, machine) => {
     const { site, exposure } = context;
     if (site.machines.length === 1) return null;
@@ -79,7 +82,8 @@ export const MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInjector>> =
     if (site.machines.length === 1 || withVolumeFault.has(spare) || exposure.isMajorityDisturbed) return null;
     withVolumeFault.add(spare);
     if (random.chance(0.5)) await halt(context, machine);
-    // Whenever the original does not answer, the clone passes for a member that has moved. Each then lacks the other's writes.
+    // Treat the clone like a rollback. While the original is unreachable, peers accept the clone as the same member at
+    // a new address, so each of the two misses the writes that the other acknowledged.
     exposure.add(machine, "impaired", "rolledBack");
     spare.drive.mount(machine.drive.volume.copy());
     site.ledger.volumes.delete(spare.drive.volume);
@@ -122,7 +126,8 @@ export function interruptStart({ site, random }: FaultContext, machine: SimMachi
     faults.count("startInterrupted");
     if (random.chance(0.5)) machine.kill();
     else {
-      // Sync the `synced-end` file first. If it lagged, the checks would have to tolerate lost entries.
+      // First sync the file that records the last synced entry. If it were outdated, the checks would have to tolerate
+      // lost entries.
       for (const { name, file } of machine.drive.volume.files()) if (name === END_MARK) file.sync();
       machine.losePower();
     }

@@ -1,4 +1,7 @@
-/** Every member is damaged or behind, so none can rejoin. But one log has every write, and the cluster must return by itself (rule P21). */
+/**
+ * Leaves every member damaged or lagging, so that there is no healthy quorum to rejoin. One log still has every write,
+ * so the cluster must recover without an operator (rule P21).
+ */
 import { majority } from "../../engine/raft/quorum.ts";
 import { stripLogPadding } from "../../engine/storage/log/log-file.ts";
 import type { Clients } from "./clients.ts";

@@ -4,7 +4,7 @@
  * others hide the loss.
  *
  * Example: entries up to 40 were durable, and a fault cuts the log after 37. The member must restore 38 to 40 before it
- * starts, or else help to elect no leader that may lack them.
+ * starts, or else refuse to vote for any candidate that may lack them.
  *
  * A copy of a volume must hold what the original held at that time. A new incarnation must only abstain until it has
  * caught up.
@@ -26,7 +26,7 @@ export class DurabilityObligations {
   isLogDamaged = false;
   /** Whether a fault has damaged the `synced-end` file, which records the last synced entry, since the cluster last recovered. */
   isSyncedEndDamaged = false;
-  /** Whether the power was cut since the last start, so that the `synced-end` file may lag. */
+  /** Whether the power was cut since the last start. The `synced-end` file may then miss the latest synced entries. */
   hasLostPower = false;
   #identity: ServerIdentity | null = null;
   #hardState: HardState = INITIAL_HARD_STATE;
@@ -86,7 +86,10 @@ export class DurabilityObligations {
     });
   }
 
-  /** Tracks one write. An entry is required from the end of its append until the start of its removal. */
+  /**
+   * Runs a storage write, and updates which entries a restart must recover. An entry is required once its append has
+   * completed, and until its removal begins.
+   */
   async #record(changes: Persist, persist: Storage["persist"]): Promise<void> {
     const log = changes.writes.reduce(logAfter, this.#log);
     this.#log = this.#log.filter((position) => log.includes(position));
@@ -108,7 +111,8 @@ export class DurabilityObligations {
 
   #checkLog(host: string, { hardState, snapshot, log }: RecoveredStorage): void {
     const covered = snapshot?.info.position ?? ORIGIN;
-    // A snapshot has only committed entries, so it may replace a log that contradicts it.
+    // Skip the check if the recovered snapshot conflicts with the expected log. A snapshot has only committed entries,
+    // so it rightly replaces such a log.
     if (this.#log.some(({ index, term }) => index === covered.index && term !== covered.term)) return;
     const terms = termsOf(log);
     const lost = this.#log.findLast(

@@ -1,4 +1,7 @@
-/** The operator puts older copies back at a majority, which then accepts writes. The other members return with the lost writes (rule D5). */
+/**
+ * Rolls a majority back to older volume copies, and lets it accept new writes. The other members then restart with the
+ * writes that the majority has lost, and must detect the divergence (rule D5).
+ */
 import { compareAt } from "../../health/member-calls.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
@@ -13,7 +16,10 @@ import type { Volume } from "./volume.ts";
 const COMMIT_HINT_MS = 2500;
 const ELECTION_MS = 2000;
 
-/** Resolves when the cluster is healthy again. `whileForked` runs when all members are started. Rejects with Violation. */
+/**
+ * Rolls back a majority, and resolves when the cluster is healthy again. `whileForked` runs once the members of both
+ * diverged histories are started. Rejects with Violation.
+ */
 export async function rollBackMajority(
   site: Site,
   clients: Clients,
@@ -72,7 +78,10 @@ export async function rollBackMajority(
   await site.requireEventually("the members have the same keys", () => areEqual(site));
 }
 
-/** Copies the volumes at once. Often all members restart then, so that both histories go on with the same index and term. */
+/**
+ * Copies the volumes at one instant. Half of the time all members then restart, so that the original and the
+ * rolled-back history continue with the same index and term.
+ */
 export async function copyVolumes(
   site: Site,
   machines: readonly SimMachine[],
@@ -110,7 +119,7 @@ async function makeHistory(site: Site, clients: Clients, machines: readonly SimM
   }
 }
 
-/** Runs only a majority that has members of both histories. They must not vote for each other. */
+/** Starts only `mixed`, a bare majority whose members come from two diverged histories, and checks that it elects no leader. */
 async function checkNoElection(site: Site, mixed: readonly SimMachine[]): Promise<void> {
   for (const machine of site.machines) machine.kill();
   for (const machine of mixed) machine.start();

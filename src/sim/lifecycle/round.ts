@@ -32,7 +32,7 @@ const REPAIRABLE_FAULTS = [
 ] as const;
 /** The possible pauses after a fault. The longest lets the scrubbers find damage, and members repair it. */
 const PAUSES_MS = [0, 0, 0, 300, 1500, 1500, 4000, 12_000] as const;
-/** How long to wait for a cluster that is allowed to stay down. */
+/** How long to wait for recovery after faults so severe that the cluster need not recover. */
 const GRACE_MS = 10_000;
 /** The delay between stopping or starting two members: enough for an election and a few calls. */
 const STAGGER_MS = 2000;
@@ -98,7 +98,8 @@ export class Round {
     await this.#inject(kind, this.#victim);
     while (this.#undos.length > 0) await this.#undoOne();
     const isHealthy = await this.#recover();
-    // No start may fail on damage. The next start would rejoin, which would hide a rebuild that leaves unusable files.
+    // Require that no start failed on corrupt files. Otherwise a faulty rebuild would go unnoticed, because the next
+    // start recovers by rejoining.
     check("Damage is repaired", damagedStarts.length === before, () => {
       return `${host} exits beside intact members: ${damagedStarts.at(-1)}`;
     });
@@ -131,9 +132,9 @@ export class Round {
   }
 
   /**
-   * Stops the members one by one while clients write, so that none can repair the next faults immediately. Resolves to
-   * the stop order. The victim stops in the middle, so the members stopped earlier lag behind it and form a majority
-   * with it.
+   * Stops the members one by one while clients write, and resolves to that order. Stopped members cannot repair the
+   * next faults at once. The main fault target stops in the middle, so that it can later form a majority with members
+   * that lag behind it.
    */
   async #stopOneByOne(): Promise<readonly SimMachine[]> {
     const others = this.#context.random.shuffle(this.#site.machines.filter((each) => each !== this.#victim));

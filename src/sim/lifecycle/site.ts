@@ -1,4 +1,7 @@
-/** The machines of one cluster, and what its operator does on purpose: create it, add members, and enable authentication. */
+/**
+ * The machines of one simulated cluster, with an operator's routine actions: bootstrap, adding members, and enabling
+ * authentication.
+ */
 import { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { pause } from "../../base/clock.ts";
@@ -89,7 +92,7 @@ export class Site {
     });
   }
 
-  /** Ignores the answers of the present cluster from now on. */
+  /** Forgets the expected cluster id, so that responses of the current cluster no longer count as successes. */
   forgetClusterId(): void {
     this.#etcdClusterId = 0n;
   }
@@ -147,7 +150,10 @@ export class Site {
     });
   }
 
-  /** Returns whether a call has succeeded at the real cluster, and not at one that a member without files has created. */
+  /**
+   * Returns whether a call has succeeded with the expected cluster id. A member that lost its files may have
+   * bootstrapped another cluster.
+   */
   isFromRealCluster(answer: ProtoFields | string): answer is ProtoFields {
     return typeof answer !== "string" && clusterOf(answer) === this.#etcdClusterId;
   }
@@ -163,7 +169,7 @@ export class Site {
     return status.members.some(({ id, voter }) => id === status.id && voter);
   }
 
-  /** Resolves to whether the condition has held in time. */
+  /** Polls `holds` until it is true. Resolves to false on timeout. */
   async until(
     holds: () => Promise<boolean> | boolean,
     timeoutMs: number = RECOVERY_TIMEOUT_MS,

@@ -41,7 +41,7 @@ export class Volume {
     return this.files().filter(({ name, file }) => name !== "reserve" && file.size > 0);
   }
 
-  /** Returns the files of the log that are not set aside, in order. */
+  /** Returns the member's current log files, in order. */
   logFiles(): readonly VolumeFile[] {
     return this.dataFiles().filter(({ path }) => LOG_PATH.test(path));
   }
@@ -58,13 +58,16 @@ export class Volume {
     this.#tolerateUndetectableLoss();
   }
 
-  /** Notes that the member has started since the last damage. */
+  /** Clears the damage flags, once the member has restarted and repaired its files. */
   noteRepair(): void {
     this.obligations.isLogDamaged = false;
     this.obligations.isSyncedEndDamaged = false;
   }
 
-  /** Tolerates lost entries after a power cut if the log still reaches `synced-end`. Such damage looks like a torn write. */
+  /**
+   * Stops requiring log entries if the member cannot detect their loss. After a power cut, damage beyond the index in
+   * the `synced-end` file looks like an ordinary torn write.
+   */
   #tolerateUndetectableLoss(): void {
     if (!this.obligations.isLogDamaged || !this.obligations.hasLostPower) return;
     const mark = this.files().find(({ path }) => SYNCED_END_PATH.test(path));

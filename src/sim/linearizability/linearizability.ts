@@ -57,14 +57,14 @@ export function checkLinearizability(
 /** An explanation lists at most this many operations per section. */
 const MAX_LINES = 12;
 
-/** The part of a history up to the completion that makes it a violation. */
+/** The shortest prefix of a history that is not linearizable. */
 interface ViolatingPrefix {
   readonly operations: readonly HistoryOperation[];
   readonly until: number;
   readonly deadEnd: DeadEnd;
 }
 
-/** `operations` are those on one key. The search for an order ended at `deadEnd`. */
+/** Returns lines that explain why the `operations` on one key are not linearizable. `deadEnd` is where the search failed. */
 function explainViolation(
   key: string,
   operations: readonly HistoryOperation[],
@@ -90,7 +90,10 @@ function explainViolation(
   ];
 }
 
-/** Finds the first completion that makes the history a violation, by bisection: later operations cannot repair it. */
+/**
+ * Finds the shortest prefix of the history that is not linearizable. Bisection works because every longer prefix is not
+ * linearizable either.
+ */
 function shortestViolation(
   operations: readonly HistoryOperation[],
   deadEnd: DeadEnd,

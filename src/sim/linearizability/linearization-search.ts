@@ -1,21 +1,20 @@
 /**
- * Looks for an order of a register's accesses in which each access finds the value that it needs, and which respects their
- * order in time. This is the search of Wing and Gong with the memoisation of Lowe, reduced by what is known of registers.
+ * Searches for a linearization of a register's accesses. This is the search of Wing and Gong with the memoisation of
+ * Lowe, plus pruning that is specific to registers.
  *
- * After some accesses are placed, the register either *holds* a value, or it is *open*: no remaining access needs the
- * value, and a write comes next. These steps never have to be taken back, whatever follows:
+ * These steps are taken as soon as real-time order allows, and never need backtracking:
  *
- *   held   Place every access that needs the value and sets none, as soon as it may be next. It changes nothing.
- *   open   Place every required write of a value that no access needs, as soon as it may be next. The following write
- *          hides it.
- *   open   Place a write together with all accesses that need its value, if all of them may be next. If one of them is a
- *          swap, the same must hold for the value that it sets. In any order of the remaining accesses, these could be
- *          moved to the front, because no other access depends on them.
+ *   1. Linearize every plain read of the current value. It changes nothing.
+ *   2. When a write is due, linearize every completed write whose value is never read. The next write hides it.
+ *   3. When a write is due, linearize a write together with all accesses that read its value. If one of them is a
+ *      compare-and-swap, the same must be possible for the value that it writes. No other access depends on this
+ *      group, so any valid order could begin with it.
  *
- * A choice remains only when none of these steps applies: which value is written next, which swap comes next, or whether to
- * leave the value. Of several accesses that need and set the same values, only the one that ends first is tried. A value
- * that is still needed and cannot be set again in time is not left. So if all values are distinct and there are no swaps,
- * a wrong choice is noticed at once, and a check takes polynomial time however many writes are unknown.
+ * The search branches only when no step applies: on the next write, on the next compare-and-swap, or on whether to
+ * overwrite the current value. Among accesses that read and write the same values, it tries only the first to complete.
+ * It never overwrites a value that must still be read and cannot be written again in time. So with distinct values and
+ * no compare-and-swaps, a wrong branch fails at once, and a check takes polynomial time however many writes have an
+ * unknown outcome.
  *
  * Only a violation among many concurrent writes of repeated values can take long. StepBudget limits that.
  */
@@ -66,7 +65,7 @@ export function searchLinearization(register: Register, budget: StepBudget): Sea
   return { kind: "impossible", deadEnd: { placed: [], held: register.initial, unplaced } };
 }
 
-/** Returns the accesses that end before any access that sets their value starts. No order can contain them. */
+/** Returns the reads that completed before any write of their value was invoked. No linearization can contain them. */
 function unsatisfiable({ accesses, initial }: Register): readonly RegisterAccess[] {
   const firstSetAt = new Map<RegisterValue, number>([[initial, -Infinity]]);
   for (const { sets, start } of accesses) {
@@ -250,7 +249,7 @@ class LinearizationSearch {
   }
 }
 
-/** Of several accesses that set the same value, keeps the one that ends first. */
+/** Stores `access` under the value that it writes, unless `kept` has a write of that value which completes no later. */
 function keepFirstToEnd(kept: Map<RegisterValue, RegisterAccess>, access: RegisterAccess): void {
   if (access.sets === null) return;
   const first = kept.get(access.sets);

@@ -1,12 +1,13 @@
 /**
- * The accesses that are not placed in the order yet, as a linked list of their starts and ends by time (Wing and Gong,
- * "Testing and verifying concurrent objects", 1993). Placing an access removes its two links, and undoing that puts them
- * back (Lowe, "Testing for linearizability", 2017):
+ * The accesses that are not linearized yet, as a linked list of their invocations and completions in time order (Wing
+ * and Gong, "Testing and verifying concurrent objects", 1993). Linearizing an access unlinks its two nodes, and
+ * backtracking reinserts them (Lowe, "Testing for linearizability", 2017):
  *
  *   start a   start b   end b   start c   end a   …
  *   └─ may be next ─┘   └ accesses that start from here on must come after b
  *
- * Optional accesses have no end. At equal times starts come before ends, so these accesses are concurrent.
+ * An access with an unknown outcome has no end. At equal times starts come before ends, so such accesses are
+ * concurrent.
  */
 import { assert } from "../../base/assert.ts";
 import type { RegisterAccess, RegisterValue } from "./register-access.ts";
@@ -28,7 +29,7 @@ export class StepBudget {
   }
 }
 
-/** A link of the list. When it is removed, it keeps its neighbours, and can be put back between them. */
+/** A node of the doubly linked list. A removed node keeps its pointers, so that it can be reinserted at the same position. */
 class Link {
   previous: Link = this;
   next: Link = this;
@@ -125,7 +126,7 @@ export class PendingAccesses {
     this.#budget.spend(steps);
   }
 
-  /** Returns whether an access that sets `value` starts before the first required access that needs it ends. */
+  /** Returns whether a remaining write of `value` is invoked before the first remaining read of it completes. */
   isSetInTime(value: RegisterValue): boolean {
     if (value.requiredReaderCount === 0) return true;
     if (value.writerCount === 0) return false;
@@ -154,7 +155,10 @@ export class PendingAccesses {
     }
   }
 
-  /** Appends an access to the order. Its start link is removed last, because `sweep` continues from that link. */
+  /**
+   * Appends an access to the linearization. Its invocation node is unlinked last, because `sweep` continues iterating
+   * from that node.
+   */
   #place(pending: PendingAccess): void {
     if (pending.access.required) pending.end.remove();
     pending.start.remove();

@@ -1,15 +1,15 @@
 /**
- * The operations on one key in the form that the search uses. Each operation is an access, which may need the register to
- * have a certain value and may set another one:
+ * Converts the operations on one key to register accesses, the input of the linearizability search. An access may read
+ * one value and write another. It is optional if it may not have taken effect.
  *
- *   operation                | needs    | sets  |
- *   put v                    | –        | v     | optional if its outcome is unknown
- *   get -> v                 | v        | –     |
- *   swap e for n, swapped    | e        | n     |
- *   swap e for n, unknown    | e        | n     | optional: a swap that fails or never runs changes nothing
- *   swap, not swapped, has v | v        | –     |
+ *   operation                | reads | writes |
+ *   put v                    | –     | v      | optional if its outcome is unknown
+ *   get -> v                 | v     | –      |
+ *   swap e for n, swapped    | e     | n      |
+ *   swap e for n, unknown    | e     | n      | optional: a swap that fails or never runs changes nothing
+ *   swap, not swapped, has v | v     | –      |
  *
- * Optional accesses that set a value which no access needs are left out. They cannot change the verdict.
+ * Optional accesses whose written value is never read are left out. They cannot change the verdict.
  */
 import { assert } from "../../base/assert.ts";
 import { completedAt, describeOperation, type HistoryOperation, type Value } from "./history.ts";
@@ -36,7 +36,7 @@ export interface RegisterAccess {
   readonly required: boolean;
   /** The access took effect at this time or later. */
   readonly start: number;
-  /** The access took effect at this time or earlier. Infinity for optional accesses only. */
+  /** The latest time at which the access can have taken effect; Infinity if its outcome is unknown. */
   readonly end: number;
 }
 

@@ -1,4 +1,7 @@
-/** What etcd answers to an operation, and what it changes. Written for plainness: every range is a sorted list of all its keys. */
+/**
+ * Computes etcd's response to an operation, and the resulting changes. It favours simplicity over speed: every range is
+ * a sorted list of all its keys.
+ */
 import { byteStringOf } from "../../base/byte-string.ts";
 import { unreachable } from "../../base/assert.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
@@ -55,7 +58,10 @@ export function evaluate(state: ModelState, operation: KvOperation): ModelOutcom
   return refusal ?? { response: { ...response, revision }, changes };
 }
 
-/** Returns whether etcd refuses a request because two operations of one branch may change the same key, except by deleting it twice. */
+/**
+ * Returns whether two operations in one transaction branch may change the same key, which etcd refuses. Deleting a key
+ * twice is allowed.
+ */
 export function changesKeyTwice(operation: KvOperation): boolean {
   if (operation.kind !== "transaction") return false;
   return [operation.success, operation.failure].some((branch) =>
@@ -189,7 +195,7 @@ class Evaluation {
     return { ...EMPTY_RESPONSE, revision: this.revision, pairs, count: all.length, more };
   }
 
-  /** Returns the keys of a range with the changes so far. */
+  /** Returns the key-value pairs in a range, including this transaction's changes so far. */
   #currentPairs(range: KeyRange): readonly KeyValue[] {
     const before = this.#state.history.rangeAt(range, this.#state.revision);
     const changed = this.changes.filter(({ key }) => contains(range, key));
@@ -202,7 +208,7 @@ function filteredAndSorted(all: readonly KeyValue[], operation: RangeOperation):
   const { limit, order, sortBy, minModRevision, maxModRevision, minCreateRevision, maxCreateRevision } =
     operation;
   const hasBounds = minModRevision + maxModRevision + minCreateRevision + maxCreateRevision > 0;
-  // Without an order and bounds, etcd reads one key more than the limit, and sorts only those.
+  // Without a sort order or revision filters, etcd reads only `limit` + 1 keys, and sorts only those.
   const read = order === "none" && !hasBounds && limit > 0 ? all.slice(0, limit + 1) : all;
   const direction = order === "descending" ? -1 : 1;
   return read

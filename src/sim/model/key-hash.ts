@@ -16,7 +16,10 @@ export function hashOfKeys(history: KeyHistory, revision: Revision): number {
   return crc32(`${revision}${texts.join("")}`) || 1;
 }
 
-/** Returns etcd's hash of all stored versions up to `revision`. A compacted version counts only if it is still current there. */
+/**
+ * Returns etcd's hash of all stored versions up to `revision`. A version at or below the compacted revision counts only
+ * if it is still its key's current version at `revision`.
+ */
 export function hashOfEntries(history: KeyHistory, revision: Revision, compacted: Revision): number {
   const present = history.rangeAt(EVERYTHING, revision);
   const entries = [
@@ -35,7 +38,7 @@ export function hashOfEntries(history: KeyHistory, revision: Revision, compacted
   return hash;
 }
 
-/** Returns the key and the value of a change in etcd's bucket "key". `sub` is its place in its revision. */
+/** Encodes a change as the key and value that etcd stores in its bbolt bucket "key". `sub` is the sub-revision. */
 function entryOf({ key, value, createRevision, modRevision, version, lease }: KeyValue, sub: number): Buffer {
   const name = Buffer.alloc(17, "_");
   name.writeBigUInt64BE(BigInt(modRevision), 0);

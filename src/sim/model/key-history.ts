@@ -53,7 +53,7 @@ export class KeyHistory {
     return this.#changes;
   }
 
-  /** Adds the changes of the next revision. Without any, the revision stays. */
+  /** Appends the changes of the next revision. An empty list creates no revision. */
   add(changes: readonly KeyValue[]): void {
     for (const pair of changes) {
       const versions = this.#byKey.get(pair.key) ?? [];

@@ -1,4 +1,4 @@
-/** What the services History and Sizes answer, computed from the list of all changes. */
+/** Computes the expected responses of the History and Sizes services from the model's list of changes. */
 import type {
   HistoryChange,
   ChangesQuery,

@@ -1,4 +1,4 @@
-/** Which calls etcd refuses for a lack of rights. */
+/** A model of etcd's authorization: which permissions a call needs, and whether a user has them. */
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { LeaseId } from "../../engine/kv/key-version.ts";
 import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
@@ -20,7 +20,7 @@ export interface ModelLogin {
 
 type Access = "read" | "write";
 
-/** A right that a call needs besides a login. Root has them all. */
+/** A permission that a call needs besides a login. Root has all permissions. */
 export type Right =
   | { readonly kind: Access | "readPart"; readonly range: KeyRange }
   /** Permission to access the keys attached to `lease`, or to any lease if it is null. */
@@ -72,7 +72,10 @@ export function permittedRanges(
     .map(({ range }) => range);
 }
 
-/** Returns whether `ranges` leave no gap in `wanted`. A gap begins at the start of `wanted`, or where a range ends. */
+/**
+ * Returns whether `ranges` together cover `wanted`. It suffices to test the start of `wanted` and the end of each
+ * range, because a gap can begin nowhere else.
+ */
 export function covers(ranges: readonly KeyRange[], wanted: KeyRange): boolean {
   const ends = ranges.flatMap(({ end }) => (end !== null && contains(wanted, end) ? [end] : []));
   return [wanted.start, ...ends].every((key) => ranges.some((range) => contains(range, key)));

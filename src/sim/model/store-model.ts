@@ -1,6 +1,7 @@
 /**
- * A reference model that applies the committed log by etcd's rules. Everything that servers store or answer is compared with it.
- * So this folder takes only types from the engine: a bug in shared code would be on both sides.
+ * A reference model that applies the committed log by etcd's rules. Everything that servers store or answer is compared
+ * with it. This folder imports only types from the engine, because the comparison could not reveal a bug in shared
+ * code.
  */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { Command, Write } from "../../engine/kv/commands/command.ts";
@@ -93,12 +94,12 @@ export class StoreModel implements ModelState {
     return [this.entries[at] ?? ORIGIN, ...this.entries.slice(at + 1)];
   }
 
-  /** Returns how many keys were changed to this value. */
+  /** Returns how many puts have written this value. */
   timesPut(value: ByteString): number {
     return this.#timesPut.get(value) ?? 0;
   }
 
-  /** Applies the command of an entry that repeats no earlier one. */
+  /** Applies the command of a log entry. The caller must leave out deduplicated retries. */
   apply(index: LogIndex, command: Command): ModelOutcome {
     const outcome =
       this.alarms.size > 0 && addsData(command) ? "mvcc: database space exceeded" : this.#run(index, command);
@@ -174,7 +175,7 @@ export class StoreModel implements ModelState {
     );
   }
 
-  /** Does operations in one revision. The response has only a header. */
+  /** Applies the operations as one transaction. The response has only a header. */
   #runAsTransaction(success: readonly KvOperation[]): ModelOutcome {
     const outcome = evaluate(this, { kind: "transaction", compare: [], success, failure: [] });
     if (typeof outcome === "string") return outcome;

@@ -19,7 +19,7 @@ export const USER_NOT_FOUND = "user name not found";
 export const ROLE_NOT_FOUND = "role name not found";
 const ROOT_NEEDED = "invalid auth management";
 
-/** Makes a change. Returns the text of etcd's error, or null. */
+/** Applies a change of users or roles to `state`. Returns etcd's error message, or null on success. */
 export function changeUsers(state: ModelUsers, change: AuthChange): string | null {
   const { isEnabled, users, passwords, roles } = state;
   const held = "user" in change ? users.get(change.user) : users.get("root");

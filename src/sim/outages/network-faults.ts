@@ -49,7 +49,7 @@ export const NETWORK_FAULT_ACTIONS: Readonly<
     await restoreDns(context);
   },
 
-  /** A member of another cluster gets the address from which a member has moved. */
+  /** Moves a member to a new IP address, and starts another cluster at its old address. */
   async addressReused(context) {
     const { spare, network, environment } = context.site;
     const machine = environment.random.pick(context.majority);

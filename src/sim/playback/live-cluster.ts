@@ -16,7 +16,7 @@ const HEARTBEAT_TICKS = 5;
 /** How far the user can rewind: five minutes at normal speed. */
 const REWIND_WINDOW_MS = 12_000;
 
-/** Five consensus cores that run in virtual time and obey the user. The safety checks of the scenarios run on them. */
+/** The playground's interactive cluster: five Raft cores in virtual time, with the same safety checks as scenarios. */
 export class LiveCluster {
   readonly recording: Recording;
   readonly #random: Random;
@@ -129,7 +129,7 @@ export class LiveCluster {
       this.#recorder.discardBefore(now - REWIND_WINDOW_MS);
   }
 
-  /** Delivers the messages that are due, and loses those that have reached a cut. Returns whether there were any. */
+  /** Delivers the messages that are due, and drops those on a cut link. Returns whether there were any. */
   #endMessages(now: number): boolean {
     let hasEnded = false;
     for (const message of this.#cluster.messages.slice()) {
@@ -154,7 +154,7 @@ export class LiveCluster {
       const [was, is] = [before[server.id], recorder.lastState(server.id)];
       const text = was && is && describeChange(was, is);
       if (text) recorder.addEvent(`S${server.id} ${text}.`);
-      // A server keeps its events, and the list would grow for as long as the page is open.
+      // Clear the server's event list, which would otherwise grow for as long as the page is open.
       server.events.length = 0;
     }
   }

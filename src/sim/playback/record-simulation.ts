@@ -62,7 +62,8 @@ function addTraceEvent(recorder: PlaybackRecorder, event: TraceEvent): void {
   }
   const [from = 0, to = 0] = subject.split(" -> ").map(Number);
   const flightUs = latencyUs || SHORT_FLIGHT_US;
-  // The trace reports a message at its end, but a random loss when the message is sent.
+  // The trace records a message when it arrives, so subtract its latency. Only a random loss is recorded at the time of
+  // sending.
   const sentUs = what === "is lost" ? atUs : atUs - flightUs;
   recorder.recording.messages.push({
     from,

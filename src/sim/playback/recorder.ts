@@ -91,11 +91,14 @@ export class PlaybackRecorder {
       list.push({ at: this.recording.end, value });
   }
 
-  /** Adds the entries that the server's last state lacks, and returns the position of its last entry. */
+  /**
+   * Records the log entries that are new since the server's last recorded state. Returns the position of its last entry
+   * in `recording.entries`.
+   */
   #addLog({ id, baseIndex, lastIndex }: StateWithoutLog, entryAt: (index: LogIndex) => Entry): number | null {
     const { entries } = this.recording;
     const before = this.lastState(id);
-    // After a restart, a log may begin earlier than it did.
+    // Reuse the recorded entries, unless the log now begins at an earlier index, as it can after a restart.
     let last = before !== null && before.baseIndex <= baseIndex ? before.lastEntry : null;
     let kept = entries[last ?? -1];
     // Two logs are equal up to an entry with the same index and term (Raft §5.3).
@@ -158,7 +161,7 @@ type AnyMessage = Request | Reply | PeerRequest | PeerReply;
 export function topicOf(message: AnyMessage): RecordedMessage["topic"] {
   if (message.kind === "requestVote" || message.kind === "requestVoteReply") return "vote";
   if (message.kind === "appendEntries") return message.entries.length === 0 ? "heartbeat" : "entries";
-  // A reply does not say whether its request had entries.
+  // Show every AppendEntries reply as a heartbeat, because a reply does not tell whether its request had entries.
   return message.kind === "appendEntriesReply" ? "heartbeat" : "other";
 }
 

@@ -13,6 +13,7 @@ export interface Recording {
   end: number;
   /** The changes of each server, by id. */
   readonly servers: Timed<RecordedServerState>[][];
+  /** The links that are cut, after each change. */
   readonly cuts: Timed<readonly RecordedLink[]>[];
   readonly entries: RecordedEntry[];
   messages: RecordedMessage[];
@@ -49,11 +50,12 @@ export interface RecordedServerState {
   readonly remark: string | null;
 }
 
-/** Each entry points to the one before it, so that a state needs only one number for a whole log. */
+/** A log entry in a recording. Entries link to their predecessors, so a server's whole log is identified by its last entry. */
 export interface RecordedEntry {
   readonly index: LogIndex;
   readonly term: Term;
   readonly text: string;
+  /** The position of the preceding entry in `Recording.entries`, or null. */
   readonly previous: number | null;
 }
 
@@ -65,6 +67,7 @@ export interface RecordedMessage {
   readonly kind: "request" | "accepted" | "refused";
   readonly text: string;
   readonly sentAt: number;
+  /** When the message arrives or is dropped. */
   endsAt: number;
   /** Whether the message is lost. It is then drawn travelling only halfway. */
   isLost: boolean;

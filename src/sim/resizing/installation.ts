@@ -1,4 +1,4 @@
-/** A StatefulSet with its clients, and what must hold whenever its faults have ended. */
+/** A simulated StatefulSet with its clients, its transient faults, and the checks that run after each recovery. */
 import type { ServerStatus } from "../../net/wire/wire.ts";
 import { check } from "../checks/violation.ts";
 import type { ResizingFault } from "../faults/fault-kinds.ts";
@@ -30,7 +30,7 @@ export class Installation {
     this.clients.run().catch(site.environment.fail);
   }
 
-  /** Draws whether a fault of this run happens now, and counts it. */
+  /** Decides at random whether to inject a fault now, if the settings enable it. If so, also traces and counts it. */
   drawFault(kind: ResizingFault, probability: number): boolean {
     const { settings, random, faults } = this.site.environment;
     if (settings.lifecycle?.includes(kind) !== true || !random.chance(probability)) return false;

@@ -1,6 +1,6 @@
 /**
- * Data losses that need an operator. The operator issues the recovery order (`recover=…`) that a pod logs, and never
- * withdraws it.
+ * Simulates data losses that need an operator. The operator applies the `recover=…` setting that a pod suggests in its
+ * log, and never removes it.
  */
 import { defined } from "../../base/assert.ts";
 import { nullIfExpected } from "../../base/errors.ts";
@@ -66,7 +66,8 @@ export async function loseMajority(installation: Installation): Promise<void> {
     await site.requireEventually(`${pod.host} has all writes`, () => clients.readAll(pod));
   await site.sleep(FSYNC_WAIT_MS);
   if (installation.drawFault("orderOutdated", 0.3)) await issueStaleOrder(installation, lost);
-  // Sometimes one lost pod never starts, as if its node were gone. The recovery order must then name that pod.
+  // Sometimes one lost pod never starts, as if its Kubernetes node were gone. The `recover=…` setting must then name
+  // that pod.
   const stuck = random.chance(0.3) ? lost.slice(0, 1) : [];
   for (const pod of stuck) pod.isMasked = true;
   await loseVolumes(installation, lost, kept);
@@ -107,7 +108,10 @@ function asFreshStart(order: string): string {
   return order.replace(":restore", ":empty");
 }
 
-/** Issues a recovery order after the missing volumes have returned. The stale order must not apply to the next loss. */
+/**
+ * Applies a suggested `recover=…` setting only after the missing volumes have returned. That stale setting must not
+ * trigger a recovery at the next loss.
+ */
 async function issueStaleOrder(installation: Installation, pods: readonly SimMachine[]): Promise<void> {
   const { site, set } = installation;
   const volumes = new Map(pods.map((pod) => [pod, set.replaceVolume(pod, new Volume())]));
@@ -131,7 +135,10 @@ async function loseVolumes(
   set.log = [];
 }
 
-/** Issues the recovery order that the pods last logged, until the cluster is replaced. `prepare` may edit the order first. */
+/**
+ * Keeps applying the `recover=…` setting that the pods last suggested, until the cluster is replaced. `prepare` may
+ * edit the setting first.
+ */
 async function recover(
   installation: Installation,
   bootstrapPods: readonly SimMachine[],

@@ -21,7 +21,7 @@ const PARTITION_DURATION_MS = 12_000;
 const ADVISED_FORCE = /(?:recover=|--replace-cluster )\S+:force:/;
 
 const EVENTS: Readonly<Record<ResizingEvent, (installation: Installation) => Promise<void>>> = {
-  /** Scales up to three times, without waiting for the previous resize to finish. */
+  /** Changes the replica count one to three times, without waiting for the previous resize to finish. */
   async resized({ site, set }) {
     const { random } = site.environment;
     for (let left = random.pick([1, 1, 2, 3]); left > 0; left--) {
@@ -56,7 +56,8 @@ const EVENTS: Readonly<Record<ResizingEvent, (installation: Installation) => Pro
   },
 
   async recordDeleted({ site, set: { platform } }) {
-    // Keep the cluster record once a recovery was ordered: nothing else lists the replaced clusters and stale orders.
+    // Delete the cluster's record in Kubernetes only if no recovery was ever requested. Nothing else lists the replaced
+    // clusters and the stale recovery requests.
     if (platform.order === "") platform.record = null;
     await site.requireEventually("the record exists again", () => platform.record !== null);
   },
@@ -126,8 +127,8 @@ export async function runResizingRounds(site: Site, outcomes: OutcomeCounts, rou
     }
     record({ subject: PHASE, what: kind });
     faults.count(kind);
-    // Inject no extra fault here: without Kubernetes, wiped bootstrap members that cannot reach the rest start an empty
-    // cluster.
+    // Inject no concurrent fault into a majority loss without Kubernetes. If wiped bootstrap members could not reach
+    // the survivors, they would start an empty cluster.
     const isUndisturbed = !hasPlatform && kind === "majorityLost";
     await Promise.all([
       isUndisturbed ? null : installation.injectTransientFault(),

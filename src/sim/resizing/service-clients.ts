@@ -1,4 +1,4 @@
-/** Clients that call any pod, ready or not. They believe every answer, whichever cluster it comes from. */
+/** Clients that call any pod, ready or not. They do not filter responses by cluster id, so they notice a second cluster. */
 import { check } from "../checks/violation.ts";
 import type { OutcomeCounts } from "../lifecycle/clients.ts";
 import { valueOfWrite } from "../lifecycle/ledger.ts";
@@ -9,7 +9,10 @@ import { keyValueOf, request } from "../world/clients/etcd-messages.ts";
 const MAX_PAUSE_MS = 800;
 
 export class ServiceClients {
-  /** Whether one new cluster id may acknowledge writes: at the bootstrap, or after a recovery order. */
+  /**
+   * Whether a write may be acknowledged with a cluster id not seen before. That is allowed once at the bootstrap, and
+   * once after an operator requests a recovery.
+   */
   expectsNewCluster = true;
   readonly #site: Site;
   readonly #outcomes: OutcomeCounts;
@@ -32,7 +35,7 @@ export class ServiceClients {
     }
   }
 
-  /** Resolves to whether a new key was acknowledged. */
+  /** Puts a new key, and resolves to whether the put was acknowledged. */
   async put(pod: SimMachine): Promise<boolean> {
     const write = (this.#writes += 1);
     const put = request("KV/Put", [1, `key${write}`], [2, valueOfWrite(write)]);
@@ -52,7 +55,7 @@ export class ServiceClients {
     return true;
   }
 
-  /** Resolves to whether the pod has answered a read, which must have every acknowledged write. */
+  /** Reads all keys from the pod, and checks that no acknowledged write is missing. Resolves to false if the read fails. */
   async readAll(pod: SimMachine): Promise<boolean> {
     const expected = [...this.#site.ledger.acknowledged];
     const answer = await this.#site.call(pod, request("KV/Range", [1, "key"], [2, "kez"]));

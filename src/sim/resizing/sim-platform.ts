@@ -22,7 +22,7 @@ export class SimPlatform {
     this.#environment = environment;
   }
 
-  /** Returns the client of the process with this clock. */
+  /** Returns an API client for the process that owns `clock`. */
   clientOf(clock: Clock): Platform {
     return {
       read: () =>

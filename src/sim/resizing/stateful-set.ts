@@ -1,4 +1,4 @@
-/** Runs the machines of a site as the pods of a StatefulSet, which keeps the volumes of pods that it no longer wants. */
+/** Runs simulated machines as the pods of a StatefulSet. As in Kubernetes, volumes survive a scale-down. */
 import { defined } from "../../base/assert.ts";
 import type { PeerList, PeerName } from "../../server/lifecycle/model/platform.ts";
 import { Violation } from "../checks/violation.ts";
@@ -80,7 +80,7 @@ export class StatefulSet {
     await Promise.all(unwanted.map((pod) => this.delete(pod)));
   }
 
-  /** Resolves when the pod has ended. It is created again if it is wanted. */
+  /** Stops a pod, and resolves when it has exited. It is recreated if its ordinal is below the replica count. */
   async delete(pod: SimMachine): Promise<void> {
     if (this.#terminating.has(pod)) return;
     this.#terminating.add(pod);

@@ -41,7 +41,10 @@ export async function loseMajorityWithoutPlatform(installation: Installation): P
   site.cutOff.clear();
 }
 
-/** Restarts members with the advised --replace-cluster value, some late or never. Resolves to it once a write succeeds. */
+/**
+ * Restarts members with the --replace-cluster value that their logs suggest. Some get the flag late or never. Resolves
+ * to that value once a write succeeds.
+ */
 async function followAdvice(installation: Installation, survivors: readonly SimMachine[]): Promise<string> {
   const { site, set, clients } = installation;
   const { random } = site.environment;

@@ -204,8 +204,8 @@ export class ManualCluster {
   }
 
   /**
-   * Gives a crashed server an empty disk, and returns until when it abstains from elections. All other members must
-   * have the same configuration, so that it cannot be undone any more.
+   * Gives a crashed server an empty disk, and returns the log position that it must reach before it votes again. All
+   * other members must have the same configuration, so that no leader can roll that configuration back.
    */
   replaceDisk(id: MemberId): SnapshotPosition | null {
     assert(this.#down.has(id), `server ${id} is up`);
@@ -215,7 +215,10 @@ export class ManualCluster {
     return hardState.abstainsUntil;
   }
 
-  /** Returns the configuration that contains `id` and that all its other members have, or null. */
+  /**
+   * Returns a configuration that includes server `id`, and on which all of its other members agree. Returns null if
+   * there is none.
+   */
   configurationWithout(id: MemberId): Configuration | null {
     const others = this.servers.filter((server) => server.id !== id);
     for (const { status } of others) {

@@ -76,7 +76,8 @@ export class ManualDisk {
   }
 
   /**
-   * Drops the pending writes. With `random`, the first few steps of them, down to single entries, are still written.
+   * Drops the pending writes. With `random`, a random prefix of them becomes durable first, which may end in the middle
+   * of a batch.
    */
   crash(random?: Random): void {
     const steps = this.#pending.flatMap((group) => this.#stepsOf(group));

@@ -1,7 +1,7 @@
 /**
- * A single Raft core that is driven by hand. Every call is one turn: it passes its inputs to the core and carries out
- * the batch. Writes become durable only with `persist`. After each turn the invariants of one server are checked, and
- * that no message claims something that is not durable.
+ * A single Raft core that is driven by hand. Every call passes inputs to the core and executes the work that it
+ * returns. Writes become durable only with `persist`. Each call checks the server's invariants, and that no message
+ * acknowledges anything that is not durable.
  */
 import { assert, defined, unreachable } from "../../base/assert.ts";
 import type { Batch, OutgoingReply, OutgoingRequest, ReadId, RpcId } from "../../engine/raft/batch.ts";
@@ -108,7 +108,7 @@ export class ManualServer {
     return this.#raft.entryAt(index);
   }
 
-  /** Runs one turn: `inputs` calls the core, then the batch is carried out. */
+  /** Calls `inputs` with the Raft core, then executes the resulting messages, writes and commits. */
   turn<T>(inputs: (raft: Raft) => T): T {
     const before = this.status;
     const result = inputs(this.#raft);
@@ -175,7 +175,7 @@ export class ManualServer {
 
   /** Takes a snapshot at `index`, by default the applied index, and discards the log entries up to `through`. */
   compact(through: LogIndex, index: LogIndex = this.appliedIndex): boolean {
-    // The core rejects a snapshot at a discarded entry without looking at its term.
+    // Any term will do for a compacted entry, because the core rejects such a snapshot without looking at its term.
     const term = this.termAt(index) ?? 1;
     return this.turn((raft) => raft.compact({ index, term }, through));
   }

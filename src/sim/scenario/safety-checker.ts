@@ -44,7 +44,10 @@ export class SafetyChecker {
     this.#logsSeen.delete(id);
   }
 
-  /** A new server has joined under the id of a removed one, and may vote differently. */
+  /**
+   * Forgets the vote of a removed server whose id a new server reuses, because the new one may vote differently in the
+   * same term.
+   */
   joined(id: MemberId, term: Term): void {
     this.restarted(id);
     this.#votes.delete(`${id} in ${term}`);
@@ -106,7 +109,8 @@ export class SafetyChecker {
 
   #commit(entry: Entry, server: ManualServer, servers: readonly ManualServer[]): void {
     assert(entry.index === this.committed.length + 1, `entry ${entry.index} is committed out of order`);
-    // A server with a replaced disk counts: it had the entry, and abstains from elections until it has it again.
+    // Count a server with a replaced disk towards the majority: it had the entry, and does not vote until it has the
+    // entry again.
     const voters = votersOf(server.status.configuration);
     const durable = servers.filter(
       ({ id, disk }) =>

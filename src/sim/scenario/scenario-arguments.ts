@@ -8,7 +8,7 @@ export interface LinkSelector {
   readonly nth: number | null;
 }
 
-/** The arguments of a command: words, which are taken in order, and `name=value` pairs at any place. */
+/** The arguments of a scenario command: positional ones, which are consumed in order, and `name=value` pairs. */
 export class ScenarioArguments {
   readonly #words: string[];
   readonly #named: Map<string, string>;

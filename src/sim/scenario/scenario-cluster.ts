@@ -43,8 +43,8 @@ class ElectionClocks {
   /** The timeouts of the running timers. */
   readonly #activeTimeouts: number[] = [];
   /**
-   * The server whose Raft core is running, and so whose election timer `draw` resets. It is null during setup, when the
-   * servers draw in id order.
+   * The server whose Raft core is running, so that a request for a new timeout resets the right timer. It is null
+   * during setup, when the servers request their timeouts in id order.
    */
   acting: MemberId | null = null;
   #createdServerCount = 0;
@@ -110,7 +110,7 @@ export class ScenarioCluster extends ManualCluster {
   readonly #clocks: ElectionClocks;
   readonly #pausedDisks = new Set<MemberId>();
   #scriptedCalls: Message["call"][] = [];
-  /** Whether to note every message that is sent. */
+  /** Whether to add every sent message to the output. */
   tracing = false;
   observer: ScenarioObserver | null = null;
   /** The current tick of the command `run`; null outside of it. */
@@ -254,8 +254,8 @@ export class ScenarioCluster extends ManualCluster {
   }
 
   /**
-   * Lets `voters` forget their leader, then lets `id` time out. Delivers its vote requests to `voters` and their
-   * replies, and loses the other requests. What the winner then sends stays in flight.
+   * Makes server `id` campaign. First advances the clocks of `voters` until they would grant a pre-vote. Only they get
+   * the vote requests, and their replies are delivered. The winner's first messages stay in flight.
    */
   campaign(id: MemberId, voters: readonly MemberId[]): void {
     assert(this.server(id).status.role !== "leader", `server ${id} leads already`);
@@ -282,7 +282,7 @@ export class ScenarioCluster extends ManualCluster {
     }
   }
 
-  /** Sends a hand-written request. The reply is noted when it arrives. */
+  /** Sends a request that the script spells out. The reply is added to the output. */
   sendByHand(id: MemberId, request: Request): void {
     assert(this.isUp(id), `server ${id} is down`);
     const call = { from: SCRIPT_SENDER_ID, to: id, request, settled: false };
@@ -299,7 +299,7 @@ export class ScenarioCluster extends ManualCluster {
     this.act(id, () => {});
   }
 
-  /** Crashes a server. Of its pending writes only the `keep` oldest are saved. */
+  /** Crashes a server. Only its `keep` oldest pending writes become durable. */
   crashKeeping(id: MemberId, keep: number): void {
     for (const call of this.#scriptedCalls) if (call.to === id) call.settled = true;
     this.crash(id);

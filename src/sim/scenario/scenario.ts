@@ -83,6 +83,7 @@ export const INDENT = "    ";
 
 export interface Scenario {
   readonly title: string;
+  /** The rules and sources that the scenario tests, from its "# Covers:" line. */
   readonly covers: string;
   /** The full text of the scenario file. */
   readonly text: string;

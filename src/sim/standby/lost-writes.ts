@@ -32,7 +32,8 @@ export async function loseWrites(pair: SitePair, loss: WriteLossFault): Promise<
   await pair.settle();
   await loss(source, async () => {
     await workload.write();
-    // Lose at least three revisions, because two lease expiries may recur identically in the new history.
+    // Lose at least three revisions. Up to two could be lease expiries, which may recur identically after the rollback
+    // and so hide it.
     await workload.advanceTo(checker.revision + 3);
     await source.requireEventually("the source has a key", () => workload.putPermanentKey());
     await pair.catchUp();

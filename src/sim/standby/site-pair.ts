@@ -1,4 +1,4 @@
-/** A source, its standby, and the agents between them. */
+/** A source cluster, its standby cluster, and the agents that replicate from one to the other. */
 import { StandbyAgent } from "../../standby/agent.ts";
 import { SourceBudget, type SourceLoadLimits } from "../../standby/rpc/budget.ts";
 import { check } from "../checks/violation.ts";
@@ -73,7 +73,10 @@ export class SitePair {
     await this.catchUp();
   }
 
-  /** Waits until the standby equals the source, using --reload where it rightly asks for that. Rejects with Violation. */
+  /**
+   * Waits until the standby equals the source. Restarts the agent with --reload if the standby has a valid reason to
+   * ask for that. Rejects with Violation.
+   */
   async catchUp(): Promise<void> {
     const { source, checker } = this;
     const formerMs = checker.notes?.currentMs ?? 0;

@@ -4,7 +4,7 @@ import { request } from "../world/clients/etcd-messages.ts";
 import type { SitePair } from "./site-pair.ts";
 
 const LAG_REVISIONS = 24;
-/** How long the restart loop lasts. An agent whose rate limit were reset by restarts would request a snapshot every 3 s. */
+/** How long the agent is kept in a crash loop. If restarts reset its rate limit, it would request a snapshot every 3 s. */
 const RESTART_LOOP_DURATION_MS = 12_000;
 const MAX_SNAPSHOTS_IN_LOOP = 2;
 const ALARM = { activate: 1, deactivate: 2, noSpace: 1 } as const;

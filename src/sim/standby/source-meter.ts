@@ -9,7 +9,7 @@ import type { StandbyChecker } from "./standby-checker.ts";
 
 const MAX_SNAPSHOT_BURST = 4;
 const SNAPSHOT_EVERY_MS = 5000;
-/** The fewest bytes that one missed revision counts against an agent's limit on its watch backlog. */
+/** A lower bound on the watch backlog, in bytes, that an agent must assume for each revision that it lags behind. */
 const MIN_BYTES_PER_REVISION = 512;
 const WATCH = { create: 1, startRevision: 3, fragment: 8 } as const;
 

@@ -1,4 +1,7 @@
-/** Checks a standby against its source by all members' states after each entry (rules Y1 to Y5, Y7), without agent code. */
+/**
+ * Compares a standby cluster with its source after every applied entry (rules Y1 to Y5, Y7). It reads the members'
+ * state machines directly, and shares no code with the replication agent.
+ */
 import { CORRUPT } from "../../engine/kv/cluster-info.ts";
 import type { KeyVersion } from "../../engine/kv/key-version.ts";
 import { PLACEHOLDER_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
@@ -21,7 +24,7 @@ type Version = Pick<
 export class StandbyChecker {
   /** The state machine of each machine's latest process. */
   readonly states: Map<SimMachine, KvStateMachine> = new Map();
-  /** The standby's latest notes: the replication progress that it stores. */
+  /** The latest replication progress that the agent has stored in the standby cluster. */
   notes: StandbyNotes | null = null;
   loads = 0;
   /** The standby's latest revision before a takeover opened it for writes. */
@@ -37,7 +40,7 @@ export class StandbyChecker {
   acknowledged: { readonly timeMs: number; readonly revision: number }[] = [];
   readonly #source: Site;
   readonly #standby: Site;
-  /** The keys at every revision of every history of the source. */
+  /** Every key-value state that the source has ever had, including rolled-back ones, as text. */
   readonly #sourceKeyStates = new Set([textOf(1, [])]);
   /** Each state of keys, leases and users that the source has had while fenced. */
   readonly #fencedStates = new Set<string>();
@@ -61,7 +64,7 @@ export class StandbyChecker {
     this.#observe(standby, (state, host) => this.#checkStandbyState(state, host));
   }
 
-  /** Whether all members of both sides have the same keys, leases and users. */
+  /** Whether all members of the source and the standby have the same keys, leases and users. */
   get areEqual(): boolean {
     const areServing = this.#standby.machines.every(({ isServing }) => isServing);
     return areServing && this.loads > 0 && new Set(this.states.values().map(contentOf)).size === 1;
@@ -152,7 +155,8 @@ export class StandbyChecker {
 
   #checkUsers(state: KvStateMachine, notes: StandbyNotes): void {
     if (notes.awaitsUsers || notes.hasFrozenUsers) return;
-    // Skip after a broken connection: the agent copies its last revisions without checking the source's users.
+    // Skip the check after the agent's connection broke. It then copies the revisions that it has received without
+    // checking the source's users again.
     if (notes.sessionFault !== "") return;
     if (state.revision === this.revision && this.notes?.awaitsUsers !== true) return;
     const users = usersOf(state);

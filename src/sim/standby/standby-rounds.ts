@@ -1,4 +1,7 @@
-/** The rounds of a standby run: faults hit the agents and both sides. After their remedies, the standby must catch up. */
+/**
+ * Simulates a standby cluster. Each round injects faults into the source, the standby and the replication agents, then
+ * undoes them. The standby must then catch up.
+ */
 import { nullIfExpected } from "../../base/errors.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { FOLLOW_FAULTS, type FollowFault } from "../faults/fault-kinds.ts";

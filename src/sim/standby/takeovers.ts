@@ -1,4 +1,4 @@
-/** The end of a standby run: takeovers that fail, and then one that must succeed. */
+/** Tests the takeover by a standby cluster from its source: first attempts that faults disrupt, then one that must succeed. */
 import { isoTimeText } from "../../backup/archive/coverage-text.ts";
 import { CORRUPT } from "../../engine/kv/cluster-info.ts";
 import { reload } from "../../standby/loading.ts";
@@ -81,7 +81,8 @@ export class Takeovers {
     await this.#begin();
     if (source.environment.random.chance(0.6)) {
       await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
-      // Stop the agents: they would react to the lifted fence, and so mask an incomplete abort.
+      // Stop the agents first. They would notice that the source accepts writes again and update the standby
+      // themselves, which would hide an incomplete abort.
       await this.#pair.endAgents();
     }
     await this.#retryUntilSuccess("abort", abort);
@@ -120,7 +121,10 @@ export class Takeovers {
     );
   }
 
-  /** Clears the alarm that fences the source. The takeover or an agent must notice that even before any write. */
+  /**
+   * Clears the alarm with which a takeover blocks writes at the source. The takeover or an agent must notice that even
+   * before any write.
+   */
   async #liftFence(): Promise<void> {
     const { source, standby, workload, checker } = this.#pair;
     await this.#begin();
@@ -223,8 +227,8 @@ export class Takeovers {
     await this.#runTakeoverUntil("the last member is stopped", () => source.clock.nowMs() >= endMs);
     hidden?.kill();
     source.cutOff.clear();
-    // Give the first takeover a timeout of its own. It waits for possible restarts and then refuses, because a source
-    // member was unreachable; the next takeover waits as long again.
+    // Wait for the first takeover separately, because two would exceed one timeout. It waits to see whether the source
+    // restarts, and then refuses because a source member was unreachable. The second takeover waits equally long.
     const first = this.#takeoverProcess;
     if (hidden !== null && !this.#confirmsStop)
       await this.#runTakeoverUntil(

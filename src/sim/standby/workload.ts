@@ -1,4 +1,4 @@
-/** The clients of a standby run. They change the source, and judge the answers of the standby. */
+/** The clients of a standby simulation. They write to the source cluster, and check the standby's responses. */
 import { crc32 } from "node:zlib";
 import { defined } from "../../base/assert.ts";
 import type { Field } from "../../base/protobuf/message-writer.ts";
@@ -31,7 +31,7 @@ const LONG_LEASE = 99n;
 export class StandbyWorkload {
   /** The acknowledged keys that nothing deletes. */
   permanentKeys: string[] = [];
-  /** Whether the workload changes users. It stops during a takeover, as the takeover asks of the operator. */
+  /** Whether the workload adds and deletes users. It is false during a takeover, which tells the operator not to change users. */
   changesUsers = true;
   readonly #source: Site;
   readonly #standby: Site;
@@ -89,7 +89,10 @@ export class StandbyWorkload {
     return this.#send(leaseGrantRequest(LONG_LEASE, 3600));
   }
 
-  /** Renews the long lease at the source, which no fence prevents. Rejects with Violation. */
+  /**
+   * Tries to renew the long lease at the source, which works even while its writes are blocked. Rejects with Violation
+   * if that succeeds after the standby has taken over.
+   */
   async renew(): Promise<void> {
     const { isOpen } = this.#checker;
     const answer = await this.#source.call(this.#source.machines[0], leaseKeepAliveRequest(LONG_LEASE));
@@ -153,7 +156,7 @@ export class StandbyWorkload {
     }
   }
 
-  /** Rejects with Violation unless every member of the former standby takes writes, and has the kept keys. */
+  /** Checks that every member of the former standby accepts writes, and has all of `permanentKeys`. */
   async checkAfterTakeover(): Promise<void> {
     const site = this.#standby;
     for (const machine of site.machines) {

@@ -50,7 +50,7 @@ export class SimDisk {
     this.#disk = this.#emptyDisk();
   }
 
-  /** Returns the file system of the process `clock`. Every operation takes time and ends with the process. */
+  /** Returns a file system for the process `clock`. Its operations have latency, and never complete once the process has died. */
   mount(clock: SimProcess): FileSystem {
     const delayed = <T>(operation: () => Promise<T>): Promise<T> =>
       new Promise((resolve, reject) => {
@@ -65,7 +65,7 @@ export class SimDisk {
     return new DelayedFileSystem(this.#disk.mount(this.#faultPlan), delayed, this.#sync, onOpen, onRead);
   }
 
-  /** The files without delays and faults, to prepare or damage them. */
+  /** Direct access to the files, without latency or faults, for setup and for injecting damage. */
   get files(): FileSystem {
     return this.#disk.mount();
   }
@@ -111,7 +111,7 @@ export class SimDisk {
     this.#disk.capacityBytes = Infinity;
   }
 
-  /** Runs `work`, which changes files from outside, without the limit of a full disk. */
+  /** Runs `work` with unlimited capacity, so that a fault can modify files on a full disk. */
   ignoringCapacity(work: () => void): void {
     const { capacityBytes } = this.#disk;
     this.#disk.capacityBytes = Infinity;
@@ -129,7 +129,8 @@ export class SimDisk {
   /** The process died, and the machine runs on: unsynced data stays in the page cache. */
   processDied(): void {
     this.#disk.killAll();
-    // After a failed fsync the page cache differs from the disk for good. The next process must not read from it.
+    // After a failed fsync, the page cache has data that will never reach the disk. Drop the cache, so that the next
+    // process cannot read that data.
     if (this.#brokenPaths.size > 0) this.losePower();
   }
 
@@ -137,8 +138,8 @@ export class SimDisk {
   losePower(): void {
     const { random } = this.#environment;
     const shares = [0, 0.3, 0.7, 1] as const;
-    // The first unsynced change gets its own survival probability, so that it is often the only one lost. It usually
-    // shares a log sector with durable entries.
+    // Draw a separate survival probability for the first unsynced change, so that it is often the only one lost. That
+    // case matters because the change usually shares a log sector with durable entries.
     let share: number = random.pick(shares);
     const shareOfOthers = random.pick(shares);
     this.#disk.crash(() => {

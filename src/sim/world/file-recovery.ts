@@ -1,6 +1,6 @@
 /**
- * Gives a `SimServer` usable files, with the real code of server/lifecycle/: it joins, rebuilds or rejoins by calling the real
- * handlers of the other servers. Its file operations take no time here. Lifecycle runs interrupt them.
+ * Runs the production code in server/lifecycle/ to join, rebuild or rejoin a `SimServer`, against the real handlers of
+ * the other servers. File operations are instant here; crashes between them are tested in sim/lifecycle/.
  */
 import { serverHealth } from "../../api/http/member-health.ts";
 import { Members } from "../../api/members.ts";

@@ -1,14 +1,14 @@
 /**
- * The idle connections with which followers watch their leader (`Transport.hold`). The machine of a process that has ended
- * closes them and refuses new ones. A machine without power is silent, and so is a cut link, unless a firewall rejects
- * connections there. That is false evidence of a crash.
+ * Simulates the idle connections through which followers detect their leader's crash (`Transport.hold`). When a process
+ * exits, its machine closes them and refuses new ones. A power loss or a cut link gives no signal. But a firewall may
+ * reject connections on a cut link, which falsely looks like a crash.
  */
 import type { ConnectionEnd } from "../../engine/node/transport.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { SimEnvironment } from "../environment.ts";
 import type { SimProcess } from "./process.ts";
 
-/** The share of cut links that reject connections. */
+/** The probability that a cut link rejects connections instead of dropping packets silently. */
 const REJECT_CHANCE = 0.5;
 const CONNECT_TIMEOUT_US = 1_000_000;
 

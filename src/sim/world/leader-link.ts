@@ -18,10 +18,13 @@ export const LINK_TIMEOUT_MS = 500;
 
 type LinkParts = Pick<SimEnvironment, "record" | "fail"> & { readonly network: SimNetwork };
 
-/** Passes a message to the leader's handler. `mayRepeat`: the reply stays true if a duplicate is delivered later. */
+/**
+ * Passes a message to the leader's handler. `mayRepeat` tells whether the network may still deliver a duplicate without
+ * making the reply wrong.
+ */
 type Delivery<R> = (forwardHandler: ForwardHandler, reply: (reply: R, mayRepeat: boolean) => void) => void;
 
-/** A member's messages to the leader, over the network that carries those of Raft. */
+/** Forwards a member's requests to the leader, over the same simulated network as Raft messages. */
 export class SimLink implements LeaderLink {
   readonly #from: MemberId;
   readonly #process: SimProcess;

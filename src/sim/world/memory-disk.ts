@@ -4,7 +4,7 @@
  *   file        bytes in the page cache, durable bytes: equal after an fsync of the file
  *   directory   names in the page cache, durable names: equal after an fsync of the directory
  *
- * A power loss keeps what is durable. Of the rest it keeps what the caller chooses: any subset of the changed 512-byte
+ * A power loss keeps what is durable. The caller chooses what else survives: any subset of the changed 512-byte
  * sectors, the new length or the old one, and each changed name or not.
  *
  * Example: 1024 bytes are appended to a synced file of 512, and only the last sector survives. If the new length
@@ -19,7 +19,7 @@ type UnsyncedChange =
   | { readonly kind: "name"; readonly path: string }
   /** Bytes in a sector of a file changed. */
   | { readonly kind: "sector"; readonly path: string; readonly sector: number }
-  /** The length of a file changed. If this is not kept, a longer file ends before the first sector that is not kept. */
+  /** The length of a file changed. If this change is lost, a file that has grown ends before its first lost sector. */
   | { readonly kind: "length"; readonly path: string };
 
 /** Decides whether an unsynced change survives. The changes come in a fixed order. */
@@ -61,7 +61,7 @@ export class MemoryFile {
     this.#size += data.length;
   }
 
-  /** Replaces bytes that the file has. */
+  /** Overwrites existing bytes, without extending the file. */
   overwrite(offset: number, data: Uint8Array): void {
     if (data.length === 0) return;
     if (this.#cached.buffer === this.#durable.buffer) this.#cached = this.#cached.slice();
@@ -174,7 +174,7 @@ export class MemoryDirectory {
       if (node !== undefined && node !== this.#durable.get(name) && isNeeded(name)) return true;
     }
     let isDirty = false;
-    // Runs after every write. Unlike a loop over the entries, forEach allocates nothing for each file.
+    // Use forEach, which unlike for…of allocates nothing per file. This method runs after every write.
     this.#cached.forEach((node, name) => {
       isDirty ||= (node.kind === "file" ? node.isDirty : node.isDirty(isNeeded)) && isNeeded(name);
     });

@@ -259,7 +259,8 @@ export class MemoryFileSystem implements FileSystem {
 
   async openAppend(path: string, oldPaddingBytes = 0): Promise<AppendFile> {
     const file = this.#run("openAppend", path, () => this.#fileAt(path));
-    // As in os-file-system.ts, writes go to this offset, also if damage has cut the file short.
+    // Track the append offset separately, as os-file-system.ts does. It stays the same even if a fault truncates the
+    // file.
     let end = file.size - oldPaddingBytes;
     const paddingBytes = (): number => {
       if (file.size < end) file.append(new Uint8Array(end - file.size));

@@ -8,7 +8,10 @@ import type { NetworkSettings } from "../settings.ts";
 import { HeldConnections } from "./held-connections.ts";
 import type { SimProcess } from "./process.ts";
 
-/** These timeouts match the real transport's, except for snapshot chunks, which this network does not retransmit as TCP does. */
+/**
+ * The RPC timeouts match the real transport's. Only those for snapshot chunks differ, because this network does not
+ * retransmit lost messages as TCP does.
+ */
 const REQUEST_VOTE_TIMEOUT_MS = 300;
 const APPEND_ENTRIES_TIMEOUT_MS = 1000;
 const TIMEOUT_NOW_TIMEOUT_MS = 300;
@@ -34,7 +37,7 @@ export class SimNetwork {
   readonly endpointOf: (id: MemberId) => PeerEndpoint | null;
   /** Links that are cut, as "from>to". */
   #cuts = new Set<string>();
-  /** Servers that accept no connections. Their own calls are answered. */
+  /** The servers that accept no incoming connections. Their outgoing calls still work. */
   readonly #blockedPorts = new Set<MemberId>();
   /** Servers whose messages with entries are lost, as on a path that drops large packets. */
   readonly #losingEntries = new Set<MemberId>();
@@ -233,7 +236,7 @@ export class SimNetwork {
     }
   }
 
-  /** Lets a message wait until the link works. Its sender may have given it up by then, or may not run any more. */
+  /** Delays a message until its link is healed. By then its sender may have timed out or crashed. */
   #holdBack(from: MemberId, to: MemberId, message: PeerRequest | PeerReply | null, arrive: () => void): void {
     this.#lateMessageCount += 1;
     const arriveLate = (): void => {
@@ -279,12 +282,12 @@ export class SimNetwork {
   }
 }
 
-/** Returns the address of a server that is added later. Members of the new cluster have no address of their own. */
+/** Returns the address of a server that is added after the bootstrap. Bootstrap members have an empty address. */
 export function spareAddress(id: MemberId): string {
   return `spare-${id}:9001`;
 }
 
-/** Returns whether the member's address is that of the server with its id. */
+/** Returns whether the member's configured address leads to the simulated server with its id. */
 function isReachable({ id, address }: Member): boolean {
   return address === "" || address === spareAddress(id);
 }

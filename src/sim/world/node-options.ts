@@ -44,13 +44,13 @@ export function nodeOptions(
   | "supportedVersion"
 > {
   const { maxBatchEntries, maxInflight, snapshot, upgradeAtUs } = settings;
-  // No rolling upgrade with membership faults: the simulated operator would add a server that is too old for its
-  // cluster.
+  // Upgrade all servers at once if the run changes membership. During a rolling upgrade, the simulated operator could
+  // add a server that is too old for its cluster.
   const isRolling = !settings.faults.includes("membership") && upgradeAtUs <= settings.faultPhaseUs;
   const upgradedUs = isRolling
     ? (upgradeAtUs * (id + 1)) / (settings.servers + settings.spares)
     : upgradeAtUs;
-  // A slow upgrade passes through the release in between, so the cluster version can rise twice.
+  // A slow upgrade goes through an intermediate release, so the cluster version can rise twice.
   const isSlow = upgradeAtUs >= SLOW_UPGRADE_US && upgradeAtUs < NEVER_US;
   const secondUs = isSlow ? upgradedUs / 2 : upgradedUs;
   // In a third of the seeds, the members with the ids 0, 3 and 6 have a longer election timeout.

@@ -56,7 +56,7 @@ export class PeerRequests {
     const after = node.status();
     if (request.kind === "timeoutNow" && before !== null)
       checks.transfer.onTimeoutNow(request, before, after);
-    // The member need not adopt a leader's term yet if it has not verified that leader's lineage. Until then, the
+    // A member adopts a leader's term only after verifying that their log histories have not diverged. Until then, that
     // leader's messages do not reach the Raft core.
     const isFromLeader = request.kind === "appendEntries" || request.kind === "snapshotChunk";
     const isKeptOut = isFromLeader && !node.histories.isAccepted(request);
@@ -86,7 +86,7 @@ export class PeerRequests {
       checks.checkReply(this.#server.id, request, answer, status?.currentTerm ?? 0);
       reply(answer);
     } catch (error) {
-      // A refused request is as good as a lost one. Any other error is a bug.
+      // Treat an expected error like a lost request. Any other error is a bug.
       if (error instanceof RaftKvError) reply(null);
       else fail(error);
     }

@@ -10,7 +10,7 @@ const TURN_US = 20;
  * that arrived meanwhile: a real event loop may choose this order, and it is the harder one for an election.
  */
 export class SimProcess implements Clock {
-  /** Returns how much longer than usual the present turn takes. */
+  /** Returns the extra virtual time that the current event loop turn takes, to simulate CPU load. */
   busyUs: () => number = () => 0;
   onTimer: () => void = () => {};
   readonly #timeline: Timeline;
@@ -37,7 +37,7 @@ export class SimProcess implements Clock {
     return this.#blockedUs > 0;
   }
 
-  /** Spends time within the present action, as a synchronous read does. Nothing else runs in the process meanwhile. */
+  /** Blocks the process for `durationUs`, as a synchronous read does. Nothing else runs in it meanwhile. */
   block(durationUs: number): void {
     this.#blockedUntilUs = this.#timeline.nowUs + this.#blockedUs + durationUs;
   }
@@ -55,7 +55,7 @@ export class SimProcess implements Clock {
     let pending: (() => void) | null = action;
     const run = (): void => pending?.();
     this.#timeline.schedule(this.#blockedUs + (delayMs * 1000) / this.#clockRate, () => {
-      // Most timers are timeouts that were cancelled. Nothing runs in the process then, so nothing needs to be checked.
+      // Return early for a cancelled timer, as most timeouts are. That saves running the invariant checks.
       if (pending === null) return;
       this.onTimer();
       this.#runOrQueue(run, this.#queuedTimers);

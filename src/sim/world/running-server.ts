@@ -29,8 +29,8 @@ export interface PendingClient {
 }
 
 /**
- * Returns how many clients wait for an answer to a call that the server accepted as leader before `untilUs`. A read is
- * accepted in the turn after it arrived, and may go on waiting while committed entries are applied.
+ * Counts the unanswered client calls that the server accepted as leader. A read counts only if it was accepted before
+ * `untilUs`, and is not just waiting for committed entries to be applied.
  */
 export function countPendingClients({ node, pendingClients }: RunningSimServer, untilUs: number): number {
   if (pendingClients.size === 0) return 0;

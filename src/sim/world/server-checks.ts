@@ -51,9 +51,9 @@ export function countEvent(server: CheckedServer, event: NodeEvent, { faults, ch
 }
 
 /**
- * Checks what a start would recover if the power failed now. Called whenever the state file was replaced, and when the
- * storage reports a write as durable: random power losses seldom hit the moment between that and an fsync that comes too
- * late, or between two steps of an installation.
+ * Checks what a restart would recover if the power failed now. It runs whenever the state file is replaced or a write
+ * is reported as durable. Random power losses would seldom hit the short window before a late fsync, or between two
+ * steps of a snapshot installation.
  */
 export function checkPowerLoss(server: CheckedServer, { checks, fail }: Parts): void {
   if (server.state.kind !== "running" || server.isDamaged) return;

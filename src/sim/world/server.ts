@@ -51,7 +51,7 @@ import type { RpcNetwork } from "./rpc/rpc-network.ts";
 const RESTART_DELAY_US = 500_000;
 
 export interface ServerHooks {
-  /** Called after everything that ran in the server's process. */
+  /** Called after each action that runs in the server's process. */
   readonly onRan: (server: SimServer) => void;
   /** The server is at a moment at which a crash is most likely to show a bug. */
   readonly onCrashPoint: (server: SimServer, point: CrashPoint) => void;
@@ -85,7 +85,7 @@ export class SimServer implements PeerEndpoint {
   readonly #clockRate: number;
   readonly #servedStateCheck = new ServedStates();
   #state: ServerState = { kind: "empty" };
-  /** The files were damaged since the server last started, so it may end, and refuse to start. */
+  /** Whether a fault has damaged the files since the last start. The server is then allowed to exit, and to refuse to start. */
   isDamaged = false;
   /**
    * The unit in which the server's emergency reserve of disk space is sized, from its next start on. If null, it has no
@@ -138,7 +138,7 @@ export class SimServer implements PeerEndpoint {
   get snapshotBytes(): number {
     return this.#state.kind === "running" ? (this.#state.storage.snapshotInfo?.totalBytes ?? 0) : 0;
   }
-  /** How many messages with entries to a follower have no outcome yet. */
+  /** Returns the number of non-empty AppendEntries in flight to a follower. */
   entriesInFlight(to: MemberId, term: Term): number {
     return this.#state.kind === "running" ? this.#state.queues.entriesInFlight(to, term) : 0;
   }
@@ -156,7 +156,7 @@ export class SimServer implements PeerEndpoint {
     return this.#requests.pendingWrites(untilUs);
   }
 
-  /** Counts a pending client call. Returns a function that ends the count once the call is answered. */
+  /** Registers a pending client call. Returns the function to call once it is answered. */
   addPendingClient(call: PendingClient["call"]): () => void {
     if (this.#state.kind !== "running") return () => {};
     const { pendingClients } = this.#state;
@@ -284,7 +284,10 @@ export class SimServer implements PeerEndpoint {
     engine.start();
   }
 
-  /** Checks the files after each durable write, and reports when a server with new files has durably stopped abstaining. */
+  /**
+   * Checks the files after each durable write. Calls `onCaughtUp` once a server with new files has persisted that it
+   * may vote again.
+   */
   #onPersisted(): void {
     checkPowerLoss(this, this.#parts);
     const { checks, onCaughtUp } = this.#parts;
@@ -328,11 +331,11 @@ export class SimServer implements PeerEndpoint {
     }
   }
 
-  /** Ends the process, as a real server does. What could not be written is gone from the page cache too. */
+  /** Ends the process after a storage failure, as a real server does. After an I/O error, unsynced data may be lost too. */
   #diskFailed(error: unknown): void {
     if (error instanceof RetiredFilesError) {
-      // These files are from an old incarnation: a rejoin was interrupted after its commit, and the old files were then
-      // rebuilt.
+      // The cluster no longer accepts these files. A rejoin that replaces them was committed but interrupted, and the
+      // server then rebuilt the old files.
       this.#record("ends because its files are retired");
       this.kill();
       this.isDamaged = true;

@@ -1,4 +1,4 @@
-/** The services of a real server for the clients of etcd, with simulated time. */
+/** Starts the production etcd services of a simulated server, in virtual time. */
 import { DEFAULT_REQUEST_LIMITS } from "../../net/requests/request-limits.ts";
 import { EtcdServices } from "../../api/etcd/services.ts";
 import { RateGate } from "../../api/limits/rate-gate.ts";
@@ -30,7 +30,7 @@ import { Journal } from "../../api/journal/journal.ts";
 /** The possible sizes of a watch response. Most are small, so that lagging watches need several messages and fragments. */
 const WATCH_RESPONSE_SIZES = [100, 100, 3000] as const;
 
-/** How long a busy server takes until its next turn, at most. */
+/** The longest simulated delay between two runs of the task queue. */
 const MAX_BUSY_US = 2000;
 /**
  * The longest simulated duration of a task. It exceeds the time that `TurnQueue` may run before yielding, so some tasks
@@ -105,8 +105,8 @@ export function startServices(
   clock.busyUs = () => (machine.isApplying ? random.int(0, settings.stepUs) : 0);
   observeWrites(routing.writes, { id, clock, linkTimeoutMs: LINK_TIMEOUT_MS, fail });
   const busyClock = new BusyClock(clock, random);
-  // Give `Tokens` only the auth state: here it uses the monotonic clock, which is not comparable with the store's
-  // timestamps.
+  // Hide the store's timestamps from `Tokens` by passing only the auth state. Here it uses the monotonic clock, which
+  // is not comparable with them.
   const users = {
     get auth(): typeof machine.auth {
       return machine.auth;

@@ -1,4 +1,4 @@
-/** An action that is due at a time. Of actions that are due at the same time, the lowest `order` runs first. */
+/** An action that is due at a virtual time. Actions with the same time run in the order in which they were scheduled. */
 interface ScheduledAction {
   readonly atUs: number;
   readonly order: number;

@@ -32,7 +32,10 @@ export class Configurations {
   /** The committed configurations by ascending index, starting with the bootstrap configuration. */
   readonly #committed: IndexedConfiguration[];
   readonly #views = new Map<MemberId, ServerView>();
-  /** Uncommitted configurations that a log has truncated. A crash brings them back until the truncation is durable. */
+  /**
+   * Uncommitted configurations that were truncated from a log. They reappear if the server crashes before the
+   * truncation is durable.
+   */
   #truncated: IndexedConfiguration[] = [];
   #commitIndex: LogIndex = 0;
 
@@ -57,7 +60,7 @@ export class Configurations {
       this.#committed.push({ index, configuration: payload.configuration });
   }
 
-  /** Server `id` starts. It was created with the `initial` configuration. */
+  /** Starts tracking the log of server `id`. `initial` is the configuration with which its files were created. */
   started(id: MemberId, initial: IndexedConfiguration): void {
     this.#views.set(id, {
       initial,
@@ -105,8 +108,8 @@ export class Configurations {
   }
 
   /**
-   * Returns whether the members that server `id` uses depend on an entry in its log. If the disk loses that entry without a
-   * trace, the server uses former members, and may elect itself.
+   * Returns whether server `id` takes its configuration from a log entry that is not compacted yet. If the disk
+   * silently lost that entry, the server would revert to an older configuration, and might elect itself.
    */
   dependOnLog(id: MemberId): boolean {
     const view = this.#views.get(id);
@@ -132,7 +135,10 @@ export class Configurations {
     return { index: firstLogIndex - 1, configuration: this.committedAt(firstLogIndex - 1) };
   }
 
-  /** Returns the index of the entry that added `member`, as server `id` knows it; 0: it belongs to the first members. */
+  /**
+   * Returns the index of the entry that added `member`, according to the log of server `id`. Returns 0 for a bootstrap
+   * member.
+   */
   addedAt(id: MemberId, member: MemberId): LogIndex {
     const { firstLogIndex = 1, changes = [] } = this.#views.get(id) ?? {};
     const own = changes.filter(({ index }) => index >= firstLogIndex);

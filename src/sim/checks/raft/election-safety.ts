@@ -84,7 +84,8 @@ export class ElectionSafety {
       return;
     }
     const { lastIndex } = disk;
-    // The disk does not know the term of an entry that only a snapshot contains, but such an entry is committed.
+    // The disk model has no term for an entry that is only in a snapshot. Such an entry is committed, so use the
+    // committed log.
     const lastTerm = disk.termAt(lastIndex) || (this.#committed.termAt(lastIndex) ?? 0);
     const hasCaughtUp =
       (lastIndex >= index && lastTerm >= term) || (disk.hardState.hasLostEnd === true && lastTerm > term);
@@ -94,7 +95,7 @@ export class ElectionSafety {
     this.#checkHasJoined(id);
   }
 
-  /** Server `id` sends its vote for `candidate`, or asks for votes as the candidate itself. */
+  /** Checks a vote that server `id` grants to `candidate`. Sending a RequestVote counts as a vote for itself. */
   onVote(id: MemberId, { term, preVote, lastLogIndex, lastLogTerm }: RequestVote, candidate: MemberId): void {
     // A server that has lost only its log tail may vote for a candidate whose log covers that tail (rule P17).
     const { hasLostEnd, abstainsUntil: end } = this.#diskOf(id).hardState;

@@ -12,8 +12,8 @@ export class LeaderCompleteness {
   }
 
   /**
-   * A server that was paused while the votes arrived may win its term long after later terms have committed entries. So
-   * only entries that were committed in earlier terms count.
+   * Checks that a new leader has every entry committed in earlier terms. Later terms are left out: a server that was
+   * paused while its votes arrived may win its term long after they have committed entries.
    */
   becameLeader({ id, currentTerm, firstLogIndex }: RaftStatus, node: ObservedNode): void {
     for (const { index, term } of this.#committed.committedBefore(currentTerm)) {

@@ -12,11 +12,12 @@ export class LogMatching {
   /** Every entry that any server has appended, by `entryKey`. */
   readonly #entries = new Map<number, { readonly entry: Entry; readonly previousTerm: Term }>();
 
-  /** A server begins to write `entry`, which it has appended to its log. */
+  /** Checks that `entry` and the term before it match every other log that has an entry with the same index and term. */
   checkAppend(entry: Entry, node: ObservedNode): void {
     const { index, term } = entry;
     const { firstLogIndex, lastLogIndex } = node.status();
-    // The entry may have been truncated or discarded since. Other servers' copies are still compared.
+    // Skip an entry that this server has truncated or compacted since the append. Other servers' copies are still
+    // compared.
     if (index < firstLogIndex || index > lastLogIndex || node.entryAt(index) !== entry) return;
     const previousTerm = node.termAt(index - 1) ?? 0;
     const known = this.#entries.get(entryKey(index, term));

@@ -24,7 +24,7 @@ interface ChangingServer {
     status(): Pick<RaftStatus, "currentTerm" | "commitIndex" | "lastLogIndex">;
     changeConfiguration(change: ConfigurationChange): Promise<ConfigurationChangeOutcome>;
   } | null;
-  /** Counts a pending call. Returns a function that ends the count once the call is answered. */
+  /** Registers a pending client call. Returns the function to call once it is answered. */
   addPendingClient(call: "change"): () => void;
 }
 
@@ -68,7 +68,10 @@ export class MembershipAnswers {
     });
   }
 
-  /** Checks a refusal against the committed members, because AddMember treats the refusal "already a voter" as success. */
+  /**
+   * Checks that the reason for a refusal is true of the committed configuration. Callers rely on that: AddMember treats
+   * the refusal "already a voter" as success.
+   */
   #checkRefusal({ id }: ConfigurationChange, why: ChangeRefusal, commitIndex: LogIndex, what: string): void {
     const configuration = this.#configurations.committedAt(commitIndex);
     check("Membership", isRefusalJustified(why, configuration, id), () => {

@@ -99,7 +99,7 @@ function isVoter(configuration: Configuration, id: MemberId): boolean {
   return memberOf(configuration, id)?.voter === true;
 }
 
-/** Returns each member that differs, before and after; null: it is no member. */
+/** Returns a [before, after] pair for each member that differs. A side is null if the server is not in that configuration. */
 function changedMembers(
   from: Configuration,
   to: Configuration,

@@ -29,7 +29,7 @@ export interface TimedServer {
 
 interface ServerTimestamps {
   resumedUs: number;
-  /** When the server last had a reason not to start an election. */
+  /** When the server's election timer was last reset, or the server was last unable to campaign. */
   contactUs: number;
   transferFailedUs: number;
   /** When the server was first seen not to lead; null while it leads. */
@@ -85,7 +85,7 @@ export class Timeouts {
     return isReset;
   }
 
-  /** Returns when server `id` last had a reason not to start an election: mostly a message from the leader. */
+  /** Returns when the election timer of server `id` was last reset, usually by a message from the leader. */
   lastContactUs(id: MemberId): number {
     return this.#timesOf(id).contactUs;
   }
@@ -94,7 +94,7 @@ export class Timeouts {
   reachesMajority(id: MemberId, voters: readonly MemberId[]): boolean {
     const { resumedUs, respondedUs } = this.#timesOf(id);
     const sinceUs = this.#timeline.nowUs - ELECTION_TIMEOUT_US - REACTION_SLACK_US;
-    // After a pause, a leader does not know yet how much time has passed.
+    // Excuse a leader that has just resumed from a pause: it cannot know yet that its followers' responses are old.
     if (resumedUs > sinceUs) return true;
     const responding = voters.filter(
       (voter) => voter === id || (respondedUs.get(voter) ?? -Infinity) > sinceUs,

@@ -25,8 +25,8 @@ export function awaitLatentDamage(healed: HealedCluster): void {
       check("Damage is found", timeline.nowUs < endUs, () => `server ${id} runs on with a damaged segment`);
       healed.runUntil(POLL_INTERVAL_US, () => !isUnaware());
     }
-    // Restart the server, which discards any damaged data after its checkpoint. A later checkpoint would include that
-    // data.
+    // Restart the server, so that it discards any damaged data written after its last checkpoint. Otherwise its next
+    // checkpoint would include that data.
     if (isUnaware()) server.kill();
     server.start();
     healed.runUntil(DETECTION_TIMEOUT_US, () => {

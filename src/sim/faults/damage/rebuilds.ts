@@ -12,7 +12,10 @@ import type { HealedCluster } from "../healed-cluster.ts";
 const REBUILD_TIMEOUT_US = 10_000_000;
 const RETRY_INTERVAL_US = 250_000;
 
-/** One voter falls behind. All other voters crash, and each has another record damaged, or its snapshot. */
+/**
+ * Lets one voter fall behind, then crashes all other voters and damages a different log record or the snapshot at each.
+ * They must rebuild their files from each other.
+ */
 export function damageMajority(healed: HealedCluster): void {
   const { cluster } = healed;
   const picked = healed.pickFollower();

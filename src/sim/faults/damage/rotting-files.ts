@@ -19,7 +19,8 @@ export function rotFiles(healed: HealedCluster): void {
   healed.beginPhase("a file of every member is damaged while it runs: each must replace it by itself");
   const { members } = healed;
   for (const { server } of members) flipBitInUse(healed, server);
-  // At cluster version 1, a snapshot needs a new entry.
+  // Always keep writing at cluster version 1: the repair takes a snapshot, which that version does only after a new
+  // entry.
   const writes = members.some(({ node }) => node.clusterVersion === 1) || random.chance(0.5);
   const endUs = timeline.nowUs + REPAIR_TIMEOUT_US + healed.catchUpUs;
   for (let damaged = members; damaged.length > 0;) {

@@ -19,11 +19,13 @@ const SNAPSHOT_CHUNKS = 10;
 const MAX_SNAPSHOTS = 3;
 /** The delay between two puts that must go into separate messages: a few turns of the event loop. */
 const PUT_INTERVAL_US = 100;
-/** How many times to try filling the in-flight window. After reordered messages, the leader probes with one at a time. */
+/**
+ * How many times to try filling the in-flight window. An attempt can fail because, after reordered messages, the leader
+ * probes the follower with one message at a time.
+ */
 const WINDOW_ATTEMPTS = 3;
 /** How long it may take until the leader discards the entries that a missing follower needs. */
 const COMPACTION_TIMEOUT_US = 60_000_000;
-/** The share of the runs in which a follower that is behind has a full disk. */
 const FULL_FOLLOWER_CHANCE = 0.3;
 
 /** A fault of one follower that must not affect the others. */
@@ -166,7 +168,8 @@ function fillWindow(healed: HealedCluster, leader: NodeOfServer, follower: SimSe
   const { network, settings } = healed.cluster;
   const maxInflight = pipelinesOnlyFullBatches(settings) ? 1 : settings.maxInflight;
   const networkSettings = network.settings;
-  // No reply arrives before the last message is sent, and no message overtakes another.
+  // Use a constant, high latency, so that no reply arrives before the last message is sent, and no messages are
+  // reordered.
   network.settings = { ...networkSettings, latencyMinUs: networkSettings.latencyMaxUs };
   let inFlight = 0;
   for (let attempt = 0; attempt < WINDOW_ATTEMPTS && inFlight < maxInflight; attempt += 1) {
@@ -227,8 +230,8 @@ export function loseFollowersDisk(healed: HealedCluster): void {
 }
 
 /**
- * Cuts a follower's power and damages its log tail. The `synced-end` file may then lag, so only the damaged record
- * shows that entries were durable.
+ * Cuts a follower's power and damages its log tail. The `synced-end` file, which records the last synced entry, may
+ * then be outdated, so the follower must detect the loss from the damaged record alone.
  */
 export function damageEndAfterPowerLoss(healed: HealedCluster): void {
   const picked = healed.pickFollower();

@@ -6,7 +6,10 @@ import { check } from "../../checks/violation.ts";
 import { CONVERGENCE_US, type HealedCluster, type NodeOfServer } from "../healed-cluster.ts";
 import { BUSY_THINK_TIME_US, FAULT_US } from "./durations.ts";
 
-/** The number of puts that isolated followers miss. Most seeds keep fewer entries after a snapshot. */
+/**
+ * The number of puts that isolated followers miss. In most seeds the log keeps fewer entries, so the followers then
+ * need a snapshot.
+ */
 const MISSED_PUTS = 40;
 
 export function takeSnapshotOnFullDisk(healed: HealedCluster): void {
@@ -30,7 +33,8 @@ export function fillLeadersDisk(healed: HealedCluster): void {
   const { state } = leader;
   healed.beginPhase(`the disk of server ${leader.id}, the leader, is full`);
   leader.disk.fill(0);
-  // Only a write shows that the disk is full, and a single client may wait for seconds at a removed server.
+  // Write directly, because the leader notices its full disk only when it writes. The only client may be stuck at a
+  // removed server for seconds.
   void leader.node?.execute({ kind: "put", key: "end", value: "full", request: null, routed: null });
   for (const client of healed.clients) client.resume(BUSY_THINK_TIME_US);
   if (others.length >= majority(votersOf(healed.configuration).length)) {
@@ -55,7 +59,10 @@ export function fillLeadersDisk(healed: HealedCluster): void {
   healed.converge("after the disk had free space again");
 }
 
-/** The disk fills before the state file names a new snapshot. No majority can take over until followers have received that snapshot. */
+/**
+ * Fills the leader's disk after it has written a snapshot, but before its state file refers to it. Lagging followers
+ * must still receive that snapshot, because no other leader can have a quorum without them.
+ */
 export function fillDiskAtCheckpoint(healed: HealedCluster): void {
   const { leader, cluster } = healed;
   const others = healed.voters.filter(({ server }) => server !== leader?.server);

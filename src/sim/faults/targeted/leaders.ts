@@ -6,8 +6,8 @@ import { CONVERGENCE_US, type HealedCluster } from "../healed-cluster.ts";
 import { FAULT_US } from "./durations.ts";
 
 /**
- * Long enough for an election, and for the next leader to send its entries to the paused server twice: only the second message
- * says that they are committed.
+ * How long the leader is paused. That suffices for an election, and for the next leader to send its entries to the
+ * paused server twice. Only the second message marks them as committed.
  */
 const LEADER_PAUSE_US = 1_800_000;
 /**
@@ -15,12 +15,12 @@ const LEADER_PAUSE_US = 1_800_000;
  * the next leader send a snapshot instead of entries.
  */
 const PAUSED_THINK_TIME_US = 40_000;
-/** The time of one disk operation. A vote takes four of them. */
+/** The latency of one operation on the slow disk. Persisting a vote takes four operations. */
 const SLOW_DISK_US = 100_000;
 
 /**
- * Raft figure 8: a leader is cut off with an entry that no other server has, and so is the next one. With three or four voters,
- * only the first one can be elected then. Its entry is older than the one that it replaces.
+ * Reproduces Raft figure 8: two successive leaders are each isolated with an unreplicated entry. With three or four
+ * voters, only the first leader can then be elected again, so its entry overwrites one of a later term.
  */
 export function loseTwoLeaders(healed: HealedCluster): void {
   const picked = healed.pickFollower();
@@ -71,10 +71,12 @@ export function pauseLeader(healed: HealedCluster): void {
 }
 
 /**
- * Checks that replaced proposals are not acknowledged (rule C2). The leader is paused with a membership change and a
- * put that no other server has. When it resumes, one message deposes it
- * and commits other entries at their indexes. A caller is only ever answered by an entry of its own kind, so the change must
- * come first: the next leader begins with an entry without a command.
+ * Checks that overwritten proposals are not acknowledged (rule C2). The leader is paused with an unreplicated
+ * membership change and an unreplicated put. When it resumes, one message deposes it and commits other entries at their
+ * indexes.
+ *
+ * A proposal could only be confused with an entry of the same kind. So the membership change comes first, where the
+ * next leader's no-op lands: neither has a command.
  */
 export function replaceProposals(healed: HealedCluster): void {
   const picked = healed.pickFollower();

@@ -9,7 +9,10 @@ import { FAULT_US } from "./durations.ts";
 /** The time until the leader treats a silent follower as unreachable, and no longer keeps log entries for it. */
 const SILENCE_US = 2 * ELECTION_TIMEOUT_US;
 
-/** A follower forwards a put, and gets a snapshot instead of that entry. It must still answer its client (rule F7). */
+/**
+ * Makes a follower forward a put, and then catch up from a snapshot that covers the put's entry. It must still answer
+ * its client (rule F7).
+ */
 export function skipForwardedWrite(healed: HealedCluster): void {
   const picked = healed.pickFollower();
   if (picked === null) return;
@@ -27,7 +30,7 @@ export function skipForwardedWrite(healed: HealedCluster): void {
   healed.outcomeOf(Promise.allSettled([picked.leader.node.maintenance.takeSnapshot()]));
   cluster.network.heal();
   healed.converge(`after server ${server.id} accepted connections again`);
-  // An error counts too: the member's own timeout can pass while a large snapshot is sent.
+  // Accept an error as an answer, because the member's own timeout can expire while it receives a large snapshot.
   check(
     "Pending requests are answered",
     healed.runUntil(FAULT_US, () => isAnswered),

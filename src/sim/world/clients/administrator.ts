@@ -21,7 +21,10 @@ const ALARMED_MEMBER = 1000;
 /** The values of etcd's AlarmAction. */
 const [LIST, ACTIVATE, DEACTIVATE] = [0, 1, 2];
 
-/** Changes and reads users and roles at random, among so few that many changes are refused. Raises and ends the alarm NOSPACE. */
+/**
+ * Changes and reads users and roles at random. It uses so few names that many changes are refused. Also raises and
+ * clears the NOSPACE alarm.
+ */
 export async function administrate(client: DirectClient): Promise<void> {
   const { random, checks } = client.cluster;
   while (await client.sleep(random.int(1, MAX_PAUSE_US))) {
@@ -108,7 +111,8 @@ async function alarm(client: DirectClient, action: number): Promise<void> {
   if (!(answer instanceof ProtoFields)) return;
   const isListed = answer.messages(2).some((each) => each.integer(1) === ALARMED_MEMBER);
   const hasChanged = entries.slice(first).some(({ command }) => command.kind === "clusterInfo");
-  // A server with a full disk lists what it has applied, which may be out of date.
+  // Skip the check if disks can fill up: a server with a full disk lists alarms from its local state, which may be
+  // stale.
   if (action === LIST && client.cluster.settings.faults.includes("diskFull")) return;
   const isActive = action === LIST ? isListed : action === ACTIVATE;
   check("Alarms", isActive === alarms.size > 0 || hasChanged, () => {

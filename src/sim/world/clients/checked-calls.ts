@@ -1,4 +1,4 @@
-/** Calls whose whole answer, or error, must be the one that the model gives at some moment between the request and the answer. */
+/** Makes etcd calls, and checks each response or error. It must equal the reference model's at some moment during the call. */
 import type { CommandContent } from "../../../engine/kv/commands/command.ts";
 import type { KvOperation } from "../../../engine/kv/txn/transaction.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
@@ -70,7 +70,10 @@ function namedRevision(operation: KvOperation): number {
   return (operation.kind === "range" && operation.revision) || Infinity;
 }
 
-/** Sends the request for a command. Resolves to the response; null if there is none. */
+/**
+ * Sends a write, and checks the response against the model's result for its log entry. Resolves to null on an error or
+ * a timeout.
+ */
 export async function checkedWrite(
   client: DirectClient,
   content: CommandContent,

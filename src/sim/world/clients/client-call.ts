@@ -1,4 +1,4 @@
-/** The calls of clients, and how a server answers those of raft.proto. */
+/** The request and response types of simulated clients, and the server-side handling of raft.proto's puts and gets. */
 import { isCorruptionError } from "../../../base/errors.ts";
 import { unreachable } from "../../../base/assert.ts";
 import type { Command, RoutedCall } from "../../../engine/kv/commands/command.ts";
@@ -28,7 +28,10 @@ export type ClientAnswer =
   | { readonly kind: "refused"; readonly leaderId: MemberId | null }
   /** The write may take effect, now or later. */
   | { readonly kind: "unknown" }
-  /** The write may have taken effect before; servers no longer know. Another attempt would get the same answer. */
+  /**
+   * The servers have evicted the call from their retry window, so it may or may not have taken effect. Retrying does
+   * not help.
+   */
   | { readonly kind: "expired" };
 
 export const REFUSED_ANSWER: ClientAnswer = { kind: "refused", leaderId: null };
@@ -90,7 +93,8 @@ function isRefused(result: ApplyResult): boolean {
 async function answerGet(server: SimServer, node: Node, key: string, checks: Checks): Promise<ClientAnswer> {
   const acknowledgedBefore = checks.answers.acknowledgedIndex;
   const read = node.read();
-  // Readers at a follower wait for the leader's answer. Readers at a leader must be answered when it stops leading.
+  // Track the read as pending only at a leader, which must answer it on losing leadership. A follower may keep waiting
+  // for its leader.
   const leads = node.status().role === "leader";
   const outcome = await (leads ? read.finally(server.addPendingClient("get")) : read);
   if (outcome.kind === "notLeader") return { kind: "refused", leaderId: outcome.leaderId };

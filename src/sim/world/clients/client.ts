@@ -27,7 +27,7 @@ import { plainRange } from "./random-operations.ts";
 export type ClientKind =
   /** Every write has a request id of its own. */
   | "ownRequestIds"
-  /** All writes have the same request id, as those of some existing clients. The calls go through a frontend. */
+  /** All writes reuse one request id, as some real clients do. The calls go through a frontend. */
   | "sameRequestId"
   /** No request ids. The calls go through a frontend. */
   | "throughFrontend"
@@ -45,9 +45,9 @@ export const ETCD_ATTEMPT_MAX_US = 2_500_000;
 const RETRY_DELAY_MAX_US = 60_000;
 /** How long a client tries before it gives up an operation. */
 const OPERATION_TIMEOUT_US = 6_000_000;
-/** The share of the reads that go to the supposed leader. The others go to any server, member or not. */
+/** The fraction of reads that go to the presumed leader. The others go to a random server, even a non-member. */
 const LEADER_READ_CHANCE = 0.4;
-/** The share of the calls of etcd's API that go to any server. The others go to the same as the last. */
+/** The probability that an etcd call goes to a random server instead of the previous one. */
 const RECONNECT_CHANCE = 0.3;
 const MAX_BATCH_WRITES = 4;
 
@@ -70,7 +70,7 @@ interface ClientOperation extends Observer<ClientAnswer> {
   readonly isWrite: boolean;
   readonly numbered: NumberedCall | null;
   readonly giveUpUs: number;
-  /** An attempt without an answer may have taken effect. */
+  /** Whether an earlier attempt had an unknown outcome, and so may have taken effect. */
   mayHaveHappened: boolean;
 }
 
@@ -83,7 +83,7 @@ export class SimClient {
   #operations = 0;
   /** The value that the client last saw for each key. */
   readonly #lastSeenValues = new Map<string, Value>();
-  /** The server that the client calls next. A client of raft.proto takes it for the leader. */
+  /** The server that the client calls next. For raft.proto calls, this is the presumed leader. */
   #server: MemberId;
   #busy = false;
   #stopped = false;
@@ -148,7 +148,7 @@ export class SimClient {
 
   #put(key: string): void {
     const { random } = this.#cluster;
-    // Some values fill several sectors of a disk.
+    // Sometimes pad the value, so that it spans several disk sectors.
     const length = random.chance(0.1) ? random.int(100, 2000) : 0;
     const value = `c${this.#id}-${this.#operations}`.padEnd(length, "-");
     this.#record("puts", { key, value });
@@ -202,7 +202,7 @@ export class SimClient {
     this.#callEtcd(key, deletion, this.#beginWrites([{ key, value: null }]));
   }
 
-  /** Puts a key with the value that it has. Servers refuse that while the key is missing. */
+  /** Puts a key with `ignore_value`, which keeps its value. Servers refuse that if the key is missing. */
   #touch(key: string): void {
     this.#record("touches", { key });
     const touch: KvOperation = { kind: "put", key, value: null, lease: null, wantsFormer: false };

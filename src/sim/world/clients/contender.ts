@@ -87,7 +87,10 @@ async function holdLock(client: DirectClient): Promise<boolean> {
   return (await client.sleep(random.int(1, MAX_PAUSE_US))) && !random.chance(ABANDON_CHANCE);
 }
 
-/** Resolves to the response, or null. Only the end of the lease is a reason to refuse the call. */
+/**
+ * Makes a Lock or Election call, and resolves to the response or null. Apart from injected faults, an error is allowed
+ * only if the lease has ended.
+ */
 async function callWithLease(
   client: DirectClient,
   asked: SimEtcdRequest,
@@ -114,7 +117,8 @@ async function releaseOwnership(client: DirectClient, asked: SimEtcdRequest, key
 
 /** Checks that `key` was the oldest contender when it won, and returns it. */
 function checkOwnership(client: DirectClient, response: ProtoFields, key: string, lease: LeaseId): string {
-  // Accept any revision since the header's: as in etcd, a Campaign response has the revision at which the call began.
+  // Accept any revision from the response header's onwards. As in etcd, a Campaign response carries the revision at
+  // which the call began, not the one at which it won.
   const oldest = oldestBetween(client, headerOf(response).revision, modelOf(client).revision);
   check(
     "Locks",

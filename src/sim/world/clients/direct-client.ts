@@ -6,7 +6,7 @@ import type { SimServer } from "../server.ts";
 
 const TIMEOUT_US = 1_000_000;
 
-/** A client that calls servers without a frontend. It gives up a call without an answer, and never repeats one. */
+/** A client that calls servers without a frontend. Its calls time out, and are never retried. */
 export class DirectClient {
   readonly cluster: SimCluster;
   readonly servers: readonly SimServer[];

@@ -19,7 +19,10 @@ import { RETRY_IDS_HEADER, formatClientCall } from "../../../net/wire/client-cal
 /** Simulates flow control: a server stops sending while more than this many responses are unread. */
 const MAX_UNREAD_RESPONSES = 2;
 
-/** The server's deadline as a fraction of the client's timeout. The rest gives its error time to arrive. */
+/**
+ * The server's deadline as a fraction of the client's timeout. The remaining time lets the server's timeout error reach
+ * the client.
+ */
 const DEADLINE_SHARE = 0.9;
 
 /** The longest delay until the client accepts the next chunk of a long message. */
@@ -27,7 +30,10 @@ const MAX_CHUNK_DELAY_US = 50_000;
 
 const REFUSED_CONNECTION = new GrpcError(STATUS.unavailable, "connection refused");
 
-/** The extended key usage "server authentication" gives a client all rights, so that no change of users locks it out. */
+/**
+ * The certificate that simulated clients present by default. Its extended key usage "server authentication" grants all
+ * permissions, so no auth change locks them out.
+ */
 const SERVER_CERTIFICATE = { keyUsage: ["1.3.6.1.5.5.7.3.1"], toLegacyObject: () => ({ subject: {} }) };
 
 /** The responses of these methods have no header with a revision. */
@@ -50,11 +56,11 @@ export interface EtcdCallOptions {
   /** The ids by which servers recognise a retry of this call, as assigned by a frontend. */
   readonly routed?: RoutedCall | null;
   /**
-   * If set, the ids in `routed` are sent with this revision in the SDK's header (net/wire/client-call.ts) instead of
-   * the frontend's.
+   * If defined, the call sends its deduplication ids (`routed`) and this revision in the SDK's header format
+   * (net/wire/client-call.ts). Otherwise it uses the frontend's format.
    */
   readonly sinceRevision?: number | null;
-  /** Called as the server sends a response. Returns what the client does when that arrives. */
+  /** Called when the server sends a response. Returns the callback to run when the response reaches the client. */
   readonly onSent: (response: ProtoFields, call: MemoryCall) => () => void;
   readonly onError: (error: GrpcError) => void;
 }
@@ -125,7 +131,10 @@ export function isUnknownOutcome({ message }: GrpcError): boolean {
   return message.startsWith("etcdserver: request timed out");
 }
 
-/** The statuses that injected faults can cause, so they are not compared with the model. Spurious damage is checked elsewhere. */
+/**
+ * The gRPC statuses that injected faults can cause, which are therefore not compared with the model. Other checks catch
+ * false reports of data loss.
+ */
 const FAULT_STATUSES: ReadonlySet<number> = new Set([
   STATUS.unavailable,
   STATUS.deadlineExceeded,
@@ -322,7 +331,7 @@ export class MemoryCall {
   #respond(message: ProtoFields): void {
     if (this.#chunks !== null) this.#chunks += message.bytes(1);
     const response = this.#chunks === null ? message : new ProtoFields(Buffer.from(this.#chunks, "latin1"));
-    // Only the last chunk has a header.
+    // Wait for the last chunk of a RangeStream, which is the only one with a header.
     if (this.#chunks !== null && response.messages(1).length === 0) return this.#post(() => {});
     // Report a violation directly: if it were thrown, the service would treat it as its own internal error.
     try {

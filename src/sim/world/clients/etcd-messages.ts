@@ -53,7 +53,7 @@ export function leaseRevokeRequest(lease: LeaseId): SimEtcdRequest {
   return request("Lease/LeaseRevoke", [1, lease]);
 }
 
-/** A response, or a message in one. A field that is left out reads as 0 or "". */
+/** Reads the fields of a protobuf message by number. An absent field reads as 0 or "". */
 export class ProtoFields {
   readonly #cursor: MessageCursor;
 

@@ -3,7 +3,10 @@ import { isSameEntry } from "../../checks/raft/log-matching.ts";
 import { check } from "../../checks/violation.ts";
 import type { DirectClient } from "./direct-client.ts";
 
-/** Reads a member's log feed, as the agent of a backup does. It must return committed entries without a gap, and their revision (rule K1). */
+/**
+ * Reads log entries from a member, as a backup agent does. Checks that they are committed and contiguous, and that the
+ * reported revision and time match them (rule K1).
+ */
 export function readFeed(client: DirectClient): void {
   const { random, checks, fail } = client.cluster;
   const { id, state } = client.pickServer();

@@ -7,7 +7,7 @@ export interface NumberedCall {
   readonly routed: RoutedCall;
   /** Records that the call will not be sent again. */
   readonly finished: () => void;
-  /** Records that `call`, which has this number, was answered. */
+  /** Records that the call was answered, and keeps its request so that it can be redelivered late. */
   readonly answered: (call: SimClientRequest) => void;
 }
 

@@ -15,7 +15,7 @@ const MAX_PAUSE_US = 200_000;
 const COMPACTION_CHANCE = 0.1;
 const HASH_CHANCE = 0.1;
 
-/** Reads keys at old revisions, their history and the log feed, and compacts or asks for their hash now and then. */
+/** Runs a client that reads old revisions, key history and the log. Occasionally it compacts, or calls HashKV. */
 export async function runHistoryReader(client: DirectClient): Promise<void> {
   const { random } = client.cluster;
   const operations = new RandomOperations(client.cluster);

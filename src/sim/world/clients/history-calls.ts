@@ -1,4 +1,7 @@
-/** Calls of the services History and Sizes. Each answer must have exactly what the model shows to its user (rules H1 to H4). */
+/**
+ * Calls the History and Sizes services. Each response must contain exactly the data that the model allows the user to
+ * see (rules H1 to H4).
+ */
 import type { HistoryChange, ChangesPage } from "../../../engine/kv/history/history-types.ts";
 import { intersection, isEmptyRange, keysWithPrefix, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
@@ -119,7 +122,7 @@ async function readChanges(client: DirectClient, userOf: UserOf, range: KeyRange
   }
 }
 
-/** Asks for the time of a revision, or for the last revision up to a time. */
+/** Looks up the timestamp of a revision, or the revision that was current at a time, and checks the response. */
 async function readMoment(client: DirectClient): Promise<void> {
   const { random, checks } = client.cluster;
   const { model, stamps } = checks.stateMachine;
@@ -132,8 +135,8 @@ async function readMoment(client: DirectClient): Promise<void> {
   const isRight = model.statesFrom(index).some((point) => {
     let at = query.revision ?? point.revision;
     if ("timeMs" in query && stamps.hasSteppedBack) {
-      // After clocks have jumped back, a lookup by time may be refused. A result must still have timestamps that
-      // enclose the time.
+      // After clocks have jumped back, a lookup by time may fail. If it succeeds, the time must lie between the
+      // timestamps of the returned revision and the next one.
       if (found.outcome !== "found") return true;
       const isLast = found.revision === at || stamps.timeOf(found.revision + 1) > timeMs;
       return isLast && found.timeMs <= timeMs;

@@ -17,16 +17,16 @@ const LONG_SECONDS = 6;
 export const MAX_LEASE_US = LONG_SECONDS * 1_000_000;
 const MAX_KEYS = 3;
 const MAX_RENEWALS = 6;
-/** The share of the puts that give a key the new lease. The others take its lease away. */
+/** The probability that a put attaches the new lease. Otherwise it detaches the key from any lease. */
 const ATTACH_LEASE_CHANCE = 0.8;
-/** The share of the leases that the client revokes. It forgets the others. */
+/** The probability that the client revokes a lease instead of letting it expire. */
 const REVOKE_CHANCE = 0.4;
-/** The share of the leases whose id a server chooses. */
+/** The probability that the client lets the server choose a lease's id. */
 const AUTO_ID_CHANCE = 0.2;
 
 /**
- * Grants one lease after the other, puts keys with it, and renews it for a while. The client chooses among a few ids around
- * `firstLease`, so it uses them again. All its leases get the same keys, often while the lease before still exists.
+ * Repeatedly grants a lease, attaches keys to it, and renews it for a while. It reuses a few ids derived from
+ * `firstLease`. It also reuses its keys, so they often move from a lease that still exists.
  */
 export async function holdLeases(client: DirectClient, firstLease: LeaseId): Promise<void> {
   const { random, settings } = client.cluster;
@@ -50,8 +50,8 @@ export async function holdLeases(client: DirectClient, firstLease: LeaseId): Pro
     await checkedOperation(client, { kind: "transaction", compare: [], success, failure: [] });
     await exerciseLease(client, lease);
     if (!random.chance(REVOKE_CHANCE)) continue;
-    // Sometimes do not wait, so that the next grant of this id can land between this revocation and the leader's
-    // expiry.
+    // Sometimes do not wait for the revocation. The next grant of this id can then land between it and the leader's own
+    // revocation of the expired lease.
     const revoked = checkedWrite(client, { kind: "revokeLease", lease }).catch(client.cluster.fail);
     if (random.chance(0.5)) await revoked;
   }
@@ -95,7 +95,7 @@ export async function grantWithAutoId(client: DirectClient, ttlSeconds: number):
   return lease;
 }
 
-/** Renews a lease and asks about it, until it has ended or the client needs it no more. */
+/** Renews a lease and queries its TTL a random number of times. Stops early if the lease has ended. */
 async function exerciseLease(client: DirectClient, lease: LeaseId): Promise<void> {
   const { random } = client.cluster;
   for (let left = random.int(0, MAX_RENEWALS); left > 0; left -= 1) {
@@ -106,7 +106,7 @@ async function exerciseLease(client: DirectClient, lease: LeaseId): Promise<void
   }
 }
 
-/** Resolves to the seconds that the lease has got; null if there is no response. */
+/** Sends a LeaseKeepAlive and checks the response. Resolves to the new TTL in seconds, or null on failure. */
 export async function renew(client: DirectClient, lease: LeaseId): Promise<number | null> {
   const { leases } = client.cluster.checks;
   const sent = leases.now;

@@ -22,7 +22,7 @@ const METHODS = {
   transaction: "KV/Txn",
 } as const;
 
-/** The values of etcd's enums, from 0. */
+/** Each of these lists has the values of an etcd enum, indexed by their numbers. */
 export const ORDERS = ["none", "ascending", "descending"] as const;
 export const SORT_TARGETS = ["key", "version", "createRevision", "modRevision", "value"] as const;
 export const RELATIONS = ["equal", "greater", "less", "notEqual"] as const;

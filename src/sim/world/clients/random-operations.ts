@@ -1,4 +1,7 @@
-/** Draws operations with every option of etcd's API. Numbers and values are mostly those of the store, or next to them. */
+/**
+ * Generates random operations that use every option of etcd's KV API. Revisions and operands usually match the store's,
+ * or are off by one.
+ */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { Random } from "../../../base/random.ts";
 import { keysWithPrefix, singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
@@ -62,7 +65,7 @@ export class RandomOperations {
     this.#model = cluster.checks.stateMachine.model;
   }
 
-  /** Returns a range of RANGE_KEYS. A few end before they begin. */
+  /** Returns a random range within RANGE_KEYS. Occasionally its end precedes its start. */
   ownRange(): KeyRange {
     const random = this.#random;
     const [start, other] = [random.pick(RANGE_KEYS), random.pick(RANGE_KEYS)];
@@ -71,7 +74,7 @@ export class RandomOperations {
     return random.pick([singleKey(start), keysWithPrefix(start), between, between, ALL_RANGE_KEYS]);
   }
 
-  /** Returns a range that may have the keys of all clients. */
+  /** Returns a random range that may also cover the keys of other workloads. */
   anyRange(): KeyRange {
     const random = this.#random;
     if (random.chance(0.7)) return this.ownRange();
@@ -113,7 +116,7 @@ export class RandomOperations {
     return { kind: "put", key, value, lease, wantsFormer };
   }
 
-  /** Returns a transaction that puts this share of the keys. */
+  /** Returns a transaction that puts about the given fraction of RANGE_KEYS. */
   fill(share: number): TxnOperation {
     const keys = this.#random.shuffle(this.#random.some(RANGE_KEYS, share));
     return { kind: "transaction", compare: [], success: keys.map((key) => this.put(key, 0.2)), failure: [] };

@@ -1,4 +1,4 @@
-/** One stream of a client with its watches. Everything that it gets is compared with the model. */
+/** A client's Watch stream, which carries several watches. Every response is checked against the reference model. */
 import { isEmptyRange } from "../../../engine/kv/key-range.ts";
 import { ExpectedEvents, type ReceivedWatchEvent } from "../../checks/expected-events.ts";
 import { check } from "../../checks/violation.ts";
@@ -113,7 +113,10 @@ export class WatchConnection {
     return watchCreateMessage(size < 2 ? 0 : id, watch.options, from);
   }
 
-  /** Checks that a watch which has caught up is not cancelled by compaction, because it pins its revision (rule W7). */
+  /**
+   * Checks that compaction never cancels a watch that has caught up, because the server keeps the revisions that such a
+   * watch needs (rule W7).
+   */
   #checkSent({ kind, id }: WatchMessage, hasSetback: boolean): void {
     for (const [openedId, opened] of this.#watches) {
       const isTold = id === openedId || (id === NO_WATCH && opened.state === "created");
@@ -142,7 +145,8 @@ export class WatchConnection {
       return;
     }
     const opened = this.#watches.get(id);
-    // A deliberately duplicate id became valid, because the original watch ended first. Give up this connection.
+    // A request that reused a watch id on purpose was accepted, because the original watch had ended by then. Close the
+    // connection.
     if (kind === "created" && opened?.state === "ended" && this.#expectedRefusals > 0)
       return this.call.close();
     check("Watches", opened !== undefined && isExpected(opened, message), () => {

@@ -6,10 +6,11 @@ import { headerOf, keyValueOf, nestedField, keyRangeFields, type ProtoFields } f
 
 export interface SimWatchOptions extends WatchFilter {
   readonly wantsProgress: boolean;
+  /** Whether the server may split a response into fragments (etcd's `fragment`). */
   readonly mayBeSplit: boolean;
 }
 
-/** The id of a response that concerns all watches of a stream, or none. */
+/** The watch id in a response that is not for one watch: a stream-wide progress notification, or a refusal. */
 export const NO_WATCH = -1;
 
 /** An encoded WatchProgressRequest. */

@@ -1,6 +1,6 @@
 /**
- * A client with a few watches of every kind. Its connection breaks again and again. Then it continues at another server, after the last
- * revision that each watch has got. On a connection it may stop reading, and cancel a watch.
+ * A client with a few random watches. It repeatedly drops its connection, and resumes each watch at another server
+ * after the last revision received. It also stops reading or cancels a watch at random.
  */
 import { isEmptyRange, singleKey } from "../../../engine/kv/key-range.ts";
 import { ExpectedEvents } from "../../checks/expected-events.ts";
@@ -16,7 +16,7 @@ const MIN_CONNECTION_US = 100_000;
 /** How long the client waits for the next fragment before it closes the connection. */
 const FRAGMENT_TIMEOUT_US = 250_000;
 const MAX_WATCHES = 4;
-/** How often a client begins a new watch, instead of continuing the last one. */
+/** The probability that a watch is replaced by a new one at a reconnect, instead of being resumed. */
 const NEW_WATCH_CHANCE = 0.1;
 /** The probability, per connection, of each of these: stalling, cancelling a watch, and requesting an invalid one. */
 const MISBEHAVIOUR_CHANCE = 0.25;
@@ -80,7 +80,8 @@ export class SimWatcher {
     const lastsUs = random.skewed(MIN_CONNECTION_US, MAX_CONNECTION_US);
     const sometime = (action: () => void): void => timeline.schedule(random.int(0, lastsUs), action);
     for (const watch of others) timeline.schedule(random.int(0, lastsUs / 2), () => connection.add(watch));
-    // Request progress, which exposes a watch that drops events. Reconnecting would hide that by replaying the history.
+    // Request progress notifications, which expose a watch that has dropped events. Otherwise the next reconnect would
+    // replay those events and hide the bug.
     for (const share of [0.2, 0.8]) timeline.schedule(share * lastsUs, () => call.send(PROGRESS));
     if (isFree && random.chance(MISBEHAVIOUR_CHANCE)) sometime(() => call.stall(random.int(1, lastsUs / 2)));
     if (isFree && random.chance(MISBEHAVIOUR_CHANCE)) sometime(() => connection.cancelOne());

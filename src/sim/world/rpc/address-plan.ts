@@ -1,6 +1,6 @@
 /**
- * The IP addresses of the simulated machines, and their name server. A host that ends in ".test" is a name, and any other is an IP address.
- * Until it moves, the machine "m0" has the address "m0". Its name is "m0.test".
+ * Simulates DNS and the machines' IP addresses. A string that ends in ".test" is a DNS name, and any other is an IP
+ * address. For example, the machine "m0" has the name "m0.test", and initially the address "m0".
  */
 import { pause, type Clock } from "../../../base/clock.ts";
 import type { NameSource } from "../../../net/dialing/resolver.ts";

@@ -86,7 +86,8 @@ export class ServedCall {
     const sendRest = (): void => {
       this.orFail(() => {
         for (let chunk = rest.next(); chunk.done !== true; chunk = rest.next()) {
-          // An empty chunk asks for a pause, for example until a damaged value is repaired.
+          // An empty chunk means that the data is not ready, for example while a damaged value is repaired. Retry
+          // later.
           if (chunk.value.length === 0) return void this.clock.setTimer(CHUNK_RETRY_DELAY_MS, sendRest);
           this.send(chunk.value);
         }
@@ -124,7 +125,7 @@ export class ServedCall {
 
   #end(outcome: Buffer | GrpcError): void {
     if (this.isOver) return;
-    // Report the response's size, which limits on read bytes need.
+    // Report the response's size, so that it counts towards rate limits on read bytes.
     if (!(outcome instanceof GrpcError)) this.record.onAnswer?.(outcome.length);
     this.onEnded?.(outcome instanceof GrpcError ? outcome.status : STATUS.ok);
     this.#answer(outcome);

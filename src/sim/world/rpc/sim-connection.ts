@@ -12,7 +12,7 @@ import type { RpcEndpoint, SimPort, RpcNetwork } from "./rpc-network.ts";
 import { ServedCall } from "./served-call.ts";
 import { ServedStream } from "./served-stream.ts";
 
-/** TCP's keepalive closes a connection whose packets are dropped for so long (net/grpc/tcp-socket.ts). */
+/** How long a connection's packets must be dropped until TCP keepalive closes it (net/grpc/tcp-socket.ts). */
 const KEEPALIVE_TIMEOUT_MS = 40_000;
 /** The interval at which an unanswered TCP SYN is retransmitted. */
 const SYN_RETRY_INTERVAL_MS = 1000;

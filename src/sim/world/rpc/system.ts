@@ -15,8 +15,8 @@ export const PORT = 2380;
 const GIB = 1024 ** 3;
 const FIRST_DAY_MS = 1_700_000_000_000;
 /**
- * Members derive the size of a log file from the disk's size (`logFileBytes`). Reporting a disk this many times the
- * wanted file size makes them choose that size.
+ * The ratio by which members derive their log file size from the disk size (`logFileBytes`). The simulator multiplies
+ * the wanted file size by it to get the disk size that it reports.
  */
 const LOG_FILES_PER_DISK = 64;
 const MIN_LOG_FILE_BYTES = 2000;

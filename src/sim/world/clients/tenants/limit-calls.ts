@@ -19,8 +19,8 @@ const BURST_VALUE_BYTES = 50;
 /** The burst allowance of a rate limit, in seconds of its rate. */
 const BURST_ALLOWANCE_SECONDS = 0.2;
 /**
- * Extra seconds of a rate limit's allowance that the checks tolerate. An earlier call can refund its tokens to the
- * limiter until it times out, which admits more calls.
+ * Extra seconds' worth of calls that the rate limit checks tolerate. Until it times out, an earlier call can refund its
+ * tokens to the limiter, which then admits more calls.
  */
 const REFUND_SLACK_SECONDS = 1;
 
@@ -61,7 +61,10 @@ export async function changeLimit(client: DirectClient, user: string): Promise<v
   );
 }
 
-/** Asks one member for its limits and the usage of its quotas. A list of the whole cluster would need sockets. */
+/**
+ * Lists one member's limits and quota usage, and checks them. It requests only the local list, because the cluster-wide
+ * one needs real sockets.
+ */
 export async function listLimits(client: DirectClient): Promise<void> {
   const { model } = client.cluster.checks.stateMachine;
   const server = client.pickServer();
@@ -126,7 +129,8 @@ export async function burst(tenant: Tenant): Promise<void> {
     (point) => verdictAt(point, model.history, session, passed.flatMap(rightsFor)) === "allowed",
   );
   if (server.node !== node || !isCharged || settings.clockDrift > 0) return;
-  // With several rate limits, a call that one refuses returns the tokens that it took from another.
+  // Allow for refunds if there are several rate limits: when one limit refuses a call, the call returns the tokens that
+  // it took from the others.
   const mayRefund = points.some(({ limits }) => limits.filter(isEnforcedRate).length > 1);
   const seconds = (timeline.nowUs - beganUs) / 1e6 + (mayRefund ? REFUND_SLACK_SECONDS : 0);
   const user = points.every(({ users }) => users.isEnabled) ? session?.user : null;
@@ -143,7 +147,7 @@ export async function burst(tenant: Tenant): Promise<void> {
 }
 
 /**
- * Checks a rate limit on read bytes: a second range read must be delayed until the limit has made up for the size of
+ * Checks a rate limit on read bytes: a second range read must wait until the token bucket has refilled by the size of
  * the first response (rule Q3).
  */
 export async function checkReadBytesLimit(root: DirectClient): Promise<void> {

@@ -97,8 +97,8 @@ export class LimitCheck {
   }
 
   /**
-   * Returns whether a put that bypassed the leader's quota check may have changed the entry's comparisons. Only
-   * simulated clients propose such puts.
+   * Returns whether the entry's transaction compares a key that a concurrent put wrote without passing the leader's
+   * quota check. Only the simulator proposes such puts.
    */
   #comparesUngatedPut(entry: ModelEntry, after: LogIndex): boolean {
     const { compared } = possibleEffect(entry.command);
@@ -119,7 +119,7 @@ export class LimitCheck {
   ): boolean {
     const [, prefix = "", most, unit, used, added] = QUOTA_ERROR.exec(message) ?? [];
     const quota = unit === "keys" ? "keys" : "bytes";
-    // A leader may count both branches of a transaction.
+    // Add up the puts of both transaction branches, because the leader may count both against the quota.
     let growth = 0;
     for (const put of operation === undefined ? [] : leavesOf(operation)) {
       if (put.kind !== "put" || put.value === null || !put.key.startsWith(prefix)) continue;

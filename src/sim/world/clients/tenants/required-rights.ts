@@ -1,4 +1,4 @@
-/** The rights that each request needs. This repeats net/methods.ts on purpose, so that a wrong row there is noticed. */
+/** The permissions that each request needs. This duplicates the table in net/methods.ts on purpose, to catch mistakes in it. */
 import { intersection, keysWithPrefix } from "../../../../engine/kv/key-range.ts";
 import { CHANGES } from "../../../../net/wire/history-codec.ts";
 import { CHILDREN } from "../../../../net/wire/sizes-codec.ts";

@@ -38,7 +38,8 @@ export function openStream(tenant: Tenant, watched: KeyRange | null): void {
   const judge = (error: string, revision: number): void => {
     const [found, points] = [verdictIn(error), model.statesFrom(caller.appliedIndex)];
     tenant.record(`${asked.method}: ${found}`, { user: session?.user, range, revision });
-    // A stream from before authentication was enabled has no user.
+    // Accept a denial if the user lacked permission at some point, or if authentication was off: a stream that was
+    // opened then has no user.
     if (found === "permission denied" && points.some((point) => !point.users.isEnabled || !mayGoOn(point)))
       return;
     if (!isOpen) caller.checkAuthorization(asked.method, found, points, rights);

@@ -1,4 +1,4 @@
-/** One call of a client that logs in, with the check of its rights. */
+/** Tracks one call of an authenticated client, and checks the server's authorization decision. */
 import { check } from "../../../checks/violation.ts";
 import {
   TOKEN_LIFETIME_MS,
@@ -13,7 +13,7 @@ import type { TokenCaller } from "../etcd-call.ts";
 
 export interface TenantSession extends ModelLogin {
   readonly token: string;
-  /** The token was issued between these times. */
+  /** When the login request was sent. The token was issued between then and `answeredUs`. */
   readonly sentUs: number;
   readonly answeredUs: number;
 }

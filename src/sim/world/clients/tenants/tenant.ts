@@ -1,4 +1,7 @@
-/** A client that logs in. Each answer must agree with the rights and limits of the model at some point during the call. */
+/**
+ * A client that logs in as a user. Each response must agree with the model's permissions and limits at some point
+ * during the call.
+ */
 import { GrpcError } from "../../../../net/grpc/status.ts";
 import { check } from "../../../checks/violation.ts";
 import type { AuthVerdict } from "../../../model/rights.ts";
@@ -39,7 +42,8 @@ export class Tenant extends DirectClient {
         : "authentication failed, invalid user ID or password";
     });
     check("Rights", found === null || possible.includes(found), () => `the login of ${user} gets ${found}`);
-    // If authentication was switched meanwhile, the client cannot know which key has signed the token.
+    // Discard the token if authentication was disabled or re-enabled during the call, because it is then unknown which
+    // key signed it.
     const { epoch } = this.model.present.users;
     if (!(answer instanceof ProtoFields) || states.some((each) => !each.isEnabled || each.epoch !== epoch))
       return;
@@ -66,7 +70,8 @@ export class Tenant extends DirectClient {
     if ((error === null && own.length === 0) || error?.includes("duplicate key")) return answer;
     const found = verdictIn(error ?? "");
     const points = this.model.statesFrom(isCheckedLocally(asked) ? call.appliedIndex : index);
-    // Without a token, raft.proto methods answer "needs the user root" where etcd's answer "user name is empty".
+    // Treat two errors as equal: without a token, raft.proto methods return "needs the user root", and etcd methods
+    // "user name is empty".
     const lacksToken = call.token === null && error?.includes("needs the user root") === true;
     if (method === "Auth/AuthStatus" && call.token === null) return answer;
     // etcd checks a transaction key by key, so one without keys needs no login.
@@ -80,8 +85,8 @@ export class Tenant extends DirectClient {
     }
     call.checkAuthorization(method, lacksToken ? "user name is empty" : found, points, requiredRights(asked));
     for (const { command } of own) {
-      // A Lock or Campaign call that loses its rights while it waits still has log entries: its key's creation and
-      // removal.
+      // Skip Lock and Campaign calls that were denied while they waited. They rightly have log entries, which create
+      // and delete their key.
       if (/\/(Lock|Campaign)$/.test(method) && (found !== "allowed" || command !== own[0]?.command)) continue;
       const user = command.author?.split(" ")[1];
       const isNamed =

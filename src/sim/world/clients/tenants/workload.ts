@@ -68,7 +68,10 @@ async function runRoot(root: DirectClient, maxPauseUs: number): Promise<void> {
   }
 }
 
-/** Yields the next steps towards enabled authentication, with users that have some rights. */
+/**
+ * Yields the auth changes that the setup still needs: creating users and roles, granting permissions, and enabling
+ * authentication.
+ */
 function* missingSetup({ random, checks }: SimCluster): Generator<AuthChange> {
   const { isEnabled, users, roles } = checks.stateMachine.model.present.users;
   for (const user of ["root", ...USERS]) {
@@ -137,7 +140,7 @@ async function runTenant(tenant: Tenant, maxPauseUs: number): Promise<void> {
         ? burst(tenant)
         : openStream(tenant, random.chance(0.2) ? null : operations.anyRange()),
   ] as const;
-  // Calls overlap, so that a lost message does not stop the tenant until its timeout.
+  // Do not await the calls, so that a lost message does not stall the tenant until its timeout.
   while (await tenant.sleep(random.int(1, maxPauseUs))) {
     const logsIn = random.chance(tenant.needsLogin ? 0.6 : 0.04);
     (logsIn ? changeLogin(tenant) : random.pick(calls)()).catch(cluster.fail);
