@@ -88,7 +88,10 @@ async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
   return 0;
 }
 
-/** Replaces the process by a new one with the same pid and flags, which needs no supervisor. Returns if that is not possible. */
+/**
+ * Re-executes this process with the same pid and flags, so that a restart needs no supervisor. Returns only if it does
+ * not restart.
+ */
 async function restartProcess(log: Logger, error: NeedsRebuildError, signal: AbortSignal): Promise<void> {
   log.error(error.summary, { why: error.message });
   await Bun.sleep(RESTART_PAUSE_MS);
@@ -107,8 +110,8 @@ function logFatal(log: Logger, message: string, error: unknown): void {
 }
 
 /**
- * Returns a signal that is aborted by the first SIGINT (Ctrl-C), SIGTERM or SIGHUP (the terminal was closed). Its reason
- * is the exit code of an interrupted process. A second one ends the process at once.
+ * Returns an AbortSignal that the first SIGINT, SIGTERM or SIGHUP aborts. The abort reason is the exit code for that
+ * signal. A second signal ends the process at once.
  */
 function firstSignal(): AbortSignal {
   const controller = new AbortController();

@@ -8,7 +8,10 @@ import { done } from "../shared/result.ts";
  * are completed.
  */
 interface Rule {
-  /** Matched against the complete arguments, each followed by a space, and then "-" if an option is being typed. */
+  /**
+   * A shell glob. It is matched against the finished arguments, each followed by a space, plus "-" if an option is
+   * being typed.
+   */
   readonly pattern: string;
   readonly choices: readonly (readonly [word: string, description: string])[];
 }
@@ -92,7 +95,7 @@ end
 complete -c raftkv -f -a '(__raftkv_choices)'`;
 }
 
-/** Returns the statement of bash and zsh that sets `choices`. */
+/** Returns a `case` statement for bash and zsh that sets the shell variable `choices`. */
 function caseStatement(
   rules: readonly Rule[],
   format: (word: string, description: string) => string,

@@ -1,4 +1,7 @@
-/** `raftkv etcd --check`: reports what a start with the same flags would refuse. It writes no file, takes no lock, and opens no port. */
+/**
+ * `raftkv etcd --check`: reports the errors that a start with the same flags would hit. It writes no file, takes no
+ * lock, and opens no port.
+ */
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import { configureLogging } from "../../base/observability/logger.ts";
 import { hasEtcdFiles } from "../../etcd-files/member-directory.ts";
@@ -63,7 +66,7 @@ export async function checkStart(args: readonly string[]): Promise<FinishedResul
   );
 }
 
-/** Validates the flags into `findings`. Resolves to whether the peer port requires certificates. */
+/** Validates the flags, and adds any errors to `findings`. Resolves to whether the peer port requires certificates. */
 async function checkFlags(settings: Settings, findings: Findings): Promise<boolean> {
   const directory = dataDirectoryOf(settings.flags);
   warnOfIgnored(settings);

@@ -32,7 +32,7 @@ function certificateKey(key: string): string {
   return key.startsWith("allowed-") ? `cert-${key}` : key;
 }
 
-/** Returns the settings, with those of sections last. Throws UsageError. */
+/** Returns the settings of a config file: first the top-level keys, and then the keys of nested sections. Throws UsageError. */
 export function settingsInFile(path: string): readonly Setting[] {
   const entries = entriesOf(parseFile(path), path);
   const plain = entries.filter(([key]) => !SECTIONS.has(key));

@@ -431,7 +431,7 @@ export interface RefusedFlagGroup {
   readonly options?: readonly string[];
   /** Values that turn the feature off, and so are accepted like an empty value. */
   readonly harmless?: readonly string[];
-  /** If set, a member that has data only logs this reason and starts anyway. */
+  /** If set, the flags stop only a member without data. A member that has data ignores them, and logs this text as the reason. */
   readonly unusedWithData?: string;
   readonly subcommands?: readonly string[];
 }

@@ -1,4 +1,4 @@
-/** The values of etcd's flags, in every spelling that etcd takes. */
+/** Parsers for the values of etcd's flags. They accept every spelling that etcd accepts. */
 import { formatUrl, parseUrl, type ServerUrl } from "../../base/config/peers.ts";
 import { JWT_METHODS, type TokenKind } from "../../base/config/token-kind.ts";
 import { goDurationMs, caseInsensitive, oneOf, type ValueReader } from "../../base/config/value-reader.ts";
@@ -27,7 +27,8 @@ export interface NamedUrl extends ServerUrl {
 }
 
 function parseAnyUrl(text: string): ServerUrl | null {
-  // Earlier releases of etcd take any host in brackets, so templates write them for IPv4, too.
+  // Strip brackets around a host that is not IPv6. Earlier etcd releases accept them, so some templates bracket IPv4
+  // addresses too.
   const bare = text.replace(/^(\w+:\/\/)\[([^:\]]+)\]/, "$1$2");
   return parseSocketUrl(text) ?? parseUrl(bare.replace(/^https?:/i, (scheme) => scheme.toLowerCase()));
 }

@@ -196,7 +196,10 @@ function* fromArguments(args: readonly string[]): Generator<Setting> {
   }
 }
 
-/** Returns the ignored flag or feature gates of a setting, with reasons. Throws UsageError if the setting is refused. */
+/**
+ * Returns the name of an ignored flag, or of each gate in --feature-gates, with the reason why it is ignored. Throws
+ * UsageError if the setting is refused.
+ */
 function ignoredPartsOf(setting: Setting): readonly (readonly [name: string, reason: string])[] {
   const { name, text, source } = setting;
   if (text === "" || Object.hasOwn(PARAMETERS, name)) return [];

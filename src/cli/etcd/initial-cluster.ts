@@ -1,4 +1,7 @@
-/** Translates the flags of etcd into the intent of a member. As in etcd, the --initial flags count only until it has files. */
+/**
+ * Derives from etcd's flags whether a member bootstraps, joins or rejoins a cluster. As in etcd, the --initial-* flags
+ * apply only to a member without data.
+ */
 import { formatAddress, type ServerUrl } from "../../base/config/peers.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { needsConversion } from "../../etcd-files/conversion-files.ts";
@@ -41,7 +44,7 @@ export async function manualIntentOf(
   directory: string,
   stop: AbortSignal,
 ): Promise<ManualIntent> {
-  // `bootstrapOriginOf` validates --bump-revision, --mark-compacted and --at even where they have no effect.
+  // This call also validates --bump-revision, --mark-compacted and --at, even if this start will not use them.
   const { bump } = bootstrapOriginOf(flags);
   const listed = initialUrls(flags).filter(({ name }) => name === flags.name);
   const advertised = listed.length === 0 ? [] : (flags["initial-advertise-peer-urls"] ?? []);
@@ -76,7 +79,8 @@ async function creationModeForDirectory(
     return null;
   }
   await warnOfUnusedLog(flags, directory);
-  // Defer a usage error: with --auto-rejoin it matters only if no cluster lists the member.
+  // A usage error is returned instead of thrown. With --auto-rejoin, the member may rejoin a running cluster, and never
+  // need these flags.
   return creationOfFlags(flags, stop).catch((error: unknown): Creation => {
     if (error instanceof UsageError) return { kind: "invalid", error };
     throw error;

@@ -1,4 +1,4 @@
-/** Opens what etcd's flags --log-outputs, --log-format and --enable-log-rotation name. */
+/** Opens the log outputs that etcd's flags --log-outputs, --log-format and --enable-log-rotation configure. */
 import { accessSync, constants, existsSync, openSync } from "node:fs";
 import { dirname } from "node:path";
 import { describeError, RaftKvError } from "../../base/errors.ts";
@@ -9,7 +9,10 @@ import { withFlagFallback } from "../legacy/tolerance.ts";
 import type { EtcdFlags, Settings } from "./flag-table.ts";
 import { zod } from "../../base/shapes/lazy-shape.ts";
 
-/** The file descriptors of the standard log targets. Under systemd they are journal sockets, so /dev/stderr cannot be opened. */
+/**
+ * The file descriptors of the standard log targets. They are used directly, because under systemd they are sockets, and
+ * opening /dev/stderr fails.
+ */
 const STREAMS: ReadonlyMap<string, number> = new Map([
   ["stdout", 1],
   ["/dev/stdout", 1],
@@ -22,7 +25,10 @@ const STREAMS: ReadonlyMap<string, number> = new Map([
 const DEFAULT_MAX_MIB = 100;
 const DAY_MS = 86_400_000;
 
-/** Calls `use` with the flags. If logging flags that release 0.1 ignored make it fail, retries with their defaults. */
+/**
+ * Calls `use` with the flags. If that fails, retries with the default log flags, because release 0.1 started even with
+ * unusable ones.
+ */
 export function withUsableLogFlags<T>(settings: Settings, use: (flags: EtcdFlags) => T): Promise<T> {
   return withFlagFallback(settings, ["log-outputs", "log-output", "enable-log-rotation"], (flags) =>
     withFlagFallback({ ...settings, flags }, ["enable-log-rotation"], use),
@@ -64,7 +70,8 @@ function targetsOf(flags: EtcdFlags): Targets {
   const streams = [...new Set(targets.flatMap((target) => STREAMS.get(target) ?? []))];
   const files = targets.filter((target) => !STREAMS.has(target));
   if (!flags["enable-log-rotation"]) return { streams, files, rotation: null };
-  // As in etcd, other targets without a file, such as systemd/journal, are accepted.
+  // As in etcd, rotation is refused for several files or a lone standard stream, but accepted for a target such as
+  // systemd/journal.
   if (files.length > 1 || ["default", "stderr", "stdout"].includes(targets.join())) {
     throw new UsageError("--enable-log-rotation needs exactly one file in --log-outputs");
   }

@@ -1,4 +1,4 @@
-/** Turns etcd's URLs into ports. */
+/** Converts etcd's --listen-*-urls and TLS flags to the settings of the peer and client listeners. */
 import { X509Certificate } from "node:crypto";
 import { RaftKvError } from "../../base/errors.ts";
 import { isLoopback } from "../../base/loopback.ts";
@@ -37,14 +37,18 @@ interface PeerTls {
   readonly ownCertificate: X509Certificate;
 }
 
-/** Returns where the other members connect, and how this one calls them. Rejects with UsageError and RaftKvError. */
+/**
+ * Returns the settings of the peer listener, and the dialer for calling other members. Rejects with UsageError or
+ * RaftKvError.
+ */
 export async function peerPort(flags: EtcdFlags, directory: string): Promise<PeerOptions> {
   const urls = flags["listen-peer-urls"];
   checkExposure(flags, "peer-", urls);
   if (hasCa(flags, "") && !(urls.every(({ isTls }) => isTls) && hasCa(flags, "peer-"))) {
     log.warn("the peer port serves the keys without a certificate: use https with --peer-trusted-ca-file");
   }
-  // The advertised port is the main one, because peers call it while this member is still getting its files.
+  // Among several peer ports, the advertised one becomes the main listener, because peers call it while this member is
+  // still bootstrapping or joining.
   const [advertised = urls[0]] = flags["initial-advertise-peer-urls"] ?? [];
   const { port, isTls } = urls.find((url) => hasSamePortAndScheme(url, advertised)) ?? urls[0];
   const isMain = (url: ServerUrl): boolean => hasSamePortAndScheme(url, { port, isTls });
@@ -53,7 +57,8 @@ export async function peerPort(flags: EtcdFlags, directory: string): Promise<Pee
   const hasCertificate =
     flags["peer-auto-tls"] || (flags["peer-cert-file"] !== null && hasCa(flags, "peer-"));
   const withoutTls = (error: unknown): null => {
-    // Release 0.1 started with any flags for peer certificates if no peer URL had https.
+    // Invalid peer certificate flags only cause a warning if no peer URL uses https, because release 0.1 started with
+    // them.
     const isRefusal = error instanceof UsageError || error instanceof RaftKvError;
     if (!isRefusal || [...urls, ...initial].some(hasTls)) throw error;
     log.warn("the flags for peer certificates have no effect", { reason: error.message });

@@ -1,4 +1,7 @@
-/** Reads the password of root and the secret of the members. Each is in a file or a variable, because `ps` shows flags. */
+/**
+ * Reads root's password and the cluster secret. They come from files or environment variables, because `ps` would show
+ * a flag's value.
+ */
 import { readFileSync } from "node:fs";
 import { ClusterSecret, MIN_SECRET_LENGTH } from "../../auth/cluster-secret.ts";
 import { clusterSecretIn, passwordLines } from "../../auth/secret-text.ts";
@@ -24,8 +27,8 @@ export async function rootPasswordOf(
   flags: EtcdFlags,
   environment: EnvVariables,
 ): Promise<ByteString | null> {
-  // If Bitnami's entry script started this process, that script creates the root user. It fails if authentication is
-  // already enabled.
+  // If Bitnami's entry script started this process, leave the root user to that script. The script would fail if
+  // authentication were already enabled.
   if (environment["ETCD_DAEMON_USER"] && environment["BITNAMI_ROOT_DIR"]) return null;
   try {
     const path = flags["root-password-file"];
@@ -52,8 +55,8 @@ function rootPasswordIn(path: string): string | undefined {
 }
 
 /**
- * Returns a System that authenticates with the configured cluster secret; null without one. Throws UsageError if the
- * secret is too short, or required but missing.
+ * Returns the operating system interface (System), set up to use the configured cluster secret; null if none is
+ * configured. Throws UsageError if the secret is too short, or required but missing.
  */
 export function systemWithSecret(
   { flags, found }: DiscoveredIdentity,

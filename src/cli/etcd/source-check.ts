@@ -1,7 +1,7 @@
 /**
- * Decides whether a member compares the certificates of the others with their source addresses. etcd does so by default, and
- * release 0.1 never did: its command lines must go on working, also for new clusters. So the default is on only after a conversion of
- * etcd's files. An empty file records that.
+ * Decides whether a member checks by default that a peer's certificate matches the peer's source address. etcd makes
+ * this check. Release 0.1 did not, and its command lines must keep working, even for new clusters. The check is
+ * therefore on by default only in members that were converted from etcd, which an empty marker file records.
  */
 import { join } from "node:path";
 import { createLogger } from "../../base/observability/logger.ts";
@@ -21,8 +21,8 @@ export async function verifiesPeerAddressesByDefault(directory: string): Promise
 }
 
 /**
- * Writes the marker file that keeps the source address check on for later starts. Call it only after a successful
- * start, because the conversion of etcd's files may be refused.
+ * Writes the marker file that makes later starts also check peers' source addresses. Call it only after a successful
+ * start, so that a refused conversion from etcd leaves no marker.
  */
 export async function persistPeerAddressCheck(directory: string): Promise<void> {
   const [fs, path] = [new OsFileSystem(), join(directory, MARKER_FILE)];

@@ -113,7 +113,7 @@ function allowedNames(flags: EtcdFlags, side: TlsFlagPrefix): AllowedNames | und
   return (commonNames ?? hosts) === null ? undefined : { commonNames: commonNames ?? [], hosts: hosts ?? [] };
 }
 
-/** Returns the versions and ciphers of all ports. Throws UsageError. */
+/** Returns the TLS versions and cipher suites, which apply to all ports. Throws UsageError. */
 export function protocolOf(flags: EtcdFlags): TlsProtocol {
   const minVersion = flags["tls-min-version"] === "TLS1.3" ? "TLSv1.3" : "TLSv1.2";
   const maxVersion = flags["tls-max-version"] === "TLS1.2" ? "TLSv1.2" : "TLSv1.3";
@@ -140,7 +140,7 @@ function cipherOf(suite: string): readonly string[] {
   return [];
 }
 
-/** Resolves to the file with the unverifiable --auto-tls certificate and its key, creating it if needed. */
+/** Resolves to the path of the file with the --auto-tls certificate and its key, and creates the file if it is missing. */
 async function autoCertificate(directory: string): Promise<string> {
   const path = `${directory}/auto-tls.pem`;
   if (existsSync(path)) return path;

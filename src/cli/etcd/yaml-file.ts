@@ -1,4 +1,4 @@
-/** Reads a file as Go's library for YAML does, which accepts more than the standard. */
+/** Reads YAML as leniently as etcd's Go library, which accepts some files that violate the standard. */
 import { readFileSync } from "node:fs";
 import { decodeTextFile } from "../../base/text-encoding.ts";
 
@@ -6,7 +6,10 @@ import { decodeTextFile } from "../../base/text-encoding.ts";
 const PREAMBLE = /^(?:(?:%.*|[ \t]*(?:#.*)?)\n)*(?:---(?=\s|$))?/;
 const DOCUMENT_END = /^(?:---|\.\.\.)(?=\s|$)/m;
 
-/** A line that is no key, item or comment, and so continues a list in brackets or a quoted text. */
+/**
+ * Matches the start of a line that continues a bracketed list or a quoted string: any line that is not a key, a list
+ * item or a comment.
+ */
 const CONTINUATION = /^(?![ \t]*(?:#|-\s|$)|---|%|.*:(?:\s|$))/gm;
 const DEEP_INDENT = " ".repeat(64);
 const QUOTE_BEFORE_COMMENT = /^([^"'#\n]*(?:"[^"\n]*"|'[^'\n]*'))#/gm;
@@ -35,7 +38,10 @@ function parse(text: string): unknown {
   }
 }
 
-/** Returns the line after the longest valid prefix, because Bun reports no error position; null beyond MAX_SEARCHED_LINES. */
+/**
+ * Returns the line number of a syntax error, which Bun does not report, by finding the longest prefix that parses.
+ * Returns null if the error lies beyond MAX_SEARCHED_LINES.
+ */
 function lineOfError(text: string): number | null {
   const lines = text.trimEnd().split("\n");
   // A prefix of a JSON file parses only with its closing brackets added.

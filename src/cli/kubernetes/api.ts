@@ -178,7 +178,8 @@ export class KubernetesApi {
         accept: "application/json",
         "content-type": "application/json",
       },
-      // On a reused connection that breaks, fetch may repeat a write, which then conflicts with itself.
+      // Writes use a new connection. If a reused connection broke, fetch could resend the write, and get a conflict
+      // with its first attempt.
       ...(body !== undefined && { body, keepalive: false }),
       tls: { ca, rejectUnauthorized: true, ...(isIP(host) === 0 && { serverName: host }) },
       proxy: false,

@@ -1,8 +1,9 @@
 import { RaftKvError } from "../../base/errors.ts";
 
 /**
- * Throws RaftKvError in a pod of the chart that was restored into another namespace. Its arguments and certificates are still those of the
- * original, so it would take the place of a member there, or write to the original's archive.
+ * Throws RaftKvError if this pod of the Helm chart is a copy that was restored into another namespace. The copy has the
+ * original's arguments and certificates, so it would impersonate a member of the original cluster, or write to that
+ * cluster's archive.
  */
 export function refuseCopiedPod(): void {
   const { RAFTKV_CHART_NAMESPACE: original, RAFTKV_POD_NAMESPACE: own } = process.env;

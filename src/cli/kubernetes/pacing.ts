@@ -1,11 +1,11 @@
 import { type Backoff, backoffMs } from "../../base/backoff.ts";
 
-/** Returns between half of `ms` and all of it, so that the pods of a cluster do not call together. */
+/** Returns a random delay between `ms` / 2 and `ms`, so that the pods of a cluster do not all call the API server at once. */
 export function jittered(ms: number): number {
   return (ms * (1 + Math.random())) / 2;
 }
 
-/** Spaces the attempts of a call that keeps failing. */
+/** Tracks the backoff of a call that keeps failing. */
 export class RetryPacer {
   readonly #backoff: Backoff;
   #failures = 0;

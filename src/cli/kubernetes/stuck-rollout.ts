@@ -1,6 +1,6 @@
 /**
- * Detects a stuck rollout: Kubernetes replaces the next pod only when the last is ready, and no member is ready without
- * a quorum.
+ * Detects a stuck StatefulSet rollout. Kubernetes updates the next pod only when the previous one is ready, and no
+ * member becomes ready without a quorum.
  */
 import { nullIfExpected } from "../../base/errors.ts";
 import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";

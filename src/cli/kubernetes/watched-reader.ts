@@ -2,7 +2,7 @@
  * Caches reads of Kubernetes objects, and invalidates the cache with watches.
  *
  * Watches only signal a change. Each value comes from a read, so a watch that lags or repeats events never brings an older state back.
- * While a watch is not open, as under the Role of release 0.5, each poll reads.
+ * The cache is bypassed while a watch is not open, for example because the RBAC Role of release 0.5 does not allow watches.
  */
 import type { Backoff } from "../../base/backoff.ts";
 import { nullIfExpected } from "../../base/errors.ts";
@@ -41,7 +41,8 @@ export class WatchedReader<T> {
       this.#failure = error;
       this.#pacing.failed();
       this.invalidate();
-      // The connections of the watches may be dead, too.
+      // After a failed read, the watches' connections may also be dead. They are closed, so that a later poll reopens
+      // them.
       for (const watch of this.#watches) watch.close();
       throw error;
     }

@@ -91,7 +91,8 @@ async function oldFile(fs: FileSystem, file: FileInspection, owner: LogOwner | n
   }
   if (isValueFile(name)) return common;
   await using backup = content ? await readBackupFile(fs, path).catch(nullIfExpected) : null;
-  // A checkpoint is not readable as a backup, because its segments are separate files.
+  // A checkpoint has its values in separate files, so `readBackupFile` fails on it. It is then read as a plain snapshot
+  // file.
   const snapshot = backup ?? (content ? await readSnapshotFile(fs, path).catch(nullIfExpected) : null);
   return {
     position: null,

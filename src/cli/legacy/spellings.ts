@@ -27,8 +27,8 @@ export function rewriteLegacyArgs(args: readonly string[]): readonly string[] {
   const tail = args.slice(end);
   const [first = "", second] = head;
   const name = first === "snapshot" ? `snapshot ${second}` : first;
-  // "start N" sets the old cluster aside instead of erasing it, because it may be a typo for "--start N" or
-  // "start-server N".
+  // The old command "start N" replaces the cluster. It keeps the old cluster's files unless --erase is given, because
+  // the user may have meant "--start N" or "start-server N".
   if (name === "start" && args.length > 1)
     head.splice(0, 1, "new-cluster", ...(head.includes("--erase") ? [] : ["--set-aside"]));
   if (name === "transfer") head[0] = "transfer-leadership";

@@ -1,6 +1,7 @@
 /**
- * Release 0.1 ignored many settings that take effect now. A member that started with one of them must still start, so a value that
- * cannot be used is logged, and the default applies. That release had no --config-file, whose values are refused as in etcd.
+ * Release 0.1 ignored many settings that take effect now. A member that ran with an invalid value for one of them must
+ * still start after an upgrade, so the value is logged and the default applies. Invalid values in --config-file are
+ * refused as in etcd, because release 0.1 had no such file.
  */
 import { RaftKvError } from "../../base/errors.ts";
 import { createLogger } from "../../base/observability/logger.ts";
@@ -18,7 +19,7 @@ export const IGNORED_SWITCHES: RegExp = /^(?:enable-grpc-gateway|socket-reuse-.+
 const IGNORED_VARIABLES =
   /^(?:(?:peer-)?client-(?:cert|key)-file|cors|discovery-token|enable-log-rotation|listen-client-http-urls|log-output|log-rotation-config-json|peer-skip-client-san-verification|proxy)$/;
 
-/** Release 0.1 refused these variables unless they were "false". */
+/** For these variables, the value "false" counts as unset, because release 0.1 accepted that value. */
 const IGNORED_IF_FALSE =
   /^(?:cipher-suites|config-file|discovery(?:-srv|-endpoints)?|host-whitelist|tls-m..-version|wal-dir|.+-allowed-.+|.+-crl-file)$/;
 
@@ -39,7 +40,10 @@ export function isUnsetVariable(name: string, text: string): boolean {
   return text === "" || (text === "false" && IGNORED_IF_FALSE.test(name));
 }
 
-/** Calls `use` with the flags. If that fails, warns and retries with defaults for those of `names` that release 0.1 ignored. */
+/**
+ * Calls `use` with the flags. If that fails, resets the flags in `names` to their defaults, retries, and warns. Only
+ * flags that release 0.1 ignored are reset.
+ */
 export async function withFlagFallback<T>(
   { flags, tolerated }: Pick<Settings, "flags" | "tolerated">,
   names: readonly (keyof EtcdFlags)[],

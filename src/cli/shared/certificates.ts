@@ -12,7 +12,7 @@ export interface Certificate {
 export interface Subject {
   /** The common name. */
   readonly name: string;
-  /** The addresses of a server; empty: the certificate is only for clients. */
+  /** The host names and IP addresses of a server certificate. Empty for a client certificate. */
   readonly hosts: readonly string[];
   readonly days: number;
 }
@@ -43,7 +43,10 @@ export async function createCa(): Promise<Certificate> {
   });
 }
 
-/** Creates a certificate that `ca` signs, which must be from `createCa`. Other CAs may follow it in `ca.cert`. */
+/**
+ * Creates a certificate signed by `ca`, which must come from `createCa`. If `ca.cert` holds several certificates, the
+ * first is the issuer.
+ */
 export async function createCertificate(
   ca: Certificate,
   { name, hosts, days }: Subject,

@@ -104,7 +104,7 @@ interface ClientCommandDefinition<Arguments extends Parameters, Options extends 
 > {
   /** The default of --timeout. */
   readonly timeoutSeconds: number;
-  /** Returns whether the ETCDCTL_* variables apply, which is the default. They must not when the command only reads files. */
+  /** Returns whether the ETCDCTL_* variables apply. By default they do. A command that only reads files must return false. */
   readonly usesVariables?: (options: ValuesOf<Options> & CommonValues) => boolean;
   /** Advice shown when the login fails as unavailable, for commands that can work without a quorum. */
   readonly withoutLogin?: string;
@@ -152,7 +152,7 @@ async function connectAndLogIn(
   }
 }
 
-/** Returns the command's dialer. It has a server's privileges given a server certificate or the cluster secret. */
+/** Returns the command's dialer. With a server certificate or the cluster secret, its calls have the privileges of a server. */
 export function dialerOf(
   { secret, "allow-weak-certificates": allowsWeak }: ValuesOf<ConnectionFlags>,
   files: TlsFiles | null,

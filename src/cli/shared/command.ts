@@ -11,11 +11,11 @@ import { suggestion } from "./suggestion.ts";
 export interface Parameter<T> {
   readonly help: string;
   readonly isHidden?: true;
-  /** Whether the value may have URLs. */
+  /** Whether the value is an address, which may be written as a URL. */
   readonly isAddress?: boolean;
   /** What --help calls the value, such as "SECONDS"; null for an option without a value. */
   readonly placeholder: string | null;
-  /** The value of an option that is not given, as it would be typed; null: there is none. */
+  /** The default value, as it would be typed on the command line; null if there is no default. */
   readonly default: string | null;
   /** Parses `text`, which is null if there is neither a value nor a default. `name` is for the UsageError. */
   read(text: string | null, name: string): T;
@@ -66,7 +66,7 @@ export type GivenOptions = Readonly<Record<string, string>>;
 export interface CommonValues {
   /** The options as typed. An option that shares an argument's name, such as --key and KEY, is available only here. */
   readonly given: GivenOptions;
-  /** Whether the output is for programs. Only commands that print while they run need to know. */
+  /** Whether --json was given. Only commands that print while they run need this. */
   readonly json: boolean;
   /** The arguments after "--". */
   readonly rest: readonly string[];
@@ -218,7 +218,7 @@ function tokenize(program: string, parameters: Parameters, args: readonly string
     checkFlagValue(parameters, arg);
   const { _: positionals, ...values } = parseArgs([...args], Object.fromEntries(definitions));
   for (const [name, value] of Object.entries(values)) {
-    // citty adds an option such as --value-size as valueSize, too.
+    // The parser citty also reports each option in camel case, such as valueSize for --value-size.
     const option = name.replaceAll(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`);
     if (!Object.hasOwn(parameters, option)) {
       // There are no one-letter options, so this must be a positional argument that begins with a dash, such as "-5".

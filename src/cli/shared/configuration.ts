@@ -49,7 +49,7 @@ export async function configure(role: Role, options: Options): Promise<ProcessCo
   };
 }
 
-/** Returns the TLS of a server's port for clients; null: none. Throws RaftKvError if the files cannot be used. */
+/** Returns the TLS settings of a server's client port, or null for plaintext. Throws RaftKvError if the files cannot be used. */
 export function clientPortTls({ tls }: Config): ServerTls | null {
   return tls.clients === null
     ? null
@@ -97,7 +97,8 @@ export function checkInsecureExposure(
   portTls: ServerTls | null,
 ): boolean {
   const host = hosts.find((each) => !isLoopback(each));
-  // Without --insecure, a frontend that asks for no certificate serves only logged-in users.
+  // A TLS port without client certificates also counts as protected unless --insecure is given, because a frontend then
+  // requires a login.
   const isClosed = portTls?.allowsPlain === false && (portTls.needsClientCertificate || !tls.isInsecure);
   if (host === undefined || isClosed) return false;
   if (!tls.isInsecure) {

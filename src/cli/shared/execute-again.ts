@@ -6,7 +6,7 @@ export function ensureRuntimeSettings(settings: RuntimeSettings): void {
   if (!Object.keys(settings).every((name) => name in process.env)) executeAgain(settings);
 }
 
-/** Starts this program again with the same arguments. It keeps its pid, to which its parent sends signals. */
+/** Re-executes this program with the same arguments. The pid stays the same, so the parent's signals still arrive. */
 export function executeAgain(settings: RuntimeSettings): void {
   const args = [process.argv0, ...selfCommand().slice(1), ...process.argv.slice(2)];
   process.execve?.(process.execPath, args, { ...settings, ...process.env });

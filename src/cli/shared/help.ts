@@ -16,7 +16,10 @@ export const WAYS_TO_RUN: readonly Row[] = [
   ["--mode server", "Run one server of a cluster on several machines"],
 ];
 
-/** Returns what `raftkv --help` prints. It fits a terminal of 80 by 24, so it only names the commands that are not `everyday`. */
+/**
+ * Returns what `raftkv --help` prints. To fit a terminal of 80 by 24, it describes only the `everyday` commands, and
+ * lists the others by name.
+ */
 export function programHelp(everyday: readonly CliCommand[], groups: CommandGroups): string {
   const others = Object.values(groups)
     .flat()

@@ -22,7 +22,7 @@ export async function printKeys(
   return { kind: "done", exitCode: 0, output: { stdout: null, stderr: null, json: null } };
 }
 
-/** Yields the lines of the table. The values are aligned to the longest key, so the keys alone are read first. */
+/** Yields the lines of a table of keys and values. A first pass reads only the keys, to find the width of the key column. */
 export async function* keyTable(past: HistorySource, query: KeysQuery): AsyncGenerator<string> {
   const { keysOnly = false } = query;
   const layout = new TableLayout(keysOnly ? ["KEY"] : ["KEY", "VALUE"]);

@@ -1,4 +1,4 @@
-/** Keys and values in arguments and in what commands print. */
+/** Parses keys from arguments, and formats keys and values for output. */
 import { bytesFromBase64, bytesToJson, type JsonBytes } from "../../base/json-bytes.ts";
 import { keysWithPrefix } from "../../engine/kv/key-range.ts";
 import { flag } from "./command.ts";
@@ -45,6 +45,7 @@ const MAX_SHOWN_VALUE_CHARS = 60;
 export function valueToText(value: Buffer): string {
   const line = keyToText(value);
   if (line.length <= MAX_SHOWN_VALUE_CHARS) return line;
-  // A slice keeps the whole value in memory, and a copy does not. The copy also replaces a surrogate that was cut in half.
+  // The text is copied through a Buffer, because a string slice would keep the whole value in memory. The copy also
+  // replaces a surrogate pair that was cut in half.
   return Buffer.from(`${line.slice(0, MAX_SHOWN_VALUE_CHARS)}…`).toString();
 }

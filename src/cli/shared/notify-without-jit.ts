@@ -1,9 +1,11 @@
 /**
- * Reaches systemd where executable memory is forbidden, as by MemoryDenyWriteExecute=yes. Bun cannot call the C library there, and
- * has no datagram sockets of this kind. Unless a unit has NotifyAccess=all, systemd accepts messages only from its main process.
+ * Notifies systemd when executable memory is forbidden, as by MemoryDenyWriteExecute=yes. Bun then cannot call the C
+ * library, and it has no Unix datagram sockets of its own. A child process is no substitute: without NotifyAccess=all,
+ * systemd accepts messages only from the unit's main process.
  *
- * So this process becomes Perl or Python for a moment, which connects a socket and becomes this program again, with the same pid.
- * Without either, systemd-notify sends the messages. systemd accepts those if the service runs as root.
+ * This process therefore execs Perl or Python, which connects the socket and execs this program again, all under the
+ * same pid. If neither is installed, systemd-notify sends the messages, which systemd accepts if the service runs as
+ * root.
  */
 import { writeSync } from "node:fs";
 import { createLogger } from "../../base/observability/logger.ts";

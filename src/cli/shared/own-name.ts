@@ -1,4 +1,7 @@
-/** Debian and Ubuntu resolve a machine's own name to 127.0.1.1. A server that listens on that name is hidden from the others. */
+/**
+ * Warns if a server would listen only on loopback by mistake. Debian and Ubuntu resolve a machine's own name to
+ * 127.0.1.1, where other machines cannot connect.
+ */
 import { parseHostAndPort, type PeerAddress } from "../../base/config/peers.ts";
 import { isLoopback } from "../../base/loopback.ts";
 import { OS_NAMES } from "../../net/dialing/os-network.ts";
@@ -11,7 +14,10 @@ async function lookup(host: string): Promise<{ readonly address: string }> {
   return { address: addresses?.[0] ?? "" };
 }
 
-/** Resolves to a warning if the name of server `id` means localhost here, and that of another server does not. Else to null. */
+/**
+ * Resolves to a warning if the host name of server `id` resolves to loopback while some peer's name does not, and
+ * otherwise to null.
+ */
 export async function loopbackNameWarning(
   id: number,
   peers: readonly PeerAddress[],

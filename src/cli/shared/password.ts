@@ -1,4 +1,7 @@
-/** Reads passwords. Only --user takes one as an argument, which everybody on the machine can read. */
+/**
+ * Reads passwords from files, variables or the terminal. Only --user accepts one on the command line, where other local
+ * users can see it.
+ */
 import { closeSync, openSync, readSync, writeSync } from "node:fs";
 import { stat } from "node:fs/promises";
 import { ReadStream } from "node:tty";
@@ -18,7 +21,10 @@ export interface LoginOptions {
   readonly passwordFile: string | null;
   /** The password from ETCDCTL_PASSWORD or ETCDCTL_USER. */
   readonly password: string | undefined;
-  /** Whether the name is from ETCDCTL_USER. Errors must then not advise --password-file, which can disable that variable. */
+  /**
+   * Whether the name is from ETCDCTL_USER. Errors must then not suggest --password-file, because that option can make
+   * the command ignore the ETCDCTL_* variables.
+   */
   readonly isFromVariable?: boolean;
 }
 
@@ -35,8 +41,8 @@ export async function withLogin<T>(
     return logIn([{ name: user, password: given || askPassword(`Password of ${user}: `, source) }]);
   }
   return logIn([{ name, password }]).catch((error: unknown) => {
-    // The colon may be part of the name, so prompt for a password. Do not echo the text after it, which may be a
-    // mistyped password.
+    // The login as NAME:PASSWORD has failed. The colon may be part of the user name, so ask for a password. The prompt
+    // omits the text after the colon, which may be a mistyped password.
     const isRefused = error instanceof RaftKvError && error.code === "invalidArgument";
     if (!isRefused || !hasTerminal()) throw error;
     const prompt = `Cannot log in as ${name}. If the colon is part of the user name, enter the password: `;
@@ -54,8 +60,8 @@ function hasTerminal(): boolean {
 }
 
 /**
- * Resolves to the candidate passwords in a file, which a login tries in order. The first is the normal interpretation.
- * "-" means stdin.
+ * Reads a password file, or stdin for "-". A file can be interpreted in several ways, so this resolves to all candidate
+ * passwords, the usual one first. A login tries them in order.
  */
 export async function passwordsIn(file: string): Promise<readonly [string, ...string[]]> {
   const bytes = await (file === "-" ? Bun.stdin : Bun.file(file)).arrayBuffer();

@@ -5,9 +5,12 @@ export type CliResult = FinishedResult | Job | Service;
 
 /** What a command prints. With --json that is `json` alone. */
 export interface Output {
-  /** The result, without its last newline. Control characters are always escaped in a string, but in bytes only at a terminal. */
+  /**
+   * The text for stdout, without its final newline. A string always has its control characters escaped. Bytes are
+   * escaped only if stdout is a terminal.
+   */
   readonly stdout: string | Uint8Array | null;
-  /** A remark or an error for people. */
+  /** A notice or an error message for the user. */
   readonly stderr: string | null;
   /** The JSON document that --json prints; null if the command has already written its result. */
   readonly json: object | null;
@@ -68,8 +71,8 @@ export function done(stdout: string | Uint8Array, json: object): FinishedResult 
 }
 
 /**
- * Returns the result of a command that threw `error`: one line for a wrong command line, an operating error and an error
- * of the operating system, and the stack for a bug.
+ * Returns the result of a command that threw `error`. Usage errors, RaftKvErrors and system call errors print one line.
+ * Any other error is a bug, and prints its stack.
  */
 export function failureResult(error: unknown): FinishedResult {
   if (error instanceof ClosedPipeError)

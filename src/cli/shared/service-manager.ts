@@ -46,8 +46,8 @@ export function notifyReady(send: Send): Promise<void> {
 }
 
 /**
- * Postpones the unit's start timeout until the result is disposed of. A conversion, restore or recovery of much data takes
- * longer than the 90 s of etcd's units, and would be stopped and begun again for ever.
+ * Keeps extending systemd's start timeout until the result is disposed of. Converting, restoring or recovering a large
+ * store can exceed the 90 s that etcd's unit files allow, and systemd would then kill and restart the member forever.
  */
 export function extendStartTimeout(
   send: Send | null,

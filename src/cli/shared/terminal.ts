@@ -18,15 +18,18 @@ const FORCING_VALUES: ReadonlySet<string> = new Set(["", "1", "2", "3", "true"])
  */
 const TRUSTED_ESC = crypto.randomUUID();
 
-/** Marks escape codes that the terminal is to obey. Only the functions of this file can print the result. */
+/**
+ * Marks terminal escape codes as trusted, so that printing does not escape them. Print the result only with this file's
+ * functions.
+ */
 export function trustedCodes(codes: string): string {
   return codes.replaceAll(ESC, TRUSTED_ESC);
 }
 
 /** Colours the text if stdout is a terminal. Only the functions of this file can print the result. */
 export function coloured(colour: Parameters<typeof styleText>[0], text: string): string {
-  // Let styleText check stdout's colour support only at a terminal. The check accesses process.stdout, which
-  // `isTerminal` deliberately avoids.
+  // `styleText` may check stdout's colour support only at a terminal. The check accesses process.stdout, which would
+  // make a pipe non-blocking, even for other programs.
   const validateStream = isTerminal("stdout");
   if (!validateStream && !FORCING_VALUES.has(process.env["FORCE_COLOR"] ?? "0")) return printableLines(text);
   // Load node:util lazily, so that servers, which also import this file, do not keep it in memory.
@@ -54,19 +57,22 @@ export async function print({ stdout, stderr, json }: Output, asJson: boolean): 
   if (stderr !== null) await write(Bun.stderr, `${escapedText(stderr)}\n`);
 }
 
-/** Prints a part of the output of a command that is still running. Resolves to false if nobody reads it any more. */
+/** Prints text to stdout while a command is still running. Resolves to false if the reader has closed the pipe. */
 export function printText(text: string): Promise<boolean> {
   return write(Bun.stdout, escapedText(text));
 }
 
-/** Prints JSON or a value, which a program gets byte for byte. Resolves to false if nobody reads it any more. */
+/**
+ * Prints JSON or a value to stdout, unescaped unless stdout is a terminal. Resolves to false if the reader has closed
+ * the pipe.
+ */
 export function printData(data: string | Uint8Array): Promise<boolean> {
   return write(Bun.stdout, dataForStdout(data));
 }
 
 /**
- * Prints output that grows with the store, with printText or printData. It takes more parts only when the earlier ones are written,
- * so a slow reader slows the command down, and it takes none after the reader has closed the pipe. Errors of `parts` propagate.
+ * Streams large output through `printChunk`, which is `printText` or `printData`. It waits for each write, so a slow
+ * reader causes backpressure, and it stops when the reader closes the pipe. Errors of `parts` propagate.
  */
 export async function printAll(
   parts: TextParts,
@@ -75,7 +81,7 @@ export async function printAll(
   for await (const chunk of inChunks(parts)) if (!(await printChunk(chunk))) return;
 }
 
-/** Prints a line for people on stderr, also with --json. It replaces a ProgressLine. */
+/** Prints a message on stderr, even with --json. It first erases any progress line. */
 export async function printRemark(line: string): Promise<void> {
   await write(Bun.stderr, `${isTerminal("stderr") ? ERASE_LINE : ""}${escapedText(line)}\n`);
 }
@@ -87,8 +93,8 @@ export function confirmAtTerminal(question: string): void {
 }
 
 /**
- * Asks for confirmation without blocking the Ctrl-C handler, as prompt() would. Rejects with RaftKvError unless the
- * answer is yes.
+ * Asks for confirmation, and rejects with RaftKvError unless the answer is yes. Unlike prompt(), it does not block the
+ * Ctrl-C handler.
  */
 export async function askAtTerminal(question: string, signal: AbortSignal): Promise<void> {
   await write(Bun.stderr, `${escapedText(question)} [y/N]: `);

@@ -1,4 +1,4 @@
-/** Values of options and arguments, beside those in config/value-reader.ts. */
+/** Parsers for the values of options and arguments. config/value-reader.ts has further ones. */
 import { isIP } from "node:net";
 import { parsePastPoint, PAST_POINT_FORMS, zoneOf, type PastPoint } from "../../backup/undo/past-point.ts";
 import { RaftKvError } from "../../base/errors.ts";

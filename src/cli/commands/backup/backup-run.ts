@@ -62,8 +62,8 @@ export const backupRunCommand = command({
     ),
     ...ARCHIVE_OPTIONS,
     "log-level": option("LEVEL", oneOf(LOG_LEVELS), "The least level that is logged", "info"),
-    // Set by a frontend that spawns the agent, to pass its TLS settings. The agent stops when the frontend closes its
-    // stdin.
+    // A frontend that spawns the backup agent passes its TLS settings in this option. Such an agent stops when its
+    // stdin is closed.
     "of-frontend": hidden(option("JSON", agentTls, "")),
   },
   sharedOptions: connectionOptions(5),

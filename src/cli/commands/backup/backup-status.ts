@@ -42,7 +42,10 @@ export const backupStatusCommand = command({
   },
 });
 
-/** Returns a restore command for each history, most recently active first. The archive cannot show which one is running. */
+/**
+ * Returns a warning that lists a restore command for each cluster history in the archive, most recently active first.
+ * The user must choose, because the archive does not record which cluster is still running.
+ */
 function choiceText(clusters: readonly HistoryCatalogue[], archiveArguments: readonly string[]): string {
   const lines = clusters
     .filter(({ spans }) => spans.length > 0)
@@ -58,8 +61,8 @@ function choiceText(clusters: readonly HistoryCatalogue[], archiveArguments: rea
 }
 
 /**
- * Returns the time of a history's last write or marker object. A restored cluster without writes has only the marker of
- * its origin.
+ * Returns when an archived history was last active. Marker objects count as well as writes, because a cluster that was
+ * just restored has archived only the marker that names its origin.
  */
 function lastActiveMs({ spans, notes }: HistoryCatalogue): number {
   return Math.max(spans.at(-1)?.last.timeMs ?? 0, ...notes.map(({ timeMs }) => timeMs));

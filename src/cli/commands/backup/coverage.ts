@@ -12,7 +12,10 @@ import {
 import type { ArchivePosition } from "../../../backup/archive/layout.ts";
 import type { ObjectStore } from "../../../backup/objects/object-store.ts";
 
-/** Resolves to the histories with this id, or to all. Rejects with RaftKvError if there are none. */
+/**
+ * Resolves to the archive's histories that match `clusterId`, or to all if it is null. Rejects with RaftKvError if
+ * there are none.
+ */
 export async function readSelectedHistories(
   store: ObjectStore,
   clusterId: string | null,

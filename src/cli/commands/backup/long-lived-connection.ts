@@ -1,4 +1,7 @@
-/** The connection of a command that runs for months. It outlives any one address, token and cluster, and may begin before the cluster. */
+/**
+ * Connection settings for commands that run for months, such as the backup agent. Such a command may start before its
+ * cluster, and must survive failed members, expired tokens and the replacement of the cluster.
+ */
 import type { AgentUser } from "../../../backup/agent/sources.ts";
 import type { Account } from "../../../client-core/login.ts";
 import type { Dialer } from "../../../net/dialer.ts";

@@ -1,4 +1,4 @@
-/** The result of a benchmark, for people and as JSON. */
+/** Formats the result of a benchmark as text or JSON. */
 import type { RecordableHistogram } from "node:perf_hooks";
 import type { BenchResult } from "./run.ts";
 

@@ -109,9 +109,7 @@ class LoadGenerator {
   readonly #options: BenchOptions;
   readonly #workload: BenchWorkload;
   readonly #startMs = performance.now();
-  /** When the measurement begins. */
   readonly #measureStartMs: number;
-  /** When the measurement ends. */
   #measureEndMs: number;
   #sent = 0;
   #measuredCalls = 0;

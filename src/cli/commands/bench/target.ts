@@ -25,7 +25,7 @@ export interface BenchReply {
 /** The cluster under test. Calls are never retried, because the benchmark counts errors. */
 export interface BenchTarget extends Disposable {
   call(operation: LoadOperation): Promise<BenchReply>;
-  /** Writes a batch of encoded writes. */
+  /** Sends several encoded puts in one call. */
   putMany(writes: readonly Buffer[]): Promise<BenchReply>;
   /** Returns the highest term that any server knows. Rejects with RaftKvError when none answers. */
   term(): Promise<number>;

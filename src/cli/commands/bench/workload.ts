@@ -17,7 +17,7 @@ export type LoadOperation =
 const DIFFERENT_VALUES = 65_536;
 const LETTERS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
-/** Draws the operations of a benchmark. They are the same for the same seed. */
+/** Generates the random operations of a benchmark. The same seed gives the same operations. */
 export class BenchWorkload {
   readonly #options: WorkloadOptions;
   readonly #random: Random;

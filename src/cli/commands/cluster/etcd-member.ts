@@ -5,7 +5,7 @@ import type { EtcdClient } from "../../../cli-client/etcd-client.ts";
 import { UsageError, type FinishedResult } from "../../shared/result.ts";
 import { shellWord } from "../../../health/command-text.ts";
 
-/** A name that --initial-cluster can hold, and that a terminal shows as text. */
+/** Matches member names that are printable, and have none of the separators of --initial-cluster. */
 const USABLE_NAME = /^[^,=\s\p{C}]{1,253}$/u;
 
 /** Adds a member, and prints only its start flags on stdout, so that a script can pass them on. Rejects with UsageError and RaftKvError. */
@@ -28,8 +28,8 @@ export async function addEtcdMember(
   const peerURLs = urls.map(formatUrl);
   const { member, members } = await etcd.call("Cluster/MemberAdd", { peerURLs, isLearner });
   const cluster = members.flatMap((each) => {
-    // A member has no name before its first start. Its id can stand in, because the new member uses only its peers'
-    // URLs.
+    // An existing member that has never started has no name, so its id is used instead. Any name works, because the new
+    // member reads only its peers' URLs from --initial-cluster.
     const known = USABLE_NAME.test(each.name) ? each.name : hexadecimal(each.ID);
     return each.peerURLs.map((url) => `${each.ID === member?.ID ? name : known}=${url}`);
   });

@@ -76,7 +76,8 @@ export async function clusterStatus(
   tlsFiles: TlsFiles | null,
 ): Promise<ClusterStatus> {
   return frontend.call("Status", {}).catch(async (error: unknown) => {
-    // `askWhyWaiting` lacks RaftKV's own certificate checks, so skip it for a server that failed them.
+    // Do not ask a server whose certificate was just refused: the HTTP request of `askWhyWaiting` checks certificates
+    // less strictly.
     const isSilent =
       error instanceof RaftKvError && error.code === "unavailable" && !(error instanceof TlsRefusal);
     const why = isSilent ? await askWhyWaiting(address, tlsFiles) : null;

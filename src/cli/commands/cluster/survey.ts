@@ -8,7 +8,10 @@ import type { Dialer } from "../../../net/dialer.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import { clusterStatus } from "./status.ts";
 
-/** The timeout for addresses after the first, so that a silent one leaves time to compare the members. */
+/**
+ * The timeout for each address after the first. It is short, so that an unresponsive address does not use up the
+ * command's timeout.
+ */
 const EXTRA_ADDRESS_TIMEOUT_MS = 3000;
 
 interface Connection {
@@ -50,7 +53,8 @@ export async function surveyEndpoints({
   );
   if (main === undefined) throw outcomes[0]?.answer;
   return {
-    // Use the first address's view of that cluster: a healthier view would hide that this address is partitioned.
+    // Report the main cluster as its first address sees it. Picking the healthiest view would hide a partition of that
+    // address.
     main: answers.find(({ clusterId }) => clusterId === main.clusterId) ?? main,
     otherClusters: answers.filter(({ clusterId }) => clusterId !== main.clusterId),
     frontendProblems: answers.flatMap(({ problems }) => problems),

@@ -18,7 +18,7 @@ interface Row {
 
 interface Column {
   readonly heading: string;
-  /** The drop order in a narrow terminal: all-zero columns go first, then those with the highest rank. */
+  /** In a narrow terminal, columns that show only zeros are dropped first, and then those with the highest `dropPriority`. */
   readonly dropPriority: number;
   readonly text: (load: LoadFigures, reply: TopReply) => string;
 }
@@ -185,7 +185,7 @@ function durationText(ms: number): string {
   return ms < 999.5 ? `${compactNumber(ms)}ms` : `${compactNumber(ms / 1000)}s`;
 }
 
-/** Cuts a text to a width on the screen, where some characters take two places. */
+/** Truncates text to `width` terminal columns. Wide characters count as two columns. */
 function truncateToWidth(text: string, width: number): string {
   if (Bun.stringWidth(text) <= width) return text;
   let cut = "";

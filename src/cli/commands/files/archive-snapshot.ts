@@ -12,7 +12,10 @@ import { ProgressLine } from "../../shared/progress-line.ts";
 import type { FinishedResult } from "../../shared/result.ts";
 import { backupOutput, outputName, writeBackup } from "./backup-output.ts";
 
-/** Runs `snapshot save --from`. The file has etcd's format, which RaftKV restores, too. Rejects as openArchivedState and writeBackup. */
+/**
+ * Runs `snapshot save --from`. The file has etcd's format, which both etcd and RaftKV can restore. Passes on the errors
+ * of `openArchivedState` and `writeBackup`.
+ */
 export async function saveArchivedState(
   fs: FileSystem,
   { open, clusterId: chosen, point }: ArchiveSource,

@@ -11,7 +11,7 @@ import { ClosedPipeError, type Output } from "../../shared/result.ts";
 import { writeOutputFile } from "../../../backup/output-file.ts";
 import { printData } from "../../shared/terminal.ts";
 
-/** The files of a state directory and of etcd's data directory that a cluster needs. */
+/** These patterns match the data files of RaftKV and etcd, which a backup must never overwrite. */
 const STATE_FILE = /^(?:server_\d+\.json|users_\d+\.jsonl|cluster\.json|secret|raftkv-id|member)$/;
 const IN_SERVER_DIRECTORY = /^(.*\/server_\d+)\/[^/]+$/;
 const ETCD_FILE = /\/member\/(?:snap\/db|wal\/[^/]+\.wal)$/;
@@ -22,10 +22,13 @@ export function isStdout(file: string): boolean {
 }
 
 /**
- * Writes the chunks to stdout or to a file, and resolves to warnings. An existing file that is more than twice as large
- * as the new content is kept as FILE.previous. It may be the only backup, and the user may have meant `import`, or may
- * be saving a new, empty cluster. Rejects with RaftKvError "failedPrecondition" if the file belongs to a server, with
- * ClosedPipeError, and like `writeOutputFile`.
+ * Writes the chunks to stdout or to a file, and resolves to warnings.
+ *
+ * If the file exists and is more than twice as large as the new content, it is kept as FILE.previous. This protects the
+ * only backup of a user who typed `export` instead of `import`, or who saves a new, empty cluster.
+ *
+ * Rejects with RaftKvError "failedPrecondition" if the file belongs to a server, with ClosedPipeError, or with the
+ * errors of `writeOutputFile`.
  */
 export async function writeBackup(
   fs: FileSystem,

@@ -7,7 +7,7 @@ import { checksumText } from "../../../engine/storage/text-record.ts";
 import type { FinishedResult } from "../../shared/result.ts";
 import { backupOutput, outputName, writeBackup } from "./backup-output.ts";
 
-/** Runs `snapshot save --data-dir`. Rejects as findSurvivor, openDirectoryBackup and writeBackup. */
+/** Runs `snapshot save --data-dir`. Passes on the errors of `findSurvivor`, `openDirectoryBackup` and `writeBackup`. */
 export async function saveDirectory(
   fs: FileSystem,
   directory: string,

@@ -1,4 +1,7 @@
-/** The files of a state directory as JSON, without the secrets in them: users share this output. */
+/**
+ * Converts the files of a state directory to JSON for `raftkv inspect`. Secrets are redacted, because users share this
+ * output.
+ */
 import { basename } from "node:path";
 import { COMMIT_HINT, STOP_MARK } from "../../../engine/storage/log/commit-files.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
@@ -63,8 +66,8 @@ export async function* textRecords(fs: FileSystem, path: string): AsyncGenerator
     yield isUsersFile
       ? { ...record, users: (record["users"] as Section[]).map(withoutSecrets) }
       : Object.fromEntries(Object.entries(record).map(withoutSecrets));
-    // The file with the last known commit index is overwritten in place, so the tail of an older, longer line may
-    // follow.
+    // Only the first line of the commit index file is valid. The file is overwritten in place, so the tail of an older,
+    // longer line may follow.
     if (basename(path) === COMMIT_HINT) return;
   }
 }

@@ -1,4 +1,7 @@
-/** `raftkv snapshot restore --to`: sends a backup to a member that waits for it because of --order ID:restore. */
+/**
+ * `raftkv snapshot restore --to`: sends a backup to a member. The member waits for the backup because the operator has
+ * ordered it to replace the cluster by a restore ("ID:restore").
+ */
 import { randomUUID } from "node:crypto";
 import { Authenticator } from "../../../auth/identity.ts";
 import { openArchivedState } from "../../../backup/archive/archived-state.ts";
@@ -69,7 +72,10 @@ export function restoreTo(source: string, values: Values): Service {
   };
 }
 
-/** Yields the snapshot to send. From an archive it restores the cluster `replaced`, unless --from-cluster names another. */
+/**
+ * Yields the snapshot to send. If `source` is an archive, the snapshot is built from the archived cluster whose id is
+ * `replaced`, unless --from-cluster names another.
+ */
 async function* snapshotOf(
   source: string,
   values: Values,

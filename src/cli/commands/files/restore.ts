@@ -2,7 +2,7 @@
  * Creates a new cluster from a snapshot file or an archive. Each step is durable before the next one begins:
  *
  *   1. Check that the state directory is empty, and take the lock that frontends take.
- *   2. Write cluster.json with the state "starting". A frontend takes this for no cluster.
+ *   2. Write cluster.json with the state "starting". In this state, a frontend acts as if no cluster existed.
  *   3. Create the files of each server: snapshot, log, state file. Save the users and roles, which the frontend needs before
  *      any server runs.
  *   4. Write cluster.json with the state "started".
@@ -34,10 +34,11 @@ export interface RestoredCluster extends Pick<RestoreSource, "archived" | "warni
 }
 
 /**
- * Restores `source`, a snapshot file or what a function opens, to `stateDir`. Rejects with RaftKvError: "corruption"
- * for a damaged file; "failedPrecondition" when
- * the file is not a snapshot or the directory is not empty; "io" and "diskFull". Then there is no new cluster.
- * `bump` is added to the revision if `source` is a file.
+ * Creates a cluster's files in `stateDir`. `source` is the path of a snapshot file, or a function that opens a backup.
+ * `bump` is added to the revision if `source` is a path.
+ *
+ * A failure leaves no cluster, and rejects with RaftKvError: "corruption" for a damaged file, "failedPrecondition" if
+ * the file is not a snapshot or the directory is not empty, "io" or "diskFull".
  */
 export async function restoreClusterFiles(
   fs: FileSystem,
@@ -101,7 +102,8 @@ async function createCluster(
     await writeClusterRecord(fs, stateDir, { state: "started", clusterId, members });
     return clusterId;
   } catch (error) {
-    // A full disk is the usual reason: free the space. cluster.json goes last, because it marks the rest as incomplete.
+    // Delete the partial files, because the usual cause of a failure is a full disk. cluster.json is deleted last,
+    // because it marks the other files as incomplete.
     await removeFiles(fs, stateDir).catch(() => {});
     throw error;
   }

@@ -85,7 +85,10 @@ async function readState(fs: FileSystem, path: string, directory: string): Promi
   }
 }
 
-/** Applies the log, including uncommitted entries. Resolves to the damage that has ended it early, or to null. */
+/**
+ * Applies the log, including uncommitted entries. Resolves to a description of the damage that stopped the replay, or
+ * to null.
+ */
 async function replay(
   fs: FileSystem,
   directory: string,

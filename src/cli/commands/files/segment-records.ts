@@ -1,4 +1,4 @@
-/** The records of a value segment (engine/kv/store/value-segment.ts), for people. */
+/** Decodes the records of a segment (engine/kv/store/value-segment.ts) for `raftkv inspect`. */
 import { basename, dirname } from "node:path";
 import { crc32 } from "node:zlib";
 import { bytesToJson } from "../../../base/json-bytes.ts";
@@ -17,8 +17,9 @@ import { isStagedRecord } from "../../../engine/kv/standby/staged-parts.ts";
 const MAX_FIELD_BYTES = 16 * 1024 * 1024;
 
 /**
- * Yields each record of a keys file; for a values file, with its value. Throws RaftKvError "corruption" after the last record
- * if there is damage. What follows the checkpoint is not synced, so a crash may have torn it: that is no damage.
+ * Yields the records of a segment, with their values if `path` is the segment's values file. Throws RaftKvError
+ * "corruption" after the last record if there is damage. Torn records that are newer than the checkpoint do not count
+ * as damage, because they were not yet synced.
  */
 export async function* segmentRecords(fs: FileSystem, path: string): AsyncGenerator<object> {
   const keysPath = path.replace(/values$/, "keys");
@@ -63,7 +64,7 @@ export async function* segmentRecords(fs: FileSystem, path: string): AsyncGenera
   if (damagedAt !== null) throw corruptFileError(path, damagedAt, "a value is damaged");
 }
 
-/** Returns the times and authors in an encoded block. Throws RaftKvError if it is malformed. */
+/** Decodes a block that holds the time and the author of each revision. Throws RaftKvError if the block is malformed. */
 export function stampsIn(block: Buffer): readonly object[] {
   return StampBlock.decode(block)
     .entries()

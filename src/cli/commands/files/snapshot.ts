@@ -159,7 +159,8 @@ export const snapshotRestoreCommand = command({
       directory,
       servers,
     );
-    // Mention the setting for a custom directory, or --start would create an empty cluster in the default one.
+    // For a custom directory, tell the user to set persistent_state_path. Otherwise --start would create an empty
+    // cluster in the default directory.
     const isDefault = resolve(directory) === resolve(SETTINGS.Servers.persistent_state_path.default);
     const setting = isDefault ? "" : "name it as persistent_state_path in config.ini, and ";
     const origin =

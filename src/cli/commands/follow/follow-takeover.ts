@@ -115,8 +115,8 @@ async function planUnfence(side: ClusterAccess, source: ClusterLink): Promise<Ta
   const fences = (await corruptAlarmIds(source)).filter(isFence);
   const risk =
     "The source is fenced for a standby. If that one has taken over, or does so later, both clusters take writes.";
-  // Warn even if authentication is off now, because a client may have disabled authentication while the source was
-  // fenced.
+  // Some etcd releases let clients change users while writes are fenced. Warn even if authentication is off now,
+  // because a client may have turned it off in that way.
   const warning = (await hasUnsafeFence(side, source))
     ? ` ${UNSAFE_FENCE_WARNING} If it had users, check them now.`
     : "";

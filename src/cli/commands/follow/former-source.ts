@@ -15,7 +15,10 @@ interface Report {
   readonly notes: readonly string[];
 }
 
-/** Probes the former source's addresses. Only a server with its cluster id is a problem, because addresses can be reused. */
+/**
+ * Probes the addresses of the standby's former source. A server there is a problem only if it has the source's cluster
+ * id, because addresses can be reused.
+ */
 export async function formerSourceReport(state: StandbyState, own: Connection): Promise<Report> {
   const { source, advertised, sourceClusterId } = storedNotesOf(state);
   const addresses = [...new Set([...source, ...advertised])];

@@ -167,7 +167,7 @@ export async function createFollowDependencies(
   });
   return {
     source: { ...source, budget },
-    // Try the source's accounts too, because the standby replicates its users.
+    // The source's accounts are also tried at the standby, because the standby copies the source's users.
     standby: { ...standby, logins: async () => [...(await standby.logins()), ...(await source.logins())] },
     clock: systemClock,
     log: createLogger("follow"),

@@ -82,7 +82,7 @@ function jsonOf(
   };
 }
 
-/** Puts the fields into the order of the table. */
+/** Orders the JSON fields like the columns of the table. */
 function sizeJson({ keys, bytes, historyBytes }: Size): Size {
   return { keys, bytes, historyBytes };
 }

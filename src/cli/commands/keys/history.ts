@@ -23,7 +23,10 @@ import { FROM_OPTIONS, openHistorySource } from "./past-options.ts";
 
 /** A longer history is printed as several tables, so that it need not fit into memory. */
 const TABLE_ROWS = 10_000;
-/** A table also ends after this many bytes of keys and values, because its rows have whole keys. */
+/**
+ * A table also ends after this many bytes of keys and values. Keys are not truncated, so a row limit alone does not
+ * bound memory.
+ */
 const TABLE_BYTES = 64 * 1024 * 1024;
 
 export const historyCommand = clientCommand({
@@ -93,12 +96,15 @@ async function firstRevisionOf(
   }
   if (since === null || outcome === "compacted" || outcome === "unknown") return null;
   if (outcome === "found") return revision;
-  // `resolvePastPoint` rejects a point in the future, unless clock skew alone explains it.
+  // --since is in the future. This call throws the error for that, unless clock skew can explain the difference.
   await resolvePastPoint(past, since);
   return Infinity;
 }
 
-/** Returns whether a change matches --since. Changes without a time match, as do all after `start`, whatever their timestamp. */
+/**
+ * Returns whether a change matches --since. If --since is a time, a change always matches if it has no timestamp, or if
+ * its revision is later than `start`.
+ */
 function isSince({ revision, stamp }: HistoryChange, since: PastPoint | null, start: RevisionTime): boolean {
   if (since === null) return true;
   return since.kind === "revision"

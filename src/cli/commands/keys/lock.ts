@@ -33,7 +33,8 @@ export const lockCommand = clientCommand({
       using frontend = new FrontendConnection(addresses, timeout, dialer);
       await frontend.connect();
       const connection = frontend.failover(login);
-      // Convert a failure to RaftKvError, so that an outage ends the wait instead of being retried.
+      // `acquire` would keep retrying after a KvError "unavailable". Converting it to RaftKvError makes the command
+      // fail during an outage.
       const newLease = (budget: TimeBudget): Promise<HeldLease> =>
         HeldLease.grant(connection, ttl, budget).catch((error: unknown) => frontend.rethrow(error));
       await using lock = await waitForLock({ connection, name, value: "", newLease }, signal).catch(

@@ -1,4 +1,4 @@
-/** The options with which commands read the past. */
+/** The options --at and --from, with which commands read an earlier revision or a backup archive. */
 import { readCatalogue } from "../../../backup/archive/archive-objects.ts";
 import type { HistoryCatalogue } from "../../../backup/archive/catalogue.ts";
 import { chooseCluster } from "../../../backup/archive/choice.ts";
@@ -59,7 +59,7 @@ export function openCluster(
   return { etcd, cluster: new ClusterHistorySource(etcd, history, pager) };
 }
 
-/** Resolves to the archive of --from; to null without it. `choose` picks one of its clusters. */
+/** Opens the archive that --from names, or resolves to null without --from. `choose` picks one of the archived clusters. */
 export async function openArchive(
   values: FromValues,
   point: PastPoint | null,
@@ -93,7 +93,10 @@ export async function openArchive(
   );
 }
 
-/** Resolves to the archive of --from, or else to the cluster. `point` decides between the clusters of an archive. */
+/**
+ * Opens the archive that --from names, or else the running cluster. If the archive holds several clusters, the revision
+ * or time `point` selects one.
+ */
 export async function openHistorySource(
   values: Connection & FromValues,
   point: PastPoint | null,
@@ -130,7 +133,7 @@ export async function openReadTarget(
   return { past, revision: found.revision, fields: { at: pointToJson(found) } };
 }
 
-/** Returns which revision was read, for people. */
+/** Describes the revision that was read, and its time, for the user. */
 export function pointToText(point: ResolvedPoint): string {
   const { askedMs, zone } = point;
   if (askedMs !== null)

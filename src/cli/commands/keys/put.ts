@@ -36,7 +36,10 @@ export const putCommand = clientCommand({
   },
 });
 
-/** Reads a value. `get` prints a newline after the value, so `raftkv get a | raftkv put b -` copies it exactly. */
+/**
+ * Reads a value from stdin, and strips one trailing newline. `get` adds that newline, so `raftkv get a | raftkv put b
+ * -` copies a value exactly.
+ */
 async function readStdin(): Promise<Buffer> {
   const chunks: Uint8Array[] = [];
   let byteLength = 0;

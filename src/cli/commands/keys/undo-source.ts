@@ -1,4 +1,7 @@
-/** Decides what `undo --from` may take from an archive: only the past of the running cluster, unless the user names another one. */
+/**
+ * Chooses the archived history that `undo --from` reads. It must be the running cluster's own, unless the user names
+ * another cluster.
+ */
 import { checkObjectAncestry, sharedIndex, type AppliedLineage } from "../../../backup/archive/ancestry.ts";
 import type { HistoryCatalogue } from "../../../backup/archive/catalogue.ts";
 import { chooseCluster, isBeforeEntry } from "../../../backup/archive/choice.ts";
@@ -20,8 +23,8 @@ export interface RunningCluster extends AppliedLineage {
 }
 
 /**
- * Chooses the archived history to undo from. Only --to may use a foreign history, whose revision numbers mean other
- * writes. Throws RaftKvError.
+ * Chooses the archived history to undo from. Another cluster's history is allowed only with --to. `undo REVISION`
+ * cannot use it, because the same revision is a different write there. Throws RaftKvError.
  */
 export function historyToUndoFrom(
   location: string,
@@ -44,8 +47,8 @@ export function historyToUndoFrom(
     );
   const usable = own.filter((each) => {
     const shared = sharedIndex(each, running);
-    // If no checksum links the archive to the cluster, trust only its newest history. An agent starts a new history
-    // when it cannot confirm that the cluster continues the previous one.
+    // If no log checksum proves that the cluster continues this history, accept it only if it is the newest. An older
+    // history is doubtful: the backup agent left it because it could not confirm that the cluster continued it.
     if (isHistoryOfCluster(each, running))
       return shared > 0 || own.every(({ branch }) => branch <= each.branch);
     return kind === "to" && isBeforeEntry(each, point, shared);
@@ -67,9 +70,9 @@ export function isHistoryOfCluster(
 }
 
 /**
- * Checks that an archive without lineage samples belongs to the cluster, by comparing the commit time of its last
- * revision on both sides. A mismatch rejects with RaftKvError, unless the user has named the history to copy keys from
- * it.
+ * Resolves to whether the archive's last revision has the same timestamp in the running cluster. This identifies the
+ * cluster's own archive when there are no log checksums to compare. A mismatch rejects with RaftKvError, unless the
+ * user has named the history to copy keys from it.
  */
 export async function hasSameStamp(
   archive: HistorySource,

@@ -159,8 +159,8 @@ interface SubjectValues {
 
 /** Returns the prefix or user that the limit applies to. Throws UsageError. */
 function subjectOf({ prefix, "for-user": user, user: login, base64, ...rest }: SubjectValues): LimitSubject {
-  // Reject PREFIX with a passwordless --user: it was probably meant to limit one user, but the limit would apply to
-  // all.
+  // A PREFIX together with a --user that has no password is refused. The operator probably wants to limit that user,
+  // but --user would be read as the login, and the limit would apply to all users.
   const hasPassword =
     login?.includes(":") === true || rest["password-file"] !== null || "RAFTKV_PASSWORD" in process.env;
   if (prefix !== null && (user !== null || (login !== null && login !== "root" && !hasPassword)))

@@ -24,8 +24,8 @@ function rewriteUserFlag({ options }: CliCommand, args: readonly string[]): read
       });
     if (value === undefined && typeof options[name]?.placeholder === "string") at += 1;
   }
-  // A password must not become the name of a limit, which is stored and logged. If --user is given twice, root is taken
-  // as the login.
+  // "root:PASSWORD" is always the login, because the name of a limit is stored and logged. Of two --user options, a
+  // plain "root" is also the login.
   const names = users.filter(({ text }) => !text.startsWith("root:"));
   const subject = names.findLast(({ text }) => text !== "root") ?? names.at(-1);
   if (subject?.text.includes(":") === true)

@@ -155,7 +155,7 @@ export const serverCommand = command({
       name: "server",
       async start(stop) {
         const isOpen = checkInsecureExposure("server", config, listening.hosts, tls);
-        // The check that the server's name resolves to loopback is not awaited, because slow DNS must not delay the
+        // The warning about a host name that resolves to loopback is not awaited, because slow DNS must not delay the
         // start.
         if (values.listen === null && peers !== null)
           void loopbackNameWarning(id, peers).then(
@@ -290,7 +290,7 @@ function clientAddressFromBasePort(
   throw new UsageError(`server ${id} would have the client port ${basePort + id}: lower --client-base-port`);
 }
 
-/** Returns the options for --listen-client. Throws RaftKvError as `checkInsecureExposure`. */
+/** Returns the server options for --listen-client. Passes on the errors of `checkInsecureExposure`. */
 function clientPortOf(
   config: Config,
   listen: HostAndPort | null,

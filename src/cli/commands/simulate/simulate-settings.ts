@@ -1,4 +1,7 @@
-/** `--settings '{"servers":3,"network":{"loss":0}}'`: replaces settings that the seed draws, and keeps the others. */
+/**
+ * Parses --settings, such as '{"servers":3,"network":{"loss":0}}', which overrides some of the settings derived from
+ * the seed.
+ */
 import type { ZodType } from "zod";
 import {
   BACKUP_FAULTS,

@@ -17,7 +17,7 @@ export const simulateWorkerCommand = command({
       const seed = seedNumber.read(line);
       if (seed === null) throw new UsageError(`not a seed: ${line}`);
       const report = seedReport(simulate({ seed }), replay ? simulate({ seed }) : null);
-      // Exit when the pipe closes, because the parent process was killed.
+      // A failed write means that the parent process was killed, so the worker exits.
       const isRead = await Bun.write(Bun.stdout, `${JSON.stringify(report)}\n`).catch(() => false);
       if (isRead === false) break;
     }

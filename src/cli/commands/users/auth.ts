@@ -1,4 +1,4 @@
-/** `raftkv auth …`: whether clients need a user. */
+/** `raftkv auth …`: enables and disables authentication. */
 import { clientCommand } from "../../shared/client-command.ts";
 import { done } from "../../shared/result.ts";
 

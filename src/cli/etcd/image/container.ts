@@ -1,4 +1,4 @@
-/** The files and volumes of a container from the target "etcd" of the Containerfile. */
+/** Inspects the files and volumes of a container that runs RaftKV's etcd-compatible image (the Containerfile's target "etcd"). */
 import { readdirSync, readFileSync, realpathSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
 import type { EnvVariables } from "../flags.ts";

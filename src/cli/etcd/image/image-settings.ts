@@ -36,8 +36,8 @@ function chooseDirectory({ flags, sources }: Settings, container: Container): st
   const bitnami = join(container.root, BITNAMI_DATA);
   const isKept = (path: string): boolean => isOnVolume(container, path);
   if (flags["data-dir"] !== null) {
-    // Look where the previous image may have kept the data: older etcd images run in "/", and Bitnami's overrides
-    // ETCD_DATA_DIR.
+    // Look where the previous image may have kept the data. Older etcd images resolve a relative path against "/", and
+    // Bitnami's image overrides ETCD_DATA_DIR with its own directory.
     const meant = [
       own,
       resolve(container.root, flags["data-dir"]),

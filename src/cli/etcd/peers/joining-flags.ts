@@ -1,4 +1,4 @@
-/** Checks the flags of members that join by themselves, and adds what they imply. */
+/** Validates the flags that belong to --auto-join, and sets the flags that it implies. */
 import { UsageError } from "../../shared/result.ts";
 import type { EtcdFlags } from "../flag-table.ts";
 import { parseOrder } from "../../../server/lifecycle/model/order.ts";
@@ -64,8 +64,8 @@ function orderProblem(flags: EtcdFlags): string | null {
   if (kind === "force" && restore !== null)
     return "a survivor and --restore exclude each other: the data comes from a member, or from a backup";
   if (kind === "empty" && restore !== null) return "the order :empty and --restore exclude each other";
-  // Without --restore the new cluster would be empty. A StatefulSet is exempt: its first member waits for a backup to
-  // be sent.
+  // An order to restore needs --restore, or the new cluster would be empty. In a StatefulSet, the first member instead
+  // waits for `snapshot restore --to` to send it a backup.
   if (kind === "restore" && restore === null && flags["stateful-set"] === null)
     return `--replace-cluster ${cluster} needs --restore FILE`;
   if (kind !== "force" && flags["force-new-cluster"])

@@ -60,8 +60,8 @@ export async function discoverIdentity(
 ): Promise<DiscoveredIdentity> {
   const { "auto-join": joins, "initial-cluster": listed, "discovery-srv": domain } = given.flags;
   const name = joins && !given.sources.has("name") ? shortName(machine.hostName) : given.flags.name;
-  // Fix the data directory before the name defaults to the host name, so that a new host name does not move the
-  // directory.
+  // The default data directory is NAME.etcd. It is computed before NAME defaults to the host name, so that renaming the
+  // host does not change the directory.
   const settings = { ...given, flags: { ...given.flags, name, "data-dir": dataDirectoryOf(given.flags) } };
   if (domain !== null && listed === null) return identityFromDns(settings, machine);
   if (!joins || listed === null) return { flags: given.flags, found: null };

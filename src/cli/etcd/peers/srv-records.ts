@@ -1,4 +1,4 @@
-/** The peers of --discovery-srv, from the records that etcd reads. */
+/** Finds the peers for --discovery-srv in the same DNS SRV records that etcd uses. */
 import {
   formatAddress,
   formatUrl,
@@ -38,7 +38,7 @@ export async function srvUrls(flags: EtcdFlags, machine: LocalHost): Promise<rea
   return distinct;
 }
 
-/** Names SRV targets after their hosts. The names ignore --name, so that --survivor means the same member everywhere. */
+/** Names each SRV target after its host. --name is not used, so that all members agree on which member --survivor names. */
 export function namedByHosts(urls: readonly ServerUrl[]): readonly NamedUrl[] {
   const areDistinct = new Set(urls.map(({ host }) => shortName(host))).size === urls.length;
   return Array.from(urls, (url) => {
@@ -57,9 +57,9 @@ export function asInitialCluster(urls: readonly ServerUrl[], own: NamedUrl): Etc
 }
 
 /**
- * Finds this member's SRV record. It matches the URLs in `given`, or without those the member's name or the machine's
- * addresses. Rejects with RaftKvError "unavailable" unless exactly one record fits. With --auto-join, a member with a
- * configured URL needs no record.
+ * Finds this member's SRV record by its configured peer URLs (`given`). If there are none, the member's name or the
+ * machine's addresses are used. Rejects with RaftKvError "unavailable" unless exactly one record matches. With
+ * --auto-join, a member with a configured URL needs no record.
  */
 export async function findOwnSrvRecord(
   urls: readonly ServerUrl[],

@@ -47,7 +47,10 @@ export function archiveAccessOf(values: ArchiveValues): ArchiveAccess {
   };
 }
 
-/** Returns the arguments with which another command opens the archive, from any directory. They have no password. */
+/**
+ * Returns the arguments with which another command can open the archive. Paths are made absolute, and credentials are
+ * removed from the URL.
+ */
 export function archiveArgumentsOf(location: string, values: ArchiveValues): readonly string[] {
   const { keyFile, s3 } = archiveAccessOf(values);
   return [
@@ -60,7 +63,7 @@ export function archiveArgumentsOf(location: string, values: ArchiveValues): rea
   ];
 }
 
-/** Returns a flag that was given and applies only to a bucket, or null. */
+/** Returns the first --s3-* flag that was given, or null. */
 export function givenS3Flag(values: ArchiveValues): string | null {
   const names = Object.keys(ARCHIVE_OPTIONS) as readonly (keyof ArchiveValues)[];
   const given = names.find(

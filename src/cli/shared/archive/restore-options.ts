@@ -1,4 +1,4 @@
-/** The options with which a command reads one state of an archive. */
+/** The options that select which cluster, and which revision or time, is restored from an archive. */
 import { statSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
 import type { ArchivePoint } from "../../../backup/archive/choice.ts";
@@ -38,7 +38,7 @@ export const RESTORE_OPTIONS = {
 
 export type RestoreValues = ValuesOf<typeof RESTORE_OPTIONS>;
 
-/** Opens an archive for reading. For a very recent time, it waits for the next upload of a running agent. */
+/** Opens an archive for reading. If `point` is a time too recent to be archived, waits for the backup agent's next upload. */
 export async function openArchiveAt(
   location: string,
   values: ValuesOf<typeof ARCHIVE_OPTIONS>,
@@ -83,7 +83,8 @@ export function restoredArchiveOf(
   values: RestoreValues,
   needed: string,
 ): ArchiveSource | null {
-  // An S3 flag with a local path fails only when the archive is opened, so that a member that has data still starts.
+  // An --s3-* flag with a local path is an error, but it is reported only when the archive is opened. A member that
+  // already has data never opens the archive, and so still starts.
   if (path !== null && givenS3Flag(values) !== null)
     return archiveSourceOf(archiveLocationReader.read(path) ?? path, values);
   const given = (["at", "from-cluster"] as const).find((name) => values[name] !== null);

@@ -1,6 +1,6 @@
 /**
- * Builds the connection flags for commands that messages suggest. Only explicit options are repeated, as variables
- * still apply.
+ * Builds the connection flags for the commands that messages suggest to the user. Only options from the command line
+ * are repeated, because environment variables will also apply to the suggested command.
  */
 import type { CallFlags } from "../../../health/command-text.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";

@@ -4,10 +4,13 @@ import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import { nativeRpc } from "../../../net/rpc-client.ts";
 
-/** How much earlier each address is tried than the next one. */
+/** The delay between dialing one address and dialing the next. */
 const HEAD_START_MS = 200;
 
-/** A member answers this call and a frontend refuses it, both without asking another process. */
+/**
+ * This call tells members from frontends: a member answers it, and a frontend refuses it. Neither needs another process
+ * for that.
+ */
 const PROBE = nativeRpc("KeyValueStore", "Status");
 
 /** Resolves to the first of the addresses that responds. Rejects with RaftKvError. */

@@ -1,6 +1,7 @@
 /**
- * Decides whether a command uses the ETCDCTL_ variables. They describe one cluster, so either all of them count or none does. Earlier
- * releases ignored them, so any hint that another cluster is meant disables them.
+ * Decides whether a command uses the ETCDCTL_* variables. They describe one cluster, so either all of them apply or
+ * none does. They are ignored if anything suggests that the command is meant for another cluster, because earlier
+ * releases always ignored them.
  */
 import { existsSync } from "node:fs";
 import { connect } from "node:net";
@@ -64,7 +65,7 @@ function addressesIn(endpoints: string): readonly string[] {
   return reachableAddresses.read(endpoints)?.map(pinnedAddress) ?? [];
 }
 
-/** Resolves to why the command is meant for the local frontend; null: nothing suggests that. */
+/** Resolves to a reason to assume that the command is meant for the local frontend, or to null if there is none. */
 async function localFrontendHint(given: GivenOptions): Promise<string | null> {
   const option = RAFTKV_ONLY_OPTIONS.find((name) => name in given);
   if (option !== undefined) return `--${option} is given`;
@@ -75,8 +76,8 @@ async function localFrontendHint(given: GivenOptions): Promise<string | null> {
 }
 
 /**
- * Probes for a frontend. A hung server counts as one, but a server without HTTP/2 does not: `kubectl proxy` uses the
- * same port.
+ * Resolves to whether a frontend may be listening at `address`. A server that does not respond may be one. A server
+ * that answers without HTTP/2 is not: it may be `kubectl proxy`, which uses the same default port.
  */
 function mayBeFrontend(address: string): Promise<boolean> {
   const socket = connect(splitAddress(address), () => socket.write(HTTP2_PREFACE));
