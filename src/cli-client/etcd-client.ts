@@ -33,7 +33,7 @@ type DecodedMessage<Value> = Value extends bigint
         >;
       };
 
-/** A generated type as a command sends it. */
+/** A generated message type as a request: all fields are optional, and 64-bit integers are strings or numbers. */
 type RequestMessage<Value> = Value extends bigint
   ? string | number
   : Value extends Buffer
@@ -52,7 +52,7 @@ type EtcdRpcs = Prefixed<"KV", Services["etcdserverpb.KV"]> &
 
 type EtcdResponse<M extends keyof EtcdRpcs> = DecodedMessage<EtcdRpcs[M]["response"]>;
 
-/** Calls the API of etcd at a frontend, for a command. */
+/** The client with which CLI commands call etcd's API. */
 export class EtcdClient implements Disposable {
   readonly #connection: FrontendConnection;
 

@@ -33,7 +33,7 @@ function frontEndDefinition(): ServiceDefinition {
   return definitions["raft.FrontEnd"] as ServiceDefinition;
 }
 
-/** Calls the service FrontEnd for a command. */
+/** The client with which CLI commands call the FrontEnd service. */
 export class FrontendClient implements Disposable {
   readonly address: string;
   readonly dialer: Dialer;
@@ -72,7 +72,7 @@ export async function callingUser(connection: FrontendConnection): Promise<strin
   return rights?.authEnabled === true && rights.user !== "" ? rights.user : null;
 }
 
-/** Throws the RaftKvError that the answer of a server or a frontend holds, if any. Its cause is the answer. */
+/** Throws a RaftKvError, with the reply as its cause, unless the reply's code is "OK". */
 export function checkReply(reply: CodedReply): void {
   const { code, error } = reply;
   if (code !== "OK") throw new RaftKvError(codeOfReply(code), error, { cause: reply });

@@ -33,7 +33,10 @@ const REPEATABLE_WRITES: ReadonlySet<string> = new Set(
 );
 const LEADER_READS = pathsWhere(({ frontend }, path) => frontend === "read" || path === RPC.KV.Range.path);
 
-/** Returns how a call may be repeated until a member with a leader answers; null if it needs no leader, or must be sent once. */
+/**
+ * Returns whether a failed call may be retried at another member, as a read or as a write. Returns null if the call
+ * needs no leader, or is unsafe to retry.
+ */
 function retryModeOf(path: string, request: object): "read" | "write" | null {
   if ("serializable" in request && request.serializable === true) return null;
   if (LEADER_READS.has(path) || (path === RPC.KV.Txn.path && onlyReads(request))) return "read";
@@ -49,7 +52,6 @@ export class FrontendConnection implements Disposable {
   readonly #dialer: Dialer;
   readonly #timeoutMs: number;
   readonly #maxResponseBytes: number;
-  /** The address that was dialed last, for error messages. */
   #address = "";
   /** Holds the endpoint for calls that are sent only once. It is created lazily, because it loads grpc-js. */
   #picker: EndpointPicker | null = null;
@@ -90,7 +92,10 @@ export class FrontendConnection implements Disposable {
     throw this.#callError(attempt.error, rpc.path, timeoutMs);
   }
 
-  /** Makes a call that earlier releases lack. `purpose` continues the error "the cluster is too old". Rejects with RaftKvError. */
+  /**
+   * Calls a method that earlier releases lack. If the server lacks it, the error reads "the cluster is too old",
+   * followed by `purpose`. Rejects with RaftKvError.
+   */
   async callIfKnown<Request extends object, Answer extends object>(
     rpc: Rpc<Request, Answer>,
     request: Request,
@@ -158,7 +163,8 @@ export class FrontendConnection implements Disposable {
     const { host } = splitAddress(address);
     if (resolver.cachedAddresses(host).length === 0)
       return `cannot connect to ${address}: ${resolver.problemOf(host) ?? "its DNS lookup gets no answer in time"}`;
-    // A member that waits for its cluster accepts the connection, and stays silent.
+    // A timeout does not mean that nothing listens: a member that is still waiting for its cluster accepts connections,
+    // but does not answer.
     if (timeoutMs !== null)
       return `no answer from ${address} within ${timeoutMs / 1000} s: nothing was done; ${diagnosisHint(path)}`;
     if (tlsError !== null) return `cannot connect to ${address} with TLS: ${socketProblem(tlsError)}`;
@@ -182,7 +188,7 @@ export class FrontendConnection implements Disposable {
     };
   }
 
-  /** Words a failed call for the user. `path` is null if the call is known to have had no effect. */
+  /** Converts a gRPC error to an error with a message for the user. `path` is null if the call is known to have had no effect. */
   #callError(error: ServiceError, path: string | null, timeoutMs: number): RaftKvError {
     const address = this.#address;
     const ending = errorStatusOf(error);

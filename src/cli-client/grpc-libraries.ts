@@ -24,7 +24,7 @@ export function protoLoader(): typeof ProtoLoader {
   return require("@grpc/proto-loader") as typeof ProtoLoader;
 }
 
-/** Returns a channel to "host:port". `tls` null: without TLS. */
+/** Returns a channel to "host:port". The channel uses plaintext if `tls` is null. */
 export function openChannel(
   address: string,
   tls: ClientTls | null,
@@ -62,7 +62,7 @@ async function startTls(plain: Socket, host: string, tls: ClientTls): Promise<So
     rejectUnauthorized: false,
     checkServerIdentity: () => undefined,
   });
-  // Errors after the handshake reach the library through its HTTP/2 session.
+  // Later socket errors can be ignored here, because grpc-js gets them through its HTTP/2 session.
   socket.on("error", () => {});
   await once(socket, "secureConnect");
   if (socket.destroyed) throw socket.errored ?? new Error("the connection was closed");
