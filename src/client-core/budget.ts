@@ -1,4 +1,4 @@
-/** The deadline and the signal of a call, and waits that respect both. */
+/** A time budget is a call's deadline together with its abort signal. The waits in this file end at either. */
 import { KvError, hasCode, invalidArgument } from "./errors.ts";
 
 /** The longest delay that setTimeout supports. A longer timer would fire at once. */
@@ -29,8 +29,8 @@ export function leftMs({ deadline }: TimeBudget): number {
 }
 
 /**
- * Returns the error for an aborted call. Most abort reasons are wrapped as "aborted": if the reason were another call's
- * "unavailable" error, retry loops would never end.
+ * Returns the error for an aborted call. Most abort reasons are wrapped in an error with the code "aborted". Otherwise,
+ * a reason with the retryable code "unavailable" would keep retry loops running forever.
  */
 export function abortError({ reason }: AbortSignal): KvError {
   return hasCode(reason, "lockLost", "leaseExpired", "closed")

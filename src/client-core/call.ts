@@ -17,9 +17,12 @@ export interface CallSteps<Response, Failure extends FailedAttempt = FailedAttem
   /** Resolves when the next attempt may be sent. Returns null if it can be sent synchronously. */
   prepare?(): Promise<void> | null;
   send(): Promise<{ readonly response: Response } | Failure>;
-  /** Limits the wait for a login, which other calls may share. */
+  /** Waits for a login until this call's deadline, without cancelling it: other calls may share the login. */
   within?(login: Promise<boolean>): Promise<boolean | undefined>;
-  /** Called if waiting or another member may help. Absent: the call stays with its member, and is sent again only after a login. */
+  /**
+   * Prepares a retry after a failure that a delay or another member may fix. Without this method, a call is resent only
+   * after a login.
+   */
   retry?(failure: Failure): void;
 }
 

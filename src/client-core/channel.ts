@@ -1,6 +1,7 @@
 /**
- * A channel of grpc-js that owns its sockets. When the library closes a channel, it keeps a socket that is connecting, is in its TLS
- * handshake, or has data for a paused peer, and the process cannot exit. So the sockets pass through a resolver and credentials of this file.
+ * A grpc-js channel that destroys its sockets when it closes. grpc-js itself leaves a socket open if it is connecting,
+ * is in its TLS handshake, or has unsent data, which keeps the process from exiting. A custom resolver and custom
+ * credentials give this class access to the sockets.
  */
 import type { Socket } from "node:net";
 import { Duplex } from "node:stream";
@@ -45,7 +46,7 @@ export interface Channel {
 export interface ChannelSettings {
   /** Resolves to the IP addresses of a host. Rejects if it has none. */
   readonly lookUp: (host: string) => Promise<readonly string[]>;
-  /** Makes the TLS handshake, and rejects if the server is refused. null: without TLS. */
+  /** Makes the TLS handshake, and rejects if the server's certificate is not accepted. null means plaintext. */
   readonly secure: ((plain: Socket) => Promise<Socket>) | null;
   /** How often this address was dialed before. Each round prefers another IP address of the host. */
   readonly round: number;
@@ -134,14 +135,15 @@ export class SocketChannel implements Channel {
   }
 
   async #trackAndSecure(plain: Socket): Promise<Socket> {
-    // Errors reach the library through its HTTP/2 session.
+    // Socket errors can be ignored here, because grpc-js gets them through its HTTP/2 session.
     this.#sockets.add(plain.on("error", () => {}));
     if (this.#settings.secure === null) return plain;
     try {
       const socket = await this.#settings.secure(plain);
       this.#sockets.delete(plain);
       this.#sockets.add(socket);
-      // In TLS 1.3, a server refuses the client's certificate after the handshake.
+      // Errors after the handshake also count as TLS errors, because a TLS 1.3 server refuses a client certificate only
+      // then.
       return socket.on("error", (error) => (this.tlsError ??= error));
     } catch (error) {
       this.tlsError ??= error as Error;

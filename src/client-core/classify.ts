@@ -22,7 +22,7 @@ export interface ErrorClass {
    * "unknownEver": the cluster has lost the result, so no retry can find it out.
    */
   readonly effect: "none" | "noneEver" | "unknown" | "unknownEver";
-  /** What may make another attempt succeed; null: nothing. */
+  /** What may make a retry succeed, or null if a retry is pointless. */
   readonly remedy: "otherMember" | "waiting" | "login" | null;
 }
 
@@ -69,8 +69,8 @@ export function classify(ending: ErrorStatus, isRaftKv: boolean = false): ErrorC
 }
 
 function byStatus({ status, reason }: ErrorStatus, isRaftKv: boolean): Row {
-  // Only RaftKV means "not proposed" by "context deadline exceeded". etcd and its proxy also send it for proposed
-  // writes.
+  // From RaftKV, the text "context deadline exceeded" means that the write was never proposed. etcd and its proxy also
+  // send that text for proposed writes.
   if (reason === "notProposed" && isRaftKv) return ["unavailable", "none", "otherMember"];
   const refusal = REFUSALS[status];
   if (refusal !== undefined) return [refusal, reason === "verdict" ? "noneEver" : "none", null];
@@ -78,7 +78,8 @@ function byStatus({ status, reason }: ErrorStatus, isRaftKv: boolean): Row {
   if (status !== STATUS.resourceExhausted) return ["unavailable", "unknown", "otherMember"];
   // etcd applies the write that exceeds its quota, and then reports this error.
   if (reason !== null) return ["noSpace", isRaftKv ? "none" : "unknown", null];
-  // gRPC has this status for a request that is too large, but also for such a response, and for a connection that a server resets.
+  // RESOURCE_EXHAUSTED can mean an oversized request, an oversized response or a reset connection, so the write's
+  // effect is unknown.
   return ["invalidArgument", "unknown", null];
 }
 
@@ -95,7 +96,10 @@ export function outageOf({ status, reason }: ErrorStatus): "timeout" | "connecti
   return reason === null || reason === "damaged" ? "connection" : "cluster";
 }
 
-/** Returns whether a write may have taken effect at a server of unknown kind. Only RaftKV sends a reason with its errors. */
+/**
+ * Returns whether a failed write may have taken effect. The server counts as RaftKV if the error has a reason trailer,
+ * which etcd never sends.
+ */
 export function mayHaveApplied(error: ServiceError): boolean {
   const { effect } = classify(errorStatusOf(error), error.metadata.get(REASON_TRAILER).length > 0);
   return effect === "unknown" || effect === "unknownEver";

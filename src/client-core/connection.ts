@@ -34,9 +34,9 @@ import { WriteIdAllocator, type WriteId } from "./write-ids.ts";
 
 const RETRY: Backoff = { firstMs: 10, maxMs: 250 };
 /**
- * The time that must be left to retry after a rate limit's refusal: `factor` times the duration of the refused attempt,
- * within these bounds. A rate limit delays a call, and refuses it when a third of its timeout, or 2 s, remains. With
- * too little time, that refusal would arrive after the deadline, and leave the outcome unknown.
+ * After a rate limit has refused a call, a retry needs `factor` times that attempt's duration before the deadline,
+ * within these bounds. Otherwise the next refusal, which the server sends when a third of the timeout or 2 s remains,
+ * could arrive after the deadline and leave the outcome unknown.
  */
 const AFTER_OVERLOAD = { factor: 20, minMs: 200, maxMs: 2500 } as const;
 
@@ -45,7 +45,6 @@ const OLD_CLUSTER_POLL: Backoff = { firstMs: 1000, maxMs: 60_000 };
 const OLD_CLUSTER_TIMEOUT_MS = 5000;
 
 export interface FailoverSettings extends DialSettings {
-  /** The members or frontends, as "host:port". */
   readonly addresses: readonly string[];
   /** The index of the address to try first. The default is random. */
   readonly first?: number;
@@ -56,19 +55,16 @@ export interface FailoverSettings extends DialSettings {
 /** The state that all attempts of one write share. */
 interface WriteState {
   id: WriteId | null;
-  /** Whether an attempt may have taken effect. */
   mayHaveApplied: boolean;
-  /** Identifies the servers that can deduplicate a retry of the last attempt: those that report this same scope. */
+  /** The `retryScope` of the last attempt's endpoint. Only endpoints with the same scope can deduplicate a retry. */
   retryScope: string | undefined;
 }
 
-/** The retry state of one call. */
 interface CallState {
   readonly budget: TimeBudget;
   readonly login: Login | null;
   /** The number of attempts and failed dials so far, which determines the backoff. */
   rounds: number;
-  /** The endpoint of the last attempt. */
   endpoint: Endpoint | null;
   sentMs: number;
   lastError: KvError | null;
@@ -79,10 +75,7 @@ interface CallState {
 }
 
 export class FailoverConnection {
-  /**
-   * Watches that are still reading their start revision. Writes wait for them, so that a watch sees all later writes of
-   * this client.
-   */
+  /** Watches that are still reading their start revision. Writes wait for them, so that no watch misses a later write. */
   readonly startingWatches = new Set<Promise<unknown>>();
   readonly #settings: FailoverSettings;
   /** The dial settings, with the login token added to the headers. */
@@ -95,21 +88,19 @@ export class FailoverConnection {
   #openWrites = 0;
   #refusesWrites = false;
   #writesEnded = (): void => {};
-  /** The store's revision in the last response. */
   #revision = 0;
   /**
    * The cluster id in the first response. Revisions, leases and locks mean nothing in another cluster, so the client
    * stays with this cluster, or with its standby after a takeover.
    */
   #clusterId: bigint | undefined;
-  /** The endpoint that was last verified to belong to `#clusterId`. */
   #verifiedEndpoint: Endpoint | null = null;
   readonly #replacement: ReplacementDetector;
   #replaced = new AbortController();
   #successor: FailoverConnection | null = null;
-  /** The first connection in the chain of successors. Each replacement of the cluster, as by a restore, adds a successor. */
+  /** The client's first connection. Whenever the cluster is replaced, as by a restore, a `#successor` is chained to it. */
   #original: FailoverConnection = this;
-  /** Set on the connection to a replacement cluster. Without a login, its first call would run as the certificate's user. */
+  /** Makes a successor connection log in before its first call, which would otherwise run as the certificate's user. */
   #needsLogin = false;
 
   constructor(settings: FailoverSettings) {
@@ -131,10 +122,7 @@ export class FailoverConnection {
     return this.#replaced.signal;
   }
 
-  /**
-   * The connection to the newest replacement of the cluster, or else the original one. Mirrors and registrations start
-   * over there.
-   */
+  /** The connection to the cluster that most recently replaced the original one, or else the original connection. */
   get latest(): FailoverConnection {
     let latest = this.#original;
     while (latest.#successor !== null) latest = latest.#successor;
@@ -197,10 +185,7 @@ export class FailoverConnection {
     this.#needsLogin = false;
   }
 
-  /**
-   * Rejects with KvError if the reachable addresses belong to different RaftKV clusters, which would split the clients
-   * between them.
-   */
+  /** Rejects with KvError if the addresses belong to different RaftKV clusters, which would split the clients. */
   async requireOneCluster(): Promise<void> {
     const { addresses } = this.#settings;
     if (addresses.length === 1) return;
@@ -227,7 +212,7 @@ export class FailoverConnection {
     this.#picker.latest?.abandon();
   }
 
-  /** Connects briefly to learn the endpoint's cluster. etcd reports no retry scope, so its cluster id is compared instead. */
+  /** Connects briefly to learn the endpoint's cluster: from `retryScope` for RaftKV, and from the cluster id for etcd. */
   async #identifyCluster(endpoint: Endpoint): Promise<void> {
     await endpoint.open(this.closed);
     if (!endpoint.isRaftKv) {
@@ -286,8 +271,7 @@ export class FailoverConnection {
         retry: (failure) => this.#prepareRetry(call, failure, write),
       });
     } catch (error) {
-      // An authentication error carries no cluster id, and may come from a foreign cluster. So the next call tries the
-      // next address.
+      // An authentication error has no cluster id, so it may be from another cluster. Try another address next time.
       if (
         hasCode(error, "unauthenticated") &&
         call.endpoint !== null &&
@@ -331,7 +315,7 @@ export class FailoverConnection {
     const { budget, foreignAddresses } = call;
     const endpoint = defined(call.endpoint, "a call has an endpoint");
     if (error.code === "clusterChanged") {
-      // A restored cluster can have fewer members, so the call gives up when the same foreign address answers twice.
+      // Give up when an address reports another cluster twice. After a restore, the other addresses may never answer.
       if (this.#successor !== null && foreignAddresses.includes(endpoint.address)) throw error;
       foreignAddresses.push(endpoint.address);
     }
@@ -349,8 +333,7 @@ export class FailoverConnection {
     if (this.#login === null) return headers;
     const { token, pending } = this.#login;
     if (token !== null) return { ...headers, token };
-    // A CLI command's headers may hold an expired token. It is left out during a login, which etcd would otherwise
-    // refuse.
+    // etcd refuses a login that carries an expired token, so a CLI command's token is left out during a login.
     const { token: _, ...others } = headers;
     return pending === null ? headers : others;
   }
@@ -402,7 +385,8 @@ export class FailoverConnection {
     { header }: { readonly header?: { readonly cluster_id: bigint | string } | null },
     endpoint: Endpoint,
   ): boolean {
-    // Commands decode the id as a signed decimal, and the calls of this class as an unsigned bigint.
+    // The id is normalised, because CLI commands decode it as a signed decimal string, and the SDK as an unsigned
+    // bigint.
     const clusterId = BigInt.asUintN(64, BigInt(header?.cluster_id ?? 0));
     if (clusterId === 0n) return true;
     this.#clusterId ??= clusterId;
@@ -434,8 +418,8 @@ export class FailoverConnection {
   }
 
   /**
-   * Polls for the original cluster. The supposed replacement may be an unrelated cluster that answered during an
-   * outage, and an idle program would never notice.
+   * Polls for the original cluster, in case its supposed replacement is an unrelated cluster that answered during an
+   * outage. Without polling, an idle program would never notice that the original is back.
    */
   async #pollForOldCluster(signal: AbortSignal): Promise<void> {
     for (let polls = 1; ; polls++) {
@@ -446,10 +430,7 @@ export class FailoverConnection {
     }
   }
 
-  /**
-   * Closes the connections to replacement clusters, because this cluster is back. Their mirrors and registrations start
-   * over here.
-   */
+  /** Closes the connections to replacement clusters, because this cluster is back. Their users return to this connection. */
   #closeSuccessor(): void {
     const successor = this.#successor;
     if (successor === null) return;
@@ -460,10 +441,7 @@ export class FailoverConnection {
     successor.close();
   }
 
-  /**
-   * Fetches the scope in which the endpoint deduplicates retries. Resolves to an error if the write cannot go there, or
-   * to null.
-   */
+  /** Fetches the endpoint's `retryScope`. Resolves to an error if the write cannot safely be sent there, or else to null. */
   async #awaitScope(write: WriteState, endpoint: Endpoint, budget: TimeBudget): Promise<KvError | null> {
     await withinBudget(endpoint.askForScope(), budget);
     this.#throwIfEnded(budget, null);

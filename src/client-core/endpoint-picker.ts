@@ -31,7 +31,7 @@ export class EndpointPicker {
   #endpoint: Endpoint | null = null;
   #pending: Promise<Endpoint> | null = null;
   #dialCount = 0;
-  /** The number of endpoints that were tried since the last answer, and did not fail at once. */
+  /** The number of dials since the last answer that hung instead of failing at once. It lengthens the probe timeout. */
   #silentDials = 0;
   #lastDialAtMs = Infinity;
 
@@ -57,7 +57,7 @@ export class EndpointPicker {
     this.#lastDialAtMs = Infinity;
   }
 
-  /** Opens the next address, for calls that are retried until their deadline. Rejects with KvError. */
+  /** Connects to the next address in turn. Calls that retry until their deadline use this. Rejects with KvError. */
   openNext(closed: AbortSignal): Promise<Endpoint> {
     return this.#shareAttempt(async () => {
       this.#endpoint?.abandon();
@@ -73,7 +73,10 @@ export class EndpointPicker {
     });
   }
 
-  /** Resolves to the first address that accepts a connection, for calls that are sent once. Rejects with `errorOf` after one round. */
+  /**
+   * Tries each address once, and resolves to the first endpoint that connects. Calls that are never retried use this.
+   * If all addresses fail, rejects with the error that `errorOf` builds.
+   */
   connectFirst(timeoutMs: number, errorOf: (failures: readonly DialFailure[]) => Error): Promise<Endpoint> {
     return this.#shareAttempt(async () => {
       const failures: DialFailure[] = [];

@@ -15,7 +15,7 @@ import { RPCS } from "./rpcs.ts";
 import { CHECK_MS, SilenceDetector } from "./silence.ts";
 import { tlsProblemOf } from "./tls-problem.ts";
 
-/** How long a connection with only watches may be silent before a call checks that the server is alive. */
+/** A connection that carries only watches gets a liveness probe after this long without a response. */
 const MAX_IDLE_MS = 2000;
 
 export type Headers = Readonly<Record<string, string>>;
@@ -28,8 +28,8 @@ export interface DialSettings {
   /** Returns the metadata of every call. */
   readonly headersOf: (address: string) => Headers;
   /**
-   * Called when either side rejects the other's TLS. If set, such failures count as "unavailable", since a certificate
-   * may be renewed.
+   * Called when the client or the server rejects the other's TLS setup. If this callback is set, such failures are
+   * retried as "unavailable", because a certificate may be renewed meanwhile.
    */
   readonly onTlsFailure?: (address: string, error: KvError) => void;
 }
@@ -44,7 +44,10 @@ interface OpenCall {
 export class Endpoint {
   readonly address: string;
   isRaftKv = false;
-  /** Endpoints with the same retry scope recognise each other's repeated writes. undefined if this endpoint recognises none. */
+  /**
+   * An id shared by all endpoints that deduplicate each other's retried writes. undefined if this endpoint does not
+   * deduplicate.
+   */
   retryScope: string | undefined;
   /** If the endpoint's cluster is a standby that has taken over: the id of its former source, in hexadecimal. */
   sourceClusterId: string | undefined;
@@ -109,8 +112,8 @@ export class Endpoint {
   }
 
   /**
-   * Fetches `retryScope` again. A starting member or a frontend without members knows it only after a linearizable
-   * read. Never rejects.
+   * Fetches `retryScope` again. A linearizable read comes first, because a member that is starting, or a frontend that
+   * has no members, learns its scope only from such a read. Never rejects.
    */
   askForScope(): Promise<void> {
     const ask = async (): Promise<void> => {
@@ -120,7 +123,8 @@ export class Endpoint {
         return this.abandon();
       const attempt = await this.send(RPCS.whoAmI, {}, budget);
       if ("response" in attempt) this.retryScope = attempt.response.retryScope;
-      // The answer is cached only briefly, because the cluster may gain a retry scope when its upgrade finishes.
+      // The answer is cached only briefly, because a cluster that cannot deduplicate retries may do so once its upgrade
+      // finishes.
       if (!this.#isAbandoned)
         this.#scopeExpiry = setTimeout(() => (this.#scopeRequest = null), MAX_IDLE_MS).unref();
     };
@@ -155,7 +159,8 @@ export class Endpoint {
         resolve(attempt);
       });
       this.#silence.callStarted(requestBytes);
-      // A call with an `until` signal is not cancelled when the endpoint is abandoned.
+      // The caller passes `until` for a write that cannot be retried elsewhere. Abandoning the endpoint must not cancel
+      // such a write.
       const open = { sentMs: performance.now(), cancel: until === undefined ? cancel : null };
       this.#calls.add(open);
       const forget = [onAbort(budget.signal, cancel), onAbort(until, cancel)];
@@ -249,7 +254,8 @@ export class Endpoint {
       });
     }
     const error = new KvError("unavailable", `${this.address}: ${problem}`, { cause: tlsError ?? status });
-    // After a timeout, the TLS failure is not final: another IP address of the host may work, and only be slow.
+    // A TLS failure is not reported if the call timed out, because another IP address of the host may be slow but have
+    // valid TLS.
     if (status.code !== STATUS.deadlineExceeded) onTlsFailure(this.address, error);
     return error;
   }

@@ -1,4 +1,7 @@
-/** etcd tells many errors apart only by their texts, which are part of its API. This table gives them names, by which all callers decide. */
+/**
+ * Maps error texts to short names, so that no caller matches texts itself. etcd distinguishes many errors only by their
+ * texts, which are part of its API.
+ */
 import { REFUSALS, type EtcdErrorText } from "../net/wire/etcd-errors.ts";
 
 const SHARED_TEXTS = {
@@ -20,8 +23,8 @@ const ETCD_TEXTS = {
 } as const;
 
 /**
- * Patterns for errors whose text varies, and which have no reason trailer. Members send the first, and gRPC libraries
- * the second.
+ * Patterns for errors that have neither a fixed text nor a reason trailer. "historyCompacted" comes from members, and
+ * "messageTooLarge" from gRPC libraries.
  */
 const PATTERNS = [
   ["historyCompacted", /^revision \d+ is compacted:/],
@@ -37,7 +40,7 @@ const NAMES: ReadonlyMap<string, ErrorName> = new Map(
 /** Matches the prefixes of an error text: the gRPC status in a watch's `cancel_reason`, and the name of etcd's Go package. */
 const PREFIXES = /^(rpc error: code = \w+ desc = )?(etcdserver: |auth: )?/;
 
-/** Returns the name of the message of a status, or of the `cancel_reason` of a watch; null if it has none. */
+/** Returns the ErrorName for a gRPC status message or a watch's `cancel_reason`, or null for an unknown text. */
 export function errorNameOf(message: string): ErrorName | null {
   const text = message.replace(PREFIXES, "");
   return NAMES.get(text) ?? PATTERNS.find(([, pattern]) => pattern.test(text))?.[0] ?? null;

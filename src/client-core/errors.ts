@@ -19,7 +19,7 @@ export type KvErrorCode =
   | "unsupported"
   | "failedPrecondition";
 
-/** Every error of the client. Decide by `code`: the message is for people. */
+/** The class of all errors of the client. Programs should check `code`, not the message. */
 export class KvError extends Error {
   override readonly name = "KvError";
   readonly code: KvErrorCode;

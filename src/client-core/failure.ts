@@ -22,8 +22,8 @@ export function failureOf(
 }
 
 /**
- * Returns the failure for a response from a foreign cluster. A write gets one only if a frontend has just replaced its
- * cluster.
+ * Returns the failure for a response that carries another cluster's id. Endpoints are verified before a write is sent,
+ * so a write gets such a response only if a frontend has just replaced its cluster.
  */
 export function foreignClusterFailure(address: string): Failure {
   const why = `${address} is of another cluster than before. If the cluster was restored or replaced, connect again`;

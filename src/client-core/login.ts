@@ -11,7 +11,7 @@ export interface Account {
   readonly password: string;
 }
 
-/** Makes the call Authenticate. It rejects with an error that has the status among its causes. */
+/** Sends the Authenticate RPC. If it fails, the gRPC status must be in the error's chain of causes. */
 export type Authenticate = (account: Account) => Promise<{ readonly token: string }>;
 
 export class Login {
@@ -20,7 +20,10 @@ export class Login {
   #token: string | null = null;
   #isAuthOff = false;
   #pending: Promise<boolean> | null = null;
-  /** The pause after a login that a denied call has triggered, with the error of that login if it was refused. */
+  /**
+   * Until `untilMs`, a "permission denied" triggers no further login. `refusal` is the last login's error, which is
+   * rethrown meanwhile.
+   */
   #pause: { readonly untilMs: number; readonly refusal?: unknown } = { untilMs: -Infinity };
 
   /** `accounts` returns the accounts to try, in order. It is called for each login, because a password may have changed. */
@@ -57,7 +60,10 @@ export class Login {
     return (this.#pending ??= this.#tryAccounts(authenticate).finally(() => (this.#pending = null)));
   }
 
-  /** Logs in if that may help a call that was refused with `sentToken`. Resolves to whether to send it again. Rejects as `authenticate`. */
+  /**
+   * Logs in again if a new token may fix `refusal`, the error of a call that carried `sentToken`. Resolves to whether
+   * to resend the call. Passes on the errors of `authenticate`.
+   */
   async renew(refusal: Error, sentToken: string | null, authenticate: Authenticate): Promise<boolean> {
     if (this.#token !== null && this.#token !== sentToken) return true;
     if (classifyError(refusal)?.remedy === "login") {
@@ -71,8 +77,8 @@ export class Login {
   }
 
   /**
-   * Logs in after "permission denied". A call without a token gets that error, instead of a request to log in, if it
-   * uses RaftKV's own API or a client certificate.
+   * Logs in after "permission denied", which may only mean that the token is missing. Servers report a missing token in
+   * that way on RaftKV's own API, and to clients with a certificate.
    */
   async #logInAfterDenial(authenticate: Authenticate): Promise<boolean> {
     if (this.#pending === null && this.#clock.nowMs() < this.#pause.untilMs) {

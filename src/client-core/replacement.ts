@@ -6,14 +6,17 @@
  * replaced. If only A does, and B and C are down, it counts as replaced after 5 s.
  */
 
-/** How long the client waits for its own cluster at the unreachable addresses, before it accepts a replacement. */
+/**
+ * When one address reports another cluster and the rest are unreachable, the client waits this long before it treats
+ * its cluster as replaced.
+ */
 const REPLACEMENT_WAIT_MS = 5000;
 
 export class ReplacementDetector {
   readonly #addresses: readonly string[];
-  /** The addresses at which the client's cluster, or one that it has replaced, was ever seen. */
+  /** The addresses that have ever served the client's cluster, or one of its predecessors. */
   readonly memberAddresses = new Set<string>();
-  /** When each address first answered for another cluster, since the last answer of the client's cluster. */
+  /** For each address, when it first answered with another cluster's id. Cleared whenever the client's own cluster answers. */
   readonly #foreignSinceMs = new Map<string, number>();
 
   constructor(addresses: readonly string[]) {
@@ -30,7 +33,7 @@ export class ReplacementDetector {
     if (message.includes("no leader")) this.#foreignSinceMs.clear();
   }
 
-  /** Returns whether the cluster at this address has replaced the client's cluster. */
+  /** Records that `address` has answered for another cluster. Returns whether the client's cluster now counts as replaced. */
   recordForeign(address: string, nowMs: number): boolean {
     const sinceMs = this.#foreignSinceMs.get(address) ?? nowMs;
     this.#foreignSinceMs.set(address, sinceMs);

@@ -1,4 +1,4 @@
-/** The calls of the client, with their codecs. */
+/** The descriptors of the gRPC methods that clients call: their paths and codecs. */
 import type protobuf from "protobufjs";
 import type { Services } from "../../proto/index.ts";
 import { RAFT_SCHEMA } from "../../proto/schemas.ts";

@@ -7,13 +7,13 @@
 export const CHECK_MS = 500;
 
 /**
- * Requests up to this size fit one HTTP/2 frame. They get no extra time, because their answers keep arriving even on a
- * slow link.
+ * Requests up to this size, one HTTP/2 frame, do not extend the liveness timeout. Their responses keep arriving even on
+ * a slow link.
  */
 const MAX_SMALL_REQUEST_BYTES = 16 * 1024;
 /**
- * Up to this many received bytes per check do not show that the member is alive: a proxy sends pings and window updates
- * even while the member behind it is paused.
+ * This many received bytes per check are ignored as HTTP/2 control frames. A proxy sends pings and window updates even
+ * while the member behind it is paused.
  */
 const CONTROL_BYTES = 256;
 const CONTROL_BYTES_PER_CALL = 32;

@@ -1,4 +1,7 @@
-/** Makes a unary call on a channel. `makeUnaryRequest` would add a stack trace, an event emitter and a chain of interceptors to each. */
+/**
+ * Makes unary calls directly on a channel. grpc-js's `makeUnaryRequest` would create a stack trace, an event emitter
+ * and an interceptor chain for each call.
+ */
 import type * as Grpc from "@grpc/grpc-js";
 import { describeError } from "../base/errors.ts";
 import { STATUS } from "../net/grpc/status.ts";

@@ -2,7 +2,7 @@ import { randomBytes } from "node:crypto";
 import { formatClientCall } from "../net/wire/client-call.ts";
 
 export interface WriteId {
-  /** Returns the metadata for an attempt. `isRepeated`: an earlier one may have taken effect. */
+  /** Returns the header value that identifies the write. `isRepeated` means that an earlier attempt may have taken effect. */
   header(isRepeated: boolean): string;
   /** Records that the write will not be sent again. */
   finish(): void;
