@@ -57,8 +57,8 @@ export function convertedMembers(etcd: EtcdDirectory, isAlone: boolean): Convert
     const how = 'etcd still starts on its files: correct that with "etcdctl member update"';
     throw notConvertedError(etcd.path, `two members have the peer address ${shared}`, how);
   }
-  // A voter without a name has never started, so it joins as a non-voter until it has caught up. That is safe only if
-  // every majority includes a named voter, because the named voters' logs then hold every write.
+  // An etcd voter without a name has never started, so it becomes a non-voter until it has caught up. If such voters
+  // are a majority, they keep their votes, because the named voters' logs might then lack a committed write.
   const voters = sorted.filter(({ attributes }) => !attributes.isLearner);
   const needsUnnamed = 2 * voters.filter(({ attributes }) => attributes.name === "").length > voters.length;
   const isVoter = ({ name, isLearner }: MemberAttributes): boolean =>
@@ -79,7 +79,8 @@ export function convertedCluster(
   imported: KvState,
   onHashStep: () => void = () => {},
 ): ConvertedCluster {
-  // Drop checkpointed lease TTLs: the hash does not cover them, and this member may have missed a later renewal.
+  // Reset the leases' checkpointed remaining TTLs. The state hash that members compare does not cover them, and this
+  // member may have missed a later renewal.
   const { leases } = imported.store;
   for (const { id } of leases.all()) leases.setRemaining(id, null);
   const state = {

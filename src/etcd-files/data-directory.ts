@@ -84,7 +84,7 @@ export async function openEtcdDirectory(
   }
 }
 
-/** Opens a directory as `openEtcdDirectory` does, also if its database is behind its log, as while etcd runs. */
+/** Like `openEtcdDirectory`, but accepts a database that is behind its WAL, as it is while etcd runs. */
 export async function inspectEtcdDirectory(
   fs: FileSystem,
   path: string,
@@ -109,7 +109,8 @@ export async function inspectEtcdDirectory(
       );
     const appliedIndex = numberIn(bolt, BUCKETS.meta, META_KEYS.index);
     const log = await readEtcdWal(fs, logFiles, appliedIndex);
-    // From 3.6 on, etcd itself takes names and URLs from its database.
+    // Before etcd 3.6, the members' names and URLs must be read from the .snap file. From 3.6 on, etcd itself reads
+    // them from its database.
     const needsSnapshotFile = bolt.get(BUCKETS.meta, META_KEYS.storageVersion) === null;
     const snapshot = await readRaftSnapshot(
       fs,
@@ -152,7 +153,8 @@ export async function inspectEtcdDirectory(
       async readState(progress) {
         try {
           const imported = importDatabase(bolt, progress);
-          // etcdutl may have restored a snapshot of RaftKV, with passwords and limits that etcd's buckets cannot hold.
+          // etcdutl may have created this directory from a RaftKV snapshot. The bucket "raftkv" then has passwords and
+          // limits that etcd's own buckets cannot hold.
           const {
             auth,
             clusterInfo: { limits },
@@ -179,12 +181,16 @@ export async function inspectEtcdDirectory(
 }
 
 /**
- * Returns the index of an entry whose effect the database lacks; null if there is none. etcd 3.4 notes its index only with
- * changes of keys and users, so the database can have the effect of later entries.
+ * Returns the index of a WAL entry whose effect is missing from the database, or null. Each effect is checked, because
+ * etcd 3.4 advances its consistent index only for changes of keys and users, so later entries may have been applied
+ * too.
  */
 function findUnappliedIndex(bolt: BoltReader, later: EtcdLog["changes"], commitIndex: number): number | null {
   const leases = new Set(Array.from(bolt.items(BUCKETS.lease), ({ key }) => key.toString("hex")));
-  /** Leases already seen in this backward scan. Their earlier grants are ignored, but not earlier revokes, which delete keys. */
+  /**
+   * The leases for which this backward scan has already seen a later entry. An earlier grant of such a lease no longer
+   * matters. An earlier revoke does, because it deletes keys.
+   */
   const decided = new Set<bigint>();
   const has = (change: EtcdLog["changes"][number]): boolean => {
     if (change.kind === "compaction") return change.revision <= compactedRevisionIn(bolt);

@@ -18,15 +18,16 @@ type Changes = EtcdLog["changes"];
 
 const REFUSED_KINDS: ReadonlySet<LoggedChange["kind"]> = new Set(["keys", "lease", "compaction"]);
 
-/** Returns the member ids of the alarms CORRUPT in the database. */
+/** Returns the member ids of the CORRUPT alarms in the database. */
 export function corruptAlarmsIn(bolt: BoltReader): readonly EtcdId[] {
   const alarms = [...bolt.items(BUCKETS.alarm)].filter(({ key }) => numberAt(key, 2) === CORRUPT);
   return alarms.map(({ key }) => idOf(key, 1));
 }
 
 /**
- * Returns the changes after `appliedIndex` that the database may lack, omitting those that `fences` show to be applied
- * or rejected. Omits none if the WAL no longer has the entry that raised a fence.
+ * Returns the WAL changes after `appliedIndex` that the database may lack. Changes before a fence (a write-blocking
+ * alarm) were applied, and writes after it were rejected, so both are left out. If the WAL no longer has the entry that
+ * raised a fence, nothing is left out.
  */
 export function unsettledChanges(changes: Changes, appliedIndex: number, fences: readonly EtcdId[]): Changes {
   const raisedAt = fences.flatMap((fence) => indexOfRaise(changes, appliedIndex, fence) ?? []);
@@ -40,7 +41,7 @@ export function unsettledChanges(changes: Changes, appliedIndex: number, fences:
   );
 }
 
-/** Returns the earliest entry that can have put the fence into the database; null if the log lacks it. */
+/** Returns the index of the earliest WAL entry that can have raised the stored fence alarm, or null if the WAL lacks it. */
 function indexOfRaise(changes: Changes, appliedIndex: number, fence: EtcdId): number | null {
   const alarms = changes.filter((change) => change.kind === "alarm");
   const own = alarms.filter(({ type, id }) => type === CORRUPT && id === fence);
@@ -50,9 +51,11 @@ function indexOfRaise(changes: Changes, appliedIndex: number, fence: EtcdId): nu
 }
 
 /**
- * Drops the changes that a fence made etcd reject. Up to 3.5, etcd enforces only the alarm type raised last, and none
- * after one is cleared, so NOSPACE can disable a fence that is still listed. A second alarm of a listed type has no
- * effect.
+ * Removes the changes that etcd rejected because of a fence (a write-blocking CORRUPT alarm).
+ *
+ * A listed fence is not always enforced. Up to 3.5, etcd enforces only the alarm type that was raised last, so NOSPACE
+ * disables a fence. Clearing any alarm disables it too. Raising a second alarm of an already listed type changes
+ * nothing.
  */
 function withoutRefused(changes: Changes, fences: readonly EtcdId[]): Changes {
   const listedByType = new Map<number, Set<EtcdId>>();

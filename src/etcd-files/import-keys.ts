@@ -1,6 +1,6 @@
 /**
- * Turns etcd's versions of keys into the segments of a store. Both are in the order of their revisions. The values stay in etcd's
- * file: a segment notes where each one is, and reads it from there.
+ * Converts etcd's key versions to the segments of a RaftKV store. Both formats are ordered by revision. Values are not
+ * loaded: each segment records their offsets in etcd's file, and reads them on demand.
  */
 import { crc32 } from "node:zlib";
 import { firstWhere } from "../base/bisect.ts";
@@ -32,7 +32,7 @@ interface KeyValue extends RecordHead {
 /** Progress callbacks. Each receives the bytes processed since its last call. */
 export interface KeyProgress {
   readonly indexed: (bytes: number) => void;
-  /** Called as the imported segments are read in order to write them out. */
+  /** Called while the imported segments are copied to their own files. */
   readonly copied: (bytes: number) => void;
 }
 
@@ -173,7 +173,7 @@ class ImportedSegment implements SpoolFile {
   readInto(target: Buffer, at: number, length: number, offset: number): void {
     const [offsets, ends, end] = [this.#valueFileOffsets, this.#valueEndOffsets, offset + length];
     const startOf = (record: number): number => (record === 0 ? 0 : (ends[record - 1] as number));
-    /** Where the wanted part of a value begins and ends, in etcd's file. */
+    /** `from` and `to` return the offsets, in etcd's file, of the part of a record's value that this read covers. */
     const from = (record: number): number =>
       (offsets[record] as number) + Math.max(0, offset - startOf(record));
     const to = (record: number): number =>

@@ -69,8 +69,8 @@ function memberInSnapshot(
 }
 
 /**
- * Returns whether etcd accepted a logged MemberAdd. Its learner limit is stored nowhere, so a second learner counts
- * only if the database has it.
+ * Returns whether etcd accepted a MemberAdd from its WAL. etcd may have refused a second learner because of its learner
+ * limit, which the files do not record. Such a learner counts only if the database has it.
  */
 function wasAdded(
   bolt: BoltReader,

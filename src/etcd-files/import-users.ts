@@ -50,7 +50,10 @@ export function isAuthEnabledIn(bolt: BoltReader): boolean {
   return isEnabled;
 }
 
-/** Derives a token signing key, since etcd stores none and all members need the same one. The password salts keep it secret. */
+/**
+ * Derives a token signing key from the password hashes, because etcd stores no key and all members need the same one.
+ * The hashes' random salts make the key unguessable.
+ */
 function tokenKeyOf(users: ReadonlyMap<ByteString, User>): string {
   const hashes = Array.from(users.values(), ({ passwordHash }) => passwordHash);
   if (hashes.every((hash) => hash === null)) return NO_TOKEN_KEY;

@@ -53,7 +53,8 @@ export async function checkSnapshotHash(bolt: BoltReader, progress: ImportProgre
 /** Imports an etcd database. The file must stay open, because the store reads its values from it. Throws RaftKvError. */
 export function importDatabase(bolt: BoltReader, progress: ImportProgress): SnapshotContent {
   checkSchema(bolt);
-  // "etcdutl snapshot restore" of 3.4 leaves no term, and a new member has no index.
+  // The index and the term are at least 1. A new etcd member has stored no index, and a restore by etcd 3.4 stores no
+  // term.
   const position = {
     index: Math.max(1, numberIn(bolt, BUCKETS.meta, META_KEYS.index)),
     term: Math.max(1, numberIn(bolt, BUCKETS.meta, META_KEYS.term)),

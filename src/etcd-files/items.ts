@@ -1,4 +1,4 @@
-/** Decodes the values in etcd's files. Functions that get a BoltReader throw as it does. */
+/** Decodes the values in etcd's files. Functions that take a BoltReader pass on its errors. */
 import { RaftKvError } from "../base/errors.ts";
 import { integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
@@ -12,7 +12,7 @@ export interface RevisionKey {
   readonly isDeletion: boolean;
 }
 
-/** Returns what `decode` makes of an item whose value is a protobuf message. */
+/** Decodes an item's protobuf value with `decode`. A malformed message is reported as corruption. */
 export function decodeItem<T>(bolt: BoltReader, item: BoltItem, decode: (cursor: MessageCursor) => T): T {
   try {
     return decode(new MessageCursor(item.value));
@@ -22,7 +22,7 @@ export function decodeItem<T>(bolt: BoltReader, item: BoltItem, decode: (cursor:
   }
 }
 
-/** Returns a number of 8 bytes in a small bucket; 0 if it is missing. */
+/** Returns the big-endian uint64 that is stored under `key`, or 0 if the key is missing. */
 export function numberIn(bolt: BoltReader, bucket: string, key: string): number {
   const item = bolt.get(bucket, key);
   if (item === null) return 0;

@@ -15,9 +15,11 @@ const INITIAL_BUFFER_BYTES = 8 * 1024;
 const MAX_BUFFER_BYTES = 512 * 1024;
 
 /**
- * Hashes the changes up to `revision`, which must be readable in the first step. As in etcd, versions up to the
- * compacted revision count only if they are still live at `revision`; if no key is live there, all except tombstones
- * count. Throws RaftKvError if a value is corrupt.
+ * Computes HashKV for the key versions up to `revision`, which must still be readable when the generator starts. Throws
+ * RaftKvError if a value is corrupt.
+ *
+ * As in etcd, a version at or below the compacted revision is hashed only if it is still live at `revision`. If no key
+ * is live at `revision`, all such versions except tombstones are hashed.
  */
 export function* keyHash(machine: StateReader, revision: Revision, pace: Pace): Steps<number> {
   const { store } = machine;
@@ -50,7 +52,7 @@ export function* keyHash(machine: StateReader, revision: Revision, pace: Pace): 
   }
 }
 
-/** Gathers entries, because long runs of bytes are hashed much faster. */
+/** Buffers entries before hashing them, because one large CRC call is much faster than many small ones. */
 class EntryHash {
   #hash = crc32c(Buffer.from(BUCKETS.key));
   #bytes = Buffer.allocUnsafeSlow(INITIAL_BUFFER_BYTES);

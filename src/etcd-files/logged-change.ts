@@ -81,7 +81,8 @@ function requestedChange(data: Buffer): LoggedChange | null {
     const request = cursor.view();
     switch (field) {
       case REQUEST.v2:
-        // A request of v2 can also be the whole entry. Then this field is its method, and the next one its path.
+        // A v2 request is either nested in field 2, or is the entry itself. In the latter case, field 2 is its method
+        // and field 3 its path.
         return v2Change(fieldOf(data, bytesTag(3)) === null ? request : data);
       case REQUEST.put:
       case REQUEST.deleteRange:

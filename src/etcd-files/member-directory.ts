@@ -1,6 +1,7 @@
 /**
- * Makes operations on etcd's directory "member" apply to RaftKV's files, which lie beside it. Scripts for etcd test for
- * that directory, and runbooks delete, move or replace it.
+ * Scripts and runbooks for etcd test for, delete, move or replace the directory "member". RaftKV's files lie outside
+ * it, so RaftKV keeps a placeholder there. At startup, it moves its own files to match what happened to the
+ * placeholder.
  *
  *   member/snap/db           the placeholder: text with a random id. It makes etcd exit instead of serving an empty store
  *   raftkv-id                the same id, written after the placeholder, and empty until then
@@ -68,16 +69,18 @@ export async function planPlaceholderDb(fs: FileSystem, directory: string): Prom
 
 /**
  * Writes the placeholder for etcd's database with `newId`, unless the data files already have an id. The caller holds
- * the server's lock. A directory of release 0.1 gets no placeholder unless "member" exists, because after a downgrade
- * 0.1 would complain about "member" instead of the data format.
+ * the server's lock.
+ *
+ * A data directory of release 0.1 gets no placeholder unless it already has a "member" entry. After a downgrade,
+ * release 0.1 would otherwise report that entry as the problem, instead of the newer data format.
  */
 export async function writePlaceholderDb(fs: FileSystem, directory: string, newId: string): Promise<void> {
   const names = (await fs.listDirectory(directory)) ?? [];
   if (!names.includes(ID_FILE) && !names.includes(ETCD_MEMBER_DIRECTORY)) return;
   if (await hasEtcdFiles(fs, directory)) return;
   const [own, idInPlaceholder] = [await readDataFilesId(fs, directory), await placeholderId(fs, directory)];
-  // Data files with an id have had a placeholder database before. If the operator has removed it, the next start sets
-  // the files aside.
+  // Data files with an id already had a placeholder. It is not written again: if the operator has removed it, the next
+  // start must set the files aside.
   if (own !== null) return;
   if (!idInPlaceholder) {
     if (!(await hasMemberDirectory(fs, directory)))
@@ -89,9 +92,10 @@ export async function writePlaceholderDb(fs: FileSystem, directory: string, newI
 }
 
 /**
- * Sets the data files aside or moves them back, to match what was done to "member". `newId` names files without an id.
- * With `needsData`, a missing placeholder is an error rather than a reason to start empty. Rejects with RaftKvError
- * "failedPrecondition" for a foreign placeholder or a running server, "io" or "diskFull".
+ * Sets RaftKV's data files aside if the operator has removed etcd's directory "member", and moves them back if it was
+ * put back. `newId` names the set-aside directory for files without an id. With `needsData`, a missing placeholder is
+ * an error instead. Rejects with RaftKvError: "failedPrecondition" for an unknown placeholder or a running server, "io"
+ * or "diskFull".
  */
 export async function followPlaceholderDb(
   fs: FileSystem,

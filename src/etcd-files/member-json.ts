@@ -1,4 +1,4 @@
-/** A member, or a part of one, as etcd writes it in its database, its log and its snapshots. */
+/** Parses the JSON in which etcd stores a member's attributes in its database, its WAL and its snapshots. */
 import { jsonOrNull } from "../base/json-bytes.ts";
 import type { ByteString } from "../base/byte-string.ts";
 import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
@@ -13,7 +13,7 @@ const memberShape = lazyShape((z) =>
   }),
 );
 
-/** Returns null if the text is not a member. */
+/** Parses etcd's JSON for a member. Returns null if it is invalid. */
 export function parseMember(json: string): MemberAttributes | null {
   const member = memberShape().safeParse(jsonOrNull(json)).data;
   if (member === undefined) return null;

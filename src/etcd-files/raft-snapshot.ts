@@ -19,7 +19,6 @@ import { lazyShape, zod } from "../base/shapes/lazy-shape.ts";
 export interface RaftSnapshot {
   /** The snapshot's log index, or 0 if etcd has never taken a snapshot. */
   readonly index: number;
-  /** Whether each member is a learner. */
   readonly configuration: ReadonlyMap<EtcdId, boolean>;
   /** The members' names and URLs, from the v2 store. */
   readonly members: ReadonlyMap<EtcdId, MemberAttributes>;
@@ -67,7 +66,7 @@ export async function readRaftSnapshot(
   };
 }
 
-/** Returns null if the file is damaged. */
+/** Returns the payload of a .snap file, or null if the file is malformed or fails its CRC. */
 function checkedContent(file: Buffer): Buffer | null {
   try {
     const content = nestedMessage(file, 2);

@@ -1,6 +1,6 @@
 /**
  * The bucket "raftkv" has what etcd's buckets have no place for: the cluster's id and members, the log position, retry ids,
- * sessions, the key of tokens, the revisions of passwords, and times and authors. etcd ignores the bucket, and keeps it.
+ * sessions, the token signing key, the passwords' auth revisions, and each revision's time and author. etcd ignores the bucket, and keeps it.
  *
  *   line-00000000 …   the lines of a snapshot file (snapshot-file.ts) of the state without its keys and leases
  *   revision          the store's revision when the bucket was written, in decimal digits
@@ -87,8 +87,8 @@ export async function withRaftkvBucket(
   const written = Number(bolt.get(RAFTKV_BUCKET, REVISION_KEY)?.value.toString("latin1"));
   if (!Number.isSafeInteger(written))
     throw bolt.corruptionError(null, `the bucket "${RAFTKV_BUCKET}" is damaged`);
-  // Also check for later writes, which etcd can apply before it saves the cluster version. A revision bump by etcdutl
-  // is not a write.
+  // The bucket is also stale if etcd has applied writes since, which etcd can do before it saves its cluster version. A
+  // revision bump by etcdutl does not count as a write.
   const hasChanges = store.history.firstFrom(written + 1) < store.history.end;
   if (hasChanges || auth.revision !== own.state.auth.revision) return imported;
   importStamps(bolt, store.stamps);

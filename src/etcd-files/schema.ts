@@ -33,7 +33,7 @@ export const BUCKETS = {
 export const META_KEYS = {
   /** u64: the last log entry that the file contains. */
   index: "consistent_index",
-  /** u64: the term of that entry. From 3.5 on. */
+  /** u64: the term of the entry at the consistent index. Written from etcd 3.5 on. */
   term: "term",
   /** The revision of the last requested compaction. Its old versions remain until `finishedCompaction` reaches it. */
   scheduledCompaction: "scheduledCompactRev",
@@ -45,7 +45,7 @@ export const META_KEYS = {
 } as const;
 
 export const AUTH_KEYS = {
-  /** One byte, 0 or 1. */
+  /** One byte: 1 if authentication is enabled, otherwise 0. */
   isEnabled: "authEnabled",
   /** u64: the auth revision. */
   revision: "authRevision",
@@ -54,9 +54,9 @@ export const AUTH_KEYS = {
 export const CLUSTER_KEYS = { version: "clusterVersion" } as const;
 
 export const REVISION_BYTES = 17;
-/** The byte at offset 8 of a revision. */
+/** The "_" between the main revision and the sub-revision. */
 export const REVISION_SEPARATOR = 0x5f;
-/** The byte after the revision of a deletion. */
+/** The "t" that etcd appends to the revision key of a deletion. */
 export const TOMBSTONE = 0x74;
 
 export const SNAPSHOT_HASH_BYTES = 32;

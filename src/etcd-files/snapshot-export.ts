@@ -1,7 +1,7 @@
 /**
- * Writes a state as a snapshot of etcd (schema.ts). It names no storage version and no cluster version, as a file of etcd 3.5
- * may: so older releases of etcd do not refuse it, and newer ones upgrade it. It has no members, because every restore replaces
- * them, and no alarms.
+ * Writes a RaftKV state as an etcd snapshot (schema.ts). The file has no storage version and no cluster version, which
+ * is valid for etcd 3.5. Older etcd releases therefore accept it, and newer ones upgrade it. It has no alarms, and no
+ * members, because every restore replaces them.
  */
 import { createHash } from "node:crypto";
 import { defined } from "../base/assert.ts";

@@ -25,7 +25,7 @@ export interface EtcdLog {
   readonly snapshot: Buffer;
   /** The entries up to this one are known to be committed. */
   readonly commitIndex: number;
-  /** All changes of members, of their names and of alarms, and the other changes after the database's index. */
+  /** The changes after the database's consistent index, plus all earlier changes of members, their names, and alarms. */
   readonly changes: readonly (LoggedChange & { readonly index: number })[];
   /** Whether a client has written a key of the API v2, which the database does not have. */
   readonly hasV2Keys: boolean;
@@ -122,7 +122,7 @@ class LogReader {
     return offset;
   }
 
-  /** Returns false if the record is damaged. */
+  /** Processes one WAL record. Returns false if it is damaged. */
   #add(record: Buffer, checks: boolean): boolean {
     try {
       const type = fieldOf(record, integerTag(1))?.integer();

@@ -1,6 +1,7 @@
 /**
- * Writes a new bbolt file from its first byte to its last, so that it can be streamed. The metas at its beginning name the root,
- * which is at its end. So the trees are laid out twice: first to count their pages, and then to fill them.
+ * Writes a new bbolt file sequentially, so that it can be streamed. The meta pages come first, but must point to the
+ * root page, which comes last. The trees are therefore laid out twice: first to count their pages, and then to fill
+ * them.
  */
 import { writeByteString, type ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -101,7 +102,7 @@ function* nodesOf(buckets: Buckets, layout: TreeLayout): Nodes<void> {
   yield* layout.tree(roots);
 }
 
-/** Collects pages until they make a chunk. */
+/** Buffers pages, so that they are emitted in chunks of CHUNK_BYTES. */
 class PageBuffer {
   #bytes = Buffer.alloc(0);
   #usedBytes = 0;
@@ -115,7 +116,7 @@ class PageBuffer {
     return this.#usedBytes + pages * PAGE_BYTES <= this.#bytes.length;
   }
 
-  /** Returns the next pages. The caller must set every byte of them. */
+  /** Returns an uninitialised buffer for the next `pages` pages. The caller must set every byte. */
   add(pages: number): Buffer {
     const length = pages * PAGE_BYTES;
     if (this.#usedBytes === 0) this.#bytes = Buffer.allocUnsafeSlow(Math.max(CHUNK_BYTES, length));
@@ -149,7 +150,7 @@ function writeMeta(target: Buffer, page: number, root: number, pages: number): v
   meta.writeBigUInt64LE(BigInt(root), META.root);
   meta.writeBigUInt64LE(BigInt(FREELIST_PAGE_ID), META.freelist);
   meta.writeBigUInt64LE(BigInt(pages), META.pages);
-  // bbolt writes the meta of an even transaction to page 0.
+  // The meta pages get the transaction ids 2 and 3, because bbolt keeps even ids on page 0 and odd ids on page 1.
   meta.writeBigUInt64LE(BigInt(2 + page), META.transaction);
   meta.writeBigUInt64LE(metaChecksum(meta), META.checksum);
 }

@@ -20,12 +20,12 @@ export const ELEMENT_BYTES = 16;
 export const BUCKET_HEADER_BYTES = 16;
 export const META_BYTES = 64;
 
-/** Offsets in a page. */
+/** The byte offsets of the fields in a page header. */
 export const PAGE = { id: 0, flags: 8, count: 10, overflow: 12 } as const;
-/** Offsets in an element. */
+/** The byte offsets of the fields in a branch element and in a leaf element. */
 export const BRANCH_ELEMENT = { position: 0, keyLength: 4, child: 8 } as const;
 export const LEAF_ELEMENT = { flags: 0, position: 4, keyLength: 8, valueLength: 12 } as const;
-/** Offsets in a meta, which follows the header of its page. */
+/** The byte offsets of the fields in a meta page, counted from the end of the page header. */
 export const META = {
   magic: 0,
   version: 4,
@@ -37,7 +37,6 @@ export const META = {
   checksum: 56,
 } as const;
 
-/** The flags of a page. */
 export const BRANCH_PAGE = 0x01;
 export const LEAF_PAGE = 0x02;
 export const META_PAGE = 0x04;
@@ -49,7 +48,7 @@ export const BUCKET_ELEMENT = 0x01;
 /** The freelist page id of a file without a freelist. bbolt then scans for free pages when it opens the file. */
 export const NO_FREELIST = 0xffff_ffff_ffff_ffffn;
 
-/** Returns the checksum of a meta: FNV-1a of the bytes before it. */
+/** Returns the checksum of a meta page: FNV-1a of all fields before the checksum field. */
 export function metaChecksum(meta: Uint8Array): bigint {
   let hash = 0xcbf2_9ce4_8422_2325n;
   for (const byte of meta.subarray(0, META.checksum)) {

@@ -1,6 +1,6 @@
 /**
- * Reads a bbolt file (page.ts), one page at a time. Pages have no checksums, so everything that can be checked is: a walk visits
- * each page once at most, and its keys must ascend.
+ * Reads a bbolt file (page.ts), one page at a time. Pages have no checksums, so the reader detects corruption by
+ * checking the structure: no page may be referenced twice, and keys must ascend.
  */
 import { RaftKvError } from "../../base/errors.ts";
 import type { ReadFile } from "../../engine/storage/fs/file-system.ts";
@@ -39,7 +39,7 @@ export interface BoltItem {
   readonly isBucket: boolean;
 }
 
-/** A page with its overflow pages, or the leaf within a bucket's value. */
+/** A B+ tree node: a page with its overflow pages, or the leaf of an inline bucket. */
 interface Node {
   readonly bytes: Buffer;
   readonly offset: number;
@@ -106,13 +106,13 @@ export class BoltReader {
     return this.#walk(inline, visited);
   }
 
-  /** Looks a key up in a small bucket. */
+  /** Finds a key by a linear scan, so use it only for small buckets. */
   get(bucket: string, key: string): BoltItem | null {
     for (const item of this.items(bucket)) if (item.key.toString("latin1") === key) return item;
     return null;
   }
 
-  /** Fills `target[at..at+length)` with the bytes from `offset` on. */
+  /** Reads `length` bytes from the file position `offset` into `target`, starting at index `at`. */
   readInto(target: Buffer, at: number, length: number, offset: number): void {
     const count = this.file.readInto(target, at, length, offset);
     if (count < length) throw this.corruptionError(offset + count, "the file is cut short");

@@ -11,7 +11,10 @@ import { ELEMENT_BYTES, PAGE_HEADER_BYTES } from "./page.ts";
 /** The page size of the files that RaftKV writes. It works on every machine, because bbolt reads the page size from the file. */
 export const PAGE_BYTES = 4096;
 
-/** A leaf gets further pages until at most this share of it is empty. With one page each, values of 2 KB would waste half. */
+/**
+ * A leaf grows into overflow pages until at most this fraction of it is unused. With single-page leaves, values of 2 KB
+ * would waste half of the file.
+ */
 const MAX_EMPTY_SHARE = 1 / 32;
 
 /** The fan-out of a branch: this many revision keys fit into one page. */
@@ -35,7 +38,7 @@ export interface BranchChild {
   readonly page: number;
 }
 
-/** A node takes `pages` pages from `page` on. */
+/** A B+ tree node. `page` is the id of its first page, and `pages` is its number of pages. */
 export type TreeNode = { readonly page: number; readonly pages: number } & (
   | { readonly kind: "leaf"; readonly entries: readonly BoltEntry[] }
   | { readonly kind: "branch"; readonly children: readonly BranchChild[] }
@@ -44,11 +47,11 @@ export type TreeNode = { readonly page: number; readonly pages: number } & (
 /** Yields nodes in page order, and null wherever the work may yield to the event loop. */
 export type Nodes<R> = Generator<TreeNode | null, R, void>;
 
-/** Gives the nodes of any number of trees consecutive pages. Children come before their parent. */
+/** Assigns consecutive page ids to the nodes of one or more trees. Children come before their parent. */
 export class TreeLayout {
   readonly #pace: Pace;
   #nextPage: number;
-  /** The nodes without a parent, from the leaves up. */
+  /** For each tree level, the nodes that have no parent yet. Level 0 holds the leaves. */
   #levels: BranchChild[][] = [];
 
   constructor(firstPage: number, pace: Pace) {
