@@ -1,6 +1,6 @@
 /**
- * The next command for each state that needs an operator, and what it loses. `raftkv check`, the dashboard and the members that refuse to
- * start all take their advice from here. Text in double quotes can be pasted into a shell.
+ * Builds recovery advice for operators: which command to run, and which data it would lose. `raftkv check`, the
+ * dashboard and members that refuse to start all use it. Text in double quotes can be pasted into a shell.
  */
 import { INCARNATIONS_VERSION, reportedVersion } from "../engine/kv/cluster-version.ts";
 import { majority } from "../engine/raft/quorum.ts";
@@ -11,7 +11,10 @@ import type { MemberStatus, ServerStatus } from "../../proto/raft.ts";
 import { rankSurvivors, rankedFilesOf } from "../engine/storage/recovery/survivor-ranking.ts";
 import { type ArchiveSteps, archiveLocationFromName, forceOrRestoreText } from "./archive-choice.ts";
 
-/** With fewer voters, the others may not have every committed entry, so no member can rejoin. */
+/**
+ * A member can rejoin after losing its files only in a cluster with this many voters. With fewer, the remaining voters
+ * may lack committed entries.
+ */
 export const MIN_VOTERS = 3;
 
 /**
@@ -62,7 +65,10 @@ export function absenceText(situation: AdviceContext, member: MemberStatus): str
   return `does not respond at ${address}.${causeSentence(member)} If its process has ended, ${start}.${ifLost}`;
 }
 
-/** Returns the end of a sentence on how to replace a stopped member's files, or null if the other voters lack a quorum. */
+/**
+ * Returns advice on replacing a stopped member's files, as a clause that ends a sentence. Returns null if the other
+ * voters lack a quorum.
+ */
 export function replacementAdvice({ members, flags }: AdviceContext, member: MemberStatus): string | null {
   const { id, address, supervised } = member;
   const voters = members.filter(({ voter }) => voter);
@@ -75,7 +81,7 @@ export function replacementAdvice({ members, flags }: AdviceContext, member: Mem
   if (voters.length >= MIN_VOTERS && (!needsAll || others.every(canVote))) {
     if (supervised) return `run ${raftkv(flags, "replace", id)}. ${loss}`;
     if (latest.vitals?.recoveryAdvice !== undefined) return `start it with an empty volume. ${loss}`;
-    // --rejoin would fail for a member whose --initial-cluster lists only itself.
+    // Advise --auto-rejoin, because --rejoin would fail for a member whose --initial-cluster lists only itself.
     if (hasEtcdFlags) return `start it with "--auto-rejoin". ${loss}`;
     const peers = members.filter((each) => each.voter || each.id === id);
     const list = peers.map((each) => `${each.id}=${each.address}`).join();
@@ -148,7 +154,7 @@ export function manualArchiveSteps(location: string, supervised: number | null):
   };
 }
 
-/** Returns the member with which a cluster should go on after it has lost its majority; null if none has an entry. */
+/** Returns the best member for --force-new-cluster after a loss of quorum, or null if all logs are empty. */
 function bestSurvivor(statuses: readonly ServerStatus[]): ServerStatus | null {
   const candidates = statuses.filter(({ lastLogIndex }) => lastLogIndex > 0).toSorted((a, b) => a.id - b.id);
   return (
@@ -191,7 +197,10 @@ export function discardAdvice(situation: AdviceContext, id: number): string {
   return `When it has stopped, ${setsAside ? "" : "move its files away, and "}${replacement}`;
 }
 
-/** Returns advice for a cluster that started empty although the archive `name` holds the keys of its predecessor `history`. */
+/**
+ * Returns advice for a cluster that started empty, although the archive `name` holds the keys of the previous cluster.
+ * `history` is that cluster's id in the archive.
+ */
 export function emptiedClusterAdvice(name: string, history: string, flags: CallFlags): string {
   const location = archiveLocationFromName(name);
   const source = ["--from-cluster", history, ...BUMP_FLAGS];

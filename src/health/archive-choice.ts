@@ -10,7 +10,7 @@ export interface SurvivingLog {
   readonly commitIndex: number;
 }
 
-/** How an operator reaches an archive in one kind of deployment. */
+/** The instructions for inspecting and restoring an archive. They depend on how the cluster is deployed. */
 export interface ArchiveSteps {
   /** The quoted command that prints the archive's status as JSON. */
   readonly status: string;
@@ -65,7 +65,8 @@ function comparison(
   if (index === 0 || isAgentSilent(archive))
     return `ends at an unknown entry, and may have more: ${steps.status} shows its last index. ${restore}`;
   if (index <= commitIndex) return `reaches entry ${index}, so a force keeps all that it has.`;
-  // A later leader may have committed other entries at the same indexes.
+  // The survivor's log is long enough, but its tail is not known to be committed. A later leader may have committed
+  // other entries at those indexes.
   return (
     `reaches entry ${index}, but ${name} knows only the entries up to ${commitIndex} to be committed. ` +
     `If the cluster went on without ${name}, a restore keeps more; otherwise a force keeps all. ${restore}`

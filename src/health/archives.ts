@@ -22,11 +22,11 @@ export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveSt
     ({ archives = [], backupLagMs }) =>
       archives.length > 0 || backupLagMs === undefined ? archives : [legacyArchiveStatus(backupLagMs)],
   );
-  // Skip pseudo-archives that only record an operator's acceptance of data loss. Release 0.4 reports them as real
-  // archives.
+  // When an operator accepts a data loss, the cluster records that as a specially named archive. Release 0.4 reports
+  // such records like real archives, so they are filtered out.
   const real = reports.filter(({ name }) => !name.startsWith(ACCEPTED_LOSS));
-  // Flag an old agent only once all members are upgraded: agents are upgraded last, and `raftkv check` must pass
-  // meanwhile.
+  // An outdated backup agent is reported only once all members are upgraded. Agents are upgraded last, and `raftkv
+  // check` must pass during a rolling upgrade.
   const isUpgraded = servers.every(({ clusterVersion = 0 }) => clusterVersion >= LINEAGE_VERSION);
   return Array.from(Map.groupBy(real, ({ name }) => name).values(), (all) => {
     const withAgent = filterOrAll(all, (each) => !isAgentSilent(each));
@@ -35,7 +35,8 @@ export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveSt
     // not.
     const gaps = withAgent.find((each) => each.gaps !== undefined)?.gaps;
     const latest = all.reduce((a, b) => ((b.reportAgeMs ?? Infinity) < (a.reportAgeMs ?? Infinity) ? b : a));
-    // Take the test restore's age from the same member as the lag, because another member may have a later report.
+    // The lag and the age of the last test restore are taken from one member's report, so that they describe the same
+    // moment.
     const { lagMs, mayLagMore, proofAgeMs } = [
       ...withExactLag,
       ...(latest.fault === "" ? [] : [latest]),
@@ -55,8 +56,8 @@ export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveSt
 export function archiveWarnings(archive: ArchiveStatus, flags: CallFlags = NO_FLAGS): readonly Warning[] {
   const { name, lagMs, mayLagMore, intervalMs, fault, reportAgeMs } = archive;
   const subject = `The archive ${name}`.trim();
-  // Suggest no command line: members do not know the agent's encryption keys and retention, and omitting them would do
-  // harm.
+  // The advice has no command line for the backup agent. Members do not know its encryption keys and retention, and
+  // starting it without them would do harm.
   const advice = isAgentSilent(archive)
     ? "Read the log of its agent, and start that with its usual command if it has ended."
     : "Read the log of its agent.";
@@ -82,8 +83,8 @@ export function archiveWarnings(archive: ArchiveStatus, flags: CallFlags = NO_FL
       "clusterEmptied",
       `${subject} has keys of cluster ${archive.lostHistory}, but this cluster has begun empty in its place. ${emptiedClusterAdvice(name, archive.lostHistory, flags)}`,
     ]);
-  // The archive holds several cluster histories. Advise moving the others away only after the current one has passed a
-  // test restore.
+  // The archive holds several cluster histories, and this warning advises moving the old ones away. That is safe only
+  // after the current history has passed a test restore.
   else if (archive.choice !== undefined && archive.proofAgeMs !== undefined && fault === "")
     warnings.push(["backupAmbiguous", `${subject} ${archive.choice}.`]);
   return warnings;
@@ -119,7 +120,7 @@ function lagText(archive: ArchiveStatus): string {
   return gaps === undefined ? "the archive has every write" : "up to date, but with a gap";
 }
 
-/** Returns whether the latest state is known to be restorable, except for the lag. */
+/** Returns whether the newest state in the archive is known to be restorable. That state may still lag behind the cluster. */
 function isRestorable(archive: ArchiveStatus): boolean {
   return !archive.mayLagMore && archive.fault === "" && !isAgentSilent(archive);
 }

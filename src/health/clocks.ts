@@ -13,7 +13,7 @@ export function clockWarnings(
 ): readonly string[] {
   if (timeOfDayMs === undefined) return [];
   const times = servers.flatMap((server) => server.timeOfDayMs ?? []).toSorted((a, b) => a - b);
-  // Compare only against clocks that agree with the caller's. The other members get their own warning.
+  // Only members whose clocks agree with the caller's serve as a reference. Each of the others gets a warning itself.
   const credible = times.filter((timeMs) => !differ(timeMs, callerMs ?? timeMs));
   const [other, otherMs] =
     callerMs !== null && differ(timeOfDayMs, callerMs)

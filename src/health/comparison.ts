@@ -19,8 +19,8 @@ import type { MemberVerdict } from "../net/wire/wire.ts";
 const RETRY_TIMEOUT_MS = 3000;
 const PAUSE_MS = 100;
 /**
- * How many log entries ahead of the highest applied index the members are asked to hash, tried in order. Under heavy
- * writes, a member may pass a nearby index before the request arrives.
+ * Members hash their state at a future log index: the highest applied index plus one of these offsets. If a member has
+ * passed that index before the request arrives, the next offset is tried.
  */
 const INDEX_OFFSETS: readonly number[] = [0, 2, 8, 32, 128, 512, 2048, 8192, 32_768];
 

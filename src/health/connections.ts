@@ -1,4 +1,4 @@
-/** Why one process cannot connect to a member, and what to do. */
+/** Explains why a member cannot be reached, and how to fix that. */
 import type { MemberStatus, ServerStatus } from "../net/wire/wire.ts";
 import { quotedCommand } from "./command-text.ts";
 import { namingById, type Naming } from "./naming.ts";

@@ -1,4 +1,7 @@
-/** Warnings and notes on a running member's past incidents (server/recording/incidents.ts), worded to follow its name. */
+/**
+ * Builds warnings and notes about a member's past incidents (server/recording/incidents.ts). The caller puts the
+ * member's name before each text.
+ */
 import { quotedCommand, raftkv, type CallFlags } from "./command-text.ts";
 import type { ServerStatus } from "../../proto/raft.ts";
 

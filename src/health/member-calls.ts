@@ -84,7 +84,8 @@ async function read(client: Client): Promise<number> {
     { arg: Buffer.from("raftkv-check"), consistency: "LINEARIZABLE" },
     client.within(READ_TIMEOUT_MS),
   );
-  // A standby refuses the read, but only after the member has caught up with its leader.
+  // FAILED_PRECONDITION also counts as success: a member of a standby refuses the read, but only after it has caught up
+  // with its leader.
   if (code !== "OK" && code !== "FAILED_PRECONDITION") throw new RaftKvError("unavailable", error);
   return Number((await status(client)).header?.revision ?? 0);
 }

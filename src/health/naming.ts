@@ -1,4 +1,4 @@
-/** How sentences name a member. */
+/** Formats the names of members in health messages. */
 import type { MemberStatus } from "../net/wire/wire.ts";
 
 export type NamedMember = Pick<MemberStatus, "id" | "name">;
@@ -11,11 +11,11 @@ export function memberName(members: readonly NamedMember[], id: number): string 
 }
 
 export interface Naming {
-  /** Names the member with which a sentence begins. */
+  /** Returns the member's label for the start of a sentence, such as "Server 1 (m2)". */
   subject(id: number): string;
-  /** Names the member on which the operator is to act. */
+  /** Returns the member's label for an instruction to the operator, such as "server 1 (m2)". */
   target(id: number): string;
-  /** Names members that a sentence only mentions. */
+  /** Returns a short label for one or more members, such as "server 1, 2". */
   mention(ids: readonly number[], separator?: string): string;
 }
 

@@ -87,7 +87,7 @@ export interface Problem {
   readonly text: string;
 }
 
-/** The part of a server's status that tells its problems. Servers of earlier releases report no alarms. */
+/** The fields of a server's status from which its problems are derived. Servers of earlier releases report no alarms. */
 export type ServerHealth = Pick<
   ServerStatus,
   | "id"
@@ -126,7 +126,7 @@ export const NO_LEADER: Problem = problem(
   "There is no leader, so writes wait for an election.",
 );
 
-/** Returns the problems that a client of this one server meets. */
+/** Returns the problems that affect the clients of this one server. */
 export function serverProblems(server: ServerHealth): readonly Problem[] {
   const naming = namingById([]);
   const leader = server.leaderId === undefined ? [NO_LEADER] : [];
@@ -159,7 +159,8 @@ export function clusterProblems(
   const memberProblems = (member: MemberStatus): readonly Problem[] => {
     const { id, address, server } = member;
     if (server === null) {
-      // A diverged member refuses to start. Its CORRUPT alarm already carries the advice.
+      // A member whose data has diverged refuses to start. It needs no advice here, because the problem for its CORRUPT
+      // alarm has it.
       const hasAlarm = latest?.diverged?.some((each) => each.id === id) === true;
       const text = hasAlarm ? `does not serve at ${address}.` : absenceText(situation, member);
       return [problem("unreachable", id, `${naming.subject(id)} ${text}`)];
@@ -229,7 +230,10 @@ export function clusterNotes(
   ];
 }
 
-/** Returns the age of the oldest write that an archive lacks: 0 if each has all, and null if there is no archive. */
+/**
+ * Returns the largest lag of any archive, which is the age of the oldest write that it lacks. Returns null if there is
+ * no archive.
+ */
 export function backupLagOf(members: readonly MemberStatus[]): number | null {
   const lags = archivesOf(members).map(({ lagMs }) => lagMs);
   return lags.length === 0 ? null : Math.max(...lags);

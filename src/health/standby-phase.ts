@@ -1,4 +1,7 @@
-/** Reads the phase of a standby from its notes. standby/phase.ts explains the phases, and changes them. */
+/**
+ * Derives a standby's phase from the progress that its agent has stored. standby/phase.ts explains the phases and their
+ * transitions.
+ */
 import type { StandbyState } from "../net/wire/wire.ts";
 
 export const PHASES = ["loading", "following", "held", "fenced", "sealed", "open"] as const;
@@ -14,7 +17,10 @@ export type Phase =
   /** `isSourceLost` is true after a takeover with --source-is-lost, which may have lost writes. */
   | { readonly name: "open"; readonly isSourceLost: boolean };
 
-/** Returns the phase that the stored notes describe. Release 0.4 can set the flags of several phases, so the first match wins. */
+/**
+ * Returns the standby's phase. The order of the checks matters, because release 0.4 can store the flags of several
+ * phases at once.
+ */
 export function phaseOf({ isOpen, loads, notes }: StandbyState): Phase {
   if (isOpen) return { name: "open", isSourceLost: notes?.isSourceLost === true };
   if (notes === null || loads === 0) return { name: "loading" };

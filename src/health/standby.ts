@@ -1,10 +1,13 @@
-/** Derives the lag and the health problems of a standby from its notes, the progress that its agent stores in it. */
+/** Derives a standby's lag and health problems from the progress that its agent stores in the standby cluster. */
 import { formatSize } from "../base/config/amounts.ts";
 import type { MemberStatus, SourceCost, StandbyState } from "../net/wire/wire.ts";
 import { NO_FLAGS, raftkv, type CallFlags } from "./command-text.ts";
 import { phaseOf } from "./standby-phase.ts";
 
-/** A higher lag is reported as a problem. An agent needs less time to recover from an election, or to replace another agent. */
+/**
+ * A higher lag is reported as a problem. The limit is longer than the standby's agent needs to recover from an
+ * election, or to take over from a failed agent.
+ */
 const MAX_LAG_MS = 5000;
 /** How long a measurement of the lag stays valid. An agent measures every second; if it stops, the lag grows with the clock. */
 const LAG_VALID_MS = 2000;

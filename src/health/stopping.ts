@@ -8,7 +8,7 @@ import { NO_FLAGS, type CallFlags } from "./command-text.ts";
 
 export interface StopVerdict {
   readonly canStop: boolean;
-  /** Sentences that say why, and what to do. */
+  /** The reasons for the verdict, with advice for the operator. */
   readonly reasons: readonly string[];
 }
 
@@ -26,7 +26,6 @@ const UNRELIABLE_VOTER_PROBLEMS: ReadonlySet<ProblemKind> = new Set([
   "certificateExpired",
 ]);
 
-/** Returns the highest index that a member knows to be committed. */
 export function committedIndexOf(members: readonly MemberStatus[]): number {
   return Math.max(0, ...members.map(({ server }) => server?.commitIndex ?? 0));
 }

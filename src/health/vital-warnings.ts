@@ -19,7 +19,10 @@ type Warning = readonly [kind: Kind, text: string];
 
 /** The fraction of a limit at which a warning is raised. The alert rules use the same threshold. */
 const WARNING_RATIO = 0.9;
-/** The index has a higher threshold, because it can stay healthy at 90% of its limit, where history is compacted. */
+/**
+ * The key index has a higher warning threshold. History is compacted at 90% of the index's memory limit, so a healthy
+ * member can stay at that level.
+ */
 const INDEX_WARNING_RATIO = 0.95;
 
 /** Returns a member's resource warnings. Members of earlier releases report only their free disk space. */
