@@ -10,7 +10,7 @@ export function abortableGenerator<Item>(
   start: (signal: AbortSignal) => AsyncGenerator<Item>,
   closing?: AbortSignal,
 ): AsyncGenerator<Item> {
-  // The generator refuses an invalid signal when it is first read.
+  // An invalid signal is passed on unchanged, so that the generator reports the error at its first `next()`.
   if (signal !== undefined && typeof signal?.addEventListener !== "function") return start(signal);
   const stop = linkedAbortController(signal, closing);
   const inner = start(stop.signal);

@@ -143,8 +143,9 @@ export class ClientResources {
   /** Releases all locks and leases, and closes the connection. Repeated calls keep the first deadline. Never rejects. */
   close(deadline: number): Promise<void> {
     this.#deadline ??= deadline;
-    // A `withLock` callback that awaits `close` without a deadline would deadlock, so the wait for it is limited. The
-    // wait is not skipped, because the caller may only be a signal handler that the callback has installed.
+    // If `close` is called without a deadline from within a `withLock` callback, each could wait for the other forever.
+    // `close` therefore waits for that callback only for the default timeout. It still waits, because the caller may be
+    // a signal handler that the callback installed, and the callback may still be working.
     if (this.#deadline === Infinity)
       for (const { awaited } of this.#enclosingCallbacks())
         void sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: awaited.signal }).then(() => awaited.abort());

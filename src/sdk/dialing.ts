@@ -65,7 +65,7 @@ async function startTls(plain: Socket, host: string, secureContext: SecureContex
     socket: plain,
     secureContext,
     ALPNProtocols: ["h2"],
-    // The name that is sent to a server must not be an IP address. The certificate is still checked against that address.
+    // SNI does not allow an IP address. The certificate is still checked against the real host.
     servername: isIP(host) === 0 ? host : "localhost",
     checkServerIdentity: (_, given) => checkServerIdentity(host, given),
     // Set explicitly, so that NODE_TLS_REJECT_UNAUTHORIZED=0 cannot disable the check.

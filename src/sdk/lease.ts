@@ -10,13 +10,17 @@ const DEFAULT_TTL_SECONDS = 15;
 /** How often a lease is renewed per TTL. */
 const RENEWALS_PER_TTL = 6;
 /**
- * The fraction of the TTL for which a lease counts as held. The rest lets its holder stop, and covers clock drift.
+ * The client treats a lease as lost after this fraction of its TTL without a renewal. The remaining time lets the
+ * holder stop its work, and allows for clock drift.
  * Example: a lease of 15 s is renewed every 2.5 s. After 10 s without a renewal its signal aborts, 5 s before it can
  * expire.
  */
 const TRUSTED_TTL_FRACTION = 2 / 3;
 
-/** Grants a lease. Rejects with KvError, but never with "unknownOutcome": a lease whose id is lost has no keys, and expires. */
+/**
+ * Grants a lease. Rejects with KvError, but never with "unknownOutcome": if the response is lost, the lease has no keys
+ * and expires harmlessly.
+ */
 export async function requestLease(
   connection: FailoverConnection,
   ttl: number,
@@ -68,12 +72,12 @@ export class HeldLease implements Lease {
     }
   }
 
-  /** How long the cluster certainly lets the lease live, unless it is revoked. */
+  /** The minimum time until the lease can expire at the cluster. */
   get remainingMs(): number {
     return leftMs({ deadline: this.#renewedMs + this.#ttlMs });
   }
 
-  /** Aborted when the lease is revoked, or when its disposal has given up. */
+  /** Aborted when the lease has been revoked, or when disposing of it has failed to revoke it. */
   get disposed(): AbortSignal {
     return this.#disposed.signal;
   }
@@ -123,8 +127,8 @@ export class HeldLease implements Lease {
 
   async #tryToRevoke(): Promise<void> {
     const budget = this.#connection.budgetOf({ timeoutMs: Math.min(2000, this.#ttlMs) });
-    // The revoke is retried like a read, even with etcd, because lease ids are never reused. Otherwise a lock would
-    // stay until it expires.
+    // Revoking is idempotent, because lease ids are never reused, so it is retried like a read. Without retries, a lock
+    // could stay held until its lease expires.
     await this.#connection.read(RPCS.revoke, { ID: this.id }, budget).catch(() => {});
   }
 

@@ -53,7 +53,7 @@ export function acquire(contender: Contender, budget: TimeBudget): Promise<HeldL
 
 /** Acquires the lock without waiting. Resolves to undefined if another contender holds it. Rejects with KvError. */
 export async function acquireIfFree(contender: Contender, budget: TimeBudget): Promise<HeldLock | undefined> {
-  // With this read, polling a held lock costs no writes.
+  // Read first, so that polling a lock that is held causes no writes.
   const { kvs } = await contender.connection.read(
     RPCS.range,
     { ...queueOf(contender.name), limit: 1, keys_only: true },
@@ -103,7 +103,10 @@ async function acquireBy(
   }
 }
 
-/** Joins only an empty queue, so a contender that fails is never taken for a holder. Otherwise rejects with "conflict". */
+/**
+ * Puts the contender's key only if the lock has no other contender, and otherwise rejects with "conflict". A failed
+ * attempt thus leaves no key that others could mistake for the holder's.
+ */
 async function joinEmptyQueue(
   { connection, name, value }: Contender,
   queue: Range,
@@ -117,7 +120,7 @@ async function joinEmptyQueue(
     success: [{ request_put: { key: keyOf(key), value: bytesArgument(value, "a value"), lease: lease.id } }],
     failure: [{ request_range: { key: keyOf(key) } }],
   };
-  // The transaction is retried like a read, even with etcd: a second attempt finds the key that the first has put.
+  // The transaction is idempotent, so it is retried like a read: a second attempt finds the key that the first has put.
   const response = await connection.read(RPCS.txn, request, callBudgetOf(connection, budget));
   const created = response.succeeded
     ? responseRevision(response)
@@ -175,8 +178,8 @@ function newHeldLock(
     held.abort(new KvError("lockLost", `the lock ${guard.key} is not held: ${cause.message}`, { cause }));
   onAbort(lease.signal, () => {
     const { reason } = lease.signal;
-    // The cause is unwrapped, so that a restore gives the same error whether a renewal or the key's watch notices it
-    // first.
+    // If the cluster was replaced, report "clusterChanged" as the direct cause. The error is then the same whether a
+    // lease renewal or the watch on the lock's key notices first.
     lose(hasCode(reason.cause, "clusterChanged") ? reason.cause : reason);
   });
   // The lock's key is watched, because an operator can delete it while lease renewals keep succeeding.

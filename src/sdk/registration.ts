@@ -1,4 +1,4 @@
-/** A key that exists for as long as its process runs and reaches the cluster. */
+/** Implements `register`, which keeps a key in the store for as long as this process runs and can reach the cluster. */
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { linkedAbortController, onAbort, sleep, type TimeBudget } from "../client-core/budget.ts";
 import type { FailoverConnection } from "../client-core/connection.ts";
@@ -128,7 +128,7 @@ export class HeldRegistration implements Registration {
     this.#warn("starts over, because a restored or different cluster has answered");
     this.#lease.stopRenewing();
     this.#connection = this.#connection.latest;
-    // The key is not reclaimed if another process had already taken it over.
+    // Overwrite the key in the new cluster, unless another process had already taken the key over in the old one.
     this.#overwritesForeignKey ||= this.#keyLeaseId === undefined || this.#leases.has(this.#keyLeaseId);
   }
 

@@ -14,8 +14,8 @@ import { newUpdate } from "./update.ts";
 import { decodeKeyValue, type Codec } from "./values.ts";
 
 /**
- * Returns the key-value methods for one codec. Watches end as soon as `close` begins, because `close` may wait for
- * their consumer.
+ * Returns the key-value methods for one codec. Watches end as soon as the client begins to close, because `close` may
+ * be waiting for a `withLock` callback that reads a watch.
  */
 export function newStore<Value, Input>(
   connection: FailoverConnection,
@@ -73,7 +73,8 @@ export function newStore<Value, Input>(
       return {
         succeeded: response.succeeded,
         revision: responseRevision(response),
-        // The transaction has taken effect, so an invalid value must not make it reject.
+        // An invalid value throws only when `results` is read. The call itself must succeed, because the transaction
+        // has taken effect.
         get results() {
           if (entries instanceof KvError) throw entries;
           return entries;

@@ -1,4 +1,4 @@
-/** Builds etcd's transactions, and guards them by a lock. */
+/** Builds etcd Txn requests, and can make them conditional on a lock being held. */
 import type { Compare, RequestOp, TxnRequest, TxnResponse } from "../../proto/etcd/rpc.ts";
 import { integerOf, keyOf, leaseIdOf, rangeArgument, requireKnownFields } from "./arguments.ts";
 import type { TimeBudget } from "../client-core/budget.ts";

@@ -9,8 +9,9 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { withinBudget, type TimeBudget } from "../client-core/budget.ts";
 
 /**
- * How long an update's callback may block the updates of other views (`kv`, `kv.bytes`, `kv.json()`). The callback may
- * be awaiting one of them, which would deadlock. The limit leaves time for a retry.
+ * How long an update's callback may block updates of the same keys through other views (`kv`, `kv.bytes`, `kv.json()`).
+ * Without a limit, a callback that awaits such an update would deadlock. The limit is short enough to leave time for a
+ * retry.
  */
 const MAX_CALLBACK_MS = 2500;
 
@@ -29,8 +30,8 @@ export class UpdateQueues {
   #views = 0;
 
   /**
-   * Returns an id for a new view of the store, such as `kv.json()`. Updates of one view never overtake each other,
-   * however slow.
+   * Returns an id for a new view of the store, such as `kv.json()`. Within one view, the updates of a key always run in
+   * order, however slow their callbacks are.
    */
   addView(): number {
     return ++this.#views;
@@ -72,7 +73,8 @@ export class UpdateQueues {
     let resolveLeft: (() => void) | undefined;
     const left = new Promise<void>((resolve) => (resolveLeft = resolve));
     for (const queue of queues) {
-      // An update that gives up its wait must not let the next one overtake.
+      // The new tail also waits for the old tail. If this update times out in the queue, the next one must still wait
+      // for the earlier ones.
       const end: Promise<unknown> = Promise.all([this.#queueTails.get(queue), left]).then(
         () => this.#queueTails.get(queue) === end && this.#queueTails.delete(queue),
       );

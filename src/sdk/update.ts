@@ -21,8 +21,8 @@ import { decodeKeyValue, type Codec } from "./values.ts";
 
 const CONFLICT_BACKOFF: Backoff = { firstMs: 2, maxMs: 50 };
 /**
- * An update also compares the old values only if old and new values total at most this size. More might not fit into
- * one request.
+ * Besides mod revisions, an update compares the old values, unless old and new values together exceed this size. A
+ * larger request might be refused.
  */
 const MAX_COMPARED_BYTES = 256 * 1024;
 /**
@@ -140,7 +140,7 @@ function compareAndSwapTxn(
   return { compare, success };
 }
 
-/** Waits for the caller's code. Rejects with KvError if the budget or the client ends first. */
+/** Runs the user's callback. Rejects with KvError if the deadline passes, the signal aborts or the client closes first. */
 async function runWithinBudget<Result extends object>(
   connection: FailoverConnection,
   budget: TimeBudget,

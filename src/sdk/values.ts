@@ -1,4 +1,4 @@
-/** Values as text, bytes and JSON. */
+/** The codecs that convert stored values to and from text, bytes and JSON. */
 import { isUtf8 } from "node:buffer";
 import type { KeyValue } from "../../proto/etcd/kv.ts";
 import { describeError } from "../base/errors.ts";
@@ -38,7 +38,8 @@ export function jsonCodec<Input, Output>(schema: Schema<Input, Output> | undefin
     async encode(value) {
       try {
         const json = JSON.stringify(value, rejectLossyJson);
-        // The schema checks what a reader will get, in which a Date has become a string.
+        // Validate the parsed JSON instead of the original value, because readers will get that. A Date, for example,
+        // becomes a string.
         await parse(json);
         return Buffer.from(json);
       } catch (cause) {
@@ -106,7 +107,7 @@ export async function decodeKeyChange<Value>(
   return { type: "delete", revision, key: kv.key.toString(), keyBytes: new Uint8Array(kv.key) };
 }
 
-/** Resolves to undefined for an invalid value that `onInvalid` has accepted. */
+/** Resolves to the decoded item. If the value is invalid and `onInvalid` is set, calls it and resolves to undefined. */
 export function unlessInvalid<Item>(
   decoded: Promise<Item>,
   { onInvalid }: InvalidOptions,

@@ -21,8 +21,8 @@ import { RPCS, responseRevision } from "../client-core/rpcs.ts";
 import type { ChangesOptions } from "./types.ts";
 
 /**
- * With more bytes queued, the stream is closed until the consumer catches up. Flow control would stall the connection's
- * other calls.
+ * When more bytes than this are queued, the watch stream is closed until the consumer catches up. Pausing it by flow
+ * control instead would stall the connection's other calls.
  */
 const MAX_QUEUED_BYTES = 8 * 1024 * 1024;
 const EVENT_OVERHEAD_BYTES = 400;
@@ -47,9 +47,12 @@ interface WatchOptions extends ChangesOptions {
   readonly previous?: boolean | undefined;
   /** Instead of `fromRevision`: continues after a revision that the caller has read from the store. */
   readonly after?: number;
-  /** Begins at the revision that the member has, which needs no leader. */
+  /** Whether to find the start revision with a serializable read, which needs no leader. */
   readonly startsLocally?: boolean;
-  /** Called whenever no member has served the watch for a whole timeout. It ends the watch by rejecting. */
+  /**
+   * Called each time that a whole timeout passes without any member serving the watch. If the callback rejects, the
+   * watch ends.
+   */
   readonly onOutage?: (nextRevision: number) => Promise<void>;
 }
 
@@ -82,7 +85,10 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
     return this.#options.signal?.aborted === true || this.#connection.closed.aborted;
   }
 
-  /** Asks the member to report its revision, which it ignores while the watch is behind. Resolves to false if the member cannot be asked. */
+  /**
+   * Sends a progress request, which the member ignores while the watch is catching up. Resolves to false if the
+   * member's progress notifications cannot be trusted.
+   */
   async askForProgress(): Promise<boolean> {
     const stream = this.#stream;
     if (stream === null) return true;
@@ -138,7 +144,10 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
     this.#nextRevision ||= this.#highestRevision + 1;
   }
 
-  /** Yields the changes of one stream. Returns if another stream can continue. */
+  /**
+   * Yields the changes from one watch stream. Returns when the stream ends and the watch can resume, and throws after a
+   * permanent error.
+   */
   async *#follow(endpoint: Endpoint, signal: AbortSignal): AsyncGenerator<WholeRevision> {
     const stream = endpoint.stream(RPCS.watch);
     const state: { end?: KvError | null; wake?: () => void; wasAccepted?: true } = {};
@@ -223,7 +232,7 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
     this.#highestRevision = Math.max(this.#highestRevision, revision);
     if (revision < this.#nextRevision) return;
     this.#nextRevision = revision + 1;
-    // Notices of progress must not pile up for a consumer that does not read.
+    // Replace a queued progress notification, so that these do not pile up while the consumer is not reading.
     if (this.#queue.at(-1)?.events.length === 0) this.#queue.pop();
     this.#queue.push({ revision, events });
   }

@@ -3,7 +3,7 @@
 /// <reference lib="esnext.disposable" />
 /** With every code but "unknownOutcome", a write that fails has changed nothing. docs/clients.md explains each. */
 type KvErrorCode = "unknownOutcome" | "unavailable" | "aborted" | "closed" | "invalidArgument" | "invalidValue" | "unauthenticated" | "permissionDenied" | "compacted" | "clusterChanged" | "leaseExpired" | "lockLost" | "conflict" | "noSpace" | "overloaded" | "dataLoss" | "unsupported" | "failedPrecondition";
-/** Every error of the client. Decide by `code`: the message is for people. */
+/** The class of all errors of the client. Programs should check `code`, not the message. */
 declare class KvError extends Error {
     readonly name = "KvError";
     readonly code: KvErrorCode;
@@ -18,7 +18,7 @@ declare class KvError extends Error {
     });
 }
 
-/** The deadline and the signal of a call, and waits that respect both. */
+/** A time budget is a call's deadline together with its abort signal. The waits in this file end at either. */
 
 interface CallOptions {
     readonly timeoutMs?: number | undefined;
@@ -80,7 +80,7 @@ interface ListOptions extends ReadOptions {
     readonly prefix: Bytes;
     /** The most items to yield. Default: all. */
     readonly limit?: number | undefined;
-    /** Begins at this key, or at the next one in the order of the list. It is a whole key, with the prefix. */
+    /** The key to start at, including the prefix. If it does not exist, the list starts at the next key in its order. */
     readonly start?: Bytes | undefined;
     /** Yields the highest key first. */
     readonly reverse?: boolean | undefined;
@@ -155,11 +155,17 @@ interface Mirror<Value> extends ReadonlyMap<string, Value>, AsyncDisposable {
     readonly revision: number;
     /** Whether the mirror is known to have every write that was acknowledged more than five seconds ago. */
     readonly isInTouch: boolean;
-    /** Why the mirror does not follow the store. "invalidValue" ends when the value is corrected; other errors are final. Outages and restores are no errors. */
+    /**
+     * The error that keeps the mirror from updating. "invalidValue" clears when the value is corrected; other errors are
+     * permanent. Outages and restores do not set it.
+     */
     readonly error: KvError | undefined;
     /** Calls the listener after each change of the entries, of `isInTouch` or of `error`. Returns a function that removes it. */
     onChange(listener: () => unknown): () => void;
-    /** Resolves when the mirror has this revision or a later one. Rejects with "clusterChanged" if the mirror starts over first. */
+    /**
+     * Resolves when the mirror has this revision or a later one. Rejects with "clusterChanged" if the cluster is restored
+     * or replaced first.
+     */
     reach(revision: number, options?: CallOptions): Promise<void>;
     /** Stops following the store. The entries stay readable. */
     close(): Promise<void>;
@@ -174,7 +180,7 @@ type Each<KeyList, Item> = {
  */
 interface Condition<Value> {
     readonly key: Bytes;
-    /** How the key's field compares with the given one. Default: "=". */
+    /** The comparison operator, with the stored field on its left. Default: "=". */
     readonly is?: "=" | "!=" | "<" | ">";
     readonly value?: Value;
     readonly version?: number;
@@ -225,7 +231,10 @@ interface Store<Value, Input = Value> {
         readonly revision: number;
         readonly values: Each<KeyList, Input>;
     }>;
-    /** Repeats the first signature: a call keeps literal types only with the first one, and `Parameters` reads only the last one. */
+    /**
+     * The first overload, repeated. TypeScript keeps literal types only for the first overload, and `Parameters<>` sees
+     * only the last.
+     */
     update(key: Bytes, change: (old: Value | undefined) => Input | Promise<Input>, options?: WriteOptions): Promise<{
         readonly revision: number;
         readonly value: Input;
@@ -248,7 +257,10 @@ interface Store<Value, Input = Value> {
 /** A lease that the client renews until it is revoked. */
 interface Lease extends AsyncDisposable {
     readonly id: bigint;
-    /** Aborted while at least a third of the lease's time is left, if it cannot be renewed. Also aborted when it is revoked. */
+    /**
+     * Aborted when the lease is revoked, or cannot be renewed. If renewals fail, at least a third of the TTL is still
+     * left at the abort.
+     */
     readonly signal: AbortSignal;
     /** Revokes the lease, which deletes its keys. If the cluster is unreachable, the keys are deleted when the lease expires. */
     revoke(options?: CallOptions): Promise<void>;
@@ -270,7 +282,10 @@ interface Guard {
     readonly fencingToken: number;
 }
 interface Lock extends AsyncDisposable {
-    /** Aborted before the lock can expire, when it is released or taken away, and when the client begins to close. */
+    /**
+     * Tells the holder to stop. Aborted when the lock is about to expire, is released or is deleted, and when the client
+     * begins to close.
+     */
     readonly signal: AbortSignal;
     /** A number that is higher for each later holder of the lock. */
     readonly fencingToken: number;

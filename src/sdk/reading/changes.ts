@@ -108,7 +108,8 @@ async function* pastChanges<Value>(
   let cursor = "";
   do {
     const page = await connection.read(RPCS.changes, { ...request, cursor }, connection.budgetOf(options));
-    // A page has no cluster id, so this extra call detects whether the frontend has replaced its cluster.
+    // A page of history carries no cluster id. This extra call does, and so fails if the cluster behind a frontend was
+    // replaced meanwhile.
     await connection.read(RPCS.members, {}, connection.budgetOf(options));
     if (page.partial) throw new KvError("permissionDenied", "the user may read only a part of these keys");
     for (const { key, current, stamp } of page.changes) {

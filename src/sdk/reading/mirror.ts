@@ -29,7 +29,10 @@ import { FIRST_PAGE_KEYS, readPage, type PageRequest } from "./pages.ts";
 import { Replica } from "./replica.ts";
 
 const FRESHNESS_POLL_MS = 1000;
-/** How long `isInTouch` stays true after a successful check. It covers the next check and a leader election. */
+/**
+ * How long a mirror counts as up to date (`isInTouch`) after a successful check. It is long enough for the next check
+ * and a leader election.
+ */
 const FRESHNESS_MS = 5000;
 const RETRY: Backoff = { firstMs: 10, maxMs: 1000 };
 const RESTART_DELAY_MS = 100;
@@ -115,7 +118,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
     const mirror = new LiveMirror(connection, options, codec);
     const stop = mirror.#stop;
     const forget = onAbort(signal, () => {
-      // AbortSignal.timeout() is meant for the loading, and must not freeze the mirror later.
+      // A signal from AbortSignal.timeout() limits only the initial load. If it fires later, the mirror keeps running.
       if (mirror.#revision === 0 || signal?.reason?.name !== "TimeoutError") stop.abort(signal?.reason);
     });
     onAbort(stop.signal, forget);
@@ -292,10 +295,13 @@ export class LiveMirror<Value> implements Mirror<Value> {
     }
   }
 
-  /** Makes the staged changes visible. Without `onInvalid`, readers stay at the last revision at which all values were valid. */
+  /**
+   * Makes the staged changes visible to readers. If a value is invalid and there is no `onInvalid` handler, readers
+   * keep seeing the last fully valid revision.
+   */
   #publish({ replica, revision }: StagedReplica<Value>): void {
-    // `#scan` can move the map ahead of the watch, which may then still deliver keys that were created and deleted in
-    // between.
+    // Never go back to an older revision. `#scan` may have advanced the mirror past events that the watch has yet to
+    // deliver, for keys that were created and then deleted.
     if (this.#session.signal.aborted || revision < this.#sessionRevision) return;
     this.#setError(this.#onInvalid === undefined ? replica.invalid.values().next().value : undefined);
     if (this.#error !== undefined) return this.#notifyListeners();
@@ -358,7 +364,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
     }
   }
 
-  /** Resolves when the map has the revision, or when the mirror or the budget ends. */
+  /** Resolves when the mirror reaches `revision`, its session ends, the deadline passes, or the signal aborts. */
   async #wait(revision: number, budget: TimeBudget): Promise<void> {
     let wake: (() => void) | undefined;
     const waiter = (): void => {
@@ -370,8 +376,9 @@ export class LiveMirror<Value> implements Mirror<Value> {
   }
 
   /**
-   * Requests a progress notification, because writes outside the prefix raise the revision without an event.
-   * `isOverdue` means that earlier requests got no answer, as behind etcd's proxy. The keys are then scanned instead.
+   * Requests a progress notification, because writes outside the prefix raise the store's revision without a watch
+   * event. If earlier requests went unanswered (`isOverdue`), as happens behind etcd's proxy, it also checks the keys
+   * with a range read.
    */
   async #askForProgress(isOverdue: boolean): Promise<void> {
     if (this.#isRequestingProgress || this.#watch === null || this.#error !== undefined) return;

@@ -46,7 +46,8 @@ export async function readPage(
   const wantedMs = leftMs(budget) * SHARE_OF_TIMEOUT;
   const startMs = performance.now();
   const response = await connection.read(RPCS.range, request, budget).catch((error: unknown) => {
-    // After a timeout on a connection that still works, the page may have been too large for the link.
+    // If the read timed out although the connection still works, the page may have been too large. It is retried with
+    // one key.
     const isConnected = endpoint !== null && endpoint === connection.endpoint;
     if (hasCode(error, "unavailable") && isConnected && request.limit > 1) return null;
     throw error;
@@ -61,7 +62,10 @@ export async function readPage(
   return { kvs, revision, next: { ...request, ...rest, revision, limit } };
 }
 
-/** Returns the key limit of the next page, which may take `timeFactor` times as long as the page `kvs`. */
+/**
+ * Returns the key limit for the next page, based on the last page, `kvs`. `timeFactor` is the target duration divided
+ * by the last page's duration.
+ */
 function nextLimit(kvs: readonly KeyValue[], timeFactor: number): number {
   const bytes = kvs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
   const wantedBytes = Math.min(MAX_PAGE_BYTES, Math.max(MIN_PAGE_BYTES, bytes * timeFactor));

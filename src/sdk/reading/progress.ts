@@ -1,4 +1,4 @@
-/** Which servers can be asked for the progress of a watch. */
+/** Decides whether a server's watch progress notifications can be trusted. */
 import type { FailoverConnection } from "../../client-core/connection.ts";
 import type { Endpoint } from "../../client-core/endpoint.ts";
 import { hasCode } from "../../client-core/errors.ts";
@@ -7,7 +7,10 @@ import type { CallOptions } from "../types.ts";
 
 const progressSupport = new WeakMap<Endpoint, boolean>();
 
-/** Before 3.5.13, etcd answers a request for progress ahead of changes that it has yet to send. */
+/**
+ * Returns whether this etcd version sends a progress notification only after the events that it covers. That holds from
+ * 3.5.13 on.
+ */
 export function hasOrderedProgress(version: string): boolean {
   const [major = 0, minor = 0, patch = 0] = version.split(".").map((part) => Number.parseInt(part, 10));
   return major > 3 || (major === 3 && (minor > 5 || (minor === 5 && patch >= 13)));
@@ -23,7 +26,8 @@ export async function reportsProgress(
   if (!progressSupport.has(endpoint)) {
     const verdict = await connection.read(RPCS.status, {}, connection.budgetOf(options)).then(
       ({ version }) => hasOrderedProgress(version),
-      // A denial implies a new enough etcd: only releases after 3.5.13 require a permission for Status.
+      // "permission denied" shows that etcd is new enough, because only releases after 3.5.13 require a permission for
+      // Status.
       (error: unknown) => (hasCode(error, "permissionDenied") ? true : undefined),
     );
     if (verdict !== undefined && connection.endpoint === endpoint) progressSupport.set(endpoint, verdict);

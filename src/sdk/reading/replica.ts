@@ -10,7 +10,7 @@ export class Replica<Value> {
   readonly entries = new Map<string, Value>();
   /** The keys whose latest value is not valid. */
   readonly invalid = new Map<string, KvError>();
-  /** How many keys the store has at the published revision, also with invalid values. */
+  /** The number of mirrored keys at the published revision, including keys with invalid values. */
   keyCount = 0;
   readonly #staged = new Map<string, Value | typeof ABSENT>();
   readonly #codec: Codec<Value, never>;
@@ -33,7 +33,8 @@ export class Replica<Value> {
         this.invalid.set(key, error);
         this.#onInvalid(error);
       }
-      // Keys that come and go must not pile up while nothing is published.
+      // A deleted key that was never published needs no deletion marker. Otherwise short-lived keys would pile up while
+      // publishing is blocked.
       if (value === ABSENT && !this.entries.has(key)) this.#staged.delete(key);
       else this.#staged.set(key, value);
     }

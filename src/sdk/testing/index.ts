@@ -66,7 +66,10 @@ function defaultExecutable(): string {
   );
 }
 
-/** Finds the package by its name, because a bundler may have moved this code out of it. */
+/**
+ * Returns the path of the npm package's launcher script, or null. The package is resolved by name, because a bundler
+ * may have moved this code elsewhere.
+ */
 function packageCommand(): string | null {
   try {
     return createRequire(import.meta.filename).resolve("raftkv/src/release/npm-command.sh");
@@ -92,8 +95,9 @@ class Cluster implements TestCluster {
   }
 
   async start(count: number): Promise<void> {
-    // The package's command compiles on its first run, so it runs once without a deadline. SIGTERM lets it clean up. A
-    // failure is ignored here, because starting the members reports it again.
+    // The package's launcher compiles the executable on its first run, so it is run once without a deadline. It is
+    // stopped with SIGTERM, so that it can clean up. A failure is ignored here, because starting the members reports it
+    // again.
     if (this.#executable === packageCommand())
       await this.#sandbox.run("compile", [this.#executable, "version"], "TERM").ended();
     for (let index = 0; index < count; index += 1) this.#members.push(await newMember(this.#sandbox, index));
@@ -201,8 +205,8 @@ function isRunning({ child, isPaused }: TestMember): boolean {
 }
 
 /**
- * Resolves to whether the member leads. It asks twice, because a deposed leader that was paused finds out only during
- * `isReady`.
+ * Resolves to whether the member is the leader. The member is asked again after a linearizable read, because a leader
+ * that was paused and deposed notices only during that read.
  */
 async function leads(member: TestMember): Promise<boolean> {
   return isRunning(member) && (await claimsToLead(member)) && (await isReady(member)) && claimsToLead(member);

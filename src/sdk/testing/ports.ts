@@ -16,7 +16,10 @@ export interface ReservedPort {
   release(): void;
 }
 
-/** Reserves a free TCP port with a UDP socket of the same number, which other processes see, too. RaftKV does not use UDP. */
+/**
+ * Reserves a free TCP port by binding the UDP port with the same number. The UDP socket acts as a lock between test
+ * processes, and leaves the TCP port free for the member.
+ */
 export async function reservePort(): Promise<ReservedPort> {
   for (let attempt = 1; ; attempt += 1) {
     const port = randomInt(LOWEST_PORT, HIGHEST_PORT);

@@ -1,4 +1,4 @@
-/** A temporary directory, ports and processes that end with this process, even if it is killed. */
+/** Owns a temporary directory, ports and child processes. All are cleaned up when this process ends, even if it is killed. */
 import { spawn, type ChildProcess } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { closeSync, mkdirSync, openSync, readFileSync } from "node:fs";
