@@ -1,6 +1,7 @@
 /**
- * Assembles vector-escape.wat: `make generate`. With --check, it only compares.
- * The result is a constant in base64, which Bun compiles ahead of time. It would interpret a module that is assembled at run time.
+ * Assembles vector-escape.wat for `make generate`. With --check, it only verifies that the output is up to date. The
+ * output is a base64 constant, because Bun compiles such a module ahead of time, but would interpret one that is
+ * assembled at run time.
  */
 import loadWabt from "wabt";
 
