@@ -2,7 +2,7 @@ import { expectedError, RaftKvError } from "./errors.ts";
 
 export interface Outcome<Member, Answer> {
   readonly member: Member;
-  /** The code of an error distinguishes a member that refuses from one that does not respond. */
+  /** The member's answer, or an error. The error's code shows whether the member refused the call or did not respond. */
   readonly answer: Answer | RaftKvError;
 }
 

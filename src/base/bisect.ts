@@ -1,6 +1,6 @@
 /**
- * Returns the first integer from `low` on for which the condition is true, or `high` if there is none below. Once the
- * condition is true, it must stay so for all higher ones.
+ * Returns the first integer in [low, high) that satisfies the condition, or `high` if none does. The condition must be
+ * monotonic.
  */
 export function firstWhere(low: number, high: number, isTrue: (at: number) => boolean): number {
   let from = low;

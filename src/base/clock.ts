@@ -20,7 +20,7 @@ export function pause(clock: Clock, ms: number): Promise<void> {
   });
 }
 
-/** Returns the time until the next multiple of `intervalMs`. Checks that use it wake an idle process together. */
+/** Returns the time until the next multiple of `intervalMs`. This aligns periodic checks, so an idle process wakes less often. */
 export function untilPollMs(clock: Pick<Clock, "nowMs">, intervalMs: number): number {
   const ms = intervalMs - (clock.nowMs() % intervalMs);
   // A timer can fire slightly early. Skip to the next interval rather than poll twice.

@@ -2,7 +2,7 @@
 
 const listeners = new Set<() => void>();
 
-/** Reports that synchronous work is making progress. Cheap enough to call for every key. */
+/** Tells the listeners that long synchronous work is making progress. It is cheap enough to call for every key. */
 export function reportLongWork(): void {
   for (const listener of listeners) listener();
 }

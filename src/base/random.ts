@@ -55,7 +55,7 @@ export class Random {
     return list[this.int(0, list.length - 1)] ?? list[0];
   }
 
-  /** Returns the elements that are drawn with this probability each, in order. */
+  /** Returns a random subset in the original order. Each element is included with the given probability. */
   some<T>(list: readonly T[], probability: number): readonly T[] {
     return list.filter(() => this.chance(probability));
   }

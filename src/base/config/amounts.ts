@@ -42,7 +42,7 @@ export function formatSize(bytes: number): string {
   return `${rounded / size} ${unit}`;
 }
 
-/** Returns a size in the unit that states it exactly with two decimals, or else rounded. */
+/** Formats a size in decimal or binary units, whichever is exact with two decimals. If neither is, the size is rounded. */
 export function limitSizeText(bytes: number): string {
   const fitting = [DECIMAL, BINARY].flatMap((units) => units.filter(([, size]) => bytes >= size).slice(0, 1));
   const [unit, size] = fitting.find(([, each]) => (100 * bytes) % each === 0) ?? fitting[0] ?? ["B", 1];

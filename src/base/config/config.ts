@@ -258,7 +258,7 @@ function checkTimes({ Raft }: SettingValues, path: string): void {
     check(Raft[key] % Raft.tick_ms === 0, key, `a multiple of tick_ms, ${Raft.tick_ms}`);
   }
   const { election_timeout_min_ms: min, election_timeout_max_ms: max } = Raft;
-  // An election timer may end up to one tick early, because its first tick is only the rest of the current one.
+  // An election timer can expire up to one tick early, because it may be started just before a tick.
   const shortest = Raft.heartbeat_ms + Raft.tick_ms;
   check(min > shortest, "election_timeout_min_ms", `more than heartbeat_ms + tick_ms, ${shortest}`);
   check(min < max, "election_timeout_min_ms", `less than election_timeout_max_ms, ${max}`);

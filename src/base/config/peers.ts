@@ -42,7 +42,10 @@ export function parsePeers(text: string): readonly PeerAddress[] | null {
   return known.toSorted((a, b) => a.id - b.id);
 }
 
-/** Like `parsePeers`, but the text may also be ids alone, "0,1,2". Then every address is "": config.ini has them. */
+/**
+ * Parses like `parsePeers`, but also accepts ids alone, such as "0,1,2". Each address is then "", which selects the
+ * address from config.ini.
+ */
 export function parseMembers(text: string): readonly PeerAddress[] | null {
   if (text.includes("=")) return parsePeers(text);
   const ids = serverIds.read(text)?.toSorted((a, b) => a - b);
@@ -111,8 +114,8 @@ export function formatAddress(address: HostAndPort & Pick<ServerUrl, "socketPath
 }
 
 /**
- * Returns the socket path with a slash, which tells it from a host name. It stays relative to fit the limit of about
- * 100 bytes.
+ * Returns the socket path in a form that contains a slash, so that it is not mistaken for a host name. A relative path
+ * stays relative, because socket paths are limited to about 100 bytes.
  */
 export function socketHost(path: string): string {
   return path.includes("/") ? path : `./${path}`;

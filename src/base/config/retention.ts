@@ -24,7 +24,10 @@ export const retentionValue: ValueReader<RetentionValue> = {
 
 const HOUR_MS = 3_600_000;
 
-/** Returns null for 0. As in etcd, a duration in the mode "revision" counts a revision for each nanosecond. */
+/**
+ * Converts the flag's value to a retention policy, or to null if it is 0. As in etcd, a duration in the mode "revision"
+ * is read as one revision per nanosecond.
+ */
 export function retentionOf(
   mode: AutoCompactionRetention["mode"],
   value: RetentionValue,

@@ -3,8 +3,8 @@
 export type RuntimeSettings = Readonly<Record<string, string>>;
 
 /**
- * The runtime reserves 4 GiB for the layouts of objects, and 1 GiB for the code of a JIT compiler. A host with `vm.overcommit_memory=2`
- * counts both as used. Neither grows with the data.
+ * Shrinks the address space that the runtime reserves: by default 4 GiB for object layouts and 1 GiB for JIT code. A
+ * host with `vm.overcommit_memory=2` counts both as used memory. Neither needs to grow with the data.
  */
 export const SMALL_RESERVATIONS: RuntimeSettings = {
   BUN_JSC_structureHeapSizeInKB: "131072",
@@ -16,8 +16,9 @@ export const MEMBER_SETTINGS: RuntimeSettings = {
   // Caps the bytes allocated between two garbage collections. The default grows with the heap, which includes the key
   // index.
   BUN_JSC_gcMaxHeapSize: "6291456",
-  // With these four, a full collection is due when the heap has grown by a fifth: (factor - 1) / ratio - factor.
-  // By default, most of a busy member's memory is garbage. The second and third set the factor on machines with more than 16 GB.
+  // The next four settings trigger a full garbage collection when the heap has grown by a fifth. With the defaults,
+  // most of a busy member's memory is garbage. The allowed growth is (factor - 1) / ratio - factor. The first setting
+  // is the factor, the next two set it on machines with more than 16 GB, and the last is the ratio.
   BUN_JSC_smallHeapGrowthFactor: "11",
   BUN_JSC_heapGrowthMaxIncrease: "10",
   BUN_JSC_heapGrowthSteepnessFactor: "0.0001",

@@ -17,9 +17,9 @@ export interface TlsConfig {
   readonly clients: CertificateFiles | null;
   /** The certificates for server ports and for connections to them, or null for plaintext. */
   readonly servers: CertificateFiles | null;
-  /** Whether clients of a frontend need a certificate. Those of a server always do. */
+  /** Whether a frontend requires client certificates. A member with TLS always requires them. */
   readonly clientAuth: boolean;
-  /** Also accept connections without TLS, and make them to processes that do not have it yet. */
+  /** Whether plaintext connections are also accepted, and opened to processes that do not have TLS yet. */
   readonly isOptional: boolean;
   /** Whether ports without TLS may be open to other machines. */
   readonly isInsecure: boolean;

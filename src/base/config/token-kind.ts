@@ -1,4 +1,4 @@
-/** Which tokens users get when they log in, as etcd's flag --auth-token says it. */
+/** The kind of token that users get when they log in, which etcd's flag --auth-token selects. */
 export const JWT_METHODS = [
   "RS256",
   "RS384",

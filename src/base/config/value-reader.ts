@@ -1,4 +1,4 @@
-/** Values that people write, in config.ini and on the command line. */
+/** Parsers for the values of settings in config.ini and of command-line flags. */
 import { isIP } from "node:net";
 
 export interface ValueReader<T> {

@@ -1,4 +1,4 @@
-/** CRC-32C, which etcd uses. Bun has only the other CRC-32. */
+/** The CRC-32C checksum, which etcd uses. It is implemented here because Bun provides only CRC-32. */
 
 /** Slicing-by-8 lookup tables: table n holds the contribution of a byte that is followed by n more bytes. */
 const TABLES = new Int32Array(8 * 256);
@@ -20,8 +20,9 @@ export function crc32c(bytes: Uint8Array, before: number = 0): number {
 }
 
 /**
- * x^5275 + x^4508 + x^2751 + 1 is a multiple of the polynomial, and so is its 32nd power. So a word can be cleared, and added to the
- * words at these distances instead, without a change of the checksum.
+ * Distances, in words, for folding the input. x^5275 + x^4508 + x^2751 + 1 is a multiple of the CRC polynomial, and so
+ * is its 32nd power. The checksum therefore stays the same if a word is cleared and XORed into the three words at these
+ * distances.
  */
 const [NEAR, MIDDLE, FAR] = [767, 2524, 5275];
 

@@ -60,7 +60,7 @@ export class LogOutput {
         hasWritten = true;
       } catch (error) {
         if (error instanceof Error && "code" in error && error.code === "EAGAIN") break;
-        // The reader has gone, or the disk is full.
+        // The write failed because the pipe's reader has exited or the disk is full, so drop the line.
         this.droppedLines += 1;
         hasWritten = false;
       }

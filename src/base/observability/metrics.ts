@@ -35,7 +35,7 @@ export class Histogram {
     this.#counts = new Float64Array(bounds.length + 1);
   }
 
-  /** Returns one histogram for several that have the default bounds. */
+  /** Merges histograms into a new one. All of them must use the default bucket bounds. */
   static sum(parts: readonly Histogram[]): Histogram {
     const sum = new Histogram();
     for (const part of parts) {

@@ -1,4 +1,7 @@
-/** Escapes the characters that a terminal would obey. The escapes are those of JSON, so JSON keeps its meaning. */
+/**
+ * Escapes terminal control characters in text. It uses JSON's escape sequences, so escaped JSON still parses to the
+ * same value.
+ */
 
 /** Control characters, line separators, and the characters that set the direction of a line. */
 const UNPRINTABLE = /[\p{Cc}\u2028-\u202E\u2066-\u2069]/gu;

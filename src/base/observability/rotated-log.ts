@@ -69,7 +69,7 @@ export class RotatedLog {
   }
 
   #rotate(): void {
-    // Two files of one millisecond must not get the same name.
+    // A rotated file is named after this timestamp, so keep it unique even for two rotations in one millisecond.
     this.#rotatedAtMs = Math.max(Date.now(), this.#rotatedAtMs + 1);
     const offsetMs = this.#rotation.isLocalTime ? new Date().getTimezoneOffset() * 60_000 : 0;
     const stamp = new Date(this.#rotatedAtMs - offsetMs).toISOString().slice(0, -1).replaceAll(":", "-");

@@ -10,7 +10,7 @@ export interface DescriptorShares {
   readonly connections: number;
 }
 
-/** Bounds the memory of idle connections where descriptors are plentiful. */
+/** Caps the connections even under a very high file descriptor limit, because idle connections also use memory. */
 const MAX_CONNECTIONS = 100_000;
 
 /** Divides `limit` descriptors, which may be Infinity. Example: 1,024 gives 288 for files, 85 spare and 651 for connections. */

@@ -18,7 +18,10 @@ const MAX_INTEGER = 2 ** 63 - 1024;
 export const INT64_SCRATCH = new BigInt64Array(1);
 export const INT64_SCRATCH_HALVES = new Int32Array(INT64_SCRATCH.buffer);
 
-/** Returns the nearest number that is still an int64. `Number` would round 2^63 - 1 up, and that is written as a negative one. */
+/**
+ * Converts an int64 to the nearest number within the int64 range. `Number` alone would round 2^63 - 1 up to 2^63, which
+ * would be encoded as a negative int64.
+ */
 export function nearestInteger(value: bigint): number {
   return Math.min(Number(value), MAX_INTEGER);
 }
