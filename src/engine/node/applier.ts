@@ -23,11 +23,11 @@ const MIN_POSTPONED_ENTRIES = 4;
  */
 const SLOW_KINDS: ReadonlySet<Command["kind"]> = new Set(["operation", "putMany", "baseWrites", "standby"]);
 
-/** Applies committed entries in their order. One that concerns many keys takes a step in each turn, and the later ones wait. */
+/** Applies committed entries in order. An entry that touches many keys is spread over several turns, while later entries wait. */
 export class Applier {
   readonly #node: Pick<NodeContext, "machine" | "onApplied" | "fail" | "meter">;
   readonly #onApplied: OnApplied;
-  /** Batches of entries, and how many of the first one are applied. */
+  /** The queue of committed entries to apply. `#appliedInBatch` counts the applied entries of the first batch. */
   readonly #batches: (readonly Entry[])[] = [];
   #appliedInBatch = 0;
   /** Committed entries that the previous turn deferred to this one. */
@@ -53,8 +53,9 @@ export class Applier {
   }
 
   /**
-   * Applies one turn's share of entries, and returns whether any was applied. `mayPostpone` means that the turn has
-   * queued I/O. That starts only when the turn ends, so a large batch is deferred to the next turn.
+   * Queues `committed`, applies as many entries as fit into this turn, and returns whether any was applied.
+   * `mayPostpone` means that this turn has queued I/O, which starts only when the turn ends. A large batch is then left
+   * for the next turn, so that it does not delay the I/O.
    */
   apply(committed: readonly Entry[], mayPostpone: boolean, mustWait: boolean = false): boolean {
     const { machine, fail } = this.#node;

@@ -53,7 +53,10 @@ export class EntryFetcher {
     requestTurn();
   }
 
-  /** Reads compacted entries from held files, under the snapshot rate limit. Resolves to null if a snapshot is cheaper. */
+  /**
+   * Reads entries from log files that were kept after compaction, so that a follower can catch up without a snapshot.
+   * The snapshot rate limit applies. Resolves to null if sending the snapshot is cheaper.
+   */
   async #readInPlaceOfSnapshot(wanted: Fetch): Promise<FetchedEntries | null> {
     const bytes = this.#node.storage.replacedFiles?.logBytesFrom(wanted.from) ?? 0;
     if (bytes > maxCatchUpBytes(this.#node, wanted.from)) return null;

@@ -133,7 +133,8 @@ export class LinearizableReads {
     const { raft, appliedIndex } = this.#parts;
     const leads = (): boolean => raft.status().role === "leader";
     if (this.#isStopped || !leads()) return UNCONFIRMED;
-    // Check the role again: a deposed leader's read also becomes ready, through the new leader.
+    // Check the role again after the read. A deposed leader's read can also succeed, with a read index from the new
+    // leader.
     const applied = (read: Promise<Readiness>): Promise<boolean> =>
       read.then(({ kind }) => kind === "ready" && leads());
     const readIndex = asker === undefined ? null : raft.readIndexFor(asker);

@@ -29,7 +29,7 @@ export type NodeEvent =
   | { readonly kind: "slowClientsDropped"; readonly readers: number; readonly compactedRevision: number }
   /** This leader gives up leadership because it cannot serve, while a majority could without it. */
   | { readonly kind: "givingWay"; readonly term: Term; readonly why: LeaderFault }
-  /** A file other than a segment has failed a check. It is written anew from memory. */
+  /** A file other than a segment has failed an integrity check. It will be rewritten from the state in memory. */
   | { readonly kind: "fileDamaged"; readonly path: string }
   | ({ readonly kind: "repaired" } & Repair)
   /** A damaged value is lost, or no copy has arrived for seconds. */

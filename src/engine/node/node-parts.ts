@@ -18,7 +18,7 @@ export interface NodeLimits {
   readonly maxPendingBytes: number;
   /** The limit on pending linearizable reads, including other servers' ReadIndex requests. */
   readonly maxPendingReads: number;
-  /** Requests of other servers that wait for this server's disk. */
+  /** The limit on requests from peers whose replies wait for this server's disk. */
   readonly maxPendingRpcs: number;
 }
 
@@ -33,7 +33,10 @@ export interface HistoryOptions {
 }
 
 export interface SnapshotOptions {
-  /** A snapshot is due when the log has grown by this many entries since the last one. At cluster version 1: at least by half the number of keys. */
+  /**
+   * A snapshot is due after this many new log entries. At cluster version 1, the threshold is at least half the number
+   * of keys.
+   */
   readonly entries: number;
   /**
    * A snapshot is also due when the log has grown by this many bytes, or by half the size of the last snapshot's file if that is more.
@@ -78,7 +81,7 @@ export interface NodeMeter {
   snapshotSaved(durationMs: number): void;
 }
 
-/** What a node is created with. */
+/** The settings and dependencies of a Node. */
 export interface NodeParts {
   readonly raftOptions: RaftOptions;
   readonly tickMs: number;
@@ -137,7 +140,7 @@ export interface NodeObserver {
   halted?(): void;
 }
 
-/** What the objects inside a node share. */
+/** The settings and dependencies that all components of a Node share. */
 export interface NodeContext extends Omit<NodeParts, "recovered" | "onFailure"> {
   readonly raft: Raft;
   /** The incarnation recorded in this server's data directory. */

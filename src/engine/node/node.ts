@@ -137,7 +137,8 @@ export class Node {
       },
       () => {
         this.#input((raft) => raft.stalled());
-        // Ticks skipped while idle are lost in a process pause, so a CPU-starved node must not go idle.
+        // Stay out of idle mode: a process pause discards the ticks of an idle sleep, so a starved node would lose
+        // them.
         this.#housekeeping.recordActivity();
       },
       (lateTicks) => this.#ticksToSleep(lateTicks),
@@ -157,7 +158,7 @@ export class Node {
     diskSpace.watch((isFull, why) => this.#diskChanged(isFull, why));
   }
 
-  /** Resolves when this server has applied what its files show to be committed. Needs no `start`, and no other server. */
+  /** Applies the entries that the local files show to be committed. It works before `start`, and without peers. */
   replay(): Promise<void> {
     this.wake();
     return this.#readBarrier.replayed;
@@ -249,7 +250,7 @@ export class Node {
     return this.#proposer.propose(command, changesRights, settle);
   }
 
-  /** On a leader, no entry after this one changes users or roles. 0 on other servers. */
+  /** On a leader, an upper bound on the index of the last entry that changes users or roles. 0 on other servers. */
   get rightsIndex(): LogIndex {
     return this.#proposer.rightsIndex;
   }
@@ -319,12 +320,12 @@ export class Node {
 
   #tickCore(): void {
     const hasEffects = this.#raft.tick();
-    // A server that may not campaign forgets its leader without an event, so request housekeeping here.
+    // A server that cannot campaign emits no Raft event when its leader times out, so trigger housekeeping here.
     if (hasEffects && this.#raft.leaderId === null) this.wake();
     if (this.#housekeeping.tick() || hasEffects) this.requestTurn();
   }
 
-  /** Returns how long to sleep when idle. A follower wakes early, so that a process pause starts no election. */
+  /** Returns how many ticks an idle node may sleep. A follower wakes early, so that a late timer starts no election. */
   #ticksToSleep(lateTicks: number): number {
     if (!this.#housekeeping.isIdle) return 1;
     const leads = this.#raft.leaderId === this.#context.raftOptions.id;

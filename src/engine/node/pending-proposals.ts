@@ -69,7 +69,7 @@ export class PendingProposals<R> {
     return this.#pending.length;
   }
 
-  /** How many callers got the answer "unknown". */
+  /** The number of proposals that have ended with the outcome "unknown". */
   get unknownCount(): number {
     return this.#unknownCount;
   }
@@ -112,7 +112,7 @@ export class PendingProposals<R> {
       this.#overdueCount -= 1;
       return;
     }
-    // In one turn, a leader may be deposed and also learn which entries replace its own.
+    // Compare the terms, because a new leader's entry may have replaced this proposal before it could be failed.
     if (proposal.term === term) {
       proposal.settle({ kind: "done", result });
     } else {

@@ -1,8 +1,9 @@
 /**
  * Decides whether a message to another member may leave while earlier ones have no reply.
  *
- * A message costs as much CPU time as several writes. So between near members, work waits for the last reply, and leaves in one
- * message. Between distant members that wait would double the latency, so messages leave at even intervals:
+ * A message costs as much CPU time as several writes. So on a low-latency ("near") link, work is batched until the
+ * previous reply arrives. Between distant members that wait would double the latency, so messages leave at even
+ * intervals:
  *
  *   near      |--request--reply--|--request--reply--|
  *   distant   |-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|    at most MESSAGES_PER_ROUND_TRIP
@@ -21,8 +22,8 @@ const NEAR_ROUND_TRIP_MS = 5;
 const NEAR_STATUS_TTL_MS = 500;
 
 /**
- * The minimum interval between appends to a near peer that the quorum does not need. If another peer stalls, writes
- * take up to this much longer.
+ * The minimum interval between appends to a low-latency follower that is not needed for the quorum. If a needed
+ * follower stalls, commits are delayed by up to this time.
  */
 const LAZY_APPEND_INTERVAL_MS = 5;
 

@@ -23,7 +23,7 @@ import type { NodeContext } from "./node-parts.ts";
  * committed, which the check for diverged logs relies on.
  */
 const COMMIT_SAVE_INTERVAL_MS = 100;
-/** Only every tenth save of the commit index also fsyncs the marker that records where the log ends. */
+/** One in this many saves of the commit index also fsyncs the on-disk record of the log's last entry. */
 const HINTS_PER_SYNC = 10;
 /** The delay between two requests for a read index. */
 const RETRY_MS = 50;
@@ -31,7 +31,7 @@ const RETRY_MS = 50;
 export class StartupReadBarrier {
   readonly #context: NodeContext;
   readonly #reads: LinearizableReads;
-  /** The highest index that may have been served before, according to the files. Infinity if they do not tell. */
+  /** An upper bound on the log index that clients may have read before the restart, or Infinity if the files give none. */
   readonly #servedBoundOnDisk: LogIndex;
   readonly #commitIndexAtStart: LogIndex;
   readonly #replayed = Promise.withResolvers<void>();
@@ -95,7 +95,8 @@ export class StartupReadBarrier {
   async saveStop(): Promise<void> {
     const { machine, raft } = this.#context;
     await this.#commitIndexWrite;
-    // After an earlier crash, the saved index covers everything served only if this run has caught up.
+    // If the previous run crashed and this run has not caught up since, clients may have read beyond the index saved
+    // here.
     const coversServed = this.#servedIndexBound <= raft.status().commitIndex;
     const index = Math.max(
       machine.appliedIndex,

@@ -4,17 +4,17 @@ import type { Clock, Timer } from "../../base/clock.ts";
 const STALL_MS = 50;
 /** The longest idle sleep, which bounds the delay of the other checks that run on ticks. */
 const MAX_SLEEP_MS = 200;
-/** Allows for rounding errors when fractions of milliseconds are added up, so that no tick comes a timer late. */
+/** The tolerance for floating-point errors in elapsed time. Without it, a due tick could be left for the next timer. */
 const ROUNDING_MS = 1e-6;
 
 /**
- * Turns a monotonic clock into ticks for the core.
+ * Turns a monotonic clock into ticks for the Raft core.
  *
- * The time of a stall says nothing about the other servers, because their messages were waiting in the sockets of this
- * one. So it does not count: the event loop reads the messages before the next tick (rule E11). If every timer is late, every
- * second one counts as one tick, so that a slow process still gets ticks.
+ * Time during which this process was paused produces no ticks, because the peers' messages may be waiting unread in its
+ * sockets (rule E11). If every timer is late, every second timer produces one tick, so that a slow process still
+ * advances.
  *
- * An idle node sleeps through ticks on which nothing happens. They are counted later, together, and none is lost.
+ * An idle node sleeps through ticks on which nothing would happen, and runs them all when it wakes.
  */
 export class Ticker {
   readonly #clock: Clock;

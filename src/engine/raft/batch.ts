@@ -25,9 +25,7 @@ export type LogWrite =
    * snapshot's index, may be deleted.
    */
   | { readonly kind: "compact"; readonly snapshot: SnapshotPosition; readonly through: LogIndex }
-  /**
-   * Makes a snapshot received from the leader the current one. After that, the log is emptied and continues behind it.
-   */
+  /** Makes a snapshot from the leader the current one, and then empties the log. The next entry follows the snapshot's index. */
   | { readonly kind: "install"; readonly snapshot: SnapshotPosition };
 
 /** What has to become durable, in this order: the hard state, then each change of the log. */
@@ -89,7 +87,7 @@ export interface Batch {
   readonly replies: readonly OutgoingReply[];
   /** What must be written to disk, or null if there is nothing. */
   readonly persist: (Persist & { readonly sequence: number }) | null;
-  /** The snapshot that replaces the state, or null. The driver has it: it came with an InstallSnapshot request. */
+  /** The position of a received snapshot that the driver must now load into the state machine, or null. */
   readonly install: SnapshotPosition | null;
   /** The outcomes of calls of Raft.read, one for each. */
   readonly reads: readonly ReadIndexOutcome[];

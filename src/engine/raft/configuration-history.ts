@@ -19,8 +19,8 @@ export class ConfigurationHistory {
   #versions: Version[];
 
   /**
-   * The recovered configuration belongs to the last configuration entry up to the snapshot. If the log no longer holds
-   * that entry, it was at or before the log's base.
+   * Starts with the recovered configuration. Its index is that of the last configuration entry that the snapshot
+   * covers. If that entry has been compacted, the index of the log's base is used as an upper bound.
    */
   constructor({ log, snapshot, configuration, configurationFrom = 0 }: PersistentState) {
     const entries = configurationsOf(log);
@@ -42,10 +42,7 @@ export class ConfigurationHistory {
     return this.#latest.configuration;
   }
 
-  /**
-   * The index of the latest configuration's entry. 0: the server was created with it. After a snapshot the entry may
-   * have been before that index.
-   */
+  /** The log index of the latest configuration, or 0 for the initial one. If its entry was compacted, this is an upper bound. */
   get latestIndex(): LogIndex {
     return this.#latest.index;
   }

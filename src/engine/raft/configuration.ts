@@ -12,7 +12,10 @@ export type Configuration = readonly Member[];
 export type ConfigurationChange =
   /** Adds a non-voter, which then catches up. */
   | { readonly kind: "add"; readonly id: MemberId; readonly address: string; readonly incarnation?: number }
-  /** Invalidates a member's old data directory. Its new incarnation is this entry's index. The voters stay the same. */
+  /**
+   * Lets a member rejoin with a new data directory, and fences off the old one. The index of this entry becomes the
+   * member's incarnation number. The voters stay the same.
+   */
   | { readonly kind: "reincarnate"; readonly id: MemberId }
   /** Makes a voter of a non-voter that has caught up. */
   | { readonly kind: "promote"; readonly id: MemberId }
@@ -45,7 +48,7 @@ export type ChangeRefusal =
   /** No majority of the new voters responds, so nothing could be committed any more. */
   | "noQuorum";
 
-/** More servers make a cluster slower, not safer. The limit also keeps a typing error from starting a thousand. */
+/** The maximum cluster size. More members only slow a cluster down, and the limit also catches a mistyped member count. */
 export const MAX_MEMBERS = 15;
 
 export function votersOf(configuration: Configuration): readonly MemberId[] {

@@ -72,12 +72,12 @@ export class Durability {
     this.#recordLogEnd(snapshot.index);
   }
 
-  /** The sequence number that the group being collected will get. */
+  /** The sequence number of the pending batch of writes, which the driver has not taken yet. */
   get #nextSequence(): number {
     return this.#takenSequence + 1;
   }
 
-  /** Records that the log will be durable up to `lastIndex` with the group being collected. */
+  /** Records that the log will be durable up to `lastIndex` once the pending batch of writes is synced. */
   #recordLogEnd(lastIndex: LogIndex): void {
     const mark = this.#unsyncedLogEnds.at(-1);
     if (mark?.sequence === this.#nextSequence) mark.lastIndex = lastIndex;
@@ -109,7 +109,7 @@ export class Durability {
     return sequence <= this.#persistedSequence;
   }
 
-  /** The first log index of the pending write group, or null unless the group consists of a single append. */
+  /** If the only pending disk write is an append, the index of its first entry. Otherwise null. */
   get firstCollectedIndex(): LogIndex | null {
     const isOnlyAppend =
       this.#hardState === null && this.#writes.length === 1 && this.#writes[0]?.kind === "append";

@@ -2,12 +2,12 @@
  * The rules of an election that begins before the election timeout, because the leader's process is evidently gone (rule E12), or because
  * members without a leader have found each other (rule E15).
  *
- * All followers learn of a crash at the same moment, so random timeouts cannot keep them apart. An order does: a server
- * grants a pre-vote only to a rival that precedes it, and then gives up its own attempt. The first server of the order
+ * All followers learn of a crash at the same moment, so they would split the vote. A fixed ranking prevents that: a
+ * server grants a pre-vote only to a higher-ranked rival, and then withdraws. The highest-ranked server
  * wins within a few round trips. For example, if servers 1 and 2 have equal logs and timeouts, 2 grants 1's pre-vote and withdraws.
  *
- * The evidence may be false, so it counts only at the server that has it. The other servers deny pre-votes while they
- * hear from the leader. These rules end after one election timeout, because the first server of the order may be
+ * A server may wrongly suspect a crash, so it does not pass its suspicion on. The other servers deny pre-votes while they
+ * hear from the leader. These rules end after one election timeout, because the highest-ranked server may be
  * unable to reach a majority.
  */
 import type { RequestVote } from "./message.ts";
@@ -27,7 +27,10 @@ export function awaitRival(state: RaftState): void {
   state.earlyElection.retryTick = state.nowTick + 2 * state.options.heartbeatTicks;
 }
 
-/** Lets a candidate wait for its votes. The disks of the voters may be slow, and a new attempt would not be quicker. */
+/**
+ * Stops retrying an early election while this candidate waits for votes. If the voters' disks are slow, a retry would
+ * not help.
+ */
 export function awaitVotes(state: RaftState): void {
   if (state.earlyElection !== null) state.earlyElection.retryTick = Infinity;
 }

@@ -26,8 +26,8 @@ import type { RaftState } from "./state.ts";
 /** Advances the election timer, and campaigns if it expires. Returns whether the next turn has work. */
 export function tickElection(state: RaftState): boolean {
   if (state.nowTick >= (state.earlyElection?.endTick ?? Infinity)) state.earlyElection = null;
-  // On a disk slower than the election timeout, a candidate would otherwise start a new election each time before it
-  // has asked for a single vote.
+  // Pause the election timer until the candidate's own vote is durable. Otherwise, on a very slow disk, it would time
+  // out again and again before it could request any votes.
   if (state.role.kind === "candidate" && !state.role.announced) return false;
   state.electionElapsedTicks += 1;
   if (!state.electionTimedOut) return tickEarlyElection(state);

@@ -64,7 +64,8 @@ export function decodeEntry(index: LogIndex, cursor: MessageCursor): Entry {
     if (tag === integerTag(TERM)) {
       const isFirst = cursor.at === start + 1;
       term = cursor.integer();
-      // Strip only a leading term field. Elsewhere it stays in the command's bytes, whose decoder ignores it.
+      // If the term is the first field, exclude it from the command's bytes. Otherwise it stays, and the command
+      // decoder ignores it.
       if (isFirst) commandStart = cursor.at;
     } else if (tag === integerTag(KIND)) kind = cursor.integer();
     else if (tag === bytesTag(MEMBERS)) (members ??= []).push(decodeMember(cursor.view()));

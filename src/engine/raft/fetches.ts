@@ -30,7 +30,7 @@ export function shrinkWindow(state: RaftState): void {
   if (options.windowBytes === undefined) return;
   log.release(Math.min(appliedIndex, durability.durableIndex));
   const tailBytes = MIN_CACHED_FRACTION * options.windowBytes;
-  // Wait until twice the retained size has built up, so that the array is rarely shifted.
+  // Evict in bulk, once the cache has twice its minimum size, because each eviction shifts the whole array.
   if (log.releasedBytes <= 2 * tailBytes) return;
   log.shrink(role.kind === "leader" ? replicatedIndex(state, role) : Infinity, tailBytes);
   if (log.releasedBytes > options.windowBytes) log.shrink(Infinity, options.windowBytes - tailBytes);

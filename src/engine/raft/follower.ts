@@ -64,7 +64,10 @@ function checkTerm(state: RaftState, term: Term): string | null {
   return state.role.kind === "leader" ? `server ${state.id} leads term ${term} itself` : null;
 }
 
-/** Returns where a position contradicts the committed log, which no leader's does (Leader Completeness), or null. */
+/**
+ * Describes how the sender's log conflicts with committed entries, or returns null. By Leader Completeness, a valid
+ * leader's log never conflicts with them.
+ */
 function contradiction(state: RaftState, positions: readonly SnapshotPosition[]): string | null {
   const { commitIndex, log } = state;
   const wrong = positions.find((position) => position.index <= commitIndex && !log.matches(position));

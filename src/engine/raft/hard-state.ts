@@ -47,7 +47,7 @@ export function hardStateAfterLoss(highestTerm: Term, id: MemberId): HardState {
   };
 }
 
-/** Returns the state of server `id` in a new incarnation, which the leader of `entry.term` has committed with that entry. */
+/** Returns the hard state of a member that rejoins with a new data directory. `entry` is the committed entry that admitted it. */
 export function hardStateOfIncarnation(entry: SnapshotPosition, id: MemberId): HardState {
   return { currentTerm: entry.term, votedFor: id, abstainsUntil: entry };
 }
@@ -57,13 +57,16 @@ export function hardStateAfterLostEnd(before: HardState, end: SnapshotPosition):
   return endsAbstention(before, end) ? { ...before, abstainsUntil: end, hasLostEnd: true } : before;
 }
 
-/** Returns the state of server `id`, which may have forgotten votes in the terms up to `term`. It gives no other vote in them. */
+/**
+ * Returns a hard state that keeps server `id` from voting again in any term up to `term`, because it may have lost
+ * those votes.
+ */
 export function hardStateAfterLostVotes(before: HardState, term: Term, id: MemberId): HardState {
   if (term > before.currentTerm) return { ...before, currentTerm: term, votedFor: id };
   return { ...before, votedFor: before.votedFor ?? id };
 }
 
-/** Returns whether a server with a log that ends at `end` would take part in elections. */
+/** Returns whether a new or recovering server has caught up enough to vote and campaign, if its log ends at `end`. */
 export function endsAbstention(
   { abstainsUntil, hasLostEnd }: Pick<HardState, "abstainsUntil" | "hasLostEnd">,
   end: SnapshotPosition,

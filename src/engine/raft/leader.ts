@@ -90,7 +90,10 @@ function heartbeat(state: RaftState, leader: LeaderRole, progress: Progress): Ap
   return appendEntries(state, leader, heartbeatIndex(state, progress), 0);
 }
 
-/** Returns matchIndex. If the leader has discarded that entry it returns 0, where all logs match. */
+/**
+ * Returns the prevLogIndex of a heartbeat: the follower's matchIndex, or 0 if that entry is compacted. Index 0 always
+ * matches.
+ */
 function heartbeatIndex(state: RaftState, { matchIndex }: Progress): LogIndex {
   return matchIndex < state.log.base.index ? 0 : matchIndex;
 }
@@ -125,16 +128,17 @@ function sendAppendEntries(
   state.send(peer, request);
 }
 
-/** Returns up to where the follower's log equals the leader's if it accepts the request. */
+/** Returns the matchIndex that the follower will have if it accepts the request. */
 function lastIndexOf(request: AppendEntries): LogIndex {
   return request.prevLogIndex + request.entries.length;
 }
 
 /**
- * Sends every follower the entries that it lacks, as far as its window allows. Called once per turn.
+ * Sends every follower the entries that it lacks, within the in-flight limit. Called once per turn.
  *
- * Non-voters get committed entries only. If one held an entry that the voters lack, and the leader was lost, the non-voter
- * would deny them its vote. But a voter that knows it as a voter, from a promotion that is not committed, may need that.
+ * Non-voters get only committed entries. Otherwise a non-voter could have a longer log than the voters when the leader
+ * fails, and would deny them its vote. A candidate may need that vote, if its log has an uncommitted promotion of the
+ * non-voter.
  */
 export function replicate(
   state: RaftState,
@@ -231,10 +235,12 @@ export function sendFetched(
 }
 
 /**
- * Returns whether replication to a follower can be delayed, because neither its clients nor the quorum need it. Other
- * voters count towards the quorum only while they have all committed entries, so a slow one is replaced at the next
- * commit. A voter with a longer election timeout does not count: it is the less preferred leader, but would win with
- * its longer log.
+ * Returns whether replication to a follower can be delayed: none of its clients is waiting, and the other voters form a
+ * quorum without it. Two kinds of voters do not count towards that quorum:
+ *
+ *   - A voter that lacks committed entries, so that a slow voter does not keep delaying commits.
+ *   - A voter with a longer election timeout than this follower. It is less preferred as leader, but its longer log
+ *     would win an election.
  */
 function canDelayReplication(
   state: RaftState,
@@ -286,7 +292,8 @@ export function handleAppendEntriesReply(
   progress.hasDiskSpace = !reply.diskFull;
   progress.isWatched = reply.isWatched === true;
   progress.electionTimeoutMs = reply.electionTimeoutMs;
-  // A follower that cannot store anything, or may have refused a snapshot, is tried again only with the next heartbeat.
+  // Resume replication, unless the follower's disk is full or it may have rejected a snapshot. In those cases it stays
+  // paused until the next heartbeat.
   if (progress.hasDiskSpace && progress.nextIndex > state.log.base.index) progress.paused = false;
   const firstLost = reply.success ? null : progress.firstLostEntry(request, reply);
   if (firstLost !== null) {
@@ -299,7 +306,8 @@ export function handleAppendEntriesReply(
     finished === "probe" ||
     (progress.state === "replicate" && lastIndexOf(request) > progress.matchIndex)
   ) {
-    // A late refusal is ignored if all entries of the request have arrived with another one since.
+    // The condition above ignores a stale rejection, whose entries the follower has since acknowledged in another
+    // request.
     progress.backOff(nextIndexAfterRefusal(state, request, reply));
     // The follower may have lost acknowledged entries that this leader has compacted. Heartbeats cannot check for such
     // entries, so send a snapshot.
@@ -316,7 +324,7 @@ export function handleAppendEntriesLost(state: RaftState, to: MemberId, request:
   const finished = progress.finish(request);
   if (finished === "other" || (finished === "inflight" && lastIndexOf(request) <= progress.matchIndex))
     return;
-  // Earlier requests may have arrived, so go back no further than this one.
+  // Resend from the start of the lost request. Earlier requests may still have arrived.
   progress.backOff(Math.min(progress.nextIndex, request.prevLogIndex + 1));
   progress.paused = true;
 }

@@ -53,8 +53,8 @@ export function changeConfiguration(state: RaftState, change: ConfigurationChang
 }
 
 /**
- * Returns whether the leader reaches a majority without calling server `id`. A new address is used at once. If it were wrong, and
- * the majority depended on it, no change could correct it.
+ * Returns whether the leader has a quorum without server `id`. A changed address takes effect at once. If it were wrong
+ * and the quorum needed that server, no correction could ever be committed.
  */
 function commitsWithout(state: RaftState, { progress }: LeaderRole, id: MemberId): boolean {
   const others = [...progress].filter(([peer, each]) => peer !== id && isReachable(state, each));

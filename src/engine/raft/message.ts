@@ -22,9 +22,12 @@ export interface LogHistory {
   readonly commitIndex: LogIndex;
   readonly lastIndex: LogIndex;
   readonly terms: readonly TermRun[];
+  /** The last entry that `checksum` and `waypoints` cover. */
   readonly coveredIndex: LogIndex;
   readonly checksum: number;
+  /** Samples of the log checksum at earlier indexes. */
   readonly waypoints: readonly { readonly index: LogIndex; readonly checksum: number }[];
+  /** The receiver must exit if this is its log checksum, because a majority has a different history. */
   readonly outvoted?: number | undefined;
 }
 

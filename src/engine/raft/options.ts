@@ -7,7 +7,10 @@ export interface RaftOptions {
   /** Election timeouts are drawn at random from min to max, both included (Raft §5.2, §9.3). */
   readonly electionTimeoutMinTicks: number;
   readonly electionTimeoutMaxTicks: number;
-  /** The minimum election timeout in ms, because tick lengths may differ. A member with a shorter one is preferred as leader. */
+  /**
+   * The minimum election timeout in milliseconds, which is comparable between members whose ticks differ. The member
+   * with the shortest timeout is preferred as leader.
+   */
   readonly electionTimeoutMs?: number;
   readonly heartbeatTicks: number;
   /** Limits of one AppendEntries. An entry larger than maxBatchBytes is sent alone. See also LARGE_BATCH_FACTOR. */

@@ -23,8 +23,9 @@ export interface PersistentState {
   /** The configuration in the snapshot. Without a snapshot, the one that the server was created with. */
   readonly configuration: Configuration;
   /**
-   * Without a snapshot: the first entry for which `configuration` is valid; absent means the first entry of all. A
-   * server whose disk was replaced is created with today's configuration, but then receives the log from the beginning.
+   * The log index from which `configuration` applies if there is no snapshot. By default it applies from the start. It
+   * is set for a server whose disk was replaced, which starts with the current members but receives the log from its
+   * beginning.
    */
   readonly configurationFrom?: LogIndex;
   /** An entry of the log that is known to be committed. */

@@ -32,7 +32,7 @@ export class Progress {
   #snapshot: InstallSnapshot | null = null;
   /** The outstanding disk read of the follower's next entries, or null. */
   pendingFetch: Fetch | null = null;
-  /** The nextIndex at which log replication failed, so that a snapshot is needed. 0 if there is none. */
+  /** If `nextIndex` equals this index, the follower needs a snapshot, because replication from there has failed. 0 if unset. */
   needsSnapshotAt: LogIndex = 0;
   /**
    * Whether replication to this follower is paused until the next heartbeat, so that a follower that is down or refuses
@@ -49,7 +49,10 @@ export class Progress {
   hasMissedRequest = false;
   /** When the leader began to replicate to this follower. */
   readonly firstTick: number;
-  /** The commit index when this member was added. Requests with a lower one went to a removed member with the same id. */
+  /**
+   * The commit index when this member was added. Replies to requests with a lower commit index are ignored, because
+   * they come from a removed member that had the same id.
+   */
   firstCommit: LogIndex = 0;
   /**
    * The latest heartbeat round that the follower has acknowledged in this term, or -1. Linearizable reads wait for a
@@ -139,14 +142,14 @@ export class Progress {
     this.matchIndex = Math.max(this.matchIndex, index);
     this.nextIndex = Math.max(this.nextIndex, this.matchIndex + 1);
     if (this.state === "snapshot") return;
-    // A successful heartbeat does not show that the logs match at an outstanding probe's position.
+    // Stay in the probe state if this reply, such as one to a heartbeat, confirms no entry of the outstanding probe.
     const isBeforeProbe = this.probe !== null && index <= this.probe.prevLogIndex;
     if (!isBeforeProbe && this.matchIndex + 1 === this.nextIndex) this.#enter("replicate");
   }
 
   /**
-   * Probes again from `nextIndex`, or from the first entry that is not known to match. If that is where the last probe
-   * was, the next one waits for a heartbeat: a follower that refuses everything would be asked without pause.
+   * Returns to the probe state at `nextIndex`, but not below matchIndex + 1. If the position does not change,
+   * replication pauses until the next heartbeat. That avoids a busy loop with a follower that rejects everything.
    */
   backOff(nextIndex: LogIndex): void {
     const previous = this.nextIndex;

@@ -121,7 +121,7 @@ export interface RaftStatus {
 
 export class Raft {
   readonly #state: RaftState;
-  /** Committed entries up to here were returned in a batch, or are part of a snapshot that was. */
+  /** The highest committed index that has been handed to the driver for applying, as an entry or within a snapshot. */
   #returnedIndex: LogIndex;
   /** An entry that the leader has reported as committed, but that has not reached this log yet. */
   #pendingCommit: SnapshotPosition | null = null;
@@ -267,7 +267,7 @@ export class Raft {
     return readIndexFor(this.#state, asker);
   }
 
-  /** Transfers leadership to `to`, or, if that is null, to the follower with the longest log (transfer.ts). */
+  /** Transfers leadership to `to`, or to the best-ranked follower if `to` is null (transfer.ts). */
   transferLeadership(to: MemberId | null): TransferResult {
     return transferLeadership(this.#state, to);
   }
@@ -286,7 +286,7 @@ export class Raft {
       .map(([id, { matchIndex }]) => ({ id, matchIndex }));
   }
 
-  /** Reports that an entry is committed, as a leader has said outside AppendEntries. It counts when this log has the entry. */
+  /** Advances the commit index to an entry that the leader has reported outside AppendEntries, once this log has that entry. */
   learnCommitted(position: SnapshotPosition): void {
     const state = this.#state;
     if (position.index <= state.commitIndex || state.role.kind === "leader") return;
@@ -295,8 +295,8 @@ export class Raft {
   }
 
   /**
-   * Reports to a leader that clients of a follower wait for an entry, and that a reply to the follower will say when it is committed.
-   * Returns whether the entry is not sent yet.
+   * Records that a follower's clients wait for the entry at `index`. The follower will learn of the commit from the
+   * reply to its own request. Returns true if the entry has not been sent to that follower yet.
    */
   awaitedBy(follower: MemberId, index: LogIndex): boolean {
     const progress = this.#state.progressOf(follower, this.#state.currentTerm);
@@ -319,8 +319,8 @@ export class Raft {
   }
 
   /**
-   * Answers a fetch, which must be the same object that a batch contained. null: its first entry cannot be read. Returns false if
-   * this server cannot go on without that entry.
+   * Delivers the entries read from disk for `wanted`, which must be the object from the batch. `fetched` is null if the
+   * read failed. Returns false if that failure is fatal, because this server must still apply the entries.
    */
   fetched(wanted: Fetch, fetched: FetchedEntries | null): boolean {
     if (wanted.follower !== null) sendFetched(this.#state, wanted.follower, wanted, fetched);
@@ -333,8 +333,8 @@ export class Raft {
   /**
    * Reports that a snapshot of the applied state after the entry at `snapshot` is complete, under a temporary name. The
    * core discards entries up to `through`, at most snapshot.index, and a write "compact" gives the snapshot its final
-   * name. Returns false if there is a snapshot at least as new. Then the driver must delete this one. `mayRepeat`: it may
-   * take the place of one at the same position.
+   * name. Returns false if there is a snapshot at least as new. Then the driver must delete this one. With `mayRepeat`,
+   * the snapshot may replace one at the same index.
    */
   compact(snapshot: SnapshotPosition, through: LogIndex, mayRepeat = false): boolean {
     assert(
@@ -370,7 +370,7 @@ export class Raft {
     this.#diskChanged();
   }
 
-  /** Reports that a write hangs, or no longer does. For the protocol, that is a full disk: nothing can be saved for now. */
+  /** Reports whether a disk write hangs. The core treats a stalled disk like a full one, because nothing can be persisted. */
   setDiskStalled(stalled: boolean): void {
     this.#disk.isStalled = stalled;
     this.#diskChanged();
@@ -429,7 +429,7 @@ export class Raft {
     );
   }
 
-  /** Whether the next batch has committed entries that did not fit into the last one, or fetches them. */
+  /** Whether another batch is needed now, to deliver remaining committed entries or to request them from disk. */
   get hasMore(): boolean {
     const from = this.#returnedIndex + 1;
     if (from > this.#state.commitIndex) return false;

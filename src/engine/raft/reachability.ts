@@ -49,7 +49,7 @@ export function isHeldByMajority(state: RaftState, leader: LeaderRole, voters: r
   return hasMajority(voters, new Set([state.id, ...holders.map(([id]) => id)]));
 }
 
-/** Returns the reachable voters, the quickest first: those that replied to the latest read round, in that order. */
+/** Returns the reachable voters, fastest first: by the latest heartbeat round that they acknowledged, then by order of reply. */
 export function quickestVoters(state: RaftState, leader: LeaderRole): readonly ReachableFollower[] {
   const { voters } = state.configurations;
   return reachableFollowers(state, leader)
@@ -58,8 +58,9 @@ export function quickestVoters(state: RaftState, leader: LeaderRole): readonly R
 }
 
 /**
- * Returns the servers that could take over: reachable voters with free disk space. The shortest election timeout comes first, and then
- * the longest log. Under load the logs are seldom equal, so the timeout counts for each server that is at most one batch behind the best.
+ * Returns the candidates for a leadership transfer, best first. They are the reachable voters with free disk space.
+ * Under load their logs are seldom equal, so all that are within one batch of the longest log count as caught up. Those
+ * come first, ordered by shortest election timeout and then by longest log.
  */
 export function successors(state: RaftState, leader: LeaderRole): readonly ReachableFollower[] {
   const { voters } = state.configurations;

@@ -12,8 +12,8 @@
  * of everyone raised throughput by about 20 % with three servers. If a request was lost or a server has died, the read does not fail:
  * every regular heartbeat is a new round as well, and goes to all voters.
  *
- * A follower that asks for a read index names its term. That is as good as its reply to a heartbeat, because its readers came
- * before it asked. So with up to three voters, its reads need no round (rule L6).
+ * A follower that asks for a read index names its term. The request counts as that follower's heartbeat reply, because
+ * it was sent after the reads arrived. So with up to three voters, its reads need no round (rule L6).
  */
 import type { ReadId } from "./batch.ts";
 import type { LogIndex, MemberId, Term } from "./entry.ts";

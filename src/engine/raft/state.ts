@@ -16,14 +16,14 @@ import { endsAbstention, type HardState } from "./hard-state.ts";
 
 export interface EarlyElection {
   readonly endTick: number;
-  /** When a follower or candidate asks for pre-votes again. Infinity: a candidate waits for votes. */
+  /** The tick at which to request pre-votes again. It is Infinity while this server is a candidate that waits for votes. */
   retryTick: number;
 }
 
 /**
  * How much one message can raise currentTerm. Elections never get this far, but a mistyped request may carry the
- * largest possible number, after which there would be no term left for another election. Any term that fits the int32
- * of the original contract is adopted at once.
+ * largest possible number, after which there would be no term left for another election. Any term that fits in an
+ * int32, as in the original protocol definition, is adopted at once.
  */
 const MAX_TERM_INCREASE = 2 ** 31;
 
@@ -181,7 +181,10 @@ export class RaftState {
     this.#saveHardState();
   }
 
-  /** Returns whether a candidate whose log ends at `end` may lack an entry that this server has acknowledged and forgotten. */
+  /**
+   * Returns whether to deny a vote to a candidate whose log ends at `end`, because it may lack an entry that this
+   * server acknowledged before losing data.
+   */
   abstainsFor(end: SnapshotPosition): boolean {
     return this.#abstention.hasLostEnd === true ? !endsAbstention(this.#abstention, end) : this.abstains;
   }
@@ -305,9 +308,12 @@ export class RaftState {
   }
 
   /**
-   * A reply of an earlier term becomes a refusal, because the entries that it would acknowledge may have been truncated
-   * since. While the disk is full, so does every reply that would have to wait. A refusal claims nothing, so it can
-   * leave at once: the leader still gets answers to its heartbeats, and its retries do not pile up here.
+   * Sends a reply if the writes that it depends on are durable, and queues it otherwise. It is replaced by a rejection
+   * in two cases:
+   *
+   *   - The term has changed, so the entries that it acknowledges may have been truncated.
+   *   - The disk is full. A rejection needs no write, so heartbeats are still answered, and the leader's retries do not
+   *     pile up.
    */
   #replyOrWait(pending: PendingReply): void {
     const { rpc, reply, afterSequence } = pending;

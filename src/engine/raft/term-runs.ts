@@ -8,7 +8,7 @@ export class TermRuns {
   #base: SnapshotPosition;
   #lastIndex: LogIndex;
   #lastTerm: Term;
-  /** The first entry of each term that is later than the base's, ascending. */
+  /** The position at which each term begins, in ascending order. The term of `#base` is not listed. */
   #starts: SnapshotPosition[] = [];
 
   /** `base` is the entry before the first one. */

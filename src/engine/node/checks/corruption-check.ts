@@ -140,8 +140,8 @@ export class CorruptionCheck {
       if (named === undefined || named.id === id) this.#dueMs = 0;
       else {
         transport.send(named.id, LIVENESS_REQUEST, (reply) => {
-          // A reply with a hash also shows that the member is running. If it was first asked while its state was empty,
-          // it keeps returning the hash that it cached then.
+          // A running member normally replies that it is past index 0. But if it was first probed while its state was
+          // empty, it keeps returning the hash that it cached then, so accept that reply too.
           if (reply?.kind === "hashStateReply" && (reply.isPast || reply.hash !== "")) this.#dueMs = 0;
         });
       }

@@ -1,8 +1,9 @@
 /**
  * What a follower adds to its replies, so that the leader can tell its own faults from those of its followers (leader-fitness.ts).
  *
- * Heartbeats and their replies use the leader's connections. Forwarded writes and reads use the follower's, which a firewall
- * can block alone. So a follower calls its leader once a second, and reports when no call is answered.
+ * Heartbeats and their replies use the leader's connections. Forwarded writes and reads use the follower's connections,
+ * and a firewall may block only those. So a follower calls its leader once a second, and reports when no call is
+ * answered.
  */
 import { votersOf } from "../../raft/configuration.ts";
 import { hasMajority } from "../../raft/quorum.ts";

@@ -1,12 +1,15 @@
 /**
- * Keeps members with different histories apart (rule D5). Raft takes logs with the same index and term for equal, and a leader's log for
- * complete. Neither holds after disks were rolled back. So the guard stands between the network and the node:
+ * Keeps members with diverged logs from replicating to each other (rule D5). Raft assumes that two logs with the same
+ * index and term are equal up to there, and that a leader has all committed entries. A disk rollback breaks both
+ * assumptions. This guard therefore filters the messages between the network and the node:
  *
- *   1. A candidate sends its history with each request. A leader sends it until the follower has accepted it, and then only its run id.
- *   2. A member refuses a history that contradicts its own, and a run id that it has not accepted. The refusal has the member's
- *      history. Neither core sees the request or the refusal, so no file changes, and the member counts for nothing.
- *   3. A leader that is contradicted raises the alarm CORRUPT. Its commit proves that a majority shares the leader's history.
- *   4. Only then does the leader tell the member, which exits.
+ *   1. A candidate sends a summary of its log (`history`) with each request. A leader sends the summary until the
+ *      follower has accepted it, and from then on only the id of its process (`runId`).
+ *   2. A member rejects a summary that conflicts with its log, and a run id that it has not accepted. The rejection
+ *      carries the member's own summary. Neither Raft core sees these messages, so no file changes, and the member does
+ *      not count towards a quorum.
+ *   3. The rejected leader proposes a CORRUPT alarm. If the alarm commits, a majority shares the leader's log.
+ *   4. Only then does the leader notify the diverged member, which exits.
  *
  * Earlier releases ignore these fields, and send none.
  */
@@ -42,7 +45,7 @@ export class HistoryGuard {
   #acceptedLeader: { readonly leaderId: MemberId; readonly term: Term; readonly runId: number } | null = null;
   /** The term in which each follower has confirmed that its log is consistent with this leader's. */
   readonly #acceptedBy = new Map<MemberId, Term>();
-  /** The log checksum of each diverged member whose alarm is committed. It is undefined while the alarm is in flight. */
+  /** For each member with a diverged log, its log checksum. The value is undefined until its CORRUPT alarm is committed. */
   readonly #divergedChecksums = new Map<MemberId, number | undefined>();
   readonly #lastConflictAtMs = new Map<MemberId, number>();
 

@@ -1,6 +1,6 @@
 /**
- * Makes a leader give up leadership when its heartbeats arrive, but it cannot serve (rule E13). That takes a majority of the voters without
- * the leader, all reachable and with free disk space, of which one of these is true:
+ * Makes a leader give up leadership when its heartbeats arrive, but it cannot serve (rule E13). It resigns only if the
+ * affected followers are a majority of the voters, are reachable, and have free disk space. There are two cases:
  *
  *   - They report that they cannot call the leader (follower-report.ts). The leader transfers its leadership.
  *   - They lack entries and get none, although no data is in transit and their disks are not slow. A transfer of leadership needs
@@ -21,15 +21,12 @@ import type { LeaderFault } from "../node-event.ts";
 const CHECK_EVERY_MS = 100;
 /** How long replication may stall before the leader steps down. With an election of up to 2 s, service resumes within 5 s. */
 const STALL_TIMEOUT_MS = 2500;
-/**
- * After a leader has served without a fault for this many times the replication stall timeout, this member's cooldown
- * between two step-downs ends early.
- */
+/** The cooldown between two resignations ends early once a leader has been healthy for this many times `#stallTimeoutMs`. */
 const HEALTHY_AFTER_TIMEOUTS = 2;
-/** The cooldown between two step-downs, in stall timeouts: a minute, unless the election timeout is raised. */
+/** The minimum time between two resignations of this member, as a multiple of `#stallTimeoutMs`. By default it is one minute. */
 const COOLDOWN_TIMEOUTS = 24;
 
-/** For how long a follower has lacked the entry after `matchIndex` without a sign of progress. */
+/** How long replication to a follower has been stuck at `matchIndex`. */
 interface ReplicationWait {
   readonly matchIndex: LogIndex;
   readonly ms: number;
@@ -95,7 +92,7 @@ export class LeaderFitness {
   ): LeaderFault | null {
     let isAnyCutOff = false;
     for (const reply of this.#replies.values()) isAnyCutOff ||= reply.cannotCallLeader === true;
-    // A majority has the whole log, so no majority lacks entries.
+    // If the whole log is committed, replication to a majority cannot be stalled.
     if (commitIndex === lastLogIndex && !isAnyCutOff) {
       if (this.#waits.size > 0) this.#waits.clear();
       return null;

@@ -14,7 +14,7 @@ import type { RaftOptions } from "../../raft/options.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { ConnectionEnd, Transport } from "../transport.ts";
 
-/** The pause between attempts to connect while the leader sends heartbeats. */
+/** How often to retry the idle connection that monitors the leader, as long as the leader's heartbeats still arrive. */
 const RETRY_MS = 1000;
 
 interface WatchedLeader {
@@ -59,8 +59,9 @@ export class LeaderWatch {
   }
 
   /**
-   * Returns whether a refused connection shows that the leader is gone. It does for a few ticks after the connection has closed, because the
-   * last messages of a dead leader may arrive after the first refusal, and make the core follow it again.
+   * Returns whether a refused connection would now count as evidence of a leader crash: a heartbeat is overdue, or the
+   * monitoring connection closed within the last few ticks. Those ticks are needed because a dead leader's last
+   * messages can arrive after the first refusal, and make this member follow it again.
    */
   #isSuspect({ closedTick }: WatchedLeader): boolean {
     const { raft, raftOptions } = this.#parts;

@@ -33,8 +33,8 @@ export class HistoryReader {
       tail !== null && tail.index > machine.appliedIndex && raft.termAt(tail.index) === tail.term;
     const recorder = isValid ? tail.recorder : new LineageRecorder(machine.lineage);
     let index = isValid ? tail.index : machine.appliedIndex;
-    // Extend the lineage only if the applied cluster version has one, and the next entry is in memory. It is not during
-    // log replay, or just before a snapshot is installed.
+    // Add the unapplied entries to the log's running checksum, if the cluster version has that checksum. The entries
+    // must be in memory, which they are not during log replay or just before a snapshot is installed.
     if (machine.clusterInfo.version >= LINEAGE_VERSION && index + 1 >= windowStart)
       for (; index < lastIndex; index++) recorder.add(raft.entryAt(index + 1));
     this.#tail = { index, term: raft.termAt(index), recorder };

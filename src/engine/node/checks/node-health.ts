@@ -26,7 +26,10 @@ export class NodeHealth {
     this.leaderSeenMs = clock.nowMs() - (raft.leaderId === raftOptions.id ? 0 : raft.silentTicks * tickMs);
   }
 
-  /** How long each follower has been silent: at most since the election, or Infinity for a new member. Empty unless leader. */
+  /**
+   * On a leader, the time since each follower's last reply, or since the election if it has not replied. The time is
+   * Infinity for a newly added member that has not replied. On other members the map is empty.
+   */
   get followers(): ReadonlyMap<MemberId, { readonly silentMs: number; readonly hasReplied: boolean }> {
     const { raft, tickMs } = this.#context;
     return new Map(

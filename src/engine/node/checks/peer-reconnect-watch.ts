@@ -24,7 +24,10 @@ export class PeerReconnectWatch {
   readonly #parts: Parts;
   #term: Term;
   #hasVoted: boolean;
-  /** The number of reachable peers at the last poll. Infinity if there was a leader or a candidate. */
+  /**
+   * The number of reachable peers at the last poll. An increase triggers an election, so it is set to Infinity to
+   * prevent one while there is a leader or a candidate.
+   */
   #reachablePeers = 0;
   /**
    * Whether this member may campaign early while another candidate's election is undecided. It may do so once per
@@ -65,7 +68,10 @@ export class PeerReconnectWatch {
     wake();
   }
 
-  /** Waits briefly in a new term before campaigning. A candidate that this member rejects has an older log, and may lose. */
+  /**
+   * Gives the candidate of a new term a short time to win before this member campaigns. The time is short because a
+   * candidate that does not get this member's vote has an older log, and may lose.
+   */
   #awaitCandidate(term: Term): void {
     this.#term = term;
     this.#hasVoted = false;

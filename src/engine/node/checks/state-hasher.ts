@@ -23,7 +23,10 @@ interface Job {
   hash: string | null;
 }
 
-/** Every member's side of corruption-check.ts: hashes the state when it reaches the index that the leader names. */
+/**
+ * Computes a member's state hash for the leader's corruption check (corruption-check.ts), at the log index that the
+ * leader names.
+ */
 export class StateHasher {
   readonly #node: Pick<NodeContext, "machine" | "clock">;
   #job: Job | null = null;
@@ -49,7 +52,10 @@ export class StateHasher {
     return { kind: "hashStateReply", hash: this.#job.hash ?? "", isPast: false };
   }
 
-  /** Hashes the state without its keys at `index`, or at the current index if that is past or times out. Null if cancelled. */
+  /**
+   * Hashes all state except the keys, once `index` is applied. If the member is already past `index`, or does not reach
+   * it in time, the current state is hashed instead. Resolves to null if hashing is cancelled.
+   */
   hashWithoutKeys(index: LogIndex): Promise<IndexedHash | null> {
     return new Promise((resolve) => {
       const waiter: Waiter = { index, hashing: null, resolve };

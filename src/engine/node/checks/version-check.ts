@@ -87,7 +87,8 @@ export class VersionCheck {
     const { configuration, configurationIndex, commitIndex, currentTerm } = before;
     // Wait for a pending membership change: the removal of a member on an old release could still be undone.
     if (configurationIndex > commitIndex) return;
-    // Count only members that keep up with the log, so that one that fails on the new release can still be downgraded.
+    // Raise the cluster version only if every member keeps up with the log. A member that is stuck on the new release
+    // can then still be downgraded.
     const needed = Math.max(noopIndex - 1, this.#earlierCommit);
     this.#earlierCommit = commitIndex;
     const sinceMs = clock.nowMs();

@@ -1,4 +1,7 @@
-/** Tracks the progress of backup archives (rule K7). Only their names are replicated, so agents repeat their reports. */
+/**
+ * Tracks how far each backup archive has copied the log (rule K7). Only the names of archives are replicated. Their
+ * progress is kept in memory, so backup agents report it repeatedly.
+ */
 import type { ClusterInfo } from "../../kv/cluster-info.ts";
 import type { LogIndex } from "../../raft/entry.ts";
 import type { Clock } from "../../../base/clock.ts";
@@ -18,7 +21,10 @@ export const MAX_ARCHIVES = 64;
  */
 export const ACCEPTED_LOSS = "accepted-loss:";
 
-/** The resolution of the archive lag. Beyond MAX_PERIODS periods of unarchived writes, the lag may be overestimated. */
+/**
+ * The resolution of the backup lag: writes within this time are grouped into one period. Once MAX_PERIODS periods are
+ * waiting to be archived, the last one is extended, which may overestimate the lag.
+ */
 const LAG_RESOLUTION_MS = 100;
 const MAX_PERIODS = 1024;
 
@@ -30,10 +36,15 @@ export interface ArchiveReport {
   readonly archive?: string;
   readonly intervalMs?: number;
   readonly fault?: string;
+  /** A message that says between which histories a restore must choose. */
   readonly choice?: string;
+  /** Describes the states within the retention period that cannot be restored. */
   readonly gaps?: string;
+  /** How long ago the last successful restore verification began. */
   readonly proofAgeMs?: number;
+  /** Whether the agent has only just started, so that `archivedIndex` does not count yet. */
   readonly isUnsure?: boolean;
+  /** An archived history whose keys the cluster lacks, because the cluster started empty. */
   readonly lostHistory?: string;
 }
 
@@ -41,6 +52,7 @@ export interface ArchiveReport {
 export interface ArchiveStatus {
   readonly name: string;
   readonly lagMs: number;
+  /** Whether `lagMs` is only a lower bound, because the age of the oldest unarchived write is unknown. */
   readonly mayLagMore: boolean;
   readonly intervalMs: number;
   readonly fault: string;

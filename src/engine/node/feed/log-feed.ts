@@ -115,7 +115,7 @@ export class LogFeed {
     return mark.index === index ? mark : null;
   }
 
-  /** Returns whether one `read` reaches the last applied entry. */
+  /** Returns whether a reader at `from` is close enough to get all remaining applied entries with one `read`. */
   isNearEnd(from: LogIndex): boolean {
     return this.#markFrom(from).index === this.#node.machine.appliedIndex;
   }

@@ -25,10 +25,10 @@ export type Shortage = "quota" | "memory" | "keyBuffers";
 const RESERVED_MEMORY_BYTES = 256 * 1024 * 1024;
 /** The hard limit of the index: 2^32 version ids of 64 bytes each. */
 const MAX_INDEX_BYTES = 256 * 1024 ** 3;
-/** New keys are refused above this count, which leaves headroom for writes in flight. */
+/** New keys are refused once the index uses this many key buffers. The remaining buffers are headroom for writes in flight. */
 const USABLE_KEY_BUFFERS = (7 / 8) * MAX_KEY_BUFFERS;
 
-/** What Capacity needs of its member. */
+/** The operations of the member that Capacity calls when the store reaches a limit. */
 export interface CapacityActions {
   /** Gets a command to the leader, and resolves when it is applied or given up. */
   propose(command: Command): Promise<unknown>;
@@ -104,7 +104,7 @@ export class Capacity {
     return action !== "apply" || this.standbyFreeQuotaBytes >= 0;
   }
 
-  /** How much of the quota or of the index's limit the store takes, whichever share is higher. */
+  /** The used fraction of the storage quota or of the index's memory limit, whichever is higher. */
   get usedShare(): number {
     const { byteLength, memoryBytes } = this.#machine.store;
     return Math.max(
@@ -113,7 +113,10 @@ export class Capacity {
     );
   }
 
-  /** What counts against `quotaBytes`. Dead records take disk space, but no quota. */
+  /**
+   * The usage to compare with `quotaBytes`. Garbage in segment files counts only if no quota is set, so that the disk
+   * is the limit.
+   */
   get countedBytes(): number {
     const { byteLength, segments } = this.#machine.store;
     return this.#config.space.quotaBytes === null ? segments.size : byteLength;
@@ -147,9 +150,9 @@ export class Capacity {
   }
 
   /**
-   * Resolves to why a command is refused; null: it may be proposed. Compacted versions do not count. For
-   * the quota it raises the alarm NOSPACE, and then resolves to null: the state machine refuses the command, unless it repeats one
-   * that has taken effect.
+   * Resolves to the reason to refuse a command for lack of space, or to null if it may be proposed. Compacted versions
+   * are freed first. If the quota is exceeded, this raises the NOSPACE alarm and resolves to null. The state machine
+   * then refuses the command, unless it is a retry of a write that has already taken effect.
    */
   async refusalOf(command: Command): Promise<"quota" | { readonly message: string } | null> {
     if (this.shortageFor(command) !== null) await this.#actions.freeCompacted();

@@ -103,7 +103,7 @@ export class Compactor implements HistoryOptions {
       1 - bytes / history.byteLength,
       1 - revisions / history.length,
     );
-    // Advance by at least one revision, because a single revision can hold more changes than the computed share.
+    // Compact at least one revision, even if that revision holds more changes than need to be removed.
     const revision = Math.max(
       history.revisionAfter(Math.ceil(history.length * share)) ?? latest,
       compactedRevision + 1,

@@ -14,15 +14,18 @@ export const EARLY_RECLAIM_BYTES = 256 * MIB;
  * does not include the latest entries.
  */
 export const IN_FLIGHT_SHARE = 1 / 4;
-/** The free space that followers need to take over, so that leadership does not circle among equally full disks. */
+/**
+ * A leader with a full disk transfers leadership only if followers have this much free space. Otherwise leadership
+ * would keep moving between members whose disks are equally full.
+ */
 export const MIN_SUCCESSOR_FREE_BYTES = 8 * MIB;
 /** Programs often update a key before they delete it, as Kubernetes does. Updates up to this size may therefore use the emergency disk reserve when the disk is full. */
 export const SMALL_UPDATE_BYTES = 64 * 1024;
 /** New keys up to this size may also use the emergency disk reserve, so that a briefly full disk rejects few writes. */
 export const SMALL_ADDITION_BYTES = 1024;
-/** Small writes may use a part of the emergency disk reserve. This fraction of that part is kept for updates of existing keys. */
+/** The fraction of the disk reserve for small writes that only updates of existing keys may use. New keys get the rest. */
 export const UPDATES_ONLY_SHARE = 3 / 4;
-/** The history may always be this large, so that a disk which another program has filled does not end the watches. */
+/** Low disk space never shrinks the history below this size, so that watches survive when another program fills the disk. */
 export const MIN_HISTORY_BYTES = 16 * MIB;
 /** The share of the free space that the copy of a damaged file may take. */
 export const DAMAGED_COPY_SHARE = 0.1;
@@ -37,7 +40,10 @@ const BASE_UNITS = 2;
 const MAX_CLEANUP_BYTES = 256 * MIB;
 /** Space left free in addition to the reserve, so that ordinary writes do not draw on it. */
 const MARGIN_UNITS = 1;
-/** Below SHORT_UNITS of available space, the largest put does not fit. The shortage ends at AMPLE_UNITS, to avoid flapping. */
+/**
+ * The disk counts as nearly full below this many `unitBytes` of available space, where the largest put no longer fits.
+ * It stops counting as nearly full only at AMPLE_UNITS, to avoid flapping.
+ */
 const SHORT_UNITS = 3;
 const AMPLE_UNITS = 5;
 
@@ -55,7 +61,7 @@ export interface DiskMeasurement {
 }
 
 export interface DiskBudget {
-  /** The size that the reserve should have, and how much of that fits now. */
+  /** The target size of the reserve file. `fittingBytes` is the part of it for which the disk has space now. */
   readonly reserveBytes: number;
   readonly fittingBytes: number;
   readonly availableBytes: number;

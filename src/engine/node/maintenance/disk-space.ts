@@ -37,7 +37,7 @@ export class DiskSpace {
     return this.#isFull;
   }
 
-  /** Whether new data or a snapshot waits for space that deleting a file would give. */
+  /** Whether writes or an incoming snapshot are blocked by a lack of disk space, so that deleting files would help. */
   get isExhausted(): boolean {
     return this.isShort || this.hasRefusedSnapshot || (this.#isFull && !this.#lacksDescriptors);
   }

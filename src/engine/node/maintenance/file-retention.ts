@@ -1,12 +1,15 @@
 /**
- * Tells the retention rule (storage/retention/retention-rule.ts) what still needs the files that checkpoints have replaced, by priority:
+ * Decides how long to keep the files that checkpoints have replaced. It passes these needs to
+ * storage/retention/retention-rule.ts, highest priority first:
  *
- *   a repair     The log has copies of values. It is held while a segment is damaged, and at the only voter until the segments are read back.
- *   an archive   From the first entry that it lacks, however long its agent is silent.
- *   a follower   From the first entry that it lacks, until a snapshot costs less.
- *   a copy       A tool that copies the directory lists it first. Without a listed file, the copy has neither that nor its replacement.
+ *   - Repairs need old log files, which contain copies of values. The files are kept while a segment is damaged. A sole
+ *     voter also keeps them until it has verified the new segments.
+ *   - A backup archive needs the log from the first entry that it lacks, even if its agent stops reporting.
+ *   - A follower needs the log from the first entry that it lacks, until a snapshot is cheaper.
+ *   - A tool that copies the data directory lists the files first. If a listed file were deleted, the copy would
+ *     contain neither that file nor its replacement.
  *
- * Holds are not persisted. After a start, the files that are left show what was held, and they stay until the holders are known again.
+ * These needs are not persisted. After a restart, all remaining files are kept until the needs are known again.
  */
 import { isDiskFull } from "../../../base/errors.ts";
 import { votersOf } from "../../raft/configuration.ts";
@@ -48,7 +51,7 @@ const SWEEP_MS = 1000;
 /** The pause between two chunks when segments are read back for verification: at most 200 MB/s. */
 const VERIFY_PAUSE_MS = 5;
 
-/** Returns the size of the old log files above which a follower that lacks the entry `from` gets the snapshot. */
+/** Returns how many bytes of old log a follower may be sent to catch up from index `from`. Beyond that, it gets a snapshot. */
 export function maxCatchUpBytes({ storage, snapshots }: NodeContext, from: LogIndex): number {
   const { position, totalBytes = 0 } = storage.snapshotInfo ?? {};
   const isRecent = (position?.index ?? 0) - from < CATCH_UP_CHECKPOINTS * snapshots.entries;
@@ -60,7 +63,7 @@ export class FileRetention implements RetentionPolicy {
   readonly #options: HoldOptions;
   readonly #files: ReplacedFiles;
   readonly #archives: ArchiveProgress;
-  /** For each follower, archive or repair whose log files were deleted too early, the first log index that it needed then. */
+  /** The followers, backups and repairs whose log files had to be deleted, each with the first log index that it still needed. */
   readonly #dropped = new Map<string, LogIndex>();
   /** The log index up to which values have been verified by reading them back from the segment files. */
   #readBackIndex: LogIndex = 0;
@@ -92,9 +95,8 @@ export class FileRetention implements RetentionPolicy {
       budgetBytes,
     );
     for (const hold of dropped) this.#report(hold, budgetBytes);
-    // Verify segment files as late as possible, just before the log files that could repair them are deleted. But those
-    // log files take priority over other held files, so verify earlier if they use too much of the disk space for held
-    // files.
+    // A sole voter must verify new segments before it deletes the log files that could repair them. It does so as late
+    // as possible: when nothing else needs those log files, or when they use too much of the retention budget.
     const unchecked = files.filter((file) => file.lastIndex > this.#readBackIndex);
     const withoutRepair = applyRetentionRule(files, others, budgetBytes);
     this.#isReadBackDue =
@@ -139,7 +141,7 @@ export class FileRetention implements RetentionPolicy {
    * likely predate the damage.
    */
   #repairHolds(budgetBytes: number): readonly RetentionRequest[] {
-    // The only voter has no other copy, so its repair comes before any archive.
+    // A sole voter cannot repair values from peers, so the log files for repairs may displace those kept for backups.
     const maxBytes = this.#isOnlyVoter ? Infinity : REPAIR_SHARE * budgetBytes;
     if (this.#node.storage.hasDamagedValues)
       return [logHold("the repair of damaged values", 1, maxBytes, "oldest")];
@@ -177,7 +179,8 @@ export class FileRetention implements RetentionPolicy {
     const maxBytes = COPY_FREE_SHARE * availableBytes;
     const needs = { afterMs: this.nowMs() - copyMs - this.#dataBytes / COPIED_BYTES_PER_MS };
     const hold = { holder: null, needs, maxBytes, ifTooLarge: "newest" } as const;
-    // Checkpoints come first: they are small, and tools that sort by name read them after all segments.
+    // Give old checkpoint files priority. They are small, and a tool that copies files in name order reaches them only
+    // after all segments.
     return [
       { ...hold, kinds: ["checkpoint"] },
       { ...hold, kinds: ["log"], maxBytes: Math.min(maxBytes, COPY_SHARE * budgetBytes) },

@@ -13,18 +13,21 @@ import type { NodeContext } from "../node-parts.ts";
 const EVICT_AT_USED_FRACTION = 0.92;
 
 /**
- * While a reader's pin blocks freeing, the store may use up this fraction of its remaining space before the reader is
- * cancelled. So a nearly full store can still serve large responses.
+ * A slow reader that blocks a compaction is cancelled only after the store has used this fraction of the space that was
+ * left when the blocking began. So a nearly full store can still serve large responses.
  */
 const FREE_SPACE_SHARE = 1 / 4;
 
 /**
- * How much a full history may grow under a pin, as a share of its limit. One revision can exceed the limit by itself, and
- * watches need time to send it.
+ * How much a full history may grow while a slow reader blocks its compaction, as a fraction of the history limit. A
+ * single revision can exceed the limit, and watches need time to send it.
  */
 const GROWTH_SHARE = 1 / 8;
 
-/** The pause after an eviction attempt that released nothing. Each attempt visits all pins, and an active backup may refuse. */
+/**
+ * The retry delay after no slow reader could be evicted, as when the reader is an active backup. Each attempt scans all
+ * readers.
+ */
 const EVICTION_RETRY_MS = 100;
 
 /** How long a write waits for compacted versions to be freed. A client waits 7 s in all. */
@@ -50,12 +53,12 @@ export class PinLimit {
     this.#node = node;
   }
 
-  /** Keeps tracking the current store's pins. Called before a snapshot replaces the store. */
+  /** Called before a snapshot replaces the store, so that slow readers of the old store can still be evicted. */
   retire(): void {
     this.#retired.push(this.#node.machine.store.segments.pins);
   }
 
-  /** Resolves when everything that is compacted has been freed, whatever clients have pinned, or after MAX_WAIT_MS. */
+  /** Frees all compacted versions, evicting readers that still use them. Resolves when that is done, or after MAX_WAIT_MS. */
   freeCompacted(): Promise<void> {
     const { machine, clock, wake } = this.#node;
     if (!machine.store.reclaimer.isFreeing) return Promise.resolve();

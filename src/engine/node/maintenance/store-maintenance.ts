@@ -14,7 +14,10 @@ const COLLECT_PAUSE_MS = 2;
 const RETRY_MS = 500;
 /** Start writeback after this many new chunks, because a backlog of dirty pages can delay the log's fsync. */
 const WRITE_BACK_CHUNKS = 1.5;
-/** Applying pauses when puts with `ignore_value` have copied this many chunks during one segment write. */
+/**
+ * A put with `ignore_value` copies the key's old value into memory. To bound that memory, applying pauses once this
+ * many chunks have been copied while one segment write is in progress.
+ */
 const MAX_COPIED_CHUNKS = 16;
 
 export class StoreMaintenance {
@@ -25,7 +28,7 @@ export class StoreMaintenance {
   /** The segments of the store that a standby is building from a full copy of its source. */
   #fullCopySegments: SegmentSet | null = null;
   #segmentWrite: Promise<void> | null = null;
-  /** The store's count of bytes copied by `ignore_value` puts when the current segment write began. */
+  /** The value of the store's `copiedBytes` counter when the current segment write began. */
   #copiedBeforeSpill = 0;
   #writingBack: Promise<void> | null = null;
   /** While set, `#retry` suspends segment writes, and `#pause` suspends garbage collection. */
@@ -39,8 +42,11 @@ export class StoreMaintenance {
   }
 
   /**
-   * Runs one step of store maintenance at the start of a turn, when the last turn's results have been read or pinned.
-   * `owesCheckpoint` means that collected segments still occupy the disk. If space is low, collection waits for them.
+   * Runs one step of freeing, garbage collection and segment writing. It runs at the start of a turn, because the
+   * previous turn's results have been read or pinned by then.
+   *
+   * `owesCheckpoint` means that garbage-collected segments cannot be deleted until the next checkpoint. If disk space
+   * is low, garbage collection pauses until then.
    */
   update(owesCheckpoint: boolean = false): void {
     const { machine, clock, wake, diskSpace, fail, meter } = this.#node;
@@ -89,8 +95,8 @@ export class StoreMaintenance {
   }
 
   /**
-   * Whether `ignore_value` puts have copied too many bytes during the current segment write. It is false between
-   * retries on a full disk, because later entries may free space.
+   * Whether the values that `ignore_value` puts have copied in memory exceed MAX_COPIED_CHUNKS, so that applying must
+   * pause. It is false while a write waits to be retried on a full disk, because applying later entries may free space.
    */
   get #hasManyCopies(): boolean {
     if (this.#segmentWrite === null) return false;
@@ -167,7 +173,7 @@ export class StoreMaintenance {
     this.#writingBack = null;
   }
 
-  /** Returns whether to try again. Any other error than a lack of space or descriptors stops the node. */
+  /** Returns whether to retry a failed write. Stops the node unless the cause is a lack of disk space or file descriptors. */
   #isTemporary(error: unknown): boolean {
     if (error instanceof RaftKvError && error.code === "diskFull") return !this.#isStopped;
     this.#node.fail(error);

@@ -2,7 +2,7 @@
 import type { Logger } from "../../../base/observability/logger.ts";
 import type { Clock } from "../../../base/clock.ts";
 
-/** What was damaged. "rebuild": files were rebuilt at a start. */
+/** The kinds of data that a member can repair. "rebuild" means that its files were rebuilt during startup. */
 export const REPAIR_KINDS = ["value", "keys", "checkpoint", "log", "state", "rebuild"] as const;
 
 export type RepairKind = (typeof REPAIR_KINDS)[number];

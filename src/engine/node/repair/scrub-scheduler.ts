@@ -1,7 +1,8 @@
 /**
- * Paces the background checks of a member's files, and reports their repairs. Segments (storage/values/scrubber.ts) have a pass of their
- * own, because it can take hours. The snapshot taker replaces most other damaged files (storage/file-scrubber.ts) with a checkpoint. The
- * member votes and serves meanwhile, because its state in memory is intact.
+ * Schedules the background integrity checks of a member's files, and reports their repairs. Segments
+ * (storage/values/scrubber.ts) are checked separately from the other files (storage/file-scrubber.ts), because checking
+ * them can take hours. Most other damaged files are repaired by taking a new checkpoint. The member keeps voting and
+ * serving, because its state in memory is intact.
  */
 import { isDiskFull } from "../../../base/errors.ts";
 import type { FileScrubber } from "../../storage/file-scrubber.ts";

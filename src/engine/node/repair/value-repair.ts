@@ -66,7 +66,7 @@ export class ValueRepair {
   readonly #attempts = new WeakMap<DamagedValue, Attempts>();
   /** The members with a request in flight. */
   readonly #awaitedMembers = new Set<MemberId>();
-  /** What each member had applied at its last answer, and since when. */
+  /** Each peer's last reported applied index, and when it last changed. This shows whether a lagging peer is making progress. */
   readonly #progress = new Map<MemberId, { readonly index: LogIndex; readonly sinceMs: number }>();
   #batchInFlight: readonly DamagedValue[] | null = null;
   /** The last lost value that was logged as blocking the state machine. It is remembered so that it is logged only once. */
@@ -235,8 +235,8 @@ export class ValueRepair {
       return wake();
     }
     if (machine.blockingValue !== damaged) return;
-    // The entry is blocked on this value. If another member has applied the entry, this member can recover from its
-    // state.
+    // The next log entry cannot be applied without this value. If a peer has already applied that entry, this member
+    // can be rebuilt from the peer's state.
     const ahead = [...replies].flatMap(([id, { appliedIndex }]) =>
       appliedIndex > machine.appliedIndex ? [id] : [],
     );
@@ -257,8 +257,8 @@ export class ValueRepair {
     const { machine, clock } = this.#node;
     if (reply.revision < damaged.value.modRevision)
       return clock.nowMs() - (this.#progress.get(from)?.sinceMs ?? Infinity) >= PEER_PROGRESS_TIMEOUT_MS;
-    // If the peer has compacted further, keep waiting: the same compaction may discard the damaged version here. It
-    // cannot be applied while an entry is blocked, though.
+    // If the peer has compacted further, keep waiting, because that compaction may also discard the damaged value here.
+    // But do not wait if applying is blocked, because this member would never reach the compaction.
     return reply.compactedRevision <= machine.store.compactedRevision || machine.blockingValue !== null;
   }
 }

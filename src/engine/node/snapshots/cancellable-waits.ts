@@ -1,4 +1,4 @@
-/** The waits of one object, which can be cancelled together. */
+/** A set of pending asynchronous waits that can be cancelled together. */
 export class CancellableWaits {
   readonly #cancels = new Set<() => void>();
   #isCancelled = false;

@@ -157,7 +157,7 @@ export class SnapshotReceiver {
     }
   }
 
-  /** Passes the snapshot to the core. `configuration` is empty for one that is not needed, and was not read. */
+  /** Asks the Raft core to install the snapshot. `configuration` is empty if the log already has the snapshot's last entry. */
   async #offer(
     { term, leaderId, info }: SnapshotChunk,
     configuration: Configuration,

@@ -44,7 +44,7 @@ interface Transfer {
 export class SnapshotSender {
   readonly #node: NodeContext;
   readonly #waits = new CancellableWaits();
-  /** The latest transfer to each follower. The one before it may be about to end. */
+  /** The latest snapshot transfer to each follower. It may still be waiting for the previous transfer to end. */
   readonly #transfers = new Map<MemberId, Transfer>();
   readonly #rateLimiter: TransferRate;
 
@@ -91,9 +91,9 @@ export class SnapshotSender {
     const source = await this.#node.storage.openSnapshot();
     try {
       if (source !== null && isRequested(source, request)) return await this.#sendChunks(transfer, source);
-      // The core switches to a new snapshot slightly before the storage does, and normally just retries. On a full disk
-      // the storage cannot switch, but followers must catch up before leadership can move, so send the prepared
-      // snapshot.
+      // The storage has not yet activated the snapshot that the Raft core asks for. Normally the core just retries. On
+      // a full disk the activation cannot finish, and leadership cannot move until a follower has caught up. So send
+      // the snapshot that is waiting for activation.
       return this.#node.diskSpace.isFull ? await this.#sendPrepared(transfer) : null;
     } finally {
       await source?.close();

@@ -31,8 +31,8 @@ export function isOwnSlot(
   if (progress < 1 - EARLY_SHARE) return false;
   const voters = configuration.filter(({ voter }) => voter).map((member) => member.id);
   const slots = 2 * voters.length;
-  // Voters take turns in a cycle of log indexes. Its length is rounded down to a power of two, so that all members
-  // compute the same length from slightly different entry counts.
+  // Each voter has a slot in a repeating range of log indexes. Round the range's length down to a power of two, so that
+  // all members get the same length although their entry counts differ slightly.
   const roundEntries = 2 ** Math.floor(Math.log2((EARLY_SHARE * newEntries) / progress));
   if (voters.length < 2 || roundEntries < slots) return false;
   return Math.floor((appliedIndex / roundEntries) * slots) % slots === 2 * voters.indexOf(id);

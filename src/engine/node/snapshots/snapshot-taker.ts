@@ -45,8 +45,9 @@ const RECLAIM_INTERVAL_MS = 1000;
 const LOW_DISK_RECLAIM_INTERVAL_MS = 50;
 
 /**
- * An idle server drops its whole log if it exceeds this fraction of the store's size (at least one segment), unless
- * `keepsWhenQuiet` is set. Idle means that the log grew by less than QUIET_SHARE of a segment in QUIET_MS.
+ * A nearly idle server discards its whole log once the log exceeds this fraction of the store's size, unless
+ * `keepsWhenQuiet` is set. A small store counts as one segment. Nearly idle means that the log grew by less than
+ * QUIET_SHARE of a segment in QUIET_MS.
  */
 const MAX_IDLE_LOG_SHARE = 1 / 8;
 const QUIET_SHARE = 1 / 256;
@@ -238,7 +239,10 @@ export class SnapshotTaker {
     return this.#node.machine.clusterInfo.version >= SEGMENTS_VERSION;
   }
 
-  /** Returns whether a checkpoint would allow deleting files: collected segments, or a snapshot from before the cluster version rose. */
+  /**
+   * Returns whether to take a checkpoint now so that files can be deleted: garbage-collected segments, or a full
+   * snapshot in the format of an earlier cluster version.
+   */
   #freesSpace(status: RaftStatus, nowMs: number): boolean {
     const { storage, diskSpace } = this.#node;
     const pauseMs = diskSpace.isTight ? LOW_DISK_RECLAIM_INTERVAL_MS : RECLAIM_INTERVAL_MS;
@@ -247,7 +251,8 @@ export class SnapshotTaker {
     const isBusy = nowMs < this.#lastApplyAtMs + RECLAIM_INTERVAL_MS;
     const turnMs =
       (this.#checkpointNeededSinceMs ?? -Infinity) + staggerFraction(status) * RECLAIM_INTERVAL_MS;
-    // A repaired value is durable only after the checkpoint, so a repair does not wait for the other members.
+    // Do not stagger the checkpoint after a repair, because a repaired value is durable only once the checkpoint is
+    // taken.
     const isUrgent = diskSpace.isTight || storage.hasDamagedValues;
     if (isBusy && !isUrgent && nowMs < turnMs) return false;
     return this.owesCheckpoint || storage.snapshotFile?.hasKeys === true;
@@ -334,8 +339,8 @@ export class SnapshotTaker {
   }
 
   /**
-   * Resolves when the snapshot is in use, or to null when it was given up. If the server stops after the core has compacted its log, the
-   * file stays, because the write "compact" needs it.
+   * Writes the snapshot, and resolves once it is the current one, or to null if it was abandoned. If the server stops
+   * after the Raft core has compacted its log, the file is kept, because the pending "compact" write refers to it.
    */
   async #write(
     position: SnapshotPosition,
@@ -392,9 +397,13 @@ export class SnapshotTaker {
   }
 
   /**
-   * Returns the last entry that the log need not keep. Followers that reconnect soon need the last `keepEntries` ones before the
-   * snapshot, up to half of `bytes`. Reachable followers keep all that they lack, up to `bytes`, or up to the size of a snapshot of
-   * format 4. Unlike the files that are held for followers (maintenance/file-retention.ts), these entries also stay on a full disk.
+   * Returns the index up to which the log may be discarded after a snapshot. Two ranges are kept, even on a full disk
+   * (unlike the files of maintenance/file-retention.ts):
+   *
+   *   - The last `keepEntries` entries before the snapshot, up to half of `snapshots.bytes`, for followers that
+   *     reconnect soon.
+   *   - The entries that reachable followers lack, up to `snapshots.bytes`, or up to the size of a format 4 snapshot if
+   *     that is more.
    */
   #lastDiscardableIndex(snapshotIndex: LogIndex): LogIndex {
     const { raft, snapshots, storage } = this.#node;
@@ -418,7 +427,10 @@ export class SnapshotTaker {
   }
 }
 
-/** Returns whether a failed snapshot can be retried. DamagedValue occurs only in format 4, which reads values. */
+/**
+ * Returns whether a failed snapshot can be retried. Only the old snapshot format 4 reads values, and so can hit a
+ * damaged one.
+ */
 function isTemporary(error: unknown): error is RaftKvError {
   return isDiskFull(error) || error instanceof DamagedValue;
 }
