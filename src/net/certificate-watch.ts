@@ -38,7 +38,8 @@ export class CertificateWatch {
 
   /** Checks now, and then regularly until the returned function is called. */
   start(): () => void {
-    // Start no timer without TLS: it would keep every simulated process in memory.
+    // Without TLS, start no timer. In the simulator, a real timer would keep each stopped process from being
+    // garbage-collected.
     if (this.#tlsEndpoints.every(({ tls }) => tls === null)) return () => {};
     this.check();
     const timer = setInterval(() => this.check(), CHECK_INTERVAL_MS).unref();

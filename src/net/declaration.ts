@@ -27,7 +27,7 @@ type RightsCheck =
   | "atStart"
   /** Checked with the key permissions, once every acknowledged write is applied. This is the default for methods with keys. */
   | "linearizable"
-  /** Checked by the handler through StoreAccess, which saves a write the ReadIndex round trip. */
+  /** The handler checks permissions itself, through StoreAccess. A write then needs no ReadIndex round trip for the check. */
   | "inHandler";
 
 /** Optional properties of a method. By default, a method is authorized, rate-limited and counted. */
@@ -46,8 +46,8 @@ interface MethodTraits {
    */
   readonly peer?: "queued" | "urgent" | "commands";
   /**
-   * Callers omit the grpc-timeout header. The server never queues such a call, and either the method is so frequent
-   * that the header would be costly, or the caller may extend its deadline.
+   * Whether callers omit the grpc-timeout header, because the method is too frequent for its cost, or because they may
+   * extend the deadline. The server does not need the header, since it never queues these calls.
    */
   readonly hidesTimeout?: true;
   /**

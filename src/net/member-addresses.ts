@@ -23,12 +23,12 @@ export class Addresses {
     return address === "" ? serverAddress(this.#config, id) : address;
   }
 
-  /** Returns the address as it is written in a configuration: the reverse of `advertised`. */
+  /** Returns the address to store in the Raft configuration, which is "" if it equals the default from config.ini. */
   storedAddress({ id, address }: MemberAddress): string {
     return address === serverAddress(this.#config, id) ? "" : address;
   }
 
-  /** Returns the address that this server dials for the member, honoring `via`. */
+  /** Returns the address that this server dials for the member: its override, if there is one, or else the advertised address. */
   reached(member: MemberAddress): string {
     return this.#dialOverrides.get(member.id) ?? this.advertised(member);
   }

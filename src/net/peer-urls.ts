@@ -4,7 +4,7 @@
  *
  * MemberUpdate changes a member's URLs before it restarts with them. So it is dialed where it last answered, until that
  * fails. Then its URLs are tried in turn, and the old one is forgotten once one of them answers. A member that restarts
- * before the update reports its new URL, which is then tried like an old one.
+ * before the update reports its new URL itself, and that URL is then tried too.
  */
 import { formatAddress, formatUrl, type ServerUrl } from "../base/config/peers.ts";
 import type { ByteStream } from "./grpc/tcp-socket.ts";
@@ -54,7 +54,7 @@ export class PeerUrls {
    */
   readonly #reverseConnections = new Map<number, Set<ByteStream>>();
 
-  /** `initial` are the URLs of the command line. `hasCertificate`: this process can connect with TLS. */
+  /** `initial` holds the peer URLs from the command line. `hasCertificate` says whether this process can dial with TLS. */
   constructor(
     initial: readonly ServerUrl[],
     isOwnTls: boolean,
@@ -67,12 +67,15 @@ export class PeerUrls {
     this.#hasCertificate = hasCertificate;
   }
 
-  /** Returns whether an address has TLS, if the cluster has recorded no URL for it. */
+  /**
+   * Returns whether to use TLS for an address without a recorded peer URL. The command line decides, or else this
+   * member's scheme.
+   */
   usesTls(address: string): boolean {
     return this.#commandLineUrls.find((url) => formatAddress(url) === address)?.isTls ?? this.#isOwnTls;
   }
 
-  /** Returns the hosts of the members, and those of the command line. */
+  /** Returns the hosts of all known peer URLs, from the command line and from the cluster's member list. */
   hosts(): readonly string[] {
     return [...this.#commandLineUrls, ...this.members().flatMap(({ urls }) => urls)].map(({ host }) => host);
   }

@@ -13,8 +13,8 @@ export function hasNoMemberAt({ members }: ClusterMembership, addresses: readonl
 }
 
 /**
- * Returns the answers of the only cluster, or of the one at a majority of the `asked` addresses. Returns null if there
- * is neither.
+ * Filters the answers down to one cluster. If several clusters answered, it picks the one that answered at a majority
+ * of the `asked` addresses, or returns null if none did.
  */
 export function majorityClusterAnswers<T extends { readonly clusterId: string }>(
   answers: readonly T[],

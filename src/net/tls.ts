@@ -1,4 +1,4 @@
-/** Turns the certificates of a process into what its ports and its connections need. */
+/** Builds the TLS settings for a process's listening ports and outgoing connections from its certificate files. */
 import { constants } from "node:crypto";
 import type { ClientTls } from "./grpc/client/client-socket.ts";
 import { TlsCredentials, type TlsFiles, type TlsProtocol } from "./grpc/tls/tls-credentials.ts";

@@ -97,8 +97,8 @@ export class Dial {
   }
 
   /**
-   * Returns whether to keep waiting for DNS. With no known address, waits until a lookup fails, but at least
-   * NEXT_ADDRESS_MS, because the recorded failure may be stale.
+   * Returns whether to keep waiting for DNS. If no address is cached, the wait lasts until the resolver reports an
+   * error. It lasts at least NEXT_ADDRESS_MS, because that error may be from an earlier lookup.
    */
   #awaitsLookup(lookupWaitMs: number): boolean {
     if (lookupWaitMs < Infinity) return lookupWaitMs > 0;

@@ -3,7 +3,10 @@ import { readPem } from "../grpc/tls/tls-pem.ts";
 
 const TIMEOUT_MS = 1000;
 
-/** Resolves to the text of the answer to a GET, or to a POST of `body`, whatever its status; to "" if there is none. */
+/**
+ * Sends a GET, or a POST if `body` is given. Resolves to the response body for any HTTP status, and to "" if the
+ * request fails.
+ */
 export async function fetchFrom(
   address: string,
   path: string,

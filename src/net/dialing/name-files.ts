@@ -51,7 +51,7 @@ export function plainName(name: string): string {
   return name.toLowerCase().replace(/\.$/, "");
 }
 
-/** Returns the words of each line. Reads synchronously, because the threads for files may all wait for a slow data disk. */
+/** Reads a file, and splits each line into words. The read is synchronous, because a slow data disk may block all I/O threads. */
 function linesOf(path: string): readonly string[][] {
   try {
     return readFileSync(path, "utf8")

@@ -41,7 +41,10 @@ export class Peer {
   verified: DialSuccess | null = null;
   /** An IP address at which the member was seen, although its host name does not resolve to it. */
   suggestedIp: string | null = null;
-  /** IP addresses that failed TLS for any member since this one last answered. This member may have moved to one of them. */
+  /**
+   * IP addresses at which TLS failed while any member was dialed. This member may have moved to one of them. The set is
+   * cleared when this member answers.
+   */
   readonly fallbackIps: Set<string> = new Set();
   /** Called when connections to the member have turned out to be dead. */
   readonly onDead: Set<() => void> = new Set();
@@ -59,7 +62,10 @@ export class Peer {
     return this.#connections.size > 0;
   }
 
-  /** Whether a connection is open where the member has last answered, and no attempt has failed since. */
+  /**
+   * Whether a verified connection to the member's last known IP address is open, and no dial has failed since its last
+   * answer.
+   */
   get isReachable(): boolean {
     const ip = this.verified?.ip ?? null;
     return this.failure === null && this.#connections.values().some((each) => isVerifiedAt(each, ip));
@@ -71,8 +77,8 @@ export class Peer {
   }
 
   /**
-   * Returns the IP addresses to dial, best first. Addresses that DNS did not return are guessed only with
-   * `verifiesIdentity`, because the caller then detects a wrong member.
+   * Returns the IP addresses to dial, best first. Fallback addresses from outside DNS are included only with
+   * `verifiesIdentity`, because another member may be running there.
    */
   candidates(address: string, resolved: readonly string[], verifiesIdentity: boolean): readonly string[] {
     const last = this.lastIp(address);

@@ -63,7 +63,10 @@ export class Resolver {
     if (this.cachedAddresses(host).length === 0) this.#entryOf(host).addresses = [address];
   }
 
-  /** Looks the host up, and calls `onEnd` afterwards. Returns a function that prevents that call, or null if the last result is fresh. */
+  /**
+   * Starts a DNS lookup, and calls `onEnd` when it finishes. Returns a function that unsubscribes `onEnd`, or null if
+   * no lookup is needed.
+   */
   refresh(host: string, onEnd: () => void): (() => void) | null {
     if (this.isAddress(host)) return null;
     const name = this.#entryOf(host);

@@ -86,7 +86,8 @@ async function askServers(
       client.setServers([server]);
       const records = await ask(client);
       if (records.length > 0) return resolve(records);
-      // A later server may be a public one, which does not know private names.
+      // Wait for the earlier name servers before accepting "no such name". This one may be public, and not know private
+      // names.
       const isFinal = servers.slice(0, at).every((earlier) => errors.has(earlier));
       after(isFinal ? 0 : LOOKUP_TIMEOUT_MS / 2, () => resolve(NO_SUCH_NAME));
     } catch (error) {
@@ -142,7 +143,10 @@ function noneIfAbsent(error: unknown): readonly string[] {
   throw error;
 }
 
-/** Asks the C library in another process. Resolves to null if that finds nothing. */
+/**
+ * Resolves a name with the `getent` command, so that libc's blocking lookup runs in another process. Null if it finds
+ * nothing.
+ */
 async function askGetent(name: string): Promise<readonly string[] | null> {
   try {
     const { stdout } = Bun.spawn(["getent", "ahosts", "--", name], {

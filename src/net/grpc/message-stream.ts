@@ -29,7 +29,8 @@ export abstract class MessageStream implements AsyncIterable<Buffer> {
 
   /** Yields the peer's messages. Throws GrpcError if the call ends before the peer has sent its last one. */
   async *[Symbol.asyncIterator](): AsyncGenerator<Buffer> {
-    // Messages stay charged until the next batch is read, because a suspended reader's variables still reference them.
+    // The memory of delivered messages is released from the account only when the next ones arrive, because the
+    // suspended reader may still reference them.
     let readBytes = 0;
     for (;;) {
       const messages = this.#messages;

@@ -44,7 +44,7 @@ export function lengthPrefixOf(byteLength: number): Buffer {
   return prefix;
 }
 
-/** Completes a message that was encoded after `PREFIX_BYTES` free bytes, which saves the copy of `frameMessage`. */
+/** Writes gRPC's length prefix into the first `PREFIX_BYTES` of the buffer, which the encoder has left free to avoid a copy. */
 export function fillPrefix(framed: Buffer): Buffer {
   framed[0] = 0;
   framed.writeUInt32BE(framed.length - PREFIX_BYTES, 1);
@@ -59,7 +59,7 @@ export function writePrefix(writer: MessageWriter): void {
 export interface MessageReceiver {
   /** Receives a complete message, which the receiver may keep. */
   message(message: Buffer): void;
-  /** Like `message`, for one that is compressed. Without this function, those are refused. */
+  /** Receives a compressed message. If this method is absent, compressed messages fail the call. */
   compressed?(message: Buffer): void;
   /** Returns whether the rest of a message of this size may arrive. If not, the receiver must call `allowRest` later. */
   admits?(byteLength: number): boolean;
@@ -94,7 +94,7 @@ export class MessageReader extends RecordReader {
     this.allowRest();
   }
 
-  /** Lets the rest of a message arrive, if the receiver admits it. The window may be smaller than the message. */
+  /** Opens the flow-control window for the remainder of a partly received message, if the receiver accepts its size. */
   allowRest(): void {
     const { missingBytes } = this;
     if (missingBytes === 0 || this.#receiver.admits?.(this.partialBytes + missingBytes) !== false)

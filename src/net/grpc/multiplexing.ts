@@ -1,7 +1,7 @@
 /**
- * Many unary calls of one method on one stream, which spares each of them its headers, its trailers and its objects.
+ * Many unary calls of one method on one stream, which saves the headers, trailers and allocations of each call.
  *
- * The client begins a call of the method with the header MULTIPLEXED, and sends no message. A server that knows the header answers
+ * The client begins a call of the method with MULTIPLEXED_HEADER, and sends no message. A server that knows the header answers
  * with its own headers at once. Any other one waits for a request, and the client goes on making ordinary calls. Then each message
  * of the stream is a request or its answer, and answers may come in any order:
  *

@@ -16,7 +16,7 @@ const TLS_ERROR_EXPLANATIONS: Readonly<Record<string, string>> = {
   "wrong version number": "the other side does not use TLS",
 };
 
-/** Returns what is wrong with a connection. Many errors of TLS are like "error:1000…:OPENSSL_internal:BAD_DECRYPT". */
+/** Returns a readable description of a socket error, decoding TLS errors such as "error:1000…:OPENSSL_internal:BAD_DECRYPT". */
 export function socketProblem({ message }: Error): string {
   const code = /^error:.*:([A-Z0-9_]+)$/.exec(message)?.[1];
   const problem = code?.replaceAll("_", " ").toLowerCase() ?? message;

@@ -23,7 +23,7 @@ export function borrowBuffer(byteLength: number): Buffer {
   return bytes;
 }
 
-/** Takes back a buffer of `borrowBuffer`. Nothing may use it afterwards, nor a view of it. */
+/** Returns a buffer from `borrowBuffer` to the pool. Neither the buffer nor any view of it may be used afterwards. */
 export function returnBuffer(bytes: Buffer): void {
   if (bytes.length < MIN_POOLED_BYTES || spareBytes + bytes.length > MAX_SPARE_BYTES) return;
   if (buffersBySizeClass.size === 0) setTimeout(dropAll, POOL_LIFETIME_MS).unref();

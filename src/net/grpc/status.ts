@@ -86,7 +86,7 @@ export function encodeStatusMessage(message: string): string {
   ).join("");
 }
 
-/** Decodes a status message. What is not a valid escape stays as it is. */
+/** Decodes a percent-encoded status message. Invalid escapes are left unchanged. */
 export function decodeStatusMessage(text: string): string {
   if (!text.includes("%")) return text;
   const bytes = text.replaceAll(/%([0-9a-fA-F]{2})/g, (_, hex: string) =>

@@ -1,6 +1,6 @@
 /**
- * TCP connections, with only what HTTP/2 uses of a `Duplex`. With `node:net` on the server's side, a call took about 2 µs more
- * of CPU time with 64 callers, and 20 µs more with one.
+ * A thin wrapper of Bun's TCP sockets, with the subset of `Duplex` that HTTP/2 needs. `node:net` costs a server more
+ * CPU time per call: about 2 µs with 64 callers, and 20 µs with one.
  */
 import type { X509Certificate } from "node:crypto";
 import { EventEmitter } from "node:events";
@@ -23,11 +23,11 @@ export interface ByteStream extends EventEmitter {
   readonly certificate?: X509Certificate | null;
   /** Whether both ends are in this process (memory-socket.ts). */
   readonly isInternal?: boolean;
-  /** Returns false if not all bytes could leave. "drain" follows when they have. */
+  /** Writes the bytes. Returns false if some had to be buffered, in which case "drain" is emitted once they are sent. */
   write(bytes: Uint8Array): boolean;
   /** Writes the first `byteLength` bytes, and copies any that must wait, so the caller may reuse the buffer. */
   writeCopy?(bytes: Uint8Array, byteLength: number): boolean;
-  /** Stops "data" until `resume`, so that the other side has to wait. */
+  /** Stops "data" events until `resume`, which applies backpressure to the peer. */
   pause?(): void;
   resume?(): void;
   /** Closes our side when all bytes have left. The other side can still send. */

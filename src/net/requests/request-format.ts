@@ -21,7 +21,10 @@ export interface KeyAccess {
   readonly name?: ByteString;
   /** The caller needs no right to the whole range, and gets the part that it may read. */
   readonly isFiltered?: true;
-  /** If set, the operation's key is only an example: the handler picks a key in this range, and reads and writes it. */
+  /**
+   * Set if the handler chooses the key itself, and then reads and writes it. The key will lie in this range, and the
+   * one in `operation` is only a placeholder.
+   */
   readonly within?: KeyRange;
 }
 
@@ -43,7 +46,7 @@ export interface RequestFormat<Request> {
  */
 export type BySchema = "bySchema";
 
-/** For a method that neither reads nor writes keys. */
+/** The request format of a method that neither reads nor writes keys. */
 export const NO_KEYS: RequestFormat<BySchema> = {};
 
 export function putOf(key: ByteString, value: ByteString | ByteRange): PutOperation {

@@ -79,7 +79,10 @@ export function checkPutMany({ writes }: PutManyArgs, limits: TextLimits): numbe
   return bytes;
 }
 
-/** Returns the limit for requests of etcd's API. It rises with the limits of config.ini, because `raftkv put` uses that API. */
+/**
+ * Returns the request size limit of etcd's API. It is raised to fit the largest key and value that config.ini allows,
+ * because `raftkv put` uses that API.
+ */
 export function etcdRequestBytesFor({ maxKeyBytes, maxValueBytes }: TextLimits): number {
   return Math.max(MAX_ETCD_REQUEST_BYTES, maxKeyBytes + maxValueBytes + 2 * MAX_FRAMING_BYTES);
 }

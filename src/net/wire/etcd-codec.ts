@@ -1,4 +1,4 @@
-/** The messages of proto/etcd for MessageCodec, as servers use them off the hot path. */
+/** Schema-driven codecs for etcd's protobuf messages. Servers use them for all messages that have no hand-written codec. */
 import type { Messages } from "../../../proto/index.ts";
 import { defined } from "../../base/assert.ts";
 import type { ByteString } from "../../base/byte-string.ts";

@@ -116,7 +116,7 @@ export const DISKS_FULL: GrpcError = errorWith(
   "etcdserver: mvcc: database space exceeded",
 );
 
-/** Returns the message of an error for people, with the cause that etcd's text has no place for. */
+/** Returns an error's text for users. For a full disk it adds the cause, which etcd's fixed text does not name. */
 export function explanationOf(message: string, reason: Reason | null): string {
   const text = message.replace(/^etcdserver: /, "");
   return reason === "diskFull"

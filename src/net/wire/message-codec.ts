@@ -39,8 +39,8 @@ export interface CodecOptions {
 }
 
 /**
- * The options for raft.proto. Its valid messages have at most 5,000 fields. A million empty entries in an AppendEntries would
- * take 0.7 s and 370 MB, and 8 million fit into a message.
+ * The codec options for raft.proto. Valid messages have at most 5,000 fields. Without `maxFields`, an AppendEntries
+ * could hold 8 million empty entries, and decoding each million would take 0.7 s and 370 MB.
  */
 export const RAFT_OPTIONS: CodecOptions = {
   kinds: { int64: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" },
@@ -70,7 +70,7 @@ interface Field {
   readonly isRepeated: boolean;
   /** The decoded value of an absent field. If undefined, the property is omitted. */
   readonly absent: unknown;
-  /** The values of an enum. */
+  /** For an enum field, the name of each numeric value. `numbers` is the reverse mapping. */
   readonly names: Readonly<Record<number, string>>;
   readonly numbers: Readonly<Record<string, number>>;
   /** The codec of a nested message. */

@@ -9,7 +9,7 @@ import type { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { MessageWriter } from "../../base/protobuf/message-writer.ts";
 
 export type * from "../../../proto/raft.ts";
-// These get the prefix "Wire" because the engine has types with the same names.
+// These protobuf types are exported with the prefix "Wire", because the engine has types with the same names.
 export type {
   AppendEntriesReply as WireAppendEntriesReply,
   Code as WireCode,

@@ -42,7 +42,7 @@ export interface CallEnd {
 export type UnaryDone = (answer: Buffer | null, end: CallEnd) => void;
 
 export interface ResponseHandler extends MessageReceiver {
-  /** Called once, last. */
+  /** Called exactly once, when the call has ended. No other callback follows. */
   ended(end: CallEnd): void;
   /** Called when the call's send queue has become empty. */
   drained(): void;
@@ -193,7 +193,7 @@ export class ClientCall implements StreamListener {
     if (this.#isOver || this.#stream === null) return;
     if (isLast) return this.#handleTrailers(fields);
     const httpStatus = headerValue(fields, ":status") ?? "missing";
-    // 100 to 199 come before the real headers, and mean nothing for gRPC.
+    // Ignore informational (1xx) responses. The final headers follow.
     if (httpStatus.startsWith("1")) return;
     const isGrpc = headerValue(fields, "content-type")?.startsWith("application/grpc") === true;
     if (httpStatus !== "200" || !isGrpc) return this.fail(fromHttpStatus(httpStatus));

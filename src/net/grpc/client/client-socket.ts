@@ -38,8 +38,8 @@ const PLAINTEXT_FALLBACK_MS = 1000;
 const plainUntilMs = new Map<string, number>();
 
 /**
- * Connects to "host:port"; the host may be an IPv6 address in brackets, or the path of a Unix socket. `ip` takes the place of a host name,
- * which Bun would look up in a thread that also syncs files.
+ * Opens a plaintext connection to "host:port". The host may be an IPv6 address in brackets, or a Unix socket path. Pass
+ * the resolved `ip` for a host name, because Bun's own DNS lookup would block a thread that also syncs files.
  */
 export function openPlain(address: string, ip?: string): ByteStream {
   const { host, port } = destination(address, ip);
@@ -68,7 +68,10 @@ function destination(address: string, ip: string | undefined): ReturnType<typeof
   return { host: isIP(host) === 0 ? (ip ?? host) : host, port };
 }
 
-/** As in etcd, a socket with a name like "host:port" needs a certificate for that host. Other sockets need one for localhost. */
+/**
+ * Returns the host that the server's certificate must match. As in etcd, that is "localhost" for a Unix socket, unless
+ * the socket's file name has the form "host:port".
+ */
 function certifiedHost(address: string): string {
   const { host } = splitAddress(address);
   return isSocketPath(host) ? (/^\.\/([^/]+):\d+$/.exec(host)?.[1] ?? "localhost") : host;
@@ -84,7 +87,8 @@ function tlsHandler(address: string, tls: ClientTls): SocketHandler<TcpSocket> {
   };
   return {
     handshake(socket, isAccepted, error) {
-      // Bun also reports a complete handshake as a failure, if it finds the name of the server wrong.
+      // `isAccepted` is also false after a completed handshake with a host name mismatch. So give up here only if the
+      // connection was lost.
       if (!isAccepted && (error === null || isConnectionReset(error))) return socket.data.destroy();
       if (error !== null && isTlsProtocolError(error)) return fail(socket.data, error);
       const refusal = serverRefusal(
@@ -121,13 +125,14 @@ export function serverRefusal(
   if (leaf === undefined || certificate === undefined) return "there was no certificate";
   const mismatch = checkServerIdentity(host, certificate);
   if (mismatch !== undefined) return `the certificate does not match ${host}: ${describeValidHosts(leaf)}`;
-  // `checkServerIdentity` also takes the common name, which `verifiedChain` has not compared with name constraints.
+  // If the chain passed only RaftKV's own verification, require a subject alternative name. `checkServerIdentity` also
+  // accepts the common name, which `verifiedChain` does not check against name constraints.
   if (error !== null && !isForHost(leaf, host))
     return `the certificate lacks the alternative name ${host}: ${describeValidHosts(leaf)}`;
   return nameRefusal(leaf, tls.allowedNames) ?? tls.revoked?.refusal(chain) ?? null;
 }
 
-/** Replaces "localhost" by 127.0.0.1. If a server listens only there, another user of the machine can take its port on ::1. */
+/** Replaces "localhost" by 127.0.0.1. Otherwise a client could reach another local user's process on the same port of ::1. */
 export function pinnedAddress(address: string): string {
   return address.replace(/^localhost:/, "127.0.0.1:");
 }

@@ -17,9 +17,8 @@ export interface GrpcClientOptions extends GrpcConnectionSettings {
 }
 
 /**
- * How long the server may take to accept a connection and to send its first frame. After a network was interrupted, a
- * new attempt is quicker than TCP, which tries again after 1, 3 and 7 s. Each failed attempt doubles the time, for busy
- * servers.
+ * The timeout until the server's first frame. It is short because, after a network outage, a new dial is faster than
+ * TCP's retransmissions at 1, 3 and 7 s. It doubles after each failure, to allow for busy servers.
  */
 const CONNECT_TIMEOUT: Backoff = { firstMs: 1000, maxMs: 4000 };
 

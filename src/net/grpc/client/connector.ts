@@ -59,6 +59,9 @@ export interface Connector {
     options: GrpcCallOptions,
     onTimeout: (call: ClientCall) => void,
   ): ClientCall;
-  /** Calls `done` in a later turn, with a connection or the reason why there is none. Returns a function that gives up without that call. */
+  /**
+   * Dials, and later calls `done` with the connection or an error message. The returned function cancels the dial and
+   * the callback.
+   */
   connect(timeoutMs: number, done: (outcome: ClientConnection | string) => void): () => void;
 }

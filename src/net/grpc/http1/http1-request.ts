@@ -30,7 +30,7 @@ export interface Head {
   readonly isHttp10: boolean;
 }
 
-/** A request after which the connection cannot go on, because nobody knows where the next one begins. */
+/** A malformed or oversized request. The connection must close, because the start of the next request cannot be found. */
 export class BadRequest extends Error {
   override readonly name = "BadRequest";
   /** The HTTP status to respond with, or null to send nothing: an HTTP/2 client would misread the response as a frame. */

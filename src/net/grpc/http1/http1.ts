@@ -36,7 +36,7 @@ export interface HttpRequest {
  */
 export type HttpHandler = (request: HttpRequest) => Response | Promise<Response>;
 
-/** How long a client may take for a request, and to close its side after the last answer. */
+/** The timeout for receiving a request, and for the client to close the connection after the last response. */
 const REQUEST_TIMEOUT_MS = 10_000;
 
 /** The keep-alive timeout. It exceeds that of clients, so that the server's close never races with a new request. */

@@ -163,7 +163,7 @@ export class Http2Connection implements StreamOwner {
     this.#startDraining();
   }
 
-  /** Like `drain`, but accepts the streams that the client opens before it learns of that (RFC 9113 §6.8). */
+  /** Starts a graceful shutdown with two GOAWAY frames, so that streams already in transit are accepted (RFC 9113 §6.8). */
   announceDrain(): void {
     if (this.#isDraining) return;
     this.outbox.frames.goAway(MAX_STREAM_ID, ERROR.none, "");
@@ -233,7 +233,7 @@ export class Http2Connection implements StreamOwner {
   }
 
   #handleFrame(frame: Frame): void {
-    // The connection may have been closed by an earlier frame of the same bytes.
+    // An earlier frame from the same socket read may have closed the connection.
     if (this.#isClosed) return;
     checkFrame(frame);
     this.#headers.checkOrder(frame);

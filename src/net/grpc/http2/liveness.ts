@@ -1,7 +1,10 @@
 export interface LivenessOptions {
   /** How long the peer may take until its first frame has arrived. Can be Infinity. */
   readonly handshakeMs: number;
-  /** A peer that sent nothing for this long gets a PING, and is given up if nothing comes for as long again. */
+  /**
+   * The keepalive interval. An idle peer gets a PING after this time, and is disconnected after the same time without a
+   * reply.
+   */
   readonly silenceMs: number;
 }
 

@@ -21,10 +21,7 @@ export class MemoryBudget {
    * would complete at the same moment, and keep a leader so busy that it is deposed.
    */
   readonly arriving: MemorySemaphore;
-  /**
-   * Limits the memory of requests whose handlers are running. The limit is low, because a write from a client with
-   * little traffic must wait behind all of those requests.
-   */
+  /** Memory for requests whose handlers are running. The limit is low, because a new write has to wait behind all of them. */
   readonly serving = new MemorySemaphore({ totalBytes: 8 * MEBIBYTE, shareBytes: 4 * MEBIBYTE });
   readonly leaving: MemorySemaphore;
   /** Memory for decompressed requests, whose size flow control does not bound. */

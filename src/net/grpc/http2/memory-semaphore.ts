@@ -15,8 +15,8 @@ export interface SemaphoreLimits {
   /** The soft limit for each client. */
   readonly shareBytes: number;
   /**
-   * A timeout for reservations whose duration the client controls. After one or two such periods, a reservation becomes
-   * private: it counts only against its client's limit, so a slow client delays only itself.
+   * Limits how long a slow client can block other clients. After one to two times this timeout, a reservation stops
+   * counting against `totalBytes`, and counts only against its own client's limit.
    */
   readonly holdTimeoutMs?: number;
 }

@@ -32,9 +32,9 @@ const STREAM_QUANTUM_BYTES = 64 * 1024;
 const PING_ACK_DELAY_MS = 25;
 
 /**
- * The payload of grpc-go's BDP probe. Its acknowledgement is delayed further if less than half a window was sent in
- * PING_ACK_DELAY_MS, since the window is then no bottleneck. Each acknowledgement costs two wake-ups: its timer, and the
- * next PING.
+ * The payload of the PING with which grpc-go estimates the bandwidth-delay product to size its window. If less than
+ * half a window was sent within PING_ACK_DELAY_MS, the window is large enough, and the ack is delayed further. That
+ * saves CPU time, because each ack wakes this process twice: for its timer, and for the next PING.
  */
 const BANDWIDTH_PING = Buffer.from([2, 4, 16, 16, 9, 14, 7, 7]);
 const BANDWIDTH_PING_DELAY_MS = 100;
@@ -116,9 +116,9 @@ export class Outbox implements Task {
   #bytesSincePing = 0;
   /** One callback for each PING that the peer has not acknowledged, oldest first. */
   readonly #pingCallbacks: (() => void)[] = [];
-  /** Data that was encoded or sent since the last write. */
+  /** The bytes of DATA frames that were buffered since the last flush. */
   #writeBytes = 0;
-  /** Size of the last write if the socket could not take all of it at once; 0: the socket takes more. */
+  /** The size of the last write while the socket is still draining it, or 0 if the socket can accept more. */
   #congestedBytes = 0;
   #isClosed = false;
 
@@ -197,7 +197,10 @@ export class Outbox implements Task {
     this.send();
   }
 
-  /** Grows the connection's window. Scans the streams only if it was exhausted, or a flood of updates would stall the server. */
+  /**
+   * Applies a connection-level WINDOW_UPDATE. The streams are rescheduled only if the window was empty, because
+   * scanning them at every update would let a flood of updates stall the server.
+   */
   growWindow(increment: number, streams: Iterable<Stream>): void {
     const wasEmpty = this.#windowBytes === 0;
     this.#windowBytes = grownWindow(this.#windowBytes, increment);
@@ -210,7 +213,10 @@ export class Outbox implements Task {
     this.send();
   }
 
-  /** Runs this connection's slot in the fair scheduler. Includes the socket write, so that its time is accounted for. */
+  /**
+   * Sends data when the fair scheduler picks this connection. The socket write is done here, so that the scheduler
+   * counts its time.
+   */
   run(): void {
     this.#timeSlice = "own";
     this.send();
@@ -321,7 +327,10 @@ export class Outbox implements Task {
     return false;
   }
 
-  /** Yields to the scheduler, which later calls `run`. A producer requests this with an empty chunk when its work is slow. */
+  /**
+   * Lets other connections run before this stream continues. A slow producer of chunks requests that by returning an
+   * empty chunk.
+   */
   #pause(stream: Stream, turns: TurnQueue): void {
     this.#addReady(stream);
     if (this.#timeSlice !== "awaited") turns.add(this, this);
@@ -333,8 +342,8 @@ export class Outbox implements Task {
    * has them.
    */
   #reserveForChunk(stream: Stream, { nextChunk, unmadeBytes, hasBegun }: OutgoingData): boolean {
-    // A partly sent message needs no new reservation. Waiting could deadlock with a peer that reads one message at a
-    // time.
+    // Reserve memory only for a message's first chunk. Waiting for memory in the middle of a message could deadlock
+    // with a peer that reads one message at a time.
     if (!hasBegun) {
       const bytes = nextChunk === null ? ASSUMED_CHUNK_BYTES : Math.min(ASSUMED_CHUNK_BYTES, unmadeBytes);
       const claim = stream.ensureOutbound(bytes, () => {

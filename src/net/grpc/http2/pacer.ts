@@ -47,8 +47,8 @@ const RTT_PROBE_INTERVAL_MS = 2000;
 const LATE_ACK_MARGIN_MS = 0.75 * TARGET_BURST_MS;
 
 /**
- * While the send window allows this throughput, a late PING ack does not trigger a new round-trip measurement. A busy
- * peer is often late, and each measurement pauses the data.
+ * The throughput above which a link counts as fast. On a fast link, a late PING ack does not trigger a new round-trip
+ * measurement, because a busy peer is often late and each measurement pauses the data.
  */
 const FAST_LINK_BYTES_PER_MS = 2500;
 
@@ -94,15 +94,18 @@ interface Burst {
   readonly beganAtMs: number;
 }
 
-/** An episode of late PING acks. It begins with the first late ack after a timely period, or with a very late one. */
+/**
+ * A period in which PING acks arrive late. It begins when an ack is late after a run of timely ones, or when one is
+ * very late.
+ */
 interface SuddenDelay {
   /** The latency of the most recent late ack. */
   ms: number;
   /** The window before the episode, which is restored if the cause turns out to be latency. */
   readonly windowBytes: number;
   /**
-   * The number of PINGs on the empty link that took about as long as `ms`. They show that latency has risen, rather
-   * than that bandwidth has dropped.
+   * How many round-trip probes, sent with no data in flight, were as slow as the late ack. Such probes show that
+   * latency has risen, rather than that bandwidth has dropped.
    */
   probes: number;
 }
@@ -113,7 +116,7 @@ export class Pacer {
   readonly #link: PacedLink;
   readonly #listener: PaceListener;
   readonly #nowMs: () => number;
-  /** How many of `sentBytes` have a PING after them, and how many the peer has read. */
+  /** The value of `sentBytes` when the last PING was sent. `#ackedBytes` is its value at the last acknowledged PING. */
   #sentBytesAtLastPing = 0;
   #ackedBytes = 0;
   /** The total bytes of small messages that bypassed pacing, and how many of those bytes the peer has read. */
@@ -173,10 +176,7 @@ export class Pacer {
     );
   }
 
-  /**
-   * When the peer starts to count as silent: its last ack, plus the time that the slowest supported link needs to reach
-   * the next PING.
-   */
+  /** The time by which the next PING ack would arrive even on the slowest supported link. Call timeouts count from this time. */
   get silentFromMs(): number {
     return (
       this.#lastAckAtMs +
@@ -184,7 +184,7 @@ export class Pacer {
     );
   }
 
-  /** Returns whether the peer has read what was sent when `sentBytes` had this value. */
+  /** Returns whether PING acks show that the peer has read the paced data up to the offset `sentBytes`. */
   isAcked(sentBytes: number): boolean {
     return this.#ackedBytes >= Math.min(sentBytes, this.#sentBytesAtLastPing);
   }
@@ -298,14 +298,14 @@ export class Pacer {
     this.#link.ping();
   }
 
-  /** Adjusts the window after a burst's ack, which took `ms` and covers `bytes`: the burst plus the data in flight before it. */
+  /** Resizes the send window from a throughput sample: `bytes` were in flight, and their PING ack arrived after `ms`. */
   #resizeWindow(bytes: number, ms: number): void {
     this.#roundTripMs = Math.min(this.#roundTripMs, ms);
     const queuedMs = ms - this.#roundTripMs;
     if (queuedMs >= LATE_ACK_MARGIN_MS + this.#roundTripMs / 4) this.#recordLateAck(ms);
     else this.#recordTimelyAck(ms);
     const gain = queuedMs < TARGET_BURST_MS / 4 ? 2 : Math.min(2, (this.#roundTripMs + TARGET_BURST_MS) / ms);
-    // Count at least a minimal burst, or a window that fits only one short burst would never grow.
+    // Base the estimate on at least MIN_BURST_BYTES. Otherwise a very small window could never grow.
     const fittingBytes = Math.floor(gain * Math.max(bytes, MIN_BURST_BYTES));
     if (gain >= 1) {
       this.#windowBytes = Math.max(this.#windowBytes, fittingBytes);

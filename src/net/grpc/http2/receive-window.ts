@@ -7,8 +7,8 @@ import type { Stream } from "./stream.ts";
 import type { StreamTable } from "./stream-table.ts";
 
 /**
- * Connection-level windows. They are replenished as data arrives, so they only bound what a peer sends before it sees
- * smaller stream windows.
+ * The connection-level receive windows, for untrusted clients and for trusted peers. They are replenished as data
+ * arrives, so they only limit what a peer can send before it learns that its stream windows have shrunk.
  */
 const CLIENT_CONNECTION_WINDOW = 1024 * 1024;
 const TRUSTED_CONNECTION_WINDOW = 16 * 1024 * 1024;

@@ -27,8 +27,8 @@ const MAX_PING_CHECKS = 100;
 const MAX_CONNECTION_MEMORY_FRACTION = 3 / 8;
 
 /**
- * A stalled connection gets more memory only while other connections hold less than this fraction of the budget. The
- * one that grew last can then always finish, instead of several stopping halfway.
+ * A deadlocked connection gets extra memory only while the extra memory of other connections is below this fraction of
+ * the budget. So at least one connection can get enough to finish its uploads.
  */
 const MAX_OTHERS_MEMORY_FRACTION = 1 / 4;
 
@@ -40,7 +40,7 @@ interface Silence {
   checks: number;
   isPingAnswered: boolean;
   isStall: boolean;
-  /** The memory that all connections hold beyond the shared limit, and when that amount last changed. */
+  /** The total memory reserved outside the semaphore's shared limit at the last check. `sinceMs` is when it last changed. */
   privateBytes: number;
   sinceMs: number;
 }
@@ -140,8 +140,8 @@ export class StallWatch {
     this.#allowedBytes = Math.min(2 * reservedBytes, MAX_CONNECTION_MEMORY_FRACTION * maxBytes);
     this.#grantBeyondLimits(true);
     if (this.#hasProgress) return;
-    // Restart the timeout while the memory held beyond the shared limit is changing, because other connections may
-    // still free enough.
+    // Postpone refusing the waiting requests while other connections' reservations are changing, because they may soon
+    // free enough memory.
     if (reservedBytes < this.#allowedBytes && semaphore.privateBytes !== silence.privateBytes) {
       silence.privateBytes = semaphore.privateBytes;
       silence.sinceMs = performance.now();

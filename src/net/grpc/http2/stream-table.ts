@@ -16,14 +16,14 @@ export class StreamTable {
   #nextLocalId = 1;
   /** The highest stream id that the peer has used. */
   #lastPeerId = 0;
-  /** Streams that are closed although their handlers still work. */
+  /** The number of closed streams whose handlers are still running. They count against the stream limit. */
   #closedBusyCount = 0;
 
   constructor(isClient: boolean) {
     this.#isClient = isClient;
   }
 
-  /** Streams that are open or still cause work. */
+  /** The number of streams that are open, or closed with a handler still running. */
   get size(): number {
     return this.#openStreams.length + this.#closedBusyCount;
   }
@@ -83,7 +83,7 @@ export class StreamTable {
     this.#closedBusyCount -= 1;
   }
 
-  /** Throws ConnectionError if no side has used the stream yet: the peer cannot send anything for it but HEADERS. */
+  /** Throws ConnectionError if the stream was never opened (HTTP/2's "idle" state). */
   checkUsed(id: number): void {
     const isUsed = id % 2 === 1 && (this.#isClient ? id < this.#nextLocalId : id <= this.#lastPeerId);
     if (!isUsed)

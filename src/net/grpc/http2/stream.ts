@@ -34,7 +34,7 @@ export interface StreamListener {
 /** Bytes to send, or a function that produces them once flow control, the socket and the memory budget allow it. */
 export type Content = Uint8Array | (() => Uint8Array);
 
-/** A request can also consist of several buffers, which are copied straight into its frames. */
+/** Data to send. It may also be a chain of buffers, which are copied directly into the frames. */
 export type SharedContent = Content | ByteChain;
 
 export interface OutgoingData {

@@ -1,6 +1,6 @@
 /**
- * Serves streams in which each request gets one response. Many carry a single message, for which `streaming` has too
- * much overhead.
+ * Serves streams in which each request gets one response. Such streams often carry only one request, for which the
+ * general `streaming` handler has too much overhead.
  */
 import { frameMessage } from "../message.ts";
 import { MESSAGE_OVERHEAD_BYTES } from "../message-stream.ts";

@@ -5,7 +5,7 @@ import type { Stream } from "../http2/stream.ts";
 
 /**
  * The estimated memory overhead of a running call. Each call reserves this much from `MemoryBudget.serving`, which
- * allows 4 MiB per connection and at most 12 MiB in total. That limits running calls to 1,024 and 3,072.
+ * allows 4 MiB per connection and at most 12 MiB in total. So at most 1,024 calls run per connection, and 3,072 in total.
  */
 export const CALL_OVERHEAD_BYTES = 4096;
 
@@ -70,9 +70,11 @@ export class CallMemory {
   }
 
   /**
-   * Reserves memory for a proxied response until the call closes. Returns whether it is granted at once;
-   * `waitForResponseMemory` waits for it. The client now controls how long the call lasts, so `keptBytes` count only against
-   * that client's limit.
+   * Reserves `bytes` for a proxied response until the call closes. Returns false if the caller must wait with
+   * `waitForResponseMemory`.
+   *
+   * The handler's reservation is resized to cover `keptBytes`. From now on it counts only against this client's limit,
+   * because a slow client can prolong the call.
    */
   reserveAnswer(bytes: number, keptBytes: number): boolean {
     if (this.#isOver) return false;

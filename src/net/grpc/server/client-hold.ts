@@ -1,4 +1,4 @@
-/** A connection without calls, which shows when the server's process ends. */
+/** An idle connection to a server, which is kept open only to detect when the server's process exits. */
 import { Http2Connection } from "../http2/connection.ts";
 import { MemoryBudget } from "../http2/memory-budget.ts";
 import { isRefusal } from "../socket-problem.ts";

@@ -20,10 +20,7 @@ export class ConnectionLimit {
   readonly #maxSpare: number;
   readonly #ports = new Set<PortConnections>();
   readonly #sockets = new Set<ByteStream>();
-  /**
-   * Connections that have not yet been checked for a TLS rejection, oldest first. Rejected ones are closed when the
-   * limit is reached.
-   */
+  /** The candidates for eviction at the connection limit, oldest first. One is closed only if TLS has not admitted its client. */
   readonly #tlsUncheckedSockets = new Set<ByteStream>();
 
   /**
@@ -65,8 +62,8 @@ export class ConnectionLimit {
   }
 
   /**
-   * Closes the oldest connection that TLS has not admitted. Returns false if there is none. Otherwise clients without a certificate could
-   * take all connections.
+   * Closes the oldest connection whose client TLS has not admitted, so that clients without a certificate cannot fill
+   * the connection limit. Returns false if there is none.
    */
   #closeOldestTlsRejected(): boolean {
     for (const socket of this.#tlsUncheckedSockets) {

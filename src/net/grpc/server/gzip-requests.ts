@@ -1,7 +1,8 @@
 /**
  * Decompresses the messages of a call with `grpc-encoding: gzip`. Answers are never compressed, which gRPC allows.
  *
- * 16 KB can become 16 MB and take 50 ms. So a message waits for memory, and is decompressed on another thread, up to the limit for messages.
+ * A message of 16 KB can expand to 16 MB, which takes 50 ms. So each message first reserves memory, and is then
+ * decompressed on another thread, up to the message size limit.
  */
 import { gunzip } from "node:zlib";
 import type { MemoryReservation } from "../http2/memory-semaphore.ts";
@@ -95,7 +96,8 @@ export class GzipRequests implements Handler {
     if (this.#isClosed) return;
     try {
       if (outcome instanceof GrpcError) throw outcome;
-      // A unary call keeps its reservation until it ends, because its request may still be queued.
+      // A unary call keeps the memory of its decompressed request reserved until it ends, because the request may wait
+      // in a queue.
       if (this.#stream.keepsInbound) this.#reservation?.resize(outcome.length);
       else this.#reservation?.release();
       this.#deliverFirst(outcome);

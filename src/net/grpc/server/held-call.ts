@@ -1,7 +1,7 @@
 import { GrpcError } from "../status.ts";
 import type { CallHandler, Method, ServerCall } from "./server-call.ts";
 
-/** A call whose method is chosen later. It keeps the client's messages, and grants no window for further ones. */
+/** Buffers a call's messages until its handler is known. The flow-control window is not replenished meanwhile. */
 export class HeldCall implements CallHandler {
   readonly #call: ServerCall;
   readonly #onCancelled: () => void;

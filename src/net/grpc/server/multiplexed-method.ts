@@ -49,7 +49,7 @@ class MultiplexedCalls implements CallHandler {
     const heldBytes = CALL_OVERHEAD_BYTES + message.length;
     this.#inFlight += 1;
     stream.hold(heldBytes);
-    // A client that does not read its answers gets no more window.
+    // Backpressure: replenish the flow-control window only while the client keeps reading its responses.
     if (stream.isDrained) stream.allowMore();
     this.#serve(sliceOrCopy(message, REQUEST_START, message.length), stream, (outcome) => {
       this.#inFlight -= 1;

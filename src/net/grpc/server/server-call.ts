@@ -103,7 +103,7 @@ export class ServerCall implements StreamListener {
   #hasSentHeaders = false;
   #isOver = false;
   #isLost = false;
-  /** While either flag is set, the call counts against its connection's stream limit, even after a reset. */
+  /** While the handler runs or an error response is queued, the call counts against the stream limit, even after a reset. */
   #isWorking = false;
   #isErrorQueued = false;
 
@@ -271,9 +271,11 @@ export class ServerCall implements StreamListener {
   }
 
   /**
-   * Aborts the call in the middle of a message, even after `end`, and drops queued data. Data loss is reported as a
-   * status, and other errors as a reset. grpc-go ignores a status in mid-message, so it is made to retry a call without
-   * side effects: the retry can then fail before its message begins.
+   * Aborts the call in the middle of a response message, even after `end`, and drops queued data. Data loss is reported
+   * with a gRPC status, and other errors with RST_STREAM.
+   *
+   * grpc-go ignores a status that arrives in the middle of a message. If the call has no side effects, it gets
+   * REFUSED_STREAM instead. It then retries, and the retry can fail with the status before any message is sent.
    */
   abort(error: GrpcError, isRepeatable: boolean): void {
     const stream = this.#stream;

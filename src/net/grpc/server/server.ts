@@ -38,11 +38,11 @@ export interface GrpcServerOptions {
   /** The body size limit of plain HTTP requests. Default: 4 MiB. */
   readonly maxBodyBytes?: number;
   /**
-   * Until this resolves, the server withholds its HTTP/2 SETTINGS until the client sends a request. gRPC clients wait
-   * for those SETTINGS, so they see the port as not ready, while HTTP health checks are served.
+   * While this promise is pending, the server does not send its HTTP/2 SETTINGS first, but waits for a request. gRPC
+   * clients wait for the SETTINGS, so they see the port as not ready. HTTP health checks are still served.
    */
   readonly speaksLastUntil?: Promise<void>;
-  /** Calls that one connection may have open; clients keep further ones back. Default: 256. */
+  /** The limit on concurrent calls per connection. Clients queue further calls. Default: 256. */
   readonly maxCallsPerConnection?: number;
   /** The TLS settings. By default the server uses plaintext. */
   readonly tls?: ServerTls | null;

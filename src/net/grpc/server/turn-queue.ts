@@ -8,11 +8,11 @@ const MAX_PAUSE_TURNS = 3;
 const MAX_PAUSE_MS = 1;
 
 /**
- * `pauseAfterBulkWork` takes effect only once queued tasks have run this many times as long as the event loop's other
- * work. This keeps the tasks from being starved.
+ * Queued tasks are paused after bulk work only if they have run this many times as long as the event loop's other work.
+ * Otherwise a busy event loop could starve them.
  */
 const MIN_TASK_TIME_RATIO = 2;
-/** The event loop's other work is estimated as the shortest of this many recent gaps between runs of tasks. */
+/** How many recent gaps between runs of tasks are kept. The shortest gap estimates the time of the event loop's other work. */
 const GAP_SAMPLE_COUNT = 12;
 
 export interface Task {
@@ -57,7 +57,10 @@ export class TurnQueue {
   readonly #queuesByOwner = new WeakMap<object, OwnerQueue>();
   /** The per-owner queues that have tasks, sorted so that the owner that has used the least time comes first. */
   readonly #runnable: OwnerQueue[] = [];
-  /** The scheduler's virtual time: the `usedMs` that the most recently run lane had when it was picked. */
+  /**
+   * The `usedMs` of the owner that was scheduled last. An owner that was idle resumes from this value, so idling earns
+   * no credit.
+   */
   #virtualTimeMs = 0;
   #running: OwnerQueue | null = null;
   /** When the time slice for tasks ends in this turn of the event loop, or null if no slice has begun. */
@@ -99,8 +102,8 @@ export class TurnQueue {
   }
 
   /**
-   * Pauses tasks for the rest of this turn and the next few, unless other work fills those. Called after bulk work:
-   * another client's write needs two or three turns at each server, and would otherwise wait behind bulk work in each.
+   * Pauses queued tasks for a few turns of the event loop, or until other work has taken MAX_PAUSE_MS. A small write
+   * needs two or three turns at each server. Without the pause, it would wait behind bulk work in each of them.
    */
   pauseAfterBulkWork(): void {
     const startMs = this.#turnEndsAtMs() - TIME_SLICE_MS;
@@ -156,7 +159,10 @@ export class TurnQueue {
 
 let lastTurn = Promise.resolve();
 
-/** Resolves for one caller in each turn of the event loop. It is for asynchronous work, whose time a TurnQueue cannot measure. */
+/**
+ * Lets one waiting caller continue per turn of the event loop. This throttles asynchronous work, which a TurnQueue
+ * cannot time.
+ */
 export function waitForOwnTurn(): Promise<void> {
   lastTurn = lastTurn.then(() => new Promise((resolve) => setImmediate(resolve)));
   return lastTurn;

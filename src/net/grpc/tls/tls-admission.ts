@@ -35,10 +35,12 @@ export function isForHost(certificate: X509Certificate, host: string): boolean {
 }
 
 /**
- * A file of revoked certificates. Each handshake uses its present content. As in etcd, only the serial number of a leaf counts,
- * the expiry of a list does not, and nobody is admitted while the file cannot be read.
+ * A certificate revocation list (CRL) file, which is reloaded when it changes. As in etcd, a leaf certificate is
+ * matched by its serial number alone, the CRL's expiry is ignored, and all peers are rejected while the file is
+ * unreadable.
  *
- * A CA is revoked only by a list of its own issuer, and a root by none: many tools give the first leaf the serial number of its CA.
+ * An intermediate CA is revoked only by a CRL of its own issuer, and a root CA never. Matching CAs by serial number
+ * alone would be wrong, because many tools give a CA and its first leaf the same number.
  */
 export class RevocationList {
   readonly #path: string;

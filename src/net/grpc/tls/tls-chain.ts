@@ -1,10 +1,11 @@
 /**
- * Corrects the verdict of Bun's TLS library on a chain where Go, and so etcd, has another one.
+ * Makes certificate verification agree with Go, and so with etcd, where Bun's TLS library differs.
  *
- * The library accepts weak keys and signatures, which are refused here. It tries only one CA with the right name, does not know
- * `anyExtendedKeyUsage`, and applies name constraints to a common name, too. So a refused chain is verified again (RFC 5280 §6) if it has
- * two CAs with one name, that usage, or name constraints for IP addresses.
- * Whatever could restrict such a chain and is not understood here refuses it.
+ * The library accepts weak keys and signatures, which this module rejects. The library also rejects some valid chains:
+ * it tries only one of several CAs with the same name, does not know `anyExtendedKeyUsage`, and applies name
+ * constraints to the common name. So a rejected chain is verified again here (RFC 5280 §6) if it has two CAs with one
+ * name, that key usage, or IP address constraints. It stays rejected if it has any restriction that this module does
+ * not implement.
  */
 import { X509Certificate } from "node:crypto";
 import type { DetailedPeerCertificate } from "node:tls";
@@ -22,8 +23,9 @@ export type Chain = readonly X509Certificate[];
 export interface ChainPolicy {
   readonly trusted: Chain;
   /**
-   * The CAs in this process's own certificate file. They are not trusted, but may complete a chain: if the other side sends an expired CA
-   * and its successor, the TLS library reports only the first.
+   * The intermediate CAs from this process's own certificate file. They are not trust anchors, but may complete the
+   * peer's chain. That is needed if the peer sends both an expired CA and its renewal, because the TLS library exposes
+   * only the first.
    */
   readonly intermediates?: Chain;
   /** Accept weak keys and signatures, and verify every chain again that the library refuses. Releases up to 0.3 did that. */
@@ -64,7 +66,7 @@ const MAX_SIGNATURE_CHECKS = 32;
 const strongChains = new WeakMap<Chain, Set<string>>();
 const MAX_STRONG_CHAINS = 1024;
 
-/** Returns the certificate of the other side, and what the TLS library takes for its issuers. */
+/** Returns the peer's certificate, followed by the issuers that the TLS library has linked to it. */
 export function presentedChain(certificate: DetailedPeerCertificate | undefined): Chain {
   const links = new Set<DetailedPeerCertificate>();
   // A root is its own issuer.
@@ -164,7 +166,7 @@ function isSignedBy(certificate: X509Certificate, issuer: X509Certificate): bool
 function isFalseRejection(libraryError: string, chain: Chain, known: Chain): boolean {
   if (libraryError === "INVALID_PURPOSE")
     return chain.some((each) => usagesOf(fieldsOf(each))?.has(ANY_PURPOSE) === true);
-  // Errors about name constraints have no code.
+  // The TLS library reports a violation of name constraints as "UNSPECIFIED".
   if (libraryError === "UNSPECIFIED") return chain.map(fieldsOf).some(constrainsAddresses);
   const hasNamesake = ({ subject, raw }: X509Certificate): boolean =>
     known.some((other) => other.subject === subject && !other.raw.equals(raw));

@@ -61,10 +61,7 @@ function isComparable({ tag, content }: Element): boolean {
   );
 }
 
-/**
- * Returns whether a name falls within a constraint. With `mayBePart`, a wildcard name matches if any host that it
- * covers does.
- */
+/** Returns whether a name matches a name constraint. With `mayBePart`, a wildcard name matches even if it only overlaps it. */
 function covers({ content: base }: Element, { tag, content: name }: Element, mayBePart: boolean): boolean {
   // An IP address constraint consists of a network address followed by its mask.
   if (tag === IP_ADDRESS_TAG)

@@ -42,8 +42,8 @@ export interface CertificateFields {
 /** One revocation list. */
 export interface RevokedSerials {
   /**
-   * The issuer's common name, or all its name's values if it has none. Tools differ in how they copy the other
-   * attributes from the CA.
+   * The issuer's common name, or all values of its distinguished name if it has none. The other attributes are ignored,
+   * because tools differ in how they copy them from the CA into the CRL.
    */
   readonly issuer: string;
   /** The revoked serial numbers, normalized by `serialKey`. */
@@ -92,7 +92,7 @@ export function revokedSerials(file: Buffer): readonly RevokedSerials[] {
   });
 }
 
-/** Returns one spelling for each serial number in hexadecimal digits. */
+/** Normalizes a hexadecimal serial number for comparison: upper case, without leading zeros. */
 export function serialKey(digits: string): string {
   return digits.toUpperCase().replace(/^0+/, "");
 }
@@ -101,7 +101,8 @@ const NOT_A_CRL = "it is no certificate revocation list";
 
 function serialsOf(list: Element): readonly string[] {
   const fields = signedFields(list);
-  // A CRL's entries follow thisUpdate and nextUpdate. A certificate has no times at this level, so it is rejected here.
+  // The revoked entries follow the CRL's last timestamp. A file without one at this level, such as a certificate, is
+  // not a CRL.
   const lastTime = fields.findLastIndex(({ tag }) => TIME_TAGS.has(tag));
   if (lastTime < 0) throw new Error(NOT_A_CRL);
   const entries = fields[lastTime + 1];

@@ -2,7 +2,10 @@
 import { readFileSync } from "node:fs";
 import { decodeTextFile } from "../../../base/text-encoding.ts";
 
-/** Returns the text without byte order marks, of which joined files have several. The TLS library skips a block that follows one. */
+/**
+ * Decodes a PEM file, and removes all byte order marks. Concatenated files can have several, and the TLS library would
+ * skip each PEM block that follows one.
+ */
 export function pemText(bytes: Uint8Array): string {
   return decodeTextFile(bytes).replaceAll("\uFEFF", "");
 }

@@ -1,4 +1,4 @@
-/** What servers and clients read from Bun's sockets with TLS. */
+/** Helpers that read the peer's certificate and the handshake errors from Bun's TLS sockets. */
 import type { DetailedPeerCertificate } from "node:tls";
 import type { Socket } from "bun";
 

@@ -11,7 +11,10 @@ export class HeaderEncoder {
   readonly #table = new HeaderTable();
   /** Caches the encoded block of each set of fixed fields. Cleared whenever the dynamic table changes. */
   readonly #cachedBlocks = new Map<FixedFields, Buffer>();
-  /** The smallest table size since the last block if the peer must be told that the size changed, else null. */
+  /**
+   * The smallest size that the dynamic table has had since the last header block, or null if it was not resized. The
+   * next block must announce this size to the peer.
+   */
   #pendingMinTableBytes: number | null = null;
 
   /** Applies the peer's SETTINGS_HEADER_TABLE_SIZE. */

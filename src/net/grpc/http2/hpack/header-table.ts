@@ -18,11 +18,11 @@ export class HeaderField {
   readonly value: string;
   /** Pseudo-header fields, such as ":path", come before all others. */
   readonly isPseudo: boolean;
-  /** Whether HTTP/2 allows the field. Fields that repeat are shared through the tables, and checked once. */
+  /** Whether the field is valid in HTTP/2. The result is stored, so that a field in the HPACK table is validated only once. */
   readonly isValid: boolean;
   readonly hasValidName: boolean;
 
-  /** `known` is a field with the same name, whose check need not be repeated. */
+  /** `known` is an already validated field with the same name. If it is given, the name is not validated again. */
   constructor(name: string, value: string, known: HeaderField | null = null) {
     this.name = name;
     this.value = value;
@@ -130,7 +130,7 @@ export class HeaderTable {
     return field ?? null;
   }
 
-  /** Returns the index of the field, or of one with the same name; 0: the table has neither. */
+  /** Returns the index of an identical field (`isSame`), or else of a field with the same name, or else 0. */
   find({ name, value }: HeaderField): { readonly index: number; readonly isSame: boolean } {
     let sameName = 0;
     for (let index = 1; index <= STATIC_TABLE.length + this.#dynamicFields.length; index++) {

@@ -4,9 +4,8 @@ import { ConnectionError, ERROR } from "../frame.ts";
 const END_OF_STRING = 256;
 
 /**
- * The length of each symbol's code in bits, as one base-36 digit for each of the symbols 0 to 256. That is all of
- * appendix B: the code is canonical, so codes are counted upwards from shorter to longer ones, and by symbol within
- * a length.
+ * The length in bits of the Huffman code of each symbol from 0 to 256, as one base-36 digit each. The code in RFC 7541
+ * appendix B is canonical, so these lengths are enough to reconstruct it.
  */
 const CODE_LENGTHS =
   "dnsssssssoussussssssssusssssssss6aacd68baa8b8666555666666678f6ca" +
