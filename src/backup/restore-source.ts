@@ -55,7 +55,7 @@ export async function openArchiveSource(
   const archived = { ...replay.appliedPosition, clusterId: replay.base.clusterId };
   const source = {
     info: { position: replay.header.position },
-    state: replay.state,
+    state: replay.machine.state,
     name: `entry ${archived.index} (revision ${archived.revision}) of archived cluster ${historyId(replay.base)}`,
     archived,
     warnings,

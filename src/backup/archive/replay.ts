@@ -6,7 +6,6 @@ import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { KvStateMachine } from "../../engine/kv/state-machine.ts";
-import type { KvState } from "../../engine/kv/state/kv-state.ts";
 import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { Entry, Term } from "../../engine/raft/entry.ts";
@@ -112,11 +111,6 @@ export class ArchiveReplay implements AsyncDisposable {
     const position = { index: this.machine.appliedIndex, term: this.#term };
     const { version } = this.machine.clusterInfo;
     return { clusterId: this.base.clusterId, position, configuration: this.#configuration, version };
-  }
-
-  get state(): KvState {
-    const { appliedIndex, store, retries, auth, clusterInfo, lineage } = this.machine;
-    return { appliedIndex, store, retries, auth, clusterInfo, lineage };
   }
 
   /**

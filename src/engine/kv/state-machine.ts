@@ -233,12 +233,12 @@ export class KvStateMachine {
 
   /** Returns a point-in-time view of the state for a snapshot. Only valid between two entries. */
   freeze(): FrozenState {
-    return freezeState(this.#settledState());
+    return freezeState(this.state);
   }
 
   /** Returns a point-in-time view of the state from which keys and history can be read. The caller must release its `store`. */
   freezeWithHistory(onEvict: PinEvictionHandler | null = null): StateParts {
-    return freezeParts(this.#settledState(), new FrozenStore(this.#store, "history", onEvict));
+    return freezeParts(this.state, new FrozenStore(this.#store, "history", onEvict));
   }
 
   /**
@@ -253,8 +253,9 @@ export class KvStateMachine {
     return this.#clusterInfo.version >= CLIENT_SESSIONS_VERSION;
   }
 
-  #settledState(): KvState {
-    assert(this.#entryInProgress === null, "a state is frozen between two entries");
+  /** The current state, without a copy. Read it again after each entry, because an entry can replace its parts. */
+  get state(): KvState {
+    assert(this.#entryInProgress === null, "the whole state is read between two entries");
     return {
       appliedIndex: this.#appliedIndex,
       store: this.#store,
@@ -267,7 +268,7 @@ export class KvStateMachine {
 
   /** Starts hashing a frozen view of the state. Only valid between two entries. */
   hash(hasKeys: boolean = true): StateHash {
-    const { store, auth, clusterInfo, retries } = this.#settledState();
+    const { store, auth, clusterInfo, retries } = this.state;
     return new StateHash(
       { store: new FrozenStore(store, "keys"), auth, clusterInfo, ...retries.freeze() },
       hasKeys,

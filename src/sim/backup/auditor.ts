@@ -223,7 +223,7 @@ export class RestoreAuditor {
       return nullIfExpected(error);
     });
     if (restored === null) return null;
-    const state = this.past.findStored(restored.replay.state.store) ?? null;
+    const state = this.past.findStored(restored.replay.machine.store) ?? null;
     this.#site.record(`restores ${what}: revision ${restored.replay.appliedPosition.revision}`);
     check(
       "Restores are true",

@@ -20,7 +20,7 @@ async function restored(store: ObjectStore, point: ArchivePoint | null, clusterI
   const { replay, warnings } = state;
   return {
     ...replay.appliedPosition,
-    digest: stateDigest(replay.state),
+    digest: stateDigest(replay.machine.state),
     clusterId: replay.base.clusterId,
     warnings,
   };

@@ -33,7 +33,7 @@ test("a replay follows terms, members and compactions, hides those from a histor
   expect(replay.history().compactedRevision).toBe(replay.baseCompactedRevision);
   expect(await replay.advance(logs, { kind: "entry", index: 5 }, new Map())).toBe(false);
   expect(replay.header).toMatchObject({ position: { index: 4, term: 5 }, configuration });
-  expect(replay.state.store.compactedRevision).toBe(3);
+  expect(replay.machine.state.store.compactedRevision).toBe(3);
   expect([...new Set(onProgress.mock.calls.flat())]).toEqual([
     "reading the base of revision 2: 0 MiB",
     "applying the log: revision 3",

@@ -14,6 +14,7 @@ export async function applyOffline(
   machine: KvStateMachine,
   { index, payload }: Entry,
   spares: SpareCopies,
+  spillValues: () => Promise<void>,
 ): Promise<string | null> {
   if (payload.kind !== "command") {
     machine.skip(index);
@@ -24,6 +25,8 @@ export async function applyOffline(
   try {
     let result = machine.begin(index, decodeCommand(payload.command));
     for (; result === null; result = machine.resume()) {
+      // A standby's full copy is built by one entry, and may not fit into memory.
+      if (machine.nextStore !== null) await spillValues();
       const { blockingValue } = machine;
       if (blockingValue === null) continue;
       if (blockingValue.isGivenUp) {

@@ -114,31 +114,27 @@ export async function applyWholeLog(
   { files, identity, snapshot, entries }: StoppedServer,
   spill: (segments: SegmentSet) => Promise<void> = async () => {},
 ): Promise<AppliedLog> {
-  const state = snapshot?.state ?? emptyState(identity);
   const machine = new KvStateMachine();
-  machine.restore(state);
+  machine.restore(snapshot?.state ?? emptyState(identity));
+  const spillValues = async (): Promise<void> => {
+    const { segments } = machine.nextStore ?? machine.store;
+    if (segments.needsStorage) await spill(segments);
+  };
   const spares = new SpareCopies(fs, files, false);
   const leftOut: string[] = [];
   for (const entry of entries) {
-    const loss = await applyOffline(machine, entry, spares);
+    const loss = await applyOffline(machine, entry, spares, spillValues);
     if (loss !== null) leftOut.push(loss);
     machine.record(entry);
     const unsupported = tooOldError(machine.clusterInfo.version);
     if (unsupported !== null) throw unsupported;
-    if (state.store.segments.needsStorage) await spill(state.store.segments);
+    await spillValues();
   }
   // The users file may be ahead of this server's log, so the later revision wins. If the file is damaged, the log's
   // users are used.
   const saved = await latestUsers(fs, files.stateDir, identity.clusterId).catch(() => machine.auth);
   const auth = saved.revision > machine.auth.revision ? saved : machine.auth;
-  const applied: KvState = {
-    ...state,
-    appliedIndex: machine.appliedIndex,
-    auth,
-    clusterInfo: machine.clusterInfo,
-    lineage: machine.lineage,
-  };
-  return { state: applied, leftOut };
+  return { state: { ...machine.state, auth }, leftOut };
 }
 
 function emptyState({ firstVersion }: ServerIdentity): KvState {

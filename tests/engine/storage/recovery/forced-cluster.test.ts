@@ -1,8 +1,11 @@
 /** What is made from the files of a stopped server: a cluster of one, and a backup. */
 import { describe, expect, test } from "bun:test";
+import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
 import { Random } from "../../../../src/base/random.ts";
 import { SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
+import { versionItem } from "../../../../src/engine/kv/standby/items.ts";
+import { EMPTY_STEP, type StandbyStep } from "../../../../src/engine/kv/standby/standby-step.ts";
 import type { KvState } from "../../../../src/engine/kv/state/kv-state.ts";
 import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.ts";
 import { bumpRevision, readBackupFile, type Backup } from "../../../../src/backup/backup-file.ts";
@@ -317,3 +320,59 @@ test("P1: a forced checkpoint without new segments is durable before the state f
   expect(recovered.identity.clusterId).toBe("forced");
   expect(readable((await Member.start(disk.mount())).machine)).toEqual(expected);
 });
+
+describe.each([0, 1, 2, 3])(
+  "B5: a standby that was killed with a checkpoint after step %d",
+  (checkpointed) => {
+    /** Its third step replaces the store. After the takeover, a client writes. */
+    async function killedStandby() {
+      const versions = [..."abcdefghij"].map((key, at) =>
+        versionItem(
+          encodeMessage([
+            [1, key],
+            [2, at + 2],
+            [3, at + 2],
+            [4, 1],
+            [5, key.repeat(60)],
+          ]),
+        ),
+      );
+      const steps: Partial<StandbyStep>[] = [
+        { action: "claim" },
+        { action: "stage", items: Buffer.concat(versions) },
+        { action: "load", parts: 1, revision: 11 },
+        { action: "open", revision: 11 },
+      ];
+      const disk = new MemoryDisk();
+      const member = await Member.create(disk.mount());
+      await member.write({
+        kind: "clusterInfo",
+        change: { kind: "version", version: SUPPORTED_VERSION },
+        ...NO_IDS,
+      });
+      for (const [at, fields] of steps.entries()) {
+        const step = { ...EMPTY_STEP, agent: 7, sequence: at + 1, ...fields };
+        await member.write({ kind: "standby", step, ...NO_IDS });
+        if (step.sequence === checkpointed) await member.checkpoint();
+      }
+      await member.write(writes("z", "1"));
+      const expected = readable(member.machine);
+      disk.crash(() => true);
+      return { disk, expected };
+    }
+
+    test("has all keys in a forced cluster", async () => {
+      const { disk, expected } = await killedStandby();
+      expect(await forceServerStorage(disk.mount(), STATE_DIR, 1, FORCING)).toMatchObject({ keys: 11 });
+      disk.crash();
+      expect(readable((await Member.start(disk.mount())).machine)).toEqual(expected);
+    });
+
+    test("has all keys in a backup of its directory", async () => {
+      const { disk, expected } = await killedStandby();
+      const { state } = await backupOf(disk.mount(), STATE_DIR, 1);
+      expect(state.store.size).toBe(11);
+      expect(readable(state)).toEqual(expected);
+    });
+  },
+);
