@@ -22,7 +22,7 @@ const LONG_WRITE_US = 3_500_000;
 /** The number of range scans in the slow write, just below the limit of cluster version 1. */
 const SCANS = 30;
 /** A frontend id that no simulated frontend uses. */
-const ROUTER_ID = 1_000_003;
+const ROUTER_ID = 1_000_004;
 
 /** Runs at most one lease or lock scenario, to keep runs short. */
 export function serveWaitingClients(healed: HealedCluster): void {
