@@ -80,7 +80,15 @@ type Reduction = (settings: SimulationSettings) => readonly SimulationSettings[]
 const MIN_FAULT_PHASE_US = 250_000;
 const CONSTANT_LATENCY_US = 1000;
 const LARGE_CHUNK_BYTES = 100_000;
-const PROBABILITIES: ReadonlySet<string> = new Set(["loss", "duplication", "delay", "fsyncError", "slow"]);
+const PROBABILITIES: ReadonlySet<string> = new Set([
+  "loss",
+  "duplication",
+  "delay",
+  "holdBack",
+  "lateCalls",
+  "fsyncError",
+  "slow",
+]);
 
 const REDUCTIONS: readonly Reduction[] = [
   (settings) => withEach(settings, "faultPhaseUs", shorterDurations(settings.faultPhaseUs)),
