@@ -186,7 +186,8 @@ test("a standby with staged parts is restored as an ordinary cluster", async () 
   await step(cluster, { action: "stage", ...puts("b", 2) });
   await cluster.untilArchived();
   await using archived = await open(cluster, null);
-  const { header, state } = archived.replay;
+  const { header } = archived.replay;
+  const { state } = archived.replay.machine;
   expect(state.store.staged.count).toBe(1);
   const { store, clusterInfo } = restoredInitialState(
     { info: header, state },
