@@ -1,108 +1,18 @@
 import { describe, expect, test } from "bun:test";
-import * as fc from "fast-check";
-import { RaftKvError } from "../../../../src/base/errors.ts";
-import { MessageCursor } from "../../../../src/base/protobuf/message-cursor.ts";
 import { singleKey } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import { KvStateMachine, type ApplyResult } from "../../../../src/engine/kv/state-machine.ts";
-import { decodeOperation, encodeOperation } from "../../../../src/engine/kv/txn/transaction-codec.ts";
-import type {
-  TxnComparison,
-  KvOperation,
-  PutOperation,
-  RangeOperation,
-  TxnOperation,
-  VersionField,
-} from "../../../../src/engine/kv/txn/transaction.ts";
+import type { KvOperation, RangeOperation, VersionField } from "../../../../src/engine/kv/txn/transaction.ts";
 import { EVERY_KEY, put as putCommand, putMany } from "../command-arbitrary.ts";
 import { machineFrom, sectionsOf } from "../machines.ts";
 import { outcomeIn, rangeIn } from "../stores.ts";
 import { encodeResult } from "../../../../src/engine/kv/txn/result-codec.ts";
 import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { longTest } from "../../../long-test.ts";
+import { apply, isZero, put, read, transaction } from "./operations.ts";
 
 const MIB = "x".repeat(1024 * 1024);
-
-function put(key: string, value: string | null, more: Partial<PutOperation> = {}): PutOperation {
-  return { kind: "put", key, value, lease: NO_LEASE, wantsFormer: false, ...more };
-}
-
-function read(key: string, more: Partial<RangeOperation> = {}): RangeOperation {
-  return { ...EVERY_KEY, range: singleKey(key), ...more };
-}
-
-function transaction(
-  compare: readonly TxnComparison[],
-  success: readonly KvOperation[],
-  failure: readonly KvOperation[] = [],
-): TxnOperation {
-  return { kind: "transaction", compare, success, failure };
-}
-
-/** Applies the operation, and returns the kind of its result. */
-function apply(machine: KvStateMachine, operation: Exclude<KvOperation, RangeOperation>): string {
-  const command = { kind: "operation", operation, request: null, routed: null } as const;
-  const result = machine.apply(machine.appliedIndex + 1, command);
-  return result.kind === "refused" ? result.why : result.kind;
-}
-
-function isZero(field: "version" | "createRevision" | "modRevision"): TxnComparison {
-  return { range: singleKey("missing"), field, relation: "equal", operand: 0 };
-}
-
-/** Returns why the operation is refused when it is decoded. */
-function refusalOf(operation: KvOperation): string {
-  try {
-    decodeOperation(new MessageCursor(encodeOperation(operation)));
-    return "accepted";
-  } catch (error) {
-    return (error as Error).message;
-  }
-}
-
-/** Returns transactions within each other. */
-function nested(depth: number): TxnOperation {
-  let innermost = transaction([], []);
-  for (let level = 1; level < depth; level += 1) innermost = transaction([], [innermost]);
-  return innermost;
-}
-
-describe("comparisons", () => {
-  test("a missing key has the numbers 0 and no value, not even another one", () => {
-    const machine = new KvStateMachine();
-    const numbers = ["version", "createRevision", "modRevision"] as const;
-    apply(machine, transaction(numbers.map(isZero), [put("a", "yes")], [put("a", "no")]));
-    const value = {
-      range: singleKey("missing"),
-      field: "value",
-      relation: "notEqual",
-      operand: "x",
-    } as const;
-    apply(machine, transaction([value], [put("b", "yes")], [put("b", "no")]));
-    expect([machine.get("a"), machine.get("b")]).toEqual(["yes", "no"]);
-  });
-
-  test("all keys of a range must match", () => {
-    const machine = new KvStateMachine();
-    apply(machine, put("k1", "x"));
-    apply(machine, put("k2", "y"));
-    const all = { range: { start: "k", end: "l" }, field: "value", relation: "equal", operand: "x" } as const;
-    apply(machine, transaction([all], [put("found", "all")], [put("found", "some")]));
-    expect(machine.get("found")).toBe("some");
-  });
-
-  test("transactions within a transaction compare with the store as it was before", () => {
-    const machine = new KvStateMachine();
-    const inner = transaction(
-      [{ ...isZero("version"), range: singleKey("a") }],
-      [put("b", "new")],
-      [put("b", "old")],
-    );
-    apply(machine, transaction([], [put("a", "1"), inner]));
-    expect(machine.get("b")).toBe("new");
-  });
-});
 
 describe("a transaction", () => {
   test("T1: takes effect in one revision", () => {
@@ -315,88 +225,6 @@ describe("leases", () => {
   });
 });
 
-/** One of each kind. */
-const OPERATIONS: readonly KvOperation[] = [
-  put("k\xff", "v\0", { lease: -3n, wantsFormer: true }),
-  put("k", null, { lease: null }),
-  { kind: "delete", range: { start: "a", end: null }, wantsFormer: true },
-  read("a", { revision: 5, limit: 3, order: "descending", sortBy: "createRevision", minModRevision: 2 }),
-  read("a", { serializable: true, keysOnly: true, countOnly: true }),
-  read("a", { maxModRevision: 3, minCreateRevision: 4, maxCreateRevision: 5 }),
-  transaction(
-    [
-      { range: { start: "a", end: "b" }, field: "value", relation: "less", operand: "x" },
-      { range: singleKey("a"), field: "lease", relation: "notEqual", operand: 9_007_199_254_740_993n },
-      { range: singleKey("a"), field: "modRevision", relation: "greater", operand: 7 },
-    ],
-    [put("a", "1"), transaction([], [read("b")])],
-    [{ kind: "delete", range: singleKey("a"), wantsFormer: false }],
-  ),
-];
-
-test("operations survive their encoding", () => {
-  for (const operation of OPERATIONS) {
-    expect(decodeOperation(new MessageCursor(encodeOperation(operation)))).toEqual(operation);
-  }
-});
-
-/** Decodes the operation after some of its bytes were changed. */
-function decodeDamaged(
-  operation: KvOperation,
-  changes: readonly (readonly [at: number, byte: number])[],
-): void {
-  const bytes = encodeOperation(operation);
-  for (const [at, byte] of changes) bytes[at % bytes.length] = byte;
-  try {
-    decodeOperation(new MessageCursor(bytes));
-  } catch (error) {
-    expect(error).toBeInstanceOf(RaftKvError);
-  }
-}
-
-test("I2: damaged operations are refused, or mean something else", () => {
-  const damage = fc.array(fc.tuple(fc.nat(), fc.nat(255)), { minLength: 1, maxLength: 4 });
-  fc.assert(fc.property(fc.constantFrom(...OPERATIONS), damage, decodeDamaged), { numRuns: 2000 });
-});
-
-describe("a request that etcd refuses is refused with the same text:", () => {
-  const many = (count: number): KvOperation[] => Array<KvOperation>(count).fill(read("a"));
-
-  test.each([
-    ["no key to put", put("", "1"), "key is not provided"],
-    ["no key to delete", { kind: "delete", range: singleKey(""), wantsFormer: false }, "key is not provided"],
-    ["no key to read", read(""), "key is not provided"],
-    [
-      "no key to compare",
-      transaction([{ ...isZero("version"), range: singleKey("") }], []),
-      "key is not provided",
-    ],
-    ["128 operations", transaction([], many(128)), "accepted"],
-    ["129 operations", transaction([], many(129)), "too many operations in txn request"],
-    [
-      "more than the outer one leaves",
-      transaction([], [transaction([], many(128))]),
-      "too many operations in txn request",
-    ],
-    ["128 levels", nested(128), "accepted"],
-    ["1,000 levels", nested(1000), "too many operations in txn request"],
-    [
-      "a wrong key in too many operations",
-      transaction([], many(129).with(0, read(""))),
-      "too many operations in txn request",
-    ],
-  ] as const)("%s", (_, operation, text) => {
-    expect(refusalOf(operation)).toBe(text);
-  });
-});
-
-test("a range with a sort target but no order is ascending by that target", () => {
-  const machine = new KvStateMachine();
-  apply(machine, transaction([], [put("a", "2"), put("b", "1")]));
-  const { versions } = rangeIn(machine.store, { ...EVERY_KEY, order: "none", sortBy: "value" });
-  expect(Array.from(versions, ({ key }) => key)).toEqual(["b", "a"]);
-});
-
 test("C1, S5: a refused call is refused again after a snapshot, although it would succeed by then", () => {
   const machine = new KvStateMachine();
   const routed = { routerId: 1, routerCall: 1, pending: 1 };
@@ -409,52 +237,6 @@ test("C1, S5: a refused call is refused again after a snapshot, although it woul
     answer: "keyNotFound",
   });
 });
-
-test.each([
-  ["equal", [2]],
-  ["notEqual", [1, 3]],
-  ["greater", [1]],
-  ["less", [3]],
-] as const)("revision 2 is %s for the operands %j", (relation, operands) => {
-  const machine = new KvStateMachine();
-  apply(machine, put("k", ""));
-  const holds = (operand: number): boolean => {
-    const outcome = outcomeIn(
-      machine.store,
-      transaction([{ range: singleKey("k"), field: "modRevision", relation, operand }], []),
-    );
-    return outcome.kind === "done" && outcome.result.succeeded;
-  };
-  expect([1, 2, 3].filter(holds)).toEqual([...operands]);
-});
-
-test.each([3, 600, 70_000])(
-  "a value of %d bytes compares as its bytes do, with operands of any length",
-  (length) => {
-    const machine = new KvStateMachine();
-    const start = "v".repeat(length - 1);
-    const value = `${start}\x80`;
-    apply(machine, put("k", value));
-    for (const operand of ["", "w", start, `${start}\x7f`, value, `${start}\xff`, `${value}\0`]) {
-      const expected = {
-        equal: value === operand,
-        notEqual: value !== operand,
-        less: value < operand,
-        greater: value > operand,
-      };
-      for (const relation of ["equal", "notEqual", "less", "greater"] as const) {
-        const sent = encodeOperation(
-          transaction([{ range: singleKey("k"), field: "value", relation, operand }], []),
-        );
-        const decoded = decodeOperation(new MessageCursor(sent)) as TxnOperation;
-        expect(encodeOperation(decoded).equals(sent)).toBe(true);
-        expect(outcomeIn(machine.store, decoded)).toMatchObject({
-          result: { succeeded: expected[relation] },
-        });
-      }
-    }
-  },
-);
 
 test("a result may have exactly 32 MiB, of the values that it returns and 256 bytes for each key", () => {
   const store = new RevisionStore();

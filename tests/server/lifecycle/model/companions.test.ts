@@ -1,4 +1,4 @@
-/** The pure functions around `decide`, and the parts of its steps that decide.test.ts does not show. */
+/** The pure functions around `decide`, and the parts of its steps that the decision tables do not show. */
 import { expect, test } from "bun:test";
 import {
   surveyContacts,
