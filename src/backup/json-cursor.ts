@@ -18,10 +18,6 @@ export class JsonCursor {
     this.#chunks = chunks[Symbol.asyncIterator]();
   }
 
-  get line(): number {
-    return this.#line;
-  }
-
   /** Skips white space, and returns the next `count` bytes as Latin-1 without consuming them; fewer at the end. */
   async peek(count: number = 1): Promise<string> {
     do {

@@ -1,6 +1,5 @@
 /** Calls the service History of raft.proto, at a frontend or a member. */
 import type {
-  HistoryChange,
   ChangesPage,
   ChangesQuery,
   RevisionTime,
@@ -37,14 +36,4 @@ export class HistoryClient implements HistoryCalls, Disposable {
   [Symbol.dispose](): void {
     this.#connection[Symbol.dispose]();
   }
-}
-
-/** Yields the changes of all pages of a query. `limit` is the size of a page. */
-export async function* allChanges(source: HistoryCalls, query: ChangesQuery): AsyncGenerator<HistoryChange> {
-  let cursor = query.cursor ?? "";
-  do {
-    const page = await source.changes({ ...query, cursor });
-    yield* page.changes;
-    cursor = page.cursor;
-  } while (cursor !== "");
 }

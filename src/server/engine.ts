@@ -27,7 +27,6 @@ export interface Engine {
   readonly node: Node;
   readonly machine: KvStateMachine;
   readonly capacity: Capacity;
-  readonly compactor: Compactor;
   readonly routing: Routing;
   /** Calls `listener` whenever the state machine has changed, after the listeners that were added before it. */
   readonly onApplied: (listener: () => void) => void;
@@ -63,7 +62,6 @@ export function createEngine({
     node,
     machine,
     capacity,
-    compactor,
     routing,
     onApplied: (listener) => void listeners.push(listener),
     start() {

@@ -15,7 +15,6 @@ import {
   LEAF_ELEMENT,
   META,
   META_PAGE,
-  NO_FREELIST,
   PAGE,
   PAGE_HEADER_BYTES,
 } from "../../src/etcd-files/bbolt/page.ts";
@@ -29,6 +28,9 @@ import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
 import { scan } from "../engine/kv/scan.ts";
 import { longTest } from "../long-test.ts";
 import { bytesOf, etcdDisk, VERSIONS } from "./recorded.ts";
+
+/** The freelist page id of a file without a freelist. bbolt then scans for free pages when it opens the file. */
+const NO_FREELIST = 0xffff_ffff_ffff_ffffn;
 
 const PAGE_BYTES = 4096;
 const IDENTITY = { clusterId: "new", serverId: 0, members: initialConfiguration([0]) };

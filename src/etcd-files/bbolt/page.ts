@@ -45,9 +45,6 @@ export const FREELIST_PAGE = 0x10;
 /** The flag of a leaf element whose value is a bucket. */
 export const BUCKET_ELEMENT = 0x01;
 
-/** The freelist page id of a file without a freelist. bbolt then scans for free pages when it opens the file. */
-export const NO_FREELIST = 0xffff_ffff_ffff_ffffn;
-
 /** Returns the checksum of a meta page: FNV-1a of all fields before the checksum field. */
 export function metaChecksum(meta: Uint8Array): bigint {
   let hash = 0xcbf2_9ce4_8422_2325n;

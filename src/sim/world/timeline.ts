@@ -15,11 +15,6 @@ export class Timeline {
     return this.#nowUs;
   }
 
-  /** How many actions are scheduled. */
-  get pending(): number {
-    return this.#heap.length;
-  }
-
   /** Schedules an action after a delay, which is rounded up. Actions for the same time run in the order of the calls. */
   schedule(delayUs: number, action: () => void): void {
     this.#order += 1;

@@ -27,11 +27,8 @@ export function revisionSize({ items }: RevisionChanges): number {
 }
 
 export class WatchCompactedError extends RaftKvError {
-  readonly revision: Revision;
-
   constructor(revision: Revision) {
     super("failedPrecondition", `the history is compacted up to revision ${revision}`);
-    this.revision = revision;
   }
 }
 

@@ -13,7 +13,7 @@ test("actions run in the order of their time, and for the same time in the order
       for (let action = timeline.next(); action !== null; action = timeline.next()) action();
       const expected = delays.map((delay, order) => [delay, order] as const);
       expect(happened).toEqual(expected.toSorted(([a, i], [b, j]) => a - b || i - j));
-      expect(timeline.pending).toBe(0);
+      expect(timeline.next()).toBeNull();
     }),
   );
 });

@@ -6,7 +6,8 @@ import { connect } from "node:net";
 import { join } from "node:path";
 import { encodeText } from "../../../src/base/text.ts";
 import { FrontendClient } from "../../../src/cli-client/frontend-client.ts";
-import { allChanges, HistoryClient } from "../../../src/cli-client/history.ts";
+import type { ChangesQuery, HistoryChange } from "../../../src/engine/kv/history/history-types.ts";
+import { HistoryClient } from "../../../src/cli-client/history.ts";
 import { keysWithPrefix } from "../../../src/engine/kv/key-range.ts";
 import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
 import { AuthState } from "../../../src/engine/kv/auth/auth-state.ts";
@@ -19,6 +20,16 @@ import { freePorts } from "../../harness/free-ports.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
 import { afterLongTests, beforeLongTests } from "../../long-hooks.ts";
+
+/** Yields the changes of all pages of a query. `limit` is the size of a page. */
+async function* allChanges(source: HistoryClient, query: ChangesQuery): AsyncGenerator<HistoryChange> {
+  let cursor = query.cursor ?? "";
+  do {
+    const page = await source.changes({ ...query, cursor });
+    yield* page.changes;
+    cursor = page.cursor;
+  } while (cursor !== "");
+}
 
 const PASSWORD = "canary-password";
 const KEY = "canary-key";

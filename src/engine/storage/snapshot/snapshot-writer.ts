@@ -30,10 +30,6 @@ export class SnapshotFileWriter {
     return writer;
   }
 
-  get path(): string {
-    return this.#file.path;
-  }
-
   /** The size and checksum of the finished file. */
   get sum(): SizeAndChecksum {
     return defined(this.#sum, "the snapshot is finished");
