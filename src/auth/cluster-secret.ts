@@ -28,7 +28,7 @@ import {
   rmSync,
   writeSync,
 } from "node:fs";
-import { describeError, RaftKvError } from "../base/errors.ts";
+import { describeError, errnoOf, RaftKvError } from "../base/errors.ts";
 import { isLoopback } from "../base/loopback.ts";
 import { isSocketPath } from "../net/grpc/tcp-socket.ts";
 import { pinnedAddress, splitAddress } from "../net/grpc/client/client-socket.ts";
@@ -62,7 +62,7 @@ export function createClusterSecret(file: string, text = `${randomBytes(32).toSt
       writeNewFile(file, text);
     }
   } catch (error) {
-    if (!hasCode(error, "EEXIST"))
+    if (errnoOf(error) !== "EEXIST")
       throw new RaftKvError("io", `cannot create ${file}: ${describeError(error)}`);
   } finally {
     rmSync(temporary, { force: true });
@@ -194,8 +194,4 @@ function proofAt(key: string, host: string, port: number, timeMs: number): strin
   // Omit the host for 127.0.0.1 as earlier releases do, so that proofs stay valid during a rolling upgrade.
   const address = host === "127.0.0.1" ? port : `${host} ${port}`;
   return `${timeMs}.${createHmac("sha256", key).update(`${address} ${timeMs}`).digest("hex")}`;
-}
-
-function hasCode(error: unknown, code: string): boolean {
-  return error instanceof Error && "code" in error && error.code === code;
 }

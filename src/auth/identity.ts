@@ -15,7 +15,7 @@
 import type { X509Certificate } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
 import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
-import type { Metadata } from "../net/grpc/metadata.ts";
+import { NO_METADATA, type Metadata } from "../net/grpc/metadata.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
@@ -58,7 +58,6 @@ const PATHS_WITH_CLIENT_ADDRESS = pathsWhere(
     path === RPC.Auth.Authenticate.path || ["keys", "history", "cluster"].includes(rights),
 );
 const UNTRUSTED_CLIENT = "stranger";
-const NO_METADATA: Metadata = [];
 const AS_USER = "user ";
 
 export function isUntrustedClient(call: CallOrigin): boolean {

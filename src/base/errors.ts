@@ -74,9 +74,14 @@ export function describeError(error: unknown): string {
   return (error instanceof Error ? error.message : String(error)).split("\n", 1)[0] ?? "";
 }
 
+/** Returns the code of a system error, such as "ENOENT", or "" if there is none. */
+export function errnoOf(error: unknown): string {
+  return error instanceof Error && "code" in error ? String(error.code) : "";
+}
+
 const UNSUPPORTED: ReadonlySet<unknown> = new Set(["EPERM", "EINVAL", "ENOSYS", "ENOTSUP", "EOPNOTSUPP"]);
 
 /** Returns whether the error means that the file system does not support the system call. */
 export function isUnsupported(error: unknown): boolean {
-  return error instanceof Error && "code" in error && UNSUPPORTED.has(error.code);
+  return UNSUPPORTED.has(errnoOf(error));
 }

@@ -1,8 +1,6 @@
 /** A time budget is a call's deadline together with its abort signal. The waits in this file end at either. */
 import { KvError, hasCode, invalidArgument } from "./errors.ts";
-
-/** The longest delay that setTimeout supports. A longer timer would fire at once. */
-const MAX_TIMER_MS = 2 ** 31 - 1;
+import { MAX_TIMER_MS } from "../base/time.ts";
 
 export interface CallOptions {
   readonly timeoutMs?: number | undefined;

@@ -1,10 +1,10 @@
 /** Reports the expiry of this process's certificates in its log, metrics and status. */
 import type { Logger } from "../base/observability/logger.ts";
 import { gauge, type Metric } from "../base/observability/metrics.ts";
+import { DAY_MS } from "../base/time.ts";
 import type { CertificateExpiry, TlsCredentials } from "./grpc/tls/tls-credentials.ts";
 import { CERTIFICATE_WARNING_SECONDS } from "./certificate-warning.ts";
 
-const DAY_MS = 86_400_000;
 const CHECK_INTERVAL_MS = 5000;
 
 /** A listening port or a dialer whose TLS certificates are monitored for expiry. */

@@ -5,7 +5,7 @@ import type { CallEnd, ResponseHandler, UnaryDone } from "./grpc/client/client-c
 import type { GrpcClient } from "./grpc/client/client.ts";
 import type { GrpcConnectionSettings } from "./grpc/client/socket-connection.ts";
 import type { Traffic } from "./grpc/http2/stream.ts";
-import type { Metadata } from "./grpc/metadata.ts";
+import { NO_METADATA, type Metadata } from "./grpc/metadata.ts";
 import { STATUS, type GrpcError } from "./grpc/status.ts";
 import { sendUnaryRequest } from "./grpc/server/unary-call.ts";
 import { services, type ServiceName } from "./wire/definition.ts";
@@ -21,7 +21,6 @@ export type ResponseOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
 
 const NO_TIMEOUT_HEADER_PATHS = pathsWhere(({ hidesTimeout }) => hidesTimeout === true);
 const MULTIPLEXED_PATHS = pathsWhere(({ isMultiplexed }) => isMultiplexed === true);
-const NO_METADATA: Metadata = [];
 
 /** Returns the descriptor of a method of raft.proto, with the types of its messages. */
 export function nativeRpc<S extends ServiceName, M extends keyof ServiceRpcs[S] & string>(

@@ -1,15 +1,13 @@
 import type { Clock } from "../base/clock.ts";
+import { MAX_TIMER_MS } from "../base/time.ts";
 import { flushAfterImmediates } from "./grpc/http2/outbox.ts";
-
-/** The longest delay that setTimeout supports, about 25 days. A timer with a longer delay would fire at once. */
-const MAX_DELAY_MS = 2 ** 31 - 1;
 
 export const systemClock: Clock = {
   nowMs: () => performance.now(),
   setTimer(delayMs, action) {
     // The event loop ignores fractions of a millisecond. Without rounding up, a tick's timer would fire a little early, and
     // be set and fire again.
-    const timer = setTimeout(action, Math.min(Math.max(0, Math.ceil(delayMs)), MAX_DELAY_MS));
+    const timer = setTimeout(action, Math.min(Math.max(0, Math.ceil(delayMs)), MAX_TIMER_MS));
     return { cancel: () => clearTimeout(timer) };
   },
   defer(action) {

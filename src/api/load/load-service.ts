@@ -1,5 +1,6 @@
 /** The service Load of raft.proto. A member or a frontend asks all members for their tables, in the caller's name, and adds them up. */
 import { RaftKvError } from "../../base/errors.ts";
+import { MINUTE_MS } from "../../base/time.ts";
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { MemberLoad, MemberSeries, SeriesReply, TopReply } from "../../net/wire/wire.ts";
@@ -9,7 +10,7 @@ import type { Accounting } from "./accounting.ts";
 import { LoadTables } from "./load-tables.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import { type MemberAnswer, askMembers } from "../ask-members.ts";
-import { SERIES_RETENTION_MS, MINUTE_MS, RECENT_MS, startOf, stepFor } from "../series/points.ts";
+import { SERIES_RETENTION_MS, RECENT_MS, startOf, stepFor } from "../series/points.ts";
 import type { SeriesRecorder } from "../series/series-recorder.ts";
 import { memberName } from "../../health/naming.ts";
 

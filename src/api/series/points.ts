@@ -1,9 +1,9 @@
 /** Merges and splits the points of a metric time series. The message SeriesPoint in raft.proto documents their fields. */
 import type { SeriesPoint } from "../../net/wire/wire.ts";
+import { MINUTE_MS } from "../../base/time.ts";
 
 /** The time between two samples. */
 export const STEP_MS = 5000;
-export const MINUTE_MS = 60_000;
 /** How long samples are kept in memory at full resolution. */
 export const RECENT_MS = 15 * MINUTE_MS;
 export const SERIES_RETENTION_MS = 24 * 60 * MINUTE_MS;

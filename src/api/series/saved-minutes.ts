@@ -8,11 +8,12 @@
  */
 import { deflateRawSync, inflateRawSync } from "node:zlib";
 import type { Logger } from "../../base/observability/logger.ts";
+import { MINUTE_MS } from "../../base/time.ts";
 import { raftCodecOf } from "../../net/wire/definition.ts";
 import type { SeriesPoint, TopReply } from "../../net/wire/wire.ts";
 import { RecordFile, type RecordFileParts, type Records } from "../journal/record-file.ts";
 import { LoadTables, type LoadWindow } from "../load/load-tables.ts";
-import { SERIES_RETENTION_MS, MINUTE_MS, startOf } from "./points.ts";
+import { SERIES_RETENTION_MS, startOf } from "./points.ts";
 
 /** Size limits for the file and for the records that a rewrite keeps. A rewrite needs both on disk, together under 5 MB. */
 const MAX_FILE_BYTES = 2_900_000;

@@ -1,12 +1,12 @@
 /** Periodically samples a member's existing counters, so that the dashboard and `raftkv top --at` can show past load. */
 import type { Histogram } from "../../base/observability/metrics.ts";
 import type { Timer } from "../../base/clock.ts";
+import { MINUTE_MS } from "../../base/time.ts";
 import type { SeriesPoint } from "../../net/wire/wire.ts";
 import type { Accounting } from "../load/accounting.ts";
 import { LoadTables } from "../load/load-tables.ts";
 import type { CallTotals } from "../metrics/call-metrics.ts";
 import {
-  MINUTE_MS,
   RECENT_MS,
   STEP_MS,
   mergeByInterval,

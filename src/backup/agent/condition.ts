@@ -1,7 +1,5 @@
 import type { Clock } from "../../base/clock.ts";
-
-/** The longest timer delay. A larger value overflows and fires at once. */
-const MAX_TIMER_MS = 2 ** 31 - 1;
+import { MAX_TIMER_MS } from "../../base/time.ts";
 
 /** A condition variable with timeouts, for the tasks of an agent. `end` releases all waiters. */
 export class ConditionVariable {

@@ -3,11 +3,10 @@ import type { LogIndex } from "../../engine/raft/entry.ts";
 import type { Gap } from "../archive/catalogue.ts";
 import type { AgentParts } from "./agent-parts.ts";
 import { archivePositionText, isoTimeText } from "../archive/coverage-text.ts";
+import { MAX_TIME_MS } from "../../base/time.ts";
 
 /** A report names at most this many gaps, and counts the earlier ones. */
 const MAX_LISTED_GAPS = 3;
-/** The latest time that a Date can have. */
-const MAX_TIME_MS = 8.64e15;
 
 /** The grace period, beyond one upload interval, for a concurrent agent to upload the log up to this agent's first base. */
 const OTHER_AGENT_GRACE_MS = 3000;

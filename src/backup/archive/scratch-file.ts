@@ -1,7 +1,7 @@
 import { randomUUID } from "node:crypto";
 import { readSync, writeSync } from "node:fs";
 import { open, rename, rm } from "node:fs/promises";
-import { describeError, RaftKvError } from "../../base/errors.ts";
+import { describeError, errnoOf, RaftKvError } from "../../base/errors.ts";
 import type { SegmentSet } from "../../engine/kv/store/segment-set.ts";
 import type { Spool, SpoolFile } from "../../engine/kv/store/spool.ts";
 import { SEGMENT_PARTS } from "../../engine/kv/store/value-segment.ts";
@@ -150,8 +150,7 @@ function lastBefore(extents: readonly Extent[], end: number): number {
 }
 
 function failure(directory: string, cause: unknown): RaftKvError {
-  const isFull =
-    cause instanceof Error && "code" in cause && ["ENOSPC", "EDQUOT"].includes(String(cause.code));
+  const isFull = ["ENOSPC", "EDQUOT"].includes(errnoOf(cause));
   const message = `a temporary file in ${directory} cannot be used: ${describeError(cause)}`;
   return new RaftKvError(isFull ? "diskFull" : "io", message, { cause });
 }

@@ -6,7 +6,7 @@ import { randomBytes } from "node:crypto";
 import { chmod, mkdir, open, readdir, readlink, rename, rm, rmdir, stat } from "node:fs/promises";
 import { hostname } from "node:os";
 import { dirname, join, resolve } from "node:path";
-import { describeError, isUnsupported, RaftKvError, type ErrorCode } from "../../base/errors.ts";
+import { describeError, errnoOf, isUnsupported, RaftKvError, type ErrorCode } from "../../base/errors.ts";
 import { DraftFile } from "../../engine/storage/fs/draft-file.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { MountGuard, type MountTable } from "./mount-guard.ts";
@@ -235,10 +235,6 @@ function hasDeadWriter(draftName: string): boolean {
   } catch (error) {
     return errnoOf(error) === "ESRCH";
   }
-}
-
-function errnoOf(error: unknown): string {
-  return error instanceof Error && "code" in error ? String(error.code) : "";
 }
 
 function nullIfAbsent(error: unknown): null {

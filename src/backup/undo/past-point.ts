@@ -1,6 +1,7 @@
 /** A point in the past as people type it: a revision, or a time in one of many forms. */
 import { existsSync, realpathSync } from "node:fs";
 import { RaftKvError } from "../../base/errors.ts";
+import { MAX_TIME_MS } from "../../base/time.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 
 export type PastPoint =
@@ -26,9 +27,6 @@ const DAY = String.raw`(?<day>\d{4}-\d\d-\d\d|today|yesterday)`;
 const CLOCK = String.raw`(?<hour>\d\d?)(?::(?<minute>\d\d)(?::(?<second>\d\d)(?:[.,](?<fraction>\d+))?)?)? ?(?<half>[ap]m\b)?`;
 const ZONE = String.raw`(?<zone>z|utc|gmt|[+-]\d\d(?::?\d\d)?|[a-z_]+(?:/[\w+-]+)+)`;
 const CALENDAR_TIME = new RegExp(`^${DAY}?(?:(?:^|t| at | )${CLOCK})? ?${ZONE}?$`, "i");
-
-/** The latest time that a date can have. */
-const MAX_TIME_MS = 8.64e15;
 
 /** A value of TZ in the form of POSIX, without daylight saving time. Its offset counts westwards. */
 const POSIX_ZONE = /^(?:[a-z]{3,}|<[\w+-]{3,}>)([+-]?)(\d\d?)(?::(\d\d)(?::00)?)?$/i;

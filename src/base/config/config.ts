@@ -1,7 +1,7 @@
 /** The configuration of a process, from config.ini. */
 import { readFile } from "node:fs/promises";
 import { isIPv6 } from "node:net";
-import { describeError, RaftKvError } from "../errors.ts";
+import { describeError, errnoOf, RaftKvError } from "../errors.ts";
 import type { LogLevel } from "../observability/log-line.ts";
 import { encodingOf } from "../text-encoding.ts";
 import { badSetting, findSetting, readIni, type IniSetting } from "./ini-file.ts";
@@ -118,7 +118,7 @@ async function readText(path: string | null): Promise<string> {
   try {
     bytes = await readFile(name);
   } catch (cause) {
-    const isAbsent = cause instanceof Error && "code" in cause && cause.code === "ENOENT";
+    const isAbsent = errnoOf(cause) === "ENOENT";
     if (isAbsent && path === null) return "";
     const what = isAbsent ? "there is no such file" : `cannot be read: ${describeError(cause)}`;
     throw new RaftKvError("io", `${name}: ${what}`, { cause });

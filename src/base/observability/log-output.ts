@@ -6,6 +6,7 @@
  */
 import { dlopen } from "bun:ffi";
 import { fstatSync, writeSync } from "node:fs";
+import { errnoOf } from "../errors.ts";
 
 const MAX_WAITING_BYTES = 4 * 1024 * 1024;
 const RETRY_MS = 10;
@@ -59,7 +60,7 @@ export class LogOutput {
         count = writeSync(this.#descriptor, line, 0, Math.min(line.length, CHUNK_BYTES));
         hasWritten = true;
       } catch (error) {
-        if (error instanceof Error && "code" in error && error.code === "EAGAIN") break;
+        if (errnoOf(error) === "EAGAIN") break;
         // The write failed because the pipe's reader has exited or the disk is full, so drop the line.
         this.droppedLines += 1;
         hasWritten = false;

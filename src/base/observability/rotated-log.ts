@@ -16,6 +16,7 @@ import { readdir, rm } from "node:fs/promises";
 import { dirname, join, parse } from "node:path";
 import { pipeline } from "node:stream/promises";
 import { createGzip } from "node:zlib";
+import { errnoOf } from "../errors.ts";
 
 export interface Rotation {
   readonly maxBytes: number;
@@ -78,7 +79,7 @@ export class RotatedLog {
       renameSync(this.#path, join(dir, `${name}-${stamp}${ext}`));
     } catch (error) {
       // Another program has moved or deleted the file.
-      if (!(error instanceof Error && "code" in error && error.code === "ENOENT")) throw error;
+      if (errnoOf(error) !== "ENOENT") throw error;
     }
     const full = this.#descriptor;
     this.#descriptor = this.#open(fstatSync(full).mode & 0o777);

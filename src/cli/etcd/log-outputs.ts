@@ -8,6 +8,7 @@ import { UsageError } from "../shared/result.ts";
 import { withFlagFallback } from "../legacy/tolerance.ts";
 import type { EtcdFlags, Settings } from "./flag-table.ts";
 import { zod } from "../../base/shapes/lazy-shape.ts";
+import { DAY_MS } from "../../base/time.ts";
 
 /**
  * The file descriptors of the standard log targets. They are used directly, because under systemd they are sockets, and
@@ -23,7 +24,6 @@ const STREAMS: ReadonlyMap<string, number> = new Map([
 ]);
 
 const DEFAULT_MAX_MIB = 100;
-const DAY_MS = 86_400_000;
 
 /**
  * Calls `use` with the flags. If that fails, retries with the default log flags, because release 0.1 started even with

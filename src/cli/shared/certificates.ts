@@ -2,6 +2,7 @@
 import { KeyObject, randomUUID } from "node:crypto";
 import { isIP } from "node:net";
 import type { Extension, X509CertificateCreateParams } from "@peculiar/x509";
+import { DAY_MS } from "../../base/time.ts";
 
 /** A certificate and its private key, in PEM format. */
 export interface Certificate {
@@ -19,7 +20,6 @@ export interface Subject {
 
 const ALGORITHM = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" };
 const CA_DAYS = 20 * 365;
-const DAY_MS = 86_400_000;
 
 /** Loads the X.509 library lazily, because it would add 40 ms to every command's start. */
 const loadLibrary = () => import("./x509.ts");

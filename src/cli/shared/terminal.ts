@@ -2,7 +2,7 @@
 import type { styleText } from "node:util";
 import { inChunks, type TextParts } from "../../backup/text-chunks.ts";
 import { isTerminal } from "../../base/observability/is-terminal.ts";
-import { RaftKvError } from "../../base/errors.ts";
+import { errnoOf, RaftKvError } from "../../base/errors.ts";
 import { printableLines } from "../../base/observability/printable.ts";
 import { ERASE_LINE } from "./progress-line.ts";
 import type { Output } from "./result.ts";
@@ -120,7 +120,7 @@ async function write(stream: Bun.BunFile, text: string | Uint8Array): Promise<bo
     return true;
   } catch (error) {
     // The reader of a pipe, such as `head`, may close it when it has read enough.
-    if (error instanceof Error && "code" in error && error.code === "EPIPE") return false;
+    if (errnoOf(error) === "EPIPE") return false;
     throw error;
   }
 }

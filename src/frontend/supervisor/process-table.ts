@@ -7,7 +7,7 @@
  * whose files were deleted.
  */
 import { readdir, readFile, stat } from "node:fs/promises";
-import { describeError, RaftKvError } from "../../base/errors.ts";
+import { describeError, errnoOf, RaftKvError } from "../../base/errors.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { deadlineIn, waitUntil } from "../../base/deadline.ts";
 
@@ -92,7 +92,7 @@ export class ProcessTable {
       process.kill(server.pid, signal);
       return true;
     } catch (error) {
-      if (error instanceof Error && "code" in error && error.code === "ESRCH") return false;
+      if (errnoOf(error) === "ESRCH") return false;
       const what = `cannot stop server ${server.id} (process ${server.pid}): ${describeError(error)}`;
       throw new RaftKvError("io", what, { cause: error });
     }

@@ -21,6 +21,7 @@ const PROTOCOL_HEADERS: ReadonlySet<string> = new Set([
   "grpc-message",
 ]);
 
+export const NO_METADATA: Metadata = [];
 const NO_FIELDS: readonly HeaderField[] = [];
 
 /** Throws AssertionError for names and values that headers cannot have. */

@@ -1,4 +1,5 @@
 /** The header `grpc-timeout`: at most 8 digits and a unit, as in "100m" for 100 ms. */
+import { MAX_TIMER_MS } from "../../base/time.ts";
 
 const UNIT_MS: Readonly<Record<string, number>> = {
   H: 3_600_000,
@@ -8,9 +9,6 @@ const UNIT_MS: Readonly<Record<string, number>> = {
   u: 1e-3,
   n: 1e-6,
 };
-
-/** The longest delay that setTimeout supports, about 25 days. With a longer one, it fires at once. */
-export const MAX_TIMER_MS = 2 ** 31 - 1;
 
 /** Returns milliseconds, at most `MAX_TIMER_MS`, or null if the text is not a timeout. */
 export function parseTimeout(text: string): number | null {

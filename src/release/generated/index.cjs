@@ -157,8 +157,10 @@ function requireOptions(options, ...names) {
   requireKnownFields(options, ...names, "timeoutMs", "signal");
 }
 
-// src/client-core/budget.ts
+// src/base/time.ts
 var MAX_TIMER_MS = 2 ** 31 - 1;
+
+// src/client-core/budget.ts
 function budgetOf({ timeoutMs, signal }, defaultMs) {
   const ms = timeoutMs ?? defaultMs;
   if (typeof ms !== "number" || !(ms > 0))

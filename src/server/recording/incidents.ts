@@ -3,13 +3,13 @@
  * (health/incidents.ts).
  */
 import { gauge, type Metric } from "../../base/observability/metrics.ts";
+import { DAY_MS } from "../../base/time.ts";
 import { resolve } from "node:path";
 import type { Journal } from "../../api/journal/journal.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { System } from "../system.ts";
 import type { ClaimArgs, JournalEvent, Vitals } from "../../../proto/raft.ts";
 
-const DAY_MS = 86_400_000;
 /**
  * How long `raftkv check` reports that another cluster lists this address as its member. That cluster repeats its Claim
  * RPC every five seconds while it runs.

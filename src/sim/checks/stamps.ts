@@ -8,12 +8,12 @@ import { FULL_KEY_RANGE, type RevisionStore } from "../../engine/kv/store/revisi
 import type { StoredStamp } from "../../engine/kv/store/stamp-block.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { check } from "./violation.ts";
+import { DAY_MS } from "../../base/time.ts";
 
 /** The wall-clock time at which a run begins. Correct clocks stay within a day of it. */
 export const FIRST_TIME_MS = 1_800_000_000_000;
 /** The wrong times to which all clocks may jump together: five years ahead, or 1970. */
 export const WRONG_TIMES_MS: readonly number[] = [FIRST_TIME_MS + 1.6e11, 60_000];
-const DAY_MS = 86_400_000;
 
 export class StampCheck {
   /**

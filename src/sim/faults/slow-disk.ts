@@ -4,8 +4,9 @@ import { ELECTION_TIMEOUT_US } from "../checks/raft/timeouts.ts";
 import { check } from "../checks/violation.ts";
 import { DirectClient } from "../world/clients/direct-client.ts";
 import { checkedOperation } from "../world/clients/checked-calls.ts";
-import { plainRange, RANGE_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
+import { RANGE_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
 import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
+import { readOf } from "../../net/requests/request-format.ts";
 
 /**
  * The latency of one disk read. A heartbeat may be delayed by about a dozen reads, which range requests and garbage
@@ -43,7 +44,7 @@ export function slowDownReads(healed: HealedCluster): void {
   if (leads()) {
     const allowedUs = CONVERGENCE_US + 2 * RANGES * RANGE_KEYS.length * READ_US;
     const client = new DirectClient("reader of a slow disk", cluster, [server], 2 * allowedUs);
-    const ranges = Array.from({ length: RANGES }, () => plainRange(keysWithPrefix("r/")));
+    const ranges = Array.from({ length: RANGES }, () => readOf(keysWithPrefix("r/")));
     server.disk.readUs = READ_US;
     checkedOperation(client, { ...fill, success: ranges }).catch(cluster.fail);
     const isAnswered = healed.runUntil(allowedUs, () => client.idle);

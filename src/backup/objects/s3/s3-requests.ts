@@ -2,7 +2,7 @@ import { createHash } from "node:crypto";
 import { Readable } from "node:stream";
 import { S3ServiceException, type S3Client } from "@aws-sdk/client-s3";
 import { backoffMs } from "../../../base/backoff.ts";
-import { describeError, RaftKvError, type ErrorCode } from "../../../base/errors.ts";
+import { describeError, errnoOf, RaftKvError, type ErrorCode } from "../../../base/errors.ts";
 import { createS3Client, type S3Settings } from "./s3-client.ts";
 
 export interface S3RetryPolicy {
@@ -147,7 +147,7 @@ function isExpiredTokenError(error: unknown): boolean {
 }
 
 function isCertificateError(error: unknown): boolean {
-  return error instanceof Error && "code" in error && /CERT|UNABLE_TO_VERIFY/.test(String(error.code));
+  return /CERT|UNABLE_TO_VERIFY/.test(errnoOf(error));
 }
 
 /** Maps an SDK error to an error code. Only "unavailable" is retried. */

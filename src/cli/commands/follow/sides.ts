@@ -23,6 +23,7 @@ import { accountsIn, askPassword, currentAccounts, withLogin } from "../../share
 import { UsageError } from "../../shared/result.ts";
 import { directoryPath, filePath, reachableAddresses, utf8Text } from "../../shared/values.ts";
 import { refuseCopiedPod } from "../../kubernetes/copied-pod.ts";
+import { spoolDirectory } from "../../../backup/backup-input.ts";
 
 const REPLICATION_BATCH_BYTES = 512 * 1024;
 const SOURCE_LOAD_LIMITS = { maxRestMs: 3_600_000, backlogBytes: 8 * 1024 * 1024 };
@@ -159,8 +160,7 @@ export async function createFollowDependencies(
 ): Promise<FollowDependencies> {
   refuseCopiedPod();
   const [source, standby] = [await sourceSide(values), await standbySide(values)];
-  // Default to /var/tmp, because /tmp is often in memory.
-  const directory = values["temp-dir"] ?? (process.env["TMPDIR"] || "/var/tmp");
+  const directory = values["temp-dir"] ?? spoolDirectory();
   const budget = new SourceBudget(systemClock, {
     ...SOURCE_LOAD_LIMITS,
     readBytesPerSecond: values["compare-rate"] || Infinity,

@@ -1,6 +1,7 @@
 /** The one place that logs and counts what a member has repaired. */
 import type { Logger } from "../../../base/observability/logger.ts";
 import type { Clock } from "../../../base/clock.ts";
+import { DAY_MS } from "../../../base/time.ts";
 
 /** The kinds of data that a member can repair. "rebuild" means that its files were rebuilt during startup. */
 export const REPAIR_KINDS = ["value", "keys", "checkpoint", "log", "state", "rebuild"] as const;
@@ -17,7 +18,6 @@ export interface Repair {
 
 /** This many repairs within a day, or rebuilds in total, indicate a failing disk. */
 const FAILING_DISK_REPAIRS = 3;
-const DAY_MS = 24 * 60 * 60 * 1000;
 
 export class Repairs {
   readonly #log: Pick<Logger, "warn" | "error">;

@@ -1,6 +1,6 @@
 /** Changes of files and directories that survive a power loss. */
 import { dirname } from "node:path";
-import { isUnsupported, RaftKvError } from "../../../base/errors.ts";
+import { errnoOf, isUnsupported, RaftKvError } from "../../../base/errors.ts";
 import type { FileSystem } from "./file-system.ts";
 import { renameOver, removeFile } from "./removal.ts";
 
@@ -76,5 +76,5 @@ async function syncParent(fs: FileSystem, path: string): Promise<void> {
 
 function isForbidden(error: unknown): boolean {
   const cause = error instanceof RaftKvError ? error.cause : null;
-  return cause instanceof Error && "code" in cause && PERMISSION_ERRORS.has(cause.code);
+  return PERMISSION_ERRORS.has(errnoOf(cause));
 }

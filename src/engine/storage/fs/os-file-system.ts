@@ -17,7 +17,7 @@ import { mkdir, open, readdir, rename, rm, rmdir, type FileHandle } from "node:f
 
 import { AssertionError } from "../../../base/assert.ts";
 import { descriptorShares } from "../../../base/process/descriptors.ts";
-import { describeError, RaftKvError } from "../../../base/errors.ts";
+import { describeError, errnoOf, RaftKvError } from "../../../base/errors.ts";
 import { restrictUmask } from "../../../base/process/umask.ts";
 import {
   buffersOf,
@@ -474,18 +474,14 @@ async function nullOnErrno<T>(
   try {
     return await run();
   } catch (error) {
-    if (expected.includes(errnoName(error))) return null;
+    if (expected.includes(errnoOf(error))) return null;
     throw asRaftKvError(what, error);
   }
 }
 
-function errnoName(error: unknown): string {
-  return error instanceof Error && "code" in error ? String(error.code) : "";
-}
-
 /** Converts a system error to "diskFull" or "io". Not for sync errors, because a failed sync must never be retried. */
 function asRaftKvError(what: string, error: unknown): RaftKvError {
-  return TRANSIENT_ERRORS.has(errnoName(error))
+  return TRANSIENT_ERRORS.has(errnoOf(error))
     ? new RaftKvError("diskFull", `${what}: ${describeError(error)}`, { cause: error })
     : ioError(what, error);
 }

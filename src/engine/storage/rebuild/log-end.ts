@@ -41,6 +41,6 @@ async function lastPositionInFiles(
   return position;
 }
 
-function laterPosition(a: SnapshotPosition, b: SnapshotPosition): SnapshotPosition {
+export function laterPosition(a: SnapshotPosition, b: SnapshotPosition): SnapshotPosition {
   return endsBefore(a, b) ? b : a;
 }

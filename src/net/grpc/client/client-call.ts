@@ -1,5 +1,6 @@
 /** The client's end of one gRPC call. */
 import type { ByteChain } from "../../../base/byte-chain.ts";
+import { MAX_TIMER_MS } from "../../../base/time.ts";
 import type { Http2Connection } from "../http2/connection.ts";
 import { ERROR } from "../http2/frame.ts";
 import type { FixedFields } from "../http2/hpack/header-encoder.ts";
@@ -17,7 +18,7 @@ import {
   REASON_TRAILER,
   STATUS,
 } from "../status.ts";
-import { formatTimeout, MAX_TIMER_MS } from "../timeout.ts";
+import { formatTimeout } from "../timeout.ts";
 
 export interface GrpcCallOptions {
   /** After this time the call ends with DEADLINE_EXCEEDED. Infinity: never. */

@@ -2,12 +2,12 @@
 import type { ByteChain } from "../../../base/byte-chain.ts";
 import { sliceOrCopy } from "../../../base/slice-or-copy.ts";
 import { SequenceMap } from "../../../base/sequence-map.ts";
+import { MAX_TIMER_MS } from "../../../base/time.ts";
 import type { Http2Connection } from "../http2/connection.ts";
 import type { FixedFields } from "../http2/hpack/header-encoder.ts";
 import { PREFIX_BYTES } from "../message.ts";
 import { decodeError, ID_BYTES, MULTIPLEXED_HEADER } from "../multiplexing.ts";
 import { GrpcError, STATUS } from "../status.ts";
-import { MAX_TIMER_MS } from "../timeout.ts";
 import {
   ClientCall,
   type CallEnd,

@@ -1,6 +1,6 @@
 import { chmodSync, lstatSync, rmSync } from "node:fs";
 import type { TCPSocketListener } from "bun";
-import { describeError, isUnsupported, RaftKvError } from "../../../base/errors.ts";
+import { describeError, errnoOf, isUnsupported, RaftKvError } from "../../../base/errors.ts";
 import { INHERITED_UMASK } from "../../../base/process/umask.ts";
 import type { PortConnections } from "./connection-limit.ts";
 import { withReverseConnections } from "./offered-connection.ts";
@@ -95,7 +95,7 @@ function applyUmask(socketPath: string): void {
 }
 
 function isAddressInUse(error: unknown): boolean {
-  return error instanceof Error && "code" in error && error.code === "EADDRINUSE";
+  return errnoOf(error) === "EADDRINUSE";
 }
 
 /** Removes a Unix socket left behind by a killed process. Throws if the path is not a socket. */

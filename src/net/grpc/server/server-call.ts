@@ -13,7 +13,7 @@ import {
   sendMessage,
   type MessageReceiver,
 } from "../message.ts";
-import { metadataFields, metadataOf, type Metadata } from "../metadata.ts";
+import { metadataFields, metadataOf, NO_METADATA, type Metadata } from "../metadata.ts";
 import {
   callErrorOf,
   encodeStatusMessage,
@@ -443,5 +443,4 @@ function trailersOf({ status, message, trailers, reason }: GrpcError): readonly 
 /** A scratch buffer for the length prefix, shared by all calls of `reply`. */
 const PREFIX = Buffer.alloc(PREFIX_BYTES);
 const NO_FIELDS: FixedFields = [];
-const NO_METADATA: Metadata = [];
 const NO_DATA = Buffer.alloc(0);

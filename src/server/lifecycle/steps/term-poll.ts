@@ -20,11 +20,12 @@
 import type { Configuration } from "../../../engine/raft/configuration.ts";
 import type { Term, MemberId } from "../../../engine/raft/entry.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
-import { endsBefore, ORIGIN, type SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
+import { ORIGIN, type SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
 import type { NewServer } from "./new-server.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 import { type SurveyAnswer, takeSurvey } from "../facts/survey.ts";
 import { replicasAmong } from "../model/facts.ts";
+import { laterPosition } from "../../../engine/storage/rebuild/log-end.ts";
 
 const ANSWER_TIMEOUT_MS = 2000;
 /**
@@ -96,8 +97,4 @@ function answerOf(peers: readonly SurveyAnswer[], clusterId: string, id: MemberI
 
 function isVoting(status: ServerStatus | null): boolean {
   return status !== null && !status.abstains && (status.uptimeMs ?? Infinity) >= MIN_VOTER_UPTIME_MS;
-}
-
-function laterPosition(a: SnapshotPosition, b: SnapshotPosition): SnapshotPosition {
-  return endsBefore(a, b) ? b : a;
 }

@@ -21,7 +21,7 @@ import type { SimCluster } from "../cluster.ts";
 import { callEtcdOnce } from "./etcd-call.ts";
 import type { NumberedCall, SimFrontend } from "./frontend.ts";
 import { operationRequest, readResponse } from "./operation-messages.ts";
-import { plainRange } from "./random-operations.ts";
+import { readOf } from "../../../net/requests/request-format.ts";
 
 /** How a client identifies its writes, which decides whether a retry is recognised. */
 export type ClientKind =
@@ -181,7 +181,7 @@ export class SimClient {
       expected === null
         ? { range, field: "createRevision", relation: "equal", operand: 0 }
         : { range, field: "value", relation: "equal", operand: expected };
-    const [success, failure] = [[plainPut({ key, value })], [plainRange(range)]];
+    const [success, failure] = [[plainPut({ key, value })], [readOf(range)]];
     const swap: KvOperation = { kind: "transaction", compare: [comparison], success, failure };
     this.#callEtcd(key, swap, {
       onDone: ({ succeeded, responses }) => {
@@ -290,7 +290,7 @@ export class SimClient {
     const onGivenUp = (): void => observe({ kind: "unanswered" });
     if (this.#callsEtcd) {
       const onDone = ({ pairs }: ModelResponse): void => found(pairs[0]?.value ?? null);
-      return this.#callEtcd(key, plainRange(singleKey(key)), { onDone, onGivenUp });
+      return this.#callEtcd(key, readOf(singleKey(key)), { onDone, onGivenUp });
     }
     const onDone = (answer: ClientAnswer): void => found(answer.kind === "done" ? answer.value : null);
     this.#begin(key, false, () => ({ kind: "get", key }), { onDone, onGivenUp });

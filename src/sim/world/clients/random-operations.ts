@@ -18,6 +18,7 @@ import { changesKeyTwice } from "../../model/evaluation.ts";
 import type { StoreModel } from "../../model/store-model.ts";
 import type { SimCluster } from "../cluster.ts";
 import { COMPARE_TARGETS, ORDERS, RELATIONS, SORT_TARGETS } from "./operation-messages.ts";
+import { readOf } from "../../../net/requests/request-format.ts";
 
 /** The keys that these operations change. To test range boundaries, many are prefixes of others or contain 0x00 or 0xff. */
 export const RANGE_KEYS: readonly [ByteString, ...ByteString[]] = [
@@ -34,22 +35,6 @@ export const NO_BOUNDS = {
   minCreateRevision: 0,
   maxCreateRevision: 0,
 } as const;
-
-/** Returns a read of the range as it is now, without options. */
-export function plainRange(range: KeyRange): RangeOperation {
-  return {
-    kind: "range",
-    range,
-    revision: 0,
-    limit: 0,
-    order: "none",
-    sortBy: "key",
-    countOnly: false,
-    serializable: false,
-    keysOnly: false,
-    ...NO_BOUNDS,
-  };
-}
 
 const MAX_NESTING = 2;
 const UNKNOWN_LEASE = 999n;
@@ -125,7 +110,7 @@ export class RandomOperations {
   /** Returns a transaction that reads all keys and deletes some. Its response is too large to be cached for retries. */
   readAndDelete(): TxnOperation {
     const reads = [this.range(), this.range()].map(({ order, sortBy, serializable }) =>
-      Object.assign(plainRange(ALL_RANGE_KEYS), { order, sortBy, serializable }),
+      Object.assign(readOf(ALL_RANGE_KEYS), { order, sortBy, serializable }),
     );
     return {
       kind: "transaction",

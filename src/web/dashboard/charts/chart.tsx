@@ -4,8 +4,9 @@ import type { MemberSeries } from "../../../net/wire/wire.ts";
 import type { ShownEvent } from "../events/journal.ts";
 import { formatMinute, formatMoment, formatTimeOfDay } from "../format.ts";
 import { useRenderOn } from "../hooks.ts";
-import { choosePeriod, MINUTE_MS } from "./period.ts";
+import { choosePeriod } from "./period.ts";
 import type { ChartKind, ChartLine } from "./series.ts";
+import { MINUTE_MS } from "../../../base/time.ts";
 
 const DARK = matchMedia("(prefers-color-scheme: dark)");
 

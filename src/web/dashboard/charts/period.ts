@@ -1,6 +1,5 @@
 /** The time range of the charts and the selected minute. Both are kept in the URL, so that a view can be shared. */
-
-export const MINUTE_MS = 60_000;
+import { MINUTE_MS } from "../../../base/time.ts";
 
 /** The selectable time ranges, with their lengths in seconds. */
 export const RANGES: ReadonlyMap<string, number> = new Map([

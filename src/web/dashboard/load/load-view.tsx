@@ -1,11 +1,12 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { formatSize } from "../../../base/config/amounts.ts";
+import { MINUTE_MS } from "../../../base/time.ts";
 import type { LimitSubject } from "../../../engine/kv/limits.ts";
 import type { ClusterStatus } from "../../../net/wire/wire.ts";
 import { Alert } from "../alert.tsx";
 import type { ViewerRights } from "../api.ts";
 import { Charts } from "../charts/charts.tsx";
-import { choosePeriod, MINUTE_MS, type Period } from "../charts/period.ts";
+import { choosePeriod, type Period } from "../charts/period.ts";
 import { useJournal } from "../events/journal.ts";
 import { formatMoment } from "../format.ts";
 import { usePolling } from "../hooks.ts";

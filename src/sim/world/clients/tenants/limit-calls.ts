@@ -9,10 +9,11 @@ import { range } from "../../cluster.ts";
 import type { DirectClient } from "../direct-client.ts";
 import { ProtoFields, nativeRequest } from "../etcd-messages.ts";
 import { operationRequest } from "../operation-messages.ts";
-import { plainRange, RANGE_KEYS } from "../random-operations.ts";
+import { RANGE_KEYS } from "../random-operations.ts";
 import { usageAt } from "./limit-check.ts";
 import type { Tenant } from "./tenant.ts";
 import type { KvOperation } from "../../../../engine/kv/txn/transaction.ts";
+import { readOf } from "../../../../net/requests/request-format.ts";
 
 const BURST_CALLS = 6;
 const BURST_VALUE_BYTES = 50;
@@ -110,7 +111,7 @@ export async function burst(tenant: Tenant): Promise<void> {
   const keys = random.shuffle(RANGE_KEYS.filter((key) => key.startsWith(prefix)));
   const operations = range(BURST_CALLS).map((n) => {
     const [key = prefix, value] = [keys[n], `${random.int(0, 2 ** 30)}b${beganUs}`.padEnd(BURST_VALUE_BYTES)];
-    const operation = isWrite ? plainPut({ key, value }) : plainRange(singleKey(key));
+    const operation = isWrite ? plainPut({ key, value }) : readOf(singleKey(key));
     const never = { range: singleKey(key), field: "version", relation: "less", operand: 0 } as const;
     return random.pick<KvOperation>([
       operation,
@@ -159,7 +160,7 @@ export async function checkReadBytesLimit(root: DirectClient): Promise<void> {
     .statesFrom(node?.appliedIndex ?? 0)[0]
     .limits.find((each) => each.scope === "prefix" && each.readBytesPerSecond && !each.isDryRun);
   if (limit === undefined) return;
-  const list = operationRequest(plainRange(keysWithPrefix("r/")));
+  const list = operationRequest(readOf(keysWithPrefix("r/")));
   const [first, second] = [await root.call(list, {}, server), await root.call(list, {}, server)];
   if (
     !(first instanceof ProtoFields && second instanceof ProtoFields) ||
