@@ -22,13 +22,12 @@ const ETCD_TEXTS = {
   passwordless: "authentication failed, password was given for no password user",
 } as const;
 
-/**
- * Patterns for errors that have neither a fixed text nor a reason trailer. "historyCompacted" comes from members, and
- * "messageTooLarge" from gRPC libraries.
- */
+/** Patterns for errors whose text varies. gRPC libraries send "messageTooLarge", and members send the others. */
 const PATTERNS = [
   ["historyCompacted", /^revision \d+ is compacted:/],
   ["messageTooLarge", /^[\w: ]*message [\w ]*larger than /],
+  // Unlike etcd's exact text, "noLeader", this name does not prove that a write had no effect.
+  ["leaderUnknown", /no leader/],
 ] as const;
 
 export type ErrorName = keyof typeof SHARED_TEXTS | keyof typeof ETCD_TEXTS | (typeof PATTERNS)[number][0];

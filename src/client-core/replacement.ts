@@ -5,6 +5,7 @@
  * Example: the client has seen its cluster at A, B and C. If all three answer with another id, the cluster was
  * replaced. If only A does, and B and C are down, it counts as replaced after 5 s.
  */
+import { hasErrorName } from "./classify.ts";
 
 /**
  * When one address reports another cluster and the rest are unreachable, the client waits this long before it treats
@@ -29,8 +30,8 @@ export class ReplacementDetector {
   }
 
   /** Restarts the wait after a "no leader" error. That error has no cluster id, so it may come from the client's own cluster. */
-  recordFailure({ message }: Error): void {
-    if (message.includes("no leader")) this.#foreignSinceMs.clear();
+  recordFailure(error: Error): void {
+    if (hasErrorName(error, "noLeader", "leaderUnknown")) this.#foreignSinceMs.clear();
   }
 
   /** Records that `address` has answered for another cluster. Returns whether the client's cluster now counts as replaced. */

@@ -1849,7 +1849,8 @@ var ETCD_TEXTS = {
 };
 var PATTERNS = [
   ["historyCompacted", /^revision \d+ is compacted:/],
-  ["messageTooLarge", /^[\w: ]*message [\w ]*larger than /]
+  ["messageTooLarge", /^[\w: ]*message [\w ]*larger than /],
+  ["leaderUnknown", /no leader/]
 ];
 var NAMES = new Map(Object.entries({ ...SHARED_TEXTS, ...ETCD_TEXTS }).map(([name, text]) => [text, name]));
 var PREFIXES = /^(rpc error: code = \w+ desc = )?(etcdserver: |auth: )?/;
@@ -3964,8 +3965,8 @@ class ReplacementDetector {
     if (this.#foreignSinceMs.size > 0)
       this.#foreignSinceMs.clear();
   }
-  recordFailure({ message }) {
-    if (message.includes("no leader"))
+  recordFailure(error) {
+    if (hasErrorName(error, "noLeader", "leaderUnknown"))
       this.#foreignSinceMs.clear();
   }
   recordForeign(address, nowMs) {
