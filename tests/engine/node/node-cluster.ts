@@ -1,3 +1,4 @@
+import type { Clock } from "../../../src/base/clock.ts";
 import { defaultConfig } from "../../../src/base/config/config.ts";
 import { FIRST_VERSION } from "../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
@@ -35,6 +36,8 @@ const SNAPSHOTS: SnapshotOptions = {
 /** Real nodes with a virtual clock, fake stores, and a network in memory that tests can disturb. */
 export class NodeCluster {
   readonly clock = new VirtualClock();
+  /** Clocks that replace the shared one, for servers that start from now on. */
+  readonly ownClocks = new Map<MemberId, Clock>();
   readonly nodes = new Map<MemberId, Node>();
   readonly storages = new Map<MemberId, FakeStorage>();
   readonly events: { readonly id: MemberId; readonly event: NodeEvent }[] = [];
@@ -113,7 +116,7 @@ export class NodeCluster {
       history: this.history,
       corruptCheckMs: this.corruptCheckMs,
       supportedVersion: () => this.versions.get(id) ?? FIRST_VERSION,
-      clock: this.clock,
+      clock: this.ownClocks.get(id) ?? this.clock,
       transport: this.#transportOf(id, process),
       storage,
       diskSpace,
