@@ -1,6 +1,6 @@
 import type { Authenticator } from "../auth/identity.ts";
 import { defined } from "../base/assert.ts";
-import { sendUnaryRequest } from "../net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../net/grpc/client/unary-call.ts";
 import type { RpcClient } from "../net/rpc-client.ts";
 import { services, type ServiceName } from "../net/wire/definition.ts";
 import type { CallContext } from "./rpc-server.ts";

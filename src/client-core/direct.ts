@@ -9,7 +9,7 @@ import { ClientStream } from "../net/grpc/client/client-stream.ts";
 import type { GrpcClient } from "../net/grpc/client/client.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
-import { sendUnaryRequest } from "../net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../net/grpc/client/unary-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 import { RPCS } from "./rpcs.ts";

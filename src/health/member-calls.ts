@@ -6,7 +6,7 @@ import type { Clock } from "../base/clock.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
-import { sendUnaryRequest } from "../net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../net/grpc/client/unary-call.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import { encodeFields, messageDecoder, type Etcd } from "../net/wire/etcd-codec.ts";
 import type { MemberStatus, MemberVerdict } from "../net/wire/wire.ts";

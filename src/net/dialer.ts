@@ -7,7 +7,7 @@ import { GrpcClient, type GrpcClientOptions } from "./grpc/client/client.ts";
 import { splitAddress, type ClientTls } from "./grpc/client/client-socket.ts";
 import type { ClientConnection } from "./grpc/client/connector.ts";
 import type { PeerUrls, UrlChoice } from "./peer-urls.ts";
-import type { HoldEnd } from "./grpc/server/client-hold.ts";
+import type { HoldEnd } from "./grpc/client/client-hold.ts";
 
 /**
  * A peer URL is marked as failed after this long without a response. The next dial then tries another URL, even if the

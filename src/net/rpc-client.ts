@@ -7,7 +7,7 @@ import type { GrpcConnectionSettings } from "./grpc/client/socket-connection.ts"
 import type { Traffic } from "./grpc/http2/stream.ts";
 import { NO_METADATA, type Metadata } from "./grpc/metadata.ts";
 import { STATUS, type GrpcError } from "./grpc/status.ts";
-import { sendUnaryRequest } from "./grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "./grpc/client/unary-call.ts";
 import { services, type ServiceName } from "./wire/definition.ts";
 import { codeOfStatus, reasonOf } from "./wire/error-codes.ts";
 import { pathsWhere } from "./methods.ts";

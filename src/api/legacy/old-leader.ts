@@ -12,7 +12,7 @@ import { HEADER } from "../../engine/kv/txn/etcd-fields.ts";
 import type { GrpcClient } from "../../net/grpc/client/client.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import type { Metadata } from "../../net/grpc/metadata.ts";
-import { sendUnaryRequest } from "../../net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../../net/grpc/client/unary-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { GenericResponse } from "../../net/wire/wire.ts";

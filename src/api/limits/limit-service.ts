@@ -14,7 +14,7 @@ import {
 import type { Node } from "../../engine/node/node.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
-import { sendUnaryRequest } from "../../net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../../net/grpc/client/unary-call.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import {
   LIST_LIMITS,

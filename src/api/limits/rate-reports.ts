@@ -1,7 +1,7 @@
 /** Exchanges rate limit usage between members. The reports bypass the Raft log, and a lost one is not resent. */
 import type { PeerAddress } from "../../base/config/peers.ts";
 import type { Dialer } from "../../net/dialer.ts";
-import { sendUnaryRequest } from "../../net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../../net/grpc/client/unary-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { services } from "../../net/wire/definition.ts";

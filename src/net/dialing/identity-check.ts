@@ -5,7 +5,7 @@
 import { defined } from "../../base/assert.ts";
 import type { CallEnd } from "../grpc/client/client-call.ts";
 import type { ClientConnection } from "../grpc/client/connector.ts";
-import { UnaryResponse } from "../grpc/server/unary-call.ts";
+import { UnaryResponse } from "../grpc/client/unary-call.ts";
 import { NEEDS_HTTP2, STATUS } from "../grpc/status.ts";
 import { services } from "../wire/definition.ts";
 import type { ServerStatus } from "../wire/wire.ts";

@@ -4,7 +4,7 @@ import type { ClientCall } from "../grpc/client/client-call.ts";
 import type { ClientTls } from "../grpc/client/client-socket.ts";
 import type { ClientConnection, ConnectDone } from "../grpc/client/connector.ts";
 import type { GrpcConnectionSettings } from "../grpc/client/socket-connection.ts";
-import type { HoldEnd } from "../grpc/server/client-hold.ts";
+import type { HoldEnd } from "../grpc/client/client-hold.ts";
 import type { ByteStream } from "../grpc/tcp-socket.ts";
 import type { Peers } from "./peer.ts";
 import type { Resolver } from "./resolver.ts";

@@ -3,7 +3,7 @@ import { isIP, type LookupFunction } from "node:net";
 import { ClientCall } from "../grpc/client/client-call.ts";
 import { openPlain, openTls } from "../grpc/client/client-socket.ts";
 import { SocketConnection } from "../grpc/client/socket-connection.ts";
-import { holdConnection } from "../grpc/server/client-hold.ts";
+import { holdConnection } from "../grpc/client/client-hold.ts";
 import type { ByteStream } from "../grpc/tcp-socket.ts";
 import type { NameService } from "../grpc/tls/tls-source.ts";
 import { systemClock } from "../system-clock.ts";

@@ -7,7 +7,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { pause } from "../../base/clock.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
-import { sendUnaryRequest } from "../../net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../../net/grpc/client/unary-call.ts";
 import { askStatus } from "../../net/probe.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";

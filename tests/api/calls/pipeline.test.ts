@@ -5,7 +5,7 @@ import { NO_AUTHENTICATOR, identityOf } from "../../../src/auth/identity.ts";
 import { RpcServer, type Handlers } from "../../../src/api/rpc-server.ts";
 import type { StoreAccess } from "../../../src/api/etcd/store-access.ts";
 import { withEarlierDeadline } from "../../../src/api/native/native-write.ts";
-import { sendUnaryRequest } from "../../../src/net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../../../src/net/grpc/client/unary-call.ts";
 import { decoderOf } from "../../../src/api/calls/request.ts";
 import { etcdError } from "../../../src/net/wire/etcd-errors.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";

@@ -10,7 +10,7 @@ import type { StateReader } from "../../../src/engine/kv/state-reader.ts";
 import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
 import { memoryConnection } from "../../../src/net/grpc/memory-socket.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
-import { sendUnaryRequest } from "../../../src/net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../../../src/net/grpc/client/unary-call.ts";
 import { unary } from "../../../src/net/grpc/server/unary-method.ts";
 import { LimitTally } from "../../../src/api/limits/limit-tally.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";

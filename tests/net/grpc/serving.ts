@@ -6,7 +6,7 @@ import type { Method } from "../../../src/net/grpc/server/server-call.ts";
 import { GrpcServer, type GrpcServerOptions } from "../../../src/net/grpc/server/server.ts";
 import { streaming } from "../../../src/net/grpc/server/streaming-method.ts";
 import { listenTcp } from "../../../src/net/grpc/tcp-socket.ts";
-import { sendUnaryRequest } from "../../../src/net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../../../src/net/grpc/client/unary-call.ts";
 import { unary } from "../../../src/net/grpc/server/unary-method.ts";
 
 const MAX_MESSAGE_BYTES = 4 * 1024 * 1024;

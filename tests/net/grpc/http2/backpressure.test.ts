@@ -8,7 +8,7 @@ import type { Method, ServerCall } from "../../../../src/net/grpc/server/server-
 import type { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
 import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
 import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
-import { sendUnaryRequest } from "../../../../src/net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../../../../src/net/grpc/client/unary-call.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { rawClient, requestFields } from "../raw-peer.ts";

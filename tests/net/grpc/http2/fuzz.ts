@@ -12,7 +12,7 @@ import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
 import { streaming } from "../../../../src/net/grpc/server/streaming-method.ts";
 import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
-import { sendUnaryRequest } from "../../../../src/net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../../../../src/net/grpc/client/unary-call.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
 import { Random } from "../../../../src/base/random.ts";
 import { RandomFrames } from "./random-frames.ts";

@@ -2,7 +2,7 @@ import { afterEach, expect, test } from "bun:test";
 import { once } from "node:events";
 import { createServer, type Socket } from "node:net";
 import { createSecureContext } from "node:tls";
-import { holdConnection, type HoldEnd } from "../../../../src/net/grpc/server/client-hold.ts";
+import { holdConnection, type HoldEnd } from "../../../../src/net/grpc/client/client-hold.ts";
 import { openPlain, openTls, type ClientTls } from "../../../../src/net/grpc/client/client-socket.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
 import { closeAll, onCleanUp } from "../serving.ts";

@@ -1,11 +1,5 @@
-import type {
-  CallEnd,
-  GrpcCallOptions,
-  ClientCall,
-  ResponseHandler,
-  UnaryDone,
-} from "../client/client-call.ts";
-import type { GrpcClient } from "../client/client.ts";
+import type { CallEnd, GrpcCallOptions, ClientCall, ResponseHandler, UnaryDone } from "./client-call.ts";
+import type { GrpcClient } from "./client.ts";
 import type { SharedContent } from "../http2/stream.ts";
 import { GrpcError, STATUS } from "../status.ts";
 
