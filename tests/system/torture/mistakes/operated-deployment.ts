@@ -42,6 +42,7 @@ export interface Answer {
   readonly header: { readonly revision: string };
   readonly kvs?: readonly KeyValue[];
   readonly prev_kv?: KeyValue;
+  readonly ID?: string;
   readonly hash?: number;
   readonly members?: readonly { readonly peerURLs: readonly string[] }[];
 }

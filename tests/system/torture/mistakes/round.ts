@@ -136,7 +136,10 @@ export class Round {
       }
       for (const n of cluster.members) {
         // A new lease needs free disk space, and changes no key.
-        await cluster.call(n, "lease/grant", { TTL: 1 });
+        const { ID } = await cluster.call(n, "lease/grant", { TTL: 1 });
+        // An expiry would append to the log while a later round has paused the writes. Putting that log's earlier bytes
+        // back would then erase a synced entry.
+        await cluster.call(n, "lease/revoke", { ID });
         const status = await cluster.probe(n);
         if (status === null) throw new Error(`m${n} does not report its status`);
         if (status.diskFull || status.diskShort === true) throw new Error(`m${n} reports a full disk`);
