@@ -62,6 +62,23 @@ test("P19: a valid claim ends the bootstrap", async () => {
   expect(await peers.outcomeOf(created, 300)).toMatchObject(REJOINED);
 });
 
+test.each(["added", "lost"] as const)(
+  "P19: a member that was %s and reaches no peer can be claimed",
+  async (kind) => {
+    const { peers, created } = bootstrapping({ creation: { kind } });
+    await peers.pass(5000);
+    // A cluster claims only a server that answers Status.
+    expect(await call(peers, "Status", {})).toMatchObject({ clusterId: "" });
+    await call(peers, "Claim", CLAIM);
+    expect(await peers.outcomeOf(created, 300)).toMatchObject(REJOINED);
+  },
+);
+
+test("an added member that no cluster claims exits, and does not take its own answer for a peer's", async () => {
+  const { peers, created } = bootstrapping({ creation: { kind: "added" }, addresses: ["m0:1", "m0:2380"] });
+  expect(await peers.outcomeOf(created, 11_000)).toContain("no other member responds");
+});
+
 test("P19, N2: a new single member waits until twelve seconds after the last call of a cluster that sent no claim", async () => {
   const { peers, created } = bootstrapping();
   for (let calls = 0; calls < 2; calls++) {

@@ -98,7 +98,7 @@ export async function serve(
 /** Calls the member as another one does. Resolves as `outcomeOf`. */
 export async function call(
   peers: ScriptedPeers,
-  method: "Claim" | "RequestVote" | "Bootstrap",
+  method: "Claim" | "RequestVote" | "Bootstrap" | "Status",
   request: object,
 ): Promise<unknown> {
   await peers.pass(10);

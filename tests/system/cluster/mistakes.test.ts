@@ -212,6 +212,15 @@ describe("a member knows whose files it has", () => {
     await expectRecovery(cluster);
   });
 
+  longTest("P19: an added member rejoins while the only peer in its flags is down", async () => {
+    await using cluster = await OperatedDeployment.onVolumes(5);
+    await cluster.bootstrapOneByOne();
+    await cluster.stop([0, 1]);
+    await cluster.exchange(1);
+    cluster.launch(1, { flags: ["--auto-rejoin"] });
+    await cluster.untilServing([1]);
+  });
+
   longTest("a copy that starts first at another peer URL does not displace the member", async () => {
     await using cluster = await OperatedDeployment.onVolumes(3);
     await fill(cluster);

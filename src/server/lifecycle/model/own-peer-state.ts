@@ -88,7 +88,9 @@ export function peerStateWhileWaiting({ intent, local, survey }: Facts, step: Wa
   if (intent.kind === "automatic") return ownPeerState(intent, local, survey?.view ?? null);
   // Report an empty server. An existing cluster sends its membership (the Claim RPC) only to a server that answers
   // Status.
-  return step?.obstacle === "listening" || step?.obstacle === "called"
-    ? { kind: "empty" }
-    : UNKNOWN_PEER_STATE;
+  const awaitsClaim =
+    step?.obstacle === "listening" ||
+    step?.obstacle === "called" ||
+    (step?.obstacle === "searching" && intent.rejoinsIfListed);
+  return awaitsClaim ? { kind: "empty" } : UNKNOWN_PEER_STATE;
 }

@@ -40,14 +40,16 @@ export async function refuseStart(
     case "invalidFlags":
       assert(creation?.kind === "invalid", "the flags are invalid");
       throw creation.error;
-    case "notListed":
-      if (!survey?.peers.some(({ kind }) => kind === "holder" || kind === "stranger"))
-        throw cannotJoin("no other member responds");
+    case "notListed": {
+      const others = survey?.peers.filter(({ address }) => !addresses.includes(address)) ?? [];
+      if (!others.some(({ kind }) => kind === "holder" || kind === "stranger"))
+        throw cannotJoin("no other member responds. --initial-cluster must list a member that is running");
       throw cannotJoin(
         creation?.kind === "lost"
           ? 'the cluster has no member with this peer URL: see "etcdctl member list"'
           : 'it was not added: "raftkv member add" or "etcdctl member add" adds it, and prints its flags',
       );
+    }
     case "hasRunBefore": {
       const advice = noFilesAdvice(await surveyRunningCluster(server, options.contacts, listedId), listedId);
       throw cannotJoin(`it has run before, but has no files. ${advice}`);
