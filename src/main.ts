@@ -42,7 +42,7 @@ async function main(): Promise<void> {
 
 /** Runs the job until it ends, or soon after a signal. Returns the exit code. */
 async function runJob(job: Job, asJson: boolean): Promise<number> {
-  const signal = firstSignal();
+  const signal = abortOnTerminationSignal();
   const { output, exitCode } = await job.run(signal).catch(failureResult);
   await print(output, asJson);
   return signal.aborted && job.ownsExitCode !== true ? Number(signal.reason) : exitCode;
@@ -51,11 +51,11 @@ async function runJob(job: Job, asJson: boolean): Promise<number> {
 /** Runs the service until a signal arrives or it ends by itself. Returns the exit code. */
 async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
   const log = createLogger(service.name);
-  exitOnBugs((error) => logFatal(log, "stopping because of a bug", error));
+  exitOnUncaughtErrors((error) => logFatal(log, "stopping because of a bug", error));
   const socketName = process.env["NOTIFY_SOCKET"];
   const notifySocket = takeNotifySocket();
   if (lacksJit()) log.warn(NO_JIT_WARNING);
-  const signal = firstSignal();
+  const signal = abortOnTerminationSignal();
   let running;
   try {
     using _ = extendStartTimeout(notifySocket);
@@ -113,7 +113,7 @@ function logFatal(log: Logger, message: string, error: unknown): void {
  * Returns an AbortSignal that the first SIGINT, SIGTERM or SIGHUP aborts. The abort reason is the exit code for that
  * signal. A second signal ends the process at once.
  */
-function firstSignal(): AbortSignal {
+function abortOnTerminationSignal(): AbortSignal {
   const controller = new AbortController();
   for (const name of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
     if (name === "SIGHUP" && isHangupIgnored()) continue;
@@ -141,7 +141,7 @@ function untilAborted(signal: AbortSignal): Promise<void> {
 }
 
 /** Exits on uncaught errors. Memory cannot be trusted after a bug, and the next process recovers from disk. */
-function exitOnBugs(log: (error: unknown) => void): void {
+function exitOnUncaughtErrors(log: (error: unknown) => void): void {
   for (const event of ["uncaughtException", "unhandledRejection"] as const) {
     process.on(event, (error: unknown) => {
       log(error);

@@ -13,18 +13,18 @@ import { callMemberAsClient } from "./call-as-client.ts";
 const MEMBER_TIMEOUT_MS = 1500;
 
 export interface MembersRequest<Reply> {
-  readonly current: CurrentCluster;
+  readonly currentCluster: CurrentCluster;
   readonly call: CallContext;
   readonly method: readonly [ServiceName, string];
   /** The request. If it has `to`, only that member is called. */
   readonly args: Recipient;
   /** The words that follow "its release is too old" in the error for a member that lacks the method. */
-  readonly purpose: string;
+  readonly tooOldErrorSuffix: string;
   /**
    * The member that serves the call, which reads its own reply without an RPC. Null at a frontend. `read` may throw
    * RaftKvError.
    */
-  readonly own: {
+  readonly localMember: {
     readonly identity: Pick<ServerIdentity, "clusterId" | "serverId">;
     readonly read: () => Reply;
   } | null;
@@ -43,52 +43,54 @@ export async function askMembers<Reply>(
   request: MembersRequest<Reply>,
   merge: (answers: readonly MemberAnswer<Reply>[]) => Reply,
 ): Promise<Reply> {
-  const { current, args, own, purpose } = request;
-  if (args.to !== undefined && own !== null) {
-    const { serverId, clusterId } = own.identity;
-    if (args.to === serverId && (args.clusterId === "" || args.clusterId === clusterId)) return own.read();
+  const { currentCluster, args, localMember, tooOldErrorSuffix } = request;
+  if (args.to !== undefined && localMember !== null) {
+    const { serverId, clusterId } = localMember.identity;
+    if (args.to === serverId && (args.clusterId === "" || args.clusterId === clusterId))
+      return localMember.read();
     const what = `this is member ${serverId} of cluster ${clusterId}`;
     throw new RaftKvError("failedPrecondition", `another member was asked for: ${what}`);
   }
-  if (current.connection === null) throw new RaftKvError("unavailable", current.absence.error);
-  if (args.to !== undefined) return askOne(request, args);
-  const { clusterId, members } = current.connection.cluster;
+  if (currentCluster.connection === null)
+    throw new RaftKvError("unavailable", currentCluster.noClusterError.error);
+  if (args.to !== undefined) return askOneMember(request, args);
+  const { clusterId, members } = currentCluster.connection.cluster;
   const answers = members.map(async ({ id }): Promise<MemberAnswer<Reply>> => {
     try {
-      const isOwn = id === own?.identity.serverId;
+      const isOwn = id === localMember?.identity.serverId;
       return {
         id,
-        reply: isOwn ? own.read() : await askOne(request, { ...args, clusterId, to: id }),
+        reply: isOwn ? localMember.read() : await askOneMember(request, { ...args, clusterId, to: id }),
         error: "",
       };
     } catch (error) {
       // A frontend relies on the members to check permissions. One refusal is final, because a lagging member may not
       // know yet that authentication is enabled.
-      if (own === null && isRefusal(error)) throw error;
+      if (localMember === null && isAuthError(error)) throw error;
       return {
         id,
         reply: null,
-        error: memberErrorText(error instanceof GrpcError ? error : expectedError(error), purpose),
+        error: memberErrorText(error instanceof GrpcError ? error : expectedError(error), tooOldErrorSuffix),
       };
     }
   });
   return merge(await Promise.all(answers));
 }
 
-async function askOne<Reply>(request: MembersRequest<Reply>, args: Recipient): Promise<Reply> {
-  const { current, call, method, timeoutMs: maxMs = MEMBER_TIMEOUT_MS } = request;
-  const client = current.connection?.client(args.to ?? -1) ?? null;
+async function askOneMember<Reply>(request: MembersRequest<Reply>, args: Recipient): Promise<Reply> {
+  const { currentCluster, call, method, timeoutMs: maxMs = MEMBER_TIMEOUT_MS } = request;
+  const client = currentCluster.connection?.client(args.to ?? -1) ?? null;
   if (client === null) throw new RaftKvError("invalidArgument", `there is no member ${args.to}`);
   const timeoutMs = Math.max(1, Math.min(maxMs, 0.8 * (call.remainingMs ?? Infinity)));
   return (await callMemberAsClient(
-    { authenticator: current.authenticator, call, timeoutMs },
+    { authenticator: currentCluster.authenticator, call, timeoutMs },
     client,
     method,
     args,
   )) as Reply;
 }
 
-function isRefusal(error: unknown): boolean {
+function isAuthError(error: unknown): boolean {
   const refusals: readonly number[] = [STATUS.permissionDenied, STATUS.unauthenticated];
   return error instanceof GrpcError && refusals.includes(error.status);
 }

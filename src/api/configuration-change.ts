@@ -9,12 +9,12 @@ import type { ByteString } from "../base/byte-string.ts";
 interface ChangeContext {
   readonly node: Pick<Node, "status" | "execute" | "changeConfiguration">;
   readonly clock: Clock;
-  readonly audit: Pick<Audit, "requested">;
+  readonly audit: Pick<Audit, "runWithAuthor">;
   /** The caller that requested the change, for the audit log. */
   readonly author: ByteString;
 }
 
-const POLL_MS = 20;
+const RETRY_DELAY_MS = 20;
 
 /** Commits a membership change. Retries until the deadline while a newly elected leader is not ready for changes. */
 export async function commitChange(
@@ -22,15 +22,15 @@ export async function commitChange(
   wanted: ConfigurationChange,
   deadlineMs: number,
 ): Promise<ConfigurationChangeOutcome> {
-  if (wanted.kind === "remove") reserveId(context, wanted.id);
+  if (wanted.kind === "remove") preventMemberIdReuse(context, wanted.id);
   for (;;) {
     const term = context.node.status().currentTerm;
-    const outcome = await context.audit.requested({ ...wanted, term }, context.author, () =>
+    const outcome = await context.audit.runWithAuthor({ ...wanted, term }, context.author, () =>
       tryChange(context, wanted, deadlineMs),
     );
     const isTooEarly = outcome.kind === "refused" && outcome.why === "notReady";
-    if (!isTooEarly || context.clock.nowMs() + POLL_MS >= deadlineMs) return outcome;
-    await pause(context.clock, POLL_MS);
+    if (!isTooEarly || context.clock.nowMs() + RETRY_DELAY_MS >= deadlineMs) return outcome;
+    await pause(context.clock, RETRY_DELAY_MS);
   }
 }
 
@@ -38,7 +38,7 @@ export async function commitChange(
  * Records a member's id so that it is not reused: a retried removal would otherwise remove the new member. The record
  * precedes the removal in the log, so there is no need to wait for it.
  */
-export function reserveId({ node }: Pick<ChangeContext, "node">, id: MemberId): void {
+export function preventMemberIdReuse({ node }: Pick<ChangeContext, "node">, id: MemberId): void {
   if (memberOf(node.status().configuration, id) === null) return;
   const change = { kind: "member", id, attributes: {} } as const;
   void node.execute({ kind: "clusterInfo", change, request: null, routed: null });

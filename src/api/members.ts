@@ -8,7 +8,7 @@
  * So a member that never starts does not endanger the quorum.
  */
 import { formatAddress, parseUrl, urlOfAddress } from "../base/config/peers.ts";
-import type { InfoChange, MemberAttributes } from "../engine/kv/cluster-info.ts";
+import type { ClusterInfoChange, MemberAttributes } from "../engine/kv/cluster-info.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
 import type { Node } from "../engine/node/node.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
@@ -19,12 +19,12 @@ import { memberIdOf, serverIdOf } from "../engine/storage/member-ids.ts";
 import type { ServerIdentity } from "../engine/storage/identity.ts";
 
 /** The attributes that a server chooses itself. */
-export type Description = Pick<MemberAttributes, "name" | "clientUrls">;
+export type PublishedAttributes = Pick<MemberAttributes, "name" | "clientUrls">;
 
-export const UNSTARTED: Description = { name: "", clientUrls: [] };
+export const UNSTARTED_MEMBER_ATTRIBUTES: PublishedAttributes = { name: "", clientUrls: [] };
 
 /** Decides whether a member uses TLS: by `urls` if it is listed there, otherwise by this member's `isTls`. */
-interface Schemes {
+interface PeerTlsSettings {
   readonly urls: PeerUrls | null;
   readonly isTls: boolean;
 }
@@ -34,8 +34,8 @@ export class Members {
   readonly #node: Node;
   readonly #machine: Pick<StateReader, "clusterInfo">;
   readonly #addresses: Addresses;
-  readonly #schemes: Schemes;
-  readonly #configuredDescription: Partial<Description>;
+  readonly #peerTlsSettings: PeerTlsSettings;
+  readonly #configuredAttributes: Partial<PublishedAttributes>;
   #lastChange: Promise<unknown> = Promise.resolve();
 
   /**
@@ -46,16 +46,16 @@ export class Members {
     node: Node,
     machine: Pick<StateReader, "clusterInfo">,
     addresses: Addresses,
-    own: Partial<Description>,
+    own: Partial<PublishedAttributes>,
     cluster: Members["cluster"],
-    schemes: Schemes = { urls: null, isTls: false },
+    schemes: PeerTlsSettings = { urls: null, isTls: false },
   ) {
-    this.#schemes = schemes;
+    this.#peerTlsSettings = schemes;
     this.cluster = cluster;
     this.#node = node;
     this.#machine = machine;
     this.#addresses = addresses;
-    this.#configuredDescription = own;
+    this.#configuredAttributes = own;
   }
 
   /**
@@ -68,14 +68,14 @@ export class Members {
       ...member,
       address: this.#addresses.advertised(member),
       ...this.#recordedAttributes(member),
-      ...(member.id === id ? this.#ownDescription(member) : {}),
+      ...(member.id === id ? this.#localAttributes(member) : {}),
     });
     return configuration.map(describe);
   }
 
   /** Returns the "host:port" at which this server calls a member. */
-  reachedAddressOf(member: Member): string {
-    return this.#addresses.reached(member);
+  dialAddressOf(member: Member): string {
+    return this.#addresses.dialAddress(member);
   }
 
   /** Returns the id of a server in etcd's API. */
@@ -89,7 +89,7 @@ export class Members {
   }
 
   /** Returns all members with their peer URLs. */
-  withUrls(): readonly PeerWithUrls[] {
+  listWithPeerUrls(): readonly PeerWithUrls[] {
     return this.list().map(({ id, address, peerUrls }) => ({
       id,
       address,
@@ -101,15 +101,15 @@ export class Members {
    * Returns the members whose peer URLs are not in the replicated state. Their scheme (http or https) comes only from
    * this server's flags, which a restart may change.
    */
-  withoutRecordedUrls(): readonly (Member & MemberAttributes)[] {
+  listWithoutRecordedUrls(): readonly (Member & MemberAttributes)[] {
     const { members } = this.#machine.clusterInfo;
-    return this.#schemes.urls === null
+    return this.#peerTlsSettings.urls === null
       ? []
       : this.list().filter(({ id }) => !members.get(id)?.peerUrls?.length);
   }
 
   /** Returns the members that were added and have never started. */
-  unstarted(): readonly Member[] {
+  listUnstarted(): readonly Member[] {
     const { members } = this.#machine.clusterInfo;
     return this.#node
       .status()
@@ -129,22 +129,22 @@ export class Members {
   }
 
   /** Returns the description that this server still has to publish through the leader, or null if it is up to date. */
-  unpublished(self: Member): Description | null {
-    const own = this.#ownDescription(self);
-    return this.#isRecorded(self, own) && !this.#awaitsPromotion(self) ? null : own;
+  attributesToPublish(self: Member): PublishedAttributes | null {
+    const own = this.#localAttributes(self);
+    return this.#matchesRecordedAttributes(self, own) && !this.#awaitsPromotion(self) ? null : own;
   }
 
   /**
    * Records a member's name and client URLs. If they are already recorded, promotes the member if it is waiting to
    * become a voter. Runs at the leader; the member repeats the call until it sees the result.
    */
-  async publish(id: MemberId, description: Description): Promise<void> {
+  async publish(id: MemberId, description: PublishedAttributes): Promise<void> {
     const member = memberOf(this.#node.status().configuration, id);
     if (member === null) return;
-    if (!this.#isRecorded(member, description)) {
-      const peerUrls = this.withoutRecordedUrls().find((each) => each.id === id)?.peerUrls;
+    if (!this.#matchesRecordedAttributes(member, description)) {
+      const peerUrls = this.listWithoutRecordedUrls().find((each) => each.id === id)?.peerUrls;
       const attributes = peerUrls === undefined ? description : { ...description, peerUrls };
-      const change: InfoChange = { kind: "member", id, attributes };
+      const change: ClusterInfoChange = { kind: "member", id, attributes };
       await this.#node.execute({ kind: "clusterInfo", change, request: null, routed: null });
     } else if (this.#awaitsPromotion(member)) {
       await this.#node.changeConfiguration({ kind: "promote", id });
@@ -167,14 +167,16 @@ export class Members {
     // The recorded URLs may be stale: address and URLs change in separate entries, and a leader can fail between them.
     const areCurrent = peerAddressOf(peerUrls) === this.#addresses.advertised(member);
     return {
-      ...(this.#configuredDescription.name === undefined ? this.#defaultDescription(member) : UNSTARTED),
+      ...(this.#configuredAttributes.name === undefined
+        ? this.#defaultAttributes(member)
+        : UNSTARTED_MEMBER_ATTRIBUTES),
       ...published,
-      peerUrls: areCurrent ? peerUrls : [this.#urlOf(member)],
+      peerUrls: areCurrent ? peerUrls : [this.#advertisedUrlOf(member)],
       isLearner: isLearner && !member.voter,
     };
   }
 
-  #isRecorded(member: Member, { name, clientUrls }: Description): boolean {
+  #matchesRecordedAttributes(member: Member, { name, clientUrls }: PublishedAttributes): boolean {
     const recorded = this.#recordedAttributes(member);
     return recorded.name === name && recorded.clientUrls.join() === clientUrls.join();
   }
@@ -183,17 +185,17 @@ export class Members {
     return !member.voter && !this.#recordedAttributes(member).isLearner;
   }
 
-  #ownDescription(self: Member): Description {
-    return { ...this.#defaultDescription(self), ...this.#configuredDescription };
+  #localAttributes(self: Member): PublishedAttributes {
+    return { ...this.#defaultAttributes(self), ...this.#configuredAttributes };
   }
 
-  #defaultDescription(member: Member): Description {
-    return { name: `server-${member.id}`, clientUrls: [this.#urlOf(member)] };
+  #defaultAttributes(member: Member): PublishedAttributes {
+    return { name: `server-${member.id}`, clientUrls: [this.#advertisedUrlOf(member)] };
   }
 
-  #urlOf(member: Member): string {
+  #advertisedUrlOf(member: Member): string {
     const address = this.#addresses.advertised(member);
-    const isTls = this.#schemes.urls?.usesTls(address) ?? this.#schemes.isTls;
+    const isTls = this.#peerTlsSettings.urls?.usesTls(address) ?? this.#peerTlsSettings.isTls;
     return urlOfAddress(address, isTls);
   }
 }
@@ -208,7 +210,7 @@ export function peerAddressOf(peerUrls: readonly string[]): string | null {
  * Returns whether a member's name and client URLs are valid. They must be Latin-1, because the log stores one byte per
  * character.
  */
-export function isDescription({ name, clientUrls }: Description): boolean {
+export function hasValidNameAndUrls({ name, clientUrls }: PublishedAttributes): boolean {
   return /^[ -\xff]{1,1000}$/.test(name) && clientUrls.every(isClientUrl);
 }
 

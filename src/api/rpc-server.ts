@@ -14,15 +14,15 @@ import { recordListenStart } from "../auth/cluster-secret.ts";
 import { MAX_MESSAGE_BYTES, type ServiceName } from "../net/wire/definition.ts";
 import type { AuthGuard } from "../auth/guard.ts";
 import type { CallOrigin } from "../auth/identity.ts";
-import { METHODS, pathsWhere, RPC } from "../net/methods.ts";
-import { MAX_ETCD_REQUEST_BYTES, MAX_RAISED_REQUEST_BYTES } from "../net/wire/arguments.ts";
+import { METHODS, methodPathsWhere, RPC } from "../net/methods.ts";
+import { MAX_ETCD_REQUEST_BYTES, MAX_CONFIGURABLE_REQUEST_BYTES } from "../net/wire/arguments.ts";
 import type { Outgoing, RpcTypes, ServiceRpcs } from "../net/wire/wire.ts";
 import type { CallRecord } from "../net/grpc/server/call-record.ts";
 import type { Declaration } from "../net/declaration.ts";
 import {
   type Handler,
   type ServedMethod,
-  isUrgent,
+  isUrgentPeerMethod,
   serveUnary,
   type CallPipeline,
 } from "./calls/pipeline.ts";
@@ -45,10 +45,10 @@ export type Handlers<S extends ServiceName> = {
     : never;
 };
 
-const URGENT_PATHS = pathsWhere(isUrgent);
+const URGENT_PATHS = methodPathsWhere(isUrgentPeerMethod);
 
-const NATIVE_PATHS = pathsWhere(({ isNative }) => isNative);
-const HEALTH_CHECK_PATHS = pathsWhere(
+const NATIVE_PATHS = methodPathsWhere(({ isNative }) => isNative);
+const HEALTH_CHECK_PATHS = methodPathsWhere(
   ({ isNative, name, service }) => (isNative && name === "Status") || service === "Health",
 );
 
@@ -71,12 +71,12 @@ const CLOSE_GRACE_MS = 500;
 const DRAIN_TIMEOUT_MS = 1500;
 
 /** The shorter grace period after `drain`, when only final responses and errors remain to be sent. */
-const DRAINED_GRACE_MS = 100;
+const GRACE_AFTER_DRAIN_MS = 100;
 
 export type GrpcPort = Pick<GrpcServer, "serve" | "listen" | "drain" | "close">;
 export type GrpcServerFactory = (options: GrpcServerOptions) => GrpcPort;
 
-class NamedGrpcServer extends GrpcServer {
+class HostResolvingGrpcServer extends GrpcServer {
   override listen(hosts: readonly string[], port: number): Promise<number> {
     return listenByName(OS_NETWORK, hosts, createLogger("server"), (addresses) =>
       super.listen(addresses, port),
@@ -84,7 +84,7 @@ class NamedGrpcServer extends GrpcServer {
   }
 }
 
-export const newGrpcServer: GrpcServerFactory = (options) => new NamedGrpcServer(options);
+export const newGrpcServer: GrpcServerFactory = (options) => new HostResolvingGrpcServer(options);
 
 export interface RpcServerOptions {
   /** Creates the gRPC server. The default serves HTTP/2 over sockets. */
@@ -115,9 +115,9 @@ export class RpcServer {
   readonly #methods = new Map<string, Method>();
   readonly queue: TurnQueue;
   readonly #pipeline: CallPipeline;
-  readonly #isForClients: boolean;
+  readonly #isClientPort: boolean;
   readonly #server: GrpcPort;
-  readonly #gate: RateGate | null;
+  readonly #rateGate: RateGate | null;
   #graceMs = CLOSE_GRACE_MS;
 
   /**
@@ -139,9 +139,9 @@ export class RpcServer {
     queue = new TurnQueue(),
   }: RpcServerOptions = {}) {
     this.queue = queue;
-    this.#gate = gate;
+    this.#rateGate = gate;
     this.#pipeline = { queue, access, guard };
-    this.#isForClients = isForClients;
+    this.#isClientPort = isForClients;
     this.#server = transport({
       tls,
       ...(onRefused === undefined ? {} : { onRefused }),
@@ -150,7 +150,7 @@ export class RpcServer {
       ...(onDropped === undefined ? {} : { onDropped }),
       turns: this.queue,
       isUrgent: (path) => URGENT_PATHS.has(path),
-      callerOf,
+      classifyCaller: callerClassForPath,
       methods: this.#methods,
       http: http ?? (() => new Response(null, { status: 404 })),
       // The HTTP body limit must fit the largest request after base64 encoding.
@@ -158,7 +158,7 @@ export class RpcServer {
       maxMessageBytes: (path) => {
         if (!NATIVE_PATHS.has(path)) return maxRequestBytes + MESSAGE_SLACK_BYTES;
         return METHODS.get(path)?.peer === "commands"
-          ? MAX_RAISED_REQUEST_BYTES + MAX_MESSAGE_BYTES
+          ? MAX_CONFIGURABLE_REQUEST_BYTES + MAX_MESSAGE_BYTES
           : MAX_MESSAGE_BYTES;
       },
       maxCallsPerConnection: MAX_OPEN_CALLS,
@@ -176,13 +176,13 @@ export class RpcServer {
   addMethods(methods: Iterable<ServedMethod>): void {
     for (const [path, method] of methods) {
       const rpc = defined(METHODS.get(path), `net/methods.ts has no row for ${path}`);
-      if (this.#isForClients && rpc.peer !== undefined) continue;
-      this.#methods.set(path, this.#gate?.wrap(path, method, this.queue) ?? method);
+      if (this.#isClientPort && rpc.peer !== undefined) continue;
+      this.#methods.set(path, this.#rateGate?.wrap(path, method, this.queue) ?? method);
     }
   }
 
   /** Returns the paths of the declared methods that have no handler. */
-  unserved(): readonly string[] {
+  pathsWithoutHandler(): readonly string[] {
     return [...METHODS.keys()].filter((path) => !this.#methods.has(path));
   }
 
@@ -203,7 +203,7 @@ export class RpcServer {
    * served until `close`.
    */
   drain(): Promise<void> {
-    this.#graceMs = DRAINED_GRACE_MS;
+    this.#graceMs = GRACE_AFTER_DRAIN_MS;
     return this.#server.drain(CLOSE_GRACE_MS, DRAIN_TIMEOUT_MS);
   }
 
@@ -213,7 +213,7 @@ export class RpcServer {
   }
 }
 
-function callerOf(path: string): CallerClass {
+function callerClassForPath(path: string): CallerClass {
   const row = METHODS.get(path);
   // Only Raft calls may use the connection slots reserved for members. Other peer calls may need no credentials, so
   // anybody could fill those slots.

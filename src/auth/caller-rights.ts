@@ -1,4 +1,4 @@
-import { textOf } from "../base/byte-string.ts";
+import { decodeUtf8OrNull } from "../base/byte-string.ts";
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { Permission } from "../engine/kv/auth/permission.ts";
 import type { AuthGuard } from "./guard.ts";
@@ -19,5 +19,5 @@ export function callerRights(call: CallOrigin, guard: AuthGuard, auth: AuthState
   const permissions = (mayUseKeys ? granted : []).map(({ range, access }) => {
     return { start: Buffer.from(range.start, "latin1"), end: Buffer.from(range.end ?? "", "latin1"), access };
   });
-  return { authEnabled: auth.isEnabled, user: textOf(user) ?? user, mayManage, permissions };
+  return { authEnabled: auth.isEnabled, user: decodeUtf8OrNull(user) ?? user, mayManage, permissions };
 }

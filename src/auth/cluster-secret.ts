@@ -31,14 +31,14 @@ import {
 import { describeError, errnoOf, RaftKvError } from "../base/errors.ts";
 import { isLoopback } from "../base/loopback.ts";
 import { isSocketPath } from "../net/grpc/tcp-socket.ts";
-import { pinnedAddress, splitAddress } from "../net/grpc/client/client-socket.ts";
-import { clusterSecretIn } from "./secret-text.ts";
+import { localhostToIpv4, splitAddress } from "../net/grpc/client/client-socket.ts";
+import { parseClusterSecret } from "./secret-text.ts";
 
 /** The minimum length in characters, so that a file left empty by a power failure is not accepted as a secret. */
 export const MIN_SECRET_LENGTH = 32;
 
 /** When this process began to listen on each port, by `Date.now()` and by `performance.now()`. */
-const listeningSince = new Map<number, { readonly dayMs: number; readonly steadyMs: number }>();
+const listenStartByPort = new Map<number, { readonly dayMs: number; readonly steadyMs: number }>();
 
 /** Returns the default path of the secret file. */
 export function clusterSecretPath(stateDirectory: string): string {
@@ -104,10 +104,10 @@ export function copyClusterSecret(source: string, file: string): void {
 
 /** Notes that this process has begun to listen on the port. */
 export function recordListenStart(port: number): void {
-  listeningSince.set(port, { dayMs: Date.now(), steadyMs: performance.now() });
+  listenStartByPort.set(port, { dayMs: Date.now(), steadyMs: performance.now() });
 }
 
-export type SecretProofs = Pick<ClusterSecret, "proofFor" | "isProven"> & { readonly isGiven?: boolean };
+export type SecretProofs = Pick<ClusterSecret, "proofFor" | "verifyProof"> & { readonly isGiven?: boolean };
 
 interface ConfiguredSecret {
   readonly text: string;
@@ -116,7 +116,7 @@ interface ConfiguredSecret {
 }
 
 export class ClusterSecret {
-  readonly #configured: ConfiguredSecret | null;
+  readonly #configuredSecret: ConfiguredSecret | null;
   readonly #path: string | null;
   #secret: string | null;
   /**
@@ -128,14 +128,14 @@ export class ClusterSecret {
 
   /** `path` is the secret file, which need not exist yet, or null if no file is used. */
   constructor(path: string | null, given: ConfiguredSecret | null = null) {
-    this.#configured = given;
+    this.#configuredSecret = given;
     this.#secret = given?.text ?? null;
     this.#path = path;
   }
 
   /** Whether the operator configured the secret. Only such a secret is valid between machines. */
   get isGiven(): boolean {
-    return this.#configured !== null;
+    return this.#configuredSecret !== null;
   }
 
   /**
@@ -146,20 +146,20 @@ export class ClusterSecret {
     const timeMs = Date.now();
     if (this.#lastProof?.timeMs === timeMs && this.#lastProof.address === address)
       return this.#lastProof.proof;
-    const { host, port } = splitAddress(pinnedAddress(address));
-    const key = this.#read();
+    const { host, port } = splitAddress(localhostToIpv4(address));
+    const key = this.#readSecret();
     if (key === null) return null;
     const isValidForHost = this.isGiven || isLoopback(host) || isSocketPath(host);
-    const proof = isValidForHost ? proofAt(key, host, port, timeMs) : null;
+    const proof = isValidForHost ? computeHmacProof(key, host, port, timeMs) : null;
     this.#lastProof = { address, timeMs, proof };
     return proof;
   }
 
   /** Returns whether `proof`, an HMAC received at this local address, shows that the caller knows the secret. */
-  isProven(proof: string, ipAddress: string, port: number): boolean {
-    const key = this.#read();
+  verifyProof(proof: string, ipAddress: string, port: number): boolean {
+    const key = this.#readSecret();
     const [time = ""] = proof.split(".", 1);
-    const since = listeningSince.get(port);
+    const since = listenStartByPort.get(port);
     if (key === null || since === undefined) return false;
     // The wall clock may have been adjusted since listening began. Compute the start time by the current clock too, and
     // use the earlier of the two.
@@ -168,19 +168,19 @@ export class ClusterSecret {
     if (!hasListened) return false;
     // A socket that listens on "::" reports IPv4 addresses with the prefix "::ffff:".
     const host = ipAddress.replace(/^::ffff:/, "");
-    const advertised = this.#configured?.addresses.map(splitAddress) ?? [];
+    const advertised = this.#configuredSecret?.addresses.map(splitAddress) ?? [];
     const sent = Buffer.from(proof);
     return [{ host, port }, ...advertised].some((own) => {
-      const expected = Buffer.from(proofAt(key, own.host, own.port, Number(time)));
+      const expected = Buffer.from(computeHmacProof(key, own.host, own.port, Number(time)));
       return expected.length === sent.length && timingSafeEqual(expected, sent);
     });
   }
 
   /** Returns the secret, reading its file on first use. Returns null if the file is unreadable or too short. */
-  #read(): string | null {
+  #readSecret(): string | null {
     if (this.#secret !== null || this.#path === null) return this.#secret;
     try {
-      const text = clusterSecretIn(readFileSync(this.#path));
+      const text = parseClusterSecret(readFileSync(this.#path));
       if (text.length >= MIN_SECRET_LENGTH) this.#secret = text;
     } catch {
       // The file is unreadable if a command runs as another user, or if a frontend starts before its servers have
@@ -190,7 +190,7 @@ export class ClusterSecret {
   }
 }
 
-function proofAt(key: string, host: string, port: number, timeMs: number): string {
+function computeHmacProof(key: string, host: string, port: number, timeMs: number): string {
   // Omit the host for 127.0.0.1 as earlier releases do, so that proofs stay valid during a rolling upgrade.
   const address = host === "127.0.0.1" ? port : `${host} ${port}`;
   return `${timeMs}.${createHmac("sha256", key).update(`${address} ${timeMs}`).digest("hex")}`;

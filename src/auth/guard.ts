@@ -1,5 +1,5 @@
 import { defined } from "../base/assert.ts";
-import { textOf, type ByteString } from "../base/byte-string.ts";
+import { decodeUtf8OrNull, type ByteString } from "../base/byte-string.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { TcpSocket } from "../net/grpc/tcp-socket.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
@@ -13,20 +13,20 @@ import {
 import { CALL_KIND_BY_PATH, REQUIRED_PRIVILEGES, type PrivilegeLevel } from "./call-rights.ts";
 
 /** The authentication state that the guard checks callers against. */
-export interface Authority {
+export interface UserAuthView {
   /** Whether authentication is enabled. */
   readonly isEnabled: boolean;
   /** Returns whether a user has the role root. */
   isRoot(user: ByteString): boolean;
   /** Returns the user of a token. Throws GrpcError for one that is not valid. */
-  userOf(token: string): ByteString;
+  userForToken(token: string): ByteString;
 }
 
 /** The authentication state of a process that belongs to no cluster yet, or has no users. */
-export const NO_USERS: Authority = {
+export const NO_USERS: UserAuthView = {
   isEnabled: false,
   isRoot: () => false,
-  userOf: () => "",
+  userForToken: () => "",
 };
 
 export interface GuardOptions {
@@ -35,7 +35,7 @@ export interface GuardOptions {
   /** Whether all peers share the cluster secret. Ignored with TLS, where certificates authenticate peers. */
   readonly arePeersProven?: boolean;
   readonly authenticator: Authenticator;
-  readonly authority: () => Authority;
+  readonly authority: () => UserAuthView;
   /**
    * Method paths that `check` skips. `authorize` checks them later: on the server that they are forwarded to, or here
    * once the latest permissions are applied.
@@ -101,7 +101,7 @@ export class AuthGuard {
 
   /** Returns the caller's identity even if the method needs none. A caller with invalid credentials is anonymous. */
   identityOf(call: CallOrigin): CallerIdentity {
-    if (!this.#options.authority().isEnabled) return this.authenticator.provenIdentityOf(call);
+    if (!this.#options.authority().isEnabled) return this.authenticator.identityIgnoringToken(call);
     if (identityOf(call).kind === "anonymous") this.allows(call, call.header(":path") ?? "");
     return identityOf(call);
   }
@@ -109,7 +109,7 @@ export class AuthGuard {
   /** Reports that a call is refused, or ends because a right was revoked. Returns the error. */
   reportRefusal(call: CallOrigin, error: GrpcError): GrpcError {
     const identity = identityOf(call);
-    const who = identity.kind === "user" ? ` by the user ${textOf(identity.name)}` : "";
+    const who = identity.kind === "user" ? ` by the user ${decodeUtf8OrNull(identity.name)}` : "";
     const reason = `${call.header(":path")}${who}: ${error.message}`;
     this.#options.onRefused?.(this.authenticator.clientAddressOf(call), reason);
     return error;
@@ -130,8 +130,11 @@ export class AuthGuard {
     if (needed === "anybody" || (needed === "server" && !isEncrypted && !arePeersProven)) {
       return identityOf(call);
     }
-    const identity = this.authenticator.identify(call, isEnabled ? authority.userOf.bind(authority) : null);
-    if (!isAllowed(needed, identity, authority)) throw refusal(path, needed, identity);
+    const identity = this.authenticator.identify(
+      call,
+      isEnabled ? authority.userForToken.bind(authority) : null,
+    );
+    if (!isAllowed(needed, identity, authority)) throw accessDeniedError(path, needed, identity);
     return identity;
   }
 }
@@ -161,7 +164,7 @@ export function jsonOnlyGuard(guard: Pick<AuthGuard, "check">): Pick<AuthGuard, 
   };
 }
 
-function isAllowed(needed: PrivilegeLevel, identity: CallerIdentity, authority: Authority): boolean {
+function isAllowed(needed: PrivilegeLevel, identity: CallerIdentity, authority: UserAuthView): boolean {
   if (identity.kind === "server") return true;
   if (identity.kind === "anonymous" || needed === "server") return false;
   return (
@@ -169,7 +172,7 @@ function isAllowed(needed: PrivilegeLevel, identity: CallerIdentity, authority: 
   );
 }
 
-function refusal(path: string, needed: PrivilegeLevel, { kind }: CallerIdentity): GrpcError {
+function accessDeniedError(path: string, needed: PrivilegeLevel, { kind }: CallerIdentity): GrpcError {
   const [, service = "", method = ""] = path.split("/");
   if (!service.startsWith("raft.")) {
     return kind === "anonymous" ? etcdError("user name is empty") : etcdError("permission denied");

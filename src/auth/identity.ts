@@ -19,7 +19,7 @@ import { NO_METADATA, type Metadata } from "../net/grpc/metadata.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
-import { pathsWhere, RPC } from "../net/methods.ts";
+import { methodPathsWhere, RPC } from "../net/methods.ts";
 import type { Credentials } from "../net/credentials.ts";
 import { ClusterSecret, type SecretProofs } from "./cluster-secret.ts";
 
@@ -36,14 +36,14 @@ export type CallOrigin = Pick<ServerCall, "header" | "connection"> &
   IdentityCache & { readonly record?: object };
 
 interface IdentityCache {
-  [IDENTITY]?: CallerIdentity;
+  [IDENTITY_CACHE_KEY]?: CallerIdentity;
 }
 
 /** The property that caches a call's identity. A WeakMap with an entry per call would slow down garbage collection. */
-const IDENTITY: unique symbol = Symbol("identity");
+const IDENTITY_CACHE_KEY: unique symbol = Symbol("identity");
 
 const ANONYMOUS: CallerIdentity = { kind: "anonymous" };
-const SERVER: CallerIdentity = { kind: "server" };
+const SERVER_IDENTITY: CallerIdentity = { kind: "server" };
 
 const ACT_AS_HEADER = "raftkv-as";
 const PROOF_HEADER = "raftkv-proof";
@@ -53,30 +53,30 @@ const CLIENT_PORT_HEADER = "raftkv-port";
  * Methods that are forwarded with the client's address, for login rate limits, authors of revisions and events, and
  * load accounting.
  */
-const PATHS_WITH_CLIENT_ADDRESS = pathsWhere(
+const PATHS_WITH_CLIENT_ADDRESS = methodPathsWhere(
   ({ rights }, path) =>
     path === RPC.Auth.Authenticate.path || ["keys", "history", "cluster"].includes(rights),
 );
 const UNTRUSTED_CLIENT = "stranger";
-const AS_USER = "user ";
+const ACT_AS_USER_PREFIX = "user ";
 
 export function isUntrustedClient(call: CallOrigin): boolean {
   return call.header(ACT_AS_HEADER) === UNTRUSTED_CLIENT;
 }
 
 /** The extended key usage of certificates for servers. */
-const SERVER_AUTH = "1.3.6.1.5.5.7.3.1";
+const SERVER_AUTH_EKU_OID = "1.3.6.1.5.5.7.3.1";
 
 /** The verified credentials and the address of a connection's client. */
-interface ProvenClient {
+interface ConnectionCredentials {
   /** Whether the connection is treated as coming from a cluster process. */
   isServer: boolean;
   /** Whether the client has a server certificate that this port treats as a user certificate. */
-  wasServer?: boolean;
+  hasServerCertificate?: boolean;
   /** The common name of the client certificate, or null if there is none. */
   readonly user: ByteString | null;
   /** Caches the last valid proof of the cluster secret, because checking one takes 8 µs. */
-  proof: string | null;
+  verifiedSecretProof: string | null;
   /** The client's IP address. */
   readonly address: string;
   readonly port: number;
@@ -84,7 +84,7 @@ interface ProvenClient {
 
 /** Returns who makes the call. Until `identify` was called, the caller is anonymous. */
 export function identityOf(call: CallOrigin): CallerIdentity {
-  return identityCacheOf(call)[IDENTITY] ?? ANONYMOUS;
+  return identityCacheOf(call)[IDENTITY_CACHE_KEY] ?? ANONYMOUS;
 }
 
 /**
@@ -116,19 +116,19 @@ export class Authenticator {
   /** The dialer for calls that need no privileges, or that carry a client's credentials. */
   readonly dialer: Dialer;
   /** The dialer for calls that this process makes on its own behalf, with server privileges. */
-  readonly asServer: Dialer;
+  readonly privilegedDialer: Dialer;
   readonly secret: SecretProofs;
   readonly #ownCertificate: X509Certificate | null;
   /** The metadata attached to forwarded calls of unauthenticated clients. */
   readonly #anonymousMetadata: Metadata;
-  readonly #clients = new WeakMap<ByteStream, ProvenClient>();
+  readonly #credentialsByConnection = new WeakMap<ByteStream, ConnectionCredentials>();
 
   constructor(
     { dialer, secretPath, distrustsClients = false, ownCertificate = null }: AuthenticatorOptions,
     secret: SecretProofs = new ClusterSecret(secretPath),
   ) {
     this.dialer = dialer;
-    this.asServer = dialer.with((address) => this.#actAsMetadata(address, "server"));
+    this.privilegedDialer = dialer.with((address) => this.#actAsMetadata(address, "server"));
     this.secret = secret;
     this.#ownCertificate = ownCertificate;
     this.#anonymousMetadata = [[ACT_AS_HEADER, distrustsClients ? UNTRUSTED_CLIENT : "anonymous"]];
@@ -147,7 +147,7 @@ export class Authenticator {
     const token = named.kind === "server" ? null : tokenOf(call);
     const identity: CallerIdentity =
       token === null || userOf === null ? named : { kind: "user", name: userOf(token) };
-    identityCacheOf(call)[IDENTITY] = identity;
+    identityCacheOf(call)[IDENTITY_CACHE_KEY] = identity;
     return identity;
   }
 
@@ -174,34 +174,34 @@ export class Authenticator {
   /** Returns the client's IP address. For methods in `PATHS_WITH_CLIENT_ADDRESS`, this is the original client even behind a frontend. */
   clientAddressOf(call: CallOrigin): string {
     const from = call.header(CLIENT_ADDRESS_HEADER);
-    const client = this.#clientOf(call.connection);
+    const client = this.#connectionCredentials(call.connection);
     return from !== null && this.#isTrustedProxy(call, client) ? from : client.address;
   }
 
   /** Returns the TCP port of the client that `clientAddressOf` reports, or 0 if it is unknown. */
   clientPortOf(call: CallOrigin): number {
-    const client = this.#clientOf(call.connection);
+    const client = this.#connectionCredentials(call.connection);
     if (call.header(CLIENT_ADDRESS_HEADER) === null || !this.#isTrustedProxy(call, client))
       return client.port;
     return Number(call.header(CLIENT_PORT_HEADER)) & 0xffff;
   }
 
-  #isTrustedProxy(call: CallOrigin, client: ProvenClient): boolean {
-    return client.isServer || client.proof !== null || this.#hasProof(call, client);
+  #isTrustedProxy(call: CallOrigin, client: ConnectionCredentials): boolean {
+    return client.isServer || client.verifiedSecretProof !== null || this.#hasValidSecretProof(call, client);
   }
 
   /** Returns the identity established by a certificate or the cluster secret, ignoring any token. */
-  provenIdentityOf(call: CallOrigin): CallerIdentity {
+  identityIgnoringToken(call: CallOrigin): CallerIdentity {
     return this.#claimedIdentity(call) ?? ANONYMOUS;
   }
 
   #identityCredentials(call: CallOrigin): Credentials {
     const named = this.#claimedIdentity(call) ?? ANONYMOUS;
-    if (named.kind === "server") return this.asServer.credentials;
+    if (named.kind === "server") return this.privilegedDialer.credentials;
     const token = tokenOf(call);
     const tokens: Metadata = token === null ? NO_METADATA : [["token", token]];
     if (named.kind === "user")
-      return (address) => [...this.#actAsMetadata(address, `${AS_USER}${named.name}`), ...tokens];
+      return (address) => [...this.#actAsMetadata(address, `${ACT_AS_USER_PREFIX}${named.name}`), ...tokens];
     if (isUntrustedClient(call)) return () => [[ACT_AS_HEADER, UNTRUSTED_CLIENT], ...tokens];
     // With TLS, mark the call as unauthenticated, or the receiver could mistake this process's certificate for the
     // client's.
@@ -221,52 +221,54 @@ export class Authenticator {
   #claimedIdentity(call: CallOrigin): CallerIdentity | null {
     const who = call.header(ACT_AS_HEADER);
     if (who === "anonymous" || who === UNTRUSTED_CLIENT) return ANONYMOUS;
-    const client = this.#clientOf(call.connection);
+    const client = this.#connectionCredentials(call.connection);
     if (who === null)
       return client.isServer || client.user === null ? ANONYMOUS : { kind: "user", name: client.user };
-    if (!client.isServer && !this.#hasProof(call, client)) {
+    if (!client.isServer && !this.#hasValidSecretProof(call, client)) {
       // A CLI command with a server certificate claims "server" even on a client port. Treat it as the certificate's
       // user.
-      const isOwnCall = who === "server" && client.wasServer === true;
+      const isOwnCall = who === "server" && client.hasServerCertificate === true;
       return isOwnCall && client.user !== null ? { kind: "user", name: client.user } : null;
     }
-    if (who === "server") return SERVER;
-    return who.startsWith(AS_USER) ? { kind: "user", name: who.slice(AS_USER.length) } : null;
+    if (who === "server") return SERVER_IDENTITY;
+    return who.startsWith(ACT_AS_USER_PREFIX)
+      ? { kind: "user", name: who.slice(ACT_AS_USER_PREFIX.length) }
+      : null;
   }
 
-  #hasProof(call: CallOrigin, client: ProvenClient): boolean {
+  #hasValidSecretProof(call: CallOrigin, client: ConnectionCredentials): boolean {
     const proof = call.header(PROOF_HEADER);
     if (proof === null) return false;
-    if (proof !== client.proof) {
+    if (proof !== client.verifiedSecretProof) {
       const { localAddress = "", localPort = 0 } = call.connection;
-      if (!this.secret.isProven(proof, localAddress, localPort)) return false;
-      client.proof = proof;
+      if (!this.secret.verifyProof(proof, localAddress, localPort)) return false;
+      client.verifiedSecretProof = proof;
     }
     return true;
   }
 
   /** Treats the connection's certificate as a user certificate, even if it is also valid for servers. */
   treatAsClient(connection: ByteStream): void {
-    const client = this.#clientOf(connection);
-    client.wasServer ??= client.isServer;
+    const client = this.#connectionCredentials(connection);
+    client.hasServerCertificate ??= client.isServer;
     client.isServer = false;
   }
 
   /** Makes a connection count as one from a process of the cluster. */
   treatAsServer(connection: ByteStream): void {
-    this.#clientOf(connection).isServer = true;
+    this.#connectionCredentials(connection).isServer = true;
   }
 
-  #clientOf(connection: ByteStream): ProvenClient {
-    let client = this.#clients.get(connection);
+  #connectionCredentials(connection: ByteStream): ConnectionCredentials {
+    let client = this.#credentialsByConnection.get(connection);
     if (client === undefined) {
       client = {
         ...readCertificate(connection.certificate ?? null, this.#ownCertificate),
-        proof: null,
+        verifiedSecretProof: null,
         address: connection.remoteAddress ?? "",
         port: connection.remotePort ?? 0,
       };
-      this.#clients.set(connection, client);
+      this.#credentialsByConnection.set(connection, client);
     }
     return client;
   }
@@ -282,14 +284,16 @@ export const NO_AUTHENTICATOR: Authenticator = new Authenticator({ dialer: PLAIN
  */
 export function isPeerCertificate(certificate: X509Certificate, own: X509Certificate | null = null): boolean {
   const uses: readonly string[] | undefined = certificate.keyUsage;
-  const callsAsClient = own?.keyUsage?.includes(SERVER_AUTH) === false;
-  return callsAsClient || (uses?.includes(SERVER_AUTH) ?? (own !== null && own.keyUsage === undefined));
+  const callsAsClient = own?.keyUsage?.includes(SERVER_AUTH_EKU_OID) === false;
+  return (
+    callsAsClient || (uses?.includes(SERVER_AUTH_EKU_OID) ?? (own !== null && own.keyUsage === undefined))
+  );
 }
 
 function readCertificate(
   certificate: X509Certificate | null,
   own: X509Certificate | null,
-): Pick<ProvenClient, "isServer" | "user"> {
+): Pick<ConnectionCredentials, "isServer" | "user"> {
   if (certificate === null) return { isServer: false, user: null };
   const { CN: name } = certificate.toLegacyObject().subject as { readonly CN?: unknown };
   return {

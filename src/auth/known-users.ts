@@ -7,34 +7,34 @@ import type { StateReader } from "../engine/kv/state-reader.ts";
  * disabled meanwhile.
  */
 export class KnownUsers {
-  readonly #machine: KnownState;
+  readonly #machine: AuthAndStore;
   readonly #save: (auth: AuthState) => Promise<void>;
-  #saved: AuthState;
-  #saving = Promise.resolve();
+  #savedAuth: AuthState;
+  #pendingSave = Promise.resolve();
   #peerUsers: AuthState | null = null;
-  #fallback: AuthState | null = null;
+  #fallbackAuth: AuthState | null = null;
 
   /** `saved` are the users from before the restart. `save` replaces them durably, and never rejects. */
-  constructor(machine: KnownState, saved: AuthState, save: (auth: AuthState) => Promise<void>) {
+  constructor(machine: AuthAndStore, saved: AuthState, save: (auth: AuthState) => Promise<void>) {
     this.#machine = machine;
-    this.#saved = saved;
+    this.#savedAuth = saved;
     this.#save = save;
   }
 
   /** The users against which calls are checked. */
   get auth(): AuthState {
-    const { own } = this;
-    if (this.#peerUsers !== null && this.#peerUsers.revision > own.revision) return this.#peerUsers;
-    return this.#fallback === null || own.isEnabled ? own : this.#fallback;
+    const { localAuth } = this;
+    if (this.#peerUsers !== null && this.#peerUsers.revision > localAuth.revision) return this.#peerUsers;
+    return this.#fallbackAuth === null || localAuth.isEnabled ? localAuth : this.#fallbackAuth;
   }
 
   /** The newer of this server's applied and saved users, ignoring any borrowed from another member. */
-  get own(): AuthState {
+  get localAuth(): AuthState {
     const { auth } = this.#machine;
-    return auth.revision < this.#saved.revision ? this.#saved : auth;
+    return auth.revision < this.#savedAuth.revision ? this.#savedAuth : auth;
   }
 
-  get store(): KnownState["store"] {
+  get store(): AuthAndStore["store"] {
     return this.#machine.store;
   }
 
@@ -42,30 +42,30 @@ export class KnownUsers {
    * Sets two temporary overrides, which are not saved. `users` come from another member, and apply while they are newer
    * than this server's. Otherwise `fallback` applies while this server has authentication disabled.
    */
-  borrow(users: AuthState | null, fallback: AuthState | null): void {
+  setTemporaryUsers(users: AuthState | null, fallback: AuthState | null): void {
     this.#peerUsers = users;
-    this.#fallback = fallback;
+    this.#fallbackAuth = fallback;
   }
 
   /** Saves the users if the entries just applied have changed them. */
   saveIfChanged(): void {
     const { auth } = this.#machine;
-    if (auth.revision <= this.#saved.revision) return;
-    this.#saved = auth;
-    void this.saveAgain();
+    if (auth.revision <= this.#savedAuth.revision) return;
+    this.#savedAuth = auth;
+    void this.rewriteUsersFile();
   }
 
   /** Writes the users file again, and resolves when it is saved. */
-  saveAgain(): Promise<void> {
-    const auth = this.#saved;
-    this.#saving = this.#saving.then(() => this.#save(auth));
-    return this.#saving;
+  rewriteUsersFile(): Promise<void> {
+    const auth = this.#savedAuth;
+    this.#pendingSave = this.#pendingSave.then(() => this.#save(auth));
+    return this.#pendingSave;
   }
 
   /** Resolves when all changes that this server has applied are saved. */
   whenSaved(): Promise<void> {
-    return this.#saving;
+    return this.#pendingSave;
   }
 }
 
-type KnownState = Pick<StateReader, "auth"> & Partial<Pick<StateReader, "store">>;
+type AuthAndStore = Pick<StateReader, "auth"> & Partial<Pick<StateReader, "store">>;

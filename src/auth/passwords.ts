@@ -28,7 +28,7 @@ const DUMMY_HASH = "/bzvZMrClYFE5PReJmsbCO.924vh9Vdy.oAYF.9JKIzGuG57WYrna";
 /** The delay after a wrong password before the next attempt for the same user and address. */
 const FAILED_LOGIN_DELAY_MS = 1000;
 /** Limits on queued password hashes, per address and in total. They only bound memory: client deadlines bound the wait. */
-const MAX_HASHES_OF_ADDRESS = 10_000;
+const MAX_QUEUED_HASHES_PER_ADDRESS = 10_000;
 const MAX_QUEUED_HASHES = 50_000;
 /** The limit on queued login attempts for one user from one address. */
 const MAX_QUEUED_ATTEMPTS = 5;
@@ -36,11 +36,11 @@ const MAX_QUEUED_ATTEMPTS = 5;
  * Once this many addresses have queued logins for one user, the password cache is bypassed. Guesses are throttled per
  * address, but one machine can have millions of addresses.
  */
-const MAX_GUESSING_ADDRESSES = 10;
+const CACHE_BYPASS_ADDRESS_COUNT = 10;
 const MAX_CACHED_PASSWORDS = 10_000;
 
 /** A bounded queue for each name. The tasks of a queue run one after the other. */
-class Queues {
+class KeyedTaskQueues {
   readonly #capacity: number;
   readonly #queues = new Map<string, { length: number; last: Promise<unknown> }>();
 
@@ -76,13 +76,13 @@ class Queues {
 }
 
 /** The call of a client that logs in. */
-interface Login {
+interface LoginCall {
   readonly isOver: boolean;
 }
 
-interface Check {
+interface SharedPasswordCheck {
   readonly result: Promise<boolean>;
-  readonly logins: Login[];
+  readonly logins: LoginCall[];
 }
 
 const LOGIN_CANCELLED = new GrpcError(STATUS.cancelled, "the call was cancelled");
@@ -96,18 +96,18 @@ export interface PasswordHasher {
 export class Passwords {
   readonly #hasher: PasswordHasher;
   readonly #clock: Clock;
-  readonly #processKey: string;
-  readonly #cost: number;
+  readonly #cacheHmacKey: string;
+  readonly #bcryptCost: number;
   /** Queued login attempts, by user and then by client address. */
-  readonly #attempts = new Map<ByteString, Queues>();
-  readonly #hashesOfAddress = new Queues(MAX_HASHES_OF_ADDRESS);
+  readonly #loginQueuesByUser = new Map<ByteString, KeyedTaskQueues>();
+  readonly #hashQueuesByAddress = new KeyedTaskQueues(MAX_QUEUED_HASHES_PER_ADDRESS);
   /** The global queue. It holds at most one hash per address, which makes the order round-robin. */
-  readonly #hashQueue = new Queues(MAX_QUEUED_HASHES);
-  #waitingHashes = 0;
+  readonly #hashQueue = new KeyedTaskQueues(MAX_QUEUED_HASHES);
+  #queuedHashCount = 0;
   /** The cache of verified passwords: maps a stored password hash to a fast HMAC of the password. */
   readonly #verifiedPasswords = new Map<string, string>();
   /** In-flight password checks. Concurrent logins with the same user and password share one. */
-  readonly #checks = new Map<string, Check>();
+  readonly #inFlightChecks = new Map<string, SharedPasswordCheck>();
 
   /** `processKey` is a random HMAC key for the password cache. `cost` is the bcrypt cost of new hashes, from 4 to 31. */
   constructor(
@@ -117,15 +117,17 @@ export class Passwords {
     hasher: PasswordHasher = Bun.password,
   ) {
     this.#hasher = hasher;
-    this.#cost = cost;
+    this.#bcryptCost = cost;
     this.#clock = clock;
-    this.#processKey = processKey;
+    this.#cacheHmacKey = processKey;
   }
 
   /** Hashes a new password. Rejects with GrpcError if the queue is full. */
   hash(password: ByteString): Promise<string> {
     const algorithm =
-      password.length > MAX_BCRYPT_BYTES ? ARGON2 : ({ algorithm: "bcrypt", cost: this.#cost } as const);
+      password.length > MAX_BCRYPT_BYTES
+        ? ARGON2
+        : ({ algorithm: "bcrypt", cost: this.#bcryptCost } as const);
     return this.#enqueueHash("", () => this.#hasher.hash(Buffer.from(password, "latin1"), algorithm));
   }
 
@@ -138,27 +140,30 @@ export class Passwords {
     password: ByteString,
     hash: string | null,
     address: string,
-    login: Login = { isOver: false },
+    login: LoginCall = { isOver: false },
   ): Promise<boolean> {
-    const attempts = this.#attempts.get(user);
+    const attempts = this.#loginQueuesByUser.get(user);
     // Check the limit before the cache. Otherwise only wrong passwords would be throttled, which would allow unlimited
     // guessing.
     attempts?.checkCapacity(address);
-    const mayBeFast = hash !== null && (attempts?.size ?? 0) < MAX_GUESSING_ADDRESSES;
-    const fast = createHmac("sha256", this.#processKey).update(password, "latin1").digest("hex");
+    const mayBeFast = hash !== null && (attempts?.size ?? 0) < CACHE_BYPASS_ADDRESS_COUNT;
+    const fast = createHmac("sha256", this.#cacheHmacKey).update(password, "latin1").digest("hex");
     if (mayBeFast && this.#verifiedPasswords.get(hash) === fast) return true;
     const name = `${fast} ${hash} ${user}`;
-    let check = this.#checks.get(name);
+    let check = this.#inFlightChecks.get(name);
     if (check === undefined) {
-      const logins: Login[] = [];
+      const logins: LoginCall[] = [];
       // A cancelled login is not hashed, but still incurs the failure delay. Otherwise a client could guess quickly by
       // cancelling each login that the cache does not confirm at once.
       const verify = (): Promise<boolean> =>
         logins.every(({ isOver }) => isOver)
           ? Promise.reject(LOGIN_CANCELLED)
-          : matches(this.#hasher, password, hash, this.#cost);
-      check = { logins, result: this.#check(user, address, verify).finally(() => this.#checks.delete(name)) };
-      this.#checks.set(name, check);
+          : passwordMatchesHash(this.#hasher, password, hash, this.#bcryptCost);
+      check = {
+        logins,
+        result: this.#verifyThrottled(user, address, verify).finally(() => this.#inFlightChecks.delete(name)),
+      };
+      this.#inFlightChecks.set(name, check);
     }
     check.logins.push(login);
     const isCorrect = await check.result;
@@ -170,9 +175,9 @@ export class Passwords {
   }
 
   /** Queues `verify` behind earlier attempts for this user and address, with a delay after each failure. */
-  #check(user: ByteString, address: string, verify: () => Promise<boolean>): Promise<boolean> {
-    const attempts = this.#attempts.get(user) ?? new Queues(MAX_QUEUED_ATTEMPTS);
-    this.#attempts.set(user, attempts);
+  #verifyThrottled(user: ByteString, address: string, verify: () => Promise<boolean>): Promise<boolean> {
+    const attempts = this.#loginQueuesByUser.get(user) ?? new KeyedTaskQueues(MAX_QUEUED_ATTEMPTS);
+    this.#loginQueuesByUser.set(user, attempts);
     return new Promise((resolve) => {
       const attempt = async (): Promise<void> => {
         const check = this.#enqueueHash(address, verify);
@@ -180,23 +185,23 @@ export class Passwords {
         if (!(await check.catch(() => false))) await pause(this.#clock, FAILED_LOGIN_DELAY_MS);
       };
       void attempts.run(address, attempt).finally(() => {
-        if (attempts.size === 0) this.#attempts.delete(user);
+        if (attempts.size === 0) this.#loginQueuesByUser.delete(user);
       });
     });
   }
 
   async #enqueueHash<R>(address: string, hash: () => Promise<R>): Promise<R> {
-    if (this.#waitingHashes >= MAX_QUEUED_HASHES) throw etcdError("too many requests");
-    this.#waitingHashes += 1;
+    if (this.#queuedHashCount >= MAX_QUEUED_HASHES) throw etcdError("too many requests");
+    this.#queuedHashCount += 1;
     try {
-      return await this.#hashesOfAddress.run(address, () => this.#hashQueue.run("", hash));
+      return await this.#hashQueuesByAddress.run(address, () => this.#hashQueue.run("", hash));
     } finally {
-      this.#waitingHashes -= 1;
+      this.#queuedHashCount -= 1;
     }
   }
 }
 
-async function matches(
+async function passwordMatchesHash(
   hasher: PasswordHasher,
   password: ByteString,
   hash: string | null,

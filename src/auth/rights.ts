@@ -8,7 +8,7 @@
  *   (routing/write-routing.ts).
  *   a watch   when it begins, and again after every change of users and roles.
  */
-import { textOf, type ByteString } from "../base/byte-string.ts";
+import { decodeUtf8OrNull, type ByteString } from "../base/byte-string.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { CommandContent } from "../engine/kv/commands/command.ts";
@@ -17,14 +17,14 @@ import { FULL_VISIBILITY, type Visibility } from "../engine/kv/history/changes-p
 import { intersection, isEmptyRange, singleKey, type KeyRange } from "../engine/kv/key-range.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
 import type { Node } from "../engine/node/node.ts";
-import type { Authority, AuthGuard } from "./guard.ts";
+import type { UserAuthView, AuthGuard } from "./guard.ts";
 import { identityOf, tokenOf, type CallOrigin, type CallerIdentity } from "./identity.ts";
 import type { KeyAccess } from "../net/requests/request-format.ts";
 import { METHODS } from "../net/methods.ts";
 import { type RequiredPermission, permissionsOfOperation } from "../engine/kv/auth/required-permissions.ts";
 import { declarationOf } from "../engine/kv/commands/declarations.ts";
 import { etcdError, STALE_USERS_ERROR_TEXT } from "../net/wire/etcd-errors.ts";
-import { servesOnlyRoot } from "./stale-users.ts";
+import { standbyServesOnlyRoot } from "./stale-users.ts";
 
 /** Returns the permissions that a call by this user requires. Evaluated once the store is up to date. */
 export type RequiredPermissions = (user: ByteString) => Iterable<RequiredPermission>;
@@ -52,18 +52,21 @@ export interface AuthStateSource {
 }
 
 /** Adapts the replicated users to the interface that the guard needs. */
-export function authorityOf(users: AuthStateSource, userOf: (token: string) => ByteString): Authority {
+export function createUserAuthView(
+  users: AuthStateSource,
+  userOf: (token: string) => ByteString,
+): UserAuthView {
   return {
     get isEnabled() {
       return users.auth.isEnabled;
     },
     isRoot: (user) => users.auth.isRoot(user),
-    userOf,
+    userForToken: userOf,
   };
 }
 
 /** The user name of an anonymous caller. No real user has an empty name. */
-const NOBODY = "";
+const ANONYMOUS_USER_NAME = "";
 
 export class Authorizer {
   readonly #guard: AuthGuard;
@@ -71,8 +74,8 @@ export class Authorizer {
   readonly #machine: Pick<StateReader, "appliedIndex" | "store" | "clusterInfo">;
   readonly #users: AuthStateSource;
   /** The users and roles at the last notification of the listeners. */
-  #notifiedAuth: AuthState;
-  #wasOnlyForRoot = false;
+  #lastNotifiedAuth: AuthState;
+  #wereReadsRootOnly = false;
   readonly #listeners = new Set<() => void>();
   #isCatchingUp: boolean;
 
@@ -86,7 +89,7 @@ export class Authorizer {
     this.#node = node;
     this.#machine = machine;
     this.#users = users;
-    this.#notifiedAuth = users.auth;
+    this.#lastNotifiedAuth = users.auth;
     this.#isCatchingUp = node.status().abstains;
   }
 
@@ -94,7 +97,7 @@ export class Authorizer {
   check(call: CallSource, needs: RequiredPermissions): AuthorizedCaller {
     const identity = isClientCall(call) ? this.#guard.authorize(call) : SERVER_IDENTITY;
     const holder = { call, identity, passwordRevision: this.#passwordRevisionOf(identity) };
-    const refusal = this.refusalOf(holder, needs);
+    const refusal = this.permissionErrorFor(holder, needs);
     if (refusal !== null) throw refusal;
     return holder;
   }
@@ -103,15 +106,15 @@ export class Authorizer {
    * Checks an authorized caller again, and returns the error or null. A password change ends calls made with the old
    * password.
    */
-  refusalOf(holder: AuthorizedCaller, needs: RequiredPermissions): GrpcError | null {
-    const verdict = this.#verdictOn(holder, needs);
+  permissionErrorFor(holder: AuthorizedCaller, needs: RequiredPermissions): GrpcError | null {
+    const verdict = this.#evaluatePermissions(holder, needs);
     if (verdict === "permitted") return null;
     if (verdict === "stale") return etcdError(STALE_USERS_ERROR_TEXT);
     const { call, identity } = holder;
     // A call that began before authentication was enabled was never authenticated. Authenticate it now, because it may
     // have a certificate or the cluster secret.
     if (identity.kind === "anonymous" && this.allows(call, needs)) return null;
-    return this.reportRefusal(call, refusal(call, identity));
+    return this.reportRefusal(call, permissionDeniedError(call, identity));
   }
 
   /** Logs that a call is refused, and returns the error. */
@@ -130,17 +133,17 @@ export class Authorizer {
     if (!this.isEnabled) return true;
     const identity = identityOf(call);
     const holder = { call, identity, passwordRevision: this.#passwordRevisionOf(identity) };
-    return this.#verdictOn(holder, needs) === "permitted";
+    return this.#evaluatePermissions(holder, needs) === "permitted";
   }
 
   /** Returns the name under which the writes of a caller are recorded; "" if it is no user. */
   userOf(call: CallSource): ByteString {
-    return isClientCall(call) ? this.#nameOf(this.#guard.identityOf(call)) : NOBODY;
+    return isClientCall(call) ? this.#recordedUserName(this.#guard.identityOf(call)) : ANONYMOUS_USER_NAME;
   }
 
   /** Returns whether the caller is still `user` after `allows`. Authentication may have been enabled since `userOf` ran. */
   isSameUser(call: CallSource, user: ByteString): boolean {
-    return !this.isEnabled || !isClientCall(call) || this.#nameOf(identityOf(call)) === user;
+    return !this.isEnabled || !isClientCall(call) || this.#recordedUserName(identityOf(call)) === user;
   }
 
   authorOf(call: CallSource, user: ByteString = this.userOf(call)): ByteString {
@@ -151,26 +154,26 @@ export class Authorizer {
   historyVisibilityOf(call: CallOrigin, range: KeyRange): Visibility {
     const { auth } = this.#users;
     const identity = identityOf(call);
-    const user = identity.kind === "user" ? identity.name : NOBODY;
+    const user = identity.kind === "user" ? identity.name : ANONYMOUS_USER_NAME;
     if (!auth.isEnabled || identity.kind === "server" || auth.isRoot(user)) return FULL_VISIBILITY;
-    if (this.#isOnlyForRoot) throw etcdError(STALE_USERS_ERROR_TEXT);
-    if (auth.permits(user, "read", range)) return { ranges: null, hasAddresses: false };
+    if (this.#areReadsRootOnly) throw etcdError(STALE_USERS_ERROR_TEXT);
+    if (auth.permits(user, "read", range)) return { ranges: null, showsClientAddresses: false };
     const ranges = [...(auth.users.get(user)?.roles ?? [])]
       .flatMap((role) => auth.roles.get(role) ?? [])
       .filter((each) => each.access !== "write" && !isEmptyRange(intersection(each.range, range)))
       .map((each) => each.range);
-    if (ranges.length === 0) throw this.reportRefusal(call, refusal(call, identity));
-    return { ranges, hasAddresses: false };
+    if (ranges.length === 0) throw this.reportRefusal(call, permissionDeniedError(call, identity));
+    return { ranges, showsClientAddresses: false };
   }
 
-  needsOf(content: CommandContent): RequiredPermissions {
+  permissionsForCommand(content: CommandContent): RequiredPermissions {
     return () => declarationOf(content).requiredPermissions(content, this.#machine.store);
   }
 
   /** Returns false if a request with these keys will be denied, as far as this member knows. */
-  mayTouch(call: CallOrigin, keys: KeyAccess): boolean {
+  mayAccessKeys(call: CallOrigin, keys: KeyAccess): boolean {
     const { within } = keys;
-    if (within === undefined) return this.allows(call, this.needsOfKeys(keys));
+    if (within === undefined) return this.allows(call, this.permissionsForKeys(keys));
     const { auth } = this.#users;
     return this.allows(call, (user) => {
       const permissions = auth.users.get(user)?.roles.flatMap((role) => auth.roles.get(role) ?? []) ?? [];
@@ -182,7 +185,7 @@ export class Authorizer {
     });
   }
 
-  needsOfKeys(keys: KeyAccess | null): RequiredPermissions {
+  permissionsForKeys(keys: KeyAccess | null): RequiredPermissions {
     const operation = keys?.isFiltered ? null : keys?.operation;
     return operation ? () => permissionsOfOperation(operation, this.#machine.store) : NO_PERMISSIONS;
   }
@@ -200,7 +203,7 @@ export class Authorizer {
    * Waits for a linearizable read, so that permissions are current. A call with a token waits even if authentication
    * seems disabled, because this member may not have applied AuthEnable yet.
    */
-  async latest(call: CallSource): Promise<void> {
+  async waitForLatestPermissions(call: CallSource): Promise<void> {
     if (this.isEnabled || tokenOf(call) !== null) await this.#node.read();
   }
 
@@ -211,18 +214,19 @@ export class Authorizer {
   }
 
   /** Called when entries were applied, before watches get their changes. */
-  applied(): void {
+  onEntriesApplied(): void {
     this.#updateCatchingUp();
-    if (this.#notifiedAuth === this.#users.auth && this.#wasOnlyForRoot === this.#isOnlyForRoot) return;
-    this.#wasOnlyForRoot = this.#isOnlyForRoot;
-    this.#notifiedAuth = this.#users.auth;
+    if (this.#lastNotifiedAuth === this.#users.auth && this.#wereReadsRootOnly === this.#areReadsRootOnly)
+      return;
+    this.#wereReadsRootOnly = this.#areReadsRootOnly;
+    this.#lastNotifiedAuth = this.#users.auth;
     for (const listener of this.#listeners) listener();
   }
 
   /** Returns the user name to record. With authentication enabled, a cluster process is recorded as root. */
-  #nameOf(identity: CallerIdentity): ByteString {
+  #recordedUserName(identity: CallerIdentity): ByteString {
     if (identity.kind === "user") return identity.name;
-    return identity.kind === "server" && this.isEnabled ? "root" : NOBODY;
+    return identity.kind === "server" && this.isEnabled ? "root" : ANONYMOUS_USER_NAME;
   }
 
   #updateCatchingUp(): void {
@@ -231,22 +235,22 @@ export class Authorizer {
     this.#isCatchingUp = abstains || this.#machine.appliedIndex < commitIndex;
   }
 
-  get #isOnlyForRoot(): boolean {
-    return servesOnlyRoot(this.#machine.clusterInfo.standby);
+  get #areReadsRootOnly(): boolean {
+    return standbyServesOnlyRoot(this.#machine.clusterInfo.standby);
   }
 
-  #verdictOn(
+  #evaluatePermissions(
     { identity, passwordRevision }: AuthorizedCaller,
     needs: RequiredPermissions,
   ): "permitted" | "denied" | "stale" {
     const { auth } = this.#users;
     if (!auth.isEnabled || identity.kind === "server") return "permitted";
     if (passwordRevision !== this.#passwordRevisionOf(identity)) return "denied";
-    const user = identity.kind === "user" ? identity.name : NOBODY;
+    const user = identity.kind === "user" ? identity.name : ANONYMOUS_USER_NAME;
     if (auth.isRoot(user)) return "permitted";
     for (const need of needs(user)) {
       if (need === "root" || !auth.permits(user, need.access, need.range)) return "denied";
-      if (need.access === "read" && this.#isOnlyForRoot) return "stale";
+      if (need.access === "read" && this.#areReadsRootOnly) return "stale";
     }
     return "permitted";
   }
@@ -261,11 +265,11 @@ function isClientCall(call: CallSource): call is CallOrigin {
   return call.connection !== null;
 }
 
-function refusal(call: CallSource, identity: CallerIdentity): GrpcError {
+function permissionDeniedError(call: CallSource, identity: CallerIdentity): GrpcError {
   if (METHODS.get(call.header(":path") ?? "")?.isNative !== true) {
     return new GrpcError(STATUS.permissionDenied, "etcdserver: permission denied");
   }
-  const who = identity.kind === "user" ? `the user ${textOf(identity.name)}` : "the caller";
+  const who = identity.kind === "user" ? `the user ${decodeUtf8OrNull(identity.name)}` : "the caller";
   return new GrpcError(STATUS.permissionDenied, `no role of ${who} permits this`);
 }
 

@@ -14,7 +14,7 @@ export function passwordLines(bytes: Buffer): readonly string[] {
  * have set from the same file: it ignored the file's encoding, and used the whole file as root's initial password. For
  * an ordinary file they are all equal.
  */
-export function loginPasswords(bytes: Buffer): readonly string[] {
+export function candidatePasswords(bytes: Buffer): readonly string[] {
   const [password] = passwordLines(bytes);
   if (password === undefined) return [];
   const wholeFile = bytes.toString().replace(/[\r\n]+$/, "");
@@ -26,6 +26,6 @@ export function loginPasswords(bytes: Buffer): readonly string[] {
  * Returns the whole file, without a UTF-8 byte order mark and surrounding white space. UTF-16 is not decoded: during a rolling upgrade,
  * members of two releases must derive the same key from one file, or they refuse each other.
  */
-export function clusterSecretIn(bytes: Buffer): string {
+export function parseClusterSecret(bytes: Buffer): string {
   return bytes.toString().trim();
 }

@@ -10,7 +10,7 @@ import type { StandbyNotes } from "../net/wire/wire.ts";
 const stalenessCache = new WeakMap<Standby, boolean>();
 
 /** Decodes the standby's notes (its stored progress). Throws RaftKvError "invalidArgument" if they are malformed. */
-export function decodeNotes(notes: string): StandbyNotes {
+export function decodeStandbyNotes(notes: string): StandbyNotes {
   return raftCodecOf("raft.StandbyNotes").decode(Buffer.from(notes, "base64"));
 }
 
@@ -18,7 +18,7 @@ export function hasStaleUsers(notes: StandbyNotes | null): boolean {
   return notes !== null && (notes.awaitsUsers || notes.hasFrozenUsers);
 }
 
-export function servesOnlyRoot(standby: Standby | null): boolean {
+export function standbyServesOnlyRoot(standby: Standby | null): boolean {
   if (standby === null || standby.isOpen) return false;
-  return stalenessCache.getOrInsertComputed(standby, ({ notes }) => hasStaleUsers(decodeNotes(notes)));
+  return stalenessCache.getOrInsertComputed(standby, ({ notes }) => hasStaleUsers(decodeStandbyNotes(notes)));
 }

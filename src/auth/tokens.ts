@@ -28,7 +28,7 @@ interface TokenState {
 }
 
 /** The revision of the store and the time at a login. */
-type Login = readonly [revision: number, timeMs: number];
+type LoginRevisionAndTime = readonly [revision: number, timeMs: number];
 
 interface TokenClaims {
   readonly user: ByteString;
@@ -38,11 +38,11 @@ interface TokenClaims {
   /** When the token was issued or renewed. Null in tokens from release 0.3. */
   issuedMs: number | null;
   /** Set if the issue time lay in the future, so that the token does not become valid when that time arrives. */
-  isRefused?: boolean;
+  isRejectedForClockSkew?: boolean;
   /** The store revision and time of the login. Null in tokens from release 0.3 or another program. */
-  readonly login: Login | null;
+  readonly login: LoginRevisionAndTime | null;
   /** Whether `wasClockSetBack` has already compared the login time with the timestamp of the next revision. */
-  isCompared?: boolean;
+  isLoginTimeChecked?: boolean;
 }
 
 export interface TokenOptions {
@@ -56,11 +56,11 @@ export class Tokens {
   readonly #nowMs: () => number;
   readonly #lifetimeMs: number;
   readonly #options: TokenOptions;
-  /** The cache of tokens that were verified against `#key`. */
+  /** The cache of tokens that were verified against `#cachedSigningKey`. */
   readonly #verifiedTokens = new Map<string, TokenClaims>();
   /** The cache size that triggers the next eviction. */
   #evictionThreshold = TOKEN_CACHE_SIZE;
-  #key: string | null = null;
+  #cachedSigningKey: string | null = null;
 
   /** `nowMs` returns the time of day, which must be about the same on all servers. */
   constructor(machine: TokenState, nowMs: () => number, lifetimeMs: number, options: TokenOptions = {}) {
@@ -79,7 +79,7 @@ export class Tokens {
     const expiresMs = Math.round(issuedMs + this.#lifetimeMs);
     const key = this.#machine.auth.tokenKey ?? "";
     const { jwt } = this.#options;
-    const login: Login = [this.#machine.store?.revision ?? 0, issuedMs];
+    const login: LoginRevisionAndTime = [this.#machine.store?.revision ?? 0, issuedMs];
     if (jwt !== undefined)
       return signedJwt(jwt, { user, revision: passwordRevision, expiresMs, issuedMs, login }, key);
     const claim = encodeMessage([
@@ -93,22 +93,23 @@ export class Tokens {
   }
 
   /** Returns the user that the token was issued to. Throws GrpcError if it is not valid, or not any more. */
-  userOf(token: string): ByteString {
+  userForToken(token: string): ByteString {
     const { tokenKey, users } = this.#machine.auth;
     const hasNoKey = tokenKey === NO_TOKEN_KEY && this.#options.jwt === undefined;
     if (tokenKey === null || hasNoKey) throw etcdError("invalid auth token");
-    if (tokenKey !== this.#key) {
+    if (tokenKey !== this.#cachedSigningKey) {
       this.#verifiedTokens.clear();
-      this.#key = tokenKey;
+      this.#cachedSigningKey = tokenKey;
     }
-    const claim = this.#verifiedTokens.get(token) ?? this.#check(token, tokenKey);
+    const claim = this.#verifiedTokens.get(token) ?? this.#verifyAndCache(token, tokenKey);
     const nowMs = this.#nowMs();
     const passwordRevision = claim === null ? undefined : users.get(claim.user)?.passwordRevision;
     if (claim === null || passwordRevision === undefined || claim.expiresMs <= nowMs)
       throw etcdError("invalid auth token");
     const aheadMs = (claim.issuedMs ?? claim.expiresMs - this.#lifetimeMs) - nowMs;
-    if (aheadMs > MAX_CLOCK_SKEW_MS || wasClockSetBack(claim, this.#machine)) claim.isRefused = true;
-    if (claim.isRefused === true) throw etcdError("invalid auth token");
+    if (aheadMs > MAX_CLOCK_SKEW_MS || wasClockSetBack(claim, this.#machine))
+      claim.isRejectedForClockSkew = true;
+    if (claim.isRejectedForClockSkew === true) throw etcdError("invalid auth token");
     if (aheadMs > 0) [claim.issuedMs, claim.expiresMs] = [nowMs, claim.expiresMs - aheadMs];
     // External JWT issuers use the current auth revision, which can be later than the password's revision.
     const isCurrent =
@@ -123,9 +124,9 @@ export class Tokens {
     return claim.user;
   }
 
-  #check(token: string, key: string): TokenClaims | null {
+  #verifyAndCache(token: string, key: string): TokenClaims | null {
     const { jwt } = this.#options;
-    const claim = jwt === undefined ? claimOfNativeToken(token, key) : claimOfJwt(jwt, token, key);
+    const claim = jwt === undefined ? verifyNativeToken(token, key) : verifyJwt(jwt, token, key);
     if (claim === null) return null;
     if (this.#verifiedTokens.size >= this.#evictionThreshold) this.#evictTokens();
     this.#verifiedTokens.set(token, claim);
@@ -135,8 +136,8 @@ export class Tokens {
   /** Evicts cached tokens. Renewed and refused tokens stay until they expire, because only the cache records those states. */
   #evictTokens(): void {
     const nowMs = this.#nowMs();
-    for (const [token, { expiresMs, isRefused }] of this.#verifiedTokens)
-      if (expiresMs <= nowMs || !(isRefused || this.#options.isRenewedByUse))
+    for (const [token, { expiresMs, isRejectedForClockSkew }] of this.#verifiedTokens)
+      if (expiresMs <= nowMs || !(isRejectedForClockSkew || this.#options.isRenewedByUse))
         this.#verifiedTokens.delete(token);
     this.#evictionThreshold = Math.max(TOKEN_CACHE_SIZE, 2 * this.#verifiedTokens.size);
   }
@@ -144,14 +145,14 @@ export class Tokens {
 
 /**
  * Returns whether the timestamps of revisions since the login show that the clock was set back. Unlike the cached
- * `isRefused`, this evidence survives a restart.
+ * `isRejectedForClockSkew`, this evidence survives a restart.
  */
 function wasClockSetBack(claim: TokenClaims, { store }: TokenState): boolean {
   if (claim.login === null || store === undefined) return false;
   const [revision, timeMs] = claim.login;
-  if ((store.stamps.stepBack?.[0] ?? 0) > revision) return true;
-  if (claim.isCompared === true || store.revision <= revision) return false;
-  claim.isCompared = true;
+  if ((store.stamps.lastBackwardJump?.[0] ?? 0) > revision) return true;
+  if (claim.isLoginTimeChecked === true || store.revision <= revision) return false;
+  claim.isLoginTimeChecked = true;
   try {
     const next = store.stamps.at(Math.max(revision + 1, store.compactedRevision));
     return next !== null && next.timeMs < timeMs - MAX_CLOCK_SKEW_MS;
@@ -162,11 +163,11 @@ function wasClockSetBack(claim: TokenClaims, { store }: TokenState): boolean {
   }
 }
 
-function loginOf(revision: unknown, timeMs: number | null): Login | null {
+function parseLoginClaim(revision: unknown, timeMs: number | null): LoginRevisionAndTime | null {
   return typeof revision === "number" && timeMs !== null ? [revision, timeMs] : null;
 }
 
-function claimOfNativeToken(token: string, key: string): TokenClaims | null {
+function verifyNativeToken(token: string, key: string): TokenClaims | null {
   const [content = "", signature = "", ...more] = token.split(".");
   const expected = Buffer.from(signatureOf(content, key));
   const given = Buffer.from(signature);
@@ -190,7 +191,7 @@ function signedJwt(
   return sign({ username, revision, exp, issuedMs, after: login?.[0], cluster: clusterClaimOf(key) });
 }
 
-function claimOfJwt(jwt: JwtKeys, token: string, key: string): TokenClaims | null {
+function verifyJwt(jwt: JwtKeys, token: string, key: string): TokenClaims | null {
   const {
     username,
     revision,
@@ -206,7 +207,7 @@ function claimOfJwt(jwt: JwtKeys, token: string, key: string): TokenClaims | nul
   // its expiry.
   const foreignMs = typeof iat === "number" ? 1000 * iat : -Infinity;
   const issuedMs = typeof ownMs === "number" ? ownMs : cluster === undefined ? foreignMs : null;
-  const login = cluster === undefined ? null : loginOf(after, issuedMs);
+  const login = cluster === undefined ? null : parseLoginClaim(after, issuedMs);
   return { user: Buffer.from(username).toString("latin1"), revision, expiresMs: 1000 * exp, issuedMs, login };
 }
 
@@ -232,5 +233,5 @@ function decodeClaim(bytes: Buffer): TokenClaims {
     else if (tag === integerTag(5)) after = cursor.integer();
     else cursor.skip(tag & 7);
   }
-  return { user, revision, expiresMs, issuedMs, login: loginOf(after, issuedMs) };
+  return { user, revision, expiresMs, issuedMs, login: parseLoginClaim(after, issuedMs) };
 }

@@ -8,7 +8,7 @@ import { RaftKvError } from "../base/errors.ts";
 import { loadSegments } from "../engine/storage/snapshot/checkpoint-loading.ts";
 import { BoltReader, isBoltFile } from "../etcd-files/bbolt/reader.ts";
 import { checkSnapshotHash, importDatabase, type ImportProgress } from "../etcd-files/import.ts";
-import { withRaftkvBucket } from "../etcd-files/raftkv-bucket.ts";
+import { mergeRaftkvBucket } from "../etcd-files/raftkv-bucket.ts";
 import { closeOnError, type FileSystem } from "../engine/storage/fs/file-system.ts";
 import { isFormat1Snapshot, readFormat1Snapshot } from "../engine/storage/legacy/format1-snapshot.ts";
 import { MAX_BUMPED_REVISION } from "../engine/storage/recovery/restored-state.ts";
@@ -20,7 +20,7 @@ import {
 } from "../engine/storage/snapshot/snapshot-file.ts";
 import type { SnapshotContent } from "../engine/storage/storage.ts";
 import {
-  openPart,
+  openFilePart,
   SEGMENT_CHUNK_BYTES,
   spoolFileOf,
   verifyPart,
@@ -33,7 +33,7 @@ const NOT_A_SNAPSHOT_MESSAGE = "this is not a snapshot of RaftKV or etcd, or it 
 /** A backup whose values are read from its file. */
 export interface Backup extends SnapshotContent, AsyncDisposable {
   /** Set if the file has the format of etcd. */
-  readonly isOfEtcd?: true;
+  readonly hasEtcdFormat?: true;
 }
 
 /** Reads and checks a backup, with or without a trailer. Rejects as readSnapshotFile. */
@@ -48,7 +48,7 @@ export async function readBackupFile(
     return { ...(await readFormat1Snapshot(fs, path)).content, [Symbol.asyncDispose]: async () => {} };
   }
   const content = await readBackupCheckpoint(fs, path);
-  const whole = await openPart(fs, path, content.info.totalBytes);
+  const whole = await openFilePart(fs, path, content.info.totalBytes);
   return closeOnError(whole.file, async () => {
     await loadSegmentsFrom(whole, content);
     if (whole.file.size > content.info.totalBytes) await checkTrailer(whole, content.info.totalBytes);
@@ -75,8 +75,8 @@ async function readEtcdSnapshot(
     const bolt = new BoltReader(path, file);
     await checkSnapshotHash(bolt, progress);
     return {
-      ...(await withRaftkvBucket(bolt, importDatabase(bolt, progress))),
-      isOfEtcd: true,
+      ...(await mergeRaftkvBucket(bolt, importDatabase(bolt, progress))),
+      hasEtcdFormat: true,
       [Symbol.asyncDispose]: () => file.close().catch(() => {}),
     };
   });
@@ -89,18 +89,18 @@ async function* checkpointChunks(
 ): AsyncGenerator<Uint8Array> {
   const end = new SnapshotEndDetector();
   for await (const chunk of chunks) {
-    const text = chunk.subarray(0, end.take(chunk));
+    const text = chunk.subarray(0, end.consume(chunk));
     const zero = text.indexOf(0);
     yield zero === -1 ? text : text.subarray(0, zero);
     if (zero !== -1) throw corruptFileError(path, null, NOT_A_SNAPSHOT_MESSAGE);
-    if (end.isReached) return;
+    if (end.hasReachedEnd) return;
   }
 }
 
 function loadSegmentsFrom(whole: FilePart, content: SnapshotContent): Promise<void> {
   let start = content.file.size;
   return loadSegments(content, {
-    closesKeys: false,
+    closesKeysFiles: false,
     keys: async () => ({ ...whole, start }),
     async values(info) {
       const values = { ...whole, start: start + info.keys.size };
@@ -127,7 +127,7 @@ async function checkTrailer({ path, file }: FilePart, snapshotBytes: number): Pr
  * Reads a backup and raises its revision by `bump`. Rejects like `readBackupFile` and `bumpRevision`, and with
  * RaftKvError "failedPrecondition" for the backup of an empty standby.
  */
-export async function readBumpedBackup(
+export async function readBackupAndBumpRevision(
   fs: FileSystem,
   path: string,
   bump: number,

@@ -13,12 +13,15 @@ export function spoolDirectory(): string {
 
 /** Resolves to `file`, or for "-" to a temporary copy of stdin. */
 export async function inputFile(file: string): Promise<InputFile> {
-  if (file === "-") return spool(Bun.stdin.stream(), spoolDirectory());
+  if (file === "-") return spoolToTemporaryFile(Bun.stdin.stream(), spoolDirectory());
   return { path: file, [Symbol.asyncDispose]: async () => {} };
 }
 
 /** Writes the chunks to a temporary file in `directory`. A failure leaves no file. */
-export async function spool(chunks: AsyncIterable<Uint8Array>, directory: string): Promise<InputFile> {
+export async function spoolToTemporaryFile(
+  chunks: AsyncIterable<Uint8Array>,
+  directory: string,
+): Promise<InputFile> {
   const path = `${directory}/raftkv-snapshot-${randomUUID().slice(0, 8)}.tmp`;
   const remove = (): Promise<void> => rm(path, { force: true });
   // Only the owner may read the file, because a snapshot contains the key that signs tokens.

@@ -4,9 +4,9 @@ import type { KeyRange } from "../engine/kv/key-range.ts";
 import { NO_LEASE, type Revision } from "../engine/kv/key-version.ts";
 import { FULL_KEY_RANGE, type RevisionStore } from "../engine/kv/store/revision-store.ts";
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
-import { spool } from "./backup-input.ts";
+import { spoolToTemporaryFile } from "./backup-input.ts";
 import { formatLine } from "./json-lines.ts";
-import { openPresentKeys, type PresentKey } from "./present-keys.ts";
+import { openLiveKeyReader, type LiveSnapshotKey } from "./present-keys.ts";
 import type { HistorySource } from "./undo/history-source.ts";
 
 /**
@@ -19,21 +19,21 @@ export async function* exportLines(
   onKey: () => void = () => {},
   range: KeyRange = FULL_KEY_RANGE,
 ): AsyncGenerator<string> {
-  const file = await spool(chunks, directory);
+  const file = await spoolToTemporaryFile(chunks, directory);
   // The open file stays readable after it is unlinked.
-  await using keys = await openPresentKeys(new OsFileSystem(), file.path, directory).finally(() =>
+  await using keys = await openLiveKeyReader(new OsFileSystem(), file.path, directory).finally(() =>
     file[Symbol.asyncDispose](),
   );
   for await (const page of keys.pages(range)) {
     for (const key of page) {
-      yield lineOf(keys.content.state.store, key);
+      yield formatKeyAsJsonLine(keys.content.state.store, key);
       onKey();
     }
   }
 }
 
 /** Yields the present keys and values as JSON lines. A key whose value is damaged is left out. */
-export function* storeLines(
+export function* exportStoreAsJsonLines(
   store: RevisionStore,
   onKey: () => void,
   onDamaged: (key: ByteString) => void,
@@ -41,7 +41,7 @@ export function* storeLines(
   for (const version of store.versionsAt(FULL_KEY_RANGE, store.revision)) {
     if (version === null) continue;
     try {
-      yield lineOf(store, version);
+      yield formatKeyAsJsonLine(store, version);
       onKey();
     } catch (error) {
       if (!isCorruptionError(error)) throw error;
@@ -50,7 +50,7 @@ export function* storeLines(
   }
 }
 
-function lineOf({ leases }: RevisionStore, { key, value, lease }: PresentKey): string {
+function formatKeyAsJsonLine({ leases }: RevisionStore, { key, value, lease }: LiveSnapshotKey): string {
   return formatLine({ key, value, ttl: leases.get(lease)?.ttlSeconds ?? null });
 }
 
@@ -61,7 +61,7 @@ function lineOf({ leases }: RevisionStore, { key, value, lease }: PresentKey): s
 const ENDED_LEASE_TTL = 1;
 
 /** Yields the keys and values of an earlier revision as JSON lines. Rejects with RaftKvError. */
-export async function* pastLines(
+export async function* exportRevisionAsJsonLines(
   past: HistorySource,
   range: KeyRange,
   revision: Revision,

@@ -6,16 +6,19 @@
  * descriptors, such as that of `raftkv import <(zcat data.jsonl.gz)`.
  */
 
-const MIN_INTERVAL_BYTES = 2 * 1024 * 1024;
+const MIN_BYTES_BETWEEN_GCS = 2 * 1024 * 1024;
 /** Garbage is collected once per this fraction of the resident memory, because each collection takes longer with a large heap. */
-const MEMORY_SHARE = 1 / 32;
+const GC_THRESHOLD_RSS_FRACTION = 1 / 32;
 
-let bytesUntilCollection = MIN_INTERVAL_BYTES;
+let bytesUntilCollection = MIN_BYTES_BETWEEN_GCS;
 
 /** Counts bytes that a command has read or written and does not keep, and collects the garbage when enough have passed. */
 export function countGarbage(bytes: number): void {
   bytesUntilCollection -= bytes;
   if (bytesUntilCollection > 0) return;
   Bun.gc(true);
-  bytesUntilCollection = Math.max(MIN_INTERVAL_BYTES, MEMORY_SHARE * process.memoryUsage.rss());
+  bytesUntilCollection = Math.max(
+    MIN_BYTES_BETWEEN_GCS,
+    GC_THRESHOLD_RSS_FRACTION * process.memoryUsage.rss(),
+  );
 }

@@ -13,7 +13,7 @@ import { readJsonLines } from "./json-lines.ts";
 import { decodeImportRecord, type ImportLine } from "./records.ts";
 
 /** How many bytes are peeked to detect the format: enough for the first field of an object. */
-const HEAD_BYTES = 128;
+const FORMAT_DETECTION_BYTES = 128;
 const ETCD_RESPONSE = /^\s*\{\s*"(?:header|kvs|count|more)"/;
 const ARRAY_OR_INDENTED = /^\s*(?:\[|\{\s*\n)/;
 const BYTE_ORDER_MARK = Buffer.from("\uFEFF");
@@ -32,7 +32,7 @@ export async function* readImportFile(
   file: AsyncIterable<Uint8Array>,
   warn: (warning: string) => void,
 ): AsyncGenerator<readonly ImportLine[]> {
-  const { head, chunks } = await withHead(inUtf8(file));
+  const { head, chunks } = await peekStreamStart(transcodeToUtf8(file));
   const isLines = ![ETCD_RESPONSE, ARRAY_OR_INDENTED].some((form) => form.test(head.toString()));
   const counts = { lease: 0, flags: 0 };
   for await (const lines of isLines ? readJsonLines(chunks) : readValues(new JsonCursor(chunks), warn)) {
@@ -47,7 +47,11 @@ async function* readValues(
   cursor: JsonCursor,
   warn: (warning: string) => void,
 ): AsyncGenerator<readonly ImportLine[]> {
-  for (let head = await cursor.peek(HEAD_BYTES); head !== ""; head = await cursor.peek(HEAD_BYTES)) {
+  for (
+    let head = await cursor.peek(FORMAT_DETECTION_BYTES);
+    head !== "";
+    head = await cursor.peek(FORMAT_DETECTION_BYTES)
+  ) {
     if (head.startsWith("[")) yield* readArray(cursor, "");
     else if (ETCD_RESPONSE.test(head)) yield* readEtcdResponse(cursor, warn);
     else yield [await readRecord(cursor)];
@@ -90,8 +94,8 @@ async function readRecord(cursor: JsonCursor, path?: string): Promise<ImportLine
 }
 
 /** Yields the file in UTF-8, without a byte order mark. */
-async function* inUtf8(file: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
-  const { head, chunks } = await withHead(file);
+async function* transcodeToUtf8(file: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+  const { head, chunks } = await peekStreamStart(file);
   const encoding = encodingOf(head);
   if (encoding === "utf-8") {
     let skipped = head.subarray(0, BYTE_ORDER_MARK.length).equals(BYTE_ORDER_MARK)
@@ -115,15 +119,15 @@ async function* inUtf8(file: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Arr
   yield decode();
 }
 
-/** Returns the first HEAD_BYTES or more of a stream, and the whole stream with those as its first chunk. */
-async function withHead(
+/** Returns the first FORMAT_DETECTION_BYTES or more of a stream, and the whole stream with those as its first chunk. */
+async function peekStreamStart(
   stream: AsyncIterable<Uint8Array>,
 ): Promise<{ readonly head: Buffer; readonly chunks: AsyncIterable<Uint8Array> }> {
   const rest = (async function* (): AsyncGenerator<Uint8Array> {
     yield* stream;
   })();
   let head = Buffer.alloc(0);
-  while (head.length < HEAD_BYTES) {
+  while (head.length < FORMAT_DETECTION_BYTES) {
     const { done, value } = await rest.next();
     if (done === true) break;
     head = Buffer.concat([head, value]);

@@ -1,4 +1,4 @@
-import { textOf } from "../base/byte-string.ts";
+import { decodeUtf8OrNull } from "../base/byte-string.ts";
 import { RaftKvError } from "../base/errors.ts";
 import type { EtcdClient } from "../cli-client/etcd-client.ts";
 import type { FrontendClient } from "../cli-client/frontend-client.ts";
@@ -15,7 +15,7 @@ interface Clients {
 /** Lines that one call writes. */
 interface LineBatch {
   /** Whether all lines are text without a lease. They can then use PutMany, which is faster than a transaction. */
-  readonly isPlain: boolean;
+  readonly canUsePutMany: boolean;
   /** The TTL of the one new lease that all keys of the batch share; null for no lease. */
   readonly ttl: number | null;
   readonly keys: Set<string>;
@@ -26,7 +26,7 @@ interface LineBatch {
 /** The size limit of the keys and values in one write call. A larger line is sent alone. */
 const MAX_BATCH_BYTES = 256 * 1024;
 
-const MAX_PLAIN_LINES = 1024;
+const MAX_PUT_MANY_LINES = 1024;
 /** Keeps a transaction's response (up to 15 bytes per put) small enough to be cached for a retry after a leader change. */
 const MAX_TRANSACTION_LINES = MAX_CACHED_RESPONSE_BYTES / 16;
 
@@ -66,7 +66,7 @@ export async function importLines(
   };
   const send = async (batch: LineBatch): Promise<void> => {
     try {
-      await put(batch.lines, batch.isPlain);
+      await put(batch.lines, batch.canUsePutMany);
     } catch (error) {
       errors.push(error);
     }
@@ -76,7 +76,7 @@ export async function importLines(
   const mustWait = ({ keys }: LineBatch): boolean =>
     inFlight.size === MAX_IN_FLIGHT || [...inFlight.keys()].some((other) => !other.keys.isDisjointFrom(keys));
   try {
-    for await (const batch of batchesOf(records)) {
+    for await (const batch of groupIntoBatches(records)) {
       while (mustWait(batch)) await Promise.race(inFlight.values());
       if (errors.length > 0) break;
       inFlight.set(batch, send(batch));
@@ -88,18 +88,19 @@ export async function importLines(
 }
 
 /** Groups lines into batches. At an invalid line, it yields the pending batch before it throws the LineError. */
-async function* batchesOf(records: AsyncIterable<readonly ImportLine[]>): AsyncGenerator<LineBatch> {
+async function* groupIntoBatches(records: AsyncIterable<readonly ImportLine[]>): AsyncGenerator<LineBatch> {
   let batch: LineBatch | null = null;
   try {
     for await (const lines of records) {
       for (const line of lines) {
         const bytes = line.key.length + line.value.length;
-        const isPlain = line.ttl === null && textOf(line.key) !== null && textOf(line.value) !== null;
-        if (batch !== null && (batch.isPlain !== isPlain || !fitsInBatch(batch, line, bytes))) {
+        const isPlain =
+          line.ttl === null && decodeUtf8OrNull(line.key) !== null && decodeUtf8OrNull(line.value) !== null;
+        if (batch !== null && (batch.canUsePutMany !== isPlain || !fitsInBatch(batch, line, bytes))) {
           yield batch;
           batch = null;
         }
-        batch ??= { isPlain, ttl: line.ttl, keys: new Set(), lines: [], bytes: 0 };
+        batch ??= { canUsePutMany: isPlain, ttl: line.ttl, keys: new Set(), lines: [], bytes: 0 };
         batch.keys.add(line.key);
         batch.lines.push(line);
         batch.bytes += bytes;
@@ -113,7 +114,7 @@ async function* batchesOf(records: AsyncIterable<readonly ImportLine[]>): AsyncG
 }
 
 function fitsInBatch(batch: LineBatch, { ttl }: ImportLine, bytes: number): boolean {
-  const maxLines = batch.isPlain ? MAX_PLAIN_LINES : MAX_TRANSACTION_LINES;
+  const maxLines = batch.canUsePutMany ? MAX_PUT_MANY_LINES : MAX_TRANSACTION_LINES;
   return batch.ttl === ttl && batch.bytes + bytes <= MAX_BATCH_BYTES && batch.lines.length < maxLines;
 }
 

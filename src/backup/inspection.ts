@@ -8,7 +8,7 @@ import { nullIfExpected, RaftKvError } from "../base/errors.ts";
 import { decodeCommand } from "../engine/kv/commands/command-codec.ts";
 import { usersWithoutBcrypt } from "../engine/kv/auth/password-hash.ts";
 import type { Command } from "../engine/kv/commands/command.ts";
-import { itemsIn } from "../engine/kv/standby/items.ts";
+import { decodeStepItems } from "../engine/kv/standby/items.ts";
 import type { StandbyStep } from "../engine/kv/standby/standby-step.ts";
 import { SEGMENT_PARTS, type SegmentInfo, type SegmentPart } from "../engine/kv/store/value-segment.ts";
 import type { Configuration } from "../engine/raft/configuration.ts";
@@ -18,7 +18,7 @@ import { readBackupFile } from "./backup-file.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { convertEntry } from "../engine/storage/legacy/format1-entry.ts";
 import { format1FilesInUse, isFormat1LogFile } from "../engine/storage/legacy/format1-names.ts";
-import { isUnfinished, scanFormat1LogFile } from "../engine/storage/legacy/format1-log-file.ts";
+import { hasIncompleteHeader, scanFormat1LogFile } from "../engine/storage/legacy/format1-log-file.ts";
 import { readFormat1Server } from "../engine/storage/legacy/format1-server.ts";
 import { decodeFormat1State } from "../engine/storage/legacy/format1-state.ts";
 import { readLogFile, scanLogFile } from "../engine/storage/log/log-file.ts";
@@ -29,7 +29,7 @@ import { readStoppedServer } from "../engine/storage/recovery/stopped-server.ts"
 import { decodeStateFile, type ServerState } from "../engine/storage/state-file.ts";
 import { closeSegments, loadCheckpoint } from "../engine/storage/snapshot/checkpoint-loading.ts";
 import { readSnapshotFile } from "../engine/storage/snapshot/snapshot-file.ts";
-import { openPart, verifyPart } from "../engine/storage/values/segment-reading.ts";
+import { openFilePart, verifyPart } from "../engine/storage/values/segment-reading.ts";
 import { readRequiredFile } from "../engine/storage/recovery/log-recovery.ts";
 
 /** Why a file cannot be used. In JSON it is only its message. */
@@ -48,7 +48,7 @@ export class FileFault {
 }
 
 /** Converts a caught RaftKvError to a `FileFault`, and rethrows any other error. */
-export function fileFaultOf(error: unknown): FileFault {
+export function toFileFault(error: unknown): FileFault {
   if (!(error instanceof RaftKvError)) throw error;
   return new FileFault(error.message, error instanceof NewerFormatError ? "newer" : "damaged");
 }
@@ -83,11 +83,11 @@ export type FileContent =
 export interface InspectedEntry {
   readonly index: LogIndex;
   readonly term: Term;
-  readonly command?: Command | InspectedStep;
+  readonly command?: Command | InspectedStandbyCommand;
   readonly configuration?: Configuration;
 }
 
-interface InspectedStep {
+interface InspectedStandbyCommand {
   readonly kind: "standby";
   readonly step: Omit<StandbyStep, "items"> & { readonly items: readonly object[] };
 }
@@ -114,7 +114,7 @@ export interface ServerInspection {
   readonly lastEntry: SnapshotPosition | null;
 }
 
-export const HIDDEN = "(hidden)";
+export const REDACTED_TEXT = "(hidden)";
 
 /** How often the files of a running server are read again if one seems damaged: it may have been changing. */
 const MAX_ATTEMPTS = 3;
@@ -132,9 +132,11 @@ export async function inspectServer(
     const before = await readState();
     const files = await inspectFiles(fs, stateDir, serverId);
     const start: StartOutcome = isRunning ? { kind: "running" } : await predictStart(fs, stateDir, serverId);
-    const lastEntry = isRunning ? null : await lastEntryOf(fs, stateDir, serverId).catch(nullIfExpected);
+    const lastEntry = isRunning
+      ? null
+      : await readLastLogPosition(fs, stateDir, serverId).catch(nullIfExpected);
     const inspection = { serverId, files, start, lastEntry };
-    if (attempt === MAX_ATTEMPTS || isSound(inspection)) return inspection;
+    if (attempt === MAX_ATTEMPTS || isUndamagedAndStartable(inspection)) return inspection;
     // A changed state file also means a running server: the process table misses members in containers or with etcd's
     // flags.
     if (!isRunning && before.equals(await readState())) return inspection;
@@ -142,7 +144,7 @@ export async function inspectServer(
 }
 
 /** Returns whether no file is damaged and the server would start. */
-export function isSound({ files, start }: ServerInspection): boolean {
+export function isUndamagedAndStartable({ files, start }: ServerInspection): boolean {
   return files.every(({ damage }) => damage === null) && start.kind !== "refuses";
 }
 
@@ -156,7 +158,7 @@ export async function inspectSnapshot(fs: FileSystem, path: string): Promise<Fil
       kind: "snapshot",
       position: info.position,
       keys: state.store.size,
-      format: backup.isOfEtcd ? "etcd" : "RaftKV",
+      format: backup.hasEtcdFormat ? "etcd" : "RaftKV",
       revision: state.store.revision,
       ...(users.length > 0 && { usersWithoutBcrypt: users }),
     };
@@ -175,7 +177,7 @@ export async function inspectLog(fs: FileSystem, path: string): Promise<LogInspe
     else scanLogFile(path, bytes, add);
     return { entries, damage: null };
   } catch (error) {
-    return { entries, damage: fileFaultOf(error) };
+    return { entries, damage: toFileFault(error) };
   }
 }
 
@@ -193,16 +195,19 @@ function inspectEntry({ index, term, payload }: Entry): InspectedEntry {
 }
 
 /** Redacts password hashes and token keys, because users share this output. */
-function withoutSecrets(command: Command): Command | InspectedStep {
+function withoutSecrets(command: Command): Command | InspectedStandbyCommand {
   if (command.kind === "standby") {
     const { items, users } = command.step;
-    return { ...command, step: { ...command.step, items: inspectItems(items), users: users && HIDDEN } };
+    return {
+      ...command,
+      step: { ...command.step, items: inspectItems(items), users: users && REDACTED_TEXT },
+    };
   }
   if (command.kind !== "auth") return command;
   const { change } = command;
-  if (change.kind === "enable") return { ...command, change: { ...change, tokenKey: HIDDEN } };
+  if (change.kind === "enable") return { ...command, change: { ...change, tokenKey: REDACTED_TEXT } };
   const hasPassword = "passwordHash" in change && change.passwordHash !== null;
-  return hasPassword ? { ...command, change: { ...change, passwordHash: HIDDEN } } : command;
+  return hasPassword ? { ...command, change: { ...change, passwordHash: REDACTED_TEXT } } : command;
 }
 
 /**
@@ -211,7 +216,7 @@ function withoutSecrets(command: Command): Command | InspectedStep {
  */
 function inspectItems(items: Buffer): readonly object[] {
   try {
-    return Array.from(itemsIn(items), (item) => {
+    return Array.from(decodeStepItems(items), (item) => {
       if ("id" in item) return item;
       const { bytes, start, length } = item.value;
       return { ...item, value: bytes.toString("latin1", start, start + length) };
@@ -242,7 +247,8 @@ async function inspectFiles(
   if (first.content?.kind !== "state") return [first];
   const { identity, snapshot, log, segments } = first.content.state;
   // A running server soon deletes its log files, so they are read before the segments.
-  const checkpoint = segments === undefined ? null : await checkpointOf(fs, directory, first.content.state);
+  const checkpoint =
+    segments === undefined ? null : await readCheckpointInfo(fs, directory, first.content.state);
   const logs: FileInspection[] = [];
   for (const name of log) {
     const path = `${directory}/${name}`;
@@ -268,21 +274,21 @@ async function inspectFiles(
 
 export interface Checkpoint {
   readonly path: string;
-  readonly numbers: readonly number[];
+  readonly segmentNumbers: readonly number[];
   /** The segments by segment number. Empty if the checkpoint is damaged. */
   readonly segments: ReadonlyMap<number, SegmentInfo>;
 }
 
 /** Resolves to the checkpoint in use in a server's directory; null if there is none, or no readable state file. */
-export async function checkpointBeside(fs: FileSystem, directory: string): Promise<Checkpoint | null> {
+export async function findCurrentCheckpoint(fs: FileSystem, directory: string): Promise<Checkpoint | null> {
   const path = `${resolve(directory)}.json`;
   const { content } = await inspectFile(path, async () => {
     return { kind: "state", state: decodeStateFile(path, await readRequiredFile(fs, path)) };
   });
-  return content?.kind === "state" ? checkpointOf(fs, directory, content.state) : null;
+  return content?.kind === "state" ? readCheckpointInfo(fs, directory, content.state) : null;
 }
 
-async function checkpointOf(
+async function readCheckpointInfo(
   fs: FileSystem,
   directory: string,
   { snapshot, segments: numbers }: ServerState,
@@ -291,17 +297,21 @@ async function checkpointOf(
   const path = `${directory}/${snapshot}`;
   const content = await readSnapshotFile(fs, path).catch(nullIfExpected);
   const infos = content?.segmentList?.segments ?? [];
-  return { path, numbers, segments: new Map(infos.map((info, at) => [numbers[at] ?? 0, info])) };
+  return {
+    path,
+    segmentNumbers: numbers,
+    segments: new Map(infos.map((info, at) => [numbers[at] ?? 0, info])),
+  };
 }
 
 /** Checks a checkpoint and the records of its segments. It holds their index in memory, but no values. */
 export function inspectCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promise<FileInspection> {
-  const { path, numbers } = checkpoint;
+  const { path, segmentNumbers } = checkpoint;
   return inspectFile(path, async () => {
     const content = await readSnapshotFile(fs, path);
     const { position } = content.info;
     try {
-      const opened = await loadCheckpoint(fs, dirname(path), content, numbers, -1);
+      const opened = await loadCheckpoint(fs, dirname(path), content, segmentNumbers, -1);
       try {
         // Check every value: one that was damaged and then copied to a new segment passes that file's checksum.
         content.state.store.segments.readAll();
@@ -328,12 +338,13 @@ export async function inspectSegments(
     for (const kind of SEGMENT_PARTS) {
       const partPath = `${directory}/${valueFileName(number, kind)}`;
       const file = await inspectFile(partPath, async () => {
-        const part = await openPart(fs, partPath, info[kind].size);
+        const part = await openFilePart(fs, partPath, info[kind].size);
         await verifyPart(part, info[kind]).finally(() => part.file.close());
         return { kind, records: info.records, checkedBytes: info[kind].size };
       });
       const isCollected =
-        !fs.exists(partPath) && (await checkpointBeside(fs, directory))?.numbers.includes(number) === false;
+        !fs.exists(partPath) &&
+        (await findCurrentCheckpoint(fs, directory))?.segmentNumbers.includes(number) === false;
       if (!isCollected) files.push(file);
     }
   }
@@ -342,7 +353,7 @@ export async function inspectSegments(
 
 function inspectFormat1LogFile(path: string, bytes: Buffer): FileContent {
   // Show an unfinished file as empty. `predictStart` decides whether a crash explains it.
-  if (isUnfinished(bytes)) return { kind: "log", firstIndex: 1, lastIndex: 0 };
+  if (hasIncompleteHeader(bytes)) return { kind: "log", firstIndex: 1, lastIndex: 0 };
   const { header, last } = scanFormat1LogFile(path, bytes, () => {});
   return { kind: "log", firstIndex: header.firstIndex, lastIndex: last.index };
 }
@@ -351,11 +362,15 @@ async function inspectFile(path: string, read: () => Promise<FileContent>): Prom
   try {
     return { path, content: await read(), damage: null };
   } catch (error) {
-    return { path, content: null, damage: fileFaultOf(error) };
+    return { path, content: null, damage: toFileFault(error) };
   }
 }
 
-async function lastEntryOf(fs: FileSystem, stateDir: string, serverId: MemberId): Promise<SnapshotPosition> {
+async function readLastLogPosition(
+  fs: FileSystem,
+  stateDir: string,
+  serverId: MemberId,
+): Promise<SnapshotPosition> {
   const { last, segments } = await readStoppedServer(fs, stateDir, serverId, true);
   await closeSegments(segments);
   return last;
@@ -370,6 +385,6 @@ async function predictStart(fs: FileSystem, stateDir: string, serverId: MemberId
     await closeSegments(segments);
     return { kind: "starts", repairs };
   } catch (error) {
-    return { kind: "refuses", why: fileFaultOf(error) };
+    return { kind: "refuses", why: toFileFault(error) };
   }
 }

@@ -1,5 +1,5 @@
 /** Reads JSON of any size from a stream, one value at a time. It only finds where a value ends: JSON.parse does the rest. */
-import { LineError, MAX_RECORD_BYTES, parseRecordJson, type RecordPlace } from "./records.ts";
+import { LineError, MAX_RECORD_BYTES, parseRecordJson, type RecordLocation } from "./records.ts";
 
 const [NEWLINE, SPACE, QUOTE, COMMA, BACKSLASH] = Buffer.from('\n ",\\');
 const [OPEN_ARRAY, CLOSE_ARRAY, OPEN_OBJECT, CLOSE_OBJECT] = Buffer.from("[]{}");
@@ -44,7 +44,7 @@ export class JsonCursor {
   }
 
   /** Consumes the next value, and returns it with the place where it begins. Rejects with LineError. */
-  async value(path?: string): Promise<{ readonly value: unknown; readonly place: RecordPlace }> {
+  async value(path?: string): Promise<{ readonly value: unknown; readonly place: RecordLocation }> {
     await this.peek();
     const place = { number: this.#line, ...(path === undefined ? {} : { path }) };
     const parts: Buffer[] = [];

@@ -9,7 +9,7 @@ interface Keyed {
 type Pages<Item> = AsyncIterable<readonly Item[]>;
 
 /** How much is sorted in memory at a time. */
-const RUN_BYTES = 4 * 1024 * 1024;
+const SORT_RUN_BYTES = 4 * 1024 * 1024;
 /** The size of the pages in which sorted runs are written. The merge keeps about two pages of each run in memory. */
 const PAGE_BYTES = 16 * 1024;
 /** The estimated memory of an item, excluding its key. */
@@ -19,7 +19,7 @@ const ITEM_OVERHEAD_BYTES = 128;
 export async function* lastOfEachKey<Item extends Keyed>(
   pages: Pages<Item>,
   file: BatchFile<Item>,
-  runBytes: number = RUN_BYTES,
+  runBytes: number = SORT_RUN_BYTES,
 ): AsyncGenerator<readonly Item[]> {
   const runs: Pages<Item>[] = [];
   const items = new Map<ByteString, Item>();
@@ -27,7 +27,7 @@ export async function* lastOfEachKey<Item extends Keyed>(
   const writeRun = async (): Promise<void> => {
     const start = file.size;
     const sorted = Array.from(items.values()).toSorted((a, b) => (a.key < b.key ? -1 : 1));
-    for (const page of inPages(sorted)) await file.append(page);
+    for (const page of splitIntoPages(sorted)) await file.append(page);
     runs.push(file.batches(start, file.size));
     items.clear();
     bytes = 0;
@@ -35,7 +35,7 @@ export async function* lastOfEachKey<Item extends Keyed>(
   for await (const page of pages) {
     for (const item of page) {
       items.set(item.key, item);
-      bytes += bytesOf(item);
+      bytes += estimateItemBytes(item);
     }
     if (bytes >= runBytes) await writeRun();
   }
@@ -43,16 +43,16 @@ export async function* lastOfEachKey<Item extends Keyed>(
   yield* mergeRuns(runs);
 }
 
-function bytesOf({ key }: Keyed): number {
+function estimateItemBytes({ key }: Keyed): number {
   return key.length + ITEM_OVERHEAD_BYTES;
 }
 
-function* inPages<Item extends Keyed>(items: readonly Item[]): Generator<readonly Item[]> {
+function* splitIntoPages<Item extends Keyed>(items: readonly Item[]): Generator<readonly Item[]> {
   let page: Item[] = [];
   let bytes = 0;
   for (const item of items) {
     page.push(item);
-    bytes += bytesOf(item);
+    bytes += estimateItemBytes(item);
     if (bytes < PAGE_BYTES) continue;
     yield page;
     page = [];
@@ -72,12 +72,12 @@ async function* mergeRuns<Item extends Keyed>(runs: readonly Pages<Item>[]): Asy
   for (;;) {
     if (earlier.needsPage) await earlier.load();
     if (later.needsPage) await later.load();
-    const next = firstHead(later, earlier);
+    const next = peekLowerKey(later, earlier);
     if (next === undefined) break;
     earlier.take(next.key);
     later.take(next.key);
     page.push(next);
-    bytes += bytesOf(next);
+    bytes += estimateItemBytes(next);
     if (bytes < PAGE_BYTES) continue;
     yield page;
     page = [];
@@ -87,7 +87,7 @@ async function* mergeRuns<Item extends Keyed>(runs: readonly Pages<Item>[]): Asy
 }
 
 /** Returns the current item of the cursor with the lower key. `left` wins a tie. Returns undefined if both cursors have ended. */
-export function firstHead<Item extends Keyed>(
+export function peekLowerKey<Item extends Keyed>(
   { head: left }: KeyCursor<Item>,
   { head: right }: KeyCursor<Item>,
 ): Item | undefined {

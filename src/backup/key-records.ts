@@ -3,13 +3,13 @@ import type { ByteString } from "../base/byte-string.ts";
 import {
   readRecordHead,
   RECORD_HEAD_BYTES,
-  type RecordHead,
+  type KeyRecordHeader,
   type SegmentInfo,
 } from "../engine/kv/store/value-segment.ts";
 import { corruptFileError } from "../engine/storage/refusal.ts";
 
 export interface StreamedKeyRecord {
-  readonly head: RecordHead;
+  readonly head: KeyRecordHeader;
   readonly key: ByteString;
 }
 
@@ -40,6 +40,6 @@ export async function* keyRecords(
   }
 }
 
-export function isDeadRecord({ dead }: SegmentInfo, record: number): boolean {
-  return ((dead[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0;
+export function isDeadRecord({ deadBitmap }: SegmentInfo, record: number): boolean {
+  return ((deadBitmap[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0;
 }

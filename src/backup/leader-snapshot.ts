@@ -1,5 +1,5 @@
 import { RaftKvError } from "../base/errors.ts";
-import { checkReply, type FrontendClient } from "../cli-client/frontend-client.ts";
+import { throwIfErrorReply, type FrontendClient } from "../cli-client/frontend-client.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { leaderOf } from "../net/wire/leader-of.ts";
 import { RpcClient } from "../net/rpc-client.ts";
@@ -20,7 +20,7 @@ export interface LeaderSnapshot extends Disposable {
   /** The id of the leader or, without a leader, of the server that took the snapshot. */
   readonly serverId: number;
   /** Whether the snapshot holds every write that was acknowledged before the request. Otherwise it holds what its server had applied. */
-  readonly isConfirmed: boolean;
+  readonly isLinearizable: boolean;
   readonly info: SnapshotInfo;
   /**
    * Reads the snapshot file from its beginning, and verifies its checksum at the end. Rejects with RaftKvError, also
@@ -45,7 +45,7 @@ export async function takeLeaderSnapshot(
     const leaderId = leaderOf(cluster);
     const leader = cluster.members.find(({ id }) => id === leaderId);
     const withoutLeader = leader === undefined && performance.now() > leaderlessMs;
-    const server = withoutLeader ? mostAdvanced(cluster) : leader;
+    const server = withoutLeader ? chooseServerWithoutLeader(cluster) : leader;
     // Use the member that was addressed, because the leader's port may be closed to clients.
     const anyServer = cluster.memberId !== undefined;
     const source = server !== undefined && anyServer ? { ...server, address: frontend.address } : server;
@@ -65,7 +65,7 @@ export async function takeLeaderSnapshot(
  * Chooses the server for a snapshot without a leader: the addressed member or, behind a frontend, the one with the
  * highest applied index.
  */
-function mostAdvanced({ members, memberId }: ClusterStatus): MemberStatus | undefined {
+function chooseServerWithoutLeader({ members, memberId }: ClusterStatus): MemberStatus | undefined {
   if (memberId !== undefined) return members.find(({ id }) => id === memberId);
   return members
     .filter((member) => appliedIndexOf(member) > 0)
@@ -91,7 +91,7 @@ export async function takeSnapshotOf(
       close();
       return null;
     }
-    checkReply(reply);
+    throwIfErrorReply(reply);
     const info = snapshotInfoFromWire(reply);
     const chunks = (signal: AbortSignal): AsyncGenerator<Uint8Array> =>
       downloadSnapshot(address, info, async (offset) => {
@@ -104,7 +104,7 @@ export async function takeSnapshotOf(
         countGarbage(data.length);
         return data;
       });
-    return { serverId: id, isConfirmed: !request.withoutLeader, info, chunks, [Symbol.dispose]: close };
+    return { serverId: id, isLinearizable: !request.withoutLeader, info, chunks, [Symbol.dispose]: close };
   } catch (error) {
     close();
     throw error;

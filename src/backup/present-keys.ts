@@ -13,7 +13,7 @@ import { isFormat1Snapshot } from "../engine/storage/legacy/format1-snapshot.ts"
 import type { SnapshotContent } from "../engine/storage/storage.ts";
 import {
   verifiedChunks,
-  openPart,
+  openFilePart,
   spoolFileOf,
   type FilePart,
 } from "../engine/storage/values/segment-reading.ts";
@@ -23,18 +23,18 @@ import { countGarbage } from "./garbage.ts";
 import { lastOfEachKey } from "./key-order.ts";
 import { isDeadRecord, keyRecords } from "./key-records.ts";
 
-export interface PresentKey {
+export interface LiveSnapshotKey {
   readonly key: ByteString;
   readonly lease: LeaseId;
   /** The value, read lazily from the file. Access can throw RaftKvError "corruption" or "io". */
   readonly value: ByteString;
 }
 
-export interface PresentKeys extends AsyncDisposable {
+export interface LiveKeyReader extends AsyncDisposable {
   /** The snapshot's metadata. Its store has the leases, but may lack the keys. */
   readonly content: SnapshotContent;
   /** Yields the keys of `range` in sorted pages. Rejects with RaftKvError. */
-  pages(range: KeyRange): AsyncIterable<Iterable<PresentKey>> | Iterable<Iterable<PresentKey>>;
+  pages(range: KeyRange): AsyncIterable<Iterable<LiveSnapshotKey>> | Iterable<Iterable<LiveSnapshotKey>>;
 }
 
 /** Where the value of a version is in the snapshot. */
@@ -53,26 +53,30 @@ const KEYS_READ_CHUNK_BYTES = 64 * 1024;
  * Opens a snapshot file for reading its current keys, which are sorted in a temporary file in `directory`. Rejects like
  * `readBackupFile`.
  */
-export async function openPresentKeys(fs: FileSystem, path: string, directory: string): Promise<PresentKeys> {
+export async function openLiveKeyReader(
+  fs: FileSystem,
+  path: string,
+  directory: string,
+): Promise<LiveKeyReader> {
   const content = (await isFormat1Snapshot(fs, path)) ? null : await readBackupCheckpoint(fs, path);
-  if (content === null || content.segmentList === null) return openIndexed(fs, path);
+  if (content === null || content.segmentList === null) return openWithInMemoryIndex(fs, path);
   const { segments } = content.segmentList;
-  const whole = await openPart(fs, path, content.info.totalBytes);
+  const whole = await openFilePart(fs, path, content.info.totalBytes);
   return {
     content,
     async *pages(range) {
-      const all = locationsIn({ ...whole, start: content.file.size }, segments, range);
+      const all = readValueLocations({ ...whole, start: content.file.size }, segments, range);
       let isSorted = false;
       try {
         await using file = await BatchFile.create<ValueLocation>(directory);
         for await (const page of lastOfEachKey(all, file)) {
           isSorted = true;
-          yield presentKeysOf(whole, page);
+          yield liveKeysAtLocations(whole, page);
         }
       } catch (error) {
         if (isSorted || !(error instanceof Error && "syscall" in error)) throw error;
         // The temporary directory is full or read-only, so fall back to an in-memory index.
-        await using indexed = await openIndexed(fs, path);
+        await using indexed = await openWithInMemoryIndex(fs, path);
         yield* indexed.pages(range);
       }
     },
@@ -82,14 +86,14 @@ export async function openPresentKeys(fs: FileSystem, path: string, directory: s
 }
 
 /** Counts the keys without reading values. Rejects with RaftKvError. */
-export async function countPresentKeys(keys: PresentKeys): Promise<number> {
+export async function countLiveKeys(keys: LiveKeyReader): Promise<number> {
   let count = 0;
   for await (const page of keys.pages(FULL_KEY_RANGE)) for (const _ of page) count += 1;
   return count;
 }
 
 /** Loads a snapshot with a full in-memory index. Snapshots of the first releases have no segments, and need this. */
-async function openIndexed(fs: FileSystem, path: string): Promise<PresentKeys> {
+async function openWithInMemoryIndex(fs: FileSystem, path: string): Promise<LiveKeyReader> {
   const backup = await readBackupFile(fs, path);
   const { store } = backup.state;
   return {
@@ -100,7 +104,7 @@ async function openIndexed(fs: FileSystem, path: string): Promise<PresentKeys> {
 }
 
 /** Yields the file location of each version of the keys in `range`. The versions of a key come in revision order. */
-async function* locationsIn(
+async function* readValueLocations(
   first: FilePart,
   segments: readonly SegmentInfo[],
   range: KeyRange,
@@ -128,7 +132,10 @@ async function* locationsIn(
   }
 }
 
-function* presentKeysOf(whole: FilePart, locations: readonly ValueLocation[]): Generator<PresentKey> {
+function* liveKeysAtLocations(
+  whole: FilePart,
+  locations: readonly ValueLocation[],
+): Generator<LiveSnapshotKey> {
   const file = spoolFileOf(whole);
   for (const { key, lease, offset, length, checksum } of locations) {
     if (offset === null) continue;
@@ -138,7 +145,7 @@ function* presentKeysOf(whole: FilePart, locations: readonly ValueLocation[]): G
       get value(): ByteString {
         const bytes = Buffer.allocUnsafe(length);
         if (length > 0) file.readInto(bytes, 0, length, offset);
-        if (crc32(bytes) !== checksum) file.damaged(offset);
+        if (crc32(bytes) !== checksum) file.throwCorruption(offset);
         return bytes.toString("latin1");
       },
     };

@@ -24,20 +24,20 @@ export interface LineContent extends Write {
 }
 
 /** Where a record begins. */
-export interface RecordPlace {
+export interface RecordLocation {
   /** The line number, starting at 1. */
   readonly number: number;
   /** The position in an array, such as "kvs[7]". It is needed because etcdctl writes all records on one line. */
   readonly path?: string;
 }
 
-export interface ImportLine extends LineContent, RecordPlace {}
+export interface ImportLine extends LineContent, RecordLocation {}
 
 /** A record that cannot be imported. */
 export class LineError extends RaftKvError {
   readonly lineNumber: number;
 
-  constructor({ number, path }: RecordPlace, message: string) {
+  constructor({ number, path }: RecordLocation, message: string) {
     super("invalidArgument", path === undefined ? message : `${path}: ${message}`);
     this.lineNumber = number;
   }
@@ -47,7 +47,7 @@ export class LineError extends RaftKvError {
 export const MAX_RECORD_BYTES = 32 * 1024 * 1024;
 
 /** The version of the export format. Version 1 is implicit. Later versions must put a "format" field in the first line. */
-const FORMAT = 1;
+const EXPORT_FORMAT_VERSION = 1;
 const MAX_SHOWN_LENGTH = 60;
 const EXPECTED_BYTES_TEXT = 'a string or {"base64":"…"}';
 
@@ -57,19 +57,19 @@ const decoder = new TextDecoder("utf-8", { fatal: true });
 type Fields = Readonly<Record<string, unknown>>;
 
 /** Parses one JSON record. Returns undefined for blank input, and throws LineError for invalid input. */
-export function parseRecordJson(bytes: Uint8Array, place: RecordPlace): unknown {
+export function parseRecordJson(bytes: Uint8Array, place: RecordLocation): unknown {
   try {
     const text = decoder.decode(bytes);
     return text.trim() === "" ? undefined : JSON.parse(text);
   } catch (error) {
     if (!(error instanceof SyntaxError)) throw new LineError(place, "it is not UTF-8 text");
     const cause = printable(error.message.replace(/^JSON Parse error: /, ""));
-    throw new LineError(place, `it is not JSON: ${shortened(cause)}`);
+    throw new LineError(place, `it is not JSON: ${truncateForMessage(cause)}`);
   }
 }
 
 /** Converts a record of any supported format. Throws LineError, which names the bad field. */
-export function decodeImportRecord(record: unknown, place: RecordPlace): LineContent {
+export function decodeImportRecord(record: unknown, place: RecordLocation): LineContent {
   if (typeof record !== "object" || record === null || Array.isArray(record)) {
     throw new LineError(place, 'it is not of the form {"key":"…","value":"…"}');
   }
@@ -82,10 +82,10 @@ export function decodeImportRecord(record: unknown, place: RecordPlace): LineCon
   throw new LineError(place, `${why}. If it is text, write one record on each line, as jq -c '.[]' does`);
 }
 
-function fromRaftKv({ key, value, ttl = null, ...others }: Fields, place: RecordPlace): LineContent {
+function fromRaftKv({ key, value, ttl = null, ...others }: Fields, place: RecordLocation): LineContent {
   const { format } = others;
-  if (typeof format === "number" && format > FORMAT) {
-    throw new LineError(place, `it ${describeFormat(format, FORMAT)}`);
+  if (typeof format === "number" && format > EXPORT_FORMAT_VERSION) {
+    throw new LineError(place, `it ${describeFormat(format, EXPORT_FORMAT_VERSION)}`);
   }
   const unknown = Object.keys(others).find((name) => name !== "revision" && name !== "at");
   if (unknown !== undefined) {
@@ -95,41 +95,48 @@ function fromRaftKv({ key, value, ttl = null, ...others }: Fields, place: Record
     );
   }
   const isTtl = ttl === null || (Number.isSafeInteger(ttl) && Number(ttl) > 0);
-  if (!isTtl) refuse(place, "ttl", ttl, "a whole number of seconds, at least 1");
+  if (!isTtl) throwInvalidField(place, "ttl", ttl, "a whole number of seconds, at least 1");
   return {
-    key: bytesFromJson(key) ?? refuse(place, "key", key, EXPECTED_BYTES_TEXT),
-    value: bytesFromJson(value) ?? refuse(place, "value", value, EXPECTED_BYTES_TEXT),
+    key: bytesFromJson(key) ?? throwInvalidField(place, "key", key, EXPECTED_BYTES_TEXT),
+    value: bytesFromJson(value) ?? throwInvalidField(place, "value", value, EXPECTED_BYTES_TEXT),
     ttl: ttl === null ? null : Number(ttl),
   };
 }
 
-function fromEtcd({ key, value, lease }: Fields, place: RecordPlace): LineContent {
-  const content = { key: base64(place, "key", key), value: base64(place, "value", value ?? ""), ttl: null };
+function fromEtcd({ key, value, lease }: Fields, place: RecordLocation): LineContent {
+  const content = {
+    key: decodeBase64Field(place, "key", key),
+    value: decodeBase64Field(place, "value", value ?? ""),
+    ttl: null,
+  };
   return Number(lease ?? 0) === 0 ? content : { ...content, dropped: "lease" };
 }
 
-function fromConsul({ key, value, flags }: Fields, place: RecordPlace): LineContent {
+function fromConsul({ key, value, flags }: Fields, place: RecordLocation): LineContent {
   const content = {
-    key: bytesFromJson(key) ?? refuse(place, "key", key, "a string"),
-    value: base64(place, "value", value === null ? "" : value),
+    key: bytesFromJson(key) ?? throwInvalidField(place, "key", key, "a string"),
+    value: decodeBase64Field(place, "value", value === null ? "" : value),
     ttl: null,
   };
   return Number(flags) === 0 ? content : { ...content, dropped: "flags" };
 }
 
-function base64(place: RecordPlace, field: string, value: unknown): ByteString {
-  return (typeof value === "string" ? bytesFromBase64(value) : null) ?? refuse(place, field, value, "base64");
+function decodeBase64Field(place: RecordLocation, field: string, value: unknown): ByteString {
+  return (
+    (typeof value === "string" ? bytesFromBase64(value) : null) ??
+    throwInvalidField(place, field, value, "base64")
+  );
 }
 
-function refuse(place: RecordPlace, field: string, value: unknown, expected: string): never {
+function throwInvalidField(place: RecordLocation, field: string, value: unknown, expected: string): never {
   const what = value === undefined ? "missing" : jsonExcerpt(value);
   throw new LineError(place, `the field "${field}" is ${what}: expected ${expected}`);
 }
 
 function jsonExcerpt(value: unknown): string {
-  return shortened(JSON.stringify(value));
+  return truncateForMessage(JSON.stringify(value));
 }
 
-function shortened(text: string): string {
+function truncateForMessage(text: string): string {
   return text.length > MAX_SHOWN_LENGTH ? `${text.slice(0, MAX_SHOWN_LENGTH).toWellFormed()}…` : text;
 }

@@ -6,7 +6,7 @@ import { openArchivedState } from "./archive/archived-state.ts";
 import type { ArchivePoint } from "./archive/choice.ts";
 import type { ArchivePosition } from "./archive/layout.ts";
 import type { ArchiveReadContext } from "./archive/replay.ts";
-import { bumpRevision, readBumpedBackup } from "./backup-file.ts";
+import { bumpRevision, readBackupAndBumpRevision } from "./backup-file.ts";
 import type { ObjectStore } from "./objects/object-store.ts";
 import { historyId } from "./archive/coverage-text.ts";
 import type { SnapshotInfo } from "../engine/storage/snapshot/snapshot-stream.ts";
@@ -40,7 +40,7 @@ export async function openSnapshotSource(
   bump: number,
   progress?: ImportProgress,
 ): Promise<RestoreSource> {
-  const backup = await readBumpedBackup(fs, path, bump, progress);
+  const backup = await readBackupAndBumpRevision(fs, path, bump, progress);
   const name = `snapshot ${backup.info.position.index}/${backup.info.checksum}`;
   return { ...backup, name, archived: null, warnings: [] };
 }

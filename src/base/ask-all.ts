@@ -17,6 +17,6 @@ export function askAll<Member, Answer>(
 }
 
 /** Returns the answers, without the members that have refused or not responded. */
-export function answersOf<Answer>(outcomes: readonly Outcome<unknown, Answer>[]): readonly Answer[] {
+export function successfulAnswers<Answer>(outcomes: readonly Outcome<unknown, Answer>[]): readonly Answer[] {
   return outcomes.flatMap(({ answer }) => (answer instanceof RaftKvError ? [] : [answer]));
 }

@@ -2,7 +2,7 @@
  * Returns the first integer in [low, high) that satisfies the condition, or `high` if none does. The condition must be
  * monotonic.
  */
-export function firstWhere(low: number, high: number, isTrue: (at: number) => boolean): number {
+export function binarySearchFirst(low: number, high: number, isTrue: (at: number) => boolean): number {
   let from = low;
   let to = high;
   while (from < to) {

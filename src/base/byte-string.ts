@@ -9,13 +9,13 @@ export type ByteString = string;
 const NOT_ASCII = /[^\0-\x7f]/;
 
 /** Returns whether the bytes are valid UTF-8, without decoding them. */
-export function holdsText(bytes: ByteString): boolean {
+export function isUtf8ByteString(bytes: ByteString): boolean {
   const isAscii = Buffer.byteLength(bytes) === bytes.length;
   return isAscii || isText(Buffer.from(bytes, "latin1"));
 }
 
 /** Returns null if the bytes are not valid UTF-8. */
-export function textOf(bytes: ByteString): string | null {
+export function decodeUtf8OrNull(bytes: ByteString): string | null {
   return NOT_ASCII.test(bytes) ? decodeText(Buffer.from(bytes, "latin1")) : bytes;
 }
 

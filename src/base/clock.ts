@@ -21,12 +21,12 @@ export function pause(clock: Clock, ms: number): Promise<void> {
 }
 
 /** Returns the time until the next multiple of `intervalMs`. This aligns periodic checks, so an idle process wakes less often. */
-export function untilPollMs(clock: Pick<Clock, "nowMs">, intervalMs: number): number {
+export function msUntilNextPoll(clock: Pick<Clock, "nowMs">, intervalMs: number): number {
   const ms = intervalMs - (clock.nowMs() % intervalMs);
   // A timer can fire slightly early. Skip to the next interval rather than poll twice.
   return ms < EARLY_TIMER_TOLERANCE_MS ? ms + intervalMs : ms;
 }
 
-export function nextPoll(clock: Clock, intervalMs: number): Promise<void> {
-  return pause(clock, untilPollMs(clock, intervalMs));
+export function waitForNextPoll(clock: Clock, intervalMs: number): Promise<void> {
+  return pause(clock, msUntilNextPoll(clock, intervalMs));
 }

@@ -24,9 +24,9 @@ export function remainingMs(deadline: Deadline): number {
   return Math.max(0, deadline - performance.now());
 }
 
-/** Returns the server-side timeout of a call (see `budgetMs`), and the resulting deadline if the call starts now. */
+/** Returns the server-side timeout of a call (see `serverSideTimeoutMs`), and the resulting deadline if the call starts now. */
 export function budgetFromNow(callerMs: number | null, defaultMs: number): CallBudget {
-  const ms = budgetMs(callerMs, defaultMs);
+  const ms = serverSideTimeoutMs(callerMs, defaultMs);
   return { ms, deadline: deadlineIn(ms) };
 }
 
@@ -34,7 +34,7 @@ export function budgetFromNow(callerMs: number | null, defaultMs: number): CallB
  * Returns the server-side timeout for a caller whose own timeout is `callerMs` (null if none). It is slightly shorter,
  * so that the error reaches the caller in time: 5,000 ms becomes 4,900 ms, and 50 ms becomes 40 ms.
  */
-export function budgetMs(callerMs: number | null, defaultMs: number): number {
+export function serverSideTimeoutMs(callerMs: number | null, defaultMs: number): number {
   if (callerMs === null) return Math.min(defaultMs, MAX_CALL_TIMEOUT_MS);
   const marginMs = Math.min(100, Math.max(10, callerMs / 10));
   return Math.min(Math.max(0, callerMs - marginMs), MAX_CALL_TIMEOUT_MS);

@@ -79,9 +79,15 @@ export function errnoOf(error: unknown): string {
   return error instanceof Error && "code" in error ? String(error.code) : "";
 }
 
-const UNSUPPORTED: ReadonlySet<unknown> = new Set(["EPERM", "EINVAL", "ENOSYS", "ENOTSUP", "EOPNOTSUPP"]);
+const UNSUPPORTED_ERROR_CODES: ReadonlySet<unknown> = new Set([
+  "EPERM",
+  "EINVAL",
+  "ENOSYS",
+  "ENOTSUP",
+  "EOPNOTSUPP",
+]);
 
 /** Returns whether the error means that the file system does not support the system call. */
 export function isUnsupported(error: unknown): boolean {
-  return UNSUPPORTED.has(errnoOf(error));
+  return UNSUPPORTED_ERROR_CODES.has(errnoOf(error));
 }

@@ -2,13 +2,13 @@
  * Keys and values in JSON. UTF-8 text is a string, and other bytes are an object: {"base64":"/w=="}. So every program can
  * read them without loss.
  */
-import { textOf, type ByteString } from "./byte-string.ts";
+import { decodeUtf8OrNull, type ByteString } from "./byte-string.ts";
 import { encodeText } from "./text.ts";
 
 export type JsonBytes = string | { readonly base64: string };
 
 export function bytesToJson(bytes: ByteString): JsonBytes {
-  const text = textOf(bytes);
+  const text = decodeUtf8OrNull(bytes);
   // Text with a lone surrogate is sent as base64, because other JSON parsers would replace it with U+FFFD.
   if (text !== null && text.isWellFormed()) return text;
   return { base64: Buffer.from(bytes, "latin1").toString("base64") };

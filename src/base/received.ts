@@ -6,7 +6,7 @@ export function invalid(message: string): RaftKvError {
 }
 
 /** Checks that a received term, index, id or size is a non-negative safe integer. Throws RaftKvError "invalidArgument" if not. */
-export function checkedCounter(name: string, value: number): number {
+export function requireUnsignedInteger(name: string, value: number): number {
   if (Number.isSafeInteger(value) && value >= 0) return value;
   throw invalid(`${name} is ${value}; it must be a whole number from 0 to 2^53 - 1`);
 }

@@ -3,7 +3,7 @@ import { findErrorStatus, isUnimplemented } from "../client-core/classify.ts";
 import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
 import { STATUS } from "../net/grpc/status.ts";
 import { rpcByName, RPCS } from "../client-core/rpcs.ts";
-import { callingUser } from "./frontend-client.ts";
+import { fetchLoggedInUser } from "./frontend-client.ts";
 import { FrontendConnection } from "./frontend-connection.ts";
 import type { Messages, Services } from "../../proto/index.ts";
 import type { CodecOptions } from "../net/wire/message-codec.ts";
@@ -43,12 +43,14 @@ type RequestMessage<Value> = Value extends bigint
 export type EtcdKeyValue = DecodedMessage<Messages["mvccpb.KeyValue"]>;
 export type EtcdPermission = Messages["authpb.Permission"];
 
-type Prefixed<Service extends string, Rpcs> = { [M in keyof Rpcs & string as `${Service}/${M}`]: Rpcs[M] };
+type WithServicePrefix<Service extends string, Rpcs> = {
+  [M in keyof Rpcs & string as `${Service}/${M}`]: Rpcs[M];
+};
 
-type EtcdRpcs = Prefixed<"KV", Services["etcdserverpb.KV"]> &
-  Prefixed<"Lease", Services["etcdserverpb.Lease"]> &
-  Prefixed<"Cluster", Services["etcdserverpb.Cluster"]> &
-  Prefixed<"Auth", Services["etcdserverpb.Auth"]>;
+type EtcdRpcs = WithServicePrefix<"KV", Services["etcdserverpb.KV"]> &
+  WithServicePrefix<"Lease", Services["etcdserverpb.Lease"]> &
+  WithServicePrefix<"Cluster", Services["etcdserverpb.Cluster"]> &
+  WithServicePrefix<"Auth", Services["etcdserverpb.Auth"]>;
 
 type EtcdResponse<M extends keyof EtcdRpcs> = DecodedMessage<EtcdRpcs[M]["response"]>;
 
@@ -79,7 +81,7 @@ export class EtcdClient implements Disposable {
       if (!(error instanceof RaftKvError) || error.code !== "permissionDenied" || !method.startsWith("KV/"))
         throw error;
       // etcd's "permission denied" does not name the user, so the message adds it.
-      const user = await callingUser(this.#connection);
+      const user = await fetchLoggedInUser(this.#connection);
       if (user === null) throw error;
       throw new RaftKvError(error.code, `${error.message}: no role of the user ${user} permits this`, {
         cause: error.cause,

@@ -20,17 +20,17 @@ interface CodedReply {
 type FrontEndMethod = Exclude<keyof ServiceRpcs["FrontEnd"], "WhoAmI">;
 
 /** The gRPC service definitions. They are loaded lazily, because that would take a quarter of every process's startup time. */
-let definitions: PackageDefinition | null = null;
+let cachedPackageDefinition: PackageDefinition | null = null;
 
 /** Returns the RPCs of the service FrontEnd, as `@grpc/grpc-js` needs them. */
 function frontEndDefinition(): ServiceDefinition {
-  definitions ??= protoLoader().fromJSON(schema.toJSON(), {
+  cachedPackageDefinition ??= protoLoader().fromJSON(schema.toJSON(), {
     keepCase: true,
     longs: Number,
     enums: String,
     defaults: true,
   });
-  return definitions["raft.FrontEnd"] as ServiceDefinition;
+  return cachedPackageDefinition["raft.FrontEnd"] as ServiceDefinition;
 }
 
 /** The client with which CLI commands call the FrontEnd service. */
@@ -57,7 +57,7 @@ export class FrontendClient implements Disposable {
       request,
       timeoutMs,
     );
-    checkReply(reply as CodedReply);
+    throwIfErrorReply(reply as CodedReply);
     return reply as ResponseOf<"FrontEnd", M>;
   }
 
@@ -67,13 +67,13 @@ export class FrontendClient implements Disposable {
 }
 
 /** Resolves to the user that `connection` is logged in as; null if there is none, authentication is off, or the call fails. */
-export async function callingUser(connection: FrontendConnection): Promise<string | null> {
+export async function fetchLoggedInUser(connection: FrontendConnection): Promise<string | null> {
   const rights = await connection.call(RPCS.whoAmI, {}).catch(() => null);
   return rights?.authEnabled === true && rights.user !== "" ? rights.user : null;
 }
 
 /** Throws a RaftKvError, with the reply as its cause, unless the reply's code is "OK". */
-export function checkReply(reply: CodedReply): void {
+export function throwIfErrorReply(reply: CodedReply): void {
   const { code, error } = reply;
   if (code !== "OK") throw new RaftKvError(codeOfReply(code), error, { cause: reply });
 }

@@ -5,33 +5,35 @@ import {
   isCertificateRefusal,
   isUnimplemented,
   mayHaveApplied,
-  outageOf,
+  classifyOutage,
 } from "../client-core/classify.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { splitAddress } from "../net/grpc/client/client-socket.ts";
-import { socketProblem } from "../net/grpc/socket-problem.ts";
+import { describeSocketError } from "../net/grpc/socket-problem.ts";
 import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
 import { codeOfStatus } from "../net/wire/error-codes.ts";
-import { explanationOf } from "../net/wire/etcd-errors.ts";
+import { userFacingErrorText } from "../net/wire/etcd-errors.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
-import { pathsWhere, RPC } from "../net/methods.ts";
+import { methodPathsWhere, RPC } from "../net/methods.ts";
 import { FailoverConnection, type FailoverSettings } from "../client-core/connection.ts";
 import type { DialSettings, Endpoint } from "../client-core/endpoint.ts";
 import { EndpointPicker, type DialFailure } from "../client-core/endpoint-picker.ts";
 import { KvError } from "../client-core/errors.ts";
-import { onlyReads } from "../sdk/transaction.ts";
+import { isReadOnlyTxnRequest } from "../sdk/transaction.ts";
 import { grpcJs, openChannel } from "./grpc-libraries.ts";
 
 /** The paths of methods that change nothing, so that a failure never leaves their outcome unknown. */
-const READ_ONLY_PATHS = pathsWhere(
+const READ_ONLY_PATHS = methodPathsWhere(
   ({ frontend, isSafeToRetry }) => isSafeToRetry ?? (frontend === "read" || frontend === "localRead"),
 );
 
 /** The writes that members deduplicate by their ids. Other writes, such as membership changes, must not be retried. */
-const REPEATABLE_WRITES: ReadonlySet<string> = new Set(
+const DEDUPLICATED_WRITE_PATHS: ReadonlySet<string> = new Set(
   [RPC.KV.Put, RPC.KV.DeleteRange, RPC.KV.Txn, RPC.Lease.LeaseGrant].map(({ path }) => path),
 );
-const LEADER_READS = pathsWhere(({ frontend }, path) => frontend === "read" || path === RPC.KV.Range.path);
+const LEADER_READ_PATHS = methodPathsWhere(
+  ({ frontend }, path) => frontend === "read" || path === RPC.KV.Range.path,
+);
 
 /**
  * Returns whether a failed call may be retried at another member, as a read or as a write. Returns null if the call
@@ -39,12 +41,13 @@ const LEADER_READS = pathsWhere(({ frontend }, path) => frontend === "read" || p
  */
 function retryModeOf(path: string, request: object): "read" | "write" | null {
   if ("serializable" in request && request.serializable === true) return null;
-  if (LEADER_READS.has(path) || (path === RPC.KV.Txn.path && onlyReads(request))) return "read";
-  return REPEATABLE_WRITES.has(path) ? "write" : null;
+  if (LEADER_READ_PATHS.has(path) || (path === RPC.KV.Txn.path && isReadOnlyTxnRequest(request)))
+    return "read";
+  return DEDUPLICATED_WRITE_PATHS.has(path) ? "write" : null;
 }
 
 /** No address has accepted a connection, and TLS has failed at one of them. */
-export class TlsRefusal extends RaftKvError {}
+export class TlsHandshakeError extends RaftKvError {}
 
 /** A command's connection to frontends or members. Errors are for people: they say what happened and what to do. */
 export class FrontendConnection implements Disposable {
@@ -52,9 +55,9 @@ export class FrontendConnection implements Disposable {
   readonly #dialer: Dialer;
   readonly #timeoutMs: number;
   readonly #maxResponseBytes: number;
-  #address = "";
+  #lastDialedAddress = "";
   /** Holds the endpoint for calls that are sent only once. It is created lazily, because it loads grpc-js. */
-  #picker: EndpointPicker | null = null;
+  #endpointPicker: EndpointPicker | null = null;
   #failover: FailoverConnection | null = null;
 
   /**
@@ -84,8 +87,8 @@ export class FrontendConnection implements Disposable {
     const budget = { deadline: performance.now() + timeoutMs };
     const repetition = this.#addresses.length > 1 ? retryModeOf(rpc.path, request) : null;
     if (repetition !== null) {
-      const answer = this.failover(null)[repetition](rpc, request, budget);
-      return answer.catch((error: unknown) => this.rethrow(error));
+      const answer = this.failoverConnection(null)[repetition](rpc, request, budget);
+      return answer.catch((error: unknown) => this.rethrowAsRaftKvError(error));
     }
     const attempt = await (await this.connect(timeoutMs, rpc.path)).send(rpc, request, budget);
     if ("response" in attempt) return attempt.response;
@@ -96,7 +99,7 @@ export class FrontendConnection implements Disposable {
    * Calls a method that earlier releases lack. If the server lacks it, the error reads "the cluster is too old",
    * followed by `purpose`. Rejects with RaftKvError.
    */
-  async callIfKnown<Request extends object, Answer extends object>(
+  async callOrAdviseUpgrade<Request extends object, Answer extends object>(
     rpc: Rpc<Request, Answer>,
     request: Request,
     purpose: string,
@@ -105,17 +108,17 @@ export class FrontendConnection implements Disposable {
       return await this.call(rpc, request);
     } catch (error) {
       if (!isUnimplemented(error)) throw error;
-      const why = `the cluster at ${this.#address} is too old ${purpose}: upgrade its members and frontends`;
+      const why = `the cluster at ${this.#lastDialedAddress} is too old ${purpose}: upgrade its members and frontends`;
       throw new RaftKvError("failedPrecondition", why, { cause: (error as Error).cause });
     }
   }
 
   /** Resolves when an address has accepted a connection. Rejects with RaftKvError, at once if nothing listens. */
   async connect(timeoutMs = this.#timeoutMs, path: string | null = null): Promise<Endpoint> {
-    this.#picker ??= new EndpointPicker(this.#dialSettings({}), this.#addresses, 0);
+    this.#endpointPicker ??= new EndpointPicker(this.#dialSettings({}), this.#addresses, 0);
     return (
-      this.#picker.current ??
-      this.#picker.connectFirst(timeoutMs, (failures) => this.#dialError(failures, path))
+      this.#endpointPicker.current ??
+      this.#endpointPicker.connectFirst(timeoutMs, (failures) => this.#dialError(failures, path))
     );
   }
 
@@ -123,22 +126,22 @@ export class FrontendConnection implements Disposable {
    * Returns a connection that retries at the next address when a member fails. It uses `login` if the dialer's token is
    * refused.
    */
-  failover(login: FailoverSettings["login"], needsLeader = true): FailoverConnection {
+  failoverConnection(login: FailoverSettings["login"], needsLeader = true): FailoverConnection {
     return (this.#failover ??= new FailoverConnection({
       ...this.#dialSettings(needsLeader ? { hasleader: "true" } : {}),
       addresses: this.#addresses,
-      first: 0,
+      firstAddressIndex: 0,
       login,
       timeoutMs: this.#timeoutMs,
     }));
   }
 
-  /** Converts a KvError of the `failover` connection to a RaftKvError, and throws it. */
-  rethrow(error: unknown): never {
+  /** Converts a KvError of the `failoverConnection` connection to a RaftKvError, and throws it. */
+  rethrowAsRaftKvError(error: unknown): never {
     if (!(error instanceof KvError)) throw error;
     const { code, message, cause } = error;
     if (code === "unknownOutcome") throw new RaftKvError(code, message, { cause });
-    if (cause instanceof KvError) this.rethrow(cause);
+    if (cause instanceof KvError) this.rethrowAsRaftKvError(cause);
     const status = cause instanceof Error && "metadata" in cause ? (cause as ServiceError) : null;
     if (status !== null && (code !== "unavailable" || errorStatusOf(status).reason !== null))
       throw this.#callError(status, null, this.#timeoutMs);
@@ -148,26 +151,26 @@ export class FrontendConnection implements Disposable {
   }
 
   [Symbol.dispose](): void {
-    this.#picker?.latest?.abandon();
+    this.#endpointPicker?.lastChosen?.abandon();
     this.#failover?.close();
   }
 
   #dialError(failures: readonly DialFailure[], path: string | null): RaftKvError {
     const hasTlsFailed = failures.some(({ tlsError }) => tlsError !== null);
     const problems = failures.map((failure) => this.#whyNotConnected(failure, path));
-    return new (hasTlsFailed ? TlsRefusal : RaftKvError)("unavailable", problems.join("; "));
+    return new (hasTlsFailed ? TlsHandshakeError : RaftKvError)("unavailable", problems.join("; "));
   }
 
   #whyNotConnected({ address, timeoutMs, tlsError }: DialFailure, path: string | null): string {
     const { resolver } = this.#dialer.network;
     const { host } = splitAddress(address);
     if (resolver.cachedAddresses(host).length === 0)
-      return `cannot connect to ${address}: ${resolver.problemOf(host) ?? "its DNS lookup gets no answer in time"}`;
+      return `cannot connect to ${address}: ${resolver.lookupErrorFor(host) ?? "its DNS lookup gets no answer in time"}`;
     // A timeout does not mean that nothing listens: a member that is still waiting for its cluster accepts connections,
     // but does not answer.
     if (timeoutMs !== null)
       return `no answer from ${address} within ${timeoutMs / 1000} s: nothing was done; ${diagnosisHint(path)}`;
-    if (tlsError !== null) return `cannot connect to ${address} with TLS: ${socketProblem(tlsError)}`;
+    if (tlsError !== null) return `cannot connect to ${address} with TLS: ${describeSocketError(tlsError)}`;
     const advice =
       'check --address and that the member or frontend there runs, or start a local cluster with "raftkv --start 3"';
     return `no frontend answers at ${address}: ${advice}`;
@@ -178,10 +181,10 @@ export class FrontendConnection implements Disposable {
     return {
       grpc: grpcJs(),
       dial: (address, round) => {
-        this.#address = address;
+        this.#lastDialedAddress = address;
         return openChannel(address, tls, round, this.#maxResponseBytes);
       },
-      headersOf: (address) => ({
+      metadataFor: (address) => ({
         ...headers,
         ...Object.fromEntries(credentials(address).map(([name, value]) => [name, String(value)])),
       }),
@@ -190,10 +193,10 @@ export class FrontendConnection implements Disposable {
 
   /** Converts a gRPC error to an error with a message for the user. `path` is null if the call is known to have had no effect. */
   #callError(error: ServiceError, path: string | null, timeoutMs: number): RaftKvError {
-    const address = this.#address;
+    const address = this.#lastDialedAddress;
     const ending = errorStatusOf(error);
     const { reason } = ending;
-    const details = explanationOf(error.details, reason);
+    const details = userFacingErrorText(error.details, reason);
     const explain = (code: ErrorCode, message: string) => new RaftKvError(code, message, { cause: error });
     // etcd's "user name is empty" can only mean a missing login here, because commands never send an empty name.
     if (reason === "noUser") {
@@ -206,7 +209,7 @@ export class FrontendConnection implements Disposable {
     if (reason === "notProposed" && (changesNothing || !mayHaveApplied(error))) {
       return explain("unavailable", 'the cluster has no leader: nothing was done; see "raftkv status"');
     }
-    const outage = outageOf(ending);
+    const outage = classifyOutage(ending);
     if (outage !== null) {
       const message = {
         timeout: `no answer from ${address} within ${timeoutMs / 1000} s`,

@@ -8,8 +8,8 @@ import { connect } from "node:tls";
 import type * as Grpc from "@grpc/grpc-js";
 import type * as ProtoLoader from "@grpc/proto-loader";
 import { OS_NETWORK } from "../net/dialing/os-network.ts";
-import { pinnedAddress, serverRefusal, type ClientTls } from "../net/grpc/client/client-socket.ts";
-import { libraryError } from "../net/grpc/tls/tls-socket.ts";
+import { localhostToIpv4, serverCertificateError, type ClientTls } from "../net/grpc/client/client-socket.ts";
+import { tlsVerificationErrorCode } from "../net/grpc/tls/tls-socket.ts";
 import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
 import { hostOf, SocketChannel, type Channel } from "../client-core/channel.ts";
 
@@ -31,10 +31,10 @@ export function openChannel(
   round: number = 0,
   maxResponseBytes: number = MAX_MESSAGE_BYTES,
 ): Channel {
-  return new SocketChannel(grpcJs(), pinnedAddress(address), {
+  return new SocketChannel(grpcJs(), localhostToIpv4(address), {
     lookUp,
-    round,
-    secure: tls === null ? null : (plain) => startTls(plain, hostOf(address), tls),
+    dialRound: round,
+    tlsHandshake: tls === null ? null : (plain) => startTls(plain, hostOf(address), tls),
     options: {
       "grpc.max_receive_message_length": maxResponseBytes,
       "grpc.max_send_message_length": MAX_MESSAGE_BYTES,
@@ -46,7 +46,7 @@ export function openChannel(
 async function lookUp(host: string): Promise<readonly string[]> {
   const { resolver } = OS_NETWORK;
   const ips = await resolver.resolve(host);
-  if (ips.length === 0) throw new Error(resolver.problemOf(host) ?? `${host} has no address`);
+  if (ips.length === 0) throw new Error(resolver.lookupErrorFor(host) ?? `${host} has no address`);
   return ips;
 }
 
@@ -58,7 +58,7 @@ async function startTls(plain: Socket, host: string, tls: ClientTls): Promise<So
     servername: isIP(host) === 0 ? host : "localhost",
     secureContext: tls.credentials.context,
     ALPNProtocols: ["h2"],
-    // `serverRefusal` below checks the certificate chain and the host name instead.
+    // `serverCertificateError` below checks the certificate chain and the host name instead.
     rejectUnauthorized: false,
     checkServerIdentity: () => undefined,
   });
@@ -66,8 +66,8 @@ async function startTls(plain: Socket, host: string, tls: ClientTls): Promise<So
   socket.on("error", () => {});
   await once(socket, "secureConnect");
   if (socket.destroyed) throw socket.errored ?? new Error("the connection was closed");
-  const error = libraryError(socket.authorized, socket.authorizationError);
-  const refusal = serverRefusal(socket.getPeerCertificate(true), error, host, tls);
+  const error = tlsVerificationErrorCode(socket.authorized, socket.authorizationError);
+  const refusal = serverCertificateError(socket.getPeerCertificate(true), error, host, tls);
   if (refusal === null) return socket;
   socket.destroy();
   throw new Error(refusal);

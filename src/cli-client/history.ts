@@ -6,7 +6,7 @@ import type {
   RevisionTimeQuery,
 } from "../engine/kv/history/history-types.ts";
 import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
-import { CHANGES, MOMENT } from "../net/wire/history-codec.ts";
+import { HISTORY_CHANGES_RPC, REVISION_TIME_RPC } from "../net/wire/history-codec.ts";
 import { FrontendConnection } from "./frontend-connection.ts";
 
 const TOO_OLD_ERROR_SUFFIX = "to show its history";
@@ -26,11 +26,11 @@ export class HistoryClient implements HistoryCalls, Disposable {
   }
 
   changes(query: ChangesQuery): Promise<ChangesPage> {
-    return this.#connection.callIfKnown(CHANGES, query, TOO_OLD_ERROR_SUFFIX);
+    return this.#connection.callOrAdviseUpgrade(HISTORY_CHANGES_RPC, query, TOO_OLD_ERROR_SUFFIX);
   }
 
   moment(query: RevisionTimeQuery): Promise<RevisionTime> {
-    return this.#connection.callIfKnown(MOMENT, query, TOO_OLD_ERROR_SUFFIX);
+    return this.#connection.callOrAdviseUpgrade(REVISION_TIME_RPC, query, TOO_OLD_ERROR_SUFFIX);
   }
 
   [Symbol.dispose](): void {

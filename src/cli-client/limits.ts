@@ -4,7 +4,7 @@ import type { Rpc } from "../net/wire/rpc.ts";
 import { FrontendConnection } from "./frontend-connection.ts";
 
 /** Makes one call on a new connection. Rejects with RaftKvError. */
-export async function callLimits<Request extends object, Answer extends object>(
+export async function callLimitsService<Request extends object, Answer extends object>(
   {
     address,
     timeout,
@@ -14,5 +14,5 @@ export async function callLimits<Request extends object, Answer extends object>(
   request: Request,
 ): Promise<Answer> {
   using connection = new FrontendConnection(address, timeout, dialer);
-  return await connection.callIfKnown(rpc, request, "for limits");
+  return await connection.callOrAdviseUpgrade(rpc, request, "for limits");
 }

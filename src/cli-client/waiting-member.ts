@@ -5,7 +5,10 @@ import { fetchFrom } from "../net/dialing/http-fetch.ts";
  * Resolves to the reason why the member at `address` is not serving yet; null if it reports none. The request uses
  * HTTP, because a member, like etcd, leaves gRPC calls unanswered until its cluster exists.
  */
-export async function askWhyWaiting(address: string, tlsFiles: TlsFiles | null): Promise<string | null> {
+export async function fetchNotServingReason(
+  address: string,
+  tlsFiles: TlsFiles | null,
+): Promise<string | null> {
   const { code, error } = await fetchFrom(address, "/v3/raftkv/Status", tlsFiles, "{}")
     .then((text) => Object(JSON.parse(text)))
     .catch(() => ({}));

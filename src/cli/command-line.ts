@@ -15,7 +15,7 @@ import { getCommand } from "./commands/keys/get.ts";
 import { historyCommand } from "./commands/keys/history.ts";
 import { importCommand } from "./commands/files/import.ts";
 import { inspectCommand } from "./commands/files/inspect.ts";
-import { withOldFields } from "./legacy/json-fields.ts";
+import { withLegacyJsonFields } from "./legacy/json-fields.ts";
 import { rewriteLegacyArgs } from "./legacy/spellings.ts";
 import { listCommand } from "./commands/keys/list.ts";
 import { lockCommand } from "./commands/keys/lock.ts";
@@ -39,17 +39,17 @@ import {
 import { salvageCommand } from "./commands/files/salvage.ts";
 import { serverCommand } from "./commands/serve/server.ts";
 import { CONNECTION_OPTIONS } from "./shared/client-command.ts";
-import { suggestion } from "./shared/suggestion.ts";
+import { didYouMeanSuffix } from "./shared/suggestion.ts";
 import type { CliCommand } from "./shared/command.ts";
 import {
   commandHelp,
   commandsHelp,
   groupHelp,
   programHelp,
-  WAYS_TO_RUN,
+  RUN_MODE_HELP_ROWS,
   type CommandGroups,
 } from "./shared/help.ts";
-import { done, UsageError, type CliResult } from "./shared/result.ts";
+import { successResult, UsageError, type CliResult } from "./shared/result.ts";
 import { simulateWorkerCommand } from "./commands/simulate/simulate-worker.ts";
 import { simulateCommand } from "./commands/simulate/simulate.ts";
 import { snapshotRestoreCommand, snapshotSaveCommand } from "./commands/files/snapshot.ts";
@@ -73,7 +73,7 @@ import { limitListCommand, limitRemoveCommand, limitSetCommand } from "./command
 import { versionCommand } from "./commands/version.ts";
 import { watchCommand } from "./commands/keys/watch.ts";
 import { backupForgetCommand } from "./commands/backup/backup-forget.ts";
-import { backupProveCommand } from "./commands/backup/backup-prove.ts";
+import { backupTestRestoreCommand } from "./commands/backup/backup-prove.ts";
 import { eventsCommand } from "./commands/cluster/events.ts";
 import { followRunCommand } from "./commands/follow/follow-run.ts";
 import { followStatusCommand } from "./commands/follow/follow-status.ts";
@@ -162,7 +162,7 @@ const EVERYDAY_COMMANDS: readonly CliCommand[] = [
 const ALL_COMMANDS: readonly CliCommand[] = [
   ...Object.values(COMMAND_GROUPS).flat(),
   simulateWorkerCommand,
-  backupProveCommand,
+  backupTestRestoreCommand,
   chartSecretsCommand,
 ];
 
@@ -176,7 +176,7 @@ export async function runCommandLine(typed: readonly string[]): Promise<CliResul
   const wantsHelp = hasOption(args, "--help", "-h");
   if (first === "" || first.startsWith("-")) {
     if (hasOption(args, "--version")) return versionCommand.run([]);
-    const command = isServer(args) ? serverCommand : frontendCommand;
+    const command = hasServerModeFlag(args) ? serverCommand : frontendCommand;
     if (!wantsHelp) return command.run(args);
     const isGeneral = args.every((arg) => ["--help", "-h", "--json"].includes(arg));
     return helpResult(isGeneral ? programHelp(EVERYDAY_COMMANDS, COMMAND_GROUPS) : commandHelp(command));
@@ -186,14 +186,14 @@ export async function runCommandLine(typed: readonly string[]): Promise<CliResul
   if (command !== undefined) {
     if (wantsHelp) return helpResult(commandHelp(command));
     const result = await command.run([...leading, ...args.slice(command.name.split(" ").length)]);
-    return hasOption(typed, "--json") ? withOldFields(command.name, result) : result;
+    return hasOption(typed, "--json") ? withLegacyJsonFields(command.name, result) : result;
   }
   // The first word may name a group of commands, such as "member".
   const group = ALL_COMMANDS.filter(({ name }) => name.startsWith(`${first} `));
   const names = Object.values(COMMAND_GROUPS).flatMap((commands) => commands.map(({ name }) => name));
   if (group.length === 0) {
     const firstWords = names.map((name) => name.replace(/ .*/, ""));
-    const hint = suggestion(first, [...firstWords, "help", ...WAYS_TO_RUN.map(([way]) => way)]);
+    const hint = didYouMeanSuffix(first, [...firstWords, "help", ...RUN_MODE_HELP_ROWS.map(([way]) => way)]);
     throw new UsageError(
       `unknown command ${JSON.stringify(first)}: "raftkv --help" lists the commands${hint}`,
     );
@@ -201,7 +201,7 @@ export async function runCommandLine(typed: readonly string[]): Promise<CliResul
   if (wantsHelp) return helpResult(groupHelp(first, group));
   const unknown = args.slice(0, 2).join(" ");
   const choices = group.map(({ name }) => name);
-  const hint = args.length > 1 ? suggestion(unknown, choices) : "";
+  const hint = args.length > 1 ? didYouMeanSuffix(unknown, choices) : "";
   throw new UsageError(`unknown command ${JSON.stringify(unknown)}: there are ${choices.join(", ")}${hint}`);
 }
 
@@ -216,10 +216,10 @@ function optionsBeforeCommand(args: readonly string[]): readonly string[] {
   return [];
 }
 
-function isServer(args: readonly string[]): boolean {
+function hasServerModeFlag(args: readonly string[]): boolean {
   return args.includes("--mode=server") || args[args.indexOf("--mode") + 1] === "server";
 }
 
 function helpResult(help: string): CliResult {
-  return done(help, { help, usage: help });
+  return successResult(help, { help, usage: help });
 }

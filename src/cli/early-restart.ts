@@ -4,15 +4,15 @@
  */
 import { readFileSync, writeFileSync } from "node:fs";
 import { basename } from "node:path";
-import { MEMBER_SETTINGS, SMALL_RESERVATIONS } from "../base/config/runtime-settings.ts";
+import { MEMBER_RUNTIME_SETTINGS, SMALL_ADDRESS_SPACE_SETTINGS } from "../base/config/runtime-settings.ts";
 import { ensureRuntimeSettings } from "./shared/execute-again.ts";
 
-const isLink = basename(process.argv0) === "etcd";
-const isEtcd = isLink || process.argv[2] === "etcd";
-const startsNoMember = process.argv.some((arg) => /^--?(?:check|h|help|version)(?:=|$)/.test(arg));
-if (isEtcd && !startsNoMember) ensureRuntimeSettings(MEMBER_SETTINGS);
-else if (forbidsOvercommit()) ensureRuntimeSettings(SMALL_RESERVATIONS);
-if (isLink) setProcessNameToEtcd();
+const isInvokedViaEtcdLink = basename(process.argv0) === "etcd";
+const isEtcdCommand = isInvokedViaEtcdLink || process.argv[2] === "etcd";
+const isInfoOnlyInvocation = process.argv.some((arg) => /^--?(?:check|h|help|version)(?:=|$)/.test(arg));
+if (isEtcdCommand && !isInfoOnlyInvocation) ensureRuntimeSettings(MEMBER_RUNTIME_SETTINGS);
+else if (forbidsOvercommit()) ensureRuntimeSettings(SMALL_ADDRESS_SPACE_SETTINGS);
+if (isInvokedViaEtcdLink) setProcessNameToEtcd();
 
 function forbidsOvercommit(): boolean {
   try {

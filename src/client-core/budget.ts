@@ -13,7 +13,7 @@ export interface TimeBudget {
   readonly signal?: AbortSignal | undefined;
 }
 
-export function budgetOf({ timeoutMs, signal }: CallOptions, defaultMs: number): TimeBudget {
+export function newTimeBudget({ timeoutMs, signal }: CallOptions, defaultMs: number): TimeBudget {
   const ms = timeoutMs ?? defaultMs;
   if (typeof ms !== "number" || !(ms > 0))
     throw invalidArgument(`timeoutMs must be a number above 0, not ${ms}`);
@@ -22,7 +22,7 @@ export function budgetOf({ timeoutMs, signal }: CallOptions, defaultMs: number):
   return { deadline: performance.now() + ms, signal };
 }
 
-export function leftMs({ deadline }: TimeBudget): number {
+export function timeLeftMs({ deadline }: TimeBudget): number {
   return Math.min(MAX_TIMER_MS, Math.max(0, deadline - performance.now()));
 }
 
@@ -36,7 +36,7 @@ export function abortError({ reason }: AbortSignal): KvError {
     : new KvError("aborted", "the call was aborted", { cause: reason });
 }
 
-const listeners = new WeakMap<AbortSignal, Set<() => void>>();
+const abortListenersBySignal = new WeakMap<AbortSignal, Set<() => void>>();
 
 /**
  * Calls `listener` when the signal aborts, and returns a function that unsubscribes. Each signal gets only one event
@@ -45,9 +45,10 @@ const listeners = new WeakMap<AbortSignal, Set<() => void>>();
 export function onAbort(signal: AbortSignal | undefined, listener: () => void): () => void {
   if (signal?.aborted === true) listener();
   if (signal === undefined || signal.aborted) return () => {};
-  const all = listeners.get(signal) ?? new Set();
-  if (!listeners.has(signal)) signal.addEventListener("abort", () => all.forEach((each) => each()));
-  listeners.set(signal, all.add(listener));
+  const all = abortListenersBySignal.get(signal) ?? new Set();
+  if (!abortListenersBySignal.has(signal))
+    signal.addEventListener("abort", () => all.forEach((each) => each()));
+  abortListenersBySignal.set(signal, all.add(listener));
   return () => void all.delete(listener);
 }
 
@@ -66,7 +67,7 @@ export function linkedAbortController(...signals: readonly (AbortSignal | undefi
 export function withinBudget<Result>(work: Promise<Result>, budget: TimeBudget): Promise<Result | undefined> {
   let [timer, forget]: [ReturnType<typeof setTimeout>?, (() => void)?] = [];
   return new Promise<Result | undefined>((resolve, reject) => {
-    timer = setTimeout(() => resolve(undefined), Math.ceil(leftMs(budget)));
+    timer = setTimeout(() => resolve(undefined), Math.ceil(timeLeftMs(budget)));
     forget = onAbort(budget.signal, () => resolve(undefined));
     work.then(resolve, reject);
   }).finally(() => {

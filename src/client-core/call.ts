@@ -1,8 +1,8 @@
 /** The retry loop of a call: send it, log in or change the member if that may help, and send it again. */
 import type { Authenticate, Login } from "./login.ts";
-import { isDenial, hasErrorName, type ErrorClass } from "./classify.ts";
+import { isPermissionDenied, hasErrorName, type ErrorClass } from "./classify.ts";
 
-const MAX_LOGINS = 3;
+const MAX_LOGINS_PER_CALL = 3;
 
 interface FailedAttempt {
   /** The error to throw to the caller. The gRPC status is in its chain of causes. */
@@ -18,7 +18,7 @@ export interface CallSteps<Response, Failure extends FailedAttempt = FailedAttem
   prepare?(): Promise<void> | null;
   send(): Promise<{ readonly response: Response } | Failure>;
   /** Waits for a login until this call's deadline, without cancelling it: other calls may share the login. */
-  within?(login: Promise<boolean>): Promise<boolean | undefined>;
+  limitLoginWait?(login: Promise<boolean>): Promise<boolean | undefined>;
   /**
    * Prepares a retry after a failure that a delay or another member may fix. Without this method, a call is resent only
    * after a login.
@@ -26,26 +26,28 @@ export interface CallSteps<Response, Failure extends FailedAttempt = FailedAttem
   retry?(failure: Failure): void;
 }
 
-export async function makeCall<Response, Failure extends FailedAttempt>(
-  route: CallSteps<Response, Failure>,
+export async function callWithRetries<Response, Failure extends FailedAttempt>(
+  steps: CallSteps<Response, Failure>,
 ): Promise<Response> {
-  const { login } = route;
+  const { login } = steps;
   for (let logins = 0; ;) {
-    const preparing = route.prepare?.() ?? null;
+    const preparing = steps.prepare?.() ?? null;
     if (preparing !== null) await preparing;
     const token = login?.token ?? null;
-    const outcome = await route.send();
+    const outcome = await steps.send();
     if ("response" in outcome) return outcome.response;
     const { error, remedy } = outcome;
-    const mayLogIn = remedy === "login" ? logins < MAX_LOGINS : logins === 0 && isDenial(error);
+    const mayLogIn =
+      remedy === "login" ? logins < MAX_LOGINS_PER_CALL : logins === 0 && isPermissionDenied(error);
     if (mayLogIn) {
       logins += 1;
-      const renewal = login?.renew(error, token, route.authenticate);
-      const isRenewed = renewal !== undefined && (await (route.within?.(renewal) ?? renewal)) !== false;
+      const renewal = login?.renew(error, token, steps.authenticate);
+      const isRenewed =
+        renewal !== undefined && (await (steps.limitLoginWait?.(renewal) ?? renewal)) !== false;
       // etcd also reports "oldToken" to a client with only a certificate, if a user or role changes during the call. A
       // retry cures that.
       if (!isRenewed && !hasErrorName(error, "oldToken")) throw error;
-    } else if (remedy === null || remedy === "login" || route.retry === undefined) throw error;
-    else route.retry(outcome);
+    } else if (remedy === null || remedy === "login" || steps.retry === undefined) throw error;
+    else steps.retry(outcome);
   }
 }

@@ -9,11 +9,11 @@ import type * as Grpc from "@grpc/grpc-js";
 import { describeError } from "../base/errors.ts";
 import { STATUS } from "../net/grpc/status.ts";
 
-const SCHEME = "raftkv";
+const RESOLVER_SCHEME = "raftkv";
 /** The name of the channel option that passes the DNS lookup function to ChannelResolver. */
 const RESOLVE_OPTION = "raftkv.resolve";
 
-const OPTIONS: Grpc.ChannelOptions = {
+const DEFAULT_CHANNEL_OPTIONS: Grpc.ChannelOptions = {
   // The default window of 64 KiB allows only 1 MB/s at a round trip of 50 ms. A much larger one would delay lease
   // renewals on a slow link, because they can queue behind a whole window.
   "grpc-node.flow_control_window": 2 * 1024 * 1024,
@@ -47,13 +47,13 @@ export interface ChannelSettings {
   /** Resolves to the IP addresses of a host. Rejects if it has none. */
   readonly lookUp: (host: string) => Promise<readonly string[]>;
   /** Makes the TLS handshake, and rejects if the server's certificate is not accepted. null means plaintext. */
-  readonly secure: ((plain: Socket) => Promise<Socket>) | null;
+  readonly tlsHandshake: ((plain: Socket) => Promise<Socket>) | null;
   /** How often this address was dialed before. Each round prefers another IP address of the host. */
-  readonly round: number;
+  readonly dialRound: number;
   readonly options?: Grpc.ChannelOptions;
 }
 
-type Resolution = Parameters<Grpc.experimental.ResolverListener>[0];
+type ResolverResult = Parameters<Grpc.experimental.ResolverListener>[0];
 
 /** Returns the host of "host:port", without the brackets of IPv6. */
 export function hostOf(address: string): string {
@@ -73,20 +73,20 @@ export class SocketChannel implements Channel {
 
   constructor(grpc: typeof Grpc, address: string, settings: ChannelSettings) {
     this.#settings = settings;
-    grpc.experimental.registerResolver(SCHEME, ChannelResolver);
-    const credentials = credentialsWith(grpc, settings.secure !== null, {
+    grpc.experimental.registerResolver(RESOLVER_SCHEME, ChannelResolver);
+    const credentials = credentialsFromConnector(grpc, settings.tlsHandshake !== null, {
       waitForReady: async () => {
         if (!this.#mayConnect) throw new Error("the connection has ended");
       },
       connect: async (plain) => ({
         socket: withByteCount(await this.#trackAndSecure(plain)),
-        secure: settings.secure !== null,
+        secure: settings.tlsHandshake !== null,
       }),
       getCallCredentials: () => grpc.CallCredentials.createEmpty(),
       destroy: (): void => {},
     });
-    this.client = new grpc.Client(`${SCHEME}:${address}`, credentials, {
-      ...OPTIONS,
+    this.client = new grpc.Client(`${RESOLVER_SCHEME}:${address}`, credentials, {
+      ...DEFAULT_CHANNEL_OPTIONS,
       ...settings.options,
       [RESOLVE_OPTION]: () =>
         this.#resolve(address).catch((error: unknown) =>
@@ -101,7 +101,7 @@ export class SocketChannel implements Channel {
 
   get tlsAdvice(): string | undefined {
     if (this.#sockets.size === 0 || this.receivedBytes > 0) return undefined;
-    return `check whether the server ${this.#settings.secure === null ? "needs" : "uses"} TLS`;
+    return `check whether the server ${this.#settings.tlsHandshake === null ? "needs" : "uses"} TLS`;
   }
 
   forbidReconnect(): void {
@@ -121,10 +121,10 @@ export class SocketChannel implements Channel {
     });
   }
 
-  async #resolve(address: string): Promise<Resolution> {
+  async #resolve(address: string): Promise<ResolverResult> {
     const port = Number(address.slice(address.lastIndexOf(":") + 1));
     const ips = await this.#settings.lookUp(hostOf(address));
-    const endpoints = rotateIps(ips, this.#settings.round).map((host) => {
+    const endpoints = rotateIps(ips, this.#settings.dialRound).map((host) => {
       const connect = new AbortController();
       this.#connectAborts.push(connect);
       // grpc-js passes this address object to `net.connect`. Adding a signal is the only way to cancel a socket that is
@@ -137,9 +137,9 @@ export class SocketChannel implements Channel {
   async #trackAndSecure(plain: Socket): Promise<Socket> {
     // Socket errors can be ignored here, because grpc-js gets them through its HTTP/2 session.
     this.#sockets.add(plain.on("error", () => {}));
-    if (this.#settings.secure === null) return plain;
+    if (this.#settings.tlsHandshake === null) return plain;
     try {
-      const socket = await this.#settings.secure(plain);
+      const socket = await this.#settings.tlsHandshake(plain);
       this.#sockets.delete(plain);
       this.#sockets.add(socket);
       // Errors after the handshake also count as TLS errors, because a TLS 1.3 server refuses a client certificate only
@@ -188,7 +188,7 @@ function withByteCount(socket: Socket): Socket {
 }
 
 class ChannelResolver implements Grpc.experimental.Resolver {
-  readonly #resolve: () => Promise<Resolution>;
+  readonly #resolve: () => Promise<ResolverResult>;
   readonly #listener: Grpc.experimental.ResolverListener;
   #isStarted = false;
 
@@ -213,7 +213,7 @@ class ChannelResolver implements Grpc.experimental.Resolver {
   }
 }
 
-function credentialsWith(
+function credentialsFromConnector(
   grpc: typeof Grpc,
   isSecure: boolean,
   connector: Grpc.experimental.SecureConnector,

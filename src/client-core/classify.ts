@@ -26,9 +26,12 @@ export interface ErrorClass {
   readonly remedy: "otherMember" | "waiting" | "login" | null;
 }
 
-type Row = readonly [ErrorClass["code"], ErrorClass["effect"], ErrorClass["remedy"]];
+type ErrorClassTuple = readonly [ErrorClass["code"], ErrorClass["effect"], ErrorClass["remedy"]];
 
-const BY_NAME: ReadonlyMap<ErrorName | null, Row> = new Map<ErrorName, Row>([
+const CLASS_BY_ERROR_NAME: ReadonlyMap<ErrorName | null, ErrorClassTuple> = new Map<
+  ErrorName,
+  ErrorClassTuple
+>([
   ["noLeader", ["unavailable", "none", "otherMember"]],
   ["learner", ["unavailable", "none", "otherMember"]],
   ["compacted", ["compacted", "noneEver", null]],
@@ -42,7 +45,7 @@ const BY_NAME: ReadonlyMap<ErrorName | null, Row> = new Map<ErrorName, Row>([
   ["denied", ["permissionDenied", "none", null]],
 ]);
 
-const BY_REASON: ReadonlyMap<Reason | null, Row> = new Map<Reason, Row>([
+const CLASS_BY_REASON: ReadonlyMap<Reason | null, ErrorClassTuple> = new Map<Reason, ErrorClassTuple>([
   ["damaged", ["unavailable", "unknown", "otherMember"]],
   ["answerLost", ["unavailable", "unknownEver", "otherMember"]],
   ["noUser", ["unauthenticated", "none", "login"]],
@@ -51,7 +54,7 @@ const BY_REASON: ReadonlyMap<Reason | null, Row> = new Map<Reason, Row>([
 ]);
 
 /** The statuses which prove that the server refused the call. After any other status, the call may have been served. */
-const REFUSALS: Readonly<Record<number, KvErrorCode>> = {
+const CODE_BY_REFUSAL_STATUS: Readonly<Record<number, KvErrorCode>> = {
   [STATUS.invalidArgument]: "invalidArgument",
   [STATUS.outOfRange]: "invalidArgument",
   [STATUS.notFound]: "failedPrecondition",
@@ -62,17 +65,19 @@ const REFUSALS: Readonly<Record<number, KvErrorCode>> = {
 };
 
 /** Classifies a failed attempt. `isRaftKv` changes only the `effect`, and false is the safe choice for an unknown server. */
-export function classify(ending: ErrorStatus, isRaftKv: boolean = false): ErrorClass {
+export function classify(errorStatus: ErrorStatus, isRaftKv: boolean = false): ErrorClass {
   const [code, effect, remedy] =
-    BY_NAME.get(ending.name) ?? BY_REASON.get(ending.reason) ?? byStatus(ending, isRaftKv);
+    CLASS_BY_ERROR_NAME.get(errorStatus.name) ??
+    CLASS_BY_REASON.get(errorStatus.reason) ??
+    classifyByStatusCode(errorStatus, isRaftKv);
   return { code, effect, remedy };
 }
 
-function byStatus({ status, reason }: ErrorStatus, isRaftKv: boolean): Row {
+function classifyByStatusCode({ status, reason }: ErrorStatus, isRaftKv: boolean): ErrorClassTuple {
   // From RaftKV, the text "context deadline exceeded" means that the write was never proposed. etcd and its proxy also
   // send that text for proposed writes.
   if (reason === "notProposed" && isRaftKv) return ["unavailable", "none", "otherMember"];
-  const refusal = REFUSALS[status];
+  const refusal = CODE_BY_REFUSAL_STATUS[status];
   if (refusal !== undefined) return [refusal, reason === "verdict" ? "noneEver" : "none", null];
   if (status === STATUS.dataLoss) return ["dataLoss", "unknown", null];
   if (status !== STATUS.resourceExhausted) return ["unavailable", "unknown", "otherMember"];
@@ -84,12 +89,12 @@ function byStatus({ status, reason }: ErrorStatus, isRaftKv: boolean): Row {
 }
 
 /** Returns whether the server refuses the client's certificate, or the lack of one. A login does not help then. */
-export function isCertificateRefusal(ending: ErrorStatus): boolean {
-  return ending.status === STATUS.unauthenticated && classify(ending).remedy === null;
+export function isCertificateRefusal(errorStatus: ErrorStatus): boolean {
+  return errorStatus.status === STATUS.unauthenticated && classify(errorStatus).remedy === null;
 }
 
 /** Returns why a call got no result: the deadline passed, the connection broke, or a member reported an outage. null: any other error. */
-export function outageOf({ status, reason }: ErrorStatus): "timeout" | "connection" | "cluster" | null {
+export function classifyOutage({ status, reason }: ErrorStatus): "timeout" | "connection" | "cluster" | null {
   if (status === STATUS.cancelled || status === STATUS.deadlineExceeded || reason === "notProposed")
     return "timeout";
   if (status !== STATUS.unavailable) return null;
@@ -144,6 +149,6 @@ export function isUnimplemented(error: unknown): boolean {
 }
 
 /** Returns whether the caller lacks permission. etcd reports "userNotFound" for a certificate whose name is not a user. */
-export function isDenial(error: unknown): boolean {
+export function isPermissionDenied(error: unknown): boolean {
   return classifyError(error)?.code === "permissionDenied" || hasErrorName(error, "userNotFound");
 }

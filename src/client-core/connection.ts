@@ -10,13 +10,13 @@
 import { defined } from "../base/assert.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
-import { makeCall } from "./call.ts";
+import { callWithRetries } from "./call.ts";
 import { Login, type Account, type Authenticate } from "./login.ts";
 import { RETRY_IDS_HEADER } from "../net/wire/client-call.ts";
 import {
   abortError,
-  budgetOf,
-  leftMs,
+  newTimeBudget,
+  timeLeftMs,
   onAbort,
   sleep,
   withinBudget,
@@ -27,27 +27,27 @@ import {
 import { Endpoint, type DialSettings, type Headers } from "./endpoint.ts";
 import { EndpointPicker, PROBE_TIMEOUT } from "./endpoint-picker.ts";
 import { KvError, hasCode } from "./errors.ts";
-import { failureOf, foreignClusterFailure, type Failure } from "./failure.ts";
-import { ReplacementDetector } from "./replacement.ts";
+import { toAttemptFailure, foreignClusterFailure, type AttemptFailure } from "./failure.ts";
+import { ClusterReplacementDetector } from "./replacement.ts";
 import { RPCS, responseRevision } from "./rpcs.ts";
 import { WriteIdAllocator, type WriteId } from "./write-ids.ts";
 
-const RETRY: Backoff = { firstMs: 10, maxMs: 250 };
+const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 250 };
 /**
  * After a rate limit has refused a call, a retry needs `factor` times that attempt's duration before the deadline,
  * within these bounds. Otherwise the next refusal, which the server sends when a third of the timeout or 2 s remains,
  * could arrive after the deadline and leave the outcome unknown.
  */
-const AFTER_OVERLOAD = { factor: 20, minMs: 200, maxMs: 2500 } as const;
+const OVERLOAD_RETRY_MARGIN = { factor: 20, minMs: 200, maxMs: 2500 } as const;
 
 /** The interval between polls that check whether a replaced cluster has come back. */
-const OLD_CLUSTER_POLL: Backoff = { firstMs: 1000, maxMs: 60_000 };
+const OLD_CLUSTER_BACKOFF: Backoff = { firstMs: 1000, maxMs: 60_000 };
 const OLD_CLUSTER_TIMEOUT_MS = 5000;
 
 export interface FailoverSettings extends DialSettings {
   readonly addresses: readonly string[];
   /** The index of the address to try first. The default is random. */
-  readonly first?: number;
+  readonly firstAddressIndex?: number;
   readonly login: Account | null;
   readonly timeoutMs: number;
 }
@@ -64,12 +64,12 @@ interface CallState {
   readonly budget: TimeBudget;
   readonly login: Login | null;
   /** The number of attempts and failed dials so far, which determines the backoff. */
-  rounds: number;
+  attemptCount: number;
   endpoint: Endpoint | null;
-  sentMs: number;
+  sentAtMs: number;
   lastError: KvError | null;
   /** The time that must remain before the deadline for another attempt to be sent. */
-  neededMs: number;
+  minTimeLeftMs: number;
   /** The addresses at which another cluster has answered. */
   readonly foreignAddresses: string[];
 }
@@ -79,27 +79,27 @@ export class FailoverConnection {
   readonly startingWatches = new Set<Promise<unknown>>();
   readonly #settings: FailoverSettings;
   /** The dial settings, with the login token added to the headers. */
-  readonly #dialing: DialSettings;
+  readonly #dialSettings: DialSettings;
   readonly #login: Login | null;
-  readonly #authenticate: Authenticate = (account) => this.read(RPCS.authenticate, account, this.budgetOf());
-  readonly #closing = new AbortController();
-  readonly #ids = new WriteIdAllocator();
+  readonly #authenticate: Authenticate = (account) => this.read(RPCS.authenticate, account, this.newBudget());
+  readonly #closeController = new AbortController();
+  readonly #writeIds = new WriteIdAllocator();
   readonly #picker: EndpointPicker;
-  #openWrites = 0;
+  #inFlightWrites = 0;
   #refusesWrites = false;
-  #writesEnded = (): void => {};
-  #revision = 0;
+  #onWritesDrained = (): void => {};
+  #lastSeenRevision = 0;
   /**
    * The cluster id in the first response. Revisions, leases and locks mean nothing in another cluster, so the client
    * stays with this cluster, or with its standby after a takeover.
    */
   #clusterId: bigint | undefined;
   #verifiedEndpoint: Endpoint | null = null;
-  readonly #replacement: ReplacementDetector;
-  #replaced = new AbortController();
+  readonly #replacementDetector: ClusterReplacementDetector;
+  #replacedController = new AbortController();
   #successor: FailoverConnection | null = null;
   /** The client's first connection. Whenever the cluster is replaced, as by a restore, a `#successor` is chained to it. */
-  #original: FailoverConnection = this;
+  #originalConnection: FailoverConnection = this;
   /** Makes a successor connection log in before its first call, which would otherwise run as the certificate's user. */
   #needsLogin = false;
 
@@ -107,24 +107,27 @@ export class FailoverConnection {
     const { login: account } = settings;
     this.#login = account && new Login(async () => [account], { nowMs: () => performance.now() });
     this.#settings = settings;
-    this.#replacement = new ReplacementDetector(settings.addresses);
-    this.#dialing = { ...settings, headersOf: (address) => this.#withToken(settings.headersOf(address)) };
-    const first = settings.first ?? Math.floor(Math.random() * settings.addresses.length);
-    this.#picker = new EndpointPicker(this.#dialing, settings.addresses, first);
+    this.#replacementDetector = new ClusterReplacementDetector(settings.addresses);
+    this.#dialSettings = {
+      ...settings,
+      metadataFor: (address) => this.#withToken(settings.metadataFor(address)),
+    };
+    const first = settings.firstAddressIndex ?? Math.floor(Math.random() * settings.addresses.length);
+    this.#picker = new EndpointPicker(this.#dialSettings, settings.addresses, first);
   }
 
   get closed(): AbortSignal {
-    return this.#closing.signal;
+    return this.#closeController.signal;
   }
 
   /** Aborts when another cluster has replaced this connection's cluster. If the old cluster returns, a new signal is created. */
-  get replaced(): AbortSignal {
-    return this.#replaced.signal;
+  get clusterReplaced(): AbortSignal {
+    return this.#replacedController.signal;
   }
 
   /** The connection to the cluster that most recently replaced the original one, or else the original connection. */
-  get latest(): FailoverConnection {
-    let latest = this.#original;
+  get latestConnection(): FailoverConnection {
+    let latest = this.#originalConnection;
     while (latest.#successor !== null) latest = latest.#successor;
     return latest;
   }
@@ -134,8 +137,8 @@ export class FailoverConnection {
     return this.#picker.current;
   }
 
-  budgetOf(options: CallOptions = {}): TimeBudget {
-    return budgetOf(options, this.#settings.timeoutMs);
+  newBudget(options: CallOptions = {}): TimeBudget {
+    return newTimeBudget(options, this.#settings.timeoutMs);
   }
 
   /** Makes a call that may be repeated freely. Rejects with KvError. */
@@ -154,7 +157,7 @@ export class FailoverConnection {
     budget: TimeBudget,
   ): Promise<Response> {
     if (this.#refusesWrites) throw new KvError("closed", "the client is closed");
-    this.#openWrites += 1;
+    this.#inFlightWrites += 1;
     if (this.startingWatches.size > 0) await withinBudget(Promise.allSettled(this.startingWatches), budget);
     const write: WriteState = { id: null, mayHaveApplied: false, retryScope: undefined };
     try {
@@ -168,15 +171,15 @@ export class FailoverConnection {
       );
     } finally {
       write.id?.finish();
-      if (--this.#openWrites === 0) this.#writesEnded();
+      if (--this.#inFlightWrites === 0) this.#onWritesDrained();
     }
   }
 
   /** Refuses new writes, and waits for those in flight: `close` would leave their outcome unknown. */
   async finishWrites(budget: TimeBudget): Promise<void> {
     this.#refusesWrites = true;
-    if (this.#openWrites > 0)
-      await withinBudget(new Promise<void>((resolve) => (this.#writesEnded = resolve)), budget);
+    if (this.#inFlightWrites > 0)
+      await withinBudget(new Promise<void>((resolve) => (this.#onWritesDrained = resolve)), budget);
   }
 
   /** Logs in, for all calls of this connection. Also succeeds if authentication is off. */
@@ -189,8 +192,10 @@ export class FailoverConnection {
   async requireOneCluster(): Promise<void> {
     const { addresses } = this.#settings;
     if (addresses.length === 1) return;
-    const isRaftKv = this.#picker.latest?.isRaftKv === true;
-    const endpoints = addresses.map((address) => new Endpoint(this.#dialing, address, PROBE_TIMEOUT.firstMs));
+    const isRaftKv = this.#picker.lastChosen?.isRaftKv === true;
+    const endpoints = addresses.map(
+      (address) => new Endpoint(this.#dialSettings, address, PROBE_TIMEOUT.firstMs),
+    );
     await Promise.allSettled(endpoints.map((each) => this.#identifyCluster(each)));
     if (!isRaftKv) return;
     const byScope = new Map(
@@ -204,12 +209,12 @@ export class FailoverConnection {
         `${[...byScope.values()].join(" and ")} belong to different clusters`,
       );
     for (const { address, retryScope } of endpoints)
-      if (retryScope !== undefined) this.#replacement.recordOwn(address);
+      if (retryScope !== undefined) this.#replacementDetector.recordOwnCluster(address);
   }
 
   close(): void {
-    this.#closing.abort(new KvError("closed", "the client is closed"));
-    this.#picker.latest?.abandon();
+    this.#closeController.abort(new KvError("closed", "the client is closed"));
+    this.#picker.lastChosen?.abandon();
   }
 
   /** Connects briefly to learn the endpoint's cluster: from `retryScope` for RaftKV, and from the cluster id for etcd. */
@@ -219,10 +224,10 @@ export class FailoverConnection {
       const attempt = await endpoint.send(
         RPCS.members,
         {},
-        budgetOf({ signal: this.closed }, PROBE_TIMEOUT.firstMs),
+        newTimeBudget({ signal: this.closed }, PROBE_TIMEOUT.firstMs),
       );
       if ("response" in attempt && attempt.response.header?.cluster_id === this.#clusterId)
-        this.#replacement.recordOwn(endpoint.address);
+        this.#replacementDetector.recordOwnCluster(endpoint.address);
     }
     endpoint.abandon();
   }
@@ -238,25 +243,25 @@ export class FailoverConnection {
     const call: CallState = {
       budget,
       login,
-      rounds: 0,
+      attemptCount: 0,
       endpoint: this.endpoint,
-      sentMs: 0,
+      sentAtMs: 0,
       lastError: null,
-      neededMs: 0,
+      minTimeLeftMs: 0,
       foreignAddresses: [],
     };
     try {
-      return await makeCall<Response, Failure>({
+      return await callWithRetries<Response, AttemptFailure>({
         login,
         authenticate: this.#authenticate,
         prepare: () => {
-          const isReady = call.rounds === 0 && call.endpoint !== null && !login?.pending;
+          const isReady = call.attemptCount === 0 && call.endpoint !== null && !login?.pending;
           return isReady ? null : this.#awaitEndpoint(call);
         },
         send: async () => {
           this.#throwIfEnded(budget, call.lastError);
-          call.rounds += 1;
-          call.sentMs = performance.now();
+          call.attemptCount += 1;
+          call.sentAtMs = performance.now();
           const outcome = await this.#attempt(
             defined(call.endpoint, "a call has an endpoint"),
             rpc,
@@ -267,7 +272,7 @@ export class FailoverConnection {
           if ("error" in outcome) call.lastError = outcome.error;
           return outcome;
         },
-        within: (renewal) => withinBudget(renewal, budget),
+        limitLoginWait: (renewal) => withinBudget(renewal, budget),
         retry: (failure) => this.#prepareRetry(call, failure, write),
       });
     } catch (error) {
@@ -286,32 +291,33 @@ export class FailoverConnection {
   async #awaitEndpoint(call: CallState): Promise<void> {
     const { budget, login } = call;
     do {
-      if (call.rounds > 0) await sleep(backoffMs(RETRY, call.rounds) * (0.5 + Math.random()), budget);
+      if (call.attemptCount > 0)
+        await sleep(backoffMs(RETRY_BACKOFF, call.attemptCount) * (0.5 + Math.random()), budget);
       if (login?.token === null && login.pending !== null) await withinBudget(login.pending, budget);
-      if (call.neededMs > 0 && leftMs(budget) < call.neededMs) await this.#failAtDeadline(call);
+      if (call.minTimeLeftMs > 0 && timeLeftMs(budget) < call.minTimeLeftMs) await this.#failAtDeadline(call);
       this.#throwIfEnded(budget, call.lastError);
       if (this.endpoint === null)
         await withinBudget(this.#picker.openNext(this.closed), budget).catch((error: KvError) => {
-          this.#replacement.recordFailure(error);
+          this.#replacementDetector.recordFailure(error);
           if (call.foreignAddresses.length > 0) return;
           if (error.code === "unauthenticated") throw error;
           call.lastError = error;
         });
       call.endpoint = this.endpoint;
-      if (call.endpoint === null) call.rounds += 1;
+      if (call.endpoint === null) call.attemptCount += 1;
     } while (call.endpoint === null);
   }
 
   /** Waits until the deadline and then throws, so that a rate limit also slows down a program that retries at once. */
   async #failAtDeadline({ budget, lastError }: CallState): Promise<void> {
     const stop = linkedAbortController(budget.signal, this.closed);
-    await sleep(leftMs(budget), stop);
+    await sleep(timeLeftMs(budget), stop);
     stop.abort();
     this.#throwIfEnded({ deadline: 0, signal: budget.signal }, lastError);
   }
 
   /** Prepares a retry, and abandons the endpoint if it has failed. Throws if the call must not be sent again. */
-  #prepareRetry(call: CallState, { error, remedy }: Failure, write: WriteState | null): void {
+  #prepareRetry(call: CallState, { error, remedy }: AttemptFailure, write: WriteState | null): void {
     const { budget, foreignAddresses } = call;
     const endpoint = defined(call.endpoint, "a call has an endpoint");
     if (error.code === "clusterChanged") {
@@ -322,11 +328,11 @@ export class FailoverConnection {
     if (this.#settings.addresses.every((address) => foreignAddresses.includes(address))) throw error;
     // The deadline is checked first: a call that timed out or was aborted is no reason to abandon the member.
     this.#throwIfEnded(budget, error);
-    if (remedy === "otherMember" && leftMs(budget) > RETRY.firstMs) endpoint.abandon();
+    if (remedy === "otherMember" && timeLeftMs(budget) > RETRY_BACKOFF.firstMs) endpoint.abandon();
     if (write?.mayHaveApplied === true && write.retryScope === undefined) throw error;
-    const { factor, minMs, maxMs } = AFTER_OVERLOAD;
-    const tookMs = performance.now() - call.sentMs;
-    call.neededMs = remedy === "waiting" ? Math.min(maxMs, Math.max(minMs, factor * tookMs)) : 0;
+    const { factor, minMs, maxMs } = OVERLOAD_RETRY_MARGIN;
+    const tookMs = performance.now() - call.sentAtMs;
+    call.minTimeLeftMs = remedy === "waiting" ? Math.min(maxMs, Math.max(minMs, factor * tookMs)) : 0;
   }
 
   #withToken(headers: Headers): Headers {
@@ -344,7 +350,7 @@ export class FailoverConnection {
     request: Request,
     budget: TimeBudget,
     write: WriteState | null,
-  ): Promise<{ readonly response: Response } | Failure> {
+  ): Promise<{ readonly response: Response } | AttemptFailure> {
     const isPreliminary = rpc.path === RPCS.members.path || rpc.path === RPCS.authenticate.path;
     if (this.#needsClusterCheck(endpoint) && !isPreliminary) {
       const check = await this.#attempt(endpoint, RPCS.members, {}, budget, null);
@@ -356,7 +362,7 @@ export class FailoverConnection {
       return { error, effect: "none", remedy: "otherMember" };
     }
     if (write !== null && endpoint.retryScope === undefined) {
-      const refusal = await this.#awaitScope(write, endpoint, budget);
+      const refusal = await this.#awaitRetryScope(write, endpoint, budget);
       if (refusal !== null) return { error: refusal, effect: "none", remedy: "otherMember" };
     }
     const attempt = await endpoint.send(
@@ -367,12 +373,14 @@ export class FailoverConnection {
     );
     if ("response" in attempt && this.#verifyCluster(attempt.response, endpoint)) {
       this.#picker.recordAnswer();
-      this.#revision = responseRevision(attempt.response) || this.#revision;
+      this.#lastSeenRevision = responseRevision(attempt.response) || this.#lastSeenRevision;
       return attempt;
     }
     const failure =
-      "error" in attempt ? failureOf(attempt.error, endpoint) : foreignClusterFailure(endpoint.address);
-    this.#replacement.recordFailure(failure.error);
+      "error" in attempt
+        ? toAttemptFailure(attempt.error, endpoint)
+        : foreignClusterFailure(endpoint.address);
+    this.#replacementDetector.recordFailure(failure.error);
     if (write !== null && failure.effect !== "none") write.mayHaveApplied = failure.effect !== "noneEver";
     return write !== null && failure.effect === "unknownEver" ? { ...failure, remedy: null } : failure;
   }
@@ -399,20 +407,24 @@ export class FailoverConnection {
 
   #trackReplacement(address: string, clusterId: bigint): void {
     if (clusterId === this.#clusterId) {
-      this.#replacement.recordOwn(address);
+      this.#replacementDetector.recordOwnCluster(address);
       this.#closeSuccessor();
-    } else if (this.#successor === null && this.#replacement.recordForeign(address, performance.now())) {
+    } else if (
+      this.#successor === null &&
+      this.#replacementDetector.recordOtherCluster(address, performance.now())
+    ) {
       const successor = new FailoverConnection({
         ...this.#settings,
-        first: this.#settings.addresses.indexOf(address),
+        firstAddressIndex: this.#settings.addresses.indexOf(address),
       });
       successor.#clusterId = clusterId;
       successor.#needsLogin = true;
-      successor.#original = this.#original;
-      for (const each of this.#replacement.memberAddresses) successor.#replacement.recordOwn(each);
+      successor.#originalConnection = this.#originalConnection;
+      for (const each of this.#replacementDetector.memberAddresses)
+        successor.#replacementDetector.recordOwnCluster(each);
       onAbort(this.closed, () => successor.close());
       this.#successor = successor;
-      this.#replaced.abort();
+      this.#replacedController.abort();
       void this.#pollForOldCluster(successor.closed);
     }
   }
@@ -424,9 +436,9 @@ export class FailoverConnection {
   async #pollForOldCluster(signal: AbortSignal): Promise<void> {
     for (let polls = 1; ; polls++) {
       // Unlike `sleep`, this timer lets the program exit.
-      await new Promise((resolve) => setTimeout(resolve, backoffMs(OLD_CLUSTER_POLL, polls)).unref());
+      await new Promise((resolve) => setTimeout(resolve, backoffMs(OLD_CLUSTER_BACKOFF, polls)).unref());
       if (signal.aborted) return;
-      await this.read(RPCS.members, {}, budgetOf({ signal }, OLD_CLUSTER_TIMEOUT_MS)).catch(() => {});
+      await this.read(RPCS.members, {}, newTimeBudget({ signal }, OLD_CLUSTER_TIMEOUT_MS)).catch(() => {});
     }
   }
 
@@ -435,15 +447,15 @@ export class FailoverConnection {
     const successor = this.#successor;
     if (successor === null) return;
     this.#successor = null;
-    this.#replaced = new AbortController();
+    this.#replacedController = new AbortController();
     successor.#closeSuccessor();
-    successor.#replaced.abort();
+    successor.#replacedController.abort();
     successor.close();
   }
 
   /** Fetches the endpoint's `retryScope`. Resolves to an error if the write cannot safely be sent there, or else to null. */
-  async #awaitScope(write: WriteState, endpoint: Endpoint, budget: TimeBudget): Promise<KvError | null> {
-    await withinBudget(endpoint.askForScope(), budget);
+  async #awaitRetryScope(write: WriteState, endpoint: Endpoint, budget: TimeBudget): Promise<KvError | null> {
+    await withinBudget(endpoint.refreshRetryScope(), budget);
     this.#throwIfEnded(budget, null);
     if (!endpoint.isUsable) return new KvError("unavailable", `${endpoint.address} cannot serve writes`);
     if (!write.mayHaveApplied || endpoint.retryScope !== undefined) return null;
@@ -459,14 +471,14 @@ export class FailoverConnection {
       );
     write.retryScope = retryScope;
     if (retryScope === undefined) return { until: this.closed };
-    write.id ??= this.#ids.next(this.#settings.login?.name ?? user, this.#revision);
+    write.id ??= this.#writeIds.next(this.#settings.login?.name ?? user, this.#lastSeenRevision);
     return { headers: { [RETRY_IDS_HEADER]: write.id.header(write.mayHaveApplied) } };
   }
 
   #throwIfEnded(budget: TimeBudget, last: KvError | null): void {
     if (budget.signal?.aborted === true) throw abortError(budget.signal);
     this.closed.throwIfAborted();
-    if (leftMs(budget) >= 1) return;
+    if (timeLeftMs(budget) >= 1) return;
     const why = last?.message ?? `no answer from ${this.#settings.addresses.join(", ")}`;
     const code = this.#successor === null ? "unavailable" : "clusterChanged";
     throw new KvError(hasCode(last, "overloaded", "clusterChanged") ? last.code : code, `timed out: ${why}`, {

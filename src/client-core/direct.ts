@@ -13,7 +13,7 @@ import { sendUnaryRequest } from "../net/grpc/client/unary-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 import { RPCS } from "./rpcs.ts";
-import { makeCall } from "./call.ts";
+import { callWithRetries } from "./call.ts";
 import type { Authenticate, Login } from "./login.ts";
 import { classifyError } from "./classify.ts";
 
@@ -21,12 +21,12 @@ import { classifyError } from "./classify.ts";
  * Calls `send`, and repeats it after a login if the server asks for one. Rejects with the RaftKvError of `send` or
  * `authenticate`.
  */
-export function callDirectly<Response>(
+export function callWithLoginRetry<Response>(
   send: () => Promise<Response>,
   login: Login | null,
   authenticate: Authenticate,
 ): Promise<Response> {
-  return makeCall({
+  return callWithRetries({
     login,
     authenticate,
     send: () =>
@@ -37,23 +37,23 @@ export function callDirectly<Response>(
   });
 }
 
-interface TransportOwner {
+interface TransportHooks {
   /** Wraps `status` in the error that callers get. `isUnprocessed` is true if the server certainly has not processed the call. */
-  errorOf(status: GrpcError, isUnprocessed: boolean): RaftKvError;
-  received(bytes: number): void;
+  toCallerError(status: GrpcError, isUnprocessed: boolean): RaftKvError;
+  onBytesReceived(bytes: number): void;
 }
 
-/** Sends each call once, without retries. Failures are converted by `TransportOwner.errorOf`. */
+/** Sends each call once, without retries. Failures are converted by `TransportHooks.toCallerError`. */
 export class DirectTransport implements Disposable {
   readonly address: string;
   readonly #client: GrpcClient;
-  readonly #owner: TransportOwner;
-  readonly #calls = new Set<ClientCall>();
+  readonly #hooks: TransportHooks;
+  readonly #inFlightCalls = new Set<ClientCall>();
 
-  constructor(client: GrpcClient, owner: TransportOwner) {
+  constructor(client: GrpcClient, owner: TransportHooks) {
     this.address = client.address;
     this.#client = client;
-    this.#owner = owner;
+    this.#hooks = owner;
   }
 
   async send<Request, Response>(
@@ -64,15 +64,16 @@ export class DirectTransport implements Disposable {
     const { promise, resolve } = Promise.withResolvers<readonly [Buffer | null, CallEnd]>();
     const message = frameMessage(rpc.requestSerialize(request));
     const call = sendUnaryRequest(this.#client, rpc.path, message, options, (...outcome) => resolve(outcome));
-    this.#calls.add(call);
+    this.#inFlightCalls.add(call);
     const [answer, { error, isUnprocessed }] = await promise;
-    this.#calls.delete(call);
-    if (answer === null) throw this.#owner.errorOf(defined(error, "a call has an outcome"), isUnprocessed);
-    this.#owner.received(answer.length);
+    this.#inFlightCalls.delete(call);
+    if (answer === null)
+      throw this.#hooks.toCallerError(defined(error, "a call has an outcome"), isUnprocessed);
+    this.#hooks.onBytesReceived(answer.length);
     try {
       return rpc.responseDeserialize(answer);
     } catch {
-      throw this.#owner.errorOf(new GrpcError(STATUS.unavailable, "invalid response"), false);
+      throw this.#hooks.toCallerError(new GrpcError(STATUS.unavailable, "invalid response"), false);
     }
   }
 
@@ -83,17 +84,17 @@ export class DirectTransport implements Disposable {
     metadata: Metadata,
   ): AsyncGenerator<Buffer, void> {
     const stream = new ClientStream(this.#client, rpc.path, { timeoutMs: Infinity, metadata });
-    this.#calls.add(stream.call);
+    this.#inFlightCalls.add(stream.call);
     try {
       stream.call.send(frameMessage(rpc.requestSerialize(request)), rpc.path !== RPCS.watch.path);
       for await (const message of stream) {
-        this.#owner.received(message.length);
+        this.#hooks.onBytesReceived(message.length);
         yield message;
       }
     } catch (error) {
-      throw error instanceof GrpcError ? this.#owner.errorOf(error, false) : error;
+      throw error instanceof GrpcError ? this.#hooks.toCallerError(error, false) : error;
     } finally {
-      this.#calls.delete(stream.call);
+      this.#inFlightCalls.delete(stream.call);
       stream.call.cancel();
     }
   }
@@ -105,7 +106,7 @@ export class DirectTransport implements Disposable {
 
   /** Cancels the in-flight calls, and closes the connection. */
   [Symbol.dispose](): void {
-    for (const call of this.#calls) call.cancel();
+    for (const call of this.#inFlightCalls) call.cancel();
     this.close();
   }
 }

@@ -25,24 +25,24 @@ export interface DialFailure {
 }
 
 export class EndpointPicker {
-  readonly #dialing: DialSettings;
+  readonly #dialSettings: DialSettings;
   readonly #addresses: readonly string[];
-  readonly #firstIndex: number;
+  readonly #firstAddressIndex: number;
   #endpoint: Endpoint | null = null;
-  #pending: Promise<Endpoint> | null = null;
+  #pendingDial: Promise<Endpoint> | null = null;
   #dialCount = 0;
   /** The number of dials since the last answer that hung instead of failing at once. It lengthens the probe timeout. */
-  #silentDials = 0;
+  #unansweredDialCount = 0;
   #lastDialAtMs = Infinity;
 
   constructor(dialing: DialSettings, addresses: readonly string[], firstIndex: number) {
-    this.#dialing = dialing;
+    this.#dialSettings = dialing;
     this.#addresses = addresses;
-    this.#firstIndex = firstIndex;
+    this.#firstAddressIndex = firstIndex;
   }
 
   /** The endpoint that was chosen last, even if it has failed since. */
-  get latest(): Endpoint | null {
+  get lastChosen(): Endpoint | null {
     return this.#endpoint;
   }
 
@@ -53,19 +53,19 @@ export class EndpointPicker {
 
   /** Resets the backoff, because the cluster has answered a call. */
   recordAnswer(): void {
-    this.#silentDials = 0;
+    this.#unansweredDialCount = 0;
     this.#lastDialAtMs = Infinity;
   }
 
   /** Connects to the next address in turn. Calls that retry until their deadline use this. Rejects with KvError. */
   openNext(closed: AbortSignal): Promise<Endpoint> {
-    return this.#shareAttempt(async () => {
+    return this.#joinOrStartDial(async () => {
       this.#endpoint?.abandon();
       const sinceMs = performance.now() - this.#lastDialAtMs;
-      if (sinceMs >= PROBE_TIMEOUT.firstMs) this.#silentDials += 1;
+      if (sinceMs >= PROBE_TIMEOUT.firstMs) this.#unansweredDialCount += 1;
       else if (sinceMs >= 0) await sleep(MIN_DIAL_INTERVAL_MS - sinceMs, { signal: closed });
       this.#lastDialAtMs = performance.now();
-      const silentRounds = Math.floor(this.#silentDials / this.#addresses.length);
+      const silentRounds = Math.floor(this.#unansweredDialCount / this.#addresses.length);
       const endpoint = this.#dial(this.#dialCount++, backoffMs(PROBE_TIMEOUT, 1 + silentRounds));
       await endpoint.open(closed);
       if (closed.aborted) endpoint.abandon();
@@ -78,7 +78,7 @@ export class EndpointPicker {
    * If all addresses fail, rejects with the error that `errorOf` builds.
    */
   connectFirst(timeoutMs: number, errorOf: (failures: readonly DialFailure[]) => Error): Promise<Endpoint> {
-    return this.#shareAttempt(async () => {
+    return this.#joinOrStartDial(async () => {
       const failures: DialFailure[] = [];
       const shareMs = Math.ceil(timeoutMs / this.#addresses.length);
       for (const position of this.#addresses.keys()) {
@@ -95,11 +95,11 @@ export class EndpointPicker {
 
   #dial(position: number, probeMs: number): Endpoint {
     const { length } = this.#addresses;
-    const address = this.#addresses[(this.#firstIndex + position) % length] ?? "";
-    return new Endpoint(this.#dialing, address, probeMs, Math.floor(position / length));
+    const address = this.#addresses[(this.#firstAddressIndex + position) % length] ?? "";
+    return new Endpoint(this.#dialSettings, address, probeMs, Math.floor(position / length));
   }
 
-  #shareAttempt(attempt: () => Promise<Endpoint>): Promise<Endpoint> {
-    return (this.#pending ??= attempt().finally(() => (this.#pending = null)));
+  #joinOrStartDial(attempt: () => Promise<Endpoint>): Promise<Endpoint> {
+    return (this.#pendingDial ??= attempt().finally(() => (this.#pendingDial = null)));
   }
 }

@@ -5,18 +5,18 @@
 import type * as Grpc from "@grpc/grpc-js";
 import { STATUS } from "../net/grpc/status.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
-import { leftMs, onAbort, type TimeBudget } from "./budget.ts";
+import { timeLeftMs, onAbort, type TimeBudget } from "./budget.ts";
 import { startUnaryCall, type UnaryOutcome } from "./unary.ts";
 import type { Channel } from "./channel.ts";
 import { KvError } from "./errors.ts";
-import { failureOf } from "./failure.ts";
+import { toAttemptFailure } from "./failure.ts";
 import { errorStatusOf, isCertificateRefusal } from "./classify.ts";
 import { RPCS } from "./rpcs.ts";
-import { CHECK_MS, SilenceDetector } from "./silence.ts";
-import { tlsProblemOf } from "./tls-problem.ts";
+import { LIVENESS_CHECK_INTERVAL_MS, SilenceDetector } from "./silence.ts";
+import { explainTlsMisconfiguration } from "./tls-problem.ts";
 
 /** A connection that carries only watches gets a liveness probe after this long without a response. */
-const MAX_IDLE_MS = 2000;
+const IDLE_PROBE_AFTER_MS = 2000;
 
 export type Headers = Readonly<Record<string, string>>;
 
@@ -26,7 +26,7 @@ export interface DialSettings {
   /** Opens a channel. `round` counts earlier dials of the address: each round prefers another IP address of the host. */
   readonly dial: (address: string, round: number) => Channel;
   /** Returns the metadata of every call. */
-  readonly headersOf: (address: string) => Headers;
+  readonly metadataFor: (address: string) => Headers;
   /**
    * Called when the client or the server rejects the other's TLS setup. If this callback is set, such failures are
    * retried as "unavailable", because a certificate may be renewed meanwhile.
@@ -34,9 +34,9 @@ export interface DialSettings {
   readonly onTlsFailure?: (address: string, error: KvError) => void;
 }
 
-interface OpenCall {
+interface InFlightCall {
   /** When the call was sent; Infinity for a stream. */
-  readonly sentMs: number;
+  readonly sentAtMs: number;
   /** Cancels the call when the endpoint is abandoned; null if the call cannot be retried elsewhere, and so must keep waiting. */
   readonly cancel: (() => void) | null;
 }
@@ -53,38 +53,38 @@ export class Endpoint {
   sourceClusterId: string | undefined;
   /** The user that the client's certificate names. */
   user = "";
-  readonly #dialing: DialSettings;
+  readonly #dialSettings: DialSettings;
   readonly #channel: Channel;
-  readonly #silence: SilenceDetector;
+  readonly #silenceDetector: SilenceDetector;
   readonly #livenessTimeoutMs: number;
-  readonly #calls = new Set<OpenCall>();
+  readonly #inFlightCalls = new Set<InFlightCall>();
   #livenessTimer: ReturnType<typeof setInterval> | undefined;
-  #lastAnswerMs = 0;
-  #scopeRequest: Promise<void> | null = null;
-  #scopeExpiry: ReturnType<typeof setTimeout> | undefined;
+  #lastAnswerAtMs = 0;
+  #retryScopeRequest: Promise<void> | null = null;
+  #retryScopeCacheTimer: ReturnType<typeof setTimeout> | undefined;
   #isProbing = false;
   #isAbandoned = false;
 
   /** `probeMs` is the timeout of the cheap calls that check whether the server is alive. */
   constructor(dialing: DialSettings, address: string, probeMs: number, round: number = 0) {
     this.address = address;
-    this.#dialing = dialing;
+    this.#dialSettings = dialing;
     this.#livenessTimeoutMs = probeMs;
     this.#channel = dialing.dial(address, round);
-    this.#silence = new SilenceDetector(probeMs);
+    this.#silenceDetector = new SilenceDetector(probeMs);
   }
 
   /** Connects without sending a call, and starts no liveness probes. Calls that are never retried use this instead of `open`. */
   async connect(budget: TimeBudget): Promise<"connected" | "failed" | "silent"> {
-    const { IDLE, CONNECTING, READY } = this.#dialing.grpc.connectivityState;
+    const { IDLE, CONNECTING, READY } = this.#dialSettings.grpc.connectivityState;
     const channel = this.#channel.client.getChannel();
     for (;;) {
       const state = channel.getConnectivityState(true);
       if (state === READY) this.#channel.forbidReconnect();
       if (state !== IDLE && state !== CONNECTING) return state === READY ? "connected" : "failed";
-      if (leftMs(budget) === 0) return "silent";
+      if (timeLeftMs(budget) === 0) return "silent";
       await new Promise((resolve) =>
-        channel.watchConnectivityState(state, Date.now() + leftMs(budget), resolve),
+        channel.watchConnectivityState(state, Date.now() + timeLeftMs(budget), resolve),
       );
     }
   }
@@ -105,30 +105,37 @@ export class Endpoint {
       ];
     } else if (attempt.error.code !== STATUS.unimplemented) {
       this.abandon();
-      throw this.#tlsFailure(attempt.error) ?? failureOf(attempt.error, this).error;
+      throw this.#diagnoseTlsFailure(attempt.error) ?? toAttemptFailure(attempt.error, this).error;
     }
     this.#channel.forbidReconnect();
-    if (!this.#isAbandoned) this.#livenessTimer = setInterval(() => this.#checkLiveness(), CHECK_MS).unref();
+    if (!this.#isAbandoned)
+      this.#livenessTimer = setInterval(() => this.#checkLiveness(), LIVENESS_CHECK_INTERVAL_MS).unref();
   }
 
   /**
    * Fetches `retryScope` again. A linearizable read comes first, because a member that is starting, or a frontend that
    * has no members, learns its scope only from such a read. Never rejects.
    */
-  askForScope(): Promise<void> {
+  refreshRetryScope(): Promise<void> {
     const ask = async (): Promise<void> => {
       const budget = { deadline: Infinity };
       const read = await this.send(RPCS.members, { linearizable: true }, budget);
-      if (this.#isAbandoned || ("error" in read && failureOf(read.error, this).remedy === "otherMember"))
+      if (
+        this.#isAbandoned ||
+        ("error" in read && toAttemptFailure(read.error, this).remedy === "otherMember")
+      )
         return this.abandon();
       const attempt = await this.send(RPCS.whoAmI, {}, budget);
       if ("response" in attempt) this.retryScope = attempt.response.retryScope;
       // The answer is cached only briefly, because a cluster that cannot deduplicate retries may do so once its upgrade
       // finishes.
       if (!this.#isAbandoned)
-        this.#scopeExpiry = setTimeout(() => (this.#scopeRequest = null), MAX_IDLE_MS).unref();
+        this.#retryScopeCacheTimer = setTimeout(
+          () => (this.#retryScopeRequest = null),
+          IDLE_PROBE_AFTER_MS,
+        ).unref();
     };
-    return (this.#scopeRequest ??= this.isRaftKv ? ask() : Promise.resolve());
+    return (this.#retryScopeRequest ??= this.isRaftKv ? ask() : Promise.resolve());
   }
 
   get tlsError(): Error | null {
@@ -136,7 +143,7 @@ export class Endpoint {
   }
 
   get isUsable(): boolean {
-    const { READY } = this.#dialing.grpc.connectivityState;
+    const { READY } = this.#dialSettings.grpc.connectivityState;
     return !this.#isAbandoned && this.#channel.client.getChannel().getConnectivityState(false) === READY;
   }
 
@@ -150,19 +157,19 @@ export class Endpoint {
     return new Promise((resolve) => {
       const message = rpc.requestSerialize(request);
       const requestBytes = message.length;
-      const sent = { message, metadata: this.#metadata(headers), timeoutMs: leftMs(budget) };
+      const sent = { message, metadata: this.#metadata(headers), timeoutMs: timeLeftMs(budget) };
       const cancel = startUnaryCall(this.#channel.client.getChannel(), rpc, sent, (attempt) => {
         for (const each of forget) each();
-        this.#silence.callEnded(requestBytes);
+        this.#silenceDetector.callEnded(requestBytes);
         if ("response" in attempt) this.#recordAnswer();
         this.#removeCall(open);
         resolve(attempt);
       });
-      this.#silence.callStarted(requestBytes);
+      this.#silenceDetector.callStarted(requestBytes);
       // The caller passes `until` for a write that cannot be retried elsewhere. Abandoning the endpoint must not cancel
       // such a write.
-      const open = { sentMs: performance.now(), cancel: until === undefined ? cancel : null };
-      this.#calls.add(open);
+      const open = { sentAtMs: performance.now(), cancel: until === undefined ? cancel : null };
+      this.#inFlightCalls.add(open);
       const forget = [onAbort(budget.signal, cancel), onAbort(until, cancel)];
     });
   }
@@ -179,8 +186,8 @@ export class Endpoint {
       responseDeserialize,
       this.#metadata({}),
     );
-    const open = { sentMs: Infinity, cancel: (): void => stream.cancel() };
-    this.#calls.add(open);
+    const open = { sentAtMs: Infinity, cancel: (): void => stream.cancel() };
+    this.#inFlightCalls.add(open);
     stream.on("data", () => this.#recordAnswer());
     stream.once("status", () => {
       this.#removeCall(open);
@@ -195,19 +202,19 @@ export class Endpoint {
   abandon(): void {
     this.#isAbandoned = true;
     clearInterval(this.#livenessTimer);
-    clearTimeout(this.#scopeExpiry);
-    for (const { cancel } of this.#calls) cancel?.();
-    if (this.#calls.size === 0) this.#channel.close();
+    clearTimeout(this.#retryScopeCacheTimer);
+    for (const { cancel } of this.#inFlightCalls) cancel?.();
+    if (this.#inFlightCalls.size === 0) this.#channel.close();
   }
 
-  #removeCall(call: OpenCall): void {
-    this.#calls.delete(call);
-    if (this.#isAbandoned && this.#calls.size === 0) this.#channel.close();
+  #removeCall(call: InFlightCall): void {
+    this.#inFlightCalls.delete(call);
+    if (this.#isAbandoned && this.#inFlightCalls.size === 0) this.#channel.close();
   }
 
   #recordAnswer(): void {
-    this.#lastAnswerMs = performance.now();
-    this.#silence.recordAnswer();
+    this.#lastAnswerAtMs = performance.now();
+    this.#silenceDetector.recordAnswer();
   }
 
   /**
@@ -215,12 +222,16 @@ export class Endpoint {
    * connection.
    */
   #checkLiveness(): void {
-    this.#silence.check(this.#channel.receivedBytes);
-    if (this.#isProbing && this.#silence.isTooLong) return this.abandon();
+    this.#silenceDetector.check(this.#channel.receivedBytes);
+    if (this.#isProbing && this.#silenceDetector.hasTimedOut) return this.abandon();
     const nowMs = performance.now();
-    const silentMs = nowMs - this.#lastAnswerMs;
-    if (this.#isProbing || this.#calls.size === 0 || silentMs < CHECK_MS) return;
-    if (silentMs < MAX_IDLE_MS && [...this.#calls].every(({ sentMs }) => nowMs - sentMs < CHECK_MS)) return;
+    const silentMs = nowMs - this.#lastAnswerAtMs;
+    if (this.#isProbing || this.#inFlightCalls.size === 0 || silentMs < LIVENESS_CHECK_INTERVAL_MS) return;
+    if (
+      silentMs < IDLE_PROBE_AFTER_MS &&
+      [...this.#inFlightCalls].every(({ sentAtMs }) => nowMs - sentAtMs < LIVENESS_CHECK_INTERVAL_MS)
+    )
+      return;
     void this.#probe();
   }
 
@@ -228,25 +239,25 @@ export class Endpoint {
   async #probe(): Promise<void> {
     const sentMs = performance.now();
     this.#isProbing = true;
-    this.#silence.probeStarted();
+    this.#silenceDetector.probeStarted();
     const attempt = await this.send(RPCS.members, {}, { deadline: Infinity });
     this.#isProbing = false;
-    if ("response" in attempt || failureOf(attempt.error, this).remedy !== "otherMember")
+    if ("response" in attempt || toAttemptFailure(attempt.error, this).remedy !== "otherMember")
       this.#recordAnswer();
-    else if (this.#lastAnswerMs < sentMs) this.abandon();
+    else if (this.#lastAnswerAtMs < sentMs) this.abandon();
   }
 
   /**
    * Returns an error with TLS advice if TLS may have caused `status`, or else null. Calls `onTlsFailure` if the cause
    * is certain.
    */
-  #tlsFailure(status: Grpc.ServiceError): KvError | null {
-    const { onTlsFailure } = this.#dialing;
+  #diagnoseTlsFailure(status: Grpc.ServiceError): KvError | null {
+    const { onTlsFailure } = this.#dialSettings;
     if (onTlsFailure === undefined) return null;
     const { tlsError, tlsAdvice } = this.#channel;
     // RaftKV completes the handshake even with a bad client certificate, and explains the problem in the call's status.
     const isRefused = isCertificateRefusal(errorStatusOf(status));
-    const problem = isRefused ? status.details : tlsProblemOf(tlsError);
+    const problem = isRefused ? status.details : explainTlsMisconfiguration(tlsError);
     if (problem === null) {
       if (status.code !== STATUS.unavailable || tlsAdvice === undefined) return null;
       return new KvError("unavailable", `${this.address} has closed the connection: ${tlsAdvice}`, {
@@ -261,8 +272,8 @@ export class Endpoint {
   }
 
   #metadata(headers: Headers): Grpc.Metadata {
-    const metadata = new this.#dialing.grpc.Metadata();
-    for (const each of [this.#dialing.headersOf(this.address), headers])
+    const metadata = new this.#dialSettings.grpc.Metadata();
+    for (const each of [this.#dialSettings.metadataFor(this.address), headers])
       for (const [name, value] of Object.entries(each)) metadata.set(name, value);
     return metadata;
   }

@@ -1,21 +1,21 @@
 /** Converts a failed grpc-js attempt to the KvError that SDK users get. */
 import type { ServiceError } from "@grpc/grpc-js";
 import { classify, errorStatusOf, type ErrorClass } from "./classify.ts";
-import { explanationOf } from "../net/wire/etcd-errors.ts";
+import { userFacingErrorText } from "../net/wire/etcd-errors.ts";
 import { KvError } from "./errors.ts";
 
-export interface Failure extends Omit<ErrorClass, "code"> {
+export interface AttemptFailure extends Omit<ErrorClass, "code"> {
   readonly error: KvError;
 }
 
-export function failureOf(
+export function toAttemptFailure(
   cause: ServiceError,
   { address, isRaftKv }: { readonly address: string; readonly isRaftKv: boolean },
-): Failure {
+): AttemptFailure {
   const ending = errorStatusOf(cause);
   const { code, effect, remedy } = classify(ending, isRaftKv);
   return {
-    error: new KvError(code, `${address}: ${explanationOf(cause.details, ending.reason)}`, { cause }),
+    error: new KvError(code, `${address}: ${userFacingErrorText(cause.details, ending.reason)}`, { cause }),
     effect,
     remedy,
   };
@@ -25,7 +25,7 @@ export function failureOf(
  * Returns the failure for a response that carries another cluster's id. Endpoints are verified before a write is sent,
  * so a write gets such a response only if a frontend has just replaced its cluster.
  */
-export function foreignClusterFailure(address: string): Failure {
+export function foreignClusterFailure(address: string): AttemptFailure {
   const why = `${address} is of another cluster than before. If the cluster was restored or replaced, connect again`;
   return { error: new KvError("clusterChanged", why), effect: "unknownEver", remedy: "otherMember" };
 }

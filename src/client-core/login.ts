@@ -15,20 +15,20 @@ export interface Account {
 export type Authenticate = (account: Account) => Promise<{ readonly token: string }>;
 
 export class Login {
-  readonly #accounts: () => Promise<readonly Account[]>;
+  readonly #loadAccounts: () => Promise<readonly Account[]>;
   readonly #clock: Pick<Clock, "nowMs">;
   #token: string | null = null;
   #isAuthOff = false;
-  #pending: Promise<boolean> | null = null;
+  #pendingLogin: Promise<boolean> | null = null;
   /**
    * Until `untilMs`, a "permission denied" triggers no further login. `refusal` is the last login's error, which is
    * rethrown meanwhile.
    */
-  #pause: { readonly untilMs: number; readonly refusal?: unknown } = { untilMs: -Infinity };
+  #loginCooldown: { readonly untilMs: number; readonly refusal?: unknown } = { untilMs: -Infinity };
 
   /** `accounts` returns the accounts to try, in order. It is called for each login, because a password may have changed. */
   constructor(accounts: () => Promise<readonly Account[]>, clock: Pick<Clock, "nowMs">) {
-    this.#accounts = accounts;
+    this.#loadAccounts = accounts;
     this.#clock = clock;
   }
 
@@ -38,7 +38,7 @@ export class Login {
 
   /** The login in flight. */
   get pending(): Promise<unknown> | null {
-    return this.#pending;
+    return this.#pendingLogin;
   }
 
   /**
@@ -57,7 +57,9 @@ export class Login {
    * `authenticate`.
    */
   logIn(authenticate: Authenticate): Promise<boolean> {
-    return (this.#pending ??= this.#tryAccounts(authenticate).finally(() => (this.#pending = null)));
+    return (this.#pendingLogin ??= this.#tryAccounts(authenticate).finally(
+      () => (this.#pendingLogin = null),
+    ));
   }
 
   /**
@@ -81,23 +83,23 @@ export class Login {
    * that way on RaftKV's own API, and to clients with a certificate.
    */
   async #logInAfterDenial(authenticate: Authenticate): Promise<boolean> {
-    if (this.#pending === null && this.#clock.nowMs() < this.#pause.untilMs) {
-      if (this.#pause.refusal !== undefined) throw this.#pause.refusal;
+    if (this.#pendingLogin === null && this.#clock.nowMs() < this.#loginCooldown.untilMs) {
+      if (this.#loginCooldown.refusal !== undefined) throw this.#loginCooldown.refusal;
       if (this.#token !== null) return false;
     }
     try {
       const hasAccount = await this.logIn(authenticate);
-      this.#pause = { untilMs: this.#clock.nowMs() + MIN_LOGIN_INTERVAL_MS };
+      this.#loginCooldown = { untilMs: this.#clock.nowMs() + MIN_LOGIN_INTERVAL_MS };
       return hasAccount;
     } catch (refusal) {
       if (isPermanentError(refusal))
-        this.#pause = { untilMs: this.#clock.nowMs() + MIN_LOGIN_INTERVAL_MS, refusal };
+        this.#loginCooldown = { untilMs: this.#clock.nowMs() + MIN_LOGIN_INTERVAL_MS, refusal };
       throw refusal;
     }
   }
 
   async #tryAccounts(authenticate: Authenticate): Promise<boolean> {
-    const accounts = await this.#accounts();
+    const accounts = await this.#loadAccounts();
     for (const [at, account] of accounts.entries()) {
       try {
         this.#token = await authenticate(account).then(({ token }) => token, nullIfAuthOff);

@@ -13,35 +13,35 @@ import { hasErrorName } from "./classify.ts";
  */
 const REPLACEMENT_WAIT_MS = 5000;
 
-export class ReplacementDetector {
+export class ClusterReplacementDetector {
   readonly #addresses: readonly string[];
   /** The addresses that have ever served the client's cluster, or one of its predecessors. */
   readonly memberAddresses = new Set<string>();
   /** For each address, when it first answered with another cluster's id. Cleared whenever the client's own cluster answers. */
-  readonly #foreignSinceMs = new Map<string, number>();
+  readonly #otherClusterSinceMs = new Map<string, number>();
 
   constructor(addresses: readonly string[]) {
     this.#addresses = addresses;
   }
 
-  recordOwn(address: string): void {
+  recordOwnCluster(address: string): void {
     this.memberAddresses.add(address);
-    if (this.#foreignSinceMs.size > 0) this.#foreignSinceMs.clear();
+    if (this.#otherClusterSinceMs.size > 0) this.#otherClusterSinceMs.clear();
   }
 
   /** Restarts the wait after a "no leader" error. That error has no cluster id, so it may come from the client's own cluster. */
   recordFailure(error: Error): void {
-    if (hasErrorName(error, "noLeader", "leaderUnknown")) this.#foreignSinceMs.clear();
+    if (hasErrorName(error, "noLeader", "leaderUnknown")) this.#otherClusterSinceMs.clear();
   }
 
   /** Records that `address` has answered for another cluster. Returns whether the client's cluster now counts as replaced. */
-  recordForeign(address: string, nowMs: number): boolean {
-    const sinceMs = this.#foreignSinceMs.get(address) ?? nowMs;
-    this.#foreignSinceMs.set(address, sinceMs);
+  recordOtherCluster(address: string, nowMs: number): boolean {
+    const sinceMs = this.#otherClusterSinceMs.get(address) ?? nowMs;
+    this.#otherClusterSinceMs.set(address, sinceMs);
     if (!this.memberAddresses.has(address)) return false;
     return (
       nowMs - sinceMs >= REPLACEMENT_WAIT_MS ||
-      this.#addresses.every((each) => this.#foreignSinceMs.has(each))
+      this.#addresses.every((each) => this.#otherClusterSinceMs.has(each))
     );
   }
 }

@@ -3,16 +3,25 @@ import type protobuf from "protobufjs";
 import type { Services } from "../../proto/index.ts";
 import { RAFT_SCHEMA } from "../../proto/schemas.ts";
 import { defined } from "../base/assert.ts";
-import { etcdSchema, methodIn, schemaIn } from "../net/wire/etcd-schema.ts";
+import { etcdSchema, resolveSchemaMethod, schemaFromJson } from "../net/wire/etcd-schema.ts";
 import { MessageCodec, type CodecOptions } from "../net/wire/message-codec.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 
-const SCALARS = { uint32: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" } as const;
-const ETCD_OPTIONS: CodecOptions = {
-  kinds: { ...SCALARS, int64: "bigint", uint64: "unsigned" },
+const SCALAR_FIELD_KINDS = {
+  uint32: "number",
+  bool: "bool",
+  enum: "enum",
+  string: "string",
+  bytes: "bytes",
+} as const;
+const ETCD_CODEC_OPTIONS: CodecOptions = {
+  kinds: { ...SCALAR_FIELD_KINDS, int64: "bigint", uint64: "unsigned" },
   maxFields: Infinity,
 };
-const RAFT_OPTIONS: CodecOptions = { kinds: { ...SCALARS, int64: "number" }, maxFields: Infinity };
+const NATIVE_CODEC_OPTIONS: CodecOptions = {
+  kinds: { ...SCALAR_FIELD_KINDS, int64: "number" },
+  maxFields: Infinity,
+};
 
 /** A generated message type as a request: all fields are optional, and numbers may replace bigints. */
 export type RequestFields<Value> = Value extends bigint
@@ -34,7 +43,7 @@ export function typedRpc<Service extends keyof Services, Name extends keyof Serv
   service: Service,
   name: Name,
 ): RpcOf<Services[Service][Name]> {
-  return rpcByName(service, name, ETCD_OPTIONS) as RpcOf<Services[Service][Name]>;
+  return rpcByName(service, name, ETCD_CODEC_OPTIONS) as RpcOf<Services[Service][Name]>;
 }
 
 /**
@@ -44,9 +53,9 @@ export function typedRpc<Service extends keyof Services, Name extends keyof Serv
 export function rpcByName(service: string, name: string, options: CodecOptions): Rpc<object, object> {
   const isNative = service.startsWith("raft.");
   const codecOf = (side: "resolvedRequestType" | "resolvedResponseType"): MessageCodec => {
-    const schema = isNative ? (raftSchema ??= schemaIn(RAFT_SCHEMA)) : etcdSchema();
-    const type = methodIn(schema, service, name)[side];
-    return MessageCodec.of(defined(type, `no RPC ${name}`), isNative ? RAFT_OPTIONS : options);
+    const schema = isNative ? (raftSchema ??= schemaFromJson(RAFT_SCHEMA)) : etcdSchema();
+    const type = resolveSchemaMethod(schema, service, name)[side];
+    return MessageCodec.of(defined(type, `no RPC ${name}`), isNative ? NATIVE_CODEC_OPTIONS : options);
   };
   let [request, response]: [MessageCodec?, MessageCodec?] = [];
   return {

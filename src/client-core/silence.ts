@@ -4,7 +4,7 @@
  *
  * Example with a timeout of 1 s: a probe fails after 1 s of silence, but after 3 s while a put of 64 KiB is in flight.
  */
-export const CHECK_MS = 500;
+export const LIVENESS_CHECK_INTERVAL_MS = 500;
 
 /**
  * Requests up to this size, one HTTP/2 frame, do not extend the liveness timeout. Their responses keep arriving even on
@@ -15,14 +15,14 @@ const MAX_SMALL_REQUEST_BYTES = 16 * 1024;
  * This many received bytes per check are ignored as HTTP/2 control frames. A proxy sends pings and window updates even
  * while the member behind it is paused.
  */
-const CONTROL_BYTES = 256;
-const CONTROL_BYTES_PER_CALL = 32;
+const CONTROL_FRAME_BYTES_PER_CHECK = 256;
+const CONTROL_FRAME_BYTES_PER_CALL = 32;
 /**
  * The allowed silence grows by one timeout per this many bytes in transit. A server may receive much of an upload
  * without replying, and a lost packet stalls a download.
  */
-const BYTES_PER_TIMEOUT = 32 * 1024;
-const MAX_TIMEOUTS = 5;
+const TRANSIT_BYTES_PER_EXTRA_TIMEOUT = 32 * 1024;
+const MAX_TIMEOUT_MULTIPLIER = 5;
 
 export class SilenceDetector {
   readonly #timeoutMs: number;
@@ -32,11 +32,11 @@ export class SilenceDetector {
    */
   #silentMs = 0;
   /** The total size of the large requests in flight. */
-  #uploadBytes = 0;
+  #inFlightUploadBytes = 0;
   /** The total size of the large requests that have ended since the last answer. A cancelled request still occupies the link. */
   #endedUploadBytes = 0;
   /** The bytes received of responses that are still incomplete. */
-  #downloadBytes = 0;
+  #partialResponseBytes = 0;
   #receivedBytes = 0;
   #callsSinceCheck = 0;
   #hasAnswerSinceCheck = false;
@@ -46,41 +46,45 @@ export class SilenceDetector {
   }
 
   /** Whether the server has been silent for so long that the pending liveness check has failed. */
-  get isTooLong(): boolean {
-    const transitBytes = this.#uploadBytes + this.#endedUploadBytes + this.#downloadBytes;
-    const timeouts = Math.min(MAX_TIMEOUTS, 1 + Math.floor(transitBytes / BYTES_PER_TIMEOUT));
+  get hasTimedOut(): boolean {
+    const transitBytes = this.#inFlightUploadBytes + this.#endedUploadBytes + this.#partialResponseBytes;
+    const timeouts = Math.min(
+      MAX_TIMEOUT_MULTIPLIER,
+      1 + Math.floor(transitBytes / TRANSIT_BYTES_PER_EXTRA_TIMEOUT),
+    );
     return this.#silentMs >= timeouts * this.#timeoutMs;
   }
 
   callStarted(requestBytes: number): void {
     this.#callsSinceCheck += 1;
-    if (requestBytes > MAX_SMALL_REQUEST_BYTES) this.#uploadBytes += requestBytes;
+    if (requestBytes > MAX_SMALL_REQUEST_BYTES) this.#inFlightUploadBytes += requestBytes;
   }
 
   callEnded(requestBytes: number): void {
     const largeBytes = requestBytes > MAX_SMALL_REQUEST_BYTES ? requestBytes : 0;
-    this.#uploadBytes -= largeBytes;
+    this.#inFlightUploadBytes -= largeBytes;
     this.#endedUploadBytes += largeBytes;
   }
 
   recordAnswer(): void {
     this.#hasAnswerSinceCheck = true;
     this.#endedUploadBytes = 0;
-    this.#downloadBytes = 0;
+    this.#partialResponseBytes = 0;
   }
 
   probeStarted(): void {
     this.#silentMs = 0;
   }
 
-  /** Updates the length of the silence. Call it every CHECK_MS, with the total bytes that the socket has received. */
+  /** Updates the length of the silence. Call it every LIVENESS_CHECK_INTERVAL_MS, with the total bytes that the socket has received. */
   check(receivedBytes: number): void {
     const newBytes = receivedBytes - this.#receivedBytes;
-    const isUploading = newBytes > 0 && this.#uploadBytes + this.#endedUploadBytes > 0;
-    const isDownloading = newBytes > CONTROL_BYTES + CONTROL_BYTES_PER_CALL * this.#callsSinceCheck;
-    if (isDownloading && !this.#hasAnswerSinceCheck) this.#downloadBytes += newBytes;
+    const isUploading = newBytes > 0 && this.#inFlightUploadBytes + this.#endedUploadBytes > 0;
+    const isDownloading =
+      newBytes > CONTROL_FRAME_BYTES_PER_CHECK + CONTROL_FRAME_BYTES_PER_CALL * this.#callsSinceCheck;
+    if (isDownloading && !this.#hasAnswerSinceCheck) this.#partialResponseBytes += newBytes;
     const isMoving = this.#hasAnswerSinceCheck || isUploading || isDownloading;
-    this.#silentMs = isMoving ? 0 : this.#silentMs + CHECK_MS;
+    this.#silentMs = isMoving ? 0 : this.#silentMs + LIVENESS_CHECK_INTERVAL_MS;
     this.#receivedBytes = receivedBytes;
     this.#callsSinceCheck = 0;
     this.#hasAnswerSinceCheck = false;

@@ -1,5 +1,5 @@
 /** What the errors of TLS mean, by the codes of Node.js (OpenSSL) and Bun (BoringSSL). */
-const PROBLEMS: readonly (readonly [code: RegExp, problem: string])[] = [
+const TLS_ERROR_EXPLANATIONS: readonly (readonly [code: RegExp, problem: string])[] = [
   [/^ERR_TLS_CERT_ALTNAME_INVALID$/, "the server's certificate does not match the host of the endpoint"],
   [/^CERT_HAS_EXPIRED$/, "the server's certificate has expired"],
   [/^CERT_NOT_YET_VALID$/, "the server's certificate is not valid yet: check the clocks"],
@@ -28,8 +28,8 @@ const PROBLEMS: readonly (readonly [code: RegExp, problem: string])[] = [
  * Returns what is wrong with either side's TLS settings; null if the error may be transient, such as a reset during the
  * handshake.
  */
-export function tlsProblemOf(error: NodeJS.ErrnoException | null): string | null {
+export function explainTlsMisconfiguration(error: NodeJS.ErrnoException | null): string | null {
   const code = String(error?.code);
-  const problem = PROBLEMS.find(([pattern]) => pattern.test(code))?.[1];
+  const problem = TLS_ERROR_EXPLANATIONS.find(([pattern]) => pattern.test(code))?.[1];
   return problem === undefined ? null : `${problem} (${code})`;
 }

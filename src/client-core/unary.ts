@@ -28,7 +28,7 @@ export function startUnaryCall<Request, Response>(
       answer = bytes;
       call.startRead();
     },
-    onReceiveStatus: (status) => done(attemptOf(status, answer, responseDeserialize)),
+    onReceiveStatus: (status) => done(decodeUnaryOutcome(status, answer, responseDeserialize)),
   });
   call.startRead();
   call.sendMessageWithContext({}, message);
@@ -36,18 +36,18 @@ export function startUnaryCall<Request, Response>(
   return () => call.cancelWithStatus(STATUS.cancelled, "the call was cancelled");
 }
 
-function attemptOf<Response>(
+function decodeUnaryOutcome<Response>(
   status: Grpc.StatusObject,
   answer: Buffer | null,
   decode: (bytes: Buffer) => Response,
 ): UnaryOutcome<Response> {
-  if (status.code !== STATUS.ok) return failed(status);
+  if (status.code !== STATUS.ok) return errorOutcome(status);
   if (answer === null)
-    return failed({ ...status, code: STATUS.internal, details: "the answer has no message" });
+    return errorOutcome({ ...status, code: STATUS.internal, details: "the answer has no message" });
   try {
     return { response: decode(answer) };
   } catch (error) {
-    return failed({
+    return errorOutcome({
       ...status,
       code: STATUS.internal,
       details: `the answer is malformed: ${describeError(error)}`,
@@ -55,6 +55,6 @@ function attemptOf<Response>(
   }
 }
 
-function failed(status: Grpc.StatusObject): UnaryOutcome<never> {
+function errorOutcome(status: Grpc.StatusObject): UnaryOutcome<never> {
   return { error: Object.assign(new Error(status.details), status) };
 }

@@ -1,5 +1,5 @@
 import { randomBytes } from "node:crypto";
-import { formatClientCall } from "../net/wire/client-call.ts";
+import { formatRetryIdsHeader } from "../net/wire/client-call.ts";
 
 export interface WriteId {
   /** Returns the header value that identifies the write. `isRepeated` means that an earlier attempt may have taken effect. */
@@ -10,30 +10,30 @@ export interface WriteId {
 
 /** Numbers the writes of one client, so that the cluster applies each once. */
 export class WriteIdAllocator {
-  readonly #secret = randomBytes(16).toString("hex");
-  readonly #unanswered = new Set<number>();
+  readonly #sessionSecret = randomBytes(16).toString("hex");
+  readonly #pendingWriteNumbers = new Set<number>();
   #lastWriteNumber = 0;
-  #oldestUnanswered = 1;
+  #oldestPendingWriteNumber = 1;
 
   /** Returns the id of a new write. `revision` is any revision that the store had before the write. */
   next(user: string, revision: number): WriteId {
     const call = ++this.#lastWriteNumber;
     const ids = {
-      secret: this.#secret,
+      secret: this.#sessionSecret,
       user: user && Buffer.from(user).toString("hex"),
       call,
-      pending: this.#oldestUnanswered,
+      pending: this.#oldestPendingWriteNumber,
     };
-    this.#unanswered.add(call);
+    this.#pendingWriteNumbers.add(call);
     return {
-      header: (isRepeated) => formatClientCall({ ...ids, sinceRevision: isRepeated ? revision : null }),
+      header: (isRepeated) => formatRetryIdsHeader({ ...ids, sinceRevision: isRepeated ? revision : null }),
       finish: () => {
-        this.#unanswered.delete(call);
+        this.#pendingWriteNumbers.delete(call);
         while (
-          this.#oldestUnanswered <= this.#lastWriteNumber &&
-          !this.#unanswered.has(this.#oldestUnanswered)
+          this.#oldestPendingWriteNumber <= this.#lastWriteNumber &&
+          !this.#pendingWriteNumbers.has(this.#oldestPendingWriteNumber)
         )
-          this.#oldestUnanswered += 1;
+          this.#oldestPendingWriteNumber += 1;
       },
     };
   }

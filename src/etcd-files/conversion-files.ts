@@ -75,7 +75,7 @@ export async function replaceEtcdFiles(
     await etcd.requireUnchanged();
     await moveFile(fs, `${path}/${ETCD_MEMBER_DIRECTORY}`, `${path}/${aside}`);
   } catch (error) {
-    await undo(fs, path).catch(() => {});
+    await rollBackConversion(fs, path).catch(() => {});
     throw error;
   }
   await fs.syncDirectory(path);
@@ -84,7 +84,7 @@ export async function replaceEtcdFiles(
 }
 
 /** Deletes the output of a failed conversion, so that etcd has the disk space to run again. */
-async function undo(fs: FileSystem, directory: string): Promise<void> {
+async function rollBackConversion(fs: FileSystem, directory: string): Promise<void> {
   if (!(await hasEtcdFiles(fs, directory))) return;
   await eraseServers(fs, directory);
   await removeFile(fs, `${directory}/${MARKER_FILE}`, "noData");

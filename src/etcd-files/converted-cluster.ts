@@ -20,7 +20,7 @@ import type { ServerIdentity } from "../engine/storage/identity.ts";
  * The log position of a converted cluster. It restarts at 1, because etcd members with equal data can stop at different
  * indexes.
  */
-export const FIRST_POSITION = { index: 1, term: 1 } as const;
+export const CONVERTED_LOG_POSITION = { index: 1, term: 1 } as const;
 
 export interface ConvertedMembers {
   readonly serverId: MemberId;
@@ -85,13 +85,13 @@ export function convertedCluster(
   for (const { id } of leases.all()) leases.setRemaining(id, null);
   const state = {
     ...imported,
-    appliedIndex: FIRST_POSITION.index,
+    appliedIndex: CONVERTED_LOG_POSITION.index,
     lineage: NO_LINEAGE,
     clusterInfo: new ClusterInfo(attributes, [], imported.clusterInfo.version, imported.clusterInfo.limits),
     retries: new RetryWindow(imported.retries.capacity),
   };
   const addresses = members.map(({ address, voter }) => (voter ? address : `${address} (no vote)`));
-  const origin = `revision ${state.store.revision}, hash ${hashOf(state, onHashStep)}, cluster ${etcd.clusterId} of ${addresses.join(", ")}`;
+  const origin = `revision ${state.store.revision}, hash ${hashWithoutPasswords(state, onHashStep)}, cluster ${etcd.clusterId} of ${addresses.join(", ")}`;
   const clusterId = createHash("sha256").update(origin).digest("hex").slice(0, 32);
   return { origin, identity: { clusterId, serverId, members, longIds }, state };
 }
@@ -102,7 +102,7 @@ export function convertedInitialState(
   auth: AuthState,
 ): InitialServerState {
   const { hardState, snapshot } = restoredInitialState(
-    { info: { position: FIRST_POSITION }, state: { ...state, auth } },
+    { info: { position: CONVERTED_LOG_POSITION }, state: { ...state, auth } },
     identity,
   );
   return {
@@ -112,7 +112,10 @@ export function convertedInitialState(
 }
 
 /** Hashes the state without password hashes, which differ between members that ever ran etcd 3.4: each drew its own salts. */
-function hashOf({ store, auth: own, clusterInfo, retries }: KvState, onStep: () => void): string {
+function hashWithoutPasswords(
+  { store, auth: own, clusterInfo, retries }: KvState,
+  onStep: () => void,
+): string {
   const users = new Map(
     Array.from(own.users, ([name, user]) => [name, { ...user, passwordHash: user.passwordHash && "some" }]),
   );

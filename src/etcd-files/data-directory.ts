@@ -15,23 +15,23 @@ import { LIMITS_VERSION } from "../engine/kv/cluster-version.ts";
 import type { KvState } from "../engine/kv/state/kv-state.ts";
 import { closeOnError, type FileSystem } from "../engine/storage/fs/file-system.ts";
 import { BoltReader } from "./bbolt/reader.ts";
-import { corruptAlarmsIn, unsettledChanges } from "./fence.ts";
-import { importMembers, wasStored } from "./import-members.ts";
+import { readCorruptAlarmMemberIds, possiblyUnappliedChanges } from "./fence.ts";
+import { importMembers, isMemberIdInDatabase } from "./import-members.ts";
 import { isAuthEnabledIn } from "./import-users.ts";
 import { importDatabase, type ImportProgress } from "./import.ts";
-import { compactedRevisionIn, numberIn, type EtcdId } from "./items.ts";
+import { compactedRevisionIn, readBucketUint64, type EtcdId } from "./items.ts";
 import { ETCD_MEMBER_DIRECTORY } from "./member-directory.ts";
 import { readRaftSnapshot, type RaftSnapshot } from "./raft-snapshot.ts";
-import { withRaftkvBucket } from "./raftkv-bucket.ts";
+import { mergeRaftkvBucket } from "./raftkv-bucket.ts";
 import { BUCKETS, META_KEYS } from "./schema.ts";
-import { logFilesIn, readEtcdWal, type EtcdLog } from "./wal.ts";
+import { listWalFiles, readEtcdWal, type EtcdLog } from "./wal.ts";
 
-const SNAPSHOT_PROCEDURE =
+const MIGRATE_BY_SNAPSHOT_ADVICE =
   'stop its clients, run "etcdctl snapshot save FILE", and start each member of RaftKV with an empty --data-dir and --restore FILE';
-const ADVICE_IF_INTACT = `etcd still starts on its files. Start it, ${SNAPSHOT_PROCEDURE}`;
+const ADVICE_IF_INTACT = `etcd still starts on its files. Start it, ${MIGRATE_BY_SNAPSHOT_ADVICE}`;
 const ADVICE_IF_FENCED =
   'etcd still starts on its files. Start it, lift its fence with "raftkv follow fence ENDPOINTS --abort", put a key, raise the fence again, and stop etcd with SIGTERM';
-const ADVICE_IF_CORRUPT = `The files are unchanged, but etcd may not start on them either. Restore a backup, or start etcd at a sound member, ${SNAPSHOT_PROCEDURE}`;
+const ADVICE_IF_CORRUPT = `The files are unchanged, but etcd may not start on them either. Restore a backup, or start etcd at a sound member, ${MIGRATE_BY_SNAPSHOT_ADVICE}`;
 
 /** Returns the error that explains why an etcd data directory was not converted, and what the operator can do. */
 export function notConvertedError(
@@ -56,9 +56,9 @@ export interface EtcdDirectory extends AsyncDisposable {
   /** Whether etcd's writes are blocked by a fence (fence.ts). The converted cluster has no fence. */
   readonly isFenced: boolean;
   /** Whether etcd updates its consistent index for every applied log entry. That is true from etcd 3.5 on. */
-  readonly recordsEveryEntry: boolean;
+  readonly hasExactConsistentIndex: boolean;
   /** Throws if the log has a write that the database lacks. */
-  requireWholeLog(): void;
+  requireWalFullyApplied(): void;
   /** Imports the state, whose values are read from the database until this object is disposed. Rejects with RaftKvError. */
   readState(progress: ImportProgress): Promise<KvState>;
   /** Rejects if etcd has written anything since the directory was opened. */
@@ -76,7 +76,7 @@ export async function openEtcdDirectory(
 ): Promise<EtcdDirectory> {
   const etcd = await inspectEtcdDirectory(fs, path, logDirectory);
   try {
-    etcd.requireWholeLog();
+    etcd.requireWalFullyApplied();
     return etcd;
   } catch (error) {
     await etcd[Symbol.asyncDispose]();
@@ -100,14 +100,14 @@ export async function inspectEtcdDirectory(
   };
   return closeOnError(file, async (): Promise<EtcdDirectory> => {
     const bolt = new BoltReader(databasePath, file);
-    const logFiles = await logFilesIn(fs, logDirectory);
+    const logFiles = await listWalFiles(fs, logDirectory);
     if (logFiles.length === 0)
       throw notConvertedError(
         path,
         `${logDirectory} has no log; if it is elsewhere, give --wal-dir`,
         ADVICE_IF_CORRUPT,
       );
-    const appliedIndex = numberIn(bolt, BUCKETS.meta, META_KEYS.index);
+    const appliedIndex = readBucketUint64(bolt, BUCKETS.meta, META_KEYS.index);
     const log = await readEtcdWal(fs, logFiles, appliedIndex);
     // Before etcd 3.6, the members' names and URLs must be read from the .snap file. From 3.6 on, etcd itself reads
     // them from its database.
@@ -121,7 +121,7 @@ export async function inspectEtcdDirectory(
     const members = importMembers(bolt, log, snapshot);
     if (!members.has(log.memberId))
       throw notConvertedError(path, `member ${log.memberId} is not in its cluster`, ADVICE_IF_CORRUPT);
-    const fences = corruptAlarmsIn(bolt);
+    const fences = readCorruptAlarmMemberIds(bolt);
     if (!fences.every((id) => isFenceMemberId(id, bolt, log, snapshot)))
       throw notConvertedError(path, "its cluster has the alarm CORRUPT", ADVICE_IF_CORRUPT);
     const recordsEveryEntry = bolt.get(BUCKETS.meta, META_KEYS.term) !== null;
@@ -134,10 +134,10 @@ export async function inspectEtcdDirectory(
       hasV2Keys: log.hasV2Keys || snapshot.hasV2Keys,
       isAuthEnabled: isAuthEnabledIn(bolt),
       isFenced: fences.length > 0,
-      recordsEveryEntry,
-      requireWholeLog() {
+      hasExactConsistentIndex: recordsEveryEntry,
+      requireWalFullyApplied() {
         try {
-          const later = unsettledChanges(log.changes, appliedIndex, fences);
+          const later = possiblyUnappliedChanges(log.changes, appliedIndex, fences);
           const lacking =
             snapshot.index > appliedIndex ? snapshot.index : findUnappliedIndex(bolt, later, log.commitIndex);
           if (lacking === null) return;
@@ -158,7 +158,7 @@ export async function inspectEtcdDirectory(
           const {
             auth,
             clusterInfo: { limits },
-          } = (await withRaftkvBucket(bolt, imported)).state;
+          } = (await mergeRaftkvBucket(bolt, imported)).state;
           if (limits.length === 0) return { ...imported.state, auth };
           return {
             ...imported.state,
@@ -170,8 +170,9 @@ export async function inspectEtcdDirectory(
         }
       },
       async requireUnchanged() {
-        const isSame = !bolt.hasChanged() && (await logFilesIn(fs, logDirectory)).at(-1) === log.end.path;
-        if (!isSame || (await hasGrown(fs, log)))
+        const isSame =
+          !bolt.hasChanged() && (await listWalFiles(fs, logDirectory)).at(-1) === log.endPosition.path;
+        if (!isSame || (await hasWalGrown(fs, log)))
           throw notConvertedError(path, "etcd is still writing to them");
       },
       // The file was only read, so a failure to close it loses nothing.
@@ -200,7 +201,10 @@ function findUnappliedIndex(bolt: BoltReader, later: EtcdLog["changes"], commitI
     // The database need not have a member's published name and URLs, because import-members.ts reads them from the WAL.
     if (change.kind === "published") return true;
     if (change.kind === "member")
-      return change.index <= commitIndex && (change.how !== "addLearner" || wasStored(bolt, change.id));
+      return (
+        change.index <= commitIndex &&
+        (change.changeType !== "addLearner" || isMemberIdInDatabase(bolt, change.id))
+      );
     if (change.kind !== "lease") return false;
     if (decided.has(change.id) && change.isGrant) return true;
     decided.add(change.id);
@@ -215,13 +219,13 @@ function findUnappliedIndex(bolt: BoltReader, later: EtcdLog["changes"], commitI
  */
 function isFenceMemberId(id: EtcdId, bolt: BoltReader, log: EtcdLog, snapshot: RaftSnapshot): boolean {
   const logged = log.changes.flatMap((change) => (change.kind === "member" ? [change.id] : []));
-  const known = ["0", ...snapshot.configuration.keys(), ...snapshot.removed, ...logged];
-  return !known.includes(id) && !wasStored(bolt, id);
+  const known = ["0", ...snapshot.isLearnerById.keys(), ...snapshot.removedMemberIds, ...logged];
+  return !known.includes(id) && !isMemberIdInDatabase(bolt, id);
 }
 
-async function hasGrown(fs: FileSystem, { end }: EtcdLog): Promise<boolean> {
-  const file = await fs.openRead(end.path);
+async function hasWalGrown(fs: FileSystem, { endPosition }: EtcdLog): Promise<boolean> {
+  const file = await fs.openRead(endPosition.path);
   if (file === null) return true;
-  const next = await file.read(end.offset, 8).finally(() => file.close());
+  const next = await file.read(endPosition.offset, 8).finally(() => file.close());
   return next.some((byte) => byte !== 0);
 }

@@ -7,21 +7,23 @@
  *
  * Functions that take a BoltReader pass on its errors.
  */
-import { CORRUPT } from "../engine/kv/cluster-info.ts";
+import { CORRUPT_ALARM } from "../engine/kv/cluster-info.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
-import { idOf, numberAt, type EtcdId } from "./items.ts";
+import { protoIdField, protoIntegerField, type EtcdId } from "./items.ts";
 import type { LoggedChange } from "./logged-change.ts";
 import { BUCKETS } from "./schema.ts";
 import type { EtcdLog } from "./wal.ts";
 
-type Changes = EtcdLog["changes"];
+type WalChanges = EtcdLog["changes"];
 
-const REFUSED_KINDS: ReadonlySet<LoggedChange["kind"]> = new Set(["keys", "lease", "compaction"]);
+const KINDS_BLOCKED_BY_FENCE: ReadonlySet<LoggedChange["kind"]> = new Set(["keys", "lease", "compaction"]);
 
 /** Returns the member ids of the CORRUPT alarms in the database. */
-export function corruptAlarmsIn(bolt: BoltReader): readonly EtcdId[] {
-  const alarms = [...bolt.items(BUCKETS.alarm)].filter(({ key }) => numberAt(key, 2) === CORRUPT);
-  return alarms.map(({ key }) => idOf(key, 1));
+export function readCorruptAlarmMemberIds(bolt: BoltReader): readonly EtcdId[] {
+  const alarms = [...bolt.items(BUCKETS.alarm)].filter(
+    ({ key }) => protoIntegerField(key, 2) === CORRUPT_ALARM,
+  );
+  return alarms.map(({ key }) => protoIdField(key, 1));
 }
 
 /**
@@ -29,22 +31,26 @@ export function corruptAlarmsIn(bolt: BoltReader): readonly EtcdId[] {
  * alarm) were applied, and writes after it were rejected, so both are left out. If the WAL no longer has the entry that
  * raised a fence, nothing is left out.
  */
-export function unsettledChanges(changes: Changes, appliedIndex: number, fences: readonly EtcdId[]): Changes {
-  const raisedAt = fences.flatMap((fence) => indexOfRaise(changes, appliedIndex, fence) ?? []);
+export function possiblyUnappliedChanges(
+  changes: WalChanges,
+  appliedIndex: number,
+  fences: readonly EtcdId[],
+): WalChanges {
+  const raisedAt = fences.flatMap((fence) => fenceActivationIndex(changes, appliedIndex, fence) ?? []);
   if (raisedAt.length < fences.length) return changes.filter(({ index }) => index > appliedIndex);
   // If the database contains a fence alarm, etcd has applied every entry before the one that raised it, even if the
   // consistent index of etcd 3.4 is lower.
   const reachedIndex = Math.max(appliedIndex, ...raisedAt);
   // Keep membership changes even if the database has them, because membership is rebuilt from the WAL.
-  return withoutRefused(changes, fences).filter(
+  return withoutFencedWrites(changes, fences).filter(
     ({ kind, index }) => index > (kind === "member" ? appliedIndex : reachedIndex),
   );
 }
 
 /** Returns the index of the earliest WAL entry that can have raised the stored fence alarm, or null if the WAL lacks it. */
-function indexOfRaise(changes: Changes, appliedIndex: number, fence: EtcdId): number | null {
+function fenceActivationIndex(changes: WalChanges, appliedIndex: number, fence: EtcdId): number | null {
   const alarms = changes.filter((change) => change.kind === "alarm");
-  const own = alarms.filter(({ type, id }) => type === CORRUPT && id === fence);
+  const own = alarms.filter(({ type, id }) => type === CORRUPT_ALARM && id === fence);
   const applied = own.findLast(({ index }) => index <= appliedIndex);
   const raise = applied?.isRaised ? applied : own.find(({ index }) => index > appliedIndex);
   return raise?.isRaised ? raise.index : null;
@@ -57,17 +63,17 @@ function indexOfRaise(changes: Changes, appliedIndex: number, fence: EtcdId): nu
  * disables a fence. Clearing any alarm disables it too. Raising a second alarm of an already listed type changes
  * nothing.
  */
-function withoutRefused(changes: Changes, fences: readonly EtcdId[]): Changes {
+function withoutFencedWrites(changes: WalChanges, fences: readonly EtcdId[]): WalChanges {
   const listedByType = new Map<number, Set<EtcdId>>();
-  const kept: Changes[number][] = [];
+  const kept: WalChanges[number][] = [];
   let isRefusing = false;
   for (const change of changes) {
-    if (!(isRefusing && REFUSED_KINDS.has(change.kind))) kept.push(change);
+    if (!(isRefusing && KINDS_BLOCKED_BY_FENCE.has(change.kind))) kept.push(change);
     if (change.kind !== "alarm") continue;
     const listed = listedByType.get(change.type) ?? new Set();
     listedByType.set(change.type, listed);
     if (change.isRaised) {
-      if (listed.size === 0) isRefusing = change.type === CORRUPT && fences.includes(change.id);
+      if (listed.size === 0) isRefusing = change.type === CORRUPT_ALARM && fences.includes(change.id);
       listed.add(change.id);
     } else {
       isRefusing = false;

@@ -3,69 +3,73 @@
  * loaded: each segment records their offsets in etcd's file, and reads them on demand.
  */
 import { crc32 } from "node:zlib";
-import { firstWhere } from "../base/bisect.ts";
+import { binarySearchFirst } from "../base/bisect.ts";
 import { bytesTag, integerTag, type MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { NO_LEASE, type Revision } from "../engine/kv/key-version.ts";
 import type { RevisionStore } from "../engine/kv/store/revision-store.ts";
 import { SegmentLoader } from "../engine/kv/store/segment-loader.ts";
 import { Spool, type SpoolFile } from "../engine/kv/store/spool.ts";
-import { RECORD_HEAD_BYTES, writeRecordHead, type RecordHead } from "../engine/kv/store/value-segment.ts";
+import {
+  RECORD_HEAD_BYTES,
+  writeRecordHead,
+  type KeyRecordHeader,
+} from "../engine/kv/store/value-segment.ts";
 import type { BoltItem, BoltReader } from "./bbolt/reader.ts";
 import { compactedRevisionIn, decodeItem, decodeRevision, type RevisionKey } from "./items.ts";
 import { BUCKETS } from "./schema.ts";
 
 /** Values at most this far apart in the file are fetched with one read. */
-const MAX_GAP_BYTES = 4096;
+const MAX_MERGED_READ_GAP_BYTES = 4096;
 const MAX_BATCH_BYTES = 256 * 1024;
 /** The same segment size limit that a running store uses. */
 const MAX_SEGMENT_BYTES = 128 * 1024 * 1024;
 /** The first revision that can be a change, because an empty store is at revision 1. */
 const FIRST_WRITE_REVISION: Revision = 2;
 
-interface KeyValue extends RecordHead {
+interface KeyValue extends KeyRecordHeader {
   readonly key: Buffer;
   readonly value: Buffer;
   /** Where the value begins in its message. */
-  readonly valueAt: number;
+  readonly valueOffset: number;
 }
 
 /** Progress callbacks. Each receives the bytes processed since its last call. */
-export interface KeyProgress {
-  readonly indexed: (bytes: number) => void;
+export interface KeyImportCallbacks {
+  readonly onIndexed: (bytes: number) => void;
   /** Called while the imported segments are copied to their own files. */
-  readonly copied: (bytes: number) => void;
+  readonly onCopied: (bytes: number) => void;
 }
 
 /** Imports all key versions into a store that holds only leases, and finishes any pending compaction. Throws RaftKvError. */
-export function importKeys(bolt: BoltReader, store: RevisionStore, progress: KeyProgress): void {
+export function importKeys(bolt: BoltReader, store: RevisionStore, progress: KeyImportCallbacks): void {
   const compacted = compactedRevisionIn(bolt);
   const segmentBytes = Math.min(
     MAX_SEGMENT_BYTES,
     Math.max(store.segments.tuning.segmentBytes, bolt.file.size / 64),
   );
   let last: Revision = 1;
-  let segment = new ImportedSegment(bolt, progress.copied);
-  for (const [version, item] of versionsIn(bolt)) {
+  let segment = new ImportedSegment(bolt, progress.onCopied);
+  for (const [version, item] of readKeyVersions(bolt)) {
     last = version.modRevision;
-    segment.add(version, item.offset + version.valueAt);
+    segment.add(version, item.offset + version.valueOffset);
     if (segment.size < segmentBytes) continue;
     segment.loadInto(store, last);
-    progress.indexed(segment.size);
-    segment = new ImportedSegment(bolt, progress.copied);
+    progress.onIndexed(segment.size);
+    segment = new ImportedSegment(bolt, progress.onCopied);
   }
   if (segment.size > 0) segment.loadInto(store, last);
-  progress.indexed(segment.size);
+  progress.onIndexed(segment.size);
   store.restoreRevisions(Math.max(last, compacted), compacted);
-  while (store.reclaimer.reclaimStep(false) !== null) progress.indexed(0);
+  while (store.reclaimer.reclaimStep(false) !== null) progress.onIndexed(0);
 }
 
 /** Yields all key versions in revision order, each with its bbolt item. Throws RaftKvError on corruption. */
-export function* versionsIn(bolt: BoltReader): Generator<readonly [KeyValue, BoltItem], void, void> {
+export function* readKeyVersions(bolt: BoltReader): Generator<readonly [KeyValue, BoltItem], void, void> {
   const compacted = compactedRevisionIn(bolt);
-  let last: RevisionKey = { revision: 1, number: -1, isDeletion: false };
+  let last: RevisionKey = { revision: 1, subRevision: -1, isDeletion: false };
   for (const item of bolt.items(BUCKETS.key)) {
     const place = decodeRevision(bolt, item.key, item.offset);
-    if (place.revision > Math.max(1, compacted) && !follows(place, last, compacted))
+    if (place.revision > Math.max(1, compacted) && !isNextRevisionKey(place, last, compacted))
       throw bolt.corruptionError(item.offset, `changes before revision ${place.revision} are missing`);
     last = place;
     // "etcdutl snapshot restore --bump-revision" leaves a revision without a key.
@@ -78,9 +82,13 @@ export function* versionsIn(bolt: BoltReader): Generator<readonly [KeyValue, Bol
 }
 
 /** Returns whether a change directly follows `last`. Gaps are allowed only up to the compacted revision. */
-function follows({ revision, number }: RevisionKey, last: RevisionKey, compacted: Revision): boolean {
-  if (revision === last.revision) return number === last.number + 1;
-  return number === 0 && revision === Math.max(last.revision, compacted) + 1;
+function isNextRevisionKey(
+  { revision, subRevision }: RevisionKey,
+  last: RevisionKey,
+  compacted: Revision,
+): boolean {
+  if (revision === last.revision) return subRevision === last.subRevision + 1;
+  return subRevision === 0 && revision === Math.max(last.revision, compacted) + 1;
 }
 
 /** Decodes an mvccpb.KeyValue. Returns null if it contradicts the revision under which it is stored. */
@@ -104,7 +112,7 @@ function decodeKeyValue(cursor: MessageCursor, { revision, isDeletion }: Revisio
   return {
     key: cursor.bytes.subarray(keyAt, keyEnd),
     value,
-    valueAt,
+    valueOffset: valueAt,
     modRevision: revision,
     createRevision,
     version,
@@ -123,7 +131,7 @@ class ImportedSegment implements SpoolFile {
   /** For each record: where its value is in etcd's file, and where it ends in the segment. */
   readonly #valueFileOffsets: number[] = [];
   readonly #valueEndOffsets: number[] = [];
-  readonly #values = { size: 0, checksum: 0 };
+  readonly #valuesSizeAndChecksum = { size: 0, checksum: 0 };
 
   constructor(bolt: BoltReader, copied: (bytes: number) => void) {
     this.#bolt = bolt;
@@ -131,17 +139,18 @@ class ImportedSegment implements SpoolFile {
   }
 
   get size(): number {
-    return this.#keys.size + this.#values.size;
+    return this.#keys.size + this.#valuesSizeAndChecksum.size;
   }
 
   add(version: KeyValue, offset: number): void {
     const at = this.#keys.reserve(RECORD_HEAD_BYTES + version.keyLength, MAX_BATCH_BYTES);
     writeRecordHead(this.#keys.tail, at, version);
     this.#keys.tail.set(version.key, at + RECORD_HEAD_BYTES);
-    this.#values.size += version.valueLength;
-    if (version.valueLength > 0) this.#values.checksum = crc32(version.value, this.#values.checksum);
+    this.#valuesSizeAndChecksum.size += version.valueLength;
+    if (version.valueLength > 0)
+      this.#valuesSizeAndChecksum.checksum = crc32(version.value, this.#valuesSizeAndChecksum.checksum);
     this.#valueFileOffsets.push(offset);
-    this.#valueEndOffsets.push(this.#values.size);
+    this.#valueEndOffsets.push(this.#valuesSizeAndChecksum.size);
   }
 
   /** Adds this segment to the store. `revision` is the revision of its last record. */
@@ -151,8 +160,8 @@ class ImportedSegment implements SpoolFile {
       isBase: false,
       records: this.#valueEndOffsets.length,
       keys: { size: keys.size, checksum: keys.checksum },
-      values: this.#values,
-      dead: Buffer.alloc(0),
+      values: this.#valuesSizeAndChecksum,
+      deadBitmap: Buffer.alloc(0),
     };
     const records = Buffer.allocUnsafe(keys.size);
     keys.readInto(records, 0, keys.size, 0);
@@ -165,7 +174,7 @@ class ImportedSegment implements SpoolFile {
         keys.readInto(target, at, length, offset);
         this.#onCopied(length);
       },
-      damaged: (offset) => this.damaged(offset),
+      throwCorruption: (offset) => this.throwCorruption(offset),
     };
     loader.segment.values.file = this;
   }
@@ -178,13 +187,13 @@ class ImportedSegment implements SpoolFile {
       (offsets[record] as number) + Math.max(0, offset - startOf(record));
     const to = (record: number): number =>
       (offsets[record] as number) + Math.min(end, ends[record] as number) - startOf(record);
-    let record = firstWhere(0, ends.length, (each) => (ends[each] as number) > offset);
+    let record = binarySearchFirst(0, ends.length, (each) => (ends[each] as number) > offset);
     for (let filled = at; filled < at + length;) {
       const start = from(record);
       let next = record + 1;
       for (; startOf(next) < end && to(next) - start <= MAX_BATCH_BYTES; next++) {
         const gap = from(next) - to(next - 1);
-        if (gap < 0 || gap > MAX_GAP_BYTES) break;
+        if (gap < 0 || gap > MAX_MERGED_READ_GAP_BYTES) break;
       }
       const run = Buffer.allocUnsafe(to(next - 1) - start);
       this.#bolt.readInto(run, 0, run.length, start);
@@ -194,7 +203,7 @@ class ImportedSegment implements SpoolFile {
     this.#onCopied(length);
   }
 
-  damaged(_offset: number): never {
+  throwCorruption(_offset: number): never {
     throw this.#bolt.corruptionError(null, "the file has changed while it was read");
   }
 }

@@ -21,9 +21,9 @@ export function importMembers(
   snapshot: RaftSnapshot,
 ): ReadonlyMap<EtcdId, MemberAttributes> {
   const members = new Map<EtcdId, MemberAttributes>();
-  for (const [id, isLearner] of snapshot.configuration)
+  for (const [id, isLearner] of snapshot.isLearnerById)
     members.set(id, { ...memberInSnapshot(bolt, log, snapshot, id), isLearner });
-  const removed = new Set(snapshot.removed);
+  const removed = new Set(snapshot.removedMemberIds);
   for (const change of log.changes) {
     if (change.index <= snapshot.index || change.index > log.commitIndex) continue;
     if (change.kind !== "member" && change.kind !== "published") continue;
@@ -31,15 +31,15 @@ export function importMembers(
     const member = members.get(id);
     if (change.kind === "published") {
       if (member) members.set(id, { ...member, name: change.name, clientUrls: change.clientUrls });
-    } else if (change.how === "remove") {
+    } else if (change.changeType === "remove") {
       if (members.delete(id)) removed.add(id);
-    } else if (change.how === "promote") {
+    } else if (change.changeType === "promote") {
       if (member) members.set(id, { ...member, isLearner: false });
-    } else if (change.how === "update") {
-      if (member && hasFreeUrls(change, members))
+    } else if (change.changeType === "update") {
+      if (member && hasNoPeerUrlConflict(change, members))
         members.set(id, { ...member, peerUrls: change.member.peerUrls });
-    } else if (!member && !removed.has(id) && wasAdded(bolt, change, members)) {
-      members.set(id, { ...change.member, isLearner: change.how === "addLearner" });
+    } else if (!member && !removed.has(id) && wasMemberAddAccepted(bolt, change, members)) {
+      members.set(id, { ...change.member, isLearner: change.changeType === "addLearner" });
     }
   }
   const lacking = [...members].find(([, { peerUrls }]) => peerUrls.length === 0);
@@ -48,7 +48,7 @@ export function importMembers(
 }
 
 /** Returns whether the database lists `id` as a current or removed member. */
-export function wasStored(bolt: BoltReader, id: EtcdId): boolean {
+export function isMemberIdInDatabase(bolt: BoltReader, id: EtcdId): boolean {
   return [BUCKETS.members, BUCKETS.removedMembers].some((bucket) => bolt.get(bucket, id) !== null);
 }
 
@@ -72,16 +72,17 @@ function memberInSnapshot(
  * Returns whether etcd accepted a MemberAdd from its WAL. etcd may have refused a second learner because of its learner
  * limit, which the files do not record. Such a learner counts only if the database has it.
  */
-function wasAdded(
+function wasMemberAddAccepted(
   bolt: BoltReader,
   change: LoggedMemberChange,
   members: ReadonlyMap<EtcdId, MemberAttributes>,
 ): boolean {
-  const mayExceedLimit = change.how === "addLearner" && members.values().some(({ isLearner }) => isLearner);
-  return wasStored(bolt, change.id) || (hasFreeUrls(change, members) && !mayExceedLimit);
+  const mayExceedLimit =
+    change.changeType === "addLearner" && members.values().some(({ isLearner }) => isLearner);
+  return isMemberIdInDatabase(bolt, change.id) || (hasNoPeerUrlConflict(change, members) && !mayExceedLimit);
 }
 
-function hasFreeUrls(
+function hasNoPeerUrlConflict(
   { id, member }: LoggedMemberChange,
   members: ReadonlyMap<EtcdId, MemberAttributes>,
 ): boolean {

@@ -2,14 +2,14 @@
 import { createHash } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
 import { bytesTag, integerTag, type MessageCursor } from "../base/protobuf/message-cursor.ts";
-import { AuthLoader, authItems } from "../engine/kv/auth/auth-sections.ts";
+import { AuthLoader, authSectionItems } from "../engine/kv/auth/auth-sections.ts";
 import { AuthState, NO_TOKEN_KEY, type User } from "../engine/kv/auth/auth-state.ts";
 import { bcryptCost } from "../engine/kv/auth/password-hash.ts";
-import { ACCESS, byRange, type Permission } from "../engine/kv/auth/permission.ts";
+import { ACCESS_TYPES, byRange, type Permission } from "../engine/kv/auth/permission.ts";
 import { singleKey } from "../engine/kv/key-range.ts";
 import { ROOT } from "../engine/kv/log-rules.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
-import { decodeItem, numberIn } from "./items.ts";
+import { decodeItem, readBucketUint64 } from "./items.ts";
 import { AUTH_KEYS, BUCKETS } from "./schema.ts";
 
 /** Reads the users and roles. Throws RaftKvError if the database is corrupt or unreadable. */
@@ -18,7 +18,7 @@ export function importUsers(bolt: BoltReader): AuthState {
   const found = decodeNamedItems(bolt, BUCKETS.users, decodeUser);
   const isEnabled = isAuthEnabledIn(bolt);
   const initial = new AuthState();
-  const counted = numberIn(bolt, BUCKETS.auth, AUTH_KEYS.revision);
+  const counted = readBucketUint64(bolt, BUCKETS.auth, AUTH_KEYS.revision);
   if (!isEnabled && roles.size + found.length === 0 && counted <= initial.revision) return initial;
   const revision = Math.max(counted, initial.revision + 1);
   const users = new Map<ByteString, User>();
@@ -26,10 +26,10 @@ export function importUsers(bolt: BoltReader): AuthState {
     const known = [...new Set(granted)].filter((role) => role === ROOT || roles.has(role));
     users.set(name, { passwordHash, passwordRevision: revision, roles: known.toSorted() });
   }
-  const tokenKey = isEnabled ? tokenKeyOf(users) : null;
+  const tokenKey = isEnabled ? deriveTokenSigningKey(users) : null;
   // Validate with the loader used at startup, so that inconsistent users fail the import rather than the next start.
   const loader = new AuthLoader();
-  const sections = authItems(new AuthState({ revision, tokenKey, users, roles }));
+  const sections = authSectionItems(new AuthState({ revision, tokenKey, users, roles }));
   const auth = sections.every(([name, items]) => loader.add(name, items.flat())) ? loader.finish() : null;
   if (auth === null) throw bolt.corruptionError(null, "the users and roles do not fit together");
   return auth;
@@ -54,7 +54,7 @@ export function isAuthEnabledIn(bolt: BoltReader): boolean {
  * Derives a token signing key from the password hashes, because etcd stores no key and all members need the same one.
  * The hashes' random salts make the key unguessable.
  */
-function tokenKeyOf(users: ReadonlyMap<ByteString, User>): string {
+function deriveTokenSigningKey(users: ReadonlyMap<ByteString, User>): string {
   const hashes = Array.from(users.values(), ({ passwordHash }) => passwordHash);
   if (hashes.every((hash) => hash === null)) return NO_TOKEN_KEY;
   return createHash("sha256").update(JSON.stringify(hashes)).digest("base64url");
@@ -120,7 +120,7 @@ function decodePermission(cursor: MessageCursor): Permission | null {
     else if (tag === bytesTag(3)) end = cursor.byteString();
     else cursor.skip(tag & 7);
   }
-  const access = ACCESS[type];
+  const access = ACCESS_TYPES[type];
   if (access === undefined) return null;
   return { range: end === "" ? singleKey(start) : { start, end: end === "\0" ? null : end }, access };
 }

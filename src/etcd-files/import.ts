@@ -5,7 +5,7 @@ import { integerTag, type MessageCursor } from "../base/protobuf/message-cursor.
 import { ClusterInfo } from "../engine/kv/cluster-info.ts";
 import { SEGMENTS_VERSION } from "../engine/kv/cluster-version.ts";
 import { NO_LEASE, type LeaseId } from "../engine/kv/key-version.ts";
-import { sectionsOf, type KvState } from "../engine/kv/state/kv-state.ts";
+import { encodeStateSections, type KvState } from "../engine/kv/state/kv-state.ts";
 import { RETRY_WINDOW_CAPACITY } from "../engine/kv/log-rules.ts";
 import { RetryWindow } from "../engine/kv/retries/retry-window.ts";
 import { isCount } from "../engine/kv/state/sections.ts";
@@ -17,7 +17,7 @@ import { checksumText } from "../engine/storage/text-record.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
 import { importKeys } from "./import-keys.ts";
 import { importUsers } from "./import-users.ts";
-import { decodeItem, numberIn } from "./items.ts";
+import { decodeItem, readBucketUint64 } from "./items.ts";
 import { BUCKETS, META_KEYS, SNAPSHOT_HASH_BYTES } from "./schema.ts";
 
 /** A placeholder cluster id, because etcd's database does not store one. */
@@ -56,18 +56,18 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgress): Snap
   // The index and the term are at least 1. A new etcd member has stored no index, and a restore by etcd 3.4 stores no
   // term.
   const position = {
-    index: Math.max(1, numberIn(bolt, BUCKETS.meta, META_KEYS.index)),
-    term: Math.max(1, numberIn(bolt, BUCKETS.meta, META_KEYS.term)),
+    index: Math.max(1, readBucketUint64(bolt, BUCKETS.meta, META_KEYS.index)),
+    term: Math.max(1, readBucketUint64(bolt, BUCKETS.meta, META_KEYS.term)),
   };
   const [auth, store] = [importUsers(bolt), new RevisionStore()];
-  for (const { id, ttlSeconds, remainingSeconds } of leasesIn(bolt)) {
+  for (const { id, ttlSeconds, remainingSeconds } of readEtcdLeases(bolt)) {
     store.leases.grant(id, ttlSeconds);
     store.leases.setRemaining(id, remainingSeconds);
   }
   let [indexedBytes, copiedBytes] = [0, 0];
   importKeys(bolt, store, {
-    indexed: (bytes) => progress("reading", (indexedBytes += bytes), bolt.file.size),
-    copied: (bytes) => {
+    onIndexed: (bytes) => progress("reading", (indexedBytes += bytes), bolt.file.size),
+    onCopied: (bytes) => {
       // The progress wraps around, because the segments are copied once for each restored server.
       copiedBytes = (copiedBytes + bytes) % store.segments.size;
       progress("copying", copiedBytes, store.segments.size);
@@ -83,7 +83,7 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgress): Snap
   // The snapshot sections of the state include the checksums of all segments, so a checksum over the sections covers
   // every key and value.
   let checksum = 0;
-  for (const section of sectionsOf(state)) checksum = crc32(section, checksum);
+  for (const section of encodeStateSections(state)) checksum = crc32(section, checksum);
   const { size } = bolt.file;
   return {
     clusterId: PLACEHOLDER_CLUSTER_ID,
@@ -118,7 +118,7 @@ export function checkSchema(bolt: BoltReader): void {
 }
 
 /** Yields all leases. Throws RaftKvError if one is corrupt. */
-export function* leasesIn(bolt: BoltReader): Generator<EtcdLease, void, void> {
+export function* readEtcdLeases(bolt: BoltReader): Generator<EtcdLease, void, void> {
   for (const item of bolt.items(BUCKETS.lease)) {
     const { id, ttlSeconds, remainingSeconds } = decodeItem(bolt, item, decodeLease);
     const fits = item.key.length === 8 && item.key.readBigInt64BE() === id && id !== NO_LEASE;

@@ -8,7 +8,7 @@ import { BUCKETS, META_KEYS, REVISION_BYTES, REVISION_SEPARATOR, TOMBSTONE } fro
 export interface RevisionKey {
   readonly revision: Revision;
   /** etcd's sub-revision: the position of the change within its transaction, from 0. */
-  readonly number: number;
+  readonly subRevision: number;
   readonly isDeletion: boolean;
 }
 
@@ -23,7 +23,7 @@ export function decodeItem<T>(bolt: BoltReader, item: BoltItem, decode: (cursor:
 }
 
 /** Returns the big-endian uint64 that is stored under `key`, or 0 if the key is missing. */
-export function numberIn(bolt: BoltReader, bucket: string, key: string): number {
+export function readBucketUint64(bolt: BoltReader, bucket: string, key: string): number {
   const item = bolt.get(bucket, key);
   if (item === null) return 0;
   const number = item.value.length === 8 ? readSafeUint64(item.value, 0) : null;
@@ -49,7 +49,7 @@ export function decodeRevision(bolt: BoltReader, bytes: Buffer, offset: number):
   const number = isWellFormed ? readSafeUint64(bytes, 9) : null;
   if (revision === null || number === null)
     throw bolt.corruptionError(offset, "this is not a revision below 2^53");
-  return { revision, number, isDeletion };
+  return { revision, subRevision: number, isDeletion };
 }
 
 function readSafeUint64(bytes: Buffer, at: number): number | null {
@@ -61,21 +61,21 @@ function readSafeUint64(bytes: Buffer, at: number): number | null {
 export type EtcdId = string;
 
 /** Returns a cursor at a field's value, or null if the field is absent. Throws if the message is malformed. */
-export function fieldOf(message: Buffer, tag: number): MessageCursor | null {
+export function findProtoField(message: Buffer, tag: number): MessageCursor | null {
   const cursor = new MessageCursor(message);
   return cursor.find(tag) ? cursor : null;
 }
 
 /** Returns an integer field, or 0 if it is absent. Throws if the message is malformed. */
-export function numberAt(message: Buffer, field: number): number {
-  return fieldOf(message, integerTag(field))?.integer() ?? 0;
+export function protoIntegerField(message: Buffer, field: number): number {
+  return findProtoField(message, integerTag(field))?.integer() ?? 0;
 }
 
 /** Returns a field as a member or cluster id. Throws if the message is malformed. */
-export function idOf(message: Buffer, field: number): EtcdId {
-  return etcdIdOf(fieldOf(message, integerTag(field))?.bigInteger() ?? 0n);
+export function protoIdField(message: Buffer, field: number): EtcdId {
+  return formatEtcdId(findProtoField(message, integerTag(field))?.bigInteger() ?? 0n);
 }
 
-export function etcdIdOf(id: bigint): EtcdId {
+export function formatEtcdId(id: bigint): EtcdId {
   return BigInt.asUintN(64, id).toString(16);
 }

@@ -11,7 +11,7 @@ import { REVISION_BYTES, REVISION_SEPARATOR, TOMBSTONE } from "./schema.ts";
 
 const VERSIONS_PER_PREFETCH = 32;
 
-const writer = new MessageWriter(0);
+const sharedMessageWriter = new MessageWriter(0);
 
 export interface KeyEntry extends BoltEntry {
   readonly revision: Revision;
@@ -21,9 +21,9 @@ export interface KeyEntry extends BoltEntry {
 
 /**
  * Yields the entries of etcd's bucket "key" in revision order. `base` holds the ids of the versions that precede the
- * retained history (`store.baseVersions`).
+ * retained history (`store.versionsBeforeHistory`).
  */
-export function* keyEntries(store: FrozenStore, base: Uint32Array): Generator<KeyEntry, void, void> {
+export function* keyBucketEntries(store: FrozenStore, base: Uint32Array): Generator<KeyEntry, void, void> {
   const view = store.newView();
   let [revision, sub] = [0, 0];
   const nextEntry = (id: VersionId): KeyEntry => {
@@ -78,8 +78,8 @@ class PutEntry implements KeyEntry {
   writeValue(target: Buffer, at: number): void {
     const version = this.#view.moveTo(this.id);
     assert(version.modRevision === this.revision, "a version is read before it is freed");
-    writer.moveTo(target, at + this.valueBytes);
-    writeKeyValue(writer, version, "all", false);
+    sharedMessageWriter.moveTo(target, at + this.valueBytes);
+    writeKeyValue(sharedMessageWriter, version, "all", false);
   }
 }
 

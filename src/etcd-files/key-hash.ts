@@ -2,13 +2,13 @@
 import { crc32c, crc32cInPlace } from "../base/crc/crc32c.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
-import { BYTES_PER_KEY, type Pace, type Steps } from "../engine/kv/steps.ts";
+import { BYTES_PER_WORK_UNIT, type WorkBudget, type Steps } from "../engine/kv/steps.ts";
 import { repairableOrThrow } from "../engine/kv/damaged-values.ts";
 import { FULL_KEY_RANGE } from "../engine/kv/store/revision-store.ts";
 import type { StoreReader, VersionId } from "../engine/kv/store/store-reader.ts";
 import type { FrozenStore } from "../engine/kv/store/frozen-store.ts";
 import type { BoltEntry } from "./bbolt/tree-layout.ts";
-import { keyEntries } from "./key-entries.ts";
+import { keyBucketEntries } from "./key-entries.ts";
 import { BUCKETS } from "./schema.ts";
 
 const INITIAL_BUFFER_BYTES = 8 * 1024;
@@ -21,7 +21,11 @@ const MAX_BUFFER_BYTES = 512 * 1024;
  * As in etcd, a version at or below the compacted revision is hashed only if it is still live at `revision`. If no key
  * is live at `revision`, all such versions except tombstones are hashed.
  */
-export function* keyHash(machine: StateReader, revision: Revision, pace: Pace): Steps<number> {
+export function* computeEtcdHashKv(
+  machine: StateReader,
+  revision: Revision,
+  pace: WorkBudget,
+): Steps<number> {
   const { store } = machine;
   const frozen = machine.freezeStore();
   try {
@@ -30,9 +34,9 @@ export function* keyHash(machine: StateReader, revision: Revision, pace: Pace): 
     yield;
     const { compactedRevision } = frozen;
     const hasKeys = compactedRevision > 0 && (yield* store.countAt(FULL_KEY_RANGE, revision, pace)) > 0;
-    const isReplaced = yield* replacedUpTo(store, frozen, hasKeys ? revision : 0, pace);
-    const entries = keyEntries(frozen, yield* frozen.baseVersions(pace));
-    const hash = new EntryHash();
+    const isReplaced = yield* findSupersededVersions(store, frozen, hasKeys ? revision : 0, pace);
+    const entries = keyBucketEntries(frozen, yield* frozen.versionsBeforeHistory(pace));
+    const hash = new BufferedEntryHasher();
     for (const entry of entries) {
       if (entry.revision > revision) break;
       const isKept = entry.revision > compactedRevision || (entry.id !== null && !isReplaced(entry.id));
@@ -44,7 +48,7 @@ export function* keyHash(machine: StateReader, revision: Revision, pace: Pace): 
           yield repairableOrThrow(error);
         }
       }
-      if (pace.spend((1 + entry.valueBytes / BYTES_PER_KEY) / 8)) yield;
+      if (pace.spend((1 + entry.valueBytes / BYTES_PER_WORK_UNIT) / 8)) yield;
     }
     return hash.sum();
   } finally {
@@ -53,7 +57,7 @@ export function* keyHash(machine: StateReader, revision: Revision, pace: Pace): 
 }
 
 /** Buffers entries before hashing them, because one large CRC call is much faster than many small ones. */
-class EntryHash {
+class BufferedEntryHasher {
   #hash = crc32c(Buffer.from(BUCKETS.key));
   #bytes = Buffer.allocUnsafeSlow(INITIAL_BUFFER_BYTES);
   #usedBytes = 0;
@@ -79,16 +83,16 @@ class EntryHash {
 }
 
 /** Returns a predicate for the versions that were overwritten or deleted at or before `revision`. */
-function* replacedUpTo(
+function* findSupersededVersions(
   store: StoreReader,
   frozen: FrozenStore,
   revision: Revision,
-  pace: Pace,
+  pace: WorkBudget,
 ): Steps<(id: VersionId) => boolean> {
   let bits = new Uint8Array(1024);
   for (const change of frozen.changeIds()) {
-    if (store.numberOf(change, "modRevision") > revision) break;
-    const id = store.formerIdOf(change) ?? 0;
+    if (store.numericField(change, "modRevision") > revision) break;
+    const id = store.previousVersionId(change) ?? 0;
     if (id >>> 3 >= bits.length) {
       const larger = new Uint8Array(2 * (id >>> 3));
       larger.set(bits);

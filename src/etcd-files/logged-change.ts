@@ -2,21 +2,26 @@
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
 import type { LeaseId, Revision } from "../engine/kv/key-version.ts";
-import { fieldOf, idOf, numberAt, type EtcdId } from "./items.ts";
+import { findProtoField, protoIdField, protoIntegerField, type EtcdId } from "./items.ts";
 import { isPromotion, parseMember } from "./member-json.ts";
 
 /** In the order of raftpb.ConfChangeType. */
-const MEMBER_CHANGES = ["add", "remove", "update", "addLearner"] as const;
+const CONF_CHANGE_TYPES = ["add", "remove", "update", "addLearner"] as const;
 
 export interface LoggedMemberChange {
   readonly kind: "member";
-  readonly how: (typeof MEMBER_CHANGES)[number] | "promote";
+  readonly changeType: (typeof CONF_CHANGE_TYPES)[number] | "promote";
   readonly id: EtcdId;
   /** The member's name and URLs, which are empty for a removal. */
   readonly member: MemberAttributes;
 }
 
-const NO_MEMBER: MemberAttributes = { name: "", peerUrls: [], clientUrls: [], isLearner: false };
+const EMPTY_MEMBER_ATTRIBUTES: MemberAttributes = {
+  name: "",
+  peerUrls: [],
+  clientUrls: [],
+  isLearner: false,
+};
 
 export type LoggedChange =
   | { readonly kind: "keys" }
@@ -39,7 +44,7 @@ export type LoggedChange =
 const IGNORED_REQUEST_FIELDS: ReadonlySet<number> = new Set([
   1, 100, 3, 11, 1012, 1013, 1102, 1106, 1107, 1202, 1300, 1302, 9900,
 ]);
-const REQUEST = {
+const REQUEST_FIELD_NUMBERS = {
   v2: 2,
   put: 4,
   deleteRange: 5,
@@ -52,25 +57,25 @@ const REQUEST = {
   publish: 1301,
 } as const;
 const ALARM_ACTION = { list: 0, raise: 1 } as const;
-const ENTRY = { normal: 0, configuration: 1 } as const;
+const ENTRY_TYPES = { normal: 0, configuration: 1 } as const;
 
 /** Classifies a WAL entry. Returns null if it changes nothing, and throws if it is malformed. */
-export function loggedChangeOf(entry: Buffer): LoggedChange | null {
-  const type = numberAt(entry, 1);
-  const data = fieldOf(entry, bytesTag(4))?.view() ?? Buffer.alloc(0);
-  if (type === ENTRY.normal) return requestedChange(data);
-  const how = type === ENTRY.configuration ? MEMBER_CHANGES[numberAt(data, 2)] : undefined;
+export function classifyWalEntry(entry: Buffer): LoggedChange | null {
+  const type = protoIntegerField(entry, 1);
+  const data = findProtoField(entry, bytesTag(4))?.view() ?? Buffer.alloc(0);
+  if (type === ENTRY_TYPES.normal) return classifyRaftRequest(data);
+  const how = type === ENTRY_TYPES.configuration ? CONF_CHANGE_TYPES[protoIntegerField(data, 2)] : undefined;
   if (how === undefined) return { kind: "write" };
-  const json = fieldOf(data, bytesTag(4))?.view().toString() ?? "";
+  const json = findProtoField(data, bytesTag(4))?.view().toString() ?? "";
   return {
     kind: "member",
-    how: isPromotion(json) ? "promote" : how,
-    id: idOf(data, 3),
-    member: parseMember(json) ?? NO_MEMBER,
+    changeType: isPromotion(json) ? "promote" : how,
+    id: protoIdField(data, 3),
+    member: parseMember(json) ?? EMPTY_MEMBER_ATTRIBUTES,
   };
 }
 
-function requestedChange(data: Buffer): LoggedChange | null {
+function classifyRaftRequest(data: Buffer): LoggedChange | null {
   const cursor = new MessageCursor(data);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     const field = Math.floor(tag / 8);
@@ -80,30 +85,30 @@ function requestedChange(data: Buffer): LoggedChange | null {
     }
     const request = cursor.view();
     switch (field) {
-      case REQUEST.v2:
+      case REQUEST_FIELD_NUMBERS.v2:
         // A v2 request is either nested in field 2, or is the entry itself. In the latter case, field 2 is its method
         // and field 3 its path.
-        return v2Change(fieldOf(data, bytesTag(3)) === null ? request : data);
-      case REQUEST.put:
-      case REQUEST.deleteRange:
-      case REQUEST.transaction:
+        return v2Change(findProtoField(data, bytesTag(3)) === null ? request : data);
+      case REQUEST_FIELD_NUMBERS.put:
+      case REQUEST_FIELD_NUMBERS.deleteRange:
+      case REQUEST_FIELD_NUMBERS.transaction:
         return { kind: "keys" };
-      case REQUEST.alarm:
+      case REQUEST_FIELD_NUMBERS.alarm:
         return alarmChange(request);
-      case REQUEST.compaction:
-        return { kind: "compaction", revision: numberAt(request, 1) };
-      case REQUEST.leaseGrant:
-      case REQUEST.leaseRevoke: {
-        const isGrant = field === REQUEST.leaseGrant;
+      case REQUEST_FIELD_NUMBERS.compaction:
+        return { kind: "compaction", revision: protoIntegerField(request, 1) };
+      case REQUEST_FIELD_NUMBERS.leaseGrant:
+      case REQUEST_FIELD_NUMBERS.leaseRevoke: {
+        const isGrant = field === REQUEST_FIELD_NUMBERS.leaseGrant;
         return {
           kind: "lease",
           isGrant,
-          id: fieldOf(request, integerTag(isGrant ? 2 : 1))?.bigInteger() ?? 0n,
+          id: findProtoField(request, integerTag(isGrant ? 2 : 1))?.bigInteger() ?? 0n,
         };
       }
-      case REQUEST.enableAuth:
+      case REQUEST_FIELD_NUMBERS.enableAuth:
         return { kind: "enableAuth" };
-      case REQUEST.publish:
+      case REQUEST_FIELD_NUMBERS.publish:
         return decodePublishRequest(request);
       default:
         return { kind: "write" };
@@ -113,14 +118,14 @@ function requestedChange(data: Buffer): LoggedChange | null {
 }
 
 function alarmChange(request: Buffer): LoggedChange | null {
-  const action = numberAt(request, 1);
+  const action = protoIntegerField(request, 1);
   if (action === ALARM_ACTION.list) return null;
   const isRaised = action === ALARM_ACTION.raise;
-  return { kind: "alarm", type: numberAt(request, 3), id: idOf(request, 2), isRaised };
+  return { kind: "alarm", type: protoIntegerField(request, 3), id: protoIdField(request, 2), isRaised };
 }
 
 function decodePublishRequest(request: Buffer): LoggedChange {
-  const cursor = new MessageCursor(fieldOf(request, bytesTag(2))?.view() ?? Buffer.alloc(0));
+  const cursor = new MessageCursor(findProtoField(request, bytesTag(2))?.view() ?? Buffer.alloc(0));
   const clientUrls: string[] = [];
   let name = "";
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
@@ -128,15 +133,16 @@ function decodePublishRequest(request: Buffer): LoggedChange {
     else if (tag === bytesTag(2)) clientUrls.push(cursor.byteString());
     else cursor.skip(tag & 7);
   }
-  return { kind: "published", id: idOf(request, 1), name, clientUrls };
+  return { kind: "published", id: protoIdField(request, 1), name, clientUrls };
 }
 
 /** Classifies a v2 request. Client keys are under /1. Up to etcd 3.5, members publish their attributes under /0. */
 function v2Change(request: Buffer): LoggedChange | null {
-  const [method, path] = [2, 3].map((field) => fieldOf(request, bytesTag(field))?.byteString() ?? "");
+  const [method, path] = [2, 3].map((field) => findProtoField(request, bytesTag(field))?.byteString() ?? "");
   const id = /^\/0\/members\/(\w+)\/attributes$/.exec(path ?? "")?.[1];
   if (method === "PUT" && id !== undefined) {
-    const { name, clientUrls } = parseMember(`${fieldOf(request, bytesTag(4))?.view()}`) ?? NO_MEMBER;
+    const { name, clientUrls } =
+      parseMember(`${findProtoField(request, bytesTag(4))?.view()}`) ?? EMPTY_MEMBER_ATTRIBUTES;
     return { kind: "published", id, name, clientUrls };
   }
   return (method === "PUT" || method === "POST") && path?.startsWith("/1/") === true ? { kind: "v2" } : null;

@@ -51,7 +51,7 @@ export interface DataFileMoves {
 
 /** Resolves to whether "member" holds real etcd data, rather than a placeholder, a conversion marker or empty directories. */
 export async function hasEtcdFiles(fs: FileSystem, directory: string): Promise<boolean> {
-  if (!(await hasMemberDirectory(fs, directory)) || (await placeholderId(fs, directory))) return false;
+  if (!(await hasMemberDirectory(fs, directory)) || (await readPlaceholderId(fs, directory))) return false;
   const [snap, wal] = await Promise.all(
     ["snap", "wal"].map((name) => fs.listDirectory(`${directory}/${ETCD_MEMBER_DIRECTORY}/${name}`)),
   );
@@ -62,7 +62,7 @@ export async function hasEtcdFiles(fs: FileSystem, directory: string): Promise<b
  * Creates an empty file "raftkv-id". It tells `writePlaceholderDb` that the new data files need a placeholder at the
  * path of etcd's database.
  */
-export async function planPlaceholderDb(fs: FileSystem, directory: string): Promise<void> {
+export async function markPlaceholderDbNeeded(fs: FileSystem, directory: string): Promise<void> {
   const path = `${directory}/${ID_FILE}`;
   if (!fs.exists(path)) await replaceFile(fs, path, new Uint8Array());
 }
@@ -78,7 +78,10 @@ export async function writePlaceholderDb(fs: FileSystem, directory: string, newI
   const names = (await fs.listDirectory(directory)) ?? [];
   if (!names.includes(ID_FILE) && !names.includes(ETCD_MEMBER_DIRECTORY)) return;
   if (await hasEtcdFiles(fs, directory)) return;
-  const [own, idInPlaceholder] = [await readDataFilesId(fs, directory), await placeholderId(fs, directory)];
+  const [own, idInPlaceholder] = [
+    await readDataFilesId(fs, directory),
+    await readPlaceholderId(fs, directory),
+  ];
   // Data files with an id already had a placeholder. It is not written again: if the operator has removed it, the next
   // start must set the files aside.
   if (own !== null) return;
@@ -97,13 +100,16 @@ export async function writePlaceholderDb(fs: FileSystem, directory: string, newI
  * an error instead. Rejects with RaftKvError: "failedPrecondition" for an unknown placeholder or a running server, "io"
  * or "diskFull".
  */
-export async function followPlaceholderDb(
+export async function reconcileWithPlaceholderDb(
   fs: FileSystem,
   directory: string,
   newId: string,
   needsData = false,
 ): Promise<DataFileMoves> {
-  const [own, idInPlaceholder] = [await readDataFilesId(fs, directory), await placeholderId(fs, directory)];
+  const [own, idInPlaceholder] = [
+    await readDataFilesId(fs, directory),
+    await readPlaceholderId(fs, directory),
+  ];
   const former = `${directory}/${SET_ASIDE_PREFIX}${idInPlaceholder}`;
   const formerNames = idInPlaceholder ? await fs.listDirectory(former) : null;
   if (formerNames !== null) {
@@ -195,7 +201,7 @@ export async function readDataFilesId(fs: FileSystem, directory: string): Promis
 }
 
 /** Resolves to the placeholder's id, to null if there is no placeholder, and to "" for a small file without an id. */
-async function placeholderId(fs: FileSystem, directory: string): Promise<string | null> {
+async function readPlaceholderId(fs: FileSystem, directory: string): Promise<string | null> {
   const file = (await hasMemberDirectory(fs, directory))
     ? await fs.openRead(`${directory}/${PLACEHOLDER_PATH}`)
     : null;

@@ -4,7 +4,7 @@ import type { ByteString } from "../base/byte-string.ts";
 import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
 import { lazyShape, zod } from "../base/shapes/lazy-shape.ts";
 
-const memberShape = lazyShape((z) =>
+const memberJsonSchema = lazyShape((z) =>
   z.object({
     peerURLs: z.array(z.string()).nullish(),
     clientURLs: z.array(z.string()).nullish(),
@@ -15,7 +15,7 @@ const memberShape = lazyShape((z) =>
 
 /** Parses etcd's JSON for a member. Returns null if it is invalid. */
 export function parseMember(json: string): MemberAttributes | null {
-  const member = memberShape().safeParse(jsonOrNull(json)).data;
+  const member = memberJsonSchema().safeParse(jsonOrNull(json)).data;
   if (member === undefined) return null;
   return {
     name: asBytes(member.name),

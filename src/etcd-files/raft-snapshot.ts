@@ -11,7 +11,7 @@ import { RaftKvError } from "../base/errors.ts";
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
-import { etcdIdOf, fieldOf, numberAt, type EtcdId } from "./items.ts";
+import { formatEtcdId, findProtoField, protoIntegerField, type EtcdId } from "./items.ts";
 import { parseMember } from "./member-json.ts";
 import type { EtcdLog } from "./wal.ts";
 import { lazyShape, zod } from "../base/shapes/lazy-shape.ts";
@@ -19,14 +19,14 @@ import { lazyShape, zod } from "../base/shapes/lazy-shape.ts";
 export interface RaftSnapshot {
   /** The snapshot's log index, or 0 if etcd has never taken a snapshot. */
   readonly index: number;
-  readonly configuration: ReadonlyMap<EtcdId, boolean>;
+  readonly isLearnerById: ReadonlyMap<EtcdId, boolean>;
   /** The members' names and URLs, from the v2 store. */
   readonly members: ReadonlyMap<EtcdId, MemberAttributes>;
-  readonly removed: readonly EtcdId[];
+  readonly removedMemberIds: readonly EtcdId[];
   readonly hasV2Keys: boolean;
 }
 
-const nodeShape = lazyShape((z) =>
+const v2StoreNodeSchema = lazyShape((z) =>
   z.object({
     Value: z.string().default(""),
     Children: z.record(z.string(), z.unknown()).nullish(),
@@ -43,11 +43,11 @@ export async function readRaftSnapshot(
   { snapshot }: EtcdLog,
   needsFile: boolean,
 ): Promise<RaftSnapshot> {
-  const [index, term] = [numberAt(snapshot, 1), numberAt(snapshot, 2)];
+  const [index, term] = [protoIntegerField(snapshot, 1), protoIntegerField(snapshot, 2)];
   if (index === 0)
-    return { index, configuration: new Map(), members: new Map(), removed: [], hasV2Keys: false };
+    return { index, isLearnerById: new Map(), members: new Map(), removedMemberIds: [], hasV2Keys: false };
   const path = `${directory}/${[term, index].map((number) => number.toString(16).padStart(16, "0")).join("-")}.snap`;
-  const content = checkedContent(Buffer.from((await fs.readFile(path)) ?? []));
+  const content = payloadIfChecksumValid(Buffer.from((await fs.readFile(path)) ?? []));
   // From etcd 3.5 on, the WAL's snapshot record also has the ConfState, so it can stand in for a missing snapshot file.
   const configuration =
     nestedMessage(nestedMessage(content, 2), 1) ?? (needsFile ? null : nestedMessage(snapshot, 3));
@@ -59,40 +59,41 @@ export async function readRaftSnapshot(
   const { members, removed_members: removed } = childrenOf(cluster);
   return {
     index,
-    configuration: configurationIn(configuration),
-    members: membersIn(members),
-    removed: Object.keys(childrenOf(removed)),
+    isLearnerById: decodeConfState(configuration),
+    members: parseV2StoreMembers(members),
+    removedMemberIds: Object.keys(childrenOf(removed)),
     hasV2Keys: Object.keys(childrenOf(keys)).length > 0,
   };
 }
 
 /** Returns the payload of a .snap file, or null if the file is malformed or fails its CRC. */
-function checkedContent(file: Buffer): Buffer | null {
+function payloadIfChecksumValid(file: Buffer): Buffer | null {
   try {
     const content = nestedMessage(file, 2);
-    return content !== null && crc32c(content) === numberAt(file, 1) ? content : null;
+    return content !== null && crc32c(content) === protoIntegerField(file, 1) ? content : null;
   } catch (error) {
     if (error instanceof RaftKvError) return null;
     throw error;
   }
 }
 
-function configurationIn(confState: Buffer): RaftSnapshot["configuration"] {
+function decodeConfState(confState: Buffer): RaftSnapshot["isLearnerById"] {
   const [configuration, cursor] = [new Map<EtcdId, boolean>(), new MessageCursor(confState)];
   const [voter, learner] = [integerTag(1), integerTag(2)];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === voter || tag === learner) configuration.set(etcdIdOf(cursor.bigInteger()), tag === learner);
+    if (tag === voter || tag === learner)
+      configuration.set(formatEtcdId(cursor.bigInteger()), tag === learner);
     else cursor.skip(tag & 7);
   }
   return configuration;
 }
 
-function membersIn(directory: unknown): RaftSnapshot["members"] {
+function parseV2StoreMembers(directory: unknown): RaftSnapshot["members"] {
   const members = new Map<EtcdId, MemberAttributes>();
   for (const [id, node] of Object.entries(childrenOf(directory))) {
     const { raftAttributes, attributes } = childrenOf(node);
     const [added, published] = [raftAttributes, attributes].map((part) =>
-      parseMember(nodeShape().safeParse(part).data?.Value ?? ""),
+      parseMember(v2StoreNodeSchema().safeParse(part).data?.Value ?? ""),
     );
     if (added) members.set(id, { ...(published ?? added), peerUrls: added.peerUrls });
   }
@@ -100,9 +101,9 @@ function membersIn(directory: unknown): RaftSnapshot["members"] {
 }
 
 function childrenOf(node: unknown): Readonly<Record<string, unknown>> {
-  return nodeShape().safeParse(node).data?.Children ?? {};
+  return v2StoreNodeSchema().safeParse(node).data?.Children ?? {};
 }
 
 function nestedMessage(message: Buffer | null, field: number): Buffer | null {
-  return message === null ? null : (fieldOf(message, bytesTag(field))?.view() ?? null);
+  return message === null ? null : (findProtoField(message, bytesTag(field))?.view() ?? null);
 }

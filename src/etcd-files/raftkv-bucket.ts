@@ -13,7 +13,7 @@ import { restoreStamps, stampFields } from "../engine/kv/state/sections.ts";
 import type { Stamps } from "../engine/kv/store/stamps.ts";
 import { sectionsWithoutStore, type StateParts } from "../engine/kv/state/kv-state.ts";
 import {
-  encodeEnd,
+  encodeSnapshotTrailer,
   encodeSection,
   encodeSnapshotHeader,
   loadSnapshot,
@@ -28,13 +28,13 @@ import { BUCKETS, CLUSTER_KEYS } from "./schema.ts";
 
 export const RAFTKV_BUCKET = "raftkv";
 
-const LINE_KEY_PREFIX = "line-";
+const SNAPSHOT_LINE_KEY_PREFIX = "line-";
 const REVISION_KEY = "revision";
 const STAMPS_KEY = "stamps";
 const STAMP_BLOCK_KEY_PREFIX = "stamps-";
 
 /** Yields the bucket's entries, with a null after each section so that the caller can yield to the event loop. */
-export function* raftkvEntries(
+export function* raftkvBucketEntries(
   header: SnapshotHeader,
   state: StateParts,
   stampBlocks: Iterable<Buffer>,
@@ -42,11 +42,11 @@ export function* raftkvEntries(
   let [count, checksum] = [0, 0];
   const lineEntry = (line: Buffer): BoltEntry => {
     checksum = crc32(line, checksum);
-    return boltEntryOf(LINE_KEY_PREFIX + `${count++}`.padStart(8, "0"), line);
+    return boltEntryOf(SNAPSHOT_LINE_KEY_PREFIX + `${count++}`.padStart(8, "0"), line);
   };
   yield lineEntry(encodeSnapshotHeader({ ...header, version: state.clusterInfo.version }));
   for (const section of sectionsWithoutStore(state)) yield* [lineEntry(encodeSection(section)), null];
-  yield lineEntry(encodeEnd(count - 1, checksum));
+  yield lineEntry(encodeSnapshotTrailer(count - 1, checksum));
   yield boltEntryOf(REVISION_KEY, Buffer.from(`${state.store.revision}`));
   if (state.store.stamps.timeMs === 0) return;
   yield boltEntryOf(STAMPS_KEY, Buffer.from(JSON.stringify(stampFields(state.store.stamps))));
@@ -77,19 +77,19 @@ function importStamps(bolt: BoltReader, stamps: Stamps): void {
  * Adds the state in the bucket "raftkv" to the state that was `imported` from etcd's buckets. Ignores that bucket if
  * etcd has since run on the file, which makes it stale. Rejects with the errors of `loadSnapshot`.
  */
-export async function withRaftkvBucket(
+export async function mergeRaftkvBucket(
   bolt: BoltReader,
   imported: SnapshotContent,
 ): Promise<SnapshotContent> {
   const { store, auth } = imported.state;
-  const own = await raftkvContent(bolt);
+  const own = await readRaftkvBucket(bolt);
   if (own === null) return imported;
   const written = Number(bolt.get(RAFTKV_BUCKET, REVISION_KEY)?.value.toString("latin1"));
   if (!Number.isSafeInteger(written))
     throw bolt.corruptionError(null, `the bucket "${RAFTKV_BUCKET}" is damaged`);
   // The bucket is also stale if etcd has applied writes since, which etcd can do before it saves its cluster version. A
   // revision bump by etcdutl does not count as a write.
-  const hasChanges = store.history.firstFrom(written + 1) < store.history.end;
+  const hasChanges = store.history.firstChangeSince(written + 1) < store.history.end;
   if (hasChanges || auth.revision !== own.state.auth.revision) return imported;
   importStamps(bolt, store.stamps);
   const checksum = checksumText(crc32(imported.info.checksum + own.info.checksum));
@@ -110,12 +110,12 @@ export async function withRaftkvBucket(
  * Resolves to the state in the bucket "raftkv". Resolves to null if the bucket is missing, or is stale because etcd has
  * run on the file. Rejects with the errors of `loadSnapshot`.
  */
-export async function raftkvContent(bolt: BoltReader): Promise<SnapshotContent | null> {
+export async function readRaftkvBucket(bolt: BoltReader): Promise<SnapshotContent | null> {
   // A stored cluster version shows that etcd has run on the file: "etcdutl snapshot restore" does not write one.
   if (!bolt.has(RAFTKV_BUCKET) || bolt.get(BUCKETS.cluster, CLUSTER_KEYS.version) !== null) return null;
   async function* lines(): AsyncGenerator<Uint8Array> {
     for (const { key, value } of bolt.items(RAFTKV_BUCKET)) {
-      if (key.toString("latin1").startsWith(LINE_KEY_PREFIX)) yield Buffer.from(value);
+      if (key.toString("latin1").startsWith(SNAPSHOT_LINE_KEY_PREFIX)) yield Buffer.from(value);
     }
   }
   return loadSnapshot(bolt.path, lines());

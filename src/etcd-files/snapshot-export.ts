@@ -13,18 +13,18 @@ import { type Permission } from "../engine/kv/auth/permission.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import type { StateParts } from "../engine/kv/state/kv-state.ts";
 import { sortedInSteps } from "../engine/kv/sorting.ts";
-import { Pace, type Steps } from "../engine/kv/steps.ts";
+import { WorkBudget, type Steps } from "../engine/kv/steps.ts";
 import type { FrozenStore } from "../engine/kv/store/frozen-store.ts";
 import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
 import type { SnapshotHeader } from "../engine/storage/snapshot/snapshot-file.ts";
-import { bboltFile, boltEntryOf, type Buckets, type FileChunk } from "./bbolt/bulk-writer.ts";
+import { streamBboltFile, boltEntryOf, type Buckets, type FileChunk } from "./bbolt/bulk-writer.ts";
 import type { BoltEntry } from "./bbolt/tree-layout.ts";
-import { keyEntries, writeRevision } from "./key-entries.ts";
-import { RAFTKV_BUCKET, raftkvEntries } from "./raftkv-bucket.ts";
+import { keyBucketEntries, writeRevision } from "./key-entries.ts";
+import { RAFTKV_BUCKET, raftkvBucketEntries } from "./raftkv-bucket.ts";
 import { AUTH_KEYS, BUCKETS, META_KEYS, REVISION_BYTES } from "./schema.ts";
 
 /** The entries written between two yields to the event loop, which takes a few milliseconds. */
-const STEP_KEYS = 1024;
+const ENTRIES_PER_YIELD = 1024;
 
 /**
  * Yields the chunks of an etcd snapshot file, and then its SHA-256, which `remainingBytes` does not count. A yielded
@@ -36,33 +36,33 @@ export function* etcdSnapshot(
   state: StateParts,
   nowMs?: () => number,
 ): Generator<FileChunk | null, void, void> {
-  const preparing = bucketsOf(header, state);
+  const preparing = buildEtcdBuckets(header, state);
   let step = preparing.next();
   for (; step.done !== true; step = preparing.next()) yield null;
   const hash = createHash("sha256");
-  for (const chunk of bboltFile(step.value, STEP_KEYS, nowMs)) {
+  for (const chunk of streamBboltFile(step.value, ENTRIES_PER_YIELD, nowMs)) {
     if (chunk !== null) hash.update(chunk.bytes);
     yield chunk;
   }
   yield { bytes: hash.digest(), remainingBytes: 0 };
 }
 
-function* bucketsOf(header: SnapshotHeader, state: StateParts): Steps<Buckets> {
+function* buildEtcdBuckets(header: SnapshotHeader, state: StateParts): Steps<Buckets> {
   const { store, auth } = state;
-  const pace = new Pace(4 * STEP_KEYS);
-  const base = yield* store.baseVersions(pace);
+  const pace = new WorkBudget(4 * ENTRIES_PER_YIELD);
+  const base = yield* store.versionsBeforeHistory(pace);
   const stampBlocks = yield* store.stampBlocks(base, pace);
   const idAt = (at: number): bigint => unsigned(store.leases[at]?.id ?? 0);
   const leases = yield* sortedInSteps([...store.leases.keys()], (a, b) => (idAt(a) < idAt(b) ? -1 : 1), pace);
   return {
     ...Object.fromEntries(Object.values(BUCKETS).map((name) => [name, () => []])),
-    [BUCKETS.key]: () => keyEntries(store, base),
+    [BUCKETS.key]: () => keyBucketEntries(store, base),
     [BUCKETS.lease]: () => leases.values().map((at) => leaseEntry(store, at)),
     [BUCKETS.meta]: () => metaEntries(header.position, store.compactedRevision),
     [BUCKETS.auth]: () => authEntries(auth),
-    [BUCKETS.users]: () => namedEntries(auth.users, userFields),
-    [BUCKETS.roles]: () => namedEntries(auth.roles, roleFields),
-    [RAFTKV_BUCKET]: () => raftkvEntries(header, state, stampBlocks()),
+    [BUCKETS.users]: () => userOrRoleEntries(auth.users, userFields),
+    [BUCKETS.roles]: () => userOrRoleEntries(auth.roles, roleFields),
+    [RAFTKV_BUCKET]: () => raftkvBucketEntries(header, state, stampBlocks()),
   };
 }
 
@@ -98,7 +98,7 @@ function authEntries({ isEnabled, revision }: AuthState): readonly BoltEntry[] {
 }
 
 /** Yields users or roles in name order, each as a message with the name in field 1. */
-function* namedEntries<T>(
+function* userOrRoleEntries<T>(
   named: ReadonlyMap<ByteString, T>,
   fieldsOf: (item: T) => readonly Field[],
 ): Generator<BoltEntry, void, void> {

@@ -10,12 +10,12 @@ import { RaftKvError } from "../base/errors.ts";
 import { bytesTag, integerTag } from "../base/protobuf/message-cursor.ts";
 import type { FileSystem, ReadFile } from "../engine/storage/fs/file-system.ts";
 import { SEGMENT_CHUNK_BYTES } from "../engine/storage/values/segment-reading.ts";
-import { fieldOf, idOf, numberAt, type EtcdId } from "./items.ts";
-import { loggedChangeOf, type LoggedChange } from "./logged-change.ts";
+import { findProtoField, protoIdField, protoIntegerField, type EtcdId } from "./items.ts";
+import { classifyWalEntry, type LoggedChange } from "./logged-change.ts";
 
-const FILE_NAME = /^[0-9a-f]{16}-([0-9a-f]{16})\.wal$/;
+const WAL_FILE_PATTERN = /^[0-9a-f]{16}-([0-9a-f]{16})\.wal$/;
 const FRAME_HEADER_BYTES = 8;
-const RECORD = { metadata: 1, entry: 2, hardState: 3, checksum: 4, snapshot: 5 } as const;
+const WAL_RECORD_TYPES = { metadata: 1, entry: 2, hardState: 3, checksum: 4, snapshot: 5 } as const;
 const KINDS_KEPT_AFTER_APPLY: ReadonlySet<LoggedChange["kind"]> = new Set(["member", "published", "alarm"]);
 
 export interface EtcdLog {
@@ -30,12 +30,12 @@ export interface EtcdLog {
   /** Whether a client has written a key of the API v2, which the database does not have. */
   readonly hasV2Keys: boolean;
   /** Where the next record would be written. */
-  readonly end: { readonly path: string; readonly offset: number };
+  readonly endPosition: { readonly path: string; readonly offset: number };
 }
 
-export async function logFilesIn(fs: FileSystem, directory: string): Promise<readonly string[]> {
+export async function listWalFiles(fs: FileSystem, directory: string): Promise<readonly string[]> {
   const names = (await fs.listDirectory(directory)) ?? [];
-  return names.filter((name) => FILE_NAME.test(name)).map((name) => `${directory}/${name}`);
+  return names.filter((name) => WAL_FILE_PATTERN.test(name)).map((name) => `${directory}/${name}`);
 }
 
 /**
@@ -70,13 +70,13 @@ export async function readEtcdWal(
   const { metadata, snapshot, commitIndex, changes, hasV2Keys } = reader;
   if (metadata === null || snapshot === null) throw corruptionError(end.path, 0, "the log has no beginning");
   return {
-    memberId: idOf(metadata, 1),
-    clusterId: idOf(metadata, 2),
+    memberId: protoIdField(metadata, 1),
+    clusterId: protoIdField(metadata, 2),
     snapshot,
     commitIndex,
     changes,
     hasV2Keys,
-    end,
+    endPosition: end,
   };
 }
 
@@ -115,7 +115,7 @@ class LogReader {
       const frameBytes = FRAME_HEADER_BYTES + length + (last & 7);
       if (offset + frameBytes > start + chunk.length) await load(offset, frameBytes);
       const at = offset - start + FRAME_HEADER_BYTES;
-      if (!this.#add(chunk.subarray(at, at + length), checks))
+      if (!this.#addRecord(chunk.subarray(at, at + length), checks))
         throw corruptionError(path, offset, "this record is damaged or incomplete");
       offset += frameBytes;
     }
@@ -123,20 +123,21 @@ class LogReader {
   }
 
   /** Processes one WAL record. Returns false if it is damaged. */
-  #add(record: Buffer, checks: boolean): boolean {
+  #addRecord(record: Buffer, checks: boolean): boolean {
     try {
-      const type = fieldOf(record, integerTag(1))?.integer();
-      const checksum = fieldOf(record, integerTag(2))?.integer() ?? 0;
-      const data = fieldOf(record, bytesTag(3))?.view() ?? Buffer.alloc(0);
+      const type = findProtoField(record, integerTag(1))?.integer();
+      const checksum = findProtoField(record, integerTag(2))?.integer() ?? 0;
+      const data = findProtoField(record, bytesTag(3))?.view() ?? Buffer.alloc(0);
       if (checks) {
         this.#checksum = crc32c(data, this.#checksum ?? checksum);
         if (this.#checksum !== checksum) return false;
       }
-      if (type === RECORD.metadata) this.metadata = Buffer.from(data);
-      else if (type === RECORD.snapshot) this.#addSnapshot(data);
-      else if (type === RECORD.entry) this.#addEntry(data);
-      else if (type === RECORD.hardState) this.commitIndex = Math.max(this.commitIndex, numberAt(data, 3));
-      else return type === RECORD.checksum;
+      if (type === WAL_RECORD_TYPES.metadata) this.metadata = Buffer.from(data);
+      else if (type === WAL_RECORD_TYPES.snapshot) this.#addSnapshot(data);
+      else if (type === WAL_RECORD_TYPES.entry) this.#addEntry(data);
+      else if (type === WAL_RECORD_TYPES.hardState)
+        this.commitIndex = Math.max(this.commitIndex, protoIntegerField(data, 3));
+      else return type === WAL_RECORD_TYPES.checksum;
       return true;
     } catch (error) {
       if (error instanceof RaftKvError) return false;
@@ -146,15 +147,15 @@ class LogReader {
 
   /** Keeps the snapshot with the highest index: a local snapshot can be logged after a newer one from the leader. */
   #addSnapshot(snapshot: Buffer): void {
-    if (this.snapshot === null || numberAt(snapshot, 1) >= numberAt(this.snapshot, 1))
+    if (this.snapshot === null || protoIntegerField(snapshot, 1) >= protoIntegerField(this.snapshot, 1))
       this.snapshot = Buffer.from(snapshot);
   }
 
   #addEntry(entry: Buffer): void {
-    const index = numberAt(entry, 3);
+    const index = protoIntegerField(entry, 3);
     // A repeated index means that a new leader overwrote the log from there on.
     while ((this.changes.at(-1)?.index ?? -1) >= index) this.changes.pop();
-    const change = loggedChangeOf(entry);
+    const change = classifyWalEntry(entry);
     if (change?.kind === "v2") this.hasV2Keys = true;
     else if (change !== null && (KINDS_KEPT_AFTER_APPLY.has(change.kind) || index > this.#appliedIndex))
       this.changes.push({ ...change, index });

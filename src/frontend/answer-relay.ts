@@ -26,10 +26,10 @@ import type { StreamedResponse } from "./streamed-response.ts";
 import { DEDICATED_WINDOW_BYTES, type BufferingPolicy } from "./router.ts";
 
 const MAX_BUFFERED_BYTES = 4 * 1024 * 1024;
-const MAX_UNREPEATABLE_BYTES = 64 * 1024 * 1024;
+const MAX_BUFFERED_NON_RESUMABLE_BYTES = 64 * 1024 * 1024;
 
 /** How many times one response may be resumed from another member. */
-const MAX_CONTINUATIONS = 5;
+const MAX_RESUME_ATTEMPTS = 5;
 
 const CANCELLED = new GrpcError(STATUS.cancelled, "the call was cancelled");
 
@@ -37,24 +37,28 @@ export interface RelayedCall {
   readonly call: ServerCall;
   readonly request: Buffer;
   /** Sends a request to the cluster. Rejects with GrpcError. */
-  readonly ask: (request: Buffer, buffering: BufferingPolicy) => Promise<Buffer | StreamedResponse>;
+  readonly sendUpstream: (request: Buffer, buffering: BufferingPolicy) => Promise<Buffer | StreamedResponse>;
   /** Returns whether the call is read-only. Called only for large responses. */
   readonly isRead: () => boolean;
   /** Rewrites the request to resume at another member. null if the method cannot resume. */
-  readonly repeat: ReadRewriter | null;
+  readonly rewriteForResume: ReadRewriter | null;
 }
 
 /** Answers the call. Any other error than GrpcError is a bug, and ends the process. */
 export async function relayAnswer(relayed: RelayedCall): Promise<void> {
-  const { call, request, ask, isRead, repeat } = relayed;
+  const { call, request, sendUpstream, isRead, rewriteForResume } = relayed;
   const isBuffered = (bytes: number): boolean =>
-    bytes <= MAX_BUFFERED_BYTES || (bytes <= MAX_UNREPEATABLE_BYTES && repeat === null && isRead());
+    bytes <= MAX_BUFFERED_BYTES ||
+    (bytes <= MAX_BUFFERED_NON_RESUMABLE_BYTES && rewriteForResume === null && isRead());
   const takesWhole = (bytes: number): boolean =>
     bytes <= SMALL_RESPONSE_BYTES ||
-    (isBuffered(bytes) && (!isRead() || call.memory.reserveAnswer(bytes, request.length)));
+    (isBuffered(bytes) && (!isRead() || call.memory.reserveProxiedResponse(bytes, request.length)));
   try {
     for (let hasOwnConnection = false; ;) {
-      const answer = await ask(request, { takesWhole, hasOwnConnection });
+      const answer = await sendUpstream(request, {
+        shouldBuffer: takesWhole,
+        usesDedicatedConnection: hasOwnConnection,
+      });
       if (answer instanceof Uint8Array) {
         sendMessage(call, answer);
         break;
@@ -63,12 +67,12 @@ export async function relayAnswer(relayed: RelayedCall): Promise<void> {
       // A write's response cannot be dropped and fetched again when memory is free. So its buffer is charged to the
       // budget as if it were part of the request.
       if (isLong)
-        call.memory.reserveAnswer(
+        call.memory.reserveProxiedResponse(
           DEDICATED_WINDOW_BYTES,
           request.length + (isRead() ? 0 : DEDICATED_WINDOW_BYTES),
         );
       if (isLong && (hasOwnConnection || !isRead())) {
-        await passThrough(relayed, answer).catch((error: unknown) => {
+        await streamResponseToClient(relayed, answer).catch((error: unknown) => {
           if (error instanceof GrpcError && isDataLoss(error)) call.abort(error, isRead());
           throw error;
         });
@@ -87,30 +91,36 @@ export async function relayAnswer(relayed: RelayedCall): Promise<void> {
 }
 
 /** The length and checksum of the response bytes sent so far, excluding the header, which differs between members. */
-interface Progress {
+interface RelayProgress {
   bytes: number;
   checksum: number;
 }
 
-async function passThrough(
-  { call, request, ask, isRead, repeat }: RelayedCall,
+async function streamResponseToClient(
+  { call, request, sendUpstream, isRead, rewriteForResume }: RelayedCall,
   first: StreamedResponse,
 ): Promise<void> {
-  const header = headerOf(first);
-  const sent: Progress = { bytes: 0, checksum: 0 };
+  const header = encodedHeaderField(first);
+  const sent: RelayProgress = { bytes: 0, checksum: 0 };
   call.send(Buffer.concat([lengthPrefixOf(first.byteLength), header]));
-  for (let answer = first, continuations = 0; !(await sendRest(call, answer, sent)); continuations++) {
-    if (call.isOver || repeat === null || !isRead() || continuations === MAX_CONTINUATIONS) throw ANSWER_LOST;
-    const again = repeat(request, encodedResponseRevision(header));
-    const next = await ask(again, { takesWhole: () => false, hasOwnConnection: true }).catch(
-      (error: unknown) => {
-        // Hide errors such as "compacted": the frontend chose this revision, not the client.
-        throw error instanceof GrpcError && !isDataLoss(error) ? ANSWER_LOST : error;
-      },
-    );
+  for (
+    let answer = first, continuations = 0;
+    !(await relayRemainingBytes(call, answer, sent));
+    continuations++
+  ) {
+    if (call.isOver || rewriteForResume === null || !isRead() || continuations === MAX_RESUME_ATTEMPTS)
+      throw ANSWER_LOST;
+    const again = rewriteForResume(request, encodedResponseRevision(header));
+    const next = await sendUpstream(again, {
+      shouldBuffer: () => false,
+      usesDedicatedConnection: true,
+    }).catch((error: unknown) => {
+      // Hide errors such as "compacted": the frontend chose this revision, not the client.
+      throw error instanceof GrpcError && !isDataLoss(error) ? ANSWER_LOST : error;
+    });
     if (next instanceof Uint8Array) throw ANSWER_LOST;
     answer = next;
-    if (next.byteLength - headerOf(next).length === first.byteLength - header.length) continue;
+    if (next.byteLength - encodedHeaderField(next).length === first.byteLength - header.length) continue;
     next.call.cancel();
     throw ANSWER_LOST;
   }
@@ -120,9 +130,13 @@ async function passThrough(
  * Relays the response bytes that the client has not received yet. Resolves to false if the member fails. Rejects on
  * DATA_LOSS, or if the response differs from the part already sent.
  */
-async function sendRest(call: ServerCall, answer: StreamedResponse, sent: Progress): Promise<boolean> {
-  let headerBytes = headerOf(answer).length;
-  const skipped: Progress = { bytes: 0, checksum: 0 };
+async function relayRemainingBytes(
+  call: ServerCall,
+  answer: StreamedResponse,
+  sent: RelayProgress,
+): Promise<boolean> {
+  let headerBytes = encodedHeaderField(answer).length;
+  const skipped: RelayProgress = { bytes: 0, checksum: 0 };
   const knownBytes = sent.bytes;
   const knownChecksum = sent.checksum;
   try {
@@ -130,11 +144,11 @@ async function sendRest(call: ServerCall, answer: StreamedResponse, sent: Progre
       const body = chunk.subarray(headerBytes);
       headerBytes -= chunk.length - body.length;
       const known = body.subarray(0, knownBytes - skipped.bytes);
-      add(skipped, known);
+      advanceProgress(skipped, known);
       if (known.length === body.length) continue;
       if (skipped.checksum !== knownChecksum || call.isOver) throw ANSWER_LOST;
       const rest = body.subarray(known.length);
-      add(sent, rest);
+      advanceProgress(sent, rest);
       call.send(rest);
       await call.whenDrained();
     }
@@ -147,16 +161,16 @@ async function sendRest(call: ServerCall, answer: StreamedResponse, sent: Progre
   }
 }
 
-function add(progress: Progress, bytes: Buffer): void {
+function advanceProgress(progress: RelayProgress, bytes: Buffer): void {
   if (bytes.length === 0) return;
   progress.bytes += bytes.length;
   progress.checksum = crc32(bytes, progress.checksum);
 }
 
 /** Returns the field `header` with its tag. */
-function headerOf({ head }: StreamedResponse): Buffer {
-  const cursor = new MessageCursor(head);
-  if (cursor.nextTag() !== bytesTag(HEADER)) return head.subarray(0, 0);
+function encodedHeaderField({ leadingBytes }: StreamedResponse): Buffer {
+  const cursor = new MessageCursor(leadingBytes);
+  if (cursor.nextTag() !== bytesTag(HEADER)) return leadingBytes.subarray(0, 0);
   cursor.message();
-  return head.subarray(0, cursor.at);
+  return leadingBytes.subarray(0, cursor.at);
 }

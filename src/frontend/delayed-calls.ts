@@ -8,7 +8,7 @@ import type { Metadata } from "../net/grpc/metadata.ts";
 export type DelayedCaller = Pick<ServerCall, "memory" | "sendHeaders">;
 
 /** A rate-limited call is not retried if its client has less time left than this. */
-const MIN_WAIT_MS = 1000;
+const MIN_REMAINING_MS_FOR_RETRY = 1000;
 
 export class DelayedCalls {
   readonly #maxCalls: number;
@@ -40,7 +40,7 @@ export class DelayedCalls {
     // Members of release 0.3 ignore BACKLOG_FULL_HEADER and keep delaying calls. To bound memory, calls far beyond the
     // limits keep their memory reservation.
     if (this.#calls.size > 1.5 * this.#maxCalls || this.#bytes > 1.5 * this.#maxBytes) return;
-    caller.memory.releaseClaim();
+    caller.memory.releaseHandlerMemory();
     announceDelay(caller);
   }
 
@@ -62,5 +62,5 @@ export function shouldRetryDelayed(
   { status }: FrontendReply,
 ): boolean {
   const isRefused = status !== undefined && reasonOf(status) === "overloaded";
-  return isRefused && !isOver && (remainingMs ?? Infinity) > MIN_WAIT_MS;
+  return isRefused && !isOver && (remainingMs ?? Infinity) > MIN_REMAINING_MS_FOR_RETRY;
 }

@@ -8,7 +8,7 @@
 import { defined } from "../base/assert.ts";
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { RANGE_REQUEST, TXN_REQUEST } from "../engine/kv/txn/etcd-fields.ts";
-import { OPERATION } from "../engine/kv/txn/transaction-codec.ts";
+import { REQUEST_OP_FIELDS } from "../engine/kv/txn/transaction-codec.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
@@ -23,7 +23,11 @@ import { isServing } from "../api/http/probes.ts";
 import { healthWatch } from "../api/etcd/cluster/health-service.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
 import type { FrontendReply } from "../leader-proxy/frontend-reply.ts";
-import { repeatedRange, repeatedTransaction, type ReadRewriter } from "../api/etcd/kv/repeated-read.ts";
+import {
+  rangeRequestAtRevision,
+  txnRequestAtRevision,
+  type ReadRewriter,
+} from "../api/etcd/kv/repeated-read.ts";
 import { relayAnswer, type RelayedCall } from "./answer-relay.ts";
 import { ignoreGrpcError, LeaderStreams, type Relay } from "./leader-streams.ts";
 import { pagedRange } from "./paged-range.ts";
@@ -31,15 +35,15 @@ import { RelayedRenewals } from "./relayed-renewals.ts";
 import { RelayedWatches } from "./relayed-watches.ts";
 import { isWrite, BUFFER_WHOLE_RESPONSE, type ForwardedCallKind, type Router } from "./router.ts";
 import { relayStream } from "./stream-relay.ts";
-import { relayQueued, relayWaiting } from "./waiting-calls.ts";
+import { relayLockOrCampaign, relayBlockingCall } from "./waiting-calls.ts";
 import { CALL_OVERHEAD_BYTES } from "../net/grpc/server/call-memory.ts";
 import type { Declaration } from "../net/declaration.ts";
 import type { ServedMethod } from "../api/calls/pipeline.ts";
-import { answerSizeOf } from "../api/etcd/kv/answer-size.ts";
+import { responseSizeEstimator } from "../api/etcd/kv/answer-size.ts";
 import { decodeWithinLimits } from "../net/requests/request-cursor.ts";
 
 /** Returns whether a valid TxnRequest is read-only, including its nested transactions. */
-function onlyReads(request: MessageCursor): boolean {
+function isReadOnlyTxn(request: MessageCursor): boolean {
   for (let tag = request.nextTag(); tag !== null; tag = request.nextTag()) {
     if (tag !== bytesTag(TXN_REQUEST.success) && tag !== bytesTag(TXN_REQUEST.failure)) {
       request.skip(tag & 7);
@@ -47,8 +51,9 @@ function onlyReads(request: MessageCursor): boolean {
     }
     const operation = request.message();
     for (let kind = operation.nextTag(); kind !== null; kind = operation.nextTag()) {
-      if (kind === bytesTag(OPERATION.range)) operation.skip(kind & 7);
-      else if (kind !== bytesTag(OPERATION.transaction) || !onlyReads(operation.message())) return false;
+      if (kind === bytesTag(REQUEST_OP_FIELDS.range)) operation.skip(kind & 7);
+      else if (kind !== bytesTag(REQUEST_OP_FIELDS.transaction) || !isReadOnlyTxn(operation.message()))
+        return false;
     }
   }
   return true;
@@ -58,24 +63,24 @@ function onlyReads(request: MessageCursor): boolean {
 const isSerializable = (request: MessageCursor): boolean =>
   request.find(integerTag(RANGE_REQUEST.serializable)) && request.integer() !== 0;
 
-type KindOf = (request: MessageCursor) => ForwardedCallKind;
+type RequestClassifier = (request: MessageCursor) => ForwardedCallKind;
 
-const rangeKind: KindOf = (request) => (isSerializable(request) ? "localRead" : "read");
+const classifyRange: RequestClassifier = (request) => (isSerializable(request) ? "localRead" : "read");
 
 const isLinearizable = fieldDecoder("MemberListRequest", "linearizable");
-const actionIn = fieldDecoder("AlarmRequest", "action");
+const decodeAlarmAction = fieldDecoder("AlarmRequest", "action");
 
 /** Classifies requests to the methods declared "byRequest", whose routing depends on the request's fields. */
-const REQUEST_CLASSIFIERS: Readonly<Record<string, KindOf>> = {
-  [RPC.KV.Range.path]: rangeKind,
+const REQUEST_CLASSIFIERS: Readonly<Record<string, RequestClassifier>> = {
+  [RPC.KV.Range.path]: classifyRange,
   [RPC.Cluster.MemberList.path]: (request) => (isLinearizable(request) ? "read" : "localRead"),
   // Action 0 is GET, which only lists the alarms.
-  [RPC.Maintenance.Alarm.path]: (request) => (actionIn(request) === 0 ? "read" : "writeWithoutIds"),
+  [RPC.Maintenance.Alarm.path]: (request) => (decodeAlarmAction(request) === 0 ? "read" : "writeWithoutIds"),
 };
 
 const RESUME_REWRITERS: ReadonlyMap<string, ReadRewriter> = new Map([
-  [RPC.KV.Range.path, repeatedRange],
-  [RPC.KV.Txn.path, repeatedTransaction],
+  [RPC.KV.Range.path, rangeRequestAtRevision],
+  [RPC.KV.Txn.path, txnRequestAtRevision],
 ]);
 
 export function etcdRoutes(
@@ -92,24 +97,30 @@ export function etcdRoutes(
   ): Promise<Buffer> => {
     const reply = await router.forward(path, request, call, kind, BUFFER_WHOLE_RESPONSE);
     if (reply.value !== undefined) return reply.value;
-    throw reply.status ?? failure(reply, kind, call);
+    throw reply.status ?? unservedCallError(reply, kind, call);
   };
   const route = (path: string, kindOf: (request: Buffer) => ForwardedCallKind): ServedMethod => {
     // Reserve memory in advance, because the member sends its response whether or not the client can receive it.
-    const answerSize = answerSizeOf(defined(METHODS.get(path), path));
+    const answerSize = responseSizeEstimator(defined(METHODS.get(path), path));
     const serve = (request: Buffer, call: ServerCall): void => {
       const kind = kindOf(request);
       if (path === RPC.Auth.Authenticate.path && request.length < CALL_OVERHEAD_BYTES)
-        call.memory.releaseClaim();
-      const ask: RelayedCall["ask"] = async (asked, buffering) => {
+        call.memory.releaseHandlerMemory();
+      const ask: RelayedCall["sendUpstream"] = async (asked, buffering) => {
         const reply = await router.forward(path, asked, call, kind, buffering);
         const answer = reply.value ?? reply.arriving;
         if (answer !== undefined) return answer;
-        throw reply.status ?? failure(reply, kind, call);
+        throw reply.status ?? unservedCallError(reply, kind, call);
       };
       const isRead = (): boolean =>
-        !isWrite(kind) || (path === RPC.KV.Txn.path && onlyReads(new MessageCursor(request)));
-      void relayAnswer({ call, request, ask, isRead, repeat: RESUME_REWRITERS.get(path) ?? null });
+        !isWrite(kind) || (path === RPC.KV.Txn.path && isReadOnlyTxn(new MessageCursor(request)));
+      void relayAnswer({
+        call,
+        request,
+        sendUpstream: ask,
+        isRead,
+        rewriteForResume: RESUME_REWRITERS.get(path) ?? null,
+      });
     };
     return [path, unary(serve, queue, answerSize)];
   };
@@ -119,7 +130,7 @@ export function etcdRoutes(
       return [
         [
           path,
-          relayQueued(leaders, path, (request, call) =>
+          relayLockOrCampaign(leaders, path, (request, call) =>
             pass(RPC.Lease.LeaseGrant.path, request, call, "write"),
           ),
         ],
@@ -134,11 +145,11 @@ export function etcdRoutes(
     [
       RPC.KV.RangeStream.path,
       pagedRange((request, call) =>
-        pass(RPC.KV.Range.path, request, call, decodeWithinLimits(request, rangeKind)),
+        pass(RPC.KV.Range.path, request, call, decodeWithinLimits(request, classifyRange)),
       ),
     ],
     healthWatch(() => isServing(current), queue),
-    [RPC.Election.Observe.path, relayWaiting(leaders, RPC.Election.Observe.path)],
+    [RPC.Election.Observe.path, relayBlockingCall(leaders, RPC.Election.Observe.path)],
     [RPC.Maintenance.Snapshot.path, streaming((stream) => relaySnapshot(leaders, stream))],
     [
       RPC.Lease.LeaseKeepAlive.path,
@@ -163,7 +174,7 @@ async function relaySnapshot(leaders: LeaderStreams, stream: ServerStream): Prom
     }
   };
   try {
-    await leaders.askAnyMember(stream, RPC.Maintenance.Snapshot.path, (upstream) => {
+    await leaders.relayToAnyMember(stream, RPC.Maintenance.Snapshot.path, (upstream) => {
       relayed = relay(upstream);
       return relayed.catch((error: unknown) => (hasBegun ? ignoreGrpcError(error) : Promise.reject(error)));
     });
@@ -173,7 +184,7 @@ async function relaySnapshot(leaders: LeaderStreams, stream: ServerStream): Prom
 }
 
 /** Returns what etcd would answer to a call that no leader has served. */
-function failure({ code }: FrontendReply, kind: ForwardedCallKind, call: ServerCall): GrpcError {
+function unservedCallError({ code }: FrontendReply, kind: ForwardedCallKind, call: ServerCall): GrpcError {
   if (code === "NO_CLUSTER") return etcdError("no leader");
   if (code === "OVERLOADED") return etcdError("too many requests");
   if (!isWrite(kind)) return etcdError("request timed out");

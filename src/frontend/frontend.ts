@@ -13,31 +13,35 @@ import { connectionLog } from "../base/observability/connection-log.ts";
 import { createLogger } from "../base/observability/logger.ts";
 import { AuthState } from "../engine/kv/auth/auth-state.ts";
 import { withoutPeerPrivileges, AuthGuard } from "../auth/guard.ts";
-import { etcdRequestBytesFor } from "../net/wire/arguments.ts";
+import { etcdRequestSizeLimit } from "../net/wire/arguments.ts";
 import { RpcServer, type CallContext } from "../api/rpc-server.ts";
 import { CertificateWatch } from "../net/certificate-watch.ts";
 import { acceptsOnlyTls } from "../net/tls.ts";
 import { callerRights } from "../auth/caller-rights.ts";
 import { Tokens } from "../auth/tokens.ts";
-import { relayedBackup } from "../api/backup/backup-relay.ts";
+import { backupRelayService } from "../api/backup/backup-relay.ts";
 import { loadService } from "../api/load/load-service.ts";
 import { CallMetrics } from "../api/metrics/call-metrics.ts";
-import { httpService, type Pages } from "../api/http/http-service.ts";
-import { authorityOf } from "../auth/rights.ts";
+import { httpService, type WebPageHandler } from "../api/http/http-service.ts";
+import { createUserAuthView } from "../auth/rights.ts";
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { latestUsers } from "../engine/storage/users-file.ts";
-import { AgentProcess } from "./supervisor/agent-process.ts";
+import { BackupAgentProcess } from "./supervisor/agent-process.ts";
 import { Supervisor, type SupervisorTimings, type SupervisorOptions } from "./supervisor/supervisor.ts";
 import { CurrentCluster } from "../leader-proxy/current-cluster.ts";
-import { pathsWhere } from "../net/methods.ts";
+import { methodPathsWhere } from "../net/methods.ts";
 import { etcdRoutes } from "./etcd-routes.ts";
-import { frontEndService, noServerManager, type ServerManager } from "../api/native/frontend-service.ts";
+import {
+  frontEndService,
+  refusingServerManager,
+  type ServerManager,
+} from "../api/native/frontend-service.ts";
 import { Membership } from "../leader-proxy/membership.ts";
-import { routedKeys, Router } from "./router.ts";
+import { routerKeyHandlers, Router } from "./router.ts";
 import { comparisonHandler } from "../api/native/member-comparison.ts";
 import { systemClock } from "../net/system-clock.ts";
 import { journalService } from "../api/journal/journal-service.ts";
-import { reportUnsentCalls } from "./unsent-calls.ts";
+import { reportNoLeaderFailures } from "./unsent-calls.ts";
 import type { CallerRights } from "../../proto/raft.ts";
 import type { ForcedStart } from "../server/lifecycle/model/intent.ts";
 
@@ -47,23 +51,23 @@ const MEMBER_REFRESH_INTERVAL_MS = 2000;
 const MEMBER_START_TIMEOUT_MS = 10_000;
 
 /** The options shared by supervising and routing-only frontends. */
-export interface FrontendBase {
+export interface CommonFrontendOptions {
   readonly config: Config;
   /** The TLS settings of the frontend's port, or null for plaintext. */
   readonly tls: ServerTls | null;
   readonly authenticator: Authenticator;
 }
 
-export interface FrontendOptions extends FrontendBase, Pick<SupervisorOptions, "sharesMachine"> {
+export interface FrontendOptions extends CommonFrontendOptions, Pick<SupervisorOptions, "sharesMachine"> {
   /**
    * The size of the cluster to create if there is none. Servers of an existing cluster are started instead, and keep
    * their data. null: start nothing.
    */
-  readonly initialServers: number | null;
+  readonly initialServerCount: number | null;
   /** The settings of --force-new-cluster, which starts the server with the most complete log as a one-member cluster. */
   readonly forced?: ForcedStart | null;
   readonly version: string;
-  readonly pages?: Pages;
+  readonly pages?: WebPageHandler;
   /** Cancels the start, and stops the servers that it has started. */
   readonly stop?: AbortSignal;
   /** The command that starts a server process. It defaults to this executable. */
@@ -80,7 +84,7 @@ export interface Frontend {
 
 export interface SupervisingFrontend extends Frontend {
   /** The member count of the cluster that already existed when the frontend started, or null if there was none. */
-  readonly adoptedSize: number | null;
+  readonly existingMemberCount: number | null;
 }
 
 /**
@@ -89,8 +93,8 @@ export interface SupervisingFrontend extends Frontend {
  * in use, or with the error from adopting or creating the cluster.
  */
 export async function startFrontend(options: FrontendOptions): Promise<SupervisingFrontend> {
-  const { config, authenticator, initialServers, stop, forced = null, agentCommand = null } = options;
-  const agent = agentCommand === null ? null : new AgentProcess(agentCommand);
+  const { config, authenticator, initialServerCount, stop, forced = null, agentCommand = null } = options;
+  const agent = agentCommand === null ? null : new BackupAgentProcess(agentCommand);
   const current = new CurrentCluster(authenticator, {
     onMembers: (cluster) => {
       supervisor.recordMembers(cluster);
@@ -103,7 +107,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Supervisi
     fs: new OsFileSystem(),
     command: options.command ?? selfCommand(),
     logger: createLogger("frontend", "supervisor"),
-    onCluster: (cluster) => {
+    onClusterChanged: (cluster) => {
       current.set(cluster);
       if (cluster !== null && cluster !== "changing") agent?.setCluster(cluster);
     },
@@ -118,12 +122,12 @@ export async function startFrontend(options: FrontendOptions): Promise<Supervisi
   stop?.addEventListener("abort", cancel);
   let adoptedSize: number | null;
   try {
-    const cluster = await supervisor.adopt(forced);
+    const cluster = await supervisor.adoptExistingCluster(forced);
     adoptedSize = cluster?.members.length ?? null;
     if (cluster === null) {
-      if (initialServers === null) current.set(null);
-      else await supervisor.newCluster(initialServers);
-    } else if (initialServers !== null || forced !== null) {
+      if (initialServerCount === null) current.set(null);
+      else await supervisor.newCluster(initialServerCount);
+    } else if (initialServerCount !== null || forced !== null) {
       await supervisor.startMembers(deadlineIn(MEMBER_START_TIMEOUT_MS));
     }
   } catch (error) {
@@ -138,7 +142,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Supervisi
     stop?.removeEventListener("abort", cancel);
   }
   return {
-    adoptedSize,
+    existingMemberCount: adoptedSize,
     stop: async () => {
       try {
         await serving.drain();
@@ -151,11 +155,11 @@ export async function startFrontend(options: FrontendOptions): Promise<Supervisi
   };
 }
 
-export interface RoutingFrontendOptions extends FrontendBase {
+export interface RoutingFrontendOptions extends CommonFrontendOptions {
   /** The server addresses at which to look for the cluster. Must not be empty. */
   readonly seeds: readonly Seed[];
   readonly version: string;
-  readonly pages?: Pages;
+  readonly pages?: WebPageHandler;
 }
 
 /**
@@ -166,7 +170,7 @@ export async function startRoutingFrontend(options: RoutingFrontendOptions): Pro
   const { seeds, authenticator } = options;
   const logger = createLogger("frontend");
   const current = new CurrentCluster(authenticator, { addresses: seedAddresses(seeds) });
-  const serving = await serve(options, current, noServerManager("frontend"));
+  const serving = await serve(options, current, refusingServerManager("frontend"));
   const stop = new AbortController();
   const search = async (): Promise<void> => {
     const cluster = await findCluster(authenticator.dialer, seeds, logger, stop.signal);
@@ -193,11 +197,11 @@ async function serve(
     authenticator,
     version,
     pages,
-  }: Pick<FrontendOptions, keyof FrontendBase | "version" | "pages">,
+  }: Pick<FrontendOptions, keyof CommonFrontendOptions | "version" | "pages">,
   current: CurrentCluster,
   servers: ServerManager,
 ): Promise<Pick<RpcServer, "drain" | "close">> {
-  const router = new Router({ current, limits: config.limits, ...config.frontEnd });
+  const router = new Router({ currentCluster: current, limits: config.limits, ...config.frontEnd });
   const membership = new Membership(current);
   const calls = new CallMetrics();
   const log = createLogger("frontend");
@@ -216,12 +220,12 @@ async function serve(
   // Permission to start servers is checked against the users saved in their files, because no server may be running.
   const users = { auth: new AuthState() };
   const tokens = new Tokens(users, Date.now, config.tokenLifetimeMs);
-  const authority = authorityOf(users, (token) => tokens.userOf(token));
+  const authority = createUserAuthView(users, (token) => tokens.userForToken(token));
   const guard = new AuthGuard({
     isEncrypted,
     authenticator,
     authority: () => authority,
-    checkedLater: pathsWhere(({ frontend }) => frontend !== undefined),
+    checkedLater: methodPathsWhere(({ frontend }) => frontend !== undefined),
     onRefused: connectionLog(log, "call refused"),
   });
   const authorizeStart = async (call: CallContext): Promise<void> => {
@@ -235,7 +239,7 @@ async function serve(
   const rpcServer = new RpcServer({
     http,
     tls,
-    maxRequestBytes: etcdRequestBytesFor(config.limits),
+    maxRequestBytes: etcdRequestSizeLimit(config.limits),
     observe: (path, call) => calls.begin(path, call),
     onRefused: connectionLog(log, "connection refused"),
     onDropped: connectionLog(log, "connection closed"),
@@ -243,25 +247,25 @@ async function serve(
   });
   const service = frontEndService({
     timeline: journalService(current, null).Timeline,
-    current,
-    keys: routedKeys(router),
-    compare: comparisonHandler(current, systemClock, null),
+    currentCluster: current,
+    keyHandlers: routerKeyHandlers(router),
+    compareMembers: comparisonHandler(current, systemClock, null),
     membership,
     servers,
     version,
     certificates,
     authorizeStart,
-    savedRightsOf,
+    rightsFromUserFiles: savedRightsOf,
   });
   rpcServer.add("FrontEnd", service);
   rpcServer.add("Journal", journalService(current, null));
   rpcServer.add("Load", loadService(current, null));
-  rpcServer.add("Backup", relayedBackup(current));
+  rpcServer.add("Backup", backupRelayService(current));
   rpcServer.addMethods(etcdRoutes(router, current, rpcServer.queue));
   await rpcServer.listen(hosts, config.frontEnd.port);
   const unwatchCertificates = certificates.start();
   const refreshing = setInterval(
-    () => void current.refresh().then(() => reportUnsentCalls(router, current)),
+    () => void current.refresh().then(() => reportNoLeaderFailures(router, current)),
     MEMBER_REFRESH_INTERVAL_MS,
   );
   return {

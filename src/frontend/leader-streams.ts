@@ -9,7 +9,7 @@ import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { MAX_CALLS_PER_CONNECTION } from "../api/rpc-server.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 import { WILL_RETRY_HEADER } from "../api/etcd/locks/queue.ts";
-import { isUncertain } from "../leader-proxy/attempt-outcome.ts";
+import { shouldRetryForwardedCall } from "../leader-proxy/attempt-outcome.ts";
 import type { ClusterConnection } from "../leader-proxy/cluster-connection.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 import type { ServerClient } from "../leader-proxy/server-clients.ts";
@@ -34,14 +34,14 @@ const WINDOW_BYTES = 64 * 1024;
  * Beyond this many streams, a client gets a dedicated upstream connection, so that its unread messages do not block
  * other clients.
  */
-const MAX_SHARING_STREAMS = 16;
+const MAX_SHARED_STREAMS_PER_CLIENT = 16;
 
 interface Connection {
   readonly member: ServerClient;
   readonly client: GrpcClient;
   /** The client connection to which this upstream connection is dedicated, or null if it is shared. */
-  readonly owner: ByteStream | null;
-  streams: number;
+  readonly dedicatedToClient: ByteStream | null;
+  openStreamCount: number;
 }
 
 type Client = Pick<ServerStream, "call" | "signal">;
@@ -56,13 +56,13 @@ export type Relay = (upstream: ClientStream) => Promise<void>;
  * These calls use separate connections, so that watches cannot use up the streams that puts need.
  */
 export class LeaderStreams {
-  readonly #current: CurrentCluster;
+  readonly #currentCluster: CurrentCluster;
   readonly #connections = new Set<Connection>();
   /** For each client connection, the number of its streams on shared upstream connections. */
   readonly #sharedStreamCounts = new WeakMap<ByteStream, number>();
 
   constructor(current: CurrentCluster) {
-    this.#current = current;
+    this.#currentCluster = current;
   }
 
   /**
@@ -70,7 +70,7 @@ export class LeaderStreams {
    * breaks. Rejects with GrpcError, but resolves if the client cancels while there is no leader.
    */
   async relayToLeader({ call, signal }: Client, path: string, relay: Relay): Promise<void> {
-    const cluster = await this.#current.connect(deadlineIn(LEADER_WAIT_MS));
+    const cluster = await this.#currentCluster.connect(deadlineIn(LEADER_WAIT_MS));
     if (cluster === null) throw etcdError("no leader");
     const needsLeader = call.header("hasleader") === "true";
     let shortCalls = 0;
@@ -95,13 +95,13 @@ export class LeaderStreams {
    * Like `relayToLeader`, for a call that needs no leader. If there is none after a short wait, the member that has applied most gets the
    * call. Rejects with GrpcError if no member has served it after a few attempts.
    */
-  async askAnyMember(client: Client, path: string, relay: Relay): Promise<void> {
-    const cluster = await this.#current.connect(deadlineIn(LEADER_WAIT_MS));
+  async relayToAnyMember(client: Client, path: string, relay: Relay): Promise<void> {
+    const cluster = await this.#currentCluster.connect(deadlineIn(LEADER_WAIT_MS));
     if (cluster === null) throw etcdError("no leader");
     const needsLeader = client.call.header("hasleader") === "true";
     for (let attempt = 0; attempt < MAX_ATTEMPTS && !client.signal.aborted; attempt++) {
       const leader = await cluster.waitForLeader(deadlineIn(OPTIONAL_LEADER_WAIT_MS));
-      const id = leader?.id ?? (await mostAdvanced(cluster));
+      const id = leader?.id ?? (await findMostUpToDateMember(cluster));
       const member = id === null ? null : cluster.client(id);
       if (member !== null && (await this.#relayOnce(client, member, path, relay, needsLeader))) return;
       if (leader !== null) cluster.forgetLeader(leader);
@@ -117,15 +117,15 @@ export class LeaderStreams {
     relay: Relay,
     needsLeader = true,
   ): Promise<boolean> {
-    const isShared = (this.#sharedStreamCounts.get(call.connection) ?? 0) < MAX_SHARING_STREAMS;
+    const isShared = (this.#sharedStreamCounts.get(call.connection) ?? 0) < MAX_SHARED_STREAMS_PER_CLIENT;
     const connection = this.#connectionTo(member, isShared ? null : call.connection);
-    if (isShared) this.#countSharing(call.connection, 1);
-    connection.streams += 1;
+    if (isShared) this.#adjustSharedStreamCount(call.connection, 1);
+    connection.openStreamCount += 1;
     // "hasleader" makes a member end the call when it loses its leader, because it may be partitioned.
     const metadata: Metadata = [
       ["hasleader", `${needsLeader}`],
       [WILL_RETRY_HEADER, "1"],
-      ...this.#current.authenticator.credentialsOf(call)(member.address),
+      ...this.#currentCluster.authenticator.credentialsOf(call)(member.address),
     ];
     const options = { timeoutMs: Infinity, metadata };
     const upstream = new Upstream(connection.client, path, options, call);
@@ -135,32 +135,32 @@ export class LeaderStreams {
       await relay(upstream);
       return true;
     } catch (error) {
-      if (error instanceof GrpcError && isUncertain(error) && !signal.aborted) return false;
+      if (error instanceof GrpcError && shouldRetryForwardedCall(error) && !signal.aborted) return false;
       throw error;
     } finally {
       signal.removeEventListener("abort", cancel);
       cancel();
       upstream.releaseMemory();
-      if (isShared) this.#countSharing(call.connection, -1);
+      if (isShared) this.#adjustSharedStreamCount(call.connection, -1);
       this.#release(connection);
     }
   }
 
-  #countSharing(client: ByteStream, streams: number): void {
+  #adjustSharedStreamCount(client: ByteStream, streams: number): void {
     this.#sharedStreamCounts.set(client, (this.#sharedStreamCounts.get(client) ?? 0) + streams);
   }
 
   #connectionTo(member: ServerClient, owner: ByteStream | null): Connection {
     for (const connection of this.#connections) {
-      const isSuitable = connection.owner === owner && connection.member === member;
-      if (isSuitable && connection.streams < MAX_STREAMS) return connection;
+      const isSuitable = connection.dedicatedToClient === owner && connection.member === member;
+      if (isSuitable && connection.openStreamCount < MAX_STREAMS) return connection;
     }
     const client = member.dialer.newClient(member.address, {
       maxMessageBytes: Infinity,
       silenceMs: PING_AFTER_IDLE_MS,
       streamWindowBytes: WINDOW_BYTES,
     });
-    const connection = { member, client, owner, streams: 0 };
+    const connection = { member, client, dedicatedToClient: owner, openStreamCount: 0 };
     this.#connections.add(connection);
     return connection;
   }
@@ -170,16 +170,17 @@ export class LeaderStreams {
    * at once.
    */
   #release(connection: Connection): void {
-    connection.streams -= 1;
-    if (connection.streams > 0) return;
-    if (connection.owner === null && this.#connectionTo(connection.member, null) === connection) return;
+    connection.openStreamCount -= 1;
+    if (connection.openStreamCount > 0) return;
+    if (connection.dedicatedToClient === null && this.#connectionTo(connection.member, null) === connection)
+      return;
     this.#connections.delete(connection);
     connection.client.close();
   }
 }
 
 /** Resolves to the member with the highest applied index, or to null if none responds. */
-async function mostAdvanced(cluster: ClusterConnection): Promise<MemberId | null> {
+async function findMostUpToDateMember(cluster: ClusterConnection): Promise<MemberId | null> {
   const answers = (await cluster.statuses(OPTIONAL_LEADER_WAIT_MS)).flatMap(({ status }) => status ?? []);
   return answers.toSorted((a, b) => b.lastApplied - a.lastApplied)[0]?.id ?? null;
 }

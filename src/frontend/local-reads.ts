@@ -10,11 +10,11 @@ const HEALTH_TTL_MS = 1000;
 /** How long to wait for one server before asking the next. */
 const ATTEMPT_TIMEOUT_MS = 500;
 /** The pause after a round in which no server responded. */
-const PAUSE_MS = 50;
+const RETRY_DELAY_MS = 50;
 
-interface Health {
+interface CachedHealth {
   readonly isHealthy: boolean;
-  readonly until: Deadline;
+  readonly expiresAt: Deadline;
 }
 
 /**
@@ -26,7 +26,7 @@ interface Health {
  */
 export class LocalReads {
   #roundRobinIndex = 0;
-  readonly #health = new WeakMap<ServerClient, Health>();
+  readonly #health = new WeakMap<ServerClient, CachedHealth>();
 
   async read(
     cluster: ClusterConnection,
@@ -34,31 +34,31 @@ export class LocalReads {
     { ms, deadline }: CallBudget,
   ): Promise<CallResult> {
     while (remainingMs(deadline) > 0 && !cluster.closed) {
-      for (const id of this.#nextServers(cluster)) {
+      for (const id of this.#serversInAttemptOrder(cluster)) {
         if (remainingMs(deadline) === 0) break;
         const timeoutMs = Math.min(ATTEMPT_TIMEOUT_MS, remainingMs(deadline));
-        const outcome = await this.#ask(cluster, id, send, timeoutMs);
+        const outcome = await this.#readFromServer(cluster, id, send, timeoutMs);
         if (outcome?.kind === "answered") return outcome;
       }
-      await Bun.sleep(Math.min(PAUSE_MS, remainingMs(deadline)));
+      await Bun.sleep(Math.min(RETRY_DELAY_MS, remainingMs(deadline)));
     }
     const why = cluster.closed
       ? "the cluster was replaced or stopped"
       : `no server answered within ${Math.round(ms)} ms`;
-    return { kind: "unserved", doubtful: false, why };
+    return { kind: "unserved", mayHaveTakenEffect: false, why };
   }
 
   /** Returns all members, starting with another one each time, and unhealthy ones last. */
-  #nextServers(cluster: ClusterConnection): readonly MemberId[] {
+  #serversInAttemptOrder(cluster: ClusterConnection): readonly MemberId[] {
     const ids = cluster.cluster.members.map(({ id }) => id);
     this.#roundRobinIndex = (this.#roundRobinIndex + 1) % ids.length;
     const rotated = [...ids.slice(this.#roundRobinIndex), ...ids.slice(0, this.#roundRobinIndex)];
-    const isUnhealthy = (id: MemberId): boolean => this.#healthOf(cluster.client(id)) === false;
+    const isUnhealthy = (id: MemberId): boolean => this.#wasRecentlyHealthy(cluster.client(id)) === false;
     return [...rotated.filter((id) => !isUnhealthy(id)), ...rotated.filter(isUnhealthy)];
   }
 
   /** Sends the read to one server. Resolves to null if a status call does not confirm that it is the expected member. */
-  async #ask(
+  async #readFromServer(
     cluster: ClusterConnection,
     id: MemberId,
     send: SendAttempt,
@@ -66,7 +66,7 @@ export class LocalReads {
   ): Promise<AttemptOutcome | null> {
     const client = cluster.client(id);
     if (client === null) return null;
-    if (this.#healthOf(client) !== true) {
+    if (this.#wasRecentlyHealthy(client) !== true) {
       const isHealthy = (await cluster.status(id, timeoutMs)) !== null;
       this.#setHealth(client, isHealthy);
       if (!isHealthy) return null;
@@ -77,12 +77,12 @@ export class LocalReads {
   }
 
   #setHealth(client: ServerClient, isHealthy: boolean): void {
-    this.#health.set(client, { isHealthy, until: performance.now() + HEALTH_TTL_MS });
+    this.#health.set(client, { isHealthy, expiresAt: performance.now() + HEALTH_TTL_MS });
   }
 
   /** Returns whether a server was recently healthy, or null if there is no recent result. */
-  #healthOf(client: ServerClient | null): boolean | null {
+  #wasRecentlyHealthy(client: ServerClient | null): boolean | null {
     const health = client === null ? undefined : this.#health.get(client);
-    return health === undefined || remainingMs(health.until) === 0 ? null : health.isHealthy;
+    return health === undefined || remainingMs(health.expiresAt) === 0 ? null : health.isHealthy;
   }
 }

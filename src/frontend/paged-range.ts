@@ -53,27 +53,27 @@ async function sendPages(read: ReadRange, stream: ServerStream, request: Buffer)
       [RANGE_REQUEST.revision, revision],
     ]);
     const response = await read(Buffer.concat([request, changed]), stream.call);
-    const page = pageOf(response);
+    const page = parseRangePage(response);
     first ??= page;
     if (revision <= 0) revision = encodedResponseRevision(response);
-    left -= page.keys;
+    left -= page.keyCount;
     const isLast = !page.more || left === 0;
-    sendChunk(stream, page.fields, isLast ? { ...first, more: page.more } : null);
+    sendChunk(stream, page.encodedKeyValues, isLast ? { ...first, more: page.more } : null);
     if (isLast) return;
     start = `${page.lastKey}\0`;
-    const fitting = Math.floor((page.keys * RANGE_CHUNK_BYTES) / response.length);
+    const fitting = Math.floor((page.keyCount * RANGE_CHUNK_BYTES) / response.length);
     maxKeys = Math.max(1, Math.min(2 * maxKeys, fitting, MAX_CHUNK_KEYS));
     // Keep only a copy of the header, so that the first response can be garbage collected.
-    first = { ...first, header: Buffer.from(first.header), fields: [] };
+    first = { ...first, header: Buffer.from(first.header), encodedKeyValues: [] };
   }
 }
 
 async function sendSorted(read: ReadRange, stream: ServerStream, request: Buffer): Promise<void> {
   await stream.call.memory.waitForResponseMemory(RANGE_CHUNK_BYTES);
-  const page = pageOf(await read(request, stream.call));
+  const page = parseRangePage(await read(request, stream.call));
   const fields: Buffer[] = [];
   let [bytes, maxKeys] = [0, FIRST_CHUNK_KEYS];
-  for (const field of page.fields) {
+  for (const field of page.encodedKeyValues) {
     if (fields.length === maxKeys || (bytes > 0 && bytes + field.length > RANGE_CHUNK_BYTES)) {
       sendChunk(stream, fields.splice(0), null);
       [bytes, maxKeys] = [0, Math.min(2 * maxKeys, MAX_CHUNK_KEYS)];
@@ -98,14 +98,14 @@ function sendChunk({ call }: ServerStream, fields: readonly Buffer[], last: Page
 /** A partly decoded RangeResponse. `header` and `fields` (the key-value pairs) stay encoded, including their tags. */
 interface Page {
   readonly header: Buffer;
-  readonly fields: readonly Buffer[];
-  readonly keys: number;
+  readonly encodedKeyValues: readonly Buffer[];
+  readonly keyCount: number;
   readonly lastKey: string;
   readonly more: boolean;
   readonly count: number;
 }
 
-function pageOf(response: Buffer): Page {
+function parseRangePage(response: Buffer): Page {
   const cursor = new MessageCursor(response);
   const fields: Buffer[] = [];
   let header: Buffer = Buffer.alloc(0);
@@ -123,5 +123,5 @@ function pageOf(response: Buffer): Page {
     }
   }
   const lastKey = last?.find(bytesTag(KEY_VALUE.key)) === true ? last.byteString() : "";
-  return { header, fields, keys: fields.length, lastKey, more, count };
+  return { header, encodedKeyValues: fields, keyCount: fields.length, lastKey, more, count };
 }

@@ -5,18 +5,18 @@ import type { RelayedStream } from "./stream-relay.ts";
  * leader.
  */
 export class RelayedRenewals implements RelayedStream {
-  readonly #unanswered: Buffer[] = [];
+  readonly #unansweredRequests: Buffer[] = [];
 
-  requested(request: Buffer): void {
-    this.#unanswered.push(request);
+  trackClientRequest(request: Buffer): void {
+    this.#unansweredRequests.push(request);
   }
 
-  resume(): readonly Buffer[] {
-    return this.#unanswered;
+  requestsForResume(): readonly Buffer[] {
+    return this.#unansweredRequests;
   }
 
-  responded(response: Buffer): Buffer {
-    this.#unanswered.shift();
+  filterServerResponse(response: Buffer): Buffer {
+    this.#unansweredRequests.shift();
     return response;
   }
 }

@@ -11,18 +11,18 @@ import { frameMessage } from "../net/grpc/message.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
 import { ServerCall } from "../net/grpc/server/server-call.ts";
 import { newRouterId } from "../routing/grpc-link.ts";
-import { CallIds, formatCallIds, ROUTED_CALL } from "../routing/call-ids.ts";
+import { CallIds, formatCallIds, ROUTED_CALL_HEADER } from "../routing/call-ids.ts";
 import { parseRequestId } from "../engine/kv/commands/write-ids.ts";
-import { checkPut, checkPutMany, parseKey, type TextLimits } from "../net/wire/arguments.ts";
+import { checkPut, checkPutMany, parseKey, type KeyValueSizeLimits } from "../net/wire/arguments.ts";
 import type { Authenticator } from "../auth/identity.ts";
 import { NO_CREDENTIALS } from "../net/credentials.ts";
 import type { GetKey, KeyValue, PutManyArgs } from "../net/wire/wire.ts";
 import {
-  getOutcome,
-  MAYBE_DONE,
-  NOT_DONE,
+  classifyGetReply,
+  ATTEMPT_OUTCOME_UNKNOWN,
+  ATTEMPT_HAD_NO_EFFECT,
   forwardedCallOutcome,
-  putOutcome,
+  classifyPutReply,
   type AttemptOutcome,
 } from "../leader-proxy/attempt-outcome.ts";
 import type { ClusterConnection } from "../leader-proxy/cluster-connection.ts";
@@ -40,13 +40,13 @@ import type { RequestOf, ResponseOf } from "../net/rpc-client.ts";
 import { isDelayed } from "../api/limits/delay-notice.ts";
 import { RETRY_IDS_HEADER } from "../net/wire/client-call.ts";
 
-export interface RouterLimits extends TextLimits {
+export interface RouterLimits extends KeyValueSizeLimits {
   /** The limit on the total size of the keys and values of all in-flight calls. */
   readonly maxPendingBytes: number;
 }
 
 export interface RouterOptions {
-  readonly current: CurrentCluster;
+  readonly currentCluster: CurrentCluster;
   readonly limits: RouterLimits;
   /** The timeout of a call without a deadline. */
   readonly requestTimeoutMs: number;
@@ -77,21 +77,24 @@ type Caller = Pick<ServerCall, "remainingMs" | "isOver" | "onCancelled" | "heade
 /** The flow-control window of a dedicated connection: the most that the frontend buffers of a streamed response. */
 export const DEDICATED_WINDOW_BYTES = 1024 * 1024;
 /** After this long without data on a dedicated connection, the server gets a PING, with the same time to reply. */
-const DEDICATED_PING_MS = 2000;
+const DEDICATED_PING_AFTER_IDLE_MS = 2000;
 
-const DEDICATED_CONNECTION = {
+const DEDICATED_CONNECTION_OPTIONS = {
   maxMessageBytes: Infinity,
-  silenceMs: DEDICATED_PING_MS,
+  silenceMs: DEDICATED_PING_AFTER_IDLE_MS,
   streamWindowBytes: DEDICATED_WINDOW_BYTES,
 };
 
 /** Decides whether a member's response is buffered or streamed, and whether it uses a dedicated connection. */
 export interface BufferingPolicy {
-  readonly takesWhole: ShouldBuffer;
-  readonly hasOwnConnection: boolean;
+  readonly shouldBuffer: ShouldBuffer;
+  readonly usesDedicatedConnection: boolean;
 }
 
-export const BUFFER_WHOLE_RESPONSE: BufferingPolicy = { takesWhole: () => true, hasOwnConnection: false };
+export const BUFFER_WHOLE_RESPONSE: BufferingPolicy = {
+  shouldBuffer: () => true,
+  usesDedicatedConnection: false,
+};
 
 /** A reply to a forwarded call. `arriving` is a response that is still streaming in, and must be read or cancelled. */
 export type ForwardedCallReply = FrontendReply & { readonly arriving?: StreamedResponse };
@@ -109,12 +112,12 @@ interface NativeCall {
 }
 
 /** The deduplication ids of a write, which stay the same across retries. */
-type WireIds = Pick<KeyValue, "routerId" | "routerCall" | "routerPending">;
+type WireRetryIds = Pick<KeyValue, "routerId" | "routerCall" | "routerPending">;
 
 /** Returns the calls of the FrontEnd service that the router serves. */
-export function routedKeys(router: Router): KeyHandlers {
+export function routerKeyHandlers(router: Router): KeyHandlers {
   return {
-    Get: (request, call) => getWithinBudget(router, request, call),
+    Get: (request, call) => getWithinMemoryBudget(router, request, call),
     Put: (request, call) =>
       router.put(request, call.remainingMs, router.authenticator.credentialsOf(call), call),
     PutMany: (request, call) =>
@@ -128,12 +131,16 @@ function streamingOutcome(arriving: StreamedResponse): AttemptOutcome {
 }
 
 /** Serves a Get. A value that exceeds the client's memory budget is dropped, and read again when memory is free. */
-async function getWithinBudget(router: Router, request: GetKey, call: CallContext): Promise<FrontendReply> {
+async function getWithinMemoryBudget(
+  router: Router,
+  request: GetKey,
+  call: CallContext,
+): Promise<FrontendReply> {
   const tryGet = async (): Promise<FrontendReply | ServerCall> => {
     const reply = await router.get(request, call.remainingMs, router.authenticator.credentialsOf(call), call);
     const bytes = reply.value?.length ?? 0;
     if (bytes <= SMALL_RESPONSE_BYTES || !(call instanceof ServerCall)) return reply;
-    return call.memory.reserveAnswer(bytes, request.key.length) ? reply : call;
+    return call.memory.reserveProxiedResponse(bytes, request.key.length) ? reply : call;
   };
   const first = await tryGet();
   if (!(first instanceof ServerCall)) return first;
@@ -145,17 +152,17 @@ async function getWithinBudget(router: Router, request: GetKey, call: CallContex
 export class Router {
   readonly authenticator: Authenticator;
   readonly #options: RouterOptions;
-  readonly #ids = new CallIds(newRouterId());
+  readonly #retryIds = new CallIds(newRouterId());
   readonly #localReads = new LocalReads();
-  readonly #delayed: DelayedCalls;
-  #inFlight = 0;
+  readonly #delayedCalls: DelayedCalls;
+  #inFlightCount = 0;
   #inFlightBytes = 0;
-  #unsentCount = 0;
+  #noLeaderFailureCount = 0;
 
   constructor(options: RouterOptions) {
-    this.authenticator = options.current.authenticator;
+    this.authenticator = options.currentCluster.authenticator;
     this.#options = options;
-    this.#delayed = new DelayedCalls(MAX_CALLS / 2, options.limits.maxPendingBytes / 2);
+    this.#delayedCalls = new DelayedCalls(MAX_CALLS / 2, options.limits.maxPendingBytes / 2);
   }
 
   /**
@@ -178,7 +185,7 @@ export class Router {
     const request = { key, value, clientId, requestId };
     const call = { credentials, caller, bytes: key.length + value.length };
     return this.#write(call.bytes, callerMs, (ids) =>
-      this.#send("Put", { ...request, ...ids }, call, putOutcome),
+      this.#createNativeSender("Put", { ...request, ...ids }, call, classifyPutReply),
     );
   }
 
@@ -200,7 +207,7 @@ export class Router {
     const request = { writes, clientId, requestId };
     const call = { credentials, caller, bytes };
     return this.#write(bytes, callerMs, (ids) =>
-      this.#send("PutMany", { ...request, ...ids }, call, putOutcome),
+      this.#createNativeSender("PutMany", { ...request, ...ids }, call, classifyPutReply),
     );
   }
 
@@ -220,10 +227,15 @@ export class Router {
       throw error;
     }
     const request = { arg: key, consistency: consistency === "LOCAL" ? "LOCAL" : "LINEARIZABLE" } as const;
-    const send = this.#send("Get", request, { credentials, caller, bytes: key.length }, getOutcome);
+    const send = this.#createNativeSender(
+      "Get",
+      request,
+      { credentials, caller, bytes: key.length },
+      classifyGetReply,
+    );
     if (consistency !== "LOCAL") return this.#read(key.length, callerMs, send);
     const run: ClientCall["run"] = (cluster, budget) => this.#localReads.read(cluster, send, budget);
-    return this.#admit(callerMs, { bytes: key.length, run });
+    return this.#runUnlessOverloaded(callerMs, { bytes: key.length, run });
   }
 
   /**
@@ -250,20 +262,20 @@ export class Router {
         if (caller.isOver) return done(CLIENT_CANCELLED);
         const options = {
           timeoutMs,
-          metadata: this.#delayed.withBacklogFlag([
+          metadata: this.#delayedCalls.withBacklogFlag([
             ...metadata,
             ...(clientIds === null ? [] : [[RETRY_IDS_HEADER, clientIds] as const]),
             ...this.authenticator.credentialsOf(caller)(client.address),
           ]),
         };
-        const own = buffering.hasOwnConnection
-          ? client.dialer.newClient(client.address, DEDICATED_CONNECTION)
+        const own = buffering.usesDedicatedConnection
+          ? client.dialer.newClient(client.address, DEDICATED_CONNECTION_OPTIONS)
           : null;
         const attempt = new StreamedResponse(
           own ?? client.grpc,
           path,
           options,
-          buffering.takesWhole,
+          buffering.shouldBuffer,
           (answer, end) => {
             if (caller.isOver) done(CLIENT_CANCELLED);
             else if (answer instanceof StreamedResponse) done(streamingOutcome(answer));
@@ -271,13 +283,13 @@ export class Router {
           },
         );
         if (own !== null) attempt.onEnded = () => own.close();
-        attempt.onDelayed = () => this.#delayed.add(caller, request.length);
+        attempt.onDelayed = () => this.#delayedCalls.add(caller, request.length);
         attempts.push(attempt);
         attempt.call.send(message, true);
       };
     const callerMs = caller.remainingMs ?? (path === RPC.Auth.Authenticate.path ? LOGIN_TIMEOUT_MS : null);
     let reply: ForwardedCallReply = await this.#route(kind, request.length, callerMs, sendWith);
-    while (this.#delayed.remove(caller) && shouldRetryDelayed(caller, reply)) {
+    while (this.#delayedCalls.remove(caller) && shouldRetryDelayed(caller, reply)) {
       // Clear the list before retrying, so that finished attempts do not accumulate.
       for (const { call } of attempts.splice(0)) if (!call.isOver) call.cancel();
       reply = await this.#route(kind, request.length, caller.remainingMs, sendWith);
@@ -289,20 +301,20 @@ export class Router {
   }
 
   /** Returns the number of calls that failed for lack of a leader, and resets that counter. */
-  takeUnsentCount(): number {
-    const count = this.#unsentCount;
-    this.#unsentCount = 0;
+  takeNoLeaderFailureCount(): number {
+    const count = this.#noLeaderFailureCount;
+    this.#noLeaderFailureCount = 0;
     return count;
   }
 
   /** Returns a function that makes one attempt at a Get, Put or PutMany of raft.proto. */
-  #send<M extends "Get" | "Put" | "PutMany">(
+  #createNativeSender<M extends "Get" | "Put" | "PutMany">(
     method: M,
     request: RequestOf<"KeyValueStore", M>,
     { credentials, caller, bytes }: NativeCall,
     outcomeOf: (result: ResponseOf<"KeyValueStore", M> | RaftKvError) => AttemptOutcome,
   ): SendAttempt {
-    const delayed = this.#delayed;
+    const delayed = this.#delayedCalls;
     return (client, timeoutMs, done) => {
       const settle = (result: Parameters<typeof outcomeOf>[0]): void => {
         if (caller instanceof ServerCall) delayed.remove(caller);
@@ -328,71 +340,82 @@ export class Router {
     sendWith: (metadata: Metadata) => SendAttempt,
   ): Promise<FrontendReply> {
     if (kind === "read") return this.#read(bytes, callerMs, sendWith([]));
-    if (kind === "localRead") return this.#readAnywhere(bytes, callerMs, sendWith([]));
+    if (kind === "localRead") return this.#readSerializable(bytes, callerMs, sendWith([]));
     if (kind === "writeWithoutIds") return this.#write(bytes, callerMs, () => sendWith([]));
     return this.#write(bytes, callerMs, ({ routerId, routerCall, routerPending }) => {
-      return sendWith([[ROUTED_CALL, formatCallIds({ routerId, routerCall, pending: routerPending })]]);
+      return sendWith([
+        [ROUTED_CALL_HEADER, formatCallIds({ routerId, routerCall, pending: routerPending })],
+      ]);
     });
   }
 
   /** Sends a read to the leader. It has no side effects, so it is always safe to retry. */
   #read(bytes: number, callerMs: number | null, send: SendAttempt): Promise<FrontendReply> {
-    const call = { send, abandoned: NOT_DONE, repeatable: true };
-    return this.#admit(callerMs, { bytes, run: (cluster, budget) => callLeader(cluster, call, budget) });
+    const call = { send, outcomeIfAbandoned: ATTEMPT_HAD_NO_EFFECT, isSafeToRetry: true };
+    return this.#runUnlessOverloaded(callerMs, {
+      bytes,
+      run: (cluster, budget) => callLeader(cluster, call, budget),
+    });
   }
 
   /** Sends a serializable read to the leader, whose state is the newest, or to any server if there is no leader. */
-  #readAnywhere(bytes: number, callerMs: number | null, send: SendAttempt): Promise<FrontendReply> {
+  #readSerializable(bytes: number, callerMs: number | null, send: SendAttempt): Promise<FrontendReply> {
     const sendOnce: SendAttempt = (client, timeoutMs, done) => {
-      send(client, timeoutMs, (outcome) => done(outcome.kind === "answered" ? outcome : MAYBE_DONE));
+      send(client, timeoutMs, (outcome) =>
+        done(outcome.kind === "answered" ? outcome : ATTEMPT_OUTCOME_UNKNOWN),
+      );
     };
-    const call = { send: sendOnce, abandoned: MAYBE_DONE, repeatable: false };
+    const call = { send: sendOnce, outcomeIfAbandoned: ATTEMPT_OUTCOME_UNKNOWN, isSafeToRetry: false };
     const run: ClientCall["run"] = async (cluster, budget) => {
       const leader = await cluster.waitForLeader(Math.min(budget.deadline, deadlineIn(LEADER_WAIT_MS)));
       const result = leader === null ? null : await callLeader(cluster, call, budget);
       return result?.kind === "answered" ? result : this.#localReads.read(cluster, send, budget);
     };
-    return this.#admit(callerMs, { bytes, run });
+    return this.#runUnlessOverloaded(callerMs, { bytes, run });
   }
 
   #write(
     bytes: number,
     callerMs: number | null,
-    sendWith: (ids: WireIds) => SendAttempt,
+    sendWith: (ids: WireRetryIds) => SendAttempt,
   ): Promise<FrontendReply> {
     const run: ClientCall["run"] = async (cluster, budget) => {
-      const ids = this.#ids.next();
+      const ids = this.#retryIds.next();
       const send = sendWith({
         routerId: ids.routerId,
         routerCall: ids.routerCall,
         routerPending: ids.pending,
       });
       try {
-        return await callLeader(cluster, { send, abandoned: MAYBE_DONE, repeatable: true }, budget);
+        return await callLeader(
+          cluster,
+          { send, outcomeIfAbandoned: ATTEMPT_OUTCOME_UNKNOWN, isSafeToRetry: true },
+          budget,
+        );
       } finally {
-        this.#ids.finished(ids);
+        this.#retryIds.markFinished(ids);
       }
     };
-    return this.#admit(callerMs, { bytes, run });
+    return this.#runUnlessOverloaded(callerMs, { bytes, run });
   }
 
-  async #admit(callerMs: number | null, { bytes, run }: ClientCall): Promise<FrontendReply> {
-    const { current, limits, requestTimeoutMs } = this.#options;
-    const isFull = this.#inFlight > 0 && this.#inFlightBytes + bytes > limits.maxPendingBytes;
-    if (isFull || this.#inFlight >= MAX_CALLS) {
+  async #runUnlessOverloaded(callerMs: number | null, { bytes, run }: ClientCall): Promise<FrontendReply> {
+    const { currentCluster, limits, requestTimeoutMs } = this.#options;
+    const isFull = this.#inFlightCount > 0 && this.#inFlightBytes + bytes > limits.maxPendingBytes;
+    if (isFull || this.#inFlightCount >= MAX_CALLS) {
       return failedReply("OVERLOADED", "the frontend is overloaded: nothing was done, try again later");
     }
-    this.#inFlight += 1;
+    this.#inFlightCount += 1;
     this.#inFlightBytes += bytes;
     try {
       const budget = budgetFromNow(callerMs, requestTimeoutMs);
-      const cluster = current.connection ?? (await current.connect(budget.deadline));
-      if (cluster === null) return current.absenceReply(budget.ms);
+      const cluster = currentCluster.connection ?? (await currentCluster.connect(budget.deadline));
+      if (cluster === null) return currentCluster.noClusterReply(budget.ms);
       const result = await run(cluster, budget);
-      if (result.kind === "unserved" && result.isUnsent === true) this.#unsentCount += 1;
+      if (result.kind === "unserved" && result.isUnsent === true) this.#noLeaderFailureCount += 1;
       return result.kind === "answered" ? result.reply : unservedReply(result);
     } finally {
-      this.#inFlight -= 1;
+      this.#inFlightCount -= 1;
       this.#inFlightBytes -= bytes;
     }
   }

@@ -18,7 +18,7 @@ export interface Seed {
 
 const STATUS_TIMEOUT_MS = 1000;
 /** The pause between two rounds of polling the seeds. */
-const PAUSE_MS = 100;
+const POLL_INTERVAL_MS = 100;
 
 /** Returns the addresses of the seeds that include a server id. They override those in the cluster's configuration. */
 export function seedAddresses(seeds: readonly Seed[]): AddressOverrides {
@@ -41,7 +41,7 @@ export async function findCluster(
     if (!(found instanceof RaftKvError)) return found;
     if (found.message !== reason) logger.warn("no cluster found yet", { reason: found.message });
     reason = found.message;
-    await Bun.sleep(PAUSE_MS);
+    await Bun.sleep(POLL_INTERVAL_MS);
   }
   return null;
 }

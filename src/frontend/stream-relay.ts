@@ -7,13 +7,13 @@ import { ignoreGrpcError, type LeaderStreams } from "./leader-streams.ts";
 /** The state of a bidirectional stream that the frontend keeps, so that it can resume the stream at the next leader. */
 export interface RelayedStream {
   /** A request that the frontend sends to the server every 10 s. */
-  readonly reminder?: Buffer;
+  readonly periodicRequest?: Buffer;
   /** Records a client request, so that it can be replayed at the next leader. */
-  requested(request: Buffer): void;
+  trackClientRequest(request: Buffer): void;
   /** Returns the requests to send to a new leader so that the stream resumes where it left off. */
-  resume(): readonly Buffer[];
+  requestsForResume(): readonly Buffer[];
   /** Records a server response. Returns the part to forward to the client, or null for none. */
-  responded(response: Buffer): Buffer | null;
+  filterServerResponse(response: Buffer): Buffer | null;
 }
 
 const PERIODIC_REQUEST_INTERVAL_MS = 10_000;
@@ -28,7 +28,7 @@ export function relayStream(leaders: LeaderStreams, path: string, begin: () => R
       for await (const request of stream) {
         // Backpressure: requests are kept until answered, so accept no more while the client is not reading.
         await stream.waitUntilDrained();
-        relayed.requested(request);
+        relayed.trackClientRequest(request);
         server?.call.send(frameMessage(request));
         // Backpressure: read no further request until a server is connected and can accept it.
         await (server?.waitUntilDrained().catch(() => hasServer.promise) ?? hasServer.promise);
@@ -41,14 +41,15 @@ export function relayStream(leaders: LeaderStreams, path: string, begin: () => R
       server = next;
       hasServer.resolve();
       hasServer = Promise.withResolvers();
-      for (const request of relayed.resume()) next.call.send(frameMessage(request));
+      for (const request of relayed.requestsForResume()) next.call.send(frameMessage(request));
       if (hasEnded) next.call.finish();
       const timer = setInterval(() => {
-        if (relayed.reminder !== undefined && !hasEnded) next.call.send(frameMessage(relayed.reminder));
+        if (relayed.periodicRequest !== undefined && !hasEnded)
+          next.call.send(frameMessage(relayed.periodicRequest));
       }, PERIODIC_REQUEST_INTERVAL_MS);
       try {
         for await (const response of next) {
-          const passed = relayed.responded(response);
+          const passed = relayed.filterServerResponse(response);
           if (passed === null) continue;
           sendMessage(stream.call, passed);
           await stream.waitUntilDrained();

@@ -14,17 +14,17 @@ import { GrpcError, STATUS } from "../net/grpc/status.ts";
 export type ShouldBuffer = (byteLength: number) => boolean;
 
 /** Called with the buffered response, with a StreamedResponse that is still arriving, or with null if the call failed. */
-export type AnswerDone = (answer: Buffer | StreamedResponse | null, end: CallEnd) => void;
+export type ResponseCallback = (answer: Buffer | StreamedResponse | null, end: CallEnd) => void;
 
 /** How many bytes must arrive before choosing between buffering and streaming. They include etcd's ResponseHeader. */
-const HEAD_BYTES = 128;
+const PEEK_BYTES = 128;
 
 /** A streamed response has no deadline. It fails instead if the server sends nothing for this long despite an open window. */
 const STALL_TIMEOUT_MS = 10_000;
 const RESPONSE_STALLED = new GrpcError(STATUS.unavailable, "the server has stopped within its answer");
 
 const STREAMING_STARTED: CallEnd = { error: null, isUnprocessed: false };
-const WRONG_SIZE = new GrpcError(STATUS.internal, "the answer is not one message");
+const MESSAGE_LENGTH_ERROR = new GrpcError(STATUS.internal, "the answer is not one message");
 
 /** A unary call whose response is buffered, streamed in chunks or cancelled, depending on its size. */
 export class StreamedResponse implements ResponseHandler {
@@ -36,11 +36,11 @@ export class StreamedResponse implements ResponseHandler {
   /** The size of the response message, or 0 until it is known. */
   byteLength = 0;
   readonly #shouldBuffer: ShouldBuffer;
-  readonly #done: AnswerDone;
+  readonly #onResponse: ResponseCallback;
   #state: "beginning" | "gathering" | "passing" = "beginning";
   #chunks: Buffer[] = [];
   #receivedBytes = 0;
-  #end: CallEnd | null = null;
+  #callEnd: CallEnd | null = null;
   #wakeReader: (() => void) | null = null;
 
   constructor(
@@ -48,16 +48,16 @@ export class StreamedResponse implements ResponseHandler {
     path: string,
     options: GrpcCallOptions,
     takesWhole: ShouldBuffer,
-    done: AnswerDone,
+    done: ResponseCallback,
   ) {
     this.#shouldBuffer = takesWhole;
-    this.#done = done;
+    this.#onResponse = done;
     this.call = client.call(path, options, this);
   }
 
   /** The first bytes of the message. Valid only until its chunks are read. */
-  get head(): Buffer {
-    return Buffer.concat(this.#chunks, HEAD_BYTES);
+  get leadingBytes(): Buffer {
+    return Buffer.concat(this.#chunks, PEEK_BYTES);
   }
 
   /**
@@ -67,13 +67,14 @@ export class StreamedResponse implements ResponseHandler {
   async *chunks(): AsyncGenerator<Buffer> {
     for (;;) {
       while (this.#chunks.length > 0) yield* this.#chunks.splice(0);
-      if (this.#end !== null) break;
-      this.call.allowMore();
+      if (this.#callEnd !== null) break;
+      this.call.replenishWindow();
       const timer = setTimeout(() => this.call.fail(RESPONSE_STALLED), STALL_TIMEOUT_MS);
       await new Promise<void>((resolve) => (this.#wakeReader = resolve));
       clearTimeout(timer);
     }
-    if (this.#receivedBytes !== PREFIX_BYTES + this.byteLength) throw this.#end.error ?? WRONG_SIZE;
+    if (this.#receivedBytes !== PREFIX_BYTES + this.byteLength)
+      throw this.#callEnd.error ?? MESSAGE_LENGTH_ERROR;
   }
 
   began(headers: readonly HeaderField[]): void {
@@ -83,21 +84,21 @@ export class StreamedResponse implements ResponseHandler {
   bytes(bytes: Buffer): void {
     this.#chunks.push(bytes);
     this.#receivedBytes += bytes.length;
-    if (this.#state === "beginning" && this.#receivedBytes >= PREFIX_BYTES + HEAD_BYTES)
+    if (this.#state === "beginning" && this.#receivedBytes >= PREFIX_BYTES + PEEK_BYTES)
       this.#chooseBuffering();
     if (this.#state === "passing") this.#wakeReader?.();
-    else this.call.allowMore();
+    else this.call.replenishWindow();
   }
 
   ended(end: CallEnd): void {
-    this.#end = end;
+    this.#callEnd = end;
     this.onEnded?.();
     if (this.#state === "passing") return this.#wakeReader?.();
-    if (end.error !== null) return this.#done(null, end);
-    if (this.#state === "beginning" && this.#receivedBytes >= PREFIX_BYTES) this.#readPrefix();
+    if (end.error !== null) return this.#onResponse(null, end);
+    if (this.#state === "beginning" && this.#receivedBytes >= PREFIX_BYTES) this.#readLengthPrefix();
     if (this.#receivedBytes === PREFIX_BYTES + this.byteLength)
-      this.#done(concatChunks(this.#chunks.splice(0)), end);
-    else this.#done(null, { ...end, error: WRONG_SIZE });
+      this.#onResponse(concatChunks(this.#chunks.splice(0)), end);
+    else this.#onResponse(null, { ...end, error: MESSAGE_LENGTH_ERROR });
   }
 
   message(): void {}
@@ -105,15 +106,15 @@ export class StreamedResponse implements ResponseHandler {
   drained(): void {}
 
   #chooseBuffering(): void {
-    this.#readPrefix();
+    this.#readLengthPrefix();
     this.#state = this.#shouldBuffer(this.byteLength) ? "gathering" : "passing";
     if (this.#state === "gathering") return;
     // Drop the deadline, because the reader now sets the pace.
     this.call.dropDeadline();
-    this.#done(this, STREAMING_STARTED);
+    this.#onResponse(this, STREAMING_STARTED);
   }
 
-  #readPrefix(): void {
+  #readLengthPrefix(): void {
     const bytes = concatChunks(this.#chunks);
     this.byteLength = bytes.readUInt32BE(1);
     this.#chunks = [bytes.subarray(PREFIX_BYTES)];

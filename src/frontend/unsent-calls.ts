@@ -9,16 +9,20 @@ const TIMEOUT_MS = 1000;
  * Reports to a member how many calls failed at this frontend for lack of a leader. Otherwise the dashboard's charts
  * would show no errors during an outage.
  */
-export async function reportUnsentCalls(
+export async function reportNoLeaderFailures(
   router: Router,
   { connection, authenticator }: CurrentCluster,
 ): Promise<void> {
-  const count = router.takeUnsentCount();
+  const count = router.takeNoLeaderFailureCount();
   if (count === 0 || connection === null) return;
-  const member = (await connection.observe()).find(({ reachable }) => reachable);
+  const member = (await connection.pollMemberStatuses()).find(({ reachable }) => reachable);
   const address = connection.client(member?.id ?? -1)?.address;
   if (address === undefined) return;
-  await callMemberOnce(authenticator.asServer, address, "CountErrors", { arg: count }, TIMEOUT_MS).catch(
-    expectedError,
-  );
+  await callMemberOnce(
+    authenticator.privilegedDialer,
+    address,
+    "CountErrors",
+    { arg: count },
+    TIMEOUT_MS,
+  ).catch(expectedError);
 }

@@ -33,8 +33,8 @@ export class Upstream extends ClientStream {
 
   admits(byteLength: number): boolean {
     if (byteLength < RESERVATION_THRESHOLD_BYTES) return true;
-    this.#incomingReservation ??= this.#downstream.memory.claimMessage(byteLength, () =>
-      this.call.allowRest(),
+    this.#incomingReservation ??= this.#downstream.memory.reserveProxiedMessage(byteLength, () =>
+      this.call.openWindowForMessage(),
     );
     return this.#incomingReservation.isGranted || this.#incomingReservation.isReleased;
   }

@@ -11,8 +11,8 @@ import { NO_LEASE } from "../engine/kv/key-version.ts";
 import { HEADER } from "../engine/kv/txn/etcd-fields.ts";
 import { encodeFields, fieldDecoder } from "../net/wire/etcd-codec.ts";
 import { ANSWER_LOST } from "../net/wire/etcd-errors.ts";
-import { NEW_LEASE_SECONDS } from "../api/etcd/locks/queue.ts";
-import { coversEarlierAttempts, isUncertain } from "../leader-proxy/attempt-outcome.ts";
+import { DEFAULT_LOCK_TTL_SECONDS } from "../api/etcd/locks/queue.ts";
+import { isStateMachineError, shouldRetryForwardedCall } from "../leader-proxy/attempt-outcome.ts";
 import { ignoreGrpcError, type LeaderStreams } from "./leader-streams.ts";
 import { decodeWithinLimits } from "../net/requests/request-cursor.ts";
 
@@ -28,10 +28,10 @@ const PAYLOAD_TAG = bytesTag(HEADER + 1);
 const decodeLeaseId = fieldDecoder("LockRequest", "lease");
 
 /** Relays Lock or Campaign. A missing lease is granted here, because otherwise each retry would get a different one. */
-export function relayQueued(leaders: LeaderStreams, path: string, grant: GrantLease): Method {
-  return relayWaiting(leaders, path, async (request, call) => {
+export function relayLockOrCampaign(leaders: LeaderStreams, path: string, grant: GrantLease): Method {
+  return relayBlockingCall(leaders, path, async (request, call) => {
     if (decodeWithinLimits(request, decodeLeaseId) !== NO_LEASE) return request;
-    const granted = await grant(encodeFields("LeaseGrantRequest", { TTL: NEW_LEASE_SECONDS }), call);
+    const granted = await grant(encodeFields("LeaseGrantRequest", { TTL: DEFAULT_LOCK_TTL_SECONDS }), call);
     const lease = decodeWithinLimits(granted, fieldDecoder("LeaseGrantResponse", "ID"));
     return Buffer.concat([request, encodeFields("LockRequest", { lease })]);
   });
@@ -41,7 +41,7 @@ export function relayQueued(leaders: LeaderStreams, path: string, grant: GrantLe
  * Relays a blocking call, and repeats its request at each new leader. Calls that write pass `prepare`, which completes
  * the request once, before the first attempt.
  */
-export function relayWaiting(
+export function relayBlockingCall(
   leaders: LeaderStreams,
   path: string,
   prepare?: (request: Buffer, call: ServerCall) => Promise<Buffer>,
@@ -65,8 +65,8 @@ export function relayWaiting(
       await relayed.catch((error: unknown) => {
         // An earlier attempt may have queued the client, so a rejected retry leaves the outcome unknown.
         const isDoubtful = prepare !== undefined && attempts > 1;
-        const isRefusal = error instanceof GrpcError && !isUncertain(error);
-        throw isDoubtful && isRefusal && !coversEarlierAttempts(error) ? ANSWER_LOST : error;
+        const isRefusal = error instanceof GrpcError && !shouldRetryForwardedCall(error);
+        throw isDoubtful && isRefusal && !isStateMachineError(error) ? ANSWER_LOST : error;
       });
       if (!stream.signal.aborted) return;
       // The client cancelled while there was no leader. Resend the request and cancel it, so that the next leader

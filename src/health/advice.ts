@@ -4,18 +4,22 @@
  */
 import { INCARNATIONS_VERSION, reportedVersion } from "../engine/kv/cluster-version.ts";
 import { majority } from "../engine/raft/quorum.ts";
-import { quotedCommand, raftkv, type CallFlags } from "./command-text.ts";
-import { causeSentence, failureText, isHiddenByNetwork } from "./connections.ts";
-import { namingById, nameSuffix, type Naming } from "./naming.ts";
+import { quotedCommand, raftkvCommandText, type SuggestedConnectionFlags } from "./command-text.ts";
+import { connectFailureSentence, connectFailureAdvice, hasDnsTlsOrAddressFault } from "./connections.ts";
+import { labelerById, nameSuffix, type MemberLabeler } from "./naming.ts";
 import type { MemberStatus, ServerStatus } from "../../proto/raft.ts";
-import { rankSurvivors, rankedFilesOf } from "../engine/storage/recovery/survivor-ranking.ts";
-import { type ArchiveSteps, archiveLocationFromName, forceOrRestoreText } from "./archive-choice.ts";
+import { rankSurvivors, rankingFromStatus } from "../engine/storage/recovery/survivor-ranking.ts";
+import {
+  type ArchiveRestoreInstructions,
+  archiveLocationFromName,
+  forceOrRestoreText,
+} from "./archive-choice.ts";
 
 /**
  * A member can rejoin after losing its files only in a cluster with this many voters. With fewer, the remaining voters
  * may lack committed entries.
  */
-export const MIN_VOTERS = 3;
+export const MIN_VOTERS_FOR_REJOIN = 3;
 
 /**
  * The recommended --bump-revision. It is far above any likely number of lost writes, so that no revision is reused
@@ -23,15 +27,19 @@ export const MIN_VOTERS = 3;
  */
 export const ADVISED_REVISION_BUMP = 1_000_000_000;
 
-const BUMP_FLAGS: readonly string[] = ["--bump-revision", String(ADVISED_REVISION_BUMP), "--mark-compacted"];
-const FORCE_FLAGS = `--force-new-cluster ${BUMP_FLAGS.join(" ")}`;
-const NO_ADVICE_YET =
+const REVISION_BUMP_FLAGS: readonly string[] = [
+  "--bump-revision",
+  String(ADVISED_REVISION_BUMP),
+  "--mark-compacted",
+];
+const FORCE_NEW_CLUSTER_FLAGS = `--force-new-cluster ${REVISION_BUMP_FLAGS.join(" ")}`;
+const RECOVERY_ADVICE_PENDING_TEXT =
   "Bringing the other members back with their files loses nothing. For the case that those are lost, ask again in ten seconds, or read the log of a member.";
 
 /** The input for advice: the members' current statuses, and the connection flags for suggested commands. */
 export interface AdviceContext {
   readonly members: readonly MemberStatus[];
-  readonly flags: CallFlags;
+  readonly flags: SuggestedConnectionFlags;
 }
 
 export function canVote({ voter, server }: MemberStatus): boolean {
@@ -39,19 +47,19 @@ export function canVote({ voter, server }: MemberStatus): boolean {
 }
 
 /** Returns how many more voters the cluster can lose. Negative: it has no majority. */
-export function spareVoters(members: readonly MemberStatus[]): number {
+export function votersAboveQuorum(members: readonly MemberStatus[]): number {
   const voters = members.filter(({ voter }) => voter);
   return voters.filter(canVote).length - majority(voters.length);
 }
 
 /** Describes a member that returned no status, as text to follow its name. It may still be running, firewalled or paused. */
-export function absenceText(situation: AdviceContext, member: MemberStatus): string {
+export function unreachableMemberText(situation: AdviceContext, member: MemberStatus): string {
   const { id, address, supervised, waitsFor, otherServer } = member;
   const { members, flags } = situation;
   if (waitsFor) return `runs, but does not serve: it ${waitsFor}.`;
-  const isUnstarted = mostAppliedStatus(members)?.unstarted.some((each) => each.id === id);
-  if (!isUnstarted && member.failure && isHiddenByNetwork(member))
-    return `cannot be reached at ${address}, but may be running: ${failureText(member.failure, address)}`;
+  const isUnstarted = mostUpToDateStatus(members)?.unstarted.some((each) => each.id === id);
+  if (!isUnstarted && member.failure && hasDnsTlsOrAddressFault(member))
+    return `cannot be reached at ${address}, but may be running: ${connectFailureAdvice(member.failure, address)}`;
   const replacement = replacementAdvice(situation, member);
   if (otherServer) {
     const ifLost =
@@ -59,10 +67,12 @@ export function absenceText(situation: AdviceContext, member: MemberStatus): str
     return `is not at ${address}: ${otherServer} answers there. If the address and its record in DNS are right, stop that process, whose writes this cluster lacks, and start the member with its own data directory.${ifLost}`;
   }
   if (isUnstarted)
-    return `was added at ${address}, and has never started.${isHiddenByNetwork(member) ? causeSentence(member) : ""} Start it with "--initial-cluster-state existing", or run ${raftkv(flags, "member", "remove", id)}. It has no data to lose.`;
-  const start = supervised ? `run ${raftkv(flags, "start-server", id)}` : "read its log, and start it again";
+    return `was added at ${address}, and has never started.${hasDnsTlsOrAddressFault(member) ? connectFailureSentence(member) : ""} Start it with "--initial-cluster-state existing", or run ${raftkvCommandText(flags, "member", "remove", id)}. It has no data to lose.`;
+  const start = supervised
+    ? `run ${raftkvCommandText(flags, "start-server", id)}`
+    : "read its log, and start it again";
   const ifLost = replacement === null ? "" : ` If its files are lost, ${replacement}`;
-  return `does not respond at ${address}.${causeSentence(member)} If its process has ended, ${start}.${ifLost}`;
+  return `does not respond at ${address}.${connectFailureSentence(member)} If its process has ended, ${start}.${ifLost}`;
 }
 
 /**
@@ -73,13 +83,13 @@ export function replacementAdvice({ members, flags }: AdviceContext, member: Mem
   const { id, address, supervised } = member;
   const voters = members.filter(({ voter }) => voter);
   const others = voters.filter((each) => each.id !== id);
-  const latest = mostAppliedStatus(others);
+  const latest = mostUpToDateStatus(others);
   if (latest === undefined || others.filter(canVote).length < majority(voters.length)) return null;
   const needsAll = supervised || reportedVersion(latest.clusterVersion) < INCARNATIONS_VERSION;
   const hasEtcdFlags = latest.vitals?.hasEtcdFlags ?? nameSuffix(members, id) !== "";
   const loss = "It gets the data from the others, and the cluster loses nothing.";
-  if (voters.length >= MIN_VOTERS && (!needsAll || others.every(canVote))) {
-    if (supervised) return `run ${raftkv(flags, "replace", id)}. ${loss}`;
+  if (voters.length >= MIN_VOTERS_FOR_REJOIN && (!needsAll || others.every(canVote))) {
+    if (supervised) return `run ${raftkvCommandText(flags, "replace", id)}. ${loss}`;
     if (latest.vitals?.recoveryAdvice !== undefined) return `start it with an empty volume. ${loss}`;
     // Advise --auto-rejoin, because --rejoin would fail for a member whose --initial-cluster lists only itself.
     if (hasEtcdFlags) return `start it with "--auto-rejoin". ${loss}`;
@@ -89,48 +99,59 @@ export function replacementAdvice({ members, flags }: AdviceContext, member: Mem
     return `start it with ${rejoin} in place of --bootstrap, --auto-rejoin, --restore or --join. ${loss}`;
   }
   const role = member.voter ? [] : ["--learner"];
-  const remove = `run ${raftkv(flags, "member", "remove", id)}`;
-  if (supervised) return `${remove}, and then ${raftkv(flags, "start-server", id)}. ${loss}`;
+  const remove = `run ${raftkvCommandText(flags, "member", "remove", id)}`;
+  if (supervised) return `${remove}, and then ${raftkvCommandText(flags, "start-server", id)}. ${loss}`;
   if (hasEtcdFlags) {
     const url = `${latest.vitals?.hasPeerTls ? "https" : "http"}://${address}`;
-    const add = raftkv(flags, "member", "add", member.name || `member-${id}`, "--peer-urls", url, ...role);
+    const add = raftkvCommandText(
+      flags,
+      "member",
+      "add",
+      member.name || `member-${id}`,
+      "--peer-urls",
+      url,
+      ...role,
+    );
     return `${remove} and ${add}, and start it with the flags that this prints. ${loss}`;
   }
   const join = quotedCommand("--join", others.map((each) => each.address).join());
-  return `${remove}, start it with ${join} in place of --bootstrap, and run ${raftkv(flags, "member", "add", id, "--at", address, ...role)}. ${loss}`;
+  return `${remove}, start it with ${join} in place of --bootstrap, and run ${raftkvCommandText(flags, "member", "add", id, "--at", address, ...role)}. ${loss}`;
 }
 
 /** Returns recovery advice for a cluster that has lost its quorum. */
-export function majorityAdvice({ members }: AdviceContext, naming: Naming = namingById(members)): string {
+export function lostQuorumAdvice(
+  { members }: AdviceContext,
+  naming: MemberLabeler = labelerById(members),
+): string {
   const survivor = bestSurvivor(members.flatMap(({ server }) => server ?? []));
   const ofMembers = members.flatMap(({ server }) => server?.vitals?.recoveryAdvice ?? []);
-  if (ofMembers.length > 0) return ofMembers.find(Boolean) ?? NO_ADVICE_YET;
+  if (ofMembers.length > 0) return ofMembers.find(Boolean) ?? RECOVERY_ADVICE_PENDING_TEXT;
   const chosen =
     survivor === null
       ? "the member with the most complete log"
-      : `${naming.target(survivor.id)}, whose log is the most complete of those that answer,`;
+      : `${naming.asActionTarget(survivor.id)}, whose log is the most complete of those that answer,`;
   const isSupervised = members.every(({ supervised }) => supervised);
   // --force-new-cluster is ignored if the previous start also had it, so advise deleting its marker file first.
   const mark = survivor?.vitals?.forceMark;
   const unmark = mark
-    ? `run ${quotedCommand("rm", mark)} on the machine of ${naming.target(survivor.id)}, `
+    ? `run ${quotedCommand("rm", mark)} on the machine of ${naming.asActionTarget(survivor.id)}, `
     : "";
   const force = isSupervised
-    ? `stop the frontend, ${unmark}and start it once with "--start ${members.length} ${FORCE_FLAGS}"`
-    : `stop all members, ${unmark}and start ${chosen} once with "${FORCE_FLAGS}"`;
+    ? `stop the frontend, ${unmark}and start it once with "--start ${members.length} ${FORCE_NEW_CLUSTER_FLAGS}"`
+    : `stop all members, ${unmark}and start ${chosen} once with "${FORCE_NEW_CLUSTER_FLAGS}"`;
   const choice =
     survivor &&
     forceOrRestoreText(
       {
-        name: naming.target(survivor.id),
+        name: naming.asActionTarget(survivor.id),
         lastIndex: survivor.lastLogIndex,
         commitIndex: survivor.commitIndex,
       },
       members.flatMap(({ server }) => server?.archives ?? []),
-      (location) => manualArchiveSteps(location, isSupervised ? members.length : null),
+      (location) => manualRestoreInstructions(location, isSupervised ? members.length : null),
     );
   return (
-    (members.some(isHiddenByNetwork) ? "Repair the connections first. " : "") +
+    (members.some(hasDnsTlsOrAddressFault) ? "Repair the connections first. " : "") +
     (isSupervised ? "Start each stopped member with raftkv start-server ID. " : "") +
     `Bringing the other members back with their files loses nothing. If their files are lost for good, ${force}. ` +
     "That loses the history, and the acknowledged writes that only the others had. " +
@@ -143,14 +164,17 @@ export function majorityAdvice({ members }: AdviceContext, naming: Naming = nami
  * Returns instructions for restoring an archive. `supervised` is the member count under a frontend, or null without a
  * frontend.
  */
-export function manualArchiveSteps(location: string, supervised: number | null): ArchiveSteps {
+export function manualRestoreInstructions(
+  location: string,
+  supervised: number | null,
+): ArchiveRestoreInstructions {
   const restore =
     supervised === null
-      ? `stop all members, move their files away, and start each as for a new cluster, with ${quotedCommand("--restore", location, ...BUMP_FLAGS)}`
-      : `stop the frontend, move raft_state away, and run ${quotedCommand("raftkv", "snapshot", "restore", location, "raft_state", "--servers", supervised, ...BUMP_FLAGS)}`;
+      ? `stop all members, move their files away, and start each as for a new cluster, with ${quotedCommand("--restore", location, ...REVISION_BUMP_FLAGS)}`
+      : `stop the frontend, move raft_state away, and run ${quotedCommand("raftkv", "snapshot", "restore", location, "raft_state", "--servers", supervised, ...REVISION_BUMP_FLAGS)}`;
   return {
-    status: quotedCommand("raftkv", "backup", "status", location, "--json"),
-    restore: `${restore} (add the agent's options for keys and S3)`,
+    statusCommand: quotedCommand("raftkv", "backup", "status", location, "--json"),
+    restoreSteps: `${restore} (add the agent's options for keys and S3)`,
   };
 }
 
@@ -158,8 +182,8 @@ export function manualArchiveSteps(location: string, supervised: number | null):
 function bestSurvivor(statuses: readonly ServerStatus[]): ServerStatus | null {
   const candidates = statuses.filter(({ lastLogIndex }) => lastLogIndex > 0).toSorted((a, b) => a.id - b.id);
   return (
-    rankSurvivors(Array.from(candidates, (status) => ({ ...rankedFilesOf(status), status })))[0]?.status ??
-    null
+    rankSurvivors(Array.from(candidates, (status) => ({ ...rankingFromStatus(status), status })))[0]
+      ?.status ?? null
   );
 }
 
@@ -167,19 +191,19 @@ function bestSurvivor(statuses: readonly ServerStatus[]): ServerStatus | null {
 function inspectDamagedMembersAdvice(
   members: readonly MemberStatus[],
   survivor: ServerStatus | null,
-  naming: Naming,
+  naming: MemberLabeler,
 ): string {
   const waiting = members.filter(({ waitsFor, supervised }) => waitsFor && !supervised).map(({ id }) => id);
   if (waiting.length === 0 || survivor?.lastLogTerm === undefined) return "";
   const end = `term ${survivor.lastLogTerm}, index ${survivor.lastLogIndex}`;
-  return `But if "raftkv inspect" shows a survivor beyond ${end} in the directory of ${naming.mention(waiting, " or ")}, force that one instead. `;
+  return `But if "raftkv inspect" shows a survivor beyond ${end} in the directory of ${naming.briefList(waiting, " or ")}, force that one instead. `;
 }
 
 /** Returns advice for a member with damaged files, in case no other member can supply the data. */
-export function damagedAdvice(stateDirectory: string, stateFile: string): string {
+export function damagedFilesAdvice(stateDirectory: string, stateFile: string): string {
   return (
     `If they are lost for good, stop all members, compare the survivor that ${quotedCommand("raftkv", "inspect", stateDirectory)} shows with theirs, ` +
-    `and start the one with the highest term and index once with "${FORCE_FLAGS}". That loses the history, and the writes that it lacks. ${salvageAdvice(stateFile)}`
+    `and start the one with the highest term and index once with "${FORCE_NEW_CLUSTER_FLAGS}". That loses the history, and the writes that it lacks. ${salvageAdvice(stateFile)}`
   );
 }
 
@@ -189,7 +213,7 @@ export function salvageAdvice(stateFile: string): string {
 }
 
 /** Returns advice on replacing a member whose files must not be used again. */
-export function discardAdvice(situation: AdviceContext, id: number): string {
+export function discardFilesAdvice(situation: AdviceContext, id: number): string {
   const member = situation.members.find((each) => each.id === id);
   const replacement = member === undefined ? null : replacementAdvice(situation, member);
   if (replacement === null) return "It can be replaced only while a majority runs without it.";
@@ -201,17 +225,17 @@ export function discardAdvice(situation: AdviceContext, id: number): string {
  * Returns advice for a cluster that started empty, although the archive `name` holds the keys of the previous cluster.
  * `history` is that cluster's id in the archive.
  */
-export function emptiedClusterAdvice(name: string, history: string, flags: CallFlags): string {
+export function emptiedClusterAdvice(name: string, history: string, flags: SuggestedConnectionFlags): string {
   const location = archiveLocationFromName(name);
-  const source = ["--from-cluster", history, ...BUMP_FLAGS];
+  const source = ["--from-cluster", history, ...REVISION_BUMP_FLAGS];
   return (
     `If the old volumes exist, mount them. Otherwise stop all members, move their files away, and start each with ${quotedCommand("--restore", location, ...source)} ` +
     `and the agent's options for keys and S3. Under a frontend, run ${quotedCommand("raftkv", "snapshot", "restore", location, "raft_state", ...source)} instead. ` +
-    `Either loses the writes of the new cluster. If it was meant to begin empty, run ${raftkv(flags, "backup", "forget", history)}, which deletes nothing.`
+    `Either loses the writes of the new cluster. If it was meant to begin empty, run ${raftkvCommandText(flags, "backup", "forget", history)}, which deletes nothing.`
   );
 }
 
 /** Returns the status of the member that has applied the most. */
-export function mostAppliedStatus(members: readonly MemberStatus[]): ServerStatus | undefined {
+export function mostUpToDateStatus(members: readonly MemberStatus[]): ServerStatus | undefined {
   return members.flatMap(({ server }) => server ?? []).toSorted((a, b) => b.lastApplied - a.lastApplied)[0];
 }

@@ -1,5 +1,5 @@
 /** Compares how much data --force-new-cluster and a restore from an archive would keep after a loss of quorum. */
-import { ACCEPTED_LOSS, type ArchiveStatus } from "../engine/node/feed/archive-progress.ts";
+import { ACCEPTED_LOSS_PREFIX, type ArchiveStatus } from "../engine/node/feed/archive-progress.ts";
 
 /** A backup agent counts as absent after this long without a report. It normally reports four times a second. */
 const AGENT_REPORT_TIMEOUT_MS = 5000;
@@ -11,11 +11,11 @@ export interface SurvivingLog {
 }
 
 /** The instructions for inspecting and restoring an archive. They depend on how the cluster is deployed. */
-export interface ArchiveSteps {
+export interface ArchiveRestoreInstructions {
   /** The quoted command that prints the archive's status as JSON. */
-  readonly status: string;
+  readonly statusCommand: string;
   /** The restore instructions, worded to follow "To restore it instead,". */
-  readonly restore: string;
+  readonly restoreSteps: string;
 }
 
 export type ArchiveProgressReport = Pick<ArchiveStatus, "name" | "reportedIndex" | "reportAgeMs">;
@@ -37,33 +37,33 @@ export function archiveLocationFromName(name: string): string {
 export function forceOrRestoreText(
   survivor: SurvivingLog,
   reports: readonly ArchiveProgressReport[],
-  stepsFor: (location: string) => ArchiveSteps,
+  stepsFor: (location: string) => ArchiveRestoreInstructions,
 ): string {
-  const real = reports.filter(({ name }) => !name.startsWith(ACCEPTED_LOSS));
+  const real = reports.filter(({ name }) => !name.startsWith(ACCEPTED_LOSS_PREFIX));
   const texts = Array.from(
     Map.groupBy(real, ({ name }) => name),
     ([name, all]) => {
       const latest = all.reduce((a, b) =>
         (b.reportAgeMs ?? Infinity) < (a.reportAgeMs ?? Infinity) ? b : a,
       );
-      return `${`The archive ${name}`.trim()} ${comparison(survivor, latest, stepsFor(archiveLocationFromName(name)))}`;
+      return `${`The archive ${name}`.trim()} ${archiveVersusSurvivorText(survivor, latest, stepsFor(archiveLocationFromName(name)))}`;
     },
   );
   const archives = texts.join(" ") || "No archive is known that could have more.";
   return `A force keeps the log of ${survivor.name} up to entry ${survivor.lastIndex}. ${archives}`;
 }
 
-function comparison(
+function archiveVersusSurvivorText(
   { name, lastIndex, commitIndex }: SurvivingLog,
   archive: ArchiveProgressReport,
-  steps: ArchiveSteps,
+  steps: ArchiveRestoreInstructions,
 ): string {
   const { reportedIndex: index = 0 } = archive;
-  const restore = `To restore it instead, ${steps.restore}.`;
+  const restore = `To restore it instead, ${steps.restoreSteps}.`;
   if (index > lastIndex)
     return `reaches entry ${index}${isAgentSilent(archive) ? " or further" : ""}, so a restore keeps more than a force. ${restore}`;
   if (index === 0 || isAgentSilent(archive))
-    return `ends at an unknown entry, and may have more: ${steps.status} shows its last index. ${restore}`;
+    return `ends at an unknown entry, and may have more: ${steps.statusCommand} shows its last index. ${restore}`;
   if (index <= commitIndex) return `reaches entry ${index}, so a force keeps all that it has.`;
   // The survivor's log is long enough, but its tail is not known to be committed. A later leader may have committed
   // other entries at those indexes.

@@ -1,14 +1,14 @@
 /** Derives the health of continuous-backup archives from the members' reports. An archive whose state is unknown is a problem. */
-import { ACCEPTED_LOSS, type ArchiveStatus } from "../engine/node/feed/archive-progress.ts";
+import { ACCEPTED_LOSS_PREFIX, type ArchiveStatus } from "../engine/node/feed/archive-progress.ts";
 import type { MemberStatus } from "../net/wire/wire.ts";
 import { LINEAGE_VERSION } from "../engine/kv/cluster-version.ts";
-import { NO_FLAGS, raftkv, type CallFlags } from "./command-text.ts";
+import { NO_CONNECTION_FLAGS, raftkvCommandText, type SuggestedConnectionFlags } from "./command-text.ts";
 import { emptiedClusterAdvice } from "./advice.ts";
 import { isAgentSilent } from "./archive-choice.ts";
 
 /** An archive is behind when its lag exceeds its interval by this much. A healthy agent stays within a second or two. */
 const LAG_WARNING_MS = 10_000;
-const OLD_AGENT_FAULT = "is not proven until its agent is upgraded from release 0.3";
+const OUTDATED_AGENT_MESSAGE = "is not proven until its agent is upgraded from release 0.3";
 
 type Warning = readonly [
   kind: "backupAmbiguous" | "backupBehind" | "backupFailing" | "backupSilent" | "clusterEmptied",
@@ -16,21 +16,21 @@ type Warning = readonly [
 ];
 
 /** Merges the members' views into one status per archive, preferring members that have a leader and recent reports. */
-export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveStatus[] {
+export function mergeArchiveStatuses(members: readonly MemberStatus[]): readonly ArchiveStatus[] {
   const servers = members.flatMap(({ server }) => server ?? []);
-  const reports = filterOrAll(servers, ({ leaderId }) => leaderId !== undefined).flatMap(
+  const reports = preferMatching(servers, ({ leaderId }) => leaderId !== undefined).flatMap(
     ({ archives = [], backupLagMs }) =>
       archives.length > 0 || backupLagMs === undefined ? archives : [legacyArchiveStatus(backupLagMs)],
   );
   // When an operator accepts a data loss, the cluster records that as a specially named archive. Release 0.4 reports
   // such records like real archives, so they are filtered out.
-  const real = reports.filter(({ name }) => !name.startsWith(ACCEPTED_LOSS));
+  const real = reports.filter(({ name }) => !name.startsWith(ACCEPTED_LOSS_PREFIX));
   // An outdated backup agent is reported only once all members are upgraded. Agents are upgraded last, and `raftkv
   // check` must pass during a rolling upgrade.
   const isUpgraded = servers.every(({ clusterVersion = 0 }) => clusterVersion >= LINEAGE_VERSION);
   return Array.from(Map.groupBy(real, ({ name }) => name).values(), (all) => {
-    const withAgent = filterOrAll(all, (each) => !isAgentSilent(each));
-    const withExactLag = filterOrAll(withAgent, ({ mayLagMore }) => !mayLagMore);
+    const withAgent = preferMatching(all, (each) => !isAgentSilent(each));
+    const withExactLag = preferMatching(withAgent, ({ mayLagMore }) => !mayLagMore);
     // Take the archive's gaps (periods that cannot be restored) from any member that reports them; release 0.5 does
     // not.
     const gaps = withAgent.find((each) => each.gaps !== undefined)?.gaps;
@@ -48,12 +48,15 @@ export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveSt
       mayLagMore,
       ...(proofAgeMs !== undefined && { proofAgeMs }),
       ...(gaps !== undefined && { gaps }),
-      ...(isUpgraded && latest.name === "" && { fault: OLD_AGENT_FAULT }),
+      ...(isUpgraded && latest.name === "" && { fault: OUTDATED_AGENT_MESSAGE }),
     };
   });
 }
 
-export function archiveWarnings(archive: ArchiveStatus, flags: CallFlags = NO_FLAGS): readonly Warning[] {
+export function archiveWarnings(
+  archive: ArchiveStatus,
+  flags: SuggestedConnectionFlags = NO_CONNECTION_FLAGS,
+): readonly Warning[] {
   const { name, lagMs, mayLagMore, intervalMs, fault, reportAgeMs } = archive;
   const subject = `The archive ${name}`.trim();
   // The advice has no command line for the backup agent. Members do not know its encryption keys and retention, and
@@ -67,7 +70,7 @@ export function archiveWarnings(archive: ArchiveStatus, flags: CallFlags = NO_FL
     const end =
       name === ""
         ? "restart the members"
-        : `run ${raftkv(flags, "backup", "forget", name)}, which deletes nothing`;
+        : `run ${raftkvCommandText(flags, "backup", "forget", name)}, which deletes nothing`;
     warnings.push([
       "backupSilent",
       `${subject} has had no agent ${since}. ${advice} If it is given up, ${end}.`,
@@ -95,18 +98,18 @@ export function archiveWarnings(archive: ArchiveStatus, flags: CallFlags = NO_FL
  * warning: it cannot be fixed and lasts for the whole retention period, so it would fail `raftkv check` for days and
  * hide new problems. If the latest state is affected, the agent reports a fault.
  */
-export function gapNote(archive: ArchiveStatus): string | null {
+export function archiveGapNote(archive: ArchiveStatus): string | null {
   if (archive.gaps === undefined) return null;
   const latest = isRestorable(archive) ? "can be restored" : "is not known to be restorable";
   return `The archive ${archive.name} ${archive.gaps}. Its latest state ${latest}.`;
 }
 
-export function gapNotes(members: readonly MemberStatus[]): readonly string[] {
-  return archivesOf(members).flatMap((archive) => gapNote(archive) ?? []);
+export function archiveGapNotes(members: readonly MemberStatus[]): readonly string[] {
+  return mergeArchiveStatuses(members).flatMap((archive) => archiveGapNote(archive) ?? []);
 }
 
 /** Returns one line with an archive's lag and its last test restore. */
-export function archiveText(archive: ArchiveStatus): string {
+export function archiveSummaryLine(archive: ArchiveStatus): string {
   const { name, proofAgeMs } = archive;
   const proof = proofAgeMs === undefined ? "no proof is known" : `proven ${secondsText(proofAgeMs)} ago`;
   return `${lagText(archive)} (${name || "reported by release 0.3"}, ${proof})`;
@@ -130,7 +133,7 @@ function legacyArchiveStatus(lagMs: number): ArchiveStatus {
   return { name: "", lagMs, mayLagMore: false, intervalMs: 0, fault: "", reportAgeMs: 0 };
 }
 
-function filterOrAll<T>(all: readonly T[], isBetter: (each: T) => boolean): readonly T[] {
+function preferMatching<T>(all: readonly T[], isBetter: (each: T) => boolean): readonly T[] {
   return all.some(isBetter) ? all.filter(isBetter) : all;
 }
 

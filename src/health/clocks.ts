@@ -14,12 +14,12 @@ export function clockWarnings(
   if (timeOfDayMs === undefined) return [];
   const times = servers.flatMap((server) => server.timeOfDayMs ?? []).toSorted((a, b) => a - b);
   // Only members whose clocks agree with the caller's serve as a reference. Each of the others gets a warning itself.
-  const credible = times.filter((timeMs) => !differ(timeMs, callerMs ?? timeMs));
+  const credible = times.filter((timeMs) => !exceedsClockTolerance(timeMs, callerMs ?? timeMs));
   const [other, otherMs] =
-    callerMs !== null && differ(timeOfDayMs, callerMs)
+    callerMs !== null && exceedsClockTolerance(timeOfDayMs, callerMs)
       ? ["this machine", callerMs]
       : ["another member", credible[(credible.length - 1) >> 1] ?? timeOfDayMs];
-  if (!differ(timeOfDayMs, otherMs)) {
+  if (!exceedsClockTolerance(timeOfDayMs, otherMs)) {
     const hasLostTime = isImpossibleTime(timeOfDayMs, Number.MAX_SAFE_INTEGER);
     return hasLostTime ? [`has the time ${new Date(timeOfDayMs).toJSON()}. Set its clock.`] : [];
   }
@@ -29,6 +29,6 @@ export function clockWarnings(
   ];
 }
 
-function differ(aMs: number, bMs: number): boolean {
+function exceedsClockTolerance(aMs: number, bMs: number): boolean {
   return Math.abs(aMs - bMs) > STAMP_TOLERANCE_MS;
 }

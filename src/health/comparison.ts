@@ -17,40 +17,44 @@ import type { MemberVerdict } from "../net/wire/wire.ts";
 
 /** How long an inconclusive comparison is retried. */
 const RETRY_TIMEOUT_MS = 3000;
-const PAUSE_MS = 100;
+const RETRY_DELAY_MS = 100;
 /**
  * Members hash their state at a future log index: the highest applied index plus one of these offsets. If a member has
  * passed that index before the request arrives, the next offset is tried.
  */
-const INDEX_OFFSETS: readonly number[] = [0, 2, 8, 32, 128, 512, 2048, 8192, 32_768];
+const HASH_INDEX_LOOKAHEADS: readonly number[] = [0, 2, 8, 32, 128, 512, 2048, 8192, 32_768];
 
-export interface KeyHash {
+export interface MemberHash {
   readonly hash: number;
   /** The compacted revision or log index that the hash depends on. Only hashes with the same basis are comparable. */
   readonly basis: number;
 }
 
 /** The RPCs that a comparison makes to members. Each has a deadline, and rejects with RaftKvError. */
-export interface MemberCalls {
+export interface ComparisonRpcs {
   /** Makes a linearizable read at the member, and resolves to its revision after that. */
   read(id: number): Promise<number>;
-  hash(id: number, revision: number): Promise<KeyHash>;
+  hash(id: number, revision: number): Promise<MemberHash>;
   /** The calls for comparing state other than keys. Absent if a member runs release 0.3 or earlier. */
   readonly rest?: {
     appliedIndex(id: number): Promise<number>;
     /** Hashes the non-key state at `index`. The result's basis is the index actually used, which may differ. */
-    hash(id: number, index: number): Promise<KeyHash>;
+    hash(id: number, index: number): Promise<MemberHash>;
   };
 }
 
 /** Resolves to a verdict for each member. `clusterProblems` turns them into problems. */
 export async function compareMembers(
   ids: readonly number[],
-  calls: MemberCalls,
+  calls: ComparisonRpcs,
   clock: Clock,
   timeoutMs: number = Infinity,
 ): Promise<readonly MemberVerdict[]> {
-  for (const endMs = clock.nowMs() + Math.min(RETRY_TIMEOUT_MS, timeoutMs); ; await pause(clock, PAUSE_MS)) {
+  for (
+    const endMs = clock.nowMs() + Math.min(RETRY_TIMEOUT_MS, timeoutMs);
+    ;
+    await pause(clock, RETRY_DELAY_MS)
+  ) {
     const verdicts = await compareOnce(ids, calls);
     const isDecided =
       verdicts.every(({ state }) => state === "equal") || verdicts.some(({ state }) => state === "differs");
@@ -58,7 +62,7 @@ export async function compareMembers(
   }
 }
 
-async function compareOnce(ids: readonly number[], calls: MemberCalls): Promise<readonly MemberVerdict[]> {
+async function compareOnce(ids: readonly number[], calls: ComparisonRpcs): Promise<readonly MemberVerdict[]> {
   const verdicts: MemberVerdict[] = [];
   /** Calls the members that have no verdict yet. */
   const ask = async <T>(what: string, call: (id: number) => Promise<T>): Promise<ReadonlyMap<number, T>> => {
@@ -77,10 +81,10 @@ async function compareOnce(ids: readonly number[], calls: MemberCalls): Promise<
     const why = `it serves revision ${own}, after revision ${revision} was served`;
     if (own < revision) verdicts.push({ id, state: "differs", why });
   }
-  const judge = (hashes: ReadonlyMap<number, KeyHash>, what: string, whyUnknown: string): void => {
+  const judge = (hashes: ReadonlyMap<number, MemberHash>, what: string, whyUnknown: string): void => {
     const all = [...hashes.values()];
     for (const [id, { hash }] of hashes) {
-      if (!haveOneBasis(hashes)) verdicts.push({ id, state: "unknown", why: whyUnknown });
+      if (!areHashesComparable(hashes)) verdicts.push({ id, state: "unknown", why: whyUnknown });
       else if (2 * all.filter((each) => each.hash === hash).length <= all.length)
         verdicts.push({ id, state: "differs", why: `${what} have another hash` });
     }
@@ -89,16 +93,16 @@ async function compareOnce(ids: readonly number[], calls: MemberCalls): Promise<
   judge(hashes, `its keys at revision ${revision}`, "the members have compacted different revisions");
   const { rest } = calls;
   if (rest !== undefined) {
-    for (const lead of INDEX_OFFSETS) {
+    for (const lead of HASH_INDEX_LOOKAHEADS) {
       const index = lead + Math.max(0, ...(await ask("its status", (id) => rest.appliedIndex(id))).values());
       hashes = await ask("hashing its state", (id) => rest.hash(id, index));
-      if (haveOneBasis(hashes)) break;
+      if (areHashesComparable(hashes)) break;
     }
     judge(hashes, "its users, leases and other state", "the members did not reach the same entry in time");
   }
   return ids.map((id) => verdicts.find((each) => each.id === id) ?? { id, state: "equal", why: "" });
 }
 
-function haveOneBasis(hashes: ReadonlyMap<number, KeyHash>): boolean {
+function areHashesComparable(hashes: ReadonlyMap<number, MemberHash>): boolean {
   return new Set(Array.from(hashes.values(), ({ basis }) => basis)).size <= 1;
 }

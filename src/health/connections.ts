@@ -1,7 +1,7 @@
 /** Explains why a member cannot be reached, and how to fix that. */
 import type { MemberStatus, ServerStatus } from "../net/wire/wire.ts";
 import { quotedCommand } from "./command-text.ts";
-import { namingById, type Naming } from "./naming.ts";
+import { labelerById, type MemberLabeler } from "./naming.ts";
 
 type PeerFailure = ServerStatus["peerFailures"][number];
 
@@ -9,19 +9,19 @@ type PeerFailure = ServerStatus["peerFailures"][number];
 const RECONNECT_GRACE_MS = 5000;
 
 /** Returns whether a member is unreachable because of DNS, TLS or a wrong address, so that its process may well be running. */
-export function isHiddenByNetwork({ failure, otherServer }: MemberStatus): boolean {
+export function hasDnsTlsOrAddressFault({ failure, otherServer }: MemberStatus): boolean {
   if (failure?.cause === "wrongMember") return !otherServer;
   return failure?.cause === "noAddress" || failure?.cause === "tls";
 }
 
 /** Returns a sentence, with a leading space, on why connecting to a member fails. Returns "" if no failure is known. */
-export function causeSentence({ failure }: MemberStatus): string {
+export function connectFailureSentence({ failure }: MemberStatus): string {
   if (!failure) return "";
   return ` Connecting fails: ${failure.detail}.`;
 }
 
 /** Returns the cause of a failure and its remedy, as the end of a sentence. */
-export function failureText({ cause, detail }: PeerFailure, address: string): string {
+export function connectFailureAdvice({ cause, detail }: PeerFailure, address: string): string {
   const lookup = quotedCommand("getent", "hosts", address.replace(/:\d+$/, ""));
   const remedies: Readonly<Record<string, string>> = {
     noAddress: `Repair DNS, or add the name to /etc/hosts: ${lookup} must print its address on every machine. In Kubernetes, a name exists only while its pod does.`,
@@ -35,14 +35,14 @@ export function failureText({ cause, detail }: PeerFailure, address: string): st
  * Returns a warning, worded to follow a server's name, for each running member that it cannot reach. An election may
  * need that link.
  */
-export function linkWarnings(
+export function peerConnectionWarnings(
   { peerFailures = [] }: ServerStatus,
   members: readonly MemberStatus[],
-  naming: Naming = namingById(members),
+  naming: MemberLabeler = labelerById(members),
 ): readonly string[] {
   return peerFailures.flatMap((failure) => {
     const other = members.find(({ id }) => id === failure.id);
     if (other === undefined || (other.server?.uptimeMs ?? 0) < RECONNECT_GRACE_MS) return [];
-    return `cannot connect to ${naming.mention([other.id])} at ${other.address}: ${failureText(failure, other.address)}`;
+    return `cannot connect to ${naming.briefList([other.id])} at ${other.address}: ${connectFailureAdvice(failure, other.address)}`;
   });
 }

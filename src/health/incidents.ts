@@ -2,11 +2,11 @@
  * Builds warnings and notes about a member's past incidents (server/recording/incidents.ts). The caller puts the
  * member's name before each text.
  */
-import { quotedCommand, raftkv, type CallFlags } from "./command-text.ts";
+import { quotedCommand, raftkvCommandText, type SuggestedConnectionFlags } from "./command-text.ts";
 import type { ServerStatus } from "../../proto/raft.ts";
 
 /** This many crashes in a day cause a warning. Fewer may be just a power cut and a reboot. */
-const REPEATED_CRASHES = 3;
+const CRASH_WARNING_COUNT = 3;
 /** The crash warning ends once a member has been up for this long. */
 const STABLE_UPTIME_MS = 3_600_000;
 
@@ -23,7 +23,7 @@ type Warning = readonly [
   text: string,
 ];
 
-export function incidentWarnings(server: ServerStatus, flags: CallFlags): readonly Warning[] {
+export function incidentWarnings(server: ServerStatus, flags: SuggestedConnectionFlags): readonly Warning[] {
   const {
     ignoresRestore,
     claimedBy,
@@ -33,7 +33,7 @@ export function incidentWarnings(server: ServerStatus, flags: CallFlags): readon
     lostEnds,
   } = server.vitals ?? {};
   const warnings: Warning[] = [];
-  if (isCrashing(server))
+  if (isCrashLooping(server))
     warnings.push([
       "crashing",
       `${crashText(server, flags)} This warning ends when it has run for an hour, or with a clean restart.`,
@@ -42,7 +42,7 @@ export function incidentWarnings(server: ServerStatus, flags: CallFlags): readon
     warnings.push([
       "restoreUndone",
       "was started with --restore, but has rejoined the running cluster, so nothing was restored. " +
-        `To restore, run ${raftkv(flags, "snapshot", "save", "before-restore.backup")}, stop all members, move their files away, and only then ` +
+        `To restore, run ${raftkvCommandText(flags, "snapshot", "save", "before-restore.backup")}, stop all members, move their files away, and only then ` +
         "start them with --restore. That loses the writes since the backup. To keep the present data, restart it without --restore.",
     ]);
   for (const path of lostEnds?.split("\n") ?? [])
@@ -55,7 +55,7 @@ export function incidentWarnings(server: ServerStatus, flags: CallFlags): readon
   for (const path of setAsideWrites?.split("\n") ?? [])
     warnings.push([
       "writesSetAside",
-      `keeps old files that may have acknowledged writes which the cluster lacks. On its machine, save them with ${saveOldFiles(server, path)}, ` +
+      `keeps old files that may have acknowledged writes which the cluster lacks. On its machine, save them with ${setAsideBackupCommand(server, path)}, ` +
         `or copy that directory if it is damaged. Then discard them with ${quotedCommand("rm", "-r", path)}.`,
     ]);
   const relation = hasRival ? "shares a former history with it" : "lists a member at its address";
@@ -68,20 +68,20 @@ export function incidentWarnings(server: ServerStatus, flags: CallFlags): readon
   return warnings;
 }
 
-export function incidentNotes(server: ServerStatus, flags: CallFlags): readonly string[] {
+export function incidentNotes(server: ServerStatus, flags: SuggestedConnectionFlags): readonly string[] {
   const { crashes = 0, hadRetiredFiles, lossyStart = "" } = server.vitals ?? {};
   const loss = DATA_LOSS_NOTES[lossyStart];
   const retired =
     "was started with files from before a rejoin. It has set them aside, and has the data of the others. If they were put back as a restore, nothing was restored.";
   return [
-    ...(crashes > 0 && !isCrashing(server) ? [crashText(server, flags)] : []),
+    ...(crashes > 0 && !isCrashLooping(server) ? [crashText(server, flags)] : []),
     ...(hadRetiredFiles ? [retired] : []),
     ...(loss === undefined ? [] : [loss]),
   ];
 }
 
 /** Returns the command that backs up a set-aside directory. Each directory gets its own output file, so none is overwritten. */
-function saveOldFiles({ id }: ServerStatus, path: string): string {
+function setAsideBackupCommand({ id }: ServerStatus, path: string): string {
   return quotedCommand(
     "raftkv",
     "snapshot",
@@ -92,11 +92,11 @@ function saveOldFiles({ id }: ServerStatus, path: string): string {
   );
 }
 
-function isCrashing({ vitals, uptimeMs = 0 }: ServerStatus): boolean {
-  return (vitals?.crashes ?? 0) >= REPEATED_CRASHES && uptimeMs < STABLE_UPTIME_MS;
+function isCrashLooping({ vitals, uptimeMs = 0 }: ServerStatus): boolean {
+  return (vitals?.crashes ?? 0) >= CRASH_WARNING_COUNT && uptimeMs < STABLE_UPTIME_MS;
 }
 
-function crashText({ vitals }: ServerStatus, flags: CallFlags): string {
+function crashText({ vitals }: ServerStatus, flags: SuggestedConnectionFlags): string {
   const times = vitals?.crashes === 1 ? "once" : `${vitals?.crashes} times`;
-  return `has crashed or failed ${times} within a day. ${raftkv(flags, "events", "--since", "24h")} shows when. Its log or that of the kernel has the cause.`;
+  return `has crashed or failed ${times} within a day. ${raftkvCommandText(flags, "events", "--since", "24h")} shows when. Its log or that of the kernel has the cause.`;
 }

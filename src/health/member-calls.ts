@@ -11,7 +11,7 @@ import { RpcClient } from "../net/rpc-client.ts";
 import { encodeFields, messageDecoder, type Etcd } from "../net/wire/etcd-codec.ts";
 import type { MemberStatus, MemberVerdict } from "../net/wire/wire.ts";
 import { defined } from "../base/assert.ts";
-import { compareMembers, type KeyHash, type MemberCalls } from "./comparison.ts";
+import { compareMembers, type MemberHash, type ComparisonRpcs } from "./comparison.ts";
 import { RPC } from "../net/methods.ts";
 
 /** Metadata that makes HashKV hash the in-memory key index. That reads no values, and does not depend on compactions. */
@@ -27,21 +27,21 @@ const HASH_TIMEOUT_MS = 100_000;
 /** The overall timeout of a comparison. */
 export const MEMBER_COMPARISON_TIMEOUT_MS = 120_000;
 
-interface Client {
+interface MemberClient {
   readonly rpc: RpcClient<"KeyValueStore">;
   /** Shortens a timeout to what is left for the comparison. */
-  readonly within: (timeoutMs: number) => number;
+  readonly capTimeoutMs: (timeoutMs: number) => number;
 }
 
 export type ComparedMember = Pick<MemberStatus, "id" | "address" | "server">;
 
 /** Returns whether the member has the call CompareMembers, and knows INDEX_HASH_HEADER. */
-export function canCompare({ server }: ComparedMember): boolean {
+export function supportsCompareMembers({ server }: ComparedMember): boolean {
   return (server?.supportedVersion ?? 0) >= LINEAGE_VERSION;
 }
 
 /** Compares the members that have reported their status. `dialer` needs the rights of root. */
-export async function compareAt(
+export async function dialAndCompareMembers(
   members: readonly ComparedMember[],
   dialer: Dialer,
   clock: Clock,
@@ -53,20 +53,23 @@ export async function compareAt(
   );
   const endMs = clock.nowMs() + timeoutMs;
   const within = (ms: number): number => Math.max(1, Math.min(ms, Math.ceil(endMs - clock.nowMs())));
-  const at = (id: number): Client => ({ rpc: defined(clients.get(id), "a member has a client"), within });
-  const rest: MemberCalls["rest"] = {
-    appliedIndex: async (id) => Number((await status(at(id))).raftAppliedIndex),
-    hash: (id, index) => stateHash(at(id), index),
+  const at = (id: number): MemberClient => ({
+    rpc: defined(clients.get(id), "a member has a client"),
+    capTimeoutMs: within,
+  });
+  const rest: ComparisonRpcs["rest"] = {
+    appliedIndex: async (id) => Number((await fetchStatus(at(id))).raftAppliedIndex),
+    hash: (id, index) => fetchNonKeyStateHash(at(id), index),
   };
-  const usesIndex = running.every(canCompare);
+  const usesIndex = running.every(supportsCompareMembers);
   // The hash of a state is defined from cluster version 2 on.
   const hasRest = usesIndex && running.every(({ server }) => (server?.clusterVersion ?? 0) >= 2);
   try {
     return await compareMembers(
       [...clients.keys()],
       {
-        read: (id) => read(at(id)),
-        hash: (id, revision) => hash(at(id), revision, usesIndex),
+        read: (id) => readLinearizableRevision(at(id)),
+        hash: (id, revision) => fetchKeyHash(at(id), revision, usesIndex),
         ...(hasRest && { rest }),
       },
       clock,
@@ -77,20 +80,20 @@ export async function compareAt(
   }
 }
 
-async function read(client: Client): Promise<number> {
+async function readLinearizableRevision(client: MemberClient): Promise<number> {
   // Use the native Get, because learners serve it, unlike etcd's Range.
   const { code, error } = await client.rpc.call(
     "Get",
     { arg: Buffer.from("raftkv-check"), consistency: "LINEARIZABLE" },
-    client.within(READ_TIMEOUT_MS),
+    client.capTimeoutMs(READ_TIMEOUT_MS),
   );
   // FAILED_PRECONDITION also counts as success: a member of a standby refuses the read, but only after it has caught up
   // with its leader.
   if (code !== "OK" && code !== "FAILED_PRECONDITION") throw new RaftKvError("unavailable", error);
-  return Number((await status(client)).header?.revision ?? 0);
+  return Number((await fetchStatus(client)).header?.revision ?? 0);
 }
 
-async function hash(client: Client, revision: number, usesIndex: boolean): Promise<KeyHash> {
+async function fetchKeyHash(client: MemberClient, revision: number, usesIndex: boolean): Promise<MemberHash> {
   const request = encodeFields("HashKVRequest", { revision });
   const answer = await callMaintenance(
     client,
@@ -103,7 +106,7 @@ async function hash(client: Client, revision: number, usesIndex: boolean): Promi
   return { hash: fields.hash, basis: usesIndex ? 0 : Number(fields.compact_revision) };
 }
 
-async function stateHash(client: Client, index: number): Promise<KeyHash> {
+async function fetchNonKeyStateHash(client: MemberClient, index: number): Promise<MemberHash> {
   const request = encodeFields("HashKVRequest", { revision: index });
   const answer = await callMaintenance(client, "HashKV", request, HASH_TIMEOUT_MS, [
     [STATE_HASH_HEADER, "1"],
@@ -112,14 +115,14 @@ async function stateHash(client: Client, index: number): Promise<KeyHash> {
   return { hash: fields.hash, basis: Number(fields.hash_revision) };
 }
 
-function status(client: Client): Promise<Etcd["StatusResponse"]> {
+function fetchStatus(client: MemberClient): Promise<Etcd["StatusResponse"]> {
   return callMaintenance(client, "Status", Buffer.alloc(0), READ_TIMEOUT_MS).then(
     messageDecoder("StatusResponse"),
   );
 }
 
 function callMaintenance(
-  { rpc: { grpc, address }, within }: Client,
+  { rpc: { grpc, address }, capTimeoutMs }: MemberClient,
   method: keyof typeof RPC.Maintenance,
   request: Buffer,
   timeoutMs: number,
@@ -131,7 +134,7 @@ function callMaintenance(
       grpc,
       path,
       frameMessage(request),
-      { timeoutMs: within(timeoutMs), metadata },
+      { timeoutMs: capTimeoutMs(timeoutMs), metadata },
       (answer, { error }) => {
         if (answer === null) reject(new RaftKvError("unavailable", `${address}: ${error?.message}`));
         else resolve(new MessageCursor(Buffer.from(answer)));

@@ -2,7 +2,7 @@ import { hexIdOf } from "../engine/storage/member-ids.ts";
 import type { MemberStatus } from "../net/wire/wire.ts";
 
 /** Adds each member's name and etcd id, even if it is unreachable, preferring the most up-to-date server's data. */
-export function withNames(members: readonly MemberStatus[]): readonly MemberStatus[] {
+export function withNamesAndEtcdIds(members: readonly MemberStatus[]): readonly MemberStatus[] {
   const servers = members
     .flatMap(({ server }) => server ?? [])
     .toSorted((a, b) => b.lastApplied - a.lastApplied);

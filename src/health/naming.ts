@@ -10,31 +10,31 @@ export function memberName(members: readonly NamedMember[], id: number): string 
   return members.some((other) => other.id !== id && other.name === name) ? `${name} (id ${id})` : name;
 }
 
-export interface Naming {
+export interface MemberLabeler {
   /** Returns the member's label for the start of a sentence, such as "Server 1 (m2)". */
-  subject(id: number): string;
+  asSubject(id: number): string;
   /** Returns the member's label for an instruction to the operator, such as "server 1 (m2)". */
-  target(id: number): string;
+  asActionTarget(id: number): string;
   /** Returns a short label for one or more members, such as "server 1, 2". */
-  mention(ids: readonly number[], separator?: string): string;
+  briefList(ids: readonly number[], separator?: string): string;
 }
 
 /** Names members for commands and probes, such as "Server 1 (m2)". */
-export function namingById(members: readonly NamedMember[]): Naming {
+export function labelerById(members: readonly NamedMember[]): MemberLabeler {
   return {
-    subject: (id) => `Server ${id}${nameSuffix(members, id)}`,
-    target: (id) => `server ${id}${nameSuffix(members, id)}`,
-    mention: (ids, separator = ", ") => `server ${ids.join(separator)}`,
+    asSubject: (id) => `Server ${id}${nameSuffix(members, id)}`,
+    asActionTarget: (id) => `server ${id}${nameSuffix(members, id)}`,
+    briefList: (ids, separator = ", ") => `server ${ids.join(separator)}`,
   };
 }
 
 /** Names members for the dashboard, such as "m2". */
-export function namingByName(members: readonly NamedMember[]): Naming {
+export function labelerByName(members: readonly NamedMember[]): MemberLabeler {
   const nameOf = (id: number): string => memberName(members, id);
   return {
-    subject: nameOf,
-    target: nameOf,
-    mention: (ids, separator = ", ") => ids.map(nameOf).join(separator),
+    asSubject: nameOf,
+    asActionTarget: nameOf,
+    briefList: (ids, separator = ", ") => ids.map(nameOf).join(separator),
   };
 }
 

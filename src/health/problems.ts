@@ -5,25 +5,31 @@
 import { leaderOf } from "../net/wire/leader-of.ts";
 import type { ClusterStatus, MemberStatus, ServerStatus, MemberVerdict } from "../net/wire/wire.ts";
 import { clockWarnings } from "./clocks.ts";
-import { linkWarnings } from "./connections.ts";
-import { vitalWarnings } from "./vital-warnings.ts";
-import { archivesOf, archiveWarnings, gapNotes } from "./archives.ts";
+import { peerConnectionWarnings } from "./connections.ts";
+import { resourceWarnings } from "./vital-warnings.ts";
+import { mergeArchiveStatuses, archiveWarnings, archiveGapNotes } from "./archives.ts";
 import { standbySummaryLines, standbyProblems } from "./standby.ts";
 import {
-  absenceText,
+  unreachableMemberText,
   canVote,
-  discardAdvice,
-  mostAppliedStatus,
-  majorityAdvice,
-  spareVoters,
+  discardFilesAdvice,
+  mostUpToDateStatus,
+  lostQuorumAdvice,
+  votersAboveQuorum,
   type AdviceContext,
 } from "./advice.ts";
-import { etcdctl, NO_FLAGS, raftkv, spaceAdvice, type CallFlags } from "./command-text.ts";
+import {
+  etcdctlCommandText,
+  NO_CONNECTION_FLAGS,
+  raftkvCommandText,
+  freeSpaceAdvice,
+  type SuggestedConnectionFlags,
+} from "./command-text.ts";
 import { incidentNotes, incidentWarnings } from "./incidents.ts";
-import { namingById, type Naming } from "./naming.ts";
+import { labelerById, type MemberLabeler } from "./naming.ts";
 
 /** All problem kinds, the most severe first. "error" means that writes fail on one server or on all. */
-const KINDS = {
+const PROBLEM_KINDS = {
   noMajority: { severity: "error", title: "No majority" },
   corrupt: { severity: "error", title: "Alarm CORRUPT" },
   noSpace: { severity: "error", title: "Alarm NOSPACE" },
@@ -74,7 +80,7 @@ const KINDS = {
   mixedVersions: { severity: "warning", title: "Mixed versions" },
 } as const;
 
-export type ProblemKind = keyof typeof KINDS;
+export type ProblemKind = keyof typeof PROBLEM_KINDS;
 
 export interface Problem {
   readonly kind: ProblemKind;
@@ -120,7 +126,7 @@ const SPACE_PROBLEM_KINDS: ReadonlySet<ProblemKind> = new Set([
 /** A member is behind if it lags by this many entries. Smaller gaps are normal under load, as statuses are not simultaneous. */
 const LAG_WARNING_ENTRIES = 10_000;
 
-export const NO_LEADER: Problem = problem(
+export const NO_LEADER_PROBLEM: Problem = problem(
   "noLeader",
   null,
   "There is no leader, so writes wait for an election.",
@@ -128,14 +134,14 @@ export const NO_LEADER: Problem = problem(
 
 /** Returns the problems that affect the clients of this one server. */
 export function serverProblems(server: ServerHealth): readonly Problem[] {
-  const naming = namingById([]);
-  const leader = server.leaderId === undefined ? [NO_LEADER] : [];
+  const naming = labelerById([]);
+  const leader = server.leaderId === undefined ? [NO_LEADER_PROBLEM] : [];
   return sortedBySeverity([
     ...leader,
     ...(server.standby ? [problem("standby", null, "A standby takes no writes.")] : []),
-    ...alarmProblems(server, naming, { members: [], flags: NO_FLAGS }),
-    ...historyProblems(server, naming),
-    ...ownProblems(server, naming),
+    ...alarmProblems(server, naming, { members: [], flags: NO_CONNECTION_FLAGS }),
+    ...forkedHistoryProblems(server, naming),
+    ...memberLocalProblems(server, naming),
   ]);
 }
 
@@ -148,13 +154,13 @@ export function clusterProblems(
   callerMs: number | null = null,
   /** The results of `compareMembers`, if it has run. */
   verdicts?: readonly MemberVerdict[],
-  flags: CallFlags = NO_FLAGS,
-  naming: Naming = namingById(members),
+  flags: SuggestedConnectionFlags = NO_CONNECTION_FLAGS,
+  naming: MemberLabeler = labelerById(members),
 ): readonly Problem[] {
   const leaderId = leaderOf({ members });
   const servers = members.flatMap(({ server }) => server ?? []);
   // Take alarms from the most up-to-date server, because a lagging one may still show a disarmed alarm.
-  const latest = mostAppliedStatus(members);
+  const latest = mostUpToDateStatus(members);
   const situation = { members, flags };
   const memberProblems = (member: MemberStatus): readonly Problem[] => {
     const { id, address, server } = member;
@@ -162,38 +168,38 @@ export function clusterProblems(
       // A member whose data has diverged refuses to start. It needs no advice here, because the problem for its CORRUPT
       // alarm has it.
       const hasAlarm = latest?.diverged?.some((each) => each.id === id) === true;
-      const text = hasAlarm ? `does not serve at ${address}.` : absenceText(situation, member);
-      return [problem("unreachable", id, `${naming.subject(id)} ${text}`)];
+      const text = hasAlarm ? `does not serve at ${address}.` : unreachableMemberText(situation, member);
+      return [problem("unreachable", id, `${naming.asSubject(id)} ${text}`)];
     }
     const isCutOff = leaderId !== null && leaderId !== id && leaderId !== server.leaderId;
-    const cutOff = `${naming.subject(id)} has no contact with the leader. If that lasts, check the network between them.`;
+    const cutOff = `${naming.asSubject(id)} has no contact with the leader. If that lasts, check the network between them.`;
     const lag = (latest?.lastApplied ?? 0) - server.lastApplied;
     const isBehind = lag >= LAG_WARNING_ENTRIES && !isCutOff && !server.abstains;
-    const behind = `${naming.subject(id)} is ${lag} entries behind. If that lasts, check its disk, its CPU and its network.`;
+    const behind = `${naming.asSubject(id)} is ${lag} entries behind. If that lasts, check its disk, its CPU and its network.`;
     return [
       ...(isCutOff ? [problem("cutOff", id, cutOff)] : []),
-      ...linkWarnings(server, members, naming).map((text) =>
-        problem("cutOff", id, `${naming.subject(id)} ${text}`),
+      ...peerConnectionWarnings(server, members, naming).map((text) =>
+        problem("cutOff", id, `${naming.asSubject(id)} ${text}`),
       ),
       ...(isBehind ? [problem("behind", id, behind)] : []),
-      ...vitalWarnings(server).map(([kind, text]) => problem(kind, id, `${naming.subject(id)} ${text}`)),
+      ...resourceWarnings(server).map(([kind, text]) => problem(kind, id, `${naming.asSubject(id)} ${text}`)),
       ...incidentWarnings(server, flags).map(([kind, text]) =>
-        problem(kind, id, `${naming.subject(id)} ${text}`),
+        problem(kind, id, `${naming.asSubject(id)} ${text}`),
       ),
       ...clockWarnings(server, servers, callerMs).map((text) =>
-        problem("clockWrong", id, `${naming.subject(id)} ${text}`),
+        problem("clockWrong", id, `${naming.asSubject(id)} ${text}`),
       ),
-      ...ownProblems(server, naming),
-      ...(leaderId === null || leaderId === id ? historyProblems(server, naming) : []),
-      ...(verdicts === undefined ? [] : verdictProblems(id, verdicts, naming)),
+      ...memberLocalProblems(server, naming),
+      ...(leaderId === null || leaderId === id ? forkedHistoryProblems(server, naming) : []),
+      ...(verdicts === undefined ? [] : comparisonProblems(id, verdicts, naming)),
     ];
   };
   const standby = latest?.standby ?? latest?.takenOver;
   const problems = sortedBySeverity([
     ...(leaderId === null ? [noLeaderProblem(situation, naming)] : []),
     ...(latest === undefined ? [] : alarmProblems(latest, naming, situation)),
-    ...(servers.some(({ vitals }) => vitals?.hasRefusingQuota) ? [limitProblem(flags)] : []),
-    ...archivesOf(members)
+    ...(servers.some(({ vitals }) => vitals?.hasRefusingQuota) ? [prefixQuotaProblem(flags)] : []),
+    ...mergeArchiveStatuses(members)
       .flatMap((archive) => archiveWarnings(archive, flags))
       .map(([kind, text]) => problem(kind, null, text)),
     ...(standby ? standbyProblems(standby, flags) : []).map(({ kind, text }) => problem(kind, null, text)),
@@ -202,29 +208,29 @@ export function clusterProblems(
   ]);
   const first = problems.find(({ kind }) => SPACE_PROBLEM_KINDS.has(kind));
   if (first === undefined) return problems;
-  const text = `${first.text} ${spaceAdvice(flags, latest?.vitals?.revision)}`;
+  const text = `${first.text} ${freeSpaceAdvice(flags, latest?.vitals?.revision)}`;
   return problems.with(problems.indexOf(first), { ...first, text });
 }
 
-function limitProblem(flags: CallFlags): Problem {
-  const text = `The quota of a limit has refused writes within the last minute. ${raftkv(flags, "limit", "list")} shows which. Delete keys under its prefix, or raise that limit.`;
+function prefixQuotaProblem(flags: SuggestedConnectionFlags): Problem {
+  const text = `The quota of a limit has refused writes within the last minute. ${raftkvCommandText(flags, "limit", "list")} shows which. Delete keys under its prefix, or raise that limit.`;
   return problem("limitRefuses", null, text);
 }
 
 /** Returns notes that need no action, such as a rate limit that is delaying calls as intended. */
 export function clusterNotes(
   members: readonly MemberStatus[],
-  flags: CallFlags = NO_FLAGS,
-  naming: Naming = namingById(members),
+  flags: SuggestedConnectionFlags = NO_CONNECTION_FLAGS,
+  naming: MemberLabeler = labelerById(members),
 ): readonly string[] {
   const isDelaying = members.some(({ server }) => server?.vitals?.hasDelayingRate);
-  const delays = `The rate of a limit has delayed calls within the last minute. ${raftkv(flags, "limit", "list")} shows which, and ${raftkv(flags, "top")} shows the clients. If they need more, raise that limit.`;
+  const delays = `The rate of a limit has delayed calls within the last minute. ${raftkvCommandText(flags, "limit", "list")} shows which, and ${raftkvCommandText(flags, "top")} shows the clients. If they need more, raise that limit.`;
   const incidents = members.flatMap(({ id, server }) =>
-    server === null ? [] : incidentNotes(server, flags).map((text) => `${naming.subject(id)} ${text}`),
+    server === null ? [] : incidentNotes(server, flags).map((text) => `${naming.asSubject(id)} ${text}`),
   );
   return [
     ...standbySummaryLines(members),
-    ...gapNotes(members),
+    ...archiveGapNotes(members),
     ...(isDelaying ? [delays] : []),
     ...incidents,
   ];
@@ -234,12 +240,12 @@ export function clusterNotes(
  * Returns the largest lag of any archive, which is the age of the oldest write that it lacks. Returns null if there is
  * no archive.
  */
-export function backupLagOf(members: readonly MemberStatus[]): number | null {
-  const lags = archivesOf(members).map(({ lagMs }) => lagMs);
+export function maxBackupLagMs(members: readonly MemberStatus[]): number | null {
+  const lags = mergeArchiveStatuses(members).map(({ lagMs }) => lagMs);
   return lags.length === 0 ? null : Math.max(...lags);
 }
 
-function versionProblems(servers: readonly ServerStatus[], naming: Naming): readonly Problem[] {
+function versionProblems(servers: readonly ServerStatus[], naming: MemberLabeler): readonly Problem[] {
   const releases = Map.groupBy(
     servers,
     ({ version, supportedVersion }) => `${version} (up to cluster version ${supportedVersion || 1})`,
@@ -247,7 +253,7 @@ function versionProblems(servers: readonly ServerStatus[], naming: Naming): read
   if (releases.size < 2) return [];
   const each = Array.from(
     releases,
-    ([release, all]) => `${release} at ${naming.mention(all.map(({ id }) => id))}`,
+    ([release, all]) => `${release} at ${naming.briefList(all.map(({ id }) => id))}`,
   );
   return [
     problem(
@@ -266,19 +272,19 @@ export function isNotServing(problems: readonly Problem[]): boolean {
   return problems.some(({ kind }) => kind === "diskHangs" || kind === "commitHangs" || kind === "standby");
 }
 
-function noLeaderProblem(situation: AdviceContext, naming: Naming): Problem {
-  const spare = spareVoters(situation.members);
-  if (spare >= 0) return NO_LEADER;
+function noLeaderProblem(situation: AdviceContext, naming: MemberLabeler): Problem {
+  const spare = votersAboveQuorum(situation.members);
+  if (spare >= 0) return NO_LEADER_PROBLEM;
   const slow = situation.members.find((member) => mayBeSlowLeader(member, situation));
   if (slow !== undefined) {
-    const text = `No leader has answered in time, but a voter still follows ${naming.mention([slow.id])}. The members may only be slow: check their load and their network, and ask again.`;
+    const text = `No leader has answered in time, but a voter still follows ${naming.briefList([slow.id])}. The members may only be slow: check their load and their network, and ask again.`;
     return problem("noLeader", null, text);
   }
   const missing = `${-spare} more ${spare === -1 ? "server" : "servers"}`;
   return problem(
     "noMajority",
     null,
-    `There is no majority. Writes need ${missing}. ${majorityAdvice(situation, naming)}`,
+    `There is no majority. Writes need ${missing}. ${lostQuorumAdvice(situation, naming)}`,
   );
 }
 
@@ -295,15 +301,19 @@ function mayBeSlowLeader(
 }
 
 /** The cluster found at one of the addresses given to a command. */
-export interface ServedCluster extends Pick<ClusterStatus, "clusterId" | "members"> {
+export interface ClusterAtAddress extends Pick<ClusterStatus, "clusterId" | "members"> {
   readonly address: string;
 }
 
 /** Returns the problem that two addresses serve different clusters. `flags` connect to the unexpected one. */
-export function otherClusterProblem(main: ServedCluster, other: ServedCluster, flags: CallFlags): Problem {
-  const serves = ({ address, clusterId, members }: ServedCluster): string =>
-    `${address} serves cluster ${clusterId} (members: ${members.length}, keys: ${mostAppliedStatus(members)?.keys ?? "unknown"})`;
-  const save = raftkv(flags, "snapshot", "save", `${other.clusterId}.backup`);
+export function otherClusterProblem(
+  main: ClusterAtAddress,
+  other: ClusterAtAddress,
+  flags: SuggestedConnectionFlags,
+): Problem {
+  const serves = ({ address, clusterId, members }: ClusterAtAddress): string =>
+    `${address} serves cluster ${clusterId} (members: ${members.length}, keys: ${mostUpToDateStatus(members)?.keys ?? "unknown"})`;
+  const save = raftkvCommandText(flags, "snapshot", "save", `${other.clusterId}.backup`);
   return problem(
     "otherCluster",
     null,
@@ -314,10 +324,10 @@ export function otherClusterProblem(main: ServedCluster, other: ServedCluster, f
 
 function alarmProblems(
   { alarms = [], diverged = [], forked = [], standby }: ServerHealth,
-  naming: Naming,
+  naming: MemberLabeler,
   situation: AdviceContext,
 ): readonly Problem[] {
-  const disarm = etcdctl(situation.flags, "alarm", "disarm");
+  const disarm = etcdctlCommandText(situation.flags, "alarm", "disarm");
   const corrupt = `The alarm CORRUPT refuses all writes: the data of the members differs, or a client has raised it. If no member differs, run ${disarm}. Otherwise see "The alarm CORRUPT" in the manual. Do not disarm the fence of "raftkv follow": repeat that command with --abort.`;
   const noSpace = standby
     ? 'The alarm NOSPACE stops the standby. Raise its quota, or delete keys at the source and run "raftkv follow run --reload". The agent then ends the alarm.'
@@ -331,7 +341,7 @@ function alarmProblems(
         problem(
           "diverged",
           id,
-          `${naming.subject(id)} has the alarm CORRUPT: its data differs from that of the majority. ${discardAdvice(situation, id)}`,
+          `${naming.asSubject(id)} has the alarm CORRUPT: its data differs from that of the majority. ${discardFilesAdvice(situation, id)}`,
         ),
       ),
   ];
@@ -340,25 +350,32 @@ function alarmProblems(
 const ROLLBACK_ADVICE =
   'Disks were rolled back, and it may have the only copy of acknowledged writes. Save its data before you replace it: see its log, and "Disks that were rolled back" in the manual.';
 
-function historyProblems({ id: own, forked = [] }: ServerHealth, naming: Naming): readonly Problem[] {
+function forkedHistoryProblems(
+  { id: own, forked = [] }: ServerHealth,
+  naming: MemberLabeler,
+): readonly Problem[] {
   return forked.map(({ id }) =>
     problem(
       "otherHistory",
       id,
-      `${naming.subject(id)} has another history than ${naming.mention([own])}. ${ROLLBACK_ADVICE}`,
+      `${naming.asSubject(id)} has another history than ${naming.briefList([own])}. ${ROLLBACK_ADVICE}`,
     ),
   );
 }
 
-function verdictProblems(id: number, verdicts: readonly MemberVerdict[], naming: Naming): readonly Problem[] {
+function comparisonProblems(
+  id: number,
+  verdicts: readonly MemberVerdict[],
+  naming: MemberLabeler,
+): readonly Problem[] {
   const { state, why = "it did not respond" } = verdicts.find((each) => each.id === id) ?? {};
   if (state === "equal") return [];
-  const differs = `${naming.subject(id)} differs from other members: ${why}. Save the data of each, and see "The alarm CORRUPT" in the manual.`;
-  const unknown = `${naming.subject(id)} was not compared with the others: ${why}. If that lasts, read its log.`;
+  const differs = `${naming.asSubject(id)} differs from other members: ${why}. Save the data of each, and see "The alarm CORRUPT" in the manual.`;
+  const unknown = `${naming.asSubject(id)} was not compared with the others: ${why}. If that lasts, read its log.`;
   return [state === "differs" ? problem("keysDiffer", id, differs) : problem("notCompared", id, unknown)];
 }
 
-function ownProblems(
+function memberLocalProblems(
   {
     id,
     diskFull,
@@ -370,7 +387,7 @@ function ownProblems(
     diskFailing,
     damagedValues = 0,
   }: ServerHealth,
-  naming: Naming,
+  naming: MemberLabeler,
 ): readonly Problem[] {
   const all: readonly (readonly [boolean, ProblemKind, string])[] = [
     [stall === "disk", "diskHangs", "waits for a write to its disk, which hangs. Check the disk."],
@@ -404,14 +421,14 @@ function ownProblems(
   ];
   return all
     .filter(([applies]) => applies)
-    .map(([, kind, text]) => problem(kind, id, `${naming.subject(id)} ${text}`));
+    .map(([, kind, text]) => problem(kind, id, `${naming.asSubject(id)} ${text}`));
 }
 
 export function problem(kind: ProblemKind, serverId: number | null, text: string): Problem {
-  return { kind, ...KINDS[kind], serverId, text };
+  return { kind, ...PROBLEM_KINDS[kind], serverId, text };
 }
 
 function sortedBySeverity(problems: readonly Problem[]): readonly Problem[] {
-  const order = Object.keys(KINDS);
+  const order = Object.keys(PROBLEM_KINDS);
   return problems.toSorted((a, b) => order.indexOf(a.kind) - order.indexOf(b.kind));
 }

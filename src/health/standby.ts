@@ -1,8 +1,8 @@
 /** Derives a standby's lag and health problems from the progress that its agent stores in the standby cluster. */
 import { formatSize } from "../base/config/amounts.ts";
 import type { MemberStatus, SourceCost, StandbyState } from "../net/wire/wire.ts";
-import { NO_FLAGS, raftkv, type CallFlags } from "./command-text.ts";
-import { phaseOf } from "./standby-phase.ts";
+import { NO_CONNECTION_FLAGS, raftkvCommandText, type SuggestedConnectionFlags } from "./command-text.ts";
+import { standbyPhaseOf } from "./standby-phase.ts";
 
 /**
  * A higher lag is reported as a problem. The limit is longer than the standby's agent needs to recover from an
@@ -10,10 +10,10 @@ import { phaseOf } from "./standby-phase.ts";
  */
 const MAX_LAG_MS = 5000;
 /** How long a measurement of the lag stays valid. An agent measures every second; if it stops, the lag grows with the clock. */
-const LAG_VALID_MS = 2000;
+const LAG_MEASUREMENT_TTL_MS = 2000;
 
 /** The message for a standby in the phase "held" that has no stored reason. Agents of release 0.4 store none. */
-const DEFAULT_HOLD_REASON =
+const DEFAULT_HALT_REASON =
   'the source has another history, so the standby keeps its data. To replace it, run "raftkv follow run --reload"';
 
 export interface StandbyProblem {
@@ -22,28 +22,31 @@ export interface StandbyProblem {
 }
 
 /** Returns the maximum age of the source's writes that the standby lacks, or null before its first snapshot. */
-export function lagMsOf({ notes, loads, timeMs }: StandbyState): number | null {
+export function standbyLagMs({ notes, loads, timeMs }: StandbyState): number | null {
   if (notes === null || loads === 0) return null;
   const ageMs = Math.abs(timeMs - notes.currentMs);
-  return ageMs < notes.lagMs + LAG_VALID_MS && !notes.isIdle ? notes.lagMs : ageMs;
+  return ageMs < notes.lagMs + LAG_MEASUREMENT_TTL_MS && !notes.isIdle ? notes.lagMs : ageMs;
 }
 
 /** Returns why the standby has stopped following (phase "held") and what the operator can do, or null in any other phase. */
-export function holdReasonOf(state: StandbyState): string | null {
-  const phase = phaseOf(state);
-  return phase.name === "held" ? phase.reason || DEFAULT_HOLD_REASON : null;
+export function replicationHaltReason(state: StandbyState): string | null {
+  const phase = standbyPhaseOf(state);
+  return phase.name === "held" ? phase.reason || DEFAULT_HALT_REASON : null;
 }
 
-export function costText({ calls, bytes, snapshots, logEntries }: SourceCost): string {
+export function sourceLoadText({ calls, bytes, snapshots, logEntries }: SourceCost): string {
   return `calls ${calls}, data ${formatSize(bytes)}, snapshots ${snapshots}, log entries ${logEntries}`;
 }
 
-export function standbyProblems(state: StandbyState, flags: CallFlags = NO_FLAGS): readonly StandbyProblem[] {
+export function standbyProblems(
+  state: StandbyState,
+  flags: SuggestedConnectionFlags = NO_CONNECTION_FLAGS,
+): readonly StandbyProblem[] {
   const { notes, timeMs, isOpen } = state;
   if (isOpen) return state.awaitedRole ? [uncheckedUsersProblem(state.awaitedRole, flags)] : [];
   const problems: StandbyProblem[] = [];
-  const lagMs = lagMsOf(state);
-  const heldBecause = holdReasonOf(state);
+  const lagMs = standbyLagMs(state);
+  const heldBecause = replicationHaltReason(state);
   if (heldBecause !== null) {
     problems.push({ kind: "standbyBehind", text: `The standby is held: ${heldBecause}.` });
   } else if (lagMs === null || lagMs > MAX_LAG_MS || notes?.isLoading) {
@@ -75,7 +78,7 @@ export function standbyProblems(state: StandbyState, flags: CallFlags = NO_FLAGS
     problems.push({ kind: "standbyUsers", text });
   }
   if (notes.isTakingOver) {
-    const takeover = raftkv(flags, "follow", "takeover", notes.source.join());
+    const takeover = raftkvCommandText(flags, "follow", "takeover", notes.source.join());
     const advice = `finish it with ${takeover} and the credentials of the source, or add --abort`;
     problems.push({
       kind: "sourceFenced",
@@ -85,10 +88,10 @@ export function standbyProblems(state: StandbyState, flags: CallFlags = NO_FLAGS
   return problems;
 }
 
-function uncheckedUsersProblem(role: string, flags: CallFlags): StandbyProblem {
+function uncheckedUsersProblem(role: string, flags: SuggestedConnectionFlags): StandbyProblem {
   const what =
     "This cluster may lack the last changes of users and roles at its lost source, so revoked rights may count again";
-  const advice = `Check its users, roles and passwords. Then end this warning with ${raftkv(flags, "role", "add", role)}`;
+  const advice = `Check its users, roles and passwords. Then end this warning with ${raftkvCommandText(flags, "role", "add", role)}`;
   return { kind: "standbyUsers", text: `${what}. ${advice}.` };
 }
 
@@ -99,11 +102,11 @@ export function standbySummaryLines(members: readonly MemberStatus[]): readonly 
     .toSorted((a, b) => b.lastApplied - a.lastApplied);
   if (!latest?.standby?.notes) return [];
   const { source, equalMs, cost } = latest.standby.notes;
-  const lagMs = lagMsOf(latest.standby);
+  const lagMs = standbyLagMs(latest.standby);
   const lag = lagMs === null ? "" : ` Its lag is ${(lagMs / 1000).toFixed(1)} s.`;
   const proof = equalMs === 0 ? "" : ` Both were last proven equal at ${new Date(equalMs).toISOString()}.`;
-  const phase = ` Its phase is "${phaseOf(latest.standby).name}".`;
-  const asked = cost ? ` Asked of the source: ${costText(cost)}.` : "";
+  const phase = ` Its phase is "${standbyPhaseOf(latest.standby).name}".`;
+  const asked = cost ? ` Asked of the source: ${sourceLoadText(cost)}.` : "";
   return [
     `This cluster is a standby of ${source.join(", ")}, and takes no writes.${phase}${lag}${proof}${asked}`,
   ];
@@ -111,7 +114,7 @@ export function standbySummaryLines(members: readonly MemberStatus[]): readonly 
 
 function causeOfLag({ notes, timeMs }: StandbyState): string {
   if (notes?.fault) return notes.fault;
-  if (notes === null || timeMs - notes.reportedMs > MAX_LAG_MS - LAG_VALID_MS)
+  if (notes === null || timeMs - notes.reportedMs > MAX_LAG_MS - LAG_MEASUREMENT_TTL_MS)
     return '"raftkv follow run" does not report';
   return notes.isLoading ? "it is loading a snapshot" : "it has not caught up with its source";
 }

@@ -3,8 +3,8 @@ import { majority } from "../engine/raft/quorum.ts";
 import { leaderOf } from "../net/wire/leader-of.ts";
 import type { MemberStatus } from "../net/wire/wire.ts";
 import { clusterProblems, type ProblemKind } from "./problems.ts";
-import { namingById } from "./naming.ts";
-import { NO_FLAGS, type CallFlags } from "./command-text.ts";
+import { labelerById } from "./naming.ts";
+import { NO_CONNECTION_FLAGS, type SuggestedConnectionFlags } from "./command-text.ts";
 
 export interface StopVerdict {
   readonly canStop: boolean;
@@ -26,7 +26,7 @@ const UNRELIABLE_VOTER_PROBLEMS: ReadonlySet<ProblemKind> = new Set([
   "certificateExpired",
 ]);
 
-export function committedIndexOf(members: readonly MemberStatus[]): number {
+export function highestCommitIndex(members: readonly MemberStatus[]): number {
   return Math.max(0, ...members.map(({ server }) => server?.commitIndex ?? 0));
 }
 
@@ -34,13 +34,13 @@ export function committedIndexOf(members: readonly MemberStatus[]): number {
  * Decides whether member `id` can stop safely. A voter has caught up if its log reaches `committedIndex`, which must
  * come from an earlier poll than `members`: under load, every follower lacks the very latest entries.
  */
-export function stopVerdict(
+export function assessSafeToStop(
   members: readonly MemberStatus[],
   id: number,
   committedIndex: number,
-  flags: CallFlags = NO_FLAGS,
+  flags: SuggestedConnectionFlags = NO_CONNECTION_FLAGS,
 ): StopVerdict {
-  const named = namingById(members).subject;
+  const named = labelerById(members).asSubject;
   const member = members.find((each) => each.id === id);
   const others = members.filter((each) => each.id !== id);
   const problems = clusterProblems(members, null, undefined, flags);
@@ -52,13 +52,14 @@ export function stopVerdict(
     );
   if (problems.some(({ kind }) => kind === "corrupt"))
     objections.push("The alarm CORRUPT is active, and this member may have the only correct data.");
-  if (member?.voter === false) return verdict(objections, ["It is a learner, so no majority depends on it."]);
+  if (member?.voter === false)
+    return verdictFromObjections(objections, ["It is a learner, so no majority depends on it."]);
 
   const voters = others.filter(({ voter }) => voter);
   const needed = majority(voters.length + 1);
   if (voters.length < needed) {
     const why = voters.length === 0 ? "It is the only voter" : "A cluster of two voters needs both";
-    return verdict(
+    return verdictFromObjections(
       [`${why}, so the cluster would stop with it. Only three or more voters survive a stop.`, ...objections],
       [],
     );
@@ -79,9 +80,9 @@ export function stopVerdict(
   if (ready < needed) objections.push(count, ...faults);
   else if (leaderId === null) objections.push("There is no leader. Wait for the election.");
   const leads = leaderId === id ? ["It leads, and transfers its leadership when it gets SIGTERM."] : [];
-  return verdict(objections, [count, ...leads]);
+  return verdictFromObjections(objections, [count, ...leads]);
 }
 
-function verdict(objections: readonly string[], assurances: readonly string[]): StopVerdict {
+function verdictFromObjections(objections: readonly string[], assurances: readonly string[]): StopVerdict {
   return { canStop: objections.length === 0, reasons: objections.length === 0 ? assurances : objections };
 }

@@ -3,7 +3,7 @@ import { LOW_DISK_BYTES } from "../engine/node/maintenance/disk-policy.ts";
 import type { ServerStatus, Vitals } from "../net/wire/wire.ts";
 import { CERTIFICATE_WARNING_SECONDS } from "../net/certificate-warning.ts";
 
-type Kind =
+type ResourceWarningKind =
   | "certificateExpired"
   | "certificateExpires"
   | "diskLow"
@@ -15,18 +15,18 @@ type Kind =
   | "repaired";
 
 /** A warning, whose text is worded to follow the member's name. */
-type Warning = readonly [kind: Kind, text: string];
+type Warning = readonly [kind: ResourceWarningKind, text: string];
 
 /** The fraction of a limit at which a warning is raised. The alert rules use the same threshold. */
-const WARNING_RATIO = 0.9;
+const USAGE_WARNING_RATIO = 0.9;
 /**
  * The key index has a higher warning threshold. History is compacted at 90% of the index's memory limit, so a healthy
  * member can stay at that level.
  */
-const INDEX_WARNING_RATIO = 0.95;
+const KEY_INDEX_WARNING_RATIO = 0.95;
 
 /** Returns a member's resource warnings. Members of earlier releases report only their free disk space. */
-export function vitalWarnings(server: ServerStatus): readonly Warning[] {
+export function resourceWarnings(server: ServerStatus): readonly Warning[] {
   const { vitals } = server;
   if (!vitals) return diskWarnings(server);
   return [...diskWarnings(server), ...limitWarnings(server, vitals), ...certificateWarnings(vitals)];
@@ -36,7 +36,7 @@ function diskWarnings({ vitals, usage, diskFull, diskShort, diskFailing }: Serve
   const warnings: Warning[] = [];
   const freeBytes = (vitals ?? usage)?.freeDiskBytes ?? Infinity;
   const storeBytes = vitals?.storeBytes ?? 0;
-  const isLow = freeBytes < LOW_DISK_BYTES || storeBytes >= WARNING_RATIO * (storeBytes + freeBytes);
+  const isLow = freeBytes < LOW_DISK_BYTES || storeBytes >= USAGE_WARNING_RATIO * (storeBytes + freeBytes);
   if (isLow && !diskFull && !diskShort) {
     const mebibytes = Math.max(LOW_DISK_BYTES / 2 ** 20, Math.floor(freeBytes / 2 ** 20) + 1);
     warnings.push([
@@ -87,8 +87,13 @@ function limitWarnings({ alarms = [], indexFull }: ServerStatus, vitals: Vitals)
   ];
 }
 
-function nearLimitWarning(kind: Kind, used: number, limit: number, text: string): readonly Warning[] {
-  const share = kind === "indexLow" ? INDEX_WARNING_RATIO : WARNING_RATIO;
+function nearLimitWarning(
+  kind: ResourceWarningKind,
+  used: number,
+  limit: number,
+  text: string,
+): readonly Warning[] {
+  const share = kind === "indexLow" ? KEY_INDEX_WARNING_RATIO : USAGE_WARNING_RATIO;
   return used >= share * limit ? [[kind, `uses ${Math.floor((100 * used) / limit)} % of ${text}`]] : [];
 }
 

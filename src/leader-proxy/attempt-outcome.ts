@@ -9,30 +9,38 @@ import { failedReply, OK_REPLY, type FrontendReply } from "./frontend-reply.ts";
 export type AttemptOutcome =
   | { readonly kind: "answered"; readonly reply: FrontendReply }
   /**
-   * The attempt got no final answer, so the call may be sent to another leader. `doubtful` means that the write may
+   * The attempt got no final answer, so the call may be sent to another leader. `mayHaveTakenEffect` means that the write may
    * have taken effect, or still may. `reason` is the leader's explanation, such as a full disk, or null.
    */
-  | { readonly kind: "unserved"; readonly doubtful: boolean; readonly reason: string | null };
+  | { readonly kind: "unserved"; readonly mayHaveTakenEffect: boolean; readonly reason: string | null };
 
-export const NOT_DONE: AttemptOutcome = { kind: "unserved", doubtful: false, reason: null };
-export const MAYBE_DONE: AttemptOutcome = { kind: "unserved", doubtful: true, reason: null };
+export const ATTEMPT_HAD_NO_EFFECT: AttemptOutcome = {
+  kind: "unserved",
+  mayHaveTakenEffect: false,
+  reason: null,
+};
+export const ATTEMPT_OUTCOME_UNKNOWN: AttemptOutcome = {
+  kind: "unserved",
+  mayHaveTakenEffect: true,
+  reason: null,
+};
 
 /** Classifies the reply to a write as final, safe to retry, or of unknown outcome. */
-export function putOutcome(result: GenericResponse | RaftKvError): AttemptOutcome {
+export function classifyPutReply(result: GenericResponse | RaftKvError): AttemptOutcome {
   if (result instanceof RaftKvError) return errorOutcome(result);
   if (result.success) return { kind: "answered", reply: OK_REPLY };
   return refusalOutcome(result.code, result.error);
 }
 
 /** Classifies the reply to a Get as final or retryable. A read has no effect, so its outcome is never in doubt. */
-export function getOutcome(result: KeyValue | RaftKvError): AttemptOutcome {
+export function classifyGetReply(result: KeyValue | RaftKvError): AttemptOutcome {
   if (!(result instanceof RaftKvError) && result.code === "OK") {
     const { value, found } = result;
     return { kind: "answered", reply: { ...OK_REPLY, value, found } };
   }
   const outcome =
     result instanceof RaftKvError ? errorOutcome(result) : refusalOutcome(result.code, result.error);
-  return outcome.kind === "answered" ? outcome : { ...outcome, doubtful: false };
+  return outcome.kind === "answered" ? outcome : { ...outcome, mayHaveTakenEffect: false };
 }
 
 /**
@@ -45,9 +53,9 @@ export function forwardedCallOutcome(
   isWrite: boolean,
 ): AttemptOutcome {
   if (answer !== null) return { kind: "answered", reply: { ...OK_REPLY, value: answer } };
-  if (isUnprocessed) return NOT_DONE;
-  if (error === null || isUncertain(error)) return MAYBE_DONE;
-  const code = !isWrite || coversEarlierAttempts(error) ? "OK" : "FAILED_PRECONDITION";
+  if (isUnprocessed) return ATTEMPT_HAD_NO_EFFECT;
+  if (error === null || shouldRetryForwardedCall(error)) return ATTEMPT_OUTCOME_UNKNOWN;
+  const code = !isWrite || isStateMachineError(error) ? "OK" : "FAILED_PRECONDITION";
   return { kind: "answered", reply: { code, status: error } };
 }
 
@@ -55,19 +63,19 @@ export function forwardedCallOutcome(
  * Returns whether the error comes from the state machine, which deduplicates retries. Any other error says nothing
  * about earlier attempts, and may even be caused by them.
  */
-export function coversEarlierAttempts(error: GrpcError): boolean {
+export function isStateMachineError(error: GrpcError): boolean {
   return reasonOf(error) === "verdict";
 }
 
 /** Returns whether a call that failed with this error should be retried. */
-export function isUncertain(error: GrpcError): boolean {
+export function shouldRetryForwardedCall(error: GrpcError): boolean {
   const reason = reasonOf(error);
   // Retry after a damaged value, because another member has an intact copy.
   if (reason === "damaged") return true;
-  return UNCERTAIN_STATUSES.has(error.status) && reason !== "answerLost";
+  return RETRYABLE_STATUSES.has(error.status) && reason !== "answerLost";
 }
 
-const UNCERTAIN_STATUSES: ReadonlySet<number> = new Set([
+const RETRYABLE_STATUSES: ReadonlySet<number> = new Set([
   STATUS.unavailable,
   STATUS.deadlineExceeded,
   STATUS.cancelled,
@@ -76,7 +84,7 @@ const UNCERTAIN_STATUSES: ReadonlySet<number> = new Set([
 function errorOutcome(error: RaftKvError): AttemptOutcome {
   switch (error.code) {
     case "unavailable":
-      return NOT_DONE;
+      return ATTEMPT_HAD_NO_EFFECT;
     case "invalidArgument":
       return { kind: "answered", reply: failedReply("INVALID_ARGUMENT", error.message) };
     case "failedPrecondition":
@@ -84,7 +92,7 @@ function errorOutcome(error: RaftKvError): AttemptOutcome {
     case "permissionDenied":
       return { kind: "answered", reply: failedReply("PERMISSION_DENIED", error.message) };
     default:
-      return MAYBE_DONE;
+      return ATTEMPT_OUTCOME_UNKNOWN;
   }
 }
 
@@ -92,9 +100,9 @@ function refusalOutcome(code: WireCode, error: string): AttemptOutcome {
   switch (code) {
     case "NOT_LEADER":
     case "NO_CLUSTER":
-      return NOT_DONE;
+      return ATTEMPT_HAD_NO_EFFECT;
     case "UNAVAILABLE":
-      return { kind: "unserved", doubtful: false, reason: error };
+      return { kind: "unserved", mayHaveTakenEffect: false, reason: error };
     case "OVERLOADED":
     case "INVALID_ARGUMENT":
     case "FAILED_PRECONDITION":
@@ -103,6 +111,6 @@ function refusalOutcome(code: WireCode, error: string): AttemptOutcome {
     case "OK":
     case "UNKNOWN_OUTCOME":
     case "INTERNAL":
-      return MAYBE_DONE;
+      return ATTEMPT_OUTCOME_UNKNOWN;
   }
 }

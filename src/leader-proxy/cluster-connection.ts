@@ -36,7 +36,7 @@ const STATUS_TIMEOUT_MS = 500;
 const BACKOFF: Backoff = { firstMs: 10, maxMs: 100 };
 
 interface LeaderWaiter {
-  readonly unwanted: TermLeader | null;
+  readonly excludedLeader: TermLeader | null;
   readonly wake: () => void;
 }
 
@@ -49,15 +49,15 @@ interface LeaderWaiter {
  * the higher term wins.
  */
 export class ClusterConnection {
-  /** The members that did not respond to the last `observe`, each with the wall-clock time of its first missed poll. */
-  silentSince: ReadonlyMap<MemberId, number> = new Map();
-  readonly #onMembers: (cluster: Cluster) => void;
+  /** The members that did not respond to the last `pollMemberStatuses`, each with the wall-clock time of its first missed poll. */
+  unreachableSinceMs: ReadonlyMap<MemberId, number> = new Map();
+  readonly #onMembersChanged: (cluster: Cluster) => void;
   readonly #members: KnownMembers;
   readonly #clients: ServerClients;
   #leader: TermLeader | null = null;
   /** The highest term in which a server was known to lead. */
   #highestTerm: Term = 0;
-  readonly #watchers = new Set<LeaderWaiter>();
+  readonly #leaderWaiters = new Set<LeaderWaiter>();
   /** The servers with an outstanding Status call from leader discovery. They are not polled again until it ends. */
   readonly #pendingPolls = new Set<ServerClient>();
   #pollTimer: ReturnType<typeof setTimeout> | null = null;
@@ -65,7 +65,7 @@ export class ClusterConnection {
   #closed = false;
 
   constructor({ cluster, dialer, addresses = new Map(), onMembers = () => {} }: ClusterConnectionOptions) {
-    this.#onMembers = onMembers;
+    this.#onMembersChanged = onMembers;
     this.#members = new KnownMembers(cluster, addresses);
     this.#clients = new ServerClients(this.#members.cluster, dialer);
   }
@@ -95,7 +95,7 @@ export class ClusterConnection {
         resolve(this.#closed ? null : this.#leader);
       };
       const timer = setTimeout(settle, remainingMs(deadline));
-      const unwatch = this.watch(null, settle);
+      const unwatch = this.watchForNewLeader(null, settle);
     });
   }
 
@@ -103,23 +103,23 @@ export class ClusterConnection {
    * Searches for a leader. Calls `wake` once, asynchronously, when there is one other than `unwanted` or the connection
    * is closed. Returns a function that ends the search.
    */
-  watch(unwanted: TermLeader | null, wake: () => void): () => void {
+  watchForNewLeader(unwanted: TermLeader | null, wake: () => void): () => void {
     if (this.#closed) {
       queueMicrotask(wake);
       return () => {};
     }
-    const watcher = { unwanted, wake };
-    const isFirst = this.#watchers.size === 0;
-    this.#watchers.add(watcher);
+    const watcher = { excludedLeader: unwanted, wake };
+    const isFirst = this.#leaderWaiters.size === 0;
+    this.#leaderWaiters.add(watcher);
     if (isFirst) this.#startLeaderSearch();
     return () => {
-      this.#watchers.delete(watcher);
+      this.#leaderWaiters.delete(watcher);
     };
   }
 
   /** Forgets a leader that did not serve a call. */
   forgetLeader(leader: TermLeader): void {
-    if (isSame(this.#leader, leader)) this.#leader = null;
+    if (isSameLeaderAndTerm(this.#leader, leader)) this.#leader = null;
   }
 
   /** Asks a server for its status. Resolves to null if it does not answer in time or is not the expected server. */
@@ -128,8 +128,8 @@ export class ClusterConnection {
   }
 
   async #fetchStatus(id: MemberId, timeoutMs: number): Promise<StatusAnswer> {
-    const answer = await this.#clients.answer(id, timeoutMs);
-    if (answer.status !== null) this.#update(id, answer.status);
+    const answer = await this.#clients.fetchStatusOrFailure(id, timeoutMs);
+    if (answer.status !== null) this.#updateFromStatus(id, answer.status);
     return answer;
   }
 
@@ -142,13 +142,15 @@ export class ClusterConnection {
   }
 
   /** Returns the members with their status. */
-  async observe(): Promise<readonly ObservedMember[]> {
+  async pollMemberStatuses(): Promise<readonly ObservedMember[]> {
     const answers = await this.statuses(STATUS_TIMEOUT_MS);
     const silent = answers.filter(({ status }) => status === null);
-    this.silentSince = new Map(silent.map(({ id }) => [id, this.silentSince.get(id) ?? Date.now()]));
+    this.unreachableSinceMs = new Map(
+      silent.map(({ id }) => [id, this.unreachableSinceMs.get(id) ?? Date.now()]),
+    );
     return this.cluster.members.map(({ id, address, voter }) => {
-      const { status: server = null, instead } = answers.find((answer) => answer.id === id) ?? {};
-      return { id, address, voter, reachable: server !== null, server, ...instead };
+      const { status: server = null, failureDetails } = answers.find((answer) => answer.id === id) ?? {};
+      return { id, address, voter, reachable: server !== null, server, ...failureDetails };
     });
   }
 
@@ -156,7 +158,7 @@ export class ClusterConnection {
   close(): void {
     this.#closed = true;
     if (this.#pollTimer !== null) clearTimeout(this.#pollTimer);
-    for (const watcher of this.#watchers) this.#wake(watcher);
+    for (const watcher of this.#leaderWaiters) this.#wake(watcher);
     this.#clients.close();
   }
 
@@ -168,7 +170,7 @@ export class ClusterConnection {
 
   #pollRound(): void {
     this.#pollTimer = null;
-    if (this.#closed || this.#watchers.size === 0) return;
+    if (this.#closed || this.#leaderWaiters.size === 0) return;
     for (const connection of this.#clients.connections) this.#pollStatus(connection);
     this.#pollCount += 1;
     this.#pollTimer = setTimeout(() => this.#pollRound(), backoffMs(BACKOFF, this.#pollCount));
@@ -179,11 +181,12 @@ export class ClusterConnection {
     this.#pendingPolls.add(client);
     client.send("Status", {}, STATUS_TIMEOUT_MS, (answer) => {
       this.#pendingPolls.delete(client);
-      if (!(answer instanceof RaftKvError) && this.#clients.isExpected(id, answer)) this.#update(id, answer);
+      if (!(answer instanceof RaftKvError) && this.#clients.isExpectedServer(id, answer))
+        this.#updateFromStatus(id, answer);
     });
   }
 
-  #update(id: MemberId, status: ServerStatus): void {
+  #updateFromStatus(id: MemberId, status: ServerStatus): void {
     if (this.#closed) return;
     this.#updateMembers(status);
     const { role, term } = status;
@@ -191,25 +194,25 @@ export class ClusterConnection {
     const leader = { id, term };
     this.#highestTerm = term;
     this.#leader = leader;
-    for (const watcher of this.#watchers) {
-      if (!isSame(watcher.unwanted, leader)) this.#wake(watcher);
+    for (const watcher of this.#leaderWaiters) {
+      if (!isSameLeaderAndTerm(watcher.excludedLeader, leader)) this.#wake(watcher);
     }
   }
 
   #updateMembers(status: ServerStatus): void {
     const changed = this.#members.update(status);
     if (changed === "nothing") return;
-    this.#clients.setServers(this.#members.servers);
+    this.#clients.setServers(this.#members.serversToPoll);
     // A removed leader still leads for a moment, until its removal is committed.
     if (this.#leader !== null && this.client(this.#leader.id) === null) this.#leader = null;
-    if (changed === "cluster") this.#onMembers(this.cluster);
+    if (changed === "cluster") this.#onMembersChanged(this.cluster);
   }
 
   #wake(watcher: LeaderWaiter): void {
-    if (this.#watchers.delete(watcher)) watcher.wake();
+    if (this.#leaderWaiters.delete(watcher)) watcher.wake();
   }
 }
 
-function isSame(left: TermLeader | null, right: TermLeader): boolean {
+function isSameLeaderAndTerm(left: TermLeader | null, right: TermLeader): boolean {
   return left !== null && left.id === right.id && left.term === right.term;
 }

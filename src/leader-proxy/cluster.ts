@@ -15,7 +15,7 @@ export type AddressOf = (id: MemberId) => string;
 /** Addresses given on the command line, by server id. They override those in the cluster's configuration. */
 export type AddressOverrides = ReadonlyMap<MemberId, string>;
 
-export const CHANGING_MESSAGE = "the cluster is being started or searched for";
+export const CLUSTER_NOT_READY_MESSAGE = "the cluster is being started or searched for";
 export const NO_CLUSTER_MESSAGE = 'there is no cluster: create one with "raftkv new-cluster 3" or StartRaft';
 
 /** Returns a new cluster of servers 0 to `servers - 1`. */
@@ -24,14 +24,14 @@ export function newCluster(clusterId: string, servers: number, addressOf: Addres
 }
 
 /** Replaces each empty address by the one that config.ini gives. */
-export function withAddresses(members: Configuration, addressOf: AddressOf): Configuration {
+export function fillDefaultAddresses(members: Configuration, addressOf: AddressOf): Configuration {
   return members.map((member) =>
     member.address === "" ? { ...member, address: addressOf(member.id) } : member,
   );
 }
 
 /** Blanks each address that equals config.ini's default, so that a saved member list follows later changes to config.ini. */
-export function withoutAddresses(members: Configuration, addressOf: AddressOf): Configuration {
+export function clearDefaultAddresses(members: Configuration, addressOf: AddressOf): Configuration {
   return members.map((member) =>
     member.address === addressOf(member.id) ? { ...member, address: "" } : member,
   );

@@ -1,9 +1,9 @@
 import type { Authenticator } from "../auth/identity.ts";
-import { CHANGING_MESSAGE, NO_CLUSTER_MESSAGE, type Cluster } from "./cluster.ts";
+import { CLUSTER_NOT_READY_MESSAGE, NO_CLUSTER_MESSAGE, type Cluster } from "./cluster.ts";
 import { deadlineIn, remainingMs, type Deadline } from "../base/deadline.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 import type { WireCode } from "../net/wire/wire.ts";
-import { NO_LEADER, serverProblems, type Problem } from "../health/problems.ts";
+import { NO_LEADER_PROBLEM, serverProblems, type Problem } from "../health/problems.ts";
 import { ClusterConnection, type ClusterConnectionOptions } from "./cluster-connection.ts";
 import { failedReply, type FrontendReply } from "./frontend-reply.ts";
 
@@ -17,7 +17,7 @@ export class CurrentCluster {
   readonly authenticator: Authenticator;
   readonly #options: Omit<ClusterConnectionOptions, "cluster" | "dialer">;
   /** Whether a cluster is being started or searched for. */
-  #isChanging = true;
+  #isAwaitingCluster = true;
   #connection: ClusterConnection | null = null;
   readonly #waiters = new Set<() => void>();
 
@@ -39,7 +39,7 @@ export class CurrentCluster {
    * for the next one. In-flight calls to the previous cluster are not retried.
    */
   set(cluster: Cluster | "changing" | null): void {
-    this.#isChanging = cluster === "changing";
+    this.#isAwaitingCluster = cluster === "changing";
     this.#connection?.close();
     const isCluster = cluster !== null && cluster !== "changing";
     this.#connection = isCluster
@@ -50,7 +50,7 @@ export class CurrentCluster {
 
   /** Waits while the cluster is changing. Resolves to null if there is no cluster then, or at the deadline. */
   async connect(deadline: Deadline): Promise<ClusterConnection | null> {
-    while (this.#isChanging && remainingMs(deadline) > 0) {
+    while (this.#isAwaitingCluster && remainingMs(deadline) > 0) {
       await new Promise<void>((resolve) => {
         const settle = (): void => {
           clearTimeout(timer);
@@ -65,15 +65,15 @@ export class CurrentCluster {
   }
 
   /** Why there is no connection now. */
-  get absence(): { readonly code: WireCode; readonly error: string; readonly changing?: true } {
-    return this.#isChanging
-      ? { code: "UNAVAILABLE", error: CHANGING_MESSAGE, changing: true }
+  get noClusterError(): { readonly code: WireCode; readonly error: string; readonly changing?: true } {
+    return this.#isAwaitingCluster
+      ? { code: "UNAVAILABLE", error: CLUSTER_NOT_READY_MESSAGE, changing: true }
       : { code: "NO_CLUSTER", error: NO_CLUSTER_MESSAGE };
   }
 
   /** The reply to a call for which `connect` resolved to null after `budgetMs`. */
-  absenceReply(budgetMs: number): FrontendReply {
-    const { code, error } = this.absence;
+  noClusterReply(budgetMs: number): FrontendReply {
+    const { code, error } = this.noClusterError;
     if (code === "NO_CLUSTER") return failedReply(code, error);
     return failedReply(
       code,
@@ -87,7 +87,7 @@ export class CurrentCluster {
    */
   problems(isUrgent: boolean): Promise<readonly Problem[]> {
     const asked = this.#leaderStatus().then((leader) =>
-      leader === null ? [NO_LEADER] : serverProblems(leader),
+      leader === null ? [NO_LEADER_PROBLEM] : serverProblems(leader),
     );
     return isUrgent ? Promise.race([asked, Bun.sleep(URGENT_CHECK_TIMEOUT_MS).then(() => [])]) : asked;
   }
@@ -108,6 +108,6 @@ export class CurrentCluster {
 
   /** Asks the servers for the cluster's members. */
   async refresh(): Promise<void> {
-    await this.#connection?.observe();
+    await this.#connection?.pollMemberStatuses();
   }
 }

@@ -17,13 +17,16 @@ export class KnownMembers {
   readonly #addresses: AddressOverrides;
   /** The term and configuration index of the member list last reported by a leader, or -1 before any such report. */
   #term: Term = -1;
-  #index: LogIndex = -1;
+  #configurationIndex: LogIndex = -1;
   /** Members, or other addresses of members, that only followers have named. */
   #unconfirmedMembers: readonly Member[] = [];
 
   constructor(cluster: Cluster, addresses: AddressOverrides) {
     this.#addresses = addresses;
-    this.#cluster = { ...cluster, members: cluster.members.map((member) => this.#withOverride(member)) };
+    this.#cluster = {
+      ...cluster,
+      members: cluster.members.map((member) => this.#withAddressOverride(member)),
+    };
   }
 
   get cluster(): Cluster {
@@ -31,21 +34,22 @@ export class KnownMembers {
   }
 
   /** The servers to poll when looking for the leader: the known members, then those that only followers have reported. */
-  get servers(): readonly Member[] {
+  get serversToPoll(): readonly Member[] {
     return [...this.#cluster.members, ...this.#unconfirmedMembers];
   }
 
   /** Evaluates a server's status. Returns what may have changed: nothing, only `servers`, or `cluster` as well. */
   update({ role, term, members, configurationIndex }: ReportedMembers): "nothing" | "servers" | "cluster" {
     if (members.length === 0) return "nothing";
-    const isLatest = term > this.#term || (term === this.#term && configurationIndex >= this.#index);
+    const isLatest =
+      term > this.#term || (term === this.#term && configurationIndex >= this.#configurationIndex);
     if (role === "leader" && isLatest) return this.#adoptLeaderView(members, term, configurationIndex);
     // Ignore a report only if both term and index are old: a later leader may have truncated a change, which lowers the
     // index.
-    if (term <= this.#term && configurationIndex <= this.#index) return "nothing";
-    const known = new Set(this.servers.map(memberKey));
+    if (term <= this.#term && configurationIndex <= this.#configurationIndex) return "nothing";
+    const known = new Set(this.serversToPoll.map(memberKey));
     const candidates = members
-      .map((member) => this.#withOverride(member))
+      .map((member) => this.#withAddressOverride(member))
       .filter((member) => !known.has(memberKey(member)));
     this.#unconfirmedMembers = [...this.#unconfirmedMembers, ...candidates];
     return candidates.length === 0 ? "nothing" : "servers";
@@ -58,15 +62,15 @@ export class KnownMembers {
   ): "nothing" | "servers" | "cluster" {
     const hadCandidates = this.#unconfirmedMembers.length > 0;
     this.#term = term;
-    this.#index = index;
+    this.#configurationIndex = index;
     this.#unconfirmedMembers = [];
-    const next = members.map((member) => this.#withOverride(member)).toSorted((a, b) => a.id - b.id);
+    const next = members.map((member) => this.#withAddressOverride(member)).toSorted((a, b) => a.id - b.id);
     if (isSameConfiguration(next, this.#cluster.members)) return hadCandidates ? "servers" : "nothing";
     this.#cluster = { ...this.#cluster, members: next };
     return "cluster";
   }
 
-  #withOverride({ id, address, voter }: Member): Member {
+  #withAddressOverride({ id, address, voter }: Member): Member {
     return { id, address: this.#addresses.get(id) ?? address, voter };
   }
 }

@@ -10,7 +10,7 @@
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { remainingMs, type CallBudget, type Deadline } from "../base/deadline.ts";
 import type { ServerClient } from "./server-clients.ts";
-import { NOT_DONE, type AttemptOutcome } from "./attempt-outcome.ts";
+import { ATTEMPT_HAD_NO_EFFECT, type AttemptOutcome } from "./attempt-outcome.ts";
 import type { ClusterConnection, TermLeader } from "./cluster-connection.ts";
 import { failedReply, type FrontendReply } from "./frontend-reply.ts";
 
@@ -24,9 +24,9 @@ export type SendAttempt = (
 export interface LeaderCall {
   readonly send: SendAttempt;
   /** The outcome of an attempt that is abandoned without an answer. */
-  readonly abandoned: AttemptOutcome;
+  readonly outcomeIfAbandoned: AttemptOutcome;
   /** Whether the call may be retried after an attempt whose outcome is unknown. */
-  readonly repeatable: boolean;
+  readonly isSafeToRetry: boolean;
 }
 
 export type CallResult = { readonly kind: "answered"; readonly reply: FrontendReply } | UnservedCall;
@@ -34,7 +34,7 @@ export type CallResult = { readonly kind: "answered"; readonly reply: FrontendRe
 export interface UnservedCall {
   readonly kind: "unserved";
   /** Whether an attempt may have taken effect, or still may. */
-  readonly doubtful: boolean;
+  readonly mayHaveTakenEffect: boolean;
   readonly why: string;
   /** Whether the call was never sent, because no leader was found. */
   readonly isUnsent?: boolean;
@@ -51,7 +51,7 @@ export async function callLeader(
   budget: CallBudget,
 ): Promise<CallResult> {
   const { deadline } = budget;
-  let doubtful = false;
+  let mayHaveTakenEffect = false;
   let reason: string | null = null;
   let retries = 0;
   while (remainingMs(deadline) > 0) {
@@ -59,35 +59,38 @@ export async function callLeader(
     if (leader === null || remainingMs(deadline) === 0) break;
     const outcome = await attempt(cluster, leader, call, deadline);
     if (outcome.kind === "answered") {
-      if (!doubtful || outcome.reply.code === "OK") return outcome;
+      if (!mayHaveTakenEffect || outcome.reply.code === "OK") return outcome;
       // The leader refuses this attempt, but an earlier one may still take effect.
       reason = outcome.reply.error ?? reason;
       break;
     }
-    doubtful ||= outcome.doubtful;
+    mayHaveTakenEffect ||= outcome.mayHaveTakenEffect;
     reason = outcome.reason ?? reason;
     cluster.forgetLeader(leader);
-    if (doubtful && !call.repeatable) break;
+    if (mayHaveTakenEffect && !call.isSafeToRetry) break;
     await Bun.sleep(Math.min(backoffMs(BACKOFF, retries), remainingMs(deadline)));
     retries += 1;
   }
   return {
     kind: "unserved",
-    doubtful,
-    why: whyUnserved(cluster, budget, reason),
-    isUnsent: retries === 0 && !doubtful,
+    mayHaveTakenEffect,
+    why: describeUnservedCall(cluster, budget, reason),
+    isUnsent: retries === 0 && !mayHaveTakenEffect,
   };
 }
 
 /** Returns the reply to a call that was not served. */
-export function unservedReply({ doubtful, why }: UnservedCall): FrontendReply {
-  return doubtful
-    ? failedReply("UNKNOWN_OUTCOME", `outcome unknown: ${causeOf(why)}; the call may still take effect`)
+export function unservedReply({ mayHaveTakenEffect, why }: UnservedCall): FrontendReply {
+  return mayHaveTakenEffect
+    ? failedReply(
+        "UNKNOWN_OUTCOME",
+        `outcome unknown: ${stripNoEffectSuffix(why)}; the call may still take effect`,
+      )
     : failedReply("UNAVAILABLE", `${why}: nothing was done; see "raftkv status"`);
 }
 
 /** Strips a trailing "nothing was written" or similar from an error, because that holds only for the last attempt. */
-function causeOf(refusal: string): string {
+function stripNoEffectSuffix(refusal: string): string {
   return refusal.replace(/[:;] nothing was (?:written|changed|done)\b.*$/, "");
 }
 
@@ -99,7 +102,7 @@ function attempt(
   deadline: Deadline,
 ): Promise<AttemptOutcome> {
   const client = cluster.closed ? null : cluster.client(leader.id);
-  if (client === null) return Promise.resolve(NOT_DONE);
+  if (client === null) return Promise.resolve(ATTEMPT_HAD_NO_EFFECT);
   return new Promise((resolve) => {
     let unwatch: (() => void) | null = null;
     const settle = (outcome: AttemptOutcome): void => {
@@ -108,13 +111,13 @@ function attempt(
       resolve(outcome);
     };
     const suspicion = setTimeout(() => {
-      unwatch = cluster.watch(leader, () => settle(call.abandoned));
+      unwatch = cluster.watchForNewLeader(leader, () => settle(call.outcomeIfAbandoned));
     }, LEADER_RECHECK_MS);
     call.send(client, remainingMs(deadline), settle);
   });
 }
 
-function whyUnserved(cluster: ClusterConnection, { ms }: CallBudget, reason: string | null): string {
+function describeUnservedCall(cluster: ClusterConnection, { ms }: CallBudget, reason: string | null): string {
   if (cluster.closed) return "the cluster was replaced or stopped";
   const explanation = reason === null ? "" : `; the last leader reported: ${reason}`;
   return `no leader served the call within ${Math.round(ms)} ms${explanation}`;

@@ -11,7 +11,7 @@ import type { MemberId } from "../engine/raft/entry.ts";
 import { encodeText } from "../base/text.ts";
 import { NO_CREDENTIALS, type Credentials } from "../net/credentials.ts";
 import type { AddMemberArgs, GenericResponse } from "../net/wire/wire.ts";
-import { MAYBE_DONE, putOutcome, type AttemptOutcome } from "./attempt-outcome.ts";
+import { ATTEMPT_OUTCOME_UNKNOWN, classifyPutReply, type AttemptOutcome } from "./attempt-outcome.ts";
 import type { ClusterConnection } from "./cluster-connection.ts";
 import type { CurrentCluster } from "./current-cluster.ts";
 import { failedReply, OK_REPLY, type FrontendReply } from "./frontend-reply.ts";
@@ -22,33 +22,39 @@ const DEFAULT_TIMEOUT_MS = 30_000;
 const STATUS_TIMEOUT_MS = 500;
 /** The longest wait, after a membership change or transfer, for this process to learn the new members and leader. */
 const REFRESH_TIMEOUT_MS = 1000;
-/** The pause between two attempts of `admit`. */
-const PAUSE_MS = 100;
-/** How often `admit` tries to add a server that the leader refuses. The reason may be another change in progress. */
-const MAX_REFUSALS = 3;
+/** The pause between two attempts of `ensureVoter`. */
+const RETRY_DELAY_MS = 100;
+/** How often `ensureVoter` tries to add a server that the leader refuses. The reason may be another change in progress. */
+const MAX_REFUSED_ADD_ATTEMPTS = 3;
 
 /**
  * Sends membership changes, and reports failures in the replies. `callerMs` is the caller's remaining time, or null
  * without a deadline.
  */
 export class Membership {
-  readonly #current: CurrentCluster;
-  #lastAdmission: Promise<unknown> = Promise.resolve();
+  readonly #currentCluster: CurrentCluster;
+  #lastVoterAddition: Promise<unknown> = Promise.resolve();
 
   constructor(current: CurrentCluster) {
-    this.#current = current;
+    this.#currentCluster = current;
   }
 
   add(args: AddMemberArgs, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<FrontendReply> {
-    return this.#change(membershipChangeSender("AddMember", args, credentials), callerMs);
+    return this.#sendMembershipChange(membershipChangeSender("AddMember", args, credentials), callerMs);
   }
 
   promote(id: MemberId, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<FrontendReply> {
-    return this.#change(membershipChangeSender("PromoteMember", { arg: id }, credentials), callerMs);
+    return this.#sendMembershipChange(
+      membershipChangeSender("PromoteMember", { arg: id }, credentials),
+      callerMs,
+    );
   }
 
   remove(id: MemberId, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<FrontendReply> {
-    return this.#change(membershipChangeSender("RemoveMember", { arg: id }, credentials), callerMs);
+    return this.#sendMembershipChange(
+      membershipChangeSender("RemoveMember", { arg: id }, credentials),
+      callerMs,
+    );
   }
 
   /** Transfers leadership to server `to`; null: to the most up-to-date one. The reply's value is the new leader's id. */
@@ -62,11 +68,11 @@ export class Membership {
       const settle = (result: GenericResponse | RaftKvError): void => done(transferOutcome(result));
       client.send("TransferLeadership", args, timeoutMs, settle, credentials(client.address));
     };
-    const reply = await this.#change(transfer, callerMs);
+    const reply = await this.#sendMembershipChange(transfer, callerMs);
     if (reply.code !== "UNKNOWN_OUTCOME" || to === null) return reply;
     // A leader change makes the outcome look unknown, but it is the goal of a transfer. So check which server leads
     // now.
-    const leader = await this.#current.connection?.waitForLeader(deadlineIn(REFRESH_TIMEOUT_MS));
+    const leader = await this.#currentCluster.connection?.waitForLeader(deadlineIn(REFRESH_TIMEOUT_MS));
     return leader?.id === to ? { ...OK_REPLY, value: encodeText(String(to)) } : reply;
   }
 
@@ -75,22 +81,22 @@ export class Membership {
    * "failedPrecondition" if the leader refuses, "unknownOutcome" if an earlier attempt may still take effect, or
    * "unavailable".
    */
-  admit(id: MemberId, deadline: Deadline, credentials: Credentials = NO_CREDENTIALS): Promise<void> {
-    const connecting = this.#current.connect(deadline);
-    const admission = this.#lastAdmission.then(async () =>
-      this.#admit(id, await connecting, deadline, credentials),
+  ensureVoter(id: MemberId, deadline: Deadline, credentials: Credentials = NO_CREDENTIALS): Promise<void> {
+    const connecting = this.#currentCluster.connect(deadline);
+    const admission = this.#lastVoterAddition.then(async () =>
+      this.#addOrPromoteUntilVoter(id, await connecting, deadline, credentials),
     );
-    this.#lastAdmission = admission.catch(() => {});
+    this.#lastVoterAddition = admission.catch(() => {});
     return admission;
   }
 
-  async #admit(
+  async #addOrPromoteUntilVoter(
     id: MemberId,
     cluster: ClusterConnection | null,
     deadline: Deadline,
     credentials: Credentials,
   ): Promise<void> {
-    if (cluster === null) throw errorOf(this.#current.absenceReply(remainingMs(deadline)));
+    if (cluster === null) throw replyToError(this.#currentCluster.noClusterReply(remainingMs(deadline)));
     let refusals = 0;
     let isDoubtful = false;
     for (;;) {
@@ -107,24 +113,28 @@ export class Membership {
       // Count only rejected additions. A rejected promotion just means that the member is still catching up.
       if (member === null && reply.code === "FAILED_PRECONDITION") refusals += 1;
       const isFinal =
-        refusals === MAX_REFUSALS || reply.code === "INVALID_ARGUMENT" || reply.code === "PERMISSION_DENIED";
+        refusals === MAX_REFUSED_ADD_ATTEMPTS ||
+        reply.code === "INVALID_ARGUMENT" ||
+        reply.code === "PERMISSION_DENIED";
       isDoubtful ||= reply.code === "UNKNOWN_OUTCOME";
-      if (isFinal || remainingMs(deadline) <= PAUSE_MS) {
-        if (!isDoubtful) throw errorOf(reply);
+      if (isFinal || remainingMs(deadline) <= RETRY_DELAY_MS) {
+        if (!isDoubtful) throw replyToError(reply);
         const { error = "" } =
           reply.code === "UNKNOWN_OUTCOME"
             ? reply
-            : unservedReply({ kind: "unserved", doubtful: true, why: reply.error ?? "" });
+            : unservedReply({ kind: "unserved", mayHaveTakenEffect: true, why: reply.error ?? "" });
         throw new RaftKvError("unknownOutcome", error);
       }
-      await Bun.sleep(PAUSE_MS);
+      await Bun.sleep(RETRY_DELAY_MS);
     }
   }
 
-  async #change(change: SendAttempt, callerMs: number | null): Promise<FrontendReply> {
+  async #sendMembershipChange(change: SendAttempt, callerMs: number | null): Promise<FrontendReply> {
     const budget = budgetFromNow(callerMs, DEFAULT_TIMEOUT_MS);
-    const cluster = await this.#current.connect(budget.deadline);
-    return cluster === null ? this.#current.absenceReply(budget.ms) : changeMembers(cluster, change, budget);
+    const cluster = await this.#currentCluster.connect(budget.deadline);
+    return cluster === null
+      ? this.#currentCluster.noClusterReply(budget.ms)
+      : changeMembers(cluster, change, budget);
   }
 }
 
@@ -144,7 +154,7 @@ async function changeMembers(
   change: SendAttempt,
   budget: CallBudget,
 ): Promise<FrontendReply> {
-  const call = { send: change, abandoned: MAYBE_DONE, repeatable: false };
+  const call = { send: change, outcomeIfAbandoned: ATTEMPT_OUTCOME_UNKNOWN, isSafeToRetry: false };
   const result = await callLeader(cluster, call, budget);
   if (result.kind === "unserved") return unservedReply(result);
   const refreshUntil = Math.min(budget.deadline, deadlineIn(REFRESH_TIMEOUT_MS));
@@ -152,15 +162,15 @@ async function changeMembers(
   return result.reply;
 }
 
-/** Classifies a reply like putOutcome, but treats the leader's UNKNOWN_OUTCOME as final, to keep its explanation. */
+/** Classifies a reply like classifyPutReply, but treats the leader's UNKNOWN_OUTCOME as final, to keep its explanation. */
 function changeOutcome(result: GenericResponse | RaftKvError): AttemptOutcome {
-  if (result instanceof RaftKvError || result.code !== "UNKNOWN_OUTCOME") return putOutcome(result);
+  if (result instanceof RaftKvError || result.code !== "UNKNOWN_OUTCOME") return classifyPutReply(result);
   return { kind: "answered", reply: failedReply(result.code, result.error) };
 }
 
 /** Classifies the reply to a leadership transfer. A failed transfer is not retried, because each attempt blocks writes. */
 function transferOutcome(result: GenericResponse | RaftKvError): AttemptOutcome {
-  if (result instanceof RaftKvError) return putOutcome(result);
+  if (result instanceof RaftKvError) return classifyPutReply(result);
   if (result.success) {
     const value = encodeText(String(result.leaderId ?? ""));
     return { kind: "answered", reply: { ...OK_REPLY, value } };
@@ -180,7 +190,7 @@ async function refreshMembers(cluster: ClusterConnection, deadline: Deadline): P
   }
 }
 
-function errorOf({ code, error = "" }: FrontendReply): RaftKvError {
+function replyToError({ code, error = "" }: FrontendReply): RaftKvError {
   const isFinal =
     code === "FAILED_PRECONDITION" || code === "INVALID_ARGUMENT" || code === "PERMISSION_DENIED";
   return new RaftKvError(isFinal ? "failedPrecondition" : "unavailable", error);

@@ -7,11 +7,11 @@ import { expectedError, RaftKvError } from "../base/errors.ts";
 import { GrpcError } from "../net/grpc/status.ts";
 
 /** The error reason with which a starting member rejects Status. The error's message says what the member is waiting for. */
-export const STARTING_REASON = "starting";
+export const MEMBER_STARTING_ERROR_REASON = "starting";
 
 /** Returns what a starting member is waiting for, from its Status error. Returns null for any other error. */
 export function startupWaitReason({ cause }: RaftKvError): string | null {
-  return cause instanceof GrpcError && cause.reason === STARTING_REASON ? cause.message : null;
+  return cause instanceof GrpcError && cause.reason === MEMBER_STARTING_ERROR_REASON ? cause.message : null;
 }
 
 export type ServerClient = RpcClient<"KeyValueStore">;
@@ -20,7 +20,7 @@ export type ServerClient = RpcClient<"KeyValueStore">;
 export interface StatusAnswer {
   readonly id: MemberId;
   readonly status: ServerStatus | null;
-  readonly instead?: Pick<MemberStatus, "waitsFor" | "otherServer" | "failure">;
+  readonly failureDetails?: Pick<MemberStatus, "waitsFor" | "otherServer" | "failure">;
 }
 
 /** A client for one address of a server. */
@@ -72,35 +72,45 @@ export class ServerClients {
 
   /** Asks a server for its status. Resolves to null if it does not answer in time or is not the expected server. */
   async status(id: MemberId, timeoutMs: number): Promise<ServerStatus | null> {
-    return (await this.answer(id, timeoutMs)).status;
+    return (await this.fetchStatusOrFailure(id, timeoutMs)).status;
   }
 
   /** Asks a server for its status. If there is none, `instead` explains what was found at its address. */
-  async answer(id: MemberId, timeoutMs: number): Promise<StatusAnswer> {
+  async fetchStatusOrFailure(id: MemberId, timeoutMs: number): Promise<StatusAnswer> {
     const answer = await this.client(id)?.call("Status", {}, timeoutMs).catch(expectedError);
     if (answer === undefined) return { id, status: null };
     if (answer instanceof RaftKvError) {
       const waitsFor = startupWaitReason(answer);
-      return { id, status: null, instead: waitsFor !== null ? { waitsFor } : this.#whyUnreached(id) };
+      return {
+        id,
+        status: null,
+        failureDetails: waitsFor !== null ? { waitsFor } : this.#connectionFailureDetails(id),
+      };
     }
-    if (this.isExpected(id, answer)) return { id, status: answer };
+    if (this.isExpectedServer(id, answer)) return { id, status: answer };
     if (answer.waitingAt !== undefined) {
       const files = answer.role === "waiting" ? "has no files" : "cannot use its files";
-      return { id, status: null, instead: { waitsFor: `${files}, and its log says what it waits for` } };
+      return {
+        id,
+        status: null,
+        failureDetails: { waitsFor: `${files}, and its log says what it waits for` },
+      };
     }
     const instead =
       answer.clusterId === ""
         ? { waitsFor: "has no files, and waits to create a new cluster. Its log says how to bring it back" }
         : { otherServer: `server ${answer.id} of cluster ${answer.clusterId}` };
-    return { id, status: null, instead };
+    return { id, status: null, failureDetails: instead };
   }
 
-  #whyUnreached(id: MemberId): NonNullable<StatusAnswer["instead"]> {
+  #connectionFailureDetails(id: MemberId): NonNullable<StatusAnswer["failureDetails"]> {
     const failure = this.#dialer.network.peers.at(this.client(id)?.address ?? "")?.failure;
     if (!failure) return {};
-    const { cause, detail, found } = failure;
-    const isStranger = found !== undefined && found.clusterId !== this.#clusterId;
-    const other = isStranger && { otherServer: `server ${found.id} of cluster ${found.clusterId}` };
+    const { cause, detail, actualMember } = failure;
+    const isStranger = actualMember !== undefined && actualMember.clusterId !== this.#clusterId;
+    const other = isStranger && {
+      otherServer: `server ${actualMember.id} of cluster ${actualMember.clusterId}`,
+    };
     return { failure: { id, cause, detail }, ...other };
   }
 
@@ -110,7 +120,7 @@ export class ServerClients {
   }
 
   /** Returns whether the status comes from server `id` of this cluster: another one may listen at its address. */
-  isExpected(id: MemberId, status: ServerStatus): boolean {
+  isExpectedServer(id: MemberId, status: ServerStatus): boolean {
     return status.id === id && status.clusterId === this.#clusterId;
   }
 

@@ -9,7 +9,7 @@ const CHECK_INTERVAL_MS = 5000;
 
 /** A listening port or a dialer whose TLS certificates are monitored for expiry. */
 interface TlsEndpoint {
-  readonly tls: { readonly credentials: Pick<TlsCredentials, "ends"> } | null;
+  readonly tls: { readonly credentials: Pick<TlsCredentials, "expiries"> } | null;
 }
 
 export class CertificateWatch {
@@ -31,9 +31,9 @@ export class CertificateWatch {
   }
 
   /** The certificate file that expires first, or null without TLS. */
-  get first(): { readonly file: string; readonly secondsLeft: number } | null {
+  get earliestExpiry(): { readonly file: string; readonly secondsLeft: number } | null {
     const [end] = this.#expiries();
-    return end ? { file: end.file, secondsLeft: Math.floor((end.endMs - this.#nowMs()) / 1000) } : null;
+    return end ? { file: end.file, secondsLeft: Math.floor((end.expiresAtMs - this.#nowMs()) / 1000) } : null;
   }
 
   /** Checks now, and then regularly until the returned function is called. */
@@ -49,18 +49,18 @@ export class CertificateWatch {
   /** Warns about each certificate that expires within 30 days: daily, when its file changes, and when it expires. */
   check(): void {
     const nowMs = this.#nowMs();
-    for (const { file, endMs } of this.#expiries()) {
-      const fields = { file, ends: new Date(endMs).toISOString() };
-      if (endMs - nowMs >= 1000 * CERTIFICATE_WARNING_SECONDS) {
+    for (const { file, expiresAtMs } of this.#expiries()) {
+      const fields = { file, ends: new Date(expiresAtMs).toISOString() };
+      if (expiresAtMs - nowMs >= 1000 * CERTIFICATE_WARNING_SECONDS) {
         if (this.#lastWarningByFile.delete(file)) this.#log.info("a certificate was renewed", fields);
         continue;
       }
       const last = this.#lastWarningByFile.get(file);
-      if (last?.endMs === endMs && nowMs < last.againAtMs) continue;
-      const hasExpired = endMs <= nowMs;
+      if (last?.endMs === expiresAtMs && nowMs < last.againAtMs) continue;
+      const hasExpired = expiresAtMs <= nowMs;
       this.#lastWarningByFile.set(file, {
-        endMs,
-        againAtMs: Math.min(nowMs + DAY_MS, hasExpired ? Infinity : endMs),
+        endMs: expiresAtMs,
+        againAtMs: Math.min(nowMs + DAY_MS, hasExpired ? Infinity : expiresAtMs),
       });
       if (hasExpired) this.#log.error("a certificate has expired: replace its file", fields);
       else this.#log.warn("a certificate expires within 30 days: replace its file", fields);
@@ -68,16 +68,16 @@ export class CertificateWatch {
   }
 
   metrics(): readonly Metric[] {
-    const samples = this.#expiries().map(({ file, endMs }) => [{ file }, endMs / 1000] as const);
+    const samples = this.#expiries().map(({ file, expiresAtMs }) => [{ file }, expiresAtMs / 1000] as const);
     const help = "When a certificate or CA in use expires, since the epoch.";
     return samples.length === 0 ? [] : [gauge("raftkv_certificate_expiry_timestamp_seconds", help, samples)];
   }
 
   /** Returns the expiry of each certificate file, earliest first. */
   #expiries(): readonly CertificateExpiry[] {
-    const all = this.#tlsEndpoints.flatMap(({ tls }) => tls?.credentials.ends ?? []);
+    const all = this.#tlsEndpoints.flatMap(({ tls }) => tls?.credentials.expiries ?? []);
     return all
-      .toSorted((a, b) => a.endMs - b.endMs)
+      .toSorted((a, b) => a.expiresAtMs - b.expiresAtMs)
       .filter(({ file }, at, sorted) => sorted.findIndex((each) => each.file === file) === at);
   }
 }

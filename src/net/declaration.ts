@@ -1,5 +1,5 @@
 /** Types and helpers for the table of RPC methods in methods.ts. */
-import { NO_KEYS, type RequestFormat, type BySchema } from "./requests/request-format.ts";
+import { NO_KEYS, type RequestFormat, type SchemaDecodedRequest } from "./requests/request-format.ts";
 import type { MethodNames, RpcTypes } from "./wire/wire.ts";
 import type { Decoded } from "./wire/etcd-codec.ts";
 import type { Services } from "../../proto/index.ts";
@@ -22,7 +22,7 @@ export type FrontendRoute =
   | "own";
 
 /** When a member checks the rights of a caller. */
-type RightsCheck =
+type PermissionCheckTiming =
   /** Checked before the request is read. This is the default for methods that access no keys. */
   | "atStart"
   /** Checked with the key permissions, once every acknowledged write is applied. This is the default for methods with keys. */
@@ -32,7 +32,7 @@ type RightsCheck =
 
 /** Optional properties of a method. By default, a method is authorized, rate-limited and counted. */
 interface MethodTraits {
-  readonly check?: Exclude<RightsCheck, "atStart">;
+  readonly check?: Exclude<PermissionCheckTiming, "atStart">;
   /** Exempt from rate limits although it accesses keys, because it releases a lock or only waits. */
   readonly unrated?: true;
   /** Exempt from load accounting: a member fans the call out to its peers, which would count that member as a client. */
@@ -75,7 +75,7 @@ interface MethodTraits {
 interface MethodRow<Request> extends Omit<MethodTraits, "check"> {
   readonly rights: PrivilegeClass;
   readonly format: RequestFormat<Request>;
-  readonly check: RightsCheck;
+  readonly check: PermissionCheckTiming;
   /** How a frontend routes the method; absent if it does not. Authorization is left to the handler or the receiving member. */
   readonly frontend?: FrontendRoute;
   /** The method's paths in the JSON gateway, after "/v3/". */
@@ -110,13 +110,13 @@ export const etcdRpc: typeof declareRpc = (rights, format, frontend, json, trait
 export function peerRpc(
   peer: NonNullable<MethodTraits["peer"]>,
   traits: MethodTraits = {},
-): MethodRow<BySchema> {
+): MethodRow<SchemaDecodedRequest> {
   return declareRpc("raft", NO_KEYS, null, [], { ...traits, peer });
 }
 
 type DeclaredMethods<Name, Rows> = {
   readonly [M in keyof Rows]: Rows[M] extends MethodRow<infer Request>
-    ? Declaration<[Request] extends [BySchema] ? GeneratedRequest<Name, M> : Request>
+    ? Declaration<[Request] extends [SchemaDecodedRequest] ? GeneratedRequest<Name, M> : Request>
     : never;
 };
 
@@ -133,12 +133,12 @@ type GeneratedRequest<Name, M> = Name extends keyof Services
   : Buffer;
 
 /** Method names by service, plus gRPC's health service, which has no file in proto/. */
-type Names = MethodNames & { readonly "grpc.health.v1.Health": "Check" | "Watch" };
+type MethodNamesByService = MethodNames & { readonly "grpc.health.v1.Health": "Check" | "Watch" };
 
 /** Declares a service. The types require a row for every method in its .proto file. */
 export function service<
-  Name extends keyof Names,
-  Rows extends Readonly<Record<Names[Name], MethodRow<unknown>>>,
+  Name extends keyof MethodNamesByService,
+  Rows extends Readonly<Record<MethodNamesByService[Name], MethodRow<unknown>>>,
 >(fullName: Name, rows: Rows): DeclaredMethods<Name, Rows> {
   const common = { service: fullName.split(".").at(-1), isNative: fullName.startsWith("raft.") };
   const methods = Object.entries<MethodRow<unknown>>(rows).map(([name, row]) => [

@@ -7,7 +7,7 @@ import { GrpcClient, type GrpcClientOptions } from "./grpc/client/client.ts";
 import { splitAddress, type ClientTls } from "./grpc/client/client-socket.ts";
 import type { ClientConnection } from "./grpc/client/connector.ts";
 import type { PeerUrls, UrlChoice } from "./peer-urls.ts";
-import type { HoldEnd } from "./grpc/client/client-hold.ts";
+import type { IdleConnectionEnd } from "./grpc/client/client-hold.ts";
 
 /**
  * A peer URL is marked as failed after this long without a response. The next dial then tries another URL, even if the
@@ -55,28 +55,28 @@ export class Dialer {
    * Returns the IP address of the member at `address` without a DNS lookup. `called` is the "host:port" that is
    * actually dialed. Returns null for a host name at which the member has never answered.
    */
-  ipOf(address: string, called: string = address): string | null {
+  lastKnownIp(address: string, called: string = address): string | null {
     const { host } = splitAddress(called);
     if (this.network.resolver.isAddress(host)) return host;
     return this.network.peers.at(address)?.lastIp(called) ?? null;
   }
 
   /** Holds an idle connection to the member's last known IP address, to detect its exit. Returns a function that closes it. */
-  hold(address: string, onEnd: (end: HoldEnd) => void): () => void {
-    const route = this.#routeOf(this.#chooseUrl(address));
+  openIdleConnection(address: string, onEnd: (end: IdleConnectionEnd) => void): () => void {
+    const route = this.#routeForUrl(this.#chooseUrl(address));
     const peer = this.network.peers.at(address);
-    const ip = route.offer === null ? this.ipOf(address, route.address) : "";
+    const ip = route.reverseConnection === null ? this.lastKnownIp(address, route.address) : "";
     if (ip === null) return this.failSoon(() => onEnd("failed"));
     const release = (): void => {
-      peer?.onDead.delete(ended);
+      peer?.deadConnectionListeners.delete(ended);
       close();
     };
-    const ended = (end: HoldEnd = "failed"): void => {
+    const ended = (end: IdleConnectionEnd = "failed"): void => {
       release();
       onEnd(end);
     };
-    const close = this.network.hold(route, ip, ended);
-    peer?.onDead.add(ended);
+    const close = this.network.openIdleConnection(route, ip, ended);
+    peer?.deadConnectionListeners.add(ended);
     return release;
   }
 
@@ -107,26 +107,27 @@ export class Dialer {
   ): () => void {
     const { peers, clock } = this.network;
     const wanted = this.#expectedMember;
-    const peer = wanted === null ? peers.at(client.address) : peers.expect(wanted, client.address);
+    const peer = wanted === null ? peers.at(client.address) : peers.registerMember(wanted, client.address);
     const choice = this.#chooseUrl(client.address);
-    const silence = this.urls && clock.setTimer(URL_FAILOVER_TIMEOUT_MS, () => choice.report(false));
+    const silence =
+      this.urls && clock.setTimer(URL_FAILOVER_TIMEOUT_MS, () => choice.reportDialResult(false));
     const dial = new Dial(this.network, {
-      route: this.#routeOf(choice),
+      route: this.#routeForUrl(choice),
       settings,
       timeoutMs,
-      wanted,
-      candidates: (resolved) => peer?.candidates(choice.address, resolved, wanted !== null) ?? resolved,
+      expectedMember: wanted,
+      candidateIps: (resolved) => peer?.candidateIps(choice.address, resolved, wanted !== null) ?? resolved,
       onWrongMember: (member, ip) => peers.suggestIp(member, ip),
       onTlsFailure: (ip) => peers.suggestIpToAll(ip),
       done: (outcome) => {
         silence?.cancel();
         if ("cause" in outcome) {
-          choice.report(false);
+          choice.reportDialResult(false);
           if (wanted !== null) peer?.recordFailure(outcome);
           return done(outcome.detail);
         }
         const { connection, processId } = outcome;
-        if (wanted !== null) choice.report(processId !== null);
+        if (wanted !== null) choice.reportDialResult(processId !== null);
         done(connection);
         if (wanted !== null) peer?.addConnection(outcome, () => client.replace(connection));
       },
@@ -135,15 +136,22 @@ export class Dialer {
   }
 
   #chooseUrl(address: string): UrlChoice {
-    return this.urls?.choose(address) ?? { address, isTls: true, offer: null, report: () => {} };
+    return (
+      this.urls?.choose(address) ?? {
+        address,
+        isTls: true,
+        reverseConnection: null,
+        reportDialResult: () => {},
+      }
+    );
   }
 
   /**
    * Builds the route for a URL. Without TLS settings, an https URL is dialed in plaintext, and the peer's error
    * explains the mismatch.
    */
-  #routeOf({ address, isTls, offer }: UrlChoice): DialRoute {
-    return { address, tls: isTls ? this.tls : null, offer };
+  #routeForUrl({ address, isTls, reverseConnection }: UrlChoice): DialRoute {
+    return { address, tls: isTls ? this.tls : null, reverseConnection };
   }
 }
 

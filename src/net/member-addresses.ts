@@ -29,7 +29,7 @@ export class Addresses {
   }
 
   /** Returns the address that this server dials for the member: its override, if there is one, or else the advertised address. */
-  reached(member: MemberAddress): string {
+  dialAddress(member: MemberAddress): string {
     return this.#dialOverrides.get(member.id) ?? this.advertised(member);
   }
 }

@@ -15,11 +15,18 @@ import {
   TXN,
   UNLOCK,
 } from "./requests/etcd-requests.ts";
-import { CHILDREN } from "./wire/sizes-codec.ts";
+import { CHILD_SIZES_RPC } from "./wire/sizes-codec.ts";
 import { type Declaration, peerRpc, etcdRpc, declareRpc, service } from "./declaration.ts";
-import { GET_ARG, GET_KEY, PAST_CHANGES, PUT_MANY, PUT_ONE, withCodec } from "./requests/native-requests.ts";
+import {
+  MEMBER_GET_FORMAT,
+  FRONTEND_GET_FORMAT,
+  HISTORY_CHANGES_FORMAT,
+  PUT_MANY,
+  PUT_ONE,
+  withCodec,
+} from "./requests/native-requests.ts";
 import { LIST_LIMITS, REMOVE_LIMIT, SET_LIMIT } from "./wire/limit-codec.ts";
-import { MOMENT } from "./wire/history-codec.ts";
+import { REVISION_TIME_RPC } from "./wire/history-codec.ts";
 import { NO_KEYS } from "./requests/request-format.ts";
 import type { ServiceName } from "./wire/definition.ts";
 
@@ -30,7 +37,7 @@ export const RPC = {
     StartServer: declareRpc("cluster", NO_KEYS, "own", ["raftkv/StartServer"], { untimed: true }),
     StopServer: declareRpc("cluster", NO_KEYS, "own", ["raftkv/StopServer"], { untimed: true }),
     ReplaceServer: declareRpc("cluster", NO_KEYS, "own", [], { untimed: true }),
-    Get: declareRpc("keys", GET_KEY, "own", [], {
+    Get: declareRpc("keys", FRONTEND_GET_FORMAT, "own", [], {
       largeAnswer: true,
       isSafeToRetry: true,
       check: "inHandler",
@@ -53,7 +60,7 @@ export const RPC = {
     WhoAmI: declareRpc("open", NO_KEYS, null, []),
     // CheckPeer is open to all, because a joining member calls it before it has credentials.
     CheckPeer: declareRpc("open", NO_KEYS, null, [], { peer: "queued" }),
-    Get: declareRpc("keys", GET_ARG, null, [], { check: "inHandler" }),
+    Get: declareRpc("keys", MEMBER_GET_FORMAT, null, [], { check: "inHandler" }),
     Put: declareRpc("keys", PUT_ONE, null, [], { check: "inHandler" }),
     PutMany: declareRpc("keys", PUT_MANY, null, [], { check: "inHandler" }),
     TakeSnapshot: declareRpc("cluster", NO_KEYS, null, [], { untimed: true }),
@@ -84,11 +91,13 @@ export const RPC = {
     ShareEvents: peerRpc("queued"),
   }),
   History: service("raft.History", {
-    Changes: declareRpc("keys", PAST_CHANGES, "read", ["raftkv/Changes"], { largeAnswer: true }),
-    Moment: declareRpc("keys", withCodec(MOMENT), "read", ["raftkv/Moment"], { check: "linearizable" }),
+    Changes: declareRpc("keys", HISTORY_CHANGES_FORMAT, "read", ["raftkv/Changes"], { largeAnswer: true }),
+    Moment: declareRpc("keys", withCodec(REVISION_TIME_RPC), "read", ["raftkv/Moment"], {
+      check: "linearizable",
+    }),
   }),
   Sizes: service("raft.Sizes", {
-    Children: declareRpc("keys", withCodec(CHILDREN), "read", ["raftkv/Children"], {
+    Children: declareRpc("keys", withCodec(CHILD_SIZES_RPC), "read", ["raftkv/Children"], {
       largeAnswer: true,
       untimed: true,
       check: "linearizable",
@@ -220,11 +229,11 @@ export const METHODS: ReadonlyMap<string, Declaration> = new Map(
     .map((method) => [method.path, method]),
 );
 
-export function pathsWhere(has: (row: Declaration, path: string) => boolean): ReadonlySet<string> {
+export function methodPathsWhere(has: (row: Declaration, path: string) => boolean): ReadonlySet<string> {
   return new Set([...METHODS].filter(([path, row]) => has(row, path)).map(([path]) => path));
 }
 
 /** Returns whether only members make the call. */
-export function isBetweenServers(path: string): boolean {
+export function isPeerOnlyMethod(path: string): boolean {
   return METHODS.get(path)?.peer !== undefined;
 }

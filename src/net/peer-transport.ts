@@ -5,7 +5,7 @@ import { flushConnections } from "./grpc/http2/outbox.ts";
 import type { PaceListener } from "./grpc/http2/pacer.ts";
 import type { Traffic } from "./grpc/http2/stream.ts";
 import { reportedVersion, SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
-import { untilPollMs, type Timer } from "../base/clock.ts";
+import { msUntilNextPoll, type Timer } from "../base/clock.ts";
 import type { PeerReply, PeerRequest, SnapshotChunk } from "../engine/node/peer-message.ts";
 import type { ConnectionEnd, Transport } from "../engine/node/transport.ts";
 import type { Configuration } from "../engine/raft/configuration.ts";
@@ -42,10 +42,10 @@ const RECONNECT_INTERVAL_MS = 500;
  * Three connections to each server, so that heartbeats, votes and reads do not wait behind entries, nor entries behind
  * chunks of a snapshot.
  */
-interface Peer {
-  readonly urgent: RpcClient<"KeyValueStore">;
-  readonly entries: RpcClient<"KeyValueStore">;
-  readonly chunks: RpcClient<"KeyValueStore">;
+interface PeerClients {
+  readonly priorityClient: RpcClient<"KeyValueStore">;
+  readonly entriesClient: RpcClient<"KeyValueStore">;
+  readonly snapshotClient: RpcClient<"KeyValueStore">;
   /** When the peer last read part of a large request, as a `performance.now()` time, or null if it never has. */
   progressedAtMs: number | null;
 }
@@ -67,7 +67,7 @@ export class PeerTransport implements Transport {
   readonly #electionTimeoutMs: number;
   readonly #dialer: Dialer;
   readonly #observer: LinkObserver | undefined;
-  readonly #peers = new Map<MemberId, Peer>();
+  readonly #peers = new Map<MemberId, PeerClients>();
   #timer: Timer | null = null;
 
   /**
@@ -92,7 +92,7 @@ export class PeerTransport implements Transport {
   setPeers(peers: Configuration): void {
     const addresses = new Map(peers.map((member) => [member.id, this.#addressOf(member)]));
     for (const [id, peer] of this.#peers) {
-      if (peer.urgent.address !== addresses.get(id)) this.#disconnect(id, peer);
+      if (peer.priorityClient.address !== addresses.get(id)) this.#disconnect(id, peer);
     }
     for (const [id, address] of addresses) {
       if (!this.#peers.has(id)) this.#peers.set(id, this.#connect(id, address));
@@ -115,12 +115,17 @@ export class PeerTransport implements Transport {
     switch (request.kind) {
       case "requestVote": {
         const args = { ...request, clusterId: this.#clusterId, to };
-        peer.urgent.send("RequestVote", args, this.#electionTimeoutMs, settleWith(requestVoteReplyFromWire));
+        peer.priorityClient.send(
+          "RequestVote",
+          args,
+          this.#electionTimeoutMs,
+          settleWith(requestVoteReplyFromWire),
+        );
         return;
       }
       case "appendEntries": {
         const args = appendEntriesToWire(request, this.#clusterId, to);
-        const connection = request.entries.length === 0 ? peer.urgent : peer.entries;
+        const connection = request.entries.length === 0 ? peer.priorityClient : peer.entriesClient;
         const bytes = entriesByteLength(request.entries);
         connection.send(
           "AppendEntries",
@@ -132,12 +137,22 @@ export class PeerTransport implements Transport {
       }
       case "snapshotChunk": {
         const args = { ...chunkToWire(request, this.#clusterId), to };
-        peer.chunks.send("InstallSnapshot", args, chunkTimeoutMs(request), settleWith(chunkReplyFromWire));
+        peer.snapshotClient.send(
+          "InstallSnapshot",
+          args,
+          chunkTimeoutMs(request),
+          settleWith(chunkReplyFromWire),
+        );
         return;
       }
       case "timeoutNow": {
         const args = { ...request, clusterId: this.#clusterId, to };
-        peer.urgent.send("TimeoutNow", args, this.#electionTimeoutMs, settleWith(timeoutNowReplyFromWire));
+        peer.priorityClient.send(
+          "TimeoutNow",
+          args,
+          this.#electionTimeoutMs,
+          settleWith(timeoutNowReplyFromWire),
+        );
         return;
       }
       case "readIndex": {
@@ -148,7 +163,7 @@ export class PeerTransport implements Transport {
           askerTerm: request.asker?.term ?? 0,
           runId: request.runId,
         };
-        peer.urgent.send(
+        peer.priorityClient.send(
           "ReadIndex",
           args,
           this.#atLeastElectionTimeout(READ_INDEX_TIMEOUT_MS),
@@ -158,7 +173,7 @@ export class PeerTransport implements Transport {
       }
       case "hashState": {
         const args = { index: request.index, round: request.round, clusterId: this.#clusterId, to };
-        peer.urgent.send(
+        peer.priorityClient.send(
           "HashState",
           args,
           this.#atLeastElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS),
@@ -172,7 +187,7 @@ export class PeerTransport implements Transport {
         const timeoutMs =
           this.#atLeastElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS) +
           Math.floor(bytes / FETCH_VALUES_BYTES_PER_MS);
-        peer.chunks.send(
+        peer.snapshotClient.send(
           "FetchValues",
           { values, clusterId: this.#clusterId, to },
           timeoutMs,
@@ -182,7 +197,7 @@ export class PeerTransport implements Transport {
       }
       case "versions": {
         const decode = (status: ServerStatus): PeerReply => versionsFromWire(status, to, this.#clusterId);
-        peer.urgent.send(
+        peer.priorityClient.send(
           "Status",
           {},
           this.#atLeastElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS),
@@ -204,17 +219,17 @@ export class PeerTransport implements Transport {
     return atMs === null ? null : performance.now() - atMs;
   }
 
-  hold(to: MemberId, onEnd: (end: ConnectionEnd) => void): () => void {
+  openIdleConnection(to: MemberId, onEnd: (end: ConnectionEnd) => void): () => void {
     const peer = this.#peers.get(to);
-    if (peer !== undefined) return this.#dialer.hold(peer.urgent.address, onEnd);
+    if (peer !== undefined) return this.#dialer.openIdleConnection(peer.priorityClient.address, onEnd);
     return this.#dialer.failSoon(() => onEnd("failed"));
   }
 
   reachPeers(): number {
     let reached = 0;
-    for (const { urgent } of this.#peers.values()) {
-      urgent.grpc.prepare();
-      if (this.#dialer.network.peers.at(urgent.address)?.isReachable === true) reached += 1;
+    for (const { priorityClient } of this.#peers.values()) {
+      priorityClient.grpc.ensureConnected();
+      if (this.#dialer.network.peers.at(priorityClient.address)?.isReachable === true) reached += 1;
     }
     return reached;
   }
@@ -230,14 +245,16 @@ export class PeerTransport implements Transport {
     this.#timer?.cancel();
     this.reachPeers();
     if (this.#peers.size > 0)
-      this.#timer = clock.setTimer(untilPollMs(clock, RECONNECT_INTERVAL_MS), () => this.#stayConnected());
+      this.#timer = clock.setTimer(msUntilNextPoll(clock, RECONNECT_INTERVAL_MS), () =>
+        this.#stayConnected(),
+      );
   }
 
   #atLeastElectionTimeout(timeoutMs: number): number {
     return Math.max(timeoutMs, this.#electionTimeoutMs);
   }
 
-  #connect(id: MemberId, address: string): Peer {
+  #connect(id: MemberId, address: string): PeerClients {
     const dialer = this.#dialer.to({ clusterId: this.#clusterId, id });
     const newClient = (pace?: PaceListener): RpcClient<"KeyValueStore"> =>
       new RpcClient("KeyValueStore", address, dialer, this.#observer?.trafficOf(id), { pace });
@@ -245,10 +262,10 @@ export class PeerTransport implements Transport {
       progressed: () => (peer.progressedAtMs = performance.now()),
       slow: (bytesPerSecond) => this.#observer?.slow(id, bytesPerSecond),
     };
-    const peer: Peer = {
-      urgent: newClient(),
-      entries: newClient(pace),
-      chunks: newClient(pace),
+    const peer: PeerClients = {
+      priorityClient: newClient(),
+      entriesClient: newClient(pace),
+      snapshotClient: newClient(pace),
       progressedAtMs: null,
     };
     return peer;
@@ -259,16 +276,16 @@ export class PeerTransport implements Transport {
    * derived from the cluster secret when it opened, and the peer rejects that credential forever if it was made just
    * before the peer began to listen.
    */
-  #reconnect(id: MemberId, peer: Peer): void {
+  #reconnect(id: MemberId, peer: PeerClients): void {
     if (this.#peers.get(id) !== peer) return;
     this.#disconnect(id, peer);
-    this.#peers.set(id, this.#connect(id, peer.urgent.address));
+    this.#peers.set(id, this.#connect(id, peer.priorityClient.address));
   }
 
   /** Closes a peer's connections gracefully: calls in flight still complete or time out. */
-  #disconnect(id: MemberId, { urgent, entries, chunks }: Peer): void {
+  #disconnect(id: MemberId, { priorityClient, entriesClient, snapshotClient }: PeerClients): void {
     this.#peers.delete(id);
-    for (const connection of [urgent, entries, chunks]) connection.close();
+    for (const connection of [priorityClient, entriesClient, snapshotClient]) connection.close();
   }
 }
 

@@ -20,9 +20,9 @@ export interface UrlChoice {
   /** The "host:port" to dial. */
   readonly address: string;
   readonly isTls: boolean;
-  readonly offer: ByteStream | null;
+  readonly reverseConnection: ByteStream | null;
   /** Reports whether the expected member answered at this URL. After a failure, the next URL is chosen. */
-  readonly report: (hasAnswered: boolean) => void;
+  readonly reportDialResult: (hasAnswered: boolean) => void;
 }
 
 /**
@@ -31,23 +31,23 @@ export interface UrlChoice {
  */
 export const MAX_REVERSE_CONNECTIONS = 8;
 
-interface Route {
+interface UrlSelection {
   /** The URL for the next connection attempt. */
-  next: ServerUrl;
+  nextUrl: ServerUrl;
   /** The URL at which the member last answered or said that it runs, or null if there is none yet. */
-  answered: ServerUrl | null;
+  lastWorkingUrl: ServerUrl | null;
 }
 
 export class PeerUrls {
   /** Returns the cluster's members with their peer URLs. The list is empty until the server has opened its data files. */
   members: () => readonly PeerWithUrls[] = () => [];
   /** The URLs that the flags of this member advertise. */
-  readonly own: readonly ServerUrl[];
+  readonly advertisedUrls: readonly ServerUrl[];
   readonly #commandLineUrls: readonly ServerUrl[];
-  readonly #isOwnTls: boolean;
+  readonly #usesTlsByDefault: boolean;
   readonly #hasCertificate: boolean;
   /** The state of URL selection, by member id. */
-  readonly #routes = new Map<number, Route>();
+  readonly #routes = new Map<number, UrlSelection>();
   /**
    * Reverse connections opened by https members that this one cannot dial (server/mixed-schemes.ts), by member id,
    * oldest first.
@@ -61,9 +61,9 @@ export class PeerUrls {
     hasCertificate: boolean,
     own: readonly ServerUrl[] = [],
   ) {
-    this.own = own;
+    this.advertisedUrls = own;
     this.#commandLineUrls = initial;
-    this.#isOwnTls = isOwnTls;
+    this.#usesTlsByDefault = isOwnTls;
     this.#hasCertificate = hasCertificate;
   }
 
@@ -72,7 +72,9 @@ export class PeerUrls {
    * member's scheme.
    */
   usesTls(address: string): boolean {
-    return this.#commandLineUrls.find((url) => formatAddress(url) === address)?.isTls ?? this.#isOwnTls;
+    return (
+      this.#commandLineUrls.find((url) => formatAddress(url) === address)?.isTls ?? this.#usesTlsByDefault
+    );
   }
 
   /** Returns the hosts of all known peer URLs, from the command line and from the cluster's member list. */
@@ -83,18 +85,24 @@ export class PeerUrls {
   /** Chooses the URL for a connection to the member with this address. */
   choose(address: string): UrlChoice {
     const found = this.#findRoute(address);
-    if (found === null) return { address, isTls: this.usesTls(address), offer: null, report: () => {} };
+    if (found === null)
+      return { address, isTls: this.usesTls(address), reverseConnection: null, reportDialResult: () => {} };
     const { id, route } = found;
     const offer = this.#hasCertificate ? null : this.#takeReverseConnection(id);
-    const url = route.next;
+    const url = route.nextUrl;
     let isSettled = false;
     const report = (hasAnswered: boolean): void => {
       if (offer !== null) return;
-      if (hasAnswered) route.next = route.answered = url;
-      else if (!isSettled) this.#advanceToNextUrl(address, (next) => isSame(next, url));
+      if (hasAnswered) route.nextUrl = route.lastWorkingUrl = url;
+      else if (!isSettled) this.#advanceToNextUrl(address, (next) => isSameUrl(next, url));
       isSettled = true;
     };
-    return { address: formatAddress(url), isTls: url.isTls, offer, report };
+    return {
+      address: formatAddress(url),
+      isTls: url.isTls,
+      reverseConnection: offer,
+      reportDialResult: report,
+    };
   }
 
   /**
@@ -110,7 +118,7 @@ export class PeerUrls {
     const member = this.members().find((each) => each.id === id);
     if (member === undefined || (!url.isTls && member.urls.every(({ isTls }) => isTls))) return;
     const found = this.#findRoute(member.address);
-    if (found !== null) found.route.answered = url;
+    if (found !== null) found.route.lastWorkingUrl = url;
   }
 
   /** Stores a reverse connection, which member `id` opened so that this process can call it, until it is used or closed. */
@@ -135,18 +143,18 @@ export class PeerUrls {
 
   #advanceToNextUrl(address: string, hasFailed: (url: ServerUrl) => boolean): void {
     const found = this.#findRoute(address);
-    if (found === null || !hasFailed(found.route.next)) return;
+    if (found === null || !hasFailed(found.route.nextUrl)) return;
     const { route, choices } = found;
-    const at = choices.findIndex((url) => isSame(url, route.next));
-    route.next = choices[(at + 1) % choices.length] ?? route.next;
+    const at = choices.findIndex((url) => isSameUrl(url, route.nextUrl));
+    route.nextUrl = choices[(at + 1) % choices.length] ?? route.nextUrl;
   }
 
-  #findRoute(address: string): { id: number; route: Route; choices: ServerUrl[] } | null {
+  #findRoute(address: string): { id: number; route: UrlSelection; choices: ServerUrl[] } | null {
     const members = this.members();
     const member = members.find((each) => each.address === address);
     const first = member?.urls[0];
     if (member === undefined || first === undefined) return null;
-    const route = this.#routes.get(member.id) ?? { next: first, answered: null };
+    const route = this.#routes.get(member.id) ?? { nextUrl: first, lastWorkingUrl: null };
     this.#routes.set(member.id, route);
     // Also try each URL with TLS: earlier releases let a cluster switch to https without updating its URLs. Never try
     // the reverse.
@@ -154,13 +162,16 @@ export class PeerUrls {
     const current = [...member.urls, ...encrypted];
     const isTaken = (url: ServerUrl): boolean =>
       members.some((other) => other !== member && other.address === formatAddress(url));
-    const all = route.answered === null || isTaken(route.answered) ? current : [...current, route.answered];
-    const choices = all.filter((url, at) => all.findIndex((other) => isSame(other, url)) === at);
-    if (!choices.some((url) => isSame(url, route.next))) route.next = first;
+    const all =
+      route.lastWorkingUrl === null || isTaken(route.lastWorkingUrl)
+        ? current
+        : [...current, route.lastWorkingUrl];
+    const choices = all.filter((url, at) => all.findIndex((other) => isSameUrl(other, url)) === at);
+    if (!choices.some((url) => isSameUrl(url, route.nextUrl))) route.nextUrl = first;
     return { id: member.id, route, choices };
   }
 }
 
-function isSame(a: ServerUrl, b: ServerUrl): boolean {
+function isSameUrl(a: ServerUrl, b: ServerUrl): boolean {
   return formatUrl(a) === formatUrl(b);
 }

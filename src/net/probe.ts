@@ -1,4 +1,4 @@
-import { answersOf, askAll } from "../base/ask-all.ts";
+import { successfulAnswers, askAll } from "../base/ask-all.ts";
 import { RaftKvError, expectedError } from "../base/errors.ts";
 import type { Member, MemberId } from "../engine/raft/entry.ts";
 import type { Dialer } from "./dialer.ts";
@@ -29,7 +29,7 @@ export async function probe(
 /** The dialer and the address lookup that a member needs to call other members. */
 interface Caller {
   readonly authenticator: { readonly dialer: Dialer };
-  readonly addresses: { reached(member: Member): string };
+  readonly addresses: { dialAddress(member: Member): string };
 }
 
 /** Resolves to the status of each member; null if it does not answer, or another server has its address. */
@@ -40,7 +40,7 @@ export async function probeAll(
   timeoutMs: number,
 ): Promise<readonly (ServerStatus | null)[]> {
   const outcomes = await askAll(members, (member) =>
-    probe(authenticator.dialer, addresses.reached(member), member.id, clusterId, timeoutMs),
+    probe(authenticator.dialer, addresses.dialAddress(member), member.id, clusterId, timeoutMs),
   );
   return outcomes.map(({ answer }) => ("status" in answer ? answer.status : null));
 }
@@ -60,7 +60,7 @@ export async function statusesAt(
   addresses: readonly string[],
   timeoutMs: number,
 ): Promise<readonly ServerStatus[]> {
-  return answersOf(
+  return successfulAnswers(
     await askAll(addresses, (address) => callMemberOnce(dialer, address, "Status", {}, timeoutMs)),
   );
 }

@@ -1,7 +1,7 @@
 import { defined } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { type Dialer, PLAIN_DIALER } from "./dialer.ts";
-import type { CallEnd, ResponseHandler, UnaryDone } from "./grpc/client/client-call.ts";
+import type { CallEnd, ResponseHandler, UnaryCallback } from "./grpc/client/client-call.ts";
 import type { GrpcClient } from "./grpc/client/client.ts";
 import type { GrpcConnectionSettings } from "./grpc/client/socket-connection.ts";
 import type { Traffic } from "./grpc/http2/stream.ts";
@@ -10,7 +10,7 @@ import { STATUS, type GrpcError } from "./grpc/status.ts";
 import { sendUnaryRequest } from "./grpc/client/unary-call.ts";
 import { services, type ServiceName } from "./wire/definition.ts";
 import { codeOfStatus, reasonOf } from "./wire/error-codes.ts";
-import { pathsWhere } from "./methods.ts";
+import { methodPathsWhere } from "./methods.ts";
 import type { Rpc } from "./wire/rpc.ts";
 import type { RpcTypes, ServiceRpcs, Outgoing } from "./wire/wire.ts";
 
@@ -19,8 +19,8 @@ export type RequestOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
 export type ResponseOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
   ServiceRpcs[S][M] extends RpcTypes<unknown, infer Response extends object> ? Response : never;
 
-const NO_TIMEOUT_HEADER_PATHS = pathsWhere(({ hidesTimeout }) => hidesTimeout === true);
-const MULTIPLEXED_PATHS = pathsWhere(({ isMultiplexed }) => isMultiplexed === true);
+const NO_TIMEOUT_HEADER_PATHS = methodPathsWhere(({ hidesTimeout }) => hidesTimeout === true);
+const MULTIPLEXED_PATHS = methodPathsWhere(({ isMultiplexed }) => isMultiplexed === true);
 
 /** Returns the descriptor of a method of raft.proto, with the types of its messages. */
 export function nativeRpc<S extends ServiceName, M extends keyof ServiceRpcs[S] & string>(
@@ -100,10 +100,13 @@ export class RpcClient<S extends ServiceName> {
     credentials: Metadata = NO_METADATA,
     began?: ResponseHandler["began"],
   ): void {
-    const { path, shareRequest, responseDeserialize } = defined(services[this.#service][method], method);
-    const message = shareRequest(request);
+    const { path, frameRequestZeroCopy, responseDeserialize } = defined(
+      services[this.#service][method],
+      method,
+    );
+    const message = frameRequestZeroCopy(request);
     this.#traffic.sentBytes += message.length;
-    const answered: UnaryDone = (answer, end) => {
+    const answered: UnaryCallback = (answer, end) => {
       this.#traffic.receivedBytes += answer?.length ?? 0;
       done(answer === null ? this.#errorOf(end) : this.#decodeResponse(answer, responseDeserialize));
     };

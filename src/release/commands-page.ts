@@ -4,7 +4,7 @@ import { frontendCommand } from "../cli/commands/serve/frontend.ts";
 import { serverCommand } from "../cli/commands/serve/server.ts";
 import { connectionOptions } from "../cli/shared/client-command.ts";
 import type { CliCommand } from "../cli/shared/command.ts";
-import { commandHelp, optionsOf } from "../cli/shared/help.ts";
+import { commandHelp, optionHelpLines } from "../cli/shared/help.ts";
 
 const INTRODUCTION = `<!-- Made from src/cli/commands/: bun src/release/commands-page.ts > docs/commands.md -->
 
@@ -22,7 +22,7 @@ export function commandsPage(): string {
     INTRODUCTION,
     groups.map(([heading, commands]) => `- **${heading}:** ${commands.map(linkTo).join(", ")}`).join("\n"),
     "## Connection options",
-    codeBlock(optionsOf({ options: CONNECTION }).join("\n")),
+    codeBlock(optionHelpLines({ options: CONNECTION }).join("\n")),
     ...groups.flatMap(([heading, commands]) => [`## ${heading}`].concat(commands.map(sectionOf))),
   ];
   return `${sections.join("\n\n")}\n`;

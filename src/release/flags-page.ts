@@ -1,5 +1,5 @@
 /** Prints the page of etcd's flags: `bun src/release/flags-page.ts > docs/etcd-flags.md`. */
-import { namesIn } from "../cli/etcd/flag-help.ts";
+import { flagSpellingsInGroup } from "../cli/etcd/flag-help.ts";
 import { SUPPORTED_FLAGS, RAFTKV_FLAGS, REFUSED_FLAGS, IGNORED_FLAGS } from "../cli/etcd/flag-table.ts";
 import type { Parameters } from "../cli/shared/command.ts";
 
@@ -28,15 +28,15 @@ export function flagsPage(): string {
     flagTable(Object.entries(RAFTKV_FLAGS)),
     "## Without meaning here",
     "A member ignores these flags, and logs why.",
-    table(
+    markdownTable(
       ["Flags", "Why"],
-      IGNORED_FLAGS.map((row) => [code(namesIn(row)), row.reason]),
+      IGNORED_FLAGS.map((row) => [inlineCodeList(flagSpellingsInGroup(row)), row.reason]),
     ),
     "## Refused",
     "The member does not start with these flags, unless the value is empty or `--proxy=off`.",
-    table(
+    markdownTable(
       ["Flags", "Instead"],
-      REFUSED_FLAGS.map((row) => [code(namesIn(row)), row.instead]),
+      REFUSED_FLAGS.map((row) => [inlineCodeList(flagSpellingsInGroup(row)), row.alternativeAdvice]),
     ),
   ];
   return `${sections.join("\n\n")}\n`;
@@ -44,11 +44,11 @@ export function flagsPage(): string {
 
 function flagTable(flags: readonly (readonly [name: string, flag: Parameters[string]])[]): string {
   const rows = flags.map(([name, { placeholder, help, default: text }]) => [
-    code([placeholder === null ? `--${name}` : `--${name} ${placeholder}`]),
+    inlineCodeList([placeholder === null ? `--${name}` : `--${name} ${placeholder}`]),
     withoutNotInEtcdPrefix(help).replaceAll("*", "\\*"),
-    text === null ? "" : code([text]),
+    text === null ? "" : inlineCodeList([text]),
   ]);
-  return table(["Flag", "Meaning", "Default"], rows);
+  return markdownTable(["Flag", "Meaning", "Default"], rows);
 }
 
 /** Removes the prefix "Not in etcd:" from a flag's help text. The page lists these flags under their own heading instead. */
@@ -56,11 +56,11 @@ function withoutNotInEtcdPrefix(help: string): string {
   return help.replace(/^Not in etcd: (.)/, (_, first: string) => first.toUpperCase());
 }
 
-function code(words: readonly string[]): string {
+function inlineCodeList(words: readonly string[]): string {
   return words.map((word) => `\`${word}\``).join(", ");
 }
 
-function table(heads: readonly string[], rows: readonly (readonly string[])[]): string {
+function markdownTable(heads: readonly string[], rows: readonly (readonly string[])[]): string {
   const lines = [heads, heads.map(() => "---"), ...rows].map(
     (cells) => `| ${cells.map((cell) => cell.replaceAll("|", "\\|")).join(" | ")} |`,
   );

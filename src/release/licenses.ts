@@ -3,23 +3,23 @@ import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 
 /** Bun's licence notice for the libraries that it links, in the same version as the runtime. */
-const BUN_NOTICE = "node_modules/bun-types/docs/project/license.mdx";
+const BUN_LICENSE_PATH = "node_modules/bun-types/docs/project/license.mdx";
 
 /** Returns a list of the packages that the bundled files belong to, and their licences. Throws if a package has none. */
 export function licensesOf(bundledFiles: readonly string[]): string {
   const directories = bundledFiles.flatMap((path) => /.*node_modules\/(?:@[^/]+\/)?[^/]+/.exec(path) ?? []);
   const bun = {
     title: `Bun ${Bun.version}: MIT, and the licences of its libraries`,
-    text: readFileSync(BUN_NOTICE, "utf8"),
+    text: readFileSync(BUN_LICENSE_PATH, "utf8"),
   };
-  const notices = [bun, ...[...new Set(directories)].toSorted().map(noticeOf)];
+  const notices = [bun, ...[...new Set(directories)].toSorted().map(readLicenseNotice)];
   return [
     `The executable raftkv contains this software:\n\n${notices.map(({ title }) => title).join("\n")}\n`,
     ...notices.map(({ title, text }) => `${title}\n${"=".repeat(title.length)}\n\n${text.trim()}\n`),
   ].join("\n\n");
 }
 
-function noticeOf(directory: string): { readonly title: string; readonly text: string } {
+function readLicenseNotice(directory: string): { readonly title: string; readonly text: string } {
   const { name, version, license = "see below" } = JSON.parse(read(join(directory, "package.json")));
   const files = licenceFilesIn(directory);
   // Some packages of the AWS SDK name its licence, but lack the file.

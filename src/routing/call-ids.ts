@@ -10,14 +10,14 @@ import type { RoutedCall } from "../engine/kv/commands/command.ts";
 import { parseFrontendCall } from "../engine/kv/commands/write-ids.ts";
 
 /** The metadata key under which a forwarded write carries its retry ids. */
-export const ROUTED_CALL = "raftkv-call";
+export const ROUTED_CALL_HEADER = "raftkv-call";
 
 /** Numbers the writes of one process. */
 export class CallIds {
   readonly #routerId: number;
   #lastCallId = 0;
   #oldestPendingCallId = 1;
-  readonly #unanswered = new SequenceMap<true>();
+  readonly #pendingCallIds = new SequenceMap<true>();
 
   /** `routerId` is unique among all processes, past ones included, and never 0. */
   constructor(routerId: number) {
@@ -26,28 +26,28 @@ export class CallIds {
 
   next(): RoutedCall {
     this.#lastCallId += 1;
-    this.#unanswered.set(this.#lastCallId, true);
+    this.#pendingCallIds.set(this.#lastCallId, true);
     return { routerId: this.#routerId, routerCall: this.#lastCallId, pending: this.#oldestPendingCallId };
   }
 
   /** Records that the call will not be sent again. Ignores calls of other processes. */
-  finished({ routerId, routerCall }: RoutedCall): void {
+  markFinished({ routerId, routerCall }: RoutedCall): void {
     if (routerId !== this.#routerId) return;
-    this.#unanswered.delete(routerCall);
+    this.#pendingCallIds.delete(routerCall);
     while (
       this.#oldestPendingCallId <= this.#lastCallId &&
-      this.#unanswered.get(this.#oldestPendingCallId) !== true
+      this.#pendingCallIds.get(this.#oldestPendingCallId) !== true
     )
       this.#oldestPendingCallId += 1;
   }
 }
 
-/** Formats a write's retry ids as the value of the ROUTED_CALL metadata. */
+/** Formats a write's retry ids as the value of the ROUTED_CALL_HEADER metadata. */
 export function formatCallIds({ routerId, routerCall, pending }: RoutedCall): string {
   return `${routerId}/${routerCall}/${pending}`;
 }
 
-/** Reads the value of ROUTED_CALL. Throws RaftKvError "invalidArgument". */
+/** Reads the value of ROUTED_CALL_HEADER. Throws RaftKvError "invalidArgument". */
 export function parseCallIds(value: string): RoutedCall | null {
   const [routerId = 0, routerCall = 0, routerPending = 0] = value.split("/").map(Number);
   return parseFrontendCall({ routerId, routerCall, routerPending });

@@ -9,7 +9,7 @@ import type {
   LeaderRefusal,
   LeaderRequest,
   LeaderReply,
-  WithheldCommand,
+  QuotaBlockedCommand,
 } from "./leader-link.ts";
 import { forwardedProposal, type Proposal } from "../engine/kv/commands/proposal.ts";
 
@@ -23,9 +23,9 @@ export type LeaderRequestHandler = (
 /** Hooks for leader-only requests that must not wait while a large entry is applied. */
 export interface UrgentRequestHooks {
   /** Called as soon as the request reaches the leader, before leadership and permissions are checked. */
-  arrived(body: Buffer): void;
+  onRequestArrived(body: Buffer): void;
   /** Returns whether the answer depends on entries that are not applied yet. */
-  needsApplied(body: Buffer): boolean;
+  mustWaitForApply(body: Buffer): boolean;
 }
 
 /** To be called when an admitted command is no longer in flight. */
@@ -39,9 +39,9 @@ export interface ProposalGate {
   admit(command: Buffer): ReleaseQuota | string;
 }
 
-const NO_ANSWER = Buffer.alloc(0);
+const EMPTY_RESPONSE = Buffer.alloc(0);
 
-const REFUSALS: Readonly<Record<ProposalRefusal["kind"], LeaderRefusal>> = {
+const LEADER_REFUSAL_BY_KIND: Readonly<Record<ProposalRefusal["kind"], LeaderRefusal>> = {
   notLeader: "notLeader",
   transferring: "notLeader",
   stopping: "notLeader",
@@ -51,7 +51,7 @@ const REFUSALS: Readonly<Record<ProposalRefusal["kind"], LeaderRefusal>> = {
 };
 
 export class ForwardHandler {
-  gate: ProposalGate | null = null;
+  quotaGate: ProposalGate | null = null;
   readonly #node: Node;
   readonly #handlers = new Map<string, LeaderRequestHandler>();
   readonly #urgentHooks = new Map<string, UrgentRequestHooks>();
@@ -60,7 +60,11 @@ export class ForwardHandler {
     this.#node = node;
   }
 
-  serve(topic: string, answerer: LeaderRequestHandler, urgency: UrgentRequestHooks | null = null): void {
+  registerHandler(
+    topic: string,
+    answerer: LeaderRequestHandler,
+    urgency: UrgentRequestHooks | null = null,
+  ): void {
     this.#handlers.set(topic, answerer);
     if (urgency !== null) this.#urgentHooks.set(topic, urgency);
   }
@@ -69,7 +73,7 @@ export class ForwardHandler {
    * Proposes a follower's forwarded commands. Throws RaftKvError "invalidArgument" for a malformed one, which would
    * crash every server.
    */
-  forwarded({ commands, checkedIndex, from }: Forward, reply: (reply: ForwardReply) => void): void {
+  proposeForwarded({ commands, checkedIndex, from }: Forward, reply: (reply: ForwardReply) => void): void {
     const proposals = commands.map(forwardedProposal);
     const last = this.propose(proposals, checkedIndex, reply);
     if (last !== null && from !== undefined) this.#node.awaitedBy(from, last.index);
@@ -85,12 +89,12 @@ export class ForwardHandler {
     reply: (reply: ForwardReply) => void,
   ): SnapshotPosition | null {
     const node = this.#node;
-    let refusal = this.#refusalOf(checkedIndex);
+    let refusal = this.#checkLeadershipAndAuthIndex(checkedIndex);
     let [accepted, settled] = [0, 0];
     let last: SnapshotPosition | null = null;
     let isCommitted = true;
-    let withheld: WithheldCommand[] | undefined;
-    const gate = this.gate?.isActive === true ? this.gate : null;
+    let withheld: QuotaBlockedCommand[] | undefined;
+    const gate = this.quotaGate?.isActive === true ? this.quotaGate : null;
     const finish = (): void =>
       reply({
         accepted,
@@ -124,7 +128,7 @@ export class ForwardHandler {
       );
       if (outcome.kind !== "accepted") {
         ticket?.();
-        refusal = REFUSALS[outcome.kind];
+        refusal = LEADER_REFUSAL_BY_KIND[outcome.kind];
         break;
       }
       accepted += 1;
@@ -134,7 +138,7 @@ export class ForwardHandler {
     return last;
   }
 
-  async answer({
+  async handleLeaderRequest({
     topic,
     body,
     checkedIndex,
@@ -146,20 +150,25 @@ export class ForwardHandler {
     const urgency = this.#urgentHooks.get(topic);
     let leads = node.status().role === "leader";
     if (leads) {
-      urgency?.arrived(body);
+      urgency?.onRequestArrived(body);
       const { majority, applied } = node.confirmLeadership(asker);
       leads = await majority;
-      if (leads && (urgency?.needsApplied(body) ?? true)) leads = await applied();
+      if (leads && (urgency?.mustWaitForApply(body) ?? true)) leads = await applied();
     }
-    const refusal = leads ? this.#refusalOf(checkedIndex) : "notLeader";
-    const answer = refusal === null ? await this.#run(topic, body, timeoutMs, author) : NO_ANSWER;
+    const refusal = leads ? this.#checkLeadershipAndAuthIndex(checkedIndex) : "notLeader";
+    const answer = refusal === null ? await this.#runHandler(topic, body, timeoutMs, author) : EMPTY_RESPONSE;
     const index = node.appliedIndex;
     const term = node.termAt(index);
     const committed = term === null ? null : { index, term };
     return { refusal, answer, rightsIndex: node.rightsIndex, committed };
   }
 
-  async #run(topic: string, body: Buffer, timeoutMs: number, author: string): Promise<Buffer | GrpcError> {
+  async #runHandler(
+    topic: string,
+    body: Buffer,
+    timeoutMs: number,
+    author: string,
+  ): Promise<Buffer | GrpcError> {
     const answerer = this.#handlers.get(topic);
     if (answerer === undefined)
       return new GrpcError(STATUS.unimplemented, `the leader does not serve ${topic}`);
@@ -171,7 +180,7 @@ export class ForwardHandler {
     }
   }
 
-  #refusalOf(checkedIndex: number): LeaderRefusal | null {
+  #checkLeadershipAndAuthIndex(checkedIndex: number): LeaderRefusal | null {
     if (this.#node.status().role !== "leader") return "notLeader";
     return checkedIndex < this.#node.rightsIndex ? "behind" : null;
   }

@@ -24,12 +24,18 @@ import type {
  */
 const FORWARD_TIMEOUT_MS = 5000;
 
-const REFUSALS: readonly LeaderRefusal[] = ["notLeader", "behind", "overloaded", "diskFull", "diskStalled"];
+const KNOWN_LEADER_REFUSALS: readonly LeaderRefusal[] = [
+  "notLeader",
+  "behind",
+  "overloaded",
+  "diskFull",
+  "diskStalled",
+];
 
 type Client = RpcClient<"KeyValueStore">;
 
 /** Two connections to the leader, so that a lease renewal does not wait behind a large write. */
-interface Clients {
+interface LeaderConnections {
   readonly id: MemberId;
   readonly writes: Client;
   readonly leaderRequests: Client;
@@ -43,9 +49,9 @@ export function newRouterId(): number {
 export class GrpcLink implements LeaderLink {
   readonly #clusterId: string;
   readonly #addressOf: (id: MemberId) => string | null;
-  readonly #connect: (address: string, id: MemberId) => Clients;
+  readonly #connect: (address: string, id: MemberId) => LeaderConnections;
   /** The connections to the most recently known leader. */
-  #clients: Clients | null = null;
+  #clients: LeaderConnections | null = null;
 
   /** `addressOf` returns a member's "host:port", or null if the id is not a member. */
   constructor(
@@ -71,7 +77,7 @@ export class GrpcLink implements LeaderLink {
   }
 
   forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | NoReplyCause) => void): void {
-    const client = this.#clientsOf(to)?.writes;
+    const client = this.#getOrConnect(to)?.writes;
     if (client === undefined) return void Promise.resolve("unseen" as const).then(settle);
     const { checkedIndex, from } = request;
     const commands: ListWriter = (out, number) => {
@@ -83,13 +89,13 @@ export class GrpcLink implements LeaderLink {
       { commands, checkedIndex, from, clusterId: this.#clusterId, to },
       FORWARD_TIMEOUT_MS,
       (reply) => {
-        settle(reply instanceof RaftKvError ? this.#noReplyCauseOf(client, reply) : fromWire(reply));
+        settle(reply instanceof RaftKvError ? this.#classifySendError(client, reply) : fromWire(reply));
       },
     );
   }
 
   ask(to: MemberId, request: LeaderRequest, settle: (reply: LeaderReply | NoReplyCause) => void): void {
-    const client = this.#clientsOf(to)?.leaderRequests;
+    const client = this.#getOrConnect(to)?.leaderRequests;
     if (client === undefined) return void Promise.resolve("unseen" as const).then(settle);
     const { topic, body, checkedIndex, timeoutMs, asker, author = "" } = request;
     const [askerId, askerTerm] = [asker?.id ?? 0, asker?.term ?? 0];
@@ -105,7 +111,7 @@ export class GrpcLink implements LeaderLink {
       to,
     };
     client.send("AskLeader", args, timeoutMs, (reply) => {
-      settle(reply instanceof RaftKvError ? this.#noReplyCauseOf(client, reply) : fromWire(reply));
+      settle(reply instanceof RaftKvError ? this.#classifySendError(client, reply) : fromWire(reply));
     });
   }
 
@@ -116,14 +122,14 @@ export class GrpcLink implements LeaderLink {
     this.#clients = null;
   }
 
-  #clientsOf(id: MemberId): Clients | null {
+  #getOrConnect(id: MemberId): LeaderConnections | null {
     const address = this.#addressOf(id);
     if (id !== this.#clients?.id || address !== this.#clients.writes.address) this.close();
     if (address !== null) this.#clients ??= this.#connect(address, id);
     return this.#clients;
   }
 
-  #noReplyCauseOf(client: Client, { code, cause }: RaftKvError): NoReplyCause {
+  #classifySendError(client: Client, { code, cause }: RaftKvError): NoReplyCause {
     if (cause instanceof GrpcError && cause.status === STATUS.unimplemented) return "unimplemented";
     // Reconnect after a denial: the connection's proof of the cluster secret may predate the leader's start, and so be
     // invalid.
@@ -160,7 +166,9 @@ function fromWire(reply: WireLeaderReply): ForwardReply & LeaderReply {
   const committed: SnapshotPosition | null = index === 0 ? null : { index, term };
   // Treat an unknown refusal from a later release as "overloaded", which is retried.
   const refusal =
-    reply.refusal === "" ? null : (REFUSALS.find((each) => each === reply.refusal) ?? "overloaded");
+    reply.refusal === ""
+      ? null
+      : (KNOWN_LEADER_REFUSALS.find((each) => each === reply.refusal) ?? "overloaded");
   const answer = status === STATUS.ok ? reply.answer : new GrpcError(status, error, [], reply.reason);
   const withheld = reply.withheld.length > 0 ? reply.withheld : undefined;
   return { accepted, withheld, refusal, rightsIndex, committed, answer };

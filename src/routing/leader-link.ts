@@ -44,7 +44,7 @@ interface LeaderReplyBase {
 export const RETRY_LATER = "";
 
 /** A command that the leader did not append because of a quota. Quotas exist from cluster version 3 on. */
-export interface WithheldCommand {
+export interface QuotaBlockedCommand {
   /** The command's index in the forwarded batch. */
   readonly at: number;
   /** The error for the client, or `RETRY_LATER` if the command should be retried. */
@@ -55,7 +55,7 @@ export interface WithheldCommand {
 export interface ForwardReply extends LeaderReplyBase {
   /** How many leading commands were accepted. All but those in `withheld` were appended. `refusal` applies to the remainder. */
   readonly accepted: number;
-  readonly withheld?: readonly WithheldCommand[] | undefined;
+  readonly withheld?: readonly QuotaBlockedCommand[] | undefined;
 }
 
 /** A request that only the leader can serve and that is not a log command, such as a lease renewal. */

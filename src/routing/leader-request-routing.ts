@@ -18,7 +18,7 @@ export interface LeaderRequestCaller extends Omit<Writer, "needsLeadership"> {
    * Whether the request changes state. If so, it is not retried after an unknown outcome: the retry could fail because
    * the first attempt succeeded.
    */
-  readonly isChange: boolean;
+  readonly changesState: boolean;
 }
 
 /** The leader's response or error, or a local failure. After "timedOut", a change may still have taken effect. */
@@ -50,11 +50,11 @@ export class LeaderRequestRouting {
       const timeoutMs = Math.ceil(asker.deadlineMs - clock.nowMs());
       const leaderRequest = { topic, body, checkedIndex: node.appliedIndex, timeoutMs, author: asker.author };
       const reply = await (leaderId === id
-        ? this.#forwardHandler.answer(leaderRequest)
+        ? this.#forwardHandler.handleLeaderRequest(leaderRequest)
         : this.#send(leaderId, { ...leaderRequest, asker: { id, term } }, asker));
       const outcome = await this.#handleReply(reply, asker);
       if (typeof outcome !== "string") return outcome;
-      if (outcome === "lost" && asker.isChange) break;
+      if (outcome === "lost" && asker.changesState) break;
     }
     return "timedOut";
   }
@@ -62,7 +62,7 @@ export class LeaderRequestRouting {
   #send(
     leaderId: MemberId,
     leaderRequest: LeaderRequest,
-    { isChange }: LeaderRequestCaller,
+    { changesState }: LeaderRequestCaller,
   ): Promise<LeaderReply | NoReplyCause> {
     this.#abortOnNewTerm();
     return new Promise((resolve) => {
@@ -72,21 +72,21 @@ export class LeaderRequestRouting {
       };
       // Keep waiting for a state-changing request even if the term changes. The request, such as MoveLeader, may cause
       // the new term, and only the former leader knows its outcome.
-      if (!isChange) this.#abortCallbacks.add(settle);
+      if (!changesState) this.#abortCallbacks.add(settle);
       this.#parts.link.ask(leaderId, leaderRequest, settle);
     });
   }
 
   async #handleReply(
     reply: LeaderReply | NoReplyCause,
-    { isChange }: LeaderRequestCaller,
+    { changesState }: LeaderRequestCaller,
   ): Promise<Buffer | GrpcError | NoReplyCause> {
     if (typeof reply === "string") return reply;
     const { node, clock } = this.#parts;
     const { committed, refusal, answer } = reply;
     if (committed !== null && committed.index > node.appliedIndex) node.learnCommitted(committed);
     if (refusal !== null) return "unseen";
-    const untilMs = clock.nowMs() + (isChange ? LOCAL_APPLY_TIMEOUT_MS : 0);
+    const untilMs = clock.nowMs() + (changesState ? LOCAL_APPLY_TIMEOUT_MS : 0);
     while (node.appliedIndex < (committed?.index ?? 0) && clock.nowMs() < untilMs) await pause(clock, 1);
     return answer;
   }

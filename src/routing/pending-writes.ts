@@ -37,15 +37,15 @@ export interface Writer {
 }
 
 export interface PendingWrite extends Proposal {
-  readonly ids: RoutedCall;
+  readonly retryIds: RoutedCall;
   readonly writer: Writer;
   readonly settle: (outcome: WriteOutcome) => void;
   /** The number of attempts that may have taken effect: those sent and not refused. */
-  doubts: number;
-  refusal: LeaderRefusal | null;
-  isOver: boolean;
+  possiblyAppliedAttempts: number;
+  lastRefusal: LeaderRefusal | null;
+  isSettled: boolean;
   /** An earlier write with the same ids: a frontend has sent its call to this member twice. */
-  twin: PendingWrite | null;
+  earlierDuplicate: PendingWrite | null;
 }
 
 /** The writes whose callers wait at this member, by their ids. */
@@ -68,43 +68,43 @@ export class PendingWrites {
   }
 
   add(write: PendingWrite): void {
-    const { routerId, routerCall } = write.ids;
-    write.twin = this.#latestByRetryId.get(routerId, routerCall) ?? null;
+    const { routerId, routerCall } = write.retryIds;
+    write.earlierDuplicate = this.#latestByRetryId.get(routerId, routerCall) ?? null;
     this.#latestByRetryId.set(routerId, routerCall, write);
     this.#count += 1;
     this.#bytes += write.bytes.length;
   }
 
   /** Answers the callers of a command that this member has applied. */
-  applied({ routerId, routerCall }: RoutedCall, result: ApplyResult): void {
+  resolveApplied({ routerId, routerCall }: RoutedCall, result: ApplyResult): void {
     if (this.#count === 0) return;
     let write = this.#latestByRetryId.get(routerId, routerCall) ?? null;
-    for (; write !== null; write = write.twin) this.#finish(write, { kind: "done", result });
+    for (; write !== null; write = write.earlierDuplicate) this.#finish(write, { kind: "done", result });
   }
 
   /** Fails a write with `outcome`, or with "unknown" if an earlier attempt may have taken effect. */
-  giveUp(write: PendingWrite, outcome: WriteOutcome): void {
-    this.#finish(write, write.doubts > 0 ? { kind: "unknown" } : outcome);
+  failWrite(write: PendingWrite, outcome: WriteOutcome): void {
+    this.#finish(write, write.possiblyAppliedAttempts > 0 ? { kind: "unknown" } : outcome);
   }
 
   *all(): Generator<PendingWrite, void, undefined> {
     for (const newest of this.#latestByRetryId.values()) {
-      for (let write: PendingWrite | null = newest; write !== null; write = write.twin) {
-        if (!write.isOver) yield write;
+      for (let write: PendingWrite | null = newest; write !== null; write = write.earlierDuplicate) {
+        if (!write.isSettled) yield write;
       }
     }
   }
 
   #finish(write: PendingWrite, outcome: WriteOutcome): void {
-    if (write.isOver) return;
-    write.isOver = true;
+    if (write.isSettled) return;
+    write.isSettled = true;
     this.#count -= 1;
     this.#bytes -= write.bytes.length;
-    const { routerId, routerCall } = write.ids;
+    const { routerId, routerCall } = write.retryIds;
     let waiting = this.#latestByRetryId.get(routerId, routerCall) ?? null;
-    while (waiting?.isOver === true) waiting = waiting.twin;
+    while (waiting?.isSettled === true) waiting = waiting.earlierDuplicate;
     if (waiting === null) this.#latestByRetryId.delete(routerId, routerCall);
-    this.#onFinished(write.ids);
+    this.#onFinished(write.retryIds);
     write.settle(outcome);
   }
 }

@@ -32,11 +32,11 @@ import {
   type ForwardReply,
   type LeaderLink,
   type NoReplyCause,
-  type WithheldCommand,
+  type QuotaBlockedCommand,
 } from "./leader-link.ts";
 import { PendingWrites, type PendingWrite, type WriteOutcome, type Writer } from "./pending-writes.ts";
 import { needsSpace } from "../engine/kv/commands/declarations.ts";
-import { proposalOf } from "../engine/kv/commands/proposal.ts";
+import { encodeProposal } from "../engine/kv/commands/proposal.ts";
 
 /** The pause before retrying a request that the leader refused. Pending writes are checked for expiry at the same interval. */
 export const RETRY_MS = 20;
@@ -44,14 +44,14 @@ export const RETRY_MS = 20;
 const MAX_BATCH_WRITES = 256;
 const MAX_BATCH_BYTES = 256 * 1024;
 /** The limit on unanswered Forward messages. Pipeline allows more on high-latency links. */
-const MAX_IN_FLIGHT = 4;
+const MAX_IN_FLIGHT_BATCHES = 4;
 /**
  * While a Forward message is in flight, another is sent only once this many writes, or a full batch of bytes, are
  * queued. Each message costs as much as several writes.
  */
 const MIN_PIPELINED_WRITES = 6;
 /** Pending writes at this member may total this multiple of `maxPendingBytes`, the size of the leader's proposal queue. */
-const WAITING_BYTES_FACTOR = 8;
+const PENDING_BYTES_LIMIT_FACTOR = 8;
 
 export interface RoutingParts {
   readonly node: Node;
@@ -67,15 +67,15 @@ type Batch = readonly PendingWrite[];
 export class WriteRouting {
   readonly #parts: RoutingParts;
   readonly #forwardHandler: ForwardHandler;
-  readonly #ids: CallIds;
+  readonly #retryIds: CallIds;
   readonly #pipeline: Pipeline;
-  readonly #writes = new PendingWrites((ids) => this.#ids.finished(ids));
+  readonly #writes = new PendingWrites((ids) => this.#retryIds.markFinished(ids));
   /** Writes to be sent, oldest first. */
   #queue: PendingWrite[] = [];
   /** Batches that the leader of `#term` has not replied to. */
-  #inFlight: Batch[] = [];
+  #inFlightBatches: Batch[] = [];
   /** Batches that are committed, and not applied here yet. */
-  #committed: (readonly [index: LogIndex, batch: Batch])[] = [];
+  #batchesAwaitingApply: (readonly [index: LogIndex, batch: Batch])[] = [];
   /**
    * Writes whose quota check the leader could not decide yet. They are requeued after RETRY_MS, so that they block no
    * other writes.
@@ -83,7 +83,7 @@ export class WriteRouting {
   readonly #quotaRetries: PendingWrite[] = [];
   #term: Term = 0;
   /** The index of a permission change that the leader reported. Nothing is sent until it is applied here. */
-  #rightsIndex: LogIndex = 0;
+  #awaitedAuthChangeIndex: LogIndex = 0;
   /** The earliest time at which a pending write can expire. */
   #nextExpiryMs = Infinity;
   #isPaused = false;
@@ -93,11 +93,11 @@ export class WriteRouting {
   constructor(parts: RoutingParts, forwardHandler: ForwardHandler) {
     this.#parts = parts;
     this.#forwardHandler = forwardHandler;
-    this.#ids = new CallIds(parts.routerId);
+    this.#retryIds = new CallIds(parts.routerId);
     this.#pipeline = new Pipeline(parts.clock, () => parts.node.requestTurn(), 2, MAX_BATCH_BYTES);
     parts.node.observe({
       beforeTurn: () => this.#send(),
-      applied: (ids, result) => this.#writes.applied(ids, result),
+      applied: (ids, result) => this.#writes.resolveApplied(ids, result),
       afterTurn: () => this.#afterTurn(),
       halted: () => this.#stop(),
     });
@@ -108,13 +108,16 @@ export class WriteRouting {
     const { node, limits } = this.#parts;
     if (this.#isStopped) return Promise.resolve({ kind: "stopping" });
     const { count, bytes: waitingBytes } = this.#writes;
-    if (count >= limits.maxPendingProposals || waitingBytes > WAITING_BYTES_FACTOR * limits.maxPendingBytes) {
+    if (
+      count >= limits.maxPendingProposals ||
+      waitingBytes > PENDING_BYTES_LIMIT_FACTOR * limits.maxPendingBytes
+    ) {
       return Promise.resolve({ kind: "overloaded" });
     }
-    const ids = command.routed ?? this.#ids.next();
-    const proposal = proposalOf(command, node.clusterVersion, ids, writer.author);
+    const ids = command.routed ?? this.#retryIds.next();
+    const proposal = encodeProposal(command, node.clusterVersion, ids, writer.author);
     if ("error" in proposal) {
-      this.#ids.finished(ids);
+      this.#retryIds.markFinished(ids);
       return Promise.resolve(proposal);
     }
     const { bytes, changesRights } = proposal;
@@ -122,13 +125,13 @@ export class WriteRouting {
     const write = {
       bytes,
       changesRights,
-      ids,
+      retryIds: ids,
       writer,
       settle,
-      doubts: 0,
-      refusal: null,
-      isOver: false,
-      twin: null,
+      possiblyAppliedAttempts: 0,
+      lastRefusal: null,
+      isSettled: false,
+      earlierDuplicate: null,
     };
     this.#writes.add(write);
     this.#queue.push(write);
@@ -144,13 +147,14 @@ export class WriteRouting {
     const { id, currentTerm, leaderId, diskFull } = node.status();
     if (currentTerm !== this.#term) this.#enterTerm(currentTerm);
     // With a full disk, this member could not store and apply the entry, so it could never respond.
-    if (diskFull) for (const write of this.#queue.splice(0)) this.#writes.giveUp(write, { kind: "diskFull" });
+    if (diskFull)
+      for (const write of this.#queue.splice(0)) this.#writes.failWrite(write, { kind: "diskFull" });
     if (leaderId === null) return;
-    while (this.#queue.length > 0 && !this.#isPaused && node.appliedIndex >= this.#rightsIndex) {
-      if (leaderId !== id && !this.#mayForward && !this.#pipeline.isDue()) return;
+    while (this.#queue.length > 0 && !this.#isPaused && node.appliedIndex >= this.#awaitedAuthChangeIndex) {
+      if (leaderId !== id && !this.#canSendAnotherBatch && !this.#pipeline.canPipelineNow()) return;
       const batch = this.#takeBatch();
       if (batch.length === 0) continue;
-      this.#inFlight.push(batch);
+      this.#inFlightBatches.push(batch);
       if (leaderId === id)
         this.#forwardHandler.propose(batch, node.appliedIndex, (reply) => this.#handleReply(batch, reply));
       else this.#forward(id, leaderId, batch);
@@ -160,16 +164,16 @@ export class WriteRouting {
   #forward(from: MemberId, leaderId: MemberId, batch: Batch): void {
     const { node, link } = this.#parts;
     const commands = batch.map(({ bytes }) => bytes);
-    const ended = this.#pipeline.sent(commands.reduce((sum, { length }) => sum + length, 0));
+    const ended = this.#pipeline.recordSend(commands.reduce((sum, { length }) => sum + length, 0));
     link.forward(leaderId, { commands, checkedIndex: node.appliedIndex, from }, (reply) => {
       ended(typeof reply !== "string");
       this.#handleReply(batch, reply);
     });
   }
 
-  get #mayForward(): boolean {
-    const size = this.#inFlight.length;
-    if (size === 0 || size >= MAX_IN_FLIGHT) return size === 0;
+  get #canSendAnotherBatch(): boolean {
+    const size = this.#inFlightBatches.length;
+    if (size === 0 || size >= MAX_IN_FLIGHT_BATCHES) return size === 0;
     let lackedBytes = this.#maxBatchBytes;
     return (
       this.#queue.length >= MIN_PIPELINED_WRITES ||
@@ -185,8 +189,8 @@ export class WriteRouting {
   #enterTerm(term: Term): void {
     this.#term = term;
     this.#isPaused = false;
-    this.#rightsIndex = 0;
-    this.#requeue(this.#inFlight.splice(0).flat());
+    this.#awaitedAuthChangeIndex = 0;
+    this.#requeue(this.#inFlightBatches.splice(0).flat());
   }
 
   #takeBatch(): Batch {
@@ -198,13 +202,13 @@ export class WriteRouting {
     for (const write of this.#queue) {
       if (batch.length === MAX_BATCH_WRITES || bytes >= maxBytes) break;
       taken += 1;
-      if (write.isOver || this.#expireIfLate(write, nowMs)) continue;
+      if (write.isSettled || this.#expireIfLate(write, nowMs)) continue;
       if (write.writer.isAllowed()) {
-        write.doubts += 1;
+        write.possiblyAppliedAttempts += 1;
         bytes += write.bytes.length;
         batch.push(write);
       } else {
-        this.#writes.giveUp(write, { kind: "denied" });
+        this.#writes.failWrite(write, { kind: "denied" });
       }
     }
     this.#queue = this.#queue.slice(taken);
@@ -214,32 +218,33 @@ export class WriteRouting {
   #handleReply(batch: Batch, reply: ForwardReply | NoReplyCause): void {
     const accepted = typeof reply === "string" ? Number(reply === "lost") * batch.length : reply.accepted;
     const refused = batch.slice(accepted);
-    for (const write of refused) write.doubts -= 1;
+    for (const write of refused) write.possiblyAppliedAttempts -= 1;
     const withheld = typeof reply === "string" ? undefined : reply.withheld;
     if (withheld !== undefined)
-      for (const { at } of withheld) defined(batch[at], "a withheld write was sent").doubts -= 1;
-    if (!remove(this.#inFlight, batch)) return;
+      for (const { at } of withheld)
+        defined(batch[at], "a withheld write was sent").possiblyAppliedAttempts -= 1;
+    if (!remove(this.#inFlightBatches, batch)) return;
     const { node } = this.#parts;
     if (typeof reply === "string") {
       this.#isPaused = true;
       this.#requeue(batch);
     } else {
       const { refusal, committed } = reply;
-      for (const write of refused) write.refusal = refusal;
-      if (refusal === "behind") this.#rightsIndex = reply.rightsIndex;
+      for (const write of refused) write.lastRefusal = refusal;
+      if (refusal === "behind") this.#awaitedAuthChangeIndex = reply.rightsIndex;
       else if (refusal !== null) this.#isPaused = true;
       if (refusal === "diskFull") {
         // The leader stops at the first refusal. Later commands that need no disk space, such as deletions, are resent.
         for (const write of refused.filter(({ bytes }, at) => at === 0 || needsSpace(decodeCommand(bytes))))
-          this.#writes.giveUp(write, { kind: refusal, isOfLeader: true });
+          this.#writes.failWrite(write, { kind: refusal, isOfLeader: true });
       }
       const appended =
         withheld === undefined
           ? batch.slice(0, accepted)
           : this.#handleQuotaRefusals(batch.slice(0, accepted), withheld);
       this.#requeue(committed === null ? appended.concat(refused) : refused);
-      if (committed !== null && appended.some(({ isOver }) => !isOver)) {
-        this.#committed.push([committed.index, appended]);
+      if (committed !== null && appended.some(({ isSettled }) => !isSettled)) {
+        this.#batchesAwaitingApply.push([committed.index, appended]);
         node.learnCommitted(committed);
       }
     }
@@ -247,12 +252,12 @@ export class WriteRouting {
   }
 
   /** Fails or postpones the writes that a quota kept out of the log. Returns the rest of the batch. */
-  #handleQuotaRefusals(batch: Batch, withheld: readonly WithheldCommand[]): Batch {
+  #handleQuotaRefusals(batch: Batch, withheld: readonly QuotaBlockedCommand[]): Batch {
     const errors = new Map(withheld.map(({ at, error }) => [at, error]));
     for (const [at, write] of batch.entries()) {
       const error = errors.get(at);
       if (error === RETRY_LATER) this.#quotaRetries.push(write);
-      else if (error !== undefined) this.#writes.giveUp(write, { kind: "overQuota", error });
+      else if (error !== undefined) this.#writes.failWrite(write, { kind: "overQuota", error });
     }
     return batch.filter((_, at) => !errors.has(at));
   }
@@ -260,21 +265,22 @@ export class WriteRouting {
   #afterTurn(): void {
     const { node } = this.#parts;
     const { appliedIndex } = node;
-    if (this.#committed.some(([index]) => index <= appliedIndex)) {
+    if (this.#batchesAwaitingApply.some(([index]) => index <= appliedIndex)) {
       // If a write is still pending after its index was applied, a snapshot has replaced its entry. Resend the write to
       // get its stored result.
-      for (const [index, batch] of this.#committed) if (index <= appliedIndex) this.#requeue(batch);
-      this.#committed = this.#committed.filter(([index]) => index > appliedIndex);
+      for (const [index, batch] of this.#batchesAwaitingApply)
+        if (index <= appliedIndex) this.#requeue(batch);
+      this.#batchesAwaitingApply = this.#batchesAwaitingApply.filter(([index]) => index > appliedIndex);
       if (this.#queue.length > 0) node.wake();
     }
-    if (this.#rightsIndex > 0 && appliedIndex >= this.#rightsIndex) {
-      this.#rightsIndex = 0;
+    if (this.#awaitedAuthChangeIndex > 0 && appliedIndex >= this.#awaitedAuthChangeIndex) {
+      this.#awaitedAuthChangeIndex = 0;
       node.wake();
     }
   }
 
   #requeue(writes: Batch): void {
-    const waiting = writes.filter(({ isOver }) => !isOver);
+    const waiting = writes.filter(({ isSettled }) => !isSettled);
     if (waiting.length > 0) this.#queue = waiting.concat(this.#queue);
   }
 
@@ -293,10 +299,12 @@ export class WriteRouting {
       for (const write of this.#writes.all())
         if (!this.#expireIfLate(write, nowMs)) this.#scheduleExpiryCheck(write.writer);
     }
-    this.#queue = this.#queue.filter(({ isOver }) => !isOver);
+    this.#queue = this.#queue.filter(({ isSettled }) => !isSettled);
     // Drop batches whose writes have all ended, or a member that cannot apply entries would accumulate them without
     // bound.
-    this.#committed = this.#committed.filter(([, batch]) => batch.some(({ isOver }) => !isOver));
+    this.#batchesAwaitingApply = this.#batchesAwaitingApply.filter(([, batch]) =>
+      batch.some(({ isSettled }) => !isSettled),
+    );
     if (this.#writes.count > 0) this.#setTimer();
     if (this.#queue.length > 0) node.wake();
   }
@@ -309,14 +317,14 @@ export class WriteRouting {
     const { deadlineMs, needsLeadership } = write.writer;
     const isDeposed = needsLeadership === true && this.#parts.node.status().role !== "leader";
     if (nowMs < deadlineMs && !isDeposed) return false;
-    this.#writes.giveUp(write, { kind: "timedOut", refusal: write.refusal });
+    this.#writes.failWrite(write, { kind: "timedOut", refusal: write.lastRefusal });
     return true;
   }
 
   #stop(): void {
     this.#isStopped = true;
     this.#timer?.cancel();
-    for (const write of this.#writes.all()) this.#writes.giveUp(write, { kind: "stopping" });
+    for (const write of this.#writes.all()) this.#writes.failWrite(write, { kind: "stopping" });
     this.#parts.link.close();
   }
 }

@@ -19,17 +19,18 @@ export function bytesArgument(given: Bytes, what: string): Buffer {
   return Buffer.from(given);
 }
 
-export function keyOf(key: Bytes): Buffer {
+export function keyArgument(key: Bytes): Buffer {
   const bytes = bytesArgument(key, "a key");
   if (bytes.length === 0) throw invalidArgument("a key must not be empty");
   return bytes;
 }
 
 export function rangeArgument(keys: Bytes | Keys): Range {
-  if (typeof keys !== "object" || keys === null || keys instanceof Uint8Array) return { key: keyOf(keys) };
+  if (typeof keys !== "object" || keys === null || keys instanceof Uint8Array)
+    return { key: keyArgument(keys) };
   if ((keys.key === undefined) === (keys.prefix === undefined))
     throw invalidArgument("give either key or prefix");
-  if (keys.key !== undefined) return { key: keyOf(keys.key) };
+  if (keys.key !== undefined) return { key: keyArgument(keys.key) };
   const prefix = bytesArgument(keys.prefix, "a prefix");
   const last = prefix.findLastIndex((byte) => byte < 0xff);
   const end = last < 0 ? ZERO_BYTE : Buffer.from([...prefix.subarray(0, last), prefix.readUInt8(last) + 1]);
@@ -41,7 +42,7 @@ export function keyAfter(key: Uint8Array): Buffer {
 }
 
 /** Validates an optional integer argument. Returns 0 for undefined. */
-export function integerOf(given: number | undefined, name: string, least: number = 1): number {
+export function integerArgument(given: number | undefined, name: string, least: number = 1): number {
   if (given === undefined || (Number.isSafeInteger(given) && given >= least)) return given ?? 0;
   throw invalidArgument(`${name} must be an integer from ${least} on, not ${String(given)}`);
 }
@@ -71,6 +72,6 @@ export function requireKnownFields(given: object, ...names: readonly string[]): 
   if (unknown !== undefined) throw invalidArgument(`${unknown} is unknown here: use ${names.join(", ")}`);
 }
 
-export function requireOptions(options: object, ...names: readonly string[]): void {
+export function requireKnownOptions(options: object, ...names: readonly string[]): void {
   requireKnownFields(options, ...names, "timeoutMs", "signal");
 }

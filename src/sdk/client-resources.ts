@@ -26,28 +26,28 @@ interface LockCallback {
   /** The lease of the callback's lock, and the leases that the callback has created. */
   readonly leases: WeakSet<HeldLease>;
   /** Aborted when `close` no longer needs to wait for the callback. */
-  readonly awaited: AbortController;
+  readonly closeWaitController: AbortController;
 }
 
 export class ClientResources {
   readonly #connection: FailoverConnection;
-  readonly #closing = new AbortController();
+  readonly #closeController = new AbortController();
   readonly #renewedLeases = new Set<HeldLease>();
   /** Leases that are no longer renewed, but may not have expired yet. */
-  readonly #expiring = new Set<HeldLease>();
+  readonly #unrenewedLeases = new Set<HeldLease>();
   readonly #manualLocks = new WeakMap<HeldLease, HeldLock>();
   readonly #lockCallbacks = new Set<LockCallback>();
   /** The `withLock` callbacks that enclose the running code. */
-  readonly #enclosing = new AsyncLocalStorage<readonly LockCallback[]>();
+  readonly #lockCallbackContext = new AsyncLocalStorage<readonly LockCallback[]>();
   /**
    * The number of unfinished write operations. The connection cannot count them, because one operation can take several
    * calls.
    */
-  #openWrites = 0;
+  #inFlightWrites = 0;
   #refusesWrites = false;
-  readonly #writesEnded = new AbortController();
-  #closed: Promise<void> | null = null;
-  #deadline: number | undefined;
+  readonly #writesDrainedController = new AbortController();
+  #closePromise: Promise<void> | null = null;
+  #closeDeadline: number | undefined;
 
   constructor(connection: FailoverConnection) {
     this.#connection = connection;
@@ -55,11 +55,11 @@ export class ClientResources {
 
   /** Aborted when `close` begins. The connection closes later. */
   get closing(): AbortSignal {
-    return this.#closing.signal;
+    return this.#closeController.signal;
   }
 
   /** Runs a call, and aborts its signal when `close` begins. */
-  async untilClosing<Result>(
+  async runUntilClose<Result>(
     budget: TimeBudget,
     call: (budget: TimeBudget) => Promise<Result>,
   ): Promise<Result> {
@@ -72,15 +72,15 @@ export class ClientResources {
   }
 
   /** Wraps a write operation, so that `close` waits for it. */
-  awaitedAtClose<Write extends (...args: never[]) => Promise<unknown>>(write: Write): Write {
+  trackWriteForClose<Write extends (...args: never[]) => Promise<unknown>>(write: Write): Write {
     return (async (...args) => {
       if (this.#refusesWrites) throw new KvError("closed", "the client is closed");
-      this.#openWrites += 1;
+      this.#inFlightWrites += 1;
       try {
         return await write(...args);
       } finally {
-        this.#openWrites -= 1;
-        if (this.#refusesWrites && this.#openWrites === 0) this.#writesEnded.abort();
+        this.#inFlightWrites -= 1;
+        if (this.#refusesWrites && this.#inFlightWrites === 0) this.#writesDrainedController.abort();
       }
     }) as Write;
   }
@@ -90,15 +90,15 @@ export class ClientResources {
     budget: TimeBudget,
     connection: FailoverConnection = this.#connection,
   ): Promise<HeldLease> {
-    const lease = await this.untilClosing(budget, (step) => HeldLease.grant(connection, ttl, step));
+    const lease = await this.runUntilClose(budget, (step) => HeldLease.grant(connection, ttl, step));
     for (const work of this.#enclosingCallbacks()) work.leases.add(lease);
-    for (const old of this.#expiring) if (old.remainingMs === 0) this.#expiring.delete(old);
+    for (const old of this.#unrenewedLeases) if (old.remainingMs === 0) this.#unrenewedLeases.delete(old);
     this.#renewedLeases.add(lease);
     onAbort(lease.signal, () => {
       this.#renewedLeases.delete(lease);
-      this.#expiring.add(lease);
+      this.#unrenewedLeases.add(lease);
     });
-    onAbort(lease.disposed, () => this.#expiring.delete(lease));
+    onAbort(lease.disposed, () => this.#unrenewedLeases.delete(lease));
     this.closing.throwIfAborted();
     return lease;
   }
@@ -124,66 +124,73 @@ export class ClientResources {
     run: (lock: HeldLock) => Result | Promise<Result>,
   ): Promise<Result> {
     this.closing.throwIfAborted();
-    const work: LockCallback = { leases: new WeakSet([lock.lease]), awaited: new AbortController() };
+    const work: LockCallback = {
+      leases: new WeakSet([lock.lease]),
+      closeWaitController: new AbortController(),
+    };
     this.#lockCallbacks.add(work);
     try {
-      const result = await this.#enclosing.run([...this.#enclosingCallbacks(), work], run, lock);
+      const result = await this.#lockCallbackContext.run([...this.#enclosingCallbacks(), work], run, lock);
       lock.lease.checkExpiry();
       lock.lost.throwIfAborted();
       return result;
     } finally {
       this.#lockCallbacks.delete(work);
       // On Node.js 20, an enabled AsyncLocalStorage slows down every promise of the process.
-      if (this.#lockCallbacks.size === 0) this.#enclosing.disable();
-      work.awaited.abort();
+      if (this.#lockCallbacks.size === 0) this.#lockCallbackContext.disable();
+      work.closeWaitController.abort();
       await lock.release();
     }
   }
 
   /** Releases all locks and leases, and closes the connection. Repeated calls keep the first deadline. Never rejects. */
   close(deadline: number): Promise<void> {
-    this.#deadline ??= deadline;
+    this.#closeDeadline ??= deadline;
     // If `close` is called without a deadline from within a `withLock` callback, each could wait for the other forever.
     // `close` therefore waits for that callback only for the default timeout. It still waits, because the caller may be
     // a signal handler that the callback installed, and the callback may still be working.
-    if (this.#deadline === Infinity)
-      for (const { awaited } of this.#enclosingCallbacks())
-        void sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: awaited.signal }).then(() => awaited.abort());
-    this.#closed ??= this.#releaseAll(deadline);
-    this.#closing.abort(new KvError("closed", "the client is closed"));
-    return this.#closed;
+    if (this.#closeDeadline === Infinity)
+      for (const { closeWaitController } of this.#enclosingCallbacks())
+        void sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: closeWaitController.signal }).then(() =>
+          closeWaitController.abort(),
+        );
+    this.#closePromise ??= this.#releaseAll(deadline);
+    this.#closeController.abort(new KvError("closed", "the client is closed"));
+    return this.#closePromise;
   }
 
   async #releaseAll(deadline: number): Promise<void> {
-    const works = Array.from(this.#lockCallbacks, ({ awaited }) => awaited.signal);
-    const locks = this.#livingLeases().flatMap((lease) => this.#manualLocks.get(lease)?.released ?? []);
+    const works = Array.from(this.#lockCallbacks, ({ closeWaitController }) => closeWaitController.signal);
+    const locks = this.#unexpiredLeases().flatMap((lease) => this.#manualLocks.get(lease)?.released ?? []);
     await Promise.all([
-      allAborted(works, deadline),
-      allAborted(locks, Math.min(deadline, performance.now() + LOCK_RELEASE_TIMEOUT_MS)),
+      waitForAllAborted(works, deadline),
+      waitForAllAborted(locks, Math.min(deadline, performance.now() + LOCK_RELEASE_TIMEOUT_MS)),
     ]);
     this.#refusesWrites = true;
-    if (this.#openWrites > 0) await allAborted([this.#writesEnded.signal], deadline);
+    if (this.#inFlightWrites > 0) await waitForAllAborted([this.#writesDrainedController.signal], deadline);
     await this.#connection.finishWrites({ deadline });
     const running = [...this.#lockCallbacks];
-    for (const { awaited } of running) awaited.abort();
+    for (const { closeWaitController } of running) closeWaitController.abort();
     // The leases of a callback that still runs are left to expire. Revoking them would let a second holder start at
     // once.
-    const unused = this.#livingLeases().filter((lease) => !running.some(({ leases }) => leases.has(lease)));
+    const unused = this.#unexpiredLeases().filter(
+      (lease) => !running.some(({ leases }) => leases.has(lease)),
+    );
     await Promise.all(unused.map((lease) => lease[Symbol.asyncDispose]()));
     this.#connection.close();
   }
 
-  #livingLeases(): readonly HeldLease[] {
-    return [...this.#renewedLeases, ...this.#expiring].filter((lease) => lease.remainingMs > 0);
+  #unexpiredLeases(): readonly HeldLease[] {
+    return [...this.#renewedLeases, ...this.#unrenewedLeases].filter((lease) => lease.remainingMs > 0);
   }
 
   #enclosingCallbacks(): readonly LockCallback[] {
-    return (this.#enclosing.getStore() ?? []).filter((work) => this.#lockCallbacks.has(work));
+    return (this.#lockCallbackContext.getStore() ?? []).filter((work) => this.#lockCallbacks.has(work));
   }
 }
 
 /** Resolves when all signals are aborted, or at the deadline. */
-async function allAborted(signals: readonly AbortSignal[], deadline: number): Promise<void> {
+async function waitForAllAborted(signals: readonly AbortSignal[], deadline: number): Promise<void> {
   const aborts = signals.map((signal) => new Promise<void>((resolve) => onAbort(signal, resolve)));
   await withinBudget(Promise.all(aborts), { deadline });
 }

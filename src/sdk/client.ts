@@ -1,5 +1,5 @@
-import { bytesArgument, keyOf, requireOptions } from "./arguments.ts";
-import { budgetOf, onAbort } from "../client-core/budget.ts";
+import { bytesArgument, keyArgument, requireKnownOptions } from "./arguments.ts";
+import { newTimeBudget, onAbort } from "../client-core/budget.ts";
 import type { FailoverConnection } from "../client-core/connection.ts";
 import { abortableGenerator } from "./abortable-generator.ts";
 import { KvError } from "../client-core/errors.ts";
@@ -11,14 +11,14 @@ import {
   electionLeaderOf,
   observe,
   requireName,
-  type Contender,
+  type LockContender,
   type HeldLock,
 } from "./locks.ts";
 import { HeldRegistration } from "./registration.ts";
 import { newStore } from "./store.ts";
 import { UpdateQueues } from "./update-queues.ts";
 import type { CallOptions, Client, CloseOptions, LeaseOptions } from "./types.ts";
-import { BYTES, TEXT, jsonCodec } from "./values.ts";
+import { BYTES_CODEC, TEXT_CODEC, jsonCodec } from "./values.ts";
 import { warn } from "./warning.ts";
 
 export function newClient(connection: FailoverConnection): Client {
@@ -26,7 +26,7 @@ export function newClient(connection: FailoverConnection): Client {
   const { closing } = resources;
   const updateQueues = new UpdateQueues();
 
-  const contenderOf = (name: string, value: string, { ttl }: LeaseOptions): Contender => {
+  const contenderOf = (name: string, value: string, { ttl }: LeaseOptions): LockContender => {
     requireName(name);
     return { connection, name, value, newLease: (budget) => resources.newLease(ttl, budget) };
   };
@@ -53,55 +53,55 @@ export function newClient(connection: FailoverConnection): Client {
 
   const waitForLock = async (name: string, value: string, options: LeaseOptions): Promise<HeldLock> => {
     const contender = contenderOf(name, value, options);
-    const lock = await resources.untilClosing(budgetOf(options, Infinity), (budget) =>
+    const lock = await resources.runUntilClose(newTimeBudget(options, Infinity), (budget) =>
       acquire(contender, budget),
     );
     return forwardAborts(lock, options);
   };
 
   const campaign = async (name: string, value: string, options: LeaseOptions = {}): Promise<HeldLock> => {
-    requireOptions(options, "ttl");
+    requireKnownOptions(options, "ttl");
     return resources.holdLock(await waitForLock(name, value, options));
   };
 
   // `close` accepts unknown options, because as an event listener it gets arguments such as "SIGTERM".
   const close = async (options?: CloseOptions): Promise<void> =>
-    resources.close(budgetOf({ timeoutMs: options?.timeoutMs }, DEFAULT_CLOSE_TIMEOUT_MS).deadline);
+    resources.close(newTimeBudget({ timeoutMs: options?.timeoutMs }, DEFAULT_CLOSE_TIMEOUT_MS).deadline);
 
   return {
-    ...newStore(connection, TEXT, resources, updateQueues),
-    bytes: newStore(connection, BYTES, resources, updateQueues),
+    ...newStore(connection, TEXT_CODEC, resources, updateQueues),
+    bytes: newStore(connection, BYTES_CODEC, resources, updateQueues),
     json: (schema) => newStore(connection, jsonCodec(schema), resources, updateQueues),
     async lease(options = {}) {
-      requireOptions(options, "ttl");
-      const lease = await resources.newLease(options.ttl, connection.budgetOf(options));
+      requireKnownOptions(options, "ttl");
+      const lease = await resources.newLease(options.ttl, connection.newBudget(options));
       onAbort(lease.lost, () => warn(lease.lost.reason.message));
       return lease;
     },
     async register(key, value, options = {}) {
-      requireOptions(options, "ttl");
+      requireKnownOptions(options, "ttl");
       const { ttl } = options;
       return HeldRegistration.register(
         {
           connection,
-          key: keyOf(key),
+          key: keyArgument(key),
           value: bytesArgument(value, "a value"),
           newLease: (budget, current) => resources.newLease(ttl, budget, current),
         },
-        connection.budgetOf(options),
+        connection.newBudget(options),
       );
     },
     lock: (name, options) => campaign(name, "", options),
     async tryLock(name, options = {}) {
-      requireOptions(options, "ttl", "value");
+      requireKnownOptions(options, "ttl", "value");
       const contender = contenderOf(name, options.value ?? "", options);
-      const lock = await resources.untilClosing(connection.budgetOf(options), (budget) =>
+      const lock = await resources.runUntilClose(connection.newBudget(options), (budget) =>
         acquireIfFree(contender, budget),
       );
       return lock && resources.holdLock(forwardAborts(lock, options));
     },
     async withLock(name, work, options = {}) {
-      requireOptions(options, "ttl", "value");
+      requireKnownOptions(options, "ttl", "value");
       return resources.holdLockDuring(await waitForLock(name, options.value ?? "", options), work);
     },
     campaign,

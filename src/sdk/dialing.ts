@@ -16,33 +16,33 @@ type TlsOptions = NonNullable<ConnectOptions["tls"]>;
 
 /** Returns the dial settings, for plain text if `tls` is null. Throws KvError for invalid TLS options. */
 export function dialSettingsFor(tls: TlsOptions | null): Pick<DialSettings, "grpc" | "dial"> {
-  const context = tls === null ? null : contextOf(tls);
+  const context = tls === null ? null : buildSecureContext(tls);
   return {
     grpc,
     dial: (address, round) =>
       new SocketChannel(grpc, address, {
         lookUp,
-        round,
-        secure: context === null ? null : (plain) => startTls(plain, hostOf(address), context),
+        dialRound: round,
+        tlsHandshake: context === null ? null : (plain) => startTls(plain, hostOf(address), context),
       }),
   };
 }
 
 /** The in-flight DNS lookups, by host. They are shared, because each occupies a thread and cannot be cancelled. */
-const lookups = new Map<string, Promise<readonly string[]>>();
+const pendingDnsLookups = new Map<string, Promise<readonly string[]>>();
 
 async function lookUp(host: string): Promise<readonly string[]> {
   if (isIP(host) !== 0) return [host];
   const ips =
-    lookups.get(host) ??
+    pendingDnsLookups.get(host) ??
     lookup(host, { all: true })
       .then((found) => found.map(({ address }) => address))
-      .finally(() => lookups.delete(host));
-  lookups.set(host, ips);
+      .finally(() => pendingDnsLookups.delete(host));
+  pendingDnsLookups.set(host, ips);
   return ips;
 }
 
-function contextOf(tls: TlsOptions): SecureContext {
+function buildSecureContext(tls: TlsOptions): SecureContext {
   requireKnownFields(tls, "ca", "cert", "key");
   const [ca, key, cert] = (["ca", "key", "cert"] as const).map((name) => {
     const pem = tls[name] === undefined ? undefined : bytesArgument(tls[name], `tls.${name}`);

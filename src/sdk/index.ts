@@ -1,5 +1,5 @@
 /** The module "raftkv": a client of RaftKV and of etcd, for Bun and Node.js 20. docs/clients.md is its reference. */
-import { requireOptions } from "./arguments.ts";
+import { requireKnownOptions } from "./arguments.ts";
 import { withinBudget } from "../client-core/budget.ts";
 import { newClient } from "./client.ts";
 import { FailoverConnection } from "../client-core/connection.ts";
@@ -11,11 +11,11 @@ import type { Client, ConnectOptions } from "./types.ts";
 export { KvError, type KvErrorCode } from "../client-core/errors.ts";
 export type * from "./types.ts";
 
-const ENDPOINT = /^(?:(https?):\/\/)?((?:[\w.-]+|\[[\da-f:.]+\]):(\d{1,5}))\/?$/i;
+const ENDPOINT_PATTERN = /^(?:(https?):\/\/)?((?:[\w.-]+|\[[\da-f:.]+\]):(\d{1,5}))\/?$/i;
 
 /** Resolves when an endpoint has answered, and has accepted the login. Rejects with KvError. */
 export async function connect(options: ConnectOptions = {}): Promise<Client> {
-  requireOptions(options, "endpoints", "tls", "user", "password");
+  requireKnownOptions(options, "endpoints", "tls", "user", "password");
   const { endpoints = "127.0.0.1:8001", tls, user, password, timeoutMs = 10_000 } = options;
   if (typeof user !== typeof password) throw invalidArgument("give both user and password");
   const parsed = String(endpoints).split(",").map(parseEndpoint);
@@ -33,12 +33,12 @@ export async function connect(options: ConnectOptions = {}): Promise<Client> {
       if (isConnecting && addresses.every((each) => tlsFailures.has(each))) connection.close();
     },
     // With this header, a member without a leader refuses calls and ends watches, instead of letting them wait.
-    headersOf: () => ({ hasleader: "true" }),
+    metadataFor: () => ({ hasleader: "true" }),
     login: user === undefined || password === undefined ? null : { name: user, password },
     timeoutMs,
   });
   try {
-    const budget = connection.budgetOf(options);
+    const budget = connection.newBudget(options);
     await withinBudget(connection.logIn(), { ...budget, deadline: Infinity });
     await connection.read(RPCS.members, {}, budget);
     isConnecting = false;
@@ -61,7 +61,7 @@ function withTlsFailures(error: unknown, failures: readonly KvError[]): unknown 
 }
 
 function parseEndpoint(text: string): { readonly scheme: string | undefined; readonly address: string } {
-  const [, scheme, address, port] = ENDPOINT.exec(text.trim()) ?? [];
+  const [, scheme, address, port] = ENDPOINT_PATTERN.exec(text.trim()) ?? [];
   if (address !== undefined && Number(port) >= 1 && Number(port) <= 65_535)
     return { scheme: scheme?.toLowerCase(), address };
   throw invalidArgument(`an endpoint must be host:port or a URL with a port, not ${JSON.stringify(text)}`);

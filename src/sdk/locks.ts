@@ -6,11 +6,11 @@
  * A's key, and C watches B's. If B gives up, C reads the queue again and watches A's key.
  */
 import type { KeyValue } from "../../proto/etcd/kv.ts";
-import { bytesArgument, keyOf, rangeArgument, requireOptions, type Range } from "./arguments.ts";
+import { bytesArgument, keyArgument, rangeArgument, requireKnownOptions, type Range } from "./arguments.ts";
 import {
   abortError,
   linkedAbortController,
-  leftMs,
+  timeLeftMs,
   onAbort,
   sleep,
   withinBudget,
@@ -26,7 +26,7 @@ import { ResumingWatch, falseIfTransient } from "./watch.ts";
 
 const RETRY_DELAY_MS = 100;
 
-export interface Contender {
+export interface LockContender {
   readonly connection: FailoverConnection;
   readonly name: string;
   readonly value: string;
@@ -44,40 +44,43 @@ export interface HeldLock extends Lock {
 }
 
 /** The guard of an acquired lock, and a revision at which its key was first in the queue. */
-type Acquisition = readonly [Guard, number];
+type GuardAndRevision = readonly [Guard, number];
 
 /** Waits for the lock. A contender that loses its lease while it waits queues again. Rejects with KvError. */
-export function acquire(contender: Contender, budget: TimeBudget): Promise<HeldLock> {
-  return acquireBy(waitForTurn, contender, budget);
+export function acquire(contender: LockContender, budget: TimeBudget): Promise<HeldLock> {
+  return acquireWithStrategy(waitForTurn, contender, budget);
 }
 
 /** Acquires the lock without waiting. Resolves to undefined if another contender holds it. Rejects with KvError. */
-export async function acquireIfFree(contender: Contender, budget: TimeBudget): Promise<HeldLock | undefined> {
+export async function acquireIfFree(
+  contender: LockContender,
+  budget: TimeBudget,
+): Promise<HeldLock | undefined> {
   // Read first, so that polling a lock that is held causes no writes.
   const { kvs } = await contender.connection.read(
     RPCS.range,
-    { ...queueOf(contender.name), limit: 1, keys_only: true },
+    { ...lockQueueRange(contender.name), limit: 1, keys_only: true },
     budget,
   );
   if (kvs.length > 0) return undefined;
   try {
-    return await acquireBy(joinEmptyQueue, contender, budget);
+    return await acquireWithStrategy(joinEmptyQueue, contender, budget);
   } catch (error) {
     if (hasCode(error, "conflict")) return undefined;
     throw error;
   }
 }
 
-async function acquireBy(
+async function acquireWithStrategy(
   takeTurn: typeof waitForTurn,
-  contender: Contender,
+  contender: LockContender,
   budget: TimeBudget,
 ): Promise<HeldLock> {
   const { connection, name } = contender;
-  const queue = queueOf(name);
+  const queue = lockQueueRange(name);
   for (let isFirst = true; ; isFirst = false) {
-    const lease = await contender.newLease(callBudgetOf(connection, budget)).catch((error: unknown) => {
-      if (isFirst || leftMs(budget) <= RETRY_DELAY_MS) throw error;
+    const lease = await contender.newLease(singleCallBudget(connection, budget)).catch((error: unknown) => {
+      if (isFirst || timeLeftMs(budget) <= RETRY_DELAY_MS) throw error;
       return falseIfTransient(error);
     });
     if (lease === false) continue;
@@ -94,7 +97,7 @@ async function acquireBy(
       await lease[Symbol.asyncDispose]();
       if (budget.signal?.aborted === true) throw abortError(budget.signal);
       if (!hasCode(error, "leaseExpired", "lockLost", "unknownOutcome", "unavailable")) throw error;
-      if (leftMs(budget) <= RETRY_DELAY_MS)
+      if (timeLeftMs(budget) <= RETRY_DELAY_MS)
         throw new KvError("unavailable", `timed out: ${error.message}`, { cause: error });
       await sleep(RETRY_DELAY_MS, budget);
     } finally {
@@ -108,20 +111,22 @@ async function acquireBy(
  * attempt thus leaves no key that others could mistake for the holder's.
  */
 async function joinEmptyQueue(
-  { connection, name, value }: Contender,
+  { connection, name, value }: LockContender,
   queue: Range,
   lease: HeldLease,
   budget: TimeBudget,
-): Promise<Acquisition> {
+): Promise<GuardAndRevision> {
   const key = contenderKey(name, lease);
   const isEmpty = { ...queue, target: "CREATE", create_revision: 0 } as const;
   const request = {
     compare: [isEmpty],
-    success: [{ request_put: { key: keyOf(key), value: bytesArgument(value, "a value"), lease: lease.id } }],
-    failure: [{ request_range: { key: keyOf(key) } }],
+    success: [
+      { request_put: { key: keyArgument(key), value: bytesArgument(value, "a value"), lease: lease.id } },
+    ],
+    failure: [{ request_range: { key: keyArgument(key) } }],
   };
   // The transaction is idempotent, so it is retried like a read: a second attempt finds the key that the first has put.
-  const response = await connection.read(RPCS.txn, request, callBudgetOf(connection, budget));
+  const response = await connection.read(RPCS.txn, request, singleCallBudget(connection, budget));
   const created = response.succeeded
     ? responseRevision(response)
     : response.responses[0]?.response_range?.kvs[0]?.create_revision;
@@ -130,16 +135,18 @@ async function joinEmptyQueue(
 }
 
 async function waitForTurn(
-  { connection, name, value }: Contender,
+  { connection, name, value }: LockContender,
   queue: Range,
   lease: HeldLease,
   budget: TimeBudget,
-): Promise<Acquisition> {
+): Promise<GuardAndRevision> {
   const key = contenderKey(name, lease);
-  const put = { key: keyOf(key), value: bytesArgument(value, "a value"), lease: lease.id };
+  const put = { key: keyArgument(key), value: bytesArgument(value, "a value"), lease: lease.id };
   const guard = {
     key,
-    fencingToken: responseRevision(await connection.write(RPCS.put, put, callBudgetOf(connection, budget))),
+    fencingToken: responseRevision(
+      await connection.write(RPCS.put, put, singleCallBudget(connection, budget)),
+    ),
   };
   const before = {
     ...queue,
@@ -153,15 +160,15 @@ async function waitForTurn(
       connection,
       { success: [{ request_range: before }] },
       guard,
-      callBudgetOf(connection, budget),
+      singleCallBudget(connection, budget),
     );
     const ahead = response.responses[0]?.response_range?.kvs[0];
     if (ahead === undefined) return [guard, responseRevision(response)];
     await withinBudget(
-      nextChange(connection, { key: ahead.key }, responseRevision(response), budget.signal),
+      waitForNextChange(connection, { key: ahead.key }, responseRevision(response), budget.signal),
       budget,
     );
-    if (leftMs(budget) < 2)
+    if (timeLeftMs(budget) < 2)
       throw new KvError("conflict", `the lock ${JSON.stringify(name)} did not become free in time`);
   }
 }
@@ -185,8 +192,8 @@ function newHeldLock(
   // The lock's key is watched, because an operator can delete it while lease renewals keep succeeding.
   const watchKey = async (): Promise<void> => {
     for (let checked = revision; !signal.aborted;) {
-      await nextChange(connection, { key: keyOf(guard.key) }, checked, signal);
-      const response = await sendGuardedTxn(connection, {}, guard, connection.budgetOf({ signal })).catch(
+      await waitForNextChange(connection, { key: keyArgument(guard.key) }, checked, signal);
+      const response = await sendGuardedTxn(connection, {}, guard, connection.newBudget({ signal })).catch(
         falseIfTransient,
       );
       if (response !== false) checked = responseRevision(response);
@@ -219,9 +226,9 @@ export async function readQueueHead(
   options: CallOptions,
 ): Promise<readonly [KeyValue | undefined, number]> {
   requireName(name);
-  requireOptions(options);
-  const request = { ...queueOf(name), sort_target: "CREATE", sort_order: "ASCEND", limit: 1 } as const;
-  const response = await connection.read(RPCS.range, request, connection.budgetOf(options));
+  requireKnownOptions(options);
+  const request = { ...lockQueueRange(name), sort_target: "CREATE", sort_order: "ASCEND", limit: 1 } as const;
+  const response = await connection.read(RPCS.range, request, connection.newBudget(options));
   return [response.kvs[0], responseRevision(response)];
 }
 
@@ -241,9 +248,9 @@ export async function* observe(
       const [first, revision] = await readQueueHead(connection, name, options);
       if (first?.mod_revision !== yieldedRevision) yield electionLeaderOf(first);
       yieldedRevision = first?.mod_revision;
-      await nextChange(
+      await waitForNextChange(
         connection,
-        first === undefined ? queueOf(name) : { key: first.key },
+        first === undefined ? lockQueueRange(name) : { key: first.key },
         revision,
         options.signal,
       );
@@ -256,7 +263,7 @@ export async function* observe(
 }
 
 /** Resolves when the keys may have changed after a revision, or when the signal is aborted. */
-export async function nextChange(
+export async function waitForNextChange(
   connection: FailoverConnection,
   range: Range,
   after: number,
@@ -278,11 +285,11 @@ function contenderKey(name: string, lease: HeldLease): string {
   return `${name}/${lease.id.toString(16)}`;
 }
 
-function queueOf(name: string): Range {
+function lockQueueRange(name: string): Range {
   return rangeArgument({ prefix: `${name}/` });
 }
 
 /** Returns the deadline and signal for one RPC while waiting for a lock. The RPC gets at most the client's default timeout. */
-function callBudgetOf(connection: FailoverConnection, { deadline, signal }: TimeBudget): TimeBudget {
-  return { deadline: Math.min(deadline, connection.budgetOf().deadline), signal };
+function singleCallBudget(connection: FailoverConnection, { deadline, signal }: TimeBudget): TimeBudget {
+  return { deadline: Math.min(deadline, connection.newBudget().deadline), signal };
 }

@@ -4,14 +4,14 @@ import { linkedAbortController, onAbort, sleep, type TimeBudget } from "../clien
 import type { FailoverConnection } from "../client-core/connection.ts";
 import { KvError, hasCode } from "../client-core/errors.ts";
 import type { HeldLease } from "./lease.ts";
-import { nextChange } from "./locks.ts";
+import { waitForNextChange } from "./locks.ts";
 import { RPCS, responseRevision } from "../client-core/rpcs.ts";
 import type { Registration } from "./types.ts";
 import { warn } from "./warning.ts";
 
-const RETRY: Backoff = { firstMs: 50, maxMs: 2000 };
+const RETRY_BACKOFF: Backoff = { firstMs: 50, maxMs: 2000 };
 
-interface Registrant {
+interface RegistrationParams {
   readonly connection: FailoverConnection;
   readonly key: Buffer;
   readonly value: Buffer;
@@ -19,11 +19,11 @@ interface Registrant {
 }
 
 export class HeldRegistration implements Registration {
-  readonly #registrant: Registrant;
-  readonly #ended: AbortController;
+  readonly #params: RegistrationParams;
+  readonly #endController: AbortController;
   /** The leases of this registration to which the key may still be attached, by id. */
-  readonly #leases = new Map<bigint, HeldLease>();
-  #lease: HeldLease;
+  readonly #ownLeasesById = new Map<bigint, HeldLease>();
+  #currentLease: HeldLease;
   /** The lease that the key had when it was last read. */
   #keyLeaseId: bigint | undefined;
   #connection: FailoverConnection;
@@ -33,15 +33,15 @@ export class HeldRegistration implements Registration {
    */
   #overwritesForeignKey = false;
   /** The last warning since the key was last registered, so that retries do not repeat it. */
-  #warning: string | undefined;
+  #lastWarning: string | undefined;
 
-  private constructor(registrant: Registrant, lease: HeldLease) {
-    this.#registrant = registrant;
+  private constructor(registrant: RegistrationParams, lease: HeldLease) {
+    this.#params = registrant;
     this.#connection = registrant.connection;
-    this.#ended = linkedAbortController(registrant.connection.closed);
-    this.#lease = lease;
+    this.#endController = linkedAbortController(registrant.connection.closed);
+    this.#currentLease = lease;
     this.#keyLeaseId = lease.id;
-    this.#leases.set(lease.id, lease);
+    this.#ownLeasesById.set(lease.id, lease);
     void this.#keepRegistered().catch((error: KvError) => {
       if (error.code !== "closed") this.#warn(`has ended: ${error.message}`);
       return this.#end(error);
@@ -49,7 +49,7 @@ export class HeldRegistration implements Registration {
   }
 
   /** Replaces the key if it exists: a restarted process must not wait for the lease of its predecessor. Rejects with KvError. */
-  static async register(registrant: Registrant, budget: TimeBudget): Promise<HeldRegistration> {
+  static async register(registrant: RegistrationParams, budget: TimeBudget): Promise<HeldRegistration> {
     const { connection, key, value, newLease } = registrant;
     for (;;) {
       const lease = await newLease(budget, connection);
@@ -70,12 +70,14 @@ export class HeldRegistration implements Registration {
   }
 
   get isRegistered(): boolean {
-    this.#lease.checkExpiry();
-    return this.#keyLeaseId === this.#lease.id && !this.#lease.signal.aborted && !this.signal.aborted;
+    this.#currentLease.checkExpiry();
+    return (
+      this.#keyLeaseId === this.#currentLease.id && !this.#currentLease.signal.aborted && !this.signal.aborted
+    );
   }
 
   get signal(): AbortSignal {
-    return this.#ended.signal;
+    return this.#endController.signal;
   }
 
   get error(): KvError | undefined {
@@ -90,8 +92,8 @@ export class HeldRegistration implements Registration {
 
   /** Ends the registration. It revokes the leases instead of deleting the key, which another process may own by now. */
   async #end(reason: KvError): Promise<void> {
-    this.#ended.abort(reason);
-    await Promise.all(Array.from(this.#leases.values(), (lease) => lease[Symbol.asyncDispose]()));
+    this.#endController.abort(reason);
+    await Promise.all(Array.from(this.#ownLeasesById.values(), (lease) => lease[Symbol.asyncDispose]()));
   }
 
   /** Puts the key again whenever it is lost. Rejects when the registration is closed, or after a permanent error. */
@@ -99,24 +101,24 @@ export class HeldRegistration implements Registration {
     const { signal } = this;
     for (let failures = 0; ;) {
       signal.throwIfAborted();
-      const { replaced } = this.#connection;
-      const attempt = linkedAbortController(signal, replaced);
-      const forget = onAbort(replaced, () => this.#lease.stopRenewing());
+      const { clusterReplaced } = this.#connection;
+      const attempt = linkedAbortController(signal, clusterReplaced);
+      const forget = onAbort(clusterReplaced, () => this.#currentLease.stopRenewing());
       try {
-        if (this.#lease.signal.aborted) {
-          const budget = this.#connection.budgetOf({ signal: attempt.signal });
-          this.#lease = await this.#registrant.newLease(budget, this.#connection);
+        if (this.#currentLease.signal.aborted) {
+          const budget = this.#connection.newBudget({ signal: attempt.signal });
+          this.#currentLease = await this.#params.newLease(budget, this.#connection);
         }
-        this.#leases.set(this.#lease.id, this.#lease);
+        this.#ownLeasesById.set(this.#currentLease.id, this.#currentLease);
         attempt.signal.throwIfAborted();
-        await this.#putOrWatch(this.#lease);
+        await this.#putOrWatch(this.#currentLease);
         failures = 0;
       } catch (error) {
-        if (replaced.aborted || hasCode(error, "clusterChanged")) this.#startOver();
-        else if (hasCode(error, "leaseExpired")) this.#lease.stopRenewing();
+        if (clusterReplaced.aborted || hasCode(error, "clusterChanged")) this.#switchToLatestCluster();
+        else if (hasCode(error, "leaseExpired")) this.#currentLease.stopRenewing();
         else if (hasCode(error, "noSpace")) this.#warn("waits until the cluster has space");
         else if (!hasCode(error, "unavailable", "overloaded", "unknownOutcome")) throw error;
-        await sleep(backoffMs(RETRY, ++failures) * (0.5 + Math.random()), { signal });
+        await sleep(backoffMs(RETRY_BACKOFF, ++failures) * (0.5 + Math.random()), { signal });
       } finally {
         forget();
         attempt.abort();
@@ -124,18 +126,19 @@ export class HeldRegistration implements Registration {
     }
   }
 
-  #startOver(): void {
+  #switchToLatestCluster(): void {
     this.#warn("starts over, because a restored or different cluster has answered");
-    this.#lease.stopRenewing();
-    this.#connection = this.#connection.latest;
+    this.#currentLease.stopRenewing();
+    this.#connection = this.#connection.latestConnection;
     // Overwrite the key in the new cluster, unless another process had already taken the key over in the old one.
-    this.#overwritesForeignKey ||= this.#keyLeaseId === undefined || this.#leases.has(this.#keyLeaseId);
+    this.#overwritesForeignKey ||=
+      this.#keyLeaseId === undefined || this.#ownLeasesById.has(this.#keyLeaseId);
   }
 
   #warn(what: string): void {
-    if (what === this.#warning || this.signal.aborted) return;
-    this.#warning = what;
-    warn(`the registration of ${JSON.stringify(this.#registrant.key.toString())} ${what}`);
+    if (what === this.#lastWarning || this.signal.aborted) return;
+    this.#lastWarning = what;
+    warn(`the registration of ${JSON.stringify(this.#params.key.toString())} ${what}`);
   }
 
   /**
@@ -144,24 +147,24 @@ export class HeldRegistration implements Registration {
    */
   async #putOrWatch(lease: HeldLease): Promise<void> {
     const connection = this.#connection;
-    const { key, value } = this.#registrant;
-    const budget = connection.budgetOf({ signal: lease.signal });
+    const { key, value } = this.#params;
+    const budget = connection.newBudget({ signal: lease.signal });
     const response = await connection.read(RPCS.range, { key }, budget);
     const [stored] = response.kvs;
     this.#keyLeaseId = stored?.lease;
-    for (const id of this.#leases.keys())
-      if (id !== lease.id && id !== this.#keyLeaseId) this.#leases.delete(id);
+    for (const id of this.#ownLeasesById.keys())
+      if (id !== lease.id && id !== this.#keyLeaseId) this.#ownLeasesById.delete(id);
     if (
       stored === undefined ||
-      (stored.lease !== lease.id && (this.#overwritesForeignKey || this.#leases.has(stored.lease)))
+      (stored.lease !== lease.id && (this.#overwritesForeignKey || this.#ownLeasesById.has(stored.lease)))
     ) {
       const isUnchanged = { key, target: "MOD", mod_revision: stored?.mod_revision ?? 0 } as const;
       const put = { request_put: { key, value, lease: lease.id } };
       await connection.write(RPCS.txn, { compare: [isUnchanged], success: [put] }, budget);
     } else {
       this.#overwritesForeignKey = false;
-      this.#warning = undefined;
-      await nextChange(connection, { key }, responseRevision(response), lease.signal);
+      this.#lastWarning = undefined;
+      await waitForNextChange(connection, { key }, responseRevision(response), lease.signal);
     }
   }
 }

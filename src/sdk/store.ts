@@ -1,4 +1,4 @@
-import { integerOf, keyOf, leaseIdOf, requireOptions } from "./arguments.ts";
+import { integerArgument, keyArgument, leaseIdOf, requireKnownOptions } from "./arguments.ts";
 import type { FailoverConnection } from "../client-core/connection.ts";
 import { KvError, invalidArgument } from "../client-core/errors.ts";
 import type { ClientResources } from "./client-resources.ts";
@@ -10,7 +10,7 @@ import { RPCS, responseRevision } from "../client-core/rpcs.ts";
 import { sendGuardedTxn, transactionRequest } from "./transaction.ts";
 import type { UpdateQueues } from "./update-queues.ts";
 import type { Store } from "./types.ts";
-import { newUpdate } from "./update.ts";
+import { createUpdateMethod } from "./update.ts";
 import { decodeKeyValue, type Codec } from "./values.ts";
 
 /**
@@ -25,18 +25,18 @@ export function newStore<Value, Input>(
 ): Store<Value, Input> {
   const store: Store<Value, Input> = {
     async get(key, options = {}) {
-      requireOptions(options, "revision");
-      const request = { key: keyOf(key), revision: integerOf(options.revision, "revision") };
-      const [kv] = (await connection.read(RPCS.range, request, connection.budgetOf(options))).kvs;
+      requireKnownOptions(options, "revision");
+      const request = { key: keyArgument(key), revision: integerArgument(options.revision, "revision") };
+      const [kv] = (await connection.read(RPCS.range, request, connection.newBudget(options))).kvs;
       return kv && decodeKeyValue(kv, codec);
     },
 
     async put(key, value, options = {}) {
-      requireOptions(options, "ttl", "lease", "guard");
+      requireKnownOptions(options, "ttl", "lease", "guard");
       const { ttl, lease, guard } = options;
       if (ttl !== undefined && lease !== undefined) throw invalidArgument("give either ttl or lease");
-      const budget = connection.budgetOf(options);
-      const put = { key: keyOf(key), lease: leaseIdOf(lease), value: await codec.encode(value) };
+      const budget = connection.newBudget(options);
+      const put = { key: keyArgument(key), lease: leaseIdOf(lease), value: await codec.encode(value) };
       if (ttl !== undefined) put.lease = (await requestLease(connection, ttl, budget)).ID;
       const written =
         guard === undefined
@@ -46,20 +46,25 @@ export function newStore<Value, Input>(
     },
 
     async delete(keys, options = {}) {
-      requireOptions(options, "guard");
+      requireKnownOptions(options, "guard");
       const request = await transactionRequest({ success: [{ delete: keys }] }, codec);
-      const response = await sendGuardedTxn(connection, request, options.guard, connection.budgetOf(options));
+      const response = await sendGuardedTxn(
+        connection,
+        request,
+        options.guard,
+        connection.newBudget(options),
+      );
       return {
         revision: responseRevision(response),
         deleted: Number(response.responses[0]?.response_delete_range?.deleted),
       };
     },
 
-    update: newUpdate(connection, codec, updateQueues),
+    update: createUpdateMethod(connection, codec, updateQueues),
 
     async transaction(transaction, options = {}) {
-      requireOptions(options, "guard");
-      const budget = connection.budgetOf(options);
+      requireKnownOptions(options, "guard");
+      const budget = connection.newBudget(options);
       const response = await sendGuardedTxn(
         connection,
         await transactionRequest(transaction, codec),
@@ -91,9 +96,9 @@ export function newStore<Value, Input>(
   };
   return {
     ...store,
-    put: resources.awaitedAtClose(store.put),
-    delete: resources.awaitedAtClose(store.delete),
-    update: resources.awaitedAtClose(store.update),
-    transaction: resources.awaitedAtClose(store.transaction),
+    put: resources.trackWriteForClose(store.put),
+    delete: resources.trackWriteForClose(store.delete),
+    update: resources.trackWriteForClose(store.update),
+    transaction: resources.trackWriteForClose(store.transaction),
   };
 }

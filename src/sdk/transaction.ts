@@ -1,6 +1,6 @@
 /** Builds etcd Txn requests, and can make them conditional on a lock being held. */
 import type { Compare, RequestOp, TxnRequest, TxnResponse } from "../../proto/etcd/rpc.ts";
-import { integerOf, keyOf, leaseIdOf, rangeArgument, requireKnownFields } from "./arguments.ts";
+import { integerArgument, keyArgument, leaseIdOf, rangeArgument, requireKnownFields } from "./arguments.ts";
 import type { TimeBudget } from "../client-core/budget.ts";
 import type { FailoverConnection } from "../client-core/connection.ts";
 import { KvError, invalidArgument } from "../client-core/errors.ts";
@@ -8,8 +8,8 @@ import { RPCS, type RequestFields } from "../client-core/rpcs.ts";
 import type { Condition, Guard, Operation, Transaction } from "./types.ts";
 import type { Codec } from "./values.ts";
 
-const RELATIONS = { "=": "EQUAL", "!=": "NOT_EQUAL", "<": "LESS", ">": "GREATER" } as const;
-const NUMERIC_TARGETS = [
+const COMPARE_RESULT_BY_OPERATOR = { "=": "EQUAL", "!=": "NOT_EQUAL", "<": "LESS", ">": "GREATER" } as const;
+const NUMERIC_COMPARE_TARGETS = [
   ["version", "VERSION", "version"],
   ["createRevision", "CREATE", "create_revision"],
   ["modRevision", "MOD", "mod_revision"],
@@ -21,8 +21,10 @@ export async function transactionRequest<Input>(
 ): Promise<RequestFields<TxnRequest>> {
   requireKnownFields(transaction, "compare", "success", "failure");
   const requestsOf = (all: readonly Operation<Input>[] = []): Promise<RequestFields<RequestOp>[]> =>
-    Promise.all(all.map((each) => requestOf(each, codec)));
-  const comparisons = Promise.all((transaction.compare ?? []).map((each) => comparisonsOf(each, codec)));
+    Promise.all(all.map((each) => operationToRequestOp(each, codec)));
+  const comparisons = Promise.all(
+    (transaction.compare ?? []).map((each) => conditionToCompares(each, codec)),
+  );
   const [compare, success, failure] = await Promise.all([
     comparisons,
     requestsOf(transaction.success),
@@ -39,11 +41,15 @@ export async function sendGuardedTxn(
   budget: TimeBudget,
 ): Promise<TxnResponse> {
   const send = (sent: RequestFields<TxnRequest>): Promise<TxnResponse> =>
-    connection[onlyReads(request) ? "read" : "write"](RPCS.txn, sent, budget);
+    connection[isReadOnlyTxnRequest(request) ? "read" : "write"](RPCS.txn, sent, budget);
   if (guard === undefined) return send(request);
-  if (typeof guard?.key !== "string" || integerOf(guard.fencingToken, "fencingToken") === 0)
+  if (typeof guard?.key !== "string" || integerArgument(guard.fencingToken, "fencingToken") === 0)
     throw invalidArgument("guard must be that of a lock");
-  const isHeld = { key: keyOf(guard.key), target: "CREATE", create_revision: guard.fencingToken } as const;
+  const isHeld = {
+    key: keyArgument(guard.key),
+    target: "CREATE",
+    create_revision: guard.fencingToken,
+  } as const;
   const { header, responses } = await send({ compare: [isHeld], success: [{ request_txn: request }] });
   const response = responses[0]?.response_txn;
   if (!response)
@@ -51,21 +57,22 @@ export async function sendGuardedTxn(
   return { ...response, header };
 }
 
-export function onlyReads({ success = [], failure = [] }: RequestFields<TxnRequest>): boolean {
+export function isReadOnlyTxnRequest({ success = [], failure = [] }: RequestFields<TxnRequest>): boolean {
   return [...success, ...failure].every((each) => "request_range" in each);
 }
 
-async function comparisonsOf<Input>(
+async function conditionToCompares<Input>(
   condition: Condition<Input>,
   codec: Codec<unknown, Input>,
 ): Promise<readonly RequestFields<Compare>[]> {
-  requireKnownFields(condition, "key", "is", "value", ...NUMERIC_TARGETS.map(([name]) => name));
-  const [key, result] = [keyOf(condition.key), RELATIONS[condition.is ?? "="]];
-  if (result === undefined) throw invalidArgument(`is must be one of ${Object.keys(RELATIONS).join(" ")}`);
+  requireKnownFields(condition, "key", "is", "value", ...NUMERIC_COMPARE_TARGETS.map(([name]) => name));
+  const [key, result] = [keyArgument(condition.key), COMPARE_RESULT_BY_OPERATOR[condition.is ?? "="]];
+  if (result === undefined)
+    throw invalidArgument(`is must be one of ${Object.keys(COMPARE_RESULT_BY_OPERATOR).join(" ")}`);
   if (typeof condition.value === "number" && (result === "LESS" || result === "GREATER"))
     throw invalidArgument("values are compared as bytes, where 10 is less than 9: compare numbers in update");
-  const all = NUMERIC_TARGETS.flatMap(([name, target, field]): RequestFields<Compare>[] =>
-    name in condition ? [{ key, result, target, [field]: integerOf(condition[name], name, 0) }] : [],
+  const all = NUMERIC_COMPARE_TARGETS.flatMap(([name, target, field]): RequestFields<Compare>[] =>
+    name in condition ? [{ key, result, target, [field]: integerArgument(condition[name], name, 0) }] : [],
   );
   if ("value" in condition)
     all.push({ key, result, target: "VALUE", value: await codec.encode(condition.value) });
@@ -74,7 +81,7 @@ async function comparisonsOf<Input>(
   return all;
 }
 
-async function requestOf<Input>(
+async function operationToRequestOp<Input>(
   operation: Operation<Input>,
   codec: Codec<unknown, Input>,
 ): Promise<RequestFields<RequestOp>> {
@@ -82,14 +89,14 @@ async function requestOf<Input>(
     requireKnownFields(operation, "put", "value", "lease");
     return {
       request_put: {
-        key: keyOf(operation.put),
+        key: keyArgument(operation.put),
         lease: leaseIdOf(operation.lease),
         value: await codec.encode(operation.value),
       },
     };
   }
   if (Object.keys(operation).length === 1 && "get" in operation)
-    return { request_range: { key: keyOf(operation.get) } };
+    return { request_range: { key: keyArgument(operation.get) } };
   if (Object.keys(operation).length > 1 || !("delete" in operation))
     throw invalidArgument("an operation has one of get, put and delete");
   const keys = operation.delete;

@@ -13,28 +13,28 @@ import { withinBudget, type TimeBudget } from "../client-core/budget.ts";
  * Without a limit, a callback that awaits such an update would deadlock. The limit is short enough to leave time for a
  * retry.
  */
-const MAX_CALLBACK_MS = 2500;
+const MAX_CALLBACK_BLOCKING_MS = 2500;
 
 /** Runs the user's callback of an update. */
-type CallFunction = <Result>(change: () => Result | Promise<Result>) => Promise<Result>;
+type CallbackRunner = <Result>(change: () => Result | Promise<Result>) => Promise<Result>;
 
 interface QueuedUpdate {
-  readonly depth: number;
+  readonly nestingDepth: number;
 }
 
 export class UpdateQueues {
   /** For each queue, a promise that resolves when its last update has finished. */
   readonly #queueTails = new Map<string, Promise<unknown>>();
-  readonly #open = new Set<QueuedUpdate>();
-  readonly #enclosing = new AsyncLocalStorage<QueuedUpdate>();
-  #views = 0;
+  readonly #unfinishedUpdates = new Set<QueuedUpdate>();
+  readonly #enclosingUpdate = new AsyncLocalStorage<QueuedUpdate>();
+  #lastViewId = 0;
 
   /**
    * Returns an id for a new view of the store, such as `kv.json()`. Within one view, the updates of a key always run in
    * order, however slow their callbacks are.
    */
-  addView(): number {
-    return ++this.#views;
+  allocateViewId(): number {
+    return ++this.#lastViewId;
   }
 
   /** Runs `update` once it is first in the queues of all its keys, or when the budget has ended. */
@@ -42,19 +42,21 @@ export class UpdateQueues {
     view: number,
     keys: readonly string[],
     budget: TimeBudget,
-    update: (call: CallFunction) => Promise<Result>,
+    update: (call: CallbackRunner) => Promise<Result>,
   ): Promise<Result> {
-    const outer = this.#enclosing.getStore();
-    const turn = { depth: outer !== undefined && this.#open.has(outer) ? outer.depth + 1 : 0 };
-    const inClient = this.#enqueue(keys.map((key) => `all/${turn.depth}/${key}`));
-    const inView = this.#enqueue(keys.map((key) => `${view}/${turn.depth}/${key}`));
+    const outer = this.#enclosingUpdate.getStore();
+    const turn = {
+      nestingDepth: outer !== undefined && this.#unfinishedUpdates.has(outer) ? outer.nestingDepth + 1 : 0,
+    };
+    const inClient = this.#enqueue(keys.map((key) => `all/${turn.nestingDepth}/${key}`));
+    const inView = this.#enqueue(keys.map((key) => `${view}/${turn.nestingDepth}/${key}`));
     let overdue: ReturnType<typeof setTimeout> | undefined;
-    this.#open.add(turn);
+    this.#unfinishedUpdates.add(turn);
     try {
       await withinBudget(Promise.all([inClient.earlier, inView.earlier]), budget);
       return await update(async (change) => {
-        overdue = setTimeout(inClient.leave, MAX_CALLBACK_MS).unref();
-        const result = await this.#enclosing.run(turn, change);
+        overdue = setTimeout(inClient.leave, MAX_CALLBACK_BLOCKING_MS).unref();
+        const result = await this.#enclosingUpdate.run(turn, change);
         clearTimeout(overdue);
         return result;
       });
@@ -62,9 +64,9 @@ export class UpdateQueues {
       clearTimeout(overdue);
       inClient.leave();
       inView.leave();
-      this.#open.delete(turn);
+      this.#unfinishedUpdates.delete(turn);
       // On Node.js 20, an enabled AsyncLocalStorage slows down every promise of the process.
-      if (this.#open.size === 0) this.#enclosing.disable();
+      if (this.#unfinishedUpdates.size === 0) this.#enclosingUpdate.disable();
     }
   }
 

@@ -2,11 +2,11 @@
 import type { KeyValue } from "../../proto/etcd/kv.ts";
 import type { Compare, TxnRequest } from "../../proto/etcd/rpc.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
-import { keyOf, requireOptions } from "./arguments.ts";
+import { keyArgument, requireKnownOptions } from "./arguments.ts";
 import {
   abortError,
   linkedAbortController,
-  leftMs,
+  timeLeftMs,
   sleep,
   withinBudget,
   type TimeBudget,
@@ -31,10 +31,12 @@ const MAX_COMPARED_BYTES = 256 * 1024;
  */
 const MAX_COMPARED_KEYS = 63;
 
-type ChangeOne<Value, Input> = (old: Value | undefined) => Input | Promise<Input>;
-type ChangeAll<Value, Input> = (old: (Value | undefined)[]) => readonly Input[] | Promise<readonly Input[]>;
+type SingleKeyUpdater<Value, Input> = (old: Value | undefined) => Input | Promise<Input>;
+type MultiKeyUpdater<Value, Input> = (
+  old: (Value | undefined)[],
+) => readonly Input[] | Promise<readonly Input[]>;
 
-interface Update<Value, Input> {
+interface UpdateParams<Value, Input> {
   readonly connection: FailoverConnection;
   readonly codec: Codec<Value, Input>;
   readonly keys: readonly Buffer[];
@@ -42,26 +44,26 @@ interface Update<Value, Input> {
   readonly budget: TimeBudget;
 }
 
-interface Updated<Input> {
+interface UpdateResult<Input> {
   readonly revision: number;
   readonly values: readonly Input[];
 }
 
-export function newUpdate<Value, Input>(
+export function createUpdateMethod<Value, Input>(
   connection: FailoverConnection,
   codec: Codec<Value, Input>,
   queues: UpdateQueues,
 ): Store<Value, Input>["update"] {
-  const view = queues.addView();
+  const view = queues.allocateViewId();
 
   const queueUpdate = (
     given: readonly Bytes[],
-    change: ChangeAll<Value, Input>,
+    change: MultiKeyUpdater<Value, Input>,
     options: WriteOptions,
-  ): Promise<Updated<Input>> => {
-    requireOptions(options, "guard");
-    const keys = Array.from(given, keyOf);
-    const budget = connection.budgetOf(options);
+  ): Promise<UpdateResult<Input>> => {
+    requireKnownOptions(options, "guard");
+    const keys = Array.from(given, keyArgument);
+    const budget = connection.newBudget(options);
     const names = keys.map((key) => key.toString("latin1"));
     if (keys.length === 0) throw invalidArgument("an update needs at least one key");
     if (new Set(names).size < names.length) throw invalidArgument("the keys of an update must differ");
@@ -72,17 +74,17 @@ export function newUpdate<Value, Input>(
 
   return (async (keys: Bytes | Bytes[], change: unknown, options: WriteOptions = {}) => {
     if (typeof change !== "function") throw invalidArgument("an update needs a function");
-    if (Array.isArray(keys)) return queueUpdate(keys, change as ChangeAll<Value, Input>, options);
-    const changeOne = change as ChangeOne<Value, Input>;
+    if (Array.isArray(keys)) return queueUpdate(keys, change as MultiKeyUpdater<Value, Input>, options);
+    const changeOne = change as SingleKeyUpdater<Value, Input>;
     const { revision, values } = await queueUpdate([keys], async ([old]) => [await changeOne(old)], options);
     return { revision, value: values[0] };
   }) as Store<Value, Input>["update"];
 }
 
 async function update<Value, Input>(
-  { connection, codec, keys, guard, budget }: Update<Value, Input>,
-  change: ChangeAll<Value, Input>,
-): Promise<Updated<Input>> {
+  { connection, codec, keys, guard, budget }: UpdateParams<Value, Input>,
+  change: MultiKeyUpdater<Value, Input>,
+): Promise<UpdateResult<Input>> {
   for (let conflicts = 1; ; conflicts++) {
     const startMs = performance.now();
     const old = await readAll(connection, keys, budget);
@@ -100,7 +102,7 @@ async function update<Value, Input>(
     if (response.succeeded) return { revision: responseRevision(response), values };
     await sleep(Math.random() * backoffMs(CONFLICT_BACKOFF, conflicts), budget);
     // The update gives up early, because an attempt that the deadline cuts short would have an unknown outcome.
-    if (leftMs(budget) < 2 * (performance.now() - startMs)) {
+    if (timeLeftMs(budget) < 2 * (performance.now() - startMs)) {
       const names = keys.map((key) => JSON.stringify(key.toString())).join(" or ");
       throw new KvError("conflict", `other writes to ${names} came first, ${conflicts} times`);
     }

@@ -13,13 +13,16 @@ export interface Codec<Value, Input> {
 
 const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
-export const BYTES: Codec<Uint8Array, Bytes> = {
+export const BYTES_CODEC: Codec<Uint8Array, Bytes> = {
   encode: (value) => bytesArgument(value, "a value"),
   // The bytes are copied, because a view would keep the whole response in memory.
   decode: (bytes) => new Uint8Array(bytes),
 };
 
-export const TEXT: Codec<string, Bytes> = { encode: BYTES.encode, decode: (bytes) => utf8.decode(bytes) };
+export const TEXT_CODEC: Codec<string, Bytes> = {
+  encode: BYTES_CODEC.encode,
+  decode: (bytes) => utf8.decode(bytes),
+};
 
 export function jsonCodec<Input, Output>(schema: Schema<Input, Output> | undefined): Codec<Output, Input> {
   const parse = async (json: string): Promise<Output> => {
@@ -82,7 +85,7 @@ export function invalidValue(kv: KeyValue, cause: unknown): KvError {
 /** Decodes a key-value pair. Rejects with KvError "invalidValue". */
 export async function decodeKeyValue<Value>(kv: KeyValue, codec: Codec<Value, never>): Promise<Entry<Value>> {
   try {
-    return serializable({
+    return withToJson({
       key: kv.key.toString(),
       keyBytes: new Uint8Array(kv.key),
       value: await codec.decode(kv.value),
@@ -103,12 +106,12 @@ export async function decodeKeyChange<Value>(
 ): Promise<Change<Value>> {
   const revision = Number(kv.mod_revision);
   if (kv.version > 0n)
-    return serializable({ type: "put" as const, revision, ...(await decodeKeyValue(kv, codec)) });
+    return withToJson({ type: "put" as const, revision, ...(await decodeKeyValue(kv, codec)) });
   return { type: "delete", revision, key: kv.key.toString(), keyBytes: new Uint8Array(kv.key) };
 }
 
 /** Resolves to the decoded item. If the value is invalid and `onInvalid` is set, calls it and resolves to undefined. */
-export function unlessInvalid<Item>(
+export function skipIfInvalidValue<Item>(
   decoded: Promise<Item>,
   { onInvalid }: InvalidOptions,
 ): Promise<Item | undefined> {
@@ -124,7 +127,7 @@ export function unlessInvalid<Item>(
  * Adds `toJSON`, because JSON.stringify throws on the bigint `lease`. It is not enumerable, so clones and comparisons
  * ignore it.
  */
-function serializable<Item extends Entry<unknown>>(entry: Item): Item {
+function withToJson<Item extends Entry<unknown>>(entry: Item): Item {
   return entry.lease === undefined ? entry : Object.defineProperty(entry, "toJSON", { value: entryToJson });
 }
 

@@ -10,13 +10,13 @@ import type { KeyValue } from "../../proto/etcd/kv.ts";
 import type { WatchResponse } from "../../proto/etcd/rpc.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { errorNameOf, type ErrorName } from "../client-core/error-names.ts";
-import { integerOf, type Range } from "./arguments.ts";
+import { integerArgument, type Range } from "./arguments.ts";
 import { linkedAbortController, onAbort, sleep } from "../client-core/budget.ts";
 import type { FailoverConnection } from "../client-core/connection.ts";
 import type { Endpoint } from "../client-core/endpoint.ts";
 import { KvError, hasCode } from "../client-core/errors.ts";
-import { failureOf } from "../client-core/failure.ts";
-import { reportsProgress } from "./reading/progress.ts";
+import { toAttemptFailure } from "../client-core/failure.ts";
+import { hasReliableProgressNotify } from "./reading/progress.ts";
 import { RPCS, responseRevision } from "../client-core/rpcs.ts";
 import type { ChangesOptions } from "./types.ts";
 
@@ -28,9 +28,9 @@ const MAX_QUEUED_BYTES = 8 * 1024 * 1024;
 const EVENT_OVERHEAD_BYTES = 400;
 /** The interval of progress requests. Without them, an idle watch would fall behind a compaction, and could not resume. */
 const PROGRESS_INTERVAL_MS = 5000;
-const RETRY: Backoff = { firstMs: 10, maxMs: 1000 };
+const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 1000 };
 /** The cancel reasons of a watch that a new login can cure. */
-const NEEDS_LOGIN = new Set<ErrorName | null>(["invalidToken", "noUser", "oldToken"]);
+const ERRORS_FIXED_BY_LOGIN = new Set<ErrorName | null>(["invalidToken", "noUser", "oldToken"]);
 
 export interface RawEvent {
   readonly kv: KeyValue;
@@ -38,7 +38,7 @@ export interface RawEvent {
 }
 
 /** All events of a revision. Without events, it reports that the keys have not changed up to that revision. */
-export interface WholeRevision {
+export interface RevisionEvents {
   readonly revision: number;
   readonly events: readonly RawEvent[];
 }
@@ -60,13 +60,13 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
   readonly #connection: FailoverConnection;
   readonly #range: Range;
   readonly #options: WatchOptions;
-  readonly #started: Promise<void>;
+  readonly #initialRevisionRead: Promise<void>;
   /** The first revision that the watch has not received; 0 until the start revision is known. */
   #nextRevision: number;
   /** The highest revision seen. If the store later reports a lower one, it was restored. */
   #highestRevision: number;
   #clusterId: bigint | undefined;
-  #queue: WholeRevision[] = [];
+  #queue: RevisionEvents[] = [];
   #queuedBytes = 0;
   #stream: { readonly endpoint: Endpoint; readonly askForProgress: () => void } | null = null;
 
@@ -75,10 +75,12 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
     [this.#connection, this.#range, this.#options] = [connection, range, options];
     this.#highestRevision = options.after ?? 0;
     this.#nextRevision =
-      options.after === undefined ? integerOf(options.fromRevision, "fromRevision") : options.after + 1;
-    this.#started = this.#findRevision(options.startsLocally);
-    if (this.#nextRevision === 0) connection.startingWatches.add(this.#started);
-    void this.#started.catch(() => {}).then(() => connection.startingWatches.delete(this.#started));
+      options.after === undefined ? integerArgument(options.fromRevision, "fromRevision") : options.after + 1;
+    this.#initialRevisionRead = this.#readStoreRevision(options.startsLocally);
+    if (this.#nextRevision === 0) connection.startingWatches.add(this.#initialRevisionRead);
+    void this.#initialRevisionRead
+      .catch(() => {})
+      .then(() => connection.startingWatches.delete(this.#initialRevisionRead));
   }
 
   get isStopped(): boolean {
@@ -92,7 +94,7 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
   async askForProgress(): Promise<boolean> {
     const stream = this.#stream;
     if (stream === null) return true;
-    const canAsk = await reportsProgress(this.#connection, stream.endpoint, this.#options);
+    const canAsk = await hasReliableProgressNotify(this.#connection, stream.endpoint, this.#options);
     if (canAsk && stream === this.#stream) stream.askForProgress();
     return canAsk;
   }
@@ -102,22 +104,22 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
       for (const { kv } of events) if (!this.isStopped) yield kv;
   }
 
-  async *revisions(): AsyncGenerator<WholeRevision> {
+  async *revisions(): AsyncGenerator<RevisionEvents> {
     const stop = linkedAbortController(
-      this.#connection.budgetOf(this.#options).signal,
+      this.#connection.newBudget(this.#options).signal,
       this.#connection.closed,
     );
     const { signal } = stop;
     try {
-      await this.#started;
+      await this.#initialRevisionRead;
       for (let failures = 0; !signal.aborted;) {
         const [before, { endpoint }] = [this.#nextRevision, this.#connection];
-        if (endpoint !== null) yield* this.#follow(endpoint, signal);
+        if (endpoint !== null) yield* this.#readOneStream(endpoint, signal);
         failures = this.#nextRevision > before ? 0 : failures + 1;
-        await sleep(backoffMs(RETRY, failures), { signal });
-        while (!(await this.#findRevision().then(() => true, falseIfTransient))) {
+        await sleep(backoffMs(RETRY_BACKOFF, failures), { signal });
+        while (!(await this.#readStoreRevision().then(() => true, falseIfTransient))) {
           await this.#options.onOutage?.(this.#nextRevision);
-          await sleep(backoffMs(RETRY, failures), { signal });
+          await sleep(backoffMs(RETRY_BACKOFF, failures), { signal });
         }
       }
     } catch (error) {
@@ -131,12 +133,12 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
    * Reads the store's revision, and throws if a restore has lowered it. The read also finds a member with a leader, and
    * renews the login.
    */
-  async #findRevision(serializable = false): Promise<void> {
+  async #readStoreRevision(serializable = false): Promise<void> {
     const request = { key: this.#range.key, count_only: true, serializable };
     const response = await this.#connection.read(
       RPCS.range,
       request,
-      this.#connection.budgetOf(this.#options),
+      this.#connection.newBudget(this.#options),
     );
     this.#clusterId = response.header?.cluster_id;
     if (responseRevision(response) < this.#highestRevision) throw clusterChanged();
@@ -148,7 +150,7 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
    * Yields the changes from one watch stream. Returns when the stream ends and the watch can resume, and throws after a
    * permanent error.
    */
-  async *#follow(endpoint: Endpoint, signal: AbortSignal): AsyncGenerator<WholeRevision> {
+  async *#readOneStream(endpoint: Endpoint, signal: AbortSignal): AsyncGenerator<RevisionEvents> {
     const stream = endpoint.stream(RPCS.watch);
     const state: { end?: KvError | null; wake?: () => void; wasAccepted?: true } = {};
     const askForProgress = (): void => void stream.write({ progress_request: {} });
@@ -174,10 +176,10 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
       if (this.#queuedBytes > MAX_QUEUED_BYTES) finish();
       state.wake?.();
     });
-    stream.on("error", (cause: Parameters<typeof failureOf>[0]) => {
+    stream.on("error", (cause: Parameters<typeof toAttemptFailure>[0]) => {
       // grpc-js can deliver a message after a cancellation. The stream then fails without a status.
       if (!Object.hasOwn(cause, "metadata")) return finish();
-      const { error, remedy } = failureOf(cause, endpoint);
+      const { error, remedy } = toAttemptFailure(cause, endpoint);
       finish(remedy === null ? error : null);
     });
     stream.on("end", finish);
@@ -214,7 +216,8 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
    */
   #queueResponse(response: WatchResponse, unfinished: RawEvent[]): void {
     const { events, fragment } = response;
-    if (events.length === 0 && unfinished.length === 0) return this.#advance(responseRevision(response), []);
+    if (events.length === 0 && unfinished.length === 0)
+      return this.#queueRevision(responseRevision(response), []);
     for (const { kv, prev_kv } of events) {
       if (kv === null || kv.mod_revision < this.#nextRevision) continue;
       if (kv.mod_revision !== unfinished[0]?.kv.mod_revision) this.#enqueue(unfinished.splice(0));
@@ -224,11 +227,12 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
   }
 
   #enqueue(events: readonly RawEvent[]): void {
-    for (const { kv, prev_kv } of events) this.#queuedBytes += heldBytes(kv) + heldBytes(prev_kv);
-    if (events[0] !== undefined) this.#advance(Number(events[0].kv.mod_revision), events);
+    for (const { kv, prev_kv } of events)
+      this.#queuedBytes += estimatedMemoryBytes(kv) + estimatedMemoryBytes(prev_kv);
+    if (events[0] !== undefined) this.#queueRevision(Number(events[0].kv.mod_revision), events);
   }
 
-  #advance(revision: number, events: readonly RawEvent[]): void {
+  #queueRevision(revision: number, events: readonly RawEvent[]): void {
     this.#highestRevision = Math.max(this.#highestRevision, revision);
     if (revision < this.#nextRevision) return;
     this.#nextRevision = revision + 1;
@@ -238,7 +242,7 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
   }
 }
 
-function heldBytes(kv: KeyValue | null): number {
+function estimatedMemoryBytes(kv: KeyValue | null): number {
   return kv ? EVENT_OVERHEAD_BYTES + kv.key.length + kv.value.length : 0;
 }
 
@@ -261,7 +265,7 @@ function cancellationError(
   const isDenied = name === "denied";
   // RaftKV also denies a running watch whose token has expired. The next stream shows whether the permission was really
   // revoked.
-  if (NEEDS_LOGIN.has(name) || (isDenied && wasAccepted)) return null;
+  if (ERRORS_FIXED_BY_LOGIN.has(name) || (isDenied && wasAccepted)) return null;
   return new KvError(isDenied ? "permissionDenied" : "failedPrecondition", `the watch has ended: ${reason}`);
 }
 

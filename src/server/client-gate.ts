@@ -4,32 +4,32 @@
  */
 import type { HealthSource } from "../api/http/probes.ts";
 import type { AuthGuard } from "../auth/guard.ts";
-import { HeldCall } from "../net/grpc/server/held-call.ts";
+import { DeferredCall } from "../net/grpc/server/held-call.ts";
 import type { Method } from "../net/grpc/server/server-call.ts";
 import type { GrpcServerOptions } from "../net/grpc/server/server.ts";
-import { pathsWhere } from "../net/methods.ts";
+import { methodPathsWhere } from "../net/methods.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 
-const CLIENT_CALLS = pathsWhere(({ isNative, rights, service }) =>
+const CLIENT_RPC_PATHS = methodPathsWhere(({ isNative, rights, service }) =>
   isNative ? rights !== "open" && rights !== "raft" : service !== "Health",
 );
 
 type PortKind = "peer" | "client";
 
-interface GateClosure {
+interface ClientRefusal {
   readonly ports: PortKind | "all";
   readonly why: string;
-  readonly ended: Promise<void>;
+  readonly lifted: Promise<void>;
 }
 
-const refuse: Method = () => {
+const rejectWithNoLeader: Method = () => {
   throw etcdError("no leader");
 };
 
 export class ClientGate {
   /** Whether the readiness check may pass while this member is a learner. */
-  servesAsLearner = false;
-  readonly #closeReasons = new Set<GateClosure>();
+  isReadyAsLearner = false;
+  readonly #closeReasons = new Set<ClientRefusal>();
   #delayUntil: Promise<boolean> | null = null;
 
   get isClosed(): boolean {
@@ -37,9 +37,9 @@ export class ClientGate {
   }
 
   /** Refuses client calls until the returned function is called. Health checks fail with the message `why`. */
-  close(why: string, ports: GateClosure["ports"] = "all"): () => void {
+  close(why: string, ports: ClientRefusal["ports"] = "all"): () => void {
     const { promise: ended, resolve } = Promise.withResolvers<void>();
-    const closure = { ports, why, ended };
+    const closure = { ports, why, lifted: ended };
     this.#closeReasons.add(closure);
     return () => {
       this.#closeReasons.delete(closure);
@@ -48,14 +48,14 @@ export class ClientGate {
   }
 
   async untilOpen(): Promise<void> {
-    for (const { ended } of this.#closeReasons) await ended;
+    for (const { lifted } of this.#closeReasons) await lifted;
   }
 
   /**
    * Delays client calls until `ended` resolves, which must take seconds at most. If it resolves to false, the calls are
    * refused. Health checks are unaffected.
    */
-  holdUntil(ended: Promise<boolean>): void {
+  delayCallsUntil(ended: Promise<boolean>): void {
     this.#delayUntil = ended.then((mayServe) => {
       if (mayServe) this.#delayUntil = null;
       return mayServe;
@@ -63,25 +63,25 @@ export class ClientGate {
   }
 
   /**
-   * Wraps a port's gRPC methods, so that `holdUntil` can delay client calls. A delayed call is authorized again before
+   * Wraps a port's gRPC methods, so that `delayCallsUntil` can delay client calls. A delayed call is authorized again before
    * it runs.
    */
   wrapMethods({ methods, authorize }: GrpcServerOptions): GrpcServerOptions["methods"] {
     const holding =
       (hold: Promise<boolean>, path: string, method: Method): Method =>
       (call) => {
-        const held = new HeldCall(call, () => {});
+        const held = new DeferredCall(call, () => {});
         const checked: Method = () => {
           authorize?.(call, path);
           return method(call);
         };
-        void hold.then((mayServe) => held.release(mayServe ? checked : refuse));
+        void hold.then((mayServe) => held.dispatchTo(mayServe ? checked : rejectWithNoLeader));
         return held;
       };
     return {
       get: (path) => {
         const method = methods.get(path);
-        if (this.#delayUntil === null || method === undefined || !CLIENT_CALLS.has(path)) return method;
+        if (this.#delayUntil === null || method === undefined || !CLIENT_RPC_PATHS.has(path)) return method;
         return holding(this.#delayUntil, path, method);
       },
     };
@@ -89,11 +89,11 @@ export class ClientGate {
 
   /** Wraps a port's access check, so that client calls are refused while the gate is closed. */
   wrapGuard(guard: Pick<AuthGuard, "check">, kind: PortKind): Pick<AuthGuard, "check"> {
-    const applies = ({ ports }: GateClosure): boolean => ports === "all" || ports === kind;
+    const applies = ({ ports }: ClientRefusal): boolean => ports === "all" || ports === kind;
     return {
       check: (call, path) => {
         // After this error, clients know that nothing was done, and try another member.
-        if (this.isClosed && CLIENT_CALLS.has(path) && this.#closeReasons.values().some(applies))
+        if (this.isClosed && CLIENT_RPC_PATHS.has(path) && this.#closeReasons.values().some(applies))
           throw etcdError("no leader");
         guard.check(call, path);
       },
@@ -105,7 +105,7 @@ export class ClientGate {
     return {
       ...source,
       read: async () => this.#closeReasons.values().next().value?.why ?? source.read?.() ?? null,
-      isLearner: () => !this.servesAsLearner && source.isLearner?.() === true,
+      isLearner: () => !this.isReadyAsLearner && source.isLearner?.() === true,
     };
   }
 }

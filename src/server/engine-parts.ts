@@ -1,6 +1,6 @@
 /** Builds the engine's dependencies for a real server: clock, network, limits from config.ini, and logging. */
 import { routingWithOldLeaders } from "../api/legacy/old-leader-routing.ts";
-import { oldLeaders } from "../api/legacy/old-leader.ts";
+import { oldLeaderConnector } from "../api/legacy/old-leader.ts";
 import type { Config } from "../base/config/config.ts";
 import { KvStateMachine } from "../engine/kv/state-machine.ts";
 import { DEFAULT_TUNING } from "../engine/kv/store/tuning.ts";
@@ -44,9 +44,14 @@ export function engineParts(
   onEvent: (event: NodeEvent) => void,
 ): EngineParts {
   const { clock, timeOfDay } = system;
-  const logLowBandwidth = slowLinkLog(system, log, "large writes and snapshots take long", "bytesPerSecond");
+  const logLowBandwidth = createSlowLinkLogger(
+    system,
+    log,
+    "large writes and snapshots take long",
+    "bytesPerSecond",
+  );
   const links: LinkObserver = { trafficOf: metrics.peers.trafficOf, slow: logLowBandwidth };
-  metrics.peers.onSlow = slowLinkLog(system, log, "its answers come late", "roundTripMs");
+  metrics.peers.onSlowLink = createSlowLinkLogger(system, log, "its answers come late", "roundTripMs");
   return {
     config,
     raftOptions: raftOptions(system, config, id),
@@ -63,9 +68,9 @@ export function engineParts(
     transport: metrics.peers.instrument(
       new PeerTransport(
         identity.clusterId,
-        (member) => addresses.reached(member),
+        (member) => addresses.dialAddress(member),
         config.raft.electionTimeoutMaxMs,
-        authenticator.asServer,
+        authenticator.privilegedDialer,
         links,
       ),
     ),
@@ -75,13 +80,18 @@ export function engineParts(
     recovered,
     machine: new KvStateMachine(undefined, { ...DEFAULT_TUNING, nowMs: () => clock.nowMs() }),
     meter: metrics.work,
-    linkOf: (node) =>
-      new GrpcLink(identity.clusterId, memberAddresses(node, addresses), authenticator.asServer, links),
+    createLeaderLink: (node) =>
+      new GrpcLink(
+        identity.clusterId,
+        memberAddresses(node, addresses),
+        authenticator.privilegedDialer,
+        links,
+      ),
     routerId: system.newRouterId(),
     routingOf: (parts) =>
-      routingWithOldLeaders(parts, oldLeaders(authenticator, memberAddresses(parts.node, addresses))),
+      routingWithOldLeaders(parts, oldLeaderConnector(authenticator, memberAddresses(parts.node, addresses))),
     onEvent: (event) => {
-      metrics.happened(event);
+      metrics.recordNodeEvent(event);
       logEvent(log, event);
       onEvent(event);
     },
@@ -93,12 +103,12 @@ export function engineParts(
 function memberAddresses(node: Node, addresses: Addresses): (id: MemberId) => string | null {
   return (id) => {
     const member = memberOf(node.status().configuration, id);
-    return member === null ? null : addresses.reached(member);
+    return member === null ? null : addresses.dialAddress(member);
   };
 }
 
 /** Returns a function that logs a slow link, at most every ten minutes for each member. */
-function slowLinkLog(
+function createSlowLinkLogger(
   { clock }: System,
   log: Logger,
   effect: string,

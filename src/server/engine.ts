@@ -12,12 +12,12 @@ import type { RoutingParts } from "../routing/write-routing.ts";
 import { createRouting, type Routing } from "../routing/routing.ts";
 
 /** How long a write that exceeds the storage quota waits for the NOSPACE alarm to be committed. */
-const ALARM_WAIT_MS = 2000;
+const ALARM_COMMIT_TIMEOUT_MS = 2000;
 
 export interface EngineParts extends Omit<NodeParts, "history" | "onApplied"> {
   readonly config: Pick<Config, "history" | "retention" | "space">;
   /** Returns the connection to whichever member leads. */
-  readonly linkOf: (node: Node) => RoutingParts["link"];
+  readonly createLeaderLink: (node: Node) => RoutingParts["link"];
   readonly routerId: number;
   /** Creates the layer that forwards requests to the leader. Default: `createRouting`. */
   readonly routingOf?: (parts: RoutingParts) => Routing;
@@ -36,7 +36,7 @@ export interface Engine {
 
 export function createEngine({
   config,
-  linkOf,
+  createLeaderLink,
   routerId,
   routingOf = createRouting,
   ...parts
@@ -44,7 +44,10 @@ export function createEngine({
   const { machine, clock, limits, raftOptions } = parts;
   const capacity = new Capacity(raftOptions.id, machine, config, {
     propose: (command): Promise<unknown> =>
-      routing.writes.write(command, { deadlineMs: clock.nowMs() + ALARM_WAIT_MS, isAllowed: () => true }),
+      routing.writes.write(command, {
+        deadlineMs: clock.nowMs() + ALARM_COMMIT_TIMEOUT_MS,
+        isAllowed: () => true,
+      }),
     freeCompacted: (): Promise<void> => node.maintenance.storeMaintenance.pinLimit.freeCompacted(),
   });
   const compactor = new Compactor(machine, config, capacity);
@@ -57,7 +60,7 @@ export function createEngine({
       for (const listener of listeners) listener();
     },
   });
-  const routing = routingOf({ node, clock, link: linkOf(node), routerId, limits });
+  const routing = routingOf({ node, clock, link: createLeaderLink(node), routerId, limits });
   return {
     node,
     machine,

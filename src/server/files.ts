@@ -4,11 +4,11 @@ import type { NodeParts } from "../engine/node/node-parts.ts";
 import { logFileBytes } from "../engine/node/maintenance/disk-policy.ts";
 import { DiskSpace } from "../engine/node/maintenance/disk-space.ts";
 import type { Logger } from "../base/observability/logger.ts";
-import { Reserve } from "../engine/storage/fs/reserve.ts";
-import { serverFiles, CLAIMED_MARK, END_MARK } from "../engine/storage/server-files.ts";
+import { DiskReserve } from "../engine/storage/fs/reserve.ts";
+import { serverFiles, LISTED_BY_OTHER_CLUSTER_FILE, END_MARK_FILE } from "../engine/storage/server-files.ts";
 import { openServerStorage } from "../engine/storage/server-storage.ts";
 import type { RecoveredStorage } from "../engine/storage/storage.ts";
-import { ForceMark } from "./lifecycle/facts/force-mark.ts";
+import { ForcedStartMarker } from "./lifecycle/facts/force-mark.ts";
 import { usersAtStart } from "./lifecycle/steps/saved-users.ts";
 import type { MemberProcess } from "./options.ts";
 import { freeDiskBytes } from "./disk-sizes.ts";
@@ -17,7 +17,7 @@ import { RaftKvError } from "../base/errors.ts";
 import { countRebuilds } from "../engine/storage/rebuild/damaged-files.ts";
 import { unmarkDamaged } from "../engine/storage/rebuild/damage.ts";
 import { removeFile } from "../engine/storage/fs/removal.ts";
-import { rebuild, replaceRetired } from "./lifecycle/steps/rebuilding.ts";
+import { rebuild, replaceRetiredFiles } from "./lifecycle/steps/rebuilding.ts";
 import type { ServerIdentity } from "../engine/storage/identity.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { startFromCopy } from "./lifecycle/steps/copied-member.ts";
@@ -42,14 +42,14 @@ export async function openFiles(
   condition: FilesCondition,
   onWaiting: () => void,
 ): Promise<MemberFiles> {
-  const { options, syncs, metrics, system } = server;
+  const { options, fsyncWatch, metrics, system } = server;
   const { id, stateDirectory, listening } = options;
   const files = serverFiles(stateDirectory, id);
   const plainFs = system.fileSystem((path) =>
-    path.endsWith(END_MARK) ? null : syncs.wrapMeter(path, metrics.work.meterOf(path)),
+    path.endsWith(END_MARK_FILE) ? null : fsyncWatch.wrapMeter(path, metrics.work.meterForFile(path)),
   );
   const fs = pinnedFileSystem(plainFs, [stateDirectory, files.directory]);
-  const reserve = new Reserve(fs, files.directory, () => freeDiskBytes(system, stateDirectory));
+  const reserve = new DiskReserve(fs, files.directory, () => freeDiskBytes(system, stateDirectory));
   const damaged = {
     ...server,
     ...listening,
@@ -63,7 +63,7 @@ export async function openFiles(
   metrics.repairs.restoreRebuildCount(await countRebuilds(fs, files));
   const isRetired = condition === "retired";
   if (isRetired) {
-    await replaceRetired(damaged);
+    await replaceRetiredFiles(damaged);
     server.incidents.recordIgnoredRestore("retired");
   }
   const isCopy = !isRetired && (await startFromCopy(damaged));
@@ -78,7 +78,7 @@ export async function openFiles(
   return opened;
 }
 
-async function open(server: MemberProcess, fs: PinnedFileSystem, reserve: Reserve): Promise<MemberFiles> {
+async function open(server: MemberProcess, fs: PinnedFileSystem, reserve: DiskReserve): Promise<MemberFiles> {
   const { system } = server;
   const { id, stateDirectory, intent } = server.options;
   const diskSpace = new DiskSpace(system.clock);
@@ -88,18 +88,18 @@ async function open(server: MemberProcess, fs: PinnedFileSystem, reserve: Reserv
     windowBytes: 0,
     maxLogFileBytes: logFileBytes((await system.diskSize(stateDirectory))?.totalBytes ?? 0),
   });
-  const mark = new ForceMark(fs, stateDirectory, id);
+  const mark = new ForcedStartMarker(fs, stateDirectory, id);
   if (intent.kind === "automatic" || intent.force === null) await mark.clear();
-  server.incidents.forceMark =
-    [new ForceMark(fs, stateDirectory, "frontend"), mark].find(({ isSet }) => isSet)?.path ?? "";
-  const claimed = `${serverFiles(stateDirectory, id).directory}/${CLAIMED_MARK}`;
+  server.incidents.forcedStartMarkerPath =
+    [new ForcedStartMarker(fs, stateDirectory, "frontend"), mark].find(({ isSet }) => isSet)?.path ?? "";
+  const claimed = `${serverFiles(stateDirectory, id).directory}/${LISTED_BY_OTHER_CLUSTER_FILE}`;
   if (fs.exists(claimed)) await removeFile(fs, claimed, "noData");
   const { identity } = recovered;
   const saved = await usersAtStart(server, reserve.wrapFileSystem(fs), recovered);
   createSecret(server);
   const pinned = [stateDirectory, serverFiles(stateDirectory, id).directory];
   const unmeteredFs = pinnedFileSystem(system.fileSystem(), pinned);
-  unmeteredFs.requireInPlace();
+  unmeteredFs.throwIfDirectoryReplaced();
   return { fs, unmeteredFs, storage, recovered, diskSpace, reserve, identity, savedUsers: saved };
 }
 

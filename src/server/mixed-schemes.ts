@@ -11,15 +11,15 @@ import type { MemberId } from "../engine/raft/entry.ts";
 import { openReverseConnection, acceptReverseConnections } from "../net/grpc/server/offered-connection.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { MAX_REVERSE_CONNECTIONS, type PeerUrls } from "../net/peer-urls.ts";
-import { reportMove } from "./membership/moved-member.ts";
-import { untilPollMs, type Clock } from "../base/clock.ts";
+import { announceNewPeerUrl } from "./membership/moved-member.ts";
+import { msUntilNextPoll, type Clock } from "../base/clock.ts";
 
 const CONNECTION_REFILL_INTERVAL_MS = 100;
 /**
  * An https member opens idle connections to http peers, which use them to call back. An unused one is replaced after
  * this time, because it would not notice that the peer's machine has restarted.
  */
-const OFFER_LIFETIME_MS = 3000;
+const IDLE_REVERSE_CONNECTION_TTL_MS = 3000;
 
 interface Member {
   readonly clock: Clock;
@@ -32,18 +32,18 @@ interface Member {
   readonly authenticator: Authenticator;
   readonly serve: (connection: ByteStream) => void;
   /** Returns whether peers must authenticate with the cluster's shared secret. */
-  readonly needsProof: () => boolean;
+  readonly requiresClusterSecret: () => boolean;
 }
 
 /**
  * Makes peer calls use the members' listed URLs, until `stop` is aborted. In a cluster with both schemes, https members
  * open connections on which http members can call back. Does nothing without etcd's flags.
  */
-export function followPeerUrls(member: Member, stop: AbortSignal): void {
+export function useListedPeerUrls(member: Member, stop: AbortSignal): void {
   const { urls } = member.authenticator.dialer;
   if (urls === null) return;
-  urls.members = () => member.members.withUrls();
-  void reportMove(member.clock, member.authenticator, urls, member.id, member.clusterId, stop);
+  urls.members = () => member.members.listWithPeerUrls();
+  void announceNewPeerUrl(member.clock, member.authenticator, urls, member.id, member.clusterId, stop);
   if (!member.isTls)
     acceptReverseConnections(member.port, (offer, text) =>
       acceptReverseConnection(urls, member, offer, text),
@@ -54,8 +54,8 @@ export function followPeerUrls(member: Member, stop: AbortSignal): void {
 function acceptReverseConnection(urls: PeerUrls, member: Member, offer: ByteStream, text: string): void {
   const [clusterId, id, proof = ""] = text.split(" ");
   const isAllowed =
-    !member.needsProof() ||
-    member.authenticator.secret.isProven(proof, offer.localAddress ?? "", member.port);
+    !member.requiresClusterSecret() ||
+    member.authenticator.secret.verifyProof(proof, offer.localAddress ?? "", member.port);
   if (isAllowed && clusterId === member.clusterId) urls.addReverseConnection(Number(id), offer);
   else offer.destroy();
 }
@@ -69,7 +69,7 @@ function maintainReverseConnections(urls: PeerUrls, member: Member, stop: AbortS
    */
   const targets = new Set<string>();
   const offer = (address: string): void => {
-    const ip = member.authenticator.dialer.ipOf(address);
+    const ip = member.authenticator.dialer.lastKnownIp(address);
     if (ip === null) return;
     const connection = openReverseConnection(
       address,
@@ -80,7 +80,7 @@ function maintainReverseConnections(urls: PeerUrls, member: Member, stop: AbortS
       expiry.cancel();
       if (open.delete(connection)) connection.destroy();
     };
-    const expiry = member.clock.setTimer(OFFER_LIFETIME_MS, withdraw);
+    const expiry = member.clock.setTimer(IDLE_REVERSE_CONNECTION_TTL_MS, withdraw);
     open.set(connection, address);
     const ended = (): void => {
       if (open.has(connection)) targets.delete(address);
@@ -108,7 +108,7 @@ function maintainReverseConnections(urls: PeerUrls, member: Member, stop: AbortS
     }
     const delayMs =
       targets.size === 0
-        ? untilPollMs(member.clock, 10 * CONNECTION_REFILL_INTERVAL_MS)
+        ? msUntilNextPoll(member.clock, 10 * CONNECTION_REFILL_INTERVAL_MS)
         : CONNECTION_REFILL_INTERVAL_MS;
     timer = member.clock.setTimer(delayMs, refill);
   };

@@ -11,11 +11,11 @@
 import { RpcServer, type GrpcPort, type RpcServerOptions } from "../api/rpc-server.ts";
 import { defined } from "../base/assert.ts";
 import { MULTIPLEXED_HEADER } from "../net/grpc/multiplexing.ts";
-import { HeldCall } from "../net/grpc/server/held-call.ts";
+import { DeferredCall } from "../net/grpc/server/held-call.ts";
 import type { CallHandler, Method, ServerCall } from "../net/grpc/server/server-call.ts";
-import { methodOf, type GrpcServerOptions } from "../net/grpc/server/server.ts";
+import { findAuthorizedMethod, type GrpcServerOptions } from "../net/grpc/server/server.ts";
 import type { TurnQueue } from "../net/grpc/server/turn-queue.ts";
-import { pathsWhere } from "../net/methods.ts";
+import { methodPathsWhere } from "../net/methods.ts";
 import type { ClientGate } from "./client-gate.ts";
 import type { System } from "./system.ts";
 
@@ -35,7 +35,7 @@ const PEER_PORT_MAX_QUEUE_MS = 2000;
  */
 const MAX_QUEUED_TIMEOUT_FRACTION = 0.8;
 
-const CLIENT_CALLS = pathsWhere(({ isNative, service, name }) =>
+const CLIENT_RPC_PATHS = methodPathsWhere(({ isNative, service, name }) =>
   isNative ? service === "FrontEnd" && name !== "Status" : service !== "Health",
 );
 
@@ -55,8 +55,8 @@ export class OpenPorts {
   }
 
   /** Whether client calls are being queued because the member is not ready yet. */
-  get isHolding(): boolean {
-    return this.#ports.values().some((port) => port.isHolding);
+  get isQueueingCalls(): boolean {
+    return this.#ports.values().some((port) => port.isQueueingCalls);
   }
 
   /** Returns a port by its position among those of its kind. Port numbers cannot be the key, because several may be 0. */
@@ -68,8 +68,8 @@ export class OpenPorts {
   }
 
   /** Serves the client calls that were queued during the start, and stops queueing new ones. */
-  release(): void {
-    for (const port of this.#ports.values()) port.release();
+  releaseQueuedCalls(): void {
+    for (const port of this.#ports.values()) port.releaseQueuedCalls();
   }
 
   async close(): Promise<void> {
@@ -84,14 +84,14 @@ export class ListeningPort {
   readonly queue: TurnQueue;
   readonly #system: System;
   readonly #isForClients: boolean;
-  readonly #optionsOf = new WeakMap<RpcServer, GrpcServerOptions>();
+  readonly #optionsByServer = new WeakMap<RpcServer, GrpcServerOptions>();
   /** The calls that are queued until the member is ready, each as a function that resumes it. */
   readonly #queuedCalls = new Set<() => void>();
-  readonly #hasServices = Promise.withResolvers<void>();
+  readonly #servicesReady = Promise.withResolvers<void>();
   #stage: Stage = "ready";
   #current: { readonly server: RpcServer; readonly options: GrpcServerOptions } | null = null;
   #transport: GrpcPort | null = null;
-  #listening: Promise<number> | null = null;
+  #boundPort: Promise<number> | null = null;
 
   constructor(system: System, isForClients: boolean) {
     this.#system = system;
@@ -99,7 +99,7 @@ export class ListeningPort {
     this.#isForClients = isForClients;
   }
 
-  get isHolding(): boolean {
+  get isQueueingCalls(): boolean {
     return this.#stage !== "ready";
   }
 
@@ -117,30 +117,30 @@ export class ListeningPort {
       return shared;
     };
     const server = new RpcServer({ ...options, queue: this.queue, transport });
-    this.#optionsOf.set(server, defined(given[0], "a server creates its transport"));
+    this.#optionsByServer.set(server, defined(given[0], "a server creates its transport"));
     return server;
   }
 
   /** Lets `server` take the calls from now on, and opens the port unless it is open. Resolves and rejects as `Listener.listen`. */
   serve(server: RpcServer, { hosts, port }: ListenAddress, stage: Exclude<Stage, "ready">): Promise<number> {
-    const options = defined(this.#optionsOf.get(server), "the server was made for this port");
+    const options = defined(this.#optionsByServer.get(server), "the server was made for this port");
     this.#current = { server, options };
-    if (stage === "waiting" || this.isHolding) this.#stage = stage;
-    if (stage === "starting") this.#hasServices.resolve();
+    if (stage === "waiting" || this.isQueueingCalls) this.#stage = stage;
+    if (stage === "starting") this.#servicesReady.resolve();
     this.#transport ??= this.#system.newGrpcServer(
-      this.isHolding ? this.#forwardingOptions(options) : options,
+      this.isQueueingCalls ? this.#forwardingOptions(options) : options,
     );
-    this.#listening ??= server.listen(hosts, port);
-    return this.#listening;
+    this.#boundPort ??= server.listen(hosts, port);
+    return this.#boundPort;
   }
 
-  release(): void {
+  releaseQueuedCalls(): void {
     this.#stage = "ready";
     for (const release of this.#queuedCalls) release();
   }
 
   async close(): Promise<void> {
-    this.release();
+    this.releaseQueuedCalls();
     await this.#current?.server.close();
   }
 
@@ -154,20 +154,20 @@ export class ListeningPort {
       ...first,
       // Delay the handshake until the services exist, so that gRPC clients keep waiting or use another member, as with
       // etcd.
-      ...(this.#isForClients && { speaksLastUntil: this.#hasServices.promise }),
+      ...(this.#isForClients && { speaksLastUntil: this.#servicesReady.promise }),
       http: (request) => this.#options.http(request),
       methods: {
-        get: (path) => (this.isHolding ? this.#holdingMethod(path) : this.#options.methods.get(path)),
+        get: (path) => (this.isQueueingCalls ? this.#queueingMethod(path) : this.#options.methods.get(path)),
       },
       observe: (path, call) =>
         this.#shouldQueue(call, path) ? null : (this.#options.observe?.(path, call) ?? null),
       authorize: (call, path) => {
-        if (!this.isHolding || !CLIENT_CALLS.has(path)) this.#options.authorize?.(call, path);
+        if (!this.isQueueingCalls || !CLIENT_RPC_PATHS.has(path)) this.#options.authorize?.(call, path);
       },
     };
   }
 
-  #holdingMethod(path: string): Method | undefined {
+  #queueingMethod(path: string): Method | undefined {
     const method = this.#options.methods.get(path);
     return (
       method && ((call) => (this.#shouldQueue(call, path) ? this.#queueUntilReady(call, path) : method(call)))
@@ -179,8 +179,10 @@ export class ListeningPort {
    * calls, which would otherwise stay bound to the startup handlers. Its client makes ordinary calls meanwhile.
    */
   #shouldQueue(call: ServerCall, path: string): boolean {
-    if (!this.isHolding) return false;
-    return CLIENT_CALLS.has(path) || (this.#stage === "waiting" && call.header(MULTIPLEXED_HEADER) !== null);
+    if (!this.isQueueingCalls) return false;
+    return (
+      CLIENT_RPC_PATHS.has(path) || (this.#stage === "waiting" && call.header(MULTIPLEXED_HEADER) !== null)
+    );
   }
 
   #queueUntilReady(call: ServerCall, path: string): CallHandler {
@@ -188,17 +190,17 @@ export class ListeningPort {
       timer?.cancel();
       this.#queuedCalls.delete(release);
     };
-    const held = new HeldCall(call, forget);
+    const held = new DeferredCall(call, forget);
     const release = (): void => {
       forget();
-      held.release(() => methodOf(this.#options, call, path)(call));
+      held.dispatchTo(() => findAuthorizedMethod(this.#options, call, path)(call));
     };
     const limitMs = this.#isForClients ? CLIENT_PORT_MAX_QUEUE_MS : PEER_PORT_MAX_QUEUE_MS;
     const holdMs = Math.min(
       limitMs,
       Math.floor((call.remainingMs ?? Infinity) * MAX_QUEUED_TIMEOUT_FRACTION),
     );
-    const timer = CLIENT_CALLS.has(path) ? this.#system.clock.setTimer(holdMs, release) : null;
+    const timer = CLIENT_RPC_PATHS.has(path) ? this.#system.clock.setTimer(holdMs, release) : null;
     this.#queuedCalls.add(release);
     return held;
   }

@@ -3,7 +3,7 @@
  * values. To add an option, give it a field and a value in DEFAULT_OPTIONS: then only the commands that set it change.
  */
 import type { ServerMetrics } from "../api/metrics/server-metrics.ts";
-import type { SyncWatch } from "../api/metrics/sync-watch.ts";
+import type { FsyncMonitor } from "../api/metrics/sync-watch.ts";
 import type { CertificateWatch } from "../net/certificate-watch.ts";
 import type { X509Certificate } from "node:crypto";
 import type { Authenticator } from "../auth/identity.ts";
@@ -15,9 +15,9 @@ import type { Addresses } from "../net/member-addresses.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 import type { Dialer } from "../net/dialer.ts";
 import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
-import type { Pages } from "../api/http/http-service.ts";
-import { NO_SITES, type Sites } from "../api/http/other-sites.ts";
-import type { Description } from "../api/members.ts";
+import type { WebPageHandler } from "../api/http/http-service.ts";
+import { EMPTY_SITE_ALLOWLIST, type SiteAllowlist } from "../api/http/other-sites.ts";
+import type { PublishedAttributes } from "../api/members.ts";
 import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../net/requests/request-limits.ts";
 import { DEFAULT_BCRYPT_COST } from "../auth/passwords.ts";
 import type { TokenOptions } from "../auth/tokens.ts";
@@ -30,8 +30,8 @@ import type { Audit } from "../api/journal/audit.ts";
 import type { Journal } from "../api/journal/journal.ts";
 import type { ClientGate } from "./client-gate.ts";
 import type { Incidents } from "./recording/incidents.ts";
-import type { CallingClusters } from "./lifecycle/facts/callers.ts";
-import { type Intent, RESUME_ONLY } from "./lifecycle/model/intent.ts";
+import type { IncomingClusterCalls } from "./lifecycle/facts/callers.ts";
+import { type Intent, EXISTING_FILES_ONLY_INTENT } from "./lifecycle/model/intent.ts";
 
 export interface Conversion extends ConvertedMembers {
   /** etcd's open data directory, which `convert` closes. */
@@ -45,12 +45,12 @@ interface RequiredOptions {
   readonly id: MemberId;
   readonly stateDirectory: string;
   /** The port for the other servers. It serves clients, too. */
-  readonly listening: Listening;
+  readonly listening: PeerListenOptions;
   /** Opens the connections to other servers. */
   readonly dialer: Dialer;
   readonly version: string;
   /** The dashboard and the playground. */
-  readonly pages: Pages;
+  readonly pages: WebPageHandler;
   /** Aborts a start that is still waiting for other servers. */
   readonly stop: AbortSignal;
 }
@@ -68,9 +68,9 @@ interface DefaultedOptions extends PortPolicy {
   /** The ports for clients and metrics, in addition to the peer port. */
   readonly clientPorts: readonly ClientPort[];
   /** The allowed Origin and Host headers of HTTP requests. */
-  readonly sites: Sites;
+  readonly sites: SiteAllowlist;
   /** What the list of members shows of this server. Without a name it is "server-ID"; without URLs, clients use `listening`. */
-  readonly description: Partial<Description>;
+  readonly description: Partial<PublishedAttributes>;
   /** Where the flags say that other members are, "host:port". */
   readonly contacts: readonly string[];
   /** Address overrides for peers that this server cannot reach at their listed address, such as those behind a tunnel. */
@@ -112,7 +112,7 @@ export interface MemberProcess {
   readonly system: System;
   readonly options: ServerOptions;
   readonly openPorts: OpenPorts;
-  readonly callers: CallingClusters;
+  readonly incomingClusterCalls: IncomingClusterCalls;
   readonly gate: ClientGate;
   /** Settles when the member has ended. */
   readonly ended: PromiseWithResolvers<void>;
@@ -125,7 +125,7 @@ export interface MemberProcess {
   readonly journal: Journal;
   readonly audit: Audit;
   readonly incidents: Incidents;
-  readonly syncs: SyncWatch;
+  readonly fsyncWatch: FsyncMonitor;
   readonly certificates: CertificateWatch;
   readonly addresses: Addresses;
   readonly authenticator: Authenticator;
@@ -135,12 +135,12 @@ export interface MemberProcess {
 
 export const DEFAULT_OPTIONS: DefaultedOptions = {
   system: OS_SYSTEM,
-  intent: RESUME_ONLY,
+  intent: EXISTING_FILES_ONLY_INTENT,
   conversion: null,
   asksForRestore: false,
   hasEtcdFlags: false,
   clientPorts: [],
-  sites: NO_SITES,
+  sites: EMPTY_SITE_ALLOWLIST,
   description: {},
   contacts: [],
   via: [],
@@ -162,18 +162,18 @@ export const DEFAULT_OPTIONS: DefaultedOptions = {
 };
 
 /** Where the peer port listens. The first host must be an address of this machine. Any other host is skipped if it is not. */
-export interface Listening {
+export interface PeerListenOptions {
   readonly hosts: readonly string[];
   readonly port: number;
   /** The address comes from config.ini, not from --listen. */
-  readonly byDefault: boolean;
+  readonly isDefaultAddress: boolean;
   readonly tls: ServerTls | null;
   /** Additional peer ports, with another number or scheme. */
   readonly further?: readonly Pick<ClientPort, "hosts" | "port" | "tls">[];
 }
 
 /** A port that serves no calls between servers. */
-export interface ClientPort extends Pick<Listening, "hosts" | "port"> {
+export interface ClientPort extends Pick<PeerListenOptions, "hosts" | "port"> {
   readonly tls: ServerTls | null;
   /** What the port serves. "http" includes the JSON API, and "metrics" includes the health checks. */
   readonly serves: "all" | "grpc" | "http" | "metrics";

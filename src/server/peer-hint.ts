@@ -1,18 +1,18 @@
 /** Keeps the addresses of the other members outside the log and the checkpoint. */
 import { dirname } from "node:path";
 import { nullIfExpected } from "../base/errors.ts";
-import { nextPoll, type Clock } from "../base/clock.ts";
+import { waitForNextPoll, type Clock } from "../base/clock.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
-import { PEER_HINT, serverFiles } from "../engine/storage/server-files.ts";
+import { PEER_HINT_FILE, serverFiles } from "../engine/storage/server-files.ts";
 import { encodeTextRecord, firstRecordOf } from "../engine/storage/text-record.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { ServerIdentity } from "../engine/storage/identity.ts";
 import { splitAddress } from "../net/grpc/client/client-socket.ts";
 import type { MemberProcess } from "./options.ts";
 
-const CHECK_MS = 1000;
+const ADDRESS_POLL_MS = 1000;
 
-interface Hint {
+interface SavedPeerAddresses {
   /**
    * The other members' addresses, for a rebuild after damage to the log (lifecycle/steps/rebuilding.ts). A member that
    * bootstrapped alone has them in neither its state file nor its flags. Empty if the state file lists them.
@@ -22,14 +22,14 @@ interface Hint {
   readonly ips: Readonly<Record<string, string>>;
 }
 
-export class PeerHint {
+export class PeerAddressFile {
   readonly #fs: FileSystem;
   readonly #path: string;
   readonly #clusterId: string;
 
   constructor(fs: FileSystem, directory: string, clusterId: string) {
     this.#fs = fs;
-    this.#path = `${directory}/${PEER_HINT}`;
+    this.#path = `${directory}/${PEER_HINT_FILE}`;
     this.#clusterId = clusterId;
   }
 
@@ -39,21 +39,21 @@ export class PeerHint {
   }
 
   /** Writes the file whenever the result of `hintNow` changes, until `stop` is aborted. A failed write is repeated. */
-  async follow(hintNow: () => Hint, clock: Clock, stop: AbortSignal): Promise<void> {
-    let saved: Hint | null = await this.#readSaved();
-    for (; !stop.aborted; await nextPoll(clock, CHECK_MS)) {
+  async keepUpToDate(hintNow: () => SavedPeerAddresses, clock: Clock, stop: AbortSignal): Promise<void> {
+    let saved: SavedPeerAddresses | null = await this.#readSaved();
+    for (; !stop.aborted; await waitForNextPoll(clock, ADDRESS_POLL_MS)) {
       const hint = hintNow();
       if (JSON.stringify(hint) !== JSON.stringify(saved))
         saved = await this.#write(hint).then(() => hint, nullIfExpected);
     }
   }
 
-  async #readSaved(): Promise<Hint> {
-    const { clusterId, peers = [], ips = {} } = await readHint(this.#fs, this.#path);
+  async #readSaved(): Promise<SavedPeerAddresses> {
+    const { clusterId, peers = [], ips = {} } = await readSavedAddresses(this.#fs, this.#path);
     return clusterId === this.#clusterId ? { peers, ips } : { peers: [], ips: {} };
   }
 
-  async #write(hint: Hint): Promise<void> {
+  async #write(hint: SavedPeerAddresses): Promise<void> {
     await this.#fs.writeFile(
       this.#path,
       encodeTextRecord(JSON.stringify({ clusterId: this.#clusterId, ...hint })),
@@ -63,19 +63,22 @@ export class PeerHint {
   }
 }
 
-async function readHint(fs: FileSystem, path: string): Promise<Partial<Hint & { clusterId: string }>> {
+async function readSavedAddresses(
+  fs: FileSystem,
+  path: string,
+): Promise<Partial<SavedPeerAddresses & { clusterId: string }>> {
   return JSON.parse(firstRecordOf(await fs.readFile(path).catch(nullIfExpected)) ?? "{}");
 }
 
 /** Gives the saved IP addresses to the resolver. */
 export async function loadSavedAddresses({ options, system }: MemberProcess): Promise<void> {
   const { directory } = serverFiles(options.stateDirectory, options.id);
-  const { ips = {} } = await readHint(system.fileSystem(), `${directory}/${PEER_HINT}`);
-  for (const [host, ip] of Object.entries(ips)) options.dialer.network.resolver.remember(host, ip);
+  const { ips = {} } = await readSavedAddresses(system.fileSystem(), `${directory}/${PEER_HINT_FILE}`);
+  for (const [host, ip] of Object.entries(ips)) options.dialer.network.resolver.seedCache(host, ip);
 }
 
 /** Keeps the file of peer addresses up to date until `stop` is aborted. */
-export function keepPeerHint(
+export function maintainPeerAddressFile(
   { options: { id, stateDirectory, dialer }, addresses, system }: MemberProcess,
   { fs, identity }: { readonly fs: FileSystem; readonly identity: ServerIdentity },
   node: Pick<Node, "status">,
@@ -85,17 +88,17 @@ export function keepPeerHint(
   const ipEntry = (address: string): (readonly [string, string])[] => {
     const { host } = splitAddress(address);
     // Sort the IP addresses. Name servers rotate their records, which would otherwise rewrite the file again and again.
-    const ip = dialer.ipOf(address) ?? resolver.cachedAddresses(host).toSorted()[0];
+    const ip = dialer.lastKnownIp(address) ?? resolver.cachedAddresses(host).toSorted()[0];
     return ip === undefined || resolver.isAddress(host) ? [] : [[host, ip]];
   };
-  const hintNow = (): Hint => {
+  const hintNow = (): SavedPeerAddresses => {
     const { configuration } = node.status();
     const others = identity.members.length > 1 ? [] : configuration.filter((member) => member.id !== id);
     return {
-      peers: others.map((member) => addresses.reached(member)),
-      ips: Object.fromEntries(configuration.flatMap((member) => ipEntry(addresses.reached(member)))),
+      peers: others.map((member) => addresses.dialAddress(member)),
+      ips: Object.fromEntries(configuration.flatMap((member) => ipEntry(addresses.dialAddress(member)))),
     };
   };
-  const hint = new PeerHint(fs, serverFiles(stateDirectory, id).directory, identity.clusterId);
-  return hint.follow(hintNow, system.clock, stop);
+  const hint = new PeerAddressFile(fs, serverFiles(stateDirectory, id).directory, identity.clusterId);
+  return hint.keepUpToDate(hintNow, system.clock, stop);
 }

@@ -1,10 +1,10 @@
 /** Logs failed connections to peers, and announces this member's IP address to them in case their DNS is stale or down. */
 import { nullIfExpected } from "../base/errors.ts";
-import { nextPoll } from "../base/clock.ts";
+import { waitForNextPoll } from "../base/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../engine/raft/entry.ts";
-import type { DialFailure } from "../net/dialing/outcome.ts";
+import type { PeerDialFailure } from "../net/dialing/outcome.ts";
 import { splitAddress } from "../net/grpc/client/client-socket.ts";
 import { callMemberOnce, probe } from "../net/probe.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
@@ -25,7 +25,7 @@ const DNS_RETRY_INTERVAL_MS = 15_000;
 const DNS_STABLE_MS = 30_000;
 
 /** How long a failure must last to be logged. A closed or silent port is usual during a restart. */
-const LOG_DELAY_MS: Readonly<Record<DialFailure["cause"], number>> = {
+const LOG_DELAY_MS: Readonly<Record<PeerDialFailure["cause"], number>> = {
   noAddress: 1000,
   wrongMember: 1000,
   tls: 1000,
@@ -33,40 +33,40 @@ const LOG_DELAY_MS: Readonly<Record<DialFailure["cause"], number>> = {
   silent: 10_000,
 };
 
-type Caller = Pick<MemberProcess, "authenticator" | "addresses">;
-type Watcher = Caller & Pick<MemberProcess, "log" | "processId">;
+type DialDependencies = Pick<MemberProcess, "authenticator" | "addresses">;
+type PeerWatchDependencies = DialDependencies & Pick<MemberProcess, "log" | "processId">;
 
 interface PeerObservation {
   failingSinceMs: number | null;
   /** The failure causes logged since the peer last answered. */
   readonly loggedCauses: Set<string>;
   /** When the DNS lookup of the peer's name last failed, and was last retried; null while no failure is being reported. */
-  lookups: { failedAtMs: number; retriedAtMs: number } | null;
+  dnsFailure: { failedAtMs: number; retriedAtMs: number } | null;
   /**
    * The last connection to the peer for which this member has announced its IP address. A new connection triggers a new
    * announcement.
    */
-  announcedAfter: object | null;
+  lastAnnouncedConnection: object | null;
 }
 
 /** Returns the other members that this one cannot connect to. */
 export function peerFailures(
-  { authenticator, addresses }: Caller,
+  { authenticator, addresses }: DialDependencies,
   node: Pick<Node, "status">,
 ): ServerStatus["peerFailures"] {
   return otherMembersOf(node).flatMap((member) => {
-    const failure = authenticator.dialer.network.peers.at(addresses.reached(member))?.failure;
+    const failure = authenticator.dialer.network.peers.at(addresses.dialAddress(member))?.failure;
     return failure ? [{ id: member.id, cause: failure.cause, detail: failure.detail }] : [];
   });
 }
 
 export class PeerWatch {
-  readonly #server: Watcher;
+  readonly #server: PeerWatchDependencies;
   readonly #node: Pick<Node, "status">;
   readonly #clusterId: string;
   readonly #peerObservations = new Map<MemberId, PeerObservation>();
 
-  constructor(server: Watcher, node: Pick<Node, "status">, clusterId: string) {
+  constructor(server: PeerWatchDependencies, node: Pick<Node, "status">, clusterId: string) {
     this.#server = server;
     this.#node = node;
     this.#clusterId = clusterId;
@@ -79,28 +79,33 @@ export class PeerWatch {
       for (const member of otherMembersOf(this.#node)) this.#pollPeer(member);
       const isLeaderless = this.#node.status().leaderId === null;
       if (isLeaderless) onLeaderless();
-      await nextPoll(clock, isLeaderless ? LEADERLESS_POLL_MS : POLL_MS);
+      await waitForNextPoll(clock, isLeaderless ? LEADERLESS_POLL_MS : POLL_MS);
     }
   }
 
   #pollPeer(member: Member): void {
     const { authenticator, addresses } = this.#server;
-    const address = addresses.reached(member);
-    const { failure = null, verified = null } = authenticator.dialer.network.peers.at(address) ?? {};
+    const address = addresses.dialAddress(member);
+    const { failure = null, lastVerifiedDial = null } = authenticator.dialer.network.peers.at(address) ?? {};
     const seen = this.#peerObservations.getOrInsertComputed(member.id, () => ({
       failingSinceMs: null,
       loggedCauses: new Set(),
-      lookups: null,
-      announcedAfter: null,
+      dnsFailure: null,
+      lastAnnouncedConnection: null,
     }));
     this.#reportFailure(member.id, address, failure, seen);
-    this.#reportLookups(member.id, splitAddress(address).host, seen);
-    if (failure !== null || verified === seen.announcedAfter) return;
-    seen.announcedAfter = verified;
-    void this.#announce(address);
+    this.#reportDnsFailures(member.id, splitAddress(address).host, seen);
+    if (failure !== null || lastVerifiedDial === seen.lastAnnouncedConnection) return;
+    seen.lastAnnouncedConnection = lastVerifiedDial;
+    void this.#announceOwnIp(address);
   }
 
-  #reportFailure(to: MemberId, address: string, failure: DialFailure | null, seen: PeerObservation): void {
+  #reportFailure(
+    to: MemberId,
+    address: string,
+    failure: PeerDialFailure | null,
+    seen: PeerObservation,
+  ): void {
     const { authenticator, log } = this.#server;
     if (failure === null) {
       if (seen.loggedCauses.size > 0) log.info("connected to a member again", { to, address });
@@ -116,23 +121,23 @@ export class PeerWatch {
     log.warn("cannot connect to a member", { to, address, cause, detail });
   }
 
-  #reportLookups(to: MemberId, host: string, seen: PeerObservation): void {
+  #reportDnsFailures(to: MemberId, host: string, seen: PeerObservation): void {
     const { authenticator, log } = this.#server;
     const { resolver, clock } = authenticator.dialer.network;
-    const detail = resolver.problemOf(host);
+    const detail = resolver.lookupErrorFor(host);
     const [ip] = resolver.cachedAddresses(host);
     const nowMs = clock.nowMs();
-    if (seen.lookups === null) {
+    if (seen.dnsFailure === null) {
       if (ip === undefined || detail === null) return;
-      seen.lookups = { failedAtMs: nowMs, retriedAtMs: nowMs };
+      seen.dnsFailure = { failedAtMs: nowMs, retriedAtMs: nowMs };
       log.warn("DNS fails for a member's name, so its last address is used", { to, ip, detail });
     }
-    if (detail !== null) seen.lookups.failedAtMs = nowMs;
-    if (nowMs - seen.lookups.failedAtMs >= DNS_STABLE_MS) {
-      seen.lookups = null;
+    if (detail !== null) seen.dnsFailure.failedAtMs = nowMs;
+    if (nowMs - seen.dnsFailure.failedAtMs >= DNS_STABLE_MS) {
+      seen.dnsFailure = null;
       log.info("DNS knows a member's name again", { to, host });
-    } else if (nowMs - seen.lookups.retriedAtMs >= DNS_RETRY_INTERVAL_MS) {
-      seen.lookups.retriedAtMs = nowMs;
+    } else if (nowMs - seen.dnsFailure.retriedAtMs >= DNS_RETRY_INTERVAL_MS) {
+      seen.dnsFailure.retriedAtMs = nowMs;
       resolver.refresh(host, () => {});
     }
   }
@@ -141,9 +146,9 @@ export class PeerWatch {
    * Tells a peer this member's IP address. Each member opens its own connections, so after an address change the peer
    * could otherwise not call this member until its DNS is updated. Earlier releases do not implement the call.
    */
-  async #announce(address: string): Promise<void> {
+  async #announceOwnIp(address: string): Promise<void> {
     const { authenticator, addresses, processId } = this.#server;
-    const { dialer, asServer } = authenticator;
+    const { dialer, privilegedDialer } = authenticator;
     const { id, configuration } = this.#node.status();
     const self = memberOf(configuration, id);
     const own = self && addresses.advertised(self);
@@ -151,7 +156,7 @@ export class PeerWatch {
     const clusterId = this.#clusterId;
     const listed = await probe(dialer, own, id, clusterId, DUPLICATE_PROBE_TIMEOUT_MS);
     if (listed.kind === "answered" && listed.status.processId !== processId) return;
-    await callMemberOnce(asServer, address, "Announce", { clusterId, id }, ANNOUNCE_TIMEOUT_MS).catch(
+    await callMemberOnce(privilegedDialer, address, "Announce", { clusterId, id }, ANNOUNCE_TIMEOUT_MS).catch(
       nullIfExpected,
     );
   }

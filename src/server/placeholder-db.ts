@@ -5,20 +5,20 @@
 import { createLogger, type Logger } from "../base/observability/logger.ts";
 import { FIRST_VERSION } from "../engine/kv/cluster-version.ts";
 import type { KvStateMachine } from "../engine/kv/state-machine.ts";
-import { followPlaceholderDb, writePlaceholderDb } from "../etcd-files/member-directory.ts";
+import { reconcileWithPlaceholderDb, writePlaceholderDb } from "../etcd-files/member-directory.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { OS_SYSTEM } from "./system.ts";
 
 /**
  * Sets the server's files aside, or brings them back, if etcd's `member` directory was removed or put back. Rejects
- * like `followPlaceholderDb`.
+ * like `reconcileWithPlaceholderDb`.
  */
-export async function followMemberDirectory(
+export async function reconcileWithMemberDirectory(
   fs: FileSystem,
   directory: string,
   needsData: boolean,
 ): Promise<void> {
-  const { setAside, broughtBack } = await followPlaceholderDb(fs, directory, newId(), needsData);
+  const { setAside, broughtBack } = await reconcileWithPlaceholderDb(fs, directory, newId(), needsData);
   const log = createLogger("server");
   if (setAside !== null) {
     const how =
@@ -39,7 +39,7 @@ export class PlaceholderDb {
   readonly #directory: string;
   readonly #machine: Pick<KvStateMachine, "clusterInfo">;
   readonly #log: Logger;
-  #written: Promise<void> | null = null;
+  #writePromise: Promise<void> | null = null;
 
   constructor(fs: FileSystem, directory: string, machine: Pick<KvStateMachine, "clusterInfo">, log: Logger) {
     this.#fs = fs;
@@ -50,9 +50,9 @@ export class PlaceholderDb {
 
   /** Starts writing the placeholder when it is due. Returns that write, which never rejects, or null before then. */
   update(): Promise<void> | null {
-    if (this.#written === null && this.#machine.clusterInfo.version > FIRST_VERSION)
-      this.#written = this.#write();
-    return this.#written;
+    if (this.#writePromise === null && this.#machine.clusterInfo.version > FIRST_VERSION)
+      this.#writePromise = this.#write();
+    return this.#writePromise;
   }
 
   async #write(): Promise<void> {

@@ -10,7 +10,7 @@ export interface PortPolicy {
 }
 
 /** Derives the access rules from the TLS settings of the peer `ports`. */
-export function guardRules(
+export function portAccessRules(
   ports: TlsPorts,
   { isOpen, trustsClients }: PortPolicy,
 ): Required<Pick<GuardOptions, "isEncrypted" | "arePeersProven">> {

@@ -3,7 +3,7 @@ import { connectionLog } from "../base/observability/connection-log.ts";
 import type { RpcServer, RpcServerOptions } from "../api/rpc-server.ts";
 import { httpService } from "../api/http/http-service.ts";
 import { memberHealth, serverHealth } from "../api/http/member-health.ts";
-import { NO_SITES } from "../api/http/other-sites.ts";
+import { EMPTY_SITE_ALLOWLIST } from "../api/http/other-sites.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import type { Services } from "./services.ts";
@@ -17,20 +17,20 @@ import { formatAddress } from "../base/config/peers.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { isSocketPath } from "../net/grpc/tcp-socket.ts";
 
-const ONLY_GRPC = "this port serves only gRPC: see --listen-client-http-urls\n";
+const GRPC_ONLY_MESSAGE = "this port serves only gRPC: see --listen-client-http-urls\n";
 
 type Port = Required<Pick<RpcServerOptions, "guard" | "tls">> & Pick<ClientPort, "hosts" | "port" | "serves">;
 
 interface ServedPort {
   readonly server: RpcServer;
-  readonly at: Port;
-  readonly open: ListeningPort;
+  readonly portOptions: Port;
+  readonly listener: ListeningPort;
   readonly isForClients: boolean;
 }
 
 export class Ports {
   /** The port at which the other servers call this one. */
-  readonly main: RpcServer;
+  readonly peerServer: RpcServer;
   readonly #openPorts: OpenPorts;
   readonly #servedPorts: ServedPort[] = [];
   /** The port of each open server. The system has chosen it if 0 was given. */
@@ -50,7 +50,7 @@ export class Ports {
         maxRequestBytes: process.options.requestLimits.maxBytes,
         http:
           at.serves === "grpc"
-            ? () => new Response(ONLY_GRPC, { status: 404 })
+            ? () => new Response(GRPC_ONLY_MESSAGE, { status: 404 })
             : httpService({
                 ...httpOptions(process, files, engine, services, at),
                 serve: (connection) => server.serve(connection),
@@ -63,7 +63,7 @@ export class Ports {
         observe: (path, call) => process.metrics.calls.begin(path, call),
       };
       const server: RpcServer = open.newServer(options, process.gate);
-      this.#servedPorts.push({ server, at, open, isForClients });
+      this.#servedPorts.push({ server, portOptions: at, listener: open, isForClients });
       if (at.serves === "metrics") return server;
       server.add("KeyValueStore", keyValueStore);
       server.add("FrontEnd", frontEnd.handlers);
@@ -74,8 +74,11 @@ export class Ports {
       server.addMethods([serveUnary({ queue }, RPC.KeyValueStore.ReportRates, services.rates.onReport)]);
       return server;
     };
-    this.main = add({ ...listening, serves: "all", guard }, "peer", 0);
-    assert(this.main.unserved().length === 0, `no handler serves ${this.main.unserved().join(", ")}`);
+    this.peerServer = add({ ...listening, serves: "all", guard }, "peer", 0);
+    assert(
+      this.peerServer.pathsWithoutHandler().length === 0,
+      `no handler serves ${this.peerServer.pathsWithoutHandler().join(", ")}`,
+    );
     for (const [position, at] of (listening.further ?? []).entries())
       add({ ...at, serves: "all", guard }, "peer", 1 + position);
     for (const [position, at] of clientPorts.entries())
@@ -84,37 +87,37 @@ export class Ports {
 
   /** Takes over the ports that are open, and opens the others. Rejects with RaftKvError "io" if that fails. */
   async open(): Promise<void> {
-    for (const { server, at, open } of this.#servedPorts)
-      this.#portNumbers.set(server, await open.serve(server, at, "starting"));
+    for (const { server, portOptions, listener } of this.#servedPorts)
+      this.#portNumbers.set(server, await listener.serve(server, portOptions, "starting"));
   }
 
-  get mainPort(): number | undefined {
-    return this.#portNumbers.get(this.main);
+  get peerPort(): number | undefined {
+    return this.#portNumbers.get(this.peerServer);
   }
 
   /** Logs the address of each port with etcd's exact messages, because other programs search the log for them. */
   logAddresses(log: Logger): void {
-    for (const { server, at, isForClients } of this.#servedPorts) {
-      const [host = ""] = at.hosts;
+    for (const { server, portOptions, isForClients } of this.#servedPorts) {
+      const [host = ""] = portOptions.hosts;
       const address = isSocketPath(host)
         ? host
-        : formatAddress({ host, port: this.#portNumbers.get(server) ?? at.port });
-      const how = at.tls === null ? "insecurely; this is strongly discouraged!" : "securely";
+        : formatAddress({ host, port: this.#portNumbers.get(server) ?? portOptions.port });
+      const how = portOptions.tls === null ? "insecurely; this is strongly discouraged!" : "securely";
       const traffic = isForClients ? `client traffic ${how}` : "peer traffic";
-      log.info(`serving ${at.serves === "metrics" ? "metrics" : traffic}`, { address });
+      log.info(`serving ${portOptions.serves === "metrics" ? "metrics" : traffic}`, { address });
     }
   }
 
   /** Resumes the calls that were queued during the start, and lets the in-flight calls on all ports finish. */
   async drain(): Promise<void> {
-    this.#openPorts.release();
+    this.#openPorts.releaseQueuedCalls();
     await Promise.all(this.#servedPorts.map(({ server }) => server.drain()));
   }
 
   /** Drains only the client ports. Other members and health checks can still connect. */
   async drainClients(): Promise<void> {
     const forClients = this.#servedPorts.filter(
-      ({ isForClients, at }) => isForClients && at.serves !== "metrics",
+      ({ isForClients, portOptions }) => isForClients && portOptions.serves !== "metrics",
     );
     await Promise.all(forClients.map(({ server }) => server.drain()));
   }
@@ -125,7 +128,7 @@ export class Ports {
 }
 
 function httpOptions(
-  { options, metrics, certificates, system, gate, syncs, incidents }: MemberProcess,
+  { options, metrics, certificates, system, gate, fsyncWatch, incidents }: MemberProcess,
   { identity }: MemberFiles,
   { node, machine, capacity }: Engine,
   { etcd }: Services,
@@ -136,12 +139,12 @@ function httpOptions(
     hosts,
     isEncrypted: tls?.allowsPlain === false,
     // As in etcd, the host whitelist does not apply to a metrics port.
-    sites: serves === "metrics" ? NO_SITES : options.sites,
+    sites: serves === "metrics" ? EMPTY_SITE_ALLOWLIST : options.sites,
     ...gate.wrapHealth(memberHealth(node, () => serverHealth(node, machine, capacity), system.clock)),
     metrics: () => [
       ...metrics.read(node, machine, capacity, etcd, identity),
       ...certificates.metrics(),
-      ...syncs.metrics(),
+      ...fsyncWatch.metrics(),
       ...incidents.metrics(),
     ],
     servesJson: options.servesJson,

@@ -1,6 +1,6 @@
 /** Publishes a server's name and client URLs (api/members.ts), and notices when the server has been removed. */
 import { nullIfExpected } from "../base/errors.ts";
-import { nextPoll, pause, type Clock } from "../base/clock.ts";
+import { waitForNextPoll, pause, type Clock } from "../base/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
@@ -24,7 +24,11 @@ interface Membership {
 }
 
 /** Resolves when this server has caught up with a leader, and the cluster lists it correctly; or when `stop` is aborted. */
-export async function publish(membership: Membership, stop: AbortSignal, onReady: () => void): Promise<void> {
+export async function publishMemberAttributes(
+  membership: Membership,
+  stop: AbortSignal,
+  onReady: () => void,
+): Promise<void> {
   while (!stop.aborted && !(await publishOnce(membership))) await pause(membership.clock, RETRY_MS);
   if (stop.aborted) return;
   onReady();
@@ -38,7 +42,7 @@ export async function publish(membership: Membership, stop: AbortSignal, onReady
  * takes it as proof that this member has not been removed. So it is logged only once the member has a leader, which a
  * removed member never gets.
  */
-export async function logFirstPeers(membership: Membership, stop: AbortSignal): Promise<void> {
+export async function logFirstPeerConnections(membership: Membership, stop: AbortSignal): Promise<void> {
   const { node, members, clock, clusterId, log } = membership;
   for (; !stop.aborted; await pause(clock, REMOVAL_POLL_MS)) {
     const { id, leaderId, configuration } = node.status();
@@ -73,7 +77,7 @@ async function publishOnce({
   const self = memberOf(configuration, id);
   const leader = leaderId === null ? null : memberOf(configuration, leaderId);
   if (self === null || leader === null) return false;
-  const description = members.unpublished(self);
+  const description = members.attributesToPublish(self);
   if (description === null) return true;
   // A leader publishes without an RPC, because a single member may advertise a peer URL that it cannot reach.
   if (leader === self) {
@@ -82,8 +86,8 @@ async function publishOnce({
   }
   const request = { clusterId, id, ...description };
   await callMemberOnce(
-    authenticator.asServer,
-    addresses.reached(leader),
+    authenticator.privilegedDialer,
+    addresses.dialAddress(leader),
     "Publish",
     request,
     TIMEOUT_MS,
@@ -93,7 +97,8 @@ async function publishOnce({
 
 /** Resolves when this server has been removed from its cluster, or `stop` is aborted. */
 export async function waitUntilRemoved(membership: Membership, stop: AbortSignal): Promise<void> {
-  while (!stop.aborted && !(await isRemoved(membership))) await nextPoll(membership.clock, REMOVAL_POLL_MS);
+  while (!stop.aborted && !(await isRemoved(membership)))
+    await waitForNextPoll(membership.clock, REMOVAL_POLL_MS);
   if (stop.aborted) return;
   // Deleting only `member`, as for etcd, is not always enough: a data directory from release 0.1 has no such
   // placeholder (placeholder-db.ts).

@@ -2,7 +2,7 @@
 import type { LimitTally } from "../api/limits/limit-tally.ts";
 import { RateGate } from "../api/limits/rate-gate.ts";
 import { RateReports, type ReportsParts } from "../api/limits/rate-reports.ts";
-import { Rates } from "../api/limits/rates.ts";
+import { MemberRateLimiter } from "../api/limits/rates.ts";
 import type { Authorizer } from "../auth/rights.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberProcess } from "./options.ts";
@@ -22,17 +22,27 @@ export function rateLimits(
   rights: Authorizer,
   tally: LimitTally,
 ): RateLimits {
-  const others: ReportsParts["others"] = () =>
+  const others: ReportsParts["otherMembers"] = () =>
     node
       .status()
       .configuration.flatMap((member) =>
-        member.id === id ? [] : [{ id: member.id, address: addresses.reached(member) }],
+        member.id === id ? [] : [{ id: member.id, address: addresses.dialAddress(member) }],
       );
-  const reports = new RateReports({ clusterId, id, dialer: authenticator.asServer, others });
-  const rates = new Rates({ id, clock: system.clock, tally, tell: (uses) => reports.broadcast(uses) });
+  const reports = new RateReports({
+    clusterId,
+    id,
+    dialer: authenticator.privilegedDialer,
+    otherMembers: others,
+  });
+  const rates = new MemberRateLimiter({
+    id,
+    clock: system.clock,
+    tally,
+    broadcastUsage: (uses) => reports.broadcast(uses),
+  });
   const gate = new RateGate({ rates, machine, requestLimits, rights, clock: system.clock });
   const follow = (): void => rates.setLimits(machine.clusterInfo.limits);
-  tally.rateUse = (limit, rate) => rates.useOf(limit, rate);
+  tally.currentRateUsage = (limit, rate) => rates.usagePerSecond(limit, rate);
   follow();
   onApplied(follow);
   return {

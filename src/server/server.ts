@@ -12,7 +12,7 @@ import { Authenticator } from "../auth/identity.ts";
 import { serverAddress } from "../base/config/config.ts";
 import { Repairs } from "../engine/node/repair/repairs.ts";
 import { isCorruptionError, isDiskFull, RaftKvError, nullIfExpected } from "../base/errors.ts";
-import { nextPoll, pause, type Clock } from "../base/clock.ts";
+import { waitForNextPoll, pause, type Clock } from "../base/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
 import {
@@ -30,7 +30,7 @@ import {
 } from "../engine/storage/rebuild/damage.ts";
 import { serverFiles } from "../engine/storage/server-files.ts";
 import { ServerMetrics } from "../api/metrics/server-metrics.ts";
-import { SyncWatch } from "../api/metrics/sync-watch.ts";
+import { FsyncMonitor } from "../api/metrics/sync-watch.ts";
 import { CertificateWatch } from "../net/certificate-watch.ts";
 import { Addresses } from "../net/member-addresses.ts";
 import { engineParts } from "./engine-parts.ts";
@@ -38,16 +38,21 @@ import type { MemberFiles } from "./files.ts";
 import { OpenPorts } from "./open-ports.ts";
 import { Ports } from "./ports.ts";
 import { buildServices } from "./services.ts";
-import { followPeerUrls } from "./mixed-schemes.ts";
+import { useListedPeerUrls } from "./mixed-schemes.ts";
 import { rejoinIfSnapshotCannotFit } from "./lifecycle/steps/starting-over.ts";
 import type { ServerOptions, MemberProcess } from "./options.ts";
-import { waitUntilCaughtUp, logFirstPeers, publish, waitUntilRemoved } from "./publishing.ts";
+import {
+  waitUntilCaughtUp,
+  logFirstPeerConnections,
+  publishMemberAttributes,
+  waitUntilRemoved,
+} from "./publishing.ts";
 import { PlaceholderDb } from "./placeholder-db.ts";
-import { SetAsideKeeper } from "./set-aside-keeper.ts";
+import { SetAsideFileCleaner } from "./set-aside-keeper.ts";
 import { watchOwnAddress } from "./membership/own-address.ts";
 import { classifyReadError } from "../engine/storage/read-outcome.ts";
 import { ReplacedDirectoryError } from "../engine/storage/fs/pinned-file-system.ts";
-import { keepPeerHint } from "./peer-hint.ts";
+import { maintainPeerAddressFile } from "./peer-hint.ts";
 import { PeerWatch } from "./peer-watch.ts";
 import { UsersWatch } from "./membership/users-watch.ts";
 import { Audit } from "../api/journal/audit.ts";
@@ -63,8 +68,8 @@ import {
   refuseClientsWhileAuthDisabled,
 } from "./membership/root-user.ts";
 import type { Members } from "../api/members.ts";
-import { CallingClusters } from "./lifecycle/facts/callers.ts";
-import { withNextStep } from "./lifecycle/next-step.ts";
+import { IncomingClusterCalls } from "./lifecycle/facts/callers.ts";
+import { appendOperatorAdvice } from "./lifecycle/next-step.ts";
 
 export interface ServingMember {
   /** Resolves after `stop`, and after a removal with `stopsWhenRemoved`. Rejects after a fatal error, such as a failed fsync. */
@@ -78,7 +83,7 @@ export interface ServingMember {
 }
 
 /** How long a leader that stops waits for the first entry of its successor. */
-const SUCCESSOR_TIMEOUT_MS = 300;
+const NEW_LEADER_TIMEOUT_MS = 300;
 /** The longest that a starting member queues client calls while it looks for a leader. */
 const FIRST_LEADER_TIMEOUT_MS = 5000;
 const DIRECTORY_CHECK_MS = 1000;
@@ -130,9 +135,9 @@ export async function startServer(
   if (placeholderDb !== null) engine.onApplied(() => void placeholderDb.update());
   checkAddress(server, node);
   const usersWatch = new UsersWatch(server, engine, services, files.identity.clusterId);
-  server.gate.holdUntil(usersWatch.firstPollDone);
+  server.gate.delayCallsUntil(usersWatch.firstPollDone);
   const supervision = supervise({ files, node, members: services.members });
-  const keeper = new SetAsideKeeper(server, files, engine);
+  const keeper = new SetAsideFileCleaner(server, files, engine);
   try {
     await supervision.prepare();
     await keeper.list().catch(nullIfExpected);
@@ -148,9 +153,9 @@ export async function startServer(
   }
 
   const stopping = new AbortController();
-  const { members, needsSecret, users } = services;
+  const { members, requiresClusterSecret, users } = services;
   const { clusterId } = files.identity;
-  followPeerUrls(
+  useListedPeerUrls(
     {
       clock,
       id,
@@ -159,8 +164,8 @@ export async function startServer(
       authenticator,
       isTls: listening.tls !== null,
       port: listening.port,
-      serve: (connection) => ports.main.serve(connection),
-      needsProof: () => needsSecret && users.auth.isEnabled,
+      serve: (connection) => ports.peerServer.serve(connection),
+      requiresClusterSecret: () => requiresClusterSecret && users.auth.isEnabled,
     },
     stopping.signal,
   );
@@ -172,12 +177,12 @@ export async function startServer(
     // Stop the node before the RPC server, because a leadership transfer needs messages from the peers.
     await node.stop(true, async (transfer) => {
       // Keep the ports open until the new leader has connected, which a completed linearizable read shows.
-      if (transfer.kind === "done") await Promise.race([node.read(), pause(clock, SUCCESSOR_TIMEOUT_MS)]);
+      if (transfer.kind === "done") await Promise.race([node.read(), pause(clock, NEW_LEADER_TIMEOUT_MS)]);
       await ports.drain();
     });
     await placeholderDb?.update();
     services.stop();
-    await Promise.all([ports.close(), services.series.stop(), recorder.close()]);
+    await Promise.all([ports.close(), services.timeSeries.stop(), recorder.close()]);
   };
   let isAskedToStop = false;
   let restarting: Promise<void> | null = null;
@@ -195,12 +200,12 @@ export async function startServer(
   recorder.start(engine.machine);
   engine.start();
   services.etcd.start();
-  services.series.start();
+  services.timeSeries.start();
   // Read the memory limit again with each measurement of the disk, because a container can be resized while it runs.
   files.diskSpace.onMeasured = (freeDiskBytes) =>
-    capacity.measured({ memoryBytes: system.memoryLimitBytes(), freeDiskBytes });
+    capacity.recordResources({ memoryBytes: system.memoryLimitBytes(), freeDiskBytes });
   files.diskSpace.onMeasured(null);
-  log.info("serving", { hosts: listening.hosts, port: ports.mainPort, pid: process.pid, version });
+  log.info("serving", { hosts: listening.hosts, port: ports.peerPort, pid: process.pid, version });
   const membership = { clock, node, members, addresses: server.addresses, authenticator, log, clusterId };
   // The cluster may list an outdated name or URLs for this member if it was added through etcd's API, or has published
   // them at an earlier start.
@@ -208,36 +213,36 @@ export async function startServer(
   supervision.run(stopping.signal).then(restart).catch(ended.reject);
   watchOwnAddress({ ...membership, processId: server.processId }, stopping.signal).catch(ended.reject);
   watchDirectory(files, clock, stopping.signal).catch(ended.reject);
-  keepPeerHint(server, files, node, stopping.signal).catch(ended.reject);
+  maintainPeerAddressFile(server, files, node, stopping.signal).catch(ended.reject);
   const askForUsers = (): void => usersWatch.pollPeersUntilCaughtUp(stopping.signal);
   askForUsers();
   new PeerWatch(server, node, clusterId).run(stopping.signal, askForUsers).catch(ended.reject);
   keeper.run(stopping.signal).catch(ended.reject);
   const becomeReady = async (): Promise<void> => {
     if (options.rootPassword !== null) await addRoot(server, engine, services.checkPeers, stopping.signal);
-    await publish(membership, stopping.signal, () => ports.logAddresses(log));
+    await publishMemberAttributes(membership, stopping.signal, () => ports.logAddresses(log));
   };
   const published = Object.keys(options.description).length > 0 || mayDiffer ? becomeReady() : null;
-  if (openPorts.isHolding) {
+  if (openPorts.isQueueingCalls) {
     const released = new AbortController();
     const ready =
       published ?? waitUntilCaughtUp(membership, AbortSignal.any([stopping.signal, released.signal]));
     const served = server.gate.isClosed ? ready.then(() => server.gate.untilOpen()) : ready;
     void Promise.race([served, pause(clock, FIRST_LEADER_TIMEOUT_MS)]).finally(() => {
       released.abort();
-      openPorts.release();
+      openPorts.releaseQueuedCalls();
     });
   }
   if (options.stopsWhenRemoved) {
     if (options.intent.kind === "manual")
       void waitUntilRemoved(membership, stopping.signal).then(ended.resolve);
-    logFirstPeers(membership, stopping.signal).catch(ended.reject);
+    logFirstPeerConnections(membership, stopping.signal).catch(ended.reject);
   }
   rejoinIfSnapshotCannotFit(server, files, node, stopping.signal, async () => {
     isStartingOver = true;
     stopping.abort();
     await node.stop().catch(onFailure);
-    await services.series.stop();
+    await services.timeSeries.stop();
     await ports.close();
   }).catch(ended.reject);
 
@@ -247,7 +252,7 @@ export async function startServer(
       await recorder.close();
       // Append the advice to the error's message instead of wrapping the error, because callers test its class.
       if (error instanceof RaftKvError)
-        error.message = await withNextStep(server, error, node.status().configuration);
+        error.message = await appendOperatorAdvice(server, error, node.status().configuration);
       throw error;
     }),
     async untilReady() {
@@ -265,10 +270,13 @@ export async function startServer(
   };
 }
 
-export function newProcess(
+export function createMemberComponents(
   options: ServerOptions,
   openPorts: OpenPorts = new OpenPorts(options.system),
-  callers: CallingClusters = new CallingClusters(options.system.clock, options.dialer.network.resolver),
+  callers: IncomingClusterCalls = new IncomingClusterCalls(
+    options.system.clock,
+    options.dialer.network.resolver,
+  ),
 ): MemberProcess {
   const { config, id, stateDirectory, listening, system } = options;
   const { clock } = system;
@@ -281,7 +289,7 @@ export function newProcess(
   const ended = Promise.withResolvers<void>();
   return {
     processId,
-    callers,
+    incomingClusterCalls: callers,
     ended,
     openPorts,
     gate: new ClientGate(),
@@ -295,7 +303,7 @@ export function newProcess(
     options,
     log,
     metrics: new ServerMetrics(new Repairs(log, clock), () => clock.nowMs()),
-    syncs: new SyncWatch(log, clock),
+    fsyncWatch: new FsyncMonitor(log, clock),
     certificates: new CertificateWatch(
       [listening, ...(listening.further ?? []), ...options.clientPorts, options.dialer],
       log,
@@ -306,9 +314,9 @@ export function newProcess(
 
 /** Rejects when another directory has taken the place of the member's, which an idle member would not notice. */
 async function watchDirectory({ fs }: MemberFiles, clock: Clock, stop: AbortSignal): Promise<void> {
-  for (; !stop.aborted; await nextPoll(clock, DIRECTORY_CHECK_MS)) {
+  for (; !stop.aborted; await waitForNextPoll(clock, DIRECTORY_CHECK_MS)) {
     try {
-      fs.requireInPlace();
+      fs.throwIfDirectoryReplaced();
     } catch (error) {
       // Ignore a failed stat, which does not show that the directory was replaced.
       if (classifyReadError(error).kind === "foreign") throw error;
@@ -345,7 +353,7 @@ function handleNodeFailure(
   } else if (isCorruptionError(failure) || failure instanceof VanishedFileError) {
     const prepareRebuild = async (): Promise<unknown> => {
       await ports.close();
-      fs.requireInPlace();
+      fs.throwIfDirectoryReplaced();
       const isAlone = node.status().configuration.every(({ id }) => id === options.id);
       const files = serverFiles(options.stateDirectory, options.id);
       if (failure instanceof VanishedFileError) {
@@ -375,7 +383,7 @@ function handleNodeFailure(
  */
 function checkAddress({ options, log, addresses }: MemberProcess, node: Node): void {
   const own = memberOf(node.status().configuration, options.id);
-  if (own === null || !options.listening.byDefault) return;
+  if (own === null || !options.listening.isDefaultAddress) return;
   const [address, listening] = [addresses.advertised(own), serverAddress(options.config, options.id)];
   if (address === listening) return;
   log.warn("the other servers use a different address than this one listens on: set --listen", {

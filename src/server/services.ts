@@ -6,7 +6,7 @@ import { AuthGuard } from "../auth/guard.ts";
 import type { TurnQueue } from "../net/grpc/server/turn-queue.ts";
 import type { Handlers } from "../api/rpc-server.ts";
 import { acceptsOnlyCertificates, acceptsOnlyTls } from "../net/tls.ts";
-import { SERIES_FILE, serverFiles } from "../engine/storage/server-files.ts";
+import { METRIC_SERIES_FILE, serverFiles } from "../engine/storage/server-files.ts";
 import { saveUsers, usersFileForScrubber, usersPath } from "../engine/storage/users-file.ts";
 import { callerRights } from "../auth/caller-rights.ts";
 import { EtcdServices } from "../api/etcd/services.ts";
@@ -18,10 +18,10 @@ import { keyValueService, type ServiceContext } from "../api/native/key-value-se
 import { MemberFrontEnd } from "../api/native/member-frontend.ts";
 import { OpenSnapshots } from "../api/native/open-snapshots.ts";
 import { KnownUsers } from "../auth/known-users.ts";
-import { applyLog, callLog } from "../api/load/call-log.ts";
+import { createSlowApplyLogger, createCallLogger } from "../api/load/call-log.ts";
 import { Members } from "../api/members.ts";
 import { checkPeers } from "../api/peer/peer-check.ts";
-import { authorityOf, Authorizer } from "../auth/rights.ts";
+import { createUserAuthView, Authorizer } from "../auth/rights.ts";
 import { readFileHandler } from "../api/peer/member-files.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
@@ -30,37 +30,37 @@ import type { MemberProcess } from "./options.ts";
 import { rateLimits, type RateLimits } from "./rate-limits.ts";
 import { usageMeter } from "./usage-meter.ts";
 import { peerFailures } from "./peer-watch.ts";
-import { vitalsOf } from "./vitals.ts";
+import { collectVitals } from "./vitals.ts";
 import { reasonToRefuseAdmission } from "./membership/resizer.ts";
-import { guardRules } from "./port-guard.ts";
-import { claimHandler } from "./lifecycle/facts/callers.ts";
+import { portAccessRules } from "./port-guard.ts";
+import { membershipNoticeHandler } from "./lifecycle/facts/callers.ts";
 import { SeriesRecorder } from "../api/series/series-recorder.ts";
-import { pathsWhere } from "../net/methods.ts";
+import { methodPathsWhere } from "../net/methods.ts";
 import { CLIENT_SESSIONS_VERSION } from "../engine/kv/cluster-version.ts";
-import { continuedCluster } from "../api/native/standby-service.ts";
+import { predecessorClusterField } from "../api/native/standby-service.ts";
 
 export interface Services {
   readonly guard: AuthGuard;
   readonly users: KnownUsers;
   readonly rights: Authorizer;
   readonly members: Members;
-  readonly finished: FinishedCalls;
+  readonly finishedCalls: FinishedCalls;
   /** The queue that schedules calls at the peer port, and long-running work of all clients. */
   readonly queue: TurnQueue;
   readonly keyValueStore: Handlers<"KeyValueStore">;
   readonly frontEnd: MemberFrontEnd;
   readonly etcd: EtcdServices;
   readonly rates: RateLimits;
-  readonly series: SeriesRecorder;
+  readonly timeSeries: SeriesRecorder;
   /** Whether peers authenticate with the cluster's shared secret. */
-  readonly needsSecret: boolean;
+  readonly requiresClusterSecret: boolean;
   /** Rejects with GrpcError if a member could no longer call its peers once authentication is enabled. */
   readonly checkPeers: () => Promise<void>;
   readonly stop: () => void;
 }
 
 /** The components for authentication and authorization. */
-interface Access extends Pick<Services, "guard" | "users" | "rights" | "needsSecret"> {
+interface AuthComponents extends Pick<Services, "guard" | "users" | "rights" | "requiresClusterSecret"> {
   readonly tokens: Tokens;
 }
 
@@ -69,16 +69,16 @@ export function buildServices(server: MemberProcess, files: MemberFiles, engine:
   const { clock, timeOfDay, randomInt, newSecret } = system;
   const { node, machine } = engine;
   const access = buildAccess(server, files, engine);
-  const { guard, users, rights, tokens, needsSecret } = access;
+  const { guard, users, rights, tokens, requiresClusterSecret } = access;
   const members = new Members(node, machine, addresses, options.description, files.identity, {
     urls: authenticator.dialer.urls,
     isTls: options.listening.tls !== null,
   });
   const { queue } = server.openPorts.portAt("peer", 0);
   const finished = new FinishedCalls(guard);
-  server.metrics.calls.finished = finished;
-  finished.listen(callLog(log, options.config.slow, clock));
-  server.metrics.work.onApplied = applyLog(log, options.config.slow);
+  server.metrics.calls.finishedCallListener = finished;
+  finished.listen(createCallLogger(log, options.config.slow, clock));
+  server.metrics.work.onApplied = createSlowApplyLogger(log, options.config.slow);
   const accounting = options.config.hasAccounting
     ? new Accounting({ calls: finished, clock, timeOfDay, randomInt })
     : null;
@@ -87,7 +87,12 @@ export function buildServices(server: MemberProcess, files: MemberFiles, engine:
     // This server's own address is checked too, because peers cannot authenticate by the secret at an address other
     // than localhost.
     if (configuration.length > 1 && !acceptsOnlyCertificates(options.listening))
-      await checkPeers(authenticator, configuration, addresses, needsSecret && options.secretPath === null);
+      await checkPeers(
+        authenticator,
+        configuration,
+        addresses,
+        requiresClusterSecret && options.secretPath === null,
+      );
   };
   const etcd = new EtcdServices({
     ...engine,
@@ -109,11 +114,11 @@ export function buildServices(server: MemberProcess, files: MemberFiles, engine:
     tokens,
     passwords: new Passwords(clock, newSecret(), options.bcryptCost),
     newSecret,
-    usersSaved: () => users.whenSaved(),
+    waitUntilUsersSaved: () => users.whenSaved(),
     checkPeers: checkMembers,
   });
 
-  const context = nativeContext(server, files, engine, access, members, etcd);
+  const context = nativeApiContext(server, files, engine, access, members, etcd);
   const series = seriesRecorder(server, files, engine, accounting);
   const frontEnd = new MemberFrontEnd({
     ...context,
@@ -136,14 +141,14 @@ export function buildServices(server: MemberProcess, files: MemberFiles, engine:
     users,
     rights,
     members,
-    finished,
+    finishedCalls: finished,
     queue,
     keyValueStore: keyValueService(context),
     frontEnd,
     etcd,
     rates,
-    series,
-    needsSecret,
+    timeSeries: series,
+    requiresClusterSecret,
     checkPeers: checkMembers,
     stop,
   };
@@ -157,17 +162,17 @@ function seriesRecorder(
 ): SeriesRecorder {
   return new SeriesRecorder({
     fs: files.unmeteredFs,
-    path: `${serverFiles(options.stateDirectory, options.id).directory}/${SERIES_FILE}`,
+    path: `${serverFiles(options.stateDirectory, options.id).directory}/${METRIC_SERIES_FILE}`,
     clock: system.clock,
     timeOfDay: system.timeOfDay,
     log,
     accounting,
-    measure: () => ({
+    readCounters: () => ({
       ...metrics.calls.totals(),
-      fsyncs: metrics.work.logSyncs(),
+      fsyncs: metrics.work.logFsyncDurations(),
       cpuUs: system.cpuUs(),
       memoryBytes: system.residentBytes(),
-      storeBytes: capacity.countedBytes,
+      storeBytes: capacity.quotaUsageBytes,
     }),
   });
 }
@@ -176,7 +181,7 @@ function buildAccess(
   { options, log, authenticator, system }: MemberProcess,
   { fs, identity, savedUsers, storage }: MemberFiles,
   { node, machine, onApplied }: Engine,
-): Access {
+): AuthComponents {
   const { config, stateDirectory } = options;
   const users = new KnownUsers(machine, savedUsers, (auth) =>
     saveUsers(fs, stateDirectory, identity, auth).catch((error: unknown) =>
@@ -185,35 +190,35 @@ function buildAccess(
   );
   onApplied(() => users.saveIfChanged());
   const path = usersPath(stateDirectory, identity.serverId);
-  storage.fileScrubber?.add(usersFileForScrubber(fs, path, () => users.saveAgain()));
+  storage.fileScrubber?.add(usersFileForScrubber(fs, path, () => users.rewriteUsersFile()));
   const tokens = new Tokens(
     users,
     system.timeOfDay,
     options.tokens.lifetimeMs ?? config.tokenLifetimeMs,
     options.tokens,
   );
-  const authority = authorityOf(users, (token) => tokens.userOf(token));
+  const authority = createUserAuthView(users, (token) => tokens.userForToken(token));
 
   const needsSecret = !acceptsOnlyCertificates(options.listening) && !options.isOpen;
-  const rules = guardRules(options.listening, options);
+  const rules = portAccessRules(options.listening, options);
   const guard = new AuthGuard({
     ...rules,
     authenticator,
     authority: () => authority,
-    checkedLater: pathsWhere(({ check }) => check !== "atStart"),
+    checkedLater: methodPathsWhere(({ check }) => check !== "atStart"),
     onRefused: connectionLog(log, "call refused", null),
   });
   const rights = new Authorizer(guard, node, machine, users);
-  if (!rules.arePeersProven) warnOfUnprovenPeers(log, rights, users);
-  return { guard, users, tokens, rights, needsSecret };
+  if (!rules.arePeersProven) warnOfUnauthenticatedPeers(log, rights, users);
+  return { guard, users, tokens, rights, requiresClusterSecret: needsSecret };
 }
 
 /** Returns what the services of raft.proto need. */
-function nativeContext(
+function nativeApiContext(
   server: MemberProcess,
   { fs, identity }: MemberFiles,
   { node, machine, capacity, routing }: Engine,
-  { guard, users, rights, needsSecret }: Access,
+  { guard, users, rights, requiresClusterSecret }: AuthComponents,
   members: Members,
   etcd: EtcdServices,
 ): ServiceContext {
@@ -241,12 +246,12 @@ function nativeContext(
     clock,
     version,
     processId: server.processId,
-    onClaim: claimHandler(server, identity, node),
-    whyUnwanted: (address) => reasonToRefuseAdmission(server, identity.clusterId, address),
+    onClaim: membershipNoticeHandler(server, identity, node),
+    joinRefusalReason: (address) => reasonToRefuseAdmission(server, identity.clusterId, address),
     readFile: readFileHandler(fs, serverFiles(stateDirectory, id), identity.clusterId),
     health: () => serverHealth(node, machine, capacity, metrics.repairs, system.timeOfDay()),
     usage: usageMeter(system, serverFiles(stateDirectory, id).directory, capacity),
-    vitals: () => vitalsOf(server, { machine, capacity }, etcd.limitTally),
+    vitals: () => collectVitals(server, { machine, capacity }, etcd.limitTally),
     timings: () => ({
       uptimeMs: Math.round(clock.nowMs() - startMs),
       roundTrips: metrics.peers.roundTrips(node.status()),
@@ -256,15 +261,15 @@ function nativeContext(
     rightsOf: (call) => ({
       ...callerRights(call, guard, users.auth),
       ...(node.clusterVersion >= CLIENT_SESSIONS_VERSION && { retryScope: identity.clusterId }),
-      ...continuedCluster(machine),
+      ...predecessorClusterField(machine),
     }),
-    onTooOld: (call, why) => onServerRefused(authenticator.clientAddressOf(call), why),
+    onPeerVersionTooOld: (call, why) => onServerRefused(authenticator.clientAddressOf(call), why),
     checkPeer: (call) => ({
       secretPath: acceptsOnlyCertificates(options.listening) ? "" : secretPath,
       // Authentication by the secret is bound to a port number, so it fails through a tunnel (`via`).
-      refusesCaller: needsSecret && (options.via.length > 0 || !authenticator.isFromServer(call)),
-      users: authenticator.isFromServer(call) ? encodeUsers(users.own) : "",
-      authEnabled: users.own.isEnabled,
+      refusesCaller: requiresClusterSecret && (options.via.length > 0 || !authenticator.isFromServer(call)),
+      users: authenticator.isFromServer(call) ? encodeUsers(users.localAuth) : "",
+      authEnabled: users.localAuth.isEnabled,
       formerClusters: identity.formerClusters ?? [],
     }),
   };
@@ -274,7 +279,7 @@ function nativeContext(
  * Warns that any program can pose as a peer. The warning is logged once authentication is enabled, because an operator
  * then expects the cluster to be protected.
  */
-function warnOfUnprovenPeers(log: Logger, rights: Authorizer, users: KnownUsers): void {
+function warnOfUnauthenticatedPeers(log: Logger, rights: Authorizer, users: KnownUsers): void {
   const warn = (): void => {
     if (!users.auth.isEnabled) return;
     log.warn(

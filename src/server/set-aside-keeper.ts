@@ -6,31 +6,31 @@
  * Files that may have writes which the cluster lacks are never deleted. `raftkv check` reports them until an operator
  * removes them.
  */
-import { remoteSource } from "../api/peer/member-files.ts";
+import { remoteFileSource } from "../api/peer/member-files.ts";
 import { nullIfExpected } from "../base/errors.ts";
 import { pause } from "../base/clock.ts";
 import { memberOf, votersOf } from "../engine/raft/configuration.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
-import { damagedValuesOf } from "../engine/storage/rebuild/checkpoint-verification.ts";
+import { findDamagedValues } from "../engine/storage/rebuild/checkpoint-verification.ts";
 import { localSource } from "../engine/storage/rebuild/file-source.ts";
 import {
   discardSetAside,
   listSetAside,
-  hasOnlyCollected,
-  showsLostEnd,
+  hasOnlyGarbageFiles,
+  hasLostLogTailRecord,
 } from "../engine/storage/rebuild/set-aside.ts";
 import {
   type FormerHistory,
-  mayHaveOtherWrites,
+  mayHaveWritesClusterLacks,
   readFormerHistory,
 } from "../engine/storage/recovery/former-history.ts";
 import { listServers, serverFiles, type ServerFiles } from "../engine/storage/server-files.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
-import { discardRemoved, listRemoved } from "./lifecycle/facts/own-files.ts";
+import { deleteRemovedMemberFiles, listRemovedMemberFiles } from "./lifecycle/facts/own-files.ts";
 import type { MemberProcess } from "./options.ts";
-import type { KeptDirectory } from "./recording/incidents.ts";
-import { copyOf } from "../engine/kv/store/value-copy.ts";
+import type { DirectoryNeedingReview } from "./recording/incidents.ts";
+import { readValueForRepair } from "../engine/kv/store/value-copy.ts";
 
 const POLL_MS = 1000;
 /** The pause after finding no set-aside files, or after failing to verify their replacement. */
@@ -43,14 +43,14 @@ const MAX_RETAINED_DIRECTORIES = 2;
  */
 const SET_ASIDE_DIRECTORY_NAME = /^(?:raftkv-(?:removed|replaced|set-aside)-|server_(\d+)\.replaced-)/;
 
-interface FormerFiles extends KeptDirectory {
+interface SetAsideDirectory extends DirectoryNeedingReview {
   /** Reads the lineage of each member's files in the directory, including nested set-aside directories. */
   readonly read: () => Promise<readonly FormerHistory[]>;
   /** The cached result of `read`; null until it has succeeded. */
   histories: readonly FormerHistory[] | null;
 }
 
-export class SetAsideKeeper {
+export class SetAsideFileCleaner {
   readonly #process: MemberProcess;
   readonly #member: MemberFiles;
   readonly #engine: Pick<Engine, "node" | "machine">;
@@ -62,15 +62,15 @@ export class SetAsideKeeper {
   /** Whether the member's values were all found intact, so that it needs none from the set-aside files. */
   #areOwnValuesVerified = false;
   /** The set-aside directories, by path. */
-  #directories = new Map<string, FormerFiles>();
+  #directories = new Map<string, SetAsideDirectory>();
 
   constructor(process: MemberProcess, member: MemberFiles, engine: Pick<Engine, "node" | "machine">) {
     this.#process = process;
     this.#member = member;
     this.#engine = engine;
     this.#files = serverFiles(process.options.stateDirectory, process.options.id);
-    process.incidents.keptDirectories = () =>
-      [...this.#directories.values()].filter((each) => this.#needsOperator(each));
+    process.incidents.directoriesNeedingReview = () =>
+      [...this.#directories.values()].filter((each) => this.#needsOperatorReview(each));
   }
 
   /**
@@ -81,9 +81,9 @@ export class SetAsideKeeper {
     const { fs, identity } = this.#member;
     const { stateDir, serverId } = this.#files;
     const { configuration } = this.#engine.node.status();
-    const found = new Map<string, FormerFiles>();
-    const add = (path: string, kind: KeptDirectory["kind"], clusterId: string | null): void => {
-      const read = (): Promise<readonly FormerHistory[]> => historiesIn(fs, path, clusterId);
+    const found = new Map<string, SetAsideDirectory>();
+    const add = (path: string, kind: DirectoryNeedingReview["kind"], clusterId: string | null): void => {
+      const read = (): Promise<readonly FormerHistory[]> => readSetAsideHistories(fs, path, clusterId);
       found.set(path, this.#directories.get(path) ?? { path, kind, read, histories: null });
     };
     for (const name of (await fs.listDirectory(stateDir)) ?? []) {
@@ -94,26 +94,29 @@ export class SetAsideKeeper {
       add(`${stateDir}/${name}`, "writes", name.startsWith("raftkv-replaced-") ? null : identity.clusterId);
     }
     for (const aside of await listSetAside(fs, this.#files)) {
-      if (showsLostEnd(fs, aside)) add(aside.stateDir, "lostEnd", null);
+      if (hasLostLogTailRecord(fs, aside)) add(aside.stateDir, "lostEnd", null);
       else if (fs.exists(aside.stateFile)) add(aside.stateDir, "writes", identity.clusterId);
     }
     this.#directories = found;
   }
 
-  #needsOperator({ path, kind, histories }: FormerFiles): boolean {
+  #needsOperatorReview({ path, kind, histories }: SetAsideDirectory): boolean {
     if (!this.#member.fs.exists(path)) return false;
     if (kind === "lostEnd" || histories === null) return true;
-    return histories.some((history) => mayHaveOtherWrites(history, this.#engine.machine));
+    return histories.some((history) => mayHaveWritesClusterLacks(history, this.#engine.machine));
   }
 
   /** Deletes redundant set-aside files periodically, until `stop` is aborted. */
   async run(stop: AbortSignal): Promise<void> {
     while (!stop.aborted)
-      await pause(this.#process.system.clock, (await this.#step(stop).catch(nullIfExpected)) ?? RETRY_MS);
+      await pause(
+        this.#process.system.clock,
+        (await this.#deleteRedundantDirectories(stop).catch(nullIfExpected)) ?? RETRY_MS,
+      );
   }
 
   /** Deletes the directories that are due and verified as redundant. Resolves to the delay until the next step. */
-  async #step(stop: AbortSignal): Promise<number> {
+  async #deleteRedundantDirectories(stop: AbortSignal): Promise<number> {
     const { fs, diskSpace } = this.#member;
     const { log, system, incidents } = this.#process;
     const { intent, stateDirectory } = this.#process.options;
@@ -121,7 +124,7 @@ export class SetAsideKeeper {
     for (const each of this.#directories.values()) each.histories ??= await each.read().catch(nullIfExpected);
     const removed =
       intent.kind === "automatic"
-        ? await listRemoved({ fs, stateDirectory }, this.#member.identity.clusterId)
+        ? await listRemovedMemberFiles({ fs, stateDirectory }, this.#member.identity.clusterId)
         : [];
     const all = [...removed, ...(await listSetAside(fs, this.#files))];
     if (all.length === 0) return RETRY_MS;
@@ -132,14 +135,14 @@ export class SetAsideKeeper {
       this.#areOwnValuesVerified = false;
     }
     const { abstains, configuration, leaderId } = this.#engine.node.status();
-    const needsSpace = diskSpace.isFull || diskSpace.isShort || diskSpace.hasRefusedSnapshot;
+    const needsSpace = diskSpace.isFull || diskSpace.isNearlyFull || diskSpace.hasRefusedSnapshot;
     const isOld = ({ stateDir }: ServerFiles): boolean =>
       nowMs - (this.#firstSeenAtMs.get(stateDir) ?? nowMs) >= RETENTION_MS;
     const mayDelete = ({ stateDir }: ServerFiles): boolean =>
-      !incidents.keptDirectories().some(({ path }) => path === stateDir);
+      !incidents.directoriesNeedingReview().some(({ path }) => path === stateDir);
     const unwanted = all
       .filter((each, at) => needsSpace || at < all.length - MAX_RETAINED_DIRECTORIES || isOld(each))
-      .filter((each) => votersOf(configuration).length > 1 || hasOnlyCollected(fs, each))
+      .filter((each) => votersOf(configuration).length > 1 || hasOnlyGarbageFiles(fs, each))
       .filter(mayDelete);
     if (
       leaderId === null ||
@@ -148,7 +151,7 @@ export class SetAsideKeeper {
     )
       return POLL_MS;
     const isProven = await (abstains
-      ? isLeaderIntact(this.#process, this.#member, this.#engine.node, this.#verifiedSegments)
+      ? verifyLeaderCheckpoint(this.#process, this.#member, this.#engine.node, this.#verifiedSegments)
       : this.#isOwnStateIntact());
     if (!isProven || stop.aborted) return RETRY_MS;
     this.#areOwnValuesVerified = !abstains;
@@ -156,7 +159,7 @@ export class SetAsideKeeper {
     // Check again whether each directory may be deleted. The member has applied more entries meanwhile, which may
     // reveal that the files have writes which the cluster lacks.
     for (const aside of unwanted.filter(mayDelete)) {
-      if (removed.includes(aside)) await discardRemoved(fs, aside);
+      if (removed.includes(aside)) await deleteRemovedMemberFiles(fs, aside);
       else await discardSetAside(fs, aside, "verifiedCopy");
       this.#firstSeenAtMs.delete(aside.stateDir);
       log.info("deleted set-aside files, after reading every value of their replacement", {
@@ -168,14 +171,17 @@ export class SetAsideKeeper {
 
   async #isOwnStateIntact(): Promise<boolean> {
     const { node, machine } = this.#engine;
-    const damaged = await damagedValuesOf(localSource(this.#member.fs, this.#files), this.#verifiedSegments);
+    const damaged = await findDamagedValues(
+      localSource(this.#member.fs, this.#files),
+      this.#verifiedSegments,
+    );
     // Read each damaged value through the store, which triggers its repair.
-    for (const name of damaged) copyOf(machine.store, name);
+    for (const name of damaged) readValueForRepair(machine.store, name);
     return damaged.length === 0 && node.health.damagedValues === 0 && (await node.read()).kind === "ready";
   }
 }
 
-async function historiesIn(
+async function readSetAsideHistories(
   fs: FileSystem,
   path: string,
   clusterId: string | null,
@@ -193,7 +199,7 @@ async function historiesIn(
  * Reads the leader's checkpoint remotely, and resolves to whether all its values are intact. A member needs this if it
  * must delete its own files to make space for that checkpoint. Rejects with RaftKvError.
  */
-export async function isLeaderIntact(
+export async function verifyLeaderCheckpoint(
   { authenticator, addresses }: MemberProcess,
   { identity }: MemberFiles,
   node: Engine["node"],
@@ -202,6 +208,10 @@ export async function isLeaderIntact(
   const { leaderId, configuration } = node.status();
   const leader = leaderId === null ? null : memberOf(configuration, leaderId);
   if (leader === null) return false;
-  using remote = remoteSource(authenticator.asServer, addresses.reached(leader), identity.clusterId);
-  return (await damagedValuesOf(remote.source, verifiedSegments)).length === 0;
+  using remote = remoteFileSource(
+    authenticator.privilegedDialer,
+    addresses.dialAddress(leader),
+    identity.clusterId,
+  );
+  return (await findDamagedValues(remote.source, verifiedSegments)).length === 0;
 }

@@ -18,7 +18,7 @@ import { systemClock } from "../net/system-clock.ts";
 import { TurnQueue } from "../net/grpc/server/turn-queue.ts";
 import { newRouterId } from "../routing/grpc-link.ts";
 import { createEngine, type Engine, type EngineParts } from "./engine.ts";
-import { anonymousBytes, residentBytes } from "../base/observability/metrics.ts";
+import { anonymousMemoryBytes, residentBytes } from "../base/observability/metrics.ts";
 
 interface DiskSize {
   readonly totalBytes: number;
@@ -68,7 +68,7 @@ let memoryLimit = { bytes: 0, untilMs: -Infinity };
 
 export const OS_SYSTEM: System = {
   residentBytes,
-  anonymousBytes,
+  anonymousBytes: anonymousMemoryBytes,
   cpuUs() {
     const { user, system } = process.cpuUsage();
     return user + system;

@@ -10,32 +10,34 @@ import type { Engine } from "./engine.ts";
 import type { MemberProcess } from "./options.ts";
 
 /** Returns the member's resource use and limits; null until its memory and disk have been measured. */
-export function vitalsOf(
-  { options, metrics, syncs, certificates, system, incidents }: MemberProcess,
+export function collectVitals(
+  { options, metrics, fsyncWatch, certificates, system, incidents }: MemberProcess,
   { machine, capacity }: Pick<Engine, "machine" | "capacity">,
   tally: LimitTally,
 ): Vitals | null {
   const { resources } = capacity;
   if (resources === null) return null;
   const { quotaBytes } = options.config.space;
-  const { slowMs } = syncs;
-  const { first } = certificates;
+  const { maxFsyncMsIfDiskSlow } = fsyncWatch;
+  const { earliestExpiry } = certificates;
   const { count, max } = processConnectionLimit();
   return {
     memoryBytes: system.anonymousBytes(),
     memoryLimitBytes: resources.memoryBytes,
     indexBytes: Math.round(machine.store.memoryBytes),
     indexLimitBytes: capacity.maxIndexBytes,
-    storeBytes: capacity.countedBytes,
+    storeBytes: capacity.quotaUsageBytes,
     ...(quotaBytes === null ? {} : { quotaBytes }),
     ...(resources.freeDiskBytes === null ? {} : { freeDiskBytes: resources.freeDiskBytes }),
     connections: count,
     connectionsLimit: max,
-    ...(slowMs === null ? {} : { slowSyncMs: slowMs }),
-    ...(first === null ? {} : { certificateFile: first.file, certificateSecondsLeft: first.secondsLeft }),
-    hasRecentRepair: metrics.repairs.areRecent,
-    hasRefusingQuota: tally.isEnforcing(QUOTAS),
-    hasDelayingRate: tally.isEnforcing(RATES),
+    ...(maxFsyncMsIfDiskSlow === null ? {} : { slowSyncMs: maxFsyncMsIfDiskSlow }),
+    ...(earliestExpiry === null
+      ? {}
+      : { certificateFile: earliestExpiry.file, certificateSecondsLeft: earliestExpiry.secondsLeft }),
+    hasRecentRepair: metrics.repairs.hasRecentRepair,
+    hasRefusingQuota: tally.wasRecentlyEnforced(QUOTAS),
+    hasDelayingRate: tally.wasRecentlyEnforced(RATES),
     ...incidents.vitals,
     hasEtcdFlags: options.hasEtcdFlags,
     hasPeerTls: options.listening.tls !== null,

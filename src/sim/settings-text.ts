@@ -1,5 +1,5 @@
 /** Describes simulation settings as text, and computes the difference between two sets of settings. */
-import { isResizingRun, networkFaultsOf, type SimulationSettings } from "./settings.ts";
+import { isResizingRun, enabledNetworkFaults, type SimulationSettings } from "./settings.ts";
 
 /** Returns a human-readable summary: sizes first, then the faults. */
 export function describeSettings(settings: SimulationSettings): readonly string[] {
@@ -7,27 +7,28 @@ export function describeSettings(settings: SimulationSettings): readonly string[
     const faults = ["outages", ...settings.lifecycle].join(", ");
     if (isResizingRun(settings))
       return [`a StatefulSet of up to ${settings.servers} pods`, `faults: ${faults}`];
-    if (networkFaultsOf(settings).length > 0)
+    if (enabledNetworkFaults(settings).length > 0)
       return [`a cluster of ${settings.servers} with host names`, `faults: ${faults}`];
     return [`the lifecycle of a single member, and of a cluster of ${settings.servers}`, `faults: ${faults}`];
   }
   const { servers, spares, clients, keys, thinkTimeUs, batchShare, clockDrift } = settings;
   const { maxBatchEntries, maxInflight, maxSegmentBytes } = settings;
-  const cluster = spares === 0 ? count(servers, "server") : `${count(servers, "server")} and ${spares} spare`;
+  const cluster =
+    spares === 0 ? pluralize(servers, "server") : `${pluralize(servers, "server")} and ${spares} spare`;
   const { watchers, leaseholders, historians, administrators, rangeClients, store } = settings;
-  const others = `${count(watchers, "watcher")}, ${count(leaseholders, "client")} with leases, ${count(historians, "reader")} of old revisions, ${count(administrators, "administrator")}, ${count(rangeClients, "client")} of ranges, ${count(settings.contenders, "client")} of locks, ${count(settings.tenants, "tenant")}`;
-  const batches = batchShare === 0 ? "" : `, ${percent(batchShare)} of the writes are batches`;
+  const others = `${pluralize(watchers, "watcher")}, ${pluralize(leaseholders, "client")} with leases, ${pluralize(historians, "reader")} of old revisions, ${pluralize(administrators, "administrator")}, ${pluralize(rangeClients, "client")} of ranges, ${pluralize(settings.contenders, "client")} of locks, ${pluralize(settings.tenants, "tenant")}`;
+  const batches = batchShare === 0 ? "" : `, ${formatPercent(batchShare)} of the writes are batches`;
   return [
-    `${cluster}, ${count(clients, "client")}, ${count(keys, "key")}`,
-    `load: each client pauses for about ${milliseconds(thinkTimeUs)} between operations${batches}`,
+    `${cluster}, ${pluralize(clients, "client")}, ${pluralize(keys, "key")}`,
+    `load: each client pauses for about ${formatAsMs(thinkTimeUs)} between operations${batches}`,
     `also: ${others}`,
     describeNetwork(settings),
     describeDisk(settings),
     describeFaults(settings),
     ...(settings.targeted === null ? [] : [`targeted faults: ${settings.targeted.join(", ") || "none"}`]),
-    clockDrift === 0 ? "clocks: exact" : `clocks: up to ${percent(clockDrift)} too fast or too slow`,
-    `log: up to ${count(maxBatchEntries, "entry", "entries")} per message, ${count(maxInflight, "message")} in flight, segments of ${maxSegmentBytes} bytes`,
-    `store: segments of ${store.segmentBytes} bytes, written in chunks of ${store.chunkBytes}, steps of ${count(store.stepKeys, "key")}, leaves of ${settings.leafKeys} keys${settings.hasSmallThresholds ? ", small thresholds" : ""}`,
+    clockDrift === 0 ? "clocks: exact" : `clocks: up to ${formatPercent(clockDrift)} too fast or too slow`,
+    `log: up to ${pluralize(maxBatchEntries, "entry", "entries")} per message, ${pluralize(maxInflight, "message")} in flight, segments of ${maxSegmentBytes} bytes`,
+    `store: segments of ${store.segmentBytes} bytes, written in chunks of ${store.chunkBytes}, steps of ${pluralize(store.stepKeys, "key")}, leaves of ${settings.leafKeys} keys${settings.hasSmallThresholds ? ", small thresholds" : ""}`,
     describeSnapshots(settings),
     describeFrontends(settings),
   ];
@@ -36,23 +37,23 @@ export function describeSettings(settings: SimulationSettings): readonly string[
 function describeNetwork({ network }: SimulationSettings): string {
   const { latencyMinUs, latencyMaxUs, loss, duplication, delay, delayMaxUs, holdBack, lateCalls } = network;
   const faults = [
-    loss > 0 ? `${percent(loss)} lost` : null,
-    duplication > 0 ? `${percent(duplication)} duplicated` : null,
-    delay > 0 ? `${percent(delay)} delayed by up to ${milliseconds(delayMaxUs)}` : null,
-    holdBack > 0 ? `${percent(holdBack)} of those at cut links arrive later` : null,
-    lateCalls > 0 ? `${percent(lateCalls)} of answered calls arrive again` : null,
+    loss > 0 ? `${formatPercent(loss)} lost` : null,
+    duplication > 0 ? `${formatPercent(duplication)} duplicated` : null,
+    delay > 0 ? `${formatPercent(delay)} delayed by up to ${formatAsMs(delayMaxUs)}` : null,
+    holdBack > 0 ? `${formatPercent(holdBack)} of those at cut links arrive later` : null,
+    lateCalls > 0 ? `${formatPercent(lateCalls)} of answered calls arrive again` : null,
   ].filter((fault) => fault !== null);
-  const latency = `${milliseconds(latencyMinUs)} to ${milliseconds(latencyMaxUs)}`;
+  const latency = `${formatAsMs(latencyMinUs)} to ${formatAsMs(latencyMaxUs)}`;
   return `network: ${[latency, ...(faults.length === 0 ? ["nothing lost"] : faults)].join(", ")}`;
 }
 
 function describeDisk({ disk }: SimulationSettings): string {
   const { latencyMinUs, latencyMaxUs, fsyncError, slow, slowMaxUs } = disk;
   const faults = [
-    fsyncError > 0 ? `${percent(fsyncError)} of fsyncs fail` : null,
-    slow > 0 ? `${percent(slow)} of operations take up to ${milliseconds(slowMaxUs)}` : null,
+    fsyncError > 0 ? `${formatPercent(fsyncError)} of fsyncs fail` : null,
+    slow > 0 ? `${formatPercent(slow)} of operations take up to ${formatAsMs(slowMaxUs)}` : null,
   ].filter((fault) => fault !== null);
-  const latency = `${milliseconds(latencyMinUs)} to ${milliseconds(latencyMaxUs)}`;
+  const latency = `${formatAsMs(latencyMinUs)} to ${formatAsMs(latencyMaxUs)}`;
   return `disk: ${[latency, ...(faults.length === 0 ? ["no errors"] : faults)].join(", ")}`;
 }
 
@@ -60,7 +61,7 @@ function describeFaults({ faults, faultEveryUs, faultsAtOnce, faultPhaseUs }: Si
   const kinds =
     faults.length === 0
       ? "none"
-      : `about every ${milliseconds(faultEveryUs)} ${faultsAtOnce} of ${faults.join(", ")}`;
+      : `about every ${formatAsMs(faultEveryUs)} ${faultsAtOnce} of ${faults.join(", ")}`;
   return `random faults, for ${faultPhaseUs / 1e6} s: ${kinds}`;
 }
 
@@ -68,25 +69,26 @@ function describeSnapshots({
   snapshot: { everyEntries, keepEntries, maxChunkBytes },
 }: SimulationSettings): string {
   if (everyEntries === 0) return "snapshots: none";
-  const kept = `${count(keepEntries, "entry", "entries")} kept in the log`;
+  const kept = `${pluralize(keepEntries, "entry", "entries")} kept in the log`;
   return `snapshots: one every ${everyEntries} entries, ${kept}, sent in chunks of ${maxChunkBytes} bytes`;
 }
 
 function describeFrontends({ frontends, frontendRestart, retryWindow }: SimulationSettings): string {
-  const restarts = frontendRestart > 0 ? `, restarted before ${percent(frontendRestart)} of the calls` : "";
-  return `${count(frontends, "frontend")}${restarts}; servers remember ${count(retryWindow, "call")}`;
+  const restarts =
+    frontendRestart > 0 ? `, restarted before ${formatPercent(frontendRestart)} of the calls` : "";
+  return `${pluralize(frontends, "frontend")}${restarts}; servers remember ${pluralize(retryWindow, "call")}`;
 }
 
-function count(number: number, one: string, many = `${one}s`): string {
+function pluralize(number: number, one: string, many = `${one}s`): string {
   return `${number} ${number === 1 ? one : many}`;
 }
 
-function milliseconds(us: number): string {
+function formatAsMs(us: number): string {
   return `${us / 1000} ms`;
 }
 
 /** Rounds to a hundredth of a percent: 0.0005 is "0.05 %". */
-function percent(share: number): string {
+function formatPercent(share: number): string {
   return `${Math.round(share * 10_000) / 100} %`;
 }
 
@@ -96,12 +98,12 @@ export function settingsDifference(settings: object, other: object): Readonly<Re
   const different = Object.entries(settings).flatMap(([name, field]: [string, unknown]) => {
     const otherField = others.get(name);
     if (JSON.stringify(field) === JSON.stringify(otherField)) return [];
-    const grouped = isGroup(field) && isGroup(otherField);
+    const grouped = isNestedObject(field) && isNestedObject(otherField);
     return [[name, grouped ? settingsDifference(field, otherField) : field]];
   });
   return Object.fromEntries(different);
 }
 
-function isGroup(field: unknown): field is object {
+function isNestedObject(field: unknown): field is object {
   return typeof field === "object" && field !== null && !Array.isArray(field);
 }

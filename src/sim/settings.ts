@@ -14,12 +14,12 @@ import {
   NETWORK_FAULTS,
   type NetworkFault,
   OUTAGES,
-  PARTITIONS,
+  PARTITION_FAULTS,
   RESIZING_FAULTS,
   ROUND_OUTCOMES,
   STANDBY_FAULTS,
   type LifecycleFault,
-  type LifecycleKind,
+  type LifecycleEventKind,
   RANDOM_FAULTS,
   type FaultKind,
   type RandomFault,
@@ -155,22 +155,22 @@ export const NEVER_US = 3_600_000_000;
 /** The smallest cluster in which a server can be replaced, because the others form a majority without it. */
 export const MIN_SERVERS_TO_REPLACE_ONE = 3;
 
-const RETENTIONS: readonly [AutoCompactionRetention, AutoCompactionRetention] = [
+const RETENTION_CHOICES: readonly [AutoCompactionRetention, AutoCompactionRetention] = [
   { mode: "periodic", ms: 1000 },
   { mode: "revision", revisions: 10 },
 ];
 
 /** Derives a run's random settings from its seed. */
-export function settingsOf(seed: number): SimulationSettings {
-  if (seed % 16 === 10) return { ...lifecycleSettingsOf(seed), lifecycle: BACKUP_FAULTS, servers: 3 };
-  if (seed % 32 === 22) return { ...lifecycleSettingsOf(seed), lifecycle: STANDBY_FAULTS, servers: 3 };
-  if (seed % 16 === 14) return { ...lifecycleSettingsOf(seed), lifecycle: NETWORK_FAULTS };
-  if (seed % 32 === 18) return { ...lifecycleSettingsOf(seed), lifecycle: RESIZING_FAULTS, servers: 5 };
-  return seed % 4 === 0 ? lifecycleSettingsOf(seed) : engineSettingsOf(seed);
+export function settingsFromSeed(seed: number): SimulationSettings {
+  if (seed % 16 === 10) return { ...lifecycleSettingsFromSeed(seed), lifecycle: BACKUP_FAULTS, servers: 3 };
+  if (seed % 32 === 22) return { ...lifecycleSettingsFromSeed(seed), lifecycle: STANDBY_FAULTS, servers: 3 };
+  if (seed % 16 === 14) return { ...lifecycleSettingsFromSeed(seed), lifecycle: NETWORK_FAULTS };
+  if (seed % 32 === 18) return { ...lifecycleSettingsFromSeed(seed), lifecycle: RESIZING_FAULTS, servers: 5 };
+  return seed % 4 === 0 ? lifecycleSettingsFromSeed(seed) : engineSettingsFromSeed(seed);
 }
 
 /** Returns the enabled DNS, address and connection faults. With any of them, peer URLs use host names. */
-export function networkFaultsOf({ lifecycle }: SimulationSettings): readonly NetworkFault[] {
+export function enabledNetworkFaults({ lifecycle }: SimulationSettings): readonly NetworkFault[] {
   return NETWORK_FAULTS.filter((kind) => lifecycle?.includes(kind));
 }
 
@@ -178,8 +178,8 @@ export function isResizingRun({ lifecycle }: SimulationSettings): boolean {
   return RESIZING_FAULTS.some((kind) => lifecycle?.includes(kind));
 }
 
-export function lifecycleSettingsOf(seed: number): SimulationSettings {
-  const drawn = engineSettingsOf(seed);
+export function lifecycleSettingsFromSeed(seed: number): SimulationSettings {
+  const drawn = engineSettingsFromSeed(seed);
   const random = new Random(seed, 3);
   return {
     ...drawn,
@@ -191,7 +191,7 @@ export function lifecycleSettingsOf(seed: number): SimulationSettings {
   };
 }
 
-export function engineSettingsOf(seed: number): SimulationSettings {
+export function engineSettingsFromSeed(seed: number): SimulationSettings {
   const random = new Random(seed, 1);
   const servers = random.pick([1, 2, 3, 3, 3, 4, 5, 5, 6, 7]);
   const faults = random.some(RANDOM_FAULTS, random.pick([0, 0.25, 0.5, 0.8]));
@@ -258,7 +258,7 @@ export function engineSettingsOf(seed: number): SimulationSettings {
     stepUs: random.pick([0, 1000]),
     leaseSpeed: random.pick([1, 20, 20]),
     contenders: random.pick([0, 0, 0, 0, 3]),
-    retention: random.chance(0.2) ? random.pick(RETENTIONS) : null,
+    retention: random.chance(0.2) ? random.pick(RETENTION_CHOICES) : null,
     hasSmallThresholds: random.chance(0.6),
     tenants: random.pick([0, 0, 0, 2, 3]),
     windowBytes: random.pick([0, 0, 2000, 30_000, 4_000_000]),
@@ -267,7 +267,9 @@ export function engineSettingsOf(seed: number): SimulationSettings {
 }
 
 /** Returns the cluster version at bootstrap: the latest, unless the run simulates an upgrade. */
-export function firstVersionOf({ upgradeAtUs }: SimulationSettings): { readonly firstVersion?: number } {
+export function bootstrapVersionOption({ upgradeAtUs }: SimulationSettings): {
+  readonly firstVersion?: number;
+} {
   return upgradeAtUs === 0 ? { firstVersion: SUPPORTED_VERSION } : {};
 }
 
@@ -282,11 +284,11 @@ export function enabledFaults(settings: SimulationSettings): readonly FaultKind[
   const transfer = faults.includes("transfer");
   const hasCheckpoints = settings.upgradeAtUs < NEVER_US;
   const many = servers > 1;
-  const others: Readonly<Record<Exclude<FaultKind, RandomFault | LifecycleKind>, boolean>> = {
+  const others: Readonly<Record<Exclude<FaultKind, RandomFault | LifecycleEventKind>, boolean>> = {
     messageLost: network.loss > 0 && many,
     messageDuplicated: network.duplication > 0 && many,
     messageDelayed: network.delay > 0 && many,
-    messageLate: network.holdBack > 0 && many && faults.some((kind) => PARTITIONS.includes(kind)),
+    messageLate: network.holdBack > 0 && many && faults.some((kind) => PARTITION_FAULTS.includes(kind)),
     fsyncError: disk.fsyncError > 0,
     slowDisk: disk.slow > 0,
     clockDrift: clockDrift > 0,

@@ -9,39 +9,44 @@
  *
  * The properties in checks/ are checked after every event. The first violation ends the run.
  *
- * Some seeds run whole server processes instead: see `settingsOf` and lifecycle/lifecycle.ts.
+ * Some seeds run whole server processes instead: see `settingsFromSeed` and lifecycle/lifecycle.ts.
  */
 import { drainMicrotasks } from "bun:jsc";
 import { defined } from "../base/assert.ts";
 import { Random } from "../base/random.ts";
 import { withThresholds } from "../engine/kv/store/tuning.ts";
-import { check, Violation, violationOf } from "./checks/violation.ts";
+import { check, Violation, errorToViolation } from "./checks/violation.ts";
 import { FaultCounter } from "./faults/fault-kinds.ts";
 import { HealedCluster } from "./faults/healed-cluster.ts";
 import { RandomFaults } from "./faults/random-faults.ts";
 import { injectTargetedFaults } from "./faults/targeted-faults.ts";
 import { describeOperation, OperationHistory } from "./linearizability/history.ts";
 import { checkLinearizability } from "./linearizability/linearizability.ts";
-import { enabledFaults, settingsOf, UNLIMITED_RETRY_WINDOW, type SimulationSettings } from "./settings.ts";
-import { PHASE, SimTrace, type TraceEvent } from "./trace.ts";
-import { administrate } from "./world/clients/administrator.ts";
+import {
+  enabledFaults,
+  settingsFromSeed,
+  UNLIMITED_RETRY_WINDOW,
+  type SimulationSettings,
+} from "./settings.ts";
+import { PHASE_EVENT_SUBJECT, SimTrace, type TraceEvent } from "./trace.ts";
+import { runAuthAdministrator } from "./world/clients/administrator.ts";
 import { SimClient, type ClientKind } from "./world/clients/client.ts";
 import { createCluster, range, type SimCluster } from "./world/cluster.ts";
-import { contend } from "./world/clients/contender.ts";
+import { runLockContender } from "./world/clients/contender.ts";
 import { DirectClient } from "./world/clients/direct-client.ts";
 import { SimFrontend } from "./world/clients/frontend.ts";
 import { runHistoryReader } from "./world/clients/historian.ts";
-import { holdLeases } from "./world/clients/leaseholder.ts";
-import { changeRanges } from "./world/clients/range-client.ts";
+import { runLeaseWorkload } from "./world/clients/leaseholder.ts";
+import { runRangeWorkload } from "./world/clients/range-client.ts";
 import type { SimServer } from "./world/server.ts";
 import { Timeline } from "./world/timeline.ts";
 import { SimWatcher } from "./world/clients/watcher.ts";
 import { SMALL_THRESHOLDS } from "./world/small-thresholds.ts";
-import { serveTenants } from "./faults/targeted/tenants.ts";
+import { runTenantWorkload } from "./faults/targeted/tenants.ts";
 import { startTenants } from "./world/clients/tenants/workload.ts";
 import { LifecycleRun } from "./lifecycle/lifecycle.ts";
 import type { SimulationResult } from "./result.ts";
-import { awaitLatentDamage } from "./faults/damage/latent-damage.ts";
+import { awaitDamageDetection } from "./faults/damage/latent-damage.ts";
 
 /** A run with more events than this counts as a livelock. */
 const MAX_EVENTS = 3_000_000;
@@ -62,7 +67,7 @@ export interface SimulationOptions {
  * The client kinds that stay correct when servers remember only a few calls for deduplication. A kind is listed several
  * times to make it more likely.
  */
-const SMALL_WINDOW_CLIENT_KINDS: readonly [ClientKind, ...ClientKind[]] = [
+const SMALL_RETRY_WINDOW_CLIENT_KINDS: readonly [ClientKind, ...ClientKind[]] = [
   "sameRequestId",
   "throughFrontend",
   "noIds",
@@ -74,14 +79,14 @@ const SMALL_WINDOW_CLIENT_KINDS: readonly [ClientKind, ...ClientKind[]] = [
 ];
 /** All client kinds. "ownRequestIds" needs an unlimited retry window, or servers could forget an id before its retry. */
 const CLIENT_KINDS: readonly [ClientKind, ...ClientKind[]] = [
-  ...SMALL_WINDOW_CLIENT_KINDS,
+  ...SMALL_RETRY_WINDOW_CLIENT_KINDS,
   "ownRequestIds",
   "ownRequestIds",
 ];
 
 /** Runs one seed to its end or to the first violation. */
 export function simulate(options: SimulationOptions): SimulationResult {
-  const { seed, settings = settingsOf(seed), onTrace = null } = options;
+  const { seed, settings = settingsFromSeed(seed), onTrace = null } = options;
   return withThresholds(settings.hasSmallThresholds ? SMALL_THRESHOLDS : {}, () => {
     if (settings.lifecycle !== null) return new LifecycleRun(seed, settings, onTrace).run();
     const simulation = new Simulation(options);
@@ -101,9 +106,9 @@ class Simulation {
   /** The server in which the last event ran. */
   #lastActiveServer: SimServer | null = null;
   #failure: unknown = null;
-  #events = 0;
+  #eventCount = 0;
 
-  constructor({ seed, settings = settingsOf(seed), onTrace, onStep }: SimulationOptions) {
+  constructor({ seed, settings = settingsFromSeed(seed), onTrace, onStep }: SimulationOptions) {
     this.#seed = seed;
     this.#settings = settings;
     this.#trace = new SimTrace(onTrace ?? null);
@@ -124,23 +129,23 @@ class Simulation {
       },
     };
     return createCluster(environment, {
-      onRan: (server) => (this.#lastActiveServer = server),
+      afterAction: (server) => (this.#lastActiveServer = server),
       onCrashPoint: (server, point) => this.#randomFaults?.onCrashPoint(server, point),
-      onRefused: (server) => this.#randomFaults?.onStartRefused(server),
-      onReplaced: (server) => this.#randomFaults?.onFilesReplaced(server),
-      onCaughtUp: (server) => this.#randomFaults?.caughtUp(server),
+      onStartRefused: (server) => this.#randomFaults?.onStartRefused(server),
+      onFilesReplaced: (server) => this.#randomFaults?.onFilesReplaced(server),
+      onCaughtUp: (server) => this.#randomFaults?.onCaughtUp(server),
     });
   }
 
   /** Returns the violation that ended the run, or null. */
   run(): Violation | null {
     try {
-      this.#throwFailure();
+      this.#throwIfFailed();
       for (const server of this.#cluster.servers) server.start();
       const clients = this.#newClients();
       const directClients = this.#newDirectClients();
       const watchers = range(this.#settings.watchers).map((id) => new SimWatcher(id, this.#cluster));
-      this.#cluster.record({ subject: PHASE, what: "clients work while random faults happen" });
+      this.#cluster.record({ subject: PHASE_EVENT_SUBJECT, what: "clients work while random faults happen" });
       const randomFaults = new RandomFaults(this.#cluster);
       this.#randomFaults = randomFaults;
       this.#runUntil(this.#settings.faultPhaseUs, () => false);
@@ -153,14 +158,14 @@ class Simulation {
         runUntil: (durationUs, isDone) => this.#runUntil(durationUs, isDone),
       });
       healed.endFaults();
-      awaitLatentDamage(healed);
+      awaitDamageDetection(healed);
       healed.heal();
-      serveTenants(healed);
+      runTenantWorkload(healed);
       injectTargetedFaults(healed);
-      this.#checkEnd();
+      this.#checkFinalState();
       return null;
     } catch (error) {
-      return violationOf(error);
+      return errorToViolation(error);
     }
   }
 
@@ -172,9 +177,9 @@ class Simulation {
       seed: this.#seed,
       settings: this.#settings,
       hash: this.#trace.hash,
-      events: this.#events,
+      events: this.#eventCount,
       virtualUs: this.#timeline.nowUs,
-      elections: this.#cluster.checks.elections.elections,
+      elections: this.#cluster.checks.elections.electionCount,
       operations: {
         done: count("ok", "swapped", "notSwapped"),
         unknown: count("unknown", "unanswered"),
@@ -190,7 +195,7 @@ class Simulation {
     const { random } = this.#cluster;
     const { clients, retryWindow } = this.#settings;
     const frontends = this.#newFrontends();
-    const kinds = retryWindow < UNLIMITED_RETRY_WINDOW ? SMALL_WINDOW_CLIENT_KINDS : CLIENT_KINDS;
+    const kinds = retryWindow < UNLIMITED_RETRY_WINDOW ? SMALL_RETRY_WINDOW_CLIENT_KINDS : CLIENT_KINDS;
     return range(clients).map((id) => {
       const frontend = random.pick(frontends);
       return new SimClient(id, random.pick(kinds), this.#cluster, this.#history, frontend);
@@ -206,12 +211,14 @@ class Simulation {
     };
     return [
       ...range(leaseholders).map((id) =>
-        begin(`leaseholder ${id}`, (client) => holdLeases(client, BigInt(1 + id * LEASE_IDS_PER_CLIENT))),
+        begin(`leaseholder ${id}`, (client) =>
+          runLeaseWorkload(client, BigInt(1 + id * LEASE_IDS_PER_CLIENT)),
+        ),
       ),
       ...range(historians).map((id) => begin(`historian ${id}`, runHistoryReader)),
-      ...range(administrators).map((id) => begin(`administrator ${id}`, administrate)),
-      ...range(rangeClients).map((id) => begin(`range client ${id}`, changeRanges)),
-      ...range(contenders).map((id) => begin(`contender ${id}`, contend)),
+      ...range(administrators).map((id) => begin(`administrator ${id}`, runAuthAdministrator)),
+      ...range(rangeClients).map((id) => begin(`range client ${id}`, runRangeWorkload)),
+      ...range(contenders).map((id) => begin(`contender ${id}`, runLockContender)),
       ...startTenants(this.#cluster),
     ];
   }
@@ -232,12 +239,12 @@ class Simulation {
     const endUs = this.#timeline.nowUs + durationUs;
     while (this.#timeline.nowUs < endUs) {
       const action = defined(this.#timeline.next(), "a cluster always has a timer");
-      this.#events += 1;
-      check("Convergence", this.#events < MAX_EVENTS, () => `more than ${MAX_EVENTS} events`);
+      this.#eventCount += 1;
+      check("Convergence", this.#eventCount < MAX_EVENTS, () => `more than ${MAX_EVENTS} events`);
       action();
       drainMicrotasks();
       this.#onStep?.(this.#cluster);
-      this.#throwFailure();
+      this.#throwIfFailed();
       if (this.#lastActiveServer === null) continue;
       this.#checkStep(this.#lastActiveServer);
       this.#lastActiveServer = null;
@@ -246,26 +253,26 @@ class Simulation {
     return false;
   }
 
-  #throwFailure(): void {
+  #throwIfFailed(): void {
     if (this.#failure !== null) throw this.#failure;
   }
 
   #checkStep(server: SimServer): void {
     if (server.node === null) return;
     const { checks } = this.#cluster;
-    const status = checks.afterStep(checks.wholeLogOf(server.node));
-    this.#trace.mix(server.id);
-    this.#trace.mix(status.currentTerm);
-    this.#trace.mix(status.commitIndex * 4096 + status.lastLogIndex);
-    if (!server.isStopping) checks.timeouts.stepped(server, status, checks.elections.abstains(server.id));
+    const status = checks.afterStep(checks.fullLogView(server.node));
+    this.#trace.addToHash(server.id);
+    this.#trace.addToHash(status.currentTerm);
+    this.#trace.addToHash(status.commitIndex * 4096 + status.lastLogIndex);
+    if (!server.isStopping) checks.timeouts.afterStep(server, status, checks.elections.abstains(server.id));
   }
 
-  #checkEnd(): void {
+  #checkFinalState(): void {
     const { checks, servers } = this.#cluster;
     const members = new Set(checks.configurations.committed.map(({ id }) => id));
     const states = servers.flatMap(({ id, state }) =>
       state.kind === "running" && members.has(id)
-        ? [{ id, digest: checks.stateMachine.agreedDigest(state.machine) }]
+        ? [{ id, digest: checks.stateMachine.replicatedStateDigest(state.machine) }]
         : [],
     );
     const [first] = states;
@@ -274,7 +281,7 @@ class Simulation {
         return `servers ${first?.id} and ${id} end in different states`;
       });
     }
-    this.#checkWrites();
+    this.#checkWritesAppliedOnce();
     const verdict = checkLinearizability(this.#history.operations);
     if (verdict.kind === "linearizable") return;
     const message =
@@ -286,11 +293,11 @@ class Simulation {
    * Checks that each write took effect at most once, and not at all if it definitely failed (rules C1, C2). Unlike the
    * linearizability check, this covers values that no client read.
    */
-  #checkWrites(): void {
+  #checkWritesAppliedOnce(): void {
     const { model } = this.#cluster.checks.stateMachine;
     for (const operation of this.#history.operations) {
       if (operation.kind === "get" || operation.value === null) continue;
-      const times = model.timesPut(operation.value);
+      const times = model.countPutsOfValue(operation.value);
       check("Applied once", times <= (operation.outcome.kind === "failed" ? 0 : 1), () => {
         return `${describeOperation(operation)} has taken effect ${times} times`;
       });

@@ -6,11 +6,11 @@ import type { TraceEvent } from "./trace.ts";
 /** Returns one line: the time in seconds, what the event happened to, and what happened. */
 export function describeEvent(event: TraceEvent): string {
   const seconds = (event.atUs / 1_000_000).toFixed(6).padStart(11);
-  return `${seconds}  ${event.subject.padEnd(9)} ${describeWhat(event)}`;
+  return `${seconds}  ${event.subject.padEnd(9)} ${describeEventBody(event)}`;
 }
 
 /** Returns what happened, without the time and the subject. */
-export function describeWhat({ what, detail, message }: TraceEvent): string {
+export function describeEventBody({ what, detail, message }: TraceEvent): string {
   const text = message === undefined ? `${what}${describeDetail(detail)}` : describeMessage(message);
   const fate = message === undefined || what === "arrives" ? "" : ` (${what})`;
   return `${text}${fate}`;
@@ -105,15 +105,15 @@ function describeDetail(detail: unknown): string {
 }
 
 /** Strings without spaces, such as stored values, are truncated to this length. Sentences, such as error messages, are not. */
-const MAX_WORD_CHARACTERS = 48;
+const MAX_VALUE_CHARACTERS = 48;
 
 function describeValue(value: unknown): string {
-  if (typeof value !== "string") return JSON.stringify(value, withLargeIntegers) ?? "undefined";
-  const isLongWord = value.length > MAX_WORD_CHARACTERS && !value.includes(" ");
-  return isLongWord ? `${value.slice(0, MAX_WORD_CHARACTERS)}…` : value;
+  if (typeof value !== "string") return JSON.stringify(value, bigintReplacer) ?? "undefined";
+  const isLongWord = value.length > MAX_VALUE_CHARACTERS && !value.includes(" ");
+  return isLongWord ? `${value.slice(0, MAX_VALUE_CHARACTERS)}…` : value;
 }
 
 /** JSON.stringify throws for the ids of leases, which are bigints. */
-function withLargeIntegers(_: string, value: unknown): unknown {
+function bigintReplacer(_: string, value: unknown): unknown {
   return typeof value === "bigint" ? `${value}` : value;
 }

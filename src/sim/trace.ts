@@ -16,13 +16,13 @@ export interface TraceEvent {
 }
 
 /** The subject of the event that begins a phase of a run. */
-export const PHASE = "phase";
+export const PHASE_EVENT_SUBJECT = "phase";
 
 export class SimTrace {
   readonly #onEvent: ((event: TraceEvent) => void) | null;
   // `| 0` keeps both halves of the hash signed 32-bit integers. JavaScriptCore would store larger ones as floats.
-  #high = 0x811c9dc5 | 0;
-  #low = 0x9e3779b9 | 0;
+  #hashHighBits = 0x811c9dc5 | 0;
+  #hashLowBits = 0x9e3779b9 | 0;
 
   /** Calls `onEvent` with every event as it happens. */
   constructor(onEvent: ((event: TraceEvent) => void) | null) {
@@ -30,27 +30,32 @@ export class SimTrace {
   }
 
   add(atUs: number, event: Omit<TraceEvent, "atUs">): void {
-    this.mix(atUs);
-    this.#mixText(event.subject);
-    this.#mixText(event.what);
-    if (event.message !== undefined) this.#mixText(event.message.kind);
+    this.addToHash(atUs);
+    this.#addTextToHash(event.subject);
+    this.#addTextToHash(event.what);
+    if (event.message !== undefined) this.#addTextToHash(event.message.kind);
     this.#onEvent?.({ atUs, ...event });
   }
 
   /** Adds a number to the hash. */
-  mix(value: number): void {
+  addToHash(value: number): void {
     const whole = Math.floor(value);
-    this.#high = Math.imul(this.#high ^ (whole & 0xffffffff), 0x01000193);
-    this.#low = Math.imul((this.#low << 5) ^ (this.#low >>> 27) ^ whole ^ this.#high, 0x85ebca6b);
+    this.#hashHighBits = Math.imul(this.#hashHighBits ^ (whole & 0xffffffff), 0x01000193);
+    this.#hashLowBits = Math.imul(
+      (this.#hashLowBits << 5) ^ (this.#hashLowBits >>> 27) ^ whole ^ this.#hashHighBits,
+      0x85ebca6b,
+    );
   }
 
   get hash(): string {
-    return [this.#high, this.#low].map((half) => (half >>> 0).toString(16).padStart(8, "0")).join("");
+    return [this.#hashHighBits, this.#hashLowBits]
+      .map((half) => (half >>> 0).toString(16).padStart(8, "0"))
+      .join("");
   }
 
-  #mixText(text: string): void {
+  #addTextToHash(text: string): void {
     let sum = 0;
     for (let i = 0; i < text.length; i += 1) sum = Math.imul(sum ^ text.charCodeAt(i), 0x01000193);
-    this.mix(sum);
+    this.addToHash(sum);
   }
 }

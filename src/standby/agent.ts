@@ -11,15 +11,15 @@ import { expectedError, RaftKvError } from "../base/errors.ts";
 import { hasErrorName } from "../client-core/classify.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
 import { planCatchUp } from "./catch-up-plan.ts";
-import { followRefusal, requireRoot, STATUS_CALL } from "./rpc/calls.ts";
-import { StandbyClaim } from "./claim.ts";
-import { notesOf } from "./notes.ts";
-import { fenceIdOf } from "./rpc/fence.ts";
+import { followPreconditionError, requireRoot, STATUS_CALL } from "./rpc/calls.ts";
+import { StandbyWriter } from "./claim.ts";
+import { readStandbyNotes } from "./notes.ts";
+import { fenceAlarmMemberId } from "./rpc/fence.ts";
 import { isTransientFailure, type ClusterLink } from "./rpc/link.ts";
 import type { FollowDependencies } from "./dependencies.ts";
 import { isTakingOver, phaseOf } from "./phase.ts";
 import { FollowSession } from "./session.ts";
-import { connectSource, requireSource, sourceAccessOf } from "./source.ts";
+import { connectSource, requireSource, sourceAccessOptions } from "./source.ts";
 import { StandbyClient } from "./standby-client.ts";
 import { FenceWatch } from "./takeover/fence-watch.ts";
 import { comparePeriodically, pollFence, pollLeases, pollSourceMembers, pollUsers } from "./maintenance.ts";
@@ -29,24 +29,24 @@ const POLL_MS = 250;
  * If the active agent writes nothing to the standby for this long, another agent replaces it as the writer. The timeout
  * is longer during a takeover.
  */
-const CLAIM_TIMEOUT_MS = 3000;
-const TAKEOVER_CLAIM_TIMEOUT_MS = 15_000;
+const WRITER_FAILOVER_TIMEOUT_MS = 3000;
+const TAKEOVER_WRITER_TIMEOUT_MS = 15_000;
 /** Retries at startup are slow, because each may log in at the source, which adds an entry to etcd's log. */
-const BEGIN_BACKOFF: Backoff = { firstMs: 1000, maxMs: 15_000 };
+const STARTUP_BACKOFF: Backoff = { firstMs: 1000, maxMs: 15_000 };
 const STOP_TIMEOUT_MS = 1000;
 /**
  * Logins at the source are rate-limited, because each adds a log entry there. If the limiter needs longer than this to
  * recover from past logins, the agent is being restarted in a loop.
  */
-const RESTART_LOOP_DEBT_MS = 20_000;
+const RESTART_LOOP_THRESHOLD_MS = 20_000;
 
 export class StandbyAgent {
   readonly #dependencies: FollowDependencies;
   readonly #standby: StandbyClient;
   readonly #condition: ConditionVariable;
   readonly #failures: FailureLog;
-  readonly #fence = new FenceWatch();
-  #claim: StandbyClaim | null = null;
+  readonly #fenceWatch = new FenceWatch();
+  #writer: StandbyWriter | null = null;
   #source: ClusterLink | null = null;
 
   constructor(parts: FollowDependencies) {
@@ -60,14 +60,14 @@ export class StandbyAgent {
    * Makes the cluster a standby, unless it is one. Rejects with RaftKvError if the arguments name an unsuitable
    * cluster, or if a cluster does not answer in time.
    */
-  async begin(): Promise<void> {
-    const { clock, patienceMs } = this.#dependencies;
-    const endMs = clock.nowMs() + patienceMs;
+  async initializeStandby(): Promise<void> {
+    const { clock, retryTimeoutMs } = this.#dependencies;
+    const endMs = clock.nowMs() + retryTimeoutMs;
     for (let attempts = 1; ; attempts++) {
       try {
-        return await this.#tryToBegin();
+        return await this.#tryToInitializeStandby();
       } catch (error) {
-        const restMs = backoffMs(BEGIN_BACKOFF, attempts);
+        const restMs = backoffMs(STARTUP_BACKOFF, attempts);
         if (!isTransientFailure(error) || this.#condition.hasEnded() || clock.nowMs() + restMs >= endMs)
           throw error;
         await this.#condition.pause(restMs);
@@ -75,18 +75,25 @@ export class StandbyAgent {
     }
   }
 
-  async #tryToBegin(): Promise<void> {
+  async #tryToInitializeStandby(): Promise<void> {
     const parts = this.#dependencies;
     const { state } = await this.#standby.read();
-    const { addresses: followed, advertised } = notesOf(state).source;
-    const { cost } = notesOf(state).agent;
-    const isKnown = [...followed, ...advertised].some((address) => parts.source.addresses.includes(address));
+    const { addresses: followed, advertisedAddresses } = readStandbyNotes(state).source;
+    const { rateLimiterState } = readStandbyNotes(state).agent;
+    const isKnown = [...followed, ...advertisedAddresses].some((address) =>
+      parts.source.addresses.includes(address),
+    );
     // A supervisor may start the agent again after the takeover. It then ends without an error, so that it does not loop.
     if (isKnown && state?.isOpen === true) return;
     if (state?.isOpen === true) throw notEmptyError("has taken over, and is no standby any more");
     // Skip the startup checks if the agent is being restarted in a loop, because each login adds an entry to the
     // source's log.
-    if (isKnown && cost && (cost.sessionsMs > 0 || cost.logEntriesMs > RESTART_LOOP_DEBT_MS)) return;
+    if (
+      isKnown &&
+      rateLimiterState &&
+      (rateLimiterState.sessionsMs > 0 || rateLimiterState.logEntriesMs > RESTART_LOOP_THRESHOLD_MS)
+    )
+      return;
     // A standby with an alarm or a full disk cannot store data, so the agent does not call the source.
     if (isKnown && (await this.#standby.call(STATUS_CALL, {})).errors.length > 0) return;
     using source = await connectSource(parts.source, parts.clock).catch((error: unknown) => {
@@ -101,7 +108,7 @@ export class StandbyAgent {
     if (state !== null) return;
     try {
       const notes = { source: { addresses: parts.source.addresses, clusterId: source.clusterId } };
-      this.#claim = await StandbyClaim.take(parts, this.#standby, null, notes);
+      this.#writer = await StandbyWriter.acquire(parts, this.#standby, null, notes);
     } catch (error) {
       if (hasErrorName(error, "notEmpty"))
         throw notEmptyError("is not empty: it has keys, a history, leases or users");
@@ -114,19 +121,23 @@ export class StandbyAgent {
   async run(): Promise<void> {
     const { source, log } = this.#dependencies;
     source.budget.isThrottled = true;
-    void this.#fence.run(this.#dependencies, fenceIdOf(this.#standby.clusterId), this.#condition);
+    void this.#fenceWatch.run(
+      this.#dependencies,
+      fenceAlarmMemberId(this.#standby.clusterId),
+      this.#condition,
+    );
     while (!this.#condition.hasEnded()) {
       try {
-        const state = await this.#waitUntilClaimable();
+        const state = await this.#waitUntilNoOtherWriter();
         if (state.isOpen) break;
         await this.#follow(state);
       } catch (error) {
         if (this.#condition.hasEnded()) return;
-        const restMs = this.#failures.failed(error);
+        const restMs = this.#failures.recordFailure(error);
         // The backoff ends early if the source accepts writes again (its fence is lifted). The agent must record that
         // before a takeover opens the standby for writes.
-        await this.#condition.until(() => this.#fence.isLifted, restMs);
-        if (this.#fence.isLifted) await this.#condition.pause(POLL_MS);
+        await this.#condition.until(() => this.#fenceWatch.isFenceLifted, restMs);
+        if (this.#fenceWatch.isFenceLifted) await this.#condition.pause(POLL_MS);
       }
     }
     if (!this.#condition.hasEnded()) log.info("the standby has taken over, so there is nothing to follow");
@@ -136,40 +147,42 @@ export class StandbyAgent {
   async stop(): Promise<void> {
     this.#condition.end();
     const timer = this.#dependencies.clock.setTimer(STOP_TIMEOUT_MS, () => this.#standby[Symbol.dispose]());
-    const releasing = this.#claim?.release({ agent: { fault: '"raftkv follow run" was stopped' } });
+    const releasing = this.#writer?.release({ agent: { fault: '"raftkv follow run" was stopped' } });
     this.#source?.[Symbol.dispose]();
     await releasing;
     timer.cancel();
     this.#standby[Symbol.dispose]();
   }
 
-  async #waitUntilClaimable(): Promise<StandbyState> {
+  async #waitUntilNoOtherWriter(): Promise<StandbyState> {
     const { clock, log } = this.#dependencies;
     for (let [seen, seenMs] = ["", 0]; ; await this.#condition.pause(POLL_MS)) {
       const askedMs = clock.nowMs();
       const { state } = await this.#standby.read();
-      const isSlow = clock.nowMs() - askedMs > CLAIM_TIMEOUT_MS / 3;
+      const isSlow = clock.nowMs() - askedMs > WRITER_FAILOVER_TIMEOUT_MS / 3;
       if (state === null || this.#condition.hasEnded())
         throw new RaftKvError("unavailable", "the cluster is no standby");
-      const { isIdle, reportedMs } = notesOf(state).agent;
-      this.#fence.state = state;
-      if (phaseOf(state).name !== "sealed") this.#fence.isLifted = false;
-      if (this.#fence.isLifted) {
-        this.#claim?.[Symbol.dispose]();
-        this.#claim = await StandbyClaim.take(this.#dependencies, this.#standby, state);
-        await this.#claim.save({}, { kind: "changed" });
+      const { hasReleasedWriteAccess, reportedAtMs } = readStandbyNotes(state).agent;
+      this.#fenceWatch.state = state;
+      if (phaseOf(state).name !== "sealed") this.#fenceWatch.isFenceLifted = false;
+      if (this.#fenceWatch.isFenceLifted) {
+        this.#writer?.[Symbol.dispose]();
+        this.#writer = await StandbyWriter.acquire(this.#dependencies, this.#standby, state);
+        await this.#writer.save({}, { kind: "changed" });
         continue;
       }
-      // An agent's first write (sequence 1) only registers it and keeps the stored notes, so `isIdle` then still
+      // An agent's first write (sequence 1) only registers it and keeps the stored notes, so `hasReleasedWriteAccess` then still
       // describes the previous agent.
-      const isReleased = isIdle && state.sequence > 1;
-      if (state.isOpen || isReleased || state.agent === this.#claim?.agent) return state;
+      const isReleased = hasReleasedWriteAccess && state.sequence > 1;
+      if (state.isOpen || isReleased || state.agent === this.#writer?.agentId) return state;
 
-      const silenceMs = isTakingOver(phaseOf(state)) ? TAKEOVER_CLAIM_TIMEOUT_MS : CLAIM_TIMEOUT_MS;
+      const silenceMs = isTakingOver(phaseOf(state))
+        ? TAKEOVER_WRITER_TIMEOUT_MS
+        : WRITER_FAILOVER_TIMEOUT_MS;
       const step = `${state.agent} ${state.sequence}`;
       // An old report does not prove that the other agent is dead: clocks may differ, and a slow standby may have
       // delayed it. So this agent must also observe the silence itself.
-      const isOverdue = state.timeMs - reportedMs > silenceMs && askedMs - seenMs > silenceMs / 2;
+      const isOverdue = state.timeMs - reportedAtMs > silenceMs && askedMs - seenMs > silenceMs / 2;
       if (step === seen && (isOverdue || askedMs - seenMs > silenceMs)) return state;
       if (seen === "") log.info("another agent has the standby; waiting until it falls silent");
       if (step !== seen || isSlow) [seen, seenMs] = [step, clock.nowMs()];
@@ -179,29 +192,29 @@ export class StandbyAgent {
   /** Takes the exclusive right to write to the standby, and copies from the source over one connection. Rejects with RaftKvError, after storing the error for the standby's status. */
   async #follow(state: StandbyState): Promise<void> {
     const parts = this.#dependencies;
-    this.#claim?.[Symbol.dispose]();
-    const claim = (this.#claim = await StandbyClaim.take(parts, this.#standby, state));
+    this.#writer?.[Symbol.dispose]();
+    const writer = (this.#writer = await StandbyWriter.acquire(parts, this.#standby, state));
     try {
       const { budget } = parts.source;
       // Wait until the rate limiter allows another connection to the source. "follow run --reload" ends the wait by
       // replacing this agent as the standby's writer.
       while (
-        budget.sessionWaitMs > 0 &&
-        claim.failure === null &&
-        !this.#fence.isLifted &&
+        budget.reconnectWaitMs > 0 &&
+        writer.failure === null &&
+        !this.#fenceWatch.isFenceLifted &&
         !this.#condition.hasEnded()
       )
         await this.#condition.pause(POLL_MS);
-      await claim.requireFreeSpace();
+      await writer.requireFreeSpace();
       using source = (this.#source = await connectSource(
-        sourceAccessOf(parts, state),
+        sourceAccessOptions(parts, state),
         parts.clock,
         this.#condition,
       ));
-      budget.sessionBegun();
-      await claim.save();
-      const { start, prepare } = await planCatchUp({ parts, source, claim });
-      const session = new FollowSession({ parts, source, claim }, start);
+      budget.recordConnection();
+      await writer.save();
+      const { start, prepare } = await planCatchUp({ parts, source, writer });
+      const session = new FollowSession({ parts, source, writer }, start);
       await session.run(
         prepare,
         pollLeases,
@@ -210,39 +223,39 @@ export class StandbyAgent {
         comparePeriodically,
         pollFence,
         async () => {
-          parts.log.info("following the source", { member: source.address, revision: claim.state.revision });
-          await session.pause(CLAIM_TIMEOUT_MS);
-          this.#failures.succeeded();
+          parts.log.info("following the source", { member: source.address, revision: writer.state.revision });
+          await session.pause(WRITER_FAILOVER_TIMEOUT_MS);
+          this.#failures.recordSuccess();
           await session.pause(Infinity);
         },
       );
     } catch (error) {
-      if (await this.#storeFailure(claim, expectedError(error))) throw error;
+      if (await this.#storeFailure(writer, expectedError(error))) throw error;
     }
   }
 
   /** Stores the error and the unsaved progress in the standby. Resolves to false if another agent has become the standby's writer. */
-  async #storeFailure(claim: StandbyClaim, error: RaftKvError): Promise<boolean> {
+  async #storeFailure(writer: StandbyWriter, error: RaftKvError): Promise<boolean> {
     const fault = error.message;
-    if (await claim.release({ agent: { fault } })) return true;
+    if (await writer.release({ agent: { fault } })) return true;
     const now = await this.#standby.requireState();
-    if (now.agent !== claim.agent) return false;
-    const next = (this.#claim = await StandbyClaim.take(this.#dependencies, this.#standby, now));
-    const { phase } = claim;
-    if (now.loads === claim.state.loads) {
-      next.updateNotes({ progress: { sourceRevision: claim.notes.progress.sourceRevision } });
+    if (now.agent !== writer.agentId) return false;
+    const next = (this.#writer = await StandbyWriter.acquire(this.#dependencies, this.#standby, now));
+    const { phase } = writer;
+    if (now.loads === writer.state.loads) {
+      next.updateNotes({ progress: { sourceRevision: writer.notes.progress.sourceRevision } });
       if (phase.name === "held") next.applyPhaseEvent({ kind: "parted", reason: phase.reason });
       else if (phase.name !== "sealed") next.applyPhaseEvent({ kind: "changed" });
     }
     // "misfit" means that a copied key has other revisions or another version than the standby would assign, so the
     // data differs.
     if (hasErrorName(error, "misfit"))
-      next.updateNotes({ comparison: { differentRevision: now.revision, differentMember: "" } });
-    await next.release({ agent: { fault, sessionFault: claim.notes.agent.sessionFault } });
+      next.updateNotes({ comparison: { differentRevision: now.revision, mismatchAddress: "" } });
+    await next.release({ agent: { fault, lastConnectionError: writer.notes.agent.lastConnectionError } });
     return true;
   }
 }
 
 function notEmptyError(what: string): RaftKvError {
-  return followRefusal(`the cluster at --address ${what}. Only a new cluster can become a standby`);
+  return followPreconditionError(`the cluster at --address ${what}. Only a new cluster can become a standby`);
 }

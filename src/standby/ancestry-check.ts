@@ -8,27 +8,30 @@
  * 102 shows another history, because six puts do not fit into two revisions.
  */
 import { crc32 } from "node:zlib";
-import type { RecordHead } from "../engine/kv/store/value-segment.ts";
+import type { KeyRecordHeader } from "../engine/kv/store/value-segment.ts";
 import { RPCS } from "../client-core/rpcs.ts";
 import { ALL_KEYS_REQUEST, countKeysAtRevision } from "./rpc/calls.ts";
-import type { StandbyClaim } from "./claim.ts";
+import type { StandbyWriter } from "./claim.ts";
 import { lastChangedKeys } from "./continuation.ts";
 import { LONG_CALL_TIMEOUT_MS } from "./rpc/link.ts";
 import type { SourceSnapshot } from "./snapshot.ts";
 
 /** The number of key versions sampled before the standby's revision, and again after it. */
-const SAMPLES = 256;
+const SAMPLED_KEY_COUNT = 256;
 /** This many keys fit into one response even if all have values of the maximum size. */
 const PAGE_KEYS = 16;
 
-interface Sample extends Pick<RecordHead, "createRevision" | "modRevision" | "version" | "valueChecksum"> {
+interface Sample extends Pick<
+  KeyRecordHeader,
+  "createRevision" | "modRevision" | "version" | "valueChecksum"
+> {
   readonly key: string;
 }
 
 interface SnapshotSamples {
   readonly samples: readonly Sample[];
   /** The highest revision, up to the standby's, at which a key in the snapshot was created or modified. */
-  readonly common: number;
+  readonly lastCommonRevision: number;
 }
 
 /**
@@ -40,22 +43,22 @@ type SnapshotAncestry = "kin" | "unproven" | "other";
 /** Checks whether the snapshot descends from the standby's data. Rejects with RaftKvError. */
 export async function checkSnapshotAncestry(
   snapshot: SourceSnapshot,
-  claim: StandbyClaim,
+  writer: StandbyWriter,
 ): Promise<SnapshotAncestry> {
-  const { samples, common } = await samplesOf(snapshot, claim);
-  if (!(await samplesMatchStandby(samples, snapshot, claim))) return "other";
-  const { keys, hasNewKey } = await keysChangedAfter(common, claim);
+  const { samples, lastCommonRevision } = await sampleSnapshotKeys(snapshot, writer);
+  if (!(await samplesMatchStandby(samples, snapshot, writer))) return "other";
+  const { keys, hasNewKey } = await keysChangedAfter(lastCommonRevision, writer);
   // The standby has recent writes to these keys. If the snapshot has only an older version of one, the source has lost
   // that write.
   for await (const [{ key, version, modRevision }] of snapshot.versions())
-    if (version > 0 && modRevision <= common && keys.has(key.toString("latin1"))) return "other";
+    if (version > 0 && modRevision <= lastCommonRevision && keys.has(key.toString("latin1"))) return "other";
   return hasNewKey ? "unproven" : "kin";
 }
 
 /** Resolves to the standby's keys that were put after a revision, and to whether one without a lease was also created then. */
 async function keysChangedAfter(
   revision: number,
-  { standby }: StandbyClaim,
+  { standby }: StandbyWriter,
 ): Promise<{ readonly keys: ReadonlySet<string>; readonly hasNewKey: boolean }> {
   const found = { keys: new Set<string>(), hasNewKey: false };
   const page = { ...ALL_KEYS_REQUEST, min_mod_revision: revision + 1, limit: PAGE_KEYS, serializable: true };
@@ -73,7 +76,7 @@ async function keysChangedAfter(
 async function samplesMatchStandby(
   samples: readonly Sample[],
   snapshot: SourceSnapshot,
-  { standby, state }: StandbyClaim,
+  { standby, state }: StandbyWriter,
 ): Promise<boolean> {
   for (const { key, createRevision, modRevision, version, valueChecksum } of samples) {
     const [own] = (await standby.call(RPCS.range, { key: Buffer.from(key, "latin1"), serializable: true }))
@@ -106,9 +109,9 @@ async function hasKeys(snapshot: SourceSnapshot): Promise<boolean> {
  * Samples the snapshot's keys that the standby must also have: those modified nearest to the standby's revision, and
  * those that the standby changed last.
  */
-async function samplesOf(snapshot: SourceSnapshot, claim: StandbyClaim): Promise<SnapshotSamples> {
-  const { revision } = claim.state;
-  const changed = new Set((await lastChangedKeys(claim)).map(({ key }) => key.toString("latin1")));
+async function sampleSnapshotKeys(snapshot: SourceSnapshot, writer: StandbyWriter): Promise<SnapshotSamples> {
+  const { revision } = writer.state;
+  const changed = new Set((await lastChangedKeys(writer)).map(({ key }) => key.toString("latin1")));
   const samples = new Map<string, Sample>();
   const nearest = new Set<string>();
   let [later, common] = [0, 1];
@@ -120,11 +123,11 @@ async function samplesOf(snapshot: SourceSnapshot, claim: StandbyClaim): Promise
     if (modRevision <= revision) samples.delete(key);
     if (version === 0 || createRevision > revision || samples.has(key)) continue;
     common = Math.max(common, modRevision > revision ? createRevision : modRevision);
-    if (modRevision > revision && later++ >= SAMPLES && !changed.has(key)) continue;
+    if (modRevision > revision && later++ >= SAMPLED_KEY_COUNT && !changed.has(key)) continue;
     samples.set(key, { key, createRevision, modRevision, version, valueChecksum });
     if (modRevision <= revision && !changed.has(key)) nearest.add(key);
     const [oldest = ""] = nearest;
-    if (nearest.size > SAMPLES && nearest.delete(oldest)) samples.delete(oldest);
+    if (nearest.size > SAMPLED_KEY_COUNT && nearest.delete(oldest)) samples.delete(oldest);
   }
-  return { samples: [...samples.values()], common };
+  return { samples: [...samples.values()], lastCommonRevision: common };
 }

@@ -24,13 +24,13 @@ interface Batch {
 
 /** A queue of revisions that overflows into a temporary file. Its methods fail with RaftKvError. */
 export class Backlog implements AsyncDisposable {
-  readonly #dependencies: Pick<FollowDependencies, "stepBytes" | "createScratch">;
+  readonly #dependencies: Pick<FollowDependencies, "maxWriteBytes" | "createScratch">;
   readonly #batches: Batch[] = [];
   /** The batch that `closeBatch` has closed, which accepts no more revisions. */
   #closedBatch: Batch | undefined;
   #file: ScratchFile | null = null;
 
-  constructor(parts: Pick<FollowDependencies, "stepBytes" | "createScratch">) {
+  constructor(parts: Pick<FollowDependencies, "maxWriteBytes" | "createScratch">) {
     this.#dependencies = parts;
   }
 
@@ -44,7 +44,7 @@ export class Backlog implements AsyncDisposable {
     if (
       last !== undefined &&
       last !== this.#closedBatch &&
-      last.bytes + bytes <= this.#dependencies.stepBytes
+      last.bytes + bytes <= this.#dependencies.maxWriteBytes
     ) {
       last.changes.push(changes);
       last.bytes += bytes;
@@ -89,11 +89,11 @@ export class Backlog implements AsyncDisposable {
         "the standby is too slow: 1 GiB of changes has had to wait for it",
       );
     const offset = file.size;
-    file.append(encodeMessage(batch.changes.flatMap(fieldsOf)));
+    file.append(encodeMessage(batch.changes.flatMap(revisionToProtobufFields)));
     Object.assign(batch, { changes: [], bytes: file.size - offset, offset });
   }
 }
 
-function fieldsOf({ revision, items }: RevisionChanges): readonly Field[] {
+function revisionToProtobufFields({ revision, items }: RevisionChanges): readonly Field[] {
   return [[REVISION_FIELD, revision], ...items.map((item): Field => [ITEM_FIELD, item])];
 }

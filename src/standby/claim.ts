@@ -11,57 +11,57 @@ import { assert, defined } from "../base/assert.ts";
 import { expectedError, nullIfExpected, RaftKvError } from "../base/errors.ts";
 import { hasErrorName } from "../client-core/classify.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
-import { leaseItem } from "../engine/kv/standby/items.ts";
+import { encodeLeaseItem } from "../engine/kv/standby/items.ts";
 import { EMPTY_STEP, encodeStep, type StandbyStep } from "../engine/kv/standby/standby-step.ts";
 import { raftCodecOf } from "../net/wire/definition.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
 import { typedRpc } from "../client-core/rpcs.ts";
 import { LINK_CALL_TIMEOUT_MS, LONG_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";
 import type { FollowDependencies } from "./dependencies.ts";
-import { notesOf, toStoredNotes, updatedNotes, type Notes, type NotesUpdate } from "./notes.ts";
+import { readStandbyNotes, toStoredNotes, updatedNotes, type Notes, type NotesUpdate } from "./notes.ts";
 import { nextPhase, type PhaseEvent, type Phase } from "./phase.ts";
 import type { StandbyClient } from "./standby-client.ts";
 
-const TAKE_STEP = typedRpc("raft.Standby", "TakeStep");
+const STANDBY_WRITE_RPC = typedRpc("raft.Standby", "TakeStep");
 const HEARTBEAT_MS = 1000;
 /**
  * The extra timeout for each chunk of a large write that was uploaded in advance. The standby answers no other write of
  * the agent while it applies the chunks.
  */
 const TIMEOUT_PER_CHUNK_MS = 1000;
-const CLAIM_ATTEMPTS = 10;
+const MAX_ACQUIRE_ATTEMPTS = 10;
 /** A lease id that no client uses. Revoking it tests whether the standby accepts writes, without changing data. */
-const UNUSED_LEASE = 0x52414654_524f4f4dn;
+const WRITE_PROBE_LEASE_ID = 0x52414654_524f4f4dn;
 
-type Step = Partial<Omit<StandbyStep, "agent" | "sequence" | "notes">>;
+type StandbyWrite = Partial<Omit<StandbyStep, "agent" | "sequence" | "notes">>;
 
 /** What copying needs: a connection to the source, and the standby's exclusive writer. */
-export interface FollowContext<C = StandbyClaim> {
+export interface FollowContext<C = StandbyWriter> {
   readonly parts: FollowDependencies;
   readonly source: ClusterLink;
-  readonly claim: C;
+  readonly writer: C;
 }
 
 /** A read-only `FollowContext`, for checks that do not need the right to write to the standby. */
-export type ReadOnlyFollowContext = FollowContext<Pick<StandbyClaim, "state" | "notes">>;
+export type ReadOnlyFollowContext = FollowContext<Pick<StandbyWriter, "state" | "notes">>;
 
-export class StandbyClaim implements Disposable {
+export class StandbyWriter implements Disposable {
   readonly standby: StandbyClient;
-  readonly agent: number;
+  readonly agentId: number;
   /** Why this agent may no longer write to the standby, or null while it may. */
   failure: RaftKvError | null = null;
   readonly #dependencies: FollowDependencies;
   readonly #heartbeatWait: ConditionVariable;
   #state: StandbyState | null = null;
-  #notes: Notes = notesOf(null);
+  #notes: Notes = readStandbyNotes(null);
   /** The standby's wall-clock time minus the local clock. */
   #clockOffsetMs = 0;
-  #lastStep: Promise<unknown> = Promise.resolve();
+  #lastWrite: Promise<unknown> = Promise.resolve();
 
   private constructor(parts: FollowDependencies, standby: StandbyClient) {
     this.#dependencies = parts;
     this.standby = standby;
-    this.agent = parts.newAgentId();
+    this.agentId = parts.newAgentId();
     this.#heartbeatWait = new ConditionVariable(parts.clock);
   }
 
@@ -69,34 +69,36 @@ export class StandbyClaim implements Disposable {
    * Takes the exclusive right to write to the standby from the agent named in `former`. From then on, the agent's
    * progress is stored every second as a heartbeat. Rejects with RaftKvError.
    */
-  static async take(
+  static async acquire(
     parts: FollowDependencies,
     standby: StandbyClient,
     former: StandbyState | null,
     update: NotesUpdate = {},
-  ): Promise<StandbyClaim> {
-    const claim = new StandbyClaim(parts, standby);
-    await claim.writeStep({ action: "claim", formerAgent: former?.agent ?? 0 });
-    claim.#notes = notesOf(claim.state);
-    const { cost, reportedMs } = claim.notes.agent;
-    if (cost) parts.source.budget.resume(cost, Math.max(0, claim.timeMs - reportedMs));
-    claim.updateNotes({ agent: { isIdle: false } });
-    await claim.save(update, { kind: "loadGivenUp" });
-    void claim.#sendHeartbeats().catch(nullIfExpected);
-    return claim;
+  ): Promise<StandbyWriter> {
+    const writer = new StandbyWriter(parts, standby);
+    await writer.write({ action: "claim", formerAgent: former?.agent ?? 0 });
+    writer.#notes = readStandbyNotes(writer.state);
+    const { rateLimiterState, reportedAtMs } = writer.notes.agent;
+    if (rateLimiterState)
+      parts.source.budget.resume(rateLimiterState, Math.max(0, writer.standbyTimeMs - reportedAtMs));
+    writer.updateNotes({ agent: { hasReleasedWriteAccess: false } });
+    await writer.save(update, { kind: "loadGivenUp" });
+    void writer.#sendHeartbeats().catch(nullIfExpected);
+    return writer;
   }
 
   /**
    * Takes the exclusive right to write to the standby for an operator's command. It retries, because a running agent
    * takes that right anew whenever it reconnects, possibly between this method's read and its write.
    */
-  static async takeWithRetries(parts: FollowDependencies, standby: StandbyClient): Promise<StandbyClaim> {
+  static async acquireWithRetries(parts: FollowDependencies, standby: StandbyClient): Promise<StandbyWriter> {
     for (let attempts = 1; ; attempts++) {
       const former = await standby.requireState();
       try {
-        return await StandbyClaim.take(parts, standby, former);
+        return await StandbyWriter.acquire(parts, standby, former);
       } catch (error) {
-        if (attempts === CLAIM_ATTEMPTS || (await standby.requireState()).agent === former.agent) throw error;
+        if (attempts === MAX_ACQUIRE_ATTEMPTS || (await standby.requireState()).agent === former.agent)
+          throw error;
       }
     }
   }
@@ -116,7 +118,7 @@ export class StandbyClaim implements Disposable {
   }
 
   /** The standby's time of day. */
-  get timeMs(): number {
+  get standbyTimeMs(): number {
     return Math.floor(this.#dependencies.clock.nowMs() + this.#clockOffsetMs);
   }
 
@@ -124,30 +126,30 @@ export class StandbyClaim implements Disposable {
     this.#notes = updatedNotes(this.#notes, update);
   }
 
-  applyPhaseEvent(observation: PhaseEvent | undefined): void {
-    if (observation) this.#notes = { ...this.#notes, phase: nextPhase(this.phase, observation) };
+  applyPhaseEvent(phaseEvent: PhaseEvent | undefined): void {
+    if (phaseEvent) this.#notes = { ...this.#notes, phase: nextPhase(this.phase, phaseEvent) };
   }
 
   /**
    * Records that the source has reached this revision. If the standby lacks the revision during a takeover, its copy no
    * longer counts as complete (phase "sealed").
    */
-  noteSourceRevision(sourceRevision: Revision): void {
+  recordSourceRevision(sourceRevision: Revision): void {
     if (sourceRevision > this.notes.progress.sourceRevision)
       this.updateNotes({ progress: { sourceRevision } });
     if (sourceRevision > this.state.revision) this.applyPhaseEvent({ kind: "changed" });
   }
 
-  save(update: NotesUpdate = {}, observation?: PhaseEvent): Promise<void> {
+  save(update: NotesUpdate = {}, phaseEvent?: PhaseEvent): Promise<void> {
     this.updateNotes(update);
-    this.applyPhaseEvent(observation);
-    return this.writeStep({});
+    this.applyPhaseEvent(phaseEvent);
+    return this.write({});
   }
 
   /** Rejects with RaftKvError if the standby has no free space, so that no data is fetched from the source in vain. */
   async requireFreeSpace(): Promise<void> {
     try {
-      await this.writeStep({ items: leaseItem({ id: UNUSED_LEASE, ttlSeconds: 0 }) });
+      await this.write({ items: encodeLeaseItem({ id: WRITE_PROBE_LEASE_ID, ttlSeconds: 0 }) });
     } catch (error) {
       if (!hasErrorName(error, "noSpace")) throw error;
       const advice =
@@ -158,19 +160,19 @@ export class StandbyClaim implements Disposable {
 
   /**
    * Sends one write to the standby, after all earlier writes have ended. `outcome` updates the stored progress and
-   * `observation` the phase, but only if the write succeeds. Rejects with RaftKvError.
+   * `phaseEvent` the phase, but only if the write succeeds. Rejects with RaftKvError.
    */
-  writeStep(step: Step, outcome: NotesUpdate = {}, observation?: PhaseEvent): Promise<void> {
+  write(step: StandbyWrite, outcome: NotesUpdate = {}, phaseEvent?: PhaseEvent): Promise<void> {
     assert(
-      (step.action === "load") === (observation?.kind === "loaded"),
+      (step.action === "load") === (phaseEvent?.kind === "loaded"),
       "a load and its phase are stored together",
     );
     assert(
-      (step.action === "open") === (observation?.kind === "opened"),
+      (step.action === "open") === (phaseEvent?.kind === "opened"),
       "an opening and its phase are stored together",
     );
-    const taken = this.#lastStep.then(() => this.#sendStep(step, outcome, observation));
-    this.#lastStep = taken.catch((error: unknown) => (this.failure ??= expectedError(error)));
+    const taken = this.#lastWrite.then(() => this.#sendWrite(step, outcome, phaseEvent));
+    this.#lastWrite = taken.catch((error: unknown) => (this.failure ??= expectedError(error)));
     return taken;
   }
 
@@ -178,11 +180,11 @@ export class StandbyClaim implements Disposable {
    * Uploads encoded keys and leases in chunks, if they are too large for one write. Resolves to the fields of the final
    * write, which applies all chunks atomically. Calls must not overlap.
    */
-  async stage(items: Iterable<Buffer>): Promise<Pick<StandbyStep, "items" | "parts">> {
+  async uploadInChunks(items: Iterable<Buffer>): Promise<Pick<StandbyStep, "items" | "parts">> {
     let [part, bytes, parts] = [[] as Buffer[], 0, 0];
     for (const item of items) {
-      if (bytes >= this.#dependencies.stepBytes) {
-        await this.writeStep({ action: "stage", items: Buffer.concat(part) });
+      if (bytes >= this.#dependencies.maxWriteBytes) {
+        await this.write({ action: "stage", items: Buffer.concat(part) });
         [part, bytes, parts] = [[], 0, parts + 1];
       }
       part.push(item);
@@ -197,12 +199,12 @@ export class StandbyClaim implements Disposable {
    */
   async release(
     update: NotesUpdate = {},
-    observation: PhaseEvent = { kind: "loadGivenUp" },
+    phaseEvent: PhaseEvent = { kind: "loadGivenUp" },
   ): Promise<boolean> {
     this.#heartbeatWait.end();
     this.updateNotes(update);
-    const saving = this.save({ agent: { isIdle: true } }, observation);
-    this.#lastStep = this.#lastStep.then(() => this[Symbol.dispose]());
+    const saving = this.save({ agent: { hasReleasedWriteAccess: true } }, phaseEvent);
+    this.#lastWrite = this.#lastWrite.then(() => this[Symbol.dispose]());
     return (await saving.catch(nullIfExpected)) !== null;
   }
 
@@ -211,35 +213,39 @@ export class StandbyClaim implements Disposable {
     this.failure ??= new RaftKvError("unavailable", "the command was interrupted");
   }
 
-  async #sendStep(step: Step, outcome: NotesUpdate, observation: PhaseEvent | undefined): Promise<void> {
+  async #sendWrite(
+    step: StandbyWrite,
+    outcome: NotesUpdate,
+    phaseEvent: PhaseEvent | undefined,
+  ): Promise<void> {
     if (this.failure !== null) throw this.failure;
-    const { agent, standby } = this;
-    const { clock, patienceMs, source } = this.#dependencies;
-    const phase = observation ? nextPhase(this.phase, observation) : this.phase;
+    const { agentId, standby } = this;
+    const { clock, retryTimeoutMs, source } = this.#dependencies;
+    const phase = phaseEvent ? nextPhase(this.phase, phaseEvent) : this.phase;
     // The write that registers the agent ("claim") stores no progress, so it must not mark the rate limiter's state as
     // saved.
     const cost = step.action === "claim" ? null : source.budget.save();
     const stored = toStoredNotes({ ...updatedNotes(this.#notes, outcome), phase });
     const notes = raftCodecOf("raft.StandbyNotes")
-      .encode({ ...stored, cost, reportedMs: this.timeMs })
+      .encode({ ...stored, cost, reportedMs: this.standbyTimeMs })
       .toString("base64");
     const sequence = (this.#state?.sequence ?? 0) + 1;
     const request = {
       clusterId: standby.clusterId,
-      step: encodeStep({ ...EMPTY_STEP, ...step, agent, sequence, notes }),
+      step: encodeStep({ ...EMPTY_STEP, ...step, agent: agentId, sequence, notes }),
     };
     const applyingMs = TIMEOUT_PER_CHUNK_MS * (step.parts ?? 0);
     const timeoutMs = applyingMs + (step.items === undefined ? LINK_CALL_TIMEOUT_MS : LONG_CALL_TIMEOUT_MS);
-    const { state } = await standby.atMember(
-      (link) => link.call(TAKE_STEP, request, timeoutMs),
-      patienceMs + applyingMs,
+    const { state } = await standby.withMemberConnection(
+      (link) => link.call(STANDBY_WRITE_RPC, request, timeoutMs),
+      retryTimeoutMs + applyingMs,
     );
-    if (state?.agent !== agent)
+    if (state?.agent !== agentId)
       throw new RaftKvError("failedPrecondition", "another agent has claimed the standby");
     this.#state = state;
     this.#clockOffsetMs = state.timeMs - clock.nowMs();
     this.updateNotes(outcome);
-    this.applyPhaseEvent(observation);
+    this.applyPhaseEvent(phaseEvent);
   }
 
   async #sendHeartbeats(): Promise<void> {

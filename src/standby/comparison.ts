@@ -5,7 +5,7 @@
 import type { Revision } from "../engine/kv/key-version.ts";
 import { RPCS } from "../client-core/rpcs.ts";
 import { ALL_KEYS_REQUEST, type RpcTarget } from "./rpc/calls.ts";
-import { keyReadCost, isTooLarge, LONG_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";
+import { keyReadCost, isResponseTooLarge, LONG_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";
 
 const MAX_PAGE_BYTES = 512 * 1024;
 const MAX_PAGE_KEYS = 2048;
@@ -13,8 +13,8 @@ const FIRST_PAGE_KEYS = 64;
 
 export class KeyspaceComparison {
   /** The first key that differs, or null if no difference has been found. */
-  differentKey: Buffer | null = null;
-  isOver = false;
+  firstDifferingKey: Buffer | null = null;
+  isFinished = false;
   readonly #source: ClusterLink;
   readonly #standby: RpcTarget;
   #nextKey: Buffer = ALL_KEYS_REQUEST.key;
@@ -27,20 +27,20 @@ export class KeyspaceComparison {
 
   /** Resolves to whether both clusters have the same keys at the revision, in the first page of keys or in all pages. */
   async isEqual(revision: Revision, pages: "first" | "all"): Promise<boolean> {
-    await this.advance(revision);
-    if (pages === "all") while (!this.isOver) await this.advance(revision);
-    return this.differentKey === null;
+    await this.compareNextPage(revision);
+    if (pages === "all") while (!this.isFinished) await this.compareNextPage(revision);
+    return this.firstDifferingKey === null;
   }
 
   /**
    * Compares the next page. Its range end comes from the standby's keys, because with an open range etcd would count
    * all remaining keys for each page.
    */
-  async advance(revision: Revision): Promise<void> {
+  async compareNextPage(revision: Revision): Promise<void> {
     try {
       await this.#comparePage(revision);
     } catch (error) {
-      if (!isTooLarge(error) || this.#pageKeyLimit === 1) throw error;
+      if (!isResponseTooLarge(error) || this.#pageKeyLimit === 1) throw error;
       this.#pageKeyLimit = 1;
       await this.#comparePage(revision);
     }
@@ -61,7 +61,7 @@ export class KeyspaceComparison {
     };
     // A page is limited to the bytes that the agent may read in one second. A larger page would delay other clients
     // that share the source's rate limit.
-    const rate = this.#source.budget?.ratesOf({ ...page, range_end: endAfter(found.length) }).bytes;
+    const rate = this.#source.budget?.allowedReadRates({ ...page, range_end: endAfter(found.length) }).bytes;
     let bytesLeft = Math.min(MAX_PAGE_BYTES, rate ?? Infinity);
     const own = found.filter((each, at) => (bytesLeft -= keyReadCost(each)) >= 0 || at === 0);
     const end = endAfter(own.length);
@@ -69,8 +69,8 @@ export class KeyspaceComparison {
     let same = 0;
     while (same < theirs.length && Bun.deepEquals(theirs[same], own[same])) same += 1;
     const unequal = [theirs[same], own[same]].flatMap((each) => (each === undefined ? [] : [each.key]));
-    this.differentKey = unequal.toSorted(Buffer.compare)[0] ?? null;
-    this.isOver = end === ALL_KEYS_REQUEST.range_end || this.differentKey !== null;
+    this.firstDifferingKey = unequal.toSorted(Buffer.compare)[0] ?? null;
+    this.isFinished = end === ALL_KEYS_REQUEST.range_end || this.firstDifferingKey !== null;
     this.#nextKey = end;
     this.#pageKeyLimit = Math.min(MAX_PAGE_KEYS, bytesLeft < 0 ? own.length + 1 : 2 * this.#pageKeyLimit);
   }

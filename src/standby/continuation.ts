@@ -8,11 +8,11 @@
  */
 import { isCompacted } from "../client-core/classify.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
-import { itemsIn } from "../engine/kv/standby/items.ts";
+import { decodeStepItems } from "../engine/kv/standby/items.ts";
 import { RPCS } from "../client-core/rpcs.ts";
 import { latestRevision } from "./rpc/calls.ts";
 import { changesAfter, WatchCompactedError } from "./rpc/changes.ts";
-import type { StandbyClaim } from "./claim.ts";
+import type { StandbyWriter } from "./claim.ts";
 import { KeyspaceComparison } from "./comparison.ts";
 import type { ClusterLink } from "./rpc/link.ts";
 import { hasSameLeader, readSourcePosition } from "./rpc/position.ts";
@@ -42,15 +42,15 @@ interface ChangedKey {
 }
 
 /** Compares the source's history with the standby's. Rejects with RaftKvError. */
-export async function compareHistories(source: ClusterLink, claim: StandbyClaim): Promise<HistoryVerdict> {
-  const { standby, state, notes } = claim;
+export async function compareHistories(source: ClusterLink, writer: StandbyWriter): Promise<HistoryVerdict> {
+  const { standby, state, notes } = writer;
   const latest = await latestRevision(source);
   if (source.clusterId !== notes.source.clusterId || latest < state.revision) return "parted";
   const now = await readSourcePosition(source);
-  const isSuspect = claim.phase.name === "held" || !hasSameLeader(notes.progress.position, now);
+  const isSuspect = writer.phase.name === "held" || !hasSameLeader(notes.progress.position, now);
   const overlap = await compareLastChanges(
     source,
-    claim,
+    writer,
     COMPARE_TIMEOUT_MS[isSuspect ? "otherLeader" : "sameLeader"],
   );
   if (overlap === "differs") return "parted";
@@ -62,7 +62,8 @@ export async function compareHistories(source: ClusterLink, claim: StandbyClaim)
   } catch (error) {
     if (!isCompacted(error)) throw error;
     const hasGoneBack =
-      now.index - latest < notes.progress.surplusEntries || now.term < (notes.progress.position?.term ?? 0);
+      now.index - latest < notes.progress.indexMinusRevision ||
+      now.term < (notes.progress.position?.term ?? 0);
     return hasGoneBack ? "parted" : "compacted";
   }
 }
@@ -73,19 +74,22 @@ export async function compareHistories(source: ClusterLink, claim: StandbyClaim)
  */
 async function compareLastChanges(
   source: ClusterLink,
-  claim: StandbyClaim,
+  writer: StandbyWriter,
   ms: number,
 ): Promise<"long" | "short" | "differs"> {
-  const changed = await lastChangedKeys(claim);
-  const endMs = claim.timeMs + ms;
+  const changed = await lastChangedKeys(writer);
+  const endMs = writer.standbyTimeMs + ms;
   let hasHitCompaction = false;
   for (const [count, { key, revision }] of changed.entries()) {
-    const isSame: boolean | null = hasHitCompaction ? null : await isSameAt(source, claim, { key, revision });
+    const isSame: boolean | null = hasHitCompaction
+      ? null
+      : await isKeyEqualAtRevision(source, writer, { key, revision });
     hasHitCompaction = isSame === null;
     // If the change is compacted, compare the key at the standby's current revision instead.
-    const outcome = isSame ?? (await isSameAt(source, claim, { key, revision: claim.state.revision }));
+    const outcome =
+      isSame ?? (await isKeyEqualAtRevision(source, writer, { key, revision: writer.state.revision }));
     if (outcome === false) return "differs";
-    if (outcome === null || (count >= COMPARED_REVISIONS / 8 && claim.timeMs > endMs)) break;
+    if (outcome === null || (count >= COMPARED_REVISIONS / 8 && writer.standbyTimeMs > endMs)) break;
   }
   return hasHitCompaction || new Set(changed.map(({ revision }) => revision)).size < COMPARED_REVISIONS
     ? "short"
@@ -93,9 +97,9 @@ async function compareLastChanges(
 }
 
 /** Resolves to whether both clusters have the same version of the key, or to null if the revision is compacted. */
-async function isSameAt(
+async function isKeyEqualAtRevision(
   source: ClusterLink,
-  { standby }: StandbyClaim,
+  { standby }: StandbyWriter,
   changed: ChangedKey,
 ): Promise<boolean | null> {
   const request = { ...changed, serializable: true };
@@ -109,14 +113,14 @@ async function isSameAt(
 }
 
 /** Resolves to some keys of each of the standby's last revisions, the newest first. */
-export function lastChangedKeys({ standby, state }: StandbyClaim): Promise<readonly ChangedKey[]> {
+export function lastChangedKeys({ standby, state }: StandbyWriter): Promise<readonly ChangedKey[]> {
   const after = Math.max(1, state.revision - COMPARED_REVISIONS, state.compactedRevision);
-  return standby.atMember(async (link) => {
+  return standby.withMemberConnection(async (link) => {
     const changed: ChangedKey[] = [];
     if (after >= state.revision) return changed;
     try {
       for await (const { revision, items } of changesAfter(link, after, true)) {
-        for (const item of itemsIn(Buffer.concat(items.slice(-KEYS_PER_REVISION))))
+        for (const item of decodeStepItems(Buffer.concat(items.slice(-KEYS_PER_REVISION))))
           if ("key" in item) changed.unshift({ key: Buffer.from(item.key, "latin1"), revision });
         if (revision >= state.revision) break;
       }

@@ -2,21 +2,21 @@ import type { ScratchFile } from "../backup/archive/scratch-file.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import type { Clock } from "../base/clock.ts";
 import type { PortState } from "../net/dialing/port-probe.ts";
-import type { SourceBudget } from "./rpc/budget.ts";
+import type { SourceRateLimiter } from "./rpc/budget.ts";
 import type { ClusterAccess } from "./rpc/link.ts";
 
 /** The dependencies and settings of the agent and of a takeover. The simulator supplies simulated ones. */
 export interface FollowDependencies {
-  readonly source: ClusterAccess & { readonly budget: SourceBudget };
+  readonly source: ClusterAccess & { readonly budget: SourceRateLimiter };
   readonly standby: ClusterAccess;
   readonly clock: Clock;
   readonly log: Logger;
   /** How long calls to the standby, and the first call to a new source, are retried. */
-  readonly patienceMs: number;
+  readonly retryTimeoutMs: number;
   /** The pause between two comparisons of all keys of the source and the standby. */
   readonly compareEveryMs: number;
   /** The approximate size limit of one write to the standby. */
-  readonly stepBytes: number;
+  readonly maxWriteBytes: number;
   /** Creates a temporary file. Rejects with RaftKvError if there is no free disk space for `bytes`. */
   readonly createScratch: (bytes?: number) => Promise<ScratchFile>;
   readonly probePort: (address: string) => Promise<PortState>;

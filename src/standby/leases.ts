@@ -1,13 +1,13 @@
 /** Copies leases by polling. Watch events carry a lease's id but not its TTL, and a lease without keys causes no event. */
 import { type LeaseId, NO_LEASE } from "../engine/kv/key-version.ts";
-import { itemsIn, leaseItem } from "../engine/kv/standby/items.ts";
+import { decodeStepItems, encodeLeaseItem } from "../engine/kv/standby/items.ts";
 import { typedRpc } from "../client-core/rpcs.ts";
 import { latestRevision } from "./rpc/calls.ts";
-import type { StandbyClaim } from "./claim.ts";
+import type { StandbyWriter } from "./claim.ts";
 import { LONG_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";
 
-const LEASES = typedRpc("etcdserverpb.Lease", "LeaseLeases");
-const TIME_TO_LIVE = typedRpc("etcdserverpb.Lease", "LeaseTimeToLive");
+const LIST_LEASES_RPC = typedRpc("etcdserverpb.Lease", "LeaseLeases");
+const LEASE_TTL_RPC = typedRpc("etcdserverpb.Lease", "LeaseTimeToLive");
 const PARALLEL_CALLS = 32;
 const MAX_LEASES_PER_WRITE = 32_768;
 /** On average, at most one cached TTL is fetched again in this interval. */
@@ -18,11 +18,11 @@ const ID_HASH_PRIME = 2_654_435_761n;
 /** The TTL of each lease, in seconds. */
 export type Ttls = Map<LeaseId, number>;
 
-/** Resolves to the source's leases, and fetches only the TTLs that are not in `known`. Rejects with SideError. */
+/** Resolves to the source's leases, and fetches only the TTLs that are not in `known`. Rejects with ClusterCallError. */
 export async function sourceLeases(source: ClusterLink, known: Ttls): Promise<Ttls> {
   await latestRevision(source);
-  const { leases } = await source.call(LEASES, {}, LONG_CALL_TIMEOUT_MS);
-  return ttlsOf(
+  const { leases } = await source.call(LIST_LEASES_RPC, {}, LONG_CALL_TIMEOUT_MS);
+  return fetchLeaseTtls(
     source,
     leases.map(({ ID }) => ID),
     known,
@@ -30,9 +30,9 @@ export async function sourceLeases(source: ClusterLink, known: Ttls): Promise<Tt
 }
 
 /** Resolves to the standby's leases with their TTLs. Rejects with RaftKvError. */
-export async function standbyLeases({ standby }: StandbyClaim): Promise<Ttls> {
+export async function standbyLeases({ standby }: StandbyWriter): Promise<Ttls> {
   const ttls: Ttls = new Map();
-  for (const item of itemsIn((await standby.read(true)).leases))
+  for (const item of decodeStepItems((await standby.read(true)).leases))
     if ("id" in item) ttls.set(item.id, item.ttlSeconds);
   return ttls;
 }
@@ -56,24 +56,28 @@ export function expireCachedTtls(known: Ttls, fromMs: number, toMs: number, minP
  * Resolves to the encoded leases of these key versions, so that a backup of the standby has their true TTLs. It skips
  * the leases for which it would have to wait for the rate limit.
  */
-export async function leasesOf(source: ClusterLink, versions: readonly Buffer[]): Promise<readonly Buffer[]> {
+export async function fetchLeasesOfKeys(
+  source: ClusterLink,
+  versions: readonly Buffer[],
+): Promise<readonly Buffer[]> {
   const ids = new Set<LeaseId>();
   for (const bytes of versions)
-    for (const item of itemsIn(bytes)) if ("lease" in item && item.lease !== NO_LEASE) ids.add(item.lease);
+    for (const item of decodeStepItems(bytes))
+      if ("lease" in item && item.lease !== NO_LEASE) ids.add(item.lease);
   if (ids.size === 0) return [];
-  const asked = [...ids].slice(0, source.budget?.freeCalls);
-  return Array.from(await ttlsOf(source, asked, new Map()), ([id, ttlSeconds]) =>
-    leaseItem({ id, ttlSeconds }),
+  const asked = [...ids].slice(0, source.budget?.availableCallCount);
+  return Array.from(await fetchLeaseTtls(source, asked, new Map()), ([id, ttlSeconds]) =>
+    encodeLeaseItem({ id, ttlSeconds }),
   );
 }
 
 /** Resolves to the granted TTL of each lease, and omits leases that have expired or been revoked. */
-async function ttlsOf(source: ClusterLink, ids: readonly LeaseId[], known: Ttls): Promise<Ttls> {
+async function fetchLeaseTtls(source: ClusterLink, ids: readonly LeaseId[], known: Ttls): Promise<Ttls> {
   const listed = ids.values();
   const ttls = new Map<LeaseId, number>();
   const ask = async (): Promise<void> => {
     for (const ID of listed) {
-      const ttlSeconds = known.get(ID) ?? Number((await source.call(TIME_TO_LIVE, { ID })).grantedTTL);
+      const ttlSeconds = known.get(ID) ?? Number((await source.call(LEASE_TTL_RPC, { ID })).grantedTTL);
       if (ttlSeconds > 0) ttls.set(ID, ttlSeconds);
     }
   };
@@ -87,19 +91,19 @@ async function ttlsOf(source: ClusterLink, ids: readonly LeaseId[], known: Ttls)
  */
 export async function reconcileLeases(
   source: ClusterLink,
-  claim: StandbyClaim,
+  writer: StandbyWriter,
   wanted: Ttls,
 ): Promise<boolean> {
   const corrections = new Map(wanted);
-  for (const [id, ttlSeconds] of await standbyLeases(claim)) {
+  for (const [id, ttlSeconds] of await standbyLeases(writer)) {
     // The cached TTL is fetched again, because a client may have granted the same lease id with another TTL since.
     if (wanted.has(id) && wanted.get(id) !== ttlSeconds)
-      wanted.set(id, (await ttlsOf(source, [id], new Map())).get(id) ?? 0);
+      wanted.set(id, (await fetchLeaseTtls(source, [id], new Map())).get(id) ?? 0);
     if (wanted.get(id) === ttlSeconds) corrections.delete(id);
     else corrections.set(id, wanted.get(id) ?? 0);
   }
-  const items = Array.from(corrections, ([id, ttlSeconds]) => leaseItem({ id, ttlSeconds }));
+  const items = Array.from(corrections, ([id, ttlSeconds]) => encodeLeaseItem({ id, ttlSeconds }));
   for (let at = 0; at < items.length; at += MAX_LEASES_PER_WRITE)
-    await claim.writeStep({ items: Buffer.concat(items.slice(at, at + MAX_LEASES_PER_WRITE)) });
+    await writer.write({ items: Buffer.concat(items.slice(at, at + MAX_LEASES_PER_WRITE)) });
   return items.length === 0;
 }

@@ -1,7 +1,7 @@
 /** Brings a standby up to date from a snapshot of its source, unless the standby may have writes that the source has lost. */
 import type { RaftKvError } from "../base/errors.ts";
-import { countKeysAtRevision, latestRevision, followRefusal } from "./rpc/calls.ts";
-import { StandbyClaim, type FollowContext } from "./claim.ts";
+import { countKeysAtRevision, latestRevision, followPreconditionError } from "./rpc/calls.ts";
+import { StandbyWriter, type FollowContext } from "./claim.ts";
 import { checkSnapshotAncestry } from "./ancestry-check.ts";
 import { advertisedAddresses } from "./members.ts";
 import type { NotesUpdate } from "./notes.ts";
@@ -12,9 +12,9 @@ import type { FollowSession } from "./session.ts";
 import { SourceSnapshot } from "./snapshot.ts";
 import { connectSource } from "./source.ts";
 import { StandbyClient } from "./standby-client.ts";
-import { mayBeUnsafelyFenced, copyUsersFrom, usersMarkOf } from "./users.ts";
+import { mayBeUnsafelyFenced, copyUsersFrom, readAuthVersion } from "./users.ts";
 
-const LOAD_REASONS = {
+const SNAPSHOT_LOAD_REASONS = {
   first: "the standby was empty",
   asked: "the operator asked for it",
   compacted: "the source compacted revisions that the standby had not got",
@@ -23,83 +23,91 @@ const LOAD_REASONS = {
 export const UNPROVEN_ANCESTRY_MESSAGE =
   "the source lacks the standby's newest keys, may have been restarted, and has compacted what would show whether they were deleted or lost";
 
-export function keepsDataError(why: string): RaftKvError {
+export function followingStoppedError(why: string): RaftKvError {
   const choices =
     'To use that, stop the source, and run "raftkv follow takeover --source-is-lost". To replace it, run "raftkv follow run --reload"';
-  return followRefusal(`${why}, so the standby keeps its data. ${choices}`);
+  return followPreconditionError(`${why}, so the standby keeps its data. ${choices}`);
 }
 
 /** Enters the phase "held", in which the standby keeps its data and stops following. Returns the error for the operator. */
-export function stopFollowing(claim: StandbyClaim, why: string): RaftKvError {
-  const error = keepsDataError(why);
-  claim.applyPhaseEvent({ kind: "parted", reason: error.message });
+export function stopFollowing(writer: StandbyWriter, why: string): RaftKvError {
+  const error = followingStoppedError(why);
+  writer.applyPhaseEvent({ kind: "parted", reason: error.message });
   return error;
 }
 
 /** Copies the missing revisions from a snapshot, which costs etcd far less than a watch that is behind. Rejects with RaftKvError. */
 export async function catchUpFromSnapshot(session: FollowSession): Promise<void> {
-  const { parts, claim } = session;
+  const { parts, writer } = session;
   parts.log.info("the standby is far behind, so it catches up from a snapshot");
   const position = await readSourcePosition(session.source);
-  const usersMark = (await usersMarkOf(session)) ?? "";
+  const usersMark = (await readAuthVersion(session)) ?? "";
   await using snapshot = await SourceSnapshot.download(session);
   await copyUsersFrom(session, snapshot, usersMark);
-  if (snapshot.compactedRevision > claim.state.revision)
-    throw session.source.failure("it has just compacted revisions that the standby lacks");
-  for await (const batch of snapshot.changesAfter(claim.state.revision)) await session.copy(batch);
-  claim.updateNotes({ progress: { position, revisionBytes: 0 } });
-  parts.source.budget.snapshotUsed();
+  if (snapshot.compactedRevision > writer.state.revision)
+    throw session.source.unavailableError("it has just compacted revisions that the standby lacks");
+  for await (const batch of snapshot.changesAfter(writer.state.revision)) await session.copy(batch);
+  writer.updateNotes({ progress: { position, meanRevisionBytes: 0 } });
+  parts.source.budget.recordSnapshotUsed();
 }
 
 /** Replaces the standby's data with a new snapshot of the source. Rejects with RaftKvError. */
 export async function loadSourceSnapshot(
-  connected: FollowContext,
-  reason: keyof typeof LOAD_REASONS,
+  context: FollowContext,
+  reason: keyof typeof SNAPSHOT_LOAD_REASONS,
 ): Promise<void> {
-  const { parts, source, claim } = connected;
-  const [loadReason, formerRevision, currentMs] = [LOAD_REASONS[reason], claim.state.revision, claim.timeMs];
+  const { parts, source, writer } = context;
+  const [loadReason, formerRevision, currentMs] = [
+    SNAPSHOT_LOAD_REASONS[reason],
+    writer.state.revision,
+    writer.standbyTimeMs,
+  ];
   const position = await readSourcePosition(source);
-  const usersMark = (await usersMarkOf(connected)) ?? "";
+  const usersMark = (await readAuthVersion(context)) ?? "";
   const advertised = await advertisedAddresses(source);
-  await using snapshot = await SourceSnapshot.download(connected);
+  await using snapshot = await SourceSnapshot.download(context);
   const keepsUsers =
-    (await mayBeUnsafelyFenced(connected)) || (claim.notes.users.isFrozen && reason !== "asked");
-  const ancestry = reason === "compacted" ? await checkSnapshotAncestry(snapshot, claim) : "kin";
-  if (ancestry === "unproven" && !hasSameLeader(claim.notes.progress.position, position))
-    throw stopFollowing(claim, UNPROVEN_ANCESTRY_MESSAGE);
+    (await mayBeUnsafelyFenced(context)) || (writer.notes.users.isCopyingDisabled && reason !== "asked");
+  const ancestry = reason === "compacted" ? await checkSnapshotAncestry(snapshot, writer) : "kin";
+  if (ancestry === "unproven" && !hasSameLeader(writer.notes.progress.position, position))
+    throw stopFollowing(writer, UNPROVEN_ANCESTRY_MESSAGE);
   if (ancestry === "other")
     throw stopFollowing(
-      claim,
+      writer,
       "the source does not continue the standby: it has lost writes, or is another cluster",
     );
   parts.log[reason === "first" ? "info" : "warn"](`loading a new snapshot: ${loadReason}`, {
     bytes: snapshot.bolt.file.size,
   });
-  await claim.save({ load: { reason: loadReason }, agent: { fault: "" } }, { kind: "loadBegun" });
+  await writer.save({ load: { reason: loadReason }, agent: { fault: "" } }, { kind: "loadBegun" });
   const { users, usersDigest } = await snapshot.users();
-  const staged = await claim.stage(snapshot.items());
+  const staged = await writer.uploadInChunks(snapshot.items());
   const { revision, compactedRevision } = snapshot;
-  const { notes } = claim;
+  const { notes } = writer;
   const outcome: NotesUpdate = {
-    source: { addresses: parts.source.addresses, clusterId: source.clusterId, advertised },
+    source: {
+      addresses: parts.source.addresses,
+      clusterId: source.clusterId,
+      advertisedAddresses: advertised,
+    },
     progress: {
       sourceRevision: revision,
       currentMs,
       position,
-      surplusEntries: position.index - position.revision,
+      indexMinusRevision: position.index - position.revision,
     },
-    load: { formerRevision: Math.max(notes.load.formerRevision, notes.progress.sourceRevision) },
-    comparison: { equalMs: 0, equalRevision: 0, differentRevision: 0, deadlineMs: 0 },
+    load: { revisionBeforeLoad: Math.max(notes.load.revisionBeforeLoad, notes.progress.sourceRevision) },
+    comparison: { lastMatchAtMs: 0, lastMatchRevision: 0, differentRevision: 0, deadlineMs: 0 },
     users: keepsUsers
-      ? { isAwaited: usersDigest !== notes.users.digest }
-      : { digest: usersDigest, mark: usersMark, isFrozen: false, isAwaited: false },
+      ? { isCopyPending: usersDigest !== notes.users.digest }
+      : { digest: usersDigest, authVersion: usersMark, isCopyingDisabled: false, isCopyPending: false },
   };
-  await claim.writeStep(
+  await writer.write(
     { action: "load", ...staged, users: keepsUsers ? "" : users, revision, compactedRevision },
     outcome,
     { kind: "loaded" },
   );
-  parts.source.budget.snapshotUsed();
+  parts.source.budget.recordSnapshotUsed();
   parts.source.budget.resetSessionBackoff();
   parts.log.info("the snapshot is loaded", { revision, formerRevision });
 }
@@ -113,17 +121,17 @@ export async function reload(parts: FollowDependencies): Promise<number> {
   using source = await connectSource(parts.source, parts.clock);
   const state = await standby.requireState();
   if (state.isOpen)
-    throw followRefusal("the cluster at --address has taken over, and is no standby any more");
+    throw followPreconditionError("the cluster at --address has taken over, and is no standby any more");
   if (phaseOf(state).name === "sealed")
-    throw followRefusal("a takeover has begun: finish it, or use --abort");
+    throw followPreconditionError("a takeover has begun: finish it, or use --abort");
   const hasData = state.revision > 1 || (await countKeysAtRevision(standby, 0)) > 0;
   if (hasData && (await latestRevision(source)) === 1)
-    throw followRefusal("the source is empty: to follow it, create a new standby");
-  const claim = await StandbyClaim.takeWithRetries(parts, standby);
+    throw followPreconditionError("the source is empty: to follow it, create a new standby");
+  const writer = await StandbyWriter.acquireWithRetries(parts, standby);
   try {
-    await loadSourceSnapshot({ parts, source, claim }, "asked");
+    await loadSourceSnapshot({ parts, source, writer }, "asked");
   } finally {
-    await claim.release();
+    await writer.release();
   }
-  return claim.state.revision;
+  return writer.state.revision;
 }

@@ -2,29 +2,29 @@
 import { isCompacted } from "../client-core/classify.ts";
 import { PLACEHOLDER_TTL_SECONDS } from "../engine/kv/log-rules.ts";
 import { KeyspaceComparison } from "./comparison.ts";
-import { corruptAlarmIds, fenceIdOf } from "./rpc/fence.ts";
+import { corruptAlarmIds, fenceAlarmMemberId } from "./rpc/fence.ts";
 import { reconcileLeases, expireCachedTtls, sourceLeases, standbyLeases } from "./leases.ts";
 import { advertisedAddresses } from "./members.ts";
 import { isTakingOver } from "./phase.ts";
 import type { FollowSession } from "./session.ts";
 import { readLimits } from "./source.ts";
-import { leaveTakeover } from "./users.ts";
+import { returnToFollowing } from "./users.ts";
 
 const LEASES_POLL_MS = 1000;
 /** Up to this many leases, every poll fetches all TTLs from the source instead of using cached ones. */
-const MAX_UNCACHED_LEASES = 100;
+const TTL_CACHE_THRESHOLD_LEASES = 100;
 const FENCE_POLL_MS = 250;
 const USERS_POLL_MS = 2000;
 /** A periodic task pauses for this multiple of its running time, to limit the load on the source. */
-const PAUSE_FACTOR = 10;
+const PAUSE_TO_RUNTIME_RATIO = 10;
 /** A comparison may start this late, or stall for this long, before it is reported as overdue. */
-const COMPARE_SLACK_MS = 60_000;
+const COMPARISON_GRACE_MS = 60_000;
 
 /**
  * Runs `work` periodically until the connection to the source ends. `isThorough` is true for the first call, and then
  * at most once per `compareEveryMs`.
  */
-async function repeat(
+async function runPeriodically(
   session: FollowSession,
   everyMs: number,
   work: (isThorough: boolean) => Promise<void>,
@@ -35,40 +35,42 @@ async function repeat(
     const isThorough = startMs >= thoroughMs;
     await work(isThorough);
     const tookMs = clock.nowMs() - startMs;
-    if (isThorough) thoroughMs = startMs + Math.max(compareEveryMs, PAUSE_FACTOR * tookMs);
+    if (isThorough) thoroughMs = startMs + Math.max(compareEveryMs, PAUSE_TO_RUNTIME_RATIO * tookMs);
     // The pause is based on the faster of the last two calls of `work`, because one slow call may only have waited for
     // an election.
-    await session.pause(Math.max(everyMs, PAUSE_FACTOR * Math.min(tookMs, formerMs)));
+    await session.pause(Math.max(everyMs, PAUSE_TO_RUNTIME_RATIO * Math.min(tookMs, formerMs)));
     formerMs = tookMs;
   }
 }
 
 export async function pollLeases(session: FollowSession): Promise<void> {
-  const { source, claim, parts } = session;
-  let known = await standbyLeases(claim);
+  const { source, writer, parts } = session;
+  let known = await standbyLeases(writer);
   for (const [id, ttlSeconds] of known) if (ttlSeconds === PLACEHOLDER_TTL_SECONDS) known.delete(id);
-  let formerMs = claim.timeMs;
+  let formerMs = writer.standbyTimeMs;
   let isLogged = false;
-  return repeat(session, LEASES_POLL_MS, async () => {
+  return runPeriodically(session, LEASES_POLL_MS, async () => {
     // Cached TTLs must expire, because a client can grant the same lease id again with another TTL.
-    const { timeMs } = claim;
-    if (known.size <= MAX_UNCACHED_LEASES) known.clear();
-    else expireCachedTtls(known, formerMs, timeMs, parts.compareEveryMs);
-    formerMs = timeMs;
+    const { standbyTimeMs } = writer;
+    if (known.size <= TTL_CACHE_THRESHOLD_LEASES) known.clear();
+    else expireCachedTtls(known, formerMs, standbyTimeMs, parts.compareEveryMs);
+    formerMs = standbyTimeMs;
     known = await sourceLeases(source, known);
-    if (known.size > MAX_UNCACHED_LEASES && !isLogged) {
+    if (known.size > TTL_CACHE_THRESHOLD_LEASES && !isLogged) {
       isLogged = true;
       parts.log.info(
-        `the source has more than ${MAX_UNCACHED_LEASES} leases, so a reused id without keys keeps its old TTL until its turn comes`,
+        `the source has more than ${TTL_CACHE_THRESHOLD_LEASES} leases, so a reused id without keys keeps its old TTL until its turn comes`,
         { leases: known.size },
       );
     }
-    await reconcileLeases(source, claim, known);
+    await reconcileLeases(source, writer, known);
   });
 }
 
 export function pollUsers(session: FollowSession): Promise<void> {
-  return repeat(session, USERS_POLL_MS, (isThorough) => session.copyUsers(isThorough ? "thorough" : "quick"));
+  return runPeriodically(session, USERS_POLL_MS, (isThorough) =>
+    session.copyUsers(isThorough ? "thorough" : "quick"),
+  );
 }
 
 /**
@@ -76,33 +78,38 @@ export function pollUsers(session: FollowSession): Promise<void> {
  * member responds, and the operator may have listed only some.
  */
 export function pollSourceMembers(session: FollowSession): Promise<void> {
-  const { source, claim } = session;
-  return repeat(session, USERS_POLL_MS, async () => {
-    claim.updateNotes({ source: { advertised: await advertisedAddresses(source) } });
+  const { source, writer } = session;
+  return runPeriodically(session, USERS_POLL_MS, async () => {
+    writer.updateNotes({ source: { advertisedAddresses: await advertisedAddresses(source) } });
     if (source.isRaftKv) await readLimits(session.parts.source, source);
   });
 }
 
 /** Ends an interrupted takeover whose fence somebody has lifted. */
 export function pollFence(session: FollowSession): Promise<void> {
-  const { source, claim } = session;
-  return repeat(session, FENCE_POLL_MS, async () => {
+  const { source, writer } = session;
+  return runPeriodically(session, FENCE_POLL_MS, async () => {
     if (
-      !isTakingOver(claim.phase) ||
-      (await corruptAlarmIds(source)).includes(fenceIdOf(claim.standby.clusterId))
+      !isTakingOver(writer.phase) ||
+      (await corruptAlarmIds(source)).includes(fenceAlarmMemberId(writer.standby.clusterId))
     )
       return;
-    await leaveTakeover(session);
+    await returnToFollowing(session);
   });
 }
 
 export async function comparePeriodically(session: FollowSession): Promise<void> {
-  const { claim, parts } = session;
+  const { writer, parts } = session;
   const { compareEveryMs } = parts;
-  let waitMs = Math.min(compareEveryMs, claim.notes.comparison.equalMs + compareEveryMs - claim.timeMs);
+  let waitMs = Math.min(
+    compareEveryMs,
+    writer.notes.comparison.lastMatchAtMs + compareEveryMs - writer.standbyTimeMs,
+  );
   for (; ; waitMs = compareEveryMs) {
     if (waitMs > 0)
-      claim.updateNotes({ comparison: { deadlineMs: Math.ceil(claim.timeMs + waitMs + COMPARE_SLACK_MS) } });
+      writer.updateNotes({
+        comparison: { deadlineMs: Math.ceil(writer.standbyTimeMs + waitMs + COMPARISON_GRACE_MS) },
+      });
     await session.pause(Math.max(0, waitMs));
     await compareAllKeys(session);
   }
@@ -113,43 +120,47 @@ export async function comparePeriodically(session: FollowSession): Promise<void>
  * are compared at a later one.
  */
 export async function compareAllKeys(session: FollowSession): Promise<void> {
-  const { claim, source } = session;
+  const { writer, source } = session;
   const { clock, log } = session.parts;
-  const comparison = new KeyspaceComparison(source, claim.standby);
-  const [equalMs, startMs] = [claim.timeMs, clock.nowMs()];
-  let { revision } = claim.state;
-  while (!comparison.isOver) {
+  const comparison = new KeyspaceComparison(source, writer.standby);
+  const [equalMs, startMs] = [writer.standbyTimeMs, clock.nowMs()];
+  let { revision } = writer.state;
+  while (!comparison.isFinished) {
     try {
-      await comparison.advance(revision);
+      await comparison.compareNextPage(revision);
       // Extend the deadline while the comparison makes progress. Earlier attempts do not count, so a comparison that
       // keeps restarting is reported as overdue.
-      const allowedMs = Math.ceil(clock.nowMs() - startMs + COMPARE_SLACK_MS);
-      const last = claim.notes.comparison;
-      const dueMs = last.equalMs === 0 ? equalMs : last.equalMs + session.parts.compareEveryMs;
-      claim.updateNotes({
+      const allowedMs = Math.ceil(clock.nowMs() - startMs + COMPARISON_GRACE_MS);
+      const last = writer.notes.comparison;
+      const dueMs = last.lastMatchAtMs === 0 ? equalMs : last.lastMatchAtMs + session.parts.compareEveryMs;
+      writer.updateNotes({
         comparison: { deadlineMs: Math.max(last.deadlineMs, Math.ceil(dueMs) + 2 * allowedMs) },
       });
     } catch (error) {
       if (!isCompacted(error)) throw error;
       await session.waitForRevision(revision + 1);
-      ({ revision } = claim.state);
+      ({ revision } = writer.state);
     }
   }
-  const key = comparison.differentKey;
+  const key = comparison.firstDifferingKey;
   if (key !== null) {
     log.error("the standby differs from the source", {
       revision,
       key: key.toString(),
       member: source.address,
     });
-    return claim.save({ comparison: { differentRevision: revision, differentMember: source.address } });
+    return writer.save({ comparison: { differentRevision: revision, mismatchAddress: source.address } });
   }
-  const isFirst = claim.notes.comparison.equalMs === 0;
+  const isFirst = writer.notes.comparison.lastMatchAtMs === 0;
   log[isFirst ? "info" : "debug"]("the standby equals the source", { revision });
   // Clear a recorded mismatch only if this comparison used the same source member. A match with another member does not
   // disprove it.
-  const isResolved = claim.notes.comparison.differentMember === source.address;
-  await claim.save({
-    comparison: { equalMs, equalRevision: revision, ...(isResolved && { differentRevision: 0 }) },
+  const isResolved = writer.notes.comparison.mismatchAddress === source.address;
+  await writer.save({
+    comparison: {
+      lastMatchAtMs: equalMs,
+      lastMatchRevision: revision,
+      ...(isResolved && { differentRevision: 0 }),
+    },
   });
 }

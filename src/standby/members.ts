@@ -6,7 +6,7 @@ import { formatAddress, isLocalAddress, parseUrl } from "../base/config/peers.ts
 import { expectedError, nullIfExpected, RaftKvError } from "../base/errors.ts";
 import type { SourceMember } from "../net/wire/wire.ts";
 import { RPCS } from "../client-core/rpcs.ts";
-import { STATUS_CALL, versionOf } from "./rpc/calls.ts";
+import { STATUS_CALL, parseEtcdVersion } from "./rpc/calls.ts";
 import { isTransientFailure, ClusterLink, type ClusterAccess } from "./rpc/link.ts";
 
 export const IDENTIFY_TIMEOUT_MS = 1000;
@@ -21,15 +21,15 @@ interface ReportedIdentity {
 /** Resolves to the source's members. It omits addresses that are advertised twice, and local addresses of a remote source. */
 export async function advertisedMembers(source: ClusterLink): Promise<readonly SourceMember[]> {
   const { members } = await source.call(RPCS.members, {});
-  const all = members.flatMap(({ clientURLs, peerURLs }) => addressesOf([...clientURLs, ...peerURLs]));
+  const all = members.flatMap(({ clientURLs, peerURLs }) => urlsToAddresses([...clientURLs, ...peerURLs]));
   const isOwn = (address: string): boolean =>
     all.indexOf(address) === all.lastIndexOf(address) &&
     (isLocalAddress(source.address) || !isLocalAddress(address));
   return members.map(({ ID, name, clientURLs, peerURLs }) => ({
     id: ID.toString(16),
     name: name || ID.toString(16),
-    clientAddresses: addressesOf(clientURLs).filter(isOwn),
-    peerAddresses: addressesOf(peerURLs).filter(isOwn),
+    clientAddresses: urlsToAddresses(clientURLs).filter(isOwn),
+    peerAddresses: urlsToAddresses(peerURLs).filter(isOwn),
   }));
 }
 
@@ -37,20 +37,20 @@ export async function advertisedAddresses(source: ClusterLink): Promise<readonly
   return (await advertisedMembers(source)).flatMap(({ clientAddresses }) => clientAddresses);
 }
 
-function addressesOf(urls: readonly string[]): readonly string[] {
+function urlsToAddresses(urls: readonly string[]): readonly string[] {
   return [...new Set(urls.flatMap((url) => parseUrl(url) ?? []).map(formatAddress))];
 }
 
 /** Resolves to the identity of the server at the address, or to null if none answers. With "callOnce", it does not log in. */
 export async function identifyServerAt(
-  side: ClusterAccess,
+  cluster: ClusterAccess,
   address: string,
   how: "call" | "callOnce",
 ): Promise<ReportedIdentity | null> {
-  using link = new ClusterLink(side, address);
+  using link = new ClusterLink(cluster, address);
   const status = await link[how](STATUS_CALL, {}, IDENTIFY_TIMEOUT_MS).catch(expectedError);
   if (status instanceof RaftKvError)
-    return isTransientFailure(status) ? null : await identifyByWatch(side, link);
+    return isTransientFailure(status) ? null : await identifyByWatch(cluster, link);
   return identityFromHeader(status.header, status.version);
 }
 
@@ -81,22 +81,22 @@ function identityFromHeader(
  * Resolves to whether every member runs etcd 3.`minor` or later. A member that does not report its version is assumed
  * to be one minor version behind the connected one.
  */
-export async function allMembersRunAtLeast(
-  side: ClusterAccess,
+export async function allMembersHaveMinVersion(
+  cluster: ClusterAccess,
   source: ClusterLink,
   minor: number,
 ): Promise<boolean> {
   const { version, header } = await source.call(STATUS_CALL, {});
-  if (versionOf(version).minor !== minor) return versionOf(version).minor > minor;
+  if (parseEtcdVersion(version).minor !== minor) return parseEtcdVersion(version).minor > minor;
   const isAsNew = async ({ id, clientAddresses }: SourceMember): Promise<boolean> => {
     if (id === header?.member_id.toString(16)) return true;
     const answers = await Promise.all(
-      clientAddresses.map((address) => identifyServerAt(side, address, "call")),
+      clientAddresses.map((address) => identifyServerAt(cluster, address, "call")),
     );
-    return answers.some((answer) => answer?.id === id && versionOf(answer.version).minor >= minor);
+    return answers.some((answer) => answer?.id === id && parseEtcdVersion(answer.version).minor >= minor);
   };
-  source.hasOldestVersion ??= (await Promise.all((await advertisedMembers(source)).map(isAsNew))).every(
+  source.hasNoOlderPeer ??= (await Promise.all((await advertisedMembers(source)).map(isAsNew))).every(
     Boolean,
   );
-  return source.hasOldestVersion;
+  return source.hasNoOlderPeer;
 }

@@ -15,7 +15,7 @@ interface SourceNotes {
   readonly addresses: StandbyNotes["source"];
   readonly clusterId: string;
   /** The addresses that the source's members advertise to clients. */
-  readonly advertised: StandbyNotes["advertised"];
+  readonly advertisedAddresses: StandbyNotes["advertised"];
   /**
    * The source's members, which must all be stopped before a takeover completes. They are stored apart from the phase,
    * because an interrupted takeover can be resumed.
@@ -36,26 +36,26 @@ interface ProgressNotes {
    * The source's applied index minus its revision. This difference never decreases, unless the source was restored from
    * a backup.
    */
-  readonly surplusEntries: number;
+  readonly indexMinusRevision: number;
   /** The mean size of the last revisions. */
-  readonly revisionBytes: number;
+  readonly meanRevisionBytes: number;
 }
 
-interface LoadNotes {
+interface SnapshotLoadNotes {
   /** Why the last snapshot was loaded, or is being loaded. */
   readonly reason: string;
   /** The highest source revision that was seen before a snapshot replaced the standby's data. */
-  readonly formerRevision: Revision;
+  readonly revisionBeforeLoad: Revision;
 }
 
 interface ComparisonNotes {
   /** When a comparison last found both clusters equal, or 0 if none has since the standby last loaded a snapshot. */
-  readonly equalMs: number;
-  readonly equalRevision: Revision;
+  readonly lastMatchAtMs: number;
+  readonly lastMatchRevision: Revision;
   /** The revision at which the clusters were found to differ, or 0 if no difference is known. */
   readonly differentRevision: Revision;
   /** The address of the source's member that differed. */
-  readonly differentMember: string;
+  readonly mismatchAddress: string;
   /** When the next comparison is overdue. */
   readonly deadlineMs: number;
 }
@@ -65,36 +65,36 @@ interface UsersNotes {
    * Whether the source had authentication enabled, and its auth revision, when its users were last copied. For example
    * "true 7".
    */
-  readonly mark: string;
+  readonly authVersion: string;
   /** A hash of the copied users and roles, because a restored source can reach the same auth revision with other users. */
   readonly digest: string;
   /** Whether the standby may lack a change of users. Until it has the change, only root may read keys. */
-  readonly isAwaited: boolean;
+  readonly isCopyPending: boolean;
   /**
    * Whether the source's users changed while it was fenced. etcd before 3.6 checks no permissions in that state, so the
    * change is not trusted, and no users are copied until --reload.
    */
-  readonly isFrozen: boolean;
+  readonly isCopyingDisabled: boolean;
 }
 
 interface AgentNotes {
   /** Whether the agent has given up its exclusive right to write, so that another agent may take it at once. */
-  readonly isIdle: boolean;
+  readonly hasReleasedWriteAccess: boolean;
   /** Why the agent does not follow the source. Empty while it follows. */
   readonly fault: string;
   /** The error that ended the last connection to the source. It is kept while the agent waits for its next snapshot. */
-  readonly sessionFault: string;
+  readonly lastConnectionError: string;
   /** When the notes were stored. */
-  readonly reportedMs: number;
+  readonly reportedAtMs: number;
   /** The state of the rate limiter for calls to the source, at `reportedMs`. Members of release 0.4 do not return it. */
-  readonly cost: SourceCost | null;
+  readonly rateLimiterState: SourceCost | null;
 }
 
 export interface Notes {
   readonly phase: Phase;
   readonly source: SourceNotes;
   readonly progress: ProgressNotes;
-  readonly load: LoadNotes;
+  readonly load: SnapshotLoadNotes;
   readonly comparison: ComparisonNotes;
   readonly users: UsersNotes;
   readonly agent: AgentNotes;
@@ -116,19 +116,19 @@ export function updatedNotes(notes: Notes, update: NotesUpdate): Notes {
 }
 
 /** Returns the notes in their stored form, with default values if no agent has stored any. */
-export function storedNotesOf(state: StandbyState | null): StandbyNotes {
+export function storedNotesOrDefaults(state: StandbyState | null): StandbyNotes {
   return state?.notes ?? raftCodecOf("raft.StandbyNotes").decode(Buffer.alloc(0));
 }
 
 /** Converts the stored notes to their form in memory. It accepts any combination of fields, since any release may have written them. */
-export function notesOf(state: StandbyState | null): Notes {
-  const stored = storedNotesOf(state);
+export function readStandbyNotes(state: StandbyState | null): Notes {
+  const stored = storedNotesOrDefaults(state);
   return {
     phase: state === null ? { name: "loading" } : phaseOf(state),
     source: {
       addresses: stored.source,
       clusterId: stored.sourceClusterId,
-      advertised: stored.advertised,
+      advertisedAddresses: stored.advertised,
       members: stored.members,
     },
     progress: {
@@ -136,29 +136,29 @@ export function notesOf(state: StandbyState | null): Notes {
       currentMs: stored.currentMs,
       position: stored.position,
       lagMs: stored.lagMs,
-      surplusEntries: stored.surplusEntries,
-      revisionBytes: stored.revisionBytes,
+      indexMinusRevision: stored.surplusEntries,
+      meanRevisionBytes: stored.revisionBytes,
     },
-    load: { reason: stored.loadReason, formerRevision: stored.formerRevision },
+    load: { reason: stored.loadReason, revisionBeforeLoad: stored.formerRevision },
     comparison: {
-      equalMs: stored.equalMs,
-      equalRevision: stored.equalRevision,
+      lastMatchAtMs: stored.equalMs,
+      lastMatchRevision: stored.equalRevision,
       differentRevision: stored.differentRevision,
-      differentMember: stored.differentMember,
+      mismatchAddress: stored.differentMember,
       deadlineMs: stored.compareByMs,
     },
     users: {
-      mark: stored.usersMark,
+      authVersion: stored.usersMark,
       digest: stored.usersDigest,
-      isAwaited: stored.awaitsUsers,
-      isFrozen: stored.hasFrozenUsers,
+      isCopyPending: stored.awaitsUsers,
+      isCopyingDisabled: stored.hasFrozenUsers,
     },
     agent: {
-      isIdle: stored.isIdle,
+      hasReleasedWriteAccess: stored.isIdle,
       fault: stored.fault,
-      sessionFault: stored.sessionFault,
-      reportedMs: stored.reportedMs,
-      cost: stored.cost,
+      lastConnectionError: stored.sessionFault,
+      reportedAtMs: stored.reportedMs,
+      rateLimiterState: stored.cost,
     },
   };
 }
@@ -175,29 +175,29 @@ export function toStoredNotes(notes: Notes): StandbyNotes {
     isSourceLost: phase.name === "open" && phase.isSourceLost,
     source: source.addresses,
     sourceClusterId: source.clusterId,
-    advertised: source.advertised,
+    advertised: source.advertisedAddresses,
     members: source.members,
     sourceRevision: progress.sourceRevision,
     currentMs: progress.currentMs,
     position: progress.position,
     lagMs: progress.lagMs,
-    surplusEntries: progress.surplusEntries,
-    revisionBytes: progress.revisionBytes,
+    surplusEntries: progress.indexMinusRevision,
+    revisionBytes: progress.meanRevisionBytes,
     loadReason: load.reason,
-    formerRevision: load.formerRevision,
-    equalMs: comparison.equalMs,
-    equalRevision: comparison.equalRevision,
+    formerRevision: load.revisionBeforeLoad,
+    equalMs: comparison.lastMatchAtMs,
+    equalRevision: comparison.lastMatchRevision,
     differentRevision: comparison.differentRevision,
-    differentMember: comparison.differentMember,
+    differentMember: comparison.mismatchAddress,
     compareByMs: comparison.deadlineMs,
-    usersMark: users.mark,
+    usersMark: users.authVersion,
     usersDigest: users.digest,
-    awaitsUsers: users.isAwaited,
-    hasFrozenUsers: users.isFrozen,
-    isIdle: agent.isIdle,
+    awaitsUsers: users.isCopyPending,
+    hasFrozenUsers: users.isCopyingDisabled,
+    isIdle: agent.hasReleasedWriteAccess,
     fault: agent.fault,
-    sessionFault: agent.sessionFault,
-    reportedMs: agent.reportedMs,
-    cost: agent.cost,
+    sessionFault: agent.lastConnectionError,
+    reportedMs: agent.reportedAtMs,
+    cost: agent.rateLimiterState,
   };
 }

@@ -9,9 +9,9 @@
  *  open       The standby has taken over, and accepts writes.
  */
 import { assert } from "../base/assert.ts";
-import { phaseOf, type Phase } from "../health/standby-phase.ts";
+import { standbyPhaseOf, type Phase } from "../health/standby-phase.ts";
 
-export { phaseOf, type Phase };
+export { standbyPhaseOf as phaseOf, type Phase };
 
 export type PhaseEvent =
   | { readonly kind: "loadBegun" | "loadGivenUp" | "loaded" }
@@ -45,20 +45,20 @@ const TRANSITIONS: Record<Phase["name"], Partial<Record<PhaseEvent["kind"], Phas
   open: {},
 };
 
-export function nextPhase(phase: Phase, observation: PhaseEvent): Phase {
-  const name = TRANSITIONS[phase.name][observation.kind];
+export function nextPhase(phase: Phase, phaseEvent: PhaseEvent): Phase {
+  const name = TRANSITIONS[phase.name][phaseEvent.kind];
   if (name === undefined) return phase;
   if (name === "held") {
-    assert(observation.kind === "parted", "only a diverged source holds a standby");
-    return { name, reason: observation.reason };
+    assert(phaseEvent.kind === "parted", "only a diverged source holds a standby");
+    return { name, reason: phaseEvent.reason };
   }
   if (name === "sealed") {
-    assert(observation.kind === "copied", "only a complete copy seals a standby");
-    return { name, atMs: observation.atMs };
+    assert(phaseEvent.kind === "copied", "only a complete copy seals a standby");
+    return { name, atMs: phaseEvent.atMs };
   }
   if (name === "open") {
-    assert(observation.kind === "opened", "only a takeover opens a standby");
-    const { isSourceLost } = observation;
+    assert(phaseEvent.kind === "opened", "only a takeover opens a standby");
+    const { isSourceLost } = phaseEvent;
     assert(
       isSourceLost || phase.name === "sealed",
       "a standby opens only if it is sealed, or its source is lost",

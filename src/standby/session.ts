@@ -6,16 +6,21 @@ import type { SourcePosition } from "../net/wire/wire.ts";
 import { Backlog } from "./backlog.ts";
 import { latestRevision } from "./rpc/calls.ts";
 import { changesAfter, type RevisionChanges } from "./rpc/changes.ts";
-import type { StandbyClaim, FollowContext } from "./claim.ts";
-import { leasesOf } from "./leases.ts";
-import { isTooLarge, LONG_CALL_TIMEOUT_MS, MAX_LINK_MESSAGE_BYTES, type ClusterLink } from "./rpc/link.ts";
+import type { StandbyWriter, FollowContext } from "./claim.ts";
+import { fetchLeasesOfKeys } from "./leases.ts";
+import {
+  isResponseTooLarge,
+  LONG_CALL_TIMEOUT_MS,
+  MAX_LINK_MESSAGE_BYTES,
+  type ClusterLink,
+} from "./rpc/link.ts";
 import type { FollowDependencies } from "./dependencies.ts";
-import { memberPositionOf, readSourcePosition } from "./rpc/position.ts";
-import { WatchGuard } from "./rpc/watch-guard.ts";
+import { readMemberPosition, readSourcePosition } from "./rpc/position.ts";
+import { WatchLagMonitor } from "./rpc/watch-guard.ts";
 import {
   hasAuthEnabled,
   copyUsers,
-  invalidateUsersMark,
+  invalidateAuthVersion,
   hasCurrentUsers,
   usersCheckPauseMs,
   type UsersCheckDepth,
@@ -30,23 +35,26 @@ export type FollowTask = (session: FollowSession) => Promise<void>;
 export class FollowSession implements FollowContext {
   readonly parts: FollowDependencies;
   readonly source: ClusterLink;
-  readonly claim: StandbyClaim;
+  readonly writer: StandbyWriter;
   readonly #condition: ConditionVariable;
   readonly #backlog: Backlog;
-  readonly #watchGuard: WatchGuard;
+  readonly #watchLagMonitor: WatchLagMonitor;
   #receivedRevision: Revision;
   /** Whether the source's users may have changed without the standby knowing. It is true until they have been checked once. */
   #usersMayBeStale = true;
   #lastUsersCopy: Promise<void> = Promise.resolve();
 
   /** The watch delivers the revisions after `start`. */
-  constructor({ parts, source, claim }: FollowContext, start: Revision = claim.state.revision) {
+  constructor({ parts, source, writer }: FollowContext, start: Revision = writer.state.revision) {
     this.parts = parts;
     this.source = source;
-    this.claim = claim;
+    this.writer = writer;
     this.#condition = new ConditionVariable(parts.clock);
     this.#backlog = new Backlog(parts);
-    this.#watchGuard = new WatchGuard(parts.clock, parts.source.budget.allowance.backlogBytes);
+    this.#watchLagMonitor = new WatchLagMonitor(
+      parts.clock,
+      parts.source.budget.loadLimits.maxWatchBacklogBytes,
+    );
     this.#receivedRevision = start;
   }
 
@@ -60,13 +68,13 @@ export class FollowSession implements FollowContext {
     const prepared = prepare(this);
     const later = [() => this.#apply(), () => this.#measureLag(), ...others];
     // If the watch fails, `prepare` still finishes, so that a snapshot download is not wasted.
-    const watching = [this.#readWatch(), this.#guardWatch()].map((task) => task.finally(() => prepared));
+    const watching = [this.#readWatch(), this.#monitorWatchLag()].map((task) => task.finally(() => prepared));
     const tasks = [...watching, ...later.map((task) => prepared.then(() => task(this)))];
     try {
       await Promise.race(tasks);
     } catch (error) {
       this.#usersMayBeStale ||= expectedError(error).code === "permissionDenied";
-      this.claim.updateNotes({ agent: { sessionFault: expectedError(error).message } });
+      this.writer.updateNotes({ agent: { lastConnectionError: expectedError(error).message } });
       throw error;
     } finally {
       this.#condition.end();
@@ -88,13 +96,13 @@ export class FollowSession implements FollowContext {
 
   /** Resolves to whether the standby reaches the revision within the timeout. Rejects with RaftKvError if the session ends. */
   waitForRevision(revision: Revision, timeoutMs?: number): Promise<boolean> {
-    return this.#until(() => this.claim.state.revision >= revision, timeoutMs);
+    return this.#until(() => this.writer.state.revision >= revision, timeoutMs);
   }
 
   /** Resolves to the latest revision of the source. */
   async sourceRevision(): Promise<Revision> {
     const revision = await latestRevision(this.source);
-    this.claim.noteSourceRevision(revision);
+    this.writer.recordSourceRevision(revision);
     return revision;
   }
 
@@ -102,8 +110,8 @@ export class FollowSession implements FollowContext {
    * Copies the source's users to the standby. Calls run one at a time, so that a snapshot that is already downloading
    * is never assumed to contain a later change.
    */
-  copyUsers(effort: UsersCheckDepth): Promise<void> {
-    this.#lastUsersCopy = this.#lastUsersCopy.then(() => copyUsers(this, effort));
+  copyUsers(depth: UsersCheckDepth): Promise<void> {
+    this.#lastUsersCopy = this.#lastUsersCopy.then(() => copyUsers(this, depth));
     return this.#lastUsersCopy;
   }
 
@@ -112,44 +120,44 @@ export class FollowSession implements FollowContext {
    * changed users.
    */
   async copy(batch: readonly RevisionChanges[]): Promise<void> {
-    const { claim } = this;
-    const lacking = batch.filter(({ revision }) => revision > claim.state.revision);
+    const { writer } = this;
+    const lacking = batch.filter(({ revision }) => revision > writer.state.revision);
     if (lacking.length === 0) return;
-    if (claim.state.loads === 0 || lacking[0]?.revision !== claim.state.revision + 1)
-      throw this.source.failure(`revision ${claim.state.revision + 1} has not arrived`);
+    if (writer.state.loads === 0 || lacking[0]?.revision !== writer.state.revision + 1)
+      throw this.source.unavailableError(`revision ${writer.state.revision + 1} has not arrived`);
     const versions = lacking.flatMap(({ items }) => items);
     // Errors are ignored here, because the revisions must be stored even if the source has just failed.
-    const leases = (await leasesOf(this.source, versions).catch(nullIfExpected)) ?? [];
-    await claim.writeStep(await claim.stage([...leases, ...versions]));
+    const leases = (await fetchLeasesOfKeys(this.source, versions).catch(nullIfExpected)) ?? [];
+    await writer.write(await writer.uploadInChunks([...leases, ...versions]));
     this.#condition.notifyAll();
   }
 
   async #until(holds: () => boolean, timeoutMs?: number): Promise<boolean> {
     const isTrue = await this.#condition.until(holds, timeoutMs);
-    if (this.#condition.hasEnded()) throw this.source.failure("the connection has ended");
+    if (this.#condition.hasEnded()) throw this.source.unavailableError("the connection has ended");
     return isTrue;
   }
 
   async #readWatch(): Promise<void> {
     try {
       for await (const changes of changesAfter(this.source, this.#receivedRevision, false)) {
-        this.claim.noteSourceRevision(changes.revision);
+        this.writer.recordSourceRevision(changes.revision);
         if (changes.revision !== this.#receivedRevision + 1)
-          throw this.source.failure(
+          throw this.source.unavailableError(
             `its watch went from revision ${this.#receivedRevision} to ${changes.revision}`,
           );
         this.#receivedRevision = changes.revision;
         await this.#backlog.add(changes);
         this.#condition.notifyAll();
-        const fault = this.#watchGuard.recordDelivery(changes);
-        if (fault !== null) throw this.source.failure(fault);
+        const fault = this.#watchLagMonitor.recordDelivery(changes);
+        if (fault !== null) throw this.source.unavailableError(fault);
       }
     } catch (error) {
       // A revision was too large for a watch response. Storing a huge mean revision size makes the next connection
       // catch up from a snapshot instead.
-      if (isTooLarge(error))
-        this.claim.updateNotes({
-          progress: { revisionBytes: (this.#watchGuard.revisionBytes = MAX_LINK_MESSAGE_BYTES) },
+      if (isResponseTooLarge(error))
+        this.writer.updateNotes({
+          progress: { meanRevisionBytes: (this.#watchLagMonitor.meanRevisionBytes = MAX_LINK_MESSAGE_BYTES) },
         });
       throw error;
     }
@@ -159,9 +167,9 @@ export class FollowSession implements FollowContext {
    * Runs the check for a lagging watch. Its calls have the long timeout, because they may queue behind the chunks of a
    * snapshot.
    */
-  #guardWatch(): Promise<void> {
-    return this.#watchGuard.run(
-      () => memberPositionOf(this.source, LONG_CALL_TIMEOUT_MS),
+  #monitorWatchLag(): Promise<void> {
+    return this.#watchLagMonitor.run(
+      () => readMemberPosition(this.source, LONG_CALL_TIMEOUT_MS),
       (ms) => this.pause(ms),
     );
   }
@@ -188,16 +196,16 @@ export class FollowSession implements FollowContext {
    * every source that fails under load would leave a standby that serves only root.
    */
   async #drain(): Promise<void> {
-    const { claim } = this;
-    if (this.#backlog.batchCount === 0 || this.#receivedRevision <= claim.state.revision) return;
-    if (this.#usersMayBeStale || claim.notes.users.isAwaited) {
-      if (!(await hasAuthEnabled(claim.standby))) return;
+    const { writer } = this;
+    if (this.#backlog.batchCount === 0 || this.#receivedRevision <= writer.state.revision) return;
+    if (this.#usersMayBeStale || writer.notes.users.isCopyPending) {
+      if (!(await hasAuthEnabled(writer.standby))) return;
       // Make the next agent download the users again. An agent of release 0.5 would otherwise never lift the
       // restriction to root that is set below.
-      invalidateUsersMark(this);
-      // `isAwaited` restricts reads to root, and must take effect before the new revisions are readable. It needs its
+      invalidateAuthVersion(this);
+      // `isCopyPending` restricts reads to root, and must take effect before the new revisions are readable. It needs its
       // own write, because members apply a write's revisions before its notes.
-      await claim.save({ users: { isAwaited: true } });
+      await writer.save({ users: { isCopyPending: true } });
     }
     while (this.#backlog.batchCount > 0) await this.copy(this.#backlog.take());
   }
@@ -207,25 +215,25 @@ export class FollowSession implements FollowContext {
    * lost its leader.
    */
   async #measureLag(): Promise<void> {
-    const { claim, source } = this;
+    const { writer, source } = this;
     const seen: { readonly currentMs: number; readonly position: SourcePosition }[] = [];
     for (;;) {
-      const [timeMs, own] = [claim.timeMs, claim.state.revision];
+      const [timeMs, own] = [writer.standbyTimeMs, writer.state.revision];
       const now = await readSourcePosition(source);
-      if (now.revision < own) throw source.failure("its revision has gone back");
-      claim.noteSourceRevision(now.revision);
+      if (now.revision < own) throw source.unavailableError("its revision has gone back");
+      writer.recordSourceRevision(now.revision);
       seen.push({ currentMs: timeMs, position: now });
       const isCurrent = await this.waitForRevision(now.revision, LAG_INTERVAL_MS);
-      const count = seen.findLastIndex(({ position }) => position.revision <= claim.state.revision) + 1;
-      claim.updateNotes({ progress: { ...seen.splice(0, count).at(-1) } });
+      const count = seen.findLastIndex(({ position }) => position.revision <= writer.state.revision) + 1;
+      writer.updateNotes({ progress: { ...seen.splice(0, count).at(-1) } });
       if (isCurrent) this.parts.source.budget.resetSessionBackoff();
-      await claim.save({
+      await writer.save({
         progress: {
-          lagMs: Math.max(0, claim.timeMs - claim.notes.progress.currentMs),
-          surplusEntries: now.index - now.revision,
-          revisionBytes: Math.ceil(this.#watchGuard.revisionBytes),
+          lagMs: Math.max(0, writer.standbyTimeMs - writer.notes.progress.currentMs),
+          indexMinusRevision: now.index - now.revision,
+          meanRevisionBytes: Math.ceil(this.#watchLagMonitor.meanRevisionBytes),
         },
-        agent: { fault: "", sessionFault: "" },
+        agent: { fault: "", lastConnectionError: "" },
       });
       if (isCurrent) await this.pause(LAG_INTERVAL_MS);
     }

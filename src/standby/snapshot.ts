@@ -4,39 +4,42 @@ import type { ScratchFile } from "../backup/archive/scratch-file.ts";
 import { encodeMessage } from "../base/protobuf/message-writer.ts";
 import { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
-import { leaseItem, versionItem } from "../engine/kv/standby/items.ts";
-import { usersText } from "../engine/kv/standby/users.ts";
+import { encodeLeaseItem, encodeVersionItem } from "../engine/kv/standby/items.ts";
+import { encodeUsersJson } from "../engine/kv/standby/users.ts";
 import { KEY_VALUE } from "../engine/kv/txn/etcd-fields.ts";
 import { pause, type Clock } from "../base/clock.ts";
 import { BoltReader } from "../etcd-files/bbolt/reader.ts";
-import { versionsIn } from "../etcd-files/import-keys.ts";
+import { readKeyVersions } from "../etcd-files/import-keys.ts";
 import { importUsers } from "../etcd-files/import-users.ts";
-import { checkSchema, leasesIn } from "../etcd-files/import.ts";
+import { checkSchema, readEtcdLeases } from "../etcd-files/import.ts";
 import { compactedRevisionIn } from "../etcd-files/items.ts";
-import { raftkvContent } from "../etcd-files/raftkv-bucket.ts";
+import { readRaftkvBucket } from "../etcd-files/raftkv-bucket.ts";
 import { SNAPSHOT_HASH_BYTES } from "../etcd-files/schema.ts";
 import { typedRpc } from "../client-core/rpcs.ts";
-import type { SnapshotUse } from "./rpc/budget.ts";
+import type { SnapshotPurpose } from "./rpc/budget.ts";
 import { requireRoot, STATUS_CALL } from "./rpc/calls.ts";
 import type { RevisionChanges } from "./rpc/changes.ts";
 import type { FollowContext } from "./claim.ts";
 import type { ClusterLink } from "./rpc/link.ts";
 import type { FollowDependencies } from "./dependencies.ts";
 
-const SNAPSHOT = typedRpc("etcdserverpb.Maintenance", "Snapshot");
+const SNAPSHOT_RPC = typedRpc("etcdserverpb.Maintenance", "Snapshot");
 const TIME_SLICE_MS = 20;
 /** Downloads are throttled, because at full speed one uses a whole core of etcd, and delays its clients. */
 const DOWNLOAD_BYTES_PER_MS = 40_000;
 const THROTTLE_TOLERANCE_MS = 2;
 
-type Version = ReturnType<typeof versionsIn> extends Iterable<infer Each> ? Each : never;
+type Version = ReturnType<typeof readKeyVersions> extends Iterable<infer Each> ? Each : never;
 
 /** Resolves to how long the agent must wait before its rate limiter allows another snapshot download. */
-export async function snapshotWaitMs({ parts, source }: FollowContext, use: SnapshotUse): Promise<number> {
-  return parts.source.budget.snapshotWaitMs(await sizeOf(source), use);
+export async function snapshotWaitMs(
+  { parts, source }: FollowContext,
+  use: SnapshotPurpose,
+): Promise<number> {
+  return parts.source.budget.snapshotWaitMs(await expectedSnapshotBytes(source), use);
 }
 
-async function sizeOf(source: ClusterLink): Promise<number> {
+async function expectedSnapshotBytes(source: ClusterLink): Promise<number> {
   const { dbSize, dbSizeInUse } = await source.call(STATUS_CALL, {});
   // etcd's snapshot includes the free pages of its database, and RaftKV's does not.
   return Number(source.isRaftKv ? dbSizeInUse : dbSize);
@@ -58,15 +61,15 @@ export class SourceSnapshot implements AsyncDisposable {
     this.revision = Math.max(1, this.compactedRevision);
   }
 
-  static async download({ parts, source, claim }: FollowContext): Promise<SourceSnapshot> {
-    const bytes = await sizeOf(source);
+  static async download({ parts, source, writer }: FollowContext): Promise<SourceSnapshot> {
+    const bytes = await expectedSnapshotBytes(source);
     const file = await parts.createScratch(bytes);
     try {
       await requireRoot(source);
-      parts.source.budget.snapshotBegun(bytes);
+      parts.source.budget.chargeSnapshot(bytes);
       // Store the rate limiter's state in the standby first, so that this download counts even if the agent crashes
       // during it.
-      await claim.save();
+      await writer.save();
       await downloadInto(file, source, parts.clock).catch((error: unknown) => {
         parts.source.budget.refundUnsentBytes(bytes, file.size);
         throw error;
@@ -85,10 +88,10 @@ export class SourceSnapshot implements AsyncDisposable {
   async users(): Promise<{ readonly users: string; readonly usersDigest: string }> {
     const imported = importUsers(this.bolt);
     // RaftKV's own copy of the users is preferred, because etcd's buckets cannot hold some of its password hashes.
-    const own = (await raftkvContent(this.bolt))?.state.auth;
+    const own = (await readRaftkvBucket(this.bolt))?.state.auth;
     const { revision, users, roles, isEnabled } = own?.revision === imported.revision ? own : imported;
     const textWith = (key: string): string =>
-      usersText(new AuthState({ revision, users, roles, tokenKey: isEnabled ? key : null }));
+      encodeUsersJson(new AuthState({ revision, users, roles, tokenKey: isEnabled ? key : null }));
     return {
       users: textWith(this.#dependencies.newSecret()),
       usersDigest: createHash("sha256").update(textWith("key")).digest("base64"),
@@ -96,10 +99,10 @@ export class SourceSnapshot implements AsyncDisposable {
   }
 
   *items(): Generator<Buffer, void, void> {
-    for (const lease of leasesIn(this.bolt)) yield leaseItem(lease);
-    for (const version of versionsIn(this.bolt)) {
+    for (const lease of readEtcdLeases(this.bolt)) yield encodeLeaseItem(lease);
+    for (const version of readKeyVersions(this.bolt)) {
       this.revision = Math.max(this.revision, version[0].modRevision);
-      yield itemOf(version);
+      yield encodeKeyVersion(version);
     }
   }
 
@@ -107,7 +110,7 @@ export class SourceSnapshot implements AsyncDisposable {
   async *versions(): AsyncGenerator<Version, void> {
     const { clock } = this.#dependencies;
     let endMs = clock.nowMs() + TIME_SLICE_MS;
-    for (const version of versionsIn(this.bolt)) {
+    for (const version of readKeyVersions(this.bolt)) {
       yield version;
       if (clock.nowMs() < endMs) continue;
       await pause(clock, 0);
@@ -115,15 +118,15 @@ export class SourceSnapshot implements AsyncDisposable {
     }
   }
 
-  /** Yields the revisions after `last`, in batches of about `stepBytes`. */
+  /** Yields the revisions after `last`, in batches of about `maxWriteBytes`. */
   async *changesAfter(last: Revision): AsyncGenerator<readonly RevisionChanges[], void> {
     let [batch, bytes] = [[] as RevisionChanges[], 0];
     for await (const version of this.versions()) {
       const revision = version[0].modRevision;
       if (revision <= last) continue;
-      const item = itemOf(version);
+      const item = encodeKeyVersion(version);
       if (batch.at(-1)?.revision !== revision) {
-        if (bytes + item.length > this.#dependencies.stepBytes) {
+        if (bytes + item.length > this.#dependencies.maxWriteBytes) {
           yield batch;
           [batch, bytes] = [[], 0];
         }
@@ -140,9 +143,9 @@ export class SourceSnapshot implements AsyncDisposable {
   }
 }
 
-function itemOf([{ key, version, modRevision }, item]: Version): Buffer {
-  if (version > 0) return versionItem(item.value);
-  return versionItem(
+function encodeKeyVersion([{ key, version, modRevision }, item]: Version): Buffer {
+  if (version > 0) return encodeVersionItem(item.value);
+  return encodeVersionItem(
     encodeMessage([
       [KEY_VALUE.key, key],
       [KEY_VALUE.mod_revision, modRevision],
@@ -154,8 +157,8 @@ async function downloadInto(file: ScratchFile, source: ClusterLink, clock: Clock
   let dueMs = 0;
   const hash = createHash("sha256");
   let tail: Buffer = Buffer.alloc(0);
-  for await (const message of source.stream(SNAPSHOT, {})) {
-    const bytes = Buffer.concat([tail, SNAPSHOT.responseDeserialize(message).blob]);
+  for await (const message of source.stream(SNAPSHOT_RPC, {})) {
+    const bytes = Buffer.concat([tail, SNAPSHOT_RPC.responseDeserialize(message).blob]);
     const content = bytes.subarray(0, -SNAPSHOT_HASH_BYTES);
     hash.update(content);
     file.append(content);
@@ -163,5 +166,5 @@ async function downloadInto(file: ScratchFile, source: ClusterLink, clock: Clock
     dueMs = Math.max(dueMs, clock.nowMs() - THROTTLE_TOLERANCE_MS) + message.length / DOWNLOAD_BYTES_PER_MS;
     if (dueMs > clock.nowMs() + THROTTLE_TOLERANCE_MS) await pause(clock, dueMs - clock.nowMs());
   }
-  if (!hash.digest().equals(tail)) throw source.failure("its snapshot does not match its SHA-256");
+  if (!hash.digest().equals(tail)) throw source.unavailableError("its snapshot does not match its SHA-256");
 }

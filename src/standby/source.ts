@@ -7,8 +7,8 @@ import { pause, type Clock } from "../base/clock.ts";
 import { majorityClusterAnswers } from "../net/target-cluster.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
 import { typedRpc } from "../client-core/rpcs.ts";
-import { latestRevision, followRefusal } from "./rpc/calls.ts";
-import { notesOf } from "./notes.ts";
+import { latestRevision, followPreconditionError } from "./rpc/calls.ts";
+import { readStandbyNotes } from "./notes.ts";
 import { isTransientFailure, ClusterLink, type ClusterAccess } from "./rpc/link.ts";
 import { advertisedAddresses, identifyServerAt } from "./members.ts";
 import type { FollowDependencies } from "./dependencies.ts";
@@ -23,17 +23,18 @@ const SLOW_ADDRESS_WAIT_MS = 200;
  * RaftKvError.
  */
 export async function connectSource(
-  side: ClusterAccess,
+  cluster: ClusterAccess,
   clock: Clock,
   until: ConditionVariable | null = null,
 ): Promise<ClusterLink> {
   try {
-    return await connectToAny(side, clock, until);
+    return await connectToAny(cluster, clock, until);
   } catch (error) {
-    const addresses = side.remembered?.addresses.filter((address) => !side.addresses.includes(address)) ?? [];
+    const addresses =
+      cluster.remembered?.addresses.filter((address) => !cluster.addresses.includes(address)) ?? [];
     if (addresses.length === 0) throw error;
-    const link = await connectToAny({ ...side, addresses }, clock, until).catch(nullIfExpected);
-    if (link !== null && link.clusterId === side.remembered?.clusterId) return link;
+    const link = await connectToAny({ ...cluster, addresses }, clock, until).catch(nullIfExpected);
+    if (link !== null && link.clusterId === cluster.remembered?.clusterId) return link;
     link?.[Symbol.dispose]();
     throw error;
   }
@@ -43,26 +44,26 @@ export async function connectSource(
  * Returns how to reach the source. During a takeover, that includes the members' own addresses, because a fenced source
  * fails a load balancer's health check.
  */
-export function sourceAccessOf(
+export function sourceAccessOptions(
   { source }: FollowDependencies,
   state: StandbyState,
   mayBeFenced: boolean = isTakingOver(phaseOf(state)),
 ): ClusterAccess {
-  const { clusterId, advertised: addresses } = notesOf(state).source;
+  const { clusterId, advertisedAddresses: addresses } = readStandbyNotes(state).source;
   return mayBeFenced ? { ...source, remembered: { clusterId, addresses } } : source;
 }
 
 async function connectToAny(
-  side: ClusterAccess,
+  cluster: ClusterAccess,
   clock: Clock,
   until: ConditionVariable | null,
 ): Promise<ClusterLink> {
-  const links = side.addresses.map((address) => new ClusterLink(side, address));
+  const links = cluster.addresses.map((address) => new ClusterLink(cluster, address));
   const ready = new Set<ClusterLink>();
   const first = Promise.withResolvers<void>();
   const asking = askAll(links, async (link) => {
     await latestRevision(link);
-    await readLimits(side, link);
+    await readLimits(cluster, link);
     ready.add(link);
     first.resolve();
     return link;
@@ -95,7 +96,7 @@ async function connectToAny(
   const advice = "Check that it runs and has a leader, and check SOURCE, --source-cacert and --source-cert";
   // During a takeover, a DNS name or a load balancer may already point to the standby.
   const isMoved = (error: RaftKvError): boolean =>
-    side.remembered !== undefined && hasErrorName(error, "standby");
+    cluster.remembered !== undefined && hasErrorName(error, "standby");
   throw (
     errors.find((error): boolean => !isMoved(error) && !isTransientFailure(error)) ??
     new RaftKvError("unavailable", `${why}. ${advice}`)
@@ -130,15 +131,15 @@ export async function readLimits(
  * - "elsewhere": a cluster that looks like the source, at a new address, while the old address still accepts
  *   connections.
  */
-type Identity = "source" | "stranger" | "copy" | "elsewhere";
+type SourceMatch = "source" | "stranger" | "copy" | "elsewhere";
 
-/** Compares the connected cluster with the source that the standby has recorded. Rejects with SideError. */
-async function identityOf(
+/** Compares the connected cluster with the source that the standby has recorded. Rejects with ClusterCallError. */
+async function matchAgainstRecordedSource(
   parts: FollowDependencies,
   link: ClusterLink,
   state: StandbyState,
-): Promise<Identity> {
-  const { clusterId, addresses: source, advertised } = notesOf(state).source;
+): Promise<SourceMatch> {
+  const { clusterId, addresses: source, advertisedAddresses: advertised } = readStandbyNotes(state).source;
   const isAnyOpen = async (addresses: readonly string[]): Promise<boolean> =>
     (await Promise.all(addresses.map(parts.probePort))).includes("open");
   if (link.clusterId !== clusterId) return "stranger";
@@ -159,13 +160,13 @@ export async function requireSource(
   parts: FollowDependencies,
   link: ClusterLink,
   state: StandbyState,
-  ...tolerated: readonly Identity[]
+  ...tolerated: readonly SourceMatch[]
 ): Promise<void> {
-  const identity = await identityOf(parts, link, state);
+  const identity = await matchAgainstRecordedSource(parts, link, state);
   if (identity === "source" || tolerated.includes(identity)) return;
-  const { addresses: source, advertised } = notesOf(state).source;
+  const { addresses: source, advertisedAddresses: advertised } = readStandbyNotes(state).source;
   const advice = 'Check SOURCE, or replace the standby\'s data with "raftkv follow run --reload"';
-  throw followRefusal(
+  throw followPreconditionError(
     {
       stranger: `the source at ${link.address} is not the cluster that the standby has followed at ${source.join()}. ${advice}`,
       copy: `${link.address} may be a copy: it has no member of the source at ${advertised.join()}. ${advice}`,
@@ -175,16 +176,16 @@ export async function requireSource(
 }
 
 /** Resolves to a warning if the former source runs again after a takeover, and to null otherwise. */
-export async function checkFormerSource(side: ClusterAccess, state: StandbyState): Promise<string | null> {
-  const { clusterId, addresses: source, advertised } = notesOf(state).source;
+export async function checkFormerSource(cluster: ClusterAccess, state: StandbyState): Promise<string | null> {
+  const { clusterId, addresses: source, advertisedAddresses: advertised } = readStandbyNotes(state).source;
   const addresses = [...new Set([...source, ...advertised])];
-  const answerers = await Promise.all(addresses.map((address) => identifyServerAt(side, address, "call")));
+  const answerers = await Promise.all(addresses.map((address) => identifyServerAt(cluster, address, "call")));
   const running = addresses.filter((_, at) => answerers[at]?.clusterId === clusterId);
-  return runningSourceText(state, running);
+  return formerSourceRunningWarning(state, running);
 }
 
 /** Returns the warning that the former source answers at the `running` addresses, or null if there are none. */
-export function runningSourceText(state: StandbyState, running: readonly string[]): string | null {
+export function formerSourceRunningWarning(state: StandbyState, running: readonly string[]): string | null {
   const phase = phaseOf(state);
   const harm =
     phase.name === "open" && phase.isSourceLost

@@ -5,35 +5,39 @@ import { pause } from "../base/clock.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 import type { StandbyReply, StandbyState } from "../net/wire/wire.ts";
 import { typedRpc } from "../client-core/rpcs.ts";
-import { followRefusal, STATUS_CALL } from "./rpc/calls.ts";
+import { followPreconditionError, STATUS_CALL } from "./rpc/calls.ts";
 import { LINK_CALL_TIMEOUT_MS, isTransientFailure, ClusterLink, LONG_CALL_TIMEOUT_MS } from "./rpc/link.ts";
 import type { FollowDependencies } from "./dependencies.ts";
 
-const READ = typedRpc("raft.Standby", "ReadStandby");
+const READ_STANDBY_RPC = typedRpc("raft.Standby", "ReadStandby");
 const RETRY_DELAY_MS = 100;
 
 export class StandbyClient implements Disposable {
   /** The cluster id of the first response. Later connections to a cluster with another id are rejected. */
   clusterId = "";
-  readonly #dependencies: Pick<FollowDependencies, "standby" | "clock" | "patienceMs">;
+  readonly #dependencies: Pick<FollowDependencies, "standby" | "clock" | "retryTimeoutMs">;
   #link: ClusterLink | null = null;
-  #opening: Promise<ClusterLink> | null = null;
+  #pendingLink: Promise<ClusterLink> | null = null;
   #nextAddressIndex = 0;
   #isClosed = false;
 
-  constructor(parts: Pick<FollowDependencies, "standby" | "clock" | "patienceMs">) {
+  constructor(parts: Pick<FollowDependencies, "standby" | "clock" | "retryTimeoutMs">) {
     this.#dependencies = parts;
   }
 
   read(withLeases: boolean = false): Promise<StandbyReply> {
-    return this.call(READ, { withLeases }, withLeases ? LONG_CALL_TIMEOUT_MS : LINK_CALL_TIMEOUT_MS);
+    return this.call(
+      READ_STANDBY_RPC,
+      { withLeases },
+      withLeases ? LONG_CALL_TIMEOUT_MS : LINK_CALL_TIMEOUT_MS,
+    );
   }
 
   /** Resolves to the standby's state. Rejects with RaftKvError if the cluster has never been a standby. */
   async requireState(): Promise<StandbyState> {
     const { state } = await this.read();
     if (state === null)
-      throw followRefusal('the cluster at --address is no standby: begin with "raftkv follow run"');
+      throw followPreconditionError('the cluster at --address is no standby: begin with "raftkv follow run"');
     return state;
   }
 
@@ -47,25 +51,25 @@ export class StandbyClient implements Disposable {
     request: NoInfer<Request>,
     timeoutMs?: number,
   ): Promise<Response> {
-    return this.atMember((link) => link.call(method, request, timeoutMs));
+    return this.withMemberConnection((link) => link.call(method, request, timeoutMs));
   }
 
   /** Runs `use` at a member that has applied all earlier writes, and retries transient errors. Rejects with RaftKvError. */
-  async atMember<R>(
+  async withMemberConnection<R>(
     use: (link: ClusterLink) => Promise<R>,
-    patienceMs: number = this.#dependencies.patienceMs,
+    patienceMs: number = this.#dependencies.retryTimeoutMs,
   ): Promise<R> {
     const { clock, standby } = this.#dependencies;
     const endMs = clock.nowMs() + patienceMs;
     for (let attempts = 1; ; attempts++) {
-      const opening = (this.#opening ??= this.#open());
+      const opening = (this.#pendingLink ??= this.#open());
       let isOpen = false;
       try {
         const link = await opening;
         isOpen = true;
         return await use(link);
       } catch (error) {
-        if (this.#opening === opening && (!isOpen || isTransientFailure(error))) this.#opening = null;
+        if (this.#pendingLink === opening && (!isOpen || isTransientFailure(error))) this.#pendingLink = null;
         const isOver = clock.nowMs() >= endMs && attempts >= standby.addresses.length;
         if (!isTransientFailure(error) || this.#isClosed || isOver) throw error;
       }
@@ -87,14 +91,16 @@ export class StandbyClient implements Disposable {
       standby.addresses[this.#nextAddressIndex++ % standby.addresses.length] ?? "",
     );
     this.#link = link;
-    const { clusterId } = await link.call(READ, {}).catch((error: unknown) => {
+    const { clusterId } = await link.call(READ_STANDBY_RPC, {}).catch((error: unknown) => {
       if (!isUnimplemented(error)) throw error;
       const why =
         "is not RaftKV 0.4 or later: --address names the standby, and SOURCE the cluster that it follows";
       throw new RaftKvError("failedPrecondition", `the standby at ${link.address} ${why}`);
     });
     if ((this.clusterId ||= clusterId) !== clusterId)
-      throw link.failure("it is another cluster than before: check --address, and run the command again");
+      throw link.unavailableError(
+        "it is another cluster than before: check --address, and run the command again",
+      );
     return link;
   }
 }

@@ -5,25 +5,25 @@
  *
  * Example: the stored auth version is "true 7". The source revokes a permission, and then writes revision 500. Before
  * copying 500, the agent reads "true 8", so it copies the users first. If the rate limiter allows no snapshot yet, it
- * sets `isAwaited` instead, and only root can read the standby's keys until the users arrive (rule Y7).
+ * sets `isCopyPending` instead, and only root can read the standby's keys until the users arrive (rule Y7).
  */
 import { typedRpc } from "../client-core/rpcs.ts";
-import { probeAuthEnabled, latestRevision, USER_LIST, type RpcTarget } from "./rpc/calls.ts";
+import { probeAuthEnabled, latestRevision, USER_LIST_RPC, type RpcTarget } from "./rpc/calls.ts";
 import type { ClusterLink, ClusterAccess } from "./rpc/link.ts";
 import type { FollowContext, ReadOnlyFollowContext } from "./claim.ts";
-import { allMembersRunAtLeast } from "./members.ts";
+import { allMembersHaveMinVersion } from "./members.ts";
 import { isTakingOver } from "./phase.ts";
 import { snapshotWaitMs, SourceSnapshot } from "./snapshot.ts";
 import { corruptAlarmIds } from "./rpc/fence.ts";
 
 const AUTH_STATUS = typedRpc("etcdserverpb.Auth", "AuthStatus");
 /** AuthStatus needs etcd 3.5 on all members. Those of etcd 3.4 panic when they apply it, and again at each restart. */
-const AUTH_STATUS_MINOR = 5;
+const MIN_ETCD_MINOR_FOR_AUTH_STATUS = 5;
 /**
  * The first minor version of etcd 3 that checks permissions while it is fenced. Earlier versions then let anybody
  * change users and roles.
  */
-const SAFE_FENCE_MINOR = 6;
+const MIN_ETCD_MINOR_FOR_SAFE_FENCE = 6;
 
 /**
  * The auth revision of a source that has never had a user. Such a source needs no test login to show that
@@ -34,7 +34,7 @@ const INITIAL_AUTH_REVISION = 1;
  * A prefix for the stored auth state, such as "true 7". With the prefix, it never equals the source's state, so the
  * users are checked against a snapshot.
  */
-const UNVERIFIED_PREFIX = "doubted ";
+const UNVERIFIED_AUTH_VERSION_PREFIX = "doubted ";
 
 /** The minimum pause between checks of users through /metrics. etcd renders all its metrics for each request, in about 5 ms. */
 const METRICS_CHECK_PAUSE_MS = 400;
@@ -42,7 +42,7 @@ const METRICS_CHECK_PAUSE_MS = 400;
  * The minimum pause between checks for changed users, if each check adds an entry to etcd's log. The agent's rate
  * limiter allows one entry a second, and `pollUsers` uses half of that.
  */
-const LOGGED_CHECK_PAUSE_MS = 2000;
+const AUTH_STATUS_CHECK_PAUSE_MS = 2000;
 
 export const FROZEN_USERS_MESSAGE =
   "users or roles have changed while the source was fenced and checked no rights, so the standby keeps its own";
@@ -50,82 +50,82 @@ export const FROZEN_USERS_MESSAGE =
 /**
  * Resolves to whether the source has authentication enabled and to its auth revision, as a text such as "true 7".
  * Resolves to null if only a snapshot can show a change of users. `mayLog` allows a query that adds a log entry even if
- * authentication is disabled. Rejects with SideError.
+ * authentication is disabled. Rejects with ClusterCallError.
  */
-export async function usersMarkOf(
-  connected: ReadOnlyFollowContext,
+export async function readAuthVersion(
+  context: ReadOnlyFollowContext,
   mayLog: boolean = false,
 ): Promise<string | null> {
-  const { parts, source, claim } = connected;
+  const { parts, source, writer } = context;
   const revision = source.isRaftKv ? null : await source.metric("etcd_debugging_auth_revision");
   if (revision !== null) {
     // etcd raises the auth revision when authentication is disabled, but not when it is enabled. So a source that had
     // it enabled at this revision still has, and needs no test login.
     const isEnabled =
-      claim.notes.users.mark.endsWith(`true ${revision}`) ||
+      writer.notes.users.authVersion.endsWith(`true ${revision}`) ||
       (revision > INITIAL_AUTH_REVISION && (await probeAuthEnabled(source)));
     return `${isEnabled} ${revision}`;
   }
   if (!source.isRaftKv) {
     if (!mayLog && !(await probeAuthEnabled(source))) return null;
-    if (!(await allMembersRunAtLeast(parts.source, source, AUTH_STATUS_MINOR))) return null;
+    if (!(await allMembersHaveMinVersion(parts.source, source, MIN_ETCD_MINOR_FOR_AUTH_STATUS))) return null;
   }
   const { enabled, authRevision } = await source.call(AUTH_STATUS, {});
   return `${enabled} ${authRevision}`;
 }
 
 /** Resolves to whether the source is known to have a change of users that still has to be copied. */
-export async function lacksUsers(connected: ReadOnlyFollowContext): Promise<boolean> {
-  const { mark, isFrozen } = connected.claim.notes.users;
-  return !isFrozen && ((await usersMarkOf(connected, true)) ?? mark) !== mark;
+export async function hasUncopiedUserChanges(context: ReadOnlyFollowContext): Promise<boolean> {
+  const { authVersion, isCopyingDisabled } = context.writer.notes.users;
+  return !isCopyingDisabled && ((await readAuthVersion(context, true)) ?? authVersion) !== authVersion;
 }
 
 /**
  * Forces the next check of users to use a snapshot. A source that was rolled back can reach the same auth revision with
  * other users, unless it has never had any.
  */
-export function invalidateUsersMark({ claim }: FollowContext): void {
-  const { mark: usersMark } = claim.notes.users;
-  if (usersMark !== `false ${INITIAL_AUTH_REVISION}` && !usersMark.startsWith(UNVERIFIED_PREFIX))
-    claim.updateNotes({ users: { mark: UNVERIFIED_PREFIX + usersMark } });
+export function invalidateAuthVersion({ writer }: FollowContext): void {
+  const { authVersion: usersMark } = writer.notes.users;
+  if (usersMark !== `false ${INITIAL_AUTH_REVISION}` && !usersMark.startsWith(UNVERIFIED_AUTH_VERSION_PREFIX))
+    writer.updateNotes({ users: { authVersion: UNVERIFIED_AUTH_VERSION_PREFIX + usersMark } });
 }
 
 /**
  * Returns whether the source is an etcd that serves anonymous calls. Authentication is then disabled, so its users have
  * no effect.
  */
-function isOpenToAll({ source, claim }: FollowContext): boolean {
-  return !source.isRaftKv && source.isAnonymous && !claim.notes.users.mark.includes("true");
+function allowsAnonymousCalls({ source, writer }: FollowContext): boolean {
+  return !source.isRaftKv && source.isAnonymous && !writer.notes.users.authVersion.includes("true");
 }
 
 /** Returns the least time between two calls of `hasCurrentUsers`. */
-export function usersCheckPauseMs(connected: FollowContext): number {
-  const { parts, source } = connected;
-  if (source.isRaftKv || isOpenToAll(connected) || !parts.source.budget.isThrottled) return 0;
-  return source.hasMetrics ? METRICS_CHECK_PAUSE_MS : LOGGED_CHECK_PAUSE_MS;
+export function usersCheckPauseMs(context: FollowContext): number {
+  const { parts, source } = context;
+  if (source.isRaftKv || allowsAnonymousCalls(context) || !parts.source.budget.isThrottled) return 0;
+  return source.hasMetrics ? METRICS_CHECK_PAUSE_MS : AUTH_STATUS_CHECK_PAUSE_MS;
 }
 
 /**
  * Resolves to true unless there is a sign that the source's users or permissions differ from the standby's. Rejects
  * with RaftKvError.
  */
-export async function hasCurrentUsers(connected: FollowContext): Promise<boolean> {
-  if (isOpenToAll(connected)) {
+export async function hasCurrentUsers(context: FollowContext): Promise<boolean> {
+  if (allowsAnonymousCalls(context)) {
     // If authentication has been enabled, this read makes the connection log in, so that it is no longer anonymous.
-    await latestRevision(connected.source);
-    if (connected.source.isAnonymous) return true;
+    await latestRevision(context.source);
+    if (context.source.isAnonymous) return true;
   }
-  if (connected.claim.notes.users.isAwaited || connected.claim.notes.users.isFrozen) return false;
-  const mark = await usersMarkOf(connected);
-  return !(await haveUsersChanged(connected, mark));
+  if (context.writer.notes.users.isCopyPending || context.writer.notes.users.isCopyingDisabled) return false;
+  const mark = await readAuthVersion(context);
+  return !(await haveUsersChanged(context, mark));
 }
 
-async function haveUsersChanged({ source, claim }: FollowContext, mark: string | null): Promise<boolean> {
-  const copiedMark = claim.notes.users.mark.replace(UNVERIFIED_PREFIX, "");
+async function haveUsersChanged({ source, writer }: FollowContext, mark: string | null): Promise<boolean> {
+  const copiedMark = writer.notes.users.authVersion.replace(UNVERIFIED_AUTH_VERSION_PREFIX, "");
   if (mark !== null) return mark !== copiedMark;
   const isEnabled = await probeAuthEnabled(source);
   // If the auth revision was readable at the last copy, but is not now, assume that the users have changed.
-  return isEnabled !== (await hasAuthEnabled(claim.standby)) || (isEnabled && copiedMark !== "");
+  return isEnabled !== (await hasAuthEnabled(writer.standby)) || (isEnabled && copiedMark !== "");
 }
 
 /**
@@ -139,33 +139,33 @@ export type UsersCheckDepth = "quick" | "thorough" | "final";
  * as stale instead. Either way, it is then safe to copy the revisions received before this call. Calls must not
  * overlap. Rejects with RaftKvError.
  */
-export async function copyUsers(connected: FollowContext, effort: UsersCheckDepth): Promise<void> {
-  const { source, claim } = connected;
-  if (claim.notes.users.isFrozen) return;
-  const hadUsers = await hasUsers(claim.standby);
-  const usersMark = await usersMarkOf(connected, hadUsers || effort === "final");
+export async function copyUsers(context: FollowContext, depth: UsersCheckDepth): Promise<void> {
+  const { source, writer } = context;
+  if (writer.notes.users.isCopyingDisabled) return;
+  const hadUsers = await hasUsers(writer.standby);
+  const usersMark = await readAuthVersion(context, hadUsers || depth === "final");
   const awaitsUsers =
-    (usersMark === null && claim.notes.users.isAwaited) || (await haveUsersChanged(connected, usersMark));
+    (usersMark === null && writer.notes.users.isCopyPending) || (await haveUsersChanged(context, usersMark));
   // Record stale users before the download, because the download may fail.
-  if (awaitsUsers || claim.notes.users.isAwaited)
-    await claim.save({ users: { isAwaited: awaitsUsers } }, { kind: "changed" });
-  if (usersMark === claim.notes.users.mark) return;
-  const isDue = awaitsUsers || effort === "final" || (hadUsers && effort === "thorough");
+  if (awaitsUsers || writer.notes.users.isCopyPending)
+    await writer.save({ users: { isCopyPending: awaitsUsers } }, { kind: "changed" });
+  if (usersMark === writer.notes.users.authVersion) return;
+  const isDue = awaitsUsers || depth === "final" || (hadUsers && depth === "thorough");
   if (usersMark === null && !isDue) return;
-  if (usersMark !== null && claim.phase.name === "sealed") await claim.save({}, { kind: "changed" });
+  if (usersMark !== null && writer.phase.name === "sealed") await writer.save({}, { kind: "changed" });
   // A standby without authentication cannot restrict reads to root, so no new keys are copied until it has the users.
   const holdsKeys =
     awaitsUsers &&
-    !(await hasAuthEnabled(claim.standby)) &&
+    !(await hasAuthEnabled(writer.standby)) &&
     (usersMark?.startsWith("true") ?? (await probeAuthEnabled(source)));
-  const waitMs = await snapshotWaitMs(connected, holdsKeys ? "keys" : "users");
+  const waitMs = await snapshotWaitMs(context, holdsKeys ? "keys" : "users");
   if (waitMs <= 0) {
-    await using snapshot = await SourceSnapshot.download(connected);
-    await copyUsersFrom(connected, snapshot, usersMark ?? "");
-    connected.parts.source.budget.snapshotUsed();
+    await using snapshot = await SourceSnapshot.download(context);
+    await copyUsersFrom(context, snapshot, usersMark ?? "");
+    context.parts.source.budget.recordSnapshotUsed();
   } else if (holdsKeys) {
     const wait = `the snapshot with its users, which comes in ${Math.ceil(waitMs / 1000)} s`;
-    throw source.failure(`it has enabled authentication, so new keys wait for ${wait}`);
+    throw source.unavailableError(`it has enabled authentication, so new keys wait for ${wait}`);
   }
 }
 
@@ -178,69 +178,75 @@ export async function hasAuthEnabled(standby: RpcTarget): Promise<boolean> {
  * read before the download, so that a change in between is detected later.
  */
 export async function copyUsersFrom(
-  connected: FollowContext,
+  context: FollowContext,
   snapshot: SourceSnapshot,
   usersMark: string,
 ): Promise<void> {
-  const { parts, claim } = connected;
+  const { parts, writer } = context;
   const { users, usersDigest } = await snapshot.users();
-  if (usersDigest === claim.notes.users.digest) {
-    await claim.save({ users: { mark: usersMark, isAwaited: false } });
-  } else if (claim.notes.users.isFrozen || (await mayBeUnsafelyFenced(connected))) {
-    await claim.save({ users: { isFrozen: true } });
+  if (usersDigest === writer.notes.users.digest) {
+    await writer.save({ users: { authVersion: usersMark, isCopyPending: false } });
+  } else if (writer.notes.users.isCopyingDisabled || (await mayBeUnsafelyFenced(context))) {
+    await writer.save({ users: { isCopyingDisabled: true } });
     parts.log.warn(FROZEN_USERS_MESSAGE);
   } else {
-    await claim.writeStep({ users }, { users: { mark: usersMark, digest: usersDigest, isAwaited: false } });
+    await writer.write(
+      { users },
+      { users: { authVersion: usersMark, digest: usersDigest, isCopyPending: false } },
+    );
     parts.log.info("the users and roles of the source are copied");
   }
 }
 
 /** Resolves to whether fencing this source would let unauthorized clients change its users. */
-export async function fenceSuspendsRights(
-  { parts, source }: Omit<FollowContext, "claim">,
+export async function fenceDisablesPermissionChecks(
+  { parts, source }: Omit<FollowContext, "writer">,
   standby: RpcTarget,
 ): Promise<boolean> {
   return (await hasUnsafeFence(parts.source, source)) && hasAuthEnabled(standby);
 }
 
 /** Resolves to whether a member may run etcd before 3.6, which checks no permissions while it is fenced. */
-export async function hasUnsafeFence(side: ClusterAccess, source: ClusterLink): Promise<boolean> {
-  return !source.isRaftKv && !(await allMembersRunAtLeast(side, source, SAFE_FENCE_MINOR));
+export async function hasUnsafeFence(cluster: ClusterAccess, source: ClusterLink): Promise<boolean> {
+  return (
+    !source.isRaftKv && !(await allMembersHaveMinVersion(cluster, source, MIN_ETCD_MINOR_FOR_SAFE_FENCE))
+  );
 }
 
 /** Resolves to whether the source may be fenced now, in a way that lets unauthorized clients change its users. */
-export async function mayBeUnsafelyFenced(connected: FollowContext): Promise<boolean> {
-  const { source, claim } = connected;
-  const mayBeFenced = isTakingOver(claim.phase) || (await corruptAlarmIds(source)).length > 0;
-  return mayBeFenced && claim.state.loads > 0 && fenceSuspendsRights(connected, claim.standby);
+export async function mayBeUnsafelyFenced(context: FollowContext): Promise<boolean> {
+  const { source, writer } = context;
+  const mayBeFenced = isTakingOver(writer.phase) || (await corruptAlarmIds(source)).length > 0;
+  return mayBeFenced && writer.state.loads > 0 && fenceDisablesPermissionChecks(context, writer.standby);
 }
 
 /**
  * Returns from a takeover to the phase "following". If the source's users have changed while its fence suspended
  * permission checks, the standby stops copying users.
  */
-export async function leaveTakeover(connected: FollowContext): Promise<void> {
-  const { claim } = connected;
-  if (!isTakingOver(claim.phase)) return;
-  await claim.save({}, { kind: "changed" });
-  const isSuspect = (await fenceSuspendsRights(connected, claim.standby)) && !(await hasSameUsers(connected));
-  await claim.save(isSuspect ? { users: { isFrozen: true } } : {}, { kind: "unfenced" });
+export async function returnToFollowing(context: FollowContext): Promise<void> {
+  const { writer } = context;
+  if (!isTakingOver(writer.phase)) return;
+  await writer.save({}, { kind: "changed" });
+  const isSuspect =
+    (await fenceDisablesPermissionChecks(context, writer.standby)) && !(await hasSameUsers(context));
+  await writer.save(isSuspect ? { users: { isCopyingDisabled: true } } : {}, { kind: "unfenced" });
 }
 
 /**
  * Resolves to whether the source's users are known to equal the standby's. Resolves to false if the check needs a
  * snapshot, and the rate limiter allows none now.
  */
-async function hasSameUsers(connected: FollowContext): Promise<boolean> {
-  const { mark: usersMark, digest: usersDigest } = connected.claim.notes.users;
-  const mark = await usersMarkOf(connected, true);
+async function hasSameUsers(context: FollowContext): Promise<boolean> {
+  const { authVersion: usersMark, digest: usersDigest } = context.writer.notes.users;
+  const mark = await readAuthVersion(context, true);
   if (mark !== null && usersMark !== "") return mark === usersMark;
-  if ((await snapshotWaitMs(connected, "users")) > 0) return false;
-  await using snapshot = await SourceSnapshot.download(connected);
-  connected.parts.source.budget.snapshotUsed();
+  if ((await snapshotWaitMs(context, "users")) > 0) return false;
+  await using snapshot = await SourceSnapshot.download(context);
+  context.parts.source.budget.recordSnapshotUsed();
   return (await snapshot.users()).usersDigest === usersDigest;
 }
 
-export async function hasUsers(side: RpcTarget): Promise<boolean> {
-  return (await side.call(USER_LIST, {})).users.length > 0;
+export async function hasUsers(cluster: RpcTarget): Promise<boolean> {
+  return (await cluster.call(USER_LIST_RPC, {})).users.length > 0;
 }

@@ -32,7 +32,7 @@ export async function pageResponse(path: string): Promise<Response | null> {
 async function filesByPath(): Promise<ReadonlyMap<string, Blob>> {
   const byPath = new Map<string, Blob>();
   for (const [pagePath, page] of PAGES) {
-    for (const [name, file] of await filesOf(page)) {
+    for (const [name, file] of await bundledPageFiles(page)) {
       byPath.set(name.endsWith(".html") ? pagePath : `/${basename(name)}`, file);
     }
   }
@@ -43,7 +43,9 @@ async function filesByPath(): Promise<ReadonlyMap<string, Blob>> {
  * Returns a page's HTML, scripts and styles. The executable embeds them, but when RaftKV runs from source, they are
  * bundled here.
  */
-async function filesOf(page: Bun.HTMLBundle): Promise<readonly (readonly [name: string, file: Blob])[]> {
+async function bundledPageFiles(
+  page: Bun.HTMLBundle,
+): Promise<readonly (readonly [name: string, file: Blob])[]> {
   if (Bun.isStandaloneExecutable) {
     return defined(page.files, `${page.index} is not bundled`).map(({ path }) => [path, Bun.file(path)]);
   }

@@ -3,8 +3,8 @@ import type { Authorizer } from "../../src/auth/rights.ts";
 /** Every caller may do everything. */
 export const EVERY_RIGHT = {
   check: () => ({ identity: { kind: "anonymous" }, passwordRevision: null }),
-  refusalOf: () => null,
+  permissionErrorFor: () => null,
   authorOf: () => "",
-  latest: async () => {},
+  waitForLatestPermissions: async () => {},
   onChange: () => () => {},
 } as unknown as Authorizer;

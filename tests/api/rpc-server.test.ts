@@ -4,7 +4,7 @@ import { PREFACE } from "../../src/net/grpc/http2/connection.ts";
 import { SETTING } from "../../src/net/grpc/http2/settings.ts";
 import { STATUS } from "../../src/net/grpc/status.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
-import { errorWith } from "../../src/net/wire/etcd-errors.ts";
+import { grpcErrorWithReason } from "../../src/net/wire/etcd-errors.ts";
 import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
 import { encodeText } from "../../src/base/text.ts";
 import { freePorts } from "../harness/free-ports.ts";
@@ -136,7 +136,7 @@ longTest("F4: a server that closes answers calls in flight, and cuts off those t
 });
 
 test("the reason of an error reaches the caller beside its text", async () => {
-  const refusal = errorWith("invalidToken", STATUS.unauthenticated, "reworded");
+  const refusal = grpcErrorWithReason("invalidToken", STATUS.unauthenticated, "reworded");
   const { port } = await serve({ ping: () => Promise.reject(refusal) });
   const client = new RpcClient("KeyValueStore", `127.0.0.1:${port}`);
   closers.push(() => client.close());

@@ -30,9 +30,14 @@ async function outcomeIn(situation: Situation): Promise<string> {
     clusterId: "c",
     queue: new TurnQueue(),
     hasLeader: () => status.leaderId !== null,
-    node: { read: async () => readiness, status: () => status, termAt: () => 1, feed: { awaitsLoad: false } },
+    node: {
+      read: async () => readiness,
+      status: () => status,
+      termAt: () => 1,
+      feed: { awaitsStandbyLoad: false },
+    },
     rights: { isCatchingUp, check() {}, authorOf: () => "" },
-    audit: { downloads() {} },
+    audit: { recordDownload() {} },
     log: { warn: (message: string) => events.push(message) },
     clock: {
       nowMs: () => nowMs,
@@ -63,7 +68,7 @@ async function outcomeIn(situation: Situation): Promise<string> {
   };
   snapshotMethod(context as unknown as SnapshotContext)[1](call as unknown as ServerCall);
   events.push(await promise);
-  expect(machine.store.segments.pins.revision).toBe(Infinity);
+  expect(machine.store.segments.pins.oldestRevision).toBe(Infinity);
   return events.join("; ");
 }
 

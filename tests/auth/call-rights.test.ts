@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { createCa, createCertificate, type Subject } from "../../src/cli/shared/certificates.ts";
+import { createCa, createCertificate, type CertificateSubject } from "../../src/cli/shared/certificates.ts";
 import { PLAIN_DIALER } from "../../src/net/dialer.ts";
 import { openTls } from "../../src/net/grpc/client/client-socket.ts";
 import type { GrpcClient } from "../../src/net/grpc/client/client.ts";
@@ -15,24 +15,24 @@ import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
 import { TlsCredentials } from "../../src/net/grpc/tls/tls-credentials.ts";
 import { unary } from "../../src/net/grpc/server/unary-method.ts";
 import { createClusterSecret, recordListenStart } from "../../src/auth/cluster-secret.ts";
-import { AuthGuard, NO_USERS, type Authority, type GuardOptions } from "../../src/auth/guard.ts";
+import { AuthGuard, NO_USERS, type UserAuthView, type GuardOptions } from "../../src/auth/guard.ts";
 import { identityOf, type CallerIdentity, Authenticator } from "../../src/auth/identity.ts";
 import { CALL_KIND_BY_PATH, REQUIRED_PRIVILEGES, type PrivilegeLevel } from "../../src/auth/call-rights.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { call, closeAll, newClient, onCleanUp, serverOptions } from "../net/grpc/serving.ts";
 import { longTest } from "../long-test.ts";
 
-const CERTIFICATES: Readonly<Record<string, Omit<Subject, "days">>> = {
+const CERTIFICATES: Readonly<Record<string, Omit<CertificateSubject, "days">>> = {
   server: { name: "server", hosts: ["127.0.0.1"] },
   alice: { name: "alice", hosts: [] },
   root: { name: "root", hosts: [] },
 };
 
 /** Users whose tokens are their names. */
-const USERS: Authority = {
+const USERS: UserAuthView = {
   isEnabled: true,
   isRoot: (user) => user === "root",
-  userOf(token) {
+  userForToken(token) {
     if (token === "alice" || token === "root") return token;
     throw new GrpcError(STATUS.unauthenticated, "etcdserver: invalid auth token");
   },
@@ -40,7 +40,7 @@ const USERS: Authority = {
 
 const directory = mkdtempSync(join(tmpdir(), "raftkv-rights-"));
 const authenticator = new Authenticator({ dialer: PLAIN_DIALER, secretPath: at("secret") });
-const serverCredentials = authenticator.asServer.credentials;
+const serverCredentials = authenticator.privilegedDialer.credentials;
 const credentials = new Map<string, TlsCredentials>();
 
 function at(name: string): string {

@@ -23,7 +23,7 @@ test("a proof stays valid when the clock is set forward", () => {
   recordListenStart(1);
   const proof = secret.proofFor("localhost:1") ?? "";
   setSystemTime(Date.now() + 3_600_000);
-  expect(secret.isProven(proof, "127.0.0.1", 1)).toBe(true);
+  expect(secret.verifyProof(proof, "127.0.0.1", 1)).toBe(true);
 });
 
 test("a file that is no secret is not copied", () => {
@@ -41,5 +41,5 @@ test("a given secret counts between machines, but only at the member that was ca
   const other = new ClusterSecret(null, { text: "b".repeat(32), addresses });
   recordListenStart(7);
   const proofs = [secret.proofFor("m1.test:7"), secret.proofFor("m2.test:7"), other.proofFor("m1.test:7")];
-  expect(proofs.map((proof) => secret.isProven(proof ?? "", "10.0.0.1", 7))).toEqual([true, false, false]);
+  expect(proofs.map((proof) => secret.verifyProof(proof ?? "", "10.0.0.1", 7))).toEqual([true, false, false]);
 });

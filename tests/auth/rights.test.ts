@@ -10,7 +10,7 @@ import type { Routing } from "../../src/routing/routing.ts";
 import type { Writer } from "../../src/routing/pending-writes.ts";
 import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { StoreAccess, type StoreCaller } from "../../src/api/etcd/store-access.ts";
-import { authorityOf, readPermissionsFor, Authorizer } from "../../src/auth/rights.ts";
+import { createUserAuthView, readPermissionsFor, Authorizer } from "../../src/auth/rights.ts";
 import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
 import { applyAll, machineAfter } from "../engine/kv/machines.ts";
 import { VirtualClock } from "../engine/node/virtual-clock.ts";
@@ -128,15 +128,15 @@ test("H1: a member that learns of authentication during a write names its user",
 
 test("a follower that is behind does not read for a user whose right was revoked", async () => {
   const { access } = serverAfter([], [REVOKED], "follower");
-  await access.local(ANN, needs);
-  await expect(access.ready(ANN, needs)).rejects.toThrow("permission denied");
+  await access.prepareSerializableRead(ANN, needs);
+  await expect(access.prepareLinearizableRead(ANN, needs)).rejects.toThrow("permission denied");
 });
 
 test("a follower that has missed AuthEnable catches up before a watch with a token begins", async () => {
   const { rights } = serverAfter([{ kind: "disable" }], [{ kind: "enable", tokenKey: "k" }], "follower");
-  await rights.latest({ ...ANN, header: () => null });
+  await rights.waitForLatestPermissions({ ...ANN, header: () => null });
   expect(rights.isEnabled).toBe(false);
-  await rights.latest(ANN);
+  await rights.waitForLatestPermissions(ANN);
   expect(rights.isEnabled).toBe(true);
 });
 
@@ -146,23 +146,23 @@ test("a caller that was checked loses its right with its role, and with a new pa
     const holder = rights.check(ANN, needs);
     let changes = 0;
     const forget = rights.onChange(() => (changes += 1));
-    rights.applied();
-    expect([rights.refusalOf(holder, needs), changes, refusals]).toEqual([null, 0, []]);
+    rights.onEntriesApplied();
+    expect([rights.permissionErrorFor(holder, needs), changes, refusals]).toEqual([null, 0, []]);
     change(loss);
-    rights.applied();
-    expect([rights.refusalOf(holder, needs)?.message, changes]).toEqual([DENIED, 1]);
+    rights.onEntriesApplied();
+    expect([rights.permissionErrorFor(holder, needs)?.message, changes]).toEqual([DENIED, 1]);
     expect(refusals).toEqual([DENIED]);
     forget();
     change({ kind: "disable" });
-    rights.applied();
-    expect([rights.refusalOf(holder, needs), changes]).toEqual([null, 1]);
+    rights.onEntriesApplied();
+    expect([rights.permissionErrorFor(holder, needs), changes]).toEqual([null, 1]);
   }
 });
 
 test("I4: the keys of a lease are checked once, however many puts of a transaction name it", () => {
   const leases = new Leases();
   leases.grant(1n, 60);
-  leases.move("leased", 0n, 1n);
+  leases.moveKey("leased", 0n, 1n);
   const put = { kind: "put", key: "k", value: "", lease: 1n, wantsFormer: false } as const;
   const inner = { kind: "transaction", compare: [], success: [put], failure: [put] } as const;
   const needs = [...permissionsOfOperation({ ...inner, success: [inner] }, { leases })];
@@ -171,7 +171,7 @@ test("I4: the keys of a lease are checked once, however many puts of a transacti
 
 test("a stream from before authentication was enabled goes on if its certificate has the rights", () => {
   const machine = machineAfter(WRITER.slice(0, -1).map(authCommand));
-  const authority = authorityOf(machine, () => "");
+  const authority = createUserAuthView(machine, () => "");
   const guard = new AuthGuard({
     isEncrypted: true,
     authenticator: NO_AUTHENTICATOR,
@@ -189,7 +189,7 @@ test("a stream from before authentication was enabled goes on if its certificate
     );
   });
   const goOn = (): boolean[] =>
-    holders.map((holder) => rights.refusalOf(holder, () => readPermissionsFor(["k"])) === null);
+    holders.map((holder) => rights.permissionErrorFor(holder, () => readPermissionsFor(["k"])) === null);
   applyAll(machine, WRITER.slice(-1).map(authCommand));
   expect(goOn()).toEqual([true, false, false]);
   applyAll(machine, [authCommand(REVOKED)]);
@@ -199,6 +199,6 @@ test("a stream from before authentication was enabled goes on if its certificate
 test("a request for keys within a range may go on only if the user has rights there", () => {
   const { rights } = serverAfter([], [], "leader");
   const mayTouch = (key: string) =>
-    rights.mayTouch(ANN as never, { operation: null, within: singleKey(key) });
+    rights.mayAccessKeys(ANN as never, { operation: null, within: singleKey(key) });
   expect([mayTouch("k"), mayTouch("other")]).toEqual([true, false]);
 });

@@ -56,12 +56,12 @@ test("with --auth-token-ttl, a token lives while it is used, among however many 
   const { tokens, time } = cluster({ isRenewedByUse: true });
   const [used, idle] = [tokens.issue("root", 2), (time.nowMs++, tokens.issue("root", 2))];
   for (; time.nowMs < 30_000; time.nowMs += 10) {
-    if (time.nowMs > 1) tokens.userOf(tokens.issue("root", 2));
-    if (time.nowMs % 9000 === 1) expect(tokens.userOf(used)).toBe("root");
+    if (time.nowMs > 1) tokens.userForToken(tokens.issue("root", 2));
+    if (time.nowMs % 9000 === 1) expect(tokens.userForToken(used)).toBe("root");
   }
-  expect(() => tokens.userOf(idle)).toThrow(INVALID);
+  expect(() => tokens.userForToken(idle)).toThrow(INVALID);
   time.nowMs += 10_000;
-  expect(() => tokens.userOf(used)).toThrow(INVALID);
+  expect(() => tokens.userForToken(used)).toThrow(INVALID);
 });
 
 test.each([
@@ -77,20 +77,20 @@ test.each([
     const { tokens, time } = cluster({ jwt });
     const token = tokens.issue("root", 2);
     const claims = JSON.parse(Buffer.from(token.split(".")[1] ?? "", "base64url").toString());
-    expect([tokens.userOf(token), claims]).toMatchObject([
+    expect([tokens.userForToken(token), claims]).toMatchObject([
       "root",
       { username: "root", revision: 2, exp: 10 },
     ]);
-    expect(() => cluster({ jwt }, "restored").tokens.userOf(token)).toThrow(INVALID);
+    expect(() => cluster({ jwt }, "restored").tokens.userForToken(token)).toThrow(INVALID);
     time.nowMs = 10_000;
-    expect(() => tokens.userOf(token)).toThrow(INVALID);
+    expect(() => tokens.userForToken(token)).toThrow(INVALID);
   },
 );
 
 test("a JWT of another program with the key is valid until the password changes", async () => {
   const { tokens, machine } = cluster({ jwt: await keysOf("HS256", "secret") });
   const claims = { username: "root", revision: machine.auth.revision };
-  expect(tokens.userOf(hmacToken(claims, "secret"))).toBe("root");
+  expect(tokens.userForToken(hmacToken(claims, "secret"))).toBe("root");
   const wrong = [
     hmacToken(claims, "other"),
     hmacToken(claims, "", "none"),
@@ -98,16 +98,18 @@ test("a JWT of another program with the key is valid until the password changes"
     "",
     cluster({}).tokens.issue("root", 2),
   ];
-  for (const token of wrong) expect(() => tokens.userOf(token)).toThrow(INVALID);
+  for (const token of wrong) expect(() => tokens.userForToken(token)).toThrow(INVALID);
   applyAll(machine, [authCommand({ kind: "setPassword", user: "root", passwordHash: "i" })]);
-  expect(() => tokens.userOf(hmacToken(claims, "secret"))).toThrow(INVALID);
+  expect(() => tokens.userForToken(hmacToken(claims, "secret"))).toThrow(INVALID);
 });
 
 test("a member with only the public key checks tokens, by its method alone, and issues none", async () => {
   const { tokens } = cluster({ jwt: await keysOf("RS256", null, RSA_PUBLIC) });
   const signer = cluster({ jwt: await keysOf("RS256", RSA_KEY, RSA_PUBLIC) }).tokens;
-  expect(tokens.userOf(signer.issue("root", 2))).toBe("root");
-  expect(() => tokens.userOf(hmacToken({ username: "root", revision: 9 }, RSA_PUBLIC))).toThrow(INVALID);
+  expect(tokens.userForToken(signer.issue("root", 2))).toBe("root");
+  expect(() => tokens.userForToken(hmacToken({ username: "root", revision: 9 }, RSA_PUBLIC))).toThrow(
+    INVALID,
+  );
   expect(() => tokens.issue("root", 2)).toThrow("verify-only");
 });
 

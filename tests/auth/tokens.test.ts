@@ -28,13 +28,13 @@ function loggedIn() {
 test("every server knows the user of a token, also after a restart", () => {
   const { machine, time, tokens, token } = loggedIn();
   const other = new Tokens(machineFrom(sectionsOf(machine), machine.appliedIndex), () => time.nowMs, DAY_MS);
-  expect([tokens.userOf(token), other.userOf(token)]).toEqual(["ann", "ann"]);
+  expect([tokens.userForToken(token), other.userForToken(token)]).toEqual(["ann", "ann"]);
 });
 
 test("a token outlives changes of roles", () => {
   const { tokens, token, change } = loggedIn();
   change({ kind: "grantRole", user: "ann", role: "root" }, { kind: "revokeRole", user: "ann", role: "root" });
-  expect(tokens.userOf(token)).toBe("ann");
+  expect(tokens.userForToken(token)).toBe("ann");
 });
 
 test.each<[what: string, changes: readonly AuthChange[]]>([
@@ -51,27 +51,27 @@ test.each<[what: string, changes: readonly AuthChange[]]>([
   ["another key", [{ kind: "disable" }, { kind: "enable", tokenKey: "other" }]],
 ])("%s ends a token", (_, changes) => {
   const { tokens, token, change } = loggedIn();
-  expect(tokens.userOf(token)).toBe("ann");
+  expect(tokens.userForToken(token)).toBe("ann");
   change(...changes);
-  expect(() => tokens.userOf(token)).toThrow("etcdserver: invalid auth token");
+  expect(() => tokens.userForToken(token)).toThrow("etcdserver: invalid auth token");
 });
 
 test("a token ends after a day", () => {
   const { tokens, token, time } = loggedIn();
   time.nowMs += DAY_MS - 1;
-  expect(tokens.userOf(token)).toBe("ann");
+  expect(tokens.userForToken(token)).toBe("ann");
   time.nowMs += 1;
-  expect(() => tokens.userOf(token)).toThrow("invalid auth token");
+  expect(() => tokens.userForToken(token)).toThrow("invalid auth token");
 });
 
 test("a token with any other character is refused", () => {
   const { tokens, token } = loggedIn();
   for (let at = 0; at < token.length; at += 1) {
     const changed = token.slice(0, at) + (token[at] === "A" ? "B" : "A") + token.slice(at + 1);
-    expect(() => tokens.userOf(changed)).toThrow("invalid auth token");
+    expect(() => tokens.userForToken(changed)).toThrow("invalid auth token");
   }
   for (const changed of ["", ".", `${token}.`, `${token}A`, token.slice(0, -1), `.${token}`]) {
-    expect(() => tokens.userOf(changed)).toThrow("invalid auth token");
+    expect(() => tokens.userForToken(changed)).toThrow("invalid auth token");
   }
 });
 
@@ -85,12 +85,12 @@ test.each([{}, { isRenewedByUse: true }, { jwt: UNSIGNED }])(
       const tokens = new Tokens(machine, () => time.nowMs, DAY_MS, options);
       time.nowMs += aheadMs;
       const token = tokens.issue("ann", machine.auth.users.get("ann")?.passwordRevision ?? 0);
-      expect(tokens.userOf(token)).toBe("ann");
+      expect(tokens.userForToken(token)).toBe("ann");
       time.nowMs -= aheadMs;
-      if (aheadMs === 30_000) expect(tokens.userOf(token)).toBe("ann");
-      else expect(() => tokens.userOf(token)).toThrow("invalid auth token");
+      if (aheadMs === 30_000) expect(tokens.userForToken(token)).toBe("ann");
+      else expect(() => tokens.userForToken(token)).toThrow("invalid auth token");
       time.nowMs += Math.max(DAY_MS, aheadMs);
-      expect(() => tokens.userOf(token)).toThrow("invalid auth token");
+      expect(() => tokens.userForToken(token)).toThrow("invalid auth token");
     }
   },
 );
@@ -113,8 +113,8 @@ test.each([{}, { jwt: UNSIGNED }])(
       if (writesAhead) log.compact(log.revision);
       const good = logIn();
       log.put("k", "", time.nowMs + 9 * DAY_MS);
-      expect(() => at(9.5).userOf(early)).toThrow("invalid auth token");
-      expect(at(9.5).userOf(good)).toBe("ann");
+      expect(() => at(9.5).userForToken(early)).toThrow("invalid auth token");
+      expect(at(9.5).userForToken(good)).toBe("ann");
     }
   },
 );
@@ -122,6 +122,6 @@ test.each([{}, { jwt: UNSIGNED }])(
 test("more invalid tokens than a server remembers are all refused, and do not harm a valid one", () => {
   const { tokens, token } = loggedIn();
   for (let count = 0; count < 2000; count++)
-    expect(() => tokens.userOf(`forged${count}`)).toThrow("invalid auth token");
-  expect(tokens.userOf(token)).toBe("ann");
+    expect(() => tokens.userForToken(`forged${count}`)).toThrow("invalid auth token");
+  expect(tokens.userForToken(token)).toBe("ann");
 });

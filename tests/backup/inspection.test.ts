@@ -1,7 +1,11 @@
 import { expect, test } from "bun:test";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
-import { inspectServer, isSound, type ServerInspection } from "../../src/backup/inspection.ts";
+import {
+  inspectServer,
+  isUndamagedAndStartable,
+  type ServerInspection,
+} from "../../src/backup/inspection.ts";
 import { logFileName, listServers } from "../../src/engine/storage/server-files.ts";
 import { decodeStateFile, encodeStateFile } from "../../src/engine/storage/state-file.ts";
 import { writeInspectedServer } from "../engine/storage/recovery/inspected-server.ts";
@@ -29,7 +33,7 @@ async function inspect(fs: FileSystem, isRunning = false): Promise<ServerInspect
     exists: (path) => fs.exists(path),
     bootId: () => fs.bootId(),
     identityOf: (path) => fs.identityOf(path),
-    stampOf: (path) => fs.stampOf(path),
+    metadataOf: (path) => fs.metadataOf(path),
     readFile: (path) => fs.readFile(path),
     listDirectory: (path) => fs.listDirectory(path),
     openRead: (path) => fs.openRead(path),
@@ -54,7 +58,7 @@ async function flipBit(fs: FileSystem, path: string, offset: number): Promise<vo
 
 test("the inspection of a sound server shows the content of each file", async () => {
   const inspection = await inspect(await server());
-  expect(isSound(inspection)).toBe(true);
+  expect(isUndamagedAndStartable(inspection)).toBe(true);
   expect(inspection.start).toEqual({ kind: "starts", repairs: [] });
   const [state, snapshot, first, ...others] = inspection.files;
   expect(state).toMatchObject({ path: STATE, content: { kind: "state", state: { identity: IDENTITY } } });
@@ -85,7 +89,7 @@ test("P3, P7: a torn write and left-over files are repairs of the next start, no
   await fs.writeFile(last, Buffer.concat([(await fs.readFile(last)) ?? torn, torn]));
   await fs.writeFile(`${SNAPSHOT}.part`, Buffer.from("left over"));
   const inspection = await inspect(fs);
-  expect(isSound(inspection)).toBe(true);
+  expect(isUndamagedAndStartable(inspection)).toBe(true);
   expect(inspection.start).toEqual({
     kind: "starts",
     repairs: [expect.stringContaining(".part"), expect.stringContaining("torn write of 25 bytes")],
@@ -97,7 +101,7 @@ test("P4: all damaged and missing files are listed", async () => {
   await flipBit(fs, SNAPSHOT, 300);
   await fs.removeFile(FIRST);
   const inspection = await inspect(fs);
-  expect(isSound(inspection)).toBe(false);
+  expect(isUndamagedAndStartable(inspection)).toBe(false);
   expect(inspection.start.kind).toBe("refuses");
   const damage = inspection.files.flatMap((file) => (file.damage === null ? [] : [file.damage.message]));
   expect(damage).toEqual([
@@ -117,7 +121,11 @@ longTest(
       const before = Buffer.from((await fs.readFile(path)) ?? []);
       for (let offset = 0; offset < before.length; offset += 5) {
         await flipBit(fs, path, offset);
-        expect([path, offset, isSound(await inspect(fs))]).toEqual([path, offset, isOptional]);
+        expect([path, offset, isUndamagedAndStartable(await inspect(fs))]).toEqual([
+          path,
+          offset,
+          isOptional,
+        ]);
         await fs.writeFile(path, before);
       }
     }
@@ -140,7 +148,7 @@ test("P7: a server without its state file is reported as unable to start", async
 
 test("P10: no start is predicted for a running server", async () => {
   const inspection = await inspect(await server(), true);
-  expect([inspection.start, isSound(inspection)]).toEqual([{ kind: "running" }, true]);
+  expect([inspection.start, isUndamagedAndStartable(inspection)]).toEqual([{ kind: "running" }, true]);
 });
 
 test("a server that is not known to run, and replaces its files during the inspection, is not called damaged", async () => {
@@ -149,12 +157,12 @@ test("a server that is not known to run, and replaces its files during the inspe
   const state = decodeStateFile(STATE, current);
   const snapshot = "snapshot-4.jsonl";
   await fs.writeFile(STATE, encodeStateFile({ ...state, snapshot }));
-  expect(isSound(await inspect(fs))).toBe(false);
+  expect(isUndamagedAndStartable(await inspect(fs))).toBe(false);
 
   const openRead = fs.openRead.bind(fs);
   fs.openRead = async (path) => {
     if (path.endsWith(snapshot)) await fs.writeFile(STATE, current);
     return openRead(path);
   };
-  expect(isSound(await inspect(fs))).toBe(true);
+  expect(isUndamagedAndStartable(await inspect(fs))).toBe(true);
 });

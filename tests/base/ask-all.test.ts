@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { answersOf, askAll } from "../../src/base/ask-all.ts";
+import { successfulAnswers, askAll } from "../../src/base/ask-all.ts";
 import { RaftKvError } from "../../src/base/errors.ts";
 
 test("answers, refusals and silence stay apart, in the order of the members", async () => {
@@ -15,7 +15,7 @@ test("answers, refusals and silence stay apart, in the order of the members", as
     return replies[id];
   });
   expect(outcomes).toEqual(replies.map((answer, member) => ({ member, answer })));
-  expect(answersOf(outcomes)).toEqual([false, []]);
+  expect(successfulAnswers(outcomes)).toEqual([false, []]);
 });
 
 test("a bug does not count as a member that is down", async () => {

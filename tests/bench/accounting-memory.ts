@@ -71,7 +71,7 @@ const accounting = new Accounting({
 let grownMb = 0;
 for (let index = 0; index < PREFIXES; index++) {
   calls.number = index % CLIENTS;
-  calls.ended("/etcdserverpb.KV/Range", callOf(index), STATUS.ok, 1);
+  calls.reportCallEnded("/etcdserverpb.KV/Range", callOf(index), STATUS.ok, 1);
   // Four times in a second, because the tables shrink whenever they are full.
   if ((index + 1) % (PREFIXES / SECONDS / 4) !== 0) continue;
   grownMb = Math.max(grownMb, heapMb() - beforeMb);

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { callDirectly } from "../../src/client-core/direct.ts";
+import { callWithLoginRetry } from "../../src/client-core/direct.ts";
 import { Login, type Account } from "../../src/client-core/login.ts";
 import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
 import { errorOfStatus } from "../../src/net/rpc-client.ts";
@@ -31,7 +31,7 @@ function setUp(...passwords: string[]) {
     };
     const authenticate = ({ password }: Account) => answer(password, FAILURES[password]);
     const [{ status }] = await Promise.allSettled([
-      callDirectly(() => answer("call", refusals.shift()), login, authenticate),
+      callWithLoginRetry(() => answer("call", refusals.shift()), login, authenticate),
     ]);
     return [...sent, status].join(" ");
   };
@@ -89,5 +89,5 @@ test("a call with only a certificate is sent again if etcd's users have changed 
   expect(await setUp("right").call(old)).toBe("call right call fulfilled");
   const answers = [() => Promise.reject(errorOfStatus("a", old, false))];
   const send = async (): Promise<string> => answers.pop()?.() ?? "ok";
-  expect(await callDirectly(send, null, () => expect.unreachable())).toBe("ok");
+  expect(await callWithLoginRetry(send, null, () => expect.unreachable())).toBe("ok");
 });

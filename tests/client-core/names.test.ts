@@ -40,14 +40,15 @@ test.each(["keeps", "rotates"])(
     };
     const connection: FailoverConnection = new FailoverConnection({
       grpc,
-      dial: (address, round) => new SocketChannel(grpc, address, { lookUp, secure: null, round }),
-      headersOf: () => ({}),
+      dial: (address, round) =>
+        new SocketChannel(grpc, address, { lookUp, tlsHandshake: null, dialRound: round }),
+      metadataFor: () => ({}),
       addresses: [`members:${port}`],
       login: null,
       timeoutMs: 60_000,
     });
     stack.defer(() => connection.close());
-    const answer = connection.write(RPCS.revoke, { ID: 1 }, connection.budgetOf());
+    const answer = connection.write(RPCS.revoke, { ID: 1 }, connection.newBudget());
     expect(await answer.catch(({ code }) => code)).toBe("leaseExpired");
   },
 );

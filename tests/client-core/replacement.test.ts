@@ -1,7 +1,7 @@
 import { Metadata } from "@grpc/grpc-js";
 import { expect, test } from "bun:test";
-import { failureOf } from "../../src/client-core/failure.ts";
-import { ReplacementDetector } from "../../src/client-core/replacement.ts";
+import { toAttemptFailure } from "../../src/client-core/failure.ts";
+import { ClusterReplacementDetector } from "../../src/client-core/replacement.ts";
 import { STATUS } from "../../src/net/grpc/status.ts";
 
 test.each([
@@ -10,14 +10,14 @@ test.each([
   ["no leader served the call in time", false],
   ["connection refused", true],
 ])("after %p, a foreign cluster counts as the replacement: %p", (details, isReplaced) => {
-  const detector = new ReplacementDetector(["a", "b"]);
-  detector.recordOwn("a");
-  expect(detector.recordForeign("a", 0)).toBe(false);
+  const detector = new ClusterReplacementDetector(["a", "b"]);
+  detector.recordOwnCluster("a");
+  expect(detector.recordOtherCluster("a", 0)).toBe(false);
   const cause = Object.assign(new Error(details), {
     code: STATUS.unavailable,
     details,
     metadata: new Metadata(),
   });
-  detector.recordFailure(failureOf(cause, { address: "b", isRaftKv: true }).error);
-  expect(detector.recordForeign("a", 5000)).toBe(isReplaced);
+  detector.recordFailure(toAttemptFailure(cause, { address: "b", isRaftKv: true }).error);
+  expect(detector.recordOtherCluster("a", 5000)).toBe(isReplaced);
 });

@@ -1,13 +1,13 @@
 import { expect, test } from "bun:test";
-import { CHECK_MS, SilenceDetector } from "../../src/client-core/silence.ts";
+import { LIVENESS_CHECK_INTERVAL_MS, SilenceDetector } from "../../src/client-core/silence.ts";
 
 test("a download excuses silence only until it is answered", () => {
-  const silence = new SilenceDetector(CHECK_MS);
+  const silence = new SilenceDetector(LIVENESS_CHECK_INTERVAL_MS);
   const receivedBytes = 1_000_000;
   const isTooLongAfterTwoChecks = (): boolean => {
     silence.check(receivedBytes);
     silence.check(receivedBytes);
-    return silence.isTooLong;
+    return silence.hasTimedOut;
   };
   expect(isTooLongAfterTwoChecks()).toBe(false);
   silence.recordAnswer();

@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { defined } from "../../src/base/assert.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { Random } from "../../src/base/random.ts";
-import { META, metaChecksum, PAGE_HEADER_BYTES } from "../../src/etcd-files/bbolt/page.ts";
+import { META_OFFSETS, metaChecksum, PAGE_HEADER_BYTES } from "../../src/etcd-files/bbolt/page.ts";
 import { needsConversion, replaceEtcdFiles } from "../../src/etcd-files/conversion-files.ts";
 import {
   convertedInitialState,
@@ -11,7 +11,7 @@ import {
   type ConvertedCluster,
 } from "../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory } from "../../src/etcd-files/data-directory.ts";
-import { loggedChangeOf } from "../../src/etcd-files/logged-change.ts";
+import { classifyWalEntry } from "../../src/etcd-files/logged-change.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
 import { createServerStorage, openServerStorage } from "../../src/engine/storage/server-storage.ts";
 import { longTest } from "../long-test.ts";
@@ -105,7 +105,7 @@ describe("a conversion", async () => {
   longTest("O3 survives a crash at every step, and leaves etcd's files unchanged", async () => {
     const whole = before.durableCopy().mount();
     await convert(whole, "/b");
-    for (let step = 0; step < whole.operations; step++) {
+    for (let step = 0; step < whole.operationCount; step++) {
       const [disk, random] = [before.durableCopy(), new Random(step)];
       // The names of a copy are not durable yet.
       disk.crash(() => true);
@@ -192,8 +192,8 @@ describe("a conversion", async () => {
     const fs = before.durableCopy().mount();
     const database = await bytesOf(fs, "/b/member/snap/db");
     const meta = database.subarray(PAGE_HEADER_BYTES);
-    meta.writeBigUInt64LE(meta.readBigUInt64LE(META.transaction) + 2n, META.transaction);
-    meta.writeBigUInt64LE(metaChecksum(meta), META.checksum);
+    meta.writeBigUInt64LE(meta.readBigUInt64LE(META_OFFSETS.transaction) + 2n, META_OFFSETS.transaction);
+    meta.writeBigUInt64LE(metaChecksum(meta), META_OFFSETS.checksum);
     const commit = (): Promise<void> => fs.writeFile("/b/member/snap/db", database);
     await expect(convert(fs, "/b", commit)).rejects.toThrow("etcd is still writing");
     expect(await fs.listDirectory("/b")).toEqual(["member"]);
@@ -208,7 +208,7 @@ describe("a conversion", async () => {
       const create = (): Promise<void> =>
         createServerStorage(fs, "/b", { clusterId: "c", serverId: 1, members: [] });
       await expect(replaceEtcdFiles(fs, etcd, create)).rejects.toThrow();
-      isDone = fs.operations <= step;
+      isDone = fs.operationCount <= step;
       disk.crash(() => true);
       expect(await needsConversion(disk.mount(), "/b")).toBe(true);
     }
@@ -257,7 +257,7 @@ describe("a conversion", async () => {
 
 /** Returns what an entry changes whose request has this field. */
 function of(field: number, request: Buffer): unknown {
-  return loggedChangeOf(
+  return classifyWalEntry(
     encodeMessage([
       [
         4,
@@ -285,7 +285,7 @@ test("an entry of etcd's log counts as a write unless it is known to be somethin
   expect([4, 5, 6, 1100, 12_345].map((field) => of(field, message))).toEqual(
     ["keys", "keys", "keys", "write", "write"].map((kind) => ({ kind })),
   );
-  expect([of(1012, message), of(2, v2Put("/0/version")), loggedChangeOf(Buffer.alloc(0))]).toEqual([
+  expect([of(1012, message), of(2, v2Put("/0/version")), classifyWalEntry(Buffer.alloc(0))]).toEqual([
     null,
     null,
     null,

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { defined } from "../../src/base/assert.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
-import { bboltFile, boltEntryOf } from "../../src/etcd-files/bbolt/bulk-writer.ts";
+import { streamBboltFile, boltEntryOf } from "../../src/etcd-files/bbolt/bulk-writer.ts";
 import { BoltReader } from "../../src/etcd-files/bbolt/reader.ts";
 import { convertedCluster, convertedMembers } from "../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory, type EtcdDirectory } from "../../src/etcd-files/data-directory.ts";
@@ -64,7 +64,7 @@ describe.each(["3.4.23", "3.7.4"])("a fence of etcd %s", async (version) => {
       ...Object.fromEntries(Object.values(BUCKETS).map((name) => [name, copyOf(name)])),
       [BUCKETS.alarm]: () => keys.toSorted().map((key) => boltEntryOf(key, Buffer.alloc(0))),
     };
-    const chunks = [...bboltFile(buckets, 1000)].filter((chunk) => chunk !== null);
+    const chunks = [...streamBboltFile(buckets, 1000)].filter((chunk) => chunk !== null);
     await fs.writeFile(path, Buffer.concat(chunks.map(({ bytes }) => bytes)));
     return openEtcdDirectory(fs, MEMBER);
   }

@@ -1,21 +1,21 @@
 import { describe, expect, test } from "bun:test";
 import { Tokens } from "../../src/auth/tokens.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
-import { bboltFile, boltEntryOf } from "../../src/etcd-files/bbolt/bulk-writer.ts";
+import { streamBboltFile, boltEntryOf } from "../../src/etcd-files/bbolt/bulk-writer.ts";
 import type { AuthState } from "../../src/engine/kv/auth/auth-state.ts";
 import { defined } from "../../src/base/assert.ts";
 import { Random } from "../../src/base/random.ts";
 import { FULL_KEY_RANGE, type RevisionStore } from "../../src/engine/kv/store/revision-store.ts";
 import { initialConfiguration } from "../../src/engine/raft/configuration.ts";
-import { readBackupFile, readBumpedBackup } from "../../src/backup/backup-file.ts";
+import { readBackupFile, readBackupAndBumpRevision } from "../../src/backup/backup-file.ts";
 import {
-  BRANCH_ELEMENT,
-  BRANCH_PAGE,
-  FREELIST_PAGE,
-  LEAF_ELEMENT,
-  META,
-  META_PAGE,
-  PAGE,
+  BRANCH_ELEMENT_OFFSETS,
+  BRANCH_PAGE_FLAG,
+  FREELIST_PAGE_FLAG,
+  LEAF_ELEMENT_OFFSETS,
+  META_OFFSETS,
+  META_PAGE_FLAG,
+  PAGE_HEADER_OFFSETS,
   PAGE_HEADER_BYTES,
 } from "../../src/etcd-files/bbolt/page.ts";
 import { BoltReader } from "../../src/etcd-files/bbolt/reader.ts";
@@ -38,7 +38,7 @@ const IDENTITY = { clusterId: "new", serverId: 0, members: initialConfiguration(
 /** Restores a file, and resolves to the state that a start of the server finds. */
 async function restored(fs: FileSystem, path: string, bump = 0, directory = "/state"): Promise<KvState> {
   {
-    await using backup = await readBumpedBackup(fs, path, bump);
+    await using backup = await readBackupAndBumpRevision(fs, path, bump);
     await createServerStorage(fs, directory, IDENTITY, restoredInitialState(backup, IDENTITY));
   }
   const { storage, recovered } = await openServerStorage(fs, directory, 0);
@@ -144,9 +144,9 @@ describe("a database without a SHA-256", async () => {
   test("is refused if a page is its own child", async () => {
     const bytes = Buffer.from(sound);
     for (const id of pages.filter(
-      (each) => sound.readUInt16LE(each * PAGE_BYTES + PAGE.flags) === BRANCH_PAGE,
+      (each) => sound.readUInt16LE(each * PAGE_BYTES + PAGE_HEADER_OFFSETS.flags) === BRANCH_PAGE_FLAG,
     )) {
-      bytes.writeBigUInt64LE(BigInt(id), id * PAGE_BYTES + PAGE_HEADER_BYTES + BRANCH_ELEMENT.child);
+      bytes.writeBigUInt64LE(BigInt(id), id * PAGE_BYTES + PAGE_HEADER_BYTES + BRANCH_ELEMENT_OFFSETS.child);
     }
     await fs.writeFile("/cyclic", bytes);
     await expect(readBackupFile(fs, "/cyclic")).rejects.toThrow(/byte \d+: page \d+ is used twice/);
@@ -187,13 +187,13 @@ describe("a database without a SHA-256", async () => {
     const file = await fs.openRead("/sound");
     const bolt = file && new BoltReader("/sound", file);
     expect(bolt?.get(BUCKETS.cluster, CLUSTER_KEYS.version)?.value.toString()).toBe("3.7.0");
-    expect(sound.readUInt16LE(PAGE.flags)).toBe(META_PAGE);
-    const freelist = sound.readBigUInt64LE(PAGE_HEADER_BYTES + META.freelist);
+    expect(sound.readUInt16LE(PAGE_HEADER_OFFSETS.flags)).toBe(META_PAGE_FLAG);
+    const freelist = sound.readBigUInt64LE(PAGE_HEADER_BYTES + META_OFFSETS.freelist);
     const flags =
       freelist === NO_FREELIST
-        ? FREELIST_PAGE
-        : sound.readUInt16LE(Number(freelist) * PAGE_BYTES + PAGE.flags);
-    expect(flags).toBe(FREELIST_PAGE);
+        ? FREELIST_PAGE_FLAG
+        : sound.readUInt16LE(Number(freelist) * PAGE_BYTES + PAGE_HEADER_OFFSETS.flags);
+    expect(flags).toBe(FREELIST_PAGE_FLAG);
   });
 });
 
@@ -202,10 +202,10 @@ test.each([0, 0xffff])("a leaf that claims %d items is refused, not skipped", as
     boltEntryOf(`${1000 + n}`, Buffer.from(`value ${n}`.padEnd(100))),
   );
   const bytes = Buffer.concat(
-    [...bboltFile({ items: () => entries }, 1000)].flatMap((chunk) => chunk?.bytes ?? []),
+    [...streamBboltFile({ items: () => entries }, 1000)].flatMap((chunk) => chunk?.bytes ?? []),
   );
   const page = Math.floor(bytes.indexOf("value 100") / PAGE_BYTES) * PAGE_BYTES;
-  bytes.writeUInt16LE(count, page + PAGE.count);
+  bytes.writeUInt16LE(count, page + PAGE_HEADER_OFFSETS.count);
   const fs = new MemoryDisk().mount();
   await fs.writeFile("/db", bytes);
   const bolt = new BoltReader("/db", defined(await fs.openRead("/db"), "it was written"));
@@ -213,13 +213,13 @@ test.each([0, 0xffff])("a leaf that claims %d items is refused, not skipped", as
 });
 
 test.each([
-  ["is not marked as a bucket", LEAF_ELEMENT.flags],
-  ["is too short for a bucket", LEAF_ELEMENT.valueLength],
+  ["is not marked as a bucket", LEAF_ELEMENT_OFFSETS.flags],
+  ["is too short for a bucket", LEAF_ELEMENT_OFFSETS.valueLength],
 ])("an item of the root that %s is refused", async (_, field) => {
   const bytes = Buffer.concat(
-    [...bboltFile({ items: () => [] }, 1000)].flatMap((chunk) => chunk?.bytes ?? []),
+    [...streamBboltFile({ items: () => [] }, 1000)].flatMap((chunk) => chunk?.bytes ?? []),
   );
-  const root = Number(bytes.readBigUInt64LE(PAGE_HEADER_BYTES + META.root));
+  const root = Number(bytes.readBigUInt64LE(PAGE_HEADER_BYTES + META_OFFSETS.root));
   bytes.writeUInt32LE(0, root * PAGE_BYTES + PAGE_HEADER_BYTES + field);
   const fs = new MemoryDisk().mount();
   await fs.writeFile("/db", bytes);
@@ -269,7 +269,9 @@ describe("a database with other items", () => {
       );
       return [name, () => entries] as const;
     });
-    const chunks = [...bboltFile(Object.fromEntries(buckets), 1000)].flatMap((chunk) => chunk?.bytes ?? []);
+    const chunks = [...streamBboltFile(Object.fromEntries(buckets), 1000)].flatMap(
+      (chunk) => chunk?.bytes ?? [],
+    );
     await fs.writeFile("/changed", Buffer.concat(chunks));
     return restored(fs, "/changed");
   }
@@ -333,13 +335,13 @@ describe("a database with other items", () => {
     const machine = { auth: (await changed(BUCKETS.users, () => [["root", root]])).auth };
     const tokens = new Tokens(machine, () => 0, 1000);
     const early = tokens.issue("root", machine.auth.revision);
-    expect(() => tokens.userOf(early)).toThrow("invalid auth token");
+    expect(() => tokens.userForToken(early)).toThrow("invalid auth token");
     machine.auth = machine.auth.withChange({
       kind: "addUser",
       user: "ann",
       passwordHash: "salted",
     }) as AuthState;
-    expect(() => tokens.userOf(early)).toThrow("invalid auth token");
-    expect(tokens.userOf(tokens.issue("ann", machine.auth.revision))).toBe("ann");
+    expect(() => tokens.userForToken(early)).toThrow("invalid auth token");
+    expect(tokens.userForToken(tokens.issue("ann", machine.auth.revision))).toBe("ann");
   });
 });

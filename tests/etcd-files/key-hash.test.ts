@@ -2,9 +2,9 @@ import { expect, test } from "bun:test";
 import { crc32c } from "../../src/base/crc/crc32c.ts";
 import type { Command } from "../../src/engine/kv/commands/command.ts";
 import { indexHash } from "../../src/engine/kv/state/index-hash.ts";
-import { complete, Pace } from "../../src/engine/kv/steps.ts";
-import { keyEntries } from "../../src/etcd-files/key-entries.ts";
-import { keyHash } from "../../src/etcd-files/key-hash.ts";
+import { runAllSteps, WorkBudget } from "../../src/engine/kv/steps.ts";
+import { keyBucketEntries } from "../../src/etcd-files/key-entries.ts";
+import { computeEtcdHashKv } from "../../src/etcd-files/key-hash.ts";
 import { put, putMany } from "../engine/kv/command-arbitrary.ts";
 import { applyAll, machineAfter } from "../engine/kv/machines.ts";
 import { tidy } from "../engine/kv/stores.ts";
@@ -46,11 +46,11 @@ test.each([
   const machine = machineAfter(LOG);
   const { store } = machine;
   applyAll(machine, [{ kind: "compact", revision, ...NO_IDS }]);
-  const begun = Object.keys(expected).map((at) => keyHash(machine, Number(at), new Pace(1)));
+  const begun = Object.keys(expected).map((at) => computeEtcdHashKv(machine, Number(at), new WorkBudget(1)));
   const first = begun.map((steps) => steps.next());
   applyAll(machine, [put("f", "7"), { kind: "compact", revision: 11, ...NO_IDS }]);
   tidy(store);
-  const hashes = begun.map((steps, at) => first[at]?.value ?? complete(steps));
+  const hashes = begun.map((steps, at) => first[at]?.value ?? runAllSteps(steps));
   expect(hashes).toEqual(Object.values(expected));
   expect(store.segments.pins.size).toBe(0);
 });
@@ -60,7 +60,7 @@ test("the hash of the index tells every change of a key, but not what is freed",
   const hashAfter = (...last: Command[]): number => {
     const machine = machineAfter([...LOG, many, ...last]);
     tidy(machine.store);
-    return complete(indexHash(machine, machine.revision, new Pace(7)));
+    return runAllSteps(indexHash(machine, machine.revision, new WorkBudget(7)));
   };
   const changes = ["f", "k7", "k99", "z"].flatMap((key) => [put(key, "1"), put(key, "2")]);
   expect(new Set(changes.map((change) => hashAfter(change))).size).toBe(changes.length);
@@ -72,11 +72,11 @@ test("the hash of long runs is that of their entries one by one", () => {
     [5000, 30_000, 70_001, 600_000, 3].map((length) => put("a", "v".repeat(length))),
   );
   let expected = crc32c(Buffer.from("key"));
-  for (const entry of keyEntries(machine.freezeStore(), new Uint32Array(0))) {
+  for (const entry of keyBucketEntries(machine.freezeStore(), new Uint32Array(0))) {
     const bytes = Buffer.alloc(entry.keyBytes + entry.valueBytes);
     entry.writeKey(bytes, 0);
     entry.writeValue(bytes, entry.keyBytes);
     expected = crc32c(bytes, expected);
   }
-  expect(complete(keyHash(machine, machine.revision, new Pace(1)))).toBe(expected);
+  expect(runAllSteps(computeEtcdHashKv(machine, machine.revision, new WorkBudget(1)))).toBe(expected);
 });

@@ -2,7 +2,7 @@
 import { integerTag } from "../../src/base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
-import { fieldOf } from "../../src/etcd-files/items.ts";
+import { findProtoField } from "../../src/etcd-files/items.ts";
 import { bytesOf } from "./recorded.ts";
 
 export const LOG = "wal/0000000000000000-0000000000000000.wal";
@@ -28,7 +28,7 @@ export async function appendToLog(
   let [end, checksum] = [0, 0];
   while (end < log.length && log.readUInt32LE(end) > 0) {
     const record = log.subarray(end + 8, end + 8 + log.readUInt32LE(end));
-    checksum = fieldOf(record, integerTag(2))?.integer() ?? 0;
+    checksum = findProtoField(record, integerTag(2))?.integer() ?? 0;
     end += 8 + record.length + (log.readUInt8(end + 7) & 7);
   }
   const frames = requests.flatMap((request, at) => {

@@ -3,8 +3,8 @@ import { createLogger } from "../../src/base/observability/logger.ts";
 import { KvStateMachine } from "../../src/engine/kv/state-machine.ts";
 import { needsConversion } from "../../src/etcd-files/conversion-files.ts";
 import {
-  followPlaceholderDb,
-  planPlaceholderDb,
+  reconcileWithPlaceholderDb,
+  markPlaceholderDbNeeded,
   writePlaceholderDb,
 } from "../../src/etcd-files/member-directory.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
@@ -22,7 +22,7 @@ function create(fs: FileSystem, clusterId: string): Promise<void> {
 
 async function createWithPlaceholderDb(fs: FileSystem, id: string): Promise<FileSystem> {
   await create(fs, id);
-  await planPlaceholderDb(fs, "/d");
+  await markPlaceholderDbNeeded(fs, "/d");
   await writePlaceholderDb(fs, "/d", id);
   return fs;
 }
@@ -36,9 +36,9 @@ async function clusterIn(fs: FileSystem, directory: string): Promise<string> {
 test("files at cluster version 1 get no member/, which 08cada9 refuses, and are not set aside for that", async () => {
   const fs = new MemoryDisk().mount();
   await create(fs, "a");
-  await planPlaceholderDb(fs, "/d");
+  await markPlaceholderDbNeeded(fs, "/d");
   await new PlaceholderDb(fs, "/d", new KvStateMachine(), createLogger("server")).update();
-  expect(await followPlaceholderDb(fs, "/d", "x")).toEqual(NO_MOVES);
+  expect(await reconcileWithPlaceholderDb(fs, "/d", "x")).toEqual(NO_MOVES);
   expect(await fs.listDirectory("/d")).toEqual(["raftkv-id", "server_0", "server_0.json"]);
 });
 
@@ -46,7 +46,7 @@ test("files of 08cada9 get a stand-in only in a member/ that the operator has ma
   const fs = new MemoryDisk().mount();
   await create(fs, "a");
   await writePlaceholderDb(fs, "/d", "a");
-  expect(await followPlaceholderDb(fs, "/d", "x")).toEqual(NO_MOVES);
+  expect(await reconcileWithPlaceholderDb(fs, "/d", "x")).toEqual(NO_MOVES);
   expect(await fs.listDirectory("/d")).toEqual(["server_0", "server_0.json"]);
   await fs.makeDirectory("/d/member");
   expect(await needsConversion(fs, "/d")).toBe(false);
@@ -56,15 +56,15 @@ test("files of 08cada9 get a stand-in only in a member/ that the operator has ma
 
 test("the files stay while member/ does, and are set aside when it is emptied", async () => {
   const fs = await createWithPlaceholderDb(new MemoryDisk().mount(), "a");
-  expect([await followPlaceholderDb(fs, "/d", "x"), await needsConversion(fs, "/d")]).toEqual([
+  expect([await reconcileWithPlaceholderDb(fs, "/d", "x"), await needsConversion(fs, "/d")]).toEqual([
     NO_MOVES,
     false,
   ]);
   await fs.removeFile("/d/member/snap/db");
   const { storage } = await openServerStorage(fs, "/d", 0);
-  await expect(followPlaceholderDb(fs, "/d", "x")).rejects.toThrow("another process has locked it");
+  await expect(reconcileWithPlaceholderDb(fs, "/d", "x")).rejects.toThrow("another process has locked it");
   await storage.close();
-  await followPlaceholderDb(fs, "/d", "x");
+  await reconcileWithPlaceholderDb(fs, "/d", "x");
   expect(await fs.listDirectory("/d")).toEqual(["member", "raftkv-set-aside-a"]);
   expect(await needsConversion(fs, "/d")).toBe(false);
   expect(await clusterIn(fs, "/d/raftkv-set-aside-a")).toBe("a");
@@ -74,29 +74,33 @@ test("files of etcd in the place of member/ are converted", async () => {
   const fs = await createWithPlaceholderDb((await etcdDisk("3.7.4", "/restored")).mount(), "a");
   await fs.rename("/d/member", "/old");
   await fs.rename("/restored/member", "/d/member");
-  expect(await followPlaceholderDb(fs, "/d", "x")).toMatchObject({ setAside: "/d/raftkv-set-aside-a" });
+  expect(await reconcileWithPlaceholderDb(fs, "/d", "x")).toMatchObject({
+    setAside: "/d/raftkv-set-aside-a",
+  });
   expect(await needsConversion(fs, "/d")).toBe(true);
 });
 
 test("a member that has rejoined does not get its older files back", async () => {
   const fs = await createWithPlaceholderDb(new MemoryDisk().mount(), "a");
   await fs.rename("/d/member", "/old");
-  await followPlaceholderDb(fs, "/d", "x");
+  await reconcileWithPlaceholderDb(fs, "/d", "x");
   await create(fs, "a");
-  await planPlaceholderDb(fs, "/d");
+  await markPlaceholderDbNeeded(fs, "/d");
   await writePlaceholderDb(fs, "/d", "b");
   await fs.rename("/d/member", "/new");
   await fs.rename("/old", "/d/member");
-  await expect(followPlaceholderDb(fs, "/d", "x")).rejects.toThrow("writes could be lost");
+  await expect(reconcileWithPlaceholderDb(fs, "/d", "x")).rejects.toThrow("writes could be lost");
   expect([await clusterIn(fs, "/d"), await clusterIn(fs, "/d/raftkv-set-aside-a")]).toEqual(["a", "a"]);
 });
 
 test("a start that needs the data does not set it aside", async () => {
   const fs = await createWithPlaceholderDb(new MemoryDisk().mount(), "a");
   await fs.rename("/d/member", "/old");
-  await expect(followPlaceholderDb(fs, "/d", "x", true)).rejects.toThrow('delete "member" and "raftkv-id"');
+  await expect(reconcileWithPlaceholderDb(fs, "/d", "x", true)).rejects.toThrow(
+    'delete "member" and "raftkv-id"',
+  );
   await fs.removeFile("/d/raftkv-id");
-  expect([await followPlaceholderDb(fs, "/d", "x", true), await clusterIn(fs, "/d")]).toEqual([
+  expect([await reconcileWithPlaceholderDb(fs, "/d", "x", true), await clusterIn(fs, "/d")]).toEqual([
     NO_MOVES,
     "a",
   ]);
@@ -106,11 +110,11 @@ test("a copy of member/ alone is refused, and so is a damaged one", async () => 
   const fs = await createWithPlaceholderDb(new MemoryDisk().mount(), "a");
   await fs.makeDirectory("/e");
   await fs.rename("/d/member", "/e/member");
-  await expect(followPlaceholderDb(fs, "/e", "x")).rejects.toThrow("has no data itself");
+  await expect(reconcileWithPlaceholderDb(fs, "/e", "x")).rejects.toThrow("has no data itself");
   await fs.rename("/e/member", "/d/member");
   for (const size of [0, 1024]) {
     await fs.writeFile("/d/member/snap/db", new Uint8Array(size));
-    await expect(followPlaceholderDb(fs, "/d", "x")).rejects.toThrow("is damaged");
+    await expect(reconcileWithPlaceholderDb(fs, "/d", "x")).rejects.toThrow("is damaged");
   }
   expect(await clusterIn(fs, "/d")).toBe("a");
 });
@@ -123,17 +127,17 @@ longTest.each([
     const disk = new MemoryDisk();
     const first = await createWithPlaceholderDb(disk.mount(), "a");
     await first.rename("/d/member", "/old");
-    await followPlaceholderDb(first, "/d", "x");
+    await reconcileWithPlaceholderDb(first, "/d", "x");
     await createWithPlaceholderDb(first, "b");
     await first.rename("/d/member", "/new");
     await first.rename("/old", "/d/member");
     disk.crash(() => true);
     const dying = disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null));
-    isDone = (await followPlaceholderDb(dying, "/d", "x").catch(() => null)) !== null;
+    isDone = (await reconcileWithPlaceholderDb(dying, "/d", "x").catch(() => null)) !== null;
     disk.crash(() => keepsUnsynced);
     const fs = disk.mount();
-    await followPlaceholderDb(fs, "/d", "y");
-    expect(await followPlaceholderDb(fs, "/d", "z")).toEqual(NO_MOVES);
+    await reconcileWithPlaceholderDb(fs, "/d", "y");
+    expect(await reconcileWithPlaceholderDb(fs, "/d", "z")).toEqual(NO_MOVES);
     expect([await clusterIn(fs, "/d"), await clusterIn(fs, "/d/raftkv-set-aside-b")]).toEqual(["a", "b"]);
   }
 });

@@ -12,7 +12,7 @@ import { KvStateMachine } from "../../src/engine/kv/state-machine.ts";
 import { FULL_KEY_RANGE, type RevisionStore } from "../../src/engine/kv/store/revision-store.ts";
 import { readBackupFile, type Backup } from "../../src/backup/backup-file.ts";
 import {
-  bboltFile,
+  streamBboltFile,
   boltEntryOf,
   type Buckets,
   type FileChunk,
@@ -21,7 +21,7 @@ import { BoltReader } from "../../src/etcd-files/bbolt/reader.ts";
 import { BUCKETS, CLUSTER_KEYS } from "../../src/etcd-files/schema.ts";
 import { convertedCluster, convertedMembers } from "../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory } from "../../src/etcd-files/data-directory.ts";
-import { fieldOf } from "../../src/etcd-files/items.ts";
+import { findProtoField } from "../../src/etcd-files/items.ts";
 import { etcdSnapshot } from "../../src/etcd-files/snapshot-export.ts";
 import { inspectSnapshot } from "../../src/backup/inspection.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
@@ -127,7 +127,7 @@ async function readerOf(bytes: Buffer): Promise<BoltReader> {
 }
 
 function fileOf(buckets: Buckets): Buffer {
-  return Buffer.concat([...bboltFile(buckets, 100)].flatMap((chunk) => chunk?.bytes ?? []));
+  return Buffer.concat([...streamBboltFile(buckets, 100)].flatMap((chunk) => chunk?.bytes ?? []));
 }
 
 function shown({ key, value, createRevision, modRevision, version, lease }: KeyVersion): string {
@@ -220,8 +220,8 @@ test("an inspection names the users who need a new password for etcd", async () 
 test("only a user without a password has etcd's option no_password", async () => {
   const bolt = await readerOf(exported(machineAfter(USERS)));
   const options = Array.from(bolt.items(BUCKETS.users), ({ key, value }) => {
-    const fields = fieldOf(value, bytesTag(4))?.view() ?? Buffer.alloc(0);
-    return `${key} ${fieldOf(fields, integerTag(1))?.integer() ?? 0}`;
+    const fields = findProtoField(value, bytesTag(4))?.view() ?? Buffer.alloc(0);
+    return `${key} ${findProtoField(fields, integerTag(1))?.integer() ?? 0}`;
   });
   expect(options).toEqual(["ann 1", "root 0"]);
 });
@@ -234,7 +234,7 @@ test("G6: a damaged value ends the snapshot before its hash", () => {
   segment.values.markWritten(segment.values.size);
   segment.values.file = {
     readInto: (target, at, length) => void target.fill(0, at, at + length),
-    damaged() {
+    throwCorruption() {
       throw new RaftKvError("corruption", "a value is damaged");
     },
   };
@@ -289,7 +289,7 @@ test("B8: a data directory that etcdutl has made from the file keeps passwords t
 test("B8: a data directory that etcdutl has made from the file keeps the limits, at a cluster version that knows them", async () => {
   const limit: Limit = { scope: "prefix", name: "a/", keys: 1, isDryRun: false };
   const machine = new KvStateMachine();
-  machine.beginAt(3);
+  machine.setInitialClusterVersion(3);
   applyAll(machine, [command({ kind: "clusterInfo", change: { kind: "limit", limit } })]);
   const fs = (await etcdDisk("3.7.4", "/restored")).mount();
   await fs.writeFile("/restored/member/snap/db", exported(machine).subarray(0, -32));

@@ -7,7 +7,7 @@ import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
 import { retryReadRevisionOf } from "../../src/api/etcd/kv/repeated-read.ts";
 import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
 import { etcdRoutes } from "../../src/frontend/etcd-routes.ts";
-import { routedKeys, Router } from "../../src/frontend/router.ts";
+import { routerKeyHandlers, Router } from "../../src/frontend/router.ts";
 import type { ClientCall } from "../../src/net/grpc/client/client-call.ts";
 import { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { frameMessage, PREFIX_BYTES, lengthPrefixOf } from "../../src/net/grpc/message.ts";
@@ -46,9 +46,9 @@ beforeEach(async () => {
   current.set(fakes.cluster);
   const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: MIB };
   frontend = new RpcServer();
-  const router = new Router({ current, limits, requestTimeoutMs: 60_000 });
+  const router = new Router({ currentCluster: current, limits, requestTimeoutMs: 60_000 });
   frontend.addMethods(etcdRoutes(router, current, frontend.queue));
-  const { Get } = routedKeys(router);
+  const { Get } = routerKeyHandlers(router);
   frontend.add("FrontEnd", { Get } as Handlers<"FrontEnd">);
   const port = await freePorts(1);
   await frontend.listen(["127.0.0.1"], port);
@@ -85,14 +85,14 @@ class SlowCall {
   /** Resolves to "whole" if the answer is `expected`, or to the error. */
   async read(expected: Buffer): Promise<string> {
     this.#isReading = true;
-    this.call.allowMore();
+    this.call.replenishWindow();
     const error = await this.#ended.promise;
     return error ?? (Buffer.concat(this.chunks.splice(0)).equals(frameMessage(expected)) ? "whole" : "wrong");
   }
 
   bytes(bytes: Buffer): void {
     this.chunks.push(bytes);
-    if (this.#isReading) this.call.allowMore();
+    if (this.#isReading) this.call.replenishWindow();
   }
 
   ended({ error }: { readonly error: Error | null }): void {
@@ -126,7 +126,7 @@ function sendInPieces(call: ServerCall, response: Buffer): void {
     }
   }
   const release = (): void => void (madeBytes -= takenBytes < response.length ? takenBytes : 0);
-  call.sendLong({ byteLength: response.length, pieces: pieces(), release });
+  call.sendChunked({ byteLength: response.length, chunks: pieces(), release });
 }
 
 function serve(id: number, path: string, response: Buffer): void {

@@ -42,7 +42,7 @@ beforeEach(async () => {
   current = new CurrentCluster(NO_AUTHENTICATOR);
   current.set(fakes.cluster);
   const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: 1 << 20 };
-  const router = new Router({ current, limits, requestTimeoutMs: 1000 });
+  const router = new Router({ currentCluster: current, limits, requestTimeoutMs: 1000 });
   frontend = new RpcServer();
   frontend.addMethods(etcdRoutes(router, current, frontend.queue));
   const port = await freePorts(1);

@@ -2,9 +2,9 @@ import { expect, test } from "bun:test";
 import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { RaftKvError, type ErrorCode } from "../../src/base/errors.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
-import { frontEndService, noServerManager } from "../../src/api/native/frontend-service.ts";
+import { frontEndService, refusingServerManager } from "../../src/api/native/frontend-service.ts";
 import { Membership } from "../../src/leader-proxy/membership.ts";
-import { routedKeys, Router } from "../../src/frontend/router.ts";
+import { routerKeyHandlers, Router } from "../../src/frontend/router.ts";
 import { anonymousCall } from "../api/call-context.ts";
 import { FakeCluster } from "./fake-store.ts";
 import { journalService } from "../../src/api/journal/journal-service.ts";
@@ -22,17 +22,19 @@ test.each(["unavailable", "io"] satisfies ErrorCode[])(
     current.set(fakes.cluster);
     const service = frontEndService({
       timeline: journalService(current, null).Timeline,
-      compare: async () => ({}),
-      current,
-      keys: routedKeys(new Router({ current, limits, requestTimeoutMs: PATIENT_MS })),
+      compareMembers: async () => ({}),
+      currentCluster: current,
+      keyHandlers: routerKeyHandlers(
+        new Router({ currentCluster: current, limits, requestTimeoutMs: PATIENT_MS }),
+      ),
       membership: new Membership(current),
       servers: {
-        ...noServerManager("frontend"),
-        retire: () => Promise.reject(new RaftKvError(code, "it does not end")),
+        ...refusingServerManager("frontend"),
+        stopRemovedServer: () => Promise.reject(new RaftKvError(code, "it does not end")),
       },
       version: "test",
       authorizeStart: async () => {},
-      savedRightsOf: () => Promise.reject(new Error("unexpected call")),
+      rightsFromUserFiles: () => Promise.reject(new Error("unexpected call")),
     });
     const reply = await service.RemoveMember({ arg: 1 }, anonymousCall(PATIENT_MS));
     expect(reply).toEqual({

@@ -48,7 +48,7 @@ async function start(initialServers: number | null, its: Config = config): Promi
     config: its,
     tls: null,
     authenticator: NO_AUTHENTICATOR,
-    initialServers,
+    initialServerCount: initialServers,
     version: "test",
     command: FAKE_COMMAND,
     timings: { startRaftMs: PATIENT_MS },

@@ -221,8 +221,8 @@ describe("admitting a running server as a voter", () => {
       return { success: true };
     };
     await Promise.all([
-      scene.membership.admit(2, deadlineIn(PATIENT_MS)),
-      scene.membership.admit(2, deadlineIn(PATIENT_MS)),
+      scene.membership.ensureVoter(2, deadlineIn(PATIENT_MS)),
+      scene.membership.ensureVoter(2, deadlineIn(PATIENT_MS)),
     ]);
     expect(calls).toEqual(["add", "promote", "promote"]);
     expect(scene.known).toEqual([0, 1, 2]);
@@ -231,7 +231,7 @@ describe("admitting a running server as a voter", () => {
   test("M2: fails after the leader has refused three times", async () => {
     await using scene = await Scene.create();
     const attempts = scene.onAdd(async () => REFUSAL);
-    await expect(scene.membership.admit(2, deadlineIn(PATIENT_MS))).rejects.toMatchObject({
+    await expect(scene.membership.ensureVoter(2, deadlineIn(PATIENT_MS))).rejects.toMatchObject({
       code: "failedPrecondition",
       message: REFUSAL.error,
     });
@@ -241,7 +241,7 @@ describe("admitting a running server as a voter", () => {
   longTest("fails before the deadline if there is no leader", async () => {
     await using scene = await Scene.create();
     scene.store(0).role = "follower";
-    await expect(scene.membership.admit(2, deadlineIn(BRIEF_MS))).rejects.toMatchObject({
+    await expect(scene.membership.ensureVoter(2, deadlineIn(BRIEF_MS))).rejects.toMatchObject({
       code: "unavailable",
     });
   });
@@ -259,7 +259,7 @@ describe("admitting a running server as a voter", () => {
       isAsked = true;
       return { success: true };
     };
-    await expect(scene.membership.admit(2, deadlineIn(PATIENT_MS))).rejects.toMatchObject({
+    await expect(scene.membership.ensureVoter(2, deadlineIn(PATIENT_MS))).rejects.toMatchObject({
       code: "unavailable",
       message: "the cluster was replaced or stopped",
     });

@@ -5,10 +5,10 @@ import { encodeMessage, MessageWriter } from "../../src/base/protobuf/message-wr
 import { RelayedWatches } from "../../src/frontend/relayed-watches.ts";
 import {
   decodeWatchRequest,
-  encodeEventsStart,
-  encodeNotice,
+  encodeFieldsBeforeEvents,
+  encodeWatchControlResponse,
   writeEvent,
-  type WatchNotice,
+  type WatchControlResponse,
 } from "../../src/api/etcd/watch/watch-messages.ts";
 import { versionOf } from "../engine/kv/stores.ts";
 import { longTest } from "../long-test.ts";
@@ -38,15 +38,15 @@ function header(revision: number): Buffer {
   return encodeMessage([[1, encodeMessage([[3, revision]])]]);
 }
 
-function notice(revision: number, fields: WatchNotice): Buffer {
-  return encodeNotice(header(revision), fields);
+function notice(revision: number, fields: WatchControlResponse): Buffer {
+  return encodeWatchControlResponse(header(revision), fields);
 }
 
 /** Returns a response. The name of an event is its revision, a dot, and its number. */
 function events(revision: number, watchId: number, names: readonly string[], isPart = false): Buffer {
   const out = new MessageWriter(256);
   for (const key of names.toReversed()) writeEvent(out, versionOf(key, "", revisionOf(key)), null);
-  return Buffer.concat([encodeEventsStart(header(revision), watchId, isPart), out.toBuffer(0)]);
+  return Buffer.concat([encodeFieldsBeforeEvents(header(revision), watchId, isPart), out.toBuffer(0)]);
 }
 
 /** Returns the names of the events in a response. */
@@ -56,7 +56,7 @@ function namesIn(response: Buffer): readonly string[] {
 
 /** Shows the requests with which another server continues. */
 function resumed(watches: RelayedWatches): readonly string[] {
-  return watches.resume().map((request) => {
+  return watches.requestsForResume().map((request) => {
     const content = decodeWatchRequest(request);
     if (content?.kind === "create") return `${content.watchId} from ${content.startRevision}`;
     return content?.kind === "cancel" ? `cancel ${content.watchId}` : `${content?.kind}`;
@@ -66,17 +66,17 @@ function resumed(watches: RelayedWatches): readonly string[] {
 test("a watch that the next server refuses ends for the client", () => {
   const watches = new RelayedWatches();
   for (const id of [0, 7]) {
-    watches.requested(creation({ id }));
-    watches.responded(notice(9, { watchId: id, created: true }));
+    watches.trackClientRequest(creation({ id }));
+    watches.filterServerResponse(notice(9, { watchId: id, created: true }));
   }
-  watches.resume();
+  watches.requestsForResume();
   const why = { created: true, canceled: true, cancelReason: "permission denied" };
-  const responses = [0, 7].map(() => watches.responded(notice(9, { watchId: -1, ...why })));
+  const responses = [0, 7].map(() => watches.filterServerResponse(notice(9, { watchId: -1, ...why })));
   expect(responses.map((response) => response && decodedNotice(response))).toEqual([
     { id: 0, created: 0, canceled: 1, reason: "permission denied" },
     { id: 7, created: 0, canceled: 1, reason: "permission denied" },
   ]);
-  expect(watches.resume()).toEqual([]);
+  expect(watches.requestsForResume()).toEqual([]);
 });
 
 /** Returns fields of a WatchResponse as clients see them: the last value counts. */
@@ -95,71 +95,75 @@ function decodedNotice(response: Buffer): object {
 
 test("watches keep their ids and continue after what the client has", () => {
   const watches = new RelayedWatches();
-  for (const fields of [{}, { id: 7, start: 4 }, { start: 20 }, {}]) watches.requested(creation(fields));
+  for (const fields of [{}, { id: 7, start: 4 }, { start: 20 }, {}])
+    watches.trackClientRequest(creation(fields));
   for (const watchId of [0, 7, 1]) {
     const created = notice(9, { watchId, created: true });
-    expect(watches.responded(created)).toBe(created);
+    expect(watches.filterServerResponse(created)).toBe(created);
   }
   // The events before revision 9 are still to come for watch 7.
   expect(resumed(watches)).toEqual(["0 from 10", "7 from 4", "1 from 20", "0 from 0"]);
 
   for (const watchId of [0, 7, 1])
-    expect(watches.responded(notice(9, { watchId, created: true }))).toBeNull();
+    expect(watches.filterServerResponse(notice(9, { watchId, created: true }))).toBeNull();
   const last = notice(9, { watchId: 2, created: true });
-  expect(watches.responded(last)).toBe(last);
-  watches.responded(events(9, 7, ["5.0", "6.0"]));
-  watches.responded(events(12, 0, ["12.0"]));
+  expect(watches.filterServerResponse(last)).toBe(last);
+  watches.filterServerResponse(events(9, 7, ["5.0", "6.0"]));
+  watches.filterServerResponse(events(12, 0, ["12.0"]));
   expect(resumed(watches)).toEqual(["0 from 13", "7 from 7", "1 from 20", "2 from 10"]);
 });
 
 test("a refused watch is forgotten, and so is one that has ended", () => {
   const watches = new RelayedWatches();
-  for (let n = 0; n < 3; n += 1) watches.requested(creation());
-  watches.responded(notice(5, { watchId: -1, created: true, canceled: true }));
-  watches.responded(notice(5, { watchId: 0, created: true }));
-  watches.responded(notice(5, { watchId: 1, created: true }));
-  watches.responded(notice(5, { watchId: 0, canceled: true, compactRevision: 9 }));
+  for (let n = 0; n < 3; n += 1) watches.trackClientRequest(creation());
+  watches.filterServerResponse(notice(5, { watchId: -1, created: true, canceled: true }));
+  watches.filterServerResponse(notice(5, { watchId: 0, created: true }));
+  watches.filterServerResponse(notice(5, { watchId: 1, created: true }));
+  watches.filterServerResponse(notice(5, { watchId: 0, canceled: true, compactRevision: 9 }));
   expect(resumed(watches)).toEqual(["1 from 6"]);
 });
 
 test("a watch that does not exist yet is not cancelled", () => {
   const watches = new RelayedWatches();
-  watches.requested(creation());
-  watches.requested(cancellation(0));
+  watches.trackClientRequest(creation());
+  watches.trackClientRequest(cancellation(0));
   expect(resumed(watches)).toEqual(["0 from 0"]);
 });
 
 test("what the client has asked of a lost server is asked again", () => {
   const watches = new RelayedWatches();
-  watches.requested(creation({ id: 7 }));
-  watches.requested(cancellation(7));
-  watches.requested(PROGRESS);
+  watches.trackClientRequest(creation({ id: 7 }));
+  watches.trackClientRequest(cancellation(7));
+  watches.trackClientRequest(PROGRESS);
   expect(resumed(watches)).toEqual(["7 from 0", "cancel 7", "progress"]);
-  watches.responded(notice(5, { watchId: 7, created: true }));
+  watches.filterServerResponse(notice(5, { watchId: 7, created: true }));
   expect(resumed(watches)).toEqual(["7 from 6", "cancel 7", "progress"]);
-  watches.responded(notice(5, { watchId: 7, created: true }));
-  watches.responded(notice(5, { watchId: 7, canceled: true }));
+  watches.filterServerResponse(notice(5, { watchId: 7, created: true }));
+  watches.filterServerResponse(notice(5, { watchId: 7, canceled: true }));
   expect(resumed(watches)).toEqual(["progress"]);
 });
 
 test("the client gets the progress that it asks for, and each progress moves its watches", () => {
   const watches = new RelayedWatches();
-  watches.requested(creation());
-  watches.responded(notice(5, { watchId: 0, created: true }));
-  expect(watches.responded(notice(50, { watchId: -1 }))).toBeNull();
+  watches.trackClientRequest(creation());
+  watches.filterServerResponse(notice(5, { watchId: 0, created: true }));
+  expect(watches.filterServerResponse(notice(50, { watchId: -1 }))).toBeNull();
   expect(resumed(watches)).toEqual(["0 from 51"]);
-  watches.responded(notice(50, { watchId: 0, created: true }));
-  watches.requested(PROGRESS);
+  watches.filterServerResponse(notice(50, { watchId: 0, created: true }));
+  watches.trackClientRequest(PROGRESS);
   const answer = notice(60, { watchId: -1 });
-  expect([watches.responded(answer), watches.responded(answer)]).toEqual([answer, null]);
+  expect([watches.filterServerResponse(answer), watches.filterServerResponse(answer)]).toEqual([
+    answer,
+    null,
+  ]);
   const periodic = notice(70, { watchId: 0 });
-  expect(watches.responded(periodic)).toBe(periodic);
+  expect(watches.filterServerResponse(periodic)).toBe(periodic);
   expect(resumed(watches)).toEqual(["0 from 71"]);
 });
 
 test("requests without content, and malformed ones, are left to the server", () => {
   const watches = new RelayedWatches();
-  for (const request of [Buffer.alloc(0), Buffer.from([bytesTag(1), 5])]) watches.requested(request);
+  for (const request of [Buffer.alloc(0), Buffer.from([bytesTag(1), 5])]) watches.trackClientRequest(request);
   expect(resumed(watches)).toEqual([]);
 });
 
@@ -186,14 +190,14 @@ longTest("W1: a client gets each event once and in order, wherever its servers a
   const property = fc.property(revisions, fc.boolean(), lives, (counts, mayBeSplit, before) => {
     const all = counts.flatMap((count, at) => Array.from({ length: count }, (_, n) => `${at + 2}.${n}`));
     const watches = new RelayedWatches();
-    watches.requested(creation({ start: 2 }));
+    watches.trackClientRequest(creation({ start: 2 }));
     const received: string[] = [];
     /** Events of a response whose last part has not arrived. */
     const parts: string[] = [];
     for (const { responses, sizes } of [...before, { responses: Infinity, sizes: [3] }]) {
-      const content = decodeWatchRequest(watches.resume()[0] ?? PROGRESS);
+      const content = decodeWatchRequest(watches.requestsForResume()[0] ?? PROGRESS);
       const start = content?.kind === "create" ? content.startRevision : Infinity;
-      watches.responded(notice(99, { watchId: 0, created: true }));
+      watches.filterServerResponse(notice(99, { watchId: 0, created: true }));
       const rest = all.filter((name) => revisionOf(name) >= start);
       for (let n = 0; n < responses && rest.length > 0; n += 1) {
         const size = sizes[n % sizes.length] ?? 1;
@@ -201,7 +205,7 @@ longTest("W1: a client gets each event once and in order, wherever its servers a
         // A part may end with a revision, too.
         const isPart = mayBeSplit && size < rest.length && (size < whole || n % 2 === 0);
         const names = rest.splice(0, isPart ? size : whole);
-        const passed = watches.responded(events(99, 0, names, isPart));
+        const passed = watches.filterServerResponse(events(99, 0, names, isPart));
         if (passed !== null) parts.push(...namesIn(passed));
         if (passed !== null && !isPart) received.push(...parts.splice(0));
       }
@@ -214,8 +218,8 @@ longTest("W1: a client gets each event once and in order, wherever its servers a
 test("a watch whose request begins with an unknown field is continued like any other", () => {
   const [unusual, usual] = [encodeMessage([[9, 100]]), Buffer.alloc(0)].map((start) => {
     const watches = new RelayedWatches();
-    watches.requested(Buffer.concat([start, creation()]));
-    watches.responded(notice(5, { watchId: 0, created: true }));
+    watches.trackClientRequest(Buffer.concat([start, creation()]));
+    watches.filterServerResponse(notice(5, { watchId: 0, created: true }));
     return resumed(watches);
   });
   expect(unusual).toEqual(usual);
@@ -225,8 +229,8 @@ test("I5: watches continue under their own ids, also if a double cannot tell the
   const ids = [2n ** 53n, 2n ** 53n + 1n, 2n ** 63n - 1n, 1n - 2n ** 63n];
   const watches = new RelayedWatches();
   for (const id of ids) {
-    watches.requested(creation({ id }));
-    watches.responded(notice(5, { watchId: id, created: true }));
+    watches.trackClientRequest(creation({ id }));
+    watches.filterServerResponse(notice(5, { watchId: id, created: true }));
   }
   expect(resumed(watches)).toEqual(ids.map((id) => `${id} from 6`));
 });

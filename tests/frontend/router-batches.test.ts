@@ -16,7 +16,7 @@ const BRIEF_MS = 1500;
 const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: 1 << 20 };
 
 function routerTo(current: CurrentCluster): Router {
-  return new Router({ current, limits, requestTimeoutMs: PATIENT_MS });
+  return new Router({ currentCluster: current, limits, requestTimeoutMs: PATIENT_MS });
 }
 
 function routerToFakes(fakes: FakeCluster): Router {

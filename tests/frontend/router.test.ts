@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
-import { budgetMs } from "../../src/base/deadline.ts";
+import { serverSideTimeoutMs } from "../../src/base/deadline.ts";
 import type { Cluster } from "../../src/leader-proxy/cluster.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
 import { MAX_CALLS, Router } from "../../src/frontend/router.ts";
@@ -19,7 +19,7 @@ const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: 1 << 20 
 /** A router with its current cluster. */
 class Routing {
   readonly current = new CurrentCluster(NO_AUTHENTICATOR);
-  readonly #router = new Router({ current: this.current, limits, requestTimeoutMs: PATIENT_MS });
+  readonly #router = new Router({ currentCluster: this.current, limits, requestTimeoutMs: PATIENT_MS });
 
   routeTo(cluster: Cluster | "changing" | null): void {
     this.current.set(cluster);
@@ -350,7 +350,7 @@ describe("outcomes", () => {
       },
     };
     const router = new Router({
-      current: new CurrentCluster(NO_AUTHENTICATOR),
+      currentCluster: new CurrentCluster(NO_AUTHENTICATOR),
       limits: broken,
       requestTimeoutMs: PATIENT_MS,
     });
@@ -444,12 +444,12 @@ describe("without asking a server", () => {
   });
 
   test("the budget of a call ends before the caller's deadline, and has a default and a maximum", () => {
-    expect(budgetMs(5000, 100)).toBe(4900);
-    expect(budgetMs(200, 100)).toBe(180);
-    expect(budgetMs(5, 100)).toBe(0);
-    expect(budgetMs(null, 100)).toBe(100);
-    expect(budgetMs(10 * 60_000, 100)).toBe(60_000);
-    expect(budgetMs(null, 600_000)).toBe(60_000);
+    expect(serverSideTimeoutMs(5000, 100)).toBe(4900);
+    expect(serverSideTimeoutMs(200, 100)).toBe(180);
+    expect(serverSideTimeoutMs(5, 100)).toBe(0);
+    expect(serverSideTimeoutMs(null, 100)).toBe(100);
+    expect(serverSideTimeoutMs(10 * 60_000, 100)).toBe(60_000);
+    expect(serverSideTimeoutMs(null, 600_000)).toBe(60_000);
   });
 });
 

@@ -22,8 +22,8 @@ test("I4: the frontend keeps no further requests of a client that does not read 
     isDrained: false,
     remainingMs: null,
     beginWork() {},
-    hold() {},
-    allowMore() {},
+    chargeMemory() {},
+    replenishWindow() {},
     end() {},
   };
   const renewals = new RelayedRenewals();
@@ -34,9 +34,9 @@ test("I4: the frontend keeps no further requests of a client that does not read 
   )(call as unknown as ServerCall);
   for (let n = 0; n < 3; n += 1) handler.message(Buffer.alloc(0));
   await new Promise((resolve) => setImmediate(resolve));
-  expect(renewals.resume()).toHaveLength(0);
+  expect(renewals.requestsForResume()).toHaveLength(0);
   call.isDrained = true;
   handler.drained();
-  await waitFor("the requests are passed on", () => renewals.resume().length === 3);
+  await waitFor("the requests are passed on", () => renewals.requestsForResume().length === 3);
   end.resolve({ done: true });
 });

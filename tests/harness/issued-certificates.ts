@@ -4,7 +4,11 @@ import { join } from "node:path";
 import { KeyObject, randomBytes } from "node:crypto";
 import { isIP } from "node:net";
 import * as x509 from "../../src/cli/shared/x509.ts";
-import { createCertificate, type Certificate, type Subject } from "../../src/cli/shared/certificates.ts";
+import {
+  createCertificate,
+  type Certificate,
+  type CertificateSubject,
+} from "../../src/cli/shared/certificates.ts";
 import { clientFilesIn } from "../../src/base/config/tls.ts";
 import { Dialer } from "../../src/net/dialer.ts";
 import { TlsCredentials } from "../../src/net/grpc/tls/tls-credentials.ts";
@@ -96,7 +100,7 @@ export const SERVER_HOSTS = ["localhost", "127.0.0.1"];
 export async function writeCertificate(
   directory: string,
   ca: Certificate,
-  subject: Omit<Subject, "days">,
+  subject: Omit<CertificateSubject, "days">,
   trusted = ca.cert,
 ): Promise<void> {
   const { cert, key } = await createCertificate(ca, { ...subject, days: 1 });

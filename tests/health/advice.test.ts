@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { callFlagsOf } from "../../src/cli/shared/connection/call-flags.ts";
+import { connectionFlagsForAdvice } from "../../src/cli/shared/connection/call-flags.ts";
 import { clusterNotes, clusterProblems } from "../../src/health/problems.ts";
 import type { MemberStatus } from "../../src/net/wire/wire.ts";
 import { members, vitals } from "./fake-members.ts";
@@ -50,7 +50,7 @@ test("advised commands have the connection flags of their program, and no passwo
     login: { name: "root" },
   };
   const full = members({ ...vitals({ revision: 7 }), alarms: ["NOSPACE"] });
-  const [problem] = clusterProblems(full, null, undefined, callFlagsOf(connection, "b:1"));
+  const [problem] = clusterProblems(full, null, undefined, connectionFlagsForAdvice(connection, "b:1"));
   expect<unknown>(problem?.text.match(/"[^"]*"/g)).toEqual([
     `"etcdctl alarm disarm --endpoints https://b:1 --cacert 'my tls/ca.crt' --user root"`,
     `"raftkv du --address b:1 --tls 'my tls' --user root"`,

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { archivesOf, archiveText, archiveWarnings } from "../../src/health/archives.ts";
+import { mergeArchiveStatuses, archiveSummaryLine, archiveWarnings } from "../../src/health/archives.ts";
 import { clusterNotes, clusterProblems } from "../../src/health/problems.ts";
 import type { MemberStatus } from "../../src/net/wire/wire.ts";
 import { members } from "./fake-members.ts";
@@ -11,7 +11,7 @@ test.each([
   "K7: at cluster version %d, an agent that makes no proofs causes the warning %p",
   (clusterVersion, kind) => {
     const member = { server: { clusterVersion, backupLagMs: 0 } } as MemberStatus;
-    const warnings = archivesOf([member]).flatMap((each) => archiveWarnings(each));
+    const warnings = mergeArchiveStatuses([member]).flatMap((each) => archiveWarnings(each));
     expect(warnings.map(([each]) => each).join()).toBe(kind);
   },
 );
@@ -22,7 +22,7 @@ test.each([[{ proofAgeMs: 9000 }], [{}]])(
     const archive = { name: "a", mayLagMore: false, intervalMs: 400, fault: "" };
     const latest = { ...archive, reportAgeMs: 10, lagMs: 0, proofAgeMs: 10 };
     const lagging = { ...archive, reportAgeMs: 200, lagMs: 300, ...proof };
-    expect(archivesOf(members({ archives: [latest] }, { archives: [lagging] }))).toEqual([
+    expect(mergeArchiveStatuses(members({ archives: [latest] }, { archives: [lagging] }))).toEqual([
       { ...lagging, reportAgeMs: 10 },
     ]);
   },
@@ -31,7 +31,7 @@ test.each([[{ proofAgeMs: 9000 }], [{}]])(
 test("K7: an accepted loss that a member of release 0.4 lists is no archive", () => {
   const archive = { name: "a", lagMs: 0, mayLagMore: false, intervalMs: 0, fault: "" };
   const archives = [archive, { ...archive, name: "accepted-loss:c.1" }];
-  expect(archivesOf(members({ archives: [archive] }, { archives }))).toEqual([archive]);
+  expect(mergeArchiveStatuses(members({ archives: [archive] }, { archives }))).toEqual([archive]);
 });
 
 const HEALTHY = { name: "a", lagMs: 0, mayLagMore: false, intervalMs: 400, fault: "", reportAgeMs: 10 };
@@ -48,13 +48,13 @@ test.each([
   ],
 ])("K2: a gap is a note, and only a present fault fails `check`: %j", (parts, text, latest, kinds) => {
   const all = members({ archives: [{ ...GAPPED, ...parts }] });
-  expect(archivesOf(all).map(archiveText)).toEqual([`${text} (a, no proof is known)`]);
+  expect(mergeArchiveStatuses(all).map(archiveSummaryLine)).toEqual([`${text} (a, no proof is known)`]);
   expect(clusterNotes(all)).toEqual([`The archive a has a gap: G. Its latest state ${latest}.`]);
   expect(clusterProblems(all).map(({ kind }): string => kind)).toEqual(kinds);
 });
 
 test("K2: a member of release 0.5 hides no gap, and a member without recent reports prolongs none", () => {
   const gapsWith = (other: typeof GAPPED) =>
-    archivesOf(members({ archives: [HEALTHY] }, { archives: [other] }))[0]?.gaps;
+    mergeArchiveStatuses(members({ archives: [HEALTHY] }, { archives: [other] }))[0]?.gaps;
   expect([gapsWith(GAPPED), gapsWith({ ...GAPPED, reportAgeMs: 9000 })]).toEqual([GAPPED.gaps, undefined]);
 });

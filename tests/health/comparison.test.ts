@@ -2,12 +2,12 @@ import { expect, test } from "bun:test";
 import { throttle } from "../../src/api/native/member-comparison.ts";
 import { pause } from "../../src/base/clock.ts";
 import { RaftKvError } from "../../src/base/errors.ts";
-import { compareMembers, type MemberCalls } from "../../src/health/comparison.ts";
+import { compareMembers, type ComparisonRpcs } from "../../src/health/comparison.ts";
 import { VirtualClock } from "../engine/node/virtual-clock.ts";
 
-async function statesWith(calls: Partial<MemberCalls>): Promise<string> {
+async function statesWith(calls: Partial<ComparisonRpcs>): Promise<string> {
   const clock = new VirtualClock();
-  const equal: MemberCalls = { read: async () => 5, hash: async (_, hash) => ({ hash, basis: 0 }) };
+  const equal: ComparisonRpcs = { read: async () => 5, hash: async (_, hash) => ({ hash, basis: 0 }) };
   const verdicts = compareMembers([0, 1, 2], { ...equal, ...calls }, clock);
   while (Bun.peek.status(verdicts) === "pending") await clock.advance(100);
   return (await verdicts).map(({ state }) => state).join(" ");
@@ -15,7 +15,7 @@ async function statesWith(calls: Partial<MemberCalls>): Promise<string> {
 
 test("D6: writes and a compaction during the comparison raise no alarm", async () => {
   let [revision, hashes] = [0, 0];
-  const hash: MemberCalls["hash"] = async (_, at) =>
+  const hash: ComparisonRpcs["hash"] = async (_, at) =>
     hashes++ === 0 ? { hash: 0, basis: 1 } : { hash: at, basis: 2 };
   expect(await statesWith({ read: async () => ++revision, hash })).toBe("equal equal equal");
 });
@@ -42,7 +42,7 @@ test.each([
 ])(
   "D6: the rest of the state is compared while %d entries pass during a call",
   async (passing, wrong, states) => {
-    const hash: MemberCalls["hash"] = async (id, index) => {
+    const hash: ComparisonRpcs["hash"] = async (id, index) => {
       const basis = Math.max(index, 7 + id * passing);
       return { basis, hash: id === wrong ? 0 : basis };
     };

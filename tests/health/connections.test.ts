@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { defined } from "../../src/base/assert.ts";
-import { absenceText, majorityAdvice } from "../../src/health/advice.ts";
-import { NO_FLAGS } from "../../src/health/command-text.ts";
-import { linkWarnings } from "../../src/health/connections.ts";
+import { unreachableMemberText, lostQuorumAdvice } from "../../src/health/advice.ts";
+import { NO_CONNECTION_FLAGS } from "../../src/health/command-text.ts";
+import { peerConnectionWarnings } from "../../src/health/connections.ts";
 import type { MemberStatus, ServerStatus } from "../../src/net/wire/wire.ts";
 import { serverStatus } from "../cli/fake-server.ts";
 import { members } from "./fake-members.ts";
@@ -12,7 +12,10 @@ const failureOf = (cause: string) => ({ id: 2, cause, detail: "DETAIL" });
 /** Returns what is said about server 2, which has no status. */
 function textFor(parts: Partial<MemberStatus>, others: Partial<ServerStatus> = {}): string {
   const all = members(others, others, null);
-  return absenceText({ members: all, flags: NO_FLAGS }, { ...defined(all[2], "server 2"), ...parts });
+  return unreachableMemberText(
+    { members: all, flags: NO_CONNECTION_FLAGS },
+    { ...defined(all[2], "server 2"), ...parts },
+  );
 }
 
 test.each([
@@ -52,16 +55,16 @@ test.each([
 ])("N3: without a majority because of %s, connections come before the force: %p", (cause, isFirst) => {
   const all = members({}, null, null);
   const failing = all.with(2, { ...defined(all[2], "server 2"), failure: failureOf(cause) });
-  expect(majorityAdvice({ members: failing, flags: NO_FLAGS }).startsWith("Repair the connections")).toBe(
-    isFirst,
-  );
+  expect(
+    lostQuorumAdvice({ members: failing, flags: NO_CONNECTION_FLAGS }).startsWith("Repair the connections"),
+  ).toBe(isFirst);
 });
 
 test("N3: a broken link is reported, unless its other end is down, removed or has just started", () => {
   const server = serverStatus({ peerFailures: [failureOf("silent")] });
-  expect(linkWarnings(server, members({}, {}, { uptimeMs: 5000 }))).toEqual([
+  expect(peerConnectionWarnings(server, members({}, {}, { uptimeMs: 5000 }))).toEqual([
     "cannot connect to server 2 at db2:1: DETAIL. Check the network and the firewalls between them.",
   ]);
   for (const all of [members({}, {}, null), members({}, {}), members({}, {}, { uptimeMs: 4999 })])
-    expect(linkWarnings(server, all)).toEqual([]);
+    expect(peerConnectionWarnings(server, all)).toEqual([]);
 });

@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
-import { lagMsOf, standbyProblems } from "../../src/health/standby.ts";
+import { standbyLagMs, standbyProblems } from "../../src/health/standby.ts";
 import type { StandbyNotes } from "../../src/net/wire/wire.ts";
 import { standbyEvents } from "../../src/server/recording/standby.ts";
-import { storedNotesOf } from "../../src/standby/notes.ts";
+import { storedNotesOrDefaults } from "../../src/standby/notes.ts";
 
 function stateAt(timeMs: number, changed: Partial<StandbyNotes> = {}, loads = 1) {
   const notes = {
-    ...storedNotesOf(null),
+    ...storedNotesOrDefaults(null),
     currentMs: 1000,
     lagMs: 20,
     reportedMs: 1020,
@@ -33,7 +33,7 @@ test.each([
 });
 
 test("the lag is the measured one, until no measurement follows", () => {
-  expect([stateAt(1500), stateAt(4000), stateAt(1500, { isIdle: true })].map(lagMsOf)).toEqual([
+  expect([stateAt(1500), stateAt(4000), stateAt(1500, { isIdle: true })].map(standbyLagMs)).toEqual([
     20, 3000, 500,
   ]);
 });

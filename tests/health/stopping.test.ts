@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { stopVerdict } from "../../src/health/stopping.ts";
+import { assessSafeToStop } from "../../src/health/stopping.ts";
 import type { MemberStatus } from "../../src/net/wire/wire.ts";
 import { members } from "./fake-members.ts";
 
@@ -28,7 +28,7 @@ test.each<[string, boolean, number, readonly MemberStatus[]]>([
   ["the only copy", false, 1, withLearner(members({ damagedValues: 1 }, {}))],
   ["the only correct data", false, 1, members({ alarms: ["CORRUPT"] }, {}, {})],
 ])("with the reason %j, the answer is %j for server %d", (reason, expected, id, all) => {
-  const { canStop, reasons } = stopVerdict(all, id, 5);
+  const { canStop, reasons } = assessSafeToStop(all, id, 5);
   expect(reasons.join("\n")).toContain(reason);
   expect(canStop).toBe(expected);
 });

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { vitalWarnings } from "../../src/health/vital-warnings.ts";
+import { resourceWarnings } from "../../src/health/vital-warnings.ts";
 import { serverStatus } from "../cli/fake-server.ts";
 import { vitals } from "./fake-members.ts";
 
@@ -9,5 +9,5 @@ test.each([
   ["of an earlier release without free space", ["diskLow"], {}],
 ])("a member %s gets the warnings %j", (_, kinds, parts) => {
   const server = serverStatus({ usage: { memoryBytes: 1, diskBytes: 1, freeDiskBytes: 0 }, ...parts });
-  expect<readonly string[]>(vitalWarnings(server).map(([kind]) => kind)).toEqual(kinds);
+  expect<readonly string[]>(resourceWarnings(server).map(([kind]) => kind)).toEqual(kinds);
 });

@@ -44,16 +44,16 @@ test("servers that only a follower names are asked, but are no members until a l
   const known = knownMembers(0, 1, 2);
   expect(known.update(status("follower", 9, 30, 2, 3, 4))).toBe("servers");
   expect(idsOf(known.cluster.members)).toEqual([0, 1, 2]);
-  expect(idsOf(known.servers)).toEqual([0, 1, 2, 3, 4]);
+  expect(idsOf(known.serversToPoll)).toEqual([0, 1, 2, 3, 4]);
   expect(known.update(status("leader", 9, 30, 2, 3, 4))).toBe("cluster");
-  expect(idsOf(known.servers)).toEqual([2, 3, 4]);
+  expect(idsOf(known.serversToPoll)).toEqual([2, 3, 4]);
 });
 
 test("a follower with an older configuration than the leader adds no servers", () => {
   const known = knownMembers(0, 1);
   known.update(status("leader", 3, 20, 0, 1));
   expect(known.update(status("follower", 3, 10, 0, 1, 2))).toBe("nothing");
-  expect(idsOf(known.servers)).toEqual([0, 1]);
+  expect(idsOf(known.serversToPoll)).toEqual([0, 1]);
 });
 
 test("M3: a follower in a later term adds servers, even with an older configuration", () => {
@@ -61,7 +61,7 @@ test("M3: a follower in a later term adds servers, even with an older configurat
   known.update(status("leader", 1, 5, 0, 1));
   // The removal of server 2 was never committed, and server 2 leads now.
   expect(known.update(status("follower", 2, 0, 0, 1, 2))).toBe("servers");
-  expect(idsOf(known.servers)).toEqual([0, 1, 2]);
+  expect(idsOf(known.serversToPoll)).toEqual([0, 1, 2]);
   expect(known.update(status("leader", 2, 0, 0, 1, 2))).toBe("cluster");
 });
 
@@ -71,15 +71,15 @@ test("a member with a new address is asked at both addresses until a leader answ
   expect(known.update({ ...status("follower", 9, 20), members: moved })).toBe("servers");
   expect(known.update({ ...status("follower", 9, 20), members: moved })).toBe("nothing");
   expect(known.cluster.members).toEqual(members(0, 1));
-  expect(known.servers.map(({ address }) => address)).toEqual(["host-0:1", "host-1:1", "elsewhere:1"]);
+  expect(known.serversToPoll.map(({ address }) => address)).toEqual(["host-0:1", "host-1:1", "elsewhere:1"]);
   expect(known.update({ ...status("leader", 9, 20), members: moved })).toBe("cluster");
-  expect(known.servers).toEqual(moved);
+  expect(known.serversToPoll).toEqual(moved);
 });
 
 test("a server that waits to be added knows no members and changes nothing", () => {
   const known = knownMembers(0, 1);
   expect(known.update(status("follower", 9, 9))).toBe("nothing");
-  expect(idsOf(known.servers)).toEqual([0, 1]);
+  expect(idsOf(known.serversToPoll)).toEqual([0, 1]);
 });
 
 test("a new address or a lost vote is a change", () => {

@@ -13,14 +13,14 @@ test("C2: an admission stays unknown if its last attempt finds no leader", async
     statuses: async () => [],
     waitForLeader: async () => (hasLeader ? { id: 0, term: 1 } : null),
     client: () => ({ address: "", send }),
-    forget() {},
+    forgetLeader() {},
   };
   const current = {
     connection,
     connect: async () => connection,
-    authenticator: { asServer: { credentials: () => [] } },
+    authenticator: { privilegedDialer: { credentials: () => [] } },
   };
-  await expect(new Membership(current as never).admit(3, deadlineIn(400))).rejects.toMatchObject({
+  await expect(new Membership(current as never).ensureVoter(3, deadlineIn(400))).rejects.toMatchObject({
     code: "unknownOutcome",
   });
 });

@@ -5,7 +5,7 @@ import type { PeerReply } from "../../src/engine/node/peer-message.ts";
 import type { Configuration } from "../../src/engine/raft/configuration.ts";
 import { PeerTransport } from "../../src/net/peer-transport.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
-import { MAX_RAISED_REQUEST_BYTES } from "../../src/net/wire/arguments.ts";
+import { MAX_CONFIGURABLE_REQUEST_BYTES } from "../../src/net/wire/arguments.ts";
 import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
 import { LinkProxy } from "../system/chaos/link-proxy.ts";
 import { freePorts } from "../harness/free-ports.ts";
@@ -37,7 +37,7 @@ function transportFor(electionTimeoutMs: number): PeerTransport {
     "c",
     ({ address }) => (address === "" ? `127.0.0.1:${port}` : address),
     electionTimeoutMs,
-    NO_AUTHENTICATOR.asServer,
+    NO_AUTHENTICATOR.privilegedDialer,
   );
 }
 
@@ -95,12 +95,12 @@ test("the deadline of entries grows with their size, so that a large one does no
     transport.send(1, { kind: "appendEntries", term: 1, leaderId: 0, entries, ...position }, () => {});
     return send.mock.lastCall?.[2] ?? NaN;
   };
-  const [smallMs, largeMs] = [timeoutMsFor(100), timeoutMsFor(MAX_RAISED_REQUEST_BYTES)];
+  const [smallMs, largeMs] = [timeoutMsFor(100), timeoutMsFor(MAX_CONFIGURABLE_REQUEST_BYTES)];
   send.mockRestore();
   expect(smallMs).toBe(1000);
   // A slow disk stores 3 MB/s.
   const bytesPerMs = 3000;
-  expect(largeMs).toBeGreaterThan(MAX_RAISED_REQUEST_BYTES / bytesPerMs);
+  expect(largeMs).toBeGreaterThan(MAX_CONFIGURABLE_REQUEST_BYTES / bytesPerMs);
 });
 
 longTest(

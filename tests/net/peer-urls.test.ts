@@ -14,7 +14,7 @@ function setUrls(urls: PeerUrls, ...members: readonly string[]): void {
 /** Returns the URL that is tried. "data": the member answers there. "error": nothing does, or another server. */
 function attempt(urls: PeerUrls, address: string, event: "data" | "error"): string {
   const choice = urls.choose(address);
-  choice.report(event === "data");
+  choice.reportDialResult(event === "data");
   return `${choice.isTls ? "https" : "http"}://${choice.address}`;
 }
 

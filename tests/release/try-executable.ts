@@ -2,7 +2,7 @@
 import { $ } from "bun";
 import { equal } from "node:assert/strict";
 import { join } from "node:path";
-import { MEMBER_SETTINGS } from "../../src/base/config/runtime-settings.ts";
+import { MEMBER_RUNTIME_SETTINGS } from "../../src/base/config/runtime-settings.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
 
@@ -45,7 +45,11 @@ export async function tryEmulated(command: readonly string[], directory: string)
     $`${NATIVE} ${args} --address 127.0.0.1:${port}`.cwd(directory).text();
   // An emulated program cannot execute itself, which a server does if it lacks these variables.
   const start = () =>
-    Bun.spawn([...command, "etcd", ...urls], { cwd: directory, env: MEMBER_SETTINGS, stderr: "ignore" });
+    Bun.spawn([...command, "etcd", ...urls], {
+      cwd: directory,
+      env: MEMBER_RUNTIME_SETTINGS,
+      stderr: "ignore",
+    });
   await using first = start();
   await waitFor("a put succeeds", () => Bun.sleep(500).then(() => client("put", "key", "value")));
   first.kill("SIGKILL");

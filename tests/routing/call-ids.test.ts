@@ -4,7 +4,7 @@ import { CallIds, formatCallIds, parseCallIds } from "../../src/routing/call-ids
 test("C1: a call is pending until it and all calls before it are answered", () => {
   const ids = new CallIds(7);
   const next = () => formatCallIds(ids.next());
-  const finish = (routerCall: number, routerId = 7) => ids.finished({ routerId, routerCall, pending: 1 });
+  const finish = (routerCall: number, routerId = 7) => ids.markFinished({ routerId, routerCall, pending: 1 });
   expect([next(), next(), next()]).toEqual(["7/1/1", "7/2/1", "7/3/1"]);
   finish(2);
   finish(1, 8);

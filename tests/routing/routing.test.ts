@@ -34,10 +34,10 @@ async function start(snapshots = {}) {
   const link: LeaderLink = {
     forward(to, request, settle) {
       forwards.push(request);
-      send(to, settle, (reply) => at(to).forwardHandler.forwarded(request, reply));
+      send(to, settle, (reply) => at(to).forwardHandler.proposeForwarded(request, reply));
     },
     ask: (to, request, settle) =>
-      send(to, settle, (reply) => void at(to).forwardHandler.answer(request).then(reply)),
+      send(to, settle, (reply) => void at(to).forwardHandler.handleLeaderRequest(request).then(reply)),
     close() {},
   };
   const limits = { maxPendingProposals: 1000, maxPendingBytes: 1_000_000 };
@@ -51,11 +51,12 @@ async function start(snapshots = {}) {
   const ask = (id: number, isChange: boolean) =>
     at(id).leaderRequests.ask("who", Buffer.alloc(0), {
       deadlineMs: clock.nowMs() + 7000,
-      isChange,
+      changesState: isChange,
       isAllowed: () => true,
     });
   const asked: number[] = [];
-  for (const id of [0, 1, 2]) at(id).forwardHandler.serve("who", () => Buffer.from([asked.push(id) && id]));
+  for (const id of [0, 1, 2])
+    at(id).forwardHandler.registerHandler("who", () => Buffer.from([asked.push(id) && id]));
   const versionAt = (id: number, key: string) => cluster.machines.get(id)?.store.get(key)?.version;
   return { cluster, clock, forwards, net, write, ask, asked, versionAt, at };
 }
@@ -219,7 +220,7 @@ test("L6: the question of a follower in a later term confirms no leadership", as
   cluster.isolate(0);
   const question = { topic: "who", body: Buffer.alloc(0), checkedIndex: commitIndex, timeoutMs: 1000 };
   const replies = [currentTerm, currentTerm + 1].map((term) =>
-    at(0).forwardHandler.answer({ ...question, asker: { id: 1, term } }),
+    at(0).forwardHandler.handleLeaderRequest({ ...question, asker: { id: 1, term } }),
   );
   expect((await cluster.finish(Promise.all(replies))).map(({ refusal }) => refusal)).toEqual([
     null,
@@ -340,9 +341,9 @@ test("W5: an urgent question is answered while a long entry is applied, unless i
   const { cluster, clock, write, ask, at } = await start();
   const leader = cluster.machines.get(0) as KvStateMachine;
   const [arrivals, urgency] = [[] as number[], { isNeeded: false }];
-  at(0).forwardHandler.serve("who", () => Buffer.from([Number(leader.isApplying)]), {
-    arrived: () => void arrivals.push(clock.nowMs()),
-    needsApplied: () => urgency.isNeeded,
+  at(0).forwardHandler.registerHandler("who", () => Buffer.from([Number(leader.isApplying)]), {
+    onRequestArrived: () => void arrivals.push(clock.nowMs()),
+    mustWaitForApply: () => urgency.isNeeded,
   });
   const resume = spyOn(leader, "resume").mockImplementation(() => (clock.stall(1), null));
   void write(0, { kind: "compact", revision: 1, request: null, routed: null });

@@ -1,8 +1,8 @@
-import { INDENT, runLines, type Scenario } from "../../src/sim/scenario/scenario.ts";
+import { INDENT, runScenarioLines, type Scenario } from "../../src/sim/scenario/scenario.ts";
 
 /** Returns the scenario's text with its current output. */
 export function runScenario(scenario: Scenario): string {
-  return Array.from(runLines(scenario))
+  return Array.from(runScenarioLines(scenario))
     .flatMap(({ line, output }) => [line].concat((output ?? []).map((shown) => `${INDENT}${shown}`)))
     .join("\n");
 }

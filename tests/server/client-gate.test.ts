@@ -21,7 +21,7 @@ test.each([
   const port = { methods: new Map([[path, method]]), authorize } as unknown as GrpcServerOptions;
   const call = { fail: ({ message }: Error) => outcome.resolve(message) } as unknown as ServerCall;
   const gate = new ClientGate();
-  gate.holdUntil(hold.promise);
+  gate.delayCallsUntil(hold.promise);
   gate.wrapMethods(port).get(path)?.(call);
   expect(method).not.toHaveBeenCalled();
   hasRight = keepsRight;

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { PeerHint } from "../../src/server/peer-hint.ts";
+import { PeerAddressFile } from "../../src/server/peer-hint.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
 import { SimProcess } from "../../src/sim/world/process.ts";
 import { Timeline } from "../../src/sim/world/timeline.ts";
@@ -7,7 +7,7 @@ import { Timeline } from "../../src/sim/world/timeline.ts";
 test("P14: the hint follows the other members, also after a full disk, and counts only for its cluster", async () => {
   const [disk, timeline] = [new MemoryDisk(), new Timeline()];
   let peers: readonly string[] = [];
-  void new PeerHint(disk.mount(), ".", "a").follow(
+  void new PeerAddressFile(disk.mount(), ".", "a").keepUpToDate(
     () => ({ peers, ips: {} }),
     new SimProcess(timeline, 1, () => {}),
     new AbortController().signal,
@@ -15,7 +15,7 @@ test("P14: the hint follows the other members, also after a full disk, and count
   const durable = async (clusterId: string): Promise<readonly string[]> => {
     timeline.next()?.();
     await Bun.sleep(0);
-    return new PeerHint(disk.durableCopy().mount(), ".", clusterId).read();
+    return new PeerAddressFile(disk.durableCopy().mount(), ".", clusterId).read();
   };
   expect(await durable("a")).toEqual([]);
   expect(disk.usedBytes).toBe(0);

@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
 import { EARLY_RECLAIM_BYTES } from "../../src/engine/node/maintenance/disk-policy.ts";
-import { RETIRED_MARK } from "../../src/engine/storage/server-files.ts";
+import { RETIRED_MARKER_FILE } from "../../src/engine/storage/server-files.ts";
 import { DATA_DIRECTORY } from "../../src/sim/lifecycle/drive.ts";
 import { longTest } from "../long-test.ts";
 import { atSite } from "./recording/simulated-site.ts";
@@ -11,14 +11,14 @@ longTest("P15: set-aside files stay on a small disk until their space is needed"
     const { disk, volume } = member.drive;
     const hasSetAside = (): boolean => volume.files().some(({ path }) => path.includes("set-aside-"));
     disk.capacityBytes = EARLY_RECLAIM_BYTES / 2;
-    await site.create();
+    await site.bootstrap();
     await member.stop();
-    await disk.mount().writeFile(`${DATA_DIRECTORY}/server_0/${RETIRED_MARK}`, new Uint8Array());
+    await disk.mount().writeFile(`${DATA_DIRECTORY}/server_0/${RETIRED_MARKER_FILE}`, new Uint8Array());
     member.start();
     await site.requireEventually("the member has rejoined", () => site.isVoting(member));
     await site.sleep(30_000);
     expect(hasSetAside()).toBe(true);
     disk.capacityBytes = disk.usedBytes;
-    expect(await site.until(() => !hasSetAside(), 30_000)).toBe(true);
+    expect(await site.pollUntil(() => !hasSetAside(), 30_000)).toBe(true);
   }),
 );

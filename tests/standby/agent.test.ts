@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
-import { emptyVolume } from "../../src/sim/lifecycle/disasters.ts";
+import { mountEmptyVolume } from "../../src/sim/lifecycle/disasters.ts";
 import type { Site } from "../../src/sim/lifecycle/site.ts";
-import { SitePair } from "../../src/sim/standby/site-pair.ts";
+import { SourceAndStandby } from "../../src/sim/standby/site-pair.ts";
 import { nestedField, request } from "../../src/sim/world/clients/etcd-messages.ts";
 import { StandbyAgent } from "../../src/standby/agent.ts";
 import { planCatchUp } from "../../src/standby/catch-up-plan.ts";
@@ -24,11 +24,11 @@ import {
 async function addUser(source: Site, name: string): Promise<void> {
   const add = request("Auth/UserAdd", [1, name], nestedField(3, [1, 1]));
   await source.requireEventually("a user", async () =>
-    source.isFromRealCluster(await source.call(source.machines[0], add)),
+    source.isFromExpectedCluster(await source.call(source.machines[0], add)),
   );
 }
 
-function hasUser(pair: SitePair, name: string): boolean {
+function hasUser(pair: SourceAndStandby, name: string): boolean {
   return standbyState(pair).auth.users.has(name);
 }
 
@@ -55,22 +55,22 @@ longTest("a standby gets the users of a rolled-back source before its revisions"
 
 longTest("Y4: a standby without keys keeps its users when the source comes back empty", () =>
   atSite(1, async (source) => {
-    const pair = new SitePair(source, { done: 0, unknown: 0, failed: 0 });
-    await Promise.all([source.create(), pair.standby.create()]);
+    const pair = new SourceAndStandby(source, { done: 0, unknown: 0, failed: 0 });
+    await Promise.all([source.bootstrap(), pair.standby.bootstrap()]);
     await addUser(source, "kept");
     await pair.catchUp();
     await pair.endAgents();
     const initialCluster = source.machines.map(({ address }) => address);
-    for (const machine of source.machines) emptyVolume(source, machine);
+    for (const machine of source.machines) mountEmptyVolume(source, machine);
     for (const machine of source.machines) {
       machine.flags = { initialCluster, state: "new", autoRejoin: false, forceNewCluster: false };
       machine.start();
     }
-    await source.adoptClusterOf(source.machines[0]);
+    await source.learnClusterIdFrom(source.machines[0]);
     await replaceAgent(pair);
     await source.sleep(8000);
     expect(hasUser(pair, "kept")).toBeTrue();
-    expect(pair.checker.notes?.fault).toContain("the source has come back empty");
+    expect(pair.checker.storedProgress?.fault).toContain("the source has come back empty");
   }),
 );
 
@@ -83,25 +83,27 @@ longTest("Y4: an older copy that SOURCE names beside the members does not replac
     const addresses = [lookalikeOf(source), source.machines[0].address];
     // The standby notes both addresses while they still lead to its own history.
     expect(await run(pair, (parts) => reload(withSource(parts, ...addresses)))).toBeTrue();
-    const { loads } = pair.checker;
+    const { bulkCopyCount } = pair.checker;
     await rollBack();
     // The address must lead to the new process.
     lookalikeOf(source);
     await replaceAgent(pair, (parts) => withSource(parts, ...addresses));
-    await source.until(
-      () => pair.checker.loads > loads || /keeps its data/.test(pair.checker.notes?.fault ?? ""),
+    await source.pollUntil(
+      () =>
+        pair.checker.bulkCopyCount > bulkCopyCount ||
+        /keeps its data/.test(pair.checker.storedProgress?.fault ?? ""),
     );
-    expect(pair.checker.loads).toBe(loads);
-    expect(pair.checker.notes?.fault).toContain("another history than before");
+    expect(pair.checker.bulkCopyCount).toBe(bulkCopyCount);
+    expect(pair.checker.storedProgress?.fault).toContain("another history than before");
   }),
 );
 
 longTest("a standby that was held during a takeover reports the fence again", () =>
   after({ common: "a=1" }, async (pair) => {
     await interruptTakeover(pair);
-    await ask(pair, ({ claim }) => claim.release({}, { kind: "parted", reason: "another cluster" }));
+    await ask(pair, ({ writer }) => writer.release({}, { kind: "parted", reason: "another cluster" }));
     await pair.catchUp();
-    expect(pair.checker.notes).toMatchObject({ hasParted: false, isTakingOver: true, sealedMs: 0 });
+    expect(pair.checker.storedProgress).toMatchObject({ hasParted: false, isTakingOver: true, sealedMs: 0 });
   }),
 );
 
@@ -110,15 +112,18 @@ longTest("another history at a mistaken address does not hold the standby", () =
     const address = lookalikeOf(pair.source);
     const warnings = await replaceAgent(pair, (parts) => withSource(parts, address));
     await pair.source.requireEventually("the agent fails", () => warnings.length > 0);
-    expect(pair.checker.notes?.hasParted).toBeFalse();
-    expect(pair.checker.notes?.fault).toContain(`not at ${address}`);
+    expect(pair.checker.storedProgress?.hasParted).toBeFalse();
+    expect(pair.checker.storedProgress?.fault).toContain(`not at ${address}`);
   }),
 );
 
 longTest("Y4: a held standby stays held when a compaction has removed the evidence", () =>
   after({ common: "a=1", lost: "b=1" }, async (pair) => {
     pair.startAgent();
-    await pair.source.requireEventually("the standby is held", () => pair.checker.notes?.hasParted === true);
+    await pair.source.requireEventually(
+      "the standby is held",
+      () => pair.checker.storedProgress?.hasParted === true,
+    );
     await pair.endAgents();
     await change(pair, "x=1 -x compact");
     expect(await ask(pair, planCatchUp)).toContain("keeps its data");
@@ -145,10 +150,13 @@ test.each([
 ])("another cluster %s the standby", (_, isBeside, phase) =>
   after({ common: "a=1" }, async (pair) => {
     const address = isBeside ? lookalikeOf(pair.source) : pair.source.machines[0].address;
-    const outcome = await ask(pair, async ({ parts, claim }) => {
-      await claim.save({ source: { clusterId: "other" } });
+    const outcome = await ask(pair, async ({ parts, writer }) => {
+      await writer.save({ source: { clusterId: "other" } });
       using source = await connectSource(withSource(parts, address).source, parts.clock);
-      return await planCatchUp({ parts, source, claim }).catch((error) => [error.message, claim.phase.name]);
+      return await planCatchUp({ parts, source, writer }).catch((error) => [
+        error.message,
+        writer.phase.name,
+      ]);
     });
     expect(outcome).toEqual([expect.stringContaining("--reload"), phase]);
   }),
@@ -156,11 +164,13 @@ test.each([
 
 longTest("before its first claim, an agent waits for the source until its timeout", () =>
   atSite(1, async (source) => {
-    const pair = new SitePair(source, { done: 0, unknown: 0, failed: 0 });
-    await Promise.all([source.create(), pair.standby.create()]);
+    const pair = new SourceAndStandby(source, { done: 0, unknown: 0, failed: 0 });
+    await Promise.all([source.bootstrap(), pair.standby.bootstrap()]);
     for (const machine of source.machines) machine.kill();
-    expect(await run(pair, (parts) => new StandbyAgent(parts).begin())).toBeFalse();
-    const patient = run(pair, (parts) => new StandbyAgent({ ...parts, patienceMs: 120_000 }).begin());
+    expect(await run(pair, (parts) => new StandbyAgent(parts).initializeStandby())).toBeFalse();
+    const patient = run(pair, (parts) =>
+      new StandbyAgent({ ...parts, retryTimeoutMs: 120_000 }).initializeStandby(),
+    );
     await source.sleep(10_000);
     for (const machine of source.machines) machine.start();
     expect(await patient).toBeTrue();

@@ -33,7 +33,7 @@ longTest.each<[string, boolean, History]>([
   after({ ...history, later: `${history.later} compact` }, async (pair) => {
     const answer = await ask(pair, async (connected) => {
       await using snapshot = await SourceSnapshot.download(connected);
-      return (await checkSnapshotAncestry(snapshot, connected.claim)) !== "other";
+      return (await checkSnapshotAncestry(snapshot, connected.writer)) !== "other";
     });
     expect(answer).toBe(expected);
   }),
@@ -47,8 +47,8 @@ longTest.each<[string, number, History]>([
     pair.startAgent();
     await pair.source.requireEventually(
       "a verdict",
-      () => pair.checker.loads > 1 || pair.checker.notes?.hasParted === true,
+      () => pair.checker.bulkCopyCount > 1 || pair.checker.storedProgress?.hasParted === true,
     );
-    expect(pair.checker.loads).toBe(loads);
+    expect(pair.checker.bulkCopyCount).toBe(loads);
   }),
 );

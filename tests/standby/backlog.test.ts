@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import type { ScratchFile } from "../../src/backup/archive/scratch-file.ts";
 import { RaftKvError } from "../../src/base/errors.ts";
-import { createScratch } from "../../src/sim/backup/sim-archive.ts";
+import { createMemoryScratchFile } from "../../src/sim/backup/sim-archive.ts";
 import { Backlog } from "../../src/standby/backlog.ts";
 import type { RevisionChanges } from "../../src/standby/rpc/changes.ts";
 
@@ -14,7 +14,7 @@ function revisions(count: number): RevisionChanges[] {
 }
 
 function backlogIn(scratch: () => Promise<ScratchFile>): Backlog {
-  return new Backlog({ stepBytes: 2000, createScratch: scratch });
+  return new Backlog({ maxWriteBytes: 2000, createScratch: scratch });
 }
 
 async function addAll(backlog: Backlog, count: number): Promise<void> {
@@ -26,7 +26,7 @@ function takeAll(backlog: Backlog): RevisionChanges[] {
 }
 
 test("all but eight steps wait in a file, and come back in order", async () => {
-  const file = await createScratch("memory");
+  const file = await createMemoryScratchFile("memory");
   const backlog = backlogIn(async () => file);
   await addAll(backlog, 200);
   expect(backlog.batchCount).toBe(100);
@@ -44,14 +44,14 @@ test("steps can be taken while the file is created", async () => {
   let taken: RevisionChanges[] = [];
   const backlog = backlogIn(() => {
     taken = takeAll(backlog);
-    return createScratch("memory");
+    return createMemoryScratchFile("memory");
   });
   await addAll(backlog, 20);
   expect([...taken, ...takeAll(backlog)]).toEqual(revisions(20));
 });
 
 test("the file does not grow far beyond 1 GiB", async () => {
-  const file = await createScratch("memory");
+  const file = await createMemoryScratchFile("memory");
   file.size = 1024 ** 3;
   await expect(
     addAll(

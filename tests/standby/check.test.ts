@@ -1,6 +1,6 @@
 /** What `raftkv check` gets from the members of a standby, in virtual time. */
 import { expect } from "bun:test";
-import { compareAt } from "../../src/health/member-calls.ts";
+import { dialAndCompareMembers } from "../../src/health/member-calls.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
 import { longTest } from "../long-test.ts";
 import { following } from "./simulated-pair.ts";
@@ -16,9 +16,9 @@ longTest("D6: the members of a standby are compared, but not one without a leade
           server: await standby.statusOf(machine),
         })),
       );
-      return (await compareAt(members, standby.authenticator.asServer, standby.clock)).map(
-        ({ state }) => state,
-      );
+      return (
+        await dialAndCompareMembers(members, standby.authenticator.privilegedDialer, standby.clock)
+      ).map(({ state }) => state);
     };
     expect(await states()).toEqual(["equal", "equal", "equal"]);
     for (const machine of standby.machines.slice(1)) machine.kill();

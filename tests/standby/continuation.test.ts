@@ -10,9 +10,9 @@ const COMPACTED = { common: "a=1", later: "a=2 compact" };
 const HIDDEN = { common: PAGE, lost: "x=1 z=1", later: "x=2 z=1 compact" };
 
 /** Makes the standby remember a term that is so much higher. */
-function shiftTerm({ claim }: FollowContext, by: number): void {
-  const { position } = claim.notes.progress;
-  claim.updateNotes({
+function shiftTerm({ writer }: FollowContext, by: number): void {
+  const { position } = writer.notes.progress;
+  writer.updateNotes({
     progress: { position: position && { ...position, term: position.term + by, index: 0 } },
   });
 }
@@ -21,7 +21,7 @@ function shiftTerm({ claim }: FollowContext, by: number): void {
 function failReads({ source }: FollowContext, ofPages: boolean): void {
   const read = source.read.bind(source);
   source.read = (asked) =>
-    "range_end" in asked === ofPages ? Promise.reject(source.failure("down")) : read(asked);
+    "range_end" in asked === ofPages ? Promise.reject(source.unavailableError("down")) : read(asked);
 }
 
 longTest.each<[string, History, string, ((connected: FollowContext) => void) | null]>([
@@ -32,7 +32,7 @@ longTest.each<[string, History, string, ((connected: FollowContext) => void) | n
     "another id",
     { common: "a=1" },
     "parted",
-    ({ claim }) => claim.updateNotes({ source: { clusterId: "other" } }),
+    ({ writer }) => writer.updateNotes({ source: { clusterId: "other" } }),
   ],
   ["fewer revisions", { common: "a=1", lost: "b=1" }, "parted", null],
   ["another last revision", { common: puts("a", 70), lost: "z=1", later: "z=2" }, "parted", null],
@@ -74,7 +74,7 @@ longTest.each<[string, History, string, ((connected: FollowContext) => void) | n
     "a later compaction, and a shorter log",
     COMPACTED,
     "parted",
-    ({ claim }) => claim.updateNotes({ progress: { surplusEntries: 1000 } }),
+    ({ writer }) => writer.updateNotes({ progress: { indexMinusRevision: 1000 } }),
   ],
   ["a later compaction, and a lower term", COMPACTED, "parted", (each) => shiftTerm(each, 1)],
   ["failing reads of changes", { common: "a=1" }, "down", (each) => failReads(each, false)],
@@ -83,7 +83,7 @@ longTest.each<[string, History, string, ((connected: FollowContext) => void) | n
   after(history, async (pair) => {
     const answer = await ask(pair, (connected) => {
       prepare?.(connected);
-      return compareHistories(connected.source, connected.claim);
+      return compareHistories(connected.source, connected.writer);
     });
     expect(answer).toEndWith(verdict);
   }),

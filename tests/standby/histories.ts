@@ -1,15 +1,15 @@
 /** Stories in which a source of one member changes while no agent runs. */
 import type { Field } from "../../src/base/protobuf/message-writer.ts";
-import { settingsOf } from "../../src/sim/settings.ts";
-import { SitePair } from "../../src/sim/standby/site-pair.ts";
+import { settingsFromSeed } from "../../src/sim/settings.ts";
+import { SourceAndStandby } from "../../src/sim/standby/site-pair.ts";
 import {
   compactionRequest,
-  headerOf,
+  parseResponseHeader,
   nestedField,
   request,
   type SimEtcdRequest,
 } from "../../src/sim/world/clients/etcd-messages.ts";
-import { StandbyClaim, type FollowContext } from "../../src/standby/claim.ts";
+import { StandbyWriter, type FollowContext } from "../../src/standby/claim.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
@@ -29,12 +29,12 @@ export function puts(prefix: string, count: number): string {
   return Array.from({ length: count }, (_, at) => `${prefix}${at}=1`).join(" ");
 }
 
-export function after({ common, lost, later }: History, story: (pair: SitePair) => Promise<void>) {
+export function after({ common, lost, later }: History, story: (pair: SourceAndStandby) => Promise<void>) {
   return atSite(
     1,
     async (source) => {
-      const pair = new SitePair(source, { done: 0, unknown: 0, failed: 0 });
-      await Promise.all([source.create(), pair.standby.create()]);
+      const pair = new SourceAndStandby(source, { done: 0, unknown: 0, failed: 0 });
+      await Promise.all([source.bootstrap(), pair.standby.bootstrap()]);
       await change(pair, common);
       const rollBack = prepareRollback(pair);
       await change(pair, lost);
@@ -44,16 +44,16 @@ export function after({ common, lost, later }: History, story: (pair: SitePair) 
       await change(pair, later);
       await story(pair);
     },
-    settingsOf(1),
+    settingsFromSeed(1),
     1,
   );
 }
 
-export async function change({ source }: SitePair, changes = ""): Promise<void> {
+export async function change({ source }: SourceAndStandby, changes = ""): Promise<void> {
   const send = async (sent: SimEtcdRequest) => {
     const answer = await source.call(source.machines[0], sent);
     if (typeof answer === "string") throw new Error(answer);
-    return headerOf(answer).revision;
+    return parseResponseHeader(answer).revision;
   };
   for (const text of changes.split(" ").filter(Boolean))
     await send(
@@ -68,12 +68,12 @@ function requestOf(text: string): SimEtcdRequest {
 }
 
 /** Resolves to the answer, or to the text of the error. */
-export async function ask(pair: SitePair, question: (connected: FollowContext) => Promise<unknown>) {
+export async function ask(pair: SourceAndStandby, question: (connected: FollowContext) => Promise<unknown>) {
   let answer: unknown;
   const refusal = await refusalOf(pair, async (parts) => {
-    using claim = await StandbyClaim.takeWithRetries(parts, new StandbyClient(parts));
+    using claim = await StandbyWriter.acquireWithRetries(parts, new StandbyClient(parts));
     using source = await connectSource(parts.source, parts.clock);
-    answer = await question({ parts, source, claim });
+    answer = await question({ parts, source, writer: claim });
   });
   return refusal || answer;
 }

@@ -2,7 +2,7 @@
 import { expect } from "bun:test";
 import { PLAIN_DIALER } from "../../src/net/dialer.ts";
 import { systemClock } from "../../src/net/system-clock.ts";
-import { notesOf } from "../../src/standby/notes.ts";
+import { readStandbyNotes } from "../../src/standby/notes.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { EXECUTABLE } from "../harness/programs.ts";
@@ -71,16 +71,17 @@ longTest(
     using client = new StandbyClient({
       standby: { name: "standby", addresses: [address], dialer: PLAIN_DIALER, logins: async () => [] },
       clock: systemClock,
-      patienceMs: 30_000,
+      retryTimeoutMs: 30_000,
     });
     const callsByAttempt = new Map<number, number | undefined>();
     await waitFor("six refused attempts", async () => {
       const state = await client.requireState();
-      const { fault, cost, isIdle } = notesOf(state).agent;
-      if (isIdle && /space|full/.test(fault)) callsByAttempt.set(state.agent, cost?.calls);
+      const { fault, rateLimiterState, hasReleasedWriteAccess } = readStandbyNotes(state).agent;
+      if (hasReleasedWriteAccess && /space|full/.test(fault))
+        callsByAttempt.set(state.agent, rateLimiterState?.calls);
       return callsByAttempt.size >= 6;
     });
     expect(new Set(callsByAttempt.values()).size).toBe(1);
-    expect(notesOf(await client.requireState()).agent.cost?.snapshots).toBe(1);
+    expect(readStandbyNotes(await client.requireState()).agent.rateLimiterState?.snapshots).toBe(1);
   },
 );

@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
 import { leaseGrantRequest } from "../../src/sim/world/clients/etcd-messages.ts";
-import { StandbyClaim } from "../../src/standby/claim.ts";
+import { StandbyWriter } from "../../src/standby/claim.ts";
 import { reconcileLeases, expireCachedTtls } from "../../src/standby/leases.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
@@ -17,11 +17,11 @@ longTest("a remembered TTL does not replace that of a lease whose id was granted
     const remembered = new Map([[1n, 600]]);
     const hasSucceeded = await run(pair, async (parts) => {
       const standby = new StandbyClient(parts);
-      using claim = await StandbyClaim.take(parts, standby, await standby.requireState());
+      using claim = await StandbyWriter.acquire(parts, standby, await standby.requireState());
       using link = await connectSource(parts.source, parts.clock);
       await reconcileLeases(link, claim, remembered);
     });
-    expect([hasSucceeded, remembered.get(1n), pair.checker.areEqual]).toEqual([true, 900, true]);
+    expect([hasSucceeded, remembered.get(1n), pair.checker.isStandbyInSync]).toEqual([true, 900, true]);
   }),
 );
 

@@ -1,8 +1,13 @@
 import { expect, test } from "bun:test";
 import type { StandbyState } from "../../src/net/wire/wire.ts";
-import { notesOf, storedNotesOf, toStoredNotes, updatedNotes } from "../../src/standby/notes.ts";
+import {
+  readStandbyNotes,
+  storedNotesOrDefaults,
+  toStoredNotes,
+  updatedNotes,
+} from "../../src/standby/notes.ts";
 
-const EMPTY = storedNotesOf(null);
+const EMPTY = storedNotesOrDefaults(null);
 const PHASE_FIELDS = {
   isLoading: true,
   hasParted: true,
@@ -21,7 +26,7 @@ test.each(Object.keys(EMPTY).filter((name) => !(name in PHASE_FIELDS)))(
   "the stored field %s is written as it was read",
   (name) => {
     const state = stateWith({ [name]: "changed" });
-    expect(toStoredNotes(notesOf(state))).toEqual(storedNotesOf(state));
+    expect(toStoredNotes(readStandbyNotes(state))).toEqual(storedNotesOrDefaults(state));
   },
 );
 
@@ -30,15 +35,17 @@ test.each([false, true])(
   (isOpen) => {
     const fields = Object.entries(PHASE_FIELDS);
     for (let bits = 0; bits < 2 ** fields.length; bits++) {
-      const notes = notesOf(
+      const notes = readStandbyNotes(
         stateWith(Object.fromEntries(fields.filter((_, at) => (bits >> at) & 1)), isOpen),
       );
-      expect(notesOf(stateWith(toStoredNotes(notes), isOpen))).toEqual(notes);
+      expect(readStandbyNotes(stateWith(toStoredNotes(notes), isOpen))).toEqual(notes);
     }
   },
 );
 
 test("an update keeps the other fields of its subject", () => {
-  const notes = updatedNotes(notesOf(stateWith({ usersMark: "true 7" })), { users: { isFrozen: true } });
+  const notes = updatedNotes(readStandbyNotes(stateWith({ usersMark: "true 7" })), {
+    users: { isCopyingDisabled: true },
+  });
   expect(toStoredNotes(notes)).toEqual({ ...EMPTY, usersMark: "true 7", hasFrozenUsers: true });
 });

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import type { StandbyNotes, StandbyState } from "../../src/net/wire/wire.ts";
-import { notesOf, storedNotesOf, toStoredNotes } from "../../src/standby/notes.ts";
+import { readStandbyNotes, storedNotesOrDefaults, toStoredNotes } from "../../src/standby/notes.ts";
 import { nextPhase, phaseOf, type PhaseEvent, type Phase } from "../../src/standby/phase.ts";
 
 const HELD: Phase = { name: "held", reason: "restored" };
@@ -16,11 +16,16 @@ const OBSERVATIONS: PhaseEvent[] = [
 ];
 
 function stateWith(notes: Partial<StandbyNotes>, fields: Partial<StandbyState> = {}): StandbyState {
-  return { isOpen: false, loads: 1, notes: { ...storedNotesOf(null), ...notes }, ...fields } as StandbyState;
+  return {
+    isOpen: false,
+    loads: 1,
+    notes: { ...storedNotesOrDefaults(null), ...notes },
+    ...fields,
+  } as StandbyState;
 }
 
 function phaseNotes(phase: Phase): StandbyNotes {
-  return toStoredNotes({ ...notesOf(null), phase });
+  return toStoredNotes({ ...readStandbyNotes(null), phase });
 }
 
 function exitsOf(phase: Phase): readonly string[] {

@@ -2,7 +2,7 @@
 import { expect } from "bun:test";
 import { defaultConfig, type Config } from "../../src/base/config/config.ts";
 import type { Site } from "../../src/sim/lifecycle/site.ts";
-import type { SitePair } from "../../src/sim/standby/site-pair.ts";
+import type { SourceAndStandby } from "../../src/sim/standby/site-pair.ts";
 import {
   compactionRequest,
   request,
@@ -15,7 +15,11 @@ import { following, refusalOf, standbyState } from "./simulated-pair.ts";
 
 const QUOTA = 10_000;
 
-async function setQuota({ standby }: SitePair, quotaBytes: number, retention: Config["retention"] = null) {
+async function setQuota(
+  { standby }: SourceAndStandby,
+  quotaBytes: number,
+  retention: Config["retention"] = null,
+) {
   const config = defaultConfig();
   for (const machine of standby.machines) {
     await machine.stop();
@@ -42,7 +46,7 @@ async function put(source: Site, keys: string): Promise<void> {
   for (const key of keys) await send(source, request("KV/Put", [1, key], [2, key.repeat(QUOTA / 10)]));
 }
 
-async function fullStandby(source: Site): Promise<SitePair> {
+async function fullStandby(source: Site): Promise<SourceAndStandby> {
   const pair = await following(source);
   await setQuota(pair, QUOTA);
   await put(source, "ABCDEFGHIJKL");
@@ -50,7 +54,7 @@ async function fullStandby(source: Site): Promise<SitePair> {
   await put(source, "M");
   await source.requireEventually(
     "the advice",
-    () => pair.checker.notes?.fault.includes("Raise its quota") === true,
+    () => pair.checker.storedProgress?.fault.includes("Raise its quota") === true,
   );
   return pair;
 }
@@ -68,7 +72,7 @@ longTest.each([null, { mode: "revision", revisions: 1000 }] as const)(
       await pair.catchUp();
       await source.sleep(1000);
       expect(standbyState(pair).store.byteLength).toBeLessThan(0.7 * QUOTA);
-      expect([standbyState(pair).clusterInfo.alarms, pair.checker.loads]).toEqual([[], 1]);
+      expect([standbyState(pair).clusterInfo.alarms, pair.checker.bulkCopyCount]).toEqual([[], 1]);
     }),
 );
 
@@ -80,7 +84,7 @@ longTest("each member of a standby accepts a compaction", () =>
     await pair.catchUp();
     for (const [at, machine] of standby.machines.entries()) {
       expect(await standby.call(machine, compactionRequest(2 + at))).not.toBeString();
-      expect(checker.states.get(machine)?.store.compactedRevision).toBe(2 + at);
+      expect(checker.stateMachines.get(machine)?.store.compactedRevision).toBe(2 + at);
       expect(await standby.call(machine, compactionRequest(2))).toContain("has been compacted");
       expect(await standby.call(machine, compactionRequest(99))).toContain("future revision");
     }
@@ -90,10 +94,10 @@ longTest("each member of a standby accepts a compaction", () =>
 longTest("a standby whose keys exceed the quota takes no snapshots, and goes on with a larger quota", () =>
   atSite(1, async (source) => {
     const pair = await fullStandby(source);
-    const snapshots = pair.checker.notes?.cost?.snapshots ?? NaN;
+    const snapshots = pair.checker.storedProgress?.cost?.snapshots ?? NaN;
     await source.sleep(20_000);
     expect(standbyState(pair).clusterInfo.isOutOfSpace).toBeTrue();
-    expect(pair.checker.notes?.cost?.snapshots).toBe(snapshots);
+    expect(pair.checker.storedProgress?.cost?.snapshots).toBe(snapshots);
     await setQuota(pair, 2 * QUOTA);
     await pair.catchUp();
     expect(standbyState(pair).clusterInfo.alarms).toEqual([]);
@@ -122,6 +126,6 @@ longTest("a load after a missed compaction needs no quota for the keys that it r
     await put(source, "AB");
     await send(source, compactionRequest(standbyState(pair).revision + 2));
     await pair.catchUp();
-    expect([standbyState(pair).clusterInfo.alarms, pair.checker.loads]).toEqual([[], 2]);
+    expect([standbyState(pair).clusterInfo.alarms, pair.checker.bulkCopyCount]).toEqual([[], 2]);
   }),
 );

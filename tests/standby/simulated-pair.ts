@@ -3,22 +3,22 @@ import { defined } from "../../src/base/assert.ts";
 import type { KvStateMachine } from "../../src/engine/kv/state-machine.ts";
 import type { Site } from "../../src/sim/lifecycle/site.ts";
 import type { FollowCommand } from "../../src/sim/standby/follow-process.ts";
-import { SitePair } from "../../src/sim/standby/site-pair.ts";
+import { SourceAndStandby } from "../../src/sim/standby/site-pair.ts";
 import { StandbyAgent } from "../../src/standby/agent.ts";
 import type { FollowDependencies } from "../../src/standby/dependencies.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { Takeover } from "../../src/standby/takeover/takeover.ts";
 
-export async function following(source: Site): Promise<SitePair> {
-  const pair = new SitePair(source, { done: 0, unknown: 0, failed: 0 });
-  await Promise.all([source.create(), pair.standby.create()]);
+export async function following(source: Site): Promise<SourceAndStandby> {
+  const pair = new SourceAndStandby(source, { done: 0, unknown: 0, failed: 0 });
+  await Promise.all([source.bootstrap(), pair.standby.bootstrap()]);
   await source.requireEventually("a key", () => pair.workload.putPermanentKey());
   await pair.catchUp();
   return pair;
 }
 
-export async function run(pair: SitePair, command: FollowCommand): Promise<boolean> {
-  const process = pair.start("command", command);
+export async function run(pair: SourceAndStandby, command: FollowCommand): Promise<boolean> {
+  const process = pair.startCommand("command", command);
   await pair.source.requireEventually("the command ends", () => process.hasEnded);
   return process.hasSucceeded;
 }
@@ -32,9 +32,9 @@ export async function takeOver(
 }
 
 /** Leaves the source fenced, and the standby with all of it. */
-export async function interruptTakeover(pair: SitePair): Promise<void> {
+export async function interruptTakeover(pair: SourceAndStandby): Promise<void> {
   let said = "";
-  const process = pair.start("takeover", (parts) => takeOver(parts, (line) => (said += line)));
+  const process = pair.startCommand("takeover", (parts) => takeOver(parts, (line) => (said += line)));
   await pair.source.requireEventually("the source may be stopped", () => said.includes("Stop every member"));
   await pair.source.sleep(500);
   process.kill();
@@ -42,15 +42,15 @@ export async function interruptTakeover(pair: SitePair): Promise<void> {
 
 /** Starts the only agent. Resolves to its warnings, which grow. */
 export async function replaceAgent(
-  pair: SitePair,
+  pair: SourceAndStandby,
   change: (parts: FollowDependencies) => FollowDependencies = (parts) => parts,
 ): Promise<string[]> {
   await pair.endAgents();
   const warnings: string[] = [];
   const warn = (text: string) => void warnings.push(text);
-  pair.start("agent", async (parts) => {
+  pair.startCommand("agent", async (parts) => {
     const agent = new StandbyAgent(change({ ...parts, log: { ...parts.log, warn } }));
-    await agent.begin();
+    await agent.initializeStandby();
     await agent.run();
   });
   return warnings;
@@ -62,24 +62,24 @@ export const onlyPlan: FollowCommand = async (parts) => {
 };
 
 /** Resolves to the error of a command; to "" if it succeeds. */
-export async function refusalOf(pair: SitePair, command: FollowCommand): Promise<string> {
+export async function refusalOf(pair: SourceAndStandby, command: FollowCommand): Promise<string> {
   let refusal = "";
   await run(pair, (parts) => command(parts).catch((error) => void (refusal = error.message)));
   return refusal;
 }
 
 /** Copies the volumes of the source. Returns a function that starts the source from those copies. */
-export function prepareRollback({ source, checker }: SitePair): () => Promise<void> {
+export function prepareRollback({ source, checker }: SourceAndStandby): () => Promise<void> {
   const copies = new Map(source.machines.map((machine) => [machine, machine.drive.volume.copy()]));
-  const acknowledged = [...checker.acknowledged];
+  const acknowledged = [...checker.acknowledgedWrites];
   return async () => {
-    checker.acknowledged = acknowledged;
+    checker.acknowledgedWrites = acknowledged;
     for (const [machine, copy] of copies) {
       machine.kill();
       machine.drive.mount(copy);
     }
     for (const machine of source.machines) machine.start();
-    for (const machine of source.machines) await source.adoptClusterOf(machine);
+    for (const machine of source.machines) await source.learnClusterIdFrom(machine);
   };
 }
 
@@ -95,6 +95,6 @@ export function withSource(parts: FollowDependencies, ...addresses: readonly str
 }
 
 /** Returns the state of the standby's first member. */
-export function standbyState({ checker, standby }: SitePair): KvStateMachine {
-  return defined(checker.states.get(standby.machines[0]), "the standby has started");
+export function standbyState({ checker, standby }: SourceAndStandby): KvStateMachine {
+  return defined(checker.stateMachines.get(standby.machines[0]), "the standby has started");
 }

@@ -6,36 +6,36 @@ import type { Limit } from "../../src/engine/kv/limits.ts";
 import { SET_LIMIT } from "../../src/net/wire/limit-codec.ts";
 import type { SourceCost } from "../../src/net/wire/wire.ts";
 import type { Site } from "../../src/sim/lifecycle/site.ts";
-import type { SitePair } from "../../src/sim/standby/site-pair.ts";
+import type { SourceAndStandby } from "../../src/sim/standby/site-pair.ts";
 import {
   leaseGrantRequest,
   nativeRequest,
   request,
   type SimEtcdRequest,
 } from "../../src/sim/world/clients/etcd-messages.ts";
-import { SourceBudget } from "../../src/standby/rpc/budget.ts";
+import { SourceRateLimiter } from "../../src/standby/rpc/budget.ts";
 import type { FollowDependencies } from "../../src/standby/dependencies.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
 import { longTest } from "../long-test.ts";
 import { following, replaceAgent, run, standbyState } from "./simulated-pair.ts";
 
-const ALLOWANCE = { readBytesPerSecond: 1e6, maxRestMs: 3_600_000, backlogBytes: 20_000 };
+const ALLOWANCE = { readBytesPerSecond: 1e6, maxThrottleDelayMs: 3_600_000, maxWatchBacklogBytes: 20_000 };
 
 function startAgent(
-  pair: SitePair,
+  pair: SourceAndStandby,
   change: (parts: FollowDependencies) => Partial<FollowDependencies> = () => ({}),
 ): Promise<unknown> {
   return replaceAgent(pair, (parts) => ({
     ...parts,
-    source: { ...parts.source, budget: new SourceBudget(parts.clock, ALLOWANCE) },
-    stepBytes: 600,
+    source: { ...parts.source, budget: new SourceRateLimiter(parts.clock, ALLOWANCE) },
+    maxWriteBytes: 600,
     ...change(parts),
   }));
 }
 
-function costOf({ checker }: SitePair): SourceCost {
-  return defined(checker.notes?.cost, "an agent has run");
+function costOf({ checker }: SourceAndStandby): SourceCost {
+  return defined(checker.storedProgress?.cost, "an agent has run");
 }
 
 function call(site: Site, what: SimEtcdRequest): Promise<void> {
@@ -50,7 +50,7 @@ async function putMany(source: Site, count: number): Promise<void> {
     await call(source, request("KV/Put", [1, `app/${at}`], [2, "v".repeat(400)]));
 }
 
-async function behind(source: Site, revisions: number): Promise<SitePair> {
+async function behind(source: Site, revisions: number): Promise<SourceAndStandby> {
   const pair = await following(source);
   await pair.endAgents();
   await putMany(source, revisions);
@@ -65,7 +65,7 @@ longTest.each([
   (revisions, snapshots) =>
     atSite(1, async (source) => {
       const pair = await behind(source, revisions);
-      const [before, { loads }] = [costOf(pair), pair.checker];
+      const [before, { bulkCopyCount }] = [costOf(pair), pair.checker];
       const { revision } = standbyState(pair);
       await startAgent(pair);
       await source.requireEventually(
@@ -73,8 +73,11 @@ longTest.each([
         () => standbyState(pair).revision > revision,
       );
       for (let count = 0; count < 30; count++) await source.sleep(300).then(() => putMany(source, 1));
-      await source.requireEventually("the standby catches up", () => pair.checker.areEqual);
-      expect([costOf(pair).snapshots - before.snapshots, pair.checker.loads]).toEqual([snapshots, loads]);
+      await source.requireEventually("the standby catches up", () => pair.checker.isStandbyInSync);
+      expect([costOf(pair).snapshots - before.snapshots, pair.checker.bulkCopyCount]).toEqual([
+        snapshots,
+        bulkCopyCount,
+      ]);
     }),
 );
 
@@ -88,9 +91,12 @@ longTest("an agent asks for no snapshot until it has disk space for one", () =>
         bytes > freeBytes ? Promise.reject(new RaftKvError("diskFull", "no disk space")) : createScratch(),
     }));
     await source.sleep(10_000);
-    expect([costOf(pair).snapshots, pair.checker.notes?.fault]).toEqual([snapshots, "no disk space"]);
+    expect([costOf(pair).snapshots, pair.checker.storedProgress?.fault]).toEqual([
+      snapshots,
+      "no disk space",
+    ]);
     freeBytes = Infinity;
-    await source.requireEventually("the standby catches up", () => pair.checker.areEqual);
+    await source.requireEventually("the standby catches up", () => pair.checker.isStandbyInSync);
   }),
 );
 
@@ -104,7 +110,7 @@ longTest("a snapshot is used even if the watch fails during its download", () =>
           ? Promise.reject(new RaftKvError("diskFull", "no disk space for the backlog"))
           : putMany(source, 20).then(() => createScratch()),
     }));
-    await source.until(() => standbyState(pair).revision >= revision + 60);
+    await source.pollUntil(() => standbyState(pair).revision >= revision + 60);
     expect(standbyState(pair).revision).toBe(revision + 60);
   }),
 );

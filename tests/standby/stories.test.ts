@@ -5,7 +5,7 @@ import { leaseGrantRequest, nestedField, request } from "../../src/sim/world/cli
 import { connectSource } from "../../src/standby/source.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { abortTakeover } from "../../src/standby/takeover/exits.ts";
-import { fenceIdOf, setFence } from "../../src/standby/rpc/fence.ts";
+import { fenceAlarmMemberId, setFence } from "../../src/standby/rpc/fence.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
 import { longTest } from "../long-test.ts";
 import {
@@ -29,7 +29,11 @@ longTest.each([1, 2, 3, 4])(
       await source.sleep(1000);
       for (const machine of standby.machines) machine.kill();
       await run(pair, async (parts) =>
-        setFence(await connectSource(parts.source, parts.clock), fenceIdOf(standby.clusterId), false),
+        setFence(
+          await connectSource(parts.source, parts.clock),
+          fenceAlarmMemberId(standby.clusterId),
+          false,
+        ),
       );
       await source.requireEventually("a write", () => workload.putPermanentKey());
       await source.sleep(1000);

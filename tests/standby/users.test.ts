@@ -8,7 +8,7 @@ import { singleKey } from "../../src/engine/kv/key-range.ts";
 import { RPC } from "../../src/net/methods.ts";
 import type { MemberStatus } from "../../src/net/wire/wire.ts";
 import type { Site } from "../../src/sim/lifecycle/site.ts";
-import type { SitePair } from "../../src/sim/standby/site-pair.ts";
+import type { SourceAndStandby } from "../../src/sim/standby/site-pair.ts";
 import { authRequest } from "../../src/sim/world/clients/auth-messages.ts";
 import { request, type SimEtcdRequest } from "../../src/sim/world/clients/etcd-messages.ts";
 import { ClusterLink } from "../../src/standby/rpc/link.ts";
@@ -17,7 +17,7 @@ import { planWithLostSource } from "../../src/standby/takeover/exits.ts";
 import { afterLongTests, beforeLongTests } from "../long-hooks.ts";
 import { longTest } from "../long-test.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
-import { StandbyClaim } from "../../src/standby/claim.ts";
+import { StandbyWriter } from "../../src/standby/claim.ts";
 import { following, replaceAgent, run, standbyState } from "./simulated-pair.ts";
 
 const KEY = Buffer.from("secret");
@@ -60,7 +60,7 @@ function putSecret(source: Site, value: string): Promise<void> {
   return send(source, request("KV/Put", [1, KEY], [2, value]));
 }
 
-async function followingWith(source: Site, changes: readonly AuthChange[]): Promise<SitePair> {
+async function followingWith(source: Site, changes: readonly AuthChange[]): Promise<SourceAndStandby> {
   // A site otherwise enables authentication by chance.
   source.enableAuthentication = async () => {};
   const pair = await following(source);
@@ -72,7 +72,7 @@ async function followingWith(source: Site, changes: readonly AuthChange[]): Prom
 }
 
 /** Starts an agent that gets a snapshot only while `budget.hasSnapshot` is true. */
-async function rationAgent(pair: SitePair, budget: { hasSnapshot: boolean }): Promise<void> {
+async function rationAgent(pair: SourceAndStandby, budget: { hasSnapshot: boolean }): Promise<void> {
   await replaceAgent(pair, (parts) => {
     parts.source.budget.snapshotWaitMs = () => (budget.hasSnapshot ? 0 : 100_000);
     return parts;
@@ -81,7 +81,7 @@ async function rationAgent(pair: SitePair, budget: { hasSnapshot: boolean }): Pr
 }
 
 /** A user's password is its name. null: the client has no login. */
-function clientOf({ standby }: SitePair, name: string | null): ClusterLink {
+function clientOf({ standby }: SourceAndStandby, name: string | null): ClusterLink {
   const logins = async () => (name === null ? [] : [{ name, password: name }]);
   const { dialer } = standby.authenticator;
   return new ClusterLink({ name: "standby", addresses: [], dialer, logins }, standby.machines[0].address);
@@ -105,14 +105,14 @@ async function watch(client: ClusterLink): Promise<readonly string[]> {
   return seen;
 }
 
-function untilRead(pair: SitePair, name: string | null): Promise<void> {
+function untilRead(pair: SourceAndStandby, name: string | null): Promise<void> {
   return pair.source.requireEventually(`${name} reads the new secret`, async () => {
     using client = clientOf(pair, name);
     return (await read(client)) === "new secret";
   });
 }
 
-async function warningOf({ standby }: SitePair): Promise<string | undefined> {
+async function warningOf({ standby }: SourceAndStandby): Promise<string | undefined> {
   const [machine] = standby.machines;
   await standby.sleep(1000);
   const members = [{ id: 0, address: machine.address, server: await standby.statusOf(machine) }];
@@ -120,10 +120,10 @@ async function warningOf({ standby }: SitePair): Promise<string | undefined> {
 }
 
 /** Resolves to the plan of the takeover. */
-async function loseSource(pair: SitePair): Promise<string> {
+async function loseSource(pair: SourceAndStandby): Promise<string> {
   for (const machine of pair.source.machines) machine.kill();
   await pair.source.sleep(6000);
-  pair.checker.acceptsLoss = true;
+  pair.checker.isDataLossAccepted = true;
   let text = "";
   const hasOpened = await run(pair, async (parts) => {
     const plan = await planWithLostSource(parts, new StandbyClient(parts));
@@ -205,7 +205,7 @@ longTest(
       const { revision } = standbyState(pair);
       source.network.onCall = ({ path, host }) => {
         const member = source.machines.find((machine) => machine.host === host);
-        const hasSent = member !== undefined && pair.checker.states.get(member)?.revision !== revision;
+        const hasSent = member !== undefined && pair.checker.stateMachines.get(member)?.revision !== revision;
         if (hasSent && path === RPC.Auth.AuthStatus.path) for (const each of source.machines) each.kill();
       };
       await source.call(source.machines[0], request("KV/Put", [1, KEY], [2, "new secret"]));
@@ -219,8 +219,8 @@ longTest("Y7: a standby with frozen users serves only root", () =>
   withSource(async (source) => {
     const pair = await followingWith(source, [...USERS, ENABLE]);
     await run(pair, async (parts) => {
-      const claim = await StandbyClaim.takeWithRetries(parts, new StandbyClient(parts));
-      await claim.release({ users: { isFrozen: true } });
+      const claim = await StandbyWriter.acquireWithRetries(parts, new StandbyClient(parts));
+      await claim.release({ users: { isCopyingDisabled: true } });
     });
     await putSecret(source, "new secret");
     await untilRead(pair, "root");

@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { editableText, formatDuration, preview, utf8Of } from "../../src/web/dashboard/format.ts";
+import { editableText, formatDuration, preview, toUtf8ByteString } from "../../src/web/dashboard/format.ts";
 import { describeStamp } from "../../src/web/dashboard/keys/history.ts";
-import { hashOfLink, linkOfHash } from "../../src/web/dashboard/keys/key-link.ts";
+import { keyLinkToUrlHash, keyLinkFromUrlHash } from "../../src/web/dashboard/keys/key-link.ts";
 import type { SeriesPoint } from "../../src/net/wire/wire.ts";
-import { periodOf, queryOf } from "../../src/web/dashboard/charts/period.ts";
-import { CHARTS, stepsOf } from "../../src/web/dashboard/charts/series.ts";
-import { stoppedAt } from "../../src/web/dashboard/events/journal.ts";
+import { periodFromUrlHash, periodToUrlQuery } from "../../src/web/dashboard/charts/period.ts";
+import { CHARTS, intervalStartTimes } from "../../src/web/dashboard/charts/series.ts";
+import { cleanStopTimeMs } from "../../src/web/dashboard/events/journal.ts";
 import { memberName } from "../../src/health/naming.ts";
 
 const IDLE: SeriesPoint = {
@@ -36,7 +36,7 @@ function lines(title: string, ...points: Partial<SeriesPoint>[][]) {
     warning: "",
     points: own.map((point) => ({ ...IDLE, ...point })),
   }));
-  const times = stepsOf({ nowMs: 17_000, stepMs: 5000, members }, 17);
+  const times = intervalStartTimes({ nowMs: 17_000, stepMs: 5000, members }, 17);
   return CHARTS[title]?.linesOf(members, times).map(({ values }) => values);
 }
 
@@ -74,8 +74,11 @@ test("a duration has the unit that fits", () => {
 });
 
 test("a link keeps the range and the minute, and a broken one shows the present", () => {
-  expect(periodOf(`#load${queryOf({ range: "6h", atMs: 150_000 })}`)).toEqual({ range: "6h", atMs: 120_000 });
-  expect(periodOf("#load?range=constructor&at=never")).toEqual({ range: "15m", atMs: null });
+  expect(periodFromUrlHash(`#load${periodToUrlQuery({ range: "6h", atMs: 150_000 })}`)).toEqual({
+    range: "6h",
+    atMs: 120_000,
+  });
+  expect(periodFromUrlHash("#load?range=constructor&at=never")).toEqual({ range: "15m", atMs: null });
 });
 
 test("a member counts as stopped only until the next sign of it", () => {
@@ -85,27 +88,31 @@ test("a member counts as stopped only until the next sign of it", () => {
     { kind: "started", member: 0 },
     { kind: "reachable", member: 0 },
   ];
-  expect(later.map((event) => stoppedAt([stop, { ...event, timeMs: 2 }], 0))).toEqual([1, null, null]);
+  expect(later.map((event) => cleanStopTimeMs([stop, { ...event, timeMs: 2 }], 0))).toEqual([1, null, null]);
 });
 
 test("a link keeps every byte of a key and a search", () => {
   const bytes = fc.uint8Array({ minLength: 1 }).map((each) => String.fromCharCode(...each));
   fc.assert(
     fc.property(bytes, fc.constantFrom("prefix", "containing"), fc.option(bytes), (search, match, key) => {
-      const { hash } = new URL(hashOfLink({ search, match, key }), "http://localhost");
-      expect(linkOfHash(hash)).toEqual({ search, match, key });
+      const { hash } = new URL(keyLinkToUrlHash({ search, match, key }), "http://localhost");
+      expect(keyLinkFromUrlHash(hash)).toEqual({ search, match, key });
     }),
   );
-  expect(linkOfHash("#keys?key=/ü+100%")).toEqual({ search: "", match: "prefix", key: utf8Of("/ü+100%") });
+  expect(keyLinkFromUrlHash("#keys?key=/ü+100%")).toEqual({
+    search: "",
+    match: "prefix",
+    key: toUtf8ByteString("/ü+100%"),
+  });
 });
 
 test("a value is edited as text only if a text field keeps every byte", () => {
-  for (const text of ["", "a\n\tü😀", "\uFEFFa"]) expect(editableText(utf8Of(text))).toBe(text);
+  for (const text of ["", "a\n\tü😀", "\uFEFFa"]) expect(editableText(toUtf8ByteString(text))).toBe(text);
   for (const value of ["a\r\n", "\0", "\xff"]) expect(editableText(value)).toBeNull();
 });
 
 test("a preview ends between two characters", () => {
-  expect(preview(utf8Of("€".repeat(1000)))).toBe("€".repeat(54));
+  expect(preview(toUtf8ByteString("€".repeat(1000)))).toBe("€".repeat(54));
 });
 
 test("a change names its time, its lease, and as much of its author as the member has given", () => {

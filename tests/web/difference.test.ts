@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { differenceOf } from "../../src/web/dashboard/keys/difference.ts";
-import { utf8Of } from "../../src/web/dashboard/format.ts";
+import { diffValues } from "../../src/web/dashboard/keys/difference.ts";
+import { toUtf8ByteString } from "../../src/web/dashboard/format.ts";
 
 const MARKS = { same: "", removed: "-", added: "+", omitted: "…" };
 
 function marked(before: string, after: string): string {
-  return differenceOf(before, after)
+  return diffValues(before, after)
     .map(({ kind, text }) => (kind === "same" ? text : `[${MARKS[kind]}${text}]`))
     .join("");
 }
@@ -17,7 +17,7 @@ test("text is compared by words, and other values by bytes", () => {
   expect(marked("", "new")).toBe("[+new]");
   expect(marked("k8s\0\x01\xff", "k8s\0\x02\xff")).toBe(String.raw`k8s\x00[-\x01][+\x02]\xff`);
   expect(marked("text", "text\0")).toBe(String.raw`text[+\x00]`);
-  expect(differenceOf("same", "same")).toEqual([]);
+  expect(diffValues("same", "same")).toEqual([]);
 });
 
 test("the parts of a difference give both texts, and never split a character", () => {
@@ -29,7 +29,7 @@ test("the parts of a difference give both texts, and never split a character", (
   fc.assert(
     fc.property(text, text, text, text, (head, old, next, tail) => {
       fc.pre(old !== next);
-      const parts = differenceOf(utf8Of(head + old + tail), utf8Of(head + next + tail));
+      const parts = diffValues(toUtf8ByteString(head + old + tail), toUtf8ByteString(head + next + tail));
       const without = (left: string): string =>
         parts.flatMap((part) => (part.kind === left ? [] : part.text)).join("");
       expect([without("added"), without("removed")]).toEqual([head + old + tail, head + next + tail]);
@@ -47,7 +47,7 @@ test("a small change in a long value is shown with its surroundings", () => {
 });
 
 test("long values that have nothing in common count as replaced", () => {
-  const parts = differenceOf("\0".repeat(50_000), "\x01".repeat(50_000));
+  const parts = diffValues("\0".repeat(50_000), "\x01".repeat(50_000));
   expect(parts.filter(({ kind }) => kind === "omitted").map(({ text }) => text)).toEqual([
     "49,500 removed bytes",
     "49,500 added bytes",

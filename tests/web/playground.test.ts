@@ -1,6 +1,6 @@
 import { afterAll, expect } from "bun:test";
 import type { Page } from "playwright-core";
-import { SIMULATION_PATH } from "../../src/sim/playback/recording.ts";
+import { RECORDING_URL_PATH } from "../../src/sim/playback/recording.ts";
 import { scenarioFiles } from "../../src/web/playground/scenario-files.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { EXECUTABLE } from "../harness/programs.ts";
@@ -185,7 +185,7 @@ longTest(
     expect(await events.innerText()).not.toBe(before);
     await inspect(page, "playground-simulation");
 
-    await page.route(`**${SIMULATION_PATH}`, async (route) => {
+    await page.route(`**${RECORDING_URL_PATH}`, async (route) => {
       await route.fulfill({
         json: { ...(await (await route.fetch()).json()), violation: "Election Safety: two leaders" },
       });

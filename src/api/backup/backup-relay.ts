@@ -13,7 +13,7 @@ const DEFAULT_TIMEOUT_MS = 60_000;
 const REPORT_TIMEOUT_MS = 400;
 
 /** Returns the Backup service of a frontend. It relays each call to the member that the request names, or else to the leader. */
-export function relayedBackup(current: CurrentCluster): Handlers<"Backup"> {
+export function backupRelayService(current: CurrentCluster): Handlers<"Backup"> {
   const relayed =
     (method: keyof ServiceRpcs["Backup"]) =>
     (args: BackupTarget, call: CallContext): Promise<object> =>
@@ -49,13 +49,13 @@ export function broadcastArchiveReport(
 
 /** Relays one Backup call to a member. Rejects with the member's GrpcError, or with RaftKvError if there is no such member. */
 async function relay(
-  { connection, authenticator, absence }: CurrentCluster,
+  { connection, authenticator, noClusterError }: CurrentCluster,
   method: keyof ServiceRpcs["Backup"],
   args: BackupTarget,
   call: CallContext,
   timeoutMs: number,
 ): Promise<object> {
-  if (connection === null) throw new RaftKvError("unavailable", absence.error);
+  if (connection === null) throw new RaftKvError("unavailable", noClusterError.error);
   const to = args.to ?? (await connection.waitForLeader(deadlineIn(timeoutMs)))?.id;
   if (to === undefined) throw new RaftKvError("unavailable", "the cluster has no leader");
   const client = connection.client(to);

@@ -4,7 +4,7 @@
  */
 import { NO_PERMISSIONS, type Authorizer } from "../../auth/rights.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { checkedCounter, invalid } from "../../base/received.ts";
+import { requireUnsignedInteger, invalid } from "../../base/received.ts";
 import type { Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { MAX_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
@@ -22,7 +22,7 @@ import type { OpenSnapshots } from "../native/open-snapshots.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { LINEAGE_VERSION } from "../../engine/kv/cluster-version.ts";
 import { BEFORE_FULL_COPY_CHECKSUM, sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
-import { ACCEPTED_LOSS, MAX_ARCHIVES } from "../../engine/node/feed/archive-progress.ts";
+import { ACCEPTED_LOSS_PREFIX, MAX_ARCHIVES } from "../../engine/node/feed/archive-progress.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import type { Audit } from "../journal/audit.ts";
 
@@ -31,7 +31,7 @@ import type { Audit } from "../journal/audit.ts";
  * another member.
  */
 const CATCH_UP_TIMEOUT_MS = 150;
-const MAX_WAIT_MS = 10_000;
+const MAX_LONG_POLL_MS = 10_000;
 const MAX_AGENT_ID_LENGTH = 64;
 const MAX_TEXT_LENGTH = 4096;
 
@@ -44,15 +44,15 @@ export interface BackupContext {
   readonly rights: Pick<Authorizer, "authorOf"> & {
     check(...args: Parameters<Authorizer["check"]>): unknown;
   };
-  readonly audit: Pick<Audit, "downloads">;
+  readonly audit: Pick<Audit, "recordDownload">;
   /** Returns whether the backup agent is authorised only on peer ports, and so needs the other members' peer URLs. */
   readonly usesPeerPorts?: (call: CallContext) => boolean;
   /** Forwards the backup agent's progress report to the other members. */
-  readonly tellOthers: (report: ReportArchivedArgs, call: CallContext) => Promise<unknown>;
+  readonly broadcastReport: (report: ReportArchivedArgs, call: CallContext) => Promise<unknown>;
 }
 
 export function backupService(context: BackupContext): Handlers<"Backup"> {
-  const { node, identity, snapshots, rights, tellOthers } = context;
+  const { node, identity, snapshots, rights, broadcastReport } = context;
   const checkTarget = ({ clusterId, to = identity.serverId }: BackupTarget): void => {
     if (clusterId === identity.clusterId && to === identity.serverId) return;
     const what = `this is server ${identity.serverId} of cluster ${identity.clusterId}`;
@@ -77,16 +77,16 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
 
     TakeBase: async (args, call) => {
       checkTarget(args);
-      const reply = await takeBase(context);
+      const reply = await takeBaseSnapshot(context);
       rights.check(call, NO_PERMISSIONS);
-      context.audit.downloads("a base for a continuous backup", rights.authorOf(call));
+      context.audit.recordDownload("a base for a continuous backup", rights.authorOf(call));
       return reply;
     },
 
     ReadBase: async (args) => {
       checkTarget(args);
       const info = snapshotInfoFromWire(args);
-      const offset = checkedCounter("offset", args.offset);
+      const offset = requireUnsignedInteger("offset", args.offset);
       if (offset > info.totalBytes)
         throw invalid(`offset is ${offset}, but the base has ${info.totalBytes} bytes`);
       return { data: await snapshots.read(info, offset, MAX_CHUNK_BYTES) };
@@ -94,7 +94,7 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
 
     ReadHash: async (args) => {
       checkTarget(args);
-      return { ...(await node.feed.hash()), waypoints: node.feed.waypoints };
+      return { ...(await node.feed.hash()), waypoints: node.feed.lineageSamples };
     },
 
     ReadLineage: async () => {
@@ -103,7 +103,7 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
       return {
         clusterId: identity.clusterId,
         appliedIndex: node.appliedIndex,
-        waypoints: node.feed.waypoints,
+        waypoints: node.feed.lineageSamples,
       };
     },
 
@@ -115,12 +115,12 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
           "until all members are upgraded, each forgets its archives when it restarts",
         );
       if (node.feed.archive.statuses().some(({ lostHistory }) => lostHistory === args.archive)) {
-        await expectArchive(ACCEPTED_LOSS + args.archive, true, rights.authorOf(call));
-        if (node.feed.archive.isExpected(ACCEPTED_LOSS + args.archive)) return {};
+        await expectArchive(ACCEPTED_LOSS_PREFIX + args.archive, true, rights.authorOf(call));
+        if (node.feed.archive.isRegistered(ACCEPTED_LOSS_PREFIX + args.archive)) return {};
         throw new RaftKvError("unavailable", "the loss may not be accepted yet: try again");
       }
       await expectArchive(args.archive.slice(0, MAX_TEXT_LENGTH), false, rights.authorOf(call));
-      if (node.feed.archive.isExpected(args.archive))
+      if (node.feed.archive.isRegistered(args.archive))
         throw new RaftKvError(
           "unavailable",
           "the archive may not be forgotten yet: stop its agent, and try again",
@@ -135,28 +135,28 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
       const { archive = "", fault = "", lostHistory = "" } = args;
       if (archive.length > MAX_TEXT_LENGTH)
         throw invalid(`the name of the archive has more than ${MAX_TEXT_LENGTH} characters`);
-      if (archive.startsWith(ACCEPTED_LOSS))
-        throw invalid(`the name of an archive cannot begin with ${ACCEPTED_LOSS}`);
+      if (archive.startsWith(ACCEPTED_LOSS_PREFIX))
+        throw invalid(`the name of an archive cannot begin with ${ACCEPTED_LOSS_PREFIX}`);
       const isTaken = node.feed.archive.report({
         ...args,
         fault: fault.slice(0, MAX_TEXT_LENGTH),
         lostHistory: lostHistory.slice(0, MAX_TEXT_LENGTH),
         ...(args.choice !== undefined && { choice: args.choice.slice(0, MAX_TEXT_LENGTH) }),
         ...(args.gaps !== undefined && { gaps: args.gaps.slice(0, MAX_TEXT_LENGTH) }),
-        archivedIndex: checkedCounter("archivedIndex", args.archivedIndex),
-        neededIndex: checkedCounter("neededIndex", args.neededIndex),
+        archivedIndex: requireUnsignedInteger("archivedIndex", args.archivedIndex),
+        neededIndex: requireUnsignedInteger("neededIndex", args.neededIndex),
       });
       if (!isTaken)
         throw invalid(`a cluster has at most ${MAX_ARCHIVES} archives: see "raftkv backup forget"`);
       const isNew =
-        archive !== "" && !node.feed.archive.isExpected(archive) && node.clusterVersion >= LINEAGE_VERSION;
+        archive !== "" && !node.feed.archive.isRegistered(archive) && node.clusterVersion >= LINEAGE_VERSION;
       if (isNew && !isAdding && node.status().role === "leader") {
         isAdding = true;
         void expectArchive(archive, true).then(() => (isAdding = false));
       }
       // Wake the node, so that it deletes the log files that the backup agent no longer needs.
       node.wake();
-      if (args.to === undefined) await tellOthers(args, call);
+      if (args.to === undefined) await broadcastReport(args, call);
       return {};
     },
   };
@@ -165,13 +165,13 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
 async function readLog(context: BackupContext, args: ReadLogArgs): Promise<Partial<LogReply>> {
   const { node, identity } = context;
   const { feed } = node;
-  const waitMs = Math.min(checkedCounter("waitMs", args.waitMs), MAX_WAIT_MS);
-  const from = checkedCounter("from", args.from);
+  const waitMs = Math.min(requireUnsignedInteger("waitMs", args.waitMs), MAX_LONG_POLL_MS);
+  const from = requireUnsignedInteger("from", args.from);
   const wantsEntries = from > 0 && args.clusterId === identity.clusterId;
-  const timeOfDayMs = node.time.ownMs;
-  const isCurrent = (!wantsEntries || feed.isNearEnd(from)) && (await catchesUp(context));
+  const timeOfDayMs = node.time.localWallClockMs;
+  const isCurrent = (!wantsEntries || feed.catchesUpInOneRead(from)) && (await tryCatchUp(context));
   if (wantsEntries && isCurrent) await feed.untilApplied(from, waitMs);
-  const batch = wantsEntries ? await feed.read(from) : { entries: [], mark: feed.currentMark };
+  const batch = wantsEntries ? await feed.read(from) : { entries: [], mark: feed.currentSummary };
   return {
     clusterId: identity.clusterId,
     entries: entriesToWire(batch?.entries ?? []),
@@ -179,7 +179,7 @@ async function readLog(context: BackupContext, args: ReadLogArgs): Promise<Parti
     timeMs: batch?.mark?.timeMs ?? 0,
     keys: batch?.mark?.keys ?? 0,
     runningChecksum: batch?.mark?.runningChecksum ?? 0,
-    waypoints: feed.waypoints,
+    waypoints: feed.lineageSamples,
     appliedIndex: node.appliedIndex,
     isGone: batch === null,
     isCurrent,
@@ -197,30 +197,31 @@ function otherMemberUrls(
 }
 
 /** Resolves to whether this member applies all previously acknowledged writes within CATCH_UP_TIMEOUT_MS. */
-function catchesUp({ node, clock }: BackupContext): Promise<boolean> {
+function tryCatchUp({ node, clock }: BackupContext): Promise<boolean> {
   const late = Promise.withResolvers<boolean>();
   const timer = clock.setTimer(CATCH_UP_TIMEOUT_MS, () => late.resolve(false));
   const read = node.read().then(({ kind }) => kind === "ready");
   return Promise.race([read, late.promise]).finally(() => timer.cancel());
 }
 
-function requireLoaded({ feed }: Node): void {
-  if (feed.awaitsLoad) throw new RaftKvError("unavailable", "the standby has not loaded its source yet");
+function requireStandbyLoaded({ feed }: Node): void {
+  if (feed.awaitsStandbyLoad)
+    throw new RaftKvError("unavailable", "the standby has not loaded its source yet");
 }
 
-async function takeBase({ node, snapshots }: BackupContext): Promise<BaseReply> {
-  requireLoaded(node);
+async function takeBaseSnapshot({ node, snapshots }: BackupContext): Promise<BaseReply> {
+  requireStandbyLoaded(node);
   await node.maintenance.takeSnapshot();
   const source = await node.maintenance.openSnapshot();
   if (source !== null) snapshots.add(source);
-  const mark = source === null ? null : node.feed.markAt(source.info.position.index);
+  const mark = source === null ? null : node.feed.stateSummaryAt(source.info.position.index);
   // The cluster may have become a standby meanwhile.
-  requireLoaded(node);
+  requireStandbyLoaded(node);
   if (
     source === null ||
     mark === null ||
-    sampleChecksumAt(node.feed.waypoints, mark.index) === BEFORE_FULL_COPY_CHECKSUM
+    sampleChecksumAt(node.feed.lineageSamples, mark.index) === BEFORE_FULL_COPY_CHECKSUM
   )
     throw new RaftKvError("unavailable", "the snapshot was replaced; retry");
-  return { ...snapshotInfoToWire(source.info), ...mark, waypoints: node.feed.waypoints };
+  return { ...snapshotInfoToWire(source.info), ...mark, waypoints: node.feed.lineageSamples };
 }

@@ -22,9 +22,9 @@ import type { RequestLimits } from "../../net/requests/request-limits.ts";
 import { type ServeStream, type ServerStream, streaming } from "../../net/grpc/server/streaming-method.ts";
 import type { StoreAccess } from "../etcd/store-access.ts";
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
-import { answerSizeOf } from "../etcd/kv/answer-size.ts";
+import { responseSizeEstimator } from "../etcd/kv/answer-size.ts";
 import { checkLeader } from "../etcd/leader-requirement.ts";
-import { schemaDecoder, decoderOf, schemaOf } from "./request.ts";
+import { schemaDecoder, cachingRequestDecoder, nativeMethodCodec } from "./request.ts";
 import { sendBytes, sendReply } from "./responses.ts";
 import { unary } from "../../net/grpc/server/unary-method.ts";
 import { multiplexed, type ServeMultiplexed } from "../../net/grpc/server/multiplexed-method.ts";
@@ -36,7 +36,7 @@ export type ServedMethod = readonly [path: string, method: Method];
 
 /**
  * Handles a unary call; `bytes` is the encoded request. Resolves to the response as an object, a Buffer or a
- * LongMessage. Resolves to null if the handler has already sent the response.
+ * ChunkedMessage. Resolves to null if the handler has already sent the response.
  */
 export type Handler<Request = unknown> = (
   request: Request,
@@ -60,7 +60,7 @@ export interface CallPipeline {
 }
 
 /** etcd's Lock and Election services report errors with these statuses as UNKNOWN, and keep only the text. */
-const REFUSALS: ReadonlySet<number> = new Set([
+const STATUSES_REPORTED_AS_UNKNOWN: ReadonlySet<number> = new Set([
   STATUS.invalidArgument,
   STATUS.notFound,
   STATUS.failedPrecondition,
@@ -75,20 +75,20 @@ export function serveUnary<Request>(
   handler: Handler<Request>,
 ): ServedMethod {
   const handle = withRequestChecks(pipeline, rpc, handler);
-  const respond = responder(rpc);
+  const respond = createResponseSender(rpc);
   const serve = (bytes: Buffer, call: ServerCall): void => {
     try {
       void handle(call, bytes).then(
         (response) => (response === null ? undefined : respond(call, response)),
-        (error: unknown) => call.fail(statusOf(rpc, error)),
+        (error: unknown) => call.fail(toGrpcError(rpc, error)),
       );
     } catch (error) {
-      call.fail(statusOf(rpc, error));
+      call.fail(toGrpcError(rpc, error));
     }
   };
   // A Range needs no size estimate, because its response is built only when the client can receive it.
-  const answerSize = rpc.path === RPC.KV.Range.path ? null : answerSizeOf(rpc);
-  const method = unary(serve, isUrgent(rpc) ? null : pipeline.queue, answerSize);
+  const answerSize = rpc.path === RPC.KV.Range.path ? null : responseSizeEstimator(rpc);
+  const method = unary(serve, isUrgentPeerMethod(rpc) ? null : pipeline.queue, answerSize);
   const borrowing: Method = (call) => {
     call.borrowsRequest = true;
     return method(call);
@@ -104,16 +104,16 @@ function serveMultiplexed<Request>(
   handler: Handler<Request>,
 ): ServeMultiplexed {
   const decode = schemaDecoder(rpc);
-  const { responseSerialize } = defined(schemaOf(rpc), `raft.proto lacks ${rpc.path}`);
+  const { responseSerialize } = defined(nativeMethodCodec(rpc), `raft.proto lacks ${rpc.path}`);
   return (bytes, stream, answer) => {
     try {
       guard?.check(stream, rpc.path);
       void handler(decode(bytes) as Request, stream, bytes).then(
         (response) => answer(responseSerialize(defined(response, "a multiplexed call has a response"))),
-        (error: unknown) => answer(statusOf(rpc, error)),
+        (error: unknown) => answer(toGrpcError(rpc, error)),
       );
     } catch (error) {
-      answer(statusOf(rpc, error));
+      answer(toGrpcError(rpc, error));
     }
   };
 }
@@ -130,16 +130,16 @@ export function serveStream<Request>(
     throw new GrpcError(STATUS.internal, "no request message");
   };
   const mapped: ServeStream = (stream) =>
-    serve(stream).catch((error: unknown) => Promise.reject(statusOf(rpc, error)));
+    serve(stream).catch((error: unknown) => Promise.reject(toGrpcError(rpc, error)));
   return [rpc.path, streaming(mapped, pipeline.queue)];
 }
 
-export function isUrgent({ peer }: Declaration): boolean {
+export function isUrgentPeerMethod({ peer }: Declaration): boolean {
   return peer === "urgent" || peer === "commands";
 }
 
 /** Returns whether a method reports failures in its reply message instead of a gRPC status. */
-export function failsInReply({ service }: Declaration): boolean {
+export function reportsErrorsInReply({ service }: Declaration): boolean {
   return service === "FrontEnd" || service === "KeyValueStore";
 }
 
@@ -148,7 +148,7 @@ function withRequestChecks<Request, Result>(
   rpc: Declaration<Request>,
   handler: (request: Request, call: ServerCall, bytes: Buffer) => Promise<Result>,
 ): (call: ServerCall, bytes: Buffer) => Promise<Result> {
-  const decode = decoderOf(rpc, requestLimits);
+  const decode = cachingRequestDecoder(rpc, requestLimits);
   const leader = hasLeader === undefined ? null : { hasLeader };
   const checker =
     rpc.check === "linearizable" ? defined(access, `nothing checks the rights of ${rpc.path}`) : null;
@@ -163,19 +163,21 @@ function withRequestChecks<Request, Result>(
   };
 }
 
-function responder(rpc: Declaration): (call: ServerCall, response: object) => void {
-  const [{ encode }, schema] = [rpc.format, schemaOf(rpc)];
+function createResponseSender(rpc: Declaration): (call: ServerCall, response: object) => void {
+  const [{ encode }, schema] = [rpc.format, nativeMethodCodec(rpc)];
   if (encode !== undefined) return (call, response) => sendBytes(call, encode(response));
   if (schema === undefined) return sendBytes as (call: ServerCall, response: object) => void;
-  if (isUrgent(rpc)) return (call, response) => call.reply(schema.responseSerialize(response));
+  if (isUrgentPeerMethod(rpc)) return (call, response) => call.reply(schema.responseSerialize(response));
   return (call, response) => sendReply(call, response, schema.frameResponse);
 }
 
 /** Returns the gRPC error for a failed call. Any other error than GrpcError or RaftKvError is a bug, and ends the process. */
-function statusOf(rpc: Declaration, error: unknown): GrpcError {
+function toGrpcError(rpc: Declaration, error: unknown): GrpcError {
   if (error instanceof GrpcError) {
     const hidesStatus = (rpc.service === "Lock" || rpc.service === "Election") && rpc.stream === undefined;
-    return hidesStatus && REFUSALS.has(error.status) ? new GrpcError(STATUS.unknown, error.message) : error;
+    return hidesStatus && STATUSES_REPORTED_AS_UNKNOWN.has(error.status)
+      ? new GrpcError(STATUS.unknown, error.message)
+      : error;
   }
   if (!(error instanceof RaftKvError)) {
     setImmediate(() => {
@@ -183,7 +185,7 @@ function statusOf(rpc: Declaration, error: unknown): GrpcError {
     });
     return new GrpcError(STATUS.internal, describeError(error));
   }
-  const readsStore = rpc.check !== "atStart" && !failsInReply(rpc);
+  const readsStore = rpc.check !== "atStart" && !reportsErrorsInReply(rpc);
   return (
     (readsStore ? callErrorOf(error) : null) ??
     new GrpcError(STATUS[ERRORS[error.code].status], describeError(error))

@@ -12,17 +12,17 @@ import { decodeWithinLimits } from "../../net/requests/request-cursor.ts";
 export type Decoder<Request> = (call: Pick<ServerCall, "record">, bytes: Buffer) => Request;
 
 /** Returns the request and response codecs of a raft.proto method, or undefined for any other method. */
-export function schemaOf({ isNative, service, name }: Declaration): FramedRpc | undefined {
+export function nativeMethodCodec({ isNative, service, name }: Declaration): FramedRpc | undefined {
   return isNative ? services[service as ServiceName][name] : undefined;
 }
 
 /** Returns a method's request decoder, which caches its result in the call and throws GrpcError or RaftKvError. */
-export function decoderOf<Request>(
+export function cachingRequestDecoder<Request>(
   rpc: Declaration<Request>,
   limits: RequestLimits = DEFAULT_REQUEST_LIMITS,
 ): Decoder<Request> {
   const decode = rpc.format.decode ?? schemaDecoder(rpc);
-  return ({ record }, bytes) => (record.decoded ??= decode(bytes, limits)) as Request;
+  return ({ record }, bytes) => (record.decodedRequest ??= decode(bytes, limits)) as Request;
 }
 
 /**
@@ -46,7 +46,7 @@ export function keysOfRequest(
 export function schemaDecoder(rpc: Declaration): (bytes: Buffer) => unknown {
   // The gRPC health service has no schema in proto/, so its handlers decode the raw bytes.
   if (rpc.service === "Health") return (bytes) => bytes;
-  const schema = schemaOf(rpc);
+  const schema = nativeMethodCodec(rpc);
   if (schema === undefined) {
     const decode = requestDecoder(rpc.service, rpc.name);
     return (bytes) => decodeWithinLimits(bytes, decode);

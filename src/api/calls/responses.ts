@@ -1,6 +1,6 @@
 /** Sends unary responses, buffering no more than flow control lets the client receive. */
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
-import type { LongMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
+import type { ChunkedMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
 import type { FramedRpc } from "../../net/wire/definition.ts";
 import { trackSending } from "../load/long-answers.ts";
 
@@ -14,7 +14,7 @@ export const MAX_RESPONSE_BYTES = 2 ** 31 - 1;
 /** A response with a longer string is encoded only when the client can receive it. */
 const MAX_EAGER_STRING_LENGTH = 8192;
 
-export function sendBytes(call: ServerCall, message: Buffer | LongMessage): void {
+export function sendBytes(call: ServerCall, message: Buffer | ChunkedMessage): void {
   const isWhole = message instanceof Uint8Array;
   if (isWhole && message.length <= MAX_BUFFERED_RESPONSE_BYTES) return call.reply(message);
   if (message.byteLength > MAX_RESPONSE_BYTES) {
@@ -22,20 +22,20 @@ export function sendBytes(call: ServerCall, message: Buffer | LongMessage): void
     const what = `a response of ${message.byteLength} bytes, the limit is ${MAX_RESPONSE_BYTES}: set "limit"`;
     return call.fail(new GrpcError(STATUS.resourceExhausted, what));
   }
-  call.sendLong(
-    trackSending(call, isWhole ? { byteLength: message.length, pieces: chunksOf(message) } : message),
+  call.sendChunked(
+    trackSending(call, isWhole ? { byteLength: message.length, chunks: splitIntoChunks(message) } : message),
   );
   call.end();
 }
 
-function* chunksOf(message: Buffer): Generator<Buffer> {
+function* splitIntoChunks(message: Buffer): Generator<Buffer> {
   for (let at = 0; at < message.length; at += CHUNK_BYTES) yield message.subarray(at, at + CHUNK_BYTES);
 }
 
 /** Sends a response and ends the call. Long strings and lists are not encoded until the client can receive them. */
 export function sendReply(call: ServerCall, response: object, frame: FramedRpc["frameResponse"]): void {
   const values: readonly unknown[] = Object.values(response);
-  const mayWait = values.some(mayBeLong) && !values.some((value) => value instanceof Uint8Array);
+  const mayWait = values.some(isListOrLongString) && !values.some((value) => value instanceof Uint8Array);
   const { error, code, value } = response as Readonly<Record<string, unknown>>;
   if (typeof error === "string" && error !== "")
     call.record.replyError = typeof code === "string" ? code : "ERROR";
@@ -44,6 +44,6 @@ export function sendReply(call: ServerCall, response: object, frame: FramedRpc["
   call.end();
 }
 
-function mayBeLong(value: unknown): boolean {
+function isListOrLongString(value: unknown): boolean {
   return typeof value === "string" ? value.length > MAX_EAGER_STRING_LENGTH : Array.isArray(value);
 }

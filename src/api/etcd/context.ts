@@ -4,7 +4,7 @@ import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { LeaseClock } from "../../engine/lease/lease-clock.ts";
 import type { WatchHub } from "../../engine/watch/watch-hub.ts";
 import type { Authorizer } from "../../auth/rights.ts";
-import type { StreamSteps } from "../load/finished-calls.ts";
+import type { StreamActivityReporter } from "../load/finished-calls.ts";
 import type { ResponseHeaders } from "./header.ts";
 import type { LeaderContext } from "./leader-requirement.ts";
 import type { RequestLimits } from "../../net/requests/request-limits.ts";
@@ -21,7 +21,7 @@ export interface EtcdContext extends LeaderContext {
   readonly audit: Audit;
   readonly headers: ResponseHeaders;
   /** Reports the activity of open streams to load accounting and the call log. */
-  readonly finished?: StreamSteps | undefined;
+  readonly finished?: StreamActivityReporter | undefined;
   readonly hub: WatchHub;
   readonly leaseClock: LeaseClock;
   /** The size limits for writes and transactions. */

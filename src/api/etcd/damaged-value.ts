@@ -4,19 +4,19 @@ import type { Clock } from "../../base/clock.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 
-const MAX_WAIT_MS = 7000;
+const MAX_REPAIR_WAIT_MS = 7000;
 /** The wait ends this long before the call's deadline, so that the client receives the real error. */
 const DEADLINE_MARGIN_MS = 200;
 
 /** An empty chunk that pauses a streamed message, like PAUSE, while a damaged value is being repaired. */
-export const REPAIR_PAUSE: Uint8Array = new Uint8Array(0);
+export const REPAIR_PAUSE_CHUNK: Uint8Array = new Uint8Array(0);
 
 /**
- * Returns REPAIR_PAUSE if `error` reports a damaged value that is being fetched from another member. Throws otherwise.
+ * Returns REPAIR_PAUSE_CHUNK if `error` reports a damaged value that is being fetched from another member. Throws otherwise.
  * The sender then polls in every turn, so the wait is limited to a few seconds.
  */
-export function waitOrThrow(error: unknown): Uint8Array {
-  if (error instanceof DamagedValue && error.search === "sought") return REPAIR_PAUSE;
+export function repairPauseOrThrow(error: unknown): Uint8Array {
+  if (error instanceof DamagedValue && error.searchState === "sought") return REPAIR_PAUSE_CHUNK;
   throw damageToGrpcError(error);
 }
 
@@ -25,7 +25,10 @@ export function damageToGrpcError(error: DamagedValue): GrpcError;
 export function damageToGrpcError(error: unknown): unknown;
 export function damageToGrpcError(error: unknown): unknown {
   if (!(error instanceof DamagedValue)) return error;
-  return new GrpcError(error.search === "lost" ? STATUS.dataLoss : STATUS.unavailable, error.explanation);
+  return new GrpcError(
+    error.searchState === "lost" ? STATUS.dataLoss : STATUS.unavailable,
+    error.clientMessage,
+  );
 }
 
 /** Resolves to true when the value should be read again, and to false when the call cannot wait any longer. */
@@ -36,7 +39,10 @@ export function waitForValueRepair(
 ): Promise<boolean> {
   if (damaged.isResolved || !damaged.mayBeRepaired) return Promise.resolve(true);
   return new Promise((resolve) => {
-    const waitMs = Math.max(0, Math.min(MAX_WAIT_MS, (call?.remainingMs ?? Infinity) - DEADLINE_MARGIN_MS));
+    const waitMs = Math.max(
+      0,
+      Math.min(MAX_REPAIR_WAIT_MS, (call?.remainingMs ?? Infinity) - DEADLINE_MARGIN_MS),
+    );
     const timer = clock.setTimer(waitMs, () => {
       cancel();
       resolve(false);

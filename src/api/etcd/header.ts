@@ -23,11 +23,11 @@ const writer = new MessageWriter();
 /** Writes the header that every response begins with. */
 export class ResponseHeaders {
   /** The fields `cluster_id` and `member_id`. */
-  readonly #identity: Buffer;
+  readonly #encodedIdFields: Buffer;
   readonly #term: () => number;
 
   constructor(clusterId: string, id: MemberId, term: () => number, longIds?: LongIds) {
-    this.#identity = encodeMessage([
+    this.#encodedIdFields = encodeMessage([
       [RESPONSE_HEADER.cluster_id, etcdClusterIdOf({ clusterId, longIds })],
       [RESPONSE_HEADER.member_id, memberIdOf({ clusterId, longIds }, id)],
     ]);
@@ -35,27 +35,27 @@ export class ResponseHeaders {
   }
 
   /** Returns the field `header` of a response. */
-  field(revision: Revision): Buffer {
-    return this.responseWith(revision, "");
+  encodeHeaderField(revision: Revision): Buffer {
+    return this.prependHeaderTo(revision, "");
   }
 
   /** Encodes a response from its schema, which is too slow for hot paths. `type` is its name in proto/etcd. */
-  message<Type extends keyof Etcd>(revision: Revision, type: Type, fields: Fields<Type>): Buffer {
-    return Buffer.concat([this.field(revision), encodeFields(type, fields)]);
+  encodeResponse<Type extends keyof Etcd>(revision: Revision, type: Type, fields: Fields<Type>): Buffer {
+    return Buffer.concat([this.encodeHeaderField(revision), encodeFields(type, fields)]);
   }
 
   /**
    * Encodes a response with its header. `writeFields` must write the other fields in reverse order, because
    * MessageWriter fills its buffer backwards.
    */
-  response(revision: Revision, writeFields: (out: MessageWriter) => void): Buffer {
+  writeResponse(revision: Revision, writeFields: (out: MessageWriter) => void): Buffer {
     writer.clear();
     writeFields(writer);
     return this.#prependHeader(revision);
   }
 
   /** Returns a response whose other fields are encoded already. */
-  responseWith(revision: Revision, fields: ByteString): Buffer {
+  prependHeaderTo(revision: Revision, fields: ByteString): Buffer {
     writer.clear();
     if (fields !== "") writer.byteString(fields);
     return this.#prependHeader(revision);
@@ -65,8 +65,8 @@ export class ResponseHeaders {
     const before = writer.byteLength;
     writer.field(RESPONSE_HEADER.raft_term, this.#term());
     writer.field(RESPONSE_HEADER.revision, revision);
-    writer.bytes(this.#identity);
-    writer.beginField(HEADER, before);
+    writer.bytes(this.#encodedIdFields);
+    writer.prependFieldHeader(HEADER, before);
     return writer.toBuffer(0);
   }
 }

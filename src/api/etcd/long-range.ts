@@ -1,7 +1,7 @@
 /** Runs large reads in short steps, so that they do not block the event loop. */
 import { DamagedValue } from "../../engine/kv/damaged-values.ts";
 import type { ClientPin } from "../../engine/watch/client-pin.ts";
-import type { LongMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
+import type { ChunkedMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import { damageToGrpcError, waitForValueRepair } from "./damaged-value.ts";
@@ -13,7 +13,7 @@ import { damageToGrpcError, waitForValueRepair } from "./damaged-value.ts";
 const MIN_READ_RESERVATION_BYTES = 1024 * 1024;
 
 /** The memory charged for each unsent key version: the size of a reference to it. */
-const REFERENCE_BYTES = 8;
+const VERSION_REFERENCE_BYTES = 8;
 
 const CANCELLED = new GrpcError(STATUS.cancelled, "context canceled");
 
@@ -21,7 +21,7 @@ const CANCELLED = new GrpcError(STATUS.cancelled, "context canceled");
  * Runs a generator to completion, sharing the event loop with other calls. The generator may yield the number of
  * versions that it holds, which is charged to the call's memory.
  */
-export async function inTurns<R>(
+export async function runStepsWithMemoryBudget<R>(
   queue: TurnQueue,
   call: ServerCall,
   steps: Generator<number | DamagedValue | void, R, void>,
@@ -29,27 +29,29 @@ export async function inTurns<R>(
 ): Promise<R> {
   const next = (): IteratorResult<number | DamagedValue | void, R> => nextStep(call, steps, pin);
   for (let kept = 0; ;) {
-    const step = queue.hasTime ? next() : await queue.run(next, call.connection);
+    const step = queue.canRunNow ? next() : await queue.run(next, call.connection);
     if (step.done === true) return step.value;
     if (step.value instanceof DamagedValue) {
       await waitForRepair(queue, call, steps, step.value);
       continue;
     }
-    if (step.value === undefined) call.record.steps += 1;
+    if (step.value === undefined) call.record.yieldCount += 1;
     const keeps = step.value ?? Math.max(1, kept);
-    call.hold((keeps - kept) * REFERENCE_BYTES);
+    call.chargeMemory((keeps - kept) * VERSION_REFERENCE_BYTES);
     kept = keeps;
     if (kept > 0)
-      await call.memory.waitForResponseMemory(Math.max(MIN_READ_RESERVATION_BYTES, kept * REFERENCE_BYTES));
+      await call.memory.waitForResponseMemory(
+        Math.max(MIN_READ_RESERVATION_BYTES, kept * VERSION_REFERENCE_BYTES),
+      );
   }
 }
 
 /**
- * Runs a generator to completion, sharing the event loop with other calls. Unlike `inTurns`, it reserves no response
+ * Runs a generator to completion, sharing the event loop with other calls. Unlike `runStepsWithMemoryBudget`, it reserves no response
  * memory, so it suits calls that block for long. The first step runs at once. Rejects with GrpcError if `pin` expires
  * or `call` ends.
  */
-export async function inSteps<R>(
+export async function runStepsOnQueue<R>(
   queue: TurnQueue,
   call: (Pick<ServerCall, "isOver" | "connection"> & Deadline) | null,
   steps: Generator<unknown, R, void>,
@@ -96,13 +98,13 @@ const SLOW_READER_ERROR = new GrpcError(
 );
 
 /** Wraps a streamed message so that it fails if a chunk is requested after the pin has expired. */
-export function guardedByPin({ byteLength, pieces }: LongMessage, pin: ClientPin): LongMessage {
+export function guardedByPin({ byteLength, chunks }: ChunkedMessage, pin: ClientPin): ChunkedMessage {
   function* checked(): Generator<Uint8Array> {
     if (!pin.isHeld) throw SLOW_READER_ERROR;
-    for (const piece of pieces) {
+    for (const piece of chunks) {
       yield piece;
       if (!pin.isHeld) throw SLOW_READER_ERROR;
     }
   }
-  return { byteLength, pieces: checked() };
+  return { byteLength, chunks: checked() };
 }

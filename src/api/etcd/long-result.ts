@@ -7,16 +7,16 @@ import { encodeMessage, MessageWriter } from "../../base/protobuf/message-writer
 import { retryAfterRepair, type DamagedValue } from "../../engine/kv/damaged-values.ts";
 import {
   encodeResult,
-  listsOf,
+  versionListsIn,
   responseOpBytes,
   resultBytes,
   versionBytes,
   writeResponseOp,
   writeVersion,
 } from "../../engine/kv/txn/result-codec.ts";
-import type { Pace } from "../../engine/kv/steps.ts";
+import type { WorkBudget } from "../../engine/kv/steps.ts";
 import type { VersionList } from "../../engine/kv/store/version-list.ts";
-import { OPERATION } from "../../engine/kv/txn/transaction-codec.ts";
+import { REQUEST_OP_FIELDS } from "../../engine/kv/txn/transaction-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
 import {
   DELETE_RANGE_RESPONSE,
@@ -26,9 +26,9 @@ import {
   RESPONSE_HEADER,
   TXN_RESPONSE,
 } from "../../engine/kv/txn/etcd-fields.ts";
-import { PAUSE, type LongMessage } from "../../net/grpc/server/server-call.ts";
+import { YIELD_CHUNK, type ChunkedMessage } from "../../net/grpc/server/server-call.ts";
 import { borrowBuffer, returnBuffer } from "../../net/grpc/spare-buffers.ts";
-import { REPAIR_PAUSE, waitOrThrow } from "./damaged-value.ts";
+import { REPAIR_PAUSE_CHUNK, repairPauseOrThrow } from "./damaged-value.ts";
 
 /** The maximum number of keys per chunk. Such a chunk takes well under a millisecond to encode. */
 export const KEYS_PER_CHUNK = 1024;
@@ -46,12 +46,12 @@ const MAX_KEYS_WITHOUT_YIELD = 16;
 /** The number of key versions whose encoded size is computed before yielding to other work. */
 const KEYS_PER_STEP = 8192;
 
-/** Builds a response that starts with `header`; run it with `inTurns`. Keep the versions pinned until the last chunk is read. */
-export function* responseInSteps(
+/** Builds a response that starts with `header`; run it with `runStepsWithMemoryBudget`. Keep the versions pinned until the last chunk is read. */
+export function* buildResponseInSteps(
   header: Buffer,
   result: OperationResult,
-  pace: Pace,
-): Generator<number | DamagedValue | void, Buffer | LongMessage, void> {
+  pace: WorkBudget,
+): Generator<number | DamagedValue | void, Buffer | ChunkedMessage, void> {
   const count = versionCount(result);
   const encoded = (): Buffer => Buffer.concat([header, encodeResult(result)]);
   // A response without key-value pairs is about as small as its request, so encode it at once.
@@ -61,17 +61,17 @@ export function* responseInSteps(
     resultBytes(result, MAX_EAGER_ENCODE_BYTES) <= MAX_EAGER_ENCODE_BYTES
   )
     return yield* retryAfterRepair(encoded);
-  const lists = listsOf(result);
-  for (const list of lists) yield* list.find();
-  const body = yield* measure(result, pace);
+  const lists = versionListsIn(result);
+  for (const list of lists) yield* list.materialize();
+  const body = yield* planResultMessage(result, pace);
   // Fail on known corruption before sending anything, because some clients ignore a status that arrives mid-message.
   for (const list of lists) yield* retryAfterRepair(() => list.throwIfDamaged());
-  const { byteLength, pieces } = concatMessages([singleChunkMessage(header), body]);
-  if (body.byteLength > MAX_EAGER_ENCODE_BYTES) return { byteLength, pieces: coalesceChunks(pieces) };
+  const { byteLength, chunks } = concatMessages([singleChunkMessage(header), body]);
+  if (body.byteLength > MAX_EAGER_ENCODE_BYTES) return { byteLength, chunks: coalesceChunks(chunks) };
   const parts: Uint8Array[] = [];
-  for (const chunk of pieces) {
-    if (chunk === REPAIR_PAUSE) return yield* retryAfterRepair(encoded);
-    if (chunk === PAUSE) yield count;
+  for (const chunk of chunks) {
+    if (chunk === REPAIR_PAUSE_CHUNK) return yield* retryAfterRepair(encoded);
+    if (chunk === YIELD_CHUNK) yield count;
     else parts.push(chunk);
   }
   return Buffer.concat(parts);
@@ -83,38 +83,44 @@ export function versionCount(result: OperationResult): number {
 }
 
 /** Returns a message that has `message` as its only field. */
-export function asField(field: number, message: LongMessage): LongMessage {
+export function wrapInProtobufField(field: number, message: ChunkedMessage): ChunkedMessage {
   return {
     ...message,
-    ...concatMessages([singleChunkMessage(startOfField(field, message.byteLength)), message]),
+    ...concatMessages([singleChunkMessage(encodeTagAndLength(field, message.byteLength)), message]),
   };
 }
 
-export function singleChunkMessage(bytes: Buffer): LongMessage {
-  return { byteLength: bytes.length, pieces: [bytes] };
+export function singleChunkMessage(bytes: Buffer): ChunkedMessage {
+  return { byteLength: bytes.length, chunks: [bytes] };
 }
 
-function* measure(result: OperationResult, pace: Pace): Generator<number, LongMessage, void> {
+function* planResultMessage(
+  result: OperationResult,
+  pace: WorkBudget,
+): Generator<number, ChunkedMessage, void> {
   if (result.kind === "range") {
     const rest = encodeResult({ ...result, versions: result.versions.slice(0, 0) });
     return concatMessages([
-      yield* measureList(RANGE_RESPONSE.kvs, result.versions, pace),
+      yield* planVersionListMessage(RANGE_RESPONSE.kvs, result.versions, pace),
       singleChunkMessage(rest),
     ]);
   }
   if (result.kind !== "transaction") {
     const rest = encodeResult({ ...result, former: result.former.slice(0, 0) });
     const field = result.kind === "put" ? PUT_RESPONSE.prev_kv : DELETE_RANGE_RESPONSE.prev_kvs;
-    return concatMessages([singleChunkMessage(rest), yield* measureList(field, result.former, pace)]);
+    return concatMessages([
+      singleChunkMessage(rest),
+      yield* planVersionListMessage(field, result.former, pace),
+    ]);
   }
   const parts = [singleChunkMessage(encodeResult({ ...result, results: [] }))];
   const { results } = result;
   for (let at = 0; at < results.length; at++) {
-    const { end, byteLength } = shortResults(results, at);
+    const { end, byteLength } = findSmallResultBatch(results, at);
     if (end > at) {
       const write: WriteItem = (out, position) =>
         writeResponseOp(out, results[position] as OperationResult, false);
-      parts.push({ byteLength, pieces: encodeChunks([{ start: at, end, bytes: byteLength }], write, pace) });
+      parts.push({ byteLength, chunks: encodeChunks([{ start: at, end, bytes: byteLength }], write, pace) });
       at = end - 1;
       continue;
     }
@@ -123,16 +129,21 @@ function* measure(result: OperationResult, pace: Pace): Generator<number, LongMe
       [RESPONSE_HEADER.revision, each.kind === "transaction" ? 0 : each.revision],
     ]);
     const response = concatMessages([
-      asField(HEADER, singleChunkMessage(header)),
-      yield* measure(each, pace),
+      wrapInProtobufField(HEADER, singleChunkMessage(header)),
+      yield* planResultMessage(each, pace),
     ]);
-    parts.push(asField(TXN_RESPONSE.responses, asField(OPERATION[each.kind], response)));
+    parts.push(
+      wrapInProtobufField(
+        TXN_RESPONSE.responses,
+        wrapInProtobufField(REQUEST_OP_FIELDS[each.kind], response),
+      ),
+    );
   }
   return concatMessages(parts);
 }
 
 /** Finds the run of small results from `start` that fit in one chunk. A chunk per result would be ten times slower. */
-function shortResults(
+function findSmallResultBatch(
   results: readonly OperationResult[],
   start: number,
 ): { readonly end: number; readonly byteLength: number } {
@@ -149,22 +160,22 @@ function shortResults(
   return { end, byteLength };
 }
 
-function* measureList(
+function* planVersionListMessage(
   field: number,
   versions: VersionList,
-  pace: Pace,
-): Generator<number, LongMessage, void> {
+  pace: WorkBudget,
+): Generator<number, ChunkedMessage, void> {
   const pieces: ListChunk[] = [];
   let byteLength = 0;
   while ((pieces.at(-1)?.end ?? 0) < versions.length) {
     const start = pieces.at(-1)?.end ?? 0;
-    const chunk = chunkFrom(versions, start);
+    const chunk = nextListChunk(versions, start);
     pieces.push(chunk);
     byteLength += chunk.bytes;
     if (chunk.end % KEYS_PER_STEP < chunk.end - start && chunk.end < versions.length) yield versions.length;
   }
-  const write: WriteItem = (out, at) => writeVersion(out, field, versions.view(at), versions.shown);
-  return { byteLength, pieces: encodeChunks(pieces, write, versions.shown === "all" ? pace : null) };
+  const write: WriteItem = (out, at) => writeVersion(out, field, versions.view(at), versions.includedFields);
+  return { byteLength, chunks: encodeChunks(pieces, write, versions.includedFields === "all" ? pace : null) };
 }
 
 /** Encodes the item at `position`: a key-value pair of a range, or the result of one operation of a transaction. */
@@ -177,11 +188,12 @@ interface ListChunk {
   readonly bytes: number;
 }
 
-function chunkFrom(versions: VersionList, start: number): ListChunk {
+function nextListChunk(versions: VersionList, start: number): ListChunk {
   const limit = Math.min(versions.length, start + KEYS_PER_CHUNK);
   let end = start;
   let bytes = 0;
-  while (end < limit && bytes < CHUNK_BYTES) bytes += versionBytes(versions.view(end++), versions.shown);
+  while (end < limit && bytes < CHUNK_BYTES)
+    bytes += versionBytes(versions.view(end++), versions.includedFields);
   return { start, end, bytes };
 }
 
@@ -192,7 +204,7 @@ function chunkFrom(versions: VersionList, start: number): ListChunk {
 function* encodeChunks(
   pieces: readonly ListChunk[],
   write: WriteItem,
-  pace: Pace | null,
+  pace: WorkBudget | null,
 ): Generator<Uint8Array> {
   const out = new MessageWriter(0);
   for (const { start, end, bytes } of pieces) {
@@ -205,21 +217,21 @@ function* encodeChunks(
         write(out, left - 1);
         left -= 1;
       } catch (error) {
-        out.cutTo(before);
-        yield waitOrThrow(error);
+        out.truncateTo(before);
+        yield repairPauseOrThrow(error);
       }
-      if (pace?.isOverdue() === true) yield PAUSE;
+      if (pace?.shouldYield() === true) yield YIELD_CHUNK;
     }
     yield buffer.subarray(0, bytes);
     if (isReused) returnBuffer(buffer);
   }
 }
 
-function concatMessages(parts: readonly LongMessage[]): LongMessage {
+function concatMessages(parts: readonly ChunkedMessage[]): ChunkedMessage {
   function* pieces(): Generator<Uint8Array> {
-    for (const part of parts) yield* part.pieces;
+    for (const part of parts) yield* part.chunks;
   }
-  return { byteLength: parts.reduce((sum, { byteLength }) => sum + byteLength, 0), pieces: pieces() };
+  return { byteLength: parts.reduce((sum, { byteLength }) => sum + byteLength, 0), chunks: pieces() };
 }
 
 /** Merges small chunks, so that each does not become its own HTTP/2 frame. */
@@ -227,7 +239,7 @@ function* coalesceChunks(pieces: Iterable<Uint8Array>): Generator<Uint8Array> {
   const small: Uint8Array[] = [];
   let bytes = 0;
   for (const chunk of pieces) {
-    if (chunk === PAUSE || chunk === REPAIR_PAUSE) {
+    if (chunk === YIELD_CHUNK || chunk === REPAIR_PAUSE_CHUNK) {
       yield chunk;
       continue;
     }
@@ -247,7 +259,7 @@ function* coalesceChunks(pieces: Iterable<Uint8Array>): Generator<Uint8Array> {
 
 const writer = new MessageWriter();
 
-function startOfField(field: number, byteLength: number): Buffer {
+function encodeTagAndLength(field: number, byteLength: number): Buffer {
   writer.clear();
   writer.integer(byteLength);
   writer.integer(bytesTag(field));

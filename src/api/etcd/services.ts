@@ -13,13 +13,13 @@ import { QuotaGate } from "../limits/quota-gate.ts";
 import { QuotaUsage } from "../limits/quota-usage.ts";
 import { LimitTally } from "../limits/limit-tally.ts";
 import { sizesMethod } from "../native/sizes-service.ts";
-import type { StreamSteps } from "../load/finished-calls.ts";
+import type { StreamActivityReporter } from "../load/finished-calls.ts";
 import type { Members } from "../members.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Authorizer } from "../../auth/rights.ts";
 import { alarmMethod } from "./cluster/alarm-service.ts";
 import { authService } from "./auth/auth-service.ts";
-import { clusterChanges } from "./cluster/cluster-changes.ts";
+import { clusterChangeMethods } from "./cluster/cluster-changes.ts";
 import { clusterService } from "./cluster/cluster-service.ts";
 import { electionService } from "./locks/election-service.ts";
 import { CompactionHashes } from "./cluster/compaction-hashes.ts";
@@ -57,11 +57,11 @@ export interface EtcdServicesOptions {
   /** Returns the wall-clock time in milliseconds. */
   readonly timeOfDay?: () => number;
   /** The clock for lease expiry, which the simulator can run faster. Defaults to `clock`. */
-  readonly leaseTime?: Clock;
+  readonly leaseTimeSource?: Clock;
   /** The size of the slices in which WatchHub delivers changes. */
   readonly watchSliceBytes?: number;
   readonly queue: TurnQueue;
-  readonly finished?: StreamSteps;
+  readonly finished?: StreamActivityReporter;
   readonly requestLimits: RequestLimits;
   readonly maxLearners: number;
   readonly authenticator: Authenticator;
@@ -72,7 +72,7 @@ export interface EtcdServicesOptions {
   /** Returns a random text that nobody can guess. */
   readonly newSecret: () => string;
   /** Resolves when the users and roles that this server has applied are saved. */
-  readonly usersSaved: () => Promise<void>;
+  readonly waitUntilUsersSaved: () => Promise<void>;
   /** Rejects with GrpcError if the servers could not recognise each other with authentication. */
   readonly checkPeers: () => Promise<void>;
 }
@@ -90,12 +90,20 @@ export class EtcdServices {
     const headers = new ResponseHeaders(clusterId, node.status().id, () => node.currentTerm, longIds);
     const hub = new WatchHub(machine, options.watchSliceBytes, queue);
     node.observe({ isWatched: () => hub.counts.inStep > 0 });
-    const leaseClock = new LeaseClock(node, machine, options.leaseTime ?? clock);
+    const leaseClock = new LeaseClock(node, machine, options.leaseTimeSource ?? clock);
     this.limitTally = new LimitTally(() => machine.clusterInfo.limits, options.log, clock);
     const access = new StoreAccess(node, machine, routing, headers, clock, rights, capacity);
     const quotaUsage = new QuotaUsage(machine);
-    node.observe({ afterTurn: () => quotaUsage.step() && node.wake(), halted: () => quotaUsage.stop() });
-    routing.forwardHandler.gate = new QuotaGate({ node, machine, usage: quotaUsage, tally: this.limitTally });
+    node.observe({
+      afterTurn: () => quotaUsage.runScanStep() && node.wake(),
+      halted: () => quotaUsage.stop(),
+    });
+    routing.forwardHandler.quotaGate = new QuotaGate({
+      node,
+      machine,
+      usage: quotaUsage,
+      tally: this.limitTally,
+    });
     const hashes = new CompactionHashes(machine, queue);
     // Compute no hashes during log replay after a restart, which can repeat many compactions.
     machine.onCompacting = (revision, isOfClient) =>
@@ -104,8 +112,8 @@ export class EtcdServices {
     const hasLeader = (): boolean => node.status().leaderId !== null;
     const context = { ...options, hasLeader, access, headers, hub, leaseClock, clusterId };
     options.onApplied(() => {
-      rights.applied();
-      hub.applied();
+      rights.onEntriesApplied();
+      hub.onEntriesApplied();
     });
     this.access = access;
     this.hub = hub;
@@ -116,7 +124,7 @@ export class EtcdServices {
       ...lockService(context),
       ...electionService(context),
       ...clusterService(context),
-      ...clusterChanges(context),
+      ...clusterChangeMethods(context),
       alarmMethod(context),
       snapshotMethod(context),
       ...hashService(context, node.hasher, hashes),

@@ -16,10 +16,10 @@ import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import {
   ANSWER_LOST,
   DISKS_FULL,
-  errorWith,
+  grpcErrorWithReason,
   etcdError,
   NOT_PROPOSED,
-  REFUSALS,
+  ETCD_TEXT_BY_REFUSAL,
 } from "../../net/wire/etcd-errors.ts";
 import type { LeaderRequestHandler, UrgentRequestHooks } from "../../routing/forward-handler.ts";
 import type { WriteOutcome, Writer } from "../../routing/pending-writes.ts";
@@ -27,7 +27,7 @@ import type { LeaderRequestCaller } from "../../routing/leader-request-routing.t
 import type { Routing } from "../../routing/routing.ts";
 import { RETRY_MS } from "../../routing/write-routing.ts";
 import type { ResponseHeaders } from "./header.ts";
-import { untilResumed } from "./resumed.ts";
+import { waitForRestartCatchUp } from "./resumed.ts";
 import { writeResult } from "../../engine/kv/txn/result-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
 import type { KeyAccess } from "../../net/requests/request-format.ts";
@@ -52,7 +52,7 @@ export class StoreAccess {
   readonly #routing: Routing;
   readonly #clock: Clock;
   readonly #headers: ResponseHeaders;
-  readonly #rights: Authorizer;
+  readonly #authorizer: Authorizer;
   readonly #capacity: Capacity | null;
 
   constructor(
@@ -65,7 +65,7 @@ export class StoreAccess {
     capacity: Capacity | null = null,
   ) {
     this.#capacity = capacity;
-    this.#rights = rights;
+    this.#authorizer = rights;
     this.#headers = headers;
     this.#routing = routing;
     this.#node = node;
@@ -77,51 +77,51 @@ export class StoreAccess {
    * Waits until this member has applied all previously acknowledged writes, then checks the caller's permissions.
    * Rejects with GrpcError.
    */
-  ready(call: StoreCaller, needs: RequiredPermissions): Promise<void> {
-    return this.whenReady(call, needs, () => {});
+  prepareLinearizableRead(call: StoreCaller, needs: RequiredPermissions): Promise<void> {
+    return this.runLinearizableRead(call, needs, () => {});
   }
 
   /** Waits for a linearizable read, checks the caller's permissions for `keys`, then runs `handle`. */
   authorize<R>(call: StoreCaller, keys: KeyAccess | null, handle: () => Promise<R>): Promise<R> {
-    return this.whenReady(call, this.#rights.needsOfKeys(keys), handle);
+    return this.runLinearizableRead(call, this.#authorizer.permissionsForKeys(keys), handle);
   }
 
   /** Waits like `ready`, then resolves to the result of `read`. Uses `then` because `await` would allocate more promises. */
-  whenReady<R>(
+  runLinearizableRead<R>(
     call: StoreCaller,
     needs: RequiredPermissions,
     read: () => R | Promise<R>,
-    deadlineMs = this.#deadlineOf(call),
+    deadlineMs = this.#beginWaitAndGetDeadline(call),
     attempt: Promise<Readiness> = this.#node.read(),
   ): Promise<R> {
     return attempt.then((readiness) => {
       const { kind } = readiness;
       if (kind === "ready") {
         call.record.waitEndedMs = this.#clock.nowMs();
-        this.#rights.check(call, needs);
+        this.#authorizer.check(call, needs);
         return read();
       }
       if (kind === "overloaded") throw etcdError("too many requests");
       if (kind === "stopping") throw etcdError("server stopped");
       if (this.#clock.nowMs() >= deadlineMs) throw etcdError("request timed out");
       if (kind === "unavailable" && readiness.resume !== undefined)
-        return this.whenReady(call, needs, read, deadlineMs, readiness.resume());
-      return pause(this.#clock, RETRY_MS).then(() => this.whenReady(call, needs, read, deadlineMs));
+        return this.runLinearizableRead(call, needs, read, deadlineMs, readiness.resume());
+      return pause(this.#clock, RETRY_MS).then(() => this.runLinearizableRead(call, needs, read, deadlineMs));
     });
   }
 
   /** Resolves when a serializable (possibly stale) read may be served. Rejects if the caller lacks a permission. */
-  async local(call: StoreCaller, needs: RequiredPermissions): Promise<void> {
-    if (this.#rights.isCatchingUp) return this.ready(call, needs);
-    if (!this.#node.hasResumed) await this.resumed(call);
+  async prepareSerializableRead(call: StoreCaller, needs: RequiredPermissions): Promise<void> {
+    if (this.#authorizer.isCatchingUp) return this.prepareLinearizableRead(call, needs);
+    if (!this.#node.hasResumed) await this.waitForRestartCatchUp(call);
     call.record.waitEndedMs = this.#clock.nowMs();
     call.record.waitBeganMs ||= call.record.waitEndedMs;
-    this.#rights.check(call, needs);
+    this.#authorizer.check(call, needs);
   }
 
   /** Resolves when this member has caught up with any state that it served before its restart. Rejects with GrpcError. */
-  resumed(call: StoreCaller): Promise<void> {
-    return untilResumed(this.#node, this.#clock, call);
+  waitForRestartCatchUp(call: StoreCaller): Promise<void> {
+    return waitForRestartCatchUp(this.#node, this.#clock, call);
   }
 
   /**
@@ -129,7 +129,7 @@ export class StoreAccess {
    * resolves to the encoded response without its header. It rejects with GrpcError, also if the caller lacks a
    * permission.
    */
-  atLeader(
+  registerLeaderHandler(
     path: string,
     answerer: LeaderRequestHandler,
     {
@@ -137,19 +137,19 @@ export class StoreAccess {
       urgency = null,
     }: { readonly isChange?: boolean; readonly urgency?: UrgentRequestHooks | null } = {},
   ): (call: StoreCaller, request: Buffer, needs: RequiredPermissions) => Promise<Buffer> {
-    this.#routing.forwardHandler.serve(path, answerer, urgency);
+    this.#routing.forwardHandler.registerHandler(path, answerer, urgency);
     return async (call, request, needs) => {
       const asker: LeaderRequestCaller = {
-        deadlineMs: this.#deadlineOf(call),
-        isChange,
-        isAllowed: () => this.#rights.allows(call, needs),
+        deadlineMs: this.#beginWaitAndGetDeadline(call),
+        changesState: isChange,
+        isAllowed: () => this.#authorizer.allows(call, needs),
         caller: call,
       };
       // Catch up before checking permissions, because they may depend on the keys attached to a lease. An urgent
       // request, such as a lease renewal, catches up only if it is denied at first.
-      for (let mustCatchUp = this.#rights.isEnabled && urgency === null; ; mustCatchUp = true) {
-        if (mustCatchUp) await this.ready(call, needs);
-        const named = isChange ? { ...asker, author: this.#rights.authorOf(call) } : asker;
+      for (let mustCatchUp = this.#authorizer.isEnabled && urgency === null; ; mustCatchUp = true) {
+        if (mustCatchUp) await this.prepareLinearizableRead(call, needs);
+        const named = isChange ? { ...asker, author: this.#authorizer.authorOf(call) } : asker;
         const outcome = await this.#routing.leaderRequests.ask(path, request, named);
         if (outcome === "denied") continue;
         if (outcome === "timedOut") throw etcdError("request timed out");
@@ -168,7 +168,7 @@ export class StoreAccess {
     const outcome = await this.#node.execute({ ...content, request: null, routed: null } as Command);
     if (outcome.kind === "unknown") throw etcdError("request timed out");
     if (outcome.kind !== "done") throw outcome.kind === "diskFull" ? DISKS_FULL : NOT_PROPOSED;
-    answerOf(outcome.result);
+    responseOrThrow(outcome.result);
   }
 
   /**
@@ -177,7 +177,7 @@ export class StoreAccess {
    */
   async write(call: StoreCaller, content: CommandContent): Promise<Buffer> {
     return this.apply(call, content, ({ revision, response }, long) =>
-      this.#headers.response(revision, (out) =>
+      this.#headers.writeResponse(revision, (out) =>
         long === undefined ? out.byteString(response) : writeResult(out, long),
       ),
     );
@@ -192,20 +192,27 @@ export class StoreAccess {
     content: CommandContent,
     respond: (answer: CachedResponse, long: OperationResult | undefined) => R | Promise<R>,
   ): Promise<R> {
-    const { routed, user, sinceRevision } = suppliedRetryIdsOf(call);
+    const { retryIds, retryIdOwner, sinceRevision } = suppliedRetryIdsOf(call);
     const command: Command =
       content instanceof ZeroCopyPut
-        ? new ZeroCopyPut(content.key, content.valueBytes, null, routed)
-        : ({ ...content, request: null, routed } as Command);
+        ? new ZeroCopyPut(content.key, content.valueBytes, null, retryIds)
+        : ({ ...content, request: null, routed: retryIds } as Command);
     const use: OutcomeHandler<R> = (outcome) => {
-      if (outcome.kind !== "done") throw errorOf(outcome);
+      if (outcome.kind !== "done") throw writeOutcomeToError(outcome);
       const { result } = outcome;
-      return respond(answerOf(result), result.kind === "applied" ? result.long : undefined);
+      return respond(responseOrThrow(result), result.kind === "applied" ? result.long : undefined);
     };
-    const write = { call, command, needs: this.#rights.needsOf(command), needsLeadership: false, user, use };
-    return routed === null || sinceRevision === null
+    const write = {
+      call,
+      command,
+      requiredPermissions: this.#authorizer.permissionsForCommand(command),
+      needsLeadership: false,
+      retryIdOwner: retryIdOwner,
+      handleOutcome: use,
+    };
+    return retryIds === null || sinceRevision === null
       ? this.#route(write)
-      : this.#routeRetry(write, routed, sinceRevision);
+      : this.#routeRetry(write, retryIds, sinceRevision);
   }
 
   /**
@@ -213,13 +220,20 @@ export class StoreAccess {
    * only if nothing was proposed. Writer documents `needsLeadership`.
    */
   route(call: StoreCaller, command: Command, needsLeadership: boolean): Promise<RoutedOutcome> {
-    const needs = this.#rights.needsOf(command);
-    return this.#route({ call, command, needs, needsLeadership, user: "", use: (outcome) => outcome });
+    const needs = this.#authorizer.permissionsForCommand(command);
+    return this.#route({
+      call,
+      command,
+      requiredPermissions: needs,
+      needsLeadership,
+      retryIdOwner: "",
+      handleOutcome: (outcome) => outcome,
+    });
   }
 
   /** Routes a client's retry, unless its deduplication record may have been evicted: the write could then apply twice. */
   #routeRetry<R>(write: ClientWrite<R>, routed: RoutedCall, sinceRevision: number): Promise<R> {
-    return this.whenReady(write.call, write.needs, () => {
+    return this.runLinearizableRead(write.call, write.requiredPermissions, () => {
       if (this.#machine.mayHaveForgotten(routed, sinceRevision)) throw ANSWER_LOST;
       return this.#route(write);
     });
@@ -227,47 +241,49 @@ export class StoreAccess {
 
   #route<R>(write: ClientWrite<R>): Promise<R> {
     const capacity = this.#capacity;
-    return capacity === null || capacity.shortageFor(write.command) === null
+    return capacity === null || capacity.limitExceededBy(write.command) === null
       ? this.#write(write)
       : this.#writeIfSpace(write, capacity);
   }
 
   #write<R>(write: ClientWrite<R>): Promise<R> {
-    const deadlineMs = this.#deadlineOf(write.call);
+    const deadlineMs = this.#beginWaitAndGetDeadline(write.call);
     const { command } = write;
     const declaration = declarationOf(command);
-    return declaration.version(command) > FIRST_VERSION ||
-      (this.#rights.isEnabled && declaration.readsLeaseKeys(command))
-      ? this.#attemptWhenReady(write, deadlineMs)
-      : this.#attempt(write, deadlineMs);
+    return declaration.minClusterVersion(command) > FIRST_VERSION ||
+      (this.#authorizer.isEnabled && declaration.readsLeaseKeys(command))
+      ? this.#catchUpAndAttemptWrite(write, deadlineMs)
+      : this.#attemptWrite(write, deadlineMs);
   }
 
   /** Catches up before the attempt, because this member's permissions, users, lease keys or cluster version may be stale. */
-  #attemptWhenReady<R>(write: ClientWrite<R>, deadlineMs: number): Promise<R> {
-    return this.whenReady(write.call, write.needs, () => {
-      if (!mayUseRetryIds(write, this.#rights.userOf(write.call), this.#rights))
+  #catchUpAndAttemptWrite<R>(write: ClientWrite<R>, deadlineMs: number): Promise<R> {
+    return this.runLinearizableRead(write.call, write.requiredPermissions, () => {
+      if (!mayUseRetryIds(write, this.#authorizer.userOf(write.call), this.#authorizer))
         throw etcdError("permission denied");
-      return this.#attempt(write, deadlineMs);
+      return this.#attemptWrite(write, deadlineMs);
     });
   }
 
-  #attempt<R>(write: ClientWrite<R>, deadlineMs: number): Promise<R> {
+  #attemptWrite<R>(write: ClientWrite<R>, deadlineMs: number): Promise<R> {
     return this.#routing.writes
-      .write(write.command, new Attempt(write, deadlineMs, this.#rights))
+      .write(write.command, new WriteAttempt(write, deadlineMs, this.#authorizer))
       .then((outcome) => {
         write.call.record.waitEndedMs = this.#clock.nowMs();
-        return outcome.kind === "denied" ? this.#attemptWhenReady(write, deadlineMs) : write.use(outcome);
+        return outcome.kind === "denied"
+          ? this.#catchUpAndAttemptWrite(write, deadlineMs)
+          : write.handleOutcome(outcome);
       });
   }
 
   async #writeIfSpace<R>(write: ClientWrite<R>, capacity: Capacity): Promise<R> {
     // Catch up and authorise first: the space check needs current keys and compactions, and its error reveals whether a
     // key exists.
-    await this.ready(write.call, write.needs);
-    const refusal = await capacity.refusalOf(write.command);
+    await this.prepareLinearizableRead(write.call, write.requiredPermissions);
+    const refusal = await capacity.refusalForSpace(write.command);
     if (refusal === null) return this.#write(write);
     if (refusal === "quota") throw etcdError("mvcc: database space exceeded");
-    throw errorWith("other", STATUS.resourceExhausted, `etcdserver: ${refusal.message}`);
+    throw grpcErrorWithReason("other", STATUS.resourceExhausted, `etcdserver: ${refusal.message}`);
   }
 
   /** Resolves when `saving` does. Rejects with GrpcError if the disk takes longer than a call may wait. */
@@ -278,7 +294,7 @@ export class StoreAccess {
   }
 
   /** Returns the call's deadline, and records that the call has begun to wait for consensus. */
-  #deadlineOf(call: StoreCaller): number {
+  #beginWaitAndGetDeadline(call: StoreCaller): number {
     const nowMs = this.#clock.nowMs();
     call.record.waitBeganMs ||= nowMs;
     call.record.waitEndedMs = 0;
@@ -293,27 +309,27 @@ type OutcomeHandler<R> = (outcome: RoutedOutcome) => R | Promise<R>;
 interface ClientWrite<R> {
   readonly call: StoreCaller;
   readonly command: Command;
-  readonly needs: RequiredPermissions;
+  readonly requiredPermissions: RequiredPermissions;
   readonly needsLeadership: boolean;
   /** The only user who may use the write's retry ids, or "" for any user. */
-  readonly user: ByteString;
-  readonly use: OutcomeHandler<R>;
+  readonly retryIdOwner: ByteString;
+  readonly handleOutcome: OutcomeHandler<R>;
 }
 
 /** One attempt at a write, bound to the user that the caller is authenticated as when it starts. */
-class Attempt<R> implements Writer {
+class WriteAttempt<R> implements Writer {
   readonly author: string;
   readonly caller: StoreCaller;
   readonly deadlineMs: number;
   readonly needsLeadership: boolean;
   readonly #write: ClientWrite<R>;
-  readonly #rights: Authorizer;
+  readonly #authorizer: Authorizer;
   readonly #user: string;
 
   constructor(write: ClientWrite<R>, deadlineMs: number, rights: Authorizer) {
     const { call } = write;
     this.#write = write;
-    this.#rights = rights;
+    this.#authorizer = rights;
     this.#user = rights.userOf(call);
     this.author = call.author ?? rights.authorOf(call, this.#user);
     this.caller = call;
@@ -322,21 +338,21 @@ class Attempt<R> implements Writer {
   }
 
   isAllowed(): boolean {
-    const { call, command, needs } = this.#write;
-    const rights = this.#rights;
+    const { call, command, requiredPermissions } = this.#write;
+    const rights = this.#authorizer;
     return (
       mayUseRetryIds(this.#write, this.#user, rights) &&
-      rights.allows(call, needs) &&
+      rights.allows(call, requiredPermissions) &&
       (command.kind === "auth" || rights.isSameUser(call, this.#user))
     );
   }
 }
 
 function mayUseRetryIds<R>(write: ClientWrite<R>, user: ByteString, rights: Authorizer): boolean {
-  return write.user === "" || write.user === user || !rights.isEnabled;
+  return write.retryIdOwner === "" || write.retryIdOwner === user || !rights.isEnabled;
 }
 
-function errorOf(outcome: Exclude<RoutedOutcome, { readonly kind: "done" }>): GrpcError {
+function writeOutcomeToError(outcome: Exclude<RoutedOutcome, { readonly kind: "done" }>): GrpcError {
   switch (outcome.kind) {
     case "unknown":
       // Return a timeout instead of ANSWER_LOST, because a frontend can still learn the outcome by retrying with the
@@ -349,9 +365,9 @@ function errorOf(outcome: Exclude<RoutedOutcome, { readonly kind: "done" }>): Gr
     case "overloaded":
       return etcdError("too many requests");
     case "unsupported":
-      return errorWith("other", STATUS.failedPrecondition, `etcdserver: ${outcome.error}`);
+      return grpcErrorWithReason("other", STATUS.failedPrecondition, `etcdserver: ${outcome.error}`);
     case "overQuota":
-      return errorWith("other", STATUS.resourceExhausted, `etcdserver: ${outcome.error}`);
+      return grpcErrorWithReason("other", STATUS.resourceExhausted, `etcdserver: ${outcome.error}`);
     case "diskFull":
       return outcome.isOfLeader ? DISKS_FULL : etcdError("mvcc: database space exceeded");
     case "stopping":
@@ -361,17 +377,17 @@ function errorOf(outcome: Exclude<RoutedOutcome, { readonly kind: "done" }>): Gr
   }
 }
 
-function answerOf(result: ApplyResult): CachedResponse {
+function responseOrThrow(result: ApplyResult): CachedResponse {
   switch (result.kind) {
     case "applied":
     case "repeated":
-      if (typeof result.answer === "string") throw etcdError(REFUSALS[result.answer]);
+      if (typeof result.answer === "string") throw etcdError(ETCD_TEXT_BY_REFUSAL[result.answer]);
       if (result.answer !== null) return result.answer;
       throw ANSWER_LOST;
     case "expired":
       throw ANSWER_LOST;
     case "refused":
-      throw etcdError(REFUSALS[result.why]);
+      throw etcdError(ETCD_TEXT_BY_REFUSAL[result.why]);
     default:
       return unreachable(result);
   }

@@ -1,17 +1,17 @@
 /** Reads the retry ids that a frontend or a client has given to a write. */
 import { hash } from "node:crypto";
-import { FIRST_CLIENT_SESSION } from "../../engine/kv/log-rules.ts";
-import { RETRY_IDS_HEADER, parseClientCall } from "../../net/wire/client-call.ts";
-import { ROUTED_CALL, parseCallIds } from "../../routing/call-ids.ts";
+import { MIN_CLIENT_SESSION_ID } from "../../engine/kv/log-rules.ts";
+import { RETRY_IDS_HEADER, parseRetryIdsHeader } from "../../net/wire/client-call.ts";
+import { ROUTED_CALL_HEADER, parseCallIds } from "../../routing/call-ids.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { RoutedCall } from "../../engine/kv/commands/command.ts";
 import { expectedError } from "../../base/errors.ts";
 
 export interface SuppliedRetryIds {
-  readonly routed: RoutedCall | null;
+  readonly retryIds: RoutedCall | null;
   /** The only user who may use these ids, or "" for any user. */
-  readonly user: ByteString;
+  readonly retryIdOwner: ByteString;
   /**
    * The revision used to check that a retried write's deduplication record still exists (see ClientCall). null skips
    * that check.
@@ -19,7 +19,7 @@ export interface SuppliedRetryIds {
   readonly sinceRevision: number | null;
 }
 
-const NO_IDS: SuppliedRetryIds = { routed: null, user: "", sinceRevision: null };
+const NO_RETRY_IDS: SuppliedRetryIds = { retryIds: null, retryIdOwner: "", sinceRevision: null };
 
 /** Caches the last session id. A client's calls tend to arrive together, so this avoids most hashing. */
 let lastSession = { name: "", routerId: 0, user: "" };
@@ -27,12 +27,12 @@ let lastSession = { name: "", routerId: 0, user: "" };
 /** Returns the retry ids in a call's metadata. Throws GrpcError if they are malformed. */
 export function suppliedRetryIdsOf(call: { header(name: string): string | null }): SuppliedRetryIds {
   const clientHeader = call.header(RETRY_IDS_HEADER);
-  const frontendHeader = call.header(ROUTED_CALL);
+  const frontendHeader = call.header(ROUTED_CALL_HEADER);
   try {
-    if (clientHeader !== null) return clientIds(clientHeader);
+    if (clientHeader !== null) return parseClientRetryIds(clientHeader);
     return frontendHeader === null
-      ? NO_IDS
-      : { routed: parseCallIds(frontendHeader), user: "", sinceRevision: null };
+      ? NO_RETRY_IDS
+      : { retryIds: parseCallIds(frontendHeader), retryIdOwner: "", sinceRevision: null };
   } catch (error) {
     throw new GrpcError(STATUS.invalidArgument, expectedError(error).message);
   }
@@ -42,20 +42,20 @@ export function suppliedRetryIdsOf(call: { header(name: string): string | null }
  * Parses a client's retry ids. The session id depends only on the metadata, not on the authenticated user, so a member
  * that has not yet applied AuthEnable derives the same id.
  */
-function clientIds(text: string): SuppliedRetryIds {
-  const { secret, user, call, pending, sinceRevision } = parseClientCall(text);
+function parseClientRetryIds(text: string): SuppliedRetryIds {
+  const { secret, user, call, pending, sinceRevision } = parseRetryIdsHeader(text);
   const name = secret + user;
   if (lastSession.name !== name) {
-    const offset = Number.parseInt(hash("sha256", name).slice(0, 13), 16) % FIRST_CLIENT_SESSION;
+    const offset = Number.parseInt(hash("sha256", name).slice(0, 13), 16) % MIN_CLIENT_SESSION_ID;
     lastSession = {
       name,
-      routerId: FIRST_CLIENT_SESSION + offset,
+      routerId: MIN_CLIENT_SESSION_ID + offset,
       user: Buffer.from(user, "hex").toString("latin1"),
     };
   }
   return {
-    routed: { routerId: lastSession.routerId, routerCall: call, pending },
-    user: lastSession.user,
+    retryIds: { routerId: lastSession.routerId, routerCall: call, pending },
+    retryIdOwner: lastSession.user,
     sinceRevision,
   };
 }

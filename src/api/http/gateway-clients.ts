@@ -17,12 +17,12 @@ const IDLE_TIMEOUT_MS = 1000;
 interface IdleClient {
   readonly client: GrpcClient;
   /** Removes the client from the pool without closing it, and cancels its idle timer. */
-  readonly forget: () => void;
+  readonly removeFromPool: () => void;
 }
 
 const idleClients = new WeakMap<ByteStream, IdleClient>();
 
-export interface TakenClient {
+export interface PooledClient {
   readonly client: GrpcClient;
   /** Returns the client to the pool if `isReusable` (its call ran to the end), else closes it. Later calls do nothing. */
   readonly release: (isReusable: boolean) => void;
@@ -32,14 +32,14 @@ export interface TakenClient {
  * Returns an in-process gRPC client whose calls are attributed to the HTTP connection `origin`. `serve` attaches a new
  * connection to the gRPC server.
  */
-export function takeClient(
+export function acquireGatewayClient(
   origin: ByteStream,
   serve: (connection: ByteStream) => void,
   clock: TurnClock,
-): TakenClient {
+): PooledClient {
   const spare = idleClients.get(origin);
   const client = spare?.client ?? newClient(origin, serve);
-  spare?.forget();
+  spare?.removeFromPool();
   let isReleased = false;
   const release = (isReusable: boolean): void => {
     if (isReleased) return;
@@ -62,7 +62,7 @@ function returnToPool(origin: ByteStream, client: GrpcClient, clock: TurnClock):
   };
   const timer = clock.setTimer(IDLE_TIMEOUT_MS, drop);
   origin.on("close", drop);
-  idleClients.set(origin, { client, forget });
+  idleClients.set(origin, { client, removeFromPool: forget });
 }
 
 function newClient(origin: ByteStream, serve: (connection: ByteStream) => void): GrpcClient {

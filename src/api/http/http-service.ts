@@ -13,12 +13,18 @@ import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
 import { processConnectionLimit } from "../../net/grpc/server/connection-limit.ts";
 import { waitForOwnTurn } from "../../net/grpc/server/turn-queue.ts";
 import { ETCD_VERSION } from "../etcd/header.ts";
-import { failure, jsonGateway } from "./json-gateway.ts";
-import { corsHeaders, isMisdirected, NO_SITES, otherSiteRefusal, type Sites } from "./other-sites.ts";
+import { jsonErrorResponse, jsonGateway } from "./json-gateway.ts";
+import {
+  corsHeaders,
+  violatesHostWhitelist,
+  EMPTY_SITE_ALLOWLIST,
+  crossSiteRefusal,
+  type SiteAllowlist,
+} from "./other-sites.ts";
 import { plainText, probeMetrics, probes, type ProbeHandler, type HealthSource } from "./probes.ts";
 
 /** Returns the web page at a path, or null if there is none. */
-export type Pages = (path: string) => Promise<Response | null>;
+export type WebPageHandler = (path: string) => Promise<Response | null>;
 
 export interface HttpServiceOptions extends HealthSource {
   readonly version: string;
@@ -26,25 +32,25 @@ export interface HttpServiceOptions extends HealthSource {
   readonly hosts: readonly string[];
   /** Whether the port serves only clients with TLS. Default: no. */
   readonly isEncrypted?: boolean;
-  readonly sites?: Sites;
+  readonly sites?: SiteAllowlist;
   /** Returns the metrics to export in addition to the common process metrics. */
   readonly metrics: () => readonly Metric[];
   /** Attaches an in-memory connection of the JSON gateway to the gRPC server. */
   readonly serve: (connection: ByteStream) => void;
-  readonly pages?: Pages | undefined;
+  readonly pages?: WebPageHandler | undefined;
   /** Whether etcd's API is served under /v3/. Default: it is. */
   readonly servesJson?: boolean;
 }
 
-const MISDIRECTED = "the Host header is not in --host-whitelist: add it there, or use TLS\n";
+const HOST_NOT_ALLOWED_MESSAGE = "the Host header is not in --host-whitelist: add it there, or use TLS\n";
 
 export function httpService(options: HttpServiceOptions): HttpHandler {
-  const { hosts, isEncrypted, sites = NO_SITES } = options;
+  const { hosts, isEncrypted, sites = EMPTY_SITE_ALLOWLIST } = options;
   const route = router(options);
   return async (request) => {
-    if (isMisdirected(request, sites, isEncrypted)) return plainText(MISDIRECTED, 421);
-    const refusal = otherSiteRefusal(request, hosts, isEncrypted, sites);
-    if (refusal !== null) return failure(new GrpcError(STATUS.permissionDenied, refusal));
+    if (violatesHostWhitelist(request, sites, isEncrypted)) return plainText(HOST_NOT_ALLOWED_MESSAGE, 421);
+    const refusal = crossSiteRefusal(request, hosts, isEncrypted, sites);
+    if (refusal !== null) return jsonErrorResponse(new GrpcError(STATUS.permissionDenied, refusal));
     // OPTIONS is a browser's CORS preflight request.
     const response = request.method === "OPTIONS" ? new Response(null) : await route(request);
     for (const [name, value] of corsHeaders(request, sites)) response.headers.append(name, value);
@@ -53,11 +59,15 @@ export function httpService(options: HttpServiceOptions): HttpHandler {
 }
 
 function limitMetrics(): readonly Metric[] {
-  const { count, max, refusals } = processConnectionLimit();
+  const { count, max, refusedConnectionCount } = processConnectionLimit();
   return [
     gauge("raftkv_connections", "The open connections of all ports.", count),
     gauge("raftkv_connections_limit", "The connections that all ports together serve.", max),
-    counter("raftkv_connections_refused_total", "Connections and calls refused at that limit.", refusals),
+    counter(
+      "raftkv_connections_refused_total",
+      "Connections and calls refused at that limit.",
+      refusedConnectionCount,
+    ),
     counter("raftkv_log_lines_dropped_total", "Log lines that their output did not take.", droppedLogLines()),
   ];
 }

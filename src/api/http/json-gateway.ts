@@ -13,7 +13,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { HttpHandler, HttpRequest } from "../../net/grpc/http1/http1.ts";
 import {
   MemorySemaphore,
-  ClientShare,
+  ClientMemoryQuota,
   type MemoryReservation,
 } from "../../net/grpc/http2/memory-semaphore.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
@@ -22,10 +22,10 @@ import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
 import { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import { METHODS } from "../../net/methods.ts";
 import { schema } from "../../net/wire/definition.ts";
-import { etcdSchema, methodIn } from "../../net/wire/etcd-schema.ts";
-import { encodeJson } from "./json-request.ts";
+import { etcdSchema, resolveSchemaMethod } from "../../net/wire/etcd-schema.ts";
+import { jsonToProtobuf } from "./json-request.ts";
 import { JsonResponses } from "./json-response.ts";
-import { takeClient } from "./gateway-clients.ts";
+import { acquireGatewayClient } from "./gateway-clients.ts";
 
 /** Maps an HTTP path to its gRPC method, "package.Service/Method". */
 const METHOD_BY_PATH: ReadonlyMap<string, string> = new Map(
@@ -61,7 +61,7 @@ const MAX_UNCHUNKED_BYTES = 512 * 1024;
 const CHUNK_BYTES = 32 * 1024;
 
 /** Some clients expect each line of a stream in one chunk. Only longer lines are split. */
-const MAX_WHOLE_LINE_BYTES = 8 * 1024 * 1024;
+const MAX_UNSPLIT_LINE_BYTES = 8 * 1024 * 1024;
 
 /**
  * Spreads JSON decoding and encoding over turns. Sixteen large requests at once could otherwise delay heartbeats and
@@ -73,15 +73,15 @@ const queue = new TurnQueue();
 const RESERVED_RESPONSE_BYTES = 1024 * 1024;
 const responseMemory = new MemorySemaphore({
   totalBytes: 64 * RESERVED_RESPONSE_BYTES,
-  shareBytes: 32 * RESERVED_RESPONSE_BYTES,
-  holdTimeoutMs: 1000,
+  perClientBytes: 32 * RESERVED_RESPONSE_BYTES,
+  reservationTimeoutMs: 1000,
 });
-const shares = new WeakMap<ByteStream, ClientShare>();
+const memoryBudgetByConnection = new WeakMap<ByteStream, ClientMemoryQuota>();
 
 /** Cached protobuf method definitions, keyed by "package.Service/Method". */
-const definitions = new Map<string, protobuf.Method>();
+const methodDefinitionCache = new Map<string, protobuf.Method>();
 
-const NO_WEBSOCKETS = new GrpcError(
+const WEBSOCKET_UNSUPPORTED_ERROR = new GrpcError(
   STATUS.unimplemented,
   "WebSockets are not supported: send a POST to this path and read its lines, or use gRPC",
 );
@@ -90,15 +90,17 @@ const NO_WEBSOCKETS = new GrpcError(
 export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandler {
   return async (request) => {
     const method = METHOD_BY_PATH.get(request.target.replace(/\?.*/, "").replace("/v3beta/", "/v3/"));
-    if (method === undefined) return failure(new GrpcError(STATUS.notFound, "Not Found"));
-    if (request.header("upgrade")?.toLowerCase() === "websocket") return failure(NO_WEBSOCKETS);
-    if (request.method !== "POST") return failure(new GrpcError(STATUS.unimplemented, "Method Not Allowed"));
+    if (method === undefined) return jsonErrorResponse(new GrpcError(STATUS.notFound, "Not Found"));
+    if (request.header("upgrade")?.toLowerCase() === "websocket")
+      return jsonErrorResponse(WEBSOCKET_UNSUPPORTED_ERROR);
+    if (request.method !== "POST")
+      return jsonErrorResponse(new GrpcError(STATUS.unimplemented, "Method Not Allowed"));
     let claim: MemoryReservation | null = null;
     try {
       if (METHODS.get(`/${method}`)?.largeAnswer === true) claim = await reserveResponseMemory(request);
-      return await call(request, method, serve, () => claim?.release());
+      return await callGrpcMethod(request, method, serve, () => claim?.release());
     } catch (error) {
-      if (error instanceof GrpcError) return failure(error);
+      if (error instanceof GrpcError) return jsonErrorResponse(error);
       throw error;
     } finally {
       claim?.release();
@@ -108,34 +110,34 @@ export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandle
 
 /** Resolves when memory for the request's response has been reserved. */
 async function reserveResponseMemory({ connection }: HttpRequest): Promise<MemoryReservation> {
-  const share = shares.get(connection) ?? new ClientShare(responseMemory);
-  shares.set(connection, share);
+  const share = memoryBudgetByConnection.get(connection) ?? new ClientMemoryQuota(responseMemory);
+  memoryBudgetByConnection.set(connection, share);
   const granted = Promise.withResolvers<void>();
   const claim = share.reserve(RESERVED_RESPONSE_BYTES, granted.resolve);
   if (!claim.isGranted) await granted.promise;
   return claim;
 }
 
-async function call(
+async function callGrpcMethod(
   request: HttpRequest,
   name: string,
   serve: (connection: ByteStream) => void,
   onDelayed: () => void,
 ): Promise<Response> {
-  const method = definitions.getOrInsertComputed(name, methodOf);
+  const method = methodDefinitionCache.getOrInsertComputed(name, lookUpMethodDefinition);
   const { requestStream, responseStream } = method;
-  const requests = await inTurn(request, () => encode(method, request.body));
+  const requests = await runOnTurnQueue(request, () => encodeGrpcRequests(method, request.body));
   throwIfDisconnected(request);
   const type = defined(method.resolvedResponseType, "the method has a response");
   const form = name.startsWith("raft.") ? "raft" : "etcd";
-  const { client, release } = takeClient(request.connection, serve, queue.clock);
+  const { client, release } = acquireGatewayClient(request.connection, serve, queue.clock);
   const token = request.header("authorization");
   const metadata = token === null ? [] : ([["authorization", token]] as const);
   const responses = new JsonResponses(type, form, {
-    open: (handler) => client.call(`/${name}`, { timeoutMs: Infinity, metadata }, handler),
-    hold: request.hold,
+    startCall: (handler) => client.call(`/${name}`, { timeoutMs: Infinity, metadata }, handler),
+    accountBufferedBytes: request.hold,
     onDelayed,
-    inTurn: (work) => inTurn(request, work),
+    runOnTurnQueue: (work) => runOnTurnQueue(request, work),
   });
   const close = (): void => {
     request.exchange.off("close", close);
@@ -149,13 +151,13 @@ async function call(
   // after its request, and still expects the response.
   if (METHODS.get(`/${name}`)?.endless === true) request.onHangUp?.(close);
   const isStream = requestStream === true || responseStream === true;
-  const body = new Body(responses, isStream, request.hold, close);
+  const body = new JsonResponseBody(responses, isStream, request.hold, close);
   let first: Buffer | null;
   try {
-    first = await body.begin();
+    first = await body.readFirstChunk();
   } catch (error) {
     // No chunk has been sent yet, so the error can still set the HTTP status.
-    if (isStream && error instanceof GrpcError) return failure(error, errorLine(error));
+    if (isStream && error instanceof GrpcError) return jsonErrorResponse(error, errorLine(error));
     throw error;
   }
   const headers = { "content-type": "application/json" };
@@ -167,12 +169,12 @@ async function call(
   return new Response(first, { headers });
 }
 
-async function inTurn<R>(request: HttpRequest, work: () => R): Promise<R> {
+async function runOnTurnQueue<R>(request: HttpRequest, work: () => R): Promise<R> {
   const checked = (): R => {
     throwIfDisconnected(request);
     return work();
   };
-  return queue.hasTime ? checked() : queue.run(checked, request.connection);
+  return queue.canRunNow ? checked() : queue.run(checked, request.connection);
 }
 
 function throwIfDisconnected({ exchange }: HttpRequest): void {
@@ -180,7 +182,7 @@ function throwIfDisconnected({ exchange }: HttpRequest): void {
 }
 
 /** The HTTP body of a call: one JSON response, or one line per response of a stream. */
-class Body {
+class JsonResponseBody {
   readonly cancel: () => void;
   readonly #responses: JsonResponses;
   readonly #isStream: boolean;
@@ -204,7 +206,7 @@ class Body {
   }
 
   /** Resolves to the first chunk. Rejects with GrpcError. */
-  async begin(): Promise<Buffer | null> {
+  async readFirstChunk(): Promise<Buffer | null> {
     return (this.#firstChunk = await this.#next());
   }
 
@@ -229,7 +231,7 @@ class Body {
 
   async #next(): Promise<Buffer | null> {
     const responses = this.#responses;
-    const maxWhole = this.#isStream ? MAX_WHOLE_LINE_BYTES : MAX_UNCHUNKED_BYTES;
+    const maxWhole = this.#isStream ? MAX_UNSPLIT_LINE_BYTES : MAX_UNCHUNKED_BYTES;
     const maxLength = this.#isMidMessage ? CHUNK_BYTES : maxWhole;
     const parts: string[] = [];
     let length = 0;
@@ -262,16 +264,19 @@ class Body {
 }
 
 /** Returns the protobuf definition of the method `name`, given as "package.Service/Method". */
-function methodOf(name: string): protobuf.Method {
+function lookUpMethodDefinition(name: string): protobuf.Method {
   const [service = "", method = ""] = name.split("/");
   const root = name.startsWith("raft.") ? schema : etcdSchema();
-  return methodIn(root.resolveAll(), service, method);
+  return resolveSchemaMethod(root.resolveAll(), service, method);
 }
 
 /** Converts a JSON body to length-prefixed gRPC messages. Throws GrpcError if a request is invalid. */
-function encode({ name, resolvedRequestType, requestStream }: protobuf.Method, body: Buffer): Buffer {
+function encodeGrpcRequests(
+  { name, resolvedRequestType, requestStream }: protobuf.Method,
+  body: Buffer,
+): Buffer {
   try {
-    const messages = encodeJson(defined(resolvedRequestType, `${name} has no request`), body);
+    const messages = jsonToProtobuf(defined(resolvedRequestType, `${name} has no request`), body);
     if (messages.length > 1 && requestStream !== true)
       throw new GrpcError(
         STATUS.invalidArgument,
@@ -285,7 +290,7 @@ function encode({ name, resolvedRequestType, requestStream }: protobuf.Method, b
 }
 
 /** Returns an error as JSON, with the HTTP status that fits it. */
-export function failure(error: GrpcError, text: string = errorText(error)): Response {
+export function jsonErrorResponse(error: GrpcError, text: string = errorText(error)): Response {
   const status = HTTP_STATUS.get(error.status) ?? 500;
   return new Response(text, { status, headers: { "content-type": "application/json" } });
 }

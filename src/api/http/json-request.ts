@@ -11,7 +11,7 @@ import { invalid } from "../../base/received.ts";
 import { parseJsonSequence, type Json } from "./json-text.ts";
 
 /** The value range of each integer type used in proto/. */
-const RANGES: Readonly<Record<string, readonly [min: bigint, max: bigint]>> = {
+const INTEGER_TYPE_RANGES: Readonly<Record<string, readonly [min: bigint, max: bigint]>> = {
   int32: [-(2n ** 31n), 2n ** 31n - 1n],
   uint32: [0n, 2n ** 32n - 1n],
   int64: [-(2n ** 63n), 2n ** 63n - 1n],
@@ -22,14 +22,14 @@ const RANGES: Readonly<Record<string, readonly [min: bigint, max: bigint]>> = {
 const MAX_DIGITS = 20;
 /** The longest accepted number. It allows for extra zeros and an exponent, and bounds the parsing work. */
 const MAX_NUMBER_LENGTH = 100;
-const NUMBER = /^(-?(?:0|[1-9]\d*))(?:\.(\d+))?(?:[eE]([+-]?\d+))?$/;
+const NUMBER_PATTERN = /^(-?(?:0|[1-9]\d*))(?:\.(\d+))?(?:[eE]([+-]?\d+))?$/;
 
 const fieldsByName = new Map<protobuf.Type, Map<string, protobuf.Field>>();
 
 const writer = new MessageWriter();
 
 /** Returns the encoded messages of a body. An empty body is one empty message. Throws RaftKvError "invalidArgument". */
-export function encodeJson(type: protobuf.Type, body: Buffer): readonly Buffer[] {
+export function jsonToProtobuf(type: protobuf.Type, body: Buffer): readonly Buffer[] {
   if (!isUtf8(body)) throw invalid("the request is not valid UTF-8");
   const values = parseJsonSequence(body.toString());
   if (values.length === 0) return [Buffer.alloc(0)];
@@ -46,7 +46,7 @@ function writeMessage(type: protobuf.Type, json: Json, path: string): void {
   const seen = new Set<protobuf.Field>();
   const chosen = new Map<protobuf.OneOf, string>();
   for (const [name, value] of json.members.toReversed()) {
-    const field = fieldOf(type, name);
+    const field = findFieldByName(type, name);
     if (field === undefined) continue;
     const fieldPath = path === "" ? name : `${path}.${name}`;
     if (seen.has(field)) throw invalid(`${fieldPath} is given twice`);
@@ -63,7 +63,7 @@ function writeMessage(type: protobuf.Type, json: Json, path: string): void {
 }
 
 /** Accepts both names of each field: "range_end" and "rangeEnd". */
-function fieldOf(type: protobuf.Type, name: string): protobuf.Field | undefined {
+function findFieldByName(type: protobuf.Type, name: string): protobuf.Field | undefined {
   let fields = fieldsByName.get(type);
   if (fields === undefined) {
     fields = new Map();
@@ -85,7 +85,7 @@ function writeValue(field: protobuf.Field, json: Json, path: string): void {
     return writer.messageField(id, () => writeMessage(resolvedType, json, path));
   if (json.kind === "object" || json.kind === "array") throw invalid(`${path} must be a single value`);
   if (resolvedType instanceof protobuf.Enum) {
-    if (json.kind === "number") return writeInteger(field, integerOf("int32", json, path));
+    if (json.kind === "number") return writeInteger(field, parseIntegerField("int32", json, path));
     if (json.kind !== "string")
       throw invalid(`${path} must be one of ${Object.keys(resolvedType.values).join(", ")}`);
     const value = resolvedType.values[json.text];
@@ -94,7 +94,7 @@ function writeValue(field: protobuf.Field, json: Json, path: string): void {
   }
   switch (type) {
     case "bytes":
-      return writer.field(id, bytesOf(json, path));
+      return writer.field(id, parseBase64(json, path));
     case "string":
       if (json.kind !== "string") throw invalid(`${path} must be a string`);
       return writer.field(id, Buffer.from(json.text));
@@ -103,7 +103,7 @@ function writeValue(field: protobuf.Field, json: Json, path: string): void {
         throw invalid(`${path} must be true or false, without quotes`);
       return writeInteger(field, BigInt(json.kind === "true"));
     default:
-      return writeInteger(field, integerOf(type, json, path));
+      return writeInteger(field, parseIntegerField(type, json, path));
   }
 }
 
@@ -118,7 +118,7 @@ function writeInteger({ id, repeated, partOf }: protobuf.Field, value: bigint): 
  * Decodes base64. Line breaks are accepted, because the `base64` command writes them. Spaces are rejected: they are
  * probably a "+" corrupted by URL decoding.
  */
-function bytesOf(json: Json, path: string): Uint8Array {
+function parseBase64(json: Json, path: string): Uint8Array {
   const problem = `${path} must be base64`;
   if (json.kind !== "string") throw invalid(problem);
   const has = (character: string): boolean => json.text.includes(character);
@@ -130,17 +130,17 @@ function bytesOf(json: Json, path: string): Uint8Array {
   }
 }
 
-function integerOf(type: string, json: Json, path: string): bigint {
-  const [min, max] = defined(RANGES[type], `JSON for the type ${type} is not implemented`);
-  const value = "text" in json ? wholeNumber(json.text) : null;
+function parseIntegerField(type: string, json: Json, path: string): bigint {
+  const [min, max] = defined(INTEGER_TYPE_RANGES[type], `JSON for the type ${type} is not implemented`);
+  const value = "text" in json ? parseExactInteger(json.text) : null;
   if (value === null || value < min || value > max)
     throw invalid(`${path} must be a whole number from ${min} to ${max}`);
   return value;
 }
 
 /** Reads "150", "150.0" or "1.5e2" without rounding. Returns null for anything that is no whole number, or far too large. */
-function wholeNumber(text: string): bigint | null {
-  const parts = text.length > MAX_NUMBER_LENGTH ? null : NUMBER.exec(text);
+function parseExactInteger(text: string): bigint | null {
+  const parts = text.length > MAX_NUMBER_LENGTH ? null : NUMBER_PATTERN.exec(text);
   if (parts === null) return null;
   const [, whole = "", fraction = "", exponent = "0"] = parts;
   const digits = BigInt(whole + fraction);

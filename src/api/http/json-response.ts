@@ -15,9 +15,9 @@ import { GrpcError, STATUS } from "../../net/grpc/status.ts";
  * The JSON style of a response. "etcd" writes 64-bit integers as strings and omits default values. "raft" follows the
  * types in net/wire/wire.ts.
  */
-export type JsonForm = "etcd" | "raft";
+export type JsonDialect = "etcd" | "raft";
 
-const RAFT_FORM: protobuf.IConversionOptions = {
+const NATIVE_JSON_OPTIONS: protobuf.IConversionOptions = {
   longs: Number,
   enums: String,
   bytes: String,
@@ -25,39 +25,39 @@ const RAFT_FORM: protobuf.IConversionOptions = {
 };
 
 /** The bytes converted per step. It is a multiple of 3, so that base64 chunks can be concatenated. */
-const STEP_BYTES = 48 * 1024;
+const BYTES_PER_STEP = 48 * 1024;
 
 /** The maximum size of a field's tag plus its varint value or length. */
-const MAX_FIELD_START_BYTES = 15;
+const MAX_FIELD_HEADER_BYTES = 15;
 const LENGTH_DELIMITED = 2;
 
 export interface JsonResponsesParts {
-  readonly open: (handler: ResponseHandler) => ClientCall;
+  readonly startCall: (handler: ResponseHandler) => ClientCall;
   /** Accounts for buffered bytes. A negative count releases them. */
-  readonly hold: (bytes: number) => void;
+  readonly accountBufferedBytes: (bytes: number) => void;
   /** Called when a rate limit starts to delay the call. */
   readonly onDelayed?: () => void;
   /** Runs `work` now, or in a later event loop turn if the current one has used up its time. */
-  readonly inTurn: <R>(work: () => R) => Promise<R>;
+  readonly runOnTurnQueue: <R>(work: () => R) => Promise<R>;
 }
 
 export class JsonResponses implements ResponseHandler {
   readonly call: ClientCall;
   /** Whether the last JSON chunk ended in the middle of a response. */
   isWithinMessage = false;
-  readonly #form: JsonForm;
+  readonly #dialect: JsonDialect;
   readonly #parts: JsonResponsesParts;
   readonly #chunks: AsyncGenerator<string, void>;
   #buffered: Buffer[] = [];
   #bufferedBytes = 0;
-  #end: CallEnd | null = null;
-  #wake = (): void => {};
+  #callEnd: CallEnd | null = null;
+  #wakeReader = (): void => {};
 
-  constructor(type: protobuf.Type, form: JsonForm, parts: JsonResponsesParts) {
-    this.#form = form;
+  constructor(type: protobuf.Type, form: JsonDialect, parts: JsonResponsesParts) {
+    this.#dialect = form;
     this.#parts = parts;
-    this.#chunks = this.#responses(type);
-    this.call = parts.open(this);
+    this.#chunks = this.#streamResponses(type);
+    this.call = parts.startCall(this);
   }
 
   /** Resolves to the next chunk of JSON; null after the last response. Rejects with GrpcError. */
@@ -73,86 +73,86 @@ export class JsonResponses implements ResponseHandler {
   bytes(bytes: Buffer): void {
     this.#buffered.push(bytes);
     this.#bufferedBytes += bytes.length;
-    this.#parts.hold(bytes.length);
-    this.#wake();
+    this.#parts.accountBufferedBytes(bytes.length);
+    this.#wakeReader();
   }
 
   ended(end: CallEnd): void {
-    this.#end = end;
-    this.#wake();
+    this.#callEnd = end;
+    this.#wakeReader();
   }
 
   message(): void {}
 
   drained(): void {}
 
-  async *#responses(type: protobuf.Type): AsyncGenerator<string, void> {
+  async *#streamResponses(type: protobuf.Type): AsyncGenerator<string, void> {
     while (await this.#waitForBytes(1)) {
       const byteLength = (await this.#take(PREFIX_BYTES)).readUInt32BE(1);
       // The "raft" form is never converted in parts: it includes default values, so each part would repeat every field.
-      if (byteLength <= STEP_BYTES || this.#form === "raft") {
+      if (byteLength <= BYTES_PER_STEP || this.#dialect === "raft") {
         const bytes = await this.#take(byteLength);
         yield await this.#encode(bytes, () =>
-          this.#form === "raft"
-            ? JSON.stringify(type.toObject(type.decode(bytes), RAFT_FORM))
-            : objectText(type, new MessageCursor(bytes)),
+          this.#dialect === "raft"
+            ? JSON.stringify(type.toObject(type.decode(bytes), NATIVE_JSON_OPTIONS))
+            : messageToJson(type, new MessageCursor(bytes)),
         );
         continue;
       }
       this.isWithinMessage = true;
       yield "{";
-      yield* this.#fields(type, byteLength);
+      yield* this.#streamFields(type, byteLength);
       this.isWithinMessage = false;
       yield "}";
     }
   }
 
   /** Yields the JSON members of a message, without the enclosing braces. */
-  async *#fields(type: protobuf.Type, byteLength: number): AsyncGenerator<string, void> {
+  async *#streamFields(type: protobuf.Type, byteLength: number): AsyncGenerator<string, void> {
     const names = new FieldNameWriter();
     for (let rest = byteLength; rest > 0;) {
-      const ahead = await this.#peek(Math.min(rest, STEP_BYTES + MAX_FIELD_START_BYTES));
-      const { tag, start, end } = fieldAt(ahead, 0);
+      const ahead = await this.#peek(Math.min(rest, BYTES_PER_STEP + MAX_FIELD_HEADER_BYTES));
+      const { tag, start, end } = fieldBoundsAt(ahead, 0);
       const field = type.fieldsById[tag >>> 3];
       const inner = field?.resolvedType instanceof protobuf.Type ? field.resolvedType : null;
-      if (end > STEP_BYTES && field !== undefined && (inner !== null || field.type === "bytes")) {
+      if (end > BYTES_PER_STEP && field !== undefined && (inner !== null || field.type === "bytes")) {
         await this.#take(start);
-        yield `${names.before(field.name, field.repeated)}${inner === null ? '"' : "{"}`;
-        yield* inner === null ? this.#base64(end - start) : this.#fields(inner, end - start);
+        yield `${names.textBeforeValue(field.name, field.repeated)}${inner === null ? '"' : "{"}`;
+        yield* inner === null ? this.#streamBase64(end - start) : this.#streamFields(inner, end - start);
         yield inner === null ? '"' : "}";
         rest -= end;
       } else {
-        const bytes = await this.#take(Math.max(end, wholeFieldsEnd(ahead)));
-        yield await this.#encode(bytes, () => membersText(type, new MessageCursor(bytes), names));
+        const bytes = await this.#take(Math.max(end, endOfCompleteFields(ahead)));
+        yield await this.#encode(bytes, () => fieldsToJson(type, new MessageCursor(bytes), names));
         rest -= bytes.length;
       }
     }
-    yield names.end();
+    yield names.closingText();
   }
 
-  async *#base64(byteLength: number): AsyncGenerator<string, void> {
+  async *#streamBase64(byteLength: number): AsyncGenerator<string, void> {
     for (let rest = byteLength; rest > 0;) {
       await this.#waitForBytes(1);
       // Stay within the first buffered chunk, to avoid a copy.
       const partBytes = Math.max(3, this.#buffered[0]?.length ?? 0);
-      const bytes = await this.#take(Math.min(rest, STEP_BYTES, partBytes - (partBytes % 3)));
+      const bytes = await this.#take(Math.min(rest, BYTES_PER_STEP, partBytes - (partBytes % 3)));
       rest -= bytes.length;
       yield await this.#encode(bytes, () => bytes.toString("base64"));
     }
   }
 
   #encode({ length }: Buffer, work: () => string): Promise<string> {
-    this.#parts.hold(length);
-    return this.#parts.inTurn(work).finally(() => this.#parts.hold(-length));
+    this.#parts.accountBufferedBytes(length);
+    return this.#parts.runOnTurnQueue(work).finally(() => this.#parts.accountBufferedBytes(-length));
   }
 
   /** Waits until `byteLength` bytes are buffered. Resolves to false if the call succeeds first, and rejects if it fails. */
   async #waitForBytes(byteLength: number): Promise<boolean> {
     while (this.#bufferedBytes < byteLength) {
-      if (this.#end?.error) throw this.#end.error;
-      if (this.#end !== null) return false;
-      this.call.allowMore();
-      await new Promise<void>((resolve) => (this.#wake = resolve));
+      if (this.#callEnd?.error) throw this.#callEnd.error;
+      if (this.#callEnd !== null) return false;
+      this.call.replenishWindow();
+      await new Promise<void>((resolve) => (this.#wakeReader = resolve));
     }
     return true;
   }
@@ -181,7 +181,7 @@ export class JsonResponses implements ResponseHandler {
     const bytes = await this.#peek(byteLength);
     this.#drop(byteLength);
     this.#bufferedBytes -= byteLength;
-    this.#parts.hold(-byteLength);
+    this.#parts.accountBufferedBytes(-byteLength);
     return bytes;
   }
 }
@@ -195,44 +195,44 @@ class FieldNameWriter {
   #isList = false;
 
   /** Returns the punctuation and field name that precede the next value or list elements. */
-  before(name: string, isList: boolean): string {
+  textBeforeValue(name: string, isList: boolean): string {
     if (isList && name === this.#lastFieldName) return ",";
-    const text = `${this.end()}${this.#lastFieldName === null ? "" : ","}"${name}":${isList ? "[" : ""}`;
+    const text = `${this.closingText()}${this.#lastFieldName === null ? "" : ","}"${name}":${isList ? "[" : ""}`;
     this.#lastFieldName = name;
     this.#isList = isList;
     return text;
   }
 
-  end(): string {
+  closingText(): string {
     return this.#isList ? "]" : "";
   }
 }
 
 /** Converts a message to JSON. protobufjs would be several times slower, mostly for base64 and 64-bit integers. */
-function objectText(type: protobuf.Type, cursor: MessageCursor): string {
-  const values = valueTexts(type, cursor);
-  const labels = labelsOf.getOrInsertComputed(type, newLabels);
+function messageToJson(type: protobuf.Type, cursor: MessageCursor): string {
+  const values = jsonValuesByFieldNumber(type, cursor);
+  const labels = delimitersByType.getOrInsertComputed(type, buildFieldDelimiters);
   let text = "";
   for (let id = 1; id < values.length; id++) {
     const value = values[id];
     if (value === undefined) continue;
-    const { first, later, end } = labels[id] as Label;
+    const { first, later, end } = labels[id] as FieldDelimiters;
     text += (text === "" ? first : later) + value + end;
   }
   return text === "" ? "{}" : `${text}}`;
 }
 
 /** The precomputed JSON text around a field's value. Building it for every key would double the time to encode a list. */
-interface Label {
+interface FieldDelimiters {
   readonly first: string;
   readonly later: string;
   readonly end: string;
 }
 
-const labelsOf = new Map<protobuf.Type, readonly Label[]>();
+const delimitersByType = new Map<protobuf.Type, readonly FieldDelimiters[]>();
 
-function newLabels({ fieldsArray }: protobuf.Type): readonly Label[] {
-  const labels: Label[] = [];
+function buildFieldDelimiters({ fieldsArray }: protobuf.Type): readonly FieldDelimiters[] {
+  const labels: FieldDelimiters[] = [];
   for (const { id, name, repeated } of fieldsArray) {
     const [first, later] = ["{", ","].map((start) => [start, `"${name}":`, repeated ? "[" : ""].join("")) as [
       string,
@@ -244,11 +244,12 @@ function newLabels({ fieldsArray }: protobuf.Type): readonly Label[] {
 }
 
 /** Converts some of a message's fields to JSON, without the enclosing braces. */
-function membersText(type: protobuf.Type, cursor: MessageCursor, names: FieldNameWriter): string {
+function fieldsToJson(type: protobuf.Type, cursor: MessageCursor, names: FieldNameWriter): string {
   let text = "";
-  for (const [id, value] of valueTexts(type, cursor).entries()) {
+  for (const [id, value] of jsonValuesByFieldNumber(type, cursor).entries()) {
     const field = type.fieldsById[id];
-    if (field !== undefined && value !== undefined) text += names.before(field.name, field.repeated) + value;
+    if (field !== undefined && value !== undefined)
+      text += names.textBeforeValue(field.name, field.repeated) + value;
   }
   return text;
 }
@@ -257,7 +258,10 @@ function membersText(type: protobuf.Type, cursor: MessageCursor, names: FieldNam
  * Returns each field's value as JSON text, indexed by field number. If a non-repeated field occurs twice, the last
  * value wins.
  */
-function valueTexts(type: protobuf.Type, cursor: MessageCursor): readonly (string | undefined)[] {
+function jsonValuesByFieldNumber(
+  type: protobuf.Type,
+  cursor: MessageCursor,
+): readonly (string | undefined)[] {
   const { fieldsById } = type;
   const values: (string | undefined)[] = [];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
@@ -265,15 +269,15 @@ function valueTexts(type: protobuf.Type, cursor: MessageCursor): readonly (strin
     if (field === undefined) cursor.skip(tag & 7);
     else {
       const earlier = field.repeated ? values[field.id] : undefined;
-      const value = valueText(field, cursor);
+      const value = fieldValueToJson(field, cursor);
       values[field.id] = earlier === undefined ? value : `${earlier},${value}`;
     }
   }
   return values;
 }
 
-function valueText({ type, resolvedType }: protobuf.Field, cursor: MessageCursor): string {
-  if (resolvedType instanceof protobuf.Type) return objectText(resolvedType, cursor.message());
+function fieldValueToJson({ type, resolvedType }: protobuf.Field, cursor: MessageCursor): string {
+  if (resolvedType instanceof protobuf.Type) return messageToJson(resolvedType, cursor.message());
   if (type === "bytes" || type === "string") {
     const { bytes, at, end } = cursor.message();
     return type === "bytes"
@@ -289,7 +293,7 @@ function valueText({ type, resolvedType }: protobuf.Field, cursor: MessageCursor
 }
 
 /** Returns the tag of a field, and where its value begins and ends. The end may be after `bytes`. */
-function fieldAt(
+function fieldBoundsAt(
   bytes: Buffer,
   at: number,
 ): { readonly tag: number; readonly start: number; readonly end: number } {
@@ -300,12 +304,12 @@ function fieldAt(
   return { tag, start: cursor.at, end: cursor.at + ((tag & 7) === LENGTH_DELIMITED ? value : 0) };
 }
 
-/** Returns the end offset of the last complete field within the first STEP_BYTES. */
-function wholeFieldsEnd(bytes: Buffer): number {
-  const limit = Math.min(bytes.length, STEP_BYTES);
+/** Returns the end offset of the last complete field within the first BYTES_PER_STEP. */
+function endOfCompleteFields(bytes: Buffer): number {
+  const limit = Math.min(bytes.length, BYTES_PER_STEP);
   let at = 0;
   while (at < limit) {
-    const { end } = fieldAt(bytes, at);
+    const { end } = fieldBoundsAt(bytes, at);
     if (end > limit) break;
     at = end;
   }

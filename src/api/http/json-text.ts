@@ -16,9 +16,9 @@ const MAX_ELEMENTS = 10_000;
 /** The nesting limit for JSON. Transactions can be nested 128 deep, and each takes three JSON levels. */
 const MAX_DEPTH = 500;
 
-const SPACE = /[ \t\r\n]*/y;
+const WHITESPACE_PATTERN = /[ \t\r\n]*/y;
 const NUMBER = /-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?/y;
-const WORDS = ["true", "false", "null"] as const;
+const JSON_LITERALS = ["true", "false", "null"] as const;
 
 /** Returns the values that follow each other in the text. Throws RaftKvError "invalidArgument". */
 export function parseJsonSequence(text: string): readonly Json[] {
@@ -28,7 +28,7 @@ export function parseJsonSequence(text: string): readonly Json[] {
 class Parser {
   readonly #text: string;
   #offset = 0;
-  #elements = 0;
+  #elementCount = 0;
 
   constructor(text: string) {
     this.#text = text;
@@ -36,38 +36,40 @@ class Parser {
 
   values(): readonly Json[] {
     const values: Json[] = [];
-    while (this.#peek() !== undefined) values.push(this.#value(1));
+    while (this.#peek() !== undefined) values.push(this.#parseValue(1));
     return values;
   }
 
-  #value(depth: number): Json {
-    if (++this.#elements > MAX_ELEMENTS) throw invalid("too many elements");
+  #parseValue(depth: number): Json {
+    if (++this.#elementCount > MAX_ELEMENTS) throw invalid("too many elements");
     if (depth > MAX_DEPTH) throw invalid(`the JSON has more than ${MAX_DEPTH} levels`);
-    if (this.#peek() === '"') return { kind: "string", text: this.#string() };
-    if (this.#take("{")) return { kind: "object", members: this.#list("}", () => this.#member(depth + 1)) };
-    if (this.#take("[")) return { kind: "array", items: this.#list("]", () => this.#value(depth + 1)) };
-    for (const kind of WORDS) if (this.#take(kind)) return { kind };
+    if (this.#peek() === '"') return { kind: "string", text: this.#parseString() };
+    if (this.#tryConsume("{"))
+      return { kind: "object", members: this.#parseList("}", () => this.#parseObjectMember(depth + 1)) };
+    if (this.#tryConsume("["))
+      return { kind: "array", items: this.#parseList("]", () => this.#parseValue(depth + 1)) };
+    for (const kind of JSON_LITERALS) if (this.#tryConsume(kind)) return { kind };
     const text = this.#match(NUMBER);
-    if (text === "") throw this.#expected("a value");
+    if (text === "") throw this.#syntaxError("a value");
     return { kind: "number", text };
   }
 
-  #member(depth: number): readonly [string, Json] {
-    if (this.#peek() !== '"') throw this.#expected("a name in quotes");
-    const name = this.#string();
-    if (!this.#take(":")) throw this.#expected("':'");
-    return [name, this.#value(depth)];
+  #parseObjectMember(depth: number): readonly [string, Json] {
+    if (this.#peek() !== '"') throw this.#syntaxError("a name in quotes");
+    const name = this.#parseString();
+    if (!this.#tryConsume(":")) throw this.#syntaxError("':'");
+    return [name, this.#parseValue(depth)];
   }
 
-  #list<Item>(end: string, item: () => Item): readonly Item[] {
-    if (this.#take(end)) return [];
+  #parseList<Item>(end: string, item: () => Item): readonly Item[] {
+    if (this.#tryConsume(end)) return [];
     const items = [item()];
-    while (this.#take(",")) items.push(item());
-    if (!this.#take(end)) throw this.#expected(`',' or '${end}'`);
+    while (this.#tryConsume(",")) items.push(item());
+    if (!this.#tryConsume(end)) throw this.#syntaxError(`',' or '${end}'`);
     return items;
   }
 
-  #string(): string {
+  #parseString(): string {
     const text = this.#text;
     let end = text.indexOf('"', this.#offset + 1);
     if (text[end - 1] === "\\") {
@@ -79,20 +81,20 @@ class Parser {
     try {
       value = JSON.parse(text.slice(this.#offset, end + 1));
     } catch {
-      throw this.#expected("a complete string with valid escapes and no control characters");
+      throw this.#syntaxError("a complete string with valid escapes and no control characters");
     }
-    if (!value.isWellFormed()) throw this.#expected("a string of valid Unicode");
+    if (!value.isWellFormed()) throw this.#syntaxError("a string of valid Unicode");
     this.#offset = end + 1;
     return value;
   }
 
   /** Skips white space, and returns the character after it. */
   #peek(): string | undefined {
-    if (this.#text.charAt(this.#offset) <= " ") this.#match(SPACE);
+    if (this.#text.charAt(this.#offset) <= " ") this.#match(WHITESPACE_PATTERN);
     return this.#text[this.#offset];
   }
 
-  #take(token: string): boolean {
+  #tryConsume(token: string): boolean {
     const isNext = this.#peek() !== undefined && this.#text.startsWith(token, this.#offset);
     if (isNext) this.#offset += token.length;
     return isNext;
@@ -105,7 +107,7 @@ class Parser {
     return found;
   }
 
-  #expected(what: string): Error {
+  #syntaxError(what: string): Error {
     return invalid(`invalid JSON at character ${this.#offset + 1}: expected ${what}`);
   }
 }

@@ -1,8 +1,8 @@
 /** Collects a member's health state for status replies and health probes. */
-import { CORRUPT } from "../../engine/kv/cluster-info.ts";
+import { CORRUPT_ALARM } from "../../engine/kv/cluster-info.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Capacity } from "../../engine/node/maintenance/capacity.ts";
-import { alarmMemberOf } from "../../engine/node/checks/corruption-alarms.ts";
+import { alarmMemberId } from "../../engine/node/checks/corruption-alarms.ts";
 import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Repairs } from "../../engine/node/repair/repairs.ts";
@@ -33,11 +33,13 @@ export function serverHealth(
   const { clusterInfo } = machine;
   const standby = standbyState(machine, timeOfDayMs);
   const { id, leaderId, diskFull, abstains, configuration } = node.status();
-  const outvoted = clusterInfo.alarms.filter(({ type, isAutomatic }) => type === CORRUPT && isAutomatic);
+  const outvoted = clusterInfo.alarms.filter(
+    ({ type, isAutomatic }) => type === CORRUPT_ALARM && isAutomatic,
+  );
   const forked = configuration.filter(
     (each) =>
-      node.histories.isContradictedBy(each.id) ||
-      outvoted.some(({ member, majority }) => member === alarmMemberOf(each.id) && majority === undefined),
+      node.histories.hasRecentConflictWith(each.id) ||
+      outvoted.some(({ member, majority }) => member === alarmMemberId(each.id) && majority === undefined),
   );
   return {
     id,
@@ -47,15 +49,15 @@ export function serverHealth(
     abstains,
     alarms: [...(clusterInfo.isOutOfSpace ? ["NOSPACE"] : []), ...(clusterInfo.isCorrupt ? ["CORRUPT"] : [])],
     diverged: configuration.filter((each) =>
-      outvoted.some(({ member }) => member === alarmMemberOf(each.id)),
+      outvoted.some(({ member }) => member === alarmMemberId(each.id)),
     ),
     forked,
     ...(standby === null ? {} : standbyFields(standby)),
     ...(node.health.isDiskShort ? { diskShort: true } : {}),
-    ...(capacity.keyShortage === null ? {} : { indexFull: true }),
+    ...(capacity.limitBlockingNewKeys === null ? {} : { indexFull: true }),
     ...(node.health.damagedValues === 0 ? {} : { damagedValues: node.health.damagedValues }),
     ...(repairs !== null && repairs.total > 0
-      ? { repairs: repairs.total, diskFailing: repairs.areRepeated }
+      ? { repairs: repairs.total, diskFailing: repairs.indicatesFailingDisk }
       : {}),
   };
 }

@@ -8,29 +8,29 @@ import { isLoopback } from "../../base/loopback.ts";
 import type { HttpRequest } from "../../net/grpc/http1/http1.ts";
 
 /** What the operator has allowed: --cors and --host-whitelist. In both, "*" stands for all. */
-export interface Sites {
+export interface SiteAllowlist {
   /** Websites that may call, such as "https://example.com". */
   readonly origins: readonly string[];
   /** The allowed values of the Host header in requests without TLS. An empty list imposes no such restriction. */
   readonly hosts: readonly string[];
 }
 
-export const NO_SITES: Sites = { origins: [], hosts: [] };
+export const EMPTY_SITE_ALLOWLIST: SiteAllowlist = { origins: [], hosts: [] };
 
 type Request = Pick<HttpRequest, "header">;
 
 /** Host names that DNS rebinding cannot redirect: localhost and IP addresses. */
-const FIXED_HOST = /^(?:localhost|[\d.]*|\[[\da-f:.]+\])$/;
+const LOCALHOST_OR_IP_PATTERN = /^(?:localhost|[\d.]*|\[[\da-f:.]+\])$/;
 
 /**
  * Returns an error message if the request may come from a foreign website, and otherwise null. `hosts` are the hosts on
  * which this port listens.
  */
-export function otherSiteRefusal(
+export function crossSiteRefusal(
   { header }: Request,
   hosts: readonly string[],
   isEncrypted = false,
-  sites = NO_SITES,
+  sites = EMPTY_SITE_ALLOWLIST,
 ): string | null {
   const [origin, host] = [header("origin"), header("host") ?? ""];
   // A TLS port accepts only https origins: an attacker could forge an http page, and the browser would add its client
@@ -38,8 +38,13 @@ export function otherSiteRefusal(
   const scheme = isEncrypted ? /^https:\/\// : /^https?:\/\//;
   if (origin !== null && isListed(origin, sites.origins)) return null;
   if (origin !== null && origin.replace(scheme, "") !== host) return "this website may not call RaftKV";
-  const name = nameOf(host);
-  if (isEncrypted || FIXED_HOST.test(name) || hosts.includes(name) || isListed(name, sites.hosts))
+  const name = hostWithoutPort(host);
+  if (
+    isEncrypted ||
+    LOCALHOST_OR_IP_PATTERN.test(name) ||
+    hosts.includes(name) ||
+    isListed(name, sites.hosts)
+  )
     return null;
   // Allow non-browser requests on a non-loopback port: Prometheus and other programs use names that this process cannot
   // know.
@@ -48,12 +53,19 @@ export function otherSiteRefusal(
 }
 
 /** Returns whether --host-whitelist is set and a plaintext request's Host header is not on it. */
-export function isMisdirected({ header }: Request, { hosts }: Sites, isEncrypted = false): boolean {
-  return hosts.length > 0 && !isEncrypted && !isListed(nameOf(header("host") ?? ""), hosts);
+export function violatesHostWhitelist(
+  { header }: Request,
+  { hosts }: SiteAllowlist,
+  isEncrypted = false,
+): boolean {
+  return hosts.length > 0 && !isEncrypted && !isListed(hostWithoutPort(header("host") ?? ""), hosts);
 }
 
 /** Returns the headers with which a browser lets an allowed website read the answer. */
-export function corsHeaders({ header }: Request, { origins }: Sites): readonly (readonly [string, string])[] {
+export function corsHeaders(
+  { header }: Request,
+  { origins }: SiteAllowlist,
+): readonly (readonly [string, string])[] {
   const origin = origins.includes("*") ? "*" : header("origin");
   if (origin === null || !isListed(origin, origins)) return [];
   return [
@@ -64,7 +76,7 @@ export function corsHeaders({ header }: Request, { origins }: Sites): readonly (
   ];
 }
 
-function nameOf(host: string): string {
+function hostWithoutPort(host: string): string {
   return host.replace(/:\d+$/, "").toLowerCase();
 }
 

@@ -20,13 +20,13 @@ type Check = (kinds: ReadonlySet<ProblemKind>) => string | null | Promise<string
 
 type ProblemTexts = readonly (readonly [ProblemKind, string])[];
 
-const STALLS: ProblemTexts = [
+const STALL_MESSAGES: ProblemTexts = [
   ["diskHangs", "a write to the disk hangs"],
   ["commitHangs", "no majority saves the writes"],
 ];
 
 /** As in the list of alarms, a full disk counts as NOSPACE. */
-const ALARMS: ProblemTexts = [
+const ALARM_NAMES: ProblemTexts = [
   ["corrupt", "CORRUPT"],
   ["noSpace", "NOSPACE"],
   ["diskFull", "NOSPACE"],
@@ -37,7 +37,7 @@ function firstProblemText(texts: ProblemTexts, kinds: ReadonlySet<ProblemKind>):
   return texts.find(([kind]) => kinds.has(kind))?.[1] ?? null;
 }
 
-async function kindsOf(
+async function fetchProblemKinds(
   source: Pick<HealthSource, "problems">,
   isUrgent = false,
 ): Promise<ReadonlySet<ProblemKind>> {
@@ -53,12 +53,12 @@ export async function isServing(source: Pick<HealthSource, "problems">): Promise
   return !isNotServing(problems) && problems.every(({ kind }) => kind !== "noLeader");
 }
 
-const NOT_TAKEN_OVER = "this cluster has not taken over from its source";
-const BEHIND = "this member has not caught up since its start";
+const STANDBY_MESSAGE = "this cluster has not taken over from its source";
+const NOT_CAUGHT_UP_MESSAGE = "this member has not caught up since its start";
 
 /** The names of two /readyz checks that etcd lacks. To match etcd's output, they are listed only when they fail. */
-const STANDBY = "standby";
-const WRITE_CHECK = "write";
+const STANDBY_CHECK_NAME = "standby";
+const WRITE_CHECK_NAME = "write";
 
 interface CheckCounts {
   readonly type: string;
@@ -78,12 +78,13 @@ export function probes(source: HealthSource): ReadonlyMap<string, ProbeHandler> 
   const { read, isBehind, isLearner } = source;
   const ready: Readonly<Record<string, Check>> = {
     data_corruption: (kinds) => (kinds.has("corrupt") ? "alarm activated: CORRUPT" : null),
-    serializable_read: () => (isBehind?.() === true ? BEHIND : null),
+    serializable_read: () => (isBehind?.() === true ? NOT_CAUGHT_UP_MESSAGE : null),
     linearizable_read: async (kinds) =>
       kinds.has("noLeader") ? "etcdserver: no leader" : ((await read?.()) ?? null),
     non_learner: () => (isLearner?.() === true ? "not supported for learner" : null),
-    [STANDBY]: (kinds) => (kinds.has("standby") ? NOT_TAKEN_OVER : null),
-    [WRITE_CHECK]: (kinds) => firstProblemText([...STALLS, ["diskFull", "the disk is full"]], kinds),
+    [STANDBY_CHECK_NAME]: (kinds) => (kinds.has("standby") ? STANDBY_MESSAGE : null),
+    [WRITE_CHECK_NAME]: (kinds) =>
+      firstProblemText([...STALL_MESSAGES, ["diskFull", "the disk is full"]], kinds),
   };
   return new Map([
     ["/health", (query) => health(source, query)],
@@ -99,19 +100,19 @@ function probeHandlersOf(
   source: HealthSource,
 ): (readonly [string, ProbeHandler])[] {
   const all = Object.entries(checks);
-  for (const [name] of all) countsOf(type, name);
+  for (const [name] of all) getOrCreateCheckCounts(type, name);
   const included = (query: URLSearchParams) =>
     all.filter(([name]) => !query.getAll("exclude").includes(name));
   return [
-    [`/${type}`, async (query) => run(type, included(query), await kindsOf(source), query)],
+    [`/${type}`, async (query) => runChecks(type, included(query), await fetchProblemKinds(source), query)],
     ...all.map((one): readonly [string, ProbeHandler] => [
       `/${type}/${one[0]}`,
-      async (query) => run(type, [one], await kindsOf(source), query),
+      async (query) => runChecks(type, [one], await fetchProblemKinds(source), query),
     ]),
   ];
 }
 
-async function run(
+async function runChecks(
   type: string,
   checks: readonly (readonly [string, Check])[],
   kinds: ReadonlySet<ProblemKind>,
@@ -120,9 +121,9 @@ async function run(
   const failures = await Promise.all(checks.map(async ([, check]) => check(kinds)));
   const lines = checks.map(([name], at) => {
     const failure = failures[at] ?? null;
-    count(type, name, failure === null);
+    recordCheckResult(type, name, failure === null);
     if (failure !== null) return `[-]${name} failed: ${failure}\n`;
-    return name === WRITE_CHECK || name === STANDBY ? "" : `[+]${name} ok\n`;
+    return name === WRITE_CHECK_NAME || name === STANDBY_CHECK_NAME ? "" : `[+]${name} ok\n`;
   });
   if (failures.some((failure) => failure !== null)) return plainText(`${lines.join("")}\n`, 503);
   return plainText(`${query.has("verbose") ? lines.join("") : ""}ok\n`);
@@ -137,17 +138,18 @@ async function health(source: HealthSource, query: URLSearchParams): Promise<Res
 /** Resolves to the reason why /health fails, or to "" if the process is healthy. */
 async function unhealthyReason(source: HealthSource, query: URLSearchParams): Promise<string> {
   const isSerializable = query.get("serializable") === "true";
-  const kinds = await kindsOf(source, isSerializable);
-  const included = ALARMS.filter(([, name]) => !query.getAll("exclude").includes(name));
+  const kinds = await fetchProblemKinds(source, isSerializable);
+  const included = ALARM_NAMES.filter(([, name]) => !query.getAll("exclude").includes(name));
   const alarm = firstProblemText(included, kinds);
   if (alarm !== null) return `ALARM ${alarm}`;
   // A serializable probe needs no leader: it passes if the process responds and has no alarm.
   if (isSerializable) return "";
-  if (kinds.has("standby") && !query.getAll("exclude").includes(STANDBY)) return `STANDBY: ${NOT_TAKEN_OVER}`;
-  const stall = firstProblemText(STALLS, kinds);
+  if (kinds.has("standby") && !query.getAll("exclude").includes(STANDBY_CHECK_NAME))
+    return `STANDBY: ${STANDBY_MESSAGE}`;
+  const stall = firstProblemText(STALL_MESSAGES, kinds);
   if (stall !== null) return `STALLED: ${stall}`;
   if (kinds.has("noLeader")) return "RAFT NO LEADER";
-  if (source.isBehind?.() === true) return `BEHIND: ${BEHIND}`;
+  if (source.isBehind?.() === true) return `BEHIND: ${NOT_CAUGHT_UP_MESSAGE}`;
   const failure = (await source.read?.()) ?? null;
   return failure === null ? "" : `RANGE ERROR:${failure}`;
 }
@@ -164,12 +166,12 @@ export function plainText(
 }
 
 /** Returns a check's counters, creating them if needed. Once created, they appear in /metrics. */
-function countsOf(type: string, name: string): CheckCounts {
+function getOrCreateCheckCounts(type: string, name: string): CheckCounts {
   return checkCounts.getOrInsert(`${type}/${name}`, { type, name, isOk: null, success: 0, error: 0 });
 }
 
-function count(type: string, name: string, isOk: boolean): void {
-  const counts = countsOf(type, name);
+function recordCheckResult(type: string, name: string, isOk: boolean): void {
+  const counts = getOrCreateCheckCounts(type, name);
   counts.isOk = isOk;
   counts[isOk ? "success" : "error"] += 1;
 }

@@ -16,7 +16,7 @@ const AUTHOR_RETENTION_MS = 60_000;
 export type Author = Pick<JournalEvent, "user" | "address">;
 
 /** Identifies an audited request: a membership change with the term of its log entry, or a leadership transfer. */
-type Subject =
+type AuditedChange =
   | { readonly kind: ConfigurationChange["kind"]; readonly id: MemberId; readonly term: Term }
   | { readonly kind: "transfer"; readonly id?: never; readonly term?: never };
 
@@ -24,7 +24,7 @@ type Subject =
 export class Audit {
   readonly #journal: Journal;
   readonly #clock: Clock;
-  readonly #requests = new Set<{ readonly subject: Subject; readonly author: ByteString }>();
+  readonly #requests = new Set<{ readonly subject: AuditedChange; readonly author: ByteString }>();
 
   constructor(journal: Journal, clock: Clock) {
     this.#journal = journal;
@@ -32,8 +32,8 @@ export class Audit {
   }
 
   /** Runs `attempt`, and remembers `author` meanwhile, so that the resulting journal event names the client that requested it. */
-  async requested<Outcome extends { readonly kind: string }>(
-    subject: Subject,
+  async runWithAuthor<Outcome extends { readonly kind: string }>(
+    subject: AuditedChange,
     author: ByteString,
     attempt: () => Promise<Outcome>,
   ): Promise<Outcome> {
@@ -47,7 +47,7 @@ export class Audit {
   }
 
   /** Returns the author of a change, or null unless exactly one client of this member requested it. */
-  authorOf({ kind, id, term }: Subject): Author | null {
+  authorOf({ kind, id, term }: AuditedChange): Author | null {
     const requests = this.#requests
       .values()
       .filter(({ subject }) => subject.kind === kind && subject.id === id && subject.term === term);
@@ -56,7 +56,7 @@ export class Audit {
   }
 
   /** Records a download. `what` describes it, such as "a snapshot". */
-  downloads(what: string, author: ByteString): void {
+  recordDownload(what: string, author: ByteString): void {
     this.#journal.record({
       kind: "snapshotDownloaded",
       text: `served a download of ${what}`,
@@ -68,7 +68,11 @@ export class Audit {
   loginFailed(author: ByteString): void {
     const fields = authorFields(author);
     const text = `refused a login: ${fields.user === "" ? "unknown user" : "wrong password"}`;
-    const first = this.#journal.summarise(`login ${author}`, { kind: "loginFailed", text, ...fields });
+    const first = this.#journal.storeOrCountRepeat(`login ${author}`, {
+      kind: "loginFailed",
+      text,
+      ...fields,
+    });
     if (first !== null) this.#journal.log(first);
   }
 }

@@ -23,7 +23,7 @@ export const BLANK_EVENT: JournalEvent = {
 };
 
 /** The events of one kind and cause. */
-interface Group {
+interface EventKindGroup {
   readonly ids: Set<string>;
   bytes: number;
 }
@@ -31,7 +31,7 @@ interface Group {
 export class EventList {
   /** The events by id, in order of arrival. */
   readonly #events = new Map<string, JournalEvent>();
-  readonly #groups = new Map<string, Group>();
+  readonly #groups = new Map<string, EventKindGroup>();
   #bytes = 0;
 
   constructor(events: readonly JournalEvent[] = []) {
@@ -49,7 +49,7 @@ export class EventList {
   /** Adds an event, or updates the one with its id. */
   set(event: JournalEvent): void {
     this.#put(event);
-    while (this.#bytes > MAX_LIST_BYTES) this.#dropOne();
+    while (this.#bytes > MAX_LIST_BYTES) this.#evictFromLargestGroup();
   }
 
   #put(given: JournalEvent): void {
@@ -60,21 +60,24 @@ export class EventList {
     this.#groups.set(`${kind} ${cause}`, group);
     this.#events.set(event.id, event);
     group.ids.add(event.id);
-    this.#grow(group, sizeOf(event) - (before === undefined ? 0 : sizeOf(before)));
+    this.#addGroupBytes(
+      group,
+      encodedEventBytes(event) - (before === undefined ? 0 : encodedEventBytes(before)),
+    );
   }
 
-  #dropOne(): void {
+  #evictFromLargestGroup(): void {
     const group = this.#groups.values().reduce((a, b) => (b.bytes > a.bytes ? b : a));
     const [first, next] = group.ids.values().map((id) => this.#events.get(id));
     const oldest = defined(first, "the largest group has events");
     group.ids.delete(oldest.id);
     this.#events.delete(oldest.id);
-    this.#grow(group, -sizeOf(oldest));
+    this.#addGroupBytes(group, -encodedEventBytes(oldest));
     if (next !== undefined)
       this.#put({ ...next, droppedMs: Math.max(oldest.timeMs, oldest.lastMs, oldest.droppedMs) });
   }
 
-  #grow(group: Group, bytes: number): void {
+  #addGroupBytes(group: EventKindGroup, bytes: number): void {
     group.bytes += bytes;
     this.#bytes += bytes;
   }
@@ -102,6 +105,6 @@ export function decodeEvents(records: readonly string[]): readonly JournalEvent[
   });
 }
 
-function sizeOf(event: JournalEvent): number {
+function encodedEventBytes(event: JournalEvent): number {
   return Buffer.byteLength(encodeEvent(event));
 }

@@ -31,18 +31,19 @@ export function electionText({
   cause,
   leaderlessMs,
 }: Pick<JournalEvent, "term" | "cause" | "leaderlessMs">): string {
-  const gap = leaderlessMs === undefined ? "" : `, after ${spanText(leaderlessMs)} without a leader`;
+  const gap =
+    leaderlessMs === undefined ? "" : `, after ${formatEventDuration(leaderlessMs)} without a leader`;
   return `was elected in term ${term}${gap}: ${causeText(cause)}`;
 }
 
-const UNITS = [
+const TIME_UNITS = [
   ["days", 86_400_000],
   ["h", 3_600_000],
   ["min", 60_000],
   ["s", 1000],
 ] as const;
 
-export function spanText(ms: number): string {
-  const [unit, unitMs] = UNITS.find(([, each]) => ms >= 2 * each) ?? [];
+export function formatEventDuration(ms: number): string {
+  const [unit, unitMs] = TIME_UNITS.find(([, each]) => ms >= 2 * each) ?? [];
   return unitMs === undefined ? `${Math.round(ms)} ms` : `${Number((ms / unitMs).toFixed(1))} ${unit}`;
 }

@@ -1,10 +1,10 @@
 /** Implements the Journal service of raft.proto, and supplies the event list for the cluster's Status reply. */
-import { traitsOf } from "../../base/observability/event-kinds.ts";
+import { eventKindTraits } from "../../base/observability/event-kinds.ts";
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import type { ClusterEvent, EventsArgs, EventsReply, JournalEvent } from "../../net/wire/wire.ts";
 import { askMembers, type MemberAnswer } from "../ask-members.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
-import { spanText } from "./event-texts.ts";
+import { formatEventDuration } from "./event-texts.ts";
 import type { Journal } from "./journal.ts";
 import { CLOCK_TOLERANCE_MS, mergeJournals } from "./merge.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
@@ -34,29 +34,29 @@ const MAX_STATUS_EVENTS = 50;
 const TIMELINE_TIMEOUT_MS = 500;
 
 /** The journal and identity of the member that serves the call. */
-export interface OwnJournal {
+export interface LocalJournalSource {
   readonly identity: Pick<ServerIdentity, "clusterId" | "serverId">;
-  readonly journal: Pick<Journal, "events" | "fault">;
+  readonly journal: Pick<Journal, "events" | "fileError">;
   readonly timeOfDay: () => number;
   readonly isRoot: (call: CallContext) => boolean;
   /** Returns the ids and names of all members. */
-  readonly names: () => readonly { readonly id: MemberId; readonly name: string }[];
+  readonly memberNames: () => readonly { readonly id: MemberId; readonly name: string }[];
 }
 
 type Method = keyof Handlers<"Journal">;
 export type JournalHandlers = Record<Method, (args: EventsArgs, call: CallContext) => Promise<EventsReply>>;
 
 /** Returns the handlers of the Journal service. `own` is this member's journal, or null at a frontend. */
-export function journalService(current: CurrentCluster, own: OwnJournal | null): JournalHandlers {
+export function journalService(current: CurrentCluster, own: LocalJournalSource | null): JournalHandlers {
   const serve = (method: Method, args: EventsArgs, call: CallContext): Promise<EventsReply> =>
     askMembers(
       {
-        current,
+        currentCluster: current,
         call,
         args,
         method: ["Journal", method],
-        purpose: "to record events",
-        own: own && { identity: own.identity, read: () => ownEvents(own, method, args, call) },
+        tooOldErrorSuffix: "to record events",
+        localMember: own && { identity: own.identity, read: () => readLocalEvents(own, method, args, call) },
         ...(method === "Timeline" && { timeoutMs: TIMELINE_TIMEOUT_MS }),
       },
       (answers) => mergeReplies(answers, Math.round(own?.timeOfDay() ?? 1000 * epochSeconds())),
@@ -67,18 +67,23 @@ export function journalService(current: CurrentCluster, own: OwnJournal | null):
   };
 }
 
-function ownEvents(own: OwnJournal, method: Method, { sinceMs }: EventsArgs, call: CallContext): EventsReply {
+function readLocalEvents(
+  own: LocalJournalSource,
+  method: Method,
+  { sinceMs }: EventsArgs,
+  call: CallContext,
+): EventsReply {
   const { identity, journal } = own;
   const isRedacted = method === "Timeline" || !own.isRoot(call);
   const all = eventsSince(journal.events, sinceMs);
   const events =
     method === "Events" ? all : all.filter(({ kind }) => kind in TIMELINE_KINDS).slice(-MAX_TIMELINE_EVENTS);
-  const fault = `cannot use its journal, so events may be missing${isRedacted ? "" : `: ${journal.fault}`}`;
-  const warnings = [...(journal.fault === null ? [] : [fault]), ...droppedWarnings(events, sinceMs)];
+  const fault = `cannot use its journal, so events may be missing${isRedacted ? "" : `: ${journal.fileError}`}`;
+  const warnings = [...(journal.fileError === null ? [] : [fault]), ...droppedEventWarnings(events, sinceMs)];
   return {
-    events: isRedacted ? events.map(redacted) : events,
+    events: isRedacted ? events.map(redactEvent) : events,
     members: own
-      .names()
+      .memberNames()
       .map(({ id, name }) => ({ id, name, error: "", warnings: id === identity.serverId ? warnings : [] })),
     isRedacted,
     nowMs: Math.round(own.timeOfDay()),
@@ -89,7 +94,7 @@ export function eventsSince(events: readonly JournalEvent[], sinceMs: number): r
   return events.filter(({ timeMs, lastMs }) => Math.max(timeMs, lastMs) >= sinceMs);
 }
 
-export function droppedWarnings(events: readonly JournalEvent[], sinceMs: number): readonly string[] {
+export function droppedEventWarnings(events: readonly JournalEvent[], sinceMs: number): readonly string[] {
   const kinds = new Set(events.filter(({ droppedMs }) => droppedMs > sinceMs).map(({ kind }) => kind));
   return kinds.size === 0
     ? []
@@ -111,17 +116,17 @@ function mergeReplies(answers: readonly MemberAnswer<EventsReply>[], nowMs: numb
         ? []
         : [...reply.members.flatMap(({ warnings }) => warnings), ...clockWarnings(reply.nowMs - nowMs)],
   }));
-  return { events: isRedacted ? events.map(redacted) : events, members, isRedacted, nowMs };
+  return { events: isRedacted ? events.map(redactEvent) : events, members, isRedacted, nowMs };
 }
 
 function clockWarnings(aheadMs: number): readonly string[] {
   if (Math.abs(aheadMs) <= CLOCK_TOLERANCE_MS) return [];
-  const offset = `${spanText(Math.abs(aheadMs))} ${aheadMs > 0 ? "ahead" : "behind"}`;
+  const offset = `${formatEventDuration(Math.abs(aheadMs))} ${aheadMs > 0 ? "ahead" : "behind"}`;
   return [`has a clock that is ${offset}, so its events may be out of order, or outside the range`];
 }
 
-function redacted(event: JournalEvent): JournalEvent {
-  return { ...event, text: traitsOf(event.kind).redacted ?? event.text, user: "", address: "" };
+function redactEvent(event: JournalEvent): JournalEvent {
+  return { ...event, text: eventKindTraits(event.kind).redacted ?? event.text, user: "", address: "" };
 }
 
 /** Converts journal events to the `events` field of a Status reply, which supports only the event kinds of release 0.1. */

@@ -13,12 +13,12 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 
 export const MAX_JOURNAL_BYTES = 2 * MAX_LIST_BYTES;
 const MAX_TEXT_LENGTH = 1000;
-/** Repeats of an event are counted in one summary until they pause for this long, or until MAX_SUMMARY_MS has passed. */
-const SUMMARY_PAUSE_MS = 300_000;
-const MAX_SUMMARY_MS = 3_600_000;
+/** Repeats of an event are counted in one summary until they pause for this long, or until MAX_SUMMARY_DURATION_MS has passed. */
+const SUMMARY_IDLE_TIMEOUT_MS = 300_000;
+const MAX_SUMMARY_DURATION_MS = 3_600_000;
 const MAX_SUMMARIES = 1000;
 /** The delay before updated repeat counts of events are written to the journal file. */
-const SAVE_SUMMARIES_MS = 10_000;
+const SUMMARY_SAVE_DELAY_MS = 10_000;
 
 export interface NewEvent extends Partial<Omit<JournalEvent, "member">> {
   readonly kind: EventKind;
@@ -39,13 +39,13 @@ export interface JournalParts {
 
 export class Journal {
   /** Sends an event to the other members. */
-  share: (event: JournalEvent) => void = () => {};
+  broadcastEvent: (event: JournalEvent) => void = () => {};
   readonly #parts: JournalParts;
   #list = new EventList();
   #file: RecordFile | null = null;
   #lastEventNumber = 0;
   /** The id of the latest summary of each topic. */
-  readonly #summaries = new Map<string, string>();
+  readonly #summaryIdByTopic = new Map<string, string>();
   readonly #unsavedSummaries = new Map<string, JournalEvent>();
   #saveTimer: Timer | null = null;
 
@@ -61,7 +61,7 @@ export class Journal {
       this.#list = new EventList(earlier);
       for (const event of recent) this.#list.set(this.#list.get(event.id) ?? event);
       if (!isDamaged && earlier.length === records.length) return onLoaded(earlier);
-      this.#file?.rewriteNext();
+      this.#file?.requestRewrite();
       this.record({
         kind: "journalDamaged",
         text: "found its journal damaged: earlier events may be missing",
@@ -74,7 +74,7 @@ export class Journal {
       maxBytes: MAX_JOURNAL_BYTES,
       onLoaded: load,
       onFault: (why) => log.warn("events are not saved, and stay in memory", { why }),
-      all: () => this.#list.all().map(encodeEvent),
+      currentRecords: () => this.#list.all().map(encodeEvent),
     });
     for (const event of this.#list.all()) this.#file.append(encodeEvent(event));
   }
@@ -84,20 +84,20 @@ export class Journal {
     return this.#list.all();
   }
 
-  get fault(): string | null {
-    return this.#file?.fault ?? null;
+  get fileError(): string | null {
+    return this.#file?.fileError ?? null;
   }
 
   /** Stores an event, logs it, and sends it to the other members. */
   record(given: NewEvent): JournalEvent {
-    const event = this.keep(given);
+    const event = this.storeLocally(given);
     this.log(event);
-    this.share(event);
+    this.broadcastEvent(event);
     return event;
   }
 
   /** Stores an event without logging it or sending it to other members. */
-  keep({ member = this.#parts.id, atMs, ...given }: NewEvent): JournalEvent {
+  storeLocally({ member = this.#parts.id, atMs, ...given }: NewEvent): JournalEvent {
     const { processId, clock, timeOfDay } = this.#parts;
     const agoMs = atMs === undefined ? 0 : clock.nowMs() - atMs;
     const event = {
@@ -132,20 +132,20 @@ export class Journal {
    * Stores and returns an event, unless a recent event has the same `topic`. In that case, increments the earlier
    * event's repeat count and returns null.
    */
-  summarise(topic: string, given: NewEvent): JournalEvent | null {
+  storeOrCountRepeat(topic: string, given: NewEvent): JournalEvent | null {
     const nowMs = Math.round(this.#parts.timeOfDay());
-    const first = this.#list.get(this.#summaries.get(topic) ?? "");
+    const first = this.#list.get(this.#summaryIdByTopic.get(topic) ?? "");
     if (first === undefined || !isSummaryOpen(first, nowMs)) {
-      if (this.#summaries.size >= MAX_SUMMARIES) this.#summaries.clear();
-      const event = this.keep(given);
-      this.#summaries.set(topic, event.id);
+      if (this.#summaryIdByTopic.size >= MAX_SUMMARIES) this.#summaryIdByTopic.clear();
+      const event = this.storeLocally(given);
+      this.#summaryIdByTopic.set(topic, event.id);
       return event;
     }
     const summary = { ...first, repeats: first.repeats + 1, lastMs: nowMs };
     this.#list.set(summary);
     if (this.#file === null) return null;
     this.#unsavedSummaries.set(summary.id, summary);
-    this.#saveTimer ??= this.#parts.clock.setTimer(SAVE_SUMMARIES_MS, () => this.#saveSummaries());
+    this.#saveTimer ??= this.#parts.clock.setTimer(SUMMARY_SAVE_DELAY_MS, () => this.#saveSummaries());
     return null;
   }
 
@@ -172,6 +172,8 @@ export function isMoreComplete(copy: JournalEvent, other: JournalEvent): boolean
 
 function isSummaryOpen({ timeMs, lastMs }: JournalEvent, nowMs: number): boolean {
   return (
-    nowMs >= timeMs && nowMs - timeMs < MAX_SUMMARY_MS && nowMs - Math.max(timeMs, lastMs) < SUMMARY_PAUSE_MS
+    nowMs >= timeMs &&
+    nowMs - timeMs < MAX_SUMMARY_DURATION_MS &&
+    nowMs - Math.max(timeMs, lastMs) < SUMMARY_IDLE_TIMEOUT_MS
   );
 }

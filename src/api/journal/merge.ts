@@ -11,11 +11,11 @@ import { isMoreComplete } from "./journal.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 
 /** Reports from two members can describe the same incident only if their times differ by less than this. */
-const SAME_INCIDENT_MS = 5000;
+const SAME_INCIDENT_WINDOW_MS = 5000;
 /** The clock difference that is tolerated between members. It exceeds the timeout for a member's reply. */
 export const CLOCK_TOLERANCE_MS = 2000;
 
-const PARTITION = {
+const PARTITION_EVENT_FIELDS = {
   kind: "unreachable",
   cause: "partition",
   text: "was cut off by a network partition: it ran, but had no contact with the leader",
@@ -38,22 +38,27 @@ export function mergeJournals(journals: readonly (readonly JournalEvent[])[]): r
     if (known === undefined || isMoreComplete(event, known)) copies.set(event.id, event);
   }
   const all = [...copies.values()].toSorted(byTime);
-  const certain = incidentsOf(all.filter(({ seenDuring }) => seenDuring === undefined));
-  const incidents = incidentsOf(all.filter((event) => isCredible(event, certain)));
-  dateCrashes(incidents);
-  return explainElections(incidents.toSorted(byTime));
+  const certain = mergeIntoIncidents(all.filter(({ seenDuring }) => seenDuring === undefined));
+  const incidents = mergeIntoIncidents(all.filter((event) => isCredibleOutageReport(event, certain)));
+  estimateCrashTimes(incidents);
+  return addElectionCauses(incidents.toSorted(byTime));
 }
 
-function incidentsOf(sorted: readonly JournalEvent[]): readonly Incident[] {
-  const outages = new Outages();
-  return Array.from(sorted, (event): Incident => ({ ...event })).filter((event) => outages.isNew(event));
+function mergeIntoIncidents(sorted: readonly JournalEvent[]): readonly Incident[] {
+  const outages = new OutageTracker();
+  return Array.from(sorted, (event): Incident => ({ ...event })).filter((event) =>
+    outages.startsNewIncident(event),
+  );
 }
 
 /** Returns whether to trust a leaderless member's report that a peer is down. The reporter may have been partitioned itself. */
-function isCredible({ seenDuring, member, timeMs }: JournalEvent, certain: readonly Incident[]): boolean {
+function isCredibleOutageReport(
+  { seenDuring, member, timeMs }: JournalEvent,
+  certain: readonly Incident[],
+): boolean {
   if (seenDuring === undefined) return true;
   const leaderless = certain.filter(
-    (each) => each.kind === "noLeader" && Math.abs(each.timeMs - timeMs) < SAME_INCIDENT_MS,
+    (each) => each.kind === "noLeader" && Math.abs(each.timeMs - timeMs) < SAME_INCIDENT_WINDOW_MS,
   );
   return leaderless.some(({ id }) => id === seenDuring) && leaderless.every((each) => each.member !== member);
 }
@@ -67,7 +72,7 @@ function byTime(a: JournalEvent, b: JournalEvent): number {
  * running member records the loss of the leader, so a member with no event since then was already down, unless it was
  * partitioned before. A member that wakes leaderless from a pause does not indicate a cluster-wide outage.
  */
-function dateCrashes(events: readonly Incident[]): void {
+function estimateCrashTimes(events: readonly Incident[]): void {
   let outage: { readonly timeMs: number; readonly running: Set<MemberId | undefined> } | null = null;
   const cutOff = new Set<MemberId | undefined>();
   const wokeAtMs = new Map<MemberId | undefined, number>();
@@ -76,7 +81,7 @@ function dateCrashes(events: readonly Incident[]): void {
     if (kind === "paused") wokeAtMs.set(member, event.lastMs);
     if (kind === "noLeader" || cause === "partition") cutOff.add(member);
     if (["reachable", "leaderFound", "elected", "started"].includes(kind)) cutOff.delete(member);
-    const wasPaused = timeMs - (wokeAtMs.get(member) ?? -Infinity) < SAME_INCIDENT_MS;
+    const wasPaused = timeMs - (wokeAtMs.get(member) ?? -Infinity) < SAME_INCIDENT_WINDOW_MS;
     if (kind === "noLeader" && cause !== "start" && !wasPaused)
       outage ??= { timeMs, running: new Set(cutOff) };
     if (outage === null) continue;
@@ -91,15 +96,15 @@ function dateCrashes(events: readonly Incident[]): void {
   }
 }
 
-class Outages {
+class OutageTracker {
   /** The event that began each member's current outage, or null if the member is known to be back. */
   readonly #openOutages = new Map<MemberId, Incident | null>();
 
   /** Outages during which the member still recorded events, and which a crash therefore did not cause. */
-  readonly #survivedOutages = new Set<Incident>();
+  readonly #outagesWithoutCrash = new Set<Incident>();
 
   /** Returns false if the event repeats, or was merged into, an earlier incident. Call it in chronological order. */
-  isNew(event: Incident): boolean {
+  startsNewIncident(event: Incident): boolean {
     const { member = -1, kind } = event;
     const open = this.#openOutages.get(member);
     switch (kind) {
@@ -110,7 +115,7 @@ class Outages {
         return true;
       case "reachable":
       case "leaderFound":
-        if (open?.kind === "stopped" && event.timeMs - open.timeMs < SAME_INCIDENT_MS) return false;
+        if (open?.kind === "stopped" && event.timeMs - open.timeMs < SAME_INCIDENT_WINDOW_MS) return false;
         this.#openOutages.set(member, null);
         return open !== null;
       case "unreachable":
@@ -120,7 +125,11 @@ class Outages {
       case "stopped":
       case "failed":
       case "removed":
-        if (open && !(kind === "crashed" && this.#survivedOutages.has(open)) && mergeIntoOutage(open, event))
+        if (
+          open &&
+          !(kind === "crashed" && this.#outagesWithoutCrash.has(open)) &&
+          mergeIntoOutage(open, event)
+        )
           return false;
         this.#openOutages.set(member, event);
         return true;
@@ -135,8 +144,8 @@ class Outages {
         // The outage began with a closed port, so the old process is dead. This event must come from its successor,
         // which records the crash only once it serves.
         if (open?.cause === "gone") return true;
-        if (open?.kind === "unreachable" && event.timeMs - open.timeMs > SAME_INCIDENT_MS)
-          this.#survivedOutages.add(open);
+        if (open?.kind === "unreachable" && event.timeMs - open.timeMs > SAME_INCIDENT_WINDOW_MS)
+          this.#outagesWithoutCrash.add(open);
         return true;
     }
   }
@@ -144,7 +153,7 @@ class Outages {
 
 /** Returns whether `later` belongs to the outage that `open` began, and if so merges its details into `open`. */
 function mergeIntoOutage(open: Incident, later: Incident): boolean {
-  const isClose = later.timeMs - open.timeMs < SAME_INCIDENT_MS;
+  const isClose = later.timeMs - open.timeMs < SAME_INCIDENT_WINDOW_MS;
   const complete = (fields: Partial<Incident>): boolean => Boolean(Object.assign(open, fields));
   if (open.kind === "unreachable" && open.cause !== "partition") {
     if (later.kind === "crashed")
@@ -154,14 +163,14 @@ function mergeIntoOutage(open: Incident, later: Incident): boolean {
         cause: open.cause,
         text: CRASH_TEXTS[open.cause] ?? "stopped responding, and crashed then or later",
       });
-    if (later.kind === "noLeader") return complete(PARTITION);
+    if (later.kind === "noLeader") return complete(PARTITION_EVENT_FIELDS);
     // Allow a gap, because "unreachable" is dated at the last contact, up to a heartbeat before the member stopped.
     if (["stopped", "failed", "paused"].includes(later.kind) && later.timeMs - open.timeMs < 1000)
       return complete({ ...later, timeMs: open.timeMs });
   }
   if (open.kind === "paused") return later.kind === "unreachable" && later.timeMs < open.lastMs;
   if (open.kind === "noLeader")
-    return later.kind === "unreachable" && isClose && complete({ ...PARTITION, id: later.id });
+    return later.kind === "unreachable" && isClose && complete({ ...PARTITION_EVENT_FIELDS, id: later.id });
   // Ignore a "crash" after a known stop. A member with a full disk sends its stop event to peers but cannot save it,
   // and so reports a crash at its restart.
   if (later.kind === "crashed") return open.kind === "stopped" || open.kind === "failed";
@@ -169,7 +178,7 @@ function mergeIntoOutage(open: Incident, later: Incident): boolean {
 }
 
 /** Sets the cause of each election from the event that ended the previous leadership, such as a crash or a transfer. */
-function explainElections(events: readonly Incident[]): readonly JournalEvent[] {
+function addElectionCauses(events: readonly Incident[]): readonly JournalEvent[] {
   const explained = new Set<JournalEvent>();
   let former: JournalEvent | null = null;
   /** The events since the last election that could have ended a leadership. */
@@ -178,10 +187,10 @@ function explainElections(events: readonly Incident[]): readonly JournalEvent[] 
     // The member was still leader at this event, so its earlier leadership transfers failed and explain no election.
     if (event.kind === "resigned" || event.kind === "stopped")
       losses = losses.filter(({ member, cause }) => member !== event.member || cause !== "requested");
-    if (causeOfLoss(event) !== null) losses.push(event);
+    if (leaderLossCause(event) !== null) losses.push(event);
     if (event.kind !== "elected") continue;
     const leader = event.formerLeader ?? (former?.term === event.term - 1 ? former.member : undefined);
-    const loss = losses.find((each) => each.member === leader && explains(each, event));
+    const loss = losses.find((each) => each.member === leader && isCauseOfElection(each, event));
     if (loss !== undefined) {
       // A crash that no peer noticed is dated at the restart, so it cannot show how long there was no leader.
       if (loss.kind !== "crashed" || loss.cause !== "") event.leaderlessMs ??= event.timeMs - loss.timeMs;
@@ -189,7 +198,7 @@ function explainElections(events: readonly Incident[]): readonly JournalEvent[] 
         event.leaderlessMs = Math.max(event.leaderlessMs ?? 0, event.timeMs - loss.timeMs);
       Object.assign(event, {
         formerLeader: leader,
-        cause: causeOfLoss(loss),
+        cause: leaderLossCause(loss),
         user: loss.user,
         address: loss.address,
       });
@@ -210,17 +219,17 @@ function mayHaveMissedLeaderLoss(
   return loss.kind === "noLeader" || (hasEnded && timeMs - leaderlessMs - loss.timeMs > CLOCK_TOLERANCE_MS);
 }
 
-function explains(loss: JournalEvent, election: JournalEvent): boolean {
+function isCauseOfElection(loss: JournalEvent, election: JournalEvent): boolean {
   if (mayHaveMissedLeaderLoss(loss, election)) return true;
   const { timeMs, cause, leaderlessMs } = election;
   // A pause or a transfer request counts only if the election's cause matches, because a leader can survive both.
   if (loss.kind === "paused" && (cause !== "silent" || loss.lastMs < timeMs)) return false;
   if (loss.cause === "requested" && cause !== "transfer") return false;
   if (leaderlessMs === undefined) return loss.kind !== "resigned";
-  return Math.abs(timeMs - leaderlessMs - loss.timeMs) < SAME_INCIDENT_MS;
+  return Math.abs(timeMs - leaderlessMs - loss.timeMs) < SAME_INCIDENT_WINDOW_MS;
 }
 
-function causeOfLoss({ kind, cause }: JournalEvent): ElectionCause | null {
+function leaderLossCause({ kind, cause }: JournalEvent): ElectionCause | null {
   if (cause === "absent") return null;
   if (kind === "resigned" || kind === "unreachable") return cause as ElectionCause;
   if (kind === "crashed" || kind === "stopped" || kind === "failed" || kind === "paused") return kind;

@@ -26,7 +26,7 @@ export interface RecordFileParts {
   readonly fs: FileSystem;
   readonly clock: Clock;
   readonly path: string;
-  /** The file's size limit. It must be well above the size of `all()`, which a rewrite needs as extra disk space. */
+  /** The file's size limit. It must be well above the size of `currentRecords()`, which a rewrite needs as extra disk space. */
   readonly maxBytes: number;
   /**
    * Called once with the file's records, before anything is written. If the read fails, it is retried, and the file is
@@ -36,7 +36,7 @@ export interface RecordFileParts {
   /** Called at the first of a series of failed reads or writes. */
   readonly onFault: (why: string) => void;
   /** Returns the records to keep. */
-  readonly all: () => readonly string[];
+  readonly currentRecords: () => readonly string[];
 }
 
 export class RecordFile {
@@ -44,11 +44,11 @@ export class RecordFile {
   /** The expected size of the file, or null until it is loaded. */
   #fileBytes: number | null = null;
   /** The records waiting to be appended, or null if the whole file must be rewritten. */
-  #unwritten: Buffer[] | null = [];
+  #pendingRecords: Buffer[] | null = [];
   #unwrittenBytes = 0;
-  #saving: Promise<void> | null = null;
-  #retry: Timer | null = null;
-  #fault: string | null = null;
+  #pendingSave: Promise<void> | null = null;
+  #retryTimer: Timer | null = null;
+  #lastError: string | null = null;
   #isClosed = false;
 
   constructor(parts: RecordFileParts) {
@@ -57,22 +57,22 @@ export class RecordFile {
   }
 
   /** The reason why the file could not be loaded or saved, or null if there is no problem. */
-  get fault(): string | null {
-    return this.#fault ?? (this.#fileBytes === null ? `${this.#parts.path} is not read yet` : null);
+  get fileError(): string | null {
+    return this.#lastError ?? (this.#fileBytes === null ? `${this.#parts.path} is not read yet` : null);
   }
 
   append(json: string): void {
     if (this.#isClosed) return;
     const record = encodeTextRecord(json);
-    this.#unwritten?.push(record);
+    this.#pendingRecords?.push(record);
     this.#unwrittenBytes += record.length;
-    if (this.#unwrittenBytes > this.#parts.maxBytes) this.#unwritten = null;
-    if (this.#retry === null) this.#scheduleSave();
+    if (this.#unwrittenBytes > this.#parts.maxBytes) this.#pendingRecords = null;
+    if (this.#retryTimer === null) this.#scheduleSave();
   }
 
   /** Makes the next save rewrite the whole file, to remove invalid records from it. */
-  rewriteNext(): void {
-    this.#unwritten = null;
+  requestRewrite(): void {
+    this.#pendingRecords = null;
   }
 
   /** Resolves when all records are saved, or cannot be saved soon. */
@@ -81,35 +81,35 @@ export class RecordFile {
     this.#isClosed = true;
     const late = Promise.withResolvers<void>();
     const timer = this.#parts.clock.setTimer(CLOSE_TIMEOUT_MS, late.resolve);
-    await Promise.race([this.#saving, late.promise]);
+    await Promise.race([this.#pendingSave, late.promise]);
     timer.cancel();
   }
 
   #scheduleSave(): void {
-    this.#retry?.cancel();
-    this.#retry = null;
-    this.#saving ??= Promise.resolve().then(() => this.#save());
+    this.#retryTimer?.cancel();
+    this.#retryTimer = null;
+    this.#pendingSave ??= Promise.resolve().then(() => this.#save());
   }
 
   async #save(): Promise<void> {
     const { clock, maxBytes, onFault } = this.#parts;
     try {
       if (this.#fileBytes === null) await this.#load();
-      while (this.#unwritten?.length !== 0) {
+      while (this.#pendingRecords?.length !== 0) {
         const fits = (this.#fileBytes ?? 0) + this.#unwrittenBytes <= maxBytes;
-        const records = fits ? this.#unwritten : null;
-        [this.#unwritten, this.#unwrittenBytes] = [[], 0];
+        const records = fits ? this.#pendingRecords : null;
+        [this.#pendingRecords, this.#unwrittenBytes] = [[], 0];
         await (records === null ? this.#rewrite() : this.#append(records));
       }
-      this.#fault = null;
+      this.#lastError = null;
     } catch (error) {
       const why = describeError(expectedError(error));
-      this.#unwritten = null;
-      if (!this.#isClosed) this.#retry = clock.setTimer(RETRY_MS, () => this.#scheduleSave());
-      if (this.#fault === null) onFault(why);
-      this.#fault = why;
+      this.#pendingRecords = null;
+      if (!this.#isClosed) this.#retryTimer = clock.setTimer(RETRY_MS, () => this.#scheduleSave());
+      if (this.#lastError === null) onFault(why);
+      this.#lastError = why;
     }
-    this.#saving = null;
+    this.#pendingSave = null;
   }
 
   async #load(): Promise<void> {
@@ -123,7 +123,7 @@ export class RecordFile {
     const file = await this.#parts.fs.openAppend(this.#parts.path);
     try {
       // An unexpected size means that the file is torn, damaged or deleted, so rewrite it.
-      if (file.size !== this.#fileBytes) return void (this.#unwritten = null);
+      if (file.size !== this.#fileBytes) return void (this.#pendingRecords = null);
       await file.append(Buffer.concat(records));
       this.#fileBytes = file.size;
       await file.sync();
@@ -133,8 +133,8 @@ export class RecordFile {
   }
 
   async #rewrite(): Promise<void> {
-    const { fs, path, all } = this.#parts;
-    const content = Buffer.concat(all().map(encodeTextRecord));
+    const { fs, path, currentRecords } = this.#parts;
+    const content = Buffer.concat(currentRecords().map(encodeTextRecord));
     this.#fileBytes = content.length;
     try {
       await replaceFile(fs, path, content);

@@ -5,7 +5,7 @@ import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { TxnComparison, TxnOperation } from "../../engine/kv/txn/transaction.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
-import { checkOverlap } from "../etcd/kv/transaction-check.ts";
+import { checkScansPerKey } from "../etcd/kv/transaction-check.ts";
 import type { EtcdContext } from "../etcd/context.ts";
 import { exceedsDefaultLimits } from "../../net/requests/request-limits.ts";
 
@@ -14,7 +14,7 @@ const V1_MAX_COMPARED_KEYS = 100_000;
 const V1_MAX_SCANS_PER_KEY = 32;
 
 /** Returns whether the default request limits apply despite higher configured ones, because a 0.1 member cannot handle more. */
-export function hasLowerLimits({ machine, requestLimits }: EtcdContext): boolean {
+export function mustUseV1RequestLimits({ machine, requestLimits }: EtcdContext): boolean {
   return machine.clusterInfo.version === FIRST_VERSION && exceedsDefaultLimits(requestLimits);
 }
 
@@ -33,7 +33,7 @@ export function checkComparisons(
   transaction: TxnOperation,
 ): void {
   if (clusterInfo.version > FIRST_VERSION) return;
-  checkOverlap(transaction, V1_MAX_SCANS_PER_KEY);
+  checkScansPerKey(transaction, V1_MAX_SCANS_PER_KEY);
   let compared = 0;
   for (const { range } of comparisonsOf(transaction)) {
     if (onlyKeyOf(range) !== null) continue;

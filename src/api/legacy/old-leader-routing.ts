@@ -21,7 +21,7 @@ import type {
 import type { WriteOutcome, Writer } from "../../routing/pending-writes.ts";
 import { createRouting, type Routing } from "../../routing/routing.ts";
 import type { RoutingParts } from "../../routing/write-routing.ts";
-import type { OldLeader, OldReply } from "./old-leader.ts";
+import type { OldLeader, OldLeaderReply } from "./old-leader.ts";
 
 type OldLeaderClient = Pick<OldLeader, "write" | "call" | "close">;
 
@@ -57,7 +57,7 @@ export function routingWithOldLeaders(parts: RoutingParts, connect: Connect): Ro
     leaderRequests: {
       ask(topic, body, asker) {
         if (node.clusterVersion === FIRST_VERSION && asker.caller !== undefined)
-          link.askers.set(body, asker.caller);
+          link.callerByRequestBody.set(body, asker.caller);
         return leaderRequests.ask(topic, body, asker);
       },
     },
@@ -66,10 +66,10 @@ export function routingWithOldLeaders(parts: RoutingParts, connect: Connect): Ro
 
 class OldLeaderLink implements LeaderLink {
   /** The original caller of each leader request, keyed by the request's body. */
-  readonly askers = new WeakMap<Buffer, CallSource>();
+  readonly callerByRequestBody = new WeakMap<Buffer, CallSource>();
   readonly #parts: RoutingParts;
   readonly #connect: Connect;
-  readonly #ids: CallIds;
+  readonly #retryIds: CallIds;
   /** The in-flight writes, keyed by their formatted retry ids. */
   readonly #writes = new Map<string, TrackedWrite>();
   #detectedOldLeader: { readonly term: Term; readonly leader: OldLeaderClient } | null = null;
@@ -78,12 +78,12 @@ class OldLeaderLink implements LeaderLink {
     this.#parts = parts;
     this.#connect = connect;
     // Normal routing already uses `routerId`. It is random, so `routerId + 1` is just as unlikely to collide.
-    this.#ids = new CallIds(parts.routerId + 1);
+    this.#retryIds = new CallIds(parts.routerId + 1);
   }
 
   /** Routes a write after assigning it retry ids, by which `forward` finds the write's original caller. */
   async write(writes: Routing["writes"], command: Command, writer: Writer): Promise<WriteOutcome> {
-    const ids = command.routed ?? this.#ids.next();
+    const ids = command.routed ?? this.#retryIds.next();
     const key = formatCallIds(ids);
     const noted: TrackedWrite = { command, ids, writer, refusal: null, isApplied: false };
     this.#writes.set(key, noted);
@@ -92,7 +92,7 @@ class OldLeaderLink implements LeaderLink {
       isAllowed: () => noted.refusal === null && writer.isAllowed(),
     });
     noted.isApplied = outcome.kind === "done";
-    this.#ids.finished(ids);
+    this.#retryIds.markFinished(ids);
     if (this.#writes.get(key) === noted) this.#writes.delete(key);
     if (outcome.kind === "denied" && noted.refusal !== null) throw noted.refusal;
     return outcome;
@@ -106,7 +106,7 @@ class OldLeaderLink implements LeaderLink {
 
   ask(to: MemberId, leaderRequest: LeaderRequest, settle: (reply: LeaderReply | NoReplyCause) => void): void {
     const old = this.#oldLeader;
-    const caller = old === null ? undefined : this.askers.get(leaderRequest.body);
+    const caller = old === null ? undefined : this.callerByRequestBody.get(leaderRequest.body);
     if (old === null || caller === undefined)
       return this.#parts.link.ask(to, leaderRequest, this.#detectOldLeader(to, settle));
     void old
@@ -165,7 +165,7 @@ class OldLeaderLink implements LeaderLink {
     return open.some((reply) => reply === "lost" || Buffer.isBuffer(reply)) ? "lost" : "unseen";
   }
 
-  async #send(old: OldLeaderClient, write: TrackedWrite | undefined): Promise<OldReply> {
+  async #send(old: OldLeaderClient, write: TrackedWrite | undefined): Promise<OldLeaderReply> {
     if (write?.writer.caller === undefined) return "unseen";
     const timeoutMs = Math.max(1, Math.ceil(write.writer.deadlineMs - this.#parts.clock.nowMs()));
     const reply = await old.write(write.writer.caller, write.command, write.ids, timeoutMs);

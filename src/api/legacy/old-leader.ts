@@ -4,7 +4,7 @@ import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { Authenticator } from "../../auth/identity.ts";
 import type { CallSource } from "../../auth/rights.ts";
 import { hasErrorName } from "../../client-core/classify.ts";
-import { putOutcome } from "../../leader-proxy/attempt-outcome.ts";
+import { classifyPutReply } from "../../leader-proxy/attempt-outcome.ts";
 import type { Command, RoutedCall } from "../../engine/kv/commands/command.ts";
 import { encodeWrite } from "../../engine/kv/commands/write-codec.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -16,7 +16,7 @@ import { sendUnaryRequest } from "../../net/grpc/client/unary-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { GenericResponse } from "../../net/wire/wire.ts";
-import { formatCallIds, ROUTED_CALL } from "../../routing/call-ids.ts";
+import { formatCallIds, ROUTED_CALL_HEADER } from "../../routing/call-ids.ts";
 import type { NoReplyCause } from "../../routing/leader-link.ts";
 import { etcdRequestOf, type EtcdRequest } from "./old-requests.ts";
 import { METHODS } from "../../net/methods.ts";
@@ -25,7 +25,7 @@ import { METHODS } from "../../net/methods.ts";
  * The result of a call to a 0.1 leader: the response without its header, the leader's error, or the reason why no reply
  * arrived.
  */
-export type OldReply = Buffer | GrpcError | NoReplyCause;
+export type OldLeaderReply = Buffer | GrpcError | NoReplyCause;
 
 /** Metadata that marks a call as forwarded, so that the receiving member does not forward it again. */
 const FORWARDED_HEADER = "raftkv-passed";
@@ -41,7 +41,7 @@ const UNKNOWN_OUTCOME_STATUSES: ReadonlySet<number> = new Set([
  * Returns a function that connects to a 0.1 leader by its id. Like `addressOf`, that function returns null if the id is
  * not a member.
  */
-export function oldLeaders(
+export function oldLeaderConnector(
   authenticator: Authenticator,
   addressOf: (id: MemberId) => string | null,
 ): (id: MemberId) => OldLeader | null {
@@ -54,23 +54,28 @@ export function oldLeaders(
 export class OldLeader {
   readonly #authenticator: Authenticator;
   readonly #address: string;
-  readonly #etcd: GrpcClient;
-  readonly #native: RpcClient<"KeyValueStore">;
+  readonly #etcdClient: GrpcClient;
+  readonly #nativeClient: RpcClient<"KeyValueStore">;
 
   constructor(authenticator: Authenticator, address: string) {
     this.#authenticator = authenticator;
     this.#address = address;
-    this.#etcd = authenticator.dialer.newClient(address, { maxMessageBytes: Infinity });
-    this.#native = new RpcClient("KeyValueStore", address, authenticator.dialer);
+    this.#etcdClient = authenticator.dialer.newClient(address, { maxMessageBytes: Infinity });
+    this.#nativeClient = new RpcClient("KeyValueStore", address, authenticator.dialer);
   }
 
   /** Sends a write in the API that its client has used, because the APIs have different limits. */
-  async write(caller: CallSource, command: Command, ids: RoutedCall, timeoutMs: number): Promise<OldReply> {
+  async write(
+    caller: CallSource,
+    command: Command,
+    ids: RoutedCall,
+    timeoutMs: number,
+  ): Promise<OldLeaderReply> {
     if (METHODS.get(caller.header(":path") ?? "")?.isNative === true)
       return this.#put(caller, command, ids, timeoutMs);
     const request = etcdRequestOf(command);
     if (request === null) return "unseen";
-    return this.call(caller, request, timeoutMs, [[ROUTED_CALL, formatCallIds(ids)]]);
+    return this.call(caller, request, timeoutMs, [[ROUTED_CALL_HEADER, formatCallIds(ids)]]);
   }
 
   call(
@@ -78,11 +83,11 @@ export class OldLeader {
     [path, request]: EtcdRequest,
     timeoutMs: number,
     more: Metadata = [],
-  ): Promise<OldReply> {
+  ): Promise<OldLeaderReply> {
     const metadata: Metadata = [[FORWARDED_HEADER, "1"], ...more, ...this.#credentialsOf(caller)];
     return new Promise((resolve) => {
       sendUnaryRequest(
-        this.#etcd,
+        this.#etcdClient,
         path,
         frameMessage(request),
         { timeoutMs, metadata },
@@ -97,42 +102,42 @@ export class OldLeader {
 
   /** Closes the connections. In-flight calls still settle. */
   close(): void {
-    this.#etcd.close();
-    this.#native.close();
+    this.#etcdClient.close();
+    this.#nativeClient.close();
   }
 
-  #put(caller: CallSource, command: Command, routed: RoutedCall, timeoutMs: number): Promise<OldReply> {
+  #put(caller: CallSource, command: Command, routed: RoutedCall, timeoutMs: number): Promise<OldLeaderReply> {
     const { routerId, routerCall, pending: routerPending } = routed;
     const ids = { ...command.request, routerId, routerCall, routerPending };
     const credentials = this.#credentialsOf(caller);
     return new Promise((resolve) => {
-      const done = (result: GenericResponse | RaftKvError): void => resolve(replyOf(result));
+      const done = (result: GenericResponse | RaftKvError): void => resolve(toOldLeaderReply(result));
       if (command.kind === "put") {
         const request = {
           key: Buffer.from(command.key, "latin1"),
           value: Buffer.from(command.value, "latin1"),
           ...ids,
         };
-        this.#native.send("Put", request, timeoutMs, done, credentials);
+        this.#nativeClient.send("Put", request, timeoutMs, done, credentials);
       } else if (command.kind === "putMany") {
         const request = { writes: command.writes.map(encodeWrite), ...ids };
-        this.#native.send("PutMany", request, timeoutMs, done, credentials);
+        this.#nativeClient.send("PutMany", request, timeoutMs, done, credentials);
       } else resolve("unseen");
     });
   }
 
   #credentialsOf(caller: CallSource): Metadata {
     const { connection } = caller;
-    if (connection === null) return this.#authenticator.asServer.credentials(this.#address);
+    if (connection === null) return this.#authenticator.privilegedDialer.credentials(this.#address);
     return this.#authenticator.credentialsOf({ connection, header: (name) => caller.header(name) })(
       this.#address,
     );
   }
 }
 
-function replyOf(result: GenericResponse | RaftKvError): OldReply {
-  const outcome = putOutcome(result);
-  if (outcome.kind === "unserved") return outcome.doubtful ? "lost" : "unseen";
+function toOldLeaderReply(result: GenericResponse | RaftKvError): OldLeaderReply {
+  const outcome = classifyPutReply(result);
+  if (outcome.kind === "unserved") return outcome.mayHaveTakenEffect ? "lost" : "unseen";
   const { code, error = "" } = outcome.reply;
   if (code === "OVERLOADED") return "unseen";
   return code === "OK" ? Buffer.alloc(0) : new GrpcError(STATUS.failedPrecondition, error);

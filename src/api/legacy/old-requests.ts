@@ -20,7 +20,7 @@ const authRequests = new WeakMap<AuthChange, EtcdRequest>();
  * Remembers the original request of an auth change. The request cannot be rebuilt from the change, which holds only the
  * password's hash.
  */
-export function keepAuthRequest(change: AuthChange, request: EtcdRequest): void {
+export function rememberAuthRequest(change: AuthChange, request: EtcdRequest): void {
   authRequests.set(change, request);
 }
 
@@ -28,7 +28,7 @@ export function keepAuthRequest(change: AuthChange, request: EtcdRequest): void 
 export function etcdRequestOf(command: Command): EtcdRequest | null {
   switch (command.kind) {
     case "put":
-      return requestTo(RPC.KV.Put, "PutRequest", { key: command.key, value: command.value });
+      return encodeEtcdRequest(RPC.KV.Put, "PutRequest", { key: command.key, value: command.value });
     case "operation": {
       // A RequestOp has the request as its only field.
       const cursor = new MessageCursor(encodeOperation(command.operation));
@@ -36,21 +36,21 @@ export function etcdRequestOf(command: Command): EtcdRequest | null {
       return [OPERATION_METHODS[command.operation.kind].path, cursor.view()];
     }
     case "compact":
-      return requestTo(RPC.KV.Compact, "CompactionRequest", { revision: command.revision });
+      return encodeEtcdRequest(RPC.KV.Compact, "CompactionRequest", { revision: command.revision });
     case "grantLease":
-      return requestTo(RPC.Lease.LeaseGrant, "LeaseGrantRequest", {
+      return encodeEtcdRequest(RPC.Lease.LeaseGrant, "LeaseGrantRequest", {
         TTL: command.ttlSeconds,
         ID: command.lease,
       });
     case "revokeLease":
-      return requestTo(RPC.Lease.LeaseRevoke, "LeaseRevokeRequest", { ID: command.lease });
+      return encodeEtcdRequest(RPC.Lease.LeaseRevoke, "LeaseRevokeRequest", { ID: command.lease });
     case "auth":
       return authRequests.get(command.change) ?? null;
     case "clusterInfo": {
       if (command.change.kind !== "alarm") return null;
       const { alarm, isActive } = command.change;
       const action = isActive ? 1 : 2;
-      return requestTo(RPC.Maintenance.Alarm, "AlarmRequest", {
+      return encodeEtcdRequest(RPC.Maintenance.Alarm, "AlarmRequest", {
         action,
         memberID: BigInt(alarm.member),
         alarm: alarm.type,
@@ -61,7 +61,7 @@ export function etcdRequestOf(command: Command): EtcdRequest | null {
   }
 }
 
-function requestTo<Type extends keyof Etcd>(
+function encodeEtcdRequest<Type extends keyof Etcd>(
   { path }: Declaration,
   type: Type,
   fields: Fields<Type>,

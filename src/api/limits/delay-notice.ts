@@ -6,7 +6,7 @@ import type { HeaderField } from "../../net/grpc/http2/hpack/header-table.ts";
 import { headerValue } from "../../net/grpc/http2/request-head.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 
-const DELAYED = "raftkv-delayed";
+const DELAYED_HEADER = "raftkv-delayed";
 
 /**
  * Metadata from a frontend that already holds many rate-limited calls. The member then rejects excess calls instead of
@@ -15,9 +15,9 @@ const DELAYED = "raftkv-delayed";
 export const BACKLOG_FULL_HEADER = "raftkv-crowded";
 
 export function announceDelay(call: Pick<ServerCall, "sendHeaders">): void {
-  call.sendHeaders([[DELAYED, "1"]]);
+  call.sendHeaders([[DELAYED_HEADER, "1"]]);
 }
 
 export function isDelayed(headers: readonly HeaderField[]): boolean {
-  return headerValue(headers, DELAYED) !== null;
+  return headerValue(headers, DELAYED_HEADER) !== null;
 }

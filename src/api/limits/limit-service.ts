@@ -5,9 +5,9 @@ import { RaftKvError } from "../../base/errors.ts";
 import { LIMITS_VERSION } from "../../engine/kv/cluster-version.ts";
 import {
   isSameSubject,
-  limitProblem,
+  limitValidationError,
   MAX_LIMITS,
-  MEASURES,
+  LIMIT_MEASURES,
   isQuota,
   type Limit,
 } from "../../engine/kv/limits.ts";
@@ -21,7 +21,7 @@ import {
   type LimitChange,
   type LimitList,
   type LimitStatus,
-  type MeasureUse,
+  type LimitUsage,
 } from "../../net/wire/limit-codec.ts";
 import type { EtcdContext } from "../etcd/context.ts";
 import type { Members } from "../members.ts";
@@ -33,11 +33,11 @@ import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
 /** The timeout for fetching another member's limit usage. A member that exceeds it is listed in `silentMembers`. */
 const MEMBER_TIMEOUT_MS = 1000;
 
-const ROOT: RequiredPermissions = () => ["root"];
+const REQUIRES_ROOT: RequiredPermissions = () => ["root"];
 
 export interface LimitContext extends EtcdContext {
   readonly node: Pick<Node, "status">;
-  readonly members: Pick<Members, "list" | "reachedAddressOf">;
+  readonly members: Pick<Members, "list" | "dialAddressOf">;
   readonly authenticator: Authenticator;
   readonly limitTally: LimitTally;
   readonly quotaUsage: QuotaUsage;
@@ -48,8 +48,10 @@ export function limitService(context: LimitContext): readonly ServedMethod[] {
     serveUnary(context, RPC.Limits.SetLimit, (limit, call) => setLimit(context, limit, call)),
     serveUnary(context, RPC.Limits.RemoveLimit, (limit, call) => removeLimit(context, limit, call)),
     serveUnary(context, RPC.Limits.ListLimits, async ({ local }, call) => {
-      await (local ? context.access.local(call, ROOT) : context.access.ready(call, ROOT));
-      return local ? { limits: ownStatuses(context), silentMembers: [] } : listOfCluster(context);
+      await (local
+        ? context.access.prepareSerializableRead(call, REQUIRES_ROOT)
+        : context.access.prepareLinearizableRead(call, REQUIRES_ROOT));
+      return local ? { limits: localLimitStatuses(context), silentMembers: [] } : listClusterLimits(context);
     }),
   ];
 }
@@ -59,7 +61,7 @@ async function setLimit(
   limit: Limit,
   call: ServerCall,
 ): Promise<LimitChange> {
-  const problem = limitProblem(limit);
+  const problem = limitValidationError(limit);
   if (problem !== null) throw new RaftKvError("invalidArgument", problem);
   const { version, limits } = machine.clusterInfo;
   if (version < LIMITS_VERSION) {
@@ -88,30 +90,31 @@ async function removeLimit(
   return { former };
 }
 
-function ownStatuses({ machine, limitTally, quotaUsage }: LimitContext): readonly LimitStatus[] {
+function localLimitStatuses({ machine, limitTally, quotaUsage }: LimitContext): readonly LimitStatus[] {
   return machine.clusterInfo.limits.map((limit) => ({
     limit,
-    uses: MEASURES.filter((measure) => limit[measure] !== undefined).map((measure) => ({
+    uses: LIMIT_MEASURES.filter((measure) => limit[measure] !== undefined).map((measure) => ({
       measure,
       used:
-        (isQuota(measure) ? quotaUsage.of(limit.name, measure) : limitTally.rateUse(limit, measure)) ??
-        undefined,
-      reached: limitTally.countOf(limit, measure),
+        (isQuota(measure)
+          ? quotaUsage.usageUnderPrefix(limit.name, measure)
+          : limitTally.currentRateUsage(limit, measure)) ?? undefined,
+      reached: limitTally.hitCount(limit, measure),
     })),
   }));
 }
 
-async function listOfCluster(context: LimitContext): Promise<LimitList> {
+async function listClusterLimits(context: LimitContext): Promise<LimitList> {
   const { machine, members, node, authenticator } = context;
   const others =
     machine.clusterInfo.limits.length === 0 ? [] : members.list().filter(({ id }) => id !== node.status().id);
   const answers = await Promise.all(
-    others.map((member) => statusesAt(authenticator, members.reachedAddressOf(member))),
+    others.map((member) => fetchLimitStatuses(authenticator, members.dialAddressOf(member))),
   );
   const theirs = answers.flatMap((statuses) => statuses ?? []);
-  const limits = ownStatuses(context).map(({ limit, uses }) => {
+  const limits = localLimitStatuses(context).map(({ limit, uses }) => {
     const parts = theirs.filter((each) => isSameSubject(each.limit, limit)).flatMap((each) => each.uses);
-    return { limit, uses: uses.map((use) => parts.reduce(sumOfUses, use)) };
+    return { limit, uses: uses.map((use) => parts.reduce(combineMemberUsage, use)) };
   });
   const silent = others.filter((_, at) => answers[at] === null);
   return {
@@ -121,7 +124,7 @@ async function listOfCluster(context: LimitContext): Promise<LimitList> {
 }
 
 /** Combines two members' usage. Rates add up, but quotas do not, because all members store the same keys. */
-function sumOfUses(sum: MeasureUse, { measure, used, reached }: MeasureUse): MeasureUse {
+function combineMemberUsage(sum: LimitUsage, { measure, used, reached }: LimitUsage): LimitUsage {
   if (measure !== sum.measure) return sum;
   const isAdded = !isQuota(measure) && used !== undefined;
   return {
@@ -132,11 +135,11 @@ function sumOfUses(sum: MeasureUse, { measure, used, reached }: MeasureUse): Mea
 }
 
 /** Fetches the limit usage of the member at `address`. Resolves to null if it does not answer. */
-async function statusesAt(
+async function fetchLimitStatuses(
   authenticator: Authenticator,
   address: string,
 ): Promise<readonly LimitStatus[] | null> {
-  const client = new RpcClient("KeyValueStore", address, authenticator.asServer);
+  const client = new RpcClient("KeyValueStore", address, authenticator.privilegedDialer);
   const request = frameMessage(LIST_LIMITS.requestSerialize({ local: true }));
   const answer = await new Promise<Buffer | null>((resolve) => {
     sendUnaryRequest(

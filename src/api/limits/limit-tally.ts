@@ -3,12 +3,12 @@ import { printable } from "../../base/observability/printable.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import { counter, type Metric, type Sample } from "../../base/observability/metrics.ts";
 import {
-  MEASURES,
+  LIMIT_MEASURES,
   isQuota,
   subjectId,
   type Limit,
   type LimitSubject,
-  type Measure,
+  type LimitMeasure,
   type Rate,
 } from "../../engine/kv/limits.ts";
 import type { Clock } from "../../base/clock.ts";
@@ -19,38 +19,38 @@ const LOG_INTERVAL_MS = 10_000;
  * How long a limit is still reported as reached after its last hit, so that the report stays stable while a client
  * pauses between retries.
  */
-const RECENT_MS = 60_000;
+const RECENT_HIT_WINDOW_MS = 60_000;
 
-interface Count {
-  reached: number;
-  reachedAtMs: number;
-  readonly reachedLog: LogThrottle;
-  readonly overflowLog: LogThrottle;
+interface HitCounter {
+  hitCount: number;
+  lastHitAtMs: number;
+  readonly hitLogThrottle: LogThrottle;
+  readonly overflowLogThrottle: LogThrottle;
 }
 
 interface LogThrottle {
   /** The number of calls since the last log line. */
-  calls: number;
+  callsSinceLastLog: number;
   nextLogMs: number;
 }
 
-interface Counts {
+interface LimitHitCounters {
   limit: Limit;
-  readonly byMeasure: Partial<Record<Measure, Count>>;
+  readonly byMeasure: Partial<Record<LimitMeasure, HitCounter>>;
 }
 
 export class LimitTally {
   /** Returns how much of a rate limit this member's callers use, or null if unknown. The rate limiter installs this callback. */
-  rateUse: (limit: Limit, rate: Rate) => number | null = () => null;
+  currentRateUsage: (limit: Limit, rate: Rate) => number | null = () => null;
   readonly #limits: () => readonly Limit[];
   readonly #log: Logger;
   readonly #clock: Pick<Clock, "nowMs">;
-  readonly #bySubject = new Map<string, Counts>();
+  readonly #countersByLimitId = new Map<string, LimitHitCounters>();
   /**
-   * Totals per kind of limit (`kindOf`). They include removed limits, because Prometheus reads a falling counter as a
+   * Totals per kind of limit (`limitKindKey`). They include removed limits, because Prometheus reads a falling counter as a
    * restart.
    */
-  readonly #totals = new Map<string, number>();
+  readonly #totalHitsByKind = new Map<string, number>();
 
   /** `limits` returns the limits that this member has applied. */
   constructor(limits: () => readonly Limit[], log: Logger, clock: Pick<Clock, "nowMs">) {
@@ -60,37 +60,42 @@ export class LimitTally {
   }
 
   /** Counts a call that was refused or delayed, or would have been outside a dry run. */
-  reached(limit: Limit, measure: Measure): void {
-    const count = this.#countFor(limit, measure);
-    count.reached += 1;
-    this.#totals.set(kindOf(limit, measure), this.#totalOf(limit, measure) + 1);
-    count.reachedAtMs = this.#clock.nowMs();
+  recordHit(limit: Limit, measure: LimitMeasure): void {
+    const count = this.#getOrCreateHitCounter(limit, measure);
+    count.hitCount += 1;
+    this.#totalHitsByKind.set(limitKindKey(limit, measure), this.#totalHits(limit, measure) + 1);
+    count.lastHitAtMs = this.#clock.nowMs();
     const effect = isQuota(measure) ? "writes are refused" : "calls are delayed";
     this.#warn(
       limit,
       measure,
-      count.reachedLog,
+      count.hitLogThrottle,
       limit.isDryRun ? "a limit is reached in a dry run" : `a limit is reached: ${effect}`,
     );
   }
 
   /** Logs that a call was refused because too many calls are already queued behind a rate limit. */
   logQueueOverflow(limit: Limit, rate: Rate): void {
-    const { overflowLog } = this.#countFor(limit, rate);
-    this.#warn(limit, rate, overflowLog, "a limit has too many waiting calls: further ones are refused");
+    const { overflowLogThrottle } = this.#getOrCreateHitCounter(limit, rate);
+    this.#warn(
+      limit,
+      rate,
+      overflowLogThrottle,
+      "a limit has too many waiting calls: further ones are refused",
+    );
   }
 
   /** Returns how many calls have hit a limit since this member started or the limit was last changed. */
-  countOf(limit: Limit, measure: Measure): number {
-    return this.#countsOf(limit)[measure]?.reached ?? 0;
+  hitCount(limit: Limit, measure: LimitMeasure): number {
+    return this.#hitCountersByMeasure(limit)[measure]?.hitCount ?? 0;
   }
 
   /** Returns whether a limit on one of `measures` has recently refused or delayed a call. Changing a limit resets its history. */
-  isEnforcing(measures: readonly Measure[]): boolean {
-    const sinceMs = this.#clock.nowMs() - RECENT_MS;
+  wasRecentlyEnforced(measures: readonly LimitMeasure[]): boolean {
+    const sinceMs = this.#clock.nowMs() - RECENT_HIT_WINDOW_MS;
     return this.#limits().some((limit) => {
-      const counts = this.#countsOf(limit);
-      return !limit.isDryRun && measures.some((each) => (counts[each]?.reachedAtMs ?? -Infinity) > sinceMs);
+      const counts = this.#hitCountersByMeasure(limit);
+      return !limit.isDryRun && measures.some((each) => (counts[each]?.lastHitAtMs ?? -Infinity) > sinceMs);
     });
   }
 
@@ -101,10 +106,10 @@ export class LimitTally {
   metrics(isAuthEnabled: boolean): readonly Metric[] {
     const samples = new Map<string, Sample<number>>();
     for (const limit of this.#limits()) {
-      const name = isAuthEnabled ? {} : { name: nameText(limit) };
-      for (const measure of MEASURES.filter((each) => limit[each] !== undefined)) {
+      const name = isAuthEnabled ? {} : { name: formatLimitName(limit) };
+      for (const measure of LIMIT_MEASURES.filter((each) => limit[each] !== undefined)) {
         const labels = { scope: limit.scope, ...name, measure, dry_run: `${limit.isDryRun}` };
-        const count = isAuthEnabled ? this.#totalOf(limit, measure) : this.countOf(limit, measure);
+        const count = isAuthEnabled ? this.#totalHits(limit, measure) : this.hitCount(limit, measure);
         samples.set(JSON.stringify(labels), [labels, count]);
       }
     }
@@ -112,36 +117,36 @@ export class LimitTally {
     return samples.size === 0 ? [] : [counter("raftkv_limit_reached_total", help, [...samples.values()])];
   }
 
-  #warn(limit: Limit, measure: Measure, throttle: LogThrottle, message: string): void {
+  #warn(limit: Limit, measure: LimitMeasure, throttle: LogThrottle, message: string): void {
     const nowMs = this.#clock.nowMs();
-    throttle.calls += 1;
+    throttle.callsSinceLastLog += 1;
     if (nowMs < throttle.nextLogMs) return;
     const fields = {
-      [limit.scope]: nameText(limit),
+      [limit.scope]: formatLimitName(limit),
       measure,
       limit: limit[measure] ?? 0,
-      calls: throttle.calls,
+      calls: throttle.callsSinceLastLog,
     };
     this.#log.warn(message, fields, "limitReached");
-    throttle.calls = 0;
+    throttle.callsSinceLastLog = 0;
     throttle.nextLogMs = nowMs + LOG_INTERVAL_MS;
   }
 
-  #countFor(limit: Limit, measure: Measure): Count {
-    return (this.#countsOf(limit)[measure] ??= {
-      reached: 0,
-      reachedAtMs: -Infinity,
-      reachedLog: { calls: 0, nextLogMs: -Infinity },
-      overflowLog: { calls: 0, nextLogMs: -Infinity },
+  #getOrCreateHitCounter(limit: Limit, measure: LimitMeasure): HitCounter {
+    return (this.#hitCountersByMeasure(limit)[measure] ??= {
+      hitCount: 0,
+      lastHitAtMs: -Infinity,
+      hitLogThrottle: { callsSinceLastLog: 0, nextLogMs: -Infinity },
+      overflowLogThrottle: { callsSinceLastLog: 0, nextLogMs: -Infinity },
     });
   }
 
-  #totalOf(limit: Limit, measure: Measure): number {
-    return this.#totals.get(kindOf(limit, measure)) ?? 0;
+  #totalHits(limit: Limit, measure: LimitMeasure): number {
+    return this.#totalHitsByKind.get(limitKindKey(limit, measure)) ?? 0;
   }
 
-  #countsOf(limit: Limit): Counts["byMeasure"] {
-    const known = this.#bySubject.get(subjectId(limit));
+  #hitCountersByMeasure(limit: Limit): LimitHitCounters["byMeasure"] {
+    const known = this.#countersByLimitId.get(subjectId(limit));
     // Compare by value too, because installing a snapshot replaces each limit with an equal object.
     if (
       known !== undefined &&
@@ -151,19 +156,19 @@ export class LimitTally {
       return known.byMeasure;
     }
     const present = new Set(this.#limits().map(subjectId));
-    for (const id of this.#bySubject.keys()) if (!present.has(id)) this.#bySubject.delete(id);
+    for (const id of this.#countersByLimitId.keys()) if (!present.has(id)) this.#countersByLimitId.delete(id);
     const counts = { limit, byMeasure: {} };
-    this.#bySubject.set(subjectId(limit), counts);
+    this.#countersByLimitId.set(subjectId(limit), counts);
     return counts.byMeasure;
   }
 }
 
-function kindOf({ scope, isDryRun }: Limit, measure: Measure): string {
+function limitKindKey({ scope, isDryRun }: Limit, measure: LimitMeasure): string {
   return `${scope} ${measure} ${isDryRun}`;
 }
 
 /** Returns the prefix or the user as text. Different names stay different: bytes that are not UTF-8 are escaped. */
-function nameText({ name }: LimitSubject): string {
+function formatLimitName({ name }: LimitSubject): string {
   const text = Buffer.from(name, "latin1").toString();
   return text.includes("\ufffd")
     ? name.replaceAll(/[\x80-\xff]/g, (byte) => `\\x${byte.charCodeAt(0).toString(16)}`)
@@ -171,8 +176,8 @@ function nameText({ name }: LimitSubject): string {
 }
 
 /** Describes the user or key prefix that a limit applies to, escaped for use in an error message. */
-export function subjectText(subject: LimitSubject): string {
+export function describeLimitTarget(subject: LimitSubject): string {
   if (subject.name === "") return "all keys";
-  const quoted = printable(JSON.stringify(nameText(subject)));
+  const quoted = printable(JSON.stringify(formatLimitName(subject)));
   return `the ${subject.scope} ${quoted.replaceAll(/\\(\\x[89a-f][\da-f])/g, "$1")}`;
 }

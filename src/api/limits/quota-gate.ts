@@ -17,37 +17,37 @@ import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { ProposalGate, ReleaseQuota } from "../../routing/forward-handler.ts";
 import { RETRY_LATER } from "../../routing/leader-link.ts";
-import { subjectText, type LimitTally } from "./limit-tally.ts";
+import { describeLimitTarget, type LimitTally } from "./limit-tally.ts";
 import type { QuotaUsage } from "./quota-usage.ts";
 import {
   grossGrowth,
-  likelyEffect,
+  effectOfPredictedBranch,
   netGrowth,
-  possibleEffect,
-  type Effect,
-  type Growth,
+  effectOfAllBranches,
+  type WriteEffect,
+  type QuotaUsageDelta,
   growthIfAllKeysNew,
 } from "./write-effect.ts";
 
 export interface QuotaGateParts {
   readonly node: Pick<Node, "status" | "termAt" | "appliedIndex">;
   readonly machine: Pick<StateReader, "store" | "clusterInfo" | "isApplying" | "isRepetition">;
-  readonly usage: Pick<QuotaUsage, "of">;
-  readonly tally: Pick<LimitTally, "reached">;
+  readonly usage: Pick<QuotaUsage, "usageUnderPrefix">;
+  readonly tally: Pick<LimitTally, "recordHit">;
 }
 
-type Verdict = "admitted" | "later" | "refused";
+type QuotaVerdict = "admitted" | "later" | "refused";
 
 export class QuotaGate implements ProposalGate {
   readonly #parts: QuotaGateParts;
   #limits: readonly Limit[] = [];
   #quotaLimits: readonly Limit[] = [];
-  readonly #inFlight = new Set<Effect>();
+  readonly #inFlightWrites = new Set<WriteEffect>();
   /**
    * A cache of the keys and bytes that in-flight writes may add under each quota. Cleared when a write ends or the
    * store changes.
    */
-  readonly #inFlightGrowth = new Map<Limit, Growth>();
+  readonly #inFlightGrowth = new Map<Limit, QuotaUsageDelta>();
   #growthCacheRevision = 0;
 
   constructor(parts: QuotaGateParts) {
@@ -68,30 +68,31 @@ export class QuotaGate implements ProposalGate {
 
   admit(bytes: Buffer): ReleaseQuota | string {
     const command = decodeCommand(bytes);
-    const effect = possibleEffect(command);
+    const effect = effectOfAllBranches(command);
     const limits = this.#quotaLimits.filter(({ name }) =>
-      effect.puts.keys().some((key) => key.startsWith(name)),
+      effect.putBytesByKey.keys().some((key) => key.startsWith(name)),
     );
-    const refusal = limits.length === 0 ? null : this.#refusalOf(command, effect, limits);
+    const refusal = limits.length === 0 ? null : this.#checkAllQuotas(command, effect, limits);
     if (refusal !== null) return refusal;
-    this.#inFlight.add(effect);
+    this.#inFlightWrites.add(effect);
     for (const limit of limits) {
       const reserved = this.#inFlightGrowth.get(limit);
-      if (reserved !== undefined) grossGrowth(this.#parts.machine.store, limit.name, effect.puts, reserved);
+      if (reserved !== undefined)
+        grossGrowth(this.#parts.machine.store, limit.name, effect.putBytesByKey, reserved);
     }
     return () => {
-      this.#inFlight.delete(effect);
+      this.#inFlightWrites.delete(effect);
       this.#inFlightGrowth.clear();
     };
   }
 
-  #refusalOf(command: Command, possible: Effect, limits: readonly Limit[]): string | null {
+  #checkAllQuotas(command: Command, possible: WriteEffect, limits: readonly Limit[]): string | null {
     const { machine, usage, tally } = this.#parts;
     const verdicts = limits.flatMap((limit) =>
       QUOTAS.filter((quota) => limit[quota] !== undefined).map((quota) => ({
         limit,
         quota,
-        verdict: this.#verdictOf(command, possible, limit, quota),
+        verdict: this.#checkQuota(command, possible, limit, quota),
       })),
     );
     // Always admit a retry of an applied write: the state machine only returns the first attempt's result.
@@ -103,42 +104,51 @@ export class QuotaGate implements ProposalGate {
       verdicts.some(({ limit, verdict }) => verdict === "later" && !limit.isDryRun)
     )
       return RETRY_LATER;
-    for (const { limit, quota } of exceeded) tally.reached(limit, quota);
+    for (const { limit, quota } of exceeded) tally.recordHit(limit, quota);
     if (enforced === undefined) return null;
     const { limit, quota } = enforced;
-    const added = netGrowth(machine.store, limit.name, likelyEffect(machine.store, command, possible))[quota];
-    return `quota exceeded: the limit for ${subjectText(limit)} is ${limit[quota]} ${quota}, and ${usage.of(limit.name, quota)} are in use. The write would add ${added}. Delete keys, or change it with "raftkv limit set"`;
+    const added = netGrowth(
+      machine.store,
+      limit.name,
+      effectOfPredictedBranch(machine.store, command, possible),
+    )[quota];
+    return `quota exceeded: the limit for ${describeLimitTarget(limit)} is ${limit[quota]} ${quota}, and ${usage.usageUnderPrefix(limit.name, quota)} are in use. The write would add ${added}. Delete keys, or change it with "raftkv limit set"`;
   }
 
-  #verdictOf(command: Command, possible: Effect, limit: Limit, quota: Quota): Verdict {
+  #checkQuota(command: Command, possible: WriteEffect, limit: Limit, quota: Quota): QuotaVerdict {
     const { node, machine, usage } = this.#parts;
     const { store } = machine;
     // A new leader does not know the writes of earlier terms until it has applied them.
     if (node.termAt(node.appliedIndex) !== node.status().currentTerm) return "later";
-    const most = grossGrowth(store, limit.name, possible.puts)[quota];
+    const most = grossGrowth(store, limit.name, possible.putBytesByKey)[quota];
     // A partly applied entry may have deleted a key that the store still shows, and in-flight writes may have taken its
     // quota.
-    const mayBeSpent = machine.isApplying && this.#inFlightGrowthUnder(limit)[quota] > 0;
-    if (most === 0 && !mayBeSpent) return this.#mayUndoCredit(possible, limit, quota) ? "later" : "admitted";
-    const used = usage.of(limit.name, quota);
+    const mayBeSpent = machine.isApplying && this.#inFlightGrowthForLimit(limit)[quota] > 0;
+    if (most === 0 && !mayBeSpent)
+      return this.#mayReuseFreedQuota(possible, limit, quota) ? "later" : "admitted";
+    const used = usage.usageUnderPrefix(limit.name, quota);
     if (used === null) return "later";
     const remainingQuota = (limit[quota] ?? Infinity) - used;
     // While an entry is partly applied, usage excludes its deleted keys but the store still shows them. So count each
     // put as new.
     if (machine.isApplying)
-      return growthIfAllKeysNew(limit.name, [possible, ...this.#inFlight])[quota] <= remainingQuota
+      return growthIfAllKeysNew(limit.name, [possible, ...this.#inFlightWrites])[quota] <= remainingQuota
         ? "admitted"
         : "later";
-    const unreserved = remainingQuota - this.#inFlightGrowthUnder(limit)[quota];
+    const unreserved = remainingQuota - this.#inFlightGrowthForLimit(limit)[quota];
     if (most <= unreserved) return "admitted";
-    const likely = likelyEffect(store, command, possible);
+    const likely = effectOfPredictedBranch(store, command, possible);
     const growth = netGrowth(store, limit.name, likely)[quota];
     if (growth > 0 && growth > remainingQuota) return "refused";
     // A dry run must not delay the write, so it counts an uncertain case as refused.
     if (growth > 0 && growth > unreserved) return limit.isDryRun ? "refused" : "later";
     // The write fits only because of its comparisons or the space it frees. Retry later if an in-flight write could
     // change either.
-    const relied = [...possible.compared, ...likely.deletes, ...likely.puts.keys().map(singleKey)];
+    const relied = [
+      ...possible.comparedRanges,
+      ...likely.deletedRanges,
+      ...likely.putBytesByKey.keys().map(singleKey),
+    ];
     return relied.some((range) => this.#hasInFlightWrite(range)) ? "later" : "admitted";
   }
 
@@ -146,22 +156,25 @@ export class QuotaGate implements ProposalGate {
    * Returns whether this write puts a key that an in-flight write may shrink or delete. The in-flight write may have
    * been admitted only because it frees that space.
    */
-  #mayUndoCredit({ puts }: Effect, limit: Limit, quota: Quota): boolean {
-    const reserved = this.#inFlightGrowthUnder(limit)[quota];
+  #mayReuseFreedQuota({ putBytesByKey }: WriteEffect, limit: Limit, quota: Quota): boolean {
+    const reserved = this.#inFlightGrowthForLimit(limit)[quota];
     if (reserved === 0) return false;
-    const remainingQuota = (limit[quota] ?? Infinity) - (this.#parts.usage.of(limit.name, quota) ?? 0);
-    return reserved > remainingQuota && puts.keys().some((key) => this.#hasInFlightWrite(singleKey(key)));
+    const remainingQuota =
+      (limit[quota] ?? Infinity) - (this.#parts.usage.usageUnderPrefix(limit.name, quota) ?? 0);
+    return (
+      reserved > remainingQuota && putBytesByKey.keys().some((key) => this.#hasInFlightWrite(singleKey(key)))
+    );
   }
 
-  #inFlightGrowthUnder(limit: Limit): Growth {
+  #inFlightGrowthForLimit(limit: Limit): QuotaUsageDelta {
     const { store } = this.#parts.machine;
     if (store.revision !== this.#growthCacheRevision) this.#inFlightGrowth.clear();
     this.#growthCacheRevision = store.revision;
     const known = this.#inFlightGrowth.get(limit);
     if (known !== undefined) return known;
-    const largest: Effect["puts"] = new Map();
-    for (const { puts } of this.#inFlight)
-      for (const [key, bytes] of puts)
+    const largest: WriteEffect["putBytesByKey"] = new Map();
+    for (const { putBytesByKey } of this.#inFlightWrites)
+      for (const [key, bytes] of putBytesByKey)
         if (key.startsWith(limit.name)) largest.set(key, Math.max(bytes, largest.get(key) ?? 0));
     const reserved = grossGrowth(store, limit.name, largest);
     this.#inFlightGrowth.set(limit, reserved);
@@ -170,12 +183,14 @@ export class QuotaGate implements ProposalGate {
 
   #hasInFlightWrite(range: KeyRange): boolean {
     const only = onlyKeyOf(range);
-    return this.#inFlight
+    return this.#inFlightWrites
       .values()
       .some(
-        ({ puts, deletes }) =>
-          (only === null ? puts.keys().some((key) => isInRange(key, range)) : puts.has(only)) ||
-          deletes.some((each) => isInRange(each.start, range) || isInRange(range.start, each)),
+        ({ putBytesByKey, deletedRanges }) =>
+          (only === null
+            ? putBytesByKey.keys().some((key) => isInRange(key, range))
+            : putBytesByKey.has(only)) ||
+          deletedRanges.some((each) => isInRange(each.start, range) || isInRange(range.start, each)),
       );
   }
 }

@@ -14,7 +14,7 @@ interface PrefixUsage {
   readonly prefix: ByteString;
   bytes: number;
   /** The initial scan of the prefix, or null once it is complete. */
-  counting: { readonly steps: Steps<void>; readonly unpin: () => void } | null;
+  initialScan: { readonly steps: Steps<void>; readonly unpin: () => void } | null;
 }
 
 export class QuotaUsage {
@@ -22,31 +22,31 @@ export class QuotaUsage {
   #store: StoreReader | null = null;
   #limits: readonly Limit[] | null = null;
   #prefixUsages: readonly PrefixUsage[] = [];
-  #isCounting = false;
+  #isScanning = false;
 
   constructor(machine: Pick<StateReader, "store" | "clusterInfo" | "isApplying">) {
     this.#machine = machine;
   }
 
   /** Returns the keys or bytes in use under a prefix. Bytes are null during the initial scan, or without a byte quota. */
-  of(prefix: ByteString, quota: Quota): number | null {
+  usageUnderPrefix(prefix: ByteString, quota: Quota): number | null {
     const { store } = this.#machine;
     if (quota === "keys") return store.count(keysWithPrefix(prefix));
     const sum = store === this.#store ? this.#prefixUsages.find((each) => each.prefix === prefix) : undefined;
-    return sum?.counting === null ? sum.bytes : null;
+    return sum?.initialScan === null ? sum.bytes : null;
   }
 
   /** Picks up changed quotas, and advances the initial scan that sums a prefix's bytes. Returns whether more steps are needed. */
-  step(): boolean {
+  runScanStep(): boolean {
     const { store, clusterInfo, isApplying } = this.#machine;
     // Start no scan while an entry is partly applied: neither the scan nor the listener would see its changes so far.
     if ((clusterInfo.limits !== this.#limits || store !== this.#store) && !isApplying)
       this.#trackLimits(store, clusterInfo.limits);
-    if (!this.#isCounting || store !== this.#store) return false;
-    const sum = this.#prefixUsages.find(({ counting }) => counting !== null);
-    if (sum?.counting?.steps.next().done === true) endCount(sum);
-    this.#isCounting = sum !== undefined;
-    return this.#isCounting;
+    if (!this.#isScanning || store !== this.#store) return false;
+    const sum = this.#prefixUsages.find(({ initialScan }) => initialScan !== null);
+    if (sum?.initialScan?.steps.next().done === true) endUsageScan(sum);
+    this.#isScanning = sum !== undefined;
+    return this.#isScanning;
   }
 
   stop(): void {
@@ -57,10 +57,10 @@ export class QuotaUsage {
     const kept = store === this.#store ? this.#prefixUsages : [];
     const sums = limits
       .filter(({ bytes }) => bytes !== undefined)
-      .map(({ name }) => kept.find(({ prefix }) => prefix === name) ?? beginCount(store, name));
-    for (const sum of this.#prefixUsages) if (!sums.includes(sum)) endCount(sum);
+      .map(({ name }) => kept.find(({ prefix }) => prefix === name) ?? startUsageScan(store, name));
+    for (const sum of this.#prefixUsages) if (!sums.includes(sum)) endUsageScan(sum);
     [this.#store, this.#limits, this.#prefixUsages] = [store, limits, sums];
-    this.#isCounting = sums.length > 0;
+    this.#isScanning = sums.length > 0;
     const onResize = (key: ByteString, bytes: number): void => {
       for (const sum of sums) if (key.startsWith(sum.prefix)) sum.bytes += bytes;
     };
@@ -68,17 +68,17 @@ export class QuotaUsage {
   }
 }
 
-function beginCount(store: StoreReader, prefix: ByteString): PrefixUsage {
-  const sum: PrefixUsage = { prefix, bytes: 0, counting: null };
-  const steps = store.visitAt(keysWithPrefix(prefix), store.revision, false, store.newPace(), (id) => {
-    sum.bytes += store.numberOf(id, "keyLength") + store.numberOf(id, "valueLength");
+function startUsageScan(store: StoreReader, prefix: ByteString): PrefixUsage {
+  const sum: PrefixUsage = { prefix, bytes: 0, initialScan: null };
+  const steps = store.visitAt(keysWithPrefix(prefix), store.revision, false, store.newWorkBudget(), (id) => {
+    sum.bytes += store.numericField(id, "keyLength") + store.numericField(id, "valueLength");
     return true;
   });
-  sum.counting = { steps, unpin: store.pin(store.revision) };
+  sum.initialScan = { steps, unpin: store.pin(store.revision) };
   return sum;
 }
 
-function endCount(sum: PrefixUsage): void {
-  sum.counting?.unpin();
-  sum.counting = null;
+function endUsageScan(sum: PrefixUsage): void {
+  sum.initialScan?.unpin();
+  sum.initialScan = null;
 }

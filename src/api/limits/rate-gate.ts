@@ -9,20 +9,20 @@ import type { Clock, Timer } from "../../base/clock.ts";
 import type { CallHandler, Method, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
-import { errorWith, etcdError } from "../../net/wire/etcd-errors.ts";
+import { grpcErrorWithReason, etcdError } from "../../net/wire/etcd-errors.ts";
 import { announceDelay, BACKLOG_FULL_HEADER } from "./delay-notice.ts";
-import { subjectText } from "./limit-tally.ts";
+import { describeLimitTarget } from "./limit-tally.ts";
 import type { RateReservation } from "./rate-reservation.ts";
 import type { RateQueue } from "./rate-queue.ts";
-import type { Rates } from "./rates.ts";
+import type { MemberRateLimiter } from "./rates.ts";
 import type { Declaration } from "../../net/declaration.ts";
-import { type Decoder, decoderOf, keysOfRequest, schemaOf } from "../calls/request.ts";
+import { type Decoder, cachingRequestDecoder, keysOfRequest, nativeMethodCodec } from "../calls/request.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { METHODS } from "../../net/methods.ts";
 import type { RequestLimits } from "../../net/requests/request-limits.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import { requestCostOf } from "./request-cost.ts";
-import { failsInReply } from "../calls/pipeline.ts";
+import { reportsErrorsInReply } from "../calls/pipeline.ts";
 import { CALL_OVERHEAD_BYTES } from "../../net/grpc/server/call-memory.ts";
 
 /**
@@ -39,7 +39,7 @@ const GUARANTEED_QUEUE_BYTES = 4 * 1024 * 1024;
 /** A rate-limited call is rejected when a third of its timeout remains, or when this much time remains if that is less. */
 const MAX_DEADLINE_MARGIN_MS = 2000;
 
-const UNITS: Readonly<Record<Rate, string>> = {
+const RATE_UNIT_NAMES: Readonly<Record<Rate, string>> = {
   writesPerSecond: "writes",
   writeBytesPerSecond: "written bytes",
   readsPerSecond: "reads",
@@ -47,17 +47,17 @@ const UNITS: Readonly<Record<Rate, string>> = {
 };
 
 export interface RateGateParts {
-  readonly rates: Rates;
+  readonly rates: MemberRateLimiter;
   readonly machine: Pick<StateReader, "store">;
   readonly requestLimits: RequestLimits;
-  readonly rights: Pick<Authorizer, "mayTouch" | "userOf" | "historyVisibilityOf">;
+  readonly rights: Pick<Authorizer, "mayAccessKeys" | "userOf" | "historyVisibilityOf">;
   readonly clock: Clock;
 }
 
 export class RateGate {
   readonly parts: RateGateParts;
-  /** The waiting calls and their total size. Only GatedCall uses these fields. */
-  readonly waiting = new Set<GatedCall>();
+  /** The waiting calls and their total size. Only RateLimitedCall uses these fields. */
+  readonly waitingCalls = new Set<RateLimitedCall>();
   waitingBytes = 0;
 
   constructor(parts: RateGateParts) {
@@ -69,37 +69,37 @@ export class RateGate {
     const { rates, requestLimits } = this.parts;
     const rpc = METHODS.get(path);
     if (rpc?.format.keys === undefined || rpc.unrated) return method;
-    const route = { gate: this, rpc, decode: decoderOf(rpc, requestLimits), turns };
-    return (call) => (rates.isEmpty ? method(call) : new GatedCall(route, call, method(call)));
+    const route = { gate: this, rpc, decode: cachingRequestDecoder(rpc, requestLimits), turnQueue: turns };
+    return (call) => (rates.isEmpty ? method(call) : new RateLimitedCall(route, call, method(call)));
   }
 
   /** Fails the waiting calls with "server stopped", so that their clients retry at another member. */
   stop(): void {
-    for (const call of this.waiting) call.refuse(etcdError("server stopped"));
+    for (const call of this.waitingCalls) call.refuse(etcdError("server stopped"));
   }
 }
 
-interface Route {
+interface RateLimitedMethod {
   readonly gate: RateGate;
   readonly rpc: Declaration;
   readonly decode: Decoder<unknown>;
-  readonly turns: TurnQueue;
+  readonly turnQueue: TurnQueue;
 }
 
-class GatedCall implements CallHandler {
-  readonly #route: Route;
+class RateLimitedCall implements CallHandler {
+  readonly #method: RateLimitedMethod;
   readonly #call: ServerCall;
   readonly #handler: CallHandler;
   /** The request, held until it is passed to the handler. */
   #request: Buffer | null = null;
 
-  #hasPassed = false;
-  #hasEnded = false;
+  #isAdmitted = false;
+  #isHalfClosed = false;
   #reservation: RateReservation | null = null;
-  #deadline: Timer | null = null;
+  #deadlineTimer: Timer | null = null;
 
-  constructor(route: Route, call: ServerCall, handler: CallHandler) {
-    this.#route = route;
+  constructor(route: RateLimitedMethod, call: ServerCall, handler: CallHandler) {
+    this.#method = route;
     this.#call = call;
     this.#handler = handler;
   }
@@ -109,26 +109,26 @@ class GatedCall implements CallHandler {
   }
 
   message(message: Buffer): void {
-    if (this.#hasPassed) return this.#handler.message(message);
+    if (this.#isAdmitted) return this.#handler.message(message);
     if (this.#request !== null) throw new GrpcError(STATUS.internal, "more than one request message");
     const call = this.#call;
-    const { turns } = this.#route;
+    const { turnQueue } = this.#method;
     this.#request = message;
-    call.hold(message.length);
+    call.chargeMemory(message.length);
     // Open the flow-control window, which some clients need even to send END_STREAM.
-    call.allowMore();
-    if (turns.hasTime) this.run();
-    else turns.add(this, call.connection);
+    call.replenishWindow();
+    if (turnQueue.canRunNow) this.run();
+    else turnQueue.add(this, call.connection);
   }
 
   ended(): void {
-    this.#hasEnded = true;
+    this.#isHalfClosed = true;
     if (this.#request === null) this.#handler.ended();
   }
 
   cancelled(): void {
-    if (!this.#hasPassed) {
-      this.#reservation?.leave();
+    if (!this.#isAdmitted) {
+      this.#reservation?.cancelAndRefund();
       this.#takeRequest();
     }
     this.#handler.cancelled();
@@ -142,17 +142,17 @@ class GatedCall implements CallHandler {
   run(): void {
     const request = this.#request;
     if (request === null || this.#call.isOver) return this.cancelled();
-    this.#reservation = this.#reservationOf(request);
-    if (this.#reservation?.enter(() => this.#passToHandler()) === false)
-      this.#wait(request, this.#reservation);
+    this.#reservation = this.#createReservation(request);
+    if (this.#reservation?.acquireOrEnqueue(() => this.#passToHandler()) === false)
+      this.#waitForRateLimit(request, this.#reservation);
     else this.#passToHandler();
   }
 
   refuse(error: GrpcError): void {
-    const { rpc } = this.#route;
+    const { rpc } = this.#method;
     const code = error.status === STATUS.unavailable ? "UNAVAILABLE" : "OVERLOADED";
-    const reply = failsInReply(rpc)
-      ? schemaOf(rpc)?.responseSerialize(failedReply(code, error.message))
+    const reply = reportsErrorsInReply(rpc)
+      ? nativeMethodCodec(rpc)?.responseSerialize(failedReply(code, error.message))
       : undefined;
     const call = this.#call;
     if (!call.isOver) call.record.request = this.#request;
@@ -165,16 +165,16 @@ class GatedCall implements CallHandler {
   }
 
   /** Returns the call's charges against its rate limits. Returns null if it has none, or if its handler will reject it anyway. */
-  #reservationOf(request: Buffer): RateReservation | null {
-    const [{ gate, rpc, decode }, call] = [this.#route, this.#call];
+  #createReservation(request: Buffer): RateReservation | null {
+    const [{ gate, rpc, decode }, call] = [this.#method, this.#call];
     const { rates, rights, machine } = gate.parts;
     const keys = keysOfRequest(rpc, decode, call, request);
     if (keys === null) return null;
     const reservationWithin = (visible: readonly KeyRange[] | null): RateReservation | null =>
-      rates.reservationOf(requestCostOf(keys, machine.store, visible), () => rights.userOf(call));
+      rates.createReservation(requestCostOf(keys, machine.store, visible), () => rights.userOf(call));
     try {
       const reservation = reservationWithin(null);
-      if (reservation === null || !rights.mayTouch(call, keys)) return null;
+      if (reservation === null || !rights.mayAccessKeys(call, keys)) return null;
       if (!keys.isFiltered || keys.operation?.kind !== "range") return reservation;
       return reservationWithin(rights.historyVisibilityOf(call, keys.operation.range).ranges);
     } catch (error) {
@@ -183,25 +183,25 @@ class GatedCall implements CallHandler {
     }
   }
 
-  #wait(request: Buffer, reservation: RateReservation): void {
+  #waitForRateLimit(request: Buffer, reservation: RateReservation): void {
     const call = this.#call;
-    const { gate } = this.#route;
+    const { gate } = this.#method;
     const bytes = gate.waitingBytes + CALL_OVERHEAD_BYTES + request.length;
     const isCrowded = bytes > MAX_WAITING_BYTES || call.header(BACKLOG_FULL_HEADER) !== null;
     const hasUsedReserve =
       (reservation.queueLength - 1) * (CALL_OVERHEAD_BYTES + request.length) > GUARANTEED_QUEUE_BYTES;
     if (isCrowded && (hasUsedReserve || bytes > 2 * MAX_WAITING_BYTES)) {
       reservation.logQueueOverflow();
-      return this.#refuseBecause("has too many waiting calls");
+      return this.#rejectAsRateLimited("has too many waiting calls");
     }
-    gate.waiting.add(this);
-    call.record.delay = { beganMs: gate.parts.clock.nowMs(), endedMs: null };
+    gate.waitingCalls.add(this);
+    call.record.rateLimitDelay = { beganMs: gate.parts.clock.nowMs(), endedMs: null };
     // Drop the decoded request while the call waits, because the memory budget does not cover it.
-    call.record.decoded = null;
+    call.record.decodedRequest = null;
     // Copy a small request, so that it does not keep the whole socket buffer alive.
     if (request.buffer.byteLength > 2 * request.length) this.#request = Buffer.from(request);
     gate.waitingBytes = bytes;
-    call.hold(-request.length);
+    call.chargeMemory(-request.length);
     call.memory.releaseRequestMemory();
     announceDelay(call);
     const { remainingMs } = call;
@@ -209,14 +209,14 @@ class GatedCall implements CallHandler {
     // Leave a generous margin: the error must reach the client before its deadline, and a call that passes late needs
     // time to run. In a burst, calls also arrive late and thousands of rejections are sent together.
     const marginMs = Math.min(MAX_DEADLINE_MARGIN_MS, remainingMs / 3);
-    this.#deadline = gate.parts.clock.setTimer(remainingMs - marginMs, () =>
-      this.#refuseBecause("has delayed the call until its deadline"),
+    this.#deadlineTimer = gate.parts.clock.setTimer(remainingMs - marginMs, () =>
+      this.#rejectAsRateLimited("has delayed the call until its deadline"),
     );
   }
 
-  #refuseBecause(why: string): void {
+  #rejectAsRateLimited(why: string): void {
     const queue = this.#reservation?.queue ?? null;
-    if (queue !== null) this.refuse(refusalBy(queue, why));
+    if (queue !== null) this.refuse(rateLimitError(queue, why));
   }
 
   #passToHandler(): void {
@@ -224,11 +224,12 @@ class GatedCall implements CallHandler {
     const reservation = this.#reservation;
     const request = this.#takeRequest();
     if (request === null || call.isOver) return this.cancelled();
-    this.#hasPassed = true;
+    this.#isAdmitted = true;
     if (reservation !== null) {
-      if (call.record.delay !== null) call.record.delay.endedMs = this.#route.gate.parts.clock.nowMs();
+      if (call.record.rateLimitDelay !== null)
+        call.record.rateLimitDelay.endedMs = this.#method.gate.parts.clock.nowMs();
       const { onEnded } = call;
-      call.record.onAnswer = (bytes) => reservation.chargeResponseBytes(bytes);
+      call.record.onBytesSent = (bytes) => reservation.chargeResponseBytes(bytes);
       call.onEnded = (status) => {
         reservation.finish();
         onEnded?.(status);
@@ -236,7 +237,7 @@ class GatedCall implements CallHandler {
     }
     try {
       this.#handler.message(request);
-      if (this.#hasEnded) this.#handler.ended();
+      if (this.#isHalfClosed) this.#handler.ended();
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
       call.fail(error);
@@ -247,17 +248,17 @@ class GatedCall implements CallHandler {
   #takeRequest(): Buffer | null {
     const request = this.#request;
     if (request === null) return null;
-    const { gate } = this.#route;
+    const { gate } = this.#method;
     this.#request = null;
-    this.#deadline?.cancel();
-    if (gate.waiting.delete(this)) gate.waitingBytes -= CALL_OVERHEAD_BYTES + request.length;
-    else this.#call.hold(-request.length);
+    this.#deadlineTimer?.cancel();
+    if (gate.waitingCalls.delete(this)) gate.waitingBytes -= CALL_OVERHEAD_BYTES + request.length;
+    else this.#call.chargeMemory(-request.length);
     return request;
   }
 }
 
-function refusalBy({ limit, rate }: RateQueue, why: string): GrpcError {
-  const what = `${limit[rate]} ${UNITS[rate]} per second for ${subjectText(limit)}`;
+function rateLimitError({ limit, rate }: RateQueue, why: string): GrpcError {
+  const what = `${limit[rate]} ${RATE_UNIT_NAMES[rate]} per second for ${describeLimitTarget(limit)}`;
   const text = `the limit of ${what} ${why}: nothing was written or read`;
-  return errorWith("overloaded", STATUS.resourceExhausted, `etcdserver: ${text}`);
+  return grpcErrorWithReason("overloaded", STATUS.resourceExhausted, `etcdserver: ${text}`);
 }

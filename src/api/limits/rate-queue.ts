@@ -12,7 +12,7 @@ import type { Limit, Rate } from "../../engine/kv/limits.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
 
 /** The bucket's capacity, as the time that it takes to fill. */
-const BURST_MS = 200;
+const BURST_WINDOW_MS = 200;
 
 /**
  * A call may overtake one that has waited up to this much longer at another member. Members exchange their queue states
@@ -53,22 +53,22 @@ export type Priority = 0 | 1 | 2;
 
 export interface Waiter {
   /** The number of tokens that the call costs. Null if the cost is the size of its response, which is not known yet. */
-  readonly amount: number | null;
+  readonly tokenCost: number | null;
   readonly priority?: Priority | undefined;
-  readonly sinceMs: number;
+  readonly enqueuedAtMs: number;
   /** Called when the call is admitted, with the amount charged for it. */
-  passed(spent: number): void;
+  onAdmitted(spent: number): void;
 }
 
 /** A member's usage of one rate limit, which it sends periodically to the other members. */
-export interface RateUse {
+export interface RateLimitUsage {
   /** The amount spent since the member's last report. Negative if more was refunded. */
   readonly spent: number;
   /** How long the member's oldest queued call has waited. Absent if its queue is empty. */
   readonly waitedMs?: number | undefined;
 }
 
-export interface QueueMember {
+export interface MemberIdAndClock {
   readonly id: number;
   readonly clock: Clock;
 }
@@ -76,36 +76,36 @@ export interface QueueMember {
 export class RateQueue {
   readonly rate: Rate;
   #limit: Limit;
-  readonly #id: number;
+  readonly #memberId: number;
   readonly #clock: Clock;
   readonly #onReportDue: () => void;
-  #allowance: number;
+  #tokenBalance: number;
   #refilledAtMs: number;
   #pacedUntilMs = 0;
   readonly #waiters = new Set<Waiter>();
   /** The entries of `#waiters`, indexed by priority. */
   readonly #waitersByPriority = [new Set<Waiter>(), new Set<Waiter>(), new Set<Waiter>()] as const;
-  #nextOvertakingMs = -Infinity;
+  #nextPriorityAdmissionAtMs = -Infinity;
   /** The first waiting call of each other member. */
   readonly #remoteWaiters = new Map<number, { readonly sinceMs: number; readonly untilMs: number }>();
   /** Admitted calls whose response size is still unknown, each with the time at which it stops counting. */
   readonly #unknownSizeCalls = new Map<Waiter, number>();
-  #lastAnswerBytes: number | null = null;
+  #lastResponseBytes: number | null = null;
   /** The amount used in each recent second. */
   readonly #usageBySecond = new Map<number, number>();
   #unreportedUsage = 0;
   #hasReportedWaiters = false;
   #timer: Timer | null = null;
-  #isRemoved = false;
+  #isLimitRemoved = false;
 
   /** `onReportDue` is called when there is usage to report to the other members. */
-  constructor(limit: Limit, rate: Rate, { id, clock }: QueueMember, onReportDue: () => void) {
+  constructor(limit: Limit, rate: Rate, { id, clock }: MemberIdAndClock, onReportDue: () => void) {
     this.#limit = limit;
     this.rate = rate;
-    this.#id = id;
+    this.#memberId = id;
     this.#clock = clock;
     this.#onReportDue = onReportDue;
-    this.#allowance = BURST_MS * this.#tokensPerMs;
+    this.#tokenBalance = BURST_WINDOW_MS * this.#tokensPerMs;
     this.#refilledAtMs = clock.nowMs();
   }
 
@@ -114,23 +114,23 @@ export class RateQueue {
   }
 
   /** Applies an updated limit. Changing the rate refills the bucket. null removes the limit and lets all calls pass. */
-  change(limit: Limit | null): void {
+  updateLimit(limit: Limit | null): void {
     const former = this.#limit;
     this.#limit = limit ?? former;
-    this.#isRemoved = limit === null;
+    this.#isLimitRemoved = limit === null;
     if (this.#limit[this.rate] !== former[this.rate] || this.#limit.isDryRun !== former.isDryRun)
-      this.#allowance = BURST_MS * this.#tokensPerMs;
-    this.#wakeIn(0);
+      this.#tokenBalance = BURST_WINDOW_MS * this.#tokensPerMs;
+    this.#scheduleAdmission(0);
   }
 
   /** Returns the milliseconds that the bucket needs to refill by `amount`. */
   refillMsFor(amount: number | null): number {
-    return (amount ?? this.#lastAnswerBytes ?? 0) / this.#tokensPerMs;
+    return (amount ?? this.#lastResponseBytes ?? 0) / this.#tokensPerMs;
   }
 
   /** Returns whether a new call has to wait, or would have to without a dry run. */
   wouldDelay(waiter: Waiter): boolean {
-    return !this.#isRemoved && (this.#waiters.size > 0 || this.#delayOf(waiter) > 0);
+    return !this.#isLimitRemoved && (this.#waiters.size > 0 || this.#msUntilAdmission(waiter) > 0);
   }
 
   /** Returns how many calls wait with the same priority. */
@@ -139,41 +139,41 @@ export class RateQueue {
   }
 
   /** Charges a call and returns the amount. An unknown amount is estimated, and `recordResponseSize` must be called later. */
-  take(waiter: Waiter): number {
-    if (waiter.amount === null)
+  chargeCall(waiter: Waiter): number {
+    if (waiter.tokenCost === null)
       this.#unknownSizeCalls.set(waiter, this.#clock.nowMs() + UNKNOWN_SIZE_TIMEOUT_MS);
-    const amount = waiter.amount ?? this.#lastAnswerBytes ?? 0;
-    this.spend(amount);
+    const amount = waiter.tokenCost ?? this.#lastResponseBytes ?? 0;
+    this.spendTokens(amount);
 
     return amount;
   }
 
   add(waiter: Waiter): void {
     this.#waiters.add(waiter);
-    if (this.#waitersByPriority[waiter.priority ?? 0].add(waiter).size === 1) this.#wakeIn(0);
+    if (this.#waitersByPriority[waiter.priority ?? 0].add(waiter).size === 1) this.#scheduleAdmission(0);
     this.#onReportDue();
   }
 
   remove(waiter: Waiter): void {
     this.#waitersByPriority[waiter.priority ?? 0].delete(waiter);
-    if (this.#waiters.delete(waiter)) this.#wakeIn(0);
+    if (this.#waiters.delete(waiter)) this.#scheduleAdmission(0);
   }
 
   /** Records the actual size of a response, or 0 if there was none. */
   recordResponseSize(waiter: Waiter, bytes: number): void {
-    if (bytes > 0) this.#lastAnswerBytes = bytes;
-    if (this.#unknownSizeCalls.delete(waiter)) this.#wakeIn(0);
+    if (bytes > 0) this.#lastResponseBytes = bytes;
+    if (this.#unknownSizeCalls.delete(waiter)) this.#scheduleAdmission(0);
   }
 
   /** Takes `amount` from the bucket. A negative amount is a refund. */
-  spend(amount: number): void {
-    this.#subtract(amount);
+  spendTokens(amount: number): void {
+    this.#refillAndDeduct(amount);
     this.recordUsage(amount);
     if (amount >= MIN_PACED_CALL_BYTES)
       this.#pacedUntilMs = this.#refilledAtMs + Math.min(MAX_PACING_DELAY_MS, this.refillMsFor(amount) / 2);
     this.#unreportedUsage += amount;
     this.#onReportDue();
-    if (amount < 0) this.#wakeIn(0);
+    if (amount < 0) this.#scheduleAdmission(0);
   }
 
   /** Adds to the usage statistics without draining the bucket, as for a call that passes only because of a dry run. */
@@ -195,32 +195,32 @@ export class RateQueue {
   }
 
   /** Returns the usage to send to the other members, or null if there is nothing new. */
-  report(): RateUse | null {
+  takeUsageReport(): RateLimitUsage | null {
     const [first] = this.#waiters;
     const spent = this.#unreportedUsage;
     if (spent === 0 && first === undefined && !this.#hasReportedWaiters) return null;
     this.#unreportedUsage = 0;
     this.#hasReportedWaiters = first !== undefined;
-    return { spent, waitedMs: first && Math.floor(this.#clock.nowMs() - first.sinceMs) };
+    return { spent, waitedMs: first && Math.floor(this.#clock.nowMs() - first.enqueuedAtMs) };
   }
 
-  receiveReport(member: number, { spent, waitedMs }: RateUse): void {
+  receiveReport(member: number, { spent, waitedMs }: RateLimitUsage): void {
     const nowMs = this.#clock.nowMs();
-    this.#subtract(spent);
+    this.#refillAndDeduct(spent);
     if (waitedMs === undefined) this.#remoteWaiters.delete(member);
     else this.#remoteWaiters.set(member, { sinceMs: nowMs - waitedMs, untilMs: nowMs + REPORT_TTL_MS });
-    this.#wakeIn(0);
+    this.#scheduleAdmission(0);
   }
 
   get #tokensPerMs(): number {
     return (this.#limit[this.rate] ?? 0) / 1000;
   }
 
-  #subtract(amount: number): void {
+  #refillAndDeduct(amount: number): void {
     const nowMs = this.#clock.nowMs();
-    const most = BURST_MS * this.#tokensPerMs;
-    const grown = Math.min(most, this.#allowance + (nowMs - this.#refilledAtMs) * this.#tokensPerMs);
-    this.#allowance = Math.min(most, grown - amount);
+    const most = BURST_WINDOW_MS * this.#tokensPerMs;
+    const grown = Math.min(most, this.#tokenBalance + (nowMs - this.#refilledAtMs) * this.#tokensPerMs);
+    this.#tokenBalance = Math.min(most, grown - amount);
     this.#refilledAtMs = nowMs;
   }
 
@@ -236,21 +236,21 @@ export class RateQueue {
   }
 
   /** Returns how many milliseconds the call at the head of the queue must still wait, assuming that nothing else changes. */
-  #delayOf({ amount, sinceMs }: Waiter): number {
+  #msUntilAdmission({ tokenCost, enqueuedAtMs }: Waiter): number {
     const nowMs = this.#clock.nowMs();
-    this.#subtract(0);
-    const lackMs = this.#leftToOthersMs(nowMs) - this.#allowance / this.#tokensPerMs;
+    this.#refillAndDeduct(0);
+    const lackMs = this.#refillMsReservedForPeers(nowMs) - this.#tokenBalance / this.#tokensPerMs;
     if (lackMs >= 0) return Math.max(1, lackMs);
     if (this.#limit.isDryRun) return 0;
     if (nowMs < this.#pacedUntilMs) return this.#pacedUntilMs - nowMs;
-    const slackMs = this.refillMsFor(amount) > LARGE_CALL_REFILL_MS ? 0 : FAIRNESS_SLACK_MS;
+    const slackMs = this.refillMsFor(tokenCost) > LARGE_CALL_REFILL_MS ? 0 : FAIRNESS_SLACK_MS;
     for (const other of this.#remoteWaiters.values())
-      if (other.untilMs > nowMs && other.sinceMs + slackMs < sinceMs) return other.untilMs - nowMs;
-    if (amount !== null) return 0;
+      if (other.untilMs > nowMs && other.sinceMs + slackMs < enqueuedAtMs) return other.untilMs - nowMs;
+    if (tokenCost !== null) return 0;
     for (const [waiter, untilMs] of this.#unknownSizeCalls)
       if (untilMs <= nowMs) this.#unknownSizeCalls.delete(waiter);
     const [untilMs = nowMs] = this.#unknownSizeCalls.values();
-    return this.#unknownSizeCalls.size < (this.#lastAnswerBytes === null ? 1 : MAX_UNKNOWN_SIZE_CALLS)
+    return this.#unknownSizeCalls.size < (this.#lastResponseBytes === null ? 1 : MAX_UNKNOWN_SIZE_CALLS)
       ? 0
       : untilMs - nowMs;
   }
@@ -259,36 +259,39 @@ export class RateQueue {
    * Returns the tokens, in milliseconds of refill time, to leave for members with lower ids that also have waiting
    * calls. Otherwise all members would spend the same tokens at once, and calls would pass in waves.
    */
-  #leftToOthersMs(nowMs: number): number {
+  #refillMsReservedForPeers(nowMs: number): number {
     let [waiting, lower] = [1, 0];
     for (const [id, { untilMs }] of this.#remoteWaiters) {
       if (untilMs <= nowMs) continue;
       waiting += 1;
-      if (id < this.#id) lower += 1;
+      if (id < this.#memberId) lower += 1;
     }
-    return (BURST_MS * lower) / waiting;
+    return (BURST_WINDOW_MS * lower) / waiting;
   }
 
   /** Schedules the queue to be served. Using a timer keeps handlers from running in the middle of other work. */
-  #wakeIn(delayMs: number): void {
+  #scheduleAdmission(delayMs: number): void {
     this.#timer?.cancel();
-    this.#timer = this.#waiters.size === 0 ? null : this.#clock.setTimer(delayMs, () => this.#serve());
+    this.#timer =
+      this.#waiters.size === 0 ? null : this.#clock.setTimer(delayMs, () => this.#admitWaitingCalls());
   }
 
-  #serve(): void {
+  #admitWaitingCalls(): void {
     for (let [first] = this.#waiters; first !== undefined; [first] = this.#waiters) {
-      const isFree = this.#isRemoved || this.#limit.isDryRun;
+      const isFree = this.#isLimitRemoved || this.#limit.isDryRun;
       const nowMs = this.#clock.nowMs();
       const deletion = this.#nextPriorityDeletion(nowMs);
-      const overtakingMs = deletion === undefined ? Infinity : Math.ceil(this.#nextOvertakingMs - nowMs);
-      const delayMs = isFree ? 0 : Math.min(overtakingMs, this.#delayOf(first));
-      if (delayMs > 0) return this.#wakeIn(delayMs);
+      const overtakingMs =
+        deletion === undefined ? Infinity : Math.ceil(this.#nextPriorityAdmissionAtMs - nowMs);
+      const delayMs = isFree ? 0 : Math.min(overtakingMs, this.#msUntilAdmission(first));
+      if (delayMs > 0) return this.#scheduleAdmission(delayMs);
       const waiter = deletion !== undefined && overtakingMs <= 0 ? deletion : first;
       if (overtakingMs <= 0)
-        this.#nextOvertakingMs = nowMs + 2 * (1 + this.#remoteWaiters.size) * this.refillMsFor(waiter.amount);
+        this.#nextPriorityAdmissionAtMs =
+          nowMs + 2 * (1 + this.#remoteWaiters.size) * this.refillMsFor(waiter.tokenCost);
       this.#waiters.delete(waiter);
       this.#waitersByPriority[waiter.priority ?? 0].delete(waiter);
-      waiter.passed(isFree ? 0 : this.take(waiter));
+      waiter.onAdmitted(isFree ? 0 : this.chargeCall(waiter));
     }
   }
 }

@@ -5,22 +5,22 @@ import { sendUnaryRequest } from "../../net/grpc/client/unary-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { services } from "../../net/wire/definition.ts";
-import type { RateUsageReport, Rates } from "./rates.ts";
+import type { RateUsageReport, MemberRateLimiter } from "./rates.ts";
 import type { Handler } from "../calls/pipeline.ts";
 import type { Outgoing, RatesReport } from "../../net/wire/wire.ts";
 
-const RPC = services.KeyValueStore.ReportRates;
+const REPORT_RATES_RPC = services.KeyValueStore.ReportRates;
 
 /**
  * The most unanswered usage reports per member. A paused member would later charge its whole backlog to its token
  * buckets at once, and delay calls needlessly.
  */
-const MAX_UNANSWERED = 10;
+const MAX_IN_FLIGHT_REPORTS = 10;
 const TIMEOUT_MS = 30_000;
 
 interface Peer {
   readonly client: RpcClient<"KeyValueStore">;
-  unanswered: number;
+  inFlightReportCount: number;
 }
 
 export interface ReportsParts {
@@ -28,7 +28,7 @@ export interface ReportsParts {
   readonly id: number;
   readonly dialer: Dialer;
   /** Returns the other members, with the addresses at which they are called. */
-  readonly others: () => readonly PeerAddress[];
+  readonly otherMembers: () => readonly PeerAddress[];
 }
 
 export class RateReports {
@@ -43,25 +43,35 @@ export class RateReports {
 
   broadcast(uses: readonly RateUsageReport[]): void {
     if (this.#isClosed) return;
-    const { clusterId, id, dialer, others } = this.#parts;
-    const message = RPC.frameRequest({ clusterId, from: id, uses } satisfies Outgoing<RatesReport>);
-    const members = others();
-    this.#keepOnly(members);
+    const { clusterId, id, dialer, otherMembers } = this.#parts;
+    const message = REPORT_RATES_RPC.frameRequest({
+      clusterId,
+      from: id,
+      uses,
+    } satisfies Outgoing<RatesReport>);
+    const members = otherMembers();
+    this.#disconnectAllExcept(members);
     for (const { id: to, address } of members) {
       const peer = this.#peers.get(to) ?? {
         client: new RpcClient("KeyValueStore", address, dialer.to({ clusterId, id: to })),
-        unanswered: 0,
+        inFlightReportCount: 0,
       };
       this.#peers.set(to, peer);
-      if (peer.unanswered === MAX_UNANSWERED) continue;
-      peer.unanswered += 1;
+      if (peer.inFlightReportCount === MAX_IN_FLIGHT_REPORTS) continue;
+      peer.inFlightReportCount += 1;
       const options = { timeoutMs: TIMEOUT_MS, hidesTimeout: true };
-      sendUnaryRequest(peer.client.grpc, RPC.path, message, options, () => (peer.unanswered -= 1));
+      sendUnaryRequest(
+        peer.client.grpc,
+        REPORT_RATES_RPC.path,
+        message,
+        options,
+        () => (peer.inFlightReportCount -= 1),
+      );
     }
   }
 
   /** Returns the handler for the reports of the other members. */
-  handler(rates: Rates): Handler<RatesReport> {
+  handler(rates: MemberRateLimiter): Handler<RatesReport> {
     return async ({ clusterId, from, uses }) => {
       if (clusterId !== this.#parts.clusterId)
         throw new GrpcError(STATUS.failedPrecondition, "this server belongs to another cluster");
@@ -75,10 +85,10 @@ export class RateReports {
 
   close(): void {
     this.#isClosed = true;
-    this.#keepOnly([]);
+    this.#disconnectAllExcept([]);
   }
 
-  #keepOnly(members: readonly PeerAddress[]): void {
+  #disconnectAllExcept(members: readonly PeerAddress[]): void {
     for (const [id, { client }] of this.#peers) {
       if (members.some((each) => each.id === id && each.address === client.address)) continue;
       client.close();

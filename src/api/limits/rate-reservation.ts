@@ -3,30 +3,30 @@ import type { Clock } from "../../base/clock.ts";
 import type { LimitTally } from "./limit-tally.ts";
 import type { RateQueue, Waiter } from "./rate-queue.ts";
 
-export interface Charge extends Pick<Waiter, "amount" | "priority"> {
+export interface RateLimitCharge extends Pick<Waiter, "tokenCost" | "priority"> {
   readonly queue: RateQueue;
 }
 
-interface QueuedCharge extends Waiter, Charge {
-  spent: number;
+interface QueuedCharge extends Waiter, RateLimitCharge {
+  spentTokens: number;
 }
 
 interface ReservationParts {
   readonly clock: Clock;
-  readonly tally: Pick<LimitTally, "reached" | "logQueueOverflow">;
+  readonly tally: Pick<LimitTally, "recordHit" | "logQueueOverflow">;
 }
 
 export class RateReservation {
-  readonly #remainingCharges: Charge[];
+  readonly #remainingCharges: RateLimitCharge[];
   readonly #parts: ReservationParts;
   readonly #paidCharges: QueuedCharge[] = [];
   /** The dry-run limits that would have delayed the call, and still need its response size for their statistics. */
   readonly #dryRunQueues: RateQueue[] = [];
   #queuedCharge: QueuedCharge | null = null;
-  #answerBytes = 0;
+  #responseBytes = 0;
   #isFinished = false;
 
-  constructor(charges: Charge[], parts: ReservationParts) {
+  constructor(charges: RateLimitCharge[], parts: ReservationParts) {
     this.#remainingCharges = charges;
     this.#parts = parts;
   }
@@ -45,39 +45,39 @@ export class RateReservation {
    * Charges the call to each of its rate limits. Returns true if it may run now. Otherwise it is queued, and `onPassed`
    * runs once it is admitted.
    */
-  enter(onPassed: () => void): boolean {
+  acquireOrEnqueue(onPassed: () => void): boolean {
     for (
       let charge = this.#remainingCharges.shift();
       charge !== undefined;
       charge = this.#remainingCharges.shift()
     ) {
-      const { queue, amount, priority } = charge;
-      const place: QueuedCharge = {
+      const { queue, tokenCost, priority } = charge;
+      const queuedCharge: QueuedCharge = {
         queue,
-        amount,
+        tokenCost,
         priority,
-        sinceMs: this.#parts.clock.nowMs(),
-        spent: 0,
-        passed: (spent) => {
-          place.spent = spent;
-          this.#paidCharges.push(place);
+        enqueuedAtMs: this.#parts.clock.nowMs(),
+        spentTokens: 0,
+        onAdmitted: (spent) => {
+          queuedCharge.spentTokens = spent;
+          this.#paidCharges.push(queuedCharge);
           this.#queuedCharge = null;
-          if (this.enter(onPassed)) onPassed();
+          if (this.acquireOrEnqueue(onPassed)) onPassed();
         },
       };
-      if (!queue.wouldDelay(place)) {
-        place.spent = queue.take(place);
-        this.#paidCharges.push(place);
+      if (!queue.wouldDelay(queuedCharge)) {
+        queuedCharge.spentTokens = queue.chargeCall(queuedCharge);
+        this.#paidCharges.push(queuedCharge);
         continue;
       }
-      this.#parts.tally.reached(queue.limit, queue.rate);
+      this.#parts.tally.recordHit(queue.limit, queue.rate);
       if (queue.limit.isDryRun) {
-        if (amount === null) this.#dryRunQueues.push(queue);
-        else queue.recordUsage(amount);
+        if (tokenCost === null) this.#dryRunQueues.push(queue);
+        else queue.recordUsage(tokenCost);
         continue;
       }
-      this.#queuedCharge = place;
-      queue.add(place);
+      this.#queuedCharge = queuedCharge;
+      queue.add(queuedCharge);
       return false;
     }
     return true;
@@ -90,23 +90,24 @@ export class RateReservation {
   }
 
   /** Removes a call that will not be served from its queue, and refunds its charges. */
-  leave(): void {
+  cancelAndRefund(): void {
     this.#queuedCharge?.queue.remove(this.#queuedCharge);
     this.#queuedCharge = null;
-    for (const place of this.#paidCharges.splice(0)) {
-      place.queue.spend(-place.spent);
-      place.queue.recordResponseSize(place, 0);
+    for (const charge of this.#paidCharges.splice(0)) {
+      charge.queue.spendTokens(-charge.spentTokens);
+      charge.queue.recordResponseSize(charge, 0);
     }
   }
 
   /** Charges for response bytes. A negative count refunds bytes that the client never read. */
   chargeResponseBytes(bytes: number): void {
-    this.#answerBytes += bytes;
+    this.#responseBytes += bytes;
     for (const queue of this.#dryRunQueues) queue.recordUsage(bytes);
-    for (const place of this.#paidCharges) {
-      if (place.amount !== null || (this.#answerBytes <= place.spent && !this.#isFinished)) continue;
-      place.queue.spend(this.#answerBytes - place.spent);
-      place.spent = this.#answerBytes;
+    for (const charge of this.#paidCharges) {
+      if (charge.tokenCost !== null || (this.#responseBytes <= charge.spentTokens && !this.#isFinished))
+        continue;
+      charge.queue.spendTokens(this.#responseBytes - charge.spentTokens);
+      charge.spentTokens = this.#responseBytes;
     }
   }
 
@@ -114,7 +115,7 @@ export class RateReservation {
   finish(): void {
     this.#isFinished = true;
     this.chargeResponseBytes(0);
-    for (const place of this.#paidCharges)
-      if (place.amount === null) place.queue.recordResponseSize(place, this.#answerBytes);
+    for (const charge of this.#paidCharges)
+      if (charge.tokenCost === null) charge.queue.recordResponseSize(charge, this.#responseBytes);
   }
 }

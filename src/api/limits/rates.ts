@@ -2,23 +2,23 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import { keysWithPrefix, type KeyRange } from "../../engine/kv/key-range.ts";
 import { RATES, subjectId, type Limit, type Rate } from "../../engine/kv/limits.ts";
-import { amountOf, type RequestCost, isWriteRate } from "./request-cost.ts";
+import { tokensForRequest, type RequestCost, isWriteRate } from "./request-cost.ts";
 import type { LimitTally } from "./limit-tally.ts";
-import { RateReservation, type Charge } from "./rate-reservation.ts";
-import { RateQueue, type QueueMember, type RateUse } from "./rate-queue.ts";
+import { RateReservation, type RateLimitCharge } from "./rate-reservation.ts";
+import { RateQueue, type MemberIdAndClock, type RateLimitUsage } from "./rate-queue.ts";
 
 /** The minimum interval between usage reports to the other members. A member without rate-limited calls sends none. */
 const REPORT_INTERVAL_MS = 50;
 
-export interface RateUsageReport extends RateUse {
+export interface RateUsageReport extends RateLimitUsage {
   /** Identifies the rate limit: its measure, such as "writesPerSecond", and its user or prefix. */
   readonly name: ByteString;
 }
 
-export interface RatesParts extends QueueMember {
-  readonly tally: Pick<LimitTally, "reached" | "logQueueOverflow">;
+export interface RatesParts extends MemberIdAndClock {
+  readonly tally: Pick<LimitTally, "recordHit" | "logQueueOverflow">;
   /** Sends this member's rate limit usage to the other members. Delivery is not guaranteed. */
-  readonly tell: (uses: readonly RateUsageReport[]) => void;
+  readonly broadcastUsage: (uses: readonly RateUsageReport[]) => void;
 }
 
 interface ScopedQueue {
@@ -27,16 +27,16 @@ interface ScopedQueue {
   readonly range: KeyRange | null;
 }
 
-function nameOf(limit: Limit, rate: Rate): ByteString {
+function rateLimitId(limit: Limit, rate: Rate): ByteString {
   return `${rate} ${subjectId(limit)}`;
 }
 
-export class Rates {
+export class MemberRateLimiter {
   /** Whether no rate limit is configured. */
   isEmpty = true;
   readonly #parts: RatesParts;
   #limits: readonly Limit[] = [];
-  #byName = new Map<ByteString, ScopedQueue>();
+  #queuesByLimitId = new Map<ByteString, ScopedQueue>();
   #isReportDue = false;
   #reportedAtMs = -Infinity;
 
@@ -47,66 +47,71 @@ export class Rates {
   /** Updates the queues to match the limits that this member has applied. */
   setLimits(limits: readonly Limit[]): void {
     if (limits === this.#limits) return;
-    const former = this.#byName;
+    const former = this.#queuesByLimitId;
     this.#limits = limits;
-    this.#byName = new Map();
+    this.#queuesByLimitId = new Map();
     for (const limit of limits) {
       const range = limit.scope === "prefix" ? keysWithPrefix(limit.name) : null;
       for (const rate of RATES.filter((each) => limit[each] !== undefined)) {
-        const name = nameOf(limit, rate);
+        const name = rateLimitId(limit, rate);
         const queue =
-          former.get(name)?.queue ?? new RateQueue(limit, rate, this.#parts, () => this.#reportSoon());
-        queue.change(limit);
-        this.#byName.set(name, { queue, range });
+          former.get(name)?.queue ??
+          new RateQueue(limit, rate, this.#parts, () => this.#scheduleUsageReport());
+        queue.updateLimit(limit);
+        this.#queuesByLimitId.set(name, { queue, range });
       }
     }
-    for (const [name, { queue }] of former) if (!this.#byName.has(name)) queue.change(null);
-    this.isEmpty = this.#byName.size === 0;
+    for (const [name, { queue }] of former) if (!this.#queuesByLimitId.has(name)) queue.updateLimit(null);
+    this.isEmpty = this.#queuesByLimitId.size === 0;
   }
 
   /**
    * Returns a reservation for the rate limits that apply to a call, or null if none does. Calls `userOf` only for
    * per-user limits.
    */
-  reservationOf(requestCost: RequestCost, userOf: () => ByteString): RateReservation | null {
-    const charges: Charge[] = [];
+  createReservation(requestCost: RequestCost, userOf: () => ByteString): RateReservation | null {
+    const charges: RateLimitCharge[] = [];
     let user: ByteString | undefined;
-    for (const { queue, range } of this.#byName.values()) {
+    for (const { queue, range } of this.#queuesByLimitId.values()) {
       if (range === null && queue.limit.name !== (user ??= userOf())) continue;
-      const amount = amountOf(requestCost, queue.rate, range);
+      const amount = tokensForRequest(requestCost, queue.rate, range);
       if (amount !== 0)
-        charges.push({ queue, amount, priority: isWriteRate(queue.rate) ? requestCost.priority : 0 });
+        charges.push({
+          queue,
+          tokenCost: amount,
+          priority: isWriteRate(queue.rate) ? requestCost.priority : 0,
+        });
     }
     if (charges.length === 0) return null;
     // Queue at the tightest limit first, so that a flood waiting there does not drain limits shared with other clients.
-    charges.sort((a, b) => b.queue.refillMsFor(b.amount) - a.queue.refillMsFor(a.amount));
+    charges.sort((a, b) => b.queue.refillMsFor(b.tokenCost) - a.queue.refillMsFor(a.tokenCost));
     return new RateReservation(charges, this.#parts);
   }
 
   /** Returns this member's usage per second of a rate limit, or null if that limit does not exist. */
-  useOf(limit: Limit, rate: Rate): number | null {
-    return this.#byName.get(nameOf(limit, rate))?.queue.usagePerSecond ?? null;
+  usagePerSecond(limit: Limit, rate: Rate): number | null {
+    return this.#queuesByLimitId.get(rateLimitId(limit, rate))?.queue.usagePerSecond ?? null;
   }
 
   /** Charges another member's reported usage to the local token buckets. */
   receiveReport(member: number, uses: readonly RateUsageReport[]): void {
-    for (const use of uses) this.#byName.get(use.name)?.queue.receiveReport(member, use);
+    for (const use of uses) this.#queuesByLimitId.get(use.name)?.queue.receiveReport(member, use);
   }
 
-  #reportSoon(): void {
-    const { clock, tell } = this.#parts;
+  #scheduleUsageReport(): void {
+    const { clock, broadcastUsage } = this.#parts;
     if (this.#isReportDue) return;
     this.#isReportDue = true;
     clock.setTimer(Math.max(0, this.#reportedAtMs + REPORT_INTERVAL_MS - clock.nowMs()), () => {
       this.#isReportDue = false;
-      const uses = [...this.#byName].flatMap(([name, { queue }]) => {
-        const use = queue.report();
+      const uses = [...this.#queuesByLimitId].flatMap(([name, { queue }]) => {
+        const use = queue.takeUsageReport();
         return use === null ? [] : [{ ...use, name }];
       });
       if (uses.length === 0) return;
       this.#reportedAtMs = clock.nowMs();
-      this.#reportSoon();
-      tell(uses);
+      this.#scheduleUsageReport();
+      broadcastUsage(uses);
     });
   }
 }

@@ -29,19 +29,26 @@ type Store = StateReader["store"];
  * Health check keys, whose reads are exempt from rate limits while the key is missing. `etcdctl endpoint health` reads
  * "health", and Kubernetes reads "/registry/health"; a delay would fail these checks.
  */
-const HEALTH_KEY = /(?:^|\/)health$/;
+const HEALTH_CHECK_KEY_PATTERN = /(?:^|\/)health$/;
 
 /**
  * Returns a call's charge against one rate limit, or null if that depends on its response size. `within` is the limit's
  * key range, or null for a per-user limit.
  */
-export function amountOf({ branches }: RequestCost, rate: Rate, within: KeyRange | null): number | null {
+export function tokensForRequest(
+  { branches }: RequestCost,
+  rate: Rate,
+  within: KeyRange | null,
+): number | null {
   const isOfCalls = rate === "writesPerSecond" || rate === "readsPerSecond";
   let most = 0;
   for (const branch of branches) {
     let sum = 0;
     for (const { isWrite, range, bytes } of branch) {
-      if (isWrite !== isWriteRate(rate) || (within !== null && (range === null || !overlap(range, within))))
+      if (
+        isWrite !== isWriteRate(rate) ||
+        (within !== null && (range === null || !rangesOverlap(range, within)))
+      )
         continue;
       const amount = isOfCalls ? 1 : bytes;
       if (amount === null) return null;
@@ -56,7 +63,7 @@ export function isWriteRate(rate: Rate): boolean {
   return rate === "writesPerSecond" || rate === "writeBytesPerSecond";
 }
 
-function overlap(a: KeyRange, b: KeyRange): boolean {
+function rangesOverlap(a: KeyRange, b: KeyRange): boolean {
   return (a.end === null || b.start < a.end) && (b.end === null || a.start < b.end);
 }
 
@@ -77,19 +84,19 @@ export function requestCostOf(
       ]),
     };
   const isOfRange = operation.kind === "delete" && onlyKeyOf(operation.range) === null;
-  const isDeletion = contains(operation, "delete") && !contains(operation, "put");
-  return { branches: branchesOf(operation, store), priority: isOfRange ? 2 : isDeletion ? 1 : 0 };
+  const isDeletion = containsOperationKind(operation, "delete") && !containsOperationKind(operation, "put");
+  return { branches: accessesByBranch(operation, store), priority: isOfRange ? 2 : isDeletion ? 1 : 0 };
 }
 
-function contains(operation: KvOperation, kind: KvOperation["kind"]): boolean {
+function containsOperationKind(operation: KvOperation, kind: KvOperation["kind"]): boolean {
   if (operation.kind !== "transaction") return operation.kind === kind;
-  return [...operation.success, ...operation.failure].some((each) => contains(each, kind));
+  return [...operation.success, ...operation.failure].some((each) => containsOperationKind(each, kind));
 }
 
-function branchesOf(operation: KvOperation, store: Store): RequestCost["branches"] {
-  if (operation.kind !== "transaction") return [accessesOf(operation, store)];
-  const success = operation.success.flatMap((each) => accessesOf(each, store));
-  const failure = operation.failure.flatMap((each) => accessesOf(each, store));
+function accessesByBranch(operation: KvOperation, store: Store): RequestCost["branches"] {
+  if (operation.kind !== "transaction") return [listChargedAccesses(operation, store)];
+  const success = operation.success.flatMap((each) => listChargedAccesses(each, store));
+  const failure = operation.failure.flatMap((each) => listChargedAccesses(each, store));
   // Do not charge single-key reads in the failure branch: Kubernetes' "put, or else get" must not wait behind a flood
   // of lists.
   if (success.some(({ isWrite }) => isWrite))
@@ -102,20 +109,20 @@ function branchesOf(operation: KvOperation, store: Store): RequestCost["branches
 }
 
 /** Returns an operation's reads and writes, including both branches of a nested transaction. */
-function accessesOf(operation: KvOperation, store: Store): ChargedAccess[] {
+function listChargedAccesses(operation: KvOperation, store: Store): ChargedAccess[] {
   if (operation.kind === "transaction")
-    return [...operation.success, ...operation.failure].flatMap((each) => accessesOf(each, store));
+    return [...operation.success, ...operation.failure].flatMap((each) => listChargedAccesses(each, store));
   if (operation.kind === "put") {
     const { key, value } = operation;
-    const bytes = value === null ? sizeOf(key, store) : key.length + value.length;
+    const bytes = value === null ? storedKeyValueBytes(key, store) : key.length + value.length;
     return [{ isWrite: true, range: singleKey(key), bytes }];
   }
   const { range } = operation;
   if (operation.kind === "delete") return [{ isWrite: true, range, bytes: range.start.length }];
   const key = onlyKeyOf(range);
   if (key === null || operation.revision > 0) return [rangeRead(range)];
-  if (HEALTH_KEY.test(key) && sizeOf(key, store) === key.length) return [];
-  const bytes = operation.keysOnly || operation.countOnly ? key.length : sizeOf(key, store);
+  if (HEALTH_CHECK_KEY_PATTERN.test(key) && storedKeyValueBytes(key, store) === key.length) return [];
+  const bytes = operation.keysOnly || operation.countOnly ? key.length : storedKeyValueBytes(key, store);
   return [{ isWrite: false, range, bytes }];
 }
 
@@ -123,6 +130,6 @@ function rangeRead(range: KeyRange): ChargedAccess {
   return { isWrite: false, range, bytes: null };
 }
 
-function sizeOf(key: ByteString, store: Store): number {
+function storedKeyValueBytes(key: ByteString, store: Store): number {
   return key.length + (store.get(key)?.valueLength ?? 0);
 }

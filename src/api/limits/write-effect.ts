@@ -13,63 +13,67 @@ import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
 import { possiblePuts } from "../../engine/kv/commands/declarations.ts";
 
 /** At most this many deleted keys are credited to one write, because scanning more would stall the leader. */
-const MAX_CREDITED_KEYS = 10_000;
+const MAX_COUNTED_DELETED_KEYS = 10_000;
 /** The most steps spent predicting which branch a transaction takes. Beyond that, both branches count against the quota. */
-const MAX_STEPS = 4;
+const MAX_BRANCH_PREDICTION_STEPS = 4;
 
-export type Growth = Record<Quota, number>;
+export type QuotaUsageDelta = Record<Quota, number>;
 
-export interface Effect {
+export interface WriteEffect {
   /** Maps each key that is put to the size of that key plus its value. */
-  readonly puts: Map<ByteString, number>;
-  readonly deletes: KeyRange[];
-  readonly compared: KeyRange[];
+  readonly putBytesByKey: Map<ByteString, number>;
+  readonly deletedRanges: KeyRange[];
+  readonly comparedRanges: KeyRange[];
 }
 
 /** Returns every key that a command may put, delete or compare, whichever transaction branches run. */
-export function possibleEffect(command: Command): Effect {
-  if (command.kind === "operation") return effectOf([command.operation]);
-  const effect = effectOf([]);
+export function effectOfAllBranches(command: Command): WriteEffect {
+  if (command.kind === "operation") return collectWriteEffect([command.operation]);
+  const effect = collectWriteEffect([]);
   for (const put of possiblePuts(command)) {
     const value = put.valueBytes ?? put.value;
-    if (value !== null) effect.puts.set(put.key, put.key.length + value.length);
+    if (value !== null) effect.putBytesByKey.set(put.key, put.key.length + value.length);
   }
   return effect;
 }
 
 /** Returns the effect of the branches that would run now. */
-export function likelyEffect(store: StoreReader, command: Command, possible: Effect): Effect {
+export function effectOfPredictedBranch(
+  store: StoreReader,
+  command: Command,
+  possible: WriteEffect,
+): WriteEffect {
   if (command.kind !== "operation" || command.operation.kind !== "transaction") return possible;
-  const run = { store, pace: store.newPace(), revision: store.revision, maxResultKeys: Infinity };
+  const run = { store, pace: store.newWorkBudget(), revision: store.revision, maxResultKeys: Infinity };
   const steps = chosenOperations(run, command.operation);
   try {
-    for (let count = 0; count < MAX_STEPS; count++) {
+    for (let count = 0; count < MAX_BRANCH_PREDICTION_STEPS; count++) {
       const step = steps.next();
-      if (step.done === true) return effectOf(step.value);
+      if (step.done === true) return collectWriteEffect(step.value);
     }
   } catch (error) {
     if (!(error instanceof DamagedValue)) throw error;
   }
   // The branch is unknown, so give no credit for deletions or shrunken values.
   const puts = Array.from(
-    possible.puts,
-    ([key, bytes]) => [key, Math.max(bytes, bytesOf(store, key))] as const,
+    possible.putBytesByKey,
+    ([key, bytes]) => [key, Math.max(bytes, storedKeyValueBytes(store, key))] as const,
   );
-  return { ...possible, puts: new Map(puts), deletes: [] };
+  return { ...possible, putBytesByKey: new Map(puts), deletedRanges: [] };
 }
 
-function effectOf(
+function collectWriteEffect(
   operations: readonly KvOperation[],
-  effect: Effect = { puts: new Map(), deletes: [], compared: [] },
-): Effect {
+  effect: WriteEffect = { putBytesByKey: new Map(), deletedRanges: [], comparedRanges: [] },
+): WriteEffect {
   for (const operation of operations) {
-    if (operation.kind === "delete") effect.deletes.push(operation.range);
+    if (operation.kind === "delete") effect.deletedRanges.push(operation.range);
     else if (operation.kind === "put" && operation.value !== null) {
       const { key, value } = operation;
-      effect.puts.set(key, Math.max(effect.puts.get(key) ?? 0, key.length + value.length));
+      effect.putBytesByKey.set(key, Math.max(effect.putBytesByKey.get(key) ?? 0, key.length + value.length));
     } else if (operation.kind === "transaction") {
-      for (const { range } of operation.compare) effect.compared.push(range);
-      effectOf([...operation.success, ...operation.failure], effect);
+      for (const { range } of operation.compare) effect.comparedRanges.push(range);
+      collectWriteEffect([...operation.success, ...operation.failure], effect);
     }
   }
   return effect;
@@ -79,12 +83,12 @@ function effectOf(
 export function grossGrowth(
   store: StoreReader,
   prefix: ByteString,
-  puts: Effect["puts"],
-  sum: Growth = { keys: 0, bytes: 0 },
-): Growth {
+  puts: WriteEffect["putBytesByKey"],
+  sum: QuotaUsageDelta = { keys: 0, bytes: 0 },
+): QuotaUsageDelta {
   for (const [key, bytes] of puts) {
     if (!key.startsWith(prefix)) continue;
-    const present = bytesOf(store, key);
+    const present = storedKeyValueBytes(store, key);
     sum.keys += Number(present === 0);
     sum.bytes += Math.max(0, bytes - present);
   }
@@ -92,17 +96,23 @@ export function grossGrowth(
 }
 
 /** Returns the keys and bytes that the puts would add under a prefix if none of their keys existed. */
-export function growthIfAllKeysNew(prefix: ByteString, effects: readonly Effect[]): Growth {
-  const puts = effects.flatMap((effect) => [...effect.puts]).filter(([key]) => key.startsWith(prefix));
+export function growthIfAllKeysNew(prefix: ByteString, effects: readonly WriteEffect[]): QuotaUsageDelta {
+  const puts = effects
+    .flatMap((effect) => [...effect.putBytesByKey])
+    .filter(([key]) => key.startsWith(prefix));
   return { keys: puts.length, bytes: puts.reduce((sum, [, bytes]) => sum + bytes, 0) };
 }
 
 /** Returns the keys and bytes that a write adds under a prefix, minus those that it frees. */
-export function netGrowth(store: StoreReader, prefix: ByteString, { puts, deletes }: Effect): Growth {
-  const after = new Map(puts);
+export function netGrowth(
+  store: StoreReader,
+  prefix: ByteString,
+  { putBytesByKey, deletedRanges }: WriteEffect,
+): QuotaUsageDelta {
+  const after = new Map(putBytesByKey);
   const within = keysWithPrefix(prefix);
-  let left = MAX_CREDITED_KEYS;
-  for (const range of deletes) {
+  let left = MAX_COUNTED_DELETED_KEYS;
+  for (const range of deletedRanges) {
     const start = range.start > within.start ? range.start : within.start;
     const end =
       range.end === null || (within.end !== null && within.end < range.end) ? within.end : range.end;
@@ -115,7 +125,7 @@ export function netGrowth(store: StoreReader, prefix: ByteString, { puts, delete
   const sum = { keys: 0, bytes: 0 };
   for (const [key, bytes] of after) {
     if (!key.startsWith(prefix)) continue;
-    const present = bytesOf(store, key);
+    const present = storedKeyValueBytes(store, key);
     sum.keys += Number(bytes > 0) - Number(present > 0);
     sum.bytes += bytes - present;
   }
@@ -123,7 +133,7 @@ export function netGrowth(store: StoreReader, prefix: ByteString, { puts, delete
 }
 
 /** Returns the size of a key and its value. 0 means that the key is missing, because no key is empty. */
-function bytesOf(store: StoreReader, key: ByteString): number {
-  const id = store.idAt(key, store.revision);
-  return id === null ? 0 : key.length + store.numberOf(id, "valueLength");
+function storedKeyValueBytes(store: StoreReader, key: ByteString): number {
+  const id = store.versionIdAt(key, store.revision);
+  return id === null ? 0 : key.length + store.numericField(id, "valueLength");
 }

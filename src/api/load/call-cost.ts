@@ -7,11 +7,11 @@ import { STATUS } from "../../net/grpc/status.ts";
 import { METHODS } from "../../net/methods.ts";
 import { LoadCounters } from "./load-counters.ts";
 import type { FinishedCall } from "./finished-calls.ts";
-import { commonLength } from "./prefix-table.ts";
-import { MAX_USES, type KeyUse } from "./key-uses.ts";
+import { commonKeyPrefixLength } from "./prefix-table.ts";
+import { MAX_SUMMARIZED_OPERATIONS, type KeyOperationSummary } from "./key-uses.ts";
 
 /** The weights for estimating a call's cost. One unit is roughly a microsecond of one member's time. */
-export const COST = {
+export const COST_WEIGHTS = {
   call: 10,
   /** The cost of each write, which every member logs and applies. */
   write: 20,
@@ -24,7 +24,7 @@ export const COST = {
   watch: 1,
 } as const;
 
-export function loadOfCall(finished: FinishedCall, uses: readonly KeyUse[]): LoadCounters {
+export function loadOfCall(finished: FinishedCall, uses: readonly KeyOperationSummary[]): LoadCounters {
   const { kind, call, status, hasFailed } = finished;
   const row = METHODS.get(finished.path);
   const load = new LoadCounters();
@@ -40,15 +40,18 @@ export function loadOfCall(finished: FinishedCall, uses: readonly KeyUse[]): Loa
   // Cancellation is the normal end of a stream, so it does not count as an error.
   if (hasFailed && !(isLongLived && status === STATUS.cancelled)) load.errors = 1;
   if (!hasFailed) for (const use of uses) if (use.kind === "write") load.writes += 1;
-  if (uses.length === MAX_USES) {
-    load.writes *= load.bytesIn / (bytesOf(uses) + 2 * MAX_USES);
+  if (uses.length === MAX_SUMMARIZED_OPERATIONS) {
+    load.writes *= load.bytesIn / (totalRequestBytes(uses) + 2 * MAX_SUMMARIZED_OPERATIONS);
     load.isEstimate = true;
   }
   load.cost =
-    (kind === "events" ? COST.event : COST.call) +
-    COST.write * load.writes +
-    COST.byteIn * load.bytesIn +
-    Math.max(COST.byteOut * load.bytesOut, kind === "call" ? COST.step * call.record.steps : 0);
+    (kind === "events" ? COST_WEIGHTS.event : COST_WEIGHTS.call) +
+    COST_WEIGHTS.write * load.writes +
+    COST_WEIGHTS.byteIn * load.bytesIn +
+    Math.max(
+      COST_WEIGHTS.byteOut * load.bytesOut,
+      kind === "call" ? COST_WEIGHTS.step * call.record.yieldCount : 0,
+    );
   return load;
 }
 
@@ -58,17 +61,18 @@ export function loadOfCall(finished: FinishedCall, uses: readonly KeyUse[]): Loa
  */
 export function loadByPrefix(
   load: LoadCounters,
-  uses: readonly KeyUse[],
+  uses: readonly KeyOperationSummary[],
 ): readonly (readonly [ByteString, LoadCounters])[] {
-  const operations = uses.some(isOperation) ? uses.filter(isOperation) : uses;
-  if (operations.length <= 1) return operations.map((use) => [keyPrefixOfUse(use), load]);
-  const inDirectory = Map.groupBy(operations, directoryOf);
+  const operations = uses.some(isNotComparison) ? uses.filter(isNotComparison) : uses;
+  if (operations.length <= 1) return operations.map((use) => [accessedKeyPrefix(use), load]);
+  const inDirectory = Map.groupBy(operations, twoLevelKeyPrefix);
   const writes = operations.filter(({ kind }) => kind === "write").length;
   const reads = operations.length - writes;
-  const bytes = bytesOf(operations) + operations.length;
-  const answerCost = load.cost - COST.write * load.writes - COST.byteIn * load.bytesIn - COST.call;
+  const bytes = totalRequestBytes(operations) + operations.length;
+  const answerCost =
+    load.cost - COST_WEIGHTS.write * load.writes - COST_WEIGHTS.byteIn * load.bytesIn - COST_WEIGHTS.call;
   return operations.map((use) => {
-    const part = 1 / (inDirectory.get(directoryOf(use))?.length ?? 1);
+    const part = 1 / (inDirectory.get(twoLevelKeyPrefix(use))?.length ?? 1);
     const isWrite = use.kind === "write";
     const ofAnswer = reads === 0 ? 1 / writes : Number(!isWrite) / reads;
     const share = new LoadCounters();
@@ -79,34 +83,34 @@ export function loadByPrefix(
     share.bytesIn = (load.bytesIn * (use.bytes + 1)) / bytes;
     share.bytesOut = load.bytesOut * ofAnswer;
     share.cost =
-      COST.call / operations.length +
-      COST.write * share.writes +
-      COST.byteIn * share.bytesIn +
+      COST_WEIGHTS.call / operations.length +
+      COST_WEIGHTS.write * share.writes +
+      COST_WEIGHTS.byteIn * share.bytesIn +
       answerCost * ofAnswer;
     share.isEstimate = load.isEstimate;
-    return [keyPrefixOfUse(use), share];
+    return [accessedKeyPrefix(use), share];
   });
 }
 
 /** Returns the prefix that all keys in the operation's range share. */
-export function keyPrefixOfUse({ key, rangeEnd }: KeyUse): ByteString {
+export function accessedKeyPrefix({ key, rangeEnd }: KeyOperationSummary): ByteString {
   if (rangeEnd === "") return key;
   if (rangeEnd === "\0") return "";
-  const length = commonLength(key, rangeEnd);
+  const length = commonKeyPrefixLength(key, rangeEnd);
   // Recognise a prefix scan by its end: "/a0" ends the prefix "/a/", even when a later page starts at another key.
   const endsPrefix =
     rangeEnd.length === length + 1 && rangeEnd.charCodeAt(length) === key.charCodeAt(length) + 1;
   return key.slice(0, endsPrefix ? length + 1 : length);
 }
 
-function isOperation({ kind }: KeyUse): boolean {
+function isNotComparison({ kind }: KeyOperationSummary): boolean {
   return kind !== "compare";
 }
 
-function bytesOf(uses: readonly KeyUse[]): number {
+function totalRequestBytes(uses: readonly KeyOperationSummary[]): number {
   return uses.reduce((sum, { bytes }) => sum + bytes, 0);
 }
 
-function directoryOf({ key }: KeyUse): ByteString {
+function twoLevelKeyPrefix({ key }: KeyOperationSummary): ByteString {
   return /^\/?(?:[^/]*\/){0,2}/.exec(key)?.[0] ?? "";
 }

@@ -5,7 +5,7 @@ import type { LogFields } from "../../base/observability/log-line.ts";
 import { isDebugLogged, type Logger } from "../../base/observability/logger.ts";
 import { SlowLog } from "../../base/observability/slow-log.ts";
 import type { Clock } from "../../base/clock.ts";
-import { pathsWhere, RPC } from "../../net/methods.ts";
+import { methodPathsWhere, RPC } from "../../net/methods.ts";
 import { MAX_EAGER_ENCODE_BYTES } from "../etcd/long-result.ts";
 import { statusName } from "../metrics/call-metrics.ts";
 import type { CallListener, FinishedCall } from "./finished-calls.ts";
@@ -13,14 +13,14 @@ import { isSending, whenSent } from "./long-answers.ts";
 import type { CallRecord } from "../../net/grpc/server/call-record.ts";
 
 /** Methods that block by design, and are never logged as slow. Status waits for members that are down. */
-const BLOCKING_PATHS = pathsWhere(
+const BLOCKING_PATHS = methodPathsWhere(
   ({ untimed }, path) => untimed === true || path === RPC.FrontEnd.Status.path,
 );
 /** RangeStream is the only stream that should finish quickly, so it too can be logged as slow. */
-const RANGE_STREAM = RPC.KV.RangeStream.path;
+const RANGE_STREAM_PATH = RPC.KV.RangeStream.path;
 
 /** Returns the listener for `FinishedCalls`. `clock` must be the one that has timed the calls. */
-export function callLog(
+export function createCallLogger(
   log: Pick<Logger, "debug" | "warn">,
   { callMs, applyMs }: Config["slow"],
   clock: Pick<Clock, "nowMs">,
@@ -30,9 +30,14 @@ export function callLog(
   const leastMs = isDebug ? 0 : Math.min(callMs, applyMs);
 
   /** Logs a call if it was slow or debug logging is on. `describe` is called synchronously or not at all. */
-  const logCall = (times: Times, mayBeSlow: boolean, hasKeys: boolean, describe: () => LogFields): void => {
+  const logCall = (
+    times: LatencyBreakdown,
+    mayBeSlow: boolean,
+    hasKeys: boolean,
+    describe: () => LogFields,
+  ): void => {
     const { tookMs, limitMs = 0, storeMs = 0 } = times;
-    const fields = (): LogFields => ({ ...describe(), ...rounded(times) });
+    const fields = (): LogFields => ({ ...describe(), ...roundedLatencyFields(times) });
     const isSlow = mayBeSlow && (tookMs - limitMs >= callMs || (hasKeys && storeMs >= applyMs));
     if (isSlow) slowLog.add(tookMs, fields);
     // Slow calls get a debug line too, because the slow log only summarises a flood of them.
@@ -42,15 +47,15 @@ export function callLog(
   const examine = (finished: FinishedCall, isLong: boolean): void => {
     const { kind, elapsedMs, call } = finished;
     if (kind === "request")
-      return isDebug ? log.debug("request on a stream", descriptionOf(finished)) : undefined;
+      return isDebug ? log.debug("request on a stream", callLogFields(finished)) : undefined;
     const { path } = finished;
-    const mayBeSlow = (call.isUnary && !BLOCKING_PATHS.has(path)) || path === RANGE_STREAM;
+    const mayBeSlow = (call.isUnary && !BLOCKING_PATHS.has(path)) || path === RANGE_STREAM_PATH;
     if (!mayBeSlow && !isDebug) return;
     const endMs = clock.nowMs();
-    const times = timesOf(call.record, elapsedMs, endMs);
-    const hasKeys = finished.uses().length > 0;
-    if (!isLong) return logCall(times, mayBeSlow, hasKeys, () => descriptionOf(finished));
-    const description = descriptionOf(finished);
+    const times = breakDownLatency(call.record, elapsedMs, endMs);
+    const hasKeys = finished.keyOperations().length > 0;
+    if (!isLong) return logCall(times, mayBeSlow, hasKeys, () => callLogFields(finished));
+    const description = callLogFields(finished);
     whenSent(call, () => {
       const sendMs = clock.nowMs() - endMs;
       logCall({ ...times, tookMs: elapsedMs + sendMs, sendMs }, mayBeSlow, hasKeys, () => description);
@@ -67,13 +72,13 @@ export function callLog(
  * Returns a function that logs slow applies. Unlike the slow-call log, it also covers members that did not receive the
  * client's call.
  */
-export function applyLog(
+export function createSlowApplyLogger(
   log: Pick<Logger, "warn">,
   { applyMs }: Config["slow"],
 ): (operation: string, tookMs: number) => void {
   const slowLog = new SlowLog(log, "slow apply");
   const add = (operation: string, tookMs: number): void =>
-    slowLog.add(tookMs, () => ({ operation, ...rounded({ tookMs }) }));
+    slowLog.add(tookMs, () => ({ operation, ...roundedLatencyFields({ tookMs }) }));
   return (operation, tookMs) => {
     if (tookMs >= applyMs) add(operation, tookMs);
   };
@@ -83,7 +88,7 @@ export function applyLog(
  * A breakdown of a call's duration, whose parts add up to `tookMs`. If the call never reached the store, the only part
  * that may be set is `limitMs`.
  */
-interface Times {
+interface LatencyBreakdown {
   readonly tookMs: number;
   /** Time spent receiving the request and queued for the event loop. */
   readonly queueMs?: number;
@@ -97,11 +102,11 @@ interface Times {
   readonly sendMs?: number;
 }
 
-function timesOf(
-  { waitBeganMs, waitEndedMs, delay: held }: CallRecord,
+function breakDownLatency(
+  { waitBeganMs, waitEndedMs, rateLimitDelay: held }: CallRecord,
   tookMs: number,
   endMs: number,
-): Times {
+): LatencyBreakdown {
   const limitMs = held === null ? 0 : (held.endedMs ?? endMs) - held.beganMs;
   const delay = limitMs > 0 ? { limitMs } : {};
   if (waitBeganMs === 0) return { tookMs, ...delay };
@@ -115,15 +120,15 @@ function timesOf(
   };
 }
 
-function rounded(times: Times): LogFields {
+function roundedLatencyFields(times: LatencyBreakdown): LogFields {
   return Object.fromEntries(Object.entries(times).map(([name, ms]) => [name, Math.round(10 * ms) / 10]));
 }
 
 /** Returns a call's log fields. If it has several operations, only the first one's key is included. */
-function descriptionOf(finished: FinishedCall): LogFields {
+function callLogFields(finished: FinishedCall): LogFields {
   const { path, call, status, bytesIn, bytesOut } = finished;
   const { address, port, user } = finished.client();
-  const uses = finished.uses();
+  const uses = finished.keyOperations();
   const [first] = uses;
   return {
     client: port === 0 ? address : `${address.includes(":") ? `[${address}]` : address}:${port}`,

@@ -22,7 +22,7 @@ export interface ClientRow extends CallingClient {
   method: string;
   key: ByteString;
   /** The counter of a cost-weighted Boyer-Moore majority vote, which finds the method that causes most of the client's cost. */
-  lead: number;
+  majorityVoteMargin: number;
 }
 
 export class ClientTable {
@@ -33,24 +33,27 @@ export class ClientTable {
   #lastRow: ClientRow | null = null;
 
   add(client: CallingClient, example: SampleCall, load: LoadFigures, times = 1): void {
-    const row = this.#lastRow !== null && isSame(this.#lastRow, client) ? this.#lastRow : this.#rowOf(client);
+    const row =
+      this.#lastRow !== null && isSameClient(this.#lastRow, client)
+        ? this.#lastRow
+        : this.#getOrCreateRow(client);
     this.#lastRow = row;
     row.load.add(load, times);
-    row.lead += (row.method === example.method ? times : -times) * load.cost;
-    if (row.lead > 0) return;
-    row.lead = -row.lead;
+    row.majorityVoteMargin += (row.method === example.method ? times : -times) * load.cost;
+    if (row.majorityVoteMargin > 0) return;
+    row.majorityVoteMargin = -row.majorityVoteMargin;
     row.method = example.method;
     row.key = truncateName(example.key);
   }
 
-  #rowOf(client: CallingClient): ClientRow {
-    const known = this.#rows.get(nameOf(client));
+  #getOrCreateRow(client: CallingClient): ClientRow {
+    const known = this.#rows.get(clientRowKey(client));
     if (known !== undefined) return known;
     if (this.#rows.size >= MAX_ROWS) this.shrink(MAX_ROWS / 2);
     const { address, port } = client;
     const user = copyString(truncateName(client.user));
-    const row = { address, port, user, load: new LoadCounters(), method: "", key: "", lead: 0 };
-    this.#rows.set(nameOf(row), row);
+    const row = { address, port, user, load: new LoadCounters(), method: "", key: "", majorityVoteMargin: 0 };
+    this.#rows.set(clientRowKey(row), row);
     return row;
   }
 
@@ -65,17 +68,17 @@ export class ClientTable {
 
   shrink(count: number): void {
     if (this.#rows.size <= count) return;
-    this.#rows = new Map(costliestRows(this.rows(), count).map((row) => [nameOf(row), row]));
+    this.#rows = new Map(costliestRows(this.rows(), count).map((row) => [clientRowKey(row), row]));
     this.#lastRow = null;
     this.isEstimate = true;
   }
 }
 
-function isSame(one: CallingClient, other: CallingClient): boolean {
+function isSameClient(one: CallingClient, other: CallingClient): boolean {
   return one.port === other.port && one.address === other.address && one.user === other.user;
 }
 
-function nameOf({ address, port, user }: CallingClient): string {
+function clientRowKey({ address, port, user }: CallingClient): string {
   return `${address} ${port} ${user.slice(0, MAX_NAME_BYTES)}`;
 }
 

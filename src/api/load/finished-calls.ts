@@ -5,7 +5,7 @@ import { identityOf, type CallOrigin } from "../../auth/identity.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { STATUS } from "../../net/grpc/status.ts";
-import { keyUsesOf, type KeyUse, keyUse } from "./key-uses.ts";
+import { summarizeRequestOperations, type KeyOperationSummary, summarizeKeyOperation } from "./key-uses.ts";
 
 /** The origin of a call. Behind a frontend or the JSON gateway, it is the original client. */
 export interface CallingClient {
@@ -40,26 +40,26 @@ export interface FinishedCall {
   readonly bytesOut: number;
   client(): CallingClient;
   /** The operations with their keys, never values. Empty for a call without keys. */
-  uses(): readonly KeyUse[];
+  keyOperations(): readonly KeyOperationSummary[];
 }
 
 export type CallListener = (finished: FinishedCall) => void;
 
 /** The hooks through which an open stream reports its activity. */
-export type StreamSteps = Pick<FinishedCalls, "step" | "watchStreams">;
+export type StreamActivityReporter = Pick<FinishedCalls, "reportStreamActivity" | "watchStreams">;
 
 export interface OpenWatches {
   readonly call: ServerCall;
   readonly watches: ReadonlyMap<unknown, { readonly range: KeyRange; readonly isLagging: boolean }>;
 }
 
-const NO_USES: readonly KeyUse[] = [];
+const NO_KEY_OPERATIONS: readonly KeyOperationSummary[] = [];
 
 export class FinishedCalls {
   readonly watchStreams = new Set<OpenWatches>();
   readonly #guard: Pick<AuthGuard, "authenticator">;
   readonly #listeners: CallListener[] = [];
-  #finished: ReusableFinishedCall | null = null;
+  #reusableCall: ReusableFinishedCall | null = null;
 
   constructor(guard: Pick<AuthGuard, "authenticator">) {
     this.#guard = guard;
@@ -70,9 +70,15 @@ export class FinishedCalls {
   }
 
   /** Reports a finished client call. Calls between members are not reported. */
-  ended(path: string, call: ServerCall, status: number, elapsedMs: number): void {
+  reportCallEnded(path: string, call: ServerCall, status: number, elapsedMs: number): void {
     if (this.#listeners.length === 0) return;
-    const finished = this.#describe("call", call, call.record.receivedBytes, call.record.sentBytes, null);
+    const finished = this.#fillReusableCall(
+      "call",
+      call,
+      call.record.receivedBytes,
+      call.record.sentBytes,
+      null,
+    );
     finished.knownPath = path;
     finished.status = status;
     finished.elapsedMs = elapsedMs;
@@ -80,7 +86,7 @@ export class FinishedCalls {
   }
 
   /** Reports a request or a batch of events on an open stream. `range` is the watched range, if any. */
-  step(
+  reportStreamActivity(
     kind: "request" | "events",
     call: ServerCall,
     bytesIn: number,
@@ -88,14 +94,14 @@ export class FinishedCalls {
     range: KeyRange | null,
   ): void {
     if (this.#listeners.length === 0) return;
-    const finished = this.#describe(kind, call, bytesIn, bytesOut, range);
+    const finished = this.#fillReusableCall(kind, call, bytesIn, bytesOut, range);
     for (const listener of this.#listeners) listener(finished);
   }
 
   clientOf(call: CallOrigin): CallingClient {
     const { authenticator } = this.#guard;
     const checked = identityOf(call);
-    const identity = checked.kind === "anonymous" ? authenticator.provenIdentityOf(call) : checked;
+    const identity = checked.kind === "anonymous" ? authenticator.identityIgnoringToken(call) : checked;
     return {
       address: authenticator.clientAddressOf(call),
       port: authenticator.clientPortOf(call),
@@ -103,14 +109,14 @@ export class FinishedCalls {
     };
   }
 
-  #describe(
+  #fillReusableCall(
     kind: FinishedCall["kind"],
     call: ServerCall,
     bytesIn: number,
     bytesOut: number,
     range: KeyRange | null,
   ): ReusableFinishedCall {
-    const finished = (this.#finished ??= new ReusableFinishedCall(this, call));
+    const finished = (this.#reusableCall ??= new ReusableFinishedCall(this, call));
     finished.kind = kind;
     finished.call = call;
     finished.knownPath = null;
@@ -151,8 +157,8 @@ class ReusableFinishedCall implements FinishedCall {
     return this.#calls.clientOf(this.call);
   }
 
-  uses(): readonly KeyUse[] {
-    if (this.range !== null) return [keyUse("watch", this.range)];
-    return this.kind === "call" ? keyUsesOf(this.path, this.call) : NO_USES;
+  keyOperations(): readonly KeyOperationSummary[] {
+    if (this.range !== null) return [summarizeKeyOperation("watch", this.range)];
+    return this.kind === "call" ? summarizeRequestOperations(this.path, this.call) : NO_KEY_OPERATIONS;
   }
 }

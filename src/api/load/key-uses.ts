@@ -6,10 +6,10 @@ import { METHODS } from "../../net/methods.ts";
 import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import type { Declaration } from "../../net/declaration.ts";
-import { type Decoder, decoderOf, keysOfRequest } from "../calls/request.ts";
+import { type Decoder, cachingRequestDecoder, keysOfRequest } from "../calls/request.ts";
 
 /** One operation of a request. */
-export interface KeyUse {
+export interface KeyOperationSummary {
   readonly kind: "read" | "write" | "compare" | "watch";
   /** The key, truncated to MAX_KEY_BYTES. */
   readonly key: ByteString;
@@ -22,46 +22,59 @@ export interface KeyUse {
 const MAX_KEY_BYTES = 256;
 
 /** The most operations listed for one request. The rest are ignored. */
-export const MAX_USES = 256;
+export const MAX_SUMMARIZED_OPERATIONS = 256;
 
 /** The approximate protobuf overhead of a key and its value: their tags and lengths. */
 const FRAMING_BYTES = 4;
 
 /** Decode without a size limit, so that the keys of a request rejected for its size can still be reported. */
-const ANY_SIZE: RequestLimits = { ...DEFAULT_REQUEST_LIMITS, maxBytes: Infinity };
+const NO_SIZE_LIMIT: RequestLimits = { ...DEFAULT_REQUEST_LIMITS, maxBytes: Infinity };
 
 const NO_BYTES = Buffer.alloc(0);
 
 const decoders = new Map<Declaration, Decoder<unknown>>();
 
-function decoderOfAnySize(rpc: Declaration): Decoder<unknown> {
-  return decoderOf(rpc, ANY_SIZE);
+function decoderWithoutSizeLimit(rpc: Declaration): Decoder<unknown> {
+  return cachingRequestDecoder(rpc, NO_SIZE_LIMIT);
 }
 
 /** Returns the operations of a request in their order, with both branches of a transaction. */
-export function keyUsesOf(path: string, call: Pick<ServerCall, "record">): readonly KeyUse[] {
-  const [rpc, { request, decoded }] = [METHODS.get(path), call.record];
-  if (rpc?.format.keys === undefined || (request ?? decoded) === null) return [];
+export function summarizeRequestOperations(
+  path: string,
+  call: Pick<ServerCall, "record">,
+): readonly KeyOperationSummary[] {
+  const [rpc, { request, decodedRequest }] = [METHODS.get(path), call.record];
+  if (rpc?.format.keys === undefined || (request ?? decodedRequest) === null) return [];
   const { operation, name } =
-    keysOfRequest(rpc, decoders.getOrInsertComputed(rpc, decoderOfAnySize), call, request ?? NO_BYTES) ?? {};
-  const uses: KeyUse[] = [];
-  if (operation) addUses(uses, operation);
-  return name === undefined ? uses : uses.map(({ kind }) => keyUse(kind, singleKey(name)));
+    keysOfRequest(
+      rpc,
+      decoders.getOrInsertComputed(rpc, decoderWithoutSizeLimit),
+      call,
+      request ?? NO_BYTES,
+    ) ?? {};
+  const uses: KeyOperationSummary[] = [];
+  if (operation) appendOperationSummaries(uses, operation);
+  return name === undefined ? uses : uses.map(({ kind }) => summarizeKeyOperation(kind, singleKey(name)));
 }
 
-function addUses(uses: KeyUse[], operation: KvOperation): void {
-  if (uses.length >= MAX_USES) return;
-  if (operation.kind === "put") uses.push(keyUse("write", singleKey(operation.key), operation.value?.length));
+function appendOperationSummaries(uses: KeyOperationSummary[], operation: KvOperation): void {
+  if (uses.length >= MAX_SUMMARIZED_OPERATIONS) return;
+  if (operation.kind === "put")
+    uses.push(summarizeKeyOperation("write", singleKey(operation.key), operation.value?.length));
   else if (operation.kind !== "transaction")
-    uses.push(keyUse(operation.kind === "range" ? "read" : "write", operation.range));
+    uses.push(summarizeKeyOperation(operation.kind === "range" ? "read" : "write", operation.range));
   else {
-    for (const { range } of operation.compare.slice(0, MAX_USES - uses.length))
-      uses.push(keyUse("compare", range));
-    for (const each of [...operation.success, ...operation.failure]) addUses(uses, each);
+    for (const { range } of operation.compare.slice(0, MAX_SUMMARIZED_OPERATIONS - uses.length))
+      uses.push(summarizeKeyOperation("compare", range));
+    for (const each of [...operation.success, ...operation.failure]) appendOperationSummaries(uses, each);
   }
 }
 
-export function keyUse(kind: KeyUse["kind"], range: KeyRange, valueBytes: number = 0): KeyUse {
+export function summarizeKeyOperation(
+  kind: KeyOperationSummary["kind"],
+  range: KeyRange,
+  valueBytes: number = 0,
+): KeyOperationSummary {
   const { start, end } = range;
   const rangeEnd = onlyKeyOf(range) === null ? (end ?? "\0") : "";
   const bytes = start.length + rangeEnd.length + valueBytes + FRAMING_BYTES;

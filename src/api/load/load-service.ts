@@ -10,84 +10,106 @@ import type { Accounting } from "./accounting.ts";
 import { LoadTables } from "./load-tables.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import { type MemberAnswer, askMembers } from "../ask-members.ts";
-import { SERIES_RETENTION_MS, RECENT_MS, startOf, stepFor } from "../series/points.ts";
+import {
+  SERIES_RETENTION_MS,
+  FULL_RESOLUTION_RETENTION_MS,
+  intervalStartMs,
+  chartResolutionMs,
+} from "../series/points.ts";
 import type { SeriesRecorder } from "../series/series-recorder.ts";
 import { memberName } from "../../health/naming.ts";
 
-const DEFAULT_SECONDS = 5;
+const DEFAULT_WINDOW_SECONDS = 5;
 const DEFAULT_ROWS = 20;
 
-type Names = readonly { readonly id: MemberId; readonly name: string }[];
+type MemberNameList = readonly { readonly id: MemberId; readonly name: string }[];
 
 /** The load data of the member that serves the call. */
-export interface OwnLoad {
+export interface LocalLoadSource {
   readonly identity: Pick<ServerIdentity, "clusterId" | "serverId">;
   /** The member's load accounting, or null if it is disabled. */
   readonly accounting: Pick<Accounting, "read"> | null;
-  readonly series: Pick<SeriesRecorder, "read" | "minutes">;
+  readonly series: Pick<SeriesRecorder, "read" | "minuteRecords">;
   /** Returns the ids and names of all members. */
-  readonly names: () => Names;
+  readonly memberNames: () => MemberNameList;
 }
 
 /** Returns the handlers of the Load service. `own` is this member's load data, or null at a frontend. */
-export function loadService(current: CurrentCluster, own: OwnLoad | null): Handlers<"Load"> {
+export function loadService(current: CurrentCluster, own: LocalLoadSource | null): Handlers<"Load"> {
   return {
     Top: async (args, call) => {
-      const seconds = requireInRange(args.seconds, MAX_TOP_SECONDS, "seconds") || DEFAULT_SECONDS;
+      const seconds = requireInRange(args.seconds, MAX_TOP_SECONDS, "seconds") || DEFAULT_WINDOW_SECONDS;
       const limit = requireInRange(args.limit, MAX_TOP_ROWS, "limit") || DEFAULT_ROWS;
-      const atMs = args.atMs === undefined ? undefined : startOf(args.atMs, MINUTE_MS);
+      const atMs = args.atMs === undefined ? undefined : intervalStartMs(args.atMs, MINUTE_MS);
       const request = {
-        current,
+        currentCluster: current,
         call,
         method: ["Load", "Top"],
         args: { ...args, seconds, limit },
-        purpose: "to count load",
-        own: own && { identity: own.identity, read: (): TopReply => ownTables(own, seconds, atMs) },
+        tooOldErrorSuffix: "to count load",
+        localMember: own && {
+          identity: own.identity,
+          read: (): TopReply => localTopReply(own, seconds, atMs),
+        },
       } as const;
       return askMembers(request, (all) => {
-        const answers = all.map((answer) => requireTime(atMs, answer));
+        const answers = all.map((answer) => rejectReplyForWrongTime(atMs, answer));
         if ((own === null || atMs !== undefined) && answers.every(({ reply }) => reply === null)) {
-          const reasons = answers.map(({ id, error }) => `${memberName(own?.names() ?? [], id)}: ${error}`);
+          const reasons = answers.map(
+            ({ id, error }) => `${memberName(own?.memberNames() ?? [], id)}: ${error}`,
+          );
           throw new RaftKvError("failedPrecondition", `no member has told its load: ${reasons.join("; ")}`);
         }
         return {
-          ...mergeTopReplies(answers, limit, own?.names() ?? []),
+          ...mergeTopReplies(answers, limit, own?.memberNames() ?? []),
           ...(atMs !== undefined && { atMs }),
         };
       });
     },
     Series: async (args, call) => {
-      const rangeMs = 1000 * requireInRange(args.seconds, SERIES_RETENTION_MS / 1000, "seconds") || RECENT_MS;
+      const rangeMs =
+        1000 * requireInRange(args.seconds, SERIES_RETENTION_MS / 1000, "seconds") ||
+        FULL_RESOLUTION_RETENTION_MS;
       const request = {
-        current,
+        currentCluster: current,
         call,
         method: ["Load", "Series"],
         args,
-        purpose: "to keep series",
-        own: own && { identity: own.identity, read: (): SeriesReply => ownSeries(own, rangeMs) },
+        tooOldErrorSuffix: "to keep series",
+        localMember: own && {
+          identity: own.identity,
+          read: (): SeriesReply => localSeriesReply(own, rangeMs),
+        },
       } as const;
-      return askMembers(request, (answers) => allSeries(answers, rangeMs, own?.names() ?? []));
+      return askMembers(request, (answers) => mergeSeriesReplies(answers, rangeMs, own?.memberNames() ?? []));
     },
   };
 }
 
 /** Turns a reply for the wrong time into an error. Release 0.3 ignores `atMs` and returns its current load. */
-function requireTime(atMs: number | undefined, answer: MemberAnswer<TopReply>): MemberAnswer<TopReply> {
+function rejectReplyForWrongTime(
+  atMs: number | undefined,
+  answer: MemberAnswer<TopReply>,
+): MemberAnswer<TopReply> {
   if (answer.reply === null || answer.reply.atMs === atMs) return answer;
   return { ...answer, reply: null, error: "its release is too old to record its load: upgrade it" };
 }
 
-function mergeTopReplies(answers: readonly MemberAnswer<TopReply>[], limit: number, known: Names): TopReply {
+function mergeTopReplies(
+  answers: readonly MemberAnswer<TopReply>[],
+  limit: number,
+  known: MemberNameList,
+): TopReply {
   const replies = answers.flatMap(({ reply }) => reply ?? []);
   const tables = new LoadTables();
-  for (const reply of replies) tables.addRaw(reply);
+  for (const reply of replies) tables.addFromWire(reply);
   const names = [...known, ...replies.flatMap(({ members }) => members)];
   return {
     windowMs: Math.max(1, ...replies.map(({ windowMs }) => windowMs)),
-    ...tables.ranked(limit),
+    ...tables.topRowsForDisplay(limit),
     members: answers.map(({ id, reply, error }): MemberLoad => ({
       id,
-      name: nameOf(id, names),
+      name: findMemberName(id, names),
       error,
       load: reply?.total ?? null,
       ...(reply?.atMs !== undefined && { windowMs: reply.windowMs }),
@@ -95,36 +117,50 @@ function mergeTopReplies(answers: readonly MemberAnswer<TopReply>[], limit: numb
   };
 }
 
-function ownTables(own: OwnLoad, seconds: number, atMs: number | undefined): TopReply {
-  const load = atMs === undefined ? own.accounting?.read(seconds) : own.series.minutes.loadAt(atMs);
+function localTopReply(own: LocalLoadSource, seconds: number, atMs: number | undefined): TopReply {
+  const load = atMs === undefined ? own.accounting?.read(seconds) : own.series.minuteRecords.loadAt(atMs);
   if (!load) {
-    const why = own.accounting === null ? "its accounting is turned off" : own.series.minutes.warning;
+    const why = own.accounting === null ? "its accounting is turned off" : own.series.minuteRecords.warning;
     throw new RaftKvError("failedPrecondition", why || "it has no record of that minute");
   }
-  const members = own.names().map(({ id, name }) => ({ id, name, error: "", load: null }));
-  return { windowMs: load.windowMs, ...load.tables.raw(), members, ...(atMs !== undefined && { atMs }) };
+  const members = own.memberNames().map(({ id, name }) => ({ id, name, error: "", load: null }));
+  return {
+    windowMs: load.windowMs,
+    ...load.tables.toMergeableWire(),
+    members,
+    ...(atMs !== undefined && { atMs }),
+  };
 }
 
-function ownSeries({ series, identity: { serverId: id }, names }: OwnLoad, rangeMs: number): SeriesReply {
+function localSeriesReply(
+  { series, identity: { serverId: id }, memberNames }: LocalLoadSource,
+  rangeMs: number,
+): SeriesReply {
   const { nowMs, points } = series.read(rangeMs);
-  const member = { id, name: nameOf(id, names()), error: "", points, warning: series.minutes.warning };
-  return { stepMs: stepFor(rangeMs), nowMs, members: [member] };
+  const member = {
+    id,
+    name: findMemberName(id, memberNames()),
+    error: "",
+    points,
+    warning: series.minuteRecords.warning,
+  };
+  return { stepMs: chartResolutionMs(rangeMs), nowMs, members: [member] };
 }
 
-function allSeries(
+function mergeSeriesReplies(
   answers: readonly MemberAnswer<SeriesReply>[],
   rangeMs: number,
-  names: Names,
+  names: MemberNameList,
 ): SeriesReply {
   const times = answers.flatMap(({ reply }) => reply?.nowMs ?? []).toSorted((a, b) => a - b);
   const members = answers.map(
     ({ id, reply, error }): MemberSeries =>
-      reply?.members[0] ?? { id, name: nameOf(id, names), error, points: [], warning: "" },
+      reply?.members[0] ?? { id, name: findMemberName(id, names), error, points: [], warning: "" },
   );
-  return { stepMs: stepFor(rangeMs), nowMs: times[times.length >> 1] ?? 0, members };
+  return { stepMs: chartResolutionMs(rangeMs), nowMs: times[times.length >> 1] ?? 0, members };
 }
 
-function nameOf(id: MemberId, names: Names): string {
+function findMemberName(id: MemberId, names: MemberNameList): string {
   return names.find((each) => each.id === id && each.name !== "")?.name ?? "";
 }
 

@@ -5,7 +5,7 @@ import { ClientTable, type SampleCall } from "./client-table.ts";
 import { LoadCounters, costliestRows, roundLoad } from "./load-counters.ts";
 import type { CallingClient } from "./finished-calls.ts";
 import { PrefixTable } from "./prefix-table.ts";
-import { usefulPrefixes } from "./useful-prefixes.ts";
+import { groupPrefixesForDisplay } from "./useful-prefixes.ts";
 
 export type WireLoadTables = Pick<TopReply, "total" | "clients" | "hosts" | "prefixes">;
 
@@ -37,8 +37,8 @@ export class LoadTables {
     this.prefixes.addAll(other.prefixes);
   }
 
-  /** Adds the load tables that a member has exported with `raw`. */
-  addRaw(tables: WireLoadTables): void {
+  /** Adds the load tables that a member has exported with `toMergeableWire`. */
+  addFromWire(tables: WireLoadTables): void {
     this.total.add(tables.total);
     for (const name of ["clients", "hosts"] as const) {
       for (const { address, port, user, method, key, load } of tables[name]) {
@@ -60,38 +60,41 @@ export class LoadTables {
   }
 
   /** Exports the tables in a form that can be summed with other members' tables: prefix rows do not overlap. */
-  raw(): WireLoadTables {
+  toMergeableWire(): WireLoadTables {
     this.shrink(MAX_SENT_ROWS);
     const rows = this.prefixes
       .rows()
       .map(({ prefix, load }) => ({ prefix, load, isRest: false, isNested: false }));
-    return this.#tables(rows, MAX_SENT_ROWS + 1);
+    return this.#toWireTables(rows, MAX_SENT_ROWS + 1);
   }
 
   /** Returns the top `limit` rows of each table for display, with keys grouped into meaningful prefixes. */
-  ranked(limit: number): WireLoadTables {
-    const tables = this.#tables(usefulPrefixes(this.prefixes.rows()), limit);
+  topRowsForDisplay(limit: number): WireLoadTables {
+    const tables = this.#toWireTables(groupPrefixesForDisplay(this.prefixes.rows()), limit);
     // The catch-all row comes last, because it does not identify a source of load.
-    return { ...tables, prefixes: tables.prefixes.toSorted((a, b) => catchAllRank(a) - catchAllRank(b)) };
+    return {
+      ...tables,
+      prefixes: tables.prefixes.toSorted((a, b) => catchAllLastSortKey(a) - catchAllLastSortKey(b)),
+    };
   }
 
-  #tables(prefixes: ReturnType<typeof usefulPrefixes>, limit: number): WireLoadTables {
+  #toWireTables(prefixes: ReturnType<typeof groupPrefixesForDisplay>, limit: number): WireLoadTables {
     const { isEstimate } = this.total;
     const clientsOf = (table: ClientTable): readonly ClientLoad[] =>
       costliestRows(table.rows(), limit).map(({ address, port, user, method, key, load }) => ({
         address,
         port,
-        user: bytesOf(user).toString(),
+        user: toBuffer(user).toString(),
         load: roundLoad(load, isEstimate || table.isEstimate),
         method,
-        key: bytesOf(key),
+        key: toBuffer(key),
       }));
     return {
       total: roundLoad(this.total, isEstimate),
       clients: clientsOf(this.clients),
       hosts: clientsOf(this.hosts),
       prefixes: costliestRows(prefixes, limit).map(({ prefix, load, isRest, isNested }): PrefixLoad => ({
-        prefix: bytesOf(prefix),
+        prefix: toBuffer(prefix),
         load: roundLoad(load, isEstimate || this.prefixes.isEstimate),
         isRest,
         isNested,
@@ -100,10 +103,10 @@ export class LoadTables {
   }
 }
 
-function catchAllRank({ prefix, isRest }: PrefixLoad): number {
+function catchAllLastSortKey({ prefix, isRest }: PrefixLoad): number {
   return Number(isRest && prefix.length === 0);
 }
 
-function bytesOf(text: ByteString): Buffer {
+function toBuffer(text: ByteString): Buffer {
   return Buffer.from(text, "latin1");
 }

@@ -7,7 +7,7 @@ import type { LoadFigures } from "../../net/wire/wire.ts";
 import { LoadCounters, totalLoadOf } from "./load-counters.ts";
 
 const MAX_ROWS = 1024;
-const ROWS_AFTER_FOLDING = 256;
+const ROWS_AFTER_SHRINK = 256;
 const MAX_PREFIX_BYTES = 128;
 
 export interface PrefixRow {
@@ -24,7 +24,7 @@ export class PrefixTable {
     const cut = key.length > MAX_PREFIX_BYTES ? key.slice(0, MAX_PREFIX_BYTES) : key;
     let row = this.#rows.get(cut);
     if (row === undefined) {
-      if (this.#rows.size >= MAX_ROWS) this.shrink(ROWS_AFTER_FOLDING);
+      if (this.#rows.size >= MAX_ROWS) this.shrink(ROWS_AFTER_SHRINK);
       row = this.#rows.get(cut) ?? { prefix: cut === key ? key : copyString(cut), load: new LoadCounters() };
       this.#rows.set(row.prefix, row);
     }
@@ -54,7 +54,7 @@ export class PrefixTable {
     const fold = (start: number, end: number): PrefixRow | null => {
       let row = rows[start] ?? null;
       if (row !== null && end - start > 1) {
-        const length = commonLength(row.prefix, rows[end - 1]?.prefix ?? "");
+        const length = commonKeyPrefixLength(row.prefix, rows[end - 1]?.prefix ?? "");
         const rest = { prefix: row.prefix.slice(0, length), load: new LoadCounters() };
         for (let from = start, to = start + 1; from < end; from = to++) {
           const byte = rows[from]?.prefix.charCodeAt(length);
@@ -76,7 +76,7 @@ export class PrefixTable {
   }
 }
 
-export function commonLength(a: ByteString, b: ByteString): number {
+export function commonKeyPrefixLength(a: ByteString, b: ByteString): number {
   let length = 0;
   while (length < a.length && a.charCodeAt(length) === b.charCodeAt(length)) length++;
   return length;

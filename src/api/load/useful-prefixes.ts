@@ -5,16 +5,16 @@
  */
 import type { ByteString } from "../../base/byte-string.ts";
 import { totalLoadOf } from "./load-counters.ts";
-import { commonLength, type PrefixRow } from "./prefix-table.ts";
+import { commonKeyPrefixLength, type PrefixRow } from "./prefix-table.ts";
 
-export interface UsefulPrefix extends PrefixRow {
+export interface DisplayPrefixRow extends PrefixRow {
   /** Whether the row excludes longer prefixes that have rows of their own. */
   readonly isRest: boolean;
   /** Whether the row's load is also counted in the row of a shorter prefix. */
   readonly isNested: boolean;
 }
 
-interface Group extends PrefixRow {
+interface PrefixGroup extends PrefixRow {
   readonly rows: readonly PrefixRow[];
 }
 
@@ -27,26 +27,26 @@ const MIN_SHARE_OF_TOTAL = 0.05;
 /** A longer prefix is shown in place of a shorter one if it covers at least this share of the shorter one's load. */
 const DOMINANT_LOAD_SHARE = 0.9;
 
-const SEPARATOR = /[/:._|#-]$/;
+const TRAILING_SEPARATOR_PATTERN = /[/:._|#-]$/;
 
 /** Groups rows into prefixes for display. The rows must be sorted by key and must not overlap. */
-export function usefulPrefixes(rows: readonly PrefixRow[]): readonly UsefulPrefix[] {
-  const root = groupOf("", rows);
-  const found: UsefulPrefix[] = [];
-  const addBusyParts = (children: readonly Group[], parentCost: number): void => {
+export function groupPrefixesForDisplay(rows: readonly PrefixRow[]): readonly DisplayPrefixRow[] {
+  const root = createPrefixGroup("", rows);
+  const found: DisplayPrefixRow[] = [];
+  const addBusyParts = (children: readonly PrefixGroup[], parentCost: number): void => {
     const least = Math.max(MIN_SHARE_OF_PARENT * parentCost, MIN_SHARE_OF_TOTAL * root.load.cost);
     for (const child of children.filter(({ load }) => load.cost >= least)) {
-      const parts = childrenOf(child);
+      const parts = childPrefixGroups(child);
       // Skip a prefix if a longer, more specific one has nearly all of its load.
       if (!parts.some(({ load }) => load.cost >= DOMINANT_LOAD_SHARE * child.load.cost))
         found.push({ prefix: child.prefix, load: child.load, isRest: false, isNested: true });
       addBusyParts(parts, parentCost);
     }
   };
-  const visit = (group: Group, depth: number): void => {
-    const children = childrenOf(group);
-    const isKind = ({ prefix }: Group): boolean =>
-      (prefix.includes("/") ? prefix.endsWith("/") : SEPARATOR.test(prefix)) &&
+  const visit = (group: PrefixGroup, depth: number): void => {
+    const children = childPrefixGroups(group);
+    const isKind = ({ prefix }: PrefixGroup): boolean =>
+      (prefix.includes("/") ? prefix.endsWith("/") : TRAILING_SEPARATOR_PATTERN.test(prefix)) &&
       !/\d\d|\d.$|^\d/.test(prefix.slice(group.prefix.length));
     const candidates = depth === 0 ? children : children.filter((child) => depth === 1 && isKind(child));
     const own = candidates.filter(
@@ -71,12 +71,12 @@ function hasSlash({ prefix }: PrefixRow): boolean {
   return prefix.includes("/");
 }
 
-function groupOf(prefix: ByteString, rows: readonly PrefixRow[]): Group {
+function createPrefixGroup(prefix: ByteString, rows: readonly PrefixRow[]): PrefixGroup {
   return { prefix, rows, load: totalLoadOf(rows) };
 }
 
 /** Returns the directories and keys one level down. Each has a longer prefix than `group`. */
-function childrenOf({ prefix, rows }: Group): readonly Group[] {
+function childPrefixGroups({ prefix, rows }: PrefixGroup): readonly PrefixGroup[] {
   const longer = rows.filter((row) => row.prefix.length > prefix.length);
   const directories = Map.groupBy(longer.filter(hasSlash), ({ prefix: key }) => {
     // A leading slash does not count as a directory level.
@@ -84,8 +84,8 @@ function childrenOf({ prefix, rows }: Group): readonly Group[] {
     return end < 0 ? key : key.slice(0, end + 1);
   });
   return [
-    ...Array.from(directories, ([name, within]) => groupOf(name, within)),
-    ...stemsOf(
+    ...Array.from(directories, ([name, within]) => createPrefixGroup(name, within)),
+    ...groupByLeadingWord(
       longer.filter((row) => !hasSlash(row)),
       prefix.length,
       prefix.length,
@@ -94,28 +94,39 @@ function childrenOf({ prefix, rows }: Group): readonly Group[] {
 }
 
 /** Groups keys without slashes by the word that begins at offset `start`. All keys share their first `equal` bytes. */
-function stemsOf(rows: readonly PrefixRow[], start: number, equal: number): readonly Group[] {
+function groupByLeadingWord(
+  rows: readonly PrefixRow[],
+  start: number,
+  equal: number,
+): readonly PrefixGroup[] {
   return [...groupByByteAt(rows, equal)].flatMap((same) => {
-    const stem = stemOf(same);
+    const stem = dominantPrefix(same);
     const added = stem.slice(start);
     // Cut the prefix after a separator, as in "user:" or "job-", or before a number, as in "key0017".
     const word = /^.+?[:._|#-]|^\D{2,}(?=\d)/s.exec(added)?.[0] ?? added;
-    if (same.length > 1 && word.length < 3 && !SEPARATOR.test(word) && !/^\D\D\d/.test(added))
-      return equal - start < 2 ? stemsOf(same, start, equal + 1) : [];
+    if (
+      same.length > 1 &&
+      word.length < 3 &&
+      !TRAILING_SEPARATOR_PATTERN.test(word) &&
+      !/^\D\D\d/.test(added)
+    )
+      return equal - start < 2 ? groupByLeadingWord(same, start, equal + 1) : [];
     const prefix = stem.slice(0, start + word.length);
     const [within, others] = [true, false].map((is) =>
       same.filter((row) => row.prefix.startsWith(prefix) === is),
     );
-    return [groupOf(prefix, within ?? [])].concat(stemsOf(others ?? [], start, equal + 1));
+    return [createPrefixGroup(prefix, within ?? [])].concat(
+      groupByLeadingWord(others ?? [], start, equal + 1),
+    );
   });
 }
 
 /** Returns the longest prefix that covers nearly all of the rows' load. */
-function stemOf(rows: readonly PrefixRow[]): ByteString {
+function dominantPrefix(rows: readonly PrefixRow[]): ByteString {
   const least = DOMINANT_LOAD_SHARE * totalLoadOf(rows).cost;
   for (let most = rows; ;) {
     const first = most[0]?.prefix ?? "";
-    const length = commonLength(first, most.at(-1)?.prefix ?? "");
+    const length = commonKeyPrefixLength(first, most.at(-1)?.prefix ?? "");
     const next = groupByByteAt(most, length).find((same) => totalLoadOf(same).cost >= least);
     if (next === undefined) return first.slice(0, length);
     most = next;

@@ -10,12 +10,12 @@ import {
 import type { MessageCounts, Traffic } from "../../net/grpc/http2/stream.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { STATUS } from "../../net/grpc/status.ts";
-import { isBetweenServers, METHODS, RPC } from "../../net/methods.ts";
+import { isPeerOnlyMethod, METHODS, RPC } from "../../net/methods.ts";
 import type { Declaration } from "../../net/declaration.ts";
 import type { FinishedCalls } from "../load/finished-calls.ts";
 
 /** The status names used in the `grpc_code` label, spelled as other gRPC servers spell them. */
-const CODES: ReadonlyMap<number, string> = new Map(
+const GRPC_CODE_NAMES: ReadonlyMap<number, string> = new Map(
   Object.entries(STATUS).map(([name, status]) => {
     if (status === STATUS.ok) return [status, "OK"];
     if (status === STATUS.cancelled) return [status, "Canceled"];
@@ -24,18 +24,18 @@ const CODES: ReadonlyMap<number, string> = new Map(
 );
 
 export function statusName(status: number): string {
-  return CODES.get(status) ?? String(status);
+  return GRPC_CODE_NAMES.get(status) ?? String(status);
 }
 
 /** Statuses that mean that a valid call was not served. Other errors are the caller's mistakes or normal results. */
-const UNSERVED_STATUSES: ReadonlySet<number> = new Set([
+const SERVER_FAILURE_STATUSES: ReadonlySet<number> = new Set([
   STATUS.deadlineExceeded,
   STATUS.resourceExhausted,
   STATUS.internal,
   STATUS.unavailable,
   STATUS.dataLoss,
 ]);
-const UNSERVED_REPLIES: ReadonlySet<string> = new Set([
+const SERVER_FAILURE_REPLY_CODES: ReadonlySet<string> = new Set([
   "OVERLOADED",
   "UNKNOWN_OUTCOME",
   "UNAVAILABLE",
@@ -47,7 +47,7 @@ const UNSERVED_REPLIES: ReadonlySet<string> = new Set([
 const CALL_KINDS = ["read", "write", "other"] as const;
 
 /** Members and frontends poll each other with this call. */
-const SERVER_STATUS = RPC.KeyValueStore.Status.path;
+const STATUS_METHOD_PATH = RPC.KeyValueStore.Status.path;
 
 /** Call counts since the process started. The message SeriesPoint in raft.proto documents each field. */
 export interface CallTotals extends Readonly<Record<"calls" | "reads" | "writes" | "errors", number>> {
@@ -57,23 +57,23 @@ export interface CallTotals extends Readonly<Record<"calls" | "reads" | "writes"
 interface MethodCounters {
   readonly labels: Readonly<Record<string, string>>;
   readonly untimed: boolean;
-  started: number;
+  startedCount: number;
   /** Calls of raft.proto with the status OK, and an error in their reply. */
-  errorReplies: number;
-  /** Calls that have ended with one of UNSERVED_STATUSES or UNSERVED_REPLIES. */
-  unserved: number;
-  /** The number of finished calls per status. `read` fills in the count for OK from `succeeded`. */
-  readonly ended: Map<number, number>;
-  readonly succeeded: Histogram;
-  readonly failed: Histogram;
+  errorReplyCount: number;
+  /** Calls that have ended with one of SERVER_FAILURE_STATUSES or SERVER_FAILURE_REPLY_CODES. */
+  serverFailureCount: number;
+  /** The number of finished calls per status. `read` fills in the count for OK from `successLatency`. */
+  readonly finishedCountByStatus: Map<number, number>;
+  readonly successLatency: Histogram;
+  readonly failureLatency: Histogram;
   readonly messages: MessageCounts;
   /** The name of the method if servers call it; null if clients do. */
   readonly peerMethod: string | null;
 }
 
-const isTimed = ({ untimed }: MethodCounters): boolean => !untimed;
+const exportsLatency = ({ untimed }: MethodCounters): boolean => !untimed;
 
-function isPoll({ uncounted, isNative, rights }: Declaration): boolean {
+function isStatusPoll({ uncounted, isNative, rights }: Declaration): boolean {
   return uncounted === true || (isNative && rights === "open");
 }
 
@@ -85,9 +85,9 @@ function isWrite({ frontend, name }: Declaration): boolean {
  * Classifies a method for the call counters. Returns null for those left out: peer calls, status polls, and streams and
  * blocking calls, which every restart interrupts.
  */
-function kindOf(path: string): (typeof CALL_KINDS)[number] | null {
+function classifyMethod(path: string): (typeof CALL_KINDS)[number] | null {
   const method = METHODS.get(path);
-  if (method === undefined || isBetweenServers(path) || isPoll(method)) return null;
+  if (method === undefined || isPeerOnlyMethod(path) || isStatusPoll(method)) return null;
   if (method.stream !== undefined || method.untimed === true) return null;
   if (method.format.keys === undefined) return "other";
   return isWrite(method) ? "write" : "read";
@@ -101,10 +101,10 @@ export class CallMetrics {
    */
   frontendErrors = 0;
   /** The listener for finished client calls. */
-  finished: Pick<FinishedCalls, "ended"> | null = null;
+  finishedCallListener: Pick<FinishedCalls, "reportCallEnded"> | null = null;
   readonly #peerTrafficOf: ((method: string) => Traffic) | undefined;
   readonly #clientTraffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
-  readonly #byPath = new Map<string, MethodCounters>();
+  readonly #countersByPath = new Map<string, MethodCounters>();
   readonly #nowMs: () => number;
 
   /** `peerTrafficOf` returns the byte counters for a method that peers call. */
@@ -115,53 +115,59 @@ export class CallMetrics {
 
   /** Called when a call begins. Returns what to call when it has ended, with its status. */
   begin(path: string, call: ServerCall): (status: number) => void {
-    const calls = this.#callsOf(path);
-    calls.started += 1;
+    const calls = this.#getOrCreateCounters(path);
+    calls.startedCount += 1;
     const peerTraffic = calls.peerMethod === null ? undefined : this.#peerTrafficOf?.(calls.peerMethod);
-    call.countIn(peerTraffic ?? this.#clientTraffic, calls.messages);
+    call.attachTrafficCounters(peerTraffic ?? this.#clientTraffic, calls.messages);
     const startMs = this.#nowMs();
     return (status) => {
       const ms = this.#nowMs() - startMs;
       if (status === STATUS.ok) {
-        calls.succeeded.observe(ms);
+        calls.successLatency.observe(ms);
         const { replyError } = call.record;
         if (replyError !== null) {
-          calls.errorReplies += 1;
-          if (UNSERVED_REPLIES.has(replyError)) calls.unserved += 1;
+          calls.errorReplyCount += 1;
+          if (SERVER_FAILURE_REPLY_CODES.has(replyError)) calls.serverFailureCount += 1;
         }
       } else {
-        calls.failed.observe(ms);
-        if (UNSERVED_STATUSES.has(status)) calls.unserved += 1;
-        calls.ended.set(status, (calls.ended.get(status) ?? 0) + 1);
+        calls.failureLatency.observe(ms);
+        if (SERVER_FAILURE_STATUSES.has(status)) calls.serverFailureCount += 1;
+        calls.finishedCountByStatus.set(status, (calls.finishedCountByStatus.get(status) ?? 0) + 1);
       }
-      if (calls.peerMethod === null) this.finished?.ended(path, call, status, ms);
+      if (calls.peerMethod === null) this.finishedCallListener?.reportCallEnded(path, call, status, ms);
     };
   }
 
   totals(): CallTotals {
     const totals = { calls: this.frontendErrors, reads: 0, writes: 0, errors: this.frontendErrors };
     const timed: Histogram[] = [];
-    for (const [path, { succeeded, failed, errorReplies, ended, peerMethod }] of this.#byPath) {
+    for (const [
+      path,
+      { successLatency, failureLatency, errorReplyCount, finishedCountByStatus, peerMethod },
+    ] of this.#countersByPath) {
       const method = METHODS.get(path);
-      if (method === undefined || peerMethod !== null || isPoll(method)) continue;
+      if (method === undefined || peerMethod !== null || isStatusPoll(method)) continue;
       const isLongLived = method.stream !== undefined || method.untimed === true;
-      totals.calls += succeeded.count + failed.count;
+      totals.calls += successLatency.count + failureLatency.count;
       // Cancellation is the normal end of a stream, so it does not count as an error.
-      totals.errors += failed.count + errorReplies - (isLongLived ? (ended.get(STATUS.cancelled) ?? 0) : 0);
+      totals.errors +=
+        failureLatency.count +
+        errorReplyCount -
+        (isLongLived ? (finishedCountByStatus.get(STATUS.cancelled) ?? 0) : 0);
       if (method.format.keys === undefined) continue;
-      totals[isWrite(method) ? "writes" : "reads"] += succeeded.count - errorReplies;
-      if (!isLongLived) timed.push(succeeded, failed);
+      totals[isWrite(method) ? "writes" : "reads"] += successLatency.count - errorReplyCount;
+      if (!isLongLived) timed.push(successLatency, failureLatency);
     }
     return { ...totals, latency: Histogram.sum(timed) };
   }
 
   read(): readonly Metric[] {
     // As in etcd, export zero counters for every etcd method, so that a failure of its very first call is visible.
-    for (const { path, isNative } of METHODS.values()) if (!isNative) this.#callsOf(path);
-    const all = [...this.#byPath.values()].filter(({ peerMethod }) => peerMethod === null);
-    const ended = all.flatMap(({ labels, ended, succeeded }) =>
+    for (const { path, isNative } of METHODS.values()) if (!isNative) this.#getOrCreateCounters(path);
+    const all = [...this.#countersByPath.values()].filter(({ peerMethod }) => peerMethod === null);
+    const ended = all.flatMap(({ labels, finishedCountByStatus, successLatency }) =>
       Array.from(
-        ended.set(STATUS.ok, succeeded.count),
+        finishedCountByStatus.set(STATUS.ok, successLatency.count),
         ([status, value]) => [{ ...labels, grpc_code: statusName(status) }, value] as const,
       ),
     );
@@ -172,7 +178,7 @@ export class CallMetrics {
       counter(
         "grpc_server_started_total",
         "Calls that have begun.",
-        all.map(({ labels, started }) => [labels, started]),
+        all.map(({ labels, startedCount }) => [labels, startedCount]),
       ),
       counter("grpc_server_handled_total", "Calls that have ended.", ended),
       ...(["received", "sent"] as const).map((way) =>
@@ -186,18 +192,21 @@ export class CallMetrics {
         "grpc_server_handling_seconds",
         "How long calls took.",
         all
-          .filter((calls) => isTimed(calls) && calls.started > 0)
-          .map(({ labels, succeeded, failed }) => [labels, Histogram.sum([succeeded, failed])]),
+          .filter((calls) => exportsLatency(calls) && calls.startedCount > 0)
+          .map(({ labels, successLatency, failureLatency }) => [
+            labels,
+            Histogram.sum([successLatency, failureLatency]),
+          ]),
       ),
       counter(
         "raftkv_calls_total",
         "Finished calls of both APIs, without streams and blocking calls.",
-        this.#sumByKind(({ succeeded, failed }) => succeeded.count + failed.count),
+        this.#sumByKind(({ successLatency, failureLatency }) => successLatency.count + failureLatency.count),
       ),
       counter(
         "raftkv_calls_failed_total",
         "The calls of raftkv_calls_total that were valid, but not served.",
-        this.#sumByKind(({ unserved }) => unserved),
+        this.#sumByKind(({ serverFailureCount }) => serverFailureCount),
       ),
       ...this.#etcdMetrics(all.filter(({ labels }) => labels["grpc_service"]?.startsWith("raft.") === false)),
     ];
@@ -205,7 +214,7 @@ export class CallMetrics {
 
   #sumByKind(countOf: (calls: MethodCounters) => number): readonly Sample<number>[] {
     return CALL_KINDS.map((kind) => {
-      const ofKind = this.#byPath.entries().filter(([path]) => kindOf(path) === kind);
+      const ofKind = this.#countersByPath.entries().filter(([path]) => classifyMethod(path) === kind);
       return [{ kind }, ofKind.reduce((sum, [, calls]) => sum + countOf(calls), 0)];
     });
   }
@@ -215,18 +224,20 @@ export class CallMetrics {
     const of = (method: string): MethodCounters | undefined =>
       all.find(({ labels }) => labels["grpc_method"] === method);
     const duration = (name: string, method: string): Metric =>
-      histogram(name, `How long ${method} takes.`, of(method)?.succeeded ?? new Histogram());
+      histogram(name, `How long ${method} takes.`, of(method)?.successLatency ?? new Histogram());
     const unary = all.filter(({ labels }) => labels["grpc_type"] === "unary");
     const started = (calls: readonly MethodCounters[]): number =>
-      calls.reduce((sum, each) => sum + each.started, 0);
-    const durations = unary.filter(isTimed).flatMap(({ labels, succeeded, failed }) => {
+      calls.reduce((sum, each) => sum + each.startedCount, 0);
+    const durations = unary.filter(exportsLatency).flatMap(({ labels, successLatency, failureLatency }) => {
       const type = labels["grpc_method"] === "Compact" ? "Compaction" : (labels["grpc_method"] ?? "");
-      return [succeeded, failed].map(
-        (value) => [{ success: String(value === succeeded), type }, value] as const,
+      return [successLatency, failureLatency].map(
+        (value) => [{ success: String(value === successLatency), type }, value] as const,
       );
     });
     const [defragment, promote] = [of("Defragment"), of("MemberPromote")];
-    const refusedPromotions = [...(promote?.ended ?? [])].filter(([status]) => status !== STATUS.ok);
+    const refusedPromotions = [...(promote?.finishedCountByStatus ?? [])].filter(
+      ([status]) => status !== STATUS.ok,
+    );
     return [
       counter("etcd_server_client_requests_total", "Calls of clients.", [
         [{ client_api_version: "unknown", type: "unary" }, started(unary)],
@@ -238,8 +249,8 @@ export class CallMetrics {
         durations.filter(([, { count }]) => count > 0),
       ),
       histogram("etcd_server_range_duration_seconds", "How long Range takes.", [
-        [{ success: "true" }, of("Range")?.succeeded ?? new Histogram()],
-        [{ success: "false" }, of("Range")?.failed ?? new Histogram()],
+        [{ success: "true" }, of("Range")?.successLatency ?? new Histogram()],
+        [{ success: "false" }, of("Range")?.failureLatency ?? new Histogram()],
       ]),
       duration("etcd_mvcc_hash_duration_seconds", "Hash"),
       duration("etcd_mvcc_hash_rev_duration_seconds", "HashKV"),
@@ -248,39 +259,44 @@ export class CallMetrics {
       gauge(
         "etcd_disk_defrag_inflight",
         "Whether Defragment is running.",
-        defragment !== undefined && defragment.started > defragment.succeeded.count + defragment.failed.count,
+        defragment !== undefined &&
+          defragment.startedCount > defragment.successLatency.count + defragment.failureLatency.count,
       ),
-      counter("etcd_server_learner_promote_successes", "Promoted learners.", promote?.succeeded.count ?? 0),
+      counter(
+        "etcd_server_learner_promote_successes",
+        "Promoted learners.",
+        promote?.successLatency.count ?? 0,
+      ),
       counter(
         "etcd_server_learner_promote_failures",
         "Promotions that failed.",
-        refusedPromotions.map(([status, count]) => [{ Reason: CODES.get(status) ?? "" }, count]),
+        refusedPromotions.map(([status, count]) => [{ Reason: GRPC_CODE_NAMES.get(status) ?? "" }, count]),
       ),
     ];
   }
 
-  #callsOf(path: string): MethodCounters {
-    let calls = this.#byPath.get(path);
+  #getOrCreateCounters(path: string): MethodCounters {
+    let calls = this.#countersByPath.get(path);
     if (calls === undefined) {
       const [, service = "", method = ""] = path.split("/");
       const { stream, untimed = false } = METHODS.get(path) ?? {};
       const type = stream === undefined ? "unary" : `${stream}_stream`;
       const labels = { grpc_type: type, grpc_service: service, grpc_method: method };
       // Every status begins at zero, because Prometheus sees no increase in the first sample of a series.
-      const ended = new Map(CODES.keys().map((status) => [status, 0]));
+      const ended = new Map(GRPC_CODE_NAMES.keys().map((status) => [status, 0]));
       calls = {
         labels,
         untimed,
-        started: 0,
-        errorReplies: 0,
-        unserved: 0,
-        ended,
-        succeeded: new Histogram(),
-        failed: new Histogram(),
+        startedCount: 0,
+        errorReplyCount: 0,
+        serverFailureCount: 0,
+        finishedCountByStatus: ended,
+        successLatency: new Histogram(),
+        failureLatency: new Histogram(),
         messages: { sent: 0, received: 0 },
-        peerMethod: isBetweenServers(path) || path === SERVER_STATUS ? method : null,
+        peerMethod: isPeerOnlyMethod(path) || path === STATUS_METHOD_PATH ? method : null,
       };
-      this.#byPath.set(path, calls);
+      this.#countersByPath.set(path, calls);
     }
     return calls;
   }

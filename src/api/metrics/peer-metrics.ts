@@ -26,7 +26,7 @@ const LEADER_METHODS: ReadonlySet<string> = new Set([
 ]);
 
 /** Statistics on the snapshots sent to, or received from, one peer. */
-class Transfers {
+class SnapshotTransferStats {
   readonly durations = new Histogram();
   failures = 0;
   #recordDuration: (() => void) | null = null;
@@ -49,17 +49,17 @@ class Transfers {
 /** A longer round trip counts as slow. etcd's alert for slow links uses the same threshold. */
 const SLOW_ROUND_TRIP_MS = 150;
 /** This many consecutive slow round trips mark a link as slow. Fewer may come from a pause of either process. */
-const SLOW_ROUND_TRIPS = 20;
+const SLOW_LINK_MIN_ROUND_TRIPS = 20;
 
-class Peer {
+class PeerStats {
   readonly traffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
   readonly roundTrips = new Histogram();
-  readonly sent = new Transfers();
-  readonly received = new Transfers();
+  readonly sentSnapshots = new SnapshotTransferStats();
+  readonly receivedSnapshots = new SnapshotTransferStats();
   failures = 0;
   disconnections = 0;
   /** The number of consecutive slow round trips. */
-  slowRoundTrips = 0;
+  consecutiveSlowRoundTrips = 0;
   /** Whether the last request was answered. */
   isActive = false;
   /** The round-trip time of the last heartbeat, or null if there was none since this member became leader. */
@@ -68,8 +68,8 @@ class Peer {
 
 export class PeerMetrics {
   /** Called for each heartbeat while the round trips to a member stay slow. */
-  onSlow: ((to: MemberId, roundTripMs: number) => void) | null = null;
-  readonly #peers = new Map<MemberId, Peer>();
+  onSlowLink: ((to: MemberId, roundTripMs: number) => void) | null = null;
+  readonly #peers = new Map<MemberId, PeerStats>();
   /** Byte counters for calls from an unknown sender, which etcd labels with the id 0. */
   readonly #unknownSenderTraffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
   #leaderTraffic = this.#unknownSenderTraffic;
@@ -80,7 +80,7 @@ export class PeerMetrics {
   }
 
   /** Returns the byte counters for calls to a peer. */
-  readonly trafficOf = (id: MemberId): Traffic => this.#peerOf(id).traffic;
+  readonly trafficOf = (id: MemberId): Traffic => this.#getOrCreatePeerStats(id).traffic;
 
   /**
    * Returns the byte counters for an incoming peer call. The sender is inferred from the method, as the message is not
@@ -89,26 +89,26 @@ export class PeerMetrics {
   readonly incomingTrafficOf = (method: string): Traffic =>
     LEADER_METHODS.has(method) ? this.#leaderTraffic : this.#unknownSenderTraffic;
 
-  happened(event: NodeEvent): void {
+  recordNodeEvent(event: NodeEvent): void {
     switch (event.kind) {
       case "snapshotSending":
-        return this.#peerOf(event.to).sent.begin();
+        return this.#getOrCreatePeerStats(event.to).sentSnapshots.begin();
       case "snapshotSent":
       case "snapshotUnreadable":
-        return this.#peerOf(event.to).sent.end(event.kind === "snapshotSent");
+        return this.#getOrCreatePeerStats(event.to).sentSnapshots.end(event.kind === "snapshotSent");
       case "snapshotReceiving":
-        return this.#peerOf(event.from).received.begin();
+        return this.#getOrCreatePeerStats(event.from).receivedSnapshots.begin();
       case "snapshotRefused":
-        return this.#peerOf(event.from).received.end(false);
+        return this.#getOrCreatePeerStats(event.from).receivedSnapshots.end(false);
       case "installed":
-        for (const { received } of this.#peers.values()) received.end(true);
+        for (const { receivedSnapshots } of this.#peers.values()) receivedSnapshots.end(true);
         return;
       case "leaderKnown":
       case "becameLeader":
         this.#leaderTraffic =
           event.kind === "leaderKnown" ? this.trafficOf(event.leaderId) : this.#unknownSenderTraffic;
-        for (const { sent, received } of this.#peers.values())
-          for (const each of [sent, received]) each.end(false);
+        for (const { sentSnapshots, receivedSnapshots } of this.#peers.values())
+          for (const each of [sentSnapshots, receivedSnapshots]) each.end(false);
         for (const peer of this.#peers.values()) peer.roundTripMs = null;
         return;
       default:
@@ -121,17 +121,17 @@ export class PeerMetrics {
       setPeers: (peers) => transport.setPeers(peers),
       close: () => transport.close(),
       flush: () => transport.flush?.(),
-      hold: (to, onEnd) => transport.hold(to, onEnd),
+      openIdleConnection: (to, onEnd) => transport.openIdleConnection(to, onEnd),
       reachPeers: () => transport.reachPeers?.() ?? 0,
       sinceProgressMs: (to) => transport.sinceProgressMs?.(to) ?? null,
       send: (to, request, settle) => {
-        const peer = this.#peerOf(to);
+        const peer = this.#getOrCreatePeerStats(to);
         const startMs = this.#nowMs();
         transport.send(to, request, (reply) => {
           if (reply === null) {
             peer.failures += 1;
             if (peer.isActive) peer.disconnections += 1;
-            peer.sent.end(false);
+            peer.sentSnapshots.end(false);
           } else if (isHeartbeat(request)) this.#recordRoundTrip(to, peer, this.#nowMs() - startMs);
           peer.isActive = reply !== null;
           settle(reply);
@@ -140,17 +140,19 @@ export class PeerMetrics {
     };
   }
 
-  #recordRoundTrip(to: MemberId, peer: Peer, roundTripMs: number): void {
+  #recordRoundTrip(to: MemberId, peer: PeerStats, roundTripMs: number): void {
     peer.roundTrips.observe(roundTripMs);
     peer.roundTripMs = roundTripMs;
-    peer.slowRoundTrips = roundTripMs > SLOW_ROUND_TRIP_MS ? peer.slowRoundTrips + 1 : 0;
-    if (peer.slowRoundTrips >= SLOW_ROUND_TRIPS) this.onSlow?.(to, Math.round(roundTripMs));
+    peer.consecutiveSlowRoundTrips =
+      roundTripMs > SLOW_ROUND_TRIP_MS ? peer.consecutiveSlowRoundTrips + 1 : 0;
+    if (peer.consecutiveSlowRoundTrips >= SLOW_LINK_MIN_ROUND_TRIPS)
+      this.onSlowLink?.(to, Math.round(roundTripMs));
   }
 
   roundTrips({ role, configuration }: RaftStatus): readonly RoundTrip[] {
     if (role !== "leader") return [];
     return configuration.flatMap(({ id }) => {
-      const { isActive, roundTripMs } = this.#peerOf(id);
+      const { isActive, roundTripMs } = this.#getOrCreatePeerStats(id);
       return isActive && roundTripMs !== null ? [{ id, timeUs: Math.round(1000 * roundTripMs) }] : [];
     });
   }
@@ -159,13 +161,19 @@ export class PeerMetrics {
     const pair = (other: MemberId) => ({ Local: hexIdOf(cluster, id), Remote: hexIdOf(cluster, other) });
     const members = configuration.map((member) => member.id);
     const others = members.filter((other) => other !== id);
-    const by = <Value>(label: string, valueOf: (peer: Peer) => Value) =>
-      others.map((other) => [{ [label]: hexIdOf(cluster, other) }, valueOf(this.#peerOf(other))] as const);
+    const by = <Value>(label: string, valueOf: (peer: PeerStats) => Value) =>
+      others.map(
+        (other) =>
+          [{ [label]: hexIdOf(cluster, other) }, valueOf(this.#getOrCreatePeerStats(other))] as const,
+      );
     // List only the links between the leader and its followers, because followers do not call each other.
     const active = others
       .filter((other) => leaderId === id || leaderId === other)
-      .map((other) => [pair(other), Number(leaderId === other || this.#peerOf(other).isActive)] as const);
-    const isReceiving = this.#peers.values().some(({ received }) => received.isRunning);
+      .map(
+        (other) =>
+          [pair(other), Number(leaderId === other || this.#getOrCreatePeerStats(other).isActive)] as const,
+      );
+    const isReceiving = this.#peers.values().some(({ receivedSnapshots }) => receivedSnapshots.isRunning);
     const bytes = (label: string, way: keyof Traffic) => [
       ...by(label, (peer) => peer.traffic[way]),
       [{ [label]: "0" }, this.#unknownSenderTraffic[way]] as const,
@@ -180,7 +188,9 @@ export class PeerMetrics {
       histogram(
         "etcd_snap_db_save_total_duration_seconds",
         "How long it takes to receive and save a leader's snapshot.",
-        Histogram.sum(Array.from(this.#peers.values(), ({ received }) => received.durations)),
+        Histogram.sum(
+          Array.from(this.#peers.values(), ({ receivedSnapshots }) => receivedSnapshots.durations),
+        ),
       ),
       gauge(
         "etcd_network_known_peers",
@@ -191,7 +201,7 @@ export class PeerMetrics {
       counter(
         "etcd_network_disconnected_peers_total",
         "How often a server has stopped answering.",
-        others.map((other) => [pair(other), this.#peerOf(other).disconnections]),
+        others.map((other) => [pair(other), this.#getOrCreatePeerStats(other).disconnections]),
       ),
       histogram(
         "etcd_network_peer_round_trip_time_seconds",
@@ -205,11 +215,11 @@ export class PeerMetrics {
       ),
       ...transferMetrics(
         "etcd_network_snapshot_send",
-        by("To", (peer) => peer.sent),
+        by("To", (peer) => peer.sentSnapshots),
       ),
       ...transferMetrics(
         "etcd_network_snapshot_receive",
-        by("From", (peer) => peer.received),
+        by("From", (peer) => peer.receivedSnapshots),
       ),
       gauge(
         "etcd_server_snapshot_apply_in_progress_total",
@@ -219,13 +229,13 @@ export class PeerMetrics {
     ];
   }
 
-  #peerOf(id: MemberId): Peer {
+  #getOrCreatePeerStats(id: MemberId): PeerStats {
     return this.#peers.getOrInsertComputed(id, newPeer);
   }
 }
 
-function transferMetrics(name: string, all: readonly Sample<Transfers>[]): readonly Metric[] {
-  const each = <Value>(valueOf: (transfers: Transfers) => Value): readonly Sample<Value>[] =>
+function transferMetrics(name: string, all: readonly Sample<SnapshotTransferStats>[]): readonly Metric[] {
+  const each = <Value>(valueOf: (transfers: SnapshotTransferStats) => Value): readonly Sample<Value>[] =>
     all.map(([labels, transfers]) => [labels, valueOf(transfers)]);
   const complete = each(({ durations }) => durations.count);
   const interrupted = each(({ failures }) => failures);
@@ -239,7 +249,7 @@ function transferMetrics(name: string, all: readonly Sample<Transfers>[]): reado
   ];
 }
 
-const newPeer = (): Peer => new Peer();
+const newPeer = (): PeerStats => new PeerStats();
 
 /** Only heartbeats measure the network's round trip, because other requests also wait for the disk. */
 function isHeartbeat(request: PeerRequest): boolean {

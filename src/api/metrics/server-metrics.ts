@@ -15,13 +15,13 @@ import { WorkMetrics } from "./work-metrics.ts";
 import { hexIdOf, type ClusterIds } from "../../engine/storage/member-ids.ts";
 import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 import { archiveWarnings } from "../../health/archives.ts";
-import { lagMsOf, standbyProblems } from "../../health/standby.ts";
-import { phaseOf, PHASES } from "../../health/standby-phase.ts";
+import { standbyLagMs, standbyProblems } from "../../health/standby.ts";
+import { standbyPhaseOf, STANDBY_PHASES } from "../../health/standby-phase.ts";
 import { standbyState } from "../native/standby-service.ts";
 import type { SourceCost, StandbyState } from "../../net/wire/wire.ts";
 
 /** The services that count limited calls, watches and leases. */
-interface Services {
+interface MetricSources {
   readonly limitTally: Pick<LimitTally, "metrics">;
   readonly hub: WatchHub;
   readonly leaseClock: LeaseClock;
@@ -46,7 +46,7 @@ export class ServerMetrics {
     this.repairs = repairs;
   }
 
-  happened(event: NodeEvent): void {
+  recordNodeEvent(event: NodeEvent): void {
     if (event.kind === "becamePreCandidate") this.#hasPreVoted = true;
     if (event.kind === "leaderKnown" || event.kind === "becameLeader") {
       if (event.kind === "becameLeader" && this.#hasPreVoted && this.#leaderChanges > 0) this.#failovers += 1;
@@ -54,14 +54,14 @@ export class ServerMetrics {
       this.#hasPreVoted = false;
     }
     if (event.kind === "repaired") this.repairs.record(event);
-    this.peers.happened(event);
+    this.peers.recordNodeEvent(event);
   }
 
   read(
     node: Node,
     machine: StateReader,
     capacity: Capacity,
-    services: Services,
+    services: MetricSources,
     cluster: ClusterIds,
   ): readonly Metric[] {
     const { id, role, leaderId, commitIndex, configuration, diskFull } = node.status();
@@ -97,7 +97,7 @@ export class ServerMetrics {
       gauge("etcd_server_proposals_applied_total", "The last applied entry.", machine.appliedIndex),
       gauge("etcd_server_proposals_pending", "Writes that are not committed yet.", pending),
       counter("etcd_server_proposals_failed_total", "Writes with an unknown outcome.", failed),
-      gauge("etcd_mvcc_db_total_size_in_bytes", "What counts against the quota.", capacity.countedBytes),
+      gauge("etcd_mvcc_db_total_size_in_bytes", "What counts against the quota.", capacity.quotaUsageBytes),
       gauge("raftkv_segment_bytes", "The segments, with their dead records.", usage.fileBytes),
       gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Keys and their history.", usage.liveBytes),
       gauge(
@@ -126,7 +126,7 @@ export class ServerMetrics {
       ),
       ...archiveMetrics(node.feed.archive.statuses()),
       ...standbyMetrics(standbyState(machine, 1000 * epochSeconds())),
-      ...activity(machine, services),
+      ...storeActivityMetrics(machine, services),
       ...services.limitTally.metrics(machine.auth.isEnabled),
       ...this.work.read(),
       ...this.peers.read(node.status(), cluster),
@@ -197,7 +197,7 @@ function standbyMetrics(state: StandbyState | null): readonly Metric[] {
     hasFrozenUsers = false,
     cost,
   } = state.notes ?? {};
-  const lagMs = lagMsOf(state);
+  const lagMs = standbyLagMs(state);
   return [
     health,
     ...(lagMs === null
@@ -223,9 +223,9 @@ function standbyMetrics(state: StandbyState | null): readonly Metric[] {
     gauge(
       "raftkv_standby_phase",
       "1 for the phase of the standby.",
-      PHASES.filter((phase) => phase !== "open").map((phase) => [
+      STANDBY_PHASES.filter((phase) => phase !== "open").map((phase) => [
         { phase },
-        Number(phase === phaseOf(state).name),
+        Number(phase === standbyPhaseOf(state).name),
       ]),
     ),
     gauge("raftkv_standby_users_waiting", "Whether changed users wait for the next snapshot.", awaitsUsers),
@@ -247,9 +247,9 @@ function sourceCostMetrics({ calls, bytes, snapshots, logEntries }: SourceCost):
   ];
 }
 
-function activity(
+function storeActivityMetrics(
   { store: { counts }, auth }: StateReader,
-  { hub, leaseClock }: Services,
+  { hub, leaseClock }: MetricSources,
 ): readonly Metric[] {
   const { streams, watches, inStep, events, pendingEvents } = hub.counts;
   return [

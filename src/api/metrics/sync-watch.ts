@@ -8,15 +8,15 @@ import type { FileMeter } from "../../engine/storage/fs/os-file-system.ts";
 import { isLogFile } from "../../engine/storage/server-files.ts";
 
 /** As in etcd, even a single fsync that takes longer than this is logged. */
-const VERY_SLOW_MS = 1000;
+const VERY_SLOW_FSYNC_MS = 1000;
 /** An fsync counts as slow above this: ten times what a rotating disk needs. */
-const SLOW_MS = 100;
+const SLOW_FSYNC_MS = 100;
 /** The number of recent log fsyncs from which the disk is judged. */
 const RECENT_SYNC_COUNT = 10;
 /** Slow fsyncs expire after this time, because an idle member makes no new ones to replace them. */
 const SLOW_SAMPLE_TTL_MS = 300_000;
 
-export class SyncWatch {
+export class FsyncMonitor {
   readonly #slowLog: SlowLog;
   readonly #clock: Pick<Clock, "nowMs">;
   /** A ring buffer of the latest log fsync durations. */
@@ -36,15 +36,21 @@ export class SyncWatch {
    * The longest recent fsync of the log if the disk is slow, and otherwise null. The disk is slow if half of the recent
    * fsyncs were slow, or two were very slow. A single outlier may just be a process pause.
    */
-  get slowMs(): number | null {
+  get maxFsyncMsIfDiskSlow(): number | null {
     if (this.#haveSamplesExpired()) return null;
     const countAbove = (limitMs: number): number => this.#durationsMs.filter((ms) => ms > limitMs).length;
-    const isSlow = countAbove(SLOW_MS) >= RECENT_SYNC_COUNT / 2 || countAbove(VERY_SLOW_MS) >= 2;
+    const isSlow = countAbove(SLOW_FSYNC_MS) >= RECENT_SYNC_COUNT / 2 || countAbove(VERY_SLOW_FSYNC_MS) >= 2;
     return isSlow ? Math.round(Math.max(...this.#durationsMs)) : null;
   }
 
   metrics(): readonly Metric[] {
-    return [gauge("raftkv_disk_slow", "Whether the last fsyncs of the log were slow.", this.slowMs !== null)];
+    return [
+      gauge(
+        "raftkv_disk_slow",
+        "Whether the last fsyncs of the log were slow.",
+        this.maxFsyncMsIfDiskSlow !== null,
+      ),
+    ];
   }
 
   /** Returns a meter for the file at `path` that also passes everything on to `meter`. */
@@ -56,14 +62,17 @@ export class SyncWatch {
       synced: (durationMs) => {
         meter.synced(durationMs);
         if (isLog) this.#record(durationMs);
-        if (durationMs > VERY_SLOW_MS || (isLog && durationMs > SLOW_MS && this.slowMs !== null))
+        if (
+          durationMs > VERY_SLOW_FSYNC_MS ||
+          (isLog && durationMs > SLOW_FSYNC_MS && this.maxFsyncMsIfDiskSlow !== null)
+        )
           this.#slowLog.add(durationMs, () => ({ file, tookMs: Math.round(durationMs) }));
       },
     };
   }
 
   #record(durationMs: number): void {
-    if (durationMs > SLOW_MS) {
+    if (durationMs > SLOW_FSYNC_MS) {
       if (this.#haveSamplesExpired()) this.#durationsMs.fill(0);
       this.#lastSlowAtMs = this.#clock.nowMs();
     }

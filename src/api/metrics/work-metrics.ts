@@ -21,10 +21,10 @@ const SLOW_APPLY_MS = 100;
 const SLOW_READ_MS = 500;
 
 /** Histogram buckets for lease TTLs, from 1 s to three months. */
-const TTL_BOUNDS = Array.from({ length: 24 }, (_, exponent) => 2 ** exponent);
+const LEASE_TTL_BUCKETS = Array.from({ length: 24 }, (_, exponent) => 2 ** exponent);
 
 /** Buckets from 1 ms to 9 minutes, for the histograms that etcd reports in milliseconds. */
-const MS_BOUNDS = TTL_BOUNDS.slice(0, 20);
+const MILLISECOND_BUCKETS = LEASE_TTL_BUCKETS.slice(0, 20);
 
 class FileWriteStats implements FileMeter {
   readonly appends = new Histogram();
@@ -46,51 +46,51 @@ export class WorkMetrics implements NodeMeter {
   onApplied: ((operation: string, durationMs: number) => void) | null = null;
   readonly #logWrites = new FileWriteStats();
   readonly #valueWrites = new FileWriteStats();
-  readonly #snapshots = new FileWriteStats();
+  readonly #snapshotWrites = new FileWriteStats();
   readonly #receivedSnapshots = new FileWriteStats();
   readonly #snapshotSaves = new Histogram();
-  readonly #compactionPauses = new Histogram(MS_BOUNDS);
-  readonly #compactions = new Histogram(MS_BOUNDS);
+  readonly #compactionPauses = new Histogram(MILLISECOND_BUCKETS);
+  readonly #compactionDurations = new Histogram(MILLISECOND_BUCKETS);
   /** When the running compaction started, or null if none is running. */
   #compactingSinceMs: number | null = null;
-  #firstPauseMs = 0;
+  #firstCompactionPauseMs = 0;
   readonly #appliedDurations = new Map<string, Histogram>();
   readonly #refusedDurations = new Map<string, Histogram>();
-  readonly #ttls = new Histogram(TTL_BOUNDS);
+  readonly #leaseTtls = new Histogram(LEASE_TTL_BUCKETS);
   #applyingSinceMs = 0;
   #slowApplies = 0;
   #revokedLeases = 0;
-  #lastCompactionSeconds = 0;
+  #lastCompactionEpochSeconds = 0;
   #slowReads = 0;
   #failedReads = 0;
 
-  meterOf(path: string): FileMeter {
+  meterForFile(path: string): FileMeter {
     const name = basename(path);
     if (isLogFile(name)) return this.#logWrites;
     if (name.endsWith(".part")) return this.#receivedSnapshots;
-    return isValueFile(name) ? this.#valueWrites : this.#snapshots;
+    return isValueFile(name) ? this.#valueWrites : this.#snapshotWrites;
   }
 
   /** Returns a copy of the histogram of log fsync durations. */
-  logSyncs(): Histogram {
+  logFsyncDurations(): Histogram {
     return Histogram.sum([this.#logWrites.syncs]);
   }
 
-  applying(): void {
+  applyStarted(): void {
     this.#applyingSinceMs = monotonicMs();
   }
 
   applied(command: Command, result: ApplyResult): void {
     const durationMs = monotonicMs() - this.#applyingSinceMs;
     const durations = result.kind === "refused" ? this.#refusedDurations : this.#appliedDurations;
-    const operation = declarationOf(command).label(command);
+    const operation = declarationOf(command).metricLabel(command);
     durations.getOrInsertComputed(operation, newHistogram).observe(durationMs);
     this.onApplied?.(operation, durationMs);
     if (durationMs > SLOW_APPLY_MS) this.#slowApplies += 1;
     if (result.kind !== "applied") return;
-    if (command.kind === "grantLease") this.#ttls.observe(1000 * command.ttlSeconds);
+    if (command.kind === "grantLease") this.#leaseTtls.observe(1000 * command.ttlSeconds);
     else if (command.kind === "revokeLease") this.#revokedLeases += 1;
-    else if (command.kind === "compact") this.#lastCompactionSeconds = Math.floor(epochSeconds());
+    else if (command.kind === "compact") this.#lastCompactionEpochSeconds = Math.floor(epochSeconds());
   }
 
   readConfirmed(durationMs: number): void {
@@ -101,16 +101,18 @@ export class WorkMetrics implements NodeMeter {
     this.#failedReads += 1;
   }
 
-  freed(durationMs: number): void {
+  compactionStepFinished(durationMs: number): void {
     this.#compactionPauses.observe(1000 * durationMs);
     if (this.#compactingSinceMs !== null) return;
     this.#compactingSinceMs = monotonicMs();
-    this.#firstPauseMs = durationMs;
+    this.#firstCompactionPauseMs = durationMs;
   }
 
-  freedAll(): void {
+  compactionFinished(): void {
     if (this.#compactingSinceMs === null) return;
-    this.#compactions.observe(1000 * (this.#firstPauseMs + monotonicMs() - this.#compactingSinceMs));
+    this.#compactionDurations.observe(
+      1000 * (this.#firstCompactionPauseMs + monotonicMs() - this.#compactingSinceMs),
+    );
     this.#compactingSinceMs = null;
   }
 
@@ -143,7 +145,7 @@ export class WorkMetrics implements NodeMeter {
       histogram(
         "etcd_snap_fsync_duration_seconds",
         "How long fsyncs of snapshots take.",
-        this.#snapshots.syncs,
+        this.#snapshotWrites.syncs,
       ),
       histogram(
         "etcd_snap_db_fsync_duration_seconds",
@@ -165,7 +167,7 @@ export class WorkMetrics implements NodeMeter {
       histogram(
         "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
         "How long compactions take.",
-        this.#compactions,
+        this.#compactionDurations,
       ),
       histogram("etcd_server_apply_duration_seconds", "How long entries take to apply.", applies),
       counter("etcd_server_slow_apply_total", "Entries that took more than 100 ms.", this.#slowApplies),
@@ -179,13 +181,13 @@ export class WorkMetrics implements NodeMeter {
         "Read indexes that no leader confirmed.",
         this.#failedReads,
       ),
-      counter("etcd_debugging_lease_granted_total", "Granted leases.", this.#ttls.count),
+      counter("etcd_debugging_lease_granted_total", "Granted leases.", this.#leaseTtls.count),
       counter("etcd_debugging_lease_revoked_total", "Revoked leases.", this.#revokedLeases),
-      histogram("etcd_debugging_lease_ttl_total", "The TTLs of granted leases.", this.#ttls),
+      histogram("etcd_debugging_lease_ttl_total", "The TTLs of granted leases.", this.#leaseTtls),
       gauge(
         "etcd_debugging_mvcc_db_compaction_last",
         "When the last compaction was, since the epoch.",
-        this.#lastCompactionSeconds,
+        this.#lastCompactionEpochSeconds,
       ),
     ];
   }

@@ -8,51 +8,54 @@ import type { ExpiringClient, ExpiringClientsReply } from "../../net/wire/wire.t
 import { askMembers } from "../ask-members.ts";
 import type { Handlers } from "../rpc-server.ts";
 
-const MAX_CLIENTS = 10;
+const MAX_LISTED_CLIENTS = 10;
 
 /** Returns the handler of ExpiringClients. `identity` identifies this member, and is null at a frontend. */
 export function expiringClientsHandler(
   current: CurrentCluster,
   identity: Pick<ServerIdentity, "clusterId" | "serverId"> | null,
 ): Handlers<"FrontEnd">["ExpiringClients"] {
-  const own = identity && { identity, read: ownClients };
+  const own = identity && { identity, read: localExpiringClients };
   const method = ["FrontEnd", "ExpiringClients"] as const;
   return (args, call) =>
-    askMembers({ current, call, method, args, own, purpose: "to list them" }, (answers) => {
-      const replies = answers.flatMap(({ reply }) => reply ?? []);
-      // A frontend adds its own clients only after a member has replied, which shows that the caller is authorised.
-      if (own === null && replies.length > 0) replies.push(ownClients());
-      const earliest = firstOf(
-        replies.flatMap(({ clients }) => clients).toSorted((a, b) => a.endMs - b.endMs),
-      );
-      return {
-        ...earliest,
-        hasMore: [earliest, ...replies].some(({ hasMore }) => hasMore),
-        missing: answers.filter(({ reply }) => reply === null).map(({ id, error }) => ({ id, error })),
-      };
-    });
+    askMembers(
+      { currentCluster: current, call, method, args, localMember: own, tooOldErrorSuffix: "to list them" },
+      (answers) => {
+        const replies = answers.flatMap(({ reply }) => reply ?? []);
+        // A frontend adds its own clients only after a member has replied, which shows that the caller is authorised.
+        if (own === null && replies.length > 0) replies.push(localExpiringClients());
+        const earliest = firstDistinctClients(
+          replies.flatMap(({ clients }) => clients).toSorted((a, b) => a.endMs - b.endMs),
+        );
+        return {
+          ...earliest,
+          hasMore: [earliest, ...replies].some(({ hasMore }) => hasMore),
+          missing: answers.filter(({ reply }) => reply === null).map(({ id, error }) => ({ id, error })),
+        };
+      },
+    );
 }
 
-function ownClients(): ExpiringClientsReply {
+function localExpiringClients(): ExpiringClientsReply {
   const clients = clientsExpiringWithin(1000 * CERTIFICATE_WARNING_SECONDS);
   // Deduplicate first: parsing a common name is slow, and thousands of connections can share one certificate.
   const distinct = new Map(
     clients.map((client) => [`${client.endMs} ${client.certificate.subject}`, client]),
   );
-  return firstOf(
+  return firstDistinctClients(
     distinct
       .values()
       .map(({ certificate, address, endMs }) => ({ name: commonNameOf(certificate), address, endMs })),
   );
 }
 
-/** Returns the first MAX_CLIENTS distinct certificates. */
-function firstOf(all: Iterable<ExpiringClient>): ExpiringClientsReply {
+/** Returns the first MAX_LISTED_CLIENTS distinct certificates. */
+function firstDistinctClients(all: Iterable<ExpiringClient>): ExpiringClientsReply {
   const clients: ExpiringClient[] = [];
   const reply = { code: "OK", error: "", clients, missing: [] } as const;
   for (const client of all) {
     if (clients.some(({ name, endMs }) => name === client.name && endMs === client.endMs)) continue;
-    if (clients.length === MAX_CLIENTS) return { ...reply, hasMore: true };
+    if (clients.length === MAX_LISTED_CLIENTS) return { ...reply, hasMore: true };
     clients.push(client);
   }
   return { ...reply, hasMore: false };

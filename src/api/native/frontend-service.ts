@@ -8,13 +8,13 @@ import type { CallerRights, ClusterStatus, MemberStatus, WireReply } from "../..
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import { failedStartReply, OK_REPLY, type FrontendReply } from "../../leader-proxy/frontend-reply.ts";
 import type { Membership } from "../../leader-proxy/membership.ts";
-import { withNames } from "../../health/member-names.ts";
+import { withNamesAndEtcdIds } from "../../health/member-names.ts";
 import { type JournalHandlers, statusEvents } from "../journal/journal-service.ts";
 import type { CertificateWatch } from "../../net/certificate-watch.ts";
 import { expiringClientsHandler } from "./expiring-clients.ts";
 
 /** How long WhoAmI waits for the first answer of a server. */
-const RIGHTS_TIMEOUT_MS = 2000;
+const WHO_AM_I_TIMEOUT_MS = 2000;
 /** How long starting a server may take if the caller sets no deadline. A new one has to catch up. */
 const START_TIMEOUT_MS = 30_000;
 
@@ -31,11 +31,11 @@ export interface ServerManager {
   /** Resolves to the directory that the old files were moved to; null if there were none. */
   replaceServer(id: MemberId, deadline: Deadline): Promise<string | null>;
   /** Stops a server that was removed from the cluster, if it runs here. */
-  retire(id: MemberId): Promise<void>;
+  stopRemovedServer(id: MemberId): Promise<void>;
 }
 
 /** Returns a manager that refuses to start or stop any server, for a member or a frontend that only routes. */
-export function noServerManager(who: "frontend" | "member"): ServerManager {
+export function refusingServerManager(who: "frontend" | "member"): ServerManager {
   const refuse = (what: string) => (): Promise<never> =>
     Promise.reject(new RaftKvError("failedPrecondition", `this ${who} ${what}`));
   const refuseToStart = refuse(
@@ -48,36 +48,36 @@ export function noServerManager(who: "frontend" | "member"): ServerManager {
     stopServer: refuse("stops no servers"),
     supervises: () => false,
     replaceServer: refuseToStart,
-    retire: async () => {},
+    stopRemovedServer: async () => {},
   };
 }
 
 export type KeyHandlers = Pick<Handlers<"FrontEnd">, "Get" | "Put" | "PutMany">;
 
 export interface FrontEndServiceOptions {
-  readonly current: CurrentCluster;
-  readonly keys: KeyHandlers;
-  readonly compare: Handlers<"FrontEnd">["CompareMembers"];
+  readonly currentCluster: CurrentCluster;
+  readonly keyHandlers: KeyHandlers;
+  readonly compareMembers: Handlers<"FrontEnd">["CompareMembers"];
   readonly timeline: JournalHandlers["Timeline"];
   readonly membership: Membership;
   readonly servers: ServerManager;
   readonly version: string;
   /** The frontend's certificate monitor. A member omits it, and reports its certificates in its own status. */
-  readonly certificates?: Pick<CertificateWatch, "first">;
+  readonly certificates?: Pick<CertificateWatch, "earliestExpiry">;
   /** Rejects with GrpcError if the caller may not start or stop servers on this machine, which may erase a cluster. */
   readonly authorizeStart: (call: CallContext) => Promise<void>;
   /** Resolves to the caller's permissions according to the users files on this machine. */
-  readonly savedRightsOf: (call: CallContext) => Promise<CallerRights>;
+  readonly rightsFromUserFiles: (call: CallContext) => Promise<CallerRights>;
 }
 
 /** The FrontEnd service of raft.proto. Failures are in the replies, never a gRPC status. */
 export function frontEndService(options: FrontEndServiceOptions): Handlers<"FrontEnd"> {
-  const { keys, membership, servers } = options;
+  const { keyHandlers, membership, servers } = options;
   const start = async (
     call: CallContext,
     run: () => Promise<Partial<WireReply> | void>,
   ): Promise<FrontendReply> => {
-    return replyTo(async () => {
+    return catchAsReply(async () => {
       await options.authorizeStart(call);
       return run();
     });
@@ -93,22 +93,26 @@ export function frontEndService(options: FrontEndServiceOptions): Handlers<"Fron
         const { deadline } = budgetFromNow(call.remainingMs, START_TIMEOUT_MS);
         return { value: encodeText((await servers.replaceServer(arg, deadline)) ?? "") };
       }),
-    ...keys,
+    ...keyHandlers,
     Status: (_, call) => clusterStatus(options, call),
-    CompareMembers: options.compare,
-    ExpiringClients: expiringClientsHandler(options.current, null),
+    CompareMembers: options.compareMembers,
+    ExpiringClients: expiringClientsHandler(options.currentCluster, null),
     WhoAmI: (_, call) => whoAmI(options, call),
     AddMember: (args, call) =>
-      membership.add(args, call.remainingMs, options.current.authenticator.credentialsOf(call)),
+      membership.add(args, call.remainingMs, options.currentCluster.authenticator.credentialsOf(call)),
     PromoteMember: ({ arg }, call) =>
-      membership.promote(arg, call.remainingMs, options.current.authenticator.credentialsOf(call)),
+      membership.promote(arg, call.remainingMs, options.currentCluster.authenticator.credentialsOf(call)),
     RemoveMember: ({ arg }, call) => removeMember(options, arg, call),
     TransferLeadership: ({ to }, call) =>
-      membership.transfer(to ?? null, call.remainingMs, options.current.authenticator.credentialsOf(call)),
+      membership.transfer(
+        to ?? null,
+        call.remainingMs,
+        options.currentCluster.authenticator.credentialsOf(call),
+      ),
   };
 }
 
-async function replyTo(run: () => Promise<Partial<WireReply> | void>): Promise<FrontendReply> {
+async function catchAsReply(run: () => Promise<Partial<WireReply> | void>): Promise<FrontendReply> {
   try {
     return { ...OK_REPLY, ...(await run()) };
   } catch (error) {
@@ -119,35 +123,39 @@ async function replyTo(run: () => Promise<Partial<WireReply> | void>): Promise<F
 
 /** Starts the server, and makes it a voter if it is not one already. */
 async function startServer(
-  { current, membership, servers }: FrontEndServiceOptions,
+  { currentCluster, membership, servers }: FrontEndServiceOptions,
   id: MemberId,
   call: CallContext,
 ): Promise<void> {
   const { deadline } = budgetFromNow(call.remainingMs, START_TIMEOUT_MS);
-  const member = (): Member | null => memberOf(current.connection?.cluster.members ?? [], id);
+  const member = (): Member | null => memberOf(currentCluster.connection?.cluster.members ?? [], id);
   const isNew = await servers.startServer(id, deadline);
   if (member()?.voter === true) return;
   try {
-    await membership.admit(id, deadline, current.authenticator.credentialsOf(call));
+    await membership.ensureVoter(id, deadline, currentCluster.authenticator.credentialsOf(call));
   } catch (error) {
     // Stop a new server that the leader has rejected, or it would wait forever. After any other error it may still be
     // added.
     const isRefused = error instanceof RaftKvError && error.code === "failedPrecondition";
-    if (isRefused && isNew && member() === null) await servers.retire(id);
+    if (isRefused && isNew && member() === null) await servers.stopRemovedServer(id);
     throw error;
   }
 }
 
 /** Removes the server from the cluster, and stops it if it runs here. */
 async function removeMember(
-  { current, membership, servers }: FrontEndServiceOptions,
+  { currentCluster, membership, servers }: FrontEndServiceOptions,
   id: MemberId,
   call: CallContext,
 ): Promise<FrontendReply> {
-  const reply = await membership.remove(id, call.remainingMs, current.authenticator.credentialsOf(call));
+  const reply = await membership.remove(
+    id,
+    call.remainingMs,
+    currentCluster.authenticator.credentialsOf(call),
+  );
   if (reply.code !== "OK") return reply;
-  return replyTo(async () => {
-    await servers.retire(id).catch((error: unknown) => {
+  return catchAsReply(async () => {
+    await servers.stopRemovedServer(id).catch((error: unknown) => {
       if (!(error instanceof RaftKvError)) throw error;
       // Use "internal", because the original error code could suggest that the removal did not happen.
       const what = `server ${id} was removed, but its process was not stopped: ${describeError(error)}`;
@@ -157,26 +165,26 @@ async function removeMember(
 }
 
 async function clusterStatus(
-  { current, servers, version, timeline, certificates }: FrontEndServiceOptions,
+  { currentCluster, servers, version, timeline, certificates }: FrontEndServiceOptions,
   call: CallContext,
 ): Promise<Partial<ClusterStatus>> {
-  const { connection } = current;
-  if (connection === null) return { version, ...current.absence };
+  const { connection } = currentCluster;
+  if (connection === null) return { version, ...currentCluster.noClusterError };
   // If the events cannot be fetched, return the status without them.
   const events = timeline({ sinceMs: 0, clusterId: "" }, call).then(
     (reply) => reply.events,
     () => [],
   );
   const members: MemberStatus[] = [];
-  for (const member of await connection.observe())
+  for (const member of await connection.pollMemberStatuses())
     members.push({ ...member, name: "", etcdId: "", supervised: servers.supervises(member) });
-  const first = certificates?.first;
+  const first = certificates?.earliestExpiry;
   return {
     ...(first && { certificateFile: first.file, certificateSecondsLeft: first.secondsLeft }),
     clusterId: connection.cluster.clusterId,
-    members: withNames(members),
+    members: withNamesAndEtcdIds(members),
     version,
-    events: statusEvents(await events, connection.silentSince),
+    events: statusEvents(await events, connection.unreachableSinceMs),
   };
 }
 
@@ -185,10 +193,10 @@ async function clusterStatus(
  * users saved on this machine.
  */
 function whoAmI(
-  { current, savedRightsOf }: FrontEndServiceOptions,
+  { currentCluster, rightsFromUserFiles }: FrontEndServiceOptions,
   call: CallContext,
 ): Promise<CallerRights> {
-  const { connection } = current;
+  const { connection } = currentCluster;
   const clients = connection?.cluster.members.flatMap(({ id }) => connection.client(id) ?? []) ?? [];
   const answers = clients.map((client) => {
     return new Promise<CallerRights>((resolve, reject) => {
@@ -197,11 +205,11 @@ function whoAmI(
       client.send(
         "WhoAmI",
         {},
-        RIGHTS_TIMEOUT_MS,
+        WHO_AM_I_TIMEOUT_MS,
         done,
-        current.authenticator.credentialsOf(call)(client.address),
+        currentCluster.authenticator.credentialsOf(call)(client.address),
       );
     });
   });
-  return Promise.any(answers).catch(() => savedRightsOf(call));
+  return Promise.any(answers).catch(() => rightsFromUserFiles(call));
 }

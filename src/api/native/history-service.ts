@@ -3,7 +3,7 @@ import { changesPage } from "../../engine/kv/history/changes-page.ts";
 import { resolveRevisionTime } from "../../engine/kv/history/revision-time.ts";
 import type { Steps } from "../../engine/kv/steps.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
-import { inSteps } from "../etcd/long-range.ts";
+import { runStepsOnQueue } from "../etcd/long-range.ts";
 import type { EtcdContext } from "../etcd/context.ts";
 import type { Declaration } from "../../net/declaration.ts";
 import { RPC } from "../../net/methods.ts";
@@ -35,5 +35,5 @@ export function serveStoreQuery<Query>(
   rpc: Declaration<Query>,
   find: (query: Query, call: ServerCall) => Steps<object>,
 ): ServedMethod {
-  return serveUnary(context, rpc, (query, call) => inSteps(context.queue, call, find(query, call)));
+  return serveUnary(context, rpc, (query, call) => runStepsOnQueue(context.queue, call, find(query, call)));
 }

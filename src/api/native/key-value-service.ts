@@ -1,11 +1,11 @@
 /** The service KeyValueStore: the calls of clients and frontends. Those between members are in ../peer/. */
-import { holdsText, type ByteString } from "../../base/byte-string.ts";
+import { isUtf8ByteString, type ByteString } from "../../base/byte-string.ts";
 import type { Limits } from "../../base/config/config.ts";
 import { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
 import { SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { Clock } from "../../base/clock.ts";
-import { MAX_BEHIND_MS } from "../../engine/node/linearizable-reads.ts";
+import { READ_APPLY_TIMEOUT_MS } from "../../engine/node/linearizable-reads.ts";
 import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import type {
@@ -115,7 +115,7 @@ export function serverStatus({
   timings,
 }: ServiceContext): Partial<ServerStatus> {
   const { role, currentTerm, commitIndex, lastLogIndex, ...more } = node.status();
-  const timeOfDayMs = node.time.ownMs;
+  const timeOfDayMs = node.time.localWallClockMs;
   const { lagMs: backupLagMs } = node.feed.archive;
   return {
     ...health(),
@@ -143,7 +143,7 @@ export function serverStatus({
     vitals: vitals(),
     ...timings(),
     ...(backupLagMs === null ? {} : { backupLagMs, archives: node.feed.archive.statuses() }),
-    unstarted: members.unstarted(),
+    unstarted: members.listUnstarted(),
     ...sharedIdentity(identity),
     names: members.list().map(({ id, name }) => ({ id, name: Buffer.from(name, "latin1").toString() })),
   };
@@ -163,7 +163,7 @@ export async function getValue(
   if (request.consistency === "LINEARIZABLE" || (rights.isCatchingUp && isEncrypted)) {
     call.record.waitBeganMs = context.clock.nowMs();
     let readiness = await node.read();
-    while (readiness.kind === "unavailable" && readiness.resume !== undefined && mayWaitAgain(call)) {
+    while (readiness.kind === "unavailable" && readiness.resume !== undefined && hasTimeToRetryRead(call)) {
       readiness = await readiness.resume();
     }
     call.record.waitEndedMs = context.clock.nowMs();
@@ -175,12 +175,12 @@ export async function getValue(
   if (
     bytes > SMALL_RESPONSE_BYTES &&
     call instanceof ServerCall &&
-    !call.memory.reserveAnswer(bytes, request.arg.length)
+    !call.memory.reserveProxiedResponse(bytes, request.arg.length)
   ) {
     await call.memory.waitForResponseMemory(0);
     if (call.isOver) return { key, error: "the call was cancelled", code: "UNAVAILABLE" };
   }
-  const denial = denialOf(() => rights.check(call, () => readPermissionsFor([key])));
+  const denial = catchPermissionDenial(() => rights.check(call, () => readPermissionsFor([key])));
   if (denial !== null) return { key, ...denial };
   let value: string | undefined;
   try {
@@ -192,14 +192,14 @@ export async function getValue(
       return getValue(context, request, call);
     return {
       key,
-      error: error.explanation,
-      code: error.search === "lost" ? "FAILED_PRECONDITION" : "UNAVAILABLE",
+      error: error.clientMessage,
+      code: error.searchState === "lost" ? "FAILED_PRECONDITION" : "UNAVAILABLE",
     };
   }
   // The value may have grown while the call waited.
   if (call instanceof ServerCall && (value?.length ?? 0) > Math.max(bytes, SMALL_RESPONSE_BYTES))
-    call.memory.reserveAnswer(value?.length ?? 0, request.arg.length);
-  if (value !== undefined && !holdsText(value)) {
+    call.memory.reserveProxiedResponse(value?.length ?? 0, request.arg.length);
+  if (value !== undefined && !isUtf8ByteString(value)) {
     const error = "the value is not UTF-8 text; clients of etcd can read it";
     return { key, error, code: "FAILED_PRECONDITION" };
   }
@@ -207,7 +207,7 @@ export async function getValue(
 }
 
 /** Returns the refusal for a caller that lacks a right; null if `check` does not throw. */
-function denialOf(check: () => void): Refusal | null {
+function catchPermissionDenial(check: () => void): Refusal | null {
   try {
     check();
     return null;
@@ -221,6 +221,6 @@ function denialOf(check: () => void): Refusal | null {
  * Returns whether the deadline allows another wait. A call without a deadline fails instead, so that its client can try
  * another member.
  */
-function mayWaitAgain(call: CallContext): boolean {
-  return (call.remainingMs ?? 0) > MAX_BEHIND_MS && !(call instanceof ServerCall && call.isOver);
+function hasTimeToRetryRead(call: CallContext): boolean {
+  return (call.remainingMs ?? 0) > READ_APPLY_TIMEOUT_MS && !(call instanceof ServerCall && call.isOver);
 }

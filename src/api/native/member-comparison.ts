@@ -5,8 +5,8 @@
 import { nullIfExpected } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import {
-  canCompare,
-  compareAt,
+  supportsCompareMembers,
+  dialAndCompareMembers,
   MEMBER_COMPARISON_TIMEOUT_MS,
   type ComparedMember,
 } from "../../health/member-calls.ts";
@@ -36,26 +36,30 @@ export function comparisonHandler(
     // Skip the network in a one-member cluster, whose advertised peer URL may be unreachable.
     if (node?.status().configuration.length === 1 && (await node.read()).kind === "ready")
       return { verdicts: [{ id: node.status().id, state: "equal", why: "" }] };
-    const members = await reachedMembers(current);
-    const asked = node === null ? members.find(canCompare) : undefined;
-    const answer = asked && (await askMember(current, asked));
+    const members = await fetchMembersToCompare(current);
+    const asked = node === null ? members.find(supportsCompareMembers) : undefined;
+    const answer = asked && (await requestComparison(current, asked));
     return (
-      answer ?? { verdicts: await throttled(() => compareAt(members, current.authenticator.asServer, clock)) }
+      answer ?? {
+        verdicts: await throttled(() =>
+          dialAndCompareMembers(members, current.authenticator.privilegedDialer, clock),
+        ),
+      }
     );
   };
   let running: Promise<Partial<Comparison>> | null = null;
   return () => (running ??= compare().finally(() => (running = null)));
 }
 
-async function reachedMembers({ connection }: CurrentCluster): Promise<readonly ComparedMember[]> {
-  return ((await connection?.observe()) ?? []).map(({ id, address, server }) => ({
+async function fetchMembersToCompare({ connection }: CurrentCluster): Promise<readonly ComparedMember[]> {
+  return ((await connection?.pollMemberStatuses()) ?? []).map(({ id, address, server }) => ({
     id,
     server,
     address: connection?.client(id)?.address ?? address,
   }));
 }
 
-function askMember(
+function requestComparison(
   { authenticator }: CurrentCluster,
   { address }: ComparedMember,
 ): Promise<Comparison | null> {

@@ -7,14 +7,14 @@ import type { PeerAddress } from "../../base/config/peers.ts";
 import type { MemberStatus, ServerStatus, ReportArchivedArgs, Recipient } from "../../net/wire/wire.ts";
 import { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import { Membership } from "../../leader-proxy/membership.ts";
-import { broadcastArchiveReport, relayedBackup } from "../backup/backup-relay.ts";
+import { broadcastArchiveReport, backupRelayService } from "../backup/backup-relay.ts";
 import { backupService } from "../backup/backup-service.ts";
-import { loadService, type OwnLoad } from "../load/load-service.ts";
+import { loadService, type LocalLoadSource } from "../load/load-service.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
-import { frontEndService, noServerManager } from "./frontend-service.ts";
+import { frontEndService, refusingServerManager } from "./frontend-service.ts";
 import { serverStatus, type ServiceContext } from "./key-value-service.ts";
-import { memberKeys } from "./member-keys.ts";
-import { withNames } from "../../health/member-names.ts";
+import { memberKeyHandlers } from "./member-keys.ts";
+import { withNamesAndEtcdIds } from "../../health/member-names.ts";
 import { comparisonHandler } from "./member-comparison.ts";
 import { journalService } from "../journal/journal-service.ts";
 import { expiringClientsHandler } from "./expiring-clients.ts";
@@ -22,8 +22,8 @@ import { expiringClientsHandler } from "./expiring-clients.ts";
 interface MemberContext extends ServiceContext {
   /** Address overrides from --via: this member dials these peers at other addresses than their advertised ones. */
   readonly via: readonly PeerAddress[];
-  readonly accounting: OwnLoad["accounting"];
-  readonly series: OwnLoad["series"];
+  readonly accounting: LocalLoadSource["accounting"];
+  readonly series: LocalLoadSource["series"];
   readonly timeOfDay: () => number;
   readonly usesPeerPorts?: (call: CallContext) => boolean;
 }
@@ -34,17 +34,17 @@ export class MemberFrontEnd {
   readonly load: Handlers<"Load">;
   readonly journal: Handlers<"Journal">;
   readonly #context: MemberContext;
-  readonly #current: CurrentCluster;
+  readonly #currentCluster: CurrentCluster;
   #isClosed = false;
 
   constructor(context: MemberContext) {
     const current = new CurrentCluster(context.authenticator, {
       addresses: new Map(context.via.map(({ id, address }) => [id, address])),
     });
-    const names: OwnLoad["names"] = () => serverStatus(context).names ?? [];
+    const names: LocalLoadSource["memberNames"] = () => serverStatus(context).names ?? [];
     const journal = journalService(current, {
       ...context,
-      names,
+      memberNames: names,
       isRoot: (call) => context.rightsOf(call).mayManage,
     });
     this.journal = {
@@ -53,25 +53,25 @@ export class MemberFrontEnd {
     };
     const service = frontEndService({
       timeline: journal.Timeline,
-      current,
-      keys: memberKeys(context),
-      compare: this.#withConnection(comparisonHandler(current, context.clock, context.node)),
+      currentCluster: current,
+      keyHandlers: memberKeyHandlers(context),
+      compareMembers: this.#withConnection(comparisonHandler(current, context.clock, context.node)),
       membership: new Membership(current),
-      servers: noServerManager("member"),
+      servers: refusingServerManager("member"),
       version: context.version,
       // No check is needed: the port's guard has already authorised the caller.
       authorizeStart: async () => {},
-      savedRightsOf: async (call) => context.rightsOf(call),
+      rightsFromUserFiles: async (call) => context.rightsOf(call),
     });
     this.#context = context;
-    this.#current = current;
+    this.#currentCluster = current;
     const tellOthers = this.#withConnection((report: ReportArchivedArgs, call: CallContext) => {
       // Refresh the member list, because nothing else tells this connection of membership changes.
       if (!isMemberListCurrent(current, context)) void current.refresh();
       return broadcastArchiveReport(current, report, call, context.identity.serverId);
     });
-    const backup = backupService({ ...context, tellOthers });
-    const forgetAtLeader = this.#withConnection(relayedBackup(current).ForgetArchive);
+    const backup = backupService({ ...context, broadcastReport: tellOthers });
+    const forgetAtLeader = this.#withConnection(backupRelayService(current).ForgetArchive);
     this.backup = {
       ...backup,
       ForgetArchive: (args, call) =>
@@ -79,7 +79,7 @@ export class MemberFrontEnd {
           ? forgetAtLeader
           : backup.ForgetArchive)(args, call),
     };
-    const load = loadService(current, { ...context, names });
+    const load = loadService(current, { ...context, memberNames: names });
     this.load = { Top: this.#withFreshMembers(load.Top), Series: this.#withFreshMembers(load.Series) };
     this.handlers = {
       ...service,
@@ -89,7 +89,9 @@ export class MemberFrontEnd {
         return {
           ...status,
           memberId,
-          members: withNames(members.map((member) => this.#withOwnStatus(member as MemberStatus))),
+          members: withNamesAndEtcdIds(
+            members.map((member) => this.#fillInLocalStatus(member as MemberStatus)),
+          ),
         };
       }),
       ExpiringClients: this.#withConnection(expiringClientsHandler(current, context.identity)),
@@ -103,7 +105,7 @@ export class MemberFrontEnd {
 
   close(): void {
     this.#isClosed = true;
-    this.#current.set(null);
+    this.#currentCluster.set(null);
   }
 
   /**
@@ -112,9 +114,9 @@ export class MemberFrontEnd {
    */
   #withConnection<A extends readonly unknown[], R>(handler: (...args: A) => R): (...args: A) => R {
     return (...args) => {
-      if (this.#current.connection === null && !this.#isClosed) {
+      if (this.#currentCluster.connection === null && !this.#isClosed) {
         const { clusterId = "", members = [] } = serverStatus(this.#context);
-        if (members.length > 0) this.#current.set({ clusterId, members });
+        if (members.length > 0) this.#currentCluster.set({ clusterId, members });
       }
       return handler(...args);
     };
@@ -125,8 +127,8 @@ export class MemberFrontEnd {
     handler: (args: A, call: CallContext) => R | Promise<R>,
   ): (args: A, call: CallContext) => Promise<R> {
     return this.#withConnection(async (args: A, call: CallContext) => {
-      if (args.to === undefined && !isMemberListCurrent(this.#current, this.#context))
-        await this.#current.refresh();
+      if (args.to === undefined && !isMemberListCurrent(this.#currentCluster, this.#context))
+        await this.#currentCluster.refresh();
       return handler(args, call);
     });
   }
@@ -135,7 +137,7 @@ export class MemberFrontEnd {
    * Fills in this member's status locally if it could not call itself. A lone member's advertised peer URL may be
    * unreachable.
    */
-  #withOwnStatus(member: MemberStatus): MemberStatus {
+  #fillInLocalStatus(member: MemberStatus): MemberStatus {
     if (member.reachable || member.id !== this.#context.identity.serverId) return member;
     return { ...member, reachable: true, server: serverStatus(this.#context) as ServerStatus };
   }

@@ -7,14 +7,14 @@ import { failedReply, OK_REPLY, type FrontendReply } from "../../leader-proxy/fr
 import type { CallContext } from "../rpc-server.ts";
 import type { KeyHandlers } from "./frontend-service.ts";
 import { getValue, type ServiceContext } from "./key-value-service.ts";
-import { withEarlierDeadline, replyTo, writeAnywhere } from "./native-write.ts";
+import { withEarlierDeadline, catchAsFrontendReply, writeAtAnyMember } from "./native-write.ts";
 import { STANDBY_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
 
-export function memberKeys(context: ServiceContext): KeyHandlers {
+export function memberKeyHandlers(context: ServiceContext): KeyHandlers {
   return {
-    Get: (request, call) => replyTo(() => get(context, request, call)),
-    Put: (request, call) => writeAnywhere(context, call, () => parsePut(request, context.limits)),
-    PutMany: (request, call) => writeAnywhere(context, call, () => parsePutMany(request, context.limits)),
+    Get: (request, call) => catchAsFrontendReply(() => get(context, request, call)),
+    Put: (request, call) => writeAtAnyMember(context, call, () => parsePut(request, context.limits)),
+    PutMany: (request, call) => writeAtAnyMember(context, call, () => parsePutMany(request, context.limits)),
   };
 }
 
@@ -22,7 +22,7 @@ async function get(context: ServiceContext, request: GetKey, call: CallContext):
   const key = parseKey(request.key, context.limits);
   parseRequestId(request);
   if (request.consistency !== "LOCAL") {
-    await context.access.ready(withEarlierDeadline(call, context.requestTimeoutMs), () =>
+    await context.access.prepareLinearizableRead(withEarlierDeadline(call, context.requestTimeoutMs), () =>
       readPermissionsFor([key]),
     );
     if (context.node.isStandby) return failedReply("FAILED_PRECONDITION", STANDBY_ERROR_TEXT);

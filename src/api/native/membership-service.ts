@@ -8,7 +8,7 @@
  * Every call is answered before its caller's deadline. If step 3 was not reached by then, the server stays a non-voter.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { ADDRESS_EXPECTED, parseAddress } from "../../base/config/peers.ts";
+import { ADDRESS_SYNTAX_HINT, parseAddress } from "../../base/config/peers.ts";
 import { MAX_SERVER_ID } from "../../base/config/value-reader.ts";
 import { reportedVersion, tooOldError, INCARNATIONS_VERSION } from "../../engine/kv/cluster-version.ts";
 import { pause, type Clock } from "../../base/clock.ts";
@@ -26,7 +26,13 @@ import type { AddMemberArgs, GenericResponse, TransferArgs } from "../../net/wir
 import type { Probe } from "../../net/probe.ts";
 import { commitChange } from "../configuration-change.ts";
 import type { Addresses } from "../../net/member-addresses.ts";
-import { changeRefusal, notLeader, refusedChange, transferRefusal, type Refusal } from "./refusal.ts";
+import {
+  changeRefusal,
+  notLeader,
+  changeRefusalForReason,
+  transferRefusal,
+  type Refusal,
+} from "./refusal.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import type { Audit } from "../journal/audit.ts";
 import type { ByteString } from "../../base/byte-string.ts";
@@ -40,13 +46,13 @@ export interface MembershipContext {
   readonly identity: ServerIdentity;
   readonly addresses: Addresses;
   readonly clock: Clock;
-  readonly audit: Pick<Audit, "requested">;
+  readonly audit: Pick<Audit, "runWithAuthor">;
   /** The caller that requested the change, for the audit log. */
   readonly author: ByteString;
   readonly probe: (address: string, id: MemberId, clusterId: string, timeoutMs: number) => Promise<Probe>;
 }
 
-type Answer = Promise<Partial<GenericResponse>>;
+type MembershipReply = Promise<Partial<GenericResponse>>;
 
 type NewMember = Pick<Member, "id" | "address">;
 
@@ -55,7 +61,7 @@ const SUCCESS = { success: true };
 /** The timeout of a membership change whose caller sets no deadline. */
 const DEFAULT_TIMEOUT_MS = 30_000;
 /** The reply is sent this long before the caller's deadline. The margin is capped at a tenth of the call's timeout. */
-const ANSWER_MARGIN_MS = 500;
+const DEADLINE_MARGIN_MS = 500;
 const PROBE_TIMEOUT_MS = 2000;
 const POLL_MS = 20;
 
@@ -67,15 +73,18 @@ export function membershipHandlers(
     author: context.rights.authorOf(call),
   });
   return {
-    AddMember: (args, call) => answer(() => add(of(call), args, deadlineOf(of(call), call))),
-    PromoteMember: ({ arg: id }, call) => answer(() => change(of(call), { kind: "promote", id }, call)),
-    RemoveMember: ({ arg: id }, call) => answer(() => change(of(call), { kind: "remove", id }, call)),
-    TransferLeadership: (args, call) => answer(() => transfer(of(call), args)),
+    AddMember: (args, call) =>
+      catchInvalidArgument(() => addMember(of(call), args, replyDeadlineMs(of(call), call))),
+    PromoteMember: ({ arg: id }, call) =>
+      catchInvalidArgument(() => changeMembership(of(call), { kind: "promote", id }, call)),
+    RemoveMember: ({ arg: id }, call) =>
+      catchInvalidArgument(() => changeMembership(of(call), { kind: "remove", id }, call)),
+    TransferLeadership: (args, call) => catchInvalidArgument(() => transferLeadership(of(call), args)),
   };
 }
 
 /** Runs `serve`, and converts an "invalidArgument" error into an error reply. */
-async function answer(serve: () => Answer): Answer {
+async function catchInvalidArgument(serve: () => MembershipReply): MembershipReply {
   try {
     return await serve();
   } catch (error) {
@@ -84,32 +93,39 @@ async function answer(serve: () => Answer): Answer {
   }
 }
 
-async function change(context: MembershipContext, wanted: ConfigurationChange, call: CallContext): Answer {
+async function changeMembership(
+  context: MembershipContext,
+  wanted: ConfigurationChange,
+  call: CallContext,
+): MembershipReply {
   checkId(wanted.id);
-  const outcome = await commitChange(context, wanted, deadlineOf(context, call));
+  const outcome = await commitChange(context, wanted, replyDeadlineMs(context, call));
   return changeRefusal(wanted.id, outcome) ?? SUCCESS;
 }
 
-async function transfer({ node, audit, author }: MembershipContext, args: TransferArgs): Answer {
+async function transferLeadership(
+  { node, audit, author }: MembershipContext,
+  args: TransferArgs,
+): MembershipReply {
   const to = args.to ?? null;
   if (to !== null) checkId(to);
-  const outcome = await audit.requested({ kind: "transfer" }, author, () => node.transferLeadership(to));
+  const outcome = await audit.runWithAuthor({ kind: "transfer" }, author, () => node.transferLeadership(to));
   if (outcome.kind === "done") return { success: true, leaderId: outcome.leaderId };
   return transferRefusal(to, outcome) ?? SUCCESS;
 }
 
-async function add(
+async function addMember(
   context: MembershipContext,
   { id, address: text, nonVoter }: AddMemberArgs,
   deadlineMs: number,
-): Answer {
+): MembershipReply {
   checkId(id);
   const address = text === "" ? "" : parseAddress(text);
   if (address === null) {
-    throw invalid(`the address must be ${ADDRESS_EXPECTED}, not ${JSON.stringify(text.slice(0, 100))}`);
+    throw invalid(`the address must be ${ADDRESS_SYNTAX_HINT}, not ${JSON.stringify(text.slice(0, 100))}`);
   }
   const member = { id, address };
-  const found = checkMember(context, member) ?? (await checkServer(context, member, deadlineMs));
+  const found = checkMemberCanBeAdded(context, member) ?? (await probeNewServer(context, member, deadlineMs));
   if ("error" in found) return found;
   const outcome = await commitChange(context, { kind: "add", ...member, ...found }, deadlineMs);
   const notAdded = changeRefusal(id, outcome);
@@ -118,7 +134,7 @@ async function add(
 }
 
 /** Returns why the member cannot be added to the current configuration, or null if it can. */
-function checkMember({ node, addresses }: MembershipContext, added: NewMember): Refusal | null {
+function checkMemberCanBeAdded({ node, addresses }: MembershipContext, added: NewMember): Refusal | null {
   const { role, leaderId, configuration } = node.status();
   if (role !== "leader") return notLeader(leaderId);
   const { id } = added;
@@ -132,17 +148,17 @@ function checkMember({ node, addresses }: MembershipContext, added: NewMember): 
   if (holder !== undefined) {
     return { error: `${address} is the address of server ${holder.id}`, code: "FAILED_PRECONDITION" };
   }
-  return configuration.length < MAX_MEMBERS ? null : refusedChange(id, "tooMany");
+  return configuration.length < MAX_MEMBERS ? null : changeRefusalForReason(id, "tooMany");
 }
 
 /** Probes the server that is to be added. Returns its incarnation, or an error if it cannot be added. */
-async function checkServer(
+async function probeNewServer(
   { node, identity: { clusterId }, addresses, clock, probe: probeServer }: MembershipContext,
   member: NewMember,
   deadlineMs: number,
 ): Promise<Refusal | Pick<Member, "incarnation">> {
   const { id } = member;
-  const address = addresses.reached(member);
+  const address = addresses.dialAddress(member);
   const timeoutMs = Math.min(PROBE_TIMEOUT_MS, Math.max(1, deadlineMs - clock.nowMs()));
   const found = await probeServer(address, id, clusterId, timeoutMs);
   if (found.kind === "answered") {
@@ -161,7 +177,11 @@ async function checkServer(
   return { error, code: "FAILED_PRECONDITION" };
 }
 
-async function promoteWhenCaughtUp(context: MembershipContext, id: MemberId, deadlineMs: number): Answer {
+async function promoteWhenCaughtUp(
+  context: MembershipContext,
+  id: MemberId,
+  deadlineMs: number,
+): MembershipReply {
   const { clock } = context;
   for (;;) {
     const outcome = await commitChange(context, { kind: "promote", id }, deadlineMs);
@@ -182,9 +202,9 @@ async function promoteWhenCaughtUp(context: MembershipContext, id: MemberId, dea
 }
 
 /** Returns when the call must be answered, as a time of the context's clock. */
-function deadlineOf({ clock }: MembershipContext, { remainingMs }: CallContext): number {
+function replyDeadlineMs({ clock }: MembershipContext, { remainingMs }: CallContext): number {
   const totalMs = remainingMs ?? DEFAULT_TIMEOUT_MS;
-  return clock.nowMs() + totalMs - Math.min(ANSWER_MARGIN_MS, totalMs / 10);
+  return clock.nowMs() + totalMs - Math.min(DEADLINE_MARGIN_MS, totalMs / 10);
 }
 
 function checkId(id: MemberId): void {

@@ -15,7 +15,7 @@ import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { reasonOf } from "../../net/wire/error-codes.ts";
-import { explanationOf } from "../../net/wire/etcd-errors.ts";
+import { userFacingErrorText } from "../../net/wire/etcd-errors.ts";
 import type { GenericResponse } from "../../net/wire/wire.ts";
 import type { RoutedOutcome, StoreAccess } from "../etcd/store-access.ts";
 import type { CallContext } from "../rpc-server.ts";
@@ -32,15 +32,15 @@ export interface WriteContext {
  * Serves a FrontEnd write at any member. Deduplication ids in the request's `routed` field are replaced with this
  * member's own.
  */
-export function writeAnywhere(
+export function writeAtAnyMember(
   { access, requestTimeoutMs }: WriteContext,
   call: CallContext,
   parse: () => Command,
 ): Promise<FrontendReply> {
-  return replyTo(() =>
+  return catchAsFrontendReply(() =>
     access
       .route(withEarlierDeadline(call, requestTimeoutMs), { ...parse(), routed: null }, false)
-      .then(writeReply),
+      .then(writeOutcomeToReply),
   );
 }
 
@@ -51,29 +51,29 @@ export async function writeAsLeader(
   parse: () => Command,
 ): Promise<Partial<GenericResponse>> {
   const leads = (): boolean => node.status().role === "leader";
-  const { code = "OK", error = "" } = await replyTo(() => {
+  const { code = "OK", error = "" } = await catchAsFrontendReply(() => {
     const command = parse();
-    if (!leads()) return writeReply({ kind: "timedOut", refusal: "notLeader" });
-    return access.route(withEarlierDeadline(call, requestTimeoutMs), command, true).then(writeReply);
+    if (!leads()) return writeOutcomeToReply({ kind: "timedOut", refusal: "notLeader" });
+    return access.route(withEarlierDeadline(call, requestTimeoutMs), command, true).then(writeOutcomeToReply);
   });
   if (code === "OK") return { success: true };
   // UNAVAILABLE means that nothing was written, so the client can safely be redirected to the leader.
   return code === "UNAVAILABLE" && !leads() ? notLeader(node.status().leaderId) : { code, error };
 }
 
-function writeReply(outcome: RoutedOutcome): FrontendReply {
+function writeOutcomeToReply(outcome: RoutedOutcome): FrontendReply {
   switch (outcome.kind) {
     case "unknown":
       return unservedReply({
         kind: "unserved",
-        doubtful: true,
+        mayHaveTakenEffect: true,
         why: "this member has not applied the write in time",
       });
     case "timedOut": {
-      if (outcome.refusal === "overloaded") return writeReply({ kind: "overloaded" });
+      if (outcome.refusal === "overloaded") return writeOutcomeToReply({ kind: "overloaded" });
       const why =
         outcome.refusal === "diskStalled" ? "the leader's disk hangs" : "no leader served the call in time";
-      return unservedReply({ kind: "unserved", doubtful: false, why });
+      return unservedReply({ kind: "unserved", mayHaveTakenEffect: false, why });
     }
     case "overQuota":
       return failedReply("FAILED_PRECONDITION", outcome.error);
@@ -89,10 +89,10 @@ function writeReply(outcome: RoutedOutcome): FrontendReply {
   }
 }
 
-type TimedCall = CallContext & { readonly remainingMs: number };
+type CallWithDeadline = CallContext & { readonly remainingMs: number };
 
 /** Returns the call with an earlier deadline, so that the client gets a reply instead of DEADLINE_EXCEEDED. */
-export function withEarlierDeadline(call: CallContext, timeoutMs: number): TimedCall {
+export function withEarlierDeadline(call: CallContext, timeoutMs: number): CallWithDeadline {
   const { ms } = budgetFromNow(call.remainingMs, timeoutMs);
   return {
     connection: call.connection,
@@ -102,13 +102,15 @@ export function withEarlierDeadline(call: CallContext, timeoutMs: number): Timed
   };
 }
 
-export async function replyTo(serve: () => FrontendReply | Promise<FrontendReply>): Promise<FrontendReply> {
+export async function catchAsFrontendReply(
+  serve: () => FrontendReply | Promise<FrontendReply>,
+): Promise<FrontendReply> {
   try {
     return await serve();
   } catch (error) {
     if (error instanceof RaftKvError) return refusedReply(error);
     if (!(error instanceof GrpcError)) throw error;
-    const why = explanationOf(error.message, reasonOf(error));
+    const why = userFacingErrorText(error.message, reasonOf(error));
     if (error.status === STATUS.permissionDenied || error.status === STATUS.unauthenticated) {
       return failedReply("PERMISSION_DENIED", why);
     }

@@ -6,18 +6,18 @@ import type { SnapshotInfo, SnapshotSource } from "../../engine/storage/snapshot
 const IDLE_TIMEOUT_MS = 30_000;
 
 /** Open snapshots are limited because each keeps its file on disk, even after a newer one has replaced it. */
-const MAX_OPEN = 4;
+const MAX_OPEN_SNAPSHOTS = 4;
 
 interface OpenSnapshot {
   readonly source: SnapshotSource;
-  readonly idle: Timer;
+  readonly idleTimer: Timer;
 }
 
 /** Keeps snapshots open while clients download them. */
 export class OpenSnapshots {
   readonly #clock: Clock;
   /** The open snapshots, least recently used first. */
-  readonly #byName = new Map<string, OpenSnapshot>();
+  readonly #snapshotsByKey = new Map<string, OpenSnapshot>();
 
   constructor(clock: Clock) {
     this.#clock = clock;
@@ -28,18 +28,18 @@ export class OpenSnapshots {
    * been used since. If the same snapshot is already open, `source` is closed at once.
    */
   add(source: SnapshotSource): void {
-    const name = nameOf(source.info);
-    const known = this.#byName.get(name);
+    const name = snapshotKey(source.info);
+    const known = this.#snapshotsByKey.get(name);
     if (known !== undefined) close(source);
     this.#markRecentlyUsed(name, known?.source ?? source);
-    const [oldest] = this.#byName.keys();
-    if (this.#byName.size > MAX_OPEN && oldest !== undefined) this.#drop(oldest);
+    const [oldest] = this.#snapshotsByKey.keys();
+    if (this.#snapshotsByKey.size > MAX_OPEN_SNAPSHOTS && oldest !== undefined) this.#closeAndRemove(oldest);
   }
 
   /** Rejects with RaftKvError "failedPrecondition" if the snapshot is not open. */
   async read(info: SnapshotInfo, offset: number, maxBytes: number): Promise<Uint8Array> {
-    const name = nameOf(info);
-    const open = this.#byName.get(name);
+    const name = snapshotKey(info);
+    const open = this.#snapshotsByKey.get(name);
     if (open === undefined) {
       const what = `the snapshot at log index ${info.position.index} is no longer open: call TakeSnapshot again`;
       throw new RaftKvError("failedPrecondition", what);
@@ -47,22 +47,25 @@ export class OpenSnapshots {
     this.#markRecentlyUsed(name, open.source);
     return open.source.read(offset, maxBytes).catch((error: unknown) => {
       // Drop the unreadable snapshot, because the checkpoint that replaces it can have the same name.
-      if (this.#byName.get(name)?.source === open.source) this.#drop(name);
+      if (this.#snapshotsByKey.get(name)?.source === open.source) this.#closeAndRemove(name);
       throw error;
     });
   }
 
   #markRecentlyUsed(name: string, source: SnapshotSource): void {
-    this.#byName.get(name)?.idle.cancel();
-    this.#byName.delete(name);
-    this.#byName.set(name, { source, idle: this.#clock.setTimer(IDLE_TIMEOUT_MS, () => this.#drop(name)) });
+    this.#snapshotsByKey.get(name)?.idleTimer.cancel();
+    this.#snapshotsByKey.delete(name);
+    this.#snapshotsByKey.set(name, {
+      source,
+      idleTimer: this.#clock.setTimer(IDLE_TIMEOUT_MS, () => this.#closeAndRemove(name)),
+    });
   }
 
-  #drop(name: string): void {
-    const open = this.#byName.get(name);
+  #closeAndRemove(name: string): void {
+    const open = this.#snapshotsByKey.get(name);
     if (open === undefined) return;
-    this.#byName.delete(name);
-    open.idle.cancel();
+    this.#snapshotsByKey.delete(name);
+    open.idleTimer.cancel();
     close(open.source);
   }
 }
@@ -72,6 +75,6 @@ function close(source: SnapshotSource): void {
   source.close().catch(() => {});
 }
 
-function nameOf({ position, totalBytes, checksum }: SnapshotInfo): string {
+function snapshotKey({ position, totalBytes, checksum }: SnapshotInfo): string {
   return [position.index, position.term, totalBytes, checksum].join("/");
 }

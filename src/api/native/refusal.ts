@@ -17,7 +17,7 @@ export interface Refusal {
   readonly leaderId?: number;
 }
 
-const STOPPING: Refusal = { error: "the server is stopping", code: "UNAVAILABLE" };
+const SERVER_STOPPING_REFUSAL: Refusal = { error: "the server is stopping", code: "UNAVAILABLE" };
 
 /** Returns a NOT_LEADER error, which names the leader if it is known. */
 export function notLeader(leaderId: MemberId | null): Refusal {
@@ -29,7 +29,7 @@ export function notLeader(leaderId: MemberId | null): Refusal {
  * Returns the leader to which a client should be redirected. Returns null instead of this server's own id, because it
  * has just failed to confirm its leadership.
  */
-export function otherLeader(node: Pick<Node, "status">): MemberId | null {
+export function leaderIdUnlessSelf(node: Pick<Node, "status">): MemberId | null {
   const { id, leaderId } = node.status();
   return leaderId === id ? null : leaderId;
 }
@@ -44,7 +44,7 @@ export function readRefusal(outcome: Readiness): Refusal | null {
     case "overloaded":
       return { error: "overloaded: too many reads are pending; retry later", code: "OVERLOADED" };
     case "stopping":
-      return STOPPING;
+      return SERVER_STOPPING_REFUSAL;
     case "unavailable":
       return { error: `the leader did not confirm the read: ${outcome.why}; retry`, code: "UNAVAILABLE" };
     default:
@@ -70,7 +70,7 @@ export function putRefusal(outcome: CommandOutcome): Refusal | null {
     case "diskFull":
       return { error: "the leader's disk is full; nothing was written", code: "UNAVAILABLE" };
     case "stopping":
-      return STOPPING;
+      return SERVER_STOPPING_REFUSAL;
     case "transferring":
       return {
         error: `leadership is being transferred to server ${outcome.to}; retry there`,
@@ -116,20 +116,20 @@ export function changeRefusal(id: MemberId, outcome: ConfigurationChangeOutcome)
     case "diskFull":
       return { error: "the leader's disk is full or hangs; nothing was changed", code: "UNAVAILABLE" };
     case "stopping":
-      return STOPPING;
+      return SERVER_STOPPING_REFUSAL;
     case "unknown":
       return {
         error: `outcome unknown: ${outcome.why}; the change may still take effect`,
         code: "UNKNOWN_OUTCOME",
       };
     case "refused":
-      return refusedChange(id, outcome.why);
+      return changeRefusalForReason(id, outcome.why);
     default:
       return unreachable(outcome);
   }
 }
 
-export function refusedChange(id: MemberId, why: ChangeRefusal): Refusal {
+export function changeRefusalForReason(id: MemberId, why: ChangeRefusal): Refusal {
   const code = why === "notReady" || why === "transferring" ? "UNAVAILABLE" : "FAILED_PRECONDITION";
   return { error: changeRefusalText(id, why), code };
 }

@@ -2,13 +2,13 @@
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { MAX_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
-import { checkedCounter, invalid } from "../../base/received.ts";
+import { requireUnsignedInteger, invalid } from "../../base/received.ts";
 import type { Handlers } from "../rpc-server.ts";
 import { snapshotInfoFromWire, snapshotInfoToWire } from "../../net/wire/snapshot-codec.ts";
 import type { SnapshotReply } from "../../net/wire/wire.ts";
 import { NO_PERMISSIONS, type Authorizer } from "../../auth/rights.ts";
 import type { OpenSnapshots } from "./open-snapshots.ts";
-import { notLeader, otherLeader, readRefusal } from "./refusal.ts";
+import { notLeader, leaderIdUnlessSelf, readRefusal } from "./refusal.ts";
 import type { Audit } from "../journal/audit.ts";
 import { EMPTY_STANDBY_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
 
@@ -16,20 +16,20 @@ export function snapshotHandlers(
   node: Node,
   snapshots: OpenSnapshots,
   rights: Authorizer,
-  audit: Pick<Audit, "downloads">,
+  audit: Pick<Audit, "recordDownload">,
 ): Pick<Handlers<"KeyValueStore">, "TakeSnapshot" | "ReadSnapshot"> {
   return {
     TakeSnapshot: async ({ anyServer = false, withoutLeader = false }, call) => {
       const reply = await takeSnapshot(node, snapshots, anyServer, withoutLeader);
       // Check permissions again, because this member may have applied changes to them while it took the snapshot.
       rights.check(call, NO_PERMISSIONS);
-      if (reply.error === undefined) audit.downloads("a snapshot", rights.authorOf(call));
+      if (reply.error === undefined) audit.recordDownload("a snapshot", rights.authorOf(call));
       return reply;
     },
 
     ReadSnapshot: async (args) => {
       const info = snapshotInfoFromWire(args);
-      const offset = checkedCounter("offset", args.offset);
+      const offset = requireUnsignedInteger("offset", args.offset);
       if (offset > info.totalBytes) {
         throw invalid(`offset is ${offset}, but the snapshot has ${info.totalBytes} bytes`);
       }
@@ -53,7 +53,7 @@ async function takeSnapshot(
     const refusal = anyServer ? readRefusal(await node.read()) : notLeader(leaderId);
     if (refusal !== null) return refusal;
   }
-  if (node.feed.awaitsLoad) return { error: EMPTY_STANDBY_ERROR_TEXT, code: "FAILED_PRECONDITION" };
+  if (node.feed.awaitsStandbyLoad) return { error: EMPTY_STANDBY_ERROR_TEXT, code: "FAILED_PRECONDITION" };
   try {
     await node.maintenance.takeSnapshot();
     const source = await node.maintenance.openSnapshot();
@@ -62,7 +62,7 @@ async function takeSnapshot(
     return snapshotInfoToWire(source.info);
   } catch (error) {
     if (!(error instanceof RaftKvError)) throw error;
-    if (error.code === "notLeader") return notLeader(otherLeader(node));
+    if (error.code === "notLeader") return notLeader(leaderIdUnlessSelf(node));
     return { error: describeError(error), code: "UNAVAILABLE" };
   }
 }

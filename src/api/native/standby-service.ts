@@ -1,25 +1,25 @@
 /** The service Standby of raft.proto. Like etcd's services, it fails with gRPC statuses. */
-import { decodeNotes, hasStaleUsers } from "../../auth/stale-users.ts";
+import { decodeStandbyNotes, hasStaleUsers } from "../../auth/stale-users.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
-import { NO_SPACE } from "../../engine/kv/cluster-info.ts";
-import { leaseItem } from "../../engine/kv/standby/items.ts";
+import { NO_SPACE_ALARM } from "../../engine/kv/cluster-info.ts";
+import { encodeLeaseItem } from "../../engine/kv/standby/items.ts";
 import { addsData, decodeStep, type StandbyStep } from "../../engine/kv/standby/standby-step.ts";
-import { everyItem } from "../../engine/kv/standby/apply-step.ts";
+import { visitStepItems } from "../../engine/kv/standby/apply-step.ts";
 import { parseUsers } from "../../engine/kv/standby/users.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Steps } from "../../engine/kv/steps.ts";
 import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
-import { alarmMemberOf } from "../../engine/node/checks/corruption-alarms.ts";
+import { alarmMemberId } from "../../engine/node/checks/corruption-alarms.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Capacity } from "../../engine/node/maintenance/capacity.ts";
-import { CHANGE_BYTES } from "../../engine/node/maintenance/compactor.ts";
+import { INDEX_BYTES_PER_CHANGE } from "../../engine/node/maintenance/compactor.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { RPC } from "../../net/methods.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
 import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
 import type { AuthContext } from "../etcd/auth/auth-service.ts";
-import { inSteps } from "../etcd/long-range.ts";
+import { runStepsOnQueue } from "../etcd/long-range.ts";
 
 interface StandbyContext extends AuthContext {
   readonly node: Pick<Node, "status">;
@@ -34,16 +34,16 @@ export function standbyService(context: StandbyContext): readonly ServedMethod[]
   return [
     serveUnary(context, RPC.Standby.ReadStandby, async ({ withLeases }, call) => ({
       ...reply(),
-      ...(withLeases && { leases: await inSteps(queue, call, leaseItems(machine.store)) }),
+      ...(withLeases && { leases: await runStepsOnQueue(queue, call, encodeAllLeases(machine.store)) }),
     })),
     serveUnary(context, RPC.Standby.TakeStep, async (request, call) => {
       if (request.clusterId !== clusterId)
         throw new RaftKvError("failedPrecondition", "this is another cluster");
       const step = decodeStep(new MessageCursor(request.step));
-      await admit(context, step, call);
-      if (addsData(step) && context.capacity.fitsQuota(step)) await endQuotaAlarms(context, call);
+      await validateStandbyStep(context, step, call);
+      if (addsData(step) && context.capacity.fitsQuota(step)) await disarmNoSpaceAlarms(context, call);
       await access.write(call, { kind: "standby", step });
-      await access.waitForSave(context.usersSaved());
+      await access.waitForSave(context.waitUntilUsersSaved());
       return reply();
     }),
   ];
@@ -54,7 +54,7 @@ export function standbyState({ clusterInfo, store, auth }: StateReader, timeMs: 
   const { standby } = clusterInfo;
   if (standby === null) return null;
   const { revision, compactedRevision } = store;
-  const notes = decodeNotes(standby.notes);
+  const notes = decodeStandbyNotes(standby.notes);
   // If the users may have been stale at the takeover, the operator must review them, and creates this role to confirm
   // the review. A role is used because the standby's notes can no longer change. Its name is unique per takeover,
   // because a later standby copies all roles.
@@ -71,8 +71,10 @@ export function standbyState({ clusterInfo, store, auth }: StateReader, timeMs: 
 }
 
 /** Returns `continues`, the source's cluster id, if the source's revisions, leases and locks remain valid after a takeover. */
-export function continuedCluster({ clusterInfo: { standby } }: StateReader): { readonly continues?: string } {
-  const notes = standby?.isOpen === true ? decodeNotes(standby.notes) : null;
+export function predecessorClusterField({ clusterInfo: { standby } }: StateReader): {
+  readonly continues?: string;
+} {
+  const notes = standby?.isOpen === true ? decodeStandbyNotes(standby.notes) : null;
   return notes === null || notes.isSourceLost ? {} : { continues: notes.sourceClusterId };
 }
 
@@ -80,21 +82,25 @@ export function continuedCluster({ clusterInfo: { standby } }: StateReader): { r
  * Validates a change from the standby's agent. Rejects if it enables authentication that would cut members off, or if
  * its data exceeds the memory or disk space.
  */
-async function admit(context: StandbyContext, step: StandbyStep, call: ServerCall): Promise<void> {
+async function validateStandbyStep(
+  context: StandbyContext,
+  step: StandbyStep,
+  call: ServerCall,
+): Promise<void> {
   const { machine, capacity, queue } = context;
-  decodeNotes(step.notes);
+  decodeStandbyNotes(step.notes);
   if (step.users !== "" && !machine.auth.isEnabled && parseUsers(step.users)?.isEnabled)
     await context.checkPeers();
   if (!addsData(step) || step.action === "stage") return;
   const { store } = machine;
   let memoryBytes = step.action === "load" ? 0 : store.usage.memoryBytes;
   // Scanning the items also detects damaged staged data, which would otherwise block the entry when it is applied.
-  const counting = everyItem(store, step, (item) => {
-    memoryBytes += CHANGE_BYTES + ("key" in item ? item.key.length : 0);
+  const counting = visitStepItems(store, step, (item) => {
+    memoryBytes += INDEX_BYTES_PER_CHANGE + ("key" in item ? item.key.length : 0);
     return true;
   });
   const unpin = store.pin(store.revision);
-  await inSteps(queue, call, counting).finally(unpin);
+  await runStepsOnQueue(queue, call, counting).finally(unpin);
   if (memoryBytes > capacity.maxIndexBytes) {
     const why = `the keys need ${memoryBytes} bytes of memory, and the index may take ${capacity.maxIndexBytes}`;
     throw new RaftKvError("failedPrecondition", `${why}: add memory`);
@@ -111,18 +117,21 @@ async function admit(context: StandbyContext, step: StandbyStep, call: ServerCal
  * Disarms the NOSPACE alarms of a standby's members. While one is active, the standby refuses all data, even a fresh
  * copy of its source.
  */
-async function endQuotaAlarms({ machine, node, access }: StandbyContext, call: ServerCall): Promise<void> {
+async function disarmNoSpaceAlarms(
+  { machine, node, access }: StandbyContext,
+  call: ServerCall,
+): Promise<void> {
   const { isStandby, isOutOfSpace, alarms } = machine.clusterInfo;
   if (!isStandby || !isOutOfSpace) return;
-  const members = new Set(node.status().configuration.map(({ id }) => alarmMemberOf(id)));
-  for (const alarm of alarms.filter(({ type, member }) => type === NO_SPACE && members.has(member)))
+  const members = new Set(node.status().configuration.map(({ id }) => alarmMemberId(id)));
+  for (const alarm of alarms.filter(({ type, member }) => type === NO_SPACE_ALARM && members.has(member)))
     await access.write(call, { kind: "clusterInfo", change: { kind: "alarm", alarm, isActive: false } });
 }
 
-function* leaseItems(store: StoreReader): Steps<Buffer> {
-  const [items, pace] = [[] as Buffer[], store.newPace()];
+function* encodeAllLeases(store: StoreReader): Steps<Buffer> {
+  const [items, pace] = [[] as Buffer[], store.newWorkBudget()];
   for (const lease of store.leases.all()) {
-    items.push(leaseItem(lease));
+    items.push(encodeLeaseItem(lease));
     if (pace.spend(1)) yield;
   }
   return Buffer.concat(items);

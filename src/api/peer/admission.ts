@@ -11,7 +11,7 @@ import type { Node } from "../../engine/node/node.ts";
 import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { askStatus } from "../../net/probe.ts";
-import { peerAddressOf, UNSTARTED, type Members } from "../members.ts";
+import { peerAddressOf, UNSTARTED_MEMBER_ATTRIBUTES, type Members } from "../members.ts";
 import { changeRefusal } from "../native/refusal.ts";
 import type { CallContext } from "../rpc-server.ts";
 
@@ -22,7 +22,7 @@ export interface AdmissionContext {
   readonly members: Members;
   readonly authenticator: Authenticator;
   /** Resolves to the reason why no member should be added at an address, or to null if there is no objection. */
-  readonly whyUnwanted: (address: string) => Promise<string | null>;
+  readonly joinRefusalReason: (address: string) => Promise<string | null>;
 }
 
 interface JoiningServer {
@@ -31,7 +31,7 @@ interface JoiningServer {
 }
 
 /** Adds a joining server as a learner, unless a member already has its address. Rejects with RaftKvError. */
-export async function admit(
+export async function admitJoiningServer(
   context: AdmissionContext,
   { name, peerUrl }: JoiningServer,
   call: CallContext,
@@ -45,7 +45,7 @@ export async function admit(
     );
   const address = peerAddressOf([peerUrl]);
   if (address === null || name === "") throw invalid("the name or the peer URL is not valid");
-  const objection = (await context.whyUnwanted(address)) ?? (await whyCannotJoin(context, address));
+  const objection = (await context.joinRefusalReason(address)) ?? (await whyCannotJoin(context, address));
   if (objection !== null) throw refusal(objection);
   await members.runExclusive(async () => {
     // A new leader knows all used ids only when it has applied its log.
@@ -76,7 +76,12 @@ async function whyCannotJoin(
 }
 
 async function addLearner(node: Node, id: MemberId, address: string, peerUrl: string): Promise<void> {
-  const attributes = { ...UNSTARTED, peerUrls: [peerUrl], isLearner: true, isSelfJoined: true };
+  const attributes = {
+    ...UNSTARTED_MEMBER_ATTRIBUTES,
+    peerUrls: [peerUrl],
+    isLearner: true,
+    isSelfJoined: true,
+  };
   const change = { kind: "member", id, attributes } as const;
   const recorded = await node.execute({ kind: "clusterInfo", change, request: null, routed: null });
   if (recorded.kind !== "done") throw refusal("the leader cannot commit the new member");

@@ -1,11 +1,15 @@
 /** Serves this member's data files to a member that is rebuilding its own damaged files (storage/rebuild/). */
 import { RaftKvError } from "../../base/errors.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
-import { COPY_END, localSource, type FileSource } from "../../engine/storage/rebuild/file-source.ts";
+import {
+  COPIED_LOG_END_FILE,
+  localSource,
+  type FileSource,
+} from "../../engine/storage/rebuild/file-source.ts";
 import type { ServerFiles } from "../../engine/storage/server-files.ts";
 import type { Handlers } from "../rpc-server.ts";
 import { SpareCopies } from "../../engine/storage/rebuild/spare-copies.ts";
-import { copiesOf } from "../../engine/node/repair/value-repair.ts";
+import { lookUpRequestedValues } from "../../engine/node/repair/value-repair.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { checkRecipient } from "./peer-service.ts";
@@ -26,7 +30,8 @@ export function readFileHandler(
       throw new RaftKvError("failedPrecondition", `this server does not belong to cluster ${clusterId}`);
     if (!Number.isSafeInteger(offset) || offset < 0)
       throw new RaftKvError("invalidArgument", `${offset} is no offset in a file`);
-    if (name === COPY_END) return { data: encodeTextRecord(JSON.stringify(copyEnd())).subarray(offset) };
+    if (name === COPIED_LOG_END_FILE)
+      return { data: encodeTextRecord(JSON.stringify(copyEnd())).subarray(offset) };
     return { data: await source(name, offset) };
   };
 }
@@ -41,12 +46,12 @@ export function fetchValuesHandler(
   return async (args) => {
     checkRecipient({ clusterId: ownClusterId, serverId: files.serverId }, args);
     const names = args.values.map((name) => ({ ...name, key: name.key.toString("latin1") }));
-    return copiesOf(names, (name) => spares.lookUp(name));
+    return lookUpRequestedValues(names, (name) => spares.lookUp(name));
   };
 }
 
 /** Returns a reader that fetches the data files of the member at `address` over gRPC. */
-export function remoteSource(
+export function remoteFileSource(
   dialer: Dialer,
   address: string,
   clusterId: string,

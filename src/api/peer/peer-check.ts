@@ -28,7 +28,7 @@ export async function checkPeers(
 ): Promise<void> {
   await Promise.all(
     members.map(async (member) => {
-      const address = addresses.reached(member);
+      const address = addresses.dialAddress(member);
       const refusal = (why: string): GrpcError => {
         const message = `authentication could split the cluster: the server at ${address} ${why}`;
         return new GrpcError(STATUS.failedPrecondition, message);
@@ -47,7 +47,7 @@ export async function checkPeers(
  * Sends the Claim RPC, which tells the process at a member's address that it belongs to this cluster
  * (server/lifecycle/facts/callers.ts). Resolves to whether the process responded.
  */
-export async function sendClaim(
+export async function notifyListedMember(
   { authenticator, addresses }: { readonly authenticator: Authenticator; readonly addresses: Addresses },
   clusterId: string,
   configuration: Configuration,
@@ -56,8 +56,8 @@ export async function sendClaim(
   const members = Array.from(configuration, (each) => ({ ...each, address: addresses.advertised(each) }));
   try {
     await callMemberOnce(
-      authenticator.asServer,
-      addresses.reached(member),
+      authenticator.privilegedDialer,
+      addresses.dialAddress(member),
       "Claim",
       { clusterId, id: member.id, members },
       ANSWER_TIMEOUT_MS,
@@ -74,5 +74,5 @@ export async function sendClaim(
  * not respond.
  */
 export async function checkPeer(authenticator: Authenticator, address: string): Promise<PeerCheck> {
-  return callMemberOnce(authenticator.asServer, address, "CheckPeer", {}, ANSWER_TIMEOUT_MS);
+  return callMemberOnce(authenticator.privilegedDialer, address, "CheckPeer", {}, ANSWER_TIMEOUT_MS);
 }

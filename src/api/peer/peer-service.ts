@@ -16,11 +16,11 @@ import { chunkFromWire } from "../../net/wire/snapshot-codec.ts";
 import type { PeerCheck, Recipient, ClaimArgs } from "../../net/wire/wire.ts";
 import { leaderReplyToWire, leaderRequestFromWire } from "../../routing/grpc-link.ts";
 import type { ForwardHandler } from "../../routing/forward-handler.ts";
-import { isDescription, type Members } from "../members.ts";
-import { notLeader, otherLeader, changeRefusal } from "../native/refusal.ts";
+import { hasValidNameAndUrls, type Members } from "../members.ts";
+import { notLeader, leaderIdUnlessSelf, changeRefusal } from "../native/refusal.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
-import { admit, type AdmissionContext } from "./admission.ts";
-import { sendClaim } from "./peer-check.ts";
+import { admitJoiningServer, type AdmissionContext } from "./admission.ts";
+import { notifyListedMember } from "./peer-check.ts";
 import type { Addresses } from "../../net/member-addresses.ts";
 import { memberOf } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -33,7 +33,7 @@ export interface PeerContext extends AdmissionContext {
   readonly identity: ServerIdentity;
   readonly authenticator: Authenticator;
   readonly addresses: Addresses;
-  readonly onTooOld: (call: CallContext, why: string) => void;
+  readonly onPeerVersionTooOld: (call: CallContext, why: string) => void;
   /** Handles the Claim RPC, by which a cluster tells this process that it lists a member at its address. */
   readonly onClaim: (claim: ClaimArgs, sender: string) => Promise<void>;
   readonly readFile: Handlers<"KeyValueStore">["ReadFile"];
@@ -86,12 +86,12 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
           ? null
           : tooOldError(node.clusterVersion, reportedVersion(args.supportedVersion), "a server");
       if (refusal !== null) {
-        context.onTooOld(call, refusal.message);
+        context.onPeerVersionTooOld(call, refusal.message);
         return { error: refusal.message, code: "FAILED_PRECONDITION" };
       }
       const reply = await node.handleRequest(readIndexFromWire(args));
       if (reply.kind !== "readIndexReply") throw new TypeError(`ReadIndex answered by ${reply.kind}`);
-      if (reply.readIndex === null) return notLeader(otherLeader(node));
+      if (reply.readIndex === null) return notLeader(leaderIdUnlessSelf(node));
       return { index: reply.readIndex, indexTerm: reply.indexTerm ?? 0 };
     },
 
@@ -119,12 +119,14 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
 
     Forward: async (args) => {
       checkRecipient(identity, args);
-      return leaderReplyToWire(await new Promise((reply) => context.forwardHandler.forwarded(args, reply)));
+      return leaderReplyToWire(
+        await new Promise((reply) => context.forwardHandler.proposeForwarded(args, reply)),
+      );
     },
 
     AskLeader: async (args) => {
       checkRecipient(identity, args);
-      return leaderReplyToWire(await context.forwardHandler.answer(leaderRequestFromWire(args)));
+      return leaderReplyToWire(await context.forwardHandler.handleLeaderRequest(leaderRequestFromWire(args)));
     },
 
     Bootstrap: async () => {
@@ -145,7 +147,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
           "failedPrecondition",
           `cluster version ${node.clusterVersion} has no incarnations`,
         );
-      await requireAtListedAddress(context, id);
+      await requireMemberReachable(context, id);
       const outcome = node.changeConfiguration({ kind: "reincarnate", id });
       // Read the status before awaiting: a configuration takes effect as soon as it is appended.
       const { configuration: members, configurationIndex: index, currentTerm: term } = node.status();
@@ -157,7 +159,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
     Admit: async ({ clusterId, ...applicant }, call) => {
       checkRecipient(identity, { clusterId });
       if (clusterId === "") throw invalid("the request names no cluster");
-      await admit(context, applicant, call);
+      await admitJoiningServer(context, applicant, call);
       return {};
     },
 
@@ -174,7 +176,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
         context.authenticator.dialer.urls?.recordReportedUrl(id, url);
         return {};
       }
-      if (!isDescription({ name, clientUrls })) throw invalid("the name or a client URL is not valid");
+      if (!hasValidNameAndUrls({ name, clientUrls })) throw invalid("the name or a client URL is not valid");
       await context.members.publish(id, { name, clientUrls });
       return {};
     },
@@ -202,13 +204,14 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
  * Rejects unless a process responds at the member's configured address. Otherwise a process elsewhere, such as a clone,
  * could rejoin under that id and invalidate the real member's files.
  */
-async function requireAtListedAddress(
+async function requireMemberReachable(
   { node, identity, ...caller }: PeerContext,
   id: MemberId,
 ): Promise<void> {
   const { configuration } = node.status();
   const member = memberOf(configuration, id);
-  if (member === null || (await sendClaim(caller, identity.clusterId, configuration, member))) return;
+  if (member === null || (await notifyListedMember(caller, identity.clusterId, configuration, member)))
+    return;
   const address = caller.addresses.advertised(member);
   throw new RaftKvError(
     "failedPrecondition",

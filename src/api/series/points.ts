@@ -3,19 +3,21 @@ import type { SeriesPoint } from "../../net/wire/wire.ts";
 import { MINUTE_MS } from "../../base/time.ts";
 
 /** The time between two samples. */
-export const STEP_MS = 5000;
+export const SERIES_SAMPLE_INTERVAL_MS = 5000;
 /** How long samples are kept in memory at full resolution. */
-export const RECENT_MS = 15 * MINUTE_MS;
+export const FULL_RESOLUTION_RETENTION_MS = 15 * MINUTE_MS;
 export const SERIES_RETENTION_MS = 24 * 60 * MINUTE_MS;
 const MAX_CHART_POINTS = 360;
 
-export function startOf(timeMs: number, stepMs: number): number {
+export function intervalStartMs(timeMs: number, stepMs: number): number {
   return Math.floor(timeMs / stepMs) * stepMs;
 }
 
 /** Returns the resolution for a chart of that range. */
-export function stepFor(rangeMs: number): number {
-  return rangeMs <= RECENT_MS ? STEP_MS : MINUTE_MS * Math.ceil(rangeMs / MAX_CHART_POINTS / MINUTE_MS);
+export function chartResolutionMs(rangeMs: number): number {
+  return rangeMs <= FULL_RESOLUTION_RETENTION_MS
+    ? SERIES_SAMPLE_INTERVAL_MS
+    : MINUTE_MS * Math.ceil(rangeMs / MAX_CHART_POINTS / MINUTE_MS);
 }
 
 /** Merges two points into one that has the time of `a`. */
@@ -47,15 +49,18 @@ export function mergeByInterval(
 ): ReadonlyMap<number, SeriesPoint> {
   const steps = new Map<number, SeriesPoint>();
   for (const point of points) {
-    const timeMs = startOf(point.timeMs, stepMs);
+    const timeMs = intervalStartMs(point.timeMs, stepMs);
     steps.set(timeMs, mergePoints(steps.get(timeMs), { ...point, timeMs }));
   }
   return steps;
 }
 
-/** Splits a point evenly into the STEP_MS intervals that it covers, preserving totals and mean latencies. */
-export function splitIntoSteps(point: SeriesPoint): readonly SeriesPoint[] {
-  const length = Math.max(1, Math.round(((point.timeMs % STEP_MS) + point.durationMs) / STEP_MS));
+/** Splits a point evenly into the SERIES_SAMPLE_INTERVAL_MS intervals that it covers, preserving totals and mean latencies. */
+export function splitIntoSampleIntervals(point: SeriesPoint): readonly SeriesPoint[] {
+  const length = Math.max(
+    1,
+    Math.round(((point.timeMs % SERIES_SAMPLE_INTERVAL_MS) + point.durationMs) / SERIES_SAMPLE_INTERVAL_MS),
+  );
   return Array.from({ length }, (_, at) => {
     const share = (sum: number): number =>
       Math.round((sum * (at + 1)) / length) - Math.round((sum * at) / length);
@@ -63,7 +68,7 @@ export function splitIntoSteps(point: SeriesPoint): readonly SeriesPoint[] {
       Math.round((sumUs * share(count)) / Math.max(1, count));
     return {
       ...point,
-      timeMs: point.timeMs + at * STEP_MS,
+      timeMs: point.timeMs + at * SERIES_SAMPLE_INTERVAL_MS,
       durationMs: share(point.durationMs),
       calls: share(point.calls),
       reads: share(point.reads),

@@ -13,12 +13,12 @@ import { raftCodecOf } from "../../net/wire/definition.ts";
 import type { SeriesPoint, TopReply } from "../../net/wire/wire.ts";
 import { RecordFile, type RecordFileParts, type Records } from "../journal/record-file.ts";
 import { LoadTables, type LoadWindow } from "../load/load-tables.ts";
-import { SERIES_RETENTION_MS, startOf } from "./points.ts";
+import { SERIES_RETENTION_MS, intervalStartMs } from "./points.ts";
 
 /** Size limits for the file and for the records that a rewrite keeps. A rewrite needs both on disk, together under 5 MB. */
 const MAX_FILE_BYTES = 2_900_000;
-const MAX_KEPT_BYTES = 2_000_000;
-/** The size limit of a record, chosen so that a day's records fit in MAX_KEPT_BYTES. */
+const MAX_RETAINED_RECORD_BYTES = 2_000_000;
+/** The size limit of a record, chosen so that a day's records fit in MAX_RETAINED_RECORD_BYTES. */
 const MAX_RECORD_BYTES = 1360;
 /** The overhead per record: its checksum and newline. */
 const FRAMING_BYTES = 10;
@@ -37,14 +37,14 @@ export interface SavedMinutesParts extends Pick<RecordFileParts, "fs" | "clock" 
   readonly log: Pick<Logger, "warn">;
 }
 
-interface Minute {
+interface MinuteRecord {
   readonly point: SeriesPoint;
   readonly json: string;
 }
 
-export class SavedMinutes {
+export class MinuteRecordStore {
   readonly #file: RecordFile;
-  #minutes: Minute[] = [];
+  #minutes: MinuteRecord[] = [];
 
   constructor({ fs, clock, path, log }: SavedMinutesParts) {
     const onLoaded = ({ records, isDamaged }: Records): void => {
@@ -62,7 +62,7 @@ export class SavedMinutes {
       maxBytes: MAX_FILE_BYTES,
       onLoaded,
       onFault: (why) => log.warn("the series are not saved", { why }),
-      all: () => this.#minutes.map(({ json }) => json),
+      currentRecords: () => this.#minutes.map(({ json }) => json),
     });
   }
 
@@ -71,7 +71,7 @@ export class SavedMinutes {
    * the cause, which are logged.
    */
   get warning(): string {
-    return this.#file.fault === null ? "" : "its file of series is not read or not saved: see its log";
+    return this.#file.fileError === null ? "" : "its file of series is not read or not saved: see its log";
   }
 
   /** Adds a minute's record in memory. It replaces the latest record if both have the same time. */
@@ -81,7 +81,7 @@ export class SavedMinutes {
     this.#dropOldest();
   }
 
-  saveLast(): void {
+  saveLatestRecord(): void {
     const last = this.#minutes.at(-1);
     if (last !== undefined) this.#file.append(last.json);
   }
@@ -95,11 +95,11 @@ export class SavedMinutes {
     const tables = new LoadTables();
     let windowMs = 0;
     for (const { point, json } of this.#minutes) {
-      const saved = startOf(point.timeMs, MINUTE_MS) === minuteMs ? decodeTables(json) : null;
+      const saved = intervalStartMs(point.timeMs, MINUTE_MS) === minuteMs ? decodeTables(json) : null;
       if (saved === null) continue;
       // Watch counts are gauges and must not be summed, so use only those of the first record.
-      if (windowMs > 0) clearWatches(saved);
-      tables.addRaw(saved);
+      if (windowMs > 0) zeroWatchCounts(saved);
+      tables.addFromWire(saved);
       windowMs += point.durationMs;
     }
     return windowMs === 0 ? null : { windowMs, tables };
@@ -114,7 +114,7 @@ export class SavedMinutes {
     const lastDropped = this.#minutes.findLastIndex(({ point, json }) => {
       bytes += json.length + FRAMING_BYTES;
       durationMs += Math.min(MINUTE_MS, point.durationMs);
-      return bytes > MAX_KEPT_BYTES || durationMs > SERIES_RETENTION_MS + MINUTE_MS;
+      return bytes > MAX_RETAINED_RECORD_BYTES || durationMs > SERIES_RETENTION_MS + MINUTE_MS;
     });
     this.#minutes.splice(0, lastDropped + 1);
   }
@@ -126,7 +126,7 @@ function encodeMinute(point: SeriesPoint, tables: LoadTables | null): string {
   if (tables !== null) {
     for (const [clients, prefixes] of ROW_LIMIT_CHOICES) {
       tables.shrink(clients, prefixes);
-      const packed = deflateRawSync(raftCodecOf("raft.TopReply").encode(tables.raw()));
+      const packed = deflateRawSync(raftCodecOf("raft.TopReply").encode(tables.toMergeableWire()));
       const json = JSON.stringify([figures, packed.toString("base64")]);
       if (json.length <= MAX_RECORD_BYTES) return json;
     }
@@ -135,9 +135,9 @@ function encodeMinute(point: SeriesPoint, tables: LoadTables | null): string {
 }
 
 /** Decodes one minute's record. Returns null if its format is not recognised. */
-function decodeMinute(json: string): Minute | null {
+function decodeMinute(json: string): MinuteRecord | null {
   try {
-    return { point: raftCodecOf("raft.SeriesPoint").decode(partOf(json, 0)), json };
+    return { point: raftCodecOf("raft.SeriesPoint").decode(decodeRecordElement(json, 0)), json };
   } catch {
     return null;
   }
@@ -146,18 +146,18 @@ function decodeMinute(json: string): Minute | null {
 /** Decodes the tables of `raftkv top` that were saved for one minute. Returns null if they are absent or unreadable. */
 function decodeTables(json: string): TopReply | null {
   try {
-    const packed = partOf(json, 1);
+    const packed = decodeRecordElement(json, 1);
     return packed.length === 0 ? null : raftCodecOf("raft.TopReply").decode(inflateRawSync(packed));
   } catch {
     return null;
   }
 }
 
-function clearWatches({ total, clients, hosts, prefixes }: TopReply): void {
+function zeroWatchCounts({ total, clients, hosts, prefixes }: TopReply): void {
   for (const { load } of [{ load: total }, ...clients, ...hosts, ...prefixes])
     Object.assign(load, { watches: 0, laggingWatches: 0 });
 }
 
-function partOf(json: string, at: 0 | 1): Buffer {
+function decodeRecordElement(json: string, at: 0 | 1): Buffer {
   return Buffer.from((JSON.parse(json) as readonly [string, string])[at], "base64");
 }

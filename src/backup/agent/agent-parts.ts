@@ -5,7 +5,7 @@ import type { ArchiveMaintenanceParts } from "./maintenance.ts";
 
 export interface AgentParts extends TestRestoreParts, ArchiveMaintenanceParts {
   /** The name under which the cluster records this archive's progress. */
-  readonly name: string;
+  readonly archiveName: string;
   /** The arguments that open this archive in the commands that messages suggest. Default: the location of the store. */
   readonly archiveArguments?: readonly string[];
   readonly sources: Sources;
@@ -14,7 +14,7 @@ export interface AgentParts extends TestRestoreParts, ArchiveMaintenanceParts {
   readonly agentId: string;
   /** The time between the starts of two uploads. A disaster loses the writes of this interval plus one upload. */
   readonly intervalMs: number;
-  readonly listEveryMs: number;
+  readonly listingIntervalMs: number;
   /** Overrides MIN_LOG_BYTES, for tests. */
   readonly minLogBytes?: number;
 }

@@ -1,5 +1,5 @@
 /** The agent of a continuous backup. It archives whichever cluster runs at its addresses, each history into a folder of its own. */
-import { answersOf, askAll } from "../../base/ask-all.ts";
+import { successfulAnswers, askAll } from "../../base/ask-all.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { majorityClusterAnswers } from "../../net/target-cluster.ts";
 import { ClusterBackup } from "./cluster-backup.ts";
@@ -7,9 +7,9 @@ import { FailureLog } from "./failure-log.ts";
 import { ConditionVariable } from "./condition.ts";
 import type { AgentParts } from "./agent-parts.ts";
 
-const REFRESH_EVERY_MS = 5000;
-const SEARCH_PAUSE_MS = 200;
-const SEARCH_TIMEOUT_MS = 2000;
+const MEMBER_REFRESH_INTERVAL_MS = 5000;
+const CLUSTER_SEARCH_PAUSE_MS = 200;
+const CLUSTER_SEARCH_TIMEOUT_MS = 2000;
 /** Failures to find the cluster are not logged for this long, because it may still be starting. */
 const SEARCH_LOG_DELAY_MS = 3000;
 /** The timeout for archiving the last writes when the agent stops. */
@@ -23,7 +23,7 @@ export class BackupAgent {
   readonly #divergedFolders = new Set<string>();
   /** The ids of replaced clusters. Cleared when the agent returns to one of them. */
   readonly #replacedClusterIds = new Set<string>();
-  #stopped: Promise<void> | null = null;
+  #stopPromise: Promise<void> | null = null;
 
   constructor(parts: AgentParts) {
     this.#parts = parts;
@@ -36,26 +36,26 @@ export class BackupAgent {
    */
   async run(): Promise<void> {
     try {
-      await Promise.race([this.#archiveClusters(), this.#keepRefreshing()]);
-      await this.#stopped;
+      await Promise.race([this.#archiveClusters(), this.#refreshMembersPeriodically()]);
+      await this.#stopPromise;
     } finally {
       this.end();
     }
   }
 
-  /** Resolves when the agent has found its cluster, or after SEARCH_TIMEOUT_MS. */
-  async untilFound(): Promise<void> {
-    await this.#condition.until(() => this.#backups.size > 0, SEARCH_TIMEOUT_MS);
+  /** Resolves when the agent has found its cluster, or after CLUSTER_SEARCH_TIMEOUT_MS. */
+  async waitUntilClusterFound(): Promise<void> {
+    await this.#condition.until(() => this.#backups.size > 0, CLUSTER_SEARCH_TIMEOUT_MS);
   }
 
   /** Archives the writes that were acknowledged before the call, and ends. Rejects with RaftKvError unless the archive has them for certain. */
   stop(): Promise<void> {
-    this.#stopped ??= this.#stop();
-    return this.#stopped;
+    this.#stopPromise ??= this.#stop();
+    return this.#stopPromise;
   }
 
   async #stop(): Promise<void> {
-    await this.untilFound();
+    await this.waitUntilClusterFound();
     const doubts = await Promise.all(this.#backups.values().map((backup) => backup.finish(FLUSH_TIMEOUT_MS)));
     this.end();
     const doubt =
@@ -81,7 +81,7 @@ export class BackupAgent {
       this.#backups.add(backup);
       this.#condition.notifyAll();
       const successor = await backup.run();
-      const retired = successor === null ? null : this.#retire(backup, clusterId, successor);
+      const retired = successor === null ? null : this.#drainReplacedBackup(backup, clusterId, successor);
       // Finish the uploads first, because the next backup lists the archive to find where this history ends.
       if (successor === clusterId) await Promise.race([retired, backup.untilAwaitingVolume()]);
       if (successor !== clusterId) this.#replacedClusterIds.add(clusterId);
@@ -91,7 +91,7 @@ export class BackupAgent {
     await this.#condition.until(() => false);
   }
 
-  async #retire(backup: ClusterBackup, cluster: string, successor: string): Promise<void> {
+  async #drainReplacedBackup(backup: ClusterBackup, cluster: string, successor: string): Promise<void> {
     const what =
       cluster === successor
         ? "the cluster and the archive may have different histories"
@@ -114,12 +114,12 @@ export class BackupAgent {
     const failures = new FailureLog(clock, log, "find the cluster");
     const quietUntilMs = clock.nowMs() + SEARCH_LOG_DELAY_MS;
     while (!this.#condition.hasEnded()) {
-      await Promise.race([sources.refresh(), this.#condition.pause(SEARCH_PAUSE_MS)]);
+      await Promise.race([sources.refresh(), this.#condition.pause(CLUSTER_SEARCH_PAUSE_MS)]);
       const found: { readonly clusterId: string }[] = [];
       const answers = sources.all
         .filter(({ isConfigured }) => isConfigured)
         .map(async (source) => {
-          const { clusterId, isCurrent } = await source.call("ReadLog", {}, SEARCH_TIMEOUT_MS);
+          const { clusterId, isCurrent } = await source.call("ReadLog", {}, CLUSTER_SEARCH_TIMEOUT_MS);
           if (!isCurrent) throw new RaftKvError("unavailable", "the cluster has no leader");
           found.push({ clusterId });
           return clusterId;
@@ -127,21 +127,21 @@ export class BackupAgent {
       try {
         const first = await Promise.any(answers);
         // Wait briefly for more answers, because the first may come from another cluster behind a stale DNS name.
-        await Promise.race([Promise.allSettled(answers), this.#condition.pause(SEARCH_PAUSE_MS)]);
+        await Promise.race([Promise.allSettled(answers), this.#condition.pause(CLUSTER_SEARCH_PAUSE_MS)]);
         return majorityClusterAnswers(found, answers.length)?.[0]?.clusterId ?? first;
       } catch (error) {
         const { errors } = error as AggregateError;
         if (errors.every(isPermanentRefusal)) throw errors[0];
-        if (clock.nowMs() > quietUntilMs) failures.failed(errors[0]);
-        await this.#condition.pause(SEARCH_PAUSE_MS);
+        if (clock.nowMs() > quietUntilMs) failures.recordFailure(errors[0]);
+        await this.#condition.pause(CLUSTER_SEARCH_PAUSE_MS);
       }
     }
     return null;
   }
 
-  async #keepRefreshing(): Promise<void> {
+  async #refreshMembersPeriodically(): Promise<void> {
     while (!this.#condition.hasEnded()) {
-      await this.#condition.pause(REFRESH_EVERY_MS);
+      await this.#condition.pause(MEMBER_REFRESH_INTERVAL_MS);
       if (!this.#condition.hasEnded()) await this.#parts.sources.refresh();
       if (!this.#condition.hasEnded() && this.#replacedClusterIds.size > 0)
         await this.#switchBackToFormerCluster();
@@ -154,8 +154,8 @@ export class BackupAgent {
    */
   async #switchBackToFormerCluster(): Promise<void> {
     const given = this.#parts.sources.all.filter(({ isConfigured }) => isConfigured);
-    const outcomes = await askAll(given, (source) => source.call("ReadLog", {}, SEARCH_TIMEOUT_MS));
-    const current = answersOf(outcomes).filter(({ isCurrent }) => isCurrent);
+    const outcomes = await askAll(given, (source) => source.call("ReadLog", {}, CLUSTER_SEARCH_TIMEOUT_MS));
+    const current = successfulAnswers(outcomes).filter(({ isCurrent }) => isCurrent);
     for (const [clusterId, { length }] of Map.groupBy(current, (reply) => reply.clusterId)) {
       if (this.#replacedClusterIds.has(clusterId) && 2 * length > given.length)
         [...this.#backups].at(-1)?.switchToCluster(clusterId);

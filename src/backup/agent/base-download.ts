@@ -1,7 +1,7 @@
 import { crc32 } from "node:zlib";
 import { sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
 import { checksumText } from "../../engine/storage/text-record.ts";
-import { traceField, type BaseName, type HistoryName } from "../archive/layout.ts";
+import { lineageField, type BaseName, type HistoryName } from "../archive/layout.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { BaseReply } from "../../net/wire/wire.ts";
 import { downloadSnapshot } from "../snapshot-download.ts";
@@ -10,7 +10,7 @@ import type { Source } from "./sources.ts";
 const CHUNK_TIMEOUT_MS = 30_000;
 
 /** Yields the chunks of a base snapshot. Throws as `downloadSnapshot`, and RaftKvError "unavailable" as soon as `isWanted` is false. */
-export function baseChunks(
+export function downloadBaseSnapshot(
   source: Source,
   clusterId: string,
   base: BaseReply,
@@ -27,7 +27,11 @@ export function baseChunks(
  * Returns an object name for a base snapshot, salted with `unique`. Objects are never overwritten, and the archive may
  * already have the same snapshot, damaged or encrypted with another key.
  */
-export function baseNameOf(history: HistoryName, base: BaseReply, unique: string): Omit<BaseName, "kind"> {
+export function newBaseSnapshotName(
+  history: HistoryName,
+  base: BaseReply,
+  unique: string,
+): Omit<BaseName, "kind"> {
   const { index, revision, timeMs, keys, runningChecksum, waypoints } = base;
   const checksum = base.checksum + checksumText(crc32(unique));
   return {
@@ -36,6 +40,6 @@ export function baseNameOf(history: HistoryName, base: BaseReply, unique: string
     revision,
     timeMs,
     checksum,
-    ...traceField(keys, runningChecksum, sampleChecksumAt(waypoints, index)),
+    ...lineageField(keys, runningChecksum, sampleChecksumAt(waypoints, index)),
   };
 }

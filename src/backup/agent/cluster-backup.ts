@@ -15,19 +15,19 @@
 import { isDiskFull, nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { hasForeignObjects, latestRelatedSpan } from "../archive/ancestry.ts";
-import { readCatalogue, writeBase, writeHash, writeNote } from "../archive/archive-objects.ts";
+import { readCatalogue, writeBase, writeHash, writeMarker } from "../archive/archive-objects.ts";
 import { sizesSinceBase, type HistoryCatalogue } from "../archive/catalogue.ts";
 import { timeSinceBase } from "../archive/times.ts";
-import { formatObjectName, historyFolder, noteFormat, type HistoryName } from "../archive/layout.ts";
+import { formatObjectName, historyFolder, markerFormat, type HistoryName } from "../archive/layout.ts";
 import { MissingKey } from "../objects/encryption.ts";
-import { baseChunks, baseNameOf } from "./base-download.ts";
-import { currentState, findContinuation } from "./continuation.ts";
+import { downloadBaseSnapshot, newBaseSnapshotName } from "./base-download.ts";
+import { readUpToDateState, findContinuation } from "./continuation.ts";
 import { FolderWatch, KEY_CONFLICT_TEXT } from "./folder-watch.ts";
 import { confirmedGaps, GapWatch } from "./gaps.ts";
 import { LogQueue } from "./log-queue.ts";
 import { LogReader } from "./log-reader.ts";
 import { RestoreTester } from "./restore-tester.ts";
-import { QuietNotes } from "./quiet-notes.ts";
+import { IdleMarkerWriter } from "./quiet-notes.ts";
 import type { Source } from "./sources.ts";
 import { runArchiveMaintenance } from "./maintenance.ts";
 import { FailureLog } from "./failure-log.ts";
@@ -42,12 +42,12 @@ const LONG_CALL_MS = 600_000;
 const MIN_LOG_BYTES = 1024 * 1024;
 /** How long to wait for a follower to take a snapshot or a state hash, before the leader is asked instead. */
 const FOLLOWER_WAIT_MS = 300;
-/** While writes arrive, a hash is stored at this interval, unless hashing would take more than HASH_SHARE of a member's time. */
+/** While writes arrive, a hash is stored at this interval, unless hashing would take more than HASH_TIME_FRACTION of a member's time. */
 const HASH_EVERY_MS = 60_000;
-const HASH_SHARE = 1 / 200;
+const HASH_TIME_FRACTION = 1 / 200;
 const STOP_WAIT_MS = 1000;
 /** The cluster counts as unreachable if no member has served the log for this long. */
-const SILENCE_MS = 1000;
+const UNREACHABLE_MS = 1000;
 /** A new agent marks its progress reports as unsure for this long, or until its first test restore ends. */
 const FIRST_TEST_WAIT_MS = 3000;
 
@@ -58,8 +58,8 @@ export class ClusterBackup {
   readonly #queue: LogQueue;
   readonly #reader: LogReader;
   readonly #tester: RestoreTester;
-  readonly #quiet: QuietNotes;
-  readonly #watch: FolderWatch;
+  readonly #idleMarkers: IdleMarkerWriter;
+  readonly #folderWatch: FolderWatch;
   readonly #gaps: GapWatch;
   readonly #listFailures: FailureLog;
   readonly #storeFailures: FailureLog;
@@ -67,22 +67,22 @@ export class ClusterBackup {
   /** The history being archived. Its `branch` is set after the first listing. */
   #history: HistoryName;
   /** The name of the newest base snapshot whose archived log continues without a gap up to the queue. */
-  #base: string | null = null;
+  #baseName: string | null = null;
   /** While there is no usable base snapshot: the last log index that the archive can still restore. */
   #restorableIndex: LogIndex = 0;
   /** The agent has read all entries after this index, so a new base snapshot must be at this index or later. */
-  #runStart: LogIndex = 0;
+  #gaplessSinceIndex: LogIndex = 0;
   #isBaseDue = false;
   /** Once this many log bytes are uploaded, the archive is listed at once, to see whether a new base is due. */
-  #listAtBytes = 0;
+  #nextListingAtBytes = 0;
   /** When the last complete listing began. */
-  #listedMs = -Infinity;
+  #lastListingAtMs = -Infinity;
   /** `finish` waits for a listing of the archive folder that begins at this time or later. */
-  #listFromMs = -Infinity;
+  #listingRequestedAtMs = -Infinity;
   /** The next state hash is stored with the first log upload after this time. */
   #nextHashMs = 0;
-  #owesHash = false;
-  #hashedBytes = 0;
+  #needsHash = false;
+  #bytesAtLastHash = 0;
 
   /** This backup adds its folder to `refuted` if the running checksum shows that the cluster has diverged from it. */
   constructor(parts: AgentParts, clusterId: string, refuted: Set<string>) {
@@ -93,7 +93,7 @@ export class ClusterBackup {
     this.#condition = new ConditionVariable(parts.clock);
     this.#queue = new LogQueue(this.#condition, parts.intervalMs);
     this.#tester = new RestoreTester(parts, this.#condition);
-    this.#watch = new FolderWatch(parts.store);
+    this.#folderWatch = new FolderWatch(parts.store);
     this.#gaps = new GapWatch(parts);
     this.#listFailures = this.#failureLog("list the archive");
     this.#storeFailures = this.#failureLog("bring the archive up to date");
@@ -104,21 +104,21 @@ export class ClusterBackup {
       clusterId,
       this.#failureLog("read the log"),
     );
-    this.#quiet = new QuietNotes(parts, this.#condition, this.#queue, this.#reader);
+    this.#idleMarkers = new IdleMarkerWriter(parts, this.#condition, this.#queue, this.#reader);
   }
 
   /** The archive can restore every write up to this entry. */
   get archivedIndex(): LogIndex {
     if (this.#reader.successor !== null || this.#tester.damage !== null || this.#listFailures.cause !== null)
       return 0;
-    return this.#base === null ? this.#restorableIndex : this.#queue.writtenIndex;
+    return this.#baseName === null ? this.#restorableIndex : this.#queue.writtenIndex;
   }
 
-  get #isUnsure(): boolean {
+  get #isProgressUncertain(): boolean {
     const nowMs = this.#parts.clock.nowMs();
     // If no member has answered recently, the cluster may have restarted from older files than the archive has.
-    const isUnconfirmed = this.#fault === null && nowMs > this.#reader.servedMs + SILENCE_MS;
-    return isUnconfirmed || (!this.#tester.hasVerdict && nowMs < this.#startMs + FIRST_TEST_WAIT_MS);
+    const isUnconfirmed = this.#fault === null && nowMs > this.#reader.lastReadAtMs + UNREACHABLE_MS;
+    return isUnconfirmed || (!this.#tester.hasResult && nowMs < this.#startMs + FIRST_TEST_WAIT_MS);
   }
 
   /** The archive's current problem, as text that completes "The archive …"; null if there is none. */
@@ -126,10 +126,10 @@ export class ClusterBackup {
     if (this.#queue.awaitsVolume) return "lacks writes that wait for the volume that was mounted before";
     if (this.#reader.successor !== null) return "has another history than the cluster";
     if (this.#listFailures.cause !== null) return `cannot be checked: ${this.#listFailures.cause}`;
-    if (this.#watch.hasKeyConflict) return KEY_CONFLICT_TEXT;
-    if (this.#base === null)
+    if (this.#folderWatch.hasKeyConflict) return KEY_CONFLICT_TEXT;
+    if (this.#baseName === null)
       return `waits for a base${this.#storeFailures.cause === null ? "" : `: ${this.#storeFailures.cause}`}`;
-    return this.#tester.fault ?? (this.#gaps.areKnown ? null : "is not checked for gaps yet");
+    return this.#tester.fault ?? (this.#gaps.hasCheckedForGaps ? null : "is not checked for gaps yet");
   }
 
   /**
@@ -138,7 +138,12 @@ export class ClusterBackup {
    */
   async run(): Promise<string | null> {
     const reader = this.#reader;
-    const tasks = Promise.all([reader.run(), this.#keepListing(), this.#keepReporting(), this.#archive()]);
+    const tasks = Promise.all([
+      reader.run(),
+      this.#keepListing(),
+      this.#keepReporting(),
+      this.#runArchiveTasks(),
+    ]);
     await Promise.race([tasks, this.#condition.until(() => reader.successor !== null)]);
     if (reader.hasChecksumMismatch) this.#divergedFolders.add(historyFolder(this.#history));
     if (reader.successor === this.#history.clusterId) await this.#report().catch(nullIfExpected);
@@ -158,41 +163,41 @@ export class ClusterBackup {
       this.#condition.until(holds, startMs + timeoutMs - clock.nowMs());
     const isReplaced = (): boolean => reader.successor !== null;
     const isSilent = (): boolean =>
-      isReplaced() || clock.nowMs() > Math.max(startMs, reader.servedMs) + SILENCE_MS;
+      isReplaced() || clock.nowMs() > Math.max(startMs, reader.lastReadAtMs) + UNREACHABLE_MS;
     await until(() => reader.caughtUpMs >= startMs || isSilent());
     const [isRead, lastIndex] = [reader.caughtUpMs >= startMs, queue.nextIndex - 1];
     if (queue.writtenIndex < lastIndex) queue.flushThrough(lastIndex);
     await until(() => queue.writtenIndex >= lastIndex);
     // List again, because objects may have been lost since the last listing.
-    this.#listFromMs = clock.nowMs();
+    this.#listingRequestedAtMs = clock.nowMs();
     this.#condition.notifyAll();
     const isArchived = (): boolean =>
-      this.#listedMs >= this.#listFromMs &&
-      this.#base !== null &&
-      this.#tester.hasVerdict &&
-      !this.#tester.isSuspect &&
+      this.#lastListingAtMs >= this.#listingRequestedAtMs &&
+      this.#baseName !== null &&
+      this.#tester.hasResult &&
+      !this.#tester.needsRetest &&
       this.archivedIndex >= lastIndex;
     const isDone = isRead && !isReplaced() ? await until(isArchived) : queue.writtenIndex >= lastIndex;
     if (isDone && isRead) await this.#recordStop(timeMs);
     this.end();
-    if (this.#watch.hasKeyConflict) return KEY_CONFLICT_TEXT;
+    if (this.#folderWatch.hasKeyConflict) return KEY_CONFLICT_TEXT;
     if (!isDone) return this.#fault ?? "lacks the last writes: the next agent adds them";
-    if (this.#tester.hasVerdict && this.#tester.passedAtMs === null) return this.#tester.fault;
+    if (this.#tester.hasResult && this.#tester.passedAtMs === null) return this.#tester.fault;
     return isRead ? null : "may lack the last writes, because the agent could not read them from a member";
   }
 
   /** Uploads the entries that were read, however long that takes, and ends. */
   async drain(): Promise<void> {
-    const [reader, base] = [this.#reader, this.#base];
+    const [reader, base] = [this.#reader, this.#baseName];
     await drainQueue(this.#queue, this.#condition, {
       log: this.#parts.log,
-      everyMs: this.#parts.listEveryMs,
+      checkIntervalMs: this.#parts.listingIntervalMs,
       hasBase: async () => {
-        const folder = await this.#watch.list(this.#history, base, reader.lineage);
+        const folder = await this.#folderWatch.list(this.#history, base, reader.lineage);
         if (base === null) return folder !== null && !this.#queue.awaitsVolume;
         return folder?.objects.some(({ name }) => name === base) === true;
       },
-      isInCluster: () => reader.isInCluster(),
+      clusterHasEntries: () => reader.clusterHasEntries(),
     });
     this.end();
   }
@@ -207,20 +212,20 @@ export class ClusterBackup {
     this.#condition.end();
   }
 
-  #isOver(): boolean {
+  #hasEnded(): boolean {
     return this.#condition.hasEnded() || this.#reader.successor !== null;
   }
 
   async #recordStop(timeMs: number): Promise<void> {
-    const steps = [this.#report(), this.#quiet.atStop(this.#history, timeMs)];
-    if (this.#owesHash || this.#queue.uploadedBytes > this.#hashedBytes) steps.push(this.#storeHash());
+    const steps = [this.#report(), this.#idleMarkers.writeAtStop(this.#history, timeMs)];
+    if (this.#needsHash || this.#queue.uploadedBytes > this.#bytesAtLastHash) steps.push(this.#storeHash());
     await Promise.race([
       Promise.all(steps.map((step) => step.catch(nullIfExpected))),
       this.#condition.pause(STOP_WAIT_MS),
     ]);
   }
 
-  async #archive(): Promise<void> {
+  async #runArchiveTasks(): Promise<void> {
     await this.#condition.until(() => this.#history.branch !== undefined);
     const subject = {
       prepare: () => this.#prepareTestRestore(),
@@ -239,50 +244,50 @@ export class ClusterBackup {
   }
 
   async #prepareTestRestore(): Promise<string | null> {
-    this.#owesHash ||= this.#queue.uploadedBytes > this.#hashedBytes;
+    this.#needsHash ||= this.#queue.uploadedBytes > this.#bytesAtLastHash;
     this.#condition.notifyAll();
-    await this.#condition.until(() => this.#base !== null && !this.#owesHash);
-    return this.#isOver() ? null : this.#base;
+    await this.#condition.until(() => this.#baseName !== null && !this.#needsHash);
+    return this.#hasEnded() ? null : this.#baseName;
   }
 
   async #keepListing(): Promise<void> {
-    const { listEveryMs, keepMs, clock } = this.#parts;
-    while (!this.#isOver()) {
+    const { listingIntervalMs, keepMs, clock } = this.#parts;
+    while (!this.#hasEnded()) {
       try {
-        if (this.#history.branch === undefined) await this.#begin();
+        if (this.#history.branch === undefined) await this.#findResumePoint();
         const startMs = clock.nowMs();
-        await this.#list();
-        this.#listedMs = startMs;
-        this.#listFailures.succeeded();
+        await this.#checkFolderListing();
+        this.#lastListingAtMs = startMs;
+        this.#listFailures.recordSuccess();
         this.#condition.notifyAll();
         await this.#condition.until(
           () =>
-            this.#queue.uploadedBytes >= this.#listAtBytes ||
-            startMs < this.#listFromMs ||
-            (this.#base !== null && !this.#gaps.areKnown),
-          Math.min(listEveryMs, keepMs / 4),
+            this.#queue.uploadedBytes >= this.#nextListingAtBytes ||
+            startMs < this.#listingRequestedAtMs ||
+            (this.#baseName !== null && !this.#gaps.hasCheckedForGaps),
+          Math.min(listingIntervalMs, keepMs / 4),
         );
       } catch (error) {
         if (error instanceof MissingKey) throw error;
-        if (!this.#isOver()) await this.#condition.pause(this.#listFailures.failed(error));
+        if (!this.#hasEnded()) await this.#condition.pause(this.#listFailures.recordFailure(error));
       }
     }
   }
 
   /** Finds where to continue. Rejects with MissingKey if the agent would add objects without encryption to encrypted ones. */
-  async #begin(): Promise<void> {
+  async #findResumePoint(): Promise<void> {
     const { store, sources, log, wallMs } = this.#parts;
     const { clusterId } = this.#history;
     store.acceptVolume?.();
     const histories = await readCatalogue(store);
-    const member = await currentState(await this.#source(), clusterId);
+    const member = await readUpToDateState(await this.#source(), clusterId);
     const continuation = await findContinuation(histories, member, sources, this.#divergedFolders);
     const { history, origins, followsLoad } = continuation;
     const span = history.spans.at(-1);
     const base = (span ?? latestRelatedSpan(histories, clusterId, member))?.bases.at(-1);
     const hasOtherKeys = base !== undefined && (await store.hasOtherKeys?.(base.name)) === true;
-    const stamp = { ...noteFormat(member.waypoints.length > 0), timeMs: Math.floor(wallMs()) };
-    for (const origin of origins) await writeNote(store, { ...origin, ...stamp });
+    const stamp = { ...markerFormat(member.waypoints.length > 0), timeMs: Math.floor(wallMs()) };
+    for (const origin of origins) await writeMarker(store, { ...origin, ...stamp });
     this.#reader.setLineage(member);
     this.#history = { clusterId, branch: history.branch };
     if (span === undefined || base === undefined) {
@@ -298,42 +303,42 @@ export class ClusterBackup {
     const end = [...span.bases, ...span.logs].find(
       ({ index, trace }) => index === span.last.index && trace !== undefined,
     );
-    this.#readAfter(span.last.index, end?.trace?.checksum ?? 0);
-    this.#base = hasOtherKeys ? null : base.name;
-    this.#owesHash = !history.objects.some(({ kind, index }) => kind === "hash" && index >= base.index);
+    this.#readLogAfter(span.last.index, end?.trace?.checksum ?? 0);
+    this.#baseName = hasOtherKeys ? null : base.name;
+    this.#needsHash = !history.objects.some(({ kind, index }) => kind === "hash" && index >= base.index);
   }
 
-  async #list(): Promise<void> {
-    const [{ clusterId }, reader, base] = [this.#history, this.#reader, this.#base];
-    const { neededIndex, uploadedBytes } = this.#queue;
-    const { sharedIndex: shared } = this.#gaps;
-    const folder = await this.#watch.list(this.#history, base, reader.lineage);
-    if (this.#isOver()) return;
+  async #checkFolderListing(): Promise<void> {
+    const [{ clusterId }, reader, base] = [this.#history, this.#reader, this.#baseName];
+    const { nextUploadIndex, uploadedBytes } = this.#queue;
+    const { otherAgentUploadIndex: shared } = this.#gaps;
+    const folder = await this.#folderWatch.list(this.#history, base, reader.lineage);
+    if (this.#hasEnded()) return;
     if (folder === null) {
       this.#queue.awaitsVolume = true;
       return reader.stopReading();
     }
     // Unknown objects may come from another agent that is ahead. Refresh the lineage before blaming another history.
     if (hasForeignObjects(folder, reader.lineage))
-      reader.advanceLineage(await currentState(await this.#source(), clusterId));
+      reader.advanceLineage(await readUpToDateState(await this.#source(), clusterId));
     if (hasForeignObjects(folder, reader.lineage)) {
       // Drop the queue: the member that just answered has these entries, so the next history archives them.
       reader.continueAt(0, 0);
       return reader.stopReading();
     }
-    if (await this.#watch.detectDamage(folder.objects)) this.#tester.invalidate();
+    if (await this.#folderWatch.detectDamage(folder.objects)) this.#tester.invalidate();
     this.#gaps.recordListing(
-      confirmedGaps(folder.gaps, neededIndex, shared),
-      base !== null && base === this.#base,
+      confirmedGaps(folder.gaps, nextUploadIndex, shared),
+      base !== null && base === this.#baseName,
     );
-    this.#planBase(folder, base, neededIndex, uploadedBytes);
+    this.#scheduleBaseSnapshot(folder, base, nextUploadIndex, uploadedBytes);
     this.#condition.notifyAll();
-    void this.#quiet.afterListing(this.#history, folder);
-    await this.#watch.checkOtherHistories(this.#parts, folder, () => reader.isInCluster());
+    void this.#idleMarkers.writeIfIdle(this.#history, folder);
+    await this.#folderWatch.checkOtherHistories(this.#parts, folder, () => reader.clusterHasEntries());
   }
 
   /** Schedules a base snapshot if objects are lost or the log has grown. Read the last three arguments before listing. */
-  #planBase(
+  #scheduleBaseSnapshot(
     { clusterId, spans }: HistoryCatalogue,
     base: string | null,
     neededIndex: LogIndex,
@@ -344,40 +349,41 @@ export class ClusterBackup {
     const { baseBytes, logBytes } = span === undefined ? { baseBytes: 0, logBytes: 0 } : sizesSinceBase(span);
     const dueBytes = Math.max(baseBytes, minLogBytes);
     // List again when a new base may be due. This errs early, because `uploadedBytes` counts uncompressed bytes.
-    this.#listAtBytes = uploadedBytes + Math.max(dueBytes - logBytes, dueBytes / 4);
-    if (base === null || base !== this.#base) return;
+    this.#nextListingAtBytes = uploadedBytes + Math.max(dueBytes - logBytes, dueBytes / 4);
+    if (base === null || base !== this.#baseName) return;
     if (span === undefined || span.last.index < neededIndex - 1) {
       log.error("objects are missing from the archive; storing a new base", { cluster: clusterId });
       this.#restorableIndex = span?.last.index ?? 0;
-      this.#runStart = neededIndex - 1;
-      this.#base = null;
+      this.#gaplessSinceIndex = neededIndex - 1;
+      this.#baseName = null;
       return;
     }
     if (!span.bases.some(({ name }) => name === base))
-      [this.#base, this.#owesHash] = [span.bases.at(-1)?.name ?? null, true];
-    if (base !== this.#base) this.#tester.invalidate();
+      [this.#baseName, this.#needsHash] = [span.bases.at(-1)?.name ?? null, true];
+    if (base !== this.#baseName) this.#tester.invalidate();
     this.#isBaseDue ||= logBytes >= dueBytes || timeSinceBase(span) > keepMs / 2;
   }
 
   async #storeBasesAndHashes(): Promise<void> {
     const [condition, queue] = [this.#condition, this.#queue];
-    const needsBase = (): boolean => this.#base === null || this.#isBaseDue;
+    const needsBase = (): boolean => this.#baseName === null || this.#isBaseDue;
     let seenBytes = 0;
-    while (!this.#isOver()) {
+    while (!this.#hasEnded()) {
       try {
         const isHashDue =
-          this.#owesHash || (queue.uploadedBytes > seenBytes && condition.clock.nowMs() >= this.#nextHashMs);
+          this.#needsHash || (queue.uploadedBytes > seenBytes && condition.clock.nowMs() >= this.#nextHashMs);
         seenBytes = queue.uploadedBytes;
         const isReplacing = this.#isBaseDue && this.#tester.damage !== null;
-        if (this.#base !== null && isHashDue && !isReplacing) await this.#storeHash();
+        if (this.#baseName !== null && isHashDue && !isReplacing) await this.#storeHash();
         if (needsBase()) await this.#storeBase();
-        this.#storeFailures.succeeded();
+        this.#storeFailures.recordSuccess();
         condition.notifyAll();
-        await condition.until(() => needsBase() || this.#owesHash || queue.uploadedBytes > seenBytes);
+        await condition.until(() => needsBase() || this.#needsHash || queue.uploadedBytes > seenBytes);
       } catch (error) {
         // On a full disk, drop the queue: log objects without a base would use the space that the base needs.
-        if (this.#base === null && (queue.awaitsBase ||= isDiskFull(error))) this.#reader.continueAt(0, 0);
-        if (!this.#isOver()) await condition.pause(this.#storeFailures.failed(error));
+        if (this.#baseName === null && (queue.awaitsBase ||= isDiskFull(error)))
+          this.#reader.continueAt(0, 0);
+        if (!this.#hasEnded()) await condition.pause(this.#storeFailures.recordFailure(error));
       }
     }
   }
@@ -389,25 +395,26 @@ export class ClusterBackup {
     const base = await source.call("TakeBase", { clusterId }, LONG_CALL_MS);
     const { index, revision, runningChecksum, waypoints } = base;
     this.#reader.advanceLineage({ appliedIndex: index, waypoints });
-    const isWanted = (): boolean => !this.#isOver() && queue.nextIndex > 0 && index >= this.#runStart;
-    if (this.#runStart === 0) this.#gaps.beganHistory(index);
-    if (queue.nextIndex === 0 && index >= this.#runStart) this.#readAfter(index, runningChecksum);
+    const isWanted = (): boolean =>
+      !this.#hasEnded() && queue.nextIndex > 0 && index >= this.#gaplessSinceIndex;
+    if (this.#gaplessSinceIndex === 0) this.#gaps.recordHistoryStart(index);
+    if (queue.nextIndex === 0 && index >= this.#gaplessSinceIndex) this.#readLogAfter(index, runningChecksum);
     // Upload the log up to the base first. Otherwise a restarted agent resumes at the base and skips entries.
     queue.flushThrough(index);
-    await this.#condition.until(() => queue.neededIndex > index || !isWanted());
+    await this.#condition.until(() => queue.nextUploadIndex > index || !isWanted());
     if (!isWanted())
       throw new RaftKvError("unavailable", "the member's snapshot is older than the log that is read");
-    const name = baseNameOf(this.#history, base, `${agentId} ${clock.nowMs()}`);
-    await writeBase(store, name, baseChunks(source, clusterId, base, isWanted), base.totalBytes);
+    const name = newBaseSnapshotName(this.#history, base, `${agentId} ${clock.nowMs()}`);
+    await writeBase(store, name, downloadBaseSnapshot(source, clusterId, base, isWanted), base.totalBytes);
     log.info("base stored", { cluster: clusterId, index, revision, bytes: base.totalBytes });
     if (!isWanted()) return;
-    if (this.#base === null) this.#gaps.areKnown = false;
-    this.#base = formatObjectName({ ...name, kind: "base" });
+    if (this.#baseName === null) this.#gaps.hasCheckedForGaps = false;
+    this.#baseName = formatObjectName({ ...name, kind: "base" });
     this.#isBaseDue = false;
-    this.#owesHash = true;
+    this.#needsHash = true;
     queue.awaitsBase = false;
     // List now, so that later listings detect a change to the base after its test restore.
-    this.#listAtBytes = 0;
+    this.#nextListingAtBytes = 0;
     this.#tester.request();
   }
 
@@ -416,78 +423,78 @@ export class ClusterBackup {
     const { clusterId, branch } = this.#history;
     const source = await this.#source();
     // Check that the member is up to date. Otherwise it could hash a state that is older than the base snapshot.
-    await currentState(source, clusterId);
+    await readUpToDateState(source, clusterId);
     const startMs = clock.nowMs();
     const { index, hash, waypoints } = await source.call("ReadHash", { clusterId }, LONG_CALL_MS);
     const tookMs = clock.nowMs() - startMs;
     this.#reader.advanceLineage({ appliedIndex: index, waypoints });
     this.#queue.flushThrough(index);
-    await this.#condition.until(() => this.#queue.neededIndex > index || this.#base === null);
-    if (this.#isOver() || this.#base === null) return;
-    this.#hashedBytes = this.#queue.uploadedBytes;
+    await this.#condition.until(() => this.#queue.nextUploadIndex > index || this.#baseName === null);
+    if (this.#hasEnded() || this.#baseName === null) return;
+    this.#bytesAtLastHash = this.#queue.uploadedBytes;
     await writeHash(store, clusterId, index, hash, branch);
-    this.#owesHash = false;
-    this.#nextHashMs = clock.nowMs() + Math.max(HASH_EVERY_MS, 10 * intervalMs, tookMs / HASH_SHARE);
+    this.#needsHash = false;
+    this.#nextHashMs = clock.nowMs() + Math.max(HASH_EVERY_MS, 10 * intervalMs, tookMs / HASH_TIME_FRACTION);
     this.#condition.notifyAll();
   }
 
   async #watchForGaps(): Promise<void> {
     const [condition, queue, reader] = [this.#condition, this.#queue, this.#reader];
-    while ((await condition.until(() => reader.isNextEntryGone)) && !this.#isOver()) {
+    while ((await condition.until(() => reader.isNextEntryCompacted)) && !this.#hasEnded()) {
       const lostIndex = queue.nextIndex;
       queue.flushThrough(lostIndex - 1);
-      await condition.until(() => queue.neededIndex >= lostIndex || queue.nextIndex === 0);
-      if (condition.hasEnded() || !reader.isNextEntryGone || queue.nextIndex !== lostIndex) continue;
+      await condition.until(() => queue.nextUploadIndex >= lostIndex || queue.nextIndex === 0);
+      if (condition.hasEnded() || !reader.isNextEntryCompacted || queue.nextIndex !== lostIndex) continue;
       this.#parts.log.error(
         "the archive has a gap, because no member has the next entry any more; storing a new base",
         { cluster: this.#history.clusterId, firstMissingIndex: lostIndex },
       );
       this.#restorableIndex = this.archivedIndex;
-      this.#base = null;
-      this.#runStart = lostIndex;
+      this.#baseName = null;
+      this.#gaplessSinceIndex = lostIndex;
       reader.continueAt(0, 0);
       condition.notifyAll();
     }
   }
 
-  #readAfter(index: LogIndex, checksum: number): void {
-    this.#runStart = index;
+  #readLogAfter(index: LogIndex, checksum: number): void {
+    this.#gaplessSinceIndex = index;
     this.#reader.continueAt(index + 1, checksum);
   }
 
   #keepReporting(): Promise<void> {
     const failures = this.#failureLog("report to the members");
-    const isOver = (): boolean => this.#isOver();
+    const isOver = (): boolean => this.#hasEnded();
     return keepReporting(() => this.#report(), isOver, this.#condition, failures);
   }
 
   async #report(): Promise<void> {
-    const { agentId, name, intervalMs, clock } = this.#parts;
+    const { agentId, archiveName, intervalMs, clock } = this.#parts;
     const { passedAtMs } = this.#tester;
     const report = {
       clusterId: this.#history.clusterId,
       agentId,
-      archive: name,
+      archive: archiveName,
       intervalMs: Math.ceil(intervalMs),
       archivedIndex: this.archivedIndex,
-      neededIndex: this.#queue.neededIndex,
-      isUnsure: this.#isUnsure,
+      neededIndex: this.#queue.nextUploadIndex,
+      isUnsure: this.#isProgressUncertain,
       fault: this.#fault ?? "",
-      ...this.#watch.others,
+      ...this.#folderWatch.otherHistoryFindings,
       ...this.#gaps.report(this.#reader.caughtUpTimeOfDayMs),
       ...(passedAtMs !== null && { proofAgeMs: Math.ceil(clock.nowMs() - passedAtMs) }),
     };
-    const { source, servedMs } = this.#reader;
+    const { source, lastReadAtMs } = this.#reader;
     if (source === null) return;
     // If the source is silent, report to all members: after a loss of quorum, they compare their logs with the archive.
-    const isUnserved = report.isUnsure && clock.nowMs() > servedMs + SILENCE_MS;
+    const isUnserved = report.isUnsure && clock.nowMs() > lastReadAtMs + UNREACHABLE_MS;
     await sendReport(report, source, isUnserved ? this.#parts.sources.all : []);
   }
 
   async #source(): Promise<Source> {
     await this.#condition.until(() => this.#reader.source !== null);
     await this.#condition.until(
-      () => !this.#reader.isAtLeader || this.#parts.sources.all.length === 1,
+      () => !this.#reader.isReadingFromLeader || this.#parts.sources.all.length === 1,
       FOLLOWER_WAIT_MS,
     );
     if (this.#reader.source === null) throw new RaftKvError("unavailable", "the agent is stopping");

@@ -1,33 +1,38 @@
 /** Decides which archived history a cluster continues. If none provably matches, a new history begins (rule K5). */
-import { answersOf, askAll } from "../../base/ask-all.ts";
+import { successfulAnswers, askAll } from "../../base/ask-all.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
 import { BEFORE_FULL_COPY_CHECKSUM, sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
 import type { LogReply } from "../../net/wire/wire.ts";
 import { entriesFromWire } from "../../net/wire/codec.ts";
-import { checkObjectAncestry, sharedIndex, hasForeignObjects } from "../archive/ancestry.ts";
-import { historyCatalogueOf, type HistoryCatalogue } from "../archive/catalogue.ts";
-import { lastKnownIndex, findOriginNote } from "../archive/choice.ts";
-import { historyFolder, noteFormat, type ArchivePosition, type OriginName } from "../archive/layout.ts";
+import { checkObjectAncestry, lastCommonIndex, hasForeignObjects } from "../archive/ancestry.ts";
+import { buildHistoryCatalogue, type HistoryCatalogue } from "../archive/catalogue.ts";
+import { lastKnownIndex, findOriginMarker } from "../archive/choice.ts";
+import {
+  historyFolder,
+  markerFormat,
+  type ArchivePosition,
+  type OriginMarkerName,
+} from "../archive/layout.ts";
 import type { Source, Sources } from "./sources.ts";
-import { readCatalogue, writeNote } from "../archive/archive-objects.ts";
+import { readCatalogue, writeMarker } from "../archive/archive-objects.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 
 const CALL_TIMEOUT_MS = 5000;
 /** How many log entries to search backwards for a timestamp, when matching an archive of release 0.3 to a cluster. */
-const MAX_UNTIMED_ENTRIES = 32;
+const MAX_TIMESTAMP_SEARCH_ENTRIES = 32;
 
 export interface ArchiveContinuation {
   /** The history to append to. A new history has no objects. */
   readonly history: HistoryCatalogue;
   /** Marker objects that record where a new history branches off the existing ones. They are stored before its data. */
-  readonly origins: readonly Omit<OriginName, "timeMs">[];
+  readonly origins: readonly Omit<OriginMarkerName, "timeMs">[];
   /** Whether the history is new because a standby has loaded a fresh copy of its source. */
   readonly followsLoad?: boolean;
 }
 
 /** Resolves to the state of a member that has every acknowledged write. Rejects with RaftKvError. */
-export async function currentState(source: Source, clusterId: string): Promise<LogReply> {
+export async function readUpToDateState(source: Source, clusterId: string): Promise<LogReply> {
   const reply = await source.call("ReadLog", { clusterId }, CALL_TIMEOUT_MS);
   if (reply.isCurrent && reply.clusterId === clusterId) return reply;
   throw new RaftKvError("unavailable", "the cluster has no leader");
@@ -35,28 +40,28 @@ export async function currentState(source: Source, clusterId: string): Promise<L
 
 /**
  * Resolves to the history that the cluster continues, or to a new one. `member` must be read after `histories` was
- * listed. Skips the folders in `refuted`, whose lineage samples match the cluster but whose entries do not. Rejects
+ * listed. Skips the folders in `divergedFolders`, whose lineage samples match the cluster but whose entries do not. Rejects
  * with RaftKvError.
  */
 export async function findContinuation(
   histories: readonly HistoryCatalogue[],
   member: LogReply,
   sources: Sources,
-  refuted: ReadonlySet<string>,
+  divergedFolders: ReadonlySet<string>,
 ): Promise<ArchiveContinuation> {
   const { clusterId, waypoints } = member;
   const own = histories
     .filter((each) => each.clusterId === clusterId)
     .toSorted((a, b) => b.branch - a.branch);
-  for (const history of own.filter((each) => !refuted.has(historyFolder(each))))
-    if (await isContinued(history, member, sources)) return { history, origins: [] };
+  for (const history of own.filter((each) => !divergedFolders.has(historyFolder(each))))
+    if (await clusterContinuesHistory(history, member, sources)) return { history, origins: [] };
   // Ignore folders without any log entry or snapshot. Their agent has just started, or failed to store its first
   // snapshot.
   const filled = histories.filter((each) => lastKnownIndex(each) > 0);
   const branch = (own.find((each) => filled.includes(each))?.branch ?? 0) + 1;
-  const origins = filled.map((other): Omit<OriginName, "timeMs"> => {
-    const [parent, shared] = [historyFolder(other), sharedIndex(other, member)];
-    const index = refuted.has(parent)
+  const origins = filled.map((other): Omit<OriginMarkerName, "timeMs"> => {
+    const [parent, shared] = [historyFolder(other), lastCommonIndex(other, member)];
+    const index = divergedFolders.has(parent)
       ? (waypoints.findLast((each) => each.index < shared)?.index ?? 0)
       : shared;
     return { kind: "origin", clusterId, branch, index, parent, parentIndex: lastKnownIndex(other) };
@@ -64,27 +69,27 @@ export async function findContinuation(
   const followsLoad = own.every(
     (each) => sampleChecksumAt(waypoints, lastKnownIndex(each) || 1) === BEFORE_FULL_COPY_CHECKSUM,
   );
-  return { history: historyCatalogueOf(clusterId, [], { branch, notes: [] }), origins, followsLoad };
+  return { history: buildHistoryCatalogue(clusterId, [], { branch, notes: [] }), origins, followsLoad };
 }
 
 /**
  * Records that this cluster is still running although later histories exist, such as from a restore drill. Resolves to
  * all histories.
  */
-export async function recordStillRunning(
+export async function recordClusterStillRunning(
   { store, wallMs }: { readonly store: ObjectStore; readonly wallMs: () => number },
   own: HistoryCatalogue,
   isRunning: () => Promise<boolean>,
 ): Promise<readonly HistoryCatalogue[]> {
   const all = await readCatalogue(store);
-  const later = all.filter((each) => (findOriginNote(each, own)?.parentIndex ?? 0) > 0);
+  const later = all.filter((each) => (findOriginMarker(each, own)?.parentIndex ?? 0) > 0);
   const { clusterId, branch } = own;
-  for (const other of later.filter((each) => findOriginNote(own, each)?.parentIndex !== 0))
+  for (const other of later.filter((each) => findOriginMarker(own, each)?.parentIndex !== 0))
     if (await isRunning())
-      await writeNote(store, {
+      await writeMarker(store, {
         kind: "origin",
         // Match the format of the other history's origin note, so that any release that reads one note reads both.
-        ...noteFormat(findOriginNote(other, own)?.format !== 1),
+        ...markerFormat(findOriginMarker(other, own)?.format !== 1),
         clusterId,
         branch,
         index: 0,
@@ -95,12 +100,18 @@ export async function recordStillRunning(
   return all;
 }
 
-async function isContinued(history: HistoryCatalogue, member: LogReply, sources: Sources): Promise<boolean> {
+async function clusterContinuesHistory(
+  history: HistoryCatalogue,
+  member: LogReply,
+  sources: Sources,
+): Promise<boolean> {
   const last = history.objects.findLast((each) => each.kind !== "hash");
   if (last === undefined || hasForeignObjects(history, member)) return false;
   if (last.trace !== undefined) return checkObjectAncestry(last, member) === "own";
   if (last.timeMs === member.timeMs && last.revision === member.revision) return true;
-  const answers = answersOf(await askAll(sources.all, (source) => hasTimeOf(source, member.clusterId, last)));
+  const answers = successfulAnswers(
+    await askAll(sources.all, (source) => hasMatchingEntryTime(source, member.clusterId, last)),
+  );
   if (answers.length === 0) throw new RaftKvError("unavailable", "no member answers");
   return answers.includes(true);
 }
@@ -109,13 +120,13 @@ async function isContinued(history: HistoryCatalogue, member: LogReply, sources:
  * Resolves to whether the member's last command up to `index` has the time `timeMs`. This identifies the history in
  * archives of release 0.3, which have no lineage samples.
  */
-async function hasTimeOf(
+async function hasMatchingEntryTime(
   source: Source,
   clusterId: string,
   { index, timeMs }: ArchivePosition,
 ): Promise<boolean> {
-  await currentState(source, clusterId);
-  for (let from = index; from > Math.max(0, index - MAX_UNTIMED_ENTRIES); from--) {
+  await readUpToDateState(source, clusterId);
+  for (let from = index; from > Math.max(0, index - MAX_TIMESTAMP_SEARCH_ENTRIES); from--) {
     const reply = await source.call("ReadLog", { clusterId, from }, CALL_TIMEOUT_MS);
     const payload = entriesFromWire(from, reply.entries)[0]?.payload;
     if (payload === undefined) break;

@@ -6,11 +6,11 @@ import type { Logger } from "../../base/observability/logger.ts";
 
 export interface DrainChecks {
   readonly log: Pick<Logger, "error">;
-  readonly everyMs: number;
+  readonly checkIntervalMs: number;
   /** Resolves to whether the mounted archive volume has the base snapshot that the queued entries follow. */
   readonly hasBase: () => Promise<boolean>;
   /** Resolves to whether the running cluster has applied the queued entries, so that the next history gets them. */
-  readonly isInCluster: () => Promise<boolean>;
+  readonly clusterHasEntries: () => Promise<boolean>;
 }
 
 /** Resolves when the queue is uploaded or no longer needed, or when `condition` ends. There is no timeout. */
@@ -26,13 +26,13 @@ export async function drainQueue(
   for (let isLogged = false; !isDone(); isLogged = queue.awaitsVolume) {
     const hasBase = await checks.hasBase().catch(nullIfExpected);
     if (hasBase !== null) queue.awaitsVolume = !hasBase;
-    if (queue.awaitsVolume && (await checks.isInCluster().catch(nullIfExpected)) === true)
+    if (queue.awaitsVolume && (await checks.clusterHasEntries().catch(nullIfExpected)) === true)
       queue.continueAt(0);
     if (queue.awaitsVolume && lacksWrites() && !isLogged)
       checks.log.error(
         "this agent may have the only copy of some writes: mount the former volume before you stop it",
       );
     condition.notifyAll();
-    await condition.until(isDone, checks.everyMs);
+    await condition.until(isDone, checks.checkIntervalMs);
   }
 }

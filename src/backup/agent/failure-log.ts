@@ -13,9 +13,9 @@ export class FailureLog {
   readonly #clock: Clock;
   readonly #log: Logger;
   readonly #task: string;
-  #failures = 0;
-  #quietUntilMs = -Infinity;
-  #isLogged = false;
+  #consecutiveFailures = 0;
+  #suppressLogUntilMs = -Infinity;
+  #hasLoggedFailure = false;
 
   /** `task` completes the message "cannot …". */
   constructor(clock: Clock, log: Logger, task: string) {
@@ -25,25 +25,26 @@ export class FailureLog {
   }
 
   /** Records a failure, and returns the delay before the next attempt. Rethrows any error that is not a RaftKvError. */
-  failed(error: unknown): number {
+  recordFailure(error: unknown): number {
     if (!(error instanceof RaftKvError)) throw error;
-    this.#failures += 1;
-    if (this.#failures > 1) this.cause = error.message;
-    if (this.#clock.nowMs() >= this.#quietUntilMs) {
-      this.#quietUntilMs = this.#clock.nowMs() + LOG_INTERVAL_MS;
-      this.#isLogged = true;
+    this.#consecutiveFailures += 1;
+    if (this.#consecutiveFailures > 1) this.cause = error.message;
+    if (this.#clock.nowMs() >= this.#suppressLogUntilMs) {
+      this.#suppressLogUntilMs = this.#clock.nowMs() + LOG_INTERVAL_MS;
+      this.#hasLoggedFailure = true;
       this.#log.warn(`cannot ${this.#task}; trying again`, {
         why: describeError(error),
-        failures: this.#failures,
+        failures: this.#consecutiveFailures,
       });
     }
-    return backoffMs(BACKOFF, this.#failures);
+    return backoffMs(BACKOFF, this.#consecutiveFailures);
   }
 
-  succeeded(): void {
-    if (this.#isLogged) this.#log.info(`can ${this.#task} again`, { failures: this.#failures });
-    this.#isLogged = false;
-    this.#failures = 0;
+  recordSuccess(): void {
+    if (this.#hasLoggedFailure)
+      this.#log.info(`can ${this.#task} again`, { failures: this.#consecutiveFailures });
+    this.#hasLoggedFailure = false;
+    this.#consecutiveFailures = 0;
     this.cause = null;
   }
 }

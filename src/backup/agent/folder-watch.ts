@@ -9,15 +9,15 @@ import { type ObjectStore, ReplacedArchive } from "../objects/object-store.ts";
 import { readCatalogue, readHistoryCatalogue } from "../archive/archive-objects.ts";
 import type { HistoryName } from "../archive/layout.ts";
 import { hasForeignObjects, type AppliedLineage } from "../archive/ancestry.ts";
-import { emptiedHistory } from "../archive/emptied.ts";
-import { choiceAdvice, exactId } from "../archive/choice-advice.ts";
+import { findHistoryLostToEmptyStart } from "../archive/emptied.ts";
+import { historyChoiceAdvice, fullHistoryId } from "../archive/choice-advice.ts";
 import type { AgentParts } from "./agent-parts.ts";
-import { recordStillRunning } from "./continuation.ts";
+import { recordClusterStillRunning } from "./continuation.ts";
 
 /** How many new objects of each kind are opened. Size alone does not reveal an overwrite with another encryption key. */
-const SAMPLED_OBJECTS = 3;
+const OBJECTS_TO_SAMPLE_PER_KIND = 3;
 /** An agent with another encryption key counts as gone after this many listings without a new object from it. */
-const KEY_CONFLICT_LISTINGS = 3;
+const LISTINGS_TO_CLEAR_KEY_CONFLICT = 3;
 
 /** Completes the message "The archive …". */
 export const KEY_CONFLICT_TEXT =
@@ -25,8 +25,8 @@ export const KEY_CONFLICT_TEXT =
 
 export class FolderWatch {
   /** What the last `checkOtherHistories` has found, as fields of the agent's report. */
-  others: { readonly lostHistory?: string; readonly choice?: string } = {};
-  #loggedChoice: string | null = null;
+  otherHistoryFindings: { readonly lostHistory?: string; readonly choice?: string } = {};
+  #lastLoggedAdvice: string | null = null;
   readonly #store: ObjectStore;
   /** The size and the time of each object of the last listing. */
   #fingerprints: ReadonlyMap<string, string> | null = null;
@@ -39,7 +39,7 @@ export class FolderWatch {
 
   /** Whether another agent is overwriting this agent's objects, using an encryption key that this agent lacks. */
   get hasKeyConflict(): boolean {
-    return this.#listingsSinceKeyConflict < KEY_CONFLICT_LISTINGS;
+    return this.#listingsSinceKeyConflict < LISTINGS_TO_CLEAR_KEY_CONFLICT;
   }
 
   /** Lists the history's folder. Resolves to null if a newly mounted volume lacks `base` or has a diverging history. */
@@ -74,9 +74,9 @@ export class FolderWatch {
     }
     const changed = objects.filter((each) => before.get(each.name) !== fingerprintOf(each));
     const sample = [...Map.groupBy(changed, ({ kind }) => kind).values()].flatMap((all) =>
-      all.slice(-SAMPLED_OBJECTS),
+      all.slice(-OBJECTS_TO_SAMPLE_PER_KIND),
     );
-    const errors = await Promise.all(sample.map(({ name }) => this.#errorOfOpening(name)));
+    const errors = await Promise.all(sample.map(({ name }) => this.#tryOpenObject(name)));
     const isLocked = errors.some((error) => error instanceof MissingKey);
     this.#listingsSinceKeyConflict = isLocked ? 0 : this.#listingsSinceKeyConflict + 1;
     const isAltered = ({ name, size }: ArchiveObject): boolean =>
@@ -91,20 +91,22 @@ export class FolderWatch {
     isRunning: () => Promise<boolean>,
   ): Promise<void> {
     const { log, archiveArguments = [this.#store.location] } = parts;
-    const all = await recordStillRunning(parts, own, isRunning);
-    const lost = own.notes.some(({ kind }) => kind === "origin") ? emptiedHistory(all, own) : null;
-    const choice = choiceAdvice(own, all, archiveArguments);
-    this.others = {
-      ...(lost !== null && { lostHistory: exactId(lost) }),
+    const all = await recordClusterStillRunning(parts, own, isRunning);
+    const lost = own.notes.some(({ kind }) => kind === "origin")
+      ? findHistoryLostToEmptyStart(all, own)
+      : null;
+    const choice = historyChoiceAdvice(own, all, archiveArguments);
+    this.otherHistoryFindings = {
+      ...(lost !== null && { lostHistory: fullHistoryId(lost) }),
       ...(choice !== null && { choice }),
     };
-    if (own.spans.length === 0 || choice === this.#loggedChoice) return;
-    this.#loggedChoice = choice;
+    if (own.spans.length === 0 || choice === this.#lastLoggedAdvice) return;
+    this.#lastLoggedAdvice = choice;
     if (choice === null) log.info("a restore needs no --from-cluster any more");
     else log.warn(`the archive ${choice}`);
   }
 
-  async #errorOfOpening(name: string): Promise<RaftKvError | null> {
+  async #tryOpenObject(name: string): Promise<RaftKvError | null> {
     const chunks = this.#store.get(name)[Symbol.asyncIterator]();
     try {
       await chunks.next();

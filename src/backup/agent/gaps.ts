@@ -17,7 +17,7 @@ export class GapWatch {
    * Whether the folder was listed since the agent got a usable base snapshot. An earlier listing cannot show a gap
    * before that snapshot.
    */
-  areKnown = false;
+  hasCheckedForGaps = false;
   readonly #parts: AgentParts;
   #gaps: readonly Gap[] = [];
   /** The log index and the time at which this agent began to archive a new history. */
@@ -28,20 +28,20 @@ export class GapWatch {
   }
 
   /** The last log index that a concurrent agent may still be uploading; 0 after the grace period. */
-  get sharedIndex(): LogIndex {
+  get otherAgentUploadIndex(): LogIndex {
     const { clock, intervalMs } = this.#parts;
     return clock.nowMs() < this.#historyStart.atMs + intervalMs + OTHER_AGENT_GRACE_MS
       ? this.#historyStart.index
       : 0;
   }
 
-  beganHistory(index: LogIndex): void {
+  recordHistoryStart(index: LogIndex): void {
     this.#historyStart = { index, atMs: this.#parts.clock.nowMs() };
   }
 
   recordListing(gaps: readonly Gap[], hasBase: boolean): void {
     this.#gaps = gaps;
-    this.areKnown ||= hasBase;
+    this.hasCheckedForGaps ||= hasBase;
   }
 
   /**
@@ -75,12 +75,12 @@ export function confirmedGaps(
  * gaps are ignored, because an unfinished or partly refused deletion of expired objects causes them.
  */
 function gapsText(all: readonly Gap[], nowMs: number, keepMs: number): string | null {
-  const gaps = all.filter((gap) => nowMs < endMs(gap) + keepMs);
+  const gaps = all.filter((gap) => nowMs < gapEndTimeMs(gap) + keepMs);
   if (gaps.length === 0) return null;
   const count = gaps.length === 1 ? "a gap" : `${gaps.length} gaps`;
   const named = gaps.slice(-MAX_LISTED_GAPS).map(gapRangeText).join(", ");
   const others = gaps.length > MAX_LISTED_GAPS ? ", and some earlier ones" : "";
-  const lastMs = gaps.reduce((most, gap) => Math.max(most, endMs(gap)), 0);
+  const lastMs = gaps.reduce((most, gap) => Math.max(most, gapEndTimeMs(gap)), 0);
   const end =
     lastMs === Infinity
       ? "when --keep has passed after the next base"
@@ -89,7 +89,7 @@ function gapsText(all: readonly Gap[], nowMs: number, keepMs: number): string | 
 }
 
 /** Returns when a gap ends: the later of its two bounds, because the clocks may have jumped back within it. */
-function endMs({ after, before }: Gap): number {
+function gapEndTimeMs({ after, before }: Gap): number {
   return before === null ? Infinity : Math.max(before.timeMs, after?.timeMs ?? 0);
 }
 

@@ -13,21 +13,21 @@ import { isUserWrite } from "../../engine/kv/commands/declarations.ts";
 const MAX_QUEUED_BYTES = 16 * 1024 * 1024;
 const TARGET_OBJECT_BYTES = LOG_OBJECT_BYTES / 4;
 /** Entries that are not user writes are uploaded with the next write, or once they reach this size. */
-const MAX_NON_WRITE_BYTES = 2 * 1024 * 1024;
+const MAX_INTERNAL_ENTRY_BYTES = 2 * 1024 * 1024;
 const ENTRY_OVERHEAD_BYTES = 200;
 
 /** The log entries of one ReadLog reply. `revision` and `timeMs` describe the state after the last entry; 0 means unknown. */
-export interface ReadEntries {
+export interface ReadLogEntries {
   readonly entries: readonly Entry[];
   readonly revision: number;
   readonly timeMs: number;
   readonly trace?: ObjectLineage;
 }
 
-interface Batch extends ReadEntries {
+interface Batch extends ReadLogEntries {
   readonly firstIndex: LogIndex;
   readonly bytes: number;
-  readonly hasWrite: boolean;
+  readonly hasUserWrite: boolean;
 }
 
 export class LogQueue {
@@ -56,23 +56,23 @@ export class LogQueue {
   }
 
   /** The first entry that is not uploaded yet. */
-  get neededIndex(): LogIndex {
+  get nextUploadIndex(): LogIndex {
     return this.#batches[0]?.firstIndex ?? this.nextIndex;
   }
 
   /** The log index up to which all user writes are uploaded. Entries of other kinds may still be queued. */
   get writtenIndex(): LogIndex {
-    return (this.#batches.find(({ hasWrite }) => hasWrite)?.firstIndex ?? this.nextIndex) - 1;
+    return (this.#batches.find(({ hasUserWrite }) => hasUserWrite)?.firstIndex ?? this.nextIndex) - 1;
   }
 
   /** Appends entries, which must begin at `nextIndex`. */
-  add(read: ReadEntries): void {
+  add(read: ReadLogEntries): void {
     const { entries } = read;
     const bytes = entries.reduce((sum, entry) => sum + entryByteLength(entry) + ENTRY_OVERHEAD_BYTES, 0);
     const hasWrite = entries.some(
       ({ payload }) => payload.kind === "command" && isUserWrite(decodeForApplying(payload.command)),
     );
-    this.#batches.push({ ...read, firstIndex: this.nextIndex, bytes, hasWrite });
+    this.#batches.push({ ...read, firstIndex: this.nextIndex, bytes, hasUserWrite: hasWrite });
     this.#queuedBytes += bytes;
     this.nextIndex += entries.length;
     this.#condition.notifyAll();
@@ -94,9 +94,9 @@ export class LogQueue {
     const condition = this.#condition;
     const isUrgent = (): boolean =>
       this.#queuedBytes >= TARGET_OBJECT_BYTES ||
-      (this.#queuedBytes > 0 && this.neededIndex <= this.#flushIndex);
+      (this.#queuedBytes > 0 && this.nextUploadIndex <= this.#flushIndex);
     const isDue = (): boolean =>
-      isUrgent() || this.#queuedBytes >= MAX_NON_WRITE_BYTES || this.writtenIndex < this.nextIndex - 1;
+      isUrgent() || this.#queuedBytes >= MAX_INTERNAL_ENTRY_BYTES || this.writtenIndex < this.nextIndex - 1;
     while (
       (await condition.until(() => !this.awaitsBase && !this.awaitsVolume && isDue())) &&
       !condition.hasEnded()
@@ -107,16 +107,16 @@ export class LogQueue {
         this.isUploading = true;
         await this.#uploadOne(store, history).finally(() => (this.isUploading = false));
         condition.notifyAll();
-        failures.succeeded();
+        failures.recordSuccess();
         await condition.until(isUrgent, startMs + this.#intervalMs - condition.clock.nowMs());
       } catch (error) {
-        await condition.pause(failures.failed(error));
+        await condition.pause(failures.recordFailure(error));
       }
     }
   }
 
   async #uploadOne(store: ObjectStore, history: HistoryName): Promise<void> {
-    const batches = this.#nextObject();
+    const batches = this.#batchesForNextObject();
     const entries = batches.flatMap((batch) => batch.entries);
     const { revision = 0, timeMs: knownMs = 0, trace } = batches.at(-1) ?? {};
     await writeLog(store, {
@@ -134,7 +134,7 @@ export class LogQueue {
   }
 
   /** Returns the batches for the next log object, ending with a batch of known revision if possible. */
-  #nextObject(): readonly Batch[] {
+  #batchesForNextObject(): readonly Batch[] {
     let bytes = 0;
     const fitting = this.#batches.filter(
       (batch) => (bytes += batch.bytes) - batch.bytes < TARGET_OBJECT_BYTES,

@@ -16,8 +16,8 @@ import type { FailureLog } from "./failure-log.ts";
 import type { ConditionVariable } from "./condition.ts";
 import { checksumAfter, sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
 import type { AppliedLineage } from "../archive/ancestry.ts";
-import { traceField } from "../archive/layout.ts";
-import { currentState } from "./continuation.ts";
+import { lineageField } from "../archive/layout.ts";
+import { readUpToDateState } from "./continuation.ts";
 
 /** How long a member holds a ReadLog call open while it has no new entry. */
 const LONG_POLL_WAIT_MS = 200;
@@ -30,18 +30,18 @@ const AVOID_SOURCE_FOR_MS = 5000;
 /** How long reads may fail before that is reported. It covers an election, or the restart of a member that has the next entry. */
 const FAILURE_GRACE_MS = 3000;
 /** How long all members must be silent before another cluster at their addresses counts as a replacement. */
-const REPLACED_AFTER_SILENCE_MS = 500;
+const CLUSTER_REPLACED_TIMEOUT_MS = 500;
 
 export class LogReader {
   /** The member that most recently served the log. */
   source: Source | null = null;
-  isAtLeader = false;
+  isReadingFromLeader = false;
   /** The start time of the last ReadLog call that brought the reader fully up to date. */
   caughtUpMs = -Infinity;
   /** The member's wall-clock time for the call of `caughtUpMs`; Infinity if the member did not report it. */
   caughtUpTimeOfDayMs = Infinity;
   /** When a source last served the log. Initially the reader's start time. */
-  servedMs: number;
+  lastReadAtMs: number;
   /** The cluster that now runs at the agent's addresses in place of this one. It has the same id if only its history differs. */
   successor: string | null = null;
   /** Whether the running checksum has revealed a diverging history although the lineage samples match. */
@@ -73,13 +73,13 @@ export class LogReader {
     this.#queue = queue;
     this.#clusterId = clusterId;
     this.#failures = failures;
-    this.servedMs = condition.clock.nowMs();
+    this.lastReadAtMs = condition.clock.nowMs();
   }
 
   /** Whether no member has the next entry any more. */
-  get isNextEntryGone(): boolean {
+  get isNextEntryCompacted(): boolean {
     if (this.#compactedSources.size === 0) return false;
-    const isLate = this.#condition.clock.nowMs() > this.servedMs + FAILURE_GRACE_MS;
+    const isLate = this.#condition.clock.nowMs() > this.lastReadAtMs + FAILURE_GRACE_MS;
     return isLate || this.#sources.all.every((source) => this.#compactedSources.has(source));
   }
 
@@ -99,17 +99,17 @@ export class LogReader {
 
   /** Adopts a member's lineage if it is ahead of the known one. Throws RaftKvError if the two have diverged. */
   advanceLineage(member: AppliedLineage): void {
-    if (!this.#agreesWith(member)) throw new RaftKvError("unavailable", "a member has another history");
+    if (!this.#matchesLineage(member)) throw new RaftKvError("unavailable", "a member has another history");
     if (member.appliedIndex > this.lineage.appliedIndex) this.setLineage(member);
   }
 
   /** Resolves to whether a member with a leader has applied every entry that was read. */
-  async isInCluster(): Promise<boolean> {
+  async clusterHasEntries(): Promise<boolean> {
     const { appliedIndex } = this.lineage;
-    const asked = this.#sources.all.map((source) => currentState(source, this.#clusterId));
+    const asked = this.#sources.all.map((source) => readUpToDateState(source, this.#clusterId));
     const member = await Promise.any(asked).catch(() => null);
     if (member === null || this.hasChecksumMismatch) return false;
-    return member.appliedIndex >= appliedIndex && this.#agreesWith(member);
+    return member.appliedIndex >= appliedIndex && this.#matchesLineage(member);
   }
 
   /** Stops reading, because the cluster has another history, or another cluster has its addresses. */
@@ -118,7 +118,7 @@ export class LogReader {
     this.#condition.notifyAll();
   }
 
-  #agreesWith({ appliedIndex, waypoints }: AppliedLineage): boolean {
+  #matchesLineage({ appliedIndex, waypoints }: AppliedLineage): boolean {
     const index = Math.min(appliedIndex, this.lineage.appliedIndex);
     return sampleChecksumAt(waypoints, index) === sampleChecksumAt(this.lineage.waypoints, index);
   }
@@ -133,9 +133,9 @@ export class LogReader {
       const hasMore =
         reply !== null && reply.entries.length > 0 && reply.appliedIndex >= this.#queue.nextIndex;
       const isGood = reply !== null && (reply.isCurrent || hasMore);
-      if (isGood) this.#failures.succeeded();
-      else if (nowMs > this.servedMs + FAILURE_GRACE_MS && this.#compactedSources.size === 0)
-        this.#failures.failed(this.#lastError ?? new RaftKvError("unavailable", "no member answers"));
+      if (isGood) this.#failures.recordSuccess();
+      else if (nowMs > this.lastReadAtMs + FAILURE_GRACE_MS && this.#compactedSources.size === 0)
+        this.#failures.recordFailure(this.#lastError ?? new RaftKvError("unavailable", "no member answers"));
       if (!isGood || reply.isLeader) this.#avoidedSinceMs.set(source, nowMs);
       if (!isGood) source = this.#nextSource(source);
       else if (reply.isLeader || !this.#sources.all.includes(source)) source = this.#preferredSource(source);
@@ -173,15 +173,18 @@ export class LogReader {
         if (
           source.isConfigured &&
           reply.isCurrent &&
-          askedMs > this.servedMs + REPLACED_AFTER_SILENCE_MS &&
-          this.#haveOthersFailed(source)
+          askedMs > this.lastReadAtMs + CLUSTER_REPLACED_TIMEOUT_MS &&
+          this.#haveOtherSourcesFailed(source)
         )
           this.successor = reply.clusterId;
         throw new RaftKvError("unavailable", `a member belongs to cluster ${reply.clusterId}`);
       }
       // A lower applied index proves a rollback only if the member is up to date with a leader.
       if (reply.isCurrent && reply.appliedIndex < knownIndex) this.stopReading();
-      if (!this.#agreesWith(reply) && !this.#agreesWith(await currentState(source, this.#clusterId)))
+      if (
+        !this.#matchesLineage(reply) &&
+        !this.#matchesLineage(await readUpToDateState(source, this.#clusterId))
+      )
         this.stopReading();
       this.advanceLineage(reply);
       if (reply.isGone) {
@@ -189,7 +192,7 @@ export class LogReader {
         this.source ??= source;
         return null;
       }
-      this.#accept(source, reply, from, askedMs);
+      this.#enqueueReply(source, reply, from, askedMs);
       return reply;
     } catch (error) {
       if (!(error instanceof RaftKvError)) throw error;
@@ -198,14 +201,14 @@ export class LogReader {
     }
   }
 
-  #accept(source: Source, reply: LogReply, from: LogIndex, askedMs: number): void {
+  #enqueueReply(source: Source, reply: LogReply, from: LogIndex, askedMs: number): void {
     const queue = this.#queue;
     const entries = entriesFromWire(from, reply.entries);
     if (entries.length === 0 && !reply.isCurrent)
       throw new RaftKvError("unavailable", "the cluster has no leader");
     this.source = source;
-    this.isAtLeader = reply.isLeader;
-    this.servedMs = this.#condition.clock.nowMs();
+    this.isReadingFromLeader = reply.isLeader;
+    this.lastReadAtMs = this.#condition.clock.nowMs();
     if (from === 0 || from !== queue.nextIndex || this.successor !== null) return;
     const { revision, timeMs, keys, runningChecksum, waypoints } = reply;
     const checksum = this.#checksum === 0 ? runningChecksum : entries.reduce(checksumAfter, this.#checksum);
@@ -213,7 +216,7 @@ export class LogReader {
     this.hasChecksumMismatch = runningChecksum !== 0 && runningChecksum !== checksum;
     if (this.hasChecksumMismatch) return this.stopReading();
     this.#checksum = checksum;
-    const trace = traceField(keys, checksum, sampleChecksumAt(waypoints, from + entries.length - 1));
+    const trace = lineageField(keys, checksum, sampleChecksumAt(waypoints, from + entries.length - 1));
     this.#compactedSources.clear();
     if (reply.isCurrent && from + entries.length > reply.appliedIndex) {
       this.caughtUpMs = askedMs;
@@ -222,9 +225,9 @@ export class LogReader {
     if (entries.length > 0) queue.add({ entries, revision, timeMs, ...trace });
   }
 
-  #haveOthersFailed(source: Source): boolean {
+  #haveOtherSourcesFailed(source: Source): boolean {
     return this.#sources.all.every(
-      (other) => other === source || (this.#avoidedSinceMs.get(other) ?? -Infinity) > this.servedMs,
+      (other) => other === source || (this.#avoidedSinceMs.get(other) ?? -Infinity) > this.lastReadAtMs,
     );
   }
 

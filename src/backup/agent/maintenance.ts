@@ -33,7 +33,7 @@ export async function runArchiveMaintenance(
     keepMs,
     log,
     isForeign: (object) => checkObjectAncestry(object, reader.lineage) === "foreign",
-    clock: { wallMs, steadyMs: () => condition.clock.nowMs() },
+    clock: { wallMs, monotonicMs: () => condition.clock.nowMs() },
   });
   const failures = new FailureLog(condition.clock, log, "remove or merge old objects");
   const pauseMs = Math.min(MAINTENANCE_INTERVAL_MS, keepMs / 4);
@@ -43,11 +43,11 @@ export async function runArchiveMaintenance(
     // Merge only after a new write, so that an idle cluster causes no merge uploads.
     const merges = await condition.until(() => queue.uploadedBytes > uploadedBytes, pauseMs);
     if (condition.hasEnded()) return;
-    const { faults } = maintenance;
+    const { faultyObjectCount } = maintenance;
     await maintenance.run(clusterId, merges, branch).then(
-      () => failures.succeeded(),
-      (error: unknown) => failures.failed(error),
+      () => failures.recordSuccess(),
+      (error: unknown) => failures.recordFailure(error),
     );
-    if (maintenance.faults > faults) onFault();
+    if (maintenance.faultyObjectCount > faultyObjectCount) onFault();
   }
 }

@@ -3,9 +3,9 @@
  * tell an idle cluster from a dead backup agent (rule K3).
  */
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { writeNote } from "../archive/archive-objects.ts";
+import { writeMarker } from "../archive/archive-objects.ts";
 import type { HistoryCatalogue } from "../archive/catalogue.ts";
-import { noteFormat, type HistoryName } from "../archive/layout.ts";
+import { markerFormat, type HistoryName } from "../archive/layout.ts";
 import type { AgentParts } from "./agent-parts.ts";
 import type { ConditionVariable } from "./condition.ts";
 import { FailureLog } from "./failure-log.ts";
@@ -16,19 +16,19 @@ import type { LogReader } from "./log-reader.ts";
  * This many marker objects in a folder mean that deletes are failing, as under a retention lock. The agent then writes
  * fewer, to keep listings short.
  */
-const THROTTLE_AT_NOTE_COUNT = 300;
-const THROTTLED_NOTE_INTERVAL_MS = 3_600_000;
+const THROTTLE_AT_MARKER_COUNT = 300;
+const THROTTLED_MARKER_INTERVAL_MS = 3_600_000;
 
-export class QuietNotes {
+export class IdleMarkerWriter {
   readonly #parts: AgentParts;
   readonly #condition: ConditionVariable;
   readonly #queue: LogQueue;
   readonly #reader: LogReader;
   readonly #failures: FailureLog;
-  #isWritingNote = false;
+  #isWritingMarker = false;
   #isStopping = false;
   #wasThrottled = false;
-  #lastNoteAtMs = -Infinity;
+  #lastMarkerAtMs = -Infinity;
 
   constructor(parts: AgentParts, condition: ConditionVariable, queue: LogQueue, reader: LogReader) {
     this.#parts = parts;
@@ -42,33 +42,33 @@ export class QuietNotes {
    * Stores an idle marker (a "quiet" note) if a member confirms that no write follows the last archived entry. Logs a
    * failure.
    */
-  async afterListing(history: HistoryName, { spans, notes }: HistoryCatalogue): Promise<void> {
+  async writeIfIdle(history: HistoryName, { spans, notes }: HistoryCatalogue): Promise<void> {
     const end = spans.at(-1)?.last;
-    if (end === undefined || this.#isWritingNote) return;
-    const { clock, wallMs, listEveryMs, log } = this.#parts;
-    const hasMany = notes.length >= THROTTLE_AT_NOTE_COUNT;
+    if (end === undefined || this.#isWritingMarker) return;
+    const { clock, wallMs, listingIntervalMs, log } = this.#parts;
+    const hasMany = notes.length >= THROTTLE_AT_MARKER_COUNT;
     if (hasMany && !this.#wasThrottled)
       log.warn("old notes are not being deleted, so an idle cluster is recorded only once an hour", {
         notes: notes.length,
       });
     this.#wasThrottled = hasMany;
-    if (hasMany && clock.nowMs() < this.#lastNoteAtMs + THROTTLED_NOTE_INTERVAL_MS) return;
+    if (hasMany && clock.nowMs() < this.#lastMarkerAtMs + THROTTLED_MARKER_INTERVAL_MS) return;
     // Read the wall clock before asking the member. It cannot be derived from the monotonic clock afterwards, which may
     // stand still while this machine is suspended.
     const agentMs = wallMs();
     const startMs = clock.nowMs();
-    this.#isWritingNote = true;
+    this.#isWritingMarker = true;
     try {
-      const isRead = await this.#condition.until(() => this.#reader.caughtUpMs > startMs, listEveryMs);
-      const timeMs = this.#confirmedTimeMs(agentMs);
+      const isRead = await this.#condition.until(() => this.#reader.caughtUpMs > startMs, listingIntervalMs);
+      const timeMs = this.#confirmedIdleUntilMs(agentMs);
       if (!isRead || !this.#hasNoWriteAfter(end.index) || timeMs <= end.timeMs) return;
       await this.#write(history, end.index, timeMs);
-      this.#lastNoteAtMs = startMs;
-      this.#failures.succeeded();
+      this.#lastMarkerAtMs = startMs;
+      this.#failures.recordSuccess();
     } catch (error) {
-      this.#failures.failed(error);
+      this.#failures.recordFailure(error);
     } finally {
-      this.#isWritingNote = false;
+      this.#isWritingMarker = false;
     }
   }
 
@@ -76,30 +76,30 @@ export class QuietNotes {
    * Uploads all queued entries, and then an idle marker. The reader must have caught up since `agentMs`. Store errors
    * propagate.
    */
-  async atStop(history: HistoryName, agentMs: number): Promise<void> {
+  async writeAtStop(history: HistoryName, agentMs: number): Promise<void> {
     this.#isStopping = true;
     const index = this.#queue.nextIndex - 1;
-    const timeMs = this.#confirmedTimeMs(agentMs);
+    const timeMs = this.#confirmedIdleUntilMs(agentMs);
     this.#queue.flushThrough(index);
-    if (await this.#condition.until(() => this.#queue.neededIndex > index))
+    if (await this.#condition.until(() => this.#queue.nextUploadIndex > index))
       await this.#write(history, index, timeMs);
   }
 
   /** Returns the earlier of the agent's time and the member's, so that one clock that is ahead cannot overstate the idle period. */
-  #confirmedTimeMs(agentMs: number): number {
+  #confirmedIdleUntilMs(agentMs: number): number {
     return Math.floor(Math.min(agentMs, this.#reader.caughtUpTimeOfDayMs));
   }
 
   #hasNoWriteAfter(index: LogIndex): boolean {
     if (this.#isStopping || this.#condition.hasEnded() || this.#reader.successor !== null) return false;
-    const { neededIndex, writtenIndex, nextIndex } = this.#queue;
+    const { nextUploadIndex, writtenIndex, nextIndex } = this.#queue;
     const isWriteQueued = writtenIndex < nextIndex - 1;
     // The archive may end within this agent's queue, because another agent may already have uploaded those entries.
-    return !isWriteQueued && neededIndex - 1 <= index && index < nextIndex;
+    return !isWriteQueued && nextUploadIndex - 1 <= index && index < nextIndex;
   }
 
   #write(history: HistoryName, index: LogIndex, timeMs: number): Promise<void> {
-    const format = noteFormat(this.#reader.lineage.waypoints.length > 0);
-    return writeNote(this.#parts.store, { ...history, ...format, kind: "quiet", index, timeMs });
+    const format = markerFormat(this.#reader.lineage.waypoints.length > 0);
+    return writeMarker(this.#parts.store, { ...history, ...format, kind: "quiet", index, timeMs });
   }
 }

@@ -17,7 +17,7 @@ export async function keepReporting(
   while (!isOver()) {
     // Connection errors are ignored here, because the log reader already logs them.
     await report().catch((error: unknown) =>
-      error instanceof RaftKvError && error.code !== "invalidArgument" ? null : failures.failed(error),
+      error instanceof RaftKvError && error.code !== "invalidArgument" ? null : failures.recordFailure(error),
     );
     await condition.pause(REPORT_EVERY_MS);
   }

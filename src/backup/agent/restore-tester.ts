@@ -4,15 +4,15 @@ import type { Logger } from "../../base/observability/logger.ts";
 import type { ConditionVariable } from "./condition.ts";
 
 /** After a successful test restore, the agent pauses for this multiple of its duration, even if new bases are stored. */
-const PAUSE_FACTOR = 10;
+const COOLDOWN_TO_RUNTIME_RATIO = 10;
 const FIRST_RETRY_MS = 1000;
 const MAX_RETRY_DELAY_MS = 60_000;
 /** A test restore is reported as overdue when it is this late, not counting the pause after the previous one. */
-const OVERDUE_MS = 1_800_000;
+const TEST_OVERDUE_AFTER_MS = 1_800_000;
 
 export interface TestRestoreParts {
   /** Runs a test restore from a base snapshot. Resolves to the damage found, or null. */
-  readonly prove: (baseName: string) => Promise<string | null>;
+  readonly runTestRestore: (baseName: string) => Promise<string | null>;
   readonly proveEveryMs: number;
   readonly log: Logger;
 }
@@ -36,7 +36,7 @@ export class RestoreTester {
   readonly #condition: ConditionVariable;
   /** Why the last test restore could not run. */
   #runError: string | null = null;
-  #isDue = false;
+  #isTestRequested = false;
   /** When an object was last seen to be altered or unreadable. */
   #invalidatedAtMs = -Infinity;
   #failures = 0;
@@ -47,7 +47,7 @@ export class RestoreTester {
     this.#condition = condition;
   }
 
-  get hasVerdict(): boolean {
+  get hasResult(): boolean {
     return (this.passedAtMs ?? this.damage ?? this.#runError) !== null;
   }
 
@@ -55,16 +55,16 @@ export class RestoreTester {
   get fault(): string | null {
     if (this.damage !== null) return `cannot be restored: ${this.damage}`;
     if (this.#runError !== null) return `could not be proven: ${this.#runError}`;
-    if (this.isSuspect)
+    if (this.needsRetest)
       return "has objects that were lost or altered, or do not open, and is not proven again yet";
     if (this.passedAtMs === null) return "is not proven yet";
     return this.#condition.clock.nowMs() >
-      this.passedAtMs + this.#parts.proveEveryMs + this.#cooldownMs + OVERDUE_MS
+      this.passedAtMs + this.#parts.proveEveryMs + this.#cooldownMs + TEST_OVERDUE_AFTER_MS
       ? "is overdue for a proof"
       : null;
   }
 
-  get isSuspect(): boolean {
+  get needsRetest(): boolean {
     return this.#invalidatedAtMs > (this.passedAtMs ?? -Infinity);
   }
 
@@ -75,7 +75,7 @@ export class RestoreTester {
   }
 
   request(): void {
-    this.#isDue = true;
+    this.#isTestRequested = true;
     this.#condition.notifyAll();
   }
 
@@ -83,7 +83,7 @@ export class RestoreTester {
   async run(subject: TestedArchive): Promise<void> {
     const condition = this.#condition;
     for (let base = await subject.prepare(); base !== null; base = await subject.prepare()) {
-      this.#isDue = false;
+      this.#isTestRequested = false;
       const startMs = condition.clock.nowMs();
       await this.#testRestore(base, startMs);
       this.#failures = this.passedAtMs === startMs ? 0 : this.#failures + 1;
@@ -92,19 +92,22 @@ export class RestoreTester {
       if (this.damage !== null && Number.isInteger(Math.log2(this.#failures))) subject.replaceBase();
       condition.notifyAll();
       const { proveEveryMs } = this.#parts;
-      this.#cooldownMs = PAUSE_FACTOR * (condition.clock.nowMs() - startMs);
+      this.#cooldownMs = COOLDOWN_TO_RUNTIME_RATIO * (condition.clock.nowMs() - startMs);
       const restMs = Math.min(proveEveryMs, this.#cooldownMs);
-      if (this.#failures === 0) await condition.until(() => this.isSuspect, restMs);
+      if (this.#failures === 0) await condition.until(() => this.needsRetest, restMs);
       const retryMs = Math.max(restMs, Math.min(MAX_RETRY_DELAY_MS, FIRST_RETRY_MS * this.#failures));
-      await condition.until(() => this.#isDue, this.#failures === 0 ? proveEveryMs - restMs : retryMs);
+      await condition.until(
+        () => this.#isTestRequested,
+        this.#failures === 0 ? proveEveryMs - restMs : retryMs,
+      );
     }
   }
 
   async #testRestore(base: string, startMs: number): Promise<void> {
-    const { prove, log } = this.#parts;
+    const { runTestRestore, log } = this.#parts;
     const before = this.fault;
     try {
-      const damage = await prove(base);
+      const damage = await runTestRestore(base);
       if (this.damage === null && damage !== null) this.#failures = 0;
       [this.damage, this.#runError] = [damage, null];
       if (damage === null) this.passedAtMs = startMs;

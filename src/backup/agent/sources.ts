@@ -2,7 +2,7 @@
 import { askAll } from "../../base/ask-all.ts";
 import { defined } from "../../base/assert.ts";
 import { nullIfExpected, RaftKvError, expectedError } from "../../base/errors.ts";
-import { callDirectly, DirectTransport } from "../../client-core/direct.ts";
+import { callWithLoginRetry, DirectTransport } from "../../client-core/direct.ts";
 import { type Account, type Authenticate, Login } from "../../client-core/login.ts";
 import { isUnimplemented } from "../../client-core/classify.ts";
 import { reportedVersion, STAMPS_VERSION } from "../../engine/kv/cluster-version.ts";
@@ -15,12 +15,12 @@ import type { Rpc } from "../../net/wire/rpc.ts";
 import type { ServiceRpcs, BackupTarget, LogReply } from "../../net/wire/wire.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
 
-const SEARCH_TIMEOUT_MS = 2000;
+const DISCOVERY_TIMEOUT_MS = 2000;
 /** A connection that is silent for this long is dropped. Otherwise one that a firewall has cut would stall the backup. */
-const SILENCE_TIMEOUT_MS = 3000;
+const IDLE_CONNECTION_TIMEOUT_MS = 3000;
 
 /** Garbage collection is forced after this many received bytes. Otherwise hundreds of megabytes of copies pile up. */
-const COLLECT_AFTER_BYTES = 16 * 1024 * 1024;
+const GC_AFTER_BYTES = 16 * 1024 * 1024;
 
 const NO_ADDRESSES: ReadonlySet<string> = new Set();
 
@@ -64,7 +64,7 @@ export class RemoteSources implements Sources {
   readonly #user: AgentUser | null;
   readonly #endpoints: Map<string, EndpointInfo>;
   /** The members' client addresses, by cluster id. They are kept even if the configured addresses stop answering. */
-  readonly #members = new Map<string, ReadonlySet<string>>();
+  readonly #addressesByCluster = new Map<string, ReadonlySet<string>>();
   /** The cluster whose log the agent reads. */
   #followedClusterId = "";
   readonly #transports = new Map<string, DirectTransport>();
@@ -83,11 +83,11 @@ export class RemoteSources implements Sources {
   }
 
   async refresh(): Promise<void> {
-    const before = new Map(this.#members);
+    const before = new Map(this.#addressesByCluster);
     const confirmed = new Map<string, ReadonlySet<string>>();
     const search = async (address: string): Promise<void> => {
       if (this.#endpoints.has(address) && (await this.#isFrontend(address))) return;
-      const reply = await this.#call(address, "ReadLog", {}, SEARCH_TIMEOUT_MS);
+      const reply = await this.#call(address, "ReadLog", {}, DISCOVERY_TIMEOUT_MS);
       const named = this.#learnMembers(address, reply);
       if (reply.isCurrent && named.size > 0)
         confirmed.set(reply.clusterId, named.union(confirmed.get(reply.clusterId) ?? NO_ADDRESSES));
@@ -97,12 +97,12 @@ export class RemoteSources implements Sources {
       this.#followedClusterId,
       ...this.#endpoints.values().map(({ clusterId }) => clusterId),
     ]);
-    for (const [clusterId, known] of this.#members) {
+    for (const [clusterId, known] of this.#addressesByCluster) {
       // Forget an address only if an up-to-date member no longer lists it, because a stale member list may be
       // incomplete.
       const removed = before.get(clusterId)?.difference(confirmed.get(clusterId) ?? known) ?? NO_ADDRESSES;
-      if (wanted.has(clusterId)) this.#members.set(clusterId, known.difference(removed));
-      else this.#members.delete(clusterId);
+      if (wanted.has(clusterId)) this.#addressesByCluster.set(clusterId, known.difference(removed));
+      else this.#addressesByCluster.delete(clusterId);
     }
     this.#rebuildSources();
   }
@@ -131,23 +131,26 @@ export class RemoteSources implements Sources {
    * configured.
    */
   #learnMembers(address: string, { clusterId, clientUrls }: LogReply): ReadonlySet<string> {
-    const known = this.#members.get(clusterId) ?? NO_ADDRESSES;
+    const known = this.#addressesByCluster.get(clusterId) ?? NO_ADDRESSES;
     if (this.#endpoints.has(address)) this.#endpoints.set(address, { memberIds: [], clusterId });
     else if (!known.has(address)) return NO_ADDRESSES;
     const scheme = this.#dialer.tls === null ? "http://" : "https://";
     const others = clientUrls.filter((url) => url.startsWith(scheme)).map((url) => url.slice(scheme.length));
     const named = new Set([address, ...others]);
-    this.#members.set(clusterId, known.union(named));
+    this.#addressesByCluster.set(clusterId, known.union(named));
     if (!named.isSubsetOf(known)) this.#rebuildSources();
     return named;
   }
 
   #addresses(): ReadonlySet<string> {
-    return new Set([...this.#endpoints.keys(), ...this.#members.values().flatMap((members) => members)]);
+    return new Set([
+      ...this.#endpoints.keys(),
+      ...this.#addressesByCluster.values().flatMap((members) => members),
+    ]);
   }
 
   /** Resolves to the error for a member without the Backup service: it is either too old or still starting. */
-  async #whyUnimplemented(address: string): Promise<RaftKvError> {
+  async #missingServiceError(address: string): Promise<RaftKvError> {
     const status = await this.#callOnNewConnection(address, nativeRpc("KeyValueStore", "Status")).catch(
       nullIfExpected,
     );
@@ -206,7 +209,7 @@ export class RemoteSources implements Sources {
     request: RequestOf<"Backup", M>,
     timeoutMs: number,
   ): Promise<ResponseOf<"Backup", M>> {
-    if (this.#receivedBytes > COLLECT_AFTER_BYTES) {
+    if (this.#receivedBytes > GC_AFTER_BYTES) {
       this.#receivedBytes = 0;
       Bun.gc(true);
     }
@@ -217,11 +220,11 @@ export class RemoteSources implements Sources {
         this.#options(address, timeoutMs),
       );
     try {
-      return await callDirectly(send, this.#loginAt(address), (account) =>
+      return await callWithLoginRetry(send, this.#loginAt(address), (account) =>
         this.#authenticate(address, account),
       );
     } catch (error) {
-      throw isUnimplemented(error) ? await this.#whyUnimplemented(address) : error;
+      throw isUnimplemented(error) ? await this.#missingServiceError(address) : error;
     }
   }
 
@@ -241,7 +244,7 @@ export class RemoteSources implements Sources {
   /** Makes a call without arguments on a connection of its own. */
   async #callOnNewConnection<Response>(address: string, rpc: Rpc<object, Response>): Promise<Response> {
     using transport = this.#newTransport(address);
-    return await transport.send(rpc, {}, this.#options(address, SEARCH_TIMEOUT_MS));
+    return await transport.send(rpc, {}, this.#options(address, DISCOVERY_TIMEOUT_MS));
   }
 
   #options(address: string, timeoutMs: number): GrpcCallOptions {
@@ -270,12 +273,12 @@ export class RemoteSources implements Sources {
     const metadata = this.#user === null ? this.#dialer.credentials : NO_CREDENTIALS;
     const client = this.#dialer.newClient(address, {
       maxMessageBytes: Infinity,
-      silenceMs: SILENCE_TIMEOUT_MS,
+      silenceMs: IDLE_CONNECTION_TIMEOUT_MS,
       metadata,
     });
     return new DirectTransport(client, {
-      errorOf: (status, isUnprocessed) => errorOfStatus(address, status, isUnprocessed),
-      received: (bytes) => (this.#receivedBytes += bytes),
+      toCallerError: (status, isUnprocessed) => errorOfStatus(address, status, isUnprocessed),
+      onBytesReceived: (bytes) => (this.#receivedBytes += bytes),
     });
   }
 }

@@ -5,7 +5,7 @@ import {
   type LineageSample,
 } from "../../engine/kv/state/lineage.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { type ArchiveObject, type HistoryCatalogue, quietIndex } from "./catalogue.ts";
+import { type ArchiveObject, type HistoryCatalogue, lastIdleMarkerIndex } from "./catalogue.ts";
 
 /** A member's applied index, and samples of the running checksum of its log. */
 export interface AppliedLineage {
@@ -34,13 +34,13 @@ export function checkObjectAncestry(
  */
 export function hasForeignObjects({ objects, notes }: HistoryCatalogue, member: AppliedLineage): boolean {
   return (
-    quietIndex(notes) > member.appliedIndex ||
+    lastIdleMarkerIndex(notes) > member.appliedIndex ||
     objects.some((each) => checkObjectAncestry(each, member) === "foreign")
   );
 }
 
 /** Returns the last index that an archived history shares with the member, judging by object names; 0 if they share none. */
-export function sharedIndex(
+export function lastCommonIndex(
   { objects }: HistoryCatalogue,
   { appliedIndex, waypoints }: AppliedLineage,
 ): LogIndex {
@@ -65,7 +65,7 @@ export function latestRelatedSpan(
   lineage: AppliedLineage,
 ): HistoryCatalogue["spans"][number] | undefined {
   const history = histories.findLast(
-    (each) => each.clusterId === clusterId || sharedIndex(each, lineage) > 0,
+    (each) => each.clusterId === clusterId || lastCommonIndex(each, lineage) > 0,
   );
   return history?.spans.at(-1);
 }

@@ -6,15 +6,26 @@ import { changesPage } from "../../engine/kv/history/changes-page.ts";
 import type { ChangesQuery, RevisionTime, RevisionTimeQuery } from "../../engine/kv/history/history-types.ts";
 import { resolveRevisionTime } from "../../engine/kv/history/revision-time.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
-import { complete } from "../../engine/kv/steps.ts";
+import { runAllSteps } from "../../engine/kv/steps.ts";
 import type { ChangeBatch, KeysQuery, HistorySource, StoredKey } from "../undo/history-source.ts";
-import { intactPart, replayTo, timeAcrossJumps, endsBeforeTime } from "./archived-state.ts";
+import {
+  withoutDamagedObjects,
+  replayTo,
+  resolveTimeAcrossClockJumps,
+  archiveEndsBeforeTime,
+} from "./archived-state.ts";
 import type { HistoryCatalogue, RestorableSpan } from "./catalogue.ts";
-import { baseFor, spanReaches, spanBefore, startTimeMs, type ArchivePoint } from "./choice.ts";
-import { missingText, archivePositionText } from "./coverage-text.ts";
+import {
+  chooseBaseSnapshot,
+  spanCoversRestorePoint,
+  lastSpanStartingBefore,
+  startTimeMs,
+  type ArchivePoint,
+} from "./choice.ts";
+import { missingObjectsText, archivePositionText } from "./coverage-text.ts";
 import type { DamagedObjects } from "./log-reading.ts";
 import { ArchiveReplay, type ArchiveReadContext } from "./replay.ts";
-import { confirmLegacyLog } from "./confirmation.ts";
+import { verifyLegacyLog } from "./confirmation.ts";
 
 const PAGE_KEYS = 4096;
 const PAGE_BYTES = 1024 * 1024;
@@ -26,7 +37,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   readonly kind = "archive";
   readonly #readContext: ArchiveReadContext;
   readonly #catalogue: HistoryCatalogue;
-  readonly #damaged: DamagedObjects = new Map();
+  readonly #damagedObjects: DamagedObjects = new Map();
   readonly #warn: (warning: string) => void;
   readonly #warnings = new Set<string>();
   #currentReplay: ArchiveReplay | null = null;
@@ -36,13 +47,13 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   readonly #replaysInUse: ArchiveReplay[] = [];
 
   /** `warn` receives a message for each incomplete result and each damaged object that was skipped. */
-  constructor(reading: ArchiveReadContext, cluster: HistoryCatalogue, warn: (warning: string) => void) {
-    this.#readContext = reading;
+  constructor(readContext: ArchiveReadContext, cluster: HistoryCatalogue, warn: (warning: string) => void) {
+    this.#readContext = readContext;
     this.#catalogue = cluster;
     this.#warn = warn;
   }
 
-  async moment(query: RevisionTimeQuery): Promise<RevisionTime> {
+  async lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTime> {
     const nowMs = (this.#readContext.wallMs ?? Date.now)();
     if ("revision" in query ? query.revision > (await this.#newestRevision()) : query.timeMs > nowMs) {
       const { revision, timeMs } = this.#catalogue.spans.at(-1)?.last ?? { revision: 0, timeMs: 0 };
@@ -53,17 +64,22 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
       "revision" in query ? { kind: "revision", ...query } : { kind: "time", ...query };
     const found =
       point.kind === "time"
-        ? await timeAcrossJumps(this.#readContext, this.#catalogue, point.timeMs, this.#damaged)
+        ? await resolveTimeAcrossClockJumps(
+            this.#readContext,
+            this.#catalogue,
+            point.timeMs,
+            this.#damagedObjects,
+          )
         : null;
     if (found?.kind === "ambiguous")
       return { outcome: "ambiguous", revision: found.first, timeMs: 0, lastCandidate: found.last };
     if (found?.kind === "before") {
-      const oldest = await this.#replayNear({ kind: "revision", revision: 1 });
-      return complete(resolveRevisionTime(oldest.history(), query, nowMs));
+      const oldest = await this.#openNearestReplay({ kind: "revision", revision: 1 });
+      return runAllSteps(resolveRevisionTime(oldest.history(), query, nowMs));
     }
-    const replay = await (found === null ? this.#replayNear(point) : this.#restore(found));
+    const replay = await (found === null ? this.#openNearestReplay(point) : this.#restore(found));
     if (point.kind === "revision") replay.throwIfRevisionSkipped(point.revision);
-    const moment = complete(
+    const moment = runAllSteps(
       resolveRevisionTime(
         replay.history(),
         found === null ? query : { revision: replay.appliedPosition.revision },
@@ -74,11 +90,12 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     // the gap.
     if (
       moment.outcome !== "found" &&
-      spanBefore(this.#intactCatalogue(), point) !== null &&
-      this.#spanOf(point) === null
+      lastSpanStartingBefore(this.#intactCatalogue(), point) !== null &&
+      this.#findRestorableSpan(point) === null
     )
       await this.#restore(point);
-    if (!endsBeforeTime(this.#readContext, this.#catalogue, point, replay, found?.endMs)) return moment;
+    if (!archiveEndsBeforeTime(this.#readContext, this.#catalogue, point, replay, found?.endMs))
+      return moment;
     this.#warnOnce(
       `the archive ends at ${archivePositionText(replay.appliedPosition)}. It lacks any write that came later`,
     );
@@ -117,20 +134,20 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     for (let first = query.firstRevision ?? 0; first <= last;) {
       const from = Math.max(1, first);
       const point = { kind: "revision", revision: from } as const;
-      const readable = first === query.lastRevision ? from : await this.#readableFrom(from);
+      const readable = first === query.lastRevision ? from : await this.#firstReadableRevision(from);
       if (readable > from && first > 0) {
         const end = Math.min(readable - 1, last);
         this.#warnOnce(`the archive has a gap: it lacks the changes of the revisions ${from} to ${end}`);
         first = readable;
         continue;
       }
-      const replay = first === 0 ? await this.#replayNear(point) : await this.#replayAt(from);
+      const replay = first === 0 ? await this.#openNearestReplay(point) : await this.#replayAt(from);
       await using _ = this.#keepOpen(replay);
-      const lastRevision = await this.#extend(replay, from, last);
+      const lastRevision = await this.#extendReplay(replay, from, last);
       if (lastRevision < replay.baseCompactedRevision) return;
       let cursor = "";
       do {
-        const page = complete(
+        const page = runAllSteps(
           changesPage(replay.history(), { ...query, firstRevision: first, lastRevision, cursor }),
         );
         yield page;
@@ -141,7 +158,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   }
 
   async leaseTtl(lease: LeaseId, revision: Revision): Promise<number | null> {
-    const replay = await this.#replayNear(
+    const replay = await this.#openNearestReplay(
       { kind: "revision", revision: revision || (await this.#newestRevision()) },
       true,
     );
@@ -149,17 +166,19 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   }
 
   [Symbol.asyncDispose](): Promise<void> {
-    return this.#setCurrent(null);
+    return this.#replaceCurrentReplay(null);
   }
 
   #intactCatalogue(): HistoryCatalogue {
-    return this.#damaged.size === 0 ? this.#catalogue : intactPart(this.#catalogue, this.#damaged);
+    return this.#damagedObjects.size === 0
+      ? this.#catalogue
+      : withoutDamagedObjects(this.#catalogue, this.#damagedObjects);
   }
 
   /** Returns the restorable range of the log that contains the requested revision or time, or null. */
-  #spanOf(point: RevisionOrTimePoint): RestorableSpan | null {
-    const span = spanBefore(this.#intactCatalogue(), point);
-    return span !== null && spanReaches(span, point, this.#catalogue) ? span : null;
+  #findRestorableSpan(point: RevisionOrTimePoint): RestorableSpan | null {
+    const span = lastSpanStartingBefore(this.#intactCatalogue(), point);
+    return span !== null && spanCoversRestorePoint(span, point, this.#catalogue) ? span : null;
   }
 
   /** Resolves to the highest revision in the archive, even if a gap makes it impossible to restore. */
@@ -170,7 +189,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     const gap = this.#catalogue.gaps.find(({ before }) => before === null);
     if (gap !== undefined)
       this.#warnOnce(
-        `the end of the archive cannot be read: ${missingText(this.#catalogue.clusterId, gap, this.#catalogue.branch)}`,
+        `the end of the archive cannot be read: ${missingObjectsText(this.#catalogue.clusterId, gap, this.#catalogue.branch)}`,
       );
     if (last?.revision !== 0 || last.index !== this.#catalogue.spans.at(-1)?.last.index) return named;
     this.#lastRevision ??= (await this.#restore(null)).machine.revision;
@@ -181,17 +200,17 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
    * Resolves to the first readable revision at or after `revision`, skipping gaps; Infinity if there is none. Damaged
    * objects are not skipped, so that the read reports them.
    */
-  async #readableFrom(revision: Revision): Promise<Revision> {
+  async #firstReadableRevision(revision: Revision): Promise<Revision> {
     const point = { kind: "revision", revision } as const;
-    if (this.#spanOf(point) !== null || this.#damaged.size > 0) return revision;
+    if (this.#findRestorableSpan(point) !== null || this.#damagedObjects.size > 0) return revision;
     if (this.#intactCatalogue().spans.every(({ first }) => first.revision < revision)) return Infinity;
-    return Math.max(revision, (await this.#replayNear(point)).baseCompactedRevision);
+    return Math.max(revision, (await this.#openNearestReplay(point)).baseCompactedRevision);
   }
 
   /** Resolves to a replay that can read the revision. */
   async #replayAt(revision: Revision): Promise<ArchiveReplay> {
     const point = { kind: "revision", revision } as const;
-    const replay = await this.#replayNear(point);
+    const replay = await this.#openNearestReplay(point);
     return replay.baseCompactedRevision <= revision ? replay : this.#restore(point);
   }
 
@@ -199,15 +218,17 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
    * Resolves to a replay that has reached the requested revision or time. If no restorable range contains that point,
    * it opens the next base snapshot, whose uncompacted history may still cover it.
    */
-  async #replayNear(point: RevisionOrTimePoint, isExact = false): Promise<ArchiveReplay> {
-    const [span, current] = [this.#spanOf(point), this.#currentReplay];
+  async #openNearestReplay(point: RevisionOrTimePoint, isExact = false): Promise<ArchiveReplay> {
+    const [span, current] = [this.#findRestorableSpan(point), this.#currentReplay];
     if (span !== null) {
       const isUsable =
-        point.kind === "revision" && current !== null && current.base.index <= baseFor(span, point).index;
+        point.kind === "revision" &&
+        current !== null &&
+        current.base.index <= chooseBaseSnapshot(span, point).index;
       const reached = current?.machine.revision ?? 0;
       if (isUsable && (isExact ? current.isRevisionOfLastEntry(point.revision) : reached >= point.revision))
         return current;
-      if (isUsable && reached < point.revision && current.base === baseFor(span, point)) {
+      if (isUsable && reached < point.revision && current.base === chooseBaseSnapshot(span, point)) {
         if (await this.#advance(current, span, point)) return current;
       }
       return this.#restore(point);
@@ -217,9 +238,9 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     )?.bases[0];
     if (base === undefined) return this.#restore(point);
     if (current?.base === base) return current;
-    const replay = await ArchiveReplay.open(this.#readContext, base, this.#damaged);
-    if (replay === null) return this.#replayNear(point);
-    await this.#setCurrent(replay);
+    const replay = await ArchiveReplay.open(this.#readContext, base, this.#damagedObjects);
+    if (replay === null) return this.#openNearestReplay(point);
+    await this.#replaceCurrentReplay(replay);
     return replay;
   }
 
@@ -227,7 +248,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
    * Replays the log up to revision `last`, but stops at the next base snapshot to bound memory. Resolves to the
    * revision reached.
    */
-  async #extend(replay: ArchiveReplay, from: Revision, last: Revision): Promise<Revision> {
+  async #extendReplay(replay: ArchiveReplay, from: Revision, last: Revision): Promise<Revision> {
     const span = this.#intactCatalogue().spans.findLast(({ first }) => first.index <= replay.base.index);
     const next = span?.bases.find(({ index, revision }) => index > replay.base.index && revision >= from);
     const point = { kind: "revision", revision: Math.min(last, next?.revision ?? Infinity) } as const;
@@ -236,27 +257,27 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   }
 
   async #advance(replay: ArchiveReplay, span: RestorableSpan, point: RevisionOrTimePoint): Promise<boolean> {
-    const isThere = await replay.advance(span.logs, point, this.#damaged);
-    await confirmLegacyLog(
-      { reading: this.#readContext, history: this.#catalogue, span, damaged: this.#damaged },
+    const isThere = await replay.advance(span.logs, point, this.#damagedObjects);
+    await verifyLegacyLog(
+      { readContext: this.#readContext, history: this.#catalogue, span, damaged: this.#damagedObjects },
       replay,
     );
     return isThere;
   }
 
   async #restore(point: ArchivePoint | null): Promise<ArchiveReplay> {
-    await this.#setCurrent(null);
-    const replay = await replayTo(this.#readContext, this.#catalogue, point, this.#damaged);
-    await this.#setCurrent(replay);
+    await this.#replaceCurrentReplay(null);
+    const replay = await replayTo(this.#readContext, this.#catalogue, point, this.#damagedObjects);
+    await this.#replaceCurrentReplay(replay);
     return replay;
   }
 
-  async #setCurrent(replay: ArchiveReplay | null): Promise<void> {
+  async #replaceCurrentReplay(replay: ArchiveReplay | null): Promise<void> {
     const former = this.#currentReplay;
     this.#currentReplay = replay;
     await this.#closeIfUnused(former);
     if (replay === null) return;
-    for (const why of this.#damaged.values()) this.#warnOnce(`${why}. Other objects are used instead`);
+    for (const why of this.#damagedObjects.values()) this.#warnOnce(`${why}. Other objects are used instead`);
   }
 
   #keepOpen(replay: ArchiveReplay): AsyncDisposable {

@@ -14,8 +14,8 @@ import { decodeEntry, writeEntry } from "../../engine/raft/entry-codec.ts";
 import type { Entry, LogIndex } from "../../engine/raft/entry.ts";
 import { objectBytes, type ObjectStore } from "../objects/object-store.ts";
 import {
-  catalogueOf,
-  historyCatalogueOf,
+  buildArchiveCatalogue,
+  buildHistoryCatalogue,
   type HistoryCatalogue,
   type HashObject,
   type LogObject,
@@ -26,7 +26,7 @@ import {
   type LogName,
   historyFolder,
   type HistoryName,
-  type NoteName,
+  type MarkerName,
   type ObjectLineage,
 } from "./layout.ts";
 
@@ -51,7 +51,7 @@ export interface LogBatch extends HistoryName {
 
 /** Lists all histories of an archive. Rejects with the store's errors or NewerFormatError. */
 export async function readCatalogue(store: ReadableStore): Promise<readonly HistoryCatalogue[]> {
-  return catalogueOf(await store.list(""));
+  return buildArchiveCatalogue(await store.list(""));
 }
 
 /** Lists one history of a cluster. The result has no spans if the history has no base snapshot. */
@@ -60,11 +60,11 @@ export async function readHistoryCatalogue(
   clusterId: string,
   branch: number = 1,
 ): Promise<HistoryCatalogue> {
-  const [found] = catalogueOf(await store.list(`${historyFolder({ clusterId, branch })}/`));
-  return found ?? historyCatalogueOf(clusterId, [], { branch, notes: [] });
+  const [found] = buildArchiveCatalogue(await store.list(`${historyFolder({ clusterId, branch })}/`));
+  return found ?? buildHistoryCatalogue(clusterId, [], { branch, notes: [] });
 }
 
-export function writeNote(store: ObjectStore, note: NoteName): Promise<void> {
+export function writeMarker(store: ObjectStore, note: MarkerName): Promise<void> {
   return store.put(formatObjectName(note), new Uint8Array());
 }
 

@@ -2,25 +2,31 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { closeOnError } from "../../engine/storage/fs/file-system.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { ambiguousTime } from "../undo/history-source.ts";
+import { ambiguousTimeError } from "../undo/history-source.ts";
 import { readCatalogue, readHistoryCatalogue } from "./archive-objects.ts";
-import { historyCatalogueOf, type HistoryCatalogue, type RestorableSpan } from "./catalogue.ts";
+import { buildHistoryCatalogue, type HistoryCatalogue, type RestorableSpan } from "./catalogue.ts";
 import {
-  baseFor,
+  chooseBaseSnapshot,
   chooseCluster,
   lastKnownIndex,
-  pointText,
-  spanReaches,
-  spanBefore,
+  restorePointText,
+  spanCoversRestorePoint,
+  lastSpanStartingBefore,
   type ArchivePoint,
-  findOriginNote,
+  findOriginMarker,
 } from "./choice.ts";
-import { atFlagValue, coverageText, archivePositionText, missingText, isoTimeText } from "./coverage-text.ts";
+import {
+  atFlagValue,
+  coverageText,
+  archivePositionText,
+  missingObjectsText,
+  isoTimeText,
+} from "./coverage-text.ts";
 import type { DamagedObjects } from "./log-reading.ts";
 import { ArchiveReplay, type ArchiveReadContext } from "./replay.ts";
-import { verifyHashBeforePoint, confirmLegacyLog, confirmAcrossGaps } from "./confirmation.ts";
-import { entriesAt } from "./times.ts";
-import { quietUntilMs } from "./quiet-time.ts";
+import { verifyHashBeforePoint, verifyLegacyLog, verifyLineageAcrossGaps } from "./confirmation.ts";
+import { findIndexRangeAtTime } from "./times.ts";
+import { knownIdleUntilMs } from "./quiet-time.ts";
 import { markForksDamaged } from "./forks.ts";
 
 export interface ArchivedState extends AsyncDisposable {
@@ -35,60 +41,62 @@ export interface ArchivedState extends AsyncDisposable {
  * point, and with the store's errors.
  */
 export async function openArchivedState(
-  reading: ArchiveReadContext,
+  readContext: ArchiveReadContext,
   clusterId: string | null,
   point: ArchivePoint | null,
 ): Promise<ArchivedState> {
-  const { store } = reading;
+  const { store } = readContext;
   const histories = await readCatalogue(store);
-  const cluster = chooseCluster(store.location, histories, clusterId, point, reading.wallMs?.());
+  const cluster = chooseCluster(store.location, histories, clusterId, point, readContext.wallMs?.());
   const damaged: DamagedObjects = new Map();
   const found =
-    point?.kind === "time" ? await timeAcrossJumps(reading, cluster, point.timeMs, damaged) : null;
+    point?.kind === "time"
+      ? await resolveTimeAcrossClockJumps(readContext, cluster, point.timeMs, damaged)
+      : null;
   if (found?.kind === "before") throw unrestorableError(store.location, cluster, new Map(), point, null);
   if (point !== null && found?.kind === "ambiguous")
-    throw ambiguousTime(pointText(point), found.first, found.last);
+    throw ambiguousTimeError(restorePointText(point), found.first, found.last);
   const entry = found?.kind === "entry" ? found : null;
   const exact = point?.kind === "revision" ? { ...point, cutsEntry: true } : point;
-  const replay = await replayTo(reading, cluster, entry ?? exact, damaged);
+  const replay = await replayTo(readContext, cluster, entry ?? exact, damaged);
   const warnings = Array.from(new Set(damaged.values()), (why) => `${why}. Other objects were used instead`);
-  if (point !== null && endsBeforeTime(reading, cluster, point, replay, entry?.endMs)) {
+  if (point !== null && archiveEndsBeforeTime(readContext, cluster, point, replay, entry?.endMs)) {
     await replay[Symbol.asyncDispose]();
-    const quietMs = quietUntilMs(cluster, (reading.wallMs ?? Date.now)());
+    const quietMs = knownIdleUntilMs(cluster, (readContext.wallMs ?? Date.now)());
     const since = quietMs > replay.appliedPosition.timeMs ? ` after ${isoTimeText(quietMs)}` : "";
     const why = `the archive ends at ${archivePositionText(replay.appliedPosition)}, and cannot tell whether the cluster wrote more${since}`;
     throw new RaftKvError(
       "failedPrecondition",
-      `${pointText(point)} cannot be restored from ${store.location}: ${why}. For its last state, use --at ${replay.appliedPosition.revision}`,
+      `${restorePointText(point)} cannot be restored from ${store.location}: ${why}. For its last state, use --at ${replay.appliedPosition.revision}`,
     );
   }
   for (const parent of point === null && clusterId === null ? histories : [])
-    if ((findOriginNote(cluster, parent)?.index || Infinity) < lastKnownIndex(parent))
+    if ((findOriginMarker(cluster, parent)?.index || Infinity) < lastKnownIndex(parent))
       warnings.push(
         `this cluster was restored or forced without the last entries of another one: ${coverageText(parent)}`,
       );
   return { replay, warnings, [Symbol.asyncDispose]: () => replay[Symbol.asyncDispose]() };
 }
 
-type TimeAcrossJumps =
+type TimeLookupResult =
   | { readonly kind: "entry"; readonly index: number; readonly endMs: number }
   | { readonly kind: "ambiguous"; readonly first: Revision; readonly last: Revision }
   | { readonly kind: "before" };
 
 /** Maps a time to log entries in a history whose clocks have jumped. Resolves to null if they have not. */
-export async function timeAcrossJumps(
-  reading: ArchiveReadContext,
+export async function resolveTimeAcrossClockJumps(
+  readContext: ArchiveReadContext,
   history: HistoryCatalogue,
   timeMs: number,
   damaged: DamagedObjects,
-): Promise<TimeAcrossJumps | null> {
-  const { store, wallMs = Date.now } = reading;
-  const found = await entriesAt(store, history, timeMs, wallMs(), damaged);
+): Promise<TimeLookupResult | null> {
+  const { store, wallMs = Date.now } = readContext;
+  const found = await findIndexRangeAtTime(store, history, timeMs, wallMs(), damaged);
   if (found === null) return null;
   if (found.isCertain)
     return found.first === 0 ? { kind: "before" } : { kind: "entry", index: found.last, endMs: found.endMs };
   const revisionAfter = async (index: number): Promise<Revision> => {
-    await using replay = await replayTo(reading, history, { kind: "entry", index }, damaged);
+    await using replay = await replayTo(readContext, history, { kind: "entry", index }, damaged);
     return replay.appliedPosition.revision;
   };
   return {
@@ -102,7 +110,7 @@ export async function timeAcrossJumps(
  * Returns whether the requested time is after both the archive's last entry and its last idle marker, so that writes
  * may be missing.
  */
-export function endsBeforeTime(
+export function archiveEndsBeforeTime(
   { wallMs = Date.now }: ArchiveReadContext,
   history: HistoryCatalogue,
   point: ArchivePoint,
@@ -111,15 +119,15 @@ export function endsBeforeTime(
 ): boolean {
   if (point.kind !== "time" || point.timeMs <= endMs || appliedPosition.index < lastKnownIndex(history))
     return false;
-  return point.timeMs > quietUntilMs(history, wallMs());
+  return point.timeMs > knownIdleUntilMs(history, wallMs());
 }
 
 /** Returns what can be restored without the damaged objects. */
-export function intactPart(
+export function withoutDamagedObjects(
   { clusterId, objects, ...rest }: HistoryCatalogue,
   damaged: DamagedObjects,
 ): HistoryCatalogue {
-  return historyCatalogueOf(
+  return buildHistoryCatalogue(
     clusterId,
     objects.filter(({ name }) => !damaged.has(name)),
     rest,
@@ -128,12 +136,12 @@ export function intactPart(
 
 /** Restores one history up to the point `asked`, or its end for null. Unreadable objects are skipped like damaged ones. */
 export async function replayTo(
-  reading: ArchiveReadContext,
+  readContext: ArchiveReadContext,
   cluster: HistoryCatalogue,
   asked: ArchivePoint | null,
   damaged: DamagedObjects,
 ): Promise<ArchiveReplay> {
-  const { store } = reading;
+  const { store } = readContext;
   await markForksDamaged(store, cluster, damaged);
   const unreadable = new Map<string, RaftKvError>();
   async function* get(name: string): AsyncGenerator<Uint8Array> {
@@ -146,7 +154,7 @@ export async function replayTo(
     }
   }
   const avoiding = {
-    ...reading,
+    ...readContext,
     store: { location: store.location, get, list: (prefix: string) => store.list(prefix) },
   };
   return replaySkippingDamage(avoiding, cluster, asked, damaged).catch((error: unknown) => {
@@ -156,26 +164,27 @@ export async function replayTo(
 }
 
 async function replaySkippingDamage(
-  reading: ArchiveReadContext,
+  readContext: ArchiveReadContext,
   cluster: HistoryCatalogue,
   asked: ArchivePoint | null,
   damaged: DamagedObjects,
 ): Promise<ArchiveReplay> {
   const point = asked ?? { kind: "entry", index: lastKnownIndex(cluster) };
   for (let all = cluster; ;) {
-    const intact = intactPart(all, damaged);
-    const span = spanBefore(intact, point);
-    const refusal = (): RaftKvError => unrestorableError(reading.store.location, all, damaged, asked, span);
-    if (span === null || !spanReaches(span, point, all)) {
+    const intact = withoutDamagedObjects(all, damaged);
+    const span = lastSpanStartingBefore(intact, point);
+    const refusal = (): RaftKvError =>
+      unrestorableError(readContext.store.location, all, damaged, asked, span);
+    if (span === null || !spanCoversRestorePoint(span, point, all)) {
       // List again before reporting a gap. A listing during a merge can miss both the small log objects and the merged
       // one.
       if (all !== cluster || all.gaps.length === 0) throw refusal();
-      all = await relistHistory(reading, all, damaged);
+      all = await relistHistory(readContext, all, damaged);
       continue;
     }
     const known = damaged.size;
-    const replay = await ArchiveReplay.open(reading, baseFor(span, point), damaged);
-    const confirming = { reading, history: all, span, damaged };
+    const replay = await ArchiveReplay.open(readContext, chooseBaseSnapshot(span, point), damaged);
+    const confirming = { readContext: readContext, history: all, span, damaged };
     if (replay !== null) {
       const close = (): Promise<void> => replay[Symbol.asyncDispose]();
       const isThere = await closeOnError({ close }, async () => {
@@ -183,8 +192,8 @@ async function replaySkippingDamage(
         const hasReached = await replay.advance(span.logs, point, damaged);
         if (point.kind === "revision" && point.cutsEntry === true)
           replay.throwIfRevisionSkipped(point.revision);
-        await confirmLegacyLog(confirming, replay);
-        await confirmAcrossGaps(confirming, replay);
+        await verifyLegacyLog(confirming, replay);
+        await verifyLineageAcrossGaps(confirming, replay);
         return hasReached;
       });
       if (isThere || (point.kind === "time" && replay.appliedPosition.index === span.last.index))
@@ -192,7 +201,7 @@ async function replaySkippingDamage(
       await close();
     }
     if (damaged.size === known) throw refusal();
-    all = await relistHistory(reading, all, damaged);
+    all = await relistHistory(readContext, all, damaged);
   }
 }
 
@@ -205,7 +214,7 @@ async function relistHistory(
   const { objects } = await readHistoryCatalogue(store, before.clusterId, before.branch);
   const names = new Set(objects.map(({ name }) => name));
   const gone = before.objects.filter(({ name }) => damaged.has(name) && !names.has(name));
-  return historyCatalogueOf(before.clusterId, [...objects, ...gone], before);
+  return buildHistoryCatalogue(before.clusterId, [...objects, ...gone], before);
 }
 
 /** Returns the error for a point that cannot be restored. `span` is the last restorable range of the log before the point. */
@@ -216,15 +225,15 @@ function unrestorableError(
   point: ArchivePoint | null,
   span: RestorableSpan | null,
 ): RaftKvError {
-  const intact = intactPart(all, damaged);
-  const what = `${point === null ? "the latest state" : pointText(point)} cannot be restored from ${location}`;
+  const intact = withoutDamagedObjects(all, damaged);
+  const what = `${point === null ? "the latest state" : restorePointText(point)} cannot be restored from ${location}`;
   const gap = all.gaps.find(({ after }) => after?.index === span?.last.index);
   const causes =
     damaged.size > 0
       ? [...new Set(damaged.values())]
       : gap === undefined
         ? []
-        : [missingText(all.clusterId, gap, all.branch)];
+        : [missingObjectsText(all.clusterId, gap, all.branch)];
   if (causes.length === 0) return new RaftKvError("failedPrecondition", `${what}: ${coverageText(intact)}`);
   const next = intact.spans.find(({ first }) => first.index > (span?.last.index ?? 0));
   const ways = [

@@ -10,38 +10,38 @@ import type { ScratchFile } from "./scratch-file.ts";
 
 /** The files that receive the base's segments. The restored store reads its values from them. */
 export interface BaseFiles {
-  readonly shared: ScratchFile;
+  readonly sharedFile: ScratchFile;
   /**
    * Creates a separate file for a segment's values, which a new member can adopt without copying. If null, values go to
-   * `shared`.
+   * `sharedFile`.
    */
-  readonly createOwn: (() => Promise<ScratchFile>) | null;
+  readonly createSegmentFile: (() => Promise<ScratchFile>) | null;
 }
 
 /** Loads a base snapshot, reporting progress to `onBytes`. `path` is for messages. Rejects with "corruption" for damage. */
 export async function loadBase(
   path: string,
   chunks: AsyncIterable<Uint8Array>,
-  { shared, createOwn }: BaseFiles,
+  { sharedFile, createSegmentFile }: BaseFiles,
   onBytes: (bytes: number) => void,
 ): Promise<SnapshotContent> {
   await using reader = new PrefetchingReader(chunks, onBytes);
   const copy = async (sum: SizeAndChecksum, file: ScratchFile): Promise<FilePart> => {
     const start = file.size;
-    for (const check = new ChecksumVerifier(path, sum); check.missingBytes > 0;) {
-      const chunk = await reader.next(({ length }) => Math.min(length, check.missingBytes));
+    for (const check = new ChecksumVerifier(path, sum); check.remainingBytes > 0;) {
+      const chunk = await reader.next(({ length }) => Math.min(length, check.remainingBytes));
       check.add(chunk);
       file.append(chunk);
     }
     return { path, file, start };
   };
-  const content = await loadSnapshot(path, checkpointOf(reader));
+  const content = await loadSnapshot(path, readCheckpointChunks(reader));
   await loadSegments(content, {
-    closesKeys: false,
-    keys: (info) => copy(info.keys, shared),
+    closesKeysFiles: false,
+    keys: (info) => copy(info.keys, sharedFile),
     async values(info) {
-      const own = (await createOwn?.()) ?? null;
-      const file = spoolFileOf(await copy(info.values, own ?? shared));
+      const own = (await createSegmentFile?.()) ?? null;
+      const file = spoolFileOf(await copy(info.values, own ?? sharedFile));
       return own === null ? file : { ...file, moveTo: own.finish() };
     },
   });
@@ -51,9 +51,9 @@ export async function loadBase(
   return content;
 }
 
-async function* checkpointOf(reader: PrefetchingReader): AsyncGenerator<Uint8Array> {
-  for (const end = new SnapshotEndDetector(); !end.isReached;) {
-    const chunk = await reader.next((bytes) => end.take(bytes));
+async function* readCheckpointChunks(reader: PrefetchingReader): AsyncGenerator<Uint8Array> {
+  for (const end = new SnapshotEndDetector(); !end.hasReachedEnd;) {
+    const chunk = await reader.next((bytes) => end.consume(bytes));
     if (chunk.length === 0) return;
     yield chunk;
   }

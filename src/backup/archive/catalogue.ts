@@ -4,7 +4,7 @@
  * Example: bases (full snapshots) exist at entries 100 and 500, and log objects for 101-200, 301-400 and 501-600. The
  * restorable spans are 100-200 and 500-600. The gap between them lacks 201-300, so the object 301-400 is stranded.
  */
-import { timeAfter } from "../../engine/kv/history/time-search.ts";
+import { nextLogTimeMs } from "../../engine/kv/history/time-search.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import {
   parseObjectName,
@@ -13,7 +13,7 @@ import {
   type LogName,
   type ArchivePosition,
   historyFolder,
-  type NoteName,
+  type MarkerName,
   type ObjectName,
 } from "./layout.ts";
 
@@ -55,7 +55,7 @@ export interface Gap {
 export interface HistoryCatalogue {
   readonly clusterId: string;
   readonly branch: number;
-  readonly notes: readonly (NoteName & ListedObject)[];
+  readonly notes: readonly (MarkerName & ListedObject)[];
   /** The restorable spans, oldest first. An agent resumes at the end of the last span. */
   readonly spans: readonly RestorableSpan[];
   readonly gaps: readonly Gap[];
@@ -65,7 +65,7 @@ export interface HistoryCatalogue {
 }
 
 /** Returns the histories of a listing, sorted by end time. Throws NewerFormatError. */
-export function catalogueOf(listing: readonly ListedObject[]): readonly HistoryCatalogue[] {
+export function buildArchiveCatalogue(listing: readonly ListedObject[]): readonly HistoryCatalogue[] {
   const named = listing.flatMap((listed): (ObjectName & ListedObject)[] => {
     const parsed = parseObjectName(listed.name);
     return parsed === null ? [] : [{ ...parsed, ...listed }];
@@ -77,13 +77,13 @@ export function catalogueOf(listing: readonly ListedObject[]): readonly HistoryC
       const notes = own.filter((each) => each.kind === "origin" || each.kind === "quiet");
       const objects = own.filter((each) => each.kind !== "origin" && each.kind !== "quiet");
       const { clusterId = "", branch = 1 } = own[0] ?? {};
-      return [historyCatalogueOf(clusterId, objects, { branch, notes })];
+      return [buildHistoryCatalogue(clusterId, objects, { branch, notes })];
     });
   return [...histories].toSorted((a, b) => endOf(a) - endOf(b));
 }
 
 /** Returns what these objects of one cluster can restore. */
-export function historyCatalogueOf(
+export function buildHistoryCatalogue(
   clusterId: string,
   unsorted: readonly ArchiveObject[],
   { branch, notes }: Pick<HistoryCatalogue, "branch" | "notes"> = { branch: 1, notes: [] },
@@ -95,7 +95,7 @@ export function historyCatalogueOf(
   const spans: RestorableSpan[] = [];
   let bases = objects.filter((each) => each.kind === "base");
   for (let base = bases[0]; base !== undefined; base = bases[0]) {
-    const span = spanFrom(base, bases, logs);
+    const span = restorableSpanFromBase(base, bases, logs);
     spans.push(span);
     bases = bases.slice(span.bases.length);
   }
@@ -104,18 +104,18 @@ export function historyCatalogueOf(
   // from that time proves. Otherwise the first snapshot's upload has merely failed.
   const hadBase = ({ index }: ArchivePosition): boolean =>
     objects.some((each) => each.kind === "hash" && each.index < index);
-  const gaps = gapsOf(spans, logs, Math.max(objects.at(-1)?.index ?? 0, quietIndex(notes))).filter(
+  const gaps = findGaps(spans, logs, Math.max(objects.at(-1)?.index ?? 0, lastIdleMarkerIndex(notes))).filter(
     ({ after, before }) => after !== null || before === null || hadBase(before),
   );
   return { clusterId, branch, notes, spans, gaps, objects, bytes };
 }
 
 /** Returns the highest log index that an idle marker names; 0 if there is no marker. */
-export function quietIndex(notes: HistoryCatalogue["notes"]): LogIndex {
+export function lastIdleMarkerIndex(notes: HistoryCatalogue["notes"]): LogIndex {
   return notes.reduce((most, { kind, index }) => (kind === "quiet" ? Math.max(most, index) : most), 0);
 }
 
-function spanFrom(
+function restorableSpanFromBase(
   base: BaseObject,
   allBases: readonly BaseObject[],
   allLogs: readonly LogObject[],
@@ -134,7 +134,7 @@ function spanFrom(
   const last = {
     index: reached,
     revision: marks.reduce((most, mark) => Math.max(most, mark.revision), 0),
-    timeMs: marks.reduce((beforeMs, mark) => timeAfter(beforeMs, mark.timeMs || beforeMs), 0),
+    timeMs: marks.reduce((beforeMs, mark) => nextLogTimeMs(beforeMs, mark.timeMs || beforeMs), 0),
     ...(!marks.some((mark) => mark.index === reached && mark.revision > 0) && { mayBeLater: true }),
   };
   return { first: { index, revision, timeMs }, last, bases, logs };
@@ -144,7 +144,7 @@ function spanFrom(
  * Returns the gaps before, between and after the restorable ranges. `lastIndex` is the last entry known to have been
  * archived: a state hash proves that too, because it is uploaded after its entry.
  */
-function gapsOf(
+function findGaps(
   spans: readonly RestorableSpan[],
   logs: readonly LogObject[],
   lastIndex: LogIndex,

@@ -5,7 +5,7 @@ import { candidateHistories } from "./choice.ts";
 import { historyFolder } from "./layout.ts";
 
 /** Returns the id "CLUSTER.BRANCH", which stays unambiguous if the cluster gets more histories. */
-export function exactId({ clusterId, branch }: HistoryCatalogue): string {
+export function fullHistoryId({ clusterId, branch }: HistoryCatalogue): string {
   return `${clusterId}.${branch}`;
 }
 
@@ -14,21 +14,21 @@ export function exactId({ clusterId, branch }: HistoryCatalogue): string {
  * access flags.
  */
 export function saveLatestCommand(history: HistoryCatalogue, archiveArguments: readonly string[]): string {
-  const from = ["--from", ...archiveArguments, "--from-cluster", exactId(history)];
+  const from = ["--from", ...archiveArguments, "--from-cluster", fullHistoryId(history)];
   return quotedCommand("raftkv", "snapshot", "save", "latest.db", ...from);
 }
 
 /** Returns advice that completes "The archive …"; null if a restore would choose the `running` history by default. */
-export function choiceAdvice(
+export function historyChoiceAdvice(
   running: HistoryCatalogue,
   all: readonly HistoryCatalogue[],
   archiveArguments: readonly string[],
 ): string | null {
-  const isOther = (each: HistoryCatalogue): boolean => exactId(each) !== exactId(running);
+  const isOther = (each: HistoryCatalogue): boolean => fullHistoryId(each) !== fullHistoryId(running);
   if (!candidateHistories(all, null, 0).some(isOther)) return null;
   const status = quotedCommand("raftkv", "backup", "status", ...archiveArguments);
   return (
-    `has several histories, so a restore of the running cluster needs --from-cluster ${exactId(running)}, as in ` +
+    `has several histories, so a restore of the running cluster needs --from-cluster ${fullHistoryId(running)}, as in ` +
     `${saveLatestCommand(running, archiveArguments)}. That leaves out the writes that only the other histories have: see ${status}. ` +
     "To restore without the flag, stop any agents of those, and move their folders to another archive: " +
     all.filter(isOther).map(historyFolder).join(", ")

@@ -6,12 +6,12 @@ import {
   type BaseObject,
   type HistoryCatalogue,
   type RestorableSpan,
-  quietIndex,
+  lastIdleMarkerIndex,
   type ListedObject,
 } from "./catalogue.ts";
 import { coverageText, isoTimeText, lastKeyCount } from "./coverage-text.ts";
-import { historyFolder, type OriginName } from "./layout.ts";
-import { hasClockJumps, mayIncludeTime, timesOf } from "./times.ts";
+import { historyFolder, type OriginMarkerName } from "./layout.ts";
+import { hasClockJumps, mayIncludeTime, objectTimestamps } from "./times.ts";
 import { isImpossibleTime } from "../../engine/kv/history/time-search.ts";
 
 export type ArchivePoint =
@@ -24,14 +24,14 @@ export type ArchivePoint =
   | { readonly kind: "time"; readonly timeMs: number }
   | { readonly kind: "entry"; readonly index: LogIndex };
 
-export function pointText(point: ArchivePoint): string {
+export function restorePointText(point: ArchivePoint): string {
   if (point.kind === "time") return isoTimeText(point.timeMs);
   return point.kind === "revision" ? `revision ${point.revision}` : `entry ${point.index}`;
 }
 
 /** Returns the highest committed index in the name of any object or idle marker. */
 export function lastKnownIndex({ objects, notes }: HistoryCatalogue): LogIndex {
-  return Math.max(objects.at(-1)?.index ?? 0, quietIndex(notes));
+  return Math.max(objects.at(-1)?.index ?? 0, lastIdleMarkerIndex(notes));
 }
 
 /**
@@ -55,14 +55,14 @@ export function chooseCluster(
       `${location} is not an archive, or has no backup yet${advice}`,
     );
   }
-  const named = namedHistories(clusters, clusterId);
+  const named = historiesMatchingId(clusters, clusterId);
   const found = candidateHistories(named, point, nowMs);
   if (found[0] !== undefined && found.length === 1) {
     const isNamed = clusterId !== null && (clusterId !== found[0].clusterId || found[0].branch === 1);
     if (!isNamed) checkTimeIsUnambiguous(found[0], clusterId === null ? known : named, point, nowMs);
     return found[0];
   }
-  const what = point === null ? "the latest state" : pointText(point);
+  const what = point === null ? "the latest state" : restorePointText(point);
   const why =
     found.length > 0
       ? `has several clusters that ${what} can mean. Choose one with --from-cluster ID`
@@ -70,7 +70,7 @@ export function chooseCluster(
         ? `does not cover ${what}`
         : `has no cluster ${clusterId}`;
   const hasBranches = (one: HistoryCatalogue): boolean =>
-    one.branch === 1 && namedHistories(clusters, one.clusterId).length > 1;
+    one.branch === 1 && historiesMatchingId(clusters, one.clusterId).length > 1;
   const list = (found.length > 0 ? found : clusters)
     .map((each) => coverageText(hasBranches(each) ? { ...each, clusterId: `${each.clusterId}.1` } : each))
     .join("; ");
@@ -78,7 +78,7 @@ export function chooseCluster(
 }
 
 /** Returns the histories that an id means: all of a cluster, or one with its number, as in "ID.1". null means all. */
-export function namedHistories(
+export function historiesMatchingId(
   all: readonly HistoryCatalogue[],
   id: string | null,
 ): readonly HistoryCatalogue[] {
@@ -88,10 +88,10 @@ export function namedHistories(
 }
 
 /** Returns the marker that records where `child` diverged from `parent`. If there are several, the lowest index wins. */
-export function findOriginNote(
+export function findOriginMarker(
   child: HistoryCatalogue,
   parent: HistoryCatalogue,
-): (OriginName & ListedObject) | undefined {
+): (OriginMarkerName & ListedObject) | undefined {
   const origins = child.notes
     .filter((each) => each.kind === "origin")
     .filter((each) => each.parent === historyFolder(parent));
@@ -103,15 +103,15 @@ export function findOriginNote(
  * supersedes its parent and earlier histories that never had a key, unless they kept running. A standby supersedes its
  * own empty history from before it copied its source.
  */
-function replaces(
+function supersedesHistory(
   child: HistoryCatalogue,
   other: HistoryCatalogue,
   all: readonly HistoryCatalogue[],
 ): boolean {
-  const origin = findOriginNote(child, other);
-  if (origin === undefined || findOriginNote(other, child)?.parentIndex === 0) return false;
+  const origin = findOriginMarker(child, other);
+  if (origin === undefined || findOriginMarker(other, child)?.parentIndex === 0) return false;
   const parents = all.filter(
-    (each) => each.clusterId !== child.clusterId && (findOriginNote(child, each)?.index ?? 0) > 0,
+    (each) => each.clusterId !== child.clusterId && (findOriginMarker(child, each)?.index ?? 0) > 0,
   );
   const isEmpty = lastKeyCount(other) === 0 && !hasRevision(other, (each) => each > 1);
   const isSuccessor = parents.length > 0 || child.clusterId === other.clusterId;
@@ -121,8 +121,8 @@ function replaces(
 
 /** Returns whether a history is known to have run after a later one had begun. */
 function hasRunConcurrently(history: HistoryCatalogue, later: HistoryCatalogue): boolean {
-  const endIndex = findOriginNote(later, history)?.parentIndex || Infinity;
-  return findOriginNote(history, later)?.parentIndex === 0 || lastKnownIndex(history) > endIndex;
+  const endIndex = findOriginMarker(later, history)?.parentIndex || Infinity;
+  return findOriginMarker(history, later)?.parentIndex === 0 || lastKnownIndex(history) > endIndex;
 }
 
 /**
@@ -130,12 +130,16 @@ function hasRunConcurrently(history: HistoryCatalogue, later: HistoryCatalogue):
  * revision, so any larger increase was skipped by a revision bump.
  */
 function mayHaveMadeRevision(child: HistoryCatalogue, parent: HistoryCatalogue, revision: Revision): boolean {
-  const [shared, first] = [findOriginNote(child, parent)?.index ?? 0, child.spans[0]?.first];
+  const [shared, first] = [findOriginMarker(child, parent)?.index ?? 0, child.spans[0]?.first];
   return first === undefined || first.revision - (first.index - shared) < revision;
 }
 
 /** Returns whether the restore point is at or before log index `index`, as far as the object names show. */
-export function isBeforeEntry({ objects }: HistoryCatalogue, point: ArchivePoint, index: LogIndex): boolean {
+export function reachesPointByIndex(
+  { objects }: HistoryCatalogue,
+  point: ArchivePoint,
+  index: LogIndex,
+): boolean {
   if (point.kind === "entry") return point.index <= index;
   if (point.kind === "time" && hasClockJumps({ objects }, Infinity)) return false;
   const last = objects.filter((each) => each.kind !== "hash").findLast((each) => each.index <= index);
@@ -153,7 +157,9 @@ export function candidateHistories(
 ): readonly HistoryCatalogue[] {
   if (clusters.length === 1 || point?.kind === "entry") return clusters;
   if (point === null) {
-    const latest = clusters.filter((parent) => !clusters.some((child) => replaces(child, parent, clusters)));
+    const latest = clusters.filter(
+      (parent) => !clusters.some((child) => supersedesHistory(child, parent, clusters)),
+    );
     return latest.length === 1 ? latest : clusters;
   }
   if (point.kind === "revision") {
@@ -170,7 +176,9 @@ export function candidateHistories(
       )
       .filter(
         (child) =>
-          !covering.some((parent) => isBeforeEntry(parent, point, findOriginNote(child, parent)?.index ?? 0)),
+          !covering.some((parent) =>
+            reachesPointByIndex(parent, point, findOriginMarker(child, parent)?.index ?? 0),
+          ),
       );
   }
   const writing = historiesActiveAt(clusters, point.timeMs, nowMs);
@@ -178,7 +186,7 @@ export function candidateHistories(
   const isBeside = (each: HistoryCatalogue, other: HistoryCatalogue): boolean =>
     hasRunConcurrently(each, other) ||
     (hasRunConcurrently(other, each) &&
-      !isBeforeEntry(other, point, findOriginNote(each, other)?.index ?? 0));
+      !reachesPointByIndex(other, point, findOriginMarker(each, other)?.index ?? 0));
   return clusters.filter((each) => writing.some((other) => each === other || isBeside(each, other)));
 }
 
@@ -192,21 +200,21 @@ function checkTimeIsUnambiguous(
   if (point?.kind !== "time") return;
   const { timeMs } = point;
   const isShared = (other: HistoryCatalogue): boolean =>
-    isBeforeEntry(other, point, findOriginNote(history, other)?.index ?? 0);
+    reachesPointByIndex(other, point, findOriginMarker(history, other)?.index ?? 0);
   const running = candidateHistories(all, point, nowMs).filter((each) => each !== history && !isShared(each));
-  const earlier = (activityAt(history, timeMs).hasWritten || all.some(isShared) ? [] : history.notes)
+  const earlier = (activityAt(history, timeMs).hasEarlierEntries || all.some(isShared) ? [] : history.notes)
     .filter((each) => each.kind === "origin")
-    .filter((origin) => origin.parentIndex > 0 && beganMs(origin) > timeMs);
+    .filter((origin) => origin.parentIndex > 0 && historyStartTimeMs(origin) > timeMs);
   const successors = all.filter((each) => {
-    const origin = findOriginNote(each, history);
-    return origin !== undefined && origin.parentIndex > 0 && beganMs(origin) <= timeMs;
+    const origin = findOriginMarker(each, history);
+    return origin !== undefined && origin.parentIndex > 0 && historyStartTimeMs(origin) <= timeMs;
   });
   const others = new Set([
     ...[...running, ...successors].map(historyFolder),
     ...earlier.map(({ parent }) => parent),
   ]);
   if (others.size === 0) return;
-  const why = `${pointText(point)} may belong to cluster ${[...others].join(" or ")}`;
+  const why = `${restorePointText(point)} may belong to cluster ${[...others].join(" or ")}`;
   throw new RaftKvError(
     "failedPrecondition",
     `${why}. Choose it with --from-cluster ID, or stay with ${history.clusterId}.${history.branch}`,
@@ -217,7 +225,7 @@ function checkTimeIsUnambiguous(
  * Returns when an origin marker was written: by the agent's clock, or by the storage's clock if the agent's time is
  * impossible.
  */
-function beganMs({ timeMs, modifiedMs }: OriginName & ListedObject): number {
+function historyStartTimeMs({ timeMs, modifiedMs }: OriginMarkerName & ListedObject): number {
   return modifiedMs && isImpossibleTime(timeMs, modifiedMs) ? modifiedMs : timeMs;
 }
 
@@ -233,12 +241,17 @@ function historiesActiveAt(
   const [latest, ...others] = clusters
     .map((each) => activityAt(each, timeMs))
     .filter(({ lastActiveAtMs }) => lastActiveAtMs > 0)
-    .toSorted((a, b) => b.lastActiveAtMs - a.lastActiveAtMs || Number(b.hasWritten) - Number(a.hasWritten));
+    .toSorted(
+      (a, b) =>
+        b.lastActiveAtMs - a.lastActiveAtMs || Number(b.hasEarlierEntries) - Number(a.hasEarlierEntries),
+    );
   if (latest === undefined) return [];
-  const hasBegun = latest.history.notes.every((note) => note.kind !== "origin" || beganMs(note) <= timeMs);
-  if (!latest.hasWritten && !hasBegun) return clusters;
+  const hasBegun = latest.history.notes.every(
+    (note) => note.kind !== "origin" || historyStartTimeMs(note) <= timeMs,
+  );
+  if (!latest.hasEarlierEntries && !hasBegun) return clusters;
   const rivals = others.filter(
-    ({ isActiveLater, hasWritten }) => !latest.isActiveLater || (isActiveLater && hasWritten),
+    ({ isActiveLater, hasEarlierEntries }) => !latest.isActiveLater || (isActiveLater && hasEarlierEntries),
   );
   return [latest, ...rivals].map(({ history }) => history);
 }
@@ -252,17 +265,20 @@ interface HistoryActivity {
    * Whether the history has a log entry at or before the queried time. Base snapshots do not count, because a restored
    * cluster's snapshot has the timestamp of the original.
    */
-  readonly hasWritten: boolean;
+  readonly hasEarlierEntries: boolean;
   readonly isActiveLater: boolean;
 }
 
 function activityAt(history: HistoryCatalogue, timeMs: number): HistoryActivity {
   const { objects, notes } = history;
-  const times = [...timesOf(objects), ...notes.flatMap((each) => (each.kind === "quiet" ? each.timeMs : []))];
+  const times = [
+    ...objectTimestamps(objects),
+    ...notes.flatMap((each) => (each.kind === "quiet" ? each.timeMs : [])),
+  ];
   return {
     history,
     lastActiveAtMs: times.reduce((most, each) => (each <= timeMs ? Math.max(most, each) : most), 0),
-    hasWritten: objects.some(
+    hasEarlierEntries: objects.some(
       (each) => each.kind === "log" && each.firstTimeMs > 0 && each.firstTimeMs <= timeMs,
     ),
     isActiveLater: times.some((each) => each >= timeMs),
@@ -277,7 +293,10 @@ export function startTimeMs({ first, bases, logs }: RestorableSpan): number {
 }
 
 /** Returns the last restorable range of the log that begins at or before the restore point, or null. */
-export function spanBefore({ spans }: HistoryCatalogue, point: ArchivePoint): RestorableSpan | null {
+export function lastSpanStartingBefore(
+  { spans }: HistoryCatalogue,
+  point: ArchivePoint,
+): RestorableSpan | null {
   const found = spans.findLast((span) => {
     if (point.kind === "time") return startTimeMs(span) <= point.timeMs;
     return point.kind === "entry" ? span.first.index <= point.index : span.first.revision <= point.revision;
@@ -286,7 +305,7 @@ export function spanBefore({ spans }: HistoryCatalogue, point: ArchivePoint): Re
 }
 
 /** Returns whether a restorable range that begins before the restore point extends to it. `all` includes damaged objects. */
-export function spanReaches(
+export function spanCoversRestorePoint(
   { last, logs }: RestorableSpan,
   point: ArchivePoint,
   all: HistoryCatalogue,
@@ -297,7 +316,7 @@ export function spanReaches(
       point.revision <= last.revision ||
       logs.some(({ index, revision }) => index === last.index && revision === 0)
     );
-  // A time after the archive's last entry is accepted here. `endsBeforeTime` checks later that the cluster was idle
+  // A time after the archive's last entry is accepted here. `archiveEndsBeforeTime` checks later that the cluster was idle
   // until then.
   if (point.timeMs <= last.timeMs || last.index >= lastKnownIndex(all)) return true;
   return all.objects.some(
@@ -306,7 +325,7 @@ export function spanReaches(
 }
 
 /** Returns the newest base that is not after the point, or else the oldest. */
-export function baseFor({ bases }: RestorableSpan, point: ArchivePoint): BaseObject {
+export function chooseBaseSnapshot({ bases }: RestorableSpan, point: ArchivePoint): BaseObject {
   const isBefore = ({ index, revision, timeMs }: BaseObject): boolean => {
     if (point.kind === "entry") return index <= point.index;
     // The revision must be strictly lower: a base at the same revision may have later changes of users and leases.

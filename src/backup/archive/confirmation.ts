@@ -9,11 +9,11 @@ import type { ArchivePoint } from "./choice.ts";
 import { archivePositionText } from "./coverage-text.ts";
 import type { DamagedObjects } from "./log-reading.ts";
 import { ArchiveReplay, type ArchiveReadContext } from "./replay.ts";
-import { checkObjectAncestry, sharedIndex } from "./ancestry.ts";
+import { checkObjectAncestry, lastCommonIndex } from "./ancestry.ts";
 import { mixedHistoriesText } from "./forks.ts";
 
 export interface HashCheckContext {
-  readonly reading: ArchiveReadContext;
+  readonly readContext: ArchiveReadContext;
   readonly history: HistoryCatalogue;
   readonly span: RestorableSpan;
   readonly damaged: DamagedObjects;
@@ -33,7 +33,7 @@ export async function verifyHashBeforePoint(
     return point.kind === "time" ? timeMs > point.timeMs : revision === 0 || revision >= point.revision;
   });
   const end = point.kind === "entry" ? point.index : (reaching?.firstIndex ?? Infinity) - 1;
-  const hashes = hashesOf(context).filter(({ index }) => replay.base.index <= index && index <= end);
+  const hashes = usableHashObjects(context).filter(({ index }) => replay.base.index <= index && index <= end);
   await compareFirstIntactHash(context, replay, hashes.toReversed());
 }
 
@@ -41,26 +41,30 @@ export async function verifyHashBeforePoint(
  * Verifies a replay of log objects from release 0.3 by running a second replay up to the next hash. They have no
  * running checksum, so they may splice two histories. Rejects with RaftKvError "corruption" on a mismatch.
  */
-export async function confirmLegacyLog(context: HashCheckContext, replay: ArchiveReplay): Promise<void> {
-  const { reading, span, damaged } = context;
-  const [from, to] = [Math.max(replay.confirmedIndex, replay.base.index), replay.appliedPosition.index];
+export async function verifyLegacyLog(context: HashCheckContext, replay: ArchiveReplay): Promise<void> {
+  const { readContext, span, damaged } = context;
+  const [from, to] = [Math.max(replay.hashVerifiedIndex, replay.base.index), replay.appliedPosition.index];
   const isUntraced =
     from < to && span.logs.some((log) => log.trace === undefined && log.index > from && log.firstIndex <= to);
-  const hashes = hashesOf(context).filter(({ index }) => index >= to);
+  const hashes = usableHashObjects(context).filter(({ index }) => index >= to);
   if (!isUntraced || hashes.length === 0) return;
-  await using ahead = await ArchiveReplay.open({ ...reading, movesSegments: false }, replay.base, damaged);
+  await using ahead = await ArchiveReplay.open(
+    { ...readContext, movesSegments: false },
+    replay.base,
+    damaged,
+  );
   if (ahead === null) return;
   // Copy `damaged`, so that damage after the restore point does not affect this restore.
   await compareFirstIntactHash({ ...context, damaged: new Map(damaged) }, ahead, hashes);
-  replay.confirmedIndex = Math.max(replay.confirmedIndex, ahead.confirmedIndex);
+  replay.hashVerifiedIndex = Math.max(replay.hashVerifiedIndex, ahead.hashVerifiedIndex);
 }
 
 /**
  * Checks that the objects before a gap match the lineage of the state after it, because running checksums stop at a
  * gap. Rejects with RaftKvError "corruption" otherwise.
  */
-export async function confirmAcrossGaps(
-  { reading, history, damaged }: HashCheckContext,
+export async function verifyLineageAcrossGaps(
+  { readContext, history, damaged }: HashCheckContext,
   replay: ArchiveReplay,
 ): Promise<void> {
   const base = history.spans.at(-1)?.bases[0];
@@ -68,16 +72,19 @@ export async function confirmAcrossGaps(
   const isAfter = replay.base.index >= base.index;
   await using later = isAfter
     ? null
-    : await ArchiveReplay.open({ ...reading, movesSegments: false }, base, new Map(damaged));
+    : await ArchiveReplay.open({ ...readContext, movesSegments: false }, base, new Map(damaged));
   const { appliedIndex, lineage } = (later ?? replay).machine;
-  const witness = { appliedIndex, waypoints: lineage.waypoints };
+  const witness = { appliedIndex, waypoints: lineage.samples };
   const before = history.objects.filter(({ index }) => index < base.index && index <= appliedIndex);
   const other = before.find((each) => checkObjectAncestry(each, witness) === "foreign");
-  if (other !== undefined && replay.appliedPosition.index > sharedIndex(history, witness))
-    throw new RaftKvError("corruption", `in ${reading.store.location}, ${mixedHistoriesText(other, base)}`);
+  if (other !== undefined && replay.appliedPosition.index > lastCommonIndex(history, witness))
+    throw new RaftKvError(
+      "corruption",
+      `in ${readContext.store.location}, ${mixedHistoriesText(other, base)}`,
+    );
 }
 
-function hashesOf({ history, span, damaged }: HashCheckContext): readonly HashObject[] {
+function usableHashObjects({ history, span, damaged }: HashCheckContext): readonly HashObject[] {
   return history.objects
     .filter((each) => each.kind === "hash")
     .filter(({ name, index }) => index <= span.last.index && !damaged.has(name));
@@ -85,7 +92,7 @@ function hashesOf({ history, span, damaged }: HashCheckContext): readonly HashOb
 
 /** Advances the replay to the first intact hash and compares the two, if the log reaches that hash. */
 async function compareFirstIntactHash(
-  { reading: { store }, span, damaged }: HashCheckContext,
+  { readContext: { store }, span, damaged }: HashCheckContext,
   replay: ArchiveReplay,
   hashes: readonly HashObject[],
 ): Promise<void> {
@@ -104,7 +111,7 @@ async function compareFirstIntactHash(
           `The log after the base of ${archivePositionText(replay.base)} may join two histories. Try an earlier --at`,
       );
     }
-    replay.confirmedIndex = stored.index;
+    replay.hashVerifiedIndex = stored.index;
     return;
   }
 }

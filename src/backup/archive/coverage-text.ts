@@ -44,7 +44,11 @@ export function coverageText(history: HistoryCatalogue): string {
 }
 
 /** Returns a message that names the objects whose absence causes a gap. */
-export function missingText(clusterId: string, { missing, stranded }: Gap, branch: number = 1): string {
+export function missingObjectsText(
+  clusterId: string,
+  { missing, stranded }: Gap,
+  branch: number = 1,
+): string {
   const folder = historyFolder({ clusterId, branch });
   if (missing === null) return `no base in ${folder}/base/ comes before ${stranded[0]?.name}`;
   const [first, last] = missing;

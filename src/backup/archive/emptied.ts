@@ -1,13 +1,13 @@
 /** Detects a cluster that started empty in place of one with keys, as after the loss of all volumes (rule K7). */
 import type { HistoryCatalogue } from "./catalogue.ts";
-import { findOriginNote } from "./choice.ts";
+import { findOriginMarker } from "./choice.ts";
 import { lastKeyCount } from "./coverage-text.ts";
 
 /**
  * Returns the last history with keys that was lost when the cluster `own` started empty. Returns null if there is none,
  * or if `own` has no base snapshot yet.
  */
-export function emptiedHistory(
+export function findHistoryLostToEmptyStart(
   all: readonly HistoryCatalogue[],
   own: HistoryCatalogue,
 ): HistoryCatalogue | null {
@@ -15,20 +15,20 @@ export function emptiedHistory(
   // More revisions than entries mean that the cluster started from a snapshot, such as one that etcdutl restored.
   if (base === undefined || base.revision > base.index + 1) return null;
   const others = all.filter(({ clusterId }) => clusterId !== own.clusterId);
-  if (others.some((other) => (findOriginNote(own, other)?.index ?? 0) > 0)) return null;
+  if (others.some((other) => (findOriginMarker(own, other)?.index ?? 0) > 0)) return null;
   const lost = others.filter(
     (other) =>
-      follows(own, other) &&
+      isSuccessorHistory(own, other) &&
       (lastKeyCount(other) ?? 0) > (base.trace?.keys ?? 0) &&
       other.objects.some((each) => each.kind !== "hash" && each.revision > base.revision),
   );
-  return lost.find((other) => !lost.some((later) => follows(later, other))) ?? null;
+  return lost.find((other) => !lost.some((later) => isSuccessorHistory(later, other))) ?? null;
 }
 
 /** Returns whether `later` began after `earlier`, which no agent has seen running since. */
-function follows(later: HistoryCatalogue, earlier: HistoryCatalogue): boolean {
+function isSuccessorHistory(later: HistoryCatalogue, earlier: HistoryCatalogue): boolean {
   return (
-    (findOriginNote(later, earlier)?.parentIndex ?? 0) > 0 &&
-    findOriginNote(earlier, later)?.parentIndex !== 0
+    (findOriginMarker(later, earlier)?.parentIndex ?? 0) > 0 &&
+    findOriginMarker(earlier, later)?.parentIndex !== 0
   );
 }

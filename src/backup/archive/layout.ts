@@ -4,8 +4,8 @@
  *   <history>/base/<index>-<revision>-<time>-<checksum>-<trace>.v2            the state after an entry (snapshot-stream.ts)
  *   <history>/log/<first>-<last>-<revision>-<first time>-<time>-<trace>.v2    committed entries (archive-objects.ts)
  *   <history>/hash/<index>.v1                                                 a member's hash of the state after an entry
- *   <history>/origin/<index>-<parent index>-<time>-<parent>.v2                empty: see OriginName
- *   <history>/quiet/<index>-<time>.v2                                         empty: see QuietName
+ *   <history>/origin/<index>-<parent index>-<time>-<parent>.v2                empty: see OriginMarkerName
+ *   <history>/quiet/<index>-<time>.v2                                         empty: see IdleMarkerName
  *
  * <history> is the id of the cluster, with ".2" for its second history. <trace> holds the fields of ObjectLineage.
  * A cluster without a lineage omits it, and writes all objects in format 1, so that it can return to release 0.3. That release ignores
@@ -18,7 +18,7 @@
  */
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { wrongFormat } from "../../engine/storage/refusal.ts";
+import { wrongFormatError } from "../../engine/storage/refusal.ts";
 
 const ARCHIVE_FORMAT = 2;
 
@@ -39,7 +39,7 @@ export interface ObjectLineage {
 }
 
 /** Returns the lineage fields of an object name, as `trace`. Returns no field if the cluster records no lineage yet. */
-export function traceField(
+export function lineageField(
   keys: number,
   checksum: number,
   waypoint: number,
@@ -78,7 +78,7 @@ export interface HashName extends HistoryName {
   readonly index: LogIndex;
 }
 
-interface NoteFormat {
+interface MarkerFormat {
   /** The format version in the marker's name. Defaults to 2. */
   readonly format?: 1;
 }
@@ -87,7 +87,7 @@ interface NoteFormat {
  * Returns the `format` field for a marker object's name: format 1 unless the cluster has a lineage (cluster version 4
  * or later).
  */
-export function noteFormat(hasLineage: boolean): NoteFormat {
+export function markerFormat(hasLineage: boolean): MarkerFormat {
   return hasLineage ? {} : { format: 1 };
 }
 
@@ -96,7 +96,7 @@ export function noteFormat(hasLineage: boolean): NoteFormat {
  * `index` with the folder `parent`, which ended at `parentIndex` when this history began. If `parentIndex` is 0, the
  * marker records instead that this history was still running after `parent` had begun.
  */
-export interface OriginName extends HistoryName, NoteFormat {
+export interface OriginMarkerName extends HistoryName, MarkerFormat {
   readonly kind: "origin";
   readonly index: LogIndex;
   readonly parent: string;
@@ -106,17 +106,17 @@ export interface OriginName extends HistoryName, NoteFormat {
 }
 
 /** The name of an empty marker object, which records that the cluster had no write after entry `index` until `timeMs`. */
-export interface QuietName extends HistoryName, NoteFormat {
+export interface IdleMarkerName extends HistoryName, MarkerFormat {
   readonly kind: "quiet";
   readonly index: LogIndex;
   readonly timeMs: number;
 }
 
-export type NoteName = OriginName | QuietName;
-export type ObjectName = BaseName | LogName | HashName | NoteName;
+export type MarkerName = OriginMarkerName | IdleMarkerName;
+export type ObjectName = BaseName | LogName | HashName | MarkerName;
 
-const NAME = /^([\w-]+)(?:\.([2-9]|[1-9]\d+))?\/([a-z]+)\/(\d{16}[^/]*)\.v(\d+)$/;
-const FIELDS: Readonly<Record<string, RegExp>> = {
+const OBJECT_NAME_PATTERN = /^([\w-]+)(?:\.([2-9]|[1-9]\d+))?\/([a-z]+)\/(\d{16}[^/]*)\.v(\d+)$/;
+const NAME_FIELD_PATTERNS: Readonly<Record<string, RegExp>> = {
   base1: /^\d{16}-\d+-\d+-[0-9a-f]+$/,
   base2: /^\d{16}-\d+-\d+-[0-9a-f]+(?:-\d+){3}$/,
   log1: /^\d{16}-\d{16}(?:-\d+){3}$/,
@@ -129,29 +129,29 @@ const FIELDS: Readonly<Record<string, RegExp>> = {
 };
 
 /** Returns the folder of a cluster. Its id can be any text, so each unusual character is written as "_" and four hex digits. */
-function folderOf(clusterId: string): string {
+function clusterFolderName(clusterId: string): string {
   return clusterId.replaceAll(/[^A-Za-z0-9-]/g, (c) => `_${c.charCodeAt(0).toString(16).padStart(4, "0")}`);
 }
 
 export function historyFolder({ clusterId, branch = 1 }: HistoryName): string {
-  return folderOf(clusterId) + (branch === 1 ? "" : `.${branch}`);
+  return clusterFolderName(clusterId) + (branch === 1 ? "" : `.${branch}`);
 }
 
 export function formatObjectName(object: ObjectName): string {
   const trace = "trace" in object ? object.trace : undefined;
   const fields = [
-    ...fieldsOf(object),
+    ...objectNameFields(object),
     ...(trace === undefined ? [] : [trace.keys, trace.checksum, trace.waypoint]),
   ];
-  return `${historyFolder(object)}/${object.kind}/${fields.join("-")}.v${formatOf(object)}`;
+  return `${historyFolder(object)}/${object.kind}/${fields.join("-")}.v${objectFormatVersion(object)}`;
 }
 
-function formatOf(object: ObjectName): number {
+function objectFormatVersion(object: ObjectName): number {
   if (object.kind === "origin" || object.kind === "quiet") return object.format ?? ARCHIVE_FORMAT;
   return object.kind === "hash" || object.trace === undefined ? 1 : ARCHIVE_FORMAT;
 }
 
-function fieldsOf(object: ObjectName): readonly (string | number)[] {
+function objectNameFields(object: ObjectName): readonly (string | number)[] {
   const index = paddedIndex(object.index);
   if (object.kind === "hash") return [index];
   if (object.kind === "origin") return [index, object.parentIndex, object.timeMs, object.parent];
@@ -166,9 +166,9 @@ export function paddedIndex(index: LogIndex): string {
 
 /** Returns null for a name that is no part of an archive. Throws NewerFormatError for an object of a later release. */
 export function parseObjectName(name: string): ObjectName | null {
-  const [, folder = "", branch, kind = "", text = "", format = "0"] = NAME.exec(name) ?? [];
-  if (Number(format) > ARCHIVE_FORMAT) throw wrongFormat(name, Number(format), ARCHIVE_FORMAT);
-  if (FIELDS[kind + format]?.test(text) !== true) return null;
+  const [, folder = "", branch, kind = "", text = "", format = "0"] = OBJECT_NAME_PATTERN.exec(name) ?? [];
+  if (Number(format) > ARCHIVE_FORMAT) throw wrongFormatError(name, Number(format), ARCHIVE_FORMAT);
+  if (NAME_FIELD_PATTERNS[kind + format]?.test(text) !== true) return null;
   const clusterId = folder.replaceAll(/_([0-9a-f]{4})/g, (_, hex: string) =>
     String.fromCharCode(Number.parseInt(hex, 16)),
   );
@@ -176,13 +176,13 @@ export function parseObjectName(name: string): ObjectName | null {
   const [a = 0, b = 0, c = 0, d = 0, e = 0] = fields.map(Number);
   const history = { clusterId, ...(branch !== undefined && { branch: Number(branch) }) };
   if (kind === "hash") return { kind, ...history, index: a };
-  const note = { ...history, ...noteFormat(format !== "1"), index: a };
+  const note = { ...history, ...markerFormat(format !== "1"), index: a };
   if (kind === "origin")
     return { kind, ...note, parentIndex: b, timeMs: c, parent: fields.slice(3).join("-") };
   if (kind === "quiet") return { kind, ...note, timeMs: b };
   const [keys = 0, checksum = 0, waypoint = 0] = format === "1" ? [] : fields.slice(-3).map(Number);
   if (checksum >= 2 ** 32) return null;
-  const common = { ...history, ...traceField(keys, checksum, waypoint) };
+  const common = { ...history, ...lineageField(keys, checksum, waypoint) };
   if (kind === "base")
     return { kind, ...common, index: a, revision: b, timeMs: c, checksum: fields[3] ?? "" };
   if (a > b) return null;

@@ -24,7 +24,7 @@ export async function* archivedEntriesAfter(
   firstChecksum: number = 0,
 ): AsyncGenerator<readonly Entry[]> {
   let [reached, checksum] = [index, firstChecksum];
-  let chain = chainOf(logs, reached, damaged);
+  let chain = shortestLogChain(logs, reached, damaged);
   let ahead: { readonly log: LogObject; readonly entries: Promise<readonly Entry[]> }[] = [];
   const canPrefetch = (): boolean =>
     ahead.length < MAX_PREFETCH_OBJECTS &&
@@ -49,7 +49,7 @@ export async function* archivedEntriesAfter(
     } catch (error) {
       if (!isCorruptionError(error)) throw error;
       damaged.set(next.log.name, error.message);
-      [chain, ahead] = [chainOf(logs, reached, damaged), []];
+      [chain, ahead] = [shortestLogChain(logs, reached, damaged), []];
       continue;
     }
     yield entries.slice(reached + 1 - next.log.firstIndex);
@@ -69,7 +69,7 @@ export function logContinuesState(
 }
 
 /** Yields the fewest objects that continue the log after `index`. */
-function* chainOf(
+function* shortestLogChain(
   logs: readonly LogObject[],
   index: LogIndex,
   damaged: DamagedObjects,

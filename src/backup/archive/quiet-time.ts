@@ -7,7 +7,7 @@ import { lastKnownIndex } from "./choice.ts";
 const BUCKET_LIST_INTERVAL_MS = 30_000;
 const DIRECTORY_LIST_INTERVAL_MS = 3000;
 /** The time allowed for an agent to list the archive, query a member, and upload a marker that says the cluster is idle. */
-const NOTE_UPLOAD_MS = 5000;
+const MARKER_UPLOAD_GRACE_MS = 5000;
 const POLL_MS = 1000;
 
 /** Returns how often an agent lists an archive. While the cluster is idle, the agent stores an idle marker after each listing. */
@@ -16,7 +16,7 @@ export function listingIntervalMs(location: string): number {
 }
 
 /** Returns the time until which the cluster is known to have been idle after its last archived entry; 0 if unknown. */
-export function quietUntilMs(history: HistoryCatalogue, nowMs: number): number {
+export function knownIdleUntilMs(history: HistoryCatalogue, nowMs: number): number {
   const lastIndex = lastKnownIndex(history);
   // Ignore notes from the future and cap each at its storage time, so that one fast clock cannot extend the coverage.
   return history.notes
@@ -32,17 +32,17 @@ export interface CoverageWaitOptions {
 }
 
 /** Waits for a running agent to archive up to a recent `timeMs`. The wait can time out, so the caller must check the coverage. */
-export async function awaitCoverage(
+export async function waitUntilArchiveCoversTime(
   store: ReadableStore,
   timeMs: number,
   { wallMs, pause, onWait }: CoverageWaitOptions,
 ): Promise<void> {
-  const silenceMs = listingIntervalMs(store.location) + NOTE_UPLOAD_MS;
+  const silenceMs = listingIntervalMs(store.location) + MARKER_UPLOAD_GRACE_MS;
   // Wait two listing intervals, because an agent skips its idle marker if a write arrives during a listing.
   const maxWaitMs = 2 * silenceMs;
   const isAwaited = (history: HistoryCatalogue): boolean => {
     const nowMs = wallMs();
-    const endMs = Math.max(history.spans.at(-1)?.last.timeMs ?? 0, quietUntilMs(history, nowMs));
+    const endMs = Math.max(history.spans.at(-1)?.last.timeMs ?? 0, knownIdleUntilMs(history, nowMs));
     const uploads = [...history.objects, ...history.notes];
     return endMs < timeMs && uploads.some(({ modifiedMs = 0 }) => Math.abs(nowMs - modifiedMs) < silenceMs);
   };

@@ -19,7 +19,7 @@ import type { ArchivePoint } from "./choice.ts";
 import type { ArchivePosition } from "./layout.ts";
 import { archivedEntriesAfter, type DamagedObjects } from "./log-reading.ts";
 import { ScratchFile } from "./scratch-file.ts";
-import { cutAfter } from "./step-cutting.ts";
+import { truncateCommandAfterRevision } from "./step-cutting.ts";
 
 /** The store, the temporary directory and the callbacks that reading an archive needs. */
 export interface ArchiveReadContext {
@@ -43,7 +43,7 @@ export class ArchiveReplay implements AsyncDisposable {
   /** The compacted revision of the base snapshot. This replay can read every revision from here on. */
   readonly baseCompactedRevision: Revision;
   /** The last log index at which the replayed state matched a state hash from the cluster; 0 if there is none. */
-  confirmedIndex = 0;
+  hashVerifiedIndex = 0;
   readonly #readContext: ArchiveReadContext;
   /** The scratch file for the values of replayed entries. */
   readonly #file: ScratchFile;
@@ -53,18 +53,18 @@ export class ArchiveReplay implements AsyncDisposable {
   /** The state's real compacted revision. `history()` lowers it in the store, and `advance` puts it back. */
   #compactedRevision: Revision;
   /** The revision before the last entry. */
-  #formerRevision: Revision = Infinity;
+  #revisionBeforeLastEntry: Revision = Infinity;
   /** The revisions before and after the takeover of a standby. */
   #takeoverRevisions: readonly [Revision, Revision] = [0, 0];
 
   private constructor(
-    reading: ArchiveReadContext,
+    readContext: ArchiveReadContext,
     base: BaseObject,
     content: SnapshotContent,
     file: ScratchFile,
     files: AsyncDisposable,
   ) {
-    this.#readContext = reading;
+    this.#readContext = readContext;
     this.base = base;
     this.#file = file;
     this.#files = files;
@@ -77,25 +77,33 @@ export class ArchiveReplay implements AsyncDisposable {
 
   /** Loads a base. Resolves to null, and adds it to `damaged`, if it is damaged. Store and scratch file errors propagate. */
   static async open(
-    reading: ArchiveReadContext,
+    readContext: ArchiveReadContext,
     base: BaseObject,
     damaged: DamagedObjects,
   ): Promise<ArchiveReplay | null> {
-    const path = `${reading.store.location}/${base.name}`;
+    const path = `${readContext.store.location}/${base.name}`;
     await using files = new AsyncDisposableStack();
     const create = async (keepsName: boolean): Promise<ScratchFile> =>
-      files.adopt(await (reading.createScratch ?? ScratchFile.create)(reading.directory, keepsName), (file) =>
-        file.close(),
+      files.adopt(
+        await (readContext.createScratch ?? ScratchFile.create)(readContext.directory, keepsName),
+        (file) => file.close(),
       );
     const shared = await create(false);
-    const createOwn = reading.movesSegments === true ? (): Promise<ScratchFile> => create(true) : null;
+    const createOwn = readContext.movesSegments === true ? (): Promise<ScratchFile> => create(true) : null;
     try {
-      const content = await loadBase(path, reading.store.get(base.name), { shared, createOwn }, (bytes) =>
-        report(reading, `reading the base of revision ${base.revision}: ${Math.floor(bytes / 2 ** 20)} MiB`),
+      const content = await loadBase(
+        path,
+        readContext.store.get(base.name),
+        { sharedFile: shared, createSegmentFile: createOwn },
+        (bytes) =>
+          reportProgress(
+            readContext,
+            `reading the base of revision ${base.revision}: ${Math.floor(bytes / 2 ** 20)} MiB`,
+          ),
       );
       if (content.clusterId !== base.clusterId || content.info.position.index !== base.index)
         throw new RaftKvError("corruption", `${path} does not have the state that its name says`);
-      return new ArchiveReplay(reading, base, content, shared, files.move());
+      return new ArchiveReplay(readContext, base, content, shared, files.move());
     } catch (error) {
       if (!isCorruptionError(error)) throw error;
       damaged.set(base.name, withoutAdvice(error.message));
@@ -118,7 +126,7 @@ export class ArchiveReplay implements AsyncDisposable {
    * undamaged log ended.
    */
   async advance(logs: readonly LogObject[], point: ArchivePoint, damaged: DamagedObjects): Promise<boolean> {
-    if (this.#isAt(point)) return true;
+    if (this.#hasReachedRestorePoint(point)) return true;
     const { machine } = this;
     machine.store.compact(this.#compactedRevision);
     for await (const entries of archivedEntriesAfter(
@@ -132,15 +140,19 @@ export class ArchiveReplay implements AsyncDisposable {
         const command = entry.payload.kind === "command" ? decodeForApplying(entry.payload.command) : null;
         if (point.kind === "time" && (command?.timeMs ?? 0) > point.timeMs) return true;
         const mayCut = point.kind === "revision" && point.cutsEntry === true;
-        const cut = mayCut ? cutAfter(point.revision, command, machine.store) : null;
+        const cut = mayCut ? truncateCommandAfterRevision(point.revision, command, machine.store) : null;
         this.#apply(entry, cut ?? command);
         // Record a truncated entry as a no-op. That adds a lineage sample, so the lineage diverges from the archive
         // here.
-        machine.record(cut !== null && this.#isAt(point) ? { ...entry, payload: { kind: "noop" } } : entry);
-        if (this.#isAt(point)) return true;
+        machine.addToLineage(
+          cut !== null && this.#hasReachedRestorePoint(point)
+            ? { ...entry, payload: { kind: "noop" } }
+            : entry,
+        );
+        if (this.#hasReachedRestorePoint(point)) return true;
       }
       this.#file.spill(machine.store.segments);
-      report(this.#readContext, `applying the log: revision ${machine.revision}`);
+      reportProgress(this.#readContext, `applying the log: revision ${machine.revision}`);
     }
     return false;
   }
@@ -148,7 +160,7 @@ export class ArchiveReplay implements AsyncDisposable {
   /** Returns whether `revision` is the current revision, or one of several that the last applied entry created. */
   isRevisionOfLastEntry(revision: Revision): boolean {
     const present = this.machine.revision;
-    return revision === present || (this.#formerRevision < revision && revision < present);
+    return revision === present || (this.#revisionBeforeLastEntry < revision && revision < present);
   }
 
   /**
@@ -187,7 +199,7 @@ export class ArchiveReplay implements AsyncDisposable {
     await this.#files[Symbol.asyncDispose]();
   }
 
-  #isAt(point: ArchivePoint): boolean {
+  #hasReachedRestorePoint(point: ArchivePoint): boolean {
     if (point.kind === "entry") return this.machine.appliedIndex >= point.index;
     return point.kind === "revision" && this.machine.revision >= point.revision;
   }
@@ -199,11 +211,11 @@ export class ArchiveReplay implements AsyncDisposable {
     for (let result = machine.begin(index, command); result === null; result = machine.resume())
       this.#file.spill((machine.nextStore ?? machine.store).segments);
     if (isStandby && !machine.clusterInfo.isStandby)
-      this.#takeoverRevisions = [this.#formerRevision, machine.revision];
+      this.#takeoverRevisions = [this.#revisionBeforeLastEntry, machine.revision];
   }
 
   #apply({ index, term, payload }: Entry, command: Command | null): void {
-    this.#formerRevision = this.machine.revision;
+    this.#revisionBeforeLastEntry = this.machine.revision;
     if (command === null) this.machine.skip(index);
     else if (command.kind === "standby") this.#applyStandbyStep(index, command);
     else this.machine.apply(index, command);
@@ -217,7 +229,7 @@ export class ArchiveReplay implements AsyncDisposable {
   }
 }
 
-function report({ onProgress }: ArchiveReadContext, text: string): void {
+function reportProgress({ onProgress }: ArchiveReadContext, text: string): void {
   reportLongWork();
   onProgress?.(text);
 }

@@ -9,8 +9,8 @@ import type { ReadFile } from "../../engine/storage/fs/file-system.ts";
 
 /** Maps a contiguous range of a segment's bytes to its location in the scratch file. */
 interface Extent {
-  readonly offset: number;
-  readonly position: number;
+  readonly segmentOffset: number;
+  readonly fileOffset: number;
 }
 
 /** The open file. The simulator has one in memory. */
@@ -51,7 +51,7 @@ export class ScratchFile implements ReadFile {
         close: () => file.close().then(() => rm(path, { force: true })),
       });
     } catch (error) {
-      throw failure(directory, error);
+      throw scratchFileError(directory, error);
     }
   }
 
@@ -60,7 +60,7 @@ export class ScratchFile implements ReadFile {
     try {
       this.#file.append(bytes);
     } catch (error) {
-      throw failure(this.#directory, error);
+      throw scratchFileError(this.#directory, error);
     }
     this.size += bytes.length;
   }
@@ -72,7 +72,7 @@ export class ScratchFile implements ReadFile {
   finish(): (path: string) => Promise<boolean> {
     const synced = this.#file.sync().then(
       () => null,
-      (error: unknown) => failure(this.#directory, error),
+      (error: unknown) => scratchFileError(this.#directory, error),
     );
     return async (path) => {
       const error = await synced;
@@ -92,9 +92,9 @@ export class ScratchFile implements ReadFile {
       .flatMap((segment) => SEGMENT_PARTS.map((part) => segment[part]))) {
       const extents = this.#extents.get(spool) ?? [];
       this.#extents.set(spool, extents);
-      spool.file ??= this.#spoolFileOf(extents);
-      for (const bytes of spool.unwritten(0)) {
-        extents.push({ offset: spool.writtenBytes, position: this.size });
+      spool.file ??= this.#createExtentReader(extents);
+      for (const bytes of spool.unwrittenBuffers(0)) {
+        extents.push({ segmentOffset: spool.writtenBytes, fileOffset: this.size });
         this.append(bytes);
         spool.markWritten(spool.writtenBytes + bytes.length);
       }
@@ -110,7 +110,7 @@ export class ScratchFile implements ReadFile {
     try {
       return this.#file.readInto(target, at, maxBytes, offset);
     } catch (error) {
-      throw failure(this.#directory, error);
+      throw scratchFileError(this.#directory, error);
     }
   }
 
@@ -118,18 +118,18 @@ export class ScratchFile implements ReadFile {
     await this.#file.close();
   }
 
-  #spoolFileOf(extents: readonly Extent[]): SpoolFile {
+  #createExtentReader(extents: readonly Extent[]): SpoolFile {
     const damaged = (): never => {
-      throw failure(this.#directory, "it does not have what was written");
+      throw scratchFileError(this.#directory, "it does not have what was written");
     };
     return {
-      damaged,
+      throwCorruption: damaged,
       readInto: (target, at, length, offset) => {
         let end = offset + length;
-        for (let number = lastBefore(extents, end); end > offset; number--) {
+        for (let number = lastExtentBefore(extents, end); end > offset; number--) {
           const extent = extents[number] ?? damaged();
-          const start = Math.max(offset, extent.offset);
-          const position = extent.position + start - extent.offset;
+          const start = Math.max(offset, extent.segmentOffset);
+          const position = extent.fileOffset + start - extent.segmentOffset;
           if (this.readInto(target, at + start - offset, end - start, position) < end - start) damaged();
           end = start;
         }
@@ -139,17 +139,17 @@ export class ScratchFile implements ReadFile {
 }
 
 /** Returns the array index of the last extent that begins before the segment offset `end`. */
-function lastBefore(extents: readonly Extent[], end: number): number {
+function lastExtentBefore(extents: readonly Extent[], end: number): number {
   let [low, high] = [0, extents.length];
   while (low < high) {
     const middle = (low + high) >>> 1;
-    if ((extents[middle] as Extent).offset < end) low = middle + 1;
+    if ((extents[middle] as Extent).segmentOffset < end) low = middle + 1;
     else high = middle;
   }
   return low - 1;
 }
 
-function failure(directory: string, cause: unknown): RaftKvError {
+function scratchFileError(directory: string, cause: unknown): RaftKvError {
   const isFull = ["ENOSPC", "EDQUOT"].includes(errnoOf(cause));
   const message = `a temporary file in ${directory} cannot be used: ${describeError(cause)}`;
   return new RaftKvError(isFull ? "diskFull" : "io", message, { cause });

@@ -3,28 +3,33 @@ import { defined } from "../../base/assert.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { itemsIn } from "../../engine/kv/standby/items.ts";
-import { stepMatchesStore, everyItem } from "../../engine/kv/standby/apply-step.ts";
-import { complete } from "../../engine/kv/steps.ts";
+import { decodeStepItems } from "../../engine/kv/standby/items.ts";
+import { stepMatchesStore, visitStepItems } from "../../engine/kv/standby/apply-step.ts";
+import { runAllSteps } from "../../engine/kv/steps.ts";
 import type { RevisionStore } from "../../engine/kv/store/revision-store.ts";
 
 /** Returns a standby's replication command without its changes after `revision`; null if there is nothing to cut. */
-export function cutAfter(revision: Revision, command: Command | null, store: RevisionStore): Command | null {
+export function truncateCommandAfterRevision(
+  revision: Revision,
+  command: Command | null,
+  store: RevisionStore,
+): Command | null {
   if (command?.kind !== "standby" || command.step.action !== "apply") return null;
   const { step } = command;
-  if (complete(everyItem(store, step, (item) => "id" in item || item.modRevision <= revision))) return null;
+  if (runAllSteps(visitStepItems(store, step, (item) => "id" in item || item.modRevision <= revision)))
+    return null;
   // Leave a command whole if the cluster has refused it. A truncated version might be valid, and the replay would then
   // apply it.
   const hasParts = step.parts === 0 || step.parts === store.staged.count;
-  if (!hasParts || !complete(stepMatchesStore(store, step))) return null;
+  if (!hasParts || !runAllSteps(stepMatchesStore(store, step))) return null;
   const parts = Array.from({ length: step.parts }, (_, at) => defined(store.staged.read(at), "it is staged"));
-  const items = itemsThrough(revision, Buffer.concat([...parts, step.items]));
+  const items = changesUpToRevision(revision, Buffer.concat([...parts, step.items]));
   return { ...command, step: { ...step, items, parts: 0, users: "" } };
 }
 
-function itemsThrough(revision: Revision, items: Buffer): Buffer {
+function changesUpToRevision(revision: Revision, items: Buffer): Buffer {
   const cursor = new MessageCursor(items);
-  for (const item of itemsIn(items)) {
+  for (const item of decodeStepItems(items)) {
     if ("key" in item && item.modRevision > revision) break;
     cursor.nextTag();
     cursor.message();

@@ -8,25 +8,32 @@ import type { ArchiveReadContext } from "./replay.ts";
 
 /** Resolves to why the archive cannot be restored; to null if it can. Rejects with RaftKvError if that could not be found out. */
 export async function testRestoreArchive(
-  reading: ArchiveReadContext,
+  readContext: ArchiveReadContext,
   baseName: string,
 ): Promise<string | null> {
   const base = parseObjectName(baseName);
   if (base?.kind !== "base")
     throw new RaftKvError("invalidArgument", `${baseName} is not the name of a base`);
   const store: ReadableStore = {
-    location: reading.store.location,
-    get: (name) => reading.store.get(name),
+    location: readContext.store.location,
+    get: (name) => readContext.store.get(name),
     list: async (prefix) =>
-      (await reading.store.list(prefix)).filter(({ name }) => name === baseName || !name.includes("/base/")),
+      (await readContext.store.list(prefix)).filter(
+        ({ name }) => name === baseName || !name.includes("/base/"),
+      ),
   };
   const history = await readHistoryCatalogue(store, base.clusterId, base.branch);
   const index = history.spans[0]?.last.index;
   if (index === undefined) return `${baseName} is missing`;
   const damaged: DamagedObjects = new Map();
   try {
-    await using replay = await replayTo({ ...reading, store }, history, { kind: "entry", index }, damaged);
-    return replay.confirmedIndex > 0
+    await using replay = await replayTo(
+      { ...readContext, store },
+      history,
+      { kind: "entry", index },
+      damaged,
+    );
+    return replay.hashVerifiedIndex > 0
       ? null
       : ([...damaged.values()].at(-1) ?? "it has no hash of the restored state");
   } catch (error) {

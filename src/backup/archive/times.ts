@@ -7,17 +7,22 @@ import { nullIfExpected } from "../../base/errors.ts";
 import { timeOfCommand } from "../../engine/kv/commands/command-codec.ts";
 import {
   isImpossibleTime,
-  timeAfter,
+  nextLogTimeMs,
   TimeSearch,
   type CandidatePositions,
 } from "../../engine/kv/history/time-search.ts";
 import type { Entry } from "../../engine/raft/entry.ts";
 import type { ReadableStore } from "./archive-objects.ts";
-import { quietIndex, type ArchiveObject, type HistoryCatalogue, type RestorableSpan } from "./catalogue.ts";
+import {
+  lastIdleMarkerIndex,
+  type ArchiveObject,
+  type HistoryCatalogue,
+  type RestorableSpan,
+} from "./catalogue.ts";
 import { archivedEntriesAfter, type DamagedObjects } from "./log-reading.ts";
 
 /** A sentinel for `firstTimeMs` in a log object's name: the clocks were set back within the object. */
-const CLOCK_SET_BACK = 1;
+const CLOCK_SET_BACK_SENTINEL = 1;
 
 /**
  * Computes the first and last timestamp for a log object's name from the `times` of its content. `knownMs`, unless 0,
@@ -28,8 +33,11 @@ export function timesForLogName(
   knownMs: number = 0,
 ): { readonly firstTimeMs: number; readonly timeMs: number } {
   const known = times.filter((each) => each > 0);
-  const timeMs = knownMs || known.reduce((a, b) => timeAfter(a, b), 0);
-  return { firstTimeMs: hasBackwardJump(known) ? CLOCK_SET_BACK : Math.min(known[0] ?? 0, timeMs), timeMs };
+  const timeMs = knownMs || known.reduce((a, b) => nextLogTimeMs(a, b), 0);
+  return {
+    firstTimeMs: hasBackwardJump(known) ? CLOCK_SET_BACK_SENTINEL : Math.min(known[0] ?? 0, timeMs),
+    timeMs,
+  };
 }
 
 /** Returns 0 for an entry without a time. */
@@ -38,7 +46,7 @@ export function timeOfEntry({ payload }: Entry): number {
 }
 
 /** Returns the times in the names of objects, in the order of the log. */
-export function timesOf(objects: readonly ArchiveObject[]): readonly number[] {
+export function objectTimestamps(objects: readonly ArchiveObject[]): readonly number[] {
   return objects
     .flatMap((each) => {
       if (each.kind === "log") return [{ index: each.firstIndex - 0.5, timeMs: each.firstTimeMs }, each];
@@ -50,14 +58,15 @@ export function timesOf(objects: readonly ArchiveObject[]): readonly number[] {
 
 function hasBackwardJump(times: readonly number[]): boolean {
   let reachedMs = 0;
-  return times.some((timeMs) => timeMs > 0 && reachedMs > (reachedMs = timeAfter(reachedMs, timeMs)));
+  return times.some((timeMs) => timeMs > 0 && reachedMs > (reachedMs = nextLogTimeMs(reachedMs, timeMs)));
 }
 
 /** Returns whether the timestamps in a history's object names jump back, or are impossible. */
 export function hasClockJumps({ objects }: Pick<HistoryCatalogue, "objects">, nowMs: number): boolean {
-  const times = timesOf(objects);
+  const times = objectTimestamps(objects);
   return (
-    hasBackwardJump(times) || times.some((each) => each === CLOCK_SET_BACK || isImpossibleTime(each, nowMs))
+    hasBackwardJump(times) ||
+    times.some((each) => each === CLOCK_SET_BACK_SENTINEL || isImpossibleTime(each, nowMs))
   );
 }
 
@@ -70,13 +79,13 @@ export function timeSinceBase({ bases, logs }: RestorableSpan): number {
   const later = logs.filter((log) => log.index > index);
   const times = later
     .flatMap((log) => [log.firstIndex > index ? log.firstTimeMs : (bases.at(-1)?.timeMs ?? 0), log.timeMs])
-    .filter((each) => each > CLOCK_SET_BACK);
+    .filter((each) => each > CLOCK_SET_BACK_SENTINEL);
   return Math.abs((times.at(-1) ?? 0) - (times[0] ?? 0));
 }
 
 /** Returns whether `timeMs` may be within a history's lifetime, judging by the timestamps in its object names. */
 export function mayIncludeTime({ objects }: HistoryCatalogue, timeMs: number, nowMs: number): boolean {
-  const [search, times] = [new TimeSearch(timeMs), timesOf(objects)];
+  const [search, times] = [new TimeSearch(timeMs), objectTimestamps(objects)];
   for (const [at, each] of times.entries()) search.add(at + 1, each);
   const { first, isCertain } = search.result(nowMs);
   return !isCertain || times.at(-1) === timeMs || (first > 0 && first < times.length);
@@ -86,7 +95,7 @@ export function mayIncludeTime({ objects }: HistoryCatalogue, timeMs: number, no
  * Resolves to the range of log indexes that may correspond to `timeMs`, and the time of the last entry read; null if no
  * clock has jumped. `first` is 0 for a time before the archive. Store errors propagate.
  */
-export async function entriesAt(
+export async function findIndexRangeAtTime(
   store: ReadableStore,
   cluster: HistoryCatalogue,
   timeMs: number,
@@ -109,7 +118,7 @@ export async function entriesAt(
       for await (const entries of archivedEntriesAfter(store, logs, reached, damaged)) {
         for (const entry of entries) {
           const entryMs = timeOfEntry(entry);
-          search.add((reached = entry.index), entryMs && (reachedMs = timeAfter(reachedMs, entryMs)));
+          search.add((reached = entry.index), entryMs && (reachedMs = nextLogTimeMs(reachedMs, entryMs)));
         }
       }
     }
@@ -117,7 +126,8 @@ export async function entriesAt(
   const { first, last, isCertain } = search.result(nowMs);
   if (isCertain && first === 0) return { first, last, isCertain, endMs: reachedMs };
   const isCutShort =
-    last === reached && reached < Math.max(cluster.objects.at(-1)?.index ?? 0, quietIndex(cluster.notes));
+    last === reached &&
+    reached < Math.max(cluster.objects.at(-1)?.index ?? 0, lastIdleMarkerIndex(cluster.notes));
   const gap = gaps.findLast(({ after, base }) => after <= last && first < base);
   return {
     first: Math.max(first, gaps[0]?.base ?? 0),

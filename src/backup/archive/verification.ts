@@ -5,7 +5,7 @@
 import { isCorruptionError } from "../../base/errors.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { readHistoryCatalogue, readHash, readLogObject } from "./archive-objects.ts";
-import { intactPart } from "./archived-state.ts";
+import { withoutDamagedObjects } from "./archived-state.ts";
 import type { HistoryCatalogue, HashObject, LogObject } from "./catalogue.ts";
 import { archivePositionText } from "./coverage-text.ts";
 import type { ArchivePosition } from "./layout.ts";
@@ -15,7 +15,7 @@ import { markForksDamaged } from "./forks.ts";
 
 export interface Verification {
   /** What can be restored, without the damaged objects. */
-  readonly intact: HistoryCatalogue;
+  readonly undamagedCatalogue: HistoryCatalogue;
   /** One line for each object that is damaged, and for each state that differs from the cluster's. */
   readonly problems: readonly string[];
   /** The number of restored states whose hash matched the hash that the cluster had computed. */
@@ -49,14 +49,14 @@ class Verifier {
   readonly #catalogue: HistoryCatalogue;
   readonly #logs: readonly LogObject[];
   /** The objects that were read to their end. */
-  readonly #checked = new Set<string>();
-  readonly #differences: string[] = [];
-  readonly #matches: ArchivePosition[] = [];
+  readonly #fullyReadObjects = new Set<string>();
+  readonly #hashMismatches: string[] = [];
+  readonly #hashMatches: ArchivePosition[] = [];
   #lastRestoredState: Verification["last"] = null;
 
   constructor(reading: ArchiveReadContext, cluster: HistoryCatalogue) {
     const { store } = reading;
-    const checked = this.#checked;
+    const checked = this.#fullyReadObjects;
     async function* get(name: string): AsyncGenerator<Uint8Array> {
       yield* store.get(name);
       checked.add(name);
@@ -73,7 +73,9 @@ class Verifier {
 
   async run(): Promise<Verification> {
     await markForksDamaged(this.#readContext.store, this.#catalogue, this.damaged);
-    const bases = intactPart(this.#catalogue, this.damaged).objects.filter((each) => each.kind === "base");
+    const bases = withoutDamagedObjects(this.#catalogue, this.damaged).objects.filter(
+      (each) => each.kind === "base",
+    );
     let replay: ArchiveReplay | null = null;
     try {
       for (const base of bases) {
@@ -90,12 +92,12 @@ class Verifier {
     } finally {
       await replay?.[Symbol.asyncDispose]();
     }
-    await this.#readTheRest();
+    await this.#verifyUnreadObjects();
     return {
-      intact: intactPart(this.#catalogue, this.damaged),
-      problems: [...new Set(this.damaged.values()), ...this.#differences],
-      matches: this.#matches.length,
-      lastMatch: this.#matches.at(-1) ?? null,
+      undamagedCatalogue: withoutDamagedObjects(this.#catalogue, this.damaged),
+      problems: [...new Set(this.damaged.values()), ...this.#hashMismatches],
+      matches: this.#hashMatches.length,
+      lastMatch: this.#hashMatches.at(-1) ?? null,
       last: this.#lastRestoredState,
     };
   }
@@ -103,15 +105,17 @@ class Verifier {
   /** Replays up to `index`. Compares only the last stored hash on the way, because hashing is slow and a divergence persists. */
   async #advance(replay: ArchiveReplay, index: LogIndex): Promise<void> {
     const from = replay.appliedPosition.index;
-    const span = intactPart(this.#catalogue, this.damaged).spans.findLast(({ first }) => first.index <= from);
+    const span = withoutDamagedObjects(this.#catalogue, this.damaged).spans.findLast(
+      ({ first }) => first.index <= from,
+    );
     const end = Math.min(index, span?.last.index ?? from);
     const stored = this.#catalogue.objects.findLast(
       (each): each is HashObject => each.kind === "hash" && each.index >= from && each.index <= end,
     );
     const reach = (to: LogIndex): Promise<boolean> =>
       replay.advance(this.#logs, { kind: "entry", index: to }, this.damaged);
-    if (stored !== undefined && !this.#checked.has(stored.name) && (await reach(stored.index))) {
-      const hash = await this.#unlessDamaged(stored.name, readHash(this.#readContext.store, stored));
+    if (stored !== undefined && !this.#fullyReadObjects.has(stored.name) && (await reach(stored.index))) {
+      const hash = await this.#readOrRecordDamage(stored.name, readHash(this.#readContext.store, stored));
       if (hash !== null) this.#compare({ ...replay.appliedPosition, hash: replay.hash() }, hash, stored.name);
     }
     await reach(end);
@@ -124,27 +128,28 @@ class Verifier {
     name: string,
   ): void {
     const mark = { index, revision, timeMs };
-    if (hash === expected) return void this.#matches.push(mark);
+    if (hash === expected) return void this.#hashMatches.push(mark);
     const path = `${this.#readContext.store.location}/${name}`;
-    this.#differences.push(
+    this.#hashMismatches.push(
       `the state at ${archivePositionText(mark)} has the hash ${hash}, but ${path} has ${expected}`,
     );
   }
 
   /** Checks the objects that the replay did not read, because they are redundant or lie in a gap. */
-  async #readTheRest(): Promise<void> {
+  async #verifyUnreadObjects(): Promise<void> {
     const { store, onProgress } = this.#readContext;
     for (const object of this.#catalogue.objects) {
-      if (object.kind === "base" || this.#checked.has(object.name) || this.damaged.has(object.name)) continue;
+      if (object.kind === "base" || this.#fullyReadObjects.has(object.name) || this.damaged.has(object.name))
+        continue;
       onProgress?.(`reading ${object.name}`);
-      await this.#unlessDamaged<unknown>(
+      await this.#readOrRecordDamage<unknown>(
         object.name,
         object.kind === "log" ? readLogObject(store, object) : readHash(store, object),
       );
     }
   }
 
-  async #unlessDamaged<T>(name: string, reading: Promise<T>): Promise<T | null> {
+  async #readOrRecordDamage<T>(name: string, reading: Promise<T>): Promise<T | null> {
     try {
       return await reading;
     } catch (error) {

@@ -13,20 +13,20 @@ import type { ArchiveObject, HistoryCatalogue } from "../archive/catalogue.ts";
  * If this many intervals between consecutive objects exceed the retention period, the cause is taken to be rare writes,
  * not clock jumps.
  */
-const MIN_LONG_INTERVALS = 4;
+const MIN_INTERVALS_PROVING_RARE_WRITES = 4;
 
 /** The wall clock, which may be wrong, and a monotonic clock. */
 export interface AgentClocks {
   wallMs(): number;
-  steadyMs(): number;
+  monotonicMs(): number;
 }
 
-type TimeOf = (object: ArchiveObject) => number;
-type HasAge = (object: ArchiveObject, ageMs: number) => boolean;
+type TimestampGetter = (object: ArchiveObject) => number;
+type MinAgePredicate = (object: ArchiveObject, ageMs: number) => boolean;
 
 export interface AgePredicates {
-  readonly isOld: (object: ArchiveObject) => boolean;
-  readonly isStoredFor: HasAge;
+  readonly isPastRetention: (object: ArchiveObject) => boolean;
+  readonly isStoredAtLeast: MinAgePredicate;
 }
 
 export class ObjectAges {
@@ -38,7 +38,7 @@ export class ObjectAges {
    */
   #firstObservedAtMs = new Map<string, number>();
   /** The offset of the trusted wall-clock time from the monotonic clock. */
-  #offsetMs = Infinity;
+  #wallClockOffsetMs = Infinity;
 
   constructor(clocks: AgentClocks, keepMs: number) {
     this.#clocks = clocks;
@@ -46,8 +46,12 @@ export class ObjectAges {
   }
 
   /** Returns the age predicates for one maintenance round. */
-  beginRound(own: HistoryCatalogue, clusters: readonly HistoryCatalogue[], writtenMs: TimeOf): AgePredicates {
-    const [keepMs, steadyMs, earlier] = [this.#keepMs, this.#clocks.steadyMs(), this.#firstObservedAtMs];
+  beginRound(
+    own: HistoryCatalogue,
+    clusters: readonly HistoryCatalogue[],
+    writtenMs: TimestampGetter,
+  ): AgePredicates {
+    const [keepMs, steadyMs, earlier] = [this.#keepMs, this.#clocks.monotonicMs(), this.#firstObservedAtMs];
     this.#firstObservedAtMs = new Map();
     const heldMs = (fact: string): number => {
       const sinceMs = earlier.get(fact) ?? steadyMs;
@@ -55,9 +59,12 @@ export class ObjectAges {
       return steadyMs - sinceMs;
     };
     const offsetMs = this.#clocks.wallMs() - steadyMs;
-    if (offsetMs <= this.#offsetMs + STAMP_TOLERANCE_MS || heldMs(`ahead of ${this.#offsetMs}`) >= keepMs)
-      this.#offsetMs = offsetMs;
-    const wallMs = steadyMs + this.#offsetMs;
+    if (
+      offsetMs <= this.#wallClockOffsetMs + STAMP_TOLERANCE_MS ||
+      heldMs(`ahead of ${this.#wallClockOffsetMs}`) >= keepMs
+    )
+      this.#wallClockOffsetMs = offsetMs;
+    const wallMs = steadyMs + this.#wallClockOffsetMs;
     const all = clusters.flatMap(({ objects }) => objects);
     // A new history on a full disk has no objects yet, so the other histories supply the latest time.
     const witnesses = own.objects.length > 0 ? own.objects : all;
@@ -66,7 +73,7 @@ export class ObjectAges {
      * Returns a test of an object's age by the storage's or the cluster's clock. That clock's current time is estimated
      * as its latest timestamp in the archive, plus the time since the agent first saw that timestamp.
      */
-    const byClock = (name: string, timeOf: TimeOf): HasAge => {
+    const byClock = (name: string, timeOf: TimestampGetter): MinAgePredicate => {
       // For an object with a timestamp in the future, count the age from when this process first saw it.
       const future = new Map(
         all
@@ -80,7 +87,7 @@ export class ObjectAges {
       const nowMs = Math.min(wallMs, latestMs + heldMs(`${name} at ${latestMs}`));
       return (each, ageMs) => timeOf(each) === 0 || (future.get(each) ?? nowMs - timeOf(each)) >= ageMs;
     };
-    const [isStoredFor, isCommittedFor] = [byClock("storage", writtenMs), byClock("cluster", committedMs)];
+    const [isStoredFor, isCommittedFor] = [byClock("storage", writtenMs), byClock("cluster", commitTimeMs)];
     const quietMs = heldMs(`${own.clusterId} ends at ${own.objects.at(-1)?.index}`);
     const outlived = new Set(
       clusters.flatMap((each) =>
@@ -89,8 +96,9 @@ export class ObjectAges {
     );
     for (const each of all) if (heldMs(each.name) >= keepMs) outlived.add(each);
     return {
-      isStoredFor,
-      isOld: (each) => outlived.has(each) && isStoredFor(each, keepMs) && isCommittedFor(each, keepMs),
+      isStoredAtLeast: isStoredFor,
+      isPastRetention: (each) =>
+        outlived.has(each) && isStoredFor(each, keepMs) && isCommittedFor(each, keepMs),
     };
   }
 }
@@ -107,16 +115,16 @@ function objectsPastRetention(
 ): readonly ArchiveObject[] {
   let [ageMs, laterMs, longestMs, longSteps] = [quietMs, 0, 0, 0];
   return objects.toReversed().filter((each) => {
-    const timeMs = committedMs(each);
+    const timeMs = commitTimeMs(each);
     if (timeMs === 0) return true;
     const stepMs = (laterMs || timeMs) - timeMs;
     if (Math.abs(stepMs) >= keepMs) longSteps += Math.sign(stepMs);
     else [ageMs, longestMs] = [ageMs + stepMs, Math.max(longestMs, stepMs)];
     laterMs = timeMs;
-    return ageMs - longestMs >= keepMs || longSteps >= MIN_LONG_INTERVALS;
+    return ageMs - longestMs >= keepMs || longSteps >= MIN_INTERVALS_PROVING_RARE_WRITES;
   });
 }
 
-function committedMs(object: ArchiveObject): number {
+function commitTimeMs(object: ArchiveObject): number {
   return "timeMs" in object ? object.timeMs : 0;
 }

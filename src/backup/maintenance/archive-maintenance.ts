@@ -5,25 +5,25 @@
 import type { Logger } from "../../base/observability/logger.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import {
-  catalogueOf,
+  buildArchiveCatalogue,
   type ArchiveObject,
   type ListedObject,
-  historyCatalogueOf,
+  buildHistoryCatalogue,
   type HistoryCatalogue,
 } from "../archive/catalogue.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import { ObjectAges, type AgentClocks } from "./ages.ts";
-import { expiredObjects, outdatedNotes } from "./expiry.ts";
-import { coveredLogs, mergeLogs, type MergeContext } from "./merging.ts";
+import { expiredObjects, supersededIdleMarkers } from "./expiry.ts";
+import { redundantLogObjects, mergeLogs, type MergeContext } from "./merging.ts";
 import { ObjectChecks } from "./object-checks.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { markForksDamaged } from "../archive/forks.ts";
 
 /** How long small log objects are kept after they were merged, for readers that listed the archive before the merge. */
-const GRACE_MS = 10 * 60_000;
+const DELETE_AFTER_MERGE_MS = 10 * 60_000;
 const DELETES_AT_ONCE = 8;
 /** Under a retention lock, every delete is refused. A round stops trying after this many refusals in a row. */
-const MAX_REFUSALS = 64;
+const MAX_CONSECUTIVE_DELETE_FAILURES = 64;
 
 export interface ArchiveMaintenanceOptions {
   /** The archive's store, which must wrap objects in the envelope format. */
@@ -39,24 +39,24 @@ export interface ArchiveMaintenanceOptions {
 
 export class ArchiveMaintenance {
   readonly #options: Required<ArchiveMaintenanceOptions>;
-  readonly #merging: MergeContext;
+  readonly #mergeContext: MergeContext;
   readonly #ages: ObjectAges;
-  #refusals = 0;
+  #consecutiveDeleteFailures = 0;
 
   constructor(options: ArchiveMaintenanceOptions) {
     this.#options = {
-      clock: { wallMs: () => Date.now(), steadyMs: () => performance.now() },
+      clock: { wallMs: () => Date.now(), monotonicMs: () => performance.now() },
       isForeign: () => false,
       ...options,
     };
     const { store, log, clock, keepMs } = this.#options;
     this.#ages = new ObjectAges(clock, keepMs);
-    this.#merging = { store, checks: new ObjectChecks(store, log), full: new Set() };
+    this.#mergeContext = { store, checks: new ObjectChecks(store, log), fullObjectNames: new Set() };
   }
 
   /** The number of damaged or unreadable objects found so far. */
-  get faults(): number {
-    return this.#merging.checks.faulty.size;
+  get faultyObjectCount(): number {
+    return this.#mergeContext.checks.faultyObjectNames.size;
   }
 
   /**
@@ -66,25 +66,25 @@ export class ArchiveMaintenance {
   async run(clusterId: string, merges: boolean, branch: number = 1): Promise<LogIndex> {
     const { store, keepMs, log } = this.#options;
     const listing = await store.list("");
-    const clusters = catalogueOf(listing);
+    const clusters = buildArchiveCatalogue(listing);
     const folder = clusters.find((each) => each.clusterId === clusterId && each.branch === branch);
     const objects = folder?.objects.filter((each) => !this.#options.isForeign(each)) ?? [];
-    const own = historyCatalogueOf(clusterId, objects, folder);
+    const own = buildHistoryCatalogue(clusterId, objects, folder);
     const others = clusters.filter((each) => each !== folder);
 
     const written = new Map(listing.map(({ name, modifiedMs }) => [name, modifiedMs]));
     const writtenMs = ({ name }: ArchiveObject): number => written.get(name) ?? Infinity;
-    const { isOld, isStoredFor } = this.#ages.beginRound(own, [own, ...others], writtenMs);
+    const { isPastRetention, isStoredAtLeast } = this.#ages.beginRound(own, [own, ...others], writtenMs);
 
-    const { checks } = this.#merging;
-    [checks.failure, this.#refusals] = [null, 0];
-    const silent = others.filter((each) => each.objects.every(isOld));
+    const { checks } = this.#mergeContext;
+    [checks.failure, this.#consecutiveDeleteFailures] = [null, 0];
+    const silent = others.filter((each) => each.objects.every(isPastRetention));
     // Delete nothing from a folder that mixes two histories, or has a gap that could hide such a mix. Its newest base
     // snapshot has the data of only one of them.
     const unforked: HistoryCatalogue[] = [];
     for (const each of silent)
       if (each.spans.length <= 1 && (await markForksDamaged(store, each, new Map()))) unforked.push(each);
-    const expired = new Set(await expiredObjects(own, unforked, isOld, checks));
+    const expired = new Set(await expiredObjects(own, unforked, isPastRetention, checks));
     const isRemoved = await this.#deleteExpired(expired);
     if (expired.size > 0 && isRemoved) {
       const ids = new Set(Array.from(expired, (each) => each.clusterId));
@@ -92,11 +92,13 @@ export class ArchiveMaintenance {
     }
 
     const rest = { ...own, objects: own.objects.filter((each) => !expired.has(each)) };
-    const isSettled = (each: ArchiveObject): boolean => isStoredFor(each, Math.min(GRACE_MS, keepMs));
-    for await (const group of coveredLogs(checks, rest, isSettled))
-      if (!(await this.#delete(group)) && this.#refusals >= MAX_REFUSALS) break;
-    await this.#delete(outdatedNotes(own, this.#options.clock.wallMs()));
-    if (merges) await mergeLogs(this.#merging, rest);
+    const isSettled = (each: ArchiveObject): boolean =>
+      isStoredAtLeast(each, Math.min(DELETE_AFTER_MERGE_MS, keepMs));
+    for await (const group of redundantLogObjects(checks, rest, isSettled))
+      if (!(await this.#delete(group)) && this.#consecutiveDeleteFailures >= MAX_CONSECUTIVE_DELETE_FAILURES)
+        break;
+    await this.#delete(supersededIdleMarkers(own, this.#options.clock.wallMs()));
+    if (merges) await mergeLogs(this.#mergeContext, rest);
     if (checks.failure !== null) throw checks.failure;
     return own.spans.at(-1)?.last.index ?? 0;
   }
@@ -107,7 +109,7 @@ export class ArchiveMaintenance {
     // Delete hashes first, because one without its base looks like a gap. Continue even if a retention lock protects
     // some.
     const areHashesGone = await this.#delete(hash);
-    this.#refusals = 0;
+    this.#consecutiveDeleteFailures = 0;
     // Delete bases before logs, or a leftover base would look like the end of an earlier cluster.
     return (await this.#delete(base)) && (await this.#delete(log)) && areHashesGone;
   }
@@ -118,15 +120,19 @@ export class ArchiveMaintenance {
     const remove = async ({ name }: ListedObject): Promise<void> => {
       try {
         await this.#options.store.delete(name);
-        this.#merging.full.delete(name);
-        [deleted, this.#refusals] = [deleted + 1, 0];
+        this.#mergeContext.fullObjectNames.delete(name);
+        [deleted, this.#consecutiveDeleteFailures] = [deleted + 1, 0];
       } catch (error) {
         if (!(error instanceof RaftKvError)) throw error;
-        this.#merging.checks.failure ??= error;
-        this.#refusals += 1;
+        this.#mergeContext.checks.failure ??= error;
+        this.#consecutiveDeleteFailures += 1;
       }
     };
-    for (let at = 0; at < objects.length && this.#refusals < MAX_REFUSALS; at += DELETES_AT_ONCE)
+    for (
+      let at = 0;
+      at < objects.length && this.#consecutiveDeleteFailures < MAX_CONSECUTIVE_DELETE_FAILURES;
+      at += DELETES_AT_ONCE
+    )
       await Promise.all(objects.slice(at, at + DELETES_AT_ONCE).map(remove));
     return deleted === objects.length;
   }

@@ -8,7 +8,7 @@ import type { ArchiveObject, BaseObject, HistoryCatalogue, ListedObject } from "
 import type { ObjectChecks } from "./object-checks.ts";
 
 /** Returns whether an object is older than the retention period by the clocks of the agent, the storage and the cluster. */
-type IsOld = (object: ArchiveObject) => boolean;
+type RetentionPredicate = (object: ArchiveObject) => boolean;
 
 /**
  * Resolves to the expired objects of these histories. Each history keeps its last state, because a cluster without
@@ -17,17 +17,17 @@ type IsOld = (object: ArchiveObject) => boolean;
 export async function expiredObjects(
   own: HistoryCatalogue,
   others: readonly HistoryCatalogue[],
-  isOld: IsOld,
+  isOld: RetentionPredicate,
   checks: ObjectChecks,
 ): Promise<readonly ArchiveObject[]> {
-  const expired = [await expiredOf(own, isOld, checks)];
+  const expired = [await expiredObjectsInHistory(own, isOld, checks)];
   // Unreadable objects are kept, because another cluster may use another encryption key.
-  for (const other of others) expired.push(await expiredOf(other, isOld, checks));
+  for (const other of others) expired.push(await expiredObjectsInHistory(other, isOld, checks));
   return expired.flat();
 }
 
 /** Returns the idle markers that a later marker supersedes. The newest marker that is not dated in the future is always kept. */
-export function outdatedNotes({ notes }: HistoryCatalogue, nowMs: number): readonly ListedObject[] {
+export function supersededIdleMarkers({ notes }: HistoryCatalogue, nowMs: number): readonly ListedObject[] {
   const quiet = notes
     .filter(({ kind }) => kind === "quiet")
     .toSorted((a, b) => a.index - b.index || a.timeMs - b.timeMs);
@@ -35,14 +35,14 @@ export function outdatedNotes({ notes }: HistoryCatalogue, nowMs: number): reado
   return quiet.slice(0, -1).filter((note) => note !== usable);
 }
 
-async function expiredOf(
+async function expiredObjectsInHistory(
   cluster: HistoryCatalogue,
-  isOld: IsOld,
+  isOld: RetentionPredicate,
   checks: ObjectChecks,
 ): Promise<readonly ArchiveObject[]> {
   const bases = cluster.spans.flatMap((span) => span.bases);
   for (const anchor of bases.filter(isOld).toReversed()) {
-    const expired = objectsBefore(anchor, cluster);
+    const expired = objectsSupersededByBase(anchor, cluster);
     if (expired.length === 0 || (await checks.isIntact(anchor))) return expired;
   }
   return [];
@@ -52,6 +52,9 @@ async function expiredOf(
  * Returns the objects that the base snapshot `anchor` makes redundant. Other snapshots at the same index stay, because
  * two agents could otherwise each delete the one that the other keeps.
  */
-function objectsBefore(anchor: BaseObject, { objects }: HistoryCatalogue): readonly ArchiveObject[] {
+function objectsSupersededByBase(
+  anchor: BaseObject,
+  { objects }: HistoryCatalogue,
+): readonly ArchiveObject[] {
   return objects.filter(({ kind, index }) => (kind === "log" ? index <= anchor.index : index < anchor.index));
 }

@@ -1,16 +1,16 @@
 /**
- * Merges small log objects in two independent steps: `mergeLogs` writes a larger copy, and `coveredLogs` later finds the objects that
+ * Merges small log objects in two independent steps: `mergeLogs` writes a larger copy, and `redundantLogObjects` later finds the objects that
  * intact copies have replaced. An object is removed only in favour of objects that outrank it (more entries, then the
  * higher name). So whatever several agents have listed,
  * the highest intact object with an entry is never removed.
  */
 import { defined } from "../../base/assert.ts";
-import { firstWhere } from "../../base/bisect.ts";
+import { binarySearchFirst } from "../../base/bisect.ts";
 import { entryByteLength, type Entry } from "../../engine/raft/entry.ts";
 import { LOG_OBJECT_BYTES, writeLog } from "../archive/archive-objects.ts";
 import type { HistoryCatalogue, LogObject } from "../archive/catalogue.ts";
 import { formatObjectName } from "../archive/layout.ts";
-import { timesForLogName, timesOf } from "../archive/times.ts";
+import { timesForLogName, objectTimestamps } from "../archive/times.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import type { ObjectChecks } from "./object-checks.ts";
 import { logContinuesState } from "../archive/log-reading.ts";
@@ -29,7 +29,7 @@ export interface MergeContext {
    * The names of log objects that have reached the uncompressed size limit. They are not merged again, even if they are
    * stored small.
    */
-  readonly full: Set<string>;
+  readonly fullObjectNames: Set<string>;
 }
 
 /** Writes the merged objects that are due. Store errors propagate. */
@@ -38,7 +38,7 @@ export async function mergeLogs(merging: MergeContext, cluster: HistoryCatalogue
     let merged = new MergedLog();
     for (let at = 0; at < run.length; at += READS_AT_ONCE) {
       const logs = run.slice(at, at + READS_AT_ONCE);
-      const contents = await Promise.all(logs.map((log) => merging.checks.entriesOf(log)));
+      const contents = await Promise.all(logs.map((log) => merging.checks.tryReadEntries(log)));
       for (const [n, log] of logs.entries()) {
         const entries = contents[n] ?? null;
         const isFull = entries !== null && !merged.canFit(entries);
@@ -84,31 +84,31 @@ class MergedLog {
     }
   }
 
-  async write({ store, checks, full }: MergeContext, isFull: boolean): Promise<void> {
+  async write({ store, checks, fullObjectNames }: MergeContext, isFull: boolean): Promise<void> {
     const last = this.#sources.at(-1);
     if (last === undefined) return;
     let { name } = last;
     if (this.#sources.length > 1) {
-      const { firstTimeMs, timeMs } = timesForLogName(timesOf(this.#sources));
+      const { firstTimeMs, timeMs } = timesForLogName(objectTimestamps(this.#sources));
       name = formatObjectName(
         await writeLog(store, { ...last, entries: this.#entries, firstTimeMs, timeMs }),
       );
-      checks.forget(name);
+      checks.clearDamage(name);
     }
-    if (isFull) full.add(name);
+    if (isFull) fullObjectNames.add(name);
   }
 }
 
 /** Returns sequences of small objects without a gap. A sequence ends at a base, so that the log before that base can expire. */
 function sequencesToMerge(
-  { checks, full }: MergeContext,
+  { checks, fullObjectNames }: MergeContext,
   cluster: HistoryCatalogue,
 ): readonly (readonly LogObject[])[] {
   const bases = cluster.objects.filter(({ kind }) => kind === "base");
   const runs: LogObject[][] = [];
   let open: LogObject[] = [];
-  for (const log of minimalCover(logsOf(cluster).filter((each) => !checks.isDamaged(each)))) {
-    const isSmall = log.size < MERGE_BELOW_BYTES && !full.has(log.name);
+  for (const log of minimalCover(sortedLogObjects(cluster).filter((each) => !checks.isDamaged(each)))) {
+    const isSmall = log.size < MERGE_BELOW_BYTES && !fullObjectNames.has(log.name);
     const previous = open.at(-1);
     const follows =
       previous !== undefined &&
@@ -117,14 +117,14 @@ function sequencesToMerge(
     if (!isSmall || !follows) runs.push((open = []));
     if (isSmall) open.push(log);
   }
-  return runs.map(withoutLargeHead).filter(({ length }) => length >= MIN_OBJECTS_PER_MERGE);
+  return runs.map(dropLargeLeadingObjects).filter(({ length }) => length >= MIN_OBJECTS_PER_MERGE);
 }
 
 /**
  * Leaves out leading objects that are larger than all later ones together. Otherwise every merge would rewrite the
  * previous merge's result.
  */
-function withoutLargeHead(run: readonly LogObject[]): readonly LogObject[] {
+function dropLargeLeadingObjects(run: readonly LogObject[]): readonly LogObject[] {
   let rest = run.reduce((sum, { size }) => sum + size, 0);
   const first = run.findIndex(({ size }) => size <= (rest -= size));
   return first < 0 ? [] : run.slice(first);
@@ -134,21 +134,21 @@ function withoutLargeHead(run: readonly LogObject[]): readonly LogObject[] {
  * Yields groups of redundant log objects, which can be deleted. All their entries are also in intact objects that pass
  * `isSettled`.
  */
-export async function* coveredLogs(
+export async function* redundantLogObjects(
   checks: ObjectChecks,
   cluster: HistoryCatalogue,
   isSettled: (log: LogObject) => boolean,
 ): AsyncGenerator<readonly LogObject[]> {
-  const logs = logsOf(cluster);
+  const logs = sortedLogObjects(cluster);
   const kept = minimalCover(logs.filter((log) => isSettled(log) && !checks.isDamaged(log)));
   const covered = logs.flatMap((log) => {
-    const covers = coversOf(log, kept);
+    const covers = findReplacementObjects(log, kept);
     return covers === null ? [] : [{ log, covers }];
   });
   for (const group of Map.groupBy(covered, ({ covers }) => covers.map(({ name }) => name).join()).values()) {
     let replaced = group.map(({ log }) => log);
     for (const cover of defined(group[0], "a group has a member").covers) {
-      const entries = await checks.entriesOf(cover);
+      const entries = await checks.tryReadEntries(cover);
       replaced = entries === null ? [] : filterSameHistory(replaced, cover, entries);
     }
     if (replaced.length > 0) yield replaced;
@@ -185,28 +185,28 @@ function filterSameHistory(
  * Returns the objects of `kept` that together contain all entries of `log`, or null. Each must have more entries than
  * `log`, or as many and a higher name.
  */
-function coversOf(log: LogObject, kept: readonly LogObject[]): readonly LogObject[] | null {
+function findReplacementObjects(log: LogObject, kept: readonly LogObject[]): readonly LogObject[] | null {
   const covers: LogObject[] = [];
-  let at = firstWhere(0, kept.length, (n) => (kept[n]?.index ?? 0) >= log.firstIndex);
+  let at = binarySearchFirst(0, kept.length, (n) => (kept[n]?.index ?? 0) >= log.firstIndex);
   for (let reached = log.firstIndex - 1; reached < log.index; at += 1) {
     const cover = kept[at];
     if (cover === undefined || cover.firstIndex > reached + 1 || cover.index <= reached) return null;
-    if (!outranks(cover, log)) return null;
+    if (!isPreferredOver(cover, log)) return null;
     covers.push(cover);
     reached = cover.index;
   }
   return covers;
 }
 
-function outranks(a: LogObject, b: LogObject): boolean {
+function isPreferredOver(a: LogObject, b: LogObject): boolean {
   const moreEntries = a.index - a.firstIndex - (b.index - b.firstIndex);
   return moreEntries === 0 ? a.name > b.name : moreEntries > 0;
 }
 
 /** Returns the log objects sorted by first index. Among equal first indexes, the object with more entries comes first. */
-function logsOf({ objects }: HistoryCatalogue): readonly LogObject[] {
+function sortedLogObjects({ objects }: HistoryCatalogue): readonly LogObject[] {
   const logs = objects.filter((each) => each.kind === "log");
-  return logs.toSorted((a, b) => a.firstIndex - b.firstIndex || (outranks(a, b) ? -1 : 1));
+  return logs.toSorted((a, b) => a.firstIndex - b.firstIndex || (isPreferredOver(a, b) ? -1 : 1));
 }
 
 /** Returns the fewest objects that have all entries of `logs`, in order. */

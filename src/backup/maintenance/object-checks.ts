@@ -9,7 +9,7 @@ import { MissingKey } from "../objects/encryption.ts";
 /** Verifies objects before the objects that they replace are deleted, and remembers the damaged ones. */
 export class ObjectChecks {
   /** The names of the objects that were damaged or unreadable. */
-  readonly faulty = new Set<string>();
+  readonly faultyObjectNames = new Set<string>();
   /** Why an object could not be read. It is tried again in the next round. */
   failure: RaftKvError | null = null;
   readonly #store: ObjectStore;
@@ -26,12 +26,12 @@ export class ObjectChecks {
   }
 
   /** Clears the damage mark of an object that was rewritten. */
-  forget(name: string): void {
+  clearDamage(name: string): void {
     this.#damaged.delete(name);
   }
 
   /** Resolves to null if the object is damaged, unreadable or gone. */
-  entriesOf(log: LogObject): Promise<readonly Entry[] | null> {
+  tryReadEntries(log: LogObject): Promise<readonly Entry[] | null> {
     return this.#readOrRecordFault(log, () => readLogObject(this.#store, log));
   }
 
@@ -52,7 +52,7 @@ export class ObjectChecks {
       // A missing object is not damage: another agent removed it after the listing.
       if (error instanceof MissingObject) return null;
       if (!(error instanceof RaftKvError)) throw error;
-      this.faulty.add(object.name);
+      this.faultyObjectNames.add(object.name);
       if (error.code !== "corruption") {
         if (!(error instanceof MissingKey)) this.failure ??= error;
         return null;

@@ -33,7 +33,7 @@ const SWEEP_EVERY_MS = 600_000;
 /** Matches a history folder named by a generated cluster id, and the paths inside it. */
 const HISTORY_PATH_PATTERN = /^[\da-f-]{32,36}(?:\.\d+)?(?:\/(?:base|log|hash|origin|quiet)\b|$)/;
 
-const CODES: Readonly<Record<string, ErrorCode>> = {
+const ERROR_CODE_BY_ERRNO: Readonly<Record<string, ErrorCode>> = {
   ENOSPC: "diskFull",
   EDQUOT: "diskFull",
   EACCES: "permissionDenied",
@@ -50,29 +50,29 @@ export class DirectoryStore implements ObjectStore {
   readonly location: string;
   readonly #fs: FileSystem;
   readonly #root: string;
-  readonly #drafts: string;
+  readonly #draftsDirectory: string;
   #mounts: MountGuard;
-  #acceptedVolume = 0;
+  #acceptedVolumeGeneration = 0;
   #nextSweepMs = 0;
   /** The last directory that was written to. Its parents are synced. */
-  #durableDirectory = "";
+  #lastSyncedDirectory = "";
 
   /** `fs` writes and syncs the files. The first `put` creates the directory. */
   constructor(fs: FileSystem, directory: string, mountTable?: MountTable) {
     this.location = directory;
     this.#fs = fs;
     this.#root = resolve(directory);
-    this.#drafts = join(this.#root, ".drafts");
+    this.#draftsDirectory = join(this.#root, ".drafts");
     this.#mounts = new MountGuard(this.#root, mountTable);
   }
 
   /** Records which volume holds the directory, as every other call does. Later calls fail while that volume is unmounted. */
-  noteVolume(): Promise<void> {
+  recordMountedVolume(): Promise<void> {
     return this.#withStoreErrors("open", "", () => this.#mounts.check());
   }
 
   acceptVolume(): void {
-    this.#acceptedVolume = this.#mounts.volumeGeneration;
+    this.#acceptedVolumeGeneration = this.#mounts.volumeGeneration;
   }
 
   newHandle(): DirectoryStore {
@@ -87,14 +87,14 @@ export class DirectoryStore implements ObjectStore {
     openDrafts.add(draftName);
     let draft: DraftFile | null = null;
     try {
-      await this.#onVolume("write", name, () => this.#prepareDrafts());
-      draft = await DraftFile.create(this.#fs, join(this.#drafts, draftName));
+      await this.#withMountCheck("write", name, () => this.#prepareDrafts());
+      draft = await DraftFile.create(this.#fs, join(this.#draftsDirectory, draftName));
       const { path: draftPath } = draft;
       await this.#withStoreErrors("write", name, () => makePrivate(draftPath));
       for await (const chunk of content instanceof Uint8Array ? [content] : content)
         await draft.append(chunk);
       await draft.finish();
-      await this.#onVolume("write", name, () => this.#publish(draftPath, path));
+      await this.#withMountCheck("write", name, () => this.#publish(draftPath, path));
     } catch (error) {
       await draft?.abandon().catch(() => {});
       await this.#withStoreErrors("write", name, () => this.#mounts.check());
@@ -107,7 +107,7 @@ export class DirectoryStore implements ObjectStore {
   async *get(name: string): AsyncGenerator<Uint8Array> {
     const path = this.#pathOf(name);
     await using cleanup = new AsyncDisposableStack();
-    const file = await this.#onVolume("read", name, async () =>
+    const file = await this.#withMountCheck("read", name, async () =>
       cleanup.use(await open(path, "r").catch(nullIfAbsent)),
     );
     if (file === null) throw new MissingObject(this, name);
@@ -124,12 +124,12 @@ export class DirectoryStore implements ObjectStore {
   }
 
   async list(prefix: string): Promise<readonly ObjectInfo[]> {
-    return sortedByName(await this.#onVolume("list", prefix, () => this.#walk("", prefix)));
+    return sortedByName(await this.#withMountCheck("list", prefix, () => this.#walk("", prefix)));
   }
 
   async delete(name: string): Promise<void> {
     const path = this.#pathOf(name);
-    await this.#onVolume("delete", name, () => rm(path, { force: true }));
+    await this.#withMountCheck("delete", name, () => rm(path, { force: true }));
     try {
       for (let above = dirname(path); above !== this.#root; above = dirname(above)) await rmdir(above);
     } catch {
@@ -164,12 +164,12 @@ export class DirectoryStore implements ObjectStore {
   }
 
   async #prepareDrafts(): Promise<void> {
-    const created = await mkdir(this.#drafts, { recursive: true, mode: 0o700 });
-    if (created !== undefined) await this.#syncParents(this.#drafts, dirname(created));
+    const created = await mkdir(this.#draftsDirectory, { recursive: true, mode: 0o700 });
+    if (created !== undefined) await this.#syncParents(this.#draftsDirectory, dirname(created));
     if (performance.now() < this.#nextSweepMs) return;
     this.#nextSweepMs = performance.now() + SWEEP_EVERY_MS;
-    for (const name of await readdir(this.#drafts)) {
-      const path = join(this.#drafts, name);
+    for (const name of await readdir(this.#draftsDirectory)) {
+      const path = join(this.#draftsDirectory, name);
       const file = await stat(path).catch(nullIfAbsent);
       if (file === null || openDrafts.has(name)) continue;
       if (hasDeadWriter(name) || Date.now() - file.mtimeMs > DRAFT_ABANDONED_AFTER_MS)
@@ -184,11 +184,11 @@ export class DirectoryStore implements ObjectStore {
         const isNew = (await mkdir(directory, { recursive: true, mode: 0o700 })) !== undefined;
         await rename(draft, path);
         await this.#fs.syncDirectory(directory);
-        if (isNew || directory !== this.#durableDirectory) await this.#syncParents(directory, this.#root);
-        this.#durableDirectory = directory;
+        if (isNew || directory !== this.#lastSyncedDirectory) await this.#syncParents(directory, this.#root);
+        this.#lastSyncedDirectory = directory;
         return;
       } catch (error) {
-        this.#durableDirectory = "";
+        this.#lastSyncedDirectory = "";
         // Retry on ENOENT, because another process's `delete` may have removed the still empty directory.
         if (errnoOf(error) !== "ENOENT" || attempt === 3) throw error;
       }
@@ -203,10 +203,10 @@ export class DirectoryStore implements ObjectStore {
   }
 
   /** Runs `action` between two mount checks. After an unmount, the empty mount point would look like missing objects. */
-  #onVolume<T>(verb: string, name: string, action: () => Promise<T>): Promise<T> {
+  #withMountCheck<T>(verb: string, name: string, action: () => Promise<T>): Promise<T> {
     return this.#withStoreErrors(verb, name, async () => {
       await this.#mounts.check();
-      if (this.#mounts.volumeGeneration !== this.#acceptedVolume && name !== "")
+      if (this.#mounts.volumeGeneration !== this.#acceptedVolumeGeneration && name !== "")
         throw new ReplacedArchive(this);
       const result = await action();
       await this.#mounts.check();
@@ -220,7 +220,7 @@ export class DirectoryStore implements ObjectStore {
     } catch (cause) {
       if (cause instanceof RaftKvError) throw cause;
       const message = `cannot ${verb} ${join(this.location, name)}: ${describeError(cause)}`;
-      throw new RaftKvError(CODES[errnoOf(cause)] ?? "io", message, { cause });
+      throw new RaftKvError(ERROR_CODE_BY_ERRNO[errnoOf(cause)] ?? "io", message, { cause });
     }
   }
 }

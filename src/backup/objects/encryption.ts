@@ -105,7 +105,7 @@ export class ArchiveKey {
   }
 
   /** Returns whether a header names exactly these keys. */
-  isNamedIn(header: string): boolean {
+  matchesHeaderKeys(header: string): boolean {
     const named = new RegExp(`\n-> ${FINGERPRINTS_STANZA} (.*)`).exec(header)?.[1]?.split(" ") ?? [];
     return named.toSorted().join() === this.#recipients.map(fingerprintOf).toSorted().join();
   }
@@ -114,7 +114,7 @@ export class ArchiveKey {
    * Decrypts the file key in an age header. Resolves to "otherKey" if the file was encrypted for other keys, and to
    * "altered" if the header is damaged.
    */
-  async fileKeyOf(header: Uint8Array): Promise<Uint8Array | "otherKey" | "altered"> {
+  async decryptFileKey(header: Uint8Array): Promise<Uint8Array | "otherKey" | "altered"> {
     const decrypter = new (await import("age-encryption")).Decrypter();
     let isUnmatched = false;
     for (const identity of this.#identities.keys()) decrypter.addIdentity(identity);
@@ -154,17 +154,17 @@ export async function isEncrypted(reader: ChunkReader): Promise<boolean> {
  * Resolves to whether the object's encryption differs from `key`. Rejects with MissingKey if it is encrypted and `key`
  * is null.
  */
-export async function isForOtherKeys(
+export async function hasDifferentEncryptionKeys(
   key: ArchiveKey | null,
   reader: ChunkReader,
   path: string,
 ): Promise<boolean> {
   if (!(await isEncrypted(reader))) return key !== null;
-  if (key === null) throw noKey(path);
-  return !key.isNamedIn((await reader.peek(MAX_HEADER_BYTES)).toString("latin1"));
+  if (key === null) throw missingKeyError(path);
+  return !key.matchesHeaderKeys((await reader.peek(MAX_HEADER_BYTES)).toString("latin1"));
 }
 
-function noKey(path: string): MissingKey {
+function missingKeyError(path: string): MissingKey {
   return new MissingKey(`${path} is encrypted: give its key with --archive-key FILE`);
 }
 
@@ -186,12 +186,12 @@ export async function* decryptStream(
   reader: ChunkReader,
   path: string,
 ): AsyncGenerator<Uint8Array> {
-  if (key === null) throw noKey(path);
+  if (key === null) throw missingKeyError(path);
   const refuse = (): never => {
     throw new RaftKvError("corruption", `${path} is truncated or altered: it cannot be decrypted`);
   };
   const lastLine = /\n--- .*\n/.exec((await reader.peek(MAX_HEADER_BYTES)).toString("latin1")) ?? refuse();
-  const fileKey = await key.fileKeyOf(await reader.read(lastLine.index + lastLine[0].length));
+  const fileKey = await key.decryptFileKey(await reader.read(lastLine.index + lastLine[0].length));
   if (fileKey === "altered") return refuse();
   if (fileKey === "otherKey") {
     const message = `the key in ${key.file} does not open ${path}: it was encrypted with another key`;

@@ -17,7 +17,7 @@ import {
   encryptStream,
   isEncrypted,
   type ArchiveKey,
-  isForOtherKeys,
+  hasDifferentEncryptionKeys,
   MissingKey,
 } from "./encryption.ts";
 import type { ObjectContent, ObjectStore, ObjectInfo } from "./object-store.ts";
@@ -27,14 +27,14 @@ const FRAME_HEAD_BYTES = 8;
 const SIGNATURE = "RKVO";
 const VERSION = 1;
 const MAX_HEAD_BYTES = 2048;
-const LENGTHS_BYTES = 8;
-const BLOCK_HEAD_BYTES = FRAME_HEAD_BYTES + LENGTHS_BYTES + 32;
+const LENGTH_FIELDS_BYTES = 8;
+const BLOCK_HEAD_BYTES = FRAME_HEAD_BYTES + LENGTH_FIELDS_BYTES + 32;
 const BLOCK_BYTES = 1024 * 1024;
 const ZSTD_OPTIONS = { level: 1 };
 /** Blocks up to this size are compressed synchronously, because a handoff to another thread would cost more. */
 const SMALL_BLOCK_BYTES = 64 * 1024;
 /** How many upload sizes are remembered: far more than an agent uploads between two listings. */
-const REMEMBERED_UPLOADS = 10_000;
+const MAX_REMEMBERED_UPLOAD_SIZES = 10_000;
 
 /**
  * Puts objects into their envelopes, and takes them out. `get` yields only checked bytes, but an object is known to be whole only
@@ -88,7 +88,7 @@ export class EnvelopeStore implements ObjectStore {
   async hasOtherKeys(name: string): Promise<boolean> {
     try {
       await using stored = new ChunkReader(this.#store.get(name));
-      return await isForOtherKeys(this.#key, stored, `${this.location}/${name}`);
+      return await hasDifferentEncryptionKeys(this.#key, stored, `${this.location}/${name}`);
     } catch (error) {
       if (error instanceof MissingKey || !(error instanceof RaftKvError)) throw error;
       return false;
@@ -110,7 +110,7 @@ export class EnvelopeStore implements ObjectStore {
       yield chunk;
     }
     const sizes = this.#uploadedSizes.set(name, size);
-    if (sizes.size > REMEMBERED_UPLOADS) sizes.delete(sizes.keys().next().value ?? "");
+    if (sizes.size > MAX_REMEMBERED_UPLOAD_SIZES) sizes.delete(sizes.keys().next().value ?? "");
   }
 }
 
@@ -161,7 +161,7 @@ async function* unpackEnvelope(
   let checksum = checksumOf(start, head);
   for (let isFirst = true; ; isFirst = false) {
     const blockHead = await take(BLOCK_HEAD_BYTES);
-    const lengths = blockHead.subarray(FRAME_HEAD_BYTES, FRAME_HEAD_BYTES + LENGTHS_BYTES);
+    const lengths = blockHead.subarray(FRAME_HEAD_BYTES, FRAME_HEAD_BYTES + LENGTH_FIELDS_BYTES);
     if (lengths.readUInt32LE(0) > 2 * BLOCK_BYTES)
       throw damage("is altered: a block has an impossible length");
     const frame = await take(lengths.readUInt32LE(0));

@@ -9,15 +9,15 @@ export class MountGuard {
   /** A generation counter, incremented whenever the path may have come to refer to another directory. */
   volumeGeneration = 0;
   readonly #directory: string;
-  readonly #table: MountTable;
+  readonly #readMountTable: MountTable;
   #mountPoints: readonly string[] = [];
   /** The device and inode of the directory. While they stay the same, the mount table is not read again. */
-  #identity = "";
-  #hasExisted = false;
+  #deviceAndInode = "";
+  #existedAtLastCheck = false;
 
   constructor(directory: string, table: MountTable = systemMounts) {
     this.#directory = directory;
-    this.#table = table;
+    this.#readMountTable = table;
   }
 
   /** Rejects if a volume that contained the directory at an earlier check is no longer mounted. */
@@ -25,30 +25,32 @@ export class MountGuard {
     // The dot makes an automounter mount an idle volume again.
     const found = await stat(`${this.#directory}/.`).catch(() => null);
     const identity = `${found?.dev} ${found?.ino}`;
-    if (found !== null && identity === this.#identity) return;
-    const path = await nearestExisting(this.#directory);
-    const mounted = await this.#table(path);
-    const lost = this.#mountPoints.find((point) => count(mounted, point) < count(this.#mountPoints, point));
+    if (found !== null && identity === this.#deviceAndInode) return;
+    const path = await nearestExistingAncestor(this.#directory);
+    const mounted = await this.#readMountTable(path);
+    const lost = this.#mountPoints.find(
+      (point) => countMountsAt(mounted, point) < countMountsAt(this.#mountPoints, point),
+    );
     if (lost !== undefined) this.volumeGeneration += 1;
     if (lost !== undefined) throw new Error(`the volume at ${lost} is no longer mounted: mount it again`);
     const points = mounted.filter((point) => `${path}/`.startsWith(`${point}/`));
-    const isOtherDirectory = found !== null && this.#hasExisted;
+    const isOtherDirectory = found !== null && this.#existedAtLastCheck;
     const hasChanged =
-      isOtherDirectory || (this.#identity !== "" && points.length > this.#mountPoints.length);
+      isOtherDirectory || (this.#deviceAndInode !== "" && points.length > this.#mountPoints.length);
     // Do not count the change twice if a concurrent call has already recorded the new directory.
-    if (hasChanged && (found === null || identity !== this.#identity)) this.volumeGeneration += 1;
-    this.#hasExisted = found !== null;
+    if (hasChanged && (found === null || identity !== this.#deviceAndInode)) this.volumeGeneration += 1;
+    this.#existedAtLastCheck = found !== null;
     if (points.length >= this.#mountPoints.length) this.#mountPoints = points;
-    this.#identity = identity;
+    this.#deviceAndInode = identity;
   }
 }
 
-function count(points: readonly string[], point: string): number {
+function countMountsAt(points: readonly string[], point: string): number {
   return points.filter((each) => each === point).length;
 }
 
-function nearestExisting(path: string): Promise<string> {
-  return realpath(path).catch(() => (path === dirname(path) ? path : nearestExisting(dirname(path))));
+function nearestExistingAncestor(path: string): Promise<string> {
+  return realpath(path).catch(() => (path === dirname(path) ? path : nearestExistingAncestor(dirname(path))));
 }
 
 /** Resolves to the system's mount points. Without /proc it compares device ids, which misses bind mounts within one device. */

@@ -37,6 +37,6 @@ export async function openObjectStore(
     throw new RaftKvError("failedPrecondition", `${location} is not an archive: ${cause}`);
   }
   const directory = new DirectoryStore(fs, location);
-  await directory.noteVolume();
+  await directory.recordMountedVolume();
   return new EnvelopeStore(directory, key);
 }

@@ -26,7 +26,7 @@ const TARGET_PAGE_BYTES = 2 * 1024 * 1024;
  */
 export const MAX_PAGE_BYTES: number = 2 * TARGET_PAGE_BYTES;
 /** The estimated memory of a key-value pair beyond its bytes. This also exceeds its overhead in a message. */
-const OVERHEAD_BYTES = 256;
+const KEY_VALUE_OVERHEAD_BYTES = 256;
 /** The factor by which the key limit may grow from one page to the next. It is also the key limit of the first page. */
 const PAGE_GROWTH_FACTOR = 8;
 
@@ -44,7 +44,7 @@ export class ClusterHistorySource implements HistorySource {
     this.#history = history;
   }
 
-  async moment(query: RevisionTimeQuery): Promise<RevisionTime> {
+  async lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTime> {
     try {
       return await this.#history.moment(query);
     } catch (error) {
@@ -90,13 +90,13 @@ export class ClusterHistorySource implements HistorySource {
         revision = Number(response.header.revision);
         query.onRevision?.(revision);
       }
-      const keys = response.kvs.map(storedKeyOf);
+      const keys = response.kvs.map(toStoredKey);
       yield keys;
       const last = keys.at(-1);
       if (last === undefined || !response.more) return;
       start = `${last.key}\0`;
       left -= keys.length;
-      const bytes = keys.reduce((sum, key) => sum + bytesOf(key), 0);
+      const bytes = keys.reduce((sum, key) => sum + estimateKeyValueBytes(key), 0);
       const fitting = Math.floor((keys.length * TARGET_PAGE_BYTES) / bytes);
       pageKeys = Math.max(1, Math.min(fitting, pageKeys * PAGE_GROWTH_FACTOR));
       countGarbage(bytes);
@@ -112,7 +112,10 @@ export class ClusterHistorySource implements HistorySource {
       yield page;
       ({ cursor } = page);
       countGarbage(
-        page.changes.reduce((sum, change) => sum + bytesOf(change) + (change.previous?.value.length ?? 0), 0),
+        page.changes.reduce(
+          (sum, change) => sum + estimateKeyValueBytes(change) + (change.previous?.value.length ?? 0),
+          0,
+        ),
       );
     } while (cursor !== "");
   }
@@ -124,15 +127,15 @@ export class ClusterHistorySource implements HistorySource {
   }
 }
 
-function bytesOf({ key, value }: Pick<StoredKey, "key" | "value">): number {
-  return key.length + value.length + OVERHEAD_BYTES;
+function estimateKeyValueBytes({ key, value }: Pick<StoredKey, "key" | "value">): number {
+  return key.length + value.length + KEY_VALUE_OVERHEAD_BYTES;
 }
 
 export function keyBytes(key: ByteString): Buffer {
   return Buffer.from(key, "latin1");
 }
 
-export function storedKeyOf({ key, value, lease, mod_revision }: EtcdKeyValue): StoredKey {
+export function toStoredKey({ key, value, lease, mod_revision }: EtcdKeyValue): StoredKey {
   return {
     key: key.toString("latin1"),
     value: value.toString("latin1"),

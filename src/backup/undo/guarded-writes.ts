@@ -2,7 +2,7 @@
 import type { EtcdClient } from "../../cli-client/etcd-client.ts";
 import { MAX_OPERATIONS } from "../../engine/kv/commands/admission.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { keyBytes, mayBeTooLarge, storedKeyOf } from "./cluster-history-source.ts";
+import { keyBytes, mayBeTooLarge, toStoredKey } from "./cluster-history-source.ts";
 import type { StoredKey } from "./history-source.ts";
 import type { UndoStep } from "./undo-step.ts";
 
@@ -10,7 +10,7 @@ import type { UndoStep } from "./undo-step.ts";
 const MAX_TRANSACTION_BYTES = 1024 * 1024;
 
 /** Splits the planned key writes into groups that each fit into one transaction at the default limits. */
-export function transactionsOf(steps: readonly UndoStep[]): readonly (readonly UndoStep[])[] {
+export function splitIntoTransactions(steps: readonly UndoStep[]): readonly (readonly UndoStep[])[] {
   const groups: UndoStep[][] = [];
   let bytes = 0;
   for (const step of steps) {
@@ -27,7 +27,7 @@ export function transactionsOf(steps: readonly UndoStep[]): readonly (readonly U
   return groups;
 }
 
-export function halvesOf<T>(items: readonly T[]): readonly [readonly T[], readonly T[]] {
+export function splitInHalf<T>(items: readonly T[]): readonly [readonly T[], readonly T[]] {
   return [items.slice(0, items.length >> 1), items.slice(items.length >> 1)];
 }
 
@@ -35,12 +35,16 @@ export function halvesOf<T>(items: readonly T[]): readonly [readonly T[], readon
  * Writes the keys in one transaction, and resolves to its revision. Resolves to null without writing if any key's mod
  * revision has changed.
  */
-export async function writeGuarded(
+export async function writeIfUnmodified(
   etcd: Pick<EtcdClient, "call">,
   steps: readonly UndoStep[],
 ): Promise<Revision | null> {
   const { succeeded, header } = await etcd.call("KV/Txn", {
-    compare: steps.map(({ key, guard }) => ({ key: keyBytes(key), target: "MOD", mod_revision: guard })),
+    compare: steps.map(({ key, expectedModRevision }) => ({
+      key: keyBytes(key),
+      target: "MOD",
+      mod_revision: expectedModRevision,
+    })),
     success: steps.map(({ key, value, lease }) =>
       value === null
         ? { request_delete_range: { key: keyBytes(key) } }
@@ -64,11 +68,11 @@ export async function mapCurrentKeys<T>(
     const { responses } = await etcd.call("KV/Txn", { success });
     return steps.map((step, at) => {
       const found = responses[at]?.response_range?.kvs[0];
-      return judge(step, found === undefined ? null : storedKeyOf(found));
+      return judge(step, found === undefined ? null : toStoredKey(found));
     });
   } catch (error) {
     if (!mayBeTooLarge(error) || steps.length === 1) throw error;
-    const [first, second] = halvesOf(steps);
+    const [first, second] = splitInHalf(steps);
     return [...(await mapCurrentKeys(etcd, first, judge)), ...(await mapCurrentKeys(etcd, second, judge))];
   }
 }

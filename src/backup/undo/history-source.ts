@@ -11,7 +11,7 @@ import type {
 import { STAMP_TOLERANCE_MS } from "../../engine/kv/history/time-search.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
-import { formatZonedTime, localZone, type PastPoint } from "./past-point.ts";
+import { formatZonedTime, localZone, type RevisionOrTime } from "./past-point.ts";
 
 export interface StoredKey {
   readonly key: ByteString;
@@ -39,7 +39,7 @@ export type ChangeBatch = Pick<ChangesPage, "changes" | "isPartial">;
 /** Read access to past revisions. All methods reject with RaftKvError. */
 export interface HistorySource {
   readonly kind: "cluster" | "archive";
-  moment(query: RevisionTimeQuery): Promise<RevisionTime>;
+  lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTime>;
   /** Yields keys in their order, all of one revision. */
   keys(query: KeysQuery): AsyncIterable<readonly StoredKey[]>;
   /** Yields changes, the oldest first. */
@@ -61,7 +61,7 @@ export interface ResolvedPoint {
 export const USE_ARCHIVE_HINT = "--from ARCHIVE reads older revisions from a continuous backup";
 
 export async function newestRevision(past: HistorySource): Promise<Revision> {
-  return (await past.moment({ revision: Number.MAX_SAFE_INTEGER })).revision;
+  return (await past.lookUpRevisionTime({ revision: Number.MAX_SAFE_INTEGER })).revision;
 }
 
 /**
@@ -70,44 +70,44 @@ export async function newestRevision(past: HistorySource): Promise<Revision> {
  */
 export async function revisionBeforePoint(
   past: HistorySource,
-  since: PastPoint | null,
+  since: RevisionOrTime | null,
 ): Promise<RevisionTime> {
-  if (since?.kind !== "time") return past.moment({ revision: since?.revision ?? 1 });
-  const moment = await unambiguousMoment(past, since, since.timeMs - 1);
+  if (since?.kind !== "time") return past.lookUpRevisionTime({ revision: since?.revision ?? 1 });
+  const moment = await unambiguousRevisionAtTime(past, since, since.timeMs - 1);
   if (moment.outcome !== "unknown") return moment;
   // The requested time is before the first revision with a timestamp, as after a restore with --bump-revision. If older
   // revisions were compacted, some requested changes may be gone.
-  const oldest = await past.moment({ revision: 1 });
+  const oldest = await past.lookUpRevisionTime({ revision: 1 });
   return oldest.outcome === "compacted" ? oldest : moment;
 }
 
 /** Resolves to the revision at `timeMs`. Rejects, naming the candidates, if a wrong clock makes the time ambiguous. */
-async function unambiguousMoment(
+async function unambiguousRevisionAtTime(
   past: HistorySource,
-  asked: Extract<PastPoint, { kind: "time" }>,
+  asked: Extract<RevisionOrTime, { kind: "time" }>,
   timeMs: number,
   callerMs?: number,
 ): Promise<RevisionTime> {
-  const moment = await past.moment({ timeMs });
+  const moment = await past.lookUpRevisionTime({ timeMs });
   const nowMs = callerMs ?? Date.now();
   const { outcome, revision, lastCandidate = revision, clockMs } = moment;
   const text = (ms: number): string => formatZonedTime(ms, asked.zone);
   if (clockMs !== undefined && Math.abs(clockMs - nowMs) > STAMP_TOLERANCE_MS) {
     const why = `the cluster has the time ${text(clockMs)}, but this machine has ${text(nowMs)}`;
-    const oldest = await past.moment({ revision: 1 });
-    throw ambiguousTime(text(asked.timeMs), oldest.revision, await newestRevision(past), why);
+    const oldest = await past.lookUpRevisionTime({ revision: 1 });
+    throw ambiguousTimeError(text(asked.timeMs), oldest.revision, await newestRevision(past), why);
   }
-  if (outcome === "ambiguous") throw ambiguousTime(text(asked.timeMs), revision, lastCandidate);
+  if (outcome === "ambiguous") throw ambiguousTimeError(text(asked.timeMs), revision, lastCandidate);
   if (outcome === "found" && past.kind === "cluster" && clockMs === undefined) {
     // Members of release 0.3 do not detect timestamps in the future, so check the next revision here.
-    const next = await past.moment({ revision: revision + 1 });
+    const next = await past.lookUpRevisionTime({ revision: revision + 1 });
     if (next.timeMs > nowMs + STAMP_TOLERANCE_MS)
-      throw ambiguousTime(text(asked.timeMs), revision, await newestRevision(past));
+      throw ambiguousTimeError(text(asked.timeMs), revision, await newestRevision(past));
   }
   return moment;
 }
 
-export function ambiguousTime(
+export function ambiguousTimeError(
   asked: string,
   first: Revision,
   last: Revision,
@@ -125,14 +125,14 @@ export function ambiguousTime(
  */
 export async function resolvePastPoint(
   past: HistorySource,
-  point: PastPoint,
+  point: RevisionOrTime,
   callerMs?: number,
 ): Promise<ResolvedPoint> {
   const zone = point.kind === "time" ? point.zone : localZone();
   const askedMs = point.kind === "time" ? point.timeMs : null;
   const moment = await (point.kind === "time"
-    ? unambiguousMoment(past, point, point.timeMs, callerMs)
-    : past.moment({ revision: point.revision }));
+    ? unambiguousRevisionAtTime(past, point, point.timeMs, callerMs)
+    : past.lookUpRevisionTime({ revision: point.revision }));
   const nowMs = callerMs ?? Date.now();
   const found = { revision: moment.revision, timeMs: moment.timeMs || null, askedMs, zone };
   const asked = point.kind === "time" ? formatZonedTime(point.timeMs, zone) : `revision ${point.revision}`;
@@ -147,7 +147,7 @@ export async function resolvePastPoint(
       // The requested time has passed on this machine, so the leader's clock is merely behind. Use the newest revision.
       if (askedMs !== null && askedMs <= nowMs) return found;
       throw preconditionError(
-        `${asked} is in the future: the newest is ${nearest}${futureAdvice(point, nowMs)}`,
+        `${asked} is in the future: the newest is ${nearest}${futureTimeHint(point, nowMs)}`,
       );
     case "compacted":
       throw preconditionError(
@@ -174,7 +174,7 @@ export function revisionText({ revision, timeMs, zone }: Omit<ResolvedPoint, "as
 
 const YEAR_MS = 365 * 86_400_000;
 
-function futureAdvice(point: PastPoint, nowMs: number): string {
+function futureTimeHint(point: RevisionOrTime, nowMs: number): string {
   if (point.kind === "time")
     return '. A time without a day is of today; write "yesterday 14:05" for the day before';
   const isLikeTime = Math.abs(nowMs - 1000 * point.revision) < YEAR_MS;

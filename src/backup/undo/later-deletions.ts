@@ -26,8 +26,8 @@ export class LaterDeletions {
    * Adds a key that the undo will recreate to the range that is checked for deletions. Call it for all steps before the
    * first `catchUp`.
    */
-  trackKeyOf({ key, guard }: UndoStep): void {
-    if (guard !== 0) return;
+  trackKeyOf({ key, expectedModRevision }: UndoStep): void {
+    if (expectedModRevision !== 0) return;
     const after = `${key}\0`;
     const { start, end } = this.#range ?? { start: key, end: after };
     this.#range = { start: key < start ? key : start, end: end !== null && end < after ? after : end };
@@ -56,7 +56,7 @@ export class LaterDeletions {
         if (!isCompacted(error)) throw error;
         firstRevision = Math.max(
           firstRevision + 1,
-          (await past.moment({ revision: firstRevision })).revision,
+          (await past.lookUpRevisionTime({ revision: firstRevision })).revision,
         );
       }
     }

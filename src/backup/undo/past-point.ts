@@ -4,12 +4,12 @@ import { RaftKvError } from "../../base/errors.ts";
 import { MAX_TIME_MS } from "../../base/time.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 
-export type PastPoint =
+export type RevisionOrTime =
   | { readonly kind: "revision"; readonly revision: Revision }
   /** `zone` is the one in which the text was read: a name such as "Europe/Berlin", or an offset. */
   | { readonly kind: "time"; readonly timeMs: number; readonly zone: string };
 
-export const PAST_POINT_FORMS =
+export const REVISION_OR_TIME_SYNTAX =
   'a revision, or a time such as 14:05, "yesterday 14:05", "10m ago" or 2026-03-01T14:05:00Z';
 
 const UNITS: readonly (readonly [names: RegExp, milliseconds: number])[] = [
@@ -23,10 +23,13 @@ const UNITS: readonly (readonly [names: RegExp, milliseconds: number])[] = [
 
 const DURATION_PART = /(\d+(?:\.\d+)?|\ban? ) *([a-z]+)(?:,? and |,? *)/g;
 
-const DAY = String.raw`(?<day>\d{4}-\d\d-\d\d|today|yesterday)`;
-const CLOCK = String.raw`(?<hour>\d\d?)(?::(?<minute>\d\d)(?::(?<second>\d\d)(?:[.,](?<fraction>\d+))?)?)? ?(?<half>[ap]m\b)?`;
-const ZONE = String.raw`(?<zone>z|utc|gmt|[+-]\d\d(?::?\d\d)?|[a-z_]+(?:/[\w+-]+)+)`;
-const CALENDAR_TIME = new RegExp(`^${DAY}?(?:(?:^|t| at | )${CLOCK})? ?${ZONE}?$`, "i");
+const DAY_PATTERN = String.raw`(?<day>\d{4}-\d\d-\d\d|today|yesterday)`;
+const TIME_OF_DAY_PATTERN = String.raw`(?<hour>\d\d?)(?::(?<minute>\d\d)(?::(?<second>\d\d)(?:[.,](?<fraction>\d+))?)?)? ?(?<half>[ap]m\b)?`;
+const ZONE_PATTERN = String.raw`(?<zone>z|utc|gmt|[+-]\d\d(?::?\d\d)?|[a-z_]+(?:/[\w+-]+)+)`;
+const CALENDAR_TIME = new RegExp(
+  `^${DAY_PATTERN}?(?:(?:^|t| at | )${TIME_OF_DAY_PATTERN})? ?${ZONE_PATTERN}?$`,
+  "i",
+);
 
 /** A value of TZ in the form of POSIX, without daylight saving time. Its offset counts westwards. */
 const POSIX_ZONE = /^(?:[a-z]{3,}|<[\w+-]{3,}>)([+-]?)(\d\d?)(?::(\d\d)(?::00)?)?$/i;
@@ -36,11 +39,11 @@ const POSIX_ZONE = /^(?:[a-z]{3,}|<[\w+-]{3,}>)([+-]?)(\d\d?)(?::(\d\d)(?::00)?)
  * includes its offset.
  */
 export function localZone(): string {
-  return zoneOf(process.env["TZ"]) ?? "UTC";
+  return parseTzVariable(process.env["TZ"]) ?? "UTC";
 }
 
 /** Returns the time zone for a value of TZ; null for an unknown value, which the runtime would silently treat as UTC. */
-export function zoneOf(tz: string | undefined): string | null {
+export function parseTzVariable(tz: string | undefined): string | null {
   if (tz === undefined) return Temporal.Now.timeZoneId();
   let name = tz.replace(/^:/, "") || "UTC";
   if (name.startsWith("/") && existsSync(name)) name = realpathSync(name);
@@ -61,7 +64,11 @@ export function zoneOf(tz: string | undefined): string | null {
  * and the day to today. Throws RaftKvError for a local time that daylight saving repeats or skips, and for a time
  * without a zone if `zone` is null.
  */
-export function parsePastPoint(typed: string, nowMs: number, zone: string | null): PastPoint | null {
+export function parseRevisionOrTime(
+  typed: string,
+  nowMs: number,
+  zone: string | null,
+): RevisionOrTime | null {
   const text = typed.trim().replaceAll(/\s+/g, " ");
   if (/^\d+$/.test(text)) {
     const revision = Number(text);
@@ -69,19 +76,19 @@ export function parsePastPoint(typed: string, nowMs: number, zone: string | null
   }
   const timeMs = /^@\d+(\.\d+)?$/.test(text)
     ? Math.round(Number(text.slice(1)) * 1000)
-    : nowMs - ageMs(text.toLowerCase());
-  if (Number.isNaN(timeMs)) return calendarTime(text, nowMs, zone);
+    : nowMs - parseAgeMs(text.toLowerCase());
+  if (Number.isNaN(timeMs)) return parseCalendarTime(text, nowMs, zone);
   return Math.abs(timeMs) <= MAX_TIME_MS ? { kind: "time", timeMs, zone: zone ?? "UTC" } : null;
 }
 
-/** Returns RFC 3339 with milliseconds and the offset of the zone. parsePastPoint reads it as the same time. */
+/** Returns RFC 3339 with milliseconds and the offset of the zone. parseRevisionOrTime reads it as the same time. */
 export function formatZonedTime(timeMs: number, zone: string): string {
   const time = Temporal.Instant.fromEpochMilliseconds(timeMs);
   return time.toString({ timeZone: zone, fractionalSecondDigits: 3 });
 }
 
 /** Returns the milliseconds of "10m ago", "2 hours ago", "-1h30m" or "1h"; NaN for any other text. */
-function ageMs(text: string): number {
+function parseAgeMs(text: string): number {
   if (text === "now") return 0;
   const duration = text.replace(/^(now ?)?- ?| ago$/, "");
   if (duration === "" || duration.replaceAll(DURATION_PART, "") !== "") return NaN;
@@ -92,7 +99,7 @@ function ageMs(text: string): number {
   return Math.round(parts.reduce((sum, part) => sum + part, 0));
 }
 
-function calendarTime(text: string, nowMs: number, defaultZone: string | null): PastPoint | null {
+function parseCalendarTime(text: string, nowMs: number, defaultZone: string | null): RevisionOrTime | null {
   const fields = CALENDAR_TIME.exec(text)?.groups ?? {};
   const { day, hour, minute, half, zone: named = defaultZone } = fields;
   if (hour === undefined ? day === undefined : minute === undefined && half === undefined) return null;

@@ -3,7 +3,7 @@ import type { ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";
-import { firstHead, KeyCursor } from "../key-order.ts";
+import { peekLowerKey, KeyCursor } from "../key-order.ts";
 import { USE_ARCHIVE_HINT, type HistorySource, type StoredKey } from "./history-source.ts";
 
 export interface UndoStep {
@@ -12,7 +12,7 @@ export interface UndoStep {
   readonly value: ByteString | null;
   readonly lease: LeaseId;
   /** The mod revision that the key must still have for the step to apply; 0 if the key must be absent. */
-  readonly guard: Revision;
+  readonly expectedModRevision: Revision;
 }
 
 const MAX_BATCH_KEYS = 4096;
@@ -55,13 +55,13 @@ export async function* stepsToRevert(
       key,
       value: previous?.value ?? null,
       lease: previous?.lease ?? NO_LEASE,
-      guard: isDeletion ? 0 : revision,
+      expectedModRevision: isDeletion ? 0 : revision,
     }));
   }
 }
 
 /** Yields the puts and deletes that turn the current keys into the wanted keys. Both inputs must be sorted by key. */
-export async function* stepsBetween(
+export async function* diffKeysIntoUndoSteps(
   presentKeys: AsyncIterable<readonly StoredKey[]>,
   wantedKeys: AsyncIterable<readonly StoredKey[]>,
 ): AsyncGenerator<readonly UndoStep[]> {
@@ -71,14 +71,14 @@ export async function* stepsBetween(
   for (;;) {
     if (present.needsPage) await present.load();
     if (wanted.needsPage) await wanted.load();
-    const key = firstHead(present, wanted)?.key;
+    const key = peekLowerKey(present, wanted)?.key;
     if (key === undefined) break;
     const [now, then] = [present.take(key), wanted.take(key)];
     const step = {
       key,
       value: then?.value ?? null,
       lease: then?.lease ?? NO_LEASE,
-      guard: now?.modRevision ?? 0,
+      expectedModRevision: now?.modRevision ?? 0,
     };
     if (!isStepAlreadyApplied(step, now)) {
       steps.push(step);

@@ -19,7 +19,7 @@ export const SKIP_REASONS = [
 ] as const satisfies readonly KeyOutcome[];
 
 /** The maximum number of keys listed per outcome. Further keys are only counted. */
-const MAX_LISTED = 10_000;
+const MAX_LISTED_KEYS = 10_000;
 const MAX_SAMPLES = 20;
 
 /** Counts the keys of a planned or applied undo by outcome, and keeps the first keys for the report. */
@@ -32,7 +32,7 @@ export class UndoTally {
     leaseEnded: 0,
     tooLarge: 0,
   };
-  readonly leftAlone: Readonly<Record<(typeof SKIP_REASONS)[number], ByteString[]>> = {
+  readonly skippedKeys: Readonly<Record<(typeof SKIP_REASONS)[number], ByteString[]>> = {
     changedAgain: [],
     tooLarge: [],
     leaseEnded: [],
@@ -50,11 +50,11 @@ export class UndoTally {
     return Object.values(this.counts).reduce((sum, count) => sum + count);
   }
 
-  add(step: UndoStep, fate: KeyOutcome): void {
-    this.counts[fate] += 1;
-    if (fate === "unchanged") return;
-    if (fate !== "put" && fate !== "delete") {
-      if (this.counts[fate] <= MAX_LISTED) this.leftAlone[fate].push(step.key);
+  add(step: UndoStep, outcome: KeyOutcome): void {
+    this.counts[outcome] += 1;
+    if (outcome === "unchanged") return;
+    if (outcome !== "put" && outcome !== "delete") {
+      if (this.counts[outcome] <= MAX_LISTED_KEYS) this.skippedKeys[outcome].push(step.key);
       return;
     }
     if (this.samples.length < MAX_SAMPLES) this.samples.push(step);

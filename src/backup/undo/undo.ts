@@ -16,10 +16,10 @@ import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";
 import type { BatchFile } from "../batch-file.ts";
 import { mayBeTooLarge } from "./cluster-history-source.ts";
-import { halvesOf, mapCurrentKeys, transactionsOf, writeGuarded } from "./guarded-writes.ts";
+import { splitInHalf, mapCurrentKeys, splitIntoTransactions, writeIfUnmodified } from "./guarded-writes.ts";
 import { LaterDeletions } from "./later-deletions.ts";
 import { newestRevision, type HistorySource, type StoredKey } from "./history-source.ts";
-import { isStepAlreadyApplied, stepsToRevert, stepsBetween, type UndoStep } from "./undo-step.ts";
+import { isStepAlreadyApplied, stepsToRevert, diffKeysIntoUndoSteps, type UndoStep } from "./undo-step.ts";
 import { UndoTally, type KeyOutcome } from "./undo-tally.ts";
 
 export interface UndoGoal {
@@ -57,14 +57,14 @@ export class UndoOperation {
   /** The revisions that `apply` has written. */
   readonly revisions = new Set<Revision>();
   /** Whether a transaction's response was lost. `revisions` may then be incomplete. */
-  hasLostAnswer = false;
+  hasUnknownOutcome = false;
   /** Whether the user may read only a part of the range. */
-  isPartial = false;
+  hasUnreadableKeys = false;
   /** The cluster's revision before the first write. */
   revisionBefore: Revision = 0;
   readonly #context: UndoContext;
   readonly #deletions: LaterDeletions;
-  readonly #leases = new Map<LeaseId, Promise<boolean>>();
+  readonly #leaseLivenessCache = new Map<LeaseId, Promise<boolean>>();
 
   private constructor(context: UndoContext, since: Revision) {
     this.#context = context;
@@ -78,15 +78,17 @@ export class UndoOperation {
     const undo = new UndoOperation(context, since);
     await undo.#storePlan(
       kind === "to"
-        ? stepsBetween(cluster.keys({ range, revision: since }), source.keys({ range, revision }))
-        : stepsToRevert(source, range, revision, () => (undo.isPartial = true)),
+        ? diffKeysIntoUndoSteps(cluster.keys({ range, revision: since }), source.keys({ range, revision }))
+        : stepsToRevert(source, range, revision, () => (undo.hasUnreadableKeys = true)),
     );
     if (source !== cluster && kind === "revision") await undo.#deletions.catchUp(source);
     await undo.#deletions.catchUp(cluster);
     await undo.#forEachTransactionGroup(async (round) => {
       // With --to, the plan was just computed from the current keys, so the keys need not be read again.
-      const fates = await Promise.all(round.map((steps) => undo.#outcomesOf(steps, kind === "revision")));
-      for (const [step, fate] of fates.flat()) undo.planned.add(step, fate);
+      const outcomes = await Promise.all(
+        round.map((steps) => undo.#decideKeyOutcomes(steps, kind === "revision")),
+      );
+      for (const [step, outcome] of outcomes.flat()) undo.planned.add(step, outcome);
       context.onProgress("checking", undo.planned.total);
     });
     return undo;
@@ -108,7 +110,7 @@ export class UndoOperation {
   async #storePlan(batches: AsyncIterable<readonly UndoStep[]>): Promise<void> {
     let count = 0;
     for await (const steps of batches) {
-      this.#checkSignal();
+      this.#throwIfInterrupted();
       for (const step of steps) this.#deletions.trackKeyOf(step);
       await this.#context.file.append(steps);
       this.#context.onProgress("reading", (count += steps.length));
@@ -121,13 +123,13 @@ export class UndoOperation {
   ): Promise<void> {
     let waiting: readonly (readonly UndoStep[])[] = [];
     const next = async (): Promise<void> => {
-      this.#checkSignal();
+      this.#throwIfInterrupted();
       await handle(waiting.slice(0, MAX_IN_FLIGHT));
       waiting = waiting.slice(MAX_IN_FLIGHT);
     };
     for await (const steps of this.#context.file.batches()) {
       // The last pending transaction may not be full, so fill it up with the new writes.
-      waiting = [...waiting.slice(0, -1), ...transactionsOf([...(waiting.at(-1) ?? []), ...steps])];
+      waiting = [...waiting.slice(0, -1), ...splitIntoTransactions([...(waiting.at(-1) ?? []), ...steps])];
       while (waiting.length > MAX_IN_FLIGHT) await next();
     }
     if (waiting.length > 0) await next();
@@ -141,16 +143,16 @@ export class UndoOperation {
     const { etcd, cluster } = this.#context;
     let [steps, failures, refusals, isDoubtful] = [all, 0, 0, false];
     for (let mustRead = isStale; ; mustRead = true) {
-      const fates = await this.#withRetries(() => this.#outcomesOf(steps, mustRead));
-      for (const [step, fate] of fates) {
-        if (fate === writeKindOf(step)) continue;
-        this.applied.add(step, fate === "unchanged" && isDoubtful ? writeKindOf(step) : fate);
+      const outcomes = await this.#withRetries(() => this.#decideKeyOutcomes(steps, mustRead));
+      for (const [step, outcome] of outcomes) {
+        if (outcome === writeKindOf(step)) continue;
+        this.applied.add(step, outcome === "unchanged" && isDoubtful ? writeKindOf(step) : outcome);
       }
-      steps = fates.filter(([step, fate]) => fate === writeKindOf(step)).map(([step]) => step);
+      steps = outcomes.filter(([step, outcome]) => outcome === writeKindOf(step)).map(([step]) => step);
       const [first, second] = steps;
       if (first === undefined) return;
       try {
-        const revision = await writeGuarded(etcd, steps);
+        const revision = await writeIfUnmodified(etcd, steps);
         if (revision === null) continue;
         this.revisions.add(revision);
         for (const step of steps) this.applied.add(step, writeKindOf(step));
@@ -159,18 +161,18 @@ export class UndoOperation {
         if (!(error instanceof RaftKvError)) throw error;
         if (mayBeTooLarge(error) && second !== undefined) {
           // Split the transaction, because the cluster has lower limits than the defaults.
-          for (const half of halvesOf(steps)) await this.#write(half, mustRead);
+          for (const half of splitInHalf(steps)) await this.#write(half, mustRead);
           return;
         }
         if (hasErrorName(error, "resultTooLarge", "messageTooLarge"))
           return this.applied.add(first, "tooLarge");
         if (hasErrorName(error, "leaseNotFound")) {
-          for (const { lease } of steps) this.#leases.delete(lease);
+          for (const { lease } of steps) this.#leaseLivenessCache.delete(lease);
           // Each "lease not found" error rules out at least one key, so there are at most as many retries as keys.
           if ((refusals += 1) <= all.length) continue;
         }
-        if (error.code === "unknownOutcome") isDoubtful = this.hasLostAnswer = true;
-        await this.#pauseAfter(error, (failures += 1));
+        if (error.code === "unknownOutcome") isDoubtful = this.hasUnknownOutcome = true;
+        await this.#backOffOrRethrow(error, (failures += 1));
         // The write may have taken effect, and a client may have deleted its keys again.
         await this.#withRetries(() => this.#deletions.catchUp(cluster));
       }
@@ -181,40 +183,41 @@ export class UndoOperation {
    * Resolves to what the undo should do with each key. Without `mustRead`, the keys are assumed unchanged since
    * planning, unless one was deleted since.
    */
-  async #outcomesOf(
+  async #decideKeyOutcomes(
     steps: readonly UndoStep[],
     mustRead: boolean,
   ): Promise<readonly (readonly [UndoStep, KeyOutcome])[]> {
-    const isDeleted = ({ key, guard }: UndoStep): boolean => guard === 0 && this.#deletions.has(key);
+    const isDeleted = ({ key, expectedModRevision }: UndoStep): boolean =>
+      expectedModRevision === 0 && this.#deletions.has(key);
     const judge = (step: UndoStep, present: StoredKey | null): KeyOutcome => {
       if (isStepAlreadyApplied(step, present)) return "unchanged";
-      return (present?.modRevision ?? 0) !== step.guard || isDeleted(step)
+      return (present?.modRevision ?? 0) !== step.expectedModRevision || isDeleted(step)
         ? "changedAgain"
         : writeKindOf(step);
     };
-    const fates =
+    const outcomes =
       mustRead || steps.some(isDeleted)
         ? await mapCurrentKeys(this.#context.etcd, steps, judge)
         : steps.map(writeKindOf);
-    const leases = new Set(steps.filter((_, at) => fates[at] === "put").map(({ lease }) => lease));
+    const leases = new Set(steps.filter((_, at) => outcomes[at] === "put").map(({ lease }) => lease));
     leases.delete(NO_LEASE);
     const ended = new Set<LeaseId>();
     await Promise.all(
       [...leases].map(async (lease) => (await this.#isLeaseAlive(lease)) || ended.add(lease)),
     );
     return steps.map((step, at) => {
-      const fate = fates[at] ?? writeKindOf(step);
-      return [step, fate === "put" && ended.has(step.lease) ? "leaseEnded" : fate];
+      const outcome = outcomes[at] ?? writeKindOf(step);
+      return [step, outcome === "put" && ended.has(step.lease) ? "leaseEnded" : outcome];
     });
   }
 
   #isLeaseAlive(lease: LeaseId): Promise<boolean> {
-    const known = this.#leases.get(lease);
+    const known = this.#leaseLivenessCache.get(lease);
     if (known !== undefined) return known;
-    if (this.#leases.size >= MAX_KNOWN_LEASES) this.#leases.clear();
+    if (this.#leaseLivenessCache.size >= MAX_KNOWN_LEASES) this.#leaseLivenessCache.clear();
     const asked = this.#context.cluster.leaseTtl(lease, 0).then((ttl) => ttl !== null);
-    asked.catch(() => this.#leases.delete(lease));
-    this.#leases.set(lease, asked);
+    asked.catch(() => this.#leaseLivenessCache.delete(lease));
+    this.#leaseLivenessCache.set(lease, asked);
     return asked;
   }
 
@@ -223,19 +226,19 @@ export class UndoOperation {
       try {
         return await read();
       } catch (error) {
-        await this.#pauseAfter(error, failures);
+        await this.#backOffOrRethrow(error, failures);
       }
     }
   }
 
   /** Waits before a retry. Rethrows `error` if it is permanent, the undo was interrupted, or no retries remain. */
-  async #pauseAfter(error: unknown, failures: number): Promise<void> {
+  async #backOffOrRethrow(error: unknown, failures: number): Promise<void> {
     const { signal, mayRetry } = this.#context;
     const isTransient = error instanceof RaftKvError && TRANSIENT_ERRORS.has(error.code);
     if (!isTransient || signal.aborted || !(await mayRetry(failures))) throw error;
   }
 
-  #checkSignal(): void {
+  #throwIfInterrupted(): void {
     if (this.#context.signal.aborted) throw new RaftKvError("unavailable", "interrupted");
   }
 }

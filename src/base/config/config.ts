@@ -90,7 +90,7 @@ export interface SnapshotSettings {
 const DEFAULT_PATH = "config.ini";
 
 /** A generous estimate of the memory that a queued write needs besides its key and value. */
-const PENDING_OVERHEAD_BYTES = 1024;
+const PENDING_WRITE_OVERHEAD_BYTES = 1024;
 
 /**
  * Reads the file at `path`. null: config.ini in the working directory, or the defaults when there is no such file.
@@ -139,7 +139,7 @@ export function parseConfig(text: string, path: string): Config {
   const iniSettings = readIni(text, path);
   const values = parseIniSettings(iniSettings, path);
   checkPorts(values, iniSettings, path);
-  return configOf(
+  return configFromSettings(
     [values, ...legacyTimingFallbacks(values, iniSettings)].find(hasValidRaftTimes) ?? values,
     path,
   );
@@ -147,7 +147,7 @@ export function parseConfig(text: string, path: string): Config {
 
 function hasValidRaftTimes(values: SettingValues): boolean {
   try {
-    checkTimes(values, "");
+    checkRaftTimeouts(values, "");
     return true;
   } catch {
     return false;
@@ -156,12 +156,12 @@ function hasValidRaftTimes(values: SettingValues): boolean {
 
 /** Returns where server `id` is reached, as gRPC writes it: "127.0.0.1:9001", "[::1]:9001". */
 export function serverAddress(config: Config, id: number): string {
-  const host = LOCAL_HOSTS[config.baseAddress] ?? config.baseAddress;
+  const host = LOOPBACK_BY_WILDCARD_HOST[config.baseAddress] ?? config.baseAddress;
   return `${isIPv6(host) ? `[${host}]` : host}:${serverPort(config, id)}`;
 }
 
 /** Maps wildcard listen addresses to loopback for dialing, because no certificate is valid for 0.0.0.0. */
-const LOCAL_HOSTS: Readonly<Record<string, string>> = { "0.0.0.0": "127.0.0.1", "::": "::1" };
+const LOOPBACK_BY_WILDCARD_HOST: Readonly<Record<string, string>> = { "0.0.0.0": "127.0.0.1", "::": "::1" };
 
 /** Returns the port of server `id`, which is above 65,535 for ids that are too high for `basePort`. */
 export function serverPort(config: Config, id: number): number {
@@ -176,8 +176,8 @@ function decodeText(bytes: Uint8Array, path: string): string {
   }
 }
 
-function configOf(values: SettingValues, path: string): Config {
-  checkTimes(values, path);
+function configFromSettings(values: SettingValues, path: string): Config {
+  checkRaftTimeouts(values, path);
   checkLimits(values, path);
   const { Global, Servers, FrontEnd, Raft, Limits, Snapshot, History, Auth, Log } = values;
   return {
@@ -250,7 +250,7 @@ function checkPorts(
   }
 }
 
-function checkTimes({ Raft }: SettingValues, path: string): void {
+function checkRaftTimeouts({ Raft }: SettingValues, path: string): void {
   const check = (fits: boolean, key: keyof typeof Raft, expected: string): void => {
     if (!fits) throw badSetting(path, { section: "Raft", key, value: String(Raft[key]) }, expected);
   };
@@ -266,12 +266,12 @@ function checkTimes({ Raft }: SettingValues, path: string): void {
 
 /** Checks that the largest write fits into an empty queue: otherwise it could never be served. */
 function checkLimits({ Limits }: SettingValues, path: string): void {
-  const least = Limits.max_key_bytes + Limits.max_value_bytes + PENDING_OVERHEAD_BYTES;
+  const least = Limits.max_key_bytes + Limits.max_value_bytes + PENDING_WRITE_OVERHEAD_BYTES;
   if (Limits.max_pending_bytes >= least) return;
   const setting = { section: "Limits", key: "max_pending_bytes", value: String(Limits.max_pending_bytes) };
   throw badSetting(
     path,
     setting,
-    `at least ${least}: max_key_bytes + max_value_bytes + ${PENDING_OVERHEAD_BYTES}`,
+    `at least ${least}: max_key_bytes + max_value_bytes + ${PENDING_WRITE_OVERHEAD_BYTES}`,
   );
 }

@@ -18,12 +18,12 @@ export interface IniSetting {
   readonly value: string;
 }
 
-const BLANK = /^\s*(?:[;#]|$)/;
+const BLANK_OR_COMMENT_LINE = /^\s*(?:[;#]|$)/;
 const SECTION = /^\s*\[([^[\]]*)\](.*)$/s;
 const SETTING = /^\s*([^=:]*[^=:\s])\s*[=:]\s*(.*?)\s*$/;
-const QUOTED = /^(["'])(.*?)\1\s*(?:[;#].*)?$/;
+const QUOTED_VALUE_PATTERN = /^(["'])(.*?)\1\s*(?:[;#].*)?$/;
 const COMMENT_AFTER_VALUE = /(?:^|\s+)[;#].*$/;
-const MAX_SHOWN_LENGTH = 100;
+const MAX_ERROR_QUOTE_LENGTH = 100;
 
 /**
  * Returns the settings in the order of the file. `path` is only named in errors.
@@ -36,7 +36,7 @@ export function readIni(text: string, path: string): readonly IniSetting[] {
   for (const line of text.replace(/^\uFEFF/, "").split(/\r\n|\n|\r/)) {
     const [, header = section, rest = line] = SECTION.exec(line) ?? [];
     section = header.trim();
-    if (BLANK.test(rest)) continue;
+    if (BLANK_OR_COMMENT_LINE.test(rest)) continue;
     const [, key, value] = SETTING.exec(rest) ?? [];
     if (key === undefined || value === undefined) {
       throw badLine(path, qualifiedKey(section, quoteForError(rest.trim())), '"key = value" or "[Section]"');
@@ -44,7 +44,7 @@ export function readIni(text: string, path: string): readonly IniSetting[] {
     const setting = {
       section,
       key,
-      value: QUOTED.exec(value)?.[2] ?? value.replace(COMMENT_AFTER_VALUE, ""),
+      value: QUOTED_VALUE_PATTERN.exec(value)?.[2] ?? value.replace(COMMENT_AFTER_VALUE, ""),
     };
     if (findSetting(settings, section, key) !== null) throw badSetting(path, setting, "every key once");
     settings.push(setting);
@@ -82,5 +82,5 @@ function qualifiedKey(section: string, key: string): string {
 
 function quoteForError(value: string): string {
   const text = printable(JSON.stringify(value)).slice(1, -1);
-  return text.length > MAX_SHOWN_LENGTH ? `"${text.slice(0, MAX_SHOWN_LENGTH)}…"` : `"${text}"`;
+  return text.length > MAX_ERROR_QUOTE_LENGTH ? `"${text.slice(0, MAX_ERROR_QUOTE_LENGTH)}…"` : `"${text}"`;
 }

@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import { homedir } from "node:os";
 import type { ValueReader } from "./value-reader.ts";
 
-const HOME = /^(?:~|\$HOME|\$\{HOME\})(?=\/|$)/;
+const HOME_PREFIX_PATTERN = /^(?:~|\$HOME|\$\{HOME\})(?=\/|$)/;
 const PATH_SYNTAX_HINT = "without quotes in it; a leading ~/ or $HOME/ is the only ~ or $ that is expanded";
 
 /** The path of a file; "" for none. */
@@ -28,5 +28,5 @@ function readPath(text: string): string | null {
   if (/["'\p{Cc}]/u.test(text)) return null;
   // Do not expand a path that exists literally: releases up to 0.1 created a directory named "~", which holds the data.
   if (!/^[~$]/.test(text) || existsSync(text)) return text;
-  return HOME.test(text) ? text.replace(HOME, () => homedir()) : null;
+  return HOME_PREFIX_PATTERN.test(text) ? text.replace(HOME_PREFIX_PATTERN, () => homedir()) : null;
 }

@@ -19,11 +19,11 @@ export interface HostAndPort {
 }
 
 /** Describes what `parsePeers` accepts, in words that fit after "expected" and "must be". */
-export const PEERS_EXPECTED =
+export const PEERS_SYNTAX_HINT =
   "distinct servers with distinct addresses, such as 0=10.0.0.1:9001,1=10.0.0.2:9001 (IPv6 in brackets)";
 
 /** Describes what `parseAddress` accepts. */
-export const ADDRESS_EXPECTED = "a reachable host:port, such as 10.0.0.1:9001 or [fd00::1]:9001";
+export const ADDRESS_SYNTAX_HINT = "a reachable host:port, such as 10.0.0.1:9001 or [fd00::1]:9001";
 
 const HOST_AND_PORT = /^(?:\[([0-9a-fA-F:.]+)\]|([A-Za-z0-9._-]+)):(\d{1,5})$/;
 
@@ -32,7 +32,7 @@ const WILDCARD_HOSTS: ReadonlySet<string> = new Set(["0.0.0.0", "::"]);
 
 const LOOPBACK_HOSTS = ["127.0.0.1", "::1"];
 
-/** Returns the servers in the order of their ids; null when the text is not PEERS_EXPECTED. */
+/** Returns the servers in the order of their ids; null when the text is not PEERS_SYNTAX_HINT. */
 export function parsePeers(text: string): readonly PeerAddress[] | null {
   const peers = text.split(",").map(parsePeer);
   const known = peers.filter((peer) => peer !== null);
@@ -57,7 +57,7 @@ export function formatPeers(peers: readonly PeerAddress[]): string {
   return peers.map(({ id, address }) => `${id}=${address}`).join(",");
 }
 
-/** Returns the addresses in "host:port,host:port"; null when one is not ADDRESS_EXPECTED or appears twice. */
+/** Returns the addresses in "host:port,host:port"; null when one is not ADDRESS_SYNTAX_HINT or appears twice. */
 export function parseAddresses(text: string): readonly string[] | null {
   const parts = text.split(",").map(parseAddress);
   const addresses = new Set(parts.filter((address) => address !== null));
@@ -108,7 +108,7 @@ export function formatUrl(url: ServerUrl): string {
 
 /** Returns the address as gRPC writes it: "127.0.0.1:9001", "[::1]:9001". A socket has its path as the host, and the port 0. */
 export function formatAddress(address: HostAndPort & Pick<ServerUrl, "socketPath">): string {
-  if (address.socketPath !== undefined) return `${socketHost(address.socketPath)}:0`;
+  if (address.socketPath !== undefined) return `${socketPathAsHost(address.socketPath)}:0`;
   const host = isIPv6(address.host) ? `[${address.host}]` : address.host;
   return `${host}:${address.port}`;
 }
@@ -117,7 +117,7 @@ export function formatAddress(address: HostAndPort & Pick<ServerUrl, "socketPath
  * Returns the socket path in a form that contains a slash, so that it is not mistaken for a host name. A relative path
  * stays relative, because socket paths are limited to about 100 bytes.
  */
-export function socketHost(path: string): string {
+export function socketPathAsHost(path: string): string {
   return path.includes("/") ? path : `./${path}`;
 }
 

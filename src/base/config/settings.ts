@@ -111,12 +111,12 @@ export function parseIniSettings(given: readonly IniSetting[], path: string): Se
     });
     return [section, Object.fromEntries(values)];
   });
-  for (const found of given) refuseUnknown(found, path);
+  for (const found of given) rejectUnknownSetting(found, path);
   return Object.fromEntries(sections) as SettingValues;
 }
 
 /** Refuses a misspelled key. If it were ignored, the default would silently stay in effect. */
-function refuseUnknown(found: IniSetting, path: string): void {
+function rejectUnknownSetting(found: IniSetting, path: string): void {
   const keys = Object.entries(SETTINGS).find(([section]) => isSameName(section, found.section))?.[1];
   if (keys === undefined) {
     const sections = Object.keys(SETTINGS).map((section) => `[${section}]`);

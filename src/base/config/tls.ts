@@ -29,8 +29,12 @@ export interface TlsConfig {
 
 /** Throws RaftKvError "invalidArgument" if a path is missing. */
 export function tlsConfigOf({ TLS }: SettingValues, path: string): TlsConfig {
-  const clients = filesOf({ cert: TLS.cert, key: TLS.key, ca: TLS.ca }, "", path);
-  const servers = filesOf({ cert: TLS.peer_cert, key: TLS.peer_key, ca: TLS.peer_ca }, "peer_", path);
+  const clients = requireAllFilesOrNone({ cert: TLS.cert, key: TLS.key, ca: TLS.ca }, "", path);
+  const servers = requireAllFilesOrNone(
+    { cert: TLS.peer_cert, key: TLS.peer_key, ca: TLS.peer_ca },
+    "peer_",
+    path,
+  );
   return {
     clients,
     servers: servers ?? clients,
@@ -66,7 +70,11 @@ function certificateFilesIn(directory: string): CertificateFiles {
  * Returns `files` if all paths are set, or null if none is, and throws otherwise. `prefix` ("" or "peer_") completes
  * the setting names in the error message.
  */
-function filesOf(files: CertificateFiles, prefix: string, path: string): CertificateFiles | null {
+function requireAllFilesOrNone(
+  files: CertificateFiles,
+  prefix: string,
+  path: string,
+): CertificateFiles | null {
   const names = Object.keys(files) as readonly (keyof CertificateFiles)[];
   const missing = names.filter((name) => files[name] === "");
   if (missing.length === names.length) return null;

@@ -1,22 +1,22 @@
 const POLYNOMIAL = 0xedb88320 | 0;
 
 /** Element n is x^(8 * 2^n) modulo the CRC polynomial, with bit 31 as x^0. The table is extended on demand. */
-const factors: number[] = [1 << 23];
+const crcShiftFactors: number[] = [1 << 23];
 
 /** Returns the CRC-32 of two byte sequences in a row, from the CRC-32 of each and the length of the second. */
 export function combineCrc32(first: number, second: number, secondBytes: number): number {
   // Appending n bytes multiplies the first remainder by x^(8n).
   let shifted = first | 0;
   for (let rest = secondBytes, bit = 0; rest > 0; rest = Math.floor(rest / 2), bit++) {
-    const factor = factors[bit] as number;
-    if (rest % 2 === 1) shifted = product(shifted, factor);
-    if (bit + 1 === factors.length) factors.push(product(factor, factor));
+    const factor = crcShiftFactors[bit] as number;
+    if (rest % 2 === 1) shifted = multiplyPolynomials(shifted, factor);
+    if (bit + 1 === crcShiftFactors.length) crcShiftFactors.push(multiplyPolynomials(factor, factor));
   }
   return (shifted ^ second) >>> 0;
 }
 
 /** Multiplies two polynomials modulo the CRC polynomial. Uses masks, because branches on checksum bits are unpredictable. */
-function product(left: number, right: number): number {
+function multiplyPolynomials(left: number, right: number): number {
   let sum = 0;
   let term = right;
   for (let rest = left; rest !== 0; rest <<= 1) {

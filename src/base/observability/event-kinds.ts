@@ -2,7 +2,7 @@
 
 export type EventLevel = "info" | "warn" | "error";
 
-interface KindTraits {
+interface EventKindTraits {
   readonly level: EventLevel;
   /**
    * The text shown to non-root callers, since the full text may contain names, keys, paths or addresses. Null if it
@@ -61,17 +61,17 @@ export const EVENT_KINDS = {
   journalDamaged: { level: "warn", redacted: null },
   warning: { level: "warn", redacted: "logged a warning" },
   error: { level: "error", redacted: "logged an error" },
-} as const satisfies Record<string, KindTraits>;
+} as const satisfies Record<string, EventKindTraits>;
 
 export type EventKind = keyof typeof EVENT_KINDS;
 
 /** Returns the level and redaction of an event kind. Unknown kinds from later releases get safe defaults. */
-export function traitsOf(kind: string): KindTraits {
+export function eventKindTraits(kind: string): EventKindTraits {
   return Object.hasOwn(EVENT_KINDS, kind)
     ? EVENT_KINDS[kind as EventKind]
     : { level: "info", redacted: kind };
 }
 
-export function levelOf(kind: string): EventLevel {
-  return traitsOf(kind).level;
+export function eventKindLevel(kind: string): EventLevel {
+  return eventKindTraits(kind).level;
 }

@@ -32,7 +32,7 @@ export function jsonLine({ timeMs, level, logger, message, fields }: LogEvent): 
   const head = { time: new Date(timeMs).toISOString(), level, logger, message };
   if (Object.keys(fields).length === 0) return `${printable(JSON.stringify(head))}\n`;
   try {
-    return `${printable(JSON.stringify({ ...head, fields }, toPlain))}\n`;
+    return `${printable(JSON.stringify({ ...head, fields }, jsonReplacer))}\n`;
   } catch (error) {
     return `${JSON.stringify({ ...head, fields: { unprintable: String(error) } })}\n`;
   }
@@ -52,7 +52,7 @@ export function humanLine({ timeMs, level, logger, message, fields }: LogEvent):
 /** Returns "name=value" for each field, on one line. */
 export function fieldsText(fields: LogFields): string {
   return Object.entries(fields)
-    .map(([name, value]) => `${printable(name)}=${printable(humanValue(value))}`)
+    .map(([name, value]) => `${printable(name)}=${printable(formatConsoleValue(value))}`)
     .join(" ");
 }
 
@@ -77,20 +77,20 @@ function plainError(error: Error, causes = MAX_CAUSES): PlainError {
 }
 
 /** Replaces values that JSON.stringify would drop or refuse. */
-function toPlain(_name: string, value: unknown): unknown {
+function jsonReplacer(_name: string, value: unknown): unknown {
   if (value instanceof Error) return plainError(value);
   return typeof value === "bigint" ? String(value) : value;
 }
 
 /** Quotes text only if it is more than one word. */
-function humanValue(value: unknown): string {
+function formatConsoleValue(value: unknown): string {
   if (value instanceof Error) {
     const code = "code" in value && value.code !== undefined ? ` (${String(value.code)})` : "";
     return `${value.message}${code}`;
   }
   if (typeof value === "string") return /^[\w.:/@+-]+$/.test(value) ? value : JSON.stringify(value);
   try {
-    return JSON.stringify(value, toPlain) ?? String(value);
+    return JSON.stringify(value, jsonReplacer) ?? String(value);
   } catch (error) {
     return `unprintable: ${String(error)}`;
   }

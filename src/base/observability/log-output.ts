@@ -20,7 +20,7 @@ export class LogOutput {
   /** The number of log lines dropped since the process started. */
   droppedLines = 0;
   readonly #descriptor: number;
-  readonly #isReady: () => boolean;
+  readonly #isWritable: () => boolean;
   readonly #onResumed: (droppedLines: number) => void;
   readonly #queuedLines: Uint8Array[] = [];
   #queuedBytes = 0;
@@ -30,7 +30,7 @@ export class LogOutput {
   /** `onResumed` is called when the output works again after lines were dropped. */
   constructor(descriptor: number, onResumed: (droppedLines: number) => void) {
     this.#descriptor = descriptor;
-    this.#isReady = readinessOf(descriptor);
+    this.#isWritable = createWritabilityCheck(descriptor);
     this.#onResumed = onResumed;
     process.on("exit", () => this.#flushBeforeExit());
   }
@@ -52,7 +52,7 @@ export class LogOutput {
     let hasWritten = false;
     for (
       let line = this.#queuedLines[0];
-      line !== undefined && this.#isReady();
+      line !== undefined && this.#isWritable();
       line = this.#queuedLines[0]
     ) {
       let count = line.length;
@@ -99,7 +99,7 @@ export class LogOutput {
 }
 
 /** Returns a function that polls whether a write would not block. If libc cannot be loaded, it always returns true. */
-function readinessOf(descriptor: number): () => boolean {
+function createWritabilityCheck(descriptor: number): () => boolean {
   try {
     if (fstatSync(descriptor).isFile()) return () => true;
     // musl's dynamic loader also resolves "libc.so.6".

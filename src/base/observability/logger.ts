@@ -59,7 +59,7 @@ export function createLogger(...name: readonly string[]): Logger {
       const line = { timeMs: Date.now(), level, logger, message, fields };
       for (const descriptor of outputs.descriptors) {
         const isShort = outputs.format === null ? isatty(descriptor) : outputs.format === "console";
-        outputAt(descriptor).write(isShort ? humanLine(line) : jsonLine(line));
+        outputForDescriptor(descriptor).write(isShort ? humanLine(line) : jsonLine(line));
       }
       outputs.rotated?.write(outputs.format === "console" ? humanLine(line) : jsonLine(line));
     };
@@ -68,7 +68,7 @@ export function createLogger(...name: readonly string[]): Logger {
 
 const outputsByDescriptor = new Map<number, LogOutput>();
 
-function outputAt(descriptor: number): LogOutput {
+function outputForDescriptor(descriptor: number): LogOutput {
   const output = outputsByDescriptor.get(descriptor) ?? new LogOutput(descriptor, reportDropped);
   outputsByDescriptor.set(descriptor, output);
   return output;

@@ -155,7 +155,7 @@ export function residentBytes(): number {
 let lastAnonymousBytes: number | null = null;
 
 /** Returns the memory of the process without mapped files, such as its executable. Only Linux tells them apart. */
-export function anonymousBytes(): number {
+export function anonymousMemoryBytes(): number {
   try {
     const kibibytes = /^RssAnon:\s*(\d+)/m.exec(readFileSync("/proc/self/status", "utf8"))?.[1];
     if (kibibytes !== undefined) lastAnonymousBytes = 1024 * Number(kibibytes);
@@ -175,7 +175,7 @@ export function processMetrics(): readonly Metric[] {
   return [
     counter("process_cpu_seconds_total", "CPU time of the process.", (user + system) / 1e6),
     gauge("process_resident_memory_bytes", "Memory of the process.", residentBytes()),
-    gauge("raftkv_memory_bytes", "Memory of the process, without mapped files.", anonymousBytes()),
+    gauge("raftkv_memory_bytes", "Memory of the process, without mapped files.", anonymousMemoryBytes()),
     gauge("process_start_time_seconds", "When the process started, since the epoch.", startSeconds),
     ...openFileMetrics(),
   ];

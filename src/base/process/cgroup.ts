@@ -8,17 +8,17 @@ import { readFileSync } from "node:fs";
 export function cgroupMemoryBytes(root: string = ""): number {
   // Above memory.high, the kernel slows the process down until it is of no use.
   const files = ["memory.max", "memory.high", "memory.limit_in_bytes"];
-  const limits = memoryDirectories(root).flatMap((directory) =>
-    files.map((file) => Number(read(`${directory}/${file}`))),
+  const limits = memoryCgroupDirectories(root).flatMap((directory) =>
+    files.map((file) => Number(readFileOrEmpty(`${directory}/${file}`))),
   );
   // A missing file and "max" are no limits.
   return Math.min(...limits.filter((limit) => limit > 0));
 }
 
 /** Returns the directories of this process's cgroup and of those above it. */
-function memoryDirectories(root: string): readonly string[] {
+function memoryCgroupDirectories(root: string): readonly string[] {
   if (root === "" && process.platform !== "linux") return [];
-  const lines = [...read(`${root}/proc/self/cgroup`).matchAll(/^\d+:([^:\n]*):(.*)$/gm)];
+  const lines = [...readFileOrEmpty(`${root}/proc/self/cgroup`).matchAll(/^\d+:([^:\n]*):(.*)$/gm)];
   return lines.flatMap(([, controllers = "", path = ""]) => {
     if (controllers !== "" && !controllers.split(",").includes("memory")) return [];
     const mount = `${root}/sys/fs/cgroup${controllers === "" ? "" : "/memory"}`;
@@ -31,7 +31,7 @@ function memoryDirectories(root: string): readonly string[] {
 }
 
 /** Returns a file's text; "" if it cannot be read. */
-function read(path: string): string {
+function readFileOrEmpty(path: string): string {
   try {
     return readFileSync(path, "utf8");
   } catch {

@@ -1,5 +1,5 @@
 /** How a process divides its file descriptors. */
-export interface DescriptorShares {
+export interface FileDescriptorBudget {
   /** Descriptors reserved for files, outgoing connections and the runtime. */
   readonly files: number;
   /** How many of the descriptors in `files` may be used to keep the value files of segments open. */
@@ -14,7 +14,7 @@ export interface DescriptorShares {
 const MAX_CONNECTIONS = 100_000;
 
 /** Divides `limit` descriptors, which may be Infinity. Example: 1,024 gives 288 for files, 85 spare and 651 for connections. */
-export function sharesOf(limit: number): DescriptorShares {
+export function divideDescriptorLimit(limit: number): FileDescriptorBudget {
   const total = Math.min(limit, 2 * MAX_CONNECTIONS);
   const files = Math.floor(Math.min(total / 2, 256 + total / 32));
   const spareConnections = Math.floor(Math.min(total / 12, 1024));
@@ -26,14 +26,14 @@ export function sharesOf(limit: number): DescriptorShares {
   };
 }
 
-let shares: DescriptorShares | null = null;
+let cachedDescriptorBudget: FileDescriptorBudget | null = null;
 
 /** Returns how this process divides its limit of open file descriptors between files and connections. */
-export function descriptorShares(): DescriptorShares {
-  if (shares !== null) return shares;
+export function fileDescriptorBudget(): FileDescriptorBudget {
+  if (cachedDescriptorBudget !== null) return cachedDescriptorBudget;
   const { userLimits } = process.report.getReport() as {
     userLimits: { open_files: { soft: number | "unlimited" } };
   };
-  shares = sharesOf(Number(userLimits.open_files.soft) || Infinity);
-  return shares;
+  cachedDescriptorBudget = divideDescriptorLimit(Number(userLimits.open_files.soft) || Infinity);
+  return cachedDescriptorBudget;
 }

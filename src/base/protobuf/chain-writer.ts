@@ -11,18 +11,18 @@ interface ReferencedField {
   readonly followingBytes: number;
 }
 
-/** A MessageWriter that references long fields instead of copying them. Callers must not use `buffer`, `start` or `cutTo`. */
+/** A MessageWriter that references long fields instead of copying them. Callers must not use `buffer`, `start` or `truncateTo`. */
 export class ChainWriter extends MessageWriter {
   /** The referenced fields, in reverse message order. */
   #referencedFields: ReferencedField[] = [];
   #referencedBytes = 0;
 
   override get byteLength(): number {
-    return this.#ownBytes + this.#referencedBytes;
+    return this.#bufferedBytes + this.#referencedBytes;
   }
 
   /** The bytes in the writer's own buffer. Avoids `super.byteLength`, which compiles to a runtime call. */
-  get #ownBytes(): number {
+  get #bufferedBytes(): number {
     return this.buffer.length - this.start;
   }
 
@@ -38,14 +38,14 @@ export class ChainWriter extends MessageWriter {
 
   override range(range: ByteRange): void {
     if (range.length < MIN_REFERENCED_FIELD_BYTES) return super.range(range);
-    this.#referencedFields.push({ range, followingBytes: this.#ownBytes });
+    this.#referencedFields.push({ range, followingBytes: this.#bufferedBytes });
     this.#referencedBytes += range.length;
   }
 
   /** Returns a copy of the message. If long fields were referenced, clears the writer so that their buffers can be freed. */
   override toBuffer(freeBytes: number): Buffer {
     if (this.#referencedBytes === 0) return super.toBuffer(freeBytes);
-    const chain = this.#chainWith(this.buffer, this.start);
+    const chain = this.#interleaveReferencedFields(this.buffer, this.start);
     const copy = Buffer.allocUnsafe(freeBytes + chain.length);
     chain.copy(copy, freeBytes, 0, chain.length);
     return copy;
@@ -54,11 +54,11 @@ export class ChainWriter extends MessageWriter {
   /** Returns the message without copying its long fields. */
   toChain(): Buffer | ByteChain {
     const own = super.toBuffer(0);
-    return this.#referencedBytes === 0 ? own : this.#chainWith(own, 0);
+    return this.#referencedBytes === 0 ? own : this.#interleaveReferencedFields(own, 0);
   }
 
   /** Interleaves the referenced fields with the writer's own content, which is `bytes` from offset `first` on. */
-  #chainWith(bytes: Buffer, first: number): ByteChain {
+  #interleaveReferencedFields(bytes: Buffer, first: number): ByteChain {
     const ranges: ByteRange[] = [];
     let start = first;
     for (const { range, followingBytes } of this.#referencedFields.toReversed()) {

@@ -4,12 +4,12 @@ import { sliceOrCopy } from "../slice-or-copy.ts";
 import { decodeTextAt } from "../text.ts";
 
 /** The wire types of protobuf. */
-const INTEGER = 0;
-const EIGHT_BYTES = 1;
-const LENGTH_DELIMITED = 2;
-const GROUP = 3;
-const GROUP_END = 4;
-const FOUR_BYTES = 5;
+const WIRE_VARINT = 0;
+const WIRE_FIXED64 = 1;
+const WIRE_LENGTH_DELIMITED = 2;
+const WIRE_START_GROUP = 3;
+const WIRE_END_GROUP = 4;
+const WIRE_FIXED32 = 5;
 
 /** The largest double below 2^63. 2^63 itself would be encoded as a negative int64. */
 const MAX_INTEGER = 2 ** 63 - 1024;
@@ -22,18 +22,18 @@ export const INT64_SCRATCH_HALVES = new Int32Array(INT64_SCRATCH.buffer);
  * Converts an int64 to the nearest number within the int64 range. `Number` alone would round 2^63 - 1 up to 2^63, which
  * would be encoded as a negative int64.
  */
-export function nearestInteger(value: bigint): number {
+export function int64ToNearestNumber(value: bigint): number {
   return Math.min(Number(value), MAX_INTEGER);
 }
 
 /** Returns the tag of a field of type int64, bool or enum. */
 export function integerTag(field: number): number {
-  return 8 * field + INTEGER;
+  return 8 * field + WIRE_VARINT;
 }
 
 /** Returns the tag of a field of type string or bytes, or of a message. */
 export function bytesTag(field: number): number {
-  return 8 * field + LENGTH_DELIMITED;
+  return 8 * field + WIRE_LENGTH_DELIMITED;
 }
 
 /** A position in an encoded message. All methods throw RaftKvError "invalidArgument" if the message is not valid. */
@@ -163,12 +163,12 @@ export class MessageCursor {
   skip(wireType: number): void {
     let openGroups = 0;
     for (let type = wireType; ; type = this.integer() & 7) {
-      if (type === INTEGER) this.wideInteger();
-      else if (type === EIGHT_BYTES) this.advance(8);
-      else if (type === LENGTH_DELIMITED) this.#skipBytes();
-      else if (type === FOUR_BYTES) this.advance(4);
-      else if (type === GROUP) openGroups += 1;
-      else if (type === GROUP_END && openGroups > 0) openGroups -= 1;
+      if (type === WIRE_VARINT) this.wideInteger();
+      else if (type === WIRE_FIXED64) this.advance(8);
+      else if (type === WIRE_LENGTH_DELIMITED) this.#skipBytes();
+      else if (type === WIRE_FIXED32) this.advance(4);
+      else if (type === WIRE_START_GROUP) openGroups += 1;
+      else if (type === WIRE_END_GROUP && openGroups > 0) openGroups -= 1;
       else throw malformed(`there is no wire type ${type}`);
       if (openGroups === 0) return;
     }

@@ -50,7 +50,7 @@ export class MessageWriter {
   }
 
   /** Rolls the message back to an earlier `byteLength`. */
-  cutTo(byteLength: number): void {
+  truncateTo(byteLength: number): void {
     this.#start = this.#bytes.length - byteLength;
   }
 
@@ -126,11 +126,11 @@ export class MessageWriter {
   messageField(number: number, writeFields: () => void): void {
     const before = this.byteLength;
     writeFields();
-    this.beginField(number, before);
+    this.prependFieldHeader(number, before);
   }
 
   /** Prepends the tag and length to the bytes written since `byteLength` was `before`. */
-  beginField(number: number, before: number): void {
+  prependFieldHeader(number: number, before: number): void {
     this.integer(this.byteLength - before);
     this.integer(bytesTag(number));
   }
@@ -151,7 +151,7 @@ export class MessageWriter {
     const before = this.byteLength;
     if (typeof value === "string") this.byteString(value);
     else this.bytes(value);
-    this.beginField(number, before);
+    this.prependFieldHeader(number, before);
   }
 
   /** Writes a byte range as a field, including its tag. An empty range is omitted. */

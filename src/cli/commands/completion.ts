@@ -1,13 +1,13 @@
 /** `raftkv completion`: scripts that complete commands and options, generated from their definitions. */
 import { oneOf } from "../../base/config/value-reader.ts";
 import { argument, command, type CliCommand } from "../shared/command.ts";
-import { done } from "../shared/result.ts";
+import { successResult } from "../shared/result.ts";
 
 /**
  * The completions for a command line that matches `pattern`. The first matching rule wins. Without a match, file names
  * are completed.
  */
-interface Rule {
+interface CompletionRule {
   /**
    * A shell glob. It is matched against the finished arguments, each followed by a space, plus "-" if an option is
    * being typed.
@@ -16,7 +16,7 @@ interface Rule {
   readonly choices: readonly (readonly [word: string, description: string])[];
 }
 
-const SCRIPTS = { bash: bashScript, zsh: zshScript, fish: fishScript };
+const SCRIPT_BUILDERS = { bash: bashScript, zsh: zshScript, fish: fishScript };
 
 export function completionCommand(commands: () => readonly CliCommand[]): CliCommand {
   return command({
@@ -29,13 +29,13 @@ export function completionCommand(commands: () => readonly CliCommand[]): CliCom
       "completion fish > ~/.config/fish/completions/raftkv.fish",
     ],
     async run({ shell }) {
-      const script = SCRIPTS[shell](rulesOf(commands()));
-      return done(script, { script });
+      const script = SCRIPT_BUILDERS[shell](buildCompletionRules(commands()));
+      return successResult(script, { script });
     },
   });
 }
 
-function rulesOf(commands: readonly CliCommand[]): readonly Rule[] {
+function buildCompletionRules(commands: readonly CliCommand[]): readonly CompletionRule[] {
   const named = commands.filter(({ name }) => /^\w/.test(name));
   const groups = [...Map.groupBy(named, ({ name }) => name.replace(/ .*/, ""))];
   const firstWords = groups.map(([word, group]) => {
@@ -44,7 +44,7 @@ function rulesOf(commands: readonly CliCommand[]): readonly Rule[] {
   });
   const secondWords = groups
     .filter(([, group]) => group.some(({ name }) => name.includes(" ")))
-    .map(([word, group]): Rule => {
+    .map(([word, group]): CompletionRule => {
       const choices = group.map(({ name, summary }) => [name.replace(/.* /, ""), summary] as const);
       return { pattern: `${word} `, choices };
     });
@@ -52,14 +52,14 @@ function rulesOf(commands: readonly CliCommand[]): readonly Rule[] {
   // last.
   const options = commands
     .toSorted((a, b) => b.name.length - a.name.length)
-    .map(({ name, options }): Rule => {
+    .map(({ name, options }): CompletionRule => {
       const choices = Object.entries(options).map(([option, { help }]) => [`--${option}`, help] as const);
       return { pattern: `${name} *-`.trim(), choices: [...choices, ["--help", "Explain the command"]] };
     });
   return [{ pattern: "", choices: firstWords }, ...secondWords, ...options];
 }
 
-function bashScript(rules: readonly Rule[]): string {
+function bashScript(rules: readonly CompletionRule[]): string {
   return `_raftkv() {
   local word typed= choices=()
   for word in "\${COMP_WORDS[@]:1:COMP_CWORD-1}"; do typed+="$word "; done
@@ -70,18 +70,18 @@ ${caseStatement(rules, (word) => word)}
 complete -o default -F _raftkv raftkv`;
 }
 
-function zshScript(rules: readonly Rule[]): string {
+function zshScript(rules: readonly CompletionRule[]): string {
   return `#compdef raftkv
   local word typed= choices=()
   for word in $words[2,CURRENT-1]; do typed+="$word "; done
   [[ $PREFIX == -* ]] && typed+=-
-${caseStatement(rules, (word, description) => quoted(`${word}:${description}`))}
+${caseStatement(rules, (word, description) => shellQuote(`${word}:${description}`))}
   _describe raftkv choices || _files`;
 }
 
-function fishScript(rules: readonly Rule[]): string {
+function fishScript(rules: readonly CompletionRule[]): string {
   const cases = rules.map(({ pattern, choices }) => {
-    return `    case '${pattern}'; printf '%s\\t%s\\n' ${choices.flat().map(quoted).join(" ")}`;
+    return `    case '${pattern}'; printf '%s\\t%s\\n' ${choices.flat().map(shellQuote).join(" ")}`;
   });
   return `function __raftkv_choices
   set -l typed ''
@@ -97,16 +97,16 @@ complete -c raftkv -f -a '(__raftkv_choices)'`;
 
 /** Returns a `case` statement for bash and zsh that sets the shell variable `choices`. */
 function caseStatement(
-  rules: readonly Rule[],
+  rules: readonly CompletionRule[],
   format: (word: string, description: string) => string,
 ): string {
   const cases = rules.map(({ pattern, choices }) => {
     const words = choices.map((choice) => format(...choice));
-    return `    ${pattern.split("*").map(quoted).join("*")}) choices=(${words.join(" ")}) ;;`;
+    return `    ${pattern.split("*").map(shellQuote).join("*")}) choices=(${words.join(" ")}) ;;`;
   });
   return ["  case $typed in", ...cases, "  esac"].join("\n");
 }
 
-function quoted(text: string): string {
+function shellQuote(text: string): string {
   return `'${text.replaceAll("'", "'\\''")}'`;
 }

@@ -1,7 +1,7 @@
 import { SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
 import { NEWEST_FORMAT } from "../../engine/storage/raised-format.ts";
 import { command } from "../shared/command.ts";
-import { done } from "../shared/result.ts";
+import { successResult } from "../shared/result.ts";
 
 /** Set by release/compile.sh. The commit is "" for a build outside a git checkout. */
 declare const BUILD_VERSION: string | undefined;
@@ -20,7 +20,7 @@ export const versionCommand = command({
     'The compiler is "aot" (ahead of time) or "jit" (just in time).',
   async run() {
     const commit = COMMIT === null ? "" : `commit ${COMMIT}, `;
-    return done(
+    return successResult(
       `raftkv ${RAFTKV_VERSION} (${commit}file format ${NEWEST_FORMAT}, cluster version ${SUPPORTED_VERSION}, compiler ${COMPILER})`,
       {
         version: RAFTKV_VERSION,

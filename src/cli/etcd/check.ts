@@ -13,31 +13,31 @@ import {
 } from "../../server/lifecycle/steps/conversion-check.ts";
 import { flag, type Parameter } from "../shared/command.ts";
 import { UsageError, type FinishedResult } from "../shared/result.ts";
-import { bumpOf } from "../shared/revision-bump.ts";
-import { clientLimitsOf } from "./client-limits.ts";
+import { revisionBumpFromFlags } from "../shared/revision-bump.ts";
+import { clientLimitsFromFlags } from "./client-limits.ts";
 import { dataDirectoryOf } from "./flags.ts";
 import { readEtcdSettings } from "./image/image-settings.ts";
 import { discoverIdentity } from "./peers/own-identity.ts";
-import { rootPasswordOf, systemWithSecret } from "./secrets.ts";
-import { checkDiscovery, creationOfFlags } from "./initial-cluster.ts";
-import { checkLogOutputs, withUsableLogFlags } from "./log-outputs.ts";
+import { readInitialRootPassword, systemWithClusterSecret } from "./secrets.ts";
+import { checkDiscovery, firstStartModeFromEtcdFlags } from "./initial-cluster.ts";
+import { checkLogOutputs, withLogFlagFallback } from "./log-outputs.ts";
 import { checkClientPorts, checkPeerPort } from "./ports.ts";
 import {
   CLIENT_PORT_FLAGS,
   PEER_PORT_FLAGS,
   TOKEN_FLAGS,
   withFlagFallback,
-  warnOfIgnored,
+  warnOfIgnoredSettings,
 } from "../legacy/tolerance.ts";
-import type { EtcdFlags, Settings } from "./flag-table.ts";
-import { serverIn } from "../../server/lifecycle/facts/read-local.ts";
+import type { EtcdFlags, ParsedEtcdSettings } from "./flag-table.ts";
+import { findServerIdInDirectory } from "../../server/lifecycle/facts/read-local.ts";
 
 export const CHECK_FLAG: Parameter<boolean> = flag(
   "Not in etcd: report what a start with these flags would refuse, and change nothing. etcd may be running",
 );
 
 const STDERR = 2;
-const NO_PLAN: ConversionPlan = { cluster: null, data: null, isIncomplete: false };
+const EMPTY_CONVERSION_PLAN: ConversionPlan = { cluster: null, data: null, isIncomplete: false };
 
 /**
  * Returns whether `arg` is --check. It is recognised even after a flag that lacks its value, so that a typo cannot
@@ -48,39 +48,41 @@ export function isCheckFlag(arg: string): boolean {
 }
 
 /** Runs --check. The exit code is 1 if a start would be refused. Startup warnings go to stderr. */
-export async function checkStart(args: readonly string[]): Promise<FinishedResult> {
+export async function dryRunStartup(args: readonly string[]): Promise<FinishedResult> {
   configureLogging("warn", { descriptors: [STDERR], format: "console" });
   const findings: Findings = { refusals: [], warnings: [] };
   const flagArgs = args.filter((arg) => !isCheckFlag(arg) && arg !== "--json");
-  const given = await attempt(findings, () => readEtcdSettings(flagArgs, process.env));
-  if (given === null) return report(findings, NO_PLAN);
-  const identity = await attempt(findings, () =>
+  const given = await runRecordingRefusal(findings, () => readEtcdSettings(flagArgs, process.env));
+  if (given === null) return findingsToCliResult(findings, EMPTY_CONVERSION_PLAN);
+  const identity = await runRecordingRefusal(findings, () =>
     checkDiscovery(given, dataDirectoryOf(given.flags)).then(() => discoverIdentity(given)),
   );
-  const withSecret = identity && (await attempt(findings, () => systemWithSecret(identity, process.env)));
+  const withSecret =
+    identity && (await runRecordingRefusal(findings, () => systemWithClusterSecret(identity, process.env)));
   const settings = { ...given, flags: identity?.flags ?? given.flags };
-  const provesMembers = (await checkFlags(settings, findings)) || withSecret !== null;
-  return report(
+  const authenticatesPeers = (await checkFlags(settings, findings)) || withSecret !== null;
+  return findingsToCliResult(
     findings,
-    (await attempt(findings, () => checkFiles(settings.flags, provesMembers, findings))) ?? NO_PLAN,
+    (await runRecordingRefusal(findings, () => checkFiles(settings.flags, authenticatesPeers, findings))) ??
+      EMPTY_CONVERSION_PLAN,
   );
 }
 
 /** Validates the flags, and adds any errors to `findings`. Resolves to whether the peer port requires certificates. */
-async function checkFlags(settings: Settings, findings: Findings): Promise<boolean> {
+async function checkFlags(settings: ParsedEtcdSettings, findings: Findings): Promise<boolean> {
   const directory = dataDirectoryOf(settings.flags);
-  warnOfIgnored(settings);
+  warnOfIgnoredSettings(settings);
   for (const step of [
-    () => withUsableLogFlags(settings, checkLogOutputs),
-    () => rootPasswordOf(settings.flags, process.env),
-    () => bumpOf(settings.flags),
-    () => withFlagFallback(settings, TOKEN_FLAGS, clientLimitsOf),
+    () => withLogFlagFallback(settings, checkLogOutputs),
+    () => readInitialRootPassword(settings.flags, process.env),
+    () => revisionBumpFromFlags(settings.flags),
+    () => withFlagFallback(settings, TOKEN_FLAGS, clientLimitsFromFlags),
   ])
-    await attempt<unknown>(findings, step);
-  const needsCertificates = await attempt(findings, () =>
+    await runRecordingRefusal<unknown>(findings, step);
+  const needsCertificates = await runRecordingRefusal(findings, () =>
     withFlagFallback(settings, PEER_PORT_FLAGS, (flags) => checkPeerPort(flags, directory)),
   );
-  await attempt(findings, () =>
+  await runRecordingRefusal(findings, () =>
     withFlagFallback(settings, CLIENT_PORT_FLAGS, (flags) => checkClientPorts(flags, directory)),
   );
   return needsCertificates === true;
@@ -88,28 +90,33 @@ async function checkFlags(settings: Settings, findings: Findings): Promise<boole
 
 async function checkFiles(
   flags: EtcdFlags,
-  provesMembers: boolean,
+  authenticatesPeers: boolean,
   findings: Findings,
 ): Promise<ConversionPlan> {
   const [fs, path] = [new OsFileSystem(), dataDirectoryOf(flags)];
   if (await hasEtcdFiles(fs, path)) {
-    const directory = { fs, path, logDirectory: flags["wal-dir"], isAlone: flags["force-new-cluster"] };
-    return checkConversion({ ...directory, provesMembers }, findings);
+    const directory = {
+      fs,
+      path,
+      logDirectory: flags["wal-dir"],
+      forcesNewCluster: flags["force-new-cluster"],
+    };
+    return checkConversion({ ...directory, provesMembers: authenticatesPeers }, findings);
   }
-  if ((await serverIn(new OsFileSystem(), path)) !== null) {
+  if ((await findServerIdInDirectory(new OsFileSystem(), path)) !== null) {
     findings.warnings.push(
       `${path} has files of RaftKV, so nothing would be converted. "raftkv inspect" checks those`,
     );
-    return NO_PLAN;
+    return EMPTY_CONVERSION_PLAN;
   }
   findings.warnings.push(`${path} has no files of etcd, so nothing would be converted. Is --data-dir right?`);
   const callsOthers = flags["auto-join"] || flags.rejoin || flags["initial-cluster-state"] === "existing";
-  if (!callsOthers) await creationOfFlags(flags, new AbortController().signal);
-  return NO_PLAN;
+  if (!callsOthers) await firstStartModeFromEtcdFlags(flags, new AbortController().signal);
+  return EMPTY_CONVERSION_PLAN;
 }
 
 /** Runs one check. An expected error is added to the refusals, and the result is then null. */
-async function attempt<T>(findings: Findings, step: () => T | Promise<T>): Promise<T | null> {
+async function runRecordingRefusal<T>(findings: Findings, step: () => T | Promise<T>): Promise<T | null> {
   try {
     return await step();
   } catch (error) {
@@ -123,7 +130,10 @@ async function attempt<T>(findings: Findings, step: () => T | Promise<T>): Promi
   }
 }
 
-function report(findings: Findings, { cluster, data, isIncomplete }: ConversionPlan): FinishedResult {
+function findingsToCliResult(
+  findings: Findings,
+  { cluster, data, isIncomplete }: ConversionPlan,
+): FinishedResult {
   // Deduplicate the refusals, because two checks can fail for the same reason.
   const [refusals, warnings] = [[...new Set(findings.refusals)], findings.warnings];
   const members = (cluster?.members ?? []).map(({ id, address, voter }) => ({

@@ -2,18 +2,18 @@
 import { loadJwtKeys } from "../../auth/jwt.ts";
 import { DEFAULT_BCRYPT_COST } from "../../auth/passwords.ts";
 import { createLogger } from "../../base/observability/logger.ts";
-import { MAX_RAISED_REQUEST_BYTES } from "../../net/wire/arguments.ts";
+import { MAX_CONFIGURABLE_REQUEST_BYTES } from "../../net/wire/arguments.ts";
 import type { ServerOptions } from "../../server/options.ts";
 import type { EtcdFlags } from "./flag-table.ts";
 
 /** The token TTL that etcd uses for --auth-token-ttl=0. */
-const DEFAULT_TOKEN_SECONDS = 300;
+const DEFAULT_TOKEN_TTL_SECONDS = 300;
 
 /** Converts the limit and token flags to server options. Rejects with RaftKvError for unusable JWT keys. */
-export async function clientLimitsOf(
+export async function clientLimitsFromFlags(
   flags: EtcdFlags,
 ): Promise<Pick<ServerOptions, "requestLimits" | "maxLearners" | "tokens" | "bcryptCost" | "servesJson">> {
-  const maxBytes = Math.min(flags["max-request-bytes"], MAX_RAISED_REQUEST_BYTES);
+  const maxBytes = Math.min(flags["max-request-bytes"], MAX_CONFIGURABLE_REQUEST_BYTES);
   if (maxBytes < flags["max-request-bytes"]) {
     createLogger("server").warn(
       "--max-request-bytes is above what members can replicate: larger requests are refused",
@@ -27,7 +27,7 @@ export async function clientLimitsOf(
   return {
     requestLimits: { maxOperations: flags["max-txn-ops"], maxBytes },
     maxLearners: flags["max-learners"] ?? Infinity,
-    tokens: await tokensOf(flags),
+    tokens: await tokenOptionsFromFlags(flags),
     bcryptCost: bcryptCostOf(flags),
     servesJson: flags["enable-grpc-gateway"],
   };
@@ -40,12 +40,12 @@ function bcryptCostOf({ "bcrypt-cost": given }: EtcdFlags): number {
   return DEFAULT_BCRYPT_COST;
 }
 
-async function tokensOf({
+async function tokenOptionsFromFlags({
   "auth-token": kind,
   "auth-token-ttl": seconds,
 }: EtcdFlags): Promise<ServerOptions["tokens"]> {
   if (kind.kind === "jwt") return { lifetimeMs: kind.lifetimeMs, jwt: await loadJwtKeys(kind) };
   // Cap the lifetime at ten years, so that the expiry time stays a safe integer.
-  const lifetimeMs = 1000 * Math.min(seconds || DEFAULT_TOKEN_SECONDS, 315_360_000);
+  const lifetimeMs = 1000 * Math.min(seconds || DEFAULT_TOKEN_TTL_SECONDS, 315_360_000);
   return seconds === null ? {} : { lifetimeMs, isRenewedByUse: true };
 }

@@ -4,7 +4,7 @@ import { UsageError } from "../shared/result.ts";
 import { SUPPORTED_FLAGS } from "./flag-table.ts";
 import { readYamlFile } from "./yaml-file.ts";
 
-export interface Setting {
+export interface RawSetting {
   /** The flag's name, without leading dashes. */
   readonly name: string;
   /** The value, as it would be typed after the flag. */
@@ -15,35 +15,38 @@ export interface Setting {
   readonly isTolerated?: boolean;
 }
 
-const PARAMETERS: Parameters = SUPPORTED_FLAGS;
+const FLAG_DEFINITIONS: Parameters = SUPPORTED_FLAGS;
 
 /** For each section of the config file, a function that maps a key of the section to a flag name. */
-const SECTIONS: ReadonlyMap<string, (key: string) => string> = new Map([
+const FLAG_NAMERS_BY_SECTION: ReadonlyMap<string, (key: string) => string> = new Map([
   [
     "client-transport-security",
-    (key) => (/^(?:allowed-|crl-)/.test(key) ? `client-${certificateKey(key)}` : key),
+    (key) => (/^(?:allowed-|crl-)/.test(key) ? `client-${prefixAllowedKeyWithCert(key)}` : key),
   ],
-  ["peer-transport-security", (key) => `peer-${certificateKey(key)}`],
+  ["peer-transport-security", (key) => `peer-${prefixAllowedKeyWithCert(key)}`],
   ["socket-options", (key) => `socket-${key}`],
   ["discovery-config", (key) => `discovery-${key}`],
 ]);
 
-function certificateKey(key: string): string {
+function prefixAllowedKeyWithCert(key: string): string {
   return key.startsWith("allowed-") ? `cert-${key}` : key;
 }
 
 /** Returns the settings of a config file: first the top-level keys, and then the keys of nested sections. Throws UsageError. */
-export function settingsInFile(path: string): readonly Setting[] {
-  const entries = entriesOf(parseFile(path), path);
-  const plain = entries.filter(([key]) => !SECTIONS.has(key));
+export function settingsInFile(path: string): readonly RawSetting[] {
+  const entries = lowercasedEntries(parseFile(path), path);
+  const plain = entries.filter(([key]) => !FLAG_NAMERS_BY_SECTION.has(key));
   const nested = entries.flatMap(([section, content]) => {
-    const nameOf = SECTIONS.get(section);
+    const nameOf = FLAG_NAMERS_BY_SECTION.get(section);
     if (nameOf === undefined) return [];
-    return entriesOf(content, `${section} in ${path}`).map(([key, value]) =>
-      settingOf(nameOf(key), value, `${section}.${key} in ${path}`),
+    return lowercasedEntries(content, `${section} in ${path}`).map(([key, value]) =>
+      yamlValueToSetting(nameOf(key), value, `${section}.${key} in ${path}`),
     );
   });
-  const all = [...plain.map(([key, value]) => settingOf(key, value, `${key} in ${path}`)), ...nested];
+  const all = [
+    ...plain.map(([key, value]) => yamlValueToSetting(key, value, `${key} in ${path}`)),
+    ...nested,
+  ];
   return all.filter(({ text }) => text !== "");
 }
 
@@ -58,7 +61,10 @@ function parseFile(path: string): unknown {
 }
 
 /** Returns a mapping's entries with lowercased keys, because etcd matches keys case-insensitively. */
-function entriesOf(value: unknown, source: string): readonly (readonly [key: string, value: unknown])[] {
+function lowercasedEntries(
+  value: unknown,
+  source: string,
+): readonly (readonly [key: string, value: unknown])[] {
   if (value === null || value === undefined) return [];
   if (typeof value !== "object" || Array.isArray(value)) {
     throw new UsageError(`${source} must have keys with values, such as "name: a"`);
@@ -66,8 +72,8 @@ function entriesOf(value: unknown, source: string): readonly (readonly [key: str
   return Object.entries(value).map(([key, each]) => [key.toLowerCase(), each]);
 }
 
-function settingOf(name: string, value: unknown, source: string): Setting {
-  const parameter = PARAMETERS[name.replace(/^experimental-/, "")];
+function yamlValueToSetting(name: string, value: unknown, source: string): RawSetting {
+  const parameter = FLAG_DEFINITIONS[name.replace(/^experimental-/, "")];
   const items = [value ?? []].flat();
   if (items.some((item) => typeof item === "object")) {
     if (parameter !== undefined) throw new UsageError(`${source} must be a value or a list of values`);

@@ -6,40 +6,40 @@ import { COMPACTION_MODES, retentionValue } from "../../base/config/retention.ts
 import { goDurationMs, oneOf } from "../../base/config/value-reader.ts";
 import { RESTORE_OPTIONS } from "../shared/archive/restore-options.ts";
 import { flag, option, type Parameter, type Parameters, type ValuesOf } from "../shared/command.ts";
-import { BUMP_OPTIONS } from "../shared/revision-bump.ts";
-import { filePath } from "../shared/values.ts";
+import { REVISION_BUMP_OPTIONS } from "../shared/revision-bump.ts";
+import { filePathReader } from "../shared/values.ts";
 import {
-  clientUrls,
-  goInteger,
-  label,
-  logLevel,
+  clientUrlsReader,
+  goIntegerReader,
+  shortTextReader,
+  etcdLogLevelReader,
   regexReader,
-  namedUrls,
-  origins,
-  peerUrls,
-  quotaBytes,
-  textList,
-  tlsVersion,
-  tokenKind,
+  initialClusterReader,
+  corsOriginsReader,
+  peerUrlsReader,
+  quotaBytesReader,
+  textListReader,
+  tlsVersionReader,
+  authTokenReader,
 } from "./flag-values.ts";
 
 export type EtcdFlags = ValuesOf<typeof SUPPORTED_FLAGS>;
 
-export interface Settings {
+export interface ParsedEtcdSettings {
   readonly flags: EtcdFlags;
   /** Maps each given flag to where it was set, such as "--data-dir" or "ETCD_DATA_DIR". */
-  readonly sources: ReadonlyMap<string, string>;
+  readonly sourceByFlag: ReadonlyMap<string, string>;
   /** The ETCD_* variables that match no flag. */
   readonly unknownVariables: readonly string[];
   /** The names of the settings that have no effect, grouped by reason. */
-  readonly ignored: ReadonlyMap<string, readonly string[]>;
+  readonly ignoredFlagsByReason: ReadonlyMap<string, readonly string[]>;
   /** The names of settings whose invalid values are only logged (legacy/tolerance.ts). */
-  readonly tolerated: ReadonlySet<string>;
+  readonly flagsIgnoredIfInvalid: ReadonlySet<string>;
   /** The error that stops the member if it has no data yet, or null. */
-  readonly refusalWithoutData: string | null;
+  readonly firstStartError: string | null;
 }
 
-function onUnlessFalse(help: string): Parameter<boolean> {
+function defaultTrueFlag(help: string): Parameter<boolean> {
   return { ...flag(help), default: "true" };
 }
 
@@ -85,12 +85,12 @@ export const RAFTKV_FLAGS = {
   ),
   "secret-file": option(
     "FILE",
-    filePath,
+    filePathReader,
     "Not in etcd: the secret with which a member joins without a certificate, if not in ETCD_CLUSTER_SECRET",
   ),
   "root-password-file": option(
     "FILE",
-    filePath,
+    filePathReader,
     "Not in etcd: enable authentication in a new cluster, with this password for root, if not in ETCD_ROOT_PASSWORD",
   ),
   "require-auth": flag("Not in etcd: refuse calls at the client ports while authentication is disabled"),
@@ -99,75 +99,93 @@ export const RAFTKV_FLAGS = {
   ),
   restore: option(
     "FILE|ARCHIVE",
-    filePath,
+    filePathReader,
     "Not in etcd: bootstrap the cluster with the data of this snapshot or archive",
   ),
   ...RESTORE_OPTIONS,
-  ...BUMP_OPTIONS,
+  ...REVISION_BUMP_OPTIONS,
 } satisfies Parameters;
 
 /** The flags that take effect. */
 export const SUPPORTED_FLAGS = {
   "config-file": option(
     "FILE",
-    filePath,
+    filePathReader,
     "Read etcd's settings from this YAML file, and not from flags or variables",
   ),
-  name: option("NAME", label, "Name of this member", "default"),
-  "data-dir": option("DIRECTORY", filePath, "Keep the files here instead of in NAME.etcd"),
-  "wal-dir": option("DIRECTORY", filePath, "Where etcd has kept its log. RaftKV keeps its own in --data-dir"),
-  "listen-client-urls": option("URLS", clientUrls, "Serve clients here", "http://localhost:2379"),
+  name: option("NAME", shortTextReader, "Name of this member", "default"),
+  "data-dir": option("DIRECTORY", filePathReader, "Keep the files here instead of in NAME.etcd"),
+  "wal-dir": option(
+    "DIRECTORY",
+    filePathReader,
+    "Where etcd has kept its log. RaftKV keeps its own in --data-dir",
+  ),
+  "listen-client-urls": option("URLS", clientUrlsReader, "Serve clients here", "http://localhost:2379"),
   "listen-client-http-urls": option(
     "URLS",
-    clientUrls,
+    clientUrlsReader,
     "Serve HTTP and JSON here, and only gRPC at --listen-client-urls",
   ),
-  "enable-grpc-gateway": onUnlessFalse("Serve etcd's API as JSON under /v3/"),
+  "enable-grpc-gateway": defaultTrueFlag("Serve etcd's API as JSON under /v3/"),
   "advertise-client-urls": option(
     "URLS",
-    clientUrls,
+    clientUrlsReader,
     "Where clients reach this member, if not where it listens",
   ),
-  "listen-peer-urls": option("URLS", peerUrls, "Serve the other members here", "http://localhost:2380"),
+  "listen-peer-urls": option("URLS", peerUrlsReader, "Serve the other members here", "http://localhost:2380"),
   "initial-advertise-peer-urls": option(
     "URLS",
-    peerUrls,
+    peerUrlsReader,
     "Where the other members reach this one, if not where it listens",
   ),
-  "listen-metrics-urls": option("URLS", clientUrls, "Also serve /metrics, /health, /livez and /readyz here"),
+  "listen-metrics-urls": option(
+    "URLS",
+    clientUrlsReader,
+    "Also serve /metrics, /health, /livez and /readyz here",
+  ),
   "initial-cluster": option(
     "MEMBERS",
-    namedUrls,
+    initialClusterReader,
     "All members, as NAME=URL,NAME=URL. If not given, only this one. With --auto-join, also one NAME=URL with {n} in both",
   ),
-  "discovery-srv": option("DOMAIN", label, "Take the members from the SRV records of this domain"),
-  "discovery-srv-name": option("SUFFIX", label, "A suffix for the service name in the SRV records"),
+  "discovery-srv": option("DOMAIN", shortTextReader, "Take the members from the SRV records of this domain"),
+  "discovery-srv-name": option("SUFFIX", shortTextReader, "A suffix for the service name in the SRV records"),
   "initial-cluster-state": option(
     "STATE",
     oneOf(["new", "existing"]),
     'Use existing after "raftkv member add" or "etcdctl member add"',
     "new",
   ),
-  "initial-cluster-token": option("TEXT", label, "The same for all members of a new cluster", "etcd-cluster"),
+  "initial-cluster-token": option(
+    "TEXT",
+    shortTextReader,
+    "The same for all members of a new cluster",
+    "etcd-cluster",
+  ),
   "force-new-cluster": flag("Make this member a cluster of one, with all its data"),
-  "max-learners": option("N", goInteger(0), "Refuse to add more learners than this"),
-  "max-txn-ops": option("N", goInteger(0), "Refuse transactions with more operations", "128"),
-  "max-request-bytes": option("BYTES", goInteger(1), "Refuse larger writes and transactions", "1572864"),
+  "max-learners": option("N", goIntegerReader(0), "Refuse to add more learners than this"),
+  "max-txn-ops": option("N", goIntegerReader(0), "Refuse transactions with more operations", "128"),
+  "max-request-bytes": option(
+    "BYTES",
+    goIntegerReader(1),
+    "Refuse larger writes and transactions",
+    "1572864",
+  ),
   "auth-token": option(
     "KIND",
-    tokenKind,
+    authTokenReader,
     "simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m",
     "simple",
   ),
   "auth-token-ttl": option(
     "SECONDS",
-    goInteger(0),
+    goIntegerReader(0),
     "Expire a simple token after this idle time. If not given, it lasts 24 hours",
   ),
-  "bcrypt-cost": option("N", goInteger(0), "The cost of new password hashes, from 4 to 31", "10"),
+  "bcrypt-cost": option("N", goIntegerReader(0), "The cost of new password hashes, from 4 to 31", "10"),
   "snapshot-count": option(
     "N",
-    goInteger(0),
+    goIntegerReader(0),
     "Take a snapshot after this many log entries, or up to an eighth earlier; 0: RaftKV decides",
   ),
   "auto-compaction-mode": option(
@@ -182,11 +200,21 @@ export const SUPPORTED_FLAGS = {
     "Keep this much history, such as 5m, or 1000 revisions; 0: up to 2,000,000 changes or 8 GiB",
     "0",
   ),
-  "quota-backend-bytes": option("BYTES", quotaBytes, "Raise the alarm NOSPACE at this size; 0: never", "0"),
-  "heartbeat-interval": option("MS", goInteger(1, 50_000), "Time between the heartbeats of a leader", "100"),
+  "quota-backend-bytes": option(
+    "BYTES",
+    quotaBytesReader,
+    "Raise the alarm NOSPACE at this size; 0: never",
+    "0",
+  ),
+  "heartbeat-interval": option(
+    "MS",
+    goIntegerReader(1, 50_000),
+    "Time between the heartbeats of a leader",
+    "100",
+  ),
   "election-timeout": option(
     "MS",
-    goInteger(1, 50_000),
+    goIntegerReader(1, 50_000),
     "Wait this long for a heartbeat, or up to twice as long",
     "1000",
   ),
@@ -213,14 +241,14 @@ export const SUPPORTED_FLAGS = {
     "Log reads and entries that take this long in the store; 0s: the default",
     "100ms",
   ),
-  "log-level": option("LEVEL", logLevel, "Log from this level on", "info"),
+  "log-level": option("LEVEL", etcdLogLevelReader, "Log from this level on", "info"),
   "log-outputs": option(
     "TARGETS",
-    textList,
+    textListReader,
     "Log to stderr, stdout or files. default and systemd/journal mean stderr",
     "default",
   ),
-  "log-output": option("TARGETS", textList, "The name of --log-outputs in etcd 3.4"),
+  "log-output": option("TARGETS", textListReader, "The name of --log-outputs in etcd 3.4"),
   "log-format": option(
     "FORMAT",
     oneOf(["json", "console"]),
@@ -232,64 +260,73 @@ export const SUPPORTED_FLAGS = {
     { expected: "JSON", read: (text) => text },
     "With maxsize (100 MiB), maxage in days and maxbackups (0: no limit), localtime and compress",
   ),
-  "cert-file": option("FILE", filePath, "The certificate for client URLs with https"),
-  "key-file": option("FILE", filePath, "The key of --cert-file"),
-  "trusted-ca-file": option("FILE", filePath, "Serve only clients with a certificate of these CAs"),
+  "cert-file": option("FILE", filePathReader, "The certificate for client URLs with https"),
+  "key-file": option("FILE", filePathReader, "The key of --cert-file"),
+  "trusted-ca-file": option("FILE", filePathReader, "Serve only clients with a certificate of these CAs"),
   "client-cert-auth": flag("Refuse to start without --trusted-ca-file"),
   "auto-tls": flag("Create a certificate if there is no --cert-file"),
   "client-cert-file": option(
     "FILE",
-    filePath,
+    filePathReader,
     "The certificate with which etcd calls its own client port. RaftKV makes no such calls",
   ),
-  "client-key-file": option("FILE", filePath, "The key of --client-cert-file"),
-  "client-crl-file": option("FILE", filePath, "Refuse the clients whose certificates this list revokes"),
+  "client-key-file": option("FILE", filePathReader, "The key of --client-cert-file"),
+  "client-crl-file": option(
+    "FILE",
+    filePathReader,
+    "Refuse the clients whose certificates this list revokes",
+  ),
   "client-cert-allowed-cn": option(
     "NAMES",
-    textList,
+    textListReader,
     "Serve only clients whose certificate has one of these common names",
   ),
   "client-cert-allowed-hostname": option(
     "NAMES",
-    textList,
+    textListReader,
     "Serve only clients whose certificate is valid for one of these hosts",
   ),
-  "peer-cert-file": option("FILE", filePath, "The certificate for connections between members"),
-  "peer-key-file": option("FILE", filePath, "The key of --peer-cert-file"),
-  "peer-trusted-ca-file": option("FILE", filePath, "The CAs that sign the certificates of members"),
+  "peer-cert-file": option("FILE", filePathReader, "The certificate for connections between members"),
+  "peer-key-file": option("FILE", filePathReader, "The key of --peer-cert-file"),
+  "peer-trusted-ca-file": option("FILE", filePathReader, "The CAs that sign the certificates of members"),
   "peer-client-cert-auth": flag("Refuse to start without --peer-trusted-ca-file"),
   "peer-auto-tls": flag("Create a certificate if there is no --peer-cert-file, and verify no member"),
   "peer-client-cert-file": option(
     "FILE",
-    filePath,
+    filePathReader,
     "The certificate for calling other members, if not --peer-cert-file",
   ),
-  "peer-client-key-file": option("FILE", filePath, "The key of --peer-client-cert-file"),
-  "peer-crl-file": option("FILE", filePath, "Refuse the members whose certificates this list revokes"),
+  "peer-client-key-file": option("FILE", filePathReader, "The key of --peer-client-cert-file"),
+  "peer-crl-file": option("FILE", filePathReader, "Refuse the members whose certificates this list revokes"),
   "peer-cert-allowed-cn": option(
     "NAMES",
-    textList,
+    textListReader,
     "Serve only members whose certificate has one of these common names",
   ),
   "peer-cert-allowed-hostname": option(
     "NAMES",
-    textList,
+    textListReader,
     "Serve only members whose certificate is valid for one of these hosts",
   ),
   "peer-skip-client-san-verification": optionalFlag(
     "Do not compare a peer's certificate with its source address. On by default, except in members converted from etcd",
   ),
-  "tls-min-version": option("VERSION", tlsVersion, "The oldest version of TLS: TLS1.2 or TLS1.3", "TLS1.2"),
-  "tls-max-version": option("VERSION", tlsVersion, "The newest version of TLS"),
+  "tls-min-version": option(
+    "VERSION",
+    tlsVersionReader,
+    "The oldest version of TLS: TLS1.2 or TLS1.3",
+    "TLS1.2",
+  ),
+  "tls-max-version": option("VERSION", tlsVersionReader, "The newest version of TLS"),
   "cipher-suites": option(
     "NAMES",
-    textList,
+    textListReader,
     "Allow only these cipher suites in TLS 1.2, by the names that Go gives them",
   ),
-  cors: option("ORIGINS", origins, "Let pages of these origins call the client URLs; *: all"),
+  cors: option("ORIGINS", corsOriginsReader, "Let pages of these origins call the client URLs; *: all"),
   "host-whitelist": option(
     "HOSTS",
-    textList,
+    textListReader,
     "Without TLS, answer only HTTP requests for these hosts; *: all",
   ),
   version: flag("Print the version of etcd whose API this is"),
@@ -301,9 +338,9 @@ export interface IgnoredFlagGroup {
   /** Flags with a value. */
   readonly options?: readonly string[];
   /** Flags that are true or false. */
-  readonly switches?: readonly string[];
+  readonly booleanFlags?: readonly string[];
   /** Names in --feature-gates. */
-  readonly gates?: readonly string[];
+  readonly featureGates?: readonly string[];
 }
 
 /** Flags that are accepted but ignored. Each is logged with its reason. */
@@ -318,30 +355,30 @@ export const IGNORED_FLAGS: readonly IgnoredFlagGroup[] = [
       "compaction-batch-limit",
       "compaction-sleep-interval",
     ],
-    switches: ["memory-mlock", "stop-grpc-service-on-defrag", "txn-mode-write-with-shared-buffer"],
-    gates: ["StopGRPCServiceOnDefrag", "TxnModeWriteWithSharedBuffer"],
+    booleanFlags: ["memory-mlock", "stop-grpc-service-on-defrag", "txn-mode-write-with-shared-buffer"],
+    featureGates: ["StopGRPCServiceOnDefrag", "TxnModeWriteWithSharedBuffer"],
   },
   {
     reason: "RaftKV decides how much of its log and how many snapshots it keeps",
     options: ["max-snapshots", "max-wals", "snapshot-catch-up-entries", "snapshot-catchup-entries"],
   },
-  { reason: "every write is synced before it is acknowledged", switches: ["unsafe-no-fsync"] },
+  { reason: "every write is synced before it is acknowledged", booleanFlags: ["unsafe-no-fsync"] },
   {
     reason: "files are always checked, and members compare their data every --corrupt-check-time",
     options: ["compact-hash-check-time"],
-    switches: ["compact-hash-check-enabled", "initial-corrupt-check"],
-    gates: ["CompactHashCheck", "InitialCorruptCheck"],
+    booleanFlags: ["compact-hash-check-enabled", "initial-corrupt-check"],
+    featureGates: ["CompactHashCheck", "InitialCorruptCheck"],
   },
   {
     reason: "the remaining time of long leases is always saved",
-    switches: ["enable-lease-checkpoint", "enable-lease-checkpoint-persist"],
-    gates: ["LeaseCheckpoint", "LeaseCheckpointPersist"],
+    booleanFlags: ["enable-lease-checkpoint", "enable-lease-checkpoint-persist"],
+    featureGates: ["LeaseCheckpoint", "LeaseCheckpointPersist"],
   },
   {
     reason: "elections always begin with a pre-vote, as soon as a majority has started",
-    switches: ["initial-election-tick-advance", "pre-vote"],
+    booleanFlags: ["initial-election-tick-advance", "pre-vote"],
   },
-  { reason: "changes of members are always checked", switches: ["strict-reconfig-check"] },
+  { reason: "changes of members are always checked", booleanFlags: ["strict-reconfig-check"] },
   {
     reason: "RaftKV manages its connections and queues by itself",
     options: [
@@ -352,14 +389,14 @@ export const IGNORED_FLAGS: readonly IgnoredFlagGroup[] = [
       "raft-read-timeout",
       "raft-write-timeout",
     ],
-    switches: ["socket-reuse-address", "socket-reuse-port"],
-    gates: ["FastLeaseKeepAlive", "PriorityRequest", "SetMemberLocalAddr"],
+    booleanFlags: ["socket-reuse-address", "socket-reuse-port"],
+    featureGates: ["FastLeaseKeepAlive", "PriorityRequest", "SetMemberLocalAddr"],
   },
   { reason: "certificates of --auto-tls last ten years", options: ["self-signed-cert-validity"] },
   {
     reason: "there is one logger, and one set of metrics",
     options: ["log-package-levels", "logger", "metrics"],
-    switches: ["debug"],
+    booleanFlags: ["debug"],
   },
   {
     reason: "RaftKV has neither Go's profiler nor tracing",
@@ -369,17 +406,17 @@ export const IGNORED_FLAGS: readonly IgnoredFlagGroup[] = [
       "distributed-tracing-sampling-rate",
       "distributed-tracing-service-name",
     ],
-    switches: ["enable-distributed-tracing", "enable-pprof"],
+    booleanFlags: ["enable-distributed-tracing", "enable-pprof"],
   },
   {
     reason: "the way back to etcd is a snapshot, not a downgrade",
     options: ["downgrade-check-time"],
-    switches: ["next-cluster-version-compatible"],
+    booleanFlags: ["next-cluster-version-compatible"],
   },
   {
     reason: "as in etcd 3.6, the API v2 is not served: clients must use v3",
     options: ["enable-v2v3", "v2-deprecation"],
-    switches: ["enable-v2"],
+    booleanFlags: ["enable-v2"],
   },
   {
     reason: "they only tune discovery or the proxy, which are refused",
@@ -401,12 +438,12 @@ export const IGNORED_FLAGS: readonly IgnoredFlagGroup[] = [
         (name) => `proxy-${name}`,
       ),
     ],
-    switches: ["discovery-insecure-skip-tls-verify", "discovery-insecure-transport"],
+    booleanFlags: ["discovery-insecure-skip-tls-verify", "discovery-insecure-transport"],
   },
-  { reason: "none of the gates has a meaning", gates: ["AllAlpha", "AllBeta"] },
+  { reason: "none of the gates has a meaning", featureGates: ["AllAlpha", "AllBeta"] },
   {
     reason: "etcd ignores them, too",
-    switches: [
+    booleanFlags: [
       "cluster-active-size",
       "cluster-remove-delay",
       "cluster-sync-interval",
@@ -427,29 +464,29 @@ export const IGNORED_FLAGS: readonly IgnoredFlagGroup[] = [
 ];
 
 export interface RefusedFlagGroup {
-  readonly instead: string;
+  readonly alternativeAdvice: string;
   readonly options?: readonly string[];
   /** Values that turn the feature off, and so are accepted like an empty value. */
-  readonly harmless?: readonly string[];
+  readonly disablingValues?: readonly string[];
   /** If set, the flags stop only a member without data. A member that has data ignores them, and logs this text as the reason. */
-  readonly unusedWithData?: string;
+  readonly ignoreReasonIfDataExists?: string;
   readonly subcommands?: readonly string[];
 }
 
 /** Unsupported flags and subcommands that prevent the member from starting. */
 export const REFUSED_FLAGS: readonly RefusedFlagGroup[] = [
   {
-    instead:
+    alternativeAdvice:
       "list the members in --initial-cluster, or use --discovery-srv. A member that has data only warns",
-    unusedWithData: "discovery is not supported, and a member that has data does not need it",
+    ignoreReasonIfDataExists: "discovery is not supported, and a member that has data does not need it",
     options: ["discovery", "discovery-endpoints", "discovery-token"],
   },
   {
-    instead:
+    alternativeAdvice:
       "give clients the URLs of the members, each of which serves every call, or keep etcd's own program for this",
     options: ["proxy"],
     // YAML can read off as false.
-    harmless: ["off", "false"],
+    disablingValues: ["off", "false"],
     subcommands: ["gateway", "grpc-proxy"],
   },
 ];

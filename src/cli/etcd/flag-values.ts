@@ -4,10 +4,13 @@ import { JWT_METHODS, type TokenKind } from "../../base/config/token-kind.ts";
 import { goDurationMs, caseInsensitive, oneOf, type ValueReader } from "../../base/config/value-reader.ts";
 import { LOG_LEVELS, type LogLevel } from "../../base/observability/log-line.ts";
 
-type List<T> = readonly [T, ...T[]];
+type NonEmptyList<T> = readonly [T, ...T[]];
 
 /** Returns a reader of comma-separated lists. It drops empty and repeated items, which templates often produce. */
-function listOf<T>(expected: string, parse: (text: string) => T | null): ValueReader<List<T>> {
+function commaListReader<T>(
+  expected: string,
+  parse: (text: string) => T | null,
+): ValueReader<NonEmptyList<T>> {
   return {
     expected,
     read(text) {
@@ -49,12 +52,12 @@ function parseSocketUrl(text: string): ServerUrl | null {
   return { host: "localhost", port: 0, isTls: secure !== "", socketPath };
 }
 
-export const clientUrls: ValueReader<List<ServerUrl>> = listOf(
+export const clientUrlsReader: ValueReader<NonEmptyList<ServerUrl>> = commaListReader(
   "URLs such as http://10.0.0.1:2379 or unix:///run/etcd.sock, separated by commas",
   parseAnyUrl,
 );
 
-export const peerUrls: ValueReader<List<ServerUrl>> = listOf(
+export const peerUrlsReader: ValueReader<NonEmptyList<ServerUrl>> = commaListReader(
   "URLs such as http://10.0.0.1:2380 or unix://peer:2380 (up to 105 ASCII characters, no spaces), separated by commas",
   parsePeerUrl,
 );
@@ -72,11 +75,11 @@ export function expandMemberPattern(pattern: string, ordinal: number): NamedUrl 
 }
 
 /** Reads --initial-cluster. A pattern with {n} expands to the members 0 to 2. */
-export const namedUrls: ValueReader<List<NamedUrl>> = {
+export const initialClusterReader: ValueReader<NonEmptyList<NamedUrl>> = {
   expected:
     "members such as a=http://10.0.0.1:2380,b=http://10.0.0.2:2380, or one pattern such as m{n}=http://m{n}.example:2380",
   read(text) {
-    if (!text.includes("{n}")) return listOf("", parseNamedUrl).read(text);
+    if (!text.includes("{n}")) return commaListReader("", parseNamedUrl).read(text);
     if (!/^[^=,]*\{n\}[^=,]*=[^,]*\{n\}[^,]*$/.test(text)) return null;
     const [first, second, third] = [0, 1, 2].map((ordinal) => expandMemberPattern(text.trim(), ordinal));
     return first && second && third ? [first, second, third] : null;
@@ -87,14 +90,17 @@ export function regexReader(form: RegExp, expected: string): ValueReader<string>
   return { expected, read: (text) => (form.test(text) ? text : null) };
 }
 
-export const textList: ValueReader<List<string>> = listOf("names, separated by commas", (text) => text);
+export const textListReader: ValueReader<NonEmptyList<string>> = commaListReader(
+  "names, separated by commas",
+  (text) => text,
+);
 
-export const origins: ValueReader<List<string>> = listOf(
+export const corsOriginsReader: ValueReader<NonEmptyList<string>> = commaListReader(
   "* or origins such as https://example.com:8443, separated by commas",
   (text) => (/^(?:\*|https?:\/\/[^\s/]+)$/i.test(text) ? text : null),
 );
 
-export const label: ValueReader<string> = {
+export const shortTextReader: ValueReader<string> = {
   expected: "a text of up to 250 characters",
   read: (text) => (/^\P{Cc}{1,250}$/u.test(text) ? text : null),
 };
@@ -109,7 +115,7 @@ function parseGoInteger(text: string): number | null {
 }
 
 /** Returns a reader of Go integers from `min` to `max`. Values are clamped to Number.MAX_SAFE_INTEGER. */
-export function goInteger(min: number, max: number = Infinity): ValueReader<number> {
+export function goIntegerReader(min: number, max: number = Infinity): ValueReader<number> {
   return {
     expected: max === Infinity ? `an integer of at least ${min}` : `an integer from ${min} to ${max}`,
     read(text) {
@@ -120,10 +126,10 @@ export function goInteger(min: number, max: number = Infinity): ValueReader<numb
 }
 
 /** In etcd, a negative quota means none. */
-export const quotaBytes: ValueReader<number> = {
+export const quotaBytesReader: ValueReader<number> = {
   expected: "a number of bytes",
   read(text) {
-    const value = goInteger(-Infinity).read(text);
+    const value = goIntegerReader(-Infinity).read(text);
     return value === null ? null : Math.max(0, value);
   },
 };
@@ -135,16 +141,16 @@ const LOG_LEVEL_ALIASES: ReadonlyMap<string, LogLevel> = new Map([
   ["fatal", "error"],
 ]);
 
-export const logLevel: ValueReader<LogLevel> = caseInsensitive({
+export const etcdLogLevelReader: ValueReader<LogLevel> = caseInsensitive({
   expected: `one of ${LOG_LEVELS.join(", ")}, panic, fatal`,
   read: (text) => oneOf(LOG_LEVELS).read(text) ?? LOG_LEVEL_ALIASES.get(text) ?? null,
 });
 
-export const tlsVersion: ValueReader<"TLS1.2" | "TLS1.3"> = oneOf(["TLS1.2", "TLS1.3"]);
+export const tlsVersionReader: ValueReader<"TLS1.2" | "TLS1.3"> = oneOf(["TLS1.2", "TLS1.3"]);
 
 const DEFAULT_JWT_TTL = "5m";
 
-export const tokenKind: ValueReader<TokenKind> = {
+export const authTokenReader: ValueReader<TokenKind> = {
   expected: `simple, or jwt,sign-method=METHOD,priv-key=FILE[,pub-key=FILE][,ttl=5m] with one of ${JWT_METHODS.join(", ")}`,
   read(text) {
     const [kind, ...parts] = text.split(",");

@@ -2,45 +2,45 @@
 import { resolve } from "node:path";
 import type { Parameters } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
-import { suggestion } from "../shared/suggestion.ts";
-import { settingsInFile, type Setting } from "./config-file.ts";
+import { didYouMeanSuffix } from "../shared/suggestion.ts";
+import { settingsInFile, type RawSetting } from "./config-file.ts";
 import {
   SUPPORTED_FLAGS,
   RAFTKV_FLAGS,
   REFUSED_FLAGS,
   IGNORED_FLAGS,
   type EtcdFlags,
-  type Settings,
+  type ParsedEtcdSettings,
 } from "./flag-table.ts";
 import {
-  IGNORED_SWITCHES,
-  isToleratedFlag,
-  isToleratedVariable,
+  FORMERLY_IGNORED_SWITCHES,
+  isFormerlyIgnoredFlag,
+  isFormerlyIgnoredVariable,
   isUnsetVariable,
 } from "../legacy/tolerance.ts";
-import { flagsIgnoredByAutoJoin, withJoiningFlags } from "./peers/joining-flags.ts";
+import { flagsIgnoredByAutoJoin, withImpliedAutoJoinFlags } from "./peers/joining-flags.ts";
 
 export type { NamedUrl } from "./flag-values.ts";
 
 export type EnvVariables = Readonly<Record<string, string | undefined>>;
 
-const PARAMETERS: Parameters = SUPPORTED_FLAGS;
+const FLAG_DEFINITIONS: Parameters = SUPPORTED_FLAGS;
 
 const FEATURE_GATES_FLAG = "feature-gates";
 
-const SWITCHES: ReadonlySet<string> = new Set([
-  ...Object.keys(PARAMETERS).filter((name) => PARAMETERS[name]?.placeholder === null),
-  ...IGNORED_FLAGS.flatMap(({ switches = [] }) => switches),
+const BOOLEAN_FLAGS: ReadonlySet<string> = new Set([
+  ...Object.keys(FLAG_DEFINITIONS).filter((name) => FLAG_DEFINITIONS[name]?.placeholder === null),
+  ...IGNORED_FLAGS.flatMap(({ booleanFlags = [] }) => booleanFlags),
 ]);
 
 const IGNORE_REASONS: ReadonlyMap<string, string> = new Map(
-  IGNORED_FLAGS.flatMap(({ reason, options = [], switches = [] }) =>
-    [...options, ...switches].map((name) => [name, reason] as const),
+  IGNORED_FLAGS.flatMap(({ reason, options = [], booleanFlags = [] }) =>
+    [...options, ...booleanFlags].map((name) => [name, reason] as const),
   ),
 );
 
 const KNOWN_FLAGS: ReadonlySet<string> = new Set([
-  ...Object.keys(PARAMETERS),
+  ...Object.keys(FLAG_DEFINITIONS),
   ...IGNORE_REASONS.keys(),
   ...REFUSED_FLAGS.flatMap(({ options = [] }) => options),
   FEATURE_GATES_FLAG,
@@ -54,32 +54,34 @@ const NON_FLAG_VARIABLES: ReadonlySet<string> = new Set([
 ]);
 
 /** etcd's default for --initial-cluster. etcd treats this value as unset, whatever the member's name and URLs are. */
-const DEFAULT_CLUSTER = "default=http://localhost:2380";
+const DEFAULT_INITIAL_CLUSTER = "default=http://localhost:2380";
 
 /** Parses etcd's settings. Flags override variables, and --config-file replaces both. Throws UsageError. */
-export function readFlags(args: readonly string[], environment: EnvVariables): Settings {
-  const typed = byName(fromArguments(args));
+export function readFlags(args: readonly string[], environment: EnvVariables): ParsedEtcdSettings {
+  const typed = indexSettingsByName(settingsFromArguments(args));
   // With --version, skip the variables and the config file, so that their errors cannot block it.
   const isVersion = isTrue(typed.get("version"));
-  const outer = isVersion ? typed : byName([...fromEnvironment(environment), ...typed.values()]);
+  const outer = isVersion
+    ? typed
+    : indexSettingsByName([...settingsFromEnvironment(environment), ...typed.values()]);
   const path = isVersion ? "" : (outer.get("config-file")?.text ?? "");
-  const isKept = ({ name }: Setting): boolean =>
+  const isKept = ({ name }: RawSetting): boolean =>
     path === "" || name === "config-file" || Object.hasOwn(RAFTKV_FLAGS, name);
   const inFile = path === "" ? [] : settingsInFile(path).filter(({ name }) => name !== "version");
-  const given = byName([...inFile, ...outer.values().filter(isKept)]);
+  const given = indexSettingsByName([...inFile, ...outer.values().filter(isKept)]);
   if (
-    given.get("initial-cluster")?.text === DEFAULT_CLUSTER &&
+    given.get("initial-cluster")?.text === DEFAULT_INITIAL_CLUSTER &&
     (given.get("name")?.text || "default") !== "default"
   ) {
     given.delete("initial-cluster");
   }
-  const unusable = dropUnusable(given);
-  const values = valuesOf(given);
-  const flags = isVersion ? values : withJoiningFlags(values);
+  const unusable = dropInvalidLegacySettings(given);
+  const values = parseFlagValues(given);
+  const flags = isVersion ? values : withImpliedAutoJoinFlags(values);
   const unused = [
     ...(flags["auto-join"] ? flagsIgnoredByAutoJoin(values) : []),
     ...unusable,
-    ...given.values().flatMap(ignoredPartsOf),
+    ...given.values().flatMap(ignoredNamesWithReasons),
     ...outer
       .values()
       .filter((setting) => !isKept(setting))
@@ -91,16 +93,16 @@ export function readFlags(args: readonly string[], environment: EnvVariables): S
   const refusals = given
     .values()
     .filter(({ isTolerated }) => !isTolerated)
-    .map(refusalOf);
+    .map(unsupportedFlagMessage);
   return {
     flags,
-    sources: new Map(
+    sourceByFlag: new Map(
       given.values().flatMap(({ name, text, source }) => (text === "" ? [] : [[name, source] as const])),
     ),
     unknownVariables: Object.keys(environment).filter(isUnknownVariable).toSorted(),
-    ignored,
-    tolerated,
-    refusalWithoutData: refusals.find(Boolean) ?? discoveryProblem(flags),
+    ignoredFlagsByReason: ignored,
+    flagsIgnoredIfInvalid: tolerated,
+    firstStartError: refusals.find(Boolean) ?? discoveryProblem(flags),
   };
 }
 
@@ -121,11 +123,13 @@ export function dataDirectoryOf(flags: EtcdFlags): string {
  * Removes invalid settings that release 0.1 ignored, so that they cannot stop an upgraded member. Returns their names
  * and errors.
  */
-function dropUnusable(given: Map<string, Setting>): readonly (readonly [name: string, reason: string])[] {
+function dropInvalidLegacySettings(
+  given: Map<string, RawSetting>,
+): readonly (readonly [name: string, reason: string])[] {
   return [...given.values()].flatMap((setting) => {
     try {
-      ignoredPartsOf(setting);
-      valuesOf(new Map([[setting.name, setting]]));
+      ignoredNamesWithReasons(setting);
+      parseFlagValues(new Map([[setting.name, setting]]));
       return [];
     } catch (error) {
       if (!(setting.isTolerated && error instanceof UsageError)) throw error;
@@ -136,8 +140,8 @@ function dropUnusable(given: Map<string, Setting>): readonly (readonly [name: st
 }
 
 /** Indexes settings by name, without the "experimental-" prefix. Later settings win. */
-function byName(settings: Iterable<Setting>): Map<string, Setting> {
-  const all = new Map<string, Setting>();
+function indexSettingsByName(settings: Iterable<RawSetting>): Map<string, RawSetting> {
+  const all = new Map<string, RawSetting>();
   for (const setting of settings) {
     const name = withoutExperimentalPrefix(setting.name);
     // Repeated --feature-gates accumulate instead of overriding each other.
@@ -152,7 +156,7 @@ function withoutExperimentalPrefix(name: string): string {
 }
 
 /** Returns the flag name for an ETCD_* environment variable; null if there is no such flag. */
-function flagOf(variable: string): string | null {
+function flagNameForVariable(variable: string): string | null {
   if (!/^ETCD_[A-Z\d_]+$/.test(variable) || NON_FLAG_VARIABLES.has(variable)) return null;
   const name = variable.slice("ETCD_".length).toLowerCase().replaceAll("_", "-");
   return KNOWN_FLAGS.has(withoutExperimentalPrefix(name)) ? name : null;
@@ -160,36 +164,47 @@ function flagOf(variable: string): string | null {
 
 /** Returns whether an ETCD_* variable matches no flag. That is not an error: other programs set ETCD_IMAGE, for example. */
 function isUnknownVariable(variable: string): boolean {
-  return variable.startsWith("ETCD_") && !NON_FLAG_VARIABLES.has(variable) && flagOf(variable) === null;
+  return (
+    variable.startsWith("ETCD_") &&
+    !NON_FLAG_VARIABLES.has(variable) &&
+    flagNameForVariable(variable) === null
+  );
 }
 
-function* fromEnvironment(environment: EnvVariables): Generator<Setting> {
+function* settingsFromEnvironment(environment: EnvVariables): Generator<RawSetting> {
   for (const [variable, text = ""] of Object.entries(environment)) {
-    const name = flagOf(variable);
+    const name = flagNameForVariable(variable);
     if (name === null || isUnsetVariable(withoutExperimentalPrefix(name), text)) continue;
-    yield { name, text, source: variable, isTolerated: isToleratedVariable(withoutExperimentalPrefix(name)) };
+    yield {
+      name,
+      text,
+      source: variable,
+      isTolerated: isFormerlyIgnoredVariable(withoutExperimentalPrefix(name)),
+    };
   }
 }
 
-function* fromArguments(args: readonly string[]): Generator<Setting> {
+function* settingsFromArguments(args: readonly string[]): Generator<RawSetting> {
   const refused = REFUSED_FLAGS.find(({ subcommands }) => subcommands?.includes(args[0] ?? ""));
-  if (refused !== undefined) throw new UsageError(`"etcd ${args[0]}" is not supported: ${refused.instead}`);
+  if (refused !== undefined)
+    throw new UsageError(`"etcd ${args[0]}" is not supported: ${refused.alternativeAdvice}`);
   const rest = args.values();
   for (const arg of rest) {
     const word = arg === "--" ? rest.next().value : arg;
     if (word === undefined) return;
     const [, name, value] = /^--?([^=-][^=]*)(?:=(.*))?$/s.exec(arg) ?? [];
     if (name === undefined) throw new UsageError(`unexpected argument ${JSON.stringify(word)}`);
-    const isTolerated = isToleratedFlag(withoutExperimentalPrefix(name));
+    const isTolerated = isFormerlyIgnoredFlag(withoutExperimentalPrefix(name));
     if (!KNOWN_FLAGS.has(withoutExperimentalPrefix(name)) && !isTolerated) {
-      const hint = suggestion(
+      const hint = didYouMeanSuffix(
         `--${name}`,
         Array.from(KNOWN_FLAGS, (each) => `--${each}`),
       );
       throw new UsageError(`--${name} is not supported: "raftkv etcd --help" lists the flags${hint}`);
     }
     const isSwitch =
-      SWITCHES.has(withoutExperimentalPrefix(name)) || IGNORED_SWITCHES.test(withoutExperimentalPrefix(name));
+      BOOLEAN_FLAGS.has(withoutExperimentalPrefix(name)) ||
+      FORMERLY_IGNORED_SWITCHES.test(withoutExperimentalPrefix(name));
     const text = value ?? (isSwitch ? "true" : rest.next().value);
     if (text === undefined) throw new UsageError(`--${name} needs a value`);
     yield { name, text, source: `--${name}`, isTolerated };
@@ -200,43 +215,46 @@ function* fromArguments(args: readonly string[]): Generator<Setting> {
  * Returns the name of an ignored flag, or of each gate in --feature-gates, with the reason why it is ignored. Throws
  * UsageError if the setting is refused.
  */
-function ignoredPartsOf(setting: Setting): readonly (readonly [name: string, reason: string])[] {
+function ignoredNamesWithReasons(setting: RawSetting): readonly (readonly [name: string, reason: string])[] {
   const { name, text, source } = setting;
-  if (text === "" || Object.hasOwn(PARAMETERS, name)) return [];
-  if (name === FEATURE_GATES_FLAG) return gatesIn(text, source);
+  if (text === "" || Object.hasOwn(FLAG_DEFINITIONS, name)) return [];
+  if (name === FEATURE_GATES_FLAG) return parseIgnoredFeatureGates(text, source);
   const refused = REFUSED_FLAGS.find(({ options }) => options?.includes(name));
   if (refused === undefined)
     return [[name, IGNORE_REASONS.get(name) ?? "etcd 3.4 to 3.7 have no such setting"]];
-  if (refused.unusedWithData !== undefined) return [[name, refused.unusedWithData]];
-  const refusal = refusalOf(setting);
+  if (refused.ignoreReasonIfDataExists !== undefined) return [[name, refused.ignoreReasonIfDataExists]];
+  const refusal = unsupportedFlagMessage(setting);
   if (refusal === null) return [];
   throw new UsageError(refusal);
 }
 
-function refusalOf({ name, text, source }: Setting): string | null {
+function unsupportedFlagMessage({ name, text, source }: RawSetting): string | null {
   const refused = REFUSED_FLAGS.find(({ options }) => options?.includes(name));
-  if (refused === undefined || text === "" || refused.harmless?.includes(text)) return null;
-  return `${source} is not supported: ${refused.instead}`;
+  if (refused === undefined || text === "" || refused.disablingValues?.includes(text)) return null;
+  return `${source} is not supported: ${refused.alternativeAdvice}`;
 }
 
-function gatesIn(text: string, source: string): readonly (readonly [name: string, reason: string])[] {
+function parseIgnoredFeatureGates(
+  text: string,
+  source: string,
+): readonly (readonly [name: string, reason: string])[] {
   const parts = text.split(",").filter((part) => part.trim() !== "");
   return parts.map((part) => {
     const [gate = "", value = ""] = part.split("=").map((word) => word.trim());
-    const row = IGNORED_FLAGS.find(({ gates }) => gates?.includes(gate));
+    const row = IGNORED_FLAGS.find(({ featureGates }) => featureGates?.includes(gate));
     if (row === undefined) throw new UsageError(`${source} has the unknown gate ${JSON.stringify(gate)}`);
-    if (!BOOLEAN.test(value)) throw new UsageError(`${source} needs ${gate}=true or ${gate}=false`);
+    if (!BOOLEAN_PATTERN.test(value)) throw new UsageError(`${source} needs ${gate}=true or ${gate}=false`);
     return [gate, row.reason];
   });
 }
 
-function valuesOf(given: ReadonlyMap<string, Setting>): EtcdFlags {
-  const values = Object.entries(PARAMETERS).map(([name, parameter]) => {
+function parseFlagValues(given: ReadonlyMap<string, RawSetting>): EtcdFlags {
+  const values = Object.entries(FLAG_DEFINITIONS).map(([name, parameter]) => {
     const { text, source } = given.get(name) ?? { text: "", source: `--${name}` };
     const value = text || parameter.default;
     return [
       name,
-      SWITCHES.has(name) && value !== null
+      BOOLEAN_FLAGS.has(name) && value !== null
         ? isTrue({ name, text: value, source })
         : parameter.read(value, source),
     ];
@@ -251,11 +269,11 @@ function valuesOf(given: ReadonlyMap<string, Setting>): EtcdFlags {
   return flags;
 }
 
-const BOOLEAN = /^(?:[01tf]|true|false)$/i;
+const BOOLEAN_PATTERN = /^(?:[01tf]|true|false)$/i;
 
-function isTrue(setting: Setting | undefined): boolean {
+function isTrue(setting: RawSetting | undefined): boolean {
   if (setting === undefined || setting.text === "") return false;
   const { text, source } = setting;
-  if (BOOLEAN.test(text)) return /^[1t]/i.test(text);
+  if (BOOLEAN_PATTERN.test(text)) return /^[1t]/i.test(text);
   throw new UsageError(`${source} must be true or false, not ${JSON.stringify(text)}`);
 }

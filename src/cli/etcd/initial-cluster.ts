@@ -7,28 +7,32 @@ import { createLogger } from "../../base/observability/logger.ts";
 import { needsConversion } from "../../etcd-files/conversion-files.ts";
 import { convertedMembers } from "../../etcd-files/converted-cluster.ts";
 import { openEtcdDirectory } from "../../etcd-files/data-directory.ts";
-import { logFilesIn } from "../../etcd-files/wal.ts";
+import { listWalFiles } from "../../etcd-files/wal.ts";
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
-import { OS_NAMES } from "../../net/dialing/os-network.ts";
-import { restoredArchiveOf } from "../shared/archive/restore-options.ts";
+import { OS_NAME_SERVICE } from "../../net/dialing/os-network.ts";
+import { detectArchiveSource } from "../shared/archive/restore-options.ts";
 import { UsageError } from "../shared/result.ts";
-import { bumpOf } from "../shared/revision-bump.ts";
+import { revisionBumpFromFlags } from "../shared/revision-bump.ts";
 import type { NamedUrl } from "./flags.ts";
 import { checkInitialMembers, initialMemberUrls } from "./peers/peer-lists.ts";
-import type { EtcdFlags, Settings } from "./flag-table.ts";
-import { serverIn } from "../../server/lifecycle/facts/read-local.ts";
-import type { Creation, ManualIntent, ClusterOrigin } from "../../server/lifecycle/model/intent.ts";
+import type { EtcdFlags, ParsedEtcdSettings } from "./flag-table.ts";
+import { findServerIdInDirectory } from "../../server/lifecycle/facts/read-local.ts";
+import type {
+  MemberCreationMethod,
+  ManualIntent,
+  ClusterOrigin,
+} from "../../server/lifecycle/model/intent.ts";
 import type { Conversion } from "../../server/options.ts";
 
 /** How long to wait for host names to resolve. As in etcd, a new pod's name can take a while to appear in DNS. */
 const DNS_WAIT_TIMEOUT_MS = 30_000;
-const RESOLVE_PAUSE_MS = 1000;
+const DNS_RETRY_DELAY_MS = 1000;
 
 /** Opens etcd's data directory for conversion. Resolves to null if there is nothing to convert. Rejects with RaftKvError. */
-export async function conversionOf(flags: EtcdFlags, directory: string): Promise<Conversion | null> {
+export async function prepareEtcdConversion(flags: EtcdFlags, directory: string): Promise<Conversion | null> {
   if (!(await needsConversion(new OsFileSystem(), directory))) return null;
   warnNotRestored(
-    withoutForcedBump(flags),
+    withoutForceNewClusterBump(flags),
     `${directory} has data of etcd, which is converted. A restore needs an empty --data-dir`,
   );
   const etcd = await openEtcdDirectory(new OsFileSystem(), directory, flags["wal-dir"] ?? undefined);
@@ -39,38 +43,38 @@ export async function conversionOf(flags: EtcdFlags, directory: string): Promise
  * Builds the intent (how to start, bootstrap or join) of a member without --auto-join. Rejects with UsageError or
  * RaftKvError.
  */
-export async function manualIntentOf(
+export async function manualIntentFromFlags(
   flags: EtcdFlags,
   directory: string,
   stop: AbortSignal,
 ): Promise<ManualIntent> {
   // This call also validates --bump-revision, --mark-compacted and --at, even if this start will not use them.
-  const { bump } = bootstrapOriginOf(flags);
-  const listed = initialUrls(flags).filter(({ name }) => name === flags.name);
+  const { bump } = bootstrapSourceFromFlags(flags);
+  const listed = initialClusterUrls(flags).filter(({ name }) => name === flags.name);
   const advertised = listed.length === 0 ? [] : (flags["initial-advertise-peer-urls"] ?? []);
   return {
     kind: "manual",
     id: null,
     addresses: [...new Set([...listed, ...advertised].map(formatAddress))],
-    creation: await creationModeForDirectory(withoutForcedBump(flags), directory, stop),
+    creation: await firstStartModeIfEmpty(withoutForceNewClusterBump(flags), directory, stop),
     rejoinsIfListed: flags["auto-rejoin"],
     force: flags["force-new-cluster"] ? { bump } : null,
   };
 }
 
 /** Clears a --bump-revision that belongs to --force-new-cluster, so that it is not mistaken for a restore request. */
-function withoutForcedBump(flags: EtcdFlags): EtcdFlags {
+function withoutForceNewClusterBump(flags: EtcdFlags): EtcdFlags {
   const bumpsNoBackup = flags["force-new-cluster"] && flags.restore === null;
   return bumpsNoBackup ? { ...flags, "bump-revision": 0, "mark-compacted": false } : flags;
 }
 
-async function creationModeForDirectory(
+async function firstStartModeIfEmpty(
   flags: EtcdFlags,
   directory: string,
   stop: AbortSignal,
-): Promise<Creation | null> {
+): Promise<MemberCreationMethod | null> {
   if (await needsConversion(new OsFileSystem(), directory)) return null;
-  if ((await serverIn(new OsFileSystem(), directory)) !== null) {
+  if ((await findServerIdInDirectory(new OsFileSystem(), directory)) !== null) {
     warnNotRestored(
       flags,
       `${directory} already has data, which is served. A restore needs an empty --data-dir`,
@@ -78,23 +82,28 @@ async function creationModeForDirectory(
     if (flags.rejoin) createLogger("server").warn(`--rejoin has no effect: ${directory} already has data`);
     return null;
   }
-  await warnOfUnusedLog(flags, directory);
+  await warnOfUnusedWal(flags, directory);
   // A usage error is returned instead of thrown. With --auto-rejoin, the member may rejoin a running cluster, and never
   // need these flags.
-  return creationOfFlags(flags, stop).catch((error: unknown): Creation => {
+  return firstStartModeFromEtcdFlags(flags, stop).catch((error: unknown): MemberCreationMethod => {
     if (error instanceof UsageError) return { kind: "invalid", error };
     throw error;
   });
 }
 
 /** Decides from the flags whether a member without data bootstraps, joins or rejoins a cluster. Rejects with UsageError. */
-export async function creationOfFlags(flags: EtcdFlags, stop: AbortSignal): Promise<Creation> {
-  const [urls, bump] = [initialUrls(flags), bumpOf(flags)];
+export async function firstStartModeFromEtcdFlags(
+  flags: EtcdFlags,
+  stop: AbortSignal,
+): Promise<MemberCreationMethod> {
+  const [urls, bump] = [initialClusterUrls(flags), revisionBumpFromFlags(flags)];
   const listed = urls.filter(({ name }) => name === flags.name);
   if (listed.length === 0)
     throw new UsageError(`--initial-cluster has no member ${JSON.stringify(flags.name)}`);
   const advertised = flags["initial-advertise-peer-urls"] ?? [];
-  await Promise.all(Array.from(advertised, (url) => requireListed(url, listed, flags.name, stop)));
+  await Promise.all(
+    Array.from(advertised, (url) => requireUrlInInitialCluster(url, listed, flags.name, stop)),
+  );
   if (flags.rejoin || flags["initial-cluster-state"] === "existing") {
     const cause = flags.rejoin ? "--rejoin" : "--initial-cluster-state existing";
     warnNotRestored(flags, `with ${cause}, the data comes from the other members`);
@@ -105,37 +114,51 @@ export async function creationOfFlags(flags: EtcdFlags, stop: AbortSignal): Prom
   checkInitialMembers(named);
   const members = named.map((url, id) => ({ id, address: formatAddress(url), voter: true }));
   const id = named.findIndex(({ name }) => name === flags.name);
-  return { kind: "bootstrap", id, members, origin: bootstrapOriginOf(flags), sharedFlags: "flags" };
+  return {
+    kind: "bootstrap",
+    id,
+    members,
+    origin: bootstrapSourceFromFlags(flags),
+    matchingFlagsText: "flags",
+  };
 }
 
 /** Returns what a new cluster starts from: its token, backup and revision bump. Throws UsageError. */
-export function bootstrapOriginOf(flags: EtcdFlags): ClusterOrigin {
-  const archive = restoredArchiveOf(flags.restore, flags, "--restore ARCHIVE");
-  return { token: flags["initial-cluster-token"], backupPath: flags.restore, archive, bump: bumpOf(flags) };
+export function bootstrapSourceFromFlags(flags: EtcdFlags): ClusterOrigin {
+  const archive = detectArchiveSource(flags.restore, flags, "--restore ARCHIVE");
+  return {
+    token: flags["initial-cluster-token"],
+    backupPath: flags.restore,
+    archive,
+    bump: revisionBumpFromFlags(flags),
+  };
 }
 
 /**
  * Rejects with UsageError if a member without data has unusable discovery flags. Ignoring them would bootstrap separate
  * clusters.
  */
-export async function checkDiscovery({ refusalWithoutData }: Settings, directory: string): Promise<void> {
-  if (refusalWithoutData !== null && !(await hasData(directory))) throw new UsageError(refusalWithoutData);
+export async function checkDiscovery(
+  { firstStartError }: ParsedEtcdSettings,
+  directory: string,
+): Promise<void> {
+  if (firstStartError !== null && !(await hasData(directory))) throw new UsageError(firstStartError);
 }
 
 export async function hasData(directory: string): Promise<boolean> {
   const fs = new OsFileSystem();
-  return (await needsConversion(fs, directory)) || (await serverIn(fs, directory)) !== null;
+  return (await needsConversion(fs, directory)) || (await findServerIdInDirectory(fs, directory)) !== null;
 }
 
 /** Returns the addresses of the other members in --initial-cluster. */
 export function initialPeerAddresses(flags: EtcdFlags): readonly string[] {
-  return initialUrls(flags)
+  return initialClusterUrls(flags)
     .filter(({ name }) => name !== flags.name)
     .map(formatAddress);
 }
 
 /** Rejects with UsageError unless `url` is among `listed`. As in etcd, host names are compared by their IP addresses. */
-async function requireListed(
+async function requireUrlInInitialCluster(
   url: ServerUrl,
   listed: readonly ServerUrl[],
   name: string,
@@ -144,8 +167,8 @@ async function requireListed(
   if (listed.map(formatAddress).includes(formatAddress(url))) return;
   const others = listed.filter(({ port, socketPath }) => port === url.port && socketPath === undefined);
   const hosts = others.length === 0 ? [] : [url, ...others].map(({ host }) => host);
-  for (const giveUpAtMs = performance.now() + DNS_WAIT_TIMEOUT_MS; ; await Bun.sleep(RESOLVE_PAUSE_MS)) {
-    const found = await Promise.all(hosts.map((host) => OS_NAMES.addressesOf(host)));
+  for (const giveUpAtMs = performance.now() + DNS_WAIT_TIMEOUT_MS; ; await Bun.sleep(DNS_RETRY_DELAY_MS)) {
+    const found = await Promise.all(hosts.map((host) => OS_NAME_SERVICE.addressesOf(host)));
     const [own = [], ...rest] = found;
     if (rest.flat().some((address) => own.includes(address))) return;
     const unknown = hosts.filter((_, at) => found[at]?.length === 0);
@@ -169,13 +192,13 @@ function warnNotRestored({ restore, "bump-revision": bump }: EtcdFlags, why: str
  * Warns if --wal-dir has an etcd WAL but the data directory has no database. etcd could rebuild its data from the WAL,
  * but RaftKV starts empty. This is not an error, because an earlier conversion also leaves the WAL behind.
  */
-async function warnOfUnusedLog({ "wal-dir": logDirectory }: EtcdFlags, directory: string): Promise<void> {
-  if (logDirectory === null || (await logFilesIn(new OsFileSystem(), logDirectory)).length === 0) return;
+async function warnOfUnusedWal({ "wal-dir": logDirectory }: EtcdFlags, directory: string): Promise<void> {
+  if (logDirectory === null || (await listWalFiles(new OsFileSystem(), logDirectory)).length === 0) return;
   const why = `${directory} has no database of etcd, so this member begins without data`;
   createLogger("server").warn(`etcd's log in ${logDirectory} is not read: ${why}`);
 }
 
-function initialUrls(flags: EtcdFlags): readonly NamedUrl[] {
+function initialClusterUrls(flags: EtcdFlags): readonly NamedUrl[] {
   const advertised = flags["initial-advertise-peer-urls"] ?? flags["listen-peer-urls"];
   return flags["initial-cluster"] ?? Array.from(advertised, (url) => ({ ...url, name: flags.name }));
 }

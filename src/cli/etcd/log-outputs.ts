@@ -6,7 +6,7 @@ import type { LogOutputs } from "../../base/observability/logger.ts";
 import { RotatedLog, type Rotation } from "../../base/observability/rotated-log.ts";
 import { UsageError } from "../shared/result.ts";
 import { withFlagFallback } from "../legacy/tolerance.ts";
-import type { EtcdFlags, Settings } from "./flag-table.ts";
+import type { EtcdFlags, ParsedEtcdSettings } from "./flag-table.ts";
 import { zod } from "../../base/shapes/lazy-shape.ts";
 import { DAY_MS } from "../../base/time.ts";
 
@@ -14,7 +14,7 @@ import { DAY_MS } from "../../base/time.ts";
  * The file descriptors of the standard log targets. They are used directly, because under systemd they are sockets, and
  * opening /dev/stderr fails.
  */
-const STREAMS: ReadonlyMap<string, number> = new Map([
+const FD_BY_LOG_TARGET: ReadonlyMap<string, number> = new Map([
   ["stdout", 1],
   ["/dev/stdout", 1],
   ["stderr", 2],
@@ -23,13 +23,16 @@ const STREAMS: ReadonlyMap<string, number> = new Map([
   ["systemd/journal", 2],
 ]);
 
-const DEFAULT_MAX_MIB = 100;
+const DEFAULT_ROTATION_SIZE_MIB = 100;
 
 /**
  * Calls `use` with the flags. If that fails, retries with the default log flags, because release 0.1 started even with
  * unusable ones.
  */
-export function withUsableLogFlags<T>(settings: Settings, use: (flags: EtcdFlags) => T): Promise<T> {
+export function withLogFlagFallback<T>(
+  settings: ParsedEtcdSettings,
+  use: (flags: EtcdFlags) => T,
+): Promise<T> {
   return withFlagFallback(settings, ["log-outputs", "log-output", "enable-log-rotation"], (flags) =>
     withFlagFallback({ ...settings, flags }, ["enable-log-rotation"], use),
   );
@@ -37,18 +40,18 @@ export function withUsableLogFlags<T>(settings: Settings, use: (flags: EtcdFlags
 
 /** Opens the configured log targets. Throws UsageError or RaftKvError "io". */
 export function openLogOutputs(flags: EtcdFlags): LogOutputs {
-  const [{ streams, files, rotation }, format] = [targetsOf(flags), flags["log-format"]];
+  const [{ streamFds, files, rotation }, format] = [parseLogTargets(flags), flags["log-format"]];
   if (rotation === null) {
     const opened = files.map((file) => openLog(file, (path) => openSync(path, "a", 0o640)));
-    return { descriptors: [...streams, ...opened], format };
+    return { descriptors: [...streamFds, ...opened], format };
   }
   const [rotated] = files.map((file) => openLog(file, (path) => new RotatedLog(path, rotation)));
-  return { descriptors: streams, rotated, format };
+  return { descriptors: streamFds, rotated, format };
 }
 
 /** Checks that the log targets are writable, without opening them. Throws like `openLogOutputs`. */
 export function checkLogOutputs(flags: EtcdFlags): void {
-  const { files, rotation } = targetsOf(flags);
+  const { files, rotation } = parseLogTargets(flags);
   const check = (path: string): void => {
     // Rotation creates missing directories, so only the nearest existing one must be writable.
     if (existsSync(path)) accessSync(path, constants.W_OK);
@@ -58,24 +61,28 @@ export function checkLogOutputs(flags: EtcdFlags): void {
   for (const file of files) openLog(file, check);
 }
 
-interface Targets {
-  readonly streams: readonly number[];
+interface LogTargets {
+  readonly streamFds: readonly number[];
   readonly files: readonly string[];
   readonly rotation: Rotation | null;
 }
 
-function targetsOf(flags: EtcdFlags): Targets {
+function parseLogTargets(flags: EtcdFlags): LogTargets {
   const given = flags["log-outputs"];
   const targets = given.join() === "default" ? (flags["log-output"] ?? given) : given;
-  const streams = [...new Set(targets.flatMap((target) => STREAMS.get(target) ?? []))];
-  const files = targets.filter((target) => !STREAMS.has(target));
-  if (!flags["enable-log-rotation"]) return { streams, files, rotation: null };
+  const streams = [...new Set(targets.flatMap((target) => FD_BY_LOG_TARGET.get(target) ?? []))];
+  const files = targets.filter((target) => !FD_BY_LOG_TARGET.has(target));
+  if (!flags["enable-log-rotation"]) return { streamFds: streams, files, rotation: null };
   // As in etcd, rotation is refused for several files or a lone standard stream, but accepted for a target such as
   // systemd/journal.
   if (files.length > 1 || ["default", "stderr", "stdout"].includes(targets.join())) {
     throw new UsageError("--enable-log-rotation needs exactly one file in --log-outputs");
   }
-  return { streams, files, rotation: rotationOf(flags["log-rotation-config-json"] ?? "{}") };
+  return {
+    streamFds: streams,
+    files,
+    rotation: parseRotationConfig(flags["log-rotation-config-json"] ?? "{}"),
+  };
 }
 
 function openLog<T>(target: string, open: (path: string) => T): T {
@@ -92,22 +99,24 @@ function openLog<T>(target: string, open: (path: string) => T): T {
  * Parses --log-rotation-config-json. As in etcd, keys are case-insensitive, unknown keys are ignored, and 0 means the
  * default.
  */
-function rotationOf(json: string): Rotation {
+function parseRotationConfig(json: string): Rotation {
   let parsed: unknown;
   try {
     parsed = JSON.parse(json.replaceAll(/"\w+"/g, (key) => key.toLowerCase()));
   } catch (error) {
-    throw refusal(describeError(error));
+    throw invalidRotationConfigError(describeError(error));
   }
   const z = zod();
   const [count, choice] = [z.int().min(0).nullish(), z.boolean().nullish()];
   const shape = { maxsize: count, maxage: count, maxbackups: count, localtime: choice, compress: choice };
   const { data, error } = z.object(shape).safeParse(parsed);
   if (error !== undefined) {
-    throw refusal(error.issues.map(({ path, message }) => [...path, message].join(": ")).join("; "));
+    throw invalidRotationConfigError(
+      error.issues.map(({ path, message }) => [...path, message].join(": ")).join("; "),
+    );
   }
   return {
-    maxBytes: (data.maxsize || DEFAULT_MAX_MIB) * 1024 * 1024,
+    maxBytes: (data.maxsize || DEFAULT_ROTATION_SIZE_MIB) * 1024 * 1024,
     maxAgeMs: (data.maxage || Infinity) * DAY_MS,
     maxBackups: data.maxbackups || Infinity,
     isLocalTime: data.localtime === true,
@@ -115,6 +124,6 @@ function rotationOf(json: string): Rotation {
   };
 }
 
-function refusal(why: string): UsageError {
+function invalidRotationConfigError(why: string): UsageError {
   return new UsageError(`--log-rotation-config-json is not valid: ${why}`);
 }

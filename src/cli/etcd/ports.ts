@@ -2,14 +2,14 @@
 import { X509Certificate } from "node:crypto";
 import { RaftKvError } from "../../base/errors.ts";
 import { isLoopback } from "../../base/loopback.ts";
-import { formatUrl, listenHosts, socketHost, type ServerUrl } from "../../base/config/peers.ts";
+import { formatUrl, listenHosts, socketPathAsHost, type ServerUrl } from "../../base/config/peers.ts";
 import { connectionLog } from "../../base/observability/connection-log.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { readPem } from "../../net/grpc/tls/tls-pem.ts";
 import { Dialer } from "../../net/dialer.ts";
-import { OS_NAMES } from "../../net/dialing/os-network.ts";
+import { OS_NAME_SERVICE } from "../../net/dialing/os-network.ts";
 import type { ClientTls } from "../../net/grpc/client/client-socket.ts";
-import { HOW_TO_ALLOW_SIGNATURES } from "../../net/grpc/socket-problem.ts";
+import { MISSING_SIGNATURE_USAGE_MESSAGE } from "../../net/grpc/socket-problem.ts";
 import { forbidsSignatures } from "../../net/grpc/tls/tls-der.ts";
 import type { ServerTls } from "../../net/grpc/tls/tls-port.ts";
 import { matchesSourceAddress } from "../../net/grpc/tls/tls-source.ts";
@@ -19,7 +19,7 @@ import type { ClientPort, ServerOptions } from "../../server/options.ts";
 import { UsageError } from "../shared/result.ts";
 import {
   hasCa,
-  protocolOf,
+  tlsProtocolFromFlags,
   certificateRestrictionFlags,
   tlsOptions,
   type TlsFlagPrefix,
@@ -41,9 +41,9 @@ interface PeerTls {
  * Returns the settings of the peer listener, and the dialer for calling other members. Rejects with UsageError or
  * RaftKvError.
  */
-export async function peerPort(flags: EtcdFlags, directory: string): Promise<PeerOptions> {
+export async function buildPeerPortOptions(flags: EtcdFlags, directory: string): Promise<PeerOptions> {
   const urls = flags["listen-peer-urls"];
-  checkExposure(flags, "peer-", urls);
+  checkUnauthenticatedExposure(flags, "peer-", urls);
   if (hasCa(flags, "") && !(urls.every(({ isTls }) => isTls) && hasCa(flags, "peer-"))) {
     log.warn("the peer port serves the keys without a certificate: use https with --peer-trusted-ca-file");
   }
@@ -76,13 +76,13 @@ export async function peerPort(flags: EtcdFlags, directory: string): Promise<Pee
   );
   const further = urls
     .filter((url) => !isMain(url))
-    .map((url) => ({ hosts: hostsOf([url], urls), port: url.port, tls: url.isTls ? tls : null }));
+    .map((url) => ({ hosts: hostsToBind([url], urls), port: url.port, tls: url.isTls ? tls : null }));
   return {
     listening: {
-      hosts: hostsOf(urls.filter(isMain), urls),
+      hosts: hostsToBind(urls.filter(isMain), urls),
       port,
       tls: isTls ? tls : null,
-      byDefault: false,
+      isDefaultAddress: false,
       further,
     },
     dialer: new Dialer(peer?.outgoing ?? null, chosen),
@@ -101,7 +101,8 @@ async function peerTls(flags: EtcdFlags, directory: string, hosts: PeerUrls["hos
     ...(await tlsOptions(flags, "peer-", directory)),
     sourceRefusal: skipsSources
       ? undefined
-      : (certificate: X509Certificate, address: string) => sourceRefusal(certificate, address, hosts()),
+      : (certificate: X509Certificate, address: string) =>
+          sourceAddressMismatch(certificate, address, hosts()),
   };
   const files = {
     ...options.files,
@@ -114,40 +115,40 @@ async function peerTls(flags: EtcdFlags, directory: string, hosts: PeerUrls["hos
   );
   const incoming = serverTls(options, verifies);
   // etcd accepts certificates without an extended key usage, which openssl creates by default.
-  const ownCertificate = certificateIn(files.cert);
+  const ownCertificate = readCertificate(files.cert);
   const callsWithTls = flags["initial-cluster"]?.some(({ name, isTls }) => isTls && name !== flags.name);
   for (const path of new Set([options.files.cert, files.cert])) {
-    if (!forbidsSignatures(certificateIn(path))) continue;
-    const problem = `other members cannot accept ${path}: ${HOW_TO_ALLOW_SIGNATURES}`;
+    if (!forbidsSignatures(readCertificate(path))) continue;
+    const problem = `other members cannot accept ${path}: ${MISSING_SIGNATURE_USAGE_MESSAGE}`;
     if (callsWithTls === true) throw new RaftKvError("failedPrecondition", problem);
     log.warn(problem);
   }
   return { incoming, outgoing, ownCertificate };
 }
 
-async function sourceRefusal(
+async function sourceAddressMismatch(
   certificate: X509Certificate,
   address: string,
   hosts: ReturnType<PeerUrls["hosts"]>,
 ): Promise<string | null> {
-  if (await matchesSourceAddress(certificate, address, hosts, OS_NAMES)) return null;
+  if (await matchesSourceAddress(certificate, address, hosts, OS_NAME_SERVICE)) return null;
   const how = "add that address to it, or start this member with --peer-skip-client-san-verification";
   return `the certificate is not for ${address}, where the connection comes from: ${describeValidHosts(certificate)}; ${how}`;
 }
 
 /** Returns the ports for clients and for monitoring. Rejects with UsageError and RaftKvError. */
-export async function clientPorts(flags: EtcdFlags, directory: string): Promise<readonly ClientPort[]> {
+export async function buildClientPorts(flags: EtcdFlags, directory: string): Promise<readonly ClientPort[]> {
   const clients = flags["listen-client-urls"];
   const [http, metrics] = [flags["listen-client-http-urls"] ?? [], flags["listen-metrics-urls"] ?? []];
   checkClientUrls(flags);
   const all = [...clients, ...http, ...metrics];
   const tls = all.some(({ isTls }) => isTls) ? await clientPortTls(flags, directory) : null;
   // Validate cipher suites even without TLS, as etcd does.
-  if (tls === null) protocolOf(flags);
+  if (tls === null) tlsProtocolFromFlags(flags);
   const portsOf = (urls: readonly ServerUrl[], serves: ClientPort["serves"]): readonly ClientPort[] =>
     // Group the URLs by address, because one port can serve both http and https.
     Array.from(Map.groupBy(urls, withoutScheme).values(), (same) => ({
-      hosts: hostsOf(same.slice(0, 1), all),
+      hosts: hostsToBind(same.slice(0, 1), all),
       port: same[0]?.port ?? 0,
       tls: tls !== null && same.some(hasTls) ? { ...tls, allowsPlain: !same.every(hasTls) } : null,
       serves,
@@ -161,30 +162,30 @@ export async function clientPorts(flags: EtcdFlags, directory: string): Promise<
 }
 
 /**
- * Validates the peer port flags like `peerPort`, without creating a certificate. Resolves to whether peers must present
+ * Validates the peer port flags like `buildPeerPortOptions`, without creating a certificate. Resolves to whether peers must present
  * a certificate.
  */
 export async function checkPeerPort(flags: EtcdFlags, directory: string): Promise<boolean> {
-  if (!createsCertificate(flags, "peer-"))
-    return acceptsOnlyCertificates((await peerPort(flags, directory)).listening);
-  checkExposure(flags, "peer-", flags["listen-peer-urls"]);
+  if (!usesAutoTls(flags, "peer-"))
+    return acceptsOnlyCertificates((await buildPeerPortOptions(flags, directory)).listening);
+  checkUnauthenticatedExposure(flags, "peer-", flags["listen-peer-urls"]);
   return false;
 }
 
-/** Validates the client port flags like `clientPorts`, without creating a certificate. */
+/** Validates the client port flags like `buildClientPorts`, without creating a certificate. */
 export async function checkClientPorts(flags: EtcdFlags, directory: string): Promise<void> {
-  if (!createsCertificate(flags, "")) return void (await clientPorts(flags, directory));
+  if (!usesAutoTls(flags, "")) return void (await buildClientPorts(flags, directory));
   checkClientUrls(flags);
-  protocolOf(flags);
+  tlsProtocolFromFlags(flags);
 }
 
-function createsCertificate(flags: EtcdFlags, side: TlsFlagPrefix): boolean {
+function usesAutoTls(flags: EtcdFlags, side: TlsFlagPrefix): boolean {
   return flags[`${side}auto-tls`] && flags[`${side}cert-file`] === null;
 }
 
 function checkClientUrls(flags: EtcdFlags): void {
   const [clients, http] = [flags["listen-client-urls"], flags["listen-client-http-urls"] ?? []];
-  checkExposure(flags, "", [...clients, ...http]);
+  checkUnauthenticatedExposure(flags, "", [...clients, ...http]);
   const shared = http.find((url) => clients.some((other) => withoutScheme(other) === withoutScheme(url)));
   if (shared !== undefined) {
     throw new UsageError(
@@ -197,15 +198,15 @@ async function clientPortTls(flags: EtcdFlags, directory: string): Promise<Serve
   const options = await tlsOptions(flags, "", directory);
   const tls = serverTls(options, hasCa(flags, ""));
   const { cert } = options.files;
-  if (forbidsSignatures(certificateIn(cert))) {
+  if (forbidsSignatures(readCertificate(cert))) {
     log.warn(
-      `some clients refuse ${cert}, and a client with such a certificate is refused: ${HOW_TO_ALLOW_SIGNATURES}`,
+      `some clients refuse ${cert}, and a client with such a certificate is refused: ${MISSING_SIGNATURE_USAGE_MESSAGE}`,
     );
   }
   return tls;
 }
 
-function certificateIn(path: string): X509Certificate {
+function readCertificate(path: string): X509Certificate {
   return new X509Certificate(readPem(path));
 }
 
@@ -223,9 +224,9 @@ function withoutScheme(url: ServerUrl): string {
 }
 
 /** Returns the hosts to bind for `urls`. "localhost" leaves out ::1 if another URL in `all` binds it. */
-function hostsOf(urls: readonly ServerUrl[], all: readonly ServerUrl[]): readonly string[] {
+function hostsToBind(urls: readonly ServerUrl[], all: readonly ServerUrl[]): readonly string[] {
   return urls.flatMap(({ host, port, socketPath }) => {
-    if (socketPath !== undefined) return [socketHost(socketPath)];
+    if (socketPath !== undefined) return [socketPathAsHost(socketPath)];
     if (host === "0.0.0.0") return ["::"];
     if (host !== "localhost") return [host];
     const hasIpv6 = all.some((other) => other.host === "::1" && other.port === port);
@@ -234,7 +235,11 @@ function hostsOf(urls: readonly ServerUrl[], all: readonly ServerUrl[]): readonl
 }
 
 /** Throws RaftKvError "failedPrecondition" if other machines can connect without a certificate, unless that is allowed. */
-function checkExposure(flags: EtcdFlags, side: TlsFlagPrefix, urls: readonly ServerUrl[]): void {
+function checkUnauthenticatedExposure(
+  flags: EtcdFlags,
+  side: TlsFlagPrefix,
+  urls: readonly ServerUrl[],
+): void {
   const open = urls.filter(({ host, isTls }) => !isLoopback(host) && !(isTls && hasCa(flags, side)));
   for (const url of open.map(formatUrl)) {
     const what = `other machines can connect to ${url} without a certificate`;

@@ -4,14 +4,14 @@
  */
 import { readFileSync } from "node:fs";
 import { ClusterSecret, MIN_SECRET_LENGTH } from "../../auth/cluster-secret.ts";
-import { clusterSecretIn, passwordLines } from "../../auth/secret-text.ts";
+import { parseClusterSecret, passwordLines } from "../../auth/secret-text.ts";
 import { MAX_PASSWORD_BYTES } from "../../api/etcd/auth/auth-service.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import { formatAddress, isLocalAddress } from "../../base/config/peers.ts";
 import { describeError } from "../../base/errors.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { OS_SYSTEM, type System } from "../../server/system.ts";
-import { warnOfUnused } from "../legacy/tolerance.ts";
+import { warnFlagsHaveNoEffect } from "../legacy/tolerance.ts";
 import { UsageError } from "../shared/result.ts";
 import type { EtcdFlags } from "./flag-table.ts";
 import { dataDirectoryOf, type EnvVariables } from "./flags.ts";
@@ -23,7 +23,7 @@ import { hasCa } from "./tls-flags.ts";
  * Resolves to root's initial password, or null. An invalid password is only a warning if the member has data, because
  * only a new cluster uses it.
  */
-export async function rootPasswordOf(
+export async function readInitialRootPassword(
   flags: EtcdFlags,
   environment: EnvVariables,
 ): Promise<ByteString | null> {
@@ -32,19 +32,19 @@ export async function rootPasswordOf(
   if (environment["ETCD_DAEMON_USER"] && environment["BITNAMI_ROOT_DIR"]) return null;
   try {
     const path = flags["root-password-file"];
-    const password = path === null ? environment["ETCD_ROOT_PASSWORD"] : rootPasswordIn(path);
+    const password = path === null ? environment["ETCD_ROOT_PASSWORD"] : readRootPasswordFile(path);
     if (!password) return null;
     if (Buffer.byteLength(password) > MAX_PASSWORD_BYTES)
       throw new UsageError(`the password of root has more than ${MAX_PASSWORD_BYTES} bytes`);
     return Buffer.from(password).toString("latin1");
   } catch (error) {
     if (!(await hasData(dataDirectoryOf(flags)))) throw error;
-    warnOfUnused(["root-password"], describeError(error));
+    warnFlagsHaveNoEffect(["root-password"], describeError(error));
     return null;
   }
 }
 
-function rootPasswordIn(path: string): string | undefined {
+function readRootPasswordFile(path: string): string | undefined {
   const lines = passwordLines(readSecretFlagFile(path, "--root-password-file"));
   if (lines.length > 1)
     createLogger("server").warn(
@@ -58,15 +58,15 @@ function rootPasswordIn(path: string): string | undefined {
  * Returns the operating system interface (System), set up to use the configured cluster secret; null if none is
  * configured. Throws UsageError if the secret is too short, or required but missing.
  */
-export function systemWithSecret(
-  { flags, found }: DiscoveredIdentity,
+export function systemWithClusterSecret(
+  { flags, selfAndPeers }: DiscoveredIdentity,
   environment: EnvVariables,
 ): System | null {
   const path = flags["secret-file"];
   const text =
     path === null
       ? environment["ETCD_CLUSTER_SECRET"]?.trim()
-      : clusterSecretIn(readSecretFlagFile(path, "--secret-file"));
+      : parseClusterSecret(readSecretFlagFile(path, "--secret-file"));
   const own = flags["initial-advertise-peer-urls"] ?? flags["listen-peer-urls"];
   const how = `"openssl rand -hex 32" creates one`;
   if (!text) {
@@ -81,7 +81,10 @@ export function systemWithSecret(
     const source = path ?? "ETCD_CLUSTER_SECRET";
     throw new UsageError(`the secret in ${source} needs at least ${MIN_SECRET_LENGTH} characters: ${how}`);
   }
-  const addresses = [...own.map(formatAddress), ...(found === null ? [] : [found.self.address])];
+  const addresses = [
+    ...own.map(formatAddress),
+    ...(selfAndPeers === null ? [] : [selfAndPeers.self.address]),
+  ];
   const open = (): ClusterSecret => new ClusterSecret(null, { text, addresses });
   return { ...OS_SYSTEM, secretFile: { ...OS_SYSTEM.secretFile, open } };
 }

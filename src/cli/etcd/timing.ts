@@ -8,7 +8,9 @@ const MAX_TICK_MS = 50;
  * heartbeats: otherwise followers would depose a healthy leader. Example: 125 ms and 1000 ms give a tick of 41 ms, a
  * heartbeat of 123 ms, and an election timeout of 1025 to 2050 ms.
  */
-export function timingOf(flags: Pick<EtcdFlags, "heartbeat-interval" | "election-timeout">): Config["raft"] {
+export function raftTimingFromFlags(
+  flags: Pick<EtcdFlags, "heartbeat-interval" | "election-timeout">,
+): Config["raft"] {
   const heartbeatTicks = Math.max(2, Math.ceil(flags["heartbeat-interval"] / MAX_TICK_MS));
   const tickMs = Math.max(1, Math.floor(flags["heartbeat-interval"] / heartbeatTicks));
   const electionTicks = Math.max(2 * heartbeatTicks, Math.ceil(flags["election-timeout"] / tickMs));

@@ -18,10 +18,10 @@ interface PortTlsOptions extends TlsOptions {
   readonly files: TlsFiles & { readonly cert: string };
 }
 
-const AUTO_TLS_DAYS = 3650;
+const AUTO_TLS_VALIDITY_DAYS = 3650;
 
 /** The cipher suites of TLS 1.2 that Go knows, with their names in the TLS library. The library lacks some of the insecure ones. */
-const CIPHERS: ReadonlyMap<string, string> = new Map(
+const CIPHER_BY_GO_NAME: ReadonlyMap<string, string> = new Map(
   ["ECDHE_ECDSA", "ECDHE_RSA", "RSA"].flatMap((exchange) => {
     const prefix = exchange === "RSA" ? "" : `${exchange.replace("_", "-")}-`;
     const suites = {
@@ -67,7 +67,7 @@ export async function tlsOptions(
     throw new UsageError(`--${side}client-cert-file and --${side}client-key-file belong together`);
   }
   let [cert, key] = [flags[`${side}cert-file`], flags[`${side}key-file`]];
-  if (cert === null && flags[`${side}auto-tls`]) cert = key = await autoCertificate(directory);
+  if (cert === null && flags[`${side}auto-tls`]) cert = key = await ensureAutoTlsCertificate(directory);
   if (cert === null || key === null) {
     throw new UsageError(`https needs --${side}cert-file and --${side}key-file, or --${side}auto-tls`);
   }
@@ -76,7 +76,7 @@ export async function tlsOptions(
     // Without a trusted CA, no certificate is verified, so the member's own certificate serves as a placeholder for
     // `ca`.
     files: { cert, key, ca: flags[`${side}trusted-ca-file`] ?? cert },
-    protocol: protocolOf(flags),
+    protocol: tlsProtocolFromFlags(flags),
     allowedNames: allowedNames(flags, side),
     revoked: crl === null ? undefined : new RevocationList(crl),
     allowsPlain: false,
@@ -114,13 +114,13 @@ function allowedNames(flags: EtcdFlags, side: TlsFlagPrefix): AllowedNames | und
 }
 
 /** Returns the TLS versions and cipher suites, which apply to all ports. Throws UsageError. */
-export function protocolOf(flags: EtcdFlags): TlsProtocol {
+export function tlsProtocolFromFlags(flags: EtcdFlags): TlsProtocol {
   const minVersion = flags["tls-min-version"] === "TLS1.3" ? "TLSv1.3" : "TLSv1.2";
   const maxVersion = flags["tls-max-version"] === "TLS1.2" ? "TLSv1.2" : "TLSv1.3";
   // In TLS 1.2 a client must list the curve of the server's certificate. The default lacks P-521.
   const curves = maxVersion === "TLSv1.2" ? { ecdhCurve: "X25519:P-256:P-384:P-521" } : {};
   if (flags["cipher-suites"] === null) return { minVersion, maxVersion, ...curves };
-  const ciphers = flags["cipher-suites"].flatMap(cipherOf).join(":");
+  const ciphers = flags["cipher-suites"].flatMap(translateGoCipherSuite).join(":");
   if (ciphers !== "") return { minVersion, maxVersion, ciphers, ...curves };
   if (maxVersion === "TLSv1.3") return { minVersion: "TLSv1.3", maxVersion };
   const example = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256 or TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256";
@@ -128,9 +128,9 @@ export function protocolOf(flags: EtcdFlags): TlsProtocol {
 }
 
 /** Returns the TLS library's name for a Go cipher suite; an empty list if it has no such suite for TLS 1.2. */
-function cipherOf(suite: string): readonly string[] {
+function translateGoCipherSuite(suite: string): readonly string[] {
   if (TLS_13_SUITES.has(suite)) return [];
-  const cipher = CIPHERS.get(suite);
+  const cipher = CIPHER_BY_GO_NAME.get(suite);
   if (cipher === undefined) {
     const how = "use the names of Go, such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
     throw new UsageError(`--cipher-suites has the unknown suite ${JSON.stringify(suite)}: ${how}`);
@@ -141,13 +141,13 @@ function cipherOf(suite: string): readonly string[] {
 }
 
 /** Resolves to the path of the file with the --auto-tls certificate and its key, and creates the file if it is missing. */
-async function autoCertificate(directory: string): Promise<string> {
+async function ensureAutoTlsCertificate(directory: string): Promise<string> {
   const path = `${directory}/auto-tls.pem`;
   if (existsSync(path)) return path;
   const { cert, key } = await createCertificate(await createCa(), {
     name: "etcd",
     hosts: ["localhost"],
-    days: AUTO_TLS_DAYS,
+    days: AUTO_TLS_VALIDITY_DAYS,
   });
   const fs = new OsFileSystem();
   await makeDirectoryDurably(fs, directory);

@@ -10,50 +10,50 @@ const DOCUMENT_END = /^(?:---|\.\.\.)(?=\s|$)/m;
  * Matches the start of a line that continues a bracketed list or a quoted string: any line that is not a key, a list
  * item or a comment.
  */
-const CONTINUATION = /^(?![ \t]*(?:#|-\s|$)|---|%|.*:(?:\s|$))/gm;
-const DEEP_INDENT = " ".repeat(64);
+const CONTINUATION_LINE_START = /^(?![ \t]*(?:#|-\s|$)|---|%|.*:(?:\s|$))/gm;
+const CONTINUATION_INDENT = " ".repeat(64);
 const QUOTE_BEFORE_COMMENT = /^([^"'#\n]*(?:"[^"\n]*"|'[^'\n]*'))#/gm;
 
 /** Limits the search for an error's line, which parses the text once per line. */
-const MAX_SEARCHED_LINES = 2000;
+const MAX_ERROR_SEARCH_LINES = 2000;
 
 /** Returns the first document. Throws if the file cannot be read or is not YAML. */
 export function readYamlFile(path: string): unknown {
   const text = firstDocument(decodeTextFile(readFileSync(path)).replaceAll(/\r\n?/g, "\n"));
   try {
-    return parse(text);
+    return parseLeniently(text);
   } catch (cause) {
     const line = lineOfError(text);
     throw line === null ? cause : new Error(`line ${line}: ${Object(cause).message}`, { cause });
   }
 }
 
-function parse(text: string): unknown {
+function parseLeniently(text: string): unknown {
   try {
     return Bun.YAML.parse(text);
   } catch {
     return Bun.YAML.parse(
-      text.replaceAll(CONTINUATION, DEEP_INDENT).replaceAll(QUOTE_BEFORE_COMMENT, "$1 #"),
+      text.replaceAll(CONTINUATION_LINE_START, CONTINUATION_INDENT).replaceAll(QUOTE_BEFORE_COMMENT, "$1 #"),
     );
   }
 }
 
 /**
  * Returns the line number of a syntax error, which Bun does not report, by finding the longest prefix that parses.
- * Returns null if the error lies beyond MAX_SEARCHED_LINES.
+ * Returns null if the error lies beyond MAX_ERROR_SEARCH_LINES.
  */
 function lineOfError(text: string): number | null {
   const lines = text.trimEnd().split("\n");
   // A prefix of a JSON file parses only with its closing brackets added.
   const endings = text.trimStart().startsWith("{") ? ["", "}", "}}", "]}", "]}}"] : [""];
-  let good = Math.min(lines.length - 1, MAX_SEARCHED_LINES);
+  let good = Math.min(lines.length - 1, MAX_ERROR_SEARCH_LINES);
   while (good > 0 && !endings.some((end) => isYaml([...lines.slice(0, good), end].join("\n")))) good -= 1;
-  return good === MAX_SEARCHED_LINES ? null : good + 1;
+  return good === MAX_ERROR_SEARCH_LINES ? null : good + 1;
 }
 
 function isYaml(text: string): boolean {
   try {
-    parse(text);
+    parseLeniently(text);
     return true;
   } catch {
     return false;

@@ -4,11 +4,11 @@ import { isIP } from "node:net";
 import { join } from "node:path";
 import { formatAddress } from "../../base/config/peers.ts";
 import { describeError, RaftKvError } from "../../base/errors.ts";
-import { OS_NAMES } from "../../net/dialing/os-network.ts";
+import { OS_NAME_SERVICE } from "../../net/dialing/os-network.ts";
 import { RAFTKV_VERSION } from "../commands/version.ts";
 import { jittered } from "./pacing.ts";
 
-const ACCOUNT_DIRECTORY = "/var/run/secrets/kubernetes.io/serviceaccount";
+const SERVICE_ACCOUNT_DIRECTORY = "/var/run/secrets/kubernetes.io/serviceaccount";
 const TIMEOUT_MS = 3000;
 const MAX_REASON_LENGTH = 400;
 /** As in client-go, a watch lasts five to ten minutes. */
@@ -20,14 +20,14 @@ const NOT_FOUND = 404;
 const CONFLICT = 409;
 const TOO_MANY_REQUESTS = 429;
 
-const GROUPS = {
+const API_PATH_BY_RESOURCE = {
   configmaps: "api/v1",
   pods: "api/v1",
   secrets: "api/v1",
   statefulsets: "apis/apps/v1",
 } as const;
 
-export type Resource = keyof typeof GROUPS;
+export type Resource = keyof typeof API_PATH_BY_RESOURCE;
 export type StringMap = Readonly<Record<string, string>>;
 
 /** The fields of a Kubernetes object that RaftKV uses. */
@@ -59,9 +59,10 @@ export interface ApiAccess {
 }
 
 /** Returns the in-cluster API address and service account. Throws RaftKvError outside a pod. */
-export function podAccess(variables: NodeJS.ProcessEnv = process.env): ApiAccess {
+export function inClusterApiAccess(variables: NodeJS.ProcessEnv = process.env): ApiAccess {
   const { KUBERNETES_SERVICE_HOST: host, KUBERNETES_SERVICE_PORT: port } = variables;
-  if (host && port) return { host, port: Number(port), directory: ACCOUNT_DIRECTORY, timeoutMs: TIMEOUT_MS };
+  if (host && port)
+    return { host, port: Number(port), directory: SERVICE_ACCOUNT_DIRECTORY, timeoutMs: TIMEOUT_MS };
   const why = "KUBERNETES_SERVICE_HOST or KUBERNETES_SERVICE_PORT is not set";
   throw new RaftKvError("failedPrecondition", `this process must run in a pod of Kubernetes, but ${why}`);
 }
@@ -69,7 +70,7 @@ export function podAccess(variables: NodeJS.ProcessEnv = process.env): ApiAccess
 /** A minimal Kubernetes API client. Failed calls reject with RaftKvError "unavailable". A failed write may have taken effect. */
 export class KubernetesApi {
   readonly #access: ApiAccess;
-  #failures = 0;
+  #failedCallCount = 0;
   /** The earliest time for the next call, from the last Retry-After header. */
   #retryAtMs = 0;
 
@@ -105,12 +106,17 @@ export class KubernetesApi {
     });
     const signal = AbortSignal.any([stop, AbortSignal.timeout(1000 * seconds + this.#access.timeoutMs)]);
     try {
-      const response = await this.#sendWhenAllowed({ method: "GET", resource, suffix: `?${query}`, signal });
+      const response = await this.#sendObeyingRetryAfter({
+        method: "GET",
+        resource,
+        urlSuffix: `?${query}`,
+        signal,
+      });
       if (!response.ok) throw new Error(await response.text());
       onChange();
       for await (const _ of response.body ?? []) onChange();
     } catch (cause) {
-      throw failure("watch", resource, name, cause);
+      throw apiCallError("watch", resource, name, cause);
     }
   }
 
@@ -123,16 +129,16 @@ export class KubernetesApi {
   ): Promise<ApiObject | null> {
     const { name } = object.metadata;
     try {
-      const response = await this.#sendWhenAllowed({
+      const response = await this.#sendObeyingRetryAfter({
         method,
         resource,
-        suffix: method === "POST" ? "" : `/${encodeURIComponent(name)}`,
+        urlSuffix: method === "POST" ? "" : `/${encodeURIComponent(name)}`,
         signal: AbortSignal.timeout(this.#access.timeoutMs),
         ...(method !== "GET" && { body: JSON.stringify(object) }),
       });
       const text = await response.text();
       const isJson = response.headers.get("content-type")?.startsWith("application/json") === true;
-      const answer = (isJson ? JSON.parse(text) : {}) as Partial<ApiObject> & Partial<Status>;
+      const answer = (isJson ? JSON.parse(text) : {}) as Partial<ApiObject> & Partial<ApiErrorStatus>;
       if (response.ok && answer.metadata?.name === name) return answer as ApiObject;
       // The 404 of a load balancer, or of an unknown path, does not show that the object is missing.
       if (refusals.includes(response.status) && answer.details?.name === name) return null;
@@ -140,13 +146,13 @@ export class KubernetesApi {
         `status ${response.status}: ${answer.message?.slice(0, MAX_REASON_LENGTH) ?? "unexpected answer"}`,
       );
     } catch (cause) {
-      this.#failures += 1;
-      throw failure(method === "GET" ? "read" : "write", resource, name, cause);
+      this.#failedCallCount += 1;
+      throw apiCallError(method === "GET" ? "read" : "write", resource, name, cause);
     }
   }
 
   /** Sends a request, obeying Retry-After. Only a throttled call (429) is retried, because it had no effect. */
-  async #sendWhenAllowed(request: ApiRequest): Promise<Response> {
+  async #sendObeyingRetryAfter(request: ApiRequest): Promise<Response> {
     const endMs = performance.now() + this.#access.timeoutMs;
     while (this.#retryAtMs < endMs) {
       const waitMs = this.#retryAtMs - performance.now();
@@ -161,15 +167,15 @@ export class KubernetesApi {
     throw new Error("the API server has asked for a pause with Retry-After");
   }
 
-  async #send({ method, resource, suffix, body, signal }: ApiRequest): Promise<Response> {
+  async #send({ method, resource, urlSuffix, body, signal }: ApiRequest): Promise<Response> {
     const { host, port, directory } = this.#access;
     // The kubelet replaces the token before it expires, so each call reads the files.
     const read = async (name: string): Promise<string> =>
       (await readFile(join(directory, name), "utf8")).trim();
     const [token, namespace, ca] = await Promise.all([read("token"), read("namespace"), read("ca.crt")]);
     const server = formatAddress({ host: await this.#ipAddress(), port });
-    const collection = `https://${server}/${GROUPS[resource]}/namespaces/${namespace}/${resource}`;
-    return fetch(collection + suffix, {
+    const collection = `https://${server}/${API_PATH_BY_RESOURCE[resource]}/namespaces/${namespace}/${resource}`;
+    return fetch(collection + urlSuffix, {
       method,
       headers: {
         host: formatAddress({ host, port }),
@@ -197,14 +203,14 @@ export class KubernetesApi {
   async #ipAddress(): Promise<string> {
     const { host } = this.#access;
     if (isIP(host) !== 0) return host;
-    const addresses = await OS_NAMES.addressesOf(host);
-    const address = addresses[this.#failures % addresses.length];
+    const addresses = await OS_NAME_SERVICE.addressesOf(host);
+    const address = addresses[this.#failedCallCount % addresses.length];
     if (address === undefined) throw new Error(`${host} has no address`);
     return address;
   }
 }
 
-function failure(verb: string, resource: Resource, name: string, cause: unknown): RaftKvError {
+function apiCallError(verb: string, resource: Resource, name: string, cause: unknown): RaftKvError {
   return new RaftKvError(
     "unavailable",
     `cannot ${verb} ${resource}/${name} in Kubernetes: ${describeError(cause)}`,
@@ -216,13 +222,13 @@ interface ApiRequest {
   readonly method: string;
   readonly resource: Resource;
   /** The path or query that is appended to the collection's URL. */
-  readonly suffix: string;
+  readonly urlSuffix: string;
   readonly body?: string;
   readonly signal: AbortSignal;
 }
 
 /** The answer to a call that has failed. */
-interface Status {
+interface ApiErrorStatus {
   readonly message: string;
   readonly details: { readonly name?: string };
 }

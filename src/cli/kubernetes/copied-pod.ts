@@ -5,7 +5,7 @@ import { RaftKvError } from "../../base/errors.ts";
  * original's arguments and certificates, so it would impersonate a member of the original cluster, or write to that
  * cluster's archive.
  */
-export function refuseCopiedPod(): void {
+export function refusePodFromOtherNamespace(): void {
   const { RAFTKV_CHART_NAMESPACE: original, RAFTKV_POD_NAMESPACE: own } = process.env;
   if (!original || !own || original === own) return;
   throw new RaftKvError(

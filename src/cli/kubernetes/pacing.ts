@@ -8,24 +8,24 @@ export function jittered(ms: number): number {
 /** Tracks the backoff of a call that keeps failing. */
 export class RetryPacer {
   readonly #backoff: Backoff;
-  #failures = 0;
-  #nextAtMs = 0;
+  #consecutiveFailures = 0;
+  #nextAttemptAtMs = 0;
 
   constructor(backoff: Backoff) {
     this.#backoff = backoff;
   }
 
   get isDue(): boolean {
-    return performance.now() >= this.#nextAtMs;
+    return performance.now() >= this.#nextAttemptAtMs;
   }
 
-  failed(): void {
-    this.#failures += 1;
-    this.#nextAtMs = performance.now() + jittered(backoffMs(this.#backoff, this.#failures));
+  recordFailure(): void {
+    this.#consecutiveFailures += 1;
+    this.#nextAttemptAtMs = performance.now() + jittered(backoffMs(this.#backoff, this.#consecutiveFailures));
   }
 
-  succeeded(): void {
-    this.#failures = 0;
-    this.#nextAtMs = 0;
+  recordSuccess(): void {
+    this.#consecutiveFailures = 0;
+    this.#nextAttemptAtMs = 0;
   }
 }

@@ -19,8 +19,8 @@ export async function createSecrets(
   api: KubernetesApi,
   { name, hosts, password }: WantedSecrets,
 ): Promise<void> {
-  if (password && (await read(api, name)) === null)
-    await create(api, name, { "etcd-root-password": randomBytes(18).toString("hex") });
+  if (password && (await readSecret(api, name)) === null)
+    await createSecret(api, name, { "etcd-root-password": randomBytes(18).toString("hex") });
   if (hosts !== null) await createCertificates(api, name, hosts);
 }
 
@@ -29,13 +29,13 @@ async function createCertificates(api: KubernetesApi, name: string, hosts: reado
     { secret: `${name}-tls`, name: "raftkv-member", hosts, days: CERTIFICATE_VALIDITY_DAYS },
     { secret: `${name}-client`, name: "root", hosts: [], days: CERTIFICATE_VALIDITY_DAYS },
   ];
-  const found = await Promise.all(subjects.map(({ secret }) => read(api, secret)));
+  const found = await Promise.all(subjects.map(({ secret }) => readSecret(api, secret)));
   const missing = subjects.filter((_, at) => found[at] === null);
   if (missing.length === 0) return;
   const ca = await loadOrCreateCa(api, `${name}-ca`, missing.length === subjects.length);
   for (const subject of missing) {
     const { cert, key } = await createCertificate(ca, subject);
-    await create(api, subject.secret, { "ca.crt": ca.cert, "tls.crt": cert, "tls.key": key });
+    await createSecret(api, subject.secret, { "ca.crt": ca.cert, "tls.crt": cert, "tls.key": key });
   }
 }
 
@@ -43,9 +43,9 @@ async function createCertificates(api: KubernetesApi, name: string, hosts: reado
 async function loadOrCreateCa(api: KubernetesApi, secret: string, mayCreate: boolean): Promise<Certificate> {
   if (mayCreate) {
     const { cert, key } = await createCa();
-    await create(api, secret, { "ca.crt": cert, "ca.key": key });
+    await createSecret(api, secret, { "ca.crt": cert, "ca.key": key });
   }
-  const { "ca.crt": cert, "ca.key": key } = (await read(api, secret)) ?? {};
+  const { "ca.crt": cert, "ca.key": key } = (await readSecret(api, secret)) ?? {};
   if (cert && key) return { cert, key };
   throw new RaftKvError(
     "failedPrecondition",
@@ -53,17 +53,17 @@ async function loadOrCreateCa(api: KubernetesApi, secret: string, mayCreate: boo
   );
 }
 
-async function read(api: KubernetesApi, name: string): Promise<StringMap | null> {
+async function readSecret(api: KubernetesApi, name: string): Promise<StringMap | null> {
   const secret = await api.get("secrets", name);
-  return secret && recoded(secret.data ?? {}, "base64", "utf8");
+  return secret && reencodeValues(secret.data ?? {}, "base64", "utf8");
 }
 
-async function create(api: KubernetesApi, name: string, files: StringMap): Promise<void> {
+async function createSecret(api: KubernetesApi, name: string, files: StringMap): Promise<void> {
   const type = "tls.crt" in files ? "kubernetes.io/tls" : "Opaque";
-  await api.create("secrets", { metadata: { name }, type, data: recoded(files, "utf8", "base64") });
+  await api.create("secrets", { metadata: { name }, type, data: reencodeValues(files, "utf8", "base64") });
 }
 
-function recoded(texts: StringMap, from: BufferEncoding, to: BufferEncoding): StringMap {
+function reencodeValues(texts: StringMap, from: BufferEncoding, to: BufferEncoding): StringMap {
   return Object.fromEntries(
     Object.entries(texts).map(([key, text]) => [key, Buffer.from(text, from).toString(to)]),
   );

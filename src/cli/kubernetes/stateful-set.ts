@@ -3,19 +3,23 @@
  * NAME-cluster records the cluster id.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import type { PlatformClusterRecord, Platform, PlatformView } from "../../server/lifecycle/model/platform.ts";
-import { KubernetesApi, podAccess, type ApiAccess, type ApiObject } from "./api.ts";
-import { refuseCopiedPod } from "./copied-pod.ts";
-import { StuckRollout } from "./stuck-rollout.ts";
-import { WatchedReader } from "./watched-reader.ts";
+import type {
+  PlatformClusterRecord,
+  Platform,
+  PlatformState,
+} from "../../server/lifecycle/model/platform.ts";
+import { KubernetesApi, inClusterApiAccess, type ApiAccess, type ApiObject } from "./api.ts";
+import { refusePodFromOtherNamespace } from "./copied-pod.ts";
+import { StuckRolloutDetector } from "./stuck-rollout.ts";
+import { WatchInvalidatedCache } from "./watched-reader.ts";
 
 /** Returns the Platform for a StatefulSet. Throws RaftKvError outside a pod, or in a pod copied from another namespace. */
-export function statefulSetPlatform(name: string, access: ApiAccess = podAccess()): Platform {
-  refuseCopiedPod();
+export function statefulSetPlatform(name: string, access: ApiAccess = inClusterApiAccess()): Platform {
+  refusePodFromOtherNamespace();
   const api = new KubernetesApi(access);
   const recordName = `${name}-cluster`;
-  const rollout = new StuckRollout(api);
-  const reader = new WatchedReader(
+  const rollout = new StuckRolloutDetector(api);
+  const reader = new WatchInvalidatedCache(
     api,
     [
       ["statefulsets", name],
@@ -24,7 +28,7 @@ export function statefulSetPlatform(name: string, access: ApiAccess = podAccess(
     readView,
   );
 
-  async function readView(): Promise<PlatformView> {
+  async function readView(): Promise<PlatformState> {
     const set = await api.get("statefulsets", name);
     const wantedSize = set?.spec?.replicas;
     if (set === null || wantedSize === undefined)
@@ -35,7 +39,7 @@ export function statefulSetPlatform(name: string, access: ApiAccess = podAccess(
     const archive = annotations["raftkv/archive"];
     return {
       wantedSize,
-      record: record && recordOf(record),
+      record: record && clusterRecordFromConfigMap(record),
       order: annotations["raftkv/recover"] ?? "",
       outdated,
       ...(archive !== undefined && { archive: archive.split("\n").filter(Boolean) }),
@@ -45,7 +49,7 @@ export function statefulSetPlatform(name: string, access: ApiAccess = podAccess(
   return {
     read: (poll) => (poll === undefined ? reader.read() : reader.poll(poll.maxAgeMs)),
 
-    swap(former, { clusterId, replaced, refused, grownAt }) {
+    compareAndSwapRecord(former, { clusterId, replaced, refused, grownAt }) {
       const data = {
         clusterId,
         replaced: replaced.join(","),
@@ -63,7 +67,10 @@ export function statefulSetPlatform(name: string, access: ApiAccess = podAccess(
   };
 }
 
-function recordOf({ metadata: { name, resourceVersion }, data = {} }: ApiObject): PlatformClusterRecord {
+function clusterRecordFromConfigMap({
+  metadata: { name, resourceVersion },
+  data = {},
+}: ApiObject): PlatformClusterRecord {
   const { clusterId, replaced, refused, grownAt } = data;
   if (!clusterId || !resourceVersion)
     throw new RaftKvError(

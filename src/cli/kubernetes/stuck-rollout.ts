@@ -8,7 +8,7 @@ import type { ApiObject, KubernetesApi } from "./api.ts";
 
 const POD_CACHE_TTL_MS = 10_000;
 
-export class StuckRollout {
+export class StuckRolloutDetector {
   readonly #api: KubernetesApi;
   #cachedPods: { readonly version: string; readonly atMs: number; readonly pods: readonly string[] } | null =
     null;

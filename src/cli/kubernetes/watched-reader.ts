@@ -13,15 +13,15 @@ import { RetryPacer } from "./pacing.ts";
 const READ_BACKOFF: Backoff = { firstMs: 1000, maxMs: 10_000 };
 const WATCH_BACKOFF: Backoff = { firstMs: 2000, maxMs: 60_000 };
 /** A watch that ends sooner than this counts as a failure, and is reopened with backoff. */
-const HEALTHY_WATCH_MS = 30_000;
+const MIN_HEALTHY_WATCH_DURATION_MS = 30_000;
 
-export class WatchedReader<T> {
+export class WatchInvalidatedCache<T> {
   readonly #read: () => Promise<T>;
   readonly #watches: readonly ObjectWatch[];
-  readonly #pacing = new RetryPacer(READ_BACKOFF);
+  readonly #retryPacer = new RetryPacer(READ_BACKOFF);
   /** The most recently started read; null if an object may have changed since then. */
   #cachedRead: { readonly value: Promise<T>; readonly atMs: number } | null = null;
-  #failure: unknown = null;
+  #lastReadError: unknown = null;
 
   /** `read` must depend only on `objects`, because only their changes invalidate its cached result. */
   constructor(api: KubernetesApi, objects: readonly (readonly [Resource, string])[], read: () => Promise<T>) {
@@ -35,11 +35,11 @@ export class WatchedReader<T> {
     this.#cachedRead = { value: this.#read(), atMs: performance.now() };
     try {
       const value = await this.#cachedRead.value;
-      this.#pacing.succeeded();
+      this.#retryPacer.recordSuccess();
       return value;
     } catch (error) {
-      this.#failure = error;
-      this.#pacing.failed();
+      this.#lastReadError = error;
+      this.#retryPacer.recordFailure();
       this.invalidate();
       // After a failed read, the watches' connections may also be dead. They are closed, so that a later poll reopens
       // them.
@@ -50,7 +50,7 @@ export class WatchedReader<T> {
 
   /** Like `read`, but returns an unchanged cached value for up to `maxAgeMs`, and rethrows the last error during backoff. */
   async poll(maxAgeMs: number): Promise<T> {
-    if (!this.#pacing.isDue) throw this.#failure;
+    if (!this.#retryPacer.isDue) throw this.#lastReadError;
     const latest = this.#watches.every(({ isOpen }) => isOpen) ? this.#cachedRead : null;
     if (latest !== null && performance.now() - latest.atMs < maxAgeMs) return latest.value;
     const value = await this.read();
@@ -66,8 +66,8 @@ export class WatchedReader<T> {
 class ObjectWatch {
   isOpen = false;
   readonly #watch: (signal: AbortSignal) => Promise<void>;
-  readonly #pacing = new RetryPacer(WATCH_BACKOFF);
-  #running: AbortController | null = null;
+  readonly #retryPacer = new RetryPacer(WATCH_BACKOFF);
+  #activeWatchAbort: AbortController | null = null;
 
   constructor(api: KubernetesApi, resource: Resource, name: string, onChange: () => void) {
     this.#watch = (signal) =>
@@ -79,17 +79,17 @@ class ObjectWatch {
 
   /** Runs the watch, unless it is already running or backing off. */
   async run(): Promise<void> {
-    if (this.#running !== null || !this.#pacing.isDue) return;
-    this.#running = new AbortController();
+    if (this.#activeWatchAbort !== null || !this.#retryPacer.isDue) return;
+    this.#activeWatchAbort = new AbortController();
     const startMs = performance.now();
-    await this.#watch(this.#running.signal).catch(nullIfExpected);
+    await this.#watch(this.#activeWatchAbort.signal).catch(nullIfExpected);
     this.isOpen = false;
-    this.#running = null;
-    if (performance.now() - startMs < HEALTHY_WATCH_MS) this.#pacing.failed();
-    else this.#pacing.succeeded();
+    this.#activeWatchAbort = null;
+    if (performance.now() - startMs < MIN_HEALTHY_WATCH_DURATION_MS) this.#retryPacer.recordFailure();
+    else this.#retryPacer.recordSuccess();
   }
 
   close(): void {
-    this.#running?.abort();
+    this.#activeWatchAbort?.abort();
   }
 }

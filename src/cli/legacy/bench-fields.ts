@@ -1,6 +1,6 @@
 /** The fields of `bench --json` in release 0.0. */
 import type { RecordableHistogram } from "node:perf_hooks";
-import { latencyJson, perSecond } from "../commands/bench/report.ts";
+import { latencyJson, successfulCallsPerSecond } from "../commands/bench/report.ts";
 import type { BenchResult } from "../commands/bench/run.ts";
 
 export function oldBenchFields(result: BenchResult, askedPerSecond: number | null): object {
@@ -22,7 +22,7 @@ export function oldBenchFields(result: BenchResult, askedPerSecond: number | nul
     rate:
       askedPerSecond === null
         ? null
-        : { askedPerSecond, achievedPerSecond: perSecond(result), longestLagMs, unsent },
+        : { askedPerSecond, achievedPerSecond: successfulCallsPerSecond(result), longestLagMs, unsent },
     found: gets.count === 0 ? null : result.found / gets.count,
     unanswered: result.unanswered,
   };
@@ -31,14 +31,14 @@ export function oldBenchFields(result: BenchResult, askedPerSecond: number | nul
 function oldLatencyJson(histogram: RecordableHistogram): object | null {
   const times = latencyJson(histogram, "Us");
   // Listing the buckets takes time, so it waits until the JSON is printed.
-  return times && { ...times, buckets: { toJSON: () => bucketsOf(histogram) } };
+  return times && { ...times, buckets: { toJSON: () => histogramBuckets(histogram) } };
 }
 
 /**
  * Returns the non-empty buckets, 128 per power of two. They are found by search, because the histogram exposes only
  * percentiles.
  */
-function bucketsOf(histogram: RecordableHistogram): readonly object[] {
+function histogramBuckets(histogram: RecordableHistogram): readonly object[] {
   const total = histogram.count;
   const bucketAt = (rank: number): number => {
     const us = histogram.percentile(100 * (rank / total));

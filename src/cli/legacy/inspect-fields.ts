@@ -4,71 +4,71 @@ import { basename } from "node:path";
 import { nullIfExpected } from "../../base/errors.ts";
 import type { Entry } from "../../engine/raft/entry.ts";
 import { readBackupFile } from "../../backup/backup-file.ts";
-import { COMMIT_HINT, STOP_MARK } from "../../engine/storage/log/commit-files.ts";
+import { COMMIT_HINT_FILE, CLEAN_STOP_FILE } from "../../engine/storage/log/commit-files.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import type { FileInspection, ServerInspection } from "../../backup/inspection.ts";
 import { convertEntry } from "../../engine/storage/legacy/format1-entry.ts";
-import { FORMAT_1_RESERVE, isFormat1LogFile } from "../../engine/storage/legacy/format1-names.ts";
+import { FORMAT_1_RESERVE_FILE, isFormat1LogFile } from "../../engine/storage/legacy/format1-names.ts";
 import { scanFormat1LogFile, type Format1LogFile } from "../../engine/storage/legacy/format1-log-file.ts";
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
 import { readLogFile, type LogOwner } from "../../engine/storage/log/log-file.ts";
 import {
-  CLAIMED_MARK,
-  OTHER_HISTORY_MARK,
-  END_MARK,
+  LISTED_BY_OTHER_CLUSTER_FILE,
+  DIVERGED_MARKER_FILE,
+  END_MARK_FILE,
   isServerData,
   isValueFile,
-  RETIRED_MARK,
+  RETIRED_MARKER_FILE,
   serverFiles,
   setAsideNumber,
-  STATE_COPY,
+  STATE_COPY_FILE,
   isEventOrMetricsFile,
-  PEER_HINT,
+  PEER_HINT_FILE,
 } from "../../engine/storage/server-files.ts";
 import { readSnapshotFile } from "../../engine/storage/snapshot/snapshot-file.ts";
 import type { ServerState } from "../../engine/storage/state-file.ts";
 import type { DirectoryInspection } from "../../frontend/supervisor/inspection.ts";
 import { readRequiredFile } from "../../engine/storage/recovery/log-recovery.ts";
 
-const STATE_DIRECTORY_NAME =
+const KNOWN_STATE_ENTRY_PATTERN =
   /^(server_\d+(\.json|\.log|\.replaced-.+)?|users_\d+\.jsonl|cluster\.json|frontend\.lock|secret|auto-tls\.pem)(\.tmp)?$/;
-const TEMPORARY = /\.(tmp|part)$/;
+const TEMP_FILE_PATTERN = /\.(tmp|part)$/;
 
 export async function oldInspectFields(json: DirectoryInspection | FileInspection): Promise<object> {
   const fs = new OsFileSystem();
-  if (!("servers" in json)) return oldFile(fs, json, null);
+  if (!("servers" in json)) return legacyFileJson(fs, json, null);
   const { stateDir } = json;
   const servers: object[] = [];
-  for (const server of json.servers) servers.push(await oldServer(fs, stateDir, server));
+  for (const server of json.servers) servers.push(await legacyServerJson(fs, stateDir, server));
   const names = (await fs.listDirectory(stateDir)) ?? [];
-  const strangers = names.filter((name) => !STATE_DIRECTORY_NAME.test(name));
+  const strangers = names.filter((name) => !KNOWN_STATE_ENTRY_PATTERN.test(name));
   return { servers, strangers: strangers.map((name) => `${stateDir}/${name}`) };
 }
 
-async function oldServer(fs: FileSystem, stateDir: string, server: ServerInspection): Promise<object> {
+async function legacyServerJson(fs: FileSystem, stateDir: string, server: ServerInspection): Promise<object> {
   const { directory, lock, stateFileTemporary } = serverFiles(stateDir, server.serverId);
   const content = server.files[0]?.content;
   const owner = content?.kind === "state" ? content.state.identity : null;
   const files: object[] = [];
-  for (const file of server.files) files.push(await oldFile(fs, file, owner));
+  for (const file of server.files) files.push(await legacyFileJson(fs, file, owner));
   const known = new Set([
     basename(lock),
-    COMMIT_HINT,
-    STOP_MARK,
-    END_MARK,
-    STATE_COPY,
-    RETIRED_MARK,
-    CLAIMED_MARK,
-    OTHER_HISTORY_MARK,
-    PEER_HINT,
-    FORMAT_1_RESERVE,
+    COMMIT_HINT_FILE,
+    CLEAN_STOP_FILE,
+    END_MARK_FILE,
+    STATE_COPY_FILE,
+    RETIRED_MARKER_FILE,
+    LISTED_BY_OTHER_CLUSTER_FILE,
+    DIVERGED_MARKER_FILE,
+    PEER_HINT_FILE,
+    FORMAT_1_RESERVE_FILE,
   ]);
   const listed = await fs.listDirectory(directory).catch(nullIfExpected);
   const names = (listed ?? []).filter(
     (name) => !known.has(name) && !isEventOrMetricsFile(name) && setAsideNumber(name) === null,
   );
   const path = (name: string): string => `${directory}/${name}`;
-  const leftOvers = names.filter((name) => isServerData(name) && TEMPORARY.test(name)).map(path);
+  const leftOvers = names.filter((name) => isServerData(name) && TEMP_FILE_PATTERN.test(name)).map(path);
   if (fs.exists(stateFileTemporary)) leftOvers.unshift(stateFileTemporary);
   return { ...server, files, leftOvers, strangers: names.filter((name) => !isServerData(name)).map(path) };
 }
@@ -77,13 +77,17 @@ async function oldServer(fs: FileSystem, stateDir: string, server: ServerInspect
  * Returns the release 0.0 fields of one file. Read errors are ignored: a running server may have deleted the file, and
  * other fields report damage.
  */
-async function oldFile(fs: FileSystem, file: FileInspection, owner: LogOwner | null): Promise<object> {
+async function legacyFileJson(fs: FileSystem, file: FileInspection, owner: LogOwner | null): Promise<object> {
   const { path, content } = file;
   const bytes = (await stat(path).catch(() => null))?.size ?? null;
   const name = basename(path);
   const common = { ...file, ...content, bytes };
   if (/^server_\d+\.json$/.test(name) && content?.kind !== "snapshot") {
-    return { ...common, kind: "state", state: content?.kind === "state" ? oldState(content.state) : null };
+    return {
+      ...common,
+      kind: "state",
+      state: content?.kind === "state" ? legacyStateJson(content.state) : null,
+    };
   }
   if (name.startsWith("log-") && content?.kind !== "snapshot") {
     const details = content && owner && (await logFileFields(fs, path, owner).catch(nullIfExpected));
@@ -105,7 +109,7 @@ async function oldFile(fs: FileSystem, file: FileInspection, owner: LogOwner | n
   };
 }
 
-function oldState(state: ServerState): object {
+function legacyStateJson(state: ServerState): object {
   const abstainsThrough = Math.max(0, (state.hardState.abstainsUntil?.term ?? 0) - 1);
   return { logReaches: null, installing: null, ...state, hardState: { ...state.hardState, abstainsThrough } };
 }

@@ -19,7 +19,7 @@ const SERVER_FIELDS = [
   "version",
 ] as const;
 
-const OLD_FIELDS: Readonly<Record<string, (json: never) => object | Promise<object>>> = {
+const LEGACY_FIELDS_BY_COMMAND: Readonly<Record<string, (json: never) => object | Promise<object>>> = {
   status: ({ members }: ClusterStatus) => ({
     members: members.map((member) => ({
       ...member,
@@ -36,8 +36,8 @@ const OLD_FIELDS: Readonly<Record<string, (json: never) => object | Promise<obje
 };
 
 /** Returns the result of the command `name`, with the old fields beside the new ones. */
-export async function withOldFields(name: string, result: CliResult): Promise<CliResult> {
-  const fieldsOf = OLD_FIELDS[name];
+export async function withLegacyJsonFields(name: string, result: CliResult): Promise<CliResult> {
+  const fieldsOf = LEGACY_FIELDS_BY_COMMAND[name];
   if (fieldsOf === undefined || result.kind === "service") return result;
   const extend = async (done: FinishedResult): Promise<FinishedResult> => {
     const { json } = done.output;

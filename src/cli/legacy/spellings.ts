@@ -3,12 +3,12 @@ import { integer, oneOf } from "../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
 import { hidden, option } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
-import { clusterName, reachableAddress } from "../shared/values.ts";
-import { settingsOfSwarm } from "./swarm.ts";
+import { clusterNameReader, dialAddressReader } from "../shared/values.ts";
+import { swarmOptionToSettings } from "./swarm.ts";
 
 export const OLD_SERVER_OPTIONS = {
-  advertise: hidden(option("HOST:PORT", reachableAddress, "The address that a joining server announces")),
-  "new-cluster-id": hidden(option("NAME", clusterName, "Stands for --cluster-id after --bootstrap N")),
+  advertise: hidden(option("HOST:PORT", dialAddressReader, "The address that a joining server announces")),
+  "new-cluster-id": hidden(option("NAME", clusterNameReader, "Stands for --cluster-id after --bootstrap N")),
 };
 
 export const OLD_BENCH_OPTIONS = {
@@ -18,7 +18,7 @@ export const OLD_BENCH_OPTIONS = {
   seed: hidden(option("SEED", integer(0, 999_999_999_999), "Draws keys and values", "1")),
 };
 
-const READS = { put: "0", get: "1", mixed: "0.5" } as const;
+const READ_FRACTION_BY_WORKLOAD = { put: "0", get: "1", mixed: "0.5" } as const;
 
 /** Returns the arguments with today's spellings in place of old ones. Throws UsageError. */
 export function rewriteLegacyArgs(args: readonly string[]): readonly string[] {
@@ -40,7 +40,7 @@ export function rewriteLegacyArgs(args: readonly string[]): readonly string[] {
   }
   if (name === "simulate") {
     const swarm = removeOption(head, "--swarm");
-    if (swarm !== null) head.push("--settings", settingsOfSwarm(swarm));
+    if (swarm !== null) head.push("--settings", swarmOptionToSettings(swarm));
   }
   const replacesFiles = name === "export" || name === "snapshot save";
   return [...head.filter((arg) => !(replacesFiles && arg === "--force")), ...tail];
@@ -54,7 +54,7 @@ function rewriteBenchArgs(args: string[]): void {
   if (workload === null) return;
   const reads = removeOption(args, "--reads");
   if (reads !== null && workload !== "mixed") throw new UsageError("--reads is for --workload mixed only");
-  args.push("--reads", reads?.replace(/\.0+$/, "") ?? READS[workload]);
+  args.push("--reads", reads?.replace(/\.0+$/, "") ?? READ_FRACTION_BY_WORKLOAD[workload]);
 }
 
 function rewriteServerArgs(args: string[]): void {

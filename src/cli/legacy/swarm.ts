@@ -5,7 +5,7 @@ import type { SimulationSettings } from "../../sim/settings.ts";
 import { UsageError } from "../shared/result.ts";
 import { lazyShape } from "../../base/shapes/lazy-shape.ts";
 
-const SWARM = lazyShape((z) =>
+const SWARM_OPTION_SCHEMA = lazyShape((z) =>
   z.looseObject({
     strikes: z.array(z.string()).optional(),
     // `sessions` is accepted but ignored, because the session capacity is now fixed.
@@ -14,9 +14,11 @@ const SWARM = lazyShape((z) =>
 );
 
 /** Returns the value of --settings for a value of --swarm. Throws UsageError. */
-export function settingsOfSwarm(text: string): string {
+export function swarmOptionToSettings(text: string): string {
   try {
-    const { batches, stormUs, clockSkew, strikes, memory, ...same } = SWARM().parse(JSON.parse(text));
+    const { batches, stormUs, clockSkew, strikes, memory, ...same } = SWARM_OPTION_SCHEMA().parse(
+      JSON.parse(text),
+    );
     const faults = strikes?.map((kind) => (kind === "ambush" ? "crashPoint" : kind));
     const renamed = { batchShare: batches, faultPhaseUs: stormUs, clockDrift: clockSkew, faults };
     return JSON.stringify({ ...renamed, retryWindow: memory?.window, ...same });
@@ -53,7 +55,7 @@ export function oldSimulateFields(json: RunJson): object {
   );
   return {
     ...json,
-    ...(settings && { swarm: swarmOf(settings) }),
+    ...(settings && { swarm: toLegacySwarmJson(settings) }),
     ...(oldCounts.length > 0 && { faults: { ...faults, ...Object.fromEntries(oldCounts) } }),
     ...(violation && { violation: oldSimulateFields(violation) }),
     ...(firstViolation && { firstViolation: oldSimulateFields(firstViolation) }),
@@ -61,7 +63,7 @@ export function oldSimulateFields(json: RunJson): object {
   };
 }
 
-function swarmOf(settings: Partial<SimulationSettings>): object {
+function toLegacySwarmJson(settings: Partial<SimulationSettings>): object {
   const {
     batchShare: batches,
     faultPhaseUs: stormUs,

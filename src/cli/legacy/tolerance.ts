@@ -7,20 +7,20 @@ import { RaftKvError } from "../../base/errors.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import type { Parameters } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
-import { SUPPORTED_FLAGS, type EtcdFlags, type Settings } from "../etcd/flag-table.ts";
+import { SUPPORTED_FLAGS, type EtcdFlags, type ParsedEtcdSettings } from "../etcd/flag-table.ts";
 
 /** The options that release 0.1 ignored. The patterns also match flags that etcd does not have. */
-const IGNORED_OPTIONS =
+const FORMERLY_IGNORED_OPTIONS =
   /^(?:auth-token(?:-ttl)?|(?:auto-compaction|backend|grpc-keepalive|max|warning)-.+|bcrypt-cost|compact.+|corrupt-check-time|feature-gates|heartbeat-interval|log-(?:format|outputs)|quota-backend-bytes)$/;
 
-export const IGNORED_SWITCHES: RegExp = /^(?:enable-grpc-gateway|socket-reuse-.+)$/;
+export const FORMERLY_IGNORED_SWITCHES: RegExp = /^(?:enable-grpc-gateway|socket-reuse-.+)$/;
 
 /** Settings that release 0.1 ignored as variables, but refused as flags. */
-const IGNORED_VARIABLES =
+const FORMERLY_IGNORED_VARIABLES =
   /^(?:(?:peer-)?client-(?:cert|key)-file|cors|discovery-token|enable-log-rotation|listen-client-http-urls|log-output|log-rotation-config-json|peer-skip-client-san-verification|proxy)$/;
 
 /** For these variables, the value "false" counts as unset, because release 0.1 accepted that value. */
-const IGNORED_IF_FALSE =
+const VARIABLES_UNSET_IF_FALSE =
   /^(?:cipher-suites|config-file|discovery(?:-srv|-endpoints)?|host-whitelist|tls-m..-version|wal-dir|.+-allowed-.+|.+-crl-file)$/;
 
 /** Groups of flags that fall back to their defaults if a value parses but is unusable, such as the path of a missing file. */
@@ -28,16 +28,16 @@ export const TOKEN_FLAGS = ["auth-token"] as const;
 export const PEER_PORT_FLAGS = ["peer-client-cert-file", "peer-client-key-file"] as const;
 export const CLIENT_PORT_FLAGS = ["client-cert-file", "client-key-file", "listen-client-http-urls"] as const;
 
-export function isToleratedFlag(name: string): boolean {
-  return IGNORED_OPTIONS.test(name) || IGNORED_SWITCHES.test(name);
+export function isFormerlyIgnoredFlag(name: string): boolean {
+  return FORMERLY_IGNORED_OPTIONS.test(name) || FORMERLY_IGNORED_SWITCHES.test(name);
 }
 
-export function isToleratedVariable(name: string): boolean {
-  return isToleratedFlag(name) || IGNORED_VARIABLES.test(name);
+export function isFormerlyIgnoredVariable(name: string): boolean {
+  return isFormerlyIgnoredFlag(name) || FORMERLY_IGNORED_VARIABLES.test(name);
 }
 
 export function isUnsetVariable(name: string, text: string): boolean {
-  return text === "" || (text === "false" && IGNORED_IF_FALSE.test(name));
+  return text === "" || (text === "false" && VARIABLES_UNSET_IF_FALSE.test(name));
 }
 
 /**
@@ -45,14 +45,14 @@ export function isUnsetVariable(name: string, text: string): boolean {
  * flags that release 0.1 ignored are reset.
  */
 export async function withFlagFallback<T>(
-  { flags, tolerated }: Pick<Settings, "flags" | "tolerated">,
+  { flags, flagsIgnoredIfInvalid }: Pick<ParsedEtcdSettings, "flags" | "flagsIgnoredIfInvalid">,
   names: readonly (keyof EtcdFlags)[],
   use: (flags: EtcdFlags) => T | Promise<T>,
 ): Promise<T> {
   try {
     return await use(flags);
   } catch (error) {
-    const dropped = names.filter((name) => tolerated.has(name));
+    const dropped = names.filter((name) => flagsIgnoredIfInvalid.has(name));
     if (dropped.length === 0 || !(error instanceof UsageError || error instanceof RaftKvError)) throw error;
     const parameters: Parameters = SUPPORTED_FLAGS;
     const defaults = dropped.map((name) => [
@@ -60,18 +60,21 @@ export async function withFlagFallback<T>(
       parameters[name]?.read(SUPPORTED_FLAGS[name].default, name),
     ]);
     const result = await use({ ...flags, ...Object.fromEntries(defaults) });
-    warnOfUnused(dropped, error.message);
+    warnFlagsHaveNoEffect(dropped, error.message);
     return result;
   }
 }
 
 /** Warns of ignored settings by name only, because a misspelled variable may hold a password. */
-export function warnOfIgnored({ ignored, unknownVariables: variables }: Settings): void {
-  for (const [reason, names] of ignored) warnOfUnused(names, reason);
+export function warnOfIgnoredSettings({
+  ignoredFlagsByReason,
+  unknownVariables: variables,
+}: ParsedEtcdSettings): void {
+  for (const [reason, names] of ignoredFlagsByReason) warnFlagsHaveNoEffect(names, reason);
   if (variables.length > 0)
     createLogger("server").warn("these variables are unknown, and have no effect", { variables });
 }
 
-export function warnOfUnused(names: readonly string[], reason: string): void {
+export function warnFlagsHaveNoEffect(names: readonly string[], reason: string): void {
   createLogger("server").warn("these flags have no effect", { flags: names, reason });
 }

@@ -10,7 +10,7 @@ export interface Certificate {
   readonly key: string;
 }
 
-export interface Subject {
+export interface CertificateSubject {
   /** The common name. */
   readonly name: string;
   /** The host names and IP addresses of a server certificate. Empty for a client certificate. */
@@ -19,7 +19,7 @@ export interface Subject {
 }
 
 const ALGORITHM = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" };
-const CA_DAYS = 20 * 365;
+const CA_VALIDITY_DAYS = 20 * 365;
 
 /** Loads the X.509 library lazily, because it would add 40 ms to every command's start. */
 const loadLibrary = () => import("./x509.ts");
@@ -30,12 +30,12 @@ export async function createCa(): Promise<Certificate> {
   const { privateKey, publicKey } = await createKeys();
   // Each CA gets a unique name, because clients that trust several CAs select one by name.
   const name = [{ CN: [`RaftKV CA ${randomUUID().slice(0, 8)}`] }];
-  return certificate(privateKey, {
+  return signCertificate(privateKey, {
     subject: name,
     issuer: name,
     publicKey,
     signingKey: privateKey,
-    ...validity(CA_DAYS),
+    ...validityPeriod(CA_VALIDITY_DAYS),
     extensions: [
       new BasicConstraintsExtension(true, 0, true),
       new KeyUsagesExtension(KeyUsageFlags.keyCertSign | KeyUsageFlags.cRLSign, true),
@@ -49,7 +49,7 @@ export async function createCa(): Promise<Certificate> {
  */
 export async function createCertificate(
   ca: Certificate,
-  { name, hosts, days }: Subject,
+  { name, hosts, days }: CertificateSubject,
 ): Promise<Certificate> {
   const library = await loadLibrary();
   const { ExtendedKeyUsage, KeyUsageFlags } = library;
@@ -61,12 +61,12 @@ export async function createCertificate(
   // Server certificates also need clientAuth, because servers connect to each other.
   const uses = [...(hosts.length === 0 ? [] : [ExtendedKeyUsage.serverAuth]), ExtendedKeyUsage.clientAuth];
   const addresses = hosts.map((host) => ({ type: isIP(host) === 0 ? "dns" : "ip", value: host }) as const);
-  return certificate(privateKey, {
+  return signCertificate(privateKey, {
     subject: [{ CN: [name] }],
     issuer: issuer.subjectName.toJSON(),
     publicKey,
     signingKey,
-    ...validity(days),
+    ...validityPeriod(days),
     extensions: [
       new library.BasicConstraintsExtension(false, undefined, true),
       new library.KeyUsagesExtension(KeyUsageFlags.digitalSignature, true),
@@ -82,12 +82,12 @@ async function createKeys(): Promise<CryptoKeyPair> {
 }
 
 /** Returns a validity period that begins yesterday, because the clocks of other machines may be behind. */
-function validity(days: number): { readonly notBefore: Date; readonly notAfter: Date } {
+function validityPeriod(days: number): { readonly notBefore: Date; readonly notAfter: Date } {
   const nowMs = Date.now();
   return { notBefore: new Date(nowMs - DAY_MS), notAfter: new Date(nowMs + days * DAY_MS) };
 }
 
-async function certificate(
+async function signCertificate(
   privateKey: CryptoKey,
   parameters: X509CertificateCreateParams & {
     readonly extensions: readonly Extension[];

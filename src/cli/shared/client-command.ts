@@ -11,7 +11,7 @@ import { isPeerCertificate, Authenticator } from "../../auth/identity.ts";
 import { Dialer } from "../../net/dialer.ts";
 import { clientTls } from "../../net/tls.ts";
 import { chooseAddress } from "./connection/chosen-address.ts";
-import { connectionTargetOf, type ConnectionTarget } from "./connection/destination.ts";
+import { resolveConnectionTarget, type ConnectionTarget } from "./connection/destination.ts";
 import type { TlsFiles } from "../../net/grpc/tls/tls-credentials.ts";
 import {
   command,
@@ -23,12 +23,12 @@ import {
   type Parameters,
   type ValuesOf,
 } from "./command.ts";
-import { ALLOW_WEAK } from "./options.ts";
+import { ALLOW_WEAK_CERTIFICATES_FLAG } from "./options.ts";
 import { withLogin, type LoginOptions } from "./password.ts";
-import { filePath, reachableAddresses, timeoutMsReader, utf8Text } from "./values.ts";
+import { filePathReader, dialAddressesReader, timeoutMsReader, utf8TextReader } from "./values.ts";
 
 /** The default of --secret: the cluster secret's file in the default state directory. */
-const SECRET_PATH = clusterSecretPath(SETTINGS.Servers.persistent_state_path.default);
+const DEFAULT_SECRET_PATH = clusterSecretPath(SETTINGS.Servers.persistent_state_path.default);
 
 /** How often the token is renewed: well below the usual token_lifetime_ms, which only the servers know. */
 const TOKEN_RENEWAL_MS = 300_000;
@@ -37,37 +37,41 @@ export function connectionOptions(timeoutSeconds: number) {
   return {
     address: option(
       "ADDRESSES",
-      reachableAddresses,
+      dialAddressesReader,
       "HOST:PORT or URL of a frontend, or of the client port of any member. Of a list with commas, the first that " +
         "responds is used. If not given, 127.0.0.1 with the port in config.ini, or 8001",
     ),
     endpoints: option(
       "URLS",
-      reachableAddresses,
+      dialAddressesReader,
       "As --address, but also uses ETCDCTL_CACERT, _CERT, _KEY, _USER and _PASSWORD. " +
         "If not given, ETCDCTL_ENDPOINTS, unless there is a local frontend or its files",
     ),
     tls: option(
       "DIRECTORY",
-      filePath,
+      filePathReader,
       "Use TLS, with the files ca.crt, tls.crt and tls.key in this directory",
     ),
-    cacert: option("FILE", filePath, "Use TLS, and trust the CAs in this file. Instead of --tls"),
-    cert: option("FILE", filePath, "Use TLS, with this client certificate. Needs --key"),
-    key: option("FILE", filePath, "The key of --cert"),
-    "allow-weak-certificates": ALLOW_WEAK,
+    cacert: option("FILE", filePathReader, "Use TLS, and trust the CAs in this file. Instead of --tls"),
+    cert: option("FILE", filePathReader, "Use TLS, with this client certificate. Needs --key"),
+    key: option("FILE", filePathReader, "The key of --cert"),
+    "allow-weak-certificates": ALLOW_WEAK_CERTIFICATES_FLAG,
     user: option(
       "NAME[:PASSWORD]",
-      utf8Text,
+      utf8TextReader,
       "Log in as this user. Others on the machine can see a PASSWORD here. Without it, the terminal asks. With " +
         "RAFTKV_PASSWORD or --password-file, a colon is part of the name",
     ),
-    "password-file": option("FILE", filePath, "Read the password of --user from the first line of this file"),
+    "password-file": option(
+      "FILE",
+      filePathReader,
+      "Read the password of --user from the first line of this file",
+    ),
     secret: option(
       "FILE",
-      filePath,
+      filePathReader,
       "Act as root with the secret of the cluster. Only on the machine of a server",
-      SECRET_PATH,
+      DEFAULT_SECRET_PATH,
     ),
     timeout: option("TIME", timeoutMsReader, "How long to wait for an answer", String(timeoutSeconds)),
   };
@@ -84,7 +88,7 @@ export const CONNECTION_OPTIONS: ReadonlyMap<string, { readonly hasValue: boolea
 export type ConnectionFlags = ReturnType<typeof connectionOptions>;
 
 /** The resolved connection that a command receives, with one chosen `address`. */
-type ChosenOptions = Omit<ConnectionFlags, "address" | "key"> & {
+type ResolvedConnectionOptions = Omit<ConnectionFlags, "address" | "key"> & {
   readonly tlsFiles: Parameter<TlsFiles | null>;
   readonly address: Parameter<string>;
   /** All given addresses, beginning with `address`. */
@@ -93,37 +97,37 @@ type ChosenOptions = Omit<ConnectionFlags, "address" | "key"> & {
   /** The logged-in account; null without --user, or if authentication is disabled. */
   readonly login: Parameter<Account | null>;
 };
-type Connection = ValuesOf<ChosenOptions>;
+type ResolvedConnection = ValuesOf<ResolvedConnectionOptions>;
 
 /** The clients passed to `run`. They close when it resolves, so a long-running Job must create its own. */
 type Clients = { readonly etcd: Parameter<EtcdClient>; readonly frontend: Parameter<FrontendClient> };
 
 interface ClientCommandDefinition<Arguments extends Parameters, Options extends Parameters> extends Omit<
-  CommandDefinition<Arguments, Options, ChosenOptions & Clients>,
+  CommandDefinition<Arguments, Options, ResolvedConnectionOptions & Clients>,
   "sharedOptions"
 > {
   /** The default of --timeout. */
   readonly timeoutSeconds: number;
   /** Returns whether the ETCDCTL_* variables apply. By default they do. A command that only reads files must return false. */
-  readonly usesVariables?: (options: ValuesOf<Options> & CommonValues) => boolean;
+  readonly usesEtcdctlVariables?: (options: ValuesOf<Options> & CommonValues) => boolean;
   /** Advice shown when the login fails as unavailable, for commands that can work without a quorum. */
-  readonly withoutLogin?: string;
+  readonly loginUnavailableAdvice?: string;
 }
 
 /** Defines a command that calls a frontend. */
 export function clientCommand<Arguments extends Parameters, Options extends Parameters>({
   timeoutSeconds,
-  usesVariables,
-  withoutLogin,
+  usesEtcdctlVariables,
+  loginUnavailableAdvice,
   ...definition
 }: ClientCommandDefinition<Arguments, Options>): CliCommand {
   return command<Arguments, Options, ConnectionFlags>({
     ...definition,
     sharedOptions: connectionOptions(timeoutSeconds),
     async run(values) {
-      const destination = await connectionTargetOf(values, usesVariables?.(values));
+      const destination = await resolveConnectionTarget(values, usesEtcdctlVariables?.(values));
       const { tlsFiles } = destination;
-      const connection = await connectAndLogIn(values, destination, withoutLogin);
+      const connection = await connectAndLogIn(values, destination, loginUnavailableAdvice);
       const { address, addresses, dialer } = connection;
       using etcd = new EtcdClient(addresses, values.timeout, dialer);
       using frontend = new FrontendClient(address, values.timeout, dialer);
@@ -137,8 +141,8 @@ async function connectAndLogIn(
   connection: ValuesOf<ConnectionFlags>,
   { addresses: given, tlsFiles, user }: ConnectionTarget,
   withoutLogin: string | undefined,
-): Promise<Pick<Connection, "address" | "addresses" | "dialer" | "login">> {
-  const dialer = dialerOf(connection, tlsFiles);
+): Promise<Pick<ResolvedConnection, "address" | "addresses" | "dialer" | "login">> {
+  const dialer = createCommandDialer(connection, tlsFiles);
   const address = await chooseAddress(given, connection.timeout, dialer);
   const addresses = [...new Set([address, ...given])];
   if (user === null) return { address, addresses, dialer, login: null };
@@ -153,7 +157,7 @@ async function connectAndLogIn(
 }
 
 /** Returns the command's dialer. With a server certificate or the cluster secret, its calls have the privileges of a server. */
-export function dialerOf(
+export function createCommandDialer(
   { secret, "allow-weak-certificates": allowsWeak }: ValuesOf<ConnectionFlags>,
   files: TlsFiles | null,
 ): Dialer {
@@ -162,11 +166,14 @@ export function dialerOf(
   );
   const cert = files?.cert ?? null;
   const authenticator = new Authenticator({ dialer, secretPath: secret });
-  if (cert !== null && isPeerCertificate(new X509Certificate(readPem(cert)))) return authenticator.asServer;
+  if (cert !== null && isPeerCertificate(new X509Certificate(readPem(cert))))
+    return authenticator.privilegedDialer;
   // With a client certificate, the command acts as that user, unless --secret is given.
-  if (cert !== null && secret === SECRET_PATH) return dialer;
+  if (cert !== null && secret === DEFAULT_SECRET_PATH) return dialer;
   return dialer.with((address) =>
-    authenticator.secret.proofFor(address) === null ? [] : authenticator.asServer.credentials(address),
+    authenticator.secret.proofFor(address) === null
+      ? []
+      : authenticator.privilegedDialer.credentials(address),
   );
 }
 
@@ -175,9 +182,9 @@ export function dialerOf(
  * either way.
  */
 async function logIn(
-  { addresses, timeout, dialer }: Pick<Connection, "addresses" | "timeout" | "dialer">,
+  { addresses, timeout, dialer }: Pick<ResolvedConnection, "addresses" | "timeout" | "dialer">,
   user: LoginOptions,
-): Promise<Pick<Connection, "dialer" | "login">> {
+): Promise<Pick<ResolvedConnection, "dialer" | "login">> {
   using client = new EtcdClient(addresses, timeout, dialer);
   const enabled = await client.isAuthEnabled();
   if (!enabled) return { dialer, login: null };

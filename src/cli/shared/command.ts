@@ -5,7 +5,7 @@
 import { parseArgs } from "citty";
 import type { ValueReader } from "../../base/config/value-reader.ts";
 import { UsageError, type CliResult } from "./result.ts";
-import { suggestion } from "./suggestion.ts";
+import { didYouMeanSuffix } from "./suggestion.ts";
 
 /** An option, or an argument that is recognised by its position. */
 export interface Parameter<T> {
@@ -40,7 +40,7 @@ interface CommandHelp {
   readonly examples?: readonly string[];
 }
 
-type Values<
+type CommandValues<
   Arguments extends Parameters,
   Options extends Parameters,
   SharedOptions extends Parameters,
@@ -57,7 +57,7 @@ export interface CommandDefinition<
   /** Options that other commands have, too. --help lists them last. */
   readonly sharedOptions?: SharedOptions;
   /** Rejects with RaftKvError when the command fails, and with UsageError for options that contradict each other. */
-  run(values: Values<Arguments, Options, SharedOptions>): Promise<CliResult>;
+  run(values: CommandValues<Arguments, Options, SharedOptions>): Promise<CliResult>;
 }
 
 /** The texts of the options on the command line, without defaults. */
@@ -100,7 +100,7 @@ export function command<
     options: Object.fromEntries(Object.entries(parameters.options).filter(([, { isHidden }]) => !isHidden)),
     async run(args) {
       const values = parse({ ...definition, ...parameters }, args);
-      return definition.run(values as Values<Arguments, Options, SharedOptions>);
+      return definition.run(values as CommandValues<Arguments, Options, SharedOptions>);
     },
   };
 }
@@ -149,7 +149,10 @@ export function flag(help: string): Parameter<boolean> {
 }
 
 /** Throws UsageError if an https:// URL would be used without encryption. */
-export function checkHttps({ httpsOption }: Pick<CommonValues, "httpsOption">, hasTls: boolean): void {
+export function requireTlsForHttpsUrls(
+  { httpsOption }: Pick<CommonValues, "httpsOption">,
+  hasTls: boolean,
+): void {
   if (httpsOption === null || hasTls) return;
   throw new UsageError(`--${httpsOption} has an https:// URL: give the certificates with --tls DIRECTORY`);
 }
@@ -160,7 +163,7 @@ export function hidden<T>(parameter: Parameter<T>): Parameter<T> {
 }
 
 /** Returns how the command is called, without its options. */
-export function synopsisOf({ name, arguments: all, rest }: Omit<CliCommand, "run">, options = ""): string {
+export function usageLine({ name, arguments: all, rest }: Omit<CliCommand, "run">, options = ""): string {
   const names = Object.entries(all).map(([key, each]) =>
     (each.default === null ? `[${key}]` : key).toUpperCase(),
   );
@@ -174,7 +177,7 @@ function parse(command: Omit<CliCommand, "run">, args: readonly string[]): Reado
   const rest = args.slice(end + 1);
   const { values, positionals } = tokenize(program, command.options, args.slice(0, end));
   const names = Object.keys(command.arguments).map((name) => name.toUpperCase());
-  const synopsis = command.name === "" ? "raftkv COMMAND [OPTIONS]" : synopsisOf(command);
+  const synopsis = command.name === "" ? "raftkv COMMAND [OPTIONS]" : usageLine(command);
   if (Object.values(command.arguments)[positionals.length]?.default === "") {
     throw new UsageError(`${names[positionals.length]} is missing: ${synopsis}`);
   }
@@ -224,7 +227,7 @@ function tokenize(program: string, parameters: Parameters, args: readonly string
       // There are no one-letter options, so this must be a positional argument that begins with a dash, such as "-5".
       const isArgument = name.length === 1;
       const known = Object.keys(parameters).filter((each) => !parameters[each]?.isHidden);
-      const hint = suggestion(
+      const hint = didYouMeanSuffix(
         `--${name}`,
         [...known, "help"].map((each) => `--${each}`),
       );

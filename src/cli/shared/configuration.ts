@@ -7,11 +7,11 @@ import { configureLogging, createLogger } from "../../base/observability/logger.
 import { Dialer } from "../../net/dialer.ts";
 import { serverTls, type TlsOptions, clientTls } from "../../net/tls.ts";
 import type { ServerTls } from "../../net/grpc/tls/tls-port.ts";
-import { checkHttps, type ValuesOf } from "./command.ts";
+import { requireTlsForHttpsUrls, type ValuesOf } from "./command.ts";
 import type { TLS_OPTIONS } from "./options.ts";
 import { UsageError } from "./result.ts";
 
-type Role = "server" | "frontend";
+type ProcessRole = "server" | "frontend";
 
 interface Options extends ValuesOf<typeof TLS_OPTIONS> {
   /** The option --config. */
@@ -32,13 +32,13 @@ interface ProcessConfig {
 }
 
 /** Configures the log of a server or a frontend, and reads its settings and certificates. Rejects with RaftKvError. */
-export async function configure(role: Role, options: Options): Promise<ProcessConfig> {
+export async function configureProcess(role: ProcessRole, options: Options): Promise<ProcessConfig> {
   const loaded = await loadConfig(options.config);
-  const tls = withOptions(loaded.tls, options);
-  checkHttps(options, (tls.servers ?? tls.clients) !== null);
+  const tls = applyTlsFlags(loaded.tls, options);
+  requireTlsForHttpsUrls(options, (tls.servers ?? tls.clients) !== null);
   configureLogging(loaded.logLevel);
   const log = createLogger(role, "tls");
-  const tlsOptions = tlsOptionsOf(role, tls);
+  const tlsOptions = commonTlsOptions(role, tls);
   const isServer = role === "server";
   const portFiles = isServer ? tls.servers : tls.clients;
   const onFailure = connectionLog(log, "connection failed");
@@ -53,10 +53,10 @@ export async function configure(role: Role, options: Options): Promise<ProcessCo
 export function clientPortTls({ tls }: Config): ServerTls | null {
   return tls.clients === null
     ? null
-    : serverTls({ ...tlsOptionsOf("server", tls), files: tls.clients }, true);
+    : serverTls({ ...commonTlsOptions("server", tls), files: tls.clients }, true);
 }
 
-function tlsOptionsOf(role: Role, tls: TlsConfig): Omit<TlsOptions, "files"> {
+function commonTlsOptions(role: ProcessRole, tls: TlsConfig): Omit<TlsOptions, "files"> {
   return {
     allowsPlain: tls.isOptional,
     allowsWeak: tls.allowsWeak,
@@ -65,21 +65,21 @@ function tlsOptionsOf(role: Role, tls: TlsConfig): Omit<TlsOptions, "files"> {
 }
 
 /** Applies the TLS options. Options for single files override --tls, which overrides config.ini. */
-function withOptions(loaded: TlsConfig, options: Options): TlsConfig {
+function applyTlsFlags(loaded: TlsConfig, options: Options): TlsConfig {
   const tls = options.tls === null ? loaded : withCertificatesIn(options.tls, loaded);
-  const clients = filesOf(options, "") ?? tls.clients;
+  const clients = certificateFilesFromFlags(options, "") ?? tls.clients;
   const hasPeerFiles = tls.servers !== tls.clients;
   return {
     ...tls,
     clients,
-    servers: filesOf(options, "peer-") ?? (hasPeerFiles ? tls.servers : clients),
+    servers: certificateFilesFromFlags(options, "peer-") ?? (hasPeerFiles ? tls.servers : clients),
     clientAuth: (options["client-auth"] ?? String(tls.clientAuth)) === "true",
     isInsecure: tls.isInsecure || options.insecure,
     allowsWeak: tls.allowsWeak || options["allow-weak-certificates"],
   };
 }
 
-function filesOf(options: Options, prefix: "" | "peer-"): CertificateFiles | null {
+function certificateFilesFromFlags(options: Options, prefix: "" | "peer-"): CertificateFiles | null {
   const [cert, key, ca] = [options[`${prefix}cert`], options[`${prefix}key`], options[`${prefix}ca`]];
   if (cert !== null && key !== null && ca !== null) return { cert, key, ca };
   if ((cert ?? key ?? ca) === null) return null;
@@ -91,7 +91,7 @@ function filesOf(options: Options, prefix: "" | "peer-"): CertificateFiles | nul
  * otherwise throws RaftKvError "failedPrecondition".
  */
 export function checkInsecureExposure(
-  role: Role,
+  role: ProcessRole,
   { tls }: Config,
   hosts: readonly string[],
   portTls: ServerTls | null,

@@ -3,11 +3,11 @@ import { selfCommand } from "../../base/process/self-command.ts";
 
 /** Starts this program again, unless its environment has all of `settings`. */
 export function ensureRuntimeSettings(settings: RuntimeSettings): void {
-  if (!Object.keys(settings).every((name) => name in process.env)) executeAgain(settings);
+  if (!Object.keys(settings).every((name) => name in process.env)) reexecSelf(settings);
 }
 
 /** Re-executes this program with the same arguments. The pid stays the same, so the parent's signals still arrive. */
-export function executeAgain(settings: RuntimeSettings): void {
+export function reexecSelf(settings: RuntimeSettings): void {
   const args = [process.argv0, ...selfCommand().slice(1), ...process.argv.slice(2)];
   process.execve?.(process.execPath, args, { ...settings, ...process.env });
 }

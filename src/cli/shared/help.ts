@@ -1,8 +1,8 @@
 /** The text of --help. */
-import { synopsisOf, type CliCommand, type Parameter } from "./command.ts";
+import { usageLine, type CliCommand, type Parameter } from "./command.ts";
 
-const WIDTH = 100;
-const SCREEN_WIDTH = 80;
+const HELP_WRAP_COLUMNS = 100;
+const OVERVIEW_WRAP_COLUMNS = 80;
 
 /** Commands by the heading under which `raftkv help commands` lists them. */
 export type CommandGroups = Readonly<Record<string, readonly CliCommand[]>>;
@@ -10,7 +10,7 @@ export type CommandGroups = Readonly<Record<string, readonly CliCommand[]>>;
 type Row = readonly [name: string, description: string];
 
 /** The arguments that start a cluster or a part of one. */
-export const WAYS_TO_RUN: readonly Row[] = [
+export const RUN_MODE_HELP_ROWS: readonly Row[] = [
   ["--start 3", "Run a frontend and three servers on this machine"],
   ["--mode frontend", "Run only the frontend, which routes calls (default)"],
   ["--mode server", "Run one server of a cluster on several machines"],
@@ -25,17 +25,17 @@ export function programHelp(everyday: readonly CliCommand[], groups: CommandGrou
     .flat()
     .filter((command) => !everyday.includes(command));
   const names = new Set(others.map(({ name }) => name.replace(/ .*/, "")));
-  return paragraphs([
+  return joinParagraphs([
     ["RaftKV is a fault-tolerant, strongly consistent key-value store."],
     section(
       "Usage",
-      columns([
-        ...WAYS_TO_RUN.map(([args, summary]): Row => [`raftkv ${args}`, summary]),
+      formatTwoColumns([
+        ...RUN_MODE_HELP_ROWS.map(([args, summary]): Row => [`raftkv ${args}`, summary]),
         ["raftkv COMMAND", "Call a running cluster, or run a tool"],
       ]),
     ),
-    section("Everyday commands", columns(everyday.map(({ name, summary }) => [name, summary]))),
-    wrap(`More: ${[...names].join(", ")}`, SCREEN_WIDTH),
+    section("Everyday commands", formatTwoColumns(everyday.map(({ name, summary }) => [name, summary]))),
+    wrap(`More: ${[...names].join(", ")}`, OVERVIEW_WRAP_COLUMNS),
     ['"raftkv help commands" describes them. Each command and mode has a --help.'],
   ]);
 }
@@ -47,9 +47,12 @@ export function commandsHelp(groups: CommandGroups): string {
       .flat()
       .map(({ name }) => name.length),
   );
-  return paragraphs([
+  return joinParagraphs([
     ...Object.entries(groups).map(([heading, commands]) =>
-      section(heading, columns(commands.map(({ name, summary }) => [name.padEnd(nameWidth), summary]))),
+      section(
+        heading,
+        formatTwoColumns(commands.map(({ name, summary }) => [name.padEnd(nameWidth), summary])),
+      ),
     ),
     ['"raftkv COMMAND --help" explains the options of each.'],
   ]);
@@ -57,9 +60,9 @@ export function commandsHelp(groups: CommandGroups): string {
 
 /** Returns what `raftkv GROUP --help` prints, where GROUP is the first word of several commands, such as "member". */
 export function groupHelp(group: string, commands: readonly CliCommand[]): string {
-  return paragraphs([
+  return joinParagraphs([
     [`Usage: raftkv ${group} COMMAND`],
-    section("Commands", columns(commands.map(({ name, summary }) => [name, summary]))),
+    section("Commands", formatTwoColumns(commands.map(({ name, summary }) => [name, summary]))),
     [`"raftkv ${group} COMMAND --help" explains the options of each.`],
   ]);
 }
@@ -70,22 +73,22 @@ export function commandHelp(command: CliCommand): string {
     name.toUpperCase(),
     help,
   ]);
-  return paragraphs([
-    [`Usage: ${synopsisOf(command, "[OPTIONS]")}`],
-    wrap(`${command.summary}.`, WIDTH),
-    ...(command.details ?? "").split("\n\n").map((paragraph) => wrap(paragraph, WIDTH)),
-    section("Arguments", columns(positional)),
-    section("Options", optionsOf(command)),
-    section("Examples", examplesOf(command)),
+  return joinParagraphs([
+    [`Usage: ${usageLine(command, "[OPTIONS]")}`],
+    wrap(`${command.summary}.`, HELP_WRAP_COLUMNS),
+    ...(command.details ?? "").split("\n\n").map((paragraph) => wrap(paragraph, HELP_WRAP_COLUMNS)),
+    section("Arguments", formatTwoColumns(positional)),
+    section("Options", optionHelpLines(command)),
+    section("Examples", exampleLines(command)),
   ]);
 }
 
-function examplesOf({ examples = [] }: CliCommand): readonly string[] {
+function exampleLines({ examples = [] }: CliCommand): readonly string[] {
   return examples.map((example) => `  raftkv ${example}`);
 }
 
-export function optionsOf({ options }: Pick<CliCommand, "options">): readonly string[] {
-  return columns(Object.entries(options).map(describeOption));
+export function optionHelpLines({ options }: Pick<CliCommand, "options">): readonly string[] {
+  return formatTwoColumns(Object.entries(options).map(describeOption));
 }
 
 function describeOption([name, { placeholder, help, default: defaultText }]: [
@@ -96,7 +99,7 @@ function describeOption([name, { placeholder, help, default: defaultText }]: [
   return [`--${name}${placeholder === null ? "" : ` ${placeholder}`}`, `${help}${suffix}`];
 }
 
-function paragraphs(all: readonly (readonly string[])[]): string {
+function joinParagraphs(all: readonly (readonly string[])[]): string {
   return all
     .filter((lines) => lines.join("") !== "")
     .map((lines) => lines.join("\n"))
@@ -107,10 +110,10 @@ function section(heading: string, lines: readonly string[]): readonly string[] {
   return lines.length === 0 ? [] : [`${heading}:`, ...lines];
 }
 
-function columns(rows: readonly Row[]): readonly string[] {
+function formatTwoColumns(rows: readonly Row[]): readonly string[] {
   const indent = 4 + Math.max(0, ...rows.map(([name]) => name.length));
   return rows.flatMap(([name, description]) =>
-    wrap(description, WIDTH - indent).map((line, at) =>
+    wrap(description, HELP_WRAP_COLUMNS - indent).map((line, at) =>
       `${(at === 0 ? `  ${name}` : "").padEnd(indent)}${line}`.trimEnd(),
     ),
   );

@@ -30,7 +30,7 @@ export async function* keyTable(past: HistorySource, query: KeysQuery): AsyncGen
   if (!keysOnly) {
     const onRevision = (read: number): void => void (revision = read);
     for await (const page of past.keys({ ...query, keysOnly: true, onRevision }))
-      for (const pair of page) layout.fit(cellsOf(pair, true));
+      for (const pair of page) layout.widenToFit(keyRowCells(pair, true));
   }
   // Delay the headings until the first page, so that an immediate failure prints none.
   let hasBegun = false;
@@ -38,7 +38,7 @@ export async function* keyTable(past: HistorySource, query: KeysQuery): AsyncGen
     for await (const page of past.keys({ ...query, revision })) {
       if (!hasBegun) yield `${layout.headingLine()}\n`;
       hasBegun = true;
-      for (const pair of page) yield `${layout.line(cellsOf(pair, keysOnly))}\n`;
+      for (const pair of page) yield `${layout.line(keyRowCells(pair, keysOnly))}\n`;
     }
   } catch (error) {
     if (!hasBegun || !(error instanceof RaftKvError)) throw error;
@@ -46,7 +46,7 @@ export async function* keyTable(past: HistorySource, query: KeysQuery): AsyncGen
   }
 }
 
-function cellsOf({ key, value }: StoredKey, keysOnly: boolean): readonly string[] {
+function keyRowCells({ key, value }: StoredKey, keysOnly: boolean): readonly string[] {
   const name = keyToText(keyBytes(key));
   return keysOnly ? [name] : [name, valueToText(keyBytes(value))];
 }

@@ -12,7 +12,7 @@ import { printable } from "../../base/observability/printable.ts";
 /** A server id, a name, or the hexadecimal id of etcd's API. */
 export type MemberSelector = MemberId | string;
 
-export const memberSelector: ValueReader<MemberSelector> = {
+export const memberSelectorReader: ValueReader<MemberSelector> = {
   expected: `${serverId.expected}, a name, or an id of etcdctl`,
   // More than ten digits are read as a hexadecimal etcd id, not as a server id.
   read: (text) => (/^-?\d{0,10}$/.test(text) ? serverId.read(text) : text),
@@ -27,7 +27,9 @@ export async function resolveServerId(frontend: FrontendClient, given: MemberSel
   if (member !== undefined && other === undefined) return member.id;
   const text = JSON.stringify(given.slice(0, 100));
   const what = other === undefined ? `no member has the name or id ${text}` : `${text} names several members`;
-  const choices = (other === undefined ? members : found).map((each) => `${each.id} (${describe(each)})`);
+  const choices = (other === undefined ? members : found).map(
+    (each) => `${each.id} (${describeMember(each)})`,
+  );
   throw new RaftKvError("invalidArgument", `${what}: use one of the servers ${choices.join(", ")}`);
 }
 
@@ -41,11 +43,14 @@ export interface MemberDetails {
 }
 
 /** Describes a member for a command's output. A failed lookup gives empty details, so that it cannot fail the command. */
-export async function detailsOf(frontend: FrontendClient, id: MemberId | null): Promise<MemberDetails> {
+export async function fetchMemberDetails(
+  frontend: FrontendClient,
+  id: MemberId | null,
+): Promise<MemberDetails> {
   const status = await frontend.call("Status", {}).catch(nullIfExpected);
   const member = status?.members.find((each) => each.id === id);
   if (member === undefined) return { text: "", json: {} };
-  return { text: ` (${describe(member)})`, json: { ...namesToJson(member), address: member.address } };
+  return { text: ` (${describeMember(member)})`, json: { ...namesToJson(member), address: member.address } };
 }
 
 export const NAME_HEADINGS: readonly string[] = ["NAME", "ETCD ID"];
@@ -58,7 +63,7 @@ export function namesToJson({ name, etcdId }: MemberStatus): object {
   return { name: name || null, etcdId: etcdId || null };
 }
 
-function describe(member: MemberStatus): string {
+function describeMember(member: MemberStatus): string {
   const [name, etcdId] = nameCells(member);
   return `${name ? `${printable(name)} ` : ""}at ${member.address}${etcdId ? `, etcd id ${etcdId}` : ""}`;
 }

@@ -35,40 +35,41 @@ const CONNECT_SCRIPTS: Readonly<Record<string, readonly string[]>> = {
 };
 
 /** Sends one message, and returns whether the socket has taken it. */
-export type Send = (text: string) => boolean;
+export type SystemdSender = (text: string) => boolean;
 
 /**
  * Returns a function that sends messages to systemd's `socket`. It may re-execute this program, so call it before the
  * service starts.
  */
-export function senderWithoutJit(socket: string): Send {
+export function systemdSenderWithoutJit(socket: string): SystemdSender {
   const descriptor = process.env[NOTIFY_FD_VARIABLE];
   delete process.env[NOTIFY_FD_VARIABLE];
-  if (descriptor === undefined) restartConnected(socket);
+  if (descriptor === undefined) reexecWithNotifySocket(socket);
   if (descriptor !== undefined)
-    return (text) => descriptor !== "" && succeeds(() => writeSync(Number(descriptor), text) > 0);
+    return (text) => descriptor !== "" && falseIfThrows(() => writeSync(Number(descriptor), text) > 0);
   createLogger("server").warn(
     "READY=1 is sent with systemd-notify. Unless the service runs as root, set NotifyAccess=all, or install perl or python3",
   );
   const env = { ...process.env, NOTIFY_SOCKET: socket };
-  return (text) => succeeds(() => Bun.spawnSync(["systemd-notify", "--no-block", text], { env }).success);
+  return (text) =>
+    falseIfThrows(() => Bun.spawnSync(["systemd-notify", "--no-block", text], { env }).success);
 }
 
 /** Re-executes this program through Perl or Python with a connected socket. Returns only if neither works. */
-function restartConnected(socket: string): void {
+function reexecWithNotifySocket(socket: string): void {
   const env = { ...process.env, NOTIFY_SOCKET: socket };
   for (const [name, script] of Object.entries(CONNECT_SCRIPTS)) {
     const path = Bun.which(name);
     if (path === null) continue;
     // Try the script in a child process first, because an exec cannot be undone.
     const trial = [path, ...script, process.execPath, ...selfCommand(), "--version"];
-    if (!succeeds(() => Bun.spawnSync(trial, { env }).success)) continue;
+    if (!falseIfThrows(() => Bun.spawnSync(trial, { env }).success)) continue;
     const argv = [process.argv0, ...selfCommand().slice(1), ...process.argv.slice(2)];
     process.execve?.(path, [name, ...script, process.execPath, ...argv], env);
   }
 }
 
-function succeeds(attempt: () => boolean): boolean {
+function falseIfThrows(attempt: () => boolean): boolean {
   try {
     return attempt();
   } catch {

@@ -1,8 +1,8 @@
 /** Options and arguments that several commands have. */
 import { port, serverId } from "../../base/config/value-reader.ts";
 import { argument, flag, option } from "./command.ts";
-import { filePath } from "./values.ts";
-import { memberSelector } from "./named-member.ts";
+import { filePathReader } from "./values.ts";
+import { memberSelectorReader } from "./named-member.ts";
 
 /** The default address of a frontend. */
 export const DEFAULT_ADDRESS = "127.0.0.1:8001";
@@ -11,46 +11,46 @@ export const DEFAULT_ADDRESS = "127.0.0.1:8001";
 export const TLS_OPTIONS = {
   tls: option(
     "DIRECTORY",
-    filePath,
+    filePathReader,
     "Use TLS for all connections, with the files ca.crt, tls.crt and tls.key in this directory",
   ),
-  cert: option("FILE", filePath, "The certificate of this machine. Needs --key and --ca"),
-  key: option("FILE", filePath, "The key of --cert"),
-  ca: option("FILE", filePath, "The CAs that sign the certificates of others"),
+  cert: option("FILE", filePathReader, "The certificate of this machine. Needs --key and --ca"),
+  key: option("FILE", filePathReader, "The key of --cert"),
+  ca: option("FILE", filePathReader, "The CAs that sign the certificates of others"),
   "peer-cert": option(
     "FILE",
-    filePath,
+    filePathReader,
     "Another certificate for the ports of servers and connections to them. Needs --peer-key and --peer-ca",
   ),
-  "peer-key": option("FILE", filePath, "The key of --peer-cert"),
-  "peer-ca": option("FILE", filePath, "The CAs that sign the certificates of servers"),
+  "peer-key": option("FILE", filePathReader, "The key of --peer-cert"),
+  "peer-ca": option("FILE", filePathReader, "The CAs that sign the certificates of servers"),
 };
 
 /** The --secret option of servers and frontends. */
-export const SHARED_SECRET = option(
+export const SECRET_FILE_OPTION = option(
   "FILE",
-  filePath,
+  filePathReader,
   "The secret with which servers recognise each other without TLS, if it is not in the state directory",
 );
 
 /** The --insecure option of servers and frontends. */
-export const INSECURE = flag(
+export const INSECURE_FLAG = flag(
   "Also listen on other addresses than localhost without TLS: anybody who reaches them can read and delete everything",
 );
 
 /** The --client-base-port option of servers and frontends. */
-export const CLIENT_BASE_PORT = option(
+export const CLIENT_BASE_PORT_OPTION = option(
   "PORT",
   port,
   "Server ID also serves clients on PORT + ID, without the calls between servers",
 );
 
-export const SERVER_ID = argument(serverId, "Id of the server: 0, 1, 2, …");
+export const SERVER_ID_ARGUMENT = argument(serverId, "Id of the server: 0, 1, 2, …");
 
-export const MEMBER = argument(
-  memberSelector,
+export const MEMBER_ARGUMENT = argument(
+  memberSelectorReader,
   'ID, NAME or ETCD ID of the server in "raftkv member list". A number is its ID',
 );
 
 /** The --allow-weak-certificates option of servers, frontends and client commands. */
-export const ALLOW_WEAK = flag("Accept certificates with SHA-1 or short keys");
+export const ALLOW_WEAK_CERTIFICATES_FLAG = flag("Accept certificates with SHA-1 or short keys");

@@ -4,13 +4,13 @@
  */
 import { parseHostAndPort, type PeerAddress } from "../../base/config/peers.ts";
 import { isLoopback } from "../../base/loopback.ts";
-import { OS_NAMES } from "../../net/dialing/os-network.ts";
+import { OS_NAME_SERVICE } from "../../net/dialing/os-network.ts";
 
 /** The DNS timeout. It is short because the lookup only serves a warning. */
 const LOOKUP_TIMEOUT_MS = 500;
 
 async function lookup(host: string): Promise<{ readonly address: string }> {
-  const addresses = await Promise.race([OS_NAMES.addressesOf(host), Bun.sleep(LOOKUP_TIMEOUT_MS)]);
+  const addresses = await Promise.race([OS_NAME_SERVICE.addressesOf(host), Bun.sleep(LOOKUP_TIMEOUT_MS)]);
   return { address: addresses?.[0] ?? "" };
 }
 

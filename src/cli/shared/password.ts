@@ -5,7 +5,7 @@
 import { closeSync, openSync, readSync, writeSync } from "node:fs";
 import { stat } from "node:fs/promises";
 import { ReadStream } from "node:tty";
-import { loginPasswords } from "../../auth/secret-text.ts";
+import { candidatePasswords } from "../../auth/secret-text.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { Account } from "../../client-core/login.ts";
 import { printableLines } from "../../base/observability/printable.ts";
@@ -33,7 +33,7 @@ export async function withLogin<T>(
   { name: user, passwordFile: file, password: ofEtcdctl, isFromVariable }: LoginOptions,
   logIn: (accounts: readonly Account[]) => Promise<T>,
 ): Promise<T> {
-  if (file !== null) return logIn(await accountsIn(file, user));
+  if (file !== null) return logIn(await readCandidateAccounts(file, user));
   const given = process.env["RAFTKV_PASSWORD"] || ofEtcdctl;
   const [, name, password] = /^([^:]+):(.+)$/s.exec(user) ?? [];
   if (given || name === undefined || password === undefined) {
@@ -63,14 +63,14 @@ function hasTerminal(): boolean {
  * Reads a password file, or stdin for "-". A file can be interpreted in several ways, so this resolves to all candidate
  * passwords, the usual one first. A login tries them in order.
  */
-export async function passwordsIn(file: string): Promise<readonly [string, ...string[]]> {
+export async function readCandidatePasswords(file: string): Promise<readonly [string, ...string[]]> {
   const bytes = await (file === "-" ? Bun.stdin : Bun.file(file)).arrayBuffer();
-  const [password = "", ...others] = loginPasswords(Buffer.from(bytes));
-  return [notEmpty(password), ...others];
+  const [password = "", ...others] = candidatePasswords(Buffer.from(bytes));
+  return [requireNonEmptyPassword(password), ...others];
 }
 
-export async function accountsIn(file: string, name: string): Promise<readonly Account[]> {
-  return (await passwordsIn(file)).map((password) => ({ name, password }));
+export async function readCandidateAccounts(file: string, name: string): Promise<readonly Account[]> {
+  return (await readCandidatePasswords(file)).map((password) => ({ name, password }));
 }
 
 /**
@@ -91,7 +91,7 @@ export function askPassword(prompt: string, option: string): string {
     writeSync(terminal, "\n");
     stream.destroy();
   }
-  if (line !== null) return notEmpty(line);
+  if (line !== null) return requireNonEmptyPassword(line);
   process.kill(process.pid, "SIGINT");
   throw new RaftKvError("unavailable", "interrupted");
 }
@@ -123,18 +123,18 @@ function readLine(terminal: number): string | null {
   }
 }
 
-function notEmpty(password: string): string {
+function requireNonEmptyPassword(password: string): string {
   if (password === "") throw new RaftKvError("invalidArgument", "the password is empty");
   return password;
 }
 
 /** Reads the password file again. Resolves to `known` if the file is a pipe, has been removed, or is being rewritten. */
-export async function currentAccounts(
+export async function reloadAccounts(
   file: string | null,
   known: readonly Account[],
 ): Promise<readonly Account[]> {
   const name = known[0]?.name;
   if (file === null || file === "-" || name === undefined) return known;
   const found = await stat(file).catch(() => null);
-  return found?.isFile() ? accountsIn(file, name).catch(() => known) : known;
+  return found?.isFile() ? readCandidateAccounts(file, name).catch(() => known) : known;
 }

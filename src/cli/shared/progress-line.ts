@@ -1,7 +1,7 @@
 import { isTerminal } from "../../base/observability/is-terminal.ts";
 import { printable } from "../../base/observability/printable.ts";
 
-const INTERVAL_MS = 200;
+const MIN_REDRAW_INTERVAL_MS = 200;
 export const ERASE_LINE = "\r\u001B[K";
 const MEBIBYTE = 1024 * 1024;
 
@@ -12,7 +12,7 @@ export class ProgressLine implements Disposable {
   /** Replaces the text, at most five times a second. */
   show(text: string): void {
     const nowMs = performance.now();
-    if (!isTerminal("stderr") || nowMs - this.#shownAtMs < INTERVAL_MS) return;
+    if (!isTerminal("stderr") || nowMs - this.#shownAtMs < MIN_REDRAW_INTERVAL_MS) return;
     this.#shownAtMs = nowMs;
     process.stderr.write(`${ERASE_LINE}${printable(text)}`);
   }

@@ -66,7 +66,7 @@ export class ClosedPipeError extends Error {
 }
 
 /** Returns the result of a command that worked. */
-export function done(stdout: string | Uint8Array, json: object): FinishedResult {
+export function successResult(stdout: string | Uint8Array, json: object): FinishedResult {
   return { kind: "done", exitCode: 0, output: { stdout, stderr: null, json } };
 }
 

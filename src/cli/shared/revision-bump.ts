@@ -4,7 +4,7 @@ import { MAX_BUMPED_REVISION } from "../../engine/storage/recovery/restored-stat
 import { flag, option, type Parameters, type ValuesOf } from "./command.ts";
 import { UsageError } from "./result.ts";
 
-export const BUMP_OPTIONS = {
+export const REVISION_BUMP_OPTIONS = {
   "bump-revision": option(
     "N",
     integer(0, MAX_BUMPED_REVISION),
@@ -15,10 +15,10 @@ export const BUMP_OPTIONS = {
 } satisfies Parameters;
 
 /** Returns what to add to the revision. Throws UsageError for one flag without the other, as etcdutl does. */
-export function bumpOf({
+export function revisionBumpFromFlags({
   "bump-revision": bump,
   "mark-compacted": isCompacted,
-}: ValuesOf<typeof BUMP_OPTIONS>): number {
+}: ValuesOf<typeof REVISION_BUMP_OPTIONS>): number {
   if (bump > 0 && !isCompacted) throw new UsageError("--bump-revision needs --mark-compacted");
   if (bump === 0 && isCompacted) throw new UsageError("--mark-compacted needs a --bump-revision above 0");
   return bump;

@@ -2,7 +2,7 @@
 import { dlopen } from "bun:ffi";
 import { RaftKvError } from "../../base/errors.ts";
 import { onLongWork } from "../../base/long-work.ts";
-import { senderWithoutJit, type Send } from "./notify-without-jit.ts";
+import { systemdSenderWithoutJit, type SystemdSender } from "./notify-without-jit.ts";
 
 /** Linux's socket constants. */
 const AF_UNIX = 1;
@@ -11,10 +11,10 @@ const MSG_DONTWAIT = 0x40;
 const MAX_PATH_BYTES = 108;
 
 /** Sends are retried, because the socket's queue can be full while a machine boots. */
-const MAX_ATTEMPTS = 50;
+const MAX_SEND_ATTEMPTS = 50;
 const RETRY_DELAY_MS = 100;
 
-const EXTEND_INTERVAL_MS = 5000;
+const TIMEOUT_EXTENSION_INTERVAL_MS = 5000;
 /** Extends the start timeout by 90 s, systemd's default TimeoutStartSec. A longer setting stays in effect. */
 const EXTEND_TIMEOUT_MESSAGE = "EXTEND_TIMEOUT_USEC=90000000";
 
@@ -33,15 +33,15 @@ export function lacksJit(): boolean {
  * Returns a sender for systemd's NOTIFY_SOCKET, or null. Unsets the variable, so that child processes cannot notify.
  * Without a JIT, this may re-execute the program.
  */
-export function takeNotifySocket(): Send | null {
+export function takeNotifySocket(): SystemdSender | null {
   const socket = process.env["NOTIFY_SOCKET"] || null;
   delete process.env["NOTIFY_SOCKET"];
   if (socket === null || process.platform !== "linux") return null;
-  return lacksJit() ? senderWithoutJit(socket) : senderTo(socket);
+  return lacksJit() ? systemdSenderWithoutJit(socket) : unixDatagramSender(socket);
 }
 
 /** Tells systemd that the service is ready. Rejects if the message cannot be sent. */
-export function notifyReady(send: Send): Promise<void> {
+export function notifyReady(send: SystemdSender): Promise<void> {
   return notify(send, "READY=1");
 }
 
@@ -50,8 +50,8 @@ export function notifyReady(send: Send): Promise<void> {
  * store can exceed the 90 s that etcd's unit files allow, and systemd would then kill and restart the member forever.
  */
 export function extendStartTimeout(
-  send: Send | null,
-  intervalMs: number = EXTEND_INTERVAL_MS,
+  send: SystemdSender | null,
+  intervalMs: number = TIMEOUT_EXTENSION_INTERVAL_MS,
 ): Disposable | null {
   if (send === null) return null;
   let dueAtMs = performance.now() + intervalMs;
@@ -73,7 +73,7 @@ export function extendStartTimeout(
 }
 
 /** Returns a function that sends datagrams to a Unix socket. `socket` is a path, or "@" followed by an abstract name. */
-export function senderTo(socket: string): Send {
+export function unixDatagramSender(socket: string): SystemdSender {
   const path = Buffer.from(socket.replace(/^@/, "\0"));
   // Build a little-endian sockaddr_un, as on both supported architectures. An abstract name has no terminating zero.
   const address = Buffer.concat([Buffer.from([AF_UNIX, 0]), path]);
@@ -97,8 +97,8 @@ function loadLibc() {
   }).symbols;
 }
 
-async function notify(send: Send, text: string): Promise<void> {
-  for (let attempts = 0; attempts < MAX_ATTEMPTS; attempts++) {
+async function notify(send: SystemdSender, text: string): Promise<void> {
+  for (let attempts = 0; attempts < MAX_SEND_ATTEMPTS; attempts++) {
     if (send(text)) return;
     await Bun.sleep(RETRY_DELAY_MS);
   }

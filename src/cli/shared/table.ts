@@ -6,7 +6,7 @@ export type Cell =
   string | number | null | { readonly text: string; readonly colour: "green" | "red" | "yellow" };
 
 /** Cells longer than this do not widen their column. Otherwise one key of a megabyte would pad every line to that length. */
-const MAX_WIDTH = 200;
+const MAX_COLUMN_WIDTH = 200;
 
 /** Returns a table for stdout, coloured if that is a terminal. Each row is one line. */
 export function renderTable(headings: readonly string[], rows: readonly (readonly Cell[])[]): string {
@@ -19,7 +19,7 @@ export function* tableLines(
   rows: readonly (readonly Cell[])[],
 ): Generator<string> {
   const layout = new TableLayout(headings);
-  for (const row of rows) layout.fit(row);
+  for (const row of rows) layout.widenToFit(row);
   yield layout.headingLine();
   for (const row of rows) yield layout.line(row);
 }
@@ -40,11 +40,11 @@ export class TableLayout {
   }
 
   /** Widens the columns for a row. */
-  fit(cells: readonly Cell[]): void {
+  widenToFit(cells: readonly Cell[]): void {
     for (const [at, column] of this.#columns.entries()) {
       const cell = cells[at] ?? null;
-      const { length } = plain(cell);
-      if (length <= MAX_WIDTH) column.width = Math.max(column.width, length);
+      const { length } = uncolouredCellText(cell);
+      if (length <= MAX_COLUMN_WIDTH) column.width = Math.max(column.width, length);
       column.isNumeric ||= typeof cell === "number";
     }
   }
@@ -57,7 +57,9 @@ export class TableLayout {
     return this.#columns
       .map(({ width, isNumeric }, at) => {
         const cell = cells[at] ?? null;
-        const text = isNumeric ? plain(cell).padStart(width) : plain(cell).padEnd(width);
+        const text = isNumeric
+          ? uncolouredCellText(cell).padStart(width)
+          : uncolouredCellText(cell).padEnd(width);
         return typeof cell === "object" && cell !== null ? coloured(cell.colour, text) : text;
       })
       .join("  ")
@@ -65,7 +67,7 @@ export class TableLayout {
   }
 }
 
-function plain(cell: Cell): string {
+function uncolouredCellText(cell: Cell): string {
   if (cell === null) return "-";
   return printable(typeof cell === "object" ? cell.text : String(cell));
 }

@@ -10,20 +10,20 @@ import type { Output } from "./result.ts";
 const ESC = "\u001B";
 
 /** The values of FORCE_COLOR that turn colours on, as in Node.js. */
-const FORCING_VALUES: ReadonlySet<string> = new Set(["", "1", "2", "3", "true"]);
+const FORCE_COLOR_ON_VALUES: ReadonlySet<string> = new Set(["", "1", "2", "3", "true"]);
 
 /**
  * A placeholder for ESC in the CLI's own terminal codes, which lets them survive the escaping of output. It is random,
  * so that no stored text can contain it.
  */
-const TRUSTED_ESC = crypto.randomUUID();
+const TRUSTED_ESC_PLACEHOLDER = crypto.randomUUID();
 
 /**
  * Marks terminal escape codes as trusted, so that printing does not escape them. Print the result only with this file's
  * functions.
  */
-export function trustedCodes(codes: string): string {
-  return codes.replaceAll(ESC, TRUSTED_ESC);
+export function markTrustedEscapeCodes(codes: string): string {
+  return codes.replaceAll(ESC, TRUSTED_ESC_PLACEHOLDER);
 }
 
 /** Colours the text if stdout is a terminal. Only the functions of this file can print the result. */
@@ -31,14 +31,15 @@ export function coloured(colour: Parameters<typeof styleText>[0], text: string):
   // `styleText` may check stdout's colour support only at a terminal. The check accesses process.stdout, which would
   // make a pipe non-blocking, even for other programs.
   const validateStream = isTerminal("stdout");
-  if (!validateStream && !FORCING_VALUES.has(process.env["FORCE_COLOR"] ?? "0")) return printableLines(text);
+  if (!validateStream && !FORCE_COLOR_ON_VALUES.has(process.env["FORCE_COLOR"] ?? "0"))
+    return printableLines(text);
   // Load node:util lazily, so that servers, which also import this file, do not keep it in memory.
   const util = process.getBuiltinModule("node:util");
-  return trustedCodes(util.styleText(colour, printableLines(text), { validateStream }));
+  return markTrustedEscapeCodes(util.styleText(colour, printableLines(text), { validateStream }));
 }
 
 function escapedText(text: string): string {
-  return printableLines(text).replaceAll(TRUSTED_ESC, ESC);
+  return printableLines(text).replaceAll(TRUSTED_ESC_PLACEHOLDER, ESC);
 }
 
 /** Returns JSON or a value unchanged for a pipe or a file, and escaped for a terminal. */
@@ -82,7 +83,7 @@ export async function printAll(
 }
 
 /** Prints a message on stderr, even with --json. It first erases any progress line. */
-export async function printRemark(line: string): Promise<void> {
+export async function printNotice(line: string): Promise<void> {
   await write(Bun.stderr, `${isTerminal("stderr") ? ERASE_LINE : ""}${escapedText(line)}\n`);
 }
 

@@ -1,16 +1,21 @@
 /** Parsers for the values of options and arguments. config/value-reader.ts has further ones. */
 import { isIP } from "node:net";
-import { parsePastPoint, PAST_POINT_FORMS, zoneOf, type PastPoint } from "../../backup/undo/past-point.ts";
+import {
+  parseRevisionOrTime,
+  REVISION_OR_TIME_SYNTAX,
+  parseTzVariable,
+  type RevisionOrTime,
+} from "../../backup/undo/past-point.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { Seed } from "../../frontend/seed-search.ts";
 import {
-  ADDRESS_EXPECTED,
+  ADDRESS_SYNTAX_HINT,
   parseAddress,
   parseAddresses,
   parseHostAndPort,
   parseMembers,
   parsePeers,
-  PEERS_EXPECTED,
+  PEERS_SYNTAX_HINT,
 } from "../../base/config/peers.ts";
 import { goDurationMs, type ValueReader } from "../../base/config/value-reader.ts";
 import { UsageError } from "./result.ts";
@@ -19,80 +24,80 @@ interface AddressReader<T> extends ValueReader<T> {
   readonly isAddress: true;
 }
 
-const MAX_SECONDS = 3600;
+const MAX_TIMEOUT_SECONDS = 3600;
 
-export const freeText: ValueReader<string> = { expected: "text", read: (text) => text };
+export const anyTextReader: ValueReader<string> = { expected: "text", read: (text) => text };
 
 /**
  * Reads a key or a value. Text with U+FFFD is refused, because the runtime puts that character in place of bytes that
  * are not UTF-8.
  */
-export const utf8Text: ValueReader<string> = {
+export const utf8TextReader: ValueReader<string> = {
   expected: "UTF-8 text",
   read: (text) => (text.includes("\uFFFD") ? null : text),
 };
 
 /** The name of a user or a role. */
-export const authName: ValueReader<string> = {
+export const userOrRoleNameReader: ValueReader<string> = {
   expected: "a name",
-  read: (text) => utf8Text.read(text) || null,
+  read: (text) => utf8TextReader.read(text) || null,
 };
 
-export const filePath: ValueReader<string> = {
+export const filePathReader: ValueReader<string> = {
   expected: "a path",
   read: (text) => text.replace(/(?<=.)\/+$/, "") || null,
 };
 
 /** Reads a directory path. It refuses "-", which conventionally means stdout. */
-export const directoryPath: ValueReader<string> = {
+export const directoryPathReader: ValueReader<string> = {
   expected: "the path of a directory",
-  read: (text) => (text === "-" ? null : filePath.read(text)),
+  read: (text) => (text === "-" ? null : filePathReader.read(text)),
 };
 
 /** Returns the milliseconds of a time such as "1d12h" or "500ms". A number without a unit is seconds. */
-function millisecondsOf(text: string): number {
+function parseDurationMs(text: string): number {
   const inHours = text.replace(/^(\d+(?:\.\d+)?)d/, (_, days: string) => `${Number(days) * 24}h`);
   return Math.round(goDurationMs.read(/^[\d.]+$/.test(text) ? `${text}s` : inHours) ?? NaN);
 }
 
 /** Reads a timeout or interval, and returns milliseconds. */
 export const timeoutMsReader: ValueReader<number> = {
-  expected: `a number of seconds up to ${MAX_SECONDS}, or a time such as 500ms, 5s or 2m`,
-  read: (text) => (millisecondsOf(text) <= MAX_SECONDS * 1000 ? millisecondsOf(text) : null),
+  expected: `a number of seconds up to ${MAX_TIMEOUT_SECONDS}, or a time such as 500ms, 5s or 2m`,
+  read: (text) => (parseDurationMs(text) <= MAX_TIMEOUT_SECONDS * 1000 ? parseDurationMs(text) : null),
 };
 
 /** Reads a lease's TTL, and returns whole seconds. */
 export const ttlSecondsReader: ValueReader<number> = {
   expected: "a time in whole seconds, such as 30s, 5m, 12h or 7d",
   read(text) {
-    const count = millisecondsOf(text) / 1000;
+    const count = parseDurationMs(text) / 1000;
     return Number.isSafeInteger(count) && count > 0 ? count : null;
   },
 };
 
 /** Reads a retention period, and returns seconds. A unit is required, because "30" could be meant as days. */
-export const retention: ValueReader<number> = {
+export const retentionSecondsReader: ValueReader<number> = {
   expected: "a time with a unit, such as 12h or 7d",
   read: (text) => (/^[\d.]+$/.test(text) ? null : ttlSecondsReader.read(text)),
 };
 
 /** The value of --at, --to and --since. */
-export const pastPoint: ValueReader<PastPoint> = {
-  expected: PAST_POINT_FORMS,
+export const revisionOrTimeReader: ValueReader<RevisionOrTime> = {
+  expected: REVISION_OR_TIME_SYNTAX,
   read(text) {
     try {
-      return parsePastPoint(text, Date.now(), zoneOf(process.env["TZ"]));
+      return parseRevisionOrTime(text, Date.now(), parseTzVariable(process.env["TZ"]));
     } catch (error) {
       throw error instanceof RaftKvError ? new UsageError(error.message) : error;
     }
   },
 };
 
-/** Reads a time like `pastPoint`, but refuses a revision. */
-export const pastTime: ValueReader<Extract<PastPoint, { kind: "time" }>> = {
-  expected: PAST_POINT_FORMS.replace("a revision, or ", ""),
+/** Reads a time like `revisionOrTimeReader`, but refuses a revision. */
+export const pastTimeReader: ValueReader<Extract<RevisionOrTime, { kind: "time" }>> = {
+  expected: REVISION_OR_TIME_SYNTAX.replace("a revision, or ", ""),
   read(text) {
-    const point = pastPoint.read(text);
+    const point = revisionOrTimeReader.read(text);
     return point?.kind === "time" ? point : null;
   },
 };
@@ -102,13 +107,13 @@ export const fractionReader: ValueReader<number> = {
   read: (text) => (/^(0|1|0?\.\d+)$/.test(text) ? Number(text) : null),
 };
 
-export const clusterName: ValueReader<string> = {
+export const clusterNameReader: ValueReader<string> = {
   expected: "1 to 64 letters, digits and ._-",
   read: (text) => (/^[\w.-]{1,64}$/.test(text) ? text : null),
 };
 
 /** Reads the IP addresses and host names for a certificate. */
-export const hostList: ValueReader<readonly string[]> = {
+export const hostListReader: ValueReader<readonly string[]> = {
   expected: "IP addresses and host names, such as 10.0.0.1,db.example.com",
   read(text) {
     const hosts = text.split(",").map((host) => host.trim());
@@ -118,7 +123,7 @@ export const hostList: ValueReader<readonly string[]> = {
 };
 
 /** Reads a client certificate's name. It also names the output directory, so "ca" and "server" are reserved. */
-export const clientName: ValueReader<string> = {
+export const clientNameReader: ValueReader<string> = {
   expected: "1 to 64 letters, digits and ._@-, but not ca or server",
   read: (text) => (/^(?!(ca|server)$)\w[\w.@-]{0,63}$/.test(text) ? text : null),
 };
@@ -130,30 +135,33 @@ function addressReader<T>(expected: string, parse: (text: string) => T | null): 
 }
 
 /** An address to connect to: "host:port". */
-export const reachableAddress = addressReader(ADDRESS_EXPECTED, parseAddress);
+export const dialAddressReader = addressReader(ADDRESS_SYNTAX_HINT, parseAddress);
 
-export const reachableAddresses = addressReader(
-  `${ADDRESS_EXPECTED}, or a URL, or a list of these`,
+export const dialAddressesReader = addressReader(
+  `${ADDRESS_SYNTAX_HINT}, or a URL, or a list of these`,
   parseAddresses,
 );
 
-export const listenAddress = addressReader(
+export const listenAddressReader = addressReader(
   "host:port, such as 10.0.0.1:9001 or 0.0.0.0:9001",
   parseHostAndPort,
 );
 
-export const addressList = addressReader(
+export const addressListReader = addressReader(
   "addresses of servers, such as 10.0.0.1:9001,10.0.0.2:9001",
   parseAddresses,
 );
 
-export const peerList = addressReader(PEERS_EXPECTED, parsePeers);
+export const peerListReader = addressReader(PEERS_SYNTAX_HINT, parsePeers);
 
-export const members = addressReader(`${PEERS_EXPECTED}, or ids alone, such as 0,1,2`, parseMembers);
+export const memberListReader = addressReader(
+  `${PEERS_SYNTAX_HINT}, or ids alone, such as 0,1,2`,
+  parseMembers,
+);
 
 /** Servers of a running cluster, with or without their ids. */
-export const serverList = addressReader<readonly Seed[]>(
-  `${addressList.expected} or 0=10.0.0.1:9001,1=10.0.0.2:9001`,
+export const seedListReader = addressReader<readonly Seed[]>(
+  `${addressListReader.expected} or 0=10.0.0.1:9001,1=10.0.0.2:9001`,
   (text) => {
     if (text.includes("=")) return parsePeers(text);
     return parseAddresses(text)?.map((address) => ({ id: null, address })) ?? null;

@@ -1,7 +1,7 @@
 /** What is known of a cluster beyond Raft's configuration: the names and URLs of members, alarms, limits, archives, its version, and whether it is a standby. */
 import type { ByteString } from "../../base/byte-string.ts";
 import { FIRST_VERSION } from "./cluster-version.ts";
-import { isLimit, isSubject, withLimit, type Limit, type LimitSubject } from "./limits.ts";
+import { isLimit, isLimitSubject, withLimit, type Limit, type LimitSubject } from "./limits.ts";
 import { isStandbyRecord, type Standby } from "./standby/standby-step.ts";
 
 export interface MemberAttributes {
@@ -33,16 +33,16 @@ export interface Alarm {
 }
 
 /** The type of alarm that refuses puts and new leases. */
-export const NO_SPACE = 1;
+export const NO_SPACE_ALARM = 1;
 
 /** The type of alarm for data that may be wrong. */
-export const CORRUPT = 2;
+export const CORRUPT_ALARM = 2;
 
 /** The sentinel member id of an alarm for the whole cluster, used when the faulty member is unknown. */
 export const UNKNOWN_MEMBER_ID = "0";
 
 /** A change of the ClusterInfo. Changes are rare, so the log and snapshots store them as JSON. */
-export type InfoChange =
+export type ClusterInfoChange =
   /** Sets some attributes of server `id`, and keeps the others. */
   | { readonly kind: "member"; readonly id: number; readonly attributes: Partial<MemberAttributes> }
   | { readonly kind: "alarm"; readonly alarm: Alarm; readonly isActive: boolean }
@@ -89,11 +89,11 @@ export class ClusterInfo {
     this.version = version;
     this.members = members;
     this.alarms = alarms;
-    this.isOutOfSpace = alarms.some(({ type }) => type === NO_SPACE);
+    this.isOutOfSpace = alarms.some(({ type }) => type === NO_SPACE_ALARM);
     this.isCorrupt = this.version >= 2 && alarms.some(isClusterWideCorruption);
   }
 
-  withChange(change: InfoChange): ClusterInfo {
+  withChange(change: ClusterInfoChange): ClusterInfo {
     let { members, alarms, version, limits, archives, standby } = this;
     if (change.kind === "version") version = Math.max(version, change.version);
     else if (change.kind === "standby") standby = change.standby;
@@ -111,7 +111,7 @@ export class ClusterInfo {
   }
 
   /** Returns changes that lead from an empty ClusterInfo to this one. */
-  changes(): readonly InfoChange[] {
+  toChanges(): readonly ClusterInfoChange[] {
     return [
       ...(this.version > FIRST_VERSION ? [{ kind: "version", version: this.version } as const] : []),
       ...Array.from(this.members, ([id, attributes]) => ({ kind: "member", id, attributes }) as const),
@@ -125,7 +125,7 @@ export class ClusterInfo {
 
 /** Returns whether an alarm blocks writes cluster-wide. An automatic alarm for one member does not: only that member stops. */
 function isClusterWideCorruption({ type, member, isAutomatic }: Alarm): boolean {
-  return type === CORRUPT && (isAutomatic !== true || member === UNKNOWN_MEMBER_ID);
+  return type === CORRUPT_ALARM && (isAutomatic !== true || member === UNKNOWN_MEMBER_ID);
 }
 
 export function isSameAlarm(left: Alarm, right: Alarm): boolean {
@@ -133,22 +133,22 @@ export function isSameAlarm(left: Alarm, right: Alarm): boolean {
 }
 
 /** Parses a change from JSON. Returns null if it is malformed. */
-export function parseInfoChange(text: string): InfoChange | null {
+export function parseInfoChange(text: string): ClusterInfoChange | null {
   try {
-    const change: InfoChange = JSON.parse(text);
-    return isValid(change) ? change : null;
+    const change: ClusterInfoChange = JSON.parse(text);
+    return isValidChange(change) ? change : null;
   } catch {
     return null;
   }
 }
 
 /** Validates parsed JSON. Throws TypeError if a nested object is missing. */
-function isValid(change: InfoChange): boolean {
+function isValidChange(change: ClusterInfoChange): boolean {
   if (change.kind === "version")
     return Number.isSafeInteger(change.version) && change.version > FIRST_VERSION;
   if (change.kind === "standby") return isStandbyRecord(change.standby);
   if (change.kind === "limit") return isLimit(change.limit);
-  if (change.kind === "noLimit") return isSubject(change.subject);
+  if (change.kind === "noLimit") return isLimitSubject(change.subject);
   if (change.kind === "archive")
     return typeof change.name === "string" && typeof change.isExpected === "boolean";
   if (change.kind === "alarm") {

@@ -34,7 +34,7 @@ export const STAMPS_VERSION = 3;
 export const LIMITS_VERSION = 3;
 
 /** The first version in which one request to the leader can renew several leases. */
-export const SHARED_RENEWALS_VERSION = 3;
+export const BATCHED_RENEWALS_VERSION = 3;
 
 /** The first version whose Raft configurations record each member's incarnation. */
 export const INCARNATIONS_VERSION = 4;

@@ -34,14 +34,14 @@ const MAX_SHOWN_KEY_BYTES = 200;
 export class DamagedValue extends RaftKvError {
   readonly id: VersionId;
   readonly value: ValueIdentity;
-  search: CopySearchState;
+  searchState: CopySearchState;
   /** Whether the repair is over, because an intact copy has arrived or the value was compacted away. */
   isResolved = false;
   /**
    * Whether log entries that read this value are applied without waiting for a repair. That is safe only once the value
    * is lost and no other member applies the log, because members could otherwise diverge.
    */
-  isGivenUp = false;
+  isLossAccepted = false;
   readonly #changeListeners = new Set<() => void>();
 
   /** `why` is the error message, which names the damaged file. */
@@ -49,36 +49,36 @@ export class DamagedValue extends RaftKvError {
     super("corruption", why);
     this.id = id;
     this.value = value;
-    this.search = search;
+    this.searchState = search;
   }
 
   /** Whether a reader should wait for a copy. */
   get mayBeRepaired(): boolean {
-    return this.search === "sought" || this.search === "overdue";
+    return this.searchState === "sought" || this.searchState === "overdue";
   }
 
   /** Whether all members have answered without a copy. */
   get hasNoCopy(): boolean {
-    return this.search === "lost" || this.search === "unreadable";
+    return this.searchState === "lost" || this.searchState === "unreadable";
   }
 
-  get subject(): string {
+  get valueDescription(): string {
     return `the value of key ${formatKey(this.value.key)} at revision ${this.value.modRevision}`;
   }
 
   /** The error message for a client whose read fails. */
-  get explanation(): string {
+  get clientMessage(): string {
     if (this.value.key === "" && this.value.modRevision === 1)
       return 'data that the standby has not applied yet is damaged: restart "raftkv follow run"';
     if (this.value.key === "") {
       const stamps = `the times and authors of the revisions up to ${this.value.modRevision} are damaged in part`;
-      return `${stamps}, and ${this.search === "lost" ? "no member has a copy" : "no member has sent a copy yet"}`;
+      return `${stamps}, and ${this.searchState === "lost" ? "no member has a copy" : "no member has sent a copy yet"}`;
     }
-    const value = this.subject;
-    if (this.search === "unreadable")
+    const value = this.valueDescription;
+    if (this.searchState === "unreadable")
       return `${value} is in a file that cannot be read: the members' logs name the cause`;
     const what = `${value} is damaged`;
-    return this.search === "lost"
+    return this.searchState === "lost"
       ? `${what}, and no member has a copy: put or delete the key and compact, or restore a backup`
       : `${what}, and a member that may have a copy has not sent it yet`;
   }
@@ -107,11 +107,11 @@ export class DamagedValues {
   onDamageFound: (() => void) | null = null;
   /** Whether a segment was found damaged since garbage collection last checked. */
   hasNewDamagedSegment = false;
-  readonly missing = new Map<VersionId, DamagedValue>();
+  readonly unrepaired = new Map<VersionId, DamagedValue>();
   /** Verified copies from other members, held in memory until they are written to a segment. */
   readonly copies = new Map<VersionId, Buffer>();
 
-  segmentDamaged(): void {
+  reportDamagedSegment(): void {
     this.hasNewDamagedSegment = true;
     this.onDamageFound?.();
   }
@@ -119,13 +119,13 @@ export class DamagedValues {
   recordDamage(id: VersionId, value: ValueIdentity, why: string): DamagedValue {
     if (this.onDamageFound === null) return new DamagedValue(id, value, why, "abandoned");
     const damaged = new DamagedValue(id, value, why, "sought");
-    this.missing.set(id, damaged);
+    this.unrepaired.set(id, damaged);
     this.onDamageFound();
     return damaged;
   }
 
   /** Stores a copy. Returns false if the value is no longer missing, or the length or checksum is wrong. */
-  accept(damaged: DamagedValue, bytes: Uint8Array): boolean {
+  acceptCopy(damaged: DamagedValue, bytes: Uint8Array): boolean {
     if (damaged.isResolved || !isIntactCopy(damaged.value, bytes)) return false;
     this.forget(damaged.id);
     this.copies.set(damaged.id, Buffer.from(bytes));
@@ -133,17 +133,17 @@ export class DamagedValues {
   }
 
   forget(id: VersionId): void {
-    const damaged = this.missing.get(id);
+    const damaged = this.unrepaired.get(id);
     if (damaged !== undefined) damaged.isResolved = true;
     damaged?.notifyWaiters();
-    this.missing.delete(id);
+    this.unrepaired.delete(id);
     this.copies.delete(id);
   }
 
-  abandon(): void {
+  abandonRepairs(): void {
     this.onDamageFound = null;
-    for (const damaged of this.missing.values()) {
-      damaged.search = "abandoned";
+    for (const damaged of this.unrepaired.values()) {
+      damaged.searchState = "abandoned";
       damaged.notifyWaiters();
     }
   }

@@ -94,7 +94,7 @@ export class Leases {
   }
 
   /** Records that a key has changed from one lease to another. Either can be NO_LEASE. */
-  move(key: ByteString, from: LeaseId, to: LeaseId): void {
+  moveKey(key: ByteString, from: LeaseId, to: LeaseId): void {
     if (from === to) return;
     if (from !== NO_LEASE) this.#leases.get(from)?.keys.delete(key);
     if (to !== NO_LEASE) this.#leases.get(to)?.keys.add(key);

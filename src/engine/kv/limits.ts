@@ -12,11 +12,11 @@ export const RATES = [
   "readsPerSecond",
   "readBytesPerSecond",
 ] as const;
-export const MEASURES = [...QUOTAS, ...RATES] as const;
+export const LIMIT_MEASURES = [...QUOTAS, ...RATES] as const;
 
 export type Quota = (typeof QUOTAS)[number];
 export type Rate = (typeof RATES)[number];
-export type Measure = Quota | Rate;
+export type LimitMeasure = Quota | Rate;
 
 /** The key prefix or user to which a quota or rate limit applies. Each subject has at most one Limit. */
 export interface LimitSubject {
@@ -29,7 +29,7 @@ export interface LimitSubject {
  * The cluster-wide quotas and rate limits of one prefix or user. An absent field means unlimited. A quota can be 0, but
  * a rate limit cannot.
  */
-export interface Limit extends LimitSubject, Readonly<Partial<Record<Measure, number>>> {
+export interface Limit extends LimitSubject, Readonly<Partial<Record<LimitMeasure, number>>> {
   /** In a dry run, calls over the limit are counted and logged, but not rejected. */
   readonly isDryRun: boolean;
 }
@@ -38,7 +38,7 @@ export interface Limit extends LimitSubject, Readonly<Partial<Record<Measure, nu
 export const MAX_LIMITS = 256;
 export const MAX_LIMIT_NAME_BYTES = 1024;
 
-export function isQuota(measure: Measure): measure is Quota {
+export function isQuota(measure: LimitMeasure): measure is Quota {
   return measure === "keys" || measure === "bytes";
 }
 
@@ -66,24 +66,24 @@ export function withLimit(
     : [...others, limit].toSorted((a, b) => (subjectId(a) < subjectId(b) ? -1 : 1));
 }
 
-export function isSubject({ scope, name }: LimitSubject): boolean {
+export function isLimitSubject({ scope, name }: LimitSubject): boolean {
   return (scope === "prefix" || scope === "user") && typeof name === "string";
 }
 
-/** Checks only the types of a limit, so that a committed entry stays valid when the rules in `limitProblem` change. */
+/** Checks only the types of a limit, so that a committed entry stays valid when the rules in `limitValidationError` change. */
 export function isLimit(limit: Limit): boolean {
-  const hasNumbers = MEASURES.map((measure) => limit[measure] ?? 0).every(
+  const hasNumbers = LIMIT_MEASURES.map((measure) => limit[measure] ?? 0).every(
     (n) => Number.isSafeInteger(n) && n >= 0,
   );
-  return isSubject(limit) && hasNumbers && typeof limit.isDryRun === "boolean";
+  return isLimitSubject(limit) && hasNumbers && typeof limit.isDryRun === "boolean";
 }
 
 /** Validates a new limit before it is proposed. Returns an error message, or null if it is valid. */
-export function limitProblem(limit: Limit): string | null {
+export function limitValidationError(limit: Limit): string | null {
   if (!isLimit(limit)) return "the numbers of a limit must be whole, not negative, and below 2^53";
   if (limit.name.length > MAX_LIMIT_NAME_BYTES)
     return `the ${limit.scope} of a limit has at most ${MAX_LIMIT_NAME_BYTES} bytes`;
-  if (MEASURES.every((measure) => limit[measure] === undefined))
+  if (LIMIT_MEASURES.every((measure) => limit[measure] === undefined))
     return "a limit needs at least one quota or rate";
   if (RATES.some((rate) => limit[rate] === 0))
     return "a rate must be at least 1. To stop a user entirely, revoke their roles";

@@ -5,13 +5,13 @@
  */
 
 /** The maximum size of a transaction's result, if its log entry does not specify `maxResultKeys`. */
-export const IMPLIED_MAX_RESULT_BYTES = 32 * 1024 * 1024;
+export const LEGACY_MAX_RESULT_BYTES = 32 * 1024 * 1024;
 
 /** The fixed cost of each key in a range towards the result limit. It accounts for the time of the lookup. */
 export const RESULT_BYTES_PER_KEY = 256;
 
 /** The maximum nesting depth of transactions, which are decoded and run recursively. */
-export const MAX_NESTING = 128;
+export const MAX_TXN_NESTING = 128;
 
 /** How many client requests, and how many routed calls, are remembered to detect retries. */
 export const RETRY_WINDOW_CAPACITY = 65_536;
@@ -20,10 +20,10 @@ export const RETRY_WINDOW_CAPACITY = 65_536;
 export const SESSION_CAPACITY = 1024;
 
 /** Client sessions have ids from 2^51 to 2^52. They cannot collide with the 48-bit session ids of frontends and members. */
-export const FIRST_CLIENT_SESSION = 2 ** 51;
+export const MIN_CLIENT_SESSION_ID = 2 ** 51;
 
 export function isClientSession(routerId: number): boolean {
-  return routerId >= FIRST_CLIENT_SESSION && routerId < 2 * FIRST_CLIENT_SESSION;
+  return routerId >= MIN_CLIENT_SESSION_ID && routerId < 2 * MIN_CLIENT_SESSION_ID;
 }
 
 /**

@@ -1,6 +1,6 @@
 /** Incremental sorts that yield regularly, so that they do not block the event loop. */
 import type { ByteString } from "../../base/byte-string.ts";
-import type { Pace, Steps } from "./steps.ts";
+import type { WorkBudget, Steps } from "./steps.ts";
 
 /**
  * The maximum number of items sorted between two checks of whether to yield. Eight items count as the work of reading
@@ -12,7 +12,7 @@ const MAX_BATCH_ITEMS = 256;
 export function* sortedInSteps<T>(
   items: readonly T[],
   order: (a: T, b: T) => number,
-  pace: Pace,
+  pace: WorkBudget,
 ): Steps<T[]> {
   const { length } = items;
   const atOnce = Math.min(MAX_BATCH_ITEMS, 8 * pace.stepKeys);
@@ -45,7 +45,7 @@ export function* sortedInSteps<T>(
  */
 const NATIVE_SORT_MAX_STEPS = 10;
 
-export function* sortedKeys(keys: readonly ByteString[], pace: Pace): Steps<ByteString[]> {
+export function* sortedKeys(keys: readonly ByteString[], pace: WorkBudget): Steps<ByteString[]> {
   if (keys.length <= NATIVE_SORT_MAX_STEPS * pace.stepKeys) return keys.toSorted();
   return yield* sortedInSteps(keys, (a, b) => (a < b ? -1 : 1), pace);
 }
@@ -57,10 +57,10 @@ const MAX_DIGIT_BITS = 11;
  * Returns the positions 0 to `count` - 1, sorted by `numberAt` with a stable radix sort. `numberAt` is called once for
  * each position, and must return integers that differ by at most 2^53.
  */
-export function* positionsByNumber(
+export function* radixSortPositions(
   count: number,
   numberAt: (position: number) => number,
-  pace: Pace,
+  pace: WorkBudget,
 ): Steps<Uint32Array> {
   const numbers = new Float64Array(count);
   const digits = new Uint16Array(count);
@@ -100,7 +100,7 @@ export function* positionsByNumber(
 export function* positionOfLowest(
   count: number,
   numberAt: (position: number) => number,
-  pace: Pace,
+  pace: WorkBudget,
 ): Steps<number> {
   let position = 0;
   let lowest = Infinity;
@@ -118,7 +118,7 @@ export function* positionOfLowest(
 /** Calls `work` on batches of the positions 0 to `count` - 1, and yields to the event loop whenever `pace` says so. */
 export function* forEachBatch(
   count: number,
-  pace: Pace,
+  pace: WorkBudget,
   work: (start: number, end: number) => void,
 ): Steps<void> {
   const atOnce = Math.min(MAX_BATCH_ITEMS, 8 * pace.stepKeys);

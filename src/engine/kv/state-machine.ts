@@ -59,7 +59,7 @@ const EXPIRED: ApplyResult = { kind: "expired" };
  */
 export class KvStateMachine {
   /** Called on a standby before a full copy of the source cluster replaces the store. */
-  onReplacing: (() => void) | null = null;
+  onBeforeStoreReplaced: (() => void) | null = null;
   /** Called before a compaction takes effect. */
   onCompacting: ((revision: Revision, isOfClient: boolean) => void) | null = null;
   #store = new RevisionStore();
@@ -72,7 +72,7 @@ export class KvStateMachine {
   readonly #tuning: StoreTuning;
   /** The entry after `#appliedIndex`, while it is being applied in several steps. */
   #entryInProgress: { readonly command: Command; readonly steps: Steps<StoreCommandOutcome> } | null = null;
-  #blockingValue: DamagedValue | null = null;
+  #blockingDamagedValue: DamagedValue | null = null;
   /** The author of the current entry, or null if its revision gets no stamp. */
   #author: ByteString | null = null;
 
@@ -84,7 +84,7 @@ export class KvStateMachine {
   }
 
   /** Sets the cluster version before any entry is applied. Undefined means the first version. */
-  beginAt(version: number | undefined): void {
+  setInitialClusterVersion(version: number | undefined): void {
     assert(this.#appliedIndex === 0, "only an entry raises the version of a state that has entries");
     this.#clusterInfo = new ClusterInfo(new Map(), [], version);
   }
@@ -114,7 +114,7 @@ export class KvStateMachine {
   }
 
   get lineage(): Lineage {
-    return this.#lineage.present;
+    return this.#lineage.current;
   }
 
   get retries(): RetryWindow {
@@ -141,8 +141,8 @@ export class KvStateMachine {
   }
 
   /** The damaged value that must be repaired before the current log entry can be applied further. */
-  get blockingValue(): DamagedValue | null {
-    return this.#blockingValue;
+  get blockingDamagedValue(): DamagedValue | null {
+    return this.#blockingDamagedValue;
   }
 
   /** Returns a key's value, or undefined if the key does not exist. */
@@ -155,7 +155,7 @@ export class KvStateMachine {
   isRepetition(command: Command): boolean {
     const isRouted =
       command.routed !== null &&
-      this.#retries.sessions.admission(command.routed, this.#hasClientSessions) !== "new";
+      this.#retries.sessions.duplicateStatus(command.routed, this.#hasClientSessions) !== "new";
     return isRouted || this.#retries.hasRequest(command);
   }
 
@@ -183,30 +183,32 @@ export class KvStateMachine {
     if (isStamped) this.#store.stamps.advanceTo(timeMs, this.#clusterInfo.version >= BACKWARD_STAMPS_VERSION);
     this.#author = isStamped ? authorOfCommand(command) : null;
     const { sessions } = this.#retries;
-    const admission = routed === null ? "new" : sessions.admission(routed, this.#hasClientSessions);
+    const admission = routed === null ? "new" : sessions.duplicateStatus(routed, this.#hasClientSessions);
     if (routed !== null && admission !== "new") {
       this.#appliedIndex = index;
-      return admission === "expired" ? EXPIRED : { kind: "repeated", answer: sessions.answerTo(routed) };
+      return admission === "expired"
+        ? EXPIRED
+        : { kind: "repeated", answer: sessions.cachedAnswerTo(routed) };
     }
-    const result = this.#runOnce(index, command);
-    return result === null ? this.resume() : this.#finish(command, result);
+    const result = this.#runUnlessDuplicate(index, command);
+    return result === null ? this.resume() : this.#finishEntry(command, result);
   }
 
   /** Continues to apply the entry that `begin` has left unfinished. Returns null if it is still unfinished. */
   resume(): ApplyResult | null {
     const { command, steps } = defined(this.#entryInProgress, "an entry was begun");
     const step = steps.next();
-    this.#blockingValue = step.done === true ? null : (step.value ?? null);
+    this.#blockingDamagedValue = step.done === true ? null : (step.value ?? null);
     if (step.done !== true) return null;
     const outcome = step.value;
     const result = outcome.kind === "refused" ? outcome : this.#commitWithResult(outcome.result);
     if (result instanceof DamagedValue) {
-      this.#blockingValue = result;
-      this.#entryInProgress = { command, steps: finishedWith(outcome) };
+      this.#blockingDamagedValue = result;
+      this.#entryInProgress = { command, steps: yieldThenReturn(outcome) };
       return null;
     }
     this.#entryInProgress = null;
-    return this.#finish(command, result);
+    return this.#finishEntry(command, result);
   }
 
   /**
@@ -214,8 +216,11 @@ export class KvStateMachine {
    * diverge.
    */
   skipBlockedEntry(): void {
-    assert(this.#blockingValue?.isGivenUp === true, "the entry waits for a value that is given up");
-    this.#blockingValue = null;
+    assert(
+      this.#blockingDamagedValue?.isLossAccepted === true,
+      "the entry waits for a value that is given up",
+    );
+    this.#blockingDamagedValue = null;
     this.#entryInProgress = null;
     this.#appliedIndex += 1;
   }
@@ -227,7 +232,7 @@ export class KvStateMachine {
   }
 
   /** Adds the entry that was applied or skipped last to the lineage. */
-  record(entry: ChecksummedEntry): void {
+  addToLineage(entry: ChecksummedEntry): void {
     if (this.#clusterInfo.version >= LINEAGE_VERSION) this.#lineage.add(entry);
   }
 
@@ -284,7 +289,7 @@ export class KvStateMachine {
     );
     store.segments.tuning = this.#tuning;
     store.counts = this.#store.counts;
-    this.#blockingValue = null;
+    this.#blockingDamagedValue = null;
     this.#entryInProgress = null;
     this.#store = store;
     this.#nextStore = null;
@@ -295,7 +300,7 @@ export class KvStateMachine {
     this.#appliedIndex = appliedIndex;
   }
 
-  #finish({ routed }: Command, result: ApplyResult): ApplyResult {
+  #finishEntry({ routed }: Command, result: ApplyResult): ApplyResult {
     this.#appliedIndex += 1;
     if (routed !== null && this.#hasClientSessions) this.#retries.sessions.evictClientSessionIfFull(routed);
     if (routed !== null)
@@ -304,7 +309,7 @@ export class KvStateMachine {
   }
 
   /** Runs a command unless it is a duplicate, or an alarm or standby mode blocks it. Returns null if it needs more steps. */
-  #runOnce(index: number, command: Command): ApplyResult | null {
+  #runUnlessDuplicate(index: number, command: Command): ApplyResult | null {
     if (this.#clusterInfo.isStandby && isClientWrite(command)) return { kind: "refused", why: "standby" };
     const isCorrupt = this.#clusterInfo.isCorrupt && declarationOf(command).changes === "store";
     if (isCorrupt || (this.#clusterInfo.isOutOfSpace && needsSpace(command))) {
@@ -322,10 +327,12 @@ export class KvStateMachine {
         this.#store.writer.put(command.key, command.valueBytes ?? command.value, NO_LEASE);
         return this.#commit("");
       case "putMany":
-        for (const [key, value] of lastWrites(command.writes)) this.#store.writer.put(key, value, NO_LEASE);
+        for (const [key, value] of lastValuePerKey(command.writes))
+          this.#store.writer.put(key, value, NO_LEASE);
         return this.#commit("");
       case "baseWrites":
-        for (const [key, value] of lastWrites(command.writes)) this.#store.writer.putBase(key, value);
+        for (const [key, value] of lastValuePerKey(command.writes))
+          this.#store.writer.putWithoutHistory(key, value);
         return this.#commit("");
       case "auth":
         return this.#changeAuth(command.change);
@@ -355,12 +362,12 @@ export class KvStateMachine {
     };
     const before = { store: this.#store, auth: this.#auth, standby: this.#clusterInfo.standby };
     const after = yield* applyStandbyStep(
-      { ...before, index: this.#appliedIndex + 1, isStamped: this.#author !== null, newStore },
+      { ...before, index: this.#appliedIndex + 1, recordsTimestamps: this.#author !== null, newStore },
       step,
     );
     this.#nextStore = null;
     if (typeof after === "string") return { kind: "refused", why: after };
-    if (after.store !== before.store) this.onReplacing?.();
+    if (after.store !== before.store) this.onBeforeStoreReplaced?.();
     this.#store = after.store;
     this.#auth = after.auth;
     this.#clusterInfo = this.#clusterInfo.withChange({ kind: "standby", standby: after.standby });
@@ -384,7 +391,7 @@ export class KvStateMachine {
     try {
       response = encodeShortResult(result, MAX_CACHED_RESPONSE_BYTES);
     } catch (error) {
-      if (!(error instanceof DamagedValue) || error.search === "abandoned") throw error;
+      if (!(error instanceof DamagedValue) || error.searchState === "abandoned") throw error;
       if (error.mayBeRepaired) return error;
     }
     return response === null ? { ...this.#commit(""), long: result } : this.#commit(response);
@@ -407,7 +414,7 @@ function isClientWrite(command: Command): boolean {
   return command.kind !== "standby" && declarationOf(command).changes !== "metadata";
 }
 
-function* finishedWith(outcome: StoreCommandOutcome): Steps<StoreCommandOutcome> {
+function* yieldThenReturn(outcome: StoreCommandOutcome): Steps<StoreCommandOutcome> {
   yield;
   return outcome;
 }
@@ -419,6 +426,6 @@ function rememberedAnswer(result: ApplyResult): RememberedCall["answer"] {
 }
 
 /** Returns the last value written to each key. */
-function lastWrites(writes: readonly Write[]): ReadonlyMap<ByteString, ByteString> {
+function lastValuePerKey(writes: readonly Write[]): ReadonlyMap<ByteString, ByteString> {
   return new Map(writes.map(({ key, value }) => [key, value]));
 }

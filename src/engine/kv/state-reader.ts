@@ -1,7 +1,7 @@
 import type { KvStateMachine } from "./state-machine.ts";
 import type { StoreReader } from "./store/store-reader.ts";
 
-type Readable =
+type ReadableProperty =
   | "appliedIndex"
   | "revision"
   | "timeMs"
@@ -17,7 +17,7 @@ type Readable =
   | "freezeStore";
 
 /** What api/, watch/ and lease/ may use of the state machine. */
-export interface StateReader extends Pick<KvStateMachine, Readable> {
+export interface StateReader extends Pick<KvStateMachine, ReadableProperty> {
   /** The current store. Installing a snapshot replaces this object. */
   readonly store: StoreReader;
 }

@@ -7,7 +7,7 @@ import type { DamagedValue } from "./damaged-values.ts";
 export type Steps<R> = Generator<DamagedValue | void, R, void>;
 
 /** Runs all steps synchronously, and returns the result. */
-export function complete<R>(steps: Generator<unknown, R, void>): R {
+export function runAllSteps<R>(steps: Generator<unknown, R, void>): R {
   for (;;) {
     const step = steps.next();
     if (step.done === true) return step.value;
@@ -21,12 +21,12 @@ const MAX_STEP_MS = 4;
  * Tells a long computation when to yield to the event loop: after `stepKeys` keys or a few milliseconds. No result may
  * depend on where it yields.
  */
-export class Pace {
+export class WorkBudget {
   readonly stepKeys: number;
   readonly #nowMs: (() => number) | undefined;
   #keysInStep = 0;
   /** The deadline of the current step. The step's first work sets it, so that the pause between steps does not count. */
-  #endsAtMs: number | null = null;
+  #stepDeadlineMs: number | null = null;
 
   /** Without the clock `nowMs`, only the key count limits a step. */
   constructor(stepKeys: number, nowMs?: () => number) {
@@ -41,24 +41,24 @@ export class Pace {
     // Reading the clock is slow compared with small units of work, so read it only when they add up to another whole
     // key.
     const isWithinKey = keys > 0 && Math.floor(before) === Math.floor(this.#keysInStep);
-    if (this.#keysInStep < this.stepKeys && (isWithinKey || !this.#isLate())) return false;
+    if (this.#keysInStep < this.stepKeys && (isWithinKey || !this.#isPastDeadline())) return false;
     this.#keysInStep = 0;
-    this.#endsAtMs = null;
+    this.#stepDeadlineMs = null;
     return true;
   }
 
   /** Returns whether it is time to yield, without counting any work. It serves callers that limit their own batch size. */
-  isOverdue(): boolean {
+  shouldYield(): boolean {
     return this.spend(0);
   }
 
-  #isLate(): boolean {
+  #isPastDeadline(): boolean {
     if (this.#nowMs === undefined) return false;
     const nowMs = this.#nowMs();
-    this.#endsAtMs ??= nowMs + MAX_STEP_MS;
-    return nowMs >= this.#endsAtMs;
+    this.#stepDeadlineMs ??= nowMs + MAX_STEP_MS;
+    return nowMs >= this.#stepDeadlineMs;
   }
 }
 
-/** `Pace` measures work in keys, to decide when to yield. Reading this many value bytes counts as one key. */
-export const BYTES_PER_KEY = 512;
+/** `WorkBudget` measures work in keys, to decide when to yield. Reading this many value bytes counts as one key. */
+export const BYTES_PER_WORK_UNIT = 512;

@@ -1,7 +1,7 @@
 /** An item of the deadline heap. `position` is its heap index, or -1 if it is not in the heap. */
 export interface DeadlineItem {
   endsAtMs: number;
-  position: number;
+  heapIndex: number;
 }
 
 /** A binary heap whose items can be removed. */
@@ -14,14 +14,14 @@ export class DeadlineHeap<T extends DeadlineItem> {
 
   /** Adds an item, or moves it after its time has changed. */
   set(item: T): void {
-    this.#sift(item, item.position < 0 ? this.#heap.push(item) - 1 : item.position);
+    this.#sift(item, item.heapIndex < 0 ? this.#heap.push(item) - 1 : item.heapIndex);
   }
 
   delete(item: T): void {
-    if (item.position < 0) return;
+    if (item.heapIndex < 0) return;
     const last = this.#heap.pop() as T;
-    if (last !== item) this.#sift(last, item.position);
-    item.position = -1;
+    if (last !== item) this.#sift(last, item.heapIndex);
+    item.heapIndex = -1;
   }
 
   #sift(item: T, from: number): void {
@@ -35,7 +35,7 @@ export class DeadlineHeap<T extends DeadlineItem> {
       at = this.#move(child, at);
     }
     heap[at] = item;
-    item.position = at;
+    item.heapIndex = at;
   }
 
   #timeAt(position: number): number {
@@ -46,7 +46,7 @@ export class DeadlineHeap<T extends DeadlineItem> {
   #move(from: number, to: number): number {
     const item = this.#heap[from] as T;
     this.#heap[to] = item;
-    item.position = to;
+    item.heapIndex = to;
     return from;
   }
 }

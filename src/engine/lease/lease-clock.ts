@@ -5,7 +5,7 @@ import type { StateReader } from "../kv/state-reader.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
 import type { Node } from "../node/node.ts";
 import { SavedTtls } from "./saved-ttls.ts";
-import { LeaseDeadlines, type LeaseTime } from "./lease-times.ts";
+import { LeaseDeadlines, type LeaseDeadline } from "./lease-times.ts";
 import { PendingRevocations } from "./pending-revocations.ts";
 
 const EXPIRY_CHECK_INTERVAL_MS = 500;
@@ -17,11 +17,11 @@ const EXPIRY_CHECK_INTERVAL_MS = 500;
 const MAX_AGING_PER_CHECK_MS = 2 * EXPIRY_CHECK_INTERVAL_MS;
 
 /** A new leader starts the timers of this many leases at a time, with a pause between batches. */
-const STEP_LEASES = 2048;
+const LEASES_PER_STEP = 2048;
 const STEP_PAUSE_MS = 1;
 
 /** The limit on in-flight revocations. It leaves most of the leader's 4,096 proposal slots to clients. */
-const MAX_REVOKING = 1000;
+const MAX_REVOCATIONS_IN_FLIGHT = 1000;
 
 /**
  * Expires leases. An expired lease cannot be renewed, and the leader proposes its revocation until that is applied.
@@ -38,8 +38,8 @@ export class LeaseClock {
   readonly #savedTtls: SavedTtls;
   readonly #revocations: PendingRevocations;
   /** The time of the last expiry check. A long gap after it counts as a process stall, during which leases do not age. */
-  #checkedMs = Infinity;
-  #stalledMs = 0;
+  #lastCheckAtMs = Infinity;
+  #totalStallMs = 0;
   /** The lease deadlines, or null while this server is not the leader. */
   #deadlines: LeaseDeadlines | null = null;
   /** The leader's term in which the lease deadlines were set. They are discarded when the term changes. */
@@ -71,7 +71,7 @@ export class LeaseClock {
   /** Returns whether this leader can renew the leases without applying more entries: they exist, and nothing revokes them. */
   areRenewable(ids: readonly LeaseId[]): boolean {
     const { store, appliedIndex } = this.#machine;
-    if (this.#leadingTerm() === null) return false;
+    if (this.#termIfLeader() === null) return false;
     const revoked = this.#revocations.revokedAfter(appliedIndex);
     return ids.every((id) => store.leases.has(id) && !revoked.has(id));
   }
@@ -81,7 +81,7 @@ export class LeaseClock {
    * leadership need not be confirmed.
    */
   extend(ids: readonly LeaseId[]): void {
-    const term = this.#leadingTerm();
+    const term = this.#termIfLeader();
     if (term === null) return;
     const times = this.#currentDeadlines(term);
     for (const id of ids) this.#resetTtl(id, times);
@@ -89,7 +89,7 @@ export class LeaseClock {
 
   /**
    * Resets a lease to its full TTL. Returns the TTL in seconds; 0 if the lease does not exist or has ended. Only a
-   * server that has just confirmed its leadership may call this, and it must wait for `undoSavedTtl` before it answers.
+   * server that has just confirmed its leadership may call this, and it must wait for `clearSavedTtl` before it answers.
    */
   renew(id: LeaseId): number {
     const seconds = this.#resetTtl(id, this.#currentDeadlines());
@@ -110,12 +110,12 @@ export class LeaseClock {
    * Clears the saved TTL of a lease that was renewed in this turn, so that later leaders honour the renewal. Resolves
    * to whether that was committed. Returns null if the lease has no saved TTL.
    */
-  undoSavedTtl(id: LeaseId): Promise<boolean> | null {
-    const term = this.#leadingTerm();
+  clearSavedTtl(id: LeaseId): Promise<boolean> | null {
+    const term = this.#termIfLeader();
     if (term === null) return Promise.resolve(false);
     const lease = this.#machine.store.leases.get(id);
-    const saving = lease === null ? null : this.#currentDeadlines(term).deadlineOf(lease).saving;
-    return saving === null ? null : this.#savedTtls.undo(saving);
+    const saving = lease === null ? null : this.#currentDeadlines(term).deadlineOf(lease).saveSchedule;
+    return saving === null ? null : this.#savedTtls.clear(saving);
   }
 
   /** Returns the remaining TTL in whole seconds. The caller must have confirmed its leadership. */
@@ -125,13 +125,13 @@ export class LeaseClock {
   }
 
   #scheduleCheck(delayMs: number): void {
-    this.#checkedMs = this.#clock.nowMs();
+    this.#lastCheckAtMs = this.#clock.nowMs();
     this.#timer = this.#clock.setTimer(delayMs, () => {
-      this.#stalledMs = this.#clock.nowMs() - this.#nowMs();
-      this.#checkedMs = this.#clock.nowMs();
-      const isLeader = this.#leadingTerm() !== null;
-      if (!isLeader) this.#forgetTimes();
-      const hasMore = isLeader && this.#currentDeadlines().scheduleExisting(STEP_LEASES);
+      this.#totalStallMs = this.#clock.nowMs() - this.#nowMs();
+      this.#lastCheckAtMs = this.#clock.nowMs();
+      const isLeader = this.#termIfLeader() !== null;
+      if (!isLeader) this.#discardDeadlines();
+      const hasMore = isLeader && this.#currentDeadlines().scheduleExisting(LEASES_PER_STEP);
       this.#revokeExpired();
       const savesTimes = isLeader && this.#machine.clusterInfo.version > FIRST_VERSION;
       const isSaving = savesTimes && this.#savedTtls.saveDue(this.#currentDeadlines());
@@ -140,11 +140,11 @@ export class LeaseClock {
   }
 
   #revokeExpired(): void {
-    if (this.#leadingTerm() === null || this.#machine.clusterInfo.isCorrupt) return;
+    if (this.#termIfLeader() === null || this.#machine.clusterInfo.isCorrupt) return;
     const times = this.#currentDeadlines();
     let revoked: ReadonlySet<LeaseId> | null = null;
-    const skipped: LeaseTime[] = [];
-    while (this.#revocationsInFlight < MAX_REVOKING) {
+    const skipped: LeaseDeadline[] = [];
+    while (this.#revocationsInFlight < MAX_REVOCATIONS_IN_FLIGHT) {
       const time = times.takeExpired();
       if (time === null) break;
       // Do not queue a second revocation of an id: it could hit a new lease that reuses the id.
@@ -155,25 +155,25 @@ export class LeaseClock {
       }
       void this.#revoke(times, time);
     }
-    for (const each of skipped) times.putBack(each);
+    for (const each of skipped) times.requeueExpired(each);
   }
 
-  async #revoke(times: LeaseDeadlines, time: LeaseTime): Promise<void> {
+  async #revoke(times: LeaseDeadlines, time: LeaseDeadline): Promise<void> {
     const lease = time.lease.id;
     this.#revocationsInFlight += 1;
     const outcome = await this.#node.execute({ kind: "revokeLease", lease, request: null, routed: null });
     this.#revocationsInFlight -= 1;
-    times.putBack(time);
+    times.requeueExpired(time);
     if (outcome.kind !== "done") return;
     this.counts.expired += Number(outcome.result.kind === "applied");
     // Propose more revocations once half of those in flight are done, so that a backlog of expired leases does not wait
     // for the next expiry check.
-    if (this.#revocationsInFlight === MAX_REVOKING / 2) this.#revokeExpired();
+    if (this.#revocationsInFlight === MAX_REVOCATIONS_IN_FLIGHT / 2) this.#revokeExpired();
   }
 
   /** Returns the monotonic time, excluding process stalls. */
   #nowMs(): number {
-    return Math.min(this.#clock.nowMs(), this.#checkedMs + MAX_AGING_PER_CHECK_MS) - this.#stalledMs;
+    return Math.min(this.#clock.nowMs(), this.#lastCheckAtMs + MAX_AGING_PER_CHECK_MS) - this.#totalStallMs;
   }
 
   #remainingMs(lease: LeaseRecord): number {
@@ -181,21 +181,21 @@ export class LeaseClock {
   }
 
   /** Returns the term if this server leads and has applied its no-op, else null. Before that, saved TTLs may be stale. */
-  #leadingTerm(): number | null {
+  #termIfLeader(): number | null {
     // Leases do not expire on a standby. They start with their full TTL when it is promoted.
     if (this.#machine.clusterInfo.isStandby) return null;
     const { role, noopIndex, currentTerm } = this.#node.status();
     return role === "leader" && this.#machine.appliedIndex >= (noopIndex ?? 0) ? currentTerm : null;
   }
 
-  #currentDeadlines(currentTerm: number | null = this.#leadingTerm()): LeaseDeadlines {
+  #currentDeadlines(currentTerm: number | null = this.#termIfLeader()): LeaseDeadlines {
     const { leases } = this.#machine.store;
-    if (currentTerm !== this.#term || leases !== this.#deadlines?.leases) this.#forgetTimes();
+    if (currentTerm !== this.#term || leases !== this.#deadlines?.leases) this.#discardDeadlines();
     this.#term = currentTerm;
     return (this.#deadlines ??= new LeaseDeadlines(leases, { nowMs: () => this.#nowMs() }));
   }
 
-  #forgetTimes(): void {
+  #discardDeadlines(): void {
     this.#deadlines?.close();
     this.#deadlines = null;
   }

@@ -4,10 +4,10 @@ import type { LeaseReader } from "../kv/store/store-reader.ts";
 import type { Clock } from "../../base/clock.ts";
 import { DeadlineHeap, type DeadlineItem } from "./deadlines.ts";
 
-export interface LeaseTime extends DeadlineItem {
+export interface LeaseDeadline extends DeadlineItem {
   readonly lease: LeaseRecord;
   /** The schedule for saving the remaining TTL, or null for a short lease. */
-  readonly saving: TtlSaveSchedule | null;
+  readonly saveSchedule: TtlSaveSchedule | null;
 }
 
 /** Tracks when the leader next saves a long lease's remaining TTL in the log, and whether a renewal must clear a saved TTL. */
@@ -17,8 +17,8 @@ export interface TtlSaveSchedule extends DeadlineItem {
    * `proposed` counts the proposals to save this lease's remaining TTL. `undone` counts those that a renewal has since
    * cleared with a committed entry.
    */
-  proposed: number;
-  undone: number;
+  proposedSaveCount: number;
+  clearedSaveCount: number;
 }
 
 /**
@@ -28,10 +28,10 @@ export interface TtlSaveSchedule extends DeadlineItem {
 const LONG_LEASE_SECONDS = 120;
 
 /** The lowest TTL that is saved, so that a client has time to find the new leader and renew. */
-const MIN_SAVED_SECONDS = 5;
+const MIN_SAVED_TTL_SECONDS = 5;
 
 /** Returns how often a lease's remaining TTL is saved: every 30th of the TTL, between 10 s and 5 minutes. */
-function savingIntervalMs({ ttlSeconds }: LeaseRecord): number {
+function ttlSaveIntervalMs({ ttlSeconds }: LeaseRecord): number {
   return 1000 * Math.min(300, Math.max(10, ttlSeconds / 30));
 }
 
@@ -43,9 +43,9 @@ export class LeaseDeadlines implements LeaseListener {
   readonly leases: LeaseReader;
   readonly #clock: Pick<Clock, "nowMs">;
   /** Deadlines are keyed by lease object, so a new lease that reuses an id gets a new deadline. */
-  readonly #times = Array.from({ length: MAP_SHARDS }, () => new Map<LeaseRecord, LeaseTime>());
-  readonly #deadlines = new DeadlineHeap<LeaseTime>();
-  readonly #savedTtls = new DeadlineHeap<TtlSaveSchedule>();
+  readonly #deadlineShards = Array.from({ length: MAP_SHARDS }, () => new Map<LeaseRecord, LeaseDeadline>());
+  readonly #deadlines = new DeadlineHeap<LeaseDeadline>();
+  readonly #saveSchedules = new DeadlineHeap<TtlSaveSchedule>();
   readonly #leasesToSchedule: Iterator<LeaseRecord>;
 
   constructor(leases: LeaseReader, clock: Pick<Clock, "nowMs">) {
@@ -69,25 +69,27 @@ export class LeaseDeadlines implements LeaseListener {
     return true;
   }
 
-  deadlineOf(lease: LeaseRecord): LeaseTime {
-    let time = this.#mapOf(lease).get(lease);
+  deadlineOf(lease: LeaseRecord): LeaseDeadline {
+    let time = this.#shardOf(lease).get(lease);
     if (time === undefined) {
       const proposed = Number(lease.remainingSeconds !== null);
       const isLong = proposed > 0 || lease.ttlSeconds >= LONG_LEASE_SECONDS;
-      const saving = isLong ? { lease, endsAtMs: 0, position: -1, proposed, undone: 0 } : null;
-      time = { lease, endsAtMs: 0, position: -1, saving };
-      this.#mapOf(lease).set(lease, time);
+      const saving = isLong
+        ? { lease, endsAtMs: 0, heapIndex: -1, proposedSaveCount: proposed, clearedSaveCount: 0 }
+        : null;
+      time = { lease, endsAtMs: 0, heapIndex: -1, saveSchedule: saving };
+      this.#shardOf(lease).set(lease, time);
       this.setExpiry(time, lease.remainingSeconds ?? lease.ttlSeconds);
     }
     return time;
   }
 
   /** Sets a lease to expire `seconds` from now. */
-  setExpiry(time: LeaseTime, seconds: number): void {
+  setExpiry(time: LeaseDeadline, seconds: number): void {
     const nowMs = this.#clock.nowMs();
     time.endsAtMs = nowMs + 1000 * seconds;
     this.#deadlines.set(time);
-    if (time.saving !== null) this.#scheduleSave(time.saving, nowMs);
+    if (time.saveSchedule !== null) this.#scheduleSave(time.saveSchedule, nowMs);
   }
 
   /**
@@ -98,27 +100,27 @@ export class LeaseDeadlines implements LeaseListener {
     const nowMs = this.#clock.nowMs();
     const due: SavedTtl[] = [];
     while (due.length < count) {
-      const next = this.#savedTtls.earliest;
+      const next = this.#saveSchedules.earliest;
       if (next === null || next.endsAtMs > nowMs) break;
       const { id, grantIndex } = next.lease;
       const remainingSeconds = Math.max(
-        MIN_SAVED_SECONDS,
+        MIN_SAVED_TTL_SECONDS,
         Math.ceil((this.deadlineOf(next.lease).endsAtMs - nowMs) / 1000),
       );
       due.push({ id, grantIndex, remainingSeconds });
-      next.proposed += 1;
+      next.proposedSaveCount += 1;
       this.#scheduleSave(next, nowMs);
     }
     return due;
   }
 
   #scheduleSave(saving: TtlSaveSchedule, nowMs: number): void {
-    saving.endsAtMs = nowMs + savingIntervalMs(saving.lease);
-    this.#savedTtls.set(saving);
+    saving.endsAtMs = nowMs + ttlSaveIntervalMs(saving.lease);
+    this.#saveSchedules.set(saving);
   }
 
-  /** Returns a lease whose time is over; null if there is none. It is not returned again before `putBack`. */
-  takeExpired(): LeaseTime | null {
+  /** Returns a lease whose time is over; null if there is none. It is not returned again before `requeueExpired`. */
+  takeExpired(): LeaseDeadline | null {
     const { earliest } = this.#deadlines;
     if (earliest === null || earliest.endsAtMs > this.#clock.nowMs()) return null;
     this.#deadlines.delete(earliest);
@@ -126,8 +128,8 @@ export class LeaseDeadlines implements LeaseListener {
   }
 
   /** Requeues an expired lease for another revocation attempt, unless it is gone. */
-  putBack(time: LeaseTime): void {
-    if (this.#mapOf(time.lease).has(time.lease)) this.#deadlines.set(time);
+  requeueExpired(time: LeaseDeadline): void {
+    if (this.#shardOf(time.lease).has(time.lease)) this.#deadlines.set(time);
   }
 
   granted(lease: LeaseRecord): void {
@@ -135,15 +137,18 @@ export class LeaseDeadlines implements LeaseListener {
   }
 
   removed(lease: LeaseRecord): void {
-    const time = this.#mapOf(lease).get(lease);
+    const time = this.#shardOf(lease).get(lease);
     if (time === undefined) return;
     this.#deadlines.delete(time);
-    if (time.saving !== null) this.#savedTtls.delete(time.saving);
-    this.#mapOf(lease).delete(lease);
+    if (time.saveSchedule !== null) this.#saveSchedules.delete(time.saveSchedule);
+    this.#shardOf(lease).delete(lease);
   }
 
-  #mapOf({ id }: LeaseRecord): Map<LeaseRecord, LeaseTime> {
+  #shardOf({ id }: LeaseRecord): Map<LeaseRecord, LeaseDeadline> {
     INT64_SCRATCH[0] = id;
-    return this.#times[(INT64_SCRATCH_HALVES[0] as number) & (MAP_SHARDS - 1)] as Map<LeaseRecord, LeaseTime>;
+    return this.#deadlineShards[(INT64_SCRATCH_HALVES[0] as number) & (MAP_SHARDS - 1)] as Map<
+      LeaseRecord,
+      LeaseDeadline
+    >;
   }
 }

@@ -9,11 +9,11 @@ import type { LogIndex } from "../raft/entry.ts";
  */
 export class PendingRevocations {
   readonly #node: Pick<Node, "status" | "entryAt">;
-  /** The term and log range for which `#ids` is cached. */
+  /** The term and log range for which `#revokedLeaseIds` is cached. */
   #term = -1;
   #appliedIndex: LogIndex = 0;
   #lastLogIndex: LogIndex = 0;
-  #ids = new Set<LeaseId>();
+  #revokedLeaseIds = new Set<LeaseId>();
 
   constructor(node: Pick<Node, "status" | "entryAt">) {
     this.#node = node;
@@ -26,16 +26,16 @@ export class PendingRevocations {
       appliedIndex === this.#appliedIndex &&
       lastLogIndex === this.#lastLogIndex
     )
-      return this.#ids;
+      return this.#revokedLeaseIds;
     this.#term = currentTerm;
     this.#appliedIndex = appliedIndex;
     this.#lastLogIndex = lastLogIndex;
-    this.#ids = new Set();
+    this.#revokedLeaseIds = new Set();
     for (let index = appliedIndex + 1; index <= lastLogIndex; index++) {
       const { payload } = this.#node.entryAt(index);
       const id = payload.kind === "command" ? revokedLeaseOf(payload.command) : null;
-      if (id !== null) this.#ids.add(id);
+      if (id !== null) this.#revokedLeaseIds.add(id);
     }
-    return this.#ids;
+    return this.#revokedLeaseIds;
   }
 }

@@ -40,14 +40,14 @@ export class SavedTtls {
   }
 
   /** Clears a lease's saved TTLs, and resolves to whether that was committed. Returns null if it has none. */
-  undo(time: TtlSaveSchedule): Promise<boolean> | null {
-    const { proposed, lease } = time;
-    if (time.undone === proposed) return null;
+  clear(time: TtlSaveSchedule): Promise<boolean> | null {
+    const { proposedSaveCount, lease } = time;
+    if (time.clearedSaveCount === proposedSaveCount) return null;
     const { savedTtls, isCommitted } = (this.#resetBatch ??= this.#startResetBatch());
     savedTtls.push({ id: lease.id, grantIndex: lease.grantIndex, remainingSeconds: null });
     if (savedTtls.length === MAX_LEASES_PER_ENTRY) this.#resetBatch = null;
     return isCommitted.then((isDone) => {
-      if (isDone) time.undone = Math.max(time.undone, proposed);
+      if (isDone) time.clearedSaveCount = Math.max(time.clearedSaveCount, proposedSaveCount);
       return isDone;
     });
   }

@@ -2,7 +2,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { decodeForApplying } from "../kv/commands/command-codec.ts";
 import type { Command } from "../kv/commands/command.ts";
 import type { ApplyResult } from "../kv/state-machine.ts";
-import type { Pace } from "../kv/steps.ts";
+import type { WorkBudget } from "../kv/steps.ts";
 import type { Entry } from "../raft/entry.ts";
 import type { NodeContext } from "./node-parts.ts";
 
@@ -21,7 +21,12 @@ const MIN_POSTPONED_ENTRIES = 4;
  * Commands that can be slow, because they read values from disk or have thousands of writes. After each, the applier
  * checks whether it should yield.
  */
-const SLOW_KINDS: ReadonlySet<Command["kind"]> = new Set(["operation", "putMany", "baseWrites", "standby"]);
+const SLOW_COMMAND_KINDS: ReadonlySet<Command["kind"]> = new Set([
+  "operation",
+  "putMany",
+  "baseWrites",
+  "standby",
+]);
 
 /** Applies committed entries in order. An entry that touches many keys is spread over several turns, while later entries wait. */
 export class Applier {
@@ -31,7 +36,7 @@ export class Applier {
   readonly #batches: (readonly Entry[])[] = [];
   #appliedInBatch = 0;
   /** Committed entries that the previous turn deferred to this one. */
-  #postponed: readonly Entry[] | null = null;
+  #postponedEntries: readonly Entry[] | null = null;
   /** The command of the entry that is partly applied, if any. */
   #commandInProgress: Command | null = null;
 
@@ -41,13 +46,13 @@ export class Applier {
   }
 
   get hasMore(): boolean {
-    return this.#batches.length > 0 || this.#postponed !== null;
+    return this.#batches.length > 0 || this.#postponedEntries !== null;
   }
 
   /** Drops all queued entries, before a snapshot replaces the state. */
   clear(): void {
     this.#batches.length = 0;
-    this.#postponed = null;
+    this.#postponedEntries = null;
     this.#appliedInBatch = 0;
     this.#commandInProgress = null;
   }
@@ -61,11 +66,11 @@ export class Applier {
     const { machine, fail } = this.#node;
     const before = machine.appliedIndex;
     if (mayPostpone && committed.length >= MIN_POSTPONED_ENTRIES && !this.hasMore) {
-      this.#postponed = committed;
+      this.#postponedEntries = committed;
       return false;
     }
-    const entries = this.#postponed?.concat(committed) ?? committed;
-    this.#postponed = null;
+    const entries = this.#postponedEntries?.concat(committed) ?? committed;
+    this.#postponedEntries = null;
     if (entries.length > 0) this.#batches.push(entries);
     if (mustWait) return false;
     try {
@@ -79,26 +84,30 @@ export class Applier {
   }
 
   #applyBatch(batch: readonly Entry[]): void {
-    let pace: Pace | null = null;
+    let pace: WorkBudget | null = null;
     for (let entry = batch[this.#appliedInBatch]; entry !== undefined; entry = batch[this.#appliedInBatch]) {
       const wasRunning = this.#commandInProgress !== null;
-      const applied = this.#step(entry);
+      const applied = this.#applyEntryStep(entry);
       if (applied === "running") return;
       this.#appliedInBatch += 1;
-      this.#node.machine.record(entry);
+      this.#node.machine.addToLineage(entry);
       if (!this.#onApplied(entry, applied)) return;
       // End the turn after a multi-step entry, so that reads can run before the next one.
       if (wasRunning && this.#appliedInBatch < batch.length) return;
-      if (applied === null || !SLOW_KINDS.has(applied.command.kind) || this.#appliedInBatch === batch.length)
+      if (
+        applied === null ||
+        !SLOW_COMMAND_KINDS.has(applied.command.kind) ||
+        this.#appliedInBatch === batch.length
+      )
         continue;
-      pace ??= this.#node.machine.store.newPace();
-      if (pace.isOverdue()) return;
+      pace ??= this.#node.machine.store.newWorkBudget();
+      if (pace.shouldYield()) return;
     }
     this.#batches.shift();
     this.#appliedInBatch = 0;
   }
 
-  #step({ index, payload }: Entry): AppliedCommand | null | "running" {
+  #applyEntryStep({ index, payload }: Entry): AppliedCommand | null | "running" {
     const { machine, onApplied, meter } = this.#node;
     if (payload.kind !== "command") {
       machine.skip(index);
@@ -107,7 +116,7 @@ export class Applier {
     const command = this.#commandInProgress ?? decodeForApplying(payload.command);
     // Deliver pending changes to watches before the compaction discards them.
     if (command.kind === "compact") onApplied?.();
-    if (this.#commandInProgress === null) meter?.applying();
+    if (this.#commandInProgress === null) meter?.applyStarted();
     const result = this.#commandInProgress === null ? machine.begin(index, command) : machine.resume();
     this.#commandInProgress = result === null ? command : null;
     if (result !== null) meter?.applied(command, result);

@@ -1,7 +1,7 @@
 /** Reads entries that the Raft core no longer has in memory from the log files (raft/fetches.ts). */
 import { isDiskFull, RaftKvError } from "../../base/errors.ts";
 import { entriesByteLength } from "../raft/entry.ts";
-import type { Fetch, FetchedEntries } from "../raft/batch.ts";
+import type { LogFetch, FetchedEntries } from "../raft/batch.ts";
 import type { NodeContext } from "./node-parts.ts";
 import { CancellableWaits } from "./snapshots/cancellable-waits.ts";
 import type { TransferRate } from "./snapshots/transfer-rate.ts";
@@ -20,30 +20,30 @@ export class EntryFetcher {
   readonly #node: NodeContext;
   readonly #rateLimiter: TransferRate;
   readonly #waits = new CancellableWaits();
-  readonly #running = new Set<Promise<unknown>>();
+  readonly #fetchesInFlight = new Set<Promise<unknown>>();
 
   constructor(node: NodeContext, rate: TransferRate) {
     this.#node = node;
     this.#rateLimiter = rate;
   }
 
-  begin(wanted: Fetch): void {
-    const running: Promise<unknown> = this.#answer(wanted)
+  begin(wanted: LogFetch): void {
+    const running: Promise<unknown> = this.#serveFetch(wanted)
       .catch(this.#node.fail)
-      .finally(() => this.#running.delete(running));
-    this.#running.add(running);
+      .finally(() => this.#fetchesInFlight.delete(running));
+    this.#fetchesInFlight.add(running);
   }
 
   /** Resolves when this object no longer uses the storage. */
   async stop(): Promise<void> {
     this.#waits.cancel();
-    await Promise.all(this.#running);
+    await Promise.all(this.#fetchesInFlight);
   }
 
-  async #answer(wanted: Fetch): Promise<void> {
+  async #serveFetch(wanted: LogFetch): Promise<void> {
     const { raft, requestTurn } = this.#node;
     const isDiscarded = wanted.from < raft.status().firstLogIndex;
-    const fetched = isDiscarded ? await this.#readInPlaceOfSnapshot(wanted) : await this.#read(wanted);
+    const fetched = isDiscarded ? await this.#readCompactedEntries(wanted) : await this.#read(wanted);
     if (this.#waits.isCancelled) return;
     if (!raft.fetched(wanted, fetched))
       throw new RaftKvError(
@@ -57,7 +57,7 @@ export class EntryFetcher {
    * Reads entries from log files that were kept after compaction, so that a follower can catch up without a snapshot.
    * The snapshot rate limit applies. Resolves to null if sending the snapshot is cheaper.
    */
-  async #readInPlaceOfSnapshot(wanted: Fetch): Promise<FetchedEntries | null> {
+  async #readCompactedEntries(wanted: LogFetch): Promise<FetchedEntries | null> {
     const bytes = this.#node.storage.replacedFiles?.logBytesFrom(wanted.from) ?? 0;
     if (bytes > maxCatchUpBytes(this.#node, wanted.from)) return null;
     const burstBytes = BURST_SECONDS * this.#node.snapshots.transferBytesPerSecond;
@@ -67,7 +67,7 @@ export class EntryFetcher {
     return fetched;
   }
 
-  async #read(wanted: Fetch): Promise<FetchedEntries | null> {
+  async #read(wanted: LogFetch): Promise<FetchedEntries | null> {
     while (!this.#waits.isCancelled) {
       try {
         return await this.#node.storage.readLog(wanted.from, wanted);

@@ -5,10 +5,10 @@
  * Some housekeeping depends on time or on other members, so it also runs periodically: often when busy, and seldom when
  * idle.
  */
-import { MAX_BEHIND_MS } from "./linearizable-reads.ts";
+import { READ_APPLY_TIMEOUT_MS } from "./linearizable-reads.ts";
 
 /** A node is idle after this long without work. All pending reads have timed out by then. */
-const IDLE_AFTER_MS = MAX_BEHIND_MS + 300;
+const IDLE_AFTER_MS = READ_APPLY_TIMEOUT_MS + 300;
 const BUSY_INTERVAL_MS = 100;
 const IDLE_INTERVAL_MS = 1000;
 
@@ -19,8 +19,8 @@ export class HousekeepingSchedule {
   ranLastTurn = false;
   readonly #tickMs: number;
   readonly #onBusy: () => void;
-  #sinceWorkMs = 0;
-  #sinceDoneMs = 0;
+  #sinceLastActivityMs = 0;
+  #sinceLastRunMs = 0;
 
   /** Calls `onBusy` when the node is no longer idle. */
   constructor(tickMs: number, onBusy: () => void) {
@@ -29,26 +29,26 @@ export class HousekeepingSchedule {
   }
 
   get isIdle(): boolean {
-    return this.#sinceWorkMs >= IDLE_AFTER_MS;
+    return this.#sinceLastActivityMs >= IDLE_AFTER_MS;
   }
 
   /** Called when the node has more to do than heartbeats. */
   recordActivity(): void {
     const wasIdle = this.isIdle;
-    this.#sinceWorkMs = 0;
+    this.#sinceLastActivityMs = 0;
     if (wasIdle) this.#onBusy();
   }
 
-  done(): void {
+  recordRun(): void {
     this.ranLastTurn = true;
-    this.#sinceDoneMs = 0;
+    this.#sinceLastRunMs = 0;
   }
 
   /** Advances the timers, and returns whether housekeeping is due. */
   tick(): boolean {
-    this.#sinceWorkMs += this.#tickMs;
-    this.#sinceDoneMs += this.#tickMs;
-    this.isDue ||= this.#sinceDoneMs >= (this.isIdle ? IDLE_INTERVAL_MS : BUSY_INTERVAL_MS);
+    this.#sinceLastActivityMs += this.#tickMs;
+    this.#sinceLastRunMs += this.#tickMs;
+    this.isDue ||= this.#sinceLastRunMs >= (this.isIdle ? IDLE_INTERVAL_MS : BUSY_INTERVAL_MS);
     return this.isDue;
   }
 }

@@ -47,15 +47,15 @@ export interface LeadershipConfirmation {
   readonly applied: () => Promise<boolean>;
 }
 
-const YES = Promise.resolve(true);
-const NO = Promise.resolve(false);
-const UNCONFIRMED: LeadershipConfirmation = { majority: NO, applied: () => NO };
+const RESOLVED_TRUE = Promise.resolve(true);
+const RESOLVED_FALSE = Promise.resolve(false);
+const UNCONFIRMED: LeadershipConfirmation = { majority: RESOLVED_FALSE, applied: () => RESOLVED_FALSE };
 
 /**
  * How long a linearizable read waits for its read index to be applied. It then fails as "unavailable", and its caller
  * may resume the wait.
  */
-export const MAX_BEHIND_MS = 2000;
+export const READ_APPLY_TIMEOUT_MS = 2000;
 
 export interface ReadsParts {
   readonly clock: Pick<Clock, "nowMs" | "setTimer">;
@@ -70,27 +70,27 @@ export interface ReadsParts {
 }
 
 /** Answers a ReadIndex request of another server. null: this server could not confirm that it leads. */
-type RemoteReader = (readIndex: LogIndex | null) => void;
+type ReadIndexCallback = (readIndex: LogIndex | null) => void;
 
 interface ReadGroup {
   /** How many reads of this server wait for `readiness`. */
-  readers: number;
+  localReadCount: number;
   readonly readiness: PromiseWithResolvers<Readiness>;
-  readonly remoteReaders: RemoteReader[];
+  readonly peerCallbacks: ReadIndexCallback[];
 }
 
 /** A group of reads that has requested its read index. */
-interface RequestedGroup extends ReadGroup {
+interface RequestedReadGroup extends ReadGroup {
   readonly leaderId: MemberId;
   /** The term of the leader that was asked. */
   readonly term: Term;
-  readonly askedMs: number;
+  readonly requestedAtMs: number;
 }
 
 /** A group of reads that has its read index, and waits for it to be applied. */
-interface ConfirmedGroup extends RequestedGroup {
+interface ConfirmedReadGroup extends RequestedReadGroup {
   readonly readIndex: LogIndex;
-  readonly confirmedMs: number;
+  readonly confirmedAtMs: number;
 }
 
 export class LinearizableReads {
@@ -98,12 +98,12 @@ export class LinearizableReads {
   /** The reads that have not requested a read index yet. */
   #nextGroup = emptyGroup();
   /** The groups that wait for a read index from the local Raft core. */
-  #awaitingQuorum = new SequenceMap<RequestedGroup>();
+  #awaitingQuorum = new SequenceMap<RequestedReadGroup>();
   /** The groups that wait for a read index from a remote leader. */
-  #inFlight: RequestedGroup[] = [];
+  #awaitingLeader: RequestedReadGroup[] = [];
   readonly #pipeline: Pipeline;
   /** The groups that wait for their read index to be applied, in order of confirmation. */
-  #confirmed: ConfirmedGroup[] = [];
+  #awaitingApply: ConfirmedReadGroup[] = [];
   #nextId: ReadId = 1;
   #pendingReadCount = 0;
   #isStopped = false;
@@ -123,8 +123,8 @@ export class LinearizableReads {
   read(): Promise<Readiness> {
     if (this.#isStopped) return Promise.resolve({ kind: "stopping" });
     if (this.#isFull) return Promise.resolve({ kind: "overloaded" });
-    const group = this.#join();
-    group.readers += 1;
+    const group = this.#joinNextGroup();
+    group.localReadCount += 1;
     return group.readiness.promise;
   }
 
@@ -139,10 +139,15 @@ export class LinearizableReads {
       read.then(({ kind }) => kind === "ready" && leads());
     const readIndex = asker === undefined ? null : raft.readIndexFor(asker);
     if (readIndex !== null)
-      return { majority: YES, applied: () => (readIndex <= appliedIndex() ? YES : applied(this.read())) };
+      return {
+        majority: RESOLVED_TRUE,
+        applied: () => (readIndex <= appliedIndex() ? RESOLVED_TRUE : applied(this.read())),
+      };
     const read = this.read();
     return {
-      majority: new Promise((settle) => this.#join().remoteReaders.push((index) => settle(index !== null))),
+      majority: new Promise((settle) =>
+        this.#joinNextGroup().peerCallbacks.push((index) => settle(index !== null)),
+      ),
       applied: () => applied(read),
     };
   }
@@ -153,7 +158,7 @@ export class LinearizableReads {
     const { raft, wake } = this.#parts;
     const readIndex =
       (asker === undefined ? null : raft.readIndexFor(asker)) ??
-      (await new Promise<LogIndex | null>((settle) => this.#join().remoteReaders.push(settle)));
+      (await new Promise<LogIndex | null>((settle) => this.#joinNextGroup().peerCallbacks.push(settle)));
     if (asker !== undefined && readIndex !== null && raft.awaitedBy(asker.id, readIndex)) wake();
     // Send the term only for a committed index. A new leader's read index is its no-op, which may never commit.
     const indexTerm =
@@ -163,23 +168,23 @@ export class LinearizableReads {
 
   /** Requests a read index for the new reads. Runs before the core's batch is taken, so the batch includes the request. */
   requestReadIndex(): void {
-    const { readers, remoteReaders } = this.#nextGroup;
-    if (readers === 0 && remoteReaders.length === 0) return;
+    const { localReadCount, peerCallbacks } = this.#nextGroup;
+    if (localReadCount === 0 && peerCallbacks.length === 0) return;
     const { id, currentTerm: term } = this.#parts.raft.status();
     const read = this.#parts.raft.read(this.#nextId);
     if (read.kind === "accepted") {
       this.#awaitingQuorum.set(this.#nextId, {
-        ...this.#takeNext(),
+        ...this.#takeNextGroup(),
         leaderId: id,
         term,
-        askedMs: this.#parts.clock.nowMs(),
+        requestedAtMs: this.#parts.clock.nowMs(),
       });
       this.#nextId += 1;
     } else if (read.leaderId === null) {
-      this.#fail(this.#takeNext(), read);
+      this.#fail(this.#takeNextGroup(), read);
     } else {
-      this.#answerRemote(remoteReaders, null);
-      if (readers > 0 && (this.#inFlight.length === 0 || this.#pipeline.isDue()))
+      this.#answerReadIndexRequests(peerCallbacks, null);
+      if (localReadCount > 0 && (this.#awaitingLeader.length === 0 || this.#pipeline.canPipelineNow()))
         this.#askLeader(id, read.leaderId, term);
     }
   }
@@ -193,18 +198,23 @@ export class LinearizableReads {
       if (readIndex === null) this.#fail(group, { kind: "notLeader", leaderId: status.leaderId });
       else this.#confirm(group, readIndex);
     }
-    this.#answerReady();
-    this.#failWithoutLeader(status);
-    this.#failLate();
+    this.#resolveAppliedReads();
+    this.#failReadsOfLostLeader(status);
+    this.#failTimedOutReads();
   }
 
   /** Answers "stopping" to all readers. */
   stop(): void {
     this.#isStopped = true;
-    const all = [this.#takeNext(), ...this.#inFlight, ...this.#awaitingQuorum.values(), ...this.#confirmed];
-    this.#inFlight = [];
+    const all = [
+      this.#takeNextGroup(),
+      ...this.#awaitingLeader,
+      ...this.#awaitingQuorum.values(),
+      ...this.#awaitingApply,
+    ];
+    this.#awaitingLeader = [];
     this.#awaitingQuorum = new SequenceMap();
-    this.#confirmed = [];
+    this.#awaitingApply = [];
     for (const group of all) this.#fail(group, { kind: "stopping" });
   }
 
@@ -212,13 +222,13 @@ export class LinearizableReads {
     return this.#pendingReadCount >= this.#parts.maxPending;
   }
 
-  #join(): ReadGroup {
+  #joinNextGroup(): ReadGroup {
     this.#pendingReadCount += 1;
     this.#parts.wake();
     return this.#nextGroup;
   }
 
-  #takeNext(): ReadGroup {
+  #takeNextGroup(): ReadGroup {
     const group = this.#nextGroup;
     this.#nextGroup = emptyGroup();
     return group;
@@ -226,18 +236,18 @@ export class LinearizableReads {
 
   #askLeader(id: MemberId, leaderId: MemberId, term: Term): void {
     const { transport, wake, clock } = this.#parts;
-    const group = { ...this.#takeNext(), leaderId, term, askedMs: clock.nowMs() };
-    this.#inFlight.push(group);
-    const ended = this.#pipeline.sent();
+    const group = { ...this.#takeNextGroup(), leaderId, term, requestedAtMs: clock.nowMs() };
+    this.#awaitingLeader.push(group);
+    const ended = this.#pipeline.recordSend();
     transport.send(leaderId, { kind: "readIndex", asker: { id, term } }, (reply) => {
       ended(reply !== null);
-      if (!remove(this.#inFlight, group)) return;
+      if (!remove(this.#awaitingLeader, group)) return;
       this.#handleReply(group, reply);
       wake();
     });
   }
 
-  #handleReply(group: RequestedGroup, reply: PeerReply | null): void {
+  #handleReply(group: RequestedReadGroup, reply: PeerReply | null): void {
     const readIndex = reply?.kind === "readIndexReply" ? reply.readIndex : null;
     const term = reply?.kind === "readIndexReply" ? reply.indexTerm : undefined;
     if (readIndex !== null && term !== undefined) this.#parts.raft.learnCommitted({ index: readIndex, term });
@@ -246,33 +256,34 @@ export class LinearizableReads {
     else this.#fail(group, unavailable(group, "does not lead any more"));
   }
 
-  #confirm(group: RequestedGroup, readIndex: LogIndex): void {
+  #confirm(group: RequestedReadGroup, readIndex: LogIndex): void {
     this.#lowestReadIndex = Math.min(this.#lowestReadIndex, readIndex);
-    this.#answerRemote(group.remoteReaders, readIndex);
+    this.#answerReadIndexRequests(group.peerCallbacks, readIndex);
     const confirmedMs = this.#parts.clock.nowMs();
-    this.#parts.meter?.readConfirmed(confirmedMs - group.askedMs);
-    this.#confirmed.push({ ...group, readIndex, confirmedMs });
+    this.#parts.meter?.readConfirmed(confirmedMs - group.requestedAtMs);
+    this.#awaitingApply.push({ ...group, readIndex, confirmedAtMs: confirmedMs });
   }
 
-  #answerReady(): void {
-    if (this.#confirmed.length === 0) return;
+  #resolveAppliedReads(): void {
+    if (this.#awaitingApply.length === 0) return;
     const appliedIndex = this.#parts.appliedIndex();
-    const ready = this.#confirmed.filter(({ readIndex }) => readIndex <= appliedIndex);
-    this.#confirmed = this.#confirmed.filter(({ readIndex }) => readIndex > appliedIndex);
+    const ready = this.#awaitingApply.filter(({ readIndex }) => readIndex <= appliedIndex);
+    this.#awaitingApply = this.#awaitingApply.filter(({ readIndex }) => readIndex > appliedIndex);
     for (const group of ready) this.#answer(group, { kind: "ready" });
   }
 
   /** Fails the groups whose leader does not lead any more, unless their read index is committed on this server. */
-  #failWithoutLeader({ id, currentTerm, leaderId, commitIndex }: RaftStatus): void {
-    if (this.#confirmed.length === 0 && this.#inFlight.length === 0) return;
-    const hasLostLeader = (group: RequestedGroup): boolean =>
+  #failReadsOfLostLeader({ id, currentTerm, leaderId, commitIndex }: RaftStatus): void {
+    if (this.#awaitingApply.length === 0 && this.#awaitingLeader.length === 0) return;
+    const hasLostLeader = (group: RequestedReadGroup): boolean =>
       group.term !== currentTerm || group.leaderId !== leaderId;
-    const isLost = (group: ConfirmedGroup): boolean => group.readIndex > commitIndex && hasLostLeader(group);
-    const lost: RequestedGroup[] = this.#confirmed.filter(isLost);
-    if (lost.length > 0) this.#confirmed = this.#confirmed.filter((group) => !isLost(group));
-    if (this.#inFlight.some(hasLostLeader)) {
-      lost.push(...this.#inFlight.filter(hasLostLeader));
-      this.#inFlight = this.#inFlight.filter((group) => !hasLostLeader(group));
+    const isLost = (group: ConfirmedReadGroup): boolean =>
+      group.readIndex > commitIndex && hasLostLeader(group);
+    const lost: RequestedReadGroup[] = this.#awaitingApply.filter(isLost);
+    if (lost.length > 0) this.#awaitingApply = this.#awaitingApply.filter((group) => !isLost(group));
+    if (this.#awaitingLeader.some(hasLostLeader)) {
+      lost.push(...this.#awaitingLeader.filter(hasLostLeader));
+      this.#awaitingLeader = this.#awaitingLeader.filter((group) => !hasLostLeader(group));
       // With these requests no longer in flight, the next group can request its read index.
       this.#parts.wake();
     }
@@ -285,29 +296,29 @@ export class LinearizableReads {
     }
   }
 
-  #failLate(): void {
-    const oldestMs = this.#parts.clock.nowMs() - MAX_BEHIND_MS;
-    for (let group = this.#confirmed[0]; group !== undefined; group = this.#confirmed[0]) {
-      if (group.confirmedMs > oldestMs) return;
-      this.#confirmed.shift();
+  #failTimedOutReads(): void {
+    const oldestMs = this.#parts.clock.nowMs() - READ_APPLY_TIMEOUT_MS;
+    for (let group = this.#awaitingApply[0]; group !== undefined; group = this.#awaitingApply[0]) {
+      if (group.confirmedAtMs > oldestMs) return;
+      this.#awaitingApply.shift();
       this.#fail(group, {
         kind: "unavailable",
         why: "this server is behind the leader",
-        resume: this.#resumeOf(group),
+        resume: this.#createResumeCallback(group),
       });
     }
   }
 
   /** Returns a function that waits again for a timed-out group's read index. Concurrent callers share one group. */
-  #resumeOf(late: ConfirmedGroup): () => Promise<Readiness> {
-    let group: ConfirmedGroup | null = null;
+  #createResumeCallback(late: ConfirmedReadGroup): () => Promise<Readiness> {
+    let group: ConfirmedReadGroup | null = null;
     return () => {
       if (this.#isStopped || this.#isFull) return this.read();
-      if (group === null || !this.#confirmed.includes(group)) {
-        group = { ...late, ...emptyGroup(), confirmedMs: this.#parts.clock.nowMs() };
-        this.#confirmed.push(group);
+      if (group === null || !this.#awaitingApply.includes(group)) {
+        group = { ...late, ...emptyGroup(), confirmedAtMs: this.#parts.clock.nowMs() };
+        this.#awaitingApply.push(group);
       }
-      group.readers += 1;
+      group.localReadCount += 1;
       this.#pendingReadCount += 1;
       this.#parts.wake();
       return group.readiness.promise;
@@ -315,13 +326,13 @@ export class LinearizableReads {
   }
 
   #fail(group: ReadGroup, readiness: Readiness): void {
-    if (group.readers > 0) this.#parts.meter?.readFailed();
-    this.#answerRemote(group.remoteReaders, null);
+    if (group.localReadCount > 0) this.#parts.meter?.readFailed();
+    this.#answerReadIndexRequests(group.peerCallbacks, null);
     this.#answer(group, readiness);
   }
 
   #answer(group: ReadGroup, readiness: Readiness): void {
-    this.#pendingReadCount -= group.readers;
+    this.#pendingReadCount -= group.localReadCount;
     group.readiness.resolve(readiness);
   }
 
@@ -329,17 +340,17 @@ export class LinearizableReads {
    * Answers the ReadIndex requests of other servers. It empties the list, so that they are not answered again if the
    * read group fails later.
    */
-  #answerRemote(remoteReaders: RemoteReader[], readIndex: LogIndex | null): void {
+  #answerReadIndexRequests(remoteReaders: ReadIndexCallback[], readIndex: LogIndex | null): void {
     this.#pendingReadCount -= remoteReaders.length;
     for (const settle of remoteReaders.splice(0)) settle(readIndex);
   }
 }
 
 function emptyGroup(): ReadGroup {
-  return { readers: 0, readiness: Promise.withResolvers(), remoteReaders: [] };
+  return { localReadCount: 0, readiness: Promise.withResolvers(), peerCallbacks: [] };
 }
 
-function unavailable({ leaderId }: RequestedGroup, why: string): Readiness {
+function unavailable({ leaderId }: RequestedReadGroup, why: string): Readiness {
   return { kind: "unavailable", why: `server ${leaderId} ${why}` };
 }
 

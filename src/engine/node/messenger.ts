@@ -20,15 +20,15 @@ import { RetiredFilesError } from "../storage/rebuild/damage.ts";
  * Calls `feed` with the Raft core and requests a turn, unless the node has halted. `endsHeartbeat` means that the input
  * is a heartbeat's reply or loss, for which an idle leader needs no turn.
  */
-type Input = (feed: (raft: Raft) => void, endsHeartbeat?: boolean) => void;
+type RaftInputRunner = (feed: (raft: Raft) => void, endsHeartbeat?: boolean) => void;
 
 export class Messenger {
   /** Returns whether clients of this server are waiting for watch events. */
-  isWatched: () => boolean = () => false;
+  hasWatchers: () => boolean = () => false;
   readonly #node: NodeContext;
-  readonly #input: Input;
-  readonly #fitness: LeaderFitness;
-  readonly #admission: DiskAdmission;
+  readonly #stepRaft: RaftInputRunner;
+  readonly #leaderFitness: LeaderFitness;
+  readonly #diskAdmission: DiskAdmission;
   readonly #time: TimeOfDay;
   readonly #rpcs: PendingRpcs;
   readonly #snapshotSender: SnapshotSender;
@@ -43,13 +43,13 @@ export class Messenger {
     fitness: LeaderFitness,
     admission: DiskAdmission,
     time: TimeOfDay,
-    input: Input,
+    input: RaftInputRunner,
   ) {
     this.#time = time;
-    this.#admission = admission;
-    this.#fitness = fitness;
+    this.#diskAdmission = admission;
+    this.#leaderFitness = fitness;
     this.#node = node;
-    this.#input = input;
+    this.#stepRaft = input;
     this.#rpcs = new PendingRpcs(node.limits.maxPendingRpcs);
     const rate = new TransferRate(node);
     this.#snapshotSender = new SnapshotSender(node, rate);
@@ -58,22 +58,24 @@ export class Messenger {
 
   /** Resolves to the core's reply to another server. Rejects with RaftKvError "overloaded", and RetiredFilesError. */
   handle(request: Exclude<Request, InstallSnapshot>): Promise<PeerReply> {
-    const retired = "toIncarnation" in request ? this.#failIfRetired(request.toIncarnation) : null;
+    const retired = "toIncarnation" in request ? this.#failIfStaleIncarnation(request.toIncarnation) : null;
     if (retired !== null) return Promise.reject(retired);
     if (request.kind !== "appendEntries") this.#node.wake();
-    return this.#rpcs.askBounded((rpc) => this.#input((raft) => raft.handleRequest(rpc, request)));
+    return this.#rpcs.submitUnlessOverloaded((rpc) =>
+      this.#stepRaft((raft) => raft.handleRequest(rpc, request)),
+    );
   }
 
   /** Passes a request to the core, bypassing the limit on pending requests, and resolves to its reply. */
-  ask(request: Request): Promise<Reply> {
+  submitToRaft(request: Request): Promise<Reply> {
     this.#node.wake();
-    return this.#rpcs.ask((rpc) => this.#input((raft) => raft.handleRequest(rpc, request)));
+    return this.#rpcs.submit((rpc) => this.#stepRaft((raft) => raft.handleRequest(rpc, request)));
   }
 
   /** Passes the latest members to the transport. Returns false if a newer incarnation has replaced this member. */
   updatePeers({ id, configuration }: RaftStatus): boolean {
     if (configuration !== this.#configuration) {
-      if (this.#failIfRetired(memberOf(configuration, id)?.incarnation) !== null) return false;
+      if (this.#failIfStaleIncarnation(memberOf(configuration, id)?.incarnation) !== null) return false;
       this.#configuration = configuration;
       const { transport, clock, requestTurn, raftOptions } = this.#node;
       const peers = configuration.filter((member) => member.id !== id);
@@ -89,7 +91,7 @@ export class Messenger {
   }
 
   /** Stops the node if a newer incarnation has replaced it, before it can vote or acknowledge. Returns the error, or null. */
-  #failIfRetired(incarnation: number = 0): RetiredFilesError | null {
+  #failIfStaleIncarnation(incarnation: number = 0): RetiredFilesError | null {
     if (incarnation <= this.#node.incarnation) return null;
     const error = new RetiredFilesError(this.#node.raftOptions.id);
     this.#node.fail(error);
@@ -108,10 +110,14 @@ export class Messenger {
     const due: MemberId[] = [];
     const wide: MemberId[] = [];
     for (const [id, pipeline] of this.#pipelines) {
-      if (pipeline.isDue()) due.push(id);
+      if (pipeline.canPipelineNow()) due.push(id);
       if (pipeline.hasHighBandwidth) wide.push(id);
     }
-    return this.#node.raft.takeBatch({ due, highBandwidth: wide, isThrottled: this.#isThrottled });
+    return this.#node.raft.takeBatch({
+      followersToPipeline: due,
+      highBandwidth: wide,
+      isThrottled: this.#isThrottled,
+    });
   }
 
   readonly #isThrottled = (follower: MemberId): boolean =>
@@ -121,7 +127,7 @@ export class Messenger {
     for (const { to, request } of requests) {
       const ended =
         request.kind === "appendEntries"
-          ? this.#pipelines.get(to)?.sent(entriesByteLength(request.entries))
+          ? this.#pipelines.get(to)?.recordSend(entriesByteLength(request.entries))
           : undefined;
       const settle = (reply: PeerReply | Reply | null): void => {
         ended?.(reply !== null);
@@ -132,7 +138,7 @@ export class Messenger {
     }
     // Flush to followers before the local write, because replication takes longer than the local fsync.
     if (persist !== null && requests.length > 0) this.#node.transport.flush?.();
-    for (const { rpc, reply } of replies) this.#rpcs.answer(rpc, this.#withReport(reply));
+    for (const { rpc, reply } of replies) this.#rpcs.answer(rpc, this.#withHealthReport(reply));
     for (const wanted of fetches) this.#fetcher.begin(wanted);
   }
 
@@ -142,12 +148,12 @@ export class Messenger {
   }
 
   /** Adds this server's clock, disk and health reports to a reply for a candidate or a leader. */
-  #withReport(reply: Reply): Reply {
-    if (reply.kind === "requestVoteReply") return { ...reply, timeOfDayMs: this.#time.ownMs };
+  #withHealthReport(reply: Reply): Reply {
+    if (reply.kind === "requestVoteReply") return { ...reply, timeOfDayMs: this.#time.localWallClockMs };
     if (reply.kind !== "appendEntriesReply") return reply;
     const { kind, term, success, conflict, diskFull } = reply;
-    const { isTight, availableBytes } = this.#node.diskSpace;
-    const { report } = this.#fitness;
+    const { isLowOnSpace, availableBytes } = this.#node.diskSpace;
+    const { report } = this.#leaderFitness;
     return {
       kind,
       term,
@@ -156,22 +162,22 @@ export class Messenger {
       diskFull,
       cannotCallLeader: report.cannotCallLeaderOf(term) || undefined,
       isWritingSlowly: report.isWritingSlowly || undefined,
-      isWatched: this.isWatched() || undefined,
+      isWatched: this.hasWatchers() || undefined,
       electionTimeoutMs: this.#node.raftOptions.electionTimeoutMs,
-      roomBytes: isTight ? availableBytes : undefined,
-      timeOfDayMs: this.#time.ownMs,
+      roomBytes: isLowOnSpace ? availableBytes : undefined,
+      timeOfDayMs: this.#time.localWallClockMs,
     };
   }
 
   #handleOutcome(to: MemberId, request: Request, reply: PeerReply | Reply | null): void {
     if (reply?.kind === "appendEntriesReply")
-      this.#admission.recordFreeSpace(to, reply.roomBytes ?? Infinity);
+      this.#diskAdmission.recordFreeSpace(to, reply.roomBytes ?? Infinity);
     if (reply?.kind === "appendEntriesReply" || reply?.kind === "requestVoteReply")
       this.#time.recordPeerTime(to, reply.timeOfDayMs);
     const isHeartbeat = request.kind === "appendEntries" && request.entries.length === 0;
-    if (isHeartbeat && reply?.kind === "appendEntriesReply") this.#fitness.heartbeatAnswered(to, reply);
+    if (isHeartbeat && reply?.kind === "appendEntriesReply") this.#leaderFitness.heartbeatAnswered(to, reply);
     if (request.kind !== "appendEntries") this.#node.wake();
-    this.#input(
+    this.#stepRaft(
       (raft) =>
         reply === null ? raft.handleLost(to, request) : raft.handleReply(to, request, asCoreReply(reply)),
       isHeartbeat,

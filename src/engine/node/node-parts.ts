@@ -4,7 +4,7 @@ import type { RaftOptions } from "../raft/options.ts";
 import type { Raft } from "../raft/raft.ts";
 import type { RecoveredStorage, Storage } from "../storage/storage.ts";
 import type { Clock } from "../../base/clock.ts";
-import type { Reserve } from "../storage/fs/reserve.ts";
+import type { DiskReserve } from "../storage/fs/reserve.ts";
 import type { DiskSpace } from "./maintenance/disk-space.ts";
 import type { NodeEvent } from "./node-event.ts";
 import type { Transport } from "./transport.ts";
@@ -59,7 +59,7 @@ export interface SnapshotOptions {
 }
 
 /** The limits for files that a checkpoint has replaced (storage/retention/retention-rule.ts). */
-export interface HoldOptions {
+export interface FileRetentionOptions {
   /** The disk space that held files may use while the store is small. */
   readonly budgetBytes: number;
   /** How long replaced files are kept so that an external tool can finish copying a small store. 0 disables this. */
@@ -68,16 +68,16 @@ export interface HoldOptions {
 
 /** Times the work of a node, for metrics only. */
 export interface NodeMeter {
-  applying(): void;
-  /** Called when the command announced by `applying` is done, possibly in a later turn. */
+  applyStarted(): void;
+  /** Called when the command announced by `applyStarted` is done, possibly in a later turn. */
   applied(command: Command, result: ApplyResult): void;
   /** A group of linearizable reads has got its read index. */
   readConfirmed(durationMs: number): void;
   readFailed(): void;
   /** Called after each step that frees compacted versions. */
-  freed(durationMs: number): void;
+  compactionStepFinished(durationMs: number): void;
   /** Called when no more compacted versions can be freed. */
-  freedAll(): void;
+  compactionFinished(): void;
   snapshotSaved(durationMs: number): void;
 }
 
@@ -90,8 +90,8 @@ export interface NodeParts {
   readonly limits: NodeLimits;
   readonly snapshots: SnapshotOptions;
   readonly history: HistoryOptions;
-  /** The limits for held files. Defaults to DEFAULT_HOLDS. */
-  readonly holds?: HoldOptions;
+  /** The limits for held files. Defaults to DEFAULT_FILE_RETENTION. */
+  readonly holds?: FileRetentionOptions;
   /** How often a leader compares the states of the members. 0 or absent: never. */
   readonly corruptCheckMs?: number;
   /** Lets a simulated node act as another release. Defaults to SUPPORTED_VERSION. */
@@ -104,7 +104,7 @@ export interface NodeParts {
   /** Tracks free disk space. The storage must have been opened with this object's `whenFull`. */
   readonly diskSpace: DiskSpace;
   /** The reserved disk space. Without it, the member accepts writes until its disk is full. */
-  readonly reserve?: Reserve | undefined;
+  readonly reserve?: DiskReserve | undefined;
   /** An empty state machine, into which the node restores the recovered snapshot. */
   readonly machine: KvStateMachine;
   /** The state that was recovered from disk when the storage was opened. */

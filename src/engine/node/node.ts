@@ -49,14 +49,14 @@ import { TimeOfDay } from "./checks/time-of-day.ts";
 import { VersionCheck } from "./checks/version-check.ts";
 import { Applier, type AppliedCommand } from "./applier.ts";
 import { DiskAdmission } from "./maintenance/disk-admission.ts";
-import { proposalOf } from "../kv/commands/proposal.ts";
+import { encodeProposal } from "../kv/commands/proposal.ts";
 import { Maintenance } from "./maintenance/maintenance.ts";
 import { NodeHealth } from "./checks/node-health.ts";
 
 /** A leadership transfer's deadline, in election timeouts: one for the transfer, and the rest for the election. */
 const TRANSFER_ELECTION_TIMEOUTS = 4;
 /** How long a leader that stops waits for its successor. */
-const STOPPING_TRANSFER_MS = 500;
+const SHUTDOWN_TRANSFER_MS = 500;
 
 export class Node {
   readonly maintenance: Maintenance;
@@ -84,12 +84,12 @@ export class Node {
   readonly #observers: NodeObserver[] = [];
   #isTurnRequested = false;
   #state: "running" | "stopping" | "failed" = "running";
-  #stopped: Promise<void> | null = null;
+  #stopPromise: Promise<void> | null = null;
 
   constructor({ recovered, onFailure, ...parts }: NodeParts) {
     const { limits, clock, tickMs, storage, machine, diskSpace } = parts;
     this.#raft = recoveredRaft(parts.raftOptions, recovered);
-    if (recovered.snapshot === null) machine.beginAt(recovered.identity.firstVersion);
+    if (recovered.snapshot === null) machine.setInitialClusterVersion(recovered.identity.firstVersion);
     if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
     this.#onFailure = onFailure;
     this.#housekeeping = new HousekeepingSchedule(tickMs, () => this.#ticker.reschedule());
@@ -113,13 +113,13 @@ export class Node {
     this.#readBarrier = new StartupReadBarrier(this.#context, this.#reads, recovered);
     this.#transfers = new PendingTransfers(this.#raft, clock);
     const fitness = new LeaderFitness(this.#context);
-    this.#messenger = new Messenger(this.#context, fitness, admission, time, this.#input.bind(this));
+    this.#messenger = new Messenger(this.#context, fitness, admission, time, this.#stepRaft.bind(this));
     this.#diskStall = new DiskStall(tickMs, (isStalled) => {
-      this.#input((raft) => raft.setDiskStalled(isStalled));
+      this.#stepRaft((raft) => raft.setDiskStalled(isStalled));
       this.wake();
       parts.onEvent({ kind: isStalled ? "diskStalled" : "diskResponds" });
     });
-    this.#leaderWatch = new LeaderWatch({ ...this.#context, catchUp: () => this.#catchUp() });
+    this.#leaderWatch = new LeaderWatch({ ...this.#context, catchUp: () => this.#catchUpTicks() });
     const returnWatch = new PeerReconnectWatch(this.#context);
     this.#ticker = new Ticker(
       clock,
@@ -136,7 +136,7 @@ export class Node {
         admission.tick();
       },
       () => {
-        this.#input((raft) => raft.stalled());
+        this.#stepRaft((raft) => raft.handleProcessPause());
         // Stay out of idle mode: a process pause discards the ticks of an idle sleep, so a starved node would lose
         // them.
         this.#housekeeping.recordActivity();
@@ -145,7 +145,7 @@ export class Node {
     );
     this.#persister = new Persister(
       storage,
-      (sequence) => this.#persisted(sequence),
+      (sequence) => this.#onPersisted(sequence),
       (error) => this.#fail(error),
     );
     this.feed = new LogFeed(this.#context);
@@ -166,7 +166,7 @@ export class Node {
 
   /** Whether the applied state is at least as new as any that this server has served before its start. */
   get hasResumed(): boolean {
-    return this.#readBarrier.hasResumed;
+    return this.#readBarrier.hasCaughtUpAfterRestart;
   }
 
   start(): void {
@@ -182,8 +182,8 @@ export class Node {
    * `keepsValues`: see `Storage.close`. `drain` is awaited after the transfer, while the node still runs.
    */
   stop(keepsValues = false, drain?: (transfer: TransferOutcome) => Promise<void>): Promise<void> {
-    this.#stopped ??= this.#stop(keepsValues, drain);
-    return this.#stopped;
+    this.#stopPromise ??= this.#stop(keepsValues, drain);
+    return this.#stopPromise;
   }
 
   status(): RaftStatus {
@@ -232,7 +232,7 @@ export class Node {
 
   /** Resolves when the command is applied on this server, or when its outcome cannot be known any more. */
   execute(command: Command): Promise<CommandOutcome> {
-    const proposal = proposalOf(command, this.clusterVersion);
+    const proposal = encodeProposal(command, this.clusterVersion);
     if ("error" in proposal) return Promise.resolve(proposal);
     return new Promise((settle) => {
       const proposed = this.propose(proposal.bytes, proposal.changesRights, settle);
@@ -261,7 +261,7 @@ export class Node {
   }
 
   learnCommitted(position: SnapshotPosition): void {
-    this.#input((raft) => raft.learnCommitted(position));
+    this.#stepRaft((raft) => raft.learnCommitted(position));
     this.wake();
   }
 
@@ -271,7 +271,7 @@ export class Node {
 
   observe(observer: NodeObserver): void {
     this.#observers.push(observer);
-    if (observer.isWatched !== undefined) this.#messenger.isWatched = observer.isWatched;
+    if (observer.isWatched !== undefined) this.#messenger.hasWatchers = observer.isWatched;
   }
 
   /** Resolves when the change is committed, or when its outcome cannot be known any more. */
@@ -294,15 +294,15 @@ export class Node {
   handleRequest(request: PeerRequest): Promise<PeerReply> {
     if (this.#state !== "running")
       return Promise.reject(new RaftKvError("unavailable", "the server is stopping"));
-    if (!this.#housekeeping.isIdle && !this.#ticker.isSleeping) return this.#handle(request);
+    if (!this.#housekeeping.isIdle && !this.#ticker.isSleeping) return this.#dispatch(request);
     this.#ticker.catchUp();
-    const reply = this.#handle(request);
+    const reply = this.#dispatch(request);
     this.#ticker.reschedule();
     return reply;
   }
 
-  #handle(request: PeerRequest): Promise<PeerReply> {
-    const refusal = this.histories.refusalOf(request);
+  #dispatch(request: PeerRequest): Promise<PeerReply> {
+    const refusal = this.histories.rejectIfDiverged(request);
     if (refusal !== null) return refusal;
     if (request.kind === "snapshotChunk") return this.maintenance.snapshotReceiver.handle(request);
     if (request.kind === "readIndex") return this.#reads.handle(request);
@@ -312,7 +312,7 @@ export class Node {
     return this.#messenger.handle(request);
   }
 
-  #input(feed: (raft: Raft) => void, endsHeartbeat: boolean = false): void {
+  #stepRaft(feed: (raft: Raft) => void, endsHeartbeat: boolean = false): void {
     if (this.#state !== "running") return;
     feed(this.#raft);
     if (!endsHeartbeat || !this.#raft.isIdleLeader) this.requestTurn();
@@ -329,10 +329,10 @@ export class Node {
   #ticksToSleep(lateTicks: number): number {
     if (!this.#housekeeping.isIdle) return 1;
     const leads = this.#raft.leaderId === this.#context.raftOptions.id;
-    return this.#raft.quietTicks + (leads ? 1 : -lateTicks);
+    return this.#raft.skippableTicks + (leads ? 1 : -lateTicks);
   }
 
-  #catchUp(): void {
+  #catchUpTicks(): void {
     this.#ticker.catchUp();
     this.wake();
   }
@@ -357,10 +357,10 @@ export class Node {
     const { isDue, ranLastTurn } = this.#housekeeping;
     this.#housekeeping.isDue = this.#housekeeping.ranLastTurn = false;
     if (this.#state === "running" && (isDue || ranLastTurn)) this.maintenance.beforeTurn();
-    if (this.#state === "running") this.#turn(isDue);
+    if (this.#state === "running") this.#runTurn(isDue);
   };
 
-  #turn(isHousekeepingDue: boolean): void {
+  #runTurn(isHousekeepingDue: boolean): void {
     // Request read indexes first, so that this batch contains their heartbeats.
     this.#reads.requestReadIndex();
     const batch = this.#messenger.takeBatch();
@@ -368,7 +368,7 @@ export class Node {
     if (!this.#messenger.updatePeers(status)) return;
     this.#messenger.send(batch);
     if (batch.persist !== null) this.#persister.add(batch.persist);
-    if (batch.install !== null) this.#install(batch.install);
+    if (batch.install !== null) this.#installSnapshot(batch.install);
     const hasOutput = batch.persist !== null || batch.requests.length > 0;
     const { isBehind } = this.maintenance.storeMaintenance;
     const hasApplied = this.#applier.apply(
@@ -384,14 +384,14 @@ export class Node {
     if (hasChanged || batch.persist !== null) this.#housekeeping.recordActivity();
     if (hasChanged || isHousekeepingDue) this.#runHousekeeping(batch, status, hasApplied);
     if (
-      this.#raft.hasMore ||
-      (this.#applier.hasMore && !isBehind && this.#context.machine.blockingValue === null)
+      this.#raft.hasMoreCommitted ||
+      (this.#applier.hasMore && !isBehind && this.#context.machine.blockingDamagedValue === null)
     )
       this.wake();
   }
 
   #runHousekeeping(batch: Batch, status: RaftStatus, hasApplied: boolean): void {
-    this.#housekeeping.done();
+    this.#housekeeping.recordRun();
     if (batch.install !== null || hasApplied) this.#context.onApplied?.();
     if (hasApplied) this.feed.update();
     for (const event of batch.events) this.#context.onEvent(event);
@@ -405,12 +405,12 @@ export class Node {
     for (const observer of this.#observers) observer.afterTurn?.();
   }
 
-  #install(position: SnapshotPosition): void {
+  #installSnapshot(position: SnapshotPosition): void {
     const state = this.maintenance.snapshotReceiver.takeState(position);
     this.maintenance.snapshotTaker.interrupt();
     this.hasher.cancel();
     this.#applier.clear();
-    this.maintenance.storeMaintenance.retire();
+    this.maintenance.storeMaintenance.retireCurrentStore();
     this.#context.machine.restore(state);
     this.feed.installed();
     this.maintenance.valueRepair.attachToStore();
@@ -437,17 +437,17 @@ export class Node {
     return true;
   }
 
-  #persisted(sequence: number): void {
-    this.#context.diskSpace.written();
+  #onPersisted(sequence: number): void {
+    this.#context.diskSpace.recordWriteSuccess();
     this.#diskStall.written();
     this.maintenance.snapshotTaker.persisted();
-    this.#input((raft) => raft.persisted(sequence));
+    this.#stepRaft((raft) => raft.persisted(sequence));
     this.#readBarrier.persisted();
   }
 
   /** Fails pending writes when the disk fills up, because space may never return. Reads continue. */
   #diskChanged(isFull: boolean, why: string): void {
-    this.#input((raft) => raft.setDiskFull(isFull));
+    this.#stepRaft((raft) => raft.setDiskFull(isFull));
     this.wake();
     if (isFull) {
       this.#proposer.failPending("the disk is full");
@@ -487,14 +487,14 @@ export class Node {
 
   async #stop(keepsValues: boolean, drain?: (transfer: TransferOutcome) => Promise<void>): Promise<void> {
     if (this.#state === "running") {
-      const transferred = this.#transfers.begin(null, STOPPING_TRANSFER_MS);
+      const transferred = this.#transfers.begin(null, SHUTDOWN_TRANSFER_MS);
       this.wake();
       await (drain === undefined ? transferred : transferred.then(drain));
     }
     // The disk may have failed in the meantime.
     if (this.#state === "running") this.#halt("stopping", "the server is stopping");
     await Promise.all([this.#persister.idle(), this.maintenance.stop(), this.#messenger.stop()]);
-    if (this.#state === "stopping") await this.#readBarrier.saveStop().catch(this.#context.fail);
+    if (this.#state === "stopping") await this.#readBarrier.saveOnShutdown().catch(this.#context.fail);
     await this.#context.storage.close(keepsValues);
   }
 }

@@ -108,7 +108,7 @@ export interface FetchValuesReply {
 }
 
 /** Asks a member for its cluster version and supported version. It is sent as the Status RPC, which every release answers. */
-interface Versions {
+interface VersionsRequest {
   readonly kind: "versions";
 }
 
@@ -122,7 +122,14 @@ export interface VersionsReply {
 }
 
 export type PeerRequest =
-  RequestVote | AppendEntries | SnapshotChunk | TimeoutNow | ReadIndex | HashState | FetchValues | Versions;
+  | RequestVote
+  | AppendEntries
+  | SnapshotChunk
+  | TimeoutNow
+  | ReadIndex
+  | HashState
+  | FetchValues
+  | VersionsRequest;
 export type PeerReply =
   | RequestVoteReply
   | AppendEntriesReply

@@ -47,7 +47,7 @@ export class PendingProposals<R> {
   readonly #maxCount: number;
   readonly #maxBytes: number;
   #bytes = 0;
-  #unknownCount = 0;
+  #unknownOutcomeCount = 0;
   /**
    * The index of the newest pending proposal at each recent tick, oldest first. It shows which proposals have timed
    * out, without a timer for each.
@@ -71,7 +71,7 @@ export class PendingProposals<R> {
 
   /** The number of proposals that have ended with the outcome "unknown". */
   get unknownCount(): number {
-    return this.#unknownCount;
+    return this.#unknownOutcomeCount;
   }
 
   get hasOverdue(): boolean {
@@ -87,7 +87,7 @@ export class PendingProposals<R> {
       const proposal = this.#pending[this.#overdueCount];
       if (proposal === undefined || proposal.index > overdueIndex) return;
       this.#overdueCount += 1;
-      this.#unknownCount += 1;
+      this.#unknownOutcomeCount += 1;
       proposal.settle({ kind: "unknown", why: "it was not committed in time" });
     }
   }
@@ -116,18 +116,18 @@ export class PendingProposals<R> {
     if (proposal.term === term) {
       proposal.settle({ kind: "done", result });
     } else {
-      this.#unknownCount += 1;
+      this.#unknownOutcomeCount += 1;
       proposal.settle({ kind: "unknown", why: "another leader's entry has replaced it" });
     }
   }
 
   /** Answers "unknown" to all callers. */
-  giveUp(why: string): void {
+  settleAllAsUnknown(why: string): void {
     const all = this.#pending.splice(0).slice(this.#overdueCount);
     this.#overdueCount = 0;
     this.#lastIndexByTick.length = 0;
     this.#bytes = 0;
-    this.#unknownCount += all.length;
+    this.#unknownOutcomeCount += all.length;
     for (const proposal of all) proposal.settle({ kind: "unknown", why });
   }
 }

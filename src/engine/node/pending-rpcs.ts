@@ -20,7 +20,7 @@ export class PendingRpcs {
   }
 
   /** Allocates a request id and calls `feed`, which passes the request to the Raft core. Resolves to the core's reply. */
-  ask(feed: (rpc: RpcId) => void): Promise<Reply> {
+  submit(feed: (rpc: RpcId) => void): Promise<Reply> {
     return new Promise((resolve) => {
       const rpc = this.#nextRpcId;
       this.#nextRpcId += 1;
@@ -30,11 +30,11 @@ export class PendingRpcs {
   }
 
   /**
-   * Passes a request to the core like `ask`, but rejects with RaftKvError "overloaded" when too many are pending. It
+   * Passes a request to the core like `submit`, but rejects with RaftKvError "overloaded" when too many are pending. It
    * must not be used for InstallSnapshot.
    */
-  askBounded(feed: (rpc: RpcId) => void): Promise<Reply & PeerReply> {
-    if (this.#pending.length < this.#maxCount) return this.ask(feed) as Promise<Reply & PeerReply>;
+  submitUnlessOverloaded(feed: (rpc: RpcId) => void): Promise<Reply & PeerReply> {
+    if (this.#pending.length < this.#maxCount) return this.submit(feed) as Promise<Reply & PeerReply>;
     return Promise.reject(new RaftKvError("overloaded", "too many requests wait for this server's disk"));
   }
 

@@ -45,7 +45,7 @@ export class PendingTransfers {
   /** Resolves the transfers that have succeeded or failed. Called during housekeeping. */
   update(status: RaftStatus): void {
     for (const transfer of this.#pending) {
-      const outcome = outcomeOf(transfer.term, status);
+      const outcome = transferOutcomeOrNull(transfer.term, status);
       if (outcome !== null) this.#settle(transfer, outcome);
     }
   }
@@ -62,7 +62,7 @@ export class PendingTransfers {
 }
 
 /** Returns the outcome of a transfer that began in `term`, or null while it is undecided. */
-function outcomeOf(term: Term, status: RaftStatus): TransferOutcome | null {
+function transferOutcomeOrNull(term: Term, status: RaftStatus): TransferOutcome | null {
   const { id, role, currentTerm, leaderId, transferTo } = status;
   if (currentTerm === term) return role === "leader" && transferTo === null ? { kind: "failed" } : null;
   if (leaderId === null) return null;

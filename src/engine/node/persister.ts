@@ -12,9 +12,9 @@ export class Persister {
   readonly #storage: Storage;
   readonly #onPersisted: (sequence: number) => void;
   readonly #onFailure: (error: unknown) => void;
-  #waiting: WriteGroup[] = [];
+  #queuedGroups: WriteGroup[] = [];
   /** Resolves when the present call of the storage has ended. */
-  #running: Promise<void> | null = null;
+  #writeInFlight: Promise<void> | null = null;
   #hasFailed = false;
 
   /**
@@ -32,36 +32,38 @@ export class Persister {
   }
 
   get isBusy(): boolean {
-    return this.#running !== null;
+    return this.#writeInFlight !== null;
   }
 
   add(group: WriteGroup): void {
     if (this.#hasFailed) return;
-    if (this.#running === null) this.#write(group);
-    else this.#waiting.push(group);
+    if (this.#writeInFlight === null) this.#write(group);
+    else this.#queuedGroups.push(group);
   }
 
   /** Resolves when everything added so far is durable, or has failed. */
   async idle(): Promise<void> {
-    while (this.#running !== null) await this.#running;
+    while (this.#writeInFlight !== null) await this.#writeInFlight;
   }
 
   #write(group: WriteGroup): void {
-    this.#running = this.#storage.persist(group).then(() => this.#written(group.sequence), this.#fail);
+    this.#writeInFlight = this.#storage
+      .persist(group)
+      .then(() => this.#onWriteDurable(group.sequence), this.#fail);
   }
 
-  #written(sequence: number): void {
+  #onWriteDurable(sequence: number): void {
     this.#onPersisted(sequence);
-    const groups = this.#waiting;
-    this.#running = null;
+    const groups = this.#queuedGroups;
+    this.#writeInFlight = null;
     if (groups.length === 0) return;
-    this.#waiting = [];
+    this.#queuedGroups = [];
     this.#write(merge(groups));
   }
 
   readonly #fail = (error: unknown): void => {
     this.#hasFailed = true;
-    this.#running = null;
+    this.#writeInFlight = null;
     this.#onFailure(error);
   };
 }

@@ -17,9 +17,9 @@ import { LARGE_BATCH_FACTOR } from "../raft/options.ts";
 import type { Clock } from "../../base/clock.ts";
 
 /** A peer counts as near if a round trip takes at most this long. Messages to near peers are batched instead of pipelined. */
-const NEAR_ROUND_TRIP_MS = 5;
+const LOW_LATENCY_RTT_MS = 5;
 /** How long a peer counts as near (low latency) after one quick reply. */
-const NEAR_STATUS_TTL_MS = 500;
+const LOW_LATENCY_TTL_MS = 500;
 
 /**
  * The minimum interval between appends to a low-latency follower that is not needed for the quorum. If a needed
@@ -40,10 +40,10 @@ const MAX_PIPELINED_BYTES = 4 * 1024 * 1024;
 export class Pipeline {
   readonly #clock: Pick<Clock, "nowMs" | "setTimer">;
   readonly #wake: () => void;
-  readonly #maxNearReplyMs: number;
+  readonly #lowLatencyThresholdMs: number;
   #messagesInFlight = 0;
   #bytesInFlight = 0;
-  #nearUntilMs = -Infinity;
+  #lowLatencyUntilMs = -Infinity;
   #intervalMs = MIN_INTERVAL_MS;
   #sentAtMs = -Infinity;
   #throttledUntilMs = -Infinity;
@@ -64,11 +64,11 @@ export class Pipeline {
     this.#largeBatchBytes = LARGE_BATCH_FACTOR * batchBytes;
     this.#clock = clock;
     this.#wake = wake;
-    this.#maxNearReplyMs = roundTrips * NEAR_ROUND_TRIP_MS;
+    this.#lowLatencyThresholdMs = roundTrips * LOW_LATENCY_RTT_MS;
   }
 
   /** Records a message. Returns the function to call, once, when it has an outcome. */
-  sent(bytes = 0): (isAnswered: boolean) => void {
+  recordSend(bytes = 0): (isAnswered: boolean) => void {
     const sentAtMs = this.#clock.nowMs();
     this.#sentAtMs = sentAtMs;
     if (bytes > 0) this.#throttledUntilMs = sentAtMs + LAZY_APPEND_INTERVAL_MS;
@@ -80,7 +80,8 @@ export class Pipeline {
       if (!isAnswered) return;
       const nowMs = this.#clock.nowMs();
       this.#measureBandwidth(bytes, sentAtMs, nowMs);
-      if (nowMs - sentAtMs <= this.#maxNearReplyMs) this.#nearUntilMs = nowMs + NEAR_STATUS_TTL_MS;
+      if (nowMs - sentAtMs <= this.#lowLatencyThresholdMs)
+        this.#lowLatencyUntilMs = nowMs + LOW_LATENCY_TTL_MS;
       this.#intervalMs = Math.max(MIN_INTERVAL_MS, Math.floor((nowMs - sentAtMs) / MESSAGES_PER_ROUND_TRIP));
     };
   }
@@ -101,13 +102,13 @@ export class Pipeline {
   }
 
   /** Returns whether to pipeline another message now. If it is merely too early, schedules a call of `wake`. */
-  isDue(): boolean {
+  canPipelineNow(): boolean {
     if (this.#messagesInFlight === 0) return false;
     if (this.#messagesInFlight >= MAX_PIPELINED_MESSAGES || this.#bytesInFlight >= MAX_PIPELINED_BYTES)
       return false;
     const nowMs = this.#clock.nowMs();
-    if (nowMs < this.#nearUntilMs) return false;
-    return !this.#waitsUntil(this.#sentAtMs + this.#intervalMs, nowMs);
+    if (nowMs < this.#lowLatencyUntilMs) return false;
+    return !this.#scheduleWakeIfEarly(this.#sentAtMs + this.#intervalMs, nowMs);
   }
 
   /**
@@ -116,17 +117,17 @@ export class Pipeline {
    */
   isThrottled(): boolean {
     const nowMs = this.#clock.nowMs();
-    return nowMs < this.#nearUntilMs && this.#waitsUntil(this.#throttledUntilMs, nowMs);
+    return nowMs < this.#lowLatencyUntilMs && this.#scheduleWakeIfEarly(this.#throttledUntilMs, nowMs);
   }
 
-  #waitsUntil(dueMs: number, nowMs: number): boolean {
+  #scheduleWakeIfEarly(dueMs: number, nowMs: number): boolean {
     if (nowMs >= dueMs) return false;
-    if (!this.#hasTimer) this.#clock.setTimer(dueMs - nowMs, this.#fire);
+    if (!this.#hasTimer) this.#clock.setTimer(dueMs - nowMs, this.#onTimer);
     this.#hasTimer = true;
     return true;
   }
 
-  readonly #fire = (): void => {
+  readonly #onTimer = (): void => {
     this.#hasTimer = false;
     this.#wake();
   };

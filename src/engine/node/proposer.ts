@@ -4,7 +4,7 @@ import type { ApplyResult } from "../kv/state-machine.ts";
 import type { ConfigurationChange } from "../raft/configuration.ts";
 import type { LogIndex, Term } from "../raft/entry.ts";
 import type { ProposeResult, Raft } from "../raft/raft.ts";
-import { ORIGIN } from "../raft/snapshot-position.ts";
+import { LOG_ORIGIN } from "../raft/snapshot-position.ts";
 import type { TimeOfDay } from "./checks/time-of-day.ts";
 import type { NodeContext } from "./node-parts.ts";
 import {
@@ -21,16 +21,16 @@ const COMMIT_TIMEOUT_MS = 7000;
 export class Proposer {
   readonly #node: NodeContext;
   readonly #raft: Raft;
-  readonly #admission: DiskAdmission;
+  readonly #diskAdmission: DiskAdmission;
   readonly #time: TimeOfDay;
   readonly #writes: PendingProposals<ApplyResult>;
-  readonly #changes = new PendingProposals<null>(Infinity, Infinity);
+  readonly #configurationChanges = new PendingProposals<null>(Infinity, Infinity);
   /** The last change of users or roles that this server has proposed. */
-  #lastAuthChange = ORIGIN;
+  #lastAuthChange = LOG_ORIGIN;
 
   constructor(node: NodeContext, admission: DiskAdmission, time: TimeOfDay) {
     this.#time = time;
-    this.#admission = admission;
+    this.#diskAdmission = admission;
     this.#node = node;
     this.#raft = node.raft;
     this.#writes = new PendingProposals(node.limits.maxPendingProposals, node.limits.maxPendingBytes);
@@ -47,7 +47,7 @@ export class Proposer {
     settle: (outcome: AcceptedOutcome) => void,
   ): ProposeResult | ProposalRefusal {
     if (!this.#writes.hasCapacityFor(command.length)) return { kind: "overloaded" };
-    const refusal = this.#admission.refusalOf(command, this.#writes.bytes);
+    const refusal = this.#diskAdmission.rejectionReason(command, this.#writes.bytes);
     if (refusal !== null) return { kind: refusal };
     const timeMs = this.#time.now();
     const stamped = timeMs === null ? command : withTime(command, timeMs);
@@ -72,7 +72,7 @@ export class Proposer {
     if (changed.kind !== "accepted") return Promise.resolve(changed);
     const { index, term } = changed;
     return new Promise((settle) => {
-      this.#changes.add({
+      this.#configurationChanges.add({
         index,
         term,
         bytes: 0,
@@ -88,17 +88,17 @@ export class Proposer {
 
   /** Answers the proposer of an applied entry. `result` is null for an entry without a command. */
   applied(index: LogIndex, term: Term, result: ApplyResult | null): void {
-    if (result === null) this.#changes.applied(index, term, null);
+    if (result === null) this.#configurationChanges.applied(index, term, null);
     else this.#writes.applied(index, term, result);
   }
 
   /** Whether pending proposals must be failed, because this server is no longer the leader. */
   get mustFailPending(): boolean {
-    return this.#writes.count + this.#changes.count > 0 && this.#raft.status().role !== "leader";
+    return this.#writes.count + this.#configurationChanges.count > 0 && this.#raft.status().role !== "leader";
   }
 
   failPending(why: string): void {
-    this.#writes.giveUp(why);
-    this.#changes.giveUp(why);
+    this.#writes.settleAllAsUnknown(why);
+    this.#configurationChanges.settleAllAsUnknown(why);
   }
 }

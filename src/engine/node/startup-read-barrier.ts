@@ -12,7 +12,7 @@ import { votersOf } from "../raft/configuration.ts";
 import type { LogIndex } from "../raft/entry.ts";
 import type { RaftOptions } from "../raft/options.ts";
 import { Raft, type RaftStatus } from "../raft/raft.ts";
-import { ORIGIN } from "../raft/snapshot-position.ts";
+import { LOG_ORIGIN } from "../raft/snapshot-position.ts";
 import type { RecoveredStorage } from "../storage/storage.ts";
 import type { Timer } from "../../base/clock.ts";
 import type { LinearizableReads } from "./linearizable-reads.ts";
@@ -24,7 +24,7 @@ import type { NodeContext } from "./node-parts.ts";
  */
 const COMMIT_SAVE_INTERVAL_MS = 100;
 /** One in this many saves of the commit index also fsyncs the on-disk record of the log's last entry. */
-const HINTS_PER_SYNC = 10;
+const COMMIT_SAVES_PER_FSYNC = 10;
 /** The delay between two requests for a read index. */
 const RETRY_MS = 50;
 
@@ -32,15 +32,15 @@ export class StartupReadBarrier {
   readonly #context: NodeContext;
   readonly #reads: LinearizableReads;
   /** An upper bound on the log index that clients may have read before the restart, or Infinity if the files give none. */
-  readonly #servedBoundOnDisk: LogIndex;
+  readonly #persistedMaxServedIndex: LogIndex;
   readonly #commitIndexAtStart: LogIndex;
   readonly #replayed = Promise.withResolvers<void>();
   #isReplaying = true;
   #nextRequestMs = -Infinity;
   #savedCommitIndex: LogIndex;
   /** The timer for the next save of the commit index. It stays set until that write has finished. */
-  #hintTimer: Timer | null = null;
-  #hintsSinceSync = 0;
+  #commitSaveTimer: Timer | null = null;
+  #commitSavesSinceFsync = 0;
   #commitIndexWrite = Promise.resolve();
   #isHalted = false;
 
@@ -50,13 +50,13 @@ export class StartupReadBarrier {
     this.#reads = reads;
     this.#commitIndexAtStart = status.commitIndex;
     this.#savedCommitIndex = status.commitIndex;
-    if (committed?.coversServed === true) this.#servedBoundOnDisk = committed.index;
-    else this.#servedBoundOnDisk = isOnlyVoter(status) ? status.lastLogIndex : Infinity;
+    if (committed?.coversServed === true) this.#persistedMaxServedIndex = committed.index;
+    else this.#persistedMaxServedIndex = isOnlyVoter(status) ? status.lastLogIndex : Infinity;
   }
 
   /** Whether this server has caught up with everything it may have served before. It never reverts to false. */
-  get hasResumed(): boolean {
-    return this.#context.machine.appliedIndex >= this.#servedIndexBound;
+  get hasCaughtUpAfterRestart(): boolean {
+    return this.#context.machine.appliedIndex >= this.#maxServedIndex;
   }
 
   /** Resolves when everything is applied that was known to be committed at the start, or when the node halts. */
@@ -70,44 +70,48 @@ export class StartupReadBarrier {
     // Also stop waiting if a damaged value blocks the replay: members must open their ports to repair each other.
     if (
       this.#isReplaying &&
-      (machine.appliedIndex >= this.#commitIndexAtStart || machine.blockingValue !== null)
+      (machine.appliedIndex >= this.#commitIndexAtStart || machine.blockingDamagedValue !== null)
     ) {
       this.#isReplaying = false;
       this.#replayed.resolve();
     }
-    if (this.#servedBoundOnDisk === Infinity && !this.hasResumed && status.leaderId !== null)
+    if (
+      this.#persistedMaxServedIndex === Infinity &&
+      !this.hasCaughtUpAfterRestart &&
+      status.leaderId !== null
+    )
       this.#requestReadIndex();
     this.#scheduleCommitSave(status);
   }
 
   /** Called when more of the log is durable. */
   persisted(): void {
-    if (this.#hintTimer === null) this.#scheduleCommitSave(this.#context.raft.status());
+    if (this.#commitSaveTimer === null) this.#scheduleCommitSave(this.#context.raft.status());
   }
 
   halt(): void {
     this.#isHalted = true;
-    this.#hintTimer?.cancel();
+    this.#commitSaveTimer?.cancel();
     this.#replayed.resolve();
   }
 
   /** Saves the commit index at a clean stop, after applying has ended and the log is written. */
-  async saveStop(): Promise<void> {
+  async saveOnShutdown(): Promise<void> {
     const { machine, raft } = this.#context;
     await this.#commitIndexWrite;
     // If the previous run crashed and this run has not caught up since, clients may have read beyond the index saved
     // here.
-    const coversServed = this.#servedIndexBound <= raft.status().commitIndex;
+    const coversServed = this.#maxServedIndex <= raft.status().commitIndex;
     const index = Math.max(
       machine.appliedIndex,
       this.#savedCommitIndex,
-      coversServed ? this.#servedIndexBound : 0,
+      coversServed ? this.#maxServedIndex : 0,
     );
-    await this.#save(index, coversServed);
+    await this.#saveCommitIndex(index, coversServed);
   }
 
-  get #servedIndexBound(): LogIndex {
-    return Math.min(this.#servedBoundOnDisk, this.#reads.lowestReadIndex);
+  get #maxServedIndex(): LogIndex {
+    return Math.min(this.#persistedMaxServedIndex, this.#reads.lowestReadIndex);
   }
 
   #requestReadIndex(): void {
@@ -118,26 +122,26 @@ export class StartupReadBarrier {
   }
 
   #scheduleCommitSave(status: RaftStatus): void {
-    if (this.#hintTimer !== null || this.#isHalted) return;
-    if (durableCommitIndexOf(status) <= this.#savedCommitIndex && this.#hintsSinceSync === 0) return;
-    this.#hintTimer = this.#context.clock.setTimer(COMMIT_SAVE_INTERVAL_MS, () => {
-      this.#commitIndexWrite = this.#writeHint().catch(this.#context.fail);
+    if (this.#commitSaveTimer !== null || this.#isHalted) return;
+    if (durableCommitIndexOf(status) <= this.#savedCommitIndex && this.#commitSavesSinceFsync === 0) return;
+    this.#commitSaveTimer = this.#context.clock.setTimer(COMMIT_SAVE_INTERVAL_MS, () => {
+      this.#commitIndexWrite = this.#runPeriodicCommitSave().catch(this.#context.fail);
     });
   }
 
-  async #writeHint(): Promise<void> {
+  async #runPeriodicCommitSave(): Promise<void> {
     const { raft } = this.#context;
     const earlierIndex = this.#savedCommitIndex;
     this.#savedCommitIndex = Math.max(earlierIndex, durableCommitIndexOf(raft.status()));
-    this.#hintsSinceSync = (this.#hintsSinceSync + 1) % HINTS_PER_SYNC;
-    const syncs = this.#hintsSinceSync === 0;
+    this.#commitSavesSinceFsync = (this.#commitSavesSinceFsync + 1) % COMMIT_SAVES_PER_FSYNC;
+    const syncs = this.#commitSavesSinceFsync === 0;
     if (syncs || this.#savedCommitIndex > earlierIndex)
-      await this.#save(this.#savedCommitIndex, false, syncs);
-    this.#hintTimer = null;
+      await this.#saveCommitIndex(this.#savedCommitIndex, false, syncs);
+    this.#commitSaveTimer = null;
     this.#scheduleCommitSave(raft.status());
   }
 
-  async #save(index: LogIndex, coversServed: boolean, syncs: boolean = true): Promise<void> {
+  async #saveCommitIndex(index: LogIndex, coversServed: boolean, syncs: boolean = true): Promise<void> {
     const term = this.#context.raft.termAt(index);
     // The term is null while a leader's snapshot is replacing the log.
     if (term !== null) await this.#context.storage.saveCommitted({ index, term }, coversServed, syncs);
@@ -159,7 +163,7 @@ export function recoveredRaft(options: RaftOptions, recovered: RecoveredStorage)
   return new Raft(options, {
     hardState,
     log,
-    snapshot: snapshot?.info.position ?? ORIGIN,
+    snapshot: snapshot?.info.position ?? LOG_ORIGIN,
     configuration: snapshot?.configuration ?? identity.members,
     configurationFrom: identity.membersFrom ?? 0,
     commitIndex: recovered.committed?.index ?? 0,

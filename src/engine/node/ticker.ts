@@ -1,11 +1,11 @@
 import type { Clock, Timer } from "../../base/clock.ts";
 
 /** A timer that is this late means that the process did not run: stopped, swapped out or starved. */
-const STALL_MS = 50;
+const PROCESS_PAUSE_THRESHOLD_MS = 50;
 /** The longest idle sleep, which bounds the delay of the other checks that run on ticks. */
 const MAX_SLEEP_MS = 200;
 /** The tolerance for floating-point errors in elapsed time. Without it, a due tick could be left for the next timer. */
-const ROUNDING_MS = 1e-6;
+const ROUNDING_TOLERANCE_MS = 1e-6;
 
 /**
  * Turns a monotonic clock into ticks for the Raft core.
@@ -24,10 +24,10 @@ export class Ticker {
   readonly #ticksToSleep: (lateTicks: number) => number;
   #timer: Timer | null = null;
   /** After how many ticks the timer is due. */
-  #plannedTicks = 1;
+  #plannedSleepTicks = 1;
   /** The time up to which ticks were counted. */
   #tickedUntilMs = 0;
-  #stalledLast = false;
+  #wasLastTickSkipped = false;
 
   /**
    * `onStall` is called after each pause of the process. `ticksToSleep` returns how many ticks the timer may sleep. Its
@@ -59,7 +59,7 @@ export class Ticker {
 
   /** Whether ticks may have passed that are not counted yet. */
   get isSleeping(): boolean {
-    return this.#plannedTicks > 1;
+    return this.#plannedSleepTicks > 1;
   }
 
   /** Counts the ticks that were slept through. Called before an input whose effect depends on the time. */
@@ -75,29 +75,32 @@ export class Ticker {
   #setTimer(): void {
     const tickMs = this.#tickMs;
     const nowMs = this.#clock.nowMs();
-    const wanted = Math.min(this.#ticksToSleep(Math.ceil(STALL_MS / tickMs)), MAX_SLEEP_MS / tickMs);
+    const wanted = Math.min(
+      this.#ticksToSleep(Math.ceil(PROCESS_PAUSE_THRESHOLD_MS / tickMs)),
+      MAX_SLEEP_MS / tickMs,
+    );
     // Include the ticks already slept in the planned sleep, or the elapsed time would look like a pause of the process.
-    const slept = Math.min(this.#plannedTicks, Math.ceil((nowMs - this.#tickedUntilMs) / tickMs));
-    this.#plannedTicks = Math.floor(Math.max(1, wanted, slept));
-    const dueMs = this.#tickedUntilMs + this.#plannedTicks * tickMs;
+    const slept = Math.min(this.#plannedSleepTicks, Math.ceil((nowMs - this.#tickedUntilMs) / tickMs));
+    this.#plannedSleepTicks = Math.floor(Math.max(1, wanted, slept));
+    const dueMs = this.#tickedUntilMs + this.#plannedSleepTicks * tickMs;
     this.#timer?.cancel();
-    this.#timer = this.#clock.setTimer(Math.max(0, dueMs - nowMs), this.#fire);
+    this.#timer = this.#clock.setTimer(Math.max(0, dueMs - nowMs), this.#onTimer);
   }
 
-  readonly #fire = (): void => {
+  readonly #onTimer = (): void => {
     this.#runElapsedTicks();
     this.reschedule();
   };
 
   #runElapsedTicks(): void {
     const nowMs = this.#clock.nowMs();
-    const elapsedMs = nowMs - this.#tickedUntilMs + ROUNDING_MS;
+    const elapsedMs = nowMs - this.#tickedUntilMs + ROUNDING_TOLERANCE_MS;
     const ticks = Math.floor(elapsedMs / this.#tickMs);
-    const isStall = elapsedMs >= this.#plannedTicks * this.#tickMs + STALL_MS;
-    const counted = isStall ? Number(this.#stalledLast) : ticks;
+    const isStall = elapsedMs >= this.#plannedSleepTicks * this.#tickMs + PROCESS_PAUSE_THRESHOLD_MS;
+    const counted = isStall ? Number(this.#wasLastTickSkipped) : ticks;
     this.#tickedUntilMs = isStall ? nowMs : this.#tickedUntilMs + ticks * this.#tickMs;
-    this.#stalledLast = isStall && !this.#stalledLast;
-    this.#plannedTicks = 1;
+    this.#wasLastTickSkipped = isStall && !this.#wasLastTickSkipped;
+    this.#plannedSleepTicks = 1;
     if (isStall) this.#onStall();
     for (let i = 0; i < counted; i += 1) this.#onTick();
   }

@@ -24,7 +24,7 @@ export interface Transport {
    * Opens a connection that carries no requests, and calls `onEnd` once, later, when it ends. Returns a function that closes
    * it without that call.
    */
-  hold(to: MemberId, onEnd: (end: ConnectionEnd) => void): () => void;
+  openIdleConnection(to: MemberId, onEnd: (end: ConnectionEnd) => void): () => void;
   /** Returns how long ago `to` last read a part of a large request; null if it never has. */
   sinceProgressMs?(to: MemberId): number | null;
   /** Connects to the other members without the usual pause between attempts. Returns how many are reachable now. */

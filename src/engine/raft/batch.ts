@@ -29,7 +29,7 @@ export type LogWrite =
   | { readonly kind: "install"; readonly snapshot: SnapshotPosition };
 
 /** What has to become durable, in this order: the hard state, then each change of the log. */
-export interface Persist {
+export interface PendingDiskWrites {
   /** The new term and vote, or null if they are unchanged. */
   readonly hardState: HardState | null;
   readonly writes: readonly LogWrite[];
@@ -68,7 +68,7 @@ export interface EntryLimits {
 }
 
 /** Asks for entries that are only on disk (fetches.ts). */
-export interface Fetch extends EntryLimits {
+export interface LogFetch extends EntryLimits {
   readonly from: LogIndex;
   /** The follower that needs the entries, or null if this server needs them to replay its own log. */
   readonly follower: MemberId | null;
@@ -86,7 +86,7 @@ export interface Batch {
   readonly requests: readonly OutgoingRequest[];
   readonly replies: readonly OutgoingReply[];
   /** What must be written to disk, or null if there is nothing. */
-  readonly persist: (Persist & { readonly sequence: number }) | null;
+  readonly persist: (PendingDiskWrites & { readonly sequence: number }) | null;
   /** The position of a received snapshot that the driver must now load into the state machine, or null. */
   readonly install: SnapshotPosition | null;
   /** The outcomes of calls of Raft.read, one for each. */
@@ -94,7 +94,7 @@ export interface Batch {
   /** The newly committed entries, contiguous with those of earlier batches. */
   readonly committed: readonly Entry[];
   /** Entries to read from the disk, at any time. Each fetch needs one call of Raft.fetched. */
-  readonly fetches: readonly Fetch[];
+  readonly fetches: readonly LogFetch[];
   /** Events for logs and traces, oldest first. */
   readonly events: readonly RaftEvent[];
 }

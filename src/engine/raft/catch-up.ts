@@ -25,7 +25,7 @@ export class CatchUp {
   }
 
   /** Returns whether the last round took less than `maxTicks`, and the current one has not lasted longer. */
-  isWithin(maxTicks: number, nowTick: number): boolean {
+  areRoundsShorterThan(maxTicks: number, nowTick: number): boolean {
     return Math.max(this.#lastRoundTicks, nowTick - this.#startTick) < maxTicks;
   }
 }

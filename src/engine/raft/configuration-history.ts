@@ -4,7 +4,7 @@ import type { Entry, LogIndex, MemberId } from "./entry.ts";
 import { configurationsOf, type PersistentState } from "./persistent-state.ts";
 
 /** A configuration and the entry from which on it is in effect. */
-interface Version {
+interface IndexedConfiguration {
   readonly index: LogIndex;
   readonly configuration: Configuration;
   readonly voters: readonly MemberId[];
@@ -16,7 +16,7 @@ interface Version {
  */
 export class ConfigurationHistory {
   /** The configurations by ascending log index. The list is never empty. */
-  #versions: Version[];
+  #versions: IndexedConfiguration[];
 
   /**
    * Starts with the recovered configuration. Its index is that of the last configuration entry that the snapshot
@@ -26,15 +26,15 @@ export class ConfigurationHistory {
     const entries = configurationsOf(log);
     const entry = entries.findLast(({ index }) => index <= snapshot.index);
     const latestPossible = snapshot.index === 0 ? configurationFrom : log.base.index;
-    this.#versions = [versionOf(entry?.index ?? latestPossible, configuration)];
+    this.#versions = [indexedConfiguration(entry?.index ?? latestPossible, configuration)];
     this.append(entries.filter(({ index }) => index > snapshot.index));
   }
 
-  get #first(): Version {
+  get #first(): IndexedConfiguration {
     return defined(this.#versions[0], "a configuration");
   }
 
-  get #latest(): Version {
+  get #latest(): IndexedConfiguration {
     return defined(this.#versions.at(-1), "a configuration");
   }
 
@@ -64,7 +64,7 @@ export class ConfigurationHistory {
       // members, but receives the log from its beginning.
       if (payload.kind !== "configuration" || index <= this.#first.index) continue;
       assert(index > this.latestIndex, `configuration ${index} after ${this.latestIndex}`);
-      this.#versions.push(versionOf(index, payload.configuration));
+      this.#versions.push(indexedConfiguration(index, payload.configuration));
     }
   }
 
@@ -81,10 +81,10 @@ export class ConfigurationHistory {
 
   /** Replaces everything by the configuration of a leader's snapshot at `index`. */
   reset(index: LogIndex, configuration: Configuration): void {
-    this.#versions = [versionOf(index, configuration)];
+    this.#versions = [indexedConfiguration(index, configuration)];
   }
 }
 
-function versionOf(index: LogIndex, configuration: Configuration): Version {
+function indexedConfiguration(index: LogIndex, configuration: Configuration): IndexedConfiguration {
   return { index, configuration, voters: votersOf(configuration) };
 }

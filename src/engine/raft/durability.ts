@@ -1,5 +1,5 @@
 import { assert } from "../../base/assert.ts";
-import type { LogWrite, Persist } from "./batch.ts";
+import type { LogWrite, PendingDiskWrites } from "./batch.ts";
 import type { Entry, LogIndex } from "./entry.ts";
 import type { HardState } from "./hard-state.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
@@ -11,7 +11,7 @@ interface UnsyncedLogEnd {
 }
 
 /**
- * Tracks which part of the hard state and the log is durable. Writes are collected into a group. `take` gives the group
+ * Tracks which part of the hard state and the log is durable. Writes are collected into a group. `takePendingWrites` gives the group
  * the next sequence number and hands it to the driver. Groups become durable in that order.
  */
 export class Durability {
@@ -19,8 +19,8 @@ export class Durability {
   #hardState: HardState | null = null;
   #writes: LogWrite[] = [];
   /** The entries of the pending group's last append. Further appends are merged into it. */
-  #appended: Entry[] = [];
-  #takenSequence = 0;
+  #pendingAppendEntries: Entry[] = [];
+  #lastSubmittedSequence = 0;
   #persistedSequence = 0;
   /** The sequence number of the write group that contains the latest hard state. */
   #hardStateSequence = 0;
@@ -48,14 +48,15 @@ export class Durability {
   }
 
   append(entries: readonly Entry[]): void {
-    if (this.#writes.at(-1)?.kind === "append") for (const entry of entries) this.#appended.push(entry);
-    else this.#writes.push({ kind: "append", entries: (this.#appended = entries.slice()) });
+    if (this.#writes.at(-1)?.kind === "append")
+      for (const entry of entries) this.#pendingAppendEntries.push(entry);
+    else this.#writes.push({ kind: "append", entries: (this.#pendingAppendEntries = entries.slice()) });
     this.#recordLogEnd(entries.at(-1)?.index ?? 0);
   }
 
   truncate(from: LogIndex): void {
     this.#writes.push({ kind: "truncate", from });
-    this.#forgetFrom(from);
+    this.#invalidateDurabilityFrom(from);
   }
 
   compact(snapshot: SnapshotPosition, through: LogIndex): void {
@@ -68,13 +69,13 @@ export class Durability {
    */
   install(snapshot: SnapshotPosition, commitIndex: LogIndex): void {
     this.#writes.push({ kind: "install", snapshot });
-    this.#forgetFrom(commitIndex + 1);
+    this.#invalidateDurabilityFrom(commitIndex + 1);
     this.#recordLogEnd(snapshot.index);
   }
 
   /** The sequence number of the pending batch of writes, which the driver has not taken yet. */
   get #nextSequence(): number {
-    return this.#takenSequence + 1;
+    return this.#lastSubmittedSequence + 1;
   }
 
   /** Records that the log will be durable up to `lastIndex` once the pending batch of writes is synced. */
@@ -89,7 +90,7 @@ export class Durability {
    * when a new leader replaces them. The
    * fsync that ends then says nothing about the new entries 5 to 7.
    */
-  #forgetFrom(from: LogIndex): void {
+  #invalidateDurabilityFrom(from: LogIndex): void {
     this.#durableIndex = Math.min(this.#durableIndex, from - 1);
     for (const mark of this.#unsyncedLogEnds) mark.lastIndex = Math.min(mark.lastIndex, from - 1);
   }
@@ -98,7 +99,7 @@ export class Durability {
    * Returns the sequence number of the write batch that must be synced for both the hard state and the log up to
    * `index` to be durable.
    */
-  sequenceFor(index: LogIndex): number {
+  writeSequenceCovering(index: LogIndex): number {
     if (index <= this.#durableIndex) return this.#hardStateSequence;
     const mark = this.#unsyncedLogEnds.find(({ lastIndex }) => lastIndex >= index);
     assert(mark !== undefined, `entry ${index} was never written`);
@@ -110,26 +111,26 @@ export class Durability {
   }
 
   /** If the only pending disk write is an append, the index of its first entry. Otherwise null. */
-  get firstCollectedIndex(): LogIndex | null {
+  get firstPendingAppendIndex(): LogIndex | null {
     const isOnlyAppend =
       this.#hardState === null && this.#writes.length === 1 && this.#writes[0]?.kind === "append";
-    return isOnlyAppend ? (this.#appended[0]?.index ?? null) : null;
+    return isOnlyAppend ? (this.#pendingAppendEntries[0]?.index ?? null) : null;
   }
 
   /** Returns what was collected since the last call, or null if there is nothing to write. */
-  take(): (Persist & { readonly sequence: number }) | null {
+  takePendingWrites(): (PendingDiskWrites & { readonly sequence: number }) | null {
     const hardState = this.#hardState;
     const writes = this.#writes;
     if (hardState === null && writes.length === 0) return null;
     this.#hardState = null;
     this.#writes = [];
-    this.#takenSequence += 1;
-    return { sequence: this.#takenSequence, hardState, writes };
+    this.#lastSubmittedSequence += 1;
+    return { sequence: this.#lastSubmittedSequence, hardState, writes };
   }
 
   /** Records that all groups up to `sequence` are durable. */
   persisted(sequence: number): void {
-    assert(sequence <= this.#takenSequence, `group ${sequence} was never taken`);
+    assert(sequence <= this.#lastSubmittedSequence, `group ${sequence} was never taken`);
     assert(sequence > this.#persistedSequence, `group ${sequence} was persisted before`);
     this.#persistedSequence = sequence;
     while (this.#unsyncedLogEnds[0] !== undefined && this.#unsyncedLogEnds[0].sequence <= sequence) {

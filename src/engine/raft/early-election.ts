@@ -15,14 +15,14 @@ import type { RaftState } from "./state.ts";
 
 export function beginEarlyElection(state: RaftState): void {
   state.earlyElection = { endTick: state.nowTick + state.options.electionTimeoutMaxTicks, retryTick: 0 };
-  awaitRival(state);
+  delayRetryForRival(state);
 }
 
 /**
  * Delays this server's next pre-vote in an early election, so that a rival candidate has time to persist its term and
  * request votes.
  */
-export function awaitRival(state: RaftState): void {
+export function delayRetryForRival(state: RaftState): void {
   if (state.earlyElection === null) return;
   state.earlyElection.retryTick = state.nowTick + 2 * state.options.heartbeatTicks;
 }
@@ -31,7 +31,7 @@ export function awaitRival(state: RaftState): void {
  * Stops retrying an early election while this candidate waits for votes. If the voters' disks are slow, a retry would
  * not help.
  */
-export function awaitVotes(state: RaftState): void {
+export function suspendElectionRetry(state: RaftState): void {
   if (state.earlyElection !== null) state.earlyElection.retryTick = Infinity;
 }
 
@@ -42,15 +42,17 @@ export function suspectSplitVote({ earlyElection, nowTick, options }: RaftState)
 }
 
 /** Returns whether this server comes before the rival: by a more complete log, a shorter election timeout, or else a lower id. */
-export function precedes(state: RaftState, rival: RequestVote): boolean {
+export function outranksCandidate(state: RaftState, rival: RequestVote): boolean {
   const { id, log } = state;
   const order =
-    log.lastTerm - rival.lastLogTerm || log.lastIndex - rival.lastLogIndex || timeoutLeadMs(state, rival);
+    log.lastTerm - rival.lastLogTerm ||
+    log.lastIndex - rival.lastLogIndex ||
+    electionTimeoutAdvantageMs(state, rival);
   return order === 0 ? id < rival.candidateId : order > 0;
 }
 
 /** Returns by how much this server's election timeout is shorter than the rival's, or 0 if either is unknown. */
-export function timeoutLeadMs({ options }: RaftState, rival: RequestVote): number {
+export function electionTimeoutAdvantageMs({ options }: RaftState, rival: RequestVote): number {
   if (options.electionTimeoutMs === undefined || rival.electionTimeoutMs === undefined) return 0;
   return rival.electionTimeoutMs - options.electionTimeoutMs;
 }

@@ -10,12 +10,12 @@
 import type { RpcId } from "./batch.ts";
 import { memberOf } from "./configuration.ts";
 import {
-  awaitRival,
-  awaitVotes,
+  delayRetryForRival,
+  suspendElectionRetry,
   beginEarlyElection,
-  precedes,
+  outranksCandidate,
   suspectSplitVote,
-  timeoutLeadMs,
+  electionTimeoutAdvantageMs,
 } from "./early-election.ts";
 import type { MemberId, Term } from "./entry.ts";
 import { becomeLeader } from "./leader.ts";
@@ -28,7 +28,7 @@ export function tickElection(state: RaftState): boolean {
   if (state.nowTick >= (state.earlyElection?.endTick ?? Infinity)) state.earlyElection = null;
   // Pause the election timer until the candidate's own vote is durable. Otherwise, on a very slow disk, it would time
   // out again and again before it could request any votes.
-  if (state.role.kind === "candidate" && !state.role.announced) return false;
+  if (state.role.kind === "candidate" && !state.role.hasRequestedVotes) return false;
   state.electionElapsedTicks += 1;
   if (!state.electionTimedOut) return tickEarlyElection(state);
   campaign(state);
@@ -47,7 +47,7 @@ export function handleLeaderGone(state: RaftState, id: MemberId, term: Term): vo
  * Starts an election at once when a peer becomes reachable, unless there is a leader. Peers often reconnect at the same
  * moment, so the fixed candidate order of early-election.ts prevents split votes.
  */
-export function handleMemberReturned(state: RaftState): void {
+export function handlePeerReconnected(state: RaftState): void {
   if (state.leaderId !== null || state.role.kind === "candidate") return;
   beginEarlyElection(state);
   campaign(state);
@@ -58,7 +58,7 @@ function tickEarlyElection(state: RaftState): boolean {
   const { earlyElection, role } = state;
   if (earlyElection === null) return false;
   if (role.kind === "preCandidate") {
-    awaitRival(state);
+    delayRetryForRival(state);
     requestVotes(state, state.currentTerm + 1, true);
     return true;
   }
@@ -68,7 +68,7 @@ function tickEarlyElection(state: RaftState): boolean {
 }
 
 function campaign(state: RaftState): void {
-  if (state.isGivingWay) return forgetLeader(state);
+  if (state.hasRecentlyResigned) return forgetLeader(state);
   // A candidate has to save its term and vote, for which a full disk has no space.
   if (state.abstains || state.diskFull || !mayCampaign(state)) forgetLeader(state);
   else becomePreCandidate(state);
@@ -104,16 +104,16 @@ function becomeCandidate(state: RaftState): void {
   state.enterTerm(state.currentTerm + 1);
   state.vote(state.id);
   state.resetElectionTimer();
-  awaitVotes(state);
-  state.role = { kind: "candidate", announced: false, granted: new Set() };
+  suspendElectionRetry(state);
+  state.role = { kind: "candidate", hasRequestedVotes: false, granted: new Set() };
   state.events.push({ kind: "becameCandidate", term: state.currentTerm });
 }
 
 /** Requests votes once a candidate's term and vote are durable. Called whenever something has become durable. */
 export function announceCandidacy(state: RaftState): void {
   const { role } = state;
-  if (role.kind !== "candidate" || role.announced || !state.durability.hardStateIsDurable) return;
-  role.announced = true;
+  if (role.kind !== "candidate" || role.hasRequestedVotes || !state.durability.hardStateIsDurable) return;
+  role.hasRequestedVotes = true;
   state.resetElectionTimer();
   role.granted.add(state.id);
   if (hasMajority(state.configurations.voters, role.granted)) becomeLeader(state);
@@ -141,7 +141,8 @@ function voteRequest({ id, log, options }: RaftState, term: Term, preVote: boole
 
 export function handleRequestVote(state: RaftState, rpc: RpcId, request: RequestVote): void {
   if (request.preVote) {
-    if (timeoutLeadMs(state, request) > 0 && precedes(state, request)) preemptRival(state);
+    if (electionTimeoutAdvantageMs(state, request) > 0 && outranksCandidate(state, request))
+      preemptRival(state);
     // A pre-vote promises nothing, so its reply need not wait for the disk.
     const reply = preVoteReply(state, request);
     state.replies.push({ rpc, reply });
@@ -168,7 +169,7 @@ function preemptRival(state: RaftState): void {
   if (state.earlyElection !== null || state.preemptedInTerm === state.currentTerm) return;
   state.preemptedInTerm = state.currentTerm;
   beginEarlyElection(state);
-  if (state.role.kind === "candidate") awaitVotes(state);
+  if (state.role.kind === "candidate") suspendElectionRetry(state);
   else campaign(state);
 }
 
@@ -176,11 +177,11 @@ function preemptRival(state: RaftState): void {
 function resolveRivalPreVote(state: RaftState, rival: RequestVote, isGranted: boolean): void {
   const isCampaigning = state.role.kind === "preCandidate";
   if (isGranted) {
-    awaitRival(state);
+    delayRetryForRival(state);
     if (isCampaigning) state.role = { kind: "follower", leaderId: null };
   } else if (
     isCampaigning &&
-    precedes(state, rival) &&
+    outranksCandidate(state, rival) &&
     state.configurations.voters.includes(rival.candidateId)
   ) {
     // The rival may have denied this server's last pre-vote because it still had a leader. Now that it campaigns
@@ -192,10 +193,10 @@ function resolveRivalPreVote(state: RaftState, rival: RequestVote, isGranted: bo
 /** A granted pre-vote carries the requested term. A denied one carries this server's term, which may be higher. */
 function preVoteReply(state: RaftState, request: RequestVote): RequestVoteReply {
   const voteGranted =
-    !state.abstainsFor({ index: request.lastLogIndex, term: request.lastLogTerm }) &&
+    !state.mustWithholdVoteFor({ index: request.lastLogIndex, term: request.lastLogTerm }) &&
     !state.diskFull &&
     !hasLiveLeader(state) &&
-    !(state.earlyElection !== null && precedes(state, request)) &&
+    !(state.earlyElection !== null && outranksCandidate(state, request)) &&
     (request.term > state.currentTerm
       ? state.log.isUpToDate(request.lastLogIndex, request.lastLogTerm)
       : mayVoteFor(state, request));
@@ -205,7 +206,7 @@ function preVoteReply(state: RaftState, request: RequestVote): RequestVoteReply 
 
 /** Raft figure 2, "RequestVote RPC", receiver implementation. */
 function mayVoteFor(state: RaftState, request: RequestVote): boolean {
-  if (state.abstainsFor({ index: request.lastLogIndex, term: request.lastLogTerm })) return false;
+  if (state.mustWithholdVoteFor({ index: request.lastLogIndex, term: request.lastLogTerm })) return false;
   if (request.term !== state.currentTerm) return false;
   if (state.votedFor !== null && state.votedFor !== request.candidateId) return false;
   return state.log.isUpToDate(request.lastLogIndex, request.lastLogTerm);

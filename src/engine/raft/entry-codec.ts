@@ -5,19 +5,19 @@
 import { unreachable } from "../../base/assert.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { encodeMessage, type MessageWriter } from "../../base/protobuf/message-writer.ts";
-import { checkedCounter, invalid } from "../../base/received.ts";
+import { requireUnsignedInteger, invalid } from "../../base/received.ts";
 import { type Configuration, incarnationField } from "./configuration.ts";
 import type { Entry, LogIndex, Member, Payload } from "./entry.ts";
 import { sliceOrCopy } from "../../base/slice-or-copy.ts";
 
 /** Protobuf field numbers. */
-const TERM = 1;
-const KIND = 16;
-const MEMBERS = 19;
+const TERM_FIELD = 1;
+const KIND_FIELD = 16;
+const MEMBERS_FIELD = 19;
 
 /** The values of the field `kind` for entries without a command. */
-const NOOP = 1;
-const CONFIGURATION = 2;
+const KIND_NOOP = 1;
+const KIND_CONFIGURATION = 2;
 
 const MEMBER_ID = 1;
 const MEMBER_ADDRESS = 2;
@@ -27,21 +27,21 @@ const MEMBER_INCARNATION = 4;
 /** A host name has at most 253 characters. */
 const MAX_ADDRESS_LENGTH = 300;
 
-const ADDRESS = /^[\x21-\x7e]*$/;
+const ADDRESS_PATTERN = /^[\x21-\x7e]*$/;
 
 export function writeEntry(writer: MessageWriter, { term, payload }: Entry): void {
   writer.bytes(payloadFields(payload));
-  writer.field(TERM, term);
+  writer.field(TERM_FIELD, term);
 }
 
 function payloadFields(payload: Payload): Buffer {
   switch (payload.kind) {
     case "noop":
-      return encodeMessage([[KIND, NOOP]]);
+      return encodeMessage([[KIND_FIELD, KIND_NOOP]]);
     case "configuration":
       return encodeMessage([
-        [KIND, CONFIGURATION],
-        ...payload.configuration.map((member) => [MEMBERS, encodeMember(member)] as const),
+        [KIND_FIELD, KIND_CONFIGURATION],
+        ...payload.configuration.map((member) => [MEMBERS_FIELD, encodeMember(member)] as const),
       ]);
     case "command":
       return payload.command;
@@ -61,19 +61,19 @@ export function decodeEntry(index: LogIndex, cursor: MessageCursor): Entry {
   let commandStart = start;
   let members: Member[] | null = null;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === integerTag(TERM)) {
+    if (tag === integerTag(TERM_FIELD)) {
       const isFirst = cursor.at === start + 1;
       term = cursor.integer();
       // If the term is the first field, exclude it from the command's bytes. Otherwise it stays, and the command
       // decoder ignores it.
       if (isFirst) commandStart = cursor.at;
-    } else if (tag === integerTag(KIND)) kind = cursor.integer();
-    else if (tag === bytesTag(MEMBERS)) (members ??= []).push(decodeMember(cursor.view()));
+    } else if (tag === integerTag(KIND_FIELD)) kind = cursor.integer();
+    else if (tag === bytesTag(MEMBERS_FIELD)) (members ??= []).push(decodeMember(cursor.view()));
     else cursor.skip(tag & 7);
   }
-  checkedCounter("entry term", term);
-  if (kind === NOOP) return { index, term, payload: { kind: "noop" } };
-  if (kind === CONFIGURATION) {
+  requireUnsignedInteger("entry term", term);
+  if (kind === KIND_NOOP) return { index, term, payload: { kind: "noop" } };
+  if (kind === KIND_CONFIGURATION) {
     return {
       index,
       term,
@@ -103,7 +103,7 @@ function decodeMember(bytes: Buffer): Member {
     else if (tag === bytesTag(MEMBER_ADDRESS)) address = cursor.text();
     else if (tag === integerTag(MEMBER_VOTER)) voter = cursor.integer() !== 0;
     else if (tag === integerTag(MEMBER_INCARNATION))
-      incarnation = checkedCounter("incarnation", cursor.integer());
+      incarnation = requireUnsignedInteger("incarnation", cursor.integer());
     else cursor.skip(tag & 7);
   }
   return { id, address, voter, ...incarnationField(incarnation) };
@@ -112,11 +112,11 @@ function decodeMember(bytes: Buffer): Member {
 function validateConfiguration(configuration: Configuration): Configuration {
   if (!configuration.some(({ voter }) => voter)) throw invalid("a configuration has no voters");
   for (const [position, { id, address }] of configuration.entries()) {
-    checkedCounter("member id", id);
+    requireUnsignedInteger("member id", id);
     const before = configuration[position - 1];
     if (before !== undefined && before.id >= id)
       throw invalid("the ids in a configuration are not ascending");
-    if (address.length > MAX_ADDRESS_LENGTH || !ADDRESS.test(address)) {
+    if (address.length > MAX_ADDRESS_LENGTH || !ADDRESS_PATTERN.test(address)) {
       throw invalid(`member ${id} has an invalid address`);
     }
   }

@@ -66,7 +66,7 @@ export function entriesByteLength(entries: readonly Entry[]): number {
 }
 
 /** Returns the entries from position `start` on that fit both limits, but at least one if there is any. */
-export function leadingEntries(
+export function sliceEntriesWithinLimits(
   entries: readonly Entry[],
   start: number,
   maxEntries: number,

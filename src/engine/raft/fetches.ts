@@ -9,8 +9,8 @@
  *   3. If a fetch fails, the follower gets the snapshot. If the snapshot ends before the entry, the leader tries again with each
  *      heartbeat. Meanwhile the driver replaces the damaged file with a newer snapshot.
  */
-import type { Fetch } from "./batch.ts";
-import { leadingEntries, type Entry, type LogIndex, type MemberId } from "./entry.ts";
+import type { LogFetch } from "./batch.ts";
+import { sliceEntriesWithinLimits, type Entry, type LogIndex, type MemberId } from "./entry.ts";
 import type { Progress } from "./progress.ts";
 import { replicatedIndex } from "./reachability.ts";
 import type { RaftState } from "./state.ts";
@@ -25,15 +25,15 @@ const MIN_CACHED_FRACTION = 1 / 16;
 const MAX_FETCH_BYTES = 4 * 1024 * 1024;
 
 /** Evicts applied, durable entries from memory unless a follower needs them soon. Called once per turn. */
-export function shrinkWindow(state: RaftState): void {
+export function evictCachedEntries(state: RaftState): void {
   const { log, role, options, appliedIndex, durability } = state;
   if (options.windowBytes === undefined) return;
-  log.release(Math.min(appliedIndex, durability.durableIndex));
+  log.markEvictable(Math.min(appliedIndex, durability.durableIndex));
   const tailBytes = MIN_CACHED_FRACTION * options.windowBytes;
   // Evict in bulk, once the cache has twice its minimum size, because each eviction shifts the whole array.
-  if (log.releasedBytes <= 2 * tailBytes) return;
-  log.shrink(role.kind === "leader" ? replicatedIndex(state, role) : Infinity, tailBytes);
-  if (log.releasedBytes > options.windowBytes) log.shrink(Infinity, options.windowBytes - tailBytes);
+  if (log.evictableBytes <= 2 * tailBytes) return;
+  log.evictFromCache(role.kind === "leader" ? replicatedIndex(state, role) : Infinity, tailBytes);
+  if (log.evictableBytes > options.windowBytes) log.evictFromCache(Infinity, options.windowBytes - tailBytes);
 }
 
 /**
@@ -43,7 +43,7 @@ export function shrinkWindow(state: RaftState): void {
  * therefore covers all messages that may be sent now. The entry limit is that of one message, because decoding delays
  * clients.
  */
-export function fetchFor(
+export function fetchEntriesForFollower(
   state: RaftState,
   follower: MemberId,
   progress: Progress,
@@ -55,7 +55,7 @@ export function fetchFor(
   progress.pendingFetch = {
     follower,
     from: progress.nextIndex,
-    through: log.windowStart - 1,
+    through: log.firstCachedIndex - 1,
     maxEntries: options.maxBatchEntries,
     maxBytes: Math.max(messageBytes, Math.min(messages * messageBytes, MAX_FETCH_BYTES)),
     messageBytes,
@@ -65,11 +65,11 @@ export function fetchFor(
 
 /** Replays committed entries from disk after a restart. To bound memory, each batch is fetched after the last one is applied. */
 export class LogReplay {
-  #pending: Fetch | null = null;
+  #pending: LogFetch | null = null;
   #entries: readonly Entry[] = [];
 
   /** Returns whether `take` would return entries or start a disk read. */
-  isDue({ appliedIndex }: RaftState, from: LogIndex): boolean {
+  canAdvance({ appliedIndex }: RaftState, from: LogIndex): boolean {
     return this.#pending === null && (this.#entries.length > 0 || appliedIndex + 1 >= from);
   }
 
@@ -79,9 +79,9 @@ export class LogReplay {
    */
   take(state: RaftState, from: LogIndex): readonly Entry[] {
     const entries = this.#entries;
-    if (entries.length === 0 && this.isDue(state, from)) {
+    if (entries.length === 0 && this.canAdvance(state, from)) {
       const { maxCommittedPerBatch: maxEntries, maxBatchBytes: maxBytes } = state.options;
-      const through = state.log.windowStart - 1;
+      const through = state.log.firstCachedIndex - 1;
       this.#pending = { follower: null, from, through, maxEntries, maxBytes, messageBytes: maxBytes };
       state.fetches.push(this.#pending);
     }
@@ -89,8 +89,8 @@ export class LogReplay {
     return entries;
   }
 
-  fetched({ maxEntries, maxBytes }: Fetch, entries: readonly Entry[]): void {
+  fetched({ maxEntries, maxBytes }: LogFetch, entries: readonly Entry[]): void {
     this.#pending = null;
-    this.#entries = leadingEntries(entries, 0, maxEntries, maxBytes);
+    this.#entries = sliceEntriesWithinLimits(entries, 0, maxEntries, maxBytes);
   }
 }

@@ -38,14 +38,17 @@ export function acceptLeader(
   positions: readonly SnapshotPosition[],
 ): boolean {
   const { term, leaderId } = request;
-  const why = invalidTerm(term, positions) ?? checkTerm(state, term) ?? contradiction(state, positions);
+  const why =
+    describeInvalidTerms(term, positions) ??
+    checkTerm(state, term) ??
+    describeCommittedConflict(state, positions);
   if (why === null) follow(state, request);
   else if (why !== "stale") state.events.push({ kind: "refused", leaderId, term, why });
   return why === null;
 }
 
 /** Returns what is wrong if the terms fall from one entry to the next, or exceed the leader's own term. */
-function invalidTerm(leaderTerm: Term, positions: readonly SnapshotPosition[]): string | null {
+function describeInvalidTerms(leaderTerm: Term, positions: readonly SnapshotPosition[]): string | null {
   let previous = 1;
   for (const { index, term } of positions) {
     if (index > 0 && term < previous) return `entry ${index} has term ${term}, below ${previous}`;
@@ -68,7 +71,7 @@ function checkTerm(state: RaftState, term: Term): string | null {
  * Describes how the sender's log conflicts with committed entries, or returns null. By Leader Completeness, a valid
  * leader's log never conflicts with them.
  */
-function contradiction(state: RaftState, positions: readonly SnapshotPosition[]): string | null {
+function describeCommittedConflict(state: RaftState, positions: readonly SnapshotPosition[]): string | null {
   const { commitIndex, log } = state;
   const wrong = positions.find((position) => position.index <= commitIndex && !log.matches(position));
   if (wrong !== undefined) return `committed entry ${wrong.index} does not have term ${wrong.term}`;

@@ -1,5 +1,5 @@
 import type { LogIndex, MemberId, Term } from "./entry.ts";
-import { type SnapshotPosition, endsBefore } from "./snapshot-position.ts";
+import { type SnapshotPosition, isLessUpToDate } from "./snapshot-position.ts";
 
 /**
  * Raft's persistent state (figure 2) except for the log. It is durable before any message that depends on it leaves.
@@ -38,7 +38,7 @@ export function hardStateOfJoiner(term: Term, id: MemberId, index: LogIndex): Ha
  * an entry of a later term comes from a leader that was elected without this server's vote, and so has everything that
  * was committed. While all are in term 0, nothing is committed yet, and the server need not abstain.
  */
-export function hardStateAfterLoss(highestTerm: Term, id: MemberId): HardState {
+export function hardStateAfterDiskLoss(highestTerm: Term, id: MemberId): HardState {
   const currentTerm = highestTerm + 1;
   return {
     currentTerm,
@@ -53,8 +53,8 @@ export function hardStateOfIncarnation(entry: SnapshotPosition, id: MemberId): H
 }
 
 /** Returns the state of a server that has lost the end of its log. `end` is its last acknowledged entry. */
-export function hardStateAfterLostEnd(before: HardState, end: SnapshotPosition): HardState {
-  return endsAbstention(before, end) ? { ...before, abstainsUntil: end, hasLostEnd: true } : before;
+export function hardStateAfterLostLogTail(before: HardState, end: SnapshotPosition): HardState {
+  return isCaughtUpToVote(before, end) ? { ...before, abstainsUntil: end, hasLostEnd: true } : before;
 }
 
 /**
@@ -67,11 +67,11 @@ export function hardStateAfterLostVotes(before: HardState, term: Term, id: Membe
 }
 
 /** Returns whether a new or recovering server has caught up enough to vote and campaign, if its log ends at `end`. */
-export function endsAbstention(
+export function isCaughtUpToVote(
   { abstainsUntil, hasLostEnd }: Pick<HardState, "abstainsUntil" | "hasLostEnd">,
   end: SnapshotPosition,
 ): boolean {
   if (abstainsUntil === null) return true;
-  if (hasLostEnd === true) return !endsBefore(end, abstainsUntil);
+  if (hasLostEnd === true) return !isLessUpToDate(end, abstainsUntil);
   return end.index >= abstainsUntil.index && end.term >= abstainsUntil.term;
 }

@@ -3,10 +3,10 @@
  * sends heartbeats, and steps down when it cannot reach a majority.
  */
 import { assert, defined } from "../../base/assert.ts";
-import type { Fetch, FetchedEntries } from "./batch.ts";
-import { leadingEntries, type LogIndex, type MemberId } from "./entry.ts";
-import { fetchFor } from "./fetches.ts";
-import type { Links } from "./links.ts";
+import type { LogFetch, FetchedEntries } from "./batch.ts";
+import { sliceEntriesWithinLimits, type LogIndex, type MemberId } from "./entry.ts";
+import { fetchEntriesForFollower } from "./fetches.ts";
+import type { FollowerLinkState } from "./links.ts";
 import type { AppendEntries, AppendEntriesReply } from "./message.ts";
 import { LARGE_BATCH_FACTOR } from "./options.ts";
 import { Progress } from "./progress.ts";
@@ -51,7 +51,7 @@ export function tickLeader(state: RaftState, leader: LeaderRole): void {
 
 /** Returns whether every follower has the whole log and knows that it is committed, and no read or transfer is pending. */
 export function isLeaderIdle({ log, commitIndex }: RaftState, leader: LeaderRole): boolean {
-  if (leader.transfer !== null || leader.reads.awaitReplies || leader.reads.needNewRound) return false;
+  if (leader.transfer !== null || leader.reads.isAwaitingReplies || leader.reads.needsNewRound) return false;
   for (const { state, matchIndex, sentCommit } of leader.progress.values())
     if (state !== "replicate" || matchIndex < log.lastIndex || sentCommit < log.lastIndex) return false;
   return commitIndex === log.lastIndex;
@@ -61,7 +61,7 @@ export function isLeaderIdle({ log, commitIndex }: RaftState, leader: LeaderRole
 export function sendHeartbeats(state: RaftState, leader: LeaderRole): void {
   leader.heartbeatElapsedTicks = 0;
   leader.reads.begin();
-  if (leader.transfer !== null) leader.transfer.isDue = true;
+  if (leader.transfer !== null) leader.transfer.isTimeoutNowDue = true;
   for (const [peer, progress] of leader.progress) {
     progress.lastHeartbeat = heartbeat(state, leader, progress);
     sendAppendEntries(state, peer, progress, progress.lastHeartbeat);
@@ -87,14 +87,14 @@ export function sendReadRound(state: RaftState, leader: LeaderRole): void {
 
 /** Returns an AppendEntries without entries, after an entry that is known to match, so that the follower accepts it. */
 function heartbeat(state: RaftState, leader: LeaderRole, progress: Progress): AppendEntries {
-  return appendEntries(state, leader, heartbeatIndex(state, progress), 0);
+  return appendEntries(state, leader, heartbeatPrevLogIndex(state, progress), 0);
 }
 
 /**
  * Returns the prevLogIndex of a heartbeat: the follower's matchIndex, or 0 if that entry is compacted. Index 0 always
  * matches.
  */
-function heartbeatIndex(state: RaftState, { matchIndex }: Progress): LogIndex {
+function heartbeatPrevLogIndex(state: RaftState, { matchIndex }: Progress): LogIndex {
   return matchIndex < state.log.base.index ? 0 : matchIndex;
 }
 
@@ -114,7 +114,7 @@ function appendEntries(
     prevLogTerm: defined(state.log.termAt(prevLogIndex), `a leader has no entry ${prevLogIndex}`),
     entries: maxEntries === 0 ? [] : state.log.slice(prevLogIndex + 1, maxEntries, maxBytes),
     leaderCommit: state.commitIndex,
-    round: leader.reads.latest,
+    round: leader.reads.latestRound,
   };
 }
 
@@ -143,22 +143,22 @@ function lastIndexOf(request: AppendEntries): LogIndex {
 export function replicate(
   state: RaftState,
   leader: LeaderRole,
-  { due, highBandwidth, isThrottled }: Links,
+  { followersToPipeline, highBandwidth, isThrottled }: FollowerLinkState,
 ): void {
   const { maxBatchEntries, maxBatchBytes, maxInflight, pipelinesOnlyFullBatches = false } = state.options;
   const { voters } = state.configurations;
   const resting: MemberId[] = [];
   for (const [peer, progress] of leader.progress) {
     const lastIndex = voters.includes(peer) ? state.log.lastIndex : state.commitIndex;
-    let isDue = pipelinesOnlyFullBatches && due.includes(peer);
+    let isDue = pipelinesOnlyFullBatches && followersToPipeline.includes(peer);
     while (progress.canSend(isDue ? Infinity : maxInflight)) {
       if (needsSnapshot(state, progress)) {
         sendSnapshot(state, peer, progress);
         break;
       }
       const maxBytes = highBandwidth.includes(peer) ? LARGE_BATCH_FACTOR * maxBatchBytes : maxBatchBytes;
-      if (progress.nextIndex < state.log.windowStart) {
-        fetchFor(state, peer, progress, maxBytes);
+      if (progress.nextIndex < state.log.firstCachedIndex) {
+        fetchEntriesForFollower(state, peer, progress, maxBytes);
         break;
       }
       // In the "probe" state, AppendEntries is sent even without entries, to find out whether the logs match.
@@ -183,12 +183,12 @@ export function replicate(
     // Send an idle follower the new commit index. Unless it has watches, do so at most once per tick: the next entries
     // usually carry the index, and a message after every write would double the traffic.
     const isIdle = !progress.paused && (progress.inflight === 0 || isDue);
-    const isTold = progress.awaitedIndex === state.commitIndex;
-    const isWanted = (progress.isWatched && !isTold) || progress.commitSentTick < state.nowTick;
+    const isTold = progress.clientAwaitedIndex === state.commitIndex;
+    const isWanted = (progress.hasWatchers && !isTold) || progress.commitSentTick < state.nowTick;
     if (
       isIdle &&
       isWanted &&
-      progress.sentCommit < Math.min(state.commitIndex, heartbeatIndex(state, progress))
+      progress.sentCommit < Math.min(state.commitIndex, heartbeatPrevLogIndex(state, progress))
     ) {
       progress.commitSentTick = state.nowTick;
       sendAppendEntries(state, peer, progress, heartbeat(state, leader, progress));
@@ -197,10 +197,10 @@ export function replicate(
 }
 
 /** Sends fetched entries to a follower, if it still needs them. `fetched` is null if they could not be read. */
-export function sendFetched(
+export function sendFetchedEntries(
   state: RaftState,
   peer: MemberId,
-  wanted: Fetch,
+  wanted: LogFetch,
   fetched: FetchedEntries | null,
 ): void {
   const { role } = state;
@@ -215,7 +215,7 @@ export function sendFetched(
     return;
   }
   const { maxEntries, maxBytes, messageBytes } = wanted;
-  const all = leadingEntries(fetched.entries, 0, maxEntries, maxBytes);
+  const all = sliceEntriesWithinLimits(fetched.entries, 0, maxEntries, maxBytes);
   for (let at = 0; at === 0 || (at < all.length && progress.canSend(state.options.maxInflight));) {
     const previous = all[at - 1] ?? fetched.previous;
     const request: AppendEntries = {
@@ -224,9 +224,9 @@ export function sendFetched(
       leaderId: state.id,
       prevLogIndex: previous.index,
       prevLogTerm: previous.term,
-      entries: leadingEntries(all, at, maxEntries, messageBytes),
+      entries: sliceEntriesWithinLimits(all, at, maxEntries, messageBytes),
       leaderCommit: state.commitIndex,
-      round: role.reads.latest,
+      round: role.reads.latestRound,
     };
     progress.sent(request);
     sendAppendEntries(state, peer, progress, request);
@@ -249,7 +249,7 @@ function canDelayReplication(
   resting: readonly MemberId[],
 ): boolean {
   const own = defined(leader.progress.get(peer), "a follower has a progress");
-  if (own.state !== "replicate" || own.isWatched || own.awaitedIndex >= own.nextIndex) return false;
+  if (own.state !== "replicate" || own.hasWatchers || own.clientAwaitedIndex >= own.nextIndex) return false;
   const { voters } = state.configurations;
   let others = Number(voters.includes(state.id));
   for (const [id, { state: kind, matchIndex, electionTimeoutMs = 0 }] of leader.progress) {
@@ -265,7 +265,7 @@ function canDelayReplication(
  * them. Writing them when they are sent batches them into one fsync, in parallel with the voter's.
  */
 export function mayDelayWrite(state: RaftState, leader: LeaderRole): boolean {
-  const first = state.durability.firstCollectedIndex;
+  const first = state.durability.firstPendingAppendIndex;
   if (first === null || state.options.pipelinesOnlyFullBatches !== true) return false;
   let isAwaited = false;
   for (const [peer, { state: kind, nextIndex, inflight }] of leader.progress) {
@@ -282,22 +282,22 @@ export function handleAppendEntriesReply(
   request: AppendEntries,
   reply: AppendEntriesReply,
 ): void {
-  const progress = state.progressAfter(from, request.term, reply.term);
-  if (progress === null || request.leaderCommit < progress.firstCommit) return;
+  const progress = state.progressUnlessDeposed(from, request.term, reply.term);
+  if (progress === null || request.leaderCommit < progress.commitIndexWhenAdded) return;
   const finished = progress.finish(request);
   if (reply.term < state.currentTerm) return;
   progress.lastContactTick = state.nowTick;
   progress.hasMissedRequest = false;
   if (state.role.kind === "leader") state.role.reads.replied(progress, request.round);
   progress.hasDiskSpace = !reply.diskFull;
-  progress.isWatched = reply.isWatched === true;
+  progress.hasWatchers = reply.isWatched === true;
   progress.electionTimeoutMs = reply.electionTimeoutMs;
   // Resume replication, unless the follower's disk is full or it may have rejected a snapshot. In those cases it stays
   // paused until the next heartbeat.
   if (progress.hasDiskSpace && progress.nextIndex > state.log.base.index) progress.paused = false;
   const firstLost = reply.success ? null : progress.firstLostEntry(request, reply);
   if (firstLost !== null) {
-    progress.lostEntries(firstLost - 1);
+    progress.rollBackMatchIndex(firstLost - 1);
     state.events.push({ kind: "followerLostEntries", followerId: from, matchIndex: firstLost - 1 });
   } else if (reply.success) {
     recordMatch(state, progress, lastIndexOf(request));

@@ -1,13 +1,17 @@
 import type { MemberId } from "./entry.ts";
 
 /** The driver's view of the network links to the followers. It affects only the timing and size of batches. */
-export interface Links {
+export interface FollowerLinkState {
   /** Followers with high latency that should get another message now, even beyond the in-flight limit. */
-  readonly due: readonly MemberId[];
+  readonly followersToPipeline: readonly MemberId[];
   /** Followers on high-bandwidth links, which get larger batches. */
   readonly highBandwidth: readonly MemberId[];
   /** Returns whether to delay entries that no commit depends on, to batch them. If so, the driver schedules another turn. */
   readonly isThrottled: (follower: MemberId) => boolean;
 }
 
-export const DEFAULT_LINKS: Links = { due: [], highBandwidth: [], isThrottled: () => false };
+export const DEFAULT_LINKS: FollowerLinkState = {
+  followersToPipeline: [],
+  highBandwidth: [],
+  isThrottled: () => false,
+};

@@ -1,5 +1,5 @@
 import { assert, AssertionError } from "../../base/assert.ts";
-import { entryByteLength, leadingEntries, type Entry, type LogIndex, type Term } from "./entry.ts";
+import { entryByteLength, sliceEntriesWithinLimits, type Entry, type LogIndex, type Term } from "./entry.ts";
 import { termsOf, type SavedLog } from "./persistent-state.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
 import { TermRuns } from "./term-runs.ts";
@@ -13,21 +13,21 @@ const ENTRY_MEMORY_OVERHEAD_BYTES = 400;
  *
  * Memory has all the terms, but only a window of the entries. The others are on disk, and the core fetches them (fetches.ts).
  *
- *   base          windowStart      released               lastIndex
+ *   base          firstCachedIndex      released               lastIndex
  *     |  on disk      |   on disk too   |  not applied, or not durable  |
  */
 export class Log {
   #terms: TermRuns;
-  #window: Entry[];
+  #cachedEntries: Entry[];
   /** The last entry that is applied and durable, and so may be evicted from memory. */
-  #releasedIndex: LogIndex;
-  /** The memory used by the entries up to `#releasedIndex`. */
-  #releasedBytes = 0;
+  #lastEvictableIndex: LogIndex;
+  /** The memory used by the entries up to `#lastEvictableIndex`. */
+  #evictableBytes = 0;
 
   constructor(saved: SavedLog) {
     this.#terms = termsOf(saved);
-    this.#window = [...saved.entries];
-    this.#releasedIndex = this.windowStart - 1;
+    this.#cachedEntries = [...saved.entries];
+    this.#lastEvictableIndex = this.firstCachedIndex - 1;
   }
 
   /** The last discarded entry, or ORIGIN. */
@@ -46,13 +46,13 @@ export class Log {
   }
 
   /** The first entry in memory; lastIndex + 1 if there is none. */
-  get windowStart(): LogIndex {
-    return this.#terms.lastIndex + 1 - this.#window.length;
+  get firstCachedIndex(): LogIndex {
+    return this.#terms.lastIndex + 1 - this.#cachedEntries.length;
   }
 
   /** The memory used by entries that may be evicted. */
-  get releasedBytes(): number {
-    return this.#releasedBytes;
+  get evictableBytes(): number {
+    return this.#evictableBytes;
   }
 
   /** Returns the term at `index`; 0 at index 0; null where it is unknown, below the base and after the last entry. */
@@ -71,65 +71,65 @@ export class Log {
 
   /** Returns an entry, which must be in memory. */
   entryAt(index: LogIndex): Entry {
-    const entry = this.#window[index - this.windowStart];
+    const entry = this.#cachedEntries[index - this.firstCachedIndex];
     if (entry !== undefined) return entry;
-    throw new AssertionError(`no entry ${index} in a window of ${this.windowStart}..${this.lastIndex}`);
+    throw new AssertionError(`no entry ${index} in a window of ${this.firstCachedIndex}..${this.lastIndex}`);
   }
 
   /** Returns the entries from `from` on that fit both limits, but at least one if there is any. `from` must not be before the window. */
   slice(from: LogIndex, maxEntries: number, maxBytes: number): readonly Entry[] {
-    const first = this.windowStart;
+    const first = this.firstCachedIndex;
     if (from < first) throw new AssertionError(`entry ${from} of a window that begins at ${first}`);
-    return leadingEntries(this.#window, from - first, maxEntries, maxBytes);
+    return sliceEntriesWithinLimits(this.#cachedEntries, from - first, maxEntries, maxBytes);
   }
 
   /** Adds entries that follow the last one. */
   append(entries: readonly Entry[]): void {
     for (const entry of entries) {
       this.#terms.append(entry.index, entry.term);
-      this.#window.push(entry);
+      this.#cachedEntries.push(entry);
     }
   }
 
   /** Removes the entry at `from` and all after it. */
   truncate(from: LogIndex): void {
-    assert(from > this.#releasedIndex, `cannot truncate ${from}, which is committed`);
-    const kept = from - this.windowStart;
+    assert(from > this.#lastEvictableIndex, `cannot truncate ${from}, which is committed`);
+    const kept = from - this.firstCachedIndex;
     this.#terms.removeFrom(from);
-    this.#window.length = kept;
+    this.#cachedEntries.length = kept;
   }
 
   /** Records that the entries up to `through` are applied and durable, so that they may be evicted from memory. */
-  release(through: LogIndex): void {
-    for (; this.#releasedIndex < through; this.#releasedIndex += 1)
-      this.#releasedBytes += memoryBytesOf(this.entryAt(this.#releasedIndex + 1));
+  markEvictable(through: LogIndex): void {
+    for (; this.#lastEvictableIndex < through; this.#lastEvictableIndex += 1)
+      this.#evictableBytes += memoryBytesOf(this.entryAt(this.#lastEvictableIndex + 1));
   }
 
   /**
    * Evicts applied, durable entries up to `through` from memory, oldest first, until the remaining evictable ones take
    * at most `maxBytes`.
    */
-  shrink(through: LogIndex, maxBytes: number): void {
-    const first = this.windowStart;
+  evictFromCache(through: LogIndex, maxBytes: number): void {
+    const first = this.firstCachedIndex;
     let index = first;
-    for (; index <= through && this.#releasedBytes > maxBytes; index += 1)
-      this.#releasedBytes -= memoryBytesOf(this.entryAt(index));
-    this.#window.splice(0, index - first);
+    for (; index <= through && this.#evictableBytes > maxBytes; index += 1)
+      this.#evictableBytes -= memoryBytesOf(this.entryAt(index));
+    this.#cachedEntries.splice(0, index - first);
   }
 
   /** Discards the entries up to `through`, which becomes the base. */
   compact(through: LogIndex): void {
     this.#terms.compact(through);
-    this.release(through);
-    this.shrink(through, 0);
+    this.markEvictable(through);
+    this.evictFromCache(through, 0);
   }
 
   /** Discards all entries and continues after `base`. */
   reset(base: SnapshotPosition): void {
     this.#terms = new TermRuns(base);
-    this.#window = [];
-    this.#releasedIndex = base.index;
-    this.#releasedBytes = 0;
+    this.#cachedEntries = [];
+    this.#lastEvictableIndex = base.index;
+    this.#evictableBytes = 0;
   }
 
   /** Returns whether a log that ends with this entry is at least as up-to-date as this one (Raft §5.4.1). */

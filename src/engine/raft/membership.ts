@@ -22,7 +22,7 @@ import {
 import type { LogIndex, MemberId, Term } from "./entry.ts";
 import { Progress } from "./progress.ts";
 import { hasMajority } from "./quorum.ts";
-import { isHeldByMajority, isReachable, reachesMajority } from "./reachability.ts";
+import { isMajorityCaughtUp, isReachable, reachesMajority } from "./reachability.ts";
 import type { LeaderRole } from "./role.ts";
 import type { RaftState } from "./state.ts";
 
@@ -38,14 +38,17 @@ export function changeConfiguration(state: RaftState, change: ConfigurationChang
   const { role: leader } = state;
   if (leader.kind !== "leader") return { kind: "notLeader", leaderId: state.leaderId };
   if (state.diskFull) return { kind: "diskFull" };
-  const why = generalRefusal(state, leader) ?? refusalOf(state, leader, change);
+  const why = reasonToRefuseAnyChange(state, leader) ?? reasonToRefuseChange(state, leader, change);
   if (why !== null) return { kind: "refused", why };
   const configuration = applyChange(state.configurations.latest, change, state.log.lastIndex + 1);
   const voters = votersOf(configuration);
   if (!reachesMajority(state, leader, voters)) return { kind: "refused", why: "noQuorum" };
-  if ((change.kind === "move" || change.kind === "reincarnate") && !commitsWithout(state, leader, change.id))
+  if (
+    (change.kind === "move" || change.kind === "reincarnate") &&
+    !hasQuorumWithout(state, leader, change.id)
+  )
     return { kind: "refused", why: "noQuorum" };
-  if (!isHeldByMajority(state, leader, voters)) return { kind: "refused", why: "notReady" };
+  if (!isMajorityCaughtUp(state, leader, voters)) return { kind: "refused", why: "notReady" };
   state.append({ kind: "configuration", configuration });
   if (change.kind === "reincarnate") leader.progress.delete(change.id);
   trackMembers(state, leader);
@@ -56,13 +59,13 @@ export function changeConfiguration(state: RaftState, change: ConfigurationChang
  * Returns whether the leader has a quorum without server `id`. A changed address takes effect at once. If it were wrong
  * and the quorum needed that server, no correction could ever be committed.
  */
-function commitsWithout(state: RaftState, { progress }: LeaderRole, id: MemberId): boolean {
+function hasQuorumWithout(state: RaftState, { progress }: LeaderRole, id: MemberId): boolean {
   const others = [...progress].filter(([peer, each]) => peer !== id && isReachable(state, each));
   return hasMajority(state.configurations.voters, new Set([state.id, ...others.map(([peer]) => peer)]));
 }
 
 /** Returns why no change at all is possible now, or null. */
-function generalRefusal(
+function reasonToRefuseAnyChange(
   { commitIndex, configurations }: RaftState,
   leader: LeaderRole,
 ): ChangeRefusal | null {
@@ -72,7 +75,11 @@ function generalRefusal(
 }
 
 /** Returns why this change is not possible, or null. */
-function refusalOf(state: RaftState, leader: LeaderRole, change: ConfigurationChange): ChangeRefusal | null {
+function reasonToRefuseChange(
+  state: RaftState,
+  leader: LeaderRole,
+  change: ConfigurationChange,
+): ChangeRefusal | null {
   const { latest, voters } = state.configurations;
   const member = memberOf(latest, change.id);
   switch (change.kind) {
@@ -105,7 +112,7 @@ function refusalOf(state: RaftState, leader: LeaderRole, change: ConfigurationCh
 /** Returns whether a follower responds and would keep up as a voter (catch-up.ts). */
 function isCaughtUp(state: RaftState, progress: Progress | undefined): boolean {
   if (progress === undefined || !isReachable(state, progress)) return false;
-  return progress.catchUp.isWithin(state.options.electionTimeoutMinTicks, state.nowTick);
+  return progress.catchUp.areRoundsShorterThan(state.options.electionTimeoutMinTicks, state.nowTick);
 }
 
 function applyChange(
@@ -143,7 +150,7 @@ function trackMembers(state: RaftState, { progress }: LeaderRole): void {
     if (progress.has(peer)) continue;
     const added = new Progress(state.log.lastIndex + 1, state.nowTick);
     added.lastContactTick = -Infinity;
-    added.firstCommit = state.commitIndex;
+    added.commitIndexWhenAdded = state.commitIndex;
     progress.set(peer, added);
   }
 }

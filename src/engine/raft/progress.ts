@@ -1,6 +1,6 @@
 import { assert } from "../../base/assert.ts";
 import { remove } from "../../base/remove.ts";
-import type { Fetch } from "./batch.ts";
+import type { LogFetch } from "./batch.ts";
 import { CatchUp } from "./catch-up.ts";
 import type { LogIndex } from "./entry.ts";
 import type { AppendEntries, AppendEntriesReply, InstallSnapshot } from "./message.ts";
@@ -18,7 +18,7 @@ import type { AppendEntries, AppendEntriesReply, InstallSnapshot } from "./messa
  *   snapshot   refused or lost -------------------------> probe
  */
 export class Progress {
-  /** The follower durably holds the log up to here. It only grows, except in `lostEntries`. 0: nothing is known. */
+  /** The follower durably holds the log up to here. It only grows, except in `rollBackMatchIndex`. 0: nothing is known. */
   matchIndex: LogIndex = 0;
   /** The next entry to send, always after matchIndex. */
   nextIndex: LogIndex;
@@ -31,7 +31,7 @@ export class Progress {
   /** The outstanding InstallSnapshot of state `snapshot`, or null. */
   #snapshot: InstallSnapshot | null = null;
   /** The outstanding disk read of the follower's next entries, or null. */
-  pendingFetch: Fetch | null = null;
+  pendingFetch: LogFetch | null = null;
   /** If `nextIndex` equals this index, the follower needs a snapshot, because replication from there has failed. 0 if unset. */
   needsSnapshotAt: LogIndex = 0;
   /**
@@ -48,36 +48,36 @@ export class Progress {
   /** Whether a request was lost since the follower's last reply. */
   hasMissedRequest = false;
   /** When the leader began to replicate to this follower. */
-  readonly firstTick: number;
+  readonly createdAtTick: number;
   /**
    * The commit index when this member was added. Replies to requests with a lower commit index are ignored, because
    * they come from a removed member that had the same id.
    */
-  firstCommit: LogIndex = 0;
+  commitIndexWhenAdded: LogIndex = 0;
   /**
    * The latest heartbeat round that the follower has acknowledged in this term, or -1. Linearizable reads wait for a
    * majority to acknowledge a round (read-rounds.ts).
    */
-  confirmedRound = -1;
+  ackedHeartbeatRound = -1;
   /**
    * The arrival order of this follower's reply to its latest heartbeat round. Reads are confirmed with the followers
    * that replied first.
    */
-  confirmedOrder = 0;
+  heartbeatAckOrder = 0;
   readonly catchUp: CatchUp;
   /** Whether the follower had free disk space when it last replied; false before the first reply. */
   hasDiskSpace = false;
   /** Whether the follower's last reply said that it has watches. */
-  isWatched = false;
+  hasWatchers = false;
   /** The follower's minimum election timeout, if it has reported one. */
   electionTimeoutMs: number | undefined = undefined;
   /** The highest log index that clients of the follower are waiting for. */
-  awaitedIndex: LogIndex = 0;
+  clientAwaitedIndex: LogIndex = 0;
 
   constructor(nextIndex: LogIndex, nowTick: number) {
     this.nextIndex = nextIndex;
     this.lastContactTick = nowTick;
-    this.firstTick = nowTick;
+    this.createdAtTick = nowTick;
     this.catchUp = new CatchUp(nextIndex - 1, nowTick);
   }
 
@@ -87,7 +87,7 @@ export class Progress {
   }
 
   /** The last entry that the follower holds durably, or will hold after the outstanding snapshot. */
-  get promisedIndex(): LogIndex {
+  get matchOrSnapshotIndex(): LogIndex {
     return Math.max(this.matchIndex, this.#snapshot?.snapshot.index ?? 0);
   }
 
@@ -159,7 +159,7 @@ export class Progress {
   }
 
   /** Records that the follower has lost acknowledged entries, and holds the log only up to `matchIndex`. */
-  lostEntries(matchIndex: LogIndex): void {
+  rollBackMatchIndex(matchIndex: LogIndex): void {
     assert(matchIndex < this.matchIndex, "entries are lost only where they matched");
     this.matchIndex = matchIndex;
     this.nextIndex = matchIndex + 1;

@@ -24,19 +24,19 @@
  * correctness rules in src/RULES.md.
  */
 import { assert, unreachable } from "../../base/assert.ts";
-import type { Batch, Fetch, FetchedEntries, ReadId, RpcId } from "./batch.ts";
+import type { Batch, LogFetch, FetchedEntries, ReadId, RpcId } from "./batch.ts";
 import type { Configuration, ConfigurationChange } from "./configuration.ts";
 import {
   announceCandidacy,
   handleLeaderGone,
-  handleMemberReturned,
+  handlePeerReconnected,
   handleRequestVote,
   handleRequestVoteReply,
   handleTimeoutNow,
   tickElection,
 } from "./election.ts";
 import type { Entry, LogIndex, Payload, MemberId, Term } from "./entry.ts";
-import { LogReplay, shrinkWindow } from "./fetches.ts";
+import { LogReplay, evictCachedEntries } from "./fetches.ts";
 import { handleAppendEntries } from "./follower.ts";
 import {
   advanceCommitIndex,
@@ -45,16 +45,16 @@ import {
   isLeaderIdle,
   mayDelayWrite,
   replicate,
-  sendFetched,
+  sendFetchedEntries,
   sendHeartbeats,
   tickLeader,
 } from "./leader.ts";
-import { DEFAULT_LINKS, type Links } from "./links.ts";
+import { DEFAULT_LINKS, type FollowerLinkState } from "./links.ts";
 import { changeConfiguration, type ChangeResult } from "./membership.ts";
 import type { Reply, Request } from "./message.ts";
 import { checkOptions, type RaftOptions } from "./options.ts";
 import type { PersistentState } from "./persistent-state.ts";
-import { replicatedIndex, successors } from "./reachability.ts";
+import { replicatedIndex, rankedTransferTargets } from "./reachability.ts";
 import { requestRead, readIndexFor, type ReadRequester, type ReadResult, serveReads } from "./reads.ts";
 import type { LeaderRole, Role } from "./role.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
@@ -95,7 +95,7 @@ export interface RaftStatus {
   /** The first entry that the log still holds. Earlier ones were discarded, because the snapshot replaces them. */
   readonly firstLogIndex: LogIndex;
   /** The first entry in memory. Except during the replay after a start, the entries before it are applied. */
-  readonly windowStart: LogIndex;
+  readonly firstCachedIndex: LogIndex;
   readonly lastLogIndex: LogIndex;
   /** Up to here the log is durable on this server. */
   readonly durableIndex: LogIndex;
@@ -110,7 +110,7 @@ export interface RaftStatus {
   /** Whether this server has lost data or is new, and stays out of elections until it has caught up. */
   readonly abstains: boolean;
   /** Whether this server has just given up leadership, and may not campaign yet. */
-  readonly isGivingWay: boolean;
+  readonly hasRecentlyResigned: boolean;
   /** The latest configuration in the log, committed or not. Empty: the server waits to be added to a cluster. */
   readonly configuration: Configuration;
   /** The index of that configuration's entry; 0 if the server was created with it. */
@@ -122,7 +122,7 @@ export interface RaftStatus {
 export class Raft {
   readonly #state: RaftState;
   /** The highest committed index that has been handed to the driver for applying, as an entry or within a snapshot. */
-  #returnedIndex: LogIndex;
+  #lastDeliveredIndex: LogIndex;
   /** An entry that the leader has reported as committed, but that has not reached this log yet. */
   #pendingCommit: SnapshotPosition | null = null;
   readonly #replay = new LogReplay();
@@ -132,7 +132,7 @@ export class Raft {
   constructor(options: RaftOptions, recovered: PersistentState) {
     checkOptions(options);
     this.#state = new RaftState(options, recovered);
-    this.#returnedIndex = recovered.snapshot.index;
+    this.#lastDeliveredIndex = recovered.snapshot.index;
   }
 
   /**
@@ -148,7 +148,7 @@ export class Raft {
   }
 
   /** How many of the next ticks neither send a heartbeat nor start an election, if no input comes. */
-  get quietTicks(): number {
+  get skippableTicks(): number {
     const { role, options, earlyElection, electionElapsedTicks, leaderId } = this.#state;
     if (role.kind === "leader")
       return role.transfer === null ? options.heartbeatTicks - role.heartbeatElapsedTicks - 1 : 0;
@@ -160,7 +160,7 @@ export class Raft {
    * Call this instead of `tick` after the process has been suspended. The missed ticks do not count, because messages
    * may have arrived meanwhile that were not read yet. A leader sends the heartbeats that are overdue.
    */
-  stalled(): void {
+  handleProcessPause(): void {
     if (this.#state.role.kind === "leader") sendHeartbeats(this.#state, this.#state.role);
   }
 
@@ -170,12 +170,12 @@ export class Raft {
   }
 
   /** Reports that another member has become reachable. Without a leader, this server campaigns at once. */
-  memberReturned(): void {
-    handleMemberReturned(this.#state);
+  peerReconnected(): void {
+    handlePeerReconnected(this.#state);
   }
 
   /** On a follower that knows its leader, the ticks since the leader's last request. */
-  get silentTicks(): number {
+  get leaderSilenceTicks(): number {
     return this.#state.electionElapsedTicks;
   }
 
@@ -185,17 +185,17 @@ export class Raft {
   }
 
   /** On a leader, returns how long each follower has been silent. */
-  contacts(): readonly {
+  followerContacts(): readonly {
     readonly id: MemberId;
-    readonly silentTicks: number;
+    readonly leaderSilenceTicks: number;
     readonly hasReplied: boolean;
   }[] {
     const { role, nowTick } = this.#state;
     if (role.kind !== "leader") return [];
-    return Array.from(role.progress, ([id, { lastContactTick, firstTick, matchIndex }]) => ({
+    return Array.from(role.progress, ([id, { lastContactTick, createdAtTick, matchIndex }]) => ({
       id,
-      silentTicks: nowTick - lastContactTick,
-      hasReplied: lastContactTick > firstTick || matchIndex > 0,
+      leaderSilenceTicks: nowTick - lastContactTick,
+      hasReplied: lastContactTick > createdAtTick || matchIndex > 0,
     }));
   }
 
@@ -281,7 +281,7 @@ export class Raft {
   get successors(): readonly { readonly id: MemberId; readonly matchIndex: LogIndex }[] {
     const { role } = this.#state;
     if (role.kind !== "leader") return [];
-    return successors(this.#state, role)
+    return rankedTransferTargets(this.#state, role)
       .filter(([, { state }]) => state !== "snapshot")
       .map(([id, { matchIndex }]) => ({ id, matchIndex }));
   }
@@ -301,7 +301,7 @@ export class Raft {
   awaitedBy(follower: MemberId, index: LogIndex): boolean {
     const progress = this.#state.progressOf(follower, this.#state.currentTerm);
     if (progress === null) return false;
-    progress.awaitedIndex = Math.max(progress.awaitedIndex, index);
+    progress.clientAwaitedIndex = Math.max(progress.clientAwaitedIndex, index);
     return index >= progress.nextIndex;
   }
 
@@ -322,8 +322,8 @@ export class Raft {
    * Delivers the entries read from disk for `wanted`, which must be the object from the batch. `fetched` is null if the
    * read failed. Returns false if that failure is fatal, because this server must still apply the entries.
    */
-  fetched(wanted: Fetch, fetched: FetchedEntries | null): boolean {
-    if (wanted.follower !== null) sendFetched(this.#state, wanted.follower, wanted, fetched);
+  fetched(wanted: LogFetch, fetched: FetchedEntries | null): boolean {
+    if (wanted.follower !== null) sendFetchedEntries(this.#state, wanted.follower, wanted, fetched);
     else if (fetched !== null) this.#replay.fetched(wanted, fetched.entries);
     // A leader's snapshot may have replaced the log meanwhile.
     else return wanted.from <= this.#state.log.base.index;
@@ -338,7 +338,7 @@ export class Raft {
    */
   compact(snapshot: SnapshotPosition, through: LogIndex, mayRepeat = false): boolean {
     assert(
-      snapshot.index <= this.#returnedIndex,
+      snapshot.index <= this.#lastDeliveredIndex,
       `a snapshot at ${snapshot.index}, which has not been applied`,
     );
     return compactRaftLog(this.#state, snapshot, through, mayRepeat);
@@ -354,10 +354,10 @@ export class Raft {
   }
 
   /** On a leader, the last entry that each follower holds, or will hold after the snapshot that it is being sent. 0: not known. */
-  get promisedIndexes(): ReadonlyMap<MemberId, LogIndex> {
+  get matchOrSnapshotIndexes(): ReadonlyMap<MemberId, LogIndex> {
     const { role } = this.#state;
     if (role.kind !== "leader") return new Map();
-    return new Map(Array.from(role.progress, ([id, { promisedIndex }]) => [id, promisedIndex]));
+    return new Map(Array.from(role.progress, ([id, { matchOrSnapshotIndex }]) => [id, matchOrSnapshotIndex]));
   }
 
   /**
@@ -382,23 +382,23 @@ export class Raft {
   }
 
   /** Returns the effects of all inputs since the last call. */
-  takeBatch(links: Links = DEFAULT_LINKS): Batch {
+  takeBatch(links: FollowerLinkState = DEFAULT_LINKS): Batch {
     const state = this.#state;
-    shrinkWindow(state);
+    evictCachedEntries(state);
     if (state.role.kind === "leader") runLeaderTurn(state, state.role, links);
     const announced = this.#pendingCommit;
     this.#pendingCommit = null;
     if (announced !== null) this.learnCommitted(announced);
     state.endAbstention();
-    const { requests, replies, reads, events, toInstall: install } = state;
+    const { requests, replies, reads, events, snapshotToInstall: install } = state;
     state.requests = [];
     state.replies = [];
     state.reads = [];
     state.events = [];
-    state.toInstall = null;
-    if (install !== null) this.#returnedIndex = install.index;
+    state.snapshotToInstall = null;
+    if (install !== null) this.#lastDeliveredIndex = install.index;
     const isDelayed = state.role.kind === "leader" && mayDelayWrite(state, state.role);
-    const persist = isDelayed ? null : state.durability.take();
+    const persist = isDelayed ? null : state.durability.takePendingWrites();
     const committed = this.#takeCommitted();
     const { fetches } = state;
     state.fetches = [];
@@ -407,14 +407,14 @@ export class Raft {
 
   #takeCommitted(): readonly Entry[] {
     const { log, commitIndex, options } = this.#state;
-    const count = Math.min(commitIndex - this.#returnedIndex, options.maxCommittedPerBatch);
+    const count = Math.min(commitIndex - this.#lastDeliveredIndex, options.maxCommittedPerBatch);
     if (count === 0) return [];
-    const from = this.#returnedIndex + 1;
+    const from = this.#lastDeliveredIndex + 1;
     const entries =
-      from < log.windowStart
+      from < log.firstCachedIndex
         ? this.#replay.take(this.#state, from)
         : log.slice(from, count, options.maxBatchBytes);
-    this.#returnedIndex += entries.length;
+    this.#lastDeliveredIndex += entries.length;
     return entries;
   }
 
@@ -424,16 +424,16 @@ export class Raft {
     return (
       state.role.kind === "leader" &&
       state.events.length === 0 &&
-      !this.hasMore &&
+      !this.hasMoreCommitted &&
       isLeaderIdle(state, state.role)
     );
   }
 
   /** Whether another batch is needed now, to deliver remaining committed entries or to request them from disk. */
-  get hasMore(): boolean {
-    const from = this.#returnedIndex + 1;
+  get hasMoreCommitted(): boolean {
+    const from = this.#lastDeliveredIndex + 1;
     if (from > this.#state.commitIndex) return false;
-    return from >= this.#state.log.windowStart || this.#replay.isDue(this.#state, from);
+    return from >= this.#state.log.firstCachedIndex || this.#replay.canAdvance(this.#state, from);
   }
 
   /** Returns the term at `index`; 0 at index 0; null for discarded entries and after the last one. */
@@ -441,7 +441,7 @@ export class Raft {
     return this.#state.log.termAt(index);
   }
 
-  /** Returns an entry from windowStart to lastLogIndex. */
+  /** Returns an entry from firstCachedIndex to lastLogIndex. */
   entryAt(index: LogIndex): Entry {
     return this.#state.log.entryAt(index);
   }
@@ -469,7 +469,7 @@ export class Raft {
       leaderId,
       commitIndex,
       firstLogIndex: log.base.index + 1,
-      windowStart: log.windowStart,
+      firstCachedIndex: log.firstCachedIndex,
       lastLogIndex: log.lastIndex,
       durableIndex: durability.durableIndex,
       noopIndex: role.kind === "leader" ? role.noopIndex : null,
@@ -477,7 +477,7 @@ export class Raft {
       diskFull: this.#disk.isFull,
       diskStalled: this.#disk.isStalled,
       abstains,
-      isGivingWay: this.#state.isGivingWay,
+      hasRecentlyResigned: this.#state.hasRecentlyResigned,
       configuration: configurations.latest,
       configurationIndex: configurations.latestIndex,
       transferTo: role.kind === "leader" ? (role.transfer?.to ?? null) : null,
@@ -486,8 +486,8 @@ export class Raft {
 }
 
 /** Runs a leader's per-turn work: reads, replication and leadership transfer. */
-function runLeaderTurn(state: RaftState, leader: LeaderRole, links: Links): void {
-  serveReads(state, leader, links.due);
+function runLeaderTurn(state: RaftState, leader: LeaderRole, links: FollowerLinkState): void {
+  serveReads(state, leader, links.followersToPipeline);
   replicate(state, leader, links);
   continueTransfer(state, leader);
 }

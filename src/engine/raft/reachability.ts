@@ -34,7 +34,9 @@ export function reachesMajority(
  * Infinity if there are none. Followers whose next entry was discarded do not count.
  */
 export function replicatedIndex(state: RaftState, leader: LeaderRole): LogIndex {
-  const promised = reachableFollowers(state, leader).map(([, { promisedIndex }]) => promisedIndex);
+  const promised = reachableFollowers(state, leader).map(
+    ([, { matchOrSnapshotIndex }]) => matchOrSnapshotIndex,
+  );
   return Math.min(...promised.filter((index) => index >= state.log.base.index));
 }
 
@@ -43,7 +45,11 @@ export function replicatedIndex(state: RaftState, leader: LeaderRole): LogIndex 
  * server that lacks them may abstain from elections (HardState). If the cluster came to depend on it, and the leader
  * crashed, no leader could be elected any more.
  */
-export function isHeldByMajority(state: RaftState, leader: LeaderRole, voters: readonly MemberId[]): boolean {
+export function isMajorityCaughtUp(
+  state: RaftState,
+  leader: LeaderRole,
+  voters: readonly MemberId[],
+): boolean {
   const index = Math.max(leader.noopIndex, state.configurations.latestIndex);
   const holders = reachableFollowers(state, leader).filter(([, { matchIndex }]) => matchIndex >= index);
   return hasMajority(voters, new Set([state.id, ...holders.map(([id]) => id)]));
@@ -54,7 +60,10 @@ export function quickestVoters(state: RaftState, leader: LeaderRole): readonly R
   const { voters } = state.configurations;
   return reachableFollowers(state, leader)
     .filter(([id]) => voters.includes(id))
-    .toSorted(([, a], [, b]) => b.confirmedRound - a.confirmedRound || a.confirmedOrder - b.confirmedOrder);
+    .toSorted(
+      ([, a], [, b]) =>
+        b.ackedHeartbeatRound - a.ackedHeartbeatRound || a.heartbeatAckOrder - b.heartbeatAckOrder,
+    );
 }
 
 /**
@@ -62,7 +71,7 @@ export function quickestVoters(state: RaftState, leader: LeaderRole): readonly R
  * Under load their logs are seldom equal, so all that are within one batch of the longest log count as caught up. Those
  * come first, ordered by shortest election timeout and then by longest log.
  */
-export function successors(state: RaftState, leader: LeaderRole): readonly ReachableFollower[] {
+export function rankedTransferTargets(state: RaftState, leader: LeaderRole): readonly ReachableFollower[] {
   const { voters } = state.configurations;
   const { maxBatchEntries, electionTimeoutMs: ownTimeoutMs = 0 } = state.options;
   const able = reachableFollowers(state, leader).filter(
@@ -81,6 +90,8 @@ export function successors(state: RaftState, leader: LeaderRole): readonly Reach
  * when all disks fill up at once, a follower may report free space from before its last write.
  */
 export function othersHaveDiskSpace(state: RaftState, leader: LeaderRole): boolean {
-  const able = successors(state, leader).filter(([, { matchIndex }]) => matchIndex === state.log.lastIndex);
+  const able = rankedTransferTargets(state, leader).filter(
+    ([, { matchIndex }]) => matchIndex === state.log.lastIndex,
+  );
   return hasMajority(state.configurations.voters, new Set(able.map(([id]) => id)));
 }

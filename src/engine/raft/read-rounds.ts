@@ -17,37 +17,37 @@ interface PendingRead {
  */
 export class ReadRounds {
   /** The number of the latest heartbeat round that has begun. */
-  latest = 0;
+  latestRound = 0;
   /** The waiting reads, in ascending order of their round. */
   #pending: PendingRead[] = [];
   #replyCount = 0;
 
   add(read: ReadId, readIndex: LogIndex): void {
-    this.#pending.push({ read, readIndex, round: this.latest + 1 });
+    this.#pending.push({ read, readIndex, round: this.latestRound + 1 });
   }
 
   /** Whether reads have arrived since the last heartbeat round began, and so need another one. */
-  get needNewRound(): boolean {
+  get needsNewRound(): boolean {
     const last = this.#pending.at(-1);
-    return last !== undefined && last.round > this.latest;
+    return last !== undefined && last.round > this.latestRound;
   }
 
   /** Whether reads wait for replies to heartbeats that were already sent. */
-  get awaitReplies(): boolean {
+  get isAwaitingReplies(): boolean {
     const [first] = this.#pending;
-    return first !== undefined && first.round <= this.latest;
+    return first !== undefined && first.round <= this.latestRound;
   }
 
   begin(): void {
-    this.latest += 1;
+    this.latestRound += 1;
   }
 
   /** Records that a follower replied to a request that carried `round`. */
   replied(progress: Progress, round: number): void {
-    if (round <= progress.confirmedRound) return;
+    if (round <= progress.ackedHeartbeatRound) return;
     this.#replyCount += 1;
-    progress.confirmedRound = round;
-    progress.confirmedOrder = this.#replyCount;
+    progress.ackedHeartbeatRound = round;
+    progress.heartbeatAckOrder = this.#replyCount;
   }
 
   /** Removes and returns the reads that waited for `round` or an earlier one, which a majority has confirmed. */

@@ -56,9 +56,9 @@ function readIndexOf(state: RaftState, leader: LeaderRole): LogIndex {
  */
 export function serveReads(state: RaftState, leader: LeaderRole, due: readonly MemberId[]): void {
   confirmReads(state, leader);
-  if (!leader.reads.needNewRound) return;
+  if (!leader.reads.needsNewRound) return;
   const isDue = due.length > 0 && readRoundVoters(state, leader).some(([voter]) => due.includes(voter));
-  if (leader.reads.awaitReplies && !isDue) return;
+  if (leader.reads.isAwaitingReplies && !isDue) return;
   leader.reads.begin();
   sendReadRound(state, leader);
   // A leader that is the only voter has confirmed the round already.
@@ -66,9 +66,9 @@ export function serveReads(state: RaftState, leader: LeaderRole, due: readonly M
 }
 
 function confirmReads(state: RaftState, { reads, progress }: LeaderRole): void {
-  if (!reads.awaitReplies) return;
+  if (!reads.isAwaitingReplies) return;
   const confirmed = reachedByMajority(state.configurations.voters, (voter) =>
-    voter === state.id ? reads.latest : (progress.get(voter)?.confirmedRound ?? 0),
+    voter === state.id ? reads.latestRound : (progress.get(voter)?.ackedHeartbeatRound ?? 0),
   );
   state.reads.push(...reads.confirm(confirmed));
 }

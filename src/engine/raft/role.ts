@@ -19,7 +19,7 @@ export interface PreCandidateRole {
 export interface CandidateRole {
   readonly kind: "candidate";
   /** Whether the candidate has asked for votes. It does so once its term and its own vote are durable. */
-  announced: boolean;
+  hasRequestedVotes: boolean;
   readonly granted: Set<MemberId>;
 }
 
@@ -41,12 +41,12 @@ export interface LeaderRole {
 export interface Transfer {
   readonly to: MemberId;
   /** Whether the caller has chosen `to`. Otherwise any successor will do. */
-  readonly isNamed: boolean;
+  readonly isTargetExplicit: boolean;
   readonly startTick: number;
   /** The last TimeoutNow that `to` was sent; null before the first one. */
   request: TimeoutNow | null;
   /** Whether TimeoutNow is to be sent, for the first time or again. */
-  isDue: boolean;
+  isTimeoutNowDue: boolean;
 }
 
 export type Role = FollowerRole | PreCandidateRole | CandidateRole | LeaderRole;

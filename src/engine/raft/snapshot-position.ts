@@ -9,9 +9,9 @@ export interface SnapshotPosition {
 }
 
 /** The position before the first entry, where every server starts with an empty state. */
-export const ORIGIN: SnapshotPosition = { index: 0, term: 0 };
+export const LOG_ORIGIN: SnapshotPosition = { index: 0, term: 0 };
 
 /** Returns whether a log that ends at `end` is less up to date than one that ends at `other` (Raft §5.4.1). */
-export function endsBefore(end: SnapshotPosition, other: SnapshotPosition): boolean {
+export function isLessUpToDate(end: SnapshotPosition, other: SnapshotPosition): boolean {
   return (end.term - other.term || end.index - other.index) < 0;
 }

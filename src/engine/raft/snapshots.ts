@@ -75,10 +75,10 @@ export function handleInstallSnapshotReply(
   request: InstallSnapshot,
   reply: InstallSnapshotReply,
 ): void {
-  const progress = state.progressAfter(from, request.term, reply.term);
+  const progress = state.progressUnlessDeposed(from, request.term, reply.term);
   if (progress === null) return;
   const wasOutstanding = progress.finishSnapshot(request);
-  if (!wasOutstanding && request.snapshot.index < progress.firstCommit) return;
+  if (!wasOutstanding && request.snapshot.index < progress.commitIndexWhenAdded) return;
   if (reply.term < state.currentTerm) return;
   progress.lastContactTick = state.nowTick;
   progress.hasMissedRequest = false;

@@ -1,5 +1,5 @@
 import { assert, unreachable } from "../../base/assert.ts";
-import type { Fetch, OutgoingReply, OutgoingRequest, ReadIndexOutcome, RpcId } from "./batch.ts";
+import type { LogFetch, OutgoingReply, OutgoingRequest, ReadIndexOutcome, RpcId } from "./batch.ts";
 import type { Configuration } from "./configuration.ts";
 import { ConfigurationHistory } from "./configuration-history.ts";
 import { Durability } from "./durability.ts";
@@ -12,7 +12,7 @@ import type { PersistentState } from "./persistent-state.ts";
 import type { Progress } from "./progress.ts";
 import type { Role } from "./role.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
-import { endsAbstention, type HardState } from "./hard-state.ts";
+import { isCaughtUpToVote, type HardState } from "./hard-state.ts";
 
 export interface EarlyElection {
   readonly endTick: number;
@@ -66,15 +66,15 @@ export class RaftState {
   /** Whether the disk is full or stalled, so that nothing can be persisted. */
   diskFull = false;
   /** After giving up leadership, this server does not campaign before this tick. */
-  campaignsFromTick = 0;
+  earliestCampaignTick = 0;
 
   /** The contents of the next batch (batch.ts). */
   requests: OutgoingRequest[] = [];
   replies: OutgoingReply[] = [];
   reads: ReadIndexOutcome[] = [];
-  fetches: Fetch[] = [];
+  fetches: LogFetch[] = [];
   events: RaftEvent[] = [];
-  toInstall: SnapshotPosition | null = null;
+  snapshotToInstall: SnapshotPosition | null = null;
   #pendingReplies: PendingReply[] = [];
 
   constructor(options: RaftOptions, recovered: PersistentState) {
@@ -97,7 +97,7 @@ export class RaftState {
       "the log does not hold the entry of its snapshot",
     );
     this.commitTo(recovered.commitIndex ?? 0);
-    assert(this.log.windowStart <= this.#commitIndex + 1, "entries that may be truncated are in memory");
+    assert(this.log.firstCachedIndex <= this.#commitIndex + 1, "entries that may be truncated are in memory");
     this.resetElectionTimer();
     // A sole voter has no leader to wait for, so it campaigns at its first tick.
     if (this.isVoter && this.configurations.voters.length === 1)
@@ -132,8 +132,8 @@ export class RaftState {
   get abstains(): boolean {
     return this.#abstention.abstainsUntil !== null;
   }
-  get isGivingWay(): boolean {
-    return this.nowTick < this.campaignsFromTick;
+  get hasRecentlyResigned(): boolean {
+    return this.nowTick < this.earliestCampaignTick;
   }
   get leaderId(): MemberId | null {
     if (this.role.kind === "leader") return this.id;
@@ -153,7 +153,7 @@ export class RaftState {
    * Handles the term of a reply to a request that this server sent as leader of `term`. Returns the progress of `peer`,
    * or null if the reply no longer matters or its higher term made this server step down.
    */
-  progressAfter(peer: MemberId, term: Term, replyTerm: Term): Progress | null {
+  progressUnlessDeposed(peer: MemberId, term: Term, replyTerm: Term): Progress | null {
     if (replyTerm <= this.#currentTerm) return this.progressOf(peer, term);
     this.stepDown(replyTerm, "higherTerm");
     return null;
@@ -185,15 +185,15 @@ export class RaftState {
    * Returns whether to deny a vote to a candidate whose log ends at `end`, because it may lack an entry that this
    * server acknowledged before losing data.
    */
-  abstainsFor(end: SnapshotPosition): boolean {
-    return this.#abstention.hasLostEnd === true ? !endsAbstention(this.#abstention, end) : this.abstains;
+  mustWithholdVoteFor(end: SnapshotPosition): boolean {
+    return this.#abstention.hasLostEnd === true ? !isCaughtUpToVote(this.#abstention, end) : this.abstains;
   }
 
   /** Takes part in elections again once the durable log is long enough (HardState.abstainsUntil). */
   endAbstention(): void {
     if (!this.abstains) return;
     const { durableIndex: index } = this.durability;
-    if (!endsAbstention(this.#abstention, { index, term: this.log.termAt(index) ?? 0 })) return;
+    if (!isCaughtUpToVote(this.#abstention, { index, term: this.log.termAt(index) ?? 0 })) return;
     this.#abstention = { abstainsUntil: null };
     this.#saveHardState();
     this.events.push({ kind: "votesAgain", term: this.#currentTerm });
@@ -238,7 +238,7 @@ export class RaftState {
     this.durability.append(entries);
     const before = this.configurations.latest;
     this.configurations.append(entries);
-    this.#reportChange(before);
+    this.#reportConfigurationChange(before);
   }
 
   /** Removes the entry at `from` and all after it, which must be uncommitted. */
@@ -250,7 +250,7 @@ export class RaftState {
     this.durability.truncate(from);
     const before = this.configurations.latest;
     this.configurations.truncate(from);
-    this.#reportChange(before);
+    this.#reportConfigurationChange(before);
   }
 
   /** Advances commitIndex to `index`; it never goes back. */
@@ -279,14 +279,14 @@ export class RaftState {
     this.log.reset(snapshot);
     this.#snapshot = snapshot;
     this.#commitIndex = snapshot.index;
-    this.toInstall = snapshot;
+    this.snapshotToInstall = snapshot;
     this.events.push({ kind: "installed", ...snapshot });
     const before = this.configurations.latest;
     this.configurations.reset(snapshot.index, configuration);
-    this.#reportChange(before);
+    this.#reportConfigurationChange(before);
   }
 
-  #reportChange(before: Configuration): void {
+  #reportConfigurationChange(before: Configuration): void {
     const { latest: configuration, latestIndex: index } = this.configurations;
     if (configuration !== before) this.events.push({ kind: "configurationChanged", index, configuration });
   }
@@ -297,7 +297,7 @@ export class RaftState {
 
   /** Sends the reply once the term, the vote and the log up to `logIndex` are durable. */
   replyWhenDurable(rpc: RpcId, reply: Reply, logIndex: LogIndex = 0): void {
-    this.#replyOrWait({ rpc, reply, afterSequence: this.durability.sequenceFor(logIndex) });
+    this.#replyOrWait({ rpc, reply, afterSequence: this.durability.writeSequenceCovering(logIndex) });
   }
 
   /** Sends the pending replies that need not wait any longer. */
@@ -317,13 +317,13 @@ export class RaftState {
    */
   #replyOrWait(pending: PendingReply): void {
     const { rpc, reply, afterSequence } = pending;
-    if (reply.term !== this.#currentTerm) this.replyWhenDurable(rpc, this.#refusal(reply));
+    if (reply.term !== this.#currentTerm) this.replyWhenDurable(rpc, this.#rejectionReply(reply));
     else if (this.durability.isPersisted(afterSequence)) this.replies.push({ rpc, reply });
-    else if (this.diskFull) this.replies.push({ rpc, reply: this.#refusal(reply) });
+    else if (this.diskFull) this.replies.push({ rpc, reply: this.#rejectionReply(reply) });
     else this.#pendingReplies.push(pending);
   }
 
-  #refusal({ kind }: Reply): Reply {
+  #rejectionReply({ kind }: Reply): Reply {
     const term = this.#currentTerm;
     switch (kind) {
       case "requestVoteReply":

@@ -1,5 +1,5 @@
 import { assert, AssertionError, defined } from "../../base/assert.ts";
-import { firstWhere } from "../../base/bisect.ts";
+import { binarySearchFirst } from "../../base/bisect.ts";
 import type { LogIndex, Term } from "./entry.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
 
@@ -9,7 +9,7 @@ export class TermRuns {
   #lastIndex: LogIndex;
   #lastTerm: Term;
   /** The position at which each term begins, in ascending order. The term of `#base` is not listed. */
-  #starts: SnapshotPosition[] = [];
+  #termStarts: SnapshotPosition[] = [];
 
   /** `base` is the entry before the first one. */
   constructor(base: SnapshotPosition) {
@@ -35,19 +35,19 @@ export class TermRuns {
   /** Returns the term at `index`, or null before the base and after the last entry. */
   termAt(index: LogIndex): Term | null {
     if (index < this.#base.index || index > this.#lastIndex) return null;
-    return index >= (this.#starts.at(-1)?.index ?? 0) ? this.#lastTerm : this.#earlierTermAt(index);
+    return index >= (this.#termStarts.at(-1)?.index ?? 0) ? this.#lastTerm : this.#earlierTermAt(index);
   }
 
   #earlierTermAt(index: LogIndex): Term {
-    const starts = this.#starts;
-    const later = firstWhere(0, starts.length, (at) => (starts[at]?.index ?? 0) > index);
+    const starts = this.#termStarts;
+    const later = binarySearchFirst(0, starts.length, (at) => (starts[at]?.index ?? 0) > index);
     return (starts[later - 1] ?? this.#base).term;
   }
 
   /** Returns the first index after the base whose term is at least `term`, or lastIndex + 1. */
   firstIndexOfTerm(term: Term): LogIndex {
     if (term <= this.#base.term) return this.#base.index + 1;
-    return this.#starts.find((start) => start.term >= term)?.index ?? this.#lastIndex + 1;
+    return this.#termStarts.find((start) => start.term >= term)?.index ?? this.#lastIndex + 1;
   }
 
   /** Adds the entry that follows the last one. */
@@ -56,7 +56,7 @@ export class TermRuns {
       throw new AssertionError(`entry ${index} does not follow ${this.#lastIndex}`);
     if (term < this.#lastTerm)
       throw new AssertionError(`entry ${index}: term ${term} after ${this.#lastTerm}`);
-    if (term > this.#lastTerm) this.#starts.push({ index, term });
+    if (term > this.#lastTerm) this.#termStarts.push({ index, term });
     this.#lastIndex = index;
     this.#lastTerm = term;
   }
@@ -65,7 +65,7 @@ export class TermRuns {
   extend(next: TermRuns): void {
     const { index, term } = next.base;
     assert(index === this.#lastIndex && term === this.#lastTerm, "the terms follow the last entry");
-    this.#starts = this.#starts.concat(next.#starts);
+    this.#termStarts = this.#termStarts.concat(next.#termStarts);
     this.#lastIndex = next.lastIndex;
     this.#lastTerm = next.lastTerm;
   }
@@ -78,13 +78,13 @@ export class TermRuns {
     );
     this.#lastTerm = defined(this.termAt(from - 1), "an entry within the log");
     this.#lastIndex = from - 1;
-    this.#starts = this.#starts.filter(({ index }) => index < from);
+    this.#termStarts = this.#termStarts.filter(({ index }) => index < from);
   }
 
   /** Forgets the entries up to `through`, which becomes the base. */
   compact(through: LogIndex): void {
     const term = defined(this.termAt(through), `cannot compact ${through} of ${this.#lastIndex}`);
     this.#base = { index: through, term };
-    this.#starts = this.#starts.filter(({ index }) => index > through);
+    this.#termStarts = this.#termStarts.filter(({ index }) => index > through);
   }
 }

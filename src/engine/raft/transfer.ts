@@ -13,7 +13,7 @@
 import { memberOf } from "./configuration.ts";
 import type { MemberId } from "./entry.ts";
 import type { TimeoutNow, TimeoutNowReply } from "./message.ts";
-import { isReachable, othersHaveDiskSpace, successors } from "./reachability.ts";
+import { isReachable, othersHaveDiskSpace, rankedTransferTargets } from "./reachability.ts";
 import type { LeaderRole, Transfer } from "./role.ts";
 import type { RaftState } from "./state.ts";
 
@@ -40,16 +40,16 @@ export type TransferResult =
 export function transferLeadership(state: RaftState, to: MemberId | null): TransferResult {
   const { role: leader } = state;
   if (leader.kind !== "leader") return { kind: "notLeader", leaderId: state.leaderId };
-  const successor = to ?? leader.transfer?.to ?? successors(state, leader)[0]?.[0] ?? null;
+  const successor = to ?? leader.transfer?.to ?? rankedTransferTargets(state, leader)[0]?.[0] ?? null;
   if (successor === null) return { kind: "refused", why: "noSuccessor" };
-  const why = refusal(state, leader, successor);
+  const why = reasonToRefuseTransfer(state, leader, successor);
   if (why !== null) return { kind: "refused", why };
   leader.transfer ??= {
     to: successor,
-    isNamed: to !== null,
+    isTargetExplicit: to !== null,
     startTick: state.nowTick,
     request: null,
-    isDue: true,
+    isTimeoutNowDue: true,
   };
   return { kind: "accepted", to: successor };
 }
@@ -60,12 +60,13 @@ const RESIGN_ELECTION_TIMEOUTS = 3;
 /** Transfers leadership or steps down, and keeps this server from campaigning for a while. */
 export function resignLeadership(state: RaftState, how: "transfer" | "stepDown"): void {
   if (state.role.kind !== "leader") return;
-  state.campaignsFromTick = state.nowTick + RESIGN_ELECTION_TIMEOUTS * state.options.electionTimeoutMaxTicks;
+  state.earliestCampaignTick =
+    state.nowTick + RESIGN_ELECTION_TIMEOUTS * state.options.electionTimeoutMaxTicks;
   const isTransferring = how === "transfer" && transferLeadership(state, null).kind === "accepted";
   if (!isTransferring) state.stepDown(state.currentTerm, "gaveWay");
 }
 
-function refusal(state: RaftState, leader: LeaderRole, to: MemberId): TransferRefusal | null {
+function reasonToRefuseTransfer(state: RaftState, leader: LeaderRole, to: MemberId): TransferRefusal | null {
   if (to === state.id) return "self";
   const member = memberOf(state.configurations.latest, to);
   if (member === null) return "unknownMember";
@@ -86,7 +87,7 @@ export function continueTransfer(state: RaftState, leader: LeaderRole): void {
   const { lastIndex } = state.log;
   const isReady =
     state.commitIndex === lastIndex && leader.progress.get(transfer.to)?.matchIndex === lastIndex;
-  if (!isReady || !transfer.isDue) return;
+  if (!isReady || !transfer.isTimeoutNowDue) return;
   sendTimeoutNow(state, transfer);
   if (removed) state.stepDown(state.currentTerm, "removed");
 }
@@ -96,9 +97,10 @@ export function continueTransfer(state: RaftState, leader: LeaderRole): void {
  * the timeout.
  */
 function withLiveSuccessor(state: RaftState, leader: LeaderRole, transfer: Transfer): Transfer {
-  if (transfer.isNamed || leader.progress.get(transfer.to)?.hasMissedRequest !== true) return transfer;
-  const live = successors(state, leader).find(([, { hasMissedRequest }]) => !hasMissedRequest);
-  return live === undefined ? transfer : { ...transfer, to: live[0], request: null, isDue: true };
+  if (transfer.isTargetExplicit || leader.progress.get(transfer.to)?.hasMissedRequest !== true)
+    return transfer;
+  const live = rankedTransferTargets(state, leader).find(([, { hasMissedRequest }]) => !hasMissedRequest);
+  return live === undefined ? transfer : { ...transfer, to: live[0], request: null, isTimeoutNowDue: true };
 }
 
 /** Returns whether a committed change has removed this server from the cluster. */
@@ -111,7 +113,7 @@ function sendTimeoutNow(state: RaftState, transfer: Transfer): void {
   const request: TimeoutNow = { kind: "timeoutNow", term, leaderId };
   if (transfer.request === null) state.events.push({ kind: "transferStarted", term, to: transfer.to });
   transfer.request = request;
-  transfer.isDue = false;
+  transfer.isTimeoutNowDue = false;
   state.send(transfer.to, request);
 }
 
@@ -131,7 +133,7 @@ export function handleTimeoutNowReply(
   request: TimeoutNow,
   reply: TimeoutNowReply,
 ): void {
-  const progress = state.progressAfter(from, request.term, reply.term);
+  const progress = state.progressUnlessDeposed(from, request.term, reply.term);
   const { role } = state;
   if (progress === null || role.kind !== "leader" || reply.success) return;
   if (role.transfer?.request === request) abortTransfer(state, role, role.transfer);
@@ -144,5 +146,5 @@ function abortTransfer(state: RaftState, leader: LeaderRole, { to }: Transfer): 
   if (isRemoved(state)) state.stepDown(state.currentTerm, "removed");
   else if (state.diskFull && othersHaveDiskSpace(state, leader)) {
     state.stepDown(state.currentTerm, "diskFull");
-  } else if (state.isGivingWay) state.stepDown(state.currentTerm, "gaveWay");
+  } else if (state.hasRecentlyResigned) state.stepDown(state.currentTerm, "gaveWay");
 }

@@ -16,7 +16,7 @@ import { saveDamagedCopyUnsynced } from "./rebuild/damaged-files.ts";
 import type { StreamedFile } from "./snapshot/snapshot-stream.ts";
 import { decodeStateFile, type StateFile, encodeStateFile } from "./state-file.ts";
 import { ChecksumVerifier } from "./values/segment-reading.ts";
-import { readsIntact } from "./read-outcome.ts";
+import { readsWithoutDamage } from "./read-outcome.ts";
 import { unusableFileError, corruptFileError } from "./refusal.ts";
 import type { EndMark } from "./log/end-mark.ts";
 
@@ -30,7 +30,7 @@ interface DamagedFile {
 }
 
 /** A file that its owner can check and write as a whole. */
-export interface SmallFile {
+export interface RewritableFile {
   readonly path: string;
   readonly isDamaged: () => Promise<boolean>;
   /** Rewrites the file from memory. Resolves to whether the write succeeded. */
@@ -39,7 +39,7 @@ export interface SmallFile {
 
 interface Damage extends DamagedFile {
   /** Returns the index up to which the log must be compacted, so that the damaged file is no longer used. */
-  readonly through: () => LogIndex;
+  readonly requiredCompactionIndex: () => LogIndex;
   readonly isReplaced: () => boolean;
 }
 
@@ -57,8 +57,8 @@ export class FileScrubber {
   /** Called once for each damaged file, when a copy of it has been kept. */
   onDamage: (file: DamagedFile) => void = () => {};
   readonly #files: ScrubbedFiles;
-  readonly #smallFiles: SmallFile[] = [];
-  #damaged: readonly Damage[] = [];
+  readonly #rewritableFiles: RewritableFile[] = [];
+  #damagedFiles: readonly Damage[] = [];
   /** The damaged files of which a copy is being set aside, by path. */
   readonly #pendingCopies = new Map<string, Promise<void>>();
   #currentScan: AsyncGenerator<void> | null = null;
@@ -69,15 +69,15 @@ export class FileScrubber {
   }
 
   get hasDamage(): boolean {
-    return this.#damaged.length > 0;
+    return this.#damagedFiles.length > 0;
   }
 
   get isCheckpointDamaged(): boolean {
-    return this.#damaged.some(({ what, isReplaced }) => what === "checkpoint" && !isReplaced());
+    return this.#damagedFiles.some(({ what, isReplaced }) => what === "checkpoint" && !isReplaced());
   }
 
-  add(file: SmallFile): void {
-    this.#smallFiles.push(file);
+  add(file: RewritableFile): void {
+    this.#rewritableFiles.push(file);
   }
 
   /** Checks the next chunk. Resolves to whether the pass is over. Rejects with RaftKvError "diskFull". One call at a time. */
@@ -93,45 +93,49 @@ export class FileScrubber {
    * null if that checkpoint would replace no damaged file.
    */
   compactionIndexForRepair(index: LogIndex): LogIndex | null {
-    const needed = this.#damaged.filter((each) => !each.isReplaced() && each.through() <= index);
-    return needed.length === 0 ? null : Math.max(...needed.map(({ through }) => through()));
+    const needed = this.#damagedFiles.filter(
+      (each) => !each.isReplaced() && each.requiredCompactionIndex() <= index,
+    );
+    return needed.length === 0
+      ? null
+      : Math.max(...needed.map(({ requiredCompactionIndex }) => requiredCompactionIndex()));
   }
 
   /** Returns the damaged files that are no longer in use, each once. */
-  takeReplaced(): readonly DamagedFile[] {
-    const replaced = this.#damaged.filter(({ isReplaced }) => isReplaced());
-    this.#damaged = this.#damaged.filter((each) => !replaced.includes(each));
+  takeRepairedFiles(): readonly DamagedFile[] {
+    const replaced = this.#damagedFiles.filter(({ isReplaced }) => isReplaced());
+    this.#damagedFiles = this.#damagedFiles.filter((each) => !replaced.includes(each));
     return replaced;
   }
 
   /** Records that a checkpoint is damaged. Public, because other readers of the file can find damage too. */
   checkpointDamaged(path: string): Promise<void> {
     const isReplaced = (): boolean => this.#files.checkpoint()?.path !== path;
-    return this.#report({ what: "checkpoint", path, through: () => 0, isReplaced });
+    return this.#reportDamage({ what: "checkpoint", path, requiredCompactionIndex: () => 0, isReplaced });
   }
 
   #reportLogDamage(logFile: LogFile): Promise<void> {
     const { directory, log } = this.#files;
-    return this.#report({
+    return this.#reportDamage({
       what: "log",
       path: `${directory}/${logFile.name}`,
-      through: () => logFile.terms.lastIndex,
+      requiredCompactionIndex: () => logFile.terms.lastIndex,
       isReplaced: () => !log.logFiles.includes(logFile),
     });
   }
 
-  async #report(damage: Damage): Promise<void> {
+  async #reportDamage(damage: Damage): Promise<void> {
     const { path, isReplaced } = damage;
     if (this.#pendingCopies.has(path)) return this.#pendingCopies.get(path);
-    if (isReplaced() || this.#damaged.some((each) => each.path === path && !each.isReplaced())) return;
-    const reporting = this.#keepCopy(damage);
+    if (isReplaced() || this.#damagedFiles.some((each) => each.path === path && !each.isReplaced())) return;
+    const reporting = this.#saveDamagedCopy(damage);
     this.#pendingCopies.set(path, reporting);
     await reporting;
-    this.#damaged = [...this.#damaged, damage];
+    this.#damagedFiles = [...this.#damagedFiles, damage];
     this.#pendingCopies.delete(path);
   }
 
-  async #keepCopy(damage: Damage): Promise<void> {
+  async #saveDamagedCopy(damage: Damage): Promise<void> {
     await saveDamagedCopyUnsynced(this.#files.fs, this.#files.directory, damage.path);
     this.onDamage(damage);
   }
@@ -140,7 +144,7 @@ export class FileScrubber {
   async *#checkAll(): AsyncGenerator<void> {
     await this.#checkStateFile();
     this.#files.endMark.refresh();
-    for (const file of this.#smallFiles) await this.#checkSmallFile(file);
+    for (const file of this.#rewritableFiles) await this.#checkRewritableFile(file);
     let unpausedBytes = 0;
     for (const chunks of [this.#checkCheckpoint(), this.#checkLog()]) {
       for await (const bytes of chunks) {
@@ -154,7 +158,7 @@ export class FileScrubber {
   async #checkStateFile(): Promise<void> {
     const { fs, stateFile } = this.#files;
     const { path, current } = stateFile;
-    const isIntact = await readsIntact(async () => {
+    const isIntact = await readsWithoutDamage(async () => {
       const bytes = await fs.readFile(path);
       if (bytes === null || stateFile.isSaving || stateFile.current !== current) return;
       const found = decodeStateFile(path, bytes);
@@ -164,14 +168,15 @@ export class FileScrubber {
         throw corruptFileError(path, null, "it is an older copy");
     });
     const isReplaced = (): boolean => stateFile.current !== current;
-    if (!isIntact) await this.#report({ what: "state", path, through: () => 0, isReplaced });
+    if (!isIntact)
+      await this.#reportDamage({ what: "state", path, requiredCompactionIndex: () => 0, isReplaced });
   }
 
-  async #checkSmallFile({ path, isDamaged, rewrite }: SmallFile): Promise<void> {
+  async #checkRewritableFile({ path, isDamaged, rewrite }: RewritableFile): Promise<void> {
     if (!(await isDamaged())) return;
-    const damage: Damage = { what: "state", path, through: () => 0, isReplaced: () => true };
-    await this.#keepCopy(damage);
-    if (await rewrite()) this.#damaged = [...this.#damaged, damage];
+    const damage: Damage = { what: "state", path, requiredCompactionIndex: () => 0, isReplaced: () => true };
+    await this.#saveDamagedCopy(damage);
+    if (await rewrite()) this.#damagedFiles = [...this.#damagedFiles, damage];
   }
 
   /** Verifies the checkpoint's checksum. Yields the size of each chunk read. */
@@ -179,8 +184,8 @@ export class FileScrubber {
     const checkpoint = this.#files.checkpoint();
     if (checkpoint === null) return;
     const { path, sum } = checkpoint;
-    for (const check = new ChecksumVerifier(path, sum); check.missingBytes > 0;) {
-      const length = Math.min(CHUNK_BYTES, check.missingBytes);
+    for (const check = new ChecksumVerifier(path, sum); check.remainingBytes > 0;) {
+      const length = Math.min(CHUNK_BYTES, check.remainingBytes);
       const { size } = check;
       const isIntact = await this.#checkRange(path, size, length, (bytes) => {
         check.add(bytes);
@@ -221,7 +226,7 @@ export class FileScrubber {
     test: (bytes: Uint8Array) => boolean,
   ): Promise<boolean> {
     let hasPassed = true;
-    const isRead = await readsIntact(async () => {
+    const isRead = await readsWithoutDamage(async () => {
       const file = await this.#files.fs.openRead(path);
       if (file !== null) hasPassed = test(await file.read(offset, length).finally(() => file.close()));
     });

@@ -30,14 +30,14 @@ export const NEW_LONG_IDS: LongIds = { keptCluster: "", keptMembers: [] };
 /** Setting this bit gives an id 16 hexadecimal digits, so it is never a small id or a substring of another id. */
 const LONG_ID_BIT = 1n << 60n;
 
-export function smallIdOf(id: MemberId): bigint {
+export function legacyMemberId(id: MemberId): bigint {
   return BigInt(id + 1);
 }
 
 export function memberIdOf({ clusterId, longIds }: ClusterIds, id: MemberId): bigint {
-  if (!longIds) return smallIdOf(id);
+  if (!longIds) return legacyMemberId(id);
   const kept = longIds.keptMembers.find((member) => member.id === id);
-  return kept === undefined ? hashOf(`${clusterId} member ${id}`) | LONG_ID_BIT : BigInt(`0x${kept.etcdId}`);
+  return kept === undefined ? hash64(`${clusterId} member ${id}`) | LONG_ID_BIT : BigInt(`0x${kept.etcdId}`);
 }
 
 /** Returns a member's id as etcdctl and etcd's metrics print it. */
@@ -56,14 +56,14 @@ export function serverIdOf(
 ): MemberId | null {
   return (
     servers.find((id) => memberIdOf(cluster, id) === memberId) ??
-    servers.find((id) => smallIdOf(id) === memberId) ??
+    servers.find((id) => legacyMemberId(id) === memberId) ??
     null
   );
 }
 
 /** Returns `cluster_id` of response headers. */
 export function etcdClusterIdOf({ clusterId, longIds }: ClusterIds): bigint {
-  return longIds?.keptCluster ? BigInt(`0x${longIds.keptCluster}`) : hashOf(clusterId) | 1n;
+  return longIds?.keptCluster ? BigInt(`0x${longIds.keptCluster}`) : hash64(clusterId) | 1n;
 }
 
 /** Returns the `longIds` field, if any, to spread into the identity of a joining server. */
@@ -80,6 +80,6 @@ export function idsAfterForcedCluster(
   return former.longIds ? { longIds: { keptCluster: "", keptMembers } } : {};
 }
 
-function hashOf(text: string): bigint {
+function hash64(text: string): bigint {
   return createHash("sha256").update(text).digest().readBigUInt64BE();
 }

@@ -9,19 +9,19 @@
 import { FIRST_VERSION, SUPPORTED_VERSION } from "../kv/cluster-version.ts";
 import { decodeCommand, mayChangeClusterInfo } from "../kv/commands/command-codec.ts";
 import type { Entry, LogIndex } from "../raft/entry.ts";
-import { FORMAT } from "./server-files.ts";
+import { BASE_FILE_FORMAT } from "./server-files.ts";
 
 /** The log indexes at which the cluster version was raised, one for each version above the first. */
 export type VersionRaiseIndexes = readonly LogIndex[];
 
-export function formatOf(version: number): number {
-  return FORMAT + version - FIRST_VERSION;
+export function fileFormatForVersion(version: number): number {
+  return BASE_FILE_FORMAT + version - FIRST_VERSION;
 }
 
-export const NEWEST_FORMAT = formatOf(SUPPORTED_VERSION);
+export const NEWEST_FORMAT = fileFormatForVersion(SUPPORTED_VERSION);
 
 /** Returns the cluster version after the entry at `index`. */
-export function versionAt(raisedAt: VersionRaiseIndexes = [], index: LogIndex = Infinity): number {
+export function clusterVersionAt(raisedAt: VersionRaiseIndexes = [], index: LogIndex = Infinity): number {
   return FIRST_VERSION + raisedAt.filter((at) => at <= index).length;
 }
 
@@ -31,7 +31,7 @@ export function withVersionRaise(
   index: LogIndex,
   before?: VersionRaiseIndexes,
 ): VersionRaiseIndexes | undefined {
-  const steps = Math.min(version, SUPPORTED_VERSION) - versionAt(before);
+  const steps = Math.min(version, SUPPORTED_VERSION) - clusterVersionAt(before);
   return steps > 0 ? [...(before ?? []), ...Array<LogIndex>(steps).fill(index)] : before;
 }
 
@@ -49,7 +49,7 @@ export function versionRaisesAfter(
     const kept = after.filter((at) => at < first);
     after = kept.length === 0 ? undefined : kept;
   }
-  if (versionAt(after) >= SUPPORTED_VERSION) return after;
+  if (clusterVersionAt(after) >= SUPPORTED_VERSION) return after;
   for (const { index, payload } of entries) {
     if (payload.kind !== "command" || !mayChangeClusterInfo(payload.command)) continue;
     const command = decodeCommand(payload.command);

@@ -32,7 +32,7 @@ export function classifyReadError(error: unknown): ReadFault {
  * Returns whether an error means that the file is damaged or unreadable, so that a running member must rewrite it.
  * Running out of file descriptors does not count.
  */
-export function needsReplacement(error: unknown): error is RaftKvError {
+export function isDamagedOrUnreadable(error: unknown): error is RaftKvError {
   return (
     error instanceof RaftKvError && error.code !== "diskFull" && classifyReadError(error).kind !== "foreign"
   );
@@ -40,13 +40,13 @@ export function needsReplacement(error: unknown): error is RaftKvError {
 
 /** Returns null if the error means that a file is damaged or unreadable. Rethrows any other error. */
 export function nullIfUnreadable(error: unknown): null {
-  if (needsReplacement(error)) return null;
+  if (isDamagedOrUnreadable(error)) return null;
   throw error;
 }
 
 /** Runs `read`, and resolves to false if the file is damaged or unreadable. Rejects for any other error. */
-export async function readsIntact(read: () => Promise<unknown>): Promise<boolean> {
+export async function readsWithoutDamage(read: () => Promise<unknown>): Promise<boolean> {
   const outcome = await tryRead(read);
-  if (outcome.kind !== "intact" && !needsReplacement(outcome.error)) throw outcome.error;
+  if (outcome.kind !== "intact" && !isDamagedOrUnreadable(outcome.error)) throw outcome.error;
   return outcome.kind === "intact";
 }

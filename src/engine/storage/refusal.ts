@@ -7,13 +7,13 @@ import { RaftKvError, type ErrorCode } from "../../base/errors.ts";
  */
 export const RESTORE_COPY_ADVICE = "Restore a copy that is up to date, or a backup.";
 
-export const LOST_END_ADVICE =
+export const LOST_LOG_TAIL_ADVICE =
   "Put an intact copy of the file back, or start the other members. Otherwise restore a backup, or accept the loss: " +
   "start once with --force-new-cluster --bump-revision 1000000000 --mark-compacted";
 
 /** Strips the advice for operators from an error message, for damage that is repaired automatically. */
 export function withoutAdvice(message: string): string {
-  return message.replace(`. ${RESTORE_COPY_ADVICE}`, "").replace(`. ${LOST_END_ADVICE}`, "");
+  return message.replace(`. ${RESTORE_COPY_ADVICE}`, "").replace(`. ${LOST_LOG_TAIL_ADVICE}`, "");
 }
 
 /** An error that carries the path of the file at fault. */
@@ -27,7 +27,7 @@ export class FileError extends RaftKvError {
 }
 
 /** Returns the file that an error is about, or null. */
-export function refusedFile(error: RaftKvError): string | null {
+export function pathOfFileError(error: RaftKvError): string | null {
   return error instanceof FileError ? error.path : null;
 }
 
@@ -70,7 +70,7 @@ export class NewerFormatError extends RaftKvError {
 }
 
 /** Returns the error for a file of the format `found`. */
-export function wrongFormat(path: string, found: number, known: number): RaftKvError {
+export function wrongFormatError(path: string, found: number, known: number): RaftKvError {
   const what = describeFormat(found, known);
   return found > known ? new NewerFormatError(`${path}: ${what}`) : unusableFileError(path, what);
 }

@@ -1,17 +1,17 @@
 import { assert, defined, unreachable } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import type { EntryLimits, FetchedEntries, LogWrite, Persist } from "../raft/batch.ts";
+import type { EntryLimits, FetchedEntries, LogWrite, PendingDiskWrites } from "../raft/batch.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { LogIndex } from "../raft/entry.ts";
 import type { HardState } from "../raft/hard-state.ts";
-import { type SnapshotPosition, endsBefore } from "../raft/snapshot-position.ts";
+import { type SnapshotPosition, isLessUpToDate } from "../raft/snapshot-position.ts";
 import type { CommitFiles } from "./log/commit-files.ts";
 import { FileScrubber } from "./file-scrubber.ts";
 import type { SyncReferencedFiles } from "./fs/durable-files.ts";
 import type { FileSystem, FileLock } from "./fs/file-system.ts";
-import { versionRaisesAfter, withVersionRaise, versionAt } from "./raised-format.ts";
+import { versionRaisesAfter, withVersionRaise, clusterVersionAt } from "./raised-format.ts";
 import { Scrubber } from "./values/scrubber.ts";
-import { openPart } from "./values/segment-reading.ts";
+import { openFilePart } from "./values/segment-reading.ts";
 import type { DiskLog } from "./log/disk-log.ts";
 import { preparedSnapshotName, receivedSnapshotName, snapshotName } from "./server-files.ts";
 import { IncomingSnapshotFile } from "./snapshot/incoming-snapshot.ts";
@@ -32,7 +32,7 @@ import type { EndMark } from "./log/end-mark.ts";
 import type { SpareCopies } from "./rebuild/spare-copies.ts";
 import type { ValueIdentity, CopyLookup } from "../kv/damaged-values.ts";
 import { renameOver } from "./fs/removal.ts";
-import { ReadBack } from "./retention/read-back.ts";
+import { ReadBackVerifier } from "./retention/read-back.ts";
 import type { ReplacedFiles } from "./retention/replaced-files.ts";
 
 const WRITES_PER_EXISTENCE_CHECK = 16;
@@ -43,7 +43,7 @@ interface Snapshot {
   readonly file: SizeAndChecksum;
   /** The snapshot's segments; null if the keys are in the snapshot file itself. */
   readonly segments: readonly SegmentInfo[] | null;
-  readonly numbers: readonly number[];
+  readonly segmentNumbers: readonly number[];
 }
 
 /** A finished snapshot that is not in use yet. Its segment files are protected from deletion until `release` is called. */
@@ -57,7 +57,7 @@ export interface StorageParts {
   /** The file system for writes that wait while the disk is full (retrying-file-system.ts). */
   readonly retryingFs: FileSystem;
   /** The file system for writes that must not use the disk reserve. */
-  readonly plainFs: FileSystem;
+  readonly fsWithoutReserve: FileSystem;
   readonly directory: string;
   readonly stateFile: StateFile;
   readonly log: DiskLog;
@@ -76,14 +76,14 @@ export class RunningStorage implements Storage {
   readonly fileScrubber: FileScrubber;
   readonly #parts: Omit<StorageParts, "snapshot">;
   readonly #scrubber: Scrubber;
-  readonly #readBack: ReadBack;
+  readonly #readBackVerifier: ReadBackVerifier;
   #snapshot: (Snapshot & { readonly name: string }) | null;
   /** The last snapshot of this server's own state that was finished, until it is in use. */
   #preparedSnapshot: FinishedSnapshot | null = null;
   /** The snapshot most recently received, or being received, from a leader. */
   #incomingSnapshot: IncomingSnapshotFile | null = null;
-  #isBusy = false;
-  #writes = 0;
+  #isPersisting = false;
+  #persistCount = 0;
   #closePromise: Promise<void> | null = null;
 
   constructor({ snapshot, ...parts }: StorageParts) {
@@ -91,15 +91,15 @@ export class RunningStorage implements Storage {
     this.#parts = parts;
     const onError = (path: string, error: unknown): boolean => parts.valueFiles.reportDamage(path, error);
     this.#scrubber = new Scrubber(parts.fs, onError);
-    this.#readBack = new ReadBack(parts.fs, onError);
+    this.#readBackVerifier = new ReadBackVerifier(parts.fs, onError);
     this.#snapshot = snapshot === null || name === null ? null : { ...snapshotOf(snapshot, segments), name };
     this.fileScrubber = new FileScrubber({
       ...parts,
-      fs: parts.plainFs,
+      fs: parts.fsWithoutReserve,
       checkpoint: () =>
         this.#snapshot && { path: `${parts.directory}/${this.#snapshot.name}`, sum: this.#snapshot.file },
     });
-    this.fileScrubber.add(parts.commitFiles.hint);
+    this.fileScrubber.add(parts.commitFiles.hintFile);
   }
 
   get snapshotInfo(): SnapshotInfo | null {
@@ -135,14 +135,14 @@ export class RunningStorage implements Storage {
     return this.#parts.valueFiles.writeBack(minBytes);
   }
 
-  spareCopy(name: ValueIdentity): CopyLookup {
+  lookUpSpareCopy(name: ValueIdentity): CopyLookup {
     return this.#parts.spareCopies.lookUp(name);
   }
 
   async scrub(): Promise<boolean> {
     const snapshot = this.#snapshot;
     if (snapshot === null) return true;
-    const release = this.#parts.valueFiles.retainSegments(snapshot.numbers);
+    const release = this.#parts.valueFiles.retainSegments(snapshot.segmentNumbers);
     return this.#scrubber.step(this.#segmentFilesOf(snapshot)).finally(release);
   }
 
@@ -150,24 +150,24 @@ export class RunningStorage implements Storage {
     return this.#parts.valueFiles.hasDamage;
   }
 
-  async readBack(): Promise<LogIndex | null> {
+  async verifyWrittenSegments(): Promise<LogIndex | null> {
     const snapshot = this.#snapshot;
     if (snapshot === null) return 0;
-    const release = this.#parts.valueFiles.retainSegments(snapshot.numbers);
-    const isDone = await this.#readBack.step(this.#segmentFilesOf(snapshot)).finally(release);
+    const release = this.#parts.valueFiles.retainSegments(snapshot.segmentNumbers);
+    const isDone = await this.#readBackVerifier.step(this.#segmentFilesOf(snapshot)).finally(release);
     return isDone ? snapshot.info.position.index : null;
   }
 
-  async persist({ hardState, writes }: Persist): Promise<void> {
-    assert(!this.#isBusy, "one call at a time, and none after one that was rejected");
-    this.#isBusy = true;
+  async persist({ hardState, writes }: PendingDiskWrites): Promise<void> {
+    assert(!this.#isPersisting, "one call at a time, and none after one that was rejected");
+    this.#isPersisting = true;
     if (hardState !== null) await this.#saveHardState(hardState);
     for (const write of writes) await this.#write(write);
     const { log, endMark } = this.#parts;
     await log.sync();
     endMark.advance({ index: log.lastIndex, term: log.lastTerm });
     this.#checkNextFileExists();
-    this.#isBusy = false;
+    this.#isPersisting = false;
   }
 
   async saveCommitted(
@@ -178,7 +178,7 @@ export class RunningStorage implements Storage {
     const { commitFiles, endMark } = this.#parts;
     // Do not record a commit index beyond the synced log, which can happen at a stop on a full disk. The next start
     // would report those entries as lost.
-    if (!endsBefore(endMark.end, position)) await commitFiles.save(position, coversServed);
+    if (!isLessUpToDate(endMark.end, position)) await commitFiles.save(position, coversServed);
     if (syncsEndMark) await (coversServed ? endMark.recordCleanStop() : endMark.sync());
   }
 
@@ -186,7 +186,7 @@ export class RunningStorage implements Storage {
     const { fs, directory, stateFile, valueFiles } = this.#parts;
     const { clusterId } = stateFile.current.identity;
     const path = `${directory}/${preparedSnapshotName(position.index)}`;
-    const version = versionAt(stateFile.current.raisedAt, position.index);
+    const version = clusterVersionAt(stateFile.current.raisedAt, position.index);
     const writer = await SnapshotFileWriter.create(fs, path, {
       clusterId,
       position,
@@ -197,15 +197,22 @@ export class RunningStorage implements Storage {
     const release = valueFiles.retainSegments(numbers);
     let segments: readonly SegmentInfo[] | null = null;
     return {
-      include: (frozen) => {
+      includeSegments: (frozen) => {
         segments = frozen.map(({ info }) => info);
         return valueFiles.makeDurable(frozen, numbers);
       },
       append: (section) => writer.append(section),
       finish: async () => {
         await writer.finish();
-        const info = snapshotInfoOf(position, writer.sum, segments ?? []);
-        this.#preparedSnapshot = { info, file: writer.sum, segments, numbers, path, release };
+        const info = snapshotInfoOf(position, writer.sizeAndChecksum, segments ?? []);
+        this.#preparedSnapshot = {
+          info,
+          file: writer.sizeAndChecksum,
+          segments,
+          segmentNumbers: numbers,
+          path,
+          release,
+        };
       },
       abandon: () => writer.abandon().finally(release),
     };
@@ -249,13 +256,13 @@ export class RunningStorage implements Storage {
 
   async #openStream(snapshot: Snapshot, path: string): Promise<SnapshotSource> {
     const { fs, valueFiles } = this.#parts;
-    const release = valueFiles.retainSegments(snapshot.numbers);
+    const release = valueFiles.retainSegments(snapshot.segmentNumbers);
     try {
       const files = [{ path, sum: snapshot.file }, ...this.#segmentFilesOf(snapshot)];
       return new SnapshotStream(
         fs,
         snapshot.info,
-        await openPart(fs, path, 0),
+        await openFilePart(fs, path, 0),
         files,
         release,
         (file, error) => void valueFiles.reportDamage(file, error),
@@ -281,10 +288,10 @@ export class RunningStorage implements Storage {
       .finally(() => lock.release());
   }
 
-  #segmentFilesOf({ segments, numbers }: Snapshot): readonly StreamedFile[] {
+  #segmentFilesOf({ segments, segmentNumbers }: Snapshot): readonly StreamedFile[] {
     return (segments ?? []).flatMap((info, at) =>
       SEGMENT_PARTS.map((part) => ({
-        path: this.#parts.valueFiles.pathOf(numbers[at] ?? 0, part),
+        path: this.#parts.valueFiles.pathOf(segmentNumbers[at] ?? 0, part),
         sum: info[part],
       })),
     );
@@ -315,7 +322,7 @@ export class RunningStorage implements Storage {
         return;
       }
       case "truncate":
-        await this.#parts.endMark.retreat(this.#parts.log.positionBefore(write.from));
+        await this.#parts.endMark.moveBackTo(this.#parts.log.positionBefore(write.from));
         return this.#parts.log.truncate(write.from);
       case "compact":
         return this.#compact(write.snapshot, write.through);
@@ -333,7 +340,7 @@ export class RunningStorage implements Storage {
     // Sync first, because recovery treats a log that ends before its snapshot as damaged.
     await log.sync();
     await log.compact(through, (names) =>
-      this.#useSnapshot(this.#preparedSnapshot, snapshot, (named, syncName) =>
+      this.#activateSnapshot(this.#preparedSnapshot, snapshot, (named, syncName) =>
         stateFile.save({ ...named, log: names }, syncName),
       ),
     );
@@ -341,31 +348,31 @@ export class RunningStorage implements Storage {
 
   async #install(snapshot: SnapshotPosition): Promise<void> {
     const { log, stateFile } = this.#parts;
-    const { content, numbers, path, release, version } = defined(
+    const { content, segmentNumbers, path, release, version } = defined(
       this.#incomingSnapshot,
       "a snapshot was received",
     );
     const raisedAt = withVersionRaise(version, snapshot.index);
     this.#incomingSnapshot = null;
     // A snapshot that conflicts with the log may be behind the log's end, so move the end mark back first.
-    if (endsBefore(snapshot, { index: log.lastIndex, term: log.lastTerm }))
-      await this.#parts.endMark.retreat(snapshot);
-    const received = { ...snapshotOf(content, numbers), path, release };
-    await this.#useSnapshot(received, snapshot, (named, syncName) =>
+    if (isLessUpToDate(snapshot, { index: log.lastIndex, term: log.lastTerm }))
+      await this.#parts.endMark.moveBackTo(snapshot);
+    const received = { ...snapshotOf(content, segmentNumbers), path, release };
+    await this.#activateSnapshot(received, snapshot, (named, syncName) =>
       log.replace(snapshot, (names) => stateFile.save({ ...named, log: names, raisedAt }, syncName)),
     );
     this.#parts.spareCopies.clearCachedMisses();
   }
 
   /** Renames a finished snapshot, lets `save` record it in the state file, and hands the previous one to the retention rule. */
-  async #useSnapshot(
+  async #activateSnapshot(
     finished: FinishedSnapshot | null,
     position: SnapshotPosition,
     save: (named: Pick<ServerState, "snapshot" | "segments">, syncName: SyncReferencedFiles) => Promise<void>,
   ): Promise<void> {
     const { retryingFs, directory, valueFiles, replacedFiles } = this.#parts;
     const { path, release, ...snapshot } = defined(finished, "a snapshot is finished before it is used");
-    const { info, segments, numbers } = snapshot;
+    const { info, segments, segmentNumbers } = snapshot;
     assert(
       info.position.index === position.index && info.position.term === position.term,
       "it is the snapshot that was finished last",
@@ -378,10 +385,10 @@ export class RunningStorage implements Storage {
     const name = snapshotName(position.index, previous?.name);
     await renameOver(retryingFs, path, `${directory}/${name}`, "neverUsed");
     const syncName: SyncReferencedFiles = () => retryingFs.syncDirectory(directory);
-    await save({ snapshot: name, segments: segments === null ? undefined : numbers }, syncName);
+    await save({ snapshot: name, segments: segments === null ? undefined : segmentNumbers }, syncName);
     this.#snapshot = { ...snapshot, name };
     if (this.#preparedSnapshot === finished) this.#preparedSnapshot = null;
-    valueFiles.setReferenced(numbers);
+    valueFiles.setSegmentsInStateFile(segmentNumbers);
     // Delete unused segments in the background, so that log writes do not wait. A failed deletion is retried at the
     // next cleanup.
     void release().catch(() => {});
@@ -395,12 +402,12 @@ export class RunningStorage implements Storage {
    * in turn, one with every sixteenth write, because a check takes 1.7 µs.
    */
   #checkNextFileExists(): void {
-    this.#writes += 1;
-    if (this.#writes % WRITES_PER_EXISTENCE_CHECK !== 0) return;
+    this.#persistCount += 1;
+    if (this.#persistCount % WRITES_PER_EXISTENCE_CHECK !== 0) return;
     const { fs, directory, stateFile } = this.#parts;
     const { snapshot, log } = stateFile.current;
     const names = snapshot === null ? log : [snapshot, ...log];
-    const name = names[(this.#writes / WRITES_PER_EXISTENCE_CHECK) % (names.length + 1)];
+    const name = names[(this.#persistCount / WRITES_PER_EXISTENCE_CHECK) % (names.length + 1)];
     const path = name === undefined ? stateFile.path : `${directory}/${name}`;
     if (!fs.exists(path)) {
       throw new RaftKvError("io", `${path} was deleted or moved while the server was running`);
@@ -409,5 +416,5 @@ export class RunningStorage implements Storage {
 }
 
 function snapshotOf({ info, file, segmentList }: SnapshotContent, numbers: readonly number[]): Snapshot {
-  return { info, file, segments: segmentList?.segments ?? null, numbers };
+  return { info, file, segments: segmentList?.segments ?? null, segmentNumbers: numbers };
 }

@@ -6,7 +6,7 @@ import type { SegmentPart } from "../kv/store/value-segment.ts";
 import type { FileSystem } from "./fs/file-system.ts";
 
 /** The format of all files at cluster version 1 (see raised-format.ts). A server refuses files of a format that it does not know. */
-export const FORMAT = 4;
+export const BASE_FILE_FORMAT = 4;
 
 /** The name prefix of a damaged file's copy: "damaged" if found at startup, "damaged-running" if found while running. */
 export type DamagedCopyPrefix = "damaged" | "damaged-running";
@@ -36,7 +36,7 @@ export function serverFiles(stateDir: string, serverId: MemberId): ServerFiles {
 }
 
 /** Returns the server whose state file has this name; null if it is not the name of a state file. */
-export function stateFileServer(name: string): MemberId | null {
+export function serverIdOfStateFile(name: string): MemberId | null {
   const digits = STATE_FILE_NAME.exec(name)?.[1];
   return digits === undefined ? null : Number(digits);
 }
@@ -67,7 +67,7 @@ export function snapshotIndexOf(name: string): LogIndex | null {
 }
 
 /** Returns the names of the complete snapshots, the newest first. */
-export function snapshotsAmong(names: readonly string[]): readonly string[] {
+export function snapshotNamesNewestFirst(names: readonly string[]): readonly string[] {
   return names
     .filter((name) => snapshotIndexOf(name) !== null)
     .toSorted((a, b) => (snapshotIndexOf(b) ?? 0) - (snapshotIndexOf(a) ?? 0));
@@ -80,7 +80,7 @@ export function damagedCopyName(number: number, name: string, series: DamagedCop
 
 /** Returns the number in a name from `damagedCopyName`; null for any other name. */
 export function damagedCopyNumber(name: string, series: DamagedCopyPrefix): number | null {
-  const [, found, number] = DAMAGED_COPY.exec(name) ?? [];
+  const [, found, number] = DAMAGED_COPY_PATTERN.exec(name) ?? [];
   return found === series ? Number(number) : null;
 }
 
@@ -88,25 +88,25 @@ export function damagedCopyNumber(name: string, series: DamagedCopyPrefix): numb
  * An empty marker file that a running member leaves when it finds damage. The next start then verifies all values, not
  * only the newest.
  */
-export const DAMAGE_MARK = "damage-found";
+export const DAMAGE_MARKER_FILE = "damage-found";
 
 /** An empty marker file: the cluster has a later incarnation of the member, so the next start rejoins. */
-export const RETIRED_MARK = "retired";
+export const RETIRED_MARKER_FILE = "retired";
 
 /**
  * An empty marker file, which records that another cluster lists a member at this member's address
  * (server/lifecycle/facts/callers.ts).
  */
-export const CLAIMED_MARK = "claimed";
+export const LISTED_BY_OTHER_CLUSTER_FILE = "claimed";
 
 /** The file that records how far the log was synced (log/end-mark.ts). */
-export const END_MARK = "synced-end";
+export const END_MARK_FILE = "synced-end";
 
 /** The unsynced copy of the state file (state-file.ts). */
-export const STATE_COPY = "state-copy.json";
+export const STATE_COPY_FILE = "state-copy.json";
 
 export function isRebuildFile(name: string): boolean {
-  return name === DAMAGE_MARK || DAMAGED_COPY.test(name);
+  return name === DAMAGE_MARKER_FILE || DAMAGED_COPY_PATTERN.test(name);
 }
 
 /** Returns the name of the numbered directory for files that are set aside. */
@@ -139,27 +139,27 @@ export function receivedSnapshotName(index: LogIndex): string {
 }
 
 /** The file with the last known addresses of the other members (server/peer-hint.ts). */
-export const PEER_HINT = "peer-hint";
+export const PEER_HINT_FILE = "peer-hint";
 
 /** The member's history of events and metrics (api/journal/record-file.ts). These files have no data of clients, and outlast a rejoin. */
 export const EVENTS_FILE = "events.jsonl";
-export const SERIES_FILE = "series.jsonl";
+export const METRIC_SERIES_FILE = "series.jsonl";
 
 export function isEventOrMetricsFile(name: string): boolean {
-  return [EVENTS_FILE, SERIES_FILE].some((each) => name === each || name === temporaryPath(each));
+  return [EVENTS_FILE, METRIC_SERIES_FILE].some((each) => name === each || name === temporaryPath(each));
 }
 
 /** Marker files that keep a diverged member from starting (recovery/corrupt-mark.ts). */
-export const CORRUPT_MARK = "corrupt";
-export const OTHER_HISTORY_MARK = "other-history";
+export const CORRUPT_MARKER_FILE = "corrupt";
+export const DIVERGED_MARKER_FILE = "other-history";
 
-/** Returns whether a name in the server's directory is that of a log, snapshot or value file, finished or not, or CORRUPT_MARK. */
+/** Returns whether a name in the server's directory is that of a log, snapshot or value file, finished or not, or CORRUPT_MARKER_FILE. */
 export function isServerData(name: string): boolean {
   return (
     isLogFile(name) ||
     isValueFile(name) ||
     SNAPSHOT_NAME.test(name) ||
-    name === CORRUPT_MARK ||
+    name === CORRUPT_MARKER_FILE ||
     isFormat1Data(name)
   );
 }
@@ -170,7 +170,7 @@ export function isLogFile(name: string): boolean {
 }
 
 const STATE_FILE_NAME = /^server_(0|[1-9][0-9]{0,8})\.json$/;
-const DAMAGED_COPY = /^(damaged|damaged-running)-([0-9]+)-/;
+const DAMAGED_COPY_PATTERN = /^(damaged|damaged-running)-([0-9]+)-/;
 export const LOCK_NAME = "lock";
 const LOG_FILE_NAME = /^log-[0-9]{16}\.bin$/;
 const SNAPSHOT_NAME = /^snapshot-([1-9][0-9]*)(?:-([0-9]+))?\.jsonl(?:\.tmp|\.part)?$/;
@@ -182,7 +182,7 @@ const SERVER_DIRECTORY = /^server_(0|[1-9][0-9]{0,8})$/;
 export async function listServers(fs: FileSystem, stateDir: string): Promise<readonly MemberId[]> {
   const ids = new Set<MemberId>();
   for (const name of (await fs.listDirectory(stateDir)) ?? []) {
-    const id = stateFileServer(name) ?? SERVER_DIRECTORY.exec(name)?.[1];
+    const id = serverIdOfStateFile(name) ?? SERVER_DIRECTORY.exec(name)?.[1];
     if (id !== undefined) ids.add(Number(id));
   }
   return [...ids].toSorted((left, right) => left - right);

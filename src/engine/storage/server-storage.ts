@@ -64,13 +64,13 @@ import type { MemberId } from "../raft/entry.ts";
 import { isConfiguration } from "../raft/persistent-state.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../raft/hard-state.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
-import { COMMIT_HINT, CommitFiles } from "./log/commit-files.ts";
+import { COMMIT_HINT_FILE, CommitFiles } from "./log/commit-files.ts";
 import { makeDirectoryDurably, replaceFile } from "./fs/durable-files.ts";
 import { type FileSystem, type FileLock, closeOnError } from "./fs/file-system.ts";
 import { migrateFormat1 } from "./legacy/format1-migration.ts";
-import { FORMAT_1_RESERVE } from "./legacy/format1-names.ts";
+import { FORMAT_1_RESERVE_FILE } from "./legacy/format1-names.ts";
 import { retryingFileSystem, type DiskFullHandler } from "./fs/retrying-file-system.ts";
-import { lacksDescriptors, type Reserve } from "./fs/reserve.ts";
+import { isOutOfDescriptors, type DiskReserve } from "./fs/reserve.ts";
 import { unusableFileError } from "./refusal.ts";
 import { RunningStorage } from "./running-storage.ts";
 import { DiskLog, type LogOptions, type DiskLogDependencies } from "./log/disk-log.ts";
@@ -80,12 +80,12 @@ import {
   serverFiles,
   snapshotName,
   type ServerFiles,
-  END_MARK,
-  RETIRED_MARK,
-  STATE_COPY,
-  PEER_HINT,
-  CLAIMED_MARK,
-  OTHER_HISTORY_MARK,
+  END_MARK_FILE,
+  RETIRED_MARKER_FILE,
+  STATE_COPY_FILE,
+  PEER_HINT_FILE,
+  LISTED_BY_OTHER_CLUSTER_FILE,
+  DIVERGED_MARKER_FILE,
   isEventOrMetricsFile,
 } from "./server-files.ts";
 import { readServer, requireServer } from "./recovery/server-recovery.ts";
@@ -95,24 +95,24 @@ import type { RecoveredStorage, Storage } from "./storage.ts";
 import { copySegments, ValueFiles, type OpenSegment } from "./values/value-files.ts";
 import { SEGMENT_PARTS } from "../kv/store/value-segment.ts";
 import { withVersionRaise } from "./raised-format.ts";
-import { cutFile, removeFile } from "./fs/removal.ts";
+import { truncateOpenFile, removeFile } from "./fs/removal.ts";
 import { EndMark } from "./log/end-mark.ts";
 import { SpareCopies } from "./rebuild/spare-copies.ts";
 import { discardSetAside, listSetAside, setAside } from "./rebuild/set-aside.ts";
 import { clearLeftOvers } from "./recovery/left-overs.ts";
-import { loadWindow } from "./recovery/log-window.ts";
+import { loadRecentEntries } from "./recovery/log-window.ts";
 import { ReplacedFiles } from "./retention/replaced-files.ts";
 import type { ServerIdentity } from "./identity.ts";
 
 /** The small metadata files of a server. They are deleted before the data files that they describe. */
 const MARKER_FILES: readonly string[] = [
-  PEER_HINT,
-  CLAIMED_MARK,
-  OTHER_HISTORY_MARK,
-  COMMIT_HINT,
-  END_MARK,
-  RETIRED_MARK,
-  STATE_COPY,
+  PEER_HINT_FILE,
+  LISTED_BY_OTHER_CLUSTER_FILE,
+  DIVERGED_MARKER_FILE,
+  COMMIT_HINT_FILE,
+  END_MARK_FILE,
+  RETIRED_MARKER_FILE,
+  STATE_COPY_FILE,
 ];
 
 /** The initial state of a new server. By default it has no term, vote or data. */
@@ -130,7 +130,7 @@ export interface OpenOptions extends LogOptions {
   /** Called when the disk is full. Without it, a write fails with that error. */
   readonly whenFull?: DiskFullHandler;
   /** Reserved disk space, which writes use up before they fail or wait on a full disk. */
-  readonly reserve?: Reserve;
+  readonly reserve?: DiskReserve;
   /** How many bytes of the newest committed entries are loaded into memory. Default: all. */
   readonly windowBytes?: number;
 }
@@ -156,7 +156,7 @@ export async function createServerStorage(
   await makeDirectoryDurably(fs, files.directory);
   const lock = await takeLock(fs, files, serverId);
   try {
-    await removeMarks(fs, files, names);
+    await removeMarkerFiles(fs, files, names);
     const named =
       snapshot === undefined ? { snapshot: null } : await writeFirstSnapshot(fs, files, identity, snapshot);
     const version = snapshot?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_VERSION;
@@ -209,7 +209,7 @@ export async function openServerStorage(
     let isOpen = false;
     const drawOrWait: DiskFullHandler = async (error) => {
       if (reserve !== undefined && (await reserve.releaseSpace(error))) return;
-      if (!isOpen && !replacedFiles.isEmpty && !lacksDescriptors(error)) return replacedFiles.sweep();
+      if (!isOpen && !replacedFiles.isEmpty && !isOutOfDescriptors(error)) return replacedFiles.sweep();
       if (!isOpen || whenFull === undefined) throw error;
       await whenFull(error);
     };
@@ -221,20 +221,29 @@ export async function openServerStorage(
       found.base,
     );
     await clearLeftOvers(fs, files, { ...leftOvers, names: names.filter((name) => !held.includes(name)) });
-    await cutSegments(fs, valueFiles, segments);
+    await truncateSegmentFiles(fs, valueFiles, segments);
     const commitFiles = new CommitFiles(fs, directory, identity.clusterId);
     const known = await commitFiles.consumeAtStart(found.terms);
     const copyState = (next: ServerState): Promise<void> => writeStateCopy(plainFs, directory, next);
     const stateFile = new StateFile(retryingFs, files.stateFile, state, copyState);
-    const saveNames: DiskLogDependencies["saveNames"] = (log, syncNamed) =>
+    const saveNames: DiskLogDependencies["saveLogFileNames"] = (log, syncNamed) =>
       stateFile.save({ log }, syncNamed);
     const log = await DiskLog.open(
-      { fs: retryingFs, readingFs: fs, directory, owner: identity, replaced: replacedFiles, saveNames },
+      {
+        fs: retryingFs,
+        readingFs: fs,
+        directory,
+        owner: identity,
+        replacedFiles: replacedFiles,
+        saveLogFileNames: saveNames,
+      },
       found,
       options,
     );
     const commitIndex = Math.max(known.committed?.index ?? 0, snapshot?.info.position.index ?? 0);
-    const saved = await closeOnError(log, () => loadWindow(log, directory, found, commitIndex, windowBytes));
+    const saved = await closeOnError(log, () =>
+      loadRecentEntries(log, directory, found, commitIndex, windowBytes),
+    );
     const endMark = await closeOnError(log, () =>
       EndMark.open(retryingFs, directory, identity.clusterId, found.last),
     );
@@ -243,7 +252,17 @@ export async function openServerStorage(
     // marker, which must not reappear after a power loss.
     await closeOnError(log, () => closeOnError(endMark, () => fs.syncDirectory(directory)));
     isOpen = true;
-    const parts = { fs, retryingFs, plainFs, directory, stateFile, log, snapshot, valueFiles, lock };
+    const parts = {
+      fs,
+      retryingFs,
+      fsWithoutReserve: plainFs,
+      directory,
+      stateFile,
+      log,
+      snapshot,
+      valueFiles,
+      lock,
+    };
     return {
       storage: new RunningStorage({
         ...parts,
@@ -269,7 +288,7 @@ export async function openServerStorage(
 }
 
 /** Truncates the segment files to the sizes in the checkpoint, to free disk space. The truncation need not be durable. */
-async function cutSegments(
+async function truncateSegmentFiles(
   fs: FileSystem,
   valueFiles: ValueFiles,
   segments: readonly OpenSegment[],
@@ -282,7 +301,7 @@ async function cutSegments(
     if (segment.damage !== null) continue;
     for (const part of SEGMENT_PARTS) {
       const file = await fs.openAppend(valueFiles.pathOf(number, part));
-      await cutFile(file, segment[part].size, "covered").finally(() => file.close());
+      await truncateOpenFile(file, segment[part].size, "covered").finally(() => file.close());
     }
   }
 }
@@ -297,10 +316,10 @@ export async function eraseServer(fs: FileSystem, stateDir: string, serverId: Me
   if (names === null) return removeState(fs, files);
   const lock = await takeLock(fs, files, serverId);
   try {
-    await removeMarks(fs, files, names);
+    await removeMarkerFiles(fs, files, names);
     await removeState(fs, files);
-    if (names.includes(FORMAT_1_RESERVE))
-      await removeFile(fs, `${files.directory}/${FORMAT_1_RESERVE}`, "noData");
+    if (names.includes(FORMAT_1_RESERVE_FILE))
+      await removeFile(fs, `${files.directory}/${FORMAT_1_RESERVE_FILE}`, "noData");
     for (const aside of await listSetAside(fs, files)) await discardSetAside(fs, aside, "requested");
     for (const name of names.filter(
       (each) => isServerData(each) || isRebuildFile(each) || isEventOrMetricsFile(each),
@@ -350,7 +369,7 @@ export async function takeLock(fs: FileSystem, files: ServerFiles, serverId: Mem
 }
 
 /** Durably deletes the marker files among `names`, the listing of the server's directory. */
-async function removeMarks(
+async function removeMarkerFiles(
   fs: FileSystem,
   { directory }: ServerFiles,
   names: readonly string[],

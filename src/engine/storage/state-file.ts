@@ -33,9 +33,14 @@ import { replaceFile, type SyncReferencedFiles } from "./fs/durable-files.ts";
 import type { FileSystem } from "./fs/file-system.ts";
 import { decodeFormat1State } from "./legacy/format1-state.ts";
 import { checksumText } from "./text-record.ts";
-import { corruptFileError, unusableFileError, wrongFormat } from "./refusal.ts";
-import { FORMAT, serverFiles, stateFileServer, STATE_COPY } from "./server-files.ts";
-import { formatOf, NEWEST_FORMAT, versionAt, type VersionRaiseIndexes } from "./raised-format.ts";
+import { corruptFileError, unusableFileError, wrongFormatError } from "./refusal.ts";
+import { BASE_FILE_FORMAT, serverFiles, serverIdOfStateFile, STATE_COPY_FILE } from "./server-files.ts";
+import {
+  fileFormatForVersion,
+  NEWEST_FORMAT,
+  clusterVersionAt,
+  type VersionRaiseIndexes,
+} from "./raised-format.ts";
 import { isCorruptionError, nullIfExpected } from "../../base/errors.ts";
 import { tryRead } from "./read-outcome.ts";
 import type { ServerIdentity } from "./identity.ts";
@@ -96,13 +101,13 @@ export class StateFile {
 
 /** Writes the copy of the state file, if the disk allows it. */
 export async function writeStateCopy(fs: FileSystem, directory: string, state: ServerState): Promise<void> {
-  await fs.writeFile(`${directory}/${STATE_COPY}`, encodeStateFile(state)).catch(nullIfExpected);
+  await fs.writeFile(`${directory}/${STATE_COPY_FILE}`, encodeStateFile(state)).catch(nullIfExpected);
 }
 
 /** Reads the copy of the state file. Resolves to null if it is missing or damaged, and rejects on an I/O error. */
 export async function readStateCopy(fs: FileSystem, directory: string): Promise<ServerState | null> {
-  const bytes = (await fs.readFile(`${directory}/${STATE_COPY}`)) ?? new Uint8Array();
-  const copy = await tryRead(async () => decodeStateFile(STATE_COPY, bytes));
+  const bytes = (await fs.readFile(`${directory}/${STATE_COPY_FILE}`)) ?? new Uint8Array();
+  const copy = await tryRead(async () => decodeStateFile(STATE_COPY_FILE, bytes));
   return copy.kind === "intact" ? copy.value : null;
 }
 
@@ -126,7 +131,7 @@ export function encodeStateFile({
   raisedAt,
   segments,
 }: ServerState): Uint8Array {
-  const format = formatOf(versionAt(raisedAt));
+  const format = fileFormatForVersion(clusterVersionAt(raisedAt));
   const raised = raisedAt?.length === 1 ? raisedAt[0] : raisedAt;
   const fields = { format, identity, hardState, snapshot, log, raisedAt: raised, segments };
   return Buffer.from(`${JSON.stringify({ ...fields, checksum: checksumOf(fields) }, null, 2)}\n`);
@@ -139,10 +144,10 @@ export function decodeStateFile(path: string, bytes: Uint8Array): ServerState {
   const { format } = fields;
   if (
     Number.isInteger(format) &&
-    (format < FORMAT || format > NEWEST_FORMAT) &&
-    !fitsKnownFormat(fields, checksum)
+    (format < BASE_FILE_FORMAT || format > NEWEST_FORMAT) &&
+    !isOnlyFormatFieldDamaged(fields, checksum)
   )
-    throw wrongFormat(path, format, NEWEST_FORMAT);
+    throw wrongFormatError(path, format, NEWEST_FORMAT);
   if (checksum !== checksumOf(fields)) throw corruptFileError(path, null, "the checksum does not match");
   const { identity, hardState, snapshot, log, raisedAt, segments } = fields;
   return {
@@ -156,7 +161,7 @@ export function decodeStateFile(path: string, bytes: Uint8Array): ServerState {
 }
 
 /** Decodes a state file, or returns null if it is damaged. Throws RaftKvError for an unsupported format. */
-export function stateOrNull(path: string, bytes: Uint8Array): ServerState | null {
+export function decodeStateFileOrNull(path: string, bytes: Uint8Array): ServerState | null {
   try {
     return decodeStateFile(path, bytes);
   } catch (error) {
@@ -173,7 +178,7 @@ export function stateOrNull(path: string, bytes: Uint8Array): ServerState | null
 export async function readIdentities(fs: FileSystem, stateDir: string): Promise<readonly ServerIdentity[]> {
   const identities: ServerIdentity[] = [];
   for (const name of (await fs.listDirectory(stateDir)) ?? []) {
-    const serverId = stateFileServer(name);
+    const serverId = serverIdOfStateFile(name);
     if (serverId === null) continue;
     const path = serverFiles(stateDir, serverId).stateFile;
     const bytes = await fs.readFile(path);
@@ -204,8 +209,8 @@ function parseObject(path: string, bytes: Uint8Array): StateFileFields {
 }
 
 /** Returns whether the checksum proves that only the number of the format is damaged. */
-function fitsKnownFormat(fields: object, checksum: string): boolean {
-  for (let format = FORMAT; format <= NEWEST_FORMAT; format++)
+function isOnlyFormatFieldDamaged(fields: object, checksum: string): boolean {
+  for (let format = BASE_FILE_FORMAT; format <= NEWEST_FORMAT; format++)
     if (checksum === checksumOf({ ...fields, format })) return true;
   return false;
 }

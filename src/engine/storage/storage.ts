@@ -1,7 +1,7 @@
 import { SUPPORTED_VERSION } from "../kv/cluster-version.ts";
 import type { KvState } from "../kv/state/kv-state.ts";
 import type { Configuration } from "../raft/configuration.ts";
-import type { EntryLimits, FetchedEntries, Persist } from "../raft/batch.ts";
+import type { EntryLimits, FetchedEntries, PendingDiskWrites } from "../raft/batch.ts";
 import type { LogIndex } from "../raft/entry.ts";
 import type { SavedLog } from "../raft/persistent-state.ts";
 import type { HardState } from "../raft/hard-state.ts";
@@ -70,7 +70,7 @@ export interface Storage {
    *
    * The write "compact" uses the snapshot that was prepared last, "install" the one that was received last.
    */
-  persist(persist: Persist): Promise<void>;
+  persist(persist: PendingDiskWrites): Promise<void>;
   /**
    * Stores the commit index for the next start, unless the disk is full. Set `coversServed` at a clean stop, if no
    * client has seen a later state. By default, also syncs the file that records the log's end. Calls must not overlap
@@ -93,7 +93,7 @@ export interface Storage {
   /** The files that a checkpoint has replaced, and that are not deleted yet. Absent if the storage keeps no such files. */
   readonly replacedFiles?: ReplacedFiles | undefined;
   /**
-   * Writes buffered segment data and closes unused files, without a sync. Call it when `segments.needsStorage`. Rejects
+   * Writes buffered segment data and closes unused files, without a sync. Call it when `segments.hasPendingIo`. Rejects
    * like `SnapshotWriter`.
    */
   spill(segments: SegmentSet): Promise<void>;
@@ -103,7 +103,7 @@ export interface Storage {
    */
   writeBack(minBytes: number): Promise<void>;
   /** Looks for a copy of a damaged value in the log and the set-aside files. Returns "unknown" while the search runs. */
-  spareCopy(name: ValueIdentity): CopyLookup;
+  lookUpSpareCopy(name: ValueIdentity): CopyLookup;
   /** Checks the next chunk of the value segments. Resolves to whether it was the last. Rejects with RaftKvError. */
   scrub(): Promise<boolean>;
   /** Whether any segment of the store or of the current checkpoint is damaged. */
@@ -112,7 +112,7 @@ export interface Storage {
    * Verifies the next chunk of segment data that this process has not read back yet. Resolves to the current
    * checkpoint's index once all its data is verified, and to null before. Rejects with RaftKvError.
    */
-  readBack(): Promise<LogIndex | null>;
+  verifyWrittenSegments(): Promise<LogIndex | null>;
   /** Scrubs the files other than segments. Absent if the storage has no files. */
   readonly fileScrubber?: FileScrubber | undefined;
   /** Begins a snapshot of this server's own state, one at a time. It takes effect when `persist` gets a "compact" write. */
@@ -139,7 +139,7 @@ export interface SnapshotWriter {
    * Writes and syncs the segment files that the snapshot refers to. Call it before `finish`, while the segments are
    * still frozen.
    */
-  include(segments: readonly FrozenSegment[]): Promise<void>;
+  includeSegments(segments: readonly FrozenSegment[]): Promise<void>;
   /** Appends a section of KvState; they come in the order of kv-state.ts. */
   append(section: string): Promise<void>;
   /** Completes the file and makes it durable. */

@@ -11,13 +11,13 @@
  *   <crc> {"clusterId":"…","users":[["auth",[9,"<key>"]],["users",["root","<hash>",2]],…]}
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { authItems, AuthLoader, type AuthSection } from "../kv/auth/auth-sections.ts";
+import { authSectionItems, AuthLoader, type AuthSection } from "../kv/auth/auth-sections.ts";
 import { AuthState } from "../kv/auth/auth-state.ts";
-import type { SmallFile } from "./file-scrubber.ts";
+import type { RewritableFile } from "./file-scrubber.ts";
 import { replaceFile } from "./fs/durable-files.ts";
 import type { FileSystem } from "./fs/file-system.ts";
 import { decodeTextRecord, encodeTextRecord } from "./text-record.ts";
-import { readsIntact } from "./read-outcome.ts";
+import { readsWithoutDamage } from "./read-outcome.ts";
 import type { ServerIdentity } from "./identity.ts";
 
 /** The server that a users file belongs to. */
@@ -42,7 +42,7 @@ export async function saveUsers(
   { clusterId, serverId }: Owner,
   auth: AuthState,
 ): Promise<void> {
-  const users = authItems(auth).map(([section, items]) => [section, items.flat()] as const);
+  const users = authSectionItems(auth).map(([section, items]) => [section, items.flat()] as const);
   const content: Content = { clusterId, users };
   await replaceFile(fs, usersPath(stateDir, serverId), encodeTextRecord(JSON.stringify(content)));
 }
@@ -81,8 +81,12 @@ export async function latestUsers(
 }
 
 /** Lets the scrubber check and repair a users file. `save` rewrites the file, and must not reject. */
-export function usersFileForScrubber(fs: FileSystem, path: string, save: () => Promise<void>): SmallFile {
-  const isIntact = (): Promise<boolean> => readsIntact(() => read(fs, path));
+export function usersFileForScrubber(
+  fs: FileSystem,
+  path: string,
+  save: () => Promise<void>,
+): RewritableFile {
+  const isIntact = (): Promise<boolean> => readsWithoutDamage(() => read(fs, path));
   return { path, isDamaged: async () => !(await isIntact()), rewrite: () => save().then(isIntact) };
 }
 

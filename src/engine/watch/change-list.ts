@@ -10,7 +10,7 @@ export class ChangeList {
   /** Changes up to this revision have no previous version (`prev_kv`), because it is compacted. */
   readonly #compactedRevision: Revision;
   /** Pairs of a start and an exclusive end, one for each range of consecutive changes. */
-  readonly #runs: ChangeNumber[] = [];
+  readonly #changeRanges: ChangeNumber[] = [];
   #length = 0;
 
   constructor(store: StoreReader, compactedRevision: Revision = 0) {
@@ -24,17 +24,17 @@ export class ChangeList {
 
   /** The revision of the first change. The list must not be empty. */
   get firstRevision(): Revision {
-    return this.store.history.revisionOf(this.#runs[0] as ChangeNumber);
+    return this.store.history.revisionOf(this.#changeRanges[0] as ChangeNumber);
   }
 
   /** The revision of the last change. The list must not be empty. */
   get lastRevision(): Revision {
-    return this.store.history.revisionOf((this.#runs.at(-1) as ChangeNumber) - 1);
+    return this.store.history.revisionOf((this.#changeRanges.at(-1) as ChangeNumber) - 1);
   }
 
   /** Appends the changes from `first` on, up to `end`, which is not included. */
   add(first: ChangeNumber, end: ChangeNumber = first + 1): void {
-    const runs = this.#runs;
+    const runs = this.#changeRanges;
     if (runs.length > 0 && runs[runs.length - 1] === first) runs[runs.length - 1] = end;
     else runs.push(first, end);
     this.#length += end - first;
@@ -42,7 +42,7 @@ export class ChangeList {
 
   /** Appends the put or deletion that created the version `id`. */
   addVersion(id: VersionId): void {
-    this.add(this.store.history.changeOf(id));
+    this.add(this.store.history.changeNumberOf(id));
   }
 
   /** Returns whether both lists would produce the same events. */
@@ -52,7 +52,7 @@ export class ChangeList {
     return (
       isAlike &&
       this.#length === other.#length &&
-      this.#runs.every((change, at) => change === other.#runs[at])
+      this.#changeRanges.every((change, at) => change === other.#changeRanges[at])
     );
   }
 
@@ -65,35 +65,36 @@ export class ChangeList {
    * Returns the changes at or after `revision`. Returns this list itself if none are dropped, so that many watches can
    * share its encoding.
    */
-  from(revision: Revision): ChangeList {
+  sinceRevision(revision: Revision): ChangeList {
     if (this.firstRevision >= revision) return this;
-    const first = this.store.history.firstFrom(revision);
+    const first = this.store.history.firstChangeSince(revision);
     const rest = this.empty();
-    for (let at = 0; at < this.#runs.length; at += 2) {
-      const end = this.#runs[at + 1] as ChangeNumber;
-      if (end > first) rest.add(Math.max(first, this.#runs[at] as ChangeNumber), end);
+    for (let at = 0; at < this.#changeRanges.length; at += 2) {
+      const end = this.#changeRanges[at + 1] as ChangeNumber;
+      if (end > first) rest.add(Math.max(first, this.#changeRanges[at] as ChangeNumber), end);
     }
     return rest;
   }
 
   /** Returns the version that a key had before the revision of its change; null if there was none, or if it is compacted. */
-  formerIdOf({ id, modRevision }: Pick<KeyVersion, "id" | "modRevision">): VersionId | null {
+  previousVersionId({ id, modRevision }: Pick<KeyVersion, "id" | "modRevision">): VersionId | null {
     const { store } = this;
-    if (modRevision <= this.#compactedRevision || store.numberOf(id, "createRevision") === modRevision)
+    if (modRevision <= this.#compactedRevision || store.numericField(id, "createRevision") === modRevision)
       return null;
-    let former = store.formerIdOf(id);
+    let former = store.previousVersionId(id);
     // Skip versions of the same revision, because an etcd transaction can change a key twice.
-    while (former !== null && store.numberOf(former, "modRevision") === modRevision)
-      former = store.formerIdOf(former);
+    while (former !== null && store.numericField(former, "modRevision") === modRevision)
+      former = store.previousVersionId(former);
     return former;
   }
 
   /** Yields the id of the key version that each change created. */
   *ids(): Generator<VersionId, void, undefined> {
     const { history } = this.store;
-    for (let at = 0; at < this.#runs.length; at += 2) {
-      const end = this.#runs[at + 1] as ChangeNumber;
-      for (let change = this.#runs[at] as ChangeNumber; change < end; change++) yield history.idOf(change);
+    for (let at = 0; at < this.#changeRanges.length; at += 2) {
+      const end = this.#changeRanges[at + 1] as ChangeNumber;
+      for (let change = this.#changeRanges[at] as ChangeNumber; change < end; change++)
+        yield history.versionIdOf(change);
     }
   }
 

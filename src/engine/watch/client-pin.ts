@@ -6,7 +6,7 @@ import type { Clock, Timer } from "../../base/clock.ts";
 const EXPIRY_CHECK_INTERVAL_MS = 60_000;
 
 /** A pin expires after this many consecutive checks find that it holds compacted or replaced data. */
-const MAX_OVERDUE_CHECKS = 5;
+const MAX_CHECKS_AFTER_COMPACTION = 5;
 
 /**
  * A pin that lasts as long as a client takes to read. So that a slow client keeps neither history nor disk space for ever, it expires
@@ -20,7 +20,7 @@ export class ClientPin {
   #revision: Revision;
   #unpin: (() => void) | null;
   #timer: Timer | null = null;
-  #overdueChecks = 0;
+  #checksSinceCompaction = 0;
   readonly #onEvict = (): void => this.release();
 
   /** Pins a revision of the present store. Without a clock, the pin does not expire. */
@@ -34,7 +34,7 @@ export class ClientPin {
     this.#clock = clock;
     this.#revision = revision;
     this.#unpin = this.store.pin(revision, this.#onEvict);
-    this.#planCheck();
+    this.#scheduleExpiryCheck();
   }
 
   /** Whether the pin has neither expired nor been released. */
@@ -57,14 +57,14 @@ export class ClientPin {
     this.#unpin = null;
   }
 
-  #planCheck(): void {
-    this.#timer = this.#clock?.setTimer(EXPIRY_CHECK_INTERVAL_MS, () => this.#check()) ?? null;
+  #scheduleExpiryCheck(): void {
+    this.#timer = this.#clock?.setTimer(EXPIRY_CHECK_INTERVAL_MS, () => this.#checkExpiry()) ?? null;
   }
 
-  #check(): void {
+  #checkExpiry(): void {
     const isOverdue = this.store !== this.#machine.store || this.#revision < this.store.compactedRevision;
-    this.#overdueChecks = isOverdue ? this.#overdueChecks + 1 : 0;
-    if (this.#overdueChecks > MAX_OVERDUE_CHECKS) return this.release();
-    this.#planCheck();
+    this.#checksSinceCompaction = isOverdue ? this.#checksSinceCompaction + 1 : 0;
+    if (this.#checksSinceCompaction > MAX_CHECKS_AFTER_COMPACTION) return this.release();
+    this.#scheduleExpiryCheck();
   }
 }

@@ -2,20 +2,20 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import type { KeyRange } from "../kv/key-range.ts";
 
-type End = KeyRange["end"];
+type RangeEnd = KeyRange["end"];
 
 interface Node<T> extends KeyRange {
   readonly value: T;
   readonly priority: number;
   left: Node<T> | null;
   right: Node<T> | null;
-  highestEnd: End;
+  highestEnd: RangeEnd;
 }
 
 export class RangeIndex<T> {
   #root: Node<T> | null = null;
   /** The state of a xorshift generator. */
-  #priority = 1;
+  #randomState = 1;
 
   get isEmpty(): boolean {
     return this.#root === null;
@@ -32,10 +32,10 @@ export class RangeIndex<T> {
 
   /** Adds a range, which must not be in the index yet. */
   add({ start, end }: KeyRange, value: T): void {
-    this.#priority ^= this.#priority << 13;
-    this.#priority ^= this.#priority >>> 17;
-    this.#priority ^= this.#priority << 5;
-    const node = { start, end, value, priority: this.#priority, left: null, right: null, highestEnd: end };
+    this.#randomState ^= this.#randomState << 13;
+    this.#randomState ^= this.#randomState >>> 17;
+    this.#randomState ^= this.#randomState << 5;
+    const node = { start, end, value, priority: this.#randomState, left: null, right: null, highestEnd: end };
     this.#root = insertNode(this.#root, node);
   }
 
@@ -45,7 +45,7 @@ export class RangeIndex<T> {
 
   /** Calls `found` for each range that contains the key. It must not change the index. */
   find(key: ByteString, found: (value: T) => void): void {
-    findBelow(this.#root, key, found);
+    findInSubtree(this.#root, key, found);
   }
 
   values(): T[] {
@@ -58,11 +58,11 @@ export class RangeIndex<T> {
   }
 }
 
-function findBelow<T>(top: Node<T> | null, key: ByteString, found: (value: T) => void): void {
+function findInSubtree<T>(top: Node<T> | null, key: ByteString, found: (value: T) => void): void {
   for (let node = top; node !== null && isBefore(key, node.highestEnd);) {
     if (key < node.start) node = node.left;
     else {
-      findBelow(node.left, key, found);
+      findInSubtree(node.left, key, found);
       if (isBefore(key, node.end)) found(node.value);
       node = node.right;
     }
@@ -83,19 +83,19 @@ function insertNode<T>(top: Node<T> | null, node: Node<T>): Node<T> {
 function removeNode<T>(top: Node<T> | null, range: KeyRange): Node<T> | null {
   if (top === null) return null;
   const order = compare(range, top);
-  if (order === 0) return merged(top.left, top.right);
+  if (order === 0) return mergeSubtrees(top.left, top.right);
   if (order < 0) top.left = removeNode(top.left, range);
   else top.right = removeNode(top.right, range);
   return updateHighestEnd(top);
 }
 
-function merged<T>(left: Node<T> | null, right: Node<T> | null): Node<T> | null {
+function mergeSubtrees<T>(left: Node<T> | null, right: Node<T> | null): Node<T> | null {
   if (left === null || right === null) return left ?? right;
   if (left.priority > right.priority) {
-    left.right = merged(left.right, right);
+    left.right = mergeSubtrees(left.right, right);
     return updateHighestEnd(left);
   }
-  right.left = merged(left, right.left);
+  right.left = mergeSubtrees(left, right.left);
   return updateHighestEnd(right);
 }
 
@@ -104,11 +104,11 @@ function updateHighestEnd<T>(node: Node<T>): Node<T> {
   return node;
 }
 
-function maxEnd<T>(end: End, node: Node<T> | null): End {
+function maxEnd<T>(end: RangeEnd, node: Node<T> | null): RangeEnd {
   return end !== null && node !== null && isBefore(end, node.highestEnd) ? node.highestEnd : end;
 }
 
-function isBefore(key: ByteString, end: End): boolean {
+function isBefore(key: ByteString, end: RangeEnd): boolean {
   return end === null || key < end;
 }
 

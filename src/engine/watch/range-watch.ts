@@ -1,6 +1,6 @@
 import type { KeyRange } from "../kv/key-range.ts";
 import type { Revision } from "../kv/key-version.ts";
-import { Pace, type Steps } from "../kv/steps.ts";
+import { WorkBudget, type Steps } from "../kv/steps.ts";
 import { ChangeList } from "./change-list.ts";
 import type { ClientPin } from "./client-pin.ts";
 import type { HubWatch, WatchHub } from "./watch-hub.ts";
@@ -33,7 +33,7 @@ export class RangeWatch implements HubWatch {
    */
   #pin: ClientPin | null = null;
   /** The generator that is reading the next batch of events from the history, if any. */
-  #reading: Steps<void> | null = null;
+  #historyRead: Steps<void> | null = null;
 
   /** `startRevision` may be in the future. 0 means the next revision. */
   constructor(hub: WatchHub, range: KeyRange, startRevision: Revision, receiver: WatchReceiver) {
@@ -73,7 +73,7 @@ export class RangeWatch implements HubWatch {
   }
 
   changed(changes: ChangeList, revision: Revision): void {
-    const wanted = changes.from(this.#nextRevision);
+    const wanted = changes.sinceRevision(this.#nextRevision);
     if (wanted.length === 0) return;
     if (this.#receiver.isDrained) {
       this.#nextRevision = revision + 1;
@@ -103,7 +103,7 @@ export class RangeWatch implements HubWatch {
   #unpin(): void {
     this.#pin?.release();
     this.#pin = null;
-    this.#reading = null;
+    this.#historyRead = null;
   }
 
   #catchUp(): void {
@@ -123,8 +123,8 @@ export class RangeWatch implements HubWatch {
   #catchUpStep(): void {
     if (this.#state !== "behind") return;
     if (!this.#isCompacted()) {
-      this.#reading ??= this.#sendHistoryBatch();
-      if (this.#reading.next().done === true) this.#reading = null;
+      this.#historyRead ??= this.#sendHistoryBatch();
+      if (this.#historyRead.next().done === true) this.#historyRead = null;
       else this.#pin ??= this.#hub.pinChanges(this.#nextRevision);
     }
     if (this.#state === "behind") this.#catchUp();
@@ -134,7 +134,7 @@ export class RangeWatch implements HubWatch {
   *#sendHistoryBatch(): Steps<void> {
     const { store } = this.#hub;
     const { revision, history } = store;
-    const pace = new Pace(store.stepKeys);
+    const pace = new WorkBudget(store.stepKeys);
     const changes = new ChangeList(store, this.#pin === null ? store.compactedRevision : 0);
     let [bytes, last, end] = [0, 0, revision];
     for (const change of store.changesOf(this.range, this.#nextRevision, pace)) {
@@ -143,14 +143,14 @@ export class RangeWatch implements HubWatch {
         continue;
       }
       const modRevision = history.revisionOf(change);
-      if (bytes > this.#hub.maxSliceBytes && modRevision !== last) {
+      if (bytes > this.#hub.maxBatchBytes && modRevision !== last) {
         end = modRevision - 1;
         break;
       }
       last = modRevision;
       changes.add(change);
-      const id = history.idOf(change);
-      bytes += store.numberOf(id, "keyLength") + store.numberOf(id, "valueLength");
+      const id = history.versionIdOf(change);
+      bytes += store.numericField(id, "keyLength") + store.numericField(id, "valueLength");
     }
     this.#nextRevision = end + 1;
     if (changes.length > 0) this.#receiver.send(changes, revision);

@@ -12,17 +12,17 @@
 import type { KeyRange } from "../kv/key-range.ts";
 import type { Revision } from "../kv/key-version.ts";
 import type { StateReader } from "../kv/state-reader.ts";
-import { Pace, type Steps } from "../kv/steps.ts";
+import { WorkBudget, type Steps } from "../kv/steps.ts";
 import type { StoreReader } from "../kv/store/store-reader.ts";
 import type { Clock } from "../../base/clock.ts";
 import { ChangeList } from "./change-list.ts";
 import { ClientPin } from "./client-pin.ts";
 import { RangeIndex } from "./range-index.ts";
 
-const MAX_SLICE_BYTES = 512 * 1024;
+const MAX_EVENT_BATCH_BYTES = 512 * 1024;
 
-/** Notifying one watch counts as this many keys of work, when `Pace` decides whether to yield. */
-const NOTIFY_COST_KEYS = 16;
+/** Notifying one watch counts as this many keys of work, when `WorkBudget` decides whether to yield. */
+const WORK_UNITS_PER_NOTIFICATION = 16;
 
 export interface HubWatch {
   readonly range: KeyRange;
@@ -51,14 +51,14 @@ interface Delivery {
 }
 
 export class WatchHub {
-  readonly maxSliceBytes: number;
+  readonly maxBatchBytes: number;
   /** Counters for metrics. */
   readonly counts = { streams: 0, watches: 0, inStep: 0, events: 0, pendingEvents: 0 };
   /**
    * Called when a full copy of the source replaces a standby's store. The listeners must cancel their watches, because
    * the new data may have another history.
    */
-  readonly onLoad = new Set<() => void>();
+  readonly fullCopyListeners = new Set<() => void>();
   #fullCopyCount: number;
   readonly #machine: StateReader;
   readonly #scheduler: WatchScheduler | null;
@@ -66,16 +66,20 @@ export class WatchHub {
   /** All changes up to this revision have been delivered. */
   #deliveredRevision: Revision;
   #delivery: Delivery | null = null;
-  readonly #waiting: (readonly [revision: Revision, action: () => void])[] = [];
+  readonly #deliveryWaiters: (readonly [revision: Revision, action: () => void])[] = [];
 
   /**
    * `maxSliceBytes` limits the events that a watch sends at once, though a revision is never split. Without the
    * scheduler `turns`, events are delivered synchronously.
    */
-  constructor(machine: StateReader, maxSliceBytes = MAX_SLICE_BYTES, turns: WatchScheduler | null = null) {
+  constructor(
+    machine: StateReader,
+    maxSliceBytes = MAX_EVENT_BATCH_BYTES,
+    turns: WatchScheduler | null = null,
+  ) {
     this.#machine = machine;
     this.#scheduler = turns;
-    this.maxSliceBytes = maxSliceBytes;
+    this.maxBatchBytes = maxSliceBytes;
     this.#deliveredRevision = machine.revision;
     this.#fullCopyCount = machine.clusterInfo.standby?.loads ?? 0;
   }
@@ -114,11 +118,11 @@ export class WatchHub {
   /** Calls `action` once the store's current revision has been delivered to all synced watches. */
   whenDelivered(action: () => void): void {
     if (this.#deliveredRevision >= this.store.revision) action();
-    else this.#waiting.push([this.store.revision, action]);
+    else this.#deliveryWaiters.push([this.store.revision, action]);
   }
 
   /** Starts delivering new changes. Called after each turn that applied entries, and before a compaction. */
-  applied(): void {
+  onEntriesApplied(): void {
     const { store } = this;
     const loads = this.#machine.clusterInfo.standby?.loads ?? 0;
     if (loads !== this.#fullCopyCount) this.#resetAfterFullCopy(loads);
@@ -132,9 +136,9 @@ export class WatchHub {
     this.#fullCopyCount = loads;
     this.#delivery?.steps.return();
     this.#delivery = null;
-    for (const endWatches of this.onLoad) endWatches();
+    for (const endWatches of this.fullCopyListeners) endWatches();
     this.#deliveredRevision = this.store.revision;
-    for (const [, action] of this.#waiting.splice(0)) action();
+    for (const [, action] of this.#deliveryWaiters.splice(0)) action();
   }
 
   #step(): void {
@@ -142,7 +146,7 @@ export class WatchHub {
       if (this.#delivery.store !== this.store) {
         this.#delivery.steps.return();
         this.#delivery = null;
-        return this.applied();
+        return this.onEntriesApplied();
       }
       if (this.#delivery.steps.next().done === true) this.#delivery = null;
       else if (this.#scheduler !== null) return this.#scheduler.add({ run: () => this.#step() }, this);
@@ -150,20 +154,20 @@ export class WatchHub {
   }
 
   *#deliver(store: StoreReader): Steps<void> {
-    const pace = new Pace(store.stepKeys);
+    const pace = new WorkBudget(store.stepKeys);
     // After a snapshot from the leader, the next undelivered changes may already be compacted.
     const hasGap = this.#deliveredRevision + 1 < store.compactedRevision;
     let unpin = store.pin(this.#deliveredRevision);
     try {
-      if (hasGap) yield* this.#removeAll(store.revision, pace);
+      if (hasGap) yield* this.#markAllUnsynced(store.revision, pace);
       while (this.#deliveredRevision < store.revision) {
         const changesByWatches = new Map<Watches, ChangeList>();
-        const revision = yield* this.#match(store, changesByWatches, pace);
+        const revision = yield* this.#matchChangesToWatches(store, changesByWatches, pace);
         for (const [watches, changes] of changesByWatches) {
           // Iterate over a copy, because a Set would yield a watch again if it is removed and re-added meanwhile.
           for (const watch of Array.from(watches)) {
             if (watches.has(watch)) watch.changed(changes, revision);
-            if (pace.spend(NOTIFY_COST_KEYS)) yield;
+            if (pace.spend(WORK_UNITS_PER_NOTIFICATION)) yield;
           }
           if (pace.spend(changes.length)) yield;
         }
@@ -180,9 +184,13 @@ export class WatchHub {
    * Matches the next batch of undelivered changes to their watches. A batch has whole revisions only. Returns its last
    * revision.
    */
-  *#match(store: StoreReader, changesByWatches: Map<Watches, ChangeList>, pace: Pace): Steps<Revision> {
+  *#matchChangesToWatches(
+    store: StoreReader,
+    changesByWatches: Map<Watches, ChangeList>,
+    pace: WorkBudget,
+  ): Steps<Revision> {
     const { history, revision } = store;
-    let change = history.firstFrom(this.#deliveredRevision + 1);
+    let change = history.firstChangeSince(this.#deliveredRevision + 1);
     let [bytes, last, matches] = [0, 0, 0];
     const found = (watches: Watches): void => {
       let changes = changesByWatches.get(watches);
@@ -193,25 +201,25 @@ export class WatchHub {
     for (; change < history.end; change++) {
       const modRevision = history.revisionOf(change);
       if (modRevision > revision) break;
-      if (bytes > this.maxSliceBytes && modRevision !== last) return last;
+      if (bytes > this.maxBatchBytes && modRevision !== last) return last;
       last = modRevision;
-      const id = history.idOf(change);
+      const id = history.versionIdOf(change);
       const key = store.keyOf(id);
       matches = 0;
       this.#index.find(key, found);
-      if (matches > 0) bytes += key.length + store.numberOf(id, "valueLength");
+      if (matches > 0) bytes += key.length + store.numericField(id, "valueLength");
       if (pace.spend(1 + matches / 4)) yield;
     }
     return revision;
   }
 
-  *#removeAll(revision: Revision, pace: Pace): Steps<void> {
+  *#markAllUnsynced(revision: Revision, pace: WorkBudget): Steps<void> {
     for (const watches of this.#index.values()) {
       for (const watch of Array.from(watches)) {
         if (!watches.has(watch)) continue;
         this.remove(watch);
         watch.fellBehind();
-        if (pace.spend(NOTIFY_COST_KEYS)) yield;
+        if (pace.spend(WORK_UNITS_PER_NOTIFICATION)) yield;
       }
     }
     this.#markDelivered(revision);
@@ -219,6 +227,6 @@ export class WatchHub {
 
   #markDelivered(revision: Revision): void {
     this.#deliveredRevision = revision;
-    while ((this.#waiting[0]?.[0] ?? Infinity) <= revision) this.#waiting.shift()?.[1]();
+    while ((this.#deliveryWaiters[0]?.[0] ?? Infinity) <= revision) this.#deliveryWaiters.shift()?.[1]();
   }
 }

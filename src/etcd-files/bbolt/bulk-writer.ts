@@ -5,35 +5,35 @@
  */
 import { writeByteString, type ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { Pace } from "../../engine/kv/steps.ts";
+import { WorkBudget } from "../../engine/kv/steps.ts";
 import {
-  BRANCH_ELEMENT,
-  BRANCH_PAGE,
-  BUCKET_ELEMENT,
+  BRANCH_ELEMENT_OFFSETS,
+  BRANCH_PAGE_FLAG,
+  BUCKET_LEAF_FLAG,
   BUCKET_HEADER_BYTES,
   ELEMENT_BYTES,
   FILE_VERSION,
-  FREELIST_PAGE,
-  LEAF_ELEMENT,
-  LEAF_PAGE,
+  FREELIST_PAGE_FLAG,
+  LEAF_ELEMENT_OFFSETS,
+  LEAF_PAGE_FLAG,
   MAGIC,
-  META,
-  META_PAGE,
+  META_OFFSETS,
+  META_PAGE_FLAG,
   metaChecksum,
-  PAGE,
+  PAGE_HEADER_OFFSETS,
   PAGE_HEADER_BYTES,
 } from "./page.ts";
 import {
   PAGE_BYTES,
   TreeLayout,
-  type Entries,
+  type BoltEntryStream,
   type BoltEntry,
-  type Nodes,
+  type TreeNodeStream,
   type TreeNode,
 } from "./tree-layout.ts";
 
 /** The entries of each bucket, by bucket name. Each function is called twice, and must return the same entries. */
-export type Buckets = Readonly<Record<ByteString, () => Entries>>;
+export type Buckets = Readonly<Record<ByteString, () => BoltEntryStream>>;
 
 export interface FileChunk {
   /** At most CHUNK_BYTES of the file. The buffer is not reused, so the caller may keep it. */
@@ -61,45 +61,45 @@ export function boltEntryOf(key: ByteString, value: Uint8Array): BoltEntry {
  * Yields the file in chunks. Also yields null after about `stepKeys` entries, so that the caller can return to the
  * event loop.
  */
-export function* bboltFile(
+export function* streamBboltFile(
   buckets: Buckets,
   stepKeys: number,
   nowMs?: () => number,
 ): Generator<FileChunk | null, void, void> {
-  const counted = new TreeLayout(FIRST_TREE_PAGE, new Pace(stepKeys));
+  const counted = new TreeLayout(FIRST_TREE_PAGE, new WorkBudget(stepKeys));
   let root = 0;
-  for (const node of nodesOf(buckets, counted)) {
+  for (const node of layOutBuckets(buckets, counted)) {
     if (node === null) yield null;
     else root = node.page;
   }
   const out = new PageBuffer(counted.nextPage * PAGE_BYTES);
-  for (const page of [0, 1]) writeMeta(out.add(1), page, root, counted.nextPage);
-  writeHeader(out.add(1).fill(0), FREELIST_PAGE_ID, 1, FREELIST_PAGE, 0);
+  for (const page of [0, 1]) writeMeta(out.allocatePages(1), page, root, counted.nextPage);
+  writeHeader(out.allocatePages(1).fill(0), FREELIST_PAGE_ID, 1, FREELIST_PAGE_FLAG, 0);
 
-  const filled = new TreeLayout(FIRST_TREE_PAGE, new Pace(stepKeys, nowMs));
-  for (const node of nodesOf(buckets, filled)) {
+  const filled = new TreeLayout(FIRST_TREE_PAGE, new WorkBudget(stepKeys, nowMs));
+  for (const node of layOutBuckets(buckets, filled)) {
     if (node === null) {
       yield null;
       continue;
     }
-    if (!out.hasSpaceFor(node.pages)) yield* out.take();
+    if (!out.hasSpaceFor(node.pages)) yield* out.drainChunks();
     // The root bucket fits into one leaf, which is the last node. Its elements are flagged as buckets.
-    writeNode(out.add(node.pages), node, node.page === root ? BUCKET_ELEMENT : 0);
+    writeNode(out.allocatePages(node.pages), node, node.page === root ? BUCKET_LEAF_FLAG : 0);
   }
   if (filled.nextPage !== counted.nextPage) {
     throw new RaftKvError("unavailable", "the data changed while its snapshot was written; retry");
   }
-  yield* out.take();
+  yield* out.drainChunks();
 }
 
-function* nodesOf(buckets: Buckets, layout: TreeLayout): Nodes<void> {
+function* layOutBuckets(buckets: Buckets, layout: TreeLayout): TreeNodeStream<void> {
   const roots: BoltEntry[] = [];
   for (const [name, entries] of Object.entries(buckets).toSorted(([a], [b]) => (a < b ? -1 : 1))) {
     const header = Buffer.alloc(BUCKET_HEADER_BYTES);
-    header.writeBigUInt64LE(BigInt(yield* layout.tree(entries())));
+    header.writeBigUInt64LE(BigInt(yield* layout.layOutTree(entries())));
     roots.push(boltEntryOf(name, header));
   }
-  yield* layout.tree(roots);
+  yield* layout.layOutTree(roots);
 }
 
 /** Buffers pages, so that they are emitted in chunks of CHUNK_BYTES. */
@@ -117,14 +117,14 @@ class PageBuffer {
   }
 
   /** Returns an uninitialised buffer for the next `pages` pages. The caller must set every byte. */
-  add(pages: number): Buffer {
+  allocatePages(pages: number): Buffer {
     const length = pages * PAGE_BYTES;
     if (this.#usedBytes === 0) this.#bytes = Buffer.allocUnsafeSlow(Math.max(CHUNK_BYTES, length));
     this.#usedBytes += length;
     return this.#bytes.subarray(this.#usedBytes - length, this.#usedBytes);
   }
 
-  *take(): Generator<FileChunk, void, void> {
+  *drainChunks(): Generator<FileChunk, void, void> {
     for (let at = 0; at < this.#usedBytes; at += CHUNK_BYTES) {
       const bytes = this.#bytes.subarray(at, Math.min(this.#usedBytes, at + CHUNK_BYTES));
       this.#remainingBytes -= bytes.length;
@@ -135,49 +135,55 @@ class PageBuffer {
 }
 
 function writeHeader(target: Buffer, page: number, pages: number, flags: number, count: number): void {
-  target.writeBigUInt64LE(BigInt(page), PAGE.id);
-  target.writeUInt16LE(flags, PAGE.flags);
-  target.writeUInt16LE(count, PAGE.count);
-  target.writeUInt32LE(pages - 1, PAGE.overflow);
+  target.writeBigUInt64LE(BigInt(page), PAGE_HEADER_OFFSETS.id);
+  target.writeUInt16LE(flags, PAGE_HEADER_OFFSETS.flags);
+  target.writeUInt16LE(count, PAGE_HEADER_OFFSETS.count);
+  target.writeUInt32LE(pages - 1, PAGE_HEADER_OFFSETS.overflow);
 }
 
 function writeMeta(target: Buffer, page: number, root: number, pages: number): void {
-  writeHeader(target.fill(0), page, 1, META_PAGE, 0);
+  writeHeader(target.fill(0), page, 1, META_PAGE_FLAG, 0);
   const meta = target.subarray(PAGE_HEADER_BYTES);
-  meta.writeUInt32LE(MAGIC, META.magic);
-  meta.writeUInt32LE(FILE_VERSION, META.version);
-  meta.writeUInt32LE(PAGE_BYTES, META.pageSize);
-  meta.writeBigUInt64LE(BigInt(root), META.root);
-  meta.writeBigUInt64LE(BigInt(FREELIST_PAGE_ID), META.freelist);
-  meta.writeBigUInt64LE(BigInt(pages), META.pages);
+  meta.writeUInt32LE(MAGIC, META_OFFSETS.magic);
+  meta.writeUInt32LE(FILE_VERSION, META_OFFSETS.version);
+  meta.writeUInt32LE(PAGE_BYTES, META_OFFSETS.pageSize);
+  meta.writeBigUInt64LE(BigInt(root), META_OFFSETS.root);
+  meta.writeBigUInt64LE(BigInt(FREELIST_PAGE_ID), META_OFFSETS.freelist);
+  meta.writeBigUInt64LE(BigInt(pages), META_OFFSETS.pages);
   // The meta pages get the transaction ids 2 and 3, because bbolt keeps even ids on page 0 and odd ids on page 1.
-  meta.writeBigUInt64LE(BigInt(2 + page), META.transaction);
-  meta.writeBigUInt64LE(metaChecksum(meta), META.checksum);
+  meta.writeBigUInt64LE(BigInt(2 + page), META_OFFSETS.transaction);
+  meta.writeBigUInt64LE(metaChecksum(meta), META_OFFSETS.checksum);
 }
 
 function writeNode(target: Buffer, node: TreeNode, leafFlags: number): void {
   const { length } = node.kind === "leaf" ? node.entries : node.children;
-  writeHeader(target, node.page, node.pages, node.kind === "leaf" ? LEAF_PAGE : BRANCH_PAGE, length);
+  writeHeader(
+    target,
+    node.page,
+    node.pages,
+    node.kind === "leaf" ? LEAF_PAGE_FLAG : BRANCH_PAGE_FLAG,
+    length,
+  );
   let element = PAGE_HEADER_BYTES;
   let at = element + length * ELEMENT_BYTES;
   if (node.kind === "leaf") {
     for (const entry of node.entries) {
-      target.writeUInt32LE(leafFlags, element + LEAF_ELEMENT.flags);
-      target.writeUInt32LE(at - element, element + LEAF_ELEMENT.position);
-      target.writeUInt32LE(entry.keyBytes, element + LEAF_ELEMENT.keyLength);
-      target.writeUInt32LE(entry.valueBytes, element + LEAF_ELEMENT.valueLength);
+      target.writeUInt32LE(leafFlags, element + LEAF_ELEMENT_OFFSETS.flags);
+      target.writeUInt32LE(at - element, element + LEAF_ELEMENT_OFFSETS.position);
+      target.writeUInt32LE(entry.keyBytes, element + LEAF_ELEMENT_OFFSETS.keyLength);
+      target.writeUInt32LE(entry.valueBytes, element + LEAF_ELEMENT_OFFSETS.valueLength);
       entry.writeKey(target, at);
       entry.writeValue(target, at + entry.keyBytes);
       at += entry.keyBytes + entry.valueBytes;
       element += ELEMENT_BYTES;
     }
   } else {
-    for (const { first, page } of node.children) {
-      target.writeUInt32LE(at - element, element + BRANCH_ELEMENT.position);
-      target.writeUInt32LE(first.keyBytes, element + BRANCH_ELEMENT.keyLength);
-      target.writeBigUInt64LE(BigInt(page), element + BRANCH_ELEMENT.child);
-      first.writeKey(target, at);
-      at += first.keyBytes;
+    for (const { firstEntry, page } of node.children) {
+      target.writeUInt32LE(at - element, element + BRANCH_ELEMENT_OFFSETS.position);
+      target.writeUInt32LE(firstEntry.keyBytes, element + BRANCH_ELEMENT_OFFSETS.keyLength);
+      target.writeBigUInt64LE(BigInt(page), element + BRANCH_ELEMENT_OFFSETS.child);
+      firstEntry.writeKey(target, at);
+      at += firstEntry.keyBytes;
       element += ELEMENT_BYTES;
     }
   }

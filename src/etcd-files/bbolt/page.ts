@@ -21,12 +21,12 @@ export const BUCKET_HEADER_BYTES = 16;
 export const META_BYTES = 64;
 
 /** The byte offsets of the fields in a page header. */
-export const PAGE = { id: 0, flags: 8, count: 10, overflow: 12 } as const;
+export const PAGE_HEADER_OFFSETS = { id: 0, flags: 8, count: 10, overflow: 12 } as const;
 /** The byte offsets of the fields in a branch element and in a leaf element. */
-export const BRANCH_ELEMENT = { position: 0, keyLength: 4, child: 8 } as const;
-export const LEAF_ELEMENT = { flags: 0, position: 4, keyLength: 8, valueLength: 12 } as const;
+export const BRANCH_ELEMENT_OFFSETS = { position: 0, keyLength: 4, child: 8 } as const;
+export const LEAF_ELEMENT_OFFSETS = { flags: 0, position: 4, keyLength: 8, valueLength: 12 } as const;
 /** The byte offsets of the fields in a meta page, counted from the end of the page header. */
-export const META = {
+export const META_OFFSETS = {
   magic: 0,
   version: 4,
   pageSize: 8,
@@ -37,18 +37,18 @@ export const META = {
   checksum: 56,
 } as const;
 
-export const BRANCH_PAGE = 0x01;
-export const LEAF_PAGE = 0x02;
-export const META_PAGE = 0x04;
-export const FREELIST_PAGE = 0x10;
+export const BRANCH_PAGE_FLAG = 0x01;
+export const LEAF_PAGE_FLAG = 0x02;
+export const META_PAGE_FLAG = 0x04;
+export const FREELIST_PAGE_FLAG = 0x10;
 
 /** The flag of a leaf element whose value is a bucket. */
-export const BUCKET_ELEMENT = 0x01;
+export const BUCKET_LEAF_FLAG = 0x01;
 
 /** Returns the checksum of a meta page: FNV-1a of all fields before the checksum field. */
 export function metaChecksum(meta: Uint8Array): bigint {
   let hash = 0xcbf2_9ce4_8422_2325n;
-  for (const byte of meta.subarray(0, META.checksum)) {
+  for (const byte of meta.subarray(0, META_OFFSETS.checksum)) {
     hash = BigInt.asUintN(64, (hash ^ BigInt(byte)) * 0x100_0000_01b3n);
   }
   return hash;

@@ -5,19 +5,19 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { ReadFile } from "../../engine/storage/fs/file-system.ts";
 import {
-  BRANCH_ELEMENT,
-  BRANCH_PAGE,
-  BUCKET_ELEMENT,
+  BRANCH_ELEMENT_OFFSETS,
+  BRANCH_PAGE_FLAG,
+  BUCKET_LEAF_FLAG,
   BUCKET_HEADER_BYTES,
   ELEMENT_BYTES,
   FILE_VERSION,
-  LEAF_ELEMENT,
-  LEAF_PAGE,
+  LEAF_ELEMENT_OFFSETS,
+  LEAF_PAGE_FLAG,
   MAGIC,
-  META,
+  META_OFFSETS,
   META_BYTES,
   metaChecksum,
-  PAGE,
+  PAGE_HEADER_OFFSETS,
   PAGE_HEADER_BYTES,
 } from "./page.ts";
 
@@ -47,15 +47,15 @@ interface Node {
 
 interface Meta {
   readonly pageBytes: number;
-  readonly pages: number;
-  readonly root: number;
-  readonly transaction: bigint;
+  readonly pageCount: number;
+  readonly rootPageId: number;
+  readonly txid: bigint;
 }
 
 /** Returns whether a file begins as a bbolt file does, in either byte order. */
 export function isBoltFile(file: ReadFile): boolean {
   const magic = Buffer.alloc(4);
-  file.readInto(magic, 0, 4, PAGE_HEADER_BYTES + META.magic);
+  file.readInto(magic, 0, 4, PAGE_HEADER_BYTES + META_OFFSETS.magic);
   return magic.readUInt32LE() === MAGIC || magic.readUInt32BE() === MAGIC;
 }
 
@@ -75,11 +75,11 @@ export class BoltReader {
     this.path = path;
     this.file = file;
     this.#meta = this.#latestMeta();
-    const size = this.#meta.pages * this.#meta.pageBytes;
+    const size = this.#meta.pageCount * this.#meta.pageBytes;
     if (file.size < size)
       throw this.corruptionError(file.size, `the file is cut short: it should have ${size} bytes`);
     const visited = this.#newPageBitmap();
-    for (const item of this.#walk(this.#readNode(this.#meta.root, 0, visited), visited)) {
+    for (const item of this.#walk(this.#readNode(this.#meta.rootPageId, 0, visited), visited)) {
       if (!item.isBucket || item.value.length < BUCKET_HEADER_BYTES)
         throw this.corruptionError(item.offset, "this is not a bucket");
       this.#buckets.set(item.key.toString("latin1"), item);
@@ -88,7 +88,7 @@ export class BoltReader {
 
   /** Returns whether a transaction was committed since the file was opened. */
   hasChanged(): boolean {
-    return this.#latestMeta().transaction !== this.#meta.transaction;
+    return this.#latestMeta().txid !== this.#meta.txid;
   }
 
   has(bucket: string): boolean {
@@ -138,7 +138,7 @@ export class BoltReader {
         offset >= end && offset - end < READ_AHEAD_BYTES
           ? Math.min(2 * this.#cachedPages.bytes.length, READ_AHEAD_BYTES)
           : 0;
-      const size = Math.max(length, Math.min(ahead, this.#meta.pages * this.#meta.pageBytes - offset));
+      const size = Math.max(length, Math.min(ahead, this.#meta.pageCount * this.#meta.pageBytes - offset));
       this.#cachedPages = { bytes: this.#read(offset, size), offset };
     }
     return this.#cachedPages.bytes.subarray(
@@ -151,46 +151,49 @@ export class BoltReader {
     const first = this.#readMeta(0);
     // Both meta pages must be valid. Falling back to one, as bbolt does, can silently lose a transaction.
     const second = this.#readMeta(first.pageBytes);
-    return second.transaction > first.transaction ? second : first;
+    return second.txid > first.txid ? second : first;
   }
 
   #readMeta(offset: number): Meta {
     const meta = this.#read(offset + PAGE_HEADER_BYTES, META_BYTES);
     const unsupported = (why: string): RaftKvError =>
       new RaftKvError("failedPrecondition", `${this.path}: ${why}`);
-    if (meta.readUInt32BE(META.magic) === MAGIC)
+    if (meta.readUInt32BE(META_OFFSETS.magic) === MAGIC)
       throw unsupported('a big-endian machine wrote it: copy the keys with "etcdctl make-mirror"');
-    if (meta.readUInt32LE(META.magic) !== MAGIC || meta.readBigUInt64LE(META.checksum) !== metaChecksum(meta))
+    if (
+      meta.readUInt32LE(META_OFFSETS.magic) !== MAGIC ||
+      meta.readBigUInt64LE(META_OFFSETS.checksum) !== metaChecksum(meta)
+    )
       throw this.corruptionError(offset, "this meta page is damaged");
-    const version = meta.readUInt32LE(META.version);
+    const version = meta.readUInt32LE(META_OFFSETS.version);
     if (version !== FILE_VERSION)
       throw unsupported(`it has version ${version} of bbolt, not ${FILE_VERSION}`);
-    const pageBytes = meta.readUInt32LE(META.pageSize);
+    const pageBytes = meta.readUInt32LE(META_OFFSETS.pageSize);
     if (pageBytes < MIN_PAGE_BYTES || (offset > 0 && pageBytes !== offset))
       throw this.corruptionError(offset, `a page cannot have ${pageBytes} bytes`);
     return {
       pageBytes,
-      pages: Number(meta.readBigUInt64LE(META.pages)),
-      root: Number(meta.readBigUInt64LE(META.root)),
-      transaction: meta.readBigUInt64LE(META.transaction),
+      pageCount: Number(meta.readBigUInt64LE(META_OFFSETS.pages)),
+      rootPageId: Number(meta.readBigUInt64LE(META_OFFSETS.root)),
+      txid: meta.readBigUInt64LE(META_OFFSETS.transaction),
     };
   }
 
   /** Returns an empty bitmap with one bit per page. */
   #newPageBitmap(): Uint8Array {
-    return new Uint8Array(Math.ceil(this.#meta.pages / 8));
+    return new Uint8Array(Math.ceil(this.#meta.pageCount / 8));
   }
 
   /** Reads page `id` with its overflow pages. `from` is the file offset of the reference to it, for error messages. */
   #readNode(id: number, from: number, visited: Uint8Array): Node {
-    const { pageBytes, pages } = this.#meta;
-    if (id < 2 || id >= pages) throw this.corruptionError(from, `there is no page ${id}`);
+    const { pageBytes, pageCount } = this.#meta;
+    if (id < 2 || id >= pageCount) throw this.corruptionError(from, `there is no page ${id}`);
     const offset = id * pageBytes;
     const first = this.#readPages(offset, pageBytes);
-    if (Number(first.readBigUInt64LE(PAGE.id)) !== id)
+    if (Number(first.readBigUInt64LE(PAGE_HEADER_OFFSETS.id)) !== id)
       throw this.corruptionError(offset, `this is not page ${id}`);
-    const count = 1 + first.readUInt32LE(PAGE.overflow);
-    if (id + count > pages || count * pageBytes > MAX_NODE_BYTES)
+    const count = 1 + first.readUInt32LE(PAGE_HEADER_OFFSETS.overflow);
+    if (id + count > pageCount || count * pageBytes > MAX_NODE_BYTES)
       throw this.corruptionError(offset, `page ${id} is too long`);
     for (let page = id; page < id + count; page++) {
       const [at, bit] = [Math.floor(page / 8), 1 << (page % 8)];
@@ -205,19 +208,19 @@ export class BoltReader {
     let last: Buffer | null = null;
     for (const leaf of this.#leaves(root, visited, 0)) {
       const { bytes, offset } = leaf;
-      const elementsEnd = PAGE_HEADER_BYTES + bytes.readUInt16LE(PAGE.count) * ELEMENT_BYTES;
+      const elementsEnd = PAGE_HEADER_BYTES + bytes.readUInt16LE(PAGE_HEADER_OFFSETS.count) * ELEMENT_BYTES;
       // bbolt packs keys and values without gaps. Requiring each key to start where the previous value ended therefore
       // detects a corrupt count, position or length.
       let start = elementsEnd;
       for (let at = PAGE_HEADER_BYTES; at < elementsEnd; at += ELEMENT_BYTES) {
-        const middle = start + bytes.readUInt32LE(at + LEAF_ELEMENT.keyLength);
-        const end = middle + bytes.readUInt32LE(at + LEAF_ELEMENT.valueLength);
-        if (at + bytes.readUInt32LE(at + LEAF_ELEMENT.position) !== start || end > bytes.length)
+        const middle = start + bytes.readUInt32LE(at + LEAF_ELEMENT_OFFSETS.keyLength);
+        const end = middle + bytes.readUInt32LE(at + LEAF_ELEMENT_OFFSETS.valueLength);
+        if (at + bytes.readUInt32LE(at + LEAF_ELEMENT_OFFSETS.position) !== start || end > bytes.length)
           throw this.corruptionError(offset + at, "this element does not fit its page");
         const key = bytes.subarray(start, middle);
         if (last !== null && last.compare(key) >= 0)
           throw this.corruptionError(offset + start, "this key is out of order");
-        const isBucket = (bytes.readUInt32LE(at + LEAF_ELEMENT.flags) & BUCKET_ELEMENT) !== 0;
+        const isBucket = (bytes.readUInt32LE(at + LEAF_ELEMENT_OFFSETS.flags) & BUCKET_LEAF_FLAG) !== 0;
         yield { key, value: bytes.subarray(middle, end), offset: offset + middle, isBucket };
         [last, start] = [key, end];
       }
@@ -228,15 +231,19 @@ export class BoltReader {
     const { bytes, offset } = node;
     const wrong = (): RaftKvError => this.corruptionError(offset, "this is not a page of a tree");
     if (bytes.length < PAGE_HEADER_BYTES || depth > MAX_DEPTH) throw wrong();
-    const [flags, count] = [bytes.readUInt16LE(PAGE.flags), bytes.readUInt16LE(PAGE.count)];
+    const [flags, count] = [
+      bytes.readUInt16LE(PAGE_HEADER_OFFSETS.flags),
+      bytes.readUInt16LE(PAGE_HEADER_OFFSETS.count),
+    ];
     const elementsEnd = PAGE_HEADER_BYTES + count * ELEMENT_BYTES;
     if (elementsEnd > bytes.length || (count === 0 && depth > 0)) throw wrong();
-    if (flags === LEAF_PAGE) return yield node;
-    if (flags !== BRANCH_PAGE || count === 0) throw wrong();
-    const firstKey = PAGE_HEADER_BYTES + bytes.readUInt32LE(PAGE_HEADER_BYTES + BRANCH_ELEMENT.position);
+    if (flags === LEAF_PAGE_FLAG) return yield node;
+    if (flags !== BRANCH_PAGE_FLAG || count === 0) throw wrong();
+    const firstKey =
+      PAGE_HEADER_BYTES + bytes.readUInt32LE(PAGE_HEADER_BYTES + BRANCH_ELEMENT_OFFSETS.position);
     if (firstKey !== elementsEnd) throw wrong();
     for (let at = PAGE_HEADER_BYTES; at < elementsEnd; at += ELEMENT_BYTES) {
-      const child = Number(bytes.readBigUInt64LE(at + BRANCH_ELEMENT.child));
+      const child = Number(bytes.readBigUInt64LE(at + BRANCH_ELEMENT_OFFSETS.child));
       yield* this.#leaves(this.#readNode(child, offset + at, visited), visited, depth + 1);
     }
   }

@@ -5,7 +5,7 @@
  * Example: 121 leaves get two branches, with 119 and 2 children, under one root. 120 leaves get a single branch,
  * because a branch must not be left with one child.
  */
-import type { Pace } from "../../engine/kv/steps.ts";
+import type { WorkBudget } from "../../engine/kv/steps.ts";
 import { ELEMENT_BYTES, PAGE_HEADER_BYTES } from "./page.ts";
 
 /** The page size of the files that RaftKV writes. It works on every machine, because bbolt reads the page size from the file. */
@@ -15,12 +15,12 @@ export const PAGE_BYTES = 4096;
  * A leaf grows into overflow pages until at most this fraction of it is unused. With single-page leaves, values of 2 KB
  * would waste half of the file.
  */
-const MAX_EMPTY_SHARE = 1 / 32;
+const MAX_UNUSED_LEAF_FRACTION = 1 / 32;
 
 /** The fan-out of a branch: this many revision keys fit into one page. */
 const BRANCH_FANOUT = 119;
 /** bbolt panics when it deletes from the only child of a branch. */
-const MIN_CHILDREN = 2;
+const MIN_BRANCH_CHILDREN = 2;
 
 /** A key and its value, which are written straight into a page. */
 export interface BoltEntry {
@@ -31,10 +31,10 @@ export interface BoltEntry {
 }
 
 /** Entries in key order. A null marks a point at which the work may yield to the event loop. */
-export type Entries = Iterable<BoltEntry | null>;
+export type BoltEntryStream = Iterable<BoltEntry | null>;
 
 export interface BranchChild {
-  readonly first: BoltEntry;
+  readonly firstEntry: BoltEntry;
   readonly page: number;
 }
 
@@ -45,18 +45,18 @@ export type TreeNode = { readonly page: number; readonly pages: number } & (
 );
 
 /** Yields nodes in page order, and null wherever the work may yield to the event loop. */
-export type Nodes<R> = Generator<TreeNode | null, R, void>;
+export type TreeNodeStream<R> = Generator<TreeNode | null, R, void>;
 
 /** Assigns consecutive page ids to the nodes of one or more trees. Children come before their parent. */
 export class TreeLayout {
-  readonly #pace: Pace;
+  readonly #yieldPacer: WorkBudget;
   #nextPage: number;
   /** For each tree level, the nodes that have no parent yet. Level 0 holds the leaves. */
-  #levels: BranchChild[][] = [];
+  #parentlessNodesByLevel: BranchChild[][] = [];
 
-  constructor(firstPage: number, pace: Pace) {
+  constructor(firstPage: number, pace: WorkBudget) {
     this.#nextPage = firstPage;
-    this.#pace = pace;
+    this.#yieldPacer = pace;
   }
 
   get nextPage(): number {
@@ -64,16 +64,16 @@ export class TreeLayout {
   }
 
   /** Yields the nodes of one tree, and returns its root page id. */
-  *tree(entries: Entries): Nodes<number> {
-    this.#levels = [];
+  *layOutTree(entries: BoltEntryStream): TreeNodeStream<number> {
+    this.#parentlessNodesByLevel = [];
     let leaf: BoltEntry[] = [];
     let bytes = PAGE_HEADER_BYTES;
     for (const entry of entries) {
-      if (entry === null || this.#pace.spend(1 / 4)) yield null;
+      if (entry === null || this.#yieldPacer.spend(1 / 4)) yield null;
       if (entry === null) continue;
       const added = ELEMENT_BYTES + entry.keyBytes + entry.valueBytes;
       const empty = pagesFor(bytes) * PAGE_BYTES - bytes;
-      if (added > empty && empty <= MAX_EMPTY_SHARE * (bytes + empty)) {
+      if (added > empty && empty <= MAX_UNUSED_LEAF_FRACTION * (bytes + empty)) {
         yield* this.#emitLeaf(leaf, bytes);
         [leaf, bytes] = [[], PAGE_HEADER_BYTES];
       }
@@ -82,7 +82,7 @@ export class TreeLayout {
     }
     let root = this.#nextPage;
     yield* this.#emitLeaf(leaf, bytes);
-    for (const [level, children] of this.#levels.entries()) {
+    for (const [level, children] of this.#parentlessNodesByLevel.entries()) {
       if (children.length === 1) break;
       root = this.#nextPage;
       yield* this.#emitBranch(children, level + 1);
@@ -90,27 +90,27 @@ export class TreeLayout {
     return root;
   }
 
-  *#emitLeaf(entries: readonly BoltEntry[], bytes: number): Nodes<void> {
+  *#emitLeaf(entries: readonly BoltEntry[], bytes: number): TreeNodeStream<void> {
     const { page, pages } = this.#allocate(bytes);
     yield { kind: "leaf", page, pages, entries };
     const [first] = entries;
-    if (first !== undefined) yield* this.#addChild({ first, page }, 0);
+    if (first !== undefined) yield* this.#addChild({ firstEntry: first, page }, 0);
   }
 
-  *#emitBranch(children: readonly BranchChild[], level: number): Nodes<void> {
+  *#emitBranch(children: readonly BranchChild[], level: number): TreeNodeStream<void> {
     const bytes = children.reduce(
-      (sum, { first }) => sum + ELEMENT_BYTES + first.keyBytes,
+      (sum, { firstEntry }) => sum + ELEMENT_BYTES + firstEntry.keyBytes,
       PAGE_HEADER_BYTES,
     );
     const { page, pages } = this.#allocate(bytes);
     yield { kind: "branch", page, pages, children };
-    yield* this.#addChild({ first: (children[0] as BranchChild).first, page }, level);
+    yield* this.#addChild({ firstEntry: (children[0] as BranchChild).firstEntry, page }, level);
   }
 
-  *#addChild(child: BranchChild, level: number): Nodes<void> {
-    const children = (this.#levels[level] ??= []);
+  *#addChild(child: BranchChild, level: number): TreeNodeStream<void> {
+    const children = (this.#parentlessNodesByLevel[level] ??= []);
     children.push(child);
-    if (children.length === BRANCH_FANOUT + MIN_CHILDREN)
+    if (children.length === BRANCH_FANOUT + MIN_BRANCH_CHILDREN)
       yield* this.#emitBranch(children.splice(0, BRANCH_FANOUT), level + 1);
   }
 

@@ -19,7 +19,7 @@ export interface AgentTls {
   readonly allowsWeak: boolean;
 }
 
-export class AgentProcess {
+export class BackupAgentProcess {
   readonly #command: readonly string[];
   readonly #log = createLogger("frontend", "backup");
   /** The comma-separated member addresses, or "" until a cluster is known. */
@@ -67,7 +67,7 @@ export class AgentProcess {
       void child.exited.then(() => this.#handleExit(child, performance.now() - startMs));
     } catch (error) {
       this.#log.warn("cannot start the agent; trying again", { why: describeError(error) });
-      this.#startLater();
+      this.#scheduleRestart();
     }
   }
 
@@ -76,10 +76,10 @@ export class AgentProcess {
     this.#child = null;
     if (livedMs > backoffMs(BACKOFF, this.#failures + 1) + 1000) this.#failures = 0;
     this.#log.warn("the agent has ended; starting it again", { how: child.signalCode ?? child.exitCode });
-    this.#startLater();
+    this.#scheduleRestart();
   }
 
-  #startLater(): void {
+  #scheduleRestart(): void {
     this.#failures += 1;
     this.#restartTimer = setTimeout(() => this.#start(), backoffMs(BACKOFF, this.#failures));
   }

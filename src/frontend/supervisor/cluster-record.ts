@@ -20,7 +20,7 @@ import type { Configuration } from "../../engine/raft/configuration.ts";
 import { temporaryPath } from "../../engine/storage/fs/durable-files.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { withListedMembers } from "../../engine/storage/legacy/format1-cluster-record.ts";
-import { wrongFormat } from "../../engine/storage/refusal.ts";
+import { wrongFormatError } from "../../engine/storage/refusal.ts";
 import { removeFile, renameOver } from "../../engine/storage/fs/removal.ts";
 import { lazyShape, zod } from "../../base/shapes/lazy-shape.ts";
 
@@ -30,7 +30,7 @@ export interface SupervisedClusterRecord {
   readonly members: Configuration;
 }
 
-const FORMAT = 1;
+const FORMAT_VERSION = 1;
 
 const membersShape = lazyShape((z) =>
   z
@@ -43,7 +43,7 @@ const membersShape = lazyShape((z) =>
 
 const recordShape = lazyShape((z) =>
   z.strictObject({
-    format: z.literal(FORMAT),
+    format: z.literal(FORMAT_VERSION),
     state: z.enum(["starting", "started"]),
     clusterId: z.string().min(1),
     members: membersShape(),
@@ -66,8 +66,8 @@ export async function readClusterRecord(
   const bytes = await fs.readFile(path);
   if (bytes === null) return null;
   const record = jsonOrNull(Buffer.from(bytes).toString("utf8"));
-  const format = zod().object({ format: zod().int() }).safeParse(record).data?.format ?? FORMAT;
-  if (format > FORMAT) throw wrongFormat(path, format, FORMAT);
+  const format = zod().object({ format: zod().int() }).safeParse(record).data?.format ?? FORMAT_VERSION;
+  if (format > FORMAT_VERSION) throw wrongFormatError(path, format, FORMAT_VERSION);
   const parsed = recordShape().safeParse(withListedMembers(record));
   if (parsed.success) {
     const { state, clusterId, members } = parsed.data;
@@ -101,7 +101,7 @@ export async function prepareClusterRecord(
   const path = clusterRecordPath(stateDirectory);
   const temporary = temporaryPath(path);
   const fields = members.map(({ id, address, voter }) => ({ id, address, voter }));
-  const text = JSON.stringify({ format: FORMAT, state, clusterId, members: fields }, null, 2);
+  const text = JSON.stringify({ format: FORMAT_VERSION, state, clusterId, members: fields }, null, 2);
   try {
     await fs.writeFile(temporary, Buffer.from(`${text}\n`));
     await fs.syncFile(temporary);

@@ -10,7 +10,7 @@
  * crash, or after `raftkv --mode server --force-new-cluster`.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { withAddresses } from "../../leader-proxy/cluster.ts";
+import { fillDefaultAddresses } from "../../leader-proxy/cluster.ts";
 import { Addresses } from "../../net/member-addresses.ts";
 import type { Config } from "../../base/config/config.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -18,7 +18,7 @@ import { serverFiles } from "../../engine/storage/server-files.ts";
 import { decodeStateFile } from "../../engine/storage/state-file.ts";
 import { findSurvivor, serversIn } from "../../engine/storage/recovery/stopped-server.ts";
 import { usersPath } from "../../engine/storage/users-file.ts";
-import { ForceMark } from "../../server/lifecycle/facts/force-mark.ts";
+import { ForcedStartMarker } from "../../server/lifecycle/facts/force-mark.ts";
 import { readClusterRecord } from "./cluster-record.ts";
 import type { LocalServers } from "./local-servers.ts";
 import { serversWithFiles, setServerAside } from "./stopped-servers.ts";
@@ -39,26 +39,26 @@ export async function completeForcedCluster(
   graceMs: number,
 ): Promise<void> {
   const { fs, stateDirectory, logger } = local;
-  const mark = new ForceMark(fs, stateDirectory, "frontend");
+  const mark = new ForcedStartMarker(fs, stateDirectory, "frontend");
   if (forced === null) await mark.clear();
   else {
     await mark.throwIfRefusedBefore();
     if (mark.isSet) mark.logIgnored(logger);
-    else await forceSurvivor(local, config, mark, forced, graceMs);
+    else await forceClusterFromSurvivor(local, config, mark, forced, graceMs);
   }
-  await recordSurvivor(local, graceMs);
+  await adoptForcedCluster(local, graceMs);
 }
 
-async function forceSurvivor(
+async function forceClusterFromSurvivor(
   local: LocalServers,
   config: Config,
-  mark: ForceMark,
+  mark: ForcedStartMarker,
   { bump }: ForcedStart,
   graceMs: number,
 ): Promise<void> {
   const { fs, stateDirectory, logger } = local;
-  if ((await serversWithFiles(fs, stateDirectory)).length === 0) return mark.ignoreWithoutData(logger);
-  await local.processes.endAll(graceMs);
+  if ((await serversWithFiles(fs, stateDirectory)).length === 0) return mark.ignoreFlagAtFirstStart(logger);
+  await local.processes.terminateAll(graceMs);
   const { id, unreadable } = await findSurvivor(fs, stateDirectory);
   for (const reason of unreadable) logger.warn("the files of a server are not used", { reason });
   await forceNewCluster(
@@ -77,7 +77,7 @@ async function forceSurvivor(
   );
 }
 
-async function recordSurvivor(local: LocalServers, graceMs: number): Promise<void> {
+async function adoptForcedCluster(local: LocalServers, graceMs: number): Promise<void> {
   const { fs, stateDirectory, logger } = local;
   const record = await readClusterRecord(fs, stateDirectory);
   const identities = await readableIdentities(local);
@@ -91,7 +91,7 @@ async function recordSurvivor(local: LocalServers, graceMs: number): Promise<voi
   const isMember = (id: MemberId): boolean =>
     identities.some((identity) => identity.serverId === id && identity.clusterId === clusterId);
   const running = await local.processes.find();
-  for (const server of running) if (!isMember(server.id)) await local.processes.end(server, graceMs);
+  for (const server of running) if (!isMember(server.id)) await local.processes.terminate(server, graceMs);
   for (const id of await serversWithFiles(fs, stateDirectory)) {
     if (isMember(id)) continue;
     // Delete this users file, or the frontend would verify tokens with the former cluster's key. The survivor has the
@@ -103,7 +103,10 @@ async function recordSurvivor(local: LocalServers, graceMs: number): Promise<voi
   // Without cluster.json, record nothing: the cluster may have grown since, and lost-record.ts finds its members from
   // the state files.
   if (record === null) return;
-  await local.saveClusterRecord({ clusterId, members: withAddresses(survivor.members, local.addressOf) });
+  await local.saveClusterRecord({
+    clusterId,
+    members: fillDefaultAddresses(survivor.members, local.addressOf),
+  });
 }
 
 /** Returns the identities in the state files. Skips damaged and format-1 files, which cannot belong to a forced survivor. */

@@ -10,7 +10,7 @@
  *   5. Write the record in state "started". On failure since step 3 there is no cluster.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { withoutAddresses, type Cluster } from "../../leader-proxy/cluster.ts";
+import { clearDefaultAddresses, type Cluster } from "../../leader-proxy/cluster.ts";
 import { waitUntil, type Deadline } from "../../base/deadline.ts";
 import { ServerClients } from "../../leader-proxy/server-clients.ts";
 import type { AuthState } from "../../engine/kv/auth/auth-state.ts";
@@ -36,7 +36,7 @@ export interface ClusterReplacement {
   readonly old: Cluster | null;
   readonly next: Cluster;
   /** Whether the old files are moved aside instead of erased. */
-  readonly keepsFiles: boolean;
+  readonly keepsOldFiles: boolean;
   readonly deadline: Deadline;
   /** Aborts the wait for the new cluster, which then fails with the signal's reason. */
   readonly signal: AbortSignal;
@@ -44,7 +44,7 @@ export interface ClusterReplacement {
    * Called with "changing" before the first server is stopped, and at the end with the resulting cluster, or null if
    * none is left.
    */
-  readonly onCluster: (cluster: Cluster | "changing" | null) => void;
+  readonly onClusterChanged: (cluster: Cluster | "changing" | null) => void;
 }
 
 /**
@@ -54,22 +54,22 @@ export interface ClusterReplacement {
  */
 export async function replaceCluster(
   local: LocalServers,
-  { old, next, keepsFiles, deadline, signal, onCluster }: ClusterReplacement,
+  { old, next, keepsOldFiles, deadline, signal, onClusterChanged }: ClusterReplacement,
 ): Promise<string | null> {
   const { fs, stateDirectory, logger } = local;
   const running = await local.processes.find();
   const vacant = next.members.filter(({ id }) => !running.some((server) => server.id === id));
   await Promise.all(vacant.map(({ id }) => local.waitForPort(id)));
   const commitRecord = await local.prepareRecord(next, "starting");
-  onCluster("changing");
+  onClusterChanged("changing");
   let users: AuthState;
   let aside: string | null = null;
   try {
     // Kill without a grace period: all servers stop, so there is no leadership to transfer.
-    await local.processes.endAll(0);
+    await local.processes.terminateAll(0);
     // Read the users only now, when no server can change them any more.
     users = await latestUsers(fs, stateDirectory);
-    if (keepsFiles) aside = await prepareReplacedCluster(fs, stateDirectory, new Date());
+    if (keepsOldFiles) aside = await prepareReplacedCluster(fs, stateDirectory, new Date());
     await commitRecord();
   } catch (error) {
     await restart(local, running);
@@ -79,7 +79,7 @@ export async function replaceCluster(
         logger.error("the old cluster was not recorded again", { error: reason });
       });
     }
-    onCluster(old);
+    onClusterChanged(old);
     throw error;
   }
   try {
@@ -88,10 +88,10 @@ export async function replaceCluster(
       await moveServers(fs, stateDirectory, aside);
     }
     await createCluster(local, next, users, deadline, signal);
-    onCluster(next);
+    onClusterChanged(next);
     return aside;
   } catch (error) {
-    onCluster(null);
+    onClusterChanged(null);
     if (old === null || !(error instanceof RaftKvError)) throw error;
     const fate =
       aside === null
@@ -121,14 +121,19 @@ async function createCluster(
   signal: AbortSignal,
 ): Promise<void> {
   const { clusterId } = cluster;
-  const members = withoutAddresses(cluster.members, local.addressOf);
+  const members = clearDefaultAddresses(cluster.members, local.addressOf);
   const clients = new ServerClients(cluster, local.authenticator.dialer);
   const launched: LaunchedServer[] = [];
   try {
     await eraseServers(local.fs, local.stateDirectory);
     for (const { id } of members) {
       const identity = { clusterId, serverId: id, members, ...NEW_CLUSTER_IDENTITY_FIELDS };
-      await createServerStorage(local.fs, local.stateDirectory, identity, initialStateWith(users, members));
+      await createServerStorage(
+        local.fs,
+        local.stateDirectory,
+        identity,
+        initialStateWithUsers(users, members),
+      );
       launched.push(await local.launch(id));
     }
     const isLed = await waitUntil(deadline, async () => {
@@ -142,7 +147,7 @@ async function createCluster(
     }
     await local.saveClusterRecord(cluster);
   } catch (error) {
-    await Promise.allSettled(launched.map((server) => local.processes.end(server, 0)));
+    await Promise.allSettled(launched.map((server) => local.processes.terminate(server, 0)));
     throw error;
   } finally {
     clients.close();
@@ -153,7 +158,7 @@ async function createCluster(
  * Returns the initial state of a new cluster's servers. Users and roles go into a snapshot, so that each server
  * enforces them from its first call.
  */
-function initialStateWith(auth: AuthState, configuration: Configuration): InitialServerState {
+function initialStateWithUsers(auth: AuthState, configuration: Configuration): InitialServerState {
   if (auth.isInitial) return {};
   const position = { index: 1, term: 1 };
   const store = new RevisionStore();

@@ -3,9 +3,9 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import {
   FileFault,
-  fileFaultOf,
+  toFileFault,
   inspectServer,
-  isSound,
+  isUndamagedAndStartable,
   type ServerInspection,
 } from "../../backup/inspection.ts";
 import { listServers } from "../../engine/storage/server-files.ts";
@@ -32,7 +32,7 @@ export async function inspectStateDirectory(
   stateDir: string,
   running: ReadonlySet<MemberId>,
 ): Promise<DirectoryInspection> {
-  const record = await readClusterRecord(fs, stateDir).catch(fileFaultOf);
+  const record = await readClusterRecord(fs, stateDir).catch(toFileFault);
   const cluster = record instanceof FileFault ? null : record;
   const ids = new Set([...localServers(cluster), ...(await listServers(fs, stateDir))]);
   if (ids.size === 0 && record === null) {
@@ -50,7 +50,13 @@ export async function inspectStateDirectory(
     ...(record instanceof FileFault ? [new FileFault(describeError(record.message), record.code)] : []),
     ...clusterMismatches(servers, cluster),
   ];
-  return { stateDir, cluster, faults, servers, sound: faults.length === 0 && servers.every(isSound) };
+  return {
+    stateDir,
+    cluster,
+    faults,
+    servers,
+    sound: faults.length === 0 && servers.every(isUndamagedAndStartable),
+  };
 }
 
 /**

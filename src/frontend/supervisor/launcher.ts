@@ -2,7 +2,7 @@
 import { closeSync, fstatSync, openSync } from "node:fs";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
-import { MEMBER_SETTINGS } from "../../base/config/runtime-settings.ts";
+import { MEMBER_RUNTIME_SETTINGS } from "../../base/config/runtime-settings.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { processName } from "./process-table.ts";
 
@@ -15,8 +15,8 @@ export interface LauncherOptions {
 }
 
 /** How much of the end of a log to search for an error, and how much of the error to quote. */
-const MAX_TAIL_BYTES = 16_384;
-const MAX_QUOTE_CHARACTERS = 1200;
+const MAX_LOG_TAIL_BYTES = 16_384;
+const MAX_ERROR_EXCERPT_LENGTH = 1200;
 
 /** A server process that this process has started. */
 export class LaunchedServer {
@@ -53,13 +53,13 @@ export class LaunchedServer {
   /** Returns the fatal error from the server's log: the last line that is not a JSON log entry. */
   async #lastError(): Promise<string | null> {
     const log = Bun.file(this.#logPath);
-    const start = Math.max(this.#logStartBytes, log.size - MAX_TAIL_BYTES);
+    const start = Math.max(this.#logStartBytes, log.size - MAX_LOG_TAIL_BYTES);
     const text = await log
       .slice(start)
       .text()
       .catch(() => "");
     const error = text.split("\n").findLast((line) => line.trim() !== "" && !line.startsWith("{"));
-    return error?.replace(/^raftkv: /, "").slice(0, MAX_QUOTE_CHARACTERS) ?? null;
+    return error?.replace(/^raftkv: /, "").slice(0, MAX_ERROR_EXCERPT_LENGTH) ?? null;
   }
 }
 
@@ -87,7 +87,7 @@ export function launchServer(
     const logStartBytes = fstatSync(log).size;
     const child = Bun.spawn([...command, ...identity, ...creation], {
       argv0: name,
-      env: { ...MEMBER_SETTINGS, ...environment },
+      env: { ...MEMBER_RUNTIME_SETTINGS, ...environment },
       // Detach the server, so that Ctrl-C in a terminal signals only the frontend, which then stops its servers
       // cleanly.
       detached: true,
@@ -97,7 +97,7 @@ export function launchServer(
     });
     child.unref();
     logger.info("server started", { id, pid: child.pid, creation });
-    void logEnd(child, id, logger);
+    void logProcessExit(child, id, logger);
     return new LaunchedServer(id, child, logPath, logStartBytes);
   } catch (error) {
     const what = `cannot start ${name} with its log in ${logPath}: ${describeError(error)}`;
@@ -107,7 +107,7 @@ export function launchServer(
   }
 }
 
-async function logEnd(child: Bun.Subprocess, id: MemberId, logger: Logger): Promise<void> {
+async function logProcessExit(child: Bun.Subprocess, id: MemberId, logger: Logger): Promise<void> {
   await child.exited;
   const { pid, exitCode, signalCode: signal } = child;
   logger.info("server ended", { id, pid, exitCode, signal });

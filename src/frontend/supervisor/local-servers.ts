@@ -1,7 +1,7 @@
 import { resolve } from "node:path";
 import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { withoutAddresses, type Cluster } from "../../leader-proxy/cluster.ts";
+import { clearDefaultAddresses, type Cluster } from "../../leader-proxy/cluster.ts";
 import { deadlineIn, waitUntil } from "../../base/deadline.ts";
 import { serverAddress, serverPort, type Config } from "../../base/config/config.ts";
 import { listenHosts } from "../../base/config/peers.ts";
@@ -86,7 +86,7 @@ export class LocalServers {
 
   /** Writes a new cluster.json to a temporary file, and resolves to a function that renames it into place. */
   prepareRecord(cluster: Cluster, state: SupervisedClusterRecord["state"]): Promise<() => Promise<void>> {
-    const members = withoutAddresses(cluster.members, this.addressOf);
+    const members = clearDefaultAddresses(cluster.members, this.addressOf);
     return prepareClusterRecord(this.fs, this.stateDirectory, { ...cluster, members, state });
   }
 }

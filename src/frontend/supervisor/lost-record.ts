@@ -27,7 +27,9 @@ export async function findUnrecordedCluster(
   seeds: () => Promise<readonly Seed[]>,
   logger: Logger,
 ): Promise<Cluster | null> {
-  return (await findByStateFiles(fs, stateDirectory)) ?? (await findByServers(dialer, await seeds(), logger));
+  return (
+    (await findByStateFiles(fs, stateDirectory)) ?? (await findByQueryingSeeds(dialer, await seeds(), logger))
+  );
 }
 
 /** Resolves to the addresses of the servers that a frontend without files may adopt, excluding those of another frontend. */
@@ -39,7 +41,7 @@ export async function adoptableSeeds(
   const statuses = onlyOwn
     ? []
     : await statusesAt(authenticator.dialer, ids.map(addressOf), STATUS_TIMEOUT_MS);
-  const areForeign = await Promise.all(statuses.map((status) => processes.isOfOtherFrontend(status)));
+  const areForeign = await Promise.all(statuses.map((status) => processes.belongsToOtherFrontend(status)));
   const adoptable = onlyOwn || areForeign.includes(true) ? (await processes.find()).map(({ id }) => id) : ids;
   return adoptable.map((id) => ({ id, address: addressOf(id) }));
 }
@@ -60,7 +62,7 @@ async function findByStateFiles(fs: FileSystem, stateDirectory: string): Promise
   return { clusterId, members: [...members.values()].toSorted((a, b) => a.id - b.id) };
 }
 
-async function findByServers(
+async function findByQueryingSeeds(
   dialer: Dialer,
   seeds: readonly Seed[],
   logger: Logger,

@@ -17,7 +17,7 @@ const SIGKILL_TIMEOUT_MS = 3000;
 const isLinux = process.platform === "linux";
 
 /** The separator between arguments in a CommandLine. /proc uses NUL, and `ps` uses spaces. */
-const SEPARATOR = isLinux ? "\0" : " ";
+const ARGUMENT_SEPARATOR = isLinux ? "\0" : " ";
 
 /** A server process at the time when the table was read. */
 export interface SupervisedProcess {
@@ -41,13 +41,13 @@ export class ProcessTable {
 
   /** Returns the running servers of the state directory, sorted by id. Zombie processes are excluded. */
   async find(): Promise<readonly SupervisedProcess[]> {
-    const lines = isLinux ? await readProc() : await readPs("-axww");
-    const found = lines.flatMap((line) => this.#recognise(line) ?? []);
+    const lines = isLinux ? await listProcessesFromProc() : await listProcessesFromPs("-axww");
+    const found = lines.flatMap((line) => this.#parseServerCommandLine(line) ?? []);
     // Check each process's owner: any user could fake this command line, and so keep the real server from being
     // started.
     const owner = await stat(this.#stateDirectory).catch(() => null);
     const trusted = new Set([0, process.getuid?.(), owner?.uid]);
-    const users = await Promise.all(found.map(({ pid }) => readUser(pid)));
+    const users = await Promise.all(found.map(({ pid }) => readProcessUid(pid)));
     return found
       .filter((_, at) => trusted.has(users[at] ?? -1))
       .toSorted((left, right) => left.id - right.id || left.pid - right.pid);
@@ -56,14 +56,14 @@ export class ProcessTable {
   /** Returns whether the process still exists and still is that server. */
   async isRunning({ pid, id }: SupervisedProcess): Promise<boolean> {
     const line = await readCommandLine(pid);
-    return line !== undefined && this.#recognise(line)?.id === id;
+    return line !== undefined && this.#parseServerCommandLine(line)?.id === id;
   }
 
   /** Returns whether the process is a server in the state directory of another frontend. */
-  async isOfOtherFrontend({ pid }: SupervisedProcess): Promise<boolean> {
+  async belongsToOtherFrontend({ pid }: SupervisedProcess): Promise<boolean> {
     const line = await readCommandLine(pid);
-    if (line === undefined || this.#recognise(line) !== null) return false;
-    const words = line.command.split(SEPARATOR);
+    if (line === undefined || this.#parseServerCommandLine(line) !== null) return false;
+    const words = line.command.split(ARGUMENT_SEPARATOR);
     const directory = words[words.indexOf("--state-dir") + 1];
     const has = (name: string): Promise<boolean> => Bun.file(`${directory}/${name}`).exists();
     return (await has("frontend.lock")) || has("cluster.json");
@@ -71,14 +71,14 @@ export class ProcessTable {
 
   /** Returns whether the process is paused by SIGSTOP: it holds its port and answers nothing. */
   async isPaused({ pid }: SupervisedProcess): Promise<boolean> {
-    const state = isLinux ? await readState(pid) : await runPs("-p", String(pid), "-o", "stat=");
+    const state = isLinux ? await readProcessState(pid) : await runPs("-p", String(pid), "-o", "stat=");
     return state?.startsWith("T") === true;
   }
 
   /** Returns whether the process has ended and released its files, locks and ports. */
-  async isGone({ pid, id }: SupervisedProcess): Promise<boolean> {
+  async hasFullyExited({ pid, id }: SupervisedProcess): Promise<boolean> {
     const line = await readCommandLine(pid);
-    if (line !== undefined) return this.#recognise(line)?.id !== id;
+    if (line !== undefined) return this.#parseServerCommandLine(line)?.id !== id;
     return !isLinux || (await hasReleasedFiles(pid));
   }
 
@@ -102,8 +102,8 @@ export class ProcessTable {
    * Terminates the process and waits until it has exited. Sends SIGTERM, and SIGKILL after `graceMs`. If `graceMs` is
    * 0, sends only SIGKILL. Throws RaftKvError "io" if the process does not exit.
    */
-  async end(server: SupervisedProcess, graceMs: number): Promise<void> {
-    const isGone = (): Promise<boolean> => this.isGone(server);
+  async terminate(server: SupervisedProcess, graceMs: number): Promise<void> {
+    const isGone = (): Promise<boolean> => this.hasFullyExited(server);
     if (graceMs > 0 && (await this.signal(server, "SIGTERM"))) {
       if (await waitUntil(deadlineIn(graceMs), isGone)) return;
     }
@@ -113,18 +113,18 @@ export class ProcessTable {
   }
 
   /** Ends every running server of the state directory. */
-  async endAll(graceMs: number): Promise<void> {
+  async terminateAll(graceMs: number): Promise<void> {
     const running = await this.find();
-    await Promise.all(running.map((server) => this.end(server, graceMs)));
+    await Promise.all(running.map((server) => this.terminate(server, graceMs)));
   }
 
-  #recognise({ pid, command }: CommandLine): SupervisedProcess | null {
-    const [name = ""] = command.split(SEPARATOR, 1);
+  #parseServerCommandLine({ pid, command }: CommandLine): SupervisedProcess | null {
+    const [name = ""] = command.split(ARGUMENT_SEPARATOR, 1);
     const digits = /^raftserver([1-9][0-9]{0,8})$/.exec(name)?.[1];
     if (digits === undefined) return null;
     const id = Number(digits) - 1;
     const expected = ["", "--mode", "server", "--id", id, "--state-dir", this.#stateDirectory, ""];
-    return command.includes(expected.join(SEPARATOR)) ? { pid, id } : null;
+    return command.includes(expected.join(ARGUMENT_SEPARATOR)) ? { pid, id } : null;
   }
 }
 
@@ -135,11 +135,11 @@ export function processName(id: MemberId): string {
 
 /** Returns a process's command line, or undefined if the process does not exist or is a zombie. */
 async function readCommandLine(pid: number): Promise<CommandLine | undefined> {
-  return isLinux ? readProcEntry(pid) : (await readPs("-ww", "-p", String(pid)))[0];
+  return isLinux ? readProcEntry(pid) : (await listProcessesFromPs("-ww", "-p", String(pid)))[0];
 }
 
 /** Reads /proc: minimal containers have no `ps`. */
-async function readProc(): Promise<readonly CommandLine[]> {
+async function listProcessesFromProc(): Promise<readonly CommandLine[]> {
   const pids = (await readdir("/proc")).filter((name) => /^[0-9]+$/.test(name));
   const lines = await Promise.all(pids.map((pid) => readProcEntry(Number(pid))));
   return lines.filter((line) => line !== undefined);
@@ -160,7 +160,7 @@ async function readProcEntry(pid: number): Promise<CommandLine | undefined> {
  * main thread may be a zombie while other threads still hold the files.
  */
 async function hasReleasedFiles(pid: number): Promise<boolean> {
-  const state = await readState(pid);
+  const state = await readProcessState(pid);
   if (state === null) return true;
   if (state !== "Z" && state !== "X") return false;
   const threads = await readdir(`/proc/${pid}/task`).catch(() => []);
@@ -168,21 +168,21 @@ async function hasReleasedFiles(pid: number): Promise<boolean> {
 }
 
 /** Returns the state letter in /proc/<pid>/stat, "T" for a paused process; null if there is no such process. */
-async function readState(pid: number): Promise<string | null> {
+async function readProcessState(pid: number): Promise<string | null> {
   const stat = await readFile(`/proc/${pid}/stat`, "utf8").catch(() => null);
   // The state follows the last ")", because the process name may itself contain spaces and parentheses.
   return stat === null ? null : stat.charAt(stat.lastIndexOf(")") + 2);
 }
 
 /** Returns the real user id of a process; NaN if there is no such process. */
-async function readUser(pid: number): Promise<number> {
+async function readProcessUid(pid: number): Promise<number> {
   if (!isLinux) return Number.parseInt(await runPs("-p", String(pid), "-o", "ruid="), 10);
   const status = await readFile(`/proc/${pid}/status`, "utf8").catch(() => "");
   return Number(/\nUid:\s+(\d+)/.exec(status)?.[1]);
 }
 
 /** Runs `ps` for the processes that `selection` selects. */
-async function readPs(...selection: readonly string[]): Promise<readonly CommandLine[]> {
+async function listProcessesFromPs(...selection: readonly string[]): Promise<readonly CommandLine[]> {
   return parsePs(await runPs(...selection, "-o", "pid=,stat=,command="));
 }
 

@@ -4,7 +4,7 @@ import type { Cluster } from "../../leader-proxy/cluster.ts";
 import type { StatusAnswer } from "../../leader-proxy/server-clients.ts";
 import { votersOf } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import { MIN_VOTERS } from "../../health/advice.ts";
+import { MIN_VOTERS_FOR_REJOIN } from "../../health/advice.ts";
 
 /** Returns whether all servers answer and are in one term, and one of them leads. */
 export function hasOneLeader(answers: readonly StatusAnswer[]): boolean {
@@ -38,7 +38,7 @@ export function checkOtherVotersReady(
     throw new RaftKvError("failedPrecondition", `server ${id} cannot be replaced: ${why}`);
   };
   const voters = votersOf(members);
-  if (voters.length < MIN_VOTERS) {
+  if (voters.length < MIN_VOTERS_FOR_REJOIN) {
     refuse(`in a cluster of ${voters.length}, no other server is sure to have its data`);
   }
   for (const { id: other, status } of answers) {

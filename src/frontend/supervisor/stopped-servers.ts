@@ -2,18 +2,18 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
-import { serverFiles, stateFileServer } from "../../engine/storage/server-files.ts";
+import { serverFiles, serverIdOfStateFile } from "../../engine/storage/server-files.ts";
 import { eraseServer } from "../../engine/storage/server-storage.ts";
 import { serverLogPath } from "./launcher.ts";
 import { removeFile, moveFile } from "../../engine/storage/fs/removal.ts";
 
 /** All names of server files. Nothing else in the state directory is touched. */
-const SERVER_FILE = /^server_(0|[1-9][0-9]{0,8})(?:\.json|\.json\.tmp|\.log)?$/;
+const SERVER_FILE_PATTERN = /^server_(0|[1-9][0-9]{0,8})(?:\.json|\.json\.tmp|\.log)?$/;
 
 /** Returns the ids of all servers that have any file in the state directory, even just their server_<i>.log. */
 export async function serversWithFiles(fs: FileSystem, stateDirectory: string): Promise<readonly MemberId[]> {
   const names = (await fs.listDirectory(stateDirectory)) ?? [];
-  return [...new Set(names.flatMap((name) => SERVER_FILE.exec(name)?.[1] ?? []).map(Number))];
+  return [...new Set(names.flatMap((name) => SERVER_FILE_PATTERN.exec(name)?.[1] ?? []).map(Number))];
 }
 
 /** Erases the files of every server in the state directory, logs included. No server may be running. */
@@ -27,7 +27,7 @@ export async function eraseServers(fs: FileSystem, stateDirectory: string): Prom
 
 /** Returns whether there is a state file, without which a server does not start. */
 export async function hasStateFile(fs: FileSystem, stateDirectory: string, id: MemberId): Promise<boolean> {
-  return ((await fs.listDirectory(stateDirectory)) ?? []).some((name) => stateFileServer(name) === id);
+  return ((await fs.listDirectory(stateDirectory)) ?? []).some((name) => serverIdOfStateFile(name) === id);
 }
 
 /**

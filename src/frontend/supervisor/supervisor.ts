@@ -4,7 +4,7 @@ import {
   describeMembers,
   newCluster,
   NO_CLUSTER_MESSAGE,
-  withAddresses,
+  fillDefaultAddresses,
   type Cluster,
 } from "../../leader-proxy/cluster.ts";
 import { deadlineIn, remainingMs, waitUntil, type Deadline } from "../../base/deadline.ts";
@@ -33,7 +33,7 @@ export interface SupervisorTimings {
   readonly portMs: number;
 }
 
-const TIMINGS: SupervisorTimings = { startRaftMs: 14_000, graceMs: 3000, portMs: 3000 };
+const DEFAULT_TIMINGS: SupervisorTimings = { startRaftMs: 14_000, graceMs: 3000, portMs: 3000 };
 
 const STATUS_TIMEOUT_MS = 500;
 /** How long the other servers may take to answer when one is to be replaced. */
@@ -43,7 +43,7 @@ const EXIT_WAIT_MS = 1000;
 
 export interface SupervisorOptions extends Omit<LocalServersOptions, "portMs"> {
   /** Called when calls should go to another cluster: null if there is none, "changing" while StartRaft replaces it. */
-  readonly onCluster: (cluster: Cluster | "changing" | null) => void;
+  readonly onClusterChanged: (cluster: Cluster | "changing" | null) => void;
   readonly timings?: Partial<SupervisorTimings>;
   /** Whether another cluster may be using the servers' ports. If so, only processes of this state directory are adopted. */
   readonly sharesMachine?: boolean | undefined;
@@ -59,9 +59,9 @@ export interface SupervisorOptions extends Omit<LocalServersOptions, "portMs"> {
 export class Supervisor {
   readonly #options: SupervisorOptions;
   readonly #timings: SupervisorTimings;
-  readonly #local: LocalServers;
+  readonly #localServers: LocalServers;
   readonly #lock: FrontendLock;
-  readonly #stop = new AbortController();
+  readonly #stopController = new AbortController();
   /** The supervised cluster, with the members that its leader last reported. */
   #cluster: Cluster | null = null;
   /** Settles when the last operation in the queue has ended. */
@@ -69,9 +69,9 @@ export class Supervisor {
 
   constructor(options: SupervisorOptions) {
     this.#options = options;
-    this.#timings = { ...TIMINGS, ...options.timings };
-    this.#local = new LocalServers({ ...options, portMs: this.#timings.portMs });
-    this.#lock = new FrontendLock(options.fs, this.#local.stateDirectory);
+    this.#timings = { ...DEFAULT_TIMINGS, ...options.timings };
+    this.#localServers = new LocalServers({ ...options, portMs: this.#timings.portMs });
+    this.#lock = new FrontendLock(options.fs, this.#localServers.stateDirectory);
   }
 
   /**
@@ -79,12 +79,12 @@ export class Supervisor {
    * RaftKvError if another frontend supervises the directory, if cluster.json is unreadable, or if
    * `findUnrecordedCluster` or `completeForcedCluster` fails.
    */
-  adopt(forced: ForcedStart | null = null): Promise<Cluster | null> {
+  adoptExistingCluster(forced: ForcedStart | null = null): Promise<Cluster | null> {
     return this.#runExclusive(async () => {
       const { config, fs, logger } = this.#options;
-      const { stateDirectory, addressOf } = this.#local;
+      const { stateDirectory, addressOf } = this.#localServers;
       await this.#lock.take();
-      await completeForcedCluster(this.#local, config, forced, this.#timings.graceMs);
+      await completeForcedCluster(this.#localServers, config, forced, this.#timings.graceMs);
       const record = await readClusterRecord(fs, stateDirectory);
       if (record?.state === "starting") {
         logger.warn("an earlier StartRaft did not finish: call it again", { ...record });
@@ -92,13 +92,19 @@ export class Supervisor {
       }
 
       const seeds = (): ReturnType<typeof adoptableSeeds> =>
-        adoptableSeeds(this.#local, config.active, this.#options.sharesMachine);
+        adoptableSeeds(this.#localServers, config.active, this.#options.sharesMachine);
       const found =
         record ??
-        (await findUnrecordedCluster(this.#local.authenticator.dialer, fs, stateDirectory, seeds, logger));
+        (await findUnrecordedCluster(
+          this.#localServers.authenticator.dialer,
+          fs,
+          stateDirectory,
+          seeds,
+          logger,
+        ));
       if (found === null) return null;
-      const cluster = { clusterId: found.clusterId, members: withAddresses(found.members, addressOf) };
-      if (record === null) await this.#local.saveClusterRecord(cluster);
+      const cluster = { clusterId: found.clusterId, members: fillDefaultAddresses(found.members, addressOf) };
+      if (record === null) await this.#localServers.saveClusterRecord(cluster);
       logger.info("cluster taken over", { ...cluster });
       this.#setCluster(cluster);
       return cluster;
@@ -125,19 +131,19 @@ export class Supervisor {
         const what = `a cluster has 1 to ${MAX_MEMBERS} servers, not ${servers}`;
         throw new RaftKvError("invalidArgument", what);
       }
-      const next = newCluster(randomUUID(), servers, this.#local.addressOf);
-      for (const { id } of next.members) this.#local.checkPort(id);
+      const next = newCluster(randomUUID(), servers, this.#localServers.addressOf);
+      for (const { id } of next.members) this.#localServers.checkPort(id);
       if (remainingMs(deadline) < this.#timings.startRaftMs / 2) {
         throw new RaftKvError("unavailable", "another operation took too long: try again");
       }
       await this.#lock.take();
-      return replaceCluster(this.#local, {
+      return replaceCluster(this.#localServers, {
         old: this.#cluster,
         next,
-        keepsFiles,
+        keepsOldFiles: keepsFiles,
         deadline,
-        signal: this.#stop.signal,
-        onCluster: (cluster) => this.#setCluster(cluster),
+        signal: this.#stopController.signal,
+        onClusterChanged: (cluster) => this.#setCluster(cluster),
       });
     });
   }
@@ -154,15 +160,15 @@ export class Supervisor {
   /** Stops server `id` if it is running. With `kill`, sends SIGKILL at once. Rejects with RaftKvError. */
   stopServer(id: MemberId, kill: boolean): Promise<void> {
     return this.#runExclusive(async () => {
-      const cluster = this.#clusterFor(id);
+      const cluster = this.#requireClusterForLocalServer(id);
       await this.#lock.take();
-      const server = await this.#find(id);
+      const server = await this.#findProcess(id);
       if (server !== undefined) {
         this.#options.logger.info("server is stopped on request", { id, kill });
-        await this.#local.processes.end(server, kill ? 0 : this.#timings.graceMs);
+        await this.#localServers.processes.terminate(server, kill ? 0 : this.#timings.graceMs);
         return;
       }
-      const clients = new ServerClients(cluster, this.#local.authenticator.dialer);
+      const clients = new ServerClients(cluster, this.#localServers.authenticator.dialer);
       if ((await clients.status(id, STATUS_TIMEOUT_MS).finally(() => clients.close())) === null) return;
       throw new RaftKvError(
         "failedPrecondition",
@@ -173,7 +179,7 @@ export class Supervisor {
 
   /** Returns whether the member runs on this machine. */
   supervises({ id, address }: Member): boolean {
-    return address === this.#local.addressOf(id);
+    return address === this.#localServers.addressOf(id);
   }
 
   /** Starts all members of the cluster that run on this machine. Logs those that fail. */
@@ -194,7 +200,7 @@ export class Supervisor {
    * "failedPrecondition" if this server is running or another voter is not.
    */
   async replaceServer(id: MemberId, deadline: Deadline): Promise<string | null> {
-    const { fs, stateDirectory } = this.#local;
+    const { fs, stateDirectory } = this.#localServers;
     let aside: string | null = null;
     try {
       const launched = await this.#runExclusive(async () => {
@@ -203,7 +209,7 @@ export class Supervisor {
         this.#options.logger.info("server is replaced", { id, oldFiles: aside });
         const voters = members.filter((member) => member.voter || member.id === id);
         const cluster = ["--cluster-id", clusterId, "--peers", formatPeers(voters)];
-        return this.#local.launch(id, "--rejoin", ...cluster);
+        return this.#localServers.launch(id, "--rejoin", ...cluster);
       });
       await this.#waitUntilServing(id, launched, deadline);
     } catch (error) {
@@ -214,10 +220,10 @@ export class Supervisor {
   }
 
   /** Stops a server that was removed from the cluster, if it runs here. Its files stay. */
-  retire(id: MemberId): Promise<void> {
+  stopRemovedServer(id: MemberId): Promise<void> {
     return this.#runExclusive(async () => {
-      const server = this.#lock.isHeld ? await this.#find(id) : undefined;
-      if (server !== undefined) await this.#local.processes.end(server, this.#timings.graceMs);
+      const server = this.#lock.isHeld ? await this.#findProcess(id) : undefined;
+      if (server !== undefined) await this.#localServers.processes.terminate(server, this.#timings.graceMs);
     });
   }
 
@@ -228,16 +234,16 @@ export class Supervisor {
       if (this.#cluster?.clusterId !== cluster.clusterId) return;
       this.#cluster = cluster;
       logger.info("the cluster's members have changed", { members: describeMembers(cluster) });
-      if (this.#lock.isHeld) await this.#local.saveClusterRecord(cluster);
+      if (this.#lock.isHeld) await this.#localServers.saveClusterRecord(cluster);
     }).catch((error: unknown) => logger.warn("the cluster's members were not recorded", { error }));
   }
 
   /** Stops all servers, unless another frontend supervises them. Nothing can be started afterwards. */
   stopAll(): Promise<void> {
-    this.#stop.abort(new RaftKvError("unavailable", "the frontend is stopping"));
+    this.#stopController.abort(new RaftKvError("unavailable", "the frontend is stopping"));
     return this.#enqueue(async () => {
       this.#setCluster(null);
-      if (this.#lock.isHeld) await this.#local.processes.endAll(this.#timings.graceMs);
+      if (this.#lock.isHeld) await this.#localServers.processes.terminateAll(this.#timings.graceMs);
     });
   }
 
@@ -249,7 +255,7 @@ export class Supervisor {
   /** Runs an operation after all earlier ones, unless the supervisor is stopping. */
   #runExclusive<T>(run: () => Promise<T>): Promise<T> {
     return this.#enqueue(() => {
-      this.#stop.signal.throwIfAborted();
+      this.#stopController.signal.throwIfAborted();
       return run();
     });
   }
@@ -262,11 +268,11 @@ export class Supervisor {
 
   #setCluster(cluster: Cluster | "changing" | null): void {
     if (cluster !== "changing") this.#cluster = cluster;
-    this.#options.onCluster(cluster);
+    this.#options.onClusterChanged(cluster);
   }
 
-  async #find(id: MemberId): Promise<SupervisedProcess | undefined> {
-    return (await this.#local.processes.find()).find((server) => server.id === id);
+  async #findProcess(id: MemberId): Promise<SupervisedProcess | undefined> {
+    return (await this.#localServers.processes.find()).find((server) => server.id === id);
   }
 
   /**
@@ -278,21 +284,21 @@ export class Supervisor {
     launched: LaunchedServer | null,
     deadline: Deadline,
   ): Promise<boolean> {
-    const { clusterId } = await this.#runExclusive(async () => this.#clusterFor(id));
-    const address = this.#local.addressOf(id);
+    const { clusterId } = await this.#runExclusive(async () => this.#requireClusterForLocalServer(id));
+    const address = this.#localServers.addressOf(id);
     const clients = new ServerClients(
       { clusterId, members: [{ id, address, voter: false }] },
-      this.#local.authenticator.dialer,
+      this.#localServers.authenticator.dialer,
     );
     let server = launched;
     try {
       const isServing = await waitUntil(deadline, async () => {
-        this.#stop.signal.throwIfAborted();
+        this.#stopController.signal.throwIfAborted();
         await server?.checkRunning();
         if ((await clients.status(id, STATUS_TIMEOUT_MS)) !== null) return true;
         if (server !== null) return false;
         const found = await this.#runExclusive(() => this.#findOrLaunch(id, clusterId));
-        if (!(found instanceof LaunchedServer)) return this.#local.processes.isPaused(found);
+        if (!(found instanceof LaunchedServer)) return this.#localServers.processes.isPaused(found);
         server = found;
         return false;
       });
@@ -305,12 +311,12 @@ export class Supervisor {
   }
 
   async #findOrLaunch(id: MemberId, clusterId: string): Promise<SupervisedProcess | LaunchedServer> {
-    const { fs, stateDirectory } = this.#local;
-    const cluster = this.#clusterFor(id);
+    const { fs, stateDirectory } = this.#localServers;
+    const cluster = this.#requireClusterForLocalServer(id);
     if (cluster.clusterId !== clusterId) {
       throw new RaftKvError("unavailable", "StartRaft has replaced the cluster");
     }
-    const running = await this.#find(id);
+    const running = await this.#findProcess(id);
     if (running !== undefined) return running;
     const { members } = cluster;
     const isMember = memberOf(members, id) !== null;
@@ -319,21 +325,21 @@ export class Supervisor {
       throw new RaftKvError("failedPrecondition", what);
     }
     await this.#lock.take();
-    await this.#local.waitForPort(id);
-    if (isMember || (await hasStateFile(fs, stateDirectory, id))) return this.#local.launch(id);
+    await this.#localServers.waitForPort(id);
+    if (isMember || (await hasStateFile(fs, stateDirectory, id))) return this.#localServers.launch(id);
     // A start that was interrupted may have left a log without a state file.
     await setServerAside(fs, stateDirectory, id, new Date());
-    return this.#local.launch(id, "--join", members.map(({ address }) => address).join(","));
+    return this.#localServers.launch(id, "--join", members.map(({ address }) => address).join(","));
   }
 
   /** Returns the cluster if server `id`, a member or not, can run on this machine. Throws RaftKvError otherwise. */
-  #clusterFor(id: MemberId): Cluster {
+  #requireClusterForLocalServer(id: MemberId): Cluster {
     if (!Number.isSafeInteger(id) || id < 0) {
       throw new RaftKvError("invalidArgument", `a server's id is 0 or more, not ${id}`);
     }
     if (this.#cluster === null) throw new RaftKvError("noCluster", NO_CLUSTER_MESSAGE);
-    this.#local.checkPort(id);
-    const here = this.#local.addressOf(id);
+    this.#localServers.checkPort(id);
+    const here = this.#localServers.addressOf(id);
     const address = memberOf(this.#cluster.members, id)?.address ?? here;
     if (address === here) return this.#cluster;
     const what = `server ${id} is at ${address}, not at ${here}: start it there`;
@@ -342,21 +348,21 @@ export class Supervisor {
 
   /** Returns the cluster if server `id` can be replaced now. Throws RaftKvError otherwise. */
   async #checkReplaceable(id: MemberId): Promise<Cluster> {
-    const cluster = this.#clusterFor(id);
+    const cluster = this.#requireClusterForLocalServer(id);
     if (memberOf(cluster.members, id) === null) {
       const what = `server ${id} is not in the cluster (${describeMembers(cluster)})`;
       throw new RaftKvError("failedPrecondition", `${what}: start it (raftkv start-server ${id}) to add it`);
     }
     await this.#lock.take();
-    const clients = new ServerClients(cluster, this.#local.authenticator.dialer);
+    const clients = new ServerClients(cluster, this.#localServers.authenticator.dialer);
     const statuses = await clients.statuses(PEER_STATUS_TIMEOUT_MS).finally(() => clients.close());
     const isAnswering = statuses.some((answer) => answer.id === id && answer.status !== null);
-    const hasEnded = async (): Promise<boolean> => (await this.#find(id)) === undefined;
+    const hasEnded = async (): Promise<boolean> => (await this.#findProcess(id)) === undefined;
     if (isAnswering || !(await waitUntil(deadlineIn(EXIT_WAIT_MS), hasEnded))) {
       const what = `server ${id} is running: end its process first (raftkv status shows the PID)`;
       throw new RaftKvError("failedPrecondition", what);
     }
-    await this.#local.waitForPort(id);
+    await this.#localServers.waitForPort(id);
     checkOtherVotersReady(cluster, id, statuses);
     return cluster;
   }

@@ -11,13 +11,13 @@ import type { ClientConnection } from "../grpc/client/connector.ts";
 import type { GrpcConnectionSettings } from "../grpc/client/socket-connection.ts";
 import { verifyPeerIdentity } from "./identity-check.ts";
 import type { Network, DialRoute } from "./network.ts";
-import type { DialSuccess, DialFailure, IdentityCheckResult, MemberIdentity } from "./outcome.ts";
+import type { DialSuccess, PeerDialFailure, IdentityCheckResult, MemberIdentity } from "./outcome.ts";
 
 /**
  * The delay before the host's next IP address is dialed. It is shorter than in RFC 8305, so that a status request can
  * get past two dead addresses before it times out.
  */
-const NEXT_ADDRESS_MS = 150;
+const NEXT_ADDRESS_DELAY_MS = 150;
 const UNNEEDED_CLOSE_REASON = "the connection is not needed any more";
 
 export interface DialPlan {
@@ -26,15 +26,15 @@ export interface DialPlan {
   /** The connect timeout for each address. */
   readonly timeoutMs: number;
   /** The member that must answer, or null to accept any process. */
-  readonly wanted: MemberIdentity | null;
+  readonly expectedMember: MemberIdentity | null;
   /** Returns the IP addresses to try, best first, given the host's resolved addresses. */
-  readonly candidates: (resolved: readonly string[]) => readonly string[];
+  readonly candidateIps: (resolved: readonly string[]) => readonly string[];
   /** Called when an address turns out to belong to a different member. */
   readonly onWrongMember: (member: MemberIdentity, ip: string) => void;
   /** Called when TLS fails at an address, which may mean that the address now belongs to another member. */
   readonly onTlsFailure: (ip: string) => void;
   /** Called once, in a later turn, unless the attempt is cancelled. */
-  readonly done: (outcome: DialSuccess | DialFailure) => void;
+  readonly done: (outcome: DialSuccess | PeerDialFailure) => void;
 }
 
 export class Dial {
@@ -43,7 +43,7 @@ export class Dial {
   readonly #host: string;
   readonly #beganAtMs: number;
   /** The outcome for each IP address dialed, or null while it is still connecting. */
-  readonly #outcomeByIp = new Map<string, DialSuccess | DialFailure | null>();
+  readonly #outcomeByIp = new Map<string, DialSuccess | PeerDialFailure | null>();
   readonly #connections: ClientConnection[] = [];
   #unsubscribeLookup: (() => void) | null = null;
   #timer: Timer | null = null;
@@ -55,7 +55,7 @@ export class Dial {
     this.#beganAtMs = network.clock.nowMs();
     this.#host = splitAddress(plan.route.address).host;
     this.#refreshDns();
-    this.#advance();
+    this.#dialNextOrFinish();
   }
 
   cancel(): void {
@@ -63,55 +63,59 @@ export class Dial {
   }
 
   get #hasOneAddress(): boolean {
-    return this.#plan.route.offer !== null || this.#network.resolver.isAddress(this.#host);
+    return this.#plan.route.reverseConnection !== null || this.#network.resolver.isAddress(this.#host);
   }
 
   #refreshDns(): void {
     if (this.#hasOneAddress) return;
     this.#unsubscribeLookup ??= this.#network.resolver.refresh(this.#host, () => {
       this.#unsubscribeLookup = null;
-      this.#advance();
+      this.#dialNextOrFinish();
     });
   }
 
   /** Tries the next address, or waits, or ends the attempt. */
-  #advance(): void {
+  #dialNextOrFinish(): void {
     const { resolver, clock } = this.#network;
     const lookupWaitMs = this.#hasOneAddress ? 0 : resolver.remainingWaitMs(this.#host);
     // Without an identity check, wait for the DNS lookup: a cached address may now belong to another process.
     const resolved =
-      this.#plan.wanted === null && lookupWaitMs > 0 ? [] : resolver.cachedAddresses(this.#host);
-    const candidates = this.#hasOneAddress ? [this.#host] : this.#plan.candidates(resolved);
+      this.#plan.expectedMember === null && lookupWaitMs > 0 ? [] : resolver.cachedAddresses(this.#host);
+    const candidates = this.#hasOneAddress ? [this.#host] : this.#plan.candidateIps(resolved);
     const next = candidates.find((ip) => !this.#outcomeByIp.has(ip));
     this.#timer?.cancel();
     if (next !== undefined) this.#dialIp(next);
     const isConnecting = [...this.#outcomeByIp.values()].includes(null);
-    if (!isConnecting && !this.#awaitsLookup(lookupWaitMs)) {
-      this.#timer = clock.setTimer(0, () => this.#end(this.#unverifiedConnection() ?? this.#failure()));
+    if (!isConnecting && !this.#shouldWaitForDns(lookupWaitMs)) {
+      this.#timer = clock.setTimer(0, () =>
+        this.#end(this.#unverifiedConnection() ?? this.#combinedFailure()),
+      );
     } else if (!this.#hasOneAddress) {
-      this.#timer = clock.setTimer(Math.min(NEXT_ADDRESS_MS, lookupWaitMs || Infinity), () => {
+      this.#timer = clock.setTimer(Math.min(NEXT_ADDRESS_DELAY_MS, lookupWaitMs || Infinity), () => {
         this.#refreshDns();
-        this.#advance();
+        this.#dialNextOrFinish();
       });
     }
   }
 
   /**
    * Returns whether to keep waiting for DNS. If no address is cached, the wait lasts until the resolver reports an
-   * error. It lasts at least NEXT_ADDRESS_MS, because that error may be from an earlier lookup.
+   * error. It lasts at least NEXT_ADDRESS_DELAY_MS, because that error may be from an earlier lookup.
    */
-  #awaitsLookup(lookupWaitMs: number): boolean {
+  #shouldWaitForDns(lookupWaitMs: number): boolean {
     if (lookupWaitMs < Infinity) return lookupWaitMs > 0;
     const { resolver, clock } = this.#network;
-    return resolver.problemOf(this.#host) === null || clock.nowMs() - this.#beganAtMs < NEXT_ADDRESS_MS;
+    return (
+      resolver.lookupErrorFor(this.#host) === null || clock.nowMs() - this.#beganAtMs < NEXT_ADDRESS_DELAY_MS
+    );
   }
 
   #dialIp(ip: string): void {
-    const { route, settings, timeoutMs, wanted } = this.#plan;
+    const { route, settings, timeoutMs, expectedMember } = this.#plan;
     const { clock } = this.#network;
     const beganAtMs = clock.nowMs();
     let readyAtMs = beganAtMs;
-    const settle = (outcome: IdentityCheckResult | DialFailure): void =>
+    const settle = (outcome: IdentityCheckResult | PeerDialFailure): void =>
       this.#recordOutcome(
         ip,
         "cause" in outcome
@@ -119,30 +123,35 @@ export class Dial {
           : {
               ...outcome,
               connection,
-              ip: route.offer === null ? ip : null,
+              ip: route.reverseConnection === null ? ip : null,
               beganAtMs,
               roundTripMs: clock.nowMs() - readyAtMs,
             },
       );
     const connection = this.#network.connect(route, ip, settings, timeoutMs, (failure) => {
       readyAtMs = clock.nowMs();
-      if (failure !== null || wanted === null || !connection.canOpen) settle(failure ?? { processId: null });
-      else verifyPeerIdentity(this.#network, connection, wanted, timeoutMs, settle);
+      if (failure !== null || expectedMember === null || !connection.canOpen)
+        settle(failure ?? { processId: null });
+      else verifyPeerIdentity(this.#network, connection, expectedMember, timeoutMs, settle);
     });
     this.#outcomeByIp.set(ip, null);
     this.#connections.push(connection);
   }
 
-  #recordOutcome(ip: string, outcome: DialSuccess | DialFailure): void {
+  #recordOutcome(ip: string, outcome: DialSuccess | PeerDialFailure): void {
     if (this.#isOver) return;
     this.#outcomeByIp.set(ip, outcome);
     if ("cause" in outcome) {
-      if (outcome.found !== undefined && !this.#hasOneAddress) this.#plan.onWrongMember(outcome.found, ip);
+      if (outcome.actualMember !== undefined && !this.#hasOneAddress)
+        this.#plan.onWrongMember(outcome.actualMember, ip);
       if (outcome.cause === "tls" && !this.#hasOneAddress) this.#plan.onTlsFailure(ip);
-    } else if (this.#plan.wanted === null || (outcome.processId !== null && outcome.connection.canOpen)) {
+    } else if (
+      this.#plan.expectedMember === null ||
+      (outcome.processId !== null && outcome.connection.canOpen)
+    ) {
       return this.#end(outcome);
     }
-    this.#advance();
+    this.#dialNextOrFinish();
   }
 
   /**
@@ -157,19 +166,22 @@ export class Dial {
   }
 
   /** Combines the failures of all addresses. The cause is taken from the first address tried. */
-  #failure(): DialFailure {
-    const failures = Array.from(this.#outcomeByIp, ([ip, outcome]): DialFailure => {
-      const failure: DialFailure =
+  #combinedFailure(): PeerDialFailure {
+    const failures = Array.from(this.#outcomeByIp, ([ip, outcome]): PeerDialFailure => {
+      const failure: PeerDialFailure =
         outcome !== null && "cause" in outcome
           ? outcome
           : { cause: "refused", detail: "the connection was lost" };
       return ip === this.#host ? failure : { ...failure, detail: `at ${ip}, ${failure.detail}` };
     });
-    const details = [...failures.map(({ detail }) => detail), this.#network.resolver.problemOf(this.#host)];
+    const details = [
+      ...failures.map(({ detail }) => detail),
+      this.#network.resolver.lookupErrorFor(this.#host),
+    ];
     return { cause: "noAddress", ...failures[0], detail: details.filter(Boolean).join("; ") };
   }
 
-  #end(outcome: DialSuccess | DialFailure): void {
+  #end(outcome: DialSuccess | PeerDialFailure): void {
     this.#stop("connection" in outcome ? outcome.connection : null);
     this.#plan.done(outcome);
   }

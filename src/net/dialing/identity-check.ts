@@ -10,7 +10,7 @@ import { NEEDS_HTTP2, STATUS } from "../grpc/status.ts";
 import { services } from "../wire/definition.ts";
 import type { ServerStatus } from "../wire/wire.ts";
 import type { Network } from "./network.ts";
-import type { DialFailure, IdentityCheckResult, MemberIdentity } from "./outcome.ts";
+import type { PeerDialFailure, IdentityCheckResult, MemberIdentity } from "./outcome.ts";
 
 const MAX_STATUS_BYTES = 4 * 1024 * 1024;
 
@@ -19,35 +19,42 @@ export function verifyPeerIdentity(
   connection: ClientConnection,
   wanted: MemberIdentity,
   timeoutMs: number,
-  done: (outcome: IdentityCheckResult | DialFailure) => void,
+  done: (outcome: IdentityCheckResult | PeerDialFailure) => void,
 ): void {
-  const { path, shareRequest, responseDeserialize } = defined(services.KeyValueStore["Status"], "Status");
-  const read = (answer: Buffer): IdentityCheckResult | DialFailure => {
+  const { path, frameRequestZeroCopy, responseDeserialize } = defined(
+    services.KeyValueStore["Status"],
+    "Status",
+  );
+  const read = (answer: Buffer): IdentityCheckResult | PeerDialFailure => {
     try {
-      return outcomeOfStatus(responseDeserialize(answer) as ServerStatus, wanted);
+      return checkReportedIdentity(responseDeserialize(answer) as ServerStatus, wanted);
     } catch {
       return { cause: "wrongMember", detail: "another program answers" };
     }
   };
   const response = new UnaryResponse((answer, end) =>
-    done(answer === null ? outcomeOfError(end) : read(answer)),
+    done(answer === null ? classifyStatusError(end) : read(answer)),
   );
   const call = network.newCall(response, { timeoutMs }, MAX_STATUS_BYTES, () => {});
   connection.start(call, path);
-  call.send(shareRequest({}), true);
+  call.send(frameRequestZeroCopy({}), true);
 }
 
-function outcomeOfStatus(
+function checkReportedIdentity(
   { clusterId, id, processId = "" }: ServerStatus,
   wanted: MemberIdentity,
-): IdentityCheckResult | DialFailure {
+): IdentityCheckResult | PeerDialFailure {
   if (clusterId === "") return { processId: null };
   if (clusterId === wanted.clusterId && id === wanted.id) return { processId };
   const cluster = clusterId === wanted.clusterId ? "this cluster" : `cluster ${clusterId}`;
-  return { cause: "wrongMember", detail: `server ${id} of ${cluster} answers`, found: { clusterId, id } };
+  return {
+    cause: "wrongMember",
+    detail: `server ${id} of ${cluster} answers`,
+    actualMember: { clusterId, id },
+  };
 }
 
-function outcomeOfError({ error }: CallEnd): IdentityCheckResult | DialFailure {
+function classifyStatusError({ error }: CallEnd): IdentityCheckResult | PeerDialFailure {
   // A server answers UNAUTHENTICATED to every call on a connection that violates its TLS settings, so this status means
   // a TLS failure.
   if (error?.status === STATUS.unauthenticated) return { cause: "tls", detail: error.message };

@@ -3,7 +3,7 @@ import { readFileSync } from "node:fs";
 import { isIP } from "node:net";
 import { hostname } from "node:os";
 
-export interface NameFiles {
+export interface ResolverConfig {
   /** The lines of `hosts`, with names in lower case. */
   readonly hosts: readonly { readonly address: string; readonly names: readonly string[] }[];
   /** The name servers from resolv.conf. Never empty. */
@@ -12,57 +12,60 @@ export interface NameFiles {
   /** A name with fewer dots is tried in the search domains first. */
   readonly ndots: number;
   /** Whether the system may know more than the hosts file and plain DNS do, for example through mDNS or LDAP. */
-  readonly hasOtherSources: boolean;
+  readonly hasOtherNameServices: boolean;
 }
 
-export function readNameFiles(
+export function readResolverConfig(
   directory: string = "/etc",
   environment: NodeJS.Dict<string> = process.env,
-): NameFiles {
-  const resolvConf = linesOf(`${directory}/resolv.conf`);
+): ResolverConfig {
+  const resolvConf = readTokenizedLines(`${directory}/resolv.conf`);
   const valuesOf = (...keywords: readonly string[]): string[][] =>
     resolvConf.filter(([keyword = ""]) => keywords.includes(keyword)).map((line) => line.slice(1));
   const servers = valuesOf("nameserver").flatMap(([address = ""]) => (isIP(address) === 0 ? [] : [address]));
-  const options = [...valuesOf("options").flat(), ...wordsOf(environment["RES_OPTIONS"] ?? "")];
+  const options = [...valuesOf("options").flat(), ...splitOnWhitespace(environment["RES_OPTIONS"] ?? "")];
   const ndots = options.findLast((option) => /^ndots:\d+$/.test(option))?.slice("ndots:".length);
   const givenDomains = environment["LOCALDOMAIN"];
-  const domains = givenDomains === undefined ? valuesOf("search", "domain").at(-1) : wordsOf(givenDomains);
-  const [, ...sources] = linesOf(`${directory}/nsswitch.conf`).find(([name]) => name === "hosts:") ?? [];
+  const domains =
+    givenDomains === undefined ? valuesOf("search", "domain").at(-1) : splitOnWhitespace(givenDomains);
+  const [, ...sources] =
+    readTokenizedLines(`${directory}/nsswitch.conf`).find(([name]) => name === "hosts:") ?? [];
   return {
-    hosts: linesOf(`${directory}/hosts`)
-      .map(([address = "", ...names]) => ({ address, names: names.map(plainName) }))
+    hosts: readTokenizedLines(`${directory}/hosts`)
+      .map(([address = "", ...names]) => ({ address, names: names.map(normalizeHostName) }))
       .filter(({ address }) => isIP(address) !== 0),
     servers: servers.length > 0 ? servers : ["127.0.0.1"],
-    search: (domains ?? [hostname().replace(/^[^.]*\.?/, "")]).map(plainName).filter(Boolean),
+    search: (domains ?? [hostname().replace(/^[^.]*\.?/, "")]).map(normalizeHostName).filter(Boolean),
     ndots: Number(ndots ?? 1),
-    hasOtherSources: options.includes("use-vc") || sources.some((each) => !/^(?:files$|dns$|\[)/.test(each)),
+    hasOtherNameServices:
+      options.includes("use-vc") || sources.some((each) => !/^(?:files$|dns$|\[)/.test(each)),
   };
 }
 
 /** Returns the names to ask a name server for, in order. */
-export function searchedNames(name: string, { search, ndots }: NameFiles): readonly string[] {
+export function applySearchDomains(name: string, { search, ndots }: ResolverConfig): readonly string[] {
   if (name.endsWith(".")) return [name];
   const inDomains = search.map((domain) => `${name}.${domain}.`);
   return name.split(".").length > ndots ? [`${name}.`, ...inDomains] : [...inDomains, `${name}.`];
 }
 
 /** Returns a name in lower case, without a final dot. */
-export function plainName(name: string): string {
+export function normalizeHostName(name: string): string {
   return name.toLowerCase().replace(/\.$/, "");
 }
 
 /** Reads a file, and splits each line into words. The read is synchronous, because a slow data disk may block all I/O threads. */
-function linesOf(path: string): readonly string[][] {
+function readTokenizedLines(path: string): readonly string[][] {
   try {
     return readFileSync(path, "utf8")
       .split("\n")
-      .map((line) => wordsOf(line.replace(/[#;].*/, "")));
+      .map((line) => splitOnWhitespace(line.replace(/[#;].*/, "")));
   } catch {
     // Treat an unreadable file as empty, as libc does.
     return [];
   }
 }
 
-function wordsOf(text: string): string[] {
+function splitOnWhitespace(text: string): string[] {
   return text.match(/\S+/g) ?? [];
 }

@@ -4,7 +4,7 @@ import type { ClientCall } from "../grpc/client/client-call.ts";
 import type { ClientTls } from "../grpc/client/client-socket.ts";
 import type { ClientConnection, ConnectDone } from "../grpc/client/connector.ts";
 import type { GrpcConnectionSettings } from "../grpc/client/socket-connection.ts";
-import type { HoldEnd } from "../grpc/client/client-hold.ts";
+import type { IdleConnectionEnd } from "../grpc/client/client-hold.ts";
 import type { ByteStream } from "../grpc/tcp-socket.ts";
 import type { Peers } from "./peer.ts";
 import type { Resolver } from "./resolver.ts";
@@ -16,7 +16,7 @@ export interface DialRoute {
   /** The client TLS settings, or null for plaintext. */
   readonly tls: ClientTls | null;
   /** A reverse connection that the peer opened for us to call it on. If set, it is used instead of dialing. */
-  readonly offer: ByteStream | null;
+  readonly reverseConnection: ByteStream | null;
 }
 
 export interface Network {
@@ -30,7 +30,7 @@ export interface Network {
     timeoutMs: number,
     done: ConnectDone,
   ): ClientConnection;
-  /** Holds an idle connection to detect the peer's exit (`holdConnection`). Returns a function that closes it. */
-  hold(route: DialRoute, ip: string, onEnd: (end: HoldEnd) => void): () => void;
+  /** Holds an idle connection to detect the peer's exit (`monitorIdleConnection`). Returns a function that closes it. */
+  openIdleConnection(route: DialRoute, ip: string, onEnd: (end: IdleConnectionEnd) => void): () => void;
   newCall(...parts: ConstructorParameters<typeof ClientCall>): ClientCall;
 }

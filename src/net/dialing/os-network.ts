@@ -3,16 +3,16 @@ import { isIP, type LookupFunction } from "node:net";
 import { ClientCall } from "../grpc/client/client-call.ts";
 import { openPlain, openTls } from "../grpc/client/client-socket.ts";
 import { SocketConnection } from "../grpc/client/socket-connection.ts";
-import { holdConnection } from "../grpc/client/client-hold.ts";
+import { monitorIdleConnection } from "../grpc/client/client-hold.ts";
 import type { ByteStream } from "../grpc/tcp-socket.ts";
 import type { NameService } from "../grpc/tls/tls-source.ts";
 import { systemClock } from "../system-clock.ts";
 import type { Network, DialRoute } from "./network.ts";
 import { Peers } from "./peer.ts";
 import { Resolver } from "./resolver.ts";
-import { SystemNames } from "./system-names.ts";
+import { SystemNameResolver } from "./system-names.ts";
 
-const names = new SystemNames();
+const names = new SystemNameResolver();
 const resolver = new Resolver(names, systemClock);
 
 export const OS_NETWORK: Network = {
@@ -21,7 +21,7 @@ export const OS_NETWORK: Network = {
   peers: new Peers(systemClock),
   connect: (route, ip, settings, timeoutMs, done) =>
     new SocketConnection(open(route, ip), route.address, settings, timeoutMs, done),
-  hold: (route, ip, onEnd) => holdConnection(open(route, ip), onEnd),
+  openIdleConnection: (route, ip, onEnd) => monitorIdleConnection(open(route, ip), onEnd),
   newCall: (handler, options, maxMessageBytes, onTimeout) =>
     new ClientCall(handler, options, maxMessageBytes, onTimeout),
 };
@@ -29,7 +29,7 @@ export const OS_NETWORK: Network = {
 /** The reverse lookups in flight, by IP address. */
 const reverseLookups = new Map<string, Promise<readonly string[]>>();
 
-export const OS_NAMES: NameService = {
+export const OS_NAME_SERVICE: NameService = {
   addressesOf: async (name) => (name === "localhost" ? ["127.0.0.1", "::1"] : resolver.resolve(name)),
   namesOf(address) {
     const found =
@@ -46,13 +46,13 @@ export function nodeLookup(): LookupFunction {
       const found = addresses.map((address) => ({ address, family: isIP(address) }));
       const [first] = found;
       if (first === undefined)
-        done(Object.assign(new Error(resolver.problemOf(host) ?? host), { code: "ENOTFOUND" }), []);
+        done(Object.assign(new Error(resolver.lookupErrorFor(host) ?? host), { code: "ENOTFOUND" }), []);
       else done(null, all === true ? found : first.address, first.family);
     };
-    void OS_NAMES.addressesOf(host).then(answer);
+    void OS_NAME_SERVICE.addressesOf(host).then(answer);
   };
 }
 
-function open({ address, tls, offer }: DialRoute, ip: string): ByteStream {
-  return offer ?? (tls === null ? openPlain(address, ip) : openTls(address, tls, ip));
+function open({ address, tls, reverseConnection }: DialRoute, ip: string): ByteStream {
+  return reverseConnection ?? (tls === null ? openPlain(address, ip) : openTls(address, tls, ip));
 }

@@ -7,11 +7,11 @@ export interface MemberIdentity {
   readonly id: MemberId;
 }
 
-export interface DialFailure {
+export interface PeerDialFailure {
   readonly cause: ConnectFailure["cause"] | "noAddress" | "wrongMember";
   readonly detail: string;
   /** The member that answered instead of the expected one. */
-  readonly found?: MemberIdentity;
+  readonly actualMember?: MemberIdentity;
 }
 
 export interface IdentityCheckResult {

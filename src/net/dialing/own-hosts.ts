@@ -22,14 +22,14 @@ export async function listenByName(
   const giveUpAtMs = clock.nowMs() + DNS_WAIT_MS;
   for (let attempt = 1; ; attempt++) {
     const addresses = await resolver.resolve(name);
-    const own = [...new Set(addresses.filter(isOfThisMachine))];
+    const own = [...new Set(addresses.filter(isLocalInterfaceIp))];
     if (own.length > 0) return listen([...own, ...further]);
     // No network interface has a resolved address. Try to listen anyway, because the system may allow binding to a
     // virtual IP.
     const outcome =
       addresses.length > 0
         ? await listen([...addresses, ...further]).catch(describeError)
-        : resolver.problemOf(name);
+        : resolver.lookupErrorFor(name);
     if (typeof outcome === "number") return outcome;
     if (clock.nowMs() >= giveUpAtMs) throw new RaftKvError("io", `cannot listen on ${name}: ${outcome}`);
     if (attempt === 1)
@@ -38,7 +38,7 @@ export async function listenByName(
   }
 }
 
-export function isOfThisMachine(ip: string): boolean {
+export function isLocalInterfaceIp(ip: string): boolean {
   if (isLoopback(ip)) return true;
   try {
     return Object.values(networkInterfaces()).some((each) => each?.some(({ address }) => address === ip));

@@ -13,8 +13,8 @@
  * once, the check at 500 ms closes the old one. A paused member answers no new connection either, so its old ones stay
  * open.
  */
-import { untilPollMs, type Clock } from "../../base/clock.ts";
-import type { DialSuccess, DialFailure, MemberIdentity } from "./outcome.ts";
+import { msUntilNextPoll, type Clock } from "../../base/clock.ts";
+import type { DialSuccess, PeerDialFailure, MemberIdentity } from "./outcome.ts";
 
 const CHECK_INTERVAL_MS = 250;
 /** Bounds of the PING timeout, which is twice the round-trip time measured when connecting. */
@@ -27,18 +27,18 @@ const IDLE_PING_INTERVAL_MS = 2000;
 const UNVERIFIED_REDIAL_DELAY_MS = 400;
 
 interface MonitoredConnection extends DialSuccess {
-  readonly madeAtMs: number;
+  readonly connectedAtMs: number;
   /** Makes the client connect again, if it still uses this connection. */
-  readonly replace: () => void;
+  readonly reconnect: () => void;
   /** When the last PING was sent. Any bytes received later count as its answer. */
   pingedAtMs: number;
 }
 
 export class Peer {
   /** Why the last attempt to connect has failed; null: the member has answered since. */
-  failure: DialFailure | null = null;
+  failure: PeerDialFailure | null = null;
   /** The newest connection on which the member confirmed its identity. */
-  verified: DialSuccess | null = null;
+  lastVerifiedDial: DialSuccess | null = null;
   /** An IP address at which the member was seen, although its host name does not resolve to it. */
   suggestedIp: string | null = null;
   /**
@@ -47,7 +47,7 @@ export class Peer {
    */
   readonly fallbackIps: Set<string> = new Set();
   /** Called when connections to the member have turned out to be dead. */
-  readonly onDead: Set<() => void> = new Set();
+  readonly deadConnectionListeners: Set<() => void> = new Set();
   readonly #clock: Clock;
   readonly #onConnectionAdded: () => void;
   readonly #connections = new Set<MonitoredConnection>();
@@ -67,20 +67,20 @@ export class Peer {
    * answer.
    */
   get isReachable(): boolean {
-    const ip = this.verified?.ip ?? null;
+    const ip = this.lastVerifiedDial?.ip ?? null;
     return this.failure === null && this.#connections.values().some((each) => isVerifiedAt(each, ip));
   }
 
   /** Returns the IP address at which the member has last answered when `address` was called. */
   lastIp(address: string): string | null {
-    return this.verified?.connection.address === address ? this.verified.ip : null;
+    return this.lastVerifiedDial?.connection.address === address ? this.lastVerifiedDial.ip : null;
   }
 
   /**
    * Returns the IP addresses to dial, best first. Fallback addresses from outside DNS are included only with
    * `verifiesIdentity`, because another member may be running there.
    */
-  candidates(address: string, resolved: readonly string[], verifiesIdentity: boolean): readonly string[] {
+  candidateIps(address: string, resolved: readonly string[], verifiesIdentity: boolean): readonly string[] {
     const last = this.lastIp(address);
     const best = last !== null && (this.isReachable || resolved.includes(last)) ? [last] : [];
     const strays = this.failure?.cause === "tls" ? this.fallbackIps : [];
@@ -88,18 +88,23 @@ export class Peer {
     return [...best, ...resolved, ...guesses.filter((ip) => ip !== null)];
   }
 
-  recordFailure(failure: DialFailure): void {
+  recordFailure(failure: PeerDialFailure): void {
     this.failure = failure;
     this.#failedAtMs = this.#clock.nowMs();
   }
 
   addConnection(dialed: DialSuccess, replace: () => void): void {
-    const watched = { ...dialed, replace, madeAtMs: this.#clock.nowMs(), pingedAtMs: -Infinity };
+    const watched = {
+      ...dialed,
+      reconnect: replace,
+      connectedAtMs: this.#clock.nowMs(),
+      pingedAtMs: -Infinity,
+    };
     this.failure = null;
     this.#connections.add(watched);
     this.#onConnectionAdded();
     if (dialed.processId === null) return;
-    this.verified = watched;
+    this.lastVerifiedDial = watched;
     this.fallbackIps.clear();
     for (const other of this.#connections) {
       if (other.processId !== null && other.processId !== dialed.processId)
@@ -111,30 +116,30 @@ export class Peer {
     for (const watched of this.#connections) {
       const { connection, pingedAtMs } = watched;
       if (connection.isClosed) this.#connections.delete(watched);
-      else if (connection.receivedAtMs > pingedAtMs) this.#checkWorking(watched, nowMs);
-      else this.#checkSilent(watched, pingedAtMs, nowMs);
+      else if (connection.receivedAtMs > pingedAtMs) this.#checkResponsiveConnection(watched, nowMs);
+      else this.#checkUnansweredPing(watched, pingedAtMs, nowMs);
     }
   }
 
-  #checkWorking(watched: MonitoredConnection, nowMs: number): void {
+  #checkResponsiveConnection(watched: MonitoredConnection, nowMs: number): void {
     const { receivedAtMs, awaitsAnswer } = watched.connection;
     if (watched.processId !== null && receivedAtMs > this.#failedAtMs) this.failure = null;
     if (nowMs - receivedAtMs >= (awaitsAnswer ? pingTimeoutOf(watched) : IDLE_PING_INTERVAL_MS))
       ping(watched, nowMs);
-    if (watched.processId === null && nowMs - watched.madeAtMs >= UNVERIFIED_REDIAL_DELAY_MS)
-      watched.replace();
+    if (watched.processId === null && nowMs - watched.connectedAtMs >= UNVERIFIED_REDIAL_DELAY_MS)
+      watched.reconnect();
   }
 
-  #checkSilent(watched: MonitoredConnection, pingedAtMs: number, nowMs: number): void {
+  #checkUnansweredPing(watched: MonitoredConnection, pingedAtMs: number, nowMs: number): void {
     const timeoutMs = pingTimeoutOf(watched);
     if (nowMs - pingedAtMs < timeoutMs || watched.connection.hasLargeRequest) return;
     const newerConnection = this.#connections.values().find(({ beganAtMs }) => beganAtMs >= pingedAtMs);
     if (newerConnection === undefined) {
       for (const other of this.#connections) ping(other, nowMs);
-      watched.replace();
+      watched.reconnect();
     } else if (
       nowMs - pingedAtMs >= MIN_SILENCE_BEFORE_CLOSE_MS &&
-      nowMs - newerConnection.madeAtMs >= pingTimeoutOf(newerConnection)
+      nowMs - newerConnection.connectedAtMs >= pingTimeoutOf(newerConnection)
     ) {
       this.#close(watched, "the connection has gone silent");
     }
@@ -144,7 +149,7 @@ export class Peer {
     this.#connections.delete(watched);
     if (watched.connection.isClosed) return;
     watched.connection.close(reason);
-    for (const listener of Array.from(this.onDead)) listener();
+    for (const listener of Array.from(this.deadConnectionListeners)) listener();
   }
 }
 
@@ -178,16 +183,16 @@ export class Peers {
     return this.#byAddress.get(address) ?? null;
   }
 
-  expect(member: MemberIdentity, address: string): Peer {
+  registerMember(member: MemberIdentity, address: string): Peer {
     const peer = this.at(address) ?? new Peer(this.#clock, () => this.#scheduleCheck());
     this.#byAddress.set(address, peer);
-    this.#byIdentity.set(keyOf(member), peer);
+    this.#byIdentity.set(memberIdentityKey(member), peer);
     return peer;
   }
 
   /** Records a fallback IP address, which is tried when the member's resolved addresses fail. */
   suggestIp(member: MemberIdentity, ip: string): void {
-    const peer = this.#byIdentity.get(keyOf(member));
+    const peer = this.#byIdentity.get(memberIdentityKey(member));
     if (peer !== undefined) peer.suggestedIp = ip;
   }
 
@@ -200,7 +205,7 @@ export class Peers {
   #scheduleCheck(): void {
     if (this.#isChecking) return;
     this.#isChecking = true;
-    this.#clock.setTimer(untilPollMs(this.#clock, CHECK_INTERVAL_MS), () => {
+    this.#clock.setTimer(msUntilNextPoll(this.#clock, CHECK_INTERVAL_MS), () => {
       this.#isChecking = false;
       for (const peer of this.#byAddress.values()) {
         peer.check(this.#clock.nowMs());
@@ -210,6 +215,6 @@ export class Peers {
   }
 }
 
-function keyOf({ clusterId, id }: MemberIdentity): string {
+function memberIdentityKey({ clusterId, id }: MemberIdentity): string {
   return `${clusterId} ${id}`;
 }

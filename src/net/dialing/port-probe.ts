@@ -1,6 +1,6 @@
 /** Checks whether a process listens on a port, by connecting without sending any data. */
 import type { Socket } from "bun";
-import { pinnedAddress, splitAddress } from "../grpc/client/client-socket.ts";
+import { localhostToIpv4, splitAddress } from "../grpc/client/client-socket.ts";
 import { connectError } from "../grpc/socket-problem.ts";
 import { OS_NETWORK } from "./os-network.ts";
 
@@ -11,9 +11,12 @@ export type PortState = "open" | "refused" | "unknown";
 const PROBE_TIMEOUT_MS = 1000;
 
 export async function probePort(address: string): Promise<PortState> {
-  const { host, port } = splitAddress(pinnedAddress(address));
+  const { host, port } = splitAddress(localhostToIpv4(address));
   // Bypass stale DNS answers: a refused connection at a former IP address would not show that the process has stopped.
-  const ips = await Promise.race([OS_NETWORK.resolver.resolveAfresh(host), Bun.sleep(PROBE_TIMEOUT_MS)]);
+  const ips = await Promise.race([
+    OS_NETWORK.resolver.resolveWithoutFallback(host),
+    Bun.sleep(PROBE_TIMEOUT_MS),
+  ]);
   const states = await Promise.all(
     (ips ?? []).map(async (ip) => {
       const first = await tryConnect(ip, port);

@@ -21,14 +21,14 @@ export interface NameSource {
 const CACHE_TTL_MS = 500;
 /** How long to wait for a DNS lookup before falling back to the cached addresses. */
 const STALE_FALLBACK_DELAY_MS = 200;
-/** `problemOf` reports a DNS lookup as unanswered once it has taken this long. */
+/** `lookupErrorFor` reports a DNS lookup as unanswered once it has taken this long. */
 const SLOW_LOOKUP_THRESHOLD_MS = 2000;
 
 interface CacheEntry {
   addresses: readonly string[];
   /** The error of the last lookup, or null if it succeeded. */
-  problem: string | null;
-  endedAtMs: number;
+  lastLookupError: string | null;
+  lastLookupAtMs: number;
   lookup: { readonly beganAtMs: number; readonly waiters: Set<() => void> } | null;
 }
 
@@ -48,19 +48,19 @@ export class Resolver {
 
   /** Returns the host's IP addresses from its last successful lookup, however old they are. */
   cachedAddresses(host: string): readonly string[] {
-    return this.isAddress(host) ? [host] : this.#entryOf(host).addresses;
+    return this.isAddress(host) ? [host] : this.#getOrCreateEntry(host).addresses;
   }
 
   /** Returns a description of the host's failed or slow DNS lookup, or null if lookups work. */
-  problemOf(host: string): string | null {
-    const { problem = null, lookup = null } = this.#cacheByHost.get(host) ?? {};
+  lookupErrorFor(host: string): string | null {
+    const { lastLookupError = null, lookup = null } = this.#cacheByHost.get(host) ?? {};
     const isSlow = lookup !== null && this.#clock.nowMs() - lookup.beganAtMs >= SLOW_LOOKUP_THRESHOLD_MS;
-    return problem ?? (isSlow ? `the DNS lookup of ${host} gets no answer` : null);
+    return lastLookupError ?? (isSlow ? `the DNS lookup of ${host} gets no answer` : null);
   }
 
   /** Seeds the cache with an address saved before a restart, to be used until a lookup succeeds. */
-  remember(host: string, address: string): void {
-    if (this.cachedAddresses(host).length === 0) this.#entryOf(host).addresses = [address];
+  seedCache(host: string, address: string): void {
+    if (this.cachedAddresses(host).length === 0) this.#getOrCreateEntry(host).addresses = [address];
   }
 
   /**
@@ -69,8 +69,8 @@ export class Resolver {
    */
   refresh(host: string, onEnd: () => void): (() => void) | null {
     if (this.isAddress(host)) return null;
-    const name = this.#entryOf(host);
-    if (this.#clock.nowMs() - name.endedAtMs < CACHE_TTL_MS) return null;
+    const name = this.#getOrCreateEntry(host);
+    if (this.#clock.nowMs() - name.lastLookupAtMs < CACHE_TTL_MS) return null;
     const { waiters } = (name.lookup ??= this.#startLookup(host, name));
     waiters.add(onEnd);
     return () => void waiters.delete(onEnd);
@@ -84,7 +84,7 @@ export class Resolver {
     return Math.max(0, name.lookup.beganAtMs + STALE_FALLBACK_DELAY_MS - this.#clock.nowMs());
   }
 
-  /** Resolves to the addresses of a host, or to its last ones if the lookup fails or is slow. `problemOf` explains an empty result. */
+  /** Resolves to the addresses of a host, or to its last ones if the lookup fails or is slow. `lookupErrorFor` explains an empty result. */
   resolve(host: string): Promise<readonly string[]> {
     return new Promise((resolve) => {
       const settle = (): void => {
@@ -99,16 +99,16 @@ export class Resolver {
   }
 
   /** Resolves a host without falling back to a stale answer, for decisions that are unsafe if they reach the wrong machine. */
-  async resolveAfresh(host: string): Promise<readonly string[]> {
+  async resolveWithoutFallback(host: string): Promise<readonly string[]> {
     await new Promise<void>((resolve) => void (this.refresh(host, resolve) ?? resolve()));
-    return this.problemOf(host) === null ? this.cachedAddresses(host) : [];
+    return this.lookupErrorFor(host) === null ? this.cachedAddresses(host) : [];
   }
 
-  #entryOf(host: string): CacheEntry {
+  #getOrCreateEntry(host: string): CacheEntry {
     const name = this.#cacheByHost.get(host) ?? {
       addresses: [],
-      problem: null,
-      endedAtMs: -Infinity,
+      lastLookupError: null,
+      lastLookupAtMs: -Infinity,
       lookup: null,
     };
     this.#cacheByHost.set(host, name);
@@ -118,9 +118,9 @@ export class Resolver {
   #startLookup(host: string, name: CacheEntry): NonNullable<CacheEntry["lookup"]> {
     const waiters = new Set<() => void>();
     const ended = (result: LookupResult): void => {
-      name.problem = typeof result === "string" ? `the DNS lookup of ${host} fails: ${result}` : null;
+      name.lastLookupError = typeof result === "string" ? `the DNS lookup of ${host} fails: ${result}` : null;
       if (typeof result !== "string") name.addresses = result;
-      name.endedAtMs = this.#clock.nowMs();
+      name.lastLookupAtMs = this.#clock.nowMs();
       name.lookup = null;
       for (const waiter of waiters) waiter();
     };

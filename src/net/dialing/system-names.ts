@@ -5,7 +5,12 @@
 import { lookup, Resolver as DnsClient } from "node:dns/promises";
 import { isIP } from "node:net";
 import { isSocketPath } from "../grpc/tcp-socket.ts";
-import { plainName, readNameFiles, searchedNames, type NameFiles } from "./name-files.ts";
+import {
+  normalizeHostName,
+  readResolverConfig,
+  applySearchDomains,
+  type ResolverConfig,
+} from "./name-files.ts";
 import type { LookupResult, NameSource } from "./resolver.ts";
 
 const LOOKUP_TIMEOUT_MS = 10_000;
@@ -19,14 +24,14 @@ const AAAA_WAIT_MS = 50;
 const NO_SUCH_NAME = "the name does not exist";
 const NO_RECORD_CODES: ReadonlySet<unknown> = new Set(["ENOTFOUND", "ENODATA", "EBADNAME"]);
 
-export class SystemNames implements NameSource {
-  readonly #readFiles: () => NameFiles;
+export class SystemNameResolver implements NameSource {
+  readonly #readFiles: () => ResolverConfig;
 
-  constructor(readFiles: () => NameFiles = readNameFiles) {
+  constructor(readFiles: () => ResolverConfig = readResolverConfig) {
     this.#readFiles = readFiles;
   }
 
-  /** Returns whether `host` needs no lookup. "localhost" always means 127.0.0.1 (`pinnedAddress`). */
+  /** Returns whether `host` needs no lookup. "localhost" always means 127.0.0.1 (`localhostToIpv4`). */
   isAddress(host: string): boolean {
     return host === "localhost" || isIP(host) !== 0 || isSocketPath(host);
   }
@@ -34,23 +39,25 @@ export class SystemNames implements NameSource {
   async lookUp(name: string): Promise<LookupResult> {
     if (process.platform === "darwin") return askMacOs(name);
     const files = this.#readFiles();
-    const listed = files.hosts.filter(({ names }) => names.includes(plainName(name)));
+    const listed = files.hosts.filter(({ names }) => names.includes(normalizeHostName(name)));
     if (listed.length > 0) return listed.map(({ address }) => address);
     // The URL parser expands short forms of an IP address, such as "127.1".
     const normalised = URL.parse(`http://${name}`)?.hostname ?? name;
     if (isIP(normalised) !== 0) return [normalised];
-    if (/(?:^|\.)localhost$/.test(plainName(name))) return ["127.0.0.1"];
-    const result = await askServers(files, (client) =>
-      search(searchedNames(name, files), (each) => addressesOf(client, each)),
+    if (/(?:^|\.)localhost$/.test(normalizeHostName(name))) return ["127.0.0.1"];
+    const result = await queryNameServers(files, (client) =>
+      search(applySearchDomains(name, files), (each) => addressesOf(client, each)),
     );
-    return typeof result === "string" && files.hasOtherSources ? ((await askGetent(name)) ?? result) : result;
+    return typeof result === "string" && files.hasOtherNameServices
+      ? ((await askGetent(name)) ?? result)
+      : result;
   }
 
   /** Resolves to the "host:port" of each SRV record, or to why that is unknown. A name that does not exist has none. Never rejects. */
-  async targetsOf(service: string): Promise<readonly string[] | string> {
+  async lookUpSrvTargets(service: string): Promise<readonly string[] | string> {
     const files = this.#readFiles();
-    const result = await askServers(files, (client) =>
-      search(searchedNames(service, files), (each) => srvTargetsOf(client, each)),
+    const result = await queryNameServers(files, (client) =>
+      search(applySearchDomains(service, files), (each) => srvTargetsOf(client, each)),
     );
     return result === NO_SUCH_NAME ? [] : result;
   }
@@ -60,7 +67,7 @@ export class SystemNames implements NameSource {
     const files = this.#readFiles();
     const listed = files.hosts.filter((line) => line.address === address).flatMap(({ names }) => names);
     if (listed.length > 0) return listed;
-    const result = await askServers(files, (client) => client.reverse(address).catch(noneIfAbsent));
+    const result = await queryNameServers(files, (client) => client.reverse(address).catch(emptyIfNoRecords));
     return typeof result === "string" ? [] : result;
   }
 }
@@ -69,8 +76,8 @@ export class SystemNames implements NameSource {
  * Queries the name servers with staggered starts, and resolves to the first answer with records. A negative answer
  * counts only after all earlier servers have failed, or after half the deadline.
  */
-async function askServers(
-  { servers }: NameFiles,
+async function queryNameServers(
+  { servers }: ResolverConfig,
   ask: (client: DnsClient) => Promise<readonly string[]>,
 ): Promise<LookupResult> {
   using cleanUp = new DisposableStack();
@@ -125,7 +132,7 @@ async function search(
 }
 
 async function addressesOf(client: DnsClient, name: string): Promise<readonly string[]> {
-  const askingV4 = client.resolve4(name).catch(noneIfAbsent);
+  const askingV4 = client.resolve4(name).catch(emptyIfNoRecords);
   const askingV6 = client.resolve6(name).catch(() => []);
   const v4 = await askingV4;
   const late = Bun.sleep(v4.length > 0 ? AAAA_WAIT_MS : QUERY_RETRY_DELAY_MS).then(() => []);
@@ -135,10 +142,13 @@ async function addressesOf(client: DnsClient, name: string): Promise<readonly st
 function srvTargetsOf(client: DnsClient, service: string): Promise<readonly string[]> {
   return client
     .resolveSrv(service)
-    .then((records) => records.map(({ name, port }) => `${plainName(name)}:${port}`), noneIfAbsent);
+    .then(
+      (records) => records.map(({ name, port }) => `${normalizeHostName(name)}:${port}`),
+      emptyIfNoRecords,
+    );
 }
 
-function noneIfAbsent(error: unknown): readonly string[] {
+function emptyIfNoRecords(error: unknown): readonly string[] {
   if (NO_RECORD_CODES.has(Object(error).code)) return [];
   throw error;
 }

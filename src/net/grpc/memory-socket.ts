@@ -11,7 +11,7 @@ class MemorySocket extends EventEmitter implements ByteStream {
   readonly remoteAddress: string | undefined;
   readonly remotePort: number | undefined;
   readonly certificate: X509Certificate | null;
-  #other: MemorySocket | null = null;
+  #peerSocket: MemorySocket | null = null;
 
   constructor({ remoteAddress, remotePort, certificate }: Origin = {}) {
     super();
@@ -21,7 +21,7 @@ class MemorySocket extends EventEmitter implements ByteStream {
   }
 
   connect(other: MemorySocket): void {
-    this.#other = other;
+    this.#peerSocket = other;
   }
 
   /** Always accepts the bytes: HTTP/2 flow control already bounds the data in flight. */
@@ -40,13 +40,13 @@ class MemorySocket extends EventEmitter implements ByteStream {
     this.destroyed = true;
     setImmediate(() => {
       this.emit("close");
-      this.#other?.destroy();
+      this.#peerSocket?.destroy();
     });
   }
 
   #emitToPeer(event: string, ...values: readonly Buffer[]): void {
     setImmediate(() => {
-      if (this.#other?.destroyed === false) this.#other.emit(event, ...values);
+      if (this.#peerSocket?.destroyed === false) this.#peerSocket.emit(event, ...values);
     });
   }
 }

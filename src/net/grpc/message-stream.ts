@@ -10,9 +10,9 @@ export interface StreamingCall {
   readonly isDrained: boolean;
   send(message: Content): void;
   /** Charges `bytes` to the call's memory account, or releases them if negative. */
-  hold(bytes: number): void;
+  chargeMemory(bytes: number): void;
   /** Lets the peer send more. */
-  allowMore(): void;
+  replenishWindow(): void;
 }
 
 /**
@@ -25,7 +25,7 @@ export abstract class MessageStream implements AsyncIterable<Buffer> {
   /** "complete" after the peer's last message, the error if the call failed, and null until then. */
   #end: "complete" | GrpcError | null = null;
   #wakeReader = (): void => {};
-  #writers: (() => void)[] = [];
+  #drainWaiters: (() => void)[] = [];
 
   /** Yields the peer's messages. Throws GrpcError if the call ends before the peer has sent its last one. */
   async *[Symbol.asyncIterator](): AsyncGenerator<Buffer> {
@@ -36,7 +36,7 @@ export abstract class MessageStream implements AsyncIterable<Buffer> {
       const messages = this.#messages;
       this.#messages = [];
       if (messages.length > 0) {
-        this.call.hold(-readBytes);
+        this.call.chargeMemory(-readBytes);
         readBytes = 0;
       }
       for (const message of messages) {
@@ -46,7 +46,7 @@ export abstract class MessageStream implements AsyncIterable<Buffer> {
       if (this.#messages.length > 0) continue;
       if (this.#end === "complete") return;
       if (this.#end !== null) throw this.#end;
-      this.call.allowMore();
+      this.call.replenishWindow();
       await new Promise<void>((resolve) => (this.#wakeReader = resolve));
     }
   }
@@ -62,19 +62,19 @@ export abstract class MessageStream implements AsyncIterable<Buffer> {
     for (;;) {
       if (this.#end !== null && this.#end !== "complete") throw this.#end;
       if (this.call.isDrained) return;
-      await new Promise<void>((resolve) => this.#writers.push(resolve));
+      await new Promise<void>((resolve) => this.#drainWaiters.push(resolve));
     }
   }
 
   message(message: Buffer): void {
-    this.call.hold(message.length + MESSAGE_OVERHEAD_BYTES);
+    this.call.chargeMemory(message.length + MESSAGE_OVERHEAD_BYTES);
     this.#messages.push(message);
     this.#wakeReader();
   }
 
   drained(): void {
-    const writers = this.#writers;
-    this.#writers = [];
+    const writers = this.#drainWaiters;
+    this.#drainWaiters = [];
     for (const wake of writers) wake();
   }
 

@@ -61,7 +61,7 @@ export interface MessageReceiver {
   message(message: Buffer): void;
   /** Receives a compressed message. If this method is absent, compressed messages fail the call. */
   compressed?(message: Buffer): void;
-  /** Returns whether the rest of a message of this size may arrive. If not, the receiver must call `allowRest` later. */
+  /** Returns whether the rest of a message of this size may arrive. If not, the receiver must call `openWindowForMessage` later. */
   admits?(byteLength: number): boolean;
 }
 
@@ -90,15 +90,15 @@ export class MessageReader extends RecordReader {
   override read(bytes: Buffer, start: number, end: number): void {
     const { partialBytes } = this;
     super.read(bytes, start, end);
-    if (this.partialBytes !== partialBytes) this.#stream.hold(this.partialBytes - partialBytes);
-    this.allowRest();
+    if (this.partialBytes !== partialBytes) this.#stream.chargeMemory(this.partialBytes - partialBytes);
+    this.openWindowForMessage();
   }
 
   /** Opens the flow-control window for the remainder of a partly received message, if the receiver accepts its size. */
-  allowRest(): void {
+  openWindowForMessage(): void {
     const { missingBytes } = this;
     if (missingBytes === 0 || this.#receiver.admits?.(this.partialBytes + missingBytes) !== false)
-      this.#stream.allowRest(missingBytes);
+      this.#stream.openWindowForMessage(missingBytes);
   }
 
   /** Lets another call use the buffer of the last message. */
@@ -115,7 +115,7 @@ export class MessageReader extends RecordReader {
   }
 
   protected override get hasReservedMemory(): boolean {
-    return this.#stream.inboundMemory?.isGranted === true || this.#stream.memory.isUrgent;
+    return this.#stream.inboundMemory?.isGranted === true || this.#stream.memory.hasPriority;
   }
 
   protected recordBytes(bytes: Buffer, at: number): number {

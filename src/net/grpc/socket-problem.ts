@@ -4,11 +4,11 @@ import { isLoopback } from "../../base/loopback.ts";
 export const UNTRUSTED_CA_MESSAGE = "the certificate is not signed by a trusted CA";
 const REJECTED_BY_PEER_MESSAGE = "the other side does not trust the certificate of this process";
 
-export const HOW_TO_ALLOW_SIGNATURES =
+export const MISSING_SIGNATURE_USAGE_MESSAGE =
   "the key usage of the certificate lacks digitalSignature: issue it again with that usage (in cfssl: signing)";
 
 const TLS_ERROR_EXPLANATIONS: Readonly<Record<string, string>> = {
-  "key usage bit incorrect": HOW_TO_ALLOW_SIGNATURES,
+  "key usage bit incorrect": MISSING_SIGNATURE_USAGE_MESSAGE,
   "no shared cipher": "the two sides have no cipher suite in common",
   "unsupported protocol": "the two sides have no version of TLS in common",
   "sslv3 alert bad certificate": REJECTED_BY_PEER_MESSAGE,
@@ -17,7 +17,7 @@ const TLS_ERROR_EXPLANATIONS: Readonly<Record<string, string>> = {
 };
 
 /** Returns a readable description of a socket error, decoding TLS errors such as "error:1000…:OPENSSL_internal:BAD_DECRYPT". */
-export function socketProblem({ message }: Error): string {
+export function describeSocketError({ message }: Error): string {
   const code = /^error:.*:([A-Z0-9_]+)$/.exec(message)?.[1];
   const problem = code?.replaceAll("_", " ").toLowerCase() ?? message;
   return TLS_ERROR_EXPLANATIONS[problem] ?? problem;
@@ -48,6 +48,6 @@ export function connectError(
 const REFUSAL_ERROR_CODES: ReadonlySet<unknown> = new Set(["ECONNREFUSED", "ECONNRESET", "EPIPE", "ENOENT"]);
 
 /** Returns whether the other machine has reported that no process serves a connection. */
-export function isRefusal(error: Error): boolean {
+export function isConnectionRefusedError(error: Error): boolean {
   return "code" in error && REFUSAL_ERROR_CODES.has(error.code);
 }

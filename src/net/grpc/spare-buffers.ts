@@ -5,13 +5,13 @@
 
 /** Smaller buffers are not pooled, because JavaScriptCore allocates them quickly. */
 const MIN_POOLED_BYTES = 1024;
-const MAX_SPARE_BYTES = 8 * 1024 * 1024;
+const MAX_POOL_BYTES = 8 * 1024 * 1024;
 /** The pool is emptied after this time, so that idle servers and unused sizes hold no memory. */
 const POOL_LIFETIME_MS = 1000;
 
 /** The pooled buffers, keyed by log2 of their size. */
 const buffersBySizeClass = new Map<number, Buffer[]>();
-let spareBytes = 0;
+let pooledBytes = 0;
 
 /** Returns a buffer of at least `byteLength` bytes, and less than twice as many. */
 export function borrowBuffer(byteLength: number): Buffer {
@@ -19,24 +19,24 @@ export function borrowBuffer(byteLength: number): Buffer {
   const bits = sizeClassOf(byteLength);
   const bytes = buffersBySizeClass.get(bits)?.pop();
   if (bytes === undefined) return Buffer.allocUnsafeSlow(2 ** bits);
-  spareBytes -= bytes.length;
+  pooledBytes -= bytes.length;
   return bytes;
 }
 
 /** Returns a buffer from `borrowBuffer` to the pool. Neither the buffer nor any view of it may be used afterwards. */
 export function returnBuffer(bytes: Buffer): void {
-  if (bytes.length < MIN_POOLED_BYTES || spareBytes + bytes.length > MAX_SPARE_BYTES) return;
-  if (buffersBySizeClass.size === 0) setTimeout(dropAll, POOL_LIFETIME_MS).unref();
+  if (bytes.length < MIN_POOLED_BYTES || pooledBytes + bytes.length > MAX_POOL_BYTES) return;
+  if (buffersBySizeClass.size === 0) setTimeout(clearPool, POOL_LIFETIME_MS).unref();
   const bits = sizeClassOf(bytes.length);
   if (buffersBySizeClass.get(bits)?.push(bytes) === undefined) buffersBySizeClass.set(bits, [bytes]);
-  spareBytes += bytes.length;
+  pooledBytes += bytes.length;
 }
 
 function sizeClassOf(byteLength: number): number {
   return 32 - Math.clz32(byteLength - 1);
 }
 
-function dropAll(): void {
+function clearPool(): void {
   buffersBySizeClass.clear();
-  spareBytes = 0;
+  pooledBytes = 0;
 }

@@ -170,13 +170,13 @@ const HANDLER: SocketHandler<TcpSocket> = {
 };
 
 /** TLS for `connectTcp`. The handler calls `connected` when it has accepted the server. */
-export interface Encryption {
+export interface TlsConnectOptions {
   readonly options: TLSOptions;
   readonly handler: SocketHandler<TcpSocket>;
 }
 
 /** Starts connecting, and returns the stream at once. Writes are buffered until it is connected. */
-export function connectTcp(host: string, port: number, tls?: Encryption): ByteStream {
+export function connectTcp(host: string, port: number, tls?: TlsConnectOptions): ByteStream {
   const connection = new TcpSocket(null);
   let isSent = false;
   // Bun reports some errors at once, when the caller has no listeners yet.

@@ -5,7 +5,7 @@ const PREFIX = "etcdserver: ";
 
 const ETCD_TEXTS = new Map<string, readonly [number, Reason?]>(Object.entries(ETCD_ERRORS));
 
-const REASONS: ReadonlyMap<string, Reason> = new Map<string, Reason>([
+const REASON_BY_MESSAGE: ReadonlyMap<string, Reason> = new Map<string, Reason>([
   ["context deadline exceeded", "notProposed"],
   ["this member stops, because a file of it is damaged", "damaged"],
   ["election: not leader", "verdict"],
@@ -14,11 +14,11 @@ const REASONS: ReadonlyMap<string, Reason> = new Map<string, Reason>([
 ]);
 
 export function reasonOfText(message: string): Reason | null {
-  if (!message.startsWith(PREFIX)) return REASONS.get(message) ?? null;
+  if (!message.startsWith(PREFIX)) return REASON_BY_MESSAGE.get(message) ?? null;
   return ETCD_TEXTS.get(message.slice(PREFIX.length))?.[1] ?? "other";
 }
 
 /** Infers `ClusterStatus.changing` from the message, because releases 0.1 and 0.2 lack that field. */
-export function isChangingText(message: string): boolean {
+export function isClusterChangingMessage(message: string): boolean {
   return message === "the cluster is being started or searched for";
 }

@@ -11,14 +11,14 @@ import { GrpcError, STATUS } from "../grpc/status.ts";
 import {
   type KeyAccess,
   type RequestFormat,
-  deleteOf,
-  putOf,
-  readOf,
-  type BySchema,
+  singleKeyDeleteOperation,
+  plainPutOperation,
+  plainRangeOperation,
+  type SchemaDecodedRequest,
 } from "./request-format.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { type LeaseId, type Revision, NO_LEASE } from "../../engine/kv/key-version.ts";
-import { MessageCursor, bytesTag, nearestInteger } from "../../base/protobuf/message-cursor.ts";
+import { MessageCursor, bytesTag, int64ToNearestNumber } from "../../base/protobuf/message-cursor.ts";
 import { PUT_REQUEST } from "../../engine/kv/txn/etcd-fields.ts";
 import { ZeroCopyPut } from "../../engine/kv/commands/command-codec.ts";
 import {
@@ -30,31 +30,31 @@ import {
 import { decodeWithinLimits } from "./request-cursor.ts";
 import { fieldDecoder, messageDecoder, type Etcd } from "../wire/etcd-codec.ts";
 
-const accessOf = (operation: KvOperation): KeyAccess => ({ operation });
+const toKeyAccess = (operation: KvOperation): KeyAccess => ({ operation });
 
 export const RANGE: RequestFormat<RangeOperation> = {
   decode: (bytes) => decodeWithinLimits(bytes, decodeRange),
-  keys: accessOf,
+  keys: toKeyAccess,
 };
 
 export const PUT: RequestFormat<ZeroCopyPut | PutOperation> = {
   decode: (bytes, limits) => decodeWithinLimits(bytes, decodeAnyPut, limits),
-  keys: (put) => accessOf(put instanceof ZeroCopyPut ? putOf(put.key, put.valueBytes) : put),
+  keys: (put) => toKeyAccess(put instanceof ZeroCopyPut ? plainPutOperation(put.key, put.valueBytes) : put),
 };
 
 export const DELETE: RequestFormat<DeleteOperation> = {
   decode: (bytes, limits) => decodeWithinLimits(bytes, decodeDelete, limits),
-  keys: accessOf,
+  keys: toKeyAccess,
 };
 
 export const TXN: RequestFormat<TxnOperation> = {
   decode: (bytes, limits) =>
     decodeWithinLimits(bytes, (cursor) => decodeTransaction(cursor, limits.maxOperations), limits),
-  keys: accessOf,
+  keys: toKeyAccess,
 };
 
 /** LeaseGrant and LeaseRevoke count as writes by their user, although they name no key. */
-export const LEASE_CHANGE: RequestFormat<BySchema> = { keys: () => ({ operation: null }) };
+export const LEASE_CHANGE: RequestFormat<SchemaDecodedRequest> = { keys: () => ({ operation: null }) };
 
 type Candidate = Etcd["CampaignRequest"];
 
@@ -77,53 +77,53 @@ export const CAMPAIGN: RequestFormat<Candidate> = {
 
 export const UNLOCK: RequestFormat<ByteString> = {
   decode: (bytes) => decodeWithinLimits(bytes, messageDecoder("UnlockRequest")).key,
-  keys: (key) => accessOf(deleteOf(key)),
+  keys: (key) => toKeyAccess(singleKeyDeleteOperation(key)),
 };
 
 export const PROCLAIM: RequestFormat<LeaderKey & Candidate> = {
   decode(bytes) {
     const { leader, value } = decodeWithinLimits(bytes, messageDecoder("ProclaimRequest"));
-    return { ...leaderKeyOf(leader), value };
+    return { ...requireLeaderKey(leader), value };
   },
-  keys: ({ name, key, value, lease }) => ({ name, operation: checkedPut(key, value, lease) }),
+  keys: ({ name, key, value, lease }) => ({ name, operation: putNeedingReadAccess(key, value, lease) }),
 };
 
 export const RESIGN: RequestFormat<LeaderKey> = {
-  decode: (bytes) => leaderKeyOf(decodeWithinLimits(bytes, messageDecoder("ResignRequest")).leader),
-  keys: ({ name, key }) => ({ name, operation: deleteOf(key) }),
+  decode: (bytes) => requireLeaderKey(decodeWithinLimits(bytes, messageDecoder("ResignRequest")).leader),
+  keys: ({ name, key }) => ({ name, operation: singleKeyDeleteOperation(key) }),
 };
 
 /** The format of Leader and Observe requests, which decode to the election's name. */
 export const ELECTION: RequestFormat<ByteString> = {
   decode: (bytes) => decodeWithinLimits(bytes, fieldDecoder("LeaderRequest", "name")),
-  keys: (name) => ({ name, operation: readOf(queueOf(name)) }),
+  keys: (name) => ({ name, operation: plainRangeOperation(waiterKeyRange(name)) }),
 };
 
 /**
  * Returns the key range "<name>/" that holds the waiters of a lock or election. It avoids `keysWithPrefix`, which takes
  * quadratic time: 4.7 s for a name of 80,000 bytes 0xff.
  */
-export function queueOf(name: ByteString): KeyRange {
+export function waiterKeyRange(name: ByteString): KeyRange {
   return { start: `${name}/`, end: `${name}0` };
 }
 
-export function keyInQueue(name: ByteString, lease: LeaseId): ByteString {
+export function waiterKeyForLease(name: ByteString, lease: LeaseId): ByteString {
   return `${name}/${lease.toString(16)}`;
 }
 
 function candidateKeyAccess({ name, lease, value }: Candidate): KeyAccess {
-  const operation = checkedPut(keyInQueue(name, lease), value, lease);
-  return { name, operation, ...(lease === NO_LEASE && { within: queueOf(name) }) };
+  const operation = putNeedingReadAccess(waiterKeyForLease(name, lease), value, lease);
+  return { name, operation, ...(lease === NO_LEASE && { within: waiterKeyRange(name) }) };
 }
 
 /** Describes a put that also needs read permission, because lock and election handlers compare the key first. */
-function checkedPut(key: ByteString, value: ByteString, lease: LeaseId): PutOperation {
-  return { ...putOf(key, value), lease, wantsFormer: true };
+function putNeedingReadAccess(key: ByteString, value: ByteString, lease: LeaseId): PutOperation {
+  return { ...plainPutOperation(key, value), lease, wantsFormer: true };
 }
 
-function leaderKeyOf(leader: Etcd["LeaderKey"] | null): LeaderKey {
+function requireLeaderKey(leader: Etcd["LeaderKey"] | null): LeaderKey {
   if (leader === null) throw new GrpcError(STATUS.unknown, '"leader" field must be provided');
-  return { ...leader, rev: nearestInteger(leader.rev) };
+  return { ...leader, rev: int64ToNearestNumber(leader.rev) };
 }
 
 function decodeAnyPut(cursor: MessageCursor): ZeroCopyPut | PutOperation {

@@ -1,27 +1,32 @@
 /** The requests of raft.proto that touch keys, or have a codec of their own. */
-import { CHANGES } from "../wire/history-codec.ts";
+import { HISTORY_CHANGES_RPC } from "../wire/history-codec.ts";
 import type { ChangesQuery } from "../../engine/kv/history/history-types.ts";
-import { type EncodedWrite, splitWrite } from "../../engine/kv/commands/write-codec.ts";
+import { type EncodedWrite, splitKeyAndValue } from "../../engine/kv/commands/write-codec.ts";
 import type { GetKey, KeyValue, PutManyArgs, StringArg } from "../wire/wire.ts";
-import { type KeyAccess, type RequestFormat, putOf, readOf } from "./request-format.ts";
+import {
+  type KeyAccess,
+  type RequestFormat,
+  plainPutOperation,
+  plainRangeOperation,
+} from "./request-format.ts";
 import type { PutOperation } from "../../engine/kv/txn/transaction.ts";
 import type { ServedRpc } from "../wire/rpc.ts";
 import { singleKey } from "../../engine/kv/key-range.ts";
 
-export const GET_KEY: RequestFormat<GetKey> = { keys: ({ key }) => readAccessOf(key) };
-export const GET_ARG: RequestFormat<StringArg> = { keys: ({ arg }) => readAccessOf(arg) };
+export const FRONTEND_GET_FORMAT: RequestFormat<GetKey> = { keys: ({ key }) => readAccessOf(key) };
+export const MEMBER_GET_FORMAT: RequestFormat<StringArg> = { keys: ({ arg }) => readAccessOf(arg) };
 export const PUT_ONE: RequestFormat<KeyValue> = { keys: (write) => ({ operation: putOperationOf(write) }) };
 
 export const PUT_MANY: RequestFormat<PutManyArgs> = {
   keys({ writes }) {
-    const success = writes.map((bytes) => putOperationOf(splitWrite(bytes)));
+    const success = writes.map((bytes) => putOperationOf(splitKeyAndValue(bytes)));
     return { operation: { kind: "transaction", compare: [], success, failure: [] } };
   },
 };
 
-export const PAST_CHANGES: RequestFormat<ChangesQuery> = {
-  ...withCodec(CHANGES),
-  keys: ({ range }) => ({ operation: readOf(range), isFiltered: true }),
+export const HISTORY_CHANGES_FORMAT: RequestFormat<ChangesQuery> = {
+  ...withCodec(HISTORY_CHANGES_RPC),
+  keys: ({ range }) => ({ operation: plainRangeOperation(range), isFiltered: true }),
 };
 
 /** Returns the format of a method that accesses no keys and has a custom codec. */
@@ -32,9 +37,9 @@ export function withCodec<Request, Answer extends object>(
 }
 
 function readAccessOf(key: Buffer): KeyAccess {
-  return { operation: readOf(singleKey(key.toString("latin1"))) };
+  return { operation: plainRangeOperation(singleKey(key.toString("latin1"))) };
 }
 
 function putOperationOf({ key, value }: EncodedWrite): PutOperation {
-  return putOf(key.toString("latin1"), { bytes: value, start: 0, length: value.length });
+  return plainPutOperation(key.toString("latin1"), { bytes: value, start: 0, length: value.length });
 }

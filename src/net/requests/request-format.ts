@@ -44,20 +44,20 @@ export interface RequestFormat<Request> {
  * A placeholder for the type of a request that is decoded by its protobuf schema. `service` in declaration.ts replaces
  * it with the generated type.
  */
-export type BySchema = "bySchema";
+export type SchemaDecodedRequest = "bySchema";
 
 /** The request format of a method that neither reads nor writes keys. */
-export const NO_KEYS: RequestFormat<BySchema> = {};
+export const NO_KEYS: RequestFormat<SchemaDecodedRequest> = {};
 
-export function putOf(key: ByteString, value: ByteString | ByteRange): PutOperation {
+export function plainPutOperation(key: ByteString, value: ByteString | ByteRange): PutOperation {
   return { kind: "put", key, value, lease: NO_LEASE, wantsFormer: false };
 }
 
-export function deleteOf(key: ByteString): DeleteOperation {
+export function singleKeyDeleteOperation(key: ByteString): DeleteOperation {
   return { kind: "delete", range: singleKey(key), wantsFormer: false };
 }
 
-export function readOf(range: KeyRange): RangeOperation {
+export function plainRangeOperation(range: KeyRange): RangeOperation {
   return {
     kind: "range",
     range,

@@ -8,7 +8,7 @@ import { MAX_ETCD_REQUEST_BYTES } from "../wire/arguments.ts";
 export interface RequestLimits {
   /** The maximum number of operations in one branch of a transaction. */
   readonly maxOperations: number;
-  /** The maximum request size, which cannot exceed MAX_RAISED_REQUEST_BYTES. */
+  /** The maximum request size, which cannot exceed MAX_CONFIGURABLE_REQUEST_BYTES. */
   readonly maxBytes: number;
 }
 

@@ -5,17 +5,17 @@ import type { PutCommand, PutManyCommand, Write } from "../../engine/kv/commands
 import { invalid } from "../../base/received.ts";
 import { isText } from "../../base/text.ts";
 import type { KeyValue, PutManyArgs } from "./wire.ts";
-import { splitWrite, type EncodedWrite } from "../../engine/kv/commands/write-codec.ts";
+import { splitKeyAndValue, type EncodedWrite } from "../../engine/kv/commands/write-codec.ts";
 import { parseRequestId, parseFrontendCall } from "../../engine/kv/commands/write-ids.ts";
 
 /** The maximum number of writes in a PutMany. A server does nothing else while it applies them. */
-export const MAX_WRITES = 4096;
+export const MAX_PUT_MANY_WRITES = 4096;
 
 /** etcd's default for --max-request-bytes. */
 export const MAX_ETCD_REQUEST_BYTES = 1.5 * 1024 * 1024;
 
 /** The highest configurable request limit. A log entry too large for a peer message would block all later entries. */
-export const MAX_RAISED_REQUEST_BYTES = 64 * 1024 * 1024;
+export const MAX_CONFIGURABLE_REQUEST_BYTES = 64 * 1024 * 1024;
 
 /** The maximum size of a PutMany, unless the largest possible Put is larger. */
 const MAX_BATCH_BYTES = 1024 * 1024;
@@ -23,19 +23,19 @@ const MAX_BATCH_BYTES = 1024 * 1024;
 const MAX_FRAMING_BYTES = 16;
 
 /** Size limits for keys and values, in UTF-8 bytes. */
-export interface TextLimits {
+export interface KeyValueSizeLimits {
   readonly maxKeyBytes: number;
   readonly maxValueBytes: number;
 }
 
 /** Throws RaftKvError "invalidArgument" for a key that is empty, too long or not UTF-8. */
-export function parseKey(key: Buffer, limits: TextLimits): ByteString {
+export function parseKey(key: Buffer, limits: KeyValueSizeLimits): ByteString {
   if (key.length === 0) throw invalid("the key is empty");
   return parseText("key", key, limits.maxKeyBytes);
 }
 
 /** Validates a Put and converts it to a command. Throws RaftKvError "invalidArgument". */
-export function parsePut(message: KeyValue, limits: TextLimits): PutCommand {
+export function parsePut(message: KeyValue, limits: KeyValueSizeLimits): PutCommand {
   const write = parseWrite(message, limits);
   return { kind: "put", ...write, request: parseRequestId(message), routed: parseFrontendCall(message) };
 }
@@ -45,20 +45,20 @@ export function parsePut(message: KeyValue, limits: TextLimits): PutCommand {
  * µs. The frontend retry ids in the message are not checked, because this frontend overwrites them. Throws RaftKvError
  * "invalidArgument".
  */
-export function checkPut(message: KeyValue, limits: TextLimits): void {
+export function checkPut(message: KeyValue, limits: KeyValueSizeLimits): void {
   parseKey(message.key, limits);
   checkSize("value", message.value, limits.maxValueBytes);
   parseRequestId(message);
 }
 
 /** Validates a PutMany and converts it to a command. Throws RaftKvError "invalidArgument", naming the first invalid write. */
-export function parsePutMany(message: PutManyArgs, limits: TextLimits): PutManyCommand {
+export function parsePutMany(message: PutManyArgs, limits: KeyValueSizeLimits): PutManyCommand {
   const request = parseRequestId(message);
   const routed = parseFrontendCall(message);
   checkPutMany(message, limits);
   const writes = message.writes.map((bytes, position) => {
     try {
-      return parseWrite(splitWrite(bytes), limits);
+      return parseWrite(splitKeyAndValue(bytes), limits);
     } catch (error) {
       throw invalid(`write ${position + 1} of the batch: ${describeError(error)}`);
     }
@@ -70,9 +70,10 @@ export function parsePutMany(message: PutManyArgs, limits: TextLimits): PutManyC
  * Checks the number and the size of the writes, which is all that a frontend checks before it forwards them. Returns the
  * size in bytes. Throws RaftKvError "invalidArgument".
  */
-export function checkPutMany({ writes }: PutManyArgs, limits: TextLimits): number {
+export function checkPutMany({ writes }: PutManyArgs, limits: KeyValueSizeLimits): number {
   if (writes.length === 0) throw invalid("the batch is empty");
-  if (writes.length > MAX_WRITES) throw invalid(`the batch has more than ${MAX_WRITES} writes`);
+  if (writes.length > MAX_PUT_MANY_WRITES)
+    throw invalid(`the batch has more than ${MAX_PUT_MANY_WRITES} writes`);
   const maxBytes = Math.max(MAX_BATCH_BYTES, limits.maxKeyBytes + limits.maxValueBytes + MAX_FRAMING_BYTES);
   const bytes = writes.reduce((sum, write) => sum + write.length, 0);
   if (bytes > maxBytes) throw invalid(`the batch has ${bytes} bytes; the maximum is ${maxBytes}`);
@@ -83,11 +84,11 @@ export function checkPutMany({ writes }: PutManyArgs, limits: TextLimits): numbe
  * Returns the request size limit of etcd's API. It is raised to fit the largest key and value that config.ini allows,
  * because `raftkv put` uses that API.
  */
-export function etcdRequestBytesFor({ maxKeyBytes, maxValueBytes }: TextLimits): number {
+export function etcdRequestSizeLimit({ maxKeyBytes, maxValueBytes }: KeyValueSizeLimits): number {
   return Math.max(MAX_ETCD_REQUEST_BYTES, maxKeyBytes + maxValueBytes + 2 * MAX_FRAMING_BYTES);
 }
 
-function parseWrite({ key, value }: EncodedWrite, limits: TextLimits): Write {
+function parseWrite({ key, value }: EncodedWrite, limits: KeyValueSizeLimits): Write {
   return { key: parseKey(key, limits), value: parseText("value", value, limits.maxValueBytes) };
 }
 

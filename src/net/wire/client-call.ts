@@ -24,12 +24,12 @@ export interface ClientRetryIds {
 
 const RETRY_IDS_PATTERN = /^([0-9a-f]{32})\/((?:[0-9a-f]{2})*)\/(\d{1,15})\/(\d{1,15})\/(\d{1,16})?$/;
 
-export function formatClientCall({ secret, user, call, pending, sinceRevision }: ClientRetryIds): string {
+export function formatRetryIdsHeader({ secret, user, call, pending, sinceRevision }: ClientRetryIds): string {
   return `${secret}/${user}/${call}/${pending}/${sinceRevision ?? ""}`;
 }
 
 /** Parses the retry ids from their metadata value. Throws RaftKvError "invalidArgument". */
-export function parseClientCall(text: string): ClientRetryIds {
+export function parseRetryIdsHeader(text: string): ClientRetryIds {
   const [, secret, user = "", call, pending, since] = RETRY_IDS_PATTERN.exec(text) ?? [];
   if (secret === undefined || Number(pending) < 1 || Number(pending) > Number(call))
     throw invalid(

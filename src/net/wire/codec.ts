@@ -17,7 +17,7 @@ import type {
 } from "../../engine/raft/message.ts";
 import { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
-import { checkedCounter } from "../../base/received.ts";
+import { requireUnsignedInteger } from "../../base/received.ts";
 import type {
   AppendEntriesArgs,
   ReadIndexArgs,
@@ -34,10 +34,10 @@ import type {
 export function requestVoteFromWire(args: RequestVoteArgs): RequestVote {
   return {
     kind: "requestVote",
-    term: checkedCounter("term", args.term),
-    candidateId: checkedCounter("candidateId", args.candidateId),
-    lastLogIndex: checkedCounter("lastLogIndex", args.lastLogIndex),
-    lastLogTerm: checkedCounter("lastLogTerm", args.lastLogTerm),
+    term: requireUnsignedInteger("term", args.term),
+    candidateId: requireUnsignedInteger("candidateId", args.candidateId),
+    lastLogIndex: requireUnsignedInteger("lastLogIndex", args.lastLogIndex),
+    lastLogTerm: requireUnsignedInteger("lastLogTerm", args.lastLogTerm),
     preVote: args.preVote,
     electionTimeoutMs: args.electionTimeoutMs,
     history: args.history ?? undefined,
@@ -47,7 +47,7 @@ export function requestVoteFromWire(args: RequestVoteArgs): RequestVote {
 
 export function requestVoteReplyFromWire(reply: WireRequestVoteReply): RequestVoteReply {
   const { term, voteGranted, timeOfDayMs } = reply;
-  return { kind: "requestVoteReply", term: checkedCounter("term", term), voteGranted, timeOfDayMs };
+  return { kind: "requestVoteReply", term: requireUnsignedInteger("term", term), voteGranted, timeOfDayMs };
 }
 
 export function readIndexFromWire({ askerId: id, askerTerm: term, runId }: ReadIndexArgs): ReadIndex {
@@ -64,7 +64,7 @@ export function appendEntriesToWire(
     for (let at = request.entries.length - 1; at >= 0; at--) {
       const before = out.byteLength;
       writeEntry(out, request.entries[at] as Entry);
-      out.beginField(number, before);
+      out.prependFieldHeader(number, before);
     }
   };
   return {
@@ -83,15 +83,15 @@ export function appendEntriesToWire(
 }
 
 export function appendEntriesFromWire(args: AppendEntriesArgs): AppendEntries {
-  const prevLogIndex = checkedCounter("prevLogIndex", args.prevLogIndex);
+  const prevLogIndex = requireUnsignedInteger("prevLogIndex", args.prevLogIndex);
   return {
     kind: "appendEntries",
-    term: checkedCounter("term", args.term),
-    leaderId: checkedCounter("leaderId", args.leaderId),
+    term: requireUnsignedInteger("term", args.term),
+    leaderId: requireUnsignedInteger("leaderId", args.leaderId),
     prevLogIndex,
-    prevLogTerm: checkedCounter("prevLogTerm", args.prevLogTerm),
+    prevLogTerm: requireUnsignedInteger("prevLogTerm", args.prevLogTerm),
     entries: args.entries.map((cursor, position) => entryFromWire(prevLogIndex + 1 + position, cursor)),
-    leaderCommit: checkedCounter("leaderCommit", args.leaderCommit),
+    leaderCommit: requireUnsignedInteger("leaderCommit", args.leaderCommit),
     // The round number is not transmitted, because only the leader uses it, to match a reply to the heartbeat round of
     // its request.
     round: 0,
@@ -120,12 +120,13 @@ export function appendEntriesReplyToWire(reply: AppendEntriesReply): Outgoing<Wi
 }
 
 export function appendEntriesReplyFromWire(reply: WireAppendEntriesReply): AppendEntriesReply {
-  const index = checkedCounter("conflictIndex", reply.conflictIndex);
+  const index = requireUnsignedInteger("conflictIndex", reply.conflictIndex);
   return {
     kind: "appendEntriesReply",
-    term: checkedCounter("term", reply.term),
+    term: requireUnsignedInteger("term", reply.term),
     success: reply.success,
-    conflict: index === 0 ? null : { index, term: checkedCounter("conflictTerm", reply.conflictTerm) },
+    conflict:
+      index === 0 ? null : { index, term: requireUnsignedInteger("conflictTerm", reply.conflictTerm) },
     diskFull: reply.diskFull,
     cannotCallLeader: reply.cannotCallLeader || undefined,
     isWritingSlowly: reply.isWritingSlowly || undefined,
@@ -140,17 +141,17 @@ export function appendEntriesReplyFromWire(reply: WireAppendEntriesReply): Appen
 export function timeoutNowFromWire({ term, leaderId }: TimeoutNowArgs): TimeoutNow {
   return {
     kind: "timeoutNow",
-    term: checkedCounter("term", term),
-    leaderId: checkedCounter("leaderId", leaderId),
+    term: requireUnsignedInteger("term", term),
+    leaderId: requireUnsignedInteger("leaderId", leaderId),
   };
 }
 
 export function timeoutNowReplyFromWire({ term, success }: WireTimeoutNowReply): TimeoutNowReply {
-  return { kind: "timeoutNowReply", term: checkedCounter("term", term), success };
+  return { kind: "timeoutNowReply", term: requireUnsignedInteger("term", term), success };
 }
 
 export function readIndexReplyFromWire({ index, indexTerm, code }: WireReadIndexReply): ReadIndexReply {
-  const readIndex = code === "OK" ? checkedCounter("read index", index) : null;
+  const readIndex = code === "OK" ? requireUnsignedInteger("read index", index) : null;
   return { kind: "readIndexReply", readIndex, ...(indexTerm > 0 ? { indexTerm } : {}) };
 }
 

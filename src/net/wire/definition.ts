@@ -2,8 +2,8 @@ import protobuf from "protobufjs";
 import type { ByteChain } from "../../base/byte-chain.ts";
 import { fillPrefix, PREFIX_BYTES } from "../grpc/message.ts";
 import { RAFT_SCHEMA } from "../../../proto/schemas.ts";
-import { schemaIn } from "./etcd-schema.ts";
-import { MAX_WRITES } from "./arguments.ts";
+import { schemaFromJson } from "./etcd-schema.ts";
+import { MAX_PUT_MANY_WRITES } from "./arguments.ts";
 import { firstWrites } from "../../engine/kv/commands/write-codec.ts";
 import { AS_CURSOR, MessageCodec } from "./message-codec.ts";
 import { BYTES_FIELDS, CURSOR_FIELD } from "../../../proto/field-types.ts";
@@ -17,7 +17,7 @@ export interface FramedRpc extends ServedRpc<object, object> {
   readonly frameRequest: (message: object) => Buffer;
   readonly frameResponse: (message: object) => Buffer;
   /** Encodes like `frameRequest`, but references the immutable commands of log entries instead of copying them. */
-  readonly shareRequest: (message: object) => Buffer | ByteChain;
+  readonly frameRequestZeroCopy: (message: object) => Buffer | ByteChain;
 }
 
 type FramedRpcs = Readonly<Record<string, FramedRpc>>;
@@ -33,7 +33,7 @@ export const schema: protobuf.Namespace = loadSchema();
 export const services = Object.fromEntries(
   (schema.lookup("raft") as protobuf.Namespace).nestedArray
     .filter((item) => item instanceof protobuf.Service)
-    .map((service) => [service.name, serviceOf(service)]),
+    .map((service) => [service.name, buildServiceRpcs(service)]),
 ) as { readonly [S in ServiceName]: FramedRpcs & Readonly<Record<keyof ServiceRpcs[S], FramedRpc>> };
 
 /** Returns the codec of a message of raft.proto. */
@@ -44,14 +44,14 @@ export function raftCodecOf<Name extends keyof Messages & `raft.${string}`>(
 }
 
 function loadSchema(): protobuf.Namespace {
-  const root = schemaIn(RAFT_SCHEMA);
+  const root = schemaFromJson(RAFT_SCHEMA);
   for (const name of [...BYTES_FIELDS, CURSOR_FIELD]) (root.lookup(name) as protobuf.Field).type = "bytes";
   root.lookup(CURSOR_FIELD)?.setOption(AS_CURSOR, true);
   return root;
 }
 
-function serviceOf({ methodsArray }: protobuf.Service): FramedRpcs {
-  return withBoundedBatches(Object.fromEntries(methodsArray.map((rpc) => [rpc.name, framedRpc(rpc)])));
+function buildServiceRpcs({ methodsArray }: protobuf.Service): FramedRpcs {
+  return withPutManyDecodeLimit(Object.fromEntries(methodsArray.map((rpc) => [rpc.name, framedRpc(rpc)])));
 }
 
 function framedRpc(method: protobuf.Method): FramedRpc {
@@ -66,8 +66,8 @@ function framedRpc(method: protobuf.Method): FramedRpc {
     responseSerialize: (message) => response().encode(message),
     responseDeserialize: (bytes) => response().decode(bytes),
     frameRequest: (message) => fillPrefix(request().encode(message, PREFIX_BYTES)),
-    shareRequest: (message) =>
-      sharesCommands ? request().frameShared(message) : fillPrefix(request().encode(message, PREFIX_BYTES)),
+    frameRequestZeroCopy: (message) =>
+      sharesCommands ? request().frameZeroCopy(message) : fillPrefix(request().encode(message, PREFIX_BYTES)),
     frameResponse: (message) => fillPrefix(response().encode(message, PREFIX_BYTES)),
   };
 }
@@ -82,10 +82,10 @@ function lazyCodec(type: string): () => MessageCodec {
  * Decodes at most one write more than a PutMany may have, which is enough to refuse it. An empty write takes two bytes,
  * so a message of 1.6 MB can contain 800,000 of them, which took two seconds to decode.
  */
-function withBoundedBatches(service: FramedRpcs): FramedRpcs {
+function withPutManyDecodeLimit(service: FramedRpcs): FramedRpcs {
   const method = service["PutMany"];
   if (method === undefined) return service;
   const requestDeserialize = (bytes: Buffer): object =>
-    method.requestDeserialize(firstWrites(bytes, MAX_WRITES + 1));
+    method.requestDeserialize(firstWrites(bytes, MAX_PUT_MANY_WRITES + 1));
   return { ...service, PutMany: { ...method, requestDeserialize } };
 }

@@ -53,19 +53,19 @@ export const ERRORS: Readonly<Record<ErrorCode, ErrorRow>> = {
   io: { wire: "INTERNAL", status: "internal" },
 };
 
-function codeWhere(has: (row: ErrorRow) => boolean): ErrorCode | undefined {
+function findErrorCode(has: (row: ErrorRow) => boolean): ErrorCode | undefined {
   return (Object.keys(ERRORS) as ErrorCode[]).find((code) => has(ERRORS[code]));
 }
 
 export function codeOfReply(code: WireCode): ErrorCode {
-  return codeWhere(({ wire }) => wire === code) ?? "internal";
+  return findErrorCode(({ wire }) => wire === code) ?? "internal";
 }
 
 export function codeOfStatus(status: number, reason: string | null): ErrorCode {
   if (reason === "diskFull") return reason;
   return (
-    codeWhere((row) => row.reason === reason) ??
-    codeWhere(({ readFrom = [] }) => readFrom.some((name) => STATUS[name] === status)) ??
+    findErrorCode((row) => row.reason === reason) ??
+    findErrorCode(({ readFrom = [] }) => readFrom.some((name) => STATUS[name] === status)) ??
     "internal"
   );
 }

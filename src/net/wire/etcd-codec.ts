@@ -3,7 +3,7 @@ import type { Messages } from "../../../proto/index.ts";
 import { defined } from "../../base/assert.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import type { MessageCursor } from "../../base/protobuf/message-cursor.ts";
-import { etcdSchema, methodIn } from "./etcd-schema.ts";
+import { etcdSchema, resolveSchemaMethod } from "./etcd-schema.ts";
 import { MessageCodec, type CodecOptions } from "./message-codec.ts";
 import type { Outgoing } from "./wire.ts";
 
@@ -74,7 +74,7 @@ export function fieldDecoder<Type extends keyof Etcd, Name extends keyof Etcd[Ty
 /** Returns a decoder for the requests of a method. The schema is loaded when the first one arrives. */
 export function requestDecoder(service: string, method: string): Decode<object> {
   const load = (): MessageCodec => {
-    const type = methodIn(etcdSchema(), service, method).resolvedRequestType;
+    const type = resolveSchemaMethod(etcdSchema(), service, method).resolvedRequestType;
     return MessageCodec.of(defined(type, `no RPC ${service}.${method}`), OPTIONS);
   };
   let codec: MessageCodec | undefined;
@@ -82,5 +82,5 @@ export function requestDecoder(service: string, method: string): Decode<object> 
 }
 
 export function fieldNumber<Type extends keyof Etcd>(type: Type, name: keyof Etcd[Type]): number {
-  return codecOf(type).numberOf(name);
+  return codecOf(type).fieldNumber(name);
 }

@@ -101,23 +101,27 @@ export type EtcdErrorText = keyof typeof ETCD_ERRORS;
 
 export function etcdError(text: EtcdErrorText): GrpcError {
   const [status, reason = "other"] = ETCD_ERRORS[text];
-  return errorWith(reason, status, `etcdserver: ${text}`);
+  return grpcErrorWithReason(reason, status, `etcdserver: ${text}`);
 }
 
-export function errorWith(reason: Reason, status: number, message: string): GrpcError {
+export function grpcErrorWithReason(reason: Reason, status: number, message: string): GrpcError {
   return new GrpcError(status, message, [], reason);
 }
 
-export const NOT_PROPOSED = errorWith("notProposed", STATUS.deadlineExceeded, "context deadline exceeded");
+export const NOT_PROPOSED = grpcErrorWithReason(
+  "notProposed",
+  STATUS.deadlineExceeded,
+  "context deadline exceeded",
+);
 
-export const DISKS_FULL: GrpcError = errorWith(
+export const DISKS_FULL: GrpcError = grpcErrorWithReason(
   "diskFull",
   STATUS.resourceExhausted,
   "etcdserver: mvcc: database space exceeded",
 );
 
 /** Returns an error's text for users. For a full disk it adds the cause, which etcd's fixed text does not name. */
-export function explanationOf(message: string, reason: Reason | null): string {
+export function userFacingErrorText(message: string, reason: Reason | null): string {
   const text = message.replace(/^etcdserver: /, "");
   return reason === "diskFull"
     ? `${text}: the disk is full. Delete keys and compact, or free disk space`
@@ -131,10 +135,10 @@ export const ANSWER_LOST = etcdError("request timed out, possibly due to previou
 export function argumentError(cause: string | RaftKvError): GrpcError {
   // grpc-go reports malformed protobuf as INTERNAL, so etcd does too.
   const status = cause instanceof MalformedMessage ? STATUS.internal : STATUS.invalidArgument;
-  return errorWith("other", status, `etcdserver: ${describeError(cause)}`);
+  return grpcErrorWithReason("other", status, `etcdserver: ${describeError(cause)}`);
 }
 
-export const REFUSALS: Readonly<Record<CommandRefusal, EtcdErrorText>> = {
+export const ETCD_TEXT_BY_REFUSAL: Readonly<Record<CommandRefusal, EtcdErrorText>> = {
   leaseNotFound: "requested lease not found",
   leaseExists: "lease already exists",
   corrupt: "corrupt cluster",

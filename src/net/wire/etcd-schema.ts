@@ -6,16 +6,20 @@ let schema: protobuf.Namespace | null = null;
 
 /** Returns the definitions in proto/etcd. Fields and methods are not resolved yet, which would slow down every start. */
 export function etcdSchema(): protobuf.Namespace {
-  return (schema ??= schemaIn(ETCD_SCHEMA));
+  return (schema ??= schemaFromJson(ETCD_SCHEMA));
 }
 
 /** Loads a protobuf schema from its JSON form in proto/schemas.ts. */
-export function schemaIn(json: string): protobuf.Namespace {
+export function schemaFromJson(json: string): protobuf.Namespace {
   return new protobuf.Root().addJSON(JSON.parse(json));
 }
 
 /** Returns a method with its types. `service` is "package.Service". */
-export function methodIn(root: protobuf.Namespace, service: string, name: string): protobuf.Method {
+export function resolveSchemaMethod(
+  root: protobuf.Namespace,
+  service: string,
+  name: string,
+): protobuf.Method {
   const method = defined(root.lookupService(service).methods[name], `proto/ has no ${service}/${name}`);
   method.resolve();
   return method;

@@ -39,7 +39,7 @@ const NONE: readonly never[] = [];
 class ScannedFields {
   clusterId = "";
   /** The elements of the message's only repeated field. */
-  list: MessageCursor[] = [];
+  repeatedField: MessageCursor[] = [];
   /** The integer fields, indexed by field number. */
   readonly #integers: number[] = Array.from({ length: 32 }, () => 0);
   #presentBits = 0;
@@ -54,12 +54,12 @@ class ScannedFields {
   scan(cursor: MessageCursor, integerBits: number, listTag: number = -1): boolean {
     this.clusterId = "";
     this.#presentBits = 0;
-    if (this.list.length > 0) this.list = [];
+    if (this.repeatedField.length > 0) this.repeatedField = [];
     for (let fields = 0; cursor.at < cursor.end; fields++) {
       if (fields === MAX_FIELDS) return false;
       const tag = cursor.integer();
       const number = tag >>> 3;
-      if (tag === listTag) this.list.push(cursor.message());
+      if (tag === listTag) this.repeatedField.push(cursor.message());
       else if (tag === bytesTag(CLUSTER_ID_FIELD) && (integerBits & HAS_CLUSTER_ID) !== 0)
         this.#readClusterId(cursor);
       else if (number === 0 || number >= 32 || tag !== integerTag(number)) return false;
@@ -73,11 +73,11 @@ class ScannedFields {
   }
 
   /** Returns the repeated field and drops the reference to it, so that the message's buffer can be freed. */
-  takeList(): readonly MessageCursor[] {
-    const { list } = this;
-    if (list.length === 0) return NONE;
-    this.list = [];
-    return list;
+  takeRepeatedField(): readonly MessageCursor[] {
+    const { repeatedField } = this;
+    if (repeatedField.length === 0) return NONE;
+    this.repeatedField = [];
+    return repeatedField;
   }
 
   optional(number: number): number | undefined {
@@ -92,7 +92,7 @@ class ScannedFields {
     return this.integer(number) !== 0;
   }
 
-  writeId(out: MessageWriter, clusterId: string = ""): void {
+  writeClusterId(out: MessageWriter, clusterId: string = ""): void {
     if (clusterId !== this.#cachedClusterId) this.#cacheClusterId(clusterId);
     if (clusterId !== "") out.field(CLUSTER_ID_FIELD, this.#cachedClusterIdBytes);
   }
@@ -152,7 +152,7 @@ const APPEND = {
   toIncarnation: 18,
   runId: 31,
 } as const;
-const APPEND_BITS = fieldMaskOf(APPEND) | HAS_CLUSTER_ID;
+const APPEND_FIELD_MASK = fieldMaskOf(APPEND) | HAS_CLUSTER_ID;
 const ENTRIES_FIELD = 5;
 
 const appendEntries: FastCodec<AppendEntriesArgs> = {
@@ -162,7 +162,7 @@ const appendEntries: FastCodec<AppendEntriesArgs> = {
     writeOptional(out, APPEND.runId, message.runId);
     writeOptional(out, APPEND.toIncarnation, message.toIncarnation);
     writeOptional(out, APPEND.to, message.to);
-    scanned.writeId(out, message.clusterId);
+    scanned.writeClusterId(out, message.clusterId);
     writeInteger(out, APPEND.leaderCommit, message.leaderCommit);
     entries(out, ENTRIES_FIELD);
     writeInteger(out, APPEND.prevLogTerm, message.prevLogTerm);
@@ -172,13 +172,13 @@ const appendEntries: FastCodec<AppendEntriesArgs> = {
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, APPEND_BITS, bytesTag(ENTRIES_FIELD))) return null;
+    if (!scanned.scan(cursor, APPEND_FIELD_MASK, bytesTag(ENTRIES_FIELD))) return null;
     return {
       term: scanned.integer(APPEND.term),
       leaderId: scanned.integer(APPEND.leaderId),
       prevLogIndex: scanned.integer(APPEND.prevLogIndex),
       prevLogTerm: scanned.integer(APPEND.prevLogTerm),
-      entries: scanned.takeList(),
+      entries: scanned.takeRepeatedField(),
       leaderCommit: scanned.integer(APPEND.leaderCommit),
       clusterId: scanned.clusterId,
       to: scanned.optional(APPEND.to),
@@ -202,7 +202,7 @@ const APPEND_REPLY = {
   isWatched: 27,
   electionTimeoutMs: 28,
 } as const;
-const APPEND_REPLY_BITS = fieldMaskOf(APPEND_REPLY);
+const APPEND_REPLY_FIELD_MASK = fieldMaskOf(APPEND_REPLY);
 
 const appendEntriesReply: FastCodec<WireAppendEntriesReply> = {
   write(out, message) {
@@ -221,7 +221,7 @@ const appendEntriesReply: FastCodec<WireAppendEntriesReply> = {
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, APPEND_REPLY_BITS)) return null;
+    if (!scanned.scan(cursor, APPEND_REPLY_FIELD_MASK)) return null;
     return {
       term: scanned.integer(APPEND_REPLY.term),
       success: scanned.flag(APPEND_REPLY.success),
@@ -240,7 +240,7 @@ const appendEntriesReply: FastCodec<WireAppendEntriesReply> = {
 };
 
 const FORWARD = { checkedIndex: 2, from: 3, to: 17 } as const;
-const FORWARD_BITS = fieldMaskOf(FORWARD) | HAS_CLUSTER_ID;
+const FORWARD_FIELD_MASK = fieldMaskOf(FORWARD) | HAS_CLUSTER_ID;
 const COMMANDS_FIELD = 1;
 
 const forward: FastCodec<ForwardArgs> = {
@@ -248,16 +248,16 @@ const forward: FastCodec<ForwardArgs> = {
     const { commands } = message;
     if (typeof commands !== "function") return false;
     writeOptional(out, FORWARD.to, message.to);
-    scanned.writeId(out, message.clusterId);
+    scanned.writeClusterId(out, message.clusterId);
     writeOptional(out, FORWARD.from, message.from);
     writeInteger(out, FORWARD.checkedIndex, message.checkedIndex);
     commands(out, COMMANDS_FIELD);
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, FORWARD_BITS, bytesTag(COMMANDS_FIELD))) return null;
+    if (!scanned.scan(cursor, FORWARD_FIELD_MASK, bytesTag(COMMANDS_FIELD))) return null;
     return {
-      commands: scanned.takeList().map(({ bytes, at, end }) => sliceOrCopy(bytes, at, end)),
+      commands: scanned.takeRepeatedField().map(({ bytes, at, end }) => sliceOrCopy(bytes, at, end)),
       checkedIndex: scanned.integer(FORWARD.checkedIndex),
       from: scanned.optional(FORWARD.from),
       clusterId: scanned.clusterId,
@@ -267,7 +267,7 @@ const forward: FastCodec<ForwardArgs> = {
 };
 
 const FORWARD_REPLY = { accepted: 1, rightsIndex: 3, committedIndex: 4, committedTerm: 5 } as const;
-const FORWARD_REPLY_BITS = fieldMaskOf(FORWARD_REPLY);
+const FORWARD_REPLY_FIELD_MASK = fieldMaskOf(FORWARD_REPLY);
 
 const leaderReply: FastCodec<WireLeaderReply> = {
   write(out, message) {
@@ -280,7 +280,7 @@ const leaderReply: FastCodec<WireLeaderReply> = {
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, FORWARD_REPLY_BITS)) return null;
+    if (!scanned.scan(cursor, FORWARD_REPLY_FIELD_MASK)) return null;
     return {
       accepted: scanned.integer(FORWARD_REPLY.accepted),
       refusal: "",
@@ -297,7 +297,7 @@ const leaderReply: FastCodec<WireLeaderReply> = {
 };
 
 const READ_INDEX = { supportedVersion: 17, askerId: 18, askerTerm: 19, runId: 31 } as const;
-const READ_INDEX_BITS = fieldMaskOf(READ_INDEX) | HAS_CLUSTER_ID;
+const READ_INDEX_FIELD_MASK = fieldMaskOf(READ_INDEX) | HAS_CLUSTER_ID;
 
 const readIndex: FastCodec<ReadIndexArgs> = {
   write(out, message) {
@@ -305,11 +305,11 @@ const readIndex: FastCodec<ReadIndexArgs> = {
     writeInteger(out, READ_INDEX.askerTerm, message.askerTerm);
     writeInteger(out, READ_INDEX.askerId, message.askerId);
     writeOptional(out, READ_INDEX.supportedVersion, message.supportedVersion);
-    scanned.writeId(out, message.clusterId);
+    scanned.writeClusterId(out, message.clusterId);
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, READ_INDEX_BITS)) return null;
+    if (!scanned.scan(cursor, READ_INDEX_FIELD_MASK)) return null;
     return {
       clusterId: scanned.clusterId,
       supportedVersion: scanned.optional(READ_INDEX.supportedVersion),
@@ -321,7 +321,7 @@ const readIndex: FastCodec<ReadIndexArgs> = {
 };
 
 const READ_INDEX_REPLY = { index: 1, indexTerm: 24 } as const;
-const READ_INDEX_REPLY_BITS = fieldMaskOf(READ_INDEX_REPLY);
+const READ_INDEX_REPLY_FIELD_MASK = fieldMaskOf(READ_INDEX_REPLY);
 
 const readIndexReply: FastCodec<WireReadIndexReply> = {
   write(out, message) {
@@ -331,7 +331,7 @@ const readIndexReply: FastCodec<WireReadIndexReply> = {
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, READ_INDEX_REPLY_BITS)) return null;
+    if (!scanned.scan(cursor, READ_INDEX_REPLY_FIELD_MASK)) return null;
     return {
       index: scanned.integer(READ_INDEX_REPLY.index),
       error: "",

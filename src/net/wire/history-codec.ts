@@ -22,7 +22,7 @@ import type {
   Stamp as WireStamp,
 } from "./wire.ts";
 
-export const CHANGES: ServedRpc<ChangesQuery, ChangesPage> = {
+export const HISTORY_CHANGES_RPC: ServedRpc<ChangesQuery, ChangesPage> = {
   path: "/raft.History/Changes",
   requestSerialize: ({ range, ...rest }) =>
     raftCodecOf("raft.ChangesArgs").encode({ ...rest, ...wireRange(range) }),
@@ -42,11 +42,11 @@ export const CHANGES: ServedRpc<ChangesQuery, ChangesPage> = {
     }),
   responseDeserialize: (bytes) => {
     const { changes, partial, ...rest } = raftCodecOf("raft.ChangesReply").decode(bytes);
-    return { ...rest, changes: changes.map(changeOf), isPartial: partial };
+    return { ...rest, changes: changes.map(changeFromWire), isPartial: partial };
   },
 };
 
-export const MOMENT: ServedRpc<RevisionTimeQuery, RevisionTime> = {
+export const REVISION_TIME_RPC: ServedRpc<RevisionTimeQuery, RevisionTime> = {
   path: "/raft.History/Moment",
   requestSerialize: (query) => raftCodecOf("raft.MomentArgs").encode(query),
   requestDeserialize: (bytes) => {
@@ -82,22 +82,22 @@ function wireChange({
   };
 }
 
-function changeOf({ key, current, stamp, previous, previousCompacted }: WireChange): HistoryChange {
+function changeFromWire({ key, current, stamp, previous, previousCompacted }: WireChange): HistoryChange {
   return {
-    ...versionOf(current),
+    ...versionFromWire(current),
     key: key.toString("latin1"),
     isDeletion: current.version === 0,
-    stamp: stamp && stampOf(stamp),
-    previous: previous && versionOf(previous),
+    stamp: stamp && stampFromWire(stamp),
+    previous: previous && versionFromWire(previous),
     isPreviousCompacted: previousCompacted,
   };
 }
 
-function versionOf({ lease, value, ...numbers }: WireVersion): PastVersion {
+function versionFromWire({ lease, value, ...numbers }: WireVersion): PastVersion {
   return { ...numbers, lease: BigInt(lease), value: value.toString("latin1") };
 }
 
-function stampOf({ lease, expired, ...rest }: WireStamp): Stamp {
+function stampFromWire({ lease, expired, ...rest }: WireStamp): Stamp {
   return { ...rest, lease: BigInt(lease), isExpiry: expired };
 }
 

@@ -1,7 +1,7 @@
 /** Converts the requests and answers of the service Limits to its messages in raft.proto, and back. */
-import { textOf } from "../../base/byte-string.ts";
+import { decodeUtf8OrNull } from "../../base/byte-string.ts";
 import { invalid } from "../../base/received.ts";
-import { MEASURES, type Limit, type Measure } from "../../engine/kv/limits.ts";
+import { LIMIT_MEASURES, type Limit, type LimitMeasure } from "../../engine/kv/limits.ts";
 import { raftCodecOf } from "./definition.ts";
 import type { ServedRpc } from "./rpc.ts";
 import type { Limit as LimitMessage, ListLimitsArgs, Outgoing } from "./wire.ts";
@@ -14,15 +14,15 @@ export interface LimitChange {
  * The current usage of one quantity that a quota or rate limit restricts, such as the number of keys. raft.proto
  * documents the fields.
  */
-export interface MeasureUse {
-  readonly measure: Measure;
+export interface LimitUsage {
+  readonly measure: LimitMeasure;
   readonly used?: number | undefined;
   readonly reached: number;
 }
 
 export interface LimitStatus {
   readonly limit: Limit;
-  readonly uses: readonly MeasureUse[];
+  readonly uses: readonly LimitUsage[];
 }
 
 export interface LimitList {
@@ -33,13 +33,13 @@ export interface LimitList {
 function changeRpc(path: string): ServedRpc<Limit, LimitChange> {
   return {
     path,
-    requestSerialize: (limit) => raftCodecOf("raft.Limit").encode(messageOf(limit)),
-    requestDeserialize: (bytes) => limitOf(raftCodecOf("raft.Limit").decode(bytes)),
+    requestSerialize: (limit) => raftCodecOf("raft.Limit").encode(limitToWire(limit)),
+    requestDeserialize: (bytes) => limitFromWire(raftCodecOf("raft.Limit").decode(bytes)),
     responseSerialize: ({ former }) =>
-      raftCodecOf("raft.LimitChange").encode({ former: former && messageOf(former) }),
+      raftCodecOf("raft.LimitChange").encode({ former: former && limitToWire(former) }),
     responseDeserialize: (bytes) => {
       const { former } = raftCodecOf("raft.LimitChange").decode(bytes);
-      return { former: former && limitOf(former) };
+      return { former: former && limitFromWire(former) };
     },
   };
 }
@@ -53,23 +53,30 @@ export const LIST_LIMITS: ServedRpc<ListLimitsArgs, LimitList> = {
   requestDeserialize: (bytes) => raftCodecOf("raft.ListLimitsArgs").decode(bytes),
   responseSerialize: ({ limits, silentMembers }) =>
     raftCodecOf("raft.LimitList").encode({
-      limits: limits.map(({ limit, uses }) => ({ limit: messageOf(limit), uses })),
+      limits: limits.map(({ limit, uses }) => ({ limit: limitToWire(limit), uses })),
       silentMembers,
     }),
   responseDeserialize: (bytes) => {
     const { limits, silentMembers } = raftCodecOf("raft.LimitList").decode(bytes);
-    return { limits: limits.map(({ limit, uses }) => ({ limit: limitOf(limit), uses })), silentMembers };
+    return {
+      limits: limits.map(({ limit, uses }) => ({ limit: limitFromWire(limit), uses })),
+      silentMembers,
+    };
   },
 };
 
-function messageOf({ scope, name, isDryRun, ...numbers }: Limit): Outgoing<LimitMessage> {
-  return { ...numbers, [scope]: scope === "user" ? (textOf(name) ?? name) : name, dryRun: isDryRun };
+function limitToWire({ scope, name, isDryRun, ...numbers }: Limit): Outgoing<LimitMessage> {
+  return {
+    ...numbers,
+    [scope]: scope === "user" ? (decodeUtf8OrNull(name) ?? name) : name,
+    dryRun: isDryRun,
+  };
 }
 
-function limitOf(message: LimitMessage): Limit {
+function limitFromWire(message: LimitMessage): Limit {
   const { prefix, user, dryRun } = message;
   if (user !== "" && prefix.length > 0) throw invalid("a limit is for a prefix or for a user, not for both");
-  const given = MEASURES.filter((measure) => message[measure] !== undefined);
+  const given = LIMIT_MEASURES.filter((measure) => message[measure] !== undefined);
   return {
     scope: user === "" ? "prefix" : "user",
     name: (user === "" ? prefix : Buffer.from(user)).toString("latin1"),

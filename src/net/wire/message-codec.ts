@@ -69,10 +69,10 @@ interface Field {
   readonly kind: Kind;
   readonly isRepeated: boolean;
   /** The decoded value of an absent field. If undefined, the property is omitted. */
-  readonly absent: unknown;
-  /** For an enum field, the name of each numeric value. `numbers` is the reverse mapping. */
-  readonly names: Readonly<Record<number, string>>;
-  readonly numbers: Readonly<Record<string, number>>;
+  readonly defaultValue: unknown;
+  /** For an enum field, the name of each numeric value. `enumNumbers` is the reverse mapping. */
+  readonly enumNames: Readonly<Record<number, string>>;
+  readonly enumNumbers: Readonly<Record<string, number>>;
   /** The codec of a nested message. */
   readonly message: MessageCodec | null;
 }
@@ -104,12 +104,16 @@ export class MessageCodec<M extends object = object> {
     codecs.set(options, (codecs.get(options) ?? new Map()).set(type, this));
     this.#maxFields = options.maxFields;
     this.#fastCodec = options.shortcuts?.[type.fullName] as FastCodec<M> | undefined;
-    this.#fields = type.fieldsArray.map((field) => fieldOf(field, options)).toSorted((a, b) => b.tag - a.tag);
+    this.#fields = type.fieldsArray
+      .map((field) => describeField(field, options))
+      .toSorted((a, b) => b.tag - a.tag);
     const byNumber: Field[] = [];
     for (const field of this.#fields) byNumber[field.tag >>> 3] = field;
     this.#byNumber = byNumber;
     this.#defaults = Object.fromEntries(
-      this.#fields.filter(({ absent }) => absent !== undefined).map(({ name, absent }) => [name, absent]),
+      this.#fields
+        .filter(({ defaultValue }) => defaultValue !== undefined)
+        .map(({ name, defaultValue }) => [name, defaultValue]),
     );
   }
 
@@ -120,7 +124,7 @@ export class MessageCodec<M extends object = object> {
   }
 
   /** Returns the message with its prefix (grpc/message.ts). Long values of type bytes are not copied, and must stay as they are. */
-  frameShared(message: Outgoing<M>): Buffer | ByteChain {
+  frameZeroCopy(message: Outgoing<M>): Buffer | ByteChain {
     this.#writeWhole(message);
     writePrefix(writer);
     return writer.toChain();
@@ -141,7 +145,7 @@ export class MessageCodec<M extends object = object> {
       const field = this.#byNumber[tag >>> 3];
       if (field?.tag !== tag) cursor.skip(tag & 7);
       else if (!field.isRepeated) message[field.name] = readValue(field, cursor);
-      else if (message[field.name] === field.absent) message[field.name] = [readValue(field, cursor)];
+      else if (message[field.name] === field.defaultValue) message[field.name] = [readValue(field, cursor)];
       else (message[field.name] as unknown[]).push(readValue(field, cursor));
     }
     return message as M;
@@ -151,10 +155,10 @@ export class MessageCodec<M extends object = object> {
   readFirst<Name extends keyof M>(cursor: MessageCursor, name: Name): M[Name] {
     const field = this.#fieldByName(name);
     assert(!field.isRepeated, "a repeated field needs the whole message");
-    return (cursor.find(field.tag) ? readValue(field, cursor) : field.absent) as M[Name];
+    return (cursor.find(field.tag) ? readValue(field, cursor) : field.defaultValue) as M[Name];
   }
 
-  numberOf(name: keyof M): number {
+  fieldNumber(name: keyof M): number {
     return this.#fieldByName(name).tag >>> 3;
   }
 
@@ -173,7 +177,7 @@ export class MessageCodec<M extends object = object> {
   #write(message: Message): void {
     for (const field of this.#fields) {
       const value = message[field.name];
-      if (value === undefined || value === field.absent) continue;
+      if (value === undefined || value === field.defaultValue) continue;
       if (!field.isRepeated) this.#writeField(field, value);
       else if (typeof value === "function") (value as ListWriter)(writer, field.tag >>> 3);
       else for (const element of (value as unknown[]).toReversed()) this.#writeField(field, element);
@@ -189,7 +193,7 @@ export class MessageCodec<M extends object = object> {
       case "bigint":
       case "unsigned":
       case "decimal":
-        if (value === 0 && field.absent !== undefined) return;
+        if (value === 0 && field.defaultValue !== undefined) return;
         if (typeof value === "number") writer.integer(value);
         else writer.bigInteger(BigInt(value as bigint | string));
         break;
@@ -197,7 +201,7 @@ export class MessageCodec<M extends object = object> {
         writer.integer(value === true ? 1 : 0);
         break;
       case "enum":
-        writer.integer(field.numbers[value as string] ?? Number(value));
+        writer.integer(field.enumNumbers[value as string] ?? Number(value));
         break;
       case "string":
         writer.text(value as string);
@@ -228,7 +232,7 @@ function readValue(field: Field, cursor: MessageCursor): unknown {
       return cursor.message();
     case "enum": {
       const value = cursor.integer();
-      return field.names[value] ?? value;
+      return field.enumNames[value] ?? value;
     }
     case "string": {
       const length = cursor.integer();
@@ -248,7 +252,7 @@ function readValue(field: Field, cursor: MessageCursor): unknown {
   }
 }
 
-function fieldOf(field: protobuf.Field, options: CodecOptions): Field {
+function describeField(field: protobuf.Field, options: CodecOptions): Field {
   const type = field.resolve().resolvedType;
   const values = type instanceof protobuf.Enum ? type : null;
   const message = type instanceof protobuf.Type ? MessageCodec.of(type, options) : null;
@@ -270,9 +274,9 @@ function fieldOf(field: protobuf.Field, options: CodecOptions): Field {
     tag: 8 * field.id + (hasLength ? LENGTH_DELIMITED : INTEGER),
     kind,
     isRepeated: field.repeated,
-    absent,
-    names,
-    numbers: values?.values ?? {},
+    defaultValue: absent,
+    enumNames: names,
+    enumNumbers: values?.values ?? {},
     message,
   };
 }

@@ -10,12 +10,12 @@ import { raftCodecOf } from "./definition.ts";
 import type { ServedRpc } from "./rpc.ts";
 
 /** Limits the length of `containing` and `separator`, because each key is searched for them without yielding. */
-const MAX_SEARCHED_BYTES = 1024;
+const MAX_SEARCH_PATTERN_BYTES = 1024;
 
 const ARGS = raftCodecOf("raft.ChildrenArgs");
 const REPLY = raftCodecOf("raft.ChildrenReply");
 
-export const CHILDREN: ServedRpc<SizesQuery, Sizes> = {
+export const CHILD_SIZES_RPC: ServedRpc<SizesQuery, Sizes> = {
   path: "/raft.Sizes/Children",
   requestSerialize: ({ range, ...rest }) =>
     ARGS.encode({ ...rest, start: range.start, end: range.end ?? "" }),
@@ -24,8 +24,8 @@ export const CHILDREN: ServedRpc<SizesQuery, Sizes> = {
     const { limit, byName, withoutDeleted } = args;
     if (limit < 0 || limit > MAX_CHILDREN) throw invalid(`limit must be from 0 to ${MAX_CHILDREN}`);
     for (const name of ["containing", "separator"] as const) {
-      if (args[name].length > MAX_SEARCHED_BYTES)
-        throw invalid(`${name} must have at most ${MAX_SEARCHED_BYTES} bytes`);
+      if (args[name].length > MAX_SEARCH_PATTERN_BYTES)
+        throw invalid(`${name} must have at most ${MAX_SEARCH_PATTERN_BYTES} bytes`);
     }
     return {
       prefix: args.prefix.toString("latin1"),

@@ -7,7 +7,7 @@ import {
   type SnapshotChunk,
   type SnapshotChunkReply,
 } from "../../engine/node/peer-message.ts";
-import { checkedCounter, invalid } from "../../base/received.ts";
+import { requireUnsignedInteger, invalid } from "../../base/received.ts";
 import type { InstallSnapshotArgs, WireInstallSnapshotReply, WireSnapshotInfo, Outgoing } from "./wire.ts";
 
 type SnapshotInfo = SnapshotChunk["info"];
@@ -37,14 +37,14 @@ export function chunkToWire(chunk: SnapshotChunk, clusterId: string): Outgoing<I
 /** Validates and converts an InstallSnapshot request. Throws RaftKvError "invalidArgument". */
 export function chunkFromWire(args: InstallSnapshotArgs): SnapshotChunk {
   const { lastIncludedIndex, lastIncludedTerm, totalBytes, checksum, data } = args;
-  const term = checkedCounter("term", args.term);
+  const term = requireUnsignedInteger("term", args.term);
   const info = snapshotInfoFromWire({
     index: lastIncludedIndex,
     term: lastIncludedTerm,
     totalBytes,
     checksum,
   });
-  const offset = checkedCounter("offset", args.offset);
+  const offset = requireUnsignedInteger("offset", args.offset);
   if (info.position.term > term) {
     throw invalid(`lastIncludedTerm is ${lastIncludedTerm}, above the leader's term, which is ${term}`);
   }
@@ -60,7 +60,7 @@ export function chunkFromWire(args: InstallSnapshotArgs): SnapshotChunk {
     kind: "snapshotChunk",
     runId: args.runId,
     term,
-    leaderId: checkedCounter("leaderId", args.leaderId),
+    leaderId: requireUnsignedInteger("leaderId", args.leaderId),
     info,
     offset,
     data: own,
@@ -71,8 +71,8 @@ export function chunkFromWire(args: InstallSnapshotArgs): SnapshotChunk {
 export function chunkReplyFromWire(reply: WireInstallSnapshotReply): SnapshotChunkReply {
   return {
     kind: "snapshotChunkReply",
-    term: checkedCounter("term", reply.term),
-    nextOffset: checkedCounter("nextOffset", reply.nextOffset),
+    term: requireUnsignedInteger("term", reply.term),
+    nextOffset: requireUnsignedInteger("nextOffset", reply.nextOffset),
     installed: reply.installed,
   };
 }
@@ -84,12 +84,12 @@ export function snapshotInfoToWire({ position, totalBytes, checksum }: SnapshotI
 /** Validates and converts a snapshot's position, size and checksum. Throws RaftKvError "invalidArgument". */
 export function snapshotInfoFromWire({ index, term, totalBytes, checksum }: WireSnapshotInfo): SnapshotInfo {
   const position = {
-    index: checkedCounter("snapshot index", index),
-    term: checkedCounter("snapshot term", term),
+    index: requireUnsignedInteger("snapshot index", index),
+    term: requireUnsignedInteger("snapshot term", term),
   };
   if (position.index === 0 || position.term === 0)
     throw invalid("the index and term of a snapshot must be at least 1");
-  if (checkedCounter("totalBytes", totalBytes) < 1 || totalBytes > MAX_SNAPSHOT_BYTES) {
+  if (requireUnsignedInteger("totalBytes", totalBytes) < 1 || totalBytes > MAX_SNAPSHOT_BYTES) {
     throw invalid(`totalBytes is ${totalBytes}; it must be from 1 to ${MAX_SNAPSHOT_BYTES}`);
   }
   if (!CHECKSUM.test(checksum)) throw invalid("the checksum must be 8 lowercase hex digits");

@@ -107,7 +107,7 @@ function bytesArgument(given, what) {
     throw invalidArgument(`${what} has a lone surrogate, which UTF-8 cannot express`);
   return Buffer.from(given);
 }
-function keyOf(key) {
+function keyArgument(key) {
   const bytes = bytesArgument(key, "a key");
   if (bytes.length === 0)
     throw invalidArgument("a key must not be empty");
@@ -115,11 +115,11 @@ function keyOf(key) {
 }
 function rangeArgument(keys) {
   if (typeof keys !== "object" || keys === null || keys instanceof Uint8Array)
-    return { key: keyOf(keys) };
+    return { key: keyArgument(keys) };
   if (keys.key === undefined === (keys.prefix === undefined))
     throw invalidArgument("give either key or prefix");
   if (keys.key !== undefined)
-    return { key: keyOf(keys.key) };
+    return { key: keyArgument(keys.key) };
   const prefix = bytesArgument(keys.prefix, "a prefix");
   const last = prefix.findLastIndex((byte) => byte < 255);
   const end = last < 0 ? ZERO_BYTE : Buffer.from([...prefix.subarray(0, last), prefix.readUInt8(last) + 1]);
@@ -128,7 +128,7 @@ function rangeArgument(keys) {
 function keyAfter(key) {
   return Buffer.concat([key, ZERO_BYTE]);
 }
-function integerOf(given, name, least = 1) {
+function integerArgument(given, name, least = 1) {
   if (given === undefined || Number.isSafeInteger(given) && given >= least)
     return given ?? 0;
   throw invalidArgument(`${name} must be an integer from ${least} on, not ${String(given)}`);
@@ -153,7 +153,7 @@ function requireKnownFields(given, ...names) {
   if (unknown !== undefined)
     throw invalidArgument(`${unknown} is unknown here: use ${names.join(", ")}`);
 }
-function requireOptions(options, ...names) {
+function requireKnownOptions(options, ...names) {
   requireKnownFields(options, ...names, "timeoutMs", "signal");
 }
 
@@ -161,7 +161,7 @@ function requireOptions(options, ...names) {
 var MAX_TIMER_MS = 2 ** 31 - 1;
 
 // src/client-core/budget.ts
-function budgetOf({ timeoutMs, signal }, defaultMs) {
+function newTimeBudget({ timeoutMs, signal }, defaultMs) {
   const ms = timeoutMs ?? defaultMs;
   if (typeof ms !== "number" || !(ms > 0))
     throw invalidArgument(`timeoutMs must be a number above 0, not ${ms}`);
@@ -169,22 +169,22 @@ function budgetOf({ timeoutMs, signal }, defaultMs) {
     throw invalidArgument("signal must be an AbortSignal, such as the `signal` of an AbortController");
   return { deadline: performance.now() + ms, signal };
 }
-function leftMs({ deadline }) {
+function timeLeftMs({ deadline }) {
   return Math.min(MAX_TIMER_MS, Math.max(0, deadline - performance.now()));
 }
 function abortError({ reason }) {
   return hasCode(reason, "lockLost", "leaseExpired", "closed") ? reason : new KvError("aborted", "the call was aborted", { cause: reason });
 }
-var listeners = new WeakMap;
+var abortListenersBySignal = new WeakMap;
 function onAbort(signal, listener) {
   if (signal?.aborted === true)
     listener();
   if (signal === undefined || signal.aborted)
     return () => {};
-  const all = listeners.get(signal) ?? new Set;
-  if (!listeners.has(signal))
+  const all = abortListenersBySignal.get(signal) ?? new Set;
+  if (!abortListenersBySignal.has(signal))
     signal.addEventListener("abort", () => all.forEach((each) => each()));
-  listeners.set(signal, all.add(listener));
+  abortListenersBySignal.set(signal, all.add(listener));
   return () => void all.delete(listener);
 }
 function linkedAbortController(...signals) {
@@ -196,7 +196,7 @@ function linkedAbortController(...signals) {
 function withinBudget(work, budget) {
   let [timer, forget] = [];
   return new Promise((resolve, reject) => {
-    timer = setTimeout(() => resolve(undefined), Math.ceil(leftMs(budget)));
+    timer = setTimeout(() => resolve(undefined), Math.ceil(timeLeftMs(budget)));
     forget = onAbort(budget.signal, () => resolve(undefined));
     work.then(resolve, reject);
   }).finally(() => {
@@ -269,12 +269,12 @@ function defined(value, message) {
 var import_protobufjs = __toESM(require("protobufjs"), 1);
 var schema = null;
 function etcdSchema() {
-  return schema ??= schemaIn(ETCD_SCHEMA);
+  return schema ??= schemaFromJson(ETCD_SCHEMA);
 }
-function schemaIn(json) {
+function schemaFromJson(json) {
   return new import_protobufjs.default.Root().addJSON(JSON.parse(json));
 }
-function methodIn(root, service, name) {
+function resolveSchemaMethod(root, service, name) {
   const method = defined(root.lookupService(service).methods[name], `proto/ has no ${service}/${name}`);
   method.resolve();
   return method;
@@ -386,7 +386,13 @@ function describeError(error) {
   return (error instanceof Error ? error.message : String(error)).split(`
 `, 1)[0] ?? "";
 }
-var UNSUPPORTED = new Set(["EPERM", "EINVAL", "ENOSYS", "ENOTSUP", "EOPNOTSUPP"]);
+var UNSUPPORTED_ERROR_CODES = new Set([
+  "EPERM",
+  "EINVAL",
+  "ENOSYS",
+  "ENOTSUP",
+  "EOPNOTSUPP"
+]);
 
 // src/base/slice-or-copy.ts
 var MAX_INLINE_BYTES = 1000;
@@ -399,20 +405,20 @@ function sliceOrCopy(bytes, start, end) {
 }
 
 // src/base/protobuf/message-cursor.ts
-var INTEGER = 0;
-var EIGHT_BYTES = 1;
-var LENGTH_DELIMITED = 2;
-var GROUP = 3;
-var GROUP_END = 4;
-var FOUR_BYTES = 5;
+var WIRE_VARINT = 0;
+var WIRE_FIXED64 = 1;
+var WIRE_LENGTH_DELIMITED = 2;
+var WIRE_START_GROUP = 3;
+var WIRE_END_GROUP = 4;
+var WIRE_FIXED32 = 5;
 var MAX_INTEGER = 2 ** 63 - 1024;
 var INT64_SCRATCH = new BigInt64Array(1);
 var INT64_SCRATCH_HALVES = new Int32Array(INT64_SCRATCH.buffer);
 function integerTag(field) {
-  return 8 * field + INTEGER;
+  return 8 * field + WIRE_VARINT;
 }
 function bytesTag(field) {
-  return 8 * field + LENGTH_DELIMITED;
+  return 8 * field + WIRE_LENGTH_DELIMITED;
 }
 
 class MessageCursor {
@@ -525,17 +531,17 @@ class MessageCursor {
   skip(wireType) {
     let openGroups = 0;
     for (let type = wireType;; type = this.integer() & 7) {
-      if (type === INTEGER)
+      if (type === WIRE_VARINT)
         this.wideInteger();
-      else if (type === EIGHT_BYTES)
+      else if (type === WIRE_FIXED64)
         this.advance(8);
-      else if (type === LENGTH_DELIMITED)
+      else if (type === WIRE_LENGTH_DELIMITED)
         this.#skipBytes();
-      else if (type === FOUR_BYTES)
+      else if (type === WIRE_FIXED32)
         this.advance(4);
-      else if (type === GROUP)
+      else if (type === WIRE_START_GROUP)
         openGroups += 1;
-      else if (type === GROUP_END && openGroups > 0)
+      else if (type === WIRE_END_GROUP && openGroups > 0)
         openGroups -= 1;
       else
         throw malformed(`there is no wire type ${type}`);
@@ -582,7 +588,7 @@ class MessageWriter {
   get start() {
     return this.#start;
   }
-  cutTo(byteLength) {
+  truncateTo(byteLength) {
     this.#start = this.#bytes.length - byteLength;
   }
   clear() {
@@ -649,9 +655,9 @@ class MessageWriter {
   messageField(number, writeFields) {
     const before = this.byteLength;
     writeFields();
-    this.beginField(number, before);
+    this.prependFieldHeader(number, before);
   }
-  beginField(number, before) {
+  prependFieldHeader(number, before) {
     this.integer(this.byteLength - before);
     this.integer(bytesTag(number));
   }
@@ -673,7 +679,7 @@ class MessageWriter {
       this.byteString(value);
     else
       this.bytes(value);
-    this.beginField(number, before);
+    this.prependFieldHeader(number, before);
   }
   rangeField(number, range) {
     if (range.length === 0)
@@ -718,9 +724,9 @@ class ChainWriter extends MessageWriter {
   #referencedFields = [];
   #referencedBytes = 0;
   get byteLength() {
-    return this.#ownBytes + this.#referencedBytes;
+    return this.#bufferedBytes + this.#referencedBytes;
   }
-  get #ownBytes() {
+  get #bufferedBytes() {
     return this.buffer.length - this.start;
   }
   clear() {
@@ -737,22 +743,22 @@ class ChainWriter extends MessageWriter {
   range(range) {
     if (range.length < MIN_REFERENCED_FIELD_BYTES)
       return super.range(range);
-    this.#referencedFields.push({ range, followingBytes: this.#ownBytes });
+    this.#referencedFields.push({ range, followingBytes: this.#bufferedBytes });
     this.#referencedBytes += range.length;
   }
   toBuffer(freeBytes) {
     if (this.#referencedBytes === 0)
       return super.toBuffer(freeBytes);
-    const chain = this.#chainWith(this.buffer, this.start);
+    const chain = this.#interleaveReferencedFields(this.buffer, this.start);
     const copy = Buffer.allocUnsafe(freeBytes + chain.length);
     chain.copy(copy, freeBytes, 0, chain.length);
     return copy;
   }
   toChain() {
     const own = super.toBuffer(0);
-    return this.#referencedBytes === 0 ? own : this.#chainWith(own, 0);
+    return this.#referencedBytes === 0 ? own : this.#interleaveReferencedFields(own, 0);
   }
-  #chainWith(bytes, first) {
+  #interleaveReferencedFields(bytes, first) {
     const ranges = [];
     let start = first;
     for (const { range, followingBytes } of this.#referencedFields.toReversed()) {
@@ -796,7 +802,7 @@ var PAYLOAD_BYTES = new Map([
 ]);
 
 // src/net/grpc/spare-buffers.ts
-var MAX_SPARE_BYTES = 8 * 1024 * 1024;
+var MAX_POOL_BYTES = 8 * 1024 * 1024;
 var buffersBySizeClass = new Map;
 
 // src/net/grpc/status.ts
@@ -856,7 +862,7 @@ var NONE = [];
 
 class ScannedFields {
   clusterId = "";
-  list = [];
+  repeatedField = [];
   #integers = Array.from({ length: 32 }, () => 0);
   #presentBits = 0;
   #cachedClusterId = "";
@@ -864,15 +870,15 @@ class ScannedFields {
   scan(cursor, integerBits, listTag = -1) {
     this.clusterId = "";
     this.#presentBits = 0;
-    if (this.list.length > 0)
-      this.list = [];
+    if (this.repeatedField.length > 0)
+      this.repeatedField = [];
     for (let fields = 0;cursor.at < cursor.end; fields++) {
       if (fields === MAX_FIELDS)
         return false;
       const tag = cursor.integer();
       const number = tag >>> 3;
       if (tag === listTag)
-        this.list.push(cursor.message());
+        this.repeatedField.push(cursor.message());
       else if (tag === bytesTag(CLUSTER_ID_FIELD) && (integerBits & HAS_CLUSTER_ID) !== 0)
         this.#readClusterId(cursor);
       else if (number === 0 || number >= 32 || tag !== integerTag(number))
@@ -886,12 +892,12 @@ class ScannedFields {
     }
     return true;
   }
-  takeList() {
-    const { list } = this;
-    if (list.length === 0)
+  takeRepeatedField() {
+    const { repeatedField } = this;
+    if (repeatedField.length === 0)
       return NONE;
-    this.list = [];
-    return list;
+    this.repeatedField = [];
+    return repeatedField;
   }
   optional(number) {
     return (this.#presentBits & 1 << number) === 0 ? undefined : this.#integers[number];
@@ -902,7 +908,7 @@ class ScannedFields {
   flag(number) {
     return this.integer(number) !== 0;
   }
-  writeId(out, clusterId = "") {
+  writeClusterId(out, clusterId = "") {
     if (clusterId !== this.#cachedClusterId)
       this.#cacheClusterId(clusterId);
     if (clusterId !== "")
@@ -953,7 +959,7 @@ var APPEND = {
   toIncarnation: 18,
   runId: 31
 };
-var APPEND_BITS = fieldMaskOf(APPEND) | HAS_CLUSTER_ID;
+var APPEND_FIELD_MASK = fieldMaskOf(APPEND) | HAS_CLUSTER_ID;
 var ENTRIES_FIELD = 5;
 var appendEntries = {
   write(out, message) {
@@ -963,7 +969,7 @@ var appendEntries = {
     writeOptional(out, APPEND.runId, message.runId);
     writeOptional(out, APPEND.toIncarnation, message.toIncarnation);
     writeOptional(out, APPEND.to, message.to);
-    scanned.writeId(out, message.clusterId);
+    scanned.writeClusterId(out, message.clusterId);
     writeInteger(out, APPEND.leaderCommit, message.leaderCommit);
     entries(out, ENTRIES_FIELD);
     writeInteger(out, APPEND.prevLogTerm, message.prevLogTerm);
@@ -973,14 +979,14 @@ var appendEntries = {
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, APPEND_BITS, bytesTag(ENTRIES_FIELD)))
+    if (!scanned.scan(cursor, APPEND_FIELD_MASK, bytesTag(ENTRIES_FIELD)))
       return null;
     return {
       term: scanned.integer(APPEND.term),
       leaderId: scanned.integer(APPEND.leaderId),
       prevLogIndex: scanned.integer(APPEND.prevLogIndex),
       prevLogTerm: scanned.integer(APPEND.prevLogTerm),
-      entries: scanned.takeList(),
+      entries: scanned.takeRepeatedField(),
       leaderCommit: scanned.integer(APPEND.leaderCommit),
       clusterId: scanned.clusterId,
       to: scanned.optional(APPEND.to),
@@ -1003,7 +1009,7 @@ var APPEND_REPLY = {
   isWatched: 27,
   electionTimeoutMs: 28
 };
-var APPEND_REPLY_BITS = fieldMaskOf(APPEND_REPLY);
+var APPEND_REPLY_FIELD_MASK = fieldMaskOf(APPEND_REPLY);
 var appendEntriesReply = {
   write(out, message) {
     if (message.history !== undefined)
@@ -1022,7 +1028,7 @@ var appendEntriesReply = {
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, APPEND_REPLY_BITS))
+    if (!scanned.scan(cursor, APPEND_REPLY_FIELD_MASK))
       return null;
     return {
       term: scanned.integer(APPEND_REPLY.term),
@@ -1041,7 +1047,7 @@ var appendEntriesReply = {
   }
 };
 var FORWARD = { checkedIndex: 2, from: 3, to: 17 };
-var FORWARD_BITS = fieldMaskOf(FORWARD) | HAS_CLUSTER_ID;
+var FORWARD_FIELD_MASK = fieldMaskOf(FORWARD) | HAS_CLUSTER_ID;
 var COMMANDS_FIELD = 1;
 var forward = {
   write(out, message) {
@@ -1049,17 +1055,17 @@ var forward = {
     if (typeof commands !== "function")
       return false;
     writeOptional(out, FORWARD.to, message.to);
-    scanned.writeId(out, message.clusterId);
+    scanned.writeClusterId(out, message.clusterId);
     writeOptional(out, FORWARD.from, message.from);
     writeInteger(out, FORWARD.checkedIndex, message.checkedIndex);
     commands(out, COMMANDS_FIELD);
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, FORWARD_BITS, bytesTag(COMMANDS_FIELD)))
+    if (!scanned.scan(cursor, FORWARD_FIELD_MASK, bytesTag(COMMANDS_FIELD)))
       return null;
     return {
-      commands: scanned.takeList().map(({ bytes, at, end }) => sliceOrCopy(bytes, at, end)),
+      commands: scanned.takeRepeatedField().map(({ bytes, at, end }) => sliceOrCopy(bytes, at, end)),
       checkedIndex: scanned.integer(FORWARD.checkedIndex),
       from: scanned.optional(FORWARD.from),
       clusterId: scanned.clusterId,
@@ -1068,7 +1074,7 @@ var forward = {
   }
 };
 var FORWARD_REPLY = { accepted: 1, rightsIndex: 3, committedIndex: 4, committedTerm: 5 };
-var FORWARD_REPLY_BITS = fieldMaskOf(FORWARD_REPLY);
+var FORWARD_REPLY_FIELD_MASK = fieldMaskOf(FORWARD_REPLY);
 var leaderReply = {
   write(out, message) {
     const { refusal = "", answer, status, error, reason, withheld } = message;
@@ -1081,7 +1087,7 @@ var leaderReply = {
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, FORWARD_REPLY_BITS))
+    if (!scanned.scan(cursor, FORWARD_REPLY_FIELD_MASK))
       return null;
     return {
       accepted: scanned.integer(FORWARD_REPLY.accepted),
@@ -1098,18 +1104,18 @@ var leaderReply = {
   }
 };
 var READ_INDEX = { supportedVersion: 17, askerId: 18, askerTerm: 19, runId: 31 };
-var READ_INDEX_BITS = fieldMaskOf(READ_INDEX) | HAS_CLUSTER_ID;
+var READ_INDEX_FIELD_MASK = fieldMaskOf(READ_INDEX) | HAS_CLUSTER_ID;
 var readIndex = {
   write(out, message) {
     writeOptional(out, READ_INDEX.runId, message.runId);
     writeInteger(out, READ_INDEX.askerTerm, message.askerTerm);
     writeInteger(out, READ_INDEX.askerId, message.askerId);
     writeOptional(out, READ_INDEX.supportedVersion, message.supportedVersion);
-    scanned.writeId(out, message.clusterId);
+    scanned.writeClusterId(out, message.clusterId);
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, READ_INDEX_BITS))
+    if (!scanned.scan(cursor, READ_INDEX_FIELD_MASK))
       return null;
     return {
       clusterId: scanned.clusterId,
@@ -1121,7 +1127,7 @@ var readIndex = {
   }
 };
 var READ_INDEX_REPLY = { index: 1, indexTerm: 24 };
-var READ_INDEX_REPLY_BITS = fieldMaskOf(READ_INDEX_REPLY);
+var READ_INDEX_REPLY_FIELD_MASK = fieldMaskOf(READ_INDEX_REPLY);
 var readIndexReply = {
   write(out, message) {
     if ((message.error ?? message.code ?? message.leaderId) !== undefined)
@@ -1131,7 +1137,7 @@ var readIndexReply = {
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, READ_INDEX_REPLY_BITS))
+    if (!scanned.scan(cursor, READ_INDEX_REPLY_FIELD_MASK))
       return null;
     return {
       index: scanned.integer(READ_INDEX_REPLY.index),
@@ -1157,8 +1163,8 @@ function invalid(message) {
 }
 
 // src/net/wire/message-codec.ts
-var INTEGER2 = 0;
-var LENGTH_DELIMITED2 = 2;
+var INTEGER = 0;
+var LENGTH_DELIMITED = 2;
 var AS_CURSOR = "asCursor";
 var INTEGER_KINDS = ["number", "bigint", "unsigned", "decimal", "bool", "enum"];
 var RAFT_OPTIONS = {
@@ -1195,18 +1201,18 @@ class MessageCodec {
     codecs.set(options, (codecs.get(options) ?? new Map).set(type, this));
     this.#maxFields = options.maxFields;
     this.#fastCodec = options.shortcuts?.[type.fullName];
-    this.#fields = type.fieldsArray.map((field) => fieldOf(field, options)).toSorted((a, b) => b.tag - a.tag);
+    this.#fields = type.fieldsArray.map((field) => describeField(field, options)).toSorted((a, b) => b.tag - a.tag);
     const byNumber = [];
     for (const field of this.#fields)
       byNumber[field.tag >>> 3] = field;
     this.#byNumber = byNumber;
-    this.#defaults = Object.fromEntries(this.#fields.filter(({ absent }) => absent !== undefined).map(({ name, absent }) => [name, absent]));
+    this.#defaults = Object.fromEntries(this.#fields.filter(({ defaultValue }) => defaultValue !== undefined).map(({ name, defaultValue }) => [name, defaultValue]));
   }
   encode(message, freeBytes = 0) {
     this.#writeWhole(message);
     return writer2.toBuffer(freeBytes);
   }
-  frameShared(message) {
+  frameZeroCopy(message) {
     this.#writeWhole(message);
     writePrefix(writer2);
     return writer2.toChain();
@@ -1226,7 +1232,7 @@ class MessageCodec {
         cursor.skip(tag & 7);
       else if (!field.isRepeated)
         message[field.name] = readValue(field, cursor);
-      else if (message[field.name] === field.absent)
+      else if (message[field.name] === field.defaultValue)
         message[field.name] = [readValue(field, cursor)];
       else
         message[field.name].push(readValue(field, cursor));
@@ -1236,9 +1242,9 @@ class MessageCodec {
   readFirst(cursor, name) {
     const field = this.#fieldByName(name);
     assert(!field.isRepeated, "a repeated field needs the whole message");
-    return cursor.find(field.tag) ? readValue(field, cursor) : field.absent;
+    return cursor.find(field.tag) ? readValue(field, cursor) : field.defaultValue;
   }
-  numberOf(name) {
+  fieldNumber(name) {
     return this.#fieldByName(name).tag >>> 3;
   }
   #fieldByName(name) {
@@ -1252,7 +1258,7 @@ class MessageCodec {
   #write(message) {
     for (const field of this.#fields) {
       const value = message[field.name];
-      if (value === undefined || value === field.absent)
+      if (value === undefined || value === field.defaultValue)
         continue;
       if (!field.isRepeated)
         this.#writeField(field, value);
@@ -1272,7 +1278,7 @@ class MessageCodec {
       case "bigint":
       case "unsigned":
       case "decimal":
-        if (value === 0 && field.absent !== undefined)
+        if (value === 0 && field.defaultValue !== undefined)
           return;
         if (typeof value === "number")
           writer2.integer(value);
@@ -1283,7 +1289,7 @@ class MessageCodec {
         writer2.integer(value === true ? 1 : 0);
         break;
       case "enum":
-        writer2.integer(field.numbers[value] ?? Number(value));
+        writer2.integer(field.enumNumbers[value] ?? Number(value));
         break;
       case "string":
         writer2.text(value);
@@ -1300,7 +1306,7 @@ class MessageCodec {
         if (field.message !== null)
           field.message.#write(value);
     }
-    if ((field.tag & 7) === LENGTH_DELIMITED2)
+    if ((field.tag & 7) === LENGTH_DELIMITED)
       writer2.integer(writer2.byteLength - before);
     writer2.integer(field.tag);
   }
@@ -1317,7 +1323,7 @@ function readValue(field, cursor) {
       return cursor.message();
     case "enum": {
       const value = cursor.integer();
-      return field.names[value] ?? value;
+      return field.enumNames[value] ?? value;
     }
     case "string": {
       const length = cursor.integer();
@@ -1336,7 +1342,7 @@ function readValue(field, cursor) {
       return String(cursor.exactInteger());
   }
 }
-function fieldOf(field, options) {
+function describeField(field, options) {
   const type = field.resolve().resolvedType;
   const values = type instanceof import_protobufjs2.default.Enum ? type : null;
   const message = type instanceof import_protobufjs2.default.Type ? MessageCodec.of(type, options) : null;
@@ -1356,34 +1362,43 @@ function fieldOf(field, options) {
     absent = undefined;
   return {
     name: field.name,
-    tag: 8 * field.id + (hasLength ? LENGTH_DELIMITED2 : INTEGER2),
+    tag: 8 * field.id + (hasLength ? LENGTH_DELIMITED : INTEGER),
     kind,
     isRepeated: field.repeated,
-    absent,
-    names,
-    numbers: values?.values ?? {},
+    defaultValue: absent,
+    enumNames: names,
+    enumNumbers: values?.values ?? {},
     message
   };
 }
 var NONE2 = [];
 
 // src/client-core/rpcs.ts
-var SCALARS = { uint32: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" };
-var ETCD_OPTIONS = {
-  kinds: { ...SCALARS, int64: "bigint", uint64: "unsigned" },
+var SCALAR_FIELD_KINDS = {
+  uint32: "number",
+  bool: "bool",
+  enum: "enum",
+  string: "string",
+  bytes: "bytes"
+};
+var ETCD_CODEC_OPTIONS = {
+  kinds: { ...SCALAR_FIELD_KINDS, int64: "bigint", uint64: "unsigned" },
   maxFields: Infinity
 };
-var RAFT_OPTIONS2 = { kinds: { ...SCALARS, int64: "number" }, maxFields: Infinity };
+var NATIVE_CODEC_OPTIONS = {
+  kinds: { ...SCALAR_FIELD_KINDS, int64: "number" },
+  maxFields: Infinity
+};
 var raftSchema = null;
 function typedRpc(service, name) {
-  return rpcByName(service, name, ETCD_OPTIONS);
+  return rpcByName(service, name, ETCD_CODEC_OPTIONS);
 }
 function rpcByName(service, name, options) {
   const isNative = service.startsWith("raft.");
   const codecOf = (side) => {
-    const schema = isNative ? raftSchema ??= schemaIn(RAFT_SCHEMA) : etcdSchema();
-    const type = methodIn(schema, service, name)[side];
-    return MessageCodec.of(defined(type, `no RPC ${name}`), isNative ? RAFT_OPTIONS2 : options);
+    const schema = isNative ? raftSchema ??= schemaFromJson(RAFT_SCHEMA) : etcdSchema();
+    const type = resolveSchemaMethod(schema, service, name)[side];
+    return MessageCodec.of(defined(type, `no RPC ${name}`), isNative ? NATIVE_CODEC_OPTIONS : options);
   };
   let [request, response] = [];
   return {
@@ -1415,10 +1430,10 @@ function responseRevision({
 // src/sdk/lease.ts
 var DEFAULT_TTL_SECONDS = 15;
 var RENEWALS_PER_TTL = 6;
-var TRUSTED_TTL_FRACTION = 2 / 3;
+var SAFE_TTL_FRACTION = 2 / 3;
 async function requestLease(connection, ttl, budget) {
   try {
-    return await connection.write(RPCS.grant, { TTL: integerOf(ttl, "ttl") }, budget);
+    return await connection.write(RPCS.grant, { TTL: integerArgument(ttl, "ttl") }, budget);
   } catch (error) {
     throw hasCode(error, "unknownOutcome") ? error.cause : error;
   }
@@ -1428,19 +1443,19 @@ class HeldLease {
   id;
   signal;
   #connection;
-  #ended;
-  #disposed = new AbortController;
-  #lost = new AbortController;
-  #failure;
+  #endController;
+  #disposeController = new AbortController;
+  #lossController = new AbortController;
+  #lastRenewalError;
   #ttlMs;
-  #renewedMs;
-  #timer;
-  #disposing = null;
+  #lastRenewalSentAtMs;
+  #expiryTimer;
+  #pendingRevoke = null;
   constructor(connection, { ID, TTL }, sentMs) {
     this.#connection = connection;
-    this.#ended = linkedAbortController(connection.closed);
-    this.signal = this.#ended.signal;
-    [this.id, this.#ttlMs, this.#renewedMs] = [ID, Number(TTL) * 1000, sentMs];
+    this.#endController = linkedAbortController(connection.closed);
+    this.signal = this.#endController.signal;
+    [this.id, this.#ttlMs, this.#lastRenewalSentAtMs] = [ID, Number(TTL) * 1000, sentMs];
     this.checkExpiry();
     this.#keepRenewing();
   }
@@ -1448,82 +1463,82 @@ class HeldLease {
     for (;; ) {
       const sentMs = performance.now();
       const granted = await requestLease(connection, ttl ?? DEFAULT_TTL_SECONDS, budget);
-      if (performance.now() - sentMs < Number(granted.TTL) * 1000 * TRUSTED_TTL_FRACTION / 2)
+      if (performance.now() - sentMs < Number(granted.TTL) * 1000 * SAFE_TTL_FRACTION / 2)
         return new HeldLease(connection, granted, sentMs);
     }
   }
   get remainingMs() {
-    return leftMs({ deadline: this.#renewedMs + this.#ttlMs });
+    return timeLeftMs({ deadline: this.#lastRenewalSentAtMs + this.#ttlMs });
   }
   get disposed() {
-    return this.#disposed.signal;
+    return this.#disposeController.signal;
   }
   get lost() {
-    return this.#lost.signal;
+    return this.#lossController.signal;
   }
   toJSON() {
     return { id: String(this.id) };
   }
   stopRenewing() {
-    this.#end("is no longer renewed");
+    this.#abortWithReason("is no longer renewed");
   }
   checkExpiry() {
-    clearTimeout(this.#timer);
-    const trustedMs = leftMs({ deadline: this.#renewedMs + TRUSTED_TTL_FRACTION * this.#ttlMs });
+    clearTimeout(this.#expiryTimer);
+    const trustedMs = timeLeftMs({ deadline: this.#lastRenewalSentAtMs + SAFE_TTL_FRACTION * this.#ttlMs });
     if (trustedMs === 0)
-      this.#lose("could not be renewed in time");
+      this.#markLost("could not be renewed in time");
     else if (!this.signal.aborted)
-      this.#timer = setTimeout(() => this.checkExpiry(), trustedMs).unref();
+      this.#expiryTimer = setTimeout(() => this.checkExpiry(), trustedMs).unref();
   }
   async revoke(options = {}) {
-    requireOptions(options);
-    const budget = this.#connection.budgetOf(options);
-    this.#end("was revoked");
+    requireKnownOptions(options);
+    const budget = this.#connection.newBudget(options);
+    this.#abortWithReason("was revoked");
     await this.#connection.write(RPCS.revoke, { ID: this.id }, budget).catch((error) => {
       if (options.signal?.aborted === true || !hasCode(error, "leaseExpired"))
         throw error;
     });
-    this.#disposed.abort();
+    this.#disposeController.abort();
   }
   async [Symbol.asyncDispose]() {
-    this.#end("was revoked");
-    this.#disposing ??= this.#tryToRevoke();
-    await this.#disposing;
-    this.#disposing = null;
-    this.#disposed.abort();
+    this.#abortWithReason("was revoked");
+    this.#pendingRevoke ??= this.#tryToRevoke();
+    await this.#pendingRevoke;
+    this.#pendingRevoke = null;
+    this.#disposeController.abort();
   }
   async #tryToRevoke() {
-    const budget = this.#connection.budgetOf({ timeoutMs: Math.min(2000, this.#ttlMs) });
+    const budget = this.#connection.newBudget({ timeoutMs: Math.min(2000, this.#ttlMs) });
     await this.#connection.read(RPCS.revoke, { ID: this.id }, budget).catch(() => {});
   }
   async #keepRenewing() {
     const { signal } = this;
-    for (let sentMs = this.#renewedMs;!signal.aborted; this.checkExpiry()) {
+    for (let sentMs = this.#lastRenewalSentAtMs;!signal.aborted; this.checkExpiry()) {
       await sleep(sentMs + this.#ttlMs / RENEWALS_PER_TTL - performance.now(), { signal });
       sentMs = performance.now();
       const budget = { deadline: sentMs + this.#ttlMs, signal };
       try {
         const { TTL } = await this.#connection.read(RPCS.renew, { ID: this.id }, budget);
-        this.#failure = undefined;
-        this.#renewedMs = TTL > 0n ? sentMs : -Infinity;
+        this.#lastRenewalError = undefined;
+        this.#lastRenewalSentAtMs = TTL > 0n ? sentMs : -Infinity;
         if (TTL <= 0n)
-          this.#lose("has expired, or was revoked");
+          this.#markLost("has expired, or was revoked");
       } catch (error) {
-        this.#failure = error;
+        this.#lastRenewalError = error;
         if (hasCode(error, "clusterChanged"))
-          this.#lose("cannot be renewed");
+          this.#markLost("cannot be renewed");
       }
     }
   }
-  #lose(why) {
+  #markLost(why) {
     if (this.signal.aborted)
       return;
-    const cause = this.#failure;
-    this.#end(cause === undefined ? why : `${why}: ${cause.message}`, cause);
-    this.#lost.abort(this.signal.reason);
+    const cause = this.#lastRenewalError;
+    this.#abortWithReason(cause === undefined ? why : `${why}: ${cause.message}`, cause);
+    this.#lossController.abort(this.signal.reason);
   }
-  #end(why, cause) {
-    this.#ended.abort(new KvError("leaseExpired", `the lease ${this.id} ${why}`, cause && { cause }));
+  #abortWithReason(why, cause) {
+    this.#endController.abort(new KvError("leaseExpired", `the lease ${this.id} ${why}`, cause && { cause }));
   }
 }
 
@@ -1538,24 +1553,24 @@ var DEFAULT_CLOSE_TIMEOUT_MS = 5000;
 
 class ClientResources {
   #connection;
-  #closing = new AbortController;
+  #closeController = new AbortController;
   #renewedLeases = new Set;
-  #expiring = new Set;
+  #unrenewedLeases = new Set;
   #manualLocks = new WeakMap;
   #lockCallbacks = new Set;
-  #enclosing = new import_node_async_hooks.AsyncLocalStorage;
-  #openWrites = 0;
+  #lockCallbackContext = new import_node_async_hooks.AsyncLocalStorage;
+  #inFlightWrites = 0;
   #refusesWrites = false;
-  #writesEnded = new AbortController;
-  #closed = null;
-  #deadline;
+  #writesDrainedController = new AbortController;
+  #closePromise = null;
+  #closeDeadline;
   constructor(connection) {
     this.#connection = connection;
   }
   get closing() {
-    return this.#closing.signal;
+    return this.#closeController.signal;
   }
-  async untilClosing(budget, call) {
+  async runUntilClose(budget, call) {
     const stop = linkedAbortController(budget.signal, this.closing);
     try {
       return await call({ ...budget, signal: stop.signal });
@@ -1563,33 +1578,33 @@ class ClientResources {
       stop.abort();
     }
   }
-  awaitedAtClose(write) {
+  trackWriteForClose(write) {
     return async (...args) => {
       if (this.#refusesWrites)
         throw new KvError("closed", "the client is closed");
-      this.#openWrites += 1;
+      this.#inFlightWrites += 1;
       try {
         return await write(...args);
       } finally {
-        this.#openWrites -= 1;
-        if (this.#refusesWrites && this.#openWrites === 0)
-          this.#writesEnded.abort();
+        this.#inFlightWrites -= 1;
+        if (this.#refusesWrites && this.#inFlightWrites === 0)
+          this.#writesDrainedController.abort();
       }
     };
   }
   async newLease(ttl, budget, connection = this.#connection) {
-    const lease = await this.untilClosing(budget, (step) => HeldLease.grant(connection, ttl, step));
+    const lease = await this.runUntilClose(budget, (step) => HeldLease.grant(connection, ttl, step));
     for (const work of this.#enclosingCallbacks())
       work.leases.add(lease);
-    for (const old of this.#expiring)
+    for (const old of this.#unrenewedLeases)
       if (old.remainingMs === 0)
-        this.#expiring.delete(old);
+        this.#unrenewedLeases.delete(old);
     this.#renewedLeases.add(lease);
     onAbort(lease.signal, () => {
       this.#renewedLeases.delete(lease);
-      this.#expiring.add(lease);
+      this.#unrenewedLeases.add(lease);
     });
-    onAbort(lease.disposed, () => this.#expiring.delete(lease));
+    onAbort(lease.disposed, () => this.#unrenewedLeases.delete(lease));
     this.closing.throwIfAborted();
     return lease;
   }
@@ -1607,71 +1622,74 @@ class ClientResources {
   }
   async holdLockDuring(lock, run) {
     this.closing.throwIfAborted();
-    const work = { leases: new WeakSet([lock.lease]), awaited: new AbortController };
+    const work = {
+      leases: new WeakSet([lock.lease]),
+      closeWaitController: new AbortController
+    };
     this.#lockCallbacks.add(work);
     try {
-      const result = await this.#enclosing.run([...this.#enclosingCallbacks(), work], run, lock);
+      const result = await this.#lockCallbackContext.run([...this.#enclosingCallbacks(), work], run, lock);
       lock.lease.checkExpiry();
       lock.lost.throwIfAborted();
       return result;
     } finally {
       this.#lockCallbacks.delete(work);
       if (this.#lockCallbacks.size === 0)
-        this.#enclosing.disable();
-      work.awaited.abort();
+        this.#lockCallbackContext.disable();
+      work.closeWaitController.abort();
       await lock.release();
     }
   }
   close(deadline) {
-    this.#deadline ??= deadline;
-    if (this.#deadline === Infinity)
-      for (const { awaited } of this.#enclosingCallbacks())
-        sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: awaited.signal }).then(() => awaited.abort());
-    this.#closed ??= this.#releaseAll(deadline);
-    this.#closing.abort(new KvError("closed", "the client is closed"));
-    return this.#closed;
+    this.#closeDeadline ??= deadline;
+    if (this.#closeDeadline === Infinity)
+      for (const { closeWaitController } of this.#enclosingCallbacks())
+        sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: closeWaitController.signal }).then(() => closeWaitController.abort());
+    this.#closePromise ??= this.#releaseAll(deadline);
+    this.#closeController.abort(new KvError("closed", "the client is closed"));
+    return this.#closePromise;
   }
   async #releaseAll(deadline) {
-    const works = Array.from(this.#lockCallbacks, ({ awaited }) => awaited.signal);
-    const locks = this.#livingLeases().flatMap((lease) => this.#manualLocks.get(lease)?.released ?? []);
+    const works = Array.from(this.#lockCallbacks, ({ closeWaitController }) => closeWaitController.signal);
+    const locks = this.#unexpiredLeases().flatMap((lease) => this.#manualLocks.get(lease)?.released ?? []);
     await Promise.all([
-      allAborted(works, deadline),
-      allAborted(locks, Math.min(deadline, performance.now() + LOCK_RELEASE_TIMEOUT_MS))
+      waitForAllAborted(works, deadline),
+      waitForAllAborted(locks, Math.min(deadline, performance.now() + LOCK_RELEASE_TIMEOUT_MS))
     ]);
     this.#refusesWrites = true;
-    if (this.#openWrites > 0)
-      await allAborted([this.#writesEnded.signal], deadline);
+    if (this.#inFlightWrites > 0)
+      await waitForAllAborted([this.#writesDrainedController.signal], deadline);
     await this.#connection.finishWrites({ deadline });
     const running = [...this.#lockCallbacks];
-    for (const { awaited } of running)
-      awaited.abort();
-    const unused = this.#livingLeases().filter((lease) => !running.some(({ leases }) => leases.has(lease)));
+    for (const { closeWaitController } of running)
+      closeWaitController.abort();
+    const unused = this.#unexpiredLeases().filter((lease) => !running.some(({ leases }) => leases.has(lease)));
     await Promise.all(unused.map((lease) => lease[Symbol.asyncDispose]()));
     this.#connection.close();
   }
-  #livingLeases() {
-    return [...this.#renewedLeases, ...this.#expiring].filter((lease) => lease.remainingMs > 0);
+  #unexpiredLeases() {
+    return [...this.#renewedLeases, ...this.#unrenewedLeases].filter((lease) => lease.remainingMs > 0);
   }
   #enclosingCallbacks() {
-    return (this.#enclosing.getStore() ?? []).filter((work) => this.#lockCallbacks.has(work));
+    return (this.#lockCallbackContext.getStore() ?? []).filter((work) => this.#lockCallbacks.has(work));
   }
 }
-async function allAborted(signals, deadline) {
+async function waitForAllAborted(signals, deadline) {
   const aborts = signals.map((signal) => new Promise((resolve) => onAbort(signal, resolve)));
   await withinBudget(Promise.all(aborts), { deadline });
 }
 
 // src/sdk/transaction.ts
-var RELATIONS = { "=": "EQUAL", "!=": "NOT_EQUAL", "<": "LESS", ">": "GREATER" };
-var NUMERIC_TARGETS = [
+var COMPARE_RESULT_BY_OPERATOR = { "=": "EQUAL", "!=": "NOT_EQUAL", "<": "LESS", ">": "GREATER" };
+var NUMERIC_COMPARE_TARGETS = [
   ["version", "VERSION", "version"],
   ["createRevision", "CREATE", "create_revision"],
   ["modRevision", "MOD", "mod_revision"]
 ];
 async function transactionRequest(transaction, codec) {
   requireKnownFields(transaction, "compare", "success", "failure");
-  const requestsOf = (all = []) => Promise.all(all.map((each) => requestOf(each, codec)));
-  const comparisons = Promise.all((transaction.compare ?? []).map((each) => comparisonsOf(each, codec)));
+  const requestsOf = (all = []) => Promise.all(all.map((each) => operationToRequestOp(each, codec)));
+  const comparisons = Promise.all((transaction.compare ?? []).map((each) => conditionToCompares(each, codec)));
   const [compare, success, failure] = await Promise.all([
     comparisons,
     requestsOf(transaction.success),
@@ -1680,48 +1698,52 @@ async function transactionRequest(transaction, codec) {
   return { compare: compare.flat(), success, failure };
 }
 async function sendGuardedTxn(connection, request, guard, budget) {
-  const send = (sent) => connection[onlyReads(request) ? "read" : "write"](RPCS.txn, sent, budget);
+  const send = (sent) => connection[isReadOnlyTxnRequest(request) ? "read" : "write"](RPCS.txn, sent, budget);
   if (guard === undefined)
     return send(request);
-  if (typeof guard?.key !== "string" || integerOf(guard.fencingToken, "fencingToken") === 0)
+  if (typeof guard?.key !== "string" || integerArgument(guard.fencingToken, "fencingToken") === 0)
     throw invalidArgument("guard must be that of a lock");
-  const isHeld = { key: keyOf(guard.key), target: "CREATE", create_revision: guard.fencingToken };
+  const isHeld = {
+    key: keyArgument(guard.key),
+    target: "CREATE",
+    create_revision: guard.fencingToken
+  };
   const { header, responses } = await send({ compare: [isHeld], success: [{ request_txn: request }] });
   const response = responses[0]?.response_txn;
   if (!response)
     throw new KvError("lockLost", `the lock ${guard.key} is no longer held: nothing was written`);
   return { ...response, header };
 }
-function onlyReads({ success = [], failure = [] }) {
+function isReadOnlyTxnRequest({ success = [], failure = [] }) {
   return [...success, ...failure].every((each) => "request_range" in each);
 }
-async function comparisonsOf(condition, codec) {
-  requireKnownFields(condition, "key", "is", "value", ...NUMERIC_TARGETS.map(([name]) => name));
-  const [key, result] = [keyOf(condition.key), RELATIONS[condition.is ?? "="]];
+async function conditionToCompares(condition, codec) {
+  requireKnownFields(condition, "key", "is", "value", ...NUMERIC_COMPARE_TARGETS.map(([name]) => name));
+  const [key, result] = [keyArgument(condition.key), COMPARE_RESULT_BY_OPERATOR[condition.is ?? "="]];
   if (result === undefined)
-    throw invalidArgument(`is must be one of ${Object.keys(RELATIONS).join(" ")}`);
+    throw invalidArgument(`is must be one of ${Object.keys(COMPARE_RESULT_BY_OPERATOR).join(" ")}`);
   if (typeof condition.value === "number" && (result === "LESS" || result === "GREATER"))
     throw invalidArgument("values are compared as bytes, where 10 is less than 9: compare numbers in update");
-  const all = NUMERIC_TARGETS.flatMap(([name, target, field]) => name in condition ? [{ key, result, target, [field]: integerOf(condition[name], name, 0) }] : []);
+  const all = NUMERIC_COMPARE_TARGETS.flatMap(([name, target, field]) => name in condition ? [{ key, result, target, [field]: integerArgument(condition[name], name, 0) }] : []);
   if ("value" in condition)
     all.push({ key, result, target: "VALUE", value: await codec.encode(condition.value) });
   if (all.length === 0)
     throw invalidArgument("a condition needs value, version, createRevision or modRevision");
   return all;
 }
-async function requestOf(operation, codec) {
+async function operationToRequestOp(operation, codec) {
   if ("put" in operation) {
     requireKnownFields(operation, "put", "value", "lease");
     return {
       request_put: {
-        key: keyOf(operation.put),
+        key: keyArgument(operation.put),
         lease: leaseIdOf(operation.lease),
         value: await codec.encode(operation.value)
       }
     };
   }
   if (Object.keys(operation).length === 1 && "get" in operation)
-    return { request_range: { key: keyOf(operation.get) } };
+    return { request_range: { key: keyArgument(operation.get) } };
   if (Object.keys(operation).length > 1 || !("delete" in operation))
     throw invalidArgument("an operation has one of get, put and delete");
   const keys = operation.delete;
@@ -1795,19 +1817,19 @@ var ETCD_ERRORS = {
 };
 function etcdError(text) {
   const [status, reason = "other"] = ETCD_ERRORS[text];
-  return errorWith(reason, status, `etcdserver: ${text}`);
+  return grpcErrorWithReason(reason, status, `etcdserver: ${text}`);
 }
-function errorWith(reason, status, message) {
+function grpcErrorWithReason(reason, status, message) {
   return new GrpcError(status, message, [], reason);
 }
-var NOT_PROPOSED = errorWith("notProposed", STATUS.deadlineExceeded, "context deadline exceeded");
-var DISKS_FULL = errorWith("diskFull", STATUS.resourceExhausted, "etcdserver: mvcc: database space exceeded");
-function explanationOf(message, reason) {
+var NOT_PROPOSED = grpcErrorWithReason("notProposed", STATUS.deadlineExceeded, "context deadline exceeded");
+var DISKS_FULL = grpcErrorWithReason("diskFull", STATUS.resourceExhausted, "etcdserver: mvcc: database space exceeded");
+function userFacingErrorText(message, reason) {
   const text = message.replace(/^etcdserver: /, "");
   return reason === "diskFull" ? `${text}: the disk is full. Delete keys and compact, or free disk space` : text;
 }
 var ANSWER_LOST = etcdError("request timed out, possibly due to previous leader failure");
-var REFUSALS = {
+var ETCD_TEXT_BY_REFUSAL = {
   leaseNotFound: "requested lease not found",
   leaseExists: "lease already exists",
   corrupt: "corrupt cluster",
@@ -1832,8 +1854,8 @@ var REFUSALS = {
 };
 
 // src/client-core/error-names.ts
-var SHARED_TEXTS = {
-  ...REFUSALS,
+var COMMON_ERROR_TEXTS = {
+  ...ETCD_TEXT_BY_REFUSAL,
   noLeader: "no leader",
   notLeader: "not leader",
   authOff: "authentication is not enabled",
@@ -1842,27 +1864,30 @@ var SHARED_TEXTS = {
   invalidToken: "invalid auth token",
   denied: "permission denied"
 };
-var ETCD_TEXTS = {
+var ETCD_ONLY_ERROR_TEXTS = {
   learner: "rpc not supported for learner",
   oldToken: "revision of auth store is old",
   passwordless: "authentication failed, password was given for no password user"
 };
-var PATTERNS = [
+var ERROR_TEXT_PATTERNS = [
   ["historyCompacted", /^revision \d+ is compacted:/],
   ["messageTooLarge", /^[\w: ]*message [\w ]*larger than /],
   ["leaderUnknown", /no leader/]
 ];
-var NAMES = new Map(Object.entries({ ...SHARED_TEXTS, ...ETCD_TEXTS }).map(([name, text]) => [text, name]));
-var PREFIXES = /^(rpc error: code = \w+ desc = )?(etcdserver: |auth: )?/;
+var ERROR_NAME_BY_TEXT = new Map(Object.entries({ ...COMMON_ERROR_TEXTS, ...ETCD_ONLY_ERROR_TEXTS }).map(([name, text]) => [
+  text,
+  name
+]));
+var ERROR_PREFIX_PATTERN = /^(rpc error: code = \w+ desc = )?(etcdserver: |auth: )?/;
 function errorNameOf(message) {
-  const text = message.replace(PREFIXES, "");
-  return NAMES.get(text) ?? PATTERNS.find(([, pattern]) => pattern.test(text))?.[0] ?? null;
+  const text = message.replace(ERROR_PREFIX_PATTERN, "");
+  return ERROR_NAME_BY_TEXT.get(text) ?? ERROR_TEXT_PATTERNS.find(([, pattern]) => pattern.test(text))?.[0] ?? null;
 }
 
 // src/net/legacy/error-texts.ts
 var PREFIX = "etcdserver: ";
-var ETCD_TEXTS2 = new Map(Object.entries(ETCD_ERRORS));
-var REASONS = new Map([
+var ETCD_TEXTS = new Map(Object.entries(ETCD_ERRORS));
+var REASON_BY_MESSAGE = new Map([
   ["context deadline exceeded", "notProposed"],
   ["this member stops, because a file of it is damaged", "damaged"],
   ["election: not leader", "verdict"],
@@ -1871,8 +1896,8 @@ var REASONS = new Map([
 ]);
 function reasonOfText(message) {
   if (!message.startsWith(PREFIX))
-    return REASONS.get(message) ?? null;
-  return ETCD_TEXTS2.get(message.slice(PREFIX.length))?.[1] ?? "other";
+    return REASON_BY_MESSAGE.get(message) ?? null;
+  return ETCD_TEXTS.get(message.slice(PREFIX.length))?.[1] ?? "other";
 }
 
 // src/net/wire/error-codes.ts
@@ -1881,7 +1906,7 @@ function reasonOf({ reason, message }) {
 }
 
 // src/client-core/classify.ts
-var BY_NAME = new Map([
+var CLASS_BY_ERROR_NAME = new Map([
   ["noLeader", ["unavailable", "none", "otherMember"]],
   ["learner", ["unavailable", "none", "otherMember"]],
   ["compacted", ["compacted", "noneEver", null]],
@@ -1894,14 +1919,14 @@ var BY_NAME = new Map([
   ["oldToken", ["unauthenticated", "none", "login"]],
   ["denied", ["permissionDenied", "none", null]]
 ]);
-var BY_REASON = new Map([
+var CLASS_BY_REASON = new Map([
   ["damaged", ["unavailable", "unknown", "otherMember"]],
   ["answerLost", ["unavailable", "unknownEver", "otherMember"]],
   ["noUser", ["unauthenticated", "none", "login"]],
   ["invalidToken", ["unauthenticated", "none", "login"]],
   ["overloaded", ["overloaded", "none", "waiting"]]
 ]);
-var REFUSALS2 = {
+var CODE_BY_REFUSAL_STATUS = {
   [STATUS.invalidArgument]: "invalidArgument",
   [STATUS.outOfRange]: "invalidArgument",
   [STATUS.notFound]: "failedPrecondition",
@@ -1910,14 +1935,14 @@ var REFUSALS2 = {
   [STATUS.unauthenticated]: "unauthenticated",
   [STATUS.unimplemented]: "unsupported"
 };
-function classify(ending, isRaftKv = false) {
-  const [code, effect, remedy] = BY_NAME.get(ending.name) ?? BY_REASON.get(ending.reason) ?? byStatus(ending, isRaftKv);
+function classify(errorStatus, isRaftKv = false) {
+  const [code, effect, remedy] = CLASS_BY_ERROR_NAME.get(errorStatus.name) ?? CLASS_BY_REASON.get(errorStatus.reason) ?? classifyByStatusCode(errorStatus, isRaftKv);
   return { code, effect, remedy };
 }
-function byStatus({ status, reason }, isRaftKv) {
+function classifyByStatusCode({ status, reason }, isRaftKv) {
   if (reason === "notProposed" && isRaftKv)
     return ["unavailable", "none", "otherMember"];
-  const refusal = REFUSALS2[status];
+  const refusal = CODE_BY_REFUSAL_STATUS[status];
   if (refusal !== undefined)
     return [refusal, reason === "verdict" ? "noneEver" : "none", null];
   if (status === STATUS.dataLoss)
@@ -1928,8 +1953,8 @@ function byStatus({ status, reason }, isRaftKv) {
     return ["noSpace", isRaftKv ? "none" : "unknown", null];
   return ["invalidArgument", "unknown", null];
 }
-function isCertificateRefusal(ending) {
-  return ending.status === STATUS.unauthenticated && classify(ending).remedy === null;
+function isCertificateRefusal(errorStatus) {
+  return errorStatus.status === STATUS.unauthenticated && classify(errorStatus).remedy === null;
 }
 function errorStatusOf(error) {
   if (error instanceof GrpcError)
@@ -1953,16 +1978,16 @@ function hasErrorName(error, ...names) {
   const name = findErrorStatus(error)?.name;
   return names.some((each) => each === name);
 }
-function isDenial(error) {
+function isPermissionDenied(error) {
   return classifyError(error)?.code === "permissionDenied" || hasErrorName(error, "userNotFound");
 }
 
 // src/client-core/failure.ts
-function failureOf(cause, { address, isRaftKv }) {
+function toAttemptFailure(cause, { address, isRaftKv }) {
   const ending = errorStatusOf(cause);
   const { code, effect, remedy } = classify(ending, isRaftKv);
   return {
-    error: new KvError(code, `${address}: ${explanationOf(cause.details, ending.reason)}`, { cause }),
+    error: new KvError(code, `${address}: ${userFacingErrorText(cause.details, ending.reason)}`, { cause }),
     effect,
     remedy
   };
@@ -1974,15 +1999,15 @@ function foreignClusterFailure(address) {
 
 // src/sdk/reading/progress.ts
 var progressSupport = new WeakMap;
-function hasOrderedProgress(version) {
+function sendsProgressAfterEvents(version) {
   const [major = 0, minor = 0, patch = 0] = version.split(".").map((part) => Number.parseInt(part, 10));
   return major > 3 || major === 3 && (minor > 5 || minor === 5 && patch >= 13);
 }
-async function reportsProgress(connection, endpoint, options) {
+async function hasReliableProgressNotify(connection, endpoint, options) {
   if (endpoint.isRaftKv)
     return true;
   if (!progressSupport.has(endpoint)) {
-    const verdict = await connection.read(RPCS.status, {}, connection.budgetOf(options)).then(({ version }) => hasOrderedProgress(version), (error) => hasCode(error, "permissionDenied") ? true : undefined);
+    const verdict = await connection.read(RPCS.status, {}, connection.newBudget(options)).then(({ version }) => sendsProgressAfterEvents(version), (error) => hasCode(error, "permissionDenied") ? true : undefined);
     if (verdict !== undefined && connection.endpoint === endpoint)
       progressSupport.set(endpoint, verdict);
   }
@@ -1993,14 +2018,14 @@ async function reportsProgress(connection, endpoint, options) {
 var MAX_QUEUED_BYTES = 8 * 1024 * 1024;
 var EVENT_OVERHEAD_BYTES = 400;
 var PROGRESS_INTERVAL_MS = 5000;
-var RETRY = { firstMs: 10, maxMs: 1000 };
-var NEEDS_LOGIN = new Set(["invalidToken", "noUser", "oldToken"]);
+var RETRY_BACKOFF = { firstMs: 10, maxMs: 1000 };
+var ERRORS_FIXED_BY_LOGIN = new Set(["invalidToken", "noUser", "oldToken"]);
 
 class ResumingWatch {
   #connection;
   #range;
   #options;
-  #started;
+  #initialRevisionRead;
   #nextRevision;
   #highestRevision;
   #clusterId;
@@ -2010,11 +2035,11 @@ class ResumingWatch {
   constructor(connection, range, options) {
     [this.#connection, this.#range, this.#options] = [connection, range, options];
     this.#highestRevision = options.after ?? 0;
-    this.#nextRevision = options.after === undefined ? integerOf(options.fromRevision, "fromRevision") : options.after + 1;
-    this.#started = this.#findRevision(options.startsLocally);
+    this.#nextRevision = options.after === undefined ? integerArgument(options.fromRevision, "fromRevision") : options.after + 1;
+    this.#initialRevisionRead = this.#readStoreRevision(options.startsLocally);
     if (this.#nextRevision === 0)
-      connection.startingWatches.add(this.#started);
-    this.#started.catch(() => {}).then(() => connection.startingWatches.delete(this.#started));
+      connection.startingWatches.add(this.#initialRevisionRead);
+    this.#initialRevisionRead.catch(() => {}).then(() => connection.startingWatches.delete(this.#initialRevisionRead));
   }
   get isStopped() {
     return this.#options.signal?.aborted === true || this.#connection.closed.aborted;
@@ -2023,7 +2048,7 @@ class ResumingWatch {
     const stream = this.#stream;
     if (stream === null)
       return true;
-    const canAsk = await reportsProgress(this.#connection, stream.endpoint, this.#options);
+    const canAsk = await hasReliableProgressNotify(this.#connection, stream.endpoint, this.#options);
     if (canAsk && stream === this.#stream)
       stream.askForProgress();
     return canAsk;
@@ -2035,19 +2060,19 @@ class ResumingWatch {
           yield kv;
   }
   async* revisions() {
-    const stop = linkedAbortController(this.#connection.budgetOf(this.#options).signal, this.#connection.closed);
+    const stop = linkedAbortController(this.#connection.newBudget(this.#options).signal, this.#connection.closed);
     const { signal } = stop;
     try {
-      await this.#started;
+      await this.#initialRevisionRead;
       for (let failures = 0;!signal.aborted; ) {
         const [before, { endpoint }] = [this.#nextRevision, this.#connection];
         if (endpoint !== null)
-          yield* this.#follow(endpoint, signal);
+          yield* this.#readOneStream(endpoint, signal);
         failures = this.#nextRevision > before ? 0 : failures + 1;
-        await sleep(backoffMs(RETRY, failures), { signal });
-        while (!await this.#findRevision().then(() => true, falseIfTransient)) {
+        await sleep(backoffMs(RETRY_BACKOFF, failures), { signal });
+        while (!await this.#readStoreRevision().then(() => true, falseIfTransient)) {
           await this.#options.onOutage?.(this.#nextRevision);
-          await sleep(backoffMs(RETRY, failures), { signal });
+          await sleep(backoffMs(RETRY_BACKOFF, failures), { signal });
         }
       }
     } catch (error) {
@@ -2057,16 +2082,16 @@ class ResumingWatch {
       stop.abort();
     }
   }
-  async #findRevision(serializable = false) {
+  async #readStoreRevision(serializable = false) {
     const request = { key: this.#range.key, count_only: true, serializable };
-    const response = await this.#connection.read(RPCS.range, request, this.#connection.budgetOf(this.#options));
+    const response = await this.#connection.read(RPCS.range, request, this.#connection.newBudget(this.#options));
     this.#clusterId = response.header?.cluster_id;
     if (responseRevision(response) < this.#highestRevision)
       throw clusterChanged();
     this.#highestRevision = responseRevision(response);
     this.#nextRevision ||= this.#highestRevision + 1;
   }
-  async* #follow(endpoint, signal) {
+  async* #readOneStream(endpoint, signal) {
     const stream = endpoint.stream(RPCS.watch);
     const state = {};
     const askForProgress = () => void stream.write({ progress_request: {} });
@@ -2099,7 +2124,7 @@ class ResumingWatch {
     stream.on("error", (cause) => {
       if (!Object.hasOwn(cause, "metadata"))
         return finish();
-      const { error, remedy } = failureOf(cause, endpoint);
+      const { error, remedy } = toAttemptFailure(cause, endpoint);
       finish(remedy === null ? error : null);
     });
     stream.on("end", finish);
@@ -2134,7 +2159,7 @@ class ResumingWatch {
   #queueResponse(response, unfinished) {
     const { events, fragment } = response;
     if (events.length === 0 && unfinished.length === 0)
-      return this.#advance(responseRevision(response), []);
+      return this.#queueRevision(responseRevision(response), []);
     for (const { kv, prev_kv } of events) {
       if (kv === null || kv.mod_revision < this.#nextRevision)
         continue;
@@ -2147,11 +2172,11 @@ class ResumingWatch {
   }
   #enqueue(events) {
     for (const { kv, prev_kv } of events)
-      this.#queuedBytes += heldBytes(kv) + heldBytes(prev_kv);
+      this.#queuedBytes += estimatedMemoryBytes(kv) + estimatedMemoryBytes(prev_kv);
     if (events[0] !== undefined)
-      this.#advance(Number(events[0].kv.mod_revision), events);
+      this.#queueRevision(Number(events[0].kv.mod_revision), events);
   }
-  #advance(revision, events) {
+  #queueRevision(revision, events) {
     this.#highestRevision = Math.max(this.#highestRevision, revision);
     if (revision < this.#nextRevision)
       return;
@@ -2161,7 +2186,7 @@ class ResumingWatch {
     this.#queue.push({ revision, events });
   }
 }
-function heldBytes(kv) {
+function estimatedMemoryBytes(kv) {
   return kv ? EVENT_OVERHEAD_BYTES + kv.key.length + kv.value.length : 0;
 }
 function falseIfTransient(error) {
@@ -2176,7 +2201,7 @@ function cancellationError({ compact_revision: compacted, cancel_reason: reason 
     });
   const name = errorNameOf(reason);
   const isDenied = name === "denied";
-  if (NEEDS_LOGIN.has(name) || isDenied && wasAccepted)
+  if (ERRORS_FIXED_BY_LOGIN.has(name) || isDenied && wasAccepted)
     return null;
   return new KvError(isDenied ? "permissionDenied" : "failedPrecondition", `the watch has ended: ${reason}`);
 }
@@ -2187,26 +2212,26 @@ function clusterChanged() {
 // src/sdk/locks.ts
 var RETRY_DELAY_MS = 100;
 function acquire(contender, budget) {
-  return acquireBy(waitForTurn, contender, budget);
+  return acquireWithStrategy(waitForTurn, contender, budget);
 }
 async function acquireIfFree(contender, budget) {
-  const { kvs } = await contender.connection.read(RPCS.range, { ...queueOf(contender.name), limit: 1, keys_only: true }, budget);
+  const { kvs } = await contender.connection.read(RPCS.range, { ...lockQueueRange(contender.name), limit: 1, keys_only: true }, budget);
   if (kvs.length > 0)
     return;
   try {
-    return await acquireBy(joinEmptyQueue, contender, budget);
+    return await acquireWithStrategy(joinEmptyQueue, contender, budget);
   } catch (error) {
     if (hasCode(error, "conflict"))
       return;
     throw error;
   }
 }
-async function acquireBy(takeTurn, contender, budget) {
+async function acquireWithStrategy(takeTurn, contender, budget) {
   const { connection, name } = contender;
-  const queue = queueOf(name);
+  const queue = lockQueueRange(name);
   for (let isFirst = true;; isFirst = false) {
-    const lease = await contender.newLease(callBudgetOf(connection, budget)).catch((error) => {
-      if (isFirst || leftMs(budget) <= RETRY_DELAY_MS)
+    const lease = await contender.newLease(singleCallBudget(connection, budget)).catch((error) => {
+      if (isFirst || timeLeftMs(budget) <= RETRY_DELAY_MS)
         throw error;
       return falseIfTransient(error);
     });
@@ -2227,7 +2252,7 @@ async function acquireBy(takeTurn, contender, budget) {
         throw abortError(budget.signal);
       if (!hasCode(error, "leaseExpired", "lockLost", "unknownOutcome", "unavailable"))
         throw error;
-      if (leftMs(budget) <= RETRY_DELAY_MS)
+      if (timeLeftMs(budget) <= RETRY_DELAY_MS)
         throw new KvError("unavailable", `timed out: ${error.message}`, { cause: error });
       await sleep(RETRY_DELAY_MS, budget);
     } finally {
@@ -2240,10 +2265,12 @@ async function joinEmptyQueue({ connection, name, value }, queue, lease, budget)
   const isEmpty = { ...queue, target: "CREATE", create_revision: 0 };
   const request = {
     compare: [isEmpty],
-    success: [{ request_put: { key: keyOf(key), value: bytesArgument(value, "a value"), lease: lease.id } }],
-    failure: [{ request_range: { key: keyOf(key) } }]
+    success: [
+      { request_put: { key: keyArgument(key), value: bytesArgument(value, "a value"), lease: lease.id } }
+    ],
+    failure: [{ request_range: { key: keyArgument(key) } }]
   };
-  const response = await connection.read(RPCS.txn, request, callBudgetOf(connection, budget));
+  const response = await connection.read(RPCS.txn, request, singleCallBudget(connection, budget));
   const created = response.succeeded ? responseRevision(response) : response.responses[0]?.response_range?.kvs[0]?.create_revision;
   if (created === undefined)
     throw new KvError("conflict", `the lock ${JSON.stringify(name)} is held`);
@@ -2251,10 +2278,10 @@ async function joinEmptyQueue({ connection, name, value }, queue, lease, budget)
 }
 async function waitForTurn({ connection, name, value }, queue, lease, budget) {
   const key = contenderKey(name, lease);
-  const put = { key: keyOf(key), value: bytesArgument(value, "a value"), lease: lease.id };
+  const put = { key: keyArgument(key), value: bytesArgument(value, "a value"), lease: lease.id };
   const guard = {
     key,
-    fencingToken: responseRevision(await connection.write(RPCS.put, put, callBudgetOf(connection, budget)))
+    fencingToken: responseRevision(await connection.write(RPCS.put, put, singleCallBudget(connection, budget)))
   };
   const before = {
     ...queue,
@@ -2264,12 +2291,12 @@ async function waitForTurn({ connection, name, value }, queue, lease, budget) {
     limit: 1
   };
   for (;; ) {
-    const response = await sendGuardedTxn(connection, { success: [{ request_range: before }] }, guard, callBudgetOf(connection, budget));
+    const response = await sendGuardedTxn(connection, { success: [{ request_range: before }] }, guard, singleCallBudget(connection, budget));
     const ahead = response.responses[0]?.response_range?.kvs[0];
     if (ahead === undefined)
       return [guard, responseRevision(response)];
-    await withinBudget(nextChange(connection, { key: ahead.key }, responseRevision(response), budget.signal), budget);
-    if (leftMs(budget) < 2)
+    await withinBudget(waitForNextChange(connection, { key: ahead.key }, responseRevision(response), budget.signal), budget);
+    if (timeLeftMs(budget) < 2)
       throw new KvError("conflict", `the lock ${JSON.stringify(name)} did not become free in time`);
   }
 }
@@ -2283,8 +2310,8 @@ function newHeldLock(connection, lease, guard, revision) {
   });
   const watchKey = async () => {
     for (let checked = revision;!signal.aborted; ) {
-      await nextChange(connection, { key: keyOf(guard.key) }, checked, signal);
-      const response = await sendGuardedTxn(connection, {}, guard, connection.budgetOf({ signal })).catch(falseIfTransient);
+      await waitForNextChange(connection, { key: keyArgument(guard.key) }, checked, signal);
+      const response = await sendGuardedTxn(connection, {}, guard, connection.newBudget({ signal })).catch(falseIfTransient);
       if (response !== false)
         checked = responseRevision(response);
     }
@@ -2310,9 +2337,9 @@ function newHeldLock(connection, lease, guard, revision) {
 }
 async function readQueueHead(connection, name, options) {
   requireName(name);
-  requireOptions(options);
-  const request = { ...queueOf(name), sort_target: "CREATE", sort_order: "ASCEND", limit: 1 };
-  const response = await connection.read(RPCS.range, request, connection.budgetOf(options));
+  requireKnownOptions(options);
+  const request = { ...lockQueueRange(name), sort_target: "CREATE", sort_order: "ASCEND", limit: 1 };
+  const response = await connection.read(RPCS.range, request, connection.newBudget(options));
   return [response.kvs[0], responseRevision(response)];
 }
 function electionLeaderOf(first) {
@@ -2326,7 +2353,7 @@ async function* observe(connection, name, options) {
       if (first?.mod_revision !== yieldedRevision)
         yield electionLeaderOf(first);
       yieldedRevision = first?.mod_revision;
-      await nextChange(connection, first === undefined ? queueOf(name) : { key: first.key }, revision, options.signal);
+      await waitForNextChange(connection, first === undefined ? lockQueueRange(name) : { key: first.key }, revision, options.signal);
     } catch (error) {
       if (options.signal?.aborted === true || connection.closed.aborted)
         return;
@@ -2336,7 +2363,7 @@ async function* observe(connection, name, options) {
     }
   }
 }
-async function nextChange(connection, range, after, signal) {
+async function waitForNextChange(connection, range, after, signal) {
   try {
     for await (const _ of new ResumingWatch(connection, range, { fromRevision: after + 1, signal }))
       return;
@@ -2352,32 +2379,32 @@ function requireName(name) {
 function contenderKey(name, lease) {
   return `${name}/${lease.id.toString(16)}`;
 }
-function queueOf(name) {
+function lockQueueRange(name) {
   return rangeArgument({ prefix: `${name}/` });
 }
-function callBudgetOf(connection, { deadline, signal }) {
-  return { deadline: Math.min(deadline, connection.budgetOf().deadline), signal };
+function singleCallBudget(connection, { deadline, signal }) {
+  return { deadline: Math.min(deadline, connection.newBudget().deadline), signal };
 }
 
 // src/sdk/registration.ts
-var RETRY2 = { firstMs: 50, maxMs: 2000 };
+var RETRY_BACKOFF2 = { firstMs: 50, maxMs: 2000 };
 
 class HeldRegistration {
-  #registrant;
-  #ended;
-  #leases = new Map;
-  #lease;
+  #params;
+  #endController;
+  #ownLeasesById = new Map;
+  #currentLease;
   #keyLeaseId;
   #connection;
   #overwritesForeignKey = false;
-  #warning;
+  #lastWarning;
   constructor(registrant, lease) {
-    this.#registrant = registrant;
+    this.#params = registrant;
     this.#connection = registrant.connection;
-    this.#ended = linkedAbortController(registrant.connection.closed);
-    this.#lease = lease;
+    this.#endController = linkedAbortController(registrant.connection.closed);
+    this.#currentLease = lease;
     this.#keyLeaseId = lease.id;
-    this.#leases.set(lease.id, lease);
+    this.#ownLeasesById.set(lease.id, lease);
     this.#keepRegistered().catch((error) => {
       if (error.code !== "closed")
         this.#warn(`has ended: ${error.message}`);
@@ -2403,11 +2430,11 @@ class HeldRegistration {
     }
   }
   get isRegistered() {
-    this.#lease.checkExpiry();
-    return this.#keyLeaseId === this.#lease.id && !this.#lease.signal.aborted && !this.signal.aborted;
+    this.#currentLease.checkExpiry();
+    return this.#keyLeaseId === this.#currentLease.id && !this.#currentLease.signal.aborted && !this.signal.aborted;
   }
   get signal() {
-    return this.#ended.signal;
+    return this.#endController.signal;
   }
   get error() {
     return hasCode(this.signal.reason, "closed") ? undefined : this.signal.reason;
@@ -2417,71 +2444,71 @@ class HeldRegistration {
     return this.close();
   }
   async #end(reason) {
-    this.#ended.abort(reason);
-    await Promise.all(Array.from(this.#leases.values(), (lease) => lease[Symbol.asyncDispose]()));
+    this.#endController.abort(reason);
+    await Promise.all(Array.from(this.#ownLeasesById.values(), (lease) => lease[Symbol.asyncDispose]()));
   }
   async #keepRegistered() {
     const { signal } = this;
     for (let failures = 0;; ) {
       signal.throwIfAborted();
-      const { replaced } = this.#connection;
-      const attempt = linkedAbortController(signal, replaced);
-      const forget = onAbort(replaced, () => this.#lease.stopRenewing());
+      const { clusterReplaced } = this.#connection;
+      const attempt = linkedAbortController(signal, clusterReplaced);
+      const forget = onAbort(clusterReplaced, () => this.#currentLease.stopRenewing());
       try {
-        if (this.#lease.signal.aborted) {
-          const budget = this.#connection.budgetOf({ signal: attempt.signal });
-          this.#lease = await this.#registrant.newLease(budget, this.#connection);
+        if (this.#currentLease.signal.aborted) {
+          const budget = this.#connection.newBudget({ signal: attempt.signal });
+          this.#currentLease = await this.#params.newLease(budget, this.#connection);
         }
-        this.#leases.set(this.#lease.id, this.#lease);
+        this.#ownLeasesById.set(this.#currentLease.id, this.#currentLease);
         attempt.signal.throwIfAborted();
-        await this.#putOrWatch(this.#lease);
+        await this.#putOrWatch(this.#currentLease);
         failures = 0;
       } catch (error) {
-        if (replaced.aborted || hasCode(error, "clusterChanged"))
-          this.#startOver();
+        if (clusterReplaced.aborted || hasCode(error, "clusterChanged"))
+          this.#switchToLatestCluster();
         else if (hasCode(error, "leaseExpired"))
-          this.#lease.stopRenewing();
+          this.#currentLease.stopRenewing();
         else if (hasCode(error, "noSpace"))
           this.#warn("waits until the cluster has space");
         else if (!hasCode(error, "unavailable", "overloaded", "unknownOutcome"))
           throw error;
-        await sleep(backoffMs(RETRY2, ++failures) * (0.5 + Math.random()), { signal });
+        await sleep(backoffMs(RETRY_BACKOFF2, ++failures) * (0.5 + Math.random()), { signal });
       } finally {
         forget();
         attempt.abort();
       }
     }
   }
-  #startOver() {
+  #switchToLatestCluster() {
     this.#warn("starts over, because a restored or different cluster has answered");
-    this.#lease.stopRenewing();
-    this.#connection = this.#connection.latest;
-    this.#overwritesForeignKey ||= this.#keyLeaseId === undefined || this.#leases.has(this.#keyLeaseId);
+    this.#currentLease.stopRenewing();
+    this.#connection = this.#connection.latestConnection;
+    this.#overwritesForeignKey ||= this.#keyLeaseId === undefined || this.#ownLeasesById.has(this.#keyLeaseId);
   }
   #warn(what) {
-    if (what === this.#warning || this.signal.aborted)
+    if (what === this.#lastWarning || this.signal.aborted)
       return;
-    this.#warning = what;
-    warn(`the registration of ${JSON.stringify(this.#registrant.key.toString())} ${what}`);
+    this.#lastWarning = what;
+    warn(`the registration of ${JSON.stringify(this.#params.key.toString())} ${what}`);
   }
   async #putOrWatch(lease) {
     const connection = this.#connection;
-    const { key, value } = this.#registrant;
-    const budget = connection.budgetOf({ signal: lease.signal });
+    const { key, value } = this.#params;
+    const budget = connection.newBudget({ signal: lease.signal });
     const response = await connection.read(RPCS.range, { key }, budget);
     const [stored] = response.kvs;
     this.#keyLeaseId = stored?.lease;
-    for (const id of this.#leases.keys())
+    for (const id of this.#ownLeasesById.keys())
       if (id !== lease.id && id !== this.#keyLeaseId)
-        this.#leases.delete(id);
-    if (stored === undefined || stored.lease !== lease.id && (this.#overwritesForeignKey || this.#leases.has(stored.lease))) {
+        this.#ownLeasesById.delete(id);
+    if (stored === undefined || stored.lease !== lease.id && (this.#overwritesForeignKey || this.#ownLeasesById.has(stored.lease))) {
       const isUnchanged = { key, target: "MOD", mod_revision: stored?.mod_revision ?? 0 };
       const put = { request_put: { key, value, lease: lease.id } };
       await connection.write(RPCS.txn, { compare: [isUnchanged], success: [put] }, budget);
     } else {
       this.#overwritesForeignKey = false;
-      this.#warning = undefined;
-      await nextChange(connection, { key }, responseRevision(response), lease.signal);
+      this.#lastWarning = undefined;
+      await waitForNextChange(connection, { key }, responseRevision(response), lease.signal);
     }
   }
 }
@@ -2489,11 +2516,14 @@ class HeldRegistration {
 // src/sdk/values.ts
 var import_node_buffer = require("node:buffer");
 var utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
-var BYTES = {
+var BYTES_CODEC = {
   encode: (value) => bytesArgument(value, "a value"),
   decode: (bytes) => new Uint8Array(bytes)
 };
-var TEXT = { encode: BYTES.encode, decode: (bytes) => utf8.decode(bytes) };
+var TEXT_CODEC = {
+  encode: BYTES_CODEC.encode,
+  decode: (bytes) => utf8.decode(bytes)
+};
 function jsonCodec(schema) {
   const parse = async (json) => {
     const value = JSON.parse(json);
@@ -2548,7 +2578,7 @@ function invalidValue(kv, cause) {
 }
 async function decodeKeyValue(kv, codec) {
   try {
-    return serializable({
+    return withToJson({
       key: kv.key.toString(),
       keyBytes: new Uint8Array(kv.key),
       value: await codec.decode(kv.value),
@@ -2564,10 +2594,10 @@ async function decodeKeyValue(kv, codec) {
 async function decodeKeyChange(kv, codec) {
   const revision = Number(kv.mod_revision);
   if (kv.version > 0n)
-    return serializable({ type: "put", revision, ...await decodeKeyValue(kv, codec) });
+    return withToJson({ type: "put", revision, ...await decodeKeyValue(kv, codec) });
   return { type: "delete", revision, key: kv.key.toString(), keyBytes: new Uint8Array(kv.key) };
 }
-function unlessInvalid(decoded, { onInvalid }) {
+function skipIfInvalidValue(decoded, { onInvalid }) {
   if (onInvalid === undefined)
     return decoded;
   return decoded.catch(async (error) => {
@@ -2577,7 +2607,7 @@ function unlessInvalid(decoded, { onInvalid }) {
     return;
   });
 }
-function serializable(entry) {
+function withToJson(entry) {
   return entry.lease === undefined ? entry : Object.defineProperty(entry, "toJSON", { value: entryToJson });
 }
 function entryToJson() {
@@ -2586,20 +2616,20 @@ function entryToJson() {
 
 // src/sdk/reading/changes.ts
 function watch(connection, options, codec, closing) {
-  requireOptions(options, "key", "prefix", "fromRevision", "previous", "onInvalid");
+  requireKnownOptions(options, "key", "prefix", "fromRevision", "previous", "onInvalid");
   requireType(options.previous, "boolean", "previous");
   requireType(options.onInvalid, "function", "onInvalid");
   const range = rangeArgument(options);
-  return abortableGenerator(options.signal, (signal) => eventsOf(new ResumingWatch(connection, range, { ...options, signal }), options, codec), closing);
+  return abortableGenerator(options.signal, (signal) => decodeWatchEvents(new ResumingWatch(connection, range, { ...options, signal }), options, codec), closing);
 }
-async function* eventsOf(source, options, codec) {
-  const decode = (event) => options.previous === true ? withPrevious(event, codec) : decodeKeyChange(event.kv, codec);
+async function* decodeWatchEvents(source, options, codec) {
+  const decode = (event) => options.previous === true ? decodeWithPreviousValue(event, codec) : decodeKeyChange(event.kv, codec);
   for await (const { events } of source.revisions()) {
     const changes = [];
     let failure;
     try {
       for (const event of events) {
-        const change = await unlessInvalid(decode(event), options);
+        const change = await skipIfInvalidValue(decode(event), options);
         if (change !== undefined)
           changes.push(change);
       }
@@ -2616,7 +2646,7 @@ async function* eventsOf(source, options, codec) {
       throw failure.error;
   }
 }
-async function withPrevious({ kv, prev_kv: old }, codec) {
+async function decodeWithPreviousValue({ kv, prev_kv: old }, codec) {
   const revision = Number(kv.mod_revision);
   if (!old && kv.version !== 1n)
     throw new KvError("compacted", `the values before revision ${revision} are gone`, { revision });
@@ -2626,7 +2656,7 @@ async function withPrevious({ kv, prev_kv: old }, codec) {
   return Object.assign(await decodeKeyChange(kv, codec), { previous });
 }
 function history(connection, options, codec) {
-  requireOptions(options, "key", "prefix", "fromRevision", "onInvalid");
+  requireKnownOptions(options, "key", "prefix", "fromRevision", "onInvalid");
   requireType(options.onInvalid, "function", "onInvalid");
   return abortableGenerator(options.signal, (signal) => pastChanges(connection, { ...options, signal }, codec));
 }
@@ -2635,13 +2665,13 @@ async function* pastChanges(connection, options, codec) {
   const request = {
     key: start,
     rangeEnd,
-    firstRevision: integerOf(options.fromRevision, "fromRevision"),
+    firstRevision: integerArgument(options.fromRevision, "fromRevision"),
     withValues: true
   };
   let cursor = "";
   do {
-    const page = await connection.read(RPCS.changes, { ...request, cursor }, connection.budgetOf(options));
-    await connection.read(RPCS.members, {}, connection.budgetOf(options));
+    const page = await connection.read(RPCS.changes, { ...request, cursor }, connection.newBudget(options));
+    await connection.read(RPCS.members, {}, connection.newBudget(options));
     if (page.partial)
       throw new KvError("permissionDenied", "the user may read only a part of these keys");
     for (const { key, current, stamp } of page.changes) {
@@ -2654,7 +2684,7 @@ async function* pastChanges(connection, options, codec) {
         version: BigInt(version),
         lease: BigInt(lease)
       };
-      const change = await unlessInvalid(decodeKeyChange(kv, codec), options);
+      const change = await skipIfInvalidValue(decodeKeyChange(kv, codec), options);
       if (change === undefined)
         continue;
       yield Object.assign(change, {
@@ -2670,14 +2700,14 @@ async function* pastChanges(connection, options, codec) {
 // src/sdk/reading/pages.ts
 var FIRST_PAGE_KEYS = 32;
 var MAX_PAGE_KEYS = 2048;
-var MAX_GROWTH = 4;
+var MAX_PAGE_GROWTH_FACTOR = 4;
 var MAX_PAGE_BYTES = 2 * 1024 * 1024;
 var MIN_PAGE_BYTES = 64 * 1024;
-var SHARE_OF_TIMEOUT = 1 / 4;
+var TARGET_TIMEOUT_FRACTION = 1 / 4;
 async function readPage(connection, request, options) {
   const { endpoint } = connection;
-  const budget = connection.budgetOf(options);
-  const wantedMs = leftMs(budget) * SHARE_OF_TIMEOUT;
+  const budget = connection.newBudget(options);
+  const wantedMs = timeLeftMs(budget) * TARGET_TIMEOUT_FRACTION;
   const startMs = performance.now();
   const response = await connection.read(RPCS.range, request, budget).catch((error) => {
     const isConnected = endpoint !== null && endpoint === connection.endpoint;
@@ -2693,62 +2723,62 @@ async function readPage(connection, request, options) {
     return { kvs, revision, next: null };
   const { key } = defined(kvs.at(-1), "a page has keys");
   const rest = request.sort_order === "DESCEND" ? { range_end: key } : { key: keyAfter(key) };
-  const limit = nextLimit(kvs, wantedMs / Math.max(1, performance.now() - startMs));
+  const limit = nextPageKeyLimit(kvs, wantedMs / Math.max(1, performance.now() - startMs));
   return { kvs, revision, next: { ...request, ...rest, revision, limit } };
 }
-function nextLimit(kvs, timeFactor) {
+function nextPageKeyLimit(kvs, timeFactor) {
   const bytes = kvs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
   const wantedBytes = Math.min(MAX_PAGE_BYTES, Math.max(MIN_PAGE_BYTES, bytes * timeFactor));
-  return Math.min(MAX_PAGE_KEYS, Math.ceil(kvs.length * Math.min(MAX_GROWTH, wantedBytes / bytes)));
+  return Math.min(MAX_PAGE_KEYS, Math.ceil(kvs.length * Math.min(MAX_PAGE_GROWTH_FACTOR, wantedBytes / bytes)));
 }
 
 // src/sdk/reading/lists.ts
-var OPTIONS = ["prefix", "revision", "limit", "start", "reverse"];
-var OPEN_END = Buffer.from([0]);
+var LIST_OPTION_NAMES = ["prefix", "revision", "limit", "start", "reverse"];
+var UNBOUNDED_RANGE_END = Buffer.from([0]);
 function listEntries(connection, options, codec) {
-  requireOptions(options, ...OPTIONS, "onInvalid");
+  requireKnownOptions(options, ...LIST_OPTION_NAMES, "onInvalid");
   requireType(options.onInvalid, "function", "onInvalid");
-  return listing(connection, firstRequest(options), options, (kv) => unlessInvalid(decodeKeyValue(kv, codec), options));
+  return paginatedListing(connection, firstPageRequest(options), options, (kv) => skipIfInvalidValue(decodeKeyValue(kv, codec), options));
 }
 function listKeyNames(connection, options) {
-  requireOptions(options, ...OPTIONS);
-  return listing(connection, { ...firstRequest(options), keys_only: true }, options, async ({ key }) => keyToString(key));
+  requireKnownOptions(options, ...LIST_OPTION_NAMES);
+  return paginatedListing(connection, { ...firstPageRequest(options), keys_only: true }, options, async ({ key }) => keyToString(key));
 }
 async function count(connection, options) {
-  requireOptions(options, "prefix", "revision");
+  requireKnownOptions(options, "prefix", "revision");
   const request = {
     ...rangeArgument(options),
-    revision: integerOf(options.revision, "revision"),
+    revision: integerArgument(options.revision, "revision"),
     count_only: true
   };
-  return Number((await connection.read(RPCS.range, request, connection.budgetOf(options))).count);
+  return Number((await connection.read(RPCS.range, request, connection.newBudget(options))).count);
 }
-function firstRequest(options) {
+function firstPageRequest(options) {
   const { start, reverse = false } = options;
   requireType(reverse, "boolean", "reverse");
   const all = rangeArgument(options);
-  const range = start === undefined ? all : rangeFrom(all, bytesArgument(start, "start"), reverse);
+  const range = start === undefined ? all : rangeStartingAt(all, bytesArgument(start, "start"), reverse);
   return {
     ...range ?? { key: all.key, count_only: true },
-    limit: Math.min(FIRST_PAGE_KEYS, integerOf(options.limit, "limit") || Infinity),
-    revision: integerOf(options.revision, "revision"),
+    limit: Math.min(FIRST_PAGE_KEYS, integerArgument(options.limit, "limit") || Infinity),
+    revision: integerArgument(options.revision, "revision"),
     sort_order: reverse ? "DESCEND" : undefined
   };
 }
-function rangeFrom(range, start, isReverse) {
-  const { key, range_end: end = OPEN_END } = range;
+function rangeStartingAt(range, start, isReverse) {
+  const { key, range_end: end = UNBOUNDED_RANGE_END } = range;
   if (start.compare(key) < 0)
     return isReverse ? null : range;
-  if (!end.equals(OPEN_END) && start.compare(end) >= 0)
+  if (!end.equals(UNBOUNDED_RANGE_END) && start.compare(end) >= 0)
     return isReverse ? range : null;
   return isReverse ? { key, range_end: keyAfter(start) } : { key: start, range_end: end };
 }
-function listing(connection, request, options, itemOf) {
+function paginatedListing(connection, request, options, itemOf) {
   const { timeoutMs, limit = Infinity } = options;
   let first;
   let reading;
   async function firstPage(given) {
-    const { signal } = connection.budgetOf({ signal: given });
+    const { signal } = connection.newBudget({ signal: given });
     for (;; ) {
       if (first !== undefined)
         return first;
@@ -2785,13 +2815,13 @@ function listing(connection, request, options, itemOf) {
 }
 
 // src/sdk/reading/replica.ts
-var ABSENT = /* @__PURE__ */ Symbol("absent");
+var STAGED_DELETION = /* @__PURE__ */ Symbol("absent");
 
-class Replica {
+class MirrorEntries {
   entries = new Map;
-  invalid = new Map;
+  decodeErrorsByKey = new Map;
   keyCount = 0;
-  #staged = new Map;
+  #stagedChanges = new Map;
   #codec;
   #onInvalid;
   constructor(codec, onInvalid) {
@@ -2801,88 +2831,88 @@ class Replica {
   async stage(kvs) {
     for (const kv of kvs) {
       const key = keyToString(kv.key);
-      let value = ABSENT;
+      let value = STAGED_DELETION;
       try {
         if (kv.version > 0n)
           value = await this.#codec.decode(kv.value);
-        this.invalid.delete(key);
+        this.decodeErrorsByKey.delete(key);
       } catch (cause) {
         const error = invalidValue(kv, cause);
-        this.invalid.set(key, error);
+        this.decodeErrorsByKey.set(key, error);
         this.#onInvalid(error);
       }
-      if (value === ABSENT && !this.entries.has(key))
-        this.#staged.delete(key);
+      if (value === STAGED_DELETION && !this.entries.has(key))
+        this.#stagedChanges.delete(key);
       else
-        this.#staged.set(key, value);
+        this.#stagedChanges.set(key, value);
     }
   }
   publish() {
-    const hasChanges = this.#staged.size > 0;
-    for (const [key, value] of this.#staged)
-      if (value === ABSENT)
+    const hasChanges = this.#stagedChanges.size > 0;
+    for (const [key, value] of this.#stagedChanges)
+      if (value === STAGED_DELETION)
         this.entries.delete(key);
       else
         this.entries.set(key, value);
-    this.#staged.clear();
-    this.keyCount = this.entries.size + this.invalid.size;
+    this.#stagedChanges.clear();
+    this.keyCount = this.entries.size + this.decodeErrorsByKey.size;
     return hasChanges;
   }
 }
 
 // src/sdk/reading/mirror.ts
 var FRESHNESS_POLL_MS = 1000;
-var FRESHNESS_MS = 5000;
-var RETRY3 = { firstMs: 10, maxMs: 1000 };
+var MAX_STALENESS_MS = 5000;
+var RETRY_BACKOFF3 = { firstMs: 10, maxMs: 1000 };
 var RESTART_DELAY_MS = 100;
 var PROGRESS_BACKOFF = { firstMs: 4, maxMs: 250 };
-var MAX_FIRST_LISTS = 10;
+var MAX_INITIAL_LIST_ATTEMPTS = 10;
 var SCAN_PAUSE_FACTOR = 10;
 var NEVER = { monotonicMs: -Infinity, wallMs: -Infinity };
 
 class LiveMirror {
   #connection;
   #range;
-  #name;
+  #labelForWarnings;
   #codec;
   #onInvalid;
-  #stop;
-  #session;
+  #stopController;
+  #sessionController;
   #timeoutMs;
   #listeners = new Set;
-  #waiters = new Set;
+  #revisionWaiters = new Set;
   #replica;
   #revision = 0;
   #sessionRevision = 0;
   #error;
   #watch = null;
-  #confirmedAt = NEVER;
-  #expiry;
-  #announced = { isInTouch: false, error: undefined };
+  #lastKnownFreshAt = NEVER;
+  #stalenessTimer;
+  #lastNotifiedStatus = { isInTouch: false, error: undefined };
   #isRequestingProgress = false;
-  #nextScanMs = 0;
+  #nextScanAtMs = 0;
   constructor(connection, options, codec) {
     this.#connection = connection;
     this.#range = rangeArgument(options);
-    this.#name = `a mirror of ${JSON.stringify(Buffer.from(options.prefix).toString())}`;
+    this.#labelForWarnings = `a mirror of ${JSON.stringify(Buffer.from(options.prefix).toString())}`;
     this.#codec = codec;
     this.#onInvalid = options.onInvalid;
     this.#replica = this.#newReplica();
-    this.#stop = linkedAbortController(connection.closed);
-    this.#session = linkedAbortController(this.#stop.signal);
+    this.#stopController = linkedAbortController(connection.closed);
+    this.#sessionController = linkedAbortController(this.#stopController.signal);
     this.#timeoutMs = options.timeoutMs;
-    onAbort(this.#stop.signal, () => {
-      clearTimeout(this.#expiry);
+    onAbort(this.#stopController.signal, () => {
+      clearTimeout(this.#stalenessTimer);
       this.#notifyListeners();
       this.#listeners.clear();
     });
   }
   static async open(connection, options, codec) {
-    requireOptions(options, "prefix", "onInvalid");
+    requireKnownOptions(options, "prefix", "onInvalid");
     requireType(options.onInvalid, "function", "onInvalid");
-    const { signal } = connection.budgetOf(options);
+    const { signal } = connection.newBudget(options);
     const mirror = new LiveMirror(connection, options, codec);
-    const stop = mirror.#stop;
+    const stop = mirror.#stopController;
     const forget = onAbort(signal, () => {
       if (mirror.#revision === 0 || signal?.reason?.name !== "TimeoutError")
         stop.abort(signal?.reason);
@@ -2903,7 +2933,7 @@ class LiveMirror {
     return this.#error;
   }
   get isInTouch() {
-    return !this.#session.signal.aborted && this.#error === undefined && ageMs(this.#confirmedAt) < FRESHNESS_MS;
+    return !this.#sessionController.signal.aborted && this.#error === undefined && ageMs(this.#lastKnownFreshAt) < MAX_STALENESS_MS;
   }
   get size() {
     return this.#replica.entries.size;
@@ -2944,60 +2974,60 @@ class LiveMirror {
     return () => void this.#listeners.delete(own);
   }
   async reach(revision, options = {}) {
-    requireOptions(options);
-    if (integerOf(revision, "revision") === 0)
+    requireKnownOptions(options);
+    if (integerArgument(revision, "revision") === 0)
       throw invalidArgument("reach needs a revision");
     const timeoutMs = options.timeoutMs ?? this.#timeoutMs;
-    await this.#reach(revision, this.#connection.budgetOf({ ...options, timeoutMs }));
+    await this.#catchUpTo(revision, this.#connection.newBudget({ ...options, timeoutMs }));
   }
-  close = async () => this.#stop.abort(new KvError("closed", "the mirror is closed"));
+  close = async () => this.#stopController.abort(new KvError("closed", "the mirror is closed"));
   [Symbol.asyncDispose]() {
     return this.close();
   }
   get #callOptions() {
-    return { timeoutMs: this.#timeoutMs, signal: this.#session.signal };
+    return { timeoutMs: this.#timeoutMs, signal: this.#sessionController.signal };
   }
   #isStopped() {
-    return this.#stop.signal.aborted;
+    return this.#stopController.signal.aborted;
   }
   #newReplica() {
-    return new Replica(this.#codec, (error) => void callSafely(() => this.#onInvalid?.(error)));
+    return new MirrorEntries(this.#codec, (error) => void callSafely(() => this.#onInvalid?.(error)));
   }
   async #start() {
     let source;
     for (let lists = 1;source === undefined; lists++)
       source = await this.#load().catch((error) => {
-        if (hasCode(error, "compacted") && lists < MAX_FIRST_LISTS)
+        if (hasCode(error, "compacted") && lists < MAX_INITIAL_LIST_ATTEMPTS)
           return;
         throw error;
       });
     if (this.#isStopped())
-      throw abortError(this.#stop.signal);
+      throw abortError(this.#stopController.signal);
     if (this.#error !== undefined)
       throw this.#error;
     this.#runSessions(source);
   }
   async #runSessions(first) {
     for (let source = first;!this.#isStopped(); source = null) {
-      const session = this.#session;
+      const session = this.#sessionController;
       const fail = (error) => this.#fail(error, session);
-      const forget = onAbort(this.#connection.replaced, () => session.abort());
-      await Promise.all([this.#follow(source).catch(fail), this.#pollFreshness().catch(fail)]);
+      const forget = onAbort(this.#connection.clusterReplaced, () => session.abort());
+      await Promise.all([this.#applyWatchEvents(source).catch(fail), this.#pollFreshness().catch(fail)]);
       forget();
       if (!this.#isStopped())
-        await this.#startOver();
+        await this.#startNewSession();
     }
   }
-  async #startOver() {
+  async #startNewSession() {
     if (this.#sessionRevision > 0)
-      warn(`${this.#name} starts over, because a restored or different cluster has answered`);
-    this.#session = linkedAbortController(this.#stop.signal);
+      warn(`${this.#labelForWarnings} starts over, because a restored or different cluster has answered`);
+    this.#sessionController = linkedAbortController(this.#stopController.signal);
     this.#watch = null;
     this.#sessionRevision = 0;
-    this.#confirmedAt = NEVER;
+    this.#lastKnownFreshAt = NEVER;
     this.#notifyListeners();
     await sleep(RESTART_DELAY_MS * (0.5 + Math.random()), this.#callOptions);
-    this.#connection = this.#connection.latest;
+    this.#connection = this.#connection.latestConnection;
   }
   async #load() {
     const began = now();
@@ -3018,8 +3048,8 @@ class LiveMirror {
       this.#markFreshAt(began);
     return source;
   }
-  async #follow(source) {
-    for (let failures = 0;!this.#session.signal.aborted; failures++) {
+  async #applyWatchEvents(source) {
+    for (let failures = 0;!this.#sessionController.signal.aborted; failures++) {
       try {
         source ??= await this.#load();
         this.#watch = new ResumingWatch(this.#connection, this.#range, {
@@ -3039,13 +3069,13 @@ class LiveMirror {
           falseIfTransient(error);
       }
       this.#watch = null;
-      await sleep(backoffMs(RETRY3, failures + 1) * (0.5 + Math.random()), this.#callOptions);
+      await sleep(backoffMs(RETRY_BACKOFF3, failures + 1) * (0.5 + Math.random()), this.#callOptions);
     }
   }
   #publish({ replica, revision }) {
-    if (this.#session.signal.aborted || revision < this.#sessionRevision)
+    if (this.#sessionController.signal.aborted || revision < this.#sessionRevision)
       return;
-    this.#setError(this.#onInvalid === undefined ? replica.invalid.values().next().value : undefined);
+    this.#setError(this.#onInvalid === undefined ? replica.decodeErrorsByKey.values().next().value : undefined);
     if (this.#error !== undefined)
       return this.#notifyListeners();
     const hasChanges = replica.publish() || replica !== this.#replica;
@@ -3056,86 +3086,86 @@ class LiveMirror {
   }
   async #pollFreshness() {
     const request = { key: this.#range.key, count_only: true };
-    for (let began = this.#confirmedAt;!this.#session.signal.aborted; ) {
+    for (let began = this.#lastKnownFreshAt;!this.#sessionController.signal.aborted; ) {
       await sleep(FRESHNESS_POLL_MS - ageMs(began), this.#callOptions);
       began = now();
       const least = this.#sessionRevision;
-      const budget = this.#connection.budgetOf(this.#callOptions);
+      const budget = this.#connection.newBudget(this.#callOptions);
       const response = await this.#connection.read(RPCS.range, request, budget).catch(falseIfTransient);
       if (response === false)
         continue;
       if (responseRevision(response) < least)
         throw clusterChanged();
-      await this.#reach(responseRevision(response), { deadline: Infinity });
+      await this.#catchUpTo(responseRevision(response), { deadline: Infinity });
       this.#markFreshAt(began);
     }
   }
   #markFreshAt(moment) {
-    if (moment.monotonicMs > this.#confirmedAt.monotonicMs)
-      this.#confirmedAt = moment;
+    if (moment.monotonicMs > this.#lastKnownFreshAt.monotonicMs)
+      this.#lastKnownFreshAt = moment;
     this.#scheduleStaleness();
   }
   #scheduleStaleness() {
-    clearTimeout(this.#expiry);
-    const remainingMs = FRESHNESS_MS - ageMs(this.#confirmedAt);
-    if (remainingMs > 0 && !this.#session.signal.aborted)
-      this.#expiry = setTimeout(() => this.#scheduleStaleness(), remainingMs + 1);
+    clearTimeout(this.#stalenessTimer);
+    const remainingMs = MAX_STALENESS_MS - ageMs(this.#lastKnownFreshAt);
+    if (remainingMs > 0 && !this.#sessionController.signal.aborted)
+      this.#stalenessTimer = setTimeout(() => this.#scheduleStaleness(), remainingMs + 1);
     this.#notifyListeners();
   }
-  async #reach(revision, budget) {
-    const session = this.#session;
+  async #catchUpTo(revision, budget) {
+    const session = this.#sessionController;
     let movedMs = performance.now();
-    for (let waits = 1;this.#sessionRevision < revision || session !== this.#session; waits++) {
+    for (let waits = 1;this.#sessionRevision < revision || session !== this.#sessionController; waits++) {
       if (budget.signal?.aborted === true)
         throw abortError(budget.signal);
       if (this.#isStopped())
-        throw this.#error ?? abortError(this.#stop.signal);
+        throw this.#error ?? abortError(this.#stopController.signal);
       if (session.signal.aborted)
         throw new KvError("clusterChanged", `the cluster was restored or replaced before the mirror had revision ${revision}`);
-      if (leftMs(budget) === 0)
+      if (timeLeftMs(budget) === 0)
         throw this.#error ?? new KvError("unavailable", `timed out: the mirror has revision ${this.#revision}, not ${revision}`);
       const before = this.#sessionRevision;
       if (waits > 1)
         this.#askForProgress(performance.now() - movedMs > FRESHNESS_POLL_MS);
       const deadline = Math.min(budget.deadline, performance.now() + backoffMs(PROGRESS_BACKOFF, waits));
-      await this.#wait(revision, { ...budget, deadline });
+      await this.#waitForRevision(revision, { ...budget, deadline });
       if (this.#sessionRevision > before)
         movedMs = performance.now();
     }
   }
-  async #wait(revision, budget) {
+  async #waitForRevision(revision, budget) {
     let wake;
     const waiter = () => {
-      if (this.#sessionRevision >= revision || this.#session.signal.aborted)
+      if (this.#sessionRevision >= revision || this.#sessionController.signal.aborted)
         wake?.();
     };
-    this.#waiters.add(waiter);
+    this.#revisionWaiters.add(waiter);
     await withinBudget(new Promise((resolve) => wake = resolve), budget);
-    this.#waiters.delete(waiter);
+    this.#revisionWaiters.delete(waiter);
   }
   async #askForProgress(isOverdue) {
     if (this.#isRequestingProgress || this.#watch === null || this.#error !== undefined)
       return;
-    const session = this.#session;
+    const session = this.#sessionController;
     this.#isRequestingProgress = true;
     try {
       const isAsked = await this.#watch.askForProgress();
       const needsScan = this.#connection.endpoint?.isRaftKv === false && (!isAsked || isOverdue);
-      if (needsScan && performance.now() >= this.#nextScanMs)
-        await this.#scan().catch(falseIfTransient);
+      if (needsScan && performance.now() >= this.#nextScanAtMs)
+        await this.#advanceIfScanUnchanged().catch(falseIfTransient);
       await sleep(PROGRESS_BACKOFF.firstMs, this.#callOptions);
     } catch (error) {
       this.#fail(error, session);
     }
     this.#isRequestingProgress = false;
   }
-  async #scan() {
+  async #advanceIfScanUnchanged() {
     const before = this.#sessionRevision;
     const startMs = performance.now();
     const request = { ...this.#range, min_mod_revision: before + 1, keys_only: true, limit: 1 };
-    const response = await this.#connection.read(RPCS.range, request, this.#connection.budgetOf(this.#callOptions));
+    const response = await this.#connection.read(RPCS.range, request, this.#connection.newBudget(this.#callOptions));
     const pauseMs = (performance.now() - startMs) * SCAN_PAUSE_FACTOR;
-    this.#nextScanMs = performance.now() + Math.min(FRESHNESS_MS, pauseMs);
+    this.#nextScanAtMs = performance.now() + Math.min(MAX_STALENESS_MS, pauseMs);
     const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#replica.keyCount;
     if (!isUnchanged || this.#sessionRevision !== before || this.#error !== undefined || this.#watch === null)
       return;
@@ -3149,21 +3179,21 @@ class LiveMirror {
     if (session.signal.aborted)
       return;
     this.#setError(error);
-    this.#stop.abort();
+    this.#stopController.abort();
   }
   #setError(error) {
     const isNew = error?.code !== this.#error?.code || error?.key !== this.#error?.key;
     if (error !== undefined && isNew && this.#revision > 0)
-      warn(`${this.#name} stays at revision ${this.#revision}: ${error.message}`);
+      warn(`${this.#labelForWarnings} stays at revision ${this.#revision}: ${error.message}`);
     this.#error = error;
   }
   #notifyListeners(hasChanges = false) {
-    for (const waiter of this.#waiters)
+    for (const waiter of this.#revisionWaiters)
       waiter();
     const { isInTouch, error } = this;
-    if (!hasChanges && isInTouch === this.#announced.isInTouch && error === this.#announced.error)
+    if (!hasChanges && isInTouch === this.#lastNotifiedStatus.isInTouch && error === this.#lastNotifiedStatus.error)
       return;
-    this.#announced = { isInTouch, error };
+    this.#lastNotifiedStatus = { isInTouch, error };
     for (const listener of Array.from(this.#listeners))
       if (this.#listeners.has(listener))
         callSafely(listener);
@@ -3187,12 +3217,12 @@ async function callSafely(callback) {
 var CONFLICT_BACKOFF = { firstMs: 2, maxMs: 50 };
 var MAX_COMPARED_BYTES = 256 * 1024;
 var MAX_COMPARED_KEYS = 63;
-function newUpdate(connection, codec, queues) {
-  const view = queues.addView();
+function createUpdateMethod(connection, codec, queues) {
+  const view = queues.allocateViewId();
   const queueUpdate = (given, change, options) => {
-    requireOptions(options, "guard");
-    const keys = Array.from(given, keyOf);
-    const budget = connection.budgetOf(options);
+    requireKnownOptions(options, "guard");
+    const keys = Array.from(given, keyArgument);
+    const budget = connection.newBudget(options);
     const names = keys.map((key) => key.toString("latin1"));
     if (keys.length === 0)
       throw invalidArgument("an update needs at least one key");
@@ -3228,7 +3258,7 @@ async function update({ connection, codec, keys, guard, budget }, change) {
     if (response.succeeded)
       return { revision: responseRevision(response), values };
     await sleep(Math.random() * backoffMs(CONFLICT_BACKOFF, conflicts), budget);
-    if (leftMs(budget) < 2 * (performance.now() - startMs)) {
+    if (timeLeftMs(budget) < 2 * (performance.now() - startMs)) {
       const names = keys.map((key) => JSON.stringify(key.toString())).join(" or ");
       throw new KvError("conflict", `other writes to ${names} came first, ${conflicts} times`);
     }
@@ -3276,36 +3306,36 @@ async function runWithinBudget(connection, budget, work) {
 function newStore(connection, codec, resources, updateQueues) {
   const store = {
     async get(key, options = {}) {
-      requireOptions(options, "revision");
-      const request = { key: keyOf(key), revision: integerOf(options.revision, "revision") };
-      const [kv] = (await connection.read(RPCS.range, request, connection.budgetOf(options))).kvs;
+      requireKnownOptions(options, "revision");
+      const request = { key: keyArgument(key), revision: integerArgument(options.revision, "revision") };
+      const [kv] = (await connection.read(RPCS.range, request, connection.newBudget(options))).kvs;
       return kv && decodeKeyValue(kv, codec);
     },
     async put(key, value, options = {}) {
-      requireOptions(options, "ttl", "lease", "guard");
+      requireKnownOptions(options, "ttl", "lease", "guard");
       const { ttl, lease, guard } = options;
       if (ttl !== undefined && lease !== undefined)
         throw invalidArgument("give either ttl or lease");
-      const budget = connection.budgetOf(options);
-      const put = { key: keyOf(key), lease: leaseIdOf(lease), value: await codec.encode(value) };
+      const budget = connection.newBudget(options);
+      const put = { key: keyArgument(key), lease: leaseIdOf(lease), value: await codec.encode(value) };
       if (ttl !== undefined)
         put.lease = (await requestLease(connection, ttl, budget)).ID;
       const written = guard === undefined ? connection.write(RPCS.put, put, budget) : sendGuardedTxn(connection, { success: [{ request_put: put }] }, guard, budget);
       return { revision: responseRevision(await written) };
     },
     async delete(keys, options = {}) {
-      requireOptions(options, "guard");
+      requireKnownOptions(options, "guard");
       const request = await transactionRequest({ success: [{ delete: keys }] }, codec);
-      const response = await sendGuardedTxn(connection, request, options.guard, connection.budgetOf(options));
+      const response = await sendGuardedTxn(connection, request, options.guard, connection.newBudget(options));
       return {
         revision: responseRevision(response),
         deleted: Number(response.responses[0]?.response_delete_range?.deleted)
       };
     },
-    update: newUpdate(connection, codec, updateQueues),
+    update: createUpdateMethod(connection, codec, updateQueues),
     async transaction(transaction, options = {}) {
-      requireOptions(options, "guard");
-      const budget = connection.budgetOf(options);
+      requireKnownOptions(options, "guard");
+      const budget = connection.newBudget(options);
       const response = await sendGuardedTxn(connection, await transactionRequest(transaction, codec), options.guard, budget);
       const kvs = response.responses.map((each) => each.response_range?.kvs[0]);
       const entries = await Promise.all(kvs.map((kv) => kv && decodeKeyValue(kv, codec))).catch((error) => error);
@@ -3328,37 +3358,39 @@ function newStore(connection, codec, resources, updateQueues) {
   };
   return {
     ...store,
-    put: resources.awaitedAtClose(store.put),
-    delete: resources.awaitedAtClose(store.delete),
-    update: resources.awaitedAtClose(store.update),
-    transaction: resources.awaitedAtClose(store.transaction)
+    put: resources.trackWriteForClose(store.put),
+    delete: resources.trackWriteForClose(store.delete),
+    update: resources.trackWriteForClose(store.update),
+    transaction: resources.trackWriteForClose(store.transaction)
   };
 }
 
 // src/sdk/update-queues.ts
 var import_node_async_hooks2 = require("node:async_hooks");
-var MAX_CALLBACK_MS = 2500;
+var MAX_CALLBACK_BLOCKING_MS = 2500;
 
 class UpdateQueues {
   #queueTails = new Map;
-  #open = new Set;
-  #enclosing = new import_node_async_hooks2.AsyncLocalStorage;
-  #views = 0;
-  addView() {
-    return ++this.#views;
+  #unfinishedUpdates = new Set;
+  #enclosingUpdate = new import_node_async_hooks2.AsyncLocalStorage;
+  #lastViewId = 0;
+  allocateViewId() {
+    return ++this.#lastViewId;
   }
   async runQueued(view, keys, budget, update) {
-    const outer = this.#enclosing.getStore();
-    const turn = { depth: outer !== undefined && this.#open.has(outer) ? outer.depth + 1 : 0 };
-    const inClient = this.#enqueue(keys.map((key) => `all/${turn.depth}/${key}`));
-    const inView = this.#enqueue(keys.map((key) => `${view}/${turn.depth}/${key}`));
+    const outer = this.#enclosingUpdate.getStore();
+    const turn = {
+      nestingDepth: outer !== undefined && this.#unfinishedUpdates.has(outer) ? outer.nestingDepth + 1 : 0
+    };
+    const inClient = this.#enqueue(keys.map((key) => `all/${turn.nestingDepth}/${key}`));
+    const inView = this.#enqueue(keys.map((key) => `${view}/${turn.nestingDepth}/${key}`));
     let overdue;
-    this.#open.add(turn);
+    this.#unfinishedUpdates.add(turn);
     try {
       await withinBudget(Promise.all([inClient.earlier, inView.earlier]), budget);
       return await update(async (change) => {
-        overdue = setTimeout(inClient.leave, MAX_CALLBACK_MS).unref();
-        const result = await this.#enclosing.run(turn, change);
+        overdue = setTimeout(inClient.leave, MAX_CALLBACK_BLOCKING_MS).unref();
+        const result = await this.#enclosingUpdate.run(turn, change);
         clearTimeout(overdue);
         return result;
       });
@@ -3366,9 +3398,9 @@ class UpdateQueues {
       clearTimeout(overdue);
       inClient.leave();
       inView.leave();
-      this.#open.delete(turn);
-      if (this.#open.size === 0)
-        this.#enclosing.disable();
+      this.#unfinishedUpdates.delete(turn);
+      if (this.#unfinishedUpdates.size === 0)
+        this.#enclosingUpdate.disable();
     }
   }
   #enqueue(queues) {
@@ -3406,43 +3438,43 @@ function newClient(connection) {
   };
   const waitForLock = async (name, value, options) => {
     const contender = contenderOf(name, value, options);
-    const lock = await resources.untilClosing(budgetOf(options, Infinity), (budget) => acquire(contender, budget));
+    const lock = await resources.runUntilClose(newTimeBudget(options, Infinity), (budget) => acquire(contender, budget));
     return forwardAborts(lock, options);
   };
   const campaign = async (name, value, options = {}) => {
-    requireOptions(options, "ttl");
+    requireKnownOptions(options, "ttl");
     return resources.holdLock(await waitForLock(name, value, options));
   };
-  const close = async (options) => resources.close(budgetOf({ timeoutMs: options?.timeoutMs }, DEFAULT_CLOSE_TIMEOUT_MS).deadline);
+  const close = async (options) => resources.close(newTimeBudget({ timeoutMs: options?.timeoutMs }, DEFAULT_CLOSE_TIMEOUT_MS).deadline);
   return {
-    ...newStore(connection, TEXT, resources, updateQueues),
-    bytes: newStore(connection, BYTES, resources, updateQueues),
+    ...newStore(connection, TEXT_CODEC, resources, updateQueues),
+    bytes: newStore(connection, BYTES_CODEC, resources, updateQueues),
     json: (schema) => newStore(connection, jsonCodec(schema), resources, updateQueues),
     async lease(options = {}) {
-      requireOptions(options, "ttl");
-      const lease = await resources.newLease(options.ttl, connection.budgetOf(options));
+      requireKnownOptions(options, "ttl");
+      const lease = await resources.newLease(options.ttl, connection.newBudget(options));
       onAbort(lease.lost, () => warn(lease.lost.reason.message));
       return lease;
     },
     async register(key, value, options = {}) {
-      requireOptions(options, "ttl");
+      requireKnownOptions(options, "ttl");
       const { ttl } = options;
       return HeldRegistration.register({
         connection,
-        key: keyOf(key),
+        key: keyArgument(key),
         value: bytesArgument(value, "a value"),
         newLease: (budget, current) => resources.newLease(ttl, budget, current)
-      }, connection.budgetOf(options));
+      }, connection.newBudget(options));
     },
     lock: (name, options) => campaign(name, "", options),
     async tryLock(name, options = {}) {
-      requireOptions(options, "ttl", "value");
+      requireKnownOptions(options, "ttl", "value");
       const contender = contenderOf(name, options.value ?? "", options);
-      const lock = await resources.untilClosing(connection.budgetOf(options), (budget) => acquireIfFree(contender, budget));
+      const lock = await resources.runUntilClose(connection.newBudget(options), (budget) => acquireIfFree(contender, budget));
       return lock && resources.holdLock(forwardAborts(lock, options));
     },
     async withLock(name, work, options = {}) {
-      requireOptions(options, "ttl", "value");
+      requireKnownOptions(options, "ttl", "value");
       return resources.holdLockDuring(await waitForLock(name, options.value ?? "", options), work);
     },
     campaign,
@@ -3454,29 +3486,29 @@ function newClient(connection) {
 }
 
 // src/client-core/call.ts
-var MAX_LOGINS = 3;
-async function makeCall(route) {
-  const { login } = route;
+var MAX_LOGINS_PER_CALL = 3;
+async function callWithRetries(steps) {
+  const { login } = steps;
   for (let logins = 0;; ) {
-    const preparing = route.prepare?.() ?? null;
+    const preparing = steps.prepare?.() ?? null;
     if (preparing !== null)
       await preparing;
     const token = login?.token ?? null;
-    const outcome = await route.send();
+    const outcome = await steps.send();
     if ("response" in outcome)
       return outcome.response;
     const { error, remedy } = outcome;
-    const mayLogIn = remedy === "login" ? logins < MAX_LOGINS : logins === 0 && isDenial(error);
+    const mayLogIn = remedy === "login" ? logins < MAX_LOGINS_PER_CALL : logins === 0 && isPermissionDenied(error);
     if (mayLogIn) {
       logins += 1;
-      const renewal = login?.renew(error, token, route.authenticate);
-      const isRenewed = renewal !== undefined && await (route.within?.(renewal) ?? renewal) !== false;
+      const renewal = login?.renew(error, token, steps.authenticate);
+      const isRenewed = renewal !== undefined && await (steps.limitLoginWait?.(renewal) ?? renewal) !== false;
       if (!isRenewed && !hasErrorName(error, "oldToken"))
         throw error;
-    } else if (remedy === null || remedy === "login" || route.retry === undefined)
+    } else if (remedy === null || remedy === "login" || steps.retry === undefined)
       throw error;
     else
-      route.retry(outcome);
+      steps.retry(outcome);
   }
 }
 
@@ -3484,21 +3516,21 @@ async function makeCall(route) {
 var MIN_LOGIN_INTERVAL_MS = 1000;
 
 class Login {
-  #accounts;
+  #loadAccounts;
   #clock;
   #token = null;
   #isAuthOff = false;
-  #pending = null;
-  #pause = { untilMs: -Infinity };
+  #pendingLogin = null;
+  #loginCooldown = { untilMs: -Infinity };
   constructor(accounts, clock) {
-    this.#accounts = accounts;
+    this.#loadAccounts = accounts;
     this.#clock = clock;
   }
   get token() {
     return this.#token;
   }
   get pending() {
-    return this.#pending;
+    return this.#pendingLogin;
   }
   credentials(otherwise) {
     return (address) => {
@@ -3508,7 +3540,7 @@ class Login {
     };
   }
   logIn(authenticate) {
-    return this.#pending ??= this.#tryAccounts(authenticate).finally(() => this.#pending = null);
+    return this.#pendingLogin ??= this.#tryAccounts(authenticate).finally(() => this.#pendingLogin = null);
   }
   async renew(refusal, sentToken, authenticate) {
     if (this.#token !== null && this.#token !== sentToken)
@@ -3522,24 +3554,24 @@ class Login {
     return this.#logInAfterDenial(authenticate);
   }
   async #logInAfterDenial(authenticate) {
-    if (this.#pending === null && this.#clock.nowMs() < this.#pause.untilMs) {
-      if (this.#pause.refusal !== undefined)
-        throw this.#pause.refusal;
+    if (this.#pendingLogin === null && this.#clock.nowMs() < this.#loginCooldown.untilMs) {
+      if (this.#loginCooldown.refusal !== undefined)
+        throw this.#loginCooldown.refusal;
       if (this.#token !== null)
         return false;
     }
     try {
       const hasAccount = await this.logIn(authenticate);
-      this.#pause = { untilMs: this.#clock.nowMs() + MIN_LOGIN_INTERVAL_MS };
+      this.#loginCooldown = { untilMs: this.#clock.nowMs() + MIN_LOGIN_INTERVAL_MS };
       return hasAccount;
     } catch (refusal) {
       if (isPermanentError(refusal))
-        this.#pause = { untilMs: this.#clock.nowMs() + MIN_LOGIN_INTERVAL_MS, refusal };
+        this.#loginCooldown = { untilMs: this.#clock.nowMs() + MIN_LOGIN_INTERVAL_MS, refusal };
       throw refusal;
     }
   }
   async #tryAccounts(authenticate) {
-    const accounts = await this.#accounts();
+    const accounts = await this.#loadAccounts();
     for (const [at, account] of accounts.entries()) {
       try {
         this.#token = await authenticate(account).then(({ token }) => token, nullIfAuthOff);
@@ -3564,7 +3596,7 @@ function isPermanentError(error) {
 
 // src/net/wire/client-call.ts
 var RETRY_IDS_HEADER = "raftkv-client-call";
-function formatClientCall({ secret, user, call, pending, sinceRevision }) {
+function formatRetryIdsHeader({ secret, user, call, pending, sinceRevision }) {
   return `${secret}/${user}/${call}/${pending}/${sinceRevision ?? ""}`;
 }
 
@@ -3582,83 +3614,83 @@ function startUnaryCall(channel, { path, responseDeserialize }, {
       answer = bytes;
       call.startRead();
     },
-    onReceiveStatus: (status) => done(attemptOf(status, answer, responseDeserialize))
+    onReceiveStatus: (status) => done(decodeUnaryOutcome(status, answer, responseDeserialize))
   });
   call.startRead();
   call.sendMessageWithContext({}, message);
   call.halfClose();
   return () => call.cancelWithStatus(STATUS.cancelled, "the call was cancelled");
 }
-function attemptOf(status, answer, decode) {
+function decodeUnaryOutcome(status, answer, decode) {
   if (status.code !== STATUS.ok)
-    return failed(status);
+    return errorOutcome(status);
   if (answer === null)
-    return failed({ ...status, code: STATUS.internal, details: "the answer has no message" });
+    return errorOutcome({ ...status, code: STATUS.internal, details: "the answer has no message" });
   try {
     return { response: decode(answer) };
   } catch (error) {
-    return failed({
+    return errorOutcome({
       ...status,
       code: STATUS.internal,
       details: `the answer is malformed: ${describeError(error)}`
     });
   }
 }
-function failed(status) {
+function errorOutcome(status) {
   return { error: Object.assign(new Error(status.details), status) };
 }
 
 // src/client-core/silence.ts
-var CHECK_MS = 500;
+var LIVENESS_CHECK_INTERVAL_MS = 500;
 var MAX_SMALL_REQUEST_BYTES = 16 * 1024;
-var CONTROL_BYTES = 256;
-var CONTROL_BYTES_PER_CALL = 32;
-var BYTES_PER_TIMEOUT = 32 * 1024;
-var MAX_TIMEOUTS = 5;
+var CONTROL_FRAME_BYTES_PER_CHECK = 256;
+var CONTROL_FRAME_BYTES_PER_CALL = 32;
+var TRANSIT_BYTES_PER_EXTRA_TIMEOUT = 32 * 1024;
+var MAX_TIMEOUT_MULTIPLIER = 5;
 
 class SilenceDetector {
   #timeoutMs;
   #silentMs = 0;
-  #uploadBytes = 0;
+  #inFlightUploadBytes = 0;
   #endedUploadBytes = 0;
-  #downloadBytes = 0;
+  #partialResponseBytes = 0;
   #receivedBytes = 0;
   #callsSinceCheck = 0;
   #hasAnswerSinceCheck = false;
   constructor(timeoutMs) {
     this.#timeoutMs = timeoutMs;
   }
-  get isTooLong() {
-    const transitBytes = this.#uploadBytes + this.#endedUploadBytes + this.#downloadBytes;
-    const timeouts = Math.min(MAX_TIMEOUTS, 1 + Math.floor(transitBytes / BYTES_PER_TIMEOUT));
+  get hasTimedOut() {
+    const transitBytes = this.#inFlightUploadBytes + this.#endedUploadBytes + this.#partialResponseBytes;
+    const timeouts = Math.min(MAX_TIMEOUT_MULTIPLIER, 1 + Math.floor(transitBytes / TRANSIT_BYTES_PER_EXTRA_TIMEOUT));
     return this.#silentMs >= timeouts * this.#timeoutMs;
   }
   callStarted(requestBytes) {
     this.#callsSinceCheck += 1;
     if (requestBytes > MAX_SMALL_REQUEST_BYTES)
-      this.#uploadBytes += requestBytes;
+      this.#inFlightUploadBytes += requestBytes;
   }
   callEnded(requestBytes) {
     const largeBytes = requestBytes > MAX_SMALL_REQUEST_BYTES ? requestBytes : 0;
-    this.#uploadBytes -= largeBytes;
+    this.#inFlightUploadBytes -= largeBytes;
     this.#endedUploadBytes += largeBytes;
   }
   recordAnswer() {
     this.#hasAnswerSinceCheck = true;
     this.#endedUploadBytes = 0;
-    this.#downloadBytes = 0;
+    this.#partialResponseBytes = 0;
   }
   probeStarted() {
     this.#silentMs = 0;
   }
   check(receivedBytes) {
     const newBytes = receivedBytes - this.#receivedBytes;
-    const isUploading = newBytes > 0 && this.#uploadBytes + this.#endedUploadBytes > 0;
-    const isDownloading = newBytes > CONTROL_BYTES + CONTROL_BYTES_PER_CALL * this.#callsSinceCheck;
+    const isUploading = newBytes > 0 && this.#inFlightUploadBytes + this.#endedUploadBytes > 0;
+    const isDownloading = newBytes > CONTROL_FRAME_BYTES_PER_CHECK + CONTROL_FRAME_BYTES_PER_CALL * this.#callsSinceCheck;
     if (isDownloading && !this.#hasAnswerSinceCheck)
-      this.#downloadBytes += newBytes;
+      this.#partialResponseBytes += newBytes;
     const isMoving = this.#hasAnswerSinceCheck || isUploading || isDownloading;
-    this.#silentMs = isMoving ? 0 : this.#silentMs + CHECK_MS;
+    this.#silentMs = isMoving ? 0 : this.#silentMs + LIVENESS_CHECK_INTERVAL_MS;
     this.#receivedBytes = receivedBytes;
     this.#callsSinceCheck = 0;
     this.#hasAnswerSinceCheck = false;
@@ -3666,7 +3698,7 @@ class SilenceDetector {
 }
 
 // src/client-core/tls-problem.ts
-var PROBLEMS = [
+var TLS_ERROR_EXPLANATIONS = [
   [/^ERR_TLS_CERT_ALTNAME_INVALID$/, "the server's certificate does not match the host of the endpoint"],
   [/^CERT_HAS_EXPIRED$/, "the server's certificate has expired"],
   [/^CERT_NOT_YET_VALID$/, "the server's certificate is not valid yet: check the clocks"],
@@ -3690,14 +3722,14 @@ var PROBLEMS = [
     "the server needs a client certificate, or another version or cipher of TLS"
   ]
 ];
-function tlsProblemOf(error) {
+function explainTlsMisconfiguration(error) {
   const code = String(error?.code);
-  const problem = PROBLEMS.find(([pattern]) => pattern.test(code))?.[1];
+  const problem = TLS_ERROR_EXPLANATIONS.find(([pattern]) => pattern.test(code))?.[1];
   return problem === undefined ? null : `${problem} (${code})`;
 }
 
 // src/client-core/endpoint.ts
-var MAX_IDLE_MS = 2000;
+var IDLE_PROBE_AFTER_MS = 2000;
 
 class Endpoint {
   address;
@@ -3705,26 +3737,26 @@ class Endpoint {
   retryScope;
   sourceClusterId;
   user = "";
-  #dialing;
+  #dialSettings;
   #channel;
-  #silence;
+  #silenceDetector;
   #livenessTimeoutMs;
-  #calls = new Set;
+  #inFlightCalls = new Set;
   #livenessTimer;
-  #lastAnswerMs = 0;
-  #scopeRequest = null;
-  #scopeExpiry;
+  #lastAnswerAtMs = 0;
+  #retryScopeRequest = null;
+  #retryScopeCacheTimer;
   #isProbing = false;
   #isAbandoned = false;
   constructor(dialing, address, probeMs, round = 0) {
     this.address = address;
-    this.#dialing = dialing;
+    this.#dialSettings = dialing;
     this.#livenessTimeoutMs = probeMs;
     this.#channel = dialing.dial(address, round);
-    this.#silence = new SilenceDetector(probeMs);
+    this.#silenceDetector = new SilenceDetector(probeMs);
   }
   async connect(budget) {
-    const { IDLE, CONNECTING, READY } = this.#dialing.grpc.connectivityState;
+    const { IDLE, CONNECTING, READY } = this.#dialSettings.grpc.connectivityState;
     const channel = this.#channel.client.getChannel();
     for (;; ) {
       const state = channel.getConnectivityState(true);
@@ -3732,9 +3764,9 @@ class Endpoint {
         this.#channel.forbidReconnect();
       if (state !== IDLE && state !== CONNECTING)
         return state === READY ? "connected" : "failed";
-      if (leftMs(budget) === 0)
+      if (timeLeftMs(budget) === 0)
         return "silent";
-      await new Promise((resolve) => channel.watchConnectivityState(state, Date.now() + leftMs(budget), resolve));
+      await new Promise((resolve) => channel.watchConnectivityState(state, Date.now() + timeLeftMs(budget), resolve));
     }
   }
   async open(signal) {
@@ -3748,50 +3780,50 @@ class Endpoint {
       ];
     } else if (attempt.error.code !== STATUS.unimplemented) {
       this.abandon();
-      throw this.#tlsFailure(attempt.error) ?? failureOf(attempt.error, this).error;
+      throw this.#diagnoseTlsFailure(attempt.error) ?? toAttemptFailure(attempt.error, this).error;
     }
     this.#channel.forbidReconnect();
     if (!this.#isAbandoned)
-      this.#livenessTimer = setInterval(() => this.#checkLiveness(), CHECK_MS).unref();
+      this.#livenessTimer = setInterval(() => this.#checkLiveness(), LIVENESS_CHECK_INTERVAL_MS).unref();
   }
-  askForScope() {
+  refreshRetryScope() {
     const ask = async () => {
       const budget = { deadline: Infinity };
       const read = await this.send(RPCS.members, { linearizable: true }, budget);
-      if (this.#isAbandoned || "error" in read && failureOf(read.error, this).remedy === "otherMember")
+      if (this.#isAbandoned || "error" in read && toAttemptFailure(read.error, this).remedy === "otherMember")
         return this.abandon();
       const attempt = await this.send(RPCS.whoAmI, {}, budget);
       if ("response" in attempt)
         this.retryScope = attempt.response.retryScope;
       if (!this.#isAbandoned)
-        this.#scopeExpiry = setTimeout(() => this.#scopeRequest = null, MAX_IDLE_MS).unref();
+        this.#retryScopeCacheTimer = setTimeout(() => this.#retryScopeRequest = null, IDLE_PROBE_AFTER_MS).unref();
     };
-    return this.#scopeRequest ??= this.isRaftKv ? ask() : Promise.resolve();
+    return this.#retryScopeRequest ??= this.isRaftKv ? ask() : Promise.resolve();
   }
   get tlsError() {
     return this.#channel.tlsError;
   }
   get isUsable() {
-    const { READY } = this.#dialing.grpc.connectivityState;
+    const { READY } = this.#dialSettings.grpc.connectivityState;
     return !this.#isAbandoned && this.#channel.client.getChannel().getConnectivityState(false) === READY;
   }
   send(rpc, request, budget, { headers = {}, until } = {}) {
     return new Promise((resolve) => {
       const message = rpc.requestSerialize(request);
       const requestBytes = message.length;
-      const sent = { message, metadata: this.#metadata(headers), timeoutMs: leftMs(budget) };
+      const sent = { message, metadata: this.#metadata(headers), timeoutMs: timeLeftMs(budget) };
       const cancel = startUnaryCall(this.#channel.client.getChannel(), rpc, sent, (attempt) => {
         for (const each of forget)
           each();
-        this.#silence.callEnded(requestBytes);
+        this.#silenceDetector.callEnded(requestBytes);
         if ("response" in attempt)
           this.#recordAnswer();
         this.#removeCall(open);
         resolve(attempt);
       });
-      this.#silence.callStarted(requestBytes);
-      const open = { sentMs: performance.now(), cancel: until === undefined ? cancel : null };
-      this.#calls.add(open);
+      this.#silenceDetector.callStarted(requestBytes);
+      const open = { sentAtMs: performance.now(), cancel: until === undefined ? cancel : null };
+      this.#inFlightCalls.add(open);
       const forget = [onAbort(budget.signal, cancel), onAbort(until, cancel)];
     });
   }
@@ -3801,8 +3833,8 @@ class Endpoint {
     responseDeserialize
   }) {
     const stream = this.#channel.client.makeBidiStreamRequest(path, requestSerialize, responseDeserialize, this.#metadata({}));
-    const open = { sentMs: Infinity, cancel: () => stream.cancel() };
-    this.#calls.add(open);
+    const open = { sentAtMs: Infinity, cancel: () => stream.cancel() };
+    this.#inFlightCalls.add(open);
     stream.on("data", () => this.#recordAnswer());
     stream.once("status", () => {
       this.#removeCall(open);
@@ -3813,51 +3845,51 @@ class Endpoint {
   abandon() {
     this.#isAbandoned = true;
     clearInterval(this.#livenessTimer);
-    clearTimeout(this.#scopeExpiry);
-    for (const { cancel } of this.#calls)
+    clearTimeout(this.#retryScopeCacheTimer);
+    for (const { cancel } of this.#inFlightCalls)
       cancel?.();
-    if (this.#calls.size === 0)
+    if (this.#inFlightCalls.size === 0)
       this.#channel.close();
   }
   #removeCall(call) {
-    this.#calls.delete(call);
-    if (this.#isAbandoned && this.#calls.size === 0)
+    this.#inFlightCalls.delete(call);
+    if (this.#isAbandoned && this.#inFlightCalls.size === 0)
       this.#channel.close();
   }
   #recordAnswer() {
-    this.#lastAnswerMs = performance.now();
-    this.#silence.recordAnswer();
+    this.#lastAnswerAtMs = performance.now();
+    this.#silenceDetector.recordAnswer();
   }
   #checkLiveness() {
-    this.#silence.check(this.#channel.receivedBytes);
-    if (this.#isProbing && this.#silence.isTooLong)
+    this.#silenceDetector.check(this.#channel.receivedBytes);
+    if (this.#isProbing && this.#silenceDetector.hasTimedOut)
       return this.abandon();
     const nowMs = performance.now();
-    const silentMs = nowMs - this.#lastAnswerMs;
-    if (this.#isProbing || this.#calls.size === 0 || silentMs < CHECK_MS)
+    const silentMs = nowMs - this.#lastAnswerAtMs;
+    if (this.#isProbing || this.#inFlightCalls.size === 0 || silentMs < LIVENESS_CHECK_INTERVAL_MS)
       return;
-    if (silentMs < MAX_IDLE_MS && [...this.#calls].every(({ sentMs }) => nowMs - sentMs < CHECK_MS))
+    if (silentMs < IDLE_PROBE_AFTER_MS && [...this.#inFlightCalls].every(({ sentAtMs }) => nowMs - sentAtMs < LIVENESS_CHECK_INTERVAL_MS))
       return;
     this.#probe();
   }
   async #probe() {
     const sentMs = performance.now();
     this.#isProbing = true;
-    this.#silence.probeStarted();
+    this.#silenceDetector.probeStarted();
     const attempt = await this.send(RPCS.members, {}, { deadline: Infinity });
     this.#isProbing = false;
-    if ("response" in attempt || failureOf(attempt.error, this).remedy !== "otherMember")
+    if ("response" in attempt || toAttemptFailure(attempt.error, this).remedy !== "otherMember")
       this.#recordAnswer();
-    else if (this.#lastAnswerMs < sentMs)
+    else if (this.#lastAnswerAtMs < sentMs)
       this.abandon();
   }
-  #tlsFailure(status) {
-    const { onTlsFailure } = this.#dialing;
+  #diagnoseTlsFailure(status) {
+    const { onTlsFailure } = this.#dialSettings;
     if (onTlsFailure === undefined)
       return null;
     const { tlsError, tlsAdvice } = this.#channel;
     const isRefused = isCertificateRefusal(errorStatusOf(status));
-    const problem = isRefused ? status.details : tlsProblemOf(tlsError);
+    const problem = isRefused ? status.details : explainTlsMisconfiguration(tlsError);
     if (problem === null) {
       if (status.code !== STATUS.unavailable || tlsAdvice === undefined)
         return null;
@@ -3871,8 +3903,8 @@ class Endpoint {
     return error;
   }
   #metadata(headers) {
-    const metadata = new this.#dialing.grpc.Metadata;
-    for (const each of [this.#dialing.headersOf(this.address), headers])
+    const metadata = new this.#dialSettings.grpc.Metadata;
+    for (const each of [this.#dialSettings.metadataFor(this.address), headers])
       for (const [name, value] of Object.entries(each))
         metadata.set(name, value);
     return metadata;
@@ -3884,39 +3916,39 @@ var PROBE_TIMEOUT = { firstMs: 1000, maxMs: 16000 };
 var MIN_DIAL_INTERVAL_MS = 50;
 
 class EndpointPicker {
-  #dialing;
+  #dialSettings;
   #addresses;
-  #firstIndex;
+  #firstAddressIndex;
   #endpoint = null;
-  #pending = null;
+  #pendingDial = null;
   #dialCount = 0;
-  #silentDials = 0;
+  #unansweredDialCount = 0;
   #lastDialAtMs = Infinity;
   constructor(dialing, addresses, firstIndex) {
-    this.#dialing = dialing;
+    this.#dialSettings = dialing;
     this.#addresses = addresses;
-    this.#firstIndex = firstIndex;
+    this.#firstAddressIndex = firstIndex;
   }
-  get latest() {
+  get lastChosen() {
     return this.#endpoint;
   }
   get current() {
     return this.#endpoint?.isUsable === true ? this.#endpoint : null;
   }
   recordAnswer() {
-    this.#silentDials = 0;
+    this.#unansweredDialCount = 0;
     this.#lastDialAtMs = Infinity;
   }
   openNext(closed) {
-    return this.#shareAttempt(async () => {
+    return this.#joinOrStartDial(async () => {
       this.#endpoint?.abandon();
       const sinceMs = performance.now() - this.#lastDialAtMs;
       if (sinceMs >= PROBE_TIMEOUT.firstMs)
-        this.#silentDials += 1;
+        this.#unansweredDialCount += 1;
       else if (sinceMs >= 0)
         await sleep(MIN_DIAL_INTERVAL_MS - sinceMs, { signal: closed });
       this.#lastDialAtMs = performance.now();
-      const silentRounds = Math.floor(this.#silentDials / this.#addresses.length);
+      const silentRounds = Math.floor(this.#unansweredDialCount / this.#addresses.length);
       const endpoint = this.#dial(this.#dialCount++, backoffMs(PROBE_TIMEOUT, 1 + silentRounds));
       await endpoint.open(closed);
       if (closed.aborted)
@@ -3925,7 +3957,7 @@ class EndpointPicker {
     });
   }
   connectFirst(timeoutMs, errorOf) {
-    return this.#shareAttempt(async () => {
+    return this.#joinOrStartDial(async () => {
       const failures = [];
       const shareMs = Math.ceil(timeoutMs / this.#addresses.length);
       for (const position of this.#addresses.keys()) {
@@ -3942,112 +3974,115 @@ class EndpointPicker {
   }
   #dial(position, probeMs) {
     const { length } = this.#addresses;
-    const address = this.#addresses[(this.#firstIndex + position) % length] ?? "";
-    return new Endpoint(this.#dialing, address, probeMs, Math.floor(position / length));
+    const address = this.#addresses[(this.#firstAddressIndex + position) % length] ?? "";
+    return new Endpoint(this.#dialSettings, address, probeMs, Math.floor(position / length));
   }
-  #shareAttempt(attempt) {
-    return this.#pending ??= attempt().finally(() => this.#pending = null);
+  #joinOrStartDial(attempt) {
+    return this.#pendingDial ??= attempt().finally(() => this.#pendingDial = null);
   }
 }
 
 // src/client-core/replacement.ts
 var REPLACEMENT_WAIT_MS = 5000;
 
-class ReplacementDetector {
+class ClusterReplacementDetector {
   #addresses;
   memberAddresses = new Set;
-  #foreignSinceMs = new Map;
+  #otherClusterSinceMs = new Map;
   constructor(addresses) {
     this.#addresses = addresses;
   }
-  recordOwn(address) {
+  recordOwnCluster(address) {
     this.memberAddresses.add(address);
-    if (this.#foreignSinceMs.size > 0)
-      this.#foreignSinceMs.clear();
+    if (this.#otherClusterSinceMs.size > 0)
+      this.#otherClusterSinceMs.clear();
   }
   recordFailure(error) {
     if (hasErrorName(error, "noLeader", "leaderUnknown"))
-      this.#foreignSinceMs.clear();
+      this.#otherClusterSinceMs.clear();
   }
-  recordForeign(address, nowMs) {
-    const sinceMs = this.#foreignSinceMs.get(address) ?? nowMs;
-    this.#foreignSinceMs.set(address, sinceMs);
+  recordOtherCluster(address, nowMs) {
+    const sinceMs = this.#otherClusterSinceMs.get(address) ?? nowMs;
+    this.#otherClusterSinceMs.set(address, sinceMs);
     if (!this.memberAddresses.has(address))
       return false;
-    return nowMs - sinceMs >= REPLACEMENT_WAIT_MS || this.#addresses.every((each) => this.#foreignSinceMs.has(each));
+    return nowMs - sinceMs >= REPLACEMENT_WAIT_MS || this.#addresses.every((each) => this.#otherClusterSinceMs.has(each));
   }
 }
 
 // src/client-core/write-ids.ts
 var import_node_crypto = require("node:crypto");
 class WriteIdAllocator {
-  #secret = import_node_crypto.randomBytes(16).toString("hex");
-  #unanswered = new Set;
+  #sessionSecret = import_node_crypto.randomBytes(16).toString("hex");
+  #pendingWriteNumbers = new Set;
   #lastWriteNumber = 0;
-  #oldestUnanswered = 1;
+  #oldestPendingWriteNumber = 1;
   next(user, revision) {
     const call = ++this.#lastWriteNumber;
     const ids = {
-      secret: this.#secret,
+      secret: this.#sessionSecret,
       user: user && Buffer.from(user).toString("hex"),
       call,
-      pending: this.#oldestUnanswered
+      pending: this.#oldestPendingWriteNumber
     };
-    this.#unanswered.add(call);
+    this.#pendingWriteNumbers.add(call);
     return {
-      header: (isRepeated) => formatClientCall({ ...ids, sinceRevision: isRepeated ? revision : null }),
+      header: (isRepeated) => formatRetryIdsHeader({ ...ids, sinceRevision: isRepeated ? revision : null }),
       finish: () => {
-        this.#unanswered.delete(call);
-        while (this.#oldestUnanswered <= this.#lastWriteNumber && !this.#unanswered.has(this.#oldestUnanswered))
-          this.#oldestUnanswered += 1;
+        this.#pendingWriteNumbers.delete(call);
+        while (this.#oldestPendingWriteNumber <= this.#lastWriteNumber && !this.#pendingWriteNumbers.has(this.#oldestPendingWriteNumber))
+          this.#oldestPendingWriteNumber += 1;
       }
     };
   }
 }
 
 // src/client-core/connection.ts
-var RETRY4 = { firstMs: 10, maxMs: 250 };
-var AFTER_OVERLOAD = { factor: 20, minMs: 200, maxMs: 2500 };
-var OLD_CLUSTER_POLL = { firstMs: 1000, maxMs: 60000 };
+var RETRY_BACKOFF4 = { firstMs: 10, maxMs: 250 };
+var OVERLOAD_RETRY_MARGIN = { factor: 20, minMs: 200, maxMs: 2500 };
+var OLD_CLUSTER_BACKOFF = { firstMs: 1000, maxMs: 60000 };
 var OLD_CLUSTER_TIMEOUT_MS = 5000;
 
 class FailoverConnection {
   startingWatches = new Set;
   #settings;
-  #dialing;
+  #dialSettings;
   #login;
-  #authenticate = (account) => this.read(RPCS.authenticate, account, this.budgetOf());
-  #closing = new AbortController;
-  #ids = new WriteIdAllocator;
+  #authenticate = (account) => this.read(RPCS.authenticate, account, this.newBudget());
+  #closeController = new AbortController;
+  #writeIds = new WriteIdAllocator;
   #picker;
-  #openWrites = 0;
+  #inFlightWrites = 0;
   #refusesWrites = false;
-  #writesEnded = () => {};
-  #revision = 0;
+  #onWritesDrained = () => {};
+  #lastSeenRevision = 0;
   #clusterId;
   #verifiedEndpoint = null;
-  #replacement;
-  #replaced = new AbortController;
+  #replacementDetector;
+  #replacedController = new AbortController;
   #successor = null;
-  #original = this;
+  #originalConnection = this;
   #needsLogin = false;
   constructor(settings) {
     const { login: account } = settings;
     this.#login = account && new Login(async () => [account], { nowMs: () => performance.now() });
     this.#settings = settings;
-    this.#replacement = new ReplacementDetector(settings.addresses);
-    this.#dialing = { ...settings, headersOf: (address) => this.#withToken(settings.headersOf(address)) };
-    const first = settings.first ?? Math.floor(Math.random() * settings.addresses.length);
-    this.#picker = new EndpointPicker(this.#dialing, settings.addresses, first);
+    this.#replacementDetector = new ClusterReplacementDetector(settings.addresses);
+    this.#dialSettings = {
+      ...settings,
+      metadataFor: (address) => this.#withToken(settings.metadataFor(address))
+    };
+    const first = settings.firstAddressIndex ?? Math.floor(Math.random() * settings.addresses.length);
+    this.#picker = new EndpointPicker(this.#dialSettings, settings.addresses, first);
   }
   get closed() {
-    return this.#closing.signal;
+    return this.#closeController.signal;
   }
-  get replaced() {
-    return this.#replaced.signal;
+  get clusterReplaced() {
+    return this.#replacedController.signal;
   }
-  get latest() {
-    let latest = this.#original;
+  get latestConnection() {
+    let latest = this.#originalConnection;
     while (latest.#successor !== null)
       latest = latest.#successor;
     return latest;
@@ -4055,8 +4090,8 @@ class FailoverConnection {
   get endpoint() {
     return this.#picker.current;
   }
-  budgetOf(options = {}) {
-    return budgetOf(options, this.#settings.timeoutMs);
+  newBudget(options = {}) {
+    return newTimeBudget(options, this.#settings.timeoutMs);
   }
   read(rpc, request, budget) {
     return this.#call(rpc, request, budget, null);
@@ -4064,7 +4099,7 @@ class FailoverConnection {
   async write(rpc, request, budget) {
     if (this.#refusesWrites)
       throw new KvError("closed", "the client is closed");
-    this.#openWrites += 1;
+    this.#inFlightWrites += 1;
     if (this.startingWatches.size > 0)
       await withinBudget(Promise.allSettled(this.startingWatches), budget);
     const write = { id: null, mayHaveApplied: false, retryScope: undefined };
@@ -4076,14 +4111,14 @@ class FailoverConnection {
       throw new KvError("unknownOutcome", `the write may or may not take effect: ${cause.message}`, { cause });
     } finally {
       write.id?.finish();
-      if (--this.#openWrites === 0)
-        this.#writesEnded();
+      if (--this.#inFlightWrites === 0)
+        this.#onWritesDrained();
     }
   }
   async finishWrites(budget) {
     this.#refusesWrites = true;
-    if (this.#openWrites > 0)
-      await withinBudget(new Promise((resolve) => this.#writesEnded = resolve), budget);
+    if (this.#inFlightWrites > 0)
+      await withinBudget(new Promise((resolve) => this.#onWritesDrained = resolve), budget);
   }
   async logIn() {
     await this.#login?.logIn(this.#authenticate);
@@ -4093,8 +4128,8 @@ class FailoverConnection {
     const { addresses } = this.#settings;
     if (addresses.length === 1)
       return;
-    const isRaftKv = this.#picker.latest?.isRaftKv === true;
-    const endpoints = addresses.map((address) => new Endpoint(this.#dialing, address, PROBE_TIMEOUT.firstMs));
+    const isRaftKv = this.#picker.lastChosen?.isRaftKv === true;
+    const endpoints = addresses.map((address) => new Endpoint(this.#dialSettings, address, PROBE_TIMEOUT.firstMs));
     await Promise.allSettled(endpoints.map((each) => this.#identifyCluster(each)));
     if (!isRaftKv)
       return;
@@ -4103,18 +4138,18 @@ class FailoverConnection {
       throw new KvError("invalidArgument", `${[...byScope.values()].join(" and ")} belong to different clusters`);
     for (const { address, retryScope } of endpoints)
       if (retryScope !== undefined)
-        this.#replacement.recordOwn(address);
+        this.#replacementDetector.recordOwnCluster(address);
   }
   close() {
-    this.#closing.abort(new KvError("closed", "the client is closed"));
-    this.#picker.latest?.abandon();
+    this.#closeController.abort(new KvError("closed", "the client is closed"));
+    this.#picker.lastChosen?.abandon();
   }
   async #identifyCluster(endpoint) {
     await endpoint.open(this.closed);
     if (!endpoint.isRaftKv) {
-      const attempt = await endpoint.send(RPCS.members, {}, budgetOf({ signal: this.closed }, PROBE_TIMEOUT.firstMs));
+      const attempt = await endpoint.send(RPCS.members, {}, newTimeBudget({ signal: this.closed }, PROBE_TIMEOUT.firstMs));
       if ("response" in attempt && attempt.response.header?.cluster_id === this.#clusterId)
-        this.#replacement.recordOwn(endpoint.address);
+        this.#replacementDetector.recordOwnCluster(endpoint.address);
     }
     endpoint.abandon();
   }
@@ -4125,31 +4160,31 @@ class FailoverConnection {
     const call = {
       budget,
       login,
-      rounds: 0,
+      attemptCount: 0,
       endpoint: this.endpoint,
-      sentMs: 0,
+      sentAtMs: 0,
       lastError: null,
-      neededMs: 0,
+      minTimeLeftMs: 0,
       foreignAddresses: []
     };
     try {
-      return await makeCall({
+      return await callWithRetries({
         login,
         authenticate: this.#authenticate,
         prepare: () => {
-          const isReady = call.rounds === 0 && call.endpoint !== null && !login?.pending;
+          const isReady = call.attemptCount === 0 && call.endpoint !== null && !login?.pending;
           return isReady ? null : this.#awaitEndpoint(call);
         },
         send: async () => {
           this.#throwIfEnded(budget, call.lastError);
-          call.rounds += 1;
-          call.sentMs = performance.now();
+          call.attemptCount += 1;
+          call.sentAtMs = performance.now();
           const outcome = await this.#attempt(defined(call.endpoint, "a call has an endpoint"), rpc, request, budget, write);
           if ("error" in outcome)
             call.lastError = outcome.error;
           return outcome;
         },
-        within: (renewal) => withinBudget(renewal, budget),
+        limitLoginWait: (renewal) => withinBudget(renewal, budget),
         retry: (failure) => this.#prepareRetry(call, failure, write)
       });
     } catch (error) {
@@ -4161,16 +4196,16 @@ class FailoverConnection {
   async #awaitEndpoint(call) {
     const { budget, login } = call;
     do {
-      if (call.rounds > 0)
-        await sleep(backoffMs(RETRY4, call.rounds) * (0.5 + Math.random()), budget);
+      if (call.attemptCount > 0)
+        await sleep(backoffMs(RETRY_BACKOFF4, call.attemptCount) * (0.5 + Math.random()), budget);
       if (login?.token === null && login.pending !== null)
         await withinBudget(login.pending, budget);
-      if (call.neededMs > 0 && leftMs(budget) < call.neededMs)
+      if (call.minTimeLeftMs > 0 && timeLeftMs(budget) < call.minTimeLeftMs)
         await this.#failAtDeadline(call);
       this.#throwIfEnded(budget, call.lastError);
       if (this.endpoint === null)
         await withinBudget(this.#picker.openNext(this.closed), budget).catch((error) => {
-          this.#replacement.recordFailure(error);
+          this.#replacementDetector.recordFailure(error);
           if (call.foreignAddresses.length > 0)
             return;
           if (error.code === "unauthenticated")
@@ -4179,12 +4214,12 @@ class FailoverConnection {
         });
       call.endpoint = this.endpoint;
       if (call.endpoint === null)
-        call.rounds += 1;
+        call.attemptCount += 1;
     } while (call.endpoint === null);
   }
   async #failAtDeadline({ budget, lastError }) {
     const stop = linkedAbortController(budget.signal, this.closed);
-    await sleep(leftMs(budget), stop);
+    await sleep(timeLeftMs(budget), stop);
     stop.abort();
     this.#throwIfEnded({ deadline: 0, signal: budget.signal }, lastError);
   }
@@ -4199,13 +4234,13 @@ class FailoverConnection {
     if (this.#settings.addresses.every((address) => foreignAddresses.includes(address)))
       throw error;
     this.#throwIfEnded(budget, error);
-    if (remedy === "otherMember" && leftMs(budget) > RETRY4.firstMs)
+    if (remedy === "otherMember" && timeLeftMs(budget) > RETRY_BACKOFF4.firstMs)
       endpoint.abandon();
     if (write?.mayHaveApplied === true && write.retryScope === undefined)
       throw error;
-    const { factor, minMs, maxMs } = AFTER_OVERLOAD;
-    const tookMs = performance.now() - call.sentMs;
-    call.neededMs = remedy === "waiting" ? Math.min(maxMs, Math.max(minMs, factor * tookMs)) : 0;
+    const { factor, minMs, maxMs } = OVERLOAD_RETRY_MARGIN;
+    const tookMs = performance.now() - call.sentAtMs;
+    call.minTimeLeftMs = remedy === "waiting" ? Math.min(maxMs, Math.max(minMs, factor * tookMs)) : 0;
   }
   #withToken(headers) {
     if (this.#login === null)
@@ -4229,18 +4264,18 @@ class FailoverConnection {
       return { error, effect: "none", remedy: "otherMember" };
     }
     if (write !== null && endpoint.retryScope === undefined) {
-      const refusal = await this.#awaitScope(write, endpoint, budget);
+      const refusal = await this.#awaitRetryScope(write, endpoint, budget);
       if (refusal !== null)
         return { error: refusal, effect: "none", remedy: "otherMember" };
     }
     const attempt = await endpoint.send(rpc, request, budget, write === null ? {} : this.#prepareWrite(write, endpoint));
     if ("response" in attempt && this.#verifyCluster(attempt.response, endpoint)) {
       this.#picker.recordAnswer();
-      this.#revision = responseRevision(attempt.response) || this.#revision;
+      this.#lastSeenRevision = responseRevision(attempt.response) || this.#lastSeenRevision;
       return attempt;
     }
-    const failure = "error" in attempt ? failureOf(attempt.error, endpoint) : foreignClusterFailure(endpoint.address);
-    this.#replacement.recordFailure(failure.error);
+    const failure = "error" in attempt ? toAttemptFailure(attempt.error, endpoint) : foreignClusterFailure(endpoint.address);
+    this.#replacementDetector.recordFailure(failure.error);
     if (write !== null && failure.effect !== "none")
       write.mayHaveApplied = failure.effect !== "noneEver";
     return write !== null && failure.effect === "unknownEver" ? { ...failure, remedy: null } : failure;
@@ -4261,30 +4296,30 @@ class FailoverConnection {
   }
   #trackReplacement(address, clusterId) {
     if (clusterId === this.#clusterId) {
-      this.#replacement.recordOwn(address);
+      this.#replacementDetector.recordOwnCluster(address);
       this.#closeSuccessor();
-    } else if (this.#successor === null && this.#replacement.recordForeign(address, performance.now())) {
+    } else if (this.#successor === null && this.#replacementDetector.recordOtherCluster(address, performance.now())) {
       const successor = new FailoverConnection({
         ...this.#settings,
-        first: this.#settings.addresses.indexOf(address)
+        firstAddressIndex: this.#settings.addresses.indexOf(address)
       });
       successor.#clusterId = clusterId;
       successor.#needsLogin = true;
-      successor.#original = this.#original;
-      for (const each of this.#replacement.memberAddresses)
-        successor.#replacement.recordOwn(each);
+      successor.#originalConnection = this.#originalConnection;
+      for (const each of this.#replacementDetector.memberAddresses)
+        successor.#replacementDetector.recordOwnCluster(each);
       onAbort(this.closed, () => successor.close());
       this.#successor = successor;
-      this.#replaced.abort();
+      this.#replacedController.abort();
       this.#pollForOldCluster(successor.closed);
     }
   }
   async #pollForOldCluster(signal) {
     for (let polls = 1;; polls++) {
-      await new Promise((resolve) => setTimeout(resolve, backoffMs(OLD_CLUSTER_POLL, polls)).unref());
+      await new Promise((resolve) => setTimeout(resolve, backoffMs(OLD_CLUSTER_BACKOFF, polls)).unref());
       if (signal.aborted)
         return;
-      await this.read(RPCS.members, {}, budgetOf({ signal }, OLD_CLUSTER_TIMEOUT_MS)).catch(() => {});
+      await this.read(RPCS.members, {}, newTimeBudget({ signal }, OLD_CLUSTER_TIMEOUT_MS)).catch(() => {});
     }
   }
   #closeSuccessor() {
@@ -4292,13 +4327,13 @@ class FailoverConnection {
     if (successor === null)
       return;
     this.#successor = null;
-    this.#replaced = new AbortController;
+    this.#replacedController = new AbortController;
     successor.#closeSuccessor();
-    successor.#replaced.abort();
+    successor.#replacedController.abort();
     successor.close();
   }
-  async #awaitScope(write, endpoint, budget) {
-    await withinBudget(endpoint.askForScope(), budget);
+  async #awaitRetryScope(write, endpoint, budget) {
+    await withinBudget(endpoint.refreshRetryScope(), budget);
     this.#throwIfEnded(budget, null);
     if (!endpoint.isUsable)
       return new KvError("unavailable", `${endpoint.address} cannot serve writes`);
@@ -4312,14 +4347,14 @@ class FailoverConnection {
     write.retryScope = retryScope;
     if (retryScope === undefined)
       return { until: this.closed };
-    write.id ??= this.#ids.next(this.#settings.login?.name ?? user, this.#revision);
+    write.id ??= this.#writeIds.next(this.#settings.login?.name ?? user, this.#lastSeenRevision);
     return { headers: { [RETRY_IDS_HEADER]: write.id.header(write.mayHaveApplied) } };
   }
   #throwIfEnded(budget, last) {
     if (budget.signal?.aborted === true)
       throw abortError(budget.signal);
     this.closed.throwIfAborted();
-    if (leftMs(budget) >= 1)
+    if (timeLeftMs(budget) >= 1)
       return;
     const why = last?.message ?? `no answer from ${this.#settings.addresses.join(", ")}`;
     const code = this.#successor === null ? "unavailable" : "clusterChanged";
@@ -4339,9 +4374,9 @@ var grpc = __toESM(require("@grpc/grpc-js"), 1);
 
 // src/client-core/channel.ts
 var import_node_stream = require("node:stream");
-var SCHEME = "raftkv";
+var RESOLVER_SCHEME = "raftkv";
 var RESOLVE_OPTION = "raftkv.resolve";
-var OPTIONS2 = {
+var DEFAULT_CHANNEL_OPTIONS = {
   "grpc-node.flow_control_window": 2 * 1024 * 1024,
   "grpc.max_receive_message_length": -1,
   "grpc.enable_http_proxy": 0,
@@ -4363,21 +4398,21 @@ class SocketChannel {
   #isClosed = false;
   constructor(grpc, address, settings) {
     this.#settings = settings;
-    grpc.experimental.registerResolver(SCHEME, ChannelResolver);
-    const credentials = credentialsWith(grpc, settings.secure !== null, {
+    grpc.experimental.registerResolver(RESOLVER_SCHEME, ChannelResolver);
+    const credentials = credentialsFromConnector(grpc, settings.tlsHandshake !== null, {
       waitForReady: async () => {
         if (!this.#mayConnect)
           throw new Error("the connection has ended");
       },
       connect: async (plain) => ({
         socket: withByteCount(await this.#trackAndSecure(plain)),
-        secure: settings.secure !== null
+        secure: settings.tlsHandshake !== null
       }),
       getCallCredentials: () => grpc.CallCredentials.createEmpty(),
       destroy: () => {}
     });
-    this.client = new grpc.Client(`${SCHEME}:${address}`, credentials, {
-      ...OPTIONS2,
+    this.client = new grpc.Client(`${RESOLVER_SCHEME}:${address}`, credentials, {
+      ...DEFAULT_CHANNEL_OPTIONS,
       ...settings.options,
       [RESOLVE_OPTION]: () => this.#resolve(address).catch((error) => grpc.experimental.statusOrFromError({ code: STATUS.unavailable, details: describeError(error) }))
     });
@@ -4388,7 +4423,7 @@ class SocketChannel {
   get tlsAdvice() {
     if (this.#sockets.size === 0 || this.receivedBytes > 0)
       return;
-    return `check whether the server ${this.#settings.secure === null ? "needs" : "uses"} TLS`;
+    return `check whether the server ${this.#settings.tlsHandshake === null ? "needs" : "uses"} TLS`;
   }
   forbidReconnect() {
     this.#mayConnect = false;
@@ -4409,7 +4444,7 @@ class SocketChannel {
   async #resolve(address) {
     const port = Number(address.slice(address.lastIndexOf(":") + 1));
     const ips = await this.#settings.lookUp(hostOf(address));
-    const endpoints = rotateIps(ips, this.#settings.round).map((host) => {
+    const endpoints = rotateIps(ips, this.#settings.dialRound).map((host) => {
       const connect = new AbortController;
       this.#connectAborts.push(connect);
       return { addresses: [{ host, port, signal: connect.signal }] };
@@ -4418,10 +4453,10 @@ class SocketChannel {
   }
   async #trackAndSecure(plain) {
     this.#sockets.add(plain.on("error", () => {}));
-    if (this.#settings.secure === null)
+    if (this.#settings.tlsHandshake === null)
       return plain;
     try {
-      const socket = await this.#settings.secure(plain);
+      const socket = await this.#settings.tlsHandshake(plain);
       this.#sockets.delete(plain);
       this.#sockets.add(socket);
       return socket.on("error", (error) => this.tlsError ??= error);
@@ -4481,7 +4516,7 @@ class ChannelResolver {
     this.#isStarted = false;
   }
 }
-function credentialsWith(grpc, isSecure, connector) {
+function credentialsFromConnector(grpc, isSecure, connector) {
 
   class Credentials extends grpc.ChannelCredentials {
     _isSecure() {
@@ -4499,25 +4534,25 @@ function credentialsWith(grpc, isSecure, connector) {
 
 // src/sdk/dialing.ts
 function dialSettingsFor(tls) {
-  const context = tls === null ? null : contextOf(tls);
+  const context = tls === null ? null : buildSecureContext(tls);
   return {
     grpc,
     dial: (address, round) => new SocketChannel(grpc, address, {
       lookUp,
-      round,
-      secure: context === null ? null : (plain) => startTls(plain, hostOf(address), context)
+      dialRound: round,
+      tlsHandshake: context === null ? null : (plain) => startTls(plain, hostOf(address), context)
     })
   };
 }
-var lookups = new Map;
+var pendingDnsLookups = new Map;
 async function lookUp(host) {
   if (import_node_net.isIP(host) !== 0)
     return [host];
-  const ips = lookups.get(host) ?? import_promises.lookup(host, { all: true }).then((found) => found.map(({ address }) => address)).finally(() => lookups.delete(host));
-  lookups.set(host, ips);
+  const ips = pendingDnsLookups.get(host) ?? import_promises.lookup(host, { all: true }).then((found) => found.map(({ address }) => address)).finally(() => pendingDnsLookups.delete(host));
+  pendingDnsLookups.set(host, ips);
   return ips;
 }
-function contextOf(tls) {
+function buildSecureContext(tls) {
   requireKnownFields(tls, "ca", "cert", "key");
   const [ca, key, cert] = ["ca", "key", "cert"].map((name) => {
     const pem = tls[name] === undefined ? undefined : bytesArgument(tls[name], `tls.${name}`);
@@ -4549,9 +4584,9 @@ async function startTls(plain, host, secureContext) {
 }
 
 // src/sdk/index.ts
-var ENDPOINT = /^(?:(https?):\/\/)?((?:[\w.-]+|\[[\da-f:.]+\]):(\d{1,5}))\/?$/i;
+var ENDPOINT_PATTERN = /^(?:(https?):\/\/)?((?:[\w.-]+|\[[\da-f:.]+\]):(\d{1,5}))\/?$/i;
 async function connect2(options = {}) {
-  requireOptions(options, "endpoints", "tls", "user", "password");
+  requireKnownOptions(options, "endpoints", "tls", "user", "password");
   const { endpoints = "127.0.0.1:8001", tls, user, password, timeoutMs = 1e4 } = options;
   if (typeof user !== typeof password)
     throw invalidArgument("give both user and password");
@@ -4570,12 +4605,12 @@ async function connect2(options = {}) {
       if (isConnecting && addresses.every((each) => tlsFailures.has(each)))
         connection.close();
     },
-    headersOf: () => ({ hasleader: "true" }),
+    metadataFor: () => ({ hasleader: "true" }),
     login: user === undefined || password === undefined ? null : { name: user, password },
     timeoutMs
   });
   try {
-    const budget = connection.budgetOf(options);
+    const budget = connection.newBudget(options);
     await withinBudget(connection.logIn(), { ...budget, deadline: Infinity });
     await connection.read(RPCS.members, {}, budget);
     isConnecting = false;
@@ -4594,7 +4629,7 @@ function withTlsFailures(error, failures) {
   return error.code === "closed" ? new KvError("unauthenticated", problems, { cause }) : new KvError("unavailable", `timed out: ${problems}; no other endpoint serves calls`, { cause });
 }
 function parseEndpoint(text) {
-  const [, scheme, address, port] = ENDPOINT.exec(text.trim()) ?? [];
+  const [, scheme, address, port] = ENDPOINT_PATTERN.exec(text.trim()) ?? [];
   if (address !== undefined && Number(port) >= 1 && Number(port) <= 65535)
     return { scheme: scheme?.toLowerCase(), address };
   throw invalidArgument(`an endpoint must be host:port or a URL with a port, not ${JSON.stringify(text)}`);

@@ -63,7 +63,7 @@ var import_node_net = require("node:net");
 var HOST = "127.0.0.1";
 var LOWEST_PORT = 12000;
 var HIGHEST_PORT = 31000;
-var ATTEMPTS = 200;
+var MAX_RESERVE_ATTEMPTS = 200;
 async function reservePort() {
   for (let attempt = 1;; attempt += 1) {
     const port = import_node_crypto.randomInt(LOWEST_PORT, HIGHEST_PORT);
@@ -79,7 +79,7 @@ async function reservePort() {
       return { port, release: () => void socket.close() };
     } catch (cause) {
       socket.close();
-      if (attempt === ATTEMPTS)
+      if (attempt === MAX_RESERVE_ATTEMPTS)
         throw new Error(`no free port on ${HOST}: ${String(cause)}`, { cause });
     }
   }
@@ -97,7 +97,7 @@ async function newMember(sandbox, index) {
     isPaused: false
   };
 }
-function flagsOf(member, all, directory, extra) {
+function testMemberFlags(member, all, directory, extra) {
   const hasTls = extra.some((flag) => /^--?(?:cert-file(?:=.+)?|auto-tls(?:=true)?)$/.test(flag));
   const clientUrl = `${hasTls ? "https" : "http"}://${member.endpoint}`;
   return [
@@ -112,13 +112,13 @@ function flagsOf(member, all, directory, extra) {
     ...extra
   ];
 }
-async function responds(member) {
+async function answersLivenessProbe(member) {
   return await get(member, "/livez") !== null;
 }
 async function isReady(member) {
   return await get(member, "/readyz") !== null;
 }
-async function claimsToLead(member) {
+async function reportsItselfLeader(member) {
   return /^etcd_server_is_leader 1$/m.test(await get(member, "/metrics") ?? "");
 }
 function get({ metricsPort }, path) {
@@ -143,7 +143,7 @@ var import_node_crypto2 = require("node:crypto");
 var import_node_fs = require("node:fs");
 var import_node_os = require("node:os");
 var import_node_path2 = require("node:path");
-var WATCHDOG = `
+var WATCHDOG_SCRIPT = `
 trap '' INT TERM HUP
 groups=
 while read -r line; do groups=$line; done
@@ -152,12 +152,12 @@ for group in $groups; do kill -s "\${group%:*}" -- "-\${group#*:}"; done
 rm -rf "$1" || { sleep 1; rm -rf "$1"; }`;
 var START_GATE_SCRIPT = 'read -r line && exec "$@"';
 var IGNORED_VARIABLES = /^(?:ETCD_.*|NOTIFY_SOCKET|BUN_BE_BUN|BUN_OPTIONS)$/;
-var QUOTED_LINES = 20;
+var LOG_TAIL_LINES = 20;
 
 class SandboxProcess {
   process;
-  end = null;
-  #ended;
+  exitReason = null;
+  #exitPromise;
   constructor(script, args, output) {
     const variables = Object.entries(process.env).filter(([name]) => !IGNORED_VARIABLES.test(name));
     this.process = import_node_child_process.spawn("/bin/sh", ["-c", script, "raftkv-testing", ...args], {
@@ -165,9 +165,9 @@ class SandboxProcess {
       env: Object.fromEntries(variables),
       stdio: ["pipe", output, output]
     });
-    this.#ended = new Promise((done) => {
+    this.#exitPromise = new Promise((done) => {
       const finish = (end) => {
-        this.end = end;
+        this.exitReason = end;
         done();
       };
       this.process.on("error", (error) => finish(error.message));
@@ -178,7 +178,7 @@ class SandboxProcess {
     this.process.unref();
   }
   signal(name) {
-    if (this.end !== null || this.process.pid === undefined)
+    if (this.exitReason !== null || this.process.pid === undefined)
       return;
     try {
       process.kill(-this.process.pid, name);
@@ -187,16 +187,16 @@ class SandboxProcess {
         throw error;
     }
   }
-  ended() {
+  waitForExit() {
     this.process.ref();
-    return this.#ended;
+    return this.#exitPromise;
   }
 }
 
 class Sandbox {
   directory = import_node_path2.resolve(import_node_os.tmpdir(), `raftkv-testing-${import_node_crypto2.randomUUID()}`);
-  #watchdog = new SandboxProcess(WATCHDOG, [this.directory], "ignore");
-  #running = new Map;
+  #watchdog = new SandboxProcess(WATCHDOG_SCRIPT, [this.directory], "ignore");
+  #stopSignalByChild = new Map;
   #ports = [];
   async reservePort() {
     const reserved = await reservePort();
@@ -210,37 +210,37 @@ class Sandbox {
       const child = new SandboxProcess(START_GATE_SCRIPT, command, log);
       if (child.process.pid === undefined)
         return child;
-      this.#running.set(child, signal);
-      this.#tellWatchdog(() => child.process.stdin?.end(`
+      this.#stopSignalByChild.set(child, signal);
+      this.#sendPidsToWatchdog(() => child.process.stdin?.end(`
 `));
       child.process.on("exit", () => {
-        this.#running.delete(child);
-        this.#tellWatchdog();
+        this.#stopSignalByChild.delete(child);
+        this.#sendPidsToWatchdog();
       });
       return child;
     } finally {
       import_node_fs.closeSync(log);
     }
   }
-  endOfLog(name) {
+  logTail(name) {
     const text = import_node_fs.readFileSync(import_node_path2.join(this.directory, `${name}.log`), "utf8");
     return text.trimEnd().split(`
-`).slice(-QUOTED_LINES).join(`
+`).slice(-LOG_TAIL_LINES).join(`
 `);
   }
   async close() {
-    for (const [child, signal] of this.#running)
+    for (const [child, signal] of this.#stopSignalByChild)
       child.signal(`SIG${signal}`);
-    await Promise.all(Array.from(this.#running.keys(), (child) => child.ended()));
+    await Promise.all(Array.from(this.#stopSignalByChild.keys(), (child) => child.waitForExit()));
     for (const port of this.#ports)
       port.release();
     this.#watchdog.process.stdin?.end();
-    await this.#watchdog.ended();
+    await this.#watchdog.waitForExit();
     if (this.#watchdog.process.exitCode !== 0)
       throw new Error(`${this.directory} could not be removed`);
   }
-  #tellWatchdog(onWritten) {
-    const groups = Array.from(this.#running, ([child, signal]) => `${signal}:${child.process.pid}`);
+  #sendPidsToWatchdog(onWritten) {
+    const groups = Array.from(this.#stopSignalByChild, ([child, signal]) => `${signal}:${child.process.pid}`);
     this.#watchdog.process.stdin?.write(`${groups.join(" ")}
 `, onWritten);
   }
@@ -248,7 +248,7 @@ class Sandbox {
 
 // src/sdk/testing/index.ts
 var MAX_MEMBERS = 9;
-var WAIT_MS = 60000;
+var WAIT_TIMEOUT_MS = 60000;
 var POLL_MS = 20;
 async function startCluster(options = {}) {
   const { members = 1, flags = [], executable = defaultExecutable(), ...others } = options;
@@ -269,12 +269,12 @@ async function startCluster(options = {}) {
   }
 }
 function defaultExecutable() {
-  const executable = process.env["RAFTKV_EXECUTABLE"] || packageCommand();
+  const executable = process.env["RAFTKV_EXECUTABLE"] || packagedExecutablePath();
   if (executable !== null)
     return executable;
   throw new Error("the package raftkv is not installed beside this program: give executable, or set RAFTKV_EXECUTABLE");
 }
-function packageCommand() {
+function packagedExecutablePath() {
   try {
     return import_node_module.createRequire(moduleFilename).resolve("raftkv/src/release/npm-command.sh");
   } catch {
@@ -287,7 +287,7 @@ class Cluster {
   #members = [];
   #executable;
   #flags;
-  #stopped = null;
+  #stopPromise = null;
   constructor(executable, flags) {
     this.#executable = executable;
     this.#flags = flags;
@@ -296,21 +296,21 @@ class Cluster {
     return this.#members.map(({ endpoint }) => endpoint);
   }
   async start(count) {
-    if (this.#executable === packageCommand())
-      await this.#sandbox.run("compile", [this.#executable, "version"], "TERM").ended();
+    if (this.#executable === packagedExecutablePath())
+      await this.#sandbox.run("compile", [this.#executable, "version"], "TERM").waitForExit();
     for (let index = 0;index < count; index += 1)
       this.#members.push(await newMember(this.#sandbox, index));
     for (const member of this.#members)
       this.#launch(member);
     for (const member of this.#members)
-      await this.#until(`${member.name} is not ready`, this.#members, () => isReady(member));
+      await this.#pollUntil(`${member.name} is not ready`, this.#members, () => isReady(member));
   }
   async leader() {
     let leader = -1;
-    await this.#until("no member leads", [], async () => {
+    await this.#pollUntil("no member leads", [], async () => {
       if (!this.#hasMajority())
         throw new Error("no member can lead: no majority of the members is running");
-      leader = (await Promise.all(this.#members.map(leads))).indexOf(true);
+      leader = (await Promise.all(this.#members.map(isConfirmedLeader))).indexOf(true);
       return leader >= 0;
     });
     return leader;
@@ -323,7 +323,7 @@ class Cluster {
   async kill(index) {
     const { child } = this.#member(index);
     child?.signal("SIGKILL");
-    await child?.ended();
+    await child?.waitForExit();
   }
   async pause(index) {
     this.#setPaused(this.#member(index), true);
@@ -334,23 +334,23 @@ class Cluster {
   async restart(index) {
     await this.kill(index);
     const member = this.#member(index);
-    if (member.child?.end !== null)
+    if (member.child?.exitReason !== null)
       this.#launch(member);
-    await this.#until(`${member.name} is not ready`, [member], () => this.#hasMajority() ? isReady(member) : responds(member));
+    await this.#pollUntil(`${member.name} is not ready`, [member], () => this.#hasMajority() ? isReady(member) : answersLivenessProbe(member));
   }
   stop() {
-    return this.#stopped ??= this.#sandbox.close();
+    return this.#stopPromise ??= this.#sandbox.close();
   }
   [Symbol.asyncDispose]() {
     return this.stop();
   }
   #launch(member) {
-    const flags = flagsOf(member, this.#members, this.#sandbox.directory, this.#flags);
+    const flags = testMemberFlags(member, this.#members, this.#sandbox.directory, this.#flags);
     member.child = this.#sandbox.run(member.name, [this.#executable, "etcd", ...flags], "KILL");
     member.isPaused = false;
   }
   #setPaused(member, isPaused) {
-    if (member.child?.end !== null)
+    if (member.child?.exitReason !== null)
       throw new Error(`${member.name} is not running: restart it first`);
     member.child.signal(isPaused ? "SIGSTOP" : "SIGCONT");
     member.isPaused = isPaused;
@@ -366,30 +366,30 @@ class Cluster {
     return this.#members.filter(isRunning).length > this.#members.length / 2;
   }
   #checkNotStopped() {
-    if (this.#stopped !== null)
+    if (this.#stopPromise !== null)
       throw new Error("the cluster is stopped");
   }
-  async #until(failure, needed, isDone) {
+  async #pollUntil(failure, needed, isDone) {
     const logOf = ({ name }) => `
 The log of ${name}:
-${this.#sandbox.endOfLog(name)}`;
-    for (const endMs = performance.now() + WAIT_MS;; await import_promises.setTimeout(POLL_MS)) {
+${this.#sandbox.logTail(name)}`;
+    for (const endMs = performance.now() + WAIT_TIMEOUT_MS;; await import_promises.setTimeout(POLL_MS)) {
       this.#checkNotStopped();
-      const ended = needed.find(({ child }) => child?.end !== null);
+      const ended = needed.find(({ child }) => child?.exitReason !== null);
       if (ended !== undefined)
-        throw new Error(`${ended.name} ended with ${ended.child?.end}.${logOf(ended)}`);
+        throw new Error(`${ended.name} ended with ${ended.child?.exitReason}.${logOf(ended)}`);
       if (performance.now() > endMs)
-        throw new Error(`${failure} after ${WAIT_MS / 1000} s.${this.#members.map(logOf).join("")}`);
+        throw new Error(`${failure} after ${WAIT_TIMEOUT_MS / 1000} s.${this.#members.map(logOf).join("")}`);
       if (await isDone())
         return;
     }
   }
 }
 function isRunning({ child, isPaused }) {
-  return child?.end === null && !isPaused;
+  return child?.exitReason === null && !isPaused;
 }
-async function leads(member) {
-  return isRunning(member) && await claimsToLead(member) && await isReady(member) && claimsToLead(member);
+async function isConfirmedLeader(member) {
+  return isRunning(member) && await reportsItselfLeader(member) && await isReady(member) && reportsItselfLeader(member);
 }
 // Annotate the CommonJS export names for ESM import in node:
 0 && (module.exports = { startCluster: null });

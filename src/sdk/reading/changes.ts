@@ -1,6 +1,6 @@
 /** Implements `watch` and `history`, which yield changes with decoded values. */
 import { defined } from "../../base/assert.ts";
-import { integerOf, rangeArgument, requireOptions, requireType } from "../arguments.ts";
+import { integerArgument, rangeArgument, requireKnownOptions, requireType } from "../arguments.ts";
 import type { FailoverConnection } from "../../client-core/connection.ts";
 import { abortableGenerator } from "../abortable-generator.ts";
 import { KvError } from "../../client-core/errors.ts";
@@ -14,7 +14,7 @@ import type {
   WatchEvent,
   WatchOptions,
 } from "../types.ts";
-import { decodeKeyChange, decodeKeyValue, unlessInvalid, type Codec } from "../values.ts";
+import { decodeKeyChange, decodeKeyValue, skipIfInvalidValue, type Codec } from "../values.ts";
 import { ResumingWatch, type RawEvent } from "../watch.ts";
 
 export function watch<Value>(
@@ -23,24 +23,25 @@ export function watch<Value>(
   codec: Codec<Value, never>,
   closing: AbortSignal,
 ): AsyncGenerator<WatchEvent<Value>> {
-  requireOptions(options, "key", "prefix", "fromRevision", "previous", "onInvalid");
+  requireKnownOptions(options, "key", "prefix", "fromRevision", "previous", "onInvalid");
   requireType(options.previous, "boolean", "previous");
   requireType(options.onInvalid, "function", "onInvalid");
   const range = rangeArgument(options);
   return abortableGenerator(
     options.signal,
-    (signal) => eventsOf(new ResumingWatch(connection, range, { ...options, signal }), options, codec),
+    (signal) =>
+      decodeWatchEvents(new ResumingWatch(connection, range, { ...options, signal }), options, codec),
     closing,
   );
 }
 
-async function* eventsOf<Value>(
+async function* decodeWatchEvents<Value>(
   source: ResumingWatch,
   options: WatchOptions,
   codec: Codec<Value, never>,
 ): AsyncGenerator<WatchEvent<Value>> {
   const decode = (event: RawEvent): Promise<Change<Value>> =>
-    options.previous === true ? withPrevious(event, codec) : decodeKeyChange(event.kv, codec);
+    options.previous === true ? decodeWithPreviousValue(event, codec) : decodeKeyChange(event.kv, codec);
   for await (const { events } of source.revisions()) {
     // The whole revision is decoded first. Invalid values may be skipped, so only then is it known which event is the
     // last.
@@ -48,7 +49,7 @@ async function* eventsOf<Value>(
     let failure: { readonly error: unknown } | undefined;
     try {
       for (const event of events) {
-        const change = await unlessInvalid(decode(event), options);
+        const change = await skipIfInvalidValue(decode(event), options);
         if (change !== undefined) changes.push(change);
       }
     } catch (error) {
@@ -63,7 +64,7 @@ async function* eventsOf<Value>(
   }
 }
 
-async function withPrevious<Value>(
+async function decodeWithPreviousValue<Value>(
   { kv, prev_kv: old }: RawEvent,
   codec: Codec<Value, never>,
 ): Promise<Change<Value>> {
@@ -81,7 +82,7 @@ export function history<Value>(
   options: Keys & ChangesOptions & InvalidOptions,
   codec: Codec<Value, never>,
 ): AsyncGenerator<PastChange<Value>> {
-  requireOptions(options, "key", "prefix", "fromRevision", "onInvalid");
+  requireKnownOptions(options, "key", "prefix", "fromRevision", "onInvalid");
   requireType(options.onInvalid, "function", "onInvalid");
   return abortableGenerator(options.signal, (signal) =>
     pastChanges(connection, { ...options, signal }, codec),
@@ -101,16 +102,16 @@ async function* pastChanges<Value>(
   const request = {
     key: start,
     rangeEnd,
-    firstRevision: integerOf(options.fromRevision, "fromRevision"),
+    firstRevision: integerArgument(options.fromRevision, "fromRevision"),
     withValues: true,
   };
 
   let cursor = "";
   do {
-    const page = await connection.read(RPCS.changes, { ...request, cursor }, connection.budgetOf(options));
+    const page = await connection.read(RPCS.changes, { ...request, cursor }, connection.newBudget(options));
     // A page of history carries no cluster id. This extra call does, and so fails if the cluster behind a frontend was
     // replaced meanwhile.
-    await connection.read(RPCS.members, {}, connection.budgetOf(options));
+    await connection.read(RPCS.members, {}, connection.newBudget(options));
     if (page.partial) throw new KvError("permissionDenied", "the user may read only a part of these keys");
     for (const { key, current, stamp } of page.changes) {
       const { value, revision, createRevision, version, lease } = defined(current, "a change has a version");
@@ -122,7 +123,7 @@ async function* pastChanges<Value>(
         version: BigInt(version),
         lease: BigInt(lease),
       };
-      const change = await unlessInvalid(decodeKeyChange(kv, codec), options);
+      const change = await skipIfInvalidValue(decodeKeyChange(kv, codec), options);
       if (change === undefined) continue;
       yield Object.assign(change, {
         time: stamp === null ? undefined : new Date(stamp.timeMs),

@@ -2,10 +2,10 @@
 import type { KeyValue } from "../../../proto/etcd/kv.ts";
 import {
   bytesArgument,
-  integerOf,
+  integerArgument,
   keyAfter,
   rangeArgument,
-  requireOptions,
+  requireKnownOptions,
   requireType,
   type Range,
 } from "../arguments.ts";
@@ -15,61 +15,64 @@ import { abortableGenerator } from "../abortable-generator.ts";
 import { hasCode } from "../../client-core/errors.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
 import type { InvalidOptions, KeyListing, Listing, ListOptions } from "../types.ts";
-import { decodeKeyValue, keyToString, unlessInvalid, type Codec } from "../values.ts";
+import { decodeKeyValue, keyToString, skipIfInvalidValue, type Codec } from "../values.ts";
 import { FIRST_PAGE_KEYS, readPage, type Page, type PageRequest } from "./pages.ts";
 
-const OPTIONS = ["prefix", "revision", "limit", "start", "reverse"];
+const LIST_OPTION_NAMES = ["prefix", "revision", "limit", "start", "reverse"];
 /** In etcd's API, a `range_end` of one zero byte means no upper bound. */
-const OPEN_END = Buffer.from([0]);
+const UNBOUNDED_RANGE_END = Buffer.from([0]);
 
 export function listEntries<Value>(
   connection: FailoverConnection,
   options: ListOptions & InvalidOptions,
   codec: Codec<Value, never>,
 ): Listing<Value> {
-  requireOptions(options, ...OPTIONS, "onInvalid");
+  requireKnownOptions(options, ...LIST_OPTION_NAMES, "onInvalid");
   requireType(options.onInvalid, "function", "onInvalid");
-  return listing(connection, firstRequest(options), options, (kv) =>
-    unlessInvalid(decodeKeyValue(kv, codec), options),
+  return paginatedListing(connection, firstPageRequest(options), options, (kv) =>
+    skipIfInvalidValue(decodeKeyValue(kv, codec), options),
   );
 }
 
 export function listKeyNames(connection: FailoverConnection, options: ListOptions): KeyListing {
-  requireOptions(options, ...OPTIONS);
-  return listing(connection, { ...firstRequest(options), keys_only: true }, options, async ({ key }) =>
-    keyToString(key),
+  requireKnownOptions(options, ...LIST_OPTION_NAMES);
+  return paginatedListing(
+    connection,
+    { ...firstPageRequest(options), keys_only: true },
+    options,
+    async ({ key }) => keyToString(key),
   );
 }
 
 export async function count(connection: FailoverConnection, options: ListOptions): Promise<number> {
-  requireOptions(options, "prefix", "revision");
+  requireKnownOptions(options, "prefix", "revision");
   const request = {
     ...rangeArgument(options),
-    revision: integerOf(options.revision, "revision"),
+    revision: integerArgument(options.revision, "revision"),
     count_only: true,
   };
-  return Number((await connection.read(RPCS.range, request, connection.budgetOf(options))).count);
+  return Number((await connection.read(RPCS.range, request, connection.newBudget(options))).count);
 }
 
-function firstRequest(options: ListOptions): PageRequest {
+function firstPageRequest(options: ListOptions): PageRequest {
   const { start, reverse = false } = options;
   requireType(reverse, "boolean", "reverse");
   const all = rangeArgument(options);
-  const range = start === undefined ? all : rangeFrom(all, bytesArgument(start, "start"), reverse);
+  const range = start === undefined ? all : rangeStartingAt(all, bytesArgument(start, "start"), reverse);
   return {
     // An empty range still needs a request, to learn the list's revision.
     ...(range ?? { key: all.key, count_only: true }),
-    limit: Math.min(FIRST_PAGE_KEYS, integerOf(options.limit, "limit") || Infinity),
-    revision: integerOf(options.revision, "revision"),
+    limit: Math.min(FIRST_PAGE_KEYS, integerArgument(options.limit, "limit") || Infinity),
+    revision: integerArgument(options.revision, "revision"),
     sort_order: reverse ? "DESCEND" : undefined,
   };
 }
 
 /** Returns the part of a range from `start` on, in the order of the list; null if it is empty. */
-function rangeFrom(range: Range, start: Buffer, isReverse: boolean): Range | null {
-  const { key, range_end: end = OPEN_END } = range;
+function rangeStartingAt(range: Range, start: Buffer, isReverse: boolean): Range | null {
+  const { key, range_end: end = UNBOUNDED_RANGE_END } = range;
   if (start.compare(key) < 0) return isReverse ? null : range;
-  if (!end.equals(OPEN_END) && start.compare(end) >= 0) return isReverse ? range : null;
+  if (!end.equals(UNBOUNDED_RANGE_END) && start.compare(end) >= 0) return isReverse ? range : null;
   return isReverse ? { key, range_end: keyAfter(start) } : { key: start, range_end: end };
 }
 
@@ -77,7 +80,7 @@ function rangeFrom(range: Range, start: Buffer, isReverse: boolean): Range | nul
  * Returns a list that is read page by page. If `itemOf` resolves to undefined, the key is skipped and does not count
  * towards the limit.
  */
-function listing<Item>(
+function paginatedListing<Item>(
   connection: FailoverConnection,
   request: PageRequest,
   options: ListOptions,
@@ -89,7 +92,7 @@ function listing<Item>(
   let reading: Promise<Page> | undefined;
 
   async function firstPage(given: AbortSignal | undefined): Promise<Page> {
-    const { signal } = connection.budgetOf({ signal: given });
+    const { signal } = connection.newBudget({ signal: given });
     for (;;) {
       if (first !== undefined) return first;
       if (signal?.aborted === true) throw abortError(signal);

@@ -8,11 +8,17 @@
  */
 import { backoffMs, type Backoff } from "../../base/backoff.ts";
 import { describeError } from "../../base/errors.ts";
-import { integerOf, rangeArgument, requireOptions, requireType, type Range } from "../arguments.ts";
+import {
+  integerArgument,
+  rangeArgument,
+  requireKnownOptions,
+  requireType,
+  type Range,
+} from "../arguments.ts";
 import {
   abortError,
   linkedAbortController,
-  leftMs,
+  timeLeftMs,
   onAbort,
   sleep,
   withinBudget,
@@ -26,36 +32,36 @@ import type { Codec } from "../values.ts";
 import { warn } from "../warning.ts";
 import { ResumingWatch, clusterChanged, falseIfTransient } from "../watch.ts";
 import { FIRST_PAGE_KEYS, readPage, type PageRequest } from "./pages.ts";
-import { Replica } from "./replica.ts";
+import { MirrorEntries } from "./replica.ts";
 
 const FRESHNESS_POLL_MS = 1000;
 /**
  * How long a mirror counts as up to date (`isInTouch`) after a successful check. It is long enough for the next check
  * and a leader election.
  */
-const FRESHNESS_MS = 5000;
-const RETRY: Backoff = { firstMs: 10, maxMs: 1000 };
+const MAX_STALENESS_MS = 5000;
+const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 1000 };
 const RESTART_DELAY_MS = 100;
 const PROGRESS_BACKOFF: Backoff = { firstMs: 4, maxMs: 250 };
 /** How often `open` tries to list the keys, if a compaction interrupts each attempt. */
-const MAX_FIRST_LISTS = 10;
+const MAX_INITIAL_LIST_ATTEMPTS = 10;
 /**
- * `#scan` makes the server read all mirrored keys. To limit that load, the pause after a scan is this many times the
+ * `#advanceIfScanUnchanged` makes the server read all mirrored keys. To limit that load, the pause after a scan is this many times the
  * scan's duration.
  */
 const SCAN_PAUSE_FACTOR = 10;
 
 /** A time on both clocks. Neither suffices: the monotonic clock stops during a suspend, and the wall clock can be set back. */
-interface Moment {
+interface DualClockTime {
   readonly monotonicMs: number;
   readonly wallMs: number;
 }
 
-const NEVER: Moment = { monotonicMs: -Infinity, wallMs: -Infinity };
+const NEVER: DualClockTime = { monotonicMs: -Infinity, wallMs: -Infinity };
 
 /** The entries from one listing of the keys, updated by the watch that follows it. */
 interface StagedReplica<Value> {
-  readonly replica: Replica<Value>;
+  readonly replica: MirrorEntries<Value>;
   /** The last revision whose changes are all staged in `replica`. */
   revision: number;
 }
@@ -63,16 +69,16 @@ interface StagedReplica<Value> {
 export class LiveMirror<Value> implements Mirror<Value> {
   #connection: FailoverConnection;
   readonly #range: Range;
-  readonly #name: string;
+  readonly #labelForWarnings: string;
   readonly #codec: Codec<Value, never>;
   readonly #onInvalid: MirrorOptions["onInvalid"];
-  readonly #stop: AbortController;
-  #session: AbortController;
+  readonly #stopController: AbortController;
+  #sessionController: AbortController;
   readonly #timeoutMs: number | undefined;
   readonly #listeners = new Set<() => unknown>();
   /** Callbacks that wake the pending calls of `reach`. */
-  readonly #waiters = new Set<() => void>();
-  #replica: Replica<Value>;
+  readonly #revisionWaiters = new Set<() => void>();
+  #replica: MirrorEntries<Value>;
   #revision = 0;
   /**
    * The revision reached in the current cluster. It equals `#revision`, but is 0 after a restore until the keys are
@@ -82,25 +88,25 @@ export class LiveMirror<Value> implements Mirror<Value> {
   #error: KvError | undefined;
   #watch: ResumingWatch | null = null;
   /** The map has every write that was acknowledged before this moment. */
-  #confirmedAt = NEVER;
-  #expiry: ReturnType<typeof setTimeout> | undefined;
+  #lastKnownFreshAt = NEVER;
+  #stalenessTimer: ReturnType<typeof setTimeout> | undefined;
   /** The status that the listeners were last notified of. */
-  #announced: Pick<Mirror<Value>, "isInTouch" | "error"> = { isInTouch: false, error: undefined };
+  #lastNotifiedStatus: Pick<Mirror<Value>, "isInTouch" | "error"> = { isInTouch: false, error: undefined };
   #isRequestingProgress = false;
-  #nextScanMs = 0;
+  #nextScanAtMs = 0;
 
   private constructor(connection: FailoverConnection, options: MirrorOptions, codec: Codec<Value, never>) {
     this.#connection = connection;
     this.#range = rangeArgument(options);
-    this.#name = `a mirror of ${JSON.stringify(Buffer.from(options.prefix).toString())}`;
+    this.#labelForWarnings = `a mirror of ${JSON.stringify(Buffer.from(options.prefix).toString())}`;
     this.#codec = codec;
     this.#onInvalid = options.onInvalid;
     this.#replica = this.#newReplica();
-    this.#stop = linkedAbortController(connection.closed);
-    this.#session = linkedAbortController(this.#stop.signal);
+    this.#stopController = linkedAbortController(connection.closed);
+    this.#sessionController = linkedAbortController(this.#stopController.signal);
     this.#timeoutMs = options.timeoutMs;
-    onAbort(this.#stop.signal, () => {
-      clearTimeout(this.#expiry);
+    onAbort(this.#stopController.signal, () => {
+      clearTimeout(this.#stalenessTimer);
       this.#notifyListeners();
       this.#listeners.clear();
     });
@@ -112,11 +118,11 @@ export class LiveMirror<Value> implements Mirror<Value> {
     options: MirrorOptions,
     codec: Codec<Value, never>,
   ): Promise<Mirror<Value>> {
-    requireOptions(options, "prefix", "onInvalid");
+    requireKnownOptions(options, "prefix", "onInvalid");
     requireType(options.onInvalid, "function", "onInvalid");
-    const { signal } = connection.budgetOf(options);
+    const { signal } = connection.newBudget(options);
     const mirror = new LiveMirror(connection, options, codec);
-    const stop = mirror.#stop;
+    const stop = mirror.#stopController;
     const forget = onAbort(signal, () => {
       // A signal from AbortSignal.timeout() limits only the initial load. If it fires later, the mirror keeps running.
       if (mirror.#revision === 0 || signal?.reason?.name !== "TimeoutError") stop.abort(signal?.reason);
@@ -141,7 +147,9 @@ export class LiveMirror<Value> implements Mirror<Value> {
 
   get isInTouch(): boolean {
     return (
-      !this.#session.signal.aborted && this.#error === undefined && ageMs(this.#confirmedAt) < FRESHNESS_MS
+      !this.#sessionController.signal.aborted &&
+      this.#error === undefined &&
+      ageMs(this.#lastKnownFreshAt) < MAX_STALENESS_MS
     );
   }
 
@@ -193,13 +201,14 @@ export class LiveMirror<Value> implements Mirror<Value> {
   }
 
   async reach(revision: number, options: CallOptions = {}): Promise<void> {
-    requireOptions(options);
-    if (integerOf(revision, "revision") === 0) throw invalidArgument("reach needs a revision");
+    requireKnownOptions(options);
+    if (integerArgument(revision, "revision") === 0) throw invalidArgument("reach needs a revision");
     const timeoutMs = options.timeoutMs ?? this.#timeoutMs;
-    await this.#reach(revision, this.#connection.budgetOf({ ...options, timeoutMs }));
+    await this.#catchUpTo(revision, this.#connection.newBudget({ ...options, timeoutMs }));
   }
 
-  readonly close = async (): Promise<void> => this.#stop.abort(new KvError("closed", "the mirror is closed"));
+  readonly close = async (): Promise<void> =>
+    this.#stopController.abort(new KvError("closed", "the mirror is closed"));
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
@@ -207,50 +216,50 @@ export class LiveMirror<Value> implements Mirror<Value> {
 
   /** The options of the mirror's own calls. */
   get #callOptions(): CallOptions {
-    return { timeoutMs: this.#timeoutMs, signal: this.#session.signal };
+    return { timeoutMs: this.#timeoutMs, signal: this.#sessionController.signal };
   }
 
   #isStopped(): boolean {
-    return this.#stop.signal.aborted;
+    return this.#stopController.signal.aborted;
   }
 
-  #newReplica(): Replica<Value> {
-    return new Replica(this.#codec, (error) => void callSafely(() => this.#onInvalid?.(error)));
+  #newReplica(): MirrorEntries<Value> {
+    return new MirrorEntries(this.#codec, (error) => void callSafely(() => this.#onInvalid?.(error)));
   }
 
   async #start(): Promise<void> {
     let source: StagedReplica<Value> | undefined;
     for (let lists = 1; source === undefined; lists++)
       source = await this.#load().catch((error: unknown) => {
-        if (hasCode(error, "compacted") && lists < MAX_FIRST_LISTS) return undefined;
+        if (hasCode(error, "compacted") && lists < MAX_INITIAL_LIST_ATTEMPTS) return undefined;
         throw error;
       });
-    if (this.#isStopped()) throw abortError(this.#stop.signal);
+    if (this.#isStopped()) throw abortError(this.#stopController.signal);
     if (this.#error !== undefined) throw this.#error;
     void this.#runSessions(source);
   }
 
   async #runSessions(first: StagedReplica<Value>): Promise<void> {
     for (let source: StagedReplica<Value> | null = first; !this.#isStopped(); source = null) {
-      const session = this.#session;
+      const session = this.#sessionController;
       const fail = (error: KvError): void => this.#fail(error, session);
-      const forget = onAbort(this.#connection.replaced, () => session.abort());
-      await Promise.all([this.#follow(source).catch(fail), this.#pollFreshness().catch(fail)]);
+      const forget = onAbort(this.#connection.clusterReplaced, () => session.abort());
+      await Promise.all([this.#applyWatchEvents(source).catch(fail), this.#pollFreshness().catch(fail)]);
       forget();
-      if (!this.#isStopped()) await this.#startOver();
+      if (!this.#isStopped()) await this.#startNewSession();
     }
   }
 
-  async #startOver(): Promise<void> {
+  async #startNewSession(): Promise<void> {
     if (this.#sessionRevision > 0)
-      warn(`${this.#name} starts over, because a restored or different cluster has answered`);
-    this.#session = linkedAbortController(this.#stop.signal);
+      warn(`${this.#labelForWarnings} starts over, because a restored or different cluster has answered`);
+    this.#sessionController = linkedAbortController(this.#stopController.signal);
     this.#watch = null;
     this.#sessionRevision = 0;
-    this.#confirmedAt = NEVER;
+    this.#lastKnownFreshAt = NEVER;
     this.#notifyListeners();
     await sleep(RESTART_DELAY_MS * (0.5 + Math.random()), this.#callOptions);
-    this.#connection = this.#connection.latest;
+    this.#connection = this.#connection.latestConnection;
   }
 
   /** Lists the keys into a new map. Readers keep the old one meanwhile. */
@@ -272,8 +281,8 @@ export class LiveMirror<Value> implements Mirror<Value> {
     return source;
   }
 
-  async #follow(source: StagedReplica<Value> | null): Promise<void> {
-    for (let failures = 0; !this.#session.signal.aborted; failures++) {
+  async #applyWatchEvents(source: StagedReplica<Value> | null): Promise<void> {
+    for (let failures = 0; !this.#sessionController.signal.aborted; failures++) {
       try {
         source ??= await this.#load();
         this.#watch = new ResumingWatch(this.#connection, this.#range, {
@@ -291,7 +300,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
         else falseIfTransient(error);
       }
       this.#watch = null;
-      await sleep(backoffMs(RETRY, failures + 1) * (0.5 + Math.random()), this.#callOptions);
+      await sleep(backoffMs(RETRY_BACKOFF, failures + 1) * (0.5 + Math.random()), this.#callOptions);
     }
   }
 
@@ -300,10 +309,12 @@ export class LiveMirror<Value> implements Mirror<Value> {
    * keep seeing the last fully valid revision.
    */
   #publish({ replica, revision }: StagedReplica<Value>): void {
-    // Never go back to an older revision. `#scan` may have advanced the mirror past events that the watch has yet to
+    // Never go back to an older revision. `#advanceIfScanUnchanged` may have advanced the mirror past events that the watch has yet to
     // deliver, for keys that were created and then deleted.
-    if (this.#session.signal.aborted || revision < this.#sessionRevision) return;
-    this.#setError(this.#onInvalid === undefined ? replica.invalid.values().next().value : undefined);
+    if (this.#sessionController.signal.aborted || revision < this.#sessionRevision) return;
+    this.#setError(
+      this.#onInvalid === undefined ? replica.decodeErrorsByKey.values().next().value : undefined,
+    );
     if (this.#error !== undefined) return this.#notifyListeners();
     const hasChanges = replica.publish() || replica !== this.#replica;
     this.#replica = replica;
@@ -314,44 +325,44 @@ export class LiveMirror<Value> implements Mirror<Value> {
 
   async #pollFreshness(): Promise<void> {
     const request = { key: this.#range.key, count_only: true };
-    for (let began = this.#confirmedAt; !this.#session.signal.aborted;) {
+    for (let began = this.#lastKnownFreshAt; !this.#sessionController.signal.aborted;) {
       await sleep(FRESHNESS_POLL_MS - ageMs(began), this.#callOptions);
       began = now();
       const least = this.#sessionRevision;
-      const budget = this.#connection.budgetOf(this.#callOptions);
+      const budget = this.#connection.newBudget(this.#callOptions);
       const response = await this.#connection.read(RPCS.range, request, budget).catch(falseIfTransient);
       if (response === false) continue;
       if (responseRevision(response) < least) throw clusterChanged();
-      await this.#reach(responseRevision(response), { deadline: Infinity });
+      await this.#catchUpTo(responseRevision(response), { deadline: Infinity });
       this.#markFreshAt(began);
     }
   }
 
-  #markFreshAt(moment: Moment): void {
-    if (moment.monotonicMs > this.#confirmedAt.monotonicMs) this.#confirmedAt = moment;
+  #markFreshAt(moment: DualClockTime): void {
+    if (moment.monotonicMs > this.#lastKnownFreshAt.monotonicMs) this.#lastKnownFreshAt = moment;
     this.#scheduleStaleness();
   }
 
   #scheduleStaleness(): void {
-    clearTimeout(this.#expiry);
-    const remainingMs = FRESHNESS_MS - ageMs(this.#confirmedAt);
-    if (remainingMs > 0 && !this.#session.signal.aborted)
-      this.#expiry = setTimeout(() => this.#scheduleStaleness(), remainingMs + 1);
+    clearTimeout(this.#stalenessTimer);
+    const remainingMs = MAX_STALENESS_MS - ageMs(this.#lastKnownFreshAt);
+    if (remainingMs > 0 && !this.#sessionController.signal.aborted)
+      this.#stalenessTimer = setTimeout(() => this.#scheduleStaleness(), remainingMs + 1);
     this.#notifyListeners();
   }
 
-  async #reach(revision: number, budget: TimeBudget): Promise<void> {
-    const session = this.#session;
+  async #catchUpTo(revision: number, budget: TimeBudget): Promise<void> {
+    const session = this.#sessionController;
     let movedMs = performance.now();
-    for (let waits = 1; this.#sessionRevision < revision || session !== this.#session; waits++) {
+    for (let waits = 1; this.#sessionRevision < revision || session !== this.#sessionController; waits++) {
       if (budget.signal?.aborted === true) throw abortError(budget.signal);
-      if (this.#isStopped()) throw this.#error ?? abortError(this.#stop.signal);
+      if (this.#isStopped()) throw this.#error ?? abortError(this.#stopController.signal);
       if (session.signal.aborted)
         throw new KvError(
           "clusterChanged",
           `the cluster was restored or replaced before the mirror had revision ${revision}`,
         );
-      if (leftMs(budget) === 0)
+      if (timeLeftMs(budget) === 0)
         throw (
           this.#error ??
           new KvError("unavailable", `timed out: the mirror has revision ${this.#revision}, not ${revision}`)
@@ -359,20 +370,20 @@ export class LiveMirror<Value> implements Mirror<Value> {
       const before = this.#sessionRevision;
       if (waits > 1) void this.#askForProgress(performance.now() - movedMs > FRESHNESS_POLL_MS);
       const deadline = Math.min(budget.deadline, performance.now() + backoffMs(PROGRESS_BACKOFF, waits));
-      await this.#wait(revision, { ...budget, deadline });
+      await this.#waitForRevision(revision, { ...budget, deadline });
       if (this.#sessionRevision > before) movedMs = performance.now();
     }
   }
 
   /** Resolves when the mirror reaches `revision`, its session ends, the deadline passes, or the signal aborts. */
-  async #wait(revision: number, budget: TimeBudget): Promise<void> {
+  async #waitForRevision(revision: number, budget: TimeBudget): Promise<void> {
     let wake: (() => void) | undefined;
     const waiter = (): void => {
-      if (this.#sessionRevision >= revision || this.#session.signal.aborted) wake?.();
+      if (this.#sessionRevision >= revision || this.#sessionController.signal.aborted) wake?.();
     };
-    this.#waiters.add(waiter);
+    this.#revisionWaiters.add(waiter);
     await withinBudget(new Promise<void>((resolve) => (wake = resolve)), budget);
-    this.#waiters.delete(waiter);
+    this.#revisionWaiters.delete(waiter);
   }
 
   /**
@@ -382,12 +393,13 @@ export class LiveMirror<Value> implements Mirror<Value> {
    */
   async #askForProgress(isOverdue: boolean): Promise<void> {
     if (this.#isRequestingProgress || this.#watch === null || this.#error !== undefined) return;
-    const session = this.#session;
+    const session = this.#sessionController;
     this.#isRequestingProgress = true;
     try {
       const isAsked = await this.#watch.askForProgress();
       const needsScan = this.#connection.endpoint?.isRaftKv === false && (!isAsked || isOverdue);
-      if (needsScan && performance.now() >= this.#nextScanMs) await this.#scan().catch(falseIfTransient);
+      if (needsScan && performance.now() >= this.#nextScanAtMs)
+        await this.#advanceIfScanUnchanged().catch(falseIfTransient);
       await sleep(PROGRESS_BACKOFF.firstMs, this.#callOptions);
     } catch (error) {
       this.#fail(error as KvError, session);
@@ -396,18 +408,18 @@ export class LiveMirror<Value> implements Mirror<Value> {
   }
 
   /** Advances the map to the store's revision without the watch, if a range read shows that no key was changed or deleted. */
-  async #scan(): Promise<void> {
+  async #advanceIfScanUnchanged(): Promise<void> {
     const before = this.#sessionRevision;
     const startMs = performance.now();
     const request = { ...this.#range, min_mod_revision: before + 1, keys_only: true, limit: 1 };
     const response = await this.#connection.read(
       RPCS.range,
       request,
-      this.#connection.budgetOf(this.#callOptions),
+      this.#connection.newBudget(this.#callOptions),
     );
     const pauseMs = (performance.now() - startMs) * SCAN_PAUSE_FACTOR;
     // The pause is capped, because the scan's duration may include an outage.
-    this.#nextScanMs = performance.now() + Math.min(FRESHNESS_MS, pauseMs);
+    this.#nextScanAtMs = performance.now() + Math.min(MAX_STALENESS_MS, pauseMs);
     const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#replica.keyCount;
     if (!isUnchanged || this.#sessionRevision !== before || this.#error !== undefined || this.#watch === null)
       return;
@@ -420,33 +432,38 @@ export class LiveMirror<Value> implements Mirror<Value> {
     if (hasCode(error, "clusterChanged")) session.abort();
     if (session.signal.aborted) return;
     this.#setError(error);
-    this.#stop.abort();
+    this.#stopController.abort();
   }
 
   /** Sets `error`, and emits a warning, so that stale values are noticed even if the program never reads `error`. */
   #setError(error: KvError | undefined): void {
     const isNew = error?.code !== this.#error?.code || error?.key !== this.#error?.key;
     if (error !== undefined && isNew && this.#revision > 0)
-      warn(`${this.#name} stays at revision ${this.#revision}: ${error.message}`);
+      warn(`${this.#labelForWarnings} stays at revision ${this.#revision}: ${error.message}`);
     this.#error = error;
   }
 
   #notifyListeners(hasChanges: boolean = false): void {
-    for (const waiter of this.#waiters) waiter();
+    for (const waiter of this.#revisionWaiters) waiter();
     const { isInTouch, error } = this;
-    if (!hasChanges && isInTouch === this.#announced.isInTouch && error === this.#announced.error) return;
-    this.#announced = { isInTouch, error };
+    if (
+      !hasChanges &&
+      isInTouch === this.#lastNotifiedStatus.isInTouch &&
+      error === this.#lastNotifiedStatus.error
+    )
+      return;
+    this.#lastNotifiedStatus = { isInTouch, error };
     // The set is copied, because a listener may add and remove listeners.
     for (const listener of Array.from(this.#listeners))
       if (this.#listeners.has(listener)) void callSafely(listener);
   }
 }
 
-function now(): Moment {
+function now(): DualClockTime {
   return { monotonicMs: performance.now(), wallMs: Date.now() };
 }
 
-function ageMs({ monotonicMs, wallMs }: Moment): number {
+function ageMs({ monotonicMs, wallMs }: DualClockTime): number {
   return Math.max(performance.now() - monotonicMs, Date.now() - wallMs);
 }
 

@@ -2,7 +2,7 @@
 import type { KeyValue } from "../../../proto/etcd/kv.ts";
 import { defined } from "../../base/assert.ts";
 import { keyAfter, type Range } from "../arguments.ts";
-import { leftMs } from "../../client-core/budget.ts";
+import { timeLeftMs } from "../../client-core/budget.ts";
 import type { FailoverConnection } from "../../client-core/connection.ts";
 import { hasCode } from "../../client-core/errors.ts";
 import { RPCS, responseRevision } from "../../client-core/rpcs.ts";
@@ -14,11 +14,11 @@ import type { CallOptions } from "../types.ts";
  */
 export const FIRST_PAGE_KEYS = 32;
 const MAX_PAGE_KEYS = 2048;
-const MAX_GROWTH = 4;
+const MAX_PAGE_GROWTH_FACTOR = 4;
 const MAX_PAGE_BYTES = 2 * 1024 * 1024;
 /** Pages do not shrink below this size, because the round trip then dominates their duration. */
 const MIN_PAGE_BYTES = 64 * 1024;
-const SHARE_OF_TIMEOUT = 1 / 4;
+const TARGET_TIMEOUT_FRACTION = 1 / 4;
 
 export interface PageRequest extends Range {
   readonly limit: number;
@@ -42,8 +42,8 @@ export async function readPage(
   options: CallOptions,
 ): Promise<Page> {
   const { endpoint } = connection;
-  const budget = connection.budgetOf(options);
-  const wantedMs = leftMs(budget) * SHARE_OF_TIMEOUT;
+  const budget = connection.newBudget(options);
+  const wantedMs = timeLeftMs(budget) * TARGET_TIMEOUT_FRACTION;
   const startMs = performance.now();
   const response = await connection.read(RPCS.range, request, budget).catch((error: unknown) => {
     // If the read timed out although the connection still works, the page may have been too large. It is retried with
@@ -58,7 +58,7 @@ export async function readPage(
   if (!more) return { kvs, revision, next: null };
   const { key } = defined(kvs.at(-1), "a page has keys");
   const rest = request.sort_order === "DESCEND" ? { range_end: key } : { key: keyAfter(key) };
-  const limit = nextLimit(kvs, wantedMs / Math.max(1, performance.now() - startMs));
+  const limit = nextPageKeyLimit(kvs, wantedMs / Math.max(1, performance.now() - startMs));
   return { kvs, revision, next: { ...request, ...rest, revision, limit } };
 }
 
@@ -66,8 +66,11 @@ export async function readPage(
  * Returns the key limit for the next page, based on the last page, `kvs`. `timeFactor` is the target duration divided
  * by the last page's duration.
  */
-function nextLimit(kvs: readonly KeyValue[], timeFactor: number): number {
+function nextPageKeyLimit(kvs: readonly KeyValue[], timeFactor: number): number {
   const bytes = kvs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
   const wantedBytes = Math.min(MAX_PAGE_BYTES, Math.max(MIN_PAGE_BYTES, bytes * timeFactor));
-  return Math.min(MAX_PAGE_KEYS, Math.ceil(kvs.length * Math.min(MAX_GROWTH, wantedBytes / bytes)));
+  return Math.min(
+    MAX_PAGE_KEYS,
+    Math.ceil(kvs.length * Math.min(MAX_PAGE_GROWTH_FACTOR, wantedBytes / bytes)),
+  );
 }

@@ -11,21 +11,21 @@ const progressSupport = new WeakMap<Endpoint, boolean>();
  * Returns whether this etcd version sends a progress notification only after the events that it covers. That holds from
  * 3.5.13 on.
  */
-export function hasOrderedProgress(version: string): boolean {
+export function sendsProgressAfterEvents(version: string): boolean {
   const [major = 0, minor = 0, patch = 0] = version.split(".").map((part) => Number.parseInt(part, 10));
   return major > 3 || (major === 3 && (minor > 5 || (minor === 5 && patch >= 13)));
 }
 
 /** Resolves to whether the endpoint's answers to progress requests can be trusted; false if its version is unknown. */
-export async function reportsProgress(
+export async function hasReliableProgressNotify(
   connection: FailoverConnection,
   endpoint: Endpoint,
   options: CallOptions,
 ): Promise<boolean> {
   if (endpoint.isRaftKv) return true;
   if (!progressSupport.has(endpoint)) {
-    const verdict = await connection.read(RPCS.status, {}, connection.budgetOf(options)).then(
-      ({ version }) => hasOrderedProgress(version),
+    const verdict = await connection.read(RPCS.status, {}, connection.newBudget(options)).then(
+      ({ version }) => sendsProgressAfterEvents(version),
       // "permission denied" shows that etcd is new enough, because only releases after 3.5.13 require a permission for
       // Status.
       (error: unknown) => (hasCode(error, "permissionDenied") ? true : undefined),

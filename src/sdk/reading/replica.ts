@@ -4,15 +4,15 @@ import type { KvError } from "../../client-core/errors.ts";
 import { invalidValue, keyToString, type Codec } from "../values.ts";
 
 /** Marks a staged deletion. undefined cannot do that, because a schema may decode a value to undefined. */
-const ABSENT = Symbol("absent");
+const STAGED_DELETION = Symbol("absent");
 
-export class Replica<Value> {
+export class MirrorEntries<Value> {
   readonly entries = new Map<string, Value>();
   /** The keys whose latest value is not valid. */
-  readonly invalid = new Map<string, KvError>();
+  readonly decodeErrorsByKey = new Map<string, KvError>();
   /** The number of mirrored keys at the published revision, including keys with invalid values. */
   keyCount = 0;
-  readonly #staged = new Map<string, Value | typeof ABSENT>();
+  readonly #stagedChanges = new Map<string, Value | typeof STAGED_DELETION>();
   readonly #codec: Codec<Value, never>;
   readonly #onInvalid: (error: KvError) => void;
 
@@ -24,30 +24,30 @@ export class Replica<Value> {
   async stage(kvs: readonly KeyValue[]): Promise<void> {
     for (const kv of kvs) {
       const key = keyToString(kv.key);
-      let value: Value | typeof ABSENT = ABSENT;
+      let value: Value | typeof STAGED_DELETION = STAGED_DELETION;
       try {
         if (kv.version > 0n) value = await this.#codec.decode(kv.value);
-        this.invalid.delete(key);
+        this.decodeErrorsByKey.delete(key);
       } catch (cause) {
         const error = invalidValue(kv, cause);
-        this.invalid.set(key, error);
+        this.decodeErrorsByKey.set(key, error);
         this.#onInvalid(error);
       }
       // A deleted key that was never published needs no deletion marker. Otherwise short-lived keys would pile up while
       // publishing is blocked.
-      if (value === ABSENT && !this.entries.has(key)) this.#staged.delete(key);
-      else this.#staged.set(key, value);
+      if (value === STAGED_DELETION && !this.entries.has(key)) this.#stagedChanges.delete(key);
+      else this.#stagedChanges.set(key, value);
     }
   }
 
   /** Applies the staged changes to `entries`. Returns whether there were any. */
   publish(): boolean {
-    const hasChanges = this.#staged.size > 0;
-    for (const [key, value] of this.#staged)
-      if (value === ABSENT) this.entries.delete(key);
+    const hasChanges = this.#stagedChanges.size > 0;
+    for (const [key, value] of this.#stagedChanges)
+      if (value === STAGED_DELETION) this.entries.delete(key);
       else this.entries.set(key, value);
-    this.#staged.clear();
-    this.keyCount = this.entries.size + this.invalid.size;
+    this.#stagedChanges.clear();
+    this.keyCount = this.entries.size + this.decodeErrorsByKey.size;
     return hasChanges;
   }
 }

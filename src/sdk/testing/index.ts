@@ -1,11 +1,18 @@
 /** "raftkv/testing": a real cluster for the tests of a program. It runs under Bun and Node.js 20. */
 import { createRequire } from "node:module";
 import { setTimeout as sleep } from "node:timers/promises";
-import { claimsToLead, flagsOf, isReady, newMember, responds, type TestMember } from "./member.ts";
+import {
+  reportsItselfLeader,
+  testMemberFlags,
+  isReady,
+  newMember,
+  answersLivenessProbe,
+  type TestMember,
+} from "./member.ts";
 import { Sandbox } from "./sandbox.ts";
 
 const MAX_MEMBERS = 9;
-const WAIT_MS = 60_000;
+const WAIT_TIMEOUT_MS = 60_000;
 const POLL_MS = 20;
 
 export interface ClusterOptions {
@@ -59,7 +66,7 @@ export async function startCluster(options: ClusterOptions = {}): Promise<TestCl
 }
 
 function defaultExecutable(): string {
-  const executable = process.env["RAFTKV_EXECUTABLE"] || packageCommand();
+  const executable = process.env["RAFTKV_EXECUTABLE"] || packagedExecutablePath();
   if (executable !== null) return executable;
   throw new Error(
     "the package raftkv is not installed beside this program: give executable, or set RAFTKV_EXECUTABLE",
@@ -70,7 +77,7 @@ function defaultExecutable(): string {
  * Returns the path of the npm package's launcher script, or null. The package is resolved by name, because a bundler
  * may have moved this code elsewhere.
  */
-function packageCommand(): string | null {
+function packagedExecutablePath(): string | null {
   try {
     return createRequire(import.meta.filename).resolve("raftkv/src/release/npm-command.sh");
   } catch {
@@ -83,7 +90,7 @@ class Cluster implements TestCluster {
   readonly #members: TestMember[] = [];
   readonly #executable: string;
   readonly #flags: readonly string[];
-  #stopped: Promise<void> | null = null;
+  #stopPromise: Promise<void> | null = null;
 
   constructor(executable: string, flags: readonly string[]) {
     this.#executable = executable;
@@ -98,19 +105,19 @@ class Cluster implements TestCluster {
     // The package's launcher compiles the executable on its first run, so it is run once without a deadline. It is
     // stopped with SIGTERM, so that it can clean up. A failure is ignored here, because starting the members reports it
     // again.
-    if (this.#executable === packageCommand())
-      await this.#sandbox.run("compile", [this.#executable, "version"], "TERM").ended();
+    if (this.#executable === packagedExecutablePath())
+      await this.#sandbox.run("compile", [this.#executable, "version"], "TERM").waitForExit();
     for (let index = 0; index < count; index += 1) this.#members.push(await newMember(this.#sandbox, index));
     for (const member of this.#members) this.#launch(member);
     for (const member of this.#members)
-      await this.#until(`${member.name} is not ready`, this.#members, () => isReady(member));
+      await this.#pollUntil(`${member.name} is not ready`, this.#members, () => isReady(member));
   }
 
   async leader(): Promise<number> {
     let leader = -1;
-    await this.#until("no member leads", [], async () => {
+    await this.#pollUntil("no member leads", [], async () => {
       if (!this.#hasMajority()) throw new Error("no member can lead: no majority of the members is running");
-      leader = (await Promise.all(this.#members.map(leads))).indexOf(true);
+      leader = (await Promise.all(this.#members.map(isConfirmedLeader))).indexOf(true);
       return leader >= 0;
     });
     return leader;
@@ -125,7 +132,7 @@ class Cluster implements TestCluster {
   async kill(index: number): Promise<void> {
     const { child } = this.#member(index);
     child?.signal("SIGKILL");
-    await child?.ended();
+    await child?.waitForExit();
   }
 
   async pause(index: number): Promise<void> {
@@ -140,14 +147,14 @@ class Cluster implements TestCluster {
     await this.kill(index);
     const member = this.#member(index);
     // A concurrent restart may have started the member already.
-    if (member.child?.end !== null) this.#launch(member);
-    await this.#until(`${member.name} is not ready`, [member], () =>
-      this.#hasMajority() ? isReady(member) : responds(member),
+    if (member.child?.exitReason !== null) this.#launch(member);
+    await this.#pollUntil(`${member.name} is not ready`, [member], () =>
+      this.#hasMajority() ? isReady(member) : answersLivenessProbe(member),
     );
   }
 
   stop(): Promise<void> {
-    return (this.#stopped ??= this.#sandbox.close());
+    return (this.#stopPromise ??= this.#sandbox.close());
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -155,13 +162,13 @@ class Cluster implements TestCluster {
   }
 
   #launch(member: TestMember): void {
-    const flags = flagsOf(member, this.#members, this.#sandbox.directory, this.#flags);
+    const flags = testMemberFlags(member, this.#members, this.#sandbox.directory, this.#flags);
     member.child = this.#sandbox.run(member.name, [this.#executable, "etcd", ...flags], "KILL");
     member.isPaused = false;
   }
 
   #setPaused(member: TestMember, isPaused: boolean): void {
-    if (member.child?.end !== null) throw new Error(`${member.name} is not running: restart it first`);
+    if (member.child?.exitReason !== null) throw new Error(`${member.name} is not running: restart it first`);
     member.child.signal(isPaused ? "SIGSTOP" : "SIGCONT");
     member.isPaused = isPaused;
   }
@@ -178,36 +185,41 @@ class Cluster implements TestCluster {
   }
 
   #checkNotStopped(): void {
-    if (this.#stopped !== null) throw new Error("the cluster is stopped");
+    if (this.#stopPromise !== null) throw new Error("the cluster is stopped");
   }
 
-  /** Polls `isDone`. Rejects if one of the `needed` members ends, or after WAIT_MS. */
-  async #until(
+  /** Polls `isDone`. Rejects if one of the `needed` members ends, or after WAIT_TIMEOUT_MS. */
+  async #pollUntil(
     failure: string,
     needed: readonly TestMember[],
     isDone: () => Promise<boolean>,
   ): Promise<void> {
-    const logOf = ({ name }: TestMember): string => `\nThe log of ${name}:\n${this.#sandbox.endOfLog(name)}`;
-    for (const endMs = performance.now() + WAIT_MS; ; await sleep(POLL_MS)) {
+    const logOf = ({ name }: TestMember): string => `\nThe log of ${name}:\n${this.#sandbox.logTail(name)}`;
+    for (const endMs = performance.now() + WAIT_TIMEOUT_MS; ; await sleep(POLL_MS)) {
       this.#checkNotStopped();
-      const ended = needed.find(({ child }) => child?.end !== null);
+      const ended = needed.find(({ child }) => child?.exitReason !== null);
       if (ended !== undefined)
-        throw new Error(`${ended.name} ended with ${ended.child?.end}.${logOf(ended)}`);
+        throw new Error(`${ended.name} ended with ${ended.child?.exitReason}.${logOf(ended)}`);
       if (performance.now() > endMs)
-        throw new Error(`${failure} after ${WAIT_MS / 1000} s.${this.#members.map(logOf).join("")}`);
+        throw new Error(`${failure} after ${WAIT_TIMEOUT_MS / 1000} s.${this.#members.map(logOf).join("")}`);
       if (await isDone()) return;
     }
   }
 }
 
 function isRunning({ child, isPaused }: TestMember): boolean {
-  return child?.end === null && !isPaused;
+  return child?.exitReason === null && !isPaused;
 }
 
 /**
  * Resolves to whether the member is the leader. The member is asked again after a linearizable read, because a leader
  * that was paused and deposed notices only during that read.
  */
-async function leads(member: TestMember): Promise<boolean> {
-  return isRunning(member) && (await claimsToLead(member)) && (await isReady(member)) && claimsToLead(member);
+async function isConfirmedLeader(member: TestMember): Promise<boolean> {
+  return (
+    isRunning(member) &&
+    (await reportsItselfLeader(member)) &&
+    (await isReady(member)) &&
+    reportsItselfLeader(member)
+  );
 }

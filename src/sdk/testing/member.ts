@@ -28,7 +28,7 @@ export async function newMember(sandbox: Sandbox, index: number): Promise<TestMe
   };
 }
 
-export function flagsOf(
+export function testMemberFlags(
   member: TestMember,
   all: readonly TestMember[],
   directory: string,
@@ -49,7 +49,7 @@ export function flagsOf(
   ];
 }
 
-export async function responds(member: TestMember): Promise<boolean> {
+export async function answersLivenessProbe(member: TestMember): Promise<boolean> {
   return (await get(member, "/livez")) !== null;
 }
 
@@ -61,7 +61,7 @@ export async function isReady(member: TestMember): Promise<boolean> {
   return (await get(member, "/readyz")) !== null;
 }
 
-export async function claimsToLead(member: TestMember): Promise<boolean> {
+export async function reportsItselfLeader(member: TestMember): Promise<boolean> {
   return /^etcd_server_is_leader 1$/m.test((await get(member, "/metrics")) ?? "");
 }
 

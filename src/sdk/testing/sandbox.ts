@@ -12,7 +12,7 @@ import { reservePort, type ReservedPort } from "./ports.ts";
  * ends. Each input line lists the running process groups, as SIGNAL:ID. The removal is retried, because a dying process
  * can still create a file.
  */
-const WATCHDOG = `
+const WATCHDOG_SCRIPT = `
 trap '' INT TERM HUP
 groups=
 while read -r line; do groups=$line; done
@@ -28,14 +28,14 @@ const START_GATE_SCRIPT = 'read -r line && exec "$@"';
 
 /** Environment variables that children do not inherit, because they would change a member's configuration. */
 const IGNORED_VARIABLES = /^(?:ETCD_.*|NOTIFY_SOCKET|BUN_BE_BUN|BUN_OPTIONS)$/;
-const QUOTED_LINES = 20;
+const LOG_TAIL_LINES = 20;
 
 /** A shell script in a process group of its own. It does not keep this process alive. */
 export class SandboxProcess {
   readonly process: ChildProcess;
   /** The exit code, signal or spawn error of the process, as text; null while it runs. */
-  end: string | null = null;
-  readonly #ended: Promise<void>;
+  exitReason: string | null = null;
+  readonly #exitPromise: Promise<void>;
 
   constructor(script: string, args: readonly string[], output: number | "ignore") {
     const variables = Object.entries(process.env).filter(([name]) => !IGNORED_VARIABLES.test(name));
@@ -44,9 +44,9 @@ export class SandboxProcess {
       env: Object.fromEntries(variables),
       stdio: ["pipe", output, output],
     });
-    this.#ended = new Promise((done) => {
+    this.#exitPromise = new Promise((done) => {
       const finish = (end: string): void => {
-        this.end = end;
+        this.exitReason = end;
         done();
       };
       this.process.on("error", (error) => finish(error.message));
@@ -59,7 +59,7 @@ export class SandboxProcess {
   }
 
   signal(name: NodeJS.Signals): void {
-    if (this.end !== null || this.process.pid === undefined) return;
+    if (this.exitReason !== null || this.process.pid === undefined) return;
     try {
       process.kill(-this.process.pid, name);
     } catch (error) {
@@ -67,17 +67,17 @@ export class SandboxProcess {
     }
   }
 
-  ended(): Promise<void> {
+  waitForExit(): Promise<void> {
     this.process.ref();
-    return this.#ended;
+    return this.#exitPromise;
   }
 }
 
 export class Sandbox {
   readonly directory: string = resolve(tmpdir(), `raftkv-testing-${randomUUID()}`);
-  readonly #watchdog = new SandboxProcess(WATCHDOG, [this.directory], "ignore");
+  readonly #watchdog = new SandboxProcess(WATCHDOG_SCRIPT, [this.directory], "ignore");
   /** The running children, each with the signal that stops it. */
-  readonly #running = new Map<SandboxProcess, "KILL" | "TERM">();
+  readonly #stopSignalByChild = new Map<SandboxProcess, "KILL" | "TERM">();
   readonly #ports: ReservedPort[] = [];
 
   async reservePort(): Promise<number> {
@@ -93,12 +93,12 @@ export class Sandbox {
     try {
       const child = new SandboxProcess(START_GATE_SCRIPT, command, log);
       if (child.process.pid === undefined) return child;
-      this.#running.set(child, signal);
-      this.#tellWatchdog(() => child.process.stdin?.end("\n"));
+      this.#stopSignalByChild.set(child, signal);
+      this.#sendPidsToWatchdog(() => child.process.stdin?.end("\n"));
       // The watchdog must forget a process that has exited, because the system reuses its pid.
       child.process.on("exit", () => {
-        this.#running.delete(child);
-        this.#tellWatchdog();
+        this.#stopSignalByChild.delete(child);
+        this.#sendPidsToWatchdog();
       });
       return child;
     } finally {
@@ -106,22 +106,22 @@ export class Sandbox {
     }
   }
 
-  endOfLog(name: string): string {
+  logTail(name: string): string {
     const text = readFileSync(join(this.directory, `${name}.log`), "utf8");
-    return text.trimEnd().split("\n").slice(-QUOTED_LINES).join("\n");
+    return text.trimEnd().split("\n").slice(-LOG_TAIL_LINES).join("\n");
   }
 
   async close(): Promise<void> {
-    for (const [child, signal] of this.#running) child.signal(`SIG${signal}`);
-    await Promise.all(Array.from(this.#running.keys(), (child) => child.ended()));
+    for (const [child, signal] of this.#stopSignalByChild) child.signal(`SIG${signal}`);
+    await Promise.all(Array.from(this.#stopSignalByChild.keys(), (child) => child.waitForExit()));
     for (const port of this.#ports) port.release();
     this.#watchdog.process.stdin?.end();
-    await this.#watchdog.ended();
+    await this.#watchdog.waitForExit();
     if (this.#watchdog.process.exitCode !== 0) throw new Error(`${this.directory} could not be removed`);
   }
 
-  #tellWatchdog(onWritten?: () => void): void {
-    const groups = Array.from(this.#running, ([child, signal]) => `${signal}:${child.process.pid}`);
+  #sendPidsToWatchdog(onWritten?: () => void): void {
+    const groups = Array.from(this.#stopSignalByChild, ([child, signal]) => `${signal}:${child.process.pid}`);
     this.#watchdog.process.stdin?.write(`${groups.join(" ")}\n`, onWritten);
   }
 }

@@ -10,7 +10,7 @@
  */
 import { isSameConfiguration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import { hardStateAfterLoss, type HardState } from "../../engine/raft/hard-state.ts";
+import { hardStateAfterDiskLoss, type HardState } from "../../engine/raft/hard-state.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 
 /** Computes the state with which to rejoin from the statuses of all other voters. Returns the reason if that is not safe now. */
@@ -26,7 +26,7 @@ export function rejoinByTerm(
   if (!statuses.every(({ members }) => isSameConfiguration(members, statuses[0]?.members ?? [])))
     return "a membership change is in progress: try again";
   return {
-    hardState: hardStateAfterLoss(Math.max(...statuses.map(({ term }) => term)), id),
+    hardState: hardStateAfterDiskLoss(Math.max(...statuses.map(({ term }) => term)), id),
     membersFrom: Math.max(...statuses.map(({ configurationIndex }) => configurationIndex)),
   };
 }

@@ -6,14 +6,14 @@ import { ADVISED_REVISION_BUMP } from "../../health/advice.ts";
 import { memberOf } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { listServers } from "../../engine/storage/server-files.ts";
-import { planPlaceholderDb } from "../../etcd-files/member-directory.ts";
+import { markPlaceholderDbNeeded } from "../../etcd-files/member-directory.ts";
 import { callMemberOnce } from "../../net/probe.ts";
 import type { Conversion, MemberOptions } from "../options.ts";
 import { fetchSecret } from "../shared-secret.ts";
-import { ForceMark } from "./facts/force-mark.ts";
-import { writeMembershipMark, setMemberFilesAside } from "./facts/own-files.ts";
+import { ForcedStartMarker } from "./facts/force-mark.ts";
+import { writeMembershipRecord, setMemberFilesAside } from "./facts/own-files.ts";
 import { readLocalState } from "./facts/read-local.ts";
-import { type Facts, filesOf } from "./model/facts.ts";
+import { type Facts, requireOwnFiles } from "./model/facts.ts";
 import {
   type BootstrapStep,
   EMPTY_ORIGIN,
@@ -24,37 +24,41 @@ import {
   prefersExistingCluster,
 } from "./model/intent.ts";
 import type { RecoveryOrder } from "./model/order.ts";
-import { isInUse } from "./model/own-peer-state.ts";
+import { isActiveMembership } from "./model/own-peer-state.ts";
 import type { PeerName } from "./model/platform.ts";
 import type { Action } from "./model/step.ts";
-import { type StartingMember, bootstrapIdOf } from "./starting-member.ts";
+import { type StartingMember, bootstrapMemberId } from "./starting-member.ts";
 import { bootstrap } from "./steps/bootstrap.ts";
 import { convert } from "./steps/conversion.ts";
 import { announceForce } from "./steps/force-notice.ts";
-import { type ForceAnnouncer, forceByOrder, forceNewCluster } from "./steps/forcing.ts";
-import { bootstrapAlone, recordCluster } from "./steps/platform-bootstrap.ts";
+import { type ForceAnnouncer, forceClusterForRecovery, forceNewCluster } from "./steps/forcing.ts";
+import { bootstrapAlone, registerClusterOnPlatform } from "./steps/platform-bootstrap.ts";
 import { join } from "./steps/joining.ts";
-import { saveMark } from "./steps/marking.ts";
+import { persistDecision } from "./steps/marking.ts";
 import { type NewServer, checkDisk } from "./steps/new-server.ts";
 import { refuseStart } from "./steps/refusing.ts";
 import { rejoin } from "./steps/rejoin.ts";
 import { RestoreReceiver } from "./steps/restore-transfer.ts";
 import { openBackup } from "./steps/restoring.ts";
 
-const ADMIT_TIMEOUT_MS = 10_000;
+const ADD_LEARNER_TIMEOUT_MS = 10_000;
 /** The delay before a failed recovery order is retried. It is long because an attempt may read all data. */
-const ORDER_RETRY_MS = 15_000;
+const RECOVERY_ORDER_RETRY_MS = 15_000;
 
 export class StepRunner {
   readonly #member: StartingMember;
   readonly #options: MemberOptions;
-  readonly #receiver: RestoreReceiver;
-  #failedOrder: { readonly text: string; readonly error: RaftKvError; readonly atMs: number } | null = null;
+  readonly #backupReceiver: RestoreReceiver;
+  #failedRecoveryOrder: { readonly text: string; readonly error: RaftKvError; readonly atMs: number } | null =
+    null;
 
   constructor(member: StartingMember) {
     this.#member = member;
     this.#options = member.options;
-    this.#receiver = new RestoreReceiver(member.options.system.fileSystem(), member.options.stateDirectory);
+    this.#backupReceiver = new RestoreReceiver(
+      member.options.system.fileSystem(),
+      member.options.stateDirectory,
+    );
   }
 
   /** Carries out a step. Rejects with RaftKvError, or with UsageError if the flags are wrong. */
@@ -62,25 +66,25 @@ export class StepRunner {
     const { stop } = this.#options;
     switch (step.kind) {
       case "convert":
-        return this.#convert(defined(this.#options.conversion, "the directory has files of etcd"));
+        return this.#convertEtcdFiles(defined(this.#options.conversion, "the directory has files of etcd"));
       case "join":
         return this.#join(step, stop);
       case "rejoin":
         return this.#rejoin(step);
       case "apply":
-        return this.#requestAdmission(step.clusterId, step.leader);
+        return this.#requestToJoinAsLearner(step.clusterId, step.leader);
       case "found":
         return this.#bootstrapAlone(step.order, facts);
       case "record":
-        return recordCluster(this.#member.server(), asAutomaticIntent(facts.intent), facts);
+        return registerClusterOnPlatform(this.#member.server(), asAutomaticIntent(facts.intent), facts);
       case "force":
-        return this.#force(step.isCopy, facts);
+        return this.#forceNewCluster(step.isCopy, facts);
       case "putAway":
         return this.#setFilesAside(facts);
       case "giveUp":
       case "fence":
       case "refuseOrder":
-        return saveMark(this.#member.server(), step, facts);
+        return persistDecision(this.#member.server(), step, facts);
       case "refuse":
         return refuseStart(this.#member.server(), step, facts);
       default:
@@ -90,9 +94,9 @@ export class StepRunner {
 
   async bootstrap(step: BootstrapStep, stop: AbortSignal, isHeld: () => boolean): Promise<void> {
     const calls = prefersExistingCluster(this.#options.intent)
-      ? { handlers: this.#member.callerHandlers(), isHeld }
+      ? { handlers: this.#member.incomingClusterHandlers(), isBootstrapPaused: isHeld }
       : null;
-    const calledBy = this.#member.callers.lastCaller;
+    const calledBy = this.#member.incomingClusterCalls.lastCallingClusterId;
     const { log } = this.#member.process(step.id);
     if (calledBy !== null)
       log.warn("another cluster has called this address: check the data directory and DNS", { calledBy });
@@ -105,7 +109,7 @@ export class StepRunner {
       Restore: async (args, call) => {
         if (!this.#member.process().authenticator.isFromServer(call))
           throw new RaftKvError("permissionDenied", "only a member's certificate may send a backup");
-        await this.#receiver.receive(args);
+        await this.#backupReceiver.receive(args);
         return {};
       },
     };
@@ -113,16 +117,17 @@ export class StepRunner {
 
   /** Deletes a received backup if its recovery order was withdrawn, or if it was sent to an earlier process. */
   async dropObsoleteBackup(facts: Facts): Promise<void> {
-    if (facts.survey?.view) await this.#receiver.keepOnly(recoveryOrderText(facts));
+    if (facts.survey?.platformState)
+      await this.#backupReceiver.discardBackupUnlessFor(recoveryOrderText(facts));
   }
 
-  async #convert(conversion: Conversion): Promise<void> {
+  async #convertEtcdFiles(conversion: Conversion): Promise<void> {
     const { intent, stop, stateDirectory } = this.#options;
     const server = this.#member.server(conversion.serverId);
     if (intent.kind === "manual" && intent.force !== null)
-      await new ForceMark(server.fs, stateDirectory, server.id).throwIfRefusedBefore();
+      await new ForcedStartMarker(server.fs, stateDirectory, server.id).throwIfRefusedBefore();
     await convert(server, conversion, stop);
-    await planPlaceholderDb(server.fs, stateDirectory);
+    await markPlaceholderDbNeeded(server.fs, stateDirectory);
   }
 
   async #join({ id, contacts, clusterId }: JoinStep, stop: AbortSignal): Promise<void> {
@@ -137,7 +142,7 @@ export class StepRunner {
     this.#warnOfUnrequestedJoin(id, isVoter || intent.kind === "manual" ? "rejoin" : null);
     await this.#createMemberFiles(id, async (server) => {
       if (intent.kind === "automatic")
-        await writeMembershipMark(server, { clusterId, id, standing: isVoter ? "member" : "new" });
+        await writeMembershipRecord(server, { clusterId, id, standing: isVoter ? "member" : "new" });
       await rejoin(server, step);
     });
     if (asksForRestore && intent.kind === "manual")
@@ -156,18 +161,18 @@ export class StepRunner {
     if (asksForRestore) log.warn("nothing was restored: the data comes from the running cluster");
   }
 
-  async #requestAdmission(clusterId: string, leader: string): Promise<void> {
+  async #requestToJoinAsLearner(clusterId: string, leader: string): Promise<void> {
     const { name, url: peerUrl } = asAutomaticIntent(this.#options.intent).self;
     const server = this.#member.server();
     await checkDisk(server);
     await fetchSecret(server, leader);
     try {
       await callMemberOnce(
-        server.authenticator.asServer,
+        server.authenticator.privilegedDialer,
         leader,
         "Admit",
         { clusterId, name, peerUrl },
-        ADMIT_TIMEOUT_MS,
+        ADD_LEARNER_TIMEOUT_MS,
       );
     } catch (error) {
       const { code, message } = expectedError(error);
@@ -183,7 +188,7 @@ export class StepRunner {
     const intent = asAutomaticIntent(facts.intent);
     const { backupPath, bump } = intent.origin;
     const found = (origin: ClusterOrigin): Promise<void> => {
-      const id = bootstrapIdOf(intent);
+      const id = bootstrapMemberId(intent);
       // `#createMemberFiles` is a callback, so that the current files are set aside only after the backup has been opened.
       return bootstrapAlone(this.#member.server(id), intent.self, order, origin, (create) =>
         this.#createMemberFiles(id, create),
@@ -191,23 +196,23 @@ export class StepRunner {
     };
     if (order === null) return found(intent.origin);
     const text = recoveryOrderText(facts);
-    if (order.kind !== "restore") return this.#attemptOrder(text, () => found(EMPTY_ORIGIN));
+    if (order.kind !== "restore") return this.#attemptRecoveryOrder(text, () => found(EMPTY_ORIGIN));
     if (backupPath === null) await this.#requireBackup(text, intent.self);
     const origin = {
       ...intent.origin,
-      backupPath: backupPath ?? this.#receiver.path,
+      backupPath: backupPath ?? this.#backupReceiver.path,
       bump: bump || ADVISED_REVISION_BUMP,
     };
-    await this.#attemptOrder(text, () => found(origin)).finally(() =>
-      this.#receiver.expect("").catch(nullIfExpected),
+    await this.#attemptRecoveryOrder(text, () => found(origin)).finally(() =>
+      this.#backupReceiver.expectBackupFor("").catch(nullIfExpected),
     );
   }
 
   async #requireBackup(order: string, { address }: PeerName): Promise<void> {
     this.#throwRecentFailure(order);
     await checkDisk(this.#member.server());
-    await this.#receiver.expect(order);
-    if (this.#receiver.isComplete) return;
+    await this.#backupReceiver.expectBackupFor(order);
+    if (this.#backupReceiver.isComplete) return;
     const send = `raftkv snapshot restore ARCHIVE --to ${address} --order ${order} --tls DIRECTORY`;
     throw new RaftKvError(
       "unavailable",
@@ -215,9 +220,9 @@ export class StepRunner {
     );
   }
 
-  async #force(isCopy: boolean, facts: Facts): Promise<void> {
+  async #forceNewCluster(isCopy: boolean, facts: Facts): Promise<void> {
     const { intent } = facts;
-    const { id, condition } = filesOf(facts);
+    const { id, condition } = requireOwnFiles(facts);
     const server = this.#member.server(id);
     const announce: ForceAnnouncer = (former, notice) =>
       announceForce(server, former, notice, prefersExistingCluster(intent));
@@ -228,21 +233,23 @@ export class StepRunner {
           "forcing a cluster from retired files: the files with which this member has rejoined have later writes",
         );
       if (intent.kind === "automatic")
-        return forceByOrder(server, intent, isCopy, server.system.randomId(), announce);
+        return forceClusterForRecovery(server, intent, isCopy, server.system.randomId(), announce);
       const { bump } = defined(intent.force, "the operator has asked for a force");
-      const mark = new ForceMark(server.fs, server.stateDirectory, id);
+      const mark = new ForcedStartMarker(server.fs, server.stateDirectory, id);
       await forceNewCluster(server, mark, bump, server.system.randomId(), announce);
     };
-    return intent.kind === "automatic" ? this.#attemptOrder(recoveryOrderText(facts), force) : force();
+    return intent.kind === "automatic"
+      ? this.#attemptRecoveryOrder(recoveryOrderText(facts), force)
+      : force();
   }
 
   async #setFilesAside(facts: Facts): Promise<void> {
-    const own = filesOf(facts);
+    const own = requireOwnFiles(facts);
     const server = this.#member.server();
     const { backupPath, archive, bump } = asAutomaticIntent(facts.intent).origin;
     // Before a recovery order sets files in use aside, check that the backup which replaces them is readable.
-    if (isInUse(own) && backupPath !== null) {
-      await this.#attemptOrder(recoveryOrderText(facts), async () => {
+    if (isActiveMembership(own) && backupPath !== null) {
+      await this.#attemptRecoveryOrder(recoveryOrderText(facts), async () => {
         const backup = await openBackup(server, archive ?? backupPath, bump, this.#options.stop);
         await backup[Symbol.asyncDispose]();
       });
@@ -269,16 +276,16 @@ export class StepRunner {
       if ((await listServers(fs, stateDirectory)).length > 0)
         await setMemberFilesAside(server, local.kind === "files" ? local : null);
       await checkDisk(server);
-      if (hasPlaceholderDb) await planPlaceholderDb(fs, stateDirectory);
+      if (hasPlaceholderDb) await markPlaceholderDbNeeded(fs, stateDirectory);
     } else if (intent.force !== null) {
       // Ignore --force-new-cluster: a new member's flags may have been copied from the forced survivor.
-      await new ForceMark(fs, stateDirectory, id).ignoreWithoutData(server.log);
+      await new ForcedStartMarker(fs, stateDirectory, id).ignoreFlagAtFirstStart(server.log);
     }
     await create(server);
-    if (hasPlaceholderDb) await planPlaceholderDb(fs, stateDirectory);
+    if (hasPlaceholderDb) await markPlaceholderDbNeeded(fs, stateDirectory);
   }
 
-  async #attemptOrder(order: string, act: () => Promise<void>): Promise<void> {
+  async #attemptRecoveryOrder(order: string, act: () => Promise<void>): Promise<void> {
     this.#throwRecentFailure(order);
     try {
       await act();
@@ -288,18 +295,18 @@ export class StepRunner {
         "unavailable",
         `the order ${order} has failed, and is tried again: ${why}`,
       );
-      this.#failedOrder = { text: order, error, atMs: this.#options.system.clock.nowMs() };
+      this.#failedRecoveryOrder = { text: order, error, atMs: this.#options.system.clock.nowMs() };
       throw error;
     }
   }
 
   #throwRecentFailure(order: string): void {
-    const failed = this.#failedOrder;
-    if (failed?.text === order && this.#options.system.clock.nowMs() < failed.atMs + ORDER_RETRY_MS)
+    const failed = this.#failedRecoveryOrder;
+    if (failed?.text === order && this.#options.system.clock.nowMs() < failed.atMs + RECOVERY_ORDER_RETRY_MS)
       throw failed.error;
   }
 }
 
 function recoveryOrderText({ intent, survey }: Facts): string {
-  return survey?.view?.order || asAutomaticIntent(intent).order;
+  return survey?.platformState?.order || asAutomaticIntent(intent).order;
 }

@@ -3,25 +3,35 @@
  * data that command loses.
  */
 import { defined, unreachable } from "../../base/assert.ts";
-import { manualArchiveSteps } from "../../health/advice.ts";
-import { type ArchiveSteps, type SurvivingLog, forceOrRestoreText } from "../../health/archive-choice.ts";
-import { quotedCommand, saveCommand } from "../../health/command-text.ts";
+import { manualRestoreInstructions } from "../../health/advice.ts";
+import {
+  type ArchiveRestoreInstructions,
+  type SurvivingLog,
+  forceOrRestoreText,
+} from "../../health/archive-choice.ts";
+import { quotedCommand, offlineBackupCommand } from "../../health/command-text.ts";
 import { withoutAdvice } from "../../engine/storage/refusal.ts";
-import { clustersAmong } from "./model/clusters.ts";
-import { type Facts, type ReplicaState, EMPTY_SURVEY, replicasAmong, ownLog } from "./model/facts.ts";
+import { groupPeersByCluster } from "./model/clusters.ts";
+import {
+  type Facts,
+  type ReplicaState,
+  EMPTY_SURVEY,
+  peersWithData,
+  ownReplicaState,
+} from "./model/facts.ts";
 import { type AutomaticIntent, asAutomaticIntent } from "./model/intent.ts";
 import {
   NO_CLUSTER_ID,
-  type ForceOrder,
+  type ForceRecoveryOrder,
   type RecoveryOrder,
-  type OrderTarget,
-  orderText,
-  parseOrder,
+  type RecoveryTarget,
+  formatRecoveryOrder,
+  parseRecoveryOrder,
 } from "./model/order.ts";
 import { isFromOtherInstallation } from "./model/own-peer-state.ts";
-import type { PeerName, PlatformView } from "./model/platform.ts";
-import type { Advice, WaitStep } from "./model/step.ts";
-import { LEADERLESS_THRESHOLD_MS, PARTITION_GRACE_MS, hasUnknownFiles } from "./model/verdict.ts";
+import type { PeerName, PlatformState } from "./model/platform.ts";
+import type { RecoveryAdvice, WaitStep } from "./model/step.ts";
+import { LEADERLESS_THRESHOLD_MS, PARTITION_GRACE_MS, hasUnknownDiskState } from "./model/verdict.ts";
 
 /**
  * Returns the log message that says why the member waits, and what the operator should do. `failure` is the error from
@@ -33,47 +43,48 @@ export function waitingText(
   directory: string,
   failure: Error | null,
 ): string {
-  const { local, recalled } = facts;
-  const { view, peers, wanted, failure: lookupFailure } = facts.survey ?? EMPTY_SURVEY;
+  const { local, rememberedFacts } = facts;
+  const { platformState, peers, desiredMembers, lookupFailure } = facts.survey ?? EMPTY_SURVEY;
   const own = local.kind === "files" ? local : null;
-  const running = clustersAmong(peers)
+  const running = groupPeersByCluster(peers)
     .map(({ clusterId }) => clusterId)
     .join(" and ");
-  const meant = view?.record?.clusterId ?? running;
+  const meant = platformState?.record?.clusterId ?? running;
   const remedy = advice === null ? "" : adviceText(advice, facts);
   switch (obstacle) {
     case "listening":
     case "searching":
       return "it is looking for its cluster";
     case "called":
-      return `cluster ${recalled.calledBy} is running, and calls this server, which has no files: add its other members to --initial-cluster or --peers`;
+      return `cluster ${rememberedFacts.callingClusterId} is running, and calls this server, which has no files: add its other members to --initial-cluster or --peers`;
     case "noPlatform":
       return `the StatefulSet and the record of the cluster cannot be read: ${lookupFailure}. Check the API server and the Role of this pod`;
     case "notWanted":
-      return `the wanted size is ${view?.wantedSize}, which leaves this member out. It joins when the size rises`;
+      return `the wanted size is ${platformState?.wantedSize}, which leaves this member out. It joins when the size rises`;
     case "notAllEmpty": {
-      const others = wanted.filter(({ address }) =>
+      const others = desiredMembers.filter(({ address }) =>
         peers.some((peer) => peer.address === address && peer.kind !== "empty"),
       );
-      return `a new cluster begins when all wanted members answer without files, and these do not: ${namesOf(others)}. ${rolloutText(facts) || "Start them"}`;
+      return `a new cluster begins when all wanted members answer without files, and these do not: ${joinMemberNames(others)}. ${stuckRolloutAdvice(facts) || "Start them"}`;
     }
     case "noCluster":
-      if (view !== null) return `no cluster answers yet. ${wanted[0]?.name} begins it: see its log`;
+      if (platformState !== null)
+        return `no cluster answers yet. ${desiredMembers[0]?.name} begins it: see its log`;
       return (
         `no cluster answers yet. ${lookupFailure && `${lookupFailure}. `}If one exists, start its members, and name one of them in --initial-cluster ` +
-        `unless it has had this member. Only for a new cluster without data, start ${namesOf(wanted) || "its first members"}`
+        `unless it has had this member. Only for a new cluster without data, start ${joinMemberNames(desiredMembers) || "its first members"}`
       );
     case "earlierCluster": {
-      const how = restoreText(asAutomaticIntent(facts.intent), view, {
+      const how = restoreInstructions(asAutomaticIntent(facts.intent), platformState, {
         clusterId: NO_CLUSTER_ID,
         term: null,
       });
-      const noEffect = advice === null ? "" : ineffectiveOrderText(advice, facts);
+      const noEffect = advice === null ? "" : ignoredRecoveryOrderText(advice, facts);
       return `${noEffect || "there has been a cluster here before."} ${how}`;
     }
     case "noLeader": {
       if (advice !== null && remedy !== "") return leaderlessText(advice, facts);
-      const known = meant || (own ?? recalled.cluster)?.clusterId;
+      const known = meant || (own ?? rememberedFacts.cluster)?.clusterId;
       return `${known ? `cluster ${known}` : "its cluster"} has no leader that answers. Start its members`;
     }
     case "severalClusters":
@@ -83,13 +94,15 @@ export function waitingText(
     case "otherCluster":
       return (
         `${directory} has files of cluster ${own?.clusterId}, but this is the address of a member of cluster ${meant}. Mount the right ` +
-        `volume, or empty this one after ${saveCommand(directory)}` +
-        (view?.record ? ". If the record is left from an earlier installation, delete its ConfigMap" : "")
+        `volume, or empty this one after ${offlineBackupCommand(directory)}` +
+        (platformState?.record
+          ? ". If the record is left from an earlier installation, delete its ConfigMap"
+          : "")
       );
     case "namedAsLost":
       return `the order ${advice?.order} names this member as lost, so its files do not run. It joins the new cluster when the survivor answers. ${remedy}`;
     case "copy":
-      return `${directory} is a copy from the installation at ${own?.listed[0]}, which this member leaves alone. ${remedy}`;
+      return `${directory} is a copy from the installation at ${own?.savedMemberAddresses[0]}, which this member leaves alone. ${remedy}`;
     case "cannotRun": {
       const why =
         failure === null
@@ -112,43 +125,47 @@ export function abandonedFilesText(standing: "removed" | "replaced" | "outdated"
 }
 
 /** Returns the message for a cluster without a leader; "" if there is nothing to advise. */
-export function leaderlessText(advice: Advice, facts: Facts): string {
+export function leaderlessText(advice: RecoveryAdvice, facts: Facts): string {
   const text = adviceText(advice, facts);
   const cluster = advice.clusterId === NO_CLUSTER_ID ? "an earlier cluster" : `cluster ${advice.clusterId}`;
   return text && `${cluster} has no leader. ${text}`;
 }
 
 /** Returns the recovery advice for the operator, as shown in the log, `raftkv check` and the dashboard; "" if there is none. */
-export function adviceText(advice: Advice, facts: Facts): string {
-  return `${ineffectiveOrderText(advice, facts)} ${remedyText(advice, facts)}`.trim();
+export function adviceText(advice: RecoveryAdvice, facts: Facts): string {
+  return `${ignoredRecoveryOrderText(advice, facts)} ${remedyText(advice, facts)}`.trim();
 }
 
 /** Explains why the recovery order has no effect. Returns "" if there is no order, or if it can take effect. */
-export function ineffectiveOrderText({ order, objection }: Advice, { survey, local }: Facts): string {
-  const replaced = survey?.view?.record?.replaced ?? (local.kind === "files" ? local.formerClusters : []);
-  if (replaced.includes(parseOrder(order)?.clusterId ?? ""))
+export function ignoredRecoveryOrderText(
+  { order, whyOrderIsIgnored }: RecoveryAdvice,
+  { survey, local }: Facts,
+): string {
+  const replaced =
+    survey?.platformState?.record?.replaced ?? (local.kind === "files" ? local.formerClusters : []);
+  if (replaced.includes(parseRecoveryOrder(order)?.clusterId ?? ""))
     return `The order ${order} has been carried out, and does not act again.`;
-  return objection === "" ? "" : `The order ${order} has no effect: ${objection}.`;
+  return whyOrderIsIgnored === "" ? "" : `The order ${order} has no effect: ${whyOrderIsIgnored}.`;
 }
 
-function remedyText(advice: Advice, facts: Facts): string {
+function remedyText(advice: RecoveryAdvice, facts: Facts): string {
   const { remedy, order } = advice;
   const intent = asAutomaticIntent(facts.intent);
-  const view = facts.survey?.view ?? null;
-  const rollout = rolloutText(facts);
+  const view = facts.survey?.platformState ?? null;
+  const rollout = stuckRolloutAdvice(facts);
   if (rollout !== "" && (remedy === null || remedy.kind === "force")) return rollout;
   switch (remedy?.kind) {
     case undefined:
       return unreachableMembersText(advice);
     case "awaitMember":
-      if (view?.archive?.length && parseOrder(order)?.kind === "restore")
+      if (view?.archive?.length && parseRecoveryOrder(order)?.kind === "restore")
         return `The order ${order} is being carried out by ${remedy.name}. Unless you gave it as a Helm value, ${sendBackupInstructions(intent, view, order)}.`;
       return `The order ${order} is being carried out by ${remedy.name}, which must be started with it: see its log.`;
     case "removeOrder":
       return "Start the survivor with the same order. Only if it has never carried the order out, or is lost for good, remove the order from all members: they then go on with their files.";
     case "chooseCluster":
       return (
-        `${namesOf(remedy.others)} serve another cluster. If that is the right one, stop this member, move its files away, and start it again. ` +
+        `${joinMemberNames(remedy.others)} serve another cluster. If that is the right one, stop this member, move its files away, and start it again. ` +
         "Otherwise stop all members of that cluster, move their files away, and start them again: this member then prints an order."
       );
     case "scale":
@@ -161,7 +178,7 @@ function remedyText(advice: Advice, facts: Facts): string {
         `${unreachableMembersText(advice)} Bringing the other members back with their files loses nothing. ` +
         `If their files are lost for good, ${force} those of ${remedy.survivor}. ` +
         "That loses the history, and the acknowledged writes that only the others had. " +
-        forceChoiceText(intent, view, advice, remedy)
+        forceOrRestoreAdvice(intent, view, advice, remedy)
       ).trim();
     }
     case "restore":
@@ -174,24 +191,24 @@ function remedyText(advice: Advice, facts: Facts): string {
  * Returns advice for a stuck Kubernetes rollout, or "". A rollout is stuck if this pod has the new settings while pods
  * with the old settings do not respond.
  */
-function rolloutText({ intent, survey }: Facts): string {
+function stuckRolloutAdvice({ intent, survey }: Facts): string {
   const { self } = asAutomaticIntent(intent);
-  const { view, wanted, peers } = survey ?? EMPTY_SURVEY;
-  const outdated = view?.outdated ?? [];
+  const { platformState, desiredMembers, peers } = survey ?? EMPTY_SURVEY;
+  const outdated = platformState?.outdated ?? [];
   const silent = new Set(peers.filter(({ kind }) => kind === "silent").map(({ address }) => address));
-  const stuck = wanted.filter(({ name, address }) => outdated.includes(name) && silent.has(address));
+  const stuck = desiredMembers.filter(({ name, address }) => outdated.includes(name) && silent.has(address));
   if (stuck.length === 0 || outdated.includes(self.name)) return "";
   const command = kubectl(self, `delete pod ${stuck.map(({ name }) => name).join(" ")}`);
   return `Pods with earlier settings do not answer, and Kubernetes does not replace them while no pod is ready. Run ${command}, which keeps their volume claims.`;
 }
 
-function unreachableMembersText({ members, mayServeElsewhere, remedy }: Advice): string {
-  const silent = members.filter(hasUnknownFiles);
+function unreachableMembersText({ members, isMajorityUnreachable, remedy }: RecoveryAdvice): string {
+  const silent = members.filter(hasUnknownDiskState);
   if (silent.length === 0) return "";
-  const noAnswer = `There is no answer from ${namesOf(silent)}`;
-  if (replicasAmong(members).length === 0)
+  const noAnswer = `There is no answer from ${joinMemberNames(silent)}`;
+  if (peersWithData(members).length === 0)
     return `${noAnswer}. Start them, with empty volumes if their files are lost.`;
-  if (!mayServeElsewhere) return `${noAnswer}, which may still be running.`;
+  if (!isMajorityUnreachable) return `${noAnswer}, which may still be running.`;
   const later =
     remedy === null
       ? ` If they are lost for good, this member prints a command ${PARTITION_GRACE_MS / 1000} s after its last leader.`
@@ -207,62 +224,66 @@ function unreachableMembersText({ members, mayServeElsewhere, remedy }: Advice):
  * an archive.
  */
 export function manualRecoveryAdviceText({ local, leaderlessMs }: Facts): string {
-  const own = ownLog(local);
+  const own = ownReplicaState(local);
   if (!own?.archives?.length || leaderlessMs < LEADERLESS_THRESHOLD_MS) return "";
-  const choice = forceOrRestoreText(survivingLog("this member", own), own.archives, (location) => ({
-    ...manualArchiveSteps(location, null),
-    restore: 'follow "raftkv check"',
+  const choice = forceOrRestoreText(summarizeSurvivorLog("this member", own), own.archives, (location) => ({
+    ...manualRestoreInstructions(location, null),
+    restoreSteps: 'follow "raftkv check"',
   }));
   return `cluster ${own.clusterId} has no leader. Run "raftkv check" before you force a new one. ${choice}`;
 }
 
-function survivingLog(name: string, { last, commitIndex = 0 }: ReplicaState): SurvivingLog {
+function summarizeSurvivorLog(name: string, { last, commitIndex = 0 }: ReplicaState): SurvivingLog {
   return { name, lastIndex: last.index, commitIndex };
 }
 
-function forceChoiceText(
+function forceOrRestoreAdvice(
   intent: AutomaticIntent,
-  view: PlatformView | null,
-  { members }: Advice,
-  order: ForceOrder,
+  view: PlatformState | null,
+  { members }: RecoveryAdvice,
+  order: ForceRecoveryOrder,
 ): string {
-  const holders = replicasAmong(members);
+  const replicas = peersWithData(members);
   const survivor = defined(
-    holders.find(({ name }) => name === order.survivor),
+    replicas.find(({ name }) => name === order.survivor),
     "the survivor has files",
   );
-  const reports = holders.flatMap(({ archives = [] }) => archives);
+  const reports = replicas.flatMap(({ archives = [] }) => archives);
   const unreported = view?.archive?.slice(0, 1).map((name) => ({ name })) ?? [];
-  const stepsFor = (location: string): ArchiveSteps => {
+  const stepsFor = (location: string): ArchiveRestoreInstructions => {
     if (view === null) {
       const flags = quotedCommand(
         "--replace-cluster",
-        orderText({ ...order, kind: "restore" }),
+        formatRecoveryOrder({ ...order, kind: "restore" }),
         "--restore",
         location,
       );
       const restore = `start all members with ${flags} (add the agent's options for keys and S3)`;
-      return { ...manualArchiveSteps(location, null), restore };
+      return { ...manualRestoreInstructions(location, null), restoreSteps: restore };
     }
     const archive = view.archive?.[0] === location ? view.archive : [location];
     const save = kubectl(intent.self, `exec ${survivor.name}`, "--", "raftkv", "snapshot", "save", "-");
-    const volumes = holders.map(({ name }) => `pvc/data-${name} pod/${name}`).join(" ");
+    const volumes = replicas.map(({ name }) => `pvc/data-${name} pod/${name}`).join(" ");
     return {
-      status: backupAgentCommand(intent, "exec", "backup", "status", ...archive, "--json"),
-      restore:
+      statusCommand: backupAgentCommand(intent, "exec", "backup", "status", ...archive, "--json"),
+      restoreSteps:
         `check it with ${backupAgentCommand(intent, "exec", "backup", "verify", ...archive)}, save the output of ${save} to a file, ` +
         `and run ${kubectl(intent.self, `delete ${volumes}`, "--ignore-not-found")}. When all pods run, they log the commands for the restore`,
     };
   };
   return forceOrRestoreText(
-    survivingLog(survivor.name, survivor),
+    summarizeSurvivorLog(survivor.name, survivor),
     reports.length > 0 ? reports : unreported,
     stepsFor,
   );
 }
 
-function allFilesLostText(intent: AutomaticIntent, view: PlatformView | null, target: OrderTarget): string {
-  const how = restoreText(intent, view, target);
+function allFilesLostText(
+  intent: AutomaticIntent,
+  view: PlatformState | null,
+  target: RecoveryTarget,
+): string {
+  const how = restoreInstructions(intent, view, target);
   if (view === null) return `No member has usable files. ${how}`;
   const anew = ` To restore the source of ${view.order} instead, run ${kubectl(intent.self, `delete configmap ${statefulSetName(intent)}-cluster`)}.`;
   return (
@@ -271,7 +292,11 @@ function allFilesLostText(intent: AutomaticIntent, view: PlatformView | null, ta
   );
 }
 
-function restoreText(intent: AutomaticIntent, view: PlatformView | null, target: OrderTarget): string {
+function restoreInstructions(
+  intent: AutomaticIntent,
+  view: PlatformState | null,
+  target: RecoveryTarget,
+): string {
   const order: RecoveryOrder = { ...target, kind: "restore" };
   const how = recoveryOrderInstructions(intent, view, order);
   const empty = "With :empty in place of :restore, the cluster begins without any data.";
@@ -282,12 +307,12 @@ function restoreText(intent: AutomaticIntent, view: PlatformView | null, target:
       'For a snapshot of your own, see "A lost majority, or all volumes" in the manual.'
     );
   const condition = view.archive ? "To restore the backup" : "If a backup agent has written an ARCHIVE";
-  return `${condition}, ${how}. Then ${sendBackupInstructions(intent, view, orderText(order))}. That loses the history, and the writes after the backup. ${empty}`;
+  return `${condition}, ${how}. Then ${sendBackupInstructions(intent, view, formatRecoveryOrder(order))}. That loses the history, and the writes after the backup. ${empty}`;
 }
 
 function sendBackupInstructions(
   intent: AutomaticIntent,
-  { archive = ["ARCHIVE"] }: PlatformView,
+  { archive = ["ARCHIVE"] }: PlatformState,
   order: string,
 ): string {
   const { address } = intent.peers.at(0) ?? intent.self;
@@ -301,15 +326,15 @@ function sendBackupInstructions(
  */
 function recoveryOrderInstructions(
   intent: AutomaticIntent,
-  view: PlatformView | null,
+  view: PlatformState | null,
   order: RecoveryOrder,
 ): string {
   if (view === null) {
     const leftOver =
       order.kind === "force" && intent.origin.backupPath !== null ? " and without --restore" : "";
-    return `start the members with ${quotedCommand("--replace-cluster", orderText(order))}${leftOver}`;
+    return `start the members with ${quotedCommand("--replace-cluster", formatRecoveryOrder(order))}${leftOver}`;
   }
-  return `run ${kubectl(intent.self, `annotate statefulset ${statefulSetName(intent)}`, "--overwrite", `raftkv/recover=${orderText(order)}`)}`;
+  return `run ${kubectl(intent.self, `annotate statefulset ${statefulSetName(intent)}`, "--overwrite", `raftkv/recover=${formatRecoveryOrder(order)}`)}`;
 }
 
 function backupAgentCommand(
@@ -327,10 +352,10 @@ function statefulSetName({ self }: AutomaticIntent): string {
 /** Builds a kubectl command. The namespace comes from the pod's host name, STATEFULSET-N.SERVICE.NAMESPACE.svc. */
 function kubectl({ address }: PeerName, action: string, ...args: readonly string[]): string {
   const namespace = address.replace(/:\d+$/, "").split(".")[2];
-  const place = namespace === undefined ? [] : ["-n", namespace];
-  return quotedCommand("kubectl", ...action.split(" "), ...place, ...args);
+  const location = namespace === undefined ? [] : ["-n", namespace];
+  return quotedCommand("kubectl", ...action.split(" "), ...location, ...args);
 }
 
-function namesOf(members: readonly { readonly name: string }[]): string {
+function joinMemberNames(members: readonly { readonly name: string }[]): string {
   return members.map(({ name }) => name).join(", ");
 }

@@ -4,7 +4,7 @@
  */
 import { assert } from "../../base/assert.ts";
 import { RaftKvError, expectedError, nullIfExpected } from "../../base/errors.ts";
-import { MIN_VOTERS } from "../../health/advice.ts";
+import { MIN_VOTERS_FOR_REJOIN } from "../../health/advice.ts";
 import { pause } from "../../base/clock.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { withoutAdvice } from "../../engine/storage/refusal.ts";
@@ -13,19 +13,19 @@ import type { MemberOptions, MemberProcess } from "../options.ts";
 import { loadSavedAddresses } from "../peer-hint.ts";
 import { type ServingMember, startServer } from "../server.ts";
 import { StepRunner } from "./act.ts";
-import { leaderlessText, ineffectiveOrderText, waitingText } from "./advice.ts";
-import { type Decision, Observer } from "./facts/observer.ts";
+import { leaderlessText, ignoredRecoveryOrderText, waitingText } from "./advice.ts";
+import { type Decision, FactCollector } from "./facts/observer.ts";
 import { finishSettingAside } from "./facts/own-files.ts";
-import { examineLog, readLocalState } from "./facts/read-local.ts";
-import { type Facts, type NoFiles, type OwnFiles, type PeerState, filesOf } from "./model/facts.ts";
+import { readLogSummary, readLocalState } from "./facts/read-local.ts";
+import { type Facts, type NoFiles, type OwnFiles, type PeerState, requireOwnFiles } from "./model/facts.ts";
 import { type BootstrapStep, type ManualIntent, prefersExistingCluster } from "./model/intent.ts";
 import { UNKNOWN_PEER_STATE, peerStateWhileWaiting } from "./model/own-peer-state.ts";
 import type { Action, ServeStep, WaitStep } from "./model/step.ts";
-import { withNextStep } from "./next-step.ts";
+import { appendOperatorAdvice } from "./next-step.ts";
 import { RepeatingLog } from "./repeating-log.ts";
 import { ServingLoop } from "./serving-loop.ts";
 import { StartingMember } from "./starting-member.ts";
-import { reviewFlags } from "./steps/refusing.ts";
+import { checkFlagsAgainstFiles } from "./steps/refusing.ts";
 
 const RETRY_MS = 1000;
 /** The poll interval for waits that end by themselves within seconds. */
@@ -54,21 +54,21 @@ export async function startMember(options: MemberOptions): Promise<ServingMember
 class MemberLoop {
   readonly #member: StartingMember;
   readonly #options: MemberOptions;
-  readonly #observer: Observer;
-  readonly #actions: StepRunner;
+  readonly #factCollector: FactCollector;
+  readonly #stepRunner: StepRunner;
   readonly #log: RepeatingLog;
   /** What this process has learned about its files beyond what `readLocalState` reports. */
   #learnedFileState: Partial<Pick<OwnFiles, "log" | "condition" | "standing">> = {};
   #failedStart: { readonly error: RaftKvError; readonly atMs: number } | null = null;
   #hasEtcdFiles: boolean;
-  #hasReviewedFlags = false;
+  #hasCheckedFlags = false;
 
   constructor(member: StartingMember) {
     const { options } = member;
     this.#member = member;
     this.#options = options;
-    this.#observer = new Observer(options, () => member.process(), member.callers);
-    this.#actions = new StepRunner(member);
+    this.#factCollector = new FactCollector(options, () => member.process(), member.incomingClusterCalls);
+    this.#stepRunner = new StepRunner(member);
     this.#log = new RepeatingLog(options.system.createLogger("server"), options.system.clock);
     this.#hasEtcdFiles = options.conversion !== null;
   }
@@ -81,50 +81,51 @@ class MemberLoop {
         const running = this.#options.stop.aborted ? null : await this.#runStep(decision);
         if (running !== null) return running;
       } catch (error) {
-        await this.#afterFailure(decision, expectedError(error));
+        await this.#handleFailedStep(decision, expectedError(error));
       }
     }
     throw new RaftKvError("unavailable", "stopped before the member had started");
   }
 
   async #decide(): Promise<Decision> {
-    if (this.#hasEtcdFiles) return this.#observer.decide({ kind: "etcd" });
+    if (this.#hasEtcdFiles) return this.#factCollector.decide({ kind: "etcd" });
     const local = await this.#readLocal();
     const { intent } = this.#options;
-    if (local.kind === "files" && !this.#hasReviewedFlags) {
+    if (local.kind === "files" && !this.#hasCheckedFlags) {
       await loadSavedAddresses(this.#member.process(local.id));
-      if (intent.kind === "manual") await reviewFlags(this.#member.server(local.id), intent, local);
+      if (intent.kind === "manual")
+        await checkFlagsAgainstFiles(this.#member.server(local.id), intent, local);
     }
-    this.#hasReviewedFlags = true;
+    this.#hasCheckedFlags = true;
     // Open the ports and report an empty directory first, because other starting members may be surveying this one at
     // the same time.
     if (intent.kind === "automatic" && local.kind === "empty")
       await this.#reportStateToPeers({ kind: "empty" });
-    return this.#observer.decide(local);
+    return this.#factCollector.decide(local);
   }
 
   async #readLocal(): Promise<NoFiles | OwnFiles> {
     const { intent, system, stateDirectory } = this.#options;
-    const place = { fs: system.fileSystem(), stateDirectory };
-    if (intent.kind === "automatic") await finishSettingAside(place);
-    const local = await readLocalState(place, intent);
+    const location = { fs: system.fileSystem(), stateDirectory };
+    if (intent.kind === "automatic") await finishSettingAside(location);
+    const local = await readLocalState(location, intent);
     return local.kind === "files" ? { ...local, ...this.#learnedFileState } : local;
   }
 
   /** Carries out a decision. Resolves to the running server if the member now serves, and to null otherwise. */
   async #runStep({ step, facts }: Decision): Promise<ServingMember | null> {
     assert(step.kind !== "survey", "the observer takes the surveys");
-    await this.#actions.dropObsoleteBackup(facts);
-    if (step.kind === "serve") return this.#serve(filesOf(facts), step, facts);
+    await this.#stepRunner.dropObsoleteBackup(facts);
+    if (step.kind === "serve") return this.#serve(requireOwnFiles(facts), step, facts);
     if (step.kind === "wait") await this.#wait(step, facts);
-    else if (step.kind === "examine") await this.#examine(filesOf(facts));
+    else if (step.kind === "examine") await this.#readLogSummary(requireOwnFiles(facts));
     else if (step.kind === "bootstrap") await this.#bootstrap(step, facts);
-    else await this.#act(step, facts);
+    else await this.#runAction(step, facts);
     return null;
   }
 
-  async #act(step: Exclude<Action, BootstrapStep>, facts: Facts): Promise<void> {
-    await this.#actions.run(step, facts);
+  async #runAction(step: Exclude<Action, BootstrapStep>, facts: Facts): Promise<void> {
+    await this.#stepRunner.run(step, facts);
     if (step.kind === "convert") this.#hasEtcdFiles = false;
     // Keep the new membership status in memory too, because a full disk may have failed to store it.
     if (step.kind === "giveUp") this.#learnedFileState = { standing: step.standing };
@@ -134,25 +135,25 @@ class MemberLoop {
     }
   }
 
-  async #examine(local: OwnFiles): Promise<void> {
+  async #readLogSummary(local: OwnFiles): Promise<void> {
     this.#learnedFileState = {
       ...this.#learnedFileState,
-      log: await examineLog(this.#member.server(), local),
+      log: await readLogSummary(this.#member.server(), local),
     };
   }
 
   async #wait(step: WaitStep, facts: Facts): Promise<void> {
     const why = waitingText(step, facts, this.#options.stateDirectory, this.#failedStart?.error ?? null);
     const isShort = step.obstacle === "listening" || step.obstacle === "searching";
-    this.#member.suppliesFiles = step.obstacle === "namedAsLost";
+    this.#member.servesFilesToPeers = step.obstacle === "namedAsLost";
     await this.#reportStateToPeers(peerStateWhileWaiting(facts, step), why);
     if (!isShort) this.#log.warn(`this member waits: ${why}`);
     await pause(this.#options.system.clock, isShort ? SHORT_RETRY_MS : RETRY_MS);
   }
 
-  async #reportStateToPeers(presence: PeerState, why?: string): Promise<void> {
-    await this.#member.reportStateToPeers(presence, this.#actions.handlers(), why);
-    this.#observer.beginWaiting();
+  async #reportStateToPeers(peerState: PeerState, why?: string): Promise<void> {
+    await this.#member.reportStateToPeers(peerState, this.#stepRunner.handlers(), why);
+    this.#factCollector.startWaitTimer();
   }
 
   /**
@@ -160,17 +161,17 @@ class MemberLoop {
    * has chosen it again.
    */
   async #bootstrap(step: BootstrapStep, facts: Facts): Promise<void> {
-    const { callers } = this.#member;
-    let weighedCalls = callers.receivedCallCount;
+    const { incomingClusterCalls } = this.#member;
+    let weighedCalls = incomingClusterCalls.receivedCallCount;
     const isStillChosen = async (): Promise<boolean> => {
-      const { receivedCallCount } = callers;
+      const { receivedCallCount } = incomingClusterCalls;
       if (!prefersExistingCluster(facts.intent)) return true;
-      if ((await this.#observer.decide(facts.local)).step.kind !== "bootstrap") return false;
+      if ((await this.#factCollector.decide(facts.local)).step.kind !== "bootstrap") return false;
       weighedCalls = receivedCallCount;
       return true;
     };
     await this.#runUntilDecisionChanges(isStillChosen, (stop) =>
-      this.#actions.bootstrap(step, stop, () => callers.receivedCallCount !== weighedCalls),
+      this.#stepRunner.bootstrap(step, stop, () => incomingClusterCalls.receivedCallCount !== weighedCalls),
     );
   }
 
@@ -181,7 +182,7 @@ class MemberLoop {
       if (clock.nowMs() < atMs + RESTART_DELAY_MS) throw error;
       throw new NeedsRebuildError(error, "the files could not be used: starting again to check them");
     }
-    if (step.advice !== null) this.#log.warn(ineffectiveOrderText(step.advice, facts));
+    if (step.advice !== null) this.#log.warn(ignoredRecoveryOrderText(step.advice, facts));
     this.#member.stopReportingState();
     const process = this.#member.process(local.id);
     try {
@@ -192,7 +193,7 @@ class MemberLoop {
       const error = expectedError(cause);
       this.#failedStart = { error, atMs: clock.nowMs() };
       this.#learnedFileState = error.code === "corruption" ? { condition: "beyondRepair" } : {};
-      this.#member.forgetProcess();
+      this.#member.discardComponents();
       throw error;
     }
   }
@@ -202,10 +203,10 @@ class MemberLoop {
     let repairing: OwnFiles | null = null;
     const isStillChosen = async (): Promise<boolean> => {
       if (repairing === null || this.#options.intent.kind === "manual") return true;
-      const { step, facts } = await this.#observer.decide(repairing);
+      const { step, facts } = await this.#factCollector.decide(repairing);
       if (step.kind === "serve" && step.advice !== null) this.#log.warn(leaderlessText(step.advice, facts));
       if (step.kind !== "examine") return step.kind === "serve";
-      const log = await examineLog(this.#member.server(), repairing).catch(nullIfExpected);
+      const log = await readLogSummary(this.#member.server(), repairing).catch(nullIfExpected);
       repairing = { ...repairing, log: log ?? "unread" };
       return true;
     };
@@ -249,13 +250,13 @@ class MemberLoop {
    * Logs a failed step and waits before the retry, or rethrows if the member must exit. `decision` is null if the
    * directory was unreadable.
    */
-  async #afterFailure(decision: Decision | null, error: RaftKvError): Promise<void> {
+  async #handleFailedStep(decision: Decision | null, error: RaftKvError): Promise<void> {
     const { intent, stop, system } = this.#options;
     if (error instanceof NeedsRebuildError || stop.aborted || this.#hasEtcdFiles) throw error;
     const isAboutFiles =
       intent.kind === "manual" || decision?.step.kind === "serve" || decision?.step.kind === "refuse";
     const mayRetry = intent.kind === "automatic" || (await this.#mayRejoinLater(intent, error, decision));
-    const advised = isAboutFiles ? await withNextStep(this.#member.process(), error) : error.message;
+    const advised = isAboutFiles ? await appendOperatorAdvice(this.#member.process(), error) : error.message;
     if (!mayRetry) throw Object.assign(error, { message: advised });
     const local = await this.#readLocal().catch(nullIfExpected);
     const why = withoutAdvice(advised);
@@ -279,7 +280,7 @@ class MemberLoop {
     )
       return false;
     if (failed.step.kind === "join") return true;
-    if (failed.step.kind === "rejoin") return failed.step.members.length >= MIN_VOTERS;
+    if (failed.step.kind === "rejoin") return failed.step.members.length >= MIN_VOTERS_FOR_REJOIN;
     return (await this.#decide()).step.kind !== failed.step.kind;
   }
 }

@@ -2,15 +2,19 @@
 import { resolve } from "node:path";
 import { isCorruptionError, nullIfExpected } from "../../base/errors.ts";
 import {
-  discardAdvice,
-  majorityAdvice,
+  discardFilesAdvice,
+  lostQuorumAdvice,
   replacementAdvice,
   salvageAdvice,
   type AdviceContext,
 } from "../../health/advice.ts";
-import { quotedCommand, saveCommand, type CallFlags } from "../../health/command-text.ts";
+import {
+  quotedCommand,
+  offlineBackupCommand,
+  type SuggestedConnectionFlags,
+} from "../../health/command-text.ts";
 import { targetClusterStatuses } from "../../net/target-cluster.ts";
-import { withNames } from "../../health/member-names.ts";
+import { withNamesAndEtcdIds } from "../../health/member-names.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { CorruptStateError, OtherHistoryError } from "../../engine/storage/recovery/corrupt-mark.ts";
@@ -19,10 +23,10 @@ import { listServers, serverFiles } from "../../engine/storage/server-files.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import type { MemberProcess } from "../options.ts";
-import { PeerHint } from "../peer-hint.ts";
+import { PeerAddressFile } from "../peer-hint.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { formatAddress } from "../../base/config/peers.ts";
-import { type SurveyDependencies, takeSurvey } from "./facts/survey.ts";
+import { type SurveyDependencies, surveyPeers } from "./facts/survey.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
 const NO_PEERS_ADVICE =
@@ -38,7 +42,7 @@ export async function surveyRunningCluster(
   id: MemberId,
 ): Promise<AdviceContext | null> {
   const query = { contacts, clusterId: "", ownId: null, timeoutMs: STATUS_TIMEOUT_MS };
-  const answers = await takeSurvey(surveyor, { ...query, asks: "status" });
+  const answers = await surveyPeers(surveyor, { ...query, detailLevel: "status" });
   const created = answers.flatMap(({ status }) => (status?.clusterId ? status : []));
   const [latest] = (targetClusterStatuses(created, contacts) ?? created)
     .filter((status) => status.id !== id && status.members.some((member) => member.id === id))
@@ -59,11 +63,14 @@ export async function surveyRunningCluster(
     };
   });
   const running = members.filter(({ reachable }) => reachable).map(({ address }) => address);
-  return { members: withNames(members), flags: flagsFor(running.join(), surveyor.authenticator.dialer) };
+  return {
+    members: withNamesAndEtcdIds(members),
+    flags: connectionFlagsFor(running.join(), surveyor.authenticator.dialer),
+  };
 }
 
 /** Returns the connection flags for a suggested command, which runs on this machine and so can use the member's certificate. */
-function flagsFor(address: string, { tls }: Dialer): CallFlags {
+function connectionFlagsFor(address: string, { tls }: Dialer): SuggestedConnectionFlags {
   const { ca: cacert, cert, key } = tls?.credentials.files ?? {};
   const files = Object.entries({ cacert, cert, key }).flatMap(([name, path]) =>
     path ? [`--${name}`, resolve(path)] : [],
@@ -77,7 +84,7 @@ export function noFilesAdvice(situation: AdviceContext | null, id: MemberId): st
   if (situation === null || member === undefined) return NO_PEERS_ADVICE;
   const replacement = replacementAdvice(situation, member);
   return replacement === null
-    ? `It cannot get the data now, because no majority runs without it. ${majorityAdvice(situation)}`
+    ? `It cannot get the data now, because no majority runs without it. ${lostQuorumAdvice(situation)}`
     : `Check the data directory and its mount. If its files are lost, ${replacement}`;
 }
 
@@ -85,27 +92,33 @@ export function noFilesAdvice(situation: AdviceContext | null, id: MemberId): st
  * Resolves to the message of a startup error, followed by advice for the operator. `known` lists further members to ask
  * for their status.
  */
-export async function withNextStep(
+export async function appendOperatorAdvice(
   server: MemberProcess,
   error: Error,
   known: Configuration = [],
 ): Promise<string> {
-  const step = await nextStep(server, error, known).catch(nullIfExpected);
+  const step = await operatorAdviceFor(server, error, known).catch(nullIfExpected);
   return step === null ? error.message : `${error.message.replace(/\.$/, "")}. ${step}`;
 }
 
-async function nextStep(server: MemberProcess, error: unknown, known: Configuration): Promise<string | null> {
+async function operatorAdviceFor(
+  server: MemberProcess,
+  error: unknown,
+  known: Configuration,
+): Promise<string | null> {
   const { id, stateDirectory, stop } = server.options;
   if (stop.aborted || error instanceof NeedsRebuildError) return null;
   if (error instanceof NoFilesError) {
     const situation = await gatherAdviceContext(server, known);
-    return situation === null && mayBeNew(server) ? firstStartAdvice(id) : noFilesAdvice(situation, id);
+    return situation === null && mayBeFirstStart(server)
+      ? firstStartAdvice(id)
+      : noFilesAdvice(situation, id);
   }
   if (error instanceof LeftBehindError)
     return `${await backupAdvice(server)} Then add it again with an empty directory: see "A lost majority" in the manual`;
   if (error instanceof CorruptStateError || error instanceof OtherHistoryError) {
     const situation = await gatherAdviceContext(server, known);
-    const discard = situation === null ? NO_PEERS_ADVICE : discardAdvice(situation, id);
+    const discard = situation === null ? NO_PEERS_ADVICE : discardFilesAdvice(situation, id);
     return error instanceof OtherHistoryError ? `${await backupAdvice(server)} ${discard}` : discard;
   }
   const { stateFile } = serverFiles(stateDirectory, id);
@@ -117,7 +130,7 @@ async function nextStep(server: MemberProcess, error: unknown, known: Configurat
  * Returns whether this may be the server's first start: no flag says how to create it, and no frontend has written
  * cluster.json.
  */
-function mayBeNew({ options: { intent, stateDirectory }, system }: MemberProcess): boolean {
+function mayBeFirstStart({ options: { intent, stateDirectory }, system }: MemberProcess): boolean {
   return (
     intent.kind === "manual" &&
     intent.creation === null &&
@@ -139,10 +152,10 @@ function firstStartAdvice(id: MemberId): string {
  */
 async function backupAdvice({ options: { id, stateDirectory }, system }: MemberProcess): Promise<string> {
   if ((await listServers(system.fileSystem(), stateDirectory)).length === 1)
-    return `First run ${saveCommand(stateDirectory)}.`;
+    return `First run ${offlineBackupCommand(stateDirectory)}.`;
   const { stateFile, directory } = serverFiles(stateDirectory, id);
   const aside = `${directory}.other-history`;
-  return `First run ${quotedCommand("mkdir", aside)}, ${quotedCommand("mv", stateFile, directory, aside)} and ${saveCommand(aside)}.`;
+  return `First run ${quotedCommand("mkdir", aside)}, ${quotedCommand("mv", stateFile, directory, aside)} and ${offlineBackupCommand(aside)}.`;
 }
 
 async function gatherAdviceContext(
@@ -153,16 +166,16 @@ async function gatherAdviceContext(
   const fs = server.system.fileSystem();
   const identities = (await readIdentities(fs, stateDirectory).catch(nullIfExpected)) ?? [];
   const { directory } = serverFiles(stateDirectory, id);
-  const hinted = await new PeerHint(fs, directory, identities[0]?.clusterId ?? "").read();
+  const hinted = await new PeerAddressFile(fs, directory, identities[0]?.clusterId ?? "").read();
   const listed = [...known, ...identities.flatMap(({ members }) => members)]
     .filter((member) => member.id !== id)
-    .map((member) => server.addresses.reached(member));
+    .map((member) => server.addresses.dialAddress(member));
   const situation = await surveyRunningCluster(server, [...new Set([...contacts, ...listed, ...hinted])], id);
   if (situation === null || !fs.exists(`${stateDirectory}/cluster.json`)) return situation;
   // cluster.json shows that a frontend supervises these members, so the suggested commands go to it.
   const frontend = formatAddress({ host: config.baseAddress, port: config.frontEnd.port });
   return {
     members: Array.from(situation.members, (member) => ({ ...member, supervised: true })),
-    flags: flagsFor(frontend, server.authenticator.dialer),
+    flags: connectionFlagsFor(frontend, server.authenticator.dialer),
   };
 }

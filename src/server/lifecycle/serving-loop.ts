@@ -2,10 +2,10 @@
  * Calls `decide` periodically while a member serves. A step that changes the data files ends the process, and is
  * carried out at the next start. A follower that has a leader sends no surveys: the leader does.
  */
-import { sendClaim } from "../../api/peer/peer-check.ts";
+import { notifyListedMember } from "../../api/peer/peer-check.ts";
 import { assert, defined } from "../../base/assert.ts";
 import { RaftKvError, expectedError, nullIfExpected } from "../../base/errors.ts";
-import { nextPoll, pause } from "../../base/clock.ts";
+import { waitForNextPoll, pause } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { Resizer } from "../membership/resizer.ts";
@@ -16,12 +16,12 @@ import {
   abandonedFilesText,
   leaderlessText,
   manualRecoveryAdviceText,
-  ineffectiveOrderText,
+  ignoredRecoveryOrderText,
   waitingText,
 } from "./advice.ts";
-import { type Decision, Observer } from "./facts/observer.ts";
+import { type Decision, FactCollector } from "./facts/observer.ts";
 import type { StateLocation } from "./facts/own-files.ts";
-import { type SurveyAnswer, replicaStateOf } from "./facts/survey.ts";
+import { type SurveyAnswer, replicaStateFromStatus } from "./facts/survey.ts";
 import {
   type Facts,
   type ReplicaState,
@@ -31,10 +31,10 @@ import {
   isLeading,
   isOnlyVoter,
 } from "./model/facts.ts";
-import { isFromOtherInstallation, isInUse } from "./model/own-peer-state.ts";
+import { isFromOtherInstallation, isActiveMembership } from "./model/own-peer-state.ts";
 import type { ServeStep } from "./model/step.ts";
 import { RepeatingLog } from "./repeating-log.ts";
-import { saveMark } from "./steps/marking.ts";
+import { persistDecision } from "./steps/marking.ts";
 
 const POLL_MS = 1000;
 const LEADER_SURVEY_INTERVAL_MS = 5000;
@@ -43,29 +43,29 @@ const STATUS_TIMEOUT_MS = 1000;
  * How long the platform's state is cached, in case its watch fails silently. The leader needs it fresher, because
  * departing members wait only 20 s to be removed.
  */
-const LEADER_MAX_VIEW_AGE_MS = 10_000;
-const FOLLOWER_MAX_VIEW_AGE_MS = 60_000;
+const LEADER_PLATFORM_CACHE_TTL_MS = 10_000;
+const FOLLOWER_PLATFORM_CACHE_TTL_MS = 60_000;
 
 export class ServingLoop implements MemberSupervision {
   readonly #server: MemberProcess;
   readonly #node: Node;
   readonly #location: StateLocation;
-  readonly #observer: Observer;
+  readonly #factCollector: FactCollector;
   /** Adapts the membership to the desired size; null without --auto-join. */
   readonly #resizer: Resizer | null;
   readonly #log: RepeatingLog;
-  #local: OwnFiles;
+  #ownFiles: OwnFiles;
   #nextSurveyAtMs = -Infinity;
 
   constructor(server: MemberProcess, local: OwnFiles, { files, node, members }: ServingParts) {
-    const { options, callers, incidents } = server;
+    const { options, incomingClusterCalls, incidents } = server;
     const { intent, stateDirectory } = options;
     // Take the identity from the opened files, because a repair may have recovered fields that `local` lacks.
     const { clusterId, formerClusters = [], yieldsToClaims = false } = files.identity;
     this.#server = server;
     this.#node = node;
     this.#location = { fs: files.fs, stateDirectory };
-    this.#local = {
+    this.#ownFiles = {
       ...local,
       clusterId,
       formerClusters,
@@ -73,12 +73,12 @@ export class ServingLoop implements MemberSupervision {
       condition: "intact",
       phase: "opened",
     };
-    callers.takeClaim();
-    this.#observer = new Observer(options, () => server, callers);
+    incomingClusterCalls.takeMembershipNotice();
+    this.#factCollector = new FactCollector(options, () => server, incomingClusterCalls);
     this.#resizer =
       intent.kind === "manual"
         ? null
-        : new Resizer(server, intent, this.#location, this.#local, node, members);
+        : new Resizer(server, intent, this.#location, this.#ownFiles, node, members);
     this.#log = new RepeatingLog(server.log, server.system.clock);
     incidents.refusedOrder = local.refusedOrder;
     if (intent.kind === "automatic") incidents.recoveryAdvice = "";
@@ -93,15 +93,15 @@ export class ServingLoop implements MemberSupervision {
     if (options.intent.kind === "manual") return;
     if (!isOnlyVoter(this.#replicaState()) && !isFromOtherInstallation(options.intent, this.#currentFiles()))
       return;
-    this.#observer.beginWaiting();
+    this.#factCollector.startWaitTimer();
     for (; !options.stop.aborted; await pause(system.clock, POLL_MS)) {
-      const decision = await this.#observer.decide(this.#currentFiles());
+      const decision = await this.#factCollector.decide(this.#currentFiles());
       const { step, facts } = decision;
       if (step.kind === "wait" && step.obstacle === "noPlatform") continue;
       const why = await this.#runStep(decision);
       if (why !== null)
         throw new NeedsRebuildError(new RaftKvError("failedPrecondition", why), "starting again to rejoin");
-      if (options.intent.platform !== null && facts.survey?.view === null)
+      if (options.intent.platform !== null && facts.survey?.platformState === null)
         log.warn("the only voter starts without the record, which would show if its files are an old copy");
       return;
     }
@@ -109,11 +109,15 @@ export class ServingLoop implements MemberSupervision {
   }
 
   async run(stop: AbortSignal): Promise<string | null> {
-    this.#local = { ...this.#local, phase: "serving" };
-    for (; !stop.aborted; await nextPoll(this.#server.system.clock, this.#resizer?.pollMs ?? POLL_MS)) {
+    this.#ownFiles = { ...this.#ownFiles, phase: "serving" };
+    for (
+      ;
+      !stop.aborted;
+      await waitForNextPoll(this.#server.system.clock, this.#resizer?.pollMs ?? POLL_MS)
+    ) {
       const survey = await this.#survey();
       if (stop.aborted) break;
-      const why = await this.#runStep(this.#observer.decideWith(this.#currentFiles(), survey));
+      const why = await this.#runStep(this.#factCollector.decideFromSurvey(this.#currentFiles(), survey));
       if (why !== null) return why;
       await this.#resizer?.update(survey).catch(nullIfExpected);
     }
@@ -121,14 +125,14 @@ export class ServingLoop implements MemberSupervision {
   }
 
   async beforeStop(drain: () => Promise<void>): Promise<void> {
-    await this.#resizer?.stayForRemoval(drain, () => !isInUse(this.#local));
+    await this.#resizer?.waitForScaleDownRemoval(drain, () => !isActiveMembership(this.#ownFiles));
   }
 
   async #survey(): Promise<PeerSurvey> {
     const { intent, contacts } = this.#server.options;
     const { clock } = this.#server.system;
     const own = this.#replicaState();
-    const isForced = this.#local.formerClusters.length > 0;
+    const isForced = this.#ownFiles.formerClusters.length > 0;
     // A forced cluster or a sole voter also surveys addresses outside its membership. A competing forced cluster could
     // run there, or the real cluster if these files are an old copy.
     const looksFurther = isForced || (intent.kind === "automatic" && isOnlyVoter(own));
@@ -138,16 +142,16 @@ export class ServingLoop implements MemberSupervision {
     const hasPlatform = intent.kind === "automatic" && intent.platform !== null;
     const wanted =
       hasPlatform || searches || (asksPeers && looksFurther)
-        ? await this.#observer.readDesiredMembers({ maxAgeMs: maxViewAgeMs(own) })
+        ? await this.#factCollector.readDesiredMembers({ maxAgeMs: platformCacheTtlMs(own) })
         : EMPTY_SURVEY;
     if (!asksPeers) return { ...EMPTY_SURVEY, ...wanted };
     this.#nextSurveyAtMs = clock.nowMs() + LEADER_SURVEY_INTERVAL_MS;
-    const onAnswer = (answer: SurveyAnswer): boolean => this.#handleAnswer(answer);
-    if (searches) return this.#observer.survey(this.#currentFiles(), wanted, { onAnswer });
-    const further = intent.kind === "manual" ? contacts : wanted.wanted.map(({ address }) => address);
-    return this.#observer.survey(this.#currentFiles(), wanted, {
+    const onAnswer = (answer: SurveyAnswer): boolean => this.#handleSurveyAnswer(answer);
+    if (searches) return this.#factCollector.survey(this.#currentFiles(), wanted, { onAnswer });
+    const further = intent.kind === "manual" ? contacts : wanted.desiredMembers.map(({ address }) => address);
+    return this.#factCollector.survey(this.#currentFiles(), wanted, {
       contacts: looksFurther ? further : [],
-      asks: "status",
+      detailLevel: "status",
       timeoutMs: STATUS_TIMEOUT_MS,
       onAnswer,
     });
@@ -157,18 +161,18 @@ export class ServingLoop implements MemberSupervision {
    * Handles a survey answer. If a different server answers at a member's address, tells it by a Claim RPC that this
    * cluster lists the address. Returns whether the answering server's cluster has replaced this one.
    */
-  #handleAnswer(answer: SurveyAnswer): boolean {
-    const { clusterId } = this.#local;
+  #handleSurveyAnswer(answer: SurveyAnswer): boolean {
+    const { clusterId } = this.#ownFiles;
     if (answer.kind === "holder" && answer.formerClusters.includes(clusterId)) return true;
     const { configuration } = this.#node.status();
     const { status, address } = answer;
-    const member = configuration.find((each) => this.#server.addresses.reached(each) === address);
+    const member = configuration.find((each) => this.#server.addresses.dialAddress(each) === address);
     if (
       member !== undefined &&
       status !== null &&
       (status.clusterId !== clusterId || status.id !== member.id)
     )
-      sendClaim(this.#server, clusterId, configuration, member).catch(nullIfExpected);
+      notifyListedMember(this.#server, clusterId, configuration, member).catch(nullIfExpected);
     return false;
   }
 
@@ -180,29 +184,29 @@ export class ServingLoop implements MemberSupervision {
     const { gate, options, incidents } = this.#server;
     switch (step.kind) {
       case "serve":
-        this.#report(step, facts);
+        this.#publishRecoveryAdvice(step, facts);
         return null;
       case "refuseOrder":
         if (step.needsRead && (await this.#node.read()).kind !== "ready") return null;
         if (
-          (await saveMark(this.#location, step, facts).catch(nullIfExpected)) === null ||
-          facts.survey?.view?.record
+          (await persistDecision(this.#location, step, facts).catch(nullIfExpected)) === null ||
+          facts.survey?.platformState?.record
         )
           return null;
-        this.#local = { ...this.#local, refusedOrder: step.text };
+        this.#ownFiles = { ...this.#ownFiles, refusedOrder: step.text };
         incidents.refusedOrder = step.text;
         return null;
       case "giveUp": {
-        const why = abandonedFilesText(step.standing, this.#local.clusterId);
+        const why = abandonedFilesText(step.standing, this.#ownFiles.clusterId);
         gate.close(why);
-        this.#local = { ...this.#local, standing: step.standing };
-        await saveMark(this.#location, step, facts);
+        this.#ownFiles = { ...this.#ownFiles, standing: step.standing };
+        await persistDecision(this.#location, step, facts);
         return why;
       }
       case "fence": {
         gate.close("this member gives way to another cluster");
         const error = defined(
-          (await saveMark(this.#location, step, facts).catch(expectedError)) ?? null,
+          (await persistDecision(this.#location, step, facts).catch(expectedError)) ?? null,
           "a fence has a reason",
         );
         if (options.intent.kind === "manual") throw error;
@@ -219,27 +223,28 @@ export class ServingLoop implements MemberSupervision {
     }
   }
 
-  #report({ advice, rival }: ServeStep, facts: Facts): void {
+  #publishRecoveryAdvice({ advice, competingReplica }: ServeStep, facts: Facts): void {
     const { incidents, options } = this.#server;
-    if (rival !== null) incidents.recordRival(rival.clusterId, rival.members);
+    if (competingReplica !== null)
+      incidents.recordCompetingCluster(competingReplica.clusterId, competingReplica.members);
     if (options.intent.kind === "manual") return this.#log.warn(manualRecoveryAdviceText(facts));
     const hasLeader = this.#node.status().leaderId !== null;
     incidents.recoveryAdvice = advice === null || hasLeader ? "" : adviceText(advice, facts);
     if (advice === null) return;
-    if (hasLeader) this.#log.warn(ineffectiveOrderText(advice, facts), Infinity);
+    if (hasLeader) this.#log.warn(ignoredRecoveryOrderText(advice, facts), Infinity);
     else this.#log.warn(leaderlessText(advice, facts));
   }
 
   #currentFiles(): OwnFiles {
-    return { ...this.#local, log: this.#replicaState() };
+    return { ...this.#ownFiles, log: this.#replicaState() };
   }
 
   #replicaState(): ReplicaState {
     const { id, role, currentTerm, leaderId, lastLogIndex, abstains, configuration, configurationIndex } =
       this.#node.status();
-    return replicaStateOf({
+    return replicaStateFromStatus({
       id,
-      clusterId: this.#local.clusterId,
+      clusterId: this.#ownFiles.clusterId,
       role,
       term: currentTerm,
       ...(leaderId !== null && { leaderId }),
@@ -259,7 +264,7 @@ export class ServingLoop implements MemberSupervision {
  * Returns how old the cached platform state may be. A leaderless member needs it fresh, because it may carry out a
  * recovery order.
  */
-function maxViewAgeMs(own: ReplicaState): number {
+function platformCacheTtlMs(own: ReplicaState): number {
   if (own.leaderId === null) return 0;
-  return isLeading(own) ? LEADER_MAX_VIEW_AGE_MS : FOLLOWER_MAX_VIEW_AGE_MS;
+  return isLeading(own) ? LEADER_PLATFORM_CACHE_TTL_MS : FOLLOWER_PLATFORM_CACHE_TTL_MS;
 }

@@ -2,22 +2,22 @@
 import type { ServerStatus } from "../../../proto/raft.ts";
 import type { Handlers } from "../../api/rpc-server.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { STARTING_REASON } from "../../leader-proxy/server-clients.ts";
+import { MEMBER_STARTING_ERROR_REASON } from "../../leader-proxy/server-clients.ts";
 import { SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import { Reserve } from "../../engine/storage/fs/reserve.ts";
+import { DiskReserve } from "../../engine/storage/fs/reserve.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
 import { encodeTextRecord } from "../../engine/storage/text-record.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { freeDiskBytes } from "../disk-sizes.ts";
 import { OpenPorts } from "../open-ports.ts";
 import type { MemberOptions, MemberProcess } from "../options.ts";
-import { newProcess } from "../server.ts";
-import { CallingClusters } from "./facts/callers.ts";
-import { WAITING_REPLICA_STATE } from "./facts/survey.ts";
+import { createMemberComponents } from "../server.ts";
+import { IncomingClusterCalls } from "./facts/callers.ts";
+import { REPLICA_STATE_FILE } from "./facts/survey.ts";
 import type { PeerState } from "./model/facts.ts";
 import { type Intent, prefersExistingCluster } from "./model/intent.ts";
-import { type NewServer, serveWaiting } from "./steps/new-server.ts";
+import { type NewServer, serveStartupHandlers } from "./steps/new-server.ts";
 import { readFileHandler } from "../../api/peer/member-files.ts";
 
 type PeerHandlers = Partial<Handlers<"KeyValueStore">>;
@@ -25,7 +25,7 @@ type PeerHandlers = Partial<Handlers<"KeyValueStore">>;
 export class StartingMember {
   readonly options: MemberOptions;
   readonly ports: OpenPorts;
-  readonly callers: CallingClusters;
+  readonly incomingClusterCalls: IncomingClusterCalls;
   /** The addresses under which a cluster may list the member. */
   readonly addresses: readonly string[];
   unwatchCertificates: () => void = () => {};
@@ -33,7 +33,7 @@ export class StartingMember {
    * Whether peers may read this member's files. Set while a recovery order declares this member lost: a survivor that
    * runs release 0.5 has no other way to compare their logs.
    */
-  suppliesFiles = false;
+  servesFilesToPeers = false;
   #id: MemberId;
   #process: MemberProcess | null = null;
   /** The state reported to peers; null while a step uses the ports, or they are closed. */
@@ -44,9 +44,9 @@ export class StartingMember {
     const { intent, system, dialer } = options;
     this.options = options;
     this.ports = new OpenPorts(system);
-    this.callers = new CallingClusters(system.clock, dialer.network.resolver);
+    this.incomingClusterCalls = new IncomingClusterCalls(system.clock, dialer.network.resolver);
     this.addresses = intent.kind === "manual" ? intent.addresses : [intent.self.address];
-    this.#id = bootstrapIdOf(intent);
+    this.#id = bootstrapMemberId(intent);
   }
 
   /**
@@ -57,7 +57,7 @@ export class StartingMember {
     if (this.#process === null || id !== this.#id) {
       this.unwatchCertificates();
       this.#id = id;
-      this.#process = newProcess({ ...this.options, id }, this.ports, this.callers);
+      this.#process = createMemberComponents({ ...this.options, id }, this.ports, this.incomingClusterCalls);
       // Watch for renewed certificates already: with an expired one, the start could wait for peers for ever.
       this.unwatchCertificates = this.#process.certificates.start();
     }
@@ -65,7 +65,7 @@ export class StartingMember {
   }
 
   /** Discards the components of a failed start, so that `process` creates new ones. */
-  forgetProcess(): void {
+  discardComponents(): void {
     this.#process = null;
   }
 
@@ -73,39 +73,39 @@ export class StartingMember {
   server(id: MemberId = this.#id): NewServer & MemberProcess {
     const { listening, stateDirectory, system } = this.options;
     const fs = system.fileSystem();
-    const reserve = new Reserve(fs, serverFiles(stateDirectory, id).directory, () =>
+    const reserve = new DiskReserve(fs, serverFiles(stateDirectory, id).directory, () =>
       freeDiskBytes(system, stateDirectory),
     );
     return { ...this.process(id), ...listening, fs: reserve.wrapFileSystem(fs), stateDirectory, id };
   }
 
-  /** Reports `presence` to peers, and opens the ports if necessary. `why` completes "server 1 waits: ". Rejects with RaftKvError "io". */
+  /** Reports `peerState` to peers, and opens the ports if necessary. `why` completes "server 1 waits: ". Rejects with RaftKvError "io". */
   async reportStateToPeers(
-    presence: PeerState,
+    peerState: PeerState,
     further: PeerHandlers,
     why: string = this.#waitReason,
   ): Promise<void> {
     const wasAnswering = this.#reportedState !== null;
-    this.#reportedState = presence;
+    this.#reportedState = peerState;
     this.#waitReason = why;
     if (wasAnswering) return;
     const handlers: PeerHandlers = {
       ...further,
-      ...this.callerHandlers(),
+      ...this.incomingClusterHandlers(),
       Status: async () => this.#status(),
       ReadFile: async (request, call) => {
-        const holder = this.#reportedState?.kind === "holder" ? this.#reportedState : null;
-        if (holder !== null && request.name === WAITING_REPLICA_STATE)
-          return { data: encodeTextRecord(JSON.stringify(holder)) };
+        const replica = this.#reportedState?.kind === "holder" ? this.#reportedState : null;
+        if (replica !== null && request.name === REPLICA_STATE_FILE)
+          return { data: encodeTextRecord(JSON.stringify(replica)) };
         const { fs, stateDirectory, id, authenticator } = this.server();
-        if (holder === null || !this.suppliesFiles)
+        if (replica === null || !this.servesFilesToPeers)
           throw new RaftKvError("unavailable", `server ${id} supplies no files`);
         if (!authenticator.isFromServer(call))
           throw new RaftKvError("permissionDenied", "only a member may read these files");
-        return readFileHandler(fs, serverFiles(stateDirectory, id), holder.clusterId)(request, call);
+        return readFileHandler(fs, serverFiles(stateDirectory, id), replica.clusterId)(request, call);
       },
     };
-    await serveWaiting(this.server(), this.ports, handlers, () => this.#whyWaiting).catch(
+    await serveStartupHandlers(this.server(), this.ports, handlers, () => this.#whyWaiting).catch(
       (error: unknown) => {
         this.#reportedState = null;
         throw error;
@@ -113,8 +113,10 @@ export class StartingMember {
     );
   }
 
-  callerHandlers(): PeerHandlers {
-    return prefersExistingCluster(this.options.intent) ? this.callers.handlers(this.addresses) : {};
+  incomingClusterHandlers(): PeerHandlers {
+    return prefersExistingCluster(this.options.intent)
+      ? this.incomingClusterCalls.handlers(this.addresses)
+      : {};
   }
 
   /** Stops reporting the state of the files to peers, because a startup action is about to change the files. */
@@ -133,14 +135,14 @@ export class StartingMember {
   #status(): Partial<ServerStatus> {
     const kind = this.#reportedState?.kind;
     if (kind !== "empty" && kind !== "stopped")
-      throw new GrpcError(STATUS.unavailable, this.#whyWaiting, [], STARTING_REASON);
+      throw new GrpcError(STATUS.unavailable, this.#whyWaiting, [], MEMBER_STARTING_ERROR_REASON);
     const role = kind === "empty" ? "waiting" : "stopped";
     return { id: this.#id, role, waitingAt: this.addresses[0] ?? "", supportedVersion: SUPPORTED_VERSION };
   }
 }
 
 /** Returns the id that the member gets if it bootstraps a cluster. */
-export function bootstrapIdOf(intent: Intent): MemberId {
+export function bootstrapMemberId(intent: Intent): MemberId {
   if (intent.kind === "automatic") return intent.peers.ordinalOf(intent.self.address) ?? 0;
   return intent.id ?? (intent.creation?.kind === "bootstrap" ? intent.creation.id : 0);
 }

@@ -10,7 +10,7 @@ import { askAll } from "../../base/ask-all.ts";
 import { formatAddress, formatUrl, type ServerUrl } from "../../base/config/peers.ts";
 import { isLoopback } from "../../base/loopback.ts";
 import { createLogger } from "../../base/observability/logger.ts";
-import { nextPoll, type Clock } from "../../base/clock.ts";
+import { waitForNextPoll, type Clock } from "../../base/clock.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { PeerUrls } from "../../net/peer-urls.ts";
 import { probe, callMemberOnce } from "../../net/probe.ts";
@@ -19,7 +19,7 @@ const INTERVAL_MS = 1000;
 const TIMEOUT_MS = 1000;
 
 /** Reports this member's unlisted peer URL to the others, until `stop` is aborted. */
-export async function reportMove(
+export async function announceNewPeerUrl(
   clock: Clock,
   authenticator: Authenticator,
   urls: PeerUrls,
@@ -33,11 +33,11 @@ export async function reportMove(
    */
   let answeredAt: string | null = null;
   let hasWarned = false;
-  for (; !stop.aborted; await nextPoll(clock, INTERVAL_MS)) {
+  for (; !stop.aborted; await waitForNextPoll(clock, INTERVAL_MS)) {
     const members = urls.members();
     const self = members.find((member) => member.id === id);
     if (self === undefined || members.length === 1 || self.address === answeredAt) continue;
-    const url = unlistedUrl(urls.own, self.urls);
+    const url = unlistedUrl(urls.advertisedUrls, self.urls);
     if (url === null) continue;
     if ((await probe(authenticator.dialer, self.address, id, clusterId, TIMEOUT_MS)).kind === "answered") {
       answeredAt = self.address;
@@ -54,7 +54,7 @@ export async function reportMove(
     // Earlier releases do not support this use of Publish. They refuse the request, because it has no member name.
     const request = { clusterId, id, peerUrl };
     await askAll(others, ({ address }) =>
-      callMemberOnce(authenticator.asServer, address, "Publish", request, TIMEOUT_MS),
+      callMemberOnce(authenticator.privilegedDialer, address, "Publish", request, TIMEOUT_MS),
     );
   }
 }

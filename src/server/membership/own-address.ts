@@ -1,6 +1,6 @@
 /** Checks that a member is the process which responds at its listed address. The listed address wins over any other (rule P19). */
 import type { Authenticator } from "../../auth/identity.ts";
-import { askAll, answersOf } from "../../base/ask-all.ts";
+import { askAll, successfulAnswers } from "../../base/ask-all.ts";
 import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import { splitAddress } from "../../net/grpc/client/client-socket.ts";
@@ -16,7 +16,7 @@ const POLL_MS = 500;
 const TIMEOUT_MS = 1000;
 
 /** The fatal error of a process that finds another process already running as the same member. */
-export class DuplicateError extends RaftKvError {
+export class DuplicateMemberError extends RaftKvError {
   constructor(id: MemberId, address: string) {
     super(
       "failedPrecondition",
@@ -25,7 +25,7 @@ export class DuplicateError extends RaftKvError {
   }
 }
 
-interface ListedMember {
+interface AddressCheckContext {
   readonly clock: Clock;
   readonly node: Pick<Node, "status">;
   readonly addresses: Addresses;
@@ -36,7 +36,7 @@ interface ListedMember {
 }
 
 /** Resolves when `stop` is aborted. Rejects with RaftKvError if this process is a duplicate, or runs at the IP address of another member. */
-export async function watchOwnAddress(member: ListedMember, stop: AbortSignal): Promise<void> {
+export async function watchOwnAddress(member: AddressCheckContext, stop: AbortSignal): Promise<void> {
   const { clock, node, addresses, authenticator, clusterId, processId } = member;
   /**
    * The address at which this process has reached itself. It needs no further check, because no other process can
@@ -48,30 +48,34 @@ export async function watchOwnAddress(member: ListedMember, stop: AbortSignal): 
     const { id, configuration } = node.status();
     const self = memberOf(configuration, id);
     // Skip a cluster of one, where a duplicate disturbs no other member.
-    if (self === null || configuration.length === 1 || addresses.reached(self) === confirmed) continue;
-    const address = addresses.reached(self);
+    if (self === null || configuration.length === 1 || addresses.dialAddress(self) === confirmed) continue;
+    const address = addresses.dialAddress(self);
     const found = await statusAt(member, self);
     confirmed = found?.processId === processId ? address : null;
     if (confirmed !== null || stop.aborted) continue;
     if (found?.id === id) {
-      await callMemberOnce(authenticator.asServer, address, "Claim", { clusterId, id }, TIMEOUT_MS).catch(
-        nullIfExpected,
-      );
-      throw new DuplicateError(id, address);
+      await callMemberOnce(
+        authenticator.privilegedDialer,
+        address,
+        "Claim",
+        { clusterId, id },
+        TIMEOUT_MS,
+      ).catch(nullIfExpected);
+      throw new DuplicateMemberError(id, address);
     }
     const owner = await ownerOfAddress(
       member,
       self,
       configuration.filter((each) => each !== self),
     );
-    if (owner !== null && owner.id !== warnedOf) reportSwap(member, self, owner);
+    if (owner !== null && owner.id !== warnedOf) reportSwappedAddresses(member, self, owner);
     warnedOf = owner?.id ?? warnedOf;
   }
 }
 
 /** Resolves to the other member whose address leads to this process; null: there is none. */
 async function ownerOfAddress(
-  member: ListedMember,
+  member: AddressCheckContext,
   self: Member,
   others: readonly Member[],
 ): Promise<Member | null> {
@@ -83,7 +87,7 @@ async function ownerOfAddress(
   if (owner === undefined) return null;
   const address = addresses.advertised(owner);
   // There is no conflict if the cluster has assigned the address to this member while it was down.
-  const isGiven = answersOf(outcomes).some(
+  const isGiven = successfulAnswers(outcomes).some(
     (status) => memberOf(status?.members ?? [], self.id)?.address === address,
   );
   return isGiven ? null : owner;
@@ -93,22 +97,26 @@ async function ownerOfAddress(
  * Reports that this process runs at another member's address. Throws for IP addresses, but only warns for host names,
  * because DNS may be stale.
  */
-function reportSwap({ addresses, authenticator, log }: ListedMember, self: Member, owner: Member): void {
+function reportSwappedAddresses(
+  { addresses, authenticator, log }: AddressCheckContext,
+  self: Member,
+  owner: Member,
+): void {
   const found =
     `this process has the files of server ${self.id}, but runs at ${addresses.advertised(owner)}, the address of server ${owner.id}. ` +
     `The cluster lists server ${self.id} at ${addresses.advertised(self)}`;
   const advice = "check whether their data directories or their addresses are swapped";
   const { resolver } = authenticator.dialer.network;
-  if ([self, owner].every((each) => resolver.isAddress(splitAddress(addresses.reached(each)).host)))
+  if ([self, owner].every((each) => resolver.isAddress(splitAddress(addresses.dialAddress(each)).host)))
     throw new RaftKvError("failedPrecondition", `${found}: ${advice}`);
   log.warn(`${found}. DNS may be out of date. If it is not, ${advice}`);
 }
 
 /** Resolves to null unless a member of the cluster responds. */
 async function statusAt(
-  { addresses, authenticator, clusterId }: ListedMember,
+  { addresses, authenticator, clusterId }: AddressCheckContext,
   member: Member,
 ): Promise<ServerStatus | null> {
-  const status = await askStatus(authenticator.dialer, addresses.reached(member), TIMEOUT_MS);
+  const status = await askStatus(authenticator.dialer, addresses.dialAddress(member), TIMEOUT_MS);
   return status instanceof RaftKvError || status.clusterId !== clusterId ? null : status;
 }

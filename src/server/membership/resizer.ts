@@ -2,7 +2,7 @@
  * Scales an --auto-join cluster to its desired size. The leader changes the membership and updates the cluster record.
  * Each member refuses clients while it joins or leaves.
  */
-import { reserveId } from "../../api/configuration-change.ts";
+import { preventMemberIdReuse } from "../../api/configuration-change.ts";
 import type { Members } from "../../api/members.ts";
 import { expectedError, nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import { pause, type Clock } from "../../base/clock.ts";
@@ -10,10 +10,10 @@ import type { Node } from "../../engine/node/node.ts";
 import { memberOf, votersOf } from "../../engine/raft/configuration.ts";
 import { probeAll } from "../../net/probe.ts";
 import type { MemberProcess } from "../options.ts";
-import { writeMembershipMark, type StateLocation } from "../lifecycle/facts/own-files.ts";
-import type { AutoJoin, PlatformView } from "../lifecycle/model/platform.ts";
+import { writeMembershipRecord, type StateLocation } from "../lifecycle/facts/own-files.ts";
+import type { AutoJoin, PlatformState } from "../lifecycle/model/platform.ts";
 import {
-  isSurplus,
+  shouldBeRemoved,
   isBeyondDesiredSize,
   mayServeClients,
   nextResize,
@@ -21,12 +21,12 @@ import {
   type WantedSize,
 } from "./resizing.ts";
 import { readPlatformWithTimeout } from "../lifecycle/facts/observer.ts";
-import type { MembershipMark, OwnFiles, PeerSurvey } from "../lifecycle/model/facts.ts";
+import type { MembershipRecord, OwnFiles, PeerSurvey } from "../lifecycle/model/facts.ts";
 
 /** The interval between two reads of the platform's desired size. */
 const PLATFORM_POLL_MS = 2000;
 /** The shorter poll interval while the member joins or leaves. */
-const BUSY_POLL_MS = 500;
+const JOIN_OR_LEAVE_POLL_MS = 500;
 const STATUS_TIMEOUT_MS = 1000;
 /** How long a departing member waits for its removal after SIGTERM. Kubernetes kills the pod after 30 s. */
 const REMOVAL_TIMEOUT_MS = 20_000;
@@ -43,7 +43,7 @@ const MAX_LEARNER_LAG_ENTRIES = 4096;
 
 const ADVICE_INTERVAL_MS = 20_000;
 
-const TOO_FEW_VOTERS =
+const TOO_FEW_VOTERS_MESSAGE =
   "a new cluster refuses clients until three members vote. If a pod cannot start because its node is lost, delete its volume claim " +
   "and the pod. To serve from this member alone, scale to 1";
 const JOINING_MESSAGE = "this member serves when it has joined, and a new cluster when it has its voters";
@@ -57,13 +57,13 @@ export class Resizer {
   readonly #node: Node;
   readonly #members: Members;
   readonly #formerClusters: readonly string[];
-  #membershipMark: MembershipMark;
+  #membershipRecord: MembershipRecord;
   /**
    * These two functions let the member accept client calls again, which it refuses while it joins or leaves. Each is
    * null if calls were not refused for that reason.
    */
-  #reopenAfterJoining: (() => void) | null = null;
-  #reopenAfterLeaving: (() => void) | null = null;
+  #acceptClientsAfterJoin: (() => void) | null = null;
+  #acceptClientsIfStaying: (() => void) | null = null;
   /** The last desired size read from the platform, and when it was first seen. */
   #desiredSize: { readonly wanted: number; readonly sinceMs: number } | null = null;
   #isPlatformDown = false;
@@ -85,14 +85,15 @@ export class Resizer {
     this.#node = node;
     this.#members = members;
     this.#formerClusters = own.formerClusters;
-    this.#membershipMark = own;
-    if (own.standing === "new") this.#reopenAfterJoining = server.gate.close(JOINING_MESSAGE);
-    server.gate.servesAsLearner = autoJoin.platform !== null;
+    this.#membershipRecord = own;
+    if (own.standing === "new") this.#acceptClientsAfterJoin = server.gate.close(JOINING_MESSAGE);
+    server.gate.isReadyAsLearner = autoJoin.platform !== null;
   }
 
   /** How often the caller should call `update`; null for the default interval. */
   get pollMs(): number | null {
-    if (this.#membershipMark.standing === "new" || this.#reopenAfterLeaving !== null) return BUSY_POLL_MS;
+    if (this.#membershipRecord.standing === "new" || this.#acceptClientsIfStaying !== null)
+      return JOIN_OR_LEAVE_POLL_MS;
     return this.#autoJoin.platform === null ? null : PLATFORM_POLL_MS;
   }
 
@@ -100,21 +101,25 @@ export class Resizer {
    * Applies the platform's desired size: resizes the cluster if this member leads, and refuses client calls if it is
    * joining or leaving. Rejects with RaftKvError.
    */
-  async update({ view, failure }: Pick<PeerSurvey, "view" | "failure">): Promise<void> {
-    this.#updateDesiredSize(view, failure);
+  async update({
+    platformState,
+    lookupFailure,
+  }: Pick<PeerSurvey, "platformState" | "lookupFailure">): Promise<void> {
+    this.#updateDesiredSize(platformState, lookupFailure);
     if (this.#node.status().role === "leader") {
-      if (view?.record === null) await this.#restoreRecord().catch(nullIfExpected);
-      if (this.#recordedGrowthIndex(view) === 0) await this.#recordGrowth(view).catch(nullIfExpected);
+      if (platformState?.record === null) await this.#recreateClusterRecord().catch(nullIfExpected);
+      if (this.#recordedMultiVoterIndex(platformState) === 0)
+        await this.#recordMultiVoterIndex(platformState).catch(nullIfExpected);
       while (await this.#resize());
     }
-    await this.#updateGate(this.#desiredSizeOf(view));
+    await this.#updateClientGate(this.#desiredSizeOf(platformState));
   }
 
   /**
    * Resolves when the member may stop after SIGTERM. A member that is being scaled away keeps voting until the cluster
    * has shrunk, because the removals may need it for a majority. `drain` sends its clients to other members.
    */
-  async stayForRemoval(drain: () => Promise<void>, isRemoved: () => boolean): Promise<void> {
+  async waitForScaleDownRemoval(drain: () => Promise<void>, isRemoved: () => boolean): Promise<void> {
     const clock = this.#clock;
     const { log, gate } = this.#server;
     const endMs = clock.nowMs() + REMOVAL_TIMEOUT_MS;
@@ -122,8 +127,8 @@ export class Resizer {
     if (!this.#isNeededForScaleDown()) return;
     log.info("the wanted size has fallen: this member votes until the cluster has shrunk");
     await drain();
-    this.#reopenAfterLeaving ??= gate.close(LEAVING_MESSAGE);
-    for (; clock.nowMs() < endMs; await pause(clock, BUSY_POLL_MS)) {
+    this.#acceptClientsIfStaying ??= gate.close(LEAVING_MESSAGE);
+    for (; clock.nowMs() < endMs; await pause(clock, JOIN_OR_LEAVE_POLL_MS)) {
       if (isRemoved() || !this.#isNeededForScaleDown()) return;
     }
     log.warn("this member stops before its removal. If the others have no leader then, scale back");
@@ -135,12 +140,13 @@ export class Resizer {
     const { configurationIndex, commitIndex } = this.#node.status();
     if (!isBeyondDesiredSize({ ordinal: peers.ordinalOf(self.address) }, size)) return false;
     return (
-      configurationIndex > commitIndex || this.#membersForResize().some((member) => isSurplus(member, size))
+      configurationIndex > commitIndex ||
+      this.#membersForResize().some((member) => shouldBeRemoved(member, size))
     );
   }
 
   /** Resolves to null if there is no platform, or it does not answer. */
-  async #readPlatform(): Promise<PlatformView | null> {
+  async #readPlatform(): Promise<PlatformState | null> {
     const { platform } = this.#autoJoin;
     const answer = platform && (await readPlatformWithTimeout(platform, this.#clock).catch(expectedError));
     const view = answer instanceof RaftKvError ? null : answer;
@@ -148,7 +154,7 @@ export class Resizer {
     return view;
   }
 
-  #updateDesiredSize(view: PlatformView | null, reason: string): void {
+  #updateDesiredSize(view: PlatformState | null, reason: string): void {
     const wanted = this.#desiredSizeOf(view);
     if (wanted === null && !this.#isPlatformDown)
       this.#server.log.warn("the wanted size cannot be read, so the cluster keeps its members", { reason });
@@ -157,13 +163,13 @@ export class Resizer {
     this.#desiredSize = { wanted, sinceMs: this.#clock.nowMs() };
     if (
       this.#membersForResize().some(
-        (member) => isBeyondDesiredSize(member, wanted) && !isSurplus(member, wanted),
+        (member) => isBeyondDesiredSize(member, wanted) && !shouldBeRemoved(member, wanted),
       )
     )
       this.#server.log.warn("a cluster never shrinks below three voters: scale back to 3", { wanted });
   }
 
-  #desiredSizeOf(view: PlatformView | null): WantedSize {
+  #desiredSizeOf(view: PlatformState | null): WantedSize {
     return this.#autoJoin.platform === null ? Infinity : (view?.wantedSize ?? null);
   }
 
@@ -171,15 +177,17 @@ export class Resizer {
    * Recreates a missing cluster record, after a majority has confirmed that this is the live cluster and not a leftover
    * volume.
    */
-  async #restoreRecord(): Promise<void> {
-    const { clusterId } = this.#membershipMark;
+  async #recreateClusterRecord(): Promise<void> {
+    const { clusterId } = this.#membershipRecord;
     if ((await this.#node.read()).kind !== "ready") return;
-    if (await this.#autoJoin.platform?.swap(null, { clusterId, replaced: this.#formerClusters }))
+    if (
+      await this.#autoJoin.platform?.compareAndSwapRecord(null, { clusterId, replaced: this.#formerClusters })
+    )
       this.#server.log.info("recorded the running cluster", { clusterId });
   }
 
-  #recordedGrowthIndex(view: PlatformView | null): number {
-    return view?.record?.clusterId === this.#membershipMark.clusterId ? (view.record.grownAt ?? 0) : 0;
+  #recordedMultiVoterIndex(view: PlatformState | null): number {
+    return view?.record?.clusterId === this.#membershipRecord.clusterId ? (view.record.grownAt ?? 0) : 0;
   }
 
   /**
@@ -187,38 +195,40 @@ export class Resizer {
    * the first voter cannot start alone. Resolves to whether the index is stored. It waits for the configuration to be
    * committed, or the first voter's current files could be taken for an old copy.
    */
-  async #recordGrowth(view: PlatformView | null): Promise<boolean> {
+  async #recordMultiVoterIndex(view: PlatformState | null): Promise<boolean> {
     const { platform } = this.#autoJoin;
     const { configuration, configurationIndex: grownAt, commitIndex } = this.#node.status();
-    if (platform === null || this.#recordedGrowthIndex(view) >= grownAt) return true;
-    if (view?.record?.clusterId !== this.#membershipMark.clusterId) return false;
+    if (platform === null || this.#recordedMultiVoterIndex(view) >= grownAt) return true;
+    if (view?.record?.clusterId !== this.#membershipRecord.clusterId) return false;
     if (votersOf(configuration).length < 2 || grownAt > commitIndex) return false;
-    return platform.swap(view.record, { ...view.record, grownAt });
+    return platform.compareAndSwapRecord(view.record, { ...view.record, grownAt });
   }
 
-  async #updateGate(size: WantedSize): Promise<void> {
-    const self = this.#membersForResize().find(({ id }) => id === this.#membershipMark.id);
+  async #updateClientGate(size: WantedSize): Promise<void> {
+    const self = this.#membersForResize().find(({ id }) => id === this.#membershipRecord.id);
     if (self === undefined) return;
-    if (isSurplus(self, size)) {
-      this.#reopenAfterLeaving ??= this.#server.gate.close(LEAVING_MESSAGE);
+    if (shouldBeRemoved(self, size)) {
+      this.#acceptClientsIfStaying ??= this.#server.gate.close(LEAVING_MESSAGE);
       return;
     }
-    this.#reopenAfterLeaving?.();
-    this.#reopenAfterLeaving = null;
+    this.#acceptClientsIfStaying?.();
+    this.#acceptClientsIfStaying = null;
     const { configuration, configurationIndex, commitIndex, abstains } = this.#node.status();
-    if (this.#membershipMark.standing !== "new" || abstains || configurationIndex > commitIndex) return;
-    if (!mayServeClients(self.voter, votersOf(configuration).length, size)) return this.#adviseOnVoters();
-    this.#membershipMark = { ...this.#membershipMark, standing: "member" };
-    await writeMembershipMark(this.#location, this.#membershipMark).catch(nullIfExpected);
-    this.#reopenAfterJoining?.();
+    if (this.#membershipRecord.standing !== "new" || abstains || configurationIndex > commitIndex) return;
+    if (!mayServeClients(self.voter, votersOf(configuration).length, size)) return this.#warnOfTooFewVoters();
+    this.#membershipRecord = { ...this.#membershipRecord, standing: "member" };
+    await writeMembershipRecord(this.#location, this.#membershipRecord).catch(nullIfExpected);
+    this.#acceptClientsAfterJoin?.();
   }
 
-  #adviseOnVoters(): void {
+  #warnOfTooFewVoters(): void {
     const nowMs = this.#clock.nowMs();
     this.#nextVoterWarningAtMs ??= nowMs + ADVICE_INTERVAL_MS;
     if (nowMs < this.#nextVoterWarningAtMs || this.#node.status().role !== "leader") return;
     this.#nextVoterWarningAtMs = nowMs + ADVICE_INTERVAL_MS;
-    this.#server.log.warn(TOO_FEW_VOTERS, { joined: this.#members.list().map(({ address }) => address) });
+    this.#server.log.warn(TOO_FEW_VOTERS_MESSAGE, {
+      joined: this.#members.list().map(({ address }) => address),
+    });
   }
 
   /** Makes the next membership change or leadership transfer. Resolves to whether it made one. */
@@ -230,10 +240,10 @@ export class Resizer {
     const statuses = await probeAll(
       this.#server,
       configuration,
-      this.#membershipMark.clusterId,
+      this.#membershipRecord.clusterId,
       STATUS_TIMEOUT_MS,
     );
-    const unstarted = this.#members.unstarted();
+    const unstarted = this.#members.listUnstarted();
     const members = Array.from(listed, (member, at) => {
       const status = statuses[at];
       const keepsUp =
@@ -250,11 +260,11 @@ export class Resizer {
     // Before promoting the third voter, store on the platform that the cluster has grown. From then on writes can
     // commit without the first voter, whose old files must no longer start alone.
     const addsThird = change?.kind === "promote" && votersOf(configuration).length === 2;
-    if (addsThird && !(await this.#recordGrowth(view))) return false;
+    if (addsThird && !(await this.#recordMultiVoterIndex(view))) return false;
     if (change === null || this.#node.status().configurationIndex !== configurationIndex) return false;
     const isDraining = this.#clock.nowMs() < (this.#desiredSize?.sinceMs ?? 0) + REMOVAL_DRAIN_DELAY_MS;
     if (change.kind === "remove" && isDraining) return false;
-    if (change.kind === "remove") reserveId({ node: this.#node }, change.id);
+    if (change.kind === "remove") preventMemberIdReuse({ node: this.#node }, change.id);
     const outcome = await (change.kind === "transfer"
       ? this.#node.transferLeadership(change.id)
       : this.#node.changeConfiguration({ kind: change.kind, id: change.id }));
@@ -268,7 +278,7 @@ export class Resizer {
     const { peers, platform } = this.#autoJoin;
     return this.#members.list().map(({ id, address, voter, isSelfJoined = false }) => {
       const ordinal = platform === null ? null : peers.ordinalOf(address);
-      return { id, ordinal, voter, isSelfJoined: isSelfJoined || ordinal !== null, isCaughtUp: true };
+      return { id, ordinal, voter, isAutoPromoted: isSelfJoined || ordinal !== null, isCaughtUp: true };
     });
   }
 }

@@ -4,7 +4,7 @@
  * Example: five healthy voters, 0 to 4, are scaled to 3 while 4 leads. It transfers leadership to 0, which removes 4
  * and then 3.
  */
-import { MIN_VOTERS } from "../../health/advice.ts";
+import { MIN_VOTERS_FOR_REJOIN } from "../../health/advice.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 
 export interface ResizeMember {
@@ -13,7 +13,7 @@ export interface ResizeMember {
   readonly ordinal: number | null;
   readonly voter: boolean;
   /** Whether the member is promoted automatically. */
-  readonly isSelfJoined: boolean;
+  readonly isAutoPromoted: boolean;
   /** Whether the member responds, and is up to date enough to vote. */
   readonly isCaughtUp: boolean;
 }
@@ -40,8 +40,10 @@ export function isBeyondDesiredSize(
 }
 
 /** Returns whether a member is to be removed. The first three voters stay at any size. */
-export function isSurplus(member: MemberPlacement, size: WantedSize): boolean {
-  return isBeyondDesiredSize(member, size) && (!member.voter || isBeyondDesiredSize(member, MIN_VOTERS));
+export function shouldBeRemoved(member: MemberPlacement, size: WantedSize): boolean {
+  return (
+    isBeyondDesiredSize(member, size) && (!member.voter || isBeyondDesiredSize(member, MIN_VOTERS_FOR_REJOIN))
+  );
 }
 
 /** Returns the leader's next change; null if there is none now. */
@@ -52,7 +54,7 @@ export function nextResize(
 ): Resize | null {
   const voters = members.filter(({ voter }) => voter);
   const staying = members.filter((member) => member.isCaughtUp && !isBeyondDesiredSize(member, size));
-  const [first, second] = staying.filter(({ voter, isSelfJoined }) => !voter && isSelfJoined);
+  const [first, second] = staying.filter(({ voter, isAutoPromoted }) => !voter && isAutoPromoted);
   // Two voters tolerate no failure, so promote a second voter only if a third is ready. Once there are two, promote the
   // third even if the platform's desired size is unknown.
   const mayGrow = size !== null && size > 0 && (voters.length > 1 || second !== undefined);
@@ -60,7 +62,9 @@ export function nextResize(
 
   // Remove members that are down first, because removing a running one could cost the majority.
   const [surplus] = members
-    .filter((member) => isSurplus(member, size) && (!member.voter || voters.length > MIN_VOTERS))
+    .filter(
+      (member) => shouldBeRemoved(member, size) && (!member.voter || voters.length > MIN_VOTERS_FOR_REJOIN),
+    )
     .toSorted((a, b) => Number(a.isCaughtUp) - Number(b.isCaughtUp) || (b.ordinal ?? 0) - (a.ordinal ?? 0));
   if (surplus === undefined) return null;
   if (surplus.id !== leaderId) return { kind: "remove", id: surplus.id };
@@ -73,6 +77,6 @@ export function nextResize(
  * redundancy of the desired cluster size.
  */
 export function mayServeClients(isVoter: boolean, voters: number, size: WantedSize): boolean {
-  if (size === Infinity || (isVoter && voters >= MIN_VOTERS)) return true;
-  return size !== null && size > 0 && size < MIN_VOTERS && (isVoter || voters === 1);
+  if (size === Infinity || (isVoter && voters >= MIN_VOTERS_FOR_REJOIN)) return true;
+  return size !== null && size > 0 && size < MIN_VOTERS_FOR_REJOIN && (isVoter || voters === 1);
 }

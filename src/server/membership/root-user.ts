@@ -50,15 +50,19 @@ export function refuseClientsUntilRootExists(
   { options, gate }: MemberProcess,
   { machine, onApplied }: Engine,
 ): void {
-  if (options.rootPassword === null || nextStep(machine) === null) return;
+  if (options.rootPassword === null || nextRootSetupStep(machine) === null) return;
   const open = gate.close("a new cluster serves when it has the user root");
   onApplied(() => {
-    if (gate.isClosed && nextStep(machine) === null) open();
+    if (gate.isClosed && nextRootSetupStep(machine) === null) open();
   });
 }
 
 /** Returns the next step in setting up root; null if that is done, or the cluster was already used without it. */
-function nextStep({ auth, revision, clusterInfo }: StateReader): "addUser" | "grantRole" | "enable" | null {
+function nextRootSetupStep({
+  auth,
+  revision,
+  clusterInfo,
+}: StateReader): "addUser" | "grantRole" | "enable" | null {
   if (auth.isEnabled || revision > 1 || clusterInfo.standby !== null) return null;
   if (auth.isInitial) return "addUser";
   if (auth.revision === 2 && auth.users.has(ROOT)) return "grantRole";
@@ -74,7 +78,7 @@ export async function addRoot(
 ): Promise<void> {
   const { rootPassword, bcryptCost } = options;
   if (rootPassword === null) return;
-  const changeOf = async (kind: NonNullable<ReturnType<typeof nextStep>>): Promise<AuthChange> => {
+  const changeOf = async (kind: NonNullable<ReturnType<typeof nextRootSetupStep>>): Promise<AuthChange> => {
     if (kind === "grantRole") return { kind, user: ROOT, role: ROOT };
     if (kind === "enable") return checkPeers().then(() => ({ kind, tokenKey: system.newSecret() }));
     const passwords = new Passwords(system.clock, system.newSecret(), bcryptCost);
@@ -83,7 +87,7 @@ export async function addRoot(
   for (; !stop.aborted && !machine.auth.isEnabled; await pause(system.clock, POLL_MS)) {
     // Catch up first. Otherwise a lagging member would mistake a cluster that already has data for a new one.
     if ((await node.read()).kind !== "ready" || machine.auth.isEnabled) continue;
-    const step = nextStep(machine);
+    const step = nextRootSetupStep(machine);
     if (step === null)
       return log.warn(options.requiresAuth ? AUTH_REQUIRED_MESSAGE : PASSWORD_IGNORED_MESSAGE);
     if (node.status().role !== "leader") continue;
@@ -91,7 +95,7 @@ export async function addRoot(
     if (typeof change === "string") {
       log.warn("clients are refused until authentication is enabled", { reason: change });
       await pause(system.clock, RETRY_MS);
-    } else if (nextStep(machine) === step) {
+    } else if (nextRootSetupStep(machine) === step) {
       await node.execute({ kind: "auth", change, request: null, routed: null });
       if (machine.auth.isEnabled) log.info("added the user root, and enabled authentication");
     }

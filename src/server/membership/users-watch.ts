@@ -6,7 +6,7 @@
  */
 import { nullIfExpected } from "../../base/errors.ts";
 import { AuthState } from "../../engine/kv/auth/auth-state.ts";
-import { nextPoll, pause } from "../../base/clock.ts";
+import { waitForNextPoll, pause } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
@@ -21,7 +21,7 @@ const ANSWER_TIMEOUT_MS = 2000;
 const POLL_MS = 500;
 const LEADER_POLL_MS = 50;
 
-interface Answer {
+interface PeerUsersReply {
   readonly isLeader: boolean;
   /**
    * The peer's users and roles. "withheld" means that the peer has authentication enabled, but does not trust this
@@ -37,7 +37,7 @@ export class UsersWatch {
   readonly #services: Pick<Services, "users" | "rights">;
   readonly #clusterId: string;
   readonly #firstPollDone = Promise.withResolvers<boolean>();
-  readonly #usersByPeer = new Map<MemberId, Answer["users"]>();
+  readonly #usersByPeer = new Map<MemberId, PeerUsersReply["users"]>();
   #isPollingPeers = false;
   /** An authentication state that rejects every client, used while a peer withholds its users. */
   #denyAllAuth: AuthState | null = null;
@@ -71,9 +71,9 @@ export class UsersWatch {
     const caughtUp = new AbortController();
     const giveUp = (): void => this.#firstPollDone.resolve(false);
     stop.addEventListener("abort", giveUp);
-    this.#keepAsking(AbortSignal.any([stop, caughtUp.signal])).catch(this.#server.end);
+    this.#pollPeerUsers(AbortSignal.any([stop, caughtUp.signal])).catch(this.#server.end);
     while (!stop.aborted && !(await this.#hasCaughtUp()))
-      await nextPoll(this.#server.system.clock, LEADER_POLL_MS);
+      await waitForNextPoll(this.#server.system.clock, LEADER_POLL_MS);
     // Keep the peers' users during shutdown, because the member still answers calls.
     if (stop.aborted) return;
     stop.removeEventListener("abort", giveUp);
@@ -88,9 +88,9 @@ export class UsersWatch {
     return otherMembersOf(this.#node).length === 0 || (await this.#node.read()).kind === "ready";
   }
 
-  async #keepAsking(stop: AbortSignal): Promise<void> {
+  async #pollPeerUsers(stop: AbortSignal): Promise<void> {
     const learnFrom = async (member: Member): Promise<void> => {
-      const answer = await this.#ask(member).catch(nullIfExpected);
+      const answer = await this.#fetchPeerUsers(member).catch(nullIfExpected);
       if (answer === null || stop.aborted) return;
       this.#usersByPeer.set(member.id, answer.users);
       this.#applyPeerUsers();
@@ -104,9 +104,9 @@ export class UsersWatch {
   }
 
   /** Asks a peer for its users. Resolves to null if a server of another cluster answers. Rejects with RaftKvError. */
-  async #ask(member: Member): Promise<Answer | null> {
-    const address = this.#server.addresses.reached(member);
-    const client = new RpcClient("KeyValueStore", address, this.#server.authenticator.asServer);
+  async #fetchPeerUsers(member: Member): Promise<PeerUsersReply | null> {
+    const address = this.#server.addresses.dialAddress(member);
+    const client = new RpcClient("KeyValueStore", address, this.#server.authenticator.privilegedDialer);
     const [status, check] = await Promise.all([
       client.call("Status", {}, ANSWER_TIMEOUT_MS),
       client.call("CheckPeer", {}, ANSWER_TIMEOUT_MS),
@@ -126,8 +126,8 @@ export class UsersWatch {
       .filter((each) => each instanceof AuthState)
       .toSorted((a, b) => b.revision - a.revision);
     const wasEnabled = users.auth.isEnabled;
-    users.borrow(newest, reported.includes("withheld") ? this.#denyAllAuthState() : null);
-    rights.applied();
+    users.setTemporaryUsers(newest, reported.includes("withheld") ? this.#denyAllAuthState() : null);
+    rights.onEntriesApplied();
     if (!wasEnabled && users.auth.isEnabled)
       this.#server.log.info("clients need a login: another member reports that authentication is enabled");
   }

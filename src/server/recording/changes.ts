@@ -1,16 +1,16 @@
 /** Describes the entries of the log that change users, roles, members, limits and alarms, or compact. A text never has a password or a value. */
 import type { NewEvent } from "../../api/journal/journal.ts";
-import { CORRUPT } from "../../engine/kv/cluster-info.ts";
-import { MEASURES } from "../../engine/kv/limits.ts";
+import { CORRUPT_ALARM } from "../../engine/kv/cluster-info.ts";
+import { LIMIT_MEASURES } from "../../engine/kv/limits.ts";
 import type { AuthChange } from "../../engine/kv/auth/auth-change.ts";
-import { type ByteString, textOf } from "../../base/byte-string.ts";
+import { type ByteString, decodeUtf8OrNull } from "../../base/byte-string.ts";
 import type { ClusterInfoCommand, Command, CommandStamp } from "../../engine/kv/commands/command.ts";
 import { type ConfigurationChange, memberOf, type Configuration } from "../../engine/raft/configuration.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Members } from "../../api/members.ts";
 import { unreachable } from "../../base/assert.ts";
-import { ACCEPTED_LOSS } from "../../engine/node/feed/archive-progress.ts";
+import { ACCEPTED_LOSS_PREFIX } from "../../engine/node/feed/archive-progress.ts";
 
 const ACCESS_TEXTS = { read: "read", write: "write", readWrite: "read and write" } as const;
 
@@ -20,7 +20,7 @@ export function changeEvent(
   members: Pick<Members, "serverIdOf">,
 ): NewEvent | null {
   if (command.kind === "auth") return authEvent(command.change);
-  if (command.kind === "clusterInfo") return infoEvent(command, members);
+  if (command.kind === "clusterInfo") return clusterInfoEvent(command, members);
   // Skip automatic compactions. Unlike a client's request, they have no `routed` ids for detecting retries.
   if (command.routed === null) return null;
   return {
@@ -67,7 +67,7 @@ function authText(change: AuthChange): string {
  * Returns the journal event for a change of cluster metadata; null for standby updates and what members publish about
  * themselves.
  */
-function infoEvent(
+function clusterInfoEvent(
   { change, author }: ClusterInfoCommand & CommandStamp,
   members: Pick<Members, "serverIdOf">,
 ): NewEvent | null {
@@ -81,14 +81,16 @@ function infoEvent(
           }
         : null;
     case "alarm": {
-      const cause = change.alarm.type === CORRUPT ? "CORRUPT" : "NOSPACE";
+      const cause = change.alarm.type === CORRUPT_ALARM ? "CORRUPT" : "NOSPACE";
       const member = members.serverIdOf(BigInt(change.alarm.member));
       const text = `${member === null ? "the cluster " : ""}${change.isActive ? "has" : "no longer has"} the alarm ${cause}`;
       return { kind: change.isActive ? "alarmRaised" : "alarmEnded", member, cause, text };
     }
     case "limit": {
       const { limit } = change;
-      const amounts = MEASURES.flatMap((measure) => (measure in limit ? `${measure} ${limit[measure]}` : []));
+      const amounts = LIMIT_MEASURES.flatMap((measure) =>
+        measure in limit ? `${measure} ${limit[measure]}` : [],
+      );
       const text = `the limit of ${limit.scope} ${quoted(limit.name)} was set${limit.isDryRun ? " for a dry run" : ""}: ${amounts.join(", ")}`;
       return { kind: "limitChanged", member: null, cause: "set", text };
     }
@@ -100,8 +102,8 @@ function infoEvent(
       return {
         kind: "backupChanged",
         member: null,
-        text: change.name.startsWith(ACCEPTED_LOSS)
-          ? `the loss of cluster ${quoted(change.name.slice(ACCEPTED_LOSS.length))} was accepted`
+        text: change.name.startsWith(ACCEPTED_LOSS_PREFIX)
+          ? `the loss of cluster ${quoted(change.name.slice(ACCEPTED_LOSS_PREFIX.length))} was accepted`
           : `the archive ${quoted(change.name)} was ${change.isExpected ? "added" : "given up"}`,
       };
     case "standby":
@@ -140,5 +142,5 @@ function rangeText({ start, end }: KeyRange): string {
 }
 
 function quoted(name: ByteString): string {
-  return JSON.stringify(textOf(name) ?? name);
+  return JSON.stringify(decodeUtf8OrNull(name) ?? name);
 }

@@ -1,13 +1,13 @@
 /** Records the changes of a member's disk and clock, and of the continuous backups. */
-import { spanText } from "../../api/journal/event-texts.ts";
-import { archiveWarnings, gapNote } from "../../health/archives.ts";
+import { formatEventDuration } from "../../api/journal/event-texts.ts";
+import { archiveWarnings, archiveGapNote } from "../../health/archives.ts";
 import type { RecordingParts } from "./leadership.ts";
 import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 
 export const RECORDER_POLL_MS = 500;
 /** The smallest clock jump or process pause that is recorded. */
-const MIN_JUMP_MS = 2000;
+const MIN_CLOCK_JUMP_MS = 2000;
 /**
  * How long a state must last to be recorded: a full disk has space briefly after each deletion, and a backup agent
  * needs seconds to find a new leader.
@@ -33,7 +33,7 @@ export class ConditionRecorder {
     switch (event.kind) {
       case "diskFull":
       case "diskShort":
-        return this.#sawFullDisk();
+        return this.#recordFullDisk();
       case "diskStalled":
         return void journal.record({ kind: event.kind, text: "has a disk that hangs" });
       case "diskResponds":
@@ -53,7 +53,7 @@ export class ConditionRecorder {
     const { node, journal, clock } = this.#parts;
     const { diskFull, role } = node.status();
     this.#pollClock();
-    if (diskFull || node.health.isDiskShort) this.#sawFullDisk();
+    if (diskFull || node.health.isDiskShort) this.#recordFullDisk();
     else if (
       this.#diskLastFullAtMs !== null &&
       (isLast || clock.nowMs() - this.#diskLastFullAtMs >= MIN_STATE_DURATION_MS)
@@ -66,7 +66,7 @@ export class ConditionRecorder {
     else this.#archives.clear();
   }
 
-  #sawFullDisk(): void {
+  #recordFullDisk(): void {
     if (this.#diskLastFullAtMs === null)
       this.#parts.journal.record({ kind: "diskFull", text: "has a full disk" });
     this.#diskLastFullAtMs = this.#parts.clock.nowMs();
@@ -77,15 +77,15 @@ export class ConditionRecorder {
     const [nowMs, timeOfDayMs] = [clock.nowMs(), timeOfDay()];
     const elapsedMs = nowMs - this.#polledAtMs;
     const jumpMs = timeOfDayMs - this.#timeOfDayMs - elapsedMs;
-    if (Math.abs(jumpMs) >= MIN_JUMP_MS) {
-      const text = `had its clock jump ${spanText(Math.abs(jumpMs))} ${jumpMs > 0 ? "forward" : "back"}`;
+    if (Math.abs(jumpMs) >= MIN_CLOCK_JUMP_MS) {
+      const text = `had its clock jump ${formatEventDuration(Math.abs(jumpMs))} ${jumpMs > 0 ? "forward" : "back"}`;
       // Give the event the time before the jump. After a jump into the past, the new time could be outside the range
       // that a query asks for.
       const [timeMs, lastMs] = [Math.round(timeOfDayMs - jumpMs), Math.round(timeOfDayMs)];
       journal.record({ kind: "clockJumped", timeMs, lastMs, text });
     }
-    if (elapsedMs >= RECORDER_POLL_MS + MIN_JUMP_MS) {
-      const text = `did not run for about ${spanText(elapsedMs)}: its process was paused, or had no CPU time`;
+    if (elapsedMs >= RECORDER_POLL_MS + MIN_CLOCK_JUMP_MS) {
+      const text = `did not run for about ${formatEventDuration(elapsedMs)}: its process was paused, or had no CPU time`;
       journal.record({ kind: "paused", atMs: this.#polledAtMs, lastMs: Math.round(timeOfDayMs), text });
     }
     [this.#polledAtMs, this.#timeOfDayMs] = [nowMs, timeOfDayMs];
@@ -94,7 +94,7 @@ export class ConditionRecorder {
   #pollArchive(archive: ArchiveStatus): void {
     const { journal, clock } = this.#parts;
     const subject = `The archive ${archive.name}`.trim();
-    const gap = gapNote(archive);
+    const gap = archiveGapNote(archive);
     const [cause, text] =
       archiveWarnings(archive)[0] ?? (gap === null ? ["", `${subject} is up to date.`] : ["backupGap", gap]);
     const seen = this.#archives.get(archive.name);

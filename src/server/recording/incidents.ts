@@ -23,22 +23,26 @@ const IGNORED_RESTORE_TEXTS = {
 
 type IgnoredRestoreCause = keyof typeof IGNORED_RESTORE_TEXTS;
 
-const LOSSY_STARTS: ReadonlySet<string> = new Set(["replacedCluster", "restored", "startedFromCopy"]);
+const DATA_LOSS_START_KINDS: ReadonlySet<string> = new Set([
+  "replacedCluster",
+  "restored",
+  "startedFromCopy",
+]);
 
 /** A set-aside directory that needs an operator: it may have writes that the cluster lacks, or shows that a log lost its end. */
-export interface KeptDirectory {
+export interface DirectoryNeedingReview {
   readonly path: string;
   readonly kind: "writes" | "lostEnd";
 }
 
 export class Incidents {
   /** Lists the set-aside directories that need an operator. set-aside-keeper.ts installs it. */
-  keptDirectories: () => readonly KeptDirectory[] = () => [];
+  directoriesNeedingReview: () => readonly DirectoryNeedingReview[] = () => [];
   /** What the operator should do about a missing leader; null without --auto-join. */
   recoveryAdvice: string | null = null;
   /** The last recovery order that this member has invalidated; "" if there is none. */
   refusedOrder = "";
-  forceMark = "";
+  forcedStartMarkerPath = "";
   readonly #journal: Journal;
   readonly #system: Pick<System, "clock" | "timeOfDay">;
   /** The wall-clock times of the crashes since the last clean stop. */
@@ -46,7 +50,7 @@ export class Incidents {
   #ignoredRestore: { readonly cause: IgnoredRestoreCause; readonly atMs: number } | null = null;
   #conflictingCluster:
     (Pick<Vitals, "claimedBy" | "claimedAt" | "hasRival"> & { readonly atMs: number }) | null = null;
-  #lossyStart: JournalEvent | undefined;
+  #lastStartWithPossibleLoss: JournalEvent | undefined;
 
   constructor(journal: Journal, system: Pick<System, "clock" | "timeOfDay">) {
     this.#journal = journal;
@@ -59,7 +63,7 @@ export class Incidents {
    */
   loadFromJournal(id: MemberId): void {
     const own = this.#journal.events.filter(({ member }) => member === id);
-    this.#lossyStart = own.findLast(({ kind }) => LOSSY_STARTS.has(kind));
+    this.#lastStartWithPossibleLoss = own.findLast(({ kind }) => DATA_LOSS_START_KINDS.has(kind));
     this.#crashTimesMs = own
       .slice(own.findLastIndex(({ kind }) => kind === "stopped") + 1)
       .filter(({ kind }) => kind === "crashed" || kind === "failed")
@@ -73,14 +77,14 @@ export class Incidents {
   }
 
   /** Records that another cluster lists a member at the address of this one. */
-  claimed({ clusterId, id, members }: ClaimArgs): void {
+  recordAddressConflict({ clusterId, id, members }: ClaimArgs): void {
     const others = members.filter((member) => member.id !== id);
     const claimedAt = others.map(({ address }) => address).join();
     this.#conflictingCluster = { claimedBy: clusterId, claimedAt, atMs: this.#system.clock.nowMs() };
   }
 
   /** Records that another running cluster has replaced the same cluster as this one. */
-  recordRival(clusterId: string, members: readonly { readonly address: string }[]): void {
+  recordCompetingCluster(clusterId: string, members: readonly { readonly address: string }[]): void {
     const claimedAt = members.map(({ address }) => address).join();
     this.#conflictingCluster = {
       claimedBy: clusterId,
@@ -104,16 +108,19 @@ export class Incidents {
     const { clock, timeOfDay } = this.#system;
     const isRecent = (timeMs: number): boolean => Math.abs(timeOfDay() - timeMs) < DAY_MS;
     const crashes = this.#crashTimesMs.filter(isRecent).length;
-    const { writes, lostEnd } = Object.groupBy(this.keptDirectories(), ({ kind }) => kind);
+    const { writes, lostEnd } = Object.groupBy(this.directoriesNeedingReview(), ({ kind }) => kind);
     const { cause, atMs: undoneMs = 0 } = this.#ignoredRestore ?? {};
     const { atMs: claimedMs, ...claim } = this.#conflictingCluster ?? { atMs: -Infinity };
     return {
       ...(this.recoveryAdvice !== null && { recoveryAdvice: this.recoveryAdvice }),
       ...(this.refusedOrder !== "" && { refusedOrder: this.refusedOrder }),
-      ...(this.forceMark !== "" && { forceMark: this.forceMark }),
+      ...(this.forcedStartMarkerPath !== "" && { forceMark: this.forcedStartMarkerPath }),
       ...(writes && { setAsideWrites: pathLines(writes) }),
       ...(lostEnd && { lostEnds: pathLines(lostEnd) }),
-      ...(this.#lossyStart && isRecent(this.#lossyStart.timeMs) && { lossyStart: this.#lossyStart.kind }),
+      ...(this.#lastStartWithPossibleLoss &&
+        isRecent(this.#lastStartWithPossibleLoss.timeMs) && {
+          lossyStart: this.#lastStartWithPossibleLoss.kind,
+        }),
       ...(crashes > 0 && { crashes }),
       ...(cause === "flag" && { ignoresRestore: true }),
       ...(cause === "retired" && clock.nowMs() - undoneMs < DAY_MS && { hadRetiredFiles: true }),
@@ -122,6 +129,6 @@ export class Incidents {
   }
 }
 
-function pathLines(directories: readonly KeptDirectory[]): string {
+function pathLines(directories: readonly DirectoryNeedingReview[]): string {
   return directories.map(({ path }) => resolve(path)).join("\n");
 }

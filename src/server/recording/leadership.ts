@@ -1,6 +1,11 @@
 /** Records elections with their causes, the times without a leader, and the members that a leader cannot reach. */
 import type { Audit } from "../../api/journal/audit.ts";
-import { causeText, electionText, spanText, type ElectionCause } from "../../api/journal/event-texts.ts";
+import {
+  causeText,
+  electionText,
+  formatEventDuration,
+  type ElectionCause,
+} from "../../api/journal/event-texts.ts";
 import type { Journal } from "../../api/journal/journal.ts";
 import type { JournalEvent } from "../../net/wire/wire.ts";
 import type { Clock } from "../../base/clock.ts";
@@ -33,16 +38,16 @@ export interface RecordingParts {
   /** How long a member must be unreachable, or leaderless, before that counts as an outage. */
   readonly outageThresholdMs: number;
   /** Resolves to the other voters that do not answer now. */
-  readonly absentVoters: () => Promise<readonly MemberId[]>;
+  readonly findUnreachableVoters: () => Promise<readonly MemberId[]>;
 }
 
 /** How this member has lost its leader, or its leadership. */
 interface LeaderLoss {
   cause: ElectionCause;
   /** The time of the last contact with the leader. */
-  readonly atMs: number;
+  readonly lastContactAtMs: number;
   /** When the loss is to be recorded in the journal; Infinity once it has been. */
-  dueMs: number;
+  recordAtMs: number;
   event?: JournalEvent;
 }
 
@@ -56,15 +61,15 @@ export class LeadershipRecorder {
   /** When this member was last elected, and since when the former leader was unreachable, if it was. */
   #election: { readonly atMs: number; readonly silent: ReadonlyMap<MemberId, number> } | null = null;
   /** Whether each follower was unreachable at the last poll. */
-  readonly #isSilent = new Map<MemberId, boolean>();
+  readonly #isUnreachableByMember = new Map<MemberId, boolean>();
 
   constructor(parts: RecordingParts) {
     this.#parts = parts;
     const atMs = parts.clock.nowMs();
     this.#leaderLoss = {
       cause: "start",
-      atMs,
-      dueMs: atMs + Math.max(START_GRACE_MS, parts.outageThresholdMs),
+      lastContactAtMs: atMs,
+      recordAtMs: atMs + Math.max(START_GRACE_MS, parts.outageThresholdMs),
     };
   }
 
@@ -101,29 +106,29 @@ export class LeadershipRecorder {
     if (leaderId !== null || configuration.length === 0) return;
     // Detect the loss here too: a member that cannot campaign forgets its leader without an event.
     this.#onLeaderLost("silent");
-    if (this.#leaderLoss === null || clock.nowMs() < this.#leaderLoss.dueMs) return;
+    if (this.#leaderLoss === null || clock.nowMs() < this.#leaderLoss.recordAtMs) return;
     this.#recordLeaderPortClosed();
-    this.#leaderLoss.dueMs = Infinity;
+    this.#leaderLoss.recordAtMs = Infinity;
     const text = "had no leader: it reached no majority that could elect one";
     this.#leaderLoss.event = journal.record({
       kind: "noLeader",
       cause: this.#leaderLoss.cause === "start" ? "start" : "",
-      atMs: this.#leaderLoss.atMs + 1,
+      atMs: this.#leaderLoss.lastContactAtMs + 1,
       text,
     });
-    if (this.#leaderLoss.cause !== "start") void this.#recordAbsent(this.#leaderLoss.event);
+    if (this.#leaderLoss.cause !== "start") void this.#recordUnreachableVoters(this.#leaderLoss.event);
   }
 
   /**
    * Records which voters are unreachable while there is no leader, which normally does that. If this member turns out
    * to be the partitioned one, the events are dropped when the members' journals are merged.
    */
-  async #recordAbsent({ id: seenDuring, timeMs }: JournalEvent): Promise<void> {
-    const { journal, absentVoters } = this.#parts;
-    for (const member of await absentVoters()) {
-      if (this.isStopping || this.#isKnownAbsent(member)) continue;
+  async #recordUnreachableVoters({ id: seenDuring, timeMs }: JournalEvent): Promise<void> {
+    const { journal, findUnreachableVoters } = this.#parts;
+    for (const member of await findUnreachableVoters()) {
+      if (this.isStopping || this.#isRecordedAsUnreachable(member)) continue;
       const text = "stopped responding, and no majority was left";
-      journal.keep({
+      journal.storeLocally({
         kind: "unreachable",
         member,
         cause: "silent",
@@ -134,7 +139,7 @@ export class LeadershipRecorder {
     }
   }
 
-  #isKnownAbsent(member: MemberId): boolean {
+  #isRecordedAsUnreachable(member: MemberId): boolean {
     const last = this.#parts.journal.events.findLast(
       (event) =>
         event.member === member && REACHABILITY_EVENT_KINDS.has(event.kind) && event.seenDuring === undefined,
@@ -146,16 +151,16 @@ export class LeadershipRecorder {
     const { clock, node, outageThresholdMs } = this.#parts;
     const nowMs = clock.nowMs();
     const atMs = cause === "gone" || cause === "transfer" ? nowMs : (node.health.leaderSeenMs ?? nowMs);
-    this.#leaderLoss ??= { cause, atMs, dueMs: nowMs + outageThresholdMs };
+    this.#leaderLoss ??= { cause, lastContactAtMs: atMs, recordAtMs: nowMs + outageThresholdMs };
   }
 
   #onLeaderFound(id: MemberId, term: Term): void {
     const { journal, clock } = this.#parts;
-    if (this.#leaderLoss?.dueMs === Infinity) {
-      const text = `has a leader again, after ${spanText(clock.nowMs() - this.#leaderLoss.atMs)}`;
+    if (this.#leaderLoss?.recordAtMs === Infinity) {
+      const text = `has a leader again, after ${formatEventDuration(clock.nowMs() - this.#leaderLoss.lastContactAtMs)}`;
       journal.record({ kind: "leaderFound", text });
       // Send the "noLeader" event to the peers again, because no majority was reachable when it happened.
-      if (this.#leaderLoss.event !== undefined) journal.share(this.#leaderLoss.event);
+      if (this.#leaderLoss.event !== undefined) journal.broadcastEvent(this.#leaderLoss.event);
     } else if (term !== this.#leader?.term) this.#recordLeaderPortClosed();
     [this.#leader, this.#leaderLoss] = [{ id, term }, null];
   }
@@ -167,7 +172,7 @@ export class LeadershipRecorder {
       kind: "unreachable",
       member: this.#leader.id,
       cause: "gone",
-      atMs: this.#leaderLoss.atMs,
+      atMs: this.#leaderLoss.lastContactAtMs,
       text,
     });
   }
@@ -175,19 +180,19 @@ export class LeadershipRecorder {
   #onElected(term: Term): void {
     const { journal, clock, node } = this.#parts;
     const nowMs = clock.nowMs();
-    const { cause = "start", atMs = nowMs } = this.#leaderLoss ?? {};
+    const { cause = "start", lastContactAtMs = nowMs } = this.#leaderLoss ?? {};
     const former = this.#leader;
     const election = {
       term,
       cause,
-      ...(former && { formerLeader: former.id, leaderlessMs: Math.round(nowMs - atMs) }),
+      ...(former && { formerLeader: former.id, leaderlessMs: Math.round(nowMs - lastContactAtMs) }),
     };
     journal.record({ kind: "elected", ...election, text: electionText(election) });
     this.#election = {
       atMs: nowMs,
-      silent: new Map(former !== null && cause === "silent" ? [[former.id, atMs]] : []),
+      silent: new Map(former !== null && cause === "silent" ? [[former.id, lastContactAtMs]] : []),
     };
-    this.#isSilent.clear();
+    this.#isUnreachableByMember.clear();
     this.#onLeaderFound(node.status().id, term);
   }
 
@@ -199,10 +204,10 @@ export class LeadershipRecorder {
     const text = `began to give up its leadership: ${causeText(cause)}`;
     const event = { kind: "resigned", term, cause, text } as const;
     if (author !== null) return void journal.record({ ...event, ...author });
-    const first = journal.summarise(`resigned ${term} ${cause}`, event);
+    const first = journal.storeOrCountRepeat(`resigned ${term} ${cause}`, event);
     if (first === null) return;
     journal.log(first);
-    journal.share(first);
+    journal.broadcastEvent(first);
   }
 
   #pollFollowers(): void {
@@ -212,11 +217,15 @@ export class LeadershipRecorder {
     for (const [member, { silentMs, hasReplied }] of node.health.followers) {
       const isSilent = silentMs >= outageThresholdMs;
       // A member that has just been added, and has never run, is no outage.
-      if (silentMs === Infinity || (!isSilent && !hasReplied) || isSilent === this.#isSilent.get(member))
+      if (
+        silentMs === Infinity ||
+        (!isSilent && !hasReplied) ||
+        isSilent === this.#isUnreachableByMember.get(member)
+      )
         continue;
-      this.#isSilent.set(member, isSilent);
+      this.#isUnreachableByMember.set(member, isSilent);
       // Skip the event if an earlier leader has already recorded this state.
-      if (isSilent === this.#isKnownAbsent(member)) continue;
+      if (isSilent === this.#isRecordedAsUnreachable(member)) continue;
       if (isSilent) {
         const atMs = hasReplied ? nowMs - silentMs : election.silent.get(member);
         journal.record({
@@ -236,9 +245,9 @@ export class LeadershipRecorder {
 }
 
 function causeOfResigning(node: RecordingParts["node"]): ElectionCause {
-  const { id, diskStalled, diskFull, isGivingWay, configuration } = node.status();
+  const { id, diskStalled, diskFull, hasRecentlyResigned, configuration } = node.status();
   if (memberOf(configuration, id)?.voter !== true) return "removed";
   if (diskStalled) return "diskStalled";
   if (diskFull || node.health.isDiskShort) return "diskFull";
-  return isGivingWay ? "unfit" : "transfer";
+  return hasRecentlyResigned ? "unfit" : "transfer";
 }

@@ -22,7 +22,7 @@ export function journalledLogger(log: Logger, journal: Journal): Logger {
         path,
         ...(kind === "limitReached" ? [measure, prefix, user] : []),
       ].join();
-      journal.summarise(topic, { kind, text: `logged: ${message}  ${fieldsText(fields)}`.trim() });
+      journal.storeOrCountRepeat(topic, { kind, text: `logged: ${message}  ${fieldsText(fields)}`.trim() });
     };
   return { debug: log.debug, info: log.info, warn: logAt("warn", "warning"), error: logAt("error", "error") };
 }

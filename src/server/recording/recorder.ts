@@ -1,7 +1,7 @@
 /** Records a member's events in its journal: starts, stops, administrative log entries, elections, and disk or clock problems. */
 import { authorFields } from "../../api/journal/audit.ts";
 import type { NewEvent } from "../../api/journal/journal.ts";
-import { type Timer, pause, untilPollMs } from "../../base/clock.ts";
+import { type Timer, pause, msUntilNextPoll } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Entry, MemberId, Term } from "../../engine/raft/entry.ts";
@@ -47,10 +47,10 @@ export class JournalRecorder {
   /** Create the recorder before the log is replayed, so that it can add the events that a crash left unrecorded. */
   constructor(server: MemberProcess, files: MemberFiles, node: Node, members: Members) {
     [this.#server, this.#files, this.#node] = [server, files, node];
-    server.journal.share = (event) => this.#broadcastEvent(event);
+    server.journal.broadcastEvent = (event) => this.#broadcastEvent(event);
     node.observe({
       changed: (entry, command) => this.#recordChange(entry, command, changeEvent(command, members)),
-      reconfigured: (entry, before, after) => this.#recordMembers(entry, before, after),
+      reconfigured: (entry, before, after) => this.#recordMembershipChange(entry, before, after),
     });
   }
 
@@ -65,7 +65,7 @@ export class JournalRecorder {
       beginning !== null &&
       !journal.events.some(({ kind, member }) => kind === "restored" && member === options.id)
     )
-      journal.keep(beginning);
+      journal.storeLocally(beginning);
     journal.record({
       kind: "started",
       cause: isFirst ? "first" : "",
@@ -91,7 +91,7 @@ export class JournalRecorder {
       clock,
       timeOfDay,
       outageThresholdMs,
-      absentVoters: () => this.#absentVoters(),
+      findUnreachableVoters: () => this.#findUnreachableVoters(),
     };
     const [leadership, conditions] = [new LeadershipRecorder(parts), new ConditionRecorder(parts)];
     this.#pollingRecorders = { leadership, conditions };
@@ -103,7 +103,7 @@ export class JournalRecorder {
         for (const event of standbyEvents(before, standby)) journal.record(event);
       conditions.poll();
       leadership.poll();
-      this.#timer = clock.setTimer(untilPollMs(clock, RECORDER_POLL_MS), poll);
+      this.#timer = clock.setTimer(msUntilNextPoll(clock, RECORDER_POLL_MS), poll);
     };
     poll();
   }
@@ -145,8 +145,13 @@ export class JournalRecorder {
     // An entry without a timestamp would be dated now, but may be years old. Record it only if this member is the
     // leader of the entry's term, and so has just proposed it.
     if (event === null || (!timeMs && entry.term !== this.#termIfLeader())) return;
-    const id = this.#idOf(entry, timeMs);
-    const kept = journal.keep({ ...event, id, ...(timeMs ? { timeMs } : {}), ...authorFields(author) });
+    const id = this.#eventIdForEntry(entry, timeMs);
+    const kept = journal.storeLocally({
+      ...event,
+      id,
+      ...(timeMs ? { timeMs } : {}),
+      ...authorFields(author),
+    });
     if (this.#pollingRecorders !== null) journal.log(kept);
   }
 
@@ -154,7 +159,7 @@ export class JournalRecorder {
    * Records a membership change. Its entry has no time or author, so only the leader or the member that got the request
    * records it.
    */
-  #recordMembers(entry: Entry, before: Configuration, after: Configuration): void {
+  #recordMembershipChange(entry: Entry, before: Configuration, after: Configuration): void {
     const [kind, event] = memberChange(before, after) ?? [];
     if (kind === undefined || event === undefined) return;
     const { journal, audit, options } = this.#server;
@@ -164,10 +169,10 @@ export class JournalRecorder {
     if (kind === "reincarnate" && options.intent.kind === "automatic" && isNew) return;
     const author = audit.authorOf({ kind, id: event.member, term: entry.term });
     if (author !== null || this.#termIfLeader() !== null)
-      journal.record({ ...event, id: this.#idOf(entry), ...author });
+      journal.record({ ...event, id: this.#eventIdForEntry(entry), ...author });
   }
 
-  async #absentVoters(): Promise<readonly MemberId[]> {
+  async #findUnreachableVoters(): Promise<readonly MemberId[]> {
     const { id, configuration } = this.#node.status();
     const others = configuration.filter((member) => member.voter && member.id !== id);
     const statuses = await probeAll(this.#server, others, this.#files.identity.clusterId, PROBE_TIMEOUT_MS);
@@ -179,7 +184,7 @@ export class JournalRecorder {
     return role === "leader" ? currentTerm : null;
   }
 
-  #idOf({ term, index }: Entry, timeMs: number = 0): string {
+  #eventIdForEntry({ term, index }: Entry, timeMs: number = 0): string {
     return `${timeMs || this.#files.identity.clusterId.slice(0, 8)}-${term}-${index}`;
   }
 
@@ -190,8 +195,8 @@ export class JournalRecorder {
     const others = this.#node.status().configuration.filter(({ id }) => id !== options.id);
     const share: Promise<unknown> = askAll(others, (member) =>
       callMemberOnce(
-        authenticator.asServer,
-        addresses.reached(member),
+        authenticator.privilegedDialer,
+        addresses.dialAddress(member),
         "ShareEvents",
         request,
         BROADCAST_TIMEOUT_MS,

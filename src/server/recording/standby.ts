@@ -1,7 +1,7 @@
 /** Derives journal events from the change in a standby's state between two polls. */
 import type { NewEvent } from "../../api/journal/journal.ts";
-import { phaseOf } from "../../health/standby-phase.ts";
-import { costText, holdReasonOf } from "../../health/standby.ts";
+import { standbyPhaseOf } from "../../health/standby-phase.ts";
+import { sourceLoadText, replicationHaltReason } from "../../health/standby.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
 
 export function standbyEvents(before: StandbyState | null, after: StandbyState | null): readonly NewEvent[] {
@@ -9,9 +9,9 @@ export function standbyEvents(before: StandbyState | null, after: StandbyState |
   const { loadReason, differentRevision, isTakingOver, isSourceLost, awaitsUsers, hasFrozenUsers, cost } =
     after.notes;
   const wasTakingOver = before?.notes?.isTakingOver === true;
-  const phase = phaseOf(after).name;
-  const formerPhase = before && phaseOf(before).name;
-  const asked = cost ? `. Asked of the source so far: ${costText(cost)}` : "";
+  const phase = standbyPhaseOf(after).name;
+  const formerPhase = before && standbyPhaseOf(before).name;
+  const asked = cost ? `. Asked of the source so far: ${sourceLoadText(cost)}` : "";
   const all: readonly (readonly [hasHappened: boolean, cause: string, text: string])[] = [
     [
       after.loads > (before?.loads ?? 0),
@@ -23,7 +23,7 @@ export function standbyEvents(before: StandbyState | null, after: StandbyState |
       "differs",
       `differs from its source at revision ${differentRevision}`,
     ],
-    [phase === "held" && formerPhase !== "held", "held", `is held: ${holdReasonOf(after)}`],
+    [phase === "held" && formerPhase !== "held", "held", `is held: ${replicationHaltReason(after)}`],
     [phase === "following" && formerPhase === "held", "resumed", "follows its source again"],
     [
       awaitsUsers && !before?.notes?.awaitsUsers,

@@ -1,9 +1,9 @@
 /** Restores from archives, and compares the results with the states that the cluster really had. */
-import { sharedIndex } from "../../backup/archive/ancestry.ts";
+import { lastCommonIndex } from "../../backup/archive/ancestry.ts";
 import { readCatalogue } from "../../backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../backup/archive/archived-state.ts";
 import type { HistoryCatalogue } from "../../backup/archive/catalogue.ts";
-import { pointText, type ArchivePoint } from "../../backup/archive/choice.ts";
+import { restorePointText, type ArchivePoint } from "../../backup/archive/choice.ts";
 import type { ArchiveReadContext } from "../../backup/archive/replay.ts";
 import { hasClockJumps } from "../../backup/archive/times.ts";
 import { nullIfExpected } from "../../base/errors.ts";
@@ -11,21 +11,21 @@ import { RpcClient } from "../../net/rpc-client.ts";
 import { check } from "../checks/violation.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import type { Site } from "../lifecycle/site.ts";
-import { headerOf, keyValueOf, request } from "../world/clients/etcd-messages.ts";
+import { parseResponseHeader, parseKeyValueFields, request } from "../world/clients/etcd-messages.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
-import type { Objects } from "./faulty-store.ts";
+import type { StoredObjects } from "./faulty-store.ts";
 import type { SimArchive } from "./sim-archive.ts";
 import { statesBetween, ObservedStates, type ObservedState } from "./observed-states.ts";
 
 const MESSAGE_DELAY_MS = 50;
 /** Roughly the number of revisions that the workload writes after a rollback. */
-const RECENT_REVISIONS = 12;
+const RECENT_REVISION_COUNT = 12;
 /**
  * How long it may take until a time after the last write becomes restorable. It is long because, after a partition, the
  * backup agent waits up to 30 s for its lost calls.
  */
-const IDLE_COVERAGE_TIMEOUT_MS = 45_000;
-const IDLE_COVERAGE_POLL_MS = 3500;
+const IDLE_TIME_RESTORABLE_TIMEOUT_MS = 45_000;
+const IDLE_TIME_POLL_INTERVAL_MS = 3500;
 const MAX_DAMAGED_OBJECTS = 4;
 
 interface TimedState {
@@ -34,7 +34,7 @@ interface TimedState {
 }
 
 export class RestoreAuditor {
-  readonly past: ObservedStates = new ObservedStates();
+  readonly observedStates: ObservedStates = new ObservedStates();
   readonly #site: Site;
   readonly #timedStates: TimedState[] = [];
 
@@ -44,7 +44,7 @@ export class RestoreAuditor {
 
   /** Records the current time and the cluster's state, to check a point-in-time restore later. No write may be in flight. */
   async recordCurrentState(): Promise<void> {
-    const state = await this.read(this.#site.machines[0]);
+    const state = await this.readServedState(this.#site.machines[0]);
     if (state !== null)
       this.#timedStates.push({ timeMs: trueTimeMs(this.#site.environment.timeline), state });
     // Wait, so that the next write gets a later timestamp. A leader with a wrong clock takes timestamps from a
@@ -55,17 +55,17 @@ export class RestoreAuditor {
   /** Checks that every restore either refuses, or returns the state that the cluster had at that revision or time. */
   async checkRestores(archive: SimArchive): Promise<void> {
     const { random } = this.#site.environment;
-    const reading = archive.openCopy();
-    const present = await this.read(this.#site.machines[0]);
-    await this.#restore(reading, null, null);
-    await this.#checkLineage(reading);
+    const archiveReader = archive.openCopy();
+    const present = await this.readServedState(this.#site.machines[0]);
+    await this.#restore(archiveReader, null, null);
+    await this.#checkLineage(archiveReader);
     const last = present?.revision ?? 50;
     for (const revision of [
       random.int(2, last + 5),
-      random.int(Math.max(2, last - RECENT_REVISIONS), last + 1),
+      random.int(Math.max(2, last - RECENT_REVISION_COUNT), last + 1),
     ])
-      await this.#checkRevision(reading, revision);
-    await this.#checkTimes(reading, present, [
+      await this.#checkRestoreAtRevision(archiveReader, revision);
+    await this.#checkRestoresAtTimes(archiveReader, present, [
       ...random.shuffle(this.#timedStates).slice(0, 3),
       ...this.#timedStates.slice(-2),
     ]);
@@ -73,23 +73,28 @@ export class RestoreAuditor {
 
   /** Checks that a time after the last write becomes restorable (rule K3). No fault may be active, and no write in flight. */
   async checkIdleTimeRestorable(archive: SimArchive): Promise<void> {
-    const present = await this.read(this.#site.machines[0]);
+    const present = await this.readServedState(this.#site.machines[0]);
     const timeMs = trueTimeMs(this.#site.environment.timeline);
     if (present === null) return;
-    for (let waitedMs = 0; waitedMs < IDLE_COVERAGE_TIMEOUT_MS; waitedMs += IDLE_COVERAGE_POLL_MS) {
-      await this.#site.sleep(IDLE_COVERAGE_POLL_MS);
-      const reading = archive.openCopy();
+    for (
+      let waitedMs = 0;
+      waitedMs < IDLE_TIME_RESTORABLE_TIMEOUT_MS;
+      waitedMs += IDLE_TIME_POLL_INTERVAL_MS
+    ) {
+      await this.#site.sleep(IDLE_TIME_POLL_INTERVAL_MS);
+      const archiveReader = archive.openCopy();
       // Skip the check if the clocks have jumped, because one time may then match several states.
-      if ((await readCatalogue(reading.store)).some((history) => hasClockJumps(history, timeMs))) return;
-      for (const id of (await historiesIn(reading)).toReversed())
-        if ((await this.#restore(reading, id, { kind: "time", timeMs })) === present) return;
+      if ((await readCatalogue(archiveReader.store)).some((history) => hasClockJumps(history, timeMs)))
+        return;
+      for (const id of (await listHistoryIds(archiveReader)).toReversed())
+        if ((await this.#restore(archiveReader, id, { kind: "time", timeMs })) === present) return;
     }
     check("Green means proven", false, () => `${archive.name} does not cover the quiet time ${timeMs}`);
   }
 
   /** Checks restores after each recent object is damaged or deleted. Uses a copy, so that no agent repairs the object. */
   async checkDamagedCopies(archive: SimArchive): Promise<void> {
-    const present = await this.read(this.#site.machines[0]);
+    const present = await this.readServedState(this.#site.machines[0]);
     const latest = await this.#restore(archive.openCopy(), null, null);
     const names = [...archive.store.objects.keys()].filter((name) => /\/(?:base|log)\//.test(name));
     for (const name of names.slice(-MAX_DAMAGED_OBJECTS)) {
@@ -100,15 +105,15 @@ export class RestoreAuditor {
         return `damage to ${name} changes the latest state from revision ${latest?.revision} to ${restored?.revision}`;
       });
       const incomplete = archive.openCopy((copy) => copy.objects.delete(name));
-      for (const reading of [damaged, incomplete])
-        await this.#checkTimes(reading, present, this.#timedStates.slice(-4));
+      for (const archiveReader of [damaged, incomplete])
+        await this.#checkRestoresAtTimes(archiveReader, present, this.#timedStates.slice(-4));
     }
   }
 
   /** Adds log objects of another history to copies of the archive. No restore may join the two histories (rule K6). */
-  async checkMixedCopies(archive: SimArchive, other: Objects): Promise<void> {
+  async checkMixedCopies(archive: SimArchive, other: StoredObjects): Promise<void> {
     const logs = [...other].filter(([name]) => name.includes("/log/") && !archive.store.objects.has(name));
-    const present = await this.read(this.#site.machines[0]);
+    const present = await this.readServedState(this.#site.machines[0]);
     for (const [name, object] of logs.slice(0, MAX_DAMAGED_OBJECTS)) {
       this.#site.record(`adds ${name} to a copy`);
       const mixed = archive.openCopy((copy) => copy.objects.set(name, object));
@@ -124,29 +129,29 @@ export class RestoreAuditor {
    * Restores `revision`. If the archive has diverged histories that differ there, a restore must be refused unless it
    * names one of them (rule K3).
    */
-  async #checkRevision(reading: ArchiveReadContext, revision: number): Promise<void> {
+  async #checkRestoreAtRevision(archiveReader: ArchiveReadContext, revision: number): Promise<void> {
     const point: ArchivePoint = { kind: "revision", revision };
-    const chosen = await this.#restore(reading, null, point);
-    for (const id of (await historiesIn(reading)).slice(-2)) {
-      const named = await this.#restore(reading, id, point);
+    const chosen = await this.#restore(archiveReader, null, point);
+    for (const id of (await listHistoryIds(archiveReader)).slice(-2)) {
+      const named = await this.#restore(archiveReader, id, point);
       check("Histories stay apart", chosen === null || named === null || named === chosen, () => {
         return `revision ${revision} is restored without a choice, but has other keys in ${id}`;
       });
     }
   }
 
-  async #checkTimes(
-    reading: ArchiveReadContext,
+  async #checkRestoresAtTimes(
+    archiveReader: ArchiveReadContext,
     present: ObservedState | null,
     moments: readonly TimedState[],
   ): Promise<void> {
     for (const { timeMs, state } of moments) {
-      const restored = await this.#restore(reading, null, { kind: "time", timeMs });
+      const restored = await this.#restore(archiveReader, null, { kind: "time", timeMs });
       // An archive cannot know of writes that were rolled back before an agent read them.
       const mayBeUnseen = present === null || statesBetween(state, present) === null;
       if (restored === null || (mayBeUnseen && statesBetween(restored, state) !== null)) continue;
       check("Restores are true", restored === state, () => {
-        return `${reading.store.location} gives revision ${restored.revision} for the time ${timeMs}, when the cluster had revision ${state.revision}`;
+        return `${archiveReader.store.location} gives revision ${restored.revision} for the time ${timeMs}, when the cluster had revision ${state.revision}`;
       });
     }
   }
@@ -155,17 +160,17 @@ export class RestoreAuditor {
    * Checks that the last log entry which the archive and the cluster appear to have in common restores to an ancestor
    * of the cluster's state. `undo --from` relies on that.
    */
-  async #checkLineage(reading: ArchiveReadContext): Promise<void> {
+  async #checkLineage(archiveReader: ArchiveReadContext): Promise<void> {
     const { machines, authenticator, environment } = this.#site;
     const machine = environment.random.pick(machines);
-    const client = new RpcClient("Backup", machine.address, authenticator.asServer);
+    const client = new RpcClient("Backup", machine.address, authenticator.privilegedDialer);
     const running = await client.call("ReadLineage", {}, 2000).catch(nullIfExpected);
-    const present = await this.read(machine);
+    const present = await this.readServedState(machine);
     if (running === null || present === null) return;
-    for (const history of (await readCatalogue(reading.store)).slice(-2)) {
-      const [id, index] = [`${history.clusterId}.${history.branch}`, sharedIndex(history, running)];
+    for (const history of (await readCatalogue(archiveReader.store)).slice(-2)) {
+      const [id, index] = [`${history.clusterId}.${history.branch}`, lastCommonIndex(history, running)];
       if (index === 0 || history.clusterId !== running.clusterId) continue;
-      const restored = await this.#restore(reading, id, { kind: "entry", index });
+      const restored = await this.#restore(archiveReader, id, { kind: "entry", index });
       check(
         "Restores are true",
         restored === null || statesBetween(restored, present) !== null,
@@ -179,14 +184,14 @@ export class RestoreAuditor {
    * `untilMs`. Tries the histories in `ids`. By default, first tries a restore that names no history, and if that is
    * refused, tries each history.
    */
-  async hasWrites(
-    reading: ArchiveReadContext,
+  async archiveContainsWrites(
+    archiveReader: ArchiveReadContext,
     present: ObservedState,
     untilMs: number,
     ids?: readonly (string | null)[],
   ): Promise<boolean> {
-    for (const id of ids ?? [null, ...(await historiesIn(reading)).toReversed()]) {
-      const restored = await this.#restore(reading, id, null);
+    for (const id of ids ?? [null, ...(await listHistoryIds(archiveReader)).toReversed()]) {
+      const restored = await this.#restore(archiveReader, id, null);
       if (restored === null) continue;
       if (statesBetween(present, restored) !== null) return true;
       if (statesBetween(restored, present)?.every(({ appliedMs }) => appliedMs >= untilMs)) return true;
@@ -196,14 +201,14 @@ export class RestoreAuditor {
   }
 
   /** Resolves to the latest history of the running cluster that restores the present state; to null if there is none. */
-  async runningHistory(reading: ArchiveReadContext): Promise<HistoryCatalogue | null> {
-    const present = await this.read(this.#site.machines[0]);
+  async findCurrentHistory(archiveReader: ArchiveReadContext): Promise<HistoryCatalogue | null> {
+    const present = await this.readServedState(this.#site.machines[0]);
     if (present === null) return null;
-    const own = (await readCatalogue(reading.store)).filter(
+    const own = (await readCatalogue(archiveReader.store)).filter(
       (each) => each.clusterId === this.#site.clusterId,
     );
     for (const history of own.toSorted((a, b) => b.branch - a.branch))
-      if ((await this.#restore(reading, `${history.clusterId}.${history.branch}`, null)) === present)
+      if ((await this.#restore(archiveReader, `${history.clusterId}.${history.branch}`, null)) === present)
         return history;
     return null;
   }
@@ -213,17 +218,17 @@ export class RestoreAuditor {
    * restore is refused.
    */
   async #restore(
-    reading: ArchiveReadContext,
+    archiveReader: ArchiveReadContext,
     id: string | null,
     point: ArchivePoint | null,
   ): Promise<ObservedState | null> {
-    const what = `${point === null ? "the latest state" : pointText(point)} of ${id ?? reading.store.location}`;
-    await using restored = await openArchivedState(reading, id, point).catch((error: unknown) => {
+    const what = `${point === null ? "the latest state" : restorePointText(point)} of ${id ?? archiveReader.store.location}`;
+    await using restored = await openArchivedState(archiveReader, id, point).catch((error: unknown) => {
       this.#site.record(`cannot restore ${what}: ${String(error)}`);
       return nullIfExpected(error);
     });
     if (restored === null) return null;
-    const state = this.past.findStored(restored.replay.machine.store) ?? null;
+    const state = this.observedStates.findByStore(restored.replay.machine.store) ?? null;
     this.#site.record(`restores ${what}: revision ${restored.replay.appliedPosition.revision}`);
     check(
       "Restores are true",
@@ -234,10 +239,14 @@ export class RestoreAuditor {
   }
 
   /** Resolves to the state that a member serves; to null if it serves none. */
-  async read(machine: SimMachine): Promise<ObservedState | null> {
+  async readServedState(machine: SimMachine): Promise<ObservedState | null> {
     const answer = await this.#site.call(machine, request("KV/Range", [1, "\0"], [2, "\0"]));
     if (typeof answer === "string") return null;
-    const state = this.past.find(headerOf(answer).revision, answer.messages(2).map(keyValueOf)) ?? null;
+    const state =
+      this.observedStates.find(
+        parseResponseHeader(answer).revision,
+        answer.messages(2).map(parseKeyValueFields),
+      ) ?? null;
     check(
       "Linearizable reads",
       state !== null,
@@ -247,6 +256,6 @@ export class RestoreAuditor {
   }
 }
 
-async function historiesIn({ store }: ArchiveReadContext): Promise<readonly string[]> {
+async function listHistoryIds({ store }: ArchiveReadContext): Promise<readonly string[]> {
   return (await readCatalogue(store)).map(({ clusterId, branch }) => `${clusterId}.${branch}`);
 }

@@ -8,19 +8,19 @@ import { createEngine } from "../../server/engine.ts";
 import { check } from "../checks/violation.ts";
 import type { BackupFault } from "../faults/fault-kinds.ts";
 import { Clients, type OutcomeCounts } from "../lifecycle/clients.ts";
-import { emptyVolume, forceCluster, restoreSiteFromBackup } from "../lifecycle/disasters.ts";
+import { mountEmptyVolume, forceCluster, restoreSiteFromBackup } from "../lifecycle/disasters.ts";
 import type { UndoFault } from "../lifecycle/fault.ts";
 import { copyVolumes, restoreVolumes, rollBackMajority } from "../lifecycle/rollback.ts";
 import type { Site } from "../lifecycle/site.ts";
 import { request } from "../world/clients/etcd-messages.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
 import { RestoreAuditor } from "./auditor.ts";
-import { acceptLosses, runCheck } from "./check-command.ts";
+import { forgetReplacedClusters, runVerifiedHealthCheck } from "./check-command.ts";
 import { checkGapReport } from "./gap-report.ts";
 import { SimArchive } from "./sim-archive.ts";
 
 /** The number of keys that the rounds overwrite. They are separate from the keys of `Clients`, which are written once. */
-const KEYS = 24;
+const OVERWRITTEN_KEY_COUNT = 24;
 const WRONG_ENCRYPTION_KEY = -1;
 const FIVE_YEARS_MS = 5 * 365 * 86_400_000;
 /** Most safeguards of an archive protect against these faults, so they are injected three times as often. */
@@ -41,10 +41,13 @@ export class BackupRounds {
     this.#clients = new Clients(site, outcomes);
     this.#archives = [this.#newArchive()];
     for (const machine of site.machines) {
-      machine.system = {
-        timeOfDay: () => this.#timeAt(machine.host),
+      machine.systemOverrides = {
+        timeOfDay: () => this.#wallClockMsAt(machine.host),
         createEngine: (parts) =>
-          createEngine({ ...parts, machine: this.#auditor.past.observedMachine(site.environment) }),
+          createEngine({
+            ...parts,
+            machine: this.#auditor.observedStates.createRecordingStateMachine(site.environment),
+          }),
       };
     }
   }
@@ -55,23 +58,23 @@ export class BackupRounds {
     const { random, faults } = site.environment;
     const frequent = FREQUENT_FAULTS.filter((kind) => kinds.includes(kind));
     const weighted = [...kinds, ...frequent, ...frequent];
-    await site.create();
+    await site.bootstrap();
     this.#archives[0].startAgent();
-    await this.#write();
+    await this.#writeRandomKeys();
     for (let round = 0; round < rounds; round++) {
       const remedies: UndoFault[] = [];
       for (const kind of new Set(random.shuffle(weighted).slice(0, random.int(1, 3)))) {
         site.record(kind);
         faults.count(kind);
-        remedies.push((await this.#faults[kind](this.#archives[0])) ?? (() => {}));
-        if (random.chance(0.7)) await this.#write();
+        remedies.push((await this.#faultInjectors[kind](this.#archives[0])) ?? (() => {}));
+        if (random.chance(0.7)) await this.#writeRandomKeys();
         await site.sleep(random.pick([0, 1000, 7000]));
-        await this.#runCheck();
+        await this.#runHealthCheck();
       }
       await this.#auditor.checkRestores(random.pick(this.#archives));
       site.record("applies the remedies");
       for (const remedy of random.shuffle(remedies)) await remedy();
-      if (random.chance(0.7)) await this.#write();
+      if (random.chance(0.7)) await this.#writeRandomKeys();
       await this.#requireCheckPasses();
       await checkGapReport(site, this.#auditor, this.#archives[0]);
       await this.#auditor.checkRestores(this.#archives[0]);
@@ -85,48 +88,53 @@ export class BackupRounds {
   async #checkAfterAgentStops(archive: SimArchive): Promise<void> {
     const [site, auditor] = [this.#site, this.#auditor];
     const { random } = site.environment;
-    await this.#write();
+    await this.#writeRandomKeys();
     const obstacle = random.pick(["none", "none", "full", "cutOff"]);
     site.record(`ends the agent for good, with the obstacle ${obstacle}`);
     archive.store.isFull = obstacle === "full";
-    if (obstacle === "cutOff") site.cutOff.add("agent");
-    await this.#write();
+    if (obstacle === "cutOff") site.isolatedHosts.add("agent");
+    await this.#writeRandomKeys();
     await this.#clients.put(site.machines[0]);
-    const present = await auditor.read(site.machines[0]);
+    const present = await auditor.readServedState(site.machines[0]);
     if ((await archive.endAgents("SIGTERM")) && present !== null)
-      check("Green means proven", await auditor.hasWrites(archive.openCopy(), present, Infinity), () => {
-        return `the agent stops without an error, but the archive lacks revision ${present.revision}`;
-      });
-    await this.#write();
+      check(
+        "Green means proven",
+        await auditor.archiveContainsWrites(archive.openCopy(), present, Infinity),
+        () => {
+          return `the agent stops without an error, but the archive lacks revision ${present.revision}`;
+        },
+      );
+    await this.#writeRandomKeys();
     await auditor.checkRestores(archive);
     await auditor.checkDamagedCopies(archive);
   }
 
-  #runCheck(): Promise<readonly string[]> {
-    return runCheck(this.#site, this.#auditor, this.#archives);
+  #runHealthCheck(): Promise<readonly string[]> {
+    return runVerifiedHealthCheck(this.#site, this.#auditor, this.#archives);
   }
 
   async #requireCheckPasses(): Promise<void> {
     const site = this.#site;
     let problems: readonly string[] = [];
-    await site.until(async () => {
+    await site.pollUntil(async () => {
       await site.sleep(750);
-      await acceptLosses(site);
-      problems = await this.#runCheck();
+      await forgetReplacedClusters(site);
+      problems = await this.#runHealthCheck();
       return problems.length === 0;
     });
     check("Check passes again", problems.length === 0, () => problems.join("\n"));
   }
 
   /** One function per kind of fault. Each injects the fault, and returns an undo function if it needs one. */
-  readonly #faults: Readonly<
+  readonly #faultInjectors: Readonly<
     Record<BackupFault, (archive: SimArchive) => Promise<UndoFault | void> | UndoFault | void>
   > = {
     objectDamaged: (archive) => this.#damageRandomObject(archive, (name) => archive.store.damage(name)),
-    objectMissing: (archive) => this.#damageRandomObject(archive, (name) => archive.lose([name])),
-    objectUnreadable: (archive) => this.#damageRandomObject(archive, (name) => archive.unreadable.add(name)),
+    objectMissing: (archive) => this.#damageRandomObject(archive, (name) => archive.loseObjects([name])),
+    objectUnreadable: (archive) =>
+      this.#damageRandomObject(archive, (name) => archive.unreadableObjects.add(name)),
     archiveEmptied: (archive) =>
-      this.#damageRandomObject(archive, () => archive.lose([...archive.store.objects.keys()])),
+      this.#damageRandomObject(archive, () => archive.loseObjects([...archive.store.objects.keys()])),
     deletesRefused: (archive) => setWithUndo(archive, "refusesDeletes", true),
     archiveFull: (archive) => {
       // An agent skips log entries if the archive has no free space for a base snapshot.
@@ -136,7 +144,7 @@ export class BackupRounds {
     archiveUnmounted: ({ store }) => setWithUndo(store, "isDown", true),
     archiveSwapped: async (archive) => {
       const other = this.#site.environment.random.pick([new Map(), archive.copyObjects()]);
-      await this.#write();
+      await this.#writeRandomKeys();
       const former = archive.mount(other);
       return () => void archive.mount(former);
     },
@@ -176,49 +184,49 @@ export class BackupRounds {
     memberRestart: async () => {
       const machine = this.#site.environment.random.pick(this.#site.machines);
       machine.losePower();
-      await this.#write();
+      await this.#writeRandomKeys();
       machine.start();
-      await this.#site.adoptClusterOf(machine);
+      await this.#site.learnClusterIdFrom(machine);
     },
-    allRolledBack: (archive) => this.#rollBack(archive),
+    allRolledBack: (archive) => this.#rollBackAllMembers(archive),
     archivesMixed: (archive) => this.#rollBackWithArchive(archive),
     twoHistories: () =>
       rollBackMajority(this.#site, this.#clients, async () => {
-        await this.#write();
-        await this.#runCheck();
+        await this.#writeRandomKeys();
+        await this.#runHealthCheck();
       }),
     emptyReturn: async () => {
       const [machine, other] = this.#site.machines;
       if (other !== undefined) return;
-      emptyVolume(this.#site, machine);
+      mountEmptyVolume(this.#site, machine);
       machine.start();
-      await this.#site.adoptClusterOf(machine);
+      await this.#site.learnClusterIdFrom(machine);
     },
     partitioned: async () => {
-      const { cutOff, machines, environment } = this.#site;
-      cutOff.add(environment.random.pick(["agent", ...machines.map(({ host }) => host)]));
-      await this.#write();
-      await this.#runCheck();
-      cutOff.clear();
-      for (const machine of machines) await this.#site.adoptClusterOf(machine);
+      const { isolatedHosts, machines, environment } = this.#site;
+      isolatedHosts.add(environment.random.pick(["agent", ...machines.map(({ host }) => host)]));
+      await this.#writeRandomKeys();
+      await this.#runHealthCheck();
+      isolatedHosts.clear();
+      for (const machine of machines) await this.#site.learnClusterIdFrom(machine);
     },
     clusterReplaced: () => {
       const site = this.#site;
       if (site.environment.random.chance(0.5)) return restoreSiteFromBackup(site);
-      return forceCluster(site, (survivor) => site.adoptClusterOf(survivor).then(() => true));
+      return forceCluster(site, (survivor) => site.learnClusterIdFrom(survivor).then(() => true));
     },
   };
 
   /** Rolls all members back to older volume copies. Sometimes the agent stays down while they write a new history. */
-  async #rollBack(archive: SimArchive): Promise<void> {
+  async #rollBackAllMembers(archive: SimArchive): Promise<void> {
     const site = this.#site;
     const copies = await copyVolumes(site, site.machines);
-    await this.#write();
+    await this.#writeRandomKeys();
     const isAway = site.environment.random.chance(0.5);
     if (isAway) await archive.endAgents("SIGTERM");
     await restoreVolumes(site, copies);
-    await this.#write();
-    await this.#write();
+    await this.#writeRandomKeys();
+    await this.#writeRandomKeys();
     if (isAway) archive.startAgent();
   }
 
@@ -227,19 +235,19 @@ export class BackupRounds {
     const site = this.#site;
     const objects = archive.copyObjects();
     const copies = await copyVolumes(site, site.machines);
-    await this.#write();
+    await this.#writeRandomKeys();
     await archive.endAgents("SIGTERM");
     const other = archive.mount(objects);
     await restoreVolumes(site, copies);
     archive.startAgent();
-    await this.#write();
-    await this.#write();
+    await this.#writeRandomKeys();
+    await this.#writeRandomKeys();
     await this.#auditor.checkMixedCopies(archive, other);
   }
 
   async #restartAgent(archive: SimArchive, newKeys: number): Promise<void> {
     await archive.endAgents("SIGKILL");
-    archive.key += newKeys;
+    archive.encryptionKeyId += newKeys;
     archive.startAgent();
   }
 
@@ -248,7 +256,7 @@ export class BackupRounds {
     await archive.endAgents("SIGKILL");
     await site.sleep(1000);
     this.#archives.pop();
-    const client = new RpcClient("Backup", site.machines[0].address, site.authenticator.asServer);
+    const client = new RpcClient("Backup", site.machines[0].address, site.authenticator.privilegedDialer);
     const args = { clusterId: site.clusterId, archive: archive.name };
     await site.requireEventually("the archive is forgotten", () =>
       client.call("ForgetArchive", args, 2000).catch(nullIfExpected).then(Boolean),
@@ -268,16 +276,16 @@ export class BackupRounds {
   }
 
   /** Writes a few keys. Each value is unique, so two histories have no state in common after they diverge. */
-  async #write(): Promise<void> {
+  async #writeRandomKeys(): Promise<void> {
     const site = this.#site;
     const { random } = site.environment;
     for (let left = random.int(2, 10); left > 0; left--) {
       const put = request(
         "KV/Put",
-        [1, `hot${random.int(1, KEYS)}`],
+        [1, `hot${random.int(1, OVERWRITTEN_KEY_COUNT)}`],
         [2, `value${(this.#lastUniqueSuffix += 1)}`],
       );
-      const isDone = site.isFromRealCluster(await site.call(random.pick(site.machines), put));
+      const isDone = site.isFromExpectedCluster(await site.call(random.pick(site.machines), put));
       this.#outcomes[isDone ? "done" : "unknown"] += 1;
       if (isDone && (left === 1 || random.chance(0.2))) await this.#auditor.recordCurrentState();
       await site.sleep(random.skewed(5, 400));
@@ -285,10 +293,12 @@ export class BackupRounds {
   }
 
   #newArchive(): SimArchive {
-    return new SimArchive(this.#site, `archive${(this.#lastUniqueSuffix += 1)}`, () => this.#timeAt("agent"));
+    return new SimArchive(this.#site, `archive${(this.#lastUniqueSuffix += 1)}`, () =>
+      this.#wallClockMsAt("agent"),
+    );
   }
 
-  #timeAt(host: string): number {
+  #wallClockMsAt(host: string): number {
     return trueTimeMs(this.#site.environment.timeline) + (this.#clockOffsetsMs.get(host) ?? 0);
   }
 }

@@ -1,6 +1,6 @@
 /** Runs `raftkv check`, and compares its verdict with the states that the cluster really had. */
-import { archivesOf } from "../../health/archives.ts";
-import { compareAt } from "../../health/member-calls.ts";
+import { mergeArchiveStatuses } from "../../health/archives.ts";
+import { dialAndCompareMembers } from "../../health/member-calls.ts";
 import { clusterProblems } from "../../health/problems.ts";
 import { check } from "../checks/violation.ts";
 import type { Site } from "../lifecycle/site.ts";
@@ -13,31 +13,31 @@ import { RpcClient } from "../../net/rpc-client.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
 
 /** Allows for the network delay of agent reports and status responses. */
-const SLACK_MS = 500;
-const FORGET_TIMEOUT_MS = 2000;
+const NETWORK_DELAY_SLACK_MS = 500;
+const FORGET_ARCHIVE_TIMEOUT_MS = 2000;
 const MAX_AGENT_SILENCE_MS = 6000;
 
 /**
  * Runs `raftkv check`, and resolves to the problems that it reports. If it reports none, verifies that members and
  * archives really are healthy, and resolves to a message for each archive that cannot be verified yet.
  */
-export async function runCheck(
+export async function runVerifiedHealthCheck(
   site: Site,
   auditor: RestoreAuditor,
   archives: readonly SimArchive[],
 ): Promise<readonly string[]> {
-  const served = await Promise.all(site.machines.map((machine) => auditor.read(machine)));
+  const served = await Promise.all(site.machines.map((machine) => auditor.readServedState(machine)));
   const askedMs = site.clock.nowMs();
   const members = await memberStatuses(site);
   const readings = new Map(archives.map((archive) => [archive, archive.openCopy()]));
   const problems = clusterProblems(
     members,
     trueTimeMs(site.environment.timeline),
-    await compareAt(members, site.authenticator.asServer, site.clock),
+    await dialAndCompareMembers(members, site.authenticator.privilegedDialer, site.clock),
     // Ignore "crashing": `check` reports the injected crashes for an hour.
   ).filter(({ kind }) => kind !== "crashing");
   site.record(`check reports ${problems.map(({ kind }) => kind).join(", ") || "nothing"}`);
-  for (const { name, gaps } of archivesOf(members))
+  for (const { name, gaps } of mergeArchiveStatuses(members))
     check(
       "Gaps are reported",
       gaps === undefined || archives.find((each) => each.name === name)?.mayHaveGap !== false,
@@ -57,7 +57,7 @@ export async function runCheck(
   if (faults.length > 0) return faults.map(({ text }) => text);
   for (const [at, machine] of site.machines.entries()) {
     // A member may have begun to serve during the check.
-    served[at] ??= await auditor.read(machine);
+    served[at] ??= await auditor.readServedState(machine);
     check(
       "Green means proven",
       served[at] !== null,
@@ -75,22 +75,22 @@ export async function runCheck(
   );
   const unproven: string[] = [];
   for (const [{ name, damagedAtMs, noAgentSinceMs }, reading] of readings) {
-    const status = archivesOf(members).find((each) => each.name === name);
+    const status = mergeArchiveStatuses(members).find((each) => each.name === name);
     check(
       "Green means proven",
       status === undefined || askedMs < noAgentSinceMs + MAX_AGENT_SILENCE_MS,
       () => `check passes, but ${name} has no agent`,
     );
-    if (status === undefined || askedMs - (status.proofAgeMs ?? 0) < damagedAtMs + SLACK_MS)
+    if (status === undefined || askedMs - (status.proofAgeMs ?? 0) < damagedAtMs + NETWORK_DELAY_SLACK_MS)
       unproven.push(`${name} has no new proof`);
     else {
-      const untilMs = askedMs - status.lagMs - SLACK_MS;
+      const untilMs = askedMs - status.lagMs - NETWORK_DELAY_SLACK_MS;
       const advice = problems.find(({ text }) => text.startsWith(`The archive ${name} `))?.text ?? "";
       const id = /--from-cluster (\S+)"/.exec(advice)?.[1] ?? null;
-      if (await auditor.hasWrites(reading, present, untilMs, [id])) continue;
+      if (await auditor.archiveContainsWrites(reading, present, untilMs, [id])) continue;
       check(
         "Green means proven",
-        await auditor.hasWrites(reading, present, untilMs),
+        await auditor.archiveContainsWrites(reading, present, untilMs),
         () =>
           `check passes with ${JSON.stringify(status)}, but a restore lacks older writes of revision ${present.revision}`,
       );
@@ -120,13 +120,15 @@ export function memberStatuses(site: Site): Promise<readonly MemberStatus[]> {
 }
 
 /** Runs `raftkv backup forget` for each cluster that an empty one has replaced, as `check` advises. */
-export async function acceptLosses(site: Site): Promise<void> {
+export async function forgetReplacedClusters(site: Site): Promise<void> {
   const [machine] = site.machines;
   const { clusterId = "", archives = [] } = (await site.statusOf(machine)) ?? {};
   for (const archive of archives.flatMap(({ lostHistory }) => lostHistory ?? [])) {
     site.record(`accepts the loss of ${archive}`);
-    const client = new RpcClient("Backup", machine.address, site.authenticator.asServer);
-    await client.call("ForgetArchive", { clusterId, archive }, FORGET_TIMEOUT_MS).catch(nullIfExpected);
+    const client = new RpcClient("Backup", machine.address, site.authenticator.privilegedDialer);
+    await client
+      .call("ForgetArchive", { clusterId, archive }, FORGET_ARCHIVE_TIMEOUT_MS)
+      .catch(nullIfExpected);
     client.close();
   }
 }

@@ -13,15 +13,15 @@ import { Random } from "../../base/random.ts";
 export type StoreOperation = "put" | "get" | "list" | "delete";
 
 /** The stored objects by name. `key` identifies the simulated encryption key. */
-export type Objects = Map<string, { bytes: Buffer; modifiedMs: number; key?: number }>;
+export type StoredObjects = Map<string, { bytes: Buffer; modifiedMs: number; key?: number }>;
 
 /** An in-memory object store with seeded fault injection, which is off by default. Wrap it in an EnvelopeStore for checksums. */
 export class FaultyStore implements ObjectStore {
   readonly location = "fake";
   /** Tests may damage and remove objects here. */
-  objects: Objects = new Map();
+  objects: StoredObjects = new Map();
   /** A log of all calls, such as "put a/b". */
-  readonly calls: string[] = [];
+  readonly callLog: string[] = [];
   /** The share of calls that fail. Half of the failed puts and deletes take effect, and a get may fail after some chunks. */
   failureRate = 0;
   /** Every call fails. */
@@ -31,7 +31,7 @@ export class FaultyStore implements ObjectStore {
   /** The clock of the storage. */
   nowMs: () => number = () => 0;
   /** Runs before each call. It may wait, throw, or change the objects. */
-  before: (operation: StoreOperation, name: string) => void | Promise<void> = () => {};
+  beforeCall: (operation: StoreOperation, name: string) => void | Promise<void> = () => {};
   readonly #random: Random;
 
   constructor(seed = 0) {
@@ -40,7 +40,7 @@ export class FaultyStore implements ObjectStore {
 
   async put(name: string, content: ObjectContent): Promise<void> {
     assertObjectName(name);
-    await this.#begin("put", name);
+    await this.#beginCall("put", name);
     if (this.isFull) throw new RaftKvError("diskFull", `cannot write fake/${name}: no space left`);
     const bytes = await objectBytes(content);
     this.objects.set(name, { bytes, modifiedMs: this.nowMs() });
@@ -48,7 +48,7 @@ export class FaultyStore implements ObjectStore {
   }
 
   async *get(name: string): AsyncGenerator<Uint8Array> {
-    await this.#begin("get", name);
+    await this.#beginCall("get", name);
     const bytes = this.objects.get(name)?.bytes;
     if (bytes === undefined) throw new MissingObject(this, name);
     const cut = this.#random.int(0, bytes.length);
@@ -58,7 +58,7 @@ export class FaultyStore implements ObjectStore {
   }
 
   async list(prefix: string): Promise<readonly ObjectInfo[]> {
-    await this.#begin("list", prefix);
+    await this.#beginCall("list", prefix);
     const all = Array.from(this.objects, ([name, { bytes, modifiedMs }]) => ({
       name,
       size: bytes.length,
@@ -69,7 +69,7 @@ export class FaultyStore implements ObjectStore {
   }
 
   async delete(name: string): Promise<void> {
-    await this.#begin("delete", name);
+    await this.#beginCall("delete", name);
     this.objects.delete(name);
     this.#maybeFail("delete", name);
   }
@@ -84,9 +84,9 @@ export class FaultyStore implements ObjectStore {
       object.bytes.writeUInt8(object.bytes.readUInt8(at) ^ (1 << this.#random.int(0, 7)), at);
   }
 
-  async #begin(operation: StoreOperation, name: string): Promise<void> {
-    this.calls.push(`${operation} ${name}`);
-    await this.before(operation, name);
+  async #beginCall(operation: StoreOperation, name: string): Promise<void> {
+    this.callLog.push(`${operation} ${name}`);
+    await this.beforeCall(operation, name);
     this.#maybeFail(operation, name);
   }
 

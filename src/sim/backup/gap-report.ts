@@ -1,7 +1,7 @@
 /** Checks that `raftkv check` reports exactly the gaps that an archive has (rule K7). */
 import type { Gap } from "../../backup/archive/catalogue.ts";
 import { archivePositionText } from "../../backup/archive/coverage-text.ts";
-import { archivesOf, archiveText } from "../../health/archives.ts";
+import { mergeArchiveStatuses, archiveSummaryLine } from "../../health/archives.ts";
 import { clusterNotes } from "../../health/problems.ts";
 import { check } from "../checks/violation.ts";
 import type { Site } from "../lifecycle/site.ts";
@@ -14,8 +14,8 @@ import type { SimArchive } from "./sim-archive.ts";
  * The deadline for reporting a gap, in which the agent lists the archive four times. The deadline is below the shortest
  * retention, so a gap cannot expire unreported.
  */
-const REPORT_TIMEOUT_MS = 12_000;
-const PAUSE_MS = 1000;
+const GAP_REPORT_TIMEOUT_MS = 12_000;
+const POLL_INTERVAL_MS = 1000;
 
 /** Waits until `check` reports the archive's gaps correctly. No fault may be active, and no write in flight. */
 export async function checkGapReport(
@@ -24,11 +24,11 @@ export async function checkGapReport(
   archive: SimArchive,
 ): Promise<void> {
   let mistake: string | null = null;
-  const isRight = await site.until(async () => {
+  const isRight = await site.pollUntil(async () => {
     mistake = await findReportError(site, auditor, archive);
-    if (mistake !== null) await site.sleep(PAUSE_MS);
+    if (mistake !== null) await site.sleep(POLL_INTERVAL_MS);
     return mistake === null;
-  }, REPORT_TIMEOUT_MS);
+  }, GAP_REPORT_TIMEOUT_MS);
   check("Gaps are reported", isRight, () => mistake ?? "");
 }
 
@@ -41,10 +41,10 @@ async function findReportError(
   auditor: RestoreAuditor,
   archive: SimArchive,
 ): Promise<string | null> {
-  const history = await auditor.runningHistory(archive.openCopy());
+  const history = await auditor.findCurrentHistory(archive.openCopy());
   if (history === null) return null;
   const members = await memberStatuses(site);
-  const sinceMs = trueTimeMs(site.environment.timeline) - Math.max(...archive.retentionsMs);
+  const sinceMs = trueTimeMs(site.environment.timeline) - Math.max(...archive.agentRetentionsMs);
   const isKept = ({ after, before }: Gap): boolean =>
     before === null || before.timeMs > sinceMs || (after?.timeMs ?? 0) > sinceMs;
   const gap = history.gaps.findLast(isKept);
@@ -52,9 +52,9 @@ async function findReportError(
   if (gap === undefined)
     return note === undefined ? null : `the kept period has no gap, but check says: ${note}`;
   const ends = [gap.after, gap.before].flatMap((mark) => (mark === null ? [] : archivePositionText(mark)));
-  const lines = archivesOf(members)
+  const lines = mergeArchiveStatuses(members)
     .filter(({ name }) => name === archive.name)
-    .map(archiveText);
+    .map(archiveSummaryLine);
   const isNamed = ends.every((end) => note?.includes(end)) && !lines.join().includes("every write");
   return isNamed ? null : `there is a gap at ${ends.join(" to ")}, but check says: ${note} ${lines.join()}`;
 }

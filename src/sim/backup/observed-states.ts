@@ -24,36 +24,36 @@ export class ObservedStates {
   readonly #statesByLineage = new Map<string, ObservedState>();
 
   /** Returns a state machine whose states are recorded. */
-  observedMachine({ settings, timeline, fail }: SimEnvironment): KvStateMachine {
+  createRecordingStateMachine({ settings, timeline, fail }: SimEnvironment): KvStateMachine {
     const machine = new KvStateMachine(undefined, settings.store);
-    const record = machine.record.bind(machine);
+    const record = machine.addToLineage.bind(machine);
     let seen = 1;
-    machine.record = (entry) => {
+    machine.addToLineage = (entry) => {
       record(entry);
       const { store, revision } = machine;
       if (revision === seen) return;
       seen = revision;
-      const text = textAt(store, revision);
+      const text = serializeStoreAt(store, revision);
       const state = this.#states.get(text) ?? {
         revision,
-        parent: this.#states.get(textAt(store, revision - 1)),
+        parent: this.#states.get(serializeStoreAt(store, revision - 1)),
         appliedMs: 0,
       };
       state.appliedMs = timeline.nowUs / 1000;
       this.#states.set(text, state);
-      const trace = `entry ${entry.index} after waypoint ${sampleChecksumAt(machine.lineage.waypoints, entry.index)}`;
+      const trace = `entry ${entry.index} after waypoint ${sampleChecksumAt(machine.lineage.samples, entry.index)}`;
       if (this.#statesByLineage.getOrInsert(trace, state) !== state)
         fail(new Violation("Histories stay apart", `two different states have ${trace}`));
     };
     return machine;
   }
 
-  find(revision: number, pairs: readonly Pair[]): ObservedState | undefined {
-    return this.#states.get(textOf(revision, pairs));
+  find(revision: number, pairs: readonly ObservedKeyValue[]): ObservedState | undefined {
+    return this.#states.get(serializeState(revision, pairs));
   }
 
-  findStored(store: StoreReader): ObservedState | undefined {
-    return this.#states.get(textAt(store, store.revision));
+  findByStore(store: StoreReader): ObservedState | undefined {
+    return this.#states.get(serializeStoreAt(store, store.revision));
   }
 }
 
@@ -67,19 +67,19 @@ export function statesBetween(from: ObservedState, to: ObservedState): readonly 
   return states;
 }
 
-interface Pair {
+interface ObservedKeyValue {
   readonly key: string;
   readonly value: string;
   readonly modRevision: number;
 }
 
-function textAt(store: StoreReader, revision: number): string {
-  return textOf(
+function serializeStoreAt(store: StoreReader, revision: number): string {
+  return serializeState(
     revision,
     [...store.versionsAt(FULL_KEY_RANGE, revision)].filter((each) => each !== null),
   );
 }
 
-function textOf(revision: number, pairs: readonly Pair[]): string {
+function serializeState(revision: number, pairs: readonly ObservedKeyValue[]): string {
   return `${revision} ${pairs.map(({ key, value, modRevision }) => `${key}=${value}@${modRevision}`).join()}`;
 }

@@ -15,18 +15,18 @@ import type { Site } from "../lifecycle/site.ts";
 import { MemoryFile } from "../world/memory-disk.ts";
 import { SimProcess } from "../world/process.ts";
 import { SimDialer } from "../world/rpc/sim-dialer.ts";
-import { SECRET, trueTimeMs } from "../world/rpc/system.ts";
-import { FaultyStore, type Objects } from "./faulty-store.ts";
+import { STUB_CLUSTER_SECRET, trueTimeMs } from "../world/rpc/system.ts";
+import { FaultyStore, type StoredObjects } from "./faulty-store.ts";
 
-const LIST_EVERY_MS = 3000;
+const ARCHIVE_LIST_INTERVAL_MS = 3000;
 
 export class SimArchive {
   readonly name: string;
   readonly store: FaultyStore;
-  readonly unreadable: Set<string> = new Set();
+  readonly unreadableObjects: Set<string> = new Set();
   refusesDeletes = false;
   /** A number that simulates the encryption key, because real encryption runs on other threads. */
-  key = 0;
+  encryptionKeyId = 0;
   /** When objects were last damaged. `check` need not report the damage before the next test restore. */
   damagedAtMs = -Infinity;
   /** When the last agent has ended; Infinity while one runs. */
@@ -34,7 +34,7 @@ export class SimArchive {
   /** Whether the archived log may have a gap, because objects were removed or swapped, or a backup agent had to skip entries. */
   mayHaveGap = false;
   /** The retention period of each running agent. */
-  readonly retentionsMs: number[] = [];
+  readonly agentRetentionsMs: number[] = [];
   readonly #agents = new Map<BackupAgent, SimProcess>();
   readonly #site: Site;
   readonly #wallMs: () => number;
@@ -44,13 +44,17 @@ export class SimArchive {
     [this.#site, this.name, this.#wallMs] = [site, name, wallMs];
     this.store = new FaultyStore(site.environment.random.int(0, 2 ** 30));
     this.store.nowMs = () => trueTimeMs(site.environment.timeline);
-    this.store.before = (operation, object) => {
-      if (operation === "get" ? this.unreadable.has(object) : operation === "delete" && this.refusesDeletes)
+    this.store.beforeCall = (operation, object) => {
+      if (
+        operation === "get"
+          ? this.unreadableObjects.has(object)
+          : operation === "delete" && this.refusesDeletes
+      )
         throw new RaftKvError("permissionDenied", `cannot ${operation} ${object}`);
     };
   }
 
-  startAgent(key: number = this.key): void {
+  startAgent(key: number = this.encryptionKeyId): void {
     const { environment, network, machines } = this.#site;
     const { timeline, random, record, fail } = environment;
     const clock = new SimProcess(timeline, 1, () => {});
@@ -62,14 +66,14 @@ export class SimArchive {
     };
     const agentId = String(random.int(0, 2 ** 30));
     const keepMs = random.pick([20_000, 3_600_000, 3_600_000]);
-    const store = this.#open(this.store, key, () => pause(clock, random.skewed(1, 20)));
+    const store = this.#openAgentStore(this.store, key, () => pause(clock, random.skewed(1, 20)));
     const agent = new BackupAgent({
       store,
       clock,
-      name: this.name,
+      archiveName: this.name,
       sources: new RemoteSources(
         addresses,
-        new Authenticator({ dialer, secretPath: null }, SECRET).asServer,
+        new Authenticator({ dialer, secretPath: null }, STUB_CLUSTER_SECRET).privilegedDialer,
         null,
       ),
       log: { debug: () => {}, info: log, warn: log, error: log },
@@ -78,13 +82,14 @@ export class SimArchive {
       keepMs,
       minLogBytes: random.pick([4000, 1_000_000, 1_000_000]),
       intervalMs: 400,
-      listEveryMs: LIST_EVERY_MS,
+      listingIntervalMs: ARCHIVE_LIST_INTERVAL_MS,
       proveEveryMs: 6000,
-      prove: (base) => testRestoreArchive(readContextOf(store.newHandle?.() ?? store, this.#wallMs), base),
+      runTestRestore: (base) =>
+        testRestoreArchive(createReadContext(store.newHandle?.() ?? store, this.#wallMs), base),
     });
     log("an agent starts");
     this.#agents.set(agent, clock);
-    this.retentionsMs.push(keepMs);
+    this.agentRetentionsMs.push(keepMs);
     this.noAgentSinceMs = Infinity;
     agent.run().catch(nullIfExpected).catch(fail);
   }
@@ -98,7 +103,7 @@ export class SimArchive {
       this.noAgentSinceMs = clock.nowMs();
     }
     this.#agents.clear();
-    this.retentionsMs.length = 0;
+    this.agentRetentionsMs.length = 0;
     return isComplete;
   }
 
@@ -106,17 +111,17 @@ export class SimArchive {
     this.damagedAtMs = Math.max(this.damagedAtMs, this.#site.clock.nowMs() + unseenMs);
   }
 
-  lose(names: readonly string[]): void {
+  loseObjects(names: readonly string[]): void {
     for (const name of names) this.store.objects.delete(name);
     this.mayHaveGap = true;
   }
 
-  copyObjects(): Objects {
+  copyObjects(): StoredObjects {
     return new Map(Array.from(this.store.objects, ([name, object]) => [name, { ...object }]));
   }
 
   /** Mounts another volume, and returns the objects of the former one. */
-  mount(objects: Objects): Objects {
+  mount(objects: StoredObjects): StoredObjects {
     const former = this.store.objects;
     // Agents detect a remount by the identity of this map. Copy it, so that mounting an earlier volume again is
     // detected too.
@@ -131,15 +136,15 @@ export class SimArchive {
     const copy = new FaultyStore();
     copy.objects = this.copyObjects();
     change?.(copy);
-    copy.before = this.store.before;
-    return readContextOf(
-      this.#open(copy, this.key, async () => {}),
+    copy.beforeCall = this.store.beforeCall;
+    return createReadContext(
+      this.#openAgentStore(copy, this.encryptionKeyId, async () => {}),
       this.store.nowMs,
     );
   }
 
   /** Opens the store as an agent sees it. `latency` delays each call, and never resolves once the agent is killed. */
-  #open(objects: FaultyStore, key: number, latency: () => Promise<void>): ObjectStore {
+  #openAgentStore(objects: FaultyStore, key: number, latency: () => Promise<void>): ObjectStore {
     const store = new EnvelopeStore(objects, null, Infinity);
     let volume = objects.objects;
     const onVolume = (): ObjectStore => {
@@ -160,8 +165,8 @@ export class SimArchive {
             stored.key ??= key;
             // An object with the wrong encryption key counts as damage. The agent with the right key cannot notice the
             // object before it next lists the archive.
-            if (key !== this.key) this.recordDamage(LIST_EVERY_MS);
-            this.unreadable.delete(name);
+            if (key !== this.encryptionKeyId) this.recordDamage(ARCHIVE_LIST_INTERVAL_MS);
+            this.unreadableObjects.delete(name);
           });
         await latency();
       },
@@ -172,7 +177,7 @@ export class SimArchive {
       },
       hasOtherKeys: async (name) => isLocked(name),
       uploadedSize: (name) => store.uploadedSize(name),
-      newHandle: () => this.#open(objects, key, latency),
+      newHandle: () => this.#openAgentStore(objects, key, latency),
       acceptVolume: () => void (volume = objects.objects),
       list: async (prefix) => (prefix === "" ? store : onVolume()).list(prefix).finally(latency),
       delete: async (name) => onVolume().delete(name).finally(latency),
@@ -180,11 +185,11 @@ export class SimArchive {
   }
 }
 
-function readContextOf(store: ObjectStore, wallMs: () => number): ArchiveReadContext {
-  return { store, wallMs, directory: "memory", createScratch };
+function createReadContext(store: ObjectStore, wallMs: () => number): ArchiveReadContext {
+  return { store, wallMs, directory: "memory", createScratch: createMemoryScratchFile };
 }
 
-export async function createScratch(directory: string): Promise<ScratchFile> {
+export async function createMemoryScratchFile(directory: string): Promise<ScratchFile> {
   const file = new MemoryFile();
   return new ScratchFile(directory, {
     append: (bytes) => file.append(bytes),

@@ -1,9 +1,9 @@
 /** `raftkv simulate --seeds N`: runs many seeds in worker processes, and explains the first violation. */
-import { settingsOf } from "../settings.ts";
-import { describeFailure, failedRun, failureJson, findSmallerRun } from "./failure.ts";
+import { settingsFromSeed } from "../settings.ts";
+import { describeFailure, asFailedRun, failureJson, findSmallerRun } from "./failure.ts";
 import { recordRun } from "./recorded-run.ts";
 import { campaignJson, describeCampaign, type SimulationReport } from "./report.ts";
-import { Tally, type SeedReport } from "./tally.ts";
+import { CampaignTally, type SeedReport } from "./tally.ts";
 import { runSeeds } from "./workers.ts";
 
 export interface CampaignOptions {
@@ -18,7 +18,7 @@ export interface CampaignOptions {
 /** If `signal` is aborted, reports on the seeds that are done. Rejects with RaftKvError when a worker crashes. */
 export async function runCampaign(options: CampaignOptions, signal: AbortSignal): Promise<SimulationReport> {
   const { from, seeds, replay } = options;
-  const tally = new Tally();
+  const tally = new CampaignTally();
   const progress = new CampaignProgress(seeds);
   try {
     const onReport = (report: SeedReport): void => {
@@ -26,11 +26,11 @@ export async function runCampaign(options: CampaignOptions, signal: AbortSignal)
       progress.add(report);
     };
     const jobs = Math.min(options.jobs, seeds);
-    await runSeeds(range(from, seeds), { jobs, replay, onReport, signal });
-    const summary = { tally, from, seeds, seconds: progress.seconds };
+    await runSeeds(seedRange(from, seeds), { jobs, replay, onReport, signal });
+    const summary = { tally, from, seeds, seconds: progress.elapsedSeconds };
     const [first] = tally.violations;
     if (first !== undefined) progress.print(`seed ${first.seed}: looking for a smaller run that also fails`);
-    const explained = first === undefined ? null : await explain(first, signal);
+    const explained = first === undefined ? null : await explainViolation(first, signal);
     const lines = [...describeCampaign(summary), ...(explained === null ? [] : ["", ...explained.lines])];
     const json = { ...campaignJson(summary), firstViolation: explained?.json ?? null };
     return { passed: tally.passed, text: lines.join("\n"), json };
@@ -39,15 +39,15 @@ export async function runCampaign(options: CampaignOptions, signal: AbortSignal)
   }
 }
 
-function* range(from: number, count: number): Generator<number> {
+function* seedRange(from: number, count: number): Generator<number> {
   for (let seed = from; seed < from + count; seed += 1) yield seed;
 }
 
-async function explain(
+async function explainViolation(
   { seed, violation }: SeedReport,
   signal: AbortSignal,
 ): Promise<{ readonly lines: readonly string[]; readonly json: object }> {
-  const failure = failedRun(recordRun(seed, settingsOf(seed)));
+  const failure = asFailedRun(recordRun(seed, settingsFromSeed(seed)));
   if (failure === null) {
     const line = `seed ${seed} violated "${violation?.property ?? ""}", but not in a second run. Something outside the simulation affects it.`;
     return { lines: [line], json: { seed, repeated: false } };
@@ -56,7 +56,7 @@ async function explain(
   return { lines: describeFailure(failure, smaller), json: failureJson(failure, smaller) };
 }
 
-const TERMINAL_INTERVAL_MS = 200;
+const TERMINAL_REFRESH_INTERVAL_MS = 200;
 const LOG_INTERVAL_MS = 10_000;
 /** The progress output names at most this many violations, and counts the rest. */
 const MAX_REPORTED_VIOLATIONS = 10;
@@ -64,28 +64,31 @@ const ERASE_LINE = "\r\u001B[K";
 
 /** Shows the progress on stderr: one line that is updated on a terminal, otherwise a new line every 10 s. */
 class CampaignProgress {
-  readonly #seeds: number;
+  readonly #totalSeedCount: number;
   readonly #isTerminal = process.stderr.isTTY;
   readonly #startedMs = performance.now();
   readonly #timer: ReturnType<typeof setInterval>;
-  #done = 0;
-  #violations = 0;
+  #finishedSeedCount = 0;
+  #violationCount = 0;
 
   /** `seeds` is the number of seeds in the campaign. */
   constructor(seeds: number) {
-    this.#seeds = seeds;
-    this.#timer = setInterval(() => this.#show(), this.#isTerminal ? TERMINAL_INTERVAL_MS : LOG_INTERVAL_MS);
+    this.#totalSeedCount = seeds;
+    this.#timer = setInterval(
+      () => this.#printProgress(),
+      this.#isTerminal ? TERMINAL_REFRESH_INTERVAL_MS : LOG_INTERVAL_MS,
+    );
   }
 
-  get seconds(): number {
+  get elapsedSeconds(): number {
     return (performance.now() - this.#startedMs) / 1000;
   }
 
   add({ seed, violation }: SeedReport): void {
-    this.#done += 1;
+    this.#finishedSeedCount += 1;
     if (violation === null) return;
-    this.#violations += 1;
-    if (this.#violations <= MAX_REPORTED_VIOLATIONS)
+    this.#violationCount += 1;
+    if (this.#violationCount <= MAX_REPORTED_VIOLATIONS)
       this.print(`seed ${seed} violates ${violation.property}`);
   }
 
@@ -100,10 +103,10 @@ class CampaignProgress {
     if (this.#isTerminal) process.stderr.write(ERASE_LINE);
   }
 
-  #show(): void {
-    const speed = (this.#done / this.seconds).toFixed(1);
-    const violations = `${this.#violations} violation${this.#violations === 1 ? "" : "s"}`;
-    const line = `${this.#done} of ${this.#seeds} seeds, ${speed} per second, ${violations}`;
+  #printProgress(): void {
+    const speed = (this.#finishedSeedCount / this.elapsedSeconds).toFixed(1);
+    const violations = `${this.#violationCount} violation${this.#violationCount === 1 ? "" : "s"}`;
+    const line = `${this.#finishedSeedCount} of ${this.#totalSeedCount} seeds, ${speed} per second, ${violations}`;
     process.stderr.write(this.#isTerminal ? `${ERASE_LINE}${line}` : `${line}\n`);
   }
 }

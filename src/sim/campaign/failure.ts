@@ -1,13 +1,13 @@
 /** Explains a violation: which property, what happened last, a smaller run that violates it too, and how to replay it. */
 import type { Violation } from "../checks/violation.ts";
 import { settingsDifference, describeSettings } from "../settings-text.ts";
-import { settingsOf, type SimulationSettings } from "../settings.ts";
+import { settingsFromSeed, type SimulationSettings } from "../settings.ts";
 import { simulate } from "../simulation.ts";
 import { minimise } from "./minimiser.ts";
 import { recordRun, replayCommand, type RecordedRun } from "./recorded-run.ts";
 
 /** The most events that the search for a smaller failing run may simulate in total. They take about half a minute. */
-const MAX_SEARCH_EVENTS = 6_000_000;
+const MINIMISER_EVENT_BUDGET = 6_000_000;
 
 /** A run that violates a property. */
 export interface FailedRun {
@@ -21,7 +21,7 @@ export interface SmallerRun extends FailedRun {
 }
 
 /** Returns null if the run violates no property. */
-export function failedRun(run: RecordedRun): FailedRun | null {
+export function asFailedRun(run: RecordedRun): FailedRun | null {
   const { violation } = run.result;
   return violation === null ? null : { run, violation };
 }
@@ -36,14 +36,14 @@ export async function findSmallerRun(
   const attempt = async (candidateSeed: number, candidate: SimulationSettings) => {
     // Gives the event loop a turn, so that signals arrive.
     await Bun.sleep(0);
-    if (signal.aborted || searchedEvents > MAX_SEARCH_EVENTS) return null;
+    if (signal.aborted || searchedEvents > MINIMISER_EVENT_BUDGET) return null;
     const result = simulate({ seed: candidateSeed, settings: candidate });
     searchedEvents += result.events;
     return result.events <= events ? (result.violation?.property ?? null) : null;
   };
   const found = await minimise({ seed, settings, property: violation.property }, attempt);
   if (signal.aborted || found.settings === settings) return null;
-  const smaller = failedRun(recordRun(found.seed, found.settings));
+  const smaller = asFailedRun(recordRun(found.seed, found.settings));
   return smaller === null ? null : { ...smaller, attempts: found.attempts };
 }
 
@@ -87,7 +87,7 @@ export function failureJson({ run, violation }: FailedRun, smaller: SmallerRun |
   const { seed, settings, hash, events, virtualUs } = run.result;
   return {
     seed,
-    settings: settingsDifference(settings, settingsOf(seed)),
+    settings: settingsDifference(settings, settingsFromSeed(seed)),
     property: violation.property,
     message: violation.message,
     hash,

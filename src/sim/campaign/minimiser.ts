@@ -21,7 +21,7 @@ export interface FailingRun {
 }
 
 /** Runs a seed with these settings. Returns the property that it violates, or null. */
-export type RunCandidate = (seed: number, settings: SimulationSettings) => Promise<Property | null>;
+export type CandidateRunner = (seed: number, settings: SimulationSettings) => Promise<Property | null>;
 
 export interface MinimisedRun {
   /** The failing seed or one of the following ones. */
@@ -33,18 +33,18 @@ export interface MinimisedRun {
 export interface MinimiserOptions {
   readonly maxAttempts: number;
   /** How many seeds after the failing one are tried. */
-  readonly nextSeeds: number;
+  readonly extraSeedCount: number;
 }
 
-const DEFAULTS: MinimiserOptions = { maxAttempts: 1000, nextSeeds: 5 };
+const DEFAULT_MINIMISER_OPTIONS: MinimiserOptions = { maxAttempts: 1000, extraSeedCount: 5 };
 
 /** Returns the smallest run that it finds, which may be the failing run itself. */
 export async function minimise(
   failing: FailingRun,
-  attempt: RunCandidate,
-  { maxAttempts, nextSeeds }: MinimiserOptions = DEFAULTS,
+  attempt: CandidateRunner,
+  { maxAttempts, extraSeedCount }: MinimiserOptions = DEFAULT_MINIMISER_OPTIONS,
 ): Promise<MinimisedRun> {
-  const nextOnes = Array.from({ length: nextSeeds }, (_, i) => failing.seed + 1 + i);
+  const nextOnes = Array.from({ length: extraSeedCount }, (_, i) => failing.seed + 1 + i);
   let { seed, settings } = failing;
   let attempts = 0;
   const stillFails = async (candidate: SimulationSettings): Promise<boolean> => {
@@ -80,7 +80,7 @@ type Reduction = (settings: SimulationSettings) => readonly SimulationSettings[]
 const MIN_FAULT_PHASE_US = 250_000;
 const CONSTANT_LATENCY_US = 1000;
 const LARGE_CHUNK_BYTES = 100_000;
-const PROBABILITIES: ReadonlySet<string> = new Set([
+const FAULT_PROBABILITY_FIELDS: ReadonlySet<string> = new Set([
   "loss",
   "duplication",
   "delay",
@@ -91,39 +91,39 @@ const PROBABILITIES: ReadonlySet<string> = new Set([
 ]);
 
 const REDUCTIONS: readonly Reduction[] = [
-  (settings) => withEach(settings, "faultPhaseUs", shorterDurations(settings.faultPhaseUs)),
-  (settings) => withEach(settings, "faults", fewerFaults(settings.faults)),
-  (settings) => withEach(settings, "lifecycle", fewerFaults(settings.lifecycle ?? [])),
-  (settings) => withEach(settings, "faultsAtOnce", smallerCounts(settings.faultsAtOnce)),
-  (settings) => withEach(settings, "servers", smallerCounts(settings.servers)),
+  (settings) => settingsVariants(settings, "faultPhaseUs", shorterDurations(settings.faultPhaseUs)),
+  (settings) => settingsVariants(settings, "faults", fewerFaults(settings.faults)),
+  (settings) => settingsVariants(settings, "lifecycle", fewerFaults(settings.lifecycle ?? [])),
+  (settings) => settingsVariants(settings, "faultsAtOnce", smallerCounts(settings.faultsAtOnce)),
+  (settings) => settingsVariants(settings, "servers", smallerCounts(settings.servers)),
   (settings) =>
-    withEach(settings, "spares", settings.spares === 0 ? [] : [0, ...smallerCounts(settings.spares)]),
-  (settings) => withEach(settings, "clients", smallerCounts(settings.clients)),
-  (settings) => withEach(settings, "keys", smallerCounts(settings.keys)),
-  (settings) => withEach(settings, "watchers", zeroCandidate(settings.watchers)),
-  (settings) => withEach(settings, "leaseholders", zeroCandidate(settings.leaseholders)),
-  (settings) => withEach(settings, "historians", zeroCandidate(settings.historians)),
-  (settings) => withEach(settings, "tenants", zeroCandidate(settings.tenants)),
-  (settings) => withEach(settings, "administrators", zeroCandidate(settings.administrators)),
-  (settings) => withEach(settings, "rangeClients", zeroCandidate(settings.rangeClients)),
-  (settings) => withEach(settings, "contenders", zeroCandidate(settings.contenders)),
-  (settings) => withEach(settings, "retention", settings.retention === null ? [] : [null]),
-  (settings) => withEach(settings, "batchShare", zeroCandidate(settings.batchShare)),
-  (settings) => withEach(settings, "swapShare", zeroCandidate(settings.swapShare)),
-  (settings) => withEach(settings, "deleteShare", zeroCandidate(settings.deleteShare)),
-  (settings) => withEach(settings, "touchShare", zeroCandidate(settings.touchShare)),
-  (settings) => withEach(settings, "clockDrift", zeroCandidate(settings.clockDrift)),
-  (settings) => withEach(settings, "network", simplerIoSettings(settings.network)),
-  (settings) => withEach(settings, "disk", simplerIoSettings(settings.disk)),
-  (settings) => withEach(settings, "snapshot", simplerSnapshots(settings)),
-  (settings) => withEach(settings, "retryWindow", largerWindow(settings)),
-  (settings) => withEach(settings, "frontendRestart", zeroCandidate(settings.frontendRestart)),
-  (settings) => withEach(settings, "frontends", smallerCounts(settings.frontends)),
-  (settings) => withEach(settings, "maxBatchEntries", smallerCounts(settings.maxBatchEntries)),
-  (settings) => withEach(settings, "maxInflight", smallerCounts(settings.maxInflight)),
+    settingsVariants(settings, "spares", settings.spares === 0 ? [] : [0, ...smallerCounts(settings.spares)]),
+  (settings) => settingsVariants(settings, "clients", smallerCounts(settings.clients)),
+  (settings) => settingsVariants(settings, "keys", smallerCounts(settings.keys)),
+  (settings) => settingsVariants(settings, "watchers", reduceToZero(settings.watchers)),
+  (settings) => settingsVariants(settings, "leaseholders", reduceToZero(settings.leaseholders)),
+  (settings) => settingsVariants(settings, "historians", reduceToZero(settings.historians)),
+  (settings) => settingsVariants(settings, "tenants", reduceToZero(settings.tenants)),
+  (settings) => settingsVariants(settings, "administrators", reduceToZero(settings.administrators)),
+  (settings) => settingsVariants(settings, "rangeClients", reduceToZero(settings.rangeClients)),
+  (settings) => settingsVariants(settings, "contenders", reduceToZero(settings.contenders)),
+  (settings) => settingsVariants(settings, "retention", settings.retention === null ? [] : [null]),
+  (settings) => settingsVariants(settings, "batchShare", reduceToZero(settings.batchShare)),
+  (settings) => settingsVariants(settings, "swapShare", reduceToZero(settings.swapShare)),
+  (settings) => settingsVariants(settings, "deleteShare", reduceToZero(settings.deleteShare)),
+  (settings) => settingsVariants(settings, "touchShare", reduceToZero(settings.touchShare)),
+  (settings) => settingsVariants(settings, "clockDrift", reduceToZero(settings.clockDrift)),
+  (settings) => settingsVariants(settings, "network", simplerIoSettings(settings.network)),
+  (settings) => settingsVariants(settings, "disk", simplerIoSettings(settings.disk)),
+  (settings) => settingsVariants(settings, "snapshot", simplerSnapshots(settings)),
+  (settings) => settingsVariants(settings, "retryWindow", largerRetryWindows(settings)),
+  (settings) => settingsVariants(settings, "frontendRestart", reduceToZero(settings.frontendRestart)),
+  (settings) => settingsVariants(settings, "frontends", smallerCounts(settings.frontends)),
+  (settings) => settingsVariants(settings, "maxBatchEntries", smallerCounts(settings.maxBatchEntries)),
+  (settings) => settingsVariants(settings, "maxInflight", smallerCounts(settings.maxInflight)),
 ];
 
-function withEach<Name extends keyof SimulationSettings>(
+function settingsVariants<Name extends keyof SimulationSettings>(
   settings: SimulationSettings,
   name: Name,
   values: readonly SimulationSettings[Name][],
@@ -143,7 +143,7 @@ function smallerCounts(value: number): readonly number[] {
   return [...new Set(candidates)].filter((candidate) => candidate >= 1 && candidate < value);
 }
 
-function zeroCandidate(probability: number): readonly number[] {
+function reduceToZero(probability: number): readonly number[] {
   return probability === 0 ? [] : [0];
 }
 
@@ -157,7 +157,9 @@ function fewerFaults<T>(faults: readonly T[]): readonly (readonly T[])[] {
 
 /** Returns simpler network or disk settings to try: each with one fault disabled, and one with a constant latency. */
 function simplerIoSettings<T extends NetworkSettings | DiskSettings>(settings: T): readonly T[] {
-  const faults = Object.entries(settings).filter(([name, value]) => PROBABILITIES.has(name) && value !== 0);
+  const faults = Object.entries(settings).filter(
+    ([name, value]) => FAULT_PROBABILITY_FIELDS.has(name) && value !== 0,
+  );
   const withoutOne = faults.map(([name]) => Object.assign({}, settings, { [name]: 0 }));
   if (settings.latencyMaxUs <= CONSTANT_LATENCY_US) return withoutOne;
   const latency = { latencyMinUs: CONSTANT_LATENCY_US, latencyMaxUs: CONSTANT_LATENCY_US };
@@ -175,6 +177,6 @@ function simplerSnapshots({ snapshot }: SimulationSettings): readonly Simulation
   ];
 }
 
-function largerWindow({ retryWindow }: SimulationSettings): readonly number[] {
+function largerRetryWindows({ retryWindow }: SimulationSettings): readonly number[] {
   return retryWindow < UNLIMITED_RETRY_WINDOW ? [UNLIMITED_RETRY_WINDOW] : [];
 }

@@ -1,10 +1,10 @@
 import type { SimulationSettings } from "../settings.ts";
-import { settingsOf } from "../settings.ts";
+import { settingsFromSeed } from "../settings.ts";
 import { settingsDifference } from "../settings-text.ts";
 import type { SimulationResult } from "../result.ts";
 import { simulate } from "../simulation.ts";
 import { describeEvent, isRoutine } from "../trace-text.ts";
-import { PHASE, type TraceEvent } from "../trace.ts";
+import { PHASE_EVENT_SUBJECT, type TraceEvent } from "../trace.ts";
 
 interface Phase {
   readonly beginsUs: number;
@@ -21,38 +21,38 @@ export interface RecordedRun {
   readonly trace: readonly string[];
 }
 
-const LAST_EVENTS = 40;
+const MAX_RECENT_EVENTS = 40;
 
 export function recordRun(seed: number, settings: SimulationSettings, withTrace = false): RecordedRun {
   const trace: string[] = [];
-  const lastEvents = new LastEvents();
+  const lastEvents = new RecentEventBuffer();
   const phases: Phase[] = [];
   const onTrace = (event: TraceEvent): void => {
     if (withTrace) trace.push(describeEvent(event));
     if (!isRoutine(event)) lastEvents.add(event);
-    if (event.subject === PHASE) phases.push({ beginsUs: event.atUs, what: event.what });
+    if (event.subject === PHASE_EVENT_SUBJECT) phases.push({ beginsUs: event.atUs, what: event.what });
   };
   const result = simulate({ seed, settings, onTrace });
   return { result, phases, lastEvents: lastEvents.describe(), trace };
 }
 
 /** Keeps the last events. Equal messages in a row count as one event. */
-class LastEvents {
-  readonly #groups: { event: TraceEvent; count: number }[] = [];
+class RecentEventBuffer {
+  readonly #collapsedEvents: { event: TraceEvent; count: number }[] = [];
 
   add(event: TraceEvent): void {
-    const last = this.#groups.at(-1);
+    const last = this.#collapsedEvents.at(-1);
     if (last !== undefined && isSameKindOfMessage(last.event, event)) {
       last.event = event;
       last.count += 1;
       return;
     }
-    this.#groups.push({ event, count: 1 });
-    if (this.#groups.length > LAST_EVENTS) this.#groups.shift();
+    this.#collapsedEvents.push({ event, count: 1 });
+    if (this.#collapsedEvents.length > MAX_RECENT_EVENTS) this.#collapsedEvents.shift();
   }
 
   describe(): readonly string[] {
-    return this.#groups.map(
+    return this.#collapsedEvents.map(
       ({ event, count }) => `${describeEvent(event)}${count === 1 ? "" : ` (the last of ${count})`}`,
     );
   }
@@ -69,7 +69,7 @@ function isSameKindOfMessage(a: TraceEvent, b: TraceEvent): boolean {
 
 /** Returns the command that shows the run again. */
 export function replayCommand({ seed, settings }: SimulationResult): string {
-  const changes = settingsDifference(settings, settingsOf(seed));
+  const changes = settingsDifference(settings, settingsFromSeed(seed));
   const option = Object.keys(changes).length === 0 ? "" : ` --settings '${JSON.stringify(changes)}'`;
   return `raftkv simulate --seed ${seed}${option} --trace`;
 }

@@ -1,5 +1,5 @@
 /** The report of a campaign, as text and as JSON. */
-import type { Tally } from "./tally.ts";
+import type { CampaignTally } from "./tally.ts";
 
 /** The result of `raftkv simulate`, in both output formats. */
 export interface SimulationReport {
@@ -9,7 +9,7 @@ export interface SimulationReport {
 }
 
 export interface CampaignSummary {
-  readonly tally: Tally;
+  readonly tally: CampaignTally;
   readonly from: number;
   /** How many seeds were asked for. */
   readonly seeds: number;
@@ -18,7 +18,7 @@ export interface CampaignSummary {
 }
 
 /** The report lists at most this many failing seeds, and counts the rest. */
-const MAX_LISTED = 20;
+const MAX_LISTED_SEEDS = 20;
 const MAX_LISTED_FAULT_PAIRS = 8;
 
 export function describeCampaign(summary: CampaignSummary): readonly string[] {
@@ -26,16 +26,16 @@ export function describeCampaign(summary: CampaignSummary): readonly string[] {
   return [
     describeVerdict(summary),
     "",
-    ...describeNumbers(summary),
+    ...describeTotals(summary),
     "",
-    `${"FAULT".padEnd(NAME_WIDTH)}${"SEEDS".padStart(10)}${"HAPPENED".padStart(12)}`,
+    `${"FAULT".padEnd(NAME_COLUMN_WIDTH)}${"SEEDS".padStart(10)}${"HAPPENED".padStart(12)}`,
     ...tally.faults.map(
       ({ kind, seeds, injected }) =>
-        `${kind.padEnd(NAME_WIDTH)}${formatCount(seeds).padStart(10)}${formatCount(injected).padStart(12)}`,
+        `${kind.padEnd(NAME_COLUMN_WIDTH)}${formatCount(seeds).padStart(10)}${formatCount(injected).padStart(12)}`,
     ),
     "",
     "These faults happened together in the fewest seeds:",
-    ...tally.pairs
+    ...tally.faultPairs
       .slice(0, MAX_LISTED_FAULT_PAIRS)
       .map(({ pair, seeds }) => `${formatCount(seeds).padStart(6)}  ${pair}`),
     ...describeMissingFaults(tally),
@@ -43,20 +43,20 @@ export function describeCampaign(summary: CampaignSummary): readonly string[] {
   ];
 }
 
-const NAME_WIDTH = 18;
+const NAME_COLUMN_WIDTH = 18;
 
 function describeVerdict({ tally, from, seeds }: CampaignSummary): string {
   const range = `seeds ${from} to ${from + seeds - 1}`;
-  const done = tally.seeds === seeds ? range : `interrupted: ${tally.seeds} of ${range}`;
+  const done = tally.seedCount === seeds ? range : `interrupted: ${tally.seedCount} of ${range}`;
   return `${done}: ${tally.passed ? "every property held" : "FAILED"}`;
 }
 
-function describeNumbers({ tally, seconds }: CampaignSummary): readonly string[] {
+function describeTotals({ tally, seconds }: CampaignSummary): readonly string[] {
   const { events, virtualUs, elections, done, unknown, failed, replayed } = tally.totals;
-  const speed = `${seconds.toFixed(1)} s, ${(tally.seeds / Math.max(seconds, 0.001)).toFixed(1)} per second`;
-  const repeated = replayed - tally.unrepeatable.length;
+  const speed = `${seconds.toFixed(1)} s, ${(tally.seedCount / Math.max(seconds, 0.001)).toFixed(1)} per second`;
+  const repeated = replayed - tally.nondeterministicSeeds.length;
   const rows = [
-    ["seeds", `${formatCount(tally.seeds)} in ${speed}`],
+    ["seeds", `${formatCount(tally.seedCount)} in ${speed}`],
     ["events", formatCount(events)],
     ["simulated time", `${(virtualUs / 3_600_000_000).toFixed(2)} hours`],
     ["elections", formatCount(elections)],
@@ -70,10 +70,14 @@ function describeNumbers({ tally, seconds }: CampaignSummary): readonly string[]
       : [["second runs", `${formatCount(repeated)} of ${formatCount(replayed)} identical`]]),
     ["hash", tally.hash],
   ];
-  return rows.map(([name = "", value = ""]) => `${name.padEnd(NAME_WIDTH)}${value}`);
+  return rows.map(([name = "", value = ""]) => `${name.padEnd(NAME_COLUMN_WIDTH)}${value}`);
 }
 
-function describeMissingFaults({ neverInjected, missingFaults, violations }: Tally): readonly string[] {
+function describeMissingFaults({
+  neverInjected,
+  missingFaults,
+  violations,
+}: CampaignTally): readonly string[] {
   const rare = neverInjected.filter((kind) => !missingFaults.includes(kind));
   // Mention uninjected faults only if all seeds passed. A violation ends its run early, before many faults could
   // happen.
@@ -84,11 +88,11 @@ function describeMissingFaults({ neverInjected, missingFaults, violations }: Tal
   ];
 }
 
-function describeFailures({ violations, unrepeatable }: Tally): readonly string[] {
+function describeFailures({ violations, nondeterministicSeeds }: CampaignTally): readonly string[] {
   return [
     ...formatList(
       "FAILED: the second run of these seeds differed from the first",
-      unrepeatable.map(({ seed, hash, replayHash }) => `seed ${seed}: ${hash}, then ${replayHash}`),
+      nondeterministicSeeds.map(({ seed, hash, replayHash }) => `seed ${seed}: ${hash}, then ${replayHash}`),
     ),
     ...formatList(
       "FAILED: these seeds violated a property",
@@ -99,8 +103,8 @@ function describeFailures({ violations, unrepeatable }: Tally): readonly string[
 
 function formatList(heading: string, lines: readonly string[]): readonly string[] {
   if (lines.length === 0) return [];
-  const more = lines.length > MAX_LISTED ? [`  and ${lines.length - MAX_LISTED} more`] : [];
-  return ["", heading, ...lines.slice(0, MAX_LISTED).map((line) => `  ${line}`), ...more];
+  const more = lines.length > MAX_LISTED_SEEDS ? [`  and ${lines.length - MAX_LISTED_SEEDS} more`] : [];
+  return ["", heading, ...lines.slice(0, MAX_LISTED_SEEDS).map((line) => `  ${line}`), ...more];
 }
 
 function formatCount(number: number): string {
@@ -109,18 +113,27 @@ function formatCount(number: number): string {
 
 /** Everything but `seconds` and `seedsPerSecond` depends only on the seeds and the build. */
 export function campaignJson({ tally, from, seeds, seconds }: CampaignSummary): object {
-  const { totals, hash, faults, pairs, neverInjected, missingFaults, violations, unrepeatable, passed } =
-    tally;
+  const {
+    totals,
+    hash,
+    faults,
+    faultPairs,
+    neverInjected,
+    missingFaults,
+    violations,
+    nondeterministicSeeds,
+    passed,
+  } = tally;
   const { done, unknown, failed, ...others } = totals;
   return {
     passed,
     from,
-    seeds: tally.seeds,
-    interrupted: tally.seeds < seeds,
+    seeds: tally.seedCount,
+    interrupted: tally.seedCount < seeds,
     ...others,
     operations: { done, unknown, failed },
     faults,
-    pairs,
+    pairs: faultPairs,
     neverInjected,
     missingFaults,
     violations: violations.map(({ seed, violation }) => ({
@@ -128,9 +141,9 @@ export function campaignJson({ tally, from, seeds, seconds }: CampaignSummary): 
       property: violation?.property,
       message: violation?.message,
     })),
-    unrepeatable: unrepeatable.map(({ seed }) => seed),
+    unrepeatable: nondeterministicSeeds.map(({ seed }) => seed),
     hash,
     seconds,
-    seedsPerSecond: tally.seeds / seconds,
+    seedsPerSecond: tally.seedCount / seconds,
   };
 }

@@ -2,7 +2,7 @@
 import { describeSettings } from "../settings-text.ts";
 import type { SimulationSettings } from "../settings.ts";
 import { simulate } from "../simulation.ts";
-import { describeFailure, failedRun, failureJson, findSmallerRun } from "./failure.ts";
+import { describeFailure, asFailedRun, failureJson, findSmallerRun } from "./failure.ts";
 import { recordRun, type RecordedRun } from "./recorded-run.ts";
 import type { SimulationReport } from "./report.ts";
 import { seedReport } from "./tally.ts";
@@ -25,7 +25,7 @@ export async function runSingleSeed(
   const run = recordRun(seed, settings, trace);
   const { result } = run;
   const second = replay ? simulate({ seed, settings }) : null;
-  const failure = failedRun(run);
+  const failure = asFailedRun(run);
   const smaller = failure !== null && minimise ? await findSmallerRun(failure, signal) : null;
   const verdict = failure === null ? ["Every property held."] : describeFailure(failure, smaller);
   const lines = [
@@ -54,14 +54,14 @@ function describeSecondRun(hash: string, secondHash: string): string {
 function describeRun({ result, phases }: RecordedRun): readonly string[] {
   const { seed, settings, events, virtualUs, elections, operations, enabled, faults, hash } = result;
   const { done, unknown, failed } = operations;
-  const injected = enabled.map((kind) => `${kind} ${faults.of(kind)}`).join(", ");
+  const injected = enabled.map((kind) => `${kind} ${faults.countOf(kind)}`).join(", ");
   return [
     `seed ${seed}`,
     ...describeSettings(settings).map((line) => `  ${line}`),
     "",
     "phases",
-    ...phases.map(({ beginsUs, what }) => `  from ${seconds(beginsUs)}  ${what}`),
-    `  end  ${seconds(virtualUs)}`,
+    ...phases.map(({ beginsUs, what }) => `  from ${formatSeconds(beginsUs)}  ${what}`),
+    `  end  ${formatSeconds(virtualUs)}`,
     "",
     `${events} events, ${elections} elections; operations: ${done} done, ${unknown} unknown, ${failed} failed`,
     `faults: ${injected === "" ? "none" : injected}`,
@@ -69,6 +69,6 @@ function describeRun({ result, phases }: RecordedRun): readonly string[] {
   ];
 }
 
-function seconds(us: number): string {
+function formatSeconds(us: number): string {
   return `${(us / 1_000_000).toFixed(3).padStart(7)} s`;
 }

@@ -33,8 +33,8 @@ export function seedReport(result: SimulationResult, replay: SimulationResult | 
     virtualUs,
     elections,
     operations,
-    faults: Object.fromEntries(enabled.map((kind) => [kind, faults.of(kind)])),
-    pairs: faults.pairs,
+    faults: Object.fromEntries(enabled.map((kind) => [kind, faults.countOf(kind)])),
+    pairs: faults.overlappingPairs,
     violation: violation === null ? null : { property: violation.property, message: violation.message },
     replayHash: replay?.hash ?? null,
   };
@@ -69,12 +69,12 @@ export interface Totals {
  * A fault that is enabled in this many seeds and never happens is a bug in the simulator. Even the rarest one happens in
  * several percent of the seeds that enable it: at 4 %, the chance that 500 of them miss it is below 10^-8.
  */
-const SEEDS_TO_EXPECT_A_FAULT = 500;
+const MIN_SEEDS_FOR_FAULT_COVERAGE = 500;
 
-export class Tally {
-  readonly #hashes = new Map<number, string>();
-  readonly #faults = new Map<FaultKind, { seeds: number; injected: number }>();
-  readonly #pairs = new Map<FaultPair, number>();
+export class CampaignTally {
+  readonly #traceHashBySeed = new Map<number, string>();
+  readonly #totalsByFault = new Map<FaultKind, { seedCount: number; injected: number }>();
+  readonly #seedCountByFaultPair = new Map<FaultPair, number>();
   readonly #failures: SeedReport[] = [];
   readonly #totals: { -readonly [Name in keyof Totals]: number } = {
     events: 0,
@@ -89,7 +89,7 @@ export class Tally {
   /** Adds the report of a seed. Each seed is added once. */
   add(report: SeedReport): void {
     const { seed, events, virtualUs, elections, operations, faults, violation, replayHash } = report;
-    this.#hashes.set(seed, report.hash);
+    this.#traceHashBySeed.set(seed, report.hash);
     const totals = this.#totals;
     totals.events += events;
     totals.virtualUs += virtualUs;
@@ -99,19 +99,20 @@ export class Tally {
     totals.failed += operations.failed;
     if (replayHash !== null) totals.replayed += 1;
     for (const kind of FAULT_KINDS) this.#addFault(kind, faults[kind]);
-    for (const pair of report.pairs) this.#pairs.set(pair, (this.#pairs.get(pair) ?? 0) + 1);
+    for (const pair of report.pairs)
+      this.#seedCountByFaultPair.set(pair, (this.#seedCountByFaultPair.get(pair) ?? 0) + 1);
     if (violation !== null || !isRepeatable(report)) this.#failures.push(report);
   }
 
   /** `injected` is undefined if the fault was not enabled. */
   #addFault(kind: FaultKind, injected: number | undefined): void {
     if (injected === undefined) return;
-    const total = this.#faults.get(kind) ?? { seeds: 0, injected: 0 };
-    this.#faults.set(kind, { seeds: total.seeds + 1, injected: total.injected + injected });
+    const total = this.#totalsByFault.get(kind) ?? { seedCount: 0, injected: 0 };
+    this.#totalsByFault.set(kind, { seedCount: total.seedCount + 1, injected: total.injected + injected });
   }
 
-  get seeds(): number {
-    return this.#hashes.size;
+  get seedCount(): number {
+    return this.#traceHashBySeed.size;
   }
   get totals(): Totals {
     return this.#totals;
@@ -119,36 +120,36 @@ export class Tally {
 
   /** A hash of the hashes of all seeds. Two builds with the same hash behave the same in all of them. */
   get hash(): string {
-    const lines = [...this.#hashes].toSorted(([a], [b]) => a - b).map((line) => line.join(" "));
+    const lines = [...this.#traceHashBySeed].toSorted(([a], [b]) => a - b).map((line) => line.join(" "));
     return hash("sha256", lines.join("\n")).slice(0, 16);
   }
 
   /** The totals of every kind, in the order of FAULT_KINDS. */
   get faults(): readonly FaultTotal[] {
     return FAULT_KINDS.map((kind) => {
-      const { seeds, injected } = this.#faults.get(kind) ?? { seeds: 0, injected: 0 };
-      return { kind, seeds, injected };
+      const { seedCount, injected } = this.#totalsByFault.get(kind) ?? { seedCount: 0, injected: 0 };
+      return { kind, seeds: seedCount, injected };
     });
   }
 
   /** Every pair of faults, the rarest first. */
-  get pairs(): readonly PairTotal[] {
-    return FAULT_PAIRS.map((pair) => ({ pair, seeds: this.#pairs.get(pair) ?? 0 })).toSorted(
+  get faultPairs(): readonly PairTotal[] {
+    return FAULT_PAIRS.map((pair) => ({ pair, seeds: this.#seedCountByFaultPair.get(pair) ?? 0 })).toSorted(
       (a, b) => a.seeds - b.seeds,
     );
   }
 
   /** Faults that some seeds enabled and none injected. */
   get neverInjected(): readonly FaultKind[] {
-    return this.#neverInjectedIn(1);
+    return this.#uninjectedFaults(1);
   }
 
   /** The faults that never happened although many seeds enabled them. That indicates a simulator bug, and fails the campaign. */
   get missingFaults(): readonly FaultKind[] {
-    return this.#neverInjectedIn(SEEDS_TO_EXPECT_A_FAULT);
+    return this.#uninjectedFaults(MIN_SEEDS_FOR_FAULT_COVERAGE);
   }
 
-  #neverInjectedIn(minSeeds: number): readonly FaultKind[] {
+  #uninjectedFaults(minSeeds: number): readonly FaultKind[] {
     return this.faults
       .filter(({ seeds, injected }) => seeds >= minSeeds && injected === 0)
       .map(({ kind }) => kind);
@@ -160,7 +161,7 @@ export class Tally {
   }
 
   /** The seeds whose second run differed from the first, in ascending order. */
-  get unrepeatable(): readonly SeedReport[] {
+  get nondeterministicSeeds(): readonly SeedReport[] {
     return this.#failures.filter((report) => !isRepeatable(report)).toSorted((a, b) => a.seed - b.seed);
   }
 

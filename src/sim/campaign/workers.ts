@@ -15,7 +15,7 @@ import type { SeedReport } from "./tally.ts";
 export const SIMULATE_WORKER_COMMAND = "simulate-worker";
 
 /** Yields the lines of a stream as they arrive. Text after the last newline is not a line. */
-export async function* linesOf(stream: ReadableStream<Uint8Array>): AsyncGenerator<string> {
+export async function* readStreamLines(stream: ReadableStream<Uint8Array>): AsyncGenerator<string> {
   const decoder = new TextDecoder();
   let rest = "";
   for await (const chunk of stream) {
@@ -39,7 +39,7 @@ export interface WorkerPoolOptions {
 }
 
 /** How many seeds a worker has at a time, so that it never waits for the next one. */
-const SEEDS_PER_WORKER = 2;
+const MAX_INFLIGHT_SEEDS_PER_WORKER = 2;
 
 /**
  * Environment variables of a worker, unless they are set already. A simulation allocates all the time, so the worker uses huge
@@ -67,14 +67,14 @@ export async function runSeeds(seeds: Iterable<number>, options: WorkerPoolOptio
 }
 
 class SeedWorker {
-  readonly #queue: Iterator<number>;
+  readonly #remainingSeeds: Iterator<number>;
   readonly #options: WorkerPoolOptions;
   readonly #process: Bun.Subprocess<"pipe", "pipe", "inherit">;
   /** The seeds that were sent to the worker and are not reported yet. */
-  #requested: readonly number[] = [];
+  #pendingSeeds: readonly number[] = [];
 
   constructor(queue: Iterator<number>, options: WorkerPoolOptions) {
-    this.#queue = queue;
+    this.#remainingSeeds = queue;
     this.#options = options;
     const { BUN_BE_BUN: _, ...env } = process.env;
     const { program = selfCommand(), replay } = options;
@@ -99,15 +99,15 @@ class SeedWorker {
   /** Resolves when there are no more seeds. */
   async run(): Promise<void> {
     const { signal, onReport } = this.#options;
-    for (let i = 0; i < SEEDS_PER_WORKER; i += 1) this.#requestNext();
-    for await (const line of linesOf(this.#process.stdout)) {
+    for (let i = 0; i < MAX_INFLIGHT_SEEDS_PER_WORKER; i += 1) this.#sendNextSeed();
+    for await (const line of readStreamLines(this.#process.stdout)) {
       if (signal.aborted) return;
       const report: SeedReport = JSON.parse(line);
-      this.#requested = this.#requested.filter((seed) => seed !== report.seed);
+      this.#pendingSeeds = this.#pendingSeeds.filter((seed) => seed !== report.seed);
       onReport(report);
-      this.#requestNext();
+      this.#sendNextSeed();
     }
-    const [seed] = this.#requested;
+    const [seed] = this.#pendingSeeds;
     if (seed === undefined || signal.aborted) return;
     await this.exited;
     const { exitCode, signalCode } = this.#process;
@@ -118,18 +118,18 @@ class SeedWorker {
     );
   }
 
-  #requestNext(): void {
-    const next = this.#queue.next();
+  #sendNextSeed(): void {
+    const next = this.#remainingSeeds.next();
     if (next.done !== true) {
-      this.#requested = [...this.#requested, next.value];
-      void this.#write(`${next.value}\n`);
-    } else if (this.#requested.length === 0) {
-      void this.#write(null);
+      this.#pendingSeeds = [...this.#pendingSeeds, next.value];
+      void this.#writeToStdin(`${next.value}\n`);
+    } else if (this.#pendingSeeds.length === 0) {
+      void this.#writeToStdin(null);
     }
   }
 
   /** Writes to the worker's stdin; null closes it. */
-  async #write(line: string | null): Promise<void> {
+  async #writeToStdin(line: string | null): Promise<void> {
     const { stdin } = this.#process;
     try {
       if (line === null) {

@@ -12,7 +12,7 @@ import type { LogIndex } from "../../engine/raft/entry.ts";
 import { describeCommand } from "./raft/log-matching.ts";
 import { check } from "./violation.ts";
 
-type Result = ApplyResult["kind"];
+type ApplyResultKind = ApplyResult["kind"];
 
 interface FrontendCalls {
   /** Maps the number of each call that took effect to its position among the applied calls of all frontends. */
@@ -22,18 +22,18 @@ interface FrontendCalls {
 }
 
 interface AllowedOutcomes {
-  readonly refusals: readonly Result[];
-  readonly mayBeNew: boolean;
+  readonly dedupResults: readonly ApplyResultKind[];
+  readonly mayTakeEffect: boolean;
 }
 
-export class AppliedOnce {
+export class ExactlyOnceChecker {
   readonly #retryWindow: number;
   readonly #frontends = new Map<number, FrontendCalls>();
   /** The last write under each pair (clientId, requestId). */
   readonly #lastWriteByRequest = new Map<string, string>();
   #appliedCallCount = 0;
   /** The entry that wrote each value. Clients never write a value twice. */
-  readonly #writtenAt = new Map<string, LogIndex>();
+  readonly #logIndexByValue = new Map<string, LogIndex>();
 
   /** `retryWindow` is how many calls the servers remember. */
   constructor(retryWindow: number) {
@@ -41,12 +41,12 @@ export class AppliedOnce {
   }
 
   /** Returns the entry that wrote a value; undefined: none did. */
-  writtenAt(value: string): LogIndex | undefined {
-    return this.#writtenAt.get(value);
+  indexThatWrote(value: string): LogIndex | undefined {
+    return this.#logIndexByValue.get(value);
   }
 
   /** Checks the result of the command at `index`. Called once per command, in log order, when it is first applied. */
-  applied(index: LogIndex, command: Command, { kind }: ApplyResult): void {
+  checkApplied(index: LogIndex, command: Command, { kind }: ApplyResult): void {
     // For deduplication, a refused command counts as applied: a retry of the same call must not run it again.
     const result = kind === "refused" ? "applied" : kind;
     // A write that an alarm refuses does not use up its client's request id: the client's retry must take effect.
@@ -56,11 +56,11 @@ export class AppliedOnce {
     });
     if (kind !== "applied") return;
     for (const { key, value } of writesOf(command)) {
-      const earlier = this.#writtenAt.get(value);
+      const earlier = this.#logIndexByValue.get(value);
       check("Applied once", earlier === undefined, () => {
         return `entry ${index} writes ${key} = ${value} again, as entry ${earlier} did`;
       });
-      this.#writtenAt.set(value, index);
+      this.#logIndexByValue.set(value, index);
     }
   }
 
@@ -68,12 +68,12 @@ export class AppliedOnce {
    * Returns the results that the next command of the log may have, and records the command. `result` is the actual
    * result, which decides how the model continues if several are allowed.
    */
-  allowedResults(command: Command, result: Result): readonly Result[] {
+  allowedResults(command: Command, result: ApplyResultKind): readonly ApplyResultKind[] {
     const { kind, request, routed } = command;
     if (routed !== null) {
-      const { refusals, mayBeNew } = this.#allowedOutcomes(routed);
-      if (!mayBeNew || refusals.includes(result)) return refusals;
-      this.#remember(routed);
+      const { dedupResults, mayTakeEffect } = this.#allowedOutcomes(routed);
+      if (!mayTakeEffect || dedupResults.includes(result)) return dedupResults;
+      this.#recordAppliedCall(routed);
     }
     if (request === null) return ["applied"];
     const pair = `${request.clientId}/${request.requestId}`;
@@ -86,23 +86,22 @@ export class AppliedOnce {
   #allowedOutcomes({ routerId, routerCall }: RoutedCall): AllowedOutcomes {
     const { applied, pending } = this.#frontends.get(routerId) ?? { applied: new Map(), pending: 0 };
     const order = applied.get(routerCall);
-    if (routerCall < pending) return { refusals: ["repeated"], mayBeNew: false };
+    if (routerCall < pending) return { dedupResults: ["repeated"], mayTakeEffect: false };
     if (order !== undefined) {
-      const refusals: Result[] = this.#mayBeForgotten(order) ? ["repeated", "expired"] : ["repeated"];
-      return { refusals, mayBeNew: false };
+      const refusals: ApplyResultKind[] = this.#mayBeEvicted(order) ? ["repeated", "expired"] : ["repeated"];
+      return { dedupResults: refusals, mayTakeEffect: false };
     }
     const later =
-      this.#mayBeForgotten(1) &&
-      [...applied].some(([call, at]) => call > routerCall && this.#mayBeForgotten(at));
-    return { refusals: later ? ["expired"] : [], mayBeNew: true };
+      this.#mayBeEvicted(1) && [...applied].some(([call, at]) => call > routerCall && this.#mayBeEvicted(at));
+    return { dedupResults: later ? ["expired"] : [], mayTakeEffect: true };
   }
 
   /** Returns whether the servers may have forgotten the call that was the `order`-th to take effect. */
-  #mayBeForgotten(order: number): boolean {
+  #mayBeEvicted(order: number): boolean {
     return this.#appliedCallCount - order >= this.#retryWindow;
   }
 
-  #remember({ routerId, routerCall, pending }: RoutedCall): void {
+  #recordAppliedCall({ routerId, routerCall, pending }: RoutedCall): void {
     this.#appliedCallCount += 1;
     const frontend = this.#frontends.get(routerId) ?? { applied: new Map<number, number>(), pending };
     this.#frontends.set(routerId, frontend);

@@ -13,13 +13,13 @@ interface InflightWindow {
 }
 
 /** Counts the messages of one server process. */
-export class BoundedQueues {
+export class PeerTrafficChecker {
   readonly #id: MemberId;
   readonly #settings: Pick<SimulationSettings, "maxBatchEntries" | "maxInflight" | "snapshot">;
-  readonly #inFlight = new Map<string, number>();
+  readonly #inFlightCountByWindow = new Map<string, number>();
   #peers: Configuration = [];
   /** How often each peer was removed or got a new incarnation. The leader then resets the peer's in-flight window. */
-  readonly #removals = new Map<MemberId, number>();
+  readonly #windowResetsByPeer = new Map<MemberId, number>();
 
   constructor(
     id: MemberId,
@@ -33,7 +33,7 @@ export class BoundedQueues {
     for (const { id, incarnation } of this.#peers) {
       const peer = memberOf(peers, id);
       if (peer === null || peer.incarnation !== incarnation)
-        this.#removals.set(id, (this.#removals.get(id) ?? 0) + 1);
+        this.#windowResetsByPeer.set(id, (this.#windowResetsByPeer.get(id) ?? 0) + 1);
     }
     this.#peers = peers;
   }
@@ -41,20 +41,20 @@ export class BoundedQueues {
   /** Checks and counts an outgoing request. Returns the function to call when the request is answered or lost. */
   onSend(to: MemberId, request: PeerRequest): () => void {
     this.#checkSize(request);
-    const window = this.#windowOf(to, request);
+    const window = this.#inflightWindowFor(to, request);
     if (window === null) return () => {};
     const { name, limit } = window;
-    const count = (this.#inFlight.get(name) ?? 0) + 1;
+    const count = (this.#inFlightCountByWindow.get(name) ?? 0) + 1;
     check("Bounded queues", count <= limit, () => {
       return `server ${this.#id} has ${count} messages in flight: ${name}`;
     });
-    this.#inFlight.set(name, count);
-    return () => this.#inFlight.set(name, (this.#inFlight.get(name) ?? 0) - 1);
+    this.#inFlightCountByWindow.set(name, count);
+    return () => this.#inFlightCountByWindow.set(name, (this.#inFlightCountByWindow.get(name) ?? 0) - 1);
   }
 
   /** Returns the number of non-empty AppendEntries in flight to a peer. */
   entriesInFlight(to: MemberId, term: Term): number {
-    return this.#inFlight.get(this.#entryWindowName(to, term)) ?? 0;
+    return this.#inFlightCountByWindow.get(this.#entryWindowName(to, term)) ?? 0;
   }
 
   #checkSize(request: PeerRequest): void {
@@ -71,7 +71,7 @@ export class BoundedQueues {
   }
 
   /** Returns the in-flight window that limits the request, or null. */
-  #windowOf(to: MemberId, request: PeerRequest): InflightWindow | null {
+  #inflightWindowFor(to: MemberId, request: PeerRequest): InflightWindow | null {
     if (request.kind === "snapshotChunk")
       return { name: `snapshot chunks to ${this.#peerLabel(to)}`, limit: 1 };
     if (request.kind !== "appendEntries" || request.entries.length === 0) return null;
@@ -88,6 +88,6 @@ export class BoundedQueues {
   }
 
   #peerLabel(to: MemberId): string {
-    return `${to}/${this.#removals.get(to) ?? 0}`;
+    return `${to}/${this.#windowResetsByPeer.get(to) ?? 0}`;
   }
 }

@@ -6,7 +6,7 @@
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { ApplyResult } from "../../engine/kv/state-machine.ts";
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
-import type { Persist } from "../../engine/raft/batch.ts";
+import type { PendingDiskWrites } from "../../engine/raft/batch.ts";
 import { votersOf, type Configuration } from "../../engine/raft/configuration.ts";
 import type { Entry, LogIndex, MemberId, Term } from "../../engine/raft/entry.ts";
 import type { HardState } from "../../engine/raft/hard-state.ts";
@@ -14,34 +14,34 @@ import type { RaftStatus } from "../../engine/raft/raft.ts";
 import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { RecoveredStorage } from "../../engine/storage/storage.ts";
 import type { Timeline } from "../world/timeline.ts";
-import { AppliedOnce } from "./applied-once.ts";
-import { ClientAnswers } from "./client-answers.ts";
+import { ExactlyOnceChecker } from "./applied-once.ts";
+import { ClientResponseChecker } from "./client-answers.ts";
 import { CommittedLog } from "./raft/committed-log.ts";
-import { Configurations } from "./raft/configurations.ts";
-import { DurabilityRules } from "./durability.ts";
+import { ConfigurationTracker } from "./raft/configurations.ts";
+import { DurabilityChecker } from "./durability.ts";
 import { ElectionSafety } from "./raft/election-safety.ts";
 import { ExpectedDisk } from "./expected-disk.ts";
 import { LeaderCompleteness } from "./raft/leader-completeness.ts";
-import { LeadershipTransfer } from "./raft/leadership-transfer.ts";
+import { LeadershipTransferChecker } from "./raft/leadership-transfer.ts";
 import { LeaseChecker } from "./lease-times.ts";
 import { isSameEntry, LogMatching } from "./raft/log-matching.ts";
-import { MembershipAnswers } from "./raft/membership-answers.ts";
-import { MembershipRules } from "./raft/membership.ts";
+import { MembershipResponseChecker } from "./raft/membership-answers.ts";
+import { MembershipChecker } from "./raft/membership.ts";
 import {
   leaderAppendOnlyViolations,
   stateViolations,
   stepViolations,
   type ObservedNode,
 } from "./raft/raft-invariants.ts";
-import { ReadConfirmations } from "./raft/read-confirmations.ts";
+import { ReadIndexChecker } from "./raft/read-confirmations.ts";
 import { StateMachineSafety } from "./state-machine-safety.ts";
-import { Timeouts } from "./raft/timeouts.ts";
+import { TimeoutChecker } from "./raft/timeouts.ts";
 import { check, Violation, type Property } from "./violation.ts";
 
 interface CheckOptions {
   readonly timeline: Timeline;
   /** The configuration of the new cluster. */
-  readonly initial: Configuration;
+  readonly initialConfiguration: Configuration;
   readonly retryWindow: number;
   readonly leaseSpeed: number;
   /** The cluster version with which the cluster was bootstrapped. */
@@ -49,46 +49,46 @@ interface CheckOptions {
 }
 
 export class Checks {
-  readonly committed = new CommittedLog();
+  readonly committedLog = new CommittedLog();
   /** The expected disk content of each server, by id. */
   readonly #disks: ExpectedDisk[] = [];
-  readonly diskOf = (id: MemberId): ExpectedDisk => (this.#disks[id] ??= new ExpectedDisk());
+  readonly expectedDiskOf = (id: MemberId): ExpectedDisk => (this.#disks[id] ??= new ExpectedDisk());
   /** The last status of each running server. */
   readonly #statuses = new Map<MemberId, RaftStatus>();
-  readonly configurations: Configurations;
+  readonly configurations: ConfigurationTracker;
   readonly elections: ElectionSafety;
-  readonly #leaderCompleteness = new LeaderCompleteness(this.committed);
+  readonly #leaderCompleteness = new LeaderCompleteness(this.committedLog);
   readonly #logMatching = new LogMatching();
   readonly stateMachine: StateMachineSafety;
-  readonly #durability = new DurabilityRules(this.committed, this.diskOf);
-  readonly #appliedOnce: AppliedOnce;
-  readonly answers: ClientAnswers;
-  readonly reads = new ReadConfirmations();
-  readonly #membership: MembershipRules;
-  readonly membershipAnswers: MembershipAnswers;
-  readonly transfer = new LeadershipTransfer(this.diskOf);
-  readonly timeouts: Timeouts;
+  readonly #durability = new DurabilityChecker(this.committedLog, this.expectedDiskOf);
+  readonly #exactlyOnce: ExactlyOnceChecker;
+  readonly answers: ClientResponseChecker;
+  readonly reads = new ReadIndexChecker();
+  readonly #membership: MembershipChecker;
+  readonly membershipAnswers: MembershipResponseChecker;
+  readonly transfer = new LeadershipTransferChecker(this.expectedDiskOf);
+  readonly timeouts: TimeoutChecker;
   readonly leases: LeaseChecker;
 
-  constructor({ timeline, initial, retryWindow, leaseSpeed, firstVersion }: CheckOptions) {
-    this.configurations = new Configurations(initial);
-    this.elections = new ElectionSafety(this.committed, this.configurations, this.diskOf);
-    this.stateMachine = new StateMachineSafety(this.committed, retryWindow, firstVersion);
-    this.#appliedOnce = new AppliedOnce(retryWindow);
-    this.answers = new ClientAnswers(this.#appliedOnce);
-    this.timeouts = new Timeouts(timeline, this.configurations);
+  constructor({ timeline, initialConfiguration, retryWindow, leaseSpeed, firstVersion }: CheckOptions) {
+    this.configurations = new ConfigurationTracker(initialConfiguration);
+    this.elections = new ElectionSafety(this.committedLog, this.configurations, this.expectedDiskOf);
+    this.stateMachine = new StateMachineSafety(this.committedLog, retryWindow, firstVersion);
+    this.#exactlyOnce = new ExactlyOnceChecker(retryWindow);
+    this.answers = new ClientResponseChecker(this.#exactlyOnce);
+    this.timeouts = new TimeoutChecker(timeline, this.configurations);
     this.leases = new LeaseChecker(timeline, this.stateMachine.model, leaseSpeed);
-    this.#membership = new MembershipRules(this.configurations, this.diskOf, this.timeouts);
-    this.membershipAnswers = new MembershipAnswers(this.committed, this.configurations);
+    this.#membership = new MembershipChecker(this.configurations, this.expectedDiskOf, this.timeouts);
+    this.membershipAnswers = new MembershipResponseChecker(this.committedLog, this.configurations);
   }
 
   /** Checks the state that server `id` recovered at its start. `damaged`: its files were damaged since it last ran. */
-  started(id: MemberId, recovered: RecoveredStorage, damaged: boolean): void {
+  onServerStarted(id: MemberId, recovered: RecoveredStorage, damaged: boolean): void {
     this.#statuses.delete(id);
-    this.elections.started(id);
-    this.diskOf(id).onRecovered(recovered, damaged);
+    this.elections.onServerStarted(id);
+    this.expectedDiskOf(id).onRecovered(recovered, damaged);
     const { members: configuration, membersFrom: index = 0 } = recovered.identity;
-    this.configurations.started(id, { index, configuration });
+    this.configurations.onServerStarted(id, { index, configuration });
     const { snapshot } = recovered;
     if (snapshot !== null) this.checkSnapshot(id, snapshot.info.position, snapshot.configuration);
   }
@@ -107,9 +107,9 @@ export class Checks {
       this.onDiskReplaced(id, hardState);
       return "rejoined";
     }
-    this.diskOf(id).rebuilt(hardState, snapshot?.info.position);
-    const isCut = (log.entries.at(-1) ?? log.base).index < this.diskOf(id).lastIndex;
-    if (isCut && this.#otherVoterHasAllEntries(id)) this.diskOf(id).lostLogEnd();
+    this.expectedDiskOf(id).onRebuilt(hardState, snapshot?.info.position);
+    const isCut = (log.entries.at(-1) ?? log.base).index < this.expectedDiskOf(id).lastIndex;
+    if (isCut && this.#otherVoterHasAllEntries(id)) this.expectedDiskOf(id).onLogTailLost();
     return "rebuilt";
   }
 
@@ -120,35 +120,35 @@ export class Checks {
   #otherVoterHasAllEntries(id: MemberId): boolean {
     const [other, ...more] = votersOf(this.configurations.committed).filter((voter) => voter !== id);
     if (other === undefined || more.length > 0 || this.configurations.votersOf(id).length > 2) return false;
-    const { lastIndex } = this.committed;
-    return this.diskOf(other).holds(lastIndex, this.committed.termAt(lastIndex) ?? 0);
+    const { lastIndex } = this.committedLog;
+    return this.expectedDiskOf(other).hasDurableEntry(lastIndex, this.committedLog.termAt(lastIndex) ?? 0);
   }
 
   /** Server `id` has lost its disk and gets new files under its old id. */
   onDiskReplaced(id: MemberId, hardState: HardState): void {
-    this.configurations.forget(id);
+    this.configurations.forgetServer(id);
     this.elections.onDiskReplaced(id, hardState);
-    this.diskOf(id).onDiskReplaced(hardState);
+    this.expectedDiskOf(id).onDiskReplaced(hardState);
   }
 
   /** Records that server `id` gets new files to join the cluster. `committed` is the cluster's commit index at that time. */
-  joined(id: MemberId, hardState: HardState, committed: LogIndex): void {
-    this.configurations.forget(id);
+  onServerJoined(id: MemberId, hardState: HardState, committed: LogIndex): void {
+    this.configurations.forgetServer(id);
     this.elections.onDiskReplaced(id, hardState);
-    this.elections.joined(id, committed);
+    this.elections.onServerJoined(id, committed);
     this.#disks[id] = new ExpectedDisk(hardState);
   }
 
   /** Checks the position and the members of a snapshot that server `id` writes or installs. */
   checkSnapshot(id: MemberId, position: SnapshotPosition, members: Configuration): void {
-    this.stateMachine.checkPosition(id, position);
+    this.stateMachine.checkSnapshotPosition(id, position);
     this.#membership.checkSnapshot(id, position.index, members);
   }
 
   /** Called when the storage of server `id` begins a write. */
-  onPersistBegin(id: MemberId, persist: Persist, node: ObservedNode): void {
+  onPersistBegin(id: MemberId, persist: PendingDiskWrites, node: ObservedNode): void {
     this.elections.onPersistBegin(id, persist.hardState);
-    this.diskOf(id).onPersistBegin(persist);
+    this.expectedDiskOf(id).onPersistBegin(persist);
     for (const write of persist.writes) {
       if (write.kind === "append")
         for (const entry of write.entries) this.#logMatching.checkAppend(entry, node);
@@ -168,12 +168,12 @@ export class Checks {
       const index = request.prevLogIndex + request.entries.length;
       const term = request.entries.at(-1)?.term ?? request.prevLogTerm;
       if (!reply.success) return;
-      checkAccepted(id, request, reply.term);
+      checkAcceptedInCurrentTerm(id, request, reply.term);
       this.#durability.checkAck(id, { index, term }, reply.term < currentTerm);
     } else if (request.kind === "snapshotChunk" && reply.kind === "snapshotChunkReply") {
       const { position } = request.info;
       if (!reply.installed) return;
-      checkAccepted(id, request, reply.term);
+      checkAcceptedInCurrentTerm(id, request, reply.term);
       this.#durability.checkAck(id, position, reply.term < currentTerm);
     }
   }
@@ -190,40 +190,40 @@ export class Checks {
     const status = node.status();
     const before = this.#statuses.get(status.id);
     // Skip the checks if the Raft status is unchanged, as it is after most events.
-    if (before === undefined || !isUnchanged(before, status)) this.#checkStep(before, status, node);
+    if (before === undefined || !isStatusUnchanged(before, status)) this.#checkStep(before, status, node);
     return status;
   }
 
   #checkStep(before: RaftStatus | undefined, status: RaftStatus, node: ObservedNode): void {
     const { id } = status;
-    failOnFirst(
+    throwFirstViolation(
       "Server invariants",
       id,
       stateViolations(status, (index) => node.termAt(index)),
     );
     if (before !== undefined) {
-      failOnFirst("Leader Append-Only", id, leaderAppendOnlyViolations(before, status));
-      failOnFirst("Server invariants", id, stepViolations(before, status));
-      this.transfer.stepped(before, status);
+      throwFirstViolation("Leader Append-Only", id, leaderAppendOnlyViolations(before, status));
+      throwFirstViolation("Server invariants", id, stepViolations(before, status));
+      this.transfer.afterStep(before, status);
     }
     this.#statuses.set(id, status);
-    this.configurations.scan(node);
+    this.configurations.scanNewEntries(node);
     const isNewLeader = before?.role !== "leader" || before.currentTerm !== status.currentTerm;
     if (status.role === "leader" && isNewLeader) {
-      this.elections.becameLeader(status);
-      this.#leaderCompleteness.becameLeader(status, node);
+      this.elections.onBecameLeader(status);
+      this.#leaderCompleteness.onBecameLeader(status, node);
     }
-    if (before !== undefined) this.#leaderCompleteness.stepped(before, status, node);
+    if (before !== undefined) this.#leaderCompleteness.afterStep(before, status, node);
     for (let index = (before?.commitIndex ?? 0) + 1; index <= status.commitIndex; index += 1) {
       // Skip compacted entries: `checkSnapshot` has verified the index and term of the snapshot that covers them.
       if (index >= status.firstLogIndex) this.#onCommit(node.entryAt(index), status);
     }
-    this.#membership.stepped(before, status);
+    this.#membership.afterStep(before, status);
   }
 
   /** Checks that an entry which server `id` has read from a log file is the committed one (rule S7). */
-  readFromDisk(id: MemberId, entry: Entry): void {
-    const known = this.committed.entryAt(entry.index);
+  checkEntryFromDisk(id: MemberId, entry: Entry): void {
+    const known = this.committedLog.entryAt(entry.index);
     check("Log Matching", known?.term === entry.term && isSameEntry(known, entry), () => {
       return `server ${id} reads entry ${entry.index} of term ${entry.term} from its disk, which is not the committed one`;
     });
@@ -233,13 +233,13 @@ export class Checks {
    * Returns a view of the node in which entries evicted from memory are taken from the committed log. Their copies on
    * disk are checked when the node reads them.
    */
-  wholeLogOf(node: ObservedNode): ObservedNode {
+  fullLogView(node: ObservedNode): ObservedNode {
     return {
       status: () => node.status(),
       termAt: (index) => node.termAt(index),
       entryAt: (index) => {
-        if (index >= node.status().windowStart) return node.entryAt(index);
-        const known = this.committed.entryAt(index);
+        if (index >= node.status().firstCachedIndex) return node.entryAt(index);
+        const known = this.committedLog.entryAt(index);
         if (known?.term === node.termAt(index)) return known;
         throw new Violation(
           "Log Matching",
@@ -250,38 +250,42 @@ export class Checks {
   }
 
   #onCommit(entry: Entry, { id, currentTerm }: RaftStatus): void {
-    const known = this.committed.entryAt(entry.index);
+    const known = this.committedLog.entryAt(entry.index);
     if (known !== undefined) {
       this.stateMachine.checkSameEntry(id, entry, known);
       return;
     }
-    this.committed.add(entry, currentTerm);
-    this.configurations.commit(entry);
+    this.committedLog.add(entry, currentTerm);
+    this.configurations.onCommitted(entry);
     this.#durability.checkCommit(id, entry, this.configurations.votersOf(id));
   }
 
   /** Called when a server begins to apply a command. Clients may see its effects from now on. */
   onApplyBegin(index: LogIndex, command: Command): void {
     const { now } = this.leases;
-    if (this.stateMachine.onApplyBegin(index, command)) this.leases.applied(command, now);
+    if (this.stateMachine.onApplyBegin(index, command)) this.leases.onApplied(command, now);
   }
 
   /** Checks the result of a command that server `id` has applied. */
-  applied(id: MemberId, index: LogIndex, command: Command, result: ApplyResult): void {
+  onApplied(id: MemberId, index: LogIndex, command: Command, result: ApplyResult): void {
     this.onApplyBegin(index, command);
-    const isFirst = this.stateMachine.applied(id, index, command, result);
-    if (isFirst) this.#appliedOnce.applied(index, command, result);
+    const isFirst = this.stateMachine.onApplied(id, index, command, result);
+    if (isFirst) this.#exactlyOnce.checkApplied(index, command, result);
   }
 }
 
 /** A server that is in a later term accepts nothing from the leader of an earlier one (Raft figure 2). */
-function checkAccepted(id: MemberId, { kind, term }: { kind: string; term: Term }, currentTerm: Term): void {
+function checkAcceptedInCurrentTerm(
+  id: MemberId,
+  { kind, term }: { kind: string; term: Term },
+  currentTerm: Term,
+): void {
   check("Server invariants", term === currentTerm, () => {
     return `server ${id} in term ${currentTerm} accepts ${kind} from the leader of term ${term}`;
   });
 }
 
-function isUnchanged(before: RaftStatus, after: RaftStatus): boolean {
+function isStatusUnchanged(before: RaftStatus, after: RaftStatus): boolean {
   return (
     before.lastLogIndex === after.lastLogIndex &&
     before.durableIndex === after.durableIndex &&
@@ -297,6 +301,6 @@ function isUnchanged(before: RaftStatus, after: RaftStatus): boolean {
   );
 }
 
-function failOnFirst(property: Property, id: MemberId, [first]: readonly string[]): void {
+function throwFirstViolation(property: Property, id: MemberId, [first]: readonly string[]): void {
   if (first !== undefined) throw new Violation(property, `server ${id}: ${first}`);
 }

@@ -3,16 +3,16 @@ import { writesOf, type Command } from "../../engine/kv/commands/command.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { ApplyResult } from "../../engine/kv/state-machine.ts";
 import type { LogIndex, MemberId } from "../../engine/raft/entry.ts";
-import type { AppliedOnce } from "./applied-once.ts";
+import type { ExactlyOnceChecker } from "./applied-once.ts";
 import { check } from "./violation.ts";
 
-export class ClientAnswers {
-  readonly #appliedOnce: AppliedOnce;
+export class ClientResponseChecker {
+  readonly #exactlyOnce: ExactlyOnceChecker;
   #acknowledgedIndex: LogIndex = 0;
-  #seenRevision: Revision = 0;
+  #highestSeenRevision: Revision = 0;
 
-  constructor(appliedOnce: AppliedOnce) {
-    this.#appliedOnce = appliedOnce;
+  constructor(appliedOnce: ExactlyOnceChecker) {
+    this.#exactlyOnce = appliedOnce;
   }
 
   /** Every write that was acknowledged so far is at or before this entry. */
@@ -23,7 +23,7 @@ export class ClientAnswers {
   /** Checks that server `id` has applied a write before it acknowledges the write to a client. */
   checkWriteAck(id: MemberId, command: Command, { kind }: ApplyResult, appliedIndex: LogIndex): void {
     for (const { key, value } of writesOf(command)) {
-      const index = this.#appliedOnce.writtenAt(value);
+      const index = this.#exactlyOnce.indexThatWrote(value);
       // A call that arrives after its client gave up is reported as "repeated", even if it never took effect. No client
       // receives that response. The linearizability check covers the responses that clients do receive.
       if (index === undefined && kind === "repeated") continue;
@@ -44,12 +44,12 @@ export class ClientAnswers {
    * highest revision that any client had seen before the call.
    */
   beginCall(): (revision: Revision) => void {
-    const seenBefore = this.#seenRevision;
+    const seenBefore = this.#highestSeenRevision;
     return (revision) => {
       check("Linearizable reads", revision >= seenBefore, () => {
         return `a response has revision ${revision}; a client had seen ${seenBefore} before the call`;
       });
-      this.#seenRevision = Math.max(this.#seenRevision, revision);
+      this.#highestSeenRevision = Math.max(this.#highestSeenRevision, revision);
     };
   }
 

@@ -6,13 +6,13 @@ import type { CommittedLog } from "./raft/committed-log.ts";
 import type { ExpectedDisk } from "./expected-disk.ts";
 import { check } from "./violation.ts";
 
-export class DurabilityRules {
-  readonly #committed: CommittedLog;
-  readonly #diskOf: (id: MemberId) => ExpectedDisk;
+export class DurabilityChecker {
+  readonly #committedLog: CommittedLog;
+  readonly #expectedDiskOf: (id: MemberId) => ExpectedDisk;
 
   constructor(committed: CommittedLog, diskOf: (id: MemberId) => ExpectedDisk) {
-    this.#committed = committed;
-    this.#diskOf = diskOf;
+    this.#committedLog = committed;
+    this.#expectedDiskOf = diskOf;
   }
 
   /**
@@ -21,14 +21,14 @@ export class DurabilityRules {
    * the network delays.
    */
   checkAck(id: MemberId, { index, term }: SnapshotPosition, isStale: boolean): void {
-    const disk = this.#diskOf(id);
-    const isDurable = disk.holds(index, term) || (isStale && disk.everHeld(index, term));
+    const disk = this.#expectedDiskOf(id);
+    const isDurable = disk.hasDurableEntry(index, term) || (isStale && disk.wasEverDurable(index, term));
     check("Durable before acknowledged", isDurable, () => {
       return `server ${id} acknowledged entry ${index} of term ${term}; durable there: ${disk.termAt(index) ?? "nothing"}`;
     });
     // The disk model has no term for an entry that is only in a snapshot. Such an entry is committed, so use the
     // committed log.
-    const committed = this.#committed.termAt(index) ?? term;
+    const committed = this.#committedLog.termAt(index) ?? term;
     const isSame = disk.termAt(index) === term || isStale || committed === term;
     check("Durable before acknowledged", isSame, () => {
       return `server ${id} acknowledged entry ${index} of term ${term}, which was committed with term ${committed}`;
@@ -37,7 +37,7 @@ export class DurabilityRules {
 
   /** Checks that an entry is durable on a majority when server `id` is the first to commit it. */
   checkCommit(id: MemberId, { index, term }: Entry, voters: readonly MemberId[]): void {
-    const holders = voters.filter((voter) => this.#diskOf(voter).heldOnAnyDisk(index, term));
+    const holders = voters.filter((voter) => this.#expectedDiskOf(voter).isOnCurrentOrLostDisk(index, term));
     check("Durable on a majority before committed", hasMajority(voters, new Set(holders)), () => {
       return `server ${id} committed entry ${index} of term ${term}, durable on [${holders.join()}] of [${voters.join()}]`;
     });

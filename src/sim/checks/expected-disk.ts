@@ -1,8 +1,8 @@
-import type { LogWrite, Persist } from "../../engine/raft/batch.ts";
+import type { LogWrite, PendingDiskWrites } from "../../engine/raft/batch.ts";
 import type { LogIndex, Term } from "../../engine/raft/entry.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../../engine/raft/hard-state.ts";
 import { termsOf } from "../../engine/raft/persistent-state.ts";
-import { endsBefore, ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import { isLessUpToDate, LOG_ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { RecoveredStorage } from "../../engine/storage/storage.ts";
 import { entryKey } from "./raft/log-matching.ts";
 import { check } from "./violation.ts";
@@ -26,9 +26,9 @@ export class ExpectedDisk {
   #terms: Term[] = [];
   #snapshotIndex: LogIndex = 0;
   /** The index of a snapshot that is being installed. The log after it may already be gone. */
-  #installingIndex: LogIndex | null = null;
+  #installingSnapshotIndex: LogIndex | null = null;
   /** The entryKey of every entry that was ever durable, also of entries truncated since. */
-  readonly #onceDurable = new Set<number>();
+  readonly #everDurableEntries = new Set<number>();
   #hardState: HardState;
   /** The latest hard state that the store was asked to write. It may be on the disk without having been reported. */
   #requestedHardState: HardState;
@@ -38,7 +38,7 @@ export class ExpectedDisk {
    */
   #lostDisks: readonly DiskContent[] = [];
   /** The end of the log was lost since the last start. */
-  #hasLostLogEnd = false;
+  #hasLostLogTail = false;
 
   /**
    * Pass `hardState` for a server that joins an existing cluster. The default is the hard state of a newly bootstrapped
@@ -54,8 +54,8 @@ export class ExpectedDisk {
   }
 
   /** Whether the store is installing a leader's snapshot. */
-  get isInstalling(): boolean {
-    return this.#installingIndex !== null;
+  get isInstallingSnapshot(): boolean {
+    return this.#installingSnapshotIndex !== null;
   }
 
   /** The last durable entry. */
@@ -74,41 +74,43 @@ export class ExpectedDisk {
   }
 
   /** Returns whether the entry is durable, in the log or in a snapshot. */
-  holds(index: LogIndex, term: Term): boolean {
-    return holds({ terms: this.#terms, snapshotIndex: this.#snapshotIndex }, index, term);
+  hasDurableEntry(index: LogIndex, term: Term): boolean {
+    return containsEntry({ terms: this.#terms, snapshotIndex: this.#snapshotIndex }, index, term);
   }
 
   /**
    * Returns whether the entry is durable now, or was on a disk that the server has lost. A leader may safely count
    * either towards a quorum, because the server does not vote until it has caught up (rule P9).
    */
-  heldOnAnyDisk(index: LogIndex, term: Term): boolean {
-    return this.holds(index, term) || this.#lostDisks.some((lost) => holds(lost, index, term));
+  isOnCurrentOrLostDisk(index: LogIndex, term: Term): boolean {
+    return (
+      this.hasDurableEntry(index, term) || this.#lostDisks.some((lost) => containsEntry(lost, index, term))
+    );
   }
 
   /** Returns whether the entry is durable, or was before it was truncated. */
-  everHeld(index: LogIndex, term: Term): boolean {
-    return this.holds(index, term) || this.#onceDurable.has(entryKey(index, term));
+  wasEverDurable(index: LogIndex, term: Term): boolean {
+    return this.hasDurableEntry(index, term) || this.#everDurableEntries.has(entryKey(index, term));
   }
 
   /** The store begins to write. From now on, entries that it truncates may be gone. */
-  onPersistBegin({ hardState, writes }: Persist): void {
+  onPersistBegin({ hardState, writes }: PendingDiskWrites): void {
     this.#requestedHardState = hardState ?? this.#requestedHardState;
     for (const write of writes) {
       if (write.kind === "truncate") this.#truncate(write.from - 1);
-      else if (write.kind === "install") this.#installingIndex = write.snapshot.index;
+      else if (write.kind === "install") this.#installingSnapshotIndex = write.snapshot.index;
     }
   }
 
   /** The store reports that everything it was asked to write is durable. */
-  persisted({ hardState, writes }: Persist): void {
+  onPersisted({ hardState, writes }: PendingDiskWrites): void {
     if (this.#hardState.abstainsUntil !== null && hardState?.abstainsUntil === null) this.#lostDisks = [];
     this.#hardState = hardState ?? this.#hardState;
-    this.#installingIndex = null;
+    this.#installingSnapshotIndex = null;
     for (const write of writes) this.#apply(write);
     // Record durable entries only after all writes: an entry that one batch appends and truncates is never durable.
     for (const write of writes) {
-      if (write.kind === "append") for (const entry of write.entries) this.#remember(entry);
+      if (write.kind === "append") for (const entry of write.entries) this.#recordDurableEntry(entry);
     }
   }
 
@@ -143,8 +145,8 @@ export class ExpectedDisk {
     while (this.#terms.length < index) this.#terms.push(UNKNOWN_TERM);
   }
 
-  #remember({ index, term }: { readonly index: LogIndex; readonly term: Term }): void {
-    if (this.#terms[index - 1] === term) this.#onceDurable.add(entryKey(index, term));
+  #recordDurableEntry({ index, term }: { readonly index: LogIndex; readonly term: Term }): void {
+    if (this.#terms[index - 1] === term) this.#everDurableEntries.add(entryKey(index, term));
   }
 
   /**
@@ -157,18 +159,18 @@ export class ExpectedDisk {
     const { hardState, snapshot, log } = found;
     const { base } = log;
     const terms = termsOf(log);
-    if (this.#hasLostLogEnd) this.#truncate(terms.lastIndex);
-    this.#hasLostLogEnd = false;
+    if (this.#hasLostLogTail) this.#truncate(terms.lastIndex);
+    this.#hasLostLogTail = false;
     this.checkRecovery(found, damaged);
     this.#hardState = hardState;
     this.#requestedHardState = hardState;
-    this.#installingIndex = null;
+    this.#installingSnapshotIndex = null;
     this.#replaceBySnapshot(base);
     this.#snapshotIndex = snapshot?.info.position.index ?? 0;
     for (let index = base.index + 1; index <= terms.lastIndex; index += 1) {
       const term = terms.termAt(index) ?? UNKNOWN_TERM;
       this.#terms.push(term);
-      this.#remember({ index, term });
+      this.#recordDurableEntry({ index, term });
     }
   }
 
@@ -197,7 +199,8 @@ export class ExpectedDisk {
 
   /** Checks that every durable entry after the snapshot was recovered. */
   #checkEntries(snapshotIndex: LogIndex, recoveredTermAt: (index: LogIndex) => Term | undefined): void {
-    const wasInstalled = this.#installingIndex !== null && snapshotIndex >= this.#installingIndex;
+    const wasInstalled =
+      this.#installingSnapshotIndex !== null && snapshotIndex >= this.#installingSnapshotIndex;
     const lastIndex = wasInstalled ? 0 : this.#terms.length;
     for (let index = snapshotIndex + 1; index <= lastIndex; index += 1) {
       const term = this.#terms[index - 1];
@@ -214,8 +217,8 @@ export class ExpectedDisk {
    * Records that a fault has removed the log's tail. Other servers have those entries, but a leader may still count
    * this server's earlier acknowledgements.
    */
-  lostLogEnd(): void {
-    this.#hasLostLogEnd = true;
+  onLogTailLost(): void {
+    this.#hasLostLogTail = true;
     this.#rememberLostDisk();
   }
 
@@ -224,13 +227,13 @@ export class ExpectedDisk {
   }
 
   /** Records a rebuild of damaged files. The term may have risen, and a snapshot may have replaced a conflicting log. */
-  rebuilt(hardState: HardState, snapshot: SnapshotPosition = ORIGIN): void {
+  onRebuilt(hardState: HardState, snapshot: SnapshotPosition = LOG_ORIGIN): void {
     // Compare with the durable term. A term or vote whose write had not finished was never sent to a peer, so a rebuild
     // may lose it.
     if (hardState.currentTerm > this.#hardState.currentTerm) this.#requestedHardState = hardState;
     if (this.#abstainsForLostTail(hardState)) this.#recordTruncatedTail(hardState);
     const { index, term } = snapshot;
-    if ((this.termAt(index) || term) !== term) this.#installingIndex = index;
+    if ((this.termAt(index) || term) !== term) this.#installingSnapshotIndex = index;
   }
 
   /**
@@ -243,30 +246,30 @@ export class ExpectedDisk {
     // being ahead of the old log suffices.
     if (hasLostEnd !== true)
       return abstainsUntil.index > this.lastIndex || abstainsUntil.term > this.lastTerm;
-    return !endsBefore(abstainsUntil, { index: this.lastIndex, term: this.lastTerm });
+    return !isLessUpToDate(abstainsUntil, { index: this.lastIndex, term: this.lastTerm });
   }
 
   #recordTruncatedTail({ currentTerm, abstainsUntil }: HardState): void {
     this.#hardState = { ...this.#hardState, abstainsUntil };
     if (this.#requestedHardState.currentTerm === currentTerm)
       this.#requestedHardState = { ...this.#requestedHardState, abstainsUntil };
-    this.lostLogEnd();
+    this.onLogTailLost();
   }
 
   /** The disk was lost, and the server got new files with this hard state. */
   onDiskReplaced(hardState: HardState): void {
     this.#rememberLostDisk();
-    this.#hasLostLogEnd = false;
+    this.#hasLostLogTail = false;
     this.#terms = [];
     this.#snapshotIndex = 0;
-    this.#installingIndex = null;
-    this.#onceDurable.clear();
+    this.#installingSnapshotIndex = null;
+    this.#everDurableEntries.clear();
     this.#hardState = hardState;
     this.#requestedHardState = hardState;
   }
 }
 
-function holds({ terms, snapshotIndex }: DiskContent, index: LogIndex, term: Term): boolean {
+function containsEntry({ terms, snapshotIndex }: DiskContent, index: LogIndex, term: Term): boolean {
   if (index === 0) return term === 0;
   return index <= snapshotIndex || terms[index - 1] === term;
 }

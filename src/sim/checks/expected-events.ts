@@ -42,8 +42,8 @@ export class ExpectedEvents {
   }
 
   /** Whether the watch has received all of its events so far. */
-  get isComplete(): boolean {
-    return this.#next() === null;
+  get hasReceivedAllEvents(): boolean {
+    return this.#nextExpectedChange() === null;
   }
 
   /** Throws a Violation if these are not the next events. `revision` is in their header. */
@@ -53,7 +53,7 @@ export class ExpectedEvents {
       this.#nextChangeIndex += 1;
     }
     const last = events.at(-1)?.pair.modRevision ?? 0;
-    const following = this.#next();
+    const following = this.#nextExpectedChange();
     check("Watches", following === null || following.modRevision > last, () => {
       return `a watch gets revision ${last} without ${describeKeyValue(following)}`;
     });
@@ -63,7 +63,7 @@ export class ExpectedEvents {
 
   /** Checks a progress notification. The watch must have received every change up to `revision`, and none after it. */
   checkProgress(revision: Revision): void {
-    const missing = this.#next();
+    const missing = this.#nextExpectedChange();
     check("Watches", missing === null || missing.modRevision > revision, () => {
       return `a watch is told that it has everything up to revision ${revision}, and lacks ${describeKeyValue(missing)}`;
     });
@@ -83,7 +83,7 @@ export class ExpectedEvents {
   }
 
   #checkEvent({ isDeletion, pair, former }: ReceivedWatchEvent): void {
-    const change = this.#next();
+    const change = this.#nextExpectedChange();
     const [found, expected] = [describeKeyValue(pair), describeKeyValue(change)];
     check("Watches", found === expected && isDeletion === (pair.version === 0), () => {
       return `a watch from revision ${this.#nextRevision} on gets ${isDeletion ? "the deletion" : "the put"} ${found} instead of ${expected}`;
@@ -95,7 +95,7 @@ export class ExpectedEvents {
     });
   }
 
-  #next(): ModelChange | null {
+  #nextExpectedChange(): ModelChange | null {
     const { changes } = this.#model.history;
     const { range, wantsPuts, wantsDeletions } = this.#filter;
     for (

@@ -21,18 +21,18 @@ export interface TimeAndRevision {
 /** One lease, from its grant to its revocation. A lease id can have several lifetimes, because clients reuse ids. */
 interface LeaseLifetime {
   readonly ttlSeconds: number;
-  readonly granted: TimeAndRevision;
+  readonly grantedAt: TimeAndRevision;
   /** The earliest time at which the lease may expire. */
-  promisedUs: number;
+  earliestExpiryUs: number;
   /** The earlier values of `promisedUs`, and when a renewal has replaced each. */
-  readonly formerPromises: { readonly promisedUs: number; readonly replacedUs: number }[];
+  readonly previousExpiries: { readonly earliestExpiryUs: number; readonly replacedUs: number }[];
   /** When the lease ended, with the revision before its keys were deleted; null while it exists. */
-  ended: (TimeAndRevision & { readonly hasExpired: boolean }) | null;
+  endedAt: (TimeAndRevision & { readonly hasExpired: boolean }) | null;
 }
 
 export interface TimeToLive {
   /** The remaining TTL; -1 if the lease does not exist. */
-  readonly seconds: number;
+  readonly remainingSeconds: number;
   readonly ttlSeconds: number;
   /** The attached keys; null if the client did not ask for them. */
   readonly keys: readonly ByteString[] | null;
@@ -56,52 +56,57 @@ export class LeaseChecker {
   }
 
   /** Records a lease grant or revocation that a server began to apply at `moment`. */
-  applied(command: Command, moment: TimeAndRevision): void {
+  onApplied(command: Command, moment: TimeAndRevision): void {
     if (command.kind === "grantLease") {
       const { lease, ttlSeconds } = command;
       const promisedUs = moment.atUs + ttlSeconds * this.#minUsPerTtlSecond;
       this.#lifetimes.set(lease, [
         ...this.#lifetimesOf(lease),
-        { ttlSeconds, granted: moment, promisedUs, formerPromises: [], ended: null },
+        { ttlSeconds, grantedAt: moment, earliestExpiryUs: promisedUs, previousExpiries: [], endedAt: null },
       ]);
     }
     const life = command.kind === "revokeLease" ? this.#lifetimesOf(command.lease).at(-1) : undefined;
     if (command.kind !== "revokeLease" || life === undefined) return;
     // A client's revocation carries routing ids. A revocation without them is an expiry by the leader.
-    life.ended = { ...moment, hasExpired: command.routed === null };
+    life.endedAt = { ...moment, hasExpired: command.routed === null };
     this.#checkExpiry(command.lease, life);
   }
 
   /** Checks a LeaseKeepAlive response. `seconds` is 0 if the lease has ended. */
   checkRenewal(lease: LeaseId, seconds: number, sent: TimeAndRevision): void {
     if (seconds === 0) return this.#checkRemainingTtl(lease, 0, sent, "cannot be renewed");
-    const [life, ...others] = this.#lifetimesSince(lease, sent, seconds);
+    const [life, ...others] = this.#lifetimesOverlappingCall(lease, sent, seconds);
     check(
       "Leases",
       life !== undefined,
       () => `lease ${lease} is renewed for ${seconds} s, and there is no such lease`,
     );
     if (life === undefined || others.length > 0) return;
-    life.formerPromises.push({ promisedUs: life.promisedUs, replacedUs: this.#timeline.nowUs });
-    life.promisedUs = Math.max(life.promisedUs, sent.atUs + seconds * this.#minUsPerTtlSecond);
+    life.previousExpiries.push({ earliestExpiryUs: life.earliestExpiryUs, replacedUs: this.#timeline.nowUs });
+    life.earliestExpiryUs = Math.max(life.earliestExpiryUs, sent.atUs + seconds * this.#minUsPerTtlSecond);
     // The lease may have expired while the response was in transit, so check that expiry against the new deadline.
     this.#checkExpiry(lease, life);
   }
 
   /** Checks a LeaseTimeToLive response. */
-  checkTimeToLive(lease: LeaseId, { seconds, ttlSeconds, keys }: TimeToLive, sent: TimeAndRevision): void {
-    const what = `is said to have ${seconds} of ${ttlSeconds} s left`;
+  checkTimeToLive(
+    lease: LeaseId,
+    { remainingSeconds, ttlSeconds, keys }: TimeToLive,
+    sent: TimeAndRevision,
+  ): void {
+    const what = `is said to have ${remainingSeconds} of ${ttlSeconds} s left`;
     const isPossible =
-      seconds === -1
+      remainingSeconds === -1
         ? this.#lifetimeSpanningCall(lease, sent) === null
-        : seconds <= ttlSeconds && this.#lifetimesSince(lease, sent, ttlSeconds).length > 0;
+        : remainingSeconds <= ttlSeconds &&
+          this.#lifetimesOverlappingCall(lease, sent, ttlSeconds).length > 0;
     check("Leases", isPossible, () => `lease ${lease} ${what}, which it never had during the call`);
     // Allow one second more, because servers round the remaining TTL down.
-    this.#checkRemainingTtl(lease, seconds + 1, sent, what);
+    this.#checkRemainingTtl(lease, remainingSeconds + 1, sent, what);
     if (keys === null) return;
     const { history, revision } = this.#model;
     const sets = Array.from({ length: revision - sent.revision + 1 }, (_, n) =>
-      history.keysOf(lease, revision - n),
+      history.keysWithLease(lease, revision - n),
     );
     // Check each key separately, because the response may reflect a partly applied transaction, as in etcd.
     const isRight = [...keys, ...sets.flat()].every((key) =>
@@ -114,7 +119,7 @@ export class LeaseChecker {
   checkLeaseList(leases: readonly LeaseId[], revision: Revision): void {
     for (const lease of new Set([...leases, ...this.#lifetimes.keys()])) {
       const spans = this.#lifetimesOf(lease).map(
-        ({ granted, ended }) => [granted.revision, ended?.revision ?? Infinity] as const,
+        ({ grantedAt, endedAt }) => [grantedAt.revision, endedAt?.revision ?? Infinity] as const,
       );
       const isRight = leases.includes(lease)
         ? spans.some(([first, last]) => first <= revision && revision <= last)
@@ -132,15 +137,19 @@ export class LeaseChecker {
   }
 
   /** Returns the lifetimes of this lease id that have a TTL of `seconds` and had not ended when the call was sent. */
-  #lifetimesSince(lease: LeaseId, sent: TimeAndRevision, seconds: number): readonly LeaseLifetime[] {
+  #lifetimesOverlappingCall(
+    lease: LeaseId,
+    sent: TimeAndRevision,
+    seconds: number,
+  ): readonly LeaseLifetime[] {
     return this.#lifetimesOf(lease).filter(
-      ({ ttlSeconds, ended }) => ttlSeconds === seconds && (ended === null || ended.atUs >= sent.atUs),
+      ({ ttlSeconds, endedAt }) => ttlSeconds === seconds && (endedAt === null || endedAt.atUs >= sent.atUs),
     );
   }
 
   #lifetimeSpanningCall(lease: LeaseId, sent: TimeAndRevision): LeaseLifetime | null {
     const life = this.#lifetimesOf(lease).at(-1);
-    return life?.ended === null && life.granted.atUs < sent.atUs ? life : null;
+    return life?.endedAt === null && life.grantedAt.atUs < sent.atUs ? life : null;
   }
 
   #checkRemainingTtl(lease: LeaseId, maxSeconds: number, sent: TimeAndRevision, what: string): void {
@@ -148,13 +157,14 @@ export class LeaseChecker {
     // Use the expiry time from when the call was sent, because the server may have handled a concurrent renewal after
     // the call.
     const promisedUs =
-      (life?.formerPromises.find(({ replacedUs }) => replacedUs > sent.atUs) ?? life)?.promisedUs ?? 0;
+      (life?.previousExpiries.find(({ replacedUs }) => replacedUs > sent.atUs) ?? life)?.earliestExpiryUs ??
+      0;
     const earlyUs = promisedUs - this.#timeline.nowUs - maxSeconds * this.#minUsPerTtlSecond;
     check("Leases", earlyUs <= 0, () => `lease ${lease} ${what} ${earlyUs / 1000} ms too early`);
   }
 
-  #checkExpiry(lease: LeaseId, { promisedUs, ended }: LeaseLifetime): void {
-    const earlyUs = ended?.hasExpired === true ? promisedUs - ended.atUs : 0;
+  #checkExpiry(lease: LeaseId, { earliestExpiryUs, endedAt }: LeaseLifetime): void {
+    const earlyUs = endedAt?.hasExpired === true ? earliestExpiryUs - endedAt.atUs : 0;
     check("Leases", earlyUs <= 0, () => `lease ${lease} expires ${earlyUs / 1000} ms too early`);
   }
 }

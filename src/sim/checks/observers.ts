@@ -2,7 +2,7 @@
  * Wrappers for the state machine, the storage and the transport of a server. They forward every call, and report it to
  * the invariant checks.
  */
-import { CORRUPT } from "../../engine/kv/cluster-info.ts";
+import { CORRUPT_ALARM } from "../../engine/kv/cluster-info.ts";
 import { KvStateLoader } from "../../engine/kv/state/kv-state-loader.ts";
 import type { Command, PutManyCommand } from "../../engine/kv/commands/command.ts";
 import type { KvState } from "../../engine/kv/state/kv-state.ts";
@@ -17,26 +17,26 @@ import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import type { ServerFiles } from "../../engine/storage/server-files.ts";
 import type { IncomingSnapshot, SnapshotWriter, Storage } from "../../engine/storage/storage.ts";
-import { listsOf } from "../../engine/kv/txn/result-codec.ts";
+import { versionListsIn } from "../../engine/kv/txn/result-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
 import type { SimEnvironment } from "../environment.ts";
 import type { FaultCounter } from "../faults/fault-kinds.ts";
-import type { BoundedQueues } from "./bounded-queues.ts";
+import type { PeerTrafficChecker } from "./bounded-queues.ts";
 import type { Checks } from "./checks.ts";
 import { readCheckpoint } from "./durable-checkpoint.ts";
 import type { ObservedNode } from "./raft/raft-invariants.ts";
 import { check } from "./violation.ts";
 
-export class ObservedMachine extends KvStateMachine {
+export class ObservedStateMachine extends KvStateMachine {
   readonly #id: MemberId;
   readonly #checks: Checks;
   /** How often a snapshot has replaced the state, or readers lost the revisions that they had pinned against compaction. */
-  setbacks = 0;
+  historyLossCount = 0;
   /** The command that is being applied over several steps, if any. */
   #commandInProgress: Command | null = null;
 
   readonly #faults: FaultCounter;
-  readonly #leafKeys: number;
+  readonly #maxKeysPerLeaf: number;
 
   constructor(
     id: MemberId,
@@ -47,7 +47,7 @@ export class ObservedMachine extends KvStateMachine {
     this.#id = id;
     this.#checks = checks;
     this.#faults = faults;
-    this.#leafKeys = settings.leafKeys;
+    this.#maxKeysPerLeaf = settings.leafKeys;
     this.store.index.leafKeys = settings.leafKeys;
   }
 
@@ -61,12 +61,12 @@ export class ObservedMachine extends KvStateMachine {
     this.#commandInProgress = command;
     this.#checks.onApplyBegin(index, command);
     this.#faults.count("appliedInSteps");
-    this.#checkUnchanged(revision);
+    this.#checkPartialApplyInvisible(revision);
     return null;
   }
 
   /** Checks that readers see the previous revision while an entry is only partly applied (rule G8). */
-  #checkUnchanged(revision: Revision): void {
+  #checkPartialApplyInvisible(revision: Revision): void {
     const { store } = this;
     const seen = [...store.versionsAt(FULL_KEY_RANGE, store.revision)].filter(
       (version) => version !== null,
@@ -86,22 +86,24 @@ export class ObservedMachine extends KvStateMachine {
   }
 
   #checkApplied(index: LogIndex, command: Command, result: ApplyResult): void {
-    const alarm = this.clusterInfo.alarms.find(({ type }) => type === CORRUPT);
+    const alarm = this.clusterInfo.alarms.find(({ type }) => type === CORRUPT_ALARM);
     check(
       "Equal hashes",
       alarm === undefined,
       () => `entry ${index} raises the alarm CORRUPT for member ${alarm?.member}`,
     );
-    this.#checks.applied(this.#id, index, command, result);
+    this.#checks.onApplied(this.#id, index, command, result);
     if (result.kind === "applied" && result.long !== undefined && this.#hasLostValue(result.long))
-      this.#checks.stateMachine.answerLost(index);
-    this.#checks.stateMachine.stamps.applied(this.#id, this.store);
+      this.#checks.stateMachine.onResponseLost(index);
+    this.#checks.stateMachine.stamps.checkLatestStamp(this.#id, this.store);
     if (command.kind === "putMany" && result.kind === "applied") this.#checkBatch(index, command);
   }
 
   #hasLostValue(result: OperationResult): boolean {
-    const { missing } = this.store.segments.damaged;
-    return listsOf(result).some((list) => [...list].some(({ id }) => missing.get(id)?.search === "lost"));
+    const { unrepaired } = this.store.segments.damaged;
+    return versionListsIn(result).some((list) =>
+      [...list].some(({ id }) => unrepaired.get(id)?.searchState === "lost"),
+    );
   }
 
   /** A batch takes effect as a whole. Of several writes to a key, the last one counts. */
@@ -116,7 +118,7 @@ export class ObservedMachine extends KvStateMachine {
 
   override skip(index: LogIndex): void {
     super.skip(index);
-    this.#checks.stateMachine.skipped(index);
+    this.#checks.stateMachine.onEntrySkipped(index);
   }
 
   override restore(state: KvState): void {
@@ -124,15 +126,15 @@ export class ObservedMachine extends KvStateMachine {
       return `server ${this.#id} has applied entry ${this.appliedIndex} and goes back to snapshot ${state.appliedIndex}`;
     });
     super.restore(state);
-    this.store.index.leafKeys = this.#leafKeys;
+    this.store.index.leafKeys = this.#maxKeysPerLeaf;
     this.#commandInProgress = null;
-    this.setbacks += 1;
+    this.historyLossCount += 1;
     this.#checks.stateMachine.checkState(this.#id, this);
   }
 }
 
 /** Only one snapshot in this many is compared by digest. Comparing all would double the cost of a run. */
-const SNAPSHOTS_PER_CHECK = 8;
+const SNAPSHOTS_PER_DIGEST_CHECK = 8;
 
 export interface StorageObserver {
   readonly id: MemberId;
@@ -152,7 +154,8 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
   const checkCheckpoint = async (): Promise<void> => {
     const fs = durableFiles();
     const state = fs === null ? null : await readCheckpoint(fs, files, id);
-    if (state !== null) checks.stateMachine.checkCheckpoint(id, state, snapshots % SNAPSHOTS_PER_CHECK === 1);
+    if (state !== null)
+      checks.stateMachine.checkCheckpoint(id, state, snapshots % SNAPSHOTS_PER_DIGEST_CHECK === 1);
   };
   return {
     get snapshotInfo() {
@@ -169,16 +172,16 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
     },
     replacedFiles: storage.replacedFiles,
     firstIndexWithin: (index, maxBytes) => storage.firstIndexWithin(index, maxBytes),
-    readBack: () => storage.readBack(),
+    verifyWrittenSegments: () => storage.verifyWrittenSegments(),
     readLog: async (from, limits) => {
       const read = await storage.readLog(from, limits);
       if (read !== null && from < node().status().firstLogIndex) faults.count("oldEntriesSent");
-      for (const entry of read?.entries ?? []) checks.readFromDisk(id, entry);
+      for (const entry of read?.entries ?? []) checks.checkEntryFromDisk(id, entry);
       return read;
     },
     spill: (segments) => storage.spill(segments),
     writeBack: (minBytes) => storage.writeBack(minBytes),
-    spareCopy: (name) => storage.spareCopy(name),
+    lookUpSpareCopy: (name) => storage.lookUpSpareCopy(name),
     scrub: () => storage.scrub(),
     fileScrubber: storage.fileScrubber,
     persist: async (persist) => {
@@ -189,20 +192,20 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
       if (after !== before && after?.position.index === before?.position.index)
         faults.count("checkpointRepeated");
       if (after !== before && storage.snapshotFile?.hasKeys === false) await checkCheckpoint();
-      checks.diskOf(id).persisted(persist);
+      checks.expectedDiskOf(id).onPersisted(persist);
       onPersisted();
     },
     prepareSnapshot: async (position, configuration) => {
       checks.checkSnapshot(id, position, configuration);
       const writer = await storage.prepareSnapshot(position, configuration);
       snapshots += 1;
-      if (snapshots % SNAPSHOTS_PER_CHECK !== 1) return writer;
-      return observeWriter(writer, (sections) =>
-        checks.stateMachine.checkState(id, stateOf(position, sections)),
+      if (snapshots % SNAPSHOTS_PER_DIGEST_CHECK !== 1) return writer;
+      return observeSnapshotWriter(writer, (sections) =>
+        checks.stateMachine.checkState(id, decodeSnapshotState(position, sections)),
       );
     },
     receiveSnapshot: async (info) =>
-      observeIncoming(await storage.receiveSnapshot(info), faults, (configuration) =>
+      observeIncomingSnapshot(await storage.receiveSnapshot(info), faults, (configuration) =>
         checks.checkSnapshot(id, info.position, configuration),
       ),
     saveCommitted: (...args) => storage.saveCommitted(...args),
@@ -216,16 +219,16 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
  * Wraps a snapshot writer, so that `onFinish` gets the sections of a full snapshot just before it is finished.
  * Checkpoints contain no keys, so they are checked from the disk instead.
  */
-function observeWriter(
+function observeSnapshotWriter(
   writer: SnapshotWriter,
   onFinish: (sections: readonly string[]) => void,
 ): SnapshotWriter {
   const sections: string[] = [];
   let hasKeys = true;
   return {
-    include: (segments) => {
+    includeSegments: (segments) => {
       hasKeys = false;
-      return writer.include(segments);
+      return writer.includeSegments(segments);
     },
     append: async (section) => {
       sections.push(section);
@@ -240,7 +243,7 @@ function observeWriter(
 }
 
 /** Calls `onFinish` with the members that the received snapshot names. */
-function observeIncoming(
+function observeIncomingSnapshot(
   incoming: IncomingSnapshot,
   faults: FaultCounter,
   onFinish: (configuration: Configuration) => void,
@@ -265,7 +268,7 @@ function observeIncoming(
 }
 
 /** Returns the state that a snapshot holds. */
-function stateOf({ index }: SnapshotPosition, sections: readonly string[]): KvState {
+function decodeSnapshotState({ index }: SnapshotPosition, sections: readonly string[]): KvState {
   const loader = new KvStateLoader(index);
   const refusal = sections.map((section) => loader.add(section)).find((why) => why !== null);
   const state = refusal === undefined ? loader.finish() : null;
@@ -287,7 +290,7 @@ export function observeTransport(
   transport: Transport,
   server: ObservedServer,
   checks: Checks,
-  queues: BoundedQueues,
+  queues: PeerTrafficChecker,
 ): Transport {
   const { id } = server;
   return {
@@ -307,10 +310,10 @@ export function observeTransport(
           reply.kind !== "fetchValuesReply" &&
           reply.kind !== "versionsReply"
         )
-          checks.timeouts.responded(id, to);
+          checks.timeouts.onPeerResponse(id, to);
         settle(reply);
         if (server.node !== null && !server.isStopping)
-          checks.checkTermAdopted(termOf(reply), server.node.status());
+          checks.checkTermAdopted(termToAdoptFromReply(reply), server.node.status());
       });
     },
     setPeers: (peers) => {
@@ -321,7 +324,7 @@ export function observeTransport(
 }
 
 /** Returns the term that a server must adopt when it receives this reply, or 0 if there is none. */
-function termOf(reply: PeerReply | null): Term {
+function termToAdoptFromReply(reply: PeerReply | null): Term {
   switch (reply?.kind) {
     case "appendEntriesReply":
     case "timeoutNowReply":
@@ -337,7 +340,7 @@ function termOf(reply: PeerReply | null): Term {
 }
 
 /** Returns the term that a server must enter when it handles the request, or 0. */
-export function termOfRequest(request: PeerRequest): Term {
+export function termToAdoptFromRequest(request: PeerRequest): Term {
   switch (request.kind) {
     case "appendEntries":
     case "timeoutNow":

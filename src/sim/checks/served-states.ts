@@ -3,15 +3,15 @@ import type { LogIndex } from "../../engine/raft/entry.ts";
 import { check } from "./violation.ts";
 
 /** Checks that a server never serves an older state than before, even after a restart or with a new disk (rule P12). */
-export class ServedStates {
-  #servedIndex: LogIndex = 0;
+export class MonotonicStateChecker {
+  #highestServedIndex: LogIndex = 0;
 
   /** Called after each event of the server. */
-  stepped(node: Node | null): void {
+  afterStep(node: Node | null): void {
     if (node === null || !node.hasResumed) return;
-    check("Recovery", node.appliedIndex >= this.#servedIndex, () => {
-      return `server ${node.status().id} has served entry ${this.#servedIndex}, and now serves the state after ${node.appliedIndex}`;
+    check("Recovery", node.appliedIndex >= this.#highestServedIndex, () => {
+      return `server ${node.status().id} has served entry ${this.#highestServedIndex}, and now serves the state after ${node.appliedIndex}`;
     });
-    this.#servedIndex = node.appliedIndex;
+    this.#highestServedIndex = node.appliedIndex;
   }
 }

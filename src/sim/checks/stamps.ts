@@ -11,51 +11,59 @@ import { check } from "./violation.ts";
 import { DAY_MS } from "../../base/time.ts";
 
 /** The wall-clock time at which a run begins. Correct clocks stay within a day of it. */
-export const FIRST_TIME_MS = 1_800_000_000_000;
+export const START_WALL_TIME_MS = 1_800_000_000_000;
 /** The wrong times to which all clocks may jump together: five years ahead, or 1970. */
-export const WRONG_TIMES_MS: readonly number[] = [FIRST_TIME_MS + 1.6e11, 60_000];
+export const CLOCK_JUMP_TARGETS_MS: readonly number[] = [START_WALL_TIME_MS + 1.6e11, 60_000];
 
 export class StampCheck {
   /**
    * Whether the time and author of some revisions may be missing. They are stored like values, and a member has failed
    * to repair a damaged value.
    */
-  mayBeLost = false;
-  hasSteppedBack = false;
-  readonly #expected = new Map<Revision, StoredStamp>();
-  #latestMs = 0;
+  mayHaveLostStamps = false;
+  hasClockSteppedBack = false;
+  readonly #expectedStamps = new Map<Revision, StoredStamp>();
+  #latestTimestampMs = 0;
   /** The cluster's timestamp after each command, by log index. */
-  readonly #timesMs: (number | undefined)[] = [];
+  readonly #timestampMsByIndex: (number | undefined)[] = [];
 
   /**
-   * Checks a command's timestamp, and records the expected stamp. Must be called in log order. `made` is the revision
+   * Checks a command's timestamp, and records the expected stamp. Must be called in log order. `createdRevision` is the revision
    * that the command created, or null.
    */
-  recordCommand(index: number, command: Command, clusterVersion: number, made: Revision | null): void {
+  recordCommand(
+    index: number,
+    command: Command,
+    clusterVersion: number,
+    createdRevision: Revision | null,
+  ): void {
     if (clusterVersion < 3) return;
     const { timeMs = 0, author = "" } = command;
-    const isShared = [FIRST_TIME_MS, ...WRONG_TIMES_MS].some((ms) => Math.abs(timeMs - ms) < DAY_MS);
+    const isShared = [START_WALL_TIME_MS, ...CLOCK_JUMP_TARGETS_MS].some(
+      (ms) => Math.abs(timeMs - ms) < DAY_MS,
+    );
     check("Stamps", timeMs > 0 && isShared, () => {
       return `an entry has the time ${timeMs}, which most clocks never had`;
     });
-    const stepsBack = clusterVersion >= 4 && this.#latestMs - timeMs > 10_000;
-    this.hasSteppedBack ||= stepsBack;
-    this.#latestMs = stepsBack ? timeMs : Math.max(this.#latestMs, timeMs);
-    this.#timesMs[index] = this.#latestMs;
-    if (made !== null) this.#expected.set(made, { timeMs: this.#latestMs, author });
+    const stepsBack = clusterVersion >= 4 && this.#latestTimestampMs - timeMs > 10_000;
+    this.hasClockSteppedBack ||= stepsBack;
+    this.#latestTimestampMs = stepsBack ? timeMs : Math.max(this.#latestTimestampMs, timeMs);
+    this.#timestampMsByIndex[index] = this.#latestTimestampMs;
+    if (createdRevision !== null)
+      this.#expectedStamps.set(createdRevision, { timeMs: this.#latestTimestampMs, author });
   }
 
   timeAfterEntry(index: number): number {
-    return this.#timesMs.findLast((timeMs, at) => at <= index && timeMs !== undefined) ?? 0;
+    return this.#timestampMsByIndex.findLast((timeMs, at) => at <= index && timeMs !== undefined) ?? 0;
   }
 
   /** Returns the time that the log gives a revision; 0 if it has none. */
-  timeOf(revision: Revision): number {
-    return this.#expected.get(revision)?.timeMs ?? 0;
+  revisionTimeMs(revision: Revision): number {
+    return this.#expectedStamps.get(revision)?.timeMs ?? 0;
   }
 
   /** Checks the stamp of the latest revision after server `id` has applied a command. That stamp is always in memory. */
-  applied(id: MemberId, store: RevisionStore): void {
+  checkLatestStamp(id: MemberId, store: RevisionStore): void {
     this.#checkRevision(id, store, store.revision);
   }
 
@@ -67,11 +75,11 @@ export class StampCheck {
       ...history.between(compactedRevision, revision),
     ];
     for (const at of new Set(versions.flatMap((version) => version?.modRevision ?? []))) {
-      const record = stamps.recordOf(at);
-      if (record === null && !this.mayBeLost) this.#checkRevision(id, store, at);
+      const record = stamps.blockRecordFor(at);
+      if (record === null && !this.mayHaveLostStamps) this.#checkRevision(id, store, at);
       check(
         "Stamps",
-        record === null || record.valueChecksum === complete.stamps.recordOf(at)?.valueChecksum,
+        record === null || record.valueChecksum === complete.stamps.blockRecordFor(at)?.valueChecksum,
         () => {
           return `server ${id} has saved other stamps around revision ${at} than the log gives`;
         },
@@ -80,7 +88,7 @@ export class StampCheck {
   }
 
   #checkRevision(id: MemberId, store: RevisionStore, revision: Revision): void {
-    const [found, expected] = [store.stamps.at(revision), this.#expected.get(revision)];
+    const [found, expected] = [store.stamps.at(revision), this.#expectedStamps.get(revision)];
     const isSame =
       found?.timeMs === expected?.timeMs && (found?.author.endsWith(expected?.author ?? "") ?? true);
     check("Stamps", isSame, () => {

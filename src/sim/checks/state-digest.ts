@@ -29,7 +29,7 @@ export function stateDigest(
     ),
     digestOf(sessions),
     authDigest(auth),
-    digestOf(clusterInfo.changes()),
+    digestOf(clusterInfo.toChanges()),
   ].join("-");
 }
 

@@ -12,7 +12,7 @@ import { StoreModel } from "../model/store-model.ts";
 import type { CommittedLog } from "./raft/committed-log.ts";
 import { describeCommand, isSameCommand, isSameEntry } from "./raft/log-matching.ts";
 import { StampCheck } from "./stamps.ts";
-import { hasChanges, hasHistory } from "./store-changes.ts";
+import { changesMatchModel, historyMatchesModel } from "./store-changes.ts";
 import { check } from "./violation.ts";
 import { stateDigest } from "./state-digest.ts";
 
@@ -22,34 +22,34 @@ interface AppliedCommand {
 }
 
 export class StateMachineSafety {
-  readonly #committed: CommittedLog;
-  readonly #machine: KvStateMachine;
-  /** What `#machine` has applied, from entry 1 on; null: an entry without a command. */
+  readonly #committedLog: CommittedLog;
+  readonly #referenceStateMachine: KvStateMachine;
+  /** What `#referenceStateMachine` has applied, from entry 1 on; null: an entry without a command. */
   readonly #commands: (Command | null)[] = [];
   /** The revision and the compacted revision after each entry; the first are those of the empty state. */
-  readonly #revisions: string[] = [];
+  readonly #revisionsByIndex: string[] = [];
   /**
    * State machines that replay the log to verify snapshots, by descending applied index. They are kept so that later
    * replays need not start at entry 1.
    */
-  readonly #replays: KvStateMachine[] = [];
-  readonly #applied = new Map<LogIndex, AppliedCommand>();
-  readonly #lostAnswers = new Set<LogIndex>();
-  readonly #firstVersion: number | undefined;
+  readonly #replayStateMachines: KvStateMachine[] = [];
+  readonly #appliedCommands = new Map<LogIndex, AppliedCommand>();
+  readonly #lostResponseIndexes = new Set<LogIndex>();
+  readonly #initialClusterVersion: number | undefined;
   readonly model: StoreModel;
   readonly stamps = new StampCheck();
 
   constructor(committed: CommittedLog, retryWindow: number, firstVersion?: number) {
-    this.#committed = committed;
-    this.#firstVersion = firstVersion;
+    this.#committedLog = committed;
+    this.#initialClusterVersion = firstVersion;
     this.model = new StoreModel(firstVersion);
-    this.#machine = this.#emptyMachine(retryWindow);
-    this.#revisions.push(revisionsOf(this.#machine));
+    this.#referenceStateMachine = this.#emptyMachine(retryWindow);
+    this.#revisionsByIndex.push(formatRevisions(this.#referenceStateMachine));
   }
 
   #emptyMachine(retryWindow: number): KvStateMachine {
     const machine = new KvStateMachine(retryWindow);
-    machine.beginAt(this.#firstVersion);
+    machine.setInitialClusterVersion(this.#initialClusterVersion);
     return machine;
   }
 
@@ -62,8 +62,8 @@ export class StateMachineSafety {
   }
 
   /** Checks that the last entry of a snapshot of server `id` is committed, with the same term. */
-  checkPosition(id: MemberId, { index, term }: SnapshotPosition): void {
-    const committed = this.#committed.termAt(index);
+  checkSnapshotPosition(id: MemberId, { index, term }: SnapshotPosition): void {
+    const committed = this.#committedLog.termAt(index);
     check("State Machine Safety", committed === term, () => {
       return `server ${id} has a snapshot at entry ${index} of term ${term}; committed there: ${committed === undefined ? "nothing" : `term ${committed}`}`;
     });
@@ -73,19 +73,19 @@ export class StateMachineSafety {
    * Excludes an entry's cached response from state comparisons. One server could not cache it because a value is lost,
    * while other servers may have it.
    */
-  answerLost(index: LogIndex): void {
-    this.#lostAnswers.add(index);
+  onResponseLost(index: LogIndex): void {
+    this.#lostResponseIndexes.add(index);
   }
 
   /** Returns a digest of the state that all servers must agree on. */
-  agreedDigest(state: KvState): string {
-    return stateDigest(state, this.#lostAnswers);
+  replicatedStateDigest(state: KvState): string {
+    return stateDigest(state, this.#lostResponseIndexes);
   }
 
   /** Checks that a snapshot which server `id` took or installed equals the replay of the log. */
   checkState(id: MemberId, state: KvState): void {
     const index = state.appliedIndex;
-    check("State Machine Safety", this.agreedDigest(state) === this.#digestAfter(index), () => {
+    check("State Machine Safety", this.replicatedStateDigest(state) === this.#digestAfter(index), () => {
       return `server ${id}: snapshot ${index} is not the state after entry ${index}`;
     });
   }
@@ -93,19 +93,19 @@ export class StateMachineSafety {
   /** Checks a durable checkpoint's keys and history against the model. `withDigest` adds a costly check of the whole state. */
   checkCheckpoint(id: MemberId, state: KvState, withDigest: boolean): void {
     const { appliedIndex: index, store } = state;
-    const isAtIndex = this.#revisions[index] === revisionsOf(state);
-    check("State Machine Safety", isAtIndex && hasHistory(store, this.model.history), () => {
+    const isAtIndex = this.#revisionsByIndex[index] === formatRevisions(state);
+    check("State Machine Safety", isAtIndex && historyMatchesModel(store, this.model.history), () => {
       return `server ${id}: checkpoint ${index} has other keys or another history than the log up to there`;
     });
-    this.stamps.checkCheckpoint(id, store, this.#machine.store);
+    this.stamps.checkCheckpoint(id, store, this.#referenceStateMachine.store);
     if (withDigest) this.checkState(id, state);
   }
 
   /** Advances the reference state machine past an entry without a command, such as a leader's no-op. */
-  skipped(index: LogIndex): void {
-    if (index !== this.#machine.appliedIndex + 1) return;
-    this.#machine.skip(index);
-    this.#record(null);
+  onEntrySkipped(index: LogIndex): void {
+    if (index !== this.#referenceStateMachine.appliedIndex + 1) return;
+    this.#referenceStateMachine.skip(index);
+    this.#recordAppliedEntry(null);
   }
 
   /**
@@ -113,38 +113,47 @@ export class StateMachineSafety {
    * Returns true if this call applied it, and it was neither refused nor a retry.
    */
   onApplyBegin(index: LogIndex, command: Command): boolean {
-    if (index !== this.#machine.appliedIndex + 1) return false;
+    if (index !== this.#referenceStateMachine.appliedIndex + 1) return false;
     const { model } = this;
     const next = model.revision + 1;
-    const { version } = this.#machine.clusterInfo;
-    const { kind } = this.#machine.apply(index, command);
-    this.stamps.recordCommand(index, command, version, this.#machine.revision === next ? next : null);
-    this.#record(command);
-    // Take the state machine's word on whether the command is a retry. `AppliedOnce` checks that separately.
+    const { version } = this.#referenceStateMachine.clusterInfo;
+    const { kind } = this.#referenceStateMachine.apply(index, command);
+    this.stamps.recordCommand(
+      index,
+      command,
+      version,
+      this.#referenceStateMachine.revision === next ? next : null,
+    );
+    this.#recordAppliedEntry(command);
+    // Take the state machine's word on whether the command is a retry. `ExactlyOnceChecker` checks that separately.
     const isNew = kind === "applied" || kind === "refused";
     const isRefused = isNew && typeof model.apply(index, command) === "string";
-    const { store } = this.#machine;
+    const { store } = this.#referenceStateMachine;
     const found = [kind === "refused", store.revision, store.compactedRevision];
     const expected = [isRefused, model.revision, model.compactedRevision];
-    check("Revisions", found.join() === expected.join() && hasChanges(store, model.history, next), () => {
-      return `entry ${index} (${describeCommand(command)}) is ${kind} at revision ${store.revision}, and does not do what the model does`;
-    });
-    for (const [id, { savedSeconds }] of command.kind === "leaseTimes" ? model.leases : []) {
+    check(
+      "Revisions",
+      found.join() === expected.join() && changesMatchModel(store, model.history, next),
+      () => {
+        return `entry ${index} (${describeCommand(command)}) is ${kind} at revision ${store.revision}, and does not do what the model does`;
+      },
+    );
+    for (const [id, { checkpointedTtlSeconds }] of command.kind === "leaseTimes" ? model.leases : []) {
       const saved = store.leases.get(id)?.remainingSeconds;
       check(
         "Leases",
-        saved === savedSeconds,
-        () => `entry ${index} saves ${saved} s for lease ${id}, not ${savedSeconds}`,
+        saved === checkpointedTtlSeconds,
+        () => `entry ${index} saves ${saved} s for lease ${id}, not ${checkpointedTtlSeconds}`,
       );
     }
     return kind === "applied";
   }
 
   /** Server `id` applied a command. Returns whether it is the first server to do so. */
-  applied(id: MemberId, index: LogIndex, command: Command, { kind: result }: ApplyResult): boolean {
-    const known = this.#applied.get(index);
+  onApplied(id: MemberId, index: LogIndex, command: Command, { kind: result }: ApplyResult): boolean {
+    const known = this.#appliedCommands.get(index);
     if (known === undefined) {
-      this.#applied.set(index, { command, result });
+      this.#appliedCommands.set(index, { command, result });
       return true;
     }
     check("State Machine Safety", isSameCommand(known.command, command), () => {
@@ -156,9 +165,9 @@ export class StateMachineSafety {
     return false;
   }
 
-  #record(command: Command | null): void {
+  #recordAppliedEntry(command: Command | null): void {
     this.#commands.push(command);
-    this.#revisions.push(revisionsOf(this.#machine));
+    this.#revisionsByIndex.push(formatRevisions(this.#referenceStateMachine));
   }
 
   /**
@@ -167,17 +176,19 @@ export class StateMachineSafety {
    */
   #digestAfter(index: LogIndex): string | null {
     if (index > this.#commands.length) return null;
-    let replay = this.#replays.find(({ appliedIndex }) => appliedIndex <= index);
+    let replay = this.#replayStateMachines.find(({ appliedIndex }) => appliedIndex <= index);
     if (replay === undefined)
-      this.#replays.push((replay = this.#emptyMachine(this.#machine.retries.capacity)));
+      this.#replayStateMachines.push(
+        (replay = this.#emptyMachine(this.#referenceStateMachine.retries.capacity)),
+      );
     for (const command of this.#commands.slice(replay.appliedIndex, index)) {
       if (command === null) replay.skip(replay.appliedIndex + 1);
       else replay.apply(replay.appliedIndex + 1, command);
     }
-    return this.agreedDigest(replay);
+    return this.replicatedStateDigest(replay);
   }
 }
 
-function revisionsOf({ store }: KvState): string {
+function formatRevisions({ store }: KvState): string {
   return `${store.revision}-${store.compactedRevision}`;
 }

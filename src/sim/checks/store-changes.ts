@@ -1,5 +1,5 @@
 /** Compares a store's keys and history with those of the model. */
-import { firstWhere } from "../../base/bisect.ts";
+import { binarySearchFirst } from "../../base/bisect.ts";
 import type { KeyVersion, Revision } from "../../engine/kv/key-version.ts";
 import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import { FULL_KEY_RANGE } from "../../engine/kv/store/revision-store.ts";
@@ -8,27 +8,27 @@ import type { KeyHistory, ModelChange } from "../model/key-history.ts";
 type Store = KvStateMachine["store"];
 
 /** Returns whether the store and the model have the same changes from revision `first` to the store's current revision. */
-export function hasChanges(store: Store, { changes }: KeyHistory, first: Revision): boolean {
+export function changesMatchModel(store: Store, { changes }: KeyHistory, first: Revision): boolean {
   const placeOf = (revision: Revision): number =>
-    firstWhere(0, changes.length, (at) => (changes[at]?.modRevision ?? 0) >= revision);
+    binarySearchFirst(0, changes.length, (at) => (changes[at]?.modRevision ?? 0) >= revision);
   const expected = changes.slice(placeOf(first), placeOf(store.revision + 1));
-  return areSame([...store.history.between(first, store.revision)], expected);
+  return areSameVersions([...store.history.between(first, store.revision)], expected);
 }
 
 /** Returns whether a store has the keys of its compacted revision, and every change from there on. */
-export function hasHistory(store: Store, history: KeyHistory): boolean {
+export function historyMatchesModel(store: Store, history: KeyHistory): boolean {
   const { revision, compactedRevision } = store;
   return (
-    hasChanges(store, history, compactedRevision) &&
+    changesMatchModel(store, history, compactedRevision) &&
     [compactedRevision, revision].every((at) => {
       const versions = [...store.versionsAt(FULL_KEY_RANGE, at)].filter((version) => version !== null);
-      return areSame(versions, history.rangeAt(FULL_KEY_RANGE, at));
+      return areSameVersions(versions, history.rangeAt(FULL_KEY_RANGE, at));
     })
   );
 }
 
 /** Returns whether two lists of key versions are equal. Values are compared by checksum. */
-function areSame(found: readonly KeyVersion[], expected: readonly ModelChange[]): boolean {
+function areSameVersions(found: readonly KeyVersion[], expected: readonly ModelChange[]): boolean {
   const fields = ["key", "modRevision", "createRevision", "version", "lease", "valueChecksum"] as const;
   return (
     found.length === expected.length &&

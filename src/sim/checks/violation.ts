@@ -76,7 +76,7 @@ export class Violation extends Error {
 }
 
 /** Converts a thrown error to a Violation. An unexpected error violates the property "No crash". */
-export function violationOf(error: unknown): Violation {
+export function errorToViolation(error: unknown): Violation {
   if (error instanceof Violation) return error;
   return new Violation("No crash", error instanceof Error ? (error.stack ?? error.message) : String(error));
 }

@@ -19,7 +19,7 @@ interface WriteObserver {
 
 interface WaitingWrite {
   readonly deadlineMs: number;
-  attemptMs: number;
+  lastAttemptAtMs: number;
   /**
    * What has happened since this write was last sent. "overtaken": a later write was applied. "leftBehind": after that,
    * the member sent other writes without resending this one.
@@ -36,12 +36,12 @@ export function observeWrites(
   const write = writes.write.bind(writes);
   writes.write = (command, writer) => {
     const beganMs = clock.nowMs();
-    const own: WaitingWrite = { deadlineMs: writer.deadlineMs, attemptMs: beganMs, state: "sent" };
+    const own: WaitingWrite = { deadlineMs: writer.deadlineMs, lastAttemptAtMs: beganMs, state: "sent" };
     const isAllowed = (): boolean => {
       const nowMs = clock.nowMs();
       for (const each of all)
         if (each.state === "overtaken" && nowMs < each.deadlineMs) each.state = "leftBehind";
-      own.attemptMs = nowMs;
+      own.lastAttemptAtMs = nowMs;
       own.state = "sent";
       return writer.isAllowed();
     };
@@ -50,13 +50,14 @@ export function observeWrites(
     const judge = ({ kind }: { readonly kind: string }): void => {
       all.delete(own);
       check("Pending requests are answered", own.state !== "leftBehind", () => {
-        return `server ${id} has not sent a ${command.kind} again for ${Math.round(clock.nowMs() - own.attemptMs)} ms, while later writes were applied`;
+        return `server ${id} has not sent a ${command.kind} again for ${Math.round(clock.nowMs() - own.lastAttemptAtMs)} ms, while later writes were applied`;
       });
       // Only a write that this member routed shows that older writes were overtaken. A frontend's write may have
       // reached the log earlier, through another member.
       if (kind !== "done" || command.routed !== null) return;
       for (const each of all) {
-        if (each.state === "sent" && each.attemptMs + linkTimeoutMs + 1 < beganMs) each.state = "overtaken";
+        if (each.state === "sent" && each.lastAttemptAtMs + linkTimeoutMs + 1 < beganMs)
+          each.state = "overtaken";
       }
     };
     outcome.then(judge).catch(fail);

@@ -5,35 +5,57 @@
  */
 import type { FileOperation } from "../world/memory-file-system.ts";
 
-const EVENTS = ["becameCandidate", "becameLeader", "truncated", "compacted", "installed"] as const;
+const CRASHABLE_RAFT_EVENTS = [
+  "becameCandidate",
+  "becameLeader",
+  "truncated",
+  "compacted",
+  "installed",
+] as const;
 /** The operations on the log and the state file at which a server may crash. */
-const FILE_STEPS = ["openAppend", "append.append", "append.truncate", "rename", "removeFile"] as const;
-const SNAPSHOT_STEPS = ["append.append", "append.sync", "rename", "removeFile"] as const;
-const SEGMENT_STEPS = ["openAppend", "append.append", "append.sync", "openRead", "removeFile"] as const;
-const STEPS: ReadonlySet<string> = new Set([...FILE_STEPS, ...SNAPSHOT_STEPS, ...SEGMENT_STEPS]);
+const LOG_AND_STATE_OPERATIONS = [
+  "openAppend",
+  "append.append",
+  "append.truncate",
+  "rename",
+  "removeFile",
+] as const;
+const SNAPSHOT_FILE_OPERATIONS = ["append.append", "append.sync", "rename", "removeFile"] as const;
+const SEGMENT_FILE_OPERATIONS = [
+  "openAppend",
+  "append.append",
+  "append.sync",
+  "openRead",
+  "removeFile",
+] as const;
+const CRASHABLE_FILE_OPERATIONS: ReadonlySet<string> = new Set([
+  ...LOG_AND_STATE_OPERATIONS,
+  ...SNAPSHOT_FILE_OPERATIONS,
+  ...SEGMENT_FILE_OPERATIONS,
+]);
 
 export type CrashPoint =
   | "voted"
-  | (typeof EVENTS)[number]
-  | (typeof FILE_STEPS)[number]
+  | (typeof CRASHABLE_RAFT_EVENTS)[number]
+  | (typeof LOG_AND_STATE_OPERATIONS)[number]
   /** A step of writing a snapshot of the server's own state. */
-  | `snapshot ${(typeof SNAPSHOT_STEPS)[number]}`
+  | `snapshot ${(typeof SNAPSHOT_FILE_OPERATIONS)[number]}`
   /** A step of writing, sending, receiving or deleting a value segment. */
-  | `segment ${(typeof SEGMENT_STEPS)[number]}`
+  | `segment ${(typeof SEGMENT_FILE_OPERATIONS)[number]}`
   /** A step of writing a snapshot that the leader sends. */
-  | `received ${(typeof SNAPSHOT_STEPS)[number]}`;
+  | `received ${(typeof SNAPSHOT_FILE_OPERATIONS)[number]}`;
 
 export const CRASH_POINTS: readonly [CrashPoint, ...CrashPoint[]] = [
   "voted",
-  ...EVENTS,
-  ...FILE_STEPS,
-  ...SEGMENT_STEPS.map((name): CrashPoint => `segment ${name}`),
-  ...SNAPSHOT_STEPS.flatMap((name): CrashPoint[] => [`snapshot ${name}`, `received ${name}`]),
+  ...CRASHABLE_RAFT_EVENTS,
+  ...LOG_AND_STATE_OPERATIONS,
+  ...SEGMENT_FILE_OPERATIONS.map((name): CrashPoint => `segment ${name}`),
+  ...SNAPSHOT_FILE_OPERATIONS.flatMap((name): CrashPoint[] => [`snapshot ${name}`, `received ${name}`]),
 ];
 
 /** Returns the crash point of a node's event, or null. */
 export function crashPointOfEvent(kind: string): CrashPoint | null {
-  return EVENTS.find((name) => name === kind) ?? null;
+  return CRASHABLE_RAFT_EVENTS.find((name) => name === kind) ?? null;
 }
 
 /** Returns the crash point of an operation on a server's files, or null. */
@@ -41,13 +63,13 @@ export function crashPointOfOperation({
   name,
   path,
 }: Pick<FileOperation, "name" | "path">): CrashPoint | null {
-  if (!STEPS.has(name)) return null;
+  if (!CRASHABLE_FILE_OPERATIONS.has(name)) return null;
   if (path.includes("/segment-")) {
-    const step = SEGMENT_STEPS.find((each) => each === name);
+    const step = SEGMENT_FILE_OPERATIONS.find((each) => each === name);
     return step === undefined ? null : `segment ${step}`;
   }
-  if (!path.includes("/snapshot-")) return FILE_STEPS.find((step) => step === name) ?? null;
-  const step = SNAPSHOT_STEPS.find((each) => each === name);
+  if (!path.includes("/snapshot-")) return LOG_AND_STATE_OPERATIONS.find((step) => step === name) ?? null;
+  const step = SNAPSHOT_FILE_OPERATIONS.find((each) => each === name);
   if (step === undefined) return null;
   return path.endsWith(".part") ? `received ${step}` : `snapshot ${step}`;
 }

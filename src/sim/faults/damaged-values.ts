@@ -3,7 +3,7 @@ import { singleKey } from "../../engine/kv/key-range.ts";
 import { NO_LEASE } from "../../engine/kv/key-version.ts";
 import { check } from "../checks/violation.ts";
 import type { SimServer } from "../world/server.ts";
-import { areFilesValid, runNow, valueFilePaths } from "./file-damage.ts";
+import { areFilesValid, runSynchronously, valueFilePaths } from "./file-damage.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 
 /** The time allowed for a repair: the pause between two scrub passes, a pass, and a checkpoint. */
@@ -21,25 +21,35 @@ export function damageValues(healed: HealedCluster): void {
   if (servers.length < 2 || healed.members.some(({ node }) => node.clusterVersion === 1)) return;
   const keys = servers.map(({ id }) => `spared at ${id}`);
   for (const key of keys)
-    if (!execute(healed, { kind: "put", key, value: valueOf(key), request: null, routed: null })) return;
+    if (
+      !executeAtLeader(healed, {
+        kind: "put",
+        key,
+        value: expectedValueFor(key),
+        request: null,
+        routed: null,
+      })
+    )
+      return;
   healed.converge("before values are damaged");
-  for (const { node } of healed.members) healed.outcomeOf(node.maintenance.takeSnapshot().catch(() => null));
+  for (const { node } of healed.members)
+    healed.runUntilSettled(node.maintenance.takeSnapshot().catch(() => null));
   for (const [at, server] of servers.entries())
-    for (const key of keys.toSpliced(at, 1)) damage(healed, server, valueOf(key));
-  if (random.chance(0.7)) execute(healed, comparisonTxn(keys));
+    for (const key of keys.toSpliced(at, 1)) corruptValue(healed, server, expectedValueFor(key));
+  if (random.chance(0.7)) executeAtLeader(healed, comparisonTxn(keys));
   for (const server of servers.filter(() => random.chance(0.3))) {
     server.kill();
     server.start();
   }
-  const endUs = timeline.nowUs + REPAIR_TIMEOUT_US + healed.catchUpUs;
-  while (!servers.every(isIntact)) {
+  const endUs = timeline.nowUs + REPAIR_TIMEOUT_US + healed.maxCatchUpUs;
+  while (!servers.every(hasIntactFiles)) {
     check("Damage is repaired", timeline.nowUs < endUs, () => `values stay damaged: ${healed.describe()}`);
     healed.run(POLL_INTERVAL_US);
   }
   healed.converge("after values were repaired");
   for (const { server, node } of healed.members) {
     server.isDamaged = false;
-    const wrong = keys.find((key) => node.get(key) !== valueOf(key));
+    const wrong = keys.find((key) => node.get(key) !== expectedValueFor(key));
     check(
       "Damage is repaired",
       wrong === undefined,
@@ -48,23 +58,24 @@ export function damageValues(healed: HealedCluster): void {
   }
 }
 
-function valueOf(key: string): string {
+function expectedValueFor(key: string): string {
   return `<the value ${key}>`;
 }
 
-function isIntact({ disk, id, node }: SimServer): boolean {
+function hasIntactFiles({ disk, id, node }: SimServer): boolean {
   return node?.health.damagedValues === 0 && areFilesValid(disk, id);
 }
 
-function execute(healed: HealedCluster, command: Command): boolean {
-  const outcome = healed.outcomeOf(healed.leader?.node.execute(command));
+function executeAtLeader(healed: HealedCluster, command: Command): boolean {
+  const outcome = healed.runUntilSettled(healed.leader?.node.execute(command));
   return outcome?.kind === "done" && outcome.result.kind === "applied";
 }
 
 /** Returns a transaction that changes a key only if all values are right. */
 function comparisonTxn(keys: readonly string[]): Command {
   const compare = keys.map(
-    (key) => ({ range: singleKey(key), field: "value", relation: "equal", operand: valueOf(key) }) as const,
+    (key) =>
+      ({ range: singleKey(key), field: "value", relation: "equal", operand: expectedValueFor(key) }) as const,
   );
   const put = { kind: "put", key: "end", value: "compared", lease: NO_LEASE, wantsFormer: false } as const;
   const operation = { kind: "transaction", compare, success: [put], failure: [] } as const;
@@ -72,15 +83,15 @@ function comparisonTxn(keys: readonly string[]): Command {
 }
 
 /** Flips a bit of the value in each file that has it. */
-function damage({ cluster }: HealedCluster, server: SimServer, value: string): void {
+function corruptValue({ cluster }: HealedCluster, server: SimServer, value: string): void {
   const { disk, id } = server;
   server.isDamaged = true;
   for (const path of valueFilePaths(disk, id)) {
-    const bytes = Buffer.from(runNow(() => disk.files.readFile(path)) ?? []);
+    const bytes = Buffer.from(runSynchronously(() => disk.files.readFile(path)) ?? []);
     const at = bytes.indexOf(value);
     if (at === -1) continue;
     cluster.record({ subject: `server ${id}`, what: `${path} has a flipped bit at byte ${at}` });
-    runNow(async () => {
+    runSynchronously(async () => {
       await disk.files.writeFile(path, bytes.with(at, (bytes[at] ?? 0) ^ 1));
       await disk.files.syncFile(path);
     });

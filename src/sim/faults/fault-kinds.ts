@@ -141,7 +141,7 @@ export const BACKUP_FAULTS = [
  * The faults that hit a standby cluster while it copies its source (standby/standby-rounds.ts). "follower" means the
  * standby's agent, and "load" its bulk copy of all keys.
  */
-export const FOLLOW_FAULTS = [
+export const STANDBY_REPLICATION_FAULTS = [
   "followerKilled",
   "secondFollower",
   "sideCrashed",
@@ -172,7 +172,7 @@ export const TAKEOVER_FAULTS = [
   "sourceLost",
 ] as const;
 /** If the settings enable one of these faults, the run tests a standby cluster and injects only these. */
-export const STANDBY_FAULTS = [...FOLLOW_FAULTS, ...TAKEOVER_FAULTS] as const;
+export const STANDBY_FAULTS = [...STANDBY_REPLICATION_FAULTS, ...TAKEOVER_FAULTS] as const;
 /** The faults of outages/network-faults.ts. If the settings enable one, the run injects only these faults. */
 export const NETWORK_FAULTS = [
   "namesSilent",
@@ -220,7 +220,7 @@ export type DiskFault = (typeof DISK_FAULTS)[number];
 export type OperatorMistake = (typeof OPERATOR_MISTAKES)[number];
 export type Outage = (typeof OUTAGES)[number];
 export type BackupFault = (typeof BACKUP_FAULTS)[number];
-export type FollowFault = (typeof FOLLOW_FAULTS)[number];
+export type StandbyReplicationFault = (typeof STANDBY_REPLICATION_FAULTS)[number];
 export type TakeoverFault = (typeof TAKEOVER_FAULTS)[number];
 export type NetworkFault = (typeof NETWORK_FAULTS)[number];
 export type ResizingFault = (typeof RESIZING_FAULTS)[number];
@@ -228,13 +228,13 @@ export type LifecycleFault =
   | ResizingFault
   | NetworkFault
   | BackupFault
-  | FollowFault
+  | StandbyReplicationFault
   | TakeoverFault
   | (typeof LIFECYCLE_FAULTS)[number];
-export type LifecycleKind = LifecycleFault | Outage | (typeof ROUND_OUTCOMES)[number];
+export type LifecycleEventKind = LifecycleFault | Outage | (typeof ROUND_OUTCOMES)[number];
 
 /** The faults that cut links. */
-export const PARTITIONS: readonly RandomFault[] = ["partition", "oneWayPartition", "partialPartition"];
+export const PARTITION_FAULTS: readonly RandomFault[] = ["partition", "oneWayPartition", "partialPartition"];
 
 /**
  * Everything that a run counts. Beside the faults, it counts rare situations that the faults should lead to: what never
@@ -299,52 +299,52 @@ export type FaultKind = (typeof FAULT_KINDS)[number];
  * The events whose overlaps are counted: random faults, and the snapshot work that they may interrupt. Most hard bugs
  * need two such events at once.
  */
-const PAIRED_KINDS: readonly FaultKind[] = [...RANDOM_FAULTS, "snapshotTaken", "snapshotInstalled"];
+const OVERLAP_TRACKED_KINDS: readonly FaultKind[] = [...RANDOM_FAULTS, "snapshotTaken", "snapshotInstalled"];
 
-/** Two of PAIRED_KINDS, as "kill + pause". */
+/** Two of OVERLAP_TRACKED_KINDS, as "kill + pause". */
 export type FaultPair = `${FaultKind} + ${FaultKind}`;
 
 /** Every pair, in the order of FAULT_KINDS. */
-export const FAULT_PAIRS: readonly FaultPair[] = PAIRED_KINDS.flatMap((first, i) =>
-  PAIRED_KINDS.slice(i + 1).map((second): FaultPair => `${first} + ${second}`),
+export const FAULT_PAIRS: readonly FaultPair[] = OVERLAP_TRACKED_KINDS.flatMap((first, i) =>
+  OVERLAP_TRACKED_KINDS.slice(i + 1).map((second): FaultPair => `${first} + ${second}`),
 );
 
 /**
  * Two faults count as overlapping if they begin within this time of each other. Most faults are shorter, but some last
  * up to 3 s.
  */
-const PAIR_WINDOW_US = 500_000;
+const FAULT_OVERLAP_WINDOW_US = 500_000;
 
 /** Counts how often each kind happened, and notes which ones happened together. */
 export class FaultCounter {
   readonly #timeline: Pick<Timeline, "nowUs">;
   readonly #counts = new Map<FaultKind, number>();
-  readonly #lastUs = new Map<FaultKind, number>();
-  readonly #pairs = new Set<FaultPair>();
+  readonly #lastInjectedAtUs = new Map<FaultKind, number>();
+  readonly #overlappingPairs = new Set<FaultPair>();
 
   constructor(timeline: Pick<Timeline, "nowUs">) {
     this.#timeline = timeline;
   }
 
   count(kind: FaultKind): void {
-    this.#counts.set(kind, this.of(kind) + 1);
-    const place = PAIRED_KINDS.indexOf(kind);
+    this.#counts.set(kind, this.countOf(kind) + 1);
+    const place = OVERLAP_TRACKED_KINDS.indexOf(kind);
     if (place === -1) return;
     const { nowUs } = this.#timeline;
-    this.#lastUs.set(kind, nowUs);
-    for (const [other, lastUs] of this.#lastUs) {
-      if (other === kind || lastUs < nowUs - PAIR_WINDOW_US) continue;
-      const isFirst = place < PAIRED_KINDS.indexOf(other);
-      this.#pairs.add(isFirst ? `${kind} + ${other}` : `${other} + ${kind}`);
+    this.#lastInjectedAtUs.set(kind, nowUs);
+    for (const [other, lastUs] of this.#lastInjectedAtUs) {
+      if (other === kind || lastUs < nowUs - FAULT_OVERLAP_WINDOW_US) continue;
+      const isFirst = place < OVERLAP_TRACKED_KINDS.indexOf(other);
+      this.#overlappingPairs.add(isFirst ? `${kind} + ${other}` : `${other} + ${kind}`);
     }
   }
 
-  of(kind: FaultKind): number {
+  countOf(kind: FaultKind): number {
     return this.#counts.get(kind) ?? 0;
   }
 
   /** The pairs that happened. */
-  get pairs(): readonly FaultPair[] {
-    return [...this.#pairs];
+  get overlappingPairs(): readonly FaultPair[] {
+    return [...this.#overlappingPairs];
   }
 }

@@ -7,7 +7,7 @@ import type { Random } from "../../base/random.ts";
 import { votersOf, type Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { majority } from "../../engine/raft/quorum.ts";
-import { decodeLogRecord, END } from "../../engine/storage/log/log-record.ts";
+import { decodeLogRecord, RECORD_TERMINATOR } from "../../engine/storage/log/log-record.ts";
 import { SECTOR_BYTES, stripLogPadding } from "../../engine/storage/log/log-file.ts";
 import { isLogFile, isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
 import { readServer } from "../../engine/storage/recovery/server-recovery.ts";
@@ -16,18 +16,18 @@ import { STATE_DIRECTORY, type SimDisk } from "../world/disk.ts";
 
 const NEWLINE = 0x0a;
 
-export interface DamageParts {
+export interface DamageTarget {
   readonly disk: SimDisk;
   readonly serverId: MemberId;
   readonly random: Random;
 }
 
 /** Damages something. Returns what it did, for the trace; null: there was no file to damage. */
-export type DamageInjector = (parts: DamageParts) => string | null;
+export type DamageInjector = (parts: DamageTarget) => string | null;
 
 interface FileChange {
-  readonly what: string;
-  readonly changed: Uint8Array;
+  readonly description: string;
+  readonly newContent: Uint8Array;
 }
 
 /** How often a flipped bit is near the end of the log. */
@@ -61,7 +61,7 @@ export const flipBitAtLogEnd: DamageInjector = (parts) => {
 };
 
 /**
- * Truncates a random file. Spares the last log file, because a server cannot notice its truncation; `loseLogEnd` covers
+ * Truncates a random file. Spares the last log file, because a server cannot notice its truncation; `loseLogTail` covers
  * that case.
  */
 export const truncateFile: DamageInjector = (parts) =>
@@ -74,7 +74,10 @@ export const truncateFile: DamageInjector = (parts) =>
       const lineEnds = [...bytes.keys()].filter((at) => at > 0 && bytes[at - 1] === NEWLINE);
       const [first, ...others] = random.chance(0.5) ? lineEnds : [];
       const size = first === undefined ? random.int(0, bytes.length - 1) : random.pick([first, ...others]);
-      return { what: `is truncated to ${size} of ${bytes.length} bytes`, changed: bytes.slice(0, size) };
+      return {
+        description: `is truncated to ${size} of ${bytes.length} bytes`,
+        newContent: bytes.slice(0, size),
+      };
     },
   );
 
@@ -82,7 +85,7 @@ export const truncateFile: DamageInjector = (parts) =>
  * Cuts off the end of the log, often within the last records, or lets whole sectors there read as NULs, as if they had
  * never been written.
  */
-export const loseLogEnd: DamageInjector = (parts) => {
+export const loseLogTail: DamageInjector = (parts) => {
   const { random } = parts;
   return changeFile(parts, lastLogFilePath(parts), (bytes) => {
     const size = random.pick([
@@ -91,8 +94,11 @@ export const loseLogEnd: DamageInjector = (parts) => {
     ]);
     const sectorStart = size - (size % SECTOR_BYTES);
     return random.chance(0.5)
-      ? { what: `is cut off after ${size} of ${bytes.length} bytes`, changed: bytes.slice(0, size) }
-      : { what: `reads as NULs from byte ${sectorStart} on`, changed: bytes.slice().fill(0, sectorStart) };
+      ? { description: `is cut off after ${size} of ${bytes.length} bytes`, newContent: bytes.slice(0, size) }
+      : {
+          description: `reads as NULs from byte ${sectorStart} on`,
+          newContent: bytes.slice().fill(0, sectorStart),
+        };
   });
 };
 
@@ -115,33 +121,38 @@ export const damageSegment: DamageInjector = (parts) => {
   if (random.chance(SEGMENT_LOSS_CHANCE)) return removeFile(parts, path);
   return changeFile(parts, path, (bytes) => {
     const at = random.int(0, bytes.length - 1);
-    return { what: `has a flipped bit at byte ${at}`, changed: bytes.with(at, (bytes[at] ?? 0) ^ 1) };
+    return {
+      description: `has a flipped bit at byte ${at}`,
+      newContent: bytes.with(at, (bytes[at] ?? 0) ^ 1),
+    };
   });
 };
 
 /** Returns whether a start would accept the files of a server. */
 export function areFilesValid(disk: SimDisk, id: MemberId): boolean {
   const files = serverFiles(STATE_DIRECTORY, id);
-  return runNow(() => readServer(disk.files, files, id).catch(() => null)) !== null;
+  return runSynchronously(() => readServer(disk.files, files, id).catch(() => null)) !== null;
 }
 
 export function valueFilePaths(disk: SimDisk, id: MemberId): readonly string[] {
   const { directory } = serverFiles(STATE_DIRECTORY, id);
-  const names = runNow(() => disk.files.listDirectory(directory)) ?? [];
+  const names = runSynchronously(() => disk.files.listDirectory(directory)) ?? [];
   return names.filter(isValueFile).map((name) => `${directory}/${name}`);
 }
 
 /** Returns the size of the files of all value segments. */
 export function valueFileBytes(disk: SimDisk, id: MemberId): number {
   const { files } = disk;
-  const opened = runNow(() => Promise.all(valueFilePaths(disk, id).map((path) => files.openRead(path))));
+  const opened = runSynchronously(() =>
+    Promise.all(valueFilePaths(disk, id).map((path) => files.openRead(path))),
+  );
   return opened.reduce((sum, file) => sum + (file?.size ?? 0), 0);
 }
 
-function removeFile(parts: DamageParts, path: string | null): string | null {
+function removeFile(parts: DamageTarget, path: string | null): string | null {
   if (path === null) return null;
   const { files } = parts.disk;
-  runNow(async () => {
+  runSynchronously(async () => {
     await files.removeFile(path);
     await files.syncDirectory(dirname(path));
   });
@@ -152,17 +163,17 @@ function removeFile(parts: DamageParts, path: string | null): string | null {
  * Rolls the state file back to before the last log file was created. Does nothing unless the log ends with an entry of
  * the current term, because the server could not detect the rollback otherwise.
  */
-export const restoreOldState: DamageInjector = (parts) => {
+export const restoreOldStateFile: DamageInjector = (parts) => {
   const { disk, serverId } = parts;
   const files = serverFiles(STATE_DIRECTORY, serverId);
-  const content = runNow(() => readServer(disk.files, files, serverId).catch(() => null));
+  const content = runSynchronously(() => readServer(disk.files, files, serverId).catch(() => null));
   if (content === null || content.state.log.length < 2) return null;
   const { state, log } = content;
   const last = log.logFiles.at(-1);
   if (last?.terms.lastTerm !== state.hardState.currentTerm || last.offsets.length === 0) return null;
   return changeFile(parts, files.stateFile, () => {
     const changed = encodeStateFile({ ...state, log: state.log.slice(0, -1) });
-    return { what: "is an older copy", changed };
+    return { description: "is an older copy", newContent: changed };
   });
 };
 
@@ -176,8 +187,8 @@ export const loseDisk: DamageInjector = ({ disk }) => {
  * Returns the last log file that the state file names. Any later files are leftovers that recovery ignores. Returns
  * null if the state file is damaged, because the name may be wrong then.
  */
-function lastLogFile({ disk, serverId }: DamageParts): string | null {
-  const state = runNow(() => disk.files.readFile(`${STATE_DIRECTORY}/server_${serverId}.json`));
+function lastLogFile({ disk, serverId }: DamageTarget): string | null {
+  const state = runSynchronously(() => disk.files.readFile(`${STATE_DIRECTORY}/server_${serverId}.json`));
   try {
     return decodeStateFile("", state ?? new Uint8Array()).log.at(-1) ?? null;
   } catch (error) {
@@ -186,7 +197,7 @@ function lastLogFile({ disk, serverId }: DamageParts): string | null {
   }
 }
 
-function lastLogFilePath(parts: DamageParts): string | null {
+function lastLogFilePath(parts: DamageTarget): string | null {
   const segment = lastLogFile(parts);
   return segment === null ? null : `${STATE_DIRECTORY}/server_${parts.serverId}/${segment}`;
 }
@@ -196,11 +207,11 @@ function lastLogFilePath(parts: DamageParts): string | null {
  * Spares log files that are newer than the state file, because they are the only evidence that the state file is an
  * outdated copy.
  */
-function pickFile(parts: DamageParts, isAllowed: (name: string) => boolean): string | null {
+function pickFile(parts: DamageTarget, isAllowed: (name: string) => boolean): string | null {
   const { disk, serverId, random } = parts;
   const last = lastLogFile(parts) ?? "";
   const directory = `${STATE_DIRECTORY}/server_${serverId}`;
-  const names = runNow(() => disk.files.listDirectory(directory)) ?? [];
+  const names = runSynchronously(() => disk.files.listDirectory(directory)) ?? [];
   const allowed = names.filter(isAllowed);
   const snapshots = allowed.filter((name) => /^snapshot-[0-9-]+\.jsonl$/.test(name));
   const values = allowed.filter(isValueFile);
@@ -208,55 +219,60 @@ function pickFile(parts: DamageParts, isAllowed: (name: string) => boolean): str
   const checkpoint = values.length > 0 && random.chance(0.5) ? values : snapshots;
   const [first, ...others] = checkpoint.length > 0 && random.chance(0.5) ? checkpoint : segments;
   if (first !== undefined && random.chance(0.6)) return `${directory}/${random.pick([first, ...others])}`;
-  const hasState = runNow(() => disk.files.readFile(`${directory}.json`)) !== null;
+  const hasState = runSynchronously(() => disk.files.readFile(`${directory}.json`)) !== null;
   return hasState ? `${directory}.json` : null;
 }
 
 function changeFile(
-  { disk }: DamageParts,
+  { disk }: DamageTarget,
   path: string | null,
   change: (bytes: Uint8Array) => FileChange | null,
 ): string | null {
   const { files } = disk;
-  const whole = path === null ? null : runNow(() => files.readFile(path));
+  const whole = path === null ? null : runSynchronously(() => files.readFile(path));
   if (path === null || whole === null) return null;
   // Damage to the padding of the log does no harm, and no server need notice it.
   const bytes = isLogFile(basename(path)) ? stripLogPadding(whole) : whole;
   const result = bytes.length === 0 ? null : change(bytes);
   if (result === null) return null;
-  const { what, changed } = result;
+  const { description, newContent } = result;
   disk.ignoringCapacity(() =>
-    runNow(async () => {
-      const isCut = changed.length < bytes.length;
-      await files.writeFile(path, isCut ? changed : Buffer.concat([changed, whole.subarray(bytes.length)]));
+    runSynchronously(async () => {
+      const isCut = newContent.length < bytes.length;
+      await files.writeFile(
+        path,
+        isCut ? newContent : Buffer.concat([newContent, whole.subarray(bytes.length)]),
+      );
       await files.syncFile(path);
     }),
   );
-  return `${path} ${what}`;
+  return `${path} ${description}`;
 }
 
 /** Returns a copy with one bit flipped, or null if a server could not tell the result from a torn write. */
 function withFlippedBit(bytes: Uint8Array, at: number, bit: number): FileChange | null {
   const changed = bytes.slice();
   changed[at] = (bytes[at] ?? 0) ^ (1 << bit);
-  if (isTornByFlip(Buffer.from(bytes), at)) return null;
-  return { what: `has a flipped bit at byte ${at}`, changed };
+  if (flipLooksLikeTornWrite(Buffer.from(bytes), at)) return null;
+  return { description: `has a flipped bit at byte ${at}`, newContent: changed };
 }
 
 /**
  * Returns whether a flip at `at`, together with an earlier flip, would damage both the content and the END marker of a
- * log file's last record. A server cannot tell that from a torn write (storage/log/log-file.ts), so `loseLogEnd` covers
+ * log file's last record. A server cannot tell that from a torn write (storage/log/log-file.ts), so `loseLogTail` covers
  * the case.
  */
-function isTornByFlip(bytes: Buffer, at: number): boolean {
+function flipLooksLikeTornWrite(bytes: Buffer, at: number): boolean {
   const last = bytes.length - 1;
-  const start = Math.max(bytes.lastIndexOf(END, -2), bytes.indexOf(NEWLINE)) + 1;
+  const start = Math.max(bytes.lastIndexOf(RECORD_TERMINATOR, -2), bytes.indexOf(NEWLINE)) + 1;
   const hasContent = decodeLogRecord(bytes, start, last) !== null;
-  return bytes[last] === END ? at === last && !hasContent : at >= start - 1 && at < last && hasContent;
+  return bytes[last] === RECORD_TERMINATOR
+    ? at === last && !hasContent
+    : at >= start - 1 && at < last && hasContent;
 }
 
 /** Runs an operation on a disk without delays and returns its result: the operation waits only for microtasks. */
-export function runNow<T>(operation: () => Promise<T>): T {
+export function runSynchronously<T>(operation: () => Promise<T>): T {
   const results: { readonly value: T }[] = [];
   void operation().then((value) => results.push({ value }));
   drainMicrotasks();

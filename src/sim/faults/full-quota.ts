@@ -6,32 +6,32 @@ import { check } from "../checks/violation.ts";
 import { plainPut } from "../model/store-model.ts";
 import { DirectClient } from "../world/clients/direct-client.ts";
 import { operationRequest } from "../world/clients/operation-messages.ts";
-import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
+import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "./healed-cluster.ts";
 import { blockStartOf } from "../../engine/kv/store/stamp-block.ts";
 
 const VALUE_BYTES = 400;
 /** The free space under the quota when the phase begins. */
 const FREE_QUOTA_BYTES = 3 * VALUE_BYTES;
-const PHASE_REVISIONS = 8;
+const EXPECTED_REVISION_COUNT = 8;
 
 export function fillQuota(healed: HealedCluster): void {
   const { cluster, leader, voters } = healed;
   if (leader === null) return;
   healed.beginPhase("clients fill the quota: writes must be refused until there is room again");
   const servers = voters.map(({ server }) => server);
-  const client = new DirectClient("filler", cluster, servers, CONVERGENCE_US);
+  const client = new DirectClient("filler", cluster, servers, CONVERGENCE_TIMEOUT_US);
   const { model } = cluster.checks.stateMachine;
   const put = (n: number) =>
-    healed.outcomeOf(
+    healed.runUntilSettled(
       client.call(operationRequest(plainPut({ key: `quota ${n}`, value: `${n}`.padEnd(VALUE_BYTES, "q") })), {
         n,
       }),
     );
   const commit = (content: CommandContent): unknown =>
-    healed.outcomeOf(leader.node.execute({ ...content, request: null, routed: null }));
+    healed.runUntilSettled(leader.node.execute({ ...content, request: null, routed: null }));
   // The times and authors of revisions are stored in blocks. Write until a new block begins, because a block that fills
   // up during this test could exhaust the quota by itself.
-  while (blockStartOf(model.revision + PHASE_REVISIONS) > model.revision) {
+  while (blockStartOf(model.revision + EXPECTED_REVISION_COUNT) > model.revision) {
     const { revision } = model;
     commit({ kind: "put", key: "quota stamps", value: `stamp ${revision}` });
     healed.converge("before the quota is set");
@@ -39,7 +39,7 @@ export function fillQuota(healed: HealedCluster): void {
   }
   const sizes = servers.map(({ state }) => (state.kind === "running" ? state.machine.store.byteLength : 0));
   const quotaBytes = Math.max(...sizes) + FREE_QUOTA_BYTES;
-  cluster.space.quotaBytes = quotaBytes;
+  cluster.spaceLimits.quotaBytes = quotaBytes;
 
   let puts = 0;
   while (!(put(puts) instanceof GrpcError)) {
@@ -61,13 +61,13 @@ export function fillQuota(healed: HealedCluster): void {
   const range = keysWithPrefix("quota ");
   commit({ kind: "operation", operation: { kind: "delete", range, wantsFormer: false } });
   commit({ kind: "compact", revision: model.revision });
-  healed.endAlarms();
+  healed.clearAlarms();
   const answer = put(puts + 1);
   check(
     "Alarms",
     !(answer instanceof GrpcError),
     () => `the quota has room again, but a put gets ${String(answer)}`,
   );
-  cluster.space.quotaBytes = null;
+  cluster.spaceLimits.quotaBytes = null;
   healed.converge("after the quota was filled");
 }

@@ -6,21 +6,21 @@ import { describeConfiguration } from "../checks/raft/configurations.ts";
 import { check } from "../checks/violation.ts";
 import { NOSPACE } from "../model/store-model.ts";
 import { MIN_SERVERS_TO_REPLACE_ONE, type DiskSettings, type NetworkSettings } from "../settings.ts";
-import { PHASE } from "../trace.ts";
-import { ETCD_ATTEMPT_MAX_US, type SimClient } from "../world/clients/client.ts";
+import { PHASE_EVENT_SUBJECT } from "../trace.ts";
+import { MAX_ETCD_ATTEMPT_TIMEOUT_US, type SimClient } from "../world/clients/client.ts";
 import type { SimCluster } from "../world/cluster.ts";
 import type { DirectClient } from "../world/clients/direct-client.ts";
-import { MAX_LEASE_US } from "../world/clients/leaseholder.ts";
+import { MAX_LEASE_TTL_US } from "../world/clients/leaseholder.ts";
 import type { SimServer } from "../world/server.ts";
 import type { SimWatcher } from "../world/clients/watcher.ts";
 import type { RandomFaults } from "./random-faults.ts";
 
 /** The time within which a healthy cluster must converge: twenty election timeouts. */
-export const CONVERGENCE_US = 20 * 300_000;
+export const CONVERGENCE_TIMEOUT_US = 20 * 300_000;
 /** The number of sequential disk operations that `DiskLog` needs to start a new log file. */
-const OPERATIONS_PER_LOG_FILE = 9;
+const DISK_OPS_PER_LOG_FILE = 9;
 /** The disk operations with which a value segment is made durable, sent, received and loaded. */
-const OPERATIONS_PER_VALUE_SEGMENT = 24;
+const DISK_OPS_PER_VALUE_SEGMENT = 24;
 /** The mean size of an entry in the log. */
 const MEAN_ENTRY_BYTES = 300;
 
@@ -35,7 +35,7 @@ export interface HealedClusterParts {
 }
 
 /** A running server and its node. */
-export interface NodeOfServer {
+export interface ServerWithNode {
   readonly server: SimServer;
   readonly node: Node;
 }
@@ -63,29 +63,31 @@ export class HealedCluster {
     network.settings = { ...settings.network, ...noFaults };
     for (const { disk } of servers) disk.settings = { ...settings.disk, fsyncError: 0, slow: 0 };
     for (const client of [...clients, ...directClients]) client.stop();
-    randomFaults.end();
+    randomFaults.stopAndHeal();
   }
 
   /** Repairs what the faults broke. Throws a Violation if the servers do not agree soon. */
   heal(): void {
     this.converge("after healing");
-    this.endAlarms();
-    this.endLeases();
+    this.clearAlarms();
+    this.awaitLeaseExpiry();
     this.repairDamagedMembers();
-    this.#removeEmptyMembers();
+    this.#removeMembersWithoutFiles();
   }
 
   /** Clears all NOSPACE alarms. A simulated administrator may have stopped before clearing the one that it raised. */
-  endAlarms(): void {
+  clearAlarms(): void {
     for (const member of this.cluster.checks.stateMachine.model.alarms) {
       const change = { kind: "alarm", alarm: { member, type: NOSPACE }, isActive: false } as const;
-      this.outcomeOf(this.leader?.node.execute({ kind: "clusterInfo", change, request: null, routed: null }));
+      this.runUntilSettled(
+        this.leader?.node.execute({ kind: "clusterInfo", change, request: null, routed: null }),
+      );
       this.converge("after the alarm has ended");
     }
   }
 
   /** Checks that all leases expire, now that no client renews them. */
-  endLeases(): void {
+  awaitLeaseExpiry(): void {
     const leases = (): number =>
       Math.max(
         ...this.members.map(({ server: { state } }) =>
@@ -93,7 +95,10 @@ export class HealedCluster {
         ),
       );
     if (leases() === 0) return;
-    const haveEnded = this.runUntil(MAX_LEASE_US + CONVERGENCE_US + this.catchUpUs, () => leases() === 0);
+    const haveEnded = this.runUntil(
+      MAX_LEASE_TTL_US + CONVERGENCE_TIMEOUT_US + this.maxCatchUpUs,
+      () => leases() === 0,
+    );
     check("Leases", haveEnded, () => `${leases()} leases do not end: ${this.describe()}`);
     this.converge("after the leases have ended");
   }
@@ -112,22 +117,22 @@ export class HealedCluster {
         this.voters.length === voters.filter((voter) => voter !== id).length;
       void server.repair();
       // Allow one full transfer per member, because a rebuild may try the snapshot of each.
-      const allowedUs = CONVERGENCE_US + this.members.length * this.catchUpUs;
-      this.runUntil(allowedUs + (mustSucceed ? this.logReadingUs : 0), () => !server.recovery.isRunning);
+      const allowedUs = CONVERGENCE_TIMEOUT_US + this.members.length * this.maxCatchUpUs;
+      this.runUntil(allowedUs + (mustSucceed ? this.maxLogFetchUs : 0), () => !server.recovery.isRunning);
       check("Damage is repaired", !mustSucceed || server.state.kind !== "refused", () => {
         return `server ${id} neither rebuilds its files nor rejoins: ${this.describe()}`;
       });
-      server.recovery.end();
+      server.recovery.endAttempt();
       this.converge(`after server ${id} was replaced`);
     }
   }
 
   /** Removes the members that cannot start because their files were deleted while they were being added. */
-  #removeEmptyMembers(): void {
+  #removeMembersWithoutFiles(): void {
     for (const server of this.cluster.servers) {
       const isMember = this.configuration.some(({ id }) => id === server.id);
       if (server.state.kind !== "empty" || !isMember) continue;
-      const removed = this.change(this.leader, { kind: "remove", id: server.id });
+      const removed = this.changeMembership(this.leader, { kind: "remove", id: server.id });
       check("Membership", removed?.kind === "done", () => {
         return `server ${server.id} cannot be removed: ${JSON.stringify(removed)}: ${this.describe()}`;
       });
@@ -137,7 +142,7 @@ export class HealedCluster {
 
   /** Adds the beginning of a phase to the trace. */
   beginPhase(what: string): void {
-    this.cluster.record({ subject: PHASE, what });
+    this.cluster.record({ subject: PHASE_EVENT_SUBJECT, what });
   }
 
   /** Runs the simulation for some time. */
@@ -151,22 +156,25 @@ export class HealedCluster {
   }
 
   /** Runs the simulation until the promise is settled. Returns null if that takes too long, or without a promise. */
-  outcomeOf<T>(promise: Promise<T> | undefined): T | null {
+  runUntilSettled<T>(promise: Promise<T> | undefined): T | null {
     const outcomes: { readonly value: T }[] = [];
     promise?.then((value) => outcomes.push({ value }), this.cluster.fail);
-    this.runUntil(CONVERGENCE_US, () => outcomes.length > 0);
+    this.runUntil(CONVERGENCE_TIMEOUT_US, () => outcomes.length > 0);
     return outcomes[0]?.value ?? null;
   }
 
   /** Asks a server for a membership change. Returns null if it does not answer in time. */
-  change(asked: NodeOfServer | null, change: ConfigurationChange): ConfigurationChangeOutcome | null {
+  changeMembership(
+    asked: ServerWithNode | null,
+    change: ConfigurationChange,
+  ): ConfigurationChangeOutcome | null {
     if (asked === null) return null;
-    return this.outcomeOf(this.cluster.checks.membershipAnswers.ask(asked.server, change));
+    return this.runUntilSettled(this.cluster.checks.membershipAnswers.requestChange(asked.server, change));
   }
 
   /** The leader of the highest term, or null. */
-  get leader(): NodeOfServer | null {
-    let leader: NodeOfServer | null = null;
+  get leader(): ServerWithNode | null {
+    let leader: ServerWithNode | null = null;
     let term = 0;
     for (const server of this.cluster.servers) {
       const { node } = server;
@@ -185,25 +193,25 @@ export class HealedCluster {
   }
 
   /** The running voters. */
-  get voters(): readonly NodeOfServer[] {
+  get voters(): readonly ServerWithNode[] {
     const voters = votersOf(this.configuration);
-    return this.#running.filter(({ server }) => voters.includes(server.id));
+    return this.#runningServers.filter(({ server }) => voters.includes(server.id));
   }
 
   /** The running members. */
-  get members(): readonly NodeOfServer[] {
+  get members(): readonly ServerWithNode[] {
     const ids = new Set(this.configuration.map(({ id }) => id));
-    return this.#running.filter(({ server }) => ids.has(server.id));
+    return this.#runningServers.filter(({ server }) => ids.has(server.id));
   }
 
-  get #running(): readonly NodeOfServer[] {
+  get #runningServers(): readonly ServerWithNode[] {
     return this.cluster.servers.flatMap((server) =>
       server.node === null ? [] : [{ server, node: server.node }],
     );
   }
 
   /** Picks a follower that the cluster can do without. Returns null if there is none, or no leader. */
-  pickFollower(): { readonly leader: NodeOfServer; readonly follower: NodeOfServer } | null {
+  pickFollower(): { readonly leader: ServerWithNode; readonly follower: ServerWithNode } | null {
     const { leader, voters } = this;
     const followers = voters.filter(({ server }) => server !== leader?.server);
     const [follower] = this.cluster.random.shuffle(followers);
@@ -213,7 +221,7 @@ export class HealedCluster {
 
   /** Cuts all links of a server. */
   isolate(server: SimServer): void {
-    this.cluster.network.separate(server, this.cluster.servers);
+    this.cluster.network.cutBothWays(server, this.cluster.servers);
   }
 
   /**
@@ -223,20 +231,20 @@ export class HealedCluster {
   converge(what: string): void {
     this.#awaitConvergence(what);
     const { watchers } = this.#parts;
-    const areComplete = (): boolean => watchers.every((watcher) => watcher.isComplete);
+    const areComplete = (): boolean => watchers.every((watcher) => watcher.hasReceivedAllEvents);
     if (areComplete()) return;
-    const allowedUs = CONVERGENCE_US + this.catchUpUs;
+    const allowedUs = CONVERGENCE_TIMEOUT_US + this.maxCatchUpUs;
     const servers = this.members.map(({ server }) => server);
-    for (const watcher of watchers) watcher.reliableServers = servers;
+    for (const watcher of watchers) watcher.catchUpServers = servers;
     check("Watches", this.runUntil(allowedUs, areComplete), () => {
       return `a watch misses changes ${(allowedUs / 1e6).toFixed(1)} s after all servers have agreed`;
     });
-    for (const watcher of watchers) watcher.reliableServers = null;
+    for (const watcher of watchers) watcher.catchUpServers = null;
     this.#awaitConvergence(what);
   }
 
   #awaitConvergence(what: string): void {
-    const allowedUs = CONVERGENCE_US + this.catchUpUs;
+    const allowedUs = CONVERGENCE_TIMEOUT_US + this.maxCatchUpUs;
     // Test once more at the end: `runUntil` tests only after server events, but the last event may be a client's.
     const agreeWithin = (durationUs: number): boolean =>
       this.runUntil(durationUs, () => this.hasConverged) || this.hasConverged;
@@ -244,7 +252,8 @@ export class HealedCluster {
       "Convergence",
       // Wait longer if a client is still busy. It may be calling only removed servers, and then has to wait for its
       // last attempt to time out.
-      agreeWithin(allowedUs) || (this.clients.some(({ idle }) => !idle) && agreeWithin(ETCD_ATTEMPT_MAX_US)),
+      agreeWithin(allowedUs) ||
+        (this.clients.some(({ idle }) => !idle) && agreeWithin(MAX_ETCD_ATTEMPT_TIMEOUT_US)),
       () => {
         return `the servers do not agree ${(allowedUs / 1e6).toFixed(1)} s ${what}: ${this.describe()}`;
       },
@@ -252,13 +261,13 @@ export class HealedCluster {
   }
 
   /** How long it may take to send everything to a server that has nothing, one message and one segment at a time. */
-  get catchUpUs(): number {
+  get maxCatchUpUs(): number {
     const { servers, settings } = this.cluster;
     const { network, disk, snapshot, maxBatchEntries, maxInflight, maxSegmentBytes } = settings;
     const bytes = Math.max(...servers.map(({ snapshotBytes }) => snapshotBytes));
     const entries = Math.max(...servers.map(({ node }) => node?.status().lastLogIndex ?? 0));
     // Entries that have left the leader's memory are read `maxBatchEntries` at a time, whatever `maxInflight` is.
-    const onDisk = Math.max(0, (this.leader?.node.status().windowStart ?? 0) - 1);
+    const onDisk = Math.max(0, (this.leader?.node.status().firstCachedIndex ?? 0) - 1);
     const roundTrips = (onDisk + (entries - onDisk) / maxInflight) / maxBatchEntries;
     const messages = bytes / snapshot.maxChunkBytes + roundTrips;
     const segments = Math.max(...servers.map(({ disk }) => disk.usedBytes)) / maxSegmentBytes;
@@ -269,23 +278,23 @@ export class HealedCluster {
     );
     return (
       messages * (network.latencyMaxUs + disk.latencyMaxUs) +
-      (segments * OPERATIONS_PER_LOG_FILE + valueSegments * OPERATIONS_PER_VALUE_SEGMENT) * disk.latencyMaxUs
+      (segments * DISK_OPS_PER_LOG_FILE + valueSegments * DISK_OPS_PER_VALUE_SEGMENT) * disk.latencyMaxUs
     );
   }
 
   /** How long a rebuild may take to read the logs of the others. It reads each file twice, with a round trip each time. */
-  get logReadingUs(): number {
+  get maxLogFetchUs(): number {
     const { servers, settings, checks } = this.cluster;
     const files = servers.map(({ id, disk }) =>
-      Math.min(checks.diskOf(id).lastIndex, disk.usedBytes / settings.maxSegmentBytes),
+      Math.min(checks.expectedDiskOf(id).lastIndex, disk.usedBytes / settings.maxSegmentBytes),
     );
     return Math.max(...files) * 4 * settings.network.latencyMaxUs;
   }
 
   /** About how long it takes to send one entry to a follower, to write it there, and to reply. */
-  get replicationUs(): number {
+  get meanReplicationLatencyUs(): number {
     const { network, disk, maxSegmentBytes } = this.cluster.settings;
-    const operations = 1 + (OPERATIONS_PER_LOG_FILE * MEAN_ENTRY_BYTES) / maxSegmentBytes;
+    const operations = 1 + (DISK_OPS_PER_LOG_FILE * MEAN_ENTRY_BYTES) / maxSegmentBytes;
     return 2 * meanLatencyUs(network) + operations * meanLatencyUs(disk);
   }
 

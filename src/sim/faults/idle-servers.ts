@@ -20,14 +20,14 @@ import { isLogFile, isValueFile, serverFiles } from "../../engine/storage/server
 import { readServer } from "../../engine/storage/recovery/server-recovery.ts";
 import { check } from "../checks/violation.ts";
 import { STATE_DIRECTORY } from "../world/disk.ts";
-import { LIMITS } from "../world/node-options.ts";
+import { SIM_QUEUE_LIMITS } from "../world/node-options.ts";
 import { valueFilePaths } from "./file-damage.ts";
-import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
-import { reclaimSpace } from "./reclaimed-space.ts";
-import { commit } from "./targeted/limits.ts";
+import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "./healed-cluster.ts";
+import { checkSpaceReclaimed } from "./reclaimed-space.ts";
+import { commitAtLeader } from "./targeted/limits.ts";
 
 /** How long the cluster may settle between attempts: several election timeouts. */
-const WAIT_US = 1_200_000;
+const SETTLE_TIME_US = 1_200_000;
 /**
  * How many snapshots may be needed until the log is compacted. The leader keeps its log while it sends a snapshot to a
  * dead follower, but gives that up within this many rounds.
@@ -37,7 +37,7 @@ const MAX_SNAPSHOT_ROUNDS = 6;
 const MAX_ATTEMPTS = 4;
 
 /** A snapshot chunk with a stale term. A server rejects it without reading its data, so it only occupies a queue slot. */
-const OLD_CHUNK: SnapshotChunk = {
+const STALE_TERM_CHUNK: SnapshotChunk = {
   kind: "snapshotChunk",
   term: 0,
   leaderId: 0,
@@ -49,24 +49,24 @@ const OLD_CHUNK: SnapshotChunk = {
 /** Throws a Violation if an idle server has leaked log entries, files, history or queue capacity. */
 export function checkIdleServers(healed: HealedCluster): void {
   healed.beginPhase("nothing happens any more: no server may have collected anything");
-  checkCapacity(healed);
+  checkQueueCapacity(healed);
   healed.converge("after the queues were filled");
-  checkBackups(healed);
+  checkSnapshotsOnDemand(healed);
   checkLogLengths(healed);
-  checkFiles(healed);
+  checkNoLeakedFiles(healed);
   const { settings, checks } = healed.cluster;
   if (settings.retention === null || checks.stateMachine.model.clusterVersion < SEGMENTS_VERSION)
-    checkHistories(healed);
+    checkHistoryLimits(healed);
   else checkRetention(healed, settings.retention);
-  reclaimSpace(healed);
+  checkSpaceReclaimed(healed);
   // Converge again, because the leader may have appended a compaction meanwhile.
   healed.converge("after all servers were checked");
 }
 
 /** Requests two snapshots from every member. The second must be answered although nothing was written since the first. */
-function checkBackups(healed: HealedCluster): void {
+function checkSnapshotsOnDemand(healed: HealedCluster): void {
   for (const what of ["a snapshot", "another snapshot"]) {
-    const outcomes = healed.outcomeOf(
+    const outcomes = healed.runUntilSettled(
       Promise.allSettled(healed.members.map(({ node }) => node.maintenance.takeSnapshot())),
     );
     check(
@@ -95,7 +95,7 @@ function checkLogLengths(healed: HealedCluster): void {
     // Without a new entry there would be nothing to take a snapshot of.
     const value = `end-${round}`;
     void leader.node.execute({ kind: "put", key: "end", value, request: null, routed: null });
-    healed.run(WAIT_US);
+    healed.run(SETTLE_TIME_US);
     healed.converge("after one more entry");
     for (const { node } of members) {
       node.maintenance.takeSnapshot().catch((error: unknown) => {
@@ -103,7 +103,7 @@ function checkLogLengths(healed: HealedCluster): void {
         if (!(error instanceof RaftKvError)) fail(error);
       });
     }
-    areShort = healed.runUntil(WAIT_US, () => tooLong().length === 0);
+    areShort = healed.runUntil(SETTLE_TIME_US, () => tooLong().length === 0);
   }
   check("Bounded log", areShort, () => {
     return `after ${MAX_SNAPSHOT_ROUNDS} snapshots, at most ${maxEntries} entries may be left: ${tooLong().join(", ")}`;
@@ -115,12 +115,12 @@ function checkLogLengths(healed: HealedCluster): void {
  * handles. It may keep open the last log file and each segment's values. For each member that is down, the leader may
  * also keep a snapshot and one segment open, and retain old log files.
  */
-function checkFiles(healed: HealedCluster): void {
+function checkNoLeakedFiles(healed: HealedCluster): void {
   const transfers = healed.configuration.length - healed.members.length;
   const findNeedless = (): readonly string[] =>
     healed.members.flatMap(({ server: { id, disk, state } }) => {
       if (state.kind !== "running") return [];
-      const content = healed.outcomeOf(readServer(disk.files, serverFiles(STATE_DIRECTORY, id), id));
+      const content = healed.runUntilSettled(readServer(disk.files, serverFiles(STATE_DIRECTORY, id), id));
       const segments = state.machine.store.segments.all();
       // A segment's keys file and values file stay open for appending until a checkpoint covers the whole segment.
       const hasCheckpoint = content?.state.segments !== undefined;
@@ -135,7 +135,7 @@ function checkFiles(healed: HealedCluster): void {
       const mayHoldLog = transfers > 0 && state.node.status().role === "leader" && heldBytes <= budgetBytes;
       const valueFiles = valueFilePaths(disk, id).length;
       return [
-        ...(disk.openFiles > maxOpenFiles ? [`${disk.openFiles} open files of server ${id}`] : []),
+        ...(disk.openFileCount > maxOpenFiles ? [`${disk.openFileCount} open files of server ${id}`] : []),
         ...(valueFiles > 2 * segments.length
           ? [`${valueFiles} files for ${segments.length} segments of server ${id}`]
           : []),
@@ -158,7 +158,7 @@ function checkFiles(healed: HealedCluster): void {
 }
 
 /** The leader must compact the history until it is within its limits. */
-function checkHistories(healed: HealedCluster): void {
+function checkHistoryLimits(healed: HealedCluster): void {
   const { revisions, bytes } = healed.cluster.settings.history;
   const tooLong = (): readonly string[] =>
     healed.members.flatMap(({ server: { id, state } }) => {
@@ -166,14 +166,14 @@ function checkHistories(healed: HealedCluster): void {
       const { history, revision } = state.machine.store;
       const isFull = history.length > revisions || history.byteLength > bytes;
       // The last transaction stays, even if it exceeds the limits by itself.
-      const isTooLong = isFull && history.revisionAfter(0) !== revision;
+      const isTooLong = isFull && history.revisionAtOffset(0) !== revision;
       return isTooLong ? [`server ${id} has ${history.length} changes of ${history.byteLength} bytes`] : [];
     });
   let areShort = tooLong().length === 0;
   for (let attempt = 0; attempt < MAX_ATTEMPTS && !areShort; attempt += 1) {
     // Write once more: if a compaction ran during a snapshot, only the next write frees its memory.
-    void healed.leader?.node.execute(putOf(`history ${attempt}`));
-    areShort = healed.runUntil(CONVERGENCE_US, () => tooLong().length === 0);
+    void healed.leader?.node.execute(createPut(`history ${attempt}`));
+    areShort = healed.runUntil(CONVERGENCE_TIMEOUT_US, () => tooLong().length === 0);
   }
   check("Bounded history", areShort, () => {
     return `at most ${revisions} changes of ${bytes} bytes may be left: ${tooLong().join(", ")}`;
@@ -184,21 +184,24 @@ function checkHistories(healed: HealedCluster): void {
 function checkRetention(healed: HealedCluster, retention: AutoCompactionRetention): void {
   const { model } = healed.cluster.checks.stateMachine;
   const due = model.revision - (retention.mode === "revision" ? retention.revisions : 0);
-  const isCompacted = healed.runUntil(2 * CONVERGENCE_US, () => Math.max(1, model.compactedRevision) >= due);
+  const isCompacted = healed.runUntil(
+    2 * CONVERGENCE_TIMEOUT_US,
+    () => Math.max(1, model.compactedRevision) >= due,
+  );
   check("Bounded history", isCompacted, () => {
     return `the retention keeps nothing before revision ${due}, but the history begins at ${model.compactedRevision}`;
   });
 }
 
 /** Checks that no queue slots have leaked: an idle server must accept exactly as many concurrent calls as its limits allow. */
-function checkCapacity(healed: HealedCluster): void {
+function checkQueueCapacity(healed: HealedCluster): void {
   // Disable authentication: with it, each watch message needs a read, which would occupy the read queue.
-  if (healed.cluster.checks.stateMachine.model.present.users.isEnabled)
-    commit(healed, { kind: "auth", change: { kind: "disable" } });
+  if (healed.cluster.checks.stateMachine.model.currentState.users.isEnabled)
+    commitAtLeader(healed, { kind: "auth", change: { kind: "disable" } });
   const refusals = retryUntilNoProblems(healed, (attempt) => [
-    ...refusedReads(healed),
-    ...refusedWrites(healed, attempt),
-    ...refusedChunks(healed),
+    ...findReadQueueProblems(healed),
+    ...findWriteQueueProblems(healed, attempt),
+    ...findChunkQueueProblems(healed),
   ]);
   check("Bounded queues", refusals.length === 0, () => `no other calls wait: ${refusals.join("; ")}`);
 }
@@ -217,7 +220,7 @@ function retryUntilNoProblems(
   for (let attempt = 0, left = MAX_ATTEMPTS; left > 0; attempt += 1) {
     found = find(attempt);
     if (found.length === 0) break;
-    healed.run(WAIT_US);
+    healed.run(SETTLE_TIME_US);
     const bytes = storedBytes(healed);
     if (bytes < leastBytes) leastBytes = bytes;
     else left -= 1;
@@ -232,24 +235,24 @@ function storedBytes({ members }: HealedCluster): number {
   return sizes.reduce((sum, size) => sum + size, 0);
 }
 
-function refusedReads(healed: HealedCluster): readonly string[] {
+function findReadQueueProblems(healed: HealedCluster): readonly string[] {
   return healed.members.flatMap(({ server, node }) => {
-    const reads = Array.from({ length: LIMITS.maxPendingReads + 1 }, () => node.read());
-    const outcomes = healed.outcomeOf(Promise.all(reads)) ?? [];
+    const reads = Array.from({ length: SIM_QUEUE_LIMITS.maxPendingReads + 1 }, () => node.read());
+    const outcomes = healed.runUntilSettled(Promise.all(reads)) ?? [];
     const refused = outcomes.filter(({ kind }) => kind === "overloaded").length;
     return refused === 1 ? [] : [`server ${server.id} refuses ${refused} of ${reads.length} reads, not one`];
   });
 }
 
-function refusedWrites(healed: HealedCluster, attempt: number): readonly string[] {
+function findWriteQueueProblems(healed: HealedCluster, attempt: number): readonly string[] {
   const { leader } = healed;
   if (leader === null) return [];
-  const { maxPendingBytes } = LIMITS;
-  const small = putOf(`small ${attempt}`);
+  const { maxPendingBytes } = SIM_QUEUE_LIMITS;
+  const small = createPut(`small ${attempt}`);
   // The large value fills a snapshot section, so that later snapshots test data that spans several sections.
   const large = putOfSize(maxPendingBytes - encodeCommand(small).length, attempt);
-  const puts = [small, large, putOf(`too much ${attempt}`)].map((put) => leader.node.execute(put));
-  const outcomes = (healed.outcomeOf(Promise.all(puts)) ?? []).map(({ kind }) => kind);
+  const puts = [small, large, createPut(`too much ${attempt}`)].map((put) => leader.node.execute(put));
+  const outcomes = (healed.runUntilSettled(Promise.all(puts)) ?? []).map(({ kind }) => kind);
   return outcomes.join() === "done,done,overloaded"
     ? []
     : [
@@ -257,21 +260,21 @@ function refusedWrites(healed: HealedCluster, attempt: number): readonly string[
       ];
 }
 
-function refusedChunks(healed: HealedCluster): readonly string[] {
+function findChunkQueueProblems(healed: HealedCluster): readonly string[] {
   return healed.members.flatMap(({ server, node }) => {
-    const chunks = Array.from({ length: MAX_WAITING_CHUNKS }, () => node.handleRequest(OLD_CHUNK));
-    const outcomes = healed.outcomeOf(Promise.allSettled(chunks)) ?? [];
+    const chunks = Array.from({ length: MAX_WAITING_CHUNKS }, () => node.handleRequest(STALE_TERM_CHUNK));
+    const outcomes = healed.runUntilSettled(Promise.allSettled(chunks)) ?? [];
     const refused = outcomes.filter(({ status }) => status === "rejected").length;
     return refused === 0 ? [] : [`server ${server.id} refuses ${refused} of ${chunks.length} snapshots`];
   });
 }
 
-function putOf(value: string): PutCommand {
+function createPut(value: string): PutCommand {
   return { kind: "put", key: "capacity", value, request: null, routed: null };
 }
 
 /** Returns a put that takes `byteLength` bytes in the log. Its value repeats `digit`. */
 function putOfSize(byteLength: number, digit: number): PutCommand {
   const value = `${digit}`.repeat(byteLength);
-  return putOf(value.slice(encodeCommand(putOf(value)).length - byteLength));
+  return createPut(value.slice(encodeCommand(createPut(value)).length - byteLength));
 }

@@ -3,7 +3,7 @@ import type { SimCluster } from "../world/cluster.ts";
 import type { SimServer } from "../world/server.ts";
 
 /** After this time an operator no longer waits for an answer. */
-const TIMEOUT_US = 1_000_000;
+const CALL_TIMEOUT_US = 1_000_000;
 
 /** A call that has arrived at a server. A server that has crashed since will not answer it. */
 interface PendingCall {
@@ -12,9 +12,9 @@ interface PendingCall {
 }
 
 /** Sends an operator's calls to a server that believes it is the leader. The network may delay or lose them. */
-export class LeaderCalls {
+export class OperatorLeaderClient {
   readonly #cluster: SimCluster;
-  readonly #pending = new Set<PendingCall>();
+  readonly #pendingCalls = new Set<PendingCall>();
   #isStopped = false;
 
   constructor(cluster: SimCluster) {
@@ -22,13 +22,13 @@ export class LeaderCalls {
   }
 
   /** Stops sending calls and delivering responses. The promises of pending calls never settle. */
-  end(): void {
+  stop(): void {
     this.#isStopped = true;
   }
 
   /** Whether an operator's call is still pending at a running server. */
-  get isPending(): boolean {
-    return [...this.#pending].some(({ server, state }) => server.state === state);
+  get hasPendingCall(): boolean {
+    return [...this.#pendingCalls].some(({ server, state }) => server.state === state);
   }
 
   /** Returns a server that claims to lead, or null. */
@@ -41,7 +41,7 @@ export class LeaderCalls {
   }
 
   /** Runs `action` at a server that claims to lead. Returns null if there is none, or if no answer arrives in time. */
-  ask<T>(action: (server: SimServer, node: Node) => Promise<T>): Promise<T | null> {
+  callLeader<T>(action: (server: SimServer, node: Node) => Promise<T>): Promise<T | null> {
     const { network, timeline, fail } = this.#cluster;
     const leader = this.findLeader();
     if (leader === null || this.#isStopped) return Promise.resolve(null);
@@ -50,16 +50,16 @@ export class LeaderCalls {
     const settle = (answer: T | null): void => {
       if (!this.#isStopped) resolve(answer);
     };
-    timeline.schedule(TIMEOUT_US, () => settle(null));
-    network.sendForClient(() => {
+    timeline.schedule(CALL_TIMEOUT_US, () => settle(null));
+    network.sendOnClientLink(() => {
       if (server.node === null) return;
-      server.process.input(0, () => {
+      server.process.scheduleInput(0, () => {
         if (server.node === null || this.#isStopped) return;
         const call = { server, state: server.state };
-        this.#pending.add(call);
+        this.#pendingCalls.add(call);
         action(server, server.node)
-          .finally(() => this.#pending.delete(call))
-          .then((answer) => network.sendForClient(() => settle(answer)), fail);
+          .finally(() => this.#pendingCalls.delete(call))
+          .then((answer) => network.sendOnClientLink(() => settle(answer)), fail);
       });
     });
     return promise;

@@ -15,23 +15,23 @@ import {
 } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { SimCluster } from "../world/cluster.ts";
-import { spareAddress } from "../world/network.ts";
+import { spareServerAddress } from "../world/network.ts";
 import type { SimServer } from "../world/server.ts";
 import type { FaultKind } from "./fault-kinds.ts";
 import type { DamagedServers } from "./file-damage.ts";
-import type { LeaderCalls } from "./leader-calls.ts";
+import type { OperatorLeaderClient } from "./leader-calls.ts";
 
 const RETRY_DELAY_US = 200_000;
 const MAX_ATTEMPTS = 15;
 /** The longest pause between two steps of an operator. */
 const MAX_OPERATOR_PAUSE_US = 300_000;
 /** The longest delay from a requested change to the loss of its leader. The change is then appended, but perhaps uncommitted. */
-const LOSS_DELAY_US = 20_000;
+const MAX_LEADER_FAILURE_DELAY_US = 20_000;
 /** How long a lost leader is away: long enough for an election. */
-const MIN_ABSENCE_US = 300_000;
-const MAX_ABSENCE_US = 1_500_000;
+const MIN_LEADER_OUTAGE_US = 300_000;
+const MAX_LEADER_OUTAGE_US = 1_500_000;
 /** The refusals of a membership change that are temporary, so that the operator retries. */
-const RETRYABLE: ReadonlySet<ChangeRefusal> = new Set([
+const RETRYABLE_REFUSALS: ReadonlySet<ChangeRefusal> = new Set([
   "notReady",
   "inProgress",
   "transferring",
@@ -45,7 +45,7 @@ const ALREADY_DONE_REFUSALS: Readonly<Record<Change["kind"], ChangeRefusal>> = {
   promote: "voter",
   remove: "unknownMember",
 };
-const CHANGE_COUNTS: Readonly<Record<Change["kind"], FaultKind>> = {
+const FAULT_KIND_BY_CHANGE: Readonly<Record<Change["kind"], FaultKind>> = {
   add: "memberAdded",
   promote: "memberPromoted",
   remove: "memberRemoved",
@@ -54,38 +54,38 @@ const CHANGE_COUNTS: Readonly<Record<Change["kind"], FaultKind>> = {
 export interface MembershipParts {
   readonly cluster: SimCluster;
   readonly damaged: DamagedServers;
-  readonly leaders: LeaderCalls;
+  readonly leaderClient: OperatorLeaderClient;
   /** Replaces the disk of a server by an empty one, unless too few intact copies of the data would be left. */
   readonly loseDisk: (server: SimServer) => void;
 }
 
 export class MembershipActions {
   readonly #cluster: SimCluster;
-  readonly #damaged: DamagedServers;
-  readonly #leaders: LeaderCalls;
+  readonly #damagedServers: DamagedServers;
+  readonly #leaderClient: OperatorLeaderClient;
   readonly #loseDisk: MembershipParts["loseDisk"];
   /** For each removed server, whether it has kept its old files or was given new ones. */
-  readonly #removed = new Map<MemberId, "oldFiles" | "newFiles">();
-  readonly #replaced = new Set<MemberId>();
+  readonly #removedServers = new Map<MemberId, "oldFiles" | "newFiles">();
+  readonly #serversWithReplacedFiles = new Set<MemberId>();
   /** The term of the leader that made the latest change. */
-  #latestTerm = Infinity;
+  #lastChangeTerm = Infinity;
   #isStopped = false;
 
-  constructor({ cluster, damaged, leaders, loseDisk }: MembershipParts) {
+  constructor({ cluster, damaged, leaderClient, loseDisk }: MembershipParts) {
     this.#cluster = cluster;
     this.#loseDisk = loseDisk;
-    this.#damaged = damaged;
-    this.#leaders = leaders;
+    this.#damagedServers = damaged;
+    this.#leaderClient = leaderClient;
     if (cluster.settings.faults.includes("membership")) this.#runActionLoop().catch(cluster.fail);
   }
 
   /** Abandons all sequences at their next step: no server may be stopped or lose its files from now on. */
-  end(): void {
+  stop(): void {
     this.#isStopped = true;
   }
 
   /** Starts a random membership action, concurrently with any that is in progress. */
-  begin(): void {
+  startRandomAction(): void {
     this.#runRandomAction().catch(this.#cluster.fail);
   }
 
@@ -93,14 +93,14 @@ export class MembershipActions {
   async #runActionLoop(): Promise<void> {
     const restUs = this.#cluster.random.pick([MAX_OPERATOR_PAUSE_US, 10 * MAX_OPERATOR_PAUSE_US]);
     for (;;) {
-      await this.#pause(restUs);
+      await this.#sleepUpTo(restUs);
       await this.#runRandomAction();
     }
   }
 
   async #runRandomAction(): Promise<void> {
     const { random, servers } = this.#cluster;
-    const leader = this.#leaders.findLeader();
+    const leader = this.#leaderClient.findLeader();
     if (leader === null) return;
     const { configuration } = leader.node.status();
     const [outsider] = random.shuffle(servers.filter(({ id }) => memberOf(configuration, id) === null));
@@ -109,10 +109,12 @@ export class MembershipActions {
     const member = random.chance(0.3) ? leader.server : (random.shuffle(members)[0] ?? leader.server);
     const actions = [
       ...(outsider === undefined ? [] : [() => this.#add(outsider)]),
-      ...(nonVoter === undefined ? [] : [() => this.#change({ kind: "promote", id: nonVoter.id })]),
+      ...(nonVoter === undefined
+        ? []
+        : [() => this.#changeWithRetries({ kind: "promote", id: nonVoter.id })]),
       () => this.#remove(member),
-      () => this.#removeForAWhile(member),
-      () => this.#removeForAWhile(member),
+      () => this.#removeAndAddBack(member),
+      () => this.#removeAndAddBack(member),
       () => this.#changeAcrossElection(member, outsider),
       // A lost disk makes the server get new files, after which `onFilesReplaced` usually removes it from the cluster.
       async () => this.#loseDisk(member),
@@ -126,23 +128,23 @@ export class MembershipActions {
   /** A server has got new files in place of damaged ones. Sometimes an operator removes it soon. */
   onFilesReplaced(server: SimServer): void {
     const { random, settings, fail } = this.#cluster;
-    this.#replaced.add(server.id);
+    this.#serversWithReplacedFiles.add(server.id);
     if (!this.#isStopped && settings.faults.includes("membership") && random.chance(0.9))
-      this.#removeForAWhile(server).catch(fail);
+      this.#removeAndAddBack(server).catch(fail);
   }
 
   async #remove({ id }: SimServer): Promise<boolean> {
     const { random, servers } = this.#cluster;
-    const isRemoved = await this.#change({ kind: "remove", id });
+    const isRemoved = await this.#changeWithRetries({ kind: "remove", id });
     // Sometimes kill the removed server, as a frontend does with a server that it supervises.
     if (isRemoved && random.chance(0.5)) servers[id]?.kill();
     return isRemoved;
   }
 
-  async #removeForAWhile(server: SimServer): Promise<void> {
+  async #removeAndAddBack(server: SimServer): Promise<void> {
     if (this.#cluster.random.chance(0.3)) server.kill();
     const isRemoved = await this.#remove(server);
-    await this.#pause(MAX_OPERATOR_PAUSE_US);
+    await this.#sleepUpTo(MAX_OPERATOR_PAUSE_US);
     if (isRemoved) await this.#add(server);
     else server.start();
   }
@@ -156,9 +158,9 @@ export class MembershipActions {
     // Sometimes the new member does not run.
     if (!random.chance(0.1)) server.start();
     const isFirstMember = memberOf(checks.configurations.committedAt(0), id) !== null;
-    const address = isFirstMember ? "" : spareAddress(id);
-    const isAdded = await this.#change({ kind: "add", id, address });
-    if (isAdded && random.chance(0.8)) await this.#change({ kind: "promote", id });
+    const address = isFirstMember ? "" : spareServerAddress(id);
+    const isAdded = await this.#changeWithRetries({ kind: "add", id, address });
+    if (isAdded && random.chance(0.8)) await this.#changeWithRetries({ kind: "promote", id });
   }
 
   /** Creates new files for a removed server, as `raftkv --join` does. Returns false if that is impossible now. */
@@ -167,8 +169,8 @@ export class MembershipActions {
     if (this.#cluster.checks.configurations.mayBecomeMember(id)) return false;
     server.removeFiles();
     if (!(await server.join())) return false;
-    this.#damaged.delete(id);
-    if (this.#removed.has(id)) this.#removed.set(id, "newFiles");
+    this.#damagedServers.delete(id);
+    if (this.#removedServers.has(id)) this.#removedServers.set(id, "newFiles");
     return true;
   }
 
@@ -176,40 +178,42 @@ export class MembershipActions {
   async #changeAcrossElection(member: SimServer, outsider: SimServer | undefined): Promise<void> {
     const { random, servers } = this.#cluster;
     const first: Change = { kind: "remove", id: member.id };
-    void this.#leaders.ask((server) => {
-      this.#later(random.skewed(0, LOSS_DELAY_US), () => this.#disruptLeader(server));
-      return this.#changeAt(server, first);
+    void this.#leaderClient.callLeader((server) => {
+      this.#scheduleUnlessStopped(random.skewed(0, MAX_LEADER_FAILURE_DELAY_US), () =>
+        this.#disruptLeader(server),
+      );
+      return this.#requestChangeAt(server, first);
     });
-    await this.#pause(2 * MIN_ABSENCE_US);
+    await this.#sleepUpTo(2 * MIN_LEADER_OUTAGE_US);
     if (outsider !== undefined && random.chance(0.5)) await this.#add(outsider);
-    else await this.#removeForAWhile(random.pick(servers));
+    else await this.#removeAndAddBack(random.pick(servers));
   }
 
   /** Kills, pauses or cuts off a leader for a while. */
   #disruptLeader(leader: SimServer): void {
     const { random, network, servers } = this.#cluster;
-    const absenceUs = random.int(MIN_ABSENCE_US, MAX_ABSENCE_US);
+    const absenceUs = random.int(MIN_LEADER_OUTAGE_US, MAX_LEADER_OUTAGE_US);
     switch (random.pick(["kill", "pause", "cut"])) {
       case "kill":
         leader.kill();
-        return this.#later(absenceUs, () => leader.start());
+        return this.#scheduleUnlessStopped(absenceUs, () => leader.start());
       case "pause":
         leader.pause();
-        return this.#later(absenceUs, () => leader.resume());
+        return this.#scheduleUnlessStopped(absenceUs, () => leader.resume());
       case "cut":
-        network.separate(leader, servers);
-        this.#later(absenceUs, () => network.heal());
+        network.cutBothWays(leader, servers);
+        this.#scheduleUnlessStopped(absenceUs, () => network.heal());
     }
   }
 
   /** Retries a membership change until it succeeds or is refused permanently. Resolves to whether the change is in effect. */
-  async #change(change: Change): Promise<boolean> {
+  async #changeWithRetries(change: Change): Promise<boolean> {
     for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt += 1) {
-      if (attempt > 0) await this.#pause(RETRY_DELAY_US);
-      const outcome = await this.#leaders.ask((server) => this.#changeAt(server, change));
+      if (attempt > 0) await this.#sleepUpTo(RETRY_DELAY_US);
+      const outcome = await this.#leaderClient.callLeader((server) => this.#requestChangeAt(server, change));
       if (outcome?.kind === "done") return true;
       if (outcome?.kind !== "refused") continue;
-      if (!RETRYABLE.has(outcome.why)) return outcome.why === ALREADY_DONE_REFUSALS[change.kind];
+      if (!RETRYABLE_REFUSALS.has(outcome.why)) return outcome.why === ALREADY_DONE_REFUSALS[change.kind];
     }
     return false;
   }
@@ -218,47 +222,49 @@ export class MembershipActions {
    * Requests a membership change from `server`. Resolves to null without asking if too few intact copies of the data
    * would remain.
    */
-  async #changeAt(server: SimServer, change: Change): Promise<ConfigurationChangeOutcome | null> {
+  async #requestChangeAt(server: SimServer, change: Change): Promise<ConfigurationChangeOutcome | null> {
     const { random, checks, record } = this.#cluster;
     const { configuration = [], currentTerm = 0 } = server.node?.status() ?? {};
-    if (!this.#damaged.hasIntactMajority(configurationAfter(configuration, change))) return null;
-    const answer = checks.membershipAnswers.ask(server, change);
+    if (!this.#damagedServers.hasIntactMajority(configurationAfter(configuration, change))) return null;
+    const answer = checks.membershipAnswers.requestChange(server, change);
     // Sometimes another operator asks for another change at the same time.
     const other: Change = { kind: "remove", id: server.id };
     const isRivalled =
-      random.chance(0.1) && this.#damaged.hasIntactMajority(configurationAfter(configuration, other));
-    const rival = isRivalled ? checks.membershipAnswers.ask(server, other) : null;
+      random.chance(0.1) && this.#damagedServers.hasIntactMajority(configurationAfter(configuration, other));
+    const rival = isRivalled ? checks.membershipAnswers.requestChange(server, other) : null;
     const outcome = await answer;
     const why = outcome !== null && "why" in outcome ? ` (${outcome.why})` : "";
     const what = `asks server ${server.id} to ${change.kind} server ${change.id}: ${outcome?.kind}${why}`;
     record({ subject: "operator", what });
-    if (outcome?.kind === "done") this.#count(change, server, currentTerm);
+    if (outcome?.kind === "done") this.#countChange(change, server, currentTerm);
     await rival;
     return outcome;
   }
 
-  #count({ kind, id }: Change, leader: SimServer, term: number): void {
+  #countChange({ kind, id }: Change, leader: SimServer, term: number): void {
     const { faults, servers } = this.#cluster;
-    faults.count(CHANGE_COUNTS[kind]);
-    if (term > this.#latestTerm) faults.count("changeNextLeader");
-    this.#latestTerm = term;
+    faults.count(FAULT_KIND_BY_CHANGE[kind]);
+    if (term > this.#lastChangeTerm) faults.count("changeNextLeader");
+    this.#lastChangeTerm = term;
     if (kind === "remove") {
       if (id === leader.id) faults.count("leaderRemoved");
       if (servers[id]?.node === null) faults.count("removedWhileDown");
-      if (this.#replaced.delete(id)) faults.count("replacedRemoved");
-      this.#removed.set(id, "oldFiles");
-    } else if (kind === "add" && this.#removed.has(id)) {
-      faults.count(this.#removed.get(id) === "newFiles" ? "readdedNewFiles" : "readdedOldFiles");
-      this.#removed.delete(id);
+      if (this.#serversWithReplacedFiles.delete(id)) faults.count("replacedRemoved");
+      this.#removedServers.set(id, "oldFiles");
+    } else if (kind === "add" && this.#removedServers.has(id)) {
+      faults.count(this.#removedServers.get(id) === "newFiles" ? "readdedNewFiles" : "readdedOldFiles");
+      this.#removedServers.delete(id);
     }
   }
 
   /** Resolves after a random time, unless the random faults are over by then. */
-  #pause(maxUs: number): Promise<void> {
-    return new Promise((resolve) => this.#later(this.#cluster.random.skewed(0, maxUs), resolve));
+  #sleepUpTo(maxUs: number): Promise<void> {
+    return new Promise((resolve) =>
+      this.#scheduleUnlessStopped(this.#cluster.random.skewed(0, maxUs), resolve),
+    );
   }
 
-  #later(delayUs: number, action: () => void): void {
+  #scheduleUnlessStopped(delayUs: number, action: () => void): void {
     this.#cluster.timeline.schedule(delayUs, () => {
       if (!this.#isStopped) action();
     });

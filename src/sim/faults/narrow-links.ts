@@ -1,7 +1,7 @@
 import { check } from "../checks/violation.ts";
-import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
+import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "./healed-cluster.ts";
 
-const VALUE = "x".repeat(1000);
+const LARGE_VALUE = "x".repeat(1000);
 /** The put's transfer time. It exceeds every message deadline, and the leader's timeout for stalled replication. */
 const TRANSFER_SECONDS = 4;
 
@@ -14,15 +14,15 @@ export function narrowLinks(healed: HealedCluster): void {
   const { currentTerm, lastLogIndex } = node.status();
   const what = `the links of server ${server.id}, the leader, are narrow`;
   healed.beginPhase(`${what}: it must commit a large put`);
-  network.throttle(server.id, VALUE.length / TRANSFER_SECONDS);
-  void node.execute({ kind: "put", key: "end", value: VALUE, request: null, routed: null });
+  network.throttle(server.id, LARGE_VALUE.length / TRANSFER_SECONDS);
+  void node.execute({ kind: "put", key: "end", value: LARGE_VALUE, request: null, routed: null });
   const leads = (): boolean => node.status().role === "leader" && node.status().currentTerm === currentTerm;
   const isCommitted = (): boolean => node.status().commitIndex > lastLogIndex;
-  healed.runUntil(TRANSFER_SECONDS * 1e6 + CONVERGENCE_US, () => isCommitted() || !leads());
+  healed.runUntil(TRANSFER_SECONDS * 1e6 + CONVERGENCE_TIMEOUT_US, () => isCommitted() || !leads());
   check("Convergence", leads() && isCommitted(), () => {
     return `${what}, and it ${leads() ? "commits nothing" : "has lost its term"}: ${healed.describe()}`;
   });
-  healed.runUntil(CONVERGENCE_US, () => !network.isTransferring);
+  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => !network.hasBusyThrottledLink);
   network.heal();
   healed.converge("after the narrow links");
 }

@@ -7,42 +7,47 @@ import { check } from "../checks/violation.ts";
 import type { SimCluster } from "../world/cluster.ts";
 import type { SimServer } from "../world/server.ts";
 import type { DamagedServers } from "./file-damage.ts";
-import { LeaderCalls } from "./leader-calls.ts";
+import { OperatorLeaderClient } from "./leader-calls.ts";
 import { MembershipActions } from "./membership-actions.ts";
 
 export class OperatorActions {
   readonly #cluster: SimCluster;
-  readonly #leaders: LeaderCalls;
+  readonly #leaderClient: OperatorLeaderClient;
   readonly #membership: MembershipActions;
 
   /** `loseDisk` replaces the disk of a server by an empty one, if the cluster can do without its data. */
   constructor(cluster: SimCluster, damaged: DamagedServers, loseDisk: (server: SimServer) => void) {
     this.#cluster = cluster;
-    this.#leaders = new LeaderCalls(cluster);
-    this.#membership = new MembershipActions({ cluster, damaged, leaders: this.#leaders, loseDisk });
+    this.#leaderClient = new OperatorLeaderClient(cluster);
+    this.#membership = new MembershipActions({
+      cluster,
+      damaged,
+      leaderClient: this.#leaderClient,
+      loseDisk,
+    });
   }
 
   /** Starts no new actions. */
-  end(): void {
-    this.#leaders.end();
-    this.#membership.end();
+  stop(): void {
+    this.#leaderClient.stop();
+    this.#membership.stop();
   }
 
   /** Whether an operator's call is still pending at a running server. */
-  get isBusy(): boolean {
-    return this.#leaders.isPending;
+  get hasPendingCall(): boolean {
+    return this.#leaderClient.hasPendingCall;
   }
 
   /** Starts a random membership change, if a server claims to lead. */
   changeMembership(): void {
-    this.#membership.begin();
+    this.#membership.startRandomAction();
   }
 
   /** Asks a leader to transfer leadership, usually to a randomly chosen server, and otherwise to any. */
   transferLeadership(): void {
     const { random, faults, servers, record } = this.#cluster;
     const to = random.chance(0.3) ? null : random.pick(servers).id;
-    void this.#leaders.ask(async ({ id }, node) => {
+    void this.#leaderClient.callLeader(async ({ id }, node) => {
       const outcome = await node.transferLeadership(to);
       check("Leadership transfer", outcome.kind !== "done" || outcome.leaderId !== id, () => {
         return `server ${id} reports that it has transferred leadership, and leads again`;

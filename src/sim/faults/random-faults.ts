@@ -11,28 +11,28 @@ import {
   flipBit,
   loseDisk,
   loseFile,
-  loseLogEnd,
-  restoreOldState,
+  loseLogTail,
+  restoreOldStateFile,
   truncateFile,
   type DamageInjector,
 } from "./file-damage.ts";
 import { OperatorActions } from "./operator-actions.ts";
 
 /** How long a fault lasts. */
-const MIN_DURATION_US = 50_000;
-const MAX_DURATION_US = 3_000_000;
+const MIN_FAULT_DURATION_US = 50_000;
+const MAX_FAULT_DURATION_US = 3_000_000;
 /** The window within which simultaneous faults begin. Most faults last longer, so they overlap. */
 const OVERLAP_WINDOW_US = 200_000;
 /** How long after a crash point the server crashes, at most. */
-const CRASH_DELAY_US = 50_000;
+const MAX_CRASH_DELAY_US = 50_000;
 /** A full disk has at most this much free space left. */
-const MAX_FREE_BYTES = 2000;
+const FULL_DISK_MAX_FREE_BYTES = 2000;
 /** How often the disks of all servers fill up together, as if they were one. */
 const ALL_DISKS_FULL_CHANCE = 0.2;
 
 export class RandomFaults {
   readonly #cluster: SimCluster;
-  readonly #damaged = new DamagedServers();
+  readonly #damagedServers = new DamagedServers();
   readonly #operator: OperatorActions;
   /** The next server that reaches one of these points crashes there. */
   readonly #armedCrashPoints = new Set<CrashPoint>();
@@ -40,21 +40,21 @@ export class RandomFaults {
 
   constructor(cluster: SimCluster) {
     this.#cluster = cluster;
-    this.#operator = new OperatorActions(cluster, this.#damaged, (server) => {
-      this.#damage(server, loseDisk);
+    this.#operator = new OperatorActions(cluster, this.#damagedServers, (server) => {
+      this.#damageFiles(server, loseDisk);
     });
     this.#scheduleNext();
   }
 
   /** Injects no more faults, and repairs everything but damaged files. */
-  end(): void {
+  stopAndHeal(): void {
     this.#isStopped = true;
-    this.#operator.end();
+    this.#operator.stop();
     this.#cluster.network.heal();
     for (const server of this.#cluster.servers) {
       // Abort running repairs, because they can change the membership. `HealedCluster` restarts them later.
-      server.recovery.end();
-      server.disk.freeSpace();
+      server.recovery.endAttempt();
+      server.disk.removeCapacityLimit();
       server.resume();
       server.start();
     }
@@ -62,7 +62,7 @@ export class RandomFaults {
 
   /** Whether an operator waits for an answer. */
   get isOperatorBusy(): boolean {
-    return this.#operator.isBusy;
+    return this.#operator.hasPendingCall;
   }
 
   onFilesReplaced(server: SimServer): void {
@@ -71,7 +71,7 @@ export class RandomFaults {
 
   /** Retries the repair of a server that refused to start with damaged files, until one succeeds. */
   onStartRefused(server: SimServer): void {
-    this.#later(() => {
+    this.#afterRandomDelay(() => {
       if (server.state.kind !== "refused") return;
       void server.repair();
       this.onStartRefused(server);
@@ -79,8 +79,8 @@ export class RandomFaults {
   }
 
   /** A server with new files has caught up with the others. */
-  caughtUp({ id, isDamaged }: SimServer): void {
-    if (!isDamaged) this.#damaged.delete(id);
+  onCaughtUp({ id, isDamaged }: SimServer): void {
+    if (!isDamaged) this.#damagedServers.delete(id);
   }
 
   /** Called when a server reaches a crash point. If that point is armed, crashes the server shortly or fills its disk. */
@@ -92,10 +92,10 @@ export class RandomFaults {
       this.#fillDisk(server, 0);
       return;
     }
-    timeline.schedule(random.skewed(0, CRASH_DELAY_US), () => this.#crash(server));
+    timeline.schedule(random.skewed(0, MAX_CRASH_DELAY_US), () => this.#crash(server));
     // Sometimes crash the server again soon after its restart, perhaps before it has done anything.
     if (random.chance(0.5))
-      timeline.schedule(random.int(CRASH_DELAY_US, 10 * CRASH_DELAY_US), () => this.#crash(server));
+      timeline.schedule(random.int(MAX_CRASH_DELAY_US, 10 * MAX_CRASH_DELAY_US), () => this.#crash(server));
   }
 
   #crash(server: SimServer): void {
@@ -103,7 +103,7 @@ export class RandomFaults {
     if (this.#cluster.random.chance(0.3)) server.kill();
     else server.losePower();
     if (this.#cluster.random.chance(0.5)) server.start();
-    else this.#later(() => server.start());
+    else this.#afterRandomDelay(() => server.start());
   }
 
   #scheduleNext(): void {
@@ -113,18 +113,18 @@ export class RandomFaults {
     timeline.schedule(random.int(1, 2 * settings.faultEveryUs), () => {
       if (this.#isStopped) return;
       const target = random.pick(servers);
-      this.#begin(random.pick([first, ...others]), target);
+      this.#injectAndCount(random.pick([first, ...others]), target);
       for (let i = 1; i < settings.faultsAtOnce; i += 1) {
         // Half of the extra faults hit the same server, so that it is killed while it stops, for example.
         const server = random.chance(0.5) ? target : random.pick(servers);
         const kind = random.pick([first, ...others]);
-        timeline.schedule(random.skewed(0, OVERLAP_WINDOW_US), () => this.#begin(kind, server));
+        timeline.schedule(random.skewed(0, OVERLAP_WINDOW_US), () => this.#injectAndCount(kind, server));
       }
       this.#scheduleNext();
     });
   }
 
-  #begin(kind: RandomFault, server: SimServer): void {
+  #injectAndCount(kind: RandomFault, server: SimServer): void {
     if (!this.#isStopped && this.#inject(kind, server)) this.#cluster.faults.count(kind);
   }
 
@@ -144,41 +144,41 @@ export class RandomFaults {
         return true;
       case "kill":
         server.kill();
-        this.#later(() => server.start());
+        this.#afterRandomDelay(() => server.start());
         return true;
       case "powerLoss":
         server.losePower();
-        this.#later(() => server.start());
+        this.#afterRandomDelay(() => server.start());
         return true;
       case "totalPowerLoss":
         for (const each of servers) {
           each.losePower();
-          this.#later(() => each.start());
+          this.#afterRandomDelay(() => each.start());
         }
         return true;
       case "pause":
         server.pause();
-        this.#later(() => server.resume());
+        this.#afterRandomDelay(() => server.resume());
         return true;
       case "crashPoint":
         this.#armedCrashPoints.add(random.pick(CRASH_POINTS));
         return false;
       case "bitFlip":
-        return this.#damage(server, flipBit);
+        return this.#damageFiles(server, flipBit);
       case "segmentDamage":
-        return server.node !== null && this.#damage(server, damageSegment, { whileRunning: true });
+        return server.node !== null && this.#damageFiles(server, damageSegment, { whileRunning: true });
       case "truncation":
-        return this.#damage(server, truncateFile);
+        return this.#damageFiles(server, truncateFile);
       case "logEndLost": {
-        const isLost = this.#isLogOnOtherMajority(server) && this.#damage(server, loseLogEnd);
-        if (isLost) checks.diskOf(server.id).lostLogEnd();
+        const isLost = this.#isLogOnMajorityWithout(server) && this.#damageFiles(server, loseLogTail);
+        if (isLost) checks.expectedDiskOf(server.id).onLogTailLost();
         return isLost;
       }
       case "diskLost":
-        return this.#damage(server, random.pick([loseFile, loseDisk, restoreOldState]));
+        return this.#damageFiles(server, random.pick([loseFile, loseDisk, restoreOldStateFile]));
       case "diskFull":
         for (const each of random.chance(ALL_DISKS_FULL_CHANCE) ? servers : [server])
-          this.#fillDisk(each, random.skewed(0, MAX_FREE_BYTES));
+          this.#fillDisk(each, random.skewed(0, FULL_DISK_MAX_FREE_BYTES));
         return false;
       case "membership":
         this.#operator.changeMembership();
@@ -197,7 +197,7 @@ export class RandomFaults {
     const shuffled = random.shuffle(servers);
     const size = random.int(1, servers.length - 1);
     const [left, right] = [shuffled.slice(0, size), shuffled.slice(size)];
-    for (const server of left) network.separate(server, right);
+    for (const server of left) network.cutBothWays(server, right);
     return this.#healLater(`servers [${left.map(({ id }) => id).join(" ")}] are cut off from the others`);
   }
 
@@ -218,14 +218,14 @@ export class RandomFaults {
     const { random, servers, network } = this.#cluster;
     const [a, b] = random.shuffle(servers);
     if (a === undefined || b === undefined) return false;
-    network.separate(a, [b]);
+    network.cutBothWays(a, [b]);
     return this.#healLater(`server ${a.id} is cut off from server ${b.id}`);
   }
 
   #healLater(what: string): true {
     const { record, network } = this.#cluster;
     record({ subject: "network", what });
-    this.#later(() => {
+    this.#afterRandomDelay(() => {
       record({ subject: "network", what: "all links work again" });
       network.heal();
     });
@@ -238,8 +238,8 @@ export class RandomFaults {
     const subject = `server ${server.id}`;
     server.disk.fill(freeBytes);
     record({ subject, what: "has a full disk", detail: { freeBytes } });
-    this.#later(() => {
-      server.disk.freeSpace();
+    this.#afterRandomDelay(() => {
+      server.disk.removeCapacityLimit();
       record({ subject, what: "has free disk space again" });
     });
   }
@@ -248,14 +248,16 @@ export class RandomFaults {
    * Returns whether a majority of the voters, not counting this server, has this server's whole log on intact disks.
    * Only then is it safe for the server to lose entries and still vote.
    */
-  #isLogOnOtherMajority({ id }: SimServer): boolean {
+  #isLogOnMajorityWithout({ id }: SimServer): boolean {
     const { checks } = this.#cluster;
-    if (checks.configurations.dependOnLog(id)) return false;
-    const { lastIndex, lastTerm } = checks.diskOf(id);
-    return checks.configurations.inUse.every((configuration) => {
+    if (checks.configurations.isConfigurationInLog(id)) return false;
+    const { lastIndex, lastTerm } = checks.expectedDiskOf(id);
+    return checks.configurations.possibleConfigurations.every((configuration) => {
       const voters = votersOf(configuration);
-      const others = voters.filter((voter) => voter !== id && !this.#damaged.has(voter));
-      const holders = others.filter((other) => checks.diskOf(other).holds(lastIndex, lastTerm));
+      const others = voters.filter((voter) => voter !== id && !this.#damagedServers.has(voter));
+      const holders = others.filter((other) =>
+        checks.expectedDiskOf(other).hasDurableEntry(lastIndex, lastTerm),
+      );
       return voters.length === 0 || hasMajority(voters, new Set(holders));
     });
   }
@@ -264,26 +266,28 @@ export class RandomFaults {
    * Kills the server, damages its files and starts it again. Returns false if too many servers are damaged already, or if
    * there was nothing to damage.
    */
-  #damage(server: SimServer, damage: DamageInjector, { whileRunning = false } = {}): boolean {
+  #damageFiles(server: SimServer, damage: DamageInjector, { whileRunning = false } = {}): boolean {
     const { random, record, checks } = this.#cluster;
     const { id } = server;
     if (server.state.kind === "empty") return false;
-    const isAllowed = checks.configurations.inUse.every((each) => this.#damaged.hasIntactMajority(each, id));
+    const isAllowed = checks.configurations.possibleConfigurations.every((each) =>
+      this.#damagedServers.hasIntactMajority(each, id),
+    );
     if (!isAllowed) return false;
     if (!whileRunning) server.kill();
     const what = damage({ disk: server.disk, serverId: id, random });
-    this.#later(() => server.start());
+    this.#afterRandomDelay(() => server.start());
     if (what === null) return false;
-    this.#damaged.add(id);
+    this.#damagedServers.add(id);
     server.isDamaged = true;
     record({ subject: `server ${id}`, what });
     return true;
   }
 
   /** Runs `action` after a random time, unless the random faults are over by then. */
-  #later(action: () => void): void {
+  #afterRandomDelay(action: () => void): void {
     const { timeline, random } = this.#cluster;
-    timeline.schedule(random.skewed(MIN_DURATION_US, MAX_DURATION_US), () => {
+    timeline.schedule(random.skewed(MIN_FAULT_DURATION_US, MAX_FAULT_DURATION_US), () => {
       if (!this.#isStopped) action();
     });
   }

@@ -3,10 +3,10 @@ import { FULL_KEY_RANGE } from "../../engine/kv/store/revision-store.ts";
 import { MAX_SILENCE_MS } from "../../engine/node/snapshots/snapshot-sender.ts";
 import { check } from "../checks/violation.ts";
 import { valueFileBytes } from "./file-damage.ts";
-import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
+import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "./healed-cluster.ts";
 import { blockStartOf } from "../../engine/kv/store/stamp-block.ts";
 
-const NO_IDS = { request: null, routed: null } as const;
+const NO_DEDUP_IDS = { request: null, routed: null } as const;
 /** The key ranges to delete. They spare the prefix "k", whose keys are checked for linearizability. */
 const DELETED_RANGES = [
   { start: "\0", end: "k" },
@@ -17,7 +17,7 @@ const MAX_SPACE_AMPLIFICATION = 1.5;
 const POLL_INTERVAL_US = 200_000;
 
 /** After keys are deleted and compacted, their disk space comes back without further writes (rule G5). */
-export function reclaimSpace(healed: HealedCluster): void {
+export function checkSpaceReclaimed(healed: HealedCluster): void {
   const { leader, members, cluster } = healed;
   if (leader === null) return;
   const { model } = cluster.checks.stateMachine;
@@ -29,19 +29,19 @@ export function reclaimSpace(healed: HealedCluster): void {
       leader.node.execute({
         kind: "operation",
         operation: { kind: "delete", range, wantsFormer: false },
-        ...NO_IDS,
+        ...NO_DEDUP_IDS,
       }),
     ),
-    leader.node.execute({ kind: "put", key: "end", value: "reclaimed", ...NO_IDS }),
+    leader.node.execute({ kind: "put", key: "end", value: "reclaimed", ...NO_DEDUP_IDS }),
   ];
-  healed.outcomeOf(Promise.all(writes));
+  healed.runUntilSettled(Promise.all(writes));
   const { revision } = model;
-  healed.outcomeOf(leader.node.execute({ kind: "compact", revision, ...NO_IDS }));
+  healed.runUntilSettled(leader.node.execute({ kind: "compact", revision, ...NO_DEDUP_IDS }));
   const live = model.history.rangeAt(FULL_KEY_RANGE, revision);
   // A live key also retains the block that stores its revision's time and author, so count those blocks.
   const { state } = leader.server;
   const stampBytes = (start: number): number =>
-    state.kind === "running" ? (state.machine.store.stamps.recordOf(start)?.valueLength ?? 0) : 0;
+    state.kind === "running" ? (state.machine.store.stamps.blockRecordFor(start)?.valueLength ?? 0) : 0;
   const blocks = new Set(live.map(({ modRevision }) => blockStartOf(modRevision)));
   const liveBytes =
     live.reduce((sum, { key, value }) => sum + RECORD_HEAD_BYTES + key.length + value.length, 0) +
@@ -52,7 +52,7 @@ export function reclaimSpace(healed: HealedCluster): void {
   // Allow extra time if a member is down: a snapshot transfer to it keeps the snapshot's files until the transfer times
   // out.
   const heldUs = leader.node.status().configuration.length > members.length ? 1000 * MAX_SILENCE_MS : 0;
-  const endUs = cluster.timeline.nowUs + CONVERGENCE_US + healed.catchUpUs + heldUs;
+  const endUs = cluster.timeline.nowUs + CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs + heldUs;
   while (Math.max(...sizes()) > maxBytes) {
     check("Bounded files", cluster.timeline.nowUs < endUs, () => {
       return `${liveBytes} bytes are live, and the segments of the members take ${sizes().join(", ")} bytes`;

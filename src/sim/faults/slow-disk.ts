@@ -4,17 +4,17 @@ import { ELECTION_TIMEOUT_US } from "../checks/raft/timeouts.ts";
 import { check } from "../checks/violation.ts";
 import { DirectClient } from "../world/clients/direct-client.ts";
 import { checkedOperation } from "../world/clients/checked-calls.ts";
-import { RANGE_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
-import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
-import { readOf } from "../../net/requests/request-format.ts";
+import { RANGE_WORKLOAD_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
+import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "./healed-cluster.ts";
+import { plainRangeOperation } from "../../net/requests/request-format.ts";
 
 /**
  * The latency of one disk read. A heartbeat may be delayed by about a dozen reads, which range requests and garbage
  * collection make in two event loop turns.
  */
-const READ_US = 4000;
+const DISK_READ_LATENCY_US = 4000;
 /** How many times the transaction reads all keys, so that it lasts several election timeouts. */
-const RANGES = 12;
+const RANGE_READS_PER_TXN = 12;
 /** A chunk size so small that every value is evicted from memory at once, and needs a disk read of its own. */
 const CHUNK_BYTES = 8;
 
@@ -28,28 +28,31 @@ export function slowDownReads(healed: HealedCluster): void {
   const { process: clock, machine } = server.state;
   const { segments } = machine.store;
   const { tuning } = segments;
-  const what = `each read from the disk of server ${server.id}, the leader, takes ${READ_US / 1000} ms`;
+  const what = `each read from the disk of server ${server.id}, the leader, takes ${DISK_READ_LATENCY_US / 1000} ms`;
   healed.beginPhase(`${what}: it must stay the leader`);
   const { stepKeys } = DEFAULT_TUNING;
   segments.tuning = { ...tuning, chunkBytes: CHUNK_BYTES, stepKeys, nowMs: () => clock.nowMs() };
   for (const segment of segments.all()) segment.values.closeChunk();
   const operations = new RandomOperations(cluster);
-  const puts = RANGE_KEYS.map((key) => operations.put(key, 0));
+  const puts = RANGE_WORKLOAD_KEYS.map((key) => operations.put(key, 0));
   const fill = { kind: "transaction", compare: [], success: puts, failure: [] } as const;
-  healed.outcomeOf(node.execute({ kind: "operation", operation: fill, request: null, routed: null }));
+  healed.runUntilSettled(node.execute({ kind: "operation", operation: fill, request: null, routed: null }));
   healed.converge("after the keys for slow reads were written");
 
   const { currentTerm } = node.status();
   const leads = (): boolean => node.status().role === "leader" && node.status().currentTerm === currentTerm;
   if (leads()) {
-    const allowedUs = CONVERGENCE_US + 2 * RANGES * RANGE_KEYS.length * READ_US;
+    const allowedUs =
+      CONVERGENCE_TIMEOUT_US + 2 * RANGE_READS_PER_TXN * RANGE_WORKLOAD_KEYS.length * DISK_READ_LATENCY_US;
     const client = new DirectClient("reader of a slow disk", cluster, [server], 2 * allowedUs);
-    const ranges = Array.from({ length: RANGES }, () => readOf(keysWithPrefix("r/")));
-    server.disk.readUs = READ_US;
+    const ranges = Array.from({ length: RANGE_READS_PER_TXN }, () =>
+      plainRangeOperation(keysWithPrefix("r/")),
+    );
+    server.disk.blockingReadLatencyUs = DISK_READ_LATENCY_US;
     checkedOperation(client, { ...fill, success: ranges }).catch(cluster.fail);
     const isAnswered = healed.runUntil(allowedUs, () => client.idle);
-    server.disk.readUs = 0;
-    healed.runUntil(CONVERGENCE_US, () => !clock.isBlocked);
+    server.disk.blockingReadLatencyUs = 0;
+    healed.runUntil(CONVERGENCE_TIMEOUT_US, () => !clock.isBlocked);
     healed.run(ELECTION_TIMEOUT_US);
     check("Stable leader", leads(), () => `${what}, and it has lost its term: ${healed.describe()}`);
     check("Pending requests are answered", isAnswered, () => `${what}, and a long read gets no answer`);

@@ -6,46 +6,49 @@ import type { CommandContent } from "../../engine/kv/commands/command.ts";
 import { DirectClient } from "../world/clients/direct-client.ts";
 import { checkedOperation } from "../world/clients/checked-calls.ts";
 import { RandomOperations } from "../world/clients/random-operations.ts";
-import { readSome } from "../world/clients/range-client.ts";
+import { sendRandomRead } from "../world/clients/range-client.ts";
 import { SimWatcher } from "../world/clients/watcher.ts";
-import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
+import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "./healed-cluster.ts";
 
 /** The probability of testing slow readers. It applies only to runs that split reads into steps of a few keys. */
-const PHASE_CHANCE = 0.5;
+const SLOW_READER_TEST_CHANCE = 0.5;
 /** The probability that the history limits are lifted during the phase. */
 const UNLIMITED_HISTORY_CHANCE = 0.8;
-const ROUNDS = 8;
+const COMPACTION_ROUNDS = 8;
 const READS_PER_ROUND = 3;
-const WATCHES = 10;
+const WATCH_COUNT = 10;
 
 export function compactUnderReaders(healed: HealedCluster): void {
   const { cluster, leader } = healed;
   const { random, settings, checks, fail } = cluster;
   if (leader === null || settings.rangeClients === 0 || settings.store.stepKeys >= 10) return;
   const { server } = random.pick([leader, ...healed.voters]);
-  if (server.state.kind !== "running" || !random.chance(PHASE_CHANCE)) return;
+  if (server.state.kind !== "running" || !random.chance(SLOW_READER_TEST_CHANCE)) return;
   healed.beginPhase(`server ${server.id} reads slowly while keys are compacted: its answers must stay right`);
-  const { busyClock } = server.state.services;
-  const client = new DirectClient("slow reader", cluster, [server], CONVERGENCE_US);
-  const watcher = new SimWatcher(settings.watchers, cluster, [server], WATCHES);
+  const { cpuTimeClock } = server.state.services;
+  const client = new DirectClient("slow reader", cluster, [server], CONVERGENCE_TIMEOUT_US);
+  const watcher = new SimWatcher(settings.watchers, cluster, [server], WATCH_COUNT);
   const operations = new RandomOperations(cluster);
   const commit = (content: CommandContent): unknown =>
-    healed.outcomeOf(leader.node.execute({ ...content, request: null, routed: null }));
+    healed.runUntilSettled(leader.node.execute({ ...content, request: null, routed: null }));
   // Usually lift the history limits. They would force most readers to release their pinned revisions.
   if (random.chance(UNLIMITED_HISTORY_CHANCE))
-    Object.assign(cluster.history, { revisions: Infinity, bytes: Infinity });
-  for (let round = 0; round < ROUNDS; round += 1) {
-    commit({ kind: "operation", operation: operations.fill(0.8) });
-    busyClock.turnUs = healed.replicationUs * random.pick([0.02, 0.1, 0.5, 4]);
-    for (let read = 0; read < READS_PER_ROUND; read += 1) readSome(client, operations).catch(fail);
+    Object.assign(cluster.historyLimits, { revisions: Infinity, bytes: Infinity });
+  for (let round = 0; round < COMPACTION_ROUNDS; round += 1) {
+    commit({ kind: "operation", operation: operations.bulkPut(0.8) });
+    cpuTimeClock.fixedTurnDurationUs = healed.meanReplicationLatencyUs * random.pick([0.02, 0.1, 0.5, 4]);
+    for (let read = 0; read < READS_PER_ROUND; read += 1) sendRandomRead(client, operations).catch(fail);
     checkedOperation(client, operations.readAndDelete()).catch(fail);
-    healed.run(random.int(1, 3 * healed.replicationUs));
-    commit({ kind: "operation", operation: random.chance(0.3) ? operations.delete() : operations.fill(0.5) });
+    healed.run(random.int(1, 3 * healed.meanReplicationLatencyUs));
+    commit({
+      kind: "operation",
+      operation: random.chance(0.3) ? operations.delete() : operations.bulkPut(0.5),
+    });
     commit({ kind: "compact", revision: checks.stateMachine.model.revision });
   }
-  busyClock.turnUs = null;
-  healed.runUntil(CONVERGENCE_US, () => client.idle);
+  cpuTimeClock.fixedTurnDurationUs = null;
+  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => client.idle);
   watcher.stop();
-  Object.assign(cluster.history, settings.history);
+  Object.assign(cluster.historyLimits, settings.history);
   healed.converge("after the slow reads");
 }

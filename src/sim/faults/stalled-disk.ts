@@ -2,7 +2,7 @@ import { check } from "../checks/violation.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 
 /** How long the disk hangs: seven seconds by the slowest clock, plus time for the server to react. */
-const STALL_US = 8_500_000;
+const DISK_STALL_DURATION_US = 8_500_000;
 
 /** Hangs a server's disk. It must report that, answer waiting clients, and leave leadership to a healthy majority (rule P11). */
 export function stallDisk(healed: HealedCluster): void {
@@ -12,11 +12,15 @@ export function stallDisk(healed: HealedCluster): void {
   const canSpareOne = healed.pickFollower() !== null;
   healed.beginPhase(`the disk of server ${server.id} hangs: it must say so, and writes must end`);
   const { settings } = server.disk;
-  server.disk.settings = { ...settings, latencyMinUs: STALL_US, latencyMaxUs: STALL_US };
+  server.disk.settings = {
+    ...settings,
+    latencyMinUs: DISK_STALL_DURATION_US,
+    latencyMaxUs: DISK_STALL_DURATION_US,
+  };
   let outcome = "no answer";
   const put = leader.node.execute({ kind: "put", key: "end", value: "stall", request: null, routed: null });
   put.then(({ kind }) => (outcome = kind), healed.cluster.fail);
-  const isHandled = healed.runUntil(STALL_US, () => {
+  const isHandled = healed.runUntil(DISK_STALL_DURATION_US, () => {
     if (!node.status().diskStalled) return false;
     if (!canSpareOne) return outcome === "unknown";
     return outcome === "done" && (healed.leader?.server ?? server) !== server;
@@ -25,7 +29,7 @@ export function stallDisk(healed: HealedCluster): void {
     return `the disk of server ${server.id} hangs, and a write has got "${outcome}": ${healed.describe()}`;
   });
   server.disk.settings = settings;
-  const hasRecovered = healed.runUntil(2 * STALL_US, () => !node.status().diskStalled);
+  const hasRecovered = healed.runUntil(2 * DISK_STALL_DURATION_US, () => !node.status().diskStalled);
   check("Convergence", hasRecovered, () => `server ${server.id} still reports that its disk hangs`);
   healed.converge(`after the disk of server ${server.id} hung`);
 }

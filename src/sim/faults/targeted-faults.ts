@@ -85,7 +85,7 @@ const TWO_LOST_LEADERS_CHANCE = 0.5;
 /** The probability that the leader is paused instead of killed. It is low because a pause takes longer to simulate. */
 const LEADER_PAUSE_CHANCE = 0.3;
 
-const INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) => void>> = {
+const FAULT_INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) => void>> = {
   disturbFollowers,
   leaveFollowerBehind,
   cutFollowersLog,
@@ -120,10 +120,10 @@ const INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) => void>
 /** Injects the faults that the settings name, or else those that the seed draws. Throws a Violation if one is mishandled. */
 export function injectTargetedFaults(healed: HealedCluster): void {
   const { settings, random } = healed.cluster;
-  for (const fault of settings.targeted ?? drawFaults(random)) INJECTORS[fault](healed);
+  for (const fault of settings.targeted ?? pickRandomFaults(random)) FAULT_INJECTORS[fault](healed);
 }
 
-function* drawFaults(random: Random): Generator<TargetedFault> {
+function* pickRandomFaults(random: Random): Generator<TargetedFault> {
   yield "disturbFollowers";
   yield "leaveFollowerBehind";
   yield "cutFollowersLog";

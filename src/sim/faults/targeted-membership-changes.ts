@@ -15,14 +15,14 @@ import type { ConfigurationChangeOutcome } from "../../engine/node/pending-propo
 import { memberOf, votersOf, type ConfigurationChange } from "../../engine/raft/configuration.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
-import { spareAddress } from "../world/network.ts";
+import { spareServerAddress } from "../world/network.ts";
 import type { SimServer } from "../world/server.ts";
-import { CONVERGENCE_US, type HealedCluster, type NodeOfServer } from "./healed-cluster.ts";
+import { CONVERGENCE_TIMEOUT_US, type HealedCluster, type ServerWithNode } from "./healed-cluster.ts";
 
 /** How long to wait for the effects of a change: several election timeouts. */
-const WAIT_US = 1_200_000;
+const SETTLE_TIME_US = 1_200_000;
 /** Enough time for a few heartbeats. */
-const HEARTBEATS_US = 300_000;
+const HEARTBEAT_WAIT_US = 300_000;
 /** Each run makes about half of the changes, to keep runs short. */
 const CHANGE_CHANCE = 0.5;
 /** With a slow network and slow disks, the first attempts may time out. */
@@ -35,12 +35,12 @@ export function makeTargetedMembershipChanges(healed: HealedCluster): void {
     transferToDeadServer,
     stopLeader,
     removeFollower,
-    undoRemoval,
+    rollBackUncommittedRemoval,
     removeLeader,
     addSpareServer,
   ];
   // Wait for a few heartbeats, so that the leader hears from any server that was silent while its disk was full.
-  healed.run(HEARTBEATS_US);
+  healed.run(HEARTBEAT_WAIT_US);
   for (const change of healed.cluster.random.some(changes, CHANGE_CHANCE)) change(healed);
 }
 
@@ -57,8 +57,8 @@ function transferLeadership(healed: HealedCluster): void {
   for (let attempt = 0; attempt < MAX_ATTEMPTS && outcome !== "done"; attempt += 1) {
     // Count only the elections during the last attempt. An earlier attempt that timed out just after its TimeoutNow may
     // have caused an extra one, because the leader then accepted writes again.
-    candidacies = follower.server.candidacies;
-    outcome = healed.outcomeOf(leader.node.transferLeadership(to))?.kind ?? null;
+    candidacies = follower.server.electionsStarted;
+    outcome = healed.runUntilSettled(leader.node.transferLeadership(to))?.kind ?? null;
   }
   const isLeader = follower.node.status().role === "leader";
   check("Leadership transfer", outcome === "done" && isLeader, () => {
@@ -66,7 +66,7 @@ function transferLeadership(healed: HealedCluster): void {
   });
   // Check only the transfer's target. Other servers may time out and ask for pre-votes, because on a slow disk the
   // target's vote can be queued behind a snapshot.
-  check("Leadership transfer", follower.server.candidacies === candidacies, () => {
+  check("Leadership transfer", follower.server.electionsStarted === candidacies, () => {
     return `an election timeout passed during the transfer from server ${from}: ${healed.describe()}`;
   });
   healed.converge("after a leadership transfer");
@@ -80,9 +80,9 @@ function transferToDeadServer(healed: HealedCluster): void {
   const [from, to] = [leader.server.id, follower.server.id];
   healed.beginPhase(`server ${from} tries to transfer leadership to server ${to}, which is dead`);
   follower.server.kill();
-  const transfer = healed.outcomeOf(leader.node.transferLeadership(to));
+  const transfer = healed.runUntilSettled(leader.node.transferLeadership(to));
   const command = { kind: "put", key: "end", value: "transferred", request: null, routed: null } as const;
-  const put = healed.outcomeOf(leader.node.execute(command));
+  const put = healed.runUntilSettled(leader.node.execute(command));
   const status = leader.node.status();
   const stillLeads = status.role === "leader" && status.currentTerm === currentTerm;
   check("Leadership transfer", transfer?.kind === "failed" && stillLeads && put?.kind === "done", () => {
@@ -97,17 +97,17 @@ function stopLeader(healed: HealedCluster): void {
   if (leader === null || voters.length < 2) return;
   const { id } = leader.server;
   const { currentTerm } = leader.node.status();
-  const candidacies = countCandidacies(healed);
+  const candidacies = countElectionsStarted(healed);
   healed.beginPhase(`server ${id}, the leader, is stopped: it must transfer leadership first`);
   leader.server.stop();
   const others = voters.filter(({ server }) => server !== leader.server);
   let isTransferred = false;
-  const hasNewLeader = healed.runUntil(CONVERGENCE_US, () => {
+  const hasNewLeader = healed.runUntil(CONVERGENCE_TIMEOUT_US, () => {
     const isElected = others.some(({ node }) => node.status().role === "leader");
     // Require only that the election begins without a timeout. It may time out later, because on a slow disk a vote can
     // be queued behind a snapshot.
     const hasBegun = isElected || leader.node.status().currentTerm > currentTerm;
-    isTransferred ||= hasBegun && countCandidacies(healed) === candidacies;
+    isTransferred ||= hasBegun && countElectionsStarted(healed) === candidacies;
     return isElected;
   });
   check("Leadership transfer", hasNewLeader && isTransferred, () => {
@@ -122,10 +122,10 @@ function removeFollower(healed: HealedCluster): void {
   const { leader, follower } = picked;
   const { currentTerm } = leader.node.status();
   healed.isolate(follower.server);
-  change(healed, leader, { kind: "remove", id: follower.server.id });
-  healed.run(WAIT_US);
+  requireMembershipChange(healed, leader, { kind: "remove", id: follower.server.id });
+  healed.run(SETTLE_TIME_US);
   healed.cluster.network.heal();
-  healed.run(WAIT_US);
+  healed.run(SETTLE_TIME_US);
   const status = leader.node.status();
   check("Stable leader", status.role === "leader" && status.currentTerm === currentTerm, () => {
     return `server ${follower.server.id} was removed while it was cut off; server ${leader.server.id} led term ${currentTerm}: ${healed.describe()}`;
@@ -137,7 +137,7 @@ function removeFollower(healed: HealedCluster): void {
  * Isolates the leader with an unreplicated member removal, which the next leader must overwrite. Before the old leader
  * reconnects, it compacts its log or is stopped. Afterwards it is killed and restarted.
  */
-function undoRemoval(healed: HealedCluster): void {
+function rollBackUncommittedRemoval(healed: HealedCluster): void {
   const picked = healed.pickFollower();
   if (picked === null) return;
   const { server, node } = picked.leader;
@@ -146,18 +146,18 @@ function undoRemoval(healed: HealedCluster): void {
   healed.beginPhase(`server ${server.id} is cut off before it can replicate the removal of server ${id}`);
   // Without a new entry there would be nothing to take a snapshot of.
   const put = { kind: "put", key: "end", value: "undone", request: null, routed: null } as const;
-  healed.outcomeOf(node.execute(put));
-  checks.membershipAnswers.ask(server, { kind: "remove", id }).catch(fail);
+  healed.runUntilSettled(node.execute(put));
+  checks.membershipAnswers.requestChange(server, { kind: "remove", id }).catch(fail);
   healed.isolate(server);
   const isReplaced = (): boolean => node.status().role !== "leader" && healed.leader !== null;
-  check("Convergence", healed.runUntil(CONVERGENCE_US, isReplaced), () => {
+  check("Convergence", healed.runUntil(CONVERGENCE_TIMEOUT_US, isReplaced), () => {
     return `server ${server.id} is cut off, and no other server leads: ${healed.describe()}`;
   });
   if (random.chance(0.5)) {
-    healed.outcomeOf(node.maintenance.takeSnapshot());
+    healed.runUntilSettled(node.maintenance.takeSnapshot());
   } else {
     server.stop();
-    healed.runUntil(CONVERGENCE_US, () => server.node === null);
+    healed.runUntil(CONVERGENCE_TIMEOUT_US, () => server.node === null);
   }
   network.heal();
   healed.converge("after a removal was undone");
@@ -177,8 +177,8 @@ export function removeNeededVoter(healed: HealedCluster): void {
   const { id } = leader.server;
   healed.beginPhase(`server ${follower.server.id} is dead: server ${id} must refuse to remove itself`);
   follower.server.kill();
-  healed.run(WAIT_US);
-  const outcome = healed.change(leader, { kind: "remove", id });
+  healed.run(SETTLE_TIME_US);
+  const outcome = healed.changeMembership(leader, { kind: "remove", id });
   check("Membership", outcome?.kind === "refused", () => {
     return `a removal that leaves no quorum ends as ${JSON.stringify(outcome)}: ${healed.describe()}`;
   });
@@ -190,14 +190,14 @@ function removeLeader(healed: HealedCluster): void {
   const { leader, voters } = healed;
   const votersLeft = votersOf(healed.configuration).length - 1;
   if (leader === null || votersLeft === 0 || voters.length - 1 < majority(votersLeft)) return;
-  change(healed, leader, { kind: "remove", id: leader.server.id });
-  const newLeader = (): NodeOfServer | null => {
+  requireMembershipChange(healed, leader, { kind: "remove", id: leader.server.id });
+  const newLeader = (): ServerWithNode | null => {
     const next = healed.leader;
     return next?.server === leader.server ? null : next;
   };
   check(
     "Membership",
-    healed.runUntil(CONVERGENCE_US, () => newLeader() !== null),
+    healed.runUntil(CONVERGENCE_TIMEOUT_US, () => newLeader() !== null),
     () => {
       return `server ${leader.server.id} was removed, and no other server leads: ${healed.describe()}`;
     },
@@ -217,32 +217,40 @@ function addSpareServer(healed: HealedCluster): void {
 }
 
 /** Adds a server, with its old files or with new ones, and makes it a voter. */
-function addServer(healed: HealedCluster, leader: NodeOfServer, server: SimServer): void {
+function addServer(healed: HealedCluster, leader: ServerWithNode, server: SimServer): void {
   const { id } = server;
   if (server.state.kind === "empty" || healed.cluster.random.chance(0.5)) {
     server.removeFiles();
-    const hasJoined = healed.outcomeOf(server.join()) === true;
+    const hasJoined = healed.runUntilSettled(server.join()) === true;
     check("Membership", hasJoined, () => `server ${id} cannot join: ${healed.describe()}`);
   } else {
     server.start();
   }
   const isFirstMember = memberOf(healed.cluster.checks.configurations.committedAt(0), id) !== null;
-  change(healed, leader, { kind: "add", id, address: isFirstMember ? "" : spareAddress(id) });
+  requireMembershipChange(healed, leader, {
+    kind: "add",
+    id,
+    address: isFirstMember ? "" : spareServerAddress(id),
+  });
   healed.converge(`after server ${id} was added`);
   // Look up the leader again: a server with its old files may have had a higher term, and so forced an election.
-  change(healed, healed.leader ?? leader, { kind: "promote", id });
+  requireMembershipChange(healed, healed.leader ?? leader, { kind: "promote", id });
   healed.converge(`after server ${id} was promoted`);
 }
 
-function change(healed: HealedCluster, leader: NodeOfServer, wanted: ConfigurationChange): void {
+function requireMembershipChange(
+  healed: HealedCluster,
+  leader: ServerWithNode,
+  wanted: ConfigurationChange,
+): void {
   const { id } = leader.server;
   healed.beginPhase(`server ${id} must ${wanted.kind} server ${wanted.id}`);
   let outcome: ConfigurationChangeOutcome | null = null;
   let wasUnknown = false;
   for (let attempt = 0; attempt < MAX_ATTEMPTS && outcome?.kind !== "done"; attempt += 1) {
     // Wait before a retry: the followers may not know the commit index yet, and a new server may not have caught up.
-    if (attempt > 0) healed.run(WAIT_US);
-    outcome = healed.change(leader, wanted);
+    if (attempt > 0) healed.run(SETTLE_TIME_US);
+    outcome = healed.changeMembership(leader, wanted);
     wasUnknown ||= outcome?.kind === "unknown";
   }
   // Accept an unknown outcome if the change was committed. An added server with a higher term deposes the leader, and
@@ -255,6 +263,6 @@ function change(healed: HealedCluster, leader: NodeOfServer, wanted: Configurati
 }
 
 /** Returns how often members have started an election. */
-function countCandidacies(healed: HealedCluster): number {
-  return healed.members.reduce((sum, { server }) => sum + server.candidacies, 0);
+function countElectionsStarted(healed: HealedCluster): number {
+  return healed.members.reduce((sum, { server }) => sum + server.electionsStarted, 0);
 }

@@ -6,23 +6,23 @@ import { lock, unlock } from "../world/clients/contender.ts";
 import { DirectClient } from "../world/clients/direct-client.ts";
 import { checkedOperation, checkedWrite } from "../world/clients/checked-calls.ts";
 import { grantWithAutoId, renew, timeToLive } from "../world/clients/leaseholder.ts";
-import { RANGE_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
+import { RANGE_WORKLOAD_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 
 /** The virtual time in which the slowest server clock advances by one second. */
-const SECOND_US = 1_000_000 / 0.9;
+const SLOWEST_CLOCK_SECOND_US = 1_000_000 / 0.9;
 /** How late a lease may expire. The leader polls for expired leases every 500 ms, and a busy turn adds some delay. */
-const EXPIRY_DELAY_US = 600_000;
+const MAX_LEASE_EXPIRY_DELAY_US = 600_000;
 /** The interval at which the leader checkpoints a long lease's remaining TTL. It is also the least TTL that is saved. */
 const TTL_CHECKPOINT_SECONDS = 10;
 const LONG_TTL_SECONDS = 120;
-const RENEWAL_PAUSE_US = 400_000;
+const RENEWAL_INTERVAL_US = 400_000;
 /** How long the slow write takes to apply: longer than a short lease's TTL plus the expiry delay. */
-const LONG_WRITE_US = 3_500_000;
+const LONG_WRITE_DURATION_US = 3_500_000;
 /** The number of range scans in the slow write, just below the limit of cluster version 1. */
-const SCANS = 30;
+const SCANS_PER_LONG_WRITE = 30;
 /** A frontend id that no simulated frontend uses. */
-const ROUTER_ID = 1_000_004;
+const UNUSED_ROUTER_ID = 1_000_004;
 
 /** Runs at most one lease or lock scenario, to keep runs short. */
 export function serveWaitingClients(healed: HealedCluster): void {
@@ -31,7 +31,7 @@ export function serveWaitingClients(healed: HealedCluster): void {
   const hasLeases = settings.leaseholders > 0;
   const savesTimes = settings.leaseSpeed > 1 && checks.stateMachine.model.clusterVersion > 1;
   const [scenario] = random.shuffle([
-    ...(settings.contenders > 0 ? [handOverLock] : []),
+    ...(settings.contenders > 0 ? [checkLockHandover] : []),
     ...(hasLeases ? [checkTimelyExpiry] : []),
     ...(hasLeases && savesTimes ? [checkTtlCheckpoints, checkTtlCheckpoints] : []),
     ...(hasLeases && settings.store.stepKeys < 10 ? [renewDuringLongWrite, renewDuringLongWrite] : []),
@@ -45,16 +45,16 @@ export function serveWaitingClients(healed: HealedCluster): void {
   scenario(healed, client);
   // Revoke the remaining leases, because waiting for their expiry would lengthen the run.
   const { leases } = checks.stateMachine.model;
-  healed.outcomeOf(
+  healed.runUntilSettled(
     Promise.all([...leases.keys()].map((lease) => checkedWrite(client, { kind: "revokeLease", lease }))),
   );
-  healed.endLeases();
+  healed.awaitLeaseExpiry();
   healed.converge("after a client has waited");
 }
 
 /** Grants a lease. Returns null if the call times out on slow disks. */
-function grant(healed: HealedCluster, client: DirectClient, seconds: number): LeaseId | null {
-  return healed.outcomeOf(grantWithAutoId(client, seconds * healed.cluster.settings.leaseSpeed));
+function grantLease(healed: HealedCluster, client: DirectClient, seconds: number): LeaseId | null {
+  return healed.runUntilSettled(grantWithAutoId(client, seconds * healed.cluster.settings.leaseSpeed));
 }
 
 /** Checks that leases expire on time, and cannot be renewed afterwards (rule W6). */
@@ -62,23 +62,24 @@ function checkTimelyExpiry(healed: HealedCluster, client: DirectClient): void {
   const { random, timeline, checks } = healed.cluster;
   healed.beginPhase("leases are not renewed, or only once: each must end in time");
   // Wait for the leader's first lease poll, because a new leader starts counting TTLs only then.
-  healed.run(EXPIRY_DELAY_US);
+  healed.run(MAX_LEASE_EXPIRY_DELAY_US);
   const ends = new Map<LeaseId, number>();
   const granted = random.shuffle([2, 2, 3, 4, 5]).flatMap((seconds) => {
-    const lease = grant(healed, client, seconds);
-    if (lease !== null) ends.set(lease, timeline.nowUs + seconds * SECOND_US);
+    const lease = grantLease(healed, client, seconds);
+    if (lease !== null) ends.set(lease, timeline.nowUs + seconds * SLOWEST_CLOCK_SECOND_US);
     return lease === null ? [] : [{ lease, seconds }];
   });
   for (const { lease, seconds } of random.some(granted, 0.3)) {
-    if (healed.outcomeOf(renew(client, lease)) === null) ends.delete(lease);
-    else ends.set(lease, timeline.nowUs + seconds * SECOND_US);
+    if (healed.runUntilSettled(renew(client, lease)) === null) ends.delete(lease);
+    else ends.set(lease, timeline.nowUs + seconds * SLOWEST_CLOCK_SECOND_US);
   }
   for (const [lease, endUs] of [...ends].toSorted((a, b) => a[1] - b[1])) {
     // A renewal must fail once the TTL is over, even if the leader has not revoked the lease yet.
     healed.run(endUs - timeline.nowUs);
-    const seconds = random.chance(0.5) ? healed.outcomeOf(renew(client, lease)) : null;
+    const seconds = random.chance(0.5) ? healed.runUntilSettled(renew(client, lease)) : null;
     check("Leases", (seconds ?? 0) === 0, () => `lease ${lease} is renewed after its time`);
-    const allowedUs = endUs + EXPIRY_DELAY_US + 5 * healed.replicationUs - timeline.nowUs;
+    const allowedUs =
+      endUs + MAX_LEASE_EXPIRY_DELAY_US + 5 * healed.meanReplicationLatencyUs - timeline.nowUs;
     const hasEnded = (): boolean => !checks.stateMachine.model.leases.has(lease);
     check(
       "Leases",
@@ -93,30 +94,31 @@ function checkTtlCheckpoints(healed: HealedCluster, client: DirectClient): void 
   const { settings, checks, fail } = healed.cluster;
   healed.beginPhase("the leader restarts twice: long leases must go on with the time that they had left");
   const leases = [1, 2, 3].map(() =>
-    grant(healed, client, Math.ceil(LONG_TTL_SECONDS / settings.leaseSpeed)),
+    grantLease(healed, client, Math.ceil(LONG_TTL_SECONDS / settings.leaseSpeed)),
   );
   const [idle = null, ...renewed] = leases;
   if (idle === null) return;
-  healed.run((LONG_TTL_SECONDS / 3 / settings.leaseSpeed) * SECOND_US);
-  const before = healed.outcomeOf(timeToLive(client, idle));
-  const savedSeconds = (): number => checks.stateMachine.model.leases.get(idle)?.savedSeconds ?? Infinity;
+  healed.run((LONG_TTL_SECONDS / 3 / settings.leaseSpeed) * SLOWEST_CLOCK_SECOND_US);
+  const before = healed.runUntilSettled(timeToLive(client, idle));
+  const savedSeconds = (): number =>
+    checks.stateMachine.model.leases.get(idle)?.checkpointedTtlSeconds ?? Infinity;
   const maxSeconds = (before ?? LONG_TTL_SECONDS) + TTL_CHECKPOINT_SECONDS;
   check(
     "Leases",
-    healed.runUntil(SECOND_US, () => savedSeconds() <= maxSeconds),
+    healed.runUntil(SLOWEST_CLOCK_SECOND_US, () => savedSeconds() <= maxSeconds),
     () => {
       return `lease ${idle} has ${before} s left, and ${savedSeconds()} s are saved`;
     },
   );
   // The second renewal must clear a remaining TTL that the previous leader has checkpointed.
   for (const lease of renewed.filter((each) => each !== null)) {
-    healed.outcomeOf(renew(client, lease));
+    healed.runUntilSettled(renew(client, lease));
     const { server } = healed.leader ?? {};
     server?.kill();
     server?.start();
     healed.converge("after the leader has restarted");
     timeToLive(client, lease).catch(fail);
-    const after = healed.outcomeOf(timeToLive(client, idle)) ?? 0;
+    const after = healed.runUntilSettled(timeToLive(client, idle)) ?? 0;
     check("Leases", after <= maxSeconds, () => `lease ${idle} had ${before} s left, and now ${after} s`);
   }
 }
@@ -128,22 +130,28 @@ function checkTtlCheckpoints(healed: HealedCluster, client: DirectClient): void 
 function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void {
   const { settings, timeline, checks, fail } = healed.cluster;
   healed.beginPhase("a write takes seconds to apply: a lease that is renewed meanwhile must not end");
-  const success = RANGE_KEYS.map(
+  const success = RANGE_WORKLOAD_KEYS.map(
     (key) => ({ kind: "put", key, value: "", lease: NO_LEASE, wantsFormer: false }) as const,
   );
-  healed.outcomeOf(checkedOperation(client, { kind: "transaction", compare: [], success, failure: [] }));
-  const reused = [2, 6].map((seconds) => grant(healed, client, seconds));
-  const lease = grant(healed, client, 2);
+  healed.runUntilSettled(
+    checkedOperation(client, { kind: "transaction", compare: [], success, failure: [] }),
+  );
+  const reused = [2, 6].map((seconds) => grantLease(healed, client, seconds));
+  const lease = grantLease(healed, client, 2);
   if (lease === null) return;
-  const stepUs = (LONG_WRITE_US * settings.store.stepKeys) / (SCANS * RANGE_KEYS.length);
-  const untilUs = timeline.nowUs + LONG_WRITE_US;
+  const stepUs =
+    (LONG_WRITE_DURATION_US * settings.store.stepKeys) / (SCANS_PER_LONG_WRITE * RANGE_WORKLOAD_KEYS.length);
+  const untilUs = timeline.nowUs + LONG_WRITE_DURATION_US;
   for (const { server } of healed.members) {
     if (server.state.kind !== "running") continue;
     const { process: clock, machine } = server.state;
-    clock.busyUs = () => (machine.isApplying && timeline.nowUs < untilUs ? stepUs : 0);
+    clock.extraTurnDelayUs = () => (machine.isApplying && timeline.nowUs < untilUs ? stepUs : 0);
   }
   const commands: readonly CommandContent[] = [
-    { kind: "operation", operation: new RandomOperations(healed.cluster).scan(SCANS) },
+    {
+      kind: "operation",
+      operation: new RandomOperations(healed.cluster).slowCompareTxn(SCANS_PER_LONG_WRITE),
+    },
     ...reused.flatMap((id): CommandContent[] => {
       if (id === null) return [];
       return [
@@ -153,12 +161,12 @@ function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void
     }),
   ];
   for (const [at, content] of commands.entries()) {
-    const routed = { routerId: ROUTER_ID, routerCall: at + 1, pending: 1 };
+    const routed = { routerId: UNUSED_ROUTER_ID, routerCall: at + 1, pending: 1 };
     healed.leader?.node.execute({ ...content, request: null, routed }).catch(fail);
   }
-  while (timeline.nowUs < untilUs + EXPIRY_DELAY_US) {
+  while (timeline.nowUs < untilUs + MAX_LEASE_EXPIRY_DELAY_US) {
     renew(client, lease).catch(fail);
-    healed.run(RENEWAL_PAUSE_US);
+    healed.run(RENEWAL_INTERVAL_US);
   }
   check(
     "Leases",
@@ -167,22 +175,22 @@ function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void
   );
 }
 
-function handOverLock(healed: HealedCluster, client: DirectClient): void {
+function checkLockHandover(healed: HealedCluster, client: DirectClient): void {
   const { fail } = healed.cluster;
   healed.beginPhase("a lock is released: the client that waits must get it");
-  const [first = null, second = null] = [6, 6].map((seconds) => grant(healed, client, seconds));
-  const key = first === null ? null : healed.outcomeOf(lock(client, first));
+  const [first = null, second = null] = [6, 6].map((seconds) => grantLease(healed, client, seconds));
+  const key = first === null ? null : healed.runUntilSettled(lock(client, first));
   if (key === null || second === null) return;
   const waiting = lock(
-    new DirectClient("next client", healed.cluster, client.servers, 3 * SECOND_US),
+    new DirectClient("next client", healed.cluster, client.servers, 3 * SLOWEST_CLOCK_SECOND_US),
     second,
   );
   waiting.catch(fail);
-  healed.run(5 * healed.replicationUs);
-  healed.outcomeOf(unlock(client, key));
+  healed.run(5 * healed.meanReplicationLatencyUs);
+  healed.runUntilSettled(unlock(client, key));
   check(
     "Locks",
-    healed.outcomeOf(waiting) !== null,
+    healed.runUntilSettled(waiting) !== null,
     () => `${key} is unlocked, and the next client still waits`,
   );
 }

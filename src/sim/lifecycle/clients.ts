@@ -1,10 +1,10 @@
 /** Clients that judge a cluster only by its answers. Each key is written once, so every later linearizable read must return it. */
 import { nullIfExpected } from "../../base/errors.ts";
-import { pathsWhere } from "../../net/methods.ts";
+import { methodPathsWhere } from "../../net/methods.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { services } from "../../net/wire/definition.ts";
 import { check } from "../checks/violation.ts";
-import { keyValueOf, request } from "../world/clients/etcd-messages.ts";
+import { parseKeyValueFields, request } from "../world/clients/etcd-messages.ts";
 import { valueOfWrite } from "./ledger.ts";
 import type { SimMachine } from "./machine.ts";
 import type { Site } from "./site.ts";
@@ -14,7 +14,7 @@ const MAX_PAUSE_MS = 400;
  * The peer RPCs that must refuse anonymous callers. Three are left out: a member without files accepts the Claim RPC
  * from anyone, and the Admit and Restore RPCs need --auto-join.
  */
-const PEER_ONLY_PATHS = pathsWhere(
+const PEER_ONLY_PATHS = methodPathsWhere(
   ({ rights }, path) => rights === "raft" && !/\/(?:Claim|Admit|Restore)$/.test(path),
 );
 
@@ -29,7 +29,7 @@ export class Clients {
   areWriting = true;
   readonly #site: Site;
   readonly #outcomes: OutcomeCounts;
-  #writes = 0;
+  #writeCount = 0;
 
   constructor(site: Site, outcomes: OutcomeCounts) {
     this.#site = site;
@@ -43,32 +43,33 @@ export class Clients {
     for (;;) {
       await site.sleep(this.areWriting ? random.skewed(5, MAX_PAUSE_MS) : MAX_PAUSE_MS);
       const machine = random.pick(site.machines);
-      const { acknowledged } = site.ledger;
-      const write = acknowledged.at(-1 - random.skewed(0, acknowledged.length));
+      const { acknowledgedWrites } = site.ledger;
+      const write = acknowledgedWrites.at(-1 - random.skewed(0, acknowledgedWrites.length));
       if (random.chance(0.5)) {
         if (this.areWriting) this.put(machine).catch(fail);
       } else if (random.chance(0.3)) {
         // Overwrite one key repeatedly, to trigger garbage collection of value segments.
         if (this.areWriting) void site.call(machine, request("KV/Put", [1, "churn"], [2, "x".repeat(600)]));
-      } else if (write !== undefined) this.#read(machine, [write], keyOf(write), "").catch(fail);
+      } else if (write !== undefined)
+        this.#readAndVerify(machine, [write], keyOfWrite(write), "").catch(fail);
       const waiting = site.machines.find(
         ({ isServing, address }) => !isServing && site.network.ports.has(address),
       );
-      if (site.hasUsers && random.chance(waiting ? 0.3 : 0.01))
+      if (site.isAuthEnabled && random.chance(waiting ? 0.3 : 0.01))
         this.#callWithoutLogin(waiting ?? machine).catch(fail);
     }
   }
 
   /** Puts a new key, and resolves to whether the put was acknowledged. */
   async put(machine: SimMachine): Promise<boolean> {
-    const write = (this.#writes += 1);
+    const write = (this.#writeCount += 1);
     const answer = await this.#site.call(
       machine,
-      request("KV/Put", [1, keyOf(write)], [2, valueOfWrite(write)]),
+      request("KV/Put", [1, keyOfWrite(write)], [2, valueOfWrite(write)]),
     );
-    const isDone = this.#site.isFromRealCluster(answer);
+    const isDone = this.#site.isFromExpectedCluster(answer);
     this.#outcomes[isDone ? "done" : "unknown"] += 1;
-    if (isDone) this.#site.ledger.acknowledged.push(write);
+    if (isDone) this.#site.ledger.acknowledgedWrites.push(write);
     return isDone;
   }
 
@@ -76,28 +77,33 @@ export class Clients {
    * Reads and checks all acknowledged writes, except those whose every copy was destroyed. Resolves to false if the
    * member does not answer.
    */
-  async readAll(machine: SimMachine): Promise<boolean> {
-    const { acknowledged } = this.#site.ledger;
+  async verifyAllWrites(machine: SimMachine): Promise<boolean> {
+    const { acknowledgedWrites } = this.#site.ledger;
     const lost = this.#site.ledger.lostWrites();
-    if (lost.size === 0) return this.#read(machine, [...acknowledged], "key", "kez");
-    const writes = acknowledged.filter((write) => !lost.has(write));
-    return (await Promise.all(writes.map((write) => this.#read(machine, [write], keyOf(write), "")))).every(
-      Boolean,
-    );
+    if (lost.size === 0) return this.#readAndVerify(machine, [...acknowledgedWrites], "key", "kez");
+    const writes = acknowledgedWrites.filter((write) => !lost.has(write));
+    return (
+      await Promise.all(writes.map((write) => this.#readAndVerify(machine, [write], keyOfWrite(write), "")))
+    ).every(Boolean);
   }
 
-  async #read(machine: SimMachine, expected: readonly number[], key: string, end: string): Promise<boolean> {
+  async #readAndVerify(
+    machine: SimMachine,
+    expected: readonly number[],
+    key: string,
+    end: string,
+  ): Promise<boolean> {
     const answer = await this.#site.call(machine, request("KV/Range", [1, key], [2, end]));
-    const isDone = this.#site.isFromRealCluster(answer);
+    const isDone = this.#site.isFromExpectedCluster(answer);
     this.#outcomes[isDone ? "done" : "failed"] += 1;
     if (!isDone) return false;
     const found = new Map(
       answer
         .messages(2)
-        .map(keyValueOf)
+        .map(parseKeyValueFields)
         .map((pair) => [pair.key, pair.value]),
     );
-    const missing = expected.filter((write) => found.get(keyOf(write)) !== valueOfWrite(write));
+    const missing = expected.filter((write) => found.get(keyOfWrite(write)) !== valueOfWrite(write));
     check("Linearizable reads", missing.length === 0, () => {
       return `a read at ${machine.host} lacks the acknowledged writes ${missing.join(", ")}`;
     });
@@ -109,7 +115,7 @@ export class Clients {
     const site = this.#site;
     const { clusterId, authenticator } = site;
     // Skip a member without files: it knows no users, so it cannot authenticate these calls.
-    if (!machine.drive.volume.hasMember || !(machine.hasStartedWithFiles || machine.isServing)) return;
+    if (!machine.drive.volume.hasMemberFiles || !(machine.hasStartedWithFiles || machine.isServing)) return;
     const client = new RpcClient("KeyValueStore", machine.address, authenticator.dialer);
     const fields = { clusterId, to: site.machines.indexOf(machine), name: "state" };
     const calls = Object.entries(services.KeyValueStore).filter(([, { path }]) => PEER_ONLY_PATHS.has(path));
@@ -126,12 +132,12 @@ export class Clients {
     );
     check(
       "Users",
-      !site.isFromRealCluster(read) || read.messages(2).length === 0,
+      !site.isFromExpectedCluster(read) || read.messages(2).length === 0,
       () => `${machine.host} returns keys without a login`,
     );
   }
 }
 
-function keyOf(write: number): string {
+function keyOfWrite(write: number): string {
   return `key${write}`;
 }

@@ -1,7 +1,7 @@
 /** Disaster recovery with --force-new-cluster and --restore. The operator leaves these flags set afterwards. */
 import { takeSnapshotOf } from "../../backup/leader-snapshot.ts";
 import { nullIfExpected } from "../../base/errors.ts";
-import { STATE_COPY, stateFileServer } from "../../engine/storage/server-files.ts";
+import { STATE_COPY_FILE, serverIdOfStateFile } from "../../engine/storage/server-files.ts";
 import { compactionRequest, nestedField, request } from "../world/clients/etcd-messages.ts";
 import type { SimMachine } from "./machine.ts";
 import type { Site } from "./site.ts";
@@ -11,7 +11,7 @@ export const FSYNC_WAIT_MS = 500;
 const COMPARED_VALUE = "a value that a transaction compares";
 const BACKUP_PATH = "/backup";
 /** The time until all in-flight calls have ended: longer than a client's timeout. */
-const CALL_DRAIN_MS = 3000;
+const CALL_DRAIN_WAIT_MS = 3000;
 
 /** Forces a new cluster at one member. The others return with their old files, and must stop. Then they are added again. */
 export async function forceCluster(
@@ -24,7 +24,7 @@ export async function forceCluster(
   const others = machines.filter((machine) => machine !== survivor);
   await site.call(survivor, request("KV/Put", [1, "compared"], [2, COMPARED_VALUE]));
   // Only the writes acknowledged so far must survive. Later ones may never reach the survivor.
-  const kept = [...ledger.acknowledged];
+  const kept = [...ledger.acknowledgedWrites];
   await site.requireEventually(`${survivor.host} has all writes`, () => hasRead(survivor));
   // Wait for the survivor's fsync: a member can serve a committed write before its own disk has it.
   await site.sleep(FSYNC_WAIT_MS);
@@ -34,28 +34,28 @@ export async function forceCluster(
   if (environment.random.chance(0.5)) destroyStateFile(site, survivor);
   survivor.flags.forceNewCluster = true;
   survivor.start();
-  await site.adoptClusterOf(survivor);
+  await site.learnClusterIdFrom(survivor);
   // Destroy no value in simulations of backups. Their checks read every value after each applied entry, so a lost value
   // would crash the member.
   const mayLoseValue = environment.settings.lifecycle?.includes("forcedCluster") === true;
-  if (mayLoseValue && environment.random.chance(0.5)) await forcePastLostValue(site, survivor);
+  if (mayLoseValue && environment.random.chance(0.5)) await forceClusterWithLostValue(site, survivor);
   await site.requireEventually(`${survivor.host} has kept all writes`, () => hasRead(survivor));
   for (const machine of others) {
-    machine.lastError = "";
+    machine.lastExitError = "";
     machine.start();
   }
   await site.requireEventually("the old members stop", () =>
-    others.every(({ lastError }) => lastError !== ""),
+    others.every(({ lastExitError }) => lastExitError !== ""),
   );
-  for (const machine of others) emptyVolume(site, machine);
-  await site.grow([survivor]);
+  for (const machine of others) mountEmptyVolume(site, machine);
+  await site.addRemainingMembers([survivor]);
 }
 
 /** Deletes or empties the state file, but only if the member has written an up-to-date copy of it. */
 function destroyStateFile(site: Site, { host, drive }: SimMachine): void {
   const files = drive.volume.files();
-  const state = files.find(({ path }) => stateFileServer(path) !== null);
-  const copy = files.find(({ path }) => path === state?.path.replace(".json", `/${STATE_COPY}`));
+  const state = files.find(({ path }) => serverIdOfStateFile(path) !== null);
+  const copy = files.find(({ path }) => path === state?.path.replace(".json", `/${STATE_COPY_FILE}`));
   if (state === undefined || copy === undefined || Buffer.compare(state.file.read(), copy.file.read()) !== 0)
     return;
   site.record(`finds the state file of ${host} destroyed`);
@@ -67,7 +67,7 @@ function destroyStateFile(site: Site, { host, drive }: SimMachine): void {
  * Destroys a value that a transaction in the log compares, so that the entry cannot be replayed. A second
  * --force-new-cluster must still succeed (rule B5).
  */
-async function forcePastLostValue(site: Site, machine: SimMachine): Promise<void> {
+async function forceClusterWithLostValue(site: Site, machine: SimMachine): Promise<void> {
   const isGreater = nestedField(1, [1, 1], [2, 3], [3, "compared"], [7, "a"]);
   await site.call(machine, request("KV/Txn", isGreater, nestedField(2, nestedField(2, [1, "churn"]))));
   await site.call(machine, request("KV/DeleteRange", [1, "compared"]));
@@ -77,15 +77,15 @@ async function forcePastLostValue(site: Site, machine: SimMachine): Promise<void
     const offset = name.endsWith(".values") ? Buffer.from(file.read()).lastIndexOf(COMPARED_VALUE) : -1;
     if (offset >= 0) file.overwrite(offset, Buffer.from("?"));
   }
-  forceAgain(machine);
-  await site.adoptClusterOf(machine);
+  repeatForceNewCluster(machine);
+  await site.learnClusterIdFrom(machine);
   const answer = await site.call(machine, request("KV/Put", [1, "churn"]));
-  if (site.isFromRealCluster(answer))
+  if (site.isFromExpectedCluster(answer))
     await site.call(machine, compactionRequest(Number(answer.messages(1)[0]?.bigInteger(3))));
 }
 
 /** Deletes the `.forced` marker file, so that --force-new-cluster applies again, and starts the member. */
-export function forceAgain(machine: SimMachine): void {
+export function repeatForceNewCluster(machine: SimMachine): void {
   for (const { name, parent } of machine.drive.volume.files())
     if (name.endsWith(".forced")) parent.remove(name);
   machine.start();
@@ -94,7 +94,7 @@ export function forceAgain(machine: SimMachine): void {
 /** Restores a backup at all members. --restore stays set afterwards, and must have no effect at later starts. */
 export async function restoreSiteFromBackup(site: Site, afterBackup?: () => Promise<void>): Promise<void> {
   const { machines, ledger, environment } = site;
-  const kept = [...ledger.acknowledged];
+  const kept = [...ledger.acknowledgedWrites];
   const backup = await takeBackup(site, machines[0]).catch(nullIfExpected);
   if (backup === null) return;
   if (afterBackup) await afterBackup();
@@ -103,7 +103,7 @@ export async function restoreSiteFromBackup(site: Site, afterBackup?: () => Prom
   await abandonCluster(site, kept);
   const initialCluster = machines.map(({ address }) => address);
   for (const machine of machines) {
-    emptyVolume(site, machine);
+    mountEmptyVolume(site, machine);
     const files = machine.drive.disk.mount();
     await files.writeFile(BACKUP_PATH, backup);
     await files.syncFile(BACKUP_PATH);
@@ -117,24 +117,29 @@ export async function restoreSiteFromBackup(site: Site, afterBackup?: () => Prom
     };
     machine.start();
   }
-  for (const machine of machines) await site.adoptClusterOf(machine);
+  for (const machine of machines) await site.learnClusterIdFrom(machine);
 }
 
 export async function takeBackup({ authenticator }: Site, { address }: SimMachine): Promise<Buffer | null> {
   const request = { anyServer: true, withoutLeader: false };
-  using snapshot = await takeSnapshotOf(authenticator.asServer, { id: 0, address }, request, CALL_DRAIN_MS);
+  using snapshot = await takeSnapshotOf(
+    authenticator.privilegedDialer,
+    { id: 0, address },
+    request,
+    CALL_DRAIN_WAIT_MS,
+  );
   return snapshot && Buffer.concat(await Array.fromAsync(snapshot.chunks(new AbortController().signal)));
 }
 
 /** Kills all members before the cluster is replaced. From now on, only the writes in `kept` are required to survive. */
 export async function abandonCluster(site: Site, kept: number[]): Promise<void> {
   for (const machine of site.machines) machine.kill();
-  await site.sleep(CALL_DRAIN_MS);
-  site.ledger.acknowledged = kept;
+  await site.sleep(CALL_DRAIN_WAIT_MS);
+  site.ledger.acknowledgedWrites = kept;
   site.forgetClusterId();
 }
 
-export function emptyVolume({ ledger }: Site, machine: SimMachine): void {
+export function mountEmptyVolume({ ledger }: Site, machine: SimMachine): void {
   machine.kill();
   ledger.volumes.delete(machine.drive.volume);
   machine.drive.mount(new Volume());

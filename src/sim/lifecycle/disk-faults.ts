@@ -1,11 +1,11 @@
 /** Disk faults for running or stopped members: damaged blocks, lost files and I/O errors. */
 import type { Random } from "../../base/random.ts";
-import { END_MARK } from "../../engine/storage/server-files.ts";
+import { END_MARK_FILE } from "../../engine/storage/server-files.ts";
 import type { DiskFault } from "../faults/fault-kinds.ts";
 import { MemoryFile } from "../world/memory-disk.ts";
 import type { DriveError } from "./drive.ts";
 import type { FaultEffect } from "./exposure.ts";
-import { halt, type FaultInjector, type FaultContext, type UndoFault } from "./fault.ts";
+import { stopOrKill, type FaultInjector, type FaultContext, type UndoFault } from "./fault.ts";
 import type { SimMachine } from "./machine.ts";
 import type { Site } from "./site.ts";
 import type { VolumeFile } from "./volume.ts";
@@ -18,7 +18,7 @@ const ELECTION_WAIT_MS = 2000;
 const CATCH_UP_TIMEOUT_MS = 10_000;
 const ANY_FILE = /./;
 /** The kinds of files that a fault may hit. A kind is listed several times to make it more likely. */
-const FILE_KINDS = [
+const WEIGHTED_FILE_PATTERNS = [
   VALUES_FILE,
   VALUES_FILE,
   LOG_FILE,
@@ -36,24 +36,24 @@ interface Block extends VolumeFile {
 }
 
 export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
-  zeroedBlock: blockFault("zeroes", (block) => fill(block, undefined)),
-  staleBlock: blockFault("loses the writes to", (block, { backups }, machine) => {
-    const former = backups
+  zeroedBlock: blockDamageFault("zeroes", (block) => overwriteBlock(block, undefined)),
+  staleBlock: blockDamageFault("loses the writes to", (block, { volumeCopies }, machine) => {
+    const former = volumeCopies
       .get(machine)
       ?.files()
       .find(({ path }) => path === block.path);
-    fill(block, former?.file.read(block.offset, block.length));
+    overwriteBlock(block, former?.file.read(block.offset, block.length));
   }),
-  misdirectedBlock: blockFault("writes another block over", (block, { random }, machine) => {
+  misdirectedBlock: blockDamageFault("writes another block over", (block, { random }, machine) => {
     const source = pickBlock(random, machine);
-    fill(block, source?.file.read(source.offset, block.length));
+    overwriteBlock(block, source?.file.read(source.offset, block.length));
   }),
-  shortFile: blockFault("cuts off", ({ file, offset }) => file.truncate(offset)),
-  missingFile: blockFault("loses the file with", ({ parent, name }) => {
+  shortFile: blockDamageFault("cuts off", ({ file, offset }) => file.truncate(offset)),
+  missingFile: blockDamageFault("loses the file with", ({ parent, name }) => {
     parent.remove(name);
     parent.sync();
   }),
-  lostWrites: runningOrStopped(loseLastSectors),
+  lostWrites: withOptionalStop(loseLastSectors),
   /**
    * Cuts power under load, and loses synced writes that were only in the disk's cache. The `synced-end` file, which
    * records the last synced entry, may then be outdated too.
@@ -61,7 +61,7 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
   async lostCache(context, machine) {
     await context.clients.put(machine);
     await context.clients.put(machine);
-    context.exposure.add(machine, "markBehind");
+    context.faultImpact.add(machine, "markBehind");
     machine.losePower();
     const undo = await loseLastSectors(context, machine);
     // Keep the member down while the others elect a leader and replicate. It may not notice its lost writes, and could
@@ -72,15 +72,15 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
   },
   /** Rolls back only the state file, to its content before an election. */
   async olderStateFile(context, machine) {
-    const { site, exposure, withVolumeFault } = context;
+    const { site, faultImpact, machinesWithVolumeFault } = context;
     const find = (): VolumeFile | undefined =>
       machine.drive.volume.files().find(({ path }) => STATE_FILE.test(path));
     const former = find()?.file.read();
-    if (former === undefined || withVolumeFault.has(machine)) return null;
+    if (former === undefined || machinesWithVolumeFault.has(machine)) return null;
     for (const each of site.machines) {
       if ((await site.statusOf(each))?.role !== "leader") continue;
-      exposure.add(each);
-      await halt(context, each);
+      faultImpact.add(each);
+      await stopOrKill(context, each);
       each.start();
     }
     await site.sleep(ELECTION_WAIT_MS);
@@ -104,9 +104,9 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
   async lastCopy(context, spared) {
     for (const machine of context.site.machines.filter((each) => each !== spared)) {
       const found = machine.drive.volume.dataFiles().find(({ name }) => VALUES_FILE.test(name));
-      if (found === undefined || context.withVolumeFault.has(machine)) continue;
+      if (found === undefined || context.machinesWithVolumeFault.has(machine)) continue;
       const block = { ...found, offset: 0, length: Math.min(4096, found.file.size) };
-      damageBlock(context, machine, "zeroes", block, () => fill(block, undefined));
+      damageBlock(context, machine, "zeroes", block, () => overwriteBlock(block, undefined));
     }
     return () => {};
   },
@@ -114,7 +114,7 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
   EACCES: ioErrorFault("EACCES"),
   EROFS: ioErrorFault("EROFS"),
   EMFILE: ioErrorFault("EMFILE"),
-  ENOSPC: runningOrStopped(async ({ site, random }, { host, drive: { disk, volume } }) => {
+  ENOSPC: withOptionalStop(async ({ site, random }, { host, drive: { disk, volume } }) => {
     // A member keeps a reserve file, which it releases when its disk is full. Sometimes empty that file, as if another
     // program had already taken the released space.
     const hasReserve = random.chance(0.7);
@@ -133,11 +133,12 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
  * snapshot while a missing file may hold the last copy of a value. As the server's log advises, this recreates the file
  * empty and restarts its member.
  */
-export async function giveUpMissingValues(site: Site): Promise<void> {
+export async function recreateLostValueFiles(site: Site): Promise<void> {
   const missingAt = ({ drive }: SimMachine): readonly VolumeFile[] =>
     site.ledger.irreplaceableFiles(drive.volume);
   const waiting = site.machines.filter((machine) => missingAt(machine).length > 0);
-  if (waiting.length === 0 || (await site.until(() => haveCaughtUp(site), CATCH_UP_TIMEOUT_MS))) return;
+  if (waiting.length === 0 || (await site.pollUntil(() => haveAllMembersCaughtUp(site), CATCH_UP_TIMEOUT_MS)))
+    return;
   for (const machine of waiting) {
     await machine.stop();
     for (const { parent, name, path } of missingAt(machine)) {
@@ -149,7 +150,7 @@ export async function giveUpMissingValues(site: Site): Promise<void> {
   }
 }
 
-async function haveCaughtUp(site: Site): Promise<boolean> {
+async function haveAllMembersCaughtUp(site: Site): Promise<boolean> {
   const statuses = await Promise.all(site.machines.map((machine) => site.statusOf(machine)));
   return statuses.every((status) => status !== null && status.lastApplied === statuses[0]?.lastApplied);
 }
@@ -157,18 +158,18 @@ async function haveCaughtUp(site: Site): Promise<boolean> {
 /** Zeroes the last sectors of the log, as if the disk had acknowledged their fsync without writing them. */
 async function loseLastSectors(context: FaultContext, machine: SimMachine): Promise<UndoFault | null> {
   const found = machine.drive.volume.logFiles().at(-1);
-  if (found === undefined || context.withVolumeFault.has(machine)) return null;
-  const sector = Math.floor(lastWrittenByte(found) / SECTOR_BYTES) - context.random.int(0, 7);
+  if (found === undefined || context.machinesWithVolumeFault.has(machine)) return null;
+  const sector = Math.floor(lastNonZeroOffset(found) / SECTOR_BYTES) - context.random.int(0, 7);
   const offset = Math.min(found.file.size, Math.max(1, sector) * SECTOR_BYTES);
   const block = { ...found, offset, length: found.file.size - offset };
-  damageBlock(context, machine, "zeroes", block, () => fill(block, undefined));
+  damageBlock(context, machine, "zeroes", block, () => overwriteBlock(block, undefined));
   return () => {};
 }
 
-function runningOrStopped(fault: FaultInjector): FaultInjector {
+function withOptionalStop(fault: FaultInjector): FaultInjector {
   return async (context, machine) => {
     if (context.random.chance(0.4)) return fault(context, machine);
-    await halt(context, machine);
+    await stopOrKill(context, machine);
     const undo = await fault(context, machine);
     if (context.random.chance(0.8)) machine.start();
     return undo;
@@ -176,34 +177,36 @@ function runningOrStopped(fault: FaultInjector): FaultInjector {
 }
 
 function ioErrorFault(code: DriveError["code"]): FaultInjector {
-  return runningOrStopped(async ({ site, random }, { host, drive }) => {
+  return withOptionalStop(async ({ site, random }, { host, drive }) => {
     const existing = new Set(drive.volume.files().map(({ file }) => file));
     const error = {
       existing,
       code,
       paths:
-        code === "EIO" || code === "EACCES" ? random.pick([VALUES_FILE, random.pick(FILE_KINDS)]) : ANY_FILE,
+        code === "EIO" || code === "EACCES"
+          ? random.pick([VALUES_FILE, random.pick(WEIGHTED_FILE_PATTERNS)])
+          : ANY_FILE,
     };
     site.record(`${host} gets ${code} for ${error.paths}`);
-    drive.errors.add(error);
-    return () => void drive.errors.delete(error);
+    drive.injectedErrors.add(error);
+    return () => void drive.injectedErrors.delete(error);
   });
 }
 
-function blockFault(
+function blockDamageFault(
   verb: string,
   change: (block: Block, context: FaultContext, machine: SimMachine) => void,
 ): FaultInjector {
-  return runningOrStopped(async (context, machine) => {
+  return withOptionalStop(async (context, machine) => {
     const block = pickBlock(context.random, machine);
-    if (block === null || context.withVolumeFault.has(machine)) return null;
+    if (block === null || context.machinesWithVolumeFault.has(machine)) return null;
     damageBlock(context, machine, verb, block, () => change(block, context, machine));
     return () => {};
   });
 }
 
 function damageBlock(
-  { site, exposure }: FaultContext,
+  { site, faultImpact }: FaultContext,
   machine: SimMachine,
   verb: string,
   block: Block,
@@ -211,15 +214,15 @@ function damageBlock(
 ): void {
   const { path, offset, length, file } = block;
   site.record(`the disk of ${machine.host} ${verb} ${path} at ${offset}+${length} of ${file.size}`);
-  exposure.add(machine, ...effectsOf(block));
-  site.ledger.damage(machine.drive.volume, block, change);
+  faultImpact.add(machine, ...effectsOfDamage(block));
+  site.ledger.damageFile(machine.drive.volume, block, change);
   file.sync();
 }
 
-function effectsOf({ name }: Block): readonly FaultEffect[] {
+function effectsOfDamage({ name }: Block): readonly FaultEffect[] {
   if (VALUES_FILE.test(name)) return ["values"];
   if (STATE_FILE.test(name)) return ["stateLost"];
-  if (name === END_MARK) return ["markBehind"];
+  if (name === END_MARK_FILE) return ["markBehind"];
   return LOG_FILE.test(name) ? ["impaired", "logDamaged"] : ["impaired"];
 }
 
@@ -228,18 +231,18 @@ function effectsOf({ name }: Block): readonly FaultEffect[] {
  * same data.
  */
 function pickBlock(random: Random, { drive }: SimMachine): Block | null {
-  const kind = random.pick(FILE_KINDS);
+  const kind = random.pick(WEIGHTED_FILE_PATTERNS);
   const files = drive.volume.dataFiles().filter(({ name }) => kind.test(name));
   const share = kind === ANY_FILE ? null : random.pick([0, 1, kind === LOG_FILE ? 1 : 0, null]);
   const place = (last: number): number => (share === null ? random.int(0, last) : share * last);
   const found = files[place(files.length - 1)];
   if (found === undefined) return null;
   const blockBytes = random.pick([SECTOR_BYTES, 4096]);
-  const offset = place(Math.floor(lastWrittenByte(found) / blockBytes)) * blockBytes;
+  const offset = place(Math.floor(lastNonZeroOffset(found) / blockBytes)) * blockBytes;
   return { ...found, offset, length: Math.min(blockBytes, found.file.size - offset) };
 }
 
-function lastWrittenByte({ file }: VolumeFile): number {
+function lastNonZeroOffset({ file }: VolumeFile): number {
   return Math.max(
     0,
     file.read().findLastIndex((byte) => byte !== 0),
@@ -247,7 +250,7 @@ function lastWrittenByte({ file }: VolumeFile): number {
 }
 
 /** Replaces the block by `content`, followed by zeros. */
-function fill({ file, offset, length }: Block, content: Uint8Array | undefined): void {
+function overwriteBlock({ file, offset, length }: Block, content: Uint8Array | undefined): void {
   const bytes = new Uint8Array(length);
   bytes.set(content ?? []);
   file.overwrite(offset, bytes);

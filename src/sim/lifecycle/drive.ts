@@ -14,7 +14,7 @@ const MOUNT_POINT = "data";
 export const DATA_DIRECTORY = "/data";
 
 /** The operations that fail with each error. EACCES simulates a wrong file owner, which still allows removal and renaming. */
-const FAILING_OPERATIONS = {
+const FAILING_OPERATIONS_BY_ERRNO = {
   EIO: /^(?:readFile|read\.read)/,
   EACCES: /^(?:readFile|writeFile|open|lock)/,
   EROFS: /^(?:writeFile|rename|remove|openAppend|lock|append\.(?:append|pad|overwrite|truncate))/,
@@ -26,14 +26,14 @@ const MODIFYING_OPERATIONS = /^(?:writeFile|rename|removeFile|openAppend)$/;
 const DESTRUCTIVE_OPERATIONS = /^(?:writeFile|rename|removeFile|append\.truncate)$/;
 
 export interface DriveError {
-  readonly code: keyof typeof FAILING_OPERATIONS;
+  readonly code: keyof typeof FAILING_OPERATIONS_BY_ERRNO;
   readonly paths: RegExp;
   /** The files that existed when the error began. A chown does not affect those that the member creates later. */
   readonly existing: ReadonlySet<MemoryFile>;
 }
 
 export class Drive {
-  readonly errors: Set<DriveError> = new Set();
+  readonly injectedErrors: Set<DriveError> = new Set();
   readonly disk: MemoryDisk;
   onOperation: (name: FileOperation["name"]) => void = () => {};
   readonly #root = new MemoryDirectory();
@@ -66,15 +66,15 @@ export class Drive {
    * effect when it completes. So a volume is never swapped between a member's check of its directory and its next
    * operation, a race that no path-based program could avoid.
    */
-  fileSystemOf(subject: string, clock: SimProcess): FileSystem {
+  createFileSystem(subject: string, clock: SimProcess): FileSystem {
     const { random, settings, fail } = this.#environment;
     const latency = (): Promise<void> =>
       new Promise((resolve) => {
-        clock.input(random.skewed(settings.disk.latencyMinUs, settings.disk.latencyMaxUs), resolve);
+        clock.scheduleInput(random.skewed(settings.disk.latencyMinUs, settings.disk.latencyMaxUs), resolve);
       });
     let own: Volume | null = null;
     const files = this.disk.mount(({ name, path, target = path }) => {
-      this.#throwError(name, path);
+      this.#throwIfErrorInjected(name, path);
       this.onOperation(name);
       const what = `${subject} calls ${name} for ${target}`;
       if (MODIFYING_OPERATIONS.test(name) && (own ??= this.#volume) !== this.#volume)
@@ -88,13 +88,13 @@ export class Drive {
       (operation) => operation().finally(latency),
       (_, sync) => latency().then(sync),
       () => () => {},
-      (path) => this.#throwError("read.readInto", path),
+      (path) => this.#throwIfErrorInjected("read.readInto", path),
     );
   }
 
-  #throwError(name: FileOperation["name"], path: string): void {
-    for (const { code, paths, existing } of this.errors) {
-      if (!FAILING_OPERATIONS[code].test(name) || !paths.test(path)) continue;
+  #throwIfErrorInjected(name: FileOperation["name"], path: string): void {
+    for (const { code, paths, existing } of this.injectedErrors) {
+      if (!FAILING_OPERATIONS_BY_ERRNO[code].test(name) || !paths.test(path)) continue;
       const file = this.#volume.files().find((each) => path === `${DATA_DIRECTORY}/${each.path}`)?.file;
       if (name.startsWith("read") && file === undefined) continue;
       if (code === "EACCES" && (file === undefined || !existing.has(file))) continue;

@@ -25,24 +25,27 @@ export type FaultEffect =
   /** The member runs on an older copy of its files, and cannot detect that. */
   | "rolledBack";
 
-export class FaultExposure {
-  readonly #members: number;
-  readonly #effects = new Map<SimMachine, ReadonlySet<FaultEffect>>();
+export class FaultImpact {
+  readonly #memberCount: number;
+  readonly #effectsByMachine = new Map<SimMachine, ReadonlySet<FaultEffect>>();
 
   constructor(members: number) {
-    this.#members = members;
+    this.#memberCount = members;
   }
 
   add(machine: SimMachine, ...effects: readonly FaultEffect[]): void {
-    this.#effects.set(machine, new Set([...(this.#effects.get(machine) ?? []), "disturbed", ...effects]));
+    this.#effectsByMachine.set(
+      machine,
+      new Set([...(this.#effectsByMachine.get(machine) ?? []), "disturbed", ...effects]),
+    );
   }
 
   has(machine: SimMachine, effect: FaultEffect): boolean {
-    return this.#effects.get(machine)?.has(effect) === true;
+    return this.#effectsByMachine.get(machine)?.has(effect) === true;
   }
 
   get isMajorityDisturbed(): boolean {
-    return this.#count("disturbed") >= majority(this.#members);
+    return this.#countMembersWith("disturbed") >= majority(this.#memberCount);
   }
 
   /**
@@ -50,10 +53,11 @@ export class FaultExposure {
    * members that never had them.
    */
   get mayLoseWrites(): boolean {
-    const forgetful = this.#count("rolledBack") + this.#count("logDamaged", "markBehind");
+    const forgetful =
+      this.#countMembersWith("rolledBack") + this.#countMembersWith("logDamaged", "markBehind");
     return (
       (forgetful > 0 && this.isMajorityDisturbed) ||
-      this.#count("formerIncarnation") >= majority(this.#members)
+      this.#countMembersWith("formerIncarnation") >= majority(this.#memberCount)
     );
   }
 
@@ -64,13 +68,20 @@ export class FaultExposure {
   get mayStayDown(): boolean {
     // A member rebuilds a lost state file by asking all voters for their terms. That needs every voter's other files to
     // be intact, and an exact record of the member's last synced entry.
-    const canPollTerms = this.#count("impaired") + this.#count("stateLost", "markBehind") === 0;
-    const unfit = [...this.#effects.values()].filter((own) => own.has("impaired") || own.has("stateLost"));
-    return !(canPollTerms && this.#members > 1) && this.#members - unfit.length < majority(this.#members);
+    const canPollTerms =
+      this.#countMembersWith("impaired") + this.#countMembersWith("stateLost", "markBehind") === 0;
+    const unfit = [...this.#effectsByMachine.values()].filter(
+      (own) => own.has("impaired") || own.has("stateLost"),
+    );
+    return (
+      !(canPollTerms && this.#memberCount > 1) &&
+      this.#memberCount - unfit.length < majority(this.#memberCount)
+    );
   }
 
   /** Returns the number of members that suffer from all of the given fault effects. */
-  #count(...effects: readonly FaultEffect[]): number {
-    return [...this.#effects.values()].filter((own) => effects.every((effect) => own.has(effect))).length;
+  #countMembersWith(...effects: readonly FaultEffect[]): number {
+    return [...this.#effectsByMachine.values()].filter((own) => effects.every((effect) => own.has(effect)))
+      .length;
   }
 }

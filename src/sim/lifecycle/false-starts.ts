@@ -6,58 +6,58 @@ import { defined } from "../../base/assert.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
 import { request } from "../world/clients/etcd-messages.ts";
-import { forceAgain, FSYNC_WAIT_MS } from "./disasters.ts";
+import { repeatForceNewCluster, FSYNC_WAIT_MS } from "./disasters.ts";
 import type { Site } from "./site.ts";
 import { Volume } from "./volume.ts";
 
 /** How long to watch for a wrong bootstrap: longer than a member listens for its cluster before it bootstraps alone. */
 const BOOTSTRAP_WAIT_MS = 4000;
 /** Time for the service manager to start a member twice. */
-const RESTARTS_WAIT_MS = 5000;
+const TWO_RESTARTS_WAIT_MS = 5000;
 
 /**
  * Checks that --force-new-cluster is refused while the cluster has a leader, and stays refused after the other members
  * go down (rule B6).
  */
-export async function forceBesideLeader(site: Site): Promise<void> {
+export async function forceClusterDespiteLeader(site: Site): Promise<void> {
   const { random, faults } = site.environment;
   const machine = random.pick(site.machines);
   if (machine.flags.forceNewCluster || (await site.statusOf(machine))?.role !== "follower") return;
   site.record(`forces a new cluster at ${machine.host} by mistake`);
   faults.count("forcedBesideLeader");
   await machine.stop();
-  machine.lastError = "";
+  machine.lastExitError = "";
   machine.flags.forceNewCluster = true;
   machine.start();
   await site.requireEventually(
     `${machine.host} serves or exits`,
-    () => machine.isServing || machine.lastError !== "",
+    () => machine.isServing || machine.lastExitError !== "",
   );
   check("One cluster", !machine.isServing, () => `${machine.host} has forced a cluster beside a leader`);
   const others = site.machines.filter((each) => each !== machine);
   const ahead = defined(others[0], "a follower has a leader");
   await site.requireEventually(`${ahead.host} has a later write`, async () =>
-    site.isFromRealCluster(await site.call(ahead, request("KV/Put", [1, "churn"]))),
+    site.isFromExpectedCluster(await site.call(ahead, request("KV/Put", [1, "churn"]))),
   );
   await site.sleep(FSYNC_WAIT_MS);
   for (const other of others) other.kill();
-  await site.sleep(RESTARTS_WAIT_MS);
+  await site.sleep(TWO_RESTARTS_WAIT_MS);
   check("One cluster", !machine.isServing, () => `${machine.host} has forced a cluster after a refusal`);
 
   machine.kill();
   ahead.start();
   await site.requireEventually(`${ahead.host} serves`, () => ahead.isServing);
-  machine.lastError = "";
-  forceAgain(machine);
+  machine.lastExitError = "";
+  repeatForceNewCluster(machine);
   await site.requireEventually(
     `${machine.host} serves or exits`,
-    () => machine.isServing || machine.lastError !== "",
+    () => machine.isServing || machine.lastExitError !== "",
   );
   check("One cluster", !machine.isServing, () => `${machine.host} has forced a cluster beside a longer log`);
   machine.kill();
   machine.flags.forceNewCluster = false;
   for (const each of site.machines) each.start();
-  for (const each of site.machines) await site.adoptClusterOf(each);
+  for (const each of site.machines) await site.learnClusterIdFrom(each);
 }
 
 /** After an outage of all machines, a majority starts without its volumes. The members with data return later (rules P9, P19). */
@@ -80,7 +80,7 @@ export async function startWithoutVolumes(site: Site): Promise<void> {
   }
   for (const machine of machines) machine.start();
   for (const machine of unmounted.filter(({ flags }) => flags.autoRejoin))
-    check("One cluster", await site.until(() => !machine.isServing), () => {
+    check("One cluster", await site.pollUntil(() => !machine.isServing), () => {
       return `${machine.host} keeps its second cluster after the first has returned`;
     });
   for (const [machine, volume] of volumes) {
@@ -89,5 +89,5 @@ export async function startWithoutVolumes(site: Site): Promise<void> {
     machine.drive.mount(volume);
   }
   for (const machine of unmounted) machine.start();
-  for (const machine of machines) await site.adoptClusterOf(machine);
+  for (const machine of machines) await site.learnClusterIdFrom(machine);
 }

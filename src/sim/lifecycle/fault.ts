@@ -1,6 +1,6 @@
 import type { Random } from "../../base/random.ts";
 import type { Clients } from "./clients.ts";
-import type { FaultExposure } from "./exposure.ts";
+import type { FaultImpact } from "./exposure.ts";
 import type { SimMachine } from "./machine.ts";
 import type { Site } from "./site.ts";
 import type { Volume } from "./volume.ts";
@@ -9,11 +9,11 @@ export interface FaultContext {
   readonly site: Site;
   readonly clients: Clients;
   readonly random: Random;
-  readonly exposure: FaultExposure;
+  readonly faultImpact: FaultImpact;
   /** Copies of the volumes, taken before this round of faults began. */
-  readonly backups: ReadonlyMap<SimMachine, Volume>;
+  readonly volumeCopies: ReadonlyMap<SimMachine, Volume>;
   /** The machines that run on a wrong volume, or that have a running clone. No further volume fault is injected into them. */
-  readonly withVolumeFault: Set<SimMachine>;
+  readonly machinesWithVolumeFault: Set<SimMachine>;
 }
 
 /** Reverts a fault as far as that is possible. */
@@ -23,7 +23,7 @@ export type UndoFault = () => Promise<void> | void;
 export type FaultInjector = (context: FaultContext, machine: SimMachine) => Promise<UndoFault | null>;
 
 /** Ends the member's process in any way but a power cut. */
-export async function halt({ random }: FaultContext, machine: SimMachine): Promise<void> {
+export async function stopOrKill({ random }: FaultContext, machine: SimMachine): Promise<void> {
   if (random.chance(0.5)) await machine.stop();
   else machine.kill();
 }

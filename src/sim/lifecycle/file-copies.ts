@@ -13,13 +13,13 @@ import { Volume } from "./volume.ts";
  */
 const MAX_COPY_DURATION_MS = 6000;
 /** Limits the puts during a copy. On a fast network they would otherwise exceed the run's event limit. */
-const MAX_PUTS = 300;
+const MAX_PUTS_DURING_COPY = 300;
 const CHUNK_BYTES = 1024;
 /**
  * The delay between two members' starts. A member that starts from a copy asks the voters for their terms, and waits
  * longer than this for them.
  */
-const START_GAP_MS = 500;
+const DELAY_BETWEEN_STARTS_MS = 500;
 
 /**
  * Copies the files of one member, a majority or all members, and later restores the copies. Resolves when the cluster
@@ -31,8 +31,8 @@ export async function restoreFileCopies(site: Site, clients: Clients): Promise<v
   const copied = random
     .shuffle(machines)
     .slice(0, random.pick([1, majority(machines.length), machines.length]));
-  await requireAllWrites(site, clients);
-  const before = [...ledger.acknowledged];
+  await requireAllWritesServed(site, clients);
+  const before = [...ledger.acknowledgedWrites];
   const copies = new Map<SimMachine, MemoryDirectory>();
   for (const machine of copied) {
     site.record(`copies the files of ${machine.host}`);
@@ -40,30 +40,30 @@ export async function restoreFileCopies(site: Site, clients: Clients): Promise<v
     let puts = 0;
     const meanwhile = async (): Promise<void> => {
       for (let left = random.pick([0, 0, 0, 1, 8]); left > 0 && site.clock.nowMs() < endMs; left--)
-        if (puts++ < MAX_PUTS) await clients.put(machine);
+        if (puts++ < MAX_PUTS_DURING_COPY) await clients.put(machine);
     };
     copies.set(machine, await copyDirectory(site, machine.drive.volume.root, meanwhile));
   }
   for (let left = random.int(0, 20); left > 0; left--) await clients.put(random.pick(machines));
   // Writes made after the copy must survive unless every member is rolled back.
-  const kept = copied.length === machines.length ? before : [...ledger.acknowledged];
-  await requireAllWrites(site, clients);
-  await site.sleep(START_GAP_MS);
+  const kept = copied.length === machines.length ? before : [...ledger.acknowledgedWrites];
+  await requireAllWritesServed(site, clients);
+  await site.sleep(DELAY_BETWEEN_STARTS_MS);
   faults.count("fileCopies");
   if (copied.length >= majority(machines.length)) await abandonCluster(site, kept);
-  for (const [machine, copy] of copies) putCopyBack(site, machine, copy);
+  for (const [machine, copy] of copies) restoreCopy(site, machine, copy);
   for (const machine of random.shuffle(machines)) {
     machine.start();
-    await site.sleep(random.pick([0, START_GAP_MS]));
+    await site.sleep(random.pick([0, DELAY_BETWEEN_STARTS_MS]));
   }
-  for (const machine of machines) await site.adoptClusterOf(machine);
-  await requireAllWrites(site, clients);
+  for (const machine of machines) await site.learnClusterIdFrom(machine);
+  await requireAllWritesServed(site, clients);
 }
 
-export async function requireAllWrites(site: Site, clients: Clients): Promise<void> {
+export async function requireAllWritesServed(site: Site, clients: Clients): Promise<void> {
   for (const machine of site.machines) {
     const serves = async (): Promise<boolean> =>
-      (await site.isVoting(machine)) && (await clients.readAll(machine)) && clients.put(machine);
+      (await site.isVoting(machine)) && (await clients.verifyAllWrites(machine)) && clients.put(machine);
     await site.requireEventually(`${machine.host} votes, and serves all writes`, serves);
   }
 }
@@ -98,27 +98,27 @@ async function copyFile(site: Site, source: MemoryFile, meanwhile: () => Promise
 }
 
 /** Writes the copy to an empty volume, or over the member's files. */
-export function putCopyBack(site: Site, machine: SimMachine, copy: MemoryDirectory): void {
+export function restoreCopy(site: Site, machine: SimMachine, copy: MemoryDirectory): void {
   const { random, timeline } = site.environment;
   const isInPlace = random.chance(0.4);
   site.record(`puts the copy of ${machine.host} ${isInPlace ? "over its files" : "on an empty volume"}`);
   machine.kill();
   const volume = new Volume(isInPlace ? machine.drive.volume.copy().root : undefined);
-  writeOver(volume.root, copy, timeline.nowUs / 1000);
+  overwriteDirectory(volume.root, copy, timeline.nowUs / 1000);
   volume.sync();
   site.ledger.volumes.delete(machine.drive.volume);
   machine.drive.mount(volume);
 }
 
 /** Copies `source` over `target` as `cp -r` does: an existing file keeps its inode and creation time. */
-function writeOver(target: MemoryDirectory, source: MemoryDirectory, nowMs: number): void {
+function overwriteDirectory(target: MemoryDirectory, source: MemoryDirectory, nowMs: number): void {
   for (const name of source.names()) {
     const former = target.get(name);
     let node: MemoryNode | null = source.get(name);
     if (node === null) continue;
     if (node instanceof MemoryDirectory) {
       const directory = former instanceof MemoryDirectory ? former : new MemoryDirectory();
-      writeOver(directory, node, nowMs);
+      overwriteDirectory(directory, node, nowMs);
       node = directory;
     }
     node.stamp = {

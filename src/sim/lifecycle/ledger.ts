@@ -8,8 +8,8 @@ import type { SimEnvironment } from "../environment.ts";
 import { MemoryFile } from "../world/memory-disk.ts";
 import type { Volume, VolumeFile } from "./volume.ts";
 
-const VALUE = /<(\d+)=+\1>/g;
-const KEY = /key(\d+)/g;
+const VALUE_PATTERN = /<(\d+)=+\1>/g;
+const KEY_PATTERN = /key(\d+)/g;
 
 export function valueOfWrite(write: number): string {
   return `<${write}${"=".repeat(1 + ((write * 37) % 200))}${write}>`;
@@ -17,11 +17,11 @@ export function valueOfWrite(write: number): string {
 
 export class WriteLedger {
   /** The numbers of the writes, in the order of their acknowledgements. */
-  acknowledged: number[] = [];
+  acknowledgedWrites: number[] = [];
   /** The volumes that are mounted, or that the operator will mount again. */
   readonly volumes: Set<Volume> = new Set();
   /** The writes whose value was damaged on every volume that had it. Reads of them may fail, but their keys must still exist. */
-  readonly destroyed: Set<number> = new Set();
+  readonly destroyedWrites: Set<number> = new Set();
   /**
    * The writes whose value is damaged, by volume. A second copy in that volume's log does not count, because the member
    * may compact its log before it notices the damage.
@@ -30,7 +30,7 @@ export class WriteLedger {
   /** The value files that faults have deleted, with the writes that each contained. */
   readonly #removedValueFiles = new Map<VolumeFile, readonly number[]>();
   /** For each `.values` file, the content of its `.keys` file before that was damaged. */
-  readonly #intactKeys = new Map<MemoryFile, string>();
+  readonly #originalKeysFiles = new Map<MemoryFile, string>();
   readonly #environment: SimEnvironment;
 
   constructor(environment: SimEnvironment) {
@@ -38,22 +38,22 @@ export class WriteLedger {
   }
 
   /** Runs `change`, which damages a file of the volume. */
-  damage(volume: Volume, damaged: VolumeFile, change: () => void): void {
+  damageFile(volume: Volume, damaged: VolumeFile, change: () => void): void {
     const { parent, name, file } = damaged;
-    const before = copiesIn(file);
+    const before = findWritesByOffset(file);
     const values = name.endsWith(".keys") ? parent.get(name.replace(".keys", ".values")) : null;
-    if (values instanceof MemoryFile && !this.#intactKeys.has(values))
-      this.#intactKeys.set(values, textOf(file));
+    if (values instanceof MemoryFile && !this.#originalKeysFiles.has(values))
+      this.#originalKeysFiles.set(values, readAsLatin1(file));
     change();
     volume.noteDamage(damaged);
     // A value that is no longer at its original offset counts as damaged, because the keys file refers to values by
     // offset.
-    const after = parent.get(name) === null ? null : copiesIn(file);
+    const after = parent.get(name) === null ? null : findWritesByOffset(file);
     const hit = [...before]
       .filter(([offset, write]) => after?.get(offset) !== write)
       .map(([, write]) => write);
     this.#damagedWrites.set(volume, new Set([...(this.#damagedWrites.get(volume) ?? []), ...hit]));
-    this.#noteDestroyed(hit);
+    this.#markDestroyedIfNoCopy(hit);
     if (after === null && name.endsWith(".values")) this.#removedValueFiles.set(damaged, hit);
   }
 
@@ -61,7 +61,7 @@ export class WriteLedger {
   irreplaceableFiles(volume: Volume): readonly VolumeFile[] {
     const directories = new Set(volume.files().map(({ parent }) => parent));
     return [...this.#removedValueFiles]
-      .filter(([, writes]) => writes.some((write) => this.destroyed.has(write)))
+      .filter(([, writes]) => writes.some((write) => this.destroyedWrites.has(write)))
       .map(([removed]) => removed)
       .filter(({ parent, name }) => directories.has(parent) && parent.get(name) === null);
   }
@@ -75,13 +75,13 @@ export class WriteLedger {
     let left = new Set(unlocated.values().flatMap((writes) => writes));
     for (const [volume, writes] of unlocated)
       if (left.size > 0) left = left.difference(this.#intactWritesOn(volume).difference(writes));
-    return left.union(this.destroyed);
+    return left.union(this.destroyedWrites);
   }
 
   /** Notes that the volume is gone for good. */
-  discard(volume: Volume): void {
+  discardVolume(volume: Volume): void {
     this.volumes.delete(volume);
-    this.#noteDestroyed([...writesOn(volume)]);
+    this.#markDestroyedIfNoCopy([...writesStoredOn(volume)]);
   }
 
   /** Notes that all members have intact copies again. */
@@ -89,7 +89,7 @@ export class WriteLedger {
     for (const volume of this.volumes) volume.noteRepair();
     this.#damagedWrites.clear();
     this.#removedValueFiles.clear();
-    this.#intactKeys.clear();
+    this.#originalKeysFiles.clear();
   }
 
   /**
@@ -99,12 +99,15 @@ export class WriteLedger {
   checkLastCopyKept(volume: Volume, path: string, what: string): void {
     if (!/\.(?:values|bin)$/.test(path) || !this.volumes.has(volume)) return;
     const found = volume.files().find((each) => each.path === path);
-    const writes = found === undefined ? [] : [...copiesIn(found.file).values()];
+    const writes = found === undefined ? [] : [...findWritesByOffset(found.file).values()];
     if (writes.length === 0) return;
     this.#environment.timeline.schedule(0, () => {
-      let missing = new Set(writes).intersection(new Set(this.acknowledged)).difference(this.destroyed);
+      let missing = new Set(writes)
+        .intersection(new Set(this.acknowledgedWrites))
+        .difference(this.destroyedWrites);
       missing = missing.difference(this.#damagedWrites.get(volume) ?? new Set());
-      for (const each of this.volumes) if (missing.size > 0) missing = missing.difference(writesOn(each));
+      for (const each of this.volumes)
+        if (missing.size > 0) missing = missing.difference(writesStoredOn(each));
       if (missing.size === 0) return;
       const message = `${what}, which has the last copy of the writes ${[...missing].join(", ")}`;
       this.#environment.fail(new Violation("Last copy is kept", message));
@@ -119,12 +122,12 @@ export class WriteLedger {
   #unlocatableWritesOn(volume: Volume): ReadonlySet<number> {
     const writes = new Set<number>();
     for (const { path, parent, name, file } of volume.files()) {
-      const intact = this.#intactKeys.get(file);
+      const intact = this.#originalKeysFiles.get(file);
       if (intact === undefined || !path.includes("/set-aside-")) continue;
       const keys = parent.get(name.replace(".values", ".keys"));
-      const present = keys instanceof MemoryFile ? textOf(keys) : "";
-      const values = textOf(file);
-      const records = Array.from(intact.matchAll(KEY), ({ 0: key, 1: write, index }) => ({
+      const present = keys instanceof MemoryFile ? readAsLatin1(keys) : "";
+      const values = readAsLatin1(file);
+      const records = Array.from(intact.matchAll(KEY_PATTERN), ({ 0: key, 1: write, index }) => ({
         write: Number(write),
         start: Math.max(0, index - RECORD_HEAD_BYTES),
         end: index + key.length,
@@ -142,29 +145,29 @@ export class WriteLedger {
   }
 
   #intactWritesOn(volume: Volume): ReadonlySet<number> {
-    return writesOn(volume).difference(this.#damagedWrites.get(volume) ?? new Set());
+    return writesStoredOn(volume).difference(this.#damagedWrites.get(volume) ?? new Set());
   }
 
-  #noteDestroyed(writes: readonly number[]): void {
+  #markDestroyedIfNoCopy(writes: readonly number[]): void {
     let left = new Set(writes);
     for (const volume of this.volumes) left = left.difference(this.#intactWritesOn(volume));
-    for (const write of left) this.destroyed.add(write);
+    for (const write of left) this.destroyedWrites.add(write);
   }
 }
 
-export function writesOn(volume: Volume): ReadonlySet<number> {
+export function writesStoredOn(volume: Volume): ReadonlySet<number> {
   const files = volume.dataFiles().filter(({ name }) => /^(?:segment-.*\.values|log-.*\.bin)$/.test(name));
-  return new Set(files.values().flatMap(({ file }) => copiesIn(file).values()));
+  return new Set(files.values().flatMap(({ file }) => findWritesByOffset(file).values()));
 }
 
 /** Returns the writes whose values the file has, by offset. */
-function copiesIn(file: MemoryFile): ReadonlyMap<number, number> {
+function findWritesByOffset(file: MemoryFile): ReadonlyMap<number, number> {
   const copies = new Map<number, number>();
-  for (const { 0: text, 1: write, index } of textOf(file).matchAll(VALUE))
+  for (const { 0: text, 1: write, index } of readAsLatin1(file).matchAll(VALUE_PATTERN))
     if (text === valueOfWrite(Number(write))) copies.set(index, Number(write));
   return copies;
 }
 
-function textOf(file: MemoryFile): string {
+function readAsLatin1(file: MemoryFile): string {
   return Buffer.from(file.read().buffer).toString("latin1");
 }

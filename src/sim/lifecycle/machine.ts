@@ -7,16 +7,16 @@ import { PeerUrls } from "../../net/peer-urls.ts";
 import type { ServerOptions, MemberOptions } from "../../server/options.ts";
 import type { AutoJoin } from "../../server/lifecycle/model/platform.ts";
 import type { ServingMember } from "../../server/server.ts";
-import { isResizingRun, networkFaultsOf, type SimulationSettings } from "../settings.ts";
+import { isResizingRun, enabledNetworkFaults, type SimulationSettings } from "../settings.ts";
 import { dnsNameOf } from "../world/rpc/address-plan.ts";
 import { SimProcess } from "../world/process.ts";
-import { checkedPorts } from "./checked-ports.ts";
+import { withPortReopenCheck } from "./checked-ports.ts";
 import { DATA_DIRECTORY, Drive } from "./drive.ts";
 import type { WriteLedger } from "./ledger.ts";
 import type { RpcNetwork } from "../world/rpc/rpc-network.ts";
 import { PORT, simulatedOptions } from "../world/rpc/system.ts";
 import { startMember } from "../../server/lifecycle/member-loop.ts";
-import type { Creation, Intent } from "../../server/lifecycle/model/intent.ts";
+import type { MemberCreationMethod, Intent } from "../../server/lifecycle/model/intent.ts";
 
 /** The service manager's restart delay. `REBUILD_RESTART_DELAY_US` applies instead when a member exits to rebuild its files. */
 const RESTART_DELAY_US = 2_000_000;
@@ -41,7 +41,7 @@ export interface MachineFlags {
 
 interface MemberProcess {
   readonly clock: SimProcess;
-  readonly stopping: AbortController;
+  readonly stopController: AbortController;
   readonly exited: PromiseWithResolvers<void>;
   server: ServingMember | null;
 }
@@ -52,11 +52,11 @@ export class SimMachine {
   readonly drive: Drive;
   flags: MachineFlags = { initialCluster: [], state: "new", autoRejoin: false, forceNewCluster: false };
   /** The message of the last error with which a process exited. */
-  lastError = "";
+  lastExitError = "";
   /** The error messages of the starts that failed because of corrupt files. */
-  readonly damagedStarts: string[] = [];
+  readonly startupCorruptionErrors: string[] = [];
   /** Whether the service is masked, as in systemd: `start` then starts no process. */
-  isMasked = false;
+  isStartBlocked = false;
   hasStartedWithFiles = false;
   /**
    * Whether to check that each start recovers the durable term, vote and entries. Faults must then damage files through
@@ -64,7 +64,7 @@ export class SimMachine {
    */
   checksDurability = false;
   /** Overrides for the server's simulated dependencies, such as its wall clock or engine factory. */
-  system: Partial<ServerOptions["system"]> = {};
+  systemOverrides: Partial<ServerOptions["system"]> = {};
   /** Replaces the configuration that follows from the settings. */
   config: Config | null = null;
   onLog: ((line: string) => void) | null = null;
@@ -73,16 +73,17 @@ export class SimMachine {
   readonly #urlHost: string;
   readonly #network: RpcNetwork;
   #process: MemberProcess | null = null;
-  #isEnabled = false;
+  #restartsOnExit = false;
 
   constructor(host: string, network: RpcNetwork, ledger: WriteLedger) {
     this.host = host;
     const { settings } = network.environment;
-    this.#urlHost = networkFaultsOf(settings).length > 0 || isResizingRun(settings) ? dnsNameOf(host) : host;
+    this.#urlHost =
+      enabledNetworkFaults(settings).length > 0 || isResizingRun(settings) ? dnsNameOf(host) : host;
     this.address = `${this.#urlHost}:${PORT}`;
     this.drive = new Drive(network.environment, ledger);
     // Give each machine its own boot ids, so that a volume moved to another machine sees a new boot.
-    this.drive.disk.boots = crc32(host);
+    this.drive.disk.bootCount = crc32(host);
     this.#network = network;
   }
 
@@ -92,45 +93,45 @@ export class SimMachine {
   }
 
   start(): void {
-    this.#isEnabled = true;
-    if (this.#process !== null || this.isMasked) return;
+    this.#restartsOnExit = true;
+    if (this.#process !== null || this.isStartBlocked) return;
     const clock = new SimProcess(this.#network.environment.timeline, 1, () => {});
     const member: MemberProcess = {
       clock,
-      stopping: new AbortController(),
+      stopController: new AbortController(),
       exited: Promise.withResolvers(),
       server: null,
     };
     this.#process = member;
-    this.hasStartedWithFiles = this.drive.volume.hasMember;
-    this.#record("starts");
+    this.hasStartedWithFiles = this.drive.volume.hasMemberFiles;
+    this.#trace("starts");
     const run = async (): Promise<void> => {
-      member.server = await startMember(this.#options(member));
+      member.server = await startMember(this.#buildMemberOptions(member));
       await member.server.stopped;
     };
     run().then(
-      () => this.#exit(member, null),
-      (error: unknown) => this.#exit(member, error),
+      () => this.#handleExit(member, null),
+      (error: unknown) => this.#handleExit(member, error),
     );
   }
 
   /** Sends SIGTERM, and resolves when the process has ended. */
   async stop(graceMs: number = STOP_GRACE_MS): Promise<void> {
-    this.#isEnabled = false;
+    this.#restartsOnExit = false;
     const member = this.#process;
     if (member === null) return;
-    this.#record("is asked to stop");
-    member.stopping.abort();
-    member.server?.stop().catch((error: unknown) => this.#exit(member, error));
+    this.#trace("is asked to stop");
+    member.stopController.abort();
+    member.server?.stop().catch((error: unknown) => this.#handleExit(member, error));
     member.clock.setTimer(graceMs, () => this.kill());
     await member.exited.promise;
   }
 
   kill(): void {
-    this.#isEnabled = false;
+    this.#restartsOnExit = false;
     if (this.#process === null) return;
-    this.#record("is killed");
-    this.#exit(this.#process, null);
+    this.#trace("is killed");
+    this.#handleExit(this.#process, null);
   }
 
   /** Sends SIGSTOP. */
@@ -146,92 +147,93 @@ export class SimMachine {
     const { random } = this.#network.environment;
     const share = random.pick([0, 0.5, 1]);
     this.kill();
-    this.#record("loses power");
+    this.#trace("loses power");
     this.drive.disk.crash(() => random.chance(share));
     this.drive.volume.notePowerCut();
   }
 
-  #exit(member: MemberProcess, error: unknown): void {
+  #handleExit(member: MemberProcess, error: unknown): void {
     if (this.#process !== member) return;
     const { timeline, fail } = this.#network.environment;
     if (error instanceof RaftKvError) {
-      this.lastError = error.message;
+      this.lastExitError = error.message;
       if (
         member.server === null &&
         error.code === "corruption" &&
         !(error instanceof NeedsRebuildError) &&
-        !member.stopping.signal.aborted
+        !member.stopController.signal.aborted
       )
-        this.damagedStarts.push(error.message);
-      this.#record(`exits: ${error.message}`);
+        this.startupCorruptionErrors.push(error.message);
+      this.#trace(`exits: ${error.message}`);
     } else if (error !== null) fail(error);
     this.#process = null;
-    if (this.#isEnabled) this.onExit();
-    if (member.server !== null && this.checksDurability) this.#checkSyncedEnd();
+    if (this.#restartsOnExit) this.onExit();
+    if (member.server !== null && this.checksDurability) this.#checkSyncedEndFile();
     member.clock.kill();
     this.drive.disk.killAll();
-    this.#network.processEnded(member.clock);
+    this.#network.onProcessEnded(member.clock);
     member.exited.resolve();
     timeline.schedule(
       error instanceof NeedsRebuildError ? REBUILD_RESTART_DELAY_US : RESTART_DELAY_US,
       () => {
-        if (this.#isEnabled) this.start();
+        if (this.#restartsOnExit) this.start();
       },
     );
   }
 
   /** Checks that the `synced-end` file, which records the last synced entry, would be correct after a power cut now. */
-  #checkSyncedEnd(): void {
+  #checkSyncedEndFile(): void {
     const { volume, disk } = this.drive;
-    volume.obligations
+    volume.expectedDurableState
       .checkSyncedEnd(this.host, disk.durableCopy().mount(), DATA_DIRECTORY)
       .catch(this.#network.environment.fail);
   }
 
-  #options({ clock, stopping }: MemberProcess): MemberOptions {
+  #buildMemberOptions({ clock, stopController }: MemberProcess): MemberOptions {
     const { host, flags, drive } = this;
     const urls = new PeerUrls([], false, false, [{ host: this.#urlHost, port: PORT, isTls: false }]);
     const storage = {
-      fileSystem: () => drive.fileSystemOf(host, clock),
+      fileSystem: () => drive.createFileSystem(host, clock),
       freeBytes: () => drive.disk.freeBytes,
     };
     const simulated = simulatedOptions(this.#network, { host, clock }, storage, urls, this.onLog);
-    const system = { ...simulated.system, ...this.system };
+    const system = { ...simulated.system, ...this.systemOverrides };
     const createEngine: typeof system.createEngine = (parts) => {
-      if (this.checksDurability) drive.volume.obligations.checkStart(host, parts.recovered, parts.storage);
+      if (this.checksDurability)
+        drive.volume.expectedDurableState.checkStart(host, parts.recovered, parts.storage);
       const { windowBytes } = this.#network.environment.settings;
       return system.createEngine({ ...parts, raftOptions: { ...parts.raftOptions, windowBytes } });
     };
     return {
       ...simulated,
-      system: { ...system, createEngine, newGrpcServer: checkedPorts(host, system.newGrpcServer) },
-      config: this.config ?? configOf(this.#network.environment.settings),
+      system: { ...system, createEngine, newGrpcServer: withPortReopenCheck(host, system.newGrpcServer) },
+      config: this.config ?? configFromSettings(this.#network.environment.settings),
       stateDirectory: DATA_DIRECTORY,
       contacts: flags.initialCluster.filter((address) => address !== this.address),
       description: { name: host, clientUrls: [`http://${this.address}`] },
-      intent: intentOf(flags, this.address, clock),
+      intent: startupIntentFromFlags(flags, this.address, clock),
       secretPath: flags.secret ?? null,
       asksForRestore: Boolean(flags.restore),
       hasEtcdFlags: true,
       trustsClients: true,
       stopsWhenRemoved: true,
-      stop: stopping.signal,
+      stop: stopController.signal,
     };
   }
 
-  #record(what: string): void {
+  #trace(what: string): void {
     this.#network.environment.record({ subject: this.host, what });
   }
 }
 
 /** Translates flags as cli/commands/serve/etcd.ts does. */
-function intentOf(flags: MachineFlags, address: string, clock: SimProcess): Intent {
+function startupIntentFromFlags(flags: MachineFlags, address: string, clock: SimProcess): Intent {
   const origin = { token: null, backupPath: flags.restore ?? null, bump: 0 };
   if (flags.autoJoin !== undefined) return { kind: "automatic", ...flags.autoJoin(clock), origin };
   const members = flags.initialCluster.map((each, id) => ({ id, address: each, voter: true }));
   const id = Math.max(0, flags.initialCluster.indexOf(address));
-  const creations: Readonly<Record<MachineFlags["state"], Creation>> = {
-    new: { kind: "bootstrap", id, members, origin, sharedFlags: "flags" },
+  const creations: Readonly<Record<MachineFlags["state"], MemberCreationMethod>> = {
+    new: { kind: "bootstrap", id, members, origin, matchingFlagsText: "flags" },
     existing: { kind: "added" },
     rejoin: { kind: "lost" },
   };
@@ -245,7 +247,7 @@ function intentOf(flags: MachineFlags, address: string, clock: SimProcess): Inte
   };
 }
 
-function configOf({ snapshot, history }: SimulationSettings): Config {
+function configFromSettings({ snapshot, history }: SimulationSettings): Config {
   const config = defaultConfig();
   const entries = Math.max(10, snapshot.everyEntries || config.snapshot.entries);
   return {

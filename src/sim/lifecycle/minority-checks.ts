@@ -3,7 +3,7 @@ import { check } from "../checks/violation.ts";
 import type { FaultContext } from "./fault.ts";
 import type { SimMachine } from "./machine.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
-import { NO_FLAGS } from "../../health/command-text.ts";
+import { NO_CONNECTION_FLAGS } from "../../health/command-text.ts";
 import { incidentWarnings } from "../../health/incidents.ts";
 import type { Site } from "./site.ts";
 
@@ -11,21 +11,21 @@ import type { Site } from "./site.ts";
  * The size of a disk reserve file whose release must let a member start on a full disk. It is far larger than all other
  * files of a simulated member.
  */
-const AMPLE_RESERVE_BYTES = 2 * 1024 * 1024;
+const SUFFICIENT_DISK_RESERVE_BYTES = 2 * 1024 * 1024;
 const STARTUP_WAIT_MS = 1000;
 const DETECTION_TIMEOUT_MS = 20_000;
 
 /** Checks that undisturbed members accept writes, and that no second cluster goes unnoticed. Rejects with Violation. */
 export async function checkDuringFaults(context: FaultContext): Promise<void> {
-  const { site, exposure, clients } = context;
-  if (exposure.isMajorityDisturbed) return;
+  const { site, faultImpact, clients } = context;
+  if (faultImpact.isMajorityDisturbed) return;
   for (const machine of site.machines) {
-    if (!exposure.has(machine, "disturbed")) {
+    if (!faultImpact.has(machine, "disturbed")) {
       await site.requireEventually(`${machine.host} accepts a write during the faults`, () =>
         clients.put(machine),
       );
-    } else if (!site.cutOff.has(machine.host) && machine.drive.errors.size === 0) {
-      await checkOneCluster(context, machine);
+    } else if (!site.isolatedHosts.has(machine.host) && machine.drive.injectedErrors.size === 0) {
+      await checkNoSecondCluster(context, machine);
     }
   }
 }
@@ -35,12 +35,12 @@ export async function checkDuringFaults(context: FaultContext): Promise<void> {
  * machine before the faults.
  */
 export async function checkStableLeader(
-  { site, exposure }: FaultContext,
+  { site, faultImpact }: FaultContext,
   before: readonly (ServerStatus | null)[],
 ): Promise<void> {
   const at = before.findIndex((status) => status?.role === "leader");
   const leader = site.machines[at];
-  if (leader === undefined || exposure.isMajorityDisturbed || exposure.has(leader, "disturbed")) return;
+  if (leader === undefined || faultImpact.isMajorityDisturbed || faultImpact.has(leader, "disturbed")) return;
   const status = await site.statusOf(leader);
   check(
     "Stable leader",
@@ -53,13 +53,16 @@ export async function checkStableLeader(
  * Checks that a member on a wrong volume does not run a second cluster. Without --auto-rejoin it is allowed to, but its
  * status must then warn of that.
  */
-async function checkOneCluster({ site, withVolumeFault }: FaultContext, machine: SimMachine): Promise<void> {
-  if (!withVolumeFault.has(machine)) return;
+async function checkNoSecondCluster(
+  { site, machinesWithVolumeFault }: FaultContext,
+  machine: SimMachine,
+): Promise<void> {
+  if (!machinesWithVolumeFault.has(machine)) return;
   await site.sleep(STARTUP_WAIT_MS);
   if (!machine.flags.autoRejoin) return checkSecondClusterReported(site, machine);
   const hasNoOther = async (): Promise<boolean> =>
     ["", site.clusterId].includes((await site.statusOf(machine))?.clusterId ?? "");
-  check("One cluster", await site.until(hasNoOther, DETECTION_TIMEOUT_MS), () => {
+  check("One cluster", await site.pollUntil(hasNoOther, DETECTION_TIMEOUT_MS), () => {
     return `${machine.host} serves a second cluster beside the running one`;
   });
 }
@@ -69,9 +72,9 @@ async function checkSecondClusterReported(site: Site, machine: SimMachine): Prom
   const isTruthful = async (): Promise<boolean> => {
     const status = await site.statusOf(machine);
     if (status === null || ["", site.clusterId].includes(status.clusterId)) return true;
-    return incidentWarnings(status, NO_FLAGS).some(([kind]) => kind === "otherCluster");
+    return incidentWarnings(status, NO_CONNECTION_FLAGS).some(([kind]) => kind === "otherCluster");
   };
-  check("Green means proven", await site.until(isTruthful, DETECTION_TIMEOUT_MS), () => {
+  check("Green means proven", await site.pollUntil(isTruthful, DETECTION_TIMEOUT_MS), () => {
     return `check passes at ${machine.host}, which serves a second cluster`;
   });
 }
@@ -80,13 +83,13 @@ async function checkSecondClusterReported(site: Site, machine: SimMachine): Prom
  * Checks that a member whose only remaining fault is a full disk does not stay down while it could still release its
  * reserve file.
  */
-export async function checkReserveIsUsed({ site }: FaultContext): Promise<void> {
+export async function checkDiskReserveReleased({ site }: FaultContext): Promise<void> {
   const [machine, ...others] = site.machines.filter(({ drive }) => drive.disk.capacityBytes !== Infinity);
   if (machine === undefined || others.length > 0) return;
   const { volume } = machine.drive;
   const hasReserve = (): boolean =>
-    volume.files().some(({ name, file }) => name === "reserve" && file.size > AMPLE_RESERVE_BYTES);
-  check("Full disk", await site.until(() => machine.isServing || !hasReserve()), () => {
-    return `${machine.host} stays down beside its reserve: ${machine.lastError}`;
+    volume.files().some(({ name, file }) => name === "reserve" && file.size > SUFFICIENT_DISK_RESERVE_BYTES);
+  check("Full disk", await site.pollUntil(() => machine.isServing || !hasReserve()), () => {
+    return `${machine.host} stays down beside its reserve: ${machine.lastExitError}`;
   });
 }

@@ -1,12 +1,12 @@
 /** Fault injectors for operator mistakes with volumes, and for member outages. */
-import { END_MARK } from "../../engine/storage/server-files.ts";
+import { END_MARK_FILE } from "../../engine/storage/server-files.ts";
 import type { OperatorMistake, Outage } from "../faults/fault-kinds.ts";
-import { halt, type FaultInjector, type FaultContext, type UndoFault } from "./fault.ts";
+import { stopOrKill, type FaultInjector, type FaultContext, type UndoFault } from "./fault.ts";
 import type { SimMachine } from "./machine.ts";
 import { Volume } from "./volume.ts";
 
 /** How long a member is down while an older copy is put back. The others elect a leader and replicate meanwhile. */
-const COPYING_MS = 2000;
+const COPY_DOWNTIME_MS = 2000;
 const STARTUP_WAIT_MS = 1000;
 /** Roughly the most file operations matching `INTERRUPTIBLE_OPERATION` in one rebuild or rejoin. */
 const MAX_FILE_OPERATIONS = 20;
@@ -14,61 +14,61 @@ const INTERRUPTIBLE_OPERATION = /^(?:rename|removeFile|syncDirectory|append\.tru
 
 export const OUTAGE_ACTIONS: Readonly<Record<Outage, FaultInjector>> = {
   async memberDown(context, machine) {
-    await halt(context, machine);
+    await stopOrKill(context, machine);
     return () => machine.start();
   },
-  async powerCut({ exposure }, machine) {
-    exposure.add(machine, "markBehind");
+  async powerCut({ faultImpact }, machine) {
+    faultImpact.add(machine, "markBehind");
     machine.losePower();
     return () => machine.start();
   },
   async memberCutOff({ site }, { host }) {
-    site.cutOff.add(host);
-    return () => void site.cutOff.delete(host);
+    site.isolatedHosts.add(host);
+    return () => void site.isolatedHosts.delete(host);
   },
 };
 
-export const MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInjector>> = {
+export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInjector>> = {
   /**
    * Starts the member with its volume unmounted. The undo mounts the volume, either while the member runs or before its
    * next start.
    */
   missingVolume: exclusiveVolumeFault(async (context, machine) => {
-    const { site, random, exposure } = context;
+    const { site, random, faultImpact } = context;
     const [own, mountPoint] = [machine.drive.volume, new Volume()];
-    await restartWith(context, machine, mountPoint);
+    await restartWithVolume(context, machine, mountPoint);
     return async () => {
-      if (random.chance(0.5)) await halt(context, machine);
+      if (random.chance(0.5)) await stopOrKill(context, machine);
       const mayRejoin = machine.flags.autoRejoin || machine.flags.state === "rejoin";
-      if (mayRejoin && site.machines.length > 1) exposure.add(machine, "impaired", "formerIncarnation");
+      if (mayRejoin && site.machines.length > 1) faultImpact.add(machine, "impaired", "formerIncarnation");
       machine.drive.mount(own);
-      site.ledger.discard(mountPoint);
+      site.ledger.discardVolume(mountPoint);
       machine.start();
     };
   }),
 
   /** Replaces the volume by an empty one. The undo restarts the member with --rejoin, which stays set. */
   emptiedVolume: exclusiveVolumeFault(async (context, machine) => {
-    const { site, exposure } = context;
+    const { site, faultImpact } = context;
     if (site.machines.length === 1) return null;
-    exposure.add(machine, "impaired");
-    site.ledger.discard(await restartWith(context, machine, new Volume()));
+    faultImpact.add(machine, "impaired");
+    site.ledger.discardVolume(await restartWithVolume(context, machine, new Volume()));
     return async () => {
       if (await site.isVoting(machine)) return;
       machine.flags.state = "rejoin";
       machine.flags.initialCluster = site.machines.map(({ address }) => address);
-      site.ledger.discard(await restartWith(context, machine, new Volume()));
+      site.ledger.discardVolume(await restartWithVolume(context, machine, new Volume()));
     };
   }),
 
   olderCopy: exclusiveVolumeFault(async (context, machine) => {
-    const { site, exposure, backups } = context;
-    const backup = backups.get(machine);
-    if (backup === undefined || exposure.isMajorityDisturbed) return null;
-    await halt(context, machine);
-    await site.sleep(COPYING_MS);
-    exposure.add(machine, "impaired", "rolledBack");
-    site.ledger.discard(await restartWith(context, machine, backup.copy()));
+    const { site, faultImpact, volumeCopies } = context;
+    const backup = volumeCopies.get(machine);
+    if (backup === undefined || faultImpact.isMajorityDisturbed) return null;
+    await stopOrKill(context, machine);
+    await site.sleep(COPY_DOWNTIME_MS);
+    faultImpact.add(machine, "impaired", "rolledBack");
+    site.ledger.discardVolume(await restartWithVolume(context, machine, backup.copy()));
     return () => {};
   }),
 
@@ -77,18 +77,23 @@ export const MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInjector>> =
    * after the cluster has recovered.
    */
   clonedVolume: exclusiveVolumeFault(async (context, machine) => {
-    const { site, random, exposure, withVolumeFault } = context;
-    const { spare } = site;
-    if (site.machines.length === 1 || withVolumeFault.has(spare) || exposure.isMajorityDisturbed) return null;
-    withVolumeFault.add(spare);
-    if (random.chance(0.5)) await halt(context, machine);
+    const { site, random, faultImpact, machinesWithVolumeFault } = context;
+    const { spareMachine } = site;
+    if (
+      site.machines.length === 1 ||
+      machinesWithVolumeFault.has(spareMachine) ||
+      faultImpact.isMajorityDisturbed
+    )
+      return null;
+    machinesWithVolumeFault.add(spareMachine);
+    if (random.chance(0.5)) await stopOrKill(context, machine);
     // Treat the clone like a rollback. While the original is unreachable, peers accept the clone as the same member at
     // a new address, so each of the two misses the writes that the other acknowledged.
-    exposure.add(machine, "impaired", "rolledBack");
-    spare.drive.mount(machine.drive.volume.copy());
-    site.ledger.volumes.delete(spare.drive.volume);
-    spare.flags = { ...machine.flags };
-    spare.start();
+    faultImpact.add(machine, "impaired", "rolledBack");
+    spareMachine.drive.mount(machine.drive.volume.copy());
+    site.ledger.volumes.delete(spareMachine.drive.volume);
+    spareMachine.flags = { ...machine.flags };
+    spareMachine.start();
     return () => machine.start();
   }),
 
@@ -97,25 +102,25 @@ export const MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInjector>> =
    * swap addresses.
    */
   swappedVolumes: exclusiveVolumeFault(async (context, machine) => {
-    const { site, random, exposure, withVolumeFault } = context;
+    const { site, random, faultImpact, machinesWithVolumeFault } = context;
     const other = random.pick(site.machines);
-    if (withVolumeFault.has(other) || other.flags.forceNewCluster !== machine.flags.forceNewCluster)
+    if (machinesWithVolumeFault.has(other) || other.flags.forceNewCluster !== machine.flags.forceNewCluster)
       return null;
-    withVolumeFault.add(other);
-    exposure.add(other);
+    machinesWithVolumeFault.add(other);
+    faultImpact.add(other);
     const swap = async (): Promise<void> => {
-      await halt(context, other);
-      const volume = await restartWith(context, machine, other.drive.volume);
-      await restartWith(context, other, volume);
+      await stopOrKill(context, other);
+      const volume = await restartWithVolume(context, machine, other.drive.volume);
+      await restartWithVolume(context, other, volume);
     };
     await swap();
-    if (random.chance(0.5) && site.cutOff.size === 0) {
+    if (random.chance(0.5) && site.isolatedHosts.size === 0) {
       await site.sleep(STARTUP_WAIT_MS);
       const worksOrExits = async (): Promise<boolean> =>
         !machine.isServing || (await site.statusOf(machine))?.leaderId !== undefined;
       await site.requireEventually(`${machine.host} follows a leader or exits`, worksOrExits);
     }
-    return () => swap().then(() => void withVolumeFault.delete(other));
+    return () => swap().then(() => void machinesWithVolumeFault.delete(other));
   }),
 };
 
@@ -128,7 +133,7 @@ export function interruptStart({ site, random }: FaultContext, machine: SimMachi
     else {
       // First sync the file that records the last synced entry. If it were outdated, the checks would have to tolerate
       // lost entries.
-      for (const { name, file } of machine.drive.volume.files()) if (name === END_MARK) file.sync();
+      for (const { name, file } of machine.drive.volume.files()) if (name === END_MARK_FILE) file.sync();
       machine.losePower();
     }
     machine.start();
@@ -144,25 +149,29 @@ export function interruptStart({ site, random }: FaultContext, machine: SimMachi
 
 function exclusiveVolumeFault(fault: FaultInjector): FaultInjector {
   return async (context, machine) => {
-    const { withVolumeFault } = context;
-    if (withVolumeFault.has(machine)) return null;
-    withVolumeFault.add(machine);
+    const { machinesWithVolumeFault } = context;
+    if (machinesWithVolumeFault.has(machine)) return null;
+    machinesWithVolumeFault.add(machine);
     const undo = await fault(context, machine);
-    if (undo === null) withVolumeFault.delete(machine);
+    if (undo === null) machinesWithVolumeFault.delete(machine);
     return (
       undo &&
       (async () => {
         await undo();
-        withVolumeFault.delete(machine);
+        machinesWithVolumeFault.delete(machine);
       })
     );
   };
 }
 
 /** Restarts the member on `volume`, and resolves to the former volume. */
-async function restartWith(context: FaultContext, machine: SimMachine, volume: Volume): Promise<Volume> {
+async function restartWithVolume(
+  context: FaultContext,
+  machine: SimMachine,
+  volume: Volume,
+): Promise<Volume> {
   const former = machine.drive.volume;
-  await halt(context, machine);
+  await stopOrKill(context, machine);
   machine.drive.mount(volume);
   machine.start();
   return former;

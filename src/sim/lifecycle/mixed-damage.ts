@@ -5,19 +5,19 @@
 import { majority } from "../../engine/raft/quorum.ts";
 import { stripLogPadding } from "../../engine/storage/log/log-file.ts";
 import type { Clients } from "./clients.ts";
-import { requireAllWrites } from "./file-copies.ts";
+import { requireAllWritesServed } from "./file-copies.ts";
 import type { SimMachine } from "./machine.ts";
 import type { Site } from "./site.ts";
-import { END } from "../../engine/storage/log/log-record.ts";
+import { RECORD_TERMINATOR } from "../../engine/storage/log/log-record.ts";
 
-const SETTLING_MS = 1000;
+const SETTLE_TIME_MS = 1000;
 
 /** Resolves when the cluster is healthy again. Rejects with Violation. */
 export async function injectMixedDamage(site: Site, clients: Clients): Promise<void> {
   const { machines } = site;
   const { random, faults } = site.environment;
   if (machines.length < 3) return;
-  await requireAllWrites(site, clients);
+  await requireAllWritesServed(site, clients);
   const complete = random.pick(machines);
   const damaged = [...random.shuffle(machines.filter((each) => each !== complete))];
   const behind = damaged.splice(majority(machines.length) - 1);
@@ -25,17 +25,17 @@ export async function injectMixedDamage(site: Site, clients: Clients): Promise<v
   for (let left = random.int(2, 8); left > 0; left--)
     await site.requireEventually(`${complete.host} accepts a write`, () => clients.put(complete));
   clients.areWriting = false;
-  await site.sleep(SETTLING_MS);
+  await site.sleep(SETTLE_TIME_MS);
   for (const machine of machines) machine.kill();
   faults.count("mixedDamage");
   destroyStateFile(site, complete);
-  for (const machine of damaged) cutLog(site, machine);
+  for (const machine of damaged) truncateLastLogFile(site, machine);
   for (const machine of [...damaged, ...behind]) if (random.chance(0.5)) destroyStateFile(site, machine);
   for (const machine of random.shuffle(machines)) {
     machine.start();
     await site.sleep(random.pick([0, 3000]));
   }
-  await requireAllWrites(site, clients);
+  await requireAllWritesServed(site, clients);
   site.ledger.markRepaired();
   clients.areWriting = true;
 }
@@ -47,13 +47,13 @@ export function destroyStateFile(site: Site, { host, drive: { volume } }: SimMac
   volume.sync();
 }
 
-export function cutLog(site: Site, { host, drive: { volume } }: SimMachine): void {
+export function truncateLastLogFile(site: Site, { host, drive: { volume } }: SimMachine): void {
   const found = volume.logFiles().at(-1);
   if (found === undefined) return;
   const bytes = stripLogPadding(found.file.read());
   // Cut at a record boundary, because `WriteLedger` would count the value in a partial record as an intact copy.
-  const size = bytes.subarray(0, -site.environment.random.int(10, 500)).lastIndexOf(END) + 1;
+  const size = bytes.subarray(0, -site.environment.random.int(10, 500)).lastIndexOf(RECORD_TERMINATOR) + 1;
   site.record(`the disk of ${host} cuts off ${found.path} at ${size}`);
-  site.ledger.damage(volume, found, () => found.file.truncate(size));
+  site.ledger.damageFile(volume, found, () => found.file.truncate(size));
   volume.sync();
 }

@@ -10,10 +10,10 @@
  * caught up.
  */
 import { nullIfExpected } from "../../base/errors.ts";
-import type { LogWrite, Persist } from "../../engine/raft/batch.ts";
+import type { LogWrite, PendingDiskWrites } from "../../engine/raft/batch.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../../engine/raft/hard-state.ts";
 import { termsOf } from "../../engine/raft/persistent-state.ts";
-import { endsBefore, ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import { isLessUpToDate, LOG_ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import { readSyncedEnd } from "../../engine/storage/recovery/log-recovery.ts";
@@ -21,7 +21,7 @@ import { serverFiles } from "../../engine/storage/server-files.ts";
 import type { RecoveredStorage, Storage } from "../../engine/storage/storage.ts";
 import { check } from "../checks/violation.ts";
 
-export class DurabilityObligations {
+export class ExpectedDurableState {
   /** Whether a fault has damaged the log since the cluster last recovered. */
   isLogDamaged = false;
   /** Whether a fault has damaged the `synced-end` file, which records the last synced entry, since the cluster last recovered. */
@@ -31,30 +31,31 @@ export class DurabilityObligations {
   #identity: ServerIdentity | null = null;
   #hardState: HardState = INITIAL_HARD_STATE;
   /** The positions that the member must recover: the snapshot's last entry, and each durable entry after it. */
-  #log: readonly SnapshotPosition[] = [];
+  #durablePositions: readonly SnapshotPosition[] = [];
 
-  copy(): DurabilityObligations {
-    const copy: DurabilityObligations = Object.assign(new DurabilityObligations(), this);
+  copy(): ExpectedDurableState {
+    const copy: ExpectedDurableState = Object.assign(new ExpectedDurableState(), this);
     copy.#identity = this.#identity;
     copy.#hardState = this.#hardState;
-    copy.#log = this.#log;
+    copy.#durablePositions = this.#durablePositions;
     return copy;
   }
 
   /** Stops requiring the entries, because faults may have removed them undetectably. */
   tolerateLogLoss(): void {
-    this.#log = [];
+    this.#durablePositions = [];
   }
 
   /** Checks what a start has found, and records what the member persists from now on. Throws Violation. */
   checkStart(host: string, recovered: RecoveredStorage, storage: Storage): void {
     const { identity, hardState, log } = recovered;
     const { incarnation = 0 } = identity;
-    const end = endOf(recovered);
+    const end = lastLogPosition(recovered);
     check(
       "No vote before catching up",
       Math.max(end.index, hardState.abstainsUntil?.index ?? 0) >= incarnation,
-      () => `${host} has incarnation ${incarnation}, but may vote with a log that ends at ${textOf(end)}`,
+      () =>
+        `${host} has incarnation ${incarnation}, but may vote with a log that ends at ${describePosition(end)}`,
     );
     if (
       this.#identity?.clusterId === identity.clusterId &&
@@ -69,20 +70,20 @@ export class DurabilityObligations {
     this.#hardState = hardState;
     const terms = termsOf(log);
     const indexes = Array.from({ length: end.index + 1 - log.base.index }, (_, at) => log.base.index + at);
-    this.#log = indexes.map((index) => ({ index, term: terms.termAt(index) ?? 0 }));
+    this.#durablePositions = indexes.map((index) => ({ index, term: terms.termAt(index) ?? 0 }));
     const persist = storage.persist.bind(storage);
-    storage.persist = (changes) => this.#record(changes, persist);
+    storage.persist = (changes) => this.#trackPersist(changes, persist);
   }
 
   /** Checks that a `synced-end` file which claims to be exact covers the last durable entry. Rejects with Violation. */
   async checkSyncedEnd(host: string, fs: FileSystem, stateDirectory: string): Promise<void> {
-    const [identity, end] = [this.#identity, this.#log.at(-1)];
+    const [identity, end] = [this.#identity, this.#durablePositions.at(-1)];
     if (identity === null || end === undefined || this.isSyncedEndDamaged) return;
     const { directory } = serverFiles(stateDirectory, identity.serverId);
     const mark = await readSyncedEnd(fs, directory, { identity }).catch(nullIfExpected);
     if (mark?.isExact !== true) return;
-    check("Nothing is forgotten", !endsBefore(mark, end), () => {
-      return `${host} takes ${textOf(mark)} for the exact end of its log, but has acknowledged ${textOf(end)}`;
+    check("Nothing is forgotten", !isLessUpToDate(mark, end), () => {
+      return `${host} takes ${describePosition(mark)} for the exact end of its log, but has acknowledged ${describePosition(end)}`;
     });
   }
 
@@ -90,11 +91,11 @@ export class DurabilityObligations {
    * Runs a storage write, and updates which entries a restart must recover. An entry is required once its append has
    * completed, and until its removal begins.
    */
-  async #record(changes: Persist, persist: Storage["persist"]): Promise<void> {
-    const log = changes.writes.reduce(logAfter, this.#log);
-    this.#log = this.#log.filter((position) => log.includes(position));
+  async #trackPersist(changes: PendingDiskWrites, persist: Storage["persist"]): Promise<void> {
+    const log = changes.writes.reduce(logAfterWrite, this.#durablePositions);
+    this.#durablePositions = this.#durablePositions.filter((position) => log.includes(position));
     await persist(changes);
-    this.#log = log;
+    this.#durablePositions = log;
     this.#hardState = changes.hardState ?? this.#hardState;
   }
 
@@ -103,29 +104,32 @@ export class DurabilityObligations {
     const found = recovered.hardState;
     const hasVote = found.currentTerm === currentTerm && (votedFor === null || found.votedFor === votedFor);
     const hasAbstention =
-      abstainsUntil === null || found.abstainsUntil !== null || !endsBefore(endOf(recovered), abstainsUntil);
+      abstainsUntil === null ||
+      found.abstainsUntil !== null ||
+      !isLessUpToDate(lastLogPosition(recovered), abstainsUntil);
     check("Nothing is forgotten", (found.currentTerm > currentTerm || hasVote) && hasAbstention, () => {
       return `${host} starts with ${JSON.stringify(found)}, but has saved ${JSON.stringify(this.#hardState)}`;
     });
   }
 
   #checkLog(host: string, { hardState, snapshot, log }: RecoveredStorage): void {
-    const covered = snapshot?.info.position ?? ORIGIN;
+    const covered = snapshot?.info.position ?? LOG_ORIGIN;
     // Skip the check if the recovered snapshot conflicts with the expected log. A snapshot has only committed entries,
     // so it rightly replaces such a log.
-    if (this.#log.some(({ index, term }) => index === covered.index && term !== covered.term)) return;
+    if (this.#durablePositions.some(({ index, term }) => index === covered.index && term !== covered.term))
+      return;
     const terms = termsOf(log);
-    const lost = this.#log.findLast(
+    const lost = this.#durablePositions.findLast(
       ({ index, term }) => index > covered.index && terms.termAt(index) !== term,
     );
     if (lost === undefined) return;
-    check("Nothing is forgotten", abstainsFor(hardState, lost), () => {
-      return `${host} has acknowledged ${textOf(lost)}, but starts without it and with ${JSON.stringify(hardState)}`;
+    check("Nothing is forgotten", abstainsUntilEntry(hardState, lost), () => {
+      return `${host} has acknowledged ${describePosition(lost)}, but starts without it and with ${JSON.stringify(hardState)}`;
     });
   }
 }
 
-function logAfter(log: readonly SnapshotPosition[], write: LogWrite): readonly SnapshotPosition[] {
+function logAfterWrite(log: readonly SnapshotPosition[], write: LogWrite): readonly SnapshotPosition[] {
   switch (write.kind) {
     case "append":
       return [...log, ...write.entries];
@@ -139,15 +143,15 @@ function logAfter(log: readonly SnapshotPosition[], write: LogWrite): readonly S
 }
 
 /** Returns whether the hard state keeps the member from voting for any candidate that may lack `entry`. */
-function abstainsFor({ abstainsUntil, hasLostEnd }: HardState, entry: SnapshotPosition): boolean {
+function abstainsUntilEntry({ abstainsUntil, hasLostEnd }: HardState, entry: SnapshotPosition): boolean {
   if (abstainsUntil === null) return false;
-  return hasLostEnd === true ? !endsBefore(abstainsUntil, entry) : abstainsUntil.index >= entry.index;
+  return hasLostEnd === true ? !isLessUpToDate(abstainsUntil, entry) : abstainsUntil.index >= entry.index;
 }
 
-function endOf({ log }: RecoveredStorage): SnapshotPosition {
+function lastLogPosition({ log }: RecoveredStorage): SnapshotPosition {
   return log.entries.at(-1) ?? log.base;
 }
 
-function textOf({ index, term }: SnapshotPosition): string {
+function describePosition({ index, term }: SnapshotPosition): string {
   return `entry ${index} of term ${term}`;
 }

@@ -2,19 +2,19 @@
  * Rolls a majority back to older volume copies, and lets it accept new writes. The other members then restart with the
  * writes that the majority has lost, and must detect the divergence (rule D5).
  */
-import { compareAt } from "../../health/member-calls.ts";
+import { dialAndCompareMembers } from "../../health/member-calls.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
 import type { Clients } from "./clients.ts";
-import { abandonCluster, emptyVolume } from "./disasters.ts";
-import { writesOn } from "./ledger.ts";
+import { abandonCluster, mountEmptyVolume } from "./disasters.ts";
+import { writesStoredOn } from "./ledger.ts";
 import type { SimMachine } from "./machine.ts";
 import type { Site } from "./site.ts";
 import type { Volume } from "./volume.ts";
 
 /** The time within which a member records on disk that a write is committed. */
-const COMMIT_HINT_MS = 2500;
-const ELECTION_MS = 2000;
+const COMMIT_INDEX_SAVE_WAIT_MS = 2500;
+const ELECTION_WAIT_MS = 2000;
 
 /**
  * Rolls back a majority, and resolves when the cluster is healthy again. `whileForked` runs once the members of both
@@ -31,51 +31,51 @@ export async function rollBackMajority(
   if (machines.length < 3 || machines.some(({ flags }) => flags.forceNewCluster)) return;
   const rolledBack = [...random.shuffle(machines)];
   const witnesses = rolledBack.splice(majority(machines.length));
-  const kept = [...ledger.acknowledged];
+  const kept = [...ledger.acknowledgedWrites];
   const copies = await copyVolumes(site, rolledBack);
-  await makeHistory(site, clients, machines);
+  await addRandomTermsAndWrites(site, clients, machines);
   site.record(`rolls back ${rolledBack.map(({ host }) => host).join(", ")}`);
   environment.faults.count("rolledBackMajority");
-  const lost = ledger.acknowledged.slice(kept.length);
+  const lost = ledger.acknowledgedWrites.slice(kept.length);
   await abandonCluster(site, kept);
   const evidence = new Map(
-    witnesses.map((machine) => [machine, writesOn(machine.drive.volume).intersection(new Set(lost))]),
+    witnesses.map((machine) => [machine, writesStoredOn(machine.drive.volume).intersection(new Set(lost))]),
   );
   for (const [machine, copy] of copies) {
     ledger.volumes.delete(machine.drive.volume);
     machine.drive.mount(copy);
     machine.start();
   }
-  for (const machine of rolledBack) await site.adoptClusterOf(machine);
-  await makeHistory(site, clients, rolledBack);
+  for (const machine of rolledBack) await site.learnClusterIdFrom(machine);
+  await addRandomTermsAndWrites(site, clients, rolledBack);
 
   if (random.chance(0.5))
     await checkNoElection(site, [...witnesses, ...rolledBack].slice(0, rolledBack.length));
-  for (const machine of witnesses) machine.lastError = "";
+  for (const machine of witnesses) machine.lastExitError = "";
   for (const machine of random.shuffle(machines)) {
     machine.start();
     await site.sleep(random.pick([0, 2000]));
   }
   if (whileForked !== undefined) await whileForked();
   await site.requireEventually("the members with the lost writes stop", () =>
-    witnesses.every(({ lastError }) => lastError.includes("another history")),
+    witnesses.every(({ lastExitError }) => lastExitError.includes("another history")),
   );
-  await requireReported(site, rolledBack, witnesses.length);
-  await site.sleep(COMMIT_HINT_MS);
+  await requireDivergenceReported(site, rolledBack, witnesses.length);
+  await site.sleep(COMMIT_INDEX_SAVE_WAIT_MS);
   for (const [machine, writes] of evidence) {
     check(
       "Last copy is kept",
-      writes.isSubsetOf(writesOn(machine.drive.volume)),
+      writes.isSubsetOf(writesStoredOn(machine.drive.volume)),
       () => `${machine.host} has dropped lost writes`,
     );
-    emptyVolume(site, machine);
+    mountEmptyVolume(site, machine);
     machine.flags.state = "rejoin";
     machine.flags.initialCluster = machines.map(({ address }) => address);
     machine.start();
     await site.requireEventually(`${machine.host} votes`, () => site.isVoting(machine));
   }
-  await requireReported(site, machines, 0);
-  await site.requireEventually("the members have the same keys", () => areEqual(site));
+  await requireDivergenceReported(site, machines, 0);
+  await site.requireEventually("the members have the same keys", () => areStateHashesEqual(site));
 }
 
 /**
@@ -90,7 +90,7 @@ export async function copyVolumes(
   if (site.environment.random.chance(0.5)) {
     for (const machine of site.machines) machine.kill();
     for (const machine of site.machines) machine.start();
-    for (const machine of site.machines) await site.adoptClusterOf(machine);
+    for (const machine of site.machines) await site.learnClusterIdFrom(machine);
   }
   return copies;
 }
@@ -103,16 +103,20 @@ export async function restoreVolumes(site: Site, copies: ReadonlyMap<SimMachine,
     machine.drive.mount(copy);
     machine.start();
   }
-  for (const machine of site.machines) await site.adoptClusterOf(machine);
+  for (const machine of site.machines) await site.learnClusterIdFrom(machine);
 }
 
 /** Adds a random number of terms and writes, so that either history may have the higher term or the longer log. */
-async function makeHistory(site: Site, clients: Clients, machines: readonly SimMachine[]): Promise<void> {
+async function addRandomTermsAndWrites(
+  site: Site,
+  clients: Clients,
+  machines: readonly SimMachine[],
+): Promise<void> {
   const { random } = site.environment;
   for (let terms = random.int(0, 2); terms >= 0; terms--) {
     for (const machine of machines)
       await site.requireEventually(`${machine.host} accepts a write`, () => clients.put(machine));
-    await site.sleep(COMMIT_HINT_MS * random.int(1, 2));
+    await site.sleep(COMMIT_INDEX_SAVE_WAIT_MS * random.int(1, 2));
     if (terms === 0) return;
     for (const machine of machines) machine.kill();
     for (const machine of machines) machine.start();
@@ -129,19 +133,23 @@ async function checkNoElection(site: Site, mixed: readonly SimMachine[]): Promis
   };
   check(
     "Histories stay apart",
-    !(await site.until(hasLeader, ELECTION_MS)),
+    !(await site.pollUntil(hasLeader, ELECTION_WAIT_MS)),
     () => "members with different histories elect a leader",
   );
 }
 
-async function requireReported(site: Site, machines: readonly SimMachine[], count: number): Promise<void> {
+async function requireDivergenceReported(
+  site: Site,
+  machines: readonly SimMachine[],
+  count: number,
+): Promise<void> {
   for (const machine of machines) {
     const reports = async (): Promise<boolean> => (await site.statusOf(machine))?.forked?.length === count;
     await site.requireEventually(`${machine.host} reports ${count} members with another history`, reports);
   }
 }
 
-async function areEqual(site: Site): Promise<boolean> {
+async function areStateHashesEqual(site: Site): Promise<boolean> {
   const members = await Promise.all(
     site.machines.map(async (machine, id) => ({
       id,
@@ -149,7 +157,7 @@ async function areEqual(site: Site): Promise<boolean> {
       server: await site.statusOf(machine),
     })),
   );
-  const verdicts = await compareAt(members, site.authenticator.asServer, site.clock);
+  const verdicts = await dialAndCompareMembers(members, site.authenticator.privilegedDialer, site.clock);
   check(
     "Equal hashes",
     verdicts.every(({ state }) => state !== "differs"),

@@ -2,15 +2,15 @@
 import { check } from "../checks/violation.ts";
 import { DISK_FAULTS, OPERATOR_MISTAKES, OUTAGES } from "../faults/fault-kinds.ts";
 import type { Clients } from "./clients.ts";
-import { DISK_FAULT_ACTIONS, giveUpMissingValues } from "./disk-faults.ts";
-import { FaultExposure } from "./exposure.ts";
-import { halt, type FaultContext, type UndoFault } from "./fault.ts";
+import { DISK_FAULT_ACTIONS, recreateLostValueFiles } from "./disk-faults.ts";
+import { FaultImpact } from "./exposure.ts";
+import { stopOrKill, type FaultContext, type UndoFault } from "./fault.ts";
 import type { SimMachine } from "./machine.ts";
-import { interruptStart, MISTAKE_ACTIONS, OUTAGE_ACTIONS } from "./mistakes.ts";
+import { interruptStart, OPERATOR_MISTAKE_ACTIONS, OUTAGE_ACTIONS } from "./mistakes.ts";
 import type { Site } from "./site.ts";
-import { checkDuringFaults, checkReserveIsUsed, checkStableLeader } from "./minority-checks.ts";
+import { checkDuringFaults, checkDiskReserveReleased, checkStableLeader } from "./minority-checks.ts";
 
-const ACTIONS = { ...DISK_FAULT_ACTIONS, ...MISTAKE_ACTIONS, ...OUTAGE_ACTIONS };
+const FAULT_INJECTORS = { ...DISK_FAULT_ACTIONS, ...OPERATOR_MISTAKE_ACTIONS, ...OUTAGE_ACTIONS };
 /** These faults expose bugs mostly in combination with others, so they are injected three times as often. */
 const FREQUENT_FAULTS = [
   "lostWrites",
@@ -31,23 +31,23 @@ const REPAIRABLE_FAULTS = [
   "lostCache",
 ] as const;
 /** The possible pauses after a fault. The longest lets the scrubbers find damage, and members repair it. */
-const PAUSES_MS = [0, 0, 0, 300, 1500, 1500, 4000, 12_000] as const;
+const PAUSE_CHOICES_MS = [0, 0, 0, 300, 1500, 1500, 4000, 12_000] as const;
 /** How long to wait for recovery after faults so severe that the cluster need not recover. */
-const GRACE_MS = 10_000;
+const OPTIONAL_RECOVERY_TIMEOUT_MS = 10_000;
 /** The delay between stopping or starting two members: enough for an election and a few calls. */
-const STAGGER_MS = 2000;
+const STAGGER_DELAY_MS = 2000;
 
-export class Round {
-  readonly exposure: FaultExposure;
+export class FaultRound {
+  readonly faultImpact: FaultImpact;
   readonly #site: Site;
   readonly #clients: Clients;
   readonly #context: FaultContext;
   /** The machine that gets most faults. The first machine is preferred, because its flags may differ from the others'. */
   readonly #victim: SimMachine;
-  readonly #undos: UndoFault[] = [];
+  readonly #undoActions: UndoFault[] = [];
 
   constructor(site: Site, clients: Clients) {
-    this.exposure = new FaultExposure(site.machines.length);
+    this.faultImpact = new FaultImpact(site.machines.length);
     this.#site = site;
     this.#clients = clients;
     this.#victim = site.environment.random.pick([site.machines[0], ...site.machines]);
@@ -55,9 +55,9 @@ export class Round {
       site,
       clients,
       random: site.environment.random,
-      exposure: this.exposure,
-      backups: new Map(site.machines.map((machine) => [machine, machine.drive.volume.copy()])),
-      withVolumeFault: new Set(),
+      faultImpact: this.faultImpact,
+      volumeCopies: new Map(site.machines.map((machine) => [machine, machine.drive.volume.copy()])),
+      machinesWithVolumeFault: new Set(),
     };
   }
 
@@ -69,44 +69,44 @@ export class Round {
     const before = await Promise.all(site.machines.map((machine) => site.statusOf(machine)));
     for (let left = random.int(1, 3); left > 0; left--) {
       if (random.chance(0.15)) await this.#inject(random.pick(OUTAGES), random.pick(site.machines));
-      await this.#injectAny();
+      await this.#injectRandomFault();
       await this.#pause();
-      if (random.chance(0.15)) await this.#undoOne();
+      if (random.chance(0.15)) await this.#undoRandomFault();
     }
     await checkDuringFaults(this.#context);
     // Seldom restart all members after a volume was rolled back. That combination may legitimately lose writes, which
     // disables most checks.
-    if (random.chance(this.exposure.has(this.#victim, "rolledBack") ? 0.1 : 0.65)) {
+    if (random.chance(this.faultImpact.has(this.#victim, "rolledBack") ? 0.1 : 0.65)) {
       const order = await this.#stopOneByOne();
-      for (let left = random.int(0, 3); left > 0; left--) await this.#injectAny();
-      while (this.#undos.length > 0 && random.chance(0.85)) await this.#undoOne();
+      for (let left = random.int(0, 3); left > 0; left--) await this.#injectRandomFault();
+      while (this.#undoActions.length > 0 && random.chance(0.85)) await this.#undoRandomFault();
       await this.#startOneByOne(random.chance(0.7) ? order : random.shuffle(order));
     }
-    while (this.#undos.length > 0) await this.#undoOne();
+    while (this.#undoActions.length > 0) await this.#undoRandomFault();
     const isHealthy = await this.#recover();
     await checkStableLeader(this.#context, before);
     return isHealthy;
   }
 
   /** Runs a round with a single damaged file. It is fast, and a cluster of several members must always recover fully. */
-  async runShort(): Promise<boolean> {
+  async runSingleFault(): Promise<boolean> {
     const { random, settings } = this.#site.environment;
     const kind = random.pick(REPAIRABLE_FAULTS);
     if (!settings.lifecycle?.includes(kind)) return true;
-    const { host, damagedStarts } = this.#victim;
-    const before = damagedStarts.length;
+    const { host, startupCorruptionErrors } = this.#victim;
+    const before = startupCorruptionErrors.length;
     await this.#inject(kind, this.#victim);
-    while (this.#undos.length > 0) await this.#undoOne();
+    while (this.#undoActions.length > 0) await this.#undoRandomFault();
     const isHealthy = await this.#recover();
     // Require that no start failed on corrupt files. Otherwise a faulty rebuild would go unnoticed, because the next
     // start recovers by rejoining.
-    check("Damage is repaired", damagedStarts.length === before, () => {
-      return `${host} exits beside intact members: ${damagedStarts.at(-1)}`;
+    check("Damage is repaired", startupCorruptionErrors.length === before, () => {
+      return `${host} exits beside intact members: ${startupCorruptionErrors.at(-1)}`;
     });
     return isHealthy;
   }
 
-  #injectAny(): Promise<void> {
+  #injectRandomFault(): Promise<void> {
     const { random, settings } = this.#site.environment;
     const [first = "memberDown", ...others] = WEIGHTED_FAULTS.filter((kind) =>
       settings.lifecycle?.includes(kind),
@@ -115,17 +115,17 @@ export class Round {
     return this.#inject(random.pick([first, ...others]), machine);
   }
 
-  async #inject(kind: keyof typeof ACTIONS, machine: SimMachine): Promise<void> {
+  async #inject(kind: keyof typeof FAULT_INJECTORS, machine: SimMachine): Promise<void> {
     const site = this.#site;
     site.record(`${kind} at ${machine.host}`);
-    this.exposure.add(machine);
-    const undo = await ACTIONS[kind](this.#context, machine);
+    this.faultImpact.add(machine);
+    const undo = await FAULT_INJECTORS[kind](this.#context, machine);
     if (undo === null) return;
     const { random, settings } = site.environment;
     if (settings.lifecycle?.includes("startInterrupted") && random.chance(0.3))
-      this.#undos.push(interruptStart(this.#context, machine));
+      this.#undoActions.push(interruptStart(this.#context, machine));
     site.environment.faults.count(kind);
-    this.#undos.push(() => {
+    this.#undoActions.push(() => {
       site.record(`ends ${kind} at ${machine.host}`);
       return undo();
     });
@@ -141,11 +141,11 @@ export class Round {
     const order = others.toSpliced(others.length >> 1, 0, this.#victim);
     this.#clients.areWriting = true;
     for (const [at, machine] of order.entries()) {
-      this.exposure.add(machine);
-      machine.isMasked = true;
-      await halt(this.#context, machine);
+      this.faultImpact.add(machine);
+      machine.isStartBlocked = true;
+      await stopOrKill(this.#context, machine);
       if (2 * (at + 1) < this.#site.machines.length)
-        await this.#site.sleep(this.#context.random.pick([300, STAGGER_MS]));
+        await this.#site.sleep(this.#context.random.pick([300, STAGGER_DELAY_MS]));
     }
     this.#clients.areWriting = false;
     return order;
@@ -154,68 +154,70 @@ export class Round {
   /** Starts the members one by one, so that the first majority must recover without the rest. */
   async #startOneByOne(order: readonly SimMachine[]): Promise<void> {
     for (const machine of order) {
-      machine.isMasked = false;
+      machine.isStartBlocked = false;
       machine.start();
-      await this.#site.sleep(STAGGER_MS);
+      await this.#site.sleep(STAGGER_DELAY_MS);
     }
   }
 
-  async #undoOne(): Promise<void> {
+  async #undoRandomFault(): Promise<void> {
     const { random } = this.#context;
-    await this.#undos.splice(random.int(0, this.#undos.length - 1), 1)[0]?.();
+    await this.#undoActions.splice(random.int(0, this.#undoActions.length - 1), 1)[0]?.();
     await this.#site.sleep(random.pick([0, 0, 1500]));
   }
 
   async #pause(): Promise<void> {
     const { random } = this.#context;
-    const pauseMs = random.pick(PAUSES_MS);
+    const pauseMs = random.pick(PAUSE_CHOICES_MS);
     this.#clients.areWriting = random.chance(pauseMs > 5000 ? 0.3 : 0.9);
     await this.#site.sleep(pauseMs);
   }
 
   async #recover(): Promise<boolean> {
-    const [site, { exposure }] = [this.#site, this];
+    const [site, { faultImpact }] = [this.#site, this];
     this.#clients.areWriting = false;
     for (const machine of site.machines) machine.start();
-    if (!this.#mayStayDown) await checkReserveIsUsed(this.#context);
+    if (!this.#mayStayDown) await checkDiskReserveReleased(this.#context);
     for (const { drive } of site.machines) drive.disk.capacityBytes = Infinity;
-    if (!(await this.#awaitService())) return false;
-    if (!exposure.mayLoseWrites)
-      await site.requireEventually("the duplicate exits", () => !site.spare.isServing);
-    site.spare.kill();
+    if (!(await this.#awaitAllServing())) return false;
+    if (!faultImpact.mayLoseWrites)
+      await site.requireEventually("the duplicate exits", () => !site.spareMachine.isServing);
+    site.spareMachine.kill();
     // Restart the damaged members, because a start finds damage that a running member has not noticed yet.
     const damaged = site.machines.filter(
       (each) =>
-        exposure.has(each, "impaired") || exposure.has(each, "stateLost") || exposure.has(each, "values"),
+        faultImpact.has(each, "impaired") ||
+        faultImpact.has(each, "stateLost") ||
+        faultImpact.has(each, "values"),
     );
     for (const machine of damaged) {
-      await halt(this.#context, machine);
+      await stopOrKill(this.#context, machine);
       machine.start();
     }
-    if (!(await this.#awaitService())) return false;
+    if (!(await this.#awaitAllServing())) return false;
     const hasAllValues = site.ledger.lostWrites().size === 0;
     site.ledger.markRepaired();
     this.#clients.areWriting = true;
-    return !exposure.mayLoseWrites && hasAllValues;
+    return !faultImpact.mayLoseWrites && hasAllValues;
   }
 
   get #mayStayDown(): boolean {
-    return this.exposure.mayStayDown || this.exposure.mayLoseWrites;
+    return this.faultImpact.mayStayDown || this.faultImpact.mayLoseWrites;
   }
 
   /**
    * Waits until every member votes and serves all writes. Resolves to false if the cluster stays down after faults that
    * are severe enough to excuse it.
    */
-  async #awaitService(): Promise<boolean> {
+  async #awaitAllServing(): Promise<boolean> {
     const [site, clients] = [this.#site, this.#clients];
-    if (site.ledger.destroyed.size > 0) await giveUpMissingValues(site);
+    if (site.ledger.destroyedWrites.size > 0) await recreateLostValueFiles(site);
     for (const machine of site.machines) {
       const serves = async (): Promise<boolean> =>
-        (await site.isVoting(machine)) && (await clients.readAll(machine)) && clients.put(machine);
+        (await site.isVoting(machine)) && (await clients.verifyAllWrites(machine)) && clients.put(machine);
       if (!this.#mayStayDown)
         await site.requireEventually(`${machine.host} votes, and serves all writes`, serves);
-      else if (!(await site.until(serves, GRACE_MS))) return false;
+      else if (!(await site.pollUntil(serves, OPTIONAL_RECOVERY_TIMEOUT_MS))) return false;
     }
     return true;
   }

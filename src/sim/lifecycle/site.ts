@@ -20,12 +20,12 @@ import { WriteLedger } from "./ledger.ts";
 import { SimMachine } from "./machine.ts";
 import { RpcNetwork } from "../world/rpc/rpc-network.ts";
 import { SimDialer } from "../world/rpc/sim-dialer.ts";
-import { OPERATOR } from "../world/rpc/address-plan.ts";
-import { SECRET } from "../world/rpc/system.ts";
-import { pathOf } from "../world/clients/etcd-call.ts";
+import { OPERATOR_HOST } from "../world/rpc/address-plan.ts";
+import { STUB_CLUSTER_SECRET } from "../world/rpc/system.ts";
+import { grpcPathForMethod } from "../world/clients/etcd-call.ts";
 
 const CALL_TIMEOUT_MS = 2000;
-const POLL_MS = 250;
+const POLL_INTERVAL_MS = 250;
 /** The default timeout for recovery: enough for each member to rebuild or rejoin in turn, and for a scrub pass. */
 const RECOVERY_TIMEOUT_MS = 90_000;
 
@@ -35,35 +35,35 @@ export class Site {
   readonly ledger: WriteLedger;
   readonly machines: readonly [SimMachine, ...SimMachine[]];
   /** A machine outside the cluster, for example to start a clone of a member. */
-  readonly spare: SimMachine;
+  readonly spareMachine: SimMachine;
   /** The clock of the operator and the clients. */
   readonly clock: SimProcess;
   readonly authenticator: Authenticator;
   /** Hosts whose packets are dropped. */
-  readonly cutOff: Set<string>;
+  readonly isolatedHosts: Set<string>;
   clusterId = "";
-  hasUsers = false;
+  isAuthEnabled = false;
   #etcdClusterId = 0n;
 
   /** `neighbour`: another cluster, whose network this one shares. */
   constructor(environment: SimEnvironment, members: number, neighbour: Site | null = null) {
     this.environment = environment;
-    this.cutOff = neighbour?.cutOff ?? new Set();
+    this.isolatedHosts = neighbour?.isolatedHosts ?? new Set();
     this.network =
       neighbour?.network ??
-      new RpcNetwork(environment, (...hosts) => hosts.some((host) => this.cutOff.has(host)));
+      new RpcNetwork(environment, (...hosts) => hosts.some((host) => this.isolatedHosts.has(host)));
     this.ledger = new WriteLedger(environment);
     const machine = (host: string): SimMachine =>
       new SimMachine(neighbour === null ? host : `far-${host}`, this.network, this.ledger);
     this.machines = [machine("m0"), ...range(members - 1).map((at) => machine(`m${at + 1}`))];
-    this.spare = machine("spare");
+    this.spareMachine = machine("spare");
     this.clock = new SimProcess(environment.timeline, 1, () => {});
-    const dialer = new SimDialer(this.network, { host: OPERATOR, clock: this.clock }, null);
-    this.authenticator = new Authenticator({ dialer, secretPath: null }, SECRET);
+    const dialer = new SimDialer(this.network, { host: OPERATOR_HOST, clock: this.clock }, null);
+    this.authenticator = new Authenticator({ dialer, secretPath: null }, STUB_CLUSTER_SECRET);
   }
 
   /** Bootstraps all members together, or only the first, to which it adds the others as kubeadm does. */
-  async create(): Promise<void> {
+  async bootstrap(): Promise<void> {
     const { random } = this.environment;
     const [first] = this.machines;
     const initialMembers = random.chance(0.5) ? [first] : this.machines;
@@ -76,18 +76,18 @@ export class Site {
       machine.flags.initialCluster = initialMembers.map(({ address }) => address);
       machine.start();
     }
-    await this.adoptClusterOf(first);
-    await this.grow(initialMembers);
+    await this.learnClusterIdFrom(first);
+    await this.addRemainingMembers(initialMembers);
     if (random.chance(0.4)) await this.enableAuthentication();
   }
 
   /** Waits until the machine serves, and from then on trusts only responses with its cluster id. */
-  async adoptClusterOf(machine: SimMachine): Promise<void> {
+  async learnClusterIdFrom(machine: SimMachine): Promise<void> {
     await this.requireEventually(`${machine.host} serves`, async () => {
       const answer = await this.call(machine, request("KV/Range", [1, "any"]));
       const status = await this.statusOf(machine);
       if (typeof answer === "string" || status === null) return false;
-      [this.clusterId, this.#etcdClusterId] = [status.clusterId, clusterOf(answer)];
+      [this.clusterId, this.#etcdClusterId] = [status.clusterId, responseClusterId(answer)];
       return true;
     });
   }
@@ -98,7 +98,7 @@ export class Site {
   }
 
   /** Adds all other machines to the cluster of `initialMembers`, one at a time. */
-  async grow(initialMembers: readonly SimMachine[]): Promise<void> {
+  async addRemainingMembers(initialMembers: readonly SimMachine[]): Promise<void> {
     const members = [...initialMembers];
     const [first = this.machines[0]] = initialMembers;
     for (const machine of this.machines.filter((each) => !initialMembers.includes(each))) {
@@ -119,7 +119,7 @@ export class Site {
     await this.#callUntilApplied(first, request("Auth/UserGrantRole", [1, "root"], [2, "root"]));
     await this.#callUntilApplied(first, request("Auth/AuthEnable"));
     await this.sleep(1000);
-    this.hasUsers = true;
+    this.isAuthEnabled = true;
   }
 
   #callUntilApplied(machine: SimMachine, change: SimEtcdRequest): Promise<void> {
@@ -133,13 +133,13 @@ export class Site {
   call(
     { address }: SimMachine,
     { method, body }: SimEtcdRequest,
-    dialer: Dialer = this.authenticator.asServer,
+    dialer: Dialer = this.authenticator.privilegedDialer,
   ): Promise<ProtoFields | string> {
     const { grpc } = new RpcClient("KeyValueStore", address, dialer);
     return new Promise((resolve) => {
       sendUnaryRequest(
         grpc,
-        pathOf(method),
+        grpcPathForMethod(method),
         frameMessage(body),
         { timeoutMs: CALL_TIMEOUT_MS },
         (answer, { error }) => {
@@ -154,8 +154,8 @@ export class Site {
    * Returns whether a call has succeeded with the expected cluster id. A member that lost its files may have
    * bootstrapped another cluster.
    */
-  isFromRealCluster(answer: ProtoFields | string): answer is ProtoFields {
-    return typeof answer !== "string" && clusterOf(answer) === this.#etcdClusterId;
+  isFromExpectedCluster(answer: ProtoFields | string): answer is ProtoFields {
+    return typeof answer !== "string" && responseClusterId(answer) === this.#etcdClusterId;
   }
 
   async statusOf({ address }: SimMachine): Promise<ServerStatus | null> {
@@ -170,20 +170,22 @@ export class Site {
   }
 
   /** Polls `holds` until it is true. Resolves to false on timeout. */
-  async until(
+  async pollUntil(
     holds: () => Promise<boolean> | boolean,
     timeoutMs: number = RECOVERY_TIMEOUT_MS,
   ): Promise<boolean> {
-    for (const endMs = this.clock.nowMs() + timeoutMs; !(await holds()); await this.sleep(POLL_MS))
+    for (const endMs = this.clock.nowMs() + timeoutMs; !(await holds()); await this.sleep(POLL_INTERVAL_MS))
       if (this.clock.nowMs() > endMs) return false;
     return true;
   }
 
   /** Rejects with Violation if the condition does not hold in time. */
   async requireEventually(what: string, holds: () => Promise<boolean> | boolean): Promise<void> {
-    if (await this.until(holds)) return;
+    if (await this.pollUntil(holds)) return;
     const down = this.machines.filter(({ isServing }) => !isServing);
-    const reasons = down.map(({ host, lastError }) => `${host} does not serve. Its last exit: ${lastError}`);
+    const reasons = down.map(
+      ({ host, lastExitError }) => `${host} does not serve. Its last exit: ${lastExitError}`,
+    );
     throw new Violation(
       "Everything is served again",
       [`timed out waiting until ${what}`, ...reasons].join("\n"),
@@ -199,11 +201,11 @@ export class Site {
   }
 
   close(): void {
-    for (const machine of [...this.machines, this.spare]) machine.kill();
+    for (const machine of [...this.machines, this.spareMachine]) machine.kill();
     this.clock.kill();
   }
 }
 
-export function clusterOf(response: ProtoFields): bigint {
+export function responseClusterId(response: ProtoFields): bigint {
   return response.messages(1)[0]?.bigInteger(1) ?? 0n;
 }

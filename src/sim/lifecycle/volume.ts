@@ -1,7 +1,7 @@
 import { readFragment } from "../../engine/storage/rebuild/log-fragment.ts";
 import { firstRecordOf } from "../../engine/storage/text-record.ts";
 import { MemoryDirectory, MemoryFile } from "../world/memory-disk.ts";
-import { DurabilityObligations } from "./obligations.ts";
+import { ExpectedDurableState } from "./obligations.ts";
 
 const LOG_PATH = /^server_\d+\/log-/;
 /** Matches the member's current `synced-end` file, but not one in a set-aside directory. */
@@ -18,17 +18,17 @@ export interface VolumeFile {
 /** A simulated disk volume, which can be mounted at any machine's data directory. */
 export class Volume {
   readonly root: MemoryDirectory;
-  readonly obligations: DurabilityObligations;
+  readonly expectedDurableState: ExpectedDurableState;
 
   constructor(
     root: MemoryDirectory = new MemoryDirectory(),
-    obligations: DurabilityObligations = new DurabilityObligations(),
+    obligations: ExpectedDurableState = new ExpectedDurableState(),
   ) {
-    this.obligations = obligations;
+    this.expectedDurableState = obligations;
     this.root = root;
   }
 
-  get hasMember(): boolean {
+  get hasMemberFiles(): boolean {
     return this.files().some(({ path }) => /^server_\d+\//.test(path));
   }
 
@@ -47,21 +47,21 @@ export class Volume {
   }
 
   notePowerCut(): void {
-    this.obligations.hasLostPower = true;
+    this.expectedDurableState.hasLostPower = true;
     this.#tolerateUndetectableLoss();
   }
 
   /** Must be called after a fault has changed the file. */
   noteDamage({ path }: VolumeFile): void {
-    this.obligations.isLogDamaged ||= LOG_PATH.test(path);
-    this.obligations.isSyncedEndDamaged ||= SYNCED_END_PATH.test(path);
+    this.expectedDurableState.isLogDamaged ||= LOG_PATH.test(path);
+    this.expectedDurableState.isSyncedEndDamaged ||= SYNCED_END_PATH.test(path);
     this.#tolerateUndetectableLoss();
   }
 
   /** Clears the damage flags, once the member has restarted and repaired its files. */
   noteRepair(): void {
-    this.obligations.isLogDamaged = false;
-    this.obligations.isSyncedEndDamaged = false;
+    this.expectedDurableState.isLogDamaged = false;
+    this.expectedDurableState.isSyncedEndDamaged = false;
   }
 
   /**
@@ -69,11 +69,11 @@ export class Volume {
    * the `synced-end` file looks like an ordinary torn write.
    */
   #tolerateUndetectableLoss(): void {
-    if (!this.obligations.isLogDamaged || !this.obligations.hasLostPower) return;
+    if (!this.expectedDurableState.isLogDamaged || !this.expectedDurableState.hasLostPower) return;
     const mark = this.files().find(({ path }) => SYNCED_END_PATH.test(path));
     const { index = 0 }: { index?: number } = JSON.parse(firstRecordOf(mark?.file.read() ?? null) ?? "{}");
     const fragments = this.logFiles().map(({ name, file }) => readFragment(name, Buffer.from(file.read())));
-    if (fragments.some(({ lastIndex }) => lastIndex >= index)) this.obligations.tolerateLogLoss();
+    if (fragments.some(({ lastIndex }) => lastIndex >= index)) this.expectedDurableState.tolerateLogLoss();
   }
 
   /** Writes back the page cache, as an unmount does. */
@@ -83,7 +83,7 @@ export class Volume {
 
   copy(): Volume {
     this.sync();
-    const copy = new Volume(this.root.durableCopy(), this.obligations.copy());
+    const copy = new Volume(this.root.durableCopy(), this.expectedDurableState.copy());
     copy.sync();
     return copy;
   }

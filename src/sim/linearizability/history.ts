@@ -9,7 +9,7 @@ import { assert } from "../../base/assert.ts";
 export type Value = string | null;
 
 /** How a put ended for the client. */
-export type PutObservation =
+export type ObservedPutOutcome =
   | { readonly kind: "ok"; readonly completedAt: number }
   /** The client got no answer. The put may take effect once, at any time after its invocation, or never. */
   | { readonly kind: "unknown" }
@@ -17,12 +17,12 @@ export type PutObservation =
   | { readonly kind: "failed" };
 
 /** How a get ended for the client. */
-export type GetObservation =
+export type ObservedGetOutcome =
   | { readonly kind: "ok"; readonly completedAt: number; readonly value: Value }
   | { readonly kind: "unanswered" };
 
 /** How a compare-and-swap ended for the client. */
-export type CompareAndSwapObservation =
+export type ObservedCasOutcome =
   | { readonly kind: "swapped"; readonly completedAt: number }
   /** The key had `value` instead of the expected one. */
   | { readonly kind: "notSwapped"; readonly completedAt: number; readonly value: Value }
@@ -39,12 +39,12 @@ export interface Put extends Invocation {
   readonly kind: "put";
   /** The written value; null for a delete. */
   readonly value: Value;
-  readonly outcome: PutObservation;
+  readonly outcome: ObservedPutOutcome;
 }
 
 export interface Get extends Invocation {
   readonly kind: "get";
-  readonly outcome: GetObservation;
+  readonly outcome: ObservedGetOutcome;
 }
 
 /** Sets the key to `value` if it has the value `expected`. */
@@ -52,7 +52,7 @@ export interface CompareAndSwap extends Invocation {
   readonly kind: "compareAndSwap";
   readonly expected: Value;
   readonly value: string;
-  readonly outcome: CompareAndSwapObservation;
+  readonly outcome: ObservedCasOutcome;
 }
 
 export type HistoryOperation = Put | Get | CompareAndSwap;
@@ -67,15 +67,15 @@ export class OperationHistory {
   }
 
   /** Records the invocation of a put. Returns a function to call once with its outcome. */
-  put(invocation: Invocation, value: Value): (outcome: PutObservation) => void {
+  put(invocation: Invocation, value: Value): (outcome: ObservedPutOutcome) => void {
     const put: Put = { ...invocation, kind: "put", value, outcome: { kind: "unknown" } };
-    return this.#begin(put, (outcome) => ({ ...put, outcome }));
+    return this.#recordInvocation(put, (outcome) => ({ ...put, outcome }));
   }
 
   /** Records the invocation of a get. Returns a function to call once with its outcome. */
-  get(invocation: Invocation): (outcome: GetObservation) => void {
+  get(invocation: Invocation): (outcome: ObservedGetOutcome) => void {
     const get: Get = { ...invocation, kind: "get", outcome: { kind: "unanswered" } };
-    return this.#begin(get, (outcome) => ({ ...get, outcome }));
+    return this.#recordInvocation(get, (outcome) => ({ ...get, outcome }));
   }
 
   /** Records the invocation of a compare-and-swap. Returns a function to call once with its outcome. */
@@ -83,13 +83,16 @@ export class OperationHistory {
     invocation: Invocation,
     expected: Value,
     value: string,
-  ): (outcome: CompareAndSwapObservation) => void {
-    const outcome: CompareAndSwapObservation = { kind: "unknown" };
+  ): (outcome: ObservedCasOutcome) => void {
+    const outcome: ObservedCasOutcome = { kind: "unknown" };
     const swap: CompareAndSwap = { ...invocation, kind: "compareAndSwap", expected, value, outcome };
-    return this.#begin(swap, (outcome) => ({ ...swap, outcome }));
+    return this.#recordInvocation(swap, (outcome) => ({ ...swap, outcome }));
   }
 
-  #begin<O>(begun: HistoryOperation, withResult: (outcome: O) => HistoryOperation): (outcome: O) => void {
+  #recordInvocation<O>(
+    begun: HistoryOperation,
+    withResult: (outcome: O) => HistoryOperation,
+  ): (outcome: O) => void {
     const place = this.#operations.push(begun) - 1;
     return (outcome) => {
       assert(this.#operations[place] === begun, `an operation has two results: ${describeOperation(begun)}`);

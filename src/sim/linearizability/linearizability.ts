@@ -17,7 +17,7 @@
 import { completedAt, describeOperation, describeValue, type HistoryOperation } from "./history.ts";
 import { searchLinearization, type DeadEnd } from "./linearization-search.ts";
 import { StepBudget } from "./pending-accesses.ts";
-import { registerOf, type RegisterAccess } from "./register-access.ts";
+import { buildRegister, type RegisterAccess } from "./register-access.ts";
 
 export type Verdict =
   | { readonly kind: "linearizable" }
@@ -44,7 +44,7 @@ export function checkLinearizability(
   const { maxSteps = DEFAULT_MAX_STEPS } = options;
   let verdict: Verdict = { kind: "linearizable" };
   for (const [key, ofKey] of Map.groupBy(operations, (operation) => operation.key)) {
-    const result = searchLinearization(registerOf(ofKey), new StepBudget(maxSteps));
+    const result = searchLinearization(buildRegister(ofKey), new StepBudget(maxSteps));
     if (result.kind === "impossible") {
       return { kind: "violation", key, explanation: explainViolation(key, ofKey, result.deadEnd, maxSteps) };
     }
@@ -55,12 +55,12 @@ export function checkLinearizability(
 }
 
 /** An explanation lists at most this many operations per section. */
-const MAX_LINES = 12;
+const MAX_LISTED_OPERATIONS = 12;
 
 /** The shortest prefix of a history that is not linearizable. */
 interface ViolatingPrefix {
   readonly operations: readonly HistoryOperation[];
-  readonly until: number;
+  readonly endTime: number;
   readonly deadEnd: DeadEnd;
 }
 
@@ -72,21 +72,21 @@ function explainViolation(
   maxSteps: number,
 ): readonly string[] {
   const beginning = shortestViolation(operations, deadEnd, maxSteps);
-  const { placed, held, unplaced } = beginning.deadEnd;
-  const last = beginning.operations.filter((operation) => completedAt(operation) === beginning.until);
-  const blocked = unplaced.filter(({ required }) => required).toSorted((a, b) => a.end - b.end);
-  const holds = held === null ? "one that no operation needs" : describeValue(held.value);
+  const { linearized, currentValue, remainingAccesses } = beginning.deadEnd;
+  const last = beginning.operations.filter((operation) => completedAt(operation) === beginning.endTime);
+  const blocked = remainingAccesses.filter(({ required }) => required).toSorted((a, b) => a.end - b.end);
+  const holds = currentValue === null ? "one that no operation needs" : describeValue(currentValue.value);
   return [
     `key ${JSON.stringify(key)} is linearizable until ${last.length === 1 ? "this completes" : "these complete"}:`,
     ...last.map((operation) => `  ${describeOperation(operation)}`),
-    `The longest order found has ${placed.length} operation${placed.length === 1 ? "" : "s"}:`,
-    ...(placed.length > MAX_LINES ? ["  …"] : []),
-    ...placed.slice(-MAX_LINES).map(({ operation }) => `  ${describeOperation(operation)}`),
+    `The longest order found has ${linearized.length} operation${linearized.length === 1 ? "" : "s"}:`,
+    ...(linearized.length > MAX_LISTED_OPERATIONS ? ["  …"] : []),
+    ...linearized.slice(-MAX_LISTED_OPERATIONS).map(({ operation }) => `  ${describeOperation(operation)}`),
     `Then the value is ${holds}, and none of these can come next:`,
     ...blocked
-      .slice(0, MAX_LINES)
-      .map((access) => `  ${describeObstacle(access, blocked, beginning.deadEnd)}`),
-    ...(blocked.length > MAX_LINES ? ["  …"] : []),
+      .slice(0, MAX_LISTED_OPERATIONS)
+      .map((access) => `  ${explainWhyBlocked(access, blocked, beginning.deadEnd)}`),
+    ...(blocked.length > MAX_LISTED_OPERATIONS ? ["  …"] : []),
   ];
 }
 
@@ -102,15 +102,15 @@ function shortestViolation(
   const times = operations.map(completedAt).filter((at) => at !== null);
   const completions = [...new Set(times)].toSorted((a, b) => a - b);
   let [low, high] = [0, completions.length - 1];
-  let shortest: ViolatingPrefix = { operations, until: completions[high] ?? Infinity, deadEnd };
+  let shortest: ViolatingPrefix = { operations, endTime: completions[high] ?? Infinity, deadEnd };
   while (low < high) {
     const middle = Math.floor((low + high) / 2);
     const until = completions[middle] ?? Infinity;
     const begun = operations.filter(({ invokedAt }) => invokedAt <= until);
-    const beginning = begun.map((operation) => asKnownAt(operation, until));
-    const result = searchLinearization(registerOf(beginning), new StepBudget(maxSteps));
+    const beginning = begun.map((operation) => operationAsOf(operation, until));
+    const result = searchLinearization(buildRegister(beginning), new StepBudget(maxSteps));
     if (result.kind === "impossible") {
-      shortest = { operations: beginning, until, deadEnd: result.deadEnd };
+      shortest = { operations: beginning, endTime: until, deadEnd: result.deadEnd };
       high = middle;
     } else {
       low = middle + 1;
@@ -120,7 +120,7 @@ function shortestViolation(
 }
 
 /** Returns the operation as it was known at `until`: without an outcome, if it completed later. */
-function asKnownAt(operation: HistoryOperation, until: number): HistoryOperation {
+function operationAsOf(operation: HistoryOperation, until: number): HistoryOperation {
   if ((completedAt(operation) ?? until) <= until) return operation;
   if (operation.kind === "get") return { ...operation, outcome: { kind: "unanswered" } };
   return { ...operation, outcome: { kind: "unknown" } };
@@ -130,20 +130,20 @@ function asKnownAt(operation: HistoryOperation, until: number): HistoryOperation
  * Explains why an operation cannot be linearized next. The second argument lists the remaining required operations by
  * completion time.
  */
-function describeObstacle(
+function explainWhyBlocked(
   access: RegisterAccess,
   [first]: readonly RegisterAccess[],
-  { held, unplaced }: DeadEnd,
+  { currentValue, remainingAccesses }: DeadEnd,
 ): string {
-  const { operation, start, needs } = access;
+  const { operation, start, valueRead } = access;
   const what = describeOperation(operation);
   if (first !== undefined && first.end < start) {
     return `${what}: comes after ${describeOperation(first.operation)}`;
   }
-  if (needs !== null && needs !== held) {
-    const absent = unplaced.every(({ sets }) => sets !== needs);
-    return `${what}: ${absent ? "no operation is left that writes" : "needs"} ${describeValue(needs.value)}`;
+  if (valueRead !== null && valueRead !== currentValue) {
+    const absent = remainingAccesses.every(({ valueWritten }) => valueWritten !== valueRead);
+    return `${what}: ${absent ? "no operation is left that writes" : "needs"} ${describeValue(valueRead.value)}`;
   }
-  if (held === null) return `${what}: leads to no complete order`;
-  return `${what}: would overwrite ${describeValue(held.value)}, which is still needed`;
+  if (currentValue === null) return `${what}: leads to no complete order`;
+  return `${what}: would overwrite ${describeValue(currentValue.value)}, which is still needed`;
 }

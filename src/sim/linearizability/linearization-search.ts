@@ -29,30 +29,30 @@ export type SearchResult =
 /** The longest partial linearization that a failed search found, and the operations that it could not add. */
 export interface DeadEnd {
   /** The accesses that were ordered, in that order. */
-  readonly placed: readonly RegisterAccess[];
-  /** The register's value after `placed`; null if no remaining access needs it. */
-  readonly held: RegisterValue | null;
+  readonly linearized: readonly RegisterAccess[];
+  /** The register's value after `linearized`; null if no remaining access needs it. */
+  readonly currentValue: RegisterValue | null;
   /** The register accesses that could not be linearized, sorted by invocation time. Includes those with an unknown outcome. */
-  readonly unplaced: readonly RegisterAccess[];
+  readonly remainingAccesses: readonly RegisterAccess[];
 }
 
 /** A step of the search: linearize an access next, or "leave", which allows the register's current value to be overwritten. */
-type Move = RegisterAccess | "leave";
+type SearchMove = RegisterAccess | "leave";
 
 /** A state to which the search can return, to try another move. */
-interface Choice {
-  readonly placedCount: number;
-  readonly held: RegisterValue | null;
-  readonly moves: readonly Move[];
-  tried: number;
+interface BacktrackPoint {
+  readonly linearizedCount: number;
+  readonly currentValue: RegisterValue | null;
+  readonly moves: readonly SearchMove[];
+  triedMoveCount: number;
 }
 
 /** The longest partial linearization so far, kept to explain a violation. */
-interface DeadEndNote {
-  readonly placed: readonly RegisterAccess[];
-  readonly held: RegisterValue | null;
+interface BestPartialOrder {
+  readonly linearized: readonly RegisterAccess[];
+  readonly currentValue: RegisterValue | null;
   /** The number of completed operations that this partial linearization lacks. */
-  readonly requiredCount: number;
+  readonly remainingRequiredCount: number;
 }
 
 /**
@@ -60,19 +60,22 @@ interface DeadEndNote {
  * search mutates the counters in its values.
  */
 export function searchLinearization(register: Register, budget: StepBudget): SearchResult {
-  const unplaced = unsatisfiable(register);
+  const unplaced = findUnsatisfiableReads(register);
   if (unplaced.length === 0) return new LinearizationSearch(register, budget).run();
-  return { kind: "impossible", deadEnd: { placed: [], held: register.initial, unplaced } };
+  return {
+    kind: "impossible",
+    deadEnd: { linearized: [], currentValue: register.initialValue, remainingAccesses: unplaced },
+  };
 }
 
 /** Returns the reads that completed before any write of their value was invoked. No linearization can contain them. */
-function unsatisfiable({ accesses, initial }: Register): readonly RegisterAccess[] {
-  const firstSetAt = new Map<RegisterValue, number>([[initial, -Infinity]]);
-  for (const { sets, start } of accesses) {
-    if (sets !== null && !firstSetAt.has(sets)) firstSetAt.set(sets, start);
+function findUnsatisfiableReads({ accesses, initialValue }: Register): readonly RegisterAccess[] {
+  const firstSetAt = new Map<RegisterValue, number>([[initialValue, -Infinity]]);
+  for (const { valueWritten, start } of accesses) {
+    if (valueWritten !== null && !firstSetAt.has(valueWritten)) firstSetAt.set(valueWritten, start);
   }
-  return accesses.filter(({ needs, end, required }) => {
-    return required && needs !== null && end < (firstSetAt.get(needs) ?? Infinity);
+  return accesses.filter(({ valueRead, end, required }) => {
+    return required && valueRead !== null && end < (firstSetAt.get(valueRead) ?? Infinity);
   });
 }
 
@@ -80,37 +83,41 @@ class LinearizationSearch {
   readonly #pending: PendingAccesses;
   readonly #budget: StepBudget;
   readonly #visited: VisitedStates;
-  readonly #choices: Choice[] = [];
+  readonly #backtrackPoints: BacktrackPoint[] = [];
   /** The register's current value; null if no remaining access needs it, so that a write comes next. */
   #currentValue: RegisterValue | null = null;
   readonly #accesses: readonly RegisterAccess[];
-  #deadEnd: DeadEndNote = { placed: [], held: null, requiredCount: Infinity };
+  #bestPartialOrder: BestPartialOrder = {
+    linearized: [],
+    currentValue: null,
+    remainingRequiredCount: Infinity,
+  };
 
-  constructor({ accesses, initial }: Register, budget: StepBudget) {
+  constructor({ accesses, initialValue }: Register, budget: StepBudget) {
     this.#accesses = accesses;
     this.#pending = new PendingAccesses(accesses, budget);
     this.#budget = budget;
     this.#visited = new VisitedStates(budget);
-    this.#setValue(initial);
+    this.#setValue(initialValue);
   }
 
   run(): SearchResult {
-    while (this.#pending.requiredCount > 0) {
-      if (this.#budget.exhausted) return { kind: "outOfBudget" };
-      if (!this.#advance() && !this.#backtrack()) return this.#impossible();
+    while (this.#pending.remainingRequiredCount > 0) {
+      if (this.#budget.isExhausted) return { kind: "outOfBudget" };
+      if (!this.#advance() && !this.#backtrack()) return this.#failureResult();
     }
     return { kind: "ordered" };
   }
 
   /** Makes the next move. Returns false if there is none, or if this state was visited before. */
   #advance(): boolean {
-    const held = this.#currentValue;
-    if (held !== null) return this.#choose(this.#movesFrom(held));
-    const writes = this.#nextWrites();
-    return writes.some((write) => this.#placeWithDependents(write)) || this.#choose(writes);
+    const currentValue = this.#currentValue;
+    if (currentValue !== null) return this.#tryFirstMove(this.#movesFrom(currentValue));
+    const writes = this.#candidateWrites();
+    return writes.some((write) => this.#linearizeWithDependents(write)) || this.#tryFirstMove(writes);
   }
 
-  #choose(moves: readonly Move[]): boolean {
+  #tryFirstMove(moves: readonly SearchMove[]): boolean {
     const [first] = moves;
     if (first === undefined) {
       this.#noteDeadEnd();
@@ -118,11 +125,11 @@ class LinearizationSearch {
     }
     if (moves.length > 1) {
       if (!this.#visited.add(this.#pending, this.#currentValue)) return false;
-      this.#choices.push({
-        placedCount: this.#pending.placedCount,
-        held: this.#currentValue,
+      this.#backtrackPoints.push({
+        linearizedCount: this.#pending.linearizedCount,
+        currentValue: this.#currentValue,
         moves,
-        tried: 1,
+        triedMoveCount: 1,
       });
     }
     this.#applyMove(first);
@@ -131,11 +138,15 @@ class LinearizationSearch {
 
   /** Returns to the last choice with an untried move and makes that move. Returns false if there is none. */
   #backtrack(): boolean {
-    for (let choice = this.#choices.at(-1); choice !== undefined; choice = this.#choices.at(-1)) {
-      const move = choice.moves[choice.tried];
-      this.#returnTo(choice.placedCount, choice.held);
-      choice.tried += 1;
-      if (choice.tried >= choice.moves.length) this.#choices.pop();
+    for (
+      let choice = this.#backtrackPoints.at(-1);
+      choice !== undefined;
+      choice = this.#backtrackPoints.at(-1)
+    ) {
+      const move = choice.moves[choice.triedMoveCount];
+      this.#rewindTo(choice.linearizedCount, choice.currentValue);
+      choice.triedMoveCount += 1;
+      if (choice.triedMoveCount >= choice.moves.length) this.#backtrackPoints.pop();
       if (move !== undefined) {
         this.#applyMove(move);
         return true;
@@ -144,52 +155,57 @@ class LinearizationSearch {
     return false;
   }
 
-  #applyMove(move: Move): void {
+  #applyMove(move: SearchMove): void {
     if (move === "leave") {
-      this.#releaseValue();
+      this.#allowOverwrite();
     } else {
-      this.#pending.place(move);
-      this.#setValue(move.sets);
+      this.#pending.linearize(move);
+      this.#setValue(move.valueWritten);
     }
   }
 
   /** Sets the register's value, and linearizes every read of that value that real-time order allows next. */
   #setValue(value: RegisterValue | null): void {
     this.#currentValue = value;
-    this.#pending.sweep(({ needs, sets }) => sets === null && needs === value);
+    this.#pending.linearizeWhere(
+      ({ valueRead, valueWritten }) => valueWritten === null && valueRead === value,
+    );
   }
 
   /**
    * Allows the current value to be overwritten, and linearizes the writes whose values are never read. The next write
    * hides them.
    */
-  #releaseValue(): void {
+  #allowOverwrite(): void {
     this.#currentValue = null;
-    this.#pending.sweep(({ needs, sets, required }) => required && needs === null && sets?.readerCount === 0);
+    this.#pending.linearizeWhere(
+      ({ valueRead, valueWritten, required }) =>
+        required && valueRead === null && valueWritten?.readerCount === 0,
+    );
   }
 
-  #returnTo(placedCount: number, held: RegisterValue | null): void {
-    this.#pending.undo(placedCount);
-    this.#currentValue = held;
+  #rewindTo(placedCount: number, currentValue: RegisterValue | null): void {
+    this.#pending.rewindTo(placedCount);
+    this.#currentValue = currentValue;
   }
 
   /**
-   * Returns the possible moves while the register has the value `held`: each compare-and-swap that expects it, and
+   * Returns the possible moves while the register has the value `currentValue`: each compare-and-swap that expects it, and
    * "leave" (overwrite it) if no read needs it or a later write can restore it in time.
    */
-  #movesFrom(held: RegisterValue): readonly Move[] {
-    const swaps = this.#nextSwaps(held);
-    if (!this.#pending.isSetInTime(held)) return swaps;
+  #movesFrom(currentValue: RegisterValue): readonly SearchMove[] {
+    const swaps = this.#candidateSwaps(currentValue);
+    if (!this.#pending.canBeWrittenBeforeRead(currentValue)) return swaps;
     const optional = swaps.filter(({ required }) => !required);
     return [...swaps.filter(({ required }) => required), "leave", ...optional];
   }
 
-  /** Returns the compare-and-swaps that expect `held` and can be linearized next, one for each new value. */
-  #nextSwaps(held: RegisterValue): readonly RegisterAccess[] {
-    if (held.readerCount === 0) return [];
+  /** Returns the compare-and-swaps that expect `currentValue` and can be linearized next, one for each new value. */
+  #candidateSwaps(currentValue: RegisterValue): readonly RegisterAccess[] {
+    if (currentValue.readerCount === 0) return [];
     const swaps = new Map<RegisterValue, RegisterAccess>();
-    this.#pending.sweep((access) => {
-      if (access.needs === held) keepFirstToEnd(swaps, access);
+    this.#pending.linearizeWhere((access) => {
+      if (access.valueRead === currentValue) keepEarliestCompleted(swaps, access);
       return false;
     });
     return [...swaps.values()];
@@ -199,14 +215,15 @@ class LinearizationSearch {
    * Returns the candidates for the next write: one for each value that a remaining operation reads, the earliest
    * deadline first.
    */
-  #nextWrites(): readonly RegisterAccess[] {
+  #candidateWrites(): readonly RegisterAccess[] {
     const writes = new Map<RegisterValue, RegisterAccess>();
     const urgency = new Map<RegisterValue, number>();
-    this.#pending.sweep((access) => {
-      const { needs, sets, end } = access;
-      const value = needs ?? sets;
+    this.#pending.linearizeWhere((access) => {
+      const { valueRead, valueWritten, end } = access;
+      const value = valueRead ?? valueWritten;
       if (value !== null) urgency.set(value, Math.min(end, urgency.get(value) ?? Infinity));
-      if (needs === null && sets !== null && sets.readerCount > 0) keepFirstToEnd(writes, access);
+      if (valueRead === null && valueWritten !== null && valueWritten.readerCount > 0)
+        keepEarliestCompleted(writes, access);
       return false;
     });
     const urgencyOf = (value: RegisterValue): number => urgency.get(value) ?? Infinity;
@@ -219,41 +236,41 @@ class LinearizationSearch {
    * Linearizes a write together with all reads and compare-and-swaps that depend on its value. Returns false, and
    * changes nothing, if that is not possible yet.
    */
-  #placeWithDependents(write: RegisterAccess): boolean {
-    const start = this.#pending.placedCount;
+  #linearizeWithDependents(write: RegisterAccess): boolean {
+    const start = this.#pending.linearizedCount;
     this.#applyMove(write);
     while (this.#currentValue !== null && this.#currentValue.readerCount > 0) {
-      const [swap] = this.#currentValue.readerCount === 1 ? this.#nextSwaps(this.#currentValue) : [];
+      const [swap] = this.#currentValue.readerCount === 1 ? this.#candidateSwaps(this.#currentValue) : [];
       if (swap === undefined || !swap.required) {
-        this.#returnTo(start, null);
+        this.#rewindTo(start, null);
         return false;
       }
       this.#applyMove(swap);
     }
-    this.#releaseValue();
+    this.#allowOverwrite();
     return true;
   }
 
   #noteDeadEnd(): void {
-    const { requiredCount, placed } = this.#pending;
-    if (requiredCount < this.#deadEnd.requiredCount) {
-      this.#deadEnd = { placed, held: this.#currentValue, requiredCount };
+    const { remainingRequiredCount, linearized } = this.#pending;
+    if (remainingRequiredCount < this.#bestPartialOrder.remainingRequiredCount) {
+      this.#bestPartialOrder = { linearized, currentValue: this.#currentValue, remainingRequiredCount };
     }
   }
 
-  #impossible(): SearchResult {
-    const { placed, held } = this.#deadEnd;
-    const isPlaced = new Set(placed);
+  #failureResult(): SearchResult {
+    const { linearized, currentValue } = this.#bestPartialOrder;
+    const isPlaced = new Set(linearized);
     const unplaced = this.#accesses.filter((access) => !isPlaced.has(access));
-    return { kind: "impossible", deadEnd: { placed, held, unplaced } };
+    return { kind: "impossible", deadEnd: { linearized, currentValue, remainingAccesses: unplaced } };
   }
 }
 
 /** Stores `access` under the value that it writes, unless `kept` has a write of that value which completes no later. */
-function keepFirstToEnd(kept: Map<RegisterValue, RegisterAccess>, access: RegisterAccess): void {
-  if (access.sets === null) return;
-  const first = kept.get(access.sets);
-  if (first === undefined || access.end < first.end) kept.set(access.sets, access);
+function keepEarliestCompleted(kept: Map<RegisterValue, RegisterAccess>, access: RegisterAccess): void {
+  if (access.valueWritten === null) return;
+  const first = kept.get(access.valueWritten);
+  if (first === undefined || access.end < first.end) kept.set(access.valueWritten, access);
 }
 
 /**
@@ -274,13 +291,16 @@ export class VisitedStates {
   }
 
   /** Adds a state. Returns false if it need not be searched. */
-  add({ placedRequired, placedOptional }: PendingAccesses, value: RegisterValue | null): boolean {
-    const name = `${value?.id ?? 0}/${textOf(placedRequired)}`;
+  add(
+    { linearizedRequiredBits, linearizedOptionalBits }: PendingAccesses,
+    value: RegisterValue | null,
+  ): boolean {
+    const name = `${value?.id ?? 0}/${encodeBitSet(linearizedRequiredBits)}`;
     const visited = this.#visited.get(name) ?? [];
-    this.#budget.spend(STEPS_PER_STATE + (visited.length + 1) * placedOptional.length);
-    if (visited.some((known) => isSubset(known, placedOptional))) return false;
+    this.#budget.spend(STEP_COST_PER_STATE + (visited.length + 1) * linearizedOptionalBits.length);
+    if (visited.some((known) => isSubset(known, linearizedOptionalBits))) return false;
     if (visited.length === 0) this.#visited.set(name, visited);
-    visited.push(placedOptional.slice());
+    visited.push(linearizedOptionalBits.slice());
     return true;
   }
 }
@@ -289,13 +309,13 @@ export class VisitedStates {
  * The number of steps that remembering one state counts against the search's step limit, so that the limit also bounds
  * memory.
  */
-const STEPS_PER_STATE = 50;
+const STEP_COST_PER_STATE = 50;
 
 /**
  * Encodes a bit set as a short string. Omits leading all-one words and trailing zero words, which are common because
  * accesses are linearized roughly in time order.
  */
-function textOf(bits: Uint32Array): string {
+function encodeBitSet(bits: Uint32Array): string {
   let from = 0;
   while (bits[from] === 0xffff_ffff) from += 1;
   let to = bits.length;

@@ -20,7 +20,7 @@ export class StepBudget {
     this.#stepsLeft = maxSteps;
   }
 
-  get exhausted(): boolean {
+  get isExhausted(): boolean {
     return this.#stepsLeft < 0;
   }
 
@@ -30,23 +30,23 @@ export class StepBudget {
 }
 
 /** A node of the doubly linked list. A removed node keeps its pointers, so that it can be reinserted at the same position. */
-class Link {
-  previous: Link = this;
-  next: Link = this;
+class EventNode {
+  previous: EventNode = this;
+  next: EventNode = this;
   /** The access whose invocation this list node represents, or null. */
-  readonly starting: PendingAccess | null;
+  readonly invokedAccess: PendingAccess | null;
   /** The access whose completion this list node represents, or null. The list's sentinel has neither `starting` nor `ending`. */
-  readonly ending: PendingAccess | null;
+  readonly completedAccess: PendingAccess | null;
 
   constructor(starting: PendingAccess | null, ending: PendingAccess | null) {
-    this.starting = starting;
-    this.ending = ending;
+    this.invokedAccess = starting;
+    this.completedAccess = ending;
   }
 
-  insertBefore(next: Link): void {
+  insertBefore(next: EventNode): void {
     this.next = next;
     this.previous = next.previous;
-    this.putBack();
+    this.reinsert();
   }
 
   remove(): void {
@@ -54,7 +54,7 @@ class Link {
     this.next.previous = this.previous;
   }
 
-  putBack(): void {
+  reinsert(): void {
     this.previous.next = this;
     this.next.previous = this;
   }
@@ -62,26 +62,26 @@ class Link {
 
 class PendingAccess {
   readonly access: RegisterAccess;
-  /** The index of this access in the bit set `placedRequired` or `placedOptional`. */
-  readonly bit: number;
-  readonly start = new Link(this, null);
-  readonly end = new Link(null, this);
+  /** The index of this access in the bit set `linearizedRequiredBits` or `linearizedOptionalBits`. */
+  readonly bitIndex: number;
+  readonly invocationNode = new EventNode(this, null);
+  readonly completionNode = new EventNode(null, this);
 
   constructor(access: RegisterAccess, bit: number) {
     this.access = access;
-    this.bit = bit;
+    this.bitIndex = bit;
   }
 }
 
 export class PendingAccesses {
-  readonly #sentinel = new Link(null, null);
-  readonly #placed: PendingAccess[] = [];
+  readonly #sentinel = new EventNode(null, null);
+  readonly #linearized: PendingAccess[] = [];
   readonly #budget: StepBudget;
-  #requiredCount = 0;
+  #remainingRequiredCount = 0;
   /** One bit for each access that certainly took effect, in invocation order. The bit is set once the access is linearized. */
-  readonly placedRequired: Uint32Array;
+  readonly linearizedRequiredBits: Uint32Array;
   /** One bit for each access with an unknown outcome. The bit is set once the access is linearized. */
-  readonly placedOptional: Uint32Array;
+  readonly linearizedOptionalBits: Uint32Array;
 
   /**
    * `accesses` must be sorted by invocation time. This object maintains the reader and writer counts in their
@@ -91,107 +91,114 @@ export class PendingAccesses {
     this.#budget = budget;
     let optionalCount = 0;
     const pending = accesses.map((access) => {
-      count(access, 1);
-      return new PendingAccess(access, access.required ? this.#requiredCount++ : optionalCount++);
+      adjustValueCounts(access, 1);
+      return new PendingAccess(access, access.required ? this.#remainingRequiredCount++ : optionalCount++);
     });
-    for (const link of byTime(pending)) link.insertBefore(this.#sentinel);
-    this.placedRequired = new Uint32Array(Math.ceil(this.#requiredCount / 32));
-    this.placedOptional = new Uint32Array(Math.ceil(optionalCount / 32));
+    for (const link of eventsInTimeOrder(pending)) link.insertBefore(this.#sentinel);
+    this.linearizedRequiredBits = new Uint32Array(Math.ceil(this.#remainingRequiredCount / 32));
+    this.linearizedOptionalBits = new Uint32Array(Math.ceil(optionalCount / 32));
   }
 
   /** The number of accesses that certainly took effect and are not linearized yet. */
-  get requiredCount(): number {
-    return this.#requiredCount;
+  get remainingRequiredCount(): number {
+    return this.#remainingRequiredCount;
   }
 
-  get placedCount(): number {
-    return this.#placed.length;
+  get linearizedCount(): number {
+    return this.#linearized.length;
   }
 
   /** The accesses that are linearized so far, in order. */
-  get placed(): readonly RegisterAccess[] {
-    return this.#placed.map(({ access }) => access);
+  get linearized(): readonly RegisterAccess[] {
+    return this.#linearized.map(({ access }) => access);
   }
 
   /**
    * Calls `take` with each access that real-time order allows next, in invocation order, and linearizes those for which
    * it returns true.
    */
-  sweep(take: (access: RegisterAccess) => boolean): void {
+  linearizeWhere(take: (access: RegisterAccess) => boolean): void {
     let steps = 1;
-    for (let link = this.#sentinel.next; link.starting !== null; link = link.next) {
+    for (let link = this.#sentinel.next; link.invokedAccess !== null; link = link.next) {
       steps += 1;
-      if (take(link.starting.access)) this.#place(link.starting);
+      if (take(link.invokedAccess.access)) this.#linearize(link.invokedAccess);
     }
     this.#budget.spend(steps);
   }
 
   /** Returns whether a remaining write of `value` is invoked before the first remaining read of it completes. */
-  isSetInTime(value: RegisterValue): boolean {
+  canBeWrittenBeforeRead(value: RegisterValue): boolean {
     if (value.requiredReaderCount === 0) return true;
     if (value.writerCount === 0) return false;
     let steps = 1;
     let link = this.#sentinel.next;
-    while (link.starting?.access.sets !== value && link.ending?.access.needs !== value) {
+    while (
+      link.invokedAccess?.access.valueWritten !== value &&
+      link.completedAccess?.access.valueRead !== value
+    ) {
       steps += 1;
       link = link.next;
     }
     this.#budget.spend(steps);
-    return link.starting !== null;
+    return link.invokedAccess !== null;
   }
 
   /** Appends `access` to the linearization. Real-time order must allow it to come next. */
-  place(access: RegisterAccess): void {
-    const before = this.#placed.length;
-    this.sweep((candidate) => candidate === access);
-    assert(this.#placed.length === before + 1, "the access may be next");
+  linearize(access: RegisterAccess): void {
+    const before = this.#linearized.length;
+    this.linearizeWhere((candidate) => candidate === access);
+    assert(this.#linearized.length === before + 1, "the access may be next");
   }
 
   /** Shortens the order to its first `placedCount` accesses. */
-  undo(placedCount: number): void {
-    while (this.#placed.length > placedCount) {
-      const last = this.#placed.pop();
-      if (last !== undefined) this.#putBack(last);
+  rewindTo(placedCount: number): void {
+    while (this.#linearized.length > placedCount) {
+      const last = this.#linearized.pop();
+      if (last !== undefined) this.#reinsert(last);
     }
   }
 
   /**
-   * Appends an access to the linearization. Its invocation node is unlinked last, because `sweep` continues iterating
+   * Appends an access to the linearization. Its invocation node is unlinked last, because `linearizeWhere` continues iterating
    * from that node.
    */
-  #place(pending: PendingAccess): void {
-    if (pending.access.required) pending.end.remove();
-    pending.start.remove();
-    this.#placed.push(pending);
+  #linearize(pending: PendingAccess): void {
+    if (pending.access.required) pending.completionNode.remove();
+    pending.invocationNode.remove();
+    this.#linearized.push(pending);
     this.#updateCounts(pending, -1);
   }
 
-  #putBack(pending: PendingAccess): void {
-    pending.start.putBack();
-    if (pending.access.required) pending.end.putBack();
+  #reinsert(pending: PendingAccess): void {
+    pending.invocationNode.reinsert();
+    if (pending.access.required) pending.completionNode.reinsert();
     this.#updateCounts(pending, 1);
   }
 
-  #updateCounts({ access, bit }: PendingAccess, change: 1 | -1): void {
-    count(access, change);
-    if (access.required) this.#requiredCount += change;
-    const bits = access.required ? this.placedRequired : this.placedOptional;
-    bits[bit >>> 5] = (bits[bit >>> 5] ?? 0) ^ (1 << (bit & 31));
+  #updateCounts({ access, bitIndex }: PendingAccess, change: 1 | -1): void {
+    adjustValueCounts(access, change);
+    if (access.required) this.#remainingRequiredCount += change;
+    const bits = access.required ? this.linearizedRequiredBits : this.linearizedOptionalBits;
+    bits[bitIndex >>> 5] = (bits[bitIndex >>> 5] ?? 0) ^ (1 << (bitIndex & 31));
   }
 }
 
-function count({ needs, sets, required }: RegisterAccess, change: 1 | -1): void {
-  if (needs !== null) {
-    needs.readerCount += change;
-    if (required) needs.requiredReaderCount += change;
+function adjustValueCounts({ valueRead, valueWritten, required }: RegisterAccess, change: 1 | -1): void {
+  if (valueRead !== null) {
+    valueRead.readerCount += change;
+    if (required) valueRead.requiredReaderCount += change;
   }
-  if (sets !== null) sets.writerCount += change;
+  if (valueWritten !== null) valueWritten.writerCount += change;
 }
 
-function byTime(pending: readonly PendingAccess[]): readonly Link[] {
-  const links = pending.map(({ access, start }) => ({ at: access.start, order: 0, link: start }));
-  for (const { access, end } of pending) {
-    if (access.required) links.push({ at: access.end, order: 1, link: end });
+function eventsInTimeOrder(pending: readonly PendingAccess[]): readonly EventNode[] {
+  const links = pending.map(({ access, invocationNode }) => ({
+    at: access.start,
+    order: 0,
+    link: invocationNode,
+  }));
+  for (const { access, completionNode } of pending) {
+    if (access.required) links.push({ at: access.end, order: 1, link: completionNode });
   }
   return links.toSorted((a, b) => a.at - b.at || a.order - b.order).map(({ link }) => link);
 }

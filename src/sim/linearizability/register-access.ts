@@ -29,9 +29,9 @@ export interface RegisterValue {
 export interface RegisterAccess {
   readonly operation: HistoryOperation;
   /** The value that the register must have just before; null: any value. */
-  readonly needs: RegisterValue | null;
+  readonly valueRead: RegisterValue | null;
   /** The value that the access writes; null if it only reads. Every access reads, writes, or does both. */
-  readonly sets: RegisterValue | null;
+  readonly valueWritten: RegisterValue | null;
   /** Whether the access certainly took effect. */
   readonly required: boolean;
   /** The access took effect at this time or later. */
@@ -44,62 +44,69 @@ export interface Register {
   /** The accesses, sorted by start time. */
   readonly accesses: readonly RegisterAccess[];
   /** The value at the start: the key is missing. */
-  readonly initial: RegisterValue;
+  readonly initialValue: RegisterValue;
 }
 
 /** Returns the accesses of operations on one key. */
-export function registerOf(operations: readonly HistoryOperation[]): Register {
+export function buildRegister(operations: readonly HistoryOperation[]): Register {
   const values = new ValueTable();
-  const initial = values.of(null);
+  const initial = values.intern(null);
   const accesses = operations
-    .map((operation) => accessOf(operation, values))
+    .map((operation) => toRegisterAccess(operation, values))
     .filter((access) => access !== null)
     .toSorted((a, b) => a.start - b.start);
-  return { accesses: withoutUnreadOptional(accesses), initial };
+  return { accesses: dropUnreadUnknownWrites(accesses), initialValue: initial };
 }
 
 class ValueTable {
   readonly #values = new Map<Value, RegisterValue>();
-  #count = 0;
+  #lastValueId = 0;
 
-  of(value: Value): RegisterValue {
-    const known = this.#values.get(value) ?? this.fresh(value);
+  intern(value: Value): RegisterValue {
+    const known = this.#values.get(value) ?? this.createDistinct(value);
     this.#values.set(value, known);
     return known;
   }
 
   /** Returns a value that no other access uses. */
-  fresh(value: Value): RegisterValue {
-    this.#count += 1;
-    return { id: this.#count, value, readerCount: 0, requiredReaderCount: 0, writerCount: 0 };
+  createDistinct(value: Value): RegisterValue {
+    this.#lastValueId += 1;
+    return { id: this.#lastValueId, value, readerCount: 0, requiredReaderCount: 0, writerCount: 0 };
   }
 }
 
 /** Returns null if the operation says nothing about the register. */
-function accessOf(operation: HistoryOperation, values: ValueTable): RegisterAccess | null {
+function toRegisterAccess(operation: HistoryOperation, values: ValueTable): RegisterAccess | null {
   const { invokedAt: start, outcome } = operation;
   const end = completedAt(operation) ?? Infinity;
   assert(Number.isFinite(start) && end >= start, `impossible times: ${describeOperation(operation)}`);
   const access = { operation, start, end, required: end !== Infinity };
   if (outcome.kind === "failed" || outcome.kind === "unanswered") return null;
-  if (operation.kind === "put") return { ...access, needs: null, sets: values.of(operation.value) };
+  if (operation.kind === "put")
+    return { ...access, valueRead: null, valueWritten: values.intern(operation.value) };
   if ("value" in outcome) {
     // A swap that fails although the key had the expected value contradicts itself. No order may contain it.
     const isContradiction = operation.kind === "compareAndSwap" && outcome.value === operation.expected;
     return {
       ...access,
-      needs: isContradiction ? values.fresh(outcome.value) : values.of(outcome.value),
-      sets: null,
+      valueRead: isContradiction ? values.createDistinct(outcome.value) : values.intern(outcome.value),
+      valueWritten: null,
     };
   }
   if (operation.kind === "get") return null;
   const { expected, value } = operation;
-  return { ...access, needs: values.of(expected), sets: value === expected ? null : values.of(value) };
+  return {
+    ...access,
+    valueRead: values.intern(expected),
+    valueWritten: value === expected ? null : values.intern(value),
+  };
 }
 
 /** Drops the writes with an unknown outcome whose value is never read, because they cannot change the verdict. */
-function withoutUnreadOptional(accesses: readonly RegisterAccess[]): readonly RegisterAccess[] {
-  const needed = new Set(accesses.map(({ needs }) => needs));
-  const left = accesses.filter(({ required, sets }) => required || (sets !== null && needed.has(sets)));
-  return left.length === accesses.length ? left : withoutUnreadOptional(left);
+function dropUnreadUnknownWrites(accesses: readonly RegisterAccess[]): readonly RegisterAccess[] {
+  const needed = new Set(accesses.map(({ valueRead }) => valueRead));
+  const left = accesses.filter(
+    ({ required, valueWritten }) => required || (valueWritten !== null && needed.has(valueWritten)),
+  );
+  return left.length === accesses.length ? left : dropUnreadUnknownWrites(left);
 }

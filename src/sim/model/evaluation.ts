@@ -15,8 +15,8 @@ import type {
 } from "../../engine/kv/txn/transaction.ts";
 import { byKey, contains, describeKeyValue, type KeyHistory, type KeyValue } from "./key-history.ts";
 
-export const COMPACTED = "mvcc: required revision has been compacted";
-export const FUTURE_REVISION = "mvcc: required revision is a future revision";
+export const COMPACTED_MESSAGE = "mvcc: required revision has been compacted";
+export const FUTURE_REVISION_MESSAGE = "mvcc: required revision is a future revision";
 export const LEASE_NOT_FOUND = "requested lease not found";
 
 /** A response of any kind. Fields that do not apply to the kind are 0, false or empty. */
@@ -52,10 +52,10 @@ export interface ModelState {
 }
 
 export function evaluate(state: ModelState, operation: KvOperation): ModelOutcome {
-  const evaluation = new Evaluation(state);
+  const evaluation = new OperationEvaluator(state);
   const response = evaluation.run(operation);
-  const { refusal, changes, revision } = evaluation;
-  return refusal ?? { response: { ...response, revision }, changes };
+  const { errorMessage, changes, revision } = evaluation;
+  return errorMessage ?? { response: { ...response, revision }, changes };
 }
 
 /**
@@ -70,9 +70,9 @@ export function changesKeyTwice(operation: KvOperation): boolean {
 }
 
 /** Returns the puts, deletes and ranges of all branches. */
-export function leavesOf(operation: KvOperation): readonly KvOperation[] {
+export function flattenTxnOperations(operation: KvOperation): readonly KvOperation[] {
   if (operation.kind !== "transaction") return [operation];
-  return [...operation.success, ...operation.failure].flatMap(leavesOf);
+  return [...operation.success, ...operation.failure].flatMap(flattenTxnOperations);
 }
 
 /** Returns whether a member may answer from a state that is out of date. */
@@ -83,12 +83,12 @@ export function isSerializable(operation: KvOperation): boolean {
 }
 
 function writesConflict(a: KvOperation, b: KvOperation): boolean {
-  return leavesOf(a).some(
-    (put) => put.kind === "put" && leavesOf(b).some((other) => mayChange(other, put.key)),
+  return flattenTxnOperations(a).some(
+    (put) => put.kind === "put" && flattenTxnOperations(b).some((other) => mayChangeKey(other, put.key)),
   );
 }
 
-function mayChange(operation: KvOperation, key: string): boolean {
+function mayChangeKey(operation: KvOperation, key: string): boolean {
   if (operation.kind === "put") return operation.key === key;
   return operation.kind === "delete" && contains(operation.range, key);
 }
@@ -101,12 +101,19 @@ export function describeResponse(response: ModelResponse): string {
   return `{revision ${revision}, count ${count}${flags}: ${parts.join(", ")}}`;
 }
 
-const MISSING: KeyValue = { key: "", value: "", createRevision: 0, modRevision: 0, version: 0, lease: 0n };
+const ABSENT_KEY_VALUE: KeyValue = {
+  key: "",
+  value: "",
+  createRevision: 0,
+  modRevision: 0,
+  version: 0,
+  lease: 0n,
+};
 
-class Evaluation {
+class OperationEvaluator {
   readonly changes: KeyValue[] = [];
   /** The first error that the operation has met, if any. */
-  refusal: string | null = null;
+  errorMessage: string | null = null;
   readonly #state: ModelState;
 
   constructor(state: ModelState) {
@@ -126,7 +133,7 @@ class Evaluation {
       case "range":
         return this.#range(operation);
       case "transaction": {
-        const succeeded = operation.compare.every((comparison) => this.#holds(comparison));
+        const succeeded = operation.compare.every((comparison) => this.#evaluateComparison(comparison));
         const responses = (succeeded ? operation.success : operation.failure).map((each) => this.run(each));
         return { ...EMPTY_RESPONSE, succeeded, responses };
       }
@@ -136,11 +143,11 @@ class Evaluation {
   }
 
   /** Evaluates a comparison against the state before the transaction, even if it belongs to a nested transaction. */
-  #holds({ range, field, relation, operand: given }: TxnComparison): boolean {
+  #evaluateComparison({ range, field, relation, operand: given }: TxnComparison): boolean {
     const operand = typeof given === "object" ? byteStringOf(given) : given;
     const pairs = this.#state.history.rangeAt(range, this.#state.revision);
     if (pairs.length === 0 && field === "value") return false;
-    return (pairs.length === 0 ? [MISSING] : pairs).every(({ [field]: found }) => {
+    return (pairs.length === 0 ? [ABSENT_KEY_VALUE] : pairs).every(({ [field]: found }) => {
       const actual = found < operand ? "less" : found > operand ? "greater" : "equal";
       return relation === "notEqual" ? actual !== "equal" : actual === relation;
     });
@@ -148,9 +155,9 @@ class Evaluation {
 
   #put({ key, value, lease, wantsFormer }: PutOperation): ModelResponse {
     const { history, revision, leases } = this.#state;
-    const former = history.at(key, revision);
-    if (lease !== null && lease !== 0n && !leases.has(lease)) this.refusal ??= LEASE_NOT_FOUND;
-    if (former === null && (value === null || lease === null)) this.refusal ??= "key not found";
+    const former = history.versionAt(key, revision);
+    if (lease !== null && lease !== 0n && !leases.has(lease)) this.errorMessage ??= LEASE_NOT_FOUND;
+    if (former === null && (value === null || lease === null)) this.errorMessage ??= "key not found";
     this.changes.push({
       key,
       value: byteStringOf(value ?? former?.value ?? ""),
@@ -169,7 +176,7 @@ class Evaluation {
   #delete({ range, wantsFormer }: DeleteOperation): ModelResponse {
     const pairs = this.#currentPairs(range);
     for (const { key } of pairs)
-      this.changes.push({ ...MISSING, key, modRevision: this.#state.revision + 1 });
+      this.changes.push({ ...ABSENT_KEY_VALUE, key, modRevision: this.#state.revision + 1 });
     return {
       ...EMPTY_RESPONSE,
       revision: this.revision,
@@ -180,8 +187,8 @@ class Evaluation {
 
   #range(operation: RangeOperation): ModelResponse {
     const { range, revision, limit, countOnly, keysOnly, sortBy } = operation;
-    if (revision > this.#state.revision) this.refusal ??= FUTURE_REVISION;
-    if (revision > 0 && revision < this.#state.compactedRevision) this.refusal ??= COMPACTED;
+    if (revision > this.#state.revision) this.errorMessage ??= FUTURE_REVISION_MESSAGE;
+    if (revision > 0 && revision < this.#state.compactedRevision) this.errorMessage ??= COMPACTED_MESSAGE;
     const all = revision > 0 ? this.#state.history.rangeAt(range, revision) : this.#currentPairs(range);
     const chosen = countOnly ? [] : filteredAndSorted(all, operation);
     const page = chosen.slice(0, limit > 0 ? limit : Infinity);

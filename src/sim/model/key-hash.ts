@@ -5,11 +5,11 @@ import { encodeMessage } from "../../base/protobuf/message-writer.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { KeyHistory, KeyValue } from "./key-history.ts";
 
-const EVERYTHING = { start: "", end: null };
+const ALL_KEYS = { start: "", end: null };
 
 /** Returns the hash that is used below cluster version 3: a CRC of the key-value pairs at `revision`. */
-export function hashOfKeys(history: KeyHistory, revision: Revision): number {
-  const texts = history.rangeAt(EVERYTHING, revision).map((pair) => {
+export function legacyHashKv(history: KeyHistory, revision: Revision): number {
+  const texts = history.rangeAt(ALL_KEYS, revision).map((pair) => {
     const { key, value, lease, version, createRevision, modRevision } = pair;
     return `${key.length} ${value.length} ${lease} ${version} ${createRevision} ${modRevision} ${key}${value}`;
   });
@@ -20,11 +20,11 @@ export function hashOfKeys(history: KeyHistory, revision: Revision): number {
  * Returns etcd's hash of all stored versions up to `revision`. A version at or below the compacted revision counts only
  * if it is still its key's current version at `revision`.
  */
-export function hashOfEntries(history: KeyHistory, revision: Revision, compacted: Revision): number {
-  const present = history.rangeAt(EVERYTHING, revision);
+export function etcdHashKv(history: KeyHistory, revision: Revision, compacted: Revision): number {
+  const present = history.rangeAt(ALL_KEYS, revision);
   const entries = [
     ...history
-      .rangeAt(EVERYTHING, compacted)
+      .rangeAt(ALL_KEYS, compacted)
       .filter(({ modRevision }) => modRevision < compacted)
       .toSorted((a, b) => a.modRevision - b.modRevision),
     ...history.changes.filter(({ modRevision }) => modRevision >= compacted && modRevision <= revision),
@@ -33,13 +33,16 @@ export function hashOfEntries(history: KeyHistory, revision: Revision, compacted
   for (const [at, pair] of entries.entries()) {
     sub = entries[at - 1]?.modRevision === pair.modRevision ? sub + 1 : 0;
     const isKept = present.length === 0 ? pair.version > 0 : present.includes(pair);
-    if (pair.modRevision > compacted || isKept) hash = crc32c(entryOf(pair, sub), hash);
+    if (pair.modRevision > compacted || isKept) hash = crc32c(encodeBucketEntry(pair, sub), hash);
   }
   return hash;
 }
 
 /** Encodes a change as the key and value that etcd stores in its bbolt bucket "key". `sub` is the sub-revision. */
-function entryOf({ key, value, createRevision, modRevision, version, lease }: KeyValue, sub: number): Buffer {
+function encodeBucketEntry(
+  { key, value, createRevision, modRevision, version, lease }: KeyValue,
+  sub: number,
+): Buffer {
   const name = Buffer.alloc(17, "_");
   name.writeBigUInt64BE(BigInt(modRevision), 0);
   name.writeBigUInt64BE(BigInt(sub), 9);

@@ -41,7 +41,7 @@ export function describeKeyValue(pair: KeyValue | null): string {
 
 export class KeyHistory {
   readonly #changes: ModelChange[] = [];
-  readonly #byKey = new Map<ByteString, ModelChange[]>();
+  readonly #changesByKey = new Map<ByteString, ModelChange[]>();
   #revision: Revision = 1;
 
   get revision(): Revision {
@@ -56,35 +56,37 @@ export class KeyHistory {
   /** Appends the changes of the next revision. An empty list creates no revision. */
   add(changes: readonly KeyValue[]): void {
     for (const pair of changes) {
-      const versions = this.#byKey.get(pair.key) ?? [];
+      const versions = this.#changesByKey.get(pair.key) ?? [];
       const last = versions.at(-1);
       const former = last === undefined || last.version === 0 ? null : last;
       const change = { ...pair, former, valueChecksum: crc32(Buffer.from(pair.value, "latin1")) };
       versions.push(change);
-      this.#byKey.set(pair.key, versions);
+      this.#changesByKey.set(pair.key, versions);
       this.#changes.push(change);
       this.#revision = pair.modRevision;
     }
   }
 
   /** Returns null if the key was missing at the revision. */
-  at(key: ByteString, revision: Revision): ModelChange | null {
-    const last = this.#byKey.get(key)?.findLast(({ modRevision }) => modRevision <= revision);
+  versionAt(key: ByteString, revision: Revision): ModelChange | null {
+    const last = this.#changesByKey.get(key)?.findLast(({ modRevision }) => modRevision <= revision);
     return last === undefined || last.version === 0 ? null : last;
   }
 
   /** Returns the keys of a range at a revision, in order. */
   rangeAt(range: KeyRange, revision: Revision): readonly ModelChange[] {
     const found: ModelChange[] = [];
-    for (const key of this.#byKey.keys()) {
-      const pair = contains(range, key) ? this.at(key, revision) : null;
+    for (const key of this.#changesByKey.keys()) {
+      const pair = contains(range, key) ? this.versionAt(key, revision) : null;
       if (pair !== null) found.push(pair);
     }
     return found.toSorted(byKey);
   }
 
   /** Returns the keys that had a lease at a revision, in order. */
-  keysOf(lease: LeaseId, revision: Revision): readonly ByteString[] {
-    return [...this.#byKey.keys()].filter((key) => this.at(key, revision)?.lease === lease).toSorted();
+  keysWithLease(lease: LeaseId, revision: Revision): readonly ByteString[] {
+    return [...this.#changesByKey.keys()]
+      .filter((key) => this.versionAt(key, revision)?.lease === lease)
+      .toSorted();
   }
 }

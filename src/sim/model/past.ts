@@ -13,7 +13,7 @@ import type { ModelSnapshot, StoreModel } from "./store-model.ts";
 type ReadableRevisions = Pick<ModelSnapshot, "revision" | "compactedRevision">;
 
 /** Returns the changes that a history query must yield across all of its pages. */
-export function changesFor(
+export function expectedHistoryChanges(
   history: KeyHistory,
   query: ChangesQuery,
   { revision, compactedRevision }: ReadableRevisions,
@@ -21,7 +21,7 @@ export function changesFor(
   const { range, firstRevision = 0, lastRevision, withValues, withPrevious = false } = query;
   const base =
     range.end === `${range.start}\0` && firstRevision <= 1
-      ? history.at(range.start, compactedRevision)
+      ? history.versionAt(range.start, compactedRevision)
       : null;
   const versionOf = ({ modRevision, createRevision, version, lease, value }: KeyValue): PastVersion => {
     return {
@@ -49,7 +49,7 @@ export function changesFor(
   return query.newestFirst ? changes.toReversed() : changes;
 }
 
-export function authorAt({ entries }: StoreModel, revision: Revision): Omit<Stamp, "timeMs"> {
+export function authorOfRevision({ entries }: StoreModel, revision: Revision): Omit<Stamp, "timeMs"> {
   const command = entries.find((entry) => entry.revision === revision)?.command;
   const [address = "", user = ""] = command?.author?.split(" ") ?? [];
   const lease = command?.kind === "revokeLease" ? command.lease : 0n;
@@ -57,7 +57,7 @@ export function authorAt({ entries }: StoreModel, revision: Revision): Omit<Stam
 }
 
 /** Returns the keys and sub-prefixes that a Sizes query must list, in order, including those that have only history. */
-export function childrenFor(
+export function expectedPrefixChildren(
   history: KeyHistory,
   query: SizesQuery,
   { revision, compactedRevision }: ReadableRevisions,
@@ -72,7 +72,7 @@ export function childrenFor(
     .filter((change) =>
       change.modRevision > compactedRevision
         ? change.modRevision <= revision
-        : change === history.at(change.key, compactedRevision),
+        : change === history.versionAt(change.key, compactedRevision),
     );
   const groups = Map.groupBy(kept, ({ key }) => {
     const at = key.indexOf(separator, prefix.length + 1);
@@ -80,7 +80,7 @@ export function childrenFor(
   });
   const sizeOf = (change: KeyValue): Size => {
     const bytes = change.key.length + change.value.length;
-    return change === history.at(change.key, revision)
+    return change === history.versionAt(change.key, revision)
       ? { keys: 1, bytes, historyBytes: 0 }
       : { keys: 0, bytes: 0, historyBytes: bytes };
   };

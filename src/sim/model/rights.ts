@@ -4,7 +4,7 @@ import type { LeaseId } from "../../engine/kv/key-version.ts";
 import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
 import { contains, overlap, type KeyHistory } from "./key-history.ts";
 import type { ModelSnapshot } from "./store-model.ts";
-import type { ModelUsers } from "./users.ts";
+import type { ModelAuthState } from "./users.ts";
 
 /** The lifetime of auth tokens, short enough that some expire during a simulation. */
 export const TOKEN_LIFETIME_MS = 3000;
@@ -21,23 +21,23 @@ export interface ModelLogin {
 type Access = "read" | "write";
 
 /** A permission that a call needs besides a login. Root has all permissions. */
-export type Right =
+export type ModelPermission =
   | { readonly kind: Access | "readPart"; readonly range: KeyRange }
   /** Permission to access the keys attached to `lease`, or to any lease if it is null. */
   | { readonly kind: "lease"; readonly access: Access; readonly lease: LeaseId | null }
   | { readonly kind: "user" | "role"; readonly name: string };
 
-export function verdictAt(
+export function expectedAuthVerdict(
   { users, revision }: ModelSnapshot,
   history: KeyHistory,
   login: ModelLogin | null,
-  rights: readonly Right[],
+  rights: readonly ModelPermission[],
 ): AuthVerdict {
   if (!users.isEnabled) return "allowed";
   if (login === null) return "user name is empty";
   const { user, password, epoch } = login;
   if (epoch !== users.epoch || password !== users.passwords.get(user)) return "invalid auth token";
-  const has = (right: Right): boolean => {
+  const has = (right: ModelPermission): boolean => {
     switch (right.kind) {
       case "user":
         return right.name === user;
@@ -49,20 +49,20 @@ export function verdictAt(
         return history
           .rangeAt({ start: "", end: null }, revision)
           .filter(({ lease }) => lease !== 0n && lease === (right.lease ?? lease))
-          .every(({ key }) => has(keyRight(right.access, key)));
+          .every(({ key }) => has(permissionForKey(right.access, key)));
       default:
-        return covers(permittedRanges(users, user, right.kind), right.range);
+        return rangesCover(permittedRanges(users, user, right.kind), right.range);
     }
   };
   return isRoot(users, user) || rights.every(has) ? "allowed" : "permission denied";
 }
 
-export function isRoot({ users }: ModelUsers, user: string): boolean {
+export function isRoot({ users }: ModelAuthState, user: string): boolean {
   return users.get(user)?.has("root") === true;
 }
 
 export function permittedRanges(
-  { users, roles }: ModelUsers,
+  { users, roles }: ModelAuthState,
   user: string,
   wanted: Access,
 ): readonly KeyRange[] {
@@ -76,25 +76,25 @@ export function permittedRanges(
  * Returns whether `ranges` together cover `wanted`. It suffices to test the start of `wanted` and the end of each
  * range, because a gap can begin nowhere else.
  */
-export function covers(ranges: readonly KeyRange[], wanted: KeyRange): boolean {
+export function rangesCover(ranges: readonly KeyRange[], wanted: KeyRange): boolean {
   const ends = ranges.flatMap(({ end }) => (end !== null && contains(wanted, end) ? [end] : []));
   return [wanted.start, ...ends].every((key) => ranges.some((range) => contains(range, key)));
 }
 
-export function keyRight(kind: Access, key: string): Right {
+export function permissionForKey(kind: Access, key: string): ModelPermission {
   return { kind, range: { start: key, end: `${key}\0` } };
 }
 
 /** Returns the permissions that an operation needs. A transaction needs those of both branches. */
-export function rightsFor(operation: KvOperation): readonly Right[] {
+export function permissionsForOperation(operation: KvOperation): readonly ModelPermission[] {
   if (operation.kind === "range") return [{ kind: "read", range: operation.range }];
   if (operation.kind === "transaction") {
-    const compared = operation.compare.map(({ range }): Right => ({ kind: "read", range }));
-    return [...compared, ...[...operation.success, ...operation.failure].flatMap(rightsFor)];
+    const compared = operation.compare.map(({ range }): ModelPermission => ({ kind: "read", range }));
+    return [...compared, ...[...operation.success, ...operation.failure].flatMap(permissionsForOperation)];
   }
   const kinds: readonly Access[] = operation.wantsFormer ? ["read", "write"] : ["write"];
   if (operation.kind === "delete") return kinds.map((kind) => ({ kind, range: operation.range }));
   const { key, lease } = operation;
-  const rights = kinds.map((kind) => keyRight(kind, key));
+  const rights = kinds.map((kind) => permissionForKey(kind, key));
   return lease ? [...rights, { kind: "lease", access: "write", lease }] : rights;
 }

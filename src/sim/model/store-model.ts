@@ -9,17 +9,17 @@ import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
 import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import {
-  COMPACTED,
+  COMPACTED_MESSAGE,
   EMPTY_RESPONSE,
   evaluate,
-  FUTURE_REVISION,
+  FUTURE_REVISION_MESSAGE,
   LEASE_NOT_FOUND,
-  leavesOf,
+  flattenTxnOperations,
   type ModelOutcome,
   type ModelState,
 } from "./evaluation.ts";
 import { KeyHistory } from "./key-history.ts";
-import { changeUsers, type ModelUsers } from "./users.ts";
+import { applyModelAuthChange, type ModelAuthState } from "./users.ts";
 import type { Limit, LimitSubject } from "../../engine/kv/limits.ts";
 
 /** The value of etcd's AlarmType. */
@@ -29,7 +29,7 @@ export interface ModelLease {
   readonly ttlSeconds: number;
   readonly grantIndex: LogIndex;
   /** The remaining TTL that a leader has checkpointed; null if none has. */
-  savedSeconds: number | null;
+  checkpointedTtlSeconds: number | null;
 }
 
 /** The model's revisions, users and limits after a log entry. */
@@ -37,11 +37,11 @@ export interface ModelSnapshot {
   readonly index: LogIndex;
   readonly revision: Revision;
   readonly compactedRevision: Revision;
-  readonly users: ModelUsers;
+  readonly users: ModelAuthState;
   readonly limits: readonly Limit[];
 }
 
-const ORIGIN: ModelSnapshot = {
+const INITIAL_STATE: ModelSnapshot = {
   index: 0,
   revision: 1,
   compactedRevision: 0,
@@ -60,10 +60,10 @@ export class StoreModel implements ModelState {
   /** The members that have the alarm NOSPACE. */
   readonly alarms = new Set<string>();
   /** Every state that the users and roles have had, oldest first. */
-  readonly userStates: ModelUsers[] = [ORIGIN.users];
+  readonly authStateHistory: ModelAuthState[] = [INITIAL_STATE.users];
   /** The commands applied so far, without deduplicated retries. */
   readonly entries: ModelEntry[] = [];
-  readonly #timesPut = new Map<ByteString, number>();
+  readonly #putCountByValue = new Map<ByteString, number>();
   #compactedRevision: Revision = 0;
   #clusterVersion: number;
   #limits: readonly Limit[] = [];
@@ -84,38 +84,40 @@ export class StoreModel implements ModelState {
     return this.#clusterVersion;
   }
 
-  get present(): ModelSnapshot {
-    return this.entries.at(-1) ?? ORIGIN;
+  get currentState(): ModelSnapshot {
+    return this.entries.at(-1) ?? INITIAL_STATE;
   }
 
   /** Returns the model's state after the entry `index`, and after each later entry. */
   statesFrom(index: LogIndex): readonly [ModelSnapshot, ...ModelEntry[]] {
     const at = this.entries.findLastIndex((entry) => entry.index <= index);
-    return [this.entries[at] ?? ORIGIN, ...this.entries.slice(at + 1)];
+    return [this.entries[at] ?? INITIAL_STATE, ...this.entries.slice(at + 1)];
   }
 
   /** Returns how many puts have written this value. */
-  timesPut(value: ByteString): number {
-    return this.#timesPut.get(value) ?? 0;
+  countPutsOfValue(value: ByteString): number {
+    return this.#putCountByValue.get(value) ?? 0;
   }
 
   /** Applies the command of a log entry. The caller must leave out deduplicated retries. */
   apply(index: LogIndex, command: Command): ModelOutcome {
     const outcome =
-      this.alarms.size > 0 && addsData(command) ? "mvcc: database space exceeded" : this.#run(index, command);
+      this.alarms.size > 0 && addsData(command)
+        ? "mvcc: database space exceeded"
+        : this.#executeCommand(index, command);
     if (typeof outcome !== "string") this.history.add(outcome.changes);
     const { revision, compactedRevision } = this;
-    const users = this.userStates.at(-1) as ModelUsers;
+    const users = this.authStateHistory.at(-1) as ModelAuthState;
     this.entries.push({ command, outcome, index, revision, compactedRevision, users, limits: this.#limits });
     if (typeof outcome === "string") return outcome;
     const operation = command.kind === "operation" ? command.operation : null;
     const keepsValue = operation?.kind === "put" && operation.value === null;
     for (const { value } of keepsValue ? [] : outcome.changes)
-      this.#timesPut.set(value, this.timesPut(value) + 1);
+      this.#putCountByValue.set(value, this.countPutsOfValue(value) + 1);
     return outcome;
   }
 
-  #run(index: LogIndex, command: Command): ModelOutcome {
+  #executeCommand(index: LogIndex, command: Command): ModelOutcome {
     switch (command.kind) {
       case "put":
         return evaluate(this, plainPut(command));
@@ -130,7 +132,7 @@ export class StoreModel implements ModelState {
         this.leases.set(command.lease, {
           ttlSeconds: command.ttlSeconds,
           grantIndex: this.#clusterVersion > 1 ? index : 0,
-          savedSeconds: null,
+          checkpointedTtlSeconds: null,
         });
         break;
       case "revokeLease":
@@ -138,19 +140,19 @@ export class StoreModel implements ModelState {
       case "leaseTimes":
         for (const { id, grantIndex, remainingSeconds } of command.savedTtls) {
           const lease = this.leases.get(id);
-          if (lease?.grantIndex === grantIndex) lease.savedSeconds = remainingSeconds;
+          if (lease?.grantIndex === grantIndex) lease.checkpointedTtlSeconds = remainingSeconds;
         }
         break;
       case "compact":
-        if (command.revision <= this.#compactedRevision) return COMPACTED;
-        if (command.revision > this.revision) return FUTURE_REVISION;
+        if (command.revision <= this.#compactedRevision) return COMPACTED_MESSAGE;
+        if (command.revision > this.revision) return FUTURE_REVISION_MESSAGE;
         this.#compactedRevision = command.revision;
         break;
       case "auth": {
-        const state = structuredClone(this.userStates.at(-1) as ModelUsers);
-        const refusal = changeUsers(state, command.change);
+        const state = structuredClone(this.authStateHistory.at(-1) as ModelAuthState);
+        const refusal = applyModelAuthChange(state, command.change);
         if (refusal !== null) return refusal;
-        this.userStates.push(state);
+        this.authStateHistory.push(state);
         break;
       }
       case "clusterInfo": {
@@ -158,8 +160,9 @@ export class StoreModel implements ModelState {
         if (change.kind === "version") this.#clusterVersion = Math.max(this.#clusterVersion, change.version);
         if (change.kind === "alarm" && change.alarm.type === NOSPACE)
           this.alarms[change.isActive ? "add" : "delete"](change.alarm.member);
-        if (change.kind === "limit") this.#limits = [...without(this.#limits, change.limit), change.limit];
-        if (change.kind === "noLimit") this.#limits = without(this.#limits, change.subject);
+        if (change.kind === "limit")
+          this.#limits = [...withoutLimit(this.#limits, change.limit), change.limit];
+        if (change.kind === "noLimit") this.#limits = withoutLimit(this.#limits, change.subject);
         break;
       }
       default:
@@ -169,7 +172,7 @@ export class StoreModel implements ModelState {
 
   #revoke(lease: LeaseId): ModelOutcome {
     if (!this.leases.delete(lease)) return LEASE_NOT_FOUND;
-    const keys = this.history.keysOf(lease, this.revision);
+    const keys = this.history.keysWithLease(lease, this.revision);
     return this.#runAsTransaction(
       keys.map((key) => ({ kind: "delete", range: { start: key, end: `${key}\0` }, wantsFormer: false })),
     );
@@ -187,11 +190,12 @@ export function plainPut({ key, value }: Write): KvOperation {
   return { kind: "put", key, value, lease: 0n, wantsFormer: false };
 }
 
-function without(limits: readonly Limit[], { scope, name }: LimitSubject): readonly Limit[] {
+function withoutLimit(limits: readonly Limit[], { scope, name }: LimitSubject): readonly Limit[] {
   return limits.filter((limit) => limit.scope !== scope || limit.name !== name);
 }
 
 function addsData(command: Command): boolean {
-  if (command.kind === "operation") return leavesOf(command.operation).some(({ kind }) => kind === "put");
+  if (command.kind === "operation")
+    return flattenTxnOperations(command.operation).some(({ kind }) => kind === "put");
   return command.kind === "put" || command.kind === "putMany" || command.kind === "grantLease";
 }

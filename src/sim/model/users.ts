@@ -3,7 +3,7 @@ import { unreachable } from "../../base/assert.ts";
 import type { AuthChange } from "../../engine/kv/auth/auth-change.ts";
 import type { Permission } from "../../engine/kv/auth/permission.ts";
 
-export interface ModelUsers {
+export interface ModelAuthState {
   isEnabled: boolean;
   /** How often authentication was enabled. Each time invalidates all tokens. */
   epoch: number;
@@ -17,10 +17,10 @@ export interface ModelUsers {
 
 export const USER_NOT_FOUND = "user name not found";
 export const ROLE_NOT_FOUND = "role name not found";
-const ROOT_NEEDED = "invalid auth management";
+const ROOT_REQUIRED_MESSAGE = "invalid auth management";
 
 /** Applies a change of users or roles to `state`. Returns etcd's error message, or null on success. */
-export function changeUsers(state: ModelUsers, change: AuthChange): string | null {
+export function applyModelAuthChange(state: ModelAuthState, change: AuthChange): string | null {
   const { isEnabled, users, passwords, roles } = state;
   const held = "user" in change ? users.get(change.user) : users.get("root");
   const permissions = "role" in change ? roles.get(change.role) : undefined;
@@ -45,7 +45,7 @@ export function changeUsers(state: ModelUsers, change: AuthChange): string | nul
       passwords.set(change.user, change.passwordHash);
       return held === undefined ? USER_NOT_FOUND : null;
     case "deleteUser":
-      if (isEnabled && concernsRoot) return ROOT_NEEDED;
+      if (isEnabled && concernsRoot) return ROOT_REQUIRED_MESSAGE;
       passwords.delete(change.user);
       return users.delete(change.user) ? null : USER_NOT_FOUND;
     case "grantRole":
@@ -54,7 +54,7 @@ export function changeUsers(state: ModelUsers, change: AuthChange): string | nul
       held.add(change.role);
       return null;
     case "revokeRole":
-      if (isEnabled && concernsRoot) return ROOT_NEEDED;
+      if (isEnabled && concernsRoot) return ROOT_REQUIRED_MESSAGE;
       if (held === undefined) return USER_NOT_FOUND;
       return held.delete(change.role) ? null : "role is not granted to the user";
     case "addRole":
@@ -62,7 +62,7 @@ export function changeUsers(state: ModelUsers, change: AuthChange): string | nul
       roles.set(change.role, new Map());
       return null;
     case "deleteRole":
-      if (isEnabled && concernsRoot) return ROOT_NEEDED;
+      if (isEnabled && concernsRoot) return ROOT_REQUIRED_MESSAGE;
       if (!roles.delete(change.role)) return ROLE_NOT_FOUND;
       for (const ofUser of users.values()) ofUser.delete(change.role);
       return null;

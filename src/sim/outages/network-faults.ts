@@ -2,7 +2,7 @@
 import type { NetworkFault } from "../faults/fault-kinds.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import type { Site } from "../lifecycle/site.ts";
-import type { NameFault } from "../world/rpc/address-plan.ts";
+import type { DnsFault } from "../world/rpc/address-plan.ts";
 
 const STALE_DNS_DURATION_MS = 5000;
 
@@ -11,7 +11,7 @@ export interface NetworkFaultContext {
   /** The members that stay intact, and can reach each other. */
   readonly majority: readonly [SimMachine, ...SimMachine[]];
   /** Whether a machine has changed its address in this round. */
-  hasMoves: boolean;
+  hasAddressChanged: boolean;
 }
 
 export const NETWORK_FAULT_ACTIONS: Readonly<
@@ -24,20 +24,23 @@ export const NETWORK_FAULT_ACTIONS: Readonly<
   deadAddressBeside(context) {
     const { addresses } = context.site.network;
     for (const { host } of pickMembers(context))
-      addresses.records.set(host, [
+      addresses.dnsOverrides.set(host, [
         unusedIp(context),
-        ...(addresses.records.get(host) ?? [addresses.ipOf(host)]),
+        ...(addresses.dnsOverrides.get(host) ?? [addresses.ipOf(host)]),
       ]);
   },
 
   /** Moves one member to a new IP address. DNS stays stale, so the member itself must tell the others. */
   async oneMoved(context) {
     const machine = context.site.environment.random.pick(context.majority);
-    if (!context.hasMoves) await move(context, new Map([[machine, unusedIp(context)]]));
+    if (!context.hasAddressChanged) await changeAddresses(context, new Map([[machine, unusedIp(context)]]));
   },
 
   async allMoved(context) {
-    await move(context, new Map(context.site.machines.map((machine) => [machine, unusedIp(context)])));
+    await changeAddresses(
+      context,
+      new Map(context.site.machines.map((machine) => [machine, unusedIp(context)])),
+    );
     await restoreDns(context);
   },
 
@@ -45,23 +48,26 @@ export const NETWORK_FAULT_ACTIONS: Readonly<
     const { machines, network, environment } = context.site;
     const ips = machines.map(({ host }) => network.addresses.ipOf(host));
     const shift = environment.random.int(1, ips.length - 1);
-    await move(context, new Map(machines.map((machine, at) => [machine, ips.at(at - shift) ?? ""])));
+    await changeAddresses(
+      context,
+      new Map(machines.map((machine, at) => [machine, ips.at(at - shift) ?? ""])),
+    );
     await restoreDns(context);
   },
 
   /** Moves a member to a new IP address, and starts another cluster at its old address. */
   async addressReused(context) {
-    const { spare, network, environment } = context.site;
+    const { spareMachine, network, environment } = context.site;
     const machine = environment.random.pick(context.majority);
-    if (context.hasMoves) return;
+    if (context.hasAddressChanged) return;
     const moves = new Map([
-      [spare, network.addresses.ipOf(machine.host)],
+      [spareMachine, network.addresses.ipOf(machine.host)],
       [machine, unusedIp(context)],
     ]);
-    await move(context, moves);
-    network.addresses.records.delete(spare.host);
-    spare.flags = { ...machine.flags, state: "new", initialCluster: [spare.address] };
-    spare.start();
+    await changeAddresses(context, moves);
+    network.addresses.dnsOverrides.delete(spareMachine.host);
+    spareMachine.flags = { ...machine.flags, state: "new", initialCluster: [spareMachine.address] };
+    spareMachine.start();
   },
 
   connectionsForgotten(context) {
@@ -88,18 +94,21 @@ function unusedIp({ site }: NetworkFaultContext): string {
 }
 
 /** Breaks DNS for some members. After an address change DNS is only slowed, because members may need it to find each other. */
-function breakDns(context: NetworkFaultContext, fault: NameFault): void {
-  if (context.hasMoves && fault !== "slow") return;
-  for (const { host } of pickMembers(context)) context.site.network.addresses.faults.set(host, fault);
+function breakDns(context: NetworkFaultContext, fault: DnsFault): void {
+  if (context.hasAddressChanged && fault !== "slow") return;
+  for (const { host } of pickMembers(context)) context.site.network.addresses.dnsFaultByHost.set(host, fault);
 }
 
 /** Gives machines new IP addresses, with or without a reboot. DNS keeps returning their old addresses. */
-async function move(context: NetworkFaultContext, ips: ReadonlyMap<SimMachine, string>): Promise<void> {
+async function changeAddresses(
+  context: NetworkFaultContext,
+  ips: ReadonlyMap<SimMachine, string>,
+): Promise<void> {
   const { network, environment } = context.site;
-  context.hasMoves = true;
+  context.hasAddressChanged = true;
   for (const [{ host }, ip] of ips) {
-    network.addresses.records.set(host, [network.addresses.ipOf(host)]);
-    network.addresses.moved.set(host, ip);
+    network.addresses.dnsOverrides.set(host, [network.addresses.ipOf(host)]);
+    network.addresses.changedIpByHost.set(host, ip);
     network.blackholeConnections(host);
   }
   if (environment.random.chance(0.7))
@@ -111,19 +120,19 @@ async function move(context: NetworkFaultContext, ips: ReadonlyMap<SimMachine, s
 
 async function restoreDns({ site }: NetworkFaultContext): Promise<void> {
   await site.sleep(STALE_DNS_DURATION_MS);
-  site.network.addresses.records.clear();
-  site.network.addresses.faults.clear();
+  site.network.addresses.dnsOverrides.clear();
+  site.network.addresses.dnsFaultByHost.clear();
 }
 
 /** Cuts a machine's power without closing its connections, so peers get no reset. */
-export function unplug(site: Site, machine: SimMachine): void {
+export function cutPowerSilently(site: Site, machine: SimMachine): void {
   site.network.blackholeConnections(machine.host);
   machine.losePower();
 }
 
 async function reboot({ site }: NetworkFaultContext, machines: readonly SimMachine[]): Promise<void> {
   const { random } = site.environment;
-  for (const machine of machines) unplug(site, machine);
+  for (const machine of machines) cutPowerSilently(site, machine);
   for (const machine of random.shuffle(machines)) {
     await site.sleep(random.pick([10, 300, 2000]));
     machine.start();

@@ -8,13 +8,13 @@ import type { NetworkFault } from "../faults/fault-kinds.ts";
 import type { Clients } from "../lifecycle/clients.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import type { Site } from "../lifecycle/site.ts";
-import { PHASE } from "../trace.ts";
-import { NETWORK_FAULT_ACTIONS, unplug, type NetworkFaultContext } from "./network-faults.ts";
+import { PHASE_EVENT_SUBJECT } from "../trace.ts";
+import { NETWORK_FAULT_ACTIONS, cutPowerSilently, type NetworkFaultContext } from "./network-faults.ts";
 
 /** The deadline for serving again: enough for a connect timeout, a slow DNS lookup, and a few elections. */
-const SERVICE_TIMEOUT_MS = 10_000;
+const AVAILABILITY_TIMEOUT_MS = 10_000;
 /** The time that members get before a round to connect to each other and save their peers' addresses. */
-const SETTLING_MS = 5000;
+const SETTLE_TIME_MS = 5000;
 
 type Faults = readonly [NetworkFault, ...NetworkFault[]];
 
@@ -22,41 +22,41 @@ type Faults = readonly [NetworkFault, ...NetworkFault[]];
 export async function runOutageRound(site: Site, clients: Clients, kinds: Faults): Promise<void> {
   const { random, faults, record } = site.environment;
   clients.areWriting = false;
-  await site.sleep(SETTLING_MS);
-  record({ subject: PHASE, what: "names, addresses and connections fail" });
-  const order = await leaderFirst(site);
+  await site.sleep(SETTLE_TIME_MS);
+  record({ subject: PHASE_EVENT_SUBJECT, what: "names, addresses and connections fail" });
+  const order = await machinesWithLeaderFirst(site);
   if (kinds.includes("connectionsForgotten") && random.chance(0.3))
-    await checkForgottenConnections(site, clients, order.at(-1) ?? site.machines[0]);
+    await checkBlackholedConnections(site, clients, order.at(-1) ?? site.machines[0]);
   const candidates = random.chance(0.5) ? order : random.shuffle(order);
   const minority = candidates.slice(0, random.pick([0, 1, order.length >> 1]));
   const [first = site.machines[0], ...others] = candidates.slice(minority.length);
-  const context: NetworkFaultContext = { site, majority: [first, ...others], hasMoves: false };
+  const context: NetworkFaultContext = { site, majority: [first, ...others], hasAddressChanged: false };
   const events = Array.from({ length: random.int(1, 3) }, () => async (): Promise<void> => {
     const kind = random.pick(kinds);
     site.record(kind);
     faults.count(kind);
     await NETWORK_FAULT_ACTIONS[kind](context);
   });
-  const losses = minority.map((machine) => async (): Promise<void> => disable(site, machine));
+  const losses = minority.map((machine) => async (): Promise<void> => takeMemberDown(site, machine));
   clients.areWriting = random.chance(0.7);
-  for (const machine of site.machines) machine.lastError = "";
+  for (const machine of site.machines) machine.lastExitError = "";
   for (const event of random.shuffle([...events, ...losses])) {
     await event();
     await site.sleep(random.pick([0, 300, 1500]));
   }
-  await checkService(context, clients);
+  await checkMajorityServes(context, clients);
   await heal(site, clients);
   faults.count("recovered");
 }
 
-async function leaderFirst(site: Site): Promise<readonly SimMachine[]> {
+async function machinesWithLeaderFirst(site: Site): Promise<readonly SimMachine[]> {
   const statuses = await Promise.all(site.machines.map((machine) => site.statusOf(machine)));
   const leaders = site.machines.filter((_, at) => statuses[at]?.role === "leader");
   return [...new Set([...leaders, ...site.machines])];
 }
 
 /** Silently drops a follower's connections. Its very next put must succeed, sooner than a peer message would time out. */
-async function checkForgottenConnections(site: Site, clients: Clients, follower: SimMachine): Promise<void> {
+async function checkBlackholedConnections(site: Site, clients: Clients, follower: SimMachine): Promise<void> {
   site.record(`a firewall forgets the connections of ${follower.host}`);
   site.network.blackholeConnections(follower.host);
   check("A majority serves", await clients.put(follower), () => {
@@ -64,40 +64,45 @@ async function checkForgottenConnections(site: Site, clients: Clients, follower:
   });
 }
 
-function disable(site: Site, machine: SimMachine): void {
+function takeMemberDown(site: Site, machine: SimMachine): void {
   const { random, faults } = site.environment;
   const kind = random.pick(["memberDown", "powerCut", "memberCutOff", "memberPaused"] as const);
   site.record(`${kind} at ${machine.host}`);
   if (kind === "memberPaused") return machine.pause();
   faults.count(kind);
   if (kind === "memberDown") return machine.kill();
-  site.cutOff.add(machine.host);
-  if (kind === "powerCut") unplug(site, machine);
+  site.isolatedHosts.add(machine.host);
+  if (kind === "powerCut") cutPowerSilently(site, machine);
 }
 
-async function checkService({ site, majority }: NetworkFaultContext, clients: Clients): Promise<void> {
+async function checkMajorityServes({ site, majority }: NetworkFaultContext, clients: Clients): Promise<void> {
   const serving = await Promise.all(
-    majority.map((each) => site.until(() => clients.put(each), SERVICE_TIMEOUT_MS)),
+    majority.map((each) => site.pollUntil(() => clients.put(each), AVAILABILITY_TIMEOUT_MS)),
   );
-  for (const { host, lastError } of [...majority, site.spare])
-    check("A majority serves", lastError === "", () => `${host} has exited with intact files: ${lastError}`);
+  for (const { host, lastExitError } of [...majority, site.spareMachine])
+    check(
+      "A majority serves",
+      lastExitError === "",
+      () => `${host} has exited with intact files: ${lastExitError}`,
+    );
   check("A majority serves", !serving.includes(false), () => {
-    return `${majority[serving.indexOf(false)]?.host} accepts no write for ${SERVICE_TIMEOUT_MS / 1000} s`;
+    return `${majority[serving.indexOf(false)]?.host} accepts no write for ${AVAILABILITY_TIMEOUT_MS / 1000} s`;
   });
 }
 
 async function heal(site: Site, clients: Clients): Promise<void> {
   site.record("ends all faults");
-  site.network.addresses.records.clear();
-  site.network.addresses.faults.clear();
-  site.cutOff.clear();
-  site.spare.kill();
+  site.network.addresses.dnsOverrides.clear();
+  site.network.addresses.dnsFaultByHost.clear();
+  site.isolatedHosts.clear();
+  site.spareMachine.kill();
   for (const machine of site.machines) {
     machine.resume();
     machine.start();
   }
   for (const machine of site.machines) {
-    const serves = async (): Promise<boolean> => (await clients.readAll(machine)) && clients.put(machine);
+    const serves = async (): Promise<boolean> =>
+      (await clients.verifyAllWrites(machine)) && clients.put(machine);
     await site.requireEventually(`${machine.host} serves all writes`, serves);
   }
 }

@@ -53,15 +53,19 @@ export class LiveCluster {
     const isAccepted = this.#cluster.propose(id, `${key}=${value}`);
     const { leaderId, lastLogIndex } = this.#cluster.server(id).status;
     if (!isAccepted) return `S${id} is not the leader${leaderId === null ? "" : `; S${leaderId} is`}.`;
-    this.#record(`S${id} appends ${key}=${value} as entry ${lastLogIndex}. The client waits for the commit.`);
+    this.#recordChanges(
+      `S${id} appends ${key}=${value} as entry ${lastLogIndex}. The client waits for the commit.`,
+    );
     return null;
   }
 
   setRunning(id: MemberId, isRunning: boolean): void {
     if (this.#cluster.isUp(id) === isRunning) return;
     if (isRunning) this.#cluster.restart(id);
-    else this.#cluster.crashKeeping(id, 0);
-    this.#record(isRunning ? `S${id} restarts with the term, vote and log on its disk.` : `S${id} stops.`);
+    else this.#cluster.crashKeepingWrites(id, 0);
+    this.#recordChanges(
+      isRunning ? `S${id} restarts with the term, vote and log on its disk.` : `S${id} stops.`,
+    );
   }
 
   /** Cuts or restores a link in both directions. */
@@ -73,37 +77,39 @@ export class LiveCluster {
       if (works) this.#cluster.healLink(from, to);
       else this.#cluster.cut(from, to);
     }
-    this.#record(`The link between S${a} and S${b} ${works ? "works again" : "is cut"}.`);
+    this.#recordChanges(`The link between S${a} and S${b} ${works ? "works again" : "is cut"}.`);
   }
 
   /** Cuts all links between these servers and the rest. */
   partition(side: readonly MemberId[]): void {
     this.#cluster.partition(side);
-    this.#record(`The network separates ${side.map((id) => `S${id}`).join(" and ")} from the other servers.`);
+    this.#recordChanges(
+      `The network separates ${side.map((id) => `S${id}`).join(" and ")} from the other servers.`,
+    );
   }
 
   /** Restores all links and starts all servers. */
-  repair(): void {
+  healAll(): void {
     this.#cluster.healLinks();
-    this.#record("All links work.");
-    for (const { id } of this.#cluster.down) this.setRunning(id, true);
+    this.#recordChanges("All links work.");
+    for (const { id } of this.#cluster.crashedServers) this.setRunning(id, true);
   }
 
   /** Lets the election timer of a server run out now. */
-  timeOut(id: MemberId): void {
+  fireElectionTimeout(id: MemberId): void {
     if (!this.#cluster.isUp(id) || this.#cluster.server(id).status.role === "leader") return;
     this.#cluster.tick(id, this.#cluster.ticksUntilTimeout(id));
-    this.#record();
+    this.#recordChanges();
   }
 
   takeSnapshot(id: MemberId): void {
     if (!this.#cluster.isUp(id)) return;
     this.#cluster.compact(id, this.#cluster.server(id).appliedIndex);
-    this.#record();
+    this.#recordChanges();
   }
 
   /** Returns the data of a server that has applied the log up to `index`, as "key=value". */
-  dataAt(index: LogIndex): readonly string[] {
+  keyValuesAt(index: LogIndex): readonly string[] {
     const applied = this.#cluster.checker.committed.slice(0, index);
     const writes = applied.flatMap(({ entry }) => commandText(entry.payload) ?? []);
     return [...new Map(writes.map((write) => [write.split("=", 1)[0], write])).values()];
@@ -115,28 +121,28 @@ export class LiveCluster {
 
   #runMillisecond(): void {
     const now = (this.recording.end += 1);
-    if (this.#endMessages(now)) {
-      this.#record();
-      this.#recorder.addStop();
+    if (this.#deliverDueMessages(now)) {
+      this.#recordChanges();
+      this.#recorder.addPausePoint();
     }
     if (now % TICK_MS !== 0) return;
-    for (const { id } of this.#cluster.up) {
+    for (const { id } of this.#cluster.runningServers) {
       this.#cluster.setElectionTimeout(id, this.#randomTimeout());
       this.#cluster.tick(id);
     }
-    this.#record();
+    this.#recordChanges();
     if (now - this.recording.start > 1.1 * REWIND_WINDOW_MS)
       this.#recorder.discardBefore(now - REWIND_WINDOW_MS);
   }
 
   /** Delivers the messages that are due, and drops those on a cut link. Returns whether there were any. */
-  #endMessages(now: number): boolean {
+  #deliverDueMessages(now: number): boolean {
     let hasEnded = false;
     for (const message of this.#cluster.messages.slice()) {
-      const isLost = !this.#cluster.connects(message.from, message.to);
+      const isLost = !this.#cluster.isLinkUp(message.from, message.to);
       if (now < this.#recorder.ensureRecorded(message).sentAt + (isLost ? LATENCY_MS / 2 : LATENCY_MS))
         continue;
-      this.#recorder.endMessage(message, isLost);
+      this.#recorder.recordArrivalOrLoss(message, isLost);
       this.#cluster.deliver(message);
       hasEnded = true;
     }
@@ -144,12 +150,12 @@ export class LiveCluster {
   }
 
   /** Records what the user did, if anything, and what has changed. */
-  #record(action?: string): void {
+  #recordChanges(action?: string): void {
     const recorder = this.#recorder;
     const before = this.#cluster.servers.map(({ id }) => recorder.lastState(id));
-    recorder.addChanges();
+    recorder.recordStateChanges();
     if (action !== undefined) recorder.addEvent(action);
-    for (const note of this.#cluster.takeNotes()) recorder.addEvent(`S${note}.`);
+    for (const note of this.#cluster.takeEventLines()) recorder.addEvent(`S${note}.`);
     for (const server of this.#cluster.servers) {
       const [was, is] = [before[server.id], recorder.lastState(server.id)];
       const text = was && is && describeChange(was, is);

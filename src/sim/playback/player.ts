@@ -7,43 +7,43 @@ const MAX_STEP_SECONDS = 3;
 /** Plays, pauses and seeks in a recording. With a live cluster, playing past the end runs the cluster to extend the recording. */
 export class Player {
   readonly recording: Recording;
-  readonly #live: LiveCluster | null;
+  readonly #liveCluster: LiveCluster | null;
   #playheadMs = 0;
   /** The recording time at which playback stops, and its speed in virtual milliseconds per second; null while paused. */
-  #motion: { readonly until: number; readonly pace: number } | null = null;
+  #activePlayback: { readonly until: number; readonly pace: number } | null = null;
   speed = 1;
 
   constructor(recording: Recording, live: LiveCluster | null = null) {
     this.recording = recording;
-    this.#live = live;
+    this.#liveCluster = live;
   }
 
-  get at(): number {
+  get playheadMs(): number {
     return this.#playheadMs;
   }
 
   get isPlaying(): boolean {
-    return this.#motion?.until === Infinity;
+    return this.#activePlayback?.until === Infinity;
   }
 
   /** Whether playback is running or a single step is being animated. */
-  get isMoving(): boolean {
-    return this.#motion !== null;
+  get isAnimating(): boolean {
+    return this.#activePlayback !== null;
   }
 
   get hasEnded(): boolean {
-    return this.#live === null && this.#playheadMs === this.recording.end;
+    return this.#liveCluster === null && this.#playheadMs === this.recording.end;
   }
 
   play(): void {
     if (this.hasEnded) this.#playheadMs = this.recording.start;
-    this.#motion = { until: Infinity, pace: this.recording.pace };
+    this.#activePlayback = { until: Infinity, pace: this.recording.pace };
   }
 
   /** Pauses at this time. */
   seek(at: number): void {
     this.#playheadMs = Math.max(this.recording.start, Math.min(at, this.recording.end));
-    this.#motion = null;
+    this.#activePlayback = null;
   }
 
   /** Jumps to the end of the recording, without pausing playback. */
@@ -56,13 +56,16 @@ export class Player {
   step(): void {
     this.finishStep();
     const { recording } = this;
-    if ((recording.stops.at(-1) ?? 0) <= this.#playheadMs) this.#live?.runStep();
+    if ((recording.stops.at(-1) ?? 0) <= this.#playheadMs) this.#liveCluster?.runStep();
     const until = recording.stops.find((at) => at > this.#playheadMs) ?? recording.end;
-    this.#motion = { until, pace: Math.max(recording.pace, (until - this.#playheadMs) / MAX_STEP_SECONDS) };
+    this.#activePlayback = {
+      until,
+      pace: Math.max(recording.pace, (until - this.#playheadMs) / MAX_STEP_SECONDS),
+    };
   }
 
   finishStep(): void {
-    if (this.#motion !== null && !this.isPlaying) this.seek(this.#motion.until);
+    if (this.#activePlayback !== null && !this.isPlaying) this.seek(this.#activePlayback.until);
   }
 
   stepBack(): void {
@@ -71,11 +74,11 @@ export class Player {
 
   /** Advances playback by `seconds` of real time. */
   advance(seconds: number): void {
-    if (this.#motion === null) return;
-    const { until, pace } = this.#motion;
+    if (this.#activePlayback === null) return;
+    const { until, pace } = this.#activePlayback;
     const at = Math.min(until, this.#playheadMs + seconds * pace * this.speed);
-    this.#live?.runUntil(at);
+    this.#liveCluster?.runUntil(at);
     this.#playheadMs = Math.min(at, this.recording.end);
-    if (at === until || this.hasEnded) this.#motion = null;
+    if (at === until || this.hasEnded) this.#activePlayback = null;
   }
 }

@@ -2,16 +2,16 @@
 import { defined } from "../../base/assert.ts";
 import type { Message } from "../scenario/cluster.ts";
 import type { ScenarioCluster, ScenarioObserver } from "../scenario/scenario-cluster.ts";
-import { runLines, type Scenario } from "../scenario/scenario.ts";
+import { runScenarioLines, type Scenario } from "../scenario/scenario.ts";
 import { ClusterRecorder, LATENCY_MS } from "./cluster-recorder.ts";
 import type { Recording } from "./recording.ts";
 
-const COMMAND_MS = 16;
+const COMMAND_DISPLAY_MS = 16;
 const TICK_MS = 1;
 /** The virtual time added after each script line, so that newly sent messages are visibly in flight when playback pauses. */
-const AFTER_LINE_MS = 8;
+const DELAY_AFTER_LINE_MS = 8;
 /** The number of comment lines to skip at the top of a scenario: its title, and the rules that it covers. */
-const HEADER_LINES = 2;
+const HEADER_LINE_COUNT = 2;
 
 /** A line with commands. */
 export interface ScriptLine {
@@ -35,14 +35,14 @@ export function recordScenario(scenario: Scenario): ScenarioRecording {
   };
   const script: ScriptLine[] = [];
   const comments: string[] = [];
-  for (const { line, output } of runLines(scenario, onStart)) {
+  for (const { line, output } of runScenarioLines(scenario, onStart)) {
     if (output === null) {
       comments.push(line.slice("# ".length));
       continue;
     }
     const comment = comments
       .splice(0)
-      .slice(script.length === 0 ? HEADER_LINES : 0)
+      .slice(script.length === 0 ? HEADER_LINE_COUNT : 0)
       .join(" ")
       .trim();
     script.push({ comment, commands: line, output, endsAt: recorder?.endLine() ?? 0 });
@@ -52,22 +52,22 @@ export function recordScenario(scenario: Scenario): ScenarioRecording {
 
 class ScenarioRecorder extends ClusterRecorder implements ScenarioObserver {
   beforeCommand(): void {
-    this.#advanceTime(COMMAND_MS);
+    this.#advanceTime(COMMAND_DISPLAY_MS);
   }
 
   beforeTick(): void {
     this.#advanceTime(TICK_MS);
   }
 
-  beforeMessageEnds(message: Message, isLost: boolean): void {
+  beforeDeliveryOrLoss(message: Message, isLost: boolean): void {
     this.#advanceTime(Math.max(0, this.ensureRecorded(message).sentAt + LATENCY_MS - this.recording.end));
-    this.endMessage(message, isLost);
+    this.recordArrivalOrLoss(message, isLost);
   }
 
   /** Marks the end of a script line as a point where single-stepping pauses, and returns its time. */
   endLine(): number {
-    this.#advanceTime(AFTER_LINE_MS);
-    this.addStop();
+    this.#advanceTime(DELAY_AFTER_LINE_MS);
+    this.addPausePoint();
     // Keep undelivered messages in flight on screen, because the scenario may never deliver them.
     for (const message of this.cluster.messages)
       this.ensureRecorded(message).endsAt = this.recording.end + LATENCY_MS;
@@ -75,7 +75,7 @@ class ScenarioRecorder extends ClusterRecorder implements ScenarioObserver {
   }
 
   #advanceTime(ms: number): void {
-    this.addChanges();
+    this.recordStateChanges();
     this.recording.end += ms;
   }
 }

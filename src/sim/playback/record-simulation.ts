@@ -3,18 +3,18 @@ import { decodeCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { SimulationSettings } from "../settings.ts";
 import { simulate } from "../simulation.ts";
-import { describeWhat } from "../trace-text.ts";
-import { PHASE, type TraceEvent } from "../trace.ts";
+import { describeEventBody } from "../trace-text.ts";
+import { PHASE_EVENT_SUBJECT, type TraceEvent } from "../trace.ts";
 import type { SimCluster } from "../world/cluster.ts";
-import { messageKindOf, PlaybackRecorder, stateOf, topicOf } from "./recorder.ts";
+import { messageKindOf, PlaybackRecorder, toRecordedState, messageCategory } from "./recorder.ts";
 import type { SimulationRecording } from "./recording.ts";
 
 const VIRTUAL_MS_PER_SECOND = 20;
 /** The flight time to display for a message without a known latency, because it was dropped at once or delayed by a partition. */
-const SHORT_FLIGHT_US = 2000;
+const FALLBACK_LATENCY_US = 2000;
 const MAX_ENTRY_CHARACTERS = 40;
 
-const NOTABLE_SUBJECT = /^(?:server|network|operator|phase)/;
+const NOTABLE_EVENT_SOURCES = /^(?:server|network|operator|phase)/;
 const ROUTINE_EVENTS: ReadonlySet<string> = new Set(["snapshotTaken", "compacted"]);
 
 /** Runs a seed and records it. */
@@ -26,7 +26,7 @@ export function recordSimulation(seed: number, settings: SimulationSettings): Si
     seed,
     settings,
     onTrace: (event) => addTraceEvent(recorder, event),
-    onStep: (cluster) => addCluster(recorder, cluster),
+    onStep: (cluster) => recordClusterState(recorder, cluster),
   });
   return {
     seed,
@@ -35,47 +35,53 @@ export function recordSimulation(seed: number, settings: SimulationSettings): Si
   };
 }
 
-function addCluster(recorder: PlaybackRecorder, { timeline, servers, network, checks }: SimCluster): void {
+function recordClusterState(
+  recorder: PlaybackRecorder,
+  { timeline, servers, network, checks }: SimCluster,
+): void {
   recorder.recording.end = timeline.nowUs / 1000;
   for (const { id, node, isPaused } of servers) {
     if (node === null) {
-      recorder.addDown(id);
+      recorder.addServerDown(id);
       continue;
     }
-    const state = stateOf(node.status());
-    recorder.addServer(isPaused ? { ...state, remark: "paused" } : state, checks.wholeLogOf(node).entryAt);
+    const state = toRecordedState(node.status());
+    recorder.addServerState(
+      isPaused ? { ...state, remark: "paused" } : state,
+      checks.fullLogView(node).entryAt,
+    );
   }
-  recorder.addCuts((from, to) => network.connects(from, to));
+  recorder.addCutLinks((from, to) => network.isLinkUp(from, to));
 }
 
 function addTraceEvent(recorder: PlaybackRecorder, event: TraceEvent): void {
   const { atUs, subject, what, message, latencyUs } = event;
-  const text = describeWhat(event);
+  const text = describeEventBody(event);
   recorder.recording.end = atUs / 1000;
   if (message === undefined) {
-    const isRoutine = !NOTABLE_SUBJECT.test(subject) || ROUTINE_EVENTS.has(what);
+    const isRoutine = !NOTABLE_EVENT_SOURCES.test(subject) || ROUTINE_EVENTS.has(what);
     recorder.addEvent(
-      `${subject}${subject === PHASE || subject === "network" ? ":" : ""} ${text}`,
+      `${subject}${subject === PHASE_EVENT_SUBJECT || subject === "network" ? ":" : ""} ${text}`,
       isRoutine,
     );
     return;
   }
   const [from = 0, to = 0] = subject.split(" -> ").map(Number);
-  const flightUs = latencyUs || SHORT_FLIGHT_US;
+  const flightUs = latencyUs || FALLBACK_LATENCY_US;
   // The trace records a message when it arrives, so subtract its latency. Only a random loss is recorded at the time of
   // sending.
   const sentUs = what === "is lost" ? atUs : atUs - flightUs;
   recorder.recording.messages.push({
     from,
     to,
-    topic: topicOf(message),
+    topic: messageCategory(message),
     kind: messageKindOf(message),
     text,
     sentAt: sentUs / 1000,
     endsAt: (sentUs + flightUs) / 1000,
     isLost: !what.startsWith("arrives"),
   });
-  recorder.addStop();
+  recorder.addPausePoint();
 }
 
 function describeCommand(command: Command): string {

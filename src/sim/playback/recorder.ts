@@ -5,7 +5,7 @@ import type { Reply, Request } from "../../engine/raft/message.ts";
 import type { RaftStatus } from "../../engine/raft/raft.ts";
 import { configurationText } from "../scenario/scenario-text.ts";
 import {
-  countUntil,
+  countAtOrBefore,
   type RecordedLink,
   type RecordedMessage,
   type Recording,
@@ -14,14 +14,14 @@ import {
 } from "./recording.ts";
 
 type StateWithoutLog = Omit<RecordedServerState, "lastEntry">;
-type CommandText = (payload: Payload & { readonly kind: "command" }) => string;
+type CommandFormatter = (payload: Payload & { readonly kind: "command" }) => string;
 
 /** Writes a recording. Everything is recorded at the time `recording.end`, and only if it has changed. */
 export class PlaybackRecorder {
   readonly recording: Recording;
-  readonly #commandText: CommandText;
+  readonly #formatCommand: CommandFormatter;
 
-  constructor(pace: number, commandText: CommandText) {
+  constructor(pace: number, commandText: CommandFormatter) {
     this.recording = {
       pace,
       start: 0,
@@ -33,15 +33,15 @@ export class PlaybackRecorder {
       events: [],
       stops: [],
     };
-    this.#commandText = commandText;
+    this.#formatCommand = commandText;
   }
 
-  addServer(state: StateWithoutLog, entryAt: (index: LogIndex) => Entry): void {
+  addServerState(state: StateWithoutLog, entryAt: (index: LogIndex) => Entry): void {
     this.#addState({ ...state, lastEntry: this.#addLog(state, entryAt) });
   }
 
   /** Records that a server is down. It keeps the log that it had last. */
-  addDown(id: MemberId): void {
+  addServerDown(id: MemberId): void {
     const last = this.lastState(id);
     if (last !== null) this.#addState({ ...last, ...DOWN_STATE });
   }
@@ -50,21 +50,21 @@ export class PlaybackRecorder {
     return this.recording.servers[id]?.at(-1)?.value ?? null;
   }
 
-  addCuts(connects: (from: MemberId, to: MemberId) => boolean): void {
+  addCutLinks(connects: (from: MemberId, to: MemberId) => boolean): void {
     const { servers, cuts } = this.recording;
     const links: RecordedLink[] = [];
     for (const from of servers.keys()) {
       for (const to of servers.keys()) if (from !== to && !connects(from, to)) links.push([from, to]);
     }
-    this.#addChange(cuts, links);
+    this.#appendIfChanged(cuts, links);
   }
 
   addEvent(text: string, isRoutine = false): void {
     this.recording.events.push({ at: this.recording.end, value: { text, isRoutine } });
-    this.addStop();
+    this.addPausePoint();
   }
 
-  addStop(): void {
+  addPausePoint(): void {
     const { stops, end } = this.recording;
     if (stops.at(-1) !== end) stops.push(end);
   }
@@ -74,7 +74,7 @@ export class PlaybackRecorder {
     const { recording } = this;
     recording.start = start;
     for (const list of [...recording.servers, recording.cuts, recording.events]) {
-      list.splice(0, countUntil(list, start) - 1);
+      list.splice(0, countAtOrBefore(list, start) - 1);
     }
     recording.messages = recording.messages.filter(({ endsAt }) => endsAt > start);
     recording.stops = recording.stops.filter((at) => at > start);
@@ -83,10 +83,10 @@ export class PlaybackRecorder {
   #addState(state: RecordedServerState): void {
     const { servers } = this.recording;
     while (servers.length <= state.id) servers.push([]);
-    this.#addChange(servers[state.id] ?? [], state);
+    this.#appendIfChanged(servers[state.id] ?? [], state);
   }
 
-  #addChange<T>(list: Timed<T>[], value: T): void {
+  #appendIfChanged<T>(list: Timed<T>[], value: T): void {
     if (JSON.stringify(list.at(-1)?.value) !== JSON.stringify(value))
       list.push({ at: this.recording.end, value });
   }
@@ -115,7 +115,7 @@ export class PlaybackRecorder {
   }
 
   #payloadText(payload: Payload): string {
-    if (payload.kind === "command") return this.#commandText(payload);
+    if (payload.kind === "command") return this.#formatCommand(payload);
     return payload.kind === "noop" ? "no-op" : configurationText(payload.configuration);
   }
 }
@@ -129,7 +129,7 @@ export const DOWN_STATE = {
   remark: null,
 } as const;
 
-export function stateOf(status: RaftStatus): StateWithoutLog {
+export function toRecordedState(status: RaftStatus): StateWithoutLog {
   const { id, role, votedFor, leaderId, durableIndex, commitIndex } = status;
   return {
     id,
@@ -143,11 +143,17 @@ export function stateOf(status: RaftStatus): StateWithoutLog {
     durableIndex,
     commitIndex,
     timer: null,
-    remark: remarkOf(status),
+    remark: unusualStatusLabel(status),
   };
 }
 
-function remarkOf({ id, diskFull, abstains, configuration, transferTo }: RaftStatus): string | null {
+function unusualStatusLabel({
+  id,
+  diskFull,
+  abstains,
+  configuration,
+  transferTo,
+}: RaftStatus): string | null {
   const member = memberOf(configuration, id);
   if (diskFull) return "disk full";
   if (member === null) return "not a member";
@@ -158,7 +164,7 @@ function remarkOf({ id, diskFull, abstains, configuration, transferTo }: RaftSta
 
 type AnyMessage = Request | Reply | PeerRequest | PeerReply;
 
-export function topicOf(message: AnyMessage): RecordedMessage["topic"] {
+export function messageCategory(message: AnyMessage): RecordedMessage["topic"] {
   if (message.kind === "requestVote" || message.kind === "requestVoteReply") return "vote";
   if (message.kind === "appendEntries") return message.entries.length === 0 ? "heartbeat" : "entries";
   // Show every AppendEntries reply as a heartbeat, because a reply does not tell whether its request had entries.

@@ -2,7 +2,7 @@
  * What the playground shows: a cluster over time, as plain JSON. A live cluster, a scenario and a simulated run all
  * produce a recording, so one player can show each of them at any moment. Times are virtual milliseconds.
  */
-import { firstWhere } from "../../base/bisect.ts";
+import { binarySearchFirst } from "../../base/bisect.ts";
 import type { LogIndex, MemberId, Term } from "../../engine/raft/entry.ts";
 import type { Role } from "../../engine/raft/role.ts";
 
@@ -88,7 +88,7 @@ export interface SimulationRecording {
 }
 
 /** Where `raftkv simulate --open` serves its SimulationRecording. */
-export const SIMULATION_PATH = "/simulation.json";
+export const RECORDING_URL_PATH = "/simulation.json";
 
 /** The cluster at one time. */
 export interface PlaybackFrame {
@@ -101,18 +101,18 @@ export interface PlaybackFrame {
 export function frameAt({ servers, cuts, messages }: Recording, at: number): PlaybackFrame {
   return {
     at,
-    servers: servers.flatMap((states) => states[countUntil(states, at) - 1]?.value ?? []),
-    cuts: cuts[countUntil(cuts, at) - 1]?.value ?? [],
+    servers: servers.flatMap((states) => states[countAtOrBefore(states, at) - 1]?.value ?? []),
+    cuts: cuts[countAtOrBefore(cuts, at) - 1]?.value ?? [],
     messages: messages.filter(({ sentAt, endsAt }) => sentAt <= at && at < endsAt),
   };
 }
 
 /** Returns how many values have the time `at` or an earlier one. */
-export function countUntil(list: readonly Timed<unknown>[], at: number): number {
-  return firstWhere(0, list.length, (i) => (list[i]?.at ?? Infinity) > at);
+export function countAtOrBefore(list: readonly Timed<unknown>[], at: number): number {
+  return binarySearchFirst(0, list.length, (i) => (list[i]?.at ?? Infinity) > at);
 }
 
-export function isCut({ cuts }: PlaybackFrame, from: MemberId, to: MemberId): boolean {
+export function isLinkCut({ cuts }: PlaybackFrame, from: MemberId, to: MemberId): boolean {
   return cuts.some((link) => link[0] === from && link[1] === to);
 }
 
@@ -122,7 +122,7 @@ export function leaderInFrame({ servers }: PlaybackFrame): RecordedServerState |
 }
 
 /** Returns the entries of a server's log from index `from` on. */
-export function logOf(
+export function recordedLogEntries(
   { entries }: Recording,
   server: RecordedServerState,
   from = 1,

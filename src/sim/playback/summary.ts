@@ -1,5 +1,5 @@
 import { majority } from "../../engine/raft/quorum.ts";
-import { isCut, leaderInFrame, type PlaybackFrame, type RecordedServerState } from "./recording.ts";
+import { isLinkCut, leaderInFrame, type PlaybackFrame, type RecordedServerState } from "./recording.ts";
 
 /** Returns the state of the cluster in a sentence or two. It changes seldom, so a screen reader can read it out. */
 export function describeClusterState(moment: PlaybackFrame): string {
@@ -7,7 +7,8 @@ export function describeClusterState(moment: PlaybackFrame): string {
   if (running.length === 0) return "No server is running.";
   const reachesMajority = ({ id, voters }: RecordedServerState): boolean => {
     const reached = running.filter(
-      (peer) => voters.includes(peer.id) && !isCut(moment, id, peer.id) && !isCut(moment, peer.id, id),
+      (peer) =>
+        voters.includes(peer.id) && !isLinkCut(moment, id, peer.id) && !isLinkCut(moment, peer.id, id),
     );
     return voters.length > 0 && reached.length >= majority(voters.length);
   };

@@ -9,29 +9,29 @@ import type { Volume } from "../lifecycle/volume.ts";
 import { ServiceClients } from "./service-clients.ts";
 import { StatefulSet } from "./stateful-set.ts";
 
-const MAX_DISTURBANCE_MS = 6000;
+const MAX_FAULT_DURATION_MS = 6000;
 const RESIZE_TIMEOUT_MS = 60_000;
 /** Roughly the number of file operations in a bootstrap or a forced recovery. */
-const MAX_OPERATIONS = 90;
+const MAX_FILE_OPS_BEFORE_CRASH = 90;
 
 export class Installation {
   readonly site: Site;
-  readonly set: StatefulSet;
+  readonly statefulSet: StatefulSet;
   readonly clients: ServiceClients;
   /** The volume that each pod has lost last. */
   readonly lostVolumes: Map<SimMachine, Volume> = new Map();
   /** The leader's status when the cluster last reached its desired size. */
-  #settledLeaderStatus: ServerStatus | null = null;
+  #lastStableLeaderStatus: ServerStatus | null = null;
 
   constructor(site: Site, outcomes: OutcomeCounts, hasPlatform: boolean = true) {
     this.site = site;
-    this.set = new StatefulSet(site, hasPlatform);
+    this.statefulSet = new StatefulSet(site, hasPlatform);
     this.clients = new ServiceClients(site, outcomes);
     this.clients.run().catch(site.environment.fail);
   }
 
   /** Decides at random whether to inject a fault now, if the settings enable it. If so, also traces and counts it. */
-  drawFault(kind: ResizingFault, probability: number): boolean {
+  shouldInjectFault(kind: ResizingFault, probability: number): boolean {
     const { settings, random, faults } = this.site.environment;
     if (settings.lifecycle?.includes(kind) !== true || !random.chance(probability)) return false;
     this.site.record(kind);
@@ -42,14 +42,14 @@ export class Installation {
   /** Cuts the pod's power at a random upcoming file operation, or at the next update of the cluster record in Kubernetes. */
   crashSoon(pod: SimMachine): void {
     const { random, timeline } = this.site.environment;
-    const { platform } = this.set;
+    const { platform } = this.statefulSet;
     const crash = (): void => {
       pod.drive.onOperation = () => {};
-      platform.onSwap = () => {};
-      timeline.schedule(0, () => this.set.crash(pod));
+      platform.onCompareAndSwap = () => {};
+      timeline.schedule(0, () => this.statefulSet.crash(pod));
     };
-    let left = random.skewed(1, MAX_OPERATIONS);
-    platform.onSwap = crash;
+    let left = random.skewed(1, MAX_FILE_OPS_BEFORE_CRASH);
+    platform.onCompareAndSwap = crash;
     pod.drive.onOperation = (name) => {
       if (/write|rename|remove|sync|make/.test(name) && --left === 0) crash();
     };
@@ -57,49 +57,56 @@ export class Installation {
 
   /** May inject a temporary fault into the API server, DNS or a pod. Resolves when it has ended. */
   async injectTransientFault(): Promise<void> {
-    const { site, set } = this;
+    const { site, statefulSet } = this;
     const { random } = site.environment;
     const { addresses } = site.network;
     if (random.chance(0.3)) return;
-    const pod = set.anyPod();
+    const pod = statefulSet.randomPod();
     await site.sleep(random.skewed(0, 3000));
-    set.platform.isDown = this.drawFault("platformDown", 0.3);
-    if (this.drawFault("podCrashed", 0.3)) this.crashSoon(pod);
-    if (this.drawFault("lookupsFail", 0.3))
+    statefulSet.platform.isDown = this.shouldInjectFault("platformDown", 0.3);
+    if (this.shouldInjectFault("podCrashed", 0.3)) this.crashSoon(pod);
+    if (this.shouldInjectFault("lookupsFail", 0.3))
       for (const { host } of random.some(site.machines, 0.7))
-        addresses.faults.set(host, random.pick(["silent", "slow", "unknown"]));
-    if (this.drawFault("nameMisleads", 0.3))
-      addresses.records.set(pod.host, [random.pick(site.machines).host]);
-    await site.sleep(random.int(500, MAX_DISTURBANCE_MS));
-    set.platform.isDown = false;
-    addresses.faults.clear();
-    addresses.records.clear();
+        addresses.dnsFaultByHost.set(host, random.pick(["silent", "slow", "unknown"]));
+    if (this.shouldInjectFault("nameMisleads", 0.3))
+      addresses.dnsOverrides.set(pod.host, [random.pick(site.machines).host]);
+    await site.sleep(random.int(500, MAX_FAULT_DURATION_MS));
+    statefulSet.platform.isDown = false;
+    addresses.dnsFaultByHost.clear();
+    addresses.dnsOverrides.clear();
   }
 
   /** Waits for the wanted size, and for every voter to serve all writes. Rejects with Violation. */
   async awaitDesiredSize(): Promise<void> {
-    const { site, set, clients } = this;
-    const before = this.#settledLeaderStatus;
-    const voters = set.pods.length < 3 ? set.pods.slice(0, 1) : set.pods;
-    check("Wanted size is reached", await site.until(() => this.#hasSize(voters), RESIZE_TIMEOUT_MS), () => {
-      return [`the cluster does not get ${set.pods.length} members`, ...set.log.slice(-5)].join("\n");
-    });
+    const { site, statefulSet, clients } = this;
+    const before = this.#lastStableLeaderStatus;
+    const voters = statefulSet.pods.length < 3 ? statefulSet.pods.slice(0, 1) : statefulSet.pods;
+    check(
+      "Wanted size is reached",
+      await site.pollUntil(() => this.#hasDesiredSize(voters), RESIZE_TIMEOUT_MS),
+      () => {
+        return [
+          `the cluster does not get ${statefulSet.pods.length} members`,
+          ...statefulSet.logLines.slice(-5),
+        ].join("\n");
+      },
+    );
     for (const pod of site.machines) pod.drive.onOperation = () => {};
-    set.platform.onSwap = () => {};
+    statefulSet.platform.onCompareAndSwap = () => {};
     for (const pod of voters) {
-      const serves = async (): Promise<boolean> => (await clients.put(pod)) && clients.readAll(pod);
+      const serves = async (): Promise<boolean> => (await clients.put(pod)) && clients.verifyAllWrites(pod);
       await site.requireEventually(`${pod.host} serves all writes`, serves);
     }
-    if (before !== null && before.clusterId === this.#settledLeaderStatus?.clusterId)
-      this.#checkMembersKept(before, this.#settledLeaderStatus);
-    set.resetObservations();
+    if (before !== null && before.clusterId === this.#lastStableLeaderStatus?.clusterId)
+      this.#checkMembersKept(before, this.#lastStableLeaderStatus);
+    statefulSet.resetObservations();
   }
 
-  async #hasSize(voters: readonly SimMachine[]): Promise<boolean> {
-    const statuses = await Promise.all(this.set.pods.map((pod) => this.site.statusOf(pod)));
+  async #hasDesiredSize(voters: readonly SimMachine[]): Promise<boolean> {
+    const statuses = await Promise.all(this.statefulSet.pods.map((pod) => this.site.statusOf(pod)));
     const leader = statuses.find((status) => status?.role === "leader");
     if (!leader || leader.members.length !== statuses.length) return false;
-    this.#settledLeaderStatus = leader;
+    this.#lastStableLeaderStatus = leader;
     return statuses.every((status, ordinal) => {
       if (status?.clusterId !== leader.clusterId || status.abstains) return false;
       const member = leader.members.find(({ id }) => id === status.id);
@@ -113,7 +120,10 @@ export class Installation {
 
   /** Checks that no voter was removed needlessly. Compares ids, because a member that is removed and rejoins gets a new one. */
   #checkMembersKept(before: ServerStatus, after: ServerStatus): void {
-    for (const { host, address } of this.site.machines.slice(0, Math.max(3, this.set.leastSize))) {
+    for (const { host, address } of this.site.machines.slice(
+      0,
+      Math.max(3, this.statefulSet.minReplicasSeen),
+    )) {
       const voter = before.members.find((member) => member.voter && member.address === address);
       const isKept = voter === undefined || after.members.some(({ id }) => id === voter.id);
       check("Wanted members stay", isKept, () => `${host} was removed, although it was wanted`);

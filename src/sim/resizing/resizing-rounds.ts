@@ -9,80 +9,87 @@ import { RESIZING_EVENTS } from "../faults/fault-kinds.ts";
 import type { OutcomeCounts } from "../lifecycle/clients.ts";
 import type { Site } from "../lifecycle/site.ts";
 import { Volume } from "../lifecycle/volume.ts";
-import { PHASE } from "../trace.ts";
+import { PHASE_EVENT_SUBJECT } from "../trace.ts";
 import { Installation } from "./installation.ts";
-import { loseAllVolumes, loseMajority, restoreSingleMemberCopy, shrinkTooFar } from "./losses.ts";
+import { loseAllVolumes, loseMajority, restoreSingleMemberCopy, scaleBelowQuorum } from "./losses.ts";
 import { check } from "../checks/violation.ts";
 import { loseMajorityWithoutPlatform } from "./without-platform.ts";
 
 type ResizingEvent = (typeof RESIZING_EVENTS)[number];
 
 const PARTITION_DURATION_MS = 12_000;
-const ADVISED_FORCE = /(?:recover=|--replace-cluster )\S+:force:/;
+const FORCED_RECOVERY_HINT_PATTERN = /(?:recover=|--replace-cluster )\S+:force:/;
 
-const EVENTS: Readonly<Record<ResizingEvent, (installation: Installation) => Promise<void>>> = {
+const RESIZING_ACTIONS: Readonly<Record<ResizingEvent, (installation: Installation) => Promise<void>>> = {
   /** Changes the replica count one to three times, without waiting for the previous resize to finish. */
-  async resized({ site, set }) {
+  async resized({ site, statefulSet }) {
     const { random } = site.environment;
     for (let left = random.pick([1, 1, 2, 3]); left > 0; left--) {
-      const sizes = [1, 2, 3, 4, 5].slice(set.pods.length < 3 ? 0 : 2, site.machines.length);
-      const [size = set.pods.length] = random.shuffle(sizes.filter((each) => each !== set.pods.length));
-      void set.scale(size);
+      const sizes = [1, 2, 3, 4, 5].slice(statefulSet.pods.length < 3 ? 0 : 2, site.machines.length);
+      const [size = statefulSet.pods.length] = random.shuffle(
+        sizes.filter((each) => each !== statefulSet.pods.length),
+      );
+      void statefulSet.scale(size);
       await site.sleep(random.skewed(10, 5000));
     }
   },
 
-  async scaledToZero({ site, set }) {
-    const size = set.pods.length;
-    await set.scale(0);
-    await set.scale(size < 3 ? size : site.environment.random.int(3, site.machines.length));
+  async scaledToZero({ site, statefulSet }) {
+    const size = statefulSet.pods.length;
+    await statefulSet.scale(0);
+    await statefulSet.scale(size < 3 ? size : site.environment.random.int(3, site.machines.length));
   },
 
-  async rolledOut({ site, set }) {
-    for (const pod of set.pods.toReversed()) {
-      await set.delete(pod);
+  async rolledOut({ site, statefulSet }) {
+    for (const pod of statefulSet.pods.toReversed()) {
+      await statefulSet.delete(pod);
       await site.requireEventually(`${pod.host} runs again`, () => pod.isServing);
     }
   },
 
-  async podSilent({ site, set }) {
-    const { host } = set.anyPod();
-    site.cutOff.add(host);
+  async podSilent({ site, statefulSet }) {
+    const { host } = statefulSet.randomPod();
+    site.isolatedHosts.add(host);
     await site.sleep(PARTITION_DURATION_MS);
-    site.cutOff.delete(host);
+    site.isolatedHosts.delete(host);
     // The isolated pod must not advise a forced recovery, which would discard the majority's writes.
-    const isHasty = (line: string): boolean => line.startsWith(`${host}:`) && ADVISED_FORCE.test(line);
-    check("One cluster", !set.log.some(isHasty), () => `${host} advises a force in a short partition`);
+    const isHasty = (line: string): boolean =>
+      line.startsWith(`${host}:`) && FORCED_RECOVERY_HINT_PATTERN.test(line);
+    check(
+      "One cluster",
+      !statefulSet.logLines.some(isHasty),
+      () => `${host} advises a force in a short partition`,
+    );
   },
 
-  async recordDeleted({ site, set: { platform } }) {
+  async recordDeleted({ site, statefulSet: { platform } }) {
     // Delete the cluster's record in Kubernetes only if no recovery was ever requested. Nothing else lists the replaced
     // clusters and the stale recovery requests.
-    if (platform.order === "") platform.record = null;
-    await site.requireEventually("the record exists again", () => platform.record !== null);
+    if (platform.recoveryOrder === "") platform.clusterRecord = null;
+    await site.requireEventually("the record exists again", () => platform.clusterRecord !== null);
   },
 
-  async volumeDeleted({ set, lostVolumes }) {
-    const pod = set.anyPod();
-    lostVolumes.set(pod, set.replaceVolume(pod, new Volume()));
+  async volumeDeleted({ statefulSet, lostVolumes }) {
+    const pod = statefulSet.randomPod();
+    lostVolumes.set(pod, statefulSet.replaceVolume(pod, new Volume()));
   },
 
   /** Gives a pod an old volume back, from a former incarnation, a removed member or a replaced cluster. */
   async volumeReturned(installation) {
-    const { set, lostVolumes } = installation;
-    const found = lostVolumes.entries().find(([pod]) => set.pods.includes(pod));
+    const { statefulSet, lostVolumes } = installation;
+    const found = lostVolumes.entries().find(([pod]) => statefulSet.pods.includes(pod));
     if (found === undefined) {
-      await EVENTS.volumeDeleted(installation);
+      await RESIZING_ACTIONS.volumeDeleted(installation);
       await installation.awaitDesiredSize();
-      return EVENTS.volumeReturned(installation);
+      return RESIZING_ACTIONS.volumeReturned(installation);
     }
     lostVolumes.delete(found[0]);
-    set.replaceVolume(...found);
+    statefulSet.replaceVolume(...found);
   },
 
-  shrunkTooFar: shrinkTooFar,
+  shrunkTooFar: scaleBelowQuorum,
   majorityLost: (installation) =>
-    (installation.set.hasPlatform ? loseMajority : loseMajorityWithoutPlatform)(installation),
+    (installation.statefulSet.hasPlatform ? loseMajority : loseMajorityWithoutPlatform)(installation),
   allVolumesLost: loseAllVolumes,
 };
 
@@ -93,7 +100,7 @@ const EVENTS_NEEDING_THREE_PODS: ReadonlySet<ResizingEvent> = new Set([
   "majorityLost",
 ]);
 
-const EVENTS_WITHOUT_PLATFORM: readonly ResizingEvent[] = [
+const EVENTS_WITHOUT_KUBERNETES: readonly ResizingEvent[] = [
   "rolledOut",
   "podSilent",
   "volumeDeleted",
@@ -107,13 +114,13 @@ export async function runResizingRounds(site: Site, outcomes: OutcomeCounts, rou
   const hasPlatform = settings.lifecycle?.includes("withoutPlatform") !== true || random.chance(0.6);
   if (!hasPlatform) faults.count("withoutPlatform");
   const installation = new Installation(site, outcomes, hasPlatform);
-  const { set } = installation;
-  const kinds = (hasPlatform ? RESIZING_EVENTS : EVENTS_WITHOUT_PLATFORM).filter((kind) =>
+  const { statefulSet } = installation;
+  const kinds = (hasPlatform ? RESIZING_EVENTS : EVENTS_WITHOUT_KUBERNETES).filter((kind) =>
     settings.lifecycle?.includes(kind),
   );
-  if (installation.drawFault("answersLost", 0.5)) set.platform.loss = 0.2;
-  if (installation.drawFault("founderCrashed", 0.6)) installation.crashSoon(site.machines[0]);
-  await set.scale(
+  if (installation.shouldInjectFault("answersLost", 0.5)) statefulSet.platform.responseLossChance = 0.2;
+  if (installation.shouldInjectFault("founderCrashed", 0.6)) installation.crashSoon(site.machines[0]);
+  await statefulSet.scale(
     Math.min(site.machines.length, hasPlatform ? random.pick([1, 1, 2, 3, 3, 5]) : random.pick([3, 5])),
   );
   await installation.injectTransientFault();
@@ -121,18 +128,18 @@ export async function runResizingRounds(site: Site, outcomes: OutcomeCounts, rou
   for (let left = rounds; left > 0; left--) {
     const usual = hasPlatform ? "resized" : "majorityLost";
     const [kind = usual] = random.chance(0.3) && kinds.includes(usual) ? [] : random.shuffle(kinds);
-    if (EVENTS_NEEDING_THREE_PODS.has(kind) && set.pods.length < 3) {
-      await (kind === "volumeReturned" ? restoreSingleMemberCopy(installation) : set.scale(3));
+    if (EVENTS_NEEDING_THREE_PODS.has(kind) && statefulSet.pods.length < 3) {
+      await (kind === "volumeReturned" ? restoreSingleMemberCopy(installation) : statefulSet.scale(3));
       await installation.awaitDesiredSize();
     }
-    record({ subject: PHASE, what: kind });
+    record({ subject: PHASE_EVENT_SUBJECT, what: kind });
     faults.count(kind);
     // Inject no concurrent fault into a majority loss without Kubernetes. If wiped bootstrap members could not reach
     // the survivors, they would start an empty cluster.
     const isUndisturbed = !hasPlatform && kind === "majorityLost";
     await Promise.all([
       isUndisturbed ? null : installation.injectTransientFault(),
-      EVENTS[kind](installation),
+      RESIZING_ACTIONS[kind](installation),
     ]);
     await installation.awaitDesiredSize();
     faults.count("recovered");

@@ -3,8 +3,8 @@ import { check } from "../checks/violation.ts";
 import type { OutcomeCounts } from "../lifecycle/clients.ts";
 import { valueOfWrite } from "../lifecycle/ledger.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
-import { clusterOf, type Site } from "../lifecycle/site.ts";
-import { keyValueOf, request } from "../world/clients/etcd-messages.ts";
+import { responseClusterId, type Site } from "../lifecycle/site.ts";
+import { parseKeyValueFields, request } from "../world/clients/etcd-messages.ts";
 
 const MAX_PAUSE_MS = 800;
 
@@ -17,8 +17,8 @@ export class ServiceClients {
   readonly #site: Site;
   readonly #outcomes: OutcomeCounts;
   /** The ids of the clusters that have acknowledged a write, the current one last. */
-  readonly #clusters: bigint[] = [];
-  #writes = 0;
+  readonly #seenClusterIds: bigint[] = [];
+  #writeCount = 0;
 
   constructor(site: Site, outcomes: OutcomeCounts) {
     this.#site = site;
@@ -37,31 +37,31 @@ export class ServiceClients {
 
   /** Puts a new key, and resolves to whether the put was acknowledged. */
   async put(pod: SimMachine): Promise<boolean> {
-    const write = (this.#writes += 1);
+    const write = (this.#writeCount += 1);
     const put = request("KV/Put", [1, `key${write}`], [2, valueOfWrite(write)]);
     const answer = await this.#site.call(pod, put, this.#site.authenticator.dialer);
     this.#outcomes[typeof answer === "string" ? "unknown" : "done"] += 1;
     if (typeof answer === "string") return false;
-    const cluster = clusterOf(answer);
-    if (this.expectsNewCluster && !this.#clusters.includes(cluster)) {
-      this.#clusters.push(cluster);
+    const cluster = responseClusterId(answer);
+    if (this.expectsNewCluster && !this.#seenClusterIds.includes(cluster)) {
+      this.#seenClusterIds.push(cluster);
       this.expectsNewCluster = false;
     }
-    check("One cluster", cluster === this.#clusters.at(-1), () => {
-      const which = this.#clusters.includes(cluster) ? "was replaced" : "nobody has ordered";
+    check("One cluster", cluster === this.#seenClusterIds.at(-1), () => {
+      const which = this.#seenClusterIds.includes(cluster) ? "was replaced" : "nobody has ordered";
       return `${pod.host} acknowledges a write in a cluster that ${which}`;
     });
-    this.#site.ledger.acknowledged.push(write);
+    this.#site.ledger.acknowledgedWrites.push(write);
     return true;
   }
 
   /** Reads all keys from the pod, and checks that no acknowledged write is missing. Resolves to false if the read fails. */
-  async readAll(pod: SimMachine): Promise<boolean> {
-    const expected = [...this.#site.ledger.acknowledged];
+  async verifyAllWrites(pod: SimMachine): Promise<boolean> {
+    const expected = [...this.#site.ledger.acknowledgedWrites];
     const answer = await this.#site.call(pod, request("KV/Range", [1, "key"], [2, "kez"]));
     this.#outcomes[typeof answer === "string" ? "failed" : "done"] += 1;
     if (typeof answer === "string") return false;
-    const found = new Set(answer.messages(2).map((pair) => keyValueOf(pair).value));
+    const found = new Set(answer.messages(2).map((pair) => parseKeyValueFields(pair).value));
     const missing = expected.filter((write) => !found.has(valueOfWrite(write)));
     check("Linearizable reads", missing.length === 0, () => {
       return `a read at ${pod.host} lacks the acknowledged writes ${missing.join(", ")}`;

@@ -9,16 +9,16 @@ import { dnsNameOf } from "../world/rpc/address-plan.ts";
 import { PORT } from "../world/rpc/system.ts";
 import { SimPlatform } from "./sim-platform.ts";
 
-const GRACE_MS = 30_000;
-const BOOTSTRAP_MEMBERS = 3;
+const TERMINATION_GRACE_MS = 30_000;
+const BOOTSTRAP_MEMBER_COUNT = 3;
 /**
  * A pod that exits more often than this before the cluster settles is in a crash loop. It may legitimately exit for
  * outdated files, for its removal, and for a replaced cluster.
  */
-const MAX_EXITS = 3;
+const MAX_EXITS_PER_POD = 3;
 
 const PEERS: PeerList = {
-  initialMembers: async () => Array.from({ length: BOOTSTRAP_MEMBERS }, (_, ordinal) => peerAt(ordinal)),
+  initialMembers: async () => Array.from({ length: BOOTSTRAP_MEMBER_COUNT }, (_, ordinal) => peerAt(ordinal)),
   at: peerAt,
   ordinalOf(address) {
     const [, ordinal] = /^m(\d+)\./.exec(address) ?? [];
@@ -35,14 +35,14 @@ export class StatefulSet {
   readonly platform: SimPlatform;
   readonly hasPlatform: boolean;
   /** Each pod's --replace-cluster value in a run without Kubernetes. The default is `platform.order`. */
-  readonly orders: Map<SimMachine, string> = new Map();
+  readonly replaceClusterFlags: Map<SimMachine, string> = new Map();
   /** What the pods have logged since `resetObservations`. */
-  log: string[] = [];
+  logLines: string[] = [];
   /** The smallest nonzero replica count since `resetObservations`. */
-  leastSize = Infinity;
+  minReplicasSeen = Infinity;
   readonly #site: Site;
-  readonly #terminating = new Set<SimMachine>();
-  readonly #exits = new Map<SimMachine, number>();
+  readonly #terminatingPods = new Set<SimMachine>();
+  readonly #exitCountByPod = new Map<SimMachine, number>();
 
   /** If `hasPlatform` is false, the pods act as Docker Compose services, and get recovery orders through a flag. */
   constructor(site: Site, hasPlatform: boolean = true) {
@@ -54,10 +54,10 @@ export class StatefulSet {
       pod.flags.autoJoin = (clock) => ({
         self: peerAt(ordinal),
         peers: PEERS,
-        platform: hasPlatform ? this.platform.clientOf(clock) : null,
-        order: hasPlatform ? "" : (this.orders.get(pod) ?? this.platform.order),
+        platform: hasPlatform ? this.platform.createClient(clock) : null,
+        order: hasPlatform ? "" : (this.replaceClusterFlags.get(pod) ?? this.platform.recoveryOrder),
       });
-      pod.onLog = (line) => this.log.push(line);
+      pod.onLog = (line) => this.logLines.push(line);
       pod.onExit = () => this.#countExit(pod);
     }
   }
@@ -66,7 +66,7 @@ export class StatefulSet {
     return this.#site.machines.slice(0, this.platform.wantedSize);
   }
 
-  anyPod(): SimMachine {
+  randomPod(): SimMachine {
     return defined(this.#site.environment.random.shuffle(this.pods)[0], "a pod is wanted");
   }
 
@@ -75,17 +75,17 @@ export class StatefulSet {
     this.#site.record(`scales to ${size}`);
     const unwanted = this.pods.slice(size);
     this.platform.wantedSize = size;
-    if (size > 0) this.leastSize = Math.min(this.leastSize, size);
+    if (size > 0) this.minReplicasSeen = Math.min(this.minReplicasSeen, size);
     for (const pod of this.pods) this.#startSoon(pod);
     await Promise.all(unwanted.map((pod) => this.delete(pod)));
   }
 
   /** Stops a pod, and resolves when it has exited. It is recreated if its ordinal is below the replica count. */
   async delete(pod: SimMachine): Promise<void> {
-    if (this.#terminating.has(pod)) return;
-    this.#terminating.add(pod);
-    await pod.stop(GRACE_MS);
-    this.#terminating.delete(pod);
+    if (this.#terminatingPods.has(pod)) return;
+    this.#terminatingPods.add(pod);
+    await pod.stop(TERMINATION_GRACE_MS);
+    this.#terminatingPods.delete(pod);
     this.#startSoon(pod);
   }
 
@@ -97,7 +97,7 @@ export class StatefulSet {
   /** Starts the pod with another volume, and returns its former one. */
   replaceVolume(pod: SimMachine, volume: Volume): Volume {
     const former = pod.drive.volume;
-    this.#site.record(`gives ${pod.host} ${volume.hasMember ? "an old" : "an empty"} volume`);
+    this.#site.record(`gives ${pod.host} ${volume.hasMemberFiles ? "an old" : "an empty"} volume`);
     pod.kill();
     this.#site.ledger.volumes.delete(former);
     pod.drive.mount(volume);
@@ -106,22 +106,22 @@ export class StatefulSet {
   }
 
   resetObservations(): void {
-    this.log = [];
-    this.leastSize = this.platform.wantedSize;
-    this.#exits.clear();
+    this.logLines = [];
+    this.minReplicasSeen = this.platform.wantedSize;
+    this.#exitCountByPod.clear();
   }
 
   #startSoon(pod: SimMachine): void {
     this.#site.clock.setTimer(this.#site.environment.random.skewed(10, 2000), () => {
-      if (this.pods.includes(pod) && !this.#terminating.has(pod)) pod.start();
+      if (this.pods.includes(pod) && !this.#terminatingPods.has(pod)) pod.start();
     });
   }
 
   #countExit(pod: SimMachine): void {
-    const exits = (this.#exits.get(pod) ?? 0) + 1;
-    this.#exits.set(pod, exits);
-    if (exits <= MAX_EXITS) return;
-    const message = `${pod.host} has exited ${exits} times: ${pod.lastError}`;
+    const exits = (this.#exitCountByPod.get(pod) ?? 0) + 1;
+    this.#exitCountByPod.set(pod, exits);
+    if (exits <= MAX_EXITS_PER_POD) return;
+    const message = `${pod.host} has exited ${exits} times: ${pod.lastExitError}`;
     this.#site.environment.fail(new Violation("No exit loop", message));
   }
 }

@@ -12,7 +12,7 @@ import {
   memberOf,
 } from "../../engine/raft/configuration.ts";
 import type { LogIndex, MemberId, Term } from "../../engine/raft/entry.ts";
-import { hardStateAfterLoss, hardStateOfJoiner } from "../../engine/raft/hard-state.ts";
+import { hardStateAfterDiskLoss, hardStateOfJoiner } from "../../engine/raft/hard-state.ts";
 import type { ChangeResult } from "../../engine/raft/membership.ts";
 import type { Reply, Request } from "../../engine/raft/message.ts";
 import type { RaftOptions } from "../../engine/raft/options.ts";
@@ -53,7 +53,7 @@ export class ManualCluster {
   readonly random: Random;
   /** The messages in flight, oldest first. */
   messages: Message[] = [];
-  readonly #down = new Set<MemberId>();
+  readonly #crashedIds = new Set<MemberId>();
   readonly #cutLinks = new Set<string>();
   /** The requests that each server has received and not answered yet. */
   readonly #unansweredCalls: Map<RpcId, Call>[];
@@ -70,17 +70,17 @@ export class ManualCluster {
     this.#unansweredCalls = voters.map(() => new Map());
   }
 
-  get up(): readonly ManualServer[] {
-    return this.servers.filter(({ id }) => !this.#down.has(id));
+  get runningServers(): readonly ManualServer[] {
+    return this.servers.filter(({ id }) => !this.#crashedIds.has(id));
   }
 
-  get down(): readonly ManualServer[] {
-    return this.servers.filter(({ id }) => this.#down.has(id));
+  get crashedServers(): readonly ManualServer[] {
+    return this.servers.filter(({ id }) => this.#crashedIds.has(id));
   }
 
   /** The running leader with the highest term, or null. */
   get leader(): ManualServer | null {
-    const leaders = this.up.filter(({ status }) => status.role === "leader");
+    const leaders = this.runningServers.filter(({ status }) => status.role === "leader");
     return leaders.toSorted((a, b) => b.status.currentTerm - a.status.currentTerm)[0] ?? null;
   }
 
@@ -89,11 +89,11 @@ export class ManualCluster {
   }
 
   /** Runs `action` on a server, collects the messages that it sends, and checks everything. */
-  act<T>(id: MemberId, action: (server: ManualServer) => T): T {
-    assert(!this.#down.has(id), `server ${id} is down`);
+  runOnServer<T>(id: MemberId, action: (server: ManualServer) => T): T {
+    assert(!this.#crashedIds.has(id), `server ${id} is down`);
     const server = this.server(id);
     const result = action(server);
-    for (const { to, request } of server.takeSent()) {
+    for (const { to, request } of server.drainOutbox()) {
       const call = { from: id, to, request, settled: false };
       this.messages.push({ call, from: id, to, reply: null });
     }
@@ -116,11 +116,11 @@ export class ManualCluster {
   /** Delivers messages to one server in one turn. Messages on a cut link or to a crashed server are lost. */
   deliver(...messages: readonly Message[]): void {
     this.messages = this.messages.filter((message) => !messages.includes(message));
-    const arriving = messages.filter((message) => this.#canPass(message));
+    const arriving = messages.filter((message) => this.#isDeliverable(message));
     const [to] = arriving.map((message) => message.to);
     if (to !== undefined) {
-      this.act(to, (server) =>
-        server.turn((raft) => {
+      this.runOnServer(to, (server) =>
+        server.runTurn((raft) => {
           for (const message of arriving) this.#passToCore(server, raft, message);
         }),
       );
@@ -128,25 +128,25 @@ export class ManualCluster {
     for (const message of messages) if (!arriving.includes(message)) this.reportCallLost(message.call);
   }
 
-  #canPass({ from, to }: Message): boolean {
-    return !this.#down.has(to) && this.connects(from, to);
+  #isDeliverable({ from, to }: Message): boolean {
+    return !this.#crashedIds.has(to) && this.isLinkUp(from, to);
   }
 
   /** Returns whether the link works in this direction. */
-  connects(from: MemberId, to: MemberId): boolean {
+  isLinkUp(from: MemberId, to: MemberId): boolean {
     return !this.#cutLinks.has(`${from}>${to}`);
   }
 
   #passToCore(server: ManualServer, raft: Raft, { call, reply }: Message): void {
     if (reply === null) {
-      this.#unansweredCallsAt(server.id).set(server.feed(raft, call.request), call);
+      this.#unansweredCallsAt(server.id).set(server.submitRequest(raft, call.request), call);
     } else if (!call.settled) {
       call.settled = true;
       raft.handleReply(call.to, call.request, reply);
     }
   }
 
-  lose(message: Message): void {
+  dropMessage(message: Message): void {
     this.messages = this.messages.filter((other) => other !== message);
     this.reportCallLost(message.call);
   }
@@ -160,47 +160,47 @@ export class ManualCluster {
   protected reportCallLost(call: Call): void {
     if (call.settled) return;
     call.settled = true;
-    this.act(call.from, (server) => server.lose(call.to, call.request));
+    this.runOnServer(call.from, (server) => server.reportRequestLost(call.to, call.request));
   }
 
   tick(id: MemberId, ticks = 1): void {
-    this.act(id, (server) => server.tick(ticks));
+    this.runOnServer(id, (server) => server.tick(ticks));
   }
 
   /** Proposes commands at server `id`. Returns false if one is not accepted. */
   propose(id: MemberId, ...commands: readonly string[]): boolean {
-    return this.act(id, (server) => server.propose(...commands));
+    return this.runOnServer(id, (server) => server.propose(...commands));
   }
 
-  change(id: MemberId, change: ConfigurationChange): ChangeResult {
-    return this.act(id, (server) => server.change(change));
+  changeMembership(id: MemberId, change: ConfigurationChange): ChangeResult {
+    return this.runOnServer(id, (server) => server.changeMembership(change));
   }
 
-  transfer(id: MemberId, to: MemberId | null = null): TransferResult {
-    return this.act(id, (server) => server.transfer(to));
+  transferLeadership(id: MemberId, to: MemberId | null = null): TransferResult {
+    return this.runOnServer(id, (server) => server.transferLeadership(to));
   }
 
   /** Starts a read that must see everything that any server has applied so far. See ManualServer.read. */
   read(id: MemberId): ReadId | null {
     const floor = this.checker.committed.length;
-    return this.act(id, (server) => server.read(floor));
+    return this.runOnServer(id, (server) => server.read(floor));
   }
 
   persist(id: MemberId, count?: number): void {
-    this.act(id, (server) => server.persist(count));
+    this.runOnServer(id, (server) => server.persist(count));
   }
 
   /** Takes a snapshot at `index` on server `id`, and discards its log up to `through`. */
   compact(id: MemberId, through: LogIndex, index?: LogIndex): boolean {
-    return this.act(id, (server) => server.compact(through, index));
+    return this.runOnServer(id, (server) => server.compact(through, index));
   }
 
   fillDisk(id: MemberId): void {
-    this.act(id, (server) => server.fillDisk());
+    this.runOnServer(id, (server) => server.fillDisk());
   }
 
   freeDiskSpace(id: MemberId): void {
-    this.act(id, (server) => server.freeDiskSpace());
+    this.runOnServer(id, (server) => server.freeDiskSpace());
   }
 
   /**
@@ -208,9 +208,9 @@ export class ManualCluster {
    * other members must have the same configuration, so that no leader can roll that configuration back.
    */
   replaceDisk(id: MemberId): SnapshotPosition | null {
-    assert(this.#down.has(id), `server ${id} is up`);
-    const configuration = defined(this.configurationWithout(id), "one configuration on all others");
-    const hardState = hardStateAfterLoss(this.#highestTerm(id), id);
+    assert(this.#crashedIds.has(id), `server ${id} is up`);
+    const configuration = defined(this.configurationAgreedByOthers(id), "one configuration on all others");
+    const hardState = hardStateAfterDiskLoss(this.#highestTermExcept(id), id);
     this.server(id).disk.replace(hardState, configuration);
     return hardState.abstainsUntil;
   }
@@ -219,7 +219,7 @@ export class ManualCluster {
    * Returns a configuration that includes server `id`, and on which all of its other members agree. Returns null if
    * there is none.
    */
-  configurationWithout(id: MemberId): Configuration | null {
+  configurationAgreedByOthers(id: MemberId): Configuration | null {
     const others = this.servers.filter((server) => server.id !== id);
     for (const { status } of others) {
       const { configuration } = status;
@@ -238,9 +238,9 @@ export class ManualCluster {
   join(id: MemberId, leader: ManualServer): void {
     const { currentTerm: term, commitIndex, noopIndex } = leader.status;
     const hardState = hardStateOfJoiner(term, id, Math.max(commitIndex, noopIndex ?? 0));
-    this.checker.joined(id, term);
+    this.checker.onServerJoined(id, term);
     if (id < this.servers.length) {
-      if (!this.#down.has(id)) this.crash(id);
+      if (!this.#crashedIds.has(id)) this.crash(id);
       this.server(id).disk.replace(hardState, []);
       this.restart(id);
       return;
@@ -251,7 +251,7 @@ export class ManualCluster {
   }
 
   /** Returns the highest term of all servers except `id`. */
-  #highestTerm(id: MemberId): Term {
+  #highestTermExcept(id: MemberId): Term {
     const terms = this.servers
       .filter((server) => server.id !== id)
       .map(({ status, disk }) => Math.max(status.currentTerm, disk.hardState.currentTerm));
@@ -259,7 +259,7 @@ export class ManualCluster {
   }
 
   crash(id: MemberId): void {
-    this.#down.add(id);
+    this.#crashedIds.add(id);
     for (const { call } of this.messages) if (call.from === id) call.settled = true;
     for (const asked of this.#unansweredCalls) {
       for (const call of asked.values()) if (call.from === id) call.settled = true;
@@ -271,9 +271,9 @@ export class ManualCluster {
 
   /** Restarts a crashed server. Some of its pending writes may have become durable. */
   restart(id: MemberId): void {
-    this.#down.delete(id);
-    this.checker.restarted(id);
-    this.act(id, (server) => server.restart(this.random));
+    this.#crashedIds.delete(id);
+    this.checker.onServerRestarted(id);
+    this.runOnServer(id, (server) => server.restart(this.random));
   }
 
   /** Cuts the link in one direction. */

@@ -1,15 +1,15 @@
 import { assert, defined } from "../../base/assert.ts";
-import type { LogWrite, Persist } from "../../engine/raft/batch.ts";
+import type { LogWrite, PendingDiskWrites } from "../../engine/raft/batch.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { Entry, LogIndex, Term } from "../../engine/raft/entry.ts";
 import type { HardState } from "../../engine/raft/hard-state.ts";
 import type { PersistentState } from "../../engine/raft/persistent-state.ts";
-import { ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { Random } from "../../base/random.ts";
 
-type WriteBatch = Persist & { readonly sequence: number };
+type WriteBatch = PendingDiskWrites & { readonly sequence: number };
 
-/** A server's disk in a scenario. Batches of writes become durable in order, and only when `complete` is called. */
+/** A server's disk in a scenario. Batches of writes become durable in order, and only when `flush` is called. */
 export class ManualDisk {
   hardState: HardState;
   /** The position before the first one of `entries`. */
@@ -19,11 +19,11 @@ export class ManualDisk {
   /** The configuration at the snapshot. */
   configuration: Configuration;
   /** The configurations of the snapshots that were received, by index. */
-  readonly received = new Map<LogIndex, Configuration>();
+  readonly receivedConfigurations = new Map<LogIndex, Configuration>();
   /** Whether the disk is full. No write becomes durable meanwhile. */
-  full = false;
+  isFull = false;
   /** The batches of writes that are not durable yet, oldest first. */
-  #pending: WriteBatch[] = [];
+  #pendingBatches: WriteBatch[] = [];
 
   constructor({ hardState, log, snapshot, configuration }: PersistentState) {
     this.hardState = hardState;
@@ -34,12 +34,12 @@ export class ManualDisk {
   }
 
   get pendingCount(): number {
-    return this.#pending.length;
+    return this.#pendingBatches.length;
   }
 
   /** Whether there are writes that can become durable. */
-  get canComplete(): boolean {
-    return !this.full && this.pendingCount > 0;
+  get canFlush(): boolean {
+    return !this.isFull && this.pendingCount > 0;
   }
 
   get lastIndex(): LogIndex {
@@ -47,7 +47,7 @@ export class ManualDisk {
   }
 
   /** What a starting server recovers. */
-  get recovered(): PersistentState {
+  get recoveredState(): PersistentState {
     const { hardState, base, entries, snapshot, configuration } = this;
     return { hardState, log: { base, entries }, snapshot, configuration };
   }
@@ -58,20 +58,20 @@ export class ManualDisk {
   }
 
   /** Returns whether the entry is durable, in the log or as part of the snapshot. */
-  holds({ index, term }: { readonly index: LogIndex; readonly term: Term }): boolean {
+  hasDurableEntry({ index, term }: { readonly index: LogIndex; readonly term: Term }): boolean {
     return index <= this.snapshot.index || this.entryAt(index)?.term === term;
   }
 
   write(group: WriteBatch): void {
-    const last = this.#pending.at(-1)?.sequence;
+    const last = this.#pendingBatches.at(-1)?.sequence;
     assert(last === undefined || group.sequence === last + 1, `group ${group.sequence} after ${last}`);
-    this.#pending.push(group);
+    this.#pendingBatches.push(group);
   }
 
   /** Makes the `count` oldest write batches durable, and returns the sequence number of the last one. */
-  complete(count: number): number {
-    const done = this.#pending.splice(0, count);
-    for (const step of done.flatMap((group) => this.#stepsOf(group))) step();
+  flush(count: number): number {
+    const done = this.#pendingBatches.splice(0, count);
+    for (const step of done.flatMap((group) => this.#atomicStepsOfBatch(group))) step();
     return defined(done.at(-1), "a pending group").sequence;
   }
 
@@ -80,9 +80,9 @@ export class ManualDisk {
    * of a batch.
    */
   crash(random?: Random): void {
-    const steps = this.#pending.flatMap((group) => this.#stepsOf(group));
+    const steps = this.#pendingBatches.flatMap((group) => this.#atomicStepsOfBatch(group));
     for (const step of steps.slice(0, random?.int(0, steps.length) ?? 0)) step();
-    this.#pending = [];
+    this.#pendingBatches = [];
     // If the crash came between saving a received snapshot and resetting the log, reset the log now, as a real start
     // would.
     if (!this.#logReachesSnapshot) this.#reset(this.snapshot);
@@ -92,10 +92,10 @@ export class ManualDisk {
   replace(hardState: HardState, configuration: Configuration): void {
     this.hardState = hardState;
     this.configuration = configuration;
-    this.snapshot = ORIGIN;
-    this.#reset(ORIGIN);
-    this.#pending = [];
-    this.full = false;
+    this.snapshot = LOG_ORIGIN;
+    this.#reset(LOG_ORIGIN);
+    this.#pendingBatches = [];
+    this.isFull = false;
   }
 
   get #logReachesSnapshot(): boolean {
@@ -104,12 +104,12 @@ export class ManualDisk {
   }
 
   /** Returns the steps of a write batch in the order that batch.ts requires: the hard state, then the log. */
-  #stepsOf({ hardState, writes }: WriteBatch): readonly (() => void)[] {
-    const steps = writes.flatMap((write) => this.#stepsOfWrite(write));
+  #atomicStepsOfBatch({ hardState, writes }: WriteBatch): readonly (() => void)[] {
+    const steps = writes.flatMap((write) => this.#atomicStepsOfWrite(write));
     return hardState === null ? steps : [() => void (this.hardState = hardState), ...steps];
   }
 
-  #stepsOfWrite(write: LogWrite): readonly (() => void)[] {
+  #atomicStepsOfWrite(write: LogWrite): readonly (() => void)[] {
     switch (write.kind) {
       case "append":
         return write.entries.map((entry) => () => this.#append(entry));
@@ -117,12 +117,12 @@ export class ManualDisk {
         return [() => this.#truncate(write.from)];
       case "compact":
         return [
-          () => this.#publish(write.snapshot, this.#configurationAt(write.snapshot.index)),
+          () => this.#saveSnapshot(write.snapshot, this.#configurationAt(write.snapshot.index)),
           () => this.#compact(write.through),
         ];
       case "install":
         return [
-          () => this.#publish(write.snapshot, this.#receivedAt(write.snapshot.index)),
+          () => this.#saveSnapshot(write.snapshot, this.#receivedConfigurationAt(write.snapshot.index)),
           () => this.#reset(write.snapshot),
         ];
     }
@@ -145,11 +145,11 @@ export class ManualDisk {
     return payload?.kind === "configuration" ? payload.configuration : this.configuration;
   }
 
-  #receivedAt(index: LogIndex): Configuration {
-    return defined(this.received.get(index), `a snapshot at ${index} that was sent here`);
+  #receivedConfigurationAt(index: LogIndex): Configuration {
+    return defined(this.receivedConfigurations.get(index), `a snapshot at ${index} that was sent here`);
   }
 
-  #publish(snapshot: SnapshotPosition, configuration: Configuration): void {
+  #saveSnapshot(snapshot: SnapshotPosition, configuration: Configuration): void {
     assert(snapshot.index > this.snapshot.index, `snapshot ${snapshot.index} after ${this.snapshot.index}`);
     this.snapshot = snapshot;
     this.configuration = configuration;

@@ -18,7 +18,7 @@ import type { ChangeResult } from "../../engine/raft/membership.ts";
 import type { Reply, Request } from "../../engine/raft/message.ts";
 import type { RaftOptions } from "../../engine/raft/options.ts";
 import { Raft, type RaftStatus } from "../../engine/raft/raft.ts";
-import { ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { TransferResult } from "../../engine/raft/transfer.ts";
 import { textCommand } from "./text-command.ts";
 import type { Random } from "../../base/random.ts";
@@ -58,7 +58,7 @@ function defaultOptions(id: MemberId): RaftOptions {
 export class ManualServer {
   readonly id: MemberId;
   readonly disk: ManualDisk;
-  /** The sent requests that `takeSent` has not returned yet, oldest first. */
+  /** The sent requests that `drainOutbox` has not returned yet, oldest first. */
   outbox: OutgoingRequest[] = [];
   readonly replies = new Map<RpcId, Reply>();
   readonly events: RaftEvent[] = [];
@@ -72,13 +72,13 @@ export class ManualServer {
   readonly #options: RaftOptions;
   #raft: Raft;
   #requests = new Map<RpcId, Request>();
-  #nextRpc = 1;
+  #nextRpcId = 1;
   /** Maps each pending read to the lowest read index that would not be stale. */
-  #reads = new Map<ReadId, LogIndex>();
-  #nextRead = 1;
+  #minIndexByPendingRead = new Map<ReadId, LogIndex>();
+  #nextReadId = 1;
 
   constructor(spec: ServerSpec = {}) {
-    const { id = 0, voters = [0, 1, 2], log = [], votedFor = null, base = ORIGIN } = spec;
+    const { id = 0, voters = [0, 1, 2], log = [], votedFor = null, base = LOG_ORIGIN } = spec;
     this.id = id;
     this.#options = { ...defaultOptions(id), ...spec.options };
     const currentTerm = spec.term ?? log.at(-1)?.term ?? base.term;
@@ -109,54 +109,56 @@ export class ManualServer {
   }
 
   /** Calls `inputs` with the Raft core, then executes the resulting messages, writes and commits. */
-  turn<T>(inputs: (raft: Raft) => T): T {
+  runTurn<T>(inputs: (raft: Raft) => T): T {
     const before = this.status;
     const result = inputs(this.#raft);
     do {
       this.processBatch(this.#raft.takeBatch());
-    } while (this.#raft.hasMore);
+    } while (this.#raft.hasMoreCommitted);
     const after = this.status;
     const [violation] = [
       ...stateViolations(after, (index) => this.#raft.termAt(index)),
       ...stepViolations(before, after),
     ];
     assert(violation === undefined, `server ${this.id}: ${violation}`);
-    const answered = after.role === "leader" || this.#reads.size === 0;
+    const answered = after.role === "leader" || this.#minIndexByPendingRead.size === 0;
     assert(answered, `server ${this.id}: a ${after.role} keeps reads waiting`);
     return result;
   }
 
   tick(ticks = 1): void {
-    for (let i = 0; i < ticks; i += 1) this.turn((raft) => raft.tick());
+    for (let i = 0; i < ticks; i += 1) this.runTurn((raft) => raft.tick());
   }
 
   /** Hands a request to the core within a turn, and returns its key in `replies`. */
-  feed(raft: Raft, request: Request): RpcId {
-    const rpc = this.#nextRpc;
-    this.#nextRpc += 1;
+  submitRequest(raft: Raft, request: Request): RpcId {
+    const rpc = this.#nextRpcId;
+    this.#nextRpcId += 1;
     this.#requests.set(rpc, request);
     if (request.kind === "installSnapshot") {
-      this.disk.received.set(request.snapshot.index, request.configuration);
+      this.disk.receivedConfigurations.set(request.snapshot.index, request.configuration);
     }
     raft.handleRequest(rpc, request);
     return rpc;
   }
 
-  lose(to: MemberId, request: Request): void {
-    this.turn((raft) => raft.handleLost(to, request));
+  reportRequestLost(to: MemberId, request: Request): void {
+    this.runTurn((raft) => raft.handleLost(to, request));
   }
 
   /** Proposes commands in one turn. Returns false if one is not accepted. */
   propose(...commands: readonly string[]): boolean {
-    return this.turn((raft) => commands.every((text) => raft.propose(textCommand(text)).kind === "accepted"));
+    return this.runTurn((raft) =>
+      commands.every((text) => raft.propose(textCommand(text)).kind === "accepted"),
+    );
   }
 
-  change(change: ConfigurationChange): ChangeResult {
-    return this.turn((raft) => raft.changeConfiguration(change));
+  changeMembership(change: ConfigurationChange): ChangeResult {
+    return this.runTurn((raft) => raft.changeConfiguration(change));
   }
 
-  transfer(to: MemberId | null = null): TransferResult {
-    return this.turn((raft) => raft.transferLeadership(to));
+  transferLeadership(to: MemberId | null = null): TransferResult {
+    return this.runTurn((raft) => raft.transferLeadership(to));
   }
 
   /**
@@ -164,11 +166,11 @@ export class ManualServer {
    * in readIndices, or null if the server is not the leader.
    */
   read(floor: LogIndex = this.status.commitIndex): ReadId | null {
-    const read = this.#nextRead;
-    this.#nextRead += 1;
-    return this.turn((raft) => {
+    const read = this.#nextReadId;
+    this.#nextReadId += 1;
+    return this.runTurn((raft) => {
       if (raft.read(read).kind !== "accepted") return null;
-      this.#reads.set(read, floor);
+      this.#minIndexByPendingRead.set(read, floor);
       return read;
     });
   }
@@ -177,50 +179,50 @@ export class ManualServer {
   compact(through: LogIndex, index: LogIndex = this.appliedIndex): boolean {
     // Any term will do for a compacted entry, because the core rejects such a snapshot without looking at its term.
     const term = this.termAt(index) ?? 1;
-    return this.turn((raft) => raft.compact({ index, term }, through));
+    return this.runTurn((raft) => raft.compact({ index, term }, through));
   }
 
   /** Lets all writes wait from now on, and reports a full disk to the core. */
   fillDisk(): void {
-    this.disk.full = true;
-    this.turn((raft) => raft.setDiskFull(true));
+    this.disk.isFull = true;
+    this.runTurn((raft) => raft.setDiskFull(true));
   }
 
   /** Makes the pending writes durable, then reports free disk space to the core. */
   freeDiskSpace(): void {
-    this.disk.full = false;
+    this.disk.isFull = false;
     this.persist();
-    this.turn((raft) => raft.setDiskFull(false));
+    this.runTurn((raft) => raft.setDiskFull(false));
   }
 
   /** Makes the `count` oldest write batches durable. By default all of them, including any that they trigger. */
   persist(count?: number): void {
-    while (this.disk.canComplete) {
-      const sequence = this.disk.complete(count ?? this.disk.pendingCount);
-      this.turn((raft) => raft.persisted(sequence));
+    while (this.disk.canFlush) {
+      const sequence = this.disk.flush(count ?? this.disk.pendingCount);
+      this.runTurn((raft) => raft.persisted(sequence));
       if (count !== undefined) return;
     }
   }
 
   /** Empties the outbox and returns its contents. */
-  takeSent(): readonly OutgoingRequest[] {
+  drainOutbox(): readonly OutgoingRequest[] {
     return this.outbox.splice(0);
   }
 
   /** Kills and restarts the server. With `random`, some of the pending writes may have become durable. */
   restart(random?: Random): void {
     this.disk.crash(random);
-    this.disk.full = false;
+    this.disk.isFull = false;
     this.outbox = [];
     this.committed = [];
     this.appliedIndex = this.disk.snapshot.index;
     this.#requests = new Map();
-    this.#reads = new Map();
+    this.#minIndexByPendingRead = new Map();
     this.#raft = this.#start();
   }
 
   #start(): Raft {
-    return new Raft(this.#options, this.disk.recovered);
+    return new Raft(this.#options, this.disk.recoveredState);
   }
 
   protected processBatch(batch: Batch): void {
@@ -234,8 +236,8 @@ export class ManualServer {
       this.replies.set(outgoing.rpc, outgoing.reply);
     }
     for (const { read, readIndex } of batch.reads) {
-      const floor = defined(this.#reads.get(read), `read ${read}, which is not pending`);
-      this.#reads.delete(read);
+      const floor = defined(this.#minIndexByPendingRead.get(read), `read ${read}, which is not pending`);
+      this.#minIndexByPendingRead.delete(read);
       this.readIndices.set(read, readIndex);
       const fresh = readIndex === null || readIndex >= floor;
       assert(fresh, `server ${this.id}: a stale read at ${readIndex}, after ${floor} was committed`);
@@ -269,7 +271,7 @@ export class ManualServer {
     if (request.kind === "requestVote" && request.preVote) return;
     // With a full disk, a server may send refusals in a term that is not durable, because a refusal promises nothing.
     const termIsDurable =
-      reply.term <= this.disk.hardState.currentTerm || (this.disk.full && isRefusal(reply));
+      reply.term <= this.disk.hardState.currentTerm || (this.disk.isFull && isRefusal(reply));
     assert(termIsDurable, `server ${this.id}: it answered in term ${reply.term} before that was durable`);
     if (request.kind === "requestVote") {
       assert(reply.kind === "requestVoteReply", "answers match");
@@ -279,8 +281,8 @@ export class ManualServer {
     if (request.kind === "timeoutNow") return;
     assert(reply.kind === `${request.kind}Reply` && reply.kind !== "requestVoteReply", "answers match");
     if (!reply.success) return;
-    for (const position of claimedBy(request)) {
-      const durable = position.index === 0 || this.disk.holds(position);
+    for (const position of acknowledgedPositions(request)) {
+      const durable = position.index === 0 || this.disk.hasDurableEntry(position);
       assert(durable, `server ${this.id}: entry ${position.index} was acknowledged before it was durable`);
     }
   }
@@ -291,7 +293,7 @@ function isRefusal(reply: Reply): boolean {
 }
 
 /** Returns the positions that a successful reply claims to be durable. */
-function claimedBy(
+function acknowledgedPositions(
   request: Exclude<Request, { kind: "requestVote" | "timeoutNow" }>,
 ): readonly SnapshotPosition[] {
   switch (request.kind) {

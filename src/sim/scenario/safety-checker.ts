@@ -8,7 +8,7 @@ import type { ManualServer } from "./manual-server.ts";
 interface CommittedEntry {
   readonly entry: Entry;
   /** A term in which some server knew the entry to be committed. All leaders of later terms must have it. */
-  readonly knownInTerm: Term;
+  readonly committedInTerm: Term;
 }
 
 /**
@@ -20,7 +20,7 @@ export class SafetyChecker {
   readonly #leaders = new Map<Term, MemberId>();
   readonly #logMatching = new LogMatching();
   readonly #votes = new Map<string, MemberId>();
-  readonly #logsSeen = new Map<MemberId, string>();
+  readonly #checkedLogFingerprints = new Map<MemberId, string>();
   readonly #appliedCount = new Map<MemberId, number>();
 
   /** The number of terms that had a leader. */
@@ -39,17 +39,17 @@ export class SafetyChecker {
   }
 
   /** A server has restarted, so it applies the log again from its snapshot on. */
-  restarted(id: MemberId): void {
+  onServerRestarted(id: MemberId): void {
     this.#appliedCount.delete(id);
-    this.#logsSeen.delete(id);
+    this.#checkedLogFingerprints.delete(id);
   }
 
   /**
    * Forgets the vote of a removed server whose id a new server reuses, because the new one may vote differently in the
    * same term.
    */
-  joined(id: MemberId, term: Term): void {
-    this.restarted(id);
+  onServerJoined(id: MemberId, term: Term): void {
+    this.onServerRestarted(id);
     this.#votes.delete(`${id} in ${term}`);
   }
 
@@ -74,9 +74,9 @@ export class SafetyChecker {
   #checkLogMatching(server: ManualServer): void {
     const { status } = server;
     const seen = `${status.firstLogIndex} ${status.lastLogIndex} ${server.termAt(status.lastLogIndex)}`;
-    if (this.#logsSeen.get(server.id) === seen) return;
-    this.#logsSeen.set(server.id, seen);
-    this.#checkChanges(server);
+    if (this.#checkedLogFingerprints.get(server.id) === seen) return;
+    this.#checkedLogFingerprints.set(server.id, seen);
+    this.#checkSingleVoterChanges(server);
     const node = {
       status: () => status,
       entryAt: server.entryAt.bind(server),
@@ -91,7 +91,11 @@ export class SafetyChecker {
     for (const entry of server.committed.slice(from)) {
       const known = this.committed[entry.index - 1];
       if (known === undefined) this.#commit(entry, server, servers);
-      else assert(isSame(known.entry, entry), `server ${server.id} applies another entry ${entry.index}`);
+      else
+        assert(
+          hasSameTermAndPayload(known.entry, entry),
+          `server ${server.id} applies another entry ${entry.index}`,
+        );
     }
     this.#appliedCount.set(server.id, server.committed.length);
     this.#checkSnapshot(server);
@@ -117,17 +121,17 @@ export class SafetyChecker {
         voters.includes(id) &&
         (disk.hardState.abstainsUntil !== null ||
           entry.index <= disk.snapshot.index ||
-          isSame(disk.entryAt(entry.index), entry)),
+          hasSameTermAndPayload(disk.entryAt(entry.index), entry)),
     );
     assert(
       durable.length >= majority(voters.length),
       `server ${server.id} commits entry ${entry.index}, which is durable on ${durable.length} servers`,
     );
-    this.committed.push({ entry, knownInTerm: server.status.currentTerm });
+    this.committed.push({ entry, committedInTerm: server.status.currentTerm });
   }
 
   /** Consecutive configurations differ by at most one voter (dissertation §4.1). */
-  #checkChanges({ id, log }: ManualServer): void {
+  #checkSingleVoterChanges({ id, log }: ManualServer): void {
     let before: readonly MemberId[] | null = null;
     for (const { index, payload } of log) {
       if (payload.kind !== "configuration") continue;
@@ -163,13 +167,14 @@ export class SafetyChecker {
     if (status.role !== "leader") return;
     const { log } = server;
     const { firstLogIndex, currentTerm } = status;
-    for (const { entry, knownInTerm } of this.committed.slice(firstLogIndex - 1)) {
-      const has = knownInTerm >= currentTerm || isSame(log[entry.index - firstLogIndex], entry);
+    for (const { entry, committedInTerm } of this.committed.slice(firstLogIndex - 1)) {
+      const has =
+        committedInTerm >= currentTerm || hasSameTermAndPayload(log[entry.index - firstLogIndex], entry);
       assert(has, `leader ${id} of term ${status.currentTerm} lacks committed entry ${entry.index}`);
     }
   }
 }
 
-function isSame(a: Entry | null | undefined, b: Entry): boolean {
+function hasSameTermAndPayload(a: Entry | null | undefined, b: Entry): boolean {
   return a?.term === b.term && isSameEntry(a, b);
 }

@@ -3,19 +3,19 @@ import { textCommand } from "./text-command.ts";
 
 /** Links between servers. `nth` selects a single message in flight, counted from 1. */
 export interface LinkSelector {
-  readonly froms: readonly MemberId[] | "all";
-  readonly tos: readonly MemberId[] | "all";
-  readonly nth: number | null;
+  readonly senders: readonly MemberId[] | "all";
+  readonly receivers: readonly MemberId[] | "all";
+  readonly messageNumber: number | null;
 }
 
 /** The arguments of a scenario command: positional ones, which are consumed in order, and `name=value` pairs. */
 export class ScenarioArguments {
-  readonly #words: string[];
-  readonly #named: Map<string, string>;
+  readonly #positionalArguments: string[];
+  readonly #namedArguments: Map<string, string>;
 
   constructor(words: readonly string[]) {
-    this.#words = words.filter((word) => !isNamed(word));
-    this.#named = new Map(
+    this.#positionalArguments = words.filter((word) => !isNamed(word));
+    this.#namedArguments = new Map(
       words.filter(isNamed).map((word) => {
         const at = word.indexOf("=");
         return [word.slice(0, at), word.slice(at + 1)];
@@ -24,28 +24,28 @@ export class ScenarioArguments {
   }
 
   /** Takes the next word, or returns null. */
-  optional(): string | null {
-    return this.#words.shift() ?? null;
+  takeOptional(): string | null {
+    return this.#positionalArguments.shift() ?? null;
   }
 
-  word(what: string): string {
-    return this.optional() ?? fail(`expected ${what}`);
+  takeRequired(what: string): string {
+    return this.takeOptional() ?? fail(`expected ${what}`);
   }
 
-  rest(): readonly string[] {
-    return this.#words.splice(0);
+  takeRest(): readonly string[] {
+    return this.#positionalArguments.splice(0);
   }
 
   /** Takes the value of `name=value`, or returns null. */
-  named(name: string): string | null {
-    const value = this.#named.get(name) ?? null;
-    this.#named.delete(name);
+  takeNamed(name: string): string | null {
+    const value = this.#namedArguments.get(name) ?? null;
+    this.#namedArguments.delete(name);
     return value;
   }
 
   /** Rejects arguments that were not taken. Call it last. */
-  end(): void {
-    const [left] = [...this.#words, ...this.#named.keys()];
+  rejectUnused(): void {
+    const [left] = [...this.#positionalArguments, ...this.#namedArguments.keys()];
     if (left !== undefined) fail(`"${left}" is not expected here`);
   }
 }
@@ -63,30 +63,34 @@ export function fail(message: string): never {
   throw new ScenarioError(message);
 }
 
-export function numberOf(text: string): number {
+export function parseScenarioNumber(text: string): number {
   return /^\d+$/.test(text) ? Number(text) : fail(`"${text}" is not a number`);
 }
 
 /** Parses `1` or `0,2,3`. */
-export function idsOf(text: string): readonly MemberId[] {
-  return text.split(",").map(numberOf);
+export function parseServerIds(text: string): readonly MemberId[] {
+  return text.split(",").map(parseScenarioNumber);
 }
 
 /** Parses `3(2)`, an index and a term. */
 export function parseLogPosition(text: string): readonly [LogIndex, Term] {
   const [, index, term] = /^(\d+)\((\d+)\)$/.exec(text) ?? fail(`"${text}" is not index(term)`);
-  return [numberOf(index ?? ""), numberOf(term ?? "")];
+  return [parseScenarioNumber(index ?? ""), parseScenarioNumber(term ?? "")];
 }
 
 /** Parses `0->1`, `0->1,2`, `*->1` or `0->1:2`. */
-export function linkOf(text: string): LinkSelector {
+export function parseLinkSelector(text: string): LinkSelector {
   const [, from, to, nth] =
     /^([\d,]+|\*)->([\d,]+|\*)(?::(\d+))?$/.exec(text) ?? fail(`"${text}" is not a link`);
-  return { froms: sideOf(from), tos: sideOf(to), nth: nth === undefined ? null : numberOf(nth) };
+  return {
+    senders: parseIdsOrWildcard(from),
+    receivers: parseIdsOrWildcard(to),
+    messageNumber: nth === undefined ? null : parseScenarioNumber(nth),
+  };
 }
 
-function sideOf(ids: string | undefined): readonly MemberId[] | "all" {
-  return ids === undefined || ids === "*" ? "all" : idsOf(ids);
+function parseIdsOrWildcard(ids: string | undefined): readonly MemberId[] | "all" {
+  return ids === undefined || ids === "*" ? "all" : parseServerIds(ids);
 }
 
 /** Parses `1,1:x,2:-`, the entries after `index`: terms, each with a command or `-` for a no-op. */
@@ -94,6 +98,6 @@ export function parseEntriesAfter(index: LogIndex, text: string): readonly Entry
   return text.split(",").map((word, at) => {
     const [, term = "", name = ""] = /^(\d+)(?::(\S+))?$/.exec(word) ?? fail(`"${word}" is not an entry`);
     const payload: Payload = name === "-" ? { kind: "noop" } : textCommand(name);
-    return { index: index + 1 + at, term: numberOf(term), payload };
+    return { index: index + 1 + at, term: parseScenarioNumber(term), payload };
   });
 }

@@ -33,46 +33,46 @@ export interface ScenarioObserver {
   beforeCommand(): void;
   beforeTick(): void;
   /** The message is about to be lost, or to reach its server, which may be down. */
-  beforeMessageEnds(message: Message, isLost: boolean): void;
+  beforeDeliveryOrLoss(message: Message, isLost: boolean): void;
 }
 
 /** Election timers with timeouts that the scenario sets, instead of random ones. */
-class ElectionClocks {
+class ElectionTimers {
   readonly #timeouts: number[];
-  readonly #elapsed: number[];
+  readonly #elapsedTicks: number[];
   /** The timeouts of the running timers. */
   readonly #activeTimeouts: number[] = [];
   /**
    * The server whose Raft core is running, so that a request for a new timeout resets the right timer. It is null
    * during setup, when the servers request their timeouts in id order.
    */
-  acting: MemberId | null = null;
+  activeServerId: MemberId | null = null;
   #createdServerCount = 0;
 
   constructor(timeouts: readonly number[]) {
     for (const timeout of timeouts) checkTimeout(timeout);
     this.#timeouts = [...timeouts];
-    this.#elapsed = timeouts.map(() => 0);
+    this.#elapsedTicks = timeouts.map(() => 0);
   }
 
-  draw(): number {
-    const id = this.acting ?? this.#createdServerCount;
-    if (this.acting === null) this.#createdServerCount += 1;
-    this.#elapsed[id] = 0;
+  resetActiveTimer(): number {
+    const id = this.activeServerId ?? this.#createdServerCount;
+    if (this.activeServerId === null) this.#createdServerCount += 1;
+    this.#elapsedTicks[id] = 0;
     this.#activeTimeouts[id] = defined(this.#timeouts[id], `a timeout of server ${id}`);
     return this.#activeTimeouts[id];
   }
 
-  remaining(id: MemberId): number {
-    return Math.max(0, (this.#activeTimeouts[id] ?? 0) - this.elapsed(id));
+  remainingTicks(id: MemberId): number {
+    return Math.max(0, (this.#activeTimeouts[id] ?? 0) - this.elapsedTicks(id));
   }
 
   /** Adds a timer for the server that is created next. */
   add(timeout: number): void {
     checkTimeout(timeout);
     this.#timeouts.push(timeout);
-    this.#elapsed.push(0);
-    this.acting = this.#elapsed.length - 1;
+    this.#elapsedTicks.push(0);
+    this.activeServerId = this.#elapsedTicks.length - 1;
   }
 
   set(id: MemberId, timeout: number): void {
@@ -81,12 +81,12 @@ class ElectionClocks {
   }
 
   tick(id: MemberId): void {
-    this.#elapsed[id] = this.elapsed(id) + 1;
+    this.#elapsedTicks[id] = this.elapsedTicks(id) + 1;
   }
 
   /** Ticks since the timer was reset. */
-  elapsed(id: MemberId): number {
-    return defined(this.#elapsed[id], `a clock of server ${id}`);
+  elapsedTicks(id: MemberId): number {
+    return defined(this.#elapsedTicks[id], `a clock of server ${id}`);
   }
 }
 
@@ -103,147 +103,149 @@ function checkTimeout(timeout: number): void {
  * accepts hand-written requests, and notes events for the output.
  */
 export class ScenarioCluster extends ManualCluster {
-  /** Lines about events since the last call of takeNotes. */
-  #notes: string[] = [];
+  /** Lines about events since the last call of takeEventLines. */
+  #eventLines: string[] = [];
   /** The initial configuration. */
-  readonly created: Configuration;
-  readonly #clocks: ElectionClocks;
+  readonly initialConfiguration: Configuration;
+  readonly #electionTimers: ElectionTimers;
   readonly #pausedDisks = new Set<MemberId>();
   #scriptedCalls: Message["call"][] = [];
   /** Whether to add every sent message to the output. */
-  tracing = false;
+  isTracing = false;
   observer: ScenarioObserver | null = null;
   /** The current tick of the command `run`; null outside of it. */
-  #runTick: number | null = null;
+  #currentRunTick: number | null = null;
 
   constructor({ size, timeouts, options, servers }: ScenarioSpec) {
-    const clocks = new ElectionClocks(timeouts);
+    const clocks = new ElectionTimers(timeouts);
     const timing = {
       electionTimeoutMinTicks: ELECTION_TIMEOUT_MIN_TICKS,
       electionTimeoutMaxTicks: ELECTION_TIMEOUT_MAX_TICKS,
-      randomInt: () => clocks.draw(),
+      randomInt: () => clocks.resetActiveTimer(),
     };
     super({
       size,
       options: { ...options, ...timing },
       servers: Array.from({ length: size }, (_, id) => servers[id] ?? {}),
     });
-    this.created = initialConfiguration(this.servers.map(({ id }) => id));
-    this.#clocks = clocks;
+    this.initialConfiguration = initialConfiguration(this.servers.map(({ id }) => id));
+    this.#electionTimers = clocks;
   }
 
-  takeNotes(): readonly string[] {
-    const notes = this.#notes;
-    this.#notes = [];
+  takeEventLines(): readonly string[] {
+    const notes = this.#eventLines;
+    this.#eventLines = [];
     return notes;
   }
 
-  note(line: string): void {
-    this.#notes.push(this.#runTick === null ? line : `tick ${this.#runTick}: ${line}`);
+  addEventLine(line: string): void {
+    this.#eventLines.push(this.#currentRunTick === null ? line : `tick ${this.#currentRunTick}: ${line}`);
   }
 
   isUp(id: MemberId): boolean {
-    return this.up.includes(this.server(id));
+    return this.runningServers.includes(this.server(id));
   }
 
-  override act<T>(id: MemberId, action: (server: ManualServer) => T): T {
+  override runOnServer<T>(id: MemberId, action: (server: ManualServer) => T): T {
     const server = this.server(id);
     const messagesBefore = this.messages.length;
     const eventsBefore = server.events.length;
     const wasLeader = this.isUp(id) && server.status.role === "leader";
     const answeredBefore = server.readIndices.size;
-    this.#clocks.acting = id;
-    const result = super.act(id, () => {
+    this.#electionTimers.activeServerId = id;
+    const result = super.runOnServer(id, () => {
       const outcome = action(server);
       if (!this.#pausedDisks.has(id)) server.persist();
       return outcome;
     });
-    for (const event of server.events.slice(eventsBefore)) this.#noteEvent(id, event, wasLeader);
+    for (const event of server.events.slice(eventsBefore)) this.#logEvent(id, event, wasLeader);
     for (const [read, readIndex] of [...server.readIndices].slice(answeredBefore)) {
-      this.note(
+      this.addEventLine(
         `${id} ${readIndex === null ? `cannot confirm read ${read}` : `confirms read ${read} at index ${readIndex}`}`,
       );
     }
-    this.#noteSent(this.messages.slice(messagesBefore));
+    this.#logSentMessages(this.messages.slice(messagesBefore));
     return result;
   }
 
-  #noteEvent(id: MemberId, event: RaftEvent, wasLeader: boolean): void {
+  #logEvent(id: MemberId, event: RaftEvent, wasLeader: boolean): void {
     if (event.kind === "truncated") {
-      this.note(`${id} removes ${rangeText(event.from, event.lastIndex)}`);
+      this.addEventLine(`${id} removes ${rangeText(event.from, event.lastIndex)}`);
     } else if (event.kind === "refused") {
-      this.note(`${id} refuses leader ${event.leaderId} of term ${event.term}: ${event.why}`);
+      this.addEventLine(`${id} refuses leader ${event.leaderId} of term ${event.term}: ${event.why}`);
     } else if (event.kind === "compacted") {
-      this.note(`${id} discards entries up to ${event.through}; its snapshot is at ${event.snapshotIndex}`);
+      this.addEventLine(
+        `${id} discards entries up to ${event.through}; its snapshot is at ${event.snapshotIndex}`,
+      );
     } else if (event.kind === "installed") {
-      this.note(`${id} installs the snapshot up to ${event.index}(${event.term})`);
+      this.addEventLine(`${id} installs the snapshot up to ${event.index}(${event.term})`);
     } else if (event.kind === "votesAgain") {
-      this.note(`${id} votes again`);
+      this.addEventLine(`${id} votes again`);
     } else if (event.kind === "transferStarted") {
-      this.note(`${id} sends timeout-now to ${event.to}`);
+      this.addEventLine(`${id} sends timeout-now to ${event.to}`);
     } else if (event.kind === "transferFailed") {
-      this.note(`${id} continues to lead: ${event.to} did not take over`);
+      this.addEventLine(`${id} continues to lead: ${event.to} did not take over`);
     } else if (event.kind === "becameFollower" && wasLeader) {
-      this.note(`${id} steps down: ${STEP_DOWN_TEXTS[event.reason]}`);
-    } else if (event.kind === "becameLeader" && this.#runTick !== null) {
-      this.note(`${id} leads term ${event.term}`);
+      this.addEventLine(`${id} steps down: ${STEP_DOWN_TEXTS[event.reason]}`);
+    } else if (event.kind === "becameLeader" && this.#currentRunTick !== null) {
+      this.addEventLine(`${id} leads term ${event.term}`);
     }
   }
 
-  #noteSent(sent: readonly Message[]): void {
+  #logSentMessages(sent: readonly Message[]): void {
     for (const message of sent) {
       if (message.to === SCRIPT_SENDER_ID && message.reply !== null) {
-        this.note(`${message.from} replies: ${replyText(message.reply)}`);
-      } else if (this.tracing) this.note(`${message.from}->${message.to} ${messageText(message)}`);
+        this.addEventLine(`${message.from} replies: ${replyText(message.reply)}`);
+      } else if (this.isTracing) this.addEventLine(`${message.from}->${message.to} ${messageText(message)}`);
     }
     this.messages = this.messages.filter(({ to }) => to !== SCRIPT_SENDER_ID);
   }
 
   override join(id: MemberId, leader: ManualServer): void {
-    if (id === this.servers.length) this.#clocks.add(DEFAULT_TIMEOUT_TICKS);
+    if (id === this.servers.length) this.#electionTimers.add(DEFAULT_TIMEOUT_TICKS);
     super.join(id, leader);
   }
 
   setElectionTimeout(id: MemberId, timeout: number): void {
-    this.#clocks.set(id, timeout);
+    this.#electionTimers.set(id, timeout);
   }
 
   /** Returns the ticks until the election timer of a server runs out. */
   ticksUntilTimeout(id: MemberId): number {
-    return this.#clocks.remaining(id);
+    return this.#electionTimers.remainingTicks(id);
   }
 
   override deliver(...messages: readonly Message[]): void {
     for (const message of messages) {
-      this.observer?.beforeMessageEnds(message, !this.connects(message.from, message.to));
+      this.observer?.beforeDeliveryOrLoss(message, !this.isLinkUp(message.from, message.to));
     }
     super.deliver(...messages);
   }
 
-  override lose(message: Message): void {
-    this.observer?.beforeMessageEnds(message, true);
-    super.lose(message);
+  override dropMessage(message: Message): void {
+    this.observer?.beforeDeliveryOrLoss(message, true);
+    super.dropMessage(message);
   }
 
   override tick(id: MemberId, ticks = 1): void {
     for (let i = 0; i < ticks; i += 1) {
       this.observer?.beforeTick();
-      this.#clocks.tick(id);
+      this.#electionTimers.tick(id);
       super.tick(id);
     }
   }
 
   /** Advances the time of all servers, and delivers everything within each tick. */
   run(ticks: number): void {
-    for (this.#runTick = 1; this.#runTick <= ticks; this.#runTick += 1) {
-      for (const { id } of this.up) this.tick(id);
-      this.settleAmong(this.servers.map((server) => server.id));
+    for (this.#currentRunTick = 1; this.#currentRunTick <= ticks; this.#currentRunTick += 1) {
+      for (const { id } of this.runningServers) this.tick(id);
+      this.deliverAllAmong(this.servers.map((server) => server.id));
     }
-    this.#runTick = null;
+    this.#currentRunTick = null;
   }
 
   /** Delivers messages between these servers until none are left. Other messages stay in flight. */
-  settleAmong(ids: readonly MemberId[]): void {
+  deliverAllAmong(ids: readonly MemberId[]): void {
     const among = ({ from, to }: Message): boolean => ids.includes(from) && ids.includes(to);
     for (let round = 0; round < 1000; round += 1) {
       const messages = this.messages.filter(among);
@@ -262,7 +264,7 @@ export class ScenarioCluster extends ManualCluster {
     for (const voter of voters) {
       const { role, leaderId } = this.server(voter).status;
       if (role === "leader" || leaderId === null || !this.isUp(voter)) continue;
-      this.tick(voter, Math.max(0, ELECTION_TIMEOUT_MIN_TICKS - this.#clocks.elapsed(voter)));
+      this.tick(voter, Math.max(0, ELECTION_TIMEOUT_MIN_TICKS - this.#electionTimers.elapsedTicks(voter)));
     }
     const events = this.server(id).events;
     const before = events.length;
@@ -277,13 +279,13 @@ export class ScenarioCluster extends ManualCluster {
     ) {
       for (const message of requests) {
         if (voters.includes(message.call.to)) this.deliver(message);
-        else this.lose(message);
+        else this.dropMessage(message);
       }
     }
   }
 
   /** Sends a request that the script spells out. The reply is added to the output. */
-  sendByHand(id: MemberId, request: Request): void {
+  sendScriptedRequest(id: MemberId, request: Request): void {
     assert(this.isUp(id), `server ${id} is down`);
     const call = { from: SCRIPT_SENDER_ID, to: id, request, settled: false };
     this.#scriptedCalls.push(call);
@@ -296,15 +298,15 @@ export class ScenarioCluster extends ManualCluster {
 
   resumeDisk(id: MemberId): void {
     this.#pausedDisks.delete(id);
-    this.act(id, () => {});
+    this.runOnServer(id, () => {});
   }
 
   /** Crashes a server. Only its `keep` oldest pending writes become durable. */
-  crashKeeping(id: MemberId, keep: number): void {
+  crashKeepingWrites(id: MemberId, keep: number): void {
     for (const call of this.#scriptedCalls) if (call.to === id) call.settled = true;
     this.crash(id);
     const { disk } = this.server(id);
-    if (keep > 0) disk.complete(keep);
+    if (keep > 0) disk.flush(keep);
     disk.crash();
   }
 

@@ -3,20 +3,20 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Request } from "../../engine/raft/message.ts";
 import type { RaftOptions } from "../../engine/raft/options.ts";
 import type { RaftStatus } from "../../engine/raft/raft.ts";
-import { ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { Message } from "./cluster.ts";
 import {
   parseEntriesAfter,
   fail,
-  idsOf,
+  parseServerIds,
   type LinkSelector,
-  linkOf,
-  numberOf,
+  parseLinkSelector,
+  parseScenarioNumber,
   parseLogPosition,
   ScenarioArguments,
 } from "./scenario-arguments.ts";
 import { DEFAULT_TIMEOUT_TICKS, ScenarioCluster, type ScenarioSpec } from "./scenario-cluster.ts";
-import { groupedLines, type LogRow, logTable, messageText, statusText } from "./scenario-text.ts";
+import { groupServersByText, type LogRow, logTable, messageText, statusText } from "./scenario-text.ts";
 
 /** Runs the commands of one scenario. scenario.ts describes them. */
 export class ScenarioCommands {
@@ -38,54 +38,60 @@ export class ScenarioCommands {
       return [];
     }
     const cluster = this.#ensureStarted();
-    const before = statuses(cluster);
+    const before = statusTextsByServer(cluster);
     const shown = commands.flatMap(({ name, args }) => {
       const command = COMMANDS[name] ?? fail(`there is no command "${name}"`);
       cluster.observer?.beforeCommand();
       const lines = command(cluster, args) ?? [];
-      args.end();
+      args.rejectUnused();
       return lines;
     });
-    const changed = new Map([...statuses(cluster)].filter(([id, text]) => before.get(id) !== text));
-    return [...cluster.takeNotes(), ...groupedLines(changed), ...shown];
+    const changed = new Map(
+      [...statusTextsByServer(cluster)].filter(([id, text]) => before.get(id) !== text),
+    );
+    return [...cluster.takeEventLines(), ...groupServersByText(changed), ...shown];
   }
 
   #setUp(name: string, args: ScenarioArguments): void {
     if (this.#cluster !== null) fail("cluster and given must come before all other commands");
-    if (name === "cluster") this.#describeCluster(args);
-    else this.#describeServers(args);
-    args.end();
+    if (name === "cluster") this.#parseClusterSpec(args);
+    else this.#parseInitialStates(args);
+    args.rejectUnused();
   }
 
-  #describeCluster(args: ScenarioArguments): void {
-    const size = numberOf(args.word("the number of servers"));
-    const timeouts = args.named("timeouts");
+  #parseClusterSpec(args: ScenarioArguments): void {
+    const size = parseScenarioNumber(args.takeRequired("the number of servers"));
+    const timeouts = args.takeNamed("timeouts");
     const limits = {
-      maxBatchEntries: args.named("batch"),
-      maxBatchBytes: args.named("bytes"),
-      maxInflight: args.named("window"),
+      maxBatchEntries: args.takeNamed("batch"),
+      maxBatchBytes: args.takeNamed("bytes"),
+      maxInflight: args.takeNamed("window"),
     };
     const options = Object.fromEntries(
-      Object.entries(limits).flatMap(([key, text]) => (text === null ? [] : [[key, numberOf(text)]])),
+      Object.entries(limits).flatMap(([key, text]) =>
+        text === null ? [] : [[key, parseScenarioNumber(text)]],
+      ),
     );
     this.#spec = {
       size,
       timeouts:
-        timeouts === null ? Array.from({ length: size }, () => DEFAULT_TIMEOUT_TICKS) : idsOf(timeouts),
+        timeouts === null
+          ? Array.from({ length: size }, () => DEFAULT_TIMEOUT_TICKS)
+          : parseServerIds(timeouts),
       options,
     };
   }
 
-  #describeServers(args: ScenarioArguments): void {
-    const [log, term, vote] = [args.named("log"), args.named("term"), args.named("vote")];
-    const snapshot = args.named("snapshot");
-    const base = snapshot === null ? ORIGIN : snapshotOf(snapshot);
-    for (const id of idsOf(args.word("the ids"))) {
+  #parseInitialStates(args: ScenarioArguments): void {
+    const [log, term, vote] = [args.takeNamed("log"), args.takeNamed("term"), args.takeNamed("vote")];
+    const snapshot = args.takeNamed("snapshot");
+    const base = snapshot === null ? LOG_ORIGIN : parseSnapshotPosition(snapshot);
+    for (const id of parseServerIds(args.takeRequired("the ids"))) {
       this.#initialStates[id] = {
         base,
         ...(log === null ? {} : { log: parseEntriesAfter(base.index, log) }),
-        ...(term === null ? {} : { term: numberOf(term) }),
-        ...(vote === null ? {} : { votedFor: numberOf(vote) }),
+        ...(term === null ? {} : { term: parseScenarioNumber(term) }),
+        ...(vote === null ? {} : { votedFor: parseScenarioNumber(vote) }),
       };
     }
   }
@@ -105,140 +111,143 @@ type Command = (cluster: ScenarioCluster, args: ScenarioArguments) => readonly s
 
 const COMMANDS: Readonly<Record<string, Command>> = {
   tick(cluster, args) {
-    const ids = idsOrAll(cluster, args.word("the ids"));
-    const ticks = numberOf(args.optional() ?? "1");
+    const ids = parseIdsOrAll(cluster, args.takeRequired("the ids"));
+    const ticks = parseScenarioNumber(args.takeOptional() ?? "1");
     for (let i = 0; i < ticks; i += 1) for (const id of ids) if (cluster.isUp(id)) cluster.tick(id);
   },
   run(cluster, args) {
-    cluster.run(numberOf(args.word("the ticks")));
+    cluster.run(parseScenarioNumber(args.takeRequired("the ticks")));
   },
   elect(cluster, args) {
-    const id = idOf(args);
-    if (args.optional() === "by") cluster.campaign(id, idsOf(args.word("the ids of the voters")));
-    else cluster.campaign(id, othersThan(cluster, [id]));
+    const id = takeServerId(args);
+    if (args.takeOptional() === "by")
+      cluster.campaign(id, parseServerIds(args.takeRequired("the ids of the voters")));
+    else cluster.campaign(id, allIdsExcept(cluster, [id]));
   },
   timeout(cluster, args) {
-    cluster.setElectionTimeout(idOf(args), numberOf(args.word("the ticks")));
+    cluster.setElectionTimeout(takeServerId(args), parseScenarioNumber(args.takeRequired("the ticks")));
   },
   propose(cluster, args) {
-    const id = idOf(args);
+    const id = takeServerId(args);
     const { role, leaderId, diskFull } = cluster.server(id).status;
-    const accepted = cluster.propose(id, ...args.rest());
-    if (role !== "leader") return [doesNotLead(id, leaderId)];
+    const accepted = cluster.propose(id, ...args.takeRest());
+    if (role !== "leader") return [notLeaderText(id, leaderId)];
     return accepted
       ? []
       : [`${id} refuses: ${diskFull ? "its disk is full" : "it is transferring leadership"}`];
   },
   join(cluster, args) {
     const leader = cluster.leader ?? fail("there is no leader");
-    cluster.join(idOf(args), leader);
+    cluster.join(takeServerId(args), leader);
   },
   change(cluster, args) {
-    const id = idOf(args);
-    const result = cluster.change(id, changeOf(args));
+    const id = takeServerId(args);
+    const result = cluster.changeMembership(id, parseMembershipChange(args));
     if (result.kind === "accepted") return [];
-    if (result.kind === "notLeader") return [doesNotLead(id, result.leaderId)];
-    return [`${id} refuses: ${result.kind === "refused" ? REFUSALS[result.why] : "its disk is full"}`];
+    if (result.kind === "notLeader") return [notLeaderText(id, result.leaderId)];
+    return [
+      `${id} refuses: ${result.kind === "refused" ? CHANGE_REFUSAL_TEXTS[result.why] : "its disk is full"}`,
+    ];
   },
   transfer(cluster, args) {
-    const id = idOf(args);
-    const to = args.named("to");
-    const result = cluster.transfer(id, to === null ? null : numberOf(to));
+    const id = takeServerId(args);
+    const to = args.takeNamed("to");
+    const result = cluster.transferLeadership(id, to === null ? null : parseScenarioNumber(to));
     if (result.kind === "accepted") return [];
-    if (result.kind === "notLeader") return [doesNotLead(id, result.leaderId)];
+    if (result.kind === "notLeader") return [notLeaderText(id, result.leaderId)];
     return [`${id} refuses: ${result.why}`];
   },
   read(cluster, args) {
-    const id = idOf(args);
+    const id = takeServerId(args);
     const { leaderId } = cluster.server(id).status;
-    return cluster.read(id) === null ? [doesNotLead(id, leaderId)] : [];
+    return cluster.read(id) === null ? [notLeaderText(id, leaderId)] : [];
   },
   deliver(cluster, args) {
     for (const message of selectedMessages(cluster, args)) cluster.deliver(message);
   },
   drop(cluster, args) {
-    for (const message of selectedMessages(cluster, args)) cluster.lose(message);
+    for (const message of selectedMessages(cluster, args)) cluster.dropMessage(message);
   },
   copy(cluster, args) {
     for (const message of selectedMessages(cluster, args)) cluster.duplicate(message);
   },
   settle(cluster, args) {
-    const ids = args.optional();
-    cluster.settleAmong(ids === null ? allIds(cluster) : idsOf(ids));
+    const ids = args.takeOptional();
+    cluster.deliverAllAmong(ids === null ? allIds(cluster) : parseServerIds(ids));
   },
   cut(cluster, args) {
-    const text = args.word("the link");
+    const text = args.takeRequired("the link");
     const [left, right] = text.split("|");
     if (left !== undefined && right !== undefined) {
-      cluster.cutLinks(idsOf(left), idsOf(right));
-      cluster.cutLinks(idsOf(right), idsOf(left));
+      cluster.cutLinks(parseServerIds(left), parseServerIds(right));
+      cluster.cutLinks(parseServerIds(right), parseServerIds(left));
     } else {
-      const { froms, tos } = linkOf(text);
-      cluster.cutLinks(sideOf(cluster, froms), sideOf(cluster, tos));
+      const { senders, receivers } = parseLinkSelector(text);
+      cluster.cutLinks(expandWildcard(cluster, senders), expandWildcard(cluster, receivers));
     }
   },
   heal(cluster) {
     cluster.healLinks();
   },
   send(cluster, args) {
-    const id = idOf(args);
-    cluster.sendByHand(id, requestOf(args, cluster.server(id).status.configuration));
+    const id = takeServerId(args);
+    cluster.sendScriptedRequest(id, parseRequest(args, cluster.server(id).status.configuration));
   },
   "pause-disk"(cluster, args) {
-    for (const id of idsOrAll(cluster, args.word("the ids"))) cluster.pauseDisk(id);
+    for (const id of parseIdsOrAll(cluster, args.takeRequired("the ids"))) cluster.pauseDisk(id);
   },
   "resume-disk"(cluster, args) {
-    for (const id of idsOrAll(cluster, args.word("the ids"))) cluster.resumeDisk(id);
+    for (const id of parseIdsOrAll(cluster, args.takeRequired("the ids"))) cluster.resumeDisk(id);
   },
   persist(cluster, args) {
-    const id = idOf(args);
+    const id = takeServerId(args);
     if (cluster.server(id).disk.pendingCount === 0) fail(`server ${id} has no pending writes`);
-    cluster.persist(id, numberOf(args.optional() ?? "1"));
+    cluster.persist(id, parseScenarioNumber(args.takeOptional() ?? "1"));
   },
   crash(cluster, args) {
-    const keep = numberOf(args.named("keep") ?? "0");
-    for (const id of idsOf(args.word("the ids"))) cluster.crashKeeping(id, keep);
+    const keep = parseScenarioNumber(args.takeNamed("keep") ?? "0");
+    for (const id of parseServerIds(args.takeRequired("the ids"))) cluster.crashKeepingWrites(id, keep);
   },
   "leader-gone"(cluster, args) {
-    for (const id of idsOf(args.word("the ids"))) {
+    for (const id of parseServerIds(args.takeRequired("the ids"))) {
       const { leaderId, currentTerm } = cluster.server(id).status;
       const gone = leaderId ?? fail(`server ${id} knows no leader`);
-      cluster.act(id, (server) => server.turn((raft) => raft.leaderGone(gone, currentTerm)));
+      cluster.runOnServer(id, (server) => server.runTurn((raft) => raft.leaderGone(gone, currentTerm)));
     }
   },
   compact(cluster, args) {
-    const id = idOf(args);
-    const through = args.named("through");
+    const id = takeServerId(args);
+    const through = args.takeNamed("through");
     const snapshotIndex = cluster.server(id).appliedIndex;
-    const done = cluster.compact(id, through === null ? snapshotIndex : numberOf(through));
+    const done = cluster.compact(id, through === null ? snapshotIndex : parseScenarioNumber(through));
     return done ? [] : [`${id} already has a snapshot at ${snapshotIndex} or later`];
   },
   "fill-disk"(cluster, args) {
-    for (const id of idsOrAll(cluster, args.word("the ids"))) cluster.fillDisk(id);
+    for (const id of parseIdsOrAll(cluster, args.takeRequired("the ids"))) cluster.fillDisk(id);
   },
   "free-space"(cluster, args) {
-    for (const id of idsOrAll(cluster, args.word("the ids"))) cluster.freeDiskSpace(id);
+    for (const id of parseIdsOrAll(cluster, args.takeRequired("the ids"))) cluster.freeDiskSpace(id);
   },
   "replace-disk"(cluster, args) {
-    const id = idOf(args);
+    const id = takeServerId(args);
     return [`${id} has an empty disk${abstentionText(cluster.replaceDisk(id))}`];
   },
   restart(cluster, args) {
-    for (const id of idsOf(args.word("the ids"))) cluster.restart(id);
+    for (const id of parseServerIds(args.takeRequired("the ids"))) cluster.restart(id);
   },
   trace(cluster, args) {
-    cluster.tracing = args.word("on or off") === "on";
+    cluster.isTracing = args.takeRequired("on or off") === "on";
   },
   status(cluster, args) {
-    const ids = idsOrAll(cluster, args.optional() ?? "all");
-    return groupedLines(new Map([...statuses(cluster)].filter(([id]) => ids.includes(id))));
+    const ids = parseIdsOrAll(cluster, args.takeOptional() ?? "all");
+    return groupServersByText(new Map([...statusTextsByServer(cluster)].filter(([id]) => ids.includes(id))));
   },
   log(cluster, args) {
-    const ids = idsOrAll(cluster, args.optional() ?? "all");
+    const ids = parseIdsOrAll(cluster, args.takeOptional() ?? "all");
     return logTable(ids.map((id) => logRow(cluster, id)));
   },
   disk(cluster, args) {
-    return idsOrAll(cluster, args.optional() ?? "all").map((id) => {
+    return parseIdsOrAll(cluster, args.takeOptional() ?? "all").map((id) => {
       const { hardState, base, lastIndex, snapshot, pendingCount } = cluster.server(id).disk;
       const vote = hardState.votedFor === null ? "no vote" : `vote ${hardState.votedFor}`;
       const range = base.index === 0 ? `${lastIndex}` : `${lastIndex} from ${base.index + 1} on`;
@@ -267,7 +276,7 @@ function abstentionText(until: SnapshotPosition | null): string {
   return until === null ? "" : `, abstains until its log reaches ${until.index}(${until.term})`;
 }
 
-const REFUSALS: Readonly<Record<ChangeRefusal, string>> = {
+const CHANGE_REFUSAL_TEXTS: Readonly<Record<ChangeRefusal, string>> = {
   notReady: "its no-op is not on enough servers",
   inProgress: "the previous change is not committed",
   transferring: "it is transferring leadership",
@@ -281,63 +290,65 @@ const REFUSALS: Readonly<Record<ChangeRefusal, string>> = {
   noQuorum: "no majority of the new voters is reachable",
 };
 
-function doesNotLead(id: MemberId, leaderId: MemberId | null): string {
+function notLeaderText(id: MemberId, leaderId: MemberId | null): string {
   return `${id} is not the leader${leaderId === null ? "" : `; ${leaderId} is`}`;
 }
 
 /** Parses `add=N [at=ADDRESS]`, `promote=N` or `remove=N`. */
-function changeOf(args: ScenarioArguments): ConfigurationChange {
-  const added = args.named("add");
-  if (added !== null) return { kind: "add", id: numberOf(added), address: args.named("at") ?? "" };
-  const promoted = args.named("promote");
-  if (promoted !== null) return { kind: "promote", id: numberOf(promoted) };
+function parseMembershipChange(args: ScenarioArguments): ConfigurationChange {
+  const added = args.takeNamed("add");
+  if (added !== null)
+    return { kind: "add", id: parseScenarioNumber(added), address: args.takeNamed("at") ?? "" };
+  const promoted = args.takeNamed("promote");
+  if (promoted !== null) return { kind: "promote", id: parseScenarioNumber(promoted) };
   return {
     kind: "remove",
-    id: numberOf(args.named("remove") ?? fail("expected add=, promote= or remove=")),
+    id: parseScenarioNumber(args.takeNamed("remove") ?? fail("expected add=, promote= or remove=")),
   };
 }
 
-function idOf(args: ScenarioArguments): MemberId {
-  return numberOf(args.word("the id"));
+function takeServerId(args: ScenarioArguments): MemberId {
+  return parseScenarioNumber(args.takeRequired("the id"));
 }
 
 function allIds(cluster: ScenarioCluster): readonly MemberId[] {
   return cluster.servers.map(({ id }) => id);
 }
 
-function idsOrAll(cluster: ScenarioCluster, text: string): readonly MemberId[] {
-  return text === "all" ? allIds(cluster) : idsOf(text);
+function parseIdsOrAll(cluster: ScenarioCluster, text: string): readonly MemberId[] {
+  return text === "all" ? allIds(cluster) : parseServerIds(text);
 }
 
-function othersThan(cluster: ScenarioCluster, ids: readonly MemberId[]): readonly MemberId[] {
+function allIdsExcept(cluster: ScenarioCluster, ids: readonly MemberId[]): readonly MemberId[] {
   return allIds(cluster).filter((id) => !ids.includes(id));
 }
 
-function sideOf(cluster: ScenarioCluster, side: LinkSelector["froms"]): readonly MemberId[] {
+function expandWildcard(cluster: ScenarioCluster, side: LinkSelector["senders"]): readonly MemberId[] {
   return side === "all" ? allIds(cluster) : side;
 }
 
 /** Returns the messages in flight on the given links, by default on all links, oldest first. */
 function selectedMessages(cluster: ScenarioCluster, args: ScenarioArguments): readonly Message[] {
-  const words = args.rest();
+  const words = args.takeRest();
   if (words.length === 0) return [...cluster.messages];
-  const chosen = words.map(linkOf).flatMap(({ froms, tos, nth }) => {
+  const chosen = words.map(parseLinkSelector).flatMap(({ senders, receivers, messageNumber }) => {
     const on = cluster.messages.filter(
-      ({ from, to }) => (froms === "all" || froms.includes(from)) && (tos === "all" || tos.includes(to)),
+      ({ from, to }) =>
+        (senders === "all" || senders.includes(from)) && (receivers === "all" || receivers.includes(to)),
     );
-    const found = nth === null ? on : on.slice(nth - 1, nth);
+    const found = messageNumber === null ? on : on.slice(messageNumber - 1, messageNumber);
     return found.length > 0 ? found : fail("there is no such message in flight");
   });
   return [...new Set(chosen)];
 }
 
-function requestOf(args: ScenarioArguments, configuration: Configuration): Request {
-  const kind = args.word("vote, pre-vote, append, snapshot or timeout-now");
-  const from = numberOf(args.named("from") ?? fail("expected from="));
-  const term = numberOf(args.named("term") ?? fail("expected term="));
+function parseRequest(args: ScenarioArguments, configuration: Configuration): Request {
+  const kind = args.takeRequired("vote, pre-vote, append, snapshot or timeout-now");
+  const from = parseScenarioNumber(args.takeNamed("from") ?? fail("expected from="));
+  const term = parseScenarioNumber(args.takeNamed("term") ?? fail("expected term="));
   if (kind === "append") {
-    const [prevLogIndex, prevLogTerm] = parseLogPosition(args.named("after") ?? "0(0)");
-    const written = args.named("entries");
+    const [prevLogIndex, prevLogTerm] = parseLogPosition(args.takeNamed("after") ?? "0(0)");
+    const written = args.takeNamed("entries");
     return {
       kind: "appendEntries",
       term,
@@ -345,17 +356,17 @@ function requestOf(args: ScenarioArguments, configuration: Configuration): Reque
       prevLogIndex,
       prevLogTerm,
       entries: written === null ? [] : parseEntriesAfter(prevLogIndex, written),
-      leaderCommit: numberOf(args.named("commit") ?? "0"),
+      leaderCommit: parseScenarioNumber(args.takeNamed("commit") ?? "0"),
       round: 0,
     };
   }
   if (kind === "snapshot") {
-    const snapshot = snapshotOf(args.named("upto") ?? fail("expected upto="));
+    const snapshot = parseSnapshotPosition(args.takeNamed("upto") ?? fail("expected upto="));
     return { kind: "installSnapshot", term, leaderId: from, snapshot, configuration };
   }
   if (kind === "timeout-now") return { kind: "timeoutNow", term, leaderId: from };
   if (kind !== "vote" && kind !== "pre-vote") fail(`there is no request "${kind}"`);
-  const [lastLogIndex, lastLogTerm] = parseLogPosition(args.named("last") ?? "0(0)");
+  const [lastLogIndex, lastLogTerm] = parseLogPosition(args.takeNamed("last") ?? "0(0)");
   return {
     kind: "requestVote",
     term,
@@ -366,14 +377,14 @@ function requestOf(args: ScenarioArguments, configuration: Configuration): Reque
   };
 }
 
-function snapshotOf(text: string): SnapshotPosition {
+function parseSnapshotPosition(text: string): SnapshotPosition {
   const [index, term] = parseLogPosition(text);
   return { index, term };
 }
 
-function statuses(cluster: ScenarioCluster): ReadonlyMap<MemberId, string> {
+function statusTextsByServer(cluster: ScenarioCluster): ReadonlyMap<MemberId, string> {
   const statusOf = (id: MemberId): RaftStatus | null => (cluster.isUp(id) ? cluster.server(id).status : null);
-  return new Map(allIds(cluster).map((id) => [id, statusText(statusOf(id), cluster.created)]));
+  return new Map(allIds(cluster).map((id) => [id, statusText(statusOf(id), cluster.initialConfiguration)]));
 }
 
 function logRow(cluster: ScenarioCluster, id: MemberId): LogRow {

@@ -104,7 +104,7 @@ function roleText({ role, leaderId }: RaftStatus): string {
 }
 
 /** Returns lines such as `0 2: text`, one for all servers with the same text. */
-export function groupedLines(texts: ReadonlyMap<MemberId, string>): readonly string[] {
+export function groupServersByText(texts: ReadonlyMap<MemberId, string>): readonly string[] {
   const groups = Map.groupBy(texts, ([, text]) => text);
   return Array.from(groups, ([text, members]) => `${members.map(([id]) => id).join(" ")}: ${text}`);
 }

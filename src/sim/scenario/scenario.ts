@@ -99,7 +99,7 @@ export function readScenario(text: string): Scenario {
 }
 
 /** Runs one line after the other. Comments and empty lines have the output null. */
-export function* runLines(
+export function* runScenarioLines(
   { text }: Scenario,
   onStart: (cluster: ScenarioCluster) => void = () => {},
 ): Generator<{ readonly line: string; readonly output: readonly string[] | null }> {

@@ -3,16 +3,16 @@ import { Authenticator } from "../../auth/identity.ts";
 import { expectedError } from "../../base/errors.ts";
 import type { LogFields } from "../../base/observability/log-line.ts";
 import { pause } from "../../base/clock.ts";
-import { SourceBudget } from "../../standby/rpc/budget.ts";
+import { SourceRateLimiter } from "../../standby/rpc/budget.ts";
 import type { ClusterAccess } from "../../standby/rpc/link.ts";
 import type { FollowDependencies } from "../../standby/dependencies.ts";
-import { createScratch } from "../backup/sim-archive.ts";
+import { createMemoryScratchFile } from "../backup/sim-archive.ts";
 import type { Site } from "../lifecycle/site.ts";
 import { SimProcess } from "../world/process.ts";
 import { SimDialer } from "../world/rpc/sim-dialer.ts";
-import { SECRET } from "../world/rpc/system.ts";
+import { STUB_CLUSTER_SECRET } from "../world/rpc/system.ts";
 
-export const FOLLOW_HOST = "follow";
+export const STANDBY_AGENT_HOST = "follow";
 const PORT_PROBE_TIMEOUT_MS = 1000;
 
 export type FollowCommand = (parts: FollowDependencies) => Promise<unknown>;
@@ -25,7 +25,7 @@ export class FollowProcess {
   constructor(source: Site, standby: Site, name: string, command: FollowCommand) {
     const { timeline, fail } = source.environment;
     this.#clock = new SimProcess(timeline, 1, () => {});
-    const parts = partsOf(source, standby, name, this.#clock);
+    const parts = createFollowDependencies(source, standby, name, this.#clock);
     parts.log.info("starts");
     command(parts)
       .then(
@@ -42,33 +42,38 @@ export class FollowProcess {
   }
 }
 
-function partsOf(source: Site, standby: Site, subject: string, clock: SimProcess): FollowDependencies {
+function createFollowDependencies(
+  source: Site,
+  standby: Site,
+  subject: string,
+  clock: SimProcess,
+): FollowDependencies {
   const { network } = source;
   const { random, record } = source.environment;
-  const dialer = new SimDialer(network, { host: FOLLOW_HOST, clock }, null);
+  const dialer = new SimDialer(network, { host: STANDBY_AGENT_HOST, clock }, null);
   const sideOf = (name: ClusterAccess["name"], { machines }: Site): ClusterAccess => ({
     name,
     addresses: random.shuffle(machines).map(({ address }) => address),
-    dialer: new Authenticator({ dialer, secretPath: null }, SECRET).asServer,
+    dialer: new Authenticator({ dialer, secretPath: null }, STUB_CLUSTER_SECRET).privilegedDialer,
     logins: async () => [],
   });
   const log = (what: string, detail?: LogFields): void => record({ subject, what, detail });
-  const budget = new SourceBudget(clock, {
+  const budget = new SourceRateLimiter(clock, {
     readBytesPerSecond: random.pick([10_000, 1_000_000]),
-    maxRestMs: 5000,
-    backlogBytes: random.pick([8000, 1_000_000]),
+    maxThrottleDelayMs: 5000,
+    maxWatchBacklogBytes: random.pick([8000, 1_000_000]),
   });
   return {
     source: { ...sideOf("source", source), budget },
     standby: sideOf("standby", standby),
     clock,
     log: { debug: () => {}, info: log, warn: log, error: log },
-    patienceMs: 5000,
+    retryTimeoutMs: 5000,
     compareEveryMs: random.pick([1000, 5000]),
-    stepBytes: random.pick([60, 200, 600]),
-    createScratch: () => createScratch("memory"),
+    maxWriteBytes: random.pick([60, 200, 600]),
+    createScratch: () => createMemoryScratchFile("memory"),
     probePort: async (address) => {
-      const isCut = network.isCut(FOLLOW_HOST, address.split(":")[0] ?? "");
+      const isCut = network.isCut(STANDBY_AGENT_HOST, address.split(":")[0] ?? "");
       const state = network.ports.has(address) ? "open" : "refused";
       await pause(clock, isCut ? PORT_PROBE_TIMEOUT_MS : network.latencyUs() / 1000);
       return isCut ? "unknown" : state;

@@ -1,13 +1,13 @@
 /** Faults in which the source cluster loses writes, so that the standby has their only copy (rule Y4). */
 import { check } from "../checks/violation.ts";
-import { emptyVolume } from "../lifecycle/disasters.ts";
+import { mountEmptyVolume } from "../lifecycle/disasters.ts";
 import type { Site } from "../lifecycle/site.ts";
-import type { SitePair } from "./site-pair.ts";
+import type { SourceAndStandby } from "./site-pair.ts";
 
 /** Calls `write`, then gives the source's machines files that lack those writes. */
 type WriteLossFault = (source: Site, write: () => Promise<void>) => Promise<void>;
 
-export const rollBack: WriteLossFault = async ({ machines }, write) => {
+export const rollBackSource: WriteLossFault = async ({ machines }, write) => {
   const copies = new Map(machines.map((machine) => [machine, machine.drive.volume.copy()]));
   await write();
   for (const [machine, copy] of copies) {
@@ -20,42 +20,46 @@ export const wipeSource: WriteLossFault = async (source, write) => {
   await write();
   const initialCluster = source.machines.map(({ address }) => address);
   for (const machine of source.machines) {
-    emptyVolume(source, machine);
+    mountEmptyVolume(source, machine);
     machine.flags = { initialCluster, state: "new", autoRejoin: false, forceNewCluster: false };
   }
 };
 
 /** Makes the source lose writes, and checks that the standby keeps them and asks for --reload. Rejects with Violation. */
-export async function loseWrites(pair: SitePair, loss: WriteLossFault): Promise<void> {
+export async function loseWrites(pair: SourceAndStandby, loss: WriteLossFault): Promise<void> {
   const { source, workload, checker } = pair;
   const { random } = source.environment;
-  await pair.settle();
+  await pair.endReloadAndCatchUp();
   await loss(source, async () => {
     await workload.write();
     // Lose at least three revisions. Up to two could be lease expiries, which may recur identically after the rollback
     // and so hide it.
-    await workload.advanceTo(checker.revision + 3);
+    await workload.writeUntilRevision(checker.revision + 3);
     await source.requireEventually("the source has a key", () => workload.putPermanentKey());
     await pair.catchUp();
     if (random.chance(0.7)) await pair.endAgents();
-    checker.acknowledged = [];
+    checker.acknowledgedWrites = [];
     checker.keysOnlyOnStandby = workload.permanentKeys.splice(0);
   });
   if (checker.keysOnlyOnStandby.length === 0) return;
   for (const machine of source.machines) machine.start();
-  for (const machine of source.machines) await source.adoptClusterOf(machine);
+  for (const machine of source.machines) await source.learnClusterIdFrom(machine);
   // Write a key that survives compaction. Without one, the new history could look like a continuation of the old.
   await source.requireEventually("the source has a key", () => workload.putPermanentKey());
   await workload.write();
   if (random.chance(0.7)) {
-    await workload.advanceTo(checker.revision + 2);
-    if (random.chance(0.7)) await hideLoss(pair);
+    await workload.writeUntilRevision(checker.revision + 2);
+    if (random.chance(0.7)) await hideLossByCompaction(pair);
   }
-  const isHeld = await source.until(() => {
+  const isHeld = await source.pollUntil(() => {
     pair.ensureAgentRunning();
-    return checker.notes?.hasParted === true && checker.notes.fault.includes("--reload");
+    return checker.storedProgress?.hasParted === true && checker.storedProgress.fault.includes("--reload");
   });
-  check("Standby is true", isHeld, () => `the loss is not reported: ${JSON.stringify(checker.notes)}`);
+  check(
+    "Standby is true",
+    isHeld,
+    () => `the loss is not reported: ${JSON.stringify(checker.storedProgress)}`,
+  );
   await workload.compact();
   await source.sleep(random.pick([0, 2000]));
   checker.keysOnlyOnStandby = [];
@@ -66,7 +70,7 @@ export async function loseWrites(pair: SitePair, loss: WriteLossFault): Promise<
  * Makes the rollback harder to detect. Repeated compactions at the source remove the revision that the standby would
  * compare, and raise the source's log index.
  */
-async function hideLoss({ source, workload }: SitePair): Promise<void> {
+async function hideLossByCompaction({ source, workload }: SourceAndStandby): Promise<void> {
   source.record("compacts the new history");
   for (let left = source.environment.random.pick([1, 20]); left > 0; left--) await workload.compact();
 }

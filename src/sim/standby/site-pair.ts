@@ -1,24 +1,24 @@
 /** A source cluster, its standby cluster, and the agents that replicate from one to the other. */
 import { StandbyAgent } from "../../standby/agent.ts";
-import { SourceBudget, type SourceLoadLimits } from "../../standby/rpc/budget.ts";
+import { SourceRateLimiter, type SourceLoadLimits } from "../../standby/rpc/budget.ts";
 import { check } from "../checks/violation.ts";
 import type { OutcomeCounts } from "../lifecycle/clients.ts";
 import { Site } from "../lifecycle/site.ts";
 import { FollowProcess, type FollowCommand } from "./follow-process.ts";
-import { SourceMeter } from "./source-meter.ts";
+import { SourceLoadChecker } from "./source-meter.ts";
 import { StandbyChecker } from "./standby-checker.ts";
 import { StandbyWorkload } from "./workload.ts";
 import { reload, UNPROVEN_ANCESTRY_MESSAGE } from "../../standby/loading.ts";
 
-export class SitePair {
+export class SourceAndStandby {
   readonly source: Site;
   readonly standby: Site;
   readonly checker: StandbyChecker;
-  readonly meter: SourceMeter;
+  readonly sourceLoad: SourceLoadChecker;
   readonly workload: StandbyWorkload;
   /** Whether the source has changed its history since the standby last caught up. */
   hasDiverged = false;
-  #mayReload = false;
+  #hasReloadingAgent = false;
   readonly #processes: FollowProcess[] = [];
   readonly #agents: StandbyAgent[] = [];
 
@@ -26,22 +26,22 @@ export class SitePair {
     this.source = source;
     this.standby = new Site(source.environment, source.machines.length, source);
     this.checker = new StandbyChecker(source, this.standby);
-    this.meter = new SourceMeter(source, this.checker);
+    this.sourceLoad = new SourceLoadChecker(source, this.checker);
     this.workload = new StandbyWorkload(source, this.standby, this.checker, outcomes);
   }
 
-  start(name: string, command: FollowCommand): FollowProcess {
+  startCommand(name: string, command: FollowCommand): FollowProcess {
     return new FollowProcess(this.source, this.standby, name, command);
   }
 
   startAgent(reloads: boolean = false, allowance: Partial<SourceLoadLimits> = {}): void {
-    this.#mayReload ||= reloads;
-    const process = this.start(`agent${this.#processes.length}`, async (parts) => {
+    this.#hasReloadingAgent ||= reloads;
+    const process = this.startCommand(`agent${this.#processes.length}`, async (parts) => {
       if (reloads) await reload(parts);
-      const budget = new SourceBudget(parts.clock, { ...parts.source.budget.allowance, ...allowance });
-      this.meter.backlogLimitsByAgent.set(parts.clock, budget.allowance.backlogBytes);
+      const budget = new SourceRateLimiter(parts.clock, { ...parts.source.budget.loadLimits, ...allowance });
+      this.sourceLoad.backlogLimitsByAgent.set(parts.clock, budget.loadLimits.maxWatchBacklogBytes);
       const agent = new StandbyAgent({ ...parts, source: { ...parts.source, budget } });
-      await agent.begin();
+      await agent.initializeStandby();
       this.#agents.push(agent);
       await agent.run();
     });
@@ -56,7 +56,7 @@ export class SitePair {
   }
 
   killAgents(): void {
-    this.#mayReload = false;
+    this.#hasReloadingAgent = false;
     this.#agents.length = 0;
     this.source.record("kills the agents");
     for (const process of this.#processes.splice(0)) process.kill();
@@ -68,8 +68,8 @@ export class SitePair {
   }
 
   /** Stops any agent that was started with --reload, then waits until the standby has caught up. */
-  async settle(): Promise<void> {
-    if (this.#mayReload) await this.endAgents();
+  async endReloadAndCatchUp(): Promise<void> {
+    if (this.#hasReloadingAgent) await this.endAgents();
     await this.catchUp();
   }
 
@@ -79,19 +79,25 @@ export class SitePair {
    */
   async catchUp(): Promise<void> {
     const { source, checker } = this;
-    const formerMs = checker.notes?.currentMs ?? 0;
+    const formerMs = checker.storedProgress?.currentMs ?? 0;
     const isCurrent = (): boolean =>
-      checker.notes?.fault === "" && checker.notes.currentMs > formerMs && checker.areEqual;
-    const hasCaughtUp = await source.until(async () => {
+      checker.storedProgress?.fault === "" &&
+      checker.storedProgress.currentMs > formerMs &&
+      checker.isStandbyInSync;
+    const hasCaughtUp = await source.pollUntil(async () => {
       this.ensureAgentRunning();
-      if (checker.notes?.fault.includes(this.hasDiverged ? "--reload" : UNPROVEN_ANCESTRY_MESSAGE)) {
+      if (checker.storedProgress?.fault.includes(this.hasDiverged ? "--reload" : UNPROVEN_ANCESTRY_MESSAGE)) {
         await this.endAgents();
         this.startAgent(true);
-        await source.until(isCurrent, 20_000);
+        await source.pollUntil(isCurrent, 20_000);
       }
       return isCurrent();
     });
-    check("Standby catches up", hasCaughtUp, () => `it stays behind: ${JSON.stringify(checker.notes)}`);
+    check(
+      "Standby catches up",
+      hasCaughtUp,
+      () => `it stays behind: ${JSON.stringify(checker.storedProgress)}`,
+    );
     this.hasDiverged = false;
   }
 }

@@ -4,18 +4,18 @@ import { check } from "../checks/violation.ts";
 import type { Site } from "../lifecycle/site.ts";
 import { ProtoFields } from "../world/clients/etcd-messages.ts";
 import type { ArrivedCall } from "../world/rpc/rpc-network.ts";
-import { FOLLOW_HOST } from "./follow-process.ts";
+import { STANDBY_AGENT_HOST } from "./follow-process.ts";
 import type { StandbyChecker } from "./standby-checker.ts";
 
 const MAX_SNAPSHOT_BURST = 4;
-const SNAPSHOT_EVERY_MS = 5000;
+const SUSTAINED_SNAPSHOT_INTERVAL_MS = 5000;
 /** A lower bound on the watch backlog, in bytes, that an agent must assume for each revision that it lags behind. */
 const MIN_BYTES_PER_REVISION = 512;
-const WATCH = { create: 1, startRevision: 3, fragment: 8 } as const;
+const WATCH_FIELD_NUMBERS = { create: 1, startRevision: 3, fragment: 8 } as const;
 
-export class SourceMeter {
+export class SourceLoadChecker {
   /** The number of calls that all `raftkv follow` processes have made to the source. */
-  calls = 0;
+  callCount = 0;
   /** When agents have asked for snapshots. */
   readonly snapshotTimesMs: number[] = [];
   onSnapshot: () => void = () => {};
@@ -23,19 +23,19 @@ export class SourceMeter {
   readonly backlogLimitsByAgent: WeakMap<object, number> = new WeakMap();
   readonly #source: Site;
   /** The latest Watch call of each `raftkv follow` process, keyed by the process's clock. */
-  readonly #watches = new WeakMap<object, ArrivedCall>();
+  readonly #lastWatchByProcess = new WeakMap<object, ArrivedCall>();
   /** For each connection, the source member's revision when the connection's first call arrived. */
-  readonly #revisions = new WeakMap<object, number>();
+  readonly #firstRevisionByConnection = new WeakMap<object, number>();
 
   constructor(source: Site, witness: StandbyChecker) {
     this.#source = source;
     source.network.onCall = (arrived) => {
-      if (arrived.caller.host !== FOLLOW_HOST) return;
+      if (arrived.caller.host !== STANDBY_AGENT_HOST) return;
       const machine = source.machines.find(({ host }) => host === arrived.host);
       if (machine === undefined) return;
-      this.calls += 1;
-      const present = witness.states.get(machine)?.revision ?? 0;
-      const revision = this.#revisions.getOrInsert(arrived.connection, present);
+      this.callCount += 1;
+      const present = witness.stateMachines.get(machine)?.revision ?? 0;
+      const revision = this.#firstRevisionByConnection.getOrInsert(arrived.connection, present);
       try {
         if (arrived.path === RPC.Watch.Watch.path) this.#checkWatch(arrived, revision);
         if (arrived.path === RPC.Maintenance.Snapshot.path) this.#checkSnapshotRate(arrived);
@@ -47,16 +47,20 @@ export class SourceMeter {
 
   #checkWatch(arrived: ArrivedCall, revision: number): void {
     const { caller, call, message } = arrived;
-    const [request] = new ProtoFields(message).messages(WATCH.create);
-    check("Source is spared", request?.integer(WATCH.fragment) === 0, () => "a watch asks for fragments");
-    const behind = revision - (request?.integer(WATCH.startRevision) ?? 0);
+    const [request] = new ProtoFields(message).messages(WATCH_FIELD_NUMBERS.create);
+    check(
+      "Source is spared",
+      request?.integer(WATCH_FIELD_NUMBERS.fragment) === 0,
+      () => "a watch asks for fragments",
+    );
+    const behind = revision - (request?.integer(WATCH_FIELD_NUMBERS.startRevision) ?? 0);
     const isNear =
       behind * MIN_BYTES_PER_REVISION <= (this.backlogLimitsByAgent.get(caller.clock) ?? Infinity);
     check("Source is spared", isNear, () => `a watch begins ${behind} revisions behind`);
     if (call.isOver) return;
-    const isAlone = this.#watches.get(caller.clock)?.call.isOver ?? true;
+    const isAlone = this.#lastWatchByProcess.get(caller.clock)?.call.isOver ?? true;
     check("Source is spared", isAlone, () => "a process has two watches");
-    this.#watches.set(caller.clock, arrived);
+    this.#lastWatchByProcess.set(caller.clock, arrived);
   }
 
   #checkSnapshotRate({ caller }: ArrivedCall): void {
@@ -64,7 +68,7 @@ export class SourceMeter {
     const nowMs = this.#source.clock.nowMs();
     const total = this.snapshotTimesMs.push(nowMs);
     for (const [at, timeMs] of this.snapshotTimesMs.entries()) {
-      const allowed = MAX_SNAPSHOT_BURST + Math.ceil((nowMs - timeMs) / SNAPSHOT_EVERY_MS);
+      const allowed = MAX_SNAPSHOT_BURST + Math.ceil((nowMs - timeMs) / SUSTAINED_SNAPSHOT_INTERVAL_MS);
       check("Source is spared", total - at <= allowed, () => {
         return `the agents ask for ${total - at} snapshots in ${Math.round(nowMs - timeMs)} ms`;
       });

@@ -2,7 +2,7 @@
  * Compares a standby cluster with its source after every applied entry (rules Y1 to Y5, Y7). It reads the members'
  * state machines directly, and shares no code with the replication agent.
  */
-import { CORRUPT } from "../../engine/kv/cluster-info.ts";
+import { CORRUPT_ALARM } from "../../engine/kv/cluster-info.ts";
 import type { KeyVersion } from "../../engine/kv/key-version.ts";
 import { PLACEHOLDER_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
 import { KvStateMachine } from "../../engine/kv/state-machine.ts";
@@ -23,29 +23,29 @@ type Version = Pick<
 
 export class StandbyChecker {
   /** The state machine of each machine's latest process. */
-  readonly states: Map<SimMachine, KvStateMachine> = new Map();
+  readonly stateMachines: Map<SimMachine, KvStateMachine> = new Map();
   /** The latest replication progress that the agent has stored in the standby cluster. */
-  notes: StandbyNotes | null = null;
-  loads = 0;
+  storedProgress: StandbyNotes | null = null;
+  bulkCopyCount = 0;
   /** The standby's latest revision before a takeover opened it for writes. */
   revision = 0;
-  isOpen = false;
+  isOpenForWrites = false;
   /** When a takeover opened the standby for writes, and the TTLs of its leases then. */
-  opening: { readonly atMs: number; readonly ttls: ReadonlyMap<bigint, number> } | null = null;
+  takeoverState: { readonly atMs: number; readonly ttls: ReadonlyMap<bigint, number> } | null = null;
   /** Keys that the source may have lost. The standby must keep them until the operator passes --reload. */
   keysOnlyOnStandby: readonly string[] = [];
   /** Whether the operator has agreed, with --source-is-lost, to lose the writes that the standby has not copied yet. */
-  acceptsLoss = false;
+  isDataLossAccepted = false;
   /** The revision and wall-clock time of each write that the source has acknowledged since it last lost data. */
-  acknowledged: { readonly timeMs: number; readonly revision: number }[] = [];
+  acknowledgedWrites: { readonly timeMs: number; readonly revision: number }[] = [];
   readonly #source: Site;
   readonly #standby: Site;
   /** Every key-value state that the source has ever had, including rolled-back ones, as text. */
-  readonly #sourceKeyStates = new Set([textOf(1, [])]);
+  readonly #sourceKeyStates = new Set([serializeVersions(1, [])]);
   /** Each state of keys, leases and users that the source has had while fenced. */
   readonly #fencedStates = new Set<string>();
   /** Each lease that the source has had, with its TTL. */
-  readonly #leases = new Set<string>();
+  readonly #sourceLeases = new Set<string>();
   /**
    * Maps each state of the source's keys to the first auth revision at which it was seen. The next map holds the last
    * auth revision of each state of its users. Together they reveal a standby whose users are older than its keys.
@@ -55,23 +55,27 @@ export class StandbyChecker {
   /** The highest revision that the source has ever had, including rolled-back ones. */
   #highestRevision = 0;
   /** The standby's state hash by log index. All its members must agree on it. */
-  readonly #hashes = new Map<number, string>();
+  readonly #stateHashByIndex = new Map<number, string>();
   #lastCheckedEntry = { index: 0, step: "", content: "" };
 
   constructor(source: Site, standby: Site) {
     [this.#source, this.#standby] = [source, standby];
-    this.#observe(source, (state) => this.#recordSourceState(state));
-    this.#observe(standby, (state, host) => this.#checkStandbyState(state, host));
+    this.#observeAppliedEntries(source, (state) => this.#recordSourceState(state));
+    this.#observeAppliedEntries(standby, (state, host) => this.#checkStandbyState(state, host));
   }
 
   /** Whether all members of the source and the standby have the same keys, leases and users. */
-  get areEqual(): boolean {
+  get isStandbyInSync(): boolean {
     const areServing = this.#standby.machines.every(({ isServing }) => isServing);
-    return areServing && this.loads > 0 && new Set(this.states.values().map(contentOf)).size === 1;
+    return (
+      areServing &&
+      this.bulkCopyCount > 0 &&
+      new Set(this.stateMachines.values().map(serializeState)).size === 1
+    );
   }
 
-  checkServed(host: string, revision: number, versions: readonly Version[]): void {
-    this.#checkKeys(host, textOf(revision, versions));
+  checkServedKeys(host: string, revision: number, versions: readonly Version[]): void {
+    this.#checkKeys(host, serializeVersions(revision, versions));
   }
 
   #checkKeys(host: string, keys: string): void {
@@ -82,13 +86,16 @@ export class StandbyChecker {
     );
   }
 
-  #observe({ machines, environment }: Site, applied: (state: KvStateMachine, host: string) => void): void {
+  #observeAppliedEntries(
+    { machines, environment }: Site,
+    applied: (state: KvStateMachine, host: string) => void,
+  ): void {
     for (const machine of machines) {
-      machine.system = {
+      machine.systemOverrides = {
         createEngine: (parts) => {
           const state = new KvStateMachine(undefined, environment.settings.store);
-          const record = state.record.bind(state);
-          state.record = (entry) => {
+          const record = state.addToLineage.bind(state);
+          state.addToLineage = (entry) => {
             record(entry);
             try {
               applied(state, machine.host);
@@ -96,7 +103,7 @@ export class StandbyChecker {
               environment.fail(error);
             }
           };
-          this.states.set(machine, state);
+          this.stateMachines.set(machine, state);
           return createEngine({ ...parts, machine: state });
         },
       };
@@ -104,7 +111,7 @@ export class StandbyChecker {
   }
 
   #recordSourceState(state: KvStateMachine): void {
-    const [keys, users, { revision }] = [keysOf(state), usersOf(state), state.auth];
+    const [keys, users, { revision }] = [serializeKeys(state), serializeUsers(state), state.auth];
     this.#sourceKeyStates.add(keys);
     this.#firstAuthRevisionByKeys.set(
       keys,
@@ -114,34 +121,34 @@ export class StandbyChecker {
       users,
       Math.max(revision, this.#lastAuthRevisionByUsers.get(users) ?? 0),
     );
-    for (const { id, ttlSeconds } of state.store.leases.all()) this.#leases.add(`${id}:${ttlSeconds}`);
+    for (const { id, ttlSeconds } of state.store.leases.all()) this.#sourceLeases.add(`${id}:${ttlSeconds}`);
     this.#highestRevision = Math.max(this.#highestRevision, state.revision);
-    if (state.clusterInfo.alarms.some(({ type }) => type === CORRUPT))
-      this.#fencedStates.add(contentOf(state));
+    if (state.clusterInfo.alarms.some(({ type }) => type === CORRUPT_ALARM))
+      this.#fencedStates.add(serializeState(state));
   }
 
   #checkStandbyState(state: KvStateMachine, host: string): void {
     const [index, { standby }] = [state.appliedIndex, state.clusterInfo];
     if (standby === null) return;
     if (index % HASH_EVERY_ENTRIES === 0) {
-      const hash = hashOf(state);
+      const hash = computeStateHash(state);
       check(
         "Equal hashes",
-        this.#hashes.getOrInsert(index, hash) === hash,
+        this.#stateHashByIndex.getOrInsert(index, hash) === hash,
         () => `${host} differs at entry ${index}`,
       );
     }
-    if (!standby.isOpen) this.#checkKeys(host, keysOf(state));
-    if (index <= this.#lastCheckedEntry.index || this.isOpen) return;
-    const [step, content] = [`${standby.agent} ${standby.sequence}`, contentOf(state)];
+    if (!standby.isOpen) this.#checkKeys(host, serializeKeys(state));
+    if (index <= this.#lastCheckedEntry.index || this.isOpenForWrites) return;
+    const [step, content] = [`${standby.agent} ${standby.sequence}`, serializeState(state)];
     const isPassive = step !== this.#lastCheckedEntry.step || content === this.#lastCheckedEntry.content;
     check("Standby is passive", isPassive, () => `entry ${index} is no new step, but changes ${host}`);
     this.#lastCheckedEntry = { index, step, content };
-    [this.loads, this.isOpen] = [standby.loads, standby.isOpen];
+    [this.bulkCopyCount, this.isOpenForWrites] = [standby.loads, standby.isOpen];
     const notes = raftCodecOf("raft.StandbyNotes").decode(Buffer.from(standby.notes, "base64"));
-    this.#checkNotes(notes, state.revision, content);
+    this.#checkStoredProgress(notes, state.revision, content);
     if (!standby.isOpen && standby.loads > 0) this.#checkUsers(state, notes);
-    this.notes = notes;
+    this.storedProgress = notes;
     const lost = this.keysOnlyOnStandby.filter((key) => state.store.get(key) === null);
     check(
       "Last copy is kept",
@@ -158,60 +165,62 @@ export class StandbyChecker {
     // Skip the check after the agent's connection broke. It then copies the revisions that it has received without
     // checking the source's users again.
     if (notes.sessionFault !== "") return;
-    if (state.revision === this.revision && this.notes?.awaitsUsers !== true) return;
-    const users = usersOf(state);
+    if (state.revision === this.revision && this.storedProgress?.awaitsUsers !== true) return;
+    const users = serializeUsers(state);
     const isCurrent =
       (this.#lastAuthRevisionByUsers.get(users) ?? 0) >=
-      (this.#firstAuthRevisionByKeys.get(keysOf(state)) ?? 0);
+      (this.#firstAuthRevisionByKeys.get(serializeKeys(state)) ?? 0);
     check("Rights", isCurrent, () => `the standby serves revision ${state.revision} with the older ${users}`);
   }
 
   #checkLeases({ store }: KvStateMachine): void {
     const ttls = new Map(Array.from(store.leases.all(), ({ id, ttlSeconds }) => [id, ttlSeconds]));
     for (const [id, ttl] of ttls) {
-      const isTrue = ttl === PLACEHOLDER_TTL_SECONDS || this.#leases.has(`${id}:${ttl}`);
+      const isTrue = ttl === PLACEHOLDER_TTL_SECONDS || this.#sourceLeases.has(`${id}:${ttl}`);
       check("Leases", isTrue, () => `lease ${id} never had a TTL of ${ttl} s at the source`);
     }
-    if (this.isOpen) this.opening = { atMs: this.#standby.clock.nowMs(), ttls };
+    if (this.isOpenForWrites) this.takeoverState = { atMs: this.#standby.clock.nowMs(), ttls };
   }
 
   /** Checks the progress that the standby reports. Operators and takeovers rely on it once the source is gone. */
-  #checkNotes(
+  #checkStoredProgress(
     { differentRevision, currentMs, sealedMs }: StandbyNotes,
     revision: number,
     content: string,
   ): void {
     check("Standby is true", differentRevision === 0, () => "a false difference is reported");
-    const missing = this.acknowledged.find((each) => each.timeMs < currentMs && each.revision > revision);
+    const missing = this.acknowledgedWrites.find(
+      (each) => each.timeMs < currentMs && each.revision > revision,
+    );
     check("Standby is true", missing === undefined, () => {
       return `the standby reports every write up to ${currentMs}, but lacks ${JSON.stringify(missing)}`;
     });
-    const isNewSeal = sealedMs > (this.notes?.sealedMs ?? 0);
+    const isNewSeal = sealedMs > (this.storedProgress?.sealedMs ?? 0);
     check("Takeover is safe", !isNewSeal || this.#fencedStates.has(content), () => {
       return `the standby is sealed with what the source never had behind its fence:\n${content}`;
     });
   }
 
   #checkTakeover(revision: number, content: string): void {
-    check("Takeover is safe", !this.acceptsLoss || revision > this.#highestRevision, () => {
+    check("Takeover is safe", !this.isDataLossAccepted || revision > this.#highestRevision, () => {
       return `the standby opens at revision ${revision}, which the lost source has used`;
     });
     const { machines, network } = this.#source;
     for (const { address, host } of machines)
       check("Takeover is safe", !network.ports.has(address), () => `the standby opens while ${host} runs`);
     const [wanted] = machines
-      .flatMap((machine) => this.states.get(machine) ?? [])
+      .flatMap((machine) => this.stateMachines.get(machine) ?? [])
       .toSorted((a, b) => b.appliedIndex - a.appliedIndex)
-      .map(contentOf);
+      .map(serializeState);
     check(
       "Takeover is safe",
-      this.acceptsLoss || content === wanted,
+      this.isDataLossAccepted || content === wanted,
       () => `the standby opens with\n${content}\nbut the source had\n${wanted}`,
     );
   }
 }
 
-function hashOf(state: KvStateMachine): string {
+function computeStateHash(state: KvStateMachine): string {
   const hashing = state.hash();
   let hash: string | null = null;
   while (hash === null) hash = hashing.step();
@@ -219,25 +228,25 @@ function hashOf(state: KvStateMachine): string {
   return hash;
 }
 
-function contentOf(state: KvStateMachine): string {
+function serializeState(state: KvStateMachine): string {
   const { store } = state;
   const leases = Array.from(store.leases.all(), ({ id, ttlSeconds }) => `${id}:${ttlSeconds}`).toSorted();
-  return `${keysOf(state)}\nleases ${leases.join()}\n${usersOf(state)}`;
+  return `${serializeKeys(state)}\nleases ${leases.join()}\n${serializeUsers(state)}`;
 }
 
-function usersOf({ auth }: KvStateMachine): string {
+function serializeUsers({ auth }: KvStateMachine): string {
   const users = Array.from(auth.users, ([name, { roles }]) => `${name}:${roles.join("+")}`).toSorted();
   return `users ${users.join()}, enabled: ${auth.isEnabled}`;
 }
 
-function keysOf({ store, revision }: KvStateMachine): string {
-  return textOf(
+function serializeKeys({ store, revision }: KvStateMachine): string {
+  return serializeVersions(
     revision,
     [...store.versionsAt(FULL_KEY_RANGE, revision)].filter((each) => each !== null),
   );
 }
 
-function textOf(revision: number, versions: readonly Version[]): string {
+function serializeVersions(revision: number, versions: readonly Version[]): string {
   const texts = versions.map(
     ({ key, valueChecksum, createRevision, modRevision, version, lease }) =>
       `${key}=${valueChecksum}/${createRevision}/${modRevision}/${version}/${lease}`,

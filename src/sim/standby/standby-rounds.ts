@@ -4,34 +4,34 @@
  */
 import { nullIfExpected } from "../../base/errors.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
-import { FOLLOW_FAULTS, type FollowFault } from "../faults/fault-kinds.ts";
+import { STANDBY_REPLICATION_FAULTS, type StandbyReplicationFault } from "../faults/fault-kinds.ts";
 import type { OutcomeCounts } from "../lifecycle/clients.ts";
-import { emptyVolume, restoreSiteFromBackup } from "../lifecycle/disasters.ts";
+import { mountEmptyVolume, restoreSiteFromBackup } from "../lifecycle/disasters.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import type { Site } from "../lifecycle/site.ts";
 import type { Random } from "../../base/random.ts";
-import { FOLLOW_HOST } from "./follow-process.ts";
-import { fallFarBehind, fillStandby, restartInLoop } from "./source-load-faults.ts";
-import { wipeSource, loseWrites, rollBack } from "./lost-writes.ts";
-import { SitePair } from "./site-pair.ts";
-import { Takeovers } from "./takeovers.ts";
+import { STANDBY_AGENT_HOST } from "./follow-process.ts";
+import { fallFarBehind, simulateFullStandby, crashLoopAgent } from "./source-load-faults.ts";
+import { wipeSource, loseWrites, rollBackSource } from "./lost-writes.ts";
+import { SourceAndStandby } from "./site-pair.ts";
+import { TakeoverScenarios } from "./takeovers.ts";
 
 export class StandbyRounds {
-  readonly #pair: SitePair;
+  readonly #clusters: SourceAndStandby;
   readonly #random: Random;
 
   constructor(source: Site, outcomes: OutcomeCounts) {
-    this.#pair = new SitePair(source, outcomes);
+    this.#clusters = new SourceAndStandby(source, outcomes);
     this.#random = source.environment.random;
   }
 
   /** Runs the rounds, then the takeovers. Rejects with Violation if a check fails. */
   async run(rounds: number): Promise<void> {
-    const pair = this.#pair;
+    const pair = this.#clusters;
     const { source, standby, workload } = pair;
     const { random, settings, faults, fail } = source.environment;
-    const kinds = FOLLOW_FAULTS.filter((kind) => settings.lifecycle?.includes(kind));
-    await Promise.all([source.create(), standby.create()]);
+    const kinds = STANDBY_REPLICATION_FAULTS.filter((kind) => settings.lifecycle?.includes(kind));
+    await Promise.all([source.bootstrap(), standby.bootstrap()]);
     // Write a key that is never deleted. If the source compacts past the standby's revision, only such a key lets the
     // agent verify that both have the same history.
     await source.requireEventually("the source has a key", () => workload.putPermanentKey());
@@ -42,61 +42,61 @@ export class StandbyRounds {
         pair.ensureAgentRunning();
         source.record(kind);
         faults.count(kind);
-        await this.#faults[kind]();
+        await this.#faultInjectors[kind]();
       }
       await workload.write();
       await pair.catchUp();
       faults.count("recovered");
     }
-    await new Takeovers(pair).run();
+    await new TakeoverScenarios(pair).run();
     await pair.endAgents();
     standby.close();
   }
 
   /** One function per kind of fault. Each injects the fault and ends it before resolving. */
-  readonly #faults: Readonly<Record<FollowFault, () => Promise<void>>> = {
-    followerKilled: () => this.#injectDuringWrites(() => this.#pair.endAgents()),
-    secondFollower: () => this.#injectDuringWrites(() => this.#pair.startAgent()),
+  readonly #faultInjectors: Readonly<Record<StandbyReplicationFault, () => Promise<void>>> = {
+    followerKilled: () => this.#injectDuringWrites(() => this.#clusters.endAgents()),
+    secondFollower: () => this.#injectDuringWrites(() => this.#clusters.startAgent()),
     sideCrashed: async () => {
-      const machines = this.#someOf(this.#anySide());
+      const machines = this.#pickMachines(this.#pickSourceOrStandby());
       await this.#injectDuringWrites(() => {
         for (const machine of machines) machine[this.#random.pick(["kill", "losePower"] as const)]();
       });
       for (const machine of machines) machine.start();
     },
     sideCutOff: async () => {
-      const { cutOff } = this.#pair.source;
+      const { isolatedHosts } = this.#clusters.source;
       const hosts = this.#random.chance(0.2)
-        ? [FOLLOW_HOST]
-        : this.#someOf(this.#anySide()).map(({ host }) => host);
-      await this.#injectDuringWrites(() => hosts.forEach((host) => cutOff.add(host)));
-      cutOff.clear();
+        ? [STANDBY_AGENT_HOST]
+        : this.#pickMachines(this.#pickSourceOrStandby()).map(({ host }) => host);
+      await this.#injectDuringWrites(() => hosts.forEach((host) => isolatedHosts.add(host)));
+      isolatedHosts.clear();
     },
     standbyDiskFull: async () => {
-      const disks = this.#someOf(this.#pair.standby).map(({ drive }) => drive.disk);
+      const disks = this.#pickMachines(this.#clusters.standby).map(({ drive }) => drive.disk);
       await this.#injectDuringWrites(() => disks.forEach((disk) => (disk.capacityBytes = disk.usedBytes)));
       for (const disk of disks) disk.capacityBytes = Infinity;
     },
     loadDisturbed: async () => {
       await this.#reloadUntil((machine) => this.#hasPartialBulkCopy(machine));
-      await this.#faults[
+      await this.#faultInjectors[
         this.#random.pick(["followerKilled", "sideCrashed", "sideCutOff", "standbyDiskFull"] as const)
       ]();
     },
     rejoinDuringLoad: async () => {
-      const { standby } = this.#pair;
+      const { standby } = this.#clusters;
       if (standby.machines.length === 1) return;
       await this.#reloadUntil((machine) => this.#hasPartialBulkCopy(machine));
       // Take snapshots, so that the rejoining member receives the unfinished bulk copy in a snapshot instead of through
       // the log.
       await Promise.all(
         standby.machines.map(({ address }) => {
-          const client = new RpcClient("KeyValueStore", address, standby.authenticator.asServer);
+          const client = new RpcClient("KeyValueStore", address, standby.authenticator.privilegedDialer);
           return client.call("TakeSnapshot", { withoutLeader: true }, 1000).catch(nullIfExpected);
         }),
       );
       const machine = this.#random.pick(standby.machines);
-      emptyVolume(standby, machine);
+      mountEmptyVolume(standby, machine);
       machine.flags.state = "rejoin";
       machine.flags.initialCluster = standby.machines.map(({ address }) => address);
       machine.start();
@@ -104,65 +104,69 @@ export class StandbyRounds {
     },
     stagedPartDamaged: async () => {
       // Skip a single-member standby, which has no second copy to repair from.
-      if (this.#pair.standby.machines.length === 1) return;
-      await this.#reloadUntil((machine) => this.#damageStagedPart(machine));
-      await this.#pair.catchUp();
+      if (this.#clusters.standby.machines.length === 1) return;
+      await this.#reloadUntil((machine) => this.#damageBulkCopyChunk(machine));
+      await this.#clusters.catchUp();
     },
     compactionMissed: async () => {
-      await this.#pair.endAgents();
-      await this.#pair.workload.write();
-      await this.#pair.workload.compact();
+      await this.#clusters.endAgents();
+      await this.#clusters.workload.write();
+      await this.#clusters.workload.compact();
     },
-    farBehind: () => fallFarBehind(this.#pair),
-    followerLoops: () => restartInLoop(this.#pair),
-    standbyFull: () => fillStandby(this.#pair),
-    sourceRestored: () => loseWrites(this.#pair, restoreSiteFromBackup),
-    sourceRolledBack: () => loseWrites(this.#pair, rollBack),
-    sourceEmptied: () => loseWrites(this.#pair, wipeSource),
+    farBehind: () => fallFarBehind(this.#clusters),
+    followerLoops: () => crashLoopAgent(this.#clusters),
+    standbyFull: () => simulateFullStandby(this.#clusters),
+    sourceRestored: () => loseWrites(this.#clusters, restoreSiteFromBackup),
+    sourceRolledBack: () => loseWrites(this.#clusters, rollBackSource),
+    sourceEmptied: () => loseWrites(this.#clusters, wipeSource),
   };
 
   async #injectDuringWrites(strike: () => Promise<void> | void): Promise<void> {
-    const { source, workload } = this.#pair;
+    const { source, workload } = this.#clusters;
     await Promise.all([workload.write(), source.sleep(this.#random.skewed(1, 400)).then(strike)]);
     await source.sleep(this.#random.pick([0, 1000, 4000]));
   }
 
   /** Starts an agent with --reload, and waits until `holds` is true for a standby member or the reload is over. */
   async #reloadUntil(holds: (machine: SimMachine) => boolean): Promise<void> {
-    const { standby, checker } = this.#pair;
-    await this.#pair.endAgents();
-    this.#pair.startAgent(true);
-    const [{ loads }, endMs] = [checker, standby.clock.nowMs() + 5000];
-    while (checker.loads === loads && standby.clock.nowMs() < endMs && !standby.machines.some(holds))
+    const { standby, checker } = this.#clusters;
+    await this.#clusters.endAgents();
+    this.#clusters.startAgent(true);
+    const [{ bulkCopyCount }, endMs] = [checker, standby.clock.nowMs() + 5000];
+    while (
+      checker.bulkCopyCount === bulkCopyCount &&
+      standby.clock.nowMs() < endMs &&
+      !standby.machines.some(holds)
+    )
       await standby.sleep(20);
   }
 
   #hasPartialBulkCopy(machine: SimMachine): boolean {
-    return (this.#pair.checker.states.get(machine)?.store.staged.count ?? 0) > 0;
+    return (this.#clusters.checker.stateMachines.get(machine)?.store.staged.count ?? 0) > 0;
   }
 
   /**
    * Zeroes the first stored chunk of a bulk copy (--reload) in progress. Returns false if that chunk is not in a value
    * file yet.
    */
-  #damageStagedPart(machine: SimMachine): boolean {
-    const part = machine.isServing && this.#pair.checker.states.get(machine)?.store.staged.read(0);
+  #damageBulkCopyChunk(machine: SimMachine): boolean {
+    const part = machine.isServing && this.#clusters.checker.stateMachines.get(machine)?.store.staged.read(0);
     if (!part) return false;
     for (const { name, file } of machine.drive.volume.dataFiles().toReversed()) {
       const offset = name.endsWith(".values") ? Buffer.from(file.read()).lastIndexOf(part) : -1;
       if (offset < 0) continue;
-      this.#pair.standby.record(`damages a staged part in ${name} at ${machine.host}`);
+      this.#clusters.standby.record(`damages a staged part in ${name} at ${machine.host}`);
       file.overwrite(offset, new Uint8Array(part.length));
       return true;
     }
     return false;
   }
 
-  #anySide(): Site {
-    return this.#random.chance(0.6) ? this.#pair.standby : this.#pair.source;
+  #pickSourceOrStandby(): Site {
+    return this.#random.chance(0.6) ? this.#clusters.standby : this.#clusters.source;
   }
 
-  #someOf({ machines }: Site): readonly SimMachine[] {
+  #pickMachines({ machines }: Site): readonly SimMachine[] {
     return this.#random.shuffle(machines).slice(0, this.#random.pick([1, 1, 2, machines.length]));
   }
 }

@@ -8,25 +8,25 @@ import type { Site } from "../lifecycle/site.ts";
 import {
   compactionRequest,
   leaseGrantRequest,
-  headerOf,
+  parseResponseHeader,
   leaseKeepAliveRequest,
-  keyValueOf,
+  parseKeyValueFields,
   nestedField,
   request,
   leaseRevokeRequest,
-  leaseTtlOf,
+  parseLeaseTtl,
   type SimEtcdRequest,
 } from "../world/clients/etcd-messages.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
 import type { StandbyChecker } from "./standby-checker.ts";
 
-const EVERY_KEY: readonly Field[] = [
+const ALL_KEYS_FIELDS: readonly Field[] = [
   [1, "\0"],
   [2, "\0"],
 ];
 const SERIALIZABLE: Field = [7, 1];
 /** The id of a lease whose TTL outlasts the run. */
-const LONG_LEASE = 99n;
+const LONG_LEASE_ID = 99n;
 
 export class StandbyWorkload {
   /** The acknowledged keys that nothing deletes. */
@@ -76,7 +76,7 @@ export class StandbyWorkload {
   }
 
   /** Overwrites one key until the source has this revision. */
-  advanceTo(revision: number): Promise<void> {
+  writeUntilRevision(revision: number): Promise<void> {
     const put = (): Promise<boolean> =>
       this.#send(request("KV/Put", [1, "hot1"], [2, `value${(this.#lastUniqueSuffix += 1)}`]));
     return this.#source.requireEventually(`the source has revision ${revision}`, async () => {
@@ -86,24 +86,28 @@ export class StandbyWorkload {
   }
 
   grantLongLease(): Promise<boolean> {
-    return this.#send(leaseGrantRequest(LONG_LEASE, 3600));
+    return this.#send(leaseGrantRequest(LONG_LEASE_ID, 3600));
   }
 
   /**
    * Tries to renew the long lease at the source, which works even while its writes are blocked. Rejects with Violation
    * if that succeeds after the standby has taken over.
    */
-  async renew(): Promise<void> {
-    const { isOpen } = this.#checker;
-    const answer = await this.#source.call(this.#source.machines[0], leaseKeepAliveRequest(LONG_LEASE));
-    const isRenewed = typeof answer !== "string" && leaseTtlOf(answer) > 0;
-    check("Leases", !(isOpen && isRenewed), () => "the source renews a lease after the standby has opened");
+  async renewLongLease(): Promise<void> {
+    const { isOpenForWrites } = this.#checker;
+    const answer = await this.#source.call(this.#source.machines[0], leaseKeepAliveRequest(LONG_LEASE_ID));
+    const isRenewed = typeof answer !== "string" && parseLeaseTtl(answer) > 0;
+    check(
+      "Leases",
+      !(isOpenForWrites && isRenewed),
+      () => "the source renews a lease after the standby has opened",
+    );
   }
 
   /** Checks that each lease got its full TTL at the takeover, because the source may have renewed it until it stopped. */
   async checkLeases(): Promise<void> {
     const site = this.#standby;
-    const { atMs, ttls } = defined(this.#checker.opening, "the standby has opened");
+    const { atMs, ttls } = defined(this.#checker.takeoverState, "the standby has opened");
     for (const [id, ttl] of ttls) {
       await site.requireEventually(`the TTL of lease ${id} is known`, async () => {
         const answer = await site.call(site.machines[0], request("Lease/LeaseTimeToLive", [1, id]));
@@ -130,27 +134,27 @@ export class StandbyWorkload {
     for (;;) {
       await site.sleep(random.int(50, 800));
       const machine = random.pick(site.machines);
-      const state = witness.states.get(machine);
+      const state = witness.stateMachines.get(machine);
       if (state === undefined || state.clusterInfo.standby === null) continue;
       const past = random.pick([0, random.int(1, state.revision)]);
       const forbidden = random.pick([
         this.#randomChange(),
         leaseKeepAliveRequest(1n),
-        request("KV/Range", ...EVERY_KEY),
+        request("KV/Range", ...ALL_KEYS_FIELDS),
       ]);
-      const read = await site.call(machine, request("KV/Range", ...EVERY_KEY, [4, past], SERIALIZABLE));
-      if (witness.isOpen) return;
+      const read = await site.call(machine, request("KV/Range", ...ALL_KEYS_FIELDS, [4, past], SERIALIZABLE));
+      if (witness.isOpenForWrites) return;
       if (typeof read !== "string") {
         const versions = read
           .messages(2)
-          .map(keyValueOf)
+          .map(parseKeyValueFields)
           .map((pair) => Object.assign(pair, { valueChecksum: crc32(pair.value) }));
-        witness.checkServed(machine.host, past || headerOf(read).revision, versions);
+        witness.checkServedKeys(machine.host, past || parseResponseHeader(read).revision, versions);
       }
       const isRefused = typeof (await site.call(machine, forbidden)) === "string";
       check(
         "Standby is passive",
-        isRefused || witness.isOpen,
+        isRefused || witness.isOpenForWrites,
         () => `${machine.host} serves ${forbidden.method}`,
       );
     }
@@ -162,9 +166,9 @@ export class StandbyWorkload {
     for (const machine of site.machines) {
       await site.requireEventually(`${machine.host} serves clients`, async () => {
         const put = await site.call(machine, request("KV/Put", [1, "moved"]));
-        const read = await site.call(machine, request("KV/Range", ...EVERY_KEY));
+        const read = await site.call(machine, request("KV/Range", ...ALL_KEYS_FIELDS));
         if (typeof put === "string" || typeof read === "string") return false;
-        const values = new Set(read.messages(2).map((pair) => keyValueOf(pair).value));
+        const values = new Set(read.messages(2).map((pair) => parseKeyValueFields(pair).value));
         const lost = this.permanentKeys.filter((key) => !values.has(key));
         check("Takeover is safe", lost.length === 0, () => `${machine.host} lacks ${lost.join(", ")}`);
         return true;
@@ -175,11 +179,11 @@ export class StandbyWorkload {
   async #send(change: SimEtcdRequest): Promise<boolean> {
     const site = this.#source;
     const answer = await site.call(site.environment.random.pick(site.machines), change);
-    const isDone = site.isFromRealCluster(answer);
+    const isDone = site.isFromExpectedCluster(answer);
     this.#outcomes[isDone ? "done" : "unknown"] += 1;
     if (!isDone) return false;
-    this.#revision = headerOf(answer).revision;
-    this.#checker.acknowledged.push({
+    this.#revision = parseResponseHeader(answer).revision;
+    this.#checker.acknowledgedWrites.push({
       timeMs: trueTimeMs(site.environment.timeline),
       revision: this.#revision,
     });

@@ -2,10 +2,10 @@ import { initialConfiguration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { Checks } from "../checks/checks.ts";
 import type { SimEnvironment } from "../environment.ts";
-import { firstVersionOf } from "../settings.ts";
+import { bootstrapVersionOption } from "../settings.ts";
 import { SimNetwork } from "./network.ts";
 import { SimServer, type ServerHooks } from "./server.ts";
-import { serverAt } from "./file-recovery.ts";
+import { serverIdFromHost } from "./file-recovery.ts";
 import { RpcNetwork } from "./rpc/rpc-network.ts";
 
 /** The simulated cluster, as clients, operators and faults use it. */
@@ -15,8 +15,8 @@ export interface SimCluster extends SimEnvironment {
   readonly servers: readonly [SimServer, ...SimServer[]];
   readonly checks: Checks;
   /** The history limits that all servers share. Faults change them during a run. */
-  readonly history: { revisions: number; bytes: number };
-  readonly space: { quotaBytes: number | null };
+  readonly historyLimits: { revisions: number; bytes: number };
+  readonly spaceLimits: { quotaBytes: number | null };
 }
 
 /** Creates the network and the servers. The members of the new cluster have their files; no server runs yet. */
@@ -26,10 +26,10 @@ export function createCluster(environment: SimEnvironment, hooks: ServerHooks): 
   const { retryWindow, leaseSpeed } = settings;
   const checks = new Checks({
     timeline,
-    initial: members,
+    initialConfiguration: members,
     retryWindow,
     leaseSpeed,
-    ...firstVersionOf(settings),
+    ...bootstrapVersionOption(settings),
   });
   const history = { ...settings.history };
   const space = { quotaBytes: null, maxIndexBytes: null };
@@ -40,8 +40,8 @@ export function createCluster(environment: SimEnvironment, hooks: ServerHooks): 
     return server === undefined || server.node === null ? null : server;
   });
   const rpc = new RpcNetwork(environment, (from, to) => {
-    const [a, b] = [serverAt(from), serverAt(to)];
-    return !network.connects(a, b) || !network.connects(b, a);
+    const [a, b] = [serverIdFromHost(from), serverIdFromHost(to)];
+    return !network.isLinkUp(a, b) || !network.isLinkUp(b, a);
   });
   const newServer = (id: MemberId): SimServer => {
     const clockRate = 1 + (settings.clockDrift * random.int(-100, 100)) / 100;
@@ -54,8 +54,15 @@ export function createCluster(environment: SimEnvironment, hooks: ServerHooks): 
   const others = range(settings.servers + settings.spares)
     .slice(1)
     .map(newServer);
-  for (const { id } of members) servers.get(id)?.create(members);
-  return { ...environment, network, checks, history, space, servers: [first, ...others] };
+  for (const { id } of members) servers.get(id)?.createBootstrapFiles(members);
+  return {
+    ...environment,
+    network,
+    checks,
+    historyLimits: history,
+    spaceLimits: space,
+    servers: [first, ...others],
+  };
 }
 
 /** Returns the numbers from 0 to `count` - 1. */

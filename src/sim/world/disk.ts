@@ -1,10 +1,10 @@
 import {
-  buffersOf,
+  toBufferList,
   type AppendFile,
   type FileSystem,
   type FileLock,
   type ReadFile,
-  type FileStamp,
+  type FileMetadata,
 } from "../../engine/storage/fs/file-system.ts";
 import type { SimEnvironment } from "../environment.ts";
 import type { DiskSettings } from "../settings.ts";
@@ -18,7 +18,7 @@ export interface DiskHooks {
   /** Called before each operation of a process. */
   readonly onOperation: (operation: FileOperation) => void;
   /** Called when a process has replaced a state file, durably. */
-  readonly onStateReplaced: () => void;
+  readonly onStateFileReplaced: () => void;
 }
 
 /** The disk of one server. It survives the server's processes, loses unsynced data with the power, and can fill up. */
@@ -30,13 +30,13 @@ export class SimDisk {
    * Files whose fsync has failed. The kernel then marks their dirty pages as clean, although they never reached the
    * disk, and later fsyncs succeed without writing them.
    */
-  readonly #brokenPaths = new Set<string>();
+  readonly #pathsWithFailedFsync = new Set<string>();
   /** Whether an operation found the disk full since `fill`. */
-  #foundFull = false;
+  #hasReportedDiskFull = false;
   /** How many files the last process has open. */
-  openFiles = 0;
+  openFileCount = 0;
   /** How long each read of values blocks the process. */
-  readUs = 0;
+  blockingReadLatencyUs = 0;
   settings: DiskSettings;
 
   constructor(
@@ -54,14 +54,14 @@ export class SimDisk {
   mount(clock: SimProcess): FileSystem {
     const delayed = <T>(operation: () => Promise<T>): Promise<T> =>
       new Promise((resolve, reject) => {
-        clock.input(this.#latencyUs(), () => void operation().then(resolve, reject));
+        clock.scheduleInput(this.#latencyUs(), () => void operation().then(resolve, reject));
       });
-    this.openFiles = 0;
+    this.openFileCount = 0;
     const onOpen = (): (() => void) => {
-      this.openFiles += 1;
-      return () => (this.openFiles -= 1);
+      this.openFileCount += 1;
+      return () => (this.openFileCount -= 1);
     };
-    const onRead = (): void => clock.block(this.readUs);
+    const onRead = (): void => clock.block(this.blockingReadLatencyUs);
     return new DelayedFileSystem(this.#disk.mount(this.#faultPlan), delayed, this.#sync, onOpen, onRead);
   }
 
@@ -72,7 +72,7 @@ export class SimDisk {
 
   /** Whether a power loss would lose something that a start needs. */
   get isDirty(): boolean {
-    return this.#disk.isDirty(isNeeded);
+    return this.#disk.isDirty(isNeededForRecovery);
   }
 
   /** A copy of what a power loss would leave of the files now. */
@@ -95,19 +95,19 @@ export class SimDisk {
 
   /** Fills the disk until `freeBytes` are left. With 0, even writes into the log's preallocated space fail. */
   fill(freeBytes: number): void {
-    this.#foundFull = false;
+    this.#hasReportedDiskFull = false;
     this.#disk.capacityBytes = this.#disk.usedBytes + freeBytes;
-    this.#disk.copiesOnWrite = this.#environment.random.chance(0.5);
-    this.#disk.overwritesNeedSpace = this.#disk.copiesOnWrite || freeBytes === 0;
+    this.#disk.isCopyOnWrite = this.#environment.random.chance(0.5);
+    this.#disk.overwritesNeedSpace = this.#disk.isCopyOnWrite || freeBytes === 0;
   }
 
   /** Takes the space that became free since `fill`, as another program may. */
-  refill(): void {
+  consumeFreedSpace(): void {
     this.#disk.capacityBytes = Math.min(this.#disk.capacityBytes, this.#disk.usedBytes);
   }
 
   /** Makes the disk's capacity unlimited again. */
-  freeSpace(): void {
+  removeCapacityLimit(): void {
     this.#disk.capacityBytes = Infinity;
   }
 
@@ -123,15 +123,15 @@ export class SimDisk {
   replace(): void {
     this.#disk.killAll();
     this.#disk = this.#emptyDisk();
-    this.#brokenPaths.clear();
+    this.#pathsWithFailedFsync.clear();
   }
 
   /** The process died, and the machine runs on: unsynced data stays in the page cache. */
-  processDied(): void {
+  onProcessDied(): void {
     this.#disk.killAll();
     // After a failed fsync, the page cache has data that will never reach the disk. Drop the cache, so that the next
     // process cannot read that data.
-    if (this.#brokenPaths.size > 0) this.losePower();
+    if (this.#pathsWithFailedFsync.size > 0) this.losePower();
   }
 
   /** Drops a random part of the unsynced data. */
@@ -147,14 +147,14 @@ export class SimDisk {
       share = shareOfOthers;
       return isKept;
     });
-    this.#brokenPaths.clear();
+    this.#pathsWithFailedFsync.clear();
   }
 
   #emptyDisk(): MemoryDisk {
     const disk = new MemoryDisk();
     disk.onFull = () => {
-      if (!this.#foundFull) this.#environment.faults.count("diskFull");
-      this.#foundFull = true;
+      if (!this.#hasReportedDiskFull) this.#environment.faults.count("diskFull");
+      this.#hasReportedDiskFull = true;
     };
     return disk;
   }
@@ -167,14 +167,14 @@ export class SimDisk {
     const isSync = name === "append.sync" || name === "syncFile" || name === "syncDirectory";
     if (!isSync || !this.#environment.random.chance(this.settings.fsyncError)) return null;
     this.#environment.faults.count("fsyncError");
-    this.#brokenPaths.add(path);
+    this.#pathsWithFailedFsync.add(path);
     return { kind: "refuse", message: "EIO: fsync failed" };
   };
 
   /** Runs an fsync of `path`. After an earlier fsync of that path has failed, it succeeds without writing anything. */
-  readonly #sync: Sync = async (path, sync) => {
-    if (!this.#brokenPaths.has(path)) await sync();
-    if (path === STATE_DIRECTORY) this.#hooks.onStateReplaced();
+  readonly #sync: FsyncWrapper = async (path, sync) => {
+    if (!this.#pathsWithFailedFsync.has(path)) await sync();
+    if (path === STATE_DIRECTORY) this.#hooks.onStateFileReplaced();
   };
 
   #latencyUs(): number {
@@ -192,7 +192,7 @@ export class SimDisk {
  * Returns whether recovery may need the whole file. Locks, hints and temporary files are not needed. Value segments are
  * needed only up to the checkpoint, which is checked separately.
  */
-function isNeeded(name: string): boolean {
+function isNeededForRecovery(name: string): boolean {
   return !/^lock$|^commit-hint$|^synced-end$|^state-copy|^segment-|\.tmp$|\.part$/.test(name);
 }
 
@@ -202,22 +202,28 @@ function isNeeded(name: string): boolean {
  */
 const MAX_INSTANT_APPEND_BYTES = 512;
 
-type Delay = <T>(operation: () => Promise<T>) => Promise<T>;
+type DelayWrapper = <T>(operation: () => Promise<T>) => Promise<T>;
 /** Called when a file was opened. Returns the function to call when it is closed. */
 type OnOpen = () => () => void;
-type Sync = (path: string, sync: () => Promise<void>) => Promise<void>;
+type FsyncWrapper = (path: string, sync: () => Promise<void>) => Promise<void>;
 
 /** A file system whose operations take time. Each takes effect as a whole, at its end. */
 export class DelayedFileSystem implements FileSystem {
   readonly #inner: FileSystem;
-  readonly #delayed: Delay;
-  readonly #sync: Sync;
+  readonly #withLatency: DelayWrapper;
+  readonly #sync: FsyncWrapper;
   readonly #onOpen: OnOpen;
   readonly #onRead: (path: string) => void;
 
-  constructor(inner: FileSystem, delayed: Delay, sync: Sync, onOpen: OnOpen, onRead: (path: string) => void) {
+  constructor(
+    inner: FileSystem,
+    delayed: DelayWrapper,
+    sync: FsyncWrapper,
+    onOpen: OnOpen,
+    onRead: (path: string) => void,
+  ) {
     this.#inner = inner;
-    this.#delayed = delayed;
+    this.#withLatency = delayed;
     this.#sync = sync;
     this.#onOpen = onOpen;
     this.#onRead = onRead;
@@ -229,45 +235,45 @@ export class DelayedFileSystem implements FileSystem {
   exists(path: string): boolean {
     return this.#inner.exists(path);
   }
-  stampOf(path: string): FileStamp | null {
-    return this.#inner.stampOf(path);
+  metadataOf(path: string): FileMetadata | null {
+    return this.#inner.metadataOf(path);
   }
   identityOf(path: string): string | null {
     return this.#inner.identityOf(path);
   }
   readFile(path: string): Promise<Uint8Array | null> {
-    return this.#delayed(() => this.#inner.readFile(path));
+    return this.#withLatency(() => this.#inner.readFile(path));
   }
   writeFile(path: string, data: Uint8Array): Promise<void> {
-    return this.#delayed(() => this.#inner.writeFile(path, data));
+    return this.#withLatency(() => this.#inner.writeFile(path, data));
   }
   syncFile(path: string): Promise<void> {
-    return this.#delayed(() => this.#sync(path, () => this.#inner.syncFile(path)));
+    return this.#withLatency(() => this.#sync(path, () => this.#inner.syncFile(path)));
   }
   rename(from: string, to: string): Promise<void> {
-    return this.#delayed(() => this.#inner.rename(from, to));
+    return this.#withLatency(() => this.#inner.rename(from, to));
   }
   removeFile(path: string): Promise<void> {
-    return this.#delayed(() => this.#inner.removeFile(path));
+    return this.#withLatency(() => this.#inner.removeFile(path));
   }
   removeDirectory(path: string): Promise<void> {
-    return this.#delayed(() => this.#inner.removeDirectory(path));
+    return this.#withLatency(() => this.#inner.removeDirectory(path));
   }
   makeDirectory(path: string): Promise<void> {
-    return this.#delayed(() => this.#inner.makeDirectory(path));
+    return this.#withLatency(() => this.#inner.makeDirectory(path));
   }
   listDirectory(path: string): Promise<readonly string[] | null> {
-    return this.#delayed(() => this.#inner.listDirectory(path));
+    return this.#withLatency(() => this.#inner.listDirectory(path));
   }
   syncDirectory(path: string): Promise<void> {
-    return this.#delayed(() => this.#sync(path, () => this.#inner.syncDirectory(path)));
+    return this.#withLatency(() => this.#sync(path, () => this.#inner.syncDirectory(path)));
   }
   lock(path: string): Promise<FileLock | null> {
-    return this.#delayed(() => this.#inner.lock(path));
+    return this.#withLatency(() => this.#inner.lock(path));
   }
 
   async openRead(path: string): Promise<ReadFile | null> {
-    const delayed = this.#delayed;
+    const delayed = this.#withLatency;
     const file = await delayed(() => this.#inner.openRead(path));
     if (file === null) return null;
     const onClose = this.#onOpen();
@@ -283,7 +289,7 @@ export class DelayedFileSystem implements FileSystem {
   }
 
   async openAppend(path: string, paddingBytes?: number): Promise<AppendFile> {
-    const delayed = this.#delayed;
+    const delayed = this.#withLatency;
     const file = await delayed(() => this.#inner.openAppend(path, paddingBytes));
     const onClose = this.#onOpen();
     return {
@@ -291,7 +297,7 @@ export class DelayedFileSystem implements FileSystem {
         return file.size;
       },
       append: (data) =>
-        buffersOf(data).reduce((sum, { length }) => sum + length, 0) <= MAX_INSTANT_APPEND_BYTES
+        toBufferList(data).reduce((sum, { length }) => sum + length, 0) <= MAX_INSTANT_APPEND_BYTES
           ? file.append(data)
           : delayed(() => file.append(data)),
       pad: (byteLength) => file.pad(byteLength),

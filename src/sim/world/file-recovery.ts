@@ -15,9 +15,9 @@ import { isMarkedRetired, unmarkDamaged } from "../../engine/storage/rebuild/dam
 import { serverFiles } from "../../engine/storage/server-files.ts";
 import { eraseServer } from "../../engine/storage/server-storage.ts";
 import type { Engine } from "../../server/engine.ts";
-import { newProcess } from "../../server/server.ts";
+import { createMemberComponents } from "../../server/server.ts";
 import { join } from "../../server/lifecycle/steps/joining.ts";
-import { rebuild, replaceRetired, type DamagedServer } from "../../server/lifecycle/steps/rebuilding.ts";
+import { rebuild, replaceRetiredFiles, type DamagedServer } from "../../server/lifecycle/steps/rebuilding.ts";
 import { rejoin } from "../../server/lifecycle/steps/rejoin.ts";
 import type { Checks } from "../checks/checks.ts";
 import { STATE_DIRECTORY, type SimDisk } from "./disk.ts";
@@ -33,7 +33,7 @@ function hostOf(id: MemberId): string {
   return `server ${id}`;
 }
 
-export function serverAt(host: string): MemberId {
+export function serverIdFromHost(host: string): MemberId {
   return Number(host.split(" ")[1]);
 }
 
@@ -42,7 +42,8 @@ export class FileRecovery {
   readonly #disk: SimDisk;
   readonly #network: RpcNetwork;
   readonly #checks: Checks;
-  #attempt: { readonly clock: SimProcess; readonly resolve: (hasFiles: boolean) => void } | null = null;
+  #currentAttempt: { readonly clock: SimProcess; readonly resolve: (hasFiles: boolean) => void } | null =
+    null;
 
   constructor(id: MemberId, disk: SimDisk, network: RpcNetwork, checks: Checks) {
     this.#id = id;
@@ -52,11 +53,11 @@ export class FileRecovery {
   }
 
   get isRunning(): boolean {
-    return this.#attempt !== null;
+    return this.#currentAttempt !== null;
   }
 
   /** Opens the RPC port through which this server helps other servers to join, rebuild or rejoin. */
-  serve(clock: SimProcess, { node, machine, capacity }: Engine, identity: ServerIdentity): void {
+  serveRecoveryRpcs(clock: SimProcess, { node, machine, capacity }: Engine, identity: ServerIdentity): void {
     const { addresses, authenticator, fs, files, system } = this.#newServer(clock);
     const context = {
       node,
@@ -96,7 +97,7 @@ export class FileRecovery {
   repair(): Promise<boolean> {
     return this.#run(async (server) => {
       const { fs, files, id } = server;
-      if (isMarkedRetired(fs, files)) return replaceRetired(server);
+      if (isMarkedRetired(fs, files)) return replaceRetiredFiles(server);
       const needsOperator = await rebuild(server).then(
         () => !fs.exists(files.stateFile),
         (error: unknown) => {
@@ -112,13 +113,13 @@ export class FileRecovery {
   }
 
   /** Kills the running join or repair, if any, and resolves its promise to `hasFiles`. */
-  end(hasFiles: boolean = false): void {
-    if (this.#attempt === null) return;
-    const { clock, resolve } = this.#attempt;
-    this.#attempt = null;
+  endAttempt(hasFiles: boolean = false): void {
+    if (this.#currentAttempt === null) return;
+    const { clock, resolve } = this.#currentAttempt;
+    this.#currentAttempt = null;
     clock.kill();
-    this.#network.processEnded(clock);
-    this.#disk.processDied();
+    this.#network.onProcessEnded(clock);
+    this.#disk.onProcessDied();
     resolve(hasFiles);
   }
 
@@ -126,8 +127,8 @@ export class FileRecovery {
     const { timeline, record, fail } = this.#network.environment;
     const clock = new SimProcess(timeline, 1, () => {});
     const { promise, resolve } = Promise.withResolvers<boolean>();
-    this.end();
-    this.#attempt = { clock, resolve };
+    this.endAttempt();
+    this.#currentAttempt = { clock, resolve };
     const failed = (error: unknown): void => {
       if (!(error instanceof RaftKvError)) fail(error);
       record({
@@ -135,9 +136,9 @@ export class FileRecovery {
         what: "has no usable files yet",
         detail: { error: String(error) },
       });
-      this.end();
+      this.endAttempt();
     };
-    clock.defer(() => void work(this.#newServer(clock)).then(() => this.end(true), failed));
+    clock.defer(() => void work(this.#newServer(clock)).then(() => this.endAttempt(true), failed));
     return promise;
   }
 
@@ -158,7 +159,7 @@ export class FileRecovery {
       contacts: via.filter((each) => each.id !== id).map(({ address }) => address),
       stop: new AbortController().signal,
     };
-    const started = newProcess(options);
+    const started = createMemberComponents(options);
     return {
       ...started,
       ...options.listening,

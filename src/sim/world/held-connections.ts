@@ -9,10 +9,10 @@ import type { SimEnvironment } from "../environment.ts";
 import type { SimProcess } from "./process.ts";
 
 /** The probability that a cut link rejects connections instead of dropping packets silently. */
-const REJECT_CHANCE = 0.5;
+const FIREWALL_REJECT_CHANCE = 0.5;
 const CONNECT_TIMEOUT_US = 1_000_000;
 
-interface Links {
+interface LinkStatus {
   readonly isRunning: (id: MemberId) => boolean;
   readonly connects: (from: MemberId, to: MemberId) => boolean;
   readonly latencyUs: () => number;
@@ -24,15 +24,15 @@ interface IdleConnection {
   readonly end: (end: ConnectionEnd, delayUs: number) => void;
 }
 
-export class HeldConnections {
+export class SimIdleConnections {
   readonly #environment: Pick<SimEnvironment, "timeline" | "random">;
-  readonly #links: Links;
-  readonly #established = new Set<IdleConnection>();
-  readonly #withoutPower = new Set<MemberId>();
+  readonly #links: LinkStatus;
+  readonly #openConnections = new Set<IdleConnection>();
+  readonly #poweredOffServers = new Set<MemberId>();
   /** The cut links that actively reject connections, as "from>to". */
-  readonly #rejecting = new Set<string>();
+  readonly #rejectingLinks = new Set<string>();
 
-  constructor(environment: Pick<SimEnvironment, "timeline" | "random">, links: Links) {
+  constructor(environment: Pick<SimEnvironment, "timeline" | "random">, links: LinkStatus) {
     this.#environment = environment;
     this.#links = links;
   }
@@ -43,55 +43,58 @@ export class HeldConnections {
       from,
       to,
       end: (end, delayUs) => {
-        this.#established.delete(held);
-        process.input(delayUs, () => {
+        this.#openConnections.delete(held);
+        process.scheduleInput(delayUs, () => {
           if (!isCancelled) onEnd(end);
         });
       },
     };
-    if (this.#rejecting.has(`${from}>${to}`)) held.end("refused", this.#links.latencyUs());
+    if (this.#rejectingLinks.has(`${from}>${to}`)) held.end("refused", this.#links.latencyUs());
     else if (!this.#isReachable(held)) held.end("failed", CONNECT_TIMEOUT_US);
-    else if (this.#links.isRunning(to)) this.#established.add(held);
+    else if (this.#links.isRunning(to)) this.#openConnections.add(held);
     else held.end("refused", this.#links.latencyUs());
     return () => {
       isCancelled = true;
-      this.#established.delete(held);
+      this.#openConnections.delete(held);
     };
   }
 
   /** A machine that has booted resets the connections from before its loss of power. */
-  processStarted(id: MemberId): void {
-    this.#withoutPower.delete(id);
+  onProcessStarted(id: MemberId): void {
+    this.#poweredOffServers.delete(id);
     this.#close((held) => held.to === id && this.#isReachable(held));
   }
 
-  processEnded(id: MemberId): void {
-    for (const held of this.#established) if (held.from === id) this.#established.delete(held);
-    // Close in a later event: if `powerLost` follows at once, the peers must see no close.
+  onProcessEnded(id: MemberId): void {
+    for (const held of this.#openConnections) if (held.from === id) this.#openConnections.delete(held);
+    // Close in a later event: if `onPowerLost` follows at once, the peers must see no close.
     this.#environment.timeline.schedule(0, () =>
       this.#close((held) => held.to === id && this.#isReachable(held)),
     );
   }
 
-  powerLost(id: MemberId): void {
-    this.#withoutPower.add(id);
+  onPowerLost(id: MemberId): void {
+    this.#poweredOffServers.add(id);
   }
 
   cut(from: MemberId, to: MemberId): void {
-    if (!this.#environment.random.chance(REJECT_CHANCE)) return;
-    this.#rejecting.add(`${from}>${to}`);
+    if (!this.#environment.random.chance(FIREWALL_REJECT_CHANCE)) return;
+    this.#rejectingLinks.add(`${from}>${to}`);
     this.#close((held) => held.from === from && held.to === to);
   }
 
   heal(): void {
-    this.#rejecting.clear();
+    this.#rejectingLinks.clear();
   }
 
   #isReachable({ from, to }: IdleConnection): boolean {
-    return !this.#withoutPower.has(to) && this.#links.connects(from, to) && this.#links.connects(to, from);
+    return (
+      !this.#poweredOffServers.has(to) && this.#links.connects(from, to) && this.#links.connects(to, from)
+    );
   }
 
   #close(isAffected: (held: IdleConnection) => boolean): void {
-    for (const held of this.#established) if (isAffected(held)) held.end("closed", this.#links.latencyUs());
+    for (const held of this.#openConnections)
+      if (isAffected(held)) held.end("closed", this.#links.latencyUs());
   }
 }

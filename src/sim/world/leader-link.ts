@@ -14,7 +14,7 @@ import type { SimNetwork } from "./network.ts";
 import type { SimProcess } from "./process.ts";
 
 /** The timeout of a forwarded request. It is far below the real one, because this network does not retransmit as TCP does. */
-export const LINK_TIMEOUT_MS = 500;
+export const LEADER_LINK_TIMEOUT_MS = 500;
 
 type LinkParts = Pick<SimEnvironment, "record" | "fail"> & { readonly network: SimNetwork };
 
@@ -22,10 +22,13 @@ type LinkParts = Pick<SimEnvironment, "record" | "fail"> & { readonly network: S
  * Passes a message to the leader's handler. `mayRepeat` tells whether the network may still deliver a duplicate without
  * making the reply wrong.
  */
-type Delivery<R> = (forwardHandler: ForwardHandler, reply: (reply: R, mayRepeat: boolean) => void) => void;
+type DeliverToLeader<R> = (
+  forwardHandler: ForwardHandler,
+  reply: (reply: R, mayRepeat: boolean) => void,
+) => void;
 
 /** Forwards a member's requests to the leader, over the same simulated network as Raft messages. */
-export class SimLink implements LeaderLink {
+export class SimLeaderLink implements LeaderLink {
   readonly #from: MemberId;
   readonly #process: SimProcess;
   readonly #parts: LinkParts;
@@ -38,17 +41,17 @@ export class SimLink implements LeaderLink {
 
   forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | NoReplyCause) => void): void {
     const writes = request.commands.length;
-    this.#record("forwards", { to, writes });
+    this.#trace("forwards", { to, writes });
     this.#call(to, settle, (forwardHandler, reply: (reply: ForwardReply, mayRepeat: boolean) => void) => {
-      forwardHandler.forwarded(request, (answer) => reply(answer, answer.accepted === writes));
+      forwardHandler.proposeForwarded(request, (answer) => reply(answer, answer.accepted === writes));
     });
   }
 
   ask(to: MemberId, request: LeaderRequest, settle: (reply: LeaderReply | NoReplyCause) => void): void {
-    this.#record("asks the leader", { to, topic: request.topic });
+    this.#trace("asks the leader", { to, topic: request.topic });
     this.#call(to, settle, (forwardHandler, reply: (reply: LeaderReply, mayRepeat: boolean) => void) => {
       forwardHandler
-        .answer(request)
+        .handleLeaderRequest(request)
         .then((answer) => reply(answer, answer.refusal === null), this.#parts.fail);
     });
   }
@@ -58,7 +61,7 @@ export class SimLink implements LeaderLink {
   #call<R extends ForwardReply | LeaderReply>(
     to: MemberId,
     settle: (reply: R | NoReplyCause) => void,
-    deliver: Delivery<R>,
+    deliver: DeliverToLeader<R>,
   ): void {
     const { network } = this.#parts;
     let isSettled = false;
@@ -66,17 +69,17 @@ export class SimLink implements LeaderLink {
       if (isSettled) return;
       isSettled = true;
       timeout.cancel();
-      this.#record("hears from the leader", { to, reply: typeof reply === "string" ? reply : reply.refusal });
+      this.#trace("hears from the leader", { to, reply: typeof reply === "string" ? reply : reply.refusal });
       settle(reply);
     };
-    const timeout = this.#process.setTimer(LINK_TIMEOUT_MS, () => settleOnce("lost"));
+    const timeout = this.#process.setTimer(LEADER_LINK_TIMEOUT_MS, () => settleOnce("lost"));
     if (!network.acceptsCalls(to)) return;
     const sendBack = (reply: R | NoReplyCause): void => {
-      network.send(to, this.#from, null, () => this.#process.input(0, () => settleOnce(reply)));
+      network.send(to, this.#from, null, () => this.#process.scheduleInput(0, () => settleOnce(reply)));
     };
-    const atHandler = (reply: Parameters<Delivery<R>>[1]): boolean => {
+    const atHandler = (reply: Parameters<DeliverToLeader<R>>[1]): boolean => {
       const endpoint = network.endpointOf(to);
-      endpoint?.process.input(0, () =>
+      endpoint?.process.scheduleInput(0, () =>
         deliver(defined(endpoint.forwardHandler, "a server has a desk"), reply),
       );
       return endpoint !== null;
@@ -95,7 +98,7 @@ export class SimLink implements LeaderLink {
     });
   }
 
-  #record(what: string, detail: unknown): void {
+  #trace(what: string, detail: unknown): void {
     this.#parts.record({ subject: `server ${this.#from}`, what, detail });
   }
 }

@@ -11,7 +11,7 @@
  * survives too, the file has 1536 bytes, with zeros from 512 to 1023. Otherwise it has its old 512 bytes.
  */
 import { SECTOR_BYTES } from "../../engine/storage/log/log-file.ts";
-import type { FileStamp } from "../../engine/storage/fs/file-system.ts";
+import type { FileMetadata } from "../../engine/storage/fs/file-system.ts";
 
 /** One change that was not durable at a power loss. */
 type UnsyncedChange =
@@ -30,21 +30,21 @@ export type MemoryNode = MemoryFile | MemoryDirectory;
 const NO_BYTES = new Uint8Array(0);
 
 /** The default file metadata. The disk has no clock, so only simulated copy tools set other timestamps. */
-const FIRST_STAMP: FileStamp = { id: "", createdMs: 0, modifiedMs: 0, changedMs: 0 };
+const DEFAULT_FILE_METADATA: FileMetadata = { id: "", createdMs: 0, modifiedMs: 0, changedMs: 0 };
 
 let nextInode = 1;
 
 export class MemoryFile {
   readonly inode = nextInode++;
   readonly kind = "file";
-  stamp: FileStamp = FIRST_STAMP;
-  #cached = NO_BYTES;
+  stamp: FileMetadata = DEFAULT_FILE_METADATA;
+  #cachedBytes = NO_BYTES;
   #size = 0;
-  /** The first `#durableSize` bytes are on disk. Appends leave them unchanged, so the array may be shared with `#cached`. */
-  #durable = NO_BYTES;
+  /** The first `#durableSize` bytes are on disk. Appends leave them unchanged, so the array may be shared with `#cachedBytes`. */
+  #durableBytes = NO_BYTES;
   #durableSize = 0;
   /** The first byte at which the page cache may differ from the disk. */
-  #dirtyFrom = 0;
+  #firstDirtyOffset = 0;
 
   get size(): number {
     return this.#size;
@@ -52,39 +52,39 @@ export class MemoryFile {
 
   /** Returns a copy of up to `maxBytes` bytes from `offset`. It is shorter only at the end of the file. */
   read(offset = 0, maxBytes = this.#size): Uint8Array {
-    return this.#cached.slice(offset, Math.min(offset + maxBytes, this.#size));
+    return this.#cachedBytes.slice(offset, Math.min(offset + maxBytes, this.#size));
   }
 
   append(data: Uint8Array): void {
-    this.#cached = withCapacity(this.#cached, this.#size + data.length);
-    this.#cached.set(data, this.#size);
+    this.#cachedBytes = withCapacity(this.#cachedBytes, this.#size + data.length);
+    this.#cachedBytes.set(data, this.#size);
     this.#size += data.length;
   }
 
   /** Overwrites existing bytes, without extending the file. */
   overwrite(offset: number, data: Uint8Array): void {
     if (data.length === 0) return;
-    if (this.#cached.buffer === this.#durable.buffer) this.#cached = this.#cached.slice();
-    this.#cached.set(data, offset);
-    this.#dirtyFrom = Math.min(this.#dirtyFrom, offset);
+    if (this.#cachedBytes.buffer === this.#durableBytes.buffer) this.#cachedBytes = this.#cachedBytes.slice();
+    this.#cachedBytes.set(data, offset);
+    this.#firstDirtyOffset = Math.min(this.#firstDirtyOffset, offset);
   }
 
   truncate(size: number): void {
     if (size === this.#size) return;
-    this.#cached = withCapacity(this.#cached.slice(0, Math.min(size, this.#size)), size);
+    this.#cachedBytes = withCapacity(this.#cachedBytes.slice(0, Math.min(size, this.#size)), size);
     this.#size = size;
-    this.#dirtyFrom = Math.min(this.#dirtyFrom, size);
+    this.#firstDirtyOffset = Math.min(this.#firstDirtyOffset, size);
   }
 
   sync(): void {
-    this.#durable = this.#cached;
+    this.#durableBytes = this.#cachedBytes;
     this.#durableSize = this.#size;
-    this.#dirtyFrom = this.#size;
+    this.#firstDirtyOffset = this.#size;
   }
 
   /** Whether a power loss may lose data. */
   get isDirty(): boolean {
-    return this.#dirtyFrom < this.#size || this.#size !== this.#durableSize;
+    return this.#firstDirtyOffset < this.#size || this.#size !== this.#durableSize;
   }
 
   /** Returns a new file with the durable bytes. */
@@ -92,7 +92,7 @@ export class MemoryFile {
     const copy = new MemoryFile();
     copy.stamp = this.stamp;
     // The two files can share these bytes, because `overwrite` copies them first.
-    copy.#cached = copy.#durable = this.#durable.subarray(0, this.#durableSize);
+    copy.#cachedBytes = copy.#durableBytes = this.#durableBytes.subarray(0, this.#durableSize);
     copy.#size = this.#durableSize;
     return copy;
   }
@@ -103,13 +103,13 @@ export class MemoryFile {
    */
   crash(path: string, keep: SurvivesCrash): void {
     if (!this.isDirty) return;
-    const bytes = withCapacity(this.#durable.slice(0, this.#durableSize), this.#size);
-    let unbroken = this.#dirtyFrom;
-    for (let from = this.#dirtyFrom; from < this.#size;) {
+    const bytes = withCapacity(this.#durableBytes.slice(0, this.#durableSize), this.#size);
+    let unbroken = this.#firstDirtyOffset;
+    for (let from = this.#firstDirtyOffset; from < this.#size;) {
       const sector = Math.floor(from / SECTOR_BYTES);
       const to = Math.min((sector + 1) * SECTOR_BYTES, this.#size);
       if (keep({ kind: "sector", path, sector })) {
-        bytes.set(this.#cached.subarray(from, to), from);
+        bytes.set(this.#cachedBytes.subarray(from, to), from);
         if (unbroken === from) unbroken = to;
       }
       from = to;
@@ -117,7 +117,7 @@ export class MemoryFile {
     const sameLength = this.#size === this.#durableSize;
     const size =
       sameLength || keep({ kind: "length", path }) ? this.#size : Math.max(this.#durableSize, unbroken);
-    this.#cached = bytes.slice(0, size);
+    this.#cachedBytes = bytes.slice(0, size);
     this.#size = size;
     this.sync();
   }
@@ -126,56 +126,57 @@ export class MemoryFile {
 export class MemoryDirectory {
   readonly inode = nextInode++;
   readonly kind = "directory";
-  stamp: FileStamp = FIRST_STAMP;
-  #cached = new Map<string, MemoryNode>();
-  #durable = new Map<string, MemoryNode>();
+  stamp: FileMetadata = DEFAULT_FILE_METADATA;
+  #cachedEntries = new Map<string, MemoryNode>();
+  #durableEntries = new Map<string, MemoryNode>();
   /** The names that were set or removed since the last fsync. */
-  readonly #changed = new Set<string>();
+  readonly #unsyncedNames = new Set<string>();
 
   get(name: string): MemoryNode | null {
-    return this.#cached.get(name) ?? null;
+    return this.#cachedEntries.get(name) ?? null;
   }
 
   set(name: string, node: MemoryNode): void {
-    this.#cached.set(name, node);
-    this.#changed.add(name);
+    this.#cachedEntries.set(name, node);
+    this.#unsyncedNames.add(name);
   }
 
   remove(name: string): void {
-    this.#cached.delete(name);
-    this.#changed.add(name);
+    this.#cachedEntries.delete(name);
+    this.#unsyncedNames.add(name);
   }
 
   /** The total size of all files in this directory and below. */
   get usedBytes(): number {
     let bytes = 0;
-    for (const node of this.#cached.values()) bytes += node.kind === "file" ? node.size : node.usedBytes;
+    for (const node of this.#cachedEntries.values())
+      bytes += node.kind === "file" ? node.size : node.usedBytes;
     return bytes;
   }
 
   /** The names, sorted. */
   names(): readonly string[] {
-    return [...this.#cached.keys()].toSorted();
+    return [...this.#cachedEntries.keys()].toSorted();
   }
 
   sync(): void {
-    for (const name of this.#changed) {
-      const node = this.#cached.get(name);
-      if (node === undefined) this.#durable.delete(name);
-      else this.#durable.set(name, node);
+    for (const name of this.#unsyncedNames) {
+      const node = this.#cachedEntries.get(name);
+      if (node === undefined) this.#durableEntries.delete(name);
+      else this.#durableEntries.set(name, node);
     }
-    this.#changed.clear();
+    this.#unsyncedNames.clear();
   }
 
   /** Returns whether a power loss may lose a needed file or a part of it. */
   isDirty(isNeeded: (name: string) => boolean): boolean {
-    for (const name of this.#changed) {
-      const node = this.#cached.get(name);
-      if (node !== undefined && node !== this.#durable.get(name) && isNeeded(name)) return true;
+    for (const name of this.#unsyncedNames) {
+      const node = this.#cachedEntries.get(name);
+      if (node !== undefined && node !== this.#durableEntries.get(name) && isNeeded(name)) return true;
     }
     let isDirty = false;
     // Use forEach, which unlike for…of allocates nothing per file. This method runs after every write.
-    this.#cached.forEach((node, name) => {
+    this.#cachedEntries.forEach((node, name) => {
       isDirty ||= (node.kind === "file" ? node.isDirty : node.isDirty(isNeeded)) && isNeeded(name);
     });
     return isDirty;
@@ -185,22 +186,23 @@ export class MemoryDirectory {
   durableCopy(): MemoryDirectory {
     const copy = new MemoryDirectory();
     copy.stamp = this.stamp;
-    for (const [name, node] of this.#durable) copy.set(name, node.durableCopy());
+    for (const [name, node] of this.#durableEntries) copy.set(name, node.durableCopy());
     return copy;
   }
 
   /** Simulates a power loss for this directory and everything below it. `keep` decides which unsynced changes survive. */
   crash(path: string, keep: SurvivesCrash): void {
-    const names = new Set([...this.#durable.keys(), ...this.#cached.keys()]);
+    const names = new Set([...this.#durableEntries.keys(), ...this.#cachedEntries.keys()]);
     for (const name of [...names].toSorted()) {
-      const cached = this.#cached.get(name);
-      if (cached === this.#durable.get(name) || !keep({ kind: "name", path: `${path}/${name}` })) continue;
-      if (cached === undefined) this.#durable.delete(name);
-      else this.#durable.set(name, cached);
+      const cached = this.#cachedEntries.get(name);
+      if (cached === this.#durableEntries.get(name) || !keep({ kind: "name", path: `${path}/${name}` }))
+        continue;
+      if (cached === undefined) this.#durableEntries.delete(name);
+      else this.#durableEntries.set(name, cached);
     }
-    this.#cached = new Map(this.#durable);
-    this.#changed.clear();
-    for (const name of this.names()) this.#durable.get(name)?.crash(`${path}/${name}`, keep);
+    this.#cachedEntries = new Map(this.#durableEntries);
+    this.#unsyncedNames.clear();
+    for (const name of this.names()) this.#durableEntries.get(name)?.crash(`${path}/${name}`, keep);
   }
 }
 

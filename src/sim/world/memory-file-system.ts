@@ -12,13 +12,13 @@
 import { assert } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import {
-  buffersOf,
+  toBufferList,
   VanishedFileError,
   type AppendFile,
   type FileSystem,
   type FileLock,
   type ReadFile,
-  type FileStamp,
+  type FileMetadata,
 } from "../../engine/storage/fs/file-system.ts";
 import { MemoryDirectory, MemoryFile, type SurvivesCrash, type MemoryNode } from "./memory-disk.ts";
 
@@ -50,9 +50,9 @@ export class MemoryDisk {
   readonly #locks = new Map<string, MemoryFileSystem>();
   /** The disk's size. It can be changed at any time, even to less than `usedBytes`. */
   capacityBytes = Number.POSITIVE_INFINITY;
-  copiesOnWrite = false;
+  isCopyOnWrite = false;
   /** How often the power was lost. */
-  boots = 0;
+  bootCount = 0;
   /** Whether overwriting existing bytes, such as the log's preallocated padding, fails on a full disk. */
   overwritesNeedSpace = false;
   /** Called when an operation is refused because the disk is full. */
@@ -75,7 +75,7 @@ export class MemoryDisk {
 
   /** Kills one process. Its writes stay in the page cache, and its locks are released. */
   kill(mount: MemoryFileSystem): void {
-    mount.die();
+    mount.markProcessDead();
     this.#mounts.delete(mount);
     for (const [path, holder] of this.#locks) if (holder === mount) this.#locks.delete(path);
   }
@@ -89,7 +89,7 @@ export class MemoryDisk {
   crash(keep: SurvivesCrash = () => false): void {
     this.killAll();
     this.#root.crash("", keep);
-    this.boots += 1;
+    this.bootCount += 1;
   }
 
   /** Returns whether a power loss may lose a needed file or a part of it. */
@@ -100,7 +100,7 @@ export class MemoryDisk {
   /** Returns a new disk with what `crash` would leave of this one. */
   durableCopy(): MemoryDisk {
     const copy = new MemoryDisk(this.#root.durableCopy());
-    copy.boots = this.boots + 1;
+    copy.bootCount = this.bootCount + 1;
     return copy;
   }
 
@@ -114,12 +114,12 @@ export class MemoryDisk {
 export class MemoryFileSystem implements FileSystem {
   readonly #root: MemoryDirectory;
   readonly #locks: Map<string, MemoryFileSystem>;
-  readonly #plan: FaultPlan;
+  readonly #faultPlan: FaultPlan;
   readonly #disk: MemoryDisk;
   /** Caches the components of each path. */
-  readonly #parts = new Map<string, readonly string[]>();
-  #alive = true;
-  #operations = 0;
+  readonly #pathComponentCache = new Map<string, readonly string[]>();
+  #isAlive = true;
+  #operationCount = 0;
 
   constructor(
     root: MemoryDirectory,
@@ -129,29 +129,29 @@ export class MemoryFileSystem implements FileSystem {
   ) {
     this.#root = root;
     this.#locks = locks;
-    this.#plan = plan;
+    this.#faultPlan = plan;
     this.#disk = disk;
   }
 
   /** The number of operations so far. */
-  get operations(): number {
-    return this.#operations;
+  get operationCount(): number {
+    return this.#operationCount;
   }
 
   /** Refuses every call from now on. */
-  die(): void {
-    this.#alive = false;
+  markProcessDead(): void {
+    this.#isAlive = false;
   }
 
   bootId(): string {
-    return String(this.#disk.boots);
+    return String(this.#disk.bootCount);
   }
 
   exists(path: string): boolean {
     return this.#find(path)?.kind === "file";
   }
 
-  stampOf(path: string): FileStamp | null {
+  metadataOf(path: string): FileMetadata | null {
     return this.#find(path)?.stamp ?? null;
   }
 
@@ -160,22 +160,22 @@ export class MemoryFileSystem implements FileSystem {
   }
 
   async readFile(path: string): Promise<Uint8Array | null> {
-    return this.#run("readFile", path, () => {
+    return this.#runOperation("readFile", path, () => {
       const node = this.#find(path);
       return node === null ? null : requireFile(path, node).read();
     });
   }
 
   async writeFile(path: string, data: Uint8Array): Promise<void> {
-    this.#run("writeFile", path, () => {
-      const file = this.#fileAt(path);
+    this.#runOperation("writeFile", path, () => {
+      const file = this.#getOrCreateFile(path);
       file.truncate(0);
       this.#append(path, file, data);
     });
   }
 
   async syncFile(path: string): Promise<void> {
-    this.#run("syncFile", path, () => requireFile(path, this.#find(path)).sync());
+    this.#runOperation("syncFile", path, () => requireFile(path, this.#find(path)).sync());
   }
 
   async rename(from: string, to: string): Promise<void> {
@@ -184,15 +184,15 @@ export class MemoryFileSystem implements FileSystem {
       const target = this.#parentOf(to);
       const node = this.#find(from);
       const file = node?.kind === "directory" ? node : requireFile(from, node);
-      if (target.directory.get(target.name) === null) this.#requireFreeByte(to);
+      if (target.directory.get(target.name) === null) this.#throwIfDiskFull(to);
       target.directory.set(target.name, file);
       source.directory.remove(source.name);
     };
-    this.#run("rename", from, move, undefined, { target: to });
+    this.#runOperation("rename", from, move, undefined, { target: to });
   }
 
   async removeFile(path: string): Promise<void> {
-    this.#run("removeFile", path, () => {
+    this.#runOperation("removeFile", path, () => {
       if (this.#find(path) === null) return;
       requireFile(path, this.#find(path));
       const { directory, name } = this.#parentOf(path);
@@ -201,7 +201,7 @@ export class MemoryFileSystem implements FileSystem {
   }
 
   async removeDirectory(path: string): Promise<void> {
-    this.#run("removeDirectory", path, () => {
+    this.#runOperation("removeDirectory", path, () => {
       const node = this.#find(path);
       if (node === null || requireDirectory(path, node).names().length > 0) return;
       const { directory, name } = this.#parentOf(path);
@@ -210,11 +210,11 @@ export class MemoryFileSystem implements FileSystem {
   }
 
   async makeDirectory(path: string): Promise<void> {
-    this.#run("makeDirectory", path, () => {
+    this.#runOperation("makeDirectory", path, () => {
       let directory = this.#root;
-      for (const name of this.#partsOf(path)) {
+      for (const name of this.#splitPath(path)) {
         const next = directory.get(name);
-        if (next === null) this.#requireFreeByte(path);
+        if (next === null) this.#throwIfDiskFull(path);
         const child = requireDirectory(path, next ?? new MemoryDirectory());
         directory.set(name, child);
         directory = child;
@@ -223,18 +223,18 @@ export class MemoryFileSystem implements FileSystem {
   }
 
   async listDirectory(path: string): Promise<readonly string[] | null> {
-    return this.#run("listDirectory", path, () => {
+    return this.#runOperation("listDirectory", path, () => {
       const node = this.#find(path);
       return node === null ? null : requireDirectory(path, node).names();
     });
   }
 
   async syncDirectory(path: string): Promise<void> {
-    this.#run("syncDirectory", path, () => requireDirectory(path, this.#find(path)).sync());
+    this.#runOperation("syncDirectory", path, () => requireDirectory(path, this.#find(path)).sync());
   }
 
   async openRead(path: string): Promise<ReadFile | null> {
-    const file = this.#run("openRead", path, () => {
+    const file = this.#runOperation("openRead", path, () => {
       const node = this.#find(path);
       return node === null ? null : requireFile(path, node);
     });
@@ -242,7 +242,7 @@ export class MemoryFileSystem implements FileSystem {
     let open = true;
     const run = <T>(name: keyof ReadFile, effect: () => T): T => {
       assert(open, `${path} is open`);
-      return this.#run(`read.${name}`, path, effect);
+      return this.#runOperation(`read.${name}`, path, effect);
     };
     return {
       size: file.size,
@@ -258,7 +258,7 @@ export class MemoryFileSystem implements FileSystem {
   }
 
   async openAppend(path: string, oldPaddingBytes = 0): Promise<AppendFile> {
-    const file = this.#run("openAppend", path, () => this.#fileAt(path));
+    const file = this.#runOperation("openAppend", path, () => this.#getOrCreateFile(path));
     // Track the append offset separately, as os-file-system.ts does. It stays the same even if a fault truncates the
     // file.
     let end = file.size - oldPaddingBytes;
@@ -268,7 +268,7 @@ export class MemoryFileSystem implements FileSystem {
     };
     const write = (bytes: Uint8Array): void => {
       const overwritten = Math.min(paddingBytes(), bytes.length);
-      if (overwritten > 0 && this.#disk.overwritesNeedSpace) this.#requireFreeByte(path);
+      if (overwritten > 0 && this.#disk.overwritesNeedSpace) this.#throwIfDiskFull(path);
       file.overwrite(end, bytes.subarray(0, overwritten));
       try {
         this.#append(path, file, bytes.subarray(overwritten));
@@ -281,14 +281,14 @@ export class MemoryFileSystem implements FileSystem {
     let open = true;
     const run = (name: keyof AppendFile, effect: () => void, short?: (bytes: number) => void) => {
       assert(open, `${path} is open`);
-      this.#run(`append.${name}`, path, effect, short);
+      this.#runOperation(`append.${name}`, path, effect, short);
     };
     return {
       get size() {
         return end;
       },
       async append(data) {
-        const bytes = data instanceof Uint8Array ? data : Buffer.concat(buffersOf(data));
+        const bytes = data instanceof Uint8Array ? data : Buffer.concat(toBufferList(data));
         run(
           "append",
           () => write(bytes),
@@ -304,7 +304,7 @@ export class MemoryFileSystem implements FileSystem {
       },
       overwrite: (data) =>
         run("overwrite", () => {
-          if (this.#disk.overwritesNeedSpace) this.#requireFreeByte(path);
+          if (this.#disk.overwritesNeedSpace) this.#throwIfDiskFull(path);
           file.overwrite(0, data.subarray(0, file.size));
           this.#append(path, file, data.subarray(file.size));
           end = Math.max(end, data.length);
@@ -316,7 +316,7 @@ export class MemoryFileSystem implements FileSystem {
         }),
       truncate: async (size) =>
         run("truncate", () => {
-          if (this.#disk.copiesOnWrite) this.#requireFreeByte(path);
+          if (this.#disk.isCopyOnWrite) this.#throwIfDiskFull(path);
           file.truncate(size);
           end = size;
         }),
@@ -325,8 +325,8 @@ export class MemoryFileSystem implements FileSystem {
   }
 
   async lock(path: string): Promise<FileLock | null> {
-    return this.#run("lock", path, () => {
-      this.#fileAt(path);
+    return this.#runOperation("lock", path, () => {
+      this.#getOrCreateFile(path);
       if (this.#locks.has(path)) return null;
       this.#locks.set(path, this);
       return {
@@ -338,30 +338,30 @@ export class MemoryFileSystem implements FileSystem {
     });
   }
 
-  #run<T>(
+  #runOperation<T>(
     name: FileOperation["name"],
     path: string,
     effect: () => T,
     short?: (bytes: number) => void,
     more?: Pick<FileOperation, "target">,
   ): T {
-    if (!this.#alive) throw ioError(path, "the process has died");
-    const fault = this.#plan({ number: this.#operations++, name, path, ...more });
+    if (!this.#isAlive) throw ioError(path, "the process has died");
+    const fault = this.#faultPlan({ number: this.#operationCount++, name, path, ...more });
     if (fault === null) return effect();
-    if (fault.kind === "refuse") throw refusal(name, path, fault.message);
+    if (fault.kind === "refuse") throw injectedError(name, path, fault.message);
     if (fault.kind === "short") {
       assert(short !== undefined, "only an append can be cut short");
       short(fault.bytes);
-      throw refusal(name, path, fault.message);
+      throw injectedError(name, path, fault.message);
     }
-    this.#alive = false;
+    this.#isAlive = false;
     if (fault.when === "after") effect();
     throw ioError(path, "the process dies here");
   }
 
   /** Returns the node at `path`, or the one that is `levelsUp` above it. */
   #find(path: string, levelsUp = 0): MemoryNode | null {
-    const parts = this.#partsOf(path);
+    const parts = this.#splitPath(path);
     let node: MemoryNode | null = this.#root;
     for (let at = 0; node !== null && at < parts.length - levelsUp; at += 1) {
       node = requireDirectory(path, node).get(parts[at] ?? "");
@@ -370,24 +370,24 @@ export class MemoryFileSystem implements FileSystem {
   }
 
   #parentOf(path: string): { readonly directory: MemoryDirectory; readonly name: string } {
-    const name = this.#partsOf(path).at(-1) ?? "";
+    const name = this.#splitPath(path).at(-1) ?? "";
     return { directory: requireDirectory(path, this.#find(path, 1)), name };
   }
 
   /** Splits a path into components. The result is cached, because a process uses the same few paths repeatedly. */
-  #partsOf(path: string): readonly string[] {
-    const known = this.#parts.get(path);
+  #splitPath(path: string): readonly string[] {
+    const known = this.#pathComponentCache.get(path);
     if (known !== undefined) return known;
     const parts = path.split("/").filter((part) => part !== "" && part !== ".");
-    this.#parts.set(path, parts);
+    this.#pathComponentCache.set(path, parts);
     return parts;
   }
 
   /** Returns the file, and creates it if there is none. */
-  #fileAt(path: string): MemoryFile {
+  #getOrCreateFile(path: string): MemoryFile {
     const { directory, name } = this.#parentOf(path);
     const node = directory.get(name);
-    if (node === null) this.#requireFreeByte(path);
+    if (node === null) this.#throwIfDiskFull(path);
     const file = requireFile(path, node ?? new MemoryFile());
     directory.set(name, file);
     return file;
@@ -396,15 +396,15 @@ export class MemoryFileSystem implements FileSystem {
   #append(path: string, file: MemoryFile, data: Uint8Array): void {
     const landed = Math.min(data.length, this.#disk.freeBytes);
     file.append(landed < data.length ? data.subarray(0, landed) : data);
-    if (landed < data.length) throw this.#fullError(path);
+    if (landed < data.length) throw this.#diskFullError(path);
   }
 
   /** Throws ENOSPC if the disk is completely full. */
-  #requireFreeByte(path: string): void {
-    if (this.#disk.freeBytes < 1) throw this.#fullError(path);
+  #throwIfDiskFull(path: string): void {
+    if (this.#disk.freeBytes < 1) throw this.#diskFullError(path);
   }
 
-  #fullError(path: string): RaftKvError {
+  #diskFullError(path: string): RaftKvError {
     this.#disk.onFull();
     return new RaftKvError("diskFull", `${path}: ENOSPC: no space left on the disk`);
   }
@@ -421,7 +421,7 @@ function requireDirectory(path: string, node: MemoryNode | null): MemoryDirector
 }
 
 /** Returns the error that a real file system reports for this message. */
-function refusal(name: FileOperation["name"], path: string, message: string): RaftKvError {
+function injectedError(name: FileOperation["name"], path: string, message: string): RaftKvError {
   const isSync = name === "append.sync" || name === "syncFile" || name === "syncDirectory";
   const isFull = message.startsWith("ENOSPC") || message.startsWith("EDQUOT");
   return isFull && !isSync ? new RaftKvError("diskFull", `${path}: ${message}`) : ioError(path, message);

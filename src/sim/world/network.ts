@@ -5,7 +5,7 @@ import { entryByteLength, type Member, type MemberId } from "../../engine/raft/e
 import type { ForwardHandler } from "../../routing/forward-handler.ts";
 import type { SimEnvironment } from "../environment.ts";
 import type { NetworkSettings } from "../settings.ts";
-import { HeldConnections } from "./held-connections.ts";
+import { SimIdleConnections } from "./held-connections.ts";
 import type { SimProcess } from "./process.ts";
 
 /**
@@ -28,7 +28,7 @@ export interface PeerEndpoint {
   readonly process: SimProcess;
   readonly forwardHandler?: ForwardHandler | undefined;
   /** Handles a request. It replies at most once; null: it refuses the request. */
-  handle(request: PeerRequest, reply: (reply: PeerReply | null) => void): void;
+  handleRequest(request: PeerRequest, reply: (reply: PeerReply | null) => void): void;
 }
 
 /** The network between servers, and between clients and servers. It loses, duplicates, delays and reorders messages. */
@@ -36,23 +36,23 @@ export class SimNetwork {
   readonly #environment: Pick<SimEnvironment, "timeline" | "random" | "faults" | "record">;
   readonly endpointOf: (id: MemberId) => PeerEndpoint | null;
   /** Links that are cut, as "from>to". */
-  #cuts = new Set<string>();
+  #cutLinks = new Set<string>();
   /** The servers that accept no incoming connections. Their outgoing calls still work. */
   readonly #blockedPorts = new Set<MemberId>();
   /** Servers whose messages with entries are lost, as on a path that drops large packets. */
-  readonly #losingEntries = new Set<MemberId>();
+  readonly #sendersLosingEntries = new Set<MemberId>();
   /** The throttled servers, with the bytes per second at which they can send entries to each peer. */
-  readonly #bandwidths = new Map<MemberId, number>();
+  readonly #bytesPerSecondBySender = new Map<MemberId, number>();
   /** The time until which each throttled link is busy, by "from>to". */
   readonly #busyUntilUs = new Map<string, number>();
   /** The name of each link in the trace, by sender and receiver. */
   readonly #linkNames: string[][] = [];
   /** The deliveries of messages that a partition has delayed. `heal` schedules them. */
-  #heldMessages: (() => void)[] = [];
+  #delayedDeliveries: (() => void)[] = [];
   /** The number of messages that a partition has delayed and that have not arrived yet. */
   #lateMessageCount = 0;
   settings: NetworkSettings;
-  readonly idleConnections: HeldConnections;
+  readonly idleConnections: SimIdleConnections;
 
   /** `endpointOf` returns the server `id` if it is running. */
   constructor(
@@ -63,9 +63,9 @@ export class SimNetwork {
     this.#environment = environment;
     this.settings = settings;
     this.endpointOf = endpointOf;
-    this.idleConnections = new HeldConnections(environment, {
+    this.idleConnections = new SimIdleConnections(environment, {
       isRunning: (id) => endpointOf(id) !== null,
-      connects: (from, to) => this.connects(from, to),
+      connects: (from, to) => this.isLinkUp(from, to),
       latencyUs: () => this.#latencyUs(),
     });
   }
@@ -75,12 +75,12 @@ export class SimNetwork {
    * way, are dropped or held back.
    */
   cut(from: MemberId, to: MemberId): void {
-    this.#cuts.add(`${from}>${to}`);
+    this.#cutLinks.add(`${from}>${to}`);
     this.idleConnections.cut(from, to);
   }
 
   /** Cuts the links between a server and each of the others, in both directions. */
-  separate({ id }: { readonly id: MemberId }, others: readonly { readonly id: MemberId }[]): void {
+  cutBothWays({ id }: { readonly id: MemberId }, others: readonly { readonly id: MemberId }[]): void {
     for (const other of others) {
       this.cut(id, other.id);
       this.cut(other.id, id);
@@ -97,30 +97,30 @@ export class SimNetwork {
   }
 
   /** Drops each AppendEntries of server `id` that has entries, until `heal`. */
-  loseEntriesOf(id: MemberId): void {
-    this.#losingEntries.add(id);
+  dropEntriesFrom(id: MemberId): void {
+    this.#sendersLosingEntries.add(id);
   }
 
   /** Throttles the entries that server `id` sends, until `heal`. Other messages overtake them, as with the real transport. */
   throttle(id: MemberId, bytesPerSecond: number): void {
-    this.#bandwidths.set(id, bytesPerSecond);
+    this.#bytesPerSecondBySender.set(id, bytesPerSecond);
   }
 
   /** Whether a throttled link is still carrying entries. */
-  get isTransferring(): boolean {
+  get hasBusyThrottledLink(): boolean {
     return this.#busyUntilUs.values().some((untilUs) => untilUs > this.#environment.timeline.nowUs);
   }
 
   /** Repairs all links. The messages that were held back arrive soon, as when TCP sends them again. */
   heal(): void {
     const { timeline, random } = this.#environment;
-    const held = this.#heldMessages;
-    this.#cuts = new Set();
+    const held = this.#delayedDeliveries;
+    this.#cutLinks = new Set();
     this.#blockedPorts.clear();
-    this.#losingEntries.clear();
-    this.#bandwidths.clear();
+    this.#sendersLosingEntries.clear();
+    this.#bytesPerSecondBySender.clear();
     this.#busyUntilUs.clear();
-    this.#heldMessages = [];
+    this.#delayedDeliveries = [];
     this.idleConnections.heal();
     for (const arrive of held) timeline.schedule(random.int(1, MAX_LATE_DELIVERY_US), arrive);
   }
@@ -131,24 +131,24 @@ export class SimNetwork {
   }
 
   /** Returns whether messages from one server reach the other. */
-  connects(from: MemberId, to: MemberId): boolean {
-    return this.#cuts.size === 0 || !this.#cuts.has(`${from}>${to}`);
+  isLinkUp(from: MemberId, to: MemberId): boolean {
+    return this.#cutLinks.size === 0 || !this.#cutLinks.has(`${from}>${to}`);
   }
 
   /** Returns the transport of server `from`. It stops working with the server's process. */
   transport(from: MemberId, process: SimProcess): Transport {
     let peers: Configuration = [];
-    this.idleConnections.processStarted(from);
+    this.idleConnections.onProcessStarted(from);
     return {
-      hold: (to, onEnd) => this.idleConnections.open(from, process, to, onEnd),
+      openIdleConnection: (to, onEnd) => this.idleConnections.open(from, process, to, onEnd),
       send: (to, request, settle) => {
         const peer = memberOf(peers, to);
-        if (peer === null || !isReachable(peer)) return process.input(0, () => settle(null));
+        if (peer === null || !hasValidAddress(peer)) return process.scheduleInput(0, () => settle(null));
         const transferUs = this.#reserveBandwidth(from, to, request);
         // Start the request's timeout only after its last byte is sent, because the real transport times out only on a
         // lack of progress.
         if (transferUs === 0) this.#call(from, process, to, request, settle);
-        else process.input(transferUs, () => this.#call(from, process, to, request, settle));
+        else process.scheduleInput(transferUs, () => this.#call(from, process, to, request, settle));
       },
       sinceProgressMs: (to) => {
         const untilUs = this.#busyUntilUs.get(`${from}>${to}`);
@@ -166,7 +166,7 @@ export class SimNetwork {
    * not throttled.
    */
   #reserveBandwidth(from: MemberId, to: MemberId, request: PeerRequest): number {
-    const bytesPerSecond = this.#bandwidths.get(from);
+    const bytesPerSecond = this.#bytesPerSecondBySender.get(from);
     if (bytesPerSecond === undefined || request.kind !== "appendEntries" || request.entries.length === 0)
       return 0;
     const { nowUs } = this.#environment.timeline;
@@ -194,20 +194,20 @@ export class SimNetwork {
     };
     const timeout = process.setTimer(timeoutMs(request), () => settleOnce(null));
     const hasEntries = request.kind === "appendEntries" && request.entries.length > 0;
-    if (!this.acceptsCalls(to) || (hasEntries && this.#losingEntries.has(from))) {
-      this.#record(from, to, request, "is lost");
+    if (!this.acceptsCalls(to) || (hasEntries && this.#sendersLosingEntries.has(from))) {
+      this.#trace(from, to, request, "is lost");
       return;
     }
     this.send(from, to, request, () => {
       const endpoint = this.endpointOf(to);
       if (endpoint === null) {
         // No process listens there, so the machine refuses the connection.
-        this.send(to, from, null, () => process.input(0, () => settleOnce(null)));
+        this.send(to, from, null, () => process.scheduleInput(0, () => settleOnce(null)));
         return;
       }
-      endpoint.process.input(0, () =>
-        endpoint.handle(request, (reply) =>
-          this.send(to, from, reply, () => process.input(0, () => settleOnce(reply))),
+      endpoint.process.scheduleInput(0, () =>
+        endpoint.handleRequest(request, (reply) =>
+          this.send(to, from, reply, () => process.scheduleInput(0, () => settleOnce(reply))),
         ),
       );
     });
@@ -218,7 +218,7 @@ export class SimNetwork {
     const { random, faults, timeline } = this.#environment;
     if (random.chance(this.settings.loss)) {
       faults.count("messageLost");
-      this.#record(from, to, message, "is lost");
+      this.#trace(from, to, message, "is lost");
       return;
     }
     const isDuplicated = random.chance(this.settings.duplication);
@@ -226,34 +226,39 @@ export class SimNetwork {
     for (let copy = 0; copy < (isDuplicated ? 2 : 1); copy += 1) {
       const latencyUs = this.#latencyUs();
       timeline.schedule(latencyUs, () => {
-        const connected = this.connects(from, to);
+        const connected = this.isLinkUp(from, to);
         const isHeld = !connected && random.chance(this.settings.holdBack);
         const what = connected ? "arrives" : isHeld ? "is held back" : "link is cut";
-        this.#record(from, to, message, what, latencyUs);
+        this.#trace(from, to, message, what, latencyUs);
         if (connected) arrive();
-        else if (isHeld) this.#holdBack(from, to, message, arrive);
+        else if (isHeld) this.#delayUntilHealed(from, to, message, arrive);
       });
     }
   }
 
   /** Delays a message until its link is healed. By then its sender may have timed out or crashed. */
-  #holdBack(from: MemberId, to: MemberId, message: PeerRequest | PeerReply | null, arrive: () => void): void {
+  #delayUntilHealed(
+    from: MemberId,
+    to: MemberId,
+    message: PeerRequest | PeerReply | null,
+    arrive: () => void,
+  ): void {
     this.#lateMessageCount += 1;
     const arriveLate = (): void => {
-      if (!this.connects(from, to)) {
-        this.#heldMessages.push(arriveLate);
+      if (!this.isLinkUp(from, to)) {
+        this.#delayedDeliveries.push(arriveLate);
         return;
       }
       this.#lateMessageCount -= 1;
       this.#environment.faults.count("messageLate");
-      this.#record(from, to, message, "arrives late");
+      this.#trace(from, to, message, "arrives late");
       arrive();
     };
-    this.#heldMessages.push(arriveLate);
+    this.#delayedDeliveries.push(arriveLate);
   }
 
   /** Sends a message between a client and a server. These links are never cut. */
-  sendForClient(arrive: () => void): void {
+  sendOnClientLink(arrive: () => void): void {
     const { random, timeline } = this.#environment;
     if (random.chance(this.settings.loss)) return;
     timeline.schedule(this.#latencyUs(), arrive);
@@ -269,7 +274,7 @@ export class SimNetwork {
     return random.skewed(latencyMinUs, latencyMaxUs);
   }
 
-  #record(
+  #trace(
     from: MemberId,
     to: MemberId,
     message: PeerRequest | PeerReply | null,
@@ -283,13 +288,13 @@ export class SimNetwork {
 }
 
 /** Returns the address of a server that is added after the bootstrap. Bootstrap members have an empty address. */
-export function spareAddress(id: MemberId): string {
+export function spareServerAddress(id: MemberId): string {
   return `spare-${id}:9001`;
 }
 
 /** Returns whether the member's configured address leads to the simulated server with its id. */
-function isReachable({ id, address }: Member): boolean {
-  return address === "" || address === spareAddress(id);
+function hasValidAddress({ id, address }: Member): boolean {
+  return address === "" || address === spareServerAddress(id);
 }
 
 function timeoutMs(request: PeerRequest): number {

@@ -1,5 +1,5 @@
 import { FIRST_VERSION, SEGMENTS_VERSION, SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
-import { SECTION_LENGTH } from "../../engine/kv/state/sections.ts";
+import { TARGET_SECTION_CHARS } from "../../engine/kv/state/sections.ts";
 import type { NodeLimits } from "../../engine/node/node-parts.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { EngineParts } from "../../server/engine.ts";
@@ -14,15 +14,15 @@ const MAX_BATCH_BYTES = 10_000;
 
 const TICK_MS = 50;
 
-const SLOW_UPGRADE_US = 5_000_000;
+const SLOW_UPGRADE_THRESHOLD_US = 5_000_000;
 
 /** The lowest router id of a member. Lower ids belong to simulated frontends. */
-const FIRST_ROUTER_ID = 2 ** 32;
+const MIN_MEMBER_ROUTER_ID = 2 ** 32;
 
 /** Queue limits that are low enough for a simulated run to reach. */
-export const LIMITS: NodeLimits = {
+export const SIM_QUEUE_LIMITS: NodeLimits = {
   maxPendingProposals: 1000,
-  maxPendingBytes: SECTION_LENGTH + 1000,
+  maxPendingBytes: TARGET_SECTION_CHARS + 1000,
   maxPendingReads: 100,
   maxPendingRpcs: 1000,
 };
@@ -51,7 +51,7 @@ export function nodeOptions(
     ? (upgradeAtUs * (id + 1)) / (settings.servers + settings.spares)
     : upgradeAtUs;
   // A slow upgrade goes through an intermediate release, so the cluster version can rise twice.
-  const isSlow = upgradeAtUs >= SLOW_UPGRADE_US && upgradeAtUs < NEVER_US;
+  const isSlow = upgradeAtUs >= SLOW_UPGRADE_THRESHOLD_US && upgradeAtUs < NEVER_US;
   const secondUs = isSlow ? upgradedUs / 2 : upgradedUs;
   // In a third of the seeds, the members with the ids 0, 3 and 6 have a longer election timeout.
   const electionTimeoutMinTicks = maxInflight === 1 && id % 3 === 0 ? 5 : 4;
@@ -71,10 +71,10 @@ export function nodeOptions(
       windowBytes: settings.windowBytes,
       randomInt: (min, max) => random.int(min, max),
     },
-    limits: LIMITS,
+    limits: SIM_QUEUE_LIMITS,
     holds: { budgetBytes: settings.heldBytes, copyMs: 0 },
     config,
-    routerId: FIRST_ROUTER_ID + random.int(0, 2 ** 24) * 2 ** 24 + random.int(0, 2 ** 24 - 1),
+    routerId: MIN_MEMBER_ROUTER_ID + random.int(0, 2 ** 24) * 2 ** 24 + random.int(0, 2 ** 24 - 1),
     corruptCheckMs: 2000,
     supportedVersion: () => {
       if (timeline.nowUs >= upgradedUs) return SUPPORTED_VERSION;

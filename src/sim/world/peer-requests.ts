@@ -1,45 +1,45 @@
 /** Passes the requests of other servers to one process of a server, and checks its answers. */
 import { RaftKvError } from "../../base/errors.ts";
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
-import { termOfRequest } from "../checks/observers.ts";
+import { termToAdoptFromRequest } from "../checks/observers.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Checks } from "../checks/checks.ts";
 import type { SimEnvironment } from "../environment.ts";
 
-interface CalledServer {
+interface ReceivingServer {
   readonly id: MemberId;
   readonly node: Node | null;
   readonly isStopping: boolean;
 }
 
-type Parts = SimEnvironment & { readonly checks: Checks };
+type CheckedEnvironment = SimEnvironment & { readonly checks: Checks };
 
 export class PeerRequests {
-  readonly #server: CalledServer;
-  readonly #parts: Parts;
+  readonly #server: ReceivingServer;
+  readonly #parts: CheckedEnvironment;
   readonly #onVoted: () => void;
   /** The unanswered requests, with their arrival times. */
-  readonly #requests = new Map<PeerRequest, number>();
+  readonly #arrivalUsByRequest = new Map<PeerRequest, number>();
 
-  constructor(server: CalledServer, parts: Parts, onVoted: () => void) {
+  constructor(server: ReceivingServer, parts: CheckedEnvironment, onVoted: () => void) {
     this.#onVoted = onVoted;
     this.#server = server;
     this.#parts = parts;
   }
 
-  get #leads(): boolean {
+  get #isLeader(): boolean {
     return this.#server.node?.status().role === "leader";
   }
   get hasSnapshotChunk(): boolean {
-    for (const { kind } of this.#requests.keys()) if (kind === "snapshotChunk") return true;
+    for (const { kind } of this.#arrivalUsByRequest.keys()) if (kind === "snapshotChunk") return true;
     return false;
   }
 
   /** Returns the number of AppendEntries and RequestVote requests that arrived before `untilUs` and are still unanswered. */
-  pendingWrites(untilUs: number): number {
+  countPendingWrites(untilUs: number): number {
     let count = 0;
-    for (const [{ kind }, sinceUs] of this.#requests) {
+    for (const [{ kind }, sinceUs] of this.#arrivalUsByRequest) {
       if (sinceUs < untilUs && (kind === "appendEntries" || kind === "requestVote")) count += 1;
     }
     return count;
@@ -59,30 +59,30 @@ export class PeerRequests {
     // A member adopts a leader's term only after verifying that their log histories have not diverged. Until then, that
     // leader's messages do not reach the Raft core.
     const isFromLeader = request.kind === "appendEntries" || request.kind === "snapshotChunk";
-    const isKeptOut = isFromLeader && !node.histories.isAccepted(request);
+    const isKeptOut = isFromLeader && !node.histories.isFromAcceptedLeader(request);
     // A member that learns from the request that its files are outdated exits without adopting the term.
     const isEnding = this.#server.isStopping || this.#server.node !== node;
-    if (!isEnding && !isKeptOut) checks.checkTermAdopted(termOfRequest(request), after);
+    if (!isEnding && !isKeptOut) checks.checkTermAdopted(termToAdoptFromRequest(request), after);
     const hasVoted = checks.timeouts.onRequest(request, after) && request.kind === "requestVote";
     if (hasVoted) this.#onVoted();
-    void this.#answer(request, answered, reply);
+    void this.#checkAndSendReply(request, answered, reply);
   }
 
-  async #answer(
+  async #checkAndSendReply(
     request: PeerRequest,
     answered: Promise<PeerReply>,
     reply: (reply: PeerReply | null) => void,
   ): Promise<void> {
     const { checks, fail } = this.#parts;
-    const requests = this.#requests;
+    const requests = this.#arrivalUsByRequest;
     requests.set(request, this.#parts.timeline.nowUs);
-    const hasLed = this.#leads;
-    const { sent } = checks.reads;
+    const hasLed = this.#isLeader;
+    const { sentRequestCount } = checks.reads;
     try {
       const answer = await answered;
       const status = this.#server.node?.status();
       if (request.kind === "readIndex" && "readIndex" in answer && answer.readIndex !== null && status)
-        checks.reads.checkConfirmation(status, sent, hasLed || this.#leads, request.asker);
+        checks.reads.checkConfirmation(status, sentRequestCount, hasLed || this.#isLeader, request.asker);
       checks.checkReply(this.#server.id, request, answer, status?.currentTerm ?? 0);
       reply(answer);
     } catch (error) {

@@ -1,13 +1,13 @@
 /** The parts of a simulated server that end with its process. */
 import type { Node } from "../../engine/node/node.ts";
 import type { Storage } from "../../engine/storage/storage.ts";
-import type { BoundedQueues } from "../checks/bounded-queues.ts";
-import type { ObservedMachine } from "../checks/observers.ts";
+import type { PeerTrafficChecker } from "../checks/bounded-queues.ts";
+import type { ObservedStateMachine } from "../checks/observers.ts";
 import type { SimProcess } from "./process.ts";
 import type { SimServices } from "./services.ts";
 
 /** The time within which a server accepts a read: a few turns of the event loop. */
-const READ_ACCEPT_US = 1000;
+const MAX_READ_ACCEPT_DELAY_US = 1000;
 
 /** What runs in the process of a server. */
 export interface RunningSimServer {
@@ -15,12 +15,12 @@ export interface RunningSimServer {
   readonly process: SimProcess;
   readonly node: Node;
   readonly storage: Storage;
-  readonly machine: ObservedMachine;
-  readonly queues: BoundedQueues;
+  readonly machine: ObservedStateMachine;
+  readonly queues: PeerTrafficChecker;
   readonly services: SimServices;
   readonly pendingClients: Set<PendingClient>;
   /** SIGTERM has arrived. */
-  stopping: boolean;
+  isStopping: boolean;
 }
 
 export interface PendingClient {
@@ -37,7 +37,7 @@ export function countPendingClients({ node, pendingClients }: RunningSimServer, 
   const isApplying = node.appliedIndex < node.status().commitIndex;
   let count = 0;
   for (const { call, sinceUs } of pendingClients) {
-    if (call !== "get" || (!isApplying && sinceUs + READ_ACCEPT_US < untilUs)) count += 1;
+    if (call !== "get" || (!isApplying && sinceUs + MAX_READ_ACCEPT_DELAY_US < untilUs)) count += 1;
   }
   return count;
 }

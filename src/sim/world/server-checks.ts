@@ -12,15 +12,19 @@ interface CheckedServer {
   readonly disk: SimDisk;
   readonly isDamaged: boolean;
   readonly state:
-    | { readonly kind: "running"; readonly machine: { setbacks: number } }
+    | { readonly kind: "running"; readonly machine: { historyLossCount: number } }
     | { readonly kind: "empty" | "down" | "starting" | "refused" };
-  candidacies: number;
-  installs: number;
+  electionsStarted: number;
+  installedSnapshotCount: number;
 }
 
-type Parts = SimEnvironment & { readonly checks: Checks };
+type CheckedEnvironment = SimEnvironment & { readonly checks: Checks };
 
-export function countEvent(server: CheckedServer, event: NodeEvent, { faults, checks }: Parts): void {
+export function countEvent(
+  server: CheckedServer,
+  event: NodeEvent,
+  { faults, checks }: CheckedEnvironment,
+): void {
   switch (event.kind) {
     case "snapshotTaken":
       faults.count("snapshotTaken");
@@ -29,22 +33,22 @@ export function countEvent(server: CheckedServer, event: NodeEvent, { faults, ch
       faults.count("damageFound");
       break;
     case "votesAgain":
-      checks.elections.caughtUp(server.id);
+      checks.elections.onCaughtUp(server.id);
       break;
     case "becamePreCandidate":
-      server.candidacies += 1;
+      server.electionsStarted += 1;
       break;
     case "transferFailed":
       faults.count("transferFailed");
-      checks.timeouts.transferFailed(server.id);
+      checks.timeouts.onTransferFailed(server.id);
       break;
     case "slowClientsDropped":
-      if (server.state.kind === "running") server.state.machine.setbacks += 1;
+      if (server.state.kind === "running") server.state.machine.historyLossCount += 1;
       break;
     case "installed":
       faults.count("snapshotInstalled");
-      server.installs += 1;
-      checks.timeouts.installed(server.id);
+      server.installedSnapshotCount += 1;
+      checks.timeouts.onSnapshotInstalled(server.id);
       break;
     default:
   }
@@ -55,10 +59,10 @@ export function countEvent(server: CheckedServer, event: NodeEvent, { faults, ch
  * is reported as durable. Random power losses would seldom hit the short window before a late fsync, or between two
  * steps of a snapshot installation.
  */
-export function checkPowerLoss(server: CheckedServer, { checks, fail }: Parts): void {
+export function checkSurvivesPowerLoss(server: CheckedServer, { checks, fail }: CheckedEnvironment): void {
   if (server.state.kind !== "running" || server.isDamaged) return;
-  const expected = checks.diskOf(server.id);
-  if (!server.disk.isDirty && !expected.isInstalling) return;
+  const expected = checks.expectedDiskOf(server.id);
+  if (!server.disk.isDirty && !expected.isInstallingSnapshot) return;
   openServerStorage(server.disk.filesAfterPowerLoss, STATE_DIRECTORY, server.id)
     .then(({ recovered }) => expected.checkRecovery(recovered, false))
     .catch((error: unknown) => {

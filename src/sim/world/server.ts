@@ -17,29 +17,29 @@ import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import { votersOf } from "../../engine/raft/configuration.ts";
 import type { MemberId, Term } from "../../engine/raft/entry.ts";
-import { Reserve } from "../../engine/storage/fs/reserve.ts";
+import { DiskReserve } from "../../engine/storage/fs/reserve.ts";
 import { DamagedValue } from "../../engine/kv/damaged-values.ts";
 import { markDamaged, markRetired, RetiredFilesError } from "../../engine/storage/rebuild/damage.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../engine/storage/server-storage.ts";
 import type { ForwardHandler } from "../../routing/forward-handler.ts";
 import { type Engine, type EngineParts, createEngine } from "../../server/engine.ts";
-import { BoundedQueues } from "../checks/bounded-queues.ts";
+import { PeerTrafficChecker } from "../checks/bounded-queues.ts";
 import type { Checks } from "../checks/checks.ts";
-import { ObservedMachine, observeStorage, observeTransport } from "../checks/observers.ts";
-import { ServedStates } from "../checks/served-states.ts";
+import { ObservedStateMachine, observeStorage, observeTransport } from "../checks/observers.ts";
+import { MonotonicStateChecker } from "../checks/served-states.ts";
 import { Violation } from "../checks/violation.ts";
 import type { SimEnvironment } from "../environment.ts";
 import { crashPointOfEvent, crashPointOfOperation, type CrashPoint } from "../faults/crash-points.ts";
 import { STATE_DIRECTORY, SimDisk } from "./disk.ts";
-import { SimLink } from "./leader-link.ts";
+import { SimLeaderLink } from "./leader-link.ts";
 import type { PeerEndpoint, SimNetwork } from "./network.ts";
 import { nodeOptions } from "./node-options.ts";
 import { timeOfDayAt } from "./time-of-day.ts";
 import { SimProcess } from "./process.ts";
 import { simulatedIdentity, describeRecovered } from "./server-files.ts";
 import { startServices } from "./services.ts";
-import { countEvent, checkPowerLoss } from "./server-checks.ts";
+import { countEvent, checkSurvivesPowerLoss } from "./server-checks.ts";
 import { PeerRequests } from "./peer-requests.ts";
 import { countPendingClients, type PendingClient, type RunningSimServer } from "./running-server.ts";
 import { readRequiredFile } from "../../engine/storage/recovery/log-recovery.ts";
@@ -52,12 +52,12 @@ const RESTART_DELAY_US = 500_000;
 
 export interface ServerHooks {
   /** Called after each action that runs in the server's process. */
-  readonly onRan: (server: SimServer) => void;
+  readonly afterAction: (server: SimServer) => void;
   /** The server is at a moment at which a crash is most likely to show a bug. */
   readonly onCrashPoint: (server: SimServer, point: CrashPoint) => void;
-  readonly onRefused: (server: SimServer) => void;
+  readonly onStartRefused: (server: SimServer) => void;
   /** The server starts with new files in place of lost or damaged ones. */
-  readonly onReplaced: (server: SimServer) => void;
+  readonly onFilesReplaced: (server: SimServer) => void;
   /** The server has caught up since it got new files, and takes part in elections again. */
   readonly onCaughtUp: (server: SimServer) => void;
 }
@@ -83,7 +83,7 @@ export class SimServer implements PeerEndpoint {
   readonly recovery: FileRecovery;
   readonly #parts: ServerParts;
   readonly #clockRate: number;
-  readonly #servedStateCheck = new ServedStates();
+  readonly #servedStateCheck = new MonotonicStateChecker();
   #state: ServerState = { kind: "empty" };
   /** Whether a fault has damaged the files since the last start. The server is then allowed to exit, and to refuse to start. */
   isDamaged = false;
@@ -95,22 +95,22 @@ export class SimServer implements PeerEndpoint {
   /** The server has new files and has not caught up yet. */
   #isCatchingUp = false;
   /** A rebuild or a rejoin may have changed the files since the server last ran. */
-  #isRepaired = false;
+  #wasRepairAttempted = false;
   /** How many snapshots this server has installed from a leader. */
-  installs = 0;
+  installedSnapshotCount = 0;
   /** How many elections this server has started, counted at the pre-vote. */
-  candidacies = 0;
-  #requests: PeerRequests;
+  electionsStarted = 0;
+  #peerRequests: PeerRequests;
 
   /** `clockRate` is the speed of the server's clock; 1 is exact. */
   constructor(id: MemberId, clockRate: number, parts: ServerParts) {
     this.id = id;
     this.#parts = parts;
     this.#clockRate = clockRate;
-    this.#requests = new PeerRequests(this, parts, () => this.#atCrashPoint("voted"));
+    this.#peerRequests = new PeerRequests(this, parts, () => this.#notifyCrashPoint("voted"));
     this.disk = new SimDisk(parts, parts.settings.disk, {
-      onOperation: (operation) => this.#atCrashPoint(crashPointOfOperation(operation)),
-      onStateReplaced: () => checkPowerLoss(this, this.#parts),
+      onOperation: (operation) => this.#notifyCrashPoint(crashPointOfOperation(operation)),
+      onStateFileReplaced: () => checkSurvivesPowerLoss(this, this.#parts),
     });
     this.recovery = new FileRecovery(id, this.disk, parts.rpc, parts.checks);
   }
@@ -129,10 +129,10 @@ export class SimServer implements PeerEndpoint {
     return this.#state.kind === "running" ? this.#state.services.routing.forwardHandler : undefined;
   }
   get isPaused(): boolean {
-    return this.#state.kind === "running" && this.#state.process.paused;
+    return this.#state.kind === "running" && this.#state.process.isPaused;
   }
   get isStopping(): boolean {
-    return this.#state.kind === "running" && this.#state.stopping;
+    return this.#state.kind === "running" && this.#state.isStopping;
   }
   /** The size of the server's newest snapshot; 0 if there is none, or if the server is not running. */
   get snapshotBytes(): number {
@@ -142,18 +142,18 @@ export class SimServer implements PeerEndpoint {
   entriesInFlight(to: MemberId, term: Term): number {
     return this.#state.kind === "running" ? this.#state.queues.entriesInFlight(to, term) : 0;
   }
-  get receivesSnapshot(): boolean {
-    return this.#requests.hasSnapshotChunk;
+  get isReceivingSnapshot(): boolean {
+    return this.#peerRequests.hasSnapshotChunk;
   }
 
   /** Returns how many calls that the server accepted as leader before `untilUs` are unanswered. */
-  pendingClients(untilUs: number): number {
+  countPendingClientCalls(untilUs: number): number {
     return this.#state.kind === "running" ? countPendingClients(this.#state, untilUs) : 0;
   }
 
   /** Returns how many AppendEntries and RequestVote requests from before `untilUs` are unanswered. */
-  pendingWrites(untilUs: number): number {
-    return this.#requests.pendingWrites(untilUs);
+  countPendingPeerWrites(untilUs: number): number {
+    return this.#peerRequests.countPendingWrites(untilUs);
   }
 
   /** Registers a pending client call. Returns the function to call once it is answered. */
@@ -166,21 +166,21 @@ export class SimServer implements PeerEndpoint {
   }
 
   /** Creates the files of a member of a new cluster, as StartRaft does. */
-  create(members: Configuration): void {
+  createBootstrapFiles(members: Configuration): void {
     createServerStorage(
       this.disk.files,
       STATE_DIRECTORY,
       simulatedIdentity(this.id, this.#parts.settings, members),
     ).catch(this.#parts.fail);
     drainMicrotasks();
-    this.disk.processDied();
+    this.disk.onProcessDied();
     this.#state = { kind: "down" };
   }
 
   /** Rebuilds or rejoins a server that refused to start with damaged files, then starts it. Does nothing during a repair. */
   async repair(): Promise<void> {
     if (this.#state.kind !== "refused" || this.recovery.isRunning) return;
-    this.#isRepaired = true;
+    this.#wasRepairAttempted = true;
     if (!(await this.recovery.repair())) return;
     this.#state = { kind: "down" };
     this.start();
@@ -191,8 +191,8 @@ export class SimServer implements PeerEndpoint {
     this.kill();
     this.disk.replace();
     this.#state = { kind: "empty" };
-    this.#parts.checks.configurations.forget(this.id);
-    this.#record("loses its files");
+    this.#parts.checks.configurations.forgetServer(this.id);
+    this.#trace("loses its files");
   }
 
   /** Creates the files of a joining server and starts it. Resolves to whether that succeeded. */
@@ -202,9 +202,9 @@ export class SimServer implements PeerEndpoint {
     if (!(await this.recovery.join())) return false;
     const { stateFile } = serverFiles(STATE_DIRECTORY, this.id);
     const { hardState } = decodeStateFile(stateFile, await readRequiredFile(this.disk.files, stateFile));
-    this.#record("joins with new files", hardState);
-    checks.joined(this.id, hardState, committed);
-    this.isDamaged = this.#isRepaired = false;
+    this.#trace("joins with new files", hardState);
+    checks.onServerJoined(this.id, hardState, committed);
+    this.isDamaged = this.#wasRepairAttempted = false;
     this.#isCatchingUp = true;
     this.#state = { kind: "down" };
     this.start();
@@ -215,17 +215,18 @@ export class SimServer implements PeerEndpoint {
   start(): void {
     if (this.#state.kind !== "down") return;
     const process = new SimProcess(this.#parts.timeline, this.#clockRate, () => {
-      this.#parts.onRan(this);
-      this.#servedStateCheck.stepped(this.node);
+      this.#parts.afterAction(this);
+      this.#servedStateCheck.afterStep(this.node);
     });
     this.#state = { kind: "starting", process };
-    this.#record("starts");
+    this.#trace("starts");
     const diskSpace = new DiskSpace(process);
     const fs = this.disk.mount(process);
     const { directory } = serverFiles(STATE_DIRECTORY, this.id);
     const unitBytes = this.reserveUnitBytes;
     const freeBytes = (): Promise<number> => Promise.resolve(this.disk.freeBytes);
-    const reserved = unitBytes === null ? {} : { reserve: new Reserve(fs, directory, freeBytes, unitBytes) };
+    const reserved =
+      unitBytes === null ? {} : { reserve: new DiskReserve(fs, directory, freeBytes, unitBytes) };
     const options = {
       ...reserved,
       windowBytes: this.#parts.settings.windowBytes,
@@ -233,21 +234,21 @@ export class SimServer implements PeerEndpoint {
       whenFull: (error: RaftKvError) => diskSpace.whenFull(error),
     };
     void openServerStorage(fs, STATE_DIRECTORY, this.id, options)
-      .then((opened) => this.#run(process, { ...opened, ...reserved, diskSpace }))
+      .then((opened) => this.#startEngine(process, { ...opened, ...reserved, diskSpace }))
       .catch((error: unknown) => this.#onStartFailed(error));
   }
 
-  #run(process: SimProcess, { diskSpace, reserve, storage, recovered }: OpenFiles): void {
+  #startEngine(process: SimProcess, { diskSpace, reserve, storage, recovered }: OpenFiles): void {
     const { checks, network, settings } = this.#parts;
-    this.#record("recovered", describeRecovered(recovered));
-    if (this.#isRepaired && checks.onRepaired(this.id, recovered) === "rejoined")
-      process.input(0, () => this.#parts.onReplaced(this));
+    this.#trace("recovered", describeRecovered(recovered));
+    if (this.#wasRepairAttempted && checks.onRepaired(this.id, recovered) === "rejoined")
+      process.scheduleInput(0, () => this.#parts.onFilesReplaced(this));
     this.#isCatchingUp ||= recovered.hardState.abstainsUntil !== null;
-    this.#isRepaired = false;
-    checks.started(this.id, recovered, this.isDamaged);
+    this.#wasRepairAttempted = false;
+    checks.onServerStarted(this.id, recovered, this.isDamaged);
     this.isDamaged &&= recovered.snapshot?.state.store.segments.hasDamagedSegment === true;
-    const queues = new BoundedQueues(this.id, settings);
-    const machine = new ObservedMachine(this.id, checks, this.#parts);
+    const queues = new PeerTrafficChecker(this.id, settings);
+    const machine = new ObservedStateMachine(this.id, checks, this.#parts);
     const engine: Engine = createEngine({
       ...nodeOptions(this.id, this.#parts),
       clock: process,
@@ -259,7 +260,7 @@ export class SimServer implements PeerEndpoint {
       storage: observeStorage(storage, {
         id: this.id,
         checks,
-        node: () => checks.wholeLogOf(engine.node),
+        node: () => checks.fullLogView(engine.node),
         faults: this.#parts.faults,
         files: serverFiles(STATE_DIRECTORY, this.id),
         durableFiles: () => (this.isDamaged ? null : this.disk.filesAfterPowerLoss),
@@ -269,17 +270,17 @@ export class SimServer implements PeerEndpoint {
       reserve,
       recovered,
       machine,
-      linkOf: () => new SimLink(this.id, process, this.#parts),
+      createLeaderLink: () => new SimLeaderLink(this.id, process, this.#parts),
       onEvent: (event) => this.#handleEvent(event),
-      onFailure: (error) => this.#diskFailed(error),
+      onFailure: (error) => this.#onStorageFailure(error),
     });
     const { node } = engine;
     const services = startServices(engine, process, this.#parts);
     const running = { process, node, storage, machine, queues, services };
-    this.#state = { kind: "running", ...running, pendingClients: new Set(), stopping: false };
-    checks.timeouts.started(this.id);
-    this.#requests = new PeerRequests(this, this.#parts, () => this.#atCrashPoint("voted"));
-    this.recovery.serve(process, engine, recovered.identity);
+    this.#state = { kind: "running", ...running, pendingClients: new Set(), isStopping: false };
+    checks.timeouts.onServerStarted(this.id);
+    this.#peerRequests = new PeerRequests(this, this.#parts, () => this.#notifyCrashPoint("voted"));
+    this.recovery.serveRecoveryRpcs(process, engine, recovered.identity);
     void node.replay();
     engine.start();
   }
@@ -289,7 +290,7 @@ export class SimServer implements PeerEndpoint {
    * may vote again.
    */
   #onPersisted(): void {
-    checkPowerLoss(this, this.#parts);
+    checkSurvivesPowerLoss(this, this.#parts);
     const { checks, onCaughtUp } = this.#parts;
     if (!this.#isCatchingUp || checks.elections.abstains(this.id)) return;
     this.#isCatchingUp = false;
@@ -297,18 +298,18 @@ export class SimServer implements PeerEndpoint {
   }
 
   #handleEvent(event: NodeEvent): void {
-    this.#record(event.kind, event);
+    this.#trace(event.kind, event);
     countEvent(this, event, this.#parts);
-    if (event.kind === "valueMissing") this.#parts.checks.stateMachine.stamps.mayBeLost = true;
+    if (event.kind === "valueMissing") this.#parts.checks.stateMachine.stamps.mayHaveLostStamps = true;
     // A follower emits "refused" only if its leader has broken Raft's rules, so the event is a violation.
     if (event.kind === "refused") {
       const what = `server ${this.id} refuses the leader of term ${event.term}: ${event.why}`;
       this.#parts.fail(new Violation("Server invariants", what));
     }
-    this.#atCrashPoint(crashPointOfEvent(event.kind));
+    this.#notifyCrashPoint(crashPointOfEvent(event.kind));
   }
 
-  #atCrashPoint(point: CrashPoint | null): void {
+  #notifyCrashPoint(point: CrashPoint | null): void {
     if (point !== null) this.#parts.onCrashPoint(this, point);
   }
 
@@ -317,31 +318,31 @@ export class SimServer implements PeerEndpoint {
     if (code === null) {
       this.#parts.fail(error);
     } else if (code === "io" || code === "diskFull") {
-      this.#record("cannot start", { error: String(error) });
+      this.#trace("cannot start", { error: String(error) });
       if (code === "io") this.losePower();
       else this.kill();
       this.#restartLater();
     } else if (this.isDamaged && (code === "corruption" || code === "failedPrecondition")) {
-      this.#record("refuses to start with damaged files", { error: String(error) });
+      this.#trace("refuses to start with damaged files", { error: String(error) });
       this.kill();
       this.#state = { kind: "refused" };
-      this.#parts.onRefused(this);
+      this.#parts.onStartRefused(this);
     } else {
       this.#parts.fail(new Violation("Recovery", `server ${this.id} refuses to start: ${String(error)}`));
     }
   }
 
   /** Ends the process after a storage failure, as a real server does. After an I/O error, unsynced data may be lost too. */
-  #diskFailed(error: unknown): void {
+  #onStorageFailure(error: unknown): void {
     if (error instanceof RetiredFilesError) {
       // The cluster no longer accepts these files. A rejoin that replaces them was committed but interrupted, and the
       // server then rebuilt the old files.
-      this.#record("ends because its files are retired");
+      this.#trace("ends because its files are retired");
       this.kill();
       this.isDamaged = true;
       this.#awaitRebuild(markRetired);
     } else if (this.isDamaged && error instanceof RaftKvError && error.code === "corruption") {
-      this.#record("ends because a file is damaged", { error: error.message });
+      this.#trace("ends because a file is damaged", { error: error.message });
       this.kill();
       if (error instanceof DamagedValue) this.#awaitRebuild(markDamaged);
       else this.#restartLater();
@@ -351,7 +352,7 @@ export class SimServer implements PeerEndpoint {
       const message = `server ${this.id} ends because its disk is full: ${error.message}`;
       this.#parts.fail(new Violation("Full disk", message));
     } else {
-      this.#record("ends because its disk failed", { error: error.message });
+      this.#trace("ends because its disk failed", { error: error.message });
       this.losePower();
       this.#restartLater();
     }
@@ -362,25 +363,25 @@ export class SimServer implements PeerEndpoint {
     // Ignore a failure: on a full disk the marker is not written, and the server exits again later.
     mark(this.disk.files, serverFiles(STATE_DIRECTORY, this.id)).catch(() => {});
     this.#state = { kind: "refused" };
-    this.#parts.onRefused(this);
+    this.#parts.onStartRefused(this);
   }
 
   #restartLater(): void {
     this.#parts.timeline.schedule(RESTART_DELAY_US, () => this.start());
   }
 
-  handle(request: PeerRequest, reply: (reply: PeerReply | null) => void): void {
-    this.#requests.handle(request, reply);
+  handleRequest(request: PeerRequest, reply: (reply: PeerReply | null) => void): void {
+    this.#peerRequests.handle(request, reply);
   }
 
   /** Sends SIGTERM to a running server: it transfers leadership, finishes its writes and ends. It is restarted soon. */
   stop(): void {
     const state = this.#state;
-    if (state.kind !== "running" || state.stopping) return;
+    if (state.kind !== "running" || state.isStopping) return;
     const { node } = state;
     const { role, currentTerm } = node.status();
-    state.stopping = true;
-    this.#record("is asked to stop");
+    state.isStopping = true;
+    this.#trace("is asked to stop");
     const stopped = (): void => {
       if (this.#state !== state) return;
       if (role === "leader" && node.status().currentTerm > currentTerm)
@@ -389,47 +390,47 @@ export class SimServer implements PeerEndpoint {
       this.#restartLater();
     };
     node.stop(true).then(stopped, (error: unknown) => {
-      if (this.#state === state) this.#diskFailed(error);
+      if (this.#state === state) this.#onStorageFailure(error);
     });
   }
 
   /** Sends SIGKILL. Unsynced writes stay in the page cache. */
   kill(): void {
-    this.recovery.end();
+    this.recovery.endAttempt();
     if ("process" in this.#state) {
       this.#state.process.kill();
-      this.#parts.rpc.processEnded(this.#state.process);
+      this.#parts.rpc.onProcessEnded(this.#state.process);
       this.#state = { kind: "down" };
     }
-    this.disk.processDied();
-    this.#parts.network.idleConnections.processEnded(this.id);
-    this.#record("is killed");
+    this.disk.onProcessDied();
+    this.#parts.network.idleConnections.onProcessEnded(this.id);
+    this.#trace("is killed");
   }
 
   /** Kills the process and drops a random part of the unsynced writes. */
   losePower(): void {
     this.kill();
-    this.#parts.network.idleConnections.powerLost(this.id);
+    this.#parts.network.idleConnections.onPowerLost(this.id);
     this.disk.losePower();
-    this.#record("loses power");
+    this.#trace("loses power");
   }
 
   /** Sends SIGSTOP. */
   pause(): void {
     if (this.#state.kind !== "running") return;
-    this.#record("is paused");
+    this.#trace("is paused");
     this.#state.process.pause();
   }
 
   /** Sends SIGCONT. */
   resume(): void {
-    if (this.#state.kind !== "running" || !this.#state.process.paused) return;
-    this.#record("is resumed");
-    this.#parts.checks.timeouts.resumed(this.id);
+    if (this.#state.kind !== "running" || !this.#state.process.isPaused) return;
+    this.#trace("is resumed");
+    this.#parts.checks.timeouts.onServerResumed(this.id);
     this.#state.process.resume();
   }
 
-  #record(what: string, detail?: unknown): void {
+  #trace(what: string, detail?: unknown): void {
     this.#parts.record({ subject: `server ${this.id}`, what, detail });
   }
 }

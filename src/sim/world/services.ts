@@ -2,12 +2,12 @@
 import { DEFAULT_REQUEST_LIMITS } from "../../net/requests/request-limits.ts";
 import { EtcdServices } from "../../api/etcd/services.ts";
 import { RateGate } from "../../api/limits/rate-gate.ts";
-import { Rates } from "../../api/limits/rates.ts";
+import { MemberRateLimiter } from "../../api/limits/rates.ts";
 import { Members } from "../../api/members.ts";
 import { AuthGuard } from "../../auth/guard.ts";
 import { NO_AUTHENTICATOR } from "../../auth/identity.ts";
 import { Passwords, type PasswordHasher } from "../../auth/passwords.ts";
-import { authorityOf, Authorizer } from "../../auth/rights.ts";
+import { createUserAuthView, Authorizer } from "../../auth/rights.ts";
 import { Tokens } from "../../auth/tokens.ts";
 import { defaultConfig } from "../../base/config/config.ts";
 import { createLogger } from "../../base/observability/logger.ts";
@@ -20,7 +20,7 @@ import type { Routing } from "../../routing/routing.ts";
 import type { Engine } from "../../server/engine.ts";
 import { observeWrites } from "../checks/waiting-writes.ts";
 import type { SimEnvironment } from "../environment.ts";
-import { LINK_TIMEOUT_MS } from "./leader-link.ts";
+import { LEADER_LINK_TIMEOUT_MS } from "./leader-link.ts";
 import type { SimProcess } from "./process.ts";
 import { TOKEN_LIFETIME_MS } from "../model/rights.ts";
 import { nativeGet } from "./native-get.ts";
@@ -31,12 +31,12 @@ import { Journal } from "../../api/journal/journal.ts";
 const WATCH_RESPONSE_SIZES = [100, 100, 3000] as const;
 
 /** The longest simulated delay between two runs of the task queue. */
-const MAX_BUSY_US = 2000;
+const MAX_TURN_DELAY_US = 2000;
 /**
  * The longest simulated duration of a task. It exceeds the time that `TurnQueue` may run before yielding, so some tasks
  * force a yield.
  */
-const MAX_TASK_MS = 10;
+const MAX_TASK_DURATION_MS = 10;
 
 /** The interval of watch progress notifications, short enough that most simulated connections get one. */
 const WATCH_PROGRESS_INTERVAL_MS = 100;
@@ -53,12 +53,12 @@ const ADDRESSES = new Addresses(defaultConfig(), []);
  * A clock that advances whenever it is read, to simulate CPU time. Work otherwise takes no virtual time, so the task
  * queue would finish every long read without yielding.
  */
-class BusyClock implements TurnClock {
+class CpuTimeClock implements TurnClock {
   /** If set, each turn takes this long and runs a single task. If null, durations are random. */
-  turnUs: number | null = null;
+  fixedTurnDurationUs: number | null = null;
   readonly #clock: SimProcess;
   readonly #random: Random;
-  #spentMs = 0;
+  #simulatedCpuMs = 0;
 
   constructor(clock: SimProcess, random: Random) {
     this.#clock = clock;
@@ -66,8 +66,9 @@ class BusyClock implements TurnClock {
   }
 
   nowMs(): number {
-    this.#spentMs += this.turnUs === null ? this.#random.skewed(0, MAX_TASK_MS) : MAX_TASK_MS;
-    return this.#clock.nowMs() + this.#spentMs;
+    this.#simulatedCpuMs +=
+      this.fixedTurnDurationUs === null ? this.#random.skewed(0, MAX_TASK_DURATION_MS) : MAX_TASK_DURATION_MS;
+    return this.#clock.nowMs() + this.#simulatedCpuMs;
   }
 
   setTimer(delayMs: number, action: () => void): Timer {
@@ -75,7 +76,7 @@ class BusyClock implements TurnClock {
   }
 
   defer(action: () => void): void {
-    this.#clock.input(this.turnUs ?? this.#random.skewed(1, MAX_BUSY_US), action);
+    this.#clock.scheduleInput(this.fixedTurnDurationUs ?? this.#random.skewed(1, MAX_TURN_DELAY_US), action);
   }
 }
 
@@ -90,7 +91,7 @@ function acceleratedClock(clock: Clock, speed: number): Clock {
 export interface SimServices {
   readonly routing: Routing;
   /** The task queue's clock, with which a fault can slow reads down. Used only if the run has range clients. */
-  readonly busyClock: Pick<BusyClock, "turnUs">;
+  readonly cpuTimeClock: Pick<CpuTimeClock, "fixedTurnDurationUs">;
   /** The gRPC methods, by path. */
   readonly methods: ReadonlyMap<string, Method>;
 }
@@ -102,9 +103,9 @@ export function startServices(
 ): SimServices {
   const { node, machine, routing } = engine;
   const { id } = node.status();
-  clock.busyUs = () => (machine.isApplying ? random.int(0, settings.stepUs) : 0);
-  observeWrites(routing.writes, { id, clock, linkTimeoutMs: LINK_TIMEOUT_MS, fail });
-  const busyClock = new BusyClock(clock, random);
+  clock.extraTurnDelayUs = () => (machine.isApplying ? random.int(0, settings.stepUs) : 0);
+  observeWrites(routing.writes, { id, clock, linkTimeoutMs: LEADER_LINK_TIMEOUT_MS, fail });
+  const busyClock = new CpuTimeClock(clock, random);
   // Hide the store's timestamps from `Tokens` by passing only the auth state. Here it uses the monotonic clock, which
   // is not comparable with them.
   const users = {
@@ -113,7 +114,7 @@ export function startServices(
     },
   };
   const tokens = new Tokens(users, () => clock.nowMs(), TOKEN_LIFETIME_MS);
-  const authority = authorityOf(machine, (token) => tokens.userOf(token));
+  const authority = createUserAuthView(machine, (token) => tokens.userForToken(token));
   const guard = new AuthGuard({
     isEncrypted: false,
     authenticator: NO_AUTHENTICATOR,
@@ -127,7 +128,7 @@ export function startServices(
     ...engine,
     tokens,
     passwords: new Passwords(clock, "simulated", undefined, PLAIN_HASHER),
-    usersSaved: () => Promise.resolve(),
+    waitUntilUsersSaved: () => Promise.resolve(),
     checkPeers: () => Promise.resolve(),
     clock,
     log,
@@ -137,7 +138,7 @@ export function startServices(
     rights,
     queue,
     watchSliceBytes: random.pick(WATCH_RESPONSE_SIZES),
-    leaseTime: acceleratedClock(clock, settings.leaseSpeed),
+    leaseTimeSource: acceleratedClock(clock, settings.leaseSpeed),
     progressMs: WATCH_PROGRESS_INTERVAL_MS,
     requestLimits: DEFAULT_REQUEST_LIMITS,
     maxLearners: Infinity,
@@ -145,12 +146,12 @@ export function startServices(
   });
   if (settings.leaseholders + settings.contenders + settings.tenants > 0) etcd.start();
   // Simulated members do not exchange their usage of rate limits, so each admits the full configured rate by itself.
-  const rates = new Rates({ id, clock, tally: etcd.limitTally, tell: () => {} });
+  const rates = new MemberRateLimiter({ id, clock, tally: etcd.limitTally, broadcastUsage: () => {} });
   const follow = (): void => rates.setLimits(machine.clusterInfo.limits);
   follow();
   engine.onApplied(follow);
   const gate = new RateGate({ rates, machine, requestLimits: DEFAULT_REQUEST_LIMITS, rights, clock });
   const methods = new Map(etcd.methods.map(([path, method]) => [path, gate.wrap(path, method, queue)]));
   methods.set(...nativeGet({ node, rights, clock }, queue));
-  return { routing, busyClock, methods };
+  return { routing, cpuTimeClock: busyClock, methods };
 }

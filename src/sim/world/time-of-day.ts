@@ -1,12 +1,16 @@
 import type { Clock } from "../../base/clock.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import { FIRST_TIME_MS, WRONG_TIMES_MS } from "../checks/stamps.ts";
+import { START_WALL_TIME_MS, CLOCK_JUMP_TARGETS_MS } from "../checks/stamps.ts";
 
-const JUMP_EVERY_MS = 700;
-const JUMPS_MS = [0, 900, -900, 30_000, 0];
+const CLOCK_JUMP_INTERVAL_MS = 700;
+const CLOCK_OFFSETS_MS = [0, 900, -900, 30_000, 0];
 const FAR_FUTURE_OFFSET_MS = 1e12;
-const ALL_JUMP_EVERY_MS = 1100;
-const ORIGINS_MS = WRONG_TIMES_MS.flatMap((wrongMs) => [FIRST_TIME_MS, FIRST_TIME_MS, wrongMs]);
+const CLUSTER_CLOCK_JUMP_INTERVAL_MS = 1100;
+const CLOCK_BASE_TIMES_MS = CLOCK_JUMP_TARGETS_MS.flatMap((wrongMs) => [
+  START_WALL_TIME_MS,
+  START_WALL_TIME_MS,
+  wrongMs,
+]);
 
 /**
  * Returns a server's wall-clock time. With clock drift, clocks also jump: server 0 is sometimes years ahead if other
@@ -14,9 +18,11 @@ const ORIGINS_MS = WRONG_TIMES_MS.flatMap((wrongMs) => [FIRST_TIME_MS, FIRST_TIM
  */
 export function timeOfDayAt(id: MemberId, clock: Clock, isDrifting: boolean, voters: number): number {
   const nowMs = clock.nowMs();
-  if (!isDrifting) return FIRST_TIME_MS + nowMs;
-  const phase = Math.floor(nowMs / JUMP_EVERY_MS) + id;
-  if (id === 0 && voters >= 3 && phase % 3 > 0) return FIRST_TIME_MS + FAR_FUTURE_OFFSET_MS;
-  const originMs = ORIGINS_MS[Math.floor(nowMs / ALL_JUMP_EVERY_MS) % ORIGINS_MS.length] ?? FIRST_TIME_MS;
-  return originMs + nowMs + (JUMPS_MS[phase % JUMPS_MS.length] ?? 0);
+  if (!isDrifting) return START_WALL_TIME_MS + nowMs;
+  const phase = Math.floor(nowMs / CLOCK_JUMP_INTERVAL_MS) + id;
+  if (id === 0 && voters >= 3 && phase % 3 > 0) return START_WALL_TIME_MS + FAR_FUTURE_OFFSET_MS;
+  const originMs =
+    CLOCK_BASE_TIMES_MS[Math.floor(nowMs / CLUSTER_CLOCK_JUMP_INTERVAL_MS) % CLOCK_BASE_TIMES_MS.length] ??
+    START_WALL_TIME_MS;
+  return originMs + nowMs + (CLOCK_OFFSETS_MS[phase % CLOCK_OFFSETS_MS.length] ?? 0);
 }

@@ -8,7 +8,7 @@ interface ScheduledAction {
 /** Virtual time in microseconds, from 0, with the queue of all scheduled actions (a binary heap). */
 export class Timeline {
   readonly #heap: ScheduledAction[] = [];
-  #order = 0;
+  #lastSequenceNumber = 0;
   #nowUs = 0;
 
   get nowUs(): number {
@@ -17,8 +17,12 @@ export class Timeline {
 
   /** Schedules an action after a delay, which is rounded up. Actions for the same time run in the order of the calls. */
   schedule(delayUs: number, action: () => void): void {
-    this.#order += 1;
-    const due = { atUs: this.#nowUs + Math.max(0, Math.ceil(delayUs)), order: this.#order, action };
+    this.#lastSequenceNumber += 1;
+    const due = {
+      atUs: this.#nowUs + Math.max(0, Math.ceil(delayUs)),
+      order: this.#lastSequenceNumber,
+      action,
+    };
     this.#siftUp(due, this.#heap.length);
   }
 
@@ -27,7 +31,7 @@ export class Timeline {
     const first = this.#heap[0];
     const last = this.#heap.pop();
     if (first === undefined || last === undefined) return null;
-    if (first !== last) this.#siftUp(last, this.#sinkHole());
+    if (first !== last) this.#siftUp(last, this.#moveEmptySlotToLeaf());
     this.#nowUs = first.atUs;
     return first.action;
   }
@@ -49,7 +53,7 @@ export class Timeline {
    * Moves the empty root slot down to a leaf, and returns its index. The heap's last element fills it and usually
    * belongs near the bottom, so this needs fewer comparisons than an ordinary sift-down.
    */
-  #sinkHole(): number {
+  #moveEmptySlotToLeaf(): number {
     const heap = this.#heap;
     let at = 0;
     for (;;) {

@@ -10,10 +10,10 @@ import { backoffMs, type Backoff } from "../../base/backoff.ts";
 import type { Clock } from "../../base/clock.ts";
 import type { Limit, SourceCost } from "../../net/wire/wire.ts";
 
-const TOTALS = ["calls", "bytes", "logEntries", "snapshots"] as const;
-const DEBTS = ["callsMs", "readsMs", "logEntriesMs", "snapshotsMs", "sessionsMs"] as const;
-type Debt = (typeof DEBTS)[number];
-type Totals = Record<(typeof TOTALS)[number], number>;
+const USAGE_COUNTER_NAMES = ["calls", "bytes", "logEntries", "snapshots"] as const;
+const LEAKY_BUCKET_NAMES = ["callsMs", "readsMs", "logEntriesMs", "snapshotsMs", "sessionsMs"] as const;
+type LeakyBucketName = (typeof LEAKY_BUCKET_NAMES)[number];
+type UsageCounters = Record<(typeof USAGE_COUNTER_NAMES)[number], number>;
 
 const CALL_COST_MS = 1;
 const CALL_BURST = 1000;
@@ -31,11 +31,11 @@ const UNUSED_SNAPSHOT_PENALTY = 4;
 const SESSIONS_BEFORE_BACKOFF = 3;
 const SESSION_BACKOFF: Backoff = { firstMs: 500, maxMs: 30_000 };
 /** The fraction of a RaftKV source's rate limits that the agent may use. */
-const LIMIT_SHARE = 0.1;
+const SOURCE_RATE_LIMIT_FRACTION = 0.1;
 
-export type SnapshotUse = keyof typeof SNAPSHOT_BURST;
+export type SnapshotPurpose = keyof typeof SNAPSHOT_BURST;
 
-export interface KeySpan {
+export interface EtcdRangeBounds {
   readonly key: Buffer;
   readonly range_end?: Buffer;
 }
@@ -44,16 +44,16 @@ export interface SourceLoadLimits {
   /** The maximum rate at which comparisons read keys from the source. */
   readonly readBytesPerSecond: number;
   /** The longest rate-limit delay that a single read, snapshot or reconnection can cause. */
-  readonly maxRestMs: number;
+  readonly maxThrottleDelayMs: number;
   /**
    * The most bytes of missed revisions that are fetched by a watch instead of a snapshot. etcd decodes all missed
    * revisions under a lock that blocks its writes.
    */
-  readonly backlogBytes: number;
+  readonly maxWatchBacklogBytes: number;
 }
 
-export class SourceBudget {
-  readonly allowance: SourceLoadLimits;
+export class SourceRateLimiter {
+  readonly loadLimits: SourceLoadLimits;
   /**
    * Whether all calls to the source are rate-limited, as for an agent. If false, as for an operator's command, only key
    * comparisons are limited.
@@ -62,21 +62,22 @@ export class SourceBudget {
   /** The rate limits of a RaftKV source that may apply to the agent's user. */
   limits: readonly Limit[] = [];
   readonly #clock: Clock;
-  readonly #totals: Totals = { calls: 0, bytes: 0, logEntries: 0, snapshots: 0 };
-  #savedTotals: Totals = { ...this.#totals };
-  readonly #debtDrainedAtMs = new Map<Debt, number>();
+  readonly #totals: UsageCounters = { calls: 0, bytes: 0, logEntries: 0, snapshots: 0 };
+  #savedTotals: UsageCounters = { ...this.#totals };
+  readonly #bucketEmptyAtMs = new Map<LeakyBucketName, number>();
   #unusedSnapshots = 0;
   #failedSessions = 0;
 
   constructor(clock: Clock, allowance: SourceLoadLimits) {
     this.#clock = clock;
-    this.allowance = allowance;
+    this.loadLimits = allowance;
   }
 
   /** Restores the state that `save` returned `ageMs` ago, possibly in another process. */
   resume(saved: SourceCost, ageMs: number): void {
-    for (const name of TOTALS) this.#totals[name] += saved[name] - this.#savedTotals[name];
-    for (const name of DEBTS) this.#debtDrainedAtMs.set(name, this.#clock.nowMs() + saved[name] - ageMs);
+    for (const name of USAGE_COUNTER_NAMES) this.#totals[name] += saved[name] - this.#savedTotals[name];
+    for (const name of LEAKY_BUCKET_NAMES)
+      this.#bucketEmptyAtMs.set(name, this.#clock.nowMs() + saved[name] - ageMs);
     this.#savedTotals = saved;
     this.#unusedSnapshots = saved.unusedSnapshots;
     this.#failedSessions = saved.failedSessions;
@@ -84,7 +85,9 @@ export class SourceBudget {
 
   save(): SourceCost {
     this.#savedTotals = { ...this.#totals };
-    const debts = Object.fromEntries(DEBTS.map((name) => [name, this.#debt(name)])) as Record<Debt, number>;
+    const debts = Object.fromEntries(
+      LEAKY_BUCKET_NAMES.map((name) => [name, this.#bucketLevelMs(name)]),
+    ) as Record<LeakyBucketName, number>;
     return {
       ...this.#totals,
       ...debts,
@@ -96,18 +99,18 @@ export class SourceBudget {
   /** Counts a call, and returns how long it must wait. */
   chargeCall(isLogged: boolean): number {
     this.#totals.calls += 1;
-    const waitMs = this.#charge("callsMs", CALL_COST_MS) - CALL_BURST * CALL_COST_MS;
+    const waitMs = this.#chargeIfThrottled("callsMs", CALL_COST_MS) - CALL_BURST * CALL_COST_MS;
     if (!isLogged) return waitMs;
     this.#totals.logEntries += 1;
     return Math.max(
       waitMs,
-      this.#charge("logEntriesMs", LOG_ENTRY_COST_MS) - LOG_ENTRY_BURST * LOG_ENTRY_COST_MS,
+      this.#chargeIfThrottled("logEntriesMs", LOG_ENTRY_COST_MS) - LOG_ENTRY_BURST * LOG_ENTRY_COST_MS,
     );
   }
 
   /** The number of calls that can be made now without waiting. */
-  get freeCalls(): number {
-    return Math.max(0, CALL_BURST - this.#debt("callsMs") / CALL_COST_MS);
+  get availableCallCount(): number {
+    return Math.max(0, CALL_BURST - this.#bucketLevelMs("callsMs") / CALL_COST_MS);
   }
 
   countReceivedBytes(bytes: number): void {
@@ -115,95 +118,98 @@ export class SourceBudget {
   }
 
   /** Returns the reads and bytes per second that a comparison may use in this key range. */
-  ratesOf(span: KeySpan): { readonly reads: number; readonly bytes: number } {
+  allowedReadRates(span: EtcdRangeBounds): { readonly reads: number; readonly bytes: number } {
     const limits = this.limits.filter(({ prefix }) => overlaps(span, prefix));
     const shareOf = (rate: "readsPerSecond" | "readBytesPerSecond"): number =>
-      LIMIT_SHARE * Math.min(...limits.map((limit) => limit[rate] ?? Infinity));
+      SOURCE_RATE_LIMIT_FRACTION * Math.min(...limits.map((limit) => limit[rate] ?? Infinity));
     return {
       reads: shareOf("readsPerSecond"),
-      bytes: Math.min(this.allowance.readBytesPerSecond, shareOf("readBytesPerSecond")),
+      bytes: Math.min(this.loadLimits.readBytesPerSecond, shareOf("readBytesPerSecond")),
     };
   }
 
   get readWaitMs(): number {
-    return this.#debt("readsMs");
+    return this.#bucketLevelMs("readsMs");
   }
 
-  chargeRead(span: KeySpan, bytes: number): void {
-    const rates = this.ratesOf(span);
+  chargeRead(span: EtcdRangeBounds, bytes: number): void {
+    const rates = this.allowedReadRates(span);
     const ms = 1000 * Math.max(1 / rates.reads, bytes / rates.bytes);
-    this.#addDebt("readsMs", Math.min(ms, this.allowance.maxRestMs));
+    this.#addToBucket("readsMs", Math.min(ms, this.loadLimits.maxThrottleDelayMs));
   }
 
   /** Returns how long a snapshot of this size must wait. */
-  snapshotWaitMs(bytes: number, use: SnapshotUse): number {
+  snapshotWaitMs(bytes: number, use: SnapshotPurpose): number {
     const credit = this.#unusedSnapshots > 1 ? 0 : SNAPSHOT_BURST[use] - 1;
-    return this.isThrottled ? this.#debt("snapshotsMs") - credit * this.#snapshotCostMs(bytes, 0) : 0;
+    return this.isThrottled
+      ? this.#bucketLevelMs("snapshotsMs") - credit * this.#snapshotCostMs(bytes, 0)
+      : 0;
   }
 
-  snapshotBegun(bytes: number): void {
+  chargeSnapshot(bytes: number): void {
     this.#totals.snapshots += 1;
-    if (this.isThrottled) this.#addDebt("snapshotsMs", this.#snapshotCostMs(bytes, this.#unusedSnapshots++));
+    if (this.isThrottled)
+      this.#addToBucket("snapshotsMs", this.#snapshotCostMs(bytes, this.#unusedSnapshots++));
   }
 
   /** Refunds the cost of the bytes that the source did not send, after a download has failed. */
   refundUnsentBytes(bytes: number, receivedBytes: number): void {
     const unused = this.#unusedSnapshots - 1;
     if (this.isThrottled)
-      this.#addDebt(
+      this.#addToBucket(
         "snapshotsMs",
         this.#snapshotCostMs(receivedBytes, unused) - this.#snapshotCostMs(bytes, unused),
       );
   }
 
-  snapshotUsed(): void {
+  recordSnapshotUsed(): void {
     this.#unusedSnapshots = 0;
   }
 
-  get sessionWaitMs(): number {
-    return this.#debt("sessionsMs");
+  get reconnectWaitMs(): number {
+    return this.#bucketLevelMs("sessionsMs");
   }
 
   /**
    * Records a new connection to the source. The connection counts as failed until the standby has caught up, so that an
    * agent in a crash loop also backs off.
    */
-  sessionBegun(): void {
+  recordConnection(): void {
     const restMs = backoffMs(SESSION_BACKOFF, Math.max(0, ++this.#failedSessions - SESSIONS_BEFORE_BACKOFF));
-    this.#addDebt("sessionsMs", Math.min(restMs, this.allowance.maxRestMs));
+    this.#addToBucket("sessionsMs", Math.min(restMs, this.loadLimits.maxThrottleDelayMs));
   }
 
   resetSessionBackoff(): void {
     this.#failedSessions = 0;
-    this.#debtDrainedAtMs.delete("sessionsMs");
+    this.#bucketEmptyAtMs.delete("sessionsMs");
   }
 
   #snapshotCostMs(bytes: number, unused: number): number {
     const ms =
       Math.max(MIN_SNAPSHOT_COST_MS, bytes / SNAPSHOT_BYTES_PER_MS) * UNUSED_SNAPSHOT_PENALTY ** unused;
-    return Math.min(ms, this.allowance.maxRestMs);
+    return Math.min(ms, this.loadLimits.maxThrottleDelayMs);
   }
 
   /** Adds `ms` to one leaky bucket, and returns how long the bucket now takes to drain. Returns 0 if calls are not throttled. */
-  #charge(name: Debt, ms: number): number {
+  #chargeIfThrottled(name: LeakyBucketName, ms: number): number {
     if (!this.isThrottled) return 0;
-    this.#addDebt(name, ms);
-    return this.#debt(name);
+    this.#addToBucket(name, ms);
+    return this.#bucketLevelMs(name);
   }
 
-  #addDebt(name: Debt, ms: number): void {
-    this.#debtDrainedAtMs.set(
+  #addToBucket(name: LeakyBucketName, ms: number): void {
+    this.#bucketEmptyAtMs.set(
       name,
-      Math.max(this.#clock.nowMs(), this.#debtDrainedAtMs.get(name) ?? -Infinity) + ms,
+      Math.max(this.#clock.nowMs(), this.#bucketEmptyAtMs.get(name) ?? -Infinity) + ms,
     );
   }
 
-  #debt(name: Debt): number {
-    return Math.max(0, Math.floor((this.#debtDrainedAtMs.get(name) ?? -Infinity) - this.#clock.nowMs()));
+  #bucketLevelMs(name: LeakyBucketName): number {
+    return Math.max(0, Math.floor((this.#bucketEmptyAtMs.get(name) ?? -Infinity) - this.#clock.nowMs()));
   }
 }
 
-function overlaps({ key, range_end: end }: KeySpan, prefix: Buffer): boolean {
+function overlaps({ key, range_end: end }: EtcdRangeBounds, prefix: Buffer): boolean {
   const order = key.subarray(0, prefix.length).compare(prefix);
   if (order >= 0 || end === undefined) return order === 0;
   return end.equals(Buffer.of(0)) || end.compare(prefix) > 0;

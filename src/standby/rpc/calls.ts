@@ -10,7 +10,7 @@ export type RpcTarget = Pick<ClusterLink, "call">;
 export const STATUS_CALL = typedRpc("etcdserverpb.Maintenance", "Status");
 
 /** Only root may call UserList, so calling it forces a login. etcd writes the call to its log. */
-export const USER_LIST = typedRpc("etcdserverpb.Auth", "UserList");
+export const USER_LIST_RPC = typedRpc("etcdserverpb.Auth", "UserList");
 
 export const ALL_KEYS_REQUEST = { key: Buffer.of(0), range_end: Buffer.of(0) } as const;
 
@@ -25,9 +25,9 @@ export async function latestRevision(source: RpcTarget): Promise<Revision> {
   return responseRevision(await source.call(RPCS.range, { key: RATE_EXEMPT_KEY, count_only: true }));
 }
 
-export async function countKeysAtRevision(side: RpcTarget, revision: Revision): Promise<number> {
+export async function countKeysAtRevision(cluster: RpcTarget, revision: Revision): Promise<number> {
   const request = { ...ALL_KEYS_REQUEST, revision, count_only: true, serializable: true };
-  return Number((await side.call(RPCS.range, request, LONG_CALL_TIMEOUT_MS)).count);
+  return Number((await cluster.call(RPCS.range, request, LONG_CALL_TIMEOUT_MS)).count);
 }
 
 /** Resolves to whether authentication is enabled. It tries an empty login, because a failed login adds no entry to etcd's log. */
@@ -38,17 +38,17 @@ export async function probeAuthEnabled(source: ClusterLink): Promise<boolean> {
   throw answer;
 }
 
-/** Logs in if that is needed. Rejects with SideError without the rights of root. */
+/** Logs in if that is needed. Rejects with ClusterCallError without the rights of root. */
 export async function requireRoot(source: ClusterLink): Promise<void> {
-  if (source.isRaftKv || (await probeAuthEnabled(source))) await source.call(USER_LIST, {});
+  if (source.isRaftKv || (await probeAuthEnabled(source))) await source.call(USER_LIST_RPC, {});
 }
 
 /** Parses an etcd version such as "3.5.18". The major version is assumed to be 3. */
-export function versionOf(text: string): { readonly minor: number; readonly patch: number } {
+export function parseEtcdVersion(text: string): { readonly minor: number; readonly patch: number } {
   const [, minor = 0, patch = 0] = text.split(".").map((part) => Number.parseInt(part));
   return { minor, patch };
 }
 
-export function followRefusal(why: string): RaftKvError {
+export function followPreconditionError(why: string): RaftKvError {
   return new RaftKvError("failedPrecondition", why);
 }

@@ -3,7 +3,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { isCompacted } from "../../client-core/classify.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { versionItem } from "../../engine/kv/standby/items.ts";
+import { encodeVersionItem } from "../../engine/kv/standby/items.ts";
 import {
   EVENT,
   HEADER,
@@ -11,9 +11,9 @@ import {
   RESPONSE_HEADER,
   WATCH_RESPONSE,
 } from "../../engine/kv/txn/etcd-fields.ts";
-import { fieldOf, idOf, numberAt } from "../../etcd-files/items.ts";
+import { findProtoField, protoIdField, protoIntegerField } from "../../etcd-files/items.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
-import { ALL_KEYS_REQUEST, STATUS_CALL, versionOf } from "./calls.ts";
+import { ALL_KEYS_REQUEST, STATUS_CALL, parseEtcdVersion } from "./calls.ts";
 import type { ClusterLink } from "./link.ts";
 
 /** All changes of one revision, in their order. */
@@ -33,7 +33,7 @@ export class WatchCompactedError extends RaftKvError {
 }
 
 /**
- * Yields the revisions after `last`. Ends only by throwing WatchCompactedError or SideError.
+ * Yields the revisions after `last`. Ends only by throwing WatchCompactedError or ClusterCallError.
  * `inFragments` limits the size of a message. Never set it for the source: etcd takes quadratic time to split many
  * events.
  */
@@ -48,37 +48,38 @@ export async function* changesAfter(
   };
   let open = null as RevisionChanges | null;
   for await (const response of link.stream(RPCS.watch, request)) {
-    const latest = checkedRevisionOf(link, response);
+    const latest = watchResponseRevision(link, response);
     for (const cursor = new MessageCursor(response); cursor.find(bytesTag(WATCH_RESPONSE.events));) {
-      const version = fieldOf(cursor.view(), bytesTag(EVENT.kv))?.view() ?? Buffer.alloc(0);
-      const revision = numberAt(version, KEY_VALUE.mod_revision);
+      const version = findProtoField(cursor.view(), bytesTag(EVENT.kv))?.view() ?? Buffer.alloc(0);
+      const revision = protoIntegerField(version, KEY_VALUE.mod_revision);
       if (open === null && isLossy && (revision === last + 1 || revision < latest))
         await requireUncompacted(link, revision);
       if (open !== null && open.revision !== revision) yield open;
       if (open?.revision !== revision) open = { revision, items: [] };
-      open.items.push(versionItem(version));
+      open.items.push(encodeVersionItem(version));
     }
-    if (open === null || numberAt(response, WATCH_RESPONSE.fragment) !== 0) continue;
+    if (open === null || protoIntegerField(response, WATCH_RESPONSE.fragment) !== 0) continue;
     yield open;
     open = null;
   }
-  throw link.failure("the watch has ended");
+  throw link.unavailableError("the watch has ended");
 }
 
 /** Returns the revision in the header. Throws if the response ends the watch. */
-function checkedRevisionOf(link: ClusterLink, response: Buffer): Revision {
-  const header = fieldOf(response, bytesTag(HEADER))?.view() ?? Buffer.alloc(0);
-  link.requireCluster(BigInt(`0x${idOf(header, RESPONSE_HEADER.cluster_id)}`));
-  if (numberAt(response, WATCH_RESPONSE.canceled) === 0) return numberAt(header, RESPONSE_HEADER.revision);
+function watchResponseRevision(link: ClusterLink, response: Buffer): Revision {
+  const header = findProtoField(response, bytesTag(HEADER))?.view() ?? Buffer.alloc(0);
+  link.requireCluster(BigInt(`0x${protoIdField(header, RESPONSE_HEADER.cluster_id)}`));
+  if (protoIntegerField(response, WATCH_RESPONSE.canceled) === 0)
+    return protoIntegerField(header, RESPONSE_HEADER.revision);
   const { compact_revision: compacted, cancel_reason: why } = RPCS.watch.responseDeserialize(response);
   throw compacted > 0
     ? new WatchCompactedError(Number(compacted))
-    : link.failure(`the watch has ended: ${why}`);
+    : link.unavailableError(`the watch has ended: ${why}`);
 }
 
 /** Returns whether this etcd version silently omits deletions from a watch that starts exactly at the compacted revision. */
 function losesCompactedDeletions(version: string): boolean {
-  const { minor, patch } = versionOf(version);
+  const { minor, patch } = parseEtcdVersion(version);
   return minor < 4 || (minor === 4 && patch < 36) || (minor === 5 && patch < 18);
 }
 

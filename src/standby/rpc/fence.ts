@@ -8,7 +8,7 @@ import { hasErrorName } from "../../client-core/classify.ts";
 import { typedRpc, RPCS } from "../../client-core/rpcs.ts";
 import { latestRevision, STATUS_CALL, type RpcTarget } from "./calls.ts";
 
-const ALARM = typedRpc("etcdserverpb.Maintenance", "Alarm");
+const ALARM_RPC = typedRpc("etcdserverpb.Maintenance", "Alarm");
 /** The ASCII bytes "RAFT". In the upper half of an alarm's member id, they mark the alarm as a fence. */
 const FENCE_ID_PREFIX = 0x52414654n;
 
@@ -19,11 +19,11 @@ export const FENCE_INEFFECTIVE_MESSAGE =
  * Returns the member id for a standby's fence alarm. Each standby has its own, so that two cannot take over one source.
  * An in-place migration from etcd passes "".
  */
-export function fenceIdOf(standbyId: string): bigint {
+export function fenceAlarmMemberId(standbyId: string): bigint {
   return (FENCE_ID_PREFIX << 32n) | BigInt(crc32(standbyId));
 }
 
-export function isFence(memberId: bigint): boolean {
+export function isFenceAlarmId(memberId: bigint): boolean {
   return memberId >> 32n === FENCE_ID_PREFIX;
 }
 
@@ -37,18 +37,18 @@ export async function corruptAlarmIds(source: RpcTarget): Promise<readonly bigin
 }
 
 /** Resolves to whether the source has this fence. Rejects with RaftKvError if it has another alarm CORRUPT. */
-export async function hasOnlyFence(source: RpcTarget, fence: bigint): Promise<boolean> {
+export async function checkFenceAlarm(source: RpcTarget, fence: bigint): Promise<boolean> {
   const alarms = await corruptAlarmIds(source);
   const other = alarms.find((id) => id !== fence);
   if (other === undefined) return alarms.length > 0;
-  const why = isFence(other)
+  const why = isFenceAlarmId(other)
     ? "is fenced for another standby, or for a move in place"
     : "has the alarm CORRUPT, so its data may be wrong";
   throw new RaftKvError("failedPrecondition", `the source ${why}`);
 }
 
 export async function setFence(source: RpcTarget, memberID: bigint, isRaised: boolean): Promise<void> {
-  await source.call(ALARM, { action: isRaised ? "ACTIVATE" : "DEACTIVATE", memberID, alarm: "CORRUPT" });
+  await source.call(ALARM_RPC, { action: isRaised ? "ACTIVATE" : "DEACTIVATE", memberID, alarm: "CORRUPT" });
 }
 
 /**

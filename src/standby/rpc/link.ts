@@ -4,13 +4,13 @@
  */
 import { ConditionVariable } from "../../backup/agent/condition.ts";
 import { RaftKvError, type ErrorCode } from "../../base/errors.ts";
-import { callDirectly, DirectTransport } from "../../client-core/direct.ts";
+import { callWithLoginRetry, DirectTransport } from "../../client-core/direct.ts";
 import { Login, type Account } from "../../client-core/login.ts";
 import {
   classify,
   findErrorStatus,
   errorStatusOf,
-  isDenial,
+  isPermissionDenied,
   type ErrorClass,
 } from "../../client-core/classify.ts";
 import type { Dialer } from "../../net/dialer.ts";
@@ -18,14 +18,14 @@ import type { Metadata } from "../../net/grpc/metadata.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
 import type { Rpc } from "../../net/wire/rpc.ts";
-import type { SourceBudget, KeySpan } from "./budget.ts";
+import type { SourceRateLimiter, EtcdRangeBounds } from "./budget.ts";
 
 export const LINK_CALL_TIMEOUT_MS = 3000;
 /** The timeout for calls that carry data, or count all keys. */
 export const LONG_CALL_TIMEOUT_MS = 30_000;
 export const MAX_LINK_MESSAGE_BYTES = 32 * 1024 * 1024;
 const WINDOW_BYTES = 4 * 1024 * 1024;
-const SILENCE_TIMEOUT_MS = 5000;
+const IDLE_CONNECTION_TIMEOUT_MS = 5000;
 
 /** The fixed overhead charged for reading one key from the source, in addition to its size. */
 const KEY_COST_BYTES = 256;
@@ -35,8 +35,8 @@ const KEY_COST_BYTES = 256;
  */
 const RAFT_LOGGED_CALLS = /\.Auth\/|\/Alarm$|\/LeaseRevoke$/;
 
-/** Maps the class of a gRPC error to the code of a SideError. Unlisted classes become "failedPrecondition". */
-const CODES: Partial<Record<ErrorClass["code"], ErrorCode>> = {
+/** Maps the class of a gRPC error to the code of a ClusterCallError. Unlisted classes become "failedPrecondition". */
+const ERROR_CODE_BY_CLASS: Partial<Record<ErrorClass["code"], ErrorCode>> = {
   unauthenticated: "permissionDenied",
   unavailable: "unavailable",
   overloaded: "unavailable",
@@ -44,7 +44,7 @@ const CODES: Partial<Record<ErrorClass["code"], ErrorCode>> = {
   leaseExpired: "unavailable",
 };
 
-const HOW_TO_LOG_IN = {
+const LOGIN_HINTS = {
   source: "give the rights of root with --source-user or --source-cert",
   standby:
     "give the rights of root with --user, --source-user or --cert. It has the passwords that it has last copied from the source",
@@ -58,7 +58,7 @@ export interface ClusterAccess {
   /** Resolves to the logins that are tried, in turn, when a call lacks rights. */
   readonly logins: () => Promise<readonly Account[]>;
   /** Limits the load on the cluster. Only the source has this field and the following ones. */
-  readonly budget?: SourceBudget;
+  readonly budget?: SourceRateLimiter;
   /** The common name of the client certificate, which is the user of calls without a login. */
   readonly certificateName?: string;
   /** Resolves to the text of /metrics at an address; to "" if it cannot be read. */
@@ -74,12 +74,12 @@ export function keyReadCost({ key, value }: KeyValue): number {
 }
 
 /** A failed call to the source or the standby. The code is "unavailable" if a retry or another member may succeed. */
-class SideError extends RaftKvError {
+class ClusterCallError extends RaftKvError {
   constructor({ name }: ClusterAccess, address: string, status: GrpcError) {
-    const code = isDenial(status)
+    const code = isPermissionDenied(status)
       ? "permissionDenied"
-      : (CODES[classify(errorStatusOf(status)).code] ?? "failedPrecondition");
-    const advice = code === "permissionDenied" ? `: ${HOW_TO_LOG_IN[name]}` : "";
+      : (ERROR_CODE_BY_CLASS[classify(errorStatusOf(status)).code] ?? "failedPrecondition");
+    const advice = code === "permissionDenied" ? `: ${LOGIN_HINTS[name]}` : "";
     const why = status.message
       .replace(/^etcdserver: /, "")
       .replace(/: log in with .*/, "")
@@ -93,12 +93,12 @@ export function isTransientFailure(error: unknown): error is RaftKvError {
 }
 
 /** Returns whether an answer had more than MAX_LINK_MESSAGE_BYTES. */
-export function isTooLarge(error: unknown): boolean {
+export function isResponseTooLarge(error: unknown): boolean {
   const ending = findErrorStatus(error);
   return ending?.status === STATUS.resourceExhausted && ending.reason === null;
 }
 
-/** A connection to one member. All its calls reject with SideError. */
+/** A connection to one member. All its calls reject with ClusterCallError. */
 export class ClusterLink implements Disposable {
   readonly address: string;
   /** The cluster id from etcd's response headers, in hexadecimal, or "" before the first response. */
@@ -107,32 +107,32 @@ export class ClusterLink implements Disposable {
   /** Whether the last call of `metric` has found a value. */
   hasMetrics = false;
   /** Caches whether no member runs an older minor version than the connected one. It is null until checked. */
-  hasOldestVersion: boolean | null = null;
-  readonly budget: SourceBudget | null;
+  hasNoOlderPeer: boolean | null = null;
+  readonly budget: SourceRateLimiter | null;
   readonly #access: ClusterAccess;
-  readonly #waits: ConditionVariable;
+  readonly #throttleWait: ConditionVariable;
   readonly #transport: DirectTransport;
   readonly #login: Login;
-  #connections = 0;
+  #connectionCount = 0;
 
-  constructor(side: ClusterAccess, address: string) {
-    this.#access = side;
+  constructor(cluster: ClusterAccess, address: string) {
+    this.#access = cluster;
     this.address = address;
-    this.budget = side.budget ?? null;
-    this.#waits = new ConditionVariable(side.dialer.network.clock);
-    this.#login = new Login(side.logins, side.dialer.network.clock);
-    const client = side.dialer.newClient(address, {
+    this.budget = cluster.budget ?? null;
+    this.#throttleWait = new ConditionVariable(cluster.dialer.network.clock);
+    this.#login = new Login(cluster.logins, cluster.dialer.network.clock);
+    const client = cluster.dialer.newClient(address, {
       maxMessageBytes: MAX_LINK_MESSAGE_BYTES,
       streamWindowBytes: WINDOW_BYTES,
-      silenceMs: SILENCE_TIMEOUT_MS,
+      silenceMs: IDLE_CONNECTION_TIMEOUT_MS,
       metadata: () => {
-        this.#connections += 1;
+        this.#connectionCount += 1;
         return [];
       },
     });
     this.#transport = new DirectTransport(client, {
-      errorOf: (status) => new SideError(side, address, status),
-      received: (bytes) => this.budget?.countReceivedBytes(bytes),
+      toCallerError: (status) => new ClusterCallError(cluster, address, status),
+      onBytesReceived: (bytes) => this.budget?.countReceivedBytes(bytes),
     });
   }
 
@@ -146,7 +146,7 @@ export class ClusterLink implements Disposable {
     request: NoInfer<Request>,
     timeoutMs: number = LINK_CALL_TIMEOUT_MS,
   ): Promise<Response> {
-    return callDirectly(
+    return callWithLoginRetry(
       () => this.callOnce(rpc, request, timeoutMs),
       this.#login,
       (account) => this.callOnce(RPCS.authenticate, account, 2 * LINK_CALL_TIMEOUT_MS),
@@ -158,7 +158,7 @@ export class ClusterLink implements Disposable {
    * for reads.
    */
   async read(
-    request: KeySpan & { readonly revision: number; readonly limit?: number },
+    request: EtcdRangeBounds & { readonly revision: number; readonly limit?: number },
   ): Promise<readonly KeyValue[]> {
     await this.#wait(this.budget?.readWaitMs);
     const { kvs } = await this.call(RPCS.range, { ...request, serializable: true }, LONG_CALL_TIMEOUT_MS);
@@ -187,7 +187,7 @@ export class ClusterLink implements Disposable {
   ): AsyncGenerator<Buffer, void> {
     await this.#wait(this.budget?.chargeCall(false));
     for await (const message of this.#transport.stream(rpc, request, this.#metadata(rpc.path))) {
-      this.#requireFirstConnection();
+      this.#throwIfReconnected();
       yield message;
     }
   }
@@ -196,16 +196,16 @@ export class ClusterLink implements Disposable {
   requireCluster(id: bigint): void {
     if (id === 0n) return;
     const text = BigInt.asUintN(64, id).toString(16);
-    if ((this.clusterId ||= text) !== text) throw this.failure("it has become another cluster");
+    if ((this.clusterId ||= text) !== text) throw this.unavailableError("it has become another cluster");
   }
 
-  failure(why: string): SideError {
-    return new SideError(this.#access, this.address, new GrpcError(STATUS.unavailable, why));
+  unavailableError(why: string): ClusterCallError {
+    return new ClusterCallError(this.#access, this.address, new GrpcError(STATUS.unavailable, why));
   }
 
   [Symbol.dispose](): void {
-    this.#connections = Infinity;
-    this.#waits.end();
+    this.#connectionCount = Infinity;
+    this.#throttleWait.end();
     this.#transport[Symbol.dispose]();
   }
 
@@ -220,7 +220,7 @@ export class ClusterLink implements Disposable {
       timeoutMs,
       metadata: this.#metadata(rpc.path),
     });
-    this.#requireFirstConnection();
+    this.#throwIfReconnected();
     this.requireCluster((response as { header?: { cluster_id: bigint } }).header?.cluster_id ?? 0n);
     return response;
   }
@@ -234,12 +234,12 @@ export class ClusterLink implements Disposable {
   }
 
   async #wait(ms: number = 0): Promise<void> {
-    if (ms > 0) await this.#waits.pause(ms);
-    this.#requireFirstConnection();
+    if (ms > 0) await this.#throttleWait.pause(ms);
+    this.#throwIfReconnected();
   }
 
-  #requireFirstConnection(): void {
-    if (this.#connections > 1) throw this.failure("the connection has ended");
+  #throwIfReconnected(): void {
+    if (this.#connectionCount > 1) throw this.unavailableError("the connection has ended");
   }
 
   #metadata(path: string): Metadata {

@@ -12,21 +12,21 @@ const MIN_REVISION_BYTES = 1024;
  * Multiplies the estimated size of missed revisions when the growth of the source's database is unknown, and so cannot
  * confirm the estimate.
  */
-const SAFETY_FACTOR = 4;
+const BACKLOG_ESTIMATE_SAFETY_FACTOR = 4;
 
 /**
  * Resolves to the source's term, applied index, database size and revision. The revision is read linearizably. Rejects
- * with SideError.
+ * with ClusterCallError.
  */
 export async function readSourcePosition(source: ClusterLink): Promise<SourcePosition> {
   return {
-    ...(await memberPositionOf(source, LINK_CALL_TIMEOUT_MS)),
+    ...(await readMemberPosition(source, LINK_CALL_TIMEOUT_MS)),
     revision: await latestRevision(source),
   };
 }
 
 /** Resolves to the connected member's own term, applied index, database size and revision, which may be behind its leader's. */
-export async function memberPositionOf(source: ClusterLink, timeoutMs: number): Promise<SourcePosition> {
+export async function readMemberPosition(source: ClusterLink, timeoutMs: number): Promise<SourcePosition> {
   const { header, raftTerm, raftAppliedIndex, dbSizeInUse } = await source.call(STATUS_CALL, {}, timeoutMs);
   return {
     member: header?.member_id.toString(16) ?? "",
@@ -38,7 +38,7 @@ export async function memberPositionOf(source: ClusterLink, timeoutMs: number): 
 }
 
 /** Estimates the total bytes of the last `revisions` revisions before `now`. `revisionBytes` is the recent mean size of one. */
-export function backlogBytes(
+export function estimateBacklogBytes(
   former: SourcePosition | null,
   now: SourcePosition,
   revisions: number,
@@ -47,7 +47,8 @@ export function backlogBytes(
   if (revisions <= 0) return 0;
   const expected = revisions * Math.max(revisionBytes, MIN_REVISION_BYTES);
   // Database sizes cannot be compared between members, or across a compaction.
-  if (former?.member !== now.member || now.bytes < former.bytes) return SAFETY_FACTOR * expected;
+  if (former?.member !== now.member || now.bytes < former.bytes)
+    return BACKLOG_ESTIMATE_SAFETY_FACTOR * expected;
   return Math.max(expected, now.bytes - former.bytes);
 }
 

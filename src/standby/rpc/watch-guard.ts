@@ -3,22 +3,22 @@ import type { Revision } from "../../engine/kv/key-version.ts";
 import type { Clock } from "../../base/clock.ts";
 import type { SourcePosition } from "../../net/wire/wire.ts";
 import { revisionSize, type RevisionChanges } from "./changes.ts";
-import { backlogBytes } from "./position.ts";
+import { estimateBacklogBytes } from "./position.ts";
 
 /** The time that the watch has to deliver a revision that the source has reported. */
 const DELIVERY_TIMEOUT_MS = 1000;
 /** If a timer fires this much too late, the process was suspended, and the watch's backlog is unknown. */
 const MAX_TIMER_DELAY_MS = 2000;
 /** The moving average of the revision size spans about this many revisions. */
-const AVERAGE_WINDOW = 64;
+const MOVING_AVERAGE_REVISIONS = 64;
 
-export class WatchGuard {
+export class WatchLagMonitor {
   /** The moving average of the size of a revision. */
-  revisionBytes = 0;
+  meanRevisionBytes = 0;
   readonly #clock: Clock;
   readonly #maxBacklogBytes: number;
-  #dueRevision: Revision = 0;
-  #suspendedAfterMs = Infinity;
+  #minExpectedRevision: Revision = 0;
+  #timerDeadlineMs = Infinity;
 
   constructor(clock: Clock, maxBacklogBytes: number) {
     this.#clock = clock;
@@ -34,25 +34,27 @@ export class WatchGuard {
       const now = await position();
       former ??= now;
       const added = Math.max(1, now.revision - former.revision);
-      const bytesEach = backlogBytes(former, now, added, this.revisionBytes) / added;
-      const due = Math.max(this.#dueRevision, now.revision - this.#maxBacklogBytes / bytesEach);
-      if (this.#wasSuspended()) this.#dueRevision = due;
-      this.#suspendedAfterMs = this.#clock.nowMs() + DELIVERY_TIMEOUT_MS + MAX_TIMER_DELAY_MS;
+      const bytesEach = estimateBacklogBytes(former, now, added, this.meanRevisionBytes) / added;
+      const due = Math.max(this.#minExpectedRevision, now.revision - this.#maxBacklogBytes / bytesEach);
+      if (this.#wasSuspended()) this.#minExpectedRevision = due;
+      this.#timerDeadlineMs = this.#clock.nowMs() + DELIVERY_TIMEOUT_MS + MAX_TIMER_DELAY_MS;
       await pause(DELIVERY_TIMEOUT_MS);
-      this.#dueRevision = due;
-      if (!this.#wasSuspended()) this.#suspendedAfterMs = Infinity;
+      this.#minExpectedRevision = due;
+      if (!this.#wasSuspended()) this.#timerDeadlineMs = Infinity;
       former = now;
     }
   }
 
   /** Counts a revision that has arrived. Returns why the watch must end; null if it may go on. */
   recordDelivery(changes: RevisionChanges): string | null {
-    this.revisionBytes += (revisionSize(changes) - this.revisionBytes) / AVERAGE_WINDOW;
+    this.meanRevisionBytes += (revisionSize(changes) - this.meanRevisionBytes) / MOVING_AVERAGE_REVISIONS;
     if (this.#wasSuspended()) return "its watch was not read while this process stood still";
-    return changes.revision < this.#dueRevision ? "it writes faster than its changes arrive here" : null;
+    return changes.revision < this.#minExpectedRevision
+      ? "it writes faster than its changes arrive here"
+      : null;
   }
 
   #wasSuspended(): boolean {
-    return this.#clock.nowMs() > this.#suspendedAfterMs;
+    return this.#clock.nowMs() > this.#timerDeadlineMs;
   }
 }

@@ -7,17 +7,22 @@ import { isoTimeText } from "../../backup/archive/coverage-text.ts";
 import { expectedError, RaftKvError } from "../../base/errors.ts";
 import { PLACEHOLDER_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
 import { pause } from "../../base/clock.ts";
-import { followRefusal, STATUS_CALL } from "../rpc/calls.ts";
-import { StandbyClaim, type FollowContext } from "../claim.ts";
-import { notesOf } from "../notes.ts";
-import { corruptAlarmIds, fenceIdOf, setFence } from "../rpc/fence.ts";
+import { followPreconditionError, STATUS_CALL } from "../rpc/calls.ts";
+import { StandbyWriter, type FollowContext } from "../claim.ts";
+import { readStandbyNotes } from "../notes.ts";
+import { corruptAlarmIds, fenceAlarmMemberId, setFence } from "../rpc/fence.ts";
 import { IDENTIFY_TIMEOUT_MS, identifyServerAt } from "../members.ts";
 import type { FollowDependencies } from "../dependencies.ts";
 import { isTakingOver, phaseOf } from "../phase.ts";
-import { connectSource, requireSource, sourceAccessOf } from "../source.ts";
+import { connectSource, requireSource, sourceAccessOptions } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
-import { leaveTakeover, fenceSuspendsRights } from "../users.ts";
-import { NOT_COPIED_NOTICE, planWhenOpen, UNSAFE_FENCE_WARNING, type TakeoverPlan } from "./plan.ts";
+import { returnToFollowing, fenceDisablesPermissionChecks } from "../users.ts";
+import {
+  NOT_COPIED_NOTICE,
+  planAfterCompletedTakeover,
+  UNSAFE_FENCE_WARNING,
+  type TakeoverPlan,
+} from "./plan.ts";
 
 /** How far the revision jumps when the source is lost: more revisions than a source creates in a day. */
 const REVISION_BUMP = 1_000_000_000;
@@ -34,28 +39,28 @@ export async function abortTakeover(parts: FollowDependencies, standby: StandbyC
     );
   });
   if (state.isOpen)
-    throw followRefusal(
+    throw followPreconditionError(
       "the standby has taken over, and may have writes that the source lacks: the fence stays",
     );
-  using source = await connectSource(sourceAccessOf(parts, state, true), parts.clock);
+  using source = await connectSource(sourceAccessOptions(parts, state, true), parts.clock);
   await requireSource(parts, source, state, "elsewhere");
-  const fence = fenceIdOf(standby.clusterId);
+  const fence = fenceAlarmMemberId(standby.clusterId);
   const alarms = await corruptAlarmIds(source);
   const isFull = (await source.call(STATUS_CALL, {})).errors.some((text) => text.includes("NOSPACE"));
   let warning = "";
   if (isTakingOver(phaseOf(state)) || alarms.includes(fence)) {
-    using claim = await StandbyClaim.takeWithRetries(parts, standby);
-    claim.applyPhaseEvent({ kind: "fencing" });
+    using writer = await StandbyWriter.acquireWithRetries(parts, standby);
+    writer.applyPhaseEvent({ kind: "fencing" });
     // Mark the standby's copy as incomplete before lifting the fence, so that no takeover can finish without fencing
     // the source again.
-    await claim.save({}, { kind: "changed" });
+    await writer.save({}, { kind: "changed" });
     await setFence(source, fence, false);
-    await leaveTakeover({ parts, source, claim });
-    warning = await usersWarning({ parts, source, claim });
-    await claim.release({ source: { members: [] } });
+    await returnToFollowing({ parts, source, writer });
+    warning = await usersWarning({ parts, source, writer });
+    await writer.release({ source: { members: [] } });
   }
   if (alarms.some((id) => id !== fence))
-    throw followRefusal(
+    throw followPreconditionError(
       "the source is not fenced for this standby any more, but another alarm CORRUPT still refuses its writes",
     );
   if (alarms.length === 0) return `The source is not fenced.${warning}`;
@@ -64,10 +69,10 @@ export async function abortTakeover(parts: FollowDependencies, standby: StandbyC
     : `The fence is lifted: the source takes writes again.${warning}`;
 }
 
-async function usersWarning(connected: FollowContext): Promise<string> {
-  const { claim } = connected;
-  if (!(await fenceSuspendsRights(connected, claim.standby))) return "";
-  return claim.notes.users.isFrozen
+async function usersWarning(context: FollowContext): Promise<string> {
+  const { writer } = context;
+  if (!(await fenceDisablesPermissionChecks(context, writer.standby))) return "";
+  return writer.notes.users.isCopyingDisabled
     ? ` ${UNSAFE_FENCE_WARNING} That may have happened: check its users, roles and passwords now. The standby keeps its own until "raftkv follow run --reload".`
     : ` ${UNSAFE_FENCE_WARNING} None has changed.`;
 }
@@ -78,37 +83,39 @@ export async function planWithLostSource(
   standby: StandbyClient,
 ): Promise<TakeoverPlan> {
   const before = await standby.requireState();
-  if (before.isOpen) return planWhenOpen(parts, before);
+  if (before.isOpen) return planAfterCompletedTakeover(parts, before);
   if (before.loads === 0)
-    throw followRefusal("the standby has no data: it has not finished loading its first snapshot");
-  const { addresses: source, advertised } = notesOf(before).source;
+    throw followPreconditionError("the standby has no data: it has not finished loading its first snapshot");
+  const { addresses: source, advertisedAddresses } = readStandbyNotes(before).source;
   const isForeign = (address: string): boolean => !parts.standby.addresses.includes(address);
-  const addresses = [...new Set([...parts.source.addresses, ...source, ...advertised])].filter(isForeign);
+  const addresses = [...new Set([...parts.source.addresses, ...source, ...advertisedAddresses])].filter(
+    isForeign,
+  );
   const requireSilence = async (): Promise<void> => {
     const found = await Promise.all([
       respondingAddresses(parts, standby, addresses),
-      rejectingAddresses(parts, advertised.filter(isForeign)),
+      addressesClosingConnections(parts, advertisedAddresses.filter(isForeign)),
     ]);
     const alive = [...new Set(found.flat())];
     if (alive.length > 0)
-      throw followRefusal(
+      throw followPreconditionError(
         `the source is not lost: it answers at ${alive.join(", ")}. Take over without --source-is-lost, or stop it first`,
       );
   };
   await Promise.all([requireSilence(), pause(parts.clock, AGENT_REPORT_WAIT_MS)]);
   const state = await standby.requireState();
-  const { progress, load, comparison } = notesOf(state);
+  const { progress, load, comparison } = readStandbyNotes(state);
   const { currentMs, sourceRevision } = progress;
-  const { differentRevision, equalMs } = comparison;
-  const reached = followRefusal('the source is not lost: "raftkv follow run" still reaches it');
+  const { differentRevision, lastMatchAtMs } = comparison;
+  const reached = followPreconditionError('the source is not lost: "raftkv follow run" still reaches it');
   if (currentMs > before.timeMs) throw reached;
   if (state.revision > before.revision && state.revision < sourceRevision)
-    throw followRefusal(
+    throw followPreconditionError(
       '"raftkv follow run" is still copying revisions that it has received: repeat the command',
     );
   const ports = await Promise.all(addresses.map(parts.probePort));
   const doubtful = addresses.filter((_, at) => ports[at] !== "refused");
-  const revision = Math.max(state.revision, sourceRevision, load.formerRevision) + REVISION_BUMP;
+  const revision = Math.max(state.revision, sourceRevision, load.revisionBeforeLoad) + REVISION_BUMP;
   const lines = [
     `The standby has revision ${state.revision}, with every write up to ${isoTimeText(currentMs)}. Later writes may be missing.`,
     sourceRevision > state.revision &&
@@ -117,7 +124,7 @@ export async function planWithLostSource(
     hasStaleUsers(state.notes) &&
       'The users and roles may be older than the keys. Once the standby opens, users that the source has deleted and rights that it has revoked work again. "raftkv check" warns until you have checked them.',
     differentRevision > 0 && `The standby differed from the source at revision ${differentRevision}.`,
-    equalMs === 0 && "The standby was never proven equal to the source.",
+    lastMatchAtMs === 0 && "The standby was never proven equal to the source.",
     doubtful.length > 0 && `The source may still run at ${doubtful.join(", ")}.`,
     NOT_COPIED_NOTICE,
     "The source must never serve clients again: both clusters would take writes, and a lock could have two holders.",
@@ -125,9 +132,9 @@ export async function planWithLostSource(
   ];
   const run = async (): Promise<string> => {
     await requireSilence();
-    using claim = await StandbyClaim.takeWithRetries(parts, standby);
-    if (claim.notes.progress.currentMs > before.timeMs || claim.state.loads !== state.loads) throw reached;
-    await claim.writeStep(
+    using writer = await StandbyWriter.acquireWithRetries(parts, standby);
+    if (writer.notes.progress.currentMs > before.timeMs || writer.state.loads !== state.loads) throw reached;
+    await writer.write(
       { action: "open", revision },
       { agent: { fault: "" } },
       { kind: "opened", isSourceLost: true },
@@ -154,7 +161,7 @@ export async function respondingAddresses(
  * Resolves to the addresses at which a process accepts a connection and closes it at once, as a server does if the
  * client lacks a certificate.
  */
-async function rejectingAddresses(
+async function addressesClosingConnections(
   { source, clock, probePort }: FollowDependencies,
   addresses: readonly string[],
 ): Promise<readonly string[]> {

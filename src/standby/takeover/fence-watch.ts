@@ -6,10 +6,10 @@ import type { ConditionVariable } from "../../backup/agent/condition.ts";
 import { nullIfExpected } from "../../base/errors.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
 import { corruptAlarmIds } from "../rpc/fence.ts";
-import { notesOf } from "../notes.ts";
+import { readStandbyNotes } from "../notes.ts";
 import type { FollowDependencies } from "../dependencies.ts";
 import { phaseOf } from "../phase.ts";
-import { connectSource, sourceAccessOf } from "../source.ts";
+import { connectSource, sourceAccessOptions } from "../source.ts";
 
 const POLL_MS = 250;
 
@@ -20,7 +20,7 @@ export class FenceWatch {
    * Whether the source was seen without its fence after a takeover had copied everything (phase "sealed"). The agent
    * resets the flag.
    */
-  isLifted = false;
+  isFenceLifted = false;
 
   /**
    * Polls whether the source is still fenced, while a takeover has copied everything and waits for the source to stop
@@ -28,12 +28,12 @@ export class FenceWatch {
    */
   async run(parts: FollowDependencies, fence: bigint, until: ConditionVariable): Promise<void> {
     for (; !until.hasEnded(); await until.pause(POLL_MS))
-      if (this.state && this.#isDue())
+      if (this.state && this.#shouldPollFence())
         await this.#watch(parts, this.state, fence, until).catch(nullIfExpected);
   }
 
-  #isDue(): boolean {
-    return !this.isLifted && this.state !== null && phaseOf(this.state).name === "sealed";
+  #shouldPollFence(): boolean {
+    return !this.isFenceLifted && this.state !== null && phaseOf(this.state).name === "sealed";
   }
 
   async #watch(
@@ -42,15 +42,15 @@ export class FenceWatch {
     fence: bigint,
     until: ConditionVariable,
   ): Promise<void> {
-    using source = await connectSource(sourceAccessOf(parts, state), parts.clock, until);
-    for (; this.#isDue() && !until.hasEnded(); await until.pause(POLL_MS)) {
+    using source = await connectSource(sourceAccessOptions(parts, state), parts.clock, until);
+    for (; this.#shouldPollFence() && !until.hasEnded(); await until.pause(POLL_MS)) {
       if (
-        source.clusterId !== notesOf(state).source.clusterId ||
+        source.clusterId !== readStandbyNotes(state).source.clusterId ||
         (await corruptAlarmIds(source)).includes(fence)
       )
         continue;
       parts.log.warn("the fence is lifted, so the takeover has ended: do not stop the source");
-      this.isLifted = true;
+      this.isFenceLifted = true;
       until.notifyAll();
     }
   }

@@ -3,18 +3,18 @@ import { isoTimeText } from "../../backup/archive/coverage-text.ts";
 import { expectedError, RaftKvError } from "../../base/errors.ts";
 import { pause } from "../../base/clock.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
-import { latestRevision, followRefusal, STATUS_CALL } from "../rpc/calls.ts";
-import { StandbyClaim, type ReadOnlyFollowContext } from "../claim.ts";
-import { notesOf } from "../notes.ts";
-import { corruptAlarmIds, fenceIdOf, hasOnlyFence } from "../rpc/fence.ts";
+import { latestRevision, followPreconditionError, STATUS_CALL } from "../rpc/calls.ts";
+import { StandbyWriter, type ReadOnlyFollowContext } from "../claim.ts";
+import { readStandbyNotes } from "../notes.ts";
+import { corruptAlarmIds, fenceAlarmMemberId, checkFenceAlarm } from "../rpc/fence.ts";
 import type { ClusterLink } from "../rpc/link.ts";
 import { advertisedMembers } from "../members.ts";
 import type { FollowDependencies } from "../dependencies.ts";
 import { phaseOf } from "../phase.ts";
-import { connectSource, requireSource, checkFormerSource, sourceAccessOf } from "../source.ts";
+import { connectSource, requireSource, checkFormerSource, sourceAccessOptions } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
-import { fenceSuspendsRights, FROZEN_USERS_MESSAGE, lacksUsers } from "../users.ts";
-import { RESTART_WAIT_MS, probeSourceMembers, type StopCheck } from "./stop-check.ts";
+import { fenceDisablesPermissionChecks, FROZEN_USERS_MESSAGE, hasUncopiedUserChanges } from "../users.ts";
+import { RESTART_WAIT_MS, probeSourceMembers, type SourceShutdownCheck } from "./stop-check.ts";
 
 /** A takeover is refused if the standby needs longer than this to reach the source's current revision. */
 export const STANDBY_CATCH_UP_TIMEOUT_MS = 3000;
@@ -25,7 +25,7 @@ export const NOT_COPIED_NOTICE =
 export const UNSAFE_FENCE_WARNING =
   "Behind a fence, etcd 3.4 and 3.5 let anybody change users and roles, and so become root.";
 
-const STEPS = [
+const TAKEOVER_STEP_TEXTS = [
   '1. Fence the source. From then on it refuses writes, with the error "corrupt cluster", and fails /health.',
   "2. Copy its last revisions, leases and users. Change no users or members from now on.",
   "3. Wait until you have stopped all its members. Until then, --abort lifts the fence.",
@@ -45,13 +45,16 @@ export interface TakeoverPlan {
 export interface TakeoverContext {
   readonly parts: FollowDependencies;
   readonly standby: StandbyClient;
-  readonly stops: StopCheck;
+  readonly stopCheck: SourceShutdownCheck;
 }
 
 /** Returns an empty plan for a standby that has already taken over. Rejects with RaftKvError if the source runs again. */
-export async function planWhenOpen(parts: FollowDependencies, state: StandbyState): Promise<TakeoverPlan> {
+export async function planAfterCompletedTakeover(
+  parts: FollowDependencies,
+  state: StandbyState,
+): Promise<TakeoverPlan> {
   const problem = await checkFormerSource(parts.source, state);
-  if (problem !== null) throw followRefusal(`the standby has already taken over, but ${problem}`);
+  if (problem !== null) throw followPreconditionError(`the standby has already taken over, but ${problem}`);
   return { lines: [], run: async () => "The standby has already taken over." };
 }
 
@@ -64,26 +67,26 @@ export async function planTakeover(
   state: StandbyState,
 ): Promise<{ readonly lines: readonly string[]; readonly hasSource: boolean }> {
   const { parts, standby } = planner;
-  requireIntact(state);
+  requireConsistentStandby(state);
   const alarm = (await standby.call(STATUS_CALL, {})).errors.find((text) => text.includes("alarm"));
-  if (alarm !== undefined) throw followRefusal(`the standby would refuse writes: ${alarm}`);
-  const found = await connectSource(sourceAccessOf(parts, state), parts.clock).catch(expectedError);
+  if (alarm !== undefined) throw followPreconditionError(`the standby would refuse writes: ${alarm}`);
+  const found = await connectSource(sourceAccessOptions(parts, state), parts.clock).catch(expectedError);
   if (found instanceof RaftKvError)
-    return { lines: await linesWithoutSource(planner, state, found), hasSource: false };
+    return { lines: await planTextForUnreachableSource(planner, state, found), hasSource: false };
   using source = found;
-  return { lines: await linesWithSource(planner, state, source), hasSource: true };
+  return { lines: await planTextForReachableSource(planner, state, source), hasSource: true };
 }
 
-async function linesWithSource(
+async function planTextForReachableSource(
   planner: TakeoverContext,
   state: StandbyState,
   source: ClusterLink,
 ): Promise<readonly string[]> {
-  const { parts, standby, stops } = planner;
-  const notes = notesOf(state);
-  const { equalMs } = notes.comparison;
+  const { parts, standby, stopCheck } = planner;
+  const notes = readStandbyNotes(state);
+  const { lastMatchAtMs } = notes.comparison;
   await requireSource(parts, source, state);
-  const fence = fenceIdOf(standby.clusterId);
+  const fence = fenceAlarmMemberId(standby.clusterId);
   const [isFenced, revision] = [
     (await corruptAlarmIds(source)).includes(fence),
     await latestRevision(source),
@@ -91,54 +94,56 @@ async function linesWithSource(
   // Record a lifted fence or a changed source now, because a later attempt may find the source stopped, and could not
   // see either.
   if (phaseOf(state).name === "sealed") {
-    const claim = { state, notes };
-    if (!isFenced || (await hasSourceChanged({ parts, source, claim })))
+    const writer = { state, notes };
+    if (!isFenced || (await hasSourceChanged({ parts, source, writer })))
       await (
-        await StandbyClaim.takeWithRetries(parts, standby)
+        await StandbyWriter.acquireWithRetries(parts, standby)
       ).release({ progress: { sourceRevision: Math.max(revision, state.revision) } }, { kind: "changed" });
   }
-  await hasOnlyFence(source, fence);
+  await checkFenceAlarm(source, fence);
   if (revision < state.revision)
-    throw followRefusal(`the standby differs: the source has gone back to revision ${revision}`);
-  if (notes.users.isFrozen && !isFenced)
-    throw followRefusal(
+    throw followPreconditionError(`the standby differs: the source has gone back to revision ${revision}`);
+  if (notes.users.isCopyingDisabled && !isFenced)
+    throw followPreconditionError(
       `${FROZEN_USERS_MESSAGE}. Check those of the source, and then run "raftkv follow run --reload"`,
     );
   // If the source is already fenced, the standby may be behind: the takeover itself copies the remaining revisions.
-  if (!isFenced) await requireRevision(planner, revision);
+  if (!isFenced) await waitForStandbyRevision(planner, revision);
   const members = await probeSourceMembers(parts, source, notes.source.members);
   const lines = [
     `The source has revision ${revision}${isFenced ? ", and is fenced already" : ", and so has the standby"}.`,
-    equalMs > 0 ? `They were last proven equal at ${isoTimeText(equalMs)}.` : "They will be compared first.",
-    ...STEPS,
-    ...stops.describe(members),
+    lastMatchAtMs > 0
+      ? `They were last proven equal at ${isoTimeText(lastMatchAtMs)}.`
+      : "They will be compared first.",
+    ...TAKEOVER_STEP_TEXTS,
+    ...stopCheck.describe(members),
     members.every(({ clientAddresses }) => clientAddresses.length === 0) &&
       'No member answers at its own address. If SOURCE is a load balancer, the fence will fail its health check: then only "raftkv follow fence MEMBER --abort" lifts it, on a machine that reaches a member.',
     NOT_COPIED_NOTICE,
-    (await fenceSuspendsRights({ parts, source }, standby)) &&
+    (await fenceDisablesPermissionChecks({ parts, source }, standby)) &&
       `${UNSAFE_FENCE_WARNING} No such change is copied, but after --abort the source keeps it.`,
   ];
   return lines.filter((line) => line !== false);
 }
 
-async function linesWithoutSource(
-  { parts, stops }: TakeoverContext,
+async function planTextForUnreachableSource(
+  { parts, stopCheck }: TakeoverContext,
   state: StandbyState,
   error: RaftKvError,
 ): Promise<readonly string[]> {
-  const { members, advertised } = notesOf(state).source;
+  const { members, advertisedAddresses } = readStandbyNotes(state).source;
   const phase = phaseOf(state);
   if (error.code !== "unavailable") throw error;
   if (phase.name !== "sealed") {
-    const isListening = (await Promise.all(advertised.map(parts.probePort))).includes("open");
+    const isListening = (await Promise.all(advertisedAddresses.map(parts.probePort))).includes("open");
     const advice = isListening
-      ? `Its members are at ${advertised.join(",")}`
+      ? `Its members are at ${advertisedAddresses.join(",")}`
       : "The standby may lack the last changes, so start the source again. If it is gone for good, use --source-is-lost";
     throw new RaftKvError(error.code, `${error.message}. ${advice}`);
   }
   // A majority that still runs could be accepting writes that this command cannot see.
   if (
-    2 * (await stops.notStoppedReasons(members)).filter((doubt) => doubt === "runs").length >
+    2 * (await stopCheck.notStoppedReasons(members)).filter((doubt) => doubt === "runs").length >
     members.length
   )
     throw error;
@@ -146,12 +151,12 @@ async function linesWithoutSource(
     `The source does not answer. At ${isoTimeText(phase.atMs)} it was fenced, and the standby had all of it, up to revision ${state.revision}.`,
     "If somebody has lifted the fence since, writes may be missing: then start the source again first.",
     "The standby opens when all members of the source are known to be stopped. That cannot be undone.",
-    ...stops.describe(members),
+    ...stopCheck.describe(members),
     NOT_COPIED_NOTICE,
   ];
 }
 
-async function requireRevision(
+async function waitForStandbyRevision(
   { parts: { clock }, standby }: TakeoverContext,
   wanted: number,
 ): Promise<void> {
@@ -167,27 +172,27 @@ async function requireRevision(
  * stored. The fence does not prevent changes of users or members.
  */
 export async function hasSourceChanged(seen: ReadOnlyFollowContext): Promise<boolean> {
-  const { source, claim } = seen;
-  if ((await latestRevision(source)) !== claim.state.revision) return true;
-  return (await lacksUsers(seen)) || hasNewMember(seen);
+  const { source, writer } = seen;
+  if ((await latestRevision(source)) !== writer.state.revision) return true;
+  return (await hasUncopiedUserChanges(seen)) || hasNewMember(seen);
 }
 
-export async function hasNewMember({ source, claim }: ReadOnlyFollowContext): Promise<boolean> {
+export async function hasNewMember({ source, writer }: ReadOnlyFollowContext): Promise<boolean> {
   return (await advertisedMembers(source)).some(
-    ({ id }) => !claim.notes.source.members.some((each) => each.id === id),
+    ({ id }) => !writer.notes.source.members.some((each) => each.id === id),
   );
 }
 
-export function requireIntact(state: StandbyState): void {
-  const { differentRevision } = notesOf(state).comparison;
+export function requireConsistentStandby(state: StandbyState): void {
+  const { differentRevision } = readStandbyNotes(state).comparison;
   if (phaseOf(state).name === "loading")
-    throw followRefusal("the standby is behind: it has not finished loading a snapshot");
+    throw followPreconditionError("the standby is behind: it has not finished loading a snapshot");
   if (differentRevision > 0)
-    throw followRefusal(`the standby differs from the source at revision ${differentRevision}`);
+    throw followPreconditionError(`the standby differs from the source at revision ${differentRevision}`);
 }
 
 export function standbyBehindError(own: number, source: number): RaftKvError {
-  return followRefusal(
+  return followPreconditionError(
     `the standby is behind: it has revision ${own}, and the source ${source}. See "raftkv follow status"`,
   );
 }

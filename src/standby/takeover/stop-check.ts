@@ -17,7 +17,7 @@ import type { FollowDependencies } from "../dependencies.ts";
  * How long a stopping member may still serve clients. etcd closes its client ports first, renews leases on open streams
  * for about 7 s, and closes its peer port last.
  */
-const DRAINING_MS = 15_000;
+const SHUTDOWN_DRAIN_MS = 15_000;
 /**
  * How long a member must stay down to count as stopped: longer than systemd, Docker and the kubelet wait before a first
  * restart.
@@ -88,27 +88,27 @@ export const NOT_STOPPED_TEXTS = {
 /** Why a member does not count as stopped yet, or null if it does. */
 export type NotStoppedReason = keyof typeof NOT_STOPPED_TEXTS | null;
 
-export class StopCheck {
+export class SourceShutdownCheck {
   /** Prints a message for the operator. */
-  tell: (line: string) => void = () => {};
+  printProgress: (line: string) => void = () => {};
   readonly #dependencies: FollowDependencies;
   readonly #declaredStopped: readonly string[];
   /** The time since which each member has been down, by member id. */
   readonly #closedSinceMs = new Map<string, number>();
   /** The ids of the members that were seen running after the operator's last confirmation. */
   readonly #seenRunning = new Set<string>();
-  #isConfirmed = false;
+  #isConfirmedByOperator = false;
   #requiredDowntimeMs = RESTART_WAIT_MS;
 
-  /** `vouched`: the names or ids of the members that the operator knows to be stopped. */
-  constructor(parts: FollowDependencies, vouched: readonly string[]) {
+  /** `declaredStopped`: the names or ids of the members that the operator knows to be stopped. */
+  constructor(parts: FollowDependencies, declaredStopped: readonly string[]) {
     this.#dependencies = parts;
-    this.#declaredStopped = vouched;
+    this.#declaredStopped = declaredStopped;
   }
 
   /** Records the operator's confirmation that the members that are down now will stay down. */
   confirm(): void {
-    this.#isConfirmed = true;
+    this.#isConfirmedByOperator = true;
     this.#seenRunning.clear();
   }
 
@@ -149,18 +149,19 @@ export class StopCheck {
 
   async #notStoppedReason(member: SourceMember, addresses: readonly string[]): Promise<NotStoppedReason> {
     const { clock, probePort } = this.#dependencies;
-    const ports = await Promise.all(addresses.map((address) => this.#portOf(member, address)));
+    const ports = await Promise.all(addresses.map((address) => this.#probeMemberPort(member, address)));
     if (ports.includes("open")) return this.#recordOpenPort(member, ports.includes("refused"));
     // A member whose ports neither accept nor refuse connections counts as down only if --stopped names it.
-    if (!areRefused(ports) && !this.#isDeclaredStopped(member)) {
+    if (!areAllPortsClosed(ports) && !this.#isDeclaredStopped(member)) {
       this.#closedSinceMs.delete(member.id);
       return "unseen";
     }
     const closedMs = clock.nowMs() - this.#closedSinceMs.getOrInsert(member.id, clock.nowMs());
-    if (!(this.#isConfirmed || this.#isDeclaredStopped(member)) || this.#seenRunning.has(member.id))
+    if (!(this.#isConfirmedByOperator || this.#isDeclaredStopped(member)) || this.#seenRunning.has(member.id))
       return closedMs < this.#requiredDowntimeMs ? "recent" : null;
-    const hasEnded = areRefused(ports) && areRefused(await Promise.all(member.peerAddresses.map(probePort)));
-    return hasEnded || closedMs >= DRAINING_MS ? null : "draining";
+    const hasEnded =
+      areAllPortsClosed(ports) && areAllPortsClosed(await Promise.all(member.peerAddresses.map(probePort)));
+    return hasEnded || closedMs >= SHUTDOWN_DRAIN_MS ? null : "draining";
   }
 
   #recordOpenPort({ id, name }: SourceMember, isPartlyClosed: boolean): NotStoppedReason {
@@ -169,7 +170,7 @@ export class StopCheck {
     if (closedSinceMs !== undefined) {
       const downMs = this.#dependencies.clock.nowMs() - closedSinceMs;
       this.#requiredDowntimeMs = Math.max(this.#requiredDowntimeMs, DOWNTIME_FACTOR * downMs);
-      this.tell(
+      this.printProgress(
         `Member ${name} has returned after ${Math.ceil(downMs / 1000)} s. Stop whatever restarts it.`,
       );
     }
@@ -182,7 +183,7 @@ export class StopCheck {
    * Probes one port of a member. Resolves to "unknown" if another server answers, because the DNS name may have been
    * moved while the member still runs.
    */
-  async #portOf({ id, clientAddresses }: SourceMember, address: string): Promise<PortState> {
+  async #probeMemberPort({ id, clientAddresses }: SourceMember, address: string): Promise<PortState> {
     const port = await this.#dependencies.probePort(address);
     if (port !== "open" || !clientAddresses.includes(address)) return port;
     const answerer = await identifyServerAt(this.#dependencies.source, address, "callOnce");
@@ -190,6 +191,6 @@ export class StopCheck {
   }
 }
 
-function areRefused(ports: readonly PortState[]): boolean {
+function areAllPortsClosed(ports: readonly PortState[]): boolean {
   return ports.length > 0 && ports.every((port) => port === "refused");
 }

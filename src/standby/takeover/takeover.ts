@@ -10,20 +10,31 @@ import { ConditionVariable } from "../../backup/agent/condition.ts";
 import { expectedError, RaftKvError, nullIfExpected } from "../../base/errors.ts";
 import { pause } from "../../base/clock.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
-import { countKeysAtRevision, latestRevision, followRefusal } from "../rpc/calls.ts";
-import { StandbyClaim } from "../claim.ts";
+import { countKeysAtRevision, latestRevision, followPreconditionError } from "../rpc/calls.ts";
+import { StandbyWriter } from "../claim.ts";
 import { KeyspaceComparison } from "../comparison.ts";
 import { compareHistories } from "../continuation.ts";
-import { fenceIdOf, hasOnlyFence, setFence, refusesWrites, FENCE_INEFFECTIVE_MESSAGE } from "../rpc/fence.ts";
+import {
+  fenceAlarmMemberId,
+  checkFenceAlarm,
+  setFence,
+  refusesWrites,
+  FENCE_INEFFECTIVE_MESSAGE,
+} from "../rpc/fence.ts";
 import { reconcileLeases, sourceLeases } from "../leases.ts";
 import { isTransientFailure, type ClusterLink } from "../rpc/link.ts";
 import type { FollowDependencies } from "../dependencies.ts";
 import { isTakingOver, phaseOf } from "../phase.ts";
 import { FollowSession } from "../session.ts";
-import { connectSource, requireSource, sourceAccessOf } from "../source.ts";
+import { connectSource, requireSource, sourceAccessOptions } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
 import { compareAllKeys } from "../maintenance.ts";
-import { invalidateUsersMark, leaveTakeover, FROZEN_USERS_MESSAGE, lacksUsers } from "../users.ts";
+import {
+  invalidateAuthVersion,
+  returnToFollowing,
+  FROZEN_USERS_MESSAGE,
+  hasUncopiedUserChanges,
+} from "../users.ts";
 import { respondingAddresses } from "./exits.ts";
 import {
   standbyBehindError,
@@ -31,12 +42,12 @@ import {
   hasSourceChanged,
   hasNewMember,
   planTakeover,
-  planWhenOpen,
+  planAfterCompletedTakeover,
   POLL_MS,
-  requireIntact,
+  requireConsistentStandby,
   type TakeoverPlan,
 } from "./plan.ts";
-import { NOT_STOPPED_TEXTS, RESTART_WAIT_MS, StopCheck, probeSourceMembers } from "./stop-check.ts";
+import { NOT_STOPPED_TEXTS, RESTART_WAIT_MS, SourceShutdownCheck, probeSourceMembers } from "./stop-check.ts";
 
 /** An agent that has seen the fence lifted records that in the standby within this time. */
 const AGENT_REPORT_WAIT_MS = 1500;
@@ -47,19 +58,19 @@ const AGENT_REPORT_WAIT_MS = 1500;
  */
 const MAX_FENCE_UNCHECKED_MS = 15_000;
 
-type Ask = Parameters<TakeoverPlan["run"]>[1];
+type ConfirmationPrompt = Parameters<TakeoverPlan["run"]>[1];
 
 export class Takeover implements Disposable {
   readonly #dependencies: FollowDependencies;
   readonly #standby: StandbyClient;
-  readonly #stopCheck: StopCheck;
+  readonly #stopCheck: SourceShutdownCheck;
   readonly #condition: ConditionVariable;
   #source: ClusterLink | null = null;
   #printProgress: (line: string) => void = () => {};
   /** Whether this command has raised the fence, or seen it at the source. */
   #wasFenced = false;
   /** Whether the operator has been told to stop the source. */
-  #hasAskedToStop = false;
+  #hasRequestedSourceStop = false;
   /** How long a majority of the source may have been running since this command last verified that the source refuses writes. */
   #fenceUncheckedMs = 0;
 
@@ -67,7 +78,7 @@ export class Takeover implements Disposable {
   constructor(parts: FollowDependencies, standby: StandbyClient, stopped: readonly string[]) {
     this.#dependencies = parts;
     this.#standby = standby;
-    this.#stopCheck = new StopCheck(parts, stopped);
+    this.#stopCheck = new SourceShutdownCheck(parts, stopped);
     this.#condition = new ConditionVariable(parts.clock);
   }
 
@@ -75,8 +86,8 @@ export class Takeover implements Disposable {
   async plan(): Promise<TakeoverPlan> {
     const [parts, standby] = [this.#dependencies, this.#standby];
     const state = await standby.requireState();
-    if (state.isOpen) return planWhenOpen(parts, state);
-    const { lines, hasSource } = await planTakeover({ parts, standby, stops: this.#stopCheck }, state);
+    if (state.isOpen) return planAfterCompletedTakeover(parts, state);
+    const { lines, hasSource } = await planTakeover({ parts, standby, stopCheck: this.#stopCheck }, state);
     return { lines, run: (tell, ask) => this.#run(tell, ask, hasSource) };
   }
 
@@ -85,40 +96,42 @@ export class Takeover implements Disposable {
     this.#source?.[Symbol.dispose]();
   }
 
-  async #run(tell: (line: string) => void, ask: Ask, hasSource: boolean): Promise<string> {
-    this.#printProgress = this.#stopCheck.tell = tell;
+  async #run(tell: (line: string) => void, ask: ConfirmationPrompt, hasSource: boolean): Promise<string> {
+    this.#printProgress = this.#stopCheck.printProgress = tell;
     if (!hasSource) await this.#pause(AGENT_REPORT_WAIT_MS);
     const state = await this.#standby.requireState();
-    if (state.isOpen) return (await planWhenOpen(this.#dependencies, state)).run(tell);
-    requireIntact(state);
+    if (state.isOpen) return (await planAfterCompletedTakeover(this.#dependencies, state)).run(tell);
+    requireConsistentStandby(state);
     if (!hasSource && phaseOf(state).name !== "sealed")
-      throw followRefusal("the source has changed or lost its fence before it stopped: start it again");
-    using claim = await StandbyClaim.takeWithRetries(this.#dependencies, this.#standby);
-    this.#hasAskedToStop = !hasSource && claim.phase.name === "sealed";
-    const tasks = [this.#keepFencedAndCopied(claim), this.#untilStopped(claim, ask)];
+      throw followPreconditionError(
+        "the source has changed or lost its fence before it stopped: start it again",
+      );
+    using writer = await StandbyWriter.acquireWithRetries(this.#dependencies, this.#standby);
+    this.#hasRequestedSourceStop = !hasSource && writer.phase.name === "sealed";
+    const tasks = [this.#fenceAndCopyWithRetries(writer), this.#waitUntilSourceStopped(writer, ask)];
     try {
       await Promise.race(tasks).finally(() => this[Symbol.dispose]());
       await Promise.allSettled(tasks);
-      if (claim.phase.name !== "sealed")
-        throw followRefusal("the source has changed just before it stopped: start it again");
+      if (writer.phase.name !== "sealed")
+        throw followPreconditionError("the source has changed just before it stopped: start it again");
       if (this.#fenceUncheckedMs > MAX_FENCE_UNCHECKED_MS)
-        throw followRefusal(
+        throw followPreconditionError(
           "the source was out of sight before it stopped, so somebody may have lifted its fence",
         );
-      await claim.writeStep(
-        { action: "open", revision: claim.state.revision },
+      await writer.write(
+        { action: "open", revision: writer.state.revision },
         { agent: { fault: "" } },
         { kind: "opened", isSourceLost: false },
       );
     } catch (error) {
-      await this.#requireOpenedByOther(claim, expectedError(error));
+      await this.#throwUnlessTakenOver(writer, expectedError(error));
     }
-    return `The standby has taken over at revision ${claim.state.revision}. Never start the source again.`;
+    return `The standby has taken over at revision ${writer.state.revision}. Never start the source again.`;
   }
 
-  async #requireOpenedByOther(claim: StandbyClaim, { code, message }: RaftKvError): Promise<void> {
-    await claim.release();
-    if (claim.failure?.code === "failedPrecondition") {
+  async #throwUnlessTakenOver(writer: StandbyWriter, { code, message }: RaftKvError): Promise<void> {
+    await writer.release();
+    if (writer.failure?.code === "failedPrecondition") {
       const { clock } = this.#dependencies;
       const read = (): Promise<StandbyState | null> => this.#standby.requireState().catch(nullIfExpected);
       let now = await read();
@@ -130,149 +143,152 @@ export class Takeover implements Disposable {
       )
         now = await pause(clock, POLL_MS).then(read);
       if (now?.isOpen === true) return;
-      if (now !== null && now.agent !== claim.agent)
-        throw followRefusal(
+      if (now !== null && now.agent !== writer.agentId)
+        throw followPreconditionError(
           "the takeover was aborted, or another command has taken its place: do not stop the source. Unless --abort has succeeded, it may still be fenced",
         );
     }
-    const advice = isTakingOver(claim.phase)
+    const advice = isTakingOver(writer.phase)
       ? "The source may be fenced: repeat the command, or use --abort"
       : "The source is not fenced for this standby";
     throw new RaftKvError(code, `${message}. ${advice}`);
   }
 
-  async #keepFencedAndCopied(claim: StandbyClaim): Promise<never> {
+  async #fenceAndCopyWithRetries(writer: StandbyWriter): Promise<never> {
     const parts = this.#dependencies;
-    const { clock, patienceMs } = parts;
-    for (let endMs = clock.nowMs() + patienceMs; ; await this.#pause()) {
+    const { clock, retryTimeoutMs } = parts;
+    for (let endMs = clock.nowMs() + retryTimeoutMs; ; await this.#pause()) {
       try {
         using source = (this.#source = await connectSource(
-          sourceAccessOf(parts, claim.state),
+          sourceAccessOptions(parts, writer.state),
           clock,
           this.#condition,
         ));
-        await this.#requireContinuation(source, claim);
-        const running = new FollowSession({ parts, source, claim }).run(
+        await this.#requireSameHistory(source, writer);
+        const running = new FollowSession({ parts, source, writer }).run(
           async () => {},
           (session) => this.#fenceAndCopy(session),
         );
-        await running.finally(() => (endMs = clock.nowMs() + patienceMs));
+        await running.finally(() => (endMs = clock.nowMs() + retryTimeoutMs));
       } catch (error) {
-        const isExpected = this.#hasAskedToStop || clock.nowMs() < endMs;
-        if (!isTransientFailure(error) || claim.failure !== null || !isExpected) throw error;
+        const isExpected = this.#hasRequestedSourceStop || clock.nowMs() < endMs;
+        if (!isTransientFailure(error) || writer.failure !== null || !isExpected) throw error;
       }
     }
   }
 
-  async #requireContinuation(source: ClusterLink, claim: StandbyClaim): Promise<void> {
-    await requireSource(this.#dependencies, source, claim.state);
-    if ((await latestRevision(source)) !== claim.state.revision) await this.#markCopyIncomplete(claim);
-    if (claim.phase.name === "sealed" && this.#wasFenced) return;
-    const verdict = await compareHistories(source, claim);
-    if (verdict === "continued") return claim.applyPhaseEvent({ kind: "continued" });
-    await this.#markCopyIncomplete(claim);
-    throw followRefusal(
+  async #requireSameHistory(source: ClusterLink, writer: StandbyWriter): Promise<void> {
+    await requireSource(this.#dependencies, source, writer.state);
+    if ((await latestRevision(source)) !== writer.state.revision) await this.#markCopyIncomplete(writer);
+    if (writer.phase.name === "sealed" && this.#wasFenced) return;
+    const verdict = await compareHistories(source, writer);
+    if (verdict === "continued") return writer.applyPhaseEvent({ kind: "continued" });
+    await this.#markCopyIncomplete(writer);
+    throw followPreconditionError(
       `the standby ${verdict === "compacted" ? "is behind" : "differs from"} the source: see "raftkv follow status"`,
     );
   }
 
   async #fenceAndCopy(session: FollowSession): Promise<never> {
-    const { source, claim } = session;
-    const fence = fenceIdOf(this.#standby.clusterId);
+    const { source, writer } = session;
+    const fence = fenceAlarmMemberId(this.#standby.clusterId);
     for (let isFirst = !this.#wasFenced; ; isFirst = false) {
-      const atMs = claim.timeMs;
-      if (!(await hasOnlyFence(source, fence))) {
-        await this.#markCopyIncomplete(claim);
+      const atMs = writer.standbyTimeMs;
+      if (!(await checkFenceAlarm(source, fence))) {
+        await this.#markCopyIncomplete(writer);
         await this.#raiseFence(session, fence);
         continue;
       }
       this.#wasFenced = true;
       if (!(await refusesWrites(source))) {
-        await this.#markCopyIncomplete(claim);
-        throw followRefusal(FENCE_INEFFECTIVE_MESSAGE);
+        await this.#markCopyIncomplete(writer);
+        throw followPreconditionError(FENCE_INEFFECTIVE_MESSAGE);
       }
-      if (await hasSourceChanged(session)) await this.#markCopyIncomplete(claim);
+      if (await hasSourceChanged(session)) await this.#markCopyIncomplete(writer);
       // Copy the remaining data at least once, even if an earlier command has finished that. The source may have been
       // unfenced for a while since.
-      if (isFirst || claim.phase.name !== "sealed") await this.#copyRest(session, fence);
-      else claim.applyPhaseEvent({ kind: "copied", atMs });
+      if (isFirst || writer.phase.name !== "sealed") await this.#copyRemainingData(session, fence);
+      else writer.applyPhaseEvent({ kind: "copied", atMs });
       this.#fenceUncheckedMs = 0;
-      if (claim.phase.name === "sealed") this.#askToStop(claim);
+      if (writer.phase.name === "sealed") this.#askOperatorToStopSource(writer);
       await session.pause(POLL_MS);
     }
   }
 
   /** Fences the source. All slow work is done first, because clients cannot write once the source is fenced. */
   async #raiseFence(session: FollowSession, fence: bigint): Promise<void> {
-    const { parts, source, claim } = session;
-    await leaveTakeover(session);
+    const { parts, source, writer } = session;
+    await returnToFollowing(session);
     if (this.#wasFenced)
-      throw followRefusal("somebody has lifted the fence, so the takeover has ended: do not stop the source");
-    if (claim.notes.comparison.equalMs === 0) await compareAllKeys(session);
-    requireIntact(claim.state);
-    invalidateUsersMark(session);
+      throw followPreconditionError(
+        "somebody has lifted the fence, so the takeover has ended: do not stop the source",
+      );
+    if (writer.notes.comparison.lastMatchAtMs === 0) await compareAllKeys(session);
+    requireConsistentStandby(writer.state);
+    invalidateAuthVersion(session);
     await session.copyUsers("final");
     const members = await probeSourceMembers(parts, source, []);
     const revision = await session.sourceRevision();
     if (!(await session.waitForRevision(revision, STANDBY_CATCH_UP_TIMEOUT_MS)))
-      throw standbyBehindError(claim.state.revision, revision);
+      throw standbyBehindError(writer.state.revision, revision);
     // Check the users once more: after fencing, a legitimate change cannot be told from one that bypassed permission
     // checks.
-    if (await lacksUsers(session)) await session.copyUsers("final");
-    await claim.save({ source: { members } }, { kind: "fencing" });
+    if (await hasUncopiedUserChanges(session)) await session.copyUsers("final");
+    await writer.save({ source: { members } }, { kind: "fencing" });
     await setFence(source, fence, true);
     this.#wasFenced = true;
     this.#printProgress("The source is fenced.");
   }
 
-  async #copyRest(session: FollowSession, fence: bigint): Promise<void> {
-    const { parts, source, claim } = session;
-    claim.applyPhaseEvent({ kind: "fencing" });
+  async #copyRemainingData(session: FollowSession, fence: bigint): Promise<void> {
+    const { parts, source, writer } = session;
+    writer.applyPhaseEvent({ kind: "fencing" });
     const revision = await session.sourceRevision();
     await session.waitForRevision(revision);
     const leases = await sourceLeases(source, new Map());
     const hasLeases =
-      (await reconcileLeases(source, claim, leases)) || (await reconcileLeases(source, claim, leases));
+      (await reconcileLeases(source, writer, leases)) || (await reconcileLeases(source, writer, leases));
     await session.copyUsers("final");
     if (await hasNewMember(session))
-      claim.updateNotes({
-        source: { members: await probeSourceMembers(parts, source, claim.notes.source.members) },
+      writer.updateNotes({
+        source: { members: await probeSourceMembers(parts, source, writer.notes.source.members) },
       });
     const isEqual =
       hasLeases &&
       (await countKeysAtRevision(source, revision)) ===
         (await countKeysAtRevision(this.#standby, revision)) &&
       (await new KeyspaceComparison(source, this.#standby).isEqual(revision, "first"));
-    const isUnchanged = (await hasOnlyFence(source, fence)) && !(await hasSourceChanged(session));
-    if (!isUnchanged || session.receivedRevision > revision) return this.#markCopyIncomplete(claim);
-    if (isEqual) await claim.save({}, { kind: "copied", atMs: claim.timeMs });
-    else await claim.save({ comparison: { differentRevision: revision } }, { kind: "changed" });
-    requireIntact(claim.state);
+    const isUnchanged = (await checkFenceAlarm(source, fence)) && !(await hasSourceChanged(session));
+    if (!isUnchanged || session.receivedRevision > revision) return this.#markCopyIncomplete(writer);
+    if (isEqual) await writer.save({}, { kind: "copied", atMs: writer.standbyTimeMs });
+    else await writer.save({ comparison: { differentRevision: revision } }, { kind: "changed" });
+    requireConsistentStandby(writer.state);
   }
 
-  async #markCopyIncomplete(claim: StandbyClaim): Promise<void> {
-    if (this.#hasAskedToStop) this.#printProgress("Wait: the source has changed, and must keep running.");
-    this.#hasAskedToStop = false;
-    await claim.save({}, { kind: "changed" });
+  async #markCopyIncomplete(writer: StandbyWriter): Promise<void> {
+    if (this.#hasRequestedSourceStop)
+      this.#printProgress("Wait: the source has changed, and must keep running.");
+    this.#hasRequestedSourceStop = false;
+    await writer.save({}, { kind: "changed" });
   }
 
-  #askToStop({ state, notes }: StandbyClaim): void {
-    if (this.#hasAskedToStop) return;
-    this.#hasAskedToStop = true;
-    if (notes.users.isFrozen) this.#printProgress(`Not copied: ${FROZEN_USERS_MESSAGE}.`);
+  #askOperatorToStopSource({ state, notes }: StandbyWriter): void {
+    if (this.#hasRequestedSourceStop) return;
+    this.#hasRequestedSourceStop = true;
+    if (notes.users.isCopyingDisabled) this.#printProgress(`Not copied: ${FROZEN_USERS_MESSAGE}.`);
     this.#printProgress(
       `The standby has everything, up to revision ${state.revision}. Stop every member of the source now, so that it stays stopped.`,
     );
   }
 
-  async #untilStopped(claim: StandbyClaim, ask: Ask): Promise<void> {
+  async #waitUntilSourceStopped(writer: StandbyWriter, ask: ConfirmationPrompt): Promise<void> {
     const { clock, source } = this.#dependencies;
     for (let [told, hasOffered] = ["", false]; ;) {
       const startMs = clock.nowMs();
       await this.#pause();
-      if (claim.failure !== null) throw claim.failure;
-      if (!this.#hasAskedToStop) continue;
-      const { members } = claim.notes.source;
+      if (writer.failure !== null) throw writer.failure;
+      if (!this.#hasRequestedSourceStop) continue;
+      const { members } = writer.notes.source;
       const doubts = await this.#stopCheck.notStoppedReasons(members);
       const mayServe = doubts.filter((doubt) => doubt === "runs" || doubt === "unseen");
       if (2 * mayServe.length > members.length)
@@ -284,16 +300,16 @@ export class Takeover implements Disposable {
         texts = (await respondingAddresses(this.#dependencies, this.#standby, source.addresses)).map(
           (address) => `${address} still answers`,
         );
-      if (texts.length === 0 && members === claim.notes.source.members) return;
+      if (texts.length === 0 && members === writer.notes.source.members) return;
       if (texts.join("; ") !== told) this.#printProgress(`Waiting: ${(told = texts.join("; "))}.`);
       if (hasOffered || !doubts.includes("recent") || doubts.some((doubt) => doubt && doubt !== "recent"))
         continue;
       hasOffered = true;
-      void this.#offerConfirmation(claim, ask);
+      void this.#offerConfirmation(writer, ask);
     }
   }
 
-  async #offerConfirmation({ notes }: StandbyClaim, ask: Ask): Promise<void> {
+  async #offerConfirmation({ notes }: StandbyWriter, ask: ConfirmationPrompt): Promise<void> {
     const wait = `The standby opens when the source has been down for ${RESTART_WAIT_MS / 1000} s.`;
     const names = notes.source.members.map(({ name }) => name).join();
     if (ask === undefined)

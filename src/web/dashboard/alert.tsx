@@ -20,6 +20,6 @@ export function Alert({ error }: AlertProps) {
 }
 
 /** Shows the error of a background read, except during an outage: then all reads fail, and their errors would hide the cause. */
-export function RetryAlert({ error }: AlertProps) {
+export function BackgroundErrorAlert({ error }: AlertProps) {
   return useContext(OutageContext) === null ? <Alert error={error} /> : null;
 }

@@ -2,9 +2,9 @@
 import { classifyError } from "../../client-core/classify.ts";
 import type { Permission } from "../../engine/kv/auth/permission.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
-import { explanationOf } from "../../net/wire/etcd-errors.ts";
+import { userFacingErrorText } from "../../net/wire/etcd-errors.ts";
 import type { CallerRights, ServiceRpcs, WireReply, AsJson } from "../../net/wire/wire.ts";
-import { messageOf } from "./format.ts";
+import { capitalizedMessage } from "./format.ts";
 
 /**
  * The sessionStorage key of the login token. A cookie is not used, because it would also be sent to all other ports of
@@ -43,7 +43,7 @@ export async function post(path: string, request: object, signal: AbortSignal): 
     .json()
     .catch(() => ({}));
   const cause = code === undefined ? undefined : new GrpcError(code, message);
-  throw new Error(explanationOf(message, null), { cause });
+  throw new Error(userFacingErrorText(message, null), { cause });
 }
 
 export async function call<Answer>(
@@ -62,7 +62,7 @@ export async function callWrite<Answer>(path: string, request: object): Promise<
     const meaning = classifyError(error);
     if (meaning !== null && meaning.code !== "unavailable") throw error;
     throw new Error(
-      `${messageOf(error).replace(/\.$/, "")}. It is unknown whether the change takes effect.`,
+      `${capitalizedMessage(error).replace(/\.$/, "")}. It is unknown whether the change takes effect.`,
       { cause: error },
     );
   }

@@ -1,16 +1,16 @@
 import { clusterNotes, type Problem } from "../../health/problems.ts";
 import type { ViewerRights } from "./api.ts";
 import { Charts } from "./charts/charts.tsx";
-import { queryOf, type Period } from "./charts/period.ts";
+import { periodToUrlQuery, type Period } from "./charts/period.ts";
 import { EventsCard } from "./events/event-list.tsx";
-import { stoppedAt, useJournal } from "./events/journal.ts";
-import { formatMinute, formatMoment } from "./format.ts";
-import { healthOf } from "./health.ts";
+import { cleanStopTimeMs, useJournal } from "./events/journal.ts";
+import { formatMinute, formatEventTime } from "./format.ts";
+import { clusterHealthBadge } from "./health.ts";
 import { ProblemList } from "./problem-list.tsx";
 import { ServerCard, type ClusterProps } from "./server-card.tsx";
-import { archivesOf, archiveText } from "../../health/archives.ts";
-import { memberName, namingByName } from "../../health/naming.ts";
-import { NO_FLAGS } from "../../health/command-text.ts";
+import { mergeArchiveStatuses, archiveSummaryLine } from "../../health/archives.ts";
+import { memberName, labelerByName } from "../../health/naming.ts";
+import { NO_CONNECTION_FLAGS } from "../../health/command-text.ts";
 
 interface ClusterViewProps extends ClusterProps {
   /** Whether the last status poll has failed, so that the view shows old data. */
@@ -29,18 +29,18 @@ export function ClusterView({ isStale, problems, rights, period, ...cluster }: C
     if (kind !== "unreachable" || serverId === null) return problem;
     if (members.some(({ id, waitsFor, otherServer }) => id === serverId && (waitsFor ?? otherServer)))
       return problem;
-    const stoppedMs = stoppedAt(events, serverId);
+    const stoppedMs = cleanStopTimeMs(events, serverId);
     if (stoppedMs === null) return problem;
     return {
       ...problem,
-      text: `${memberName(members, serverId)} was stopped cleanly at ${formatMoment(stoppedMs)}. Start it.`,
+      text: `${memberName(members, serverId)} was stopped cleanly at ${formatEventTime(stoppedMs)}. Start it.`,
     };
   };
-  const notes = isStale ? [] : clusterNotes(members, NO_FLAGS, namingByName(members));
-  const archives = isStale ? [] : archivesOf(members);
+  const notes = isStale ? [] : clusterNotes(members, NO_CONNECTION_FLAGS, labelerByName(members));
+  const archives = isStale ? [] : mergeArchiveStatuses(members);
   const [tone, label, detail] = isStale
     ? ["muted", "Unknown", "This is the last known state."]
-    : healthOf(members, problems);
+    : clusterHealthBadge(members, problems);
   return (
     <>
       <div class="row title">
@@ -54,7 +54,7 @@ export function ClusterView({ isStale, problems, rights, period, ...cluster }: C
           <ServerCard
             key={member.id}
             member={member}
-            isStopped={stoppedAt(events, member.id) !== null}
+            isStopped={cleanStopTimeMs(events, member.id) !== null}
             {...cluster}
           />
         ))}
@@ -63,7 +63,7 @@ export function ClusterView({ isStale, problems, rights, period, ...cluster }: C
       <ProblemList problems={problems.map(explained)} />
       {archives.map((archive) => (
         <p key={archive.name}>
-          <strong>Backup:</strong> {archiveText(archive)}
+          <strong>Backup:</strong> {archiveSummaryLine(archive)}
         </p>
       ))}
       {notes.map((note) => (
@@ -82,7 +82,7 @@ export function ClusterView({ isStale, problems, rights, period, ...cluster }: C
           {period.atMs === null ? (
             <span class="grow muted small">Select a time in a chart to see who caused the load.</span>
           ) : (
-            <a href={`#load${queryOf(period)}`}>The load at {formatMinute(period.atMs)}</a>
+            <a href={`#load${periodToUrlQuery(period)}`}>The load at {formatMinute(period.atMs)}</a>
           )}
         </Charts>
       </div>

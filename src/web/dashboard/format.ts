@@ -31,7 +31,7 @@ export const formatMinute = new Intl.DateTimeFormat("en", { timeStyle: "short", 
 const formatDay = new Intl.DateTimeFormat("en", { dateStyle: "medium" }).format;
 
 /** Formats a date and time, without the date if it is today. */
-export function formatMoment(timeMs: number): string {
+export function formatEventTime(timeMs: number): string {
   const day = formatDay(timeMs);
   return day === formatDay(Date.now()) ? formatTimeOfDay(timeMs) : `${day}, ${formatTimeOfDay(timeMs)}`;
 }
@@ -45,12 +45,12 @@ export function formatLease(id: string): string {
   return BigInt(id).toString(16);
 }
 
-export function messageOf(error: unknown): string {
+export function capitalizedMessage(error: unknown): string {
   const message = error instanceof Error ? error.message : String(error);
   return message.charAt(0).toUpperCase() + message.slice(1);
 }
 
-export function utf8Of(text: string): ByteString {
+export function toUtf8ByteString(text: string): ByteString {
   return Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
 }
 
@@ -66,13 +66,13 @@ export function editableText(bytes: ByteString): string | null {
 }
 
 /** Writes every byte that is not printable ASCII as an escape, such as \x00. */
-export function escaped(bytes: ByteString): string {
+export function escapeUnprintableBytes(bytes: ByteString): string {
   return bytes.replaceAll(/[^ -~]/g, (byte) => `\\x${byte.charCodeAt(0).toString(16).padStart(2, "0")}`);
 }
 
 /** Returns the bytes as text, or else with escapes. */
 export function displayText(bytes: ByteString): string {
-  return editableText(bytes) ?? escaped(bytes);
+  return editableText(bytes) ?? escapeUnprintableBytes(bytes);
 }
 
 /** Returns the beginning of a value, which may have megabytes. It is not cut inside of a character. */

@@ -1,25 +1,25 @@
 import { type Problem } from "../../health/problems.ts";
-import { spareVoters } from "../../health/advice.ts";
+import { votersAboveQuorum } from "../../health/advice.ts";
 import { leaderOf } from "../../net/wire/leader-of.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
 import { memberName } from "../../health/naming.ts";
 
 /** The CSS class that colours a status. */
-export type Tone = "good" | "warning" | "bad" | "accent" | "muted";
+export type StatusColour = "good" | "warning" | "bad" | "accent" | "muted";
 
-export function toneOf({ severity }: Problem): Tone {
+export function problemColour({ severity }: Problem): StatusColour {
   return severity === "error" ? "bad" : "warning";
 }
 
-export function healthOf(
+export function clusterHealthBadge(
   members: readonly MemberStatus[],
   [worst]: readonly Problem[],
-): readonly [Tone, label: string, detail: string] {
-  const [spare, leaderId] = [spareVoters(members), leaderOf({ members })];
+): readonly [StatusColour, label: string, detail: string] {
+  const [spare, leaderId] = [votersAboveQuorum(members), leaderOf({ members })];
   const tolerance =
     spare > 0
       ? `The cluster survives the loss of ${spare} ${spare === 1 ? "member" : "members"}`
       : "The next failure stops the cluster";
   const detail = leaderId === null ? "" : `${memberName(members, leaderId)} leads. ${tolerance}.`;
-  return worst === undefined ? ["good", "Healthy", detail] : [toneOf(worst), worst.title, detail];
+  return worst === undefined ? ["good", "Healthy", detail] : [problemColour(worst), worst.title, detail];
 }

@@ -1,7 +1,7 @@
 import { useEffect, useLayoutEffect, useState } from "preact/hooks";
-import { messageOf } from "./format.ts";
+import { capitalizedMessage } from "./format.ts";
 
-export interface Polled<T> {
+export interface PollResult<T> {
   /** The last result; null before the first. */
   readonly value: T | null;
   /** Why the last attempt has failed; null if it has not. */
@@ -11,8 +11,8 @@ export interface Polled<T> {
 }
 
 /** Calls `poll` repeatedly, `pauseMs` apart. A change of `pauseMs` or `subject` triggers a poll at once. */
-export function usePolling<T>(poll: () => Promise<T>, pauseMs: number, subject = ""): Polled<T> {
-  const [state, setState] = useState<Omit<Polled<T>, "refresh">>({ value: null, error: null });
+export function usePolling<T>(poll: () => Promise<T>, pauseMs: number, subject = ""): PollResult<T> {
+  const [state, setState] = useState<Omit<PollResult<T>, "refresh">>({ value: null, error: null });
   const [refreshes, setRefreshes] = useState(0);
   useEffect(() => {
     let isActive = true;
@@ -20,7 +20,7 @@ export function usePolling<T>(poll: () => Promise<T>, pauseMs: number, subject =
     const run = async (last: T | null): Promise<void> => {
       const next = await poll().then(
         (value) => ({ value, error: null }),
-        (error: unknown) => ({ value: last, error: messageOf(error) }),
+        (error: unknown) => ({ value: last, error: capitalizedMessage(error) }),
       );
       if (!isActive) return;
       setState(next);
@@ -51,14 +51,14 @@ export function useAction(): Action {
     setState({ isRunning: true, error: null });
     work().then(
       () => setState({ isRunning: false, error: null }),
-      (error: unknown) => setState({ isRunning: false, error: messageOf(error) }),
+      (error: unknown) => setState({ isRunning: false, error: capitalizedMessage(error) }),
     );
   };
   return { ...state, run };
 }
 
 /** Renders the component again after each event. */
-export function useRenderOn(target: EventTarget, event: string): void {
+export function useRerenderOnEvent(target: EventTarget, event: string): void {
   const [, setLast] = useState<Event | null>(null);
   useLayoutEffect(() => {
     target.addEventListener(event, setLast);

@@ -6,15 +6,15 @@ import { Header } from "../shared/header.tsx";
 import { AccountMenu } from "./account.tsx";
 import { Alert, OutageContext } from "./alert.tsx";
 import { call, fetchRights } from "./api.ts";
-import { periodOf } from "./charts/period.ts";
+import { periodFromUrlHash } from "./charts/period.ts";
 import { ClusterView } from "./cluster-view.tsx";
-import { usePolling, useRenderOn } from "./hooks.ts";
+import { usePolling, useRerenderOnEvent } from "./hooks.ts";
 import { KeysView } from "./keys/keys-view.tsx";
 import { LoadView } from "./load/load-view.tsx";
 import { NoCluster } from "./no-cluster.tsx";
 import { ProblemList } from "./problem-list.tsx";
-import { namingByName } from "../../health/naming.ts";
-import { NO_FLAGS } from "../../health/command-text.ts";
+import { labelerByName } from "../../health/naming.ts";
+import { NO_CONNECTION_FLAGS } from "../../health/command-text.ts";
 
 const VIEWS = ["Keys", "Load"] as const;
 
@@ -24,10 +24,10 @@ const STATUS_TIMEOUT_MS = 10_000;
 
 /** After the user has changed the cluster, the page polls fast enough to show an election. */
 const FAST_POLL_MS = 150;
-const FAST_FOR_MS = 3000;
+const FAST_POLL_DURATION_MS = 3000;
 
 function Dashboard() {
-  useRenderOn(window, "hashchange");
+  useRerenderOnEvent(window, "hashchange");
   const view = VIEWS.find((name) => location.hash.startsWith(`#${name.toLowerCase()}`)) ?? "Cluster";
   const [recentChanges, setRecentChanges] = useState(0);
   const { value: status, error } = usePolling(
@@ -45,12 +45,12 @@ function Dashboard() {
 
   const onChange = (): void => {
     setRecentChanges((count) => count + 1);
-    setTimeout(() => setRecentChanges((count) => count - 1), FAST_FOR_MS);
+    setTimeout(() => setRecentChanges((count) => count - 1), FAST_POLL_DURATION_MS);
   };
 
   const problems =
     status?.clusterId && error === null
-      ? clusterProblems(status.members, null, undefined, NO_FLAGS, namingByName(status.members))
+      ? clusterProblems(status.members, null, undefined, NO_CONNECTION_FLAGS, labelerByName(status.members))
       : [];
   const leaderless = problems.find(({ kind }) => kind === "noMajority" || kind === "noLeader");
 
@@ -61,7 +61,7 @@ function Dashboard() {
     // This key resets the views when the user or cluster changes, so that none keeps another user's data.
     const key = `${status.clusterId} ${rights.user}`;
     if (view === "Keys") return <KeysView key={key} rights={rights} />;
-    const shared = { status, rights, period: periodOf(location.hash) };
+    const shared = { status, rights, period: periodFromUrlHash(location.hash) };
     if (view === "Load") return <LoadView key={key} {...shared} />;
     return <ClusterView key={key} problems={problems} isStale={error !== null} {...shared} {...control} />;
   };

@@ -1,11 +1,11 @@
 import { formatSize } from "../../base/config/amounts.ts";
-import { canVote, spareVoters } from "../../health/advice.ts";
+import { canVote, votersAboveQuorum } from "../../health/advice.ts";
 import { leaderOf } from "../../net/wire/leader-of.ts";
 import type { ClusterStatus, MemberStatus, ServerStatus } from "../../net/wire/wire.ts";
 import { Alert } from "./alert.tsx";
 import { manageCluster } from "./api.ts";
 import { formatCount, formatDuration } from "./format.ts";
-import type { Tone } from "./health.ts";
+import type { StatusColour } from "./health.ts";
 import { useAction } from "./hooks.ts";
 import { memberName } from "../../health/naming.ts";
 
@@ -22,32 +22,33 @@ interface ServerProps extends ClusterProps {
   readonly isStopped: boolean;
 }
 
-const FACTS: Readonly<Record<string, (server: ServerStatus, leader: ServerStatus | null) => string | null>> =
-  {
-    Term: ({ term }) => formatCount(term),
-    Keys: ({ keys }) => formatCount(keys),
-    Snapshot: ({ snapshotIndex }) => (snapshotIndex === 0 ? "none" : formatCount(snapshotIndex)),
-    "Last entry": ({ lastLogIndex }) => formatCount(lastLogIndex),
-    Committed: ({ commitIndex }) => formatCount(commitIndex),
-    Applied: ({ lastApplied }) => formatCount(lastApplied),
-    Memory: ({ usage }) => usage && formatSize(usage.memoryBytes),
-    "Disk used": ({ usage }) => usage && formatSize(usage.diskBytes),
-    "Disk free": ({ usage }) => usage && formatSize(usage.freeDiskBytes),
-    Uptime: ({ uptimeMs }) =>
-      uptimeMs === undefined ? null : formatDuration(1000 * Math.ceil(uptimeMs / 1000)),
-    "RTT to leader": ({ id }, leader) => {
-      const trip = leader?.roundTrips?.find((each) => each.id === id);
-      return trip === undefined ? null : formatDuration(trip.timeUs / 1000);
-    },
-    Release: ({ version }) => version,
-  };
+const STAT_FORMATTERS: Readonly<
+  Record<string, (server: ServerStatus, leader: ServerStatus | null) => string | null>
+> = {
+  Term: ({ term }) => formatCount(term),
+  Keys: ({ keys }) => formatCount(keys),
+  Snapshot: ({ snapshotIndex }) => (snapshotIndex === 0 ? "none" : formatCount(snapshotIndex)),
+  "Last entry": ({ lastLogIndex }) => formatCount(lastLogIndex),
+  Committed: ({ commitIndex }) => formatCount(commitIndex),
+  Applied: ({ lastApplied }) => formatCount(lastApplied),
+  Memory: ({ usage }) => usage && formatSize(usage.memoryBytes),
+  "Disk used": ({ usage }) => usage && formatSize(usage.diskBytes),
+  "Disk free": ({ usage }) => usage && formatSize(usage.freeDiskBytes),
+  Uptime: ({ uptimeMs }) =>
+    uptimeMs === undefined ? null : formatDuration(1000 * Math.ceil(uptimeMs / 1000)),
+  "RTT to leader": ({ id }, leader) => {
+    const trip = leader?.roundTrips?.find((each) => each.id === id);
+    return trip === undefined ? null : formatDuration(trip.timeUs / 1000);
+  },
+  Release: ({ version }) => version,
+};
 
 export function ServerCard(props: ServerProps) {
   const { status, member, mayManage, isStopped } = props;
   const { id, address, voter, server, name, etcdId } = member;
   const title = memberName(status.members, id);
   const isLeader = leaderOf(status) === id;
-  const [tone, role] = roleOf(server, isLeader, isStopped);
+  const [tone, role] = roleBadge(server, isLeader, isStopped);
   const leader = status.members.find((each) => each.id === leaderOf(status))?.server ?? null;
   const committed = Math.max(...status.members.map((each) => each.server?.commitIndex ?? 0));
   const behind = committed - (server?.lastApplied ?? 0);
@@ -77,7 +78,7 @@ export function ServerCard(props: ServerProps) {
         <progress aria-label="Applied entries" value={committed - behind} max={Math.max(1, committed)} />
       </div>
       <dl>
-        {Object.entries(FACTS).map(([name, valueOf]) => (
+        {Object.entries(STAT_FORMATTERS).map(([name, valueOf]) => (
           <div key={name}>
             <dt class="muted small">{name}</dt>
             <dd>{(server && valueOf(server, leader)) ?? "–"}</dd>
@@ -89,7 +90,11 @@ export function ServerCard(props: ServerProps) {
   );
 }
 
-function roleOf(server: ServerStatus | null, isLeader: boolean, isStopped: boolean): readonly [Tone, string] {
+function roleBadge(
+  server: ServerStatus | null,
+  isLeader: boolean,
+  isStopped: boolean,
+): readonly [StatusColour, string] {
   if (server === null) return isStopped ? ["warning", "Stopped"] : ["bad", "Unreachable"];
   if (server.role === "leader") return isLeader ? ["accent", "Leader"] : ["warning", "Deposed"];
   return server.role === "follower" ? ["muted", "Follower"] : ["warning", "Candidate"];
@@ -102,7 +107,7 @@ function Controls({ status, member, onChange }: ServerProps) {
 
   const start = (): Promise<void> => manageCluster("StartServer", { arg: id });
   const stop = async (kill: boolean): Promise<void> => {
-    const isNeeded = canVote(member) && spareVoters(status.members) === 0;
+    const isNeeded = canVote(member) && votersAboveQuorum(status.members) === 0;
     if (
       isNeeded &&
       !confirm(

@@ -10,7 +10,7 @@ import type { Playback } from "./use-playback.ts";
 interface BoardProps {
   readonly playback: Playback;
   /** The playback position as text, such as "1.250 s" or "3 of 12". */
-  readonly position: string;
+  readonly positionLabel: string;
   readonly actions?: DiagramActions;
   /** The card above the logs. */
   readonly panel?: ComponentChildren;
@@ -19,9 +19,9 @@ interface BoardProps {
 }
 
 /** Lays out the parts that all playground views share: the cluster diagram, the logs and the messages. */
-export function Board({ playback, position, actions, panel, children }: BoardProps) {
-  const { moment, player } = playback;
-  const { servers } = moment;
+export function Board({ playback, positionLabel, actions, panel, children }: BoardProps) {
+  const { frame, player } = playback;
+  const { servers } = frame;
   // The log table is memoised, because few animation frames change a server's state.
   const logs = useMemo(
     () => <Logs recording={player.recording} servers={servers} />,
@@ -32,13 +32,13 @@ export function Board({ playback, position, actions, panel, children }: BoardPro
       <div class="column">
         <section class="card stack" aria-label="Cluster">
           <p class="summary" role="status">
-            {describeClusterState(moment)}
+            {describeClusterState(frame)}
           </p>
-          <Diagram moment={moment} places={player.recording.servers.length} actions={actions} />
+          <Diagram frame={frame} serverSlotCount={player.recording.servers.length} actions={actions} />
           <MessageLegend />
-          <PlayerControls playback={playback} position={position} />
+          <PlayerControls playback={playback} position={positionLabel} />
         </section>
-        <MessageList messages={moment.messages} />
+        <MessageList messages={frame.messages} />
       </div>
       <div class="column">
         {panel}

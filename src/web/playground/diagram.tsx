@@ -1,12 +1,12 @@
 /** The servers on a circle, their links, and the messages on the links. */
 import {
-  isCut,
+  isLinkCut,
   type PlaybackFrame,
   type RecordedMessage,
   type RecordedServerState,
 } from "../../sim/playback/recording.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import { MessageMark } from "./messages.tsx";
+import { MessageSymbol } from "./messages.tsx";
 import { ROLE_NAMES, termClass } from "./names.ts";
 
 /** The space around the circle, for the servers and their labels. */
@@ -14,22 +14,22 @@ const MARGIN = 75;
 const SERVER_RADIUS = 27;
 const TIMER_RADIUS = 33;
 /** Messages start and end this far from the centre of a server. */
-const MESSAGE_INSET = 44;
+const MESSAGE_DISTANCE_FROM_SERVER = 44;
 /** Messages keep to the right of their link, so that the two directions do not overlap. */
-const LANE_OFFSET = 8;
+const MESSAGE_SIDE_OFFSET = 8;
 /** The most messages that are drawn. A simulated run can have hundreds in flight. */
 const MAX_MESSAGES = 120;
 
 export interface DiagramActions {
   readonly selected: MemberId;
   readonly onSelect: (id: MemberId) => void;
-  readonly onLink: (a: MemberId, b: MemberId, works: boolean) => void;
+  readonly onLinkToggle: (a: MemberId, b: MemberId, works: boolean) => void;
 }
 
 interface DiagramProps {
-  readonly moment: PlaybackFrame;
+  readonly frame: PlaybackFrame;
   /** The number of positions on the circle: one per server, including servers that join later. */
-  readonly places: number;
+  readonly serverSlotCount: number;
   readonly actions: DiagramActions | undefined;
 }
 
@@ -39,9 +39,11 @@ interface Point {
 }
 
 export function Diagram(props: DiagramProps) {
-  const { servers } = props.moment;
-  const half = circleRadius(props.places) + MARGIN;
-  const points = Array.from({ length: props.places }, (_, id) => serverPosition(id, props.places));
+  const { servers } = props.frame;
+  const half = circleRadius(props.serverSlotCount) + MARGIN;
+  const points = Array.from({ length: props.serverSlotCount }, (_, id) =>
+    serverPosition(id, props.serverSlotCount),
+  );
   const lowest = Math.max(0, ...points.map(({ y }) => y));
   return (
     <svg
@@ -65,20 +67,23 @@ export function Diagram(props: DiagramProps) {
 }
 
 /** Returns the radius of the circle of servers. It grows with the cluster, so that messages have a visible distance to travel. */
-function circleRadius(places: number): number {
-  return Math.max(158, 26 * places);
+function circleRadius(serverSlotCount: number): number {
+  return Math.max(158, 26 * serverSlotCount);
 }
 
 /** Returns a server's position. A negative id stands for the scenario's script, whose requests come from the centre. */
-function serverPosition(id: MemberId, places: number): Point {
+function serverPosition(id: MemberId, serverSlotCount: number): Point {
   if (id < 0) return { x: 0, y: 0 };
-  const angle = (2 * Math.PI * id) / places;
-  return { x: circleRadius(places) * Math.sin(angle), y: -circleRadius(places) * Math.cos(angle) };
+  const angle = (2 * Math.PI * id) / serverSlotCount;
+  return {
+    x: circleRadius(serverSlotCount) * Math.sin(angle),
+    y: -circleRadius(serverSlotCount) * Math.cos(angle),
+  };
 }
 
 /** Returns the length and angle of the link between two servers, and an SVG transform that aligns the x axis with that link. */
-function linkGeometry(from: MemberId, to: MemberId, places: number) {
-  const [a, b] = [serverPosition(from, places), serverPosition(to, places)];
+function linkGeometry(from: MemberId, to: MemberId, serverSlotCount: number) {
+  const [a, b] = [serverPosition(from, serverSlotCount), serverPosition(to, serverSlotCount)];
   const degrees = (Math.atan2(b.y - a.y, b.x - a.x) * 180) / Math.PI;
   return {
     length: Math.hypot(b.x - a.x, b.y - a.y),
@@ -88,16 +93,16 @@ function linkGeometry(from: MemberId, to: MemberId, places: number) {
 }
 
 function Link({
-  moment,
-  places,
+  frame,
+  serverSlotCount,
   actions,
   a,
   b,
 }: DiagramProps & { readonly a: MemberId; readonly b: MemberId }) {
-  const [from, to] = isCut(moment, a, b) ? [a, b] : [b, a];
-  const works = !isCut(moment, from, to);
-  const isOneWay = !works && !isCut(moment, to, from);
-  const { length, transform } = linkGeometry(from, to, places);
+  const [from, to] = isLinkCut(frame, a, b) ? [a, b] : [b, a];
+  const works = !isLinkCut(frame, from, to);
+  const isOneWay = !works && !isLinkCut(frame, to, from);
+  const { length, transform } = linkGeometry(from, to, serverSlotCount);
   const name = isOneWay ? `The link from S${from} to S${to}` : `The link between S${a} and S${b}`;
   // Links need no keyboard focus: keyboard users cut them in the panel of the selected server.
   return (
@@ -112,11 +117,11 @@ function Link({
       )}
       {actions && (
         <rect
-          x={MESSAGE_INSET}
+          x={MESSAGE_DISTANCE_FROM_SERVER}
           y={-11}
-          width={length - 2 * MESSAGE_INSET}
+          width={length - 2 * MESSAGE_DISTANCE_FROM_SERVER}
           height={22}
-          onClick={() => actions.onLink(a, b, !works)}
+          onClick={() => actions.onLinkToggle(a, b, !works)}
         />
       )}
     </g>
@@ -124,14 +129,14 @@ function Link({
 }
 
 function Server({
-  moment,
-  places,
+  frame,
+  serverSlotCount,
   actions,
   server,
 }: DiagramProps & { readonly server: RecordedServerState }) {
   const { id, role, term, timer } = server;
-  const { x, y } = serverPosition(id, places);
-  const detail = server.remark ?? voteText(server, moment);
+  const { x, y } = serverPosition(id, serverSlotCount);
+  const detail = server.remark ?? voteText(server, frame);
   const isAbove = y < -1;
   const button = actions && {
     tabindex: 0,
@@ -190,22 +195,22 @@ function voteText(
   return role === "follower" && leaderId === null && votedFor !== null ? `voted for S${votedFor}` : null;
 }
 
-function Messages({ moment, places }: DiagramProps) {
+function Messages({ frame, serverSlotCount }: DiagramProps) {
   const together = Map.groupBy(
-    moment.messages.slice(0, MAX_MESSAGES),
+    frame.messages.slice(0, MAX_MESSAGES),
     ({ from, to, sentAt }) => `${from} ${to} ${sentAt}`,
   );
   const draw = (message: RecordedMessage, nth: number) => {
     const { from, to, sentAt, endsAt, isLost, text } = message;
-    const { length, degrees, transform } = linkGeometry(from, to, places);
-    const share = ((moment.at - sentAt) / (endsAt - sentAt)) * (isLost ? 0.5 : 1);
-    const place = `translate(${MESSAGE_INSET + share * (length - 2 * MESSAGE_INSET)} ${LANE_OFFSET * (1 + 1.5 * Math.min(nth, 3))})`;
+    const { length, degrees, transform } = linkGeometry(from, to, serverSlotCount);
+    const share = ((frame.at - sentAt) / (endsAt - sentAt)) * (isLost ? 0.5 : 1);
+    const place = `translate(${MESSAGE_DISTANCE_FROM_SERVER + share * (length - 2 * MESSAGE_DISTANCE_FROM_SERVER)} ${MESSAGE_SIDE_OFFSET * (1 + 1.5 * Math.min(nth, 3))})`;
     return (
       <g transform={`${transform} ${place}`}>
         <title>{text}</title>
         <path class="direction" d="M9.5-3.5 14 0l-4.5 3.5z" />
         <g transform={`rotate(${-degrees})`}>
-          <MessageMark {...message} />
+          <MessageSymbol {...message} />
         </g>
       </g>
     );

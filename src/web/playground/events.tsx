@@ -1,6 +1,6 @@
 import { useMemo } from "preact/hooks";
 import type { Player } from "../../sim/playback/player.ts";
-import { countUntil, type RecordedEvent, type Timed } from "../../sim/playback/recording.ts";
+import { countAtOrBefore, type RecordedEvent, type Timed } from "../../sim/playback/recording.ts";
 import { playbackTimeText } from "./names.ts";
 
 const MAX_LISTED = 60;
@@ -12,7 +12,7 @@ interface EventsProps {
 
 /** The events up to the player's position, newest first. A screen reader announces them while the user steps. */
 export function Events({ events, player }: EventsProps) {
-  const count = countUntil(events, player.at);
+  const count = countAtOrBefore(events, player.playheadMs);
   const newest = events[count - 1];
   return useMemo(
     () => (

@@ -2,7 +2,7 @@ import { useState } from "preact/hooks";
 import { LiveCluster } from "../../sim/playback/live-cluster.ts";
 import { Player } from "../../sim/playback/player.ts";
 import {
-  isCut,
+  isLinkCut,
   leaderInFrame,
   type PlaybackFrame,
   type RecordedServerState,
@@ -17,10 +17,10 @@ import { REDUCED_MOTION, usePlayback } from "./use-playback.ts";
 const FIRST_SEED = 26;
 
 interface ControlProps {
-  readonly live: LiveCluster;
-  readonly moment: PlaybackFrame;
+  readonly liveCluster: LiveCluster;
+  readonly frame: PlaybackFrame;
   /** Runs an action on the cluster. If the user has rewound, playback first jumps to the end. */
-  readonly act: (action: () => void) => void;
+  readonly runAction: (action: () => void) => void;
 }
 
 function start(seed: number) {
@@ -34,28 +34,28 @@ export function LiveView() {
   const [{ seed, live, player }, setRun] = useState(() => start(FIRST_SEED));
   const [selected, onSelect] = useState(0);
   const playback = usePlayback(player);
-  const { moment, update } = playback;
+  const { frame, updateAndRedraw } = playback;
   const act = (action: () => void): void =>
-    update(() => {
+    updateAndRedraw(() => {
       player.jumpToEnd();
       action();
     });
   const onLink = (a: MemberId, b: MemberId, works: boolean): void => act(() => live.setLink(a, b, works));
-  const controls = { live, moment, act };
-  const leader = leaderInFrame(moment);
-  const minority = [0, 1].map((i) => ((leader?.id ?? 0) + i) % moment.servers.length);
-  const server = moment.servers[selected];
+  const controls = { liveCluster: live, frame: frame, runAction: act };
+  const leader = leaderInFrame(frame);
+  const minority = [0, 1].map((i) => ((leader?.id ?? 0) + i) % frame.servers.length);
+  const server = frame.servers[selected];
   const panel = (
     <section class="card stack" aria-label="Controls">
       <WriteForm key={seed} {...controls} />
       <div class="row">
-        <Action act={act} run={leader !== null && (() => live.setRunning(leader.id, false))}>
+        <Action runAction={act} run={leader !== null && (() => live.setRunning(leader.id, false))}>
           Stop the leader
         </Action>
-        <Action act={act} run={() => live.partition(minority)}>
+        <Action runAction={act} run={() => live.partition(minority)}>
           Split the network
         </Action>
-        <Action act={act} run={() => live.repair()}>
+        <Action runAction={act} run={() => live.healAll()}>
           Repair all
         </Action>
         <button onClick={() => setRun(start(seed + 1))}>Reset</button>
@@ -66,8 +66,8 @@ export function LiveView() {
   return (
     <Board
       playback={playback}
-      position={playbackTimeText(moment.at)}
-      actions={{ selected, onSelect, onLink }}
+      positionLabel={playbackTimeText(frame.at)}
+      actions={{ selected, onSelect, onLinkToggle: onLink }}
       panel={panel}
     >
       <Events events={live.recording.events} player={player} />
@@ -75,35 +75,35 @@ export function LiveView() {
   );
 }
 
-interface ActionProps extends Pick<ControlProps, "act"> {
+interface ActionProps extends Pick<ControlProps, "runAction"> {
   /** The button's action; false if it is not possible now. */
   readonly run: (() => void) | false;
   readonly children: string;
 }
 
 /** A button that changes the cluster. It uses `aria-disabled`, because `disabled` would drop the keyboard focus. */
-function Action({ act, run, children }: ActionProps) {
+function Action({ runAction, run, children }: ActionProps) {
   return (
-    <button aria-disabled={run === false} onClick={() => run !== false && act(run)}>
+    <button aria-disabled={run === false} onClick={() => run !== false && runAction(run)}>
       {children}
     </button>
   );
 }
 
-function WriteForm({ live, moment, act }: ControlProps) {
+function WriteForm({ liveCluster, frame, runAction }: ControlProps) {
   const [key, setKey] = useState("x");
   const [value, setValue] = useState("1");
   const [to, setTo] = useState("leader");
   const [refusal, setRefusal] = useState<string | null>(null);
   const write = (): void => {
-    const why = live.write(to === "leader" ? null : Number(to), key, value);
+    const why = liveCluster.write(to === "leader" ? null : Number(to), key, value);
     setRefusal(why);
     // Increment a numeric value after each write, so that the user can tell the log entries apart.
     if (why === null && /^\d+$/.test(value)) setValue(`${Number(value) + 1}`);
   };
   const onSubmit = (event: Event): void => {
     event.preventDefault();
-    act(write);
+    runAction(write);
   };
   return (
     <form class="row write" onSubmit={onSubmit}>
@@ -125,7 +125,7 @@ function WriteForm({ live, moment, act }: ControlProps) {
       />
       <select aria-label="Receiver" onInput={({ currentTarget }) => setTo(currentTarget.value)}>
         <option value="leader">to leader</option>
-        {moment.servers.map(({ id }) => (
+        {frame.servers.map(({ id }) => (
           <option key={id} value={`${id}`}>
             to S{id}
           </option>
@@ -142,9 +142,9 @@ function WriteForm({ live, moment, act }: ControlProps) {
 }
 
 function ServerControls({
-  live,
-  moment,
-  act,
+  liveCluster,
+  frame,
+  runAction,
   server,
 }: ControlProps & { readonly server: RecordedServerState }) {
   const { id, role, term, votedFor, commitIndex, baseIndex, timer } = server;
@@ -154,7 +154,7 @@ function ServerControls({
     Term: term,
     Vote: votedFor === null ? "none" : `S${votedFor}`,
     Commit: commitIndex,
-    Data: live.dataAt(commitIndex).join(" ") || "none",
+    Data: liveCluster.keyValuesAt(commitIndex).join(" ") || "none",
   };
   return (
     <div class="stack selected" role="group" aria-labelledby="selected">
@@ -172,28 +172,28 @@ function ServerControls({
       </dl>
       <div class="row spread">
         <div class="row">
-          <Action act={act} run={() => live.setRunning(id, isDown)}>
+          <Action runAction={runAction} run={() => liveCluster.setRunning(id, isDown)}>
             {isDown ? "Start" : "Stop"}
           </Action>
-          <Action act={act} run={timer !== null && (() => live.timeOut(id))}>
+          <Action runAction={runAction} run={timer !== null && (() => liveCluster.fireElectionTimeout(id))}>
             Time out
           </Action>
-          <Action act={act} run={commitIndex > baseIndex && (() => live.takeSnapshot(id))}>
+          <Action runAction={runAction} run={commitIndex > baseIndex && (() => liveCluster.takeSnapshot(id))}>
             Snapshot
           </Action>
         </div>
         <div class="row">
           <span class="muted">Links</span>
-          {moment.servers
+          {frame.servers
             .filter((peer) => peer !== server)
             .map((peer) => (
               <label key={peer.id} class="check">
                 <input
                   type="checkbox"
                   aria-label={`Link to S${peer.id}`}
-                  checked={!isCut(moment, id, peer.id)}
+                  checked={!isLinkCut(frame, id, peer.id)}
                   onChange={({ currentTarget }) =>
-                    act(() => live.setLink(id, peer.id, currentTarget.checked))
+                    runAction(() => liveCluster.setLink(id, peer.id, currentTarget.checked))
                   }
                 />
                 S{peer.id}

@@ -1,6 +1,6 @@
 import { useLayoutEffect, useRef } from "preact/hooks";
 import {
-  logOf,
+  recordedLogEntries,
   type RecordedEntry,
   type Recording,
   type RecordedServerState,
@@ -65,7 +65,9 @@ export function Logs({ recording, servers }: LogsProps) {
           </thead>
           <tbody>
             {servers.map((server) => {
-              const log = new Map(logOf(recording, server, first).map((entry) => [entry.index, entry]));
+              const log = new Map(
+                recordedLogEntries(recording, server, first).map((entry) => [entry.index, entry]),
+              );
               return (
                 <tr key={server.id} class={server.role}>
                   <th scope="row">

@@ -23,7 +23,7 @@ const LEGEND: Readonly<Record<string, MessageStyle>> = {
   no: { topic: "heartbeat", kind: "refused" },
 };
 
-export function MessageMark({ topic, kind }: MessageStyle) {
+export function MessageSymbol({ topic, kind }: MessageStyle) {
   const requestRadius = topic === "heartbeat" ? 4 : 8;
   return (
     <g class={`message ${topic} ${kind}`}>
@@ -33,10 +33,10 @@ export function MessageMark({ topic, kind }: MessageStyle) {
   );
 }
 
-function MessageIcon(look: MessageStyle) {
+function MessageIcon(messageStyle: MessageStyle) {
   return (
     <svg class="icon" viewBox="-9 -9 18 18" aria-hidden="true">
-      <MessageMark {...look} />
+      <MessageSymbol {...messageStyle} />
     </svg>
   );
 }
@@ -44,9 +44,9 @@ function MessageIcon(look: MessageStyle) {
 export function MessageLegend() {
   return (
     <p class="legend" aria-hidden="true">
-      {Object.entries(LEGEND).map(([name, look]) => (
+      {Object.entries(LEGEND).map(([name, messageStyle]) => (
         <span key={name}>
-          <MessageIcon {...look} />
+          <MessageIcon {...messageStyle} />
           {name}
         </span>
       ))}

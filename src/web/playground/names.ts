@@ -1,7 +1,7 @@
 import type { RecordedServerState } from "../../sim/playback/recording.ts";
 import type { Term } from "../../engine/raft/entry.ts";
 
-const TERM_COLOURS = 6;
+const TERM_COLOUR_COUNT = 6;
 
 export const ROLE_NAMES: Readonly<Record<RecordedServerState["role"], string>> = {
   follower: "follower",
@@ -13,7 +13,7 @@ export const ROLE_NAMES: Readonly<Record<RecordedServerState["role"], string>> =
 
 /** Returns the CSS class that gives servers and entries the colour of their term. */
 export function termClass(term: Term): string {
-  return `term-${term === 0 ? 0 : 1 + ((term - 1) % TERM_COLOURS)}`;
+  return `term-${term === 0 ? 0 : 1 + ((term - 1) % TERM_COLOUR_COUNT)}`;
 }
 
 export function playbackTimeText(ms: number): string {

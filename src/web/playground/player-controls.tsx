@@ -5,8 +5,8 @@ const SPEEDS = [0.25, 0.5, 1, 2, 5, 25];
 const SLIDER_STEPS = 500;
 
 /** Selectors of the elements that handle the arrow keys or the space bar themselves. The player's shortcuts are off there. */
-const USES_ARROWS = "input, select, .scroll";
-const USES_SPACE = `${USES_ARROWS}, button, [role=button]`;
+const ARROW_KEY_ELEMENTS_SELECTOR = "input, select, .scroll";
+const SPACE_KEY_ELEMENTS_SELECTOR = `${ARROW_KEY_ELEMENTS_SELECTOR}, button, [role=button]`;
 
 export function PlayerControls({
   playback,
@@ -15,17 +15,22 @@ export function PlayerControls({
   readonly playback: Playback;
   readonly position: string;
 }) {
-  const { player, update } = playback;
+  const { player, updateAndRedraw } = playback;
   const { start, end } = player.recording;
-  const toggle = (): void => update(() => (player.isPlaying ? player.seek(player.at) : player.play()));
-  const step = (): void => update(() => player.step());
-  const back = (): void => update(() => player.stepBack());
+  const toggle = (): void =>
+    updateAndRedraw(() => (player.isPlaying ? player.seek(player.playheadMs) : player.play()));
+  const step = (): void => updateAndRedraw(() => player.step());
+  const back = (): void => updateAndRedraw(() => player.stepBack());
   useLayoutEffect(() => {
     const onKey = (event: KeyboardEvent): void => {
       const { key, target, altKey, ctrlKey, metaKey, shiftKey } = event;
       const action = { " ": toggle, ArrowRight: step, ArrowLeft: back }[key];
       if (action === undefined || altKey || ctrlKey || metaKey || shiftKey) return;
-      if (target instanceof Element && target.matches(key === " " ? USES_SPACE : USES_ARROWS)) return;
+      if (
+        target instanceof Element &&
+        target.matches(key === " " ? SPACE_KEY_ELEMENTS_SELECTOR : ARROW_KEY_ELEMENTS_SELECTOR)
+      )
+        return;
       event.preventDefault();
       action();
     };
@@ -40,7 +45,7 @@ export function PlayerControls({
       <button
         title="Left arrow"
         aria-keyshortcuts="ArrowLeft"
-        aria-disabled={player.at === start}
+        aria-disabled={player.playheadMs === start}
         onClick={back}
       >
         Back
@@ -56,7 +61,7 @@ export function PlayerControls({
       <select
         aria-label="Speed"
 
-        onInput={({ currentTarget }) => update(() => (player.speed = Number(currentTarget.value)))}
+        onInput={({ currentTarget }) => updateAndRedraw(() => (player.speed = Number(currentTarget.value)))}
       >
         {SPEEDS.map((speed) => (
           <option key={speed} value={`${speed}`} selected={speed === player.speed}>
@@ -71,12 +76,14 @@ export function PlayerControls({
           aria-valuetext={position}
           max={SLIDER_STEPS}
           value={
-            end - player.at < 1
+            end - player.playheadMs < 1
               ? SLIDER_STEPS
-              : Math.round((SLIDER_STEPS * (player.at - start)) / (end - start))
+              : Math.round((SLIDER_STEPS * (player.playheadMs - start)) / (end - start))
           }
           onInput={({ currentTarget }) =>
-            update(() => player.seek(start + (end - start) * (currentTarget.valueAsNumber / SLIDER_STEPS)))
+            updateAndRedraw(() =>
+              player.seek(start + (end - start) * (currentTarget.valueAsNumber / SLIDER_STEPS)),
+            )
           }
         />
         <span class="muted" aria-hidden="true">

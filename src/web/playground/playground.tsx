@@ -30,7 +30,7 @@ export function Playground() {
   const scenario = SCENARIOS.get(view);
   return (
     <>
-      <Header current="Playground" isAlone={HAS_SIMULATION} />
+      <Header current="Playground" isStandalonePage={HAS_SIMULATION} />
       <main>
         <div class="row spread">
           <div>

@@ -9,10 +9,10 @@ import { usePlayback } from "./use-playback.ts";
 export function ScenarioView({ scenario }: { readonly scenario: Scenario }) {
   const { recording, script } = useMemo(() => recordScenario(scenario), [scenario]);
   const playback = usePlayback(useMemo(() => new Player(recording), [recording]));
-  const { player, update } = playback;
-  const lastDone = script.findLastIndex(({ endsAt }) => endsAt <= player.at);
+  const { player, updateAndRedraw } = playback;
+  const lastDone = script.findLastIndex(({ endsAt }) => endsAt <= player.playheadMs);
   const done = script[lastDone];
-  const current = done?.endsAt === player.at ? lastDone : lastDone + 1;
+  const current = done?.endsAt === player.playheadMs ? lastDone : lastDone + 1;
   // Each comment in the scenario's script begins a section, and stays visible while that section's commands run.
   const sections = Map.groupBy(script.entries(), ([i]) =>
     script.slice(0, i + 1).findLastIndex(({ comment }) => comment !== ""),
@@ -24,7 +24,7 @@ export function ScenarioView({ scenario }: { readonly scenario: Scenario }) {
     const line = element?.querySelector<HTMLElement>("[aria-current]");
     if (!element || !line) return;
     const commentHeight = line.parentElement?.querySelector("p")?.offsetHeight ?? 0;
-    element.scrollTop = player.at === 0 ? 0 : line.offsetTop - commentHeight;
+    element.scrollTop = player.playheadMs === 0 ? 0 : line.offsetTop - commentHeight;
   }, [current, lastDone]);
   const card = (
     <section class="card stack fills">
@@ -42,7 +42,7 @@ export function ScenarioView({ scenario }: { readonly scenario: Scenario }) {
                 aria-current={i === current ? "step" : undefined}
                 class={i > current ? "muted" : ""}
               >
-                <button class="mono" onClick={() => update(() => player.seek(endsAt))}>
+                <button class="mono" onClick={() => updateAndRedraw(() => player.seek(endsAt))}>
                   {commands}
                 </button>
                 {i <= lastDone && output.length > 0 && <pre>{output.join("\n")}</pre>}
@@ -57,7 +57,7 @@ export function ScenarioView({ scenario }: { readonly scenario: Scenario }) {
     </section>
   );
   return (
-    <Board playback={playback} position={`${current + 1} of ${script.length}`}>
+    <Board playback={playback} positionLabel={`${current + 1} of ${script.length}`}>
       {card}
     </Board>
   );

@@ -1,6 +1,10 @@
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { Player } from "../../sim/playback/player.ts";
-import { SIMULATION_PATH, type Recording, type SimulationRecording } from "../../sim/playback/recording.ts";
+import {
+  RECORDING_URL_PATH,
+  type Recording,
+  type SimulationRecording,
+} from "../../sim/playback/recording.ts";
 import { Board } from "./board.tsx";
 import { Events } from "./events.tsx";
 import { termClass, playbackTimeText } from "./names.ts";
@@ -10,7 +14,7 @@ import { usePlayback } from "./use-playback.ts";
 export function SimulationView() {
   const [run, setRun] = useState<SimulationRecording | "loading" | "failed">("loading");
   useEffect(() => {
-    fetch(SIMULATION_PATH)
+    fetch(RECORDING_URL_PATH)
       .then((response) => (response.ok ? response.json() : "failed"))
       .then(setRun, () => setRun("failed"));
   }, []);
@@ -39,13 +43,13 @@ function Run({ seed, violation, recording }: SimulationRecording) {
     return created;
   });
   const playback = usePlayback(player);
-  const seek = (at: number): void => playback.update(() => player.seek(at));
+  const seek = (at: number): void => playback.updateAndRedraw(() => player.seek(at));
   const [showsRoutine, setShowsRoutine] = useState(false);
   const events = useMemo(
     () => recording.events.filter(({ value }) => showsRoutine || !value.isRoutine),
     [showsRoutine],
   );
-  const periods = useMemo(() => <Periods {...recording} />, []);
+  const periods = useMemo(() => <RoleTimeline {...recording} />, []);
   const onOverviewClick = (event: MouseEvent & { readonly currentTarget: Element }): void => {
     const { left, width } = event.currentTarget.getBoundingClientRect();
     seek((recording.end * (event.clientX - left)) / width);
@@ -75,17 +79,17 @@ function Run({ seed, violation, recording }: SimulationRecording) {
           onClick={onOverviewClick}
         >
           {periods}
-          <line x1={player.at} x2={player.at} y2={lanes} />
+          <line x1={player.playheadMs} x2={player.playheadMs} y2={lanes} />
         </svg>
       </div>
       <p class="legend" aria-hidden="true">
         The whole run. Thick: leader. Gap: down. Each colour is a term. Click to jump.
       </p>
       <div class="row">
-        <button onClick={() => seek(events.findLast(({ at }) => at < player.at)?.at ?? 0)}>
+        <button onClick={() => seek(events.findLast(({ at }) => at < player.playheadMs)?.at ?? 0)}>
           Previous event
         </button>
-        <button onClick={() => seek(events.find(({ at }) => at > player.at)?.at ?? Infinity)}>
+        <button onClick={() => seek(events.find(({ at }) => at > player.playheadMs)?.at ?? Infinity)}>
           Next event
         </button>
         <label class="check">
@@ -96,14 +100,14 @@ function Run({ seed, violation, recording }: SimulationRecording) {
     </section>
   );
   return (
-    <Board playback={playback} position={playbackTimeText(player.at)} panel={panel}>
+    <Board playback={playback} positionLabel={playbackTimeText(player.playheadMs)} panel={panel}>
       <Events events={events} player={player} />
     </Board>
   );
 }
 
 /** One lane per server, with a bar for each period in which it kept its role and term. */
-function Periods({ servers, end }: Recording) {
+function RoleTimeline({ servers, end }: Recording) {
   const bars = servers.flatMap((states) => {
     const changes = states.filter(({ value }, i) => {
       const before = states[i - 1]?.value;

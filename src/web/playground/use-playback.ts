@@ -12,9 +12,9 @@ export const REDUCED_MOTION = matchMedia("(prefers-reduced-motion: reduce)");
 
 export interface Playback {
   readonly player: Player;
-  readonly moment: PlaybackFrame;
+  readonly frame: PlaybackFrame;
   /** Runs something that changes the player or its recording, and draws the result. */
-  readonly update: (change: () => void) => void;
+  readonly updateAndRedraw: (change: () => void) => void;
 }
 
 /** Draws the component in every frame while the player moves. A paused page does no work. */
@@ -26,7 +26,7 @@ export function usePlayback(player: Player): Playback {
     redraw({});
   };
   useLayoutEffect(() => {
-    if (!player.isMoving) return undefined;
+    if (!player.isAnimating) return undefined;
     let lastMs = Infinity;
     let frame = requestAnimationFrame(function onFrame(nowMs) {
       update(() => player.advance(Math.max(0, Math.min((nowMs - lastMs) / 1000, MAX_FRAME_SECONDS))));
@@ -34,6 +34,6 @@ export function usePlayback(player: Player): Playback {
       frame = requestAnimationFrame(onFrame);
     });
     return () => cancelAnimationFrame(frame);
-  }, [player, player.isMoving]);
-  return { player, moment: frameAt(player.recording, player.at), update };
+  }, [player, player.isAnimating]);
+  return { player, frame: frameAt(player.recording, player.playheadMs), updateAndRedraw: update };
 }

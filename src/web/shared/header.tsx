@@ -5,14 +5,14 @@ const LINKS = { Cluster: "/#cluster", Keys: "/#keys", Load: "/#load", Playground
 interface HeaderProps {
   readonly current: keyof typeof LINKS;
   /** Whether the page is served without a cluster, so that the other pages do not exist. */
-  readonly isAlone?: boolean;
+  readonly isStandalonePage?: boolean;
   /** Content for the right end of the header. */
   readonly children?: ComponentChildren;
 }
 
 /** The top of every page. */
-export function Header({ current, isAlone = false, children }: HeaderProps) {
-  const links = Object.entries(LINKS).filter(([name]) => !isAlone || name === current);
+export function Header({ current, isStandalonePage = false, children }: HeaderProps) {
+  const links = Object.entries(LINKS).filter(([name]) => !isStandalonePage || name === current);
   return (
     <header class="site-header">
       <span class="brand">RaftKV</span>

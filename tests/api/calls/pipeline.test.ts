@@ -6,11 +6,11 @@ import { RpcServer, type Handlers } from "../../../src/api/rpc-server.ts";
 import type { StoreAccess } from "../../../src/api/etcd/store-access.ts";
 import { withEarlierDeadline } from "../../../src/api/native/native-write.ts";
 import { sendUnaryRequest } from "../../../src/net/grpc/client/unary-call.ts";
-import { decoderOf } from "../../../src/api/calls/request.ts";
+import { cachingRequestDecoder } from "../../../src/api/calls/request.ts";
 import { etcdError } from "../../../src/net/wire/etcd-errors.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { memoryConnection } from "../../../src/net/grpc/memory-socket.ts";
-import { putOf } from "../../../src/net/requests/request-format.ts";
+import { plainPutOperation } from "../../../src/net/requests/request-format.ts";
 import { declareRpc, service } from "../../../src/net/declaration.ts";
 import { Dialer } from "../../../src/net/dialer.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
@@ -25,7 +25,7 @@ test("a new method with keys is decoded once, and its handler runs only with the
   const steps: string[] = [];
   const format = {
     decode: (bytes: Buffer) => (steps.push("decode"), bytes.toString()),
-    keys: (key: string) => ({ operation: putOf(key, "") }),
+    keys: (key: string) => ({ operation: plainPutOperation(key, "") }),
   };
   const { Lock } = service("v3lockpb.Lock", {
     Lock: declareRpc("keys", format, null, []),
@@ -36,7 +36,7 @@ test("a new method with keys is decoded once, and its handler runs only with the
     { queue: server.queue, access: { authorize } },
     Lock,
     async (key, call, bytes) => {
-      steps.push(`handle ${decoderOf(Lock)(call, bytes)}`);
+      steps.push(`handle ${cachingRequestDecoder(Lock)(call, bytes)}`);
       return Buffer.from(key);
     },
   );

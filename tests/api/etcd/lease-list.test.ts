@@ -17,7 +17,12 @@ async function checkedBy(isApplying: boolean, isEnabled: boolean): Promise<strin
     queue: new TurnQueue(clock),
     machine: { isApplying },
     rights: { isEnabled },
-    access: { atLeader: () => {}, resumed: async () => {}, local: refuse("local"), ready: refuse("whole") },
+    access: {
+      registerLeaderHandler: () => {},
+      waitForRestartCatchUp: async () => {},
+      prepareSerializableRead: refuse("local"),
+      prepareLinearizableRead: refuse("whole"),
+    },
   };
   const methods = new Map(leaseService(context as unknown as EtcdContext));
   const request = {

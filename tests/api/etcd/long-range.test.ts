@@ -1,14 +1,14 @@
 import { expect, test } from "bun:test";
-import { PAUSE, type ServerCall } from "../../../src/net/grpc/server/server-call.ts";
+import { YIELD_CHUNK, type ServerCall } from "../../../src/net/grpc/server/server-call.ts";
 import { TurnQueue } from "../../../src/net/grpc/server/turn-queue.ts";
 import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
-import { Pace } from "../../../src/engine/kv/steps.ts";
+import { WorkBudget } from "../../../src/engine/kv/steps.ts";
 import { readRange } from "../../../src/engine/kv/txn/range-read.ts";
 import { RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
 import { encodeResult, encodeShortResult } from "../../../src/engine/kv/txn/result-codec.ts";
 import type { OperationResult, RangeResult } from "../../../src/engine/kv/txn/transaction.ts";
-import { inTurns } from "../../../src/api/etcd/long-range.ts";
-import { responseInSteps } from "../../../src/api/etcd/long-result.ts";
+import { runStepsWithMemoryBudget } from "../../../src/api/etcd/long-range.ts";
+import { buildResponseInSteps } from "../../../src/api/etcd/long-result.ts";
 import { EVERY_KEY } from "../../engine/kv/command-arbitrary.ts";
 import { listOf, paceOf } from "../../engine/kv/stores.ts";
 import { CallRecord } from "../../../src/net/grpc/server/call-record.ts";
@@ -67,13 +67,17 @@ longTest.each([
   ],
 ] as const)("a result with %s is encoded completely, in small pieces", async (_, result) => {
   const call = {
-    hold() {},
+    chargeMemory() {},
     record: new CallRecord(),
     memory: { async waitForResponseMemory() {} },
   } as unknown as ServerCall;
-  const response = await inTurns(new TurnQueue(), call, responseInSteps(HEADER, result, new Pace(2048)));
+  const response = await runStepsWithMemoryBudget(
+    new TurnQueue(),
+    call,
+    buildResponseInSteps(HEADER, result, new WorkBudget(2048)),
+  );
   const pieces =
-    "pieces" in response ? Array.from(response.pieces, (piece) => Buffer.from(piece)) : [response];
+    "chunks" in response ? Array.from(response.chunks, (piece) => Buffer.from(piece)) : [response];
   const bytes = Buffer.concat(pieces);
   expect(bytes.equals(Buffer.concat([HEADER, encodeResult(result)]))).toBe(true);
   expect(response.byteLength).toBe(bytes.length);
@@ -106,11 +110,11 @@ test.each([
     }
   };
   const operation = { ...EVERY_KEY, sortBy, order: "ascending" } as const;
-  const result = inSteps(readRange(store, operation, store.revision, store.newPace()));
-  const response = inSteps(responseInSteps(HEADER, result, store.newPace()));
+  const result = inSteps(readRange(store, operation, store.revision, store.newWorkBudget()));
+  const response = inSteps(buildResponseInSteps(HEADER, result, store.newWorkBudget()));
   const pieces: Buffer[] = [];
-  for (const piece of "pieces" in response ? response.pieces : [response]) {
-    if (piece === PAUSE) stepMs = 0;
+  for (const piece of "chunks" in response ? response.chunks : [response]) {
+    if (piece === YIELD_CHUNK) stepMs = 0;
     else pieces.push(Buffer.from(piece));
   }
   expect(nowMs).toBeGreaterThanOrEqual(2 * count);
@@ -126,12 +130,12 @@ test("I4: a range ends when its client gives up", async () => {
   }
   const call = {
     isOver: false,
-    hold: () => (call.isOver = true),
+    chargeMemory: () => (call.isOver = true),
     record: new CallRecord(),
     memory: { async waitForResponseMemory() {} },
   };
   const steps = readRange(store, EVERY_KEY, store.revision, paceOf(store));
-  const reading = inTurns(new TurnQueue(), call as unknown as ServerCall, steps);
+  const reading = runStepsWithMemoryBudget(new TurnQueue(), call as unknown as ServerCall, steps);
   await expect(reading).rejects.toThrow("context canceled");
   expect(steps.next().done).toBe(true);
 });

@@ -56,8 +56,8 @@ function damagedMachine(): KvStateMachine {
   }
   segments.damaged.onDamageFound = () =>
     setImmediate(() => {
-      for (const damaged of segments.damaged.missing.values()) {
-        damaged.search = "lost";
+      for (const damaged of segments.damaged.unrepaired.values()) {
+        damaged.searchState = "lost";
         damaged.notifyWaiters();
       }
     });
@@ -76,9 +76,9 @@ async function startMember(): Promise<FakeCluster> {
     rights: EVERY_RIGHT,
     hasLeader: () => true,
     access: {
-      atLeader: () => {},
-      resumed: async () => {},
-      ready: async () => {},
+      registerLeaderHandler: () => {},
+      waitForRestartCatchUp: async () => {},
+      prepareLinearizableRead: async () => {},
       apply: async (_call: unknown, content: object, respond: (...result: unknown[]) => unknown) => {
         const result = machine.apply(machine.appliedIndex + 1, {
           ...content,
@@ -88,7 +88,7 @@ async function startMember(): Promise<FakeCluster> {
         } as never);
         return respond({ revision: machine.revision }, result.kind === "applied" ? result.long : undefined);
       },
-      whenReady: async (_call: unknown, _needs: unknown, read: () => unknown) => read(),
+      runLinearizableRead: async (_call: unknown, _needs: unknown, read: () => unknown) => read(),
     },
   };
   const fakes = cleanup.use(await FakeCluster.start(1));
@@ -110,7 +110,11 @@ async function startFrontend({ cluster }: FakeCluster): Promise<string> {
   const http = jsonGateway((connection) => frontend.serve(connection));
   const frontend: RpcServer = cleanup.adopt(new RpcServer({ http }), (server) => server.close());
   frontend.addMethods(
-    etcdRoutes(new Router({ current, limits, requestTimeoutMs: 60_000 }), current, frontend.queue),
+    etcdRoutes(
+      new Router({ currentCluster: current, limits, requestTimeoutMs: 60_000 }),
+      current,
+      frontend.queue,
+    ),
   );
   const port = await freePorts(1);
   await frontend.listen(["127.0.0.1"], port);
@@ -130,7 +134,7 @@ async function callAsGo(path: string, request: Buffer): Promise<string> {
     {
       bytes(bytes) {
         chunks.push(bytes);
-        call.allowMore();
+        call.replenishWindow();
       },
       ended: ({ error }) => end.resolve(error),
       message() {},

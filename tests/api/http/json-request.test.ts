@@ -3,12 +3,12 @@ import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { schema } from "../../../src/net/wire/definition.ts";
 import { etcdSchema } from "../../../src/net/wire/etcd-schema.ts";
-import { encodeJson } from "../../../src/api/http/json-request.ts";
+import { jsonToProtobuf } from "../../../src/api/http/json-request.ts";
 import { parseJsonSequence, type Json } from "../../../src/api/http/json-text.ts";
 
 function read(name: string, text: string | Buffer): unknown {
   const type = etcdSchema().lookupType(`etcdserverpb.${name}Request`);
-  const bytes = Buffer.concat(encodeJson(type, Buffer.from(text)));
+  const bytes = Buffer.concat(jsonToProtobuf(type, Buffer.from(text)));
   return type.toObject(type.decode(bytes), { longs: String, bytes: String });
 }
 
@@ -69,7 +69,9 @@ test.each<[string, string, string | Buffer]>([
 
 test("server 0 in an optional field is not taken for nobody", () => {
   const { requestType = "" } = schema.lookupService("raft.FrontEnd").methods["TransferLeadership"] ?? {};
-  expect(encodeJson(schema.lookupType(requestType), Buffer.from('{"to":0}'))).toEqual([Buffer.from([8, 0])]);
+  expect(jsonToProtobuf(schema.lookupType(requestType), Buffer.from('{"to":0}'))).toEqual([
+    Buffer.from([8, 0]),
+  ]);
 });
 
 function plain(json: Json): unknown {

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { httpService } from "../../../src/api/http/http-service.ts";
-import { otherSiteRefusal } from "../../../src/api/http/other-sites.ts";
+import { crossSiteRefusal } from "../../../src/api/http/other-sites.ts";
 import { memoryConnection } from "../../../src/net/grpc/memory-socket.ts";
 
 test.each([
@@ -15,18 +15,18 @@ test.each([
   ["0.0.0.0", "example.com:8001", "http://example.com:8001", "refused"],
   ["kv.internal", "kv.internal:8001", "http://kv.internal:8001", "served"],
 ] as const)("on %s, a request with Host %p and Origin %p is %s", (listening, host, origin, outcome) => {
-  const refusal = otherSiteRefusal({ header: (name) => (name === "host" ? host : origin) }, [listening]);
+  const refusal = crossSiteRefusal({ header: (name) => (name === "host" ? host : origin) }, [listening]);
   expect(refusal === null ? "served" : "refused").toBe(outcome);
 });
 
 test("the refusal of a host name mentions the flag that allows it", () => {
-  const refusal = otherSiteRefusal({ header: (name) => (name === "host" ? "kv:8001" : null) }, ["127.0.0.1"]);
+  const refusal = crossSiteRefusal({ header: (name) => (name === "host" ? "kv:8001" : null) }, ["127.0.0.1"]);
   expect(refusal).toContain("--host-whitelist");
 });
 
 test("a port with TLS refuses a page that was loaded from its address without TLS", () => {
   const refusals = ["https://kv:8001", "http://kv:8001"].map((origin) =>
-    otherSiteRefusal({ header: (name) => (name === "host" ? "kv:8001" : origin) }, ["kv"], true),
+    crossSiteRefusal({ header: (name) => (name === "host" ? "kv:8001" : origin) }, ["kv"], true),
   );
   expect(refusals).toEqual([null, "this website may not call RaftKV"]);
 });

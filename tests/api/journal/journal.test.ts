@@ -10,7 +10,7 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { Audit } from "../../../src/api/journal/audit.ts";
-import { droppedWarnings, journalService } from "../../../src/api/journal/journal-service.ts";
+import { droppedEventWarnings, journalService } from "../../../src/api/journal/journal-service.ts";
 import { Journal, MAX_JOURNAL_BYTES } from "../../../src/api/journal/journal.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { encodeTextRecord } from "../../../src/engine/storage/text-record.ts";
@@ -45,7 +45,7 @@ longTest("a flood displaces only its own kind, says so, and keeps the file bound
   }
   const { events } = await run();
   expect(events[0]?.text).toBe("rare");
-  expect(droppedWarnings(events, 0)).toEqual([expect.stringMatching(/kinds: warning$/)]);
+  expect(droppedEventWarnings(events, 0)).toEqual([expect.stringMatching(/kinds: warning$/)]);
 });
 
 test("a torn line costs no other event, and a damaged one is reported", async () => {
@@ -67,7 +67,7 @@ test("the records of another file are reported once", async () => {
 test("without a usable file, events stay in memory", async () => {
   mkdirSync(path);
   const journal = await add("one");
-  expect([texts(journal), journal.fault]).toEqual([["one"], expect.stringContaining(path)]);
+  expect([texts(journal), journal.fileError]).toEqual([["one"], expect.stringContaining(path)]);
 });
 
 test("failed logins are counted for each author, across a restart", async () => {
@@ -87,7 +87,7 @@ test("only root reads authors, addresses and names", async () => {
     journal: await add('user "eve" was added'),
     identity: { clusterId: "", serverId: 0 },
     timeOfDay: () => 0,
-    names: () => [],
+    memberNames: () => [],
   };
   const read = async (method: "Events" | "Timeline", isRoot: boolean) =>
     (
@@ -104,7 +104,7 @@ test("only root reads authors, addresses and names", async () => {
 test("a request with an unknown outcome is not the author of another leader's change", async () => {
   const audit = new Audit(await run(), clock);
   const removal = { kind: "remove", id: 3, term: 1 } as const;
-  await audit.requested(removal, "10.0.0.7", async () => ({ kind: "unknown" }));
+  await audit.runWithAuthor(removal, "10.0.0.7", async () => ({ kind: "unknown" }));
   expect(audit.authorOf(removal)).not.toBeNull();
   expect(audit.authorOf({ ...removal, term: 2 })).toBeNull();
 });

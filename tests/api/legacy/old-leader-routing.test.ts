@@ -1,7 +1,7 @@
 /** Real nodes in virtual time. Server 0 leads, and accepts only the requests of clients. */
 import { expect, test } from "bun:test";
 import { routingWithOldLeaders } from "../../../src/api/legacy/old-leader-routing.ts";
-import type { OldReply } from "../../../src/api/legacy/old-leader.ts";
+import type { OldLeaderReply } from "../../../src/api/legacy/old-leader.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
 import type { LeaderLink } from "../../../src/routing/leader-link.ts";
@@ -11,7 +11,7 @@ const caller = { connection: null, header: () => null };
 const DENIED = new GrpcError(STATUS.permissionDenied, "denied");
 
 /** `replies` are those to the first attempts for a key. After them, and after "lost", the write takes effect. */
-async function start(replies: Readonly<Record<string, OldReply[]>> = {}) {
+async function start(replies: Readonly<Record<string, OldLeaderReply[]>> = {}) {
   const cluster = new NodeCluster(3);
   const { clock } = cluster;
   const node = cluster.node(1);
@@ -63,6 +63,6 @@ test("C8: after a doubt, the refusal of an old leader is an unknown outcome", as
 
 test("an old leader gets a question as the call of its client", async () => {
   const { cluster, routing, writer } = await start();
-  const answer = routing.leaderRequests.ask("/path", Buffer.from("body"), { ...writer, isChange: true });
+  const answer = routing.leaderRequests.ask("/path", Buffer.from("body"), { ...writer, changesState: true });
   expect(await cluster.finish(answer)).toEqual(Buffer.from("/path body"));
 });

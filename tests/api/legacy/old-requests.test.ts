@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { etcdRequestOf } from "../../../src/api/legacy/old-requests.ts";
 import type { Command, CommandContent } from "../../../src/engine/kv/commands/command.ts";
-import { etcdSchema, methodIn } from "../../../src/net/wire/etcd-schema.ts";
+import { etcdSchema, resolveSchemaMethod } from "../../../src/net/wire/etcd-schema.ts";
 
 const put = { kind: "put", key: "k", value: null, lease: 7n, wantsFormer: true } as const;
 const putRequest = { key: "aw==", lease: "7", prev_kv: true, ignore_value: true };
@@ -35,7 +35,7 @@ test.each<[string, CommandContent, object]>([
   const [path, request = Buffer.alloc(0)] =
     etcdRequestOf({ ...content, request: null, routed: null } as Command) ?? [];
   const [service, method = ""] = name.split("/");
-  const type = methodIn(etcdSchema(), `etcdserverpb.${service}`, method).resolvedRequestType;
+  const type = resolveSchemaMethod(etcdSchema(), `etcdserverpb.${service}`, method).resolvedRequestType;
   expect(path).toBe(`/etcdserverpb.${name}`);
   expect(type?.toObject(type.decode(request), { longs: String, enums: String, bytes: String })).toEqual(
     expected,

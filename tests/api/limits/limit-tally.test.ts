@@ -8,27 +8,27 @@ const LIMIT: Limit = { scope: "prefix", name: "/a/", keys: 1, writesPerSecond: 1
 function reached(limit: Limit) {
   const now = { ms: 0, limits: [limit] };
   const tally = new LimitTally(() => now.limits, createLogger("test"), { nowMs: () => now.ms });
-  tally.reached(limit, "keys");
+  tally.recordHit(limit, "keys");
   return { now, tally };
 }
 
 test("a quota counts as refusing for a minute after its last refusal", () => {
   const { now, tally } = reached(LIMIT);
-  expect([tally.isEnforcing(QUOTAS), tally.isEnforcing(RATES)]).toEqual([true, false]);
+  expect([tally.wasRecentlyEnforced(QUOTAS), tally.wasRecentlyEnforced(RATES)]).toEqual([true, false]);
   now.ms = 1000;
-  tally.reached(LIMIT, "keys");
+  tally.recordHit(LIMIT, "keys");
   now.ms = 60_999;
-  expect(tally.isEnforcing(QUOTAS)).toBe(true);
+  expect(tally.wasRecentlyEnforced(QUOTAS)).toBe(true);
   now.ms = 61_000;
-  expect(tally.isEnforcing(QUOTAS)).toBe(false);
+  expect(tally.wasRecentlyEnforced(QUOTAS)).toBe(false);
 });
 
 test("a dry run, a raised quota and a removed one refuse nothing", () => {
-  expect(reached({ ...LIMIT, isDryRun: true }).tally.isEnforcing(QUOTAS)).toBe(false);
+  expect(reached({ ...LIMIT, isDryRun: true }).tally.wasRecentlyEnforced(QUOTAS)).toBe(false);
   for (const limits of [[{ ...LIMIT, keys: 2 }], []]) {
     const { now, tally } = reached(LIMIT);
     now.limits = limits;
-    expect(tally.isEnforcing(QUOTAS)).toBe(false);
+    expect(tally.wasRecentlyEnforced(QUOTAS)).toBe(false);
   }
 });
 
@@ -36,7 +36,7 @@ test("with authentication, limits of one kind share a counter, which does not fa
   const { now, tally } = reached(LIMIT);
   const other = { ...LIMIT, name: "/b/" };
   now.limits = [LIMIT, other];
-  tally.reached(other, "keys");
+  tally.recordHit(other, "keys");
   const before = JSON.stringify(tally.metrics(true));
   expect(before).toContain('[{"scope":"prefix","measure":"keys","dry_run":"false"},2]');
   now.limits = [other];

@@ -23,7 +23,7 @@ async function limited(...limits: readonly (Partial<Limit> & Pick<Limit, "name">
   const link: LeaderLink = {
     forward: (to, request, settle) =>
       void clock.setTimer(1, () =>
-        defined(members[to], "a member").forwardHandler.forwarded(
+        defined(members[to], "a member").forwardHandler.proposeForwarded(
           request,
           (reply) => void clock.setTimer(1, () => settle(reply)),
         ),
@@ -38,8 +38,8 @@ async function limited(...limits: readonly (Partial<Limit> & Pick<Limit, "name">
     const usage = new QuotaUsage(machine);
     const tally = new LimitTally(() => machine.clusterInfo.limits, createLogger("test"), clock);
     const forwardHandler = new ForwardHandler(node);
-    forwardHandler.gate = new QuotaGate({ node, machine, usage, tally });
-    node.observe({ afterTurn: () => usage.step() && node.wake() });
+    forwardHandler.quotaGate = new QuotaGate({ node, machine, usage, tally });
+    node.observe({ afterTurn: () => usage.runScanStep() && node.wake() });
     const parts = {
       node,
       clock,
@@ -108,7 +108,7 @@ test("Q2: 300 concurrent writers at three members fill a quota exactly, and othe
   ]);
   expect(outcomes.filter((each) => each === "done")).toHaveLength(80);
   expect(outcomes.filter((each) => each.includes('the prefix "a/" is 10 keys'))).toHaveLength(110);
-  expect(tally.countOf(defined(machine.clusterInfo.limits[1], "a limit"), "bytes")).toBe(110);
+  expect(tally.hitCount(defined(machine.clusterInfo.limits[1], "a limit"), "bytes")).toBe(110);
 });
 
 test("Q1: a full quota admits deletes, writes that do not grow, and branches that do not run", async () => {
@@ -176,7 +176,7 @@ test("nested quotas all hold, and a dry run only counts", async () => {
     expect.stringContaining('"a/"'),
     "done",
   ]);
-  expect(tally.countOf(defined(machine.clusterInfo.limits[0], "a limit"), "keys")).toBe(5);
+  expect(tally.hitCount(defined(machine.clusterInfo.limits[0], "a limit"), "keys")).toBe(5);
 });
 
 test("C8: a quota does not refuse the retry of a write that took effect", async () => {
@@ -208,7 +208,9 @@ test("every member counts the bytes that were there before the limit, and those 
     set({ name: "a/", bytes: 1e6 }),
     write(txn([], [remove("a/4999")]), put("a/1000", "123456")),
   ]);
-  await cluster.until(() => members.every(({ usage }) => usage.of("a/", "bytes") === 40_000 - 10 + 2));
+  await cluster.until(() =>
+    members.every(({ usage }) => usage.usageUnderPrefix("a/", "bytes") === 40_000 - 10 + 2),
+  );
   expect(members.map(({ machine }) => machine.store.usage.pins)).toEqual([0, 0, 0]);
 });
 
@@ -231,7 +233,12 @@ test("Q2: a put gets no credit for a key that a running deletion has already tak
   await write(put("a/1", "1234"));
   const { store, clusterInfo } = machine;
   const deleting = { store, clusterInfo, isApplying: true, isRepetition: () => false };
-  const gate = new QuotaGate({ node: cluster.node(0), machine: deleting, usage: { of: () => 0 }, tally });
+  const gate = new QuotaGate({
+    node: cluster.node(0),
+    machine: deleting,
+    usage: { usageUnderPrefix: () => 0 },
+    tally,
+  });
   expect(gate.isActive).toBe(true);
   const command = { ...put("a/1", "1234567890"), request: null, routed: null };
   expect(gate.admit(encodeCommand(command))).toBe(RETRY_LATER);
@@ -243,7 +250,12 @@ test("Q2: a put does not take back what a running deletion has freed for another
     await write(put("a/1"));
     const { store, clusterInfo } = machine;
     const deleting = { store, clusterInfo, isApplying: true, isRepetition: () => false };
-    const gate = new QuotaGate({ node: cluster.node(0), machine: deleting, usage: { of: () => 0 }, tally });
+    const gate = new QuotaGate({
+      node: cluster.node(0),
+      machine: deleting,
+      usage: { usageUnderPrefix: () => 0 },
+      tally,
+    });
     expect(gate.isActive).toBe(true);
     expect(gate.admit(encodedPut("a/2"))).toBeFunction();
     expect(gate.admit(encodedPut("a/1"))).toBe(RETRY_LATER);

@@ -1,7 +1,7 @@
 /** Calls wait at the gate of a real gRPC server, while the time of the rates stands still. */
 import { expect, test } from "bun:test";
 import { RateGate } from "../../../src/api/limits/rate-gate.ts";
-import { Rates } from "../../../src/api/limits/rates.ts";
+import { MemberRateLimiter } from "../../../src/api/limits/rates.ts";
 import { RpcServer } from "../../../src/api/rpc-server.ts";
 import { DEFAULT_REQUEST_LIMITS } from "../../../src/net/requests/request-limits.ts";
 import { waitUntil, deadlineIn } from "../../../src/base/deadline.ts";
@@ -33,15 +33,20 @@ async function gated() {
   const clock = new VirtualClock();
   const warnings: string[] = [];
   const log = { ...createLogger("test"), warn: (text: string) => void warnings.push(text) };
-  const rates = new Rates({ id: 0, clock, tally: new LimitTally(() => [], log, clock), tell: () => {} });
+  const rates = new MemberRateLimiter({
+    id: 0,
+    clock,
+    tally: new LimitTally(() => [], log, clock),
+    broadcastUsage: () => {},
+  });
   rates.setLimits([{ scope: "prefix", name: "/a/", writesPerSecond: 1, isDryRun: false }]);
   const gate = new RateGate({
     rates,
     machine: {} as StateReader,
     requestLimits: DEFAULT_REQUEST_LIMITS,
     rights: {
-      mayTouch: (_, { operation }) => operation?.kind !== "put" || !operation.key.includes("denied"),
-      historyVisibilityOf: () => ({ ranges: null, hasAddresses: false }),
+      mayAccessKeys: (_, { operation }) => operation?.kind !== "put" || !operation.key.includes("denied"),
+      historyVisibilityOf: () => ({ ranges: null, showsClientAddresses: false }),
       userOf: () => "",
     },
     clock,
@@ -59,7 +64,7 @@ async function gated() {
       );
     });
   const untilWaiting = async (count: number): Promise<void> =>
-    expect(await waitUntil(deadlineIn(60_000), async () => gate.waiting.size === count)).toBe(true);
+    expect(await waitUntil(deadlineIn(60_000), async () => gate.waitingCalls.size === count)).toBe(true);
   expect(await send(PUT, putOf("/a/first"))).toBe("served");
   return { clock, rates, gate, warnings, send, untilWaiting, [Symbol.dispose]: () => client.close() };
 }
@@ -110,7 +115,7 @@ longTest(
       'for the prefix "/a/" has too many waiting calls: nothing was written',
     );
     expect(await port.send(PUT, putOf("/b/k", 30_000))).toBe("served");
-    const waiting = port.gate.waiting.size;
+    const waiting = port.gate.waitingCalls.size;
     const deletion = port.send(RPC.KV.DeleteRange.path, encodeMessage([[1, "/a/k"]]));
     await port.untilWaiting(waiting + 1);
     await port.clock.advance(0);

@@ -1,7 +1,7 @@
 /** Three members share their rates in virtual time. */
 import { expect, test } from "bun:test";
 import type { ChargedAccess } from "../../../src/api/limits/request-cost.ts";
-import { Rates } from "../../../src/api/limits/rates.ts";
+import { MemberRateLimiter } from "../../../src/api/limits/rates.ts";
 import { keysWithPrefix, singleKey } from "../../../src/engine/kv/key-range.ts";
 import type { Limit } from "../../../src/engine/kv/limits.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
@@ -14,14 +14,14 @@ const LIST: ChargedAccess = { isWrite: false, range: keysWithPrefix("/"), bytes:
 function clusterWith(numbers: Partial<Limit>) {
   const clock = new VirtualClock();
   const state = { served: [0, 0, 0], reached: 0, reports: 0, down: -1 };
-  const tally = { reached: () => void (state.reached += 1), logQueueOverflow: () => {} };
-  const members: Rates[] = [0, 1, 2].map(
+  const tally = { recordHit: () => void (state.reached += 1), logQueueOverflow: () => {} };
+  const members: MemberRateLimiter[] = [0, 1, 2].map(
     (id) =>
-      new Rates({
+      new MemberRateLimiter({
         id,
         clock,
         tally,
-        tell: (uses) => {
+        broadcastUsage: (uses) => {
           state.reports += 1;
           for (const [to, other] of members.entries())
             if (to !== id && id !== state.down) clock.setTimer(2, () => other.receiveReport(id, uses));
@@ -34,11 +34,11 @@ function clusterWith(numbers: Partial<Limit>) {
   };
   const call = (id: number, access: ChargedAccess, onPassed: () => void, user = "") => {
     const reservation =
-      members[id]?.reservationOf(
+      members[id]?.createReservation(
         { branches: [[access]], priority: access === DELETE ? 1 : access === SWEEP ? 2 : 0 },
         () => user,
       ) ?? null;
-    if (reservation?.enter(onPassed) !== false) onPassed();
+    if (reservation?.acquireOrEnqueue(onPassed) !== false) onPassed();
     return reservation;
   };
   const repeat = (id: number, access: ChargedAccess, answerBytes: number): void => {
@@ -98,7 +98,7 @@ test("Q3: calls pass in order, one that leaves frees its place, and reports end 
   const { clock, call, state } = clusterWith({ writesPerSecond: 1 });
   const order: number[] = [];
   const reservations = [0, 1, 2, 3].map((n) => call(0, PUT, () => order.push(n)));
-  reservations[1]?.leave();
+  reservations[1]?.cancelAndRefund();
   await clock.advance(2000);
   expect([order, state.reached]).toEqual([[0, 2, 3], 3]);
   expect(clock.timerCount).toBe(0);
@@ -131,7 +131,7 @@ test("the use of a rate includes the calls that a dry run lets pass", async () =
   for (let n = 0; n < 30; n++) call(0, PUT, () => {});
   await clock.advance(1000);
   const limit: Limit = { scope: "prefix", name: "/a/", isDryRun: true };
-  expect(members.map((member) => member.useOf(limit, "writesPerSecond"))).toEqual([10, 0, 0]);
+  expect(members.map((member) => member.usagePerSecond(limit, "writesPerSecond"))).toEqual([10, 0, 0]);
 });
 
 test("Q3: a flood of deletions keeps to the rate, and leaves a part of it to other writes", async () => {
@@ -157,8 +157,8 @@ test("Q3: a deletion helps no read past its rate", async () => {
   flood([0], LIST);
   let hasPassed = false;
   members[0]
-    ?.reservationOf({ branches: [[DELETE, LIST]], priority: 1 }, () => "")
-    ?.enter(() => (hasPassed = true));
+    ?.createReservation({ branches: [[DELETE, LIST]], priority: 1 }, () => "")
+    ?.acquireOrEnqueue(() => (hasPassed = true));
   await clock.advance(3000);
   expect(hasPassed).toBe(false);
 });

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { amountOf, requestCostOf } from "../../../src/api/limits/request-cost.ts";
+import { tokensForRequest, requestCostOf } from "../../../src/api/limits/request-cost.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import { keysWithPrefix } from "../../../src/engine/kv/key-range.ts";
 import type { StateReader } from "../../../src/engine/kv/state-reader.ts";
@@ -23,6 +23,6 @@ test.each([
     { operation: decodeWithinLimits(request, decodeRange) },
     store as unknown as StateReader["store"],
   );
-  expect(amountOf(requestCost, "readsPerSecond", keysWithPrefix(""))).toBe(reads);
-  expect(amountOf(requestCost, "readsPerSecond", null)).toBe(reads);
+  expect(tokensForRequest(requestCost, "readsPerSecond", keysWithPrefix(""))).toBe(reads);
+  expect(tokensForRequest(requestCost, "readsPerSecond", null)).toBe(reads);
 });

@@ -1,5 +1,9 @@
 import { expect, test } from "bun:test";
-import { likelyEffect, netGrowth, possibleEffect } from "../../../src/api/limits/write-effect.ts";
+import {
+  effectOfPredictedBranch,
+  netGrowth,
+  effectOfAllBranches,
+} from "../../../src/api/limits/write-effect.ts";
 import { keysWithPrefix } from "../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
 import type { KvOperation } from "../../../src/engine/kv/txn/transaction.ts";
@@ -25,7 +29,7 @@ test.each([
       failure: [put("a/2", "x".repeat(50))],
     };
     const command = { kind: "operation", operation, request: null, routed: null } as const;
-    const effect = likelyEffect(machine.store, command, possibleEffect(command));
+    const effect = effectOfPredictedBranch(machine.store, command, effectOfAllBranches(command));
     expect(netGrowth(machine.store, "a/", effect).bytes).toBe(bytes);
   },
 );

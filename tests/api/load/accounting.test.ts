@@ -24,13 +24,13 @@ function member() {
       record: Object.assign(new CallRecord(), { request, receivedBytes: 50, sentBytes }),
     };
     const path = method.startsWith("/") ? method : `/etcdserverpb.KV/${method}`;
-    calls.ended(path, fake as unknown as ServerCall, 0, elapsedMs);
+    calls.reportCallEnded(path, fake as unknown as ServerCall, 0, elapsedMs);
   };
   const pass = (seconds: number): void => {
     time.nowMs += 1000 * seconds;
     time.endSecond();
   };
-  return { call, pass, top: () => accounting.read(5).tables.ranked(20) };
+  return { call, pass, top: () => accounting.read(5).tables.topRowsForDisplay(20) };
 }
 
 test("a few large lists rank above many clients that wait long, and a sample is called an estimate", () => {

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { callLog } from "../../../src/api/load/call-log.ts";
+import { createCallLogger } from "../../../src/api/load/call-log.ts";
 import type { FinishedCall } from "../../../src/api/load/finished-calls.ts";
 import { trackSending } from "../../../src/api/load/long-answers.ts";
 import { humanLine, jsonLine, type LogFields } from "../../../src/base/observability/log-line.ts";
@@ -18,8 +18,8 @@ function ended(path: string, elapsedMs: number, parts: object = {}, isDebug = fa
     record: Object.assign(new CallRecord(), parts),
     ...parts,
   } as unknown as ServerCall;
-  if ("isDelayed" in parts) call.record.delay = { beganMs: 1010, endedMs: null };
-  const answer = "isLong" in parts ? trackSending(call, { byteLength: 1, pieces: [] }) : null;
+  if ("isDelayed" in parts) call.record.rateLimitDelay = { beganMs: 1010, endedMs: null };
+  const answer = "isLong" in parts ? trackSending(call, { byteLength: 1, chunks: [] }) : null;
   const finished: FinishedCall = {
     kind: "call",
     path,
@@ -30,9 +30,9 @@ function ended(path: string, elapsedMs: number, parts: object = {}, isDebug = fa
     bytesIn: 20,
     bytesOut: 9000,
     client: () => ({ address: "::1", port: 5, user: "batch" }),
-    uses: () => [{ kind: "read", key: "/a/", rangeEnd: "\xff", bytes: 9 }],
+    keyOperations: () => [{ kind: "read", key: "/a/", rangeEnd: "\xff", bytes: 9 }],
   };
-  callLog(
+  createCallLogger(
     { debug: add, warn: add },
     { callMs: 300, applyMs: 100 },
     { nowMs: () => nowMs },

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { keyPrefixOfUse } from "../../../src/api/load/call-cost.ts";
+import { accessedKeyPrefix } from "../../../src/api/load/call-cost.ts";
 import { LoadCounters } from "../../../src/api/load/load-counters.ts";
 import { LoadTables } from "../../../src/api/load/load-tables.ts";
 import { longTest } from "../../long-test.ts";
@@ -16,8 +16,8 @@ function ranked(heavy: (at: number) => string, light: (at: number) => string) {
     members[at % 2]?.prefixes.add(key, CALL);
   }
   const cluster = new LoadTables();
-  for (const member of members) cluster.addRaw(member.raw());
-  return cluster.ranked(20);
+  for (const member of members) cluster.addFromWire(member.toMergeableWire());
+  return cluster.topRowsForDisplay(20);
 }
 
 const hex = (at: number): string => Bun.hash(String(at)).toString(16);
@@ -42,5 +42,7 @@ longTest.each<[string, (at: number) => string, (at: number) => string]>([
 });
 
 test("a later page of a list counts for the prefix of the list", () => {
-  expect(keyPrefixOfUse({ kind: "read", key: "/pods/a/b\0", rangeEnd: "/pods0", bytes: 0 })).toBe("/pods/");
+  expect(accessedKeyPrefix({ kind: "read", key: "/pods/a/b\0", rangeEnd: "/pods0", bytes: 0 })).toBe(
+    "/pods/",
+  );
 });

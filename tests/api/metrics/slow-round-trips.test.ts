@@ -11,7 +11,7 @@ test("a link is slow after twenty slow heartbeats in a row", () => {
   };
   const metrics = new PeerMetrics();
   const reports: unknown[] = [];
-  metrics.onSlow = (...report) => void reports.push(report);
+  metrics.onSlowLink = (...report) => void reports.push(report);
   const transport = metrics.instrument({ send } as Transport);
   const slow = Array.from({ length: 19 }, () => 200);
   for (delayMs of [...slow, 1, ...slow, 300])

@@ -41,7 +41,7 @@ test("I4: a large value is read from the store only when its client has room", a
       "/raft.KeyValueStore/Get",
       { timeoutMs: Infinity },
       {
-        bytes: () => (isReading ? call.allowMore() : undefined),
+        bytes: () => (isReading ? call.replenishWindow() : undefined),
         ended: ({ error }) => void (answered += Number(error === null)),
         message() {},
         drained() {},
@@ -54,7 +54,7 @@ test("I4: a large value is read from the store only when its client has room", a
     await waitFor("all calls have arrived", () => Math.max(asked, reads) === calls.length);
     expect(reads).toBeLessThanOrEqual(4);
     isReading = true;
-    for (const call of calls) call.allowMore();
+    for (const call of calls) call.replenishWindow();
     await waitFor("all calls are answered", () => answered === calls.length);
   } finally {
     client.close();

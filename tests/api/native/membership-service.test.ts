@@ -39,7 +39,7 @@ class Service {
     remainingMs: number | null = TIMEOUT_MS,
   ): Promise<Partial<GenericResponse>> {
     const handlers = membershipHandlers({
-      audit: { requested: (_subject, _author, attempt) => attempt() },
+      audit: { runWithAuthor: (_subject, _author, attempt) => attempt() },
       rights: { authorOf: () => "" },
       node: this.cluster.node(id),
       identity: { clusterId: CLUSTER_ID, serverId: id, members: [] },

@@ -25,7 +25,7 @@ async function service(): Promise<Service> {
   const handlers: Service["handlers"] = (id) => {
     const snapshots = open[id];
     if (snapshots === undefined) throw new TypeError(`no server ${id}`);
-    return snapshotHandlers(cluster.node(id), snapshots, EVERY_RIGHT, { downloads() {} });
+    return snapshotHandlers(cluster.node(id), snapshots, EVERY_RIGHT, { recordDownload() {} });
   };
   const take: Service["take"] = async (id) => {
     const reply = handlers(id).TakeSnapshot({ anyServer: false, withoutLeader: false }, CONTEXT);

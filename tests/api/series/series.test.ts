@@ -5,7 +5,7 @@ import { FinishedCalls } from "../../../src/api/load/finished-calls.ts";
 import { LoadCounters } from "../../../src/api/load/load-counters.ts";
 import { LoadTables } from "../../../src/api/load/load-tables.ts";
 import { CallMetrics } from "../../../src/api/metrics/call-metrics.ts";
-import { SERIES_RETENTION_MS, RECENT_MS } from "../../../src/api/series/points.ts";
+import { SERIES_RETENTION_MS, FULL_RESOLUTION_RETENTION_MS } from "../../../src/api/series/points.ts";
 import { SeriesRecorder } from "../../../src/api/series/series-recorder.ts";
 import { NO_AUTHENTICATOR } from "../../../src/auth/identity.ts";
 import { defined } from "../../../src/base/assert.ts";
@@ -31,7 +31,9 @@ async function member(disk: MemoryDisk, startMs = START_MS) {
   const [clock, time, warnings] = [new VirtualClock(), { startMs }, [] as string[]];
   const timeOfDay = (): number => time.startMs + clock.nowMs();
   const calls = new FinishedCalls({ authenticator: NO_AUTHENTICATOR });
-  const metrics = Object.assign(new CallMetrics(undefined, () => clock.nowMs()), { finished: calls });
+  const metrics = Object.assign(new CallMetrics(undefined, () => clock.nowMs()), {
+    finishedCallListener: calls,
+  });
   const series = new SeriesRecorder({
     fs: disk.mount(),
     path: PATH,
@@ -39,7 +41,7 @@ async function member(disk: MemoryDisk, startMs = START_MS) {
     timeOfDay,
     log: { warn: (what) => void warnings.push(what) },
     accounting: new Accounting({ calls, clock, timeOfDay, randomInt: (min) => min }),
-    measure: () => ({
+    readCounters: () => ({
       ...metrics.totals(),
       fsyncs: new Histogram(),
       cpuUs: 0,
@@ -56,7 +58,7 @@ async function member(disk: MemoryDisk, startMs = START_MS) {
       connection,
       record,
       header: () => null,
-      countIn: () => {},
+      attachTrafficCounters: () => {},
     } as unknown as ServerCall);
     clock.stall(3);
     end(status);
@@ -75,7 +77,7 @@ test("failed calls are no reads or writes, and polls and cancelled watches are n
   call(RPC.KeyValueStore.Put, STATUS.ok, "TIMEOUT");
   call(RPC.Watch.Watch, STATUS.cancelled);
   await pass(11_000);
-  const { points } = series.read(RECENT_MS);
+  const { points } = series.read(FULL_RESOLUTION_RETENTION_MS);
   expect(points).toMatchObject([
     { calls: 6, reads: 1, writes: 2, errors: 2, timedCalls: 5, latencySumUs: 15_000 },
     { calls: 0, errors: 0, latencyP99Us: 0, durationMs: 5000 },
@@ -95,12 +97,12 @@ test("a crash keeps the begun minute, a stop keeps everything, and the time betw
   await stopped.series.stop();
   const { series, pass, seconds } = await member(disk, START_MS + 2 * MINUTE_MS);
   await pass(6000);
-  expect(seconds(RECENT_MS)).toEqual([0, 5, 40, 120]);
+  expect(seconds(FULL_RESOLUTION_RETENTION_MS)).toEqual([0, 5, 40, 120]);
   expect(seconds(HOUR_MS)).toEqual([0, 120]);
-  expect(series.minutes.loadAt(START_MS)?.tables.ranked(5).clients).toMatchObject([
+  expect(series.minuteRecords.loadAt(START_MS)?.tables.topRowsForDisplay(5).clients).toMatchObject([
     { port: 7, load: { calls: 11 } },
   ]);
-  expect(series.minutes.loadAt(START_MS + MINUTE_MS)).toBeNull();
+  expect(series.minuteRecords.loadAt(START_MS + MINUTE_MS)).toBeNull();
 });
 
 test("the steps from before a restart count each call once, and last as long as those of other members", async () => {
@@ -111,7 +113,7 @@ test("the steps from before a restart count each call once, and last as long as 
   await stopped.series.stop();
   const { series, pass } = await member(disk, START_MS + MINUTE_MS);
   await pass(1000);
-  expect(series.read(RECENT_MS).points).toMatchObject(
+  expect(series.read(FULL_RESOLUTION_RETENTION_MS).points).toMatchObject(
     [2, 3, 2].map((writes) => ({ writes, durationMs: 5007 })),
   );
 });
@@ -124,7 +126,7 @@ test("a step with a restart has the calls of both runs", async () => {
   const { series, call, pass } = await member(disk, START_MS + 1000);
   call(RPC.KV.Put);
   await pass(6000);
-  expect(series.read(RECENT_MS).points).toMatchObject([{ writes: 2 }]);
+  expect(series.read(FULL_RESOLUTION_RETENTION_MS).points).toMatchObject([{ writes: 2 }]);
 });
 
 test("the calls before a pause count once", async () => {
@@ -132,14 +134,14 @@ test("the calls before a pause count once", async () => {
   for (let count = 0; count < 4; count++) call(RPC.KV.Put);
   clock.stall(40_000);
   await pass(6000);
-  expect(series.read(RECENT_MS).points.map(({ writes }) => writes)).toEqual([2, 2, 0]);
+  expect(series.read(FULL_RESOLUTION_RETENTION_MS).points.map(({ writes }) => writes)).toEqual([2, 2, 0]);
 });
 
 test("a pause of the process is a gap", async () => {
   const { clock, pass, seconds } = await member(new MemoryDisk());
   clock.stall(40_000);
   await pass(6000);
-  expect(seconds(RECENT_MS)).toEqual([0, 5, 40]);
+  expect(seconds(FULL_RESOLUTION_RETENTION_MS)).toEqual([0, 5, 40]);
 });
 
 test.each([0, 2 * START_MS])("a clock that jumps to %d and back erases nothing", async (wrongMs) => {
@@ -159,7 +161,7 @@ test("records of another format and a full disk are warnings", async () => {
   await pass(70_000);
   expect(seconds(HOUR_MS)).toEqual([0, 60]);
   expect(warnings).toEqual(["some minutes of the series are lost", "the series are not saved"]);
-  expect(series.minutes.warning).not.toBe("");
+  expect(series.minuteRecords.warning).not.toBe("");
 });
 
 function noise(seed: string, encoding: "binary" | "base64"): string {
@@ -173,7 +175,7 @@ longTest(
     disk.capacityBytes = 5_000_000;
     const { series, pass, warnings } = await member(disk);
     await pass(6000);
-    const point = { ...defined(series.minutes.points()[0], "no point"), durationMs: MINUTE_MS };
+    const point = { ...defined(series.minuteRecords.points()[0], "no point"), durationMs: MINUTE_MS };
     const endMs = START_MS + 3 * SERIES_RETENTION_MS;
     for (let timeMs = START_MS; timeMs < endMs; timeMs += MINUTE_MS) {
       const tables = new LoadTables();
@@ -191,17 +193,17 @@ longTest(
         tables.addClient(client, { method: "DeleteRange", key: noise(`k${port}`, "binary") }, load, 1);
         tables.prefixes.add(noise(`p${port}`, "binary"), load);
       }
-      series.minutes.put({ ...point, timeMs }, tables);
-      series.minutes.saveLast();
+      series.minuteRecords.put({ ...point, timeMs }, tables);
+      series.minuteRecords.saveLatestRecord();
       await settled();
     }
     expect(warnings).toEqual([]);
-    const { minutes } = (await member(disk, endMs)).series;
-    expect(minutes.points()).toHaveLength(1441);
+    const { minuteRecords } = (await member(disk, endMs)).series;
+    expect(minuteRecords.points()).toHaveLength(1441);
     const { clients, prefixes } = defined(
-      minutes.loadAt(endMs - SERIES_RETENTION_MS),
+      minuteRecords.loadAt(endMs - SERIES_RETENTION_MS),
       "no record",
-    ).tables.raw();
+    ).tables.toMergeableWire();
     expect(clients[0]?.port).toBe(1);
     expect(prefixes[0]?.prefix.toString("latin1")).toBe(noise("p1", "binary").slice(0, 128));
   },

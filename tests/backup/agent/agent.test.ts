@@ -56,7 +56,7 @@ longTest.each(["cutOff", "silent"] as const)(
 longTest("the archive stays within a second while a base hangs", async () => {
   const [cluster] = await archived(1);
   let bases = 0;
-  cluster.store.before = (_, name) =>
+  cluster.store.beforeCall = (_, name) =>
     name.includes("/base/") ? new Promise(() => void (bases += 1)) : undefined;
   await cluster.write(500);
   expect(await worstLagMs(cluster, 3000)).toBeLessThan(1000);
@@ -68,7 +68,7 @@ longTest(
   async () => {
     const [cluster, agent] = await archived();
     await cluster.pass(500);
-    cluster.store.calls.length = 0;
+    cluster.store.callLog.length = 0;
     cluster.kill(0);
     await cluster.until(() => cluster.leader !== null);
     await cluster.start(0);
@@ -77,9 +77,9 @@ longTest(
     agent.kill();
     cluster.startAgent();
     await cluster.pass(2000);
-    expect(cluster.store.calls.filter((call) => call.startsWith("put") && !call.includes("/quiet/"))).toEqual(
-      [],
-    );
+    expect(
+      cluster.store.callLog.filter((call) => call.startsWith("put") && !call.includes("/quiet/")),
+    ).toEqual([]);
     expect(IDS.map((id) => cluster.member(id).node.feed.archive.lagMs)).toEqual([0, 0, 0]);
   },
 );

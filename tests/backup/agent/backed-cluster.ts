@@ -167,8 +167,8 @@ export class BackedCluster {
       members: { list: () => [] },
       snapshots: new OpenSnapshots(clock),
       rights: { check: () => {}, authorOf: () => "" },
-      audit: { downloads() {} },
-      tellOthers: (report) =>
+      audit: { recordDownload() {} },
+      broadcastReport: (report) =>
         Promise.allSettled(
           IDS.filter((to) => to !== id && this.#connects(id, to)).map(async (to) =>
             this.members.get(to)?.service.ReportArchived({ ...report, to }, CALL),
@@ -193,12 +193,12 @@ export class BackedCluster {
       agentId,
       minLogBytes,
       keepMs,
-      name: "archive",
+      archiveName: "archive",
       wallMs: () => 1e12 + clock.nowMs(),
       intervalMs: 400,
-      listEveryMs: 3000,
+      listingIntervalMs: 3000,
       proveEveryMs: 1e9,
-      prove: (base) => {
+      runTestRestore: (base) => {
         const proof = testRestoreArchive({ store: parts.store ?? this.store, directory: tmpdir() }, base);
         this.#proofs = Promise.allSettled([this.#proofs, proof]);
         return proof.finally(() => new Promise<void>((resolve) => clock.setTimer(10, resolve)));
@@ -276,7 +276,7 @@ export class BackedCluster {
 
   #transportOf(from: number, clock: Clock): Transport {
     return {
-      hold: () => () => {},
+      openIdleConnection: () => () => {},
       sinceProgressMs: () => null,
       setPeers: () => {},
       close: () => {},

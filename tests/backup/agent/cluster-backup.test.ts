@@ -7,7 +7,7 @@ import { pause } from "../../../src/base/clock.ts";
 import { atWaypoint, hashName, logName } from "../archive/sample-names.ts";
 import { runningBackup, ScriptedBackup } from "./scripted-backup.ts";
 import { ScriptedMember, writeAt } from "./scripted-member.ts";
-import { samplesSinceLoad } from "../../../src/engine/kv/state/lineage.ts";
+import { samplesSinceFullCopy } from "../../../src/engine/kv/state/lineage.ts";
 
 test("K7: an agent stores a base, its hash and the log, proves them once, and reports that", async () => {
   const { backup, store, member } = await runningBackup();
@@ -26,7 +26,7 @@ test("K7: an agent stores a base, its hash and the log, proves them once, and re
     "info: base stored",
     "info: the archive is proven",
   ]);
-  expect(store.calls.filter((call) => call === "list a/").length).toBeWithin(6, 9);
+  expect(store.callLog.filter((call) => call === "list a/").length).toBeWithin(6, 9);
   expect(backup.refreshes).toBe(3);
 });
 
@@ -88,7 +88,7 @@ test("K6: a proof waits for one hash of the latest state, which follows its entr
   const { backup, store, member } = await runningBackup({ proveEveryMs: 3000 });
   const seen: string[] = [];
   backup.verdict = async () => (seen.push(store.summary("a/hash")), null);
-  store.before = (_, name) => (name.includes("/log/") ? pause(backup.clock, 50) : undefined);
+  store.beforeCall = (_, name) => (name.includes("/log/") ? pause(backup.clock, 50) : undefined);
   member.elect();
   await backup.pass(6000);
   expect(seen).toEqual(["hash 3, hash 6", "hash 3, hash 6"]);
@@ -123,7 +123,7 @@ test.each(["ReadHash", "TakeBase"])(
 );
 
 test("a base is stored as soon as the log is large enough, after the entries that lead to it", async () => {
-  const { backup, store, member } = await runningBackup({ minLogBytes: 1000, listEveryMs: 1e6 });
+  const { backup, store, member } = await runningBackup({ minLogBytes: 1000, listingIntervalMs: 1e6 });
   member.before = (method) => method === "TakeBase" && member.elect();
   for (const bases of ["base 3, base 8", "base 3, base 8, base 11"]) {
     await backup.write("x".repeat(550));
@@ -223,13 +223,13 @@ test.each([
 ] as const)("while the first base fails with %s, the archive gets %p", async (code, stored) => {
   const backup = new ScriptedBackup();
   const { store } = backup;
-  store.before = (_, name) =>
+  store.beforeCall = (_, name) =>
     name.includes("/base/") ? Promise.reject(new RaftKvError(code, "no")) : undefined;
   backup.start();
   await backup.pass(300);
   await backup.write("4");
   expect(store.summary()).toBe(stored);
-  store.before = () => {};
+  store.beforeCall = () => {};
   await backup.pass(2000);
   await backup.write("5");
   expect(backup.report).toMatchObject({ archivedIndex: 5, fault: "" });
@@ -300,7 +300,7 @@ test.each([true, false])(
 
 test("K5: a new history begins only when the last writes of the former one are uploaded", async () => {
   const { backup, store, member } = await runningBackup();
-  store.before = (_, name) => (name.includes("/log/") ? pause(backup.clock, 1500) : undefined);
+  store.beforeCall = (_, name) => (name.includes("/log/") ? pause(backup.clock, 1500) : undefined);
   await backup.write("6");
   member.entries.pop();
   await backup.pass(2000);
@@ -320,8 +320,8 @@ test("K5: a folder with an object of another history gets no more entries", asyn
 
 test("an agent that is ahead of this one is not taken for another history", async () => {
   const { backup, store, member } = await runningBackup();
-  store.before = async () => {
-    store.before = () => {};
+  store.beforeCall = async () => {
+    store.beforeCall = () => {};
     member.write("6");
     await store.put(formatObjectName(hashName(6)), Buffer.from("h"));
   };
@@ -373,7 +373,7 @@ test.each([
   async (isMounted, stored) => {
     const backup = new ScriptedBackup();
     const { store, member } = backup;
-    store.before = (operation) =>
+    store.beforeCall = (operation) =>
       operation === "put" ? Promise.reject(new RaftKvError("io", "no")) : undefined;
     backup.start();
     await backup.pass(300);
@@ -381,7 +381,7 @@ test.each([
     member.reply = { clusterId: "b" };
     if (isMounted) store.mount();
     await backup.pass(1500);
-    store.before = () => {};
+    store.beforeCall = () => {};
     await backup.pass(6000);
     expect(store.summary()).toBe(stored);
   },
@@ -418,7 +418,7 @@ test("K8: a new history after the load of a standby is no error", async () => {
   const { backup, store, member, agent } = await runningBackup();
   agent.end();
   member.write("6");
-  member.reply = { waypoints: samplesSinceLoad(member.readLog().waypoints, 6) };
+  member.reply = { waypoints: samplesSinceFullCopy(member.readLog().waypoints, 6) };
   backup.start();
   await backup.pass(500);
   expect([store.summary("a.2/base"), backup.linesWith("error")]).toEqual(["base 6", []]);

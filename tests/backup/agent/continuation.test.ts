@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
 import {
-  currentState,
+  readUpToDateState,
   findContinuation,
-  recordStillRunning,
+  recordClusterStillRunning,
 } from "../../../src/backup/agent/continuation.ts";
 import { readHistoryCatalogue } from "../../../src/backup/archive/archive-objects.ts";
 import { formatObjectName, type ObjectName } from "../../../src/backup/archive/layout.ts";
-import { sampleChecksumAt, samplesSinceLoad } from "../../../src/engine/kv/state/lineage.ts";
+import { sampleChecksumAt, samplesSinceFullCopy } from "../../../src/engine/kv/state/lineage.ts";
 import { VirtualTime } from "../../virtual-time.ts";
 import {
   atWaypoint,
@@ -81,7 +81,7 @@ test("K5: a new history records what it shares with each other one", async () =>
   ];
   expect(await find(names)).toMatchObject({ origins, followsLoad: false });
   expect(await find([ownBase(5)], "a")).toMatchObject({ origins: [{ index: 4, parentIndex: 5 }] });
-  member.reply = { waypoints: samplesSinceLoad(waypoints, 5) };
+  member.reply = { waypoints: samplesSinceFullCopy(waypoints, 5) };
   expect(await find([ownBase(3)])).toMatchObject({ origins: [{ index: 0 }], followsLoad: true });
   expect(await find([ownBase(9)])).toMatchObject({ followsLoad: false });
 });
@@ -91,7 +91,7 @@ test.each([{ isCurrent: false }, { clusterId: "b" }])(
   async (reply) => {
     const { time, member } = setUp();
     member.reply = reply;
-    expect(await time.outcomeOf(currentState(member, "a"), 10)).toBe("the cluster has no leader");
+    expect(await time.outcomeOf(readUpToDateState(member, "a"), 10)).toBe("the cluster has no leader");
   },
 );
 
@@ -100,7 +100,7 @@ test("K3: a cluster that runs beside a later one notes that once", async () => {
   for (const name of [baseName(3), originName(2, 3), originName(0, 0, { clusterId: "c" })])
     await store.put(formatObjectName(name), Buffer.alloc(0));
   for (const [at, isRunning] of [false, true, true].entries())
-    await recordStillRunning(
+    await recordClusterStillRunning(
       { store, wallMs: () => at },
       await readHistoryCatalogue(store, "a"),
       async () => isRunning,

@@ -44,7 +44,7 @@ test.each([
 ] as const)("K6: a new object that fails with %s is harm: %p", async (code, isHarm) => {
   const { store, watch, findsHarm } = await watching();
   await store.put(LOG, Buffer.from("log"));
-  store.before = (operation) =>
+  store.beforeCall = (operation) =>
     operation === "get" ? Promise.reject(new RaftKvError(code, "no")) : undefined;
   expect([await findsHarm(), watch.hasKeyConflict]).toEqual([isHarm, false]);
 });
@@ -61,7 +61,8 @@ test("an object is closed after its first chunk", async () => {
 test("K7: an agent with another key counts for three listings", async () => {
   const { store, watch, findsHarm } = await watching();
   await store.put(LOG, Buffer.from("log"));
-  store.before = (operation) => (operation === "get" ? Promise.reject(new MissingKey("locked")) : undefined);
+  store.beforeCall = (operation) =>
+    operation === "get" ? Promise.reject(new MissingKey("locked")) : undefined;
   for (const hasRival of [true, true, true, false]) {
     await findsHarm();
     expect(watch.hasKeyConflict).toBe(hasRival);
@@ -76,7 +77,7 @@ test("K6: a mounted volume is accepted only with the agent's base and history, a
   expect([await list("another base", 9), await list(BASE, 0)]).toEqual([null, null]);
   expect(await list(BASE, 9)).toMatchObject({ objects: [{ name: BASE }] });
   expect([await findsHarm(), await findsHarm()]).toEqual([true, false]);
-  store.before = (_, prefix) =>
+  store.beforeCall = (_, prefix) =>
     prefix === "a/" ? Promise.reject(new RaftKvError("io", "unreadable")) : undefined;
   await expect(list(BASE, 9)).rejects.toThrow("unreadable");
 });

@@ -21,8 +21,8 @@ async function loseEntries(backup: ScriptedBackup): Promise<void> {
 }
 
 test("K2: from a gap on, no report is free of both a fault and the gap, also if listings are slow or the agent restarts", async () => {
-  const { backup, store, member, agent } = await runningBackup({ listEveryMs: 60_000 });
-  store.before = (operation) => (operation === "list" ? pause(backup.clock, 600) : undefined);
+  const { backup, store, member, agent } = await runningBackup({ listingIntervalMs: 60_000 });
+  store.beforeCall = (operation) => (operation === "list" ? pause(backup.clock, 600) : undefined);
   await loseEntries(backup);
   const reported = [`${GAP}This report ends at 2026-03-13T03:46:48.000Z, when --keep has passed`];
   expect(healthyReports(backup)).toEqual(reported);
@@ -95,7 +95,7 @@ test("K2: two agents that begin a history with different bases report no gap bet
   const { store, member } = backup;
   member.write("4");
   member.baseIndex = 3;
-  store.before = (operation, name) =>
+  store.beforeCall = (operation, name) =>
     operation === "put" ? pause(backup.clock, name.includes("/log/") ? 1000 : 100) : undefined;
   backup.start({ agentId: "first" });
   await backup.pass(50);

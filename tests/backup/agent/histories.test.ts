@@ -3,7 +3,7 @@ import { tmpdir } from "node:os";
 import { dirname } from "node:path";
 import { generateIdentity } from "age-encryption";
 import type { Source } from "../../../src/backup/agent/sources.ts";
-import { readCatalogue, writeNote, writeHash } from "../../../src/backup/archive/archive-objects.ts";
+import { readCatalogue, writeMarker, writeHash } from "../../../src/backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
 import { ArchiveKey, MissingKey } from "../../../src/backup/objects/encryption.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
@@ -161,7 +161,7 @@ longTest("K6: the last writes of a lost cluster wait for the volume that has the
 test("K3: a restored copy does not replace a quiet cluster that still runs", async () => {
   const { cluster } = await archived();
   const index = (await cluster.catalogue()).objects.at(-1)?.index ?? 0;
-  await writeNote(cluster.store, {
+  await writeMarker(cluster.store, {
     kind: "origin",
     clusterId: "drill",
     index,
@@ -242,7 +242,7 @@ test.each(["base", "log"])(
 longTest("K7: each archive counts by itself, also after a restart, until it is forgotten", async () => {
   const { cluster } = await archived();
   const bucket = Object.assign(new FaultyStore(), { isDown: true });
-  const second = cluster.startAgent(undefined, undefined, { name: "bücket", store: bucket });
+  const second = cluster.startAgent(undefined, undefined, { archiveName: "bücket", store: bucket });
   await cluster.pass(1000);
   expect(problemsOf(cluster)).toEqual(["bücket backupFailing"]);
   second.kill();
@@ -296,7 +296,7 @@ test("K6: a stop fails if no proof could be made", async () => {
   const cluster = new BackedCluster();
   await cluster.create("c");
   const { agent } = cluster.startAgent(undefined, undefined, {
-    prove: () => Promise.reject(new RaftKvError("io", "no temporary space")),
+    runTestRestore: () => Promise.reject(new RaftKvError("io", "no temporary space")),
   });
   await cluster.write(1000);
   expect(await cluster.finish(agent.stop()).catch(String)).toContain("could not be proven: no temporary");
@@ -314,11 +314,11 @@ test.each(["unavailable", "diskFull"] as const)(
   async (code) => {
     const cluster = new BackedCluster();
     await cluster.create("c");
-    cluster.store.before = (_, name) =>
+    cluster.store.beforeCall = (_, name) =>
       name.includes("/base/") ? Promise.reject(new RaftKvError(code, "no")) : undefined;
     cluster.startAgent();
     await cluster.write(1000);
-    cluster.store.before = () => {};
+    cluster.store.beforeCall = () => {};
     await cluster.untilArchived();
     expect((await readCatalogue(cluster.store)).map(({ gaps }) => gaps)).toEqual([[]]);
   },

@@ -26,12 +26,12 @@ function uploading() {
 
 test("uploads begin one interval apart", async () => {
   const { time, store, queue, add } = uploading();
-  store.before = () => pause(time.clock, 100);
+  store.beforeCall = () => pause(time.clock, 100);
   add(writeAt(1));
   await time.pass(50);
   add(writeAt(2));
   add(writeAt(3));
-  expect(queue).toMatchObject({ isUploading: true, neededIndex: 1, writtenIndex: 0, nextIndex: 4 });
+  expect(queue).toMatchObject({ isUploading: true, nextUploadIndex: 1, writtenIndex: 0, nextIndex: 4 });
   await time.pass(440);
   expect(store.summary()).toBe("log 1-1");
   await time.pass(20);
@@ -81,7 +81,7 @@ test("an object ends at a known revision if it can, and otherwise has the time o
 
 test("an upload that was overtaken by a new beginning removes none of its entries", async () => {
   const { time, store, queue, add } = uploading();
-  store.before = () => pause(time.clock, 100);
+  store.beforeCall = () => pause(time.clock, 100);
   add(writeAt(1));
   await time.pass(50);
   queue.continueAt(7);
@@ -98,7 +98,7 @@ test("failed uploads back off, and are logged once a minute and when they end", 
   store.isFull = true;
   add(writeAt(1));
   await time.pass(70_000);
-  expect(store.calls).toHaveLength(28);
+  expect(store.callLog).toHaveLength(28);
   store.isFull = false;
   await time.pass(3000);
   store.isFull = true;
@@ -117,19 +117,24 @@ test("failed uploads back off, and are logged once a minute and when they end", 
 test("only a second failure in a row is a cause, and a bug is thrown", () => {
   const { clock, log } = new VirtualTime();
   const failures = new FailureLog(clock, log, "write");
-  failures.failed(new RaftKvError("io", "first"));
+  failures.recordFailure(new RaftKvError("io", "first"));
   expect(failures.cause).toBeNull();
-  failures.failed(new RaftKvError("io", "second"));
+  failures.recordFailure(new RaftKvError("io", "second"));
   expect(failures.cause).toBe("second");
-  expect(() => failures.failed(new TypeError("a bug"))).toThrow("a bug");
+  expect(() => failures.recordFailure(new TypeError("a bug"))).toThrow("a bug");
 });
 
 test("a drain uploads at once, but not for a base that never came", async () => {
   const { time, store, queue, condition, add } = uploading();
-  const checks = { log: time.log, everyMs: 1000, hasBase: async () => true, isInCluster: async () => true };
+  const checks = {
+    log: time.log,
+    checkIntervalMs: 1000,
+    hasBase: async () => true,
+    clusterHasEntries: async () => true,
+  };
   add(writeAt(1));
   await time.pass(1);
-  store.before = () => pause(time.clock, 10);
+  store.beforeCall = () => pause(time.clock, 10);
   add(writeAt(2));
   expect(await time.outcomeOf(drainQueue(queue, condition, checks), 20)).toBeUndefined();
   expect(store.summary()).toBe("log 1-1, log 2-2");
@@ -142,16 +147,16 @@ test("a drain uploads at once, but not for a base that never came", async () => 
 
 test.each([
   ["hasBase", "log 1-1"],
-  ["isInCluster", ""],
+  ["clusterHasEntries", ""],
 ] as const)(
   "K6: a drain without its volume says so once, and keeps the writes until %s",
   async (remedy, stored) => {
     const { time, store, queue, condition, add } = uploading();
     const checks = {
       log: time.log,
-      everyMs: 1000,
+      checkIntervalMs: 1000,
       hasBase: async () => false,
-      isInCluster: async () => false,
+      clusterHasEntries: async () => false,
     };
     queue.awaitsVolume = true;
     add(writeAt(1));

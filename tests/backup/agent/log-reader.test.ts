@@ -62,7 +62,7 @@ test.each<[string, (member: ScriptedMember) => unknown]>([
   expect(reader.source).toBe(second);
   await time.pass(4000);
   expect([queue.nextIndex, first.calls.length, time.lines]).toEqual([4, 1, []]);
-  expect(reader).toMatchObject({ successor: null, isNextEntryGone: false, isAtLeader: false });
+  expect(reader).toMatchObject({ successor: null, isNextEntryCompacted: false, isReadingFromLeader: false });
 });
 
 test("a member that was removed is left", async () => {
@@ -78,7 +78,7 @@ test("the leader serves while the follower fails, which is tried every five seco
     leader.reply = { isLeader: true };
   });
   await time.pass(11_000);
-  expect([first.calls.length, reader.isAtLeader]).toEqual([3, true]);
+  expect([first.calls.length, reader.isReadingFromLeader]).toEqual([3, true]);
 });
 
 test.each<[string, (member: ScriptedMember) => unknown]>([
@@ -107,15 +107,15 @@ test("K2: an entry is lost when all members lack it, or after three seconds if o
     down.fail();
   });
   await time.pass(2900);
-  expect([reader.isNextEntryGone, reader.source === first]).toEqual([false, true]);
+  expect([reader.isNextEntryCompacted, reader.source === first]).toEqual([false, true]);
   await time.pass(400);
-  expect([reader.isNextEntryGone, time.lines]).toEqual([true, []]);
+  expect([reader.isNextEntryCompacted, time.lines]).toEqual([true, []]);
   reader.continueAt(3, 0);
-  expect(reader.isNextEntryGone).toBe(false);
+  expect(reader.isNextEntryCompacted).toBe(false);
   await time.pass(200);
   for (const member of [first, second]) Object.assign(member, { firstIndex: 9 }).recover();
   await time.pass(200);
-  expect(reader.isNextEntryGone).toBe(true);
+  expect(reader.isNextEntryCompacted).toBe(true);
 });
 
 test("a full queue leaves the log at the members", async () => {
@@ -163,11 +163,11 @@ test.each([
 ])("K5: nothing is read from members with %s", async (_, entries, isCurrent, successor) => {
   const { time, all, reader, queue } = reading();
   await time.pass(10);
-  expect(await time.outcomeOf(reader.isInCluster(), 10)).toBe(true);
+  expect(await time.outcomeOf(reader.clusterHasEntries(), 10)).toBe(true);
   for (const member of all) Object.assign(member, { entries, reply: { isCurrent } });
   await time.pass(200);
   expect(reader).toMatchObject({ successor, hasChecksumMismatch: false, lineage: { appliedIndex: 3 } });
-  expect([queue.nextIndex, await time.outcomeOf(reader.isInCluster(), 10)]).toEqual([4, false]);
+  expect([queue.nextIndex, await time.outcomeOf(reader.clusterHasEntries(), 10)]).toEqual([4, false]);
 });
 
 test("K5: the running checksum refutes other entries between two waypoints", async () => {
@@ -176,7 +176,7 @@ test("K5: the running checksum refutes other entries between two waypoints", asy
   first.entries.splice(2, 1, writeAt(3, "other"), writeAt(4));
   await time.pass(100);
   expect(reader).toMatchObject({ successor: "a", hasChecksumMismatch: true });
-  expect([queue.nextIndex, await time.outcomeOf(reader.isInCluster(), 10)]).toEqual([4, false]);
+  expect([queue.nextIndex, await time.outcomeOf(reader.clusterHasEntries(), 10)]).toEqual([4, false]);
 });
 
 test("K5: a batch has the checksum and the waypoint of its last entry, also if the member does not send that checksum", async () => {
@@ -187,6 +187,6 @@ test("K5: a batch has the checksum and the waypoint of its last entry, also if t
   await time.pass(200);
   const traces = [2, 3, 4]
     .map((index) => first.lineageAt(index))
-    .map(({ checksum, waypoints }) => ({ checksum, waypoint: waypoints.at(-1)?.checksum }));
+    .map(({ checksum, samples }) => ({ checksum, waypoint: samples.at(-1)?.checksum }));
   expect(add.mock.calls.map(([batch]) => batch.trace)).toMatchObject(traces);
 });

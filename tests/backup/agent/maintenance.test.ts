@@ -4,7 +4,7 @@ import { runningBackup } from "./scripted-backup.ts";
 
 test("upkeep runs every four minutes, merges only after a write, and has what it finds damaged proven", async () => {
   using run = spyOn(ArchiveMaintenance.prototype, "run");
-  const { backup, store, member, agent } = await runningBackup({ listEveryMs: 1e6 });
+  const { backup, store, member, agent } = await runningBackup({ listingIntervalMs: 1e6 });
   member.delayMs = 300;
   await backup.pass(241_000);
   for (const value of "abcdefghijkl") await backup.write(value);

@@ -1,7 +1,7 @@
 import { expect, mock, test } from "bun:test";
-import { readHistoryCatalogue, writeLog, writeNote } from "../../../src/backup/archive/archive-objects.ts";
-import { awaitCoverage, quietUntilMs } from "../../../src/backup/archive/quiet-time.ts";
-import { outdatedNotes } from "../../../src/backup/maintenance/expiry.ts";
+import { readHistoryCatalogue, writeLog, writeMarker } from "../../../src/backup/archive/archive-objects.ts";
+import { waitUntilArchiveCoversTime, knownIdleUntilMs } from "../../../src/backup/archive/quiet-time.ts";
+import { supersededIdleMarkers } from "../../../src/backup/maintenance/expiry.ts";
 import { defined } from "../../../src/base/assert.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { pause } from "../../../src/base/clock.ts";
@@ -19,10 +19,10 @@ async function quietBackup() {
   await backup.pass(300);
   await backup.write("4");
   await backup.pass(2000);
-  const coveredMs = async () => quietUntilMs(await readHistoryCatalogue(store, "a"), wallMs());
+  const coveredMs = async () => knownIdleUntilMs(await readHistoryCatalogue(store, "a"), wallMs());
   const onWait = mock();
   const wait = (timeMs: number) =>
-    awaitCoverage(store, timeMs, { wallMs, pause: (ms) => pause(clock, ms), onWait });
+    waitUntilArchiveCoversTime(store, timeMs, { wallMs, pause: (ms) => pause(clock, ms), onWait });
   return { backup, store, member, agent, wallMs, coveredMs, wait, onWait };
 }
 
@@ -77,13 +77,13 @@ longTest(
   async () => {
     const { backup, store, wallMs, coveredMs } = await quietBackup();
     const noteCount = () => [...store.objects.keys()].filter((name) => name.includes("/quiet/")).length;
-    store.before = (operation) => {
+    store.beforeCall = (operation) => {
       if (operation === "delete") throw new RaftKvError("unavailable", "the object is locked");
     };
     await backup.pass(20 * 60_000);
     expect(noteCount()).toBe(300);
     expect(backup.linesWith("only once an hour")).toHaveLength(1);
-    store.before = () => {};
+    store.beforeCall = () => {};
     await backup.pass(5 * 60_000);
     expect(wallMs() - (await coveredMs())).toBeLessThan(5000);
   },
@@ -95,10 +95,10 @@ longTest(
     const backup = new ScriptedBackup();
     const { store } = backup;
     for (let timeMs = 1; timeMs <= 300; timeMs++)
-      await writeNote(store, { kind: "quiet", clusterId: "a", index: 3, timeMs });
+      await writeMarker(store, { kind: "quiet", clusterId: "a", index: 3, timeMs });
     const earlier = store.mount();
     store.delete = () => Promise.reject(new RaftKvError("unavailable", "the object is locked"));
-    const { agent } = backup.start({ listEveryMs: 60_000 });
+    const { agent } = backup.start({ listingIntervalMs: 60_000 });
     await backup.pass(90_000);
     for (const [name, object] of earlier) store.objects.set(name, object);
     const { size } = store.objects;
@@ -123,11 +123,13 @@ test("K3: a restore of the present waits for the next note, but not for an agent
 
 test("K4: a note from the future does not replace the newest usable one", () => {
   const [history] = historiesOf(quietName(3, 10), quietName(3, 20), quietName(3, 90));
-  expect(outdatedNotes(defined(history, "it has notes"), secondMs(30))).toMatchObject([quietName(3, 10)]);
+  expect(supersededIdleMarkers(defined(history, "it has notes"), secondMs(30))).toMatchObject([
+    quietName(3, 10),
+  ]);
 });
 
 test.each([
-  [3, "v1", { waypoints: [], checksum: 0 }],
+  [3, "v1", { samples: [], checksum: 0 }],
   [4, "v2", {}],
 ])("O1: at cluster version %d, all notes end in %s", async (_, ending, lineage) => {
   const backup = new ScriptedBackup();

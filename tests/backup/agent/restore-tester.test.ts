@@ -18,7 +18,7 @@ function proving(durationMs: number) {
     proofs.push(second());
     return pause(time.clock, durationMs).then(verdict);
   };
-  const prover = new RestoreTester({ prove, proveEveryMs: 60_000, log: time.log }, condition);
+  const prover = new RestoreTester({ runTestRestore: prove, proveEveryMs: 60_000, log: time.log }, condition);
   void prover.run({
     prepare: async () => (condition.hasEnded() ? null : "base"),
     replaceBase: () => void bases.push(second()),
@@ -28,9 +28,9 @@ function proving(durationMs: number) {
 
 test("K6: an intact archive is proven periodically", async () => {
   const { time, prover, proofs, bases } = proving(1000);
-  expect(prover).toMatchObject({ hasVerdict: false, fault: "is not proven yet" });
+  expect(prover).toMatchObject({ hasResult: false, fault: "is not proven yet" });
   await time.pass(130_000);
-  expect(prover).toMatchObject({ hasVerdict: true, fault: null });
+  expect(prover).toMatchObject({ hasResult: true, fault: null });
   expect([proofs, bases, time.linesWith("is proven").length]).toEqual([[0, 61, 122], [], 3]);
 });
 
@@ -51,7 +51,7 @@ test("K6: a proof does not cover a suspicion from after its start", async () => 
   await time.pass(500);
   prover.invalidate();
   await time.pass(1000);
-  expect(prover.isSuspect).toBe(true);
+  expect(prover.needsRetest).toBe(true);
 });
 
 test("K6: lasting damage is logged once, and new bases become rarer", async () => {
@@ -72,7 +72,7 @@ test("K6: a proof that cannot be made brings no base, and does not delay the one
   const { time, prover, verdict, bases } = proving(1);
   verdict.mockImplementation(() => Promise.reject(new RaftKvError("diskFull", "no space")));
   await time.pass(2000);
-  expect([prover.fault, prover.hasVerdict, bases]).toEqual(["could not be proven: no space", true, []]);
+  expect([prover.fault, prover.hasResult, bases]).toEqual(["could not be proven: no space", true, []]);
   verdict.mockResolvedValue("it is cut");
   await time.pass(1500);
   expect(bases).toEqual([3]);

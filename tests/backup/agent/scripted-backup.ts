@@ -3,7 +3,7 @@ import { BackupAgent } from "../../../src/backup/agent/agent.ts";
 import { parseObjectName } from "../../../src/backup/archive/layout.ts";
 import { ReplacedArchive } from "../../../src/backup/objects/object-store.ts";
 import { pause } from "../../../src/base/clock.ts";
-import { FaultyStore, type Objects } from "../../../src/sim/backup/faulty-store.ts";
+import { FaultyStore, type StoredObjects } from "../../../src/sim/backup/faulty-store.ts";
 import { VirtualTime } from "../../virtual-time.ts";
 import { secondMs } from "../archive/sample-names.ts";
 import { ScriptedMember } from "./scripted-member.ts";
@@ -13,7 +13,7 @@ export class MountedStore extends FaultyStore {
   #isAccepted = true;
 
   /** Returns the former volume. */
-  mount(objects: Objects = new Map()): Objects {
+  mount(objects: StoredObjects = new Map()): StoredObjects {
     const former = this.objects;
     this.objects = objects;
     this.#isAccepted = false;
@@ -75,14 +75,14 @@ export class ScriptedBackup extends VirtualTime {
       clock,
       log,
       sources: { all: this.members, refresh: async () => void (this.refreshes += 1) },
-      name: "archive",
+      archiveName: "archive",
       agentId: "agent",
       wallMs: () => secondMs(1) + clock.nowMs(),
       intervalMs: 400,
-      listEveryMs: 2000,
+      listingIntervalMs: 2000,
       keepMs: 1e9,
       proveEveryMs: 1e9,
-      prove: async (base) => {
+      runTestRestore: async (base) => {
         this.proofs.push(base);
         await pause(clock, 10);
         return this.verdict(base);

@@ -73,7 +73,7 @@ export class ScriptedMember implements Source {
   lineageAt(index: number): Lineage {
     const recorder = new LineageRecorder();
     for (const entry of this.entries.slice(0, index)) recorder.add(entry);
-    return recorder.present;
+    return recorder.current;
   }
 
   readLog(from: number = 0): LogReply {
@@ -82,7 +82,7 @@ export class ScriptedMember implements Source {
     const entries = from === 0 || isGone ? [] : this.entries.slice(from - 1, from - 1 + this.maxEntries);
     return {
       ...this.#stateAt(entries.at(-1)?.index ?? appliedIndex),
-      waypoints: this.lineageAt(appliedIndex).waypoints,
+      waypoints: this.lineageAt(appliedIndex).samples,
       clusterId: "a",
       entries: entriesToWire(entries),
       appliedIndex,
@@ -112,7 +112,7 @@ export class ScriptedMember implements Source {
   }) as Source["call"];
 
   #stateAt(index: number) {
-    const { checksum: runningChecksum, waypoints } = this.lineageAt(index);
-    return { index, revision: index, timeMs: secondMs(index), keys: 1, runningChecksum, waypoints };
+    const { checksum: runningChecksum, samples } = this.lineageAt(index);
+    return { index, revision: index, timeMs: secondMs(index), keys: 1, runningChecksum, waypoints: samples };
   }
 }

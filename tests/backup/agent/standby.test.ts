@@ -1,15 +1,15 @@
 import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
-import { sharedIndex } from "../../../src/backup/archive/ancestry.ts";
+import { lastCommonIndex } from "../../../src/backup/archive/ancestry.ts";
 import { ArchiveHistorySource } from "../../../src/backup/archive/archive-history-source.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
-import { readBumpedBackup } from "../../../src/backup/backup-file.ts";
+import { readBackupAndBumpRevision } from "../../../src/backup/backup-file.ts";
 import { inspectLog } from "../../../src/backup/inspection.ts";
 import { defined } from "../../../src/base/assert.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import { isHistoryOfCluster } from "../../../src/cli/commands/keys/undo-source.ts";
-import { versionItem } from "../../../src/engine/kv/standby/items.ts";
+import { encodeVersionItem } from "../../../src/engine/kv/standby/items.ts";
 import { EMPTY_STEP, type StandbyStep } from "../../../src/engine/kv/standby/standby-step.ts";
 import { restoredInitialState } from "../../../src/engine/storage/recovery/restored-state.ts";
 import { put } from "../../engine/node/node-cluster.ts";
@@ -22,7 +22,7 @@ const range = { start: "", end: null };
 const puts = (history: string, ...revisions: number[]) => ({
   items: Buffer.concat(
     revisions.map((at) =>
-      versionItem(
+      encodeVersionItem(
         encodeMessage([
           [1, "k"],
           [2, 2],
@@ -107,7 +107,9 @@ test.each([
   const { cluster } = await archivedStandby();
   await using state = await open(cluster, revision);
   const { appliedIndex, lineage } = state.replay.machine;
-  expect(sharedIndex(await cluster.catalogue(), { appliedIndex, ...lineage })).toBe(appliedIndex - cut);
+  expect(lastCommonIndex(await cluster.catalogue(), { appliedIndex, waypoints: lineage.samples })).toBe(
+    appliedIndex - cut,
+  );
 });
 
 test.each([
@@ -134,8 +136,8 @@ test.each([
   await expect(restored(cluster, 4)).rejects.toThrow("--from-cluster");
   await expect(restored(cluster, 10)).rejects.toThrow("does not cover");
   const { appliedIndex, feed } = cluster.member().node;
-  const running = { clusterId: "c", appliedIndex, waypoints: feed.waypoints };
-  expect([isHistoryOfCluster(former, running), sharedIndex(former, running)]).toEqual([false, 0]);
+  const running = { clusterId: "c", appliedIndex, waypoints: feed.lineageSamples };
+  expect([isHistoryOfCluster(former, running), lastCommonIndex(former, running)]).toEqual([false, 0]);
   expect(cluster.lines.filter((line) => line.startsWith("error"))).toEqual([]);
 });
 
@@ -163,12 +165,12 @@ test("K2: a revision that a takeover has skipped is refused", async () => {
   await expect(restored(cluster, 500)).rejects.toThrow("skipped");
   expect([await restored(cluster, 1000), await restored(cluster, 1001)]).toEqual(["a5", "own"]);
   await using source = await historyOf(cluster);
-  const before = await source.moment({ revision: 4 });
+  const before = await source.lookUpRevisionTime({ revision: 4 });
   expect(await changed(source, 4, 1001)).toEqual([4, 5, 1001]);
   expect(await changed(source, 500, 1001)).toEqual([1001]);
-  expect(await source.moment({ revision: 4 })).toEqual(before);
-  expect((await source.moment({ revision: 1001 })).timeMs).toBeGreaterThan(before.timeMs);
-  await expect(source.moment({ revision: 500 })).rejects.toThrow("skipped");
+  expect(await source.lookUpRevisionTime({ revision: 4 })).toEqual(before);
+  expect((await source.lookUpRevisionTime({ revision: 1001 })).timeMs).toBeGreaterThan(before.timeMs);
+  await expect(source.lookUpRevisionTime({ revision: 500 })).rejects.toThrow("skipped");
 });
 
 longTest("an idle standby causes no upload and no lag", async () => {
@@ -205,7 +207,7 @@ test("a snapshot from before the first load is not restored", async () => {
   const source = defined(await maintenance.openSnapshot(), "there is a snapshot");
   const fs = new MemoryDisk().mount();
   await fs.writeFile("backup", await source.read(0, source.info.totalBytes));
-  await expect(readBumpedBackup(fs, "backup", 0)).rejects.toThrow("had not loaded");
+  await expect(readBackupAndBumpRevision(fs, "backup", 0)).rejects.toThrow("had not loaded");
 });
 
 test("an inspection shows the versions of a step, and hides its users", async () => {

@@ -44,9 +44,9 @@ test("K3: a stop uploads at once, adds a hash and a note, reports, and leaves no
   expect(store.summary()).toBe("base 3, hash 3, hash 7, log 4-5, log 6-7");
   expect(store.quietIndexes()).toEqual([3, 7]);
   expect(backup.report).toMatchObject({ archivedIndex: 7 });
-  const calls = [member.calls.length, store.calls.length, 1];
+  const calls = [member.calls.length, store.callLog.length, 1];
   await backup.pass(10_000);
-  expect([member.calls.length, store.calls.length, backup.refreshes]).toEqual(calls);
+  expect([member.calls.length, store.callLog.length, backup.refreshes]).toEqual(calls);
 });
 
 test.each([
@@ -59,7 +59,8 @@ test.each([
     const { agent } = backup.start();
     await backup.pass(500);
     backup.member.elect();
-    backup.store.before = (_, name) => (hangs && name.includes("/log/") ? new Promise(() => {}) : undefined);
+    backup.store.beforeCall = (_, name) =>
+      hangs && name.includes("/log/") ? new Promise(() => {}) : undefined;
     expect(await backup.outcomeOf(agent.stop(), 1200)).toBeUndefined();
     expect(backup.store.summary()).toBe(stored);
     expect(backup.store.quietIndexes()).toEqual(noted);
@@ -77,7 +78,7 @@ test("K3: a stop gives a silent cluster a second, uploads what it has read, and 
   const { backup, store, member, agent } = await runningBackup({ intervalMs: 60_000 });
   await backup.write("6");
   member.fail();
-  store.before = () => pause(backup.clock, 20);
+  store.beforeCall = () => pause(backup.clock, 20);
   const stopped = agent.stop();
   expect(await backup.outcomeOf(stopped, 900)).toBe("pending");
   expect(await backup.outcomeOf(stopped, 300)).toContain("could not read them from a member");
@@ -103,7 +104,8 @@ test("K6: a stop replaces objects that were lost since the last listing", async 
 
 test("K7: objects of an agent with another key are reported, and fail the stop", async () => {
   const { backup, store, agent } = await runningBackup();
-  store.before = (operation) => (operation === "get" ? Promise.reject(new MissingKey("locked")) : undefined);
+  store.beforeCall = (operation) =>
+    operation === "get" ? Promise.reject(new MissingKey("locked")) : undefined;
   await backup.pass(2000);
   expect(backup.report).toMatchObject({ fault: expect.stringContaining("give all agents the same keys") });
   expect(await backup.outcomeOf(agent.stop(), 11_000)).toContain("give all agents the same keys");
@@ -141,7 +143,8 @@ test("a bug ends the agent with all its tasks", async () => {
 
 test.each(["list", "put", "get"])("a bug in a %s of the archive is not retried", async (failing) => {
   const { backup, store, member, running } = await runningBackup();
-  store.before = (operation) => (operation === failing ? Promise.reject(new TypeError("a bug")) : undefined);
+  store.beforeCall = (operation) =>
+    operation === failing ? Promise.reject(new TypeError("a bug")) : undefined;
   member.write("6");
   expect(await backup.outcomeOf(running, 2000)).toContain("a bug");
 });
@@ -186,7 +189,7 @@ test("an agent that ends stores no hash whose entry is not uploaded", async () =
 
 test("a stop fails while writes of the former cluster are not uploaded", async () => {
   const { backup, store, member, agent } = await runningBackup();
-  store.before = (_, name) => (name.startsWith("a/log") ? new Promise(() => {}) : undefined);
+  store.beforeCall = (_, name) => (name.startsWith("a/log") ? new Promise(() => {}) : undefined);
   await backup.write("6");
   member.reply = { clusterId: "b" };
   await backup.pass(2000);

@@ -74,15 +74,15 @@ test("keys, times and revisions are found in any order", async () => {
   for (const revision of [9, 2, 4, 3, 10, 5, 6]) {
     const found = { outcome: "found", revision, timeMs: START_MS + 1000 * (2 * revision - 3) } as const;
     expect(await valuesAt(past, revision)).toBe(`${revision}`);
-    expect(await past.moment({ revision })).toEqual(found);
-    expect(await past.moment({ timeMs: found.timeMs + 1999 })).toEqual(
+    expect(await past.lookUpRevisionTime({ revision })).toEqual(found);
+    expect(await past.lookUpRevisionTime({ timeMs: found.timeMs + 1999 })).toEqual(
       revision === 10 ? { ...found, outcome: "future" } : found,
     );
   }
   expect(await valuesAt(past, null)).toBe("10");
-  expect(await past.moment({ revision: 11 })).toMatchObject({ outcome: "future", revision: 10 });
+  expect(await past.lookUpRevisionTime({ revision: 11 })).toMatchObject({ outcome: "future", revision: 10 });
   for (const query of [{ revision: 1 }, { timeMs: START_MS }])
-    expect(await past.moment(query)).toMatchObject({ outcome: "compacted", revision: 2 });
+    expect(await past.lookUpRevisionTime(query)).toMatchObject({ outcome: "compacted", revision: 2 });
 });
 
 test("a lease is known at the revisions at which it existed", async () => {
@@ -120,8 +120,8 @@ test("K2: a history reports a gap, and a read within it is refused", async () =>
     [expect.stringContaining("revisions 6 to 7")],
   ]);
   await expect(valuesAt(past, 6)).rejects.toThrow("is missing");
-  await expect(past.moment({ revision: 7 })).rejects.toThrow("is missing");
-  await expect(past.moment({ timeMs: START_MS + 10_000 })).rejects.toThrow("is missing");
+  await expect(past.lookUpRevisionTime({ revision: 7 })).rejects.toThrow("is missing");
+  await expect(past.lookUpRevisionTime({ timeMs: START_MS + 10_000 })).rejects.toThrow("is missing");
   await expect(changesOf(past, { range: FULL_KEY_RANGE, firstRevision: 6, lastRevision: 6 })).rejects.toThrow(
     "is missing",
   );
@@ -146,7 +146,7 @@ test("a question restores a state only if the last one cannot answer it, and hol
     [11, 2],
     [4, 3],
   ] as const) {
-    await past.moment({ revision });
+    await past.lookUpRevisionTime({ revision });
     expect([revision, reading.states]).toEqual([revision, { restored, open: 1 }]);
   }
 });
@@ -181,12 +181,12 @@ test("a moment after the archive names its end", async () => {
   const remarks: string[] = [];
   await using past = await open(store, remarks);
   const end = { outcome: "future", revision: 11, timeMs: START_MS + 10_000 } as const;
-  expect([await past.moment({ revision: 12 }), await past.moment({ timeMs: 1e15 }), remarks]).toEqual([
-    end,
-    end,
-    [],
-  ]);
-  expect([await past.moment({ timeMs: end.timeMs + 1 }), remarks]).toEqual([
+  expect([
+    await past.lookUpRevisionTime({ revision: 12 }),
+    await past.lookUpRevisionTime({ timeMs: 1e15 }),
+    remarks,
+  ]).toEqual([end, end, []]);
+  expect([await past.lookUpRevisionTime({ timeMs: end.timeMs + 1 }), remarks]).toEqual([
     end,
     [expect.stringContaining("the archive ends at")],
   ]);
@@ -205,7 +205,11 @@ test("K2: a damaged base and a lost end are each told once", async () => {
   await valuesAt(past, 2);
   alter(raw, bases[1]);
   expect(await valuesAt(past, 10)).toEndWith("v9");
-  expect(await past.moment({ revision: 99 })).toEqual({ outcome: "future", revision: 13, timeMs: 0 });
+  expect(await past.lookUpRevisionTime({ revision: 99 })).toEqual({
+    outcome: "future",
+    revision: 13,
+    timeMs: 0,
+  });
   expect(remarks).toEqual(
     ["the end of the archive cannot be read", "revisions 12 to 13", "Other objects are used"].map((text) =>
       expect.stringContaining(text),

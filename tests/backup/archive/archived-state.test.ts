@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
-import { readCatalogue, writeNote } from "../../../src/backup/archive/archive-objects.ts";
+import { readCatalogue, writeMarker } from "../../../src/backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
 import type { ArchivePoint } from "../../../src/backup/archive/choice.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
@@ -139,7 +139,7 @@ test("K2: an older base replaces a damaged one", async () => {
 test("a restore continues when objects are merged under it", async () => {
   const { raw, store } = memoryArchive();
   const { cluster, logs } = await tenPuts(store);
-  raw.before = async (operation, name) => {
+  raw.beforeCall = async (operation, name) => {
     if (operation !== "get" || name !== logs[0]) return;
     await cluster.log(2, 7);
     for (const merged of logs.slice(0, 2)) raw.objects.delete(merged);
@@ -154,7 +154,7 @@ test("a point outside the archive is refused", async () => {
   const coverage = "one has 2026-03-01T14:00:01.000Z (revision 2) to 2026-03-01T14:00:10.000Z (revision 11)";
   for (const point of [revision(1), revision(12), second(0)])
     await expect(restored(store, point)).rejects.toThrow(coverage);
-  await writeNote(store, { kind: "quiet", clusterId: "one", index: 7, timeMs: START_MS + 99_000 });
+  await writeMarker(store, { kind: "quiet", clusterId: "one", index: 7, timeMs: START_MS + 99_000 });
   await expect(restored(store, second(60))).rejects.toThrow("For its last state, use --at 11");
 });
 
@@ -182,7 +182,7 @@ test("K3: a time finds its cluster, and a point that several clusters have is re
     (await restored(store, point)).clusterId;
   const points = [second(1), second(5), revision(9), second(21), second(22), null];
   await expect(clusterOf(null)).rejects.toThrow("several clusters");
-  await writeNote(store, {
+  await writeMarker(store, {
     kind: "origin",
     clusterId: "two/2",
     index: 2,

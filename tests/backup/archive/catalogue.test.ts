@@ -1,13 +1,21 @@
 /** What follows from the names of one history. */
 import { expect, test } from "bun:test";
-import { hasForeignObjects, checkObjectAncestry, sharedIndex } from "../../../src/backup/archive/ancestry.ts";
-import { catalogueOf, sizesSinceBase, type RestorableSpan } from "../../../src/backup/archive/catalogue.ts";
 import {
-  baseFor,
-  isBeforeEntry,
-  pointText,
-  spanReaches,
-  spanBefore,
+  hasForeignObjects,
+  checkObjectAncestry,
+  lastCommonIndex,
+} from "../../../src/backup/archive/ancestry.ts";
+import {
+  buildArchiveCatalogue,
+  sizesSinceBase,
+  type RestorableSpan,
+} from "../../../src/backup/archive/catalogue.ts";
+import {
+  chooseBaseSnapshot,
+  reachesPointByIndex,
+  restorePointText,
+  spanCoversRestorePoint,
+  lastSpanStartingBefore,
   startTimeMs,
   type ArchivePoint,
 } from "../../../src/backup/archive/choice.ts";
@@ -15,12 +23,12 @@ import {
   atFlagValue,
   coverageText,
   archivePositionText,
-  missingText,
+  missingObjectsText,
 } from "../../../src/backup/archive/coverage-text.ts";
 import {
   formatObjectName,
   parseObjectName,
-  traceField,
+  lineageField,
   type ObjectName,
 } from "../../../src/backup/archive/layout.ts";
 import {
@@ -28,7 +36,7 @@ import {
   mayIncludeTime,
   timesForLogName,
   timeSinceBase,
-  timesOf,
+  objectTimestamps,
 } from "../../../src/backup/archive/times.ts";
 import { defined } from "../../../src/base/assert.ts";
 import { BEFORE_FULL_COPY_CHECKSUM } from "../../../src/engine/kv/state/lineage.ts";
@@ -68,7 +76,7 @@ test("names with impossible numbers are ignored, and half a lineage is none", ()
   expect(
     historiesOf(logName(4, 3), baseName(3, { trace: { keys: 1, checksum: 2 ** 32, waypoint: 1 } })),
   ).toEqual([]);
-  expect([traceField(1, 0, 1), traceField(1, 1, 0)]).toEqual([{}, {}]);
+  expect([lineageField(1, 0, 1), lineageField(1, 1, 0)]).toEqual([{}, {}]);
 });
 
 test.each<[string, ObjectName[], number[][], (number[] | null)[]]>([
@@ -141,7 +149,7 @@ test("bases of one entry are ordered by their upload and name, and histories by 
     size: 1,
     modifiedMs,
   }));
-  expect(catalogueOf(listed)[0]?.objects).toMatchObject([
+  expect(buildArchiveCatalogue(listed)[0]?.objects).toMatchObject([
     { checksum: "b" },
     { checksum: "c" },
     { checksum: "a" },
@@ -163,11 +171,11 @@ test("messages name points, spans, keys and what is missing", () => {
   );
   expect(history.gaps).toMatchObject([{ stranded: [{ index: 6 }] }]);
   expect(coverageText(historyOf(originName(1, 1, { branch: 2 })))).toBe("cluster b.2 has no base");
-  expect(historyOf(logName(3, 4)).gaps.map((gap) => missingText("a", gap))[0]).toStartWith(
+  expect(historyOf(logName(3, 4)).gaps.map((gap) => missingObjectsText("a", gap))[0]).toStartWith(
     "no base in a/base/ comes before a/log/",
   );
   expect(archivePositionText({ index: 3, revision: 0, timeMs: 0 })).toBe("entry 3");
-  expect([revision(3), entry(3), atSecond(3)].map(pointText)).toEqual([
+  expect([revision(3), entry(3), atSecond(3)].map(restorePointText)).toEqual([
     "revision 3",
     "entry 3",
     "2026-03-01T14:00:03.000Z",
@@ -181,23 +189,31 @@ test.each([
 ])("K1: %s finds its span and its base", (_, pointAt, baseOfFive) => {
   const history = historyOf(baseName(2), logName(3, 8), baseName(5), logName(10, 12), baseName(12));
   const span = defined(history.spans[0], "there is a base");
-  expect([1, 2, 11, 12].map((at) => spanBefore(history, pointAt(at))?.first.index)).toEqual([
+  expect([1, 2, 11, 12].map((at) => lastSpanStartingBefore(history, pointAt(at))?.first.index)).toEqual([
     undefined,
     2,
     2,
     12,
   ]);
-  expect([8, 9].map((at) => spanReaches(span, pointAt(at), history))).toEqual([true, false]);
-  expect([2, 4, 5, 6].map((at) => baseFor(span, pointAt(at)).index)).toEqual([2, 2, baseOfFive, 5]);
-  expect([8, 9].map((at) => isBeforeEntry(history, pointAt(at), 8))).toEqual([true, false]);
+  expect([8, 9].map((at) => spanCoversRestorePoint(span, pointAt(at), history))).toEqual([true, false]);
+  expect([2, 4, 5, 6].map((at) => chooseBaseSnapshot(span, pointAt(at)).index)).toEqual([
+    2,
+    2,
+    baseOfFive,
+    5,
+  ]);
+  expect([8, 9].map((at) => reachesPointByIndex(history, pointAt(at), 8))).toEqual([true, false]);
 });
 
 test("K2: a span reaches a time before the damaged object after it, and any revision if its last one is unknown", () => {
   const all = historyOf(baseName(2), logName(3, 9, { firstTimeMs: secondMs(6) }));
-  expect([5, 6].map((at) => spanReaches(spanOf(baseName(2)), atSecond(at), all))).toEqual([true, false]);
+  expect([5, 6].map((at) => spanCoversRestorePoint(spanOf(baseName(2)), atSecond(at), all))).toEqual([
+    true,
+    false,
+  ]);
   const names = [baseName(2), logName(3, 4, { revision: 0 })];
-  expect(spanReaches(spanOf(...names), revision(9), all)).toBe(true);
-  expect(spanReaches(spanOf(...names, logName(5, 5)), revision(9), all)).toBe(false);
+  expect(spanCoversRestorePoint(spanOf(...names), revision(9), all)).toBe(true);
+  expect(spanCoversRestorePoint(spanOf(...names, logName(5, 5)), revision(9), all)).toBe(false);
 });
 
 test("a span whose base has no time begins with its first known time", () => {
@@ -216,7 +232,7 @@ test("H7: names show a step back of the clocks", () => {
     baseName(31, { timeMs: secondMs(32) }),
     hashName(40),
   );
-  expect(timesOf(steady.objects)).toEqual([30, 31, 32, 40].map(secondMs));
+  expect(objectTimestamps(steady.objects)).toEqual([30, 31, 32, 40].map(secondMs));
   expect([29, 30, 35, 40, 41].map((at) => mayIncludeTime(steady, secondMs(at), secondMs(99)))).toEqual([
     false,
     true,
@@ -227,7 +243,10 @@ test("H7: names show a step back of the clocks", () => {
   expect([hasClockJumps(steady, secondMs(99)), hasClockJumps(steady, secondMs(1))]).toEqual([false, true]);
   expect(hasClockJumps(historyOf(logName(3, 4, { firstTimeMs: 1 })), Infinity)).toBe(true);
   const jumped = historyOf(baseName(30), baseName(31, { timeMs: secondMs(5) }));
-  expect([atSecond(3), revision(3)].map((point) => isBeforeEntry(jumped, point, 31))).toEqual([false, true]);
+  expect([atSecond(3), revision(3)].map((point) => reachesPointByIndex(jumped, point, 31))).toEqual([
+    false,
+    true,
+  ]);
 });
 
 const MEMBER = {
@@ -251,7 +270,7 @@ test.each<[string, ObjectName, string, number]>([
 ])("K5: what a member shares with an object of %s", (_, name, kinship, shared) => {
   const history = historyOf(name, quietName(20));
   expect(history.objects.map((each) => checkObjectAncestry(each, MEMBER)).join()).toBe(kinship);
-  expect([sharedIndex(history, MEMBER), hasForeignObjects(history, MEMBER)]).toEqual([
+  expect([lastCommonIndex(history, MEMBER), hasForeignObjects(history, MEMBER)]).toEqual([
     shared,
     kinship === "foreign",
   ]);
@@ -259,6 +278,6 @@ test.each<[string, ObjectName, string, number]>([
 
 test("K5: nothing after a foreign object is shared", () => {
   const names = [baseName(5, atWaypoint(50)), baseName(6, atWaypoint(50)), baseName(12, atWaypoint(100))];
-  expect(sharedIndex(historyOf(...names), MEMBER)).toBe(12);
-  expect(sharedIndex(historyOf(...names, baseName(7, atWaypoint(7))), MEMBER)).toBe(6);
+  expect(lastCommonIndex(historyOf(...names), MEMBER)).toBe(12);
+  expect(lastCommonIndex(historyOf(...names, baseName(7, atWaypoint(7))), MEMBER)).toBe(6);
 });

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { catalogueOf } from "../../../src/backup/archive/catalogue.ts";
+import { buildArchiveCatalogue } from "../../../src/backup/archive/catalogue.ts";
 import { candidateHistories, chooseCluster, type ArchivePoint } from "../../../src/backup/archive/choice.ts";
 import { formatObjectName, type ObjectName } from "../../../src/backup/archive/layout.ts";
 import { START_MS } from "./sample-archive.ts";
@@ -59,7 +59,7 @@ test.each<[string, ObjectName[], ArchivePoint | null, string]>([
   ["the latest state of a parent that went on", [base("b", 6, 30), log("a", 21, 21, 50, 50)], null, "a,b"],
 ])("K3: the histories that %s can mean", (_, more, point, expected) => {
   const names = [base("a", 2, 2), log("a", 3, 20, 3, 20), origin("a", 5, 20), ...more];
-  const histories = catalogueOf(
+  const histories = buildArchiveCatalogue(
     names.map((each) => ({ name: formatObjectName(each), size: 1, modifiedMs: ms(90) })),
   );
   expect(
@@ -78,7 +78,7 @@ test.each([
   "K3: a history with %d of %d archived entries of its parent answers for no time before it began",
   (shared, last) => {
     const names = [origin("a", shared, last), base("b", 6, 5), log("b", 7, 9, 32, 40)];
-    const histories = catalogueOf(
+    const histories = buildArchiveCatalogue(
       names.map((each) => ({ name: formatObjectName(each), size: 1, modifiedMs: ms(90) })),
     );
     expect(() => chooseCluster("A", histories, null, time(15))).toThrow("may belong to cluster a");
@@ -89,7 +89,7 @@ test.each([
 
 test("K3: a parent does not answer for a time that has expired in its successor", () => {
   const names = [base("a", 2, 2), log("a", 3, 20, 3, 20), origin("a", 5, 20), base("b", 30, 60)];
-  const all = catalogueOf(
+  const all = buildArchiveCatalogue(
     names.map((each) => ({ name: formatObjectName(each), size: 1, modifiedMs: ms(90) })),
   );
   expect(() => chooseCluster("A", all, null, time(35))).toThrow("may belong to cluster b");
@@ -97,7 +97,7 @@ test("K3: a parent does not answer for a time that has expired in its successor"
 
 test("K3: an undo takes no time at which only another cluster was writing", () => {
   const names = [base("a", 2, 2), log("a", 3, 20, 3, 20), log("a", 21, 21, 50, 50), log("b", 7, 9, 32, 40)];
-  const all = catalogueOf(names.map((each) => ({ name: formatObjectName(each), size: 1 })));
+  const all = buildArchiveCatalogue(names.map((each) => ({ name: formatObjectName(each), size: 1 })));
   const own = all.filter(({ clusterId }) => clusterId === "a");
   expect(() => chooseCluster("A", own, null, time(35), ms(99), all)).toThrow("may belong to cluster b");
   expect(chooseCluster("A", own, null, time(10), ms(99), all).clusterId).toBe("a");

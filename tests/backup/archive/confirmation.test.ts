@@ -1,6 +1,6 @@
 /** What a restore checks before it gives a state. */
 import { expect, spyOn, test } from "bun:test";
-import { writeNote } from "../../../src/backup/archive/archive-objects.ts";
+import { writeMarker } from "../../../src/backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
 import type { ArchivePoint } from "../../../src/backup/archive/choice.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
@@ -125,8 +125,8 @@ test.each([
     const { raw, store } = memoryArchive();
     await tenPuts(store);
     raw.nowMs = () => secondMs(stored);
-    await writeNote(store, { kind: "quiet", clusterId: "one", index, timeMs: secondMs(noted) });
-    await writeNote(store, originName(10, 0, { clusterId: "one", timeMs: secondMs(40) }));
+    await writeMarker(store, { kind: "quiet", clusterId: "one", index, timeMs: secondMs(noted) });
+    await writeMarker(store, originName(10, 0, { clusterId: "one", timeMs: secondMs(40) }));
     expect(await restored(store, atSecond(30))).toMatch(
       isRestored ? /^entry 10$/ : /cannot tell whether.*use --at 11/,
     );
@@ -140,7 +140,7 @@ test.each([
   const { store } = memoryArchive();
   await tenPuts(store);
   await new SampleCluster(store, "b").write(...puts(1)).base();
-  await writeNote(store, originName(shared, 10, { parent: "one" }));
+  await writeMarker(store, originName(shared, 10, { parent: "one" }));
   expect(await restored(store, null)).toMatch(
     warns ? /^entry 1; .*without the last entries of another one: cluster one/ : /^entry 1$/,
   );
@@ -153,7 +153,7 @@ test("K2: an object that one listing has missed is used, and an unreadable one d
   const listing = (await raw.list("")).filter(({ name }) => name !== logs[1]);
   spyOn(raw, "list").mockResolvedValueOnce(listing);
   expect(await restored(store, atEntry(6))).toBe("entry 6");
-  raw.before = (_, name) =>
+  raw.beforeCall = (_, name) =>
     name === logs[1] ? Promise.reject(new RaftKvError("io", "unreadable")) : undefined;
   expect(await restored(store, atEntry(6))).toBe("unreadable");
   raw.objects.delete(logs[1]);
@@ -198,7 +198,10 @@ test.each([
   await hashed(new SampleCluster(store), 0);
   using reading = countedReading(store);
   await using state = await openArchivedState(reading, null, atEntry(index));
-  expect([reading.states.restored, state.replay.confirmedIndex]).toEqual([replays, index === 2 ? 3 : index]);
+  expect([reading.states.restored, state.replay.hashVerifiedIndex]).toEqual([
+    replays,
+    index === 2 ? 3 : index,
+  ]);
 });
 
 test("K1: a hash at the end of the object with a revision does not carry the restore beyond it", async () => {
@@ -217,7 +220,7 @@ test("a restore that has listed the archive again asks for no object that is gon
   const { raw, store } = memoryArchive();
   const { cluster, bases, logs } = await tenPuts(store);
   await store.delete(bases[1]);
-  raw.before = async (_, name) => {
+  raw.beforeCall = async (_, name) => {
     if (name !== bases[0] || !raw.objects.delete(name)) return;
     for (const log of logs) raw.objects.delete(log);
     await new SampleCluster(store).write(...puts(1, 2)).base();

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
-import { catalogueOf } from "../../../src/backup/archive/catalogue.ts";
+import { buildArchiveCatalogue } from "../../../src/backup/archive/catalogue.ts";
 import { defined } from "../../../src/base/assert.ts";
 import { formatObjectName } from "../../../src/backup/archive/layout.ts";
 import { markForksDamaged } from "../../../src/backup/archive/forks.ts";
@@ -30,7 +30,7 @@ test.each([
 ])(
   "K5: with an unreadable object of waypoint %d, a folder is proven to have one history: %p",
   async (waypoint, isProven) => {
-    const [history] = catalogueOf([log(3, 1), log(9, waypoint)]);
+    const [history] = buildArchiveCatalogue([log(3, 1), log(9, waypoint)]);
     expect(await markForksDamaged(new FaultyStore(), defined(history, "a history"), new Map())).toBe(
       isProven,
     );
@@ -52,12 +52,12 @@ test.each([
   await cluster.write(...puts(7, 8)).log(4);
   const history = await readHistoryCatalogue(store, "one");
   const damaged = new Map<string, string>();
-  raw.calls.length = 0;
+  raw.callLog.length = 0;
   expect(await markForksDamaged(store, history, damaged)).toBe(voided.length === 0);
   expect(history.objects.filter(({ name }) => damaged.has(name))).toMatchObject(
     voided.map((end) => ({ index: end })),
   );
-  expect(raw.calls).toHaveLength(Math.min(1, voided.length));
+  expect(raw.callLog).toHaveLength(Math.min(1, voided.length));
 });
 
 test("K5: a base before a later waypoint of the same log is no fork", async () => {

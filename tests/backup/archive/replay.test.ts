@@ -53,7 +53,7 @@ test.each([
   const logs = names.map((each) => Object.assign({ name: formatObjectName(each), size }, each));
   raw.isDown = true;
   await expect(archivedEntriesAfter(raw, logs, first, new Map()).next()).rejects.toThrow("injected");
-  expect(raw.calls).toHaveLength(ahead);
+  expect(raw.callLog).toHaveLength(ahead);
 });
 
 test("the log is read from the fewest objects, and ends at a gap", async () => {

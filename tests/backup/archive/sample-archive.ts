@@ -2,7 +2,7 @@
 import { Readable } from "node:stream";
 import { crc32 } from "node:zlib";
 import { writeBase, writeHash, writeLog } from "../../../src/backup/archive/archive-objects.ts";
-import { formatObjectName, traceField } from "../../../src/backup/archive/layout.ts";
+import { formatObjectName, lineageField } from "../../../src/backup/archive/layout.ts";
 import { timesForLogName } from "../../../src/backup/archive/times.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
@@ -13,7 +13,7 @@ import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { SEGMENT_PARTS } from "../../../src/engine/kv/store/value-segment.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import {
-  encodeEnd,
+  encodeSnapshotTrailer,
   encodeSection,
   encodeSnapshotHeader,
 } from "../../../src/engine/storage/snapshot/snapshot-file.ts";
@@ -46,7 +46,7 @@ export class SampleCluster {
   readonly states: SampleState[] = [];
   /** Whether its states and names have a lineage, as from release 0.4 on. */
   isTraced = false;
-  readonly #traces: ReturnType<typeof traceField>[] = [];
+  readonly #traces: ReturnType<typeof lineageField>[] = [];
   readonly #entries: Entry[] = [];
   readonly #store: ObjectStore;
   readonly #clusterId: string;
@@ -61,7 +61,7 @@ export class SampleCluster {
     this.#store = store;
     this.#clusterId = clusterId;
     this.#timeMs = startMs;
-    this.machine.beginAt(version);
+    this.machine.setInitialClusterVersion(version);
   }
 
   /** Commits the commands, a second apart. */
@@ -73,12 +73,12 @@ export class SampleCluster {
       const entry: Entry = { index, term: 1, payload: { kind: "command", command } };
       this.#entries.push(entry);
       machine.apply(index, decodeForApplying(command));
-      if (this.isTraced) machine.record(entry);
+      if (this.isTraced) machine.addToLineage(entry);
       this.#traces.push(
-        traceField(
+        lineageField(
           machine.size,
           machine.lineage.checksum,
-          sampleChecksumAt(machine.lineage.waypoints, index),
+          sampleChecksumAt(machine.lineage.samples, index),
         ),
       );
       while (machine.store.reclaimer.reclaimStep(true) !== null);
@@ -125,7 +125,7 @@ export class SampleCluster {
       version: this.machine.clusterInfo.version,
     });
     const chunks = [header, ...Array.from(frozen.sections(), encodeSection)];
-    chunks.push(encodeEnd(chunks.length - 1, crc32(Buffer.concat(chunks))));
+    chunks.push(encodeSnapshotTrailer(chunks.length - 1, crc32(Buffer.concat(chunks))));
     for (const { segment, info } of frozen.segments ?? []) {
       for (const part of SEGMENT_PARTS) {
         const bytes = Buffer.alloc(info[part].size);

@@ -1,5 +1,5 @@
 /** Names of objects without content, for the code that decides by a listing. Entry N has the revision N and the second N. */
-import { catalogueOf, type HistoryCatalogue } from "../../../src/backup/archive/catalogue.ts";
+import { buildArchiveCatalogue, type HistoryCatalogue } from "../../../src/backup/archive/catalogue.ts";
 import type { ArchivePoint } from "../../../src/backup/archive/choice.ts";
 import {
   formatObjectName,
@@ -7,8 +7,8 @@ import {
   type HashName,
   type LogName,
   type ObjectName,
-  type OriginName,
-  type QuietName,
+  type OriginMarkerName,
+  type IdleMarkerName,
   type ObjectLineage,
 } from "../../../src/backup/archive/layout.ts";
 import { defined } from "../../../src/base/assert.ts";
@@ -47,18 +47,22 @@ export function hashName(index: number): HashName {
   return { kind: "hash", clusterId: "a", index };
 }
 
-export function quietName(index: number, second: number = index): QuietName {
+export function quietName(index: number, second: number = index): IdleMarkerName {
   return { kind: "quiet", clusterId: "a", index, timeMs: secondMs(second) };
 }
 
 /** Cluster "b" has parted from "a", and was first seen at the second 30. */
-export function originName(index: number, parentIndex: number, rest: Partial<OriginName> = {}): OriginName {
+export function originName(
+  index: number,
+  parentIndex: number,
+  rest: Partial<OriginMarkerName> = {},
+): OriginMarkerName {
   return { kind: "origin", clusterId: "b", index, parent: "a", parentIndex, timeMs: secondMs(30), ...rest };
 }
 
 /** All objects have 10 bytes, and were stored at the second 90. */
 export function historiesOf(...names: readonly ObjectName[]): readonly HistoryCatalogue[] {
-  return catalogueOf(
+  return buildArchiveCatalogue(
     names.map((each) => ({ name: formatObjectName(each), size: 10, modifiedMs: secondMs(90) })),
   );
 }

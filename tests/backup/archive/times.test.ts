@@ -1,11 +1,11 @@
 import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
-import { readHistoryCatalogue, writeLog, writeNote } from "../../../src/backup/archive/archive-objects.ts";
+import { readHistoryCatalogue, writeLog, writeMarker } from "../../../src/backup/archive/archive-objects.ts";
 import { ArchiveHistorySource } from "../../../src/backup/archive/archive-history-source.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
 import type { ArchiveReadContext } from "../../../src/backup/archive/replay.ts";
 import { alter, memoryArchive, put, SampleCluster, START_MS, tenPuts } from "./sample-archive.ts";
-import { entriesAt } from "../../../src/backup/archive/times.ts";
+import { findIndexRangeAtTime } from "../../../src/backup/archive/times.ts";
 import { noop } from "../../engine/storage/sample-log.ts";
 import { longTest } from "../../long-test.ts";
 
@@ -51,7 +51,7 @@ longTest.each(
     for (const at of [1, 3, 4, 6, 7, 12]) {
       const isDoubted = at >= 4 && at <= 6;
       expect(await restored(reading, at)).toContain(isDoubted ? "revisions 5 to 7" : `gives ${at + 1}.`);
-      expect(await past.moment({ timeMs: START_MS + 1000 * at + 1 })).toMatchObject(
+      expect(await past.lookUpRevisionTime({ timeMs: START_MS + 1000 * at + 1 })).toMatchObject(
         isDoubted
           ? { outcome: "ambiguous", revision: 5, lastCandidate: 7 }
           : { outcome: "found", revision: at + 1 },
@@ -83,7 +83,7 @@ test("a cluster with a jump does not answer for its successor", async () => {
 });
 
 async function entriesAtSecond({ store }: Pick<ArchiveReadContext, "store">, second: number) {
-  return entriesAt(
+  return findIndexRangeAtTime(
     store,
     await readHistoryCatalogue(store, "one"),
     START_MS + 1000 * second,
@@ -96,7 +96,7 @@ test("without a jump, a time is found by the names and one object", async () => 
   const { raw, store } = memoryArchive();
   const { logs } = await tenPuts(store);
   expect([await entriesAtSecond({ store }, 1), await entriesAtSecond({ store }, 5)]).toEqual([null, null]);
-  expect(raw.calls.filter((call) => call.startsWith("get"))).toEqual([`get ${logs[1]}`]);
+  expect(raw.callLog.filter((call) => call.startsWith("get"))).toEqual([`get ${logs[1]}`]);
 });
 
 test("after a jump, the archive ends with its last entry, and is in doubt at a gap or a lost end", async () => {
@@ -113,8 +113,11 @@ test("after a jump, the archive ends with its last entry, and is in doubt at a g
     await readHistoryCatalogue(reading.store, "one"),
     () => {},
   );
-  expect(await past.moment({ timeMs: START_MS })).toMatchObject({ outcome: "unknown", revision: 2 });
-  await writeNote(reading.store, { kind: "quiet", clusterId: "one", index: 14, timeMs: START_MS });
+  expect(await past.lookUpRevisionTime({ timeMs: START_MS })).toMatchObject({
+    outcome: "unknown",
+    revision: 2,
+  });
+  await writeMarker(reading.store, { kind: "quiet", clusterId: "one", index: 14, timeMs: START_MS });
   expect(await entriesAtSecond(reading, 13)).toMatchObject({ isCertain: false });
   await reading.store.delete(reading.logs[7] ?? "");
   expect(await entriesAtSecond(reading, 8)).toMatchObject({ first: 8, last: 10, isCertain: false });

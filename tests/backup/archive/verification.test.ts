@@ -34,7 +34,7 @@ test("K6: a verification reads every object, and compares each later base and ha
     lastMatch: { index: 11 },
     last: { index: 12, keys: 12 },
   });
-  const reads = raw.calls.filter((call) => call.startsWith("get"));
+  const reads = raw.callLog.filter((call) => call.startsWith("get"));
   // One log is read ahead of a base, and again after it.
   expect([new Set(reads).size, reads.length]).toEqual([raw.objects.size, raw.objects.size + 1]);
 });
@@ -45,13 +45,13 @@ test("K6: a verification names whichever object is damaged, also one that no res
   await store.put(hashAt(9), Buffer.from("an earlier hash"));
   for (const name of raw.objects.keys()) {
     alter(raw, name);
-    raw.calls.length = 0;
-    const { problems, intact } = await verify(store);
-    expect([problems, intact.objects.length]).toEqual([
+    raw.callLog.length = 0;
+    const { problems, undamagedCatalogue } = await verify(store);
+    expect([problems, undamagedCatalogue.objects.length]).toEqual([
       [expect.stringContaining(name)],
       raw.objects.size - 1,
     ]);
-    expect(raw.calls.filter((call) => call.includes("/base/"))).toHaveLength(2);
+    expect(raw.callLog.filter((call) => call.includes("/base/"))).toHaveLength(2);
     alter(raw, name);
   }
 });
@@ -74,7 +74,7 @@ test("K6: a verification and a proof find a state that differs from a base or a 
 test("objects that are merged during a verification are no damage", async () => {
   const { raw, store } = memoryArchive();
   const { cluster, logs } = await tenPuts(store);
-  raw.before = async (_, name) => {
+  raw.beforeCall = async (_, name) => {
     if (name === logs[0] && raw.objects.delete(name)) await cluster.log(2, 7);
   };
   expect(await verify(store)).toMatchObject({ problems: [], matches: 2 });
@@ -85,7 +85,7 @@ test.each(["/base/", "/log/", "/hash/"])(
   async (part) => {
     const { raw, store } = memoryArchive();
     await tenPuts(store);
-    raw.before = (_, name) =>
+    raw.beforeCall = (_, name) =>
       name.includes(part) ? Promise.reject(new RaftKvError("unavailable", "down")) : undefined;
     await expect(verify(store)).rejects.toThrow("down");
   },
@@ -163,7 +163,7 @@ test("an intact archive is listed once, and one whose objects keep vanishing thr
   const list = spyOn(raw, "list");
   await verify(store);
   expect(list).toHaveBeenCalledTimes(1);
-  raw.before = async (operation, name) => {
+  raw.beforeCall = async (operation, name) => {
     if (operation === "get" && name.includes("/hash/") && raw.objects.delete(name))
       await cluster.write(...puts(0)).hash();
   };

@@ -9,13 +9,15 @@ function oldOf(seconds: readonly number[], rounds: readonly (readonly number[])[
   );
   let round: readonly number[] = [];
   const ages = new ObjectAges(
-    { wallMs: () => secondMs(round[0] ?? 0), steadyMs: () => 1e6 + 1000 * (round[1] ?? 0) },
+    { wallMs: () => secondMs(round[0] ?? 0), monotonicMs: () => 1e6 + 1000 * (round[1] ?? 0) },
     100_000,
   );
   let old: readonly number[] = [];
   for (round of rounds) {
-    const { isOld } = ages.beginRound(history, [history], ({ index }) => secondMs(seconds[index - 1] ?? 0));
-    old = history.objects.filter(isOld).map(({ index }) => seconds[index - 1] ?? 0);
+    const { isPastRetention } = ages.beginRound(history, [history], ({ index }) =>
+      secondMs(seconds[index - 1] ?? 0),
+    );
+    old = history.objects.filter(isPastRetention).map(({ index }) => seconds[index - 1] ?? 0);
   }
   return old;
 }

@@ -6,7 +6,7 @@ import {
   writeHash,
   writeLog,
 } from "../../../src/backup/archive/archive-objects.ts";
-import { catalogueOf, type ArchiveObject } from "../../../src/backup/archive/catalogue.ts";
+import { buildArchiveCatalogue, type ArchiveObject } from "../../../src/backup/archive/catalogue.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
 import { ArchiveMaintenance } from "../../../src/backup/maintenance/archive-maintenance.ts";
 import { nullIfExpected, RaftKvError } from "../../../src/base/errors.ts";
@@ -45,7 +45,7 @@ class World {
   }
 
   agent(): ArchiveMaintenance {
-    const clock = { wallMs: () => this.nowMs + this.errors.agent, steadyMs: () => this.nowMs };
+    const clock = { wallMs: () => this.nowMs + this.errors.agent, monotonicMs: () => this.nowMs };
     return new ArchiveMaintenance({ store: this.store, keepMs: KEEP_MS, log: createLogger("test"), clock });
   }
 
@@ -89,7 +89,7 @@ class World {
 
   objects(kind?: string): readonly ArchiveObject[] {
     const listing = Array.from(this.fake.objects.keys(), (name) => ({ name, size: 0 }));
-    return catalogueOf(listing).flatMap(({ objects }) =>
+    return buildArchiveCatalogue(listing).flatMap(({ objects }) =>
       objects.filter((each) => each.kind === (kind ?? each.kind)),
     );
   }
@@ -117,9 +117,9 @@ longTest("no gap appears while objects expire", async () => {
   const world = new World();
   await world.live(270);
   const gapCounts = new Set<number>();
-  world.fake.before = (operation) => {
+  world.fake.beforeCall = (operation) => {
     if (operation === "delete")
-      gapCounts.add(catalogueOf(world.objects()).flatMap(({ gaps }) => gaps).length);
+      gapCounts.add(buildArchiveCatalogue(world.objects()).flatMap(({ gaps }) => gaps).length);
   };
   await world.agent().run("one", false);
   expect([...gapCounts]).toEqual([0]);
@@ -129,7 +129,7 @@ test("hashes that cannot be deleted keep no base or log", async () => {
   const world = new World();
   await world.live(270);
   for (let index = 2; index < 100; index++) await writeHash(world.store, "one", index, "hash");
-  world.fake.before = (operation, name) => {
+  world.fake.beforeCall = (operation, name) => {
     if (operation === "delete" && name.includes("/hash/")) throw new RaftKvError("io", "locked");
   };
   await expect(world.agent().run("one", false)).rejects.toThrow("locked");
@@ -140,11 +140,11 @@ test("a quiet cluster keeps its last state for ever, and gets no upload", async 
   const world = new World();
   await world.live(90);
   const agent = world.agent();
-  world.fake.calls.length = 0;
+  world.fake.callLog.length = 0;
   for (let round = 0; round < 3; round += 1, world.nowMs += YEAR) await agent.run("one", false);
   const spans = [{ first: { index: 61 }, last: { index: 91 } }];
   expect(await readCatalogue(world.store)).toMatchObject([{ spans, gaps: [] }]);
-  expect(world.fake.calls.filter((call) => /^(put|get)/.test(call))).toEqual([
+  expect(world.fake.callLog.filter((call) => /^(put|get)/.test(call))).toEqual([
     expect.stringMatching(/^get one.base/),
   ]);
 });
@@ -275,16 +275,16 @@ longTest(
     const agent = world.agent();
     for (let round = 0; round < 3; round += 1, world.nowMs += 10 * MINUTE) await agent.run("one", true);
     expect(world.objects("log").map(({ index }) => index)).toEqual([9, 17, 21]);
-    world.fake.calls.length = 0;
+    world.fake.callLog.length = 0;
     await agent.run("one", true);
-    expect(world.fake.calls).toEqual(["list "]);
+    expect(world.fake.callLog).toEqual(["list "]);
   },
 );
 
 /** Returns the entries after which the state can be restored without the damaged objects. */
 function restorable(world: World, damaged: WeakSet<object>): ReadonlySet<number> {
   const listing = [...world.fake.objects].filter(([, object]) => !damaged.has(object));
-  const spans = catalogueOf(listing.map(([name]) => ({ name, size: 0 })))[0]?.spans ?? [];
+  const spans = buildArchiveCatalogue(listing.map(([name]) => ({ name, size: 0 })))[0]?.spans ?? [];
   return new Set(
     spans.flatMap(({ first, last }) =>
       Array.from({ length: last.index - first.index + 1 }, (_, at) => first.index + at),
@@ -323,11 +323,11 @@ testSeeds(
       const oldest = world.times.findLastIndex((timeMs) => timeMs <= world.nowMs - KEEP_MS);
       const needed = [...restorable(world, damaged)].filter((index) => index >= oldest);
       world.fake.failureRate = random.pick([0, 0, 0.1]);
-      world.fake.before = async () => {
+      world.fake.beforeCall = async () => {
         for (let turns = random.skewed(0, 3); turns > 0; turns -= 1) await new Promise(setImmediate);
       };
       await Promise.all(agents.map((agent) => agent.run("one", true).catch(nullIfExpected)));
-      [world.fake.failureRate, world.fake.before] = [0, () => {}];
+      [world.fake.failureRate, world.fake.beforeCall] = [0, () => {}];
       const left = restorable(world, damaged);
       expect(needed.filter((index) => !left.has(index))).toEqual([]);
     }
@@ -336,7 +336,7 @@ testSeeds(
       const entries = await readLogObject(world.store, log);
       expect(entries).toEqual(entries.map(({ index }) => world.entry(index)));
     }
-    expect(world.fake.calls.some((call) => call.startsWith("delete"))).toBe(true);
+    expect(world.fake.callLog.some((call) => call.startsWith("delete"))).toBe(true);
   },
 );
 

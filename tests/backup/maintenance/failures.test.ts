@@ -1,5 +1,5 @@
 import { expect, test, spyOn } from "bun:test";
-import { readCatalogue, writeNote } from "../../../src/backup/archive/archive-objects.ts";
+import { readCatalogue, writeMarker } from "../../../src/backup/archive/archive-objects.ts";
 import { ArchiveMaintenance } from "../../../src/backup/maintenance/archive-maintenance.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
@@ -15,11 +15,11 @@ test.each([
   raw.nowMs = () => cluster.machine.timeMs;
   for (const value of "12") await cluster.write(put("a", value)).base();
   for (let index = 3; index <= 30; index++) await cluster.write(put("a", "3")).log(index);
-  raw.before = (operation, name) =>
+  raw.beforeCall = (operation, name) =>
     operation === failing && name.includes(part)
       ? Promise.reject(new RaftKvError("permissionDenied", "locked"))
       : undefined;
-  const clock = { wallMs: () => START_MS + 30_000, steadyMs: () => 0 };
+  const clock = { wallMs: () => START_MS + 30_000, monotonicMs: () => 0 };
   await expect(
     new ArchiveMaintenance({ store, keepMs: 5000, log: createLogger("test"), clock }).run("one", true),
   ).rejects.toThrow("locked");
@@ -35,7 +35,7 @@ async function aged() {
   const time = new VirtualTime();
   raw.nowMs = () => START_MS;
   const sample = await tenPuts(store);
-  const clock = { wallMs: () => START_MS + time.clock.nowMs(), steadyMs: () => time.clock.nowMs() };
+  const clock = { wallMs: () => START_MS + time.clock.nowMs(), monotonicMs: () => time.clock.nowMs() };
   const upkeep = new ArchiveMaintenance({ store, keepMs: 60_000, log: time.log, clock });
   await upkeep.run("one", false);
   await time.pass(120_000);
@@ -44,10 +44,11 @@ async function aged() {
 
 test("a log stays while its base cannot be removed, and the next round removes both", async () => {
   const { raw, time, upkeep, bases } = await aged();
-  raw.before = (_, name) => (name === bases[0] ? Promise.reject(new RaftKvError("io", "locked")) : undefined);
+  raw.beforeCall = (_, name) =>
+    name === bases[0] ? Promise.reject(new RaftKvError("io", "locked")) : undefined;
   await expect(upkeep.run("one", false)).rejects.toThrow("locked");
   expect([raw.objects.size, time.lines]).toEqual([6, []]);
-  raw.before = () => {};
+  raw.beforeCall = () => {};
   expect(await upkeep.run("one", false)).toBe(10);
   expect([raw.objects.size, time.lines]).toEqual([
     3,
@@ -59,7 +60,7 @@ test("only the last note of a stop stays, and a round ends after 64 refused dele
   const { raw, store, upkeep } = await aged();
   await upkeep.run("one", false);
   for (let timeMs = 100; timeMs < 200; timeMs++)
-    await writeNote(store, { kind: "quiet", clusterId: "one", index: 10, timeMs });
+    await writeMarker(store, { kind: "quiet", clusterId: "one", index: 10, timeMs });
   const refuse = spyOn(raw, "delete").mockImplementation(() =>
     Promise.reject(new RaftKvError("io", "locked")),
   );
@@ -81,8 +82,9 @@ test.each([
 
 test.each(["get", "delete"])("a bug in a %s ends the round at once", async (failing) => {
   const { raw, store, upkeep } = await aged();
-  for (const timeMs of [1, 2]) await writeNote(store, { kind: "quiet", clusterId: "one", index: 10, timeMs });
-  raw.before = (operation, name) =>
+  for (const timeMs of [1, 2])
+    await writeMarker(store, { kind: "quiet", clusterId: "one", index: 10, timeMs });
+  raw.beforeCall = (operation, name) =>
     operation === failing && name.includes("/base/") ? Promise.reject(new TypeError("a bug")) : undefined;
   await expect(upkeep.run("one", false)).rejects.toThrow("a bug");
   expect(raw.objects.size).toBe(8);
@@ -93,7 +95,8 @@ test("a merged object that cannot be removed does not keep later ones", async ()
   const locked = await cluster.log(9, 9);
   await cluster.write(put("k", "11"), put("k", "12")).log(11);
   const later = await cluster.log(12, 12);
-  raw.before = (_, name) => (name === locked ? Promise.reject(new RaftKvError("io", "locked")) : undefined);
+  raw.beforeCall = (_, name) =>
+    name === locked ? Promise.reject(new RaftKvError("io", "locked")) : undefined;
   await expect(upkeep.run("one", false)).rejects.toThrow("locked");
   expect(raw.objects.has(later)).toBe(false);
 });

@@ -3,7 +3,7 @@ import { readHistoryCatalogue } from "../../../src/backup/archive/archive-object
 import type { LogObject } from "../../../src/backup/archive/catalogue.ts";
 import { MissingKey } from "../../../src/backup/objects/encryption.ts";
 import { MissingObject } from "../../../src/backup/objects/object-store.ts";
-import { coveredLogs, mergeLogs } from "../../../src/backup/maintenance/merging.ts";
+import { redundantLogObjects, mergeLogs } from "../../../src/backup/maintenance/merging.ts";
 import { ObjectChecks } from "../../../src/backup/maintenance/object-checks.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { VirtualTime } from "../../virtual-time.ts";
@@ -48,7 +48,7 @@ test.each([
   const { raw, store, checks, upload, list } = setUp();
   await upload(ranges);
   raw.nowMs = () => 1;
-  await mergeLogs({ store, checks, full: new Set() }, await list());
+  await mergeLogs({ store, checks, fullObjectNames: new Set() }, await list());
   const written = (await list()).objects
     .filter((each) => each.kind === "log")
     .filter(({ modifiedMs }) => modifiedMs === 1);
@@ -64,7 +64,7 @@ test.each([
   await new SampleCluster(store).write(...puts(...numbers(1, 10))).base();
   const history = await list();
   Object.assign(history.objects[large - 1] ?? {}, { size });
-  await mergeLogs({ store, checks, full: new Set() }, history);
+  await mergeLogs({ store, checks, fullObjectNames: new Set() }, history);
   const logs = (await list()).objects.filter((each) => each.kind === "log");
   expect(
     logs
@@ -85,7 +85,7 @@ test.each([
 ])("K5: of the objects %s, larger ones of the same history replace %p", async (ranges, replaced) => {
   const { checks, upload, list } = setUp();
   await upload(ranges);
-  const groups = await Array.fromAsync(coveredLogs(checks, await list(), () => true));
+  const groups = await Array.fromAsync(redundantLogObjects(checks, await list(), () => true));
   expect(groups.flat().map(rangeOf).toSorted().join(" ")).toBe(replaced);
 });
 
@@ -98,14 +98,14 @@ test.each([
   const { raw, time, checks, upload, list } = setUp();
   await upload("3-3 3-9");
   const history = await list();
-  raw.calls.length = 0;
-  raw.before = () => Promise.reject(error);
+  raw.callLog.length = 0;
+  raw.beforeCall = () => Promise.reject(error);
   for (let round = 0; round < 2; round++)
-    expect(await Array.fromAsync(coveredLogs(checks, history, () => true))).toEqual([]);
+    expect(await Array.fromAsync(redundantLogObjects(checks, history, () => true))).toEqual([]);
   expect({
-    faults: checks.faulty.size,
+    faults: checks.faultyObjectNames.size,
     hasFailed: checks.failure !== null,
-    reads: raw.calls.length,
+    reads: raw.callLog.length,
     lines: time.lines.length,
   }).toEqual(expected);
 });

@@ -8,11 +8,12 @@ import {
 import { RaftKvError } from "../../../src/base/errors.ts";
 import type { RevisionTime } from "../../../src/engine/kv/history/history-types.ts";
 import { STATUS } from "../../../src/net/grpc/status.ts";
-import { errorWith, etcdError } from "../../../src/net/wire/etcd-errors.ts";
+import { grpcErrorWithReason, etcdError } from "../../../src/net/wire/etcd-errors.ts";
 
 function pastWith(ofRevision: RevisionTime, ofTime: RevisionTime): HistorySource {
-  const moment: HistorySource["moment"] = async (query) => ("revision" in query ? ofRevision : ofTime);
-  return { kind: "cluster", moment } as HistorySource;
+  const moment: HistorySource["lookUpRevisionTime"] = async (query) =>
+    "revision" in query ? ofRevision : ofTime;
+  return { kind: "cluster", lookUpRevisionTime: moment } as HistorySource;
 }
 
 const SINCE = { kind: "time", timeMs: 1000, zone: "UTC" } as const;
@@ -34,7 +35,7 @@ test("seconds since 1970 that were taken for a revision are refused with their f
 });
 
 test("a transaction that a quota refuses is not split, which would apply a part of it", () => {
-  const quota = errorWith("other", STATUS.resourceExhausted, "etcdserver: quota exceeded");
+  const quota = grpcErrorWithReason("other", STATUS.resourceExhausted, "etcdserver: quota exceeded");
   const errors = [etcdError("request is too large"), quota].map(
     (cause) => new RaftKvError("invalidArgument", "reworded", { cause }),
   );

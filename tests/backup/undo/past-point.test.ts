@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { formatZonedTime, parsePastPoint } from "../../../src/backup/undo/past-point.ts";
+import { formatZonedTime, parseRevisionOrTime } from "../../../src/backup/undo/past-point.ts";
 
 const ZONE = "Europe/Berlin";
 /** 15:30 in Berlin. */
@@ -29,14 +29,14 @@ test.each([
   ["@1772461800", "2026-03-02T14:30:00Z", ZONE],
 ])("%j is %s", (text, time, zone) => {
   const point = { kind: "time", timeMs: Date.parse(time), zone } as const;
-  expect(parsePastPoint(text, NOW_MS, ZONE)).toEqual(point);
-  expect(parsePastPoint(formatZonedTime(point.timeMs, zone), NOW_MS, ZONE)).toMatchObject({
+  expect(parseRevisionOrTime(text, NOW_MS, ZONE)).toEqual(point);
+  expect(parseRevisionOrTime(formatZonedTime(point.timeMs, zone), NOW_MS, ZONE)).toMatchObject({
     timeMs: point.timeMs,
   });
 });
 
 test("a whole number is a revision", () => {
-  expect(parsePastPoint("1405", NOW_MS, ZONE)).toEqual({ kind: "revision", revision: 1405 });
+  expect(parseRevisionOrTime("1405", NOW_MS, ZONE)).toEqual({ kind: "revision", revision: 1405 });
 });
 
 test.each([
@@ -59,12 +59,14 @@ test.each([
   "14:05 Mars/Olympus",
   "today 14",
 ])("%j is refused", (text) => {
-  expect(parsePastPoint(text, NOW_MS, ZONE)).toBeNull();
+  expect(parseRevisionOrTime(text, NOW_MS, ZONE)).toBeNull();
 });
 
 test("a time that the clocks show twice or never is refused, with the times that it may mean", () => {
-  expect(() => parsePastPoint("2025-10-26 02:30", NOW_MS, ZONE)).toThrow(
+  expect(() => parseRevisionOrTime("2025-10-26 02:30", NOW_MS, ZONE)).toThrow(
     /ambiguous in Europe\/Berlin.*02:30:00.000\+02:00 or 2025-10-26T02:30:00.000\+01:00/,
   );
-  expect(() => parsePastPoint("2025-03-30 02:30", NOW_MS, ZONE)).toThrow("does not exist in Europe/Berlin");
+  expect(() => parseRevisionOrTime("2025-03-30 02:30", NOW_MS, ZONE)).toThrow(
+    "does not exist in Europe/Berlin",
+  );
 });

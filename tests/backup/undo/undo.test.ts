@@ -98,7 +98,7 @@ longTest(
           keys.get(key)?.value,
           keys.get(key)?.lease,
         ];
-        const listed = new Set(Object.values(undo.applied.leftAlone).flat());
+        const listed = new Set(Object.values(undo.applied.skippedKeys).flat());
         for (const key of KEYS) {
           const later = model.log.filter((each) => each.key === key && each.revision > since);
           const isTarget =
@@ -121,11 +121,11 @@ longTest(
             content(wanted, key),
           );
         }
-        for (const key of undo.applied.leftAlone.changedAgain)
+        for (const key of undo.applied.skippedKeys.changedAgain)
           expect(model.log.some((each) => each.key === key && each.revision > since && !each.isByUndo)).toBe(
             true,
           );
-        for (const key of undo.applied.leftAlone.leaseEnded)
+        for (const key of undo.applied.skippedKeys.leaseEnded)
           expect(model.leases).not.toContain(wanted.get(key)?.lease);
         for (const { lease } of end.values()) expect(lease === 0n || model.leases.has(lease)).toBe(true);
         expect(undo.applied.total).toBe(undo.planned.total);
@@ -166,7 +166,7 @@ test("a write whose answer was lost does not bring back a key that was deleted a
     call: (...args: Parameters<typeof call>) => call(...args).finally(() => model.write(puts(1, null))),
   });
   const { applied } = await undone(model, { kind: "revision", revision });
-  expect([model.values(), applied.leftAlone.changedAgain, applied.counts.put]).toEqual([
+  expect([model.values(), applied.skippedKeys.changedAgain, applied.counts.put]).toEqual([
     { p1: "v" },
     ["p0"],
     1,
@@ -178,7 +178,7 @@ test("a value that no transaction can hold is listed, and the other keys are res
   model.write([...puts(2, "v"), { key: "p-large", value: "1234" }]);
   const revision = model.write([...puts(2, null), { key: "p-large", value: null }]);
   const { applied } = await undone(model, { kind: "revision", revision });
-  expect([model.values(), applied.leftAlone.tooLarge]).toEqual([{ p0: "v", p1: "v" }, ["p-large"]]);
+  expect([model.values(), applied.skippedKeys.tooLarge]).toEqual([{ p0: "v", p1: "v" }, ["p-large"]]);
 });
 
 test("the oldest revision cannot be undone, because the values before it are compacted", async () => {

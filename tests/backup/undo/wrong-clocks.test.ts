@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { parsePastPoint, zoneOf } from "../../../src/backup/undo/past-point.ts";
+import { parseRevisionOrTime, parseTzVariable } from "../../../src/backup/undo/past-point.ts";
 import {
   resolvePastPoint,
   revisionBeforePoint,
@@ -21,11 +21,11 @@ test.each([
   ["Asia/Tokio", null],
   ["+09:00", null],
   ["JST-99", null],
-])("TZ=%s means %p", (tz, zone) => expect(zoneOf(tz)).toBe(zone));
+])("TZ=%s means %p", (tz, zone) => expect(parseTzVariable(tz)).toBe(zone));
 
 test("an unknown zone refuses only the times that need it", () => {
-  expect(() => parsePastPoint("14:05", 0, null)).toThrow("$TZ");
-  for (const text of ["7", "1h", "14:05 +09:00"]) expect(parsePastPoint(text, 0, null)).not.toBeNull();
+  expect(() => parseRevisionOrTime("14:05", 0, null)).toThrow("$TZ");
+  for (const text of ["7", "1h", "14:05 +09:00"]) expect(parseRevisionOrTime(text, 0, null)).not.toBeNull();
 });
 
 test.each<[Partial<RevisionTime>, string]>([
@@ -36,7 +36,8 @@ test.each<[Partial<RevisionTime>, string]>([
   const later = { outcome: "found", revision: 9, timeMs: 2 * Date.now() };
   const past = {
     kind: "cluster",
-    moment: (query) => Promise.resolve("revision" in query ? later : { revision: 5, timeMs: 1, ...answer }),
+    lookUpRevisionTime: (query) =>
+      Promise.resolve("revision" in query ? later : { revision: 5, timeMs: 1, ...answer }),
   } as HistorySource;
   const point = { kind: "time", timeMs: Date.now() - 1000, zone: "UTC" } as const;
   await expect(resolvePastPoint(past, point)).rejects.toThrow(text);

@@ -13,7 +13,7 @@ function write(writer: MessageWriter, fieldLengths: readonly number[]): void {
     const bytes = Buffer.alloc(length + 3, `field ${n}`);
     if (n % 2 === 0) writer.rangeField(1, { bytes, start: 2, length });
     else writer.field(2, bytes);
-    if (n % 3 === 0) writer.beginField(3, 0);
+    if (n % 3 === 0) writer.prependFieldHeader(3, 0);
   }
 }
 

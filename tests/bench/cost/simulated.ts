@@ -4,7 +4,7 @@ import { defaultConfig } from "../../../src/base/config/config.ts";
 import { createEngine } from "../../../src/server/engine.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
 import type { Site } from "../../../src/sim/lifecycle/site.ts";
-import { settingsOf } from "../../../src/sim/settings.ts";
+import { settingsFromSeed } from "../../../src/sim/settings.ts";
 import {
   leaseGrantRequest,
   request,
@@ -31,7 +31,7 @@ export async function simulatedCosts(): Promise<Record<string, number[]>> {
   const costs: Record<string, number[]> = {};
   const story = async (site: Site): Promise<void> => {
     const counts = startCountedMembers(site);
-    await site.adoptClusterOf(site.machines[0]);
+    await site.learnClusterIdFrom(site.machines[0]);
     await site.sleep(5000);
     await runLoads(site, async (name, operations, load) => {
       await site.sleep(SETTLE_MS);
@@ -40,7 +40,7 @@ export async function simulatedCosts(): Promise<Record<string, number[]>> {
       costs[name] = COUNTS.map((count) => Math.round((100 * counts[count]) / operations) / 100);
     });
   };
-  const drawn = settingsOf(1);
+  const drawn = settingsFromSeed(1);
   await atSite(1, story, {
     ...drawn,
     network: { ...drawn.network, latencyMinUs: 100, latencyMaxUs: 100 },
@@ -63,7 +63,7 @@ function startCountedMembers({ machines, network }: Site): Counts {
       if (/^(?:append\.)?sync/.test(name)) counts.fsyncs += 1;
       if (/^(?:writeFile|append\.(?:append|pad|overwrite))/.test(name)) counts["file writes"] += 1;
     };
-    machine.system = {
+    machine.systemOverrides = {
       createEngine: (parts) => {
         const engine = createEngine(parts);
         engine.node.observe({ beforeTurn: () => (counts.turns += 1), afterTurn: () => (counts.chores += 1) });

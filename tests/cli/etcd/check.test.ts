@@ -73,7 +73,10 @@ longTest("damage is a refusal only if the files do not change meanwhile", async 
   await truncate(database, 9000);
   const check = async (fs: OsFileSystem): Promise<Findings> => {
     const findings = { refusals: [], warnings: [] };
-    await checkConversion({ fs, path: `${cwd}/behind`, logDirectory: null, isAlone: false }, findings);
+    await checkConversion(
+      { fs, path: `${cwd}/behind`, logDirectory: null, forcesNewCluster: false },
+      findings,
+    );
     return findings;
   };
   expect(await check(new OsFileSystem())).toEqual({

@@ -118,12 +118,12 @@ test.each<[name: string, text: string, yaml: string, value: unknown]>([
 });
 
 test("a file replaces flags and variables, which are named, except those that etcd lacks", async () => {
-  const { flags, ignored } = await readFile("name: a", ["--data-dir=/d"], {
+  const { flags, ignoredFlagsByReason } = await readFile("name: a", ["--data-dir=/d"], {
     ETCD_PROXY: "on",
     ETCD_INSECURE: "1",
   });
   expect(flags).toMatchObject({ name: "a", "data-dir": null, insecure: true });
-  expect([...ignored.values()]).toEqual([["proxy", "data-dir"]]);
+  expect([...ignoredFlagsByReason.values()]).toEqual([["proxy", "data-dir"]]);
 });
 
 test("a file with empty and default values, like etcd's sample, changes nothing", async () => {
@@ -167,7 +167,7 @@ test.each<[string | Buffer]>([
 });
 
 test("the file of RKE2 and k3s", async () => {
-  const { flags, ignored } = await readFile(`
+  const { flags, ignoredFlagsByReason } = await readFile(`
 advertise-client-urls: https://10.0.0.1:2379
 client-transport-security: { cert-file: /s.crt, client-cert-auth: true, key-file: /s.key, trusted-ca-file: /ca.crt }
 election-timeout: 5000
@@ -189,7 +189,7 @@ misspelled: 1
     "peer-trusted-ca-file": "/pca.crt",
     "listen-client-http-urls": [{ port: 2382 }],
   });
-  expect([...ignored.values()].flat()).toEqual([
+  expect([...ignoredFlagsByReason.values()].flat()).toEqual([
     "initial-corrupt-check",
     "logger",
     "misspelled",
@@ -268,6 +268,6 @@ test("discovery is refused only for a member without data", async () => {
     await readFile("discovery: https://d.example/x"),
     await readFile("discovery-config: { endpoints: [a] }"),
   ])
-    expect(settings.refusalWithoutData).toContain("is not supported: list the members in --initial-cluster");
-  expect(readFlags(["--discovery="], { ETCD_DISCOVERY_TOKEN: "t" }).refusalWithoutData).toBeNull();
+    expect(settings.firstStartError).toContain("is not supported: list the members in --initial-cluster");
+  expect(readFlags(["--discovery="], { ETCD_DISCOVERY_TOKEN: "t" }).firstStartError).toBeNull();
 });

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
-import { clientLimitsOf } from "../../../src/cli/etcd/client-limits.ts";
+import { clientLimitsFromFlags } from "../../../src/cli/etcd/client-limits.ts";
 import { readFlags } from "../../../src/cli/etcd/flags.ts";
-import { creationOfFlags } from "../../../src/cli/etcd/initial-cluster.ts";
-import { openLogOutputs, withUsableLogFlags } from "../../../src/cli/etcd/log-outputs.ts";
-import { timingOf } from "../../../src/cli/etcd/timing.ts";
+import { firstStartModeFromEtcdFlags } from "../../../src/cli/etcd/initial-cluster.ts";
+import { openLogOutputs, withLogFlagFallback } from "../../../src/cli/etcd/log-outputs.ts";
+import { raftTimingFromFlags } from "../../../src/cli/etcd/timing.ts";
 import { TOKEN_FLAGS, withFlagFallback } from "../../../src/cli/legacy/tolerance.ts";
 
 test("without flags, a member has the name and the ports of etcd", () => {
@@ -42,8 +42,10 @@ test("flags have one dash or two, and win over variables", () => {
 });
 
 test("flags that only tune etcd are reported as ignored", () => {
-  const { ignored } = readFlags(["--enable-v2", "--backend-batch-limit", "1"], { ETCD_AUTH_TOKEN: "simple" });
-  expect([...ignored.values()]).toEqual([["enable-v2"], ["backend-batch-limit"]]);
+  const { ignoredFlagsByReason } = readFlags(["--enable-v2", "--backend-batch-limit", "1"], {
+    ETCD_AUTH_TOKEN: "simple",
+  });
+  expect([...ignoredFlagsByReason.values()]).toEqual([["enable-v2"], ["backend-batch-limit"]]);
 });
 
 test.each([
@@ -71,7 +73,7 @@ test.each([
   ],
   [["--heartbeat-interval=101"], [33, 99, 1023, 2046]],
 ])("the flags %j give the tick, heartbeat and election timeouts %j", (args, times) => {
-  expect(Object.values(timingOf(readFlags(args, {}).flags))).toEqual(times);
+  expect(Object.values(raftTimingFromFlags(readFlags(args, {}).flags))).toEqual(times);
 });
 
 test.each([
@@ -93,29 +95,37 @@ test.each([
   ["quota-backend-bytes", "8GB", "a number of bytes"],
 ])("--%s=%s, with which 08cada9 started, is reported and has the default", (name, text, reason) => {
   const variable = `ETCD_${name.toUpperCase().replaceAll("-", "_")}`;
-  for (const { flags, ignored } of [
+  for (const { flags, ignoredFlagsByReason } of [
     readFlags([`--${name}=${text}`], {}),
     readFlags([], { [variable]: text }),
   ]) {
     expect(flags).toEqual(readFlags([], {}).flags);
-    expect([...ignored]).toEqual([[expect.stringContaining(reason), [name]]]);
+    expect([...ignoredFlagsByReason]).toEqual([[expect.stringContaining(reason), [name]]]);
   }
 });
 
 test("other flags and variables with which 08cada9 started are not refused", () => {
   const variables = { ETCD_CORS: "example.com", ETCD_PROXY: "on", ETCD_DISCOVERY: "false" };
-  const { flags, ignored } = readFlags(["--max-unheard-of", "1", "--socket-reuse-all"], variables);
+  const { flags, ignoredFlagsByReason } = readFlags(
+    ["--max-unheard-of", "1", "--socket-reuse-all"],
+    variables,
+  );
   expect(flags).toEqual(readFlags([], {}).flags);
-  expect([...ignored.values()].flat()).toEqual(["cors", "proxy", "max-unheard-of", "socket-reuse-all"]);
+  expect([...ignoredFlagsByReason.values()].flat()).toEqual([
+    "cors",
+    "proxy",
+    "max-unheard-of",
+    "socket-reuse-all",
+  ]);
 });
 
 test("a missing file that 08cada9 did not open gives the default, unless the flag is not tolerated", async () => {
   const args = ["--auth-token=jwt,sign-method=RS256,priv-key=/no/such/key", "--log-outputs=/no/such/log"];
   const settings = readFlags(args, {});
-  expect((await withFlagFallback(settings, TOKEN_FLAGS, clientLimitsOf)).tokens).toEqual({});
-  expect((await withUsableLogFlags(settings, openLogOutputs)).descriptors).toEqual([2]);
-  const strict = { ...settings, tolerated: new Set<string>() };
-  await expect(withFlagFallback(strict, TOKEN_FLAGS, clientLimitsOf)).rejects.toThrow("/no/such/key");
+  expect((await withFlagFallback(settings, TOKEN_FLAGS, clientLimitsFromFlags)).tokens).toEqual({});
+  expect((await withLogFlagFallback(settings, openLogOutputs)).descriptors).toEqual([2]);
+  const strict = { ...settings, flagsIgnoredIfInvalid: new Set<string>() };
+  await expect(withFlagFallback(strict, TOKEN_FLAGS, clientLimitsFromFlags)).rejects.toThrow("/no/such/key");
 });
 
 test("--log-output of 3.4 counts unless --log-outputs is given", () => {
@@ -131,7 +141,7 @@ function locate(listed: string, advertised: string): Promise<unknown> {
     `--initial-cluster=a=http://${listed}`,
     `--initial-advertise-peer-urls=http://${advertised}`,
   ];
-  return creationOfFlags(readFlags(args, {}).flags, new AbortController().signal);
+  return firstStartModeFromEtcdFlags(readFlags(args, {}).flags, new AbortController().signal);
 }
 
 test("a host name in --initial-cluster stands for its address", async () => {

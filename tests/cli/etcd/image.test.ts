@@ -1,14 +1,14 @@
 import { expect, test } from "bun:test";
 import { join } from "node:path";
-import type { Settings } from "../../../src/cli/etcd/flag-table.ts";
+import type { ParsedEtcdSettings } from "../../../src/cli/etcd/flag-table.ts";
 import { readEtcdSettings } from "../../../src/cli/etcd/image/image-settings.ts";
-import { rootPasswordOf } from "../../../src/cli/etcd/secrets.ts";
+import { readInitialRootPassword } from "../../../src/cli/etcd/secrets.ts";
 import { temporaryDirectory } from "../temporary-directory.ts";
 
 const OPEN = "ALLOW_NONE_AUTHENTICATION=yes";
 
 /** `words` are flags, variables, "volume:PATH" and "file:PATH:TEXT". In them and in the data directory, "~" is the container's root. */
-async function settingsOf(words: string): Promise<Settings> {
+async function settingsOf(words: string): Promise<ParsedEtcdSettings> {
   await using directory = await temporaryDirectory();
   const root = directory.path;
   const all = words.replaceAll("~", root).split(" ");
@@ -92,10 +92,12 @@ test("outside the image, Bitnami's variables open no port", () => {
 
 test("an unusable password is refused, and Bitnami's own script is left to add root", async () => {
   const { flags } = readEtcdSettings(["--data-dir=/nonexistent"], {});
-  await expect(rootPasswordOf({ ...flags, "root-password-file": "/dev/null" }, {})).rejects.toThrow(
+  await expect(readInitialRootPassword({ ...flags, "root-password-file": "/dev/null" }, {})).rejects.toThrow(
     "is empty",
   );
-  await expect(rootPasswordOf(flags, { ETCD_ROOT_PASSWORD: "é".repeat(513) })).rejects.toThrow("1024 bytes");
+  await expect(readInitialRootPassword(flags, { ETCD_ROOT_PASSWORD: "é".repeat(513) })).rejects.toThrow(
+    "1024 bytes",
+  );
   const script = { ETCD_ROOT_PASSWORD: "x", ETCD_DAEMON_USER: "etcd", BITNAMI_ROOT_DIR: "/opt/bitnami" };
-  expect(await rootPasswordOf(flags, script)).toBeNull();
+  expect(await readInitialRootPassword(flags, script)).toBeNull();
 });

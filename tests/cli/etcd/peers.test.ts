@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
 import { formatUrl } from "../../../src/base/config/peers.ts";
 import { readFlags } from "../../../src/cli/etcd/flags.ts";
-import { recoveryOrderOf } from "../../../src/cli/etcd/peers/joining-flags.ts";
+import { recoveryOrderFromFlags } from "../../../src/cli/etcd/peers/joining-flags.ts";
 import type { LocalHost } from "../../../src/cli/etcd/peers/machine.ts";
 import { discoverIdentity, type DiscoveredIdentity } from "../../../src/cli/etcd/peers/own-identity.ts";
-import { systemWithSecret } from "../../../src/cli/etcd/secrets.ts";
-import { parseOrder } from "../../../src/server/lifecycle/model/order.ts";
-import { SystemNames } from "../../../src/net/dialing/system-names.ts";
+import { systemWithClusterSecret } from "../../../src/cli/etcd/secrets.ts";
+import { parseRecoveryOrder } from "../../../src/server/lifecycle/model/order.ts";
+import { SystemNameResolver } from "../../../src/net/dialing/system-names.ts";
 import { NameServer } from "../../harness/name-server.ts";
 
 const PATTERN = "--auto-join --initial-cluster=kv-{n}=https://kv-{n}.test:2380";
@@ -21,7 +21,7 @@ const MACHINE: LocalHost = {
   hostName: "kv-4.lan",
   hasAddress: (ip) => ip === "10.0.0.4",
   addressesOf: async (host) => IPS[host] ?? [],
-  targetsOf: async (service) => (service === "_etcd-server._tcp.test" ? ["b.test:1", "a.test:1"] : []),
+  lookUpSrvTargets: async (service) => (service === "_etcd-server._tcp.test" ? ["b.test:1", "a.test:1"] : []),
 };
 
 async function placeOf(args: string, machine: Partial<LocalHost> = {}): Promise<DiscoveredIdentity> {
@@ -70,7 +70,7 @@ test("the default data directory does not follow the host name", async () => {
 });
 
 test("a pattern has three founders, and tells the ordinals of its own addresses only", async () => {
-  const peers = (await placeOf(`${LIST}kv-{n}=http://V2{n}.test:238{n}`)).found?.peers;
+  const peers = (await placeOf(`${LIST}kv-{n}=http://V2{n}.test:238{n}`)).selfAndPeers?.peers;
   expect((await peers?.initialMembers())?.map(({ name }) => name)).toEqual(["kv-0", "kv-1", "kv-2"]);
   const addresses = [
     "v20.test:2380",
@@ -112,21 +112,28 @@ test.each([
 });
 
 test.each([
-  ["--replace-cluster=c@7 --survivor=a:b+d", { kind: "force", term: 7, survivor: "a", lost: ["b", "d"] }],
+  [
+    "--replace-cluster=c@7 --survivor=a:b+d",
+    { kind: "force", term: 7, survivor: "a", lostMembers: ["b", "d"] },
+  ],
   ["--replace-cluster=c --restore=f", { kind: "restore", clusterId: "c" }],
   ["--replace-cluster=c", { kind: "empty" }],
 ])("%s is an order", async (args, order) => {
-  expect(parseOrder(recoveryOrderOf((await placeOf(`${PATTERN} ${args}`)).flags))).toMatchObject(order);
+  expect(
+    parseRecoveryOrder(recoveryOrderFromFlags((await placeOf(`${PATTERN} ${args}`)).flags)),
+  ).toMatchObject(order);
 });
 
 test("a bare force counts only without --auto-join", () => {
   const environment = { ETCD_FORCE_NEW_CLUSTER: "true" };
-  const { flags, ignored } = readFlags(
+  const { flags, ignoredFlagsByReason } = readFlags(
     ["--stateful-set=m", "--initial-cluster=m-{n}=http://m-{n}:1"],
     environment,
   );
   expect(flags).toMatchObject({ "force-new-cluster": false, "auto-join": true, "auto-rejoin": true });
-  expect([...ignored]).toEqual([[expect.stringContaining(":force:NAME"), ["force-new-cluster"]]]);
+  expect([...ignoredFlagsByReason]).toEqual([
+    [expect.stringContaining(":force:NAME"), ["force-new-cluster"]],
+  ]);
   expect(readFlags([], environment).flags["force-new-cluster"]).toBe(true);
 });
 
@@ -136,16 +143,23 @@ test("SRV records give all members the same names and order, and a failed lookup
     ["_etcd-server._tcp.kv.test", ["c.test:2", "a.test:3", "b.test:1"]],
   ]);
   using server = await NameServer.start({ records });
-  const files = { hosts: [], search: ["test"], ndots: 5, hasOtherSources: false, servers: [server.address] };
-  const targetsOf: LocalHost["targetsOf"] = (service) => new SystemNames(() => files).targetsOf(service);
+  const files = {
+    hosts: [],
+    search: ["test"],
+    ndots: 5,
+    hasOtherNameServices: false,
+    servers: [server.address],
+  };
+  const targetsOf: LocalHost["lookUpSrvTargets"] = (service) =>
+    new SystemNameResolver(() => files).lookUpSrvTargets(service);
   const args = "--discovery-srv=kv --name=z --initial-advertise-peer-urls=http://a.test:3";
-  const peers = (await placeOf(args, { targetsOf })).found?.peers;
+  const peers = (await placeOf(args, { lookUpSrvTargets: targetsOf })).selfAndPeers?.peers;
   const founders = (await peers?.initialMembers())?.map(({ name, url }) => `${name}=${url}`);
   expect(founders).toEqual(["a=http://a.test:3", "b=https://b.test:1", "c=http://c.test:2"]);
   server.fail("servfail");
-  const half: LocalHost["targetsOf"] = async (service) =>
+  const half: LocalHost["lookUpSrvTargets"] = async (service) =>
     service.includes("ssl") ? targetsOf(service) : ["a.test:3"];
-  await expect(placeOf(args, { targetsOf: half })).rejects.toThrow("ESERVFAIL");
+  await expect(placeOf(args, { lookUpSrvTargets: half })).rejects.toThrow("ESERVFAIL");
 });
 
 test("members that join across machines need a peer CA or a secret", async () => {
@@ -154,8 +168,8 @@ test("members that join across machines need a peer CA or a secret", async () =>
     placeOf(`${LIST}kv-4=http://localhost:1`),
     placeOf(`${PATTERN} --peer-trusted-ca-file=ca`),
   ]);
-  expect(() => systemWithSecret(plain, {})).toThrow("ETCD_CLUSTER_SECRET");
-  expect(() => systemWithSecret(plain, { ETCD_CLUSTER_SECRET: "short" })).toThrow("at least 32");
-  expect(() => systemWithSecret(plain, { ETCD_CLUSTER_SECRET: "s".repeat(32) })).not.toThrow();
-  for (const place of [local, verified]) expect(() => systemWithSecret(place, {})).not.toThrow();
+  expect(() => systemWithClusterSecret(plain, {})).toThrow("ETCD_CLUSTER_SECRET");
+  expect(() => systemWithClusterSecret(plain, { ETCD_CLUSTER_SECRET: "short" })).toThrow("at least 32");
+  expect(() => systemWithClusterSecret(plain, { ETCD_CLUSTER_SECRET: "s".repeat(32) })).not.toThrow();
+  for (const place of [local, verified]) expect(() => systemWithClusterSecret(place, {})).not.toThrow();
 });

@@ -1,6 +1,6 @@
 import { $ } from "bun";
 import { expect, test } from "bun:test";
-import { podAccess } from "../../../src/cli/kubernetes/api.ts";
+import { inClusterApiAccess } from "../../../src/cli/kubernetes/api.ts";
 import { statefulSetPlatform } from "../../../src/cli/kubernetes/stateful-set.ts";
 import { createCa } from "../../../src/cli/shared/certificates.ts";
 import { longTest } from "../../long-test.ts";
@@ -34,14 +34,20 @@ test("each read has the present size and order", async () => {
 longTest("only a swap from the present record succeeds", async () => {
   await using api = await mockApi();
   const platform = statefulSetPlatform("kv", api.access);
-  expect([await platform.swap(null, FIRST), await platform.swap(null, FIRST)]).toEqual([true, false]);
+  expect([
+    await platform.compareAndSwapRecord(null, FIRST),
+    await platform.compareAndSwapRecord(null, FIRST),
+  ]).toEqual([true, false]);
   const { record } = await platform.read();
   expect(record).toEqual({ ...FIRST, version: "1" });
   const next = { clusterId: "c", replaced: ["a", "b"], refused: "c:empty", grownAt: 7 };
-  expect([await platform.swap(record, next), await platform.swap(record, FIRST)]).toEqual([true, false]);
+  expect([
+    await platform.compareAndSwapRecord(record, next),
+    await platform.compareAndSwapRecord(record, FIRST),
+  ]).toEqual([true, false]);
   expect((await platform.read()).record).toEqual({ ...next, version: "2" });
   api.objects.delete("configmaps/kv-cluster");
-  expect(await platform.swap({ ...next, version: "2" }, FIRST)).toBeFalse();
+  expect(await platform.compareAndSwapRecord({ ...next, version: "2" }, FIRST)).toBeFalse();
 });
 
 test.each<readonly [string, () => Response]>([
@@ -65,7 +71,7 @@ test.each<readonly [string, () => Response | Promise<Response>]>([
   await using api = await mockApi();
   api.deliver = deliver;
   const platform = statefulSetPlatform("kv", { ...api.access, timeoutMs: 100 });
-  await expect(platform.swap(null, FIRST)).rejects.toMatchObject(unavailable("timed out"));
+  await expect(platform.compareAndSwapRecord(null, FIRST)).rejects.toMatchObject(unavailable("timed out"));
 });
 
 test("a replaced token is used at once", async () => {
@@ -106,8 +112,10 @@ longTest("the variables of a proxy are ignored", async () => {
 });
 
 test("the address of the API server has no default", () => {
-  expect(() => podAccess({})).toThrow("must run in a pod");
-  expect(podAccess({ KUBERNETES_SERVICE_HOST: "::1", KUBERNETES_SERVICE_PORT: "443" })).toMatchObject({
+  expect(() => inClusterApiAccess({})).toThrow("must run in a pod");
+  expect(
+    inClusterApiAccess({ KUBERNETES_SERVICE_HOST: "::1", KUBERNETES_SERVICE_PORT: "443" }),
+  ).toMatchObject({
     host: "::1",
     port: 443,
   });

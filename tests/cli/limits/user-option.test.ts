@@ -1,9 +1,12 @@
 import { expect, test } from "bun:test";
-import { withUserAsSubject } from "../../../src/cli/commands/limits/user-option.ts";
+import { withUserFlagAsLimitTarget } from "../../../src/cli/commands/limits/user-option.ts";
 import { limitSetCommand } from "../../../src/cli/commands/limits/limit.ts";
-import { done, UsageError } from "../../../src/cli/shared/result.ts";
+import { successResult, UsageError } from "../../../src/cli/shared/result.ts";
 
-const echo = withUserAsSubject({ ...limitSetCommand, run: async (args) => done(args.join(" "), {}) });
+const echo = withUserFlagAsLimitTarget({
+  ...limitSetCommand,
+  run: async (args) => successResult(args.join(" "), {}),
+});
 
 test.each([
   ["--user batch --keys 1", "--for-user batch --keys 1"],
@@ -11,7 +14,7 @@ test.each([
   ["--user root:pw --dry-run /a/", "--user root:pw --dry-run /a/"],
   ["--for-user batch --user root", "--for-user batch --user root"],
 ])("only without a prefix, the last --user is the one that is limited: %s", async (typed, meant) => {
-  expect(await echo.run(typed.split(" "))).toEqual(done(meant, {}));
+  expect(await echo.run(typed.split(" "))).toEqual(successResult(meant, {}));
 });
 
 test.each([
@@ -23,7 +26,7 @@ test.each([
   ["--user ann:pw --user batch", "--user ann:pw --for-user batch"],
   ["--for-user system:node", "--for-user system:node"],
 ])("the login of root does not become the name of a limit: %s", async (typed, meant) => {
-  expect(await echo.run(typed.split(" "))).toEqual(done(meant, {}));
+  expect(await echo.run(typed.split(" "))).toEqual(successResult(meant, {}));
 });
 
 test.each([

@@ -1,6 +1,9 @@
 import { expect, spyOn, test } from "bun:test";
 import type { GivenOptions } from "../../../src/cli/shared/command.ts";
-import { connectionTargetOf, type ConnectionTarget } from "../../../src/cli/shared/connection/destination.ts";
+import {
+  resolveConnectionTarget,
+  type ConnectionTarget,
+} from "../../../src/cli/shared/connection/destination.ts";
 import * as terminal from "../../../src/cli/shared/terminal.ts";
 
 const SHELL = { ENDPOINTS: "https://a:1,https://b:1", CACERT: "ca", CERT: "c", KEY: "k", USER: "u:p:q" };
@@ -10,13 +13,16 @@ async function resolved(
   given: GivenOptions,
   variables: GivenOptions = SHELL,
 ): Promise<ConnectionTarget & { remark: string }> {
-  using remark = spyOn(terminal, "printRemark").mockResolvedValue();
+  using remark = spyOn(terminal, "printNotice").mockResolvedValue();
   using cleanup = new DisposableStack();
   for (const [name, text] of Object.entries(variables)) {
     process.env[`ETCDCTL_${name}`] = text;
     cleanup.defer(() => void delete process.env[`ETCDCTL_${name}`]);
   }
-  return { ...(await connectionTargetOf({ given, httpsOption: null })), remark: remark.mock.calls.join() };
+  return {
+    ...(await resolveConnectionTarget({ given, httpsOption: null })),
+    remark: remark.mock.calls.join(),
+  };
 }
 
 test.each<[GivenOptions, object]>([

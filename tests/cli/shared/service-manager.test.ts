@@ -1,10 +1,14 @@
 import { expect, test } from "bun:test";
 import { symlink } from "node:fs/promises";
 import { join } from "node:path";
-import { extendStartTimeout, notifyReady, senderTo } from "../../../src/cli/shared/service-manager.ts";
+import {
+  extendStartTimeout,
+  notifyReady,
+  unixDatagramSender,
+} from "../../../src/cli/shared/service-manager.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import { openEtcdDirectory } from "../../../src/etcd-files/data-directory.ts";
-import { loggedProgress } from "../../../src/server/lifecycle/steps/import-progress.ts";
+import { createImportProgressLogger } from "../../../src/server/lifecycle/steps/import-progress.ts";
 import { etcdDisk } from "../../etcd-files/recorded.ts";
 import { spawnRaftkv } from "../raftkv-process.ts";
 import { temporaryDirectory } from "../temporary-directory.ts";
@@ -18,7 +22,7 @@ test.each(["", "@"])("READY=1 reaches the socket %sPATH", async (prefix) => {
   await using directory = await temporaryDirectory();
   const name = prefix + join(directory.path, "notify");
   using systemd = notifySocket(name);
-  await notifyReady(senderTo(name));
+  await notifyReady(unixDatagramSender(name));
   expect(systemd.messages()).toEqual(["READY=1"]);
 });
 
@@ -26,7 +30,7 @@ test("a long start extends systemd's timeout again and again", async () => {
   await using directory = await temporaryDirectory();
   const name = join(directory.path, "notify");
   using systemd = notifySocket(name);
-  using _ = extendStartTimeout(senderTo(name), 5);
+  using _ = extendStartTimeout(unixDatagramSender(name), 5);
   await waitFor("two messages have arrived", () => systemd.messages().length >= 2);
   expect(new Set(systemd.messages())).toEqual(new Set(["EXTEND_TIMEOUT_USEC=90000000"]));
 });
@@ -36,7 +40,7 @@ test("the timeout is extended while etcd's data is read, during which no timer f
   const sent: string[] = [];
   const extending = extendStartTimeout((text) => sent.push(text) > 0, 0);
   // The keys are read before this call returns.
-  const reading = etcd.readState(loggedProgress(createLogger("server")));
+  const reading = etcd.readState(createImportProgressLogger(createLogger("server")));
   extending?.[Symbol.dispose]();
   expect(new Set(sent)).toEqual(new Set(["EXTEND_TIMEOUT_USEC=90000000"]));
   await reading;

@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
 import {
   ttlSecondsReader,
-  members,
-  reachableAddresses,
+  memberListReader,
+  dialAddressesReader,
   timeoutMsReader,
-  serverList,
+  seedListReader,
 } from "../../../src/cli/shared/values.ts";
 
 test("a time has units, and is seconds without one", () => {
@@ -27,9 +27,9 @@ test("a time has units, and is seconds without one", () => {
 });
 
 test("an address may be a URL, also in a list", () => {
-  expect(reachableAddresses.read("http://a:1/, HTTPS://[::1]:2,b:3")).toEqual(["a:1", "[::1]:2", "b:3"]);
-  expect(members.read("0=http://a:1")).toEqual([{ id: 0, address: "a:1" }]);
-  expect(serverList.read("http://a:1")).toEqual([{ id: null, address: "a:1" }]);
+  expect(dialAddressesReader.read("http://a:1/, HTTPS://[::1]:2,b:3")).toEqual(["a:1", "[::1]:2", "b:3"]);
+  expect(memberListReader.read("0=http://a:1")).toEqual([{ id: 0, address: "a:1" }]);
+  expect(seedListReader.read("http://a:1")).toEqual([{ id: null, address: "a:1" }]);
   for (const bad of ["ftp://a:1", "http://a", "http://a:1/2", "a:1/"])
-    expect(reachableAddresses.read(bad)).toBeNull();
+    expect(dialAddressesReader.read(bad)).toBeNull();
 });

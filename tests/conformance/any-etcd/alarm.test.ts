@@ -8,7 +8,7 @@ import { ResponseHeaders } from "../../../src/api/etcd/header.ts";
 import { closeAll, onCleanUp, startServer } from "../../net/grpc/serving.ts";
 import { EVERY_RIGHT } from "../../api/every-right.ts";
 import { EtcdApi } from "./etcd-api.ts";
-import { smallIdOf } from "../../../src/engine/storage/member-ids.ts";
+import { legacyMemberId } from "../../../src/engine/storage/member-ids.ts";
 
 afterEach(closeAll);
 
@@ -17,11 +17,11 @@ const NO_ALARMS = Buffer.alloc(0);
 async function clientOf(diskFull: boolean, leadersAnswer: Buffer | null): Promise<EtcdApi> {
   const context: Partial<Record<keyof AlarmContext, unknown>> = {
     headers: new ResponseHeaders("cluster", 1, () => 1),
-    members: { memberIdOf: smallIdOf, serverIdOf: () => null },
+    members: { memberIdOf: legacyMemberId, serverIdOf: () => null },
     machine: new KvStateMachine(),
     node: { status: () => ({ id: 1, diskFull }), health: { stall: null } },
     rights: EVERY_RIGHT,
-    access: { resumed: async () => {}, atLeader: () => async () => leadersAnswer },
+    access: { waitForRestartCatchUp: async () => {}, registerLeaderHandler: () => async () => leadersAnswer },
     hasLeader: () => true,
     queue: new TurnQueue(),
   };

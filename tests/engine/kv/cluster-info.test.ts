@@ -1,17 +1,22 @@
 import { expect, test } from "bun:test";
-import { CORRUPT, NO_SPACE, parseInfoChange, type InfoChange } from "../../../src/engine/kv/cluster-info.ts";
+import {
+  CORRUPT_ALARM,
+  NO_SPACE_ALARM,
+  parseInfoChange,
+  type ClusterInfoChange,
+} from "../../../src/engine/kv/cluster-info.ts";
 import { decodeCommand, encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import { type Command, type CommandContent } from "../../../src/engine/kv/commands/command.ts";
 import { stateDigest } from "../../../src/sim/checks/state-digest.ts";
 import { put } from "./command-arbitrary.ts";
 import { machineAfter, machineFrom, sectionsOf } from "./machines.ts";
 
-function logged(change: InfoChange): Command {
+function logged(change: ClusterInfoChange): Command {
   return decodeCommand(encodeCommand({ kind: "clusterInfo", change, request: null, routed: null }));
 }
 
 function alarm(member: string, isActive: boolean): Command {
-  return logged({ kind: "alarm", alarm: { member, type: NO_SPACE }, isActive });
+  return logged({ kind: "alarm", alarm: { member, type: NO_SPACE_ALARM }, isActive });
 }
 
 test("S5: attributes of members and alarms survive a snapshot, and take no revision", () => {
@@ -83,7 +88,7 @@ test.each<[string, "corrupt" | "applied", CommandContent]>([
 ])("D4: during an alarm CORRUPT, the outcome of %s is %p", (_, outcome, content) => {
   const machine = machineAfter([
     logged({ kind: "version", version: 2 }),
-    logged({ kind: "alarm", alarm: { member: "0", type: CORRUPT }, isActive: true }),
+    logged({ kind: "alarm", alarm: { member: "0", type: CORRUPT_ALARM }, isActive: true }),
   ]);
   const result = machine.apply(3, { ...content, request: null, routed: null });
   expect(result.kind === "refused" ? result.why : result.kind).toBe(outcome);

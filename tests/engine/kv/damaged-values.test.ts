@@ -14,17 +14,17 @@ test("G6: a reader waits for a damaged value until its search is abandoned", () 
   const values = new DamagedValues();
   values.onDamageFound = () => {};
   const damaged = values.recordDamage(1, VALUE, "bad checksum");
-  expect(damaged).toMatchObject({ id: 1, value: VALUE, search: "sought" });
+  expect(damaged).toMatchObject({ id: 1, value: VALUE, searchState: "sought" });
   expect(repairableOrThrow(damaged)).toBe(damaged);
-  values.abandon();
-  expect(damaged.search).toBe("abandoned");
+  values.abandonRepairs();
+  expect(damaged.searchState).toBe("abandoned");
   // Without `void`, toThrow would accept an error that is returned.
   expect(() => void repairableOrThrow(damaged)).toThrow("bad checksum");
 });
 
 test("G6: a reader does not wait in a store that is not repaired", () => {
   const damaged = new DamagedValues().recordDamage(1, VALUE, "bad checksum");
-  expect(damaged.search).toBe("abandoned");
+  expect(damaged.searchState).toBe("abandoned");
   expect(() => void repairableOrThrow(damaged)).toThrow("bad checksum");
 });
 
@@ -33,14 +33,14 @@ test("G6: an entry names the damaged value that it waits for, until a copy arriv
   machine.put("k", "v", 1000);
   const values = machine.store.segments.damaged;
   values.onDamageFound = () => {};
-  const id = machine.store.idAt("k", Infinity) ?? expect.unreachable();
+  const id = machine.store.versionIdAt("k", Infinity) ?? expect.unreachable();
   const damaged = values.recordDamage(id, { ...VALUE, valueChecksum: crc32("v") }, "bad checksum");
   const compare = [{ range: FULL_KEY_RANGE, field: "value", relation: "equal", operand: "v" }] as const;
   const success = [{ kind: "delete", range: FULL_KEY_RANGE, wantsFormer: false }] as const;
   const operation = { kind: "transaction", compare, success, failure: [] } as const;
   expect(machine.begin(2, { kind: "operation", operation, request: null, routed: null })).toBeNull();
-  expect(machine.blockingValue).toBe(damaged);
-  expect(values.accept(damaged, Buffer.from("v"))).toBe(true);
+  expect(machine.blockingDamagedValue).toBe(damaged);
+  expect(values.acceptCopy(damaged, Buffer.from("v"))).toBe(true);
   while (machine.isApplying) machine.resume();
-  expect([machine.blockingValue, machine.size]).toEqual([null, 0]);
+  expect([machine.blockingDamagedValue, machine.size]).toEqual([null, 0]);
 });

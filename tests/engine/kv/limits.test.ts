@@ -1,17 +1,17 @@
 import { expect, test } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
-import type { InfoChange } from "../../../src/engine/kv/cluster-info.ts";
+import type { ClusterInfoChange } from "../../../src/engine/kv/cluster-info.ts";
 import { decodeCommand, encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
-import { limitProblem, type Limit } from "../../../src/engine/kv/limits.ts";
+import { limitValidationError, type Limit } from "../../../src/engine/kv/limits.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { KvStateLoader } from "../../../src/engine/kv/state/kv-state-loader.ts";
 import { restoredInitialState } from "../../../src/engine/storage/recovery/restored-state.ts";
 
 const LIMIT: Limit = { scope: "prefix", name: "a/\xff", keys: 0, writesPerSecond: 5, isDryRun: false };
 
-function after(...changes: readonly InfoChange[]): KvStateMachine {
+function after(...changes: readonly ClusterInfoChange[]): KvStateMachine {
   const machine = new KvStateMachine();
-  machine.beginAt(3);
+  machine.setInitialClusterVersion(3);
   for (const change of changes) {
     const bytes = encodeCommand({ kind: "clusterInfo", change, request: null, routed: null });
     machine.apply(machine.appliedIndex + 1, decodeCommand(bytes));
@@ -20,7 +20,7 @@ function after(...changes: readonly InfoChange[]): KvStateMachine {
 }
 
 test("D2: the hash covers limits, and a removed one leaves no trace", () => {
-  const set: InfoChange = { kind: "limit", limit: LIMIT };
+  const set: ClusterInfoChange = { kind: "limit", limit: LIMIT };
   const machines = [
     after(),
     after(set, { kind: "noLimit", subject: LIMIT }),
@@ -41,8 +41,8 @@ test("a snapshot and a restore keep the limits, at a cluster version that knows 
 });
 
 test("a limit that cannot hold is refused with its cause", () => {
-  expect(limitProblem(LIMIT)).toBeNull();
-  expect(limitProblem({ ...LIMIT, scope: "user" })).toContain("keys have no owner");
-  expect(limitProblem({ ...LIMIT, writesPerSecond: 0 })).toContain("at least 1");
-  expect(limitProblem({ ...LIMIT, keys: -1 })).toContain("not negative");
+  expect(limitValidationError(LIMIT)).toBeNull();
+  expect(limitValidationError({ ...LIMIT, scope: "user" })).toContain("keys have no owner");
+  expect(limitValidationError({ ...LIMIT, writesPerSecond: 0 })).toContain("at least 1");
+  expect(limitValidationError({ ...LIMIT, keys: -1 })).toContain("not negative");
 });

@@ -2,13 +2,13 @@ import { expect } from "bun:test";
 import type { Command, RoutedCall } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateLoader } from "../../../src/engine/kv/state/kv-state-loader.ts";
 import type { KvState } from "../../../src/engine/kv/state/kv-state.ts";
-import type { Admission, Sessions } from "../../../src/engine/kv/retries/sessions.ts";
+import type { DuplicateStatus, Sessions } from "../../../src/engine/kv/retries/sessions.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { scan } from "./scan.ts";
 
 /** Decides on a call, and remembers it if it is new. */
-export function admit(sessions: Sessions, index: number, call: RoutedCall): Admission {
-  const admission = sessions.admission(call);
+export function admit(sessions: Sessions, index: number, call: RoutedCall): DuplicateStatus {
+  const admission = sessions.duplicateStatus(call);
   if (admission === "new") sessions.remember(index, call, null);
   return admission;
 }

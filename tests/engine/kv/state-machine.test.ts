@@ -95,7 +95,7 @@ describe("the same log", () => {
         const double = new KvDouble(size);
         for (const [i, command] of log.entries()) {
           const { routed } = command;
-          const isNew = routed === null || window.sessions.admission(routed) === "new";
+          const isNew = routed === null || window.sessions.duplicateStatus(routed) === "new";
           if (isNew) window.repeatsRequest(i + 1, command);
           if (isNew && routed !== null) window.sessions.remember(i + 1, routed, null);
           double.apply(i + 1, command);
@@ -106,9 +106,11 @@ describe("the same log", () => {
           return { routerId, routerCall, index };
         });
         expect(calls).toEqual(double.calls);
-        const sessions = [...window.sessions.freeze().sessions].map(([routerId, { pending, forgotten }]) => {
-          return { routerId: Number(routerId), pending, forgotten };
-        });
+        const sessions = [...window.sessions.freeze().sessions].map(
+          ([routerId, { lowestPendingCall, highestEvictedCall }]) => {
+            return { routerId: Number(routerId), pending: lowestPendingCall, forgotten: highestEvictedCall };
+          },
+        );
         expect(sessions).toEqual(double.sessions);
       }),
     );

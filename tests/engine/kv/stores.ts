@@ -2,7 +2,7 @@
 import type { KeyRange } from "../../../src/engine/kv/key-range.ts";
 import { NO_LEASE, type KeyVersion, type LiveVersion } from "../../../src/engine/kv/key-version.ts";
 import { readRange, revisionRefusal } from "../../../src/engine/kv/txn/range-read.ts";
-import { complete, Pace } from "../../../src/engine/kv/steps.ts";
+import { runAllSteps, WorkBudget } from "../../../src/engine/kv/steps.ts";
 import { RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
 import { VersionList } from "../../../src/engine/kv/store/version-list.ts";
 import { runTransaction, type TransactionOutcome } from "../../../src/engine/kv/txn/transaction-run.ts";
@@ -30,21 +30,21 @@ export function versionOf(key: string, value: string, modRevision: number): Live
   return listOf([{ key, value, createRevision: 1, modRevision, version: 1, lease: NO_LEASE }]).at(0);
 }
 
-export function paceOf({ segments }: RevisionStore): Pace {
-  return new Pace(segments.tuning.stepKeys);
+export function paceOf({ segments }: RevisionStore): WorkBudget {
+  return new WorkBudget(segments.tuning.stepKeys);
 }
 
 /** The revision must be readable. */
 export function rangeIn(store: RevisionStore, operation: RangeOperation): RangeResult {
   const why = revisionRefusal(store, operation.revision);
   if (why !== null) throw new Error(why);
-  return complete(readRange(store, operation, store.revision, paceOf(store)));
+  return runAllSteps(readRange(store, operation, store.revision, paceOf(store)));
 }
 
 /** Runs a transaction as an entry of 08cada9, without committing it. */
 export function outcomeIn(store: RevisionStore, transaction: TxnOperation): TransactionOutcome {
   const run = { store, writer: store.writer, pace: paceOf(store), revision: Infinity, maxResultKeys: null };
-  return complete(runTransaction(run, transaction));
+  return runAllSteps(runTransaction(run, transaction));
 }
 
 export function changesFrom({ history, revision }: RevisionStore, first: number): readonly KeyVersion[] {
@@ -53,7 +53,7 @@ export function changesFrom({ history, revision }: RevisionStore, first: number)
 
 export function changesIn(store: RevisionStore, range: KeyRange, since: number): readonly KeyVersion[] {
   const changes = [...store.changesOf(range, since, paceOf(store))].filter((change) => change !== null);
-  return changes.map((change) => store.version(store.history.idOf(change)));
+  return changes.map((change) => store.version(store.history.versionIdOf(change)));
 }
 
 /** Frees and collects all that can be. */

@@ -6,7 +6,7 @@ import { DeadlineHeap, type DeadlineItem } from "../../../src/engine/lease/deadl
 test("the earliest deadline is first after any additions, moves and removals", () => {
   const random = new Random(1);
   const deadlines = new DeadlineHeap<DeadlineItem>();
-  const items = Array.from({ length: 20 }, () => ({ endsAtMs: 0, position: -1 }));
+  const items = Array.from({ length: 20 }, () => ({ endsAtMs: 0, heapIndex: -1 }));
   const present = new Set<DeadlineItem>();
   for (let step = 0; step < 2000; step++) {
     const item = defined(items[random.int(0, items.length - 1)], "an item");

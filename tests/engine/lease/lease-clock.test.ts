@@ -220,7 +220,7 @@ test("W5: a server that no longer leads does not promise that a renewal will be 
   const leader = new Leader();
   leader.grant(7n, 2);
   leader.leases.renew(7n);
-  expect(leader.leases.undoSavedTtl(7n)).toBeNull();
+  expect(leader.leases.clearSavedTtl(7n)).toBeNull();
   leader.role = "follower";
-  expect(await leader.leases.undoSavedTtl(7n)).toBe(false);
+  expect(await leader.leases.clearSavedTtl(7n)).toBe(false);
 });

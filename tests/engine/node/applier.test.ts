@@ -43,7 +43,7 @@ test.each([
 );
 
 test("the meter times a long entry once, from its first step to its last", () => {
-  const meter = { applying: mock(), applied: mock() };
+  const meter = { applyStarted: mock(), applied: mock() };
   const node = Object.assign(new FakeContext(), { meter });
   const command = put("a", "1");
   const result = machineAfter([]).apply(1, command);
@@ -56,7 +56,7 @@ test("the meter times a long entry once, from its first step to its last", () =>
   );
   expect(meter.applied).not.toHaveBeenCalled();
   applier.apply([], false);
-  expect([meter.applying.mock.calls, meter.applied.mock.calls]).toMatchObject([
+  expect([meter.applyStarted.mock.calls, meter.applied.mock.calls]).toMatchObject([
     [[]],
     [[{ kind: "put" }, result]],
   ]);

@@ -2,11 +2,11 @@ import { assert, defined } from "../../../src/base/assert.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { KvStateLoader } from "../../../src/engine/kv/state/kv-state-loader.ts";
 import type { DiskSpace } from "../../../src/engine/node/maintenance/disk-space.ts";
-import type { Persist } from "../../../src/engine/raft/batch.ts";
+import type { PendingDiskWrites } from "../../../src/engine/raft/batch.ts";
 import type { Configuration } from "../../../src/engine/raft/configuration.ts";
 import { entryByteLength, type Entry, type MemberId } from "../../../src/engine/raft/entry.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../../../src/engine/raft/hard-state.ts";
-import { ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
 import type {
   RecoveredStorage,
   SnapshotContent,
@@ -32,9 +32,9 @@ interface SnapshotFile {
 export class FakeStorage implements Storage {
   logBytes = 0;
   hasDamagedValues = false;
-  readonly persists: Persist[] = [];
+  readonly persists: PendingDiskWrites[] = [];
   hardState: HardState = INITIAL_HARD_STATE;
-  base: SnapshotPosition = ORIGIN;
+  base: SnapshotPosition = LOG_ORIGIN;
   entries: Entry[] = [];
   snapshot: SnapshotFile | null = null;
   /** Snapshots that are not in use yet. They are gone after a restart. */
@@ -80,7 +80,7 @@ export class FakeStorage implements Storage {
     return null;
   }
 
-  async readBack(): Promise<number> {
+  async verifyWrittenSegments(): Promise<number> {
     return this.snapshotInfo?.position.index ?? 0;
   }
 
@@ -92,7 +92,7 @@ export class FakeStorage implements Storage {
     segments.takeUnwritten();
   }
 
-  spareCopy(): "none" {
+  lookUpSpareCopy(): "none" {
     return "none";
   }
 
@@ -121,7 +121,7 @@ export class FakeStorage implements Storage {
     };
   }
 
-  async persist(persist: Persist): Promise<void> {
+  async persist(persist: PendingDiskWrites): Promise<void> {
     this.persists.push(persist);
     for (;;) {
       await this.#pass(this.delayMs);
@@ -142,7 +142,7 @@ export class FakeStorage implements Storage {
     this.prepared = "unfinished";
     const sections = [JSON.stringify(configuration), "null"];
     return {
-      include: async (frozen) => {
+      includeSegments: async (frozen) => {
         sections[1] = JSON.stringify(frozen.map(encodeSegment));
       },
       append: async (section) => {
@@ -214,7 +214,7 @@ export class FakeStorage implements Storage {
     return { index, term };
   }
 
-  #write(write: Persist["writes"][number]): void {
+  #write(write: PendingDiskWrites["writes"][number]): void {
     switch (write.kind) {
       case "append":
         this.entries.push(...write.entries);
@@ -295,7 +295,7 @@ function fileOf(base64 = ""): SpoolFile {
   const bytes = Buffer.from(base64, "base64");
   return {
     readInto: (target, at, length, offset) => void bytes.copy(target, at, offset, offset + length),
-    damaged: () => {
+    throwCorruption: () => {
       throw new RaftKvError("corruption", "a value is damaged");
     },
   };

@@ -224,7 +224,7 @@ export class NodeCluster {
     const reaches = (to: MemberId): boolean => !this.#isolated.has(from) && !this.#isolated.has(to);
     let peers: Configuration = [];
     return {
-      hold: () => () => {},
+      openIdleConnection: () => () => {},
       sinceProgressMs: () => this.sinceProgressMs,
       setPeers: (latest) => {
         peers = latest;

@@ -20,7 +20,7 @@ test("I3: proposals count against the limit of bytes until they are applied or g
   expect(isLeft(20)).toBe(true);
   pending.applied(1, 1, null);
   expect(isLeft(50)).toBe(true);
-  pending.giveUp("stopping");
+  pending.settleAllAsUnknown("stopping");
   add(3, 10);
   expect([isLeft(90), pending.unknownCount]).toEqual([true, 1]);
 });

@@ -7,7 +7,7 @@ test("I3: requests get their own replies in any order, and count against the lim
   const ids: number[] = [];
   const ask = () =>
     rpcs
-      .askBounded((rpc) => ids.push(rpc))
+      .submitUnlessOverloaded((rpc) => ids.push(rpc))
       .then(
         ({ term }) => term,
         ({ code }) => code,

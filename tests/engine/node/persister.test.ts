@@ -1,6 +1,6 @@
 import { expect, mock, test } from "bun:test";
 import { Persister } from "../../../src/engine/node/persister.ts";
-import type { LogWrite, Persist } from "../../../src/engine/raft/batch.ts";
+import type { LogWrite, PendingDiskWrites } from "../../../src/engine/raft/batch.ts";
 import type { Storage } from "../../../src/engine/storage/storage.ts";
 import { append, puts, term } from "../storage/sample-log.ts";
 
@@ -19,7 +19,7 @@ function persisterOf(store: Storage) {
 test("P1: successive appends are joined to one write; other writes keep their place", async () => {
   const calls: (readonly LogWrite[])[] = [];
   const store = {
-    persist: async ({ writes }: Persist) => void calls.push(writes),
+    persist: async ({ writes }: PendingDiskWrites) => void calls.push(writes),
   } as unknown as Storage;
   const { persister, persisted } = persisterOf(store);
   const [first, second, third, fourth] = [puts(1, 2, 1), puts(3, 1, 1), puts(4, 3, 1), puts(6, 1, 2)];

@@ -7,7 +7,7 @@ async function after(roundTripMs: number) {
   const clock = new VirtualClock();
   const wake = mock();
   const pipeline = new Pipeline(clock, wake);
-  const ended = pipeline.sent();
+  const ended = pipeline.recordSend();
   await clock.advance(roundTripMs);
   ended(true);
   return { clock, wake, pipeline };
@@ -15,20 +15,20 @@ async function after(roundTripMs: number) {
 
 test("a message to a near member is due only when no reply has been quick for half a second", async () => {
   const { clock, pipeline } = await after(2);
-  pipeline.sent();
+  pipeline.recordSend();
   await clock.advance(499);
-  expect(pipeline.isDue()).toBe(false);
+  expect(pipeline.canPipelineNow()).toBe(false);
   await clock.advance(1);
-  expect(pipeline.isDue()).toBe(true);
+  expect(pipeline.canPipelineNow()).toBe(true);
 });
 
 test("a message to a distant member is due after a hundredth of the round trip", async () => {
   const { clock, wake, pipeline } = await after(300);
-  pipeline.sent();
+  pipeline.recordSend();
   await clock.advance(2);
-  expect([pipeline.isDue(), pipeline.isDue(), clock.timerCount]).toEqual([false, false, 1]);
+  expect([pipeline.canPipelineNow(), pipeline.canPipelineNow(), clock.timerCount]).toEqual([false, false, 1]);
   await clock.advance(1);
-  expect([wake.mock.calls.length, pipeline.isDue()]).toEqual([1, true]);
+  expect([wake.mock.calls.length, pipeline.canPipelineNow()]).toEqual([1, true]);
 });
 
 test.each([
@@ -36,11 +36,11 @@ test.each([
   [4, 1024 * 1024],
 ])("I4: nothing is due while %d messages of %d bytes are in flight", async (count, bytes) => {
   const { clock, pipeline } = await after(300);
-  const [ended] = Array.from({ length: count }, () => pipeline.sent(bytes));
+  const [ended] = Array.from({ length: count }, () => pipeline.recordSend(bytes));
   await clock.advance(10);
-  expect(pipeline.isDue()).toBe(false);
+  expect(pipeline.canPipelineNow()).toBe(false);
   ended?.(false);
-  expect(pipeline.isDue()).toBe(true);
+  expect(pipeline.canPipelineNow()).toBe(true);
 });
 
 test.each([
@@ -54,7 +54,7 @@ test.each([
     const clock = new VirtualClock();
     const pipeline = new Pipeline(clock, mock(), 1, 1000);
     for (let n = 0; n < count; n++) {
-      const ended = pipeline.sent(1000);
+      const ended = pipeline.recordSend(1000);
       await clock.advance(replyMs);
       ended(true);
     }

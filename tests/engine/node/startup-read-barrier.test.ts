@@ -26,11 +26,11 @@ test.each<[string, object, boolean]>([
   const reads = { lowestReadIndex: Infinity };
   const recovered = { committed: { index: 0, coversServed: false } } as RecoveredStorage;
   const readBarrier = new StartupReadBarrier(context, reads as LinearizableReads, recovered);
-  expect(readBarrier.hasResumed).toBe(false);
+  expect(readBarrier.hasCaughtUpAfterRestart).toBe(false);
   machine.skip(1);
-  expect(readBarrier.hasResumed).toBe(resumes);
+  expect(readBarrier.hasCaughtUpAfterRestart).toBe(resumes);
   reads.lowestReadIndex = 1;
-  expect(readBarrier.hasResumed).toBe(true);
+  expect(readBarrier.hasCaughtUpAfterRestart).toBe(true);
 });
 
 test.each([
@@ -52,7 +52,7 @@ test.each([
     );
     status.commitIndex = 3;
     machine.skip(1);
-    await readBarrier.saveStop();
+    await readBarrier.saveOnShutdown();
     expect(save.mock.calls).toEqual([[{ index, term: 1 }, coversServed, true]]);
   },
 );

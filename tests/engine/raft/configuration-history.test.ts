@@ -3,12 +3,12 @@ import * as fc from "fast-check";
 import type { Configuration } from "../../../src/engine/raft/configuration.ts";
 import { ConfigurationHistory } from "../../../src/engine/raft/configuration-history.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
-import { ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
 import { configurationEntry, entriesOf, hardState, members } from "./raft-values.ts";
 
 const CREATED = members([0, 1, 2]);
 
-function historyOf(entries: readonly Entry[], snapshot = ORIGIN, base = ORIGIN) {
+function historyOf(entries: readonly Entry[], snapshot = LOG_ORIGIN, base = LOG_ORIGIN) {
   return new ConfigurationHistory({
     hardState: hardState(1),
     log: { base, entries },
@@ -22,8 +22,8 @@ describe("the configuration history", () => {
     const today = members([0, 1, 3]);
     const history = new ConfigurationHistory({
       hardState: hardState(1),
-      log: { base: ORIGIN, entries: [configurationEntry(1, 1, members([0, 1], [2]))] },
-      snapshot: ORIGIN,
+      log: { base: LOG_ORIGIN, entries: [configurationEntry(1, 1, members([0, 1], [2]))] },
+      snapshot: LOG_ORIGIN,
       configuration: today,
       configurationFrom: 4,
     });

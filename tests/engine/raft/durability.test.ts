@@ -3,7 +3,7 @@ import * as fc from "fast-check";
 import { defined } from "../../../src/base/assert.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { Durability } from "../../../src/engine/raft/durability.ts";
-import { ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
 import { TestServer } from "./harness.ts";
 import { textCommand } from "../../../src/sim/scenario/text-command.ts";
 import {
@@ -83,10 +83,10 @@ describe("append replies", () => {
 
   test("P1: all writes of one turn form one group, with one hard state", () => {
     const server = new TestServer();
-    server.turn((raft) => {
-      server.feed(raft, appendEntries(1, [0, 0], { terms: [1] }));
-      server.feed(raft, appendEntries(2, [1, 1], { terms: [2, 2] }));
-      server.feed(raft, requestVote(3, 2, [3, 2]));
+    server.runTurn((raft) => {
+      server.submitRequest(raft, appendEntries(1, [0, 0], { terms: [1] }));
+      server.submitRequest(raft, appendEntries(2, [1, 1], { terms: [2, 2] }));
+      server.submitRequest(raft, requestVote(3, 2, [3, 2]));
     });
     expect(server.batches.at(-1)?.persist).toEqual({
       sequence: 1,
@@ -125,9 +125,9 @@ describe("R8: a late fsync", () => {
   test("R8: does not count for entries that replaced truncated ones in the same turn", () => {
     const server = new TestServer({ term: 1 });
     server.ask(appendEntries(1, [0, 0], { terms: [1, 1, 1] }));
-    const [second, third] = server.turn((raft) => [
-      server.feed(raft, appendEntries(2, [0, 0], { terms: [2, 2, 2, 2] })),
-      server.feed(raft, appendEntries(3, [1, 2], { terms: [3, 3, 3] })),
+    const [second, third] = server.runTurn((raft) => [
+      server.submitRequest(raft, appendEntries(2, [0, 0], { terms: [2, 2, 2, 2] })),
+      server.submitRequest(raft, appendEntries(3, [1, 2], { terms: [3, 3, 3] })),
     ]);
     server.persist(1);
     expect(server.status.durableIndex).toBe(0);
@@ -176,8 +176,8 @@ describe("durability compared with a simple model", () => {
         const durability = new Durability(0);
         const disk = new ManualDisk({
           hardState: hardState(0),
-          log: { base: ORIGIN, entries: [] },
-          snapshot: ORIGIN,
+          log: { base: LOG_ORIGIN, entries: [] },
+          snapshot: LOG_ORIGIN,
           configuration: [],
         });
         const log: Entry[] = [];
@@ -197,17 +197,17 @@ describe("durability compared with a simple model", () => {
           } else if (kind === "vote") {
             durability.saveHardState(hardState(amount));
           } else if (kind === "take") {
-            const group = durability.take();
+            const group = durability.takePendingWrites();
             if (group !== null) disk.write(group);
           } else if (kind === "persist" && disk.pendingCount > 0) {
-            durability.persisted(disk.complete(1 + (amount % disk.pendingCount)));
+            durability.persisted(disk.flush(1 + (amount % disk.pendingCount)));
           }
           expect(durability.durableIndex).toBe(commonLength(log, disk.entries));
         }
-        const awaited = log.length === 0 ? 0 : durability.sequenceFor(log.length);
-        const rest = durability.take();
+        const awaited = log.length === 0 ? 0 : durability.writeSequenceCovering(log.length);
+        const rest = durability.takePendingWrites();
         if (rest !== null) disk.write(rest);
-        while (!durability.isPersisted(awaited)) durability.persisted(disk.complete(1));
+        while (!durability.isPersisted(awaited)) durability.persisted(disk.flush(1));
         expect(commonLength(log, disk.entries)).toBe(log.length);
         expect(durability.hardStateIsDurable || disk.pendingCount > 0).toBe(true);
       }),
@@ -220,8 +220,8 @@ describe("durability compared with a simple model", () => {
     server.propose("a");
     const sequence = defined(server.batches.at(-1)?.persist, "the proposal's group").sequence;
     server.persist();
-    expect(() => server.turn((raft) => raft.persisted(sequence))).toThrow("persisted before");
-    expect(() => server.turn((raft) => raft.persisted(sequence + 1))).toThrow("never taken");
+    expect(() => server.runTurn((raft) => raft.persisted(sequence))).toThrow("persisted before");
+    expect(() => server.runTurn((raft) => raft.persisted(sequence + 1))).toThrow("never taken");
   });
 });
 
@@ -231,7 +231,7 @@ test.each<[string, (durability: Durability) => void]>([
 ])("a group with %s has more than new entries, so its write cannot wait", (_, add) => {
   const durability = new Durability(1);
   durability.append(entriesOf(1, 1, 1));
-  expect(durability.firstCollectedIndex).toBe(2);
+  expect(durability.firstPendingAppendIndex).toBe(2);
   add(durability);
-  expect(durability.firstCollectedIndex).toBeNull();
+  expect(durability.firstPendingAppendIndex).toBeNull();
 });

@@ -14,7 +14,7 @@ function follower(): TestServer {
 }
 
 function withEvidence(server = follower()): TestServer {
-  server.turn((raft) => raft.leaderGone(LEADER, 1));
+  server.runTurn((raft) => raft.leaderGone(LEADER, 1));
   return server;
 }
 
@@ -26,7 +26,7 @@ function grantsPreVote(server: TestServer, rival: MemberId, last: Position): boo
 /** A candidate of term 2. Its vote requests are in the outbox. */
 function candidate(): TestServer {
   const server = withEvidence();
-  for (const { to, request } of server.takeSent()) server.receive(to, request, voteReply(2, true));
+  for (const { to, request } of server.drainOutbox()) server.receive(to, request, voteReply(2, true));
   server.persist();
   return server;
 }
@@ -35,15 +35,15 @@ test("E12: evidence starts a pre-vote at once, which is repeated at every tick",
   const server = withEvidence();
   expect(server.status).toMatchObject({ role: "preCandidate", currentTerm: 1 });
   const asked = [0, 2, 3, 4].map((to) => ({ to, request: requestVote(2, 1, [2, 1], { preVote: true }) }));
-  expect(server.takeSent()).toEqual(asked);
+  expect(server.drainOutbox()).toEqual(asked);
   server.tick();
-  expect(server.takeSent()).toEqual(asked);
+  expect(server.drainOutbox()).toEqual(asked);
 });
 
 test("E12: evidence about another server or an earlier term changes nothing", () => {
   const server = follower();
-  server.turn((raft) => raft.leaderGone(2, 1));
-  server.turn((raft) => raft.leaderGone(LEADER, 0));
+  server.runTurn((raft) => raft.leaderGone(2, 1));
+  server.runTurn((raft) => raft.leaderGone(LEADER, 0));
   expect(server.status).toMatchObject({ role: "follower", leaderId: LEADER });
   expect(grantsPreVote(server, 0, [2, 1])).toBe(false);
 });
@@ -53,7 +53,7 @@ test.each([
   ["an equal log and a lower id", 0, 2],
 ])("E12: a server yields to a rival with %s, and stands again if nothing follows", (_, rival, index) => {
   const server = withEvidence();
-  const asked = server.takeSent();
+  const asked = server.drainOutbox();
   expect(grantsPreVote(server, rival, [index, 1])).toBe(true);
   for (const { to, request } of asked) server.receive(to, request, voteReply(2, true));
   server.tick(5);
@@ -67,9 +67,11 @@ test.each([
   ["an equal log and a higher id", 2, 2],
 ])("E12: a server denies a rival with %s, and asks it at once", (_, rival, index) => {
   const server = withEvidence();
-  server.takeSent();
+  server.drainOutbox();
   expect(grantsPreVote(server, rival, [index, 1])).toBe(false);
-  expect(server.takeSent()).toEqual([{ to: rival, request: requestVote(2, 1, [2, 1], { preVote: true }) }]);
+  expect(server.drainOutbox()).toEqual([
+    { to: rival, request: requestVote(2, 1, [2, 1], { preVote: true }) },
+  ]);
 });
 
 test("E10, E12: the order of the servers ends after the longest election timeout", () => {
@@ -82,7 +84,7 @@ test("E10, E12: the order of the servers ends after the longest election timeout
 
 test("E10, E12: a candidate that was denied a vote tries again after a heartbeat interval", () => {
   const server = candidate();
-  const { to, request } = defined(server.takeSent()[0], "a vote request");
+  const { to, request } = defined(server.drainOutbox()[0], "a vote request");
   server.receive(to, request, voteReply(2, false));
   server.tick(2);
   expect(server.status.role).toBe("candidate");
@@ -108,7 +110,7 @@ test("E9, E12: a request of the leader refutes the evidence", () => {
 
 test("P6, E12: a server with a full disk does not stand", () => {
   const server = follower();
-  server.turn((raft) => raft.setDiskFull(true));
+  server.runTurn((raft) => raft.setDiskFull(true));
   withEvidence(server).tick(9);
   expect(server.status).toMatchObject({ role: "follower", leaderId: null });
   expect(server.outbox).toEqual([]);
@@ -116,10 +118,10 @@ test("P6, E12: a server with a full disk does not stand", () => {
 
 test("E12, E15: a server that gives way does not hold up a rival that comes after it", () => {
   const server = new TestServer().lead();
-  server.turn((raft) => raft.resignLeadership("stepDown"));
-  server.turn((raft) => raft.memberReturned());
+  server.runTurn((raft) => raft.resignLeadership("stepDown"));
+  server.runTurn((raft) => raft.peerReconnected());
   expect(grantsPreVote(server, 2, [1, 1])).toBe(true);
   server.answerTo(appendEntries(2, [1, 1], { leaderId: 1 }));
-  server.turn((raft) => raft.leaderGone(1, 2));
+  server.runTurn((raft) => raft.leaderGone(1, 2));
   expect(server.answerTo(requestVote(3, 2, [1, 1], { preVote: true }))).toEqual(voteReply(3, true));
 });

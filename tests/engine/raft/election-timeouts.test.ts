@@ -34,7 +34,7 @@ test.each([
   "E16: after a crash, a rival with %s gets the pre-vote: %p",
   (_, isGranted, rival, timeoutMs, lastIndex) => {
     const server = following();
-    server.turn((raft) => raft.leaderGone(3, 1));
+    server.runTurn((raft) => raft.leaderGone(3, 1));
     expect(grants(server, rival, timeoutMs, lastIndex)).toBe(isGranted);
   },
 );
@@ -42,7 +42,7 @@ test.each([
 test("E16: a server without a leader overtakes a rival with a longer timeout, and yields if it cannot win", () => {
   const server = started();
   expect(grants(server, 0, 5000)).toBe(false);
-  expect(server.takeSent()[0]?.request).toMatchObject({ preVote: true, electionTimeoutMs: 1000 });
+  expect(server.drainOutbox()[0]?.request).toMatchObject({ preVote: true, electionTimeoutMs: 1000 });
   server.tick(20);
   expect(grants(server, 0, 5000)).toBe(true);
 });
@@ -69,13 +69,13 @@ test.each([
     const replicate = (ids: number[]) => {
       leader.propose("a");
       leader.persist();
-      for (const { to: id, request } of leader.takeSent())
+      for (const { to: id, request } of leader.drainOutbox())
         if (ids.includes(id))
           leader.receive(id, request, { ...accepted(1), electionTimeoutMs: id === 1 ? 5000 : 1000 });
     };
     replicate([1, 2]);
     for (let entry = 0; entry < lag; entry++) replicate([1]);
-    expect(leader.transfer(null)).toEqual({ kind: "accepted", to });
+    expect(leader.transferLeadership(null)).toEqual({ kind: "accepted", to });
   },
 );
 
@@ -91,11 +91,11 @@ test.each([
     leader.propose("a");
     leader.persist();
     while (leader.outbox.length > 0)
-      for (const { to, request } of leader.takeSent())
+      for (const { to, request } of leader.drainOutbox())
         leader.receive(to, request, { ...accepted(1), electionTimeoutMs: to === 1 ? first : second });
-    const { requests } = leader.turn((raft) => {
+    const { requests } = leader.runTurn((raft) => {
       raft.propose(textCommand("b"));
-      return raft.takeBatch({ due: [], highBandwidth: [], isThrottled: () => true });
+      return raft.takeBatch({ followersToPipeline: [], highBandwidth: [], isThrottled: () => true });
     });
     expect(requests.map(({ to }) => to)).toEqual(receivers);
   },

@@ -21,7 +21,7 @@ function preCandidate(spec: ConstructorParameters<typeof TestServer>[0] = {}): T
 /** A candidate in the next term. Its vote requests are in the outbox. */
 function candidate(spec: ConstructorParameters<typeof TestServer>[0] = {}): TestServer {
   const server = preCandidate(spec);
-  for (const { to, request } of server.takeSent()) {
+  for (const { to, request } of server.drainOutbox()) {
     if (server.status.role === "preCandidate") server.receive(to, request, voteReply(request.term, true));
   }
   server.persist();
@@ -49,7 +49,7 @@ describe("standing for election", () => {
   test("E7, dissertation §9.6: after an election timeout a server requests pre-votes and keeps its term and vote", () => {
     const server = preCandidate({ log: logOf(1, 2), term: 4, votedFor: 1 });
     const request = requestVote(5, 0, [2, 2], { preVote: true });
-    expect(server.takeSent()).toEqual([
+    expect(server.drainOutbox()).toEqual([
       { to: 1, request },
       { to: 2, request },
     ]);
@@ -59,14 +59,14 @@ describe("standing for election", () => {
 
   test("E1, Raft figure 2: a candidate requests votes once its new term and its vote for itself are durable", () => {
     const server = preCandidate({ log: logOf(1, 2) });
-    const [first] = server.takeSent();
+    const [first] = server.drainOutbox();
     if (first === undefined) throw new Error("no request was sent");
     server.receive(1, first.request, voteReply(3, true));
     expect(server.status).toMatchObject({ role: "candidate", currentTerm: 3, votedFor: 0 });
     expect(server.outbox).toEqual([]);
     server.persist();
     const request = requestVote(3, 0, [2, 2]);
-    expect(server.takeSent()).toEqual([
+    expect(server.drainOutbox()).toEqual([
       { to: 1, request },
       { to: 2, request },
     ]);
@@ -106,13 +106,13 @@ describe("standing for election", () => {
 
   test("Raft §5.6: a candidate does not time out before it has requested votes, however slow its disk is", () => {
     const server = preCandidate();
-    const [first] = server.takeSent();
+    const [first] = server.drainOutbox();
     if (first === undefined) throw new Error("no request was sent");
     server.receive(1, first.request, voteReply(1, true));
     server.tick(25);
     expect(server.status).toMatchObject({ role: "candidate", currentTerm: 1 });
     server.persist();
-    expect(server.takeSent().map(({ request }) => request)).toContainEqual(requestVote(1, 0, [0, 0]));
+    expect(server.drainOutbox().map(({ request }) => request)).toContainEqual(requestVote(1, 0, [0, 0]));
     server.tick(9);
     expect(server.status.role).toBe("candidate");
     server.tick();
@@ -129,7 +129,7 @@ describe("standing for election", () => {
   test("Raft §5.2: a new leader sends AppendEntries to all followers at once, and again with every heartbeat", () => {
     const server = candidate();
     server.receive(1, requestVote(1, 0, [0, 0]), voteReply(1, true));
-    const [first, heartbeats] = [server.takeSent(), (server.tick(3), server.takeSent())];
+    const [first, heartbeats] = [server.drainOutbox(), (server.tick(3), server.drainOutbox())];
     for (const peer of [1, 2]) {
       expect(appendsIn(first, peer).length).toBeGreaterThan(0);
       expect(appendsIn(heartbeats, peer).length).toBeGreaterThan(0);
@@ -160,9 +160,9 @@ describe("standing for election", () => {
     const server = new TestServer({ options: { randomInt } });
     for (const timeout of [15, 12, 18]) {
       server.tick(timeout - 1);
-      expect(server.takeSent()).toEqual([]);
+      expect(server.drainOutbox()).toEqual([]);
       server.tick();
-      expect(server.takeSent()).toHaveLength(2);
+      expect(server.drainOutbox()).toHaveLength(2);
     }
     expect(new Set(asked)).toEqual(new Set(["10-20"]));
   });
@@ -172,7 +172,7 @@ describe("late replies", () => {
   test("E6: a vote from an earlier term does not count", () => {
     const server = candidate();
     server.tick(10);
-    const [preVote] = server.takeSent().slice(-1);
+    const [preVote] = server.drainOutbox().slice(-1);
     if (preVote === undefined) throw new Error("no request was sent");
     server.receive(2, preVote.request, voteReply(2, true));
     server.persist();
@@ -289,7 +289,7 @@ test("each change of role and leader is reported once", () => {
 test("a server that cannot stand for election needs one turn per election timeout", () => {
   const server = new TestServer({ voters: [1, 2] });
   const ticks = Array.from({ length: 25 }, (_, at) => at + 1);
-  expect(ticks.filter(() => server.turn((raft) => raft.tick()))).toEqual([10, 20]);
+  expect(ticks.filter(() => server.runTurn((raft) => raft.tick()))).toEqual([10, 20]);
 });
 
 test("E6: a pre-vote for an earlier term does not count", () => {
@@ -302,7 +302,7 @@ test("E2: an earlier write does not let a candidate request votes, and its timer
   const server = new TestServer({ term: 1 });
   server.ask(appendEntries(1, [0, 0], { terms: [1] }));
   server.tick(19);
-  for (const { to, request } of server.takeSent()) server.receive(to, request, voteReply(2, true));
+  for (const { to, request } of server.drainOutbox()) server.receive(to, request, voteReply(2, true));
   server.persist(1);
   expect([server.status.role, server.outbox]).toEqual(["candidate", []]);
   server.ask(requestVote(3, 1, [0, 0]));

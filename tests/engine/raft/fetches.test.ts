@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
 import { entriesByteLength } from "../../../src/engine/raft/entry.ts";
-import type { Fetch } from "../../../src/engine/raft/batch.ts";
+import type { LogFetch } from "../../../src/engine/raft/batch.ts";
 import { termsOf } from "../../../src/engine/raft/persistent-state.ts";
 import { Raft } from "../../../src/engine/raft/raft.ts";
-import { ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
 import {
   accepted,
   appendsIn,
@@ -23,47 +23,47 @@ const LOG = logOf(1, 1, 1, 1, 1, 1, 1, 1);
 function leaderWith(windowBytes: number): TestServer {
   const leader = new TestServer({ log: LOG, options: { windowBytes, maxBatchEntries: 3 } }).elect();
   leader.acceptAll(1);
-  leader.turn((raft) => raft.applied(9));
+  leader.runTurn((raft) => raft.applied(9));
   return leader;
 }
 
 /** Lets follower 2 answer a heartbeat, and refuse the probe after it, because its log ends at `lastIndex`. */
 function returnWith(leader: TestServer, lastIndex: number): void {
   leader.tick(3);
-  for (const request of appendsIn(leader.takeSent(), 2).filter(({ entries }) => entries.length === 0))
+  for (const request of appendsIn(leader.drainOutbox(), 2).filter(({ entries }) => entries.length === 0))
     leader.receive(2, request, accepted(2));
   if (fetchesOf(leader).length > 0) answer(leader);
-  for (const request of appendsIn(leader.takeSent(), 2))
+  for (const request of appendsIn(leader.drainOutbox(), 2))
     leader.receive(2, request, refused(2, [lastIndex + 1, 0]));
 }
 
-function fetchesOf(server: TestServer): readonly Fetch[] {
+function fetchesOf(server: TestServer): readonly LogFetch[] {
   return server.batches.flatMap(({ fetches }) => fetches);
 }
 
 function answer(leader: TestServer, isReadable = true): void {
   const fetch = defined(fetchesOf(leader).at(-1), "a fetch");
   const all = [...LOG, { index: 9, term: 2, payload: { kind: "noop" } } as const];
-  const { index, term } = all[fetch.from - 2] ?? ORIGIN;
+  const { index, term } = all[fetch.from - 2] ?? LOG_ORIGIN;
   const read = { previous: { index, term }, entries: all.slice(fetch.from - 1, fetch.through) };
-  leader.turn((raft) => raft.fetched(fetch, isReadable ? read : null));
+  leader.runTurn((raft) => raft.fetched(fetch, isReadable ? read : null));
 }
 
 function windowStartOf(server: TestServer): number {
-  server.turn(() => {});
-  return server.status.windowStart;
+  server.runTurn(() => {});
+  return server.status.firstCachedIndex;
 }
 
 function snapshotsIn(leader: TestServer): number {
-  return leader.takeSent().filter(({ request }) => request.kind === "installSnapshot").length;
+  return leader.drainOutbox().filter(({ request }) => request.kind === "installSnapshot").length;
 }
 
 test("an entry leaves the memory only when it is applied and durable", () => {
   const leader = leaderWith(0);
   leader.propose("a", "b");
-  leader.turn((raft) => raft.applied(11));
+  leader.runTurn((raft) => raft.applied(11));
   expect(windowStartOf(leader)).toBe(10);
-  leader.turn((raft) => raft.applied(10));
+  leader.runTurn((raft) => raft.applied(10));
   leader.persist();
   expect([windowStartOf(leader), leader.termAt(3), leader.status.firstLogIndex]).toEqual([11, 1, 1]);
 });
@@ -74,7 +74,7 @@ test("a leader keeps entries for a follower that lags, but only as many as fit t
     leader.propose(...Array.from({ length: count }, () => "x"));
     leader.persist();
     leader.acceptAll(1);
-    leader.turn((raft) => raft.applied(raft.status().commitIndex));
+    leader.runTurn((raft) => raft.applied(raft.status().commitIndex));
   };
   write(10);
   expect(windowStartOf(leader)).toBe(2);
@@ -108,7 +108,7 @@ test.each([
     );
   }
   expect(sent).toEqual(["2+3", "5+3", "8+1"]);
-  expect(leader.turn((raft) => raft.promisedIndexes.get(2))).toBe(9);
+  expect(leader.runTurn((raft) => raft.matchOrSnapshotIndexes.get(2))).toBe(9);
 });
 
 test("an empty follower gets the snapshot without a fetch", () => {
@@ -135,17 +135,17 @@ test("R5: a follower that has lost acknowledged entries gets the snapshot if the
   leader.acceptAll();
   leader.compact(9);
   answer(leader);
-  for (const request of appendsIn(leader.takeSent(), 2)) leader.receive(2, request, refused(2, [4, 0]));
+  for (const request of appendsIn(leader.drainOutbox(), 2)) leader.receive(2, request, refused(2, [4, 0]));
   expect(snapshotsIn(leader)).toBe(1);
 });
 
 test("an answer is dropped if the server no longer leads", () => {
   const leader = leaderWith(0);
   returnWith(leader, 2);
-  leader.turn((raft) => raft.resignLeadership("stepDown"));
-  leader.takeSent();
+  leader.runTurn((raft) => raft.resignLeadership("stepDown"));
+  leader.drainOutbox();
   answer(leader);
-  expect(leader.takeSent()).toEqual([]);
+  expect(leader.drainOutbox()).toEqual([]);
 });
 
 /** A server whose start has left the entries up to 7 on the disk. */
@@ -162,10 +162,16 @@ function restarted(): Raft {
     windowBytes: 0,
     randomInt: (min: number) => min,
   };
-  const older = { terms: termsOf({ base: ORIGIN, entries: LOG.slice(0, 7) }), configurations: [] };
-  const log = { base: ORIGIN, older, entries: LOG.slice(7) };
+  const older = { terms: termsOf({ base: LOG_ORIGIN, entries: LOG.slice(0, 7) }), configurations: [] };
+  const log = { base: LOG_ORIGIN, older, entries: LOG.slice(7) };
   const configuration = members([0, 1, 2]);
-  return new Raft(options, { hardState: hardState(1), log, snapshot: ORIGIN, configuration, commitIndex: 8 });
+  return new Raft(options, {
+    hardState: hardState(1),
+    log,
+    snapshot: LOG_ORIGIN,
+    configuration,
+    commitIndex: 8,
+  });
 }
 
 test("a start replays the log in batches, and fetches the next one only when the last is applied", () => {
@@ -173,10 +179,10 @@ test("a start replays the log in batches, and fetches the next one only when the
   const batches: number[][] = [];
   for (const through of [4, 7]) {
     const fetch = defined(raft.takeBatch().fetches[0], "a fetch");
-    expect(raft.hasMore).toBe(false);
-    raft.fetched(fetch, { previous: ORIGIN, entries: LOG.slice(fetch.from - 1, fetch.through) });
+    expect(raft.hasMoreCommitted).toBe(false);
+    raft.fetched(fetch, { previous: LOG_ORIGIN, entries: LOG.slice(fetch.from - 1, fetch.through) });
     batches.push(raft.takeBatch().committed.map(({ index }) => index));
-    if (through === 4) expect([raft.hasMore, raft.takeBatch().fetches]).toEqual([false, []]);
+    if (through === 4) expect([raft.hasMoreCommitted, raft.takeBatch().fetches]).toEqual([false, []]);
     raft.applied(through);
   }
   batches.push(raft.takeBatch().committed.map(({ index }) => index));
@@ -198,7 +204,7 @@ test("S7: one fetch fills all messages that may be in flight, so that a follower
   const options = { windowBytes: 0, maxBatchEntries: 10, maxBatchBytes, maxInflight: 3 };
   const leader = new TestServer({ log: LOG, options }).elect();
   leader.acceptAll(1);
-  leader.turn((raft) => raft.applied(9));
+  leader.runTurn((raft) => raft.applied(9));
   returnWith(leader, 2);
   const rounds = [0, 1].map(() => {
     answer(leader);

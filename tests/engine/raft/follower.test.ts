@@ -186,7 +186,7 @@ test("a request of an earlier term is refused without an event", () => {
 
 test("R11: the latest entry that a leader has called committed is committed when it arrives", () => {
   const server = new TestServer({ log: logOf(1), term: 1 });
-  server.turn((raft) => {
+  server.runTurn((raft) => {
     for (const index of [3, 2]) raft.learnCommitted({ index, term: 1 });
   });
   expect(server.status.commitIndex).toBe(0);

@@ -18,7 +18,7 @@ import {
 function tickWith(leader: TestServer, ticks: number, diskSpace: Readonly<Record<number, boolean>>): void {
   for (let i = 0; i < ticks; i += 1) {
     leader.tick();
-    for (const { to, request } of leader.takeSent()) {
+    for (const { to, request } of leader.drainOutbox()) {
       const hasSpace = diskSpace[to];
       if (hasSpace === undefined || request.kind !== "appendEntries") continue;
       const accepts = hasSpace || request.entries.length === 0;
@@ -81,19 +81,19 @@ describe("P6: a server whose disk is full", () => {
   test("P6, E2: as a candidate, requests votes once there is space to save its own vote", () => {
     const server = new TestServer();
     server.tick(10);
-    const calls = server.takeSent();
+    const calls = server.drainOutbox();
     server.fillDisk();
     for (const { to, request } of calls) server.receive(to, request, voteReply(1, true));
     expect(server.status).toMatchObject({ role: "candidate", currentTerm: 1 });
-    expect(server.takeSent()).toEqual([]);
+    expect(server.drainOutbox()).toEqual([]);
     server.freeDiskSpace();
-    expect(server.takeSent().map(({ request }) => request.kind)).toEqual(["requestVote", "requestVote"]);
+    expect(server.drainOutbox().map(({ request }) => request.kind)).toEqual(["requestVote", "requestVote"]);
   });
 
   test("P6: accepts no proposals", () => {
     const leader = new TestServer().lead();
     leader.fillDisk();
-    expect(leader.turn((raft) => raft.propose(textCommand("a")))).toEqual({ kind: "diskFull" });
+    expect(leader.runTurn((raft) => raft.propose(textCommand("a")))).toEqual({ kind: "diskFull" });
     leader.freeDiskSpace();
     expect(leader.propose("a")).toBe(true);
   });
@@ -150,16 +150,16 @@ describe("P6: a leader whose follower has a full disk", () => {
     const leader = new TestServer({ options: { maxBatchEntries: 1 } }).lead();
     leader.propose("a", "b", "c", "d");
     leader.persist();
-    const full = appendsIn(leader.takeSent(), 2);
+    const full = appendsIn(leader.drainOutbox(), 2);
     expect(full.map(shapeOf)).toEqual(["1+1", "2+1", "3+1", "4+1"]);
     for (const request of full) leader.receive(2, request, refusedForSpace(1));
-    const [probe, ...more] = appendsIn(leader.takeSent(), 2);
+    const [probe, ...more] = appendsIn(leader.drainOutbox(), 2);
     expect([probe, ...more].map((request) => request && shapeOf(request))).toEqual(["1+1"]);
     if (probe !== undefined) leader.receive(2, probe, refusedForSpace(1));
-    expect(appendsIn(leader.takeSent(), 2)).toEqual([]);
+    expect(appendsIn(leader.drainOutbox(), 2)).toEqual([]);
     for (let heartbeat = 0; heartbeat < 4; heartbeat += 1) {
       leader.tick(3);
-      const sent = appendsIn(leader.takeSent(), 2);
+      const sent = appendsIn(leader.drainOutbox(), 2);
       expect(sent.map(shapeOf)).toEqual(["1+0", "1+1"]);
       for (const request of sent) {
         leader.receive(
@@ -168,18 +168,18 @@ describe("P6: a leader whose follower has a full disk", () => {
           request.entries.length === 0 ? { ...accepted(1), diskFull: true } : refusedForSpace(1),
         );
       }
-      expect(appendsIn(leader.takeSent(), 2)).toEqual([]);
+      expect(appendsIn(leader.drainOutbox(), 2)).toEqual([]);
     }
     leader.tick(3);
-    for (const request of appendsIn(leader.takeSent(), 2)) leader.receive(2, request, accepted(1));
-    expect(appendsIn(leader.takeSent(), 2).map(shapeOf)).toEqual(["2+1", "3+1", "4+1"]);
+    for (const request of appendsIn(leader.drainOutbox(), 2)) leader.receive(2, request, accepted(1));
+    expect(appendsIn(leader.drainOutbox(), 2).map(shapeOf)).toEqual(["2+1", "3+1", "4+1"]);
   });
 
   test("P6, R10: does not step back when the follower refuses entries for lack of space", () => {
     const leader = new TestServer({ log: logOf(1, 1, 1) }).elect();
-    for (const request of appendsIn(leader.takeSent(), 2)) leader.receive(2, request, refusedForSpace(2));
+    for (const request of appendsIn(leader.drainOutbox(), 2)) leader.receive(2, request, refusedForSpace(2));
     leader.tick(3);
-    expect(appendsIn(leader.takeSent(), 2).map(shapeOf)).toEqual(["0+0", "3+1"]);
+    expect(appendsIn(leader.drainOutbox(), 2).map(shapeOf)).toEqual(["0+0", "3+1"]);
   });
 });
 
@@ -187,8 +187,8 @@ test("P11: a server whose disk hangs refuses the entries that wait for it, and a
   const server = new TestServer({ term: 1 });
   const request = appendEntries(1, [0, 0], { terms: [1] });
   const rpc = server.ask(request);
-  server.turn((raft) => raft.setDiskStalled(true));
+  server.runTurn((raft) => raft.setDiskStalled(true));
   expect(server.replies.get(rpc)).toEqual(refusedForSpace(1));
-  server.turn((raft) => raft.setDiskStalled(false));
+  server.runTurn((raft) => raft.setDiskStalled(false));
   expect(server.answerTo(request)).toEqual(accepted(1));
 });

@@ -20,7 +20,7 @@ export class TestServer extends ManualServer {
   }
 
   ask(request: Request): RpcId {
-    return this.turn((raft) => this.feed(raft, request));
+    return this.runTurn((raft) => this.submitRequest(raft, request));
   }
 
   /** Sends a request, makes all writes durable, and returns the reply. */
@@ -31,14 +31,14 @@ export class TestServer extends ManualServer {
   }
 
   receive(from: MemberId, request: Request, reply: Reply): void {
-    this.turn((raft) => raft.handleReply(from, request, reply));
+    this.runTurn((raft) => raft.handleReply(from, request, reply));
   }
 
   /** Elects this server with the votes of all others, and persists its no-op. Its first requests stay in the outbox. */
   elect(): this {
     for (let ticks = 0; this.status.role === "follower" && ticks < 100; ticks += 1) this.tick();
     for (const round of ["pre-vote", "vote"]) {
-      for (const { to, request } of this.takeSent()) {
+      for (const { to, request } of this.drainOutbox()) {
         assert(request.kind === "requestVote", `a ${request.kind} in the ${round}`);
         if (this.status.role !== "leader") this.receive(to, request, voteReply(request.term, true));
       }
@@ -62,10 +62,10 @@ export class TestServer extends ManualServer {
   acceptAll(...followers: readonly MemberId[]): readonly OutgoingRequest[] {
     const all: OutgoingRequest[] = [];
     while (this.outbox.length > 0) {
-      const sent = this.takeSent();
+      const sent = this.drainOutbox();
       all.push(...sent);
       for (const { to, request } of sent) {
-        if (followers.length > 0 && !followers.includes(to)) this.lose(to, request);
+        if (followers.length > 0 && !followers.includes(to)) this.reportRequestLost(to, request);
         else if (request.kind === "appendEntries") this.receive(to, request, accepted(request.term));
         else if (request.kind === "installSnapshot")
           this.receive(to, request, installReply(request.term, true));

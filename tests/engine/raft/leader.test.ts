@@ -19,7 +19,7 @@ const fiveVoters = { voters: [0, 1, 2, 3, 4] };
 
 /** Removes everything from the outbox and returns the AppendEntries for `to`. */
 function sentTo(leader: TestServer, to: MemberId): readonly AppendEntries[] {
-  return appendsIn(leader.takeSent(), to);
+  return appendsIn(leader.drainOutbox(), to);
 }
 
 /** Empties the outbox and returns the only AppendEntries with entries for `to`. */
@@ -32,11 +32,11 @@ function theAppend(leader: TestServer, to: MemberId): AppendEntries {
 /** Returns how many ticks a new leader continues to lead while only `followers` reply. */
 function ticksLed(followers: readonly MemberId[], reply = accepted(1)): number {
   const leader = new TestServer(fiveVoters).lead();
-  leader.takeSent();
+  leader.drainOutbox();
   for (let ticks = 0; ticks < 100; ticks += 1) {
     if (leader.status.role !== "leader") return ticks;
     leader.tick();
-    for (const { to, request } of leader.takeSent()) {
+    for (const { to, request } of leader.drainOutbox()) {
       if (leader.status.role !== "leader") break;
       if (followers.includes(to)) leader.receive(to, request, reply);
     }
@@ -68,7 +68,7 @@ describe("commitment", () => {
     const leader = new TestServer(fiveVoters).lead();
     leader.propose("a");
     leader.persist();
-    const sent = leader.takeSent();
+    const sent = leader.drainOutbox();
     for (const [follower, committed] of [
       [1, 1],
       [2, 2],
@@ -147,14 +147,14 @@ describe("proposals", () => {
 
   test("Raft §5.1: only a leader accepts a proposal; other servers name the leader they know", () => {
     const follower = new TestServer();
-    const propose = () => follower.turn((raft) => raft.propose(textCommand("a")));
+    const propose = () => follower.runTurn((raft) => raft.propose(textCommand("a")));
     expect(propose()).toEqual({ kind: "notLeader", leaderId: null });
     follower.answerTo(appendEntries(1, [0, 0], { leaderId: 2 }));
     expect(propose()).toEqual({ kind: "notLeader", leaderId: 2 });
     follower.tick(10);
     expect(propose()).toEqual({ kind: "notLeader", leaderId: null });
     const leader = new TestServer().lead();
-    expect(leader.turn((raft) => raft.propose(textCommand("a")))).toEqual({
+    expect(leader.runTurn((raft) => raft.propose(textCommand("a")))).toEqual({
       kind: "accepted",
       index: 2,
       term: 1,
@@ -210,7 +210,7 @@ describe("late, repeated and unexpected replies", () => {
     const early = defined(sentTo(leader, 1).at(-1), "a heartbeat");
     for (const request of appends) leader.receive(1, request, accepted(1));
     leader.tick(5);
-    leader.takeSent();
+    leader.drainOutbox();
     leader.receive(1, early, refused(1, [1, 0]));
     leader.propose("b");
     expect(sentTo(leader, 1).map(shapeOf)).toEqual(["2+1"]);
@@ -232,10 +232,10 @@ describe("late, repeated and unexpected replies", () => {
     leader.propose("a");
     leader.persist();
     const request = theAppend(leader, 1);
-    leader.lose(1, request);
+    leader.reportRequestLost(1, request);
     leader.receive(1, request, accepted(1));
     expect(leader.status.commitIndex).toBe(2);
-    leader.lose(1, request);
+    leader.reportRequestLost(1, request);
     leader.propose("b");
     expect(sentTo(leader, 1).map(shapeOf).at(-1)).toBe("2+1");
   });
@@ -249,7 +249,7 @@ describe("late, repeated and unexpected replies", () => {
     expect(leader.status).toMatchObject({ role: "leader", currentTerm: 3, commitIndex: 1 });
     leader.receive(1, old, accepted(1));
     leader.receive(2, old, accepted(1));
-    leader.lose(1, old);
+    leader.reportRequestLost(1, old);
     expect(leader.status.commitIndex).toBe(1);
   });
 
@@ -308,15 +308,15 @@ describe("E8: check-quorum", () => {
 
 test("E11: a leader that was suspended sends heartbeats at once", () => {
   const leader = new TestServer().lead();
-  leader.takeSent();
-  leader.turn((raft) => raft.stalled());
-  expect(leader.takeSent().map(({ to }) => to)).toEqual([1, 2]);
+  leader.drainOutbox();
+  leader.runTurn((raft) => raft.handleProcessPause());
+  expect(leader.drainOutbox().map(({ to }) => to)).toEqual([1, 2]);
 });
 
 test("a leader reports the last entry that all its followers hold", () => {
   const leader = new TestServer().lead();
   leader.propose("x");
-  expect(leader.turn((raft) => raft.replicatedIndex)).toBe(1);
+  expect(leader.runTurn((raft) => raft.replicatedIndex)).toBe(1);
 });
 
 test("a reply of another kind than its request is an error", () => {

@@ -3,13 +3,13 @@ import * as fc from "fast-check";
 import { AssertionError } from "../../../src/base/assert.ts";
 import { type Entry, entryByteLength, type Term } from "../../../src/engine/raft/entry.ts";
 import { Log } from "../../../src/engine/raft/log.ts";
-import { ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
 import { textCommand } from "../../../src/sim/scenario/text-command.ts";
 import { entriesOf, logOf } from "./raft-values.ts";
 
 /** A log that was never compacted. */
 function logFrom(entries: readonly Entry[]): Log {
-  return new Log({ base: ORIGIN, entries });
+  return new Log({ base: LOG_ORIGIN, entries });
 }
 
 /** Ascending terms. */

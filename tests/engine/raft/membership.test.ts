@@ -30,7 +30,7 @@ function remove(id: number): ConfigurationChange {
 
 /** Makes a change and lets it be committed by all members. */
 function commit(leader: TestServer, change: ConfigurationChange): void {
-  expect(leader.change(change)).toMatchObject({ kind: "accepted" });
+  expect(leader.changeMembership(change)).toMatchObject({ kind: "accepted" });
   leader.persist();
   leader.acceptAll();
   expect(leader.status.commitIndex).toBe(leader.status.lastLogIndex);
@@ -39,23 +39,23 @@ function commit(leader: TestServer, change: ConfigurationChange): void {
 describe("configuration changes", () => {
   test("a late reply of a removed member does not count for a new one with its id", () => {
     const leader = new TestServer().lead();
-    leader.change(add(3));
+    leader.changeMembership(add(3));
     leader.persist();
-    const sent = leader.takeSent();
+    const sent = leader.drainOutbox();
     for (const { to, request } of sent) if (to !== 2) leader.receive(to, request, accepted(1));
     commit(leader, remove(2));
-    leader.change(add(2));
+    leader.changeMembership(add(2));
     for (const { to, request } of sent) if (to === 2) leader.receive(to, request, accepted(1));
-    leader.takeSent();
+    leader.drainOutbox();
     leader.tick(4);
-    expect(appendsIn(leader.takeSent(), 2)[0]?.prevLogIndex).toBe(0);
+    expect(appendsIn(leader.drainOutbox(), 2)[0]?.prevLogIndex).toBe(0);
   });
 
   test("M1: a change is refused until the leader's no-op is committed", () => {
     const leader = new TestServer().elect();
-    expect(leader.change(add(3))).toEqual({ kind: "refused", why: "notReady" });
+    expect(leader.changeMembership(add(3))).toEqual({ kind: "refused", why: "notReady" });
     leader.acceptAll();
-    expect(leader.change(add(3))).toEqual({ kind: "accepted", index: 2, term: 1 });
+    expect(leader.changeMembership(add(3))).toEqual({ kind: "accepted", index: 2, term: 1 });
   });
 
   test("M1: a single voter refuses changes until its no-op is durable", () => {
@@ -63,51 +63,57 @@ describe("configuration changes", () => {
     leader.tick(10);
     leader.persist(1);
     expect(leader.status).toMatchObject({ role: "leader", commitIndex: 0 });
-    expect(leader.change(add(1))).toEqual({ kind: "refused", why: "notReady" });
+    expect(leader.changeMembership(add(1))).toEqual({ kind: "refused", why: "notReady" });
     leader.persist();
-    expect(leader.change(add(1))).toMatchObject({ kind: "accepted" });
+    expect(leader.changeMembership(add(1))).toMatchObject({ kind: "accepted" });
   });
 
   test("M1: a change is refused while a majority of the new voters lacks the no-op, since they may abstain from elections", () => {
     const leader = new TestServer().elect();
-    const sent = leader.takeSent();
+    const sent = leader.drainOutbox();
     for (const { to, request } of sent) if (to === 1) leader.receive(to, request, accepted(1));
     expect(leader.status.commitIndex).toBe(1);
-    expect(leader.change(remove(1))).toEqual({ kind: "refused", why: "notReady" });
+    expect(leader.changeMembership(remove(1))).toEqual({ kind: "refused", why: "notReady" });
     for (const { to, request } of sent) if (to === 2) leader.receive(to, request, accepted(1));
-    expect(leader.change(remove(1))).toMatchObject({ kind: "accepted" });
+    expect(leader.changeMembership(remove(1))).toMatchObject({ kind: "accepted" });
   });
 
   test("a member moves to an address that no other member has", () => {
     const leader = new TestServer().lead();
     commit(leader, { kind: "move", id: 1, address: "new:1" });
     expect(leader.status.configuration[1]).toEqual({ id: 1, address: "new:1", voter: true });
-    expect(leader.change({ kind: "move", id: 2, address: "new:1" })).toMatchObject({ why: "addressTaken" });
-    expect(leader.change({ kind: "move", id: 7, address: "new:7" })).toMatchObject({ why: "unknownMember" });
+    expect(leader.changeMembership({ kind: "move", id: 2, address: "new:1" })).toMatchObject({
+      why: "addressTaken",
+    });
+    expect(leader.changeMembership({ kind: "move", id: 7, address: "new:7" })).toMatchObject({
+      why: "unknownMember",
+    });
   });
 
   test("a follower that the majority depends on does not move", () => {
     const leader = new TestServer({ voters: [0, 1] }).lead();
-    expect(leader.change({ kind: "move", id: 1, address: "new:1" })).toMatchObject({ why: "noQuorum" });
+    expect(leader.changeMembership({ kind: "move", id: 1, address: "new:1" })).toMatchObject({
+      why: "noQuorum",
+    });
     commit(leader, { kind: "move", id: 0, address: "new:0" });
   });
 
   test("M2: a change is refused while the previous one is uncommitted", () => {
     const leader = new TestServer().lead();
-    expect(leader.change(add(3))).toMatchObject({ kind: "accepted" });
-    expect(leader.change(add(4))).toEqual({ kind: "refused", why: "inProgress" });
+    expect(leader.changeMembership(add(3))).toMatchObject({ kind: "accepted" });
+    expect(leader.changeMembership(add(4))).toEqual({ kind: "refused", why: "inProgress" });
     leader.persist();
     leader.acceptAll(1, 2);
-    expect(leader.change(add(4))).toMatchObject({ kind: "accepted" });
+    expect(leader.changeMembership(add(4))).toMatchObject({ kind: "accepted" });
   });
 
   test("M2: only a leader with free disk space accepts a change", () => {
     const server = new TestServer({ term: 1 });
     server.answerTo(appendEntries(1, [0, 0]));
-    expect(server.change(add(3))).toEqual({ kind: "notLeader", leaderId: 1 });
+    expect(server.changeMembership(add(3))).toEqual({ kind: "notLeader", leaderId: 1 });
     const leader = new TestServer().lead();
     leader.fillDisk();
-    expect(leader.change(add(3))).toEqual({ kind: "diskFull" });
+    expect(leader.changeMembership(add(3))).toEqual({ kind: "diskFull" });
   });
 
   test("M2, M5: invalid changes are refused with their reason, and the configuration is unchanged", () => {
@@ -122,16 +128,16 @@ describe("configuration changes", () => {
       [remove(9), "unknownMember"],
     ];
     for (const [change, why] of refusals)
-      expect(leader.change(change)).toEqual({ kind: "refused", why } as never);
+      expect(leader.changeMembership(change)).toEqual({ kind: "refused", why } as never);
     const alone = new TestServer({ voters: [0] }).elect();
-    expect(alone.change(remove(0))).toEqual({ kind: "refused", why: "lastVoter" });
+    expect(alone.changeMembership(remove(0))).toEqual({ kind: "refused", why: "lastVoter" });
     expect(leader.status.configurationIndex).toBe(2);
   });
 
   test("M2: a cluster cannot have more than MAX_MEMBERS servers", () => {
     const voters = Array.from({ length: MAX_MEMBERS }, (_, id) => id);
     const leader = new TestServer({ voters }).lead();
-    expect(leader.change(add(MAX_MEMBERS))).toEqual({ kind: "refused", why: "tooMany" });
+    expect(leader.changeMembership(add(MAX_MEMBERS))).toEqual({ kind: "refused", why: "tooMany" });
   });
 
   test("M2: a change is refused if no majority of the new voters is reachable", () => {
@@ -140,8 +146,8 @@ describe("configuration changes", () => {
       leader.tick();
       leader.acceptAll(1);
     }
-    expect(leader.change(remove(1))).toEqual({ kind: "refused", why: "noQuorum" });
-    expect(leader.change(remove(2))).toMatchObject({ kind: "accepted" });
+    expect(leader.changeMembership(remove(1))).toEqual({ kind: "refused", why: "noQuorum" });
+    expect(leader.changeMembership(remove(2))).toMatchObject({ kind: "accepted" });
   });
 
   test("M3: after a change is truncated, the previous configuration is in effect again", () => {
@@ -172,11 +178,11 @@ describe("non-voters", () => {
     commit(leader, add(3));
     leader.propose("a");
     leader.persist();
-    const sent = leader.takeSent();
+    const sent = leader.drainOutbox();
     expect([1, 2, 3].map((id) => appendsIn(sent, id).length)).toEqual([1, 1, 0]);
     for (const { to, request } of sent) if (to === 1) leader.receive(to, request, accepted(1));
     expect(leader.status.commitIndex).toBe(3);
-    expect(appendsIn(leader.takeSent(), 3)[0]?.entries).toMatchObject([{ index: 3 }]);
+    expect(appendsIn(leader.drainOutbox(), 3)[0]?.entries).toMatchObject([{ index: 3 }]);
   });
 
   test("M5: do not count for a leader's majority: a leader that reaches only non-voters steps down", () => {
@@ -196,7 +202,7 @@ describe("non-voters", () => {
     expect(nonVoter.status.role).toBe("follower");
     const voter = new TestServer({ id: 1, configuration });
     voter.tick(10);
-    expect(voter.takeSent().map(({ to }) => to)).toEqual([2]);
+    expect(voter.drainOutbox().map(({ to }) => to)).toEqual([2]);
   });
 
   test("M5, dissertation §4.2.2: vote if asked, because a newer configuration may have made them voters", () => {
@@ -214,10 +220,10 @@ describe("non-voters", () => {
 
   test("M5, dissertation §4.2.1: can be promoted once a round of replication took less than an election timeout", () => {
     const leader = new TestServer().lead();
-    expect(leader.change(add(3))).toMatchObject({ kind: "accepted" });
+    expect(leader.changeMembership(add(3))).toMatchObject({ kind: "accepted" });
     leader.persist();
     leader.acceptAll(1, 2);
-    expect(leader.change(promote(3))).toEqual({ kind: "refused", why: "notCaughtUp" });
+    expect(leader.changeMembership(promote(3))).toEqual({ kind: "refused", why: "notCaughtUp" });
     // The first round, which starts at the beginning of the log, takes longer.
     for (let ticks = 0; ticks < 12; ticks += 1) {
       leader.tick();
@@ -225,16 +231,16 @@ describe("non-voters", () => {
     }
     leader.tick(3);
     leader.acceptAll();
-    expect(leader.change(promote(3))).toEqual({ kind: "refused", why: "notCaughtUp" });
+    expect(leader.changeMembership(promote(3))).toEqual({ kind: "refused", why: "notCaughtUp" });
     leader.tick(3);
     leader.acceptAll();
-    expect(leader.change(promote(3))).toMatchObject({ kind: "accepted" });
+    expect(leader.changeMembership(promote(3))).toMatchObject({ kind: "accepted" });
     expect(leader.status.configuration).toEqual(members([0, 1, 2, 3]));
   });
 
   test("M5: cannot be promoted while they store nothing, although they reply and had caught up before", () => {
     const leader = new TestServer().lead();
-    leader.change(add(3));
+    leader.changeMembership(add(3));
     leader.persist();
     leader.acceptAll();
     leader.tick(3);
@@ -242,20 +248,20 @@ describe("non-voters", () => {
     leader.propose("a");
     leader.persist();
     for (let ticks = 0; ticks < 20; ticks += 1) {
-      for (const { to, request } of leader.takeSent()) {
+      for (const { to, request } of leader.drainOutbox()) {
         const isStored = to === 3 && request.kind === "appendEntries" && request.entries.length > 0;
         if (!isStored) leader.receive(to, request, accepted(1));
       }
       leader.tick();
     }
-    expect(leader.change(promote(3))).toEqual({ kind: "refused", why: "notCaughtUp" });
+    expect(leader.changeMembership(promote(3))).toEqual({ kind: "refused", why: "notCaughtUp" });
   });
 });
 
 describe("removed servers", () => {
   test("M4: a leader that removes itself continues without counting itself, and steps down once the change is committed", () => {
     const leader = new TestServer().lead();
-    expect(leader.change(remove(0))).toMatchObject({ kind: "accepted" });
+    expect(leader.changeMembership(remove(0))).toMatchObject({ kind: "accepted" });
     leader.persist();
     leader.acceptAll(1);
     expect(leader.status).toMatchObject({ role: "leader", commitIndex: 1 });
@@ -271,12 +277,12 @@ describe("removed servers", () => {
 
   test("M4: a removed leader commits pending proposals before it steps down, and accepts no new ones", () => {
     const leader = new TestServer().lead();
-    leader.change(remove(0));
+    leader.changeMembership(remove(0));
     leader.persist();
-    const change = leader.takeSent();
+    const change = leader.drainOutbox();
     leader.propose("a");
     leader.persist();
-    const command = leader.takeSent();
+    const command = leader.drainOutbox();
     for (const { to, request } of change) leader.receive(to, request, accepted(1));
     expect(leader.status).toMatchObject({ role: "leader", commitIndex: 2, transferTo: 1 });
     expect(leader.propose("b")).toBe(false);
@@ -288,7 +294,7 @@ describe("removed servers", () => {
     const log = [...logOf(1), configurationEntry(2, 1, members([1, 2]))];
     const server = new TestServer({ log });
     server.tick(10);
-    const calls = server.takeSent();
+    const calls = server.drainOutbox();
     expect(calls.map(({ to }) => to)).toEqual([1, 2]);
     for (const { to, request } of calls.slice(0, 1)) server.receive(to, request, voteReply(2, true));
     expect(server.status.role).toBe("preCandidate");
@@ -304,15 +310,15 @@ describe("removed servers", () => {
     const leader = new TestServer({ voters: [0, 1, 2, 3] }).lead();
     leader.propose("a");
     leader.persist();
-    const sent = leader.takeSent();
+    const sent = leader.drainOutbox();
     for (const { to, request } of sent) if (to === 1) leader.receive(to, request, accepted(1));
-    leader.change(remove(3));
+    leader.changeMembership(remove(3));
     leader.persist();
     for (const { to, request } of sent) if (to === 3) leader.receive(to, request, accepted(1));
     expect(leader.status.commitIndex).toBe(2);
-    leader.takeSent();
+    leader.drainOutbox();
     leader.tick(3);
-    expect(new Set(leader.takeSent().map(({ to }) => to))).toEqual(new Set([1, 2]));
+    expect(new Set(leader.drainOutbox().map(({ to }) => to))).toEqual(new Set([1, 2]));
   });
 
   test("M4, Raft §5.4.1: a joining server abstains from elections until it holds what was committed when it asked to join", () => {
@@ -361,15 +367,17 @@ test("a follower does not move while the other one is unreachable", () => {
     leader.tick();
     leader.acceptAll(1);
   }
-  expect(leader.change({ kind: "move", id: 1, address: "a:1" })).toMatchObject({ why: "noQuorum" });
-  expect(leader.change({ kind: "move", id: 2, address: "a:1" })).toMatchObject({ kind: "accepted" });
+  expect(leader.changeMembership({ kind: "move", id: 1, address: "a:1" })).toMatchObject({ why: "noQuorum" });
+  expect(leader.changeMembership({ kind: "move", id: 2, address: "a:1" })).toMatchObject({
+    kind: "accepted",
+  });
 });
 
 test("M5: a new member is probed at the end of the log, and no entries are kept for it before it replies", () => {
   const leader = new TestServer().lead();
-  leader.change(add(3));
-  expect(appendsIn(leader.takeSent(), 3)).toMatchObject([{ prevLogIndex: 2, entries: [] }]);
-  expect(leader.turn((raft) => raft.replicatedIndex)).toBe(1);
+  leader.changeMembership(add(3));
+  expect(appendsIn(leader.drainOutbox(), 3)).toMatchObject([{ prevLogIndex: 2, entries: [] }]);
+  expect(leader.runTurn((raft) => raft.replicatedIndex)).toBe(1);
 });
 
 test("M5: a non-voter gets the committed entries only, also when later ones would fit the batch", () => {
@@ -379,7 +387,7 @@ test("M5: a non-voter gets the committed entries only, also when later ones woul
   leader.acceptAll();
   for (const text of "ab") leader.propose(text);
   leader.persist(1);
-  expect(appendsIn(leader.takeSent(), 1)).toMatchObject([{ entries: [{ index: 2 }] }]);
+  expect(appendsIn(leader.drainOutbox(), 1)).toMatchObject([{ entries: [{ index: 2 }] }]);
 });
 
 test.each([
@@ -387,17 +395,17 @@ test.each([
   ["after an election timeout if its successor does not catch up", false, 20],
 ])("M4: a removed leader steps down %s", (_, diskFull, ticks) => {
   const leader = new TestServer().lead();
-  leader.change(remove(0));
-  const change = leader.takeSent();
+  leader.changeMembership(remove(0));
+  const change = leader.drainOutbox();
   leader.propose("never acknowledged");
-  leader.takeSent();
+  leader.drainOutbox();
   for (const { to, request } of change) leader.receive(to, request, { ...accepted(1), diskFull });
   for (let tick = 0; tick < ticks; tick += 1) {
     leader.acceptAll();
     // After this, a heartbeat is due with the last tick.
-    if (tick === ticks - 3) leader.turn((raft) => raft.stalled());
+    if (tick === ticks - 3) leader.runTurn((raft) => raft.handleProcessPause());
     leader.tick();
   }
   expect(leader.events.at(-1)).toEqual({ kind: "becameFollower", term: 1, reason: "removed" });
-  expect(leader.takeSent()).toEqual([]);
+  expect(leader.drainOutbox()).toEqual([]);
 });

@@ -193,7 +193,7 @@ function figure8c(): { readonly cluster: TestCluster; readonly held: () => reado
 
 /** Advances the time until followers grant pre-votes again, but not until they stand for election themselves. */
 function forgetLeader(cluster: TestCluster): void {
-  for (const { id } of cluster.up) cluster.tick(id, 12);
+  for (const { id } of cluster.runningServers) cluster.tick(id, 12);
 }
 
 /** Advances only this server's time, through two elections: in the first it may learn of a higher term. */

@@ -30,8 +30,8 @@ test("S6: only the outcome of the outstanding snapshot ends its transfer", () =>
   progress.sentSnapshot(snapshot);
   progress.matched(1);
   expect([progress.finish(entries), progress.finishSnapshot({ ...snapshot })]).toEqual(["other", false]);
-  expect([progress.state, progress.promisedIndex]).toEqual(["snapshot", 9]);
-  expect([progress.finishSnapshot(snapshot), progress.state, progress.promisedIndex]).toEqual([
+  expect([progress.state, progress.matchOrSnapshotIndex]).toEqual(["snapshot", 9]);
+  expect([progress.finishSnapshot(snapshot), progress.state, progress.matchOrSnapshotIndex]).toEqual([
     true,
     "probe",
     1,
@@ -45,19 +45,19 @@ test("P4: a follower has lost entries if the last heartbeat conflicts at or befo
   progress.lastHeartbeat = heartbeat;
   const replies = [refused(1), refused(1, [6, 0]), refused(1, [5, 0])];
   expect(replies.map((reply) => progress.firstLostEntry(heartbeat, reply))).toEqual([null, null, 5]);
-  progress.lostEntries(4);
+  progress.rollBackMatchIndex(4);
   expect(progress).toMatchObject({ state: "probe", matchIndex: 4, nextIndex: 5 });
 });
 
 test("M5: a follower has caught up while neither its last round nor the present one reaches the limit", () => {
   const { catchUp } = new Progress(6, 100);
   catchUp.advance(4, 8, 101);
-  expect(catchUp.isWithin(10, 101)).toBe(false);
+  expect(catchUp.areRoundsShorterThan(10, 101)).toBe(false);
   catchUp.advance(5, 8, 109);
   catchUp.advance(7, 8, 115);
-  expect([catchUp.isWithin(9, 115), catchUp.isWithin(10, 118), catchUp.isWithin(10, 119)]).toEqual([
-    false,
-    true,
-    false,
-  ]);
+  expect([
+    catchUp.areRoundsShorterThan(9, 115),
+    catchUp.areRoundsShorterThan(10, 118),
+    catchUp.areRoundsShorterThan(10, 119),
+  ]).toEqual([false, true, false]);
 });

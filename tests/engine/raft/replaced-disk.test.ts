@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { hardStateAfterLoss, hardStateAfterLostEnd } from "../../../src/engine/raft/hard-state.ts";
+import { hardStateAfterDiskLoss, hardStateAfterLostLogTail } from "../../../src/engine/raft/hard-state.ts";
 import { TestServer } from "./harness.ts";
 import {
   accepted,
@@ -14,7 +14,7 @@ import {
 import { TestCluster } from "./test-cluster.ts";
 
 /** A server with an empty disk, while the highest term of the others is 4. */
-const withReplacedDisk = () => new TestServer({ hardState: hardStateAfterLoss(4, 0) });
+const withReplacedDisk = () => new TestServer({ hardState: hardStateAfterDiskLoss(4, 0) });
 
 describe("P9: a server with a replaced disk", () => {
   test("P9: grants neither votes nor pre-votes in any term, and does not stand for election", () => {
@@ -24,7 +24,7 @@ describe("P9: a server with a replaced disk", () => {
     expect(server.answerTo(requestVote(9, 2, [9, 7], { preVote: true }))).toEqual(voteReply(8, false));
     server.tick(100);
     expect(server.status).toMatchObject({ role: "follower", votedFor: null, abstains: true });
-    expect(server.takeSent()).toEqual([]);
+    expect(server.drainOutbox()).toEqual([]);
   });
 
   test("P9: refuses leaders of earlier terms, and follows later ones", () => {
@@ -68,7 +68,7 @@ describe("P9: a server with a replaced disk", () => {
   });
 
   test("P9: does not abstain if all servers are still in term 0", () => {
-    const server = new TestServer({ hardState: hardStateAfterLoss(0, 0) });
+    const server = new TestServer({ hardState: hardStateAfterDiskLoss(0, 0) });
     expect(server.status).toMatchObject({ currentTerm: 1, votedFor: 0, abstains: false });
     expect(server.answerTo(requestVote(1, 2, [0, 0]))).toEqual(voteReply(1, false));
   });
@@ -129,12 +129,12 @@ describe("P9: a server with a replaced disk", () => {
 
 /** Its log ended with entry 3 of term 4. */
 const withLostEnd = () =>
-  new TestServer({ hardState: hardStateAfterLostEnd(hardState(4), { index: 3, term: 4 }) });
+  new TestServer({ hardState: hardStateAfterLostLogTail(hardState(4), { index: 3, term: 4 }) });
 
 test("P17: a server that has lost the end of its log votes as if it had that end, and does not stand", () => {
   const server = withLostEnd();
   server.tick(100);
-  expect(server.takeSent()).toEqual([]);
+  expect(server.drainOutbox()).toEqual([]);
   expect(server.answerTo(requestVote(5, 2, [2, 4], { preVote: true }))).toEqual(voteReply(4, false));
   expect(server.answerTo(requestVote(5, 2, [9, 3]))).toEqual(voteReply(5, false));
   server.restart();

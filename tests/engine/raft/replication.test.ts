@@ -10,7 +10,7 @@ import type { RaftOptions } from "../../../src/engine/raft/options.ts";
 const ones = (count: number): readonly Term[] => Array.from({ length: count }, () => 1);
 
 function sentTo(leader: TestServer, to: MemberId) {
-  return appendsIn(leader.takeSent(), to);
+  return appendsIn(leader.drainOutbox(), to);
 }
 
 /** A leader with 100 entries and its no-op. Follower 1 has just reported an empty log. */
@@ -52,13 +52,13 @@ describe("a follower that lags behind", () => {
 
   test("then the leader writes new entries when it sends them, or when no reply is awaited any more", () => {
     const leader = new TestServer({ options: { pipelinesOnlyFullBatches: true } }).lead();
-    const propose = (key: string) => leader.turn((raft) => void raft.propose(textCommand(key)));
+    const propose = (key: string) => leader.runTurn((raft) => void raft.propose(textCommand(key)));
     const durable = () => {
       leader.persist();
       return leader.status.durableIndex;
     };
     propose("a");
-    const [first, second] = leader.takeSent();
+    const [first, second] = leader.drainOutbox();
     propose("b");
     propose("c");
     expect(durable()).toBe(2);
@@ -66,21 +66,21 @@ describe("a follower that lags behind", () => {
     expect(durable()).toBe(4);
     propose("d");
     expect(durable()).toBe(4);
-    for (const { to, request } of [defined(second, "a batch"), ...leader.takeSent()])
-      leader.turn((raft) => raft.handleLost(to, request));
+    for (const { to, request } of [defined(second, "a batch"), ...leader.drainOutbox()])
+      leader.runTurn((raft) => raft.handleLost(to, request));
     expect(durable()).toBe(5);
   });
 
   test("a leader that is not set so writes new entries at once, also those that it cannot send yet", () => {
     const leader = new TestServer({ options: { maxInflight: 1 } }).lead();
-    for (const key of ["a", "b"]) leader.turn((raft) => void raft.propose(textCommand(key)));
+    for (const key of ["a", "b"]) leader.runTurn((raft) => void raft.propose(textCommand(key)));
     leader.persist();
     expect([sentTo(leader, 1).map(shapeOf), leader.status.durableIndex]).toEqual([["1+1"], 3]);
   });
 
   test("R7: gets larger batches only if its link is wide", () => {
     const leader = new TestServer({ options: { maxBatchBytes: 1000 } }).lead();
-    leader.turn((raft) => {
+    leader.runTurn((raft) => {
       for (let n = 0; n < 6; n++) raft.propose(textCommand("key", 800));
       const { requests } = raft.takeBatch({ ...DEFAULT_LINKS, highBandwidth: [1] });
       expect(appendsIn(requests, 1).map(shapeOf)).toEqual(["1+4", "5+2"]);
@@ -95,7 +95,7 @@ describe("a follower that lags behind", () => {
     const [single] = sentTo(withEmptyFollower({ maxBatchBytes: 1 }), 1);
     expect(single?.entries).toHaveLength(1);
     const leader = new TestServer({ options: { maxBatchBytes: 1000 } }).lead();
-    leader.turn((raft) => {
+    leader.runTurn((raft) => {
       raft.propose(textCommand("small"));
       raft.propose(textCommand("large", 5000));
       raft.propose(textCommand("small"));
@@ -116,7 +116,7 @@ describe("a follower that lags behind", () => {
   test("R7: does not delay other followers", () => {
     const leader = withEmptyFollower({ maxBatchEntries: 10 });
     leader.persist();
-    leader.takeSent();
+    leader.drainOutbox();
     leader.receive(2, appendEntries(2, [100, 1], { leaderId: 0, terms: [2] }), accepted(2));
     expect(leader.status.commitIndex).toBe(101);
     leader.propose("a");
@@ -126,7 +126,7 @@ describe("a follower that lags behind", () => {
   test("R7: gets nothing after a lost request until the next heartbeat, then everything after matchIndex", () => {
     const leader = withEmptyFollower({ maxBatchEntries: 10 });
     leader.receive(1, defined(sentTo(leader, 1)[0], "a batch"), accepted(2));
-    for (const request of sentTo(leader, 1)) leader.lose(1, request);
+    for (const request of sentTo(leader, 1)) leader.reportRequestLost(1, request);
     leader.propose("a");
     leader.tick(2);
     expect(sentTo(leader, 1)).toEqual([]);
@@ -141,7 +141,7 @@ describe("a follower that lags behind", () => {
     leader.tick(3);
     const heartbeat = defined(sentTo(leader, 1)[0], "a heartbeat");
     leader.propose("a");
-    leader.lose(1, defined(sentTo(leader, 1)[0], "an AppendEntries"));
+    leader.reportRequestLost(1, defined(sentTo(leader, 1)[0], "an AppendEntries"));
     leader.receive(1, heartbeat, accepted(1));
     expect(sentTo(leader, 1).map(shapeOf)).toEqual(["1+1"]);
   });
@@ -171,7 +171,7 @@ describe("a follower that lags behind", () => {
 
   test("R7: gets a lost probe again at the same place, not from the beginning of the log", () => {
     const leader = new TestServer({ log: logOf(1, 1, 1, 1) }).elect();
-    leader.lose(1, defined(sentTo(leader, 1)[0], "a probe"));
+    leader.reportRequestLost(1, defined(sentTo(leader, 1)[0], "a probe"));
     leader.tick(10);
     expect(sentTo(leader, 1).map(shapeOf)).toContain("4+1");
   });
@@ -183,7 +183,7 @@ function refusalsUntilEqual(leaderTerms: readonly Term[], terms: readonly Term[]
   const follower = new TestServer({ id: 1, log: logOf(...terms), term: 8 });
   let refusals = 0;
   for (let round = 0; round < 200 && leader.outbox.length > 0; round += 1) {
-    for (const { to, request } of leader.takeSent()) {
+    for (const { to, request } of leader.drainOutbox()) {
       if (to !== 1 || request.kind !== "appendEntries") continue;
       const reply = follower.answerTo(request);
       if (reply.kind !== "appendEntriesReply") throw new Error("an answer of another kind");
@@ -258,7 +258,7 @@ describe("Raft figure 7", () => {
       const leader = new TestServer({ log: logOf(1, 1, 1, 4, 4, 5, 5, 6, 6, 6), term: 7 }).elect();
       const follower = new TestServer({ id: 1, log: logOf(...terms), term: 7 });
       for (let round = 0; round < 10 && leader.outbox.length > 0; round += 1) {
-        for (const { to, request } of leader.takeSent()) {
+        for (const { to, request } of leader.drainOutbox()) {
           if (to === 1) leader.receive(1, request, follower.answerTo(request));
         }
       }
@@ -286,7 +286,7 @@ test("R5: the loss of a heartbeat, or of entries that have arrived since, does n
   leader.propose("a");
   const lost = sentTo(leader, 1);
   leader.receive(1, appendEntries(1, [2, 1]), accepted(1));
-  for (const request of lost) leader.lose(1, request);
+  for (const request of lost) leader.reportRequestLost(1, request);
   leader.receive(1, appendEntries(1, [2, 1]), refused(1));
   for (const text of "bc") leader.propose(text);
   expect(sentTo(leader, 1).map(shapeOf)).toEqual(["2+1", "3+1"]);

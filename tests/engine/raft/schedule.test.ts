@@ -36,7 +36,7 @@ type Step = readonly [weight: number, take: (cluster: TestCluster, number: numbe
 
 function withServer(take: (cluster: TestCluster, server: ManualServer, number: number) => void): Step[1] {
   return (cluster, number) => {
-    const server = pickOrNull(cluster.random, cluster.up);
+    const server = pickOrNull(cluster.random, cluster.runningServers);
     if (server !== null) take(cluster, server, number);
   };
 }
@@ -62,7 +62,7 @@ function propose(cluster: TestCluster, server: ManualServer, number: number): vo
 }
 
 function crashOrRestart(cluster: TestCluster, server: ManualServer): void {
-  const down = pickOrNull(cluster.random, cluster.down);
+  const down = pickOrNull(cluster.random, cluster.crashedServers);
   if (down !== null && cluster.random.chance(0.7)) cluster.restart(down.id);
   else cluster.crash(server.id);
 }
@@ -75,7 +75,7 @@ function takeSnapshot(cluster: TestCluster, { id, appliedIndex }: ManualServer):
 }
 
 function toggleDiskSpace(cluster: TestCluster, { id, disk }: ManualServer): void {
-  if (disk.full) cluster.freeDiskSpace(id);
+  if (disk.isFull) cluster.freeDiskSpace(id);
   else if (cluster.random.chance(0.3)) cluster.fillDisk(id);
 }
 
@@ -86,12 +86,12 @@ function toggleDiskSpace(cluster: TestCluster, { id, disk }: ManualServer): void
  */
 function loseDisk(cluster: TestCluster, { id }: ManualServer): void {
   if (cluster.servers.some(({ disk }) => disk.hardState.abstainsUntil !== null)) return;
-  const configuration = cluster.configurationWithout(id);
+  const configuration = cluster.configurationAgreedByOthers(id);
   if (configuration === null || votersOf(configuration).length < 3) return;
   cluster.crash(id);
   cluster.messages = cluster.messages.filter(({ call }) => call.from !== id || !carriesChange(call.request));
-  for (const server of cluster.up) cluster.tick(server.id, ELECTION_TIMEOUT_MAX_TICKS);
-  if (cluster.configurationWithout(id) === null) return;
+  for (const server of cluster.runningServers) cluster.tick(server.id, ELECTION_TIMEOUT_MAX_TICKS);
+  if (cluster.configurationAgreedByOthers(id) === null) return;
   cluster.replaceDisk(id);
   cluster.restart(id);
 }
@@ -120,12 +120,12 @@ function changeMembers(cluster: TestCluster, server: ManualServer): void {
   const added = pickOrNull(random, waiting);
   const promoted = pickOrNull(random, nonVoters);
   if (promoted !== null && random.chance(0.6))
-    cluster.change(leader.id, { kind: "promote", id: promoted.id });
+    cluster.changeMembership(leader.id, { kind: "promote", id: promoted.id });
   else if (added !== null && random.chance(0.7)) {
-    cluster.change(leader.id, { kind: "add", id: added.id, address: "" });
+    cluster.changeMembership(leader.id, { kind: "add", id: added.id, address: "" });
   } else {
     const removed = pickOrNull(random, servers);
-    if (removed !== null) cluster.change(leader.id, { kind: "remove", id: removed.id });
+    if (removed !== null) cluster.changeMembership(leader.id, { kind: "remove", id: removed.id });
   }
 }
 
@@ -148,18 +148,15 @@ function join(cluster: TestCluster): void {
 function transfer(cluster: TestCluster, server: ManualServer): void {
   const { random, servers } = cluster;
   const to = random.chance(0.5) ? null : random.int(0, servers.length - 1);
-  cluster.transfer((cluster.leader ?? server).id, to);
+  cluster.transferLeadership((cluster.leader ?? server).id, to);
 }
 
 const steps: readonly Step[] = [
   [30, withServer((cluster, { id }) => cluster.tick(id))],
   [45, withMessage(deliverSome)],
-  [
-    12,
-    withServer((cluster, { id, disk }) => disk.canComplete && cluster.persist(id, cluster.random.int(1, 2))),
-  ],
+  [12, withServer((cluster, { id, disk }) => disk.canFlush && cluster.persist(id, cluster.random.int(1, 2)))],
   [5, withServer(propose)],
-  [2, withMessage((cluster, message) => cluster.lose(message))],
+  [2, withMessage((cluster, message) => cluster.dropMessage(message))],
   [2, withMessage((cluster, message) => cluster.duplicate(message))],
   [1, withMessage((cluster, message) => cluster.expire(message))],
   [1.5, withServer(crashOrRestart)],
@@ -187,7 +184,7 @@ function pickStep(cluster: TestCluster): Step[1] {
 /** Repairs everything. Soon there must be one leader, and all members must hold and apply the same log. */
 function converge(cluster: TestCluster): void {
   cluster.healLinks();
-  for (const { id } of cluster.down) cluster.restart(id);
+  for (const { id } of cluster.crashedServers) cluster.restart(id);
   for (const { id } of cluster.servers) cluster.freeDiskSpace(id);
   // A leader that has not reached a majority for almost an election timeout may still step down first.
   cluster.run(2 * ELECTION_TIMEOUT_MAX_TICKS);

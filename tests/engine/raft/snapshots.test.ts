@@ -36,7 +36,7 @@ function snapshotsIn(requests: readonly OutgoingRequest[]): readonly InstallSnap
 
 /** Empties the outbox and returns the only InstallSnapshot in it. */
 function takeSnapshotSent(leader: TestServer): InstallSnapshot {
-  const [request, ...others] = snapshotsIn(leader.takeSent());
+  const [request, ...others] = snapshotsIn(leader.drainOutbox());
   if (request === undefined || others.length > 0) throw new Error("not one snapshot was sent");
   return request;
 }
@@ -49,7 +49,7 @@ describe("compaction", () => {
     const server = new TestServer({ voters: [0] });
     server.tick(10);
     server.persist();
-    server.turn((raft) => {
+    server.runTurn((raft) => {
       raft.propose(textCommand("a"));
       raft.compact({ index: 1, term: 1 }, 1);
     });
@@ -118,7 +118,7 @@ describe("a leader whose follower needs discarded entries", () => {
     leader.propose("f");
     leader.persist();
     leader.tick(6);
-    const sent = leader.takeSent();
+    const sent = leader.drainOutbox();
     expect(snapshotsIn(sent)).toEqual([]);
     expect(appendsIn(sent, 2).map(shapeOf)).toEqual(["0+0", "0+0"]);
   });
@@ -128,16 +128,16 @@ describe("a leader whose follower needs discarded entries", () => {
     const request = takeSnapshotSent(leader);
     leader.propose("f");
     leader.persist();
-    leader.takeSent();
+    leader.drainOutbox();
     leader.receive(2, request, installReply(1, true));
-    expect(appendsIn(leader.takeSent(), 2).map(shapeOf)).toEqual(["6+1"]);
+    expect(appendsIn(leader.drainOutbox(), 2).map(shapeOf)).toEqual(["6+1"]);
     expect(leader.status.commitIndex).toBe(6);
   });
 
   test("S6: after a failure, sends its newest snapshot with the next heartbeat", () => {
     for (const how of ["lost", "refused"] as const) {
       const leader = leaderThatCompacted();
-      const sent = leader.takeSent();
+      const sent = leader.drainOutbox();
       const [request] = snapshotsIn(sent);
       const [heartbeat] = appendsIn(sent, 2);
       if (request === undefined || heartbeat === undefined) throw new Error("nothing was sent");
@@ -145,10 +145,10 @@ describe("a leader whose follower needs discarded entries", () => {
       leader.persist();
       leader.acceptAll(1);
       leader.compact(7);
-      if (how === "lost") leader.lose(2, request);
+      if (how === "lost") leader.reportRequestLost(2, request);
       else leader.receive(2, request, installReply(1, false));
       leader.receive(2, heartbeat, accepted(1));
-      expect(snapshotsIn(leader.takeSent())).toEqual([]);
+      expect(snapshotsIn(leader.drainOutbox())).toEqual([]);
       leader.tick(3);
       expect(takeSnapshotSent(leader).snapshot).toEqual({ index: 7, term: 1 });
     }
@@ -158,7 +158,7 @@ describe("a leader whose follower needs discarded entries", () => {
     const leader = new TestServer({ options: { maxBatchEntries: 1, maxInflight: 3 } }).lead();
     leader.propose("a", "b", "c", "d");
     leader.persist();
-    const sent = leader.takeSent();
+    const sent = leader.drainOutbox();
     const [first, second, third, ...others] = appendsIn(sent, 2);
     if (first === undefined || second === undefined || third === undefined) throw new Error("none were sent");
     expect(others).toEqual([]);
@@ -168,12 +168,12 @@ describe("a leader whose follower needs discarded entries", () => {
     leader.receive(2, first, accepted(1));
     const request = takeSnapshotSent(leader);
     leader.receive(2, second, refused(1, [2, 1]));
-    leader.lose(2, third);
+    leader.reportRequestLost(2, third);
     leader.tick(6);
-    expect(snapshotsIn(leader.takeSent())).toEqual([]);
+    expect(snapshotsIn(leader.drainOutbox())).toEqual([]);
     leader.receive(2, request, installReply(1, true));
     leader.propose("e");
-    expect(appendsIn(leader.takeSent(), 2).map(shapeOf)).toEqual(["5+0", "5+1"]);
+    expect(appendsIn(leader.drainOutbox(), 2).map(shapeOf)).toEqual(["5+0", "5+1"]);
   });
 
   test("S6: sends the next snapshot if the follower needs entries that were discarded meanwhile", () => {
@@ -183,7 +183,7 @@ describe("a leader whose follower needs discarded entries", () => {
     leader.persist();
     leader.acceptAll(1);
     leader.compact(8);
-    leader.takeSent();
+    leader.drainOutbox();
     leader.receive(2, request, installReply(1, true));
     expect(takeSnapshotSent(leader).snapshot).toEqual({ index: 8, term: 1 });
   });
@@ -193,10 +193,10 @@ describe("a leader whose follower needs discarded entries", () => {
     const request = takeSnapshotSent(leader);
     leader.receive(2, request, installReply(1, true));
     leader.receive(2, request, installReply(1, false));
-    leader.lose(2, request);
+    leader.reportRequestLost(2, request);
     leader.receive(2, { ...request, term: 0 }, installReply(1, true));
     leader.propose("f");
-    expect(appendsIn(leader.takeSent(), 2).map(shapeOf)).toEqual(["6+0", "6+1"]);
+    expect(appendsIn(leader.drainOutbox(), 2).map(shapeOf)).toEqual(["6+0", "6+1"]);
   });
 
   test("E5: steps down if the reply has a higher term", () => {
@@ -209,7 +209,7 @@ describe("a leader whose follower needs discarded entries", () => {
     const leader = leaderThatCompacted();
     for (let tick = 0; tick < 60; tick += 1) {
       leader.tick();
-      for (const { to, request } of leader.takeSent()) {
+      for (const { to, request } of leader.drainOutbox()) {
         if (to === 2 && request.kind === "appendEntries") leader.receive(2, request, accepted(1));
       }
     }
@@ -222,10 +222,10 @@ describe("a leader whose follower needs discarded entries", () => {
     leader.ask(appendEntries(2, [6, 1]));
     leader.persist();
     leader.elect();
-    leader.takeSent();
+    leader.drainOutbox();
     leader.receive(2, request, installReply(1, true));
     leader.tick(3);
-    expect(snapshotsIn(leader.takeSent())).toEqual([]);
+    expect(snapshotsIn(leader.drainOutbox())).toEqual([]);
   });
 });
 
@@ -251,10 +251,10 @@ describe("a follower that receives a snapshot", () => {
 
   test("S4: in the turn of an install, only entries after the snapshot are returned as committed", () => {
     const server = new TestServer({ log: logOf(1, 1, 1, 1), term: 1 });
-    server.turn((raft) => {
-      server.feed(raft, appendEntries(1, [4, 1], { leaderCommit: 4 }));
-      server.feed(raft, installSnapshot(1, [7, 1]));
-      server.feed(raft, appendEntries(1, [7, 1], { terms: [1, 1], leaderCommit: 8 }));
+    server.runTurn((raft) => {
+      server.submitRequest(raft, appendEntries(1, [4, 1], { leaderCommit: 4 }));
+      server.submitRequest(raft, installSnapshot(1, [7, 1]));
+      server.submitRequest(raft, appendEntries(1, [7, 1], { terms: [1, 1], leaderCommit: 8 }));
     });
     expect(server.batches.at(-1)).toMatchObject({ install: { index: 7 }, committed: [{ index: 8 }] });
     expect(server.appliedIndex).toBe(8);
@@ -373,7 +373,7 @@ test("S2: the log is kept for followers that can continue at its base, and not f
     leader.persist();
     leader.acceptAll(1);
     leader.compact(through);
-    expect(leader.turn((raft) => raft.replicatedIndex)).toBe(replicated);
+    expect(leader.runTurn((raft) => raft.replicatedIndex)).toBe(replicated);
   }
 });
 

@@ -25,9 +25,9 @@ export class TestCluster extends ManualCluster {
   /** Delivers all messages and completes all writes until there are no more. */
   settle(): void {
     for (let round = 0; round < 1000; round += 1) {
-      for (const { id, disk } of this.up) if (disk.canComplete) this.persist(id);
+      for (const { id, disk } of this.runningServers) if (disk.canFlush) this.persist(id);
       const [next] = this.messages;
-      if (next === undefined && this.up.every(({ disk }) => !disk.canComplete)) return;
+      if (next === undefined && this.runningServers.every(({ disk }) => !disk.canFlush)) return;
       for (const message of this.messages) this.deliver(message);
     }
     assert(false, "the servers keep sending messages without any time passing");
@@ -36,7 +36,7 @@ export class TestCluster extends ManualCluster {
   /** Advances the time of all servers. Messages and writes take no time. */
   run(ticks: number): void {
     for (let i = 0; i < ticks; i += 1) {
-      for (const { id } of this.up) this.tick(id);
+      for (const { id } of this.runningServers) this.tick(id);
       this.settle();
     }
   }

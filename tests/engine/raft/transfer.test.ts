@@ -26,14 +26,17 @@ describe("a leader that transfers leadership", () => {
     const leader = new TestServer().lead();
     leader.propose("a");
     leader.persist();
-    const entries = leader.takeSent();
-    expect(leader.transfer(2)).toEqual({ kind: "accepted", to: 2 });
+    const entries = leader.drainOutbox();
+    expect(leader.transferLeadership(2)).toEqual({ kind: "accepted", to: 2 });
     expect(leader.status).toMatchObject({ role: "leader", transferTo: 2 });
-    expect(leader.turn((raft) => raft.propose(textCommand("b")))).toEqual({ kind: "transferring", to: 2 });
-    expect(leader.change({ kind: "remove", id: 1 })).toEqual({ kind: "refused", why: "transferring" });
-    expect(calls(leader.takeSent())).toEqual([]);
+    expect(leader.runTurn((raft) => raft.propose(textCommand("b")))).toEqual({ kind: "transferring", to: 2 });
+    expect(leader.changeMembership({ kind: "remove", id: 1 })).toEqual({
+      kind: "refused",
+      why: "transferring",
+    });
+    expect(calls(leader.drainOutbox())).toEqual([]);
     for (const { to, request } of entries) if (to === 2) leader.receive(to, request, accepted(1));
-    expect(calls(leader.takeSent())).toEqual([[2, timeoutNow(1, 0)]]);
+    expect(calls(leader.drainOutbox())).toEqual([[2, timeoutNow(1, 0)]]);
     expect(leader.events.at(-1)).toEqual({ kind: "transferStarted", term: 1, to: 2 });
   });
 
@@ -41,20 +44,20 @@ describe("a leader that transfers leadership", () => {
     const leader = new TestServer({ voters: [0, 1, 2, 3, 4] }).lead();
     leader.propose("a");
     leader.persist();
-    const entries = leader.takeSent();
-    leader.transfer(1);
+    const entries = leader.drainOutbox();
+    leader.transferLeadership(1);
     for (const { to, request } of entries) if (to === 1) leader.receive(to, request, accepted(1));
-    expect(calls(leader.takeSent())).toEqual([]);
+    expect(calls(leader.drainOutbox())).toEqual([]);
     for (const { to, request } of entries) if (to === 2) leader.receive(to, request, accepted(1));
-    expect(calls(leader.takeSent())).toHaveLength(1);
+    expect(calls(leader.drainOutbox())).toHaveLength(1);
   });
 
   test("dissertation §3.10: sends TimeoutNow again with every heartbeat, and gives up after an election timeout", () => {
     const leader = new TestServer().lead();
-    leader.transfer(1);
+    leader.transferLeadership(1);
     const sent: number[] = [];
     for (let ticks = 0; ticks < 25; ticks += 1) {
-      for (const { to, request } of leader.takeSent()) {
+      for (const { to, request } of leader.drainOutbox()) {
         if (request.kind === "timeoutNow") sent.push(ticks);
         else leader.receive(to, request, accepted(1));
       }
@@ -68,10 +71,10 @@ describe("a leader that transfers leadership", () => {
 
   test("dissertation §3.10: gives up when the successor refuses the last TimeoutNow, but not an earlier one", () => {
     const leader = new TestServer().lead();
-    leader.transfer(1);
-    const [first] = calls(leader.takeSent());
+    leader.transferLeadership(1);
+    const [first] = calls(leader.drainOutbox());
     leader.tick(3);
-    const [second] = calls(leader.takeSent());
+    const [second] = calls(leader.drainOutbox());
     if (first === undefined || second === undefined) throw new Error("it asks twice");
     leader.receive(1, first[1], doesNotStand);
     leader.receive(1, second[1], stands);
@@ -84,30 +87,30 @@ describe("a leader that transfers leadership", () => {
     const leader = new TestServer({ configuration: members([0, 1, 2, 3], [4]) }).lead();
     leader.propose("a");
     leader.persist();
-    for (const { to, request } of leader.takeSent()) {
+    for (const { to, request } of leader.drainOutbox()) {
       if (to === 4) leader.receive(to, request, accepted(1));
       if (to === 3) leader.receive(to, request, accepted(1));
       if (to === 2) leader.receive(to, request, { ...accepted(1), diskFull: true });
     }
-    expect(leader.transfer()).toEqual({ kind: "accepted", to: 3 });
-    expect(leader.transfer()).toEqual({ kind: "accepted", to: 3 });
-    expect(leader.transfer(3)).toEqual({ kind: "accepted", to: 3 });
-    expect(leader.transfer(1)).toEqual({ kind: "refused", why: "inProgress" });
+    expect(leader.transferLeadership()).toEqual({ kind: "accepted", to: 3 });
+    expect(leader.transferLeadership()).toEqual({ kind: "accepted", to: 3 });
+    expect(leader.transferLeadership(3)).toEqual({ kind: "accepted", to: 3 });
+    expect(leader.transferLeadership(1)).toEqual({ kind: "refused", why: "inProgress" });
   });
 
   test("dissertation §3.10: refuses servers that cannot take over", () => {
     const leader = new TestServer({ configuration: members([0, 1, 2], [4]) }).lead();
-    expect(leader.transfer(0)).toEqual({ kind: "refused", why: "self" });
-    expect(leader.transfer(9)).toEqual({ kind: "refused", why: "unknownMember" });
-    expect(leader.transfer(4)).toEqual({ kind: "refused", why: "notVoter" });
+    expect(leader.transferLeadership(0)).toEqual({ kind: "refused", why: "self" });
+    expect(leader.transferLeadership(9)).toEqual({ kind: "refused", why: "unknownMember" });
+    expect(leader.transferLeadership(4)).toEqual({ kind: "refused", why: "notVoter" });
     for (let ticks = 0; ticks < 30; ticks += 1) {
       leader.tick();
       leader.acceptAll(1);
     }
-    expect(leader.transfer(2)).toEqual({ kind: "refused", why: "unreachable" });
+    expect(leader.transferLeadership(2)).toEqual({ kind: "refused", why: "unreachable" });
     const alone = new TestServer({ voters: [0] }).elect();
-    expect(alone.transfer()).toEqual({ kind: "refused", why: "noSuccessor" });
-    expect(new TestServer().transfer()).toEqual({ kind: "notLeader", leaderId: null });
+    expect(alone.transferLeadership()).toEqual({ kind: "refused", why: "noSuccessor" });
+    expect(new TestServer().transferLeadership()).toEqual({ kind: "notLeader", leaderId: null });
   });
 });
 
@@ -117,9 +120,9 @@ describe("a follower that receives TimeoutNow", () => {
     const rpc = server.ask(timeoutNow(1));
     expect(server.replies.get(rpc)).toEqual(stands);
     expect(server.status).toMatchObject({ role: "candidate", currentTerm: 2, votedFor: 0 });
-    expect(server.takeSent()).toEqual([]);
+    expect(server.drainOutbox()).toEqual([]);
     server.persist();
-    const asked = server.takeSent();
+    const asked = server.drainOutbox();
     expect(asked.map(({ to }) => to)).toEqual([1, 2]);
     for (const { to, request } of asked.slice(0, 1)) server.receive(to, request, voteReply(2, true));
     expect(server.status.role).toBe("leader");
@@ -151,9 +154,9 @@ describe("a follower that receives TimeoutNow", () => {
 
 test("a repeated TimeoutNow is reported once, and a higher term in its reply deposes the leader", () => {
   const leader = new TestServer().lead();
-  leader.transfer(1);
+  leader.transferLeadership(1);
   leader.tick(3);
-  for (const [to, request] of calls(leader.takeSent()))
+  for (const [to, request] of calls(leader.drainOutbox()))
     leader.receive(to, request, { ...doesNotStand, term: 2 });
   expect(leader.events.slice(-3).map(({ kind }) => kind)).toEqual([
     "becameLeader",
@@ -167,14 +170,14 @@ test.each([
   ["the operator's choice stays", 1, []],
 ])("when the successor has just stopped, %s", (_, named, next) => {
   const leader = new TestServer().lead();
-  expect(leader.transfer(named)).toEqual({ kind: "accepted", to: 1 });
-  for (const [to, request] of calls(leader.takeSent())) leader.lose(to, request);
-  expect(calls(leader.takeSent()).map(([to]) => to)).toEqual(next);
+  expect(leader.transferLeadership(named)).toEqual({ kind: "accepted", to: 1 });
+  for (const [to, request] of calls(leader.drainOutbox())) leader.reportRequestLost(to, request);
+  expect(calls(leader.drainOutbox()).map(([to]) => to)).toEqual(next);
 });
 
 test("a leader that has given way stays out of two elections, and then stands again", () => {
   const server = new TestServer().lead();
-  server.turn((raft) => raft.resignLeadership("stepDown"));
+  server.runTurn((raft) => raft.resignLeadership("stepDown"));
   for (let ticks = 0; ticks < 25; ticks++) server.tick();
   expect(server.status.role).toBe("follower");
   expect(server.elect().status.currentTerm).toBe(2);

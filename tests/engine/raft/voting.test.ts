@@ -47,9 +47,9 @@ describe("one vote per term", () => {
 
   test("E1: of two requests in one turn, only one gets the vote", () => {
     const server = new TestServer();
-    const [first, second] = server.turn((raft) => [
-      server.feed(raft, requestVote(1, 1, [0, 0])),
-      server.feed(raft, requestVote(1, 2, [0, 0])),
+    const [first, second] = server.runTurn((raft) => [
+      server.submitRequest(raft, requestVote(1, 1, [0, 0])),
+      server.submitRequest(raft, requestVote(1, 2, [0, 0])),
     ]);
     server.persist();
     expect(server.replies.get(first ?? 0)).toEqual(voteReply(1, true));
@@ -223,7 +223,7 @@ test("E7: a leader denies pre-votes however long its election took", () => {
   const server = new TestServer({ options: { randomInt: (_, max) => max } });
   server.tick(20);
   for (const ticks of [15, 0]) {
-    for (const { to, request } of server.takeSent()) server.receive(to, request, voteReply(1, true));
+    for (const { to, request } of server.drainOutbox()) server.receive(to, request, voteReply(1, true));
     server.persist();
     server.tick(ticks);
   }

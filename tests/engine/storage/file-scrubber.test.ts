@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
 import { AuthState } from "../../../src/engine/kv/auth/auth-state.ts";
 import type { FileScrubber } from "../../../src/engine/storage/file-scrubber.ts";
-import { Reserve } from "../../../src/engine/storage/fs/reserve.ts";
+import { DiskReserve } from "../../../src/engine/storage/fs/reserve.ts";
 import { stripLogPadding } from "../../../src/engine/storage/log/log-file.ts";
 import { countRebuilds } from "../../../src/engine/storage/rebuild/damaged-files.ts";
 import { openServerStorage } from "../../../src/engine/storage/server-storage.ts";
@@ -76,10 +76,10 @@ longTest.each([FILES.stateFile, CHECKPOINT, LOG])(
       await flip(member, path, at);
       await pass(scrubber);
       await pass(scrubber);
-      expect([found, scrubber.takeReplaced()]).toEqual([[path], []]);
+      expect([found, scrubber.takeRepairedFiles()]).toEqual([[path], []]);
       expect(scrubber.compactionIndexForRepair(4)).toBe(path === LOG ? 4 : 0);
       await member.checkpoint();
-      expect(scrubber.takeReplaced()).toMatchObject([{ path }]);
+      expect(scrubber.takeRepairedFiles()).toMatchObject([{ path }]);
       disk.killAll();
       expect((await Member.start(disk.mount())).machine.get("c")).toBe("2");
     }
@@ -91,7 +91,7 @@ test.each([HINT, USERS])("P13: %s is rewritten at once", async (path) => {
   const intact = await contentOf(member, path);
   await flip(member, path, 20);
   await pass(scrubber);
-  expect(scrubber.takeReplaced()).toMatchObject([{ path }]);
+  expect(scrubber.takeRepairedFiles()).toMatchObject([{ path }]);
   expect(await contentOf(member, path)).toEqual(intact);
 });
 
@@ -112,7 +112,7 @@ test("copies of the last three damaged files are kept, and count as no rebuilds"
 test("I8: the copy of a damaged file takes nothing from the reserve", async () => {
   const { disk, member } = await sample();
   await member.storage.close();
-  const reserve = new Reserve(member.fs, FILES.directory, async () => disk.freeBytes, 400);
+  const reserve = new DiskReserve(member.fs, FILES.directory, async () => disk.freeBytes, 400);
   await reserve.resize(() => 10_000);
   const { storage } = await openServerStorage(member.fs, STATE_DIR, IDENTITY.serverId, { reserve });
   const scrubber = defined(storage.fileScrubber, "real storage has one");

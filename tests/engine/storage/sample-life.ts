@@ -6,10 +6,10 @@ import { expect } from "bun:test";
 
 import { decodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
-import type { LogWrite, Persist } from "../../../src/engine/raft/batch.ts";
+import type { LogWrite, PendingDiskWrites } from "../../../src/engine/raft/batch.ts";
 import type { Entry, LogIndex } from "../../../src/engine/raft/entry.ts";
 import type { HardState } from "../../../src/engine/raft/hard-state.ts";
-import { ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
 import type { MemoryFileSystem } from "../../../src/sim/world/memory-file-system.ts";
 import { createServerStorage, openServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import type { RecoveredStorage, Storage } from "../../../src/engine/storage/storage.ts";
@@ -34,7 +34,7 @@ export const STATE_DIR = "data/raft_state";
 export const OPTIONS = { maxLogFileBytes: 900 };
 
 type Step =
-  | { readonly kind: "persist"; readonly persist: Persist }
+  | { readonly kind: "persist"; readonly persist: PendingDiskWrites }
   /** Finishes a snapshot of the server's own state. A later `compact` uses it. */
   | { readonly kind: "prepare"; readonly position: SnapshotPosition }
   /** Receives a leader's snapshot. A later `install` uses it. */
@@ -106,14 +106,14 @@ export interface Progress {
   /** null until the creation of the server is acknowledged. */
   acknowledged: Durable | null;
   /** The call of `persist` that had not returned when the process died. */
-  inFlight: Persist | null;
+  inFlight: PendingDiskWrites | null;
 }
 
 export const NEWBORN: Durable = {
   hardState: term(0),
-  snapshot: ORIGIN,
+  snapshot: LOG_ORIGIN,
   digest: null,
-  base: ORIGIN,
+  base: LOG_ORIGIN,
   entries: [],
 };
 
@@ -174,7 +174,7 @@ function leaderSnapshotOnce(position: SnapshotPosition): ReturnType<typeof leade
   return snapshot;
 }
 
-function after(before: Durable, { hardState, writes }: Persist): Durable {
+function after(before: Durable, { hardState, writes }: PendingDiskWrites): Durable {
   return writes.reduce(written, { ...before, hardState: hardState ?? before.hardState });
 }
 
@@ -233,7 +233,7 @@ function isSame({ hardState, snapshot, log }: RecoveredStorage, expected: Durabl
   return (
     baseTerm === log.base.term &&
     Bun.deepEquals(hardState, expected.hardState) &&
-    Bun.deepEquals(snapshot?.info.position ?? ORIGIN, expected.snapshot) &&
+    Bun.deepEquals(snapshot?.info.position ?? LOG_ORIGIN, expected.snapshot) &&
     Bun.deepEquals(log.entries, expected.entries.slice(removed)) &&
     digestOf(snapshot) === expected.digest
   );

@@ -3,7 +3,7 @@ import { RaftKvError } from "../../../src/base/errors.ts";
 import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { initialConfiguration, type Configuration } from "../../../src/engine/raft/configuration.ts";
-import type { LogWrite, Persist } from "../../../src/engine/raft/batch.ts";
+import type { LogWrite, PendingDiskWrites } from "../../../src/engine/raft/batch.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import type { HardState } from "../../../src/engine/raft/hard-state.ts";
 import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
@@ -78,7 +78,7 @@ export function truncate(from: number): LogWrite {
   return { kind: "truncate", from };
 }
 
-export function group(hardState: HardState | null, ...writes: readonly LogWrite[]): Persist {
+export function group(hardState: HardState | null, ...writes: readonly LogWrite[]): PendingDiskWrites {
   return { hardState, writes };
 }
 
@@ -98,7 +98,7 @@ export function install({ position }: SnapshotInfo): LogWrite {
 export async function writeServer(
   fs: FileSystem,
   stateDir: string,
-  groups: readonly Persist[],
+  groups: readonly PendingDiskWrites[],
   options: LogOptions = {},
 ): Promise<void> {
   await createServerStorage(fs, stateDir, IDENTITY);
@@ -109,7 +109,7 @@ export async function writeServer(
 
 /** Returns the files of a server that was killed after it had persisted the groups. */
 export async function killedServer(
-  groups: readonly Persist[],
+  groups: readonly PendingDiskWrites[],
   options: LogOptions = {},
   disk = new MemoryDisk(),
 ): Promise<MemoryFileSystem> {

@@ -86,7 +86,7 @@ export class Member {
     const { store } = this.machine;
     for (let left = steps; left > 0 && store.reclaimer.reclaimStep(true) !== null; left--);
     for (const segments of [store.segments, ...this.#retired]) {
-      if (segments.needsStorage) await untilThereIsRoom(() => this.storage.spill(segments));
+      if (segments.hasPendingIo) await untilThereIsRoom(() => this.storage.spill(segments));
     }
     await this.storage.writeBack(store.segments.tuning.chunkBytes);
   }
@@ -99,7 +99,7 @@ export class Member {
       const frozen = this.machine.freeze();
       try {
         await pause();
-        if (frozen.segments !== null) await writer.include(frozen.segments);
+        if (frozen.segments !== null) await writer.includeSegments(frozen.segments);
         await pause();
         for (const section of frozen.sections()) await writer.append(section);
         frozen.release();

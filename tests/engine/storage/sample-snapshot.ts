@@ -2,11 +2,11 @@
 import { expect } from "bun:test";
 import { decodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
-import { sectionsOf, type KvState } from "../../../src/engine/kv/state/kv-state.ts";
+import { encodeStateSections, type KvState } from "../../../src/engine/kv/state/kv-state.ts";
 import { KvStateLoader } from "../../../src/engine/kv/state/kv-state-loader.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import type { Entry, LogIndex } from "../../../src/engine/raft/entry.ts";
-import { ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
 import type { SnapshotHeader } from "../../../src/engine/storage/snapshot/snapshot-file.ts";
@@ -72,7 +72,7 @@ export async function writeSnapshot(
 ): Promise<SnapshotInfo> {
   const writer = await SnapshotFileWriter.create(fs, path, header);
   await writeSections(writer, machine);
-  return snapshotInfoOf(header.position, writer.sum, []);
+  return snapshotInfoOf(header.position, writer.sizeAndChecksum, []);
 }
 
 /** Returns the bytes of a snapshot file of the machine. */
@@ -87,7 +87,7 @@ export async function prepareSnapshot(
   store: Storage,
   position: SnapshotPosition,
   entries: readonly Entry[],
-  base = ORIGIN,
+  base = LOG_ORIGIN,
 ): Promise<SnapshotWriter> {
   const writer = await store.prepareSnapshot(position, MEMBERS);
   await writeSections(writer, machineAt(base, entries, position.index));
@@ -123,7 +123,7 @@ export function digestOf(snapshot: SnapshotContent | null): string | null {
 /** Returns a machine with a copy of the state. */
 export function restored(state: KvState): KvStateMachine {
   const loader = new KvStateLoader(state.appliedIndex);
-  for (const section of sectionsOf(state)) expect(loader.add(section)).toBeNull();
+  for (const section of encodeStateSections(state)) expect(loader.add(section)).toBeNull();
   const copy = loader.finish();
   if (copy === null) throw new Error("the sections of a state are complete");
   const machine = new KvStateMachine();

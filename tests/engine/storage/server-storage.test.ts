@@ -2,11 +2,11 @@ import { expect, test } from "bun:test";
 
 import { array, assert as holds, asyncProperty, integer, oneof, record } from "fast-check";
 
-import type { Persist } from "../../../src/engine/raft/batch.ts";
+import type { PendingDiskWrites } from "../../../src/engine/raft/batch.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
-import { ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
 import { MemoryDisk, type FileOperation } from "../../../src/sim/world/memory-file-system.ts";
-import { COMMIT_HINT } from "../../../src/engine/storage/log/commit-files.ts";
+import { COMMIT_HINT_FILE } from "../../../src/engine/storage/log/commit-files.ts";
 import { makeDirectoryDurably } from "../../../src/engine/storage/fs/durable-files.ts";
 import type { LogOptions } from "../../../src/engine/storage/log/disk-log.ts";
 import {
@@ -45,7 +45,7 @@ onBothFileSystems((fresh) => {
       identity: IDENTITY,
       hardState: term(0),
       snapshot: null,
-      log: { base: ORIGIN, entries: [] },
+      log: { base: LOG_ORIGIN, entries: [] },
       repairs: [],
     });
     expect(await fs.listDirectory(stateDir)).toEqual(["server_1", "server_1.json"]);
@@ -156,7 +156,7 @@ onBothFileSystems((fresh) => {
     const snapshots = ["snapshot-7.jsonl", "snapshot-9.jsonl.tmp", "snapshot-12.jsonl.part"];
     for (const name of [
       "server_1.json.tmp",
-      `server_1/${COMMIT_HINT}`,
+      `server_1/${COMMIT_HINT_FILE}`,
       ...snapshots.map((each) => `server_1/${each}`),
     ]) {
       await fs.writeFile(`${directory}/${name}`, Buffer.from("ours"));
@@ -224,7 +224,7 @@ async function watched(plan: (operation: FileOperation) => string | null, option
   return { disk, storage, operations };
 }
 
-const GROUP: Persist = group(term(2), truncate(3), append(...puts(3, 12, 2, 80)));
+const GROUP: PendingDiskWrites = group(term(2), truncate(3), append(...puts(3, 12, 2, 80)));
 
 test("P5: after a failed write or sync, the storage writes nothing more", async () => {
   const { storage, operations } = await watched(() => null);
@@ -394,7 +394,7 @@ test("P2: a server in directories that an operator has just created survives a p
 
 test("P12: a power loss does not give a new server the commit hint of an earlier one", async () => {
   const disk = new MemoryDisk();
-  const hint = `raft_state/server_1/${COMMIT_HINT}`;
+  const hint = `raft_state/server_1/${COMMIT_HINT_FILE}`;
   await disk.mount().makeDirectory("raft_state/server_1");
   await disk.mount().writeFile(hint, Buffer.from("earlier"));
   disk.crash(() => true);

@@ -11,21 +11,23 @@ function changesAt(revisions: readonly number[], compactedRevision = 0): ChangeL
     store.writer.commit();
   }
   const list = new ChangeList(store, compactedRevision);
-  for (const revision of revisions) list.add(store.history.firstFrom(revision));
+  for (const revision of revisions) list.add(store.history.firstChangeSince(revision));
   return list;
 }
 
 test("a list has the changes that were added, and can be cut at any revision", () => {
   const list = changesAt([2, 3, 5, 6]);
   expect([list.length, list.firstRevision, list.lastRevision]).toEqual([4, 2, 6]);
-  expect(list.from(2)).toBe(list);
-  const rests = [3, 4, 6, 7].map((first) => Array.from(list.from(first), ({ modRevision }) => modRevision));
+  expect(list.sinceRevision(2)).toBe(list);
+  const rests = [3, 4, 6, 7].map((first) =>
+    Array.from(list.sinceRevision(first), ({ modRevision }) => modRevision),
+  );
   expect(rests).toEqual([[3, 5, 6], [5, 6], [6], []]);
 });
 
 test("a change of the compacted revision has no former version, even before that is freed", () => {
   const list = changesAt([4, 5], 4);
-  const formers = Array.from(list, (change) => list.formerIdOf(change));
+  const formers = Array.from(list, (change) => list.previousVersionId(change));
   expect(formers.map((id) => id && list.store.version(id).value)).toEqual([null, "v4"]);
 });
 
@@ -33,7 +35,7 @@ test("lists are equal if they have the same changes, and show the same former ve
   const list = changesAt([2, 3, 5]);
   const listOf = (changes: readonly number[], compactedRevision = 0): ChangeList => {
     const other = new ChangeList(list.store, compactedRevision);
-    for (const revision of changes) other.add(list.store.history.firstFrom(revision));
+    for (const revision of changes) other.add(list.store.history.firstChangeSince(revision));
     return other;
   };
   const others = [

@@ -29,12 +29,12 @@ class Fixture {
     for (const key of keys) {
       this.machine.apply(this.machine.appliedIndex + 1, { kind: "put", key, value: this.value, ...NO_IDS });
     }
-    this.hub.applied();
+    this.hub.onEntriesApplied();
   }
 
   compact(revision: number): void {
     this.machine.apply(this.machine.appliedIndex + 1, { kind: "compact", revision, ...NO_IDS });
-    this.hub.applied();
+    this.hub.onEntriesApplied();
   }
 
   watch(prefix: string, startRevision: number): RangeWatch {
@@ -148,7 +148,7 @@ test("a watch that is removed and added again while it is told of a change is to
   };
   hub.add(watch);
   machine.apply(1, { kind: "put", key: "a1", value: "", ...NO_IDS });
-  hub.applied();
+  hub.onEntriesApplied();
   expect(calls).toBe(1);
 });
 
@@ -195,7 +195,7 @@ test("W1: a watch ends as compacted when a snapshot replaces changes that it has
   leader.put("a1", "a2");
   leader.compact(3);
   follower.machine.restore(loaded(sectionsOf(leader.machine), 3));
-  follower.hub.applied();
+  follower.hub.onEntriesApplied();
   expect(follower.got).toEqual(["caught up", "compacted at 3"]);
 });
 
@@ -260,7 +260,7 @@ test.each([
   leader.put("a1", "a2", "c");
   leader.compact(revision);
   follower.machine.restore(loaded(sectionsOf(leader.machine), 4));
-  follower.hub.applied();
+  follower.hub.onEntriesApplied();
   follower.put("a3", "b");
   const isInStep = revision === 3;
   expect(follower.got.slice(2)).toEqual(isInStep ? [...got, "a3@5"] : got);

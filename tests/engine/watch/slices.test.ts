@@ -47,7 +47,7 @@ class Fixture {
   apply(content: CommandContent): void {
     const { machine } = this;
     machine.apply(machine.appliedIndex + 1, { ...content, request: null, routed: null } as never);
-    this.hub.applied();
+    this.hub.onEntriesApplied();
     while (machine.store.reclaimer.reclaimStep(true) !== null);
   }
 
@@ -68,7 +68,7 @@ class Fixture {
       whenDrained: (run) => this.tasks.push({ run }),
       send: (changes) => {
         const formers = [...changes].filter((change) => {
-          const id = changes.formerIdOf(change);
+          const id = changes.previousVersionId(change);
           return id !== null && changes.store.version(id).value === "v";
         });
         this.got.push(`${changes.length} with ${formers.length}`);
@@ -106,7 +106,7 @@ test.each([true, false])(
     hub.whenDelivered(() => expect(hub.revision).toBe(10_003));
     expect(fixture.finish()).toBeGreaterThan(4);
     expect([fixture.got, watch.isSyncedTo(10_003)]).toEqual([["10000 with 10000"], true]);
-    expect(machine.store.segments.pins.revision).toBe(Infinity);
+    expect(machine.store.segments.pins.oldestRevision).toBe(Infinity);
     expect.assertions(5);
   },
 );
@@ -121,7 +121,7 @@ test("W1: many watches of one change take turns, and each gets it once though a 
   machine.restore(loaded(sectionsOf(machine), machine.appliedIndex));
   fixture.finish();
   expect(fixture.got).toEqual(Array.from({ length: 1000 }, () => "1 with 0"));
-  expect(store.segments.pins.revision).toBe(Infinity);
+  expect(store.segments.pins.oldestRevision).toBe(Infinity);
 });
 
 test("I4: a client that does not read keeps compacted history only for some minutes", async () => {
@@ -131,11 +131,11 @@ test("I4: a client that does not read keeps compacted history only for some minu
   fixture.isDrained = false;
   fixture.put("a");
   await fixture.clock.advance(20 * 60_000);
-  expect(pins.revision).toBe(1);
+  expect(pins.oldestRevision).toBe(1);
   fixture.put("a");
   fixture.compact();
   await fixture.clock.advance(7 * 60_000);
-  expect(pins.revision).toBe(Infinity);
+  expect(pins.oldestRevision).toBe(Infinity);
   fixture.finish();
   expect(fixture.got).toEqual(["compacted"]);
 });

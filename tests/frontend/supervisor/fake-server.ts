@@ -5,7 +5,7 @@
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { parseArgs } from "node:util";
 import { parseMembers } from "../../../src/base/config/peers.ts";
-import { withAddresses } from "../../../src/leader-proxy/cluster.ts";
+import { fillDefaultAddresses } from "../../../src/leader-proxy/cluster.ts";
 import type { Configuration } from "../../../src/engine/raft/configuration.ts";
 import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
 import { RpcServer } from "../../../src/api/rpc-server.ts";
@@ -99,7 +99,7 @@ async function serve(): Promise<void> {
   );
   const { clusterId } = identity;
   const addressOf = (server: number): string => `127.0.0.1:${plan.basePort + server}`;
-  let configuration: Configuration = withAddresses(identity.members, addressOf);
+  let configuration: Configuration = fillDefaultAddresses(identity.members, addressOf);
   let changes = 0;
   const change = (next: Configuration): { success: boolean } => {
     configuration = next.toSorted((a, b) => a.id - b.id);

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { rmSync } from "node:fs";
-import { ForceMark } from "../../../src/server/lifecycle/facts/force-mark.ts";
+import { ForcedStartMarker } from "../../../src/server/lifecycle/facts/force-mark.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
-import { forceServerStorage } from "../../../src/engine/storage/recovery/forced-cluster.ts";
+import { forceNewClusterOnDisk } from "../../../src/engine/storage/recovery/forced-cluster.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { createServerStorage, openServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import { readIdentities } from "../../../src/engine/storage/state-file.ts";
@@ -37,20 +37,20 @@ async function expectOnlySurvivor(supervised: Supervised, clusterId: string | un
 
 test("B5, B6: a frontend forces the most complete server once, and sets the others aside", async () => {
   await using supervised = await stoppedCluster();
-  const forced = await (await supervised.supervisor()).adopt({ bump: 0 });
+  const forced = await (await supervised.supervisor()).adoptExistingCluster({ bump: 0 });
   expect(forced?.clusterId).not.toBe("old");
-  await (await supervised.supervisor()).adopt({ bump: 0 });
+  await (await supervised.supervisor()).adoptExistingCluster({ bump: 0 });
   await expectOnlySurvivor(supervised, forced?.clusterId);
 });
 
 test("B5: a frontend without the flag completes a change that was interrupted, or made by hand", async () => {
   await using supervised = await stoppedCluster();
-  await forceServerStorage(fs, supervised.stateDirectory, 1, {
+  await forceNewClusterOnDisk(fs, supervised.stateDirectory, 1, {
     clusterId: "new",
     bump: 0,
     check: async () => {},
   });
-  await (await supervised.supervisor()).adopt();
+  await (await supervised.supervisor()).adoptExistingCluster();
   await expectOnlySurvivor(supervised, "new");
 });
 
@@ -61,16 +61,18 @@ test.each(["destroyed", "deleted"])(
     const stateFile = `${supervised.stateDirectory}/server_1.json`;
     if (how === "deleted") rmSync(stateFile);
     else await Bun.write(stateFile, "{");
-    const forced = await (await supervised.supervisor()).adopt({ bump: 0 });
+    const forced = await (await supervised.supervisor()).adoptExistingCluster({ bump: 0 });
     await expectOnlySurvivor(supervised, forced?.clusterId);
   },
 );
 
 test("B6: a frontend repeats a refusal until it has started without the flag", async () => {
   await using supervised = await stoppedCluster();
-  await new ForceMark(fs, supervised.stateDirectory, "frontend").set("server 3 leads the cluster");
-  await expect((await supervised.supervisor()).adopt({ bump: 0 })).rejects.toThrow("waits for an operator");
-  await (await supervised.supervisor()).adopt();
-  const forced = await (await supervised.supervisor()).adopt({ bump: 0 });
+  await new ForcedStartMarker(fs, supervised.stateDirectory, "frontend").set("server 3 leads the cluster");
+  await expect((await supervised.supervisor()).adoptExistingCluster({ bump: 0 })).rejects.toThrow(
+    "waits for an operator",
+  );
+  await (await supervised.supervisor()).adoptExistingCluster();
+  const forced = await (await supervised.supervisor()).adoptExistingCluster({ bump: 0 });
   await expectOnlySurvivor(supervised, forced?.clusterId);
 });

@@ -42,7 +42,7 @@ describe("StartServer of an id outside the cluster", () => {
 
     // From then on it is a server like any other, also for the next frontend.
     await supervised.kill(3);
-    await (await supervised.supervisor()).adopt();
+    await (await supervised.supervisor()).adoptExistingCluster();
     expect(await supervised.startServer(3)).toBe("");
     expect(await commandLine(supervised, 3)).not.toContain("--join");
   });
@@ -95,7 +95,7 @@ describe("StartServer of an id outside the cluster", () => {
     const { clusterId } = supervised.cluster ?? { clusterId: "" };
     const record = { state: "started", clusterId, members } as const;
     await writeClusterRecord(new OsFileSystem(), supervised.stateDirectory, record);
-    await (await supervised.supervisor()).adopt();
+    await (await supervised.supervisor()).adoptExistingCluster();
     expect(await supervised.startServer(MAX_MEMBERS)).toBe(
       "the cluster has 15 servers already: remove one before server 15 is added",
     );
@@ -117,7 +117,7 @@ describe("a removed server", () => {
     const supervisor = await withCluster(supervised, 3);
     const state = await readFile(join(supervised.stateDirectory, "server_1.json"), "utf8");
     await supervised.membership.remove(1, null);
-    await supervisor.retire(1);
+    await supervisor.stopRemovedServer(1);
     expect(await supervised.ids()).toEqual([0, 2]);
     await recorded(supervised, 0, 2);
     expect(await readFile(join(supervised.stateDirectory, "server_1.json"), "utf8")).toBe(state);
@@ -165,7 +165,7 @@ describe("a cluster whose members have changed", () => {
     await rm(join(supervised.stateDirectory, "cluster.json"));
     const { cluster } = supervised;
     const later = await supervised.supervisor();
-    expect(await later.adopt()).toEqual(cluster);
+    expect(await later.adoptExistingCluster()).toEqual(cluster);
     await later.startMembers(patiently());
     expect(await supervised.ids()).toEqual([0, 3]);
   });
@@ -182,7 +182,7 @@ describe("a cluster whose members have changed", () => {
       const record = { state: "started", clusterId, members } as const;
       await writeClusterRecord(new OsFileSystem(), supervised.stateDirectory, record);
       const later = await supervised.supervisor();
-      await later.adopt();
+      await later.adoptExistingCluster();
       await later.startMembers(patiently());
       const elsewhere = {
         code: "failedPrecondition",

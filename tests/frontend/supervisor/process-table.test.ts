@@ -37,9 +37,9 @@ test("F5: a server of the state directory is found until its process is gone, ev
   expect(await waitFor("the server", async () => (await table.find())[0])).toEqual(expected);
   child.kill("SIGSTOP");
   expect(await table.find()).toEqual([expected]);
-  expect(await table.isGone(expected)).toBe(false);
+  expect(await table.hasFullyExited(expected)).toBe(false);
   child.kill("SIGKILL");
-  await waitFor("its end", () => table.isGone(expected));
+  await waitFor("its end", () => table.hasFullyExited(expected));
   expect(await table.find()).toEqual([]);
 });
 
@@ -58,7 +58,7 @@ test("F5: processes with a similar command line are not found and get no signal"
   for (const { pid } of strangers) {
     expect(await table.signal({ pid, id: 0 }, "SIGKILL")).toBe(false);
     // While it starts, a process has no command line.
-    await waitFor("its command line", () => table.isGone({ pid, id: 0 }));
+    await waitFor("its command line", () => table.hasFullyExited({ pid, id: 0 }));
   }
   expect(strangers.filter(({ exitCode, signalCode }) => (exitCode ?? signalCode) !== null)).toEqual([]);
 });
@@ -108,6 +108,6 @@ test.each([
   start("raftserver1", ...serverArguments(0, directory.path));
   const itsTable = new ProcessTable(directory.path);
   const server = await waitFor("the server", async () => (await itsTable.find())[0]);
-  expect(await table.isOfOtherFrontend(server)).toBe(isForeign);
-  expect(await itsTable.isOfOtherFrontend(server)).toBe(false);
+  expect(await table.belongsToOtherFrontend(server)).toBe(isForeign);
+  expect(await itsTable.belongsToOtherFrontend(server)).toBe(false);
 });

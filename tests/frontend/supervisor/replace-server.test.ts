@@ -51,7 +51,7 @@ longTest(
     );
     // The next frontend knows the cluster and none of the old files.
     const { cluster } = supervised;
-    expect(await (await supervised.supervisor()).adopt()).toEqual(cluster);
+    expect(await (await supervised.supervisor()).adoptExistingCluster()).toEqual(cluster);
   },
 );
 

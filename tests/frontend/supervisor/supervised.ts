@@ -8,7 +8,7 @@ import { parseConfig, type Config } from "../../../src/base/config/config.ts";
 import { CurrentCluster } from "../../../src/leader-proxy/current-cluster.ts";
 import { frontEndService } from "../../../src/api/native/frontend-service.ts";
 import { Membership } from "../../../src/leader-proxy/membership.ts";
-import { routedKeys, Router } from "../../../src/frontend/router.ts";
+import { routerKeyHandlers, Router } from "../../../src/frontend/router.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
@@ -95,7 +95,7 @@ active = 0,1,2
       fs,
       command: FAKE_COMMAND,
       logger: createLogger("test"),
-      onCluster: (cluster) => {
+      onClusterChanged: (cluster) => {
         this.states.push(cluster);
         this.#current.set(cluster);
       },
@@ -110,14 +110,16 @@ active = 0,1,2
     const current = this.#current;
     const service = frontEndService({
       timeline: journalService(current, null).Timeline,
-      compare: async () => ({}),
-      current,
-      keys: routedKeys(new Router({ current, limits: this.#config.limits, requestTimeoutMs: PATIENT_MS })),
+      compareMembers: async () => ({}),
+      currentCluster: current,
+      keyHandlers: routerKeyHandlers(
+        new Router({ currentCluster: current, limits: this.#config.limits, requestTimeoutMs: PATIENT_MS }),
+      ),
       membership: this.membership,
       servers: this.#supervisor,
       version: "test",
       authorizeStart: async () => {},
-      savedRightsOf: () => Promise.reject(new Error("unexpected call")),
+      rightsFromUserFiles: () => Promise.reject(new Error("unexpected call")),
     });
     return (await service.StartServer({ arg: id }, anonymousCall(PATIENT_MS))).error ?? "";
   }
@@ -146,7 +148,7 @@ active = 0,1,2
 
   /** Kills server `id` and waits until its process is gone. */
   async kill(id: number): Promise<void> {
-    await this.processes.end({ id, pid: await this.pid(id) }, 0);
+    await this.processes.terminate({ id, pid: await this.pid(id) }, 0);
   }
 
   async files(): Promise<readonly string[]> {
@@ -160,7 +162,7 @@ active = 0,1,2
   /** Ends all servers and removes the directory. Calls `beforeRemoval` when nothing uses the directory any more. */
   async close(beforeRemoval: () => void = () => {}): Promise<void> {
     this.#current.set(null);
-    await this.processes.endAll(0);
+    await this.processes.terminateAll(0);
     await this.#supervisor?.release();
     beforeRemoval();
     await rm(this.root, { recursive: true, force: true });

@@ -4,7 +4,7 @@ import { createServer } from "node:net";
 import { join } from "node:path";
 import { defined } from "../../../src/base/assert.ts";
 import { readClusterRecord, writeClusterRecord } from "../../../src/frontend/supervisor/cluster-record.ts";
-import { MEMBER_SETTINGS } from "../../../src/base/config/runtime-settings.ts";
+import { MEMBER_RUNTIME_SETTINGS } from "../../../src/base/config/runtime-settings.ts";
 import { FrontendLock } from "../../../src/frontend/supervisor/frontend-lock.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
 import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
@@ -43,7 +43,7 @@ describe("StartRaft", () => {
     await using supervised = await Supervised.create();
     await (await supervised.supervisor()).startRaft(1);
     const environment = await readFile(`/proc/${await supervised.pid(0)}/environ`, "utf8");
-    for (const [name, value] of Object.entries(MEMBER_SETTINGS)) {
+    for (const [name, value] of Object.entries(MEMBER_RUNTIME_SETTINGS)) {
       expect(environment.split("\0")).toContain(`${name}=${process.env[name] ?? value}`);
     }
   });
@@ -255,7 +255,7 @@ describe("the next frontend", () => {
     const { cluster } = supervised;
     await supervised.kill(1);
     const later = await supervised.supervisor();
-    await later.adopt();
+    await later.adoptExistingCluster();
     expect(supervised.cluster).toEqual(cluster);
     expect([...(await supervised.pids()).keys()]).toEqual([0, 2]);
     await later.startServer(1, patiently());
@@ -273,7 +273,7 @@ describe("the next frontend", () => {
       await rm(join(supervised.stateDirectory, name));
     }
     const later = await supervised.supervisor();
-    await later.adopt();
+    await later.adoptExistingCluster();
     expect(supervised.cluster).toEqual(cluster);
     const record = await readClusterRecord(new OsFileSystem(), supervised.stateDirectory);
     const { clusterId } = defined(cluster, "a cluster");
@@ -288,7 +288,7 @@ describe("the next frontend", () => {
     for (const id of [1, 2]) await supervised.kill(id);
     for (const name of ["cluster.json", "server_2.json"]) await rm(join(supervised.stateDirectory, name));
     const later = await supervised.supervisor();
-    await later.adopt();
+    await later.adoptExistingCluster();
     expect(supervised.cluster).toEqual(cluster);
     const record = await readClusterRecord(new OsFileSystem(), supervised.stateDirectory);
     expect(record).toMatchObject({ state: "started", members: initialConfiguration([0, 1, 2]) });
@@ -298,7 +298,7 @@ describe("the next frontend", () => {
     await using supervised = await Supervised.create();
     await (await supervised.supervisor()).startRaft(2);
     await (await supervised.supervisor()).stopAll();
-    await supervised.processes.endAll(0);
+    await supervised.processes.terminateAll(0);
     await rm(join(supervised.stateDirectory, "cluster.json"));
     const identity = { clusterId: "other", serverId: 1, members: initialConfiguration([0, 1]) };
     const file = encodeStateFile({
@@ -310,7 +310,7 @@ describe("the next frontend", () => {
     await writeFile(join(supervised.stateDirectory, "server_1.json"), file);
     const files = await supervised.files();
     const later = await supervised.supervisor();
-    const error: unknown = await later.adopt().catch((reason: unknown) => reason);
+    const error: unknown = await later.adoptExistingCluster().catch((reason: unknown) => reason);
     expect(error).toMatchObject({ code: "failedPrecondition" });
     expect(String(error)).toMatch(/different clusters: [^\n]+$/);
     expect(await supervised.files()).toEqual(files);
@@ -325,7 +325,7 @@ describe("the next frontend", () => {
     const record = { state: "starting", clusterId: "half", members: initialConfiguration([0]) } as const;
     await writeClusterRecord(new OsFileSystem(), supervised.stateDirectory, record);
     const later = await supervised.supervisor();
-    await later.adopt();
+    await later.adoptExistingCluster();
     expect(supervised.cluster).toBeNull();
     await later.startRaft(1);
     expect((await supervised.pids()).get(0)).toHaveLength(1);
@@ -333,7 +333,7 @@ describe("the next frontend", () => {
 
   test("finds no cluster in an empty directory", async () => {
     await using supervised = await Supervised.create();
-    expect(await (await supervised.supervisor()).adopt()).toBeNull();
+    expect(await (await supervised.supervisor()).adoptExistingCluster()).toBeNull();
     expect(supervised.states).toEqual([]);
   });
 

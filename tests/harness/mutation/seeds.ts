@@ -1,5 +1,5 @@
 /** Simulates the seeds in its arguments, until one violates a property. Reports that as `bun test` does. */
-import { settingsOf } from "../../../src/sim/settings.ts";
+import { settingsFromSeed } from "../../../src/sim/settings.ts";
 import { simulate } from "../../../src/sim/simulation.ts";
 import { executions, saveExecutions } from "./loader.ts";
 
@@ -7,7 +7,7 @@ import { executions, saveExecutions } from "./loader.ts";
 const whileLoading = [...executions];
 
 for (const seed of process.argv.slice(2).map(Number)) {
-  const { violation } = simulate({ seed, settings: settingsOf(seed) });
+  const { violation } = simulate({ seed, settings: settingsFromSeed(seed) });
   process.stderr.write(
     violation === null ? `(pass) seed ${seed}\n` : `(fail) seed ${seed}: ${violation.property}\n`,
   );

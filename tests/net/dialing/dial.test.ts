@@ -10,8 +10,8 @@ function named(...ips: readonly string[]) {
   const peers = new ScriptedPeers();
   peers.own.configuration = [0, 1, 2].map((id) => ({ id, address: `m${id}.test:2380`, voter: true }));
   peers.answers.ping = (_, host) => ({ error: `m${host}` });
-  const { records, faults } = peers.network.addresses;
-  records.set("m1", ips);
+  const { dnsOverrides, dnsFaultByHost } = peers.network.addresses;
+  dnsOverrides.set("m1", ips);
   const clientOf = (id: number) =>
     new RpcClient(
       "KeyValueStore",
@@ -25,7 +25,7 @@ function named(...ips: readonly string[]) {
       client.call("ping", {}, 60_000).then(({ error }) => error),
       maxMs,
     );
-  return { peers, records, faults, clientOf, call };
+  return { peers, records: dnsOverrides, faults: dnsFaultByHost, clientOf, call };
 }
 
 test("N2: the member is found behind addresses that are dead, closed, empty or of other members and clusters", async () => {
@@ -148,10 +148,12 @@ test("N2: a member of the same cluster behind a stale name is not reported as a 
   const { peers } = named("m2");
   const cluster = { clusterId: "c", members: peers.own.configuration };
   const clients = new ServerClients(cluster, peers.server.authenticator.dialer);
-  expect(await peers.outcomeOf(clients.answer(1, 500), 500)).toEqual({
+  expect(await peers.outcomeOf(clients.fetchStatusOrFailure(1, 500), 500)).toEqual({
     id: 1,
     status: null,
-    instead: { failure: { id: 1, cause: "wrongMember", detail: "at m2, server 2 of this cluster answers" } },
+    failureDetails: {
+      failure: { id: 1, cause: "wrongMember", detail: "at m2, server 2 of this cluster answers" },
+    },
   });
 });
 

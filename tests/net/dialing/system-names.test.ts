@@ -2,8 +2,12 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { readNameFiles, searchedNames, type NameFiles } from "../../../src/net/dialing/name-files.ts";
-import { SystemNames } from "../../../src/net/dialing/system-names.ts";
+import {
+  readResolverConfig,
+  applySearchDomains,
+  type ResolverConfig,
+} from "../../../src/net/dialing/name-files.ts";
+import { SystemNameResolver } from "../../../src/net/dialing/system-names.ts";
 import { NameServer } from "../../harness/name-server.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
@@ -11,15 +15,19 @@ import { longTest } from "../../long-test.ts";
 const POD = "m0.raftkv.ns.svc.cluster.local";
 const start = () => NameServer.start({ records: new Map([[POD, ["127.0.0.2", "127.0.0.3"]]]) });
 
-function namesAt(servers: readonly NameServer[], files: Partial<NameFiles> = {}): SystemNames {
-  const usual = { hosts: [], search: [], ndots: 1, hasOtherSources: false };
-  return new SystemNames(() => ({ ...usual, servers: servers.map(({ address }) => address), ...files }));
+function namesAt(servers: readonly NameServer[], files: Partial<ResolverConfig> = {}): SystemNameResolver {
+  const usual = { hosts: [], search: [], ndots: 1, hasOtherNameServices: false };
+  return new SystemNameResolver(() => ({
+    ...usual,
+    servers: servers.map(({ address }) => address),
+    ...files,
+  }));
 }
 
-function filesOf(texts: Record<string, string>, environment = {}): NameFiles {
+function filesOf(texts: Record<string, string>, environment = {}): ResolverConfig {
   const directory = mkdtempSync(join(tmpdir(), "raftkv-etc-"));
   for (const [name, text] of Object.entries(texts)) writeFileSync(join(directory, name), text);
-  const files = readNameFiles(directory, environment);
+  const files = readResolverConfig(directory, environment);
   rmSync(directory, { recursive: true });
   return files;
 }
@@ -39,13 +47,18 @@ test("N1: the files in /etc are read as the C library reads them", () => {
     servers: ["10.0.0.53"],
     search: ["a", "b"],
     ndots: 5,
-    hasOtherSources: true,
+    hasOtherNameServices: true,
   });
   expect(filesOf(texts, { LOCALDOMAIN: "c", RES_OPTIONS: "ndots:2" })).toMatchObject({
     search: ["c"],
     ndots: 2,
   });
-  expect(filesOf({})).toMatchObject({ hosts: [], servers: ["127.0.0.1"], ndots: 1, hasOtherSources: false });
+  expect(filesOf({})).toMatchObject({
+    hosts: [],
+    servers: ["127.0.0.1"],
+    ndots: 1,
+    hasOtherNameServices: false,
+  });
 });
 
 test.each([
@@ -53,7 +66,7 @@ test.each([
   ["m.x", ["m.x.", "m.x.a.", "m.x.b."]],
   ["m.", ["m."]],
 ])("N1: %s is searched as %j", (name, names) => {
-  expect(searchedNames(name, filesOf({ "resolv.conf": "search a b" }))).toEqual(names);
+  expect(applySearchDomains(name, filesOf({ "resolv.conf": "search a b" }))).toEqual(names);
 });
 
 test("N1: the hosts file comes first, and search domains are tried in order", async () => {

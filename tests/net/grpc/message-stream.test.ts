@@ -5,8 +5,8 @@ class TestStream extends MessageStream {
   readonly call = {
     isDrained: false,
     send: () => {},
-    hold: () => {},
-    allowMore: () => {},
+    chargeMemory: () => {},
+    replenishWindow: () => {},
   } as StreamingCall & {
     isDrained: boolean;
   };
@@ -23,7 +23,7 @@ test("everyone who waits for room in a call goes on when there is some", async (
 test("a message counts as held until its reader has taken a later one", async () => {
   const stream = new TestStream();
   let heldBytes = 0;
-  stream.call.hold = (bytes) => (heldBytes += bytes);
+  stream.call.chargeMemory = (bytes) => (heldBytes += bytes);
   const reader = stream[Symbol.asyncIterator]();
   stream.message(Buffer.alloc(10_000));
   await reader.next();

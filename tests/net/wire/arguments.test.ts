@@ -3,7 +3,7 @@ import { RaftKvError } from "../../../src/base/errors.ts";
 import {
   checkPut,
   checkPutMany,
-  MAX_WRITES,
+  MAX_PUT_MANY_WRITES,
   parseKey,
   parsePut,
   parsePutMany,
@@ -126,7 +126,7 @@ function refusals(writes: readonly Buffer[], textLimits = limits): readonly stri
 describe("a PutMany", () => {
   test("I2: without writes, or with too many writes or bytes, is refused by frontends and servers", () => {
     for (const message of refusals([])) expect(message).toBe("the batch is empty");
-    const many = Array.from({ length: MAX_WRITES + 1 }, (_, n) => write(`${n}`, ""));
+    const many = Array.from({ length: MAX_PUT_MANY_WRITES + 1 }, (_, n) => write(`${n}`, ""));
     for (const message of refusals(many)) expect(message).toBe("the batch has more than 4096 writes");
     expect(refusals(many.slice(1))).toEqual(["accepted", "accepted"]);
     const large = { maxKeyBytes: 4096, maxValueBytes: 1 << 20 };

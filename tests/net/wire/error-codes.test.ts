@@ -1,11 +1,11 @@
 import { expect, test } from "bun:test";
-import { coversEarlierAttempts, isUncertain } from "../../../src/leader-proxy/attempt-outcome.ts";
+import { isStateMachineError, shouldRetryForwardedCall } from "../../../src/leader-proxy/attempt-outcome.ts";
 import { CORRUPT_MEMBER_ERROR, GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
 import { codeOfReply, codeOfStatus, reasonOf } from "../../../src/net/wire/error-codes.ts";
 import {
   DISKS_FULL,
-  errorWith,
-  explanationOf,
+  grpcErrorWithReason,
+  userFacingErrorText,
   ETCD_ERRORS,
   etcdError,
   NOT_PROPOSED,
@@ -13,12 +13,14 @@ import {
 } from "../../../src/net/wire/etcd-errors.ts";
 
 test("the reason decides, whatever the text is", () => {
-  expect(coversEarlierAttempts(errorWith("verdict", STATUS.unknown, "reworded"))).toBe(true);
-  expect(coversEarlierAttempts(errorWith("other", STATUS.invalidArgument, "etcdserver: key not found"))).toBe(
+  expect(isStateMachineError(grpcErrorWithReason("verdict", STATUS.unknown, "reworded"))).toBe(true);
+  expect(
+    isStateMachineError(grpcErrorWithReason("other", STATUS.invalidArgument, "etcdserver: key not found")),
+  ).toBe(false);
+  expect(shouldRetryForwardedCall(grpcErrorWithReason("answerLost", STATUS.unavailable, "reworded"))).toBe(
     false,
   );
-  expect(isUncertain(errorWith("answerLost", STATUS.unavailable, "reworded"))).toBe(false);
-  expect(isUncertain(errorWith("damaged", STATUS.dataLoss, "reworded"))).toBe(true);
+  expect(shouldRetryForwardedCall(grpcErrorWithReason("damaged", STATUS.dataLoss, "reworded"))).toBe(true);
 });
 
 test("an error of an earlier release has the same reason as ours", () => {
@@ -35,15 +37,15 @@ test("a refusal that a member also gives before it proposes a write is no verdic
     "corrupt cluster",
     "permission denied",
   ] as const;
-  expect(texts.map(etcdError).filter(coversEarlierAttempts)).toEqual([]);
+  expect(texts.map(etcdError).filter(isStateMachineError)).toEqual([]);
 });
 
 test("full disks have etcd's exact error, and only the reason names them", () => {
   const { status, message, reason } = etcdError("mvcc: database space exceeded");
   expect([DISKS_FULL.status, DISKS_FULL.message]).toEqual([status, message]);
   expect(codeOfStatus(status, DISKS_FULL.reason)).toBe(codeOfStatus(status, reason));
-  expect(explanationOf(message, reasonOf(DISKS_FULL))).toContain("exceeded: the disk is full");
-  expect(explanationOf(message, "noSpace")).toBe("mvcc: database space exceeded");
+  expect(userFacingErrorText(message, reasonOf(DISKS_FULL))).toContain("exceeded: the disk is full");
+  expect(userFacingErrorText(message, "noSpace")).toBe("mvcc: database space exceeded");
 });
 
 test("a code or a status that several kinds of errors share is read as the general one", () => {

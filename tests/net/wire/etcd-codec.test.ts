@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { MessageCursor, nearestInteger } from "../../../src/base/protobuf/message-cursor.ts";
+import { MessageCursor, int64ToNearestNumber } from "../../../src/base/protobuf/message-cursor.ts";
 import * as constants from "../../../src/engine/kv/txn/etcd-fields.ts";
 import { encodeFields, fieldDecoder, messageDecoder } from "../../../src/net/wire/etcd-codec.ts";
 import { etcdSchema } from "../../../src/net/wire/etcd-schema.ts";
@@ -57,6 +57,6 @@ test("the limit on the work for a request also counts the fields of nested messa
 });
 
 test("the largest revision stays positive as a number", () => {
-  const bytes = encodeFields("CompactionRequest", { revision: nearestInteger(2n ** 63n - 1n) });
+  const bytes = encodeFields("CompactionRequest", { revision: int64ToNearestNumber(2n ** 63n - 1n) });
   expect(decodeWithinLimits(bytes, fieldDecoder("CompactionRequest", "revision"))).toBeGreaterThan(0n);
 });

@@ -22,7 +22,7 @@ test("a stream that is cancelled as it is made does not stay open at the server"
   const relay = new FrameRelay((server.address() as AddressInfo).port);
   stack.defer(() => relay.retire());
   const endpoint = new Endpoint(
-    { ...dialSettingsFor(null), headersOf: () => ({}) },
+    { ...dialSettingsFor(null), metadataFor: () => ({}) },
     await relay.listen(),
     1000,
   );

@@ -6,7 +6,7 @@ import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promi
 import { defined } from "../../../src/base/assert.ts";
 import { Random } from "../../../src/base/random.ts";
 import { PROBE_TIMEOUT } from "../../../src/client-core/endpoint-picker.ts";
-import { CHECK_MS } from "../../../src/client-core/silence.ts";
+import { LIVENESS_CHECK_INTERVAL_MS } from "../../../src/client-core/silence.ts";
 import { connect, KvError } from "../../../src/sdk/index.ts";
 import { CALLS, type Scene } from "./calls.ts";
 import { FrameRelay } from "./frame-relay.ts";
@@ -71,8 +71,8 @@ async function expectNone(when: string, find: () => readonly string[]): Promise<
 /** Settles as `work` does, or rejects if it hangs. Time is summed per check, as in the client, so that a stall of this process does not count. */
 async function settled(what: string, work: Promise<unknown>): Promise<void> {
   const done = work.then(() => true);
-  for (let waitedMs = 0; waitedMs < PATIENCE_MS; waitedMs += CHECK_MS)
-    if (await Promise.race([done, sleep(CHECK_MS, false, { ref: false })])) return;
+  for (let waitedMs = 0; waitedMs < PATIENCE_MS; waitedMs += LIVENESS_CHECK_INTERVAL_MS)
+    if (await Promise.race([done, sleep(LIVENESS_CHECK_INTERVAL_MS, false, { ref: false })])) return;
   throw new Error(`${what} hangs`);
 }
 

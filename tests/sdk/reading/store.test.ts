@@ -185,7 +185,7 @@ test.each([
   const limits: number[] = [];
   const connection = {
     endpoint,
-    budgetOf: () => ({ deadline: Infinity }),
+    newBudget: () => ({ deadline: Infinity }),
     async read(_rpc: unknown, { limit }: PageRequest) {
       limits.push(limit);
       throw new KvError("unavailable", "timed out");

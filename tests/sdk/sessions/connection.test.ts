@@ -9,9 +9,9 @@ import { NO_LEASE, type Refusal } from "./model-store.ts";
 import { DENIED, LOST_ANSWER, ScriptedServers, WITHOUT_LEADER } from "./scripted-servers.ts";
 
 const read = (connection: FailoverConnection, options?: CallOptions) =>
-  connection.read(RPCS.range, {}, connection.budgetOf(options));
+  connection.read(RPCS.range, {}, connection.newBudget(options));
 const write = (connection: FailoverConnection, options?: CallOptions) =>
-  connection.write(RPCS.put, {}, connection.budgetOf(options));
+  connection.write(RPCS.put, {}, connection.newBudget(options));
 
 const OVERLOADED = { code: STATUS.resourceExhausted, details: "too many", reason: "overloaded" };
 const BAD_TOKEN = { code: STATUS.unauthenticated, details: "bad token", reason: "invalidToken" };
@@ -175,7 +175,7 @@ test("a command's first token is not sent with the login that replaces it", asyn
   using servers = new ScriptedServers();
   servers.a.before = (method, metadata) =>
     method !== "WhoAmI" && metadata.get("token") === "first" && Promise.reject(BAD_TOKEN);
-  await servers.resultOf(read(servers.connect({ ...LOGIN, headersOf: () => ({ token: "first" }) })));
+  await servers.resultOf(read(servers.connect({ ...LOGIN, metadataFor: () => ({ token: "first" }) })));
   expect(servers.calls.slice(1)).toEqual(["a Range", "a Authenticate", "a Range"]);
 });
 

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { STATUS } from "../../../src/net/grpc/status.ts";
 import { Endpoint } from "../../../src/client-core/endpoint.ts";
-import { failureOf } from "../../../src/client-core/failure.ts";
+import { toAttemptFailure } from "../../../src/client-core/failure.ts";
 import { RPCS } from "../../../src/client-core/rpcs.ts";
 import { DENIED, ScriptedServers, statusOf, WITHOUT_LEADER } from "./scripted-servers.ts";
 
@@ -140,7 +140,7 @@ test.each([
 ])(
   "C2: the status %d %p with the reason %p (of RaftKV: %p) is final, and means %s",
   (code, details, reason, isRaftKv, meaning) => {
-    const { error, effect, remedy } = failureOf(statusOf({ code, details, reason }), {
+    const { error, effect, remedy } = toAttemptFailure(statusOf({ code, details, reason }), {
       address: "a",
       isRaftKv,
     });

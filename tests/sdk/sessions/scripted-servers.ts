@@ -66,11 +66,11 @@ export class ScriptedServers extends VirtualTime implements Disposable {
     return {
       grpc: grpc as never,
       addresses: ["a", "b"],
-      first: 0,
+      firstAddressIndex: 0,
       login: null,
       timeoutMs: 10_000,
       dial: (address) => this.#newChannel(address === "a" ? "a" : "b"),
-      headersOf: () => ({}),
+      metadataFor: () => ({}),
     };
   }
 

@@ -6,7 +6,7 @@ import { callMemberOnce } from "../../../src/net/probe.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
 import { Volume } from "../../../src/sim/lifecycle/volume.ts";
 import { Installation } from "../../../src/sim/resizing/installation.ts";
-import { settingsOf } from "../../../src/sim/settings.ts";
+import { settingsFromSeed } from "../../../src/sim/settings.ts";
 import { request } from "../../../src/sim/world/clients/etcd-messages.ts";
 import { longTest } from "../../long-test.ts";
 import { atSite } from "../recording/simulated-site.ts";
@@ -18,7 +18,7 @@ class Story extends Installation {
 
   async resize(...sizes: readonly number[]): Promise<void> {
     for (const size of sizes) {
-      await this.set.scale(size);
+      await this.statefulSet.scale(size);
       if (size > 0) await this.awaitDesiredSize();
     }
   }
@@ -31,7 +31,7 @@ class Story extends Installation {
 
   logs(text: string): Promise<void> {
     return this.site.requireEventually(`a pod logs "${text}"`, () =>
-      this.set.log.some((line) => line.includes(text)),
+      this.statefulSet.logLines.some((line) => line.includes(text)),
     );
   }
 
@@ -44,7 +44,7 @@ class Story extends Installation {
 
 function story(name: string, run: (it: Story) => Promise<void>, hasPlatform = true): void {
   const outcomes = { done: 0, unknown: 0, failed: 0 };
-  const settings = { ...settingsOf(1), lifecycle: ["resized" as const] };
+  const settings = { ...settingsFromSeed(1), lifecycle: ["resized" as const] };
   longTest(name, () => atSite(1, (site) => run(new Story(site, outcomes, hasPlatform)), settings, 7));
 }
 
@@ -60,9 +60,15 @@ story("a cluster goes through 1, 2, 1, 3, 5, 3, 0 and 5 members, and over 0 to 3
 story("M9: from 7 to 3, the pods vote after SIGTERM until they are removed, also the leader", async (it) => {
   await it.resize(3, 7);
   const to = defined((await it.site.statusOf(it.pod(6)))?.id, "it runs");
-  await callMemberOnce(it.site.authenticator.asServer, it.pod(0).address, "TransferLeadership", { to }, 5000);
+  await callMemberOnce(
+    it.site.authenticator.privilegedDialer,
+    it.pod(0).address,
+    "TransferLeadership",
+    { to },
+    5000,
+  );
   const startMs = it.site.clock.nowMs();
-  await it.set.scale(3);
+  await it.statefulSet.scale(3);
   expect(await it.members()).toBe("0 1 2");
   expect(it.site.clock.nowMs() - startMs).toBeLessThan(15_000);
   await it.awaitDesiredSize();
@@ -79,11 +85,11 @@ story("M9: SIGTERM and silence remove no wanted member, and it stops at once", a
 
 story("a size that has lost the majority is mended by scaling back", async (it) => {
   await it.resize(3, 7, 0);
-  await it.set.scale(3);
+  await it.statefulSet.scale(3);
   await it.site.sleep(10_000);
   expect(await it.clients.put(it.pod(0))).toBe(false);
   await it.resize(7);
-  await it.set.scale(1);
+  await it.statefulSet.scale(1);
   await it.resize(3);
   expect(await it.members()).toBe("0 1 2");
 });
@@ -91,37 +97,37 @@ story("a size that has lost the majority is mended by scaling back", async (it) 
 story(
   "M8, M10: a new cluster waits for all pods, and refuses clients until it has three voters",
   async (it) => {
-    it.site.cutOff.add("m2");
-    await it.set.scale(3);
+    it.site.isolatedHosts.add("m2");
+    await it.statefulSet.scale(3);
     await it.site.sleep(10_000);
-    expect(it.set.platform.record).toBeNull();
-    it.site.cutOff.clear();
-    it.set.platform.onSwap = () => it.site.cutOff.add("m2");
+    expect(it.statefulSet.platform.clusterRecord).toBeNull();
+    it.site.isolatedHosts.clear();
+    it.statefulSet.platform.onCompareAndSwap = () => it.site.isolatedHosts.add("m2");
     await it.site.sleep(15_000);
-    await it.set.delete(it.pod(0));
+    await it.statefulSet.delete(it.pod(0));
     await it.site.sleep(10_000);
     await it.logs("scale to 1");
-    expect([await it.members(), it.site.ledger.acknowledged]).toEqual(["0 1L", []]);
-    it.set.platform.onSwap = () => {};
-    it.site.cutOff.clear();
+    expect([await it.members(), it.site.ledger.acknowledgedWrites]).toEqual(["0 1L", []]);
+    it.statefulSet.platform.onCompareAndSwap = () => {};
+    it.site.isolatedHosts.clear();
     await it.awaitDesiredSize();
   },
 );
 
 story("M10: one voter serves while it grows, and a learner's volume may be lost, and return", async (it) => {
   await it.resize(1);
-  it.site.cutOff.add("m2");
-  await it.set.scale(3);
+  it.site.isolatedHosts.add("m2");
+  await it.statefulSet.scale(3);
   await it.site.sleep(15_000);
-  const first = it.set.replaceVolume(it.pod(1), new Volume());
+  const first = it.statefulSet.replaceVolume(it.pod(1), new Volume());
   await it.site.sleep(15_000);
-  const second = it.set.replaceVolume(it.pod(1), first);
-  await it.set.delete(it.pod(0));
+  const second = it.statefulSet.replaceVolume(it.pod(1), first);
+  await it.statefulSet.delete(it.pod(0));
   await it.site.sleep(15_000);
   expect([await it.members(), await it.clients.put(it.pod(0))]).toEqual(["0 1L", true]);
-  it.site.cutOff.clear();
+  it.site.isolatedHosts.clear();
   await it.awaitDesiredSize();
-  it.set.replaceVolume(it.pod(1), second);
+  it.statefulSet.replaceVolume(it.pod(1), second);
   await it.logs("retired");
   await it.awaitDesiredSize();
 });
@@ -129,43 +135,43 @@ story("M10: one voter serves while it grows, and a learner's volume may be lost,
 story("files of removed members are deleted in the end, and a damaged one joins, too", async (it) => {
   await it.resize(3, 4, 3, 4, 3, 4, 0, 3);
   for (const { name, parent } of it.pod(3).drive.volume.logFiles()) parent.remove(name);
-  it.site.cutOff.add("m3");
-  await it.set.scale(4);
+  it.site.isolatedHosts.add("m3");
+  await it.statefulSet.scale(4);
   await it.logs("damaged");
-  it.site.cutOff.clear();
+  it.site.isolatedHosts.clear();
   await it.awaitDesiredSize();
   await it.site.sleep(15_000);
   expect(it.keptAt(3)).toHaveLength(2);
 });
 
 story("members restart and rejoin without the API, and a leader recreates the record", async (it) => {
-  const { platform } = it.set;
+  const { platform } = it.statefulSet;
   await it.resize(3, 0);
-  const clusterId = platform.record?.clusterId;
-  Object.assign(platform, { isDown: true, record: null });
+  const clusterId = platform.clusterRecord?.clusterId;
+  Object.assign(platform, { isDown: true, clusterRecord: null });
   it.pod(0).drive.mount(new Volume());
   await it.resize(3);
   platform.isDown = false;
   await it.logs("recorded the running cluster");
-  expect(platform.record?.clusterId).toBe(clusterId);
+  expect(platform.clusterRecord?.clusterId).toBe(clusterId);
 });
 
 story("M8: files that the record does not name stop serving, and stay in place", async (it) => {
   await it.resize(1);
-  it.set.platform.record = { clusterId: "other", replaced: [], version: "other" };
+  it.statefulSet.platform.clusterRecord = { clusterId: "other", replaced: [], version: "other" };
   await it.logs("Mount the right volume");
   expect([await it.clients.put(it.pod(0)), it.keptAt(0)]).toEqual([false, []]);
-  it.set.platform.record = null;
+  it.statefulSet.platform.clusterRecord = null;
   await it.awaitDesiredSize();
 });
 
 story("a member that cannot read its files waits, does not count as lost, and tries again", async (it) => {
   await it.resize(1, 0);
-  it.pod(0).drive.errors.add({ code: "EIO", paths: /log-/, existing: new Set() });
-  await it.set.scale(1);
+  it.pod(0).drive.injectedErrors.add({ code: "EIO", paths: /log-/, existing: new Set() });
+  await it.statefulSet.scale(1);
   await it.logs("EIO");
   expect(await it.site.statusOf(it.pod(0))).toBeNull();
-  it.pod(0).drive.errors.clear();
+  it.pod(0).drive.injectedErrors.clear();
   await it.awaitDesiredSize();
 });
 
@@ -173,11 +179,11 @@ story("M11: a copy from the time of one voter never leads, and is kept", async (
   await it.resize(1, 0);
   const copy = it.pod(0).drive.volume.copy();
   await it.resize(3, 0);
-  it.pod(0).isMasked = true;
-  await it.set.scale(3);
+  it.pod(0).isStartBlocked = true;
+  await it.statefulSet.scale(3);
   await it.site.requireEventually("the others serve", () => it.clients.put(it.pod(1)));
-  it.pod(0).isMasked = false;
-  it.set.replaceVolume(it.pod(0), copy);
+  it.pod(0).isStartBlocked = false;
+  it.statefulSet.replaceVolume(it.pod(0), copy);
   await it.awaitDesiredSize();
   expect(it.keptAt(0)).toEqual([expect.stringContaining("raftkv-replaced-")]);
 });
@@ -188,14 +194,14 @@ story(
     await it.resize(1, 0);
     const copy = it.pod(0).drive.volume.copy();
     await it.resize(3, 0);
-    const acknowledged = [...it.site.ledger.acknowledged];
+    const acknowledged = [...it.site.ledger.acknowledgedWrites];
     it.pod(0).drive.mount(copy);
-    it.set.platform.isDown = true;
-    await it.set.scale(1);
+    it.statefulSet.platform.isDown = true;
+    await it.statefulSet.scale(1);
     await it.site.sleep(15_000);
-    it.set.platform.isDown = false;
+    it.statefulSet.platform.isDown = false;
     await it.site.sleep(30_000);
-    expect(it.site.ledger.acknowledged).toEqual(acknowledged);
+    expect(it.site.ledger.acknowledgedWrites).toEqual(acknowledged);
     await it.resize(3);
   },
 );
@@ -203,32 +209,32 @@ story(
 story(
   "M11: a true lone voter starts without the API, and may crash while its growth is recorded",
   async (it) => {
-    const { platform } = it.set;
+    const { platform } = it.statefulSet;
     await it.resize(1, 0);
     platform.isDown = true;
     await it.resize(1);
     platform.isDown = false;
-    platform.onSwap = () => it.set.crash(it.pod(0));
+    platform.onCompareAndSwap = () => it.statefulSet.crash(it.pod(0));
     await it.resize(3);
-    expect(platform.record?.grownAt).toBeGreaterThan(0);
+    expect(platform.clusterRecord?.grownAt).toBeGreaterThan(0);
     expect(it.keptAt(0)).toEqual([]);
   },
 );
 
 story("a cluster shrinks although the API keeps failing", async (it) => {
   await it.resize(3, 4);
-  it.set.platform.loss = 0.4;
+  it.statefulSet.platform.responseLossChance = 0.4;
   await it.resize(3);
   expect(await it.members()).toBe("0 1 2");
 });
 
 story("M7: a leader adds only a proven and wanted server that waits at its address", async (it) => {
   await it.resize(1);
-  it.pod(1).isMasked = true;
-  await it.set.scale(2);
-  const { asServer, dialer } = it.site.authenticator;
-  const clusterId = it.set.platform.record?.clusterId ?? "";
-  const admit = (ordinal: number, caller = asServer): Promise<unknown> => {
+  it.pod(1).isStartBlocked = true;
+  await it.statefulSet.scale(2);
+  const { privilegedDialer, dialer } = it.site.authenticator;
+  const clusterId = it.statefulSet.platform.clusterRecord?.clusterId ?? "";
+  const admit = (ordinal: number, caller = privilegedDialer): Promise<unknown> => {
     const applicant = { clusterId, name: "new", peerUrl: `http://${it.pod(ordinal).address}` };
     return callMemberOnce(caller, it.pod(0).address, "Admit", applicant, 5000).catch(describeError);
   };
@@ -242,7 +248,7 @@ story(
   "without a platform, members join, and one that an operator removes stays out",
   async (it) => {
     await it.resize(3, 4);
-    it.set.replaceVolume(it.pod(0), new Volume());
+    it.statefulSet.replaceVolume(it.pod(0), new Volume());
     await it.awaitDesiredSize();
     await it.site.call(it.pod(0), request("Cluster/MemberRemove", [1, 4]));
     await it.logs("To add it again");

@@ -1,8 +1,8 @@
 import { expect, spyOn, test } from "bun:test";
 import { openArchiveSource } from "../../../src/backup/restore-source.ts";
 import type { ServerIdentity } from "../../../src/engine/storage/identity.ts";
-import { CLAIMED_MARK } from "../../../src/engine/storage/server-files.ts";
-import { CallingClusters } from "../../../src/server/lifecycle/facts/callers.ts";
+import { LISTED_BY_OTHER_CLUSTER_FILE } from "../../../src/engine/storage/server-files.ts";
+import { IncomingClusterCalls } from "../../../src/server/lifecycle/facts/callers.ts";
 import { EMPTY_ORIGIN, type ManualIntent } from "../../../src/server/lifecycle/model/intent.ts";
 import * as restoring from "../../../src/server/lifecycle/steps/restoring.ts";
 import { countedReading } from "../../backup/archive/counted-reading.ts";
@@ -138,7 +138,7 @@ test.each<[string, Partial<ServerIdentity>, boolean, number[], boolean, boolean]
   expect(await peers.outcomeOf(running, 1100)).toBe("pending");
   await claim(CLAIM, "m1");
   expect(await peers.outcomeOf(running, 1100)).toContain(ends ? "remove --auto-rejoin" : "pending");
-  expect(fs.exists(`${files.directory}/${CLAIMED_MARK}`)).toBe(ends);
+  expect(fs.exists(`${files.directory}/${LISTED_BY_OTHER_CLUSTER_FILE}`)).toBe(ends);
   expect(peers.linesWith("another cluster lists").length > 0).toBe(logs);
   await claim({ ...CLAIM, clusterId: identity.clusterId, members: [] }, "m1");
   expect(peers.linesWith("a duplicate of this member")).toHaveLength(1);
@@ -155,11 +155,15 @@ test("P19: a past claim does not stop a cluster that shrinks to one member", asy
 
 test.each([[[]], [[1]], [[0, 2]]])("P19: a claim of member 1 that lists the members %j is refused", (ids) => {
   const { clock, server } = new ScriptedPeers();
-  const callers = new CallingClusters(clock, server.authenticator.dialer.network.resolver);
+  const callers = new IncomingClusterCalls(clock, server.authenticator.dialer.network.resolver);
   const claim = (members: readonly number[]): boolean =>
-    callers.accept({ clusterId: "c", id: 1, members: voters(...members) }, []);
+    callers.acceptMembershipNotice({ clusterId: "c", id: 1, members: voters(...members) }, []);
   expect(() => claim(ids)).toThrow("a claim lists the claimed member and its sender");
-  expect(callers.takeClaim()).toBeNull();
+  expect(callers.takeMembershipNotice()).toBeNull();
   claim([0, 1]);
-  expect([callers.takeClaim()?.id, callers.takeClaim(), callers.receivedCallCount]).toEqual([1, null, 1]);
+  expect([
+    callers.takeMembershipNotice()?.id,
+    callers.takeMembershipNotice(),
+    callers.receivedCallCount,
+  ]).toEqual([1, null, 1]);
 });

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { OtherHistoryError } from "../../../src/engine/storage/recovery/corrupt-mark.ts";
-import { withNextStep } from "../../../src/server/lifecycle/next-step.ts";
+import { appendOperatorAdvice } from "../../../src/server/lifecycle/next-step.ts";
 import { defaultConfig } from "../../../src/base/config/config.ts";
 import { ScriptedPeers } from "./steps/scripted-peers.ts";
 
@@ -12,5 +12,7 @@ test.each([
   const { fs, process } = peers.server;
   await fs.makeDirectory("/state");
   for (const id of ids) await fs.writeFile(`/state/server_${id}.json`, new Uint8Array());
-  expect(await peers.outcomeOf(withNextStep(process, new OtherHistoryError(0)), 5000)).toMatch(advice);
+  expect(await peers.outcomeOf(appendOperatorAdvice(process, new OtherHistoryError(0)), 5000)).toMatch(
+    advice,
+  );
 });

@@ -1,13 +1,13 @@
 import { expect, setDefaultTimeout } from "bun:test";
 import type { Site } from "../../../src/sim/lifecycle/site.ts";
-import { settingsOf } from "../../../src/sim/settings.ts";
+import { settingsFromSeed } from "../../../src/sim/settings.ts";
 import { atSite } from "../recording/simulated-site.ts";
 import { longTest } from "../../long-test.ts";
 
 /** Only a run that hangs takes this long. */
 setDefaultTimeout(600_000);
 
-const WITH_NAMES = { ...settingsOf(1), lifecycle: ["namesUnknown"] } as const;
+const WITH_NAMES = { ...settingsFromSeed(1), lifecycle: ["namesUnknown"] } as const;
 
 /** Stops a cluster with the flags of the released manifest, and gives all members --force-new-cluster. */
 async function shareFlag(site: Site): Promise<void> {
@@ -16,7 +16,7 @@ async function shareFlag(site: Site): Promise<void> {
     machine.flags = { ...machine.flags, initialCluster, autoRejoin: true };
     machine.start();
   }
-  for (const machine of site.machines) await site.adoptClusterOf(machine);
+  for (const machine of site.machines) await site.learnClusterIdFrom(machine);
   for (const machine of site.machines) {
     machine.kill();
     machine.flags.forceNewCluster = true;
@@ -49,11 +49,11 @@ longTest("B10: forced pods whose names do not exist yet wait for each other", ()
       await shareFlag(site);
       const { addresses } = site.network;
       for (const machine of site.machines) {
-        addresses.moved.set(machine.host, `ip-${machine.host}`);
-        addresses.faults.set(machine.host, "unknown");
+        addresses.changedIpByHost.set(machine.host, `ip-${machine.host}`);
+        addresses.dnsFaultByHost.set(machine.host, "unknown");
         machine.start();
       }
-      site.clock.setTimer(25_000, () => addresses.faults.clear());
+      site.clock.setTimer(25_000, () => addresses.dnsFaultByHost.clear());
       expect(await servingWithin(site, 50_000)).toBe(1);
     },
     WITH_NAMES,
@@ -64,11 +64,11 @@ longTest("B10: of members that were forced out of each other's reach, one goes o
   atSite(1, async (site) => {
     await shareFlag(site);
     for (const machine of site.machines) {
-      site.cutOff.add(machine.host);
+      site.isolatedHosts.add(machine.host);
       machine.start();
     }
     expect(await servingWithin(site, 15_000)).toBe(3);
-    site.cutOff.clear();
+    site.isolatedHosts.clear();
     await site.sleep(5000);
     expect(await servingWithin(site, 10_000)).toBe(1);
   }),

@@ -5,11 +5,11 @@ import { defaultConfig } from "../../../src/base/config/config.ts";
 import type { ServerIdentity } from "../../../src/engine/storage/identity.ts";
 import { createServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import { readIdentities } from "../../../src/engine/storage/state-file.ts";
-import { STARTING_REASON } from "../../../src/leader-proxy/server-clients.ts";
+import { MEMBER_STARTING_ERROR_REASON } from "../../../src/leader-proxy/server-clients.ts";
 import { GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
 import { callMemberOnce } from "../../../src/net/probe.ts";
 import * as files from "../../../src/server/files.ts";
-import { claimHandler } from "../../../src/server/lifecycle/facts/callers.ts";
+import { membershipNoticeHandler } from "../../../src/server/lifecycle/facts/callers.ts";
 import { readLocalState } from "../../../src/server/lifecycle/facts/read-local.ts";
 import { startMember } from "../../../src/server/lifecycle/member-loop.ts";
 import type { FilesCondition, OwnFiles } from "../../../src/server/lifecycle/model/facts.ts";
@@ -18,11 +18,11 @@ import {
   type BootstrapStep,
   EMPTY_ORIGIN,
   type ManualIntent,
-  RESUME_ONLY,
+  EXISTING_FILES_ONLY_INTENT,
 } from "../../../src/server/lifecycle/model/intent.ts";
 import { ServingLoop } from "../../../src/server/lifecycle/serving-loop.ts";
 import type { ServerOptions } from "../../../src/server/options.ts";
-import { type ServingParts, newProcess } from "../../../src/server/server.ts";
+import { type ServingParts, createMemberComponents } from "../../../src/server/server.ts";
 import { type ScriptedPeers, voters } from "./steps/scripted-peers.ts";
 
 export const CONTACTS: readonly string[] = ["m1:2380", "m2:2380"];
@@ -31,7 +31,7 @@ export const BOOTSTRAP: BootstrapStep = {
   kind: "bootstrap",
   id: 0,
   members: voters(0, 1, 2),
-  sharedFlags: "flags",
+  matchingFlagsText: "flags",
 };
 export const ALONE: BootstrapStep = { ...BOOTSTRAP, members: voters(0) };
 export const AUTOMATIC: AutomaticIntent = {
@@ -73,7 +73,7 @@ export function startsWithoutServing(): Start {
 
 interface Serving {
   readonly running: Promise<string | null>;
-  readonly claim: ReturnType<typeof claimHandler>;
+  readonly claim: ReturnType<typeof membershipNoticeHandler>;
 }
 
 /** Gives the member files, and runs its serving loop. `peers.own` is the status of its node. */
@@ -83,7 +83,7 @@ export async function serve(
   intent: Partial<ManualIntent> = {},
 ): Promise<Serving> {
   const { fs } = peers.server;
-  const process = newProcess(optionsOf(peers, intent));
+  const process = createMemberComponents(optionsOf(peers, intent));
   const local = await createFiles(peers, identity);
   const node = {
     status: () => peers.own,
@@ -92,7 +92,7 @@ export async function serve(
     feed: { archive: { statuses: () => [] } },
   };
   const loop = new ServingLoop(process, local, { files: { fs, identity }, node } as unknown as ServingParts);
-  return { running: loop.run(peers.stop), claim: claimHandler(process, identity, peers.node) };
+  return { running: loop.run(peers.stop), claim: membershipNoticeHandler(process, identity, peers.node) };
 }
 
 /** Calls the member as another one does. Resolves as `outcomeOf`. */
@@ -103,7 +103,7 @@ export async function call(
 ): Promise<unknown> {
   await peers.pass(10);
   return peers.outcomeOf(
-    callMemberOnce(peers.server.authenticator.asServer, "m0:2380", method, request, 1000),
+    callMemberOnce(peers.server.authenticator.privilegedDialer, "m0:2380", method, request, 1000),
     10,
   );
 }
@@ -113,7 +113,7 @@ export function optionsOf({ server }: ScriptedPeers, intent: Partial<ManualInten
     ...server.process.options,
     system: server.system,
     config: defaultConfig(),
-    intent: { ...RESUME_ONLY, addresses: ["m0:2380"], ...intent },
+    intent: { ...EXISTING_FILES_ONLY_INTENT, addresses: ["m0:2380"], ...intent },
   };
 }
 
@@ -122,12 +122,12 @@ export async function createFiles(
   identity: ServerIdentity = IDENTITY,
 ): Promise<OwnFiles> {
   await createServerStorage(server.fs, "/state", identity);
-  const local = await readLocalState(server, RESUME_ONLY);
+  const local = await readLocalState(server, EXISTING_FILES_ONLY_INTENT);
   assert(local.kind === "files", "the files were created");
   return local;
 }
 
 /** Answers Status as a member that waits with files. */
 export function refuseAsStarting(): never {
-  throw new GrpcError(STATUS.unavailable, "is starting", [], STARTING_REASON);
+  throw new GrpcError(STATUS.unavailable, "is starting", [], MEMBER_STARTING_ERROR_REASON);
 }

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import type { PeerUrls } from "../../../src/net/peer-urls.ts";
 import type { ServerStatus } from "../../../src/net/wire/wire.ts";
 import { serve } from "../lifecycle/scripted-member.ts";
-import { reportMove } from "../../../src/server/membership/moved-member.ts";
+import { announceNewPeerUrl } from "../../../src/server/membership/moved-member.ts";
 import { watchOwnAddress } from "../../../src/server/membership/own-address.ts";
 import { capturedLog } from "../lifecycle/steps/captured-log.ts";
 import { ScriptedPeers, voters } from "../lifecycle/steps/scripted-peers.ts";
@@ -59,8 +59,8 @@ function moved(peers: ScriptedPeers, own: readonly string[], listed: string, ids
     address,
     urls: [urlOf(id === 0 ? listed : "other")],
   }));
-  const urls = { own: own.map(urlOf), members: () => members } as unknown as PeerUrls;
-  return reportMove(peers.clock, peers.server.authenticator, urls, 0, "c", peers.stop);
+  const urls = { advertisedUrls: own.map(urlOf), members: () => members } as unknown as PeerUrls;
+  return announceNewPeerUrl(peers.clock, peers.server.authenticator, urls, 0, "c", peers.stop);
 }
 
 test.each([

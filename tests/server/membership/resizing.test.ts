@@ -7,7 +7,7 @@ function changeOf(letters: string, size: WantedSize, leader: number): string {
     id,
     ordinal: /[oe]/i.test(letter) ? null : id,
     voter: /[ve]/i.test(letter),
-    isSelfJoined: !/o/i.test(letter),
+    isAutoPromoted: !/o/i.test(letter),
     isCaughtUp: /[A-Z]/.test(letter),
   }));
   const change = nextResize(members, leader, size);

@@ -3,7 +3,7 @@ import { defined } from "../../../src/base/assert.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
 import type { Site } from "../../../src/sim/lifecycle/site.ts";
-import { settingsOf } from "../../../src/sim/settings.ts";
+import { settingsFromSeed } from "../../../src/sim/settings.ts";
 import { nestedField, request } from "../../../src/sim/world/clients/etcd-messages.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { waitFor } from "../../harness/waiting.ts";
@@ -21,12 +21,12 @@ function withKey(story: (site: Site, late: SimMachine, witness: SimMachine) => P
       machine.flags.secret = "/secret";
       machine.start();
     }
-    await site.adoptClusterOf(witness);
+    await site.learnClusterIdFrom(witness);
     await site.call(witness, request("KV/Put", [1, "key"], [2, "value"]));
     await site.sleep(2000);
     await story(site, defined(site.machines[4], "the fifth member"), witness);
   };
-  return atSite(1, run, settingsOf(1), 5);
+  return atSite(1, run, settingsFromSeed(1), 5);
 }
 
 function loseMajority(site: Site): void {
@@ -74,11 +74,11 @@ longTest("a member that reaches nobody serves, until it reaches a member that kn
     await late.stop();
     await site.enableAuthentication();
     loseMajority(site);
-    site.cutOff.add(site.machines[0].host);
+    site.isolatedHosts.add(site.machines[0].host);
     await start(site, late);
     await site.sleep(500);
     expect(await read(site, late)).toBe(1);
-    site.cutOff.clear();
+    site.isolatedHosts.clear();
     await site.sleep(3000);
     expect(await read(site, late)).toBe(NEEDS_LOGIN);
   }),
@@ -86,11 +86,11 @@ longTest("a member that reaches nobody serves, until it reaches a member that kn
 
 longTest("a running member that was cut off learns of AuthEnable without a leader", () =>
   withKey(async (site, late) => {
-    site.cutOff.add(late.host);
+    site.isolatedHosts.add(late.host);
     await site.enableAuthentication();
     loseMajority(site);
     await site.sleep(5000);
-    site.cutOff.clear();
+    site.isolatedHosts.clear();
     await site.sleep(3000);
     expect(await read(site, late)).toBe(NEEDS_LOGIN);
   }),
@@ -112,8 +112,8 @@ longTest("a member refuses a user that was deleted while it was down", () =>
 );
 
 function withoutProof(machine: SimMachine): void {
-  const proofs = { proofFor: () => null, isProven: () => true };
-  machine.system = { secretFile: { open: () => proofs, create: () => {}, copy: () => {} } };
+  const proofs = { proofFor: () => null, verifyProof: () => true };
+  machine.systemOverrides = { secretFile: { open: () => proofs, create: () => {}, copy: () => {} } };
 }
 
 test("a member needs a login although the others withhold their users from it", () =>
@@ -148,7 +148,7 @@ longTest.each(["all others are stopped", "one other is silent"])(
   (state) =>
     withKey(async (site, late, witness) => {
       await late.stop();
-      if (state === "one other is silent") site.cutOff.add(witness.host);
+      if (state === "one other is silent") site.isolatedHosts.add(witness.host);
       else for (const machine of site.machines) machine.kill();
       await site.sleep(3000);
       await start(site, late);

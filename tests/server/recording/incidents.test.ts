@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { Journal } from "../../../src/api/journal/journal.ts";
-import { NO_FLAGS } from "../../../src/health/command-text.ts";
+import { NO_CONNECTION_FLAGS } from "../../../src/health/command-text.ts";
 import { incidentNotes, incidentWarnings } from "../../../src/health/incidents.ts";
 import type { ServerStatus } from "../../../src/net/wire/wire.ts";
 import { Incidents } from "../../../src/server/recording/incidents.ts";
@@ -15,8 +15,8 @@ function member(timeOfDay: () => number) {
 
 test("a rival is reported with all its addresses, and not as a claim", () => {
   const { incidents, status } = member(() => 0);
-  incidents.recordRival("b", [{ address: "x:1" }, { address: "y:1" }]);
-  expect(incidentWarnings(status(), NO_FLAGS)).toEqual([
+  incidents.recordCompetingCluster("b", [{ address: "x:1" }, { address: "y:1" }]);
+  expect(incidentWarnings(status(), NO_CONNECTION_FLAGS)).toEqual([
     ["otherCluster", expect.stringMatching(/cluster b shares a former history with it.*x:1,y:1/)],
   ]);
 });
@@ -24,11 +24,11 @@ test("a rival is reported with all its addresses, and not as a claim", () => {
 test.each(["replacedCluster", "restored", "startedFromCopy"] as const)("%s is a note for a day", (kind) => {
   let nowMs = 0;
   const { journal, incidents, status } = member(() => nowMs);
-  journal.keep({ kind, text: "" });
-  journal.keep({ kind: "stopped", text: "" });
+  journal.storeLocally({ kind, text: "" });
+  journal.storeLocally({ kind: "stopped", text: "" });
   incidents.loadFromJournal(0);
-  expect(incidentNotes(status(), NO_FLAGS)).toEqual([expect.stringContaining("missing")]);
-  expect(incidentWarnings(status(), NO_FLAGS)).toEqual([]);
+  expect(incidentNotes(status(), NO_CONNECTION_FLAGS)).toEqual([expect.stringContaining("missing")]);
+  expect(incidentWarnings(status(), NO_CONNECTION_FLAGS)).toEqual([]);
   nowMs = 86_400_000;
-  expect(incidentNotes(status(), NO_FLAGS)).toEqual([]);
+  expect(incidentNotes(status(), NO_CONNECTION_FLAGS)).toEqual([]);
 });

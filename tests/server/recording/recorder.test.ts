@@ -15,7 +15,7 @@ async function eventsOf(site: Site, sinceMs: number) {
   const journals = [];
   for (const [to, { address, isServing }] of site.machines.entries()) {
     if (!isServing) continue;
-    const client = new RpcClient("Journal", address, site.authenticator.asServer);
+    const client = new RpcClient("Journal", address, site.authenticator.privilegedDialer);
     journals.push((await client.call("Events", { sinceMs, to }, 1000)).events);
   }
   return mergeJournals(journals);
@@ -23,14 +23,14 @@ async function eventsOf(site: Site, sinceMs: number) {
 
 async function leaderOf(site: Site): Promise<[number, SimMachine]> {
   for (const [id, machine] of site.machines.entries())
-    if (!site.cutOff.has(machine.host) && (await site.statusOf(machine))?.role === "leader")
+    if (!site.isolatedHosts.has(machine.host) && (await site.statusOf(machine))?.role === "leader")
       return [id, machine];
   throw new Error("no leader");
 }
 
 async function begin(site: Site) {
-  await site.create();
-  if (!site.hasUsers) await site.enableAuthentication();
+  await site.bootstrap();
+  if (!site.isAuthEnabled) await site.enableAuthentication();
   await site.sleep(2000);
   return nowOf(site);
 }
@@ -55,8 +55,8 @@ testSeeds(
       await step(() => first.kill(), "crashed gone", "elected crashed");
       await step(() => first.start(), "started");
       const [secondId, second] = await leaderOf(site);
-      await step(() => site.cutOff.add(second.host), "unreachable partition", "elected partition");
-      await step(() => site.cutOff.clear(), "reachable");
+      await step(() => site.isolatedHosts.add(second.host), "unreachable partition", "elected partition");
+      await step(() => site.isolatedHosts.clear(), "reachable");
       const [thirdId, third] = await leaderOf(site);
       third.drive.disk.capacityBytes = 0;
       await step(() => site.call(second, request("KV/Put", [1, "key"])), "diskFull", "elected diskFull");
@@ -114,7 +114,7 @@ longTest("a clean stop is known while the member is down, and without a majority
 test("a change of members through a follower has its author, and a jump of a clock is recorded", () =>
   atSite(2, async (site) => {
     let aheadMs = 0;
-    site.machines[0].system = { timeOfDay: () => nowOf(site) + aheadMs };
+    site.machines[0].systemOverrides = { timeOfDay: () => nowOf(site) + aheadMs };
     const sinceMs = await begin(site);
     const [id] = await leaderOf(site);
     await site.call(
@@ -161,7 +161,7 @@ test.each([
     const sinceMs = nowOf(site) - 1000;
     const followerId = (leaderId + 2) % 3;
     const [victim, survivor] = role === "leader" ? [leaderId, followerId] : [followerId, leaderId];
-    if (how === "cut off") site.cutOff.add(site.machines[victim]?.host ?? "");
+    if (how === "cut off") site.isolatedHosts.add(site.machines[victim]?.host ?? "");
     site.machines[victim]?.kill();
     await site.sleep(5000);
     const outages = (await eventsOf(site, sinceMs)).filter(({ kind }) => kind !== "warning");

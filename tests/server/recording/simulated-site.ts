@@ -3,14 +3,14 @@ import { defined } from "../../../src/base/assert.ts";
 import { Random } from "../../../src/base/random.ts";
 import { FaultCounter } from "../../../src/sim/faults/fault-kinds.ts";
 import { Site } from "../../../src/sim/lifecycle/site.ts";
-import { settingsOf } from "../../../src/sim/settings.ts";
+import { settingsFromSeed } from "../../../src/sim/settings.ts";
 import { Timeline } from "../../../src/sim/world/timeline.ts";
 
 /** Runs a story about whole members in virtual time. */
 export async function atSite(
   seed: number,
   story: (site: Site) => Promise<void>,
-  settings = settingsOf(1),
+  settings = settingsFromSeed(1),
   members = 3,
 ) {
   const timeline = new Timeline();

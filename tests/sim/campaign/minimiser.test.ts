@@ -1,7 +1,11 @@
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { fileURLToPath } from "node:url";
 import { minimise } from "../../../src/sim/campaign/minimiser.ts";
-import { settingsOf, UNLIMITED_RETRY_WINDOW, type SimulationSettings } from "../../../src/sim/settings.ts";
+import {
+  settingsFromSeed,
+  UNLIMITED_RETRY_WINDOW,
+  type SimulationSettings,
+} from "../../../src/sim/settings.ts";
 import { raftkv, type RunOptions } from "../../cli/raftkv-process.ts";
 import { longTest } from "../../long-test.ts";
 
@@ -10,7 +14,7 @@ setDefaultTimeout(1_200_000);
 
 /** Settings with everything that can be reduced. */
 const COMPLEX: SimulationSettings = {
-  ...settingsOf(1),
+  ...settingsFromSeed(1),
   servers: 7,
   spares: 2,
   clients: 6,
@@ -101,7 +105,7 @@ test("a following seed may replace the failing one, but only with the same viola
 
 test("the number of attempts is limited", async () => {
   let calls = 0;
-  const options = { maxAttempts: 7, nextSeeds: 2 };
+  const options = { maxAttempts: 7, extraSeedCount: 2 };
   const { attempts } = await minimise(
     FAILING,
     async () => (calls++ % 3 === 0 ? FAILING.property : null),

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { describeCampaign } from "../../../src/sim/campaign/report.ts";
 import { FAULT_PAIRS } from "../../../src/sim/faults/fault-kinds.ts";
-import { Tally, type SeedReport } from "../../../src/sim/campaign/tally.ts";
+import { CampaignTally, type SeedReport } from "../../../src/sim/campaign/tally.ts";
 
 function report(seed: number, changes: Partial<SeedReport> = {}): SeedReport {
   return {
@@ -19,8 +19,8 @@ function report(seed: number, changes: Partial<SeedReport> = {}): SeedReport {
   };
 }
 
-function tallyOf(reports: readonly SeedReport[]): Tally {
-  const tally = new Tally();
+function tallyOf(reports: readonly SeedReport[]): CampaignTally {
+  const tally = new CampaignTally();
   for (const each of reports) tally.add(each);
   return tally;
 }
@@ -64,7 +64,7 @@ test("the summary lists the faults that happened together in the fewest seeds", 
     report(2, { pairs: others }),
     report(3, { pairs: others }),
   ]);
-  expect(tally.pairs.slice(0, 3)).toEqual([
+  expect(tally.faultPairs.slice(0, 3)).toEqual([
     { pair: "kill + diskFull", seeds: 0 },
     { pair: "stop + kill", seeds: 1 },
     { pair: "partition + oneWayPartition", seeds: 3 },
@@ -77,5 +77,5 @@ test("a second run that differs from the first fails the campaign", () => {
   expect(tallyOf([report(1, { replayHash: "hash-1" })]).passed).toBe(true);
   const tally = tallyOf([report(1, { replayHash: "hash-1" }), report(2, { replayHash: "other" })]);
   expect(tally.passed).toBe(false);
-  expect(tally.unrepeatable.map(({ seed }) => seed)).toEqual([2]);
+  expect(tally.nondeterministicSeeds.map(({ seed }) => seed)).toEqual([2]);
 });

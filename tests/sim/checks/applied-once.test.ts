@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import type { PutCommand } from "../../../src/engine/kv/commands/command.ts";
 import type { ApplyResult } from "../../../src/engine/kv/state-machine.ts";
-import { AppliedOnce } from "../../../src/sim/checks/applied-once.ts";
+import { ExactlyOnceChecker } from "../../../src/sim/checks/applied-once.ts";
 
 const LARGE = 1000;
 
@@ -23,14 +23,14 @@ function write(value: string): PutCommand {
 
 /** Returns the allowed results of each call. The second value of each pair is the result that a server gave. */
 function expected(
-  appliedOnce: AppliedOnce,
+  appliedOnce: ExactlyOnceChecker,
   calls: readonly (readonly [Call, ApplyResult["kind"]])[],
 ): readonly string[] {
   return calls.map(([call, result]) => appliedOnce.allowedResults(put(call), result).join(" "));
 }
 
 test("C1: a call is applied once and repeated after that", () => {
-  const results = expected(new AppliedOnce(LARGE), [
+  const results = expected(new ExactlyOnceChecker(LARGE), [
     [{ call: 1 }, "applied"],
     [{ call: 1 }, "repeated"],
     [{ call: 2 }, "applied"],
@@ -41,7 +41,7 @@ test("C1: a call is applied once and repeated after that", () => {
 });
 
 test("C1: a call that servers may have forgotten is repeated or expired, but not applied again", () => {
-  const results = expected(new AppliedOnce(2), [
+  const results = expected(new ExactlyOnceChecker(2), [
     [{ call: 2 }, "applied"],
     [{ call: 3 }, "applied"],
     [{ call: 4 }, "applied"],
@@ -53,7 +53,7 @@ test("C1: a call that servers may have forgotten is repeated or expired, but not
 });
 
 test("C1: a request id identifies the last write with that id", () => {
-  const appliedOnce = new AppliedOnce(LARGE);
+  const appliedOnce = new ExactlyOnceChecker(LARGE);
   expect(appliedOnce.allowedResults(write("a"), "applied")).toEqual(["applied"]);
   expect(appliedOnce.allowedResults(write("a"), "repeated")).toEqual(["repeated"]);
   expect(appliedOnce.allowedResults(write("b"), "applied")).toEqual(["applied"]);

@@ -4,14 +4,19 @@ import { initialConfiguration, type Configuration } from "../../../src/engine/ra
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
 import type { RaftStatus } from "../../../src/engine/raft/raft.ts";
-import { ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
 import { Checks } from "../../../src/sim/checks/checks.ts";
 import type { ObservedNode } from "../../../src/sim/checks/raft/raft-invariants.ts";
 import { Timeline } from "../../../src/sim/world/timeline.ts";
 import type { RecoveredStorage } from "../../../src/engine/storage/storage.ts";
 
 function newChecks(initial: Configuration): Checks {
-  return new Checks({ timeline: new Timeline(), initial, retryWindow: 9, leaseSpeed: 1 });
+  return new Checks({
+    timeline: new Timeline(),
+    initialConfiguration: initial,
+    retryWindow: 9,
+    leaseSpeed: 1,
+  });
 }
 
 const ALONE = initialConfiguration([0]);
@@ -44,7 +49,7 @@ function leader(id: number, log: Log, configuration: Configuration): ObservedNod
     leaderId: id,
     commitIndex,
     firstLogIndex: 1,
-    windowStart: 1,
+    firstCachedIndex: 1,
     lastLogIndex: entries.length,
     durableIndex: entries.length,
     noopIndex: entries.findIndex(({ term }) => term === currentTerm) + 1,
@@ -52,7 +57,7 @@ function leader(id: number, log: Log, configuration: Configuration): ObservedNod
     diskFull: false,
     diskStalled: false,
     abstains: false,
-    isGivingWay: false,
+    hasRecentlyResigned: false,
     configuration,
     configurationIndex: 0,
     transferTo: null,
@@ -69,7 +74,7 @@ function recovered(serverId: number, members: Configuration): RecoveredStorage {
     identity: { clusterId: "c", serverId, members },
     hardState: INITIAL_HARD_STATE,
     snapshot: null,
-    log: { base: ORIGIN, entries: [] },
+    log: { base: LOG_ORIGIN, entries: [] },
     repairs: [],
   };
 }
@@ -78,7 +83,7 @@ function recovered(serverId: number, members: Configuration): RecoveredStorage {
 function makeDurable(checks: Checks, id: number, checked: ObservedNode): void {
   const { currentTerm, lastLogIndex } = checked.status();
   const entries = Array.from({ length: lastLogIndex }, (_, at) => checked.entryAt(at + 1));
-  checks.diskOf(id).persisted({
+  checks.expectedDiskOf(id).onPersisted({
     hardState: { currentTerm, votedFor: id, abstainsUntil: null },
     writes: [{ kind: "append", entries }],
   });
@@ -87,8 +92,8 @@ function makeDurable(checks: Checks, id: number, checked: ObservedNode): void {
 /** Server 0 has committed an entry in term 7. Each server is the only member of its own configuration. */
 function afterTermSeven(): Checks {
   const checks = newChecks(ALONE);
-  checks.started(0, recovered(0, ALONE), false);
-  checks.started(1, recovered(1, initialConfiguration([1])), false);
+  checks.onServerStarted(0, recovered(0, ALONE), false);
+  checks.onServerStarted(1, recovered(1, initialConfiguration([1])), false);
   const first = leader(0, { currentTerm: 7, entries: [[7, NOOP]], commitIndex: 1 }, ALONE);
   makeDurable(checks, 0, first);
   checks.afterStep(first);
@@ -120,15 +125,15 @@ test("G11: a snapshot may lack only the answers that were reported as lost", () 
   const without = new KvStateMachine(9);
   without.apply(1, { ...put, routed: null });
   without.retries.sessions.remember(1, routed, null);
-  stateMachine.answerLost(2);
+  stateMachine.onResponseLost(2);
   expect(() => stateMachine.checkState(0, without)).toThrow("is not the state after");
-  stateMachine.answerLost(1);
+  stateMachine.onResponseLost(1);
   expect(() => stateMachine.checkState(0, without)).not.toThrow();
 });
 
 test("State Machine Safety: a snapshot must have the committed position, state and members", () => {
   const checks = afterTermSeven();
-  checks.stateMachine.skipped(1);
+  checks.stateMachine.onEntrySkipped(1);
   const [empty, other] = [new KvStateMachine(9), new KvStateMachine(9)];
   empty.skip(1);
   other.apply(1, { kind: "put", key: "k", value: "v", request: null, routed: null });
@@ -160,7 +165,7 @@ test("E1: a server votes once per term, but a vote for itself ends with its file
   const request = { kind: "requestVote", term: 7, lastLogIndex: 0, lastLogTerm: 0, preVote: false } as const;
   const granted = { kind: "requestVoteReply", term: 7, voteGranted: true } as const;
   const votes = (votedFor: number): void => {
-    checks.diskOf(2).persisted({
+    checks.expectedDiskOf(2).onPersisted({
       hardState: { currentTerm: 7, votedFor, abstainsUntil: null },
       writes: [],
     });
@@ -184,7 +189,7 @@ function changing(commitIndex: number, ...changes: readonly Configuration[]): ()
     ],
     commitIndex,
   });
-  for (const { id } of THREE) checks.started(id, recovered(id, THREE), false);
+  for (const { id } of THREE) checks.onServerStarted(id, recovered(id, THREE), false);
   const before = leader(0, log(changes.slice(0, -1)), changes.at(-2) ?? THREE);
   for (const { id } of THREE) {
     const last = leader(id, log(changes), changes.at(-1) ?? THREE);
@@ -197,7 +202,7 @@ function changing(commitIndex: number, ...changes: readonly Configuration[]): ()
       lastLogTerm: 0,
     } as const;
     const granted = { kind: "requestVoteReply", term: 1, voteGranted: true } as const;
-    checks.diskOf(id).persisted({
+    checks.expectedDiskOf(id).onPersisted({
       hardState: { currentTerm: 1, votedFor: 0, abstainsUntil: null },
       writes: [],
     });
@@ -233,9 +238,9 @@ test("M3: a server must use the latest configuration in its log", () => {
 test("L1 to L4: a read must see every write that was acknowledged before it", () => {
   const checks = afterTermSeven();
   const command = { kind: "put", key: "k", value: "v", request: null, routed: null } as const;
-  checks.stateMachine.skipped(1);
+  checks.stateMachine.onEntrySkipped(1);
   const result = { kind: "applied", answer: { revision: 2, response: "" } } as const;
-  checks.applied(0, 2, command, result);
+  checks.onApplied(0, 2, command, result);
   checks.answers.checkWriteAck(0, command, result, 2);
   expect(() => checks.answers.checkRead(1, checks.answers.acknowledgedIndex, 2)).not.toThrow();
   expect(() => checks.answers.checkRead(1, checks.answers.acknowledgedIndex, 1)).toThrow(
@@ -265,34 +270,34 @@ test("L1, L3: a leader confirms a read index when a majority has replied to mess
     diskStalled: false,
   } as const;
   const onEarlierReply = checks.reads.onSend(0, 1, request);
-  const { sent } = checks.reads;
+  const { sentRequestCount } = checks.reads;
   const onReply = checks.reads.onSend(0, 1, request);
   onEarlierReply(reply);
-  expect(() => checks.reads.checkConfirmation(status, sent, true)).toThrow(
+  expect(() => checks.reads.checkConfirmation(status, sentRequestCount, true)).toThrow(
     "no majority of 0 1 2 has replied",
   );
   onReply({ ...reply, term: 2 });
-  expect(() => checks.reads.checkConfirmation(status, sent, true)).toThrow(
+  expect(() => checks.reads.checkConfirmation(status, sentRequestCount, true)).toThrow(
     "no majority of 0 1 2 has replied",
   );
   onReply(reply);
-  expect(() => checks.reads.checkConfirmation(status, sent, true)).not.toThrow();
-  expect(() => checks.reads.checkConfirmation(status, sent, false)).toThrow("does not lead");
+  expect(() => checks.reads.checkConfirmation(status, sentRequestCount, true)).not.toThrow();
+  expect(() => checks.reads.checkConfirmation(status, sentRequestCount, false)).toThrow("does not lead");
 });
 
 /** Returns a function that starts server 1 after a repair has cut off its committed entry 2. Server 0 has `held` entries. */
 function cutting(members: Configuration, held: number): () => void {
   const checks = newChecks(members);
   const entries = [1, 2].map((index): Entry => ({ index, term: 1, payload: NOOP }));
-  for (const entry of entries) checks.committed.add(entry, 1);
+  for (const entry of entries) checks.committedLog.add(entry, 1);
   const withEntries = (id: number, count: number): RecoveredStorage => ({
     ...recovered(id, members),
-    log: { base: ORIGIN, entries: entries.slice(0, count) },
+    log: { base: LOG_ORIGIN, entries: entries.slice(0, count) },
   });
-  for (const { id } of members) checks.started(id, withEntries(id, id === 0 ? held : 2), false);
+  for (const { id } of members) checks.onServerStarted(id, withEntries(id, id === 0 ? held : 2), false);
   return () => {
     checks.onRepaired(1, withEntries(1, 1));
-    checks.started(1, withEntries(1, 1), true);
+    checks.onServerStarted(1, withEntries(1, 1), true);
   };
 }
 

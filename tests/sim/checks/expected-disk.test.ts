@@ -3,11 +3,11 @@ import { AuthState } from "../../../src/engine/kv/auth/auth-state.ts";
 import { ClusterInfo } from "../../../src/engine/kv/cluster-info.ts";
 import { RetryWindow } from "../../../src/engine/kv/retries/retry-window.ts";
 import { RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
-import type { Persist } from "../../../src/engine/raft/batch.ts";
+import type { PendingDiskWrites } from "../../../src/engine/raft/batch.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../../../src/engine/raft/hard-state.ts";
-import { ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
 import { ExpectedDisk } from "../../../src/sim/checks/expected-disk.ts";
 import type { RecoveredStorage } from "../../../src/engine/storage/storage.ts";
 
@@ -17,7 +17,7 @@ function noop(index: number, term: number): Entry {
   return { index, term, payload: { kind: "noop" } };
 }
 
-function group(hardState: HardState | null, writes: Persist["writes"]): Persist {
+function group(hardState: HardState | null, writes: PendingDiskWrites["writes"]): PendingDiskWrites {
   return { hardState, writes };
 }
 
@@ -25,7 +25,7 @@ function group(hardState: HardState | null, writes: Persist["writes"]): Persist 
 function recovered(
   hardState: HardState,
   entries: readonly Entry[],
-  { snapshot = ORIGIN, base = ORIGIN }: { snapshot?: SnapshotPosition; base?: SnapshotPosition } = {},
+  { snapshot = LOG_ORIGIN, base = LOG_ORIGIN }: { snapshot?: SnapshotPosition; base?: SnapshotPosition } = {},
 ): RecoveredStorage {
   const info = { position: snapshot, totalBytes: 1, checksum: "00000000" };
   const state = {
@@ -61,9 +61,9 @@ function newDisk(): ExpectedDisk {
   return disk;
 }
 
-function persist(disk: ExpectedDisk, done: Persist): void {
+function persist(disk: ExpectedDisk, done: PendingDiskWrites): void {
   disk.onPersistBegin(done);
-  disk.persisted(done);
+  disk.onPersisted(done);
 }
 
 function recover(disk: ExpectedDisk, files: RecoveredStorage, damaged = false): void {
@@ -109,12 +109,12 @@ test("entries that are being truncated may be lost", () => {
 test("P4: when the end of the log was lost, the server recovers the entries before that", () => {
   const files = recovered(HARD_STATE, [noop(1, 1)]);
   const cut = newDisk();
-  cut.lostLogEnd();
+  cut.onLogTailLost();
   recover(cut, files);
-  expect([cut.holds(2, 3), cut.heldOnAnyDisk(2, 3)]).toEqual([false, true]);
+  expect([cut.hasDurableEntry(2, 3), cut.isOnCurrentOrLostDisk(2, 3)]).toEqual([false, true]);
   expect(() => recover(cut, recovered(HARD_STATE, []))).toThrow("entry 1 of term 1 was durable");
   const changed = newDisk();
-  changed.lostLogEnd();
+  changed.onLogTailLost();
   expect(() => recover(changed, recovered(HARD_STATE, [noop(1, 3)]))).toThrow(
     "entry 1 of term 1 was durable",
   );
@@ -157,7 +157,7 @@ test("S2: there must be no gap between the snapshot and the log", () => {
 
 test("P4: a log whose end was lost must still reach the snapshot", () => {
   const cut = compacted();
-  cut.lostLogEnd();
+  cut.onLogTailLost();
   const files = recovered(HARD_STATE, [noop(1, 1)], { snapshot: SECOND });
   expect(() => recover(cut, files, true)).toThrow("gap");
 });
@@ -177,15 +177,19 @@ test("S3: after an installation the disk holds the entries of the snapshot and n
   const installed = newDisk();
   persist(installed, group(null, [{ kind: "append", entries: [noop(10, 3)] }]));
   persist(installed, group(null, [{ kind: "install", snapshot: NINTH }]));
-  expect([installed.holds(5, 2), installed.holds(9, 3), installed.holds(10, 3)]).toEqual([true, true, false]);
+  expect([
+    installed.hasDurableEntry(5, 2),
+    installed.hasDurableEntry(9, 3),
+    installed.hasDurableEntry(10, 3),
+  ]).toEqual([true, true, false]);
 });
 
 test("P9: entries of a lost disk count for earlier commits until the server has caught up", () => {
   const disk = newDisk();
   disk.onDiskReplaced({ currentTerm: 9, votedFor: 0, abstainsUntil: { index: 1, term: 9 } });
-  expect([disk.holds(2, 3), disk.heldOnAnyDisk(2, 3)]).toEqual([false, true]);
+  expect([disk.hasDurableEntry(2, 3), disk.isOnCurrentOrLostDisk(2, 3)]).toEqual([false, true]);
   persist(disk, group({ currentTerm: 9, votedFor: 0, abstainsUntil: null }, []));
-  expect(disk.heldOnAnyDisk(2, 3)).toBe(false);
+  expect(disk.isOnCurrentOrLostDisk(2, 3)).toBe(false);
 });
 
 test("P14: a rebuild may change the entries before a snapshot only if the snapshot contradicted the log", () => {
@@ -193,7 +197,7 @@ test("P14: a rebuild may change the entries before a snapshot only if the snapsh
   const rebuiltAfter = (snapshot: SnapshotPosition) => {
     const disk = newDisk();
     persist(disk, group(null, [{ kind: "append", entries: [noop(3, 3)] }]));
-    disk.rebuilt(HARD_STATE, snapshot);
+    disk.onRebuilt(HARD_STATE, snapshot);
     disk.onRecovered(recovered(HARD_STATE, [], { snapshot, base: snapshot }), true);
     return () => disk.onRecovered(recovered(HARD_STATE, committed), true);
   };
@@ -204,7 +208,7 @@ test("P14: a rebuild may change the entries before a snapshot only if the snapsh
 const rebuiltWith = (abstention: Partial<HardState>, entries: readonly Entry[]) => () => {
   const [disk, hardState] = [newDisk(), { ...HARD_STATE, ...abstention }];
   persist(disk, group(hardState, []));
-  disk.rebuilt(hardState);
+  disk.onRebuilt(hardState);
   recover(disk, recovered(hardState, entries), true);
 };
 

@@ -44,9 +44,9 @@ for (const [name, parts] of Object.entries(PARTS)) {
 test("a watch that gets every change is complete", () => {
   const { expected, all } = someChanges();
   expected.checkEvents(all.slice(0, 3), LAST_REVISION);
-  expect(expected.isComplete).toBe(false);
+  expect(expected.hasReceivedAllEvents).toBe(false);
   expected.checkEvents(all.slice(3), LAST_REVISION);
-  expect(expected.isComplete).toBe(true);
+  expect(expected.hasReceivedAllEvents).toBe(true);
 });
 
 test("an event without the version that it has replaced is a violation", () => {

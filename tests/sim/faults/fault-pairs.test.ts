@@ -5,7 +5,7 @@ import {
   RANDOM_FAULTS,
   type FaultPair,
 } from "../../../src/sim/faults/fault-kinds.ts";
-import { engineSettingsOf } from "../../../src/sim/settings.ts";
+import { engineSettingsFromSeed } from "../../../src/sim/settings.ts";
 
 test("faults form a pair if one follows the other within half a second, in either order", () => {
   const timeline = { nowUs: 0 };
@@ -17,14 +17,16 @@ test("faults form a pair if one follows the other within half a second, in eithe
   faults.count("partition");
   timeline.nowUs = 900_000;
   faults.count("snapshotTaken");
-  expect(new Set(faults.pairs)).toEqual(new Set(["partition + stop", "partition + snapshotTaken"]));
-  expect(FAULT_PAIRS).toContainValues([...faults.pairs]);
+  expect(new Set(faults.overlappingPairs)).toEqual(
+    new Set(["partition + stop", "partition + snapshotTaken"]),
+  );
+  expect(FAULT_PAIRS).toContainValues([...faults.overlappingPairs]);
 });
 
 test("in 300 seeds, any two random faults can begin together in at least 20", () => {
   const counts = new Map<FaultPair, number>();
   for (let seed = 1; seed <= 300; seed += 1) {
-    const { faults, faultsAtOnce } = engineSettingsOf(seed);
+    const { faults, faultsAtOnce } = engineSettingsFromSeed(seed);
     if (faultsAtOnce === 1) continue;
     for (const [i, first] of faults.entries()) {
       for (const second of faults.slice(i + 1)) {

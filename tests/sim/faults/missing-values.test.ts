@@ -2,11 +2,11 @@ import { expect } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
 import { isLogFile } from "../../../src/engine/storage/server-files.ts";
 import { Clients } from "../../../src/sim/lifecycle/clients.ts";
-import { giveUpMissingValues } from "../../../src/sim/lifecycle/disk-faults.ts";
+import { recreateLostValueFiles } from "../../../src/sim/lifecycle/disk-faults.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
 import type { Site } from "../../../src/sim/lifecycle/site.ts";
 import { atSite } from "../../server/recording/simulated-site.ts";
-import { settingsOf } from "../../../src/sim/settings.ts";
+import { settingsFromSeed } from "../../../src/sim/settings.ts";
 import { longTest } from "../../long-test.ts";
 
 function loseOldestValues(
@@ -19,7 +19,7 @@ function loseOldestValues(
     "values were written",
   );
   const { parent, name, file } = found;
-  ledger.damage(volume, found, () =>
+  ledger.damageFile(volume, found, () =>
     what === "file" ? parent.remove(name) : file.overwrite(0, new Uint8Array(file.size)),
   );
 }
@@ -37,7 +37,7 @@ async function loseLastCopy(site: Site): Promise<void> {
     for (let count = 0; count < 50; count++) await clients.put(others[0] ?? behind);
     await site.sleep(6000);
   };
-  await site.create();
+  await site.bootstrap();
   await write();
   await behind.stop();
   await write();
@@ -52,16 +52,16 @@ async function loseLastCopy(site: Site): Promise<void> {
   expect(site.ledger.irreplaceableFiles(behind.drive.volume)).toHaveLength(0);
   for (const machine of others) loseOldestValues(site, machine, "content");
   behind.start();
-  expect(await site.until(() => clients.put(behind), 5000)).toBe(false);
-  await giveUpMissingValues(site);
+  expect(await site.pollUntil(() => clients.put(behind), 5000)).toBe(false);
+  await recreateLostValueFiles(site);
   await site.requireEventually("a write", () => clients.put(behind));
-  expect(await clients.readAll(behind)).toBe(true);
+  expect(await clients.verifyAllWrites(behind)).toBe(true);
 }
 
 longTest(
   "a member that needs a snapshot catches up when the operator gives up the values of a missing file",
   async () => {
-    const usual = settingsOf(1);
+    const usual = settingsFromSeed(1);
     const settings = { ...usual, snapshot: { ...usual.snapshot, everyEntries: 10, keepEntries: 0 } };
     await atSite(1, loseLastCopy, settings);
   },

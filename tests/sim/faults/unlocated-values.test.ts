@@ -3,7 +3,7 @@ import { Random } from "../../../src/base/random.ts";
 import { FaultCounter } from "../../../src/sim/faults/fault-kinds.ts";
 import { WriteLedger, valueOfWrite } from "../../../src/sim/lifecycle/ledger.ts";
 import { Volume, type VolumeFile } from "../../../src/sim/lifecycle/volume.ts";
-import { settingsOf } from "../../../src/sim/settings.ts";
+import { settingsFromSeed } from "../../../src/sim/settings.ts";
 import { MemoryDirectory, MemoryFile } from "../../../src/sim/world/memory-disk.ts";
 import { Timeline } from "../../../src/sim/world/timeline.ts";
 
@@ -21,7 +21,7 @@ test("a last copy counts as lost only if it is set aside, and its damaged keys f
     timeline,
     faults,
     fail: () => {},
-    settings: settingsOf(1),
+    settings: settingsFromSeed(1),
     random: new Random(1, 2),
     record: () => {},
   });
@@ -36,10 +36,10 @@ test("a last copy counts as lost only if it is set aside, and its damaged keys f
     "segment-1.keys",
     [1, 2, 3, 4].map((write) => `key${write}`.padStart(48)).join(""),
   );
-  ledger.damage(own, keys, () => keys.file.overwrite(50, new Uint8Array(1)));
+  ledger.damageFile(own, keys, () => keys.file.overwrite(50, new Uint8Array(1)));
   expect([...ledger.lostWrites()]).toEqual([]);
   after.set("set-aside-1", before);
   own.root.set("server_0", after);
   expect([...ledger.lostWrites()]).toEqual([2]);
-  expect([...ledger.destroyed]).toEqual([]);
+  expect([...ledger.destroyedWrites]).toEqual([]);
 });

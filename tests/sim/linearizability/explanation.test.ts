@@ -5,7 +5,7 @@ import { OperationHistory, describeOperation } from "../../../src/sim/linearizab
 import { checkLinearizability, type Verdict } from "../../../src/sim/linearizability/linearizability.ts";
 import { PendingAccesses, StepBudget } from "../../../src/sim/linearizability/pending-accesses.ts";
 import { Random } from "../../../src/base/random.ts";
-import { registerOf, type RegisterValue } from "../../../src/sim/linearizability/register-access.ts";
+import { buildRegister, type RegisterValue } from "../../../src/sim/linearizability/register-access.ts";
 import { VisitedStates } from "../../../src/sim/linearizability/linearization-search.ts";
 import { longTest } from "../../long-test.ts";
 import { generateHistory, withWrongRead, type HistoryOptions } from "./generated-history.ts";
@@ -162,20 +162,20 @@ describe("visited states", () => {
     const text =
       "a: put 1 [0,?]  b: put 2 [0,?]  c: put 1 [0,9]  c: put 2 [0,9]  d: get 1 [5,9]  d: get 2 [5,9]";
     const budget = new StepBudget(10_000);
-    const { accesses, initial } = registerOf(parseHistory(text));
+    const { accesses, initialValue } = buildRegister(parseHistory(text));
     const states = new VisitedStates(budget);
     const pending = new PendingAccesses(accesses, budget);
     const [one, two, known] = [0, 1, 2] as const;
     const isNew = (placed: readonly number[], held: RegisterValue | null = null): boolean => {
-      pending.undo(0);
-      for (const i of placed) pending.place(defined(accesses[i], "an access"));
+      pending.rewindTo(0);
+      for (const i of placed) pending.linearize(defined(accesses[i], "an access"));
       return states.add(pending, held);
     };
     expect(isNew([one])).toBe(true);
     expect(isNew([one])).toBe(false);
     expect(isNew([two])).toBe(true);
     expect(isNew([one, two])).toBe(false);
-    expect(isNew([one], initial)).toBe(true);
+    expect(isNew([one], initialValue)).toBe(true);
     expect(isNew([one, known])).toBe(true);
     expect(isNew([])).toBe(true);
   });

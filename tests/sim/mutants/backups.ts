@@ -21,8 +21,8 @@ export const backupMutants: readonly Mutant[] = [
     violates: "Green means proven",
     what: "A proof that finds damage counts as passed.",
     file: "src/backup/agent/restore-tester.ts",
-    find: "await prove(base);",
-    replace: "await prove(base).then(() => null);",
+    find: "await runTestRestore(base);",
+    replace: "await runTestRestore(base).then(() => null);",
     focus: among(3, "objectDamaged"),
   },
   {

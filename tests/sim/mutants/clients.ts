@@ -63,7 +63,7 @@ export const clientMutants: readonly Mutant[] = [
     violates: "Locks",
     what: "Unlock is acknowledged, and deletes nothing.",
     file: "src/api/etcd/locks/lock-service.ts",
-    find: "[deleteOf(key)]",
+    find: "[singleKeyDeleteOperation(key)]",
     replace: "[]",
     focus: { ...PLAIN, servers: 1, faults: [], contenders: 2 },
   },

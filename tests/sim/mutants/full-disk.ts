@@ -21,7 +21,7 @@ export const fullDiskMutants: readonly Mutant[] = [
     violates: "Convergence",
     what: "A server does not notice that its disk has free space again.",
     file: "src/engine/node/maintenance/disk-space.ts",
-    find: '    this.#change(false, "");\n',
+    find: '    this.#setFull(false, "");\n',
     replace: "",
     focus: targeting("fillLeadersDisk"),
   },

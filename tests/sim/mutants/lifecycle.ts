@@ -62,7 +62,7 @@ export const lifecycleMutants: readonly Mutant[] = [
     violates: "Histories stay apart",
     what: "A candidate with another history gets votes.",
     file: "src/engine/node/checks/history-guard.ts",
-    find: "!areForked(this.#reader.read(), history)",
+    find: "!haveLogsDiverged(this.#logSummaryReader.read(), history)",
     replace: "true",
     focus: among(3, "rolledBackMajority"),
   },

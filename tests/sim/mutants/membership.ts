@@ -4,8 +4,8 @@ import type { Mutant, Patch } from "./mutant.ts";
 /** Removes the check that a majority holds the committed entries. It would hide the mutants below. */
 const UNKNOWN_TO_MAJORITY: Patch = {
   file: "src/engine/raft/membership.ts",
-  find: '  if (!isHeldByMajority(state, leader, voters)) return { kind: "refused", why: "notReady" };\n',
-  replace: "  void isHeldByMajority;\n",
+  find: '  if (!isMajorityCaughtUp(state, leader, voters)) return { kind: "refused", why: "notReady" };\n',
+  replace: "  void isMajorityCaughtUp;\n",
 };
 
 const QUORUM = "const reached = reachedByMajority(state.configurations.voters, (voter) =>";
@@ -45,7 +45,7 @@ export const membershipMutants: readonly Mutant[] = [
     file: "src/engine/raft/leader.ts",
     find: QUORUM,
     replace:
-      "const { voters, latest } = state.configurations;\n  const matches = (id: number) => (id === state.id ? state.durability.durableIndex : (progress.get(id)?.matchIndex ?? 0));\n  const counted = latest.map(({ id }) => id).toSorted((a, b) => matches(b) - matches(a)).slice(0, voters.length);\n  const reached = reachedByMajority(counted, (voter) =>",
+      "const { voters, latestRound } = state.configurations;\n  const matches = (id: number) => (id === state.id ? state.durability.durableIndex : (progress.get(id)?.matchIndex ?? 0));\n  const counted = latestRound.map(({ id }) => id).toSorted((a, b) => matches(b) - matches(a)).slice(0, voters.length);\n  const reached = reachedByMajority(counted, (voter) =>",
     // A non-voter that gets only committed entries has nothing that could be counted.
     also: [
       {

@@ -3,7 +3,11 @@
  * hunts each one in a process of its own, to show that the simulator would find such a bug.
  */
 import type { Property } from "../../../src/sim/checks/violation.ts";
-import { engineSettingsOf, lifecycleSettingsOf, type SimulationSettings } from "../../../src/sim/settings.ts";
+import {
+  engineSettingsFromSeed,
+  lifecycleSettingsFromSeed,
+  type SimulationSettings,
+} from "../../../src/sim/settings.ts";
 
 export interface Patch {
   /** The path from the root of the repository. */
@@ -44,7 +48,7 @@ export function showsBrokenPatch({ caughtBy }: Mutant, message: string): boolean
 
 /** Returns the settings with which a seed hunts the mutant. */
 export function focusedSettingsOf({ focus }: Mutant, seed: number): SimulationSettings {
-  const drawn = focus?.lifecycle ? lifecycleSettingsOf(seed) : engineSettingsOf(seed);
+  const drawn = focus?.lifecycle ? lifecycleSettingsFromSeed(seed) : engineSettingsFromSeed(seed);
   // The phases after the random faults take most of a run's time.
   const withoutLaterPhases = (focus?.faults ?? []).length > 0 ? { targeted: [], tenants: 0 } : {};
   return { ...drawn, ...withoutLaterPhases, ...focus };

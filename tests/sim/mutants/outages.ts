@@ -10,14 +10,14 @@ export const outageMutants: readonly Mutant[] = [
     violates: "A majority serves",
     what: "Followers connect to each other only for an election, and look the names up first.",
     file: "src/net/peer-transport.ts",
-    find: "urgent.grpc.prepare();",
-    replace: "void urgent;",
+    find: "priorityClient.grpc.ensureConnected();",
+    replace: "void priorityClient;",
     also: [
       {
         file: "src/net/dialing/dial.ts",
-        find: "this.#plan.candidates(resolved)",
+        find: "this.#plan.candidateIps(resolved)",
         replace:
-          "(this.#unsubscribeLookup === null && resolver.problemOf(this.#host) === null ? resolved : [])",
+          "(this.#unsubscribeLookup === null && resolver.lookupErrorFor(this.#host) === null ? resolved : [])",
       },
     ],
     focus: among(3, "namesSilent"),

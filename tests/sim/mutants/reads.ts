@@ -32,8 +32,8 @@ export const readMutants: readonly Mutant[] = [
     violates: "Linearizable reads",
     what: "A server that knows no leader answers a read with its own state.",
     file: "src/engine/node/linearizable-reads.ts",
-    find: "      this.#fail(this.#takeNext(), read);",
-    replace: '      this.#answer(this.#takeNext(), { kind: "ready" });',
+    find: "      this.#fail(this.#takeNextGroup(), read);",
+    replace: '      this.#answer(this.#takeNextGroup(), { kind: "ready" });',
   },
   {
     name: "reads-not-answered-on-step-down",

@@ -10,8 +10,8 @@ export const rejoinMutants: readonly Mutant[] = [
     violates: "No vote before catching up",
     what: "A server that lost its votes with its disk votes.",
     file: "src/engine/raft/election.ts",
-    find: "if (state.abstainsFor(",
-    replace: "if (false && state.abstainsFor(",
+    find: "if (state.mustWithholdVoteFor(",
+    replace: "if (false && state.mustWithholdVoteFor(",
     focus: LOST_DISKS,
   },
 ];

@@ -10,12 +10,12 @@ export const resizingMutants: readonly Mutant[] = [
     violates: "One cluster",
     what: "Empty members found a cluster although the record names another one.",
     file: "src/server/lifecycle/model/automatic.ts",
-    find: "if (clusters.length > 0 || survey.view?.record)",
+    find: "if (clusters.length > 0 || survey.platformState?.record)",
     replace: "if (clusters.length > 0)",
     also: [
       {
         file: "src/server/lifecycle/model/automatic.ts",
-        find: "view.record !== null && view.record.clusterId !== local.replaces",
+        find: "platformState.record !== null && platformState.record.clusterId !== local.replaces",
         replace: "false",
       },
     ],
@@ -29,7 +29,7 @@ export const resizingMutants: readonly Mutant[] = [
     violates: "Wanted members stay",
     what: "The leader removes a member that does not respond.",
     file: "src/server/membership/resizing.ts",
-    find: "isSurplus(member, size) && (!member.voter || voters.length > MIN_VOTERS)",
+    find: "shouldBeRemoved(member, size) && (!member.voter || voters.length > MIN_VOTERS_FOR_REJOIN)",
     replace: "member.voter && !member.isCaughtUp",
     also: [
       {
@@ -60,7 +60,7 @@ export const resizingMutants: readonly Mutant[] = [
     violates: "One cluster",
     what: "Members serve from their files although their order names them as lost.",
     file: "src/server/lifecycle/model/automatic.ts",
-    find: "order.lost.includes(self.name)",
+    find: "order.lostMembers.includes(self.name)",
     replace: "false",
     focus: among(3, "majorityLost", "withoutPlatform"),
     caughtBy: "was replaced",
@@ -72,7 +72,7 @@ export const resizingMutants: readonly Mutant[] = [
     violates: "Wanted size is reached",
     what: "The leader keeps the voters beyond the wanted size.",
     file: "src/server/membership/resizing.ts",
-    find: "voters.length > MIN_VOTERS",
+    find: "voters.length > MIN_VOTERS_FOR_REJOIN",
     replace: "false",
     focus: among(5, "resized"),
     caughtBy: "does not get",

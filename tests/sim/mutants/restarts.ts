@@ -10,7 +10,7 @@ export const restartMutants: readonly Mutant[] = [
     violates: "Damage is repaired",
     what: "The checkpoint that is to replace a damaged log file keeps the log as any other does.",
     file: "src/engine/node/snapshots/snapshot-taker.ts",
-    find: "this.#repairedThrough(snapshot.index) ?? 0",
+    find: "this.#compactionIndexForRepair(snapshot.index) ?? 0",
     replace: "0",
     focus: { ...targeting("rotFiles"), ...LASTING_FILES },
   },

@@ -12,10 +12,16 @@ export const routingMutants: readonly Mutant[] = [
     violates: "Applied once",
     what: "A write that waits for the former leader goes to the next one with other ids.",
     file: WRITES,
-    find: "this.#requeue(this.#inFlight.splice(0).flat());",
+    find: "this.#requeue(this.#inFlightBatches.splice(0).flat());",
     replace:
-      "for (const old of this.#inFlight.splice(0).flat()) if (!old.isOver) void this.write({ ...old.command, routed: null }, old.writer).then(old.settle);",
-    also: [{ file: WRITES, find: "      twin: null,\n", replace: "      twin: null,\n      command,\n" }],
+      "for (const old of this.#inFlightBatches.splice(0).flat()) if (!old.isSettled) void this.write({ ...old.command, routed: null }, old.writer).then(old.settle);",
+    also: [
+      {
+        file: WRITES,
+        find: "      earlierDuplicate: null,\n",
+        replace: "      earlierDuplicate: null,\n      command,\n",
+      },
+    ],
     focus: TRANSFERS,
   },
 ];

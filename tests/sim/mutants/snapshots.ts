@@ -67,8 +67,8 @@ export const snapshotMutants: readonly Mutant[] = [
     violates: "Log Matching",
     what: "An entry leaves the window as soon as it is durable.",
     file: "src/engine/raft/fetches.ts",
-    find: "log.release(Math.min(appliedIndex, durability.durableIndex));",
-    replace: "log.release(durability.durableIndex);",
+    find: "log.markEvictable(Math.min(appliedIndex, durability.durableIndex));",
+    replace: "log.markEvictable(durability.durableIndex);",
     focus: { servers: 3, windowBytes: 0 },
   },
   {

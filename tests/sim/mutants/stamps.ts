@@ -23,7 +23,7 @@ export const stampMutants: readonly Mutant[] = [
     violates: "Stamps",
     what: "A checkpoint lacks the newest stamps.",
     file: "src/engine/kv/store/stamps.ts",
-    find: "this.#newest?.encode() ?? Buffer.alloc(0)",
+    find: "this.#newestBlock?.encode() ?? Buffer.alloc(0)",
     replace: "Buffer.alloc(0)",
     focus: DRIFTING,
   },

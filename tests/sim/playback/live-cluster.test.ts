@@ -3,7 +3,12 @@ import { defined } from "../../../src/base/assert.ts";
 import { Random } from "../../../src/base/random.ts";
 import { LiveCluster } from "../../../src/sim/playback/live-cluster.ts";
 import { Player } from "../../../src/sim/playback/player.ts";
-import { leaderInFrame, logOf, frameAt, type PlaybackFrame } from "../../../src/sim/playback/recording.ts";
+import {
+  leaderInFrame,
+  recordedLogEntries,
+  frameAt,
+  type PlaybackFrame,
+} from "../../../src/sim/playback/recording.ts";
 import { describeClusterState } from "../../../src/sim/playback/summary.ts";
 import { longTest } from "../../long-test.ts";
 
@@ -21,7 +26,7 @@ function elected() {
 function distinctLogs({ recording }: LiveCluster, { servers }: PlaybackFrame): Set<string> {
   return new Set(
     servers.map((server) =>
-      logOf(recording, server)
+      recordedLogEntries(recording, server)
         .map(({ text }) => text)
         .join(" "),
     ),
@@ -36,9 +41,9 @@ test("a write to a leader without a majority is replaced, and rewinding shows it
   expect(describeClusterState(split)).toBe(`S${leader} leads term 1, but cannot reach a majority.`);
   run(live);
   live.write(null, "x", "kept");
-  live.repair();
+  live.healAll();
   expect(distinctLogs(live, run(live))).toEqual(new Set(["no-op no-op x=kept"]));
-  expect(live.dataAt(3)).toEqual(["x=kept"]);
+  expect(live.keyValuesAt(3)).toEqual(["x=kept"]);
   expect(distinctLogs(live, frameAt(live.recording, split.at))).toEqual(new Set(["no-op", "no-op x=lost"]));
 });
 
@@ -57,7 +62,7 @@ test("a follower that missed discarded entries gets the snapshot", () => {
   live.write(null, "x", "1");
   run(live, 100);
   live.takeSnapshot(leader);
-  live.repair();
+  live.healAll();
   expect(run(live).servers[follower]).toMatchObject({ baseIndex: 2, commitIndex: 2 });
 });
 
@@ -70,12 +75,12 @@ longTest("whatever the user does, the servers agree after a repair, and old hist
       () => live.write(null, "x", `${i}`),
       () => live.setRunning(id, random.chance(0.7)),
       () => live.setLink(id, (id + random.int(1, 4)) % 5, random.chance(0.7)),
-      () => live.timeOut(id),
+      () => live.fireElectionTimeout(id),
       () => live.takeSnapshot(id),
     ])();
     run(live, random.int(0, 60));
   }
-  live.repair();
+  live.healAll();
   const { servers } = run(live);
   expect(new Set(servers.flatMap(({ commitIndex, lastIndex }) => [commitIndex, lastIndex])).size).toBe(1);
   expect(live.recording.start).toBeGreaterThan(0);
@@ -85,7 +90,8 @@ longTest("whatever the user does, the servers agree after a repair, and old hist
 test("a step runs the cluster to the next message, and a step back returns", () => {
   const live = new LiveCluster(26);
   const player = new Player(live.recording, live);
-  const inFlight = (): string[] => frameAt(live.recording, player.at).messages.map(({ text }) => text);
+  const inFlight = (): string[] =>
+    frameAt(live.recording, player.playheadMs).messages.map(({ text }) => text);
   player.step();
   player.advance(10);
   const requests = inFlight();

@@ -2,10 +2,10 @@ import { expect } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
 import { recordScenario } from "../../../src/sim/playback/record-scenario.ts";
 import { recordSimulation } from "../../../src/sim/playback/record-simulation.ts";
-import { logOf, frameAt, type Recording } from "../../../src/sim/playback/recording.ts";
+import { recordedLogEntries, frameAt, type Recording } from "../../../src/sim/playback/recording.ts";
 import type { ScenarioCluster } from "../../../src/sim/scenario/scenario-cluster.ts";
-import { readScenario, runLines } from "../../../src/sim/scenario/scenario.ts";
-import { settingsOf } from "../../../src/sim/settings.ts";
+import { readScenario, runScenarioLines } from "../../../src/sim/scenario/scenario.ts";
+import { settingsFromSeed } from "../../../src/sim/settings.ts";
 import { simulate } from "../../../src/sim/simulation.ts";
 import { range } from "../../../src/sim/world/cluster.ts";
 import { scenarioFiles } from "../../../src/web/playground/scenario-files.ts";
@@ -15,7 +15,7 @@ import { longTest } from "../../long-test.ts";
 function recordedAt(recording: Recording, at: number): string {
   const running = frameAt(recording, at).servers.filter(({ role }) => role !== "down");
   return running
-    .map((server) => [server.id, server.role, logOf(recording, server).map(({ term }) => term)])
+    .map((server) => [server.id, server.role, recordedLogEntries(recording, server).map(({ term }) => term)])
     .join(" ");
 }
 
@@ -25,12 +25,12 @@ longTest("after each line of each scenario, the recording has the cluster's role
     const { recording, script } = recordScenario(scenario);
     const lines = script.values();
     let cluster = null as ScenarioCluster | null;
-    for (const { output } of runLines(scenario, (started) => (cluster = started))) {
+    for (const { output } of runScenarioLines(scenario, (started) => (cluster = started))) {
       if (output === null) continue;
       const line = defined(lines.next().value, "a line of the script");
       expect(line.output, name).toEqual(output);
       if (cluster === null) continue;
-      const actual = cluster.up
+      const actual = cluster.runningServers
         .map(({ id, status, log }) => [id, status.role, log.map(({ term }) => term)])
         .join(" ");
       expect(recordedAt(recording, line.endsAt), name).toBe(actual);
@@ -46,7 +46,7 @@ longTest(
     const faults = ["kill", "partition"] as const;
     const snapshot = { everyEntries: 10, keepEntries: 3, maxChunkBytes: 4000 };
     const settings = {
-      ...settingsOf(seed),
+      ...settingsFromSeed(seed),
       servers: 3,
       clients: 1,
       faultPhaseUs: 2_000_000,

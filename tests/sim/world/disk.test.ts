@@ -14,7 +14,7 @@ function machine() {
   const settings = { latencyMinUs: 50, latencyMaxUs: 100, fsyncError: 0, slow: 0, slowMaxUs: 100 };
   const disk = new SimDisk({ random: new Random(1), faults }, settings, {
     onOperation: () => {},
-    onStateReplaced: () => {},
+    onStateFileReplaced: () => {},
   });
   const files = disk.mount(new SimProcess(timeline, 1, () => {}));
   /** Runs everything that is scheduled and returns the result of the operation, or the code of its error. */
@@ -33,11 +33,11 @@ test("P6: a full disk refuses writes until there is free space, and is counted o
   const { disk, faults, files, outcome } = machine();
   disk.fill(3);
   const write = (): Promise<unknown> => outcome(files.writeFile("f", new Uint8Array(5)));
-  expect([await write(), await write(), faults.of("diskFull")]).toEqual(["diskFull", "diskFull", 1]);
-  disk.freeSpace();
-  expect([await write(), faults.of("diskFull")]).toEqual([undefined, 1]);
+  expect([await write(), await write(), faults.countOf("diskFull")]).toEqual(["diskFull", "diskFull", 1]);
+  disk.removeCapacityLimit();
+  expect([await write(), faults.countOf("diskFull")]).toEqual([undefined, 1]);
   disk.fill(0);
-  expect([await outcome(files.openAppend("g")), faults.of("diskFull")]).toEqual(["diskFull", 2]);
+  expect([await outcome(files.openAppend("g")), faults.countOf("diskFull")]).toEqual(["diskFull", 2]);
 });
 
 test("P6: after refill a disk stays full although files were removed", async () => {
@@ -45,7 +45,7 @@ test("P6: after refill a disk stays full although files were removed", async () 
   for (const name of ["f", "g"]) await outcome(files.writeFile(name, new Uint8Array(5)));
   disk.fill(0);
   await outcome(files.removeFile("f"));
-  disk.refill();
+  disk.consumeFreedSpace();
   expect(await outcome(files.writeFile("h", new Uint8Array(1)))).toBe("diskFull");
 });
 

@@ -105,7 +105,7 @@ test("a mount and its locks end with a crash, or at the operation that the fault
   expect((await refusal(dying.syncFile("/file"))).code).toBe("io");
   expect((await refusal(dying.readFile("/file"))).message).toContain("died");
   expect(() => file.append("y")).toThrow("died");
-  expect(dying.operations).toBe(3);
+  expect(dying.operationCount).toBe(3);
   const next = disk.mount();
   expect(await next.lock("/lock")).toBeNull();
   disk.kill(dying);

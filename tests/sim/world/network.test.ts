@@ -37,7 +37,7 @@ function network(settings: Partial<NetworkSettings> = {}) {
 test("a cut works in one direction, drops messages on their way, and can be healed", () => {
   const { network: cut, arrivals } = network();
   cut.cut(0, 1);
-  expect([cut.connects(0, 1), cut.connects(1, 0)]).toEqual([false, true]);
+  expect([cut.isLinkUp(0, 1), cut.isLinkUp(1, 0)]).toEqual([false, true]);
   expect(arrivals(5)).toBe(0);
   cut.heal();
   expect(arrivals(5)).toBe(5);
@@ -55,21 +55,21 @@ test("a cut link holds messages back until it works again, even if it is cut onc
   // The link is cut again before they arrive.
   holding.cut(0, 1);
   runAll();
-  expect(faults.of("messageLate")).toBe(0);
+  expect(faults.countOf("messageLate")).toBe(0);
   holding.heal();
   runAll();
-  expect(faults.of("messageLate")).toBe(5);
+  expect(faults.countOf("messageLate")).toBe(5);
   expect(holding.hasLateMessages).toBe(false);
 });
 
 test("messages are lost and duplicated as often as the settings say, and counted", () => {
   const lossy = network({ loss: 0.3 });
   const lost = 1000 - lossy.arrivals(1000);
-  expect(lost).toBe(lossy.faults.of("messageLost"));
+  expect(lost).toBe(lossy.faults.countOf("messageLost"));
   expect(Math.abs(lost - 300)).toBeLessThan(60);
   const doubling = network({ duplication: 0.5 });
-  expect(doubling.arrivals(1000)).toBe(1000 + doubling.faults.of("messageDuplicated"));
-  expect(doubling.faults.of("messageDuplicated")).toBeGreaterThan(400);
+  expect(doubling.arrivals(1000)).toBe(1000 + doubling.faults.countOf("messageDuplicated"));
+  expect(doubling.faults.countOf("messageDuplicated")).toBeGreaterThan(400);
 });
 
 test("a delayed message arrives after messages that were sent later", () => {

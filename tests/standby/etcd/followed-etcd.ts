@@ -2,7 +2,7 @@
 import { join } from "node:path";
 import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
 import { typedRpc, RPCS } from "../../../src/client-core/rpcs.ts";
-import { STATUS_CALL, USER_LIST, type RpcTarget } from "../../../src/standby/rpc/calls.ts";
+import { STATUS_CALL, USER_LIST_RPC, type RpcTarget } from "../../../src/standby/rpc/calls.ts";
 import { ClusterLink } from "../../../src/standby/rpc/link.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { dialerWith } from "../../harness/issued-certificates.ts";
@@ -120,7 +120,7 @@ export class FollowedEtcd implements AsyncDisposable {
 
   async untilUser(name: string): Promise<void> {
     await poll(`the user ${name}`, async () =>
-      (await clientOf(this.standby).call(USER_LIST, {})).users.includes(name),
+      (await clientOf(this.standby).call(USER_LIST_RPC, {})).users.includes(name),
     );
   }
 

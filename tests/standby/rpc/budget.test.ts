@@ -1,14 +1,18 @@
 import { expect, test } from "bun:test";
 import { raftCodecOf } from "../../../src/net/wire/definition.ts";
 import type { Limit } from "../../../src/net/wire/wire.ts";
-import { SourceBudget } from "../../../src/standby/rpc/budget.ts";
+import { SourceRateLimiter } from "../../../src/standby/rpc/budget.ts";
 import { ALL_KEYS_REQUEST } from "../../../src/standby/rpc/calls.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
 const HOUR_MS = 3_600_000;
 
-function agentBudget(clock: VirtualClock = new VirtualClock()): SourceBudget {
-  const budget = new SourceBudget(clock, { readBytesPerSecond: 1e6, maxRestMs: HOUR_MS, backlogBytes: 0 });
+function agentBudget(clock: VirtualClock = new VirtualClock()): SourceRateLimiter {
+  const budget = new SourceRateLimiter(clock, {
+    readBytesPerSecond: 1e6,
+    maxThrottleDelayMs: HOUR_MS,
+    maxWatchBacklogBytes: 0,
+  });
   budget.isThrottled = true;
   return budget;
 }
@@ -21,8 +25,8 @@ function snapshotTimes(count: number, bytes: number, areUsed: boolean): number[]
     const budget = agentBudget(clock);
     budget.resume(saved, 0);
     clock.stall(Math.max(0, budget.snapshotWaitMs(bytes, "keys")));
-    budget.snapshotBegun(bytes);
-    if (areUsed) budget.snapshotUsed();
+    budget.chargeSnapshot(bytes);
+    if (areUsed) budget.recordSnapshotUsed();
     saved = budget.save();
     return clock.nowMs() / 1000;
   });
@@ -39,7 +43,7 @@ test("Y6: snapshots that achieve nothing slow down to one in an hour", () => {
 test("downloads that break at once cost no more than those of a small source", () => {
   const budget = agentBudget();
   for (let count = 0; count < 2; count++) {
-    budget.snapshotBegun(1e9);
+    budget.chargeSnapshot(1e9);
     budget.refundUnsentBytes(1e9, 0);
   }
   expect(budget.snapshotWaitMs(1e9, "keys")).toBe(25_000);
@@ -48,8 +52,8 @@ test("downloads that break at once cost no more than those of a small source", (
 test("changes of users leave a snapshot for the keys", () => {
   const budget = agentBudget();
   while (budget.snapshotWaitMs(0, "users") <= 0) {
-    budget.snapshotBegun(0);
-    budget.snapshotUsed();
+    budget.chargeSnapshot(0);
+    budget.recordSnapshotUsed();
   }
   expect(budget.snapshotWaitMs(0, "keys")).toBe(0);
 });
@@ -79,12 +83,12 @@ test("sessions back off until one catches up", () => {
   const clock = new VirtualClock();
   const budget = agentBudget(clock);
   for (let count = 0; count < 20; count++) {
-    clock.stall(budget.sessionWaitMs);
-    budget.sessionBegun();
+    clock.stall(budget.reconnectWaitMs);
+    budget.recordConnection();
   }
-  expect(budget.sessionWaitMs).toBe(30_000);
+  expect(budget.reconnectWaitMs).toBe(30_000);
   budget.resetSessionBackoff();
-  expect(budget.sessionWaitMs).toBe(0);
+  expect(budget.reconnectWaitMs).toBe(0);
 });
 
 test("a comparison takes a tenth of the limits that its keys touch", () => {
@@ -92,7 +96,7 @@ test("a comparison takes a tenth of the limits that its keys touch", () => {
   const none: Limit = raftCodecOf("raft.Limit").decode(Buffer.alloc(0));
   budget.limits = [{ ...none, prefix: Buffer.from("b"), readBytesPerSecond: 1000 }];
   const rateOf = (key: string, end?: string): number =>
-    budget.ratesOf({ key: Buffer.from(key), ...(end && { range_end: Buffer.from(end) }) }).bytes;
+    budget.allowedReadRates({ key: Buffer.from(key), ...(end && { range_end: Buffer.from(end) }) }).bytes;
   expect([rateOf("b1"), rateOf("a", "b\0"), rateOf("a", "\0")]).toEqual([100, 100, 100]);
   expect([rateOf("a"), rateOf("a", "b"), rateOf("c", "\0")]).toEqual([1e6, 1e6, 1e6]);
   budget.chargeRead(ALL_KEYS_REQUEST, 200);

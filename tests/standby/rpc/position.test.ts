@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { backlogBytes, hasSameLeader } from "../../../src/standby/rpc/position.ts";
+import { estimateBacklogBytes, hasSameLeader } from "../../../src/standby/rpc/position.ts";
 
 const FORMER = { member: "a", term: 2, index: 100, bytes: 1e6, revision: 50 };
 
@@ -11,7 +11,7 @@ test.each([
   ["cautious after a compaction", { bytes: 1 }, 10, 5000, 200_000],
   ["cautious at another member, whatever its size", { member: "b", bytes: 9e6 }, 10, 5000, 200_000],
 ])("the estimate of a backlog is %s", (_, change, revisions, revisionBytes, expected) => {
-  expect(backlogBytes(FORMER, { ...FORMER, ...change }, revisions, revisionBytes)).toBe(expected);
+  expect(estimateBacklogBytes(FORMER, { ...FORMER, ...change }, revisions, revisionBytes)).toBe(expected);
 });
 
 test("the leader is the same only within a term whose log has not gone back", () => {

@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
 import { pause } from "../../../src/base/clock.ts";
-import { WatchGuard } from "../../../src/standby/rpc/watch-guard.ts";
+import { WatchLagMonitor } from "../../../src/standby/rpc/watch-guard.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
 /** The watch may be eight revisions behind. */
 async function guarded() {
   const clock = new VirtualClock();
-  const guard = new WatchGuard(clock, 8e6);
+  const guard = new WatchLagMonitor(clock, 8e6);
   const source = { member: "a", term: 1, index: 1, revision: 1 };
   const position = async () => ({ ...source, bytes: source.revision * 1e6 });
   clock.defer(() => void guard.run(position, (ms) => pause(clock, ms)));

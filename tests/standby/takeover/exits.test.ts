@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { StandbyClaim } from "../../../src/standby/claim.ts";
+import { StandbyWriter } from "../../../src/standby/claim.ts";
 import { reload } from "../../../src/standby/loading.ts";
 import { StandbyClient } from "../../../src/standby/standby-client.ts";
 import { planWithLostSource } from "../../../src/standby/takeover/exits.ts";
@@ -25,11 +25,11 @@ longTest(
       expect(standbyState(pair).revision).toBeLessThan(highest);
 
       for (const machine of source.machines) machine.kill();
-      pair.checker.acceptsLoss = true;
+      pair.checker.isDataLossAccepted = true;
       await run(pair, async (parts) =>
         (await planWithLostSource(parts, new StandbyClient(parts))).run(() => {}),
       );
-      await pair.standby.adoptClusterOf(pair.standby.machines[0]);
+      await pair.standby.learnClusterIdFrom(pair.standby.machines[0]);
       expect(standbyState(pair).revision).toBe(highest + 1_000_000_000);
     }),
 );
@@ -39,7 +39,7 @@ test("a takeover without the source succeeds although the agent renews its claim
     const pair = await following(source);
     await pair.endAgents();
     for (const machine of source.machines) machine.kill();
-    pair.checker.acceptsLoss = true;
+    pair.checker.isDataLossAccepted = true;
     const refusal = await refusalOf(pair, async (parts) => {
       const standby = new StandbyClient(parts);
       const plan = await planWithLostSource(parts, standby);
@@ -47,13 +47,13 @@ test("a takeover without the source succeeds although the agent renews its claim
       standby.read = async () => {
         standby.read = read;
         const reply = await read();
-        await (await StandbyClaim.take(parts, standby, reply.state)).release();
+        await (await StandbyWriter.acquire(parts, standby, reply.state)).release();
         return reply;
       };
       await plan.run(() => {});
     });
     expect(refusal).toBe("");
-    await pair.standby.adoptClusterOf(pair.standby.machines[0]);
+    await pair.standby.learnClusterIdFrom(pair.standby.machines[0]);
     expect(standbyState(pair).clusterInfo.standby?.isOpen).toBeTrue();
   }));
 
@@ -62,7 +62,7 @@ longTest("a takeover without the source is refused if the agent has reached the 
     const pair = await following(source);
     await pair.endAgents();
     for (const machine of source.machines) machine.kill();
-    pair.checker.acceptsLoss = true;
+    pair.checker.isDataLossAccepted = true;
     const refusal = await refusalOf(pair, async (parts) => {
       const plan = await planWithLostSource(parts, new StandbyClient(parts));
       for (const machine of source.machines) machine.start();

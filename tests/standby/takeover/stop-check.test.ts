@@ -3,7 +3,7 @@ import type { PortState } from "../../../src/net/dialing/port-probe.ts";
 import type { FollowDependencies } from "../../../src/standby/dependencies.ts";
 import {
   RESTART_WAIT_MS,
-  StopCheck,
+  SourceShutdownCheck,
   type NotStoppedReason,
 } from "../../../src/standby/takeover/stop-check.ts";
 
@@ -23,7 +23,10 @@ test.each<[PortState, PortState, string[], NotStoppedReason[]]>([
   async (client, peer, vouched, expected) => {
     let nowMs = 0;
     const probePort = async (address: string): Promise<PortState> => (address === "a:2379" ? client : peer);
-    const check = new StopCheck({ clock: { nowMs: () => nowMs }, probePort } as FollowDependencies, vouched);
+    const check = new SourceShutdownCheck(
+      { clock: { nowMs: () => nowMs }, probePort } as FollowDependencies,
+      vouched,
+    );
     const first = await check.notStoppedReasons([MEMBER]);
     nowMs += RESTART_WAIT_MS;
     expect([...first, ...(await check.notStoppedReasons([MEMBER]))]).toEqual(expected);

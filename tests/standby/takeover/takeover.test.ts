@@ -43,9 +43,9 @@ longTest(
       const pair = await following(source);
       await pair.endAgents();
       await run(pair, reload);
-      expect(pair.checker.notes?.equalMs).toBe(0);
+      expect(pair.checker.storedProgress?.equalMs).toBe(0);
       await interruptTakeover(pair);
-      expect(pair.checker.notes?.equalMs).toBeGreaterThan(0);
+      expect(pair.checker.storedProgress?.equalMs).toBeGreaterThan(0);
       for (const machine of source.machines) machine.kill();
       expect(await refusalOf(pair, takeOver)).toBe("");
     }),

@@ -1,8 +1,8 @@
 import {
   OperationHistory,
-  type GetObservation,
+  type ObservedGetOutcome,
   type HistoryOperation,
-  type PutObservation,
+  type ObservedPutOutcome,
   type Value,
 } from "../../../src/sim/linearizability/history.ts";
 import type { GetEnd, PutEnd } from "../../harness/kv-client.ts";
@@ -50,11 +50,11 @@ export class ChaosRecord {
   }
 }
 
-function historyPut(end: PutEnd, completedAt: number): PutObservation {
+function historyPut(end: PutEnd, completedAt: number): ObservedPutOutcome {
   return end === "ok" ? { kind: "ok", completedAt } : { kind: end };
 }
 
-function historyGet(end: GetEnd, completedAt: number): GetObservation {
+function historyGet(end: GetEnd, completedAt: number): ObservedGetOutcome {
   const value: Value | undefined = end?.value;
   return value === undefined ? { kind: "unanswered" } : { kind: "ok", completedAt, value };
 }

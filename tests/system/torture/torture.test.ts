@@ -3,7 +3,7 @@ import { expect } from "bun:test";
 import { truncate } from "node:fs/promises";
 import { join } from "node:path";
 import { Random } from "../../../src/base/random.ts";
-import { END } from "../../../src/engine/storage/log/log-record.ts";
+import { RECORD_TERMINATOR } from "../../../src/engine/storage/log/log-record.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { PATIENT } from "../../harness/settings.ts";
 import { frontendClient } from "../../harness/kv-client.ts";
@@ -53,7 +53,7 @@ longTest("P3: a server whose log has lost its last records gets them again", asy
   await cluster.kill([follower]);
   const path = join(cluster.stateDirectory, `server_${follower}`, "log-0000000000000001.bin");
   const bytes = Buffer.from(await Bun.file(path).bytes());
-  const ends = [...bytes.keys()].filter((at) => bytes[at] === END);
+  const ends = [...bytes.keys()].filter((at) => bytes[at] === RECORD_TERMINATOR);
   await truncate(path, (ends.at(-6) ?? 0) + 1);
   await auditor.write();
   expect((await cluster.startServer(follower)).error).toBe("");

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import {
-  outlineOf,
-  outlinesToCompare,
-  storedObjectOf,
+  formatObjectFields,
+  formatObjectsForDiff,
+  parseKubernetesValue,
   valueSummary,
 } from "../../../src/web/dashboard/kubernetes/stored-object.ts";
 
@@ -11,8 +11,10 @@ const VALUES: Record<"secret" | "encrypted" | "pod" | "configMap" | "deployment"
   await Bun.file(`${import.meta.dir}/values.json`).json();
 
 function shown(value: string, isRevealed = false): string {
-  const object = storedObjectOf(value);
-  return object === null ? "" : `${object.title} (${object.format})\n${outlineOf(object, isRevealed)}`;
+  const object = parseKubernetesValue(value);
+  return object === null
+    ? ""
+    : `${object.title} (${object.format})\n${formatObjectFields(object, isRevealed)}`;
 }
 
 function field(number: number, bytes: string): string {
@@ -40,14 +42,14 @@ test.each([
 
 test("two versions are compared by their fields, unless these do not differ", () => {
   const pod = atob(VALUES.pod);
-  expect(outlinesToCompare(pod, pod.replace("Pending", "Running"))?.[1]).toContain("phase: Running");
-  expect(outlinesToCompare(pod, pod.replace("kubectl-run", "kubectl-set"))).toBeNull();
-  expect(outlinesToCompare("", pod)).toBeNull();
+  expect(formatObjectsForDiff(pod, pod.replace("Pending", "Running"))?.[1]).toContain("phase: Running");
+  expect(formatObjectsForDiff(pod, pod.replace("kubectl-run", "kubectl-set"))).toBeNull();
+  expect(formatObjectsForDiff("", pod)).toBeNull();
 });
 
 test("other values are not taken for objects", () => {
   for (const value of ["", "k8s", "{", '{"kind": "cat"}', '{"kind": 1, "apiVersion": "v1"}', '["kind"]']) {
-    expect([storedObjectOf(value), valueSummary(value)]).toEqual([null, value]);
+    expect([parseKubernetesValue(value), valueSummary(value)]).toEqual([null, value]);
   }
 });
 

@@ -1,10 +1,10 @@
 /** The service Auth of etcd: users, their roles, and the tokens that prove who a client is. */
-import { textOf, type ByteString } from "../../../base/byte-string.ts";
+import { decodeUtf8OrNull, type ByteString } from "../../../base/byte-string.ts";
 import type { AuthChange } from "../../../engine/kv/auth/auth-change.ts";
 import { ROOT } from "../../../engine/kv/log-rules.ts";
 import { bcryptCost } from "../../../engine/kv/auth/password-hash.ts";
 import { permissionFields } from "../../../engine/kv/auth/permission-message.ts";
-import { ACCESS, type Permission } from "../../../engine/kv/auth/permission.ts";
+import { ACCESS_TYPES, type Permission } from "../../../engine/kv/auth/permission.ts";
 import { isEmptyRange } from "../../../engine/kv/key-range.ts";
 import { keyRangeFromEtcd } from "../../../engine/kv/txn/transaction-codec.ts";
 import { tokenOf, type Authenticator } from "../../../auth/identity.ts";
@@ -13,7 +13,7 @@ import type { GrpcError } from "../../../net/grpc/status.ts";
 import type { Fields, Etcd } from "../../../net/wire/etcd-codec.ts";
 import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
 import { checkHashedPassword } from "../../legacy/first-version-limits.ts";
-import { keepAuthRequest } from "../../legacy/old-requests.ts";
+import { rememberAuthRequest } from "../../legacy/old-requests.ts";
 import type { EtcdContext } from "../context.ts";
 import type { Passwords } from "../../../auth/passwords.ts";
 import type { Tokens } from "../../../auth/tokens.ts";
@@ -26,7 +26,7 @@ export interface AuthContext extends EtcdContext {
   readonly passwords: Passwords;
   readonly tokens: Tokens;
   /** Resolves when the users and roles that this server has applied are saved. */
-  readonly usersSaved: () => Promise<void>;
+  readonly waitUntilUsersSaved: () => Promise<void>;
   /** Rejects with GrpcError if the servers could not recognise each other with authentication. */
   readonly checkPeers: () => Promise<void>;
 }
@@ -39,17 +39,17 @@ export const MAX_PASSWORD_BYTES = 1024;
 const MAX_BCRYPT_COST = 16;
 
 /** Throws GrpcError if the request is about a user or a role whose name is not valid. */
-function checkName({ name, user, role }: NamedRequest): void {
+function checkName({ name, user, role }: UserOrRoleRequest): void {
   const subject = name ?? user ?? role ?? "";
   if (subject.length > MAX_NAME_BYTES) throw argumentError(`a name has more than ${MAX_NAME_BYTES} bytes`);
-  if (textOf(subject) === null) throw argumentError("a name is not valid UTF-8");
+  if (decodeUtf8OrNull(subject) === null) throw argumentError("a name is not valid UTF-8");
 }
 
 /** A request about a user or a role. The name is in the first of these fields that is present. */
-type NamedRequest = Readonly<Partial<Record<"name" | "user" | "role", ByteString>>>;
+type UserOrRoleRequest = Readonly<Partial<Record<"name" | "user" | "role", ByteString>>>;
 
 /** Returns a method that changes users or roles. `changeOf` throws GrpcError. */
-function serveAuthChange<Request extends NamedRequest>(
+function serveAuthChange<Request extends UserOrRoleRequest>(
   context: AuthContext,
   rpc: Declaration<Request>,
   changeOf: (request: Request) => AuthChange | Promise<AuthChange>,
@@ -58,13 +58,13 @@ function serveAuthChange<Request extends NamedRequest>(
   return serveUnary(context, rpc, async (request, call, bytes) => {
     checkName(request);
     // Check permissions first, so that unauthorised callers cannot keep this server busy hashing passwords.
-    await access.ready(call, NO_PERMISSIONS);
+    await access.prepareLinearizableRead(call, NO_PERMISSIONS);
     const content = { kind: "auth", change: await changeOf(request) } as const;
-    keepAuthRequest(content.change, [rpc.path, bytes]);
+    rememberAuthRequest(content.change, [rpc.path, bytes]);
     const response = await access.write(call, content);
     // Wait until the users are on disk. Otherwise a power failure could leave StartRaft open after authentication was
     // enabled.
-    await access.waitForSave(context.usersSaved());
+    await access.waitForSave(context.waitUntilUsersSaved());
     return response;
   });
 }
@@ -79,11 +79,13 @@ function authChangeMethods(context: AuthContext): readonly ServedMethod[] {
     serveAuthChange(context, Auth.AuthDisable, () => ({ kind: "disable" })),
     serveAuthChange(context, Auth.UserAdd, async ({ name, password, options, hashedPassword }) => {
       if (name === "") throw etcdError("user name is empty");
-      const passwordHash = options?.no_password ? null : await hashOf(password, hashedPassword, context);
+      const passwordHash = options?.no_password
+        ? null
+        : await resolvePasswordHash(password, hashedPassword, context);
       return { kind: "addUser", user: name, passwordHash };
     }),
     serveAuthChange(context, Auth.UserChangePassword, async ({ name, password, hashedPassword }) => {
-      const passwordHash = await hashOf(password, hashedPassword, context);
+      const passwordHash = await resolvePasswordHash(password, hashedPassword, context);
       return { kind: "setPassword", user: name, passwordHash };
     }),
     serveAuthChange(context, Auth.UserDelete, ({ name }) => ({ kind: "deleteUser", user: name })),
@@ -100,7 +102,7 @@ function authChangeMethods(context: AuthContext): readonly ServedMethod[] {
     serveAuthChange(context, Auth.RoleDelete, ({ role }) => ({ kind: "deleteRole", role })),
     serveAuthChange(context, Auth.RoleGrantPermission, ({ name, perm }) => {
       if (perm === null) throw etcdError("invalid auth management");
-      const [range, access] = [keyRangeFromEtcd(perm.key, perm.range_end), ACCESS[perm.permType]];
+      const [range, access] = [keyRangeFromEtcd(perm.key, perm.range_end), ACCESS_TYPES[perm.permType]];
       if (access === undefined) throw argumentError("unknown type of permission");
       if (range.start === "" || isEmptyRange(range)) throw etcdError("invalid auth management");
       return { kind: "grantPermission", role: name, range, access };
@@ -118,7 +120,7 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
    * Creates a read-only Auth method. `fieldsOf` returns the response's fields, or throws GrpcError. `isOwn` returns
    * whether the user may make this request without the root role.
    */
-  const read = <Request extends NamedRequest, Type extends keyof Etcd>(
+  const read = <Request extends UserOrRoleRequest, Type extends keyof Etcd>(
     rpc: Declaration<Request>,
     type: Type,
     fieldsOf: (request: Request, token: string | null) => Fields<Type>,
@@ -126,8 +128,8 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
   ): ServedMethod =>
     serveUnary(context, rpc, async (request, call) => {
       checkName(request);
-      await access.ready(call, (user) => (isOwn(user, request) ? [] : ["root"]));
-      return headers.message(machine.revision, type, fieldsOf(request, tokenOf(call)));
+      await access.prepareLinearizableRead(call, (user) => (isOwn(user, request) ? [] : ["root"]));
+      return headers.encodeResponse(machine.revision, type, fieldsOf(request, tokenOf(call)));
     });
 
   const authenticate: Handler<Etcd["AuthenticateRequest"]> = async (
@@ -137,11 +139,11 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
   ) => {
     checkName({ user });
     if (bytes.length > 2 * MAX_PASSWORD_BYTES) throw etcdError("request is too large");
-    await access.ready(call, NO_PERMISSIONS);
+    await access.prepareLinearizableRead(call, NO_PERMISSIONS);
     const { auth } = machine;
     if (!auth.isEnabled) throw etcdError("authentication is not enabled");
     const { passwordHash = null, passwordRevision = 0 } = auth.users.get(user) ?? {};
-    call.memory.releaseClaim();
+    call.memory.releaseHandlerMemory();
     const isCorrect = await context.passwords
       .isCorrect(user, password, passwordHash, context.authenticator.clientAddressOf(call), call)
       .catch((error: GrpcError) =>
@@ -155,7 +157,7 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
       );
     }
     const token = context.tokens.issue(user, passwordRevision);
-    return headers.message(machine.revision, "AuthenticateResponse", { token });
+    return headers.encodeResponse(machine.revision, "AuthenticateResponse", { token });
   };
 
   return [
@@ -163,7 +165,7 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
     serveUnary(context, RPC.Auth.Authenticate, authenticate),
     read(RPC.Auth.AuthStatus, "AuthStatusResponse", (_, token) => {
       // The call needs no token. As in etcd, one that is sent must be valid.
-      if (machine.auth.isEnabled && token !== null) context.tokens.userOf(token);
+      if (machine.auth.isEnabled && token !== null) context.tokens.userForToken(token);
       return { enabled: machine.auth.isEnabled, authRevision: machine.auth.revision };
     }),
     read(RPC.Auth.UserList, "AuthUserListResponse", () => ({
@@ -199,7 +201,7 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
  * Returns the hash of `password`, or else the client's `hashed`. Returns null if both are empty, which disables
  * password login.
  */
-async function hashOf(
+async function resolvePasswordHash(
   password: ByteString,
   hashed: ByteString,
   context: AuthContext,

@@ -7,9 +7,9 @@ import type { ChangeRefusal, ConfigurationChange } from "../../../engine/raft/co
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { askStatus } from "../../../net/probe.ts";
 import { commitChange } from "../../configuration-change.ts";
-import { peerAddressOf, UNSTARTED } from "../../members.ts";
+import { peerAddressOf, UNSTARTED_MEMBER_ATTRIBUTES } from "../../members.ts";
 import { NO_PERMISSIONS } from "../../../auth/rights.ts";
-import { memberFields, type ClusterContext } from "./cluster-service.ts";
+import { toEtcdMembers, type ClusterContext } from "./cluster-service.ts";
 import { encodeFields, fieldDecoder, messageDecoder, type Fields } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, type EtcdErrorText } from "../../../net/wire/etcd-errors.ts";
 import type { LeaderRequestHandler } from "../../../routing/forward-handler.ts";
@@ -26,7 +26,7 @@ const MAX_PROBES = 8;
 const MAX_PEER_URLS = 16;
 
 /** The MoveLeader response. etcd sends it without a header. */
-const NO_FIELDS = Buffer.alloc(0);
+const EMPTY_RESPONSE = Buffer.alloc(0);
 
 interface ChangeContext extends ClusterContext {
   readonly authenticator: Authenticator;
@@ -35,14 +35,14 @@ interface ChangeContext extends ClusterContext {
 }
 
 /** Makes a change at the leader. Resolves to the fields of the response, and rejects with GrpcError. */
-type Change = (context: ChangeContext, request: Buffer) => Promise<Fields<"MemberAddResponse">>;
+type MemberChangeHandler = (context: ChangeContext, request: Buffer) => Promise<Fields<"MemberAddResponse">>;
 
-export function clusterChanges(
+export function clusterChangeMethods(
   context: Omit<ChangeContext, "deadlineMs" | "author">,
 ): readonly ServedMethod[] {
   const { node, access, headers, clock } = context;
 
-  const change = (name: keyof typeof RPC.Cluster, make: Change): ServedMethod => {
+  const change = (name: keyof typeof RPC.Cluster, make: MemberChangeHandler): ServedMethod => {
     const { path } = RPC.Cluster[name];
     const answerer: LeaderRequestHandler = async (request, timeoutMs, author) => {
       const deadlineMs = clock.nowMs() + timeoutMs;
@@ -52,80 +52,87 @@ export function clusterChanges(
       });
       return encodeFields(`${name}Response`, await fields);
     };
-    const ask = access.atLeader(path, answerer, { isChange: true });
+    const ask = access.registerLeaderHandler(path, answerer, { isChange: true });
     const serve: Handler = async (_, call, request) => {
       const fields = await ask(call, request, NO_PERMISSIONS);
-      return Buffer.concat([headers.field(0), fields]);
+      return Buffer.concat([headers.encodeHeaderField(0), fields]);
     };
     return serveUnary<unknown>(context, RPC.Cluster[name], serve);
   };
 
   const transfer: LeaderRequestHandler = async (request, _, author) => {
     const target = decodeWithinLimits(request, fieldDecoder("MoveLeaderRequest", "targetID"));
-    const to = serverOf(context, target, "bad leader transferee");
-    const outcome = await context.audit.requested({ kind: "transfer" }, author, () =>
+    const to = requireServerId(context, target, "bad leader transferee");
+    const outcome = await context.audit.runWithAuthor({ kind: "transfer" }, author, () =>
       node.transferLeadership(to),
     );
-    if (outcome.kind === "done" || (outcome.kind === "refused" && outcome.why === "self")) return NO_FIELDS;
+    if (outcome.kind === "done" || (outcome.kind === "refused" && outcome.why === "self"))
+      return EMPTY_RESPONSE;
     throw etcdError(outcome.kind === "refused" ? "bad leader transferee" : "request timed out");
   };
-  const askToTransfer = access.atLeader(RPC.Maintenance.MoveLeader.path, transfer, { isChange: true });
+  const askToTransfer = access.registerLeaderHandler(RPC.Maintenance.MoveLeader.path, transfer, {
+    isChange: true,
+  });
   const moveLeader: Handler = (_, call, request) => askToTransfer(call, request, NO_PERMISSIONS);
 
   return [
-    change("MemberAdd", add),
-    change("MemberUpdate", update),
-    change("MemberPromote", promote),
-    change("MemberRemove", remove),
+    change("MemberAdd", addMember),
+    change("MemberUpdate", updateMember),
+    change("MemberPromote", promoteMember),
+    change("MemberRemove", removeMember),
     serveUnary(context, RPC.Maintenance.MoveLeader, moveLeader),
   ];
 }
 
-const add: Change = async (context, request) => {
+const addMember: MemberChangeHandler = async (context, request) => {
   const { peerURLs: peerUrls, isLearner } = decodeWithinLimits(request, messageDecoder("MemberAddRequest"));
-  const address = addressOf(peerUrls);
+  const address = requirePeerAddress(peerUrls);
   const learners = context.members.list().filter((member) => member.isLearner);
-  if (isLearner && learners.length >= context.maxLearners) throw etcdError(REFUSALS.tooMany);
+  if (isLearner && learners.length >= context.maxLearners) throw etcdError(ETCD_ERROR_BY_REFUSAL.tooMany);
   const id = context.members.unusedId();
   await requireFreeAddress(context, id, address);
-  await recordSchemes(context, peerUrls);
-  await recordAttributes(context, id, { ...UNSTARTED, peerUrls, isLearner });
+  await recordMissingPeerUrls(context, peerUrls);
+  await recordAttributes(context, id, { ...UNSTARTED_MEMBER_ATTRIBUTES, peerUrls, isLearner });
   await commit(context, { kind: "add", id, address });
   const added = context.members.list().filter((member) => member.id === id);
-  return { member: memberFields(context.members, added)[0], members: memberFields(context.members) };
+  return { member: toEtcdMembers(context.members, added)[0], members: toEtcdMembers(context.members) };
 };
 
-const update: Change = async (context, request) => {
+const updateMember: MemberChangeHandler = async (context, request) => {
   const { ID, peerURLs: peerUrls } = decodeWithinLimits(request, messageDecoder("MemberUpdateRequest"));
-  const id = serverOf(context, ID);
-  const address = addressOf(peerUrls);
+  const id = requireServerId(context, ID);
+  const address = requirePeerAddress(peerUrls);
   const member = context.members.list().find((each) => each.id === id);
   if (member === undefined) throw etcdError("member not found");
-  await recordSchemes(context, peerUrls);
+  await recordMissingPeerUrls(context, peerUrls);
   if (member.address !== address) {
     await requireFreeAddress(context, id, address);
     await commit(context, { kind: "move", id, address });
   }
   // Omit the author after an address change, which has already produced an audit event.
   await recordAttributes(context, id, { peerUrls }, member.address === address ? context.author : undefined);
-  return { members: memberFields(context.members) };
+  return { members: toEtcdMembers(context.members) };
 };
 
-const promote: Change = async (context, request) => {
-  const id = serverOf(context, decodeWithinLimits(request, fieldDecoder("MemberPromoteRequest", "ID")));
-  if (context.members.unstarted().some((member) => member.id === id)) throw etcdError(REFUSALS.notCaughtUp);
+const promoteMember: MemberChangeHandler = async (context, request) => {
+  const id = requireServerId(
+    context,
+    decodeWithinLimits(request, fieldDecoder("MemberPromoteRequest", "ID")),
+  );
+  if (context.members.listUnstarted().some((member) => member.id === id))
+    throw etcdError(ETCD_ERROR_BY_REFUSAL.notCaughtUp);
   await commit(context, { kind: "promote", id });
-  return { members: memberFields(context.members) };
+  return { members: toEtcdMembers(context.members) };
 };
 
-const remove: Change = async (context, request) => {
-  const id = serverOf(context, decodeWithinLimits(request, fieldDecoder("MemberRemoveRequest", "ID")));
+const removeMember: MemberChangeHandler = async (context, request) => {
+  const id = requireServerId(context, decodeWithinLimits(request, fieldDecoder("MemberRemoveRequest", "ID")));
   await commit(context, { kind: "remove", id });
-  return { members: memberFields(context.members) };
+  return { members: toEtcdMembers(context.members) };
 };
 
 /** Converts an etcd member id to a server id. Throws GrpcError if no member has that id. */
-function serverOf(
+function requireServerId(
   { members }: ClusterContext,
   memberId: bigint,
   ifUnknown: EtcdErrorText = "member not found",
@@ -137,7 +144,7 @@ function serverOf(
 
 async function commit(context: ChangeContext, change: ConfigurationChange): Promise<void> {
   const outcome = await commitChange(context, change, context.deadlineMs);
-  if (outcome.kind === "refused") throw etcdError(REFUSALS[outcome.why]);
+  if (outcome.kind === "refused") throw etcdError(ETCD_ERROR_BY_REFUSAL[outcome.why]);
   if (outcome.kind !== "done") throw etcdError("request timed out");
 }
 
@@ -156,8 +163,8 @@ async function recordAttributes(
  * Stores the members' peer URLs before a change mixes http and https in the cluster. Earlier releases did not store all
  * URLs, and a missing URL's scheme is inferred from this member's flags.
  */
-async function recordSchemes(context: ChangeContext, newUrls: readonly string[]): Promise<void> {
-  const members = context.members.withoutRecordedUrls();
+async function recordMissingPeerUrls(context: ChangeContext, newUrls: readonly string[]): Promise<void> {
+  const members = context.members.listWithoutRecordedUrls();
   const urls = [...newUrls, ...members.flatMap(({ peerUrls }) => peerUrls)];
   if (new Set(urls.map((url) => url.split(":", 1)[0])).size === 1) return;
   await Promise.all(members.map(({ id, peerUrls }) => recordAttributes(context, id, { peerUrls })));
@@ -173,22 +180,22 @@ async function requireFreeAddress(
   address: string,
 ): Promise<void> {
   const isListed = members.list().some((member) => member.address === address);
-  if (isListed) throw etcdError(REFUSALS.addressTaken);
+  if (isListed) throw etcdError(ETCD_ERROR_BY_REFUSAL.addressTaken);
   for (let probes = 0; probes < MAX_PROBES; probes++) {
     const status = await askStatus(authenticator.dialer, address, PROBE_TIMEOUT_MS);
     if (status instanceof RaftKvError || status.clusterId !== clusterId || status.id === id) return;
     await pause(clock, PROBE_PAUSE_MS);
   }
-  throw etcdError(REFUSALS.addressTaken);
+  throw etcdError(ETCD_ERROR_BY_REFUSAL.addressTaken);
 }
 
-function addressOf(peerUrls: readonly string[]): string {
+function requirePeerAddress(peerUrls: readonly string[]): string {
   const address = peerUrls.length > MAX_PEER_URLS ? null : peerAddressOf(peerUrls);
   if (address === null) throw etcdError("given member URLs are invalid");
   return address;
 }
 
-const REFUSALS: Readonly<Record<ChangeRefusal, EtcdErrorText>> = {
+const ETCD_ERROR_BY_REFUSAL: Readonly<Record<ChangeRefusal, EtcdErrorText>> = {
   notReady: "unhealthy cluster",
   inProgress: "unhealthy cluster",
   transferring: "unhealthy cluster",

@@ -31,19 +31,19 @@ export function clusterService(context: ClusterContext): readonly ServedMethod[]
   const { headers, node, machine, access, rights, members, capacity, clock } = context;
 
   const memberList: Handler<Etcd["MemberListRequest"]> = async ({ linearizable }, call) => {
-    if (linearizable) await access.ready(call, NO_PERMISSIONS);
-    else await access.resumed(call);
+    if (linearizable) await access.prepareLinearizableRead(call, NO_PERMISSIONS);
+    else await access.waitForRestartCatchUp(call);
     rights.check(call, NO_PERMISSIONS);
-    return headers.message(0, "MemberListResponse", { members: memberFields(members) });
+    return headers.encodeResponse(0, "MemberListResponse", { members: toEtcdMembers(members) });
   };
 
   const status: Handler = async (_, call) => {
-    await access.resumed(call);
+    await access.waitForRestartCatchUp(call);
     rights.check(call, NO_PERMISSIONS);
     const { leaderId, currentTerm, lastLogIndex, configuration, id, diskFull } = node.status();
     const { fileBytes, liveBytes } = machine.store.usage;
     const isLearner = configuration.some((member) => member.id === id && !member.voter);
-    return headers.message(machine.revision, "StatusResponse", {
+    return headers.encodeResponse(machine.revision, "StatusResponse", {
       version: ETCD_VERSION,
       dbSize: Math.max(1, fileBytes),
       leader: leaderId === null ? 0 : members.memberIdOf(leaderId),
@@ -97,7 +97,7 @@ export function clusterService(context: ClusterContext): readonly ServedMethod[]
 }
 
 /** Returns members as messages of the type Member. */
-export function memberFields(
+export function toEtcdMembers(
   members: Members,
   listed: ReturnType<Members["list"]> = members.list(),
 ): readonly Etcd["Member"][] {

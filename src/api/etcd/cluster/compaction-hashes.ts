@@ -12,7 +12,7 @@ import { FifoMap } from "../../../engine/kv/retries/fifo-map.ts";
 import type { StateReader } from "../../../engine/kv/state-reader.ts";
 import type { Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
-import { keyHash } from "../../../etcd-files/key-hash.ts";
+import { computeEtcdHashKv } from "../../../etcd-files/key-hash.ts";
 import type { TurnQueue } from "../../../net/grpc/server/turn-queue.ts";
 
 const KEPT_COMPACTIONS = 10;
@@ -27,16 +27,16 @@ export interface RevisionHash {
 }
 
 class StoreHashes {
-  readonly answers = new FifoMap<RevisionHash, Revision>(MAX_CACHED_HASHES);
+  readonly cachedHashKvResults = new FifoMap<RevisionHash, Revision>(MAX_CACHED_HASHES);
   /** The hashes of recently compacted revisions. A hash is null if it could not be computed. */
-  readonly compactions = new FifoMap<Promise<RevisionHash | null>, Revision>(KEPT_COMPACTIONS);
+  readonly compactionHashes = new FifoMap<Promise<RevisionHash | null>, Revision>(KEPT_COMPACTIONS);
 }
 
 export class CompactionHashes {
   readonly #machine: StateReader;
   readonly #queue: TurnQueue;
   /** Hashes are kept per store, because a standby that loads its source gets a new store with a different history. */
-  readonly #byStore = new WeakMap<StoreReader, StoreHashes>();
+  readonly #hashesByStore = new WeakMap<StoreReader, StoreHashes>();
   #isStopped = false;
 
   constructor(machine: StateReader, queue: TurnQueue) {
@@ -46,11 +46,11 @@ export class CompactionHashes {
 
   /** Returns the saved hash of a revision, or undefined unless a recent compaction was to that revision. */
   savedHashAt(revision: Revision): Promise<RevisionHash | null> | undefined {
-    return this.#hashesOf(this.#machine.store).compactions.get(revision);
+    return this.#hashesOf(this.#machine.store).compactionHashes.get(revision);
   }
 
   rememberHash(store: StoreReader, revision: Revision, answer: RevisionHash): void {
-    this.#hashesOf(store).answers.set(revision, answer);
+    this.#hashesOf(store).cachedHashKvResults.set(revision, answer);
   }
 
   /** Saves the hash of a revision that is about to be compacted. Without `mayCompute`, only a cached HashKV result is saved. */
@@ -59,12 +59,12 @@ export class CompactionHashes {
     // Save no hashes at older cluster versions. There `raftkv check` may compare HashKV results, and needs all members
     // to report the same compacted revision.
     if (clusterInfo.version < LINEAGE_VERSION) return;
-    const { answers, compactions } = this.#hashesOf(store);
-    const answer = answers.get(revision);
+    const { cachedHashKvResults, compactionHashes } = this.#hashesOf(store);
+    const answer = cachedHashKvResults.get(revision);
     if (answer?.compactedRevision === store.compactedRevision)
-      void compactions.set(revision, Promise.resolve(answer));
+      void compactionHashes.set(revision, Promise.resolve(answer));
     else if (mayCompute && store.usage.liveBytes <= SMALL_STORE_BYTES)
-      void compactions.set(revision, this.#compute(revision));
+      void compactionHashes.set(revision, this.#computeHash(revision));
   }
 
   /** Abandons running hash computations. Call it before the store's files are closed. */
@@ -73,10 +73,10 @@ export class CompactionHashes {
   }
 
   /** Hashes a revision. Returns null at a damaged value, because waiting for its repair would pin the compacted versions. */
-  async #compute(revision: Revision): Promise<RevisionHash | null> {
+  async #computeHash(revision: Revision): Promise<RevisionHash | null> {
     const { store } = this.#machine;
     const { compactedRevision } = store;
-    const steps: Steps<number | null> = keyHash(this.#machine, revision, store.newPace());
+    const steps: Steps<number | null> = computeEtcdHashKv(this.#machine, revision, store.newWorkBudget());
     const isWanted = (): boolean => !this.#isStopped && this.savedHashAt(revision) !== undefined;
     try {
       let step = steps.next();
@@ -95,6 +95,6 @@ export class CompactionHashes {
   }
 
   #hashesOf(store: StoreReader): StoreHashes {
-    return this.#byStore.getOrInsertComputed(store, () => new StoreHashes());
+    return this.#hashesByStore.getOrInsertComputed(store, () => new StoreHashes());
   }
 }

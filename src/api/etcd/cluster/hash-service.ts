@@ -5,20 +5,20 @@ import type { Revision } from "../../../engine/kv/key-version.ts";
 import { revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import type { StateHasher } from "../../../engine/node/checks/state-hasher.ts";
 import { NO_PERMISSIONS } from "../../../auth/rights.ts";
-import { inSteps } from "../long-range.ts";
+import { runStepsOnQueue } from "../long-range.ts";
 import type { CompactionHashes, RevisionHash } from "./compaction-hashes.ts";
 import type { EtcdContext } from "../context.ts";
 import type { Etcd } from "../../../net/wire/etcd-codec.ts";
-import { etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
-import { Pace } from "../../../engine/kv/steps.ts";
+import { etcdError, ETCD_TEXT_BY_REFUSAL } from "../../../net/wire/etcd-errors.ts";
+import { WorkBudget } from "../../../engine/kv/steps.ts";
 import { ETCD_HASH_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { legacyKeyHash } from "../../../engine/kv/legacy/key-hash.ts";
 import { indexHash } from "../../../engine/kv/state/index-hash.ts";
-import { keyHash } from "../../../etcd-files/key-hash.ts";
+import { computeEtcdHashKv } from "../../../etcd-files/key-hash.ts";
 import { INDEX_HASH_HEADER, STATE_HASH_HEADER } from "../../../health/member-calls.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
-import { nearestInteger } from "../../../base/protobuf/message-cursor.ts";
+import { int64ToNearestNumber } from "../../../base/protobuf/message-cursor.ts";
 
 /** How many keys are hashed in one step. */
 const KEYS_PER_STEP = 1024;
@@ -29,35 +29,35 @@ export function hashService(
   kept: CompactionHashes,
 ): readonly ServedMethod[] {
   return [
-    serveUnary(context, RPC.Maintenance.Hash, hash(context)),
-    serveUnary(context, RPC.Maintenance.HashKV, hashKv(context, hasher, kept)),
+    serveUnary(context, RPC.Maintenance.Hash, hashHandler(context)),
+    serveUnary(context, RPC.Maintenance.HashKV, hashKvHandler(context, hasher, kept)),
   ];
 }
 
-function hash(context: EtcdContext): Handler {
+function hashHandler(context: EtcdContext): Handler {
   return async (_, call) => {
     const { access, machine, headers } = context;
-    await access.local(call, NO_PERMISSIONS);
+    await access.prepareSerializableRead(call, NO_PERMISSIONS);
     const { revision } = machine;
-    return headers.message(revision, "HashResponse", {
+    return headers.encodeResponse(revision, "HashResponse", {
       hash: await hashAt(context, revision, call, indexHash),
     });
   };
 }
 
-function hashKv(
+function hashKvHandler(
   context: EtcdContext,
   hasher: StateHasher,
   kept: CompactionHashes,
 ): Handler<Etcd["HashKVRequest"]> {
   return async (request, call) => {
     const { access, machine, headers } = context;
-    const wanted = nearestInteger(request.revision);
-    await access.local(call, NO_PERMISSIONS);
+    const wanted = int64ToNearestNumber(request.revision);
+    await access.prepareSerializableRead(call, NO_PERMISSIONS);
     if (call.header(STATE_HASH_HEADER) !== null) {
       const state = await hasher.hashWithoutKeys(wanted);
       if (state === null) throw new GrpcError(STATUS.unavailable, "the member stops, or installs a snapshot");
-      return headers.message(machine.revision, "HashKVResponse", {
+      return headers.encodeResponse(machine.revision, "HashKVResponse", {
         hash: Number.parseInt(state.hash.slice(0, 8), 16),
         hash_revision: state.index,
       });
@@ -70,7 +70,7 @@ function hashKv(
       const { compactedRevision } = store;
       const isEtcdHash = !isOfIndex && machine.clusterInfo.version >= ETCD_HASH_VERSION;
       const computed = {
-        hash: await hashAt(context, revision, call, isOfIndex ? indexHash : keyHash),
+        hash: await hashAt(context, revision, call, isOfIndex ? indexHash : computeEtcdHashKv),
         compactedRevision,
       };
       if (isEtcdHash) kept.rememberHash(store, revision, computed);
@@ -83,7 +83,7 @@ function hashKv(
       compact_revision: found.compactedRevision || -1,
       hash_revision: revision,
     };
-    return headers.message(machine.revision, "HashKVResponse", fields);
+    return headers.encodeResponse(machine.revision, "HashKVResponse", fields);
   };
 }
 
@@ -95,10 +95,14 @@ function hashAt(
   { machine, queue }: EtcdContext,
   revision: Revision,
   call: ServerCall,
-  hashOf: typeof keyHash,
+  hashOf: typeof computeEtcdHashKv,
 ): Promise<number> {
   const refusal = revisionRefusal(machine.store, revision);
-  if (refusal !== null) throw etcdError(REFUSALS[refusal]);
+  if (refusal !== null) throw etcdError(ETCD_TEXT_BY_REFUSAL[refusal]);
   const agreed = machine.clusterInfo.version >= ETCD_HASH_VERSION ? hashOf : legacyKeyHash;
-  return inSteps(queue, call, agreed(machine, revision, new Pace(KEYS_PER_STEP, () => queue.clock.nowMs())));
+  return runStepsOnQueue(
+    queue,
+    call,
+    agreed(machine, revision, new WorkBudget(KEYS_PER_STEP, () => queue.clock.nowMs())),
+  );
 }

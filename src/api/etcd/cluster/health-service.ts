@@ -26,7 +26,8 @@ type IsServing = () => Promise<boolean>;
 
 export function healthService(isServing: IsServing, queue: TurnQueue): readonly ServedMethod[] {
   const check = async (request: Buffer): Promise<Buffer> => {
-    if (!decodeWithinLimits(request, isWholeServer)) throw new GrpcError(STATUS.notFound, "unknown service");
+    if (!decodeWithinLimits(request, hasEmptyServiceName))
+      throw new GrpcError(STATUS.notFound, "unknown service");
     return encodeMessage([[STATUS_FIELD, (await isServing()) ? SERVING : NOT_SERVING]]);
   };
   return [serveUnary({ queue }, RPC.Health.Check, check), healthWatch(isServing, queue)];
@@ -48,11 +49,11 @@ export function healthWatch(isServing: IsServing, queue: TurnQueue): ServedMetho
   };
   const tell = (stream: ServerStream, present: number): void => {
     watchers.set(stream, present);
-    stream.call.send(responseOf(present));
+    stream.call.send(encodeHealthResponse(present));
   };
   const watch = async (request: Buffer, stream: ServerStream): Promise<void> => {
-    if (decodeWithinLimits(request, isWholeServer)) tell(stream, await status());
-    else stream.call.send(responseOf(SERVICE_UNKNOWN));
+    if (decodeWithinLimits(request, hasEmptyServiceName)) tell(stream, await status());
+    else stream.call.send(encodeHealthResponse(SERVICE_UNKNOWN));
     if (!isPolling) void poll();
     await stream.whenAborted();
     watchers.delete(stream);
@@ -60,10 +61,10 @@ export function healthWatch(isServing: IsServing, queue: TurnQueue): ServedMetho
   return serveStream({ queue }, RPC.Health.Watch, watch);
 }
 
-function isWholeServer(request: MessageCursor): boolean {
+function hasEmptyServiceName(request: MessageCursor): boolean {
   return !request.find(bytesTag(SERVICE_FIELD)) || request.byteString() === "";
 }
 
-function responseOf(status: number): Buffer {
+function encodeHealthResponse(status: number): Buffer {
   return frameMessage(encodeMessage([[STATUS_FIELD, status]]));
 }

@@ -67,16 +67,17 @@ async function sendBackup(context: SnapshotContext, stream: ServerStream): Promi
   checkLeader(context, call);
   const isCurrent = await catchUp(context, stream);
   rights.check(call, NO_PERMISSIONS);
-  if (context.node.feed.awaitsLoad) throw new GrpcError(STATUS.failedPrecondition, EMPTY_STANDBY_ERROR_TEXT);
+  if (context.node.feed.awaitsStandbyLoad)
+    throw new GrpcError(STATUS.failedPrecondition, EMPTY_STANDBY_ERROR_TEXT);
   let progressMs = clock.nowMs();
-  const { header, state } = await freeze(context, (pressure) => {
+  const { header, state } = await pinSnapshotState(context, (pressure) => {
     if (pressure === "near" && clock.nowMs() - progressMs < IDLE_TIMEOUT_NEAR_LIMIT_MS) return;
     state.store.release();
     call.fail(SNAPSHOT_ABORTED);
   });
   try {
     const { revision } = state.store;
-    context.audit.downloads("a snapshot", rights.authorOf(call));
+    context.audit.recordDownload("a snapshot", rights.authorOf(call));
     if (!isCurrent)
       log.warn("a snapshot is sent without a quorum, and may lack the latest writes", { revision });
     const users = usersWithoutBcrypt(state.auth);
@@ -142,7 +143,7 @@ async function catchUp({ node, rights, clock }: SnapshotContext, stream: ServerS
 }
 
 /** Pins the state for a snapshot, as soon as no log entry is partly applied. */
-async function freeze(
+async function pinSnapshotState(
   context: SnapshotContext,
   onPressure: PinEvictionHandler,
 ): Promise<{ readonly header: SnapshotHeader; readonly state: StateParts }> {

@@ -17,19 +17,24 @@ import type {
 } from "../../../engine/kv/txn/transaction.ts";
 import { ClientPin } from "../../../engine/watch/client-pin.ts";
 import { messageDecoder } from "../../../net/wire/etcd-codec.ts";
-import { etcdError, REFUSALS, type Reason } from "../../../net/wire/etcd-errors.ts";
-import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
+import { etcdError, ETCD_TEXT_BY_REFUSAL, type Reason } from "../../../net/wire/etcd-errors.ts";
+import type { ChunkedMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS, DATA_LOSS_TRAILER } from "../../../net/grpc/status.ts";
-import { checkComparisons, hasLowerLimits } from "../../legacy/first-version-limits.ts";
-import { inSteps, inTurns, guardedByPin } from "../long-range.ts";
-import { responseInSteps, MAX_EAGER_ENCODE_BYTES, versionCount } from "../long-result.ts";
+import { checkComparisons, mustUseV1RequestLimits } from "../../legacy/first-version-limits.ts";
+import { runStepsOnQueue, runStepsWithMemoryBudget, guardedByPin } from "../long-range.ts";
+import { buildResponseInSteps, MAX_EAGER_ENCODE_BYTES, versionCount } from "../long-result.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
 import type { StoreCaller } from "../store-access.ts";
 import { tokenOf } from "../../../auth/identity.ts";
-import { ordersValues, readOrdered, keepsDamagedValue } from "./ordered-values.ts";
+import { dependsOnValueOrder, prefetchRequiredValues, reusesDamagedValue } from "./ordered-values.ts";
 import { rangeStream } from "./range-stream.ts";
 import { retryReadRevisionOf } from "./repeated-read.ts";
-import { checkChanges, checkOverlap, comparesRanges, maxScansOf } from "./transaction-check.ts";
+import {
+  checkOpCountAndDuplicateKeys,
+  checkScansPerKey,
+  comparesRanges,
+  maxScansPerKey,
+} from "./transaction-check.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
@@ -37,26 +42,26 @@ import {
   type RequiredPermission,
   permissionsOfOperation,
 } from "../../../engine/kv/auth/required-permissions.ts";
-import { nearestInteger } from "../../../base/protobuf/message-cursor.ts";
+import { int64ToNearestNumber } from "../../../base/protobuf/message-cursor.ts";
 import { HeaderField } from "../../../net/grpc/http2/hpack/header-table.ts";
 
 export function kvService(context: EtcdContext): readonly ServedMethod[] {
   const { Range, Put, DeleteRange, Txn } = RPC.KV;
   return [
-    serveUnary(context, Range, (operation, call) => range(context, operation, call)),
+    serveUnary(context, Range, (operation, call) => handleRange(context, operation, call)),
     rangeStream(context),
     serveUnary(context, Put, (put, call, bytes) => {
-      if (hasLowerLimits(context)) decodeWithinLimits(bytes, decodePut);
-      const content = put instanceof ZeroCopyPut ? put : commandOf(put);
+      if (mustUseV1RequestLimits(context)) decodeWithinLimits(bytes, decodePut);
+      const content = put instanceof ZeroCopyPut ? put : toPutCommand(put);
       return content.kind === "operation"
         ? prefetchAndWrite(context, call, content.operation)
         : applyWrite(context, call, content);
     }),
     serveUnary(context, DeleteRange, (operation, call, bytes) => {
-      if (hasLowerLimits(context)) decodeWithinLimits(bytes, decodeDelete);
+      if (mustUseV1RequestLimits(context)) decodeWithinLimits(bytes, decodeDelete);
       return applyWrite(context, call, { kind: "operation", operation });
     }),
-    serveUnary(context, Txn, (operation, call, bytes) => transaction(context, operation, call, bytes)),
+    serveUnary(context, Txn, (operation, call, bytes) => handleTxn(context, operation, call, bytes)),
     compactMethod(context),
   ];
 }
@@ -69,15 +74,15 @@ function compactMethod(context: EtcdContext): ServedMethod {
   const { access, headers, machine, rights } = context;
   const compactAsLeader = async (request: Buffer): Promise<Buffer> => {
     const { revision } = decodeWithinLimits(request, messageDecoder("CompactionRequest"));
-    await access.writeAsLeader({ kind: "compact", revision: nearestInteger(revision) });
+    await access.writeAsLeader({ kind: "compact", revision: int64ToNearestNumber(revision) });
     return Buffer.alloc(0);
   };
-  const askLeader = access.atLeader(RPC.KV.Compact.path, compactAsLeader, { isChange: true });
+  const askLeader = access.registerLeaderHandler(RPC.KV.Compact.path, compactAsLeader, { isChange: true });
   return serveUnary(context, RPC.KV.Compact, async ({ revision }, call, bytes) => {
-    const content = { kind: "compact", revision: nearestInteger(revision) } as const;
+    const content = { kind: "compact", revision: int64ToNearestNumber(revision) } as const;
     if (!machine.clusterInfo.isStandby) return applyWrite(context, call, content);
-    await askLeader(call, bytes, rights.needsOf(content));
-    return headers.field(machine.revision);
+    await askLeader(call, bytes, rights.permissionsForCommand(content));
+    return headers.encodeHeaderField(machine.revision);
   });
 }
 
@@ -85,10 +90,10 @@ function applyWrite(
   context: EtcdContext,
   call: ServerCall,
   content: CommandContent,
-): Promise<Buffer | LongMessage> {
+): Promise<Buffer | ChunkedMessage> {
   return context.access.apply(call, content, ({ revision, response }, long) =>
     long === undefined
-      ? context.headers.responseWith(revision, response)
+      ? context.headers.prependHeaderTo(revision, response)
       : buildLargeWriteResponse(context, call, content, revision, long),
   );
 }
@@ -99,7 +104,7 @@ function buildLargeWriteResponse(
   content: CommandContent,
   revision: Revision,
   long: OperationResult,
-): Promise<Buffer | LongMessage> {
+): Promise<Buffer | ChunkedMessage> {
   // Pin the oldest revision that the response needs: a transaction may have read at past revisions.
   const named = (): Revision =>
     content.kind === "operation" ? oldestRevisionOf(content.operation) : Infinity;
@@ -108,23 +113,28 @@ function buildLargeWriteResponse(
     context,
     call,
     oldest,
-    responseInSteps(context.headers.field(revision), long, context.machine.store.newPace()),
+    buildResponseInSteps(
+      context.headers.encodeHeaderField(revision),
+      long,
+      context.machine.store.newWorkBudget(),
+    ),
   ).then(
-    (response) => ("pieces" in response ? { ...response, pieces: chunksAfterWrite(response) } : response),
-    failAfterWrite,
+    (response) =>
+      "chunks" in response ? { ...response, chunks: appliedWriteResponseChunks(response) } : response,
+    rethrowDataLossAsUnavailable,
   );
 }
 
-function* chunksAfterWrite({ pieces }: LongMessage): Generator<Uint8Array> {
+function* appliedWriteResponseChunks({ chunks }: ChunkedMessage): Generator<Uint8Array> {
   try {
-    yield* pieces;
+    yield* chunks;
   } catch (error) {
-    failAfterWrite(error);
+    rethrowDataLossAsUnavailable(error);
   }
 }
 
 /** Rethrows DATA_LOSS as UNAVAILABLE. The write has been applied, and clients would read DATA_LOSS as "not applied". */
-function failAfterWrite(error: unknown): never {
+function rethrowDataLossAsUnavailable(error: unknown): never {
   if (!(error instanceof GrpcError) || error.status !== STATUS.dataLoss) throw error;
   const trailers = [new HeaderField(DATA_LOSS_TRAILER, "1")];
   throw new GrpcError(
@@ -140,13 +150,13 @@ async function buildPinnedResponse(
   { queue, machine, clock }: EtcdContext,
   call: ServerCall,
   revision: Revision,
-  steps: Generator<number | DamagedValue | void, Buffer | LongMessage, void>,
+  steps: Generator<number | DamagedValue | void, Buffer | ChunkedMessage, void>,
   isRepeatable = false,
-): Promise<Buffer | LongMessage> {
+): Promise<Buffer | ChunkedMessage> {
   const pin = new ClientPin(machine, clock, revision);
   try {
-    const response = await inTurns(queue, call, steps, pin);
-    if ("pieces" in response)
+    const response = await runStepsWithMemoryBudget(queue, call, steps, pin);
+    if ("chunks" in response)
       return { ...guardedByPin(response, pin), isRepeatable, release: () => pin.release() };
     pin.release();
     return response;
@@ -157,18 +167,18 @@ async function buildPinnedResponse(
 }
 
 /** Serves a range or a read-only transaction at the revision `repeated`, or at the current revision if that is 0. */
-function read(
+function executeRead(
   context: EtcdContext,
   call: ServerCall,
   operation: RangeOperation | TxnOperation,
   repeated: Revision = 0,
-): Promise<Buffer | LongMessage> {
+): Promise<Buffer | ChunkedMessage> {
   const { store } = context.machine;
   const refusal = revisionRefusal(store, repeated);
-  if (refusal !== null) throw etcdError(REFUSALS[refusal]);
+  if (refusal !== null) throw etcdError(ETCD_TEXT_BY_REFUSAL[refusal]);
   const revision = repeated > 0 ? repeated : store.revision;
-  const run = { store, revision, pace: store.newPace() };
-  function* steps(): Generator<number | DamagedValue | void, Buffer | LongMessage, void> {
+  const run = { store, revision, pace: store.newWorkBudget() };
+  function* steps(): Generator<number | DamagedValue | void, Buffer | ChunkedMessage, void> {
     const all: TxnOperation =
       operation.kind === "range"
         ? { kind: "transaction", compare: [], success: [operation], failure: [] }
@@ -177,16 +187,16 @@ function read(
       { ...run, maxResultKeys: all === operation ? MAX_RESULT_KEYS : Infinity },
       all,
     );
-    if (outcome.kind === "refused") throw etcdError(REFUSALS[outcome.why]);
+    if (outcome.kind === "refused") throw etcdError(ETCD_TEXT_BY_REFUSAL[outcome.why]);
     const result = all === operation ? outcome.result : (outcome.result.results[0] ?? outcome.result);
-    return yield* responseInSteps(context.headers.field(revision), result, run.pace);
+    return yield* buildResponseInSteps(context.headers.encodeHeaderField(revision), result, run.pace);
   }
   const oldest = Math.max(store.compactedRevision, Math.min(revision, oldestRevisionOf(operation)));
   return buildPinnedResponse(context, call, oldest, steps(), true);
 }
 
 /** Returns the log command for a put. A put without options uses a compact form that applies twice as fast. */
-function commandOf(operation: PutOperation): CommandContent {
+function toPutCommand(operation: PutOperation): CommandContent {
   const { key, value, lease, wantsFormer } = operation;
   const isPlain = value !== null && lease === NO_LEASE && !wantsFormer;
   if (!isPlain) return { kind: "operation", operation };
@@ -194,24 +204,24 @@ function commandOf(operation: PutOperation): CommandContent {
 }
 
 /** Validates and serves a Txn call. A read-only transaction bypasses the Raft log. */
-function transaction(
+function handleTxn(
   context: EtcdContext,
   operation: TxnOperation,
   call: ServerCall,
   request: Buffer,
-): Promise<Buffer | LongMessage> {
-  checkChanges(operation, context.requestLimits);
-  if (hasLowerLimits(context) && !isReadOnly(operation))
-    checkChanges(decodeWithinLimits(request, (cursor) => decodeTransaction(cursor)));
+): Promise<Buffer | ChunkedMessage> {
+  checkOpCountAndDuplicateKeys(operation, context.requestLimits);
+  if (mustUseV1RequestLimits(context) && !isReadOnly(operation))
+    checkOpCountAndDuplicateKeys(decodeWithinLimits(request, (cursor) => decodeTransaction(cursor)));
   return comparesRanges(operation)
-    ? admitTransaction(context, call, operation).then(() =>
+    ? authorizeTransaction(context, call, operation).then(() =>
         serveTransaction(context, call, request, operation),
       )
     : serveTransaction(context, call, request, operation);
 }
 
 /** Checks the caller's permissions, which must happen before the transaction's limits are checked. */
-async function admitTransaction(
+async function authorizeTransaction(
   context: EtcdContext,
   call: ServerCall,
   operation: TxnOperation,
@@ -222,7 +232,7 @@ async function admitTransaction(
     context.rights.check(call, needs);
   } catch {
     // Catch up and check again: this member may not have applied the permission's grant yet.
-    await context.access.ready(call, needs);
+    await context.access.prepareLinearizableRead(call, needs);
   }
 }
 
@@ -231,14 +241,14 @@ function prefetchAndWrite(
   context: EtcdContext,
   call: ServerCall,
   operation: OperationCommand["operation"],
-): Promise<Buffer | LongMessage> {
+): Promise<Buffer | ChunkedMessage> {
   const { machine, access, queue } = context;
-  const propose = (): Promise<Buffer | LongMessage> =>
+  const propose = (): Promise<Buffer | ChunkedMessage> =>
     applyWrite(context, call, { kind: "operation", operation });
-  if (!ordersValues(operation) && !keepsDamagedValue(machine, operation)) return propose();
+  if (!dependsOnValueOrder(operation) && !reusesDamagedValue(machine, operation)) return propose();
   return access
-    .ready(call, () => permissionsOfOperation(operation, machine.store))
-    .then(() => inSteps(queue, call, readOrdered(machine, operation)))
+    .prepareLinearizableRead(call, () => permissionsOfOperation(operation, machine.store))
+    .then(() => runStepsOnQueue(queue, call, prefetchRequiredValues(machine, operation)))
     .then(propose);
 }
 
@@ -247,17 +257,19 @@ function serveTransaction(
   call: ServerCall,
   request: Buffer,
   operation: TxnOperation,
-): Promise<Buffer | LongMessage> {
+): Promise<Buffer | ChunkedMessage> {
   const { machine, access } = context;
-  checkOverlap(operation, maxScansOf(context.requestLimits));
+  checkScansPerKey(operation, maxScansPerKey(context.requestLimits));
   checkComparisons(machine, operation);
   const needs = (): Iterable<RequiredPermission> => permissionsOfOperation(operation, machine.store);
   if (!isReadOnly(operation)) return prefetchAndWrite(context, call, operation);
-  const reader = readerOf(context, call, operation);
-  const isReady = isSerializable(operation) ? access.local(reader, needs) : access.ready(reader, needs);
+  const reader = callerForReadOnlyTxn(context, call, operation);
+  const isReady = isSerializable(operation)
+    ? access.prepareSerializableRead(reader, needs)
+    : access.prepareLinearizableRead(reader, needs);
   return isReady.then(() => {
     if (!isSerializable(operation)) requireNotStandby(context);
-    return read(context, call, operation, retryReadRevisionOf(request));
+    return executeRead(context, call, operation, retryReadRevisionOf(request));
   });
 }
 
@@ -265,7 +277,11 @@ function serveTransaction(
  * Returns the caller to authorise for a read-only transaction. As in etcd, one that names no key needs no login, so an
  * anonymous client is replaced by the server itself. A token, if sent, must still be valid.
  */
-function readerOf({ rights, machine }: EtcdContext, call: ServerCall, operation: TxnOperation): StoreCaller {
+function callerForReadOnlyTxn(
+  { rights, machine }: EtcdContext,
+  call: ServerCall,
+  operation: TxnOperation,
+): StoreCaller {
   const isAnonymous = rights.isEnabled && tokenOf(call) === null && rights.userOf(call) === "";
   if (!isAnonymous || permissionsOfOperation(operation, machine.store).next().done !== true) return call;
   return { connection: null, header: () => null, remainingMs: call.remainingMs, record: call.record };
@@ -276,13 +292,13 @@ function isReadOnly(operation: KvOperation): boolean {
   return operation.success.every(isReadOnly) && operation.failure.every(isReadOnly);
 }
 
-function range(context: EtcdContext, operation: RangeOperation, call: ServerCall): ReturnType<Handler> {
+function handleRange(context: EtcdContext, operation: RangeOperation, call: ServerCall): ReturnType<Handler> {
   const { machine, access } = context;
   const needs = (): Iterable<RequiredPermission> => permissionsOfOperation(operation, machine.store);
   const respond = (): ReturnType<Handler> | null => answerRange(context, call, operation);
   return operation.serializable
-    ? access.local(call, needs).then(respond)
-    : access.whenReady(call, needs, respond);
+    ? access.prepareSerializableRead(call, needs).then(respond)
+    : access.runLinearizableRead(call, needs, respond);
 }
 
 function answerRange(
@@ -294,13 +310,13 @@ function answerRange(
   if (!operation.serializable) requireNotStandby(context);
   // Fast path for a single key, the most common range. Reading and encoding it in steps would add 2 µs.
   const found = operation.revision === 0 ? readSingleKey(machine.store, operation, machine.revision) : null;
-  if (found === null || !found.versions.haveValuesUpTo(MAX_EAGER_ENCODE_BYTES))
-    return read(context, call, operation);
+  if (found === null || !found.versions.allValuesFitIn(MAX_EAGER_ENCODE_BYTES))
+    return executeRead(context, call, operation);
   try {
     // Reply synchronously. Through a promise, the response would wait for all other reads of the same ReadIndex batch.
-    call.reply(headers.response(found.revision, (out) => writeResult(out, found)));
+    call.reply(headers.writeResponse(found.revision, (out) => writeResult(out, found)));
   } catch (error) {
-    if (error instanceof DamagedValue) return read(context, call, operation);
+    if (error instanceof DamagedValue) return executeRead(context, call, operation);
     throw error;
   }
   machine.store.counts.ranges += 1;

@@ -6,23 +6,27 @@
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { StateReader } from "../../../engine/kv/state-reader.ts";
-import { BYTES_PER_KEY, type Steps } from "../../../engine/kv/steps.ts";
+import { BYTES_PER_WORK_UNIT, type Steps } from "../../../engine/kv/steps.ts";
 import { retryAfterRepair, DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import { revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import type { TxnComparison, KvOperation } from "../../../engine/kv/txn/transaction.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 
-export function ordersValues(operation: KvOperation): boolean {
+export function dependsOnValueOrder(operation: KvOperation): boolean {
   if (operation.kind !== "transaction") return operation.kind === "range" && operation.sortBy === "value";
   const { compare, success, failure } = operation;
-  return compare.some(isOrdering) || success.some(ordersValues) || failure.some(ordersValues);
+  return (
+    compare.some(isValueOrderComparison) ||
+    success.some(dependsOnValueOrder) ||
+    failure.some(dependsOnValueOrder)
+  );
 }
 
 /** Returns whether a put with `ignore_value` would keep a damaged value. Reads each such value to find out. */
-export function keepsDamagedValue(machine: StateReader, operation: KvOperation): boolean {
+export function reusesDamagedValue(machine: StateReader, operation: KvOperation): boolean {
   if (operation.kind === "transaction")
     return [operation.success, operation.failure].some((branch) =>
-      branch.some((inner) => keepsDamagedValue(machine, inner)),
+      branch.some((inner) => reusesDamagedValue(machine, inner)),
     );
   if (operation.kind !== "put" || operation.value !== null) return false;
   try {
@@ -34,36 +38,38 @@ export function keepsDamagedValue(machine: StateReader, operation: KvOperation):
 }
 
 /** Reads every value that the operation sorts, compares by order or keeps. Throws DamagedValue if an ordered value is lost. */
-export function* readOrdered(machine: StateReader, operation: KvOperation): Steps<void> {
+export function* prefetchRequiredValues(machine: StateReader, operation: KvOperation): Steps<void> {
   if (operation.kind === "range" && operation.sortBy === "value")
-    yield* readAll(machine, operation.range, operation.revision);
+    yield* readRangeValues(machine, operation.range, operation.revision);
   if (operation.kind === "put" && operation.value === null) yield* readRetainedValue(machine, operation.key);
   if (operation.kind !== "transaction") return;
-  for (const { range } of operation.compare.filter(isOrdering)) yield* readAll(machine, range, 0);
-  for (const inner of [...operation.success, ...operation.failure]) yield* readOrdered(machine, inner);
+  for (const { range } of operation.compare.filter(isValueOrderComparison))
+    yield* readRangeValues(machine, range, 0);
+  for (const inner of [...operation.success, ...operation.failure])
+    yield* prefetchRequiredValues(machine, inner);
 }
 
 function* readRetainedValue({ store }: StateReader, key: ByteString): Steps<void> {
   try {
     yield* retryAfterRepair(() => store.get(key)?.value);
   } catch (error) {
-    if (!(error instanceof DamagedValue) || error.search !== "lost") throw error;
+    if (!(error instanceof DamagedValue) || error.searchState !== "lost") throw error;
   }
 }
 
-function isOrdering({ field, relation }: TxnComparison): boolean {
+function isValueOrderComparison({ field, relation }: TxnComparison): boolean {
   return field === "value" && (relation === "greater" || relation === "less");
 }
 
-function* readAll({ store }: StateReader, range: KeyRange, wanted: Revision): Steps<void> {
+function* readRangeValues({ store }: StateReader, range: KeyRange, wanted: Revision): Steps<void> {
   if (revisionRefusal(store, wanted) !== null) return;
   const revision = wanted > 0 ? wanted : store.revision;
-  const pace = store.newPace();
+  const pace = store.newWorkBudget();
   const unpin = store.pin(revision);
   try {
     for (const version of store.versionsAt(range, revision)) {
       const value = yield* retryAfterRepair(() => version?.value ?? "");
-      if (pace.spend(1 + value.length / BYTES_PER_KEY)) yield;
+      if (pace.spend(1 + value.length / BYTES_PER_WORK_UNIT)) yield;
     }
   } finally {
     unpin();

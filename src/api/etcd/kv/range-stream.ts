@@ -2,7 +2,7 @@
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { readRange, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
-import type { Pace, Steps } from "../../../engine/kv/steps.ts";
+import type { WorkBudget, Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader, VersionId } from "../../../engine/kv/store/store-reader.ts";
 import type { DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import { VersionList } from "../../../engine/kv/store/version-list.ts";
@@ -11,9 +11,9 @@ import { ClientPin } from "../../../engine/watch/client-pin.ts";
 import { RANGE_STREAM_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts";
-import { etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
-import { inSteps, guardedByPin } from "../long-range.ts";
-import { asField, responseInSteps, singleChunkMessage } from "../long-result.ts";
+import { etcdError, ETCD_TEXT_BY_REFUSAL } from "../../../net/wire/etcd-errors.ts";
+import { runStepsOnQueue, guardedByPin } from "../long-range.ts";
+import { wrapInProtobufField, buildResponseInSteps, singleChunkMessage } from "../long-result.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream } from "../../calls/pipeline.ts";
@@ -44,10 +44,12 @@ export function rangeStream(context: EtcdContext): ServedMethod {
     const { call } = stream;
     const operation = requireStreamable(request);
     const needs = (): Iterable<RequiredPermission> => permissionsOfOperation(operation, machine.store);
-    await (operation.serializable ? access.local(call, needs) : access.ready(call, needs));
+    await (operation.serializable
+      ? access.prepareSerializableRead(call, needs)
+      : access.prepareLinearizableRead(call, needs));
     if (!operation.serializable) requireNotStandby(context);
     const refusal = revisionRefusal(machine.store, operation.revision);
-    if (refusal !== null) throw etcdError(REFUSALS[refusal]);
+    if (refusal !== null) throw etcdError(ETCD_TEXT_BY_REFUSAL[refusal]);
     const revision = operation.revision > 0 ? operation.revision : machine.revision;
     const pin = new ClientPin(machine, clock, revision);
     const send = operation.sortBy === "key" ? sendChunks : sendSorted;
@@ -63,8 +65,8 @@ async function sendChunks(
 ): Promise<void> {
   const { store } = pin;
   const { call } = stream;
-  const header = headers.field(store.revision);
-  const pace = store.newPace();
+  const header = headers.encodeHeaderField(store.revision);
+  const pace = store.newWorkBudget();
   const maxCount = countOnly ? 0 : limit > 0 ? limit : Infinity;
   let rest: KeyRange | null = range;
   let sent = 0;
@@ -72,7 +74,7 @@ async function sendChunks(
     from: KeyRange,
     maxKeys: number,
   ): Generator<number | DamagedValue | void, KeyRange | null, void> {
-    const { ids, next } = yield* chunkOf(
+    const { ids, next } = yield* collectNextChunk(
       store,
       from,
       revision,
@@ -83,7 +85,7 @@ async function sendChunks(
     sent += ids.length;
     const isLast = next === null || sent === maxCount;
     const unsent = isLast && next !== null ? yield* store.countAt(next, revision, pace) : 0;
-    yield* respond(stream, isLast ? header : null, pin, {
+    yield* sendChunkResponse(stream, isLast ? header : null, pin, {
       kind: "range",
       revision,
       versions: new VersionList(store, ids, keysOnly ? "keys" : "all"),
@@ -93,8 +95,8 @@ async function sendChunks(
     return isLast ? null : next;
   }
   for (let maxKeys = FIRST_CHUNK_KEYS; rest !== null; maxKeys = Math.min(2 * maxKeys, MAX_CHUNK_KEYS)) {
-    if (!queue.hasTime) await queue.run(() => {}, call.connection);
-    rest = await inSteps(queue, call, sendChunk(rest, maxKeys), pin);
+    if (!queue.canRunNow) await queue.run(() => {}, call.connection);
+    rest = await runStepsOnQueue(queue, call, sendChunk(rest, maxKeys), pin);
     await stream.waitUntilDrained();
   }
 }
@@ -107,9 +109,9 @@ async function sendSorted(
   pin: ClientPin,
 ): Promise<void> {
   const { store } = pin;
-  const header = headers.field(store.revision);
-  const reading = readRange(store, operation, store.revision, store.newPace());
-  const result = await inSteps(queue, stream.call, reading, pin);
+  const header = headers.encodeHeaderField(store.revision);
+  const reading = readRange(store, operation, store.revision, store.newWorkBudget());
+  const result = await runStepsOnQueue(queue, stream.call, reading, pin);
   const { versions } = result;
   let end = 0;
   function* sendChunk(maxKeys: number): Generator<number | DamagedValue | void, boolean, void> {
@@ -121,30 +123,35 @@ async function sendSorted(
     }
     const isLast = end === versions.length;
     const chunk = { ...result, versions: versions.slice(start, end) };
-    yield* respond(stream, isLast ? header : null, pin, isLast ? chunk : { ...chunk, more: false, count: 0 });
+    yield* sendChunkResponse(
+      stream,
+      isLast ? header : null,
+      pin,
+      isLast ? chunk : { ...chunk, more: false, count: 0 },
+    );
     return isLast;
   }
   for (let maxKeys = FIRST_CHUNK_KEYS; ; maxKeys = Math.min(2 * maxKeys, MAX_CHUNK_KEYS)) {
     await queue.run(() => {}, stream.call.connection);
-    const isLast = await inSteps(queue, stream.call, sendChunk(maxKeys), pin);
+    const isLast = await runStepsOnQueue(queue, stream.call, sendChunk(maxKeys), pin);
     // Wait after the last chunk too: its values are read while it is sent, so the pin must still be held.
     await stream.waitUntilDrained();
     if (isLast) return;
   }
 }
 
-function* respond(
+function* sendChunkResponse(
   { call }: ServerStream,
   header: Buffer | null,
   pin: ClientPin,
   chunk: RangeResult,
 ): Generator<number | DamagedValue | void, void, void> {
-  const response = yield* responseInSteps(header ?? Buffer.alloc(0), chunk, pin.store.newPace());
-  call.sendLong(
+  const response = yield* buildResponseInSteps(header ?? Buffer.alloc(0), chunk, pin.store.newWorkBudget());
+  call.sendChunked(
     guardedByPin(
-      asField(
+      wrapInProtobufField(
         RANGE_STREAM_RESPONSE.range_response,
-        "pieces" in response ? response : singleChunkMessage(response),
+        "chunks" in response ? response : singleChunkMessage(response),
       ),
       pin,
     ),
@@ -152,19 +159,19 @@ function* respond(
 }
 
 /** Returns the key versions for one chunk, and in `next` the rest of the range (null if nothing remains). */
-function* chunkOf(
+function* collectNextChunk(
   store: StoreReader,
   range: KeyRange,
   revision: Revision,
   maxKeys: number,
   keysOnly: boolean,
-  pace: Pace,
+  pace: WorkBudget,
 ): Steps<{ readonly ids: readonly VersionId[]; readonly next: KeyRange | null }> {
   const ids: VersionId[] = [];
   let next: KeyRange | null = null;
   let bytes = 0;
   yield* store.visitAt(range, revision, false, pace, (id) => {
-    bytes += store.numberOf(id, "keyLength") + (keysOnly ? 0 : store.numberOf(id, "valueLength"));
+    bytes += store.numericField(id, "keyLength") + (keysOnly ? 0 : store.numericField(id, "valueLength"));
     if (ids.length < maxKeys && (ids.length === 0 || bytes <= RANGE_CHUNK_BYTES)) return ids.push(id) > 0;
     next = { start: store.keyOf(id), end: range.end };
     return false;

@@ -12,17 +12,17 @@ export type ReadRewriter = (request: Buffer, revision: Revision) => Buffer;
 /** A RaftKV-only field number in TxnRequest. The field holds the revision at which a read-only transaction runs. */
 const READ_REVISION_FIELD = 1000;
 
-export function repeatedRange(request: Buffer, revision: Revision): Buffer {
+export function rangeRequestAtRevision(request: Buffer, revision: Revision): Buffer {
   if (decodeWithinLimits(request, decodeRange).revision > 0) return request;
   // Appending overrides the revision, because protobuf uses the last occurrence of a field.
   return Buffer.concat([request, encodeMessage([[RANGE_REQUEST.revision, revision]])]);
 }
 
-export function repeatedTransaction(request: Buffer, revision: Revision): Buffer {
+export function txnRequestAtRevision(request: Buffer, revision: Revision): Buffer {
   return Buffer.concat([request, encodeMessage([[READ_REVISION_FIELD, revision]])]);
 }
 
-/** Returns the read revision that `repeatedTransaction` has added to a TxnRequest, or 0 if there is none. */
+/** Returns the read revision that `txnRequestAtRevision` has added to a TxnRequest, or 0 if there is none. */
 export function retryReadRevisionOf(request: Buffer): Revision {
   const cursor = new MessageCursor(request);
   return cursor.find(integerTag(READ_REVISION_FIELD)) ? cursor.integer() : 0;

@@ -1,5 +1,5 @@
 import { unreachable } from "../../../base/assert.ts";
-import { firstWhere } from "../../../base/bisect.ts";
+import { binarySearchFirst } from "../../../base/bisect.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { isEmptyRange, onlyKeyOf, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { isTransaction, type KvOperation, type TxnOperation } from "../../../engine/kv/txn/transaction.ts";
@@ -14,48 +14,48 @@ import {
  * Returns how often a transaction may scan one key: as often as a transaction without nesting could. Scans block later
  * writes, and are repeated when the log is replayed.
  */
-export function maxScansOf({ maxOperations }: RequestLimits): number {
+export function maxScansPerKey({ maxOperations }: RequestLimits): number {
   return 3 * Math.max(maxOperations, DEFAULT_REQUEST_LIMITS.maxOperations);
 }
 
 /** Throws GrpcError if a transaction has too many operations or may modify a key twice. Deleting a key twice is allowed. */
-export function checkChanges(
+export function checkOpCountAndDuplicateKeys(
   { success, failure }: TxnOperation,
   limits: RequestLimits = DEFAULT_REQUEST_LIMITS,
 ): void {
-  if (countOf(success) + countOf(failure) > maxTotalOperations(limits)) {
+  if (countOperations(success) + countOperations(failure) > maxTotalOperations(limits)) {
     throw etcdError("too many operations in txn request");
   }
-  if (cannotConflict(success) && cannotConflict(failure)) return;
+  if (isTriviallyConflictFree(success) && isTriviallyConflictFree(failure)) return;
   const keys = [...success, ...failure].flatMap(putKeysOf).toSorted();
-  const rankOf: RankOf = (key) => firstWhere(0, keys.length, (at) => (keys[at] ?? "") >= key);
-  changesOf(success, rankOf);
-  changesOf(failure, rankOf);
+  const rankOf: KeyRanker = (key) => binarySearchFirst(0, keys.length, (at) => (keys[at] ?? "") >= key);
+  checkedWriteSet(success, rankOf);
+  checkedWriteSet(failure, rankOf);
 }
 
 /** Refuses a transaction that may scan a key too often. Throws GrpcError. */
-export function checkOverlap(
+export function checkScansPerKey(
   transaction: TxnOperation,
-  maxScans: number = maxScansOf(DEFAULT_REQUEST_LIMITS),
+  maxScans: number = maxScansPerKey(DEFAULT_REQUEST_LIMITS),
 ): void {
   const { compare, success, failure } = transaction;
   const hasNoInner = !success.some(isTransaction) && !failure.some(isTransaction);
   if (hasNoInner && compare.length + success.length + failure.length <= maxScans) return;
-  const ranges = scansOf(transaction).filter((range) => !isEmptyRange(range));
+  const ranges = scannedRanges(transaction).filter((range) => !isEmptyRange(range));
   const starts = ranges.map(({ start }) => start).toSorted();
   const ends = ranges.flatMap(({ end }) => end ?? []).toSorted();
   for (const [at, start] of starts.entries()) {
-    const ended = firstWhere(0, ends.length, (end) => (ends[end] ?? "") > start);
+    const ended = binarySearchFirst(0, ends.length, (end) => (ends[end] ?? "") > start);
     if (at + 1 - ended > maxScans) throw etcdError("too many operations in txn request");
   }
 }
 
 /** Returns the key ranges that an operation must scan: those that may contain several keys, and those read at a past revision. */
-function scansOf(operation: KvOperation): readonly KeyRange[] {
+function scannedRanges(operation: KvOperation): readonly KeyRange[] {
   if (operation.kind === "put") return [];
   if (operation.kind === "transaction") {
     const compared = operation.compare.map(({ range }) => range).filter((range) => onlyKeyOf(range) === null);
-    return [...compared, ...[...operation.success, ...operation.failure].flatMap(scansOf)];
+    return [...compared, ...[...operation.success, ...operation.failure].flatMap(scannedRanges)];
   }
   const isOld = operation.kind === "range" && operation.revision > 0;
   return isOld || onlyKeyOf(operation.range) === null ? [operation.range] : [];
@@ -75,9 +75,12 @@ export function comparesRanges(operation: KvOperation): boolean {
  * Returns true if a branch clearly modifies no key twice: it puts no key, or changes only distinct single keys. This
  * fast path avoids sorting the keys.
  */
-function cannotConflict(operations: readonly KvOperation[]): boolean {
+function isTriviallyConflictFree(operations: readonly KvOperation[]): boolean {
   for (const each of operations)
-    if (each.kind === "transaction" && !(cannotConflict(each.success) && cannotConflict(each.failure)))
+    if (
+      each.kind === "transaction" &&
+      !(isTriviallyConflictFree(each.success) && isTriviallyConflictFree(each.failure))
+    )
       return false;
   if (operations.length <= 1) return true;
   const putBy = new Map<ByteString, number>();
@@ -96,10 +99,11 @@ function cannotConflict(operations: readonly KvOperation[]): boolean {
   );
 }
 
-function countOf(operations: readonly KvOperation[]): number {
+function countOperations(operations: readonly KvOperation[]): number {
   let count = operations.length;
   for (const operation of operations) {
-    if (operation.kind === "transaction") count += countOf(operation.success) + countOf(operation.failure);
+    if (operation.kind === "transaction")
+      count += countOperations(operation.success) + countOperations(operation.failure);
   }
   return count;
 }
@@ -114,62 +118,69 @@ function putKeysOf(operation: KvOperation): readonly ByteString[] {
  * Returns a key's rank, which is its position among the sorted keys that the transaction puts. Ranks are quicker to
  * compare than long keys.
  */
-type RankOf = (key: ByteString) => number;
+type KeyRanker = (key: ByteString) => number;
 
-interface RankRange {
+interface KeyRankRange {
   readonly start: number;
   readonly end: number;
 }
 
-interface Changes {
+interface WriteSet {
   /** The ranks of the keys that are put, sorted and without duplicates. */
-  readonly puts: readonly number[];
-  readonly deletes: readonly RankRange[];
+  readonly putKeyRanks: readonly number[];
+  readonly deletedRankRanges: readonly KeyRankRange[];
 }
 
 /**
  * Returns the keys that the operations put and delete. Throws GrpcError if one operation puts a key that another one
  * puts or deletes.
  */
-function changesOf(operations: readonly KvOperation[], rankOf: RankOf): Changes {
-  const all = operations.map((operation) => changesOfOne(operation, rankOf));
-  const putBy = new Map<number, Changes>();
+function checkedWriteSet(operations: readonly KvOperation[], rankOf: KeyRanker): WriteSet {
+  const all = operations.map((operation) => operationWriteSet(operation, rankOf));
+  const putBy = new Map<number, WriteSet>();
   for (const changes of all) {
-    for (const rank of changes.puts) {
+    for (const rank of changes.putKeyRanks) {
       if ((putBy.get(rank) ?? changes) !== changes) throw etcdError("duplicate key given in txn request");
       putBy.set(rank, changes);
     }
   }
   const puts = [...putBy.keys()].toSorted((a, b) => a - b);
-  for (const { puts: own, deletes } of all) {
-    if (deletes.some((range) => countIn(puts, range) > countIn(own, range))) {
+  for (const { putKeyRanks: own, deletedRankRanges } of all) {
+    if (deletedRankRanges.some((range) => countRanksInRange(puts, range) > countRanksInRange(own, range))) {
       throw etcdError("duplicate key given in txn request");
     }
   }
-  return { puts, deletes: all.flatMap(({ deletes }) => deletes) };
+  return { putKeyRanks: puts, deletedRankRanges: all.flatMap(({ deletedRankRanges }) => deletedRankRanges) };
 }
 
-function countIn(ranks: Changes["puts"], { start, end }: RankRange): number {
-  const before = (limit: number): number => firstWhere(0, ranks.length, (at) => (ranks[at] ?? 0) >= limit);
+function countRanksInRange(ranks: WriteSet["putKeyRanks"], { start, end }: KeyRankRange): number {
+  const before = (limit: number): number =>
+    binarySearchFirst(0, ranks.length, (at) => (ranks[at] ?? 0) >= limit);
   return Math.max(0, before(end) - before(start));
 }
 
-function changesOfOne(operation: KvOperation, rankOf: RankOf): Changes {
+function operationWriteSet(operation: KvOperation, rankOf: KeyRanker): WriteSet {
   switch (operation.kind) {
     case "put":
-      return { puts: [rankOf(operation.key)], deletes: [] };
+      return { putKeyRanks: [rankOf(operation.key)], deletedRankRanges: [] };
     case "delete": {
       const { start, end } = operation.range;
-      return { puts: [], deletes: [{ start: rankOf(start), end: end === null ? Infinity : rankOf(end) }] };
+      return {
+        putKeyRanks: [],
+        deletedRankRanges: [{ start: rankOf(start), end: end === null ? Infinity : rankOf(end) }],
+      };
     }
     case "range":
-      return { puts: [], deletes: [] };
+      return { putKeyRanks: [], deletedRankRanges: [] };
     case "transaction": {
       // Only one branch runs, so both branches may modify the same key.
-      const [success, failure] = [changesOf(operation.success, rankOf), changesOf(operation.failure, rankOf)];
+      const [success, failure] = [
+        checkedWriteSet(operation.success, rankOf),
+        checkedWriteSet(operation.failure, rankOf),
+      ];
       return {
-        puts: [...new Set([...success.puts, ...failure.puts])].toSorted((a, b) => a - b),
-        deletes: [...success.deletes, ...failure.deletes],
+        putKeyRanks: [...new Set([...success.putKeyRanks, ...failure.putKeyRanks])].toSorted((a, b) => a - b),
+        deletedRankRanges: [...success.deletedRankRanges, ...failure.deletedRankRanges],
       };
     }
     default:

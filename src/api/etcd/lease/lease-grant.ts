@@ -3,7 +3,7 @@ import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
 import type { StoreCaller } from "../store-access.ts";
 import type { EtcdContext } from "../context.ts";
 
-const MAX_ID = 2n ** 63n - 1n;
+const MAX_LEASE_ID = 2n ** 63n - 1n;
 
 /**
  * Grants a lease, with a random id unless the client chose one. Resolves to a LeaseGrantResponse, or rejects with
@@ -15,10 +15,10 @@ export function grantLease(
   ttlSeconds: number,
   chosen: LeaseId = NO_LEASE,
 ): Promise<Buffer> {
-  const lease = chosen === NO_LEASE ? idFrom(newSecret()) : chosen;
+  const lease = chosen === NO_LEASE ? deriveLeaseId(newSecret()) : chosen;
   return access.write(caller, { kind: "grantLease", lease, ttlSeconds });
 }
 
-function idFrom(random: string): LeaseId {
-  return 1n + (createHash("sha256").update(random).digest().readBigUInt64BE() % MAX_ID);
+function deriveLeaseId(random: string): LeaseId {
+  return 1n + (createHash("sha256").update(random).digest().readBigUInt64BE() % MAX_LEASE_ID);
 }

@@ -3,7 +3,7 @@ import { integerTag, MessageCursor } from "../../../base/protobuf/message-cursor
 import { encodeMessage, MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import type { Method, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { requestResponseStream } from "../../../net/grpc/server/answering-method.ts";
-import { SHARED_RENEWALS_VERSION } from "../../../engine/kv/cluster-version.ts";
+import { BATCHED_RENEWALS_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
 import { sortedKeys } from "../../../engine/kv/sorting.ts";
 import type { Steps } from "../../../engine/kv/steps.ts";
@@ -15,7 +15,7 @@ import type { LeaderRequestHandler, UrgentRequestHooks } from "../../../routing/
 import { rejectOnLeaderLoss } from "../leader-requirement.ts";
 import { grantLease } from "./lease-grant.ts";
 import { RenewalBatcher } from "./renewal-batcher.ts";
-import { inSteps } from "../long-range.ts";
+import { runStepsOnQueue } from "../long-range.ts";
 import { KEYS_PER_CHUNK } from "../long-result.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
@@ -28,7 +28,7 @@ const MIN_TTL_SECONDS = 2;
 const MAX_TTL_SECONDS = 9_000_000_000;
 
 /** The reply that asks for a retry: the leader could not reset a lease's checkpointed TTL, usually because it stepped down. */
-const ASK_AGAIN = Buffer.alloc(0);
+const RETRY_RENEWAL_REPLY = Buffer.alloc(0);
 const MAX_RENEWAL_ATTEMPTS = 3;
 
 const writer = new MessageWriter();
@@ -44,7 +44,7 @@ export function leaseService(context: EtcdContext): readonly ServedMethod[] {
     serveUnary(context, RPC.Lease.LeaseRevoke, revoke(context)),
     [RPC.Lease.LeaseKeepAlive.path, keepAlive(context)],
     serveUnary(context, RPC.Lease.LeaseTimeToLive, timeToLive(context)),
-    serveUnary(context, RPC.Lease.LeaseLeases, leases(context)),
+    serveUnary(context, RPC.Lease.LeaseLeases, listLeasesHandler(context)),
   ];
 }
 
@@ -52,7 +52,7 @@ function grant(context: EtcdContext): Handler<Etcd["LeaseGrantRequest"]> {
   return async ({ TTL: ttl, ID: id }, call) => {
     if (ttl > MAX_TTL_SECONDS) {
       // As in etcd, an invalid token is reported before an invalid TTL.
-      await context.access.ready(call, NO_PERMISSIONS);
+      await context.access.prepareLinearizableRead(call, NO_PERMISSIONS);
       throw etcdError("too large lease TTL");
     }
     return grantLease(context, call, Math.max(Number(ttl), MIN_TTL_SECONDS), id);
@@ -70,7 +70,7 @@ function timeToLive({
   leaseClock,
   queue,
 }: EtcdContext): Handler<Etcd["LeaseTimeToLiveRequest"]> {
-  const ask = access.atLeader(RPC.Lease.LeaseTimeToLive.path, async (request) => {
+  const ask = access.registerLeaderHandler(RPC.Lease.LeaseTimeToLive.path, async (request) => {
     const id = decodeWithinLimits(request, decodeRequestedLeaseId);
     const lease = machine.store.leases.get(id);
     const keys = lease !== null && decodeWithinLimits(request, wantsKeys) ? [...lease.keys] : [];
@@ -80,11 +80,13 @@ function timeToLive({
       grantedTTL: lease?.ttlSeconds ?? 0,
     });
     if (keys.length === 0) return times;
-    const sorted = await inSteps(queue, null, sortedKeys(keys, machine.store.newPace()));
-    const chunks = await inSteps(
+    const sorted = await runStepsOnQueue(queue, null, sortedKeys(keys, machine.store.newWorkBudget()));
+    const chunks = await runStepsOnQueue(
       queue,
       null,
-      fieldsInSteps(sorted, sorted.length, (some) => encodeFields("LeaseTimeToLiveResponse", { keys: some })),
+      encodeItemsInSteps(sorted, sorted.length, (some) =>
+        encodeFields("LeaseTimeToLiveResponse", { keys: some }),
+      ),
     );
     return Buffer.concat([times, ...chunks]);
   });
@@ -95,31 +97,33 @@ function timeToLive({
     // Encode the request again instead of forwarding its bytes. If it contained two lease ids, the leader could
     // otherwise answer for a lease whose permissions were not checked.
     const fields = await ask(call, encodeFields("LeaseTimeToLiveRequest", request), needs);
-    return Buffer.concat([headers.field(machine.revision), fields]);
+    return Buffer.concat([headers.encodeHeaderField(machine.revision), fields]);
   };
 }
 
 /** Returns the LeaseLeases handler. As in etcd, it reads local state and needs no quorum. */
-function leases({ machine, headers, access, queue, rights }: EtcdContext): Handler {
+function listLeasesHandler({ machine, headers, access, queue, rights }: EtcdContext): Handler {
   return async (_, call) => {
     function* needs(): Generator<RequiredPermission> {
       for (const { keys } of machine.store.leases.all()) yield* readPermissionsFor(keys);
     }
-    if (rights.isEnabled) await access.resumed(call);
+    if (rights.isEnabled) await access.waitForRestartCatchUp(call);
     // A partly applied entry may have detached some keys from their leases, so the permission check then uses a
     // linearizable read.
-    await (rights.isEnabled && machine.isApplying ? access.ready(call, needs) : access.local(call, needs));
-    const header = headers.field(machine.revision);
+    await (rights.isEnabled && machine.isApplying
+      ? access.prepareLinearizableRead(call, needs)
+      : access.prepareSerializableRead(call, needs));
+    const header = headers.encodeHeaderField(machine.revision);
     const all = machine.store.leases;
-    const steps = fieldsInSteps(all.all(), all.size, (some) =>
+    const steps = encodeItemsInSteps(all.all(), all.size, (some) =>
       encodeFields("LeaseLeasesResponse", { leases: some.map(({ id }) => ({ ID: id })) }),
     );
-    return Buffer.concat([header, ...(await inSteps(queue, call, steps))]);
+    return Buffer.concat([header, ...(await runStepsOnQueue(queue, call, steps))]);
   };
 }
 
 /** Encodes the first `count` items in chunks. The count bounds the work, because `items` may grow between steps. */
-function* fieldsInSteps<T>(
+function* encodeItemsInSteps<T>(
   items: Iterable<T>,
   count: number,
   encode: (some: readonly T[]) => Buffer,
@@ -148,7 +152,7 @@ function keepAlive(context: EtcdContext): Method {
     const ttlResets: Promise<boolean>[] = [];
     const times = ids.map((id) => {
       const seconds = leaseClock.renew(id);
-      const ttlReset = seconds > 0 ? leaseClock.undoSavedTtl(id) : null;
+      const ttlReset = seconds > 0 ? leaseClock.clearSavedTtl(id) : null;
       if (ttlReset !== null) ttlResets.push(ttlReset);
       return seconds;
     });
@@ -157,14 +161,14 @@ function keepAlive(context: EtcdContext): Method {
       writeRenewal(writer, ids[at] as LeaseId, times[at] as number);
     const fields = writer.toBuffer(0);
     if (ttlResets.length === 0) return fields;
-    return Promise.all(ttlResets).then((areDone) => (areDone.includes(false) ? ASK_AGAIN : fields));
+    return Promise.all(ttlResets).then((areDone) => (areDone.includes(false) ? RETRY_RENEWAL_REPLY : fields));
   };
   // Leases keep expiring while a long write is applied, so renewals must not wait for that write.
   const urgency: UrgentRequestHooks = {
-    arrived: (leaderRequest) => leaseClock.extend(renewedIds(leaderRequest)),
-    needsApplied: (leaderRequest) => !leaseClock.areRenewable(renewedIds(leaderRequest)),
+    onRequestArrived: (leaderRequest) => leaseClock.extend(tryDecodeLeaseIds(leaderRequest)),
+    mustWaitForApply: (leaderRequest) => !leaseClock.areRenewable(tryDecodeLeaseIds(leaderRequest)),
   };
-  const ask = access.atLeader(RPC.Lease.LeaseKeepAlive.path, answer, { urgency });
+  const ask = access.registerLeaderHandler(RPC.Lease.LeaseKeepAlive.path, answer, { urgency });
   const needsOf = (ids: readonly LeaseId[]): RequiredPermissions =>
     function* () {
       for (const id of ids) yield* permissionsOfLease(id, machine.store);
@@ -173,7 +177,7 @@ function keepAlive(context: EtcdContext): Method {
     const leaderRequest = encodeMessage(ids.map((id) => [LEASE_KEEP_ALIVE_REQUEST.ID, id]));
     for (let attempts = 0; attempts < MAX_RENEWAL_ATTEMPTS; attempts++) {
       const fields = await ask(call, leaderRequest, needsOf(ids));
-      // An empty reply means ASK_AGAIN, except for lease 0, whose request and response both encode as empty.
+      // An empty reply means RETRY_RENEWAL_REPLY, except for lease 0, whose request and response both encode as empty.
       if (fields.length > 0 || leaderRequest.length === 0) return decodeTtls(new MessageCursor(fields));
     }
     throw etcdError("request timed out");
@@ -181,10 +185,10 @@ function keepAlive(context: EtcdContext): Method {
   const batcher = new RenewalBatcher(context.clock);
   return requestResponseStream((call, fail) => {
     rejectOnLeaderLoss(context, call).catch(fail);
-    const renewOne = batcher.forStream({
+    const renewOne = batcher.createStreamRenewer({
       renew: (ids) => renew(call, ids),
       mayShareRequest: (id) =>
-        machine.clusterInfo.version >= SHARED_RENEWALS_VERSION &&
+        machine.clusterInfo.version >= BATCHED_RENEWALS_VERSION &&
         machine.store.leases.has(id) &&
         (!rights.isEnabled || rights.allows(call, needsOf([id]))),
     });
@@ -196,8 +200,8 @@ function keepAlive(context: EtcdContext): Method {
         return Promise.reject(error as Error);
       }
       return renewOne(id, (seconds) => {
-        const response = headers.response(machine.revision, (out) => writeRenewal(out, id, seconds));
-        context.finished?.step("request", call, request.length, response.length, null);
+        const response = headers.writeResponse(machine.revision, (out) => writeRenewal(out, id, seconds));
+        context.finished?.reportStreamActivity("request", call, request.length, response.length, null);
         return response;
       });
     };
@@ -231,7 +235,7 @@ function decodeIds(cursor: MessageCursor): LeaseId[] {
 }
 
 /** Returns the lease ids in a forwarded request, or none if it is malformed. The handler reports that error later. */
-function renewedIds(leaderRequest: Buffer): readonly LeaseId[] {
+function tryDecodeLeaseIds(leaderRequest: Buffer): readonly LeaseId[] {
   try {
     return decodeWithinLimits(leaderRequest, decodeIds);
   } catch {

@@ -24,7 +24,7 @@ export interface Renewer {
 
 interface RenewalBatch {
   readonly ids: LeaseId[];
-  readonly times: Promise<readonly number[]>;
+  readonly ttlSeconds: Promise<readonly number[]>;
 }
 
 export class RenewalBatcher {
@@ -37,7 +37,7 @@ export class RenewalBatcher {
   }
 
   /** Returns the renewal function for one stream. That function passes the new TTL to `answer` and resolves to the result. */
-  forStream({
+  createStreamRenewer({
     renew,
     mayShareRequest,
   }: Renewer): <R>(id: LeaseId, answer: (seconds: number) => R) => Promise<R> {
@@ -52,7 +52,7 @@ export class RenewalBatcher {
         shared = null;
         return renew(ids);
       });
-      return { ids, times };
+      return { ids, ttlSeconds: times };
     };
     return (id, answer) => {
       hasOverlapped ||= inFlight > 0;
@@ -60,7 +60,7 @@ export class RenewalBatcher {
       const isAwaited = !hasOverlapped && clock.nowMs() < chainedUntilMs;
       const leaderRequest = isAwaited ? null : mayShareRequest(id) ? (shared ??= gathered()) : gathered();
       const at = leaderRequest === null ? 0 : leaderRequest.ids.push(id) - 1;
-      return (leaderRequest?.times ?? renew([id])).then((times) => {
+      return (leaderRequest?.ttlSeconds ?? renew([id])).then((times) => {
         inFlight -= 1;
         if (!hasOverlapped) chainedUntilMs = clock.nowMs() + BACK_TO_BACK_WINDOW_MS;
         return answer(times[at] ?? 0);

@@ -7,16 +7,16 @@ import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts"
 import { singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
 import type { LiveVersion, Revision } from "../../../engine/kv/key-version.ts";
 import { encodeVersion } from "../../../engine/kv/txn/result-codec.ts";
-import { Pace, type Steps } from "../../../engine/kv/steps.ts";
+import { WorkBudget, type Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
 import { RangeWatch, type WatchReceiver } from "../../../engine/watch/range-watch.ts";
 import { fieldDecoder, fieldNumber } from "../../../net/wire/etcd-codec.ts";
-import { errorWith, type Reason } from "../../../net/wire/etcd-errors.ts";
+import { grpcErrorWithReason, type Reason } from "../../../net/wire/etcd-errors.ts";
 import { encodedResponseRevision } from "../header.ts";
 import { rejectOnLeaderLoss } from "../leader-requirement.ts";
 import { damageToGrpcError } from "../damaged-value.ts";
-import { inSteps } from "../long-range.ts";
+import { runStepsOnQueue } from "../long-range.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
 import {
   findLowestRanked,
@@ -28,7 +28,7 @@ import {
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream, serveUnary } from "../../calls/pipeline.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
-import { queueOf } from "../../../net/requests/etcd-requests.ts";
+import { waiterKeyRange } from "../../../net/requests/etcd-requests.ts";
 import type { RequiredPermission } from "../../../engine/kv/auth/required-permissions.ts";
 
 export function electionService(context: EtcdContext): readonly ServedMethod[] {
@@ -38,7 +38,7 @@ export function electionService(context: EtcdContext): readonly ServedMethod[] {
     const place = await waitUntilFirstInQueue(context, stream, name, lease, value);
     if (place === null) throw electionError("verdict", "session is expired");
     const leader = { name, key: place.key, rev: place.createRevision, lease: place.lease };
-    return headers.message(place.enteredRevision, "CampaignResponse", { leader });
+    return headers.encodeResponse(place.enqueuedAtRevision, "CampaignResponse", { leader });
   });
 
   const proclaim = serveUnary(
@@ -56,23 +56,23 @@ export function electionService(context: EtcdContext): readonly ServedMethod[] {
       const response = await commitQueueTransaction(context, call, transaction);
       if (!decodeWithinLimits(response, fieldDecoder("TxnResponse", "succeeded")))
         throw electionError("verdict", "not leader");
-      return headers.field(encodedResponseRevision(response));
+      return headers.encodeHeaderField(encodedResponseRevision(response));
     },
   );
 
   const resign = serveUnary(context, RPC.Election.Resign, async ({ key, rev: revision }, call) => {
-    return headers.field(
+    return headers.encodeHeaderField(
       encodedResponseRevision(await commitQueueTransaction(context, call, dequeueTransaction(key, revision))),
     );
   });
 
   const leader = serveUnary(context, RPC.Election.Leader, async (name, call) => {
     requireNotStandby(context);
-    const range = queueOf(name);
+    const range = waiterKeyRange(name);
     const { store, revision } = machine;
-    const found = await inSteps(context.queue, call, leaderAt(store, range, revision));
+    const found = await runStepsOnQueue(context.queue, call, leaderAt(store, range, revision));
     if (found === null) throw electionError("other", "no leader");
-    return Buffer.concat([headers.field(revision), found.field]);
+    return Buffer.concat([headers.encodeHeaderField(revision), found.encodedKvField]);
   });
 
   return [campaign, proclaim, leader, observe(context), resign];
@@ -82,15 +82,15 @@ export function electionService(context: EtcdContext): readonly ServedMethod[] {
 function observe(context: EtcdContext): ServedMethod {
   const { rights } = context;
   return serveStream(context, RPC.Election.Observe, async (name, stream) => {
-    const range = queueOf(name);
+    const range = waiterKeyRange(name);
     const needs = (): readonly RequiredPermission[] => [{ access: "read", range }];
-    await context.access.ready(stream.call, needs);
+    await context.access.prepareLinearizableRead(stream.call, needs);
     requireNotStandby(context);
     const holder = rights.check(stream.call, needs);
     const loss = Promise.withResolvers<never>();
     const observer = new Observer(context, stream, range);
     const forget = rights.onChange(() => {
-      const refusal = rights.refusalOf(holder, needs);
+      const refusal = rights.permissionErrorFor(holder, needs);
       if (refusal === null) return;
       // Close synchronously, or changes applied in the same turn would still reach the now unauthorised client.
       observer.close();
@@ -127,7 +127,7 @@ class Observer implements WatchReceiver {
   start(): void {
     const { hub } = this.#context;
     const { store } = hub;
-    this.#run(store, store.revision, this.#sendLeader(store, store.revision));
+    this.#runPinnedSteps(store, store.revision, this.#sendLeader(store, store.revision));
     if (this.#isClosed) return;
     this.#watch = new RangeWatch(hub, this.#range, store.revision + 1, this);
     this.#watch.start();
@@ -153,7 +153,7 @@ class Observer implements WatchReceiver {
   }
 
   send(changes: ChangeList): void {
-    this.#run(changes.store, changes.firstRevision, this.#sendLeaderChanges(changes));
+    this.#runPinnedSteps(changes.store, changes.firstRevision, this.#sendLeaderChanges(changes));
   }
 
   caughtUp(): void {}
@@ -167,14 +167,14 @@ class Observer implements WatchReceiver {
    * Runs the first step of `work` at once, which usually completes it. Further steps run in later turns with `revision`
    * pinned.
    */
-  #run(store: StoreReader, revision: Revision, work: Steps<void>): void {
+  #runPinnedSteps(store: StoreReader, revision: Revision, work: Steps<void>): void {
     const steps = this.#failCallOnError(work);
     if (steps.next().done === true) return;
     const unpin = store.pin(revision);
     const { queue } = this.#context;
     this.#pendingSend = queue
       .run(() => {})
-      .then(() => inSteps(queue, null, steps))
+      .then(() => runStepsOnQueue(queue, null, steps))
       .finally(() => {
         unpin();
         this.#pendingSend = null;
@@ -194,7 +194,7 @@ class Observer implements WatchReceiver {
   /** Reports leader changes. While there is a leader only its own key matters, because new keys queue behind it. */
   *#sendLeaderChanges(changes: ChangeList): Steps<void> {
     const { store } = changes;
-    const pace = new Pace(store.stepKeys);
+    const pace = new WorkBudget(store.stepKeys);
     let told = 0;
     for (const { key, modRevision } of changes) {
       if (this.#isClosed) return;
@@ -212,7 +212,7 @@ class Observer implements WatchReceiver {
     if (leader === null || this.#isClosed) return;
     if (leader.key === known?.key && leader.modRevision === known.modRevision) return;
     this.#stream.call.send(
-      frameMessage(Buffer.concat([this.#context.headers.field(revision), leader.field])),
+      frameMessage(Buffer.concat([this.#context.headers.encodeHeaderField(revision), leader.encodedKvField])),
     );
   }
 }
@@ -221,22 +221,22 @@ interface Leader {
   readonly key: ByteString;
   readonly modRevision: Revision;
   /** The field `kv` of a LeaderResponse. */
-  readonly field: Buffer;
+  readonly encodedKvField: Buffer;
 }
 
 /** Returns the election's leader, which is the oldest key in the range, or null if the range is empty. */
 function leaderAt(store: StoreReader, range: KeyRange, revision: Revision): Steps<Leader | null> {
-  return findLowestRanked(store, range, revision, (createRevision) => createRevision, leaderOf);
+  return findLowestRanked(store, range, revision, (createRevision) => createRevision, toElectionLeader);
 }
 
-function leaderOf(version: LiveVersion): Leader {
+function toElectionLeader(version: LiveVersion): Leader {
   return {
     key: version.key,
     modRevision: version.modRevision,
-    field: encodeVersion(fieldNumber("LeaderResponse", "kv"), version),
+    encodedKvField: encodeVersion(fieldNumber("LeaderResponse", "kv"), version),
   };
 }
 
 function electionError(reason: Reason, why: string): GrpcError {
-  return errorWith(reason, STATUS.unknown, `election: ${why}`);
+  return grpcErrorWithReason(reason, STATUS.unknown, `election: ${why}`);
 }

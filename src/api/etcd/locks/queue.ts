@@ -13,29 +13,29 @@ import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts"
 import { singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type LiveVersion, type Revision } from "../../../engine/kv/key-version.ts";
 import { retryAfterRepair } from "../../../engine/kv/damaged-values.ts";
-import { Pace, type Steps } from "../../../engine/kv/steps.ts";
+import { WorkBudget, type Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
 import { decodeTransaction, encodeOperation } from "../../../engine/kv/txn/transaction-codec.ts";
 import type { TxnOperation } from "../../../engine/kv/txn/transaction.ts";
 import type { HubWatch } from "../../../engine/watch/watch-hub.ts";
 import { NO_PERMISSIONS } from "../../../auth/rights.ts";
-import { ROUTED_CALL } from "../../../routing/call-ids.ts";
+import { ROUTED_CALL_HEADER } from "../../../routing/call-ids.ts";
 import type { StoreCaller } from "../store-access.ts";
 import { fieldDecoder } from "../../../net/wire/etcd-codec.ts";
 import { encodedResponseRevision } from "../header.ts";
 import { rejectOnLeaderLoss } from "../leader-requirement.ts";
 import { grantLease } from "../lease/lease-grant.ts";
-import { inSteps } from "../long-range.ts";
+import { runStepsOnQueue } from "../long-range.ts";
 import type { EtcdContext } from "../context.ts";
 import { CallRecord } from "../../../net/grpc/server/call-record.ts";
 import type { Declaration } from "../../../net/declaration.ts";
 import { type ServedMethod, serveStream } from "../../calls/pipeline.ts";
-import { keyInQueue, queueOf } from "../../../net/requests/etcd-requests.ts";
+import { waiterKeyForLease, waiterKeyRange } from "../../../net/requests/etcd-requests.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 import { RETRY_IDS_HEADER } from "../../../net/wire/client-call.ts";
 
 /** The TTL of the lease that is granted when the client supplies none. */
-export const NEW_LEASE_SECONDS = 60;
+export const DEFAULT_LOCK_TTL_SECONDS = 60;
 /** Metadata by which a frontend promises to retry after a lost connection, so that its client stays in the queue. */
 export const WILL_RETRY_HEADER = "raftkv-calls-again";
 
@@ -52,7 +52,7 @@ function withoutDeadline({ call }: ServerStream): StoreCaller {
   const { connection, record } = call;
   // Hide the call's retry ids: it causes several writes here, which must not be deduplicated as one.
   const header = (name: string): string | null =>
-    name === ROUTED_CALL || name === RETRY_IDS_HEADER ? null : call.header(name);
+    name === ROUTED_CALL_HEADER || name === RETRY_IDS_HEADER ? null : call.header(name);
   return { connection, header, record, remainingMs: null };
 }
 
@@ -61,7 +61,7 @@ export interface LockQueueEntry {
   readonly createRevision: Revision;
   readonly lease: LeaseId;
   /** The store's revision right after the call joined the queue. */
-  readonly enteredRevision: Revision;
+  readonly enqueuedAtRevision: Revision;
 }
 
 /** Serves a unary call that may block indefinitely. It runs as a stream, because only streams are notified of cancellation. */
@@ -91,14 +91,14 @@ export async function waitUntilFirstInQueue(
   const caller = withoutDeadline(stream);
   const forCaller: StoreCaller = { ...INTERNAL_CALLER, author: rights.authorOf(caller) };
   const lease = givenLease === NO_LEASE ? await newLease(context, caller) : givenLease;
-  const key = keyInQueue(name, lease);
+  const key = waiterKeyForLease(name, lease);
   const enteredRevision = encodedResponseRevision(
     await commitQueueTransaction(context, caller, enqueueTransaction(key, value, lease)),
   );
   let createRevision: Revision | undefined;
   for (;;) {
     // Catch up first: a lagging member may not have applied the expiry of the client's lease.
-    await access.ready(INTERNAL_CALLER, NO_PERMISSIONS);
+    await access.prepareLinearizableRead(INTERNAL_CALLER, NO_PERMISSIONS);
     const present = machine.store.get(key)?.createRevision;
     createRevision ??= present;
     if (createRevision === undefined || present !== createRevision) return null;
@@ -107,10 +107,10 @@ export async function waitUntilFirstInQueue(
         await commitQueueTransaction(context, forCaller, dequeueTransaction(key, createRevision));
       throw new GrpcError(STATUS.cancelled, "context canceled");
     }
-    const before = await inSteps(
+    const before = await runStepsOnQueue(
       context.queue,
       null,
-      findPredecessor(machine.store, queueOf(name), createRevision),
+      findPredecessor(machine.store, waiterKeyRange(name), createRevision),
     );
     // The queue may have changed while it was read.
     if (stream.signal.aborted || machine.store.get(key)?.createRevision !== createRevision) continue;
@@ -122,7 +122,7 @@ export async function waitUntilFirstInQueue(
         await commitQueueTransaction(context, forCaller, dequeueTransaction(key, createRevision));
         throw error;
       }
-      return { key, createRevision, lease, enteredRevision };
+      return { key, createRevision, lease, enqueuedAtRevision: enteredRevision };
     }
     await waitForKeyChange(context, stream, [key, before.key]);
   }
@@ -133,7 +133,7 @@ export async function waitUntilFirstInQueue(
  * waiting for the lock.
  */
 function frontendWillRetry({ call }: ServerStream): boolean {
-  return call.isLost && call.header(WILL_RETRY_HEADER) !== null;
+  return call.isConnectionLost && call.header(WILL_RETRY_HEADER) !== null;
 }
 
 /** Returns the transaction that creates the client's queue key, or updates its value if the key exists. */
@@ -184,12 +184,12 @@ export function* findLowestRanked<R>(
   const unpin = store.pin(revision);
   try {
     let [first, lowest] = [0, Infinity];
-    yield* store.visitAt(range, revision, false, new Pace(store.stepKeys), (id) => {
-      const rank = rankOf(store.numberOf(id, "createRevision"));
+    yield* store.visitAt(range, revision, false, new WorkBudget(store.stepKeys), (id) => {
+      const rank = rankOf(store.numericField(id, "createRevision"));
       if (rank < lowest) [first, lowest] = [id, rank];
       return true;
     });
-    return lowest === Infinity ? null : yield* retryAfterRepair(() => read(store.live(first)));
+    return lowest === Infinity ? null : yield* retryAfterRepair(() => read(store.liveVersion(first)));
   } finally {
     unpin();
   }
@@ -230,7 +230,7 @@ function waitForKeyChange(
 
 async function newLease(context: EtcdContext, caller: StoreCaller): Promise<LeaseId> {
   return decodeWithinLimits(
-    await grantLease(context, caller, NEW_LEASE_SECONDS),
+    await grantLease(context, caller, DEFAULT_LOCK_TTL_SECONDS),
     fieldDecoder("LeaseGrantResponse", "ID"),
   );
 }

@@ -1,15 +1,15 @@
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import { DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
-import { Pace, type Steps } from "../../../engine/kv/steps.ts";
+import { WorkBudget, type Steps } from "../../../engine/kv/steps.ts";
 import type { EncodableVersion, VersionView } from "../../../engine/kv/store/store-reader.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
-import { PAUSE, type LongMessage } from "../../../net/grpc/server/server-call.ts";
-import { waitOrThrow } from "../damaged-value.ts";
+import { YIELD_CHUNK, type ChunkedMessage } from "../../../net/grpc/server/server-call.ts";
+import { repairPauseOrThrow } from "../damaged-value.ts";
 import type { ResponseHeaders } from "../header.ts";
 import { KEYS_PER_CHUNK } from "../long-result.ts";
 import {
-  encodeEventsStart,
+  encodeFieldsBeforeEvents,
   eventBytes,
   writeEvent,
   type WatchCreation,
@@ -28,64 +28,66 @@ interface EventChunk {
 }
 
 /** The events of a change list that pass a watch's filters. Watches with the same options share one. */
-export class Selection {
+export class FilteredEvents {
   readonly chunks: EventChunk[] = [];
   bytes = 0;
   /** A reusable view for reading previous values. null if the watch did not ask for `prev_kv`. */
   readonly #previousView: VersionView | null;
   readonly #chunkBytes: number;
-  #steps: Steps<void> | null;
-  #lostValue: DamagedValue | null = null;
+  #remainingFilterSteps: Steps<void> | null;
+  #dataLossError: DamagedValue | null = null;
 
   constructor(changes: ChangeList, creation: WatchCreation, pieceBytes: number, newNumber: () => number) {
     this.#chunkBytes = pieceBytes;
     this.#previousView = creation.wantsFormer ? changes.store.newView() : null;
-    this.#steps = this.#measure(changes, creation, newNumber);
+    this.#remainingFilterSteps = this.#filterIntoChunks(changes, creation, newNumber);
   }
 
   /**
    * Runs one step of filtering the events and summing their sizes. Returns true when done. The changes must not have
    * been compacted.
    */
-  measure(): boolean {
-    if (this.#steps?.next().done === true) this.#steps = null;
-    return this.#steps === null;
+  runFilterStep(): boolean {
+    if (this.#remainingFilterSteps?.next().done === true) this.#remainingFilterSteps = null;
+    return this.#remainingFilterSteps === null;
   }
 
   /** The error for an event whose value is corrupt beyond repair, or null if none is known. */
-  get lostValue(): DamagedValue | null {
-    return this.#lostValue?.search === "lost" && !this.#lostValue.isResolved ? this.#lostValue : null;
+  get dataLossError(): DamagedValue | null {
+    return this.#dataLossError?.searchState === "lost" && !this.#dataLossError.isResolved
+      ? this.#dataLossError
+      : null;
   }
 
   /** Handles an error from reading a value: remembers irreparable damage, and rethrows anything but DamagedValue. */
-  noteDamage(error: unknown): void {
+  recordReadError(error: unknown): void {
     if (!(error instanceof DamagedValue)) throw error;
-    if (error.search === "lost") this.#lostValue = error;
+    if (error.searchState === "lost") this.#dataLossError = error;
   }
 
   /** Returns the version that a change replaced, if the watch wants it. The next call overwrites the result. */
-  formerOf(changes: ChangeList, change: EncodableVersion): EncodableVersion | null {
-    return this.#previousVersionView(this.#previousView === null ? null : changes.formerIdOf(change));
+  previousVersionOf(changes: ChangeList, change: EncodableVersion): EncodableVersion | null {
+    return this.#previousVersionView(this.#previousView === null ? null : changes.previousVersionId(change));
   }
 
   #previousVersionView(id: number | null): EncodableVersion | null {
     return id === null ? null : (this.#previousView?.moveTo(id) ?? null);
   }
 
-  *#measure(changes: ChangeList, creation: WatchCreation, newNumber: () => number): Steps<void> {
-    const pace = new Pace(changes.store.stepKeys);
+  *#filterIntoChunks(changes: ChangeList, creation: WatchCreation, newNumber: () => number): Steps<void> {
+    const pace = new WorkBudget(changes.store.stepKeys);
     let chunk: EventChunk | null = null;
     const view = changes.store.newView();
     for (const id of changes.ids()) {
       const change = view.moveTo(id);
       if (change.version !== 0 ? creation.wantsPuts : creation.wantsDeletions) {
-        const formerId = this.#previousView === null ? null : changes.formerIdOf(change);
+        const formerId = this.#previousView === null ? null : changes.previousVersionId(change);
         const bytes = eventBytes(change, this.#previousVersionView(formerId));
         try {
           changes.store.throwIfDamaged(id);
           if (formerId !== null) changes.store.throwIfDamaged(formerId);
         } catch (error) {
-          this.noteDamage(error);
+          this.recordReadError(error);
         }
         if (
           chunk === null ||
@@ -108,12 +110,12 @@ export class Selection {
  * Encodes the events of all watches. Values are read straight into chunks, and watches that receive the same events at
  * about the same time share those chunks.
  */
-export class EventResponses {
+export class WatchResponseEncoder {
   readonly #headers: ResponseHeaders;
   readonly #fragmentBytes: number;
   #changes: ChangeList | null = null;
-  /** The cached selections from `#changes`, keyed by watch options (`kindOf`). */
-  readonly #selections = new Map<number, Selection>();
+  /** The cached selections from `#changes`, keyed by watch options (`watchOptionsKey`). */
+  readonly #filteredEventsByOptions = new Map<number, FilteredEvents>();
   /** Recently encoded chunks, oldest first. remove.ts explains why this is an array and not a Map. */
   readonly #cachedChunks: { readonly number: number; readonly bytes: Buffer }[] = [];
   #cachedBytes = 0;
@@ -126,46 +128,46 @@ export class EventResponses {
   }
 
   /** Returns the events that pass a watch's filters. The result is cached, so `changes` must not be modified afterwards. */
-  select(creation: WatchCreation, changes: ChangeList): Selection {
-    if (this.#changes?.equals(changes) !== true) this.#selections.clear();
+  filterEvents(creation: WatchCreation, changes: ChangeList): FilteredEvents {
+    if (this.#changes?.equals(changes) !== true) this.#filteredEventsByOptions.clear();
     this.#changes = changes;
     const selection =
-      this.#selections.get(kindOf(creation)) ??
-      new Selection(changes, creation, this.#fragmentBytes / 2, () => this.#nextChunkNumber++);
-    this.#selections.set(kindOf(creation), selection);
+      this.#filteredEventsByOptions.get(watchOptionsKey(creation)) ??
+      new FilteredEvents(changes, creation, this.#fragmentBytes / 2, () => this.#nextChunkNumber++);
+    this.#filteredEventsByOptions.set(watchOptionsKey(creation), selection);
     return selection;
   }
 
   /** Builds the WatchResponses for events whose filtering is complete. Values are read only when their chunk is sent. */
-  messages(
-    selection: Selection,
+  buildResponses(
+    selection: FilteredEvents,
     watchId: WatchId,
     revision: Revision,
     mayBeSplit: boolean,
-  ): readonly LongMessage[] {
-    const header = this.#headers.field(revision);
-    const messages: LongMessage[] = [];
+  ): readonly ChunkedMessage[] {
+    const header = this.#headers.encodeHeaderField(revision);
+    const messages: ChunkedMessage[] = [];
     let [first, bytes] = [0, 0];
     // All chunks share one time limit before yielding, because a single chunk may be too short to reveal a slow disk.
-    let pace: Pace | undefined;
+    let pace: WorkBudget | undefined;
     for (const [at, chunk] of selection.chunks.entries()) {
       bytes += chunk.bytes;
       const next = selection.chunks[at + 1];
       if (next !== undefined && !(mayBeSplit && bytes + next.bytes > this.#fragmentBytes)) continue;
-      const start = encodeEventsStart(header, watchId, next !== undefined);
-      pace ??= chunk.changes.store.newPace();
-      const pieces = this.#chunksOf(start, selection, selection.chunks.slice(first, at + 1), pace);
-      messages.push({ byteLength: start.length + bytes, pieces });
+      const start = encodeFieldsBeforeEvents(header, watchId, next !== undefined);
+      pace ??= chunk.changes.store.newWorkBudget();
+      const pieces = this.#encodedChunks(start, selection, selection.chunks.slice(first, at + 1), pace);
+      messages.push({ byteLength: start.length + bytes, chunks: pieces });
       [first, bytes] = [at + 1, 0];
     }
     return messages;
   }
 
-  *#chunksOf(
+  *#encodedChunks(
     start: Buffer,
-    selection: Selection,
+    selection: FilteredEvents,
     pieces: readonly EventChunk[],
-    pace: Pace,
+    pace: WorkBudget,
   ): Generator<Uint8Array> {
     yield start;
     for (const chunk of pieces) {
@@ -175,9 +177,9 @@ export class EventResponses {
   }
 
   *#encode(
-    selection: Selection,
+    selection: FilteredEvents,
     { number, changes, bytes }: EventChunk,
-    pace: Pace,
+    pace: WorkBudget,
   ): Generator<Uint8Array, Buffer> {
     const out = new MessageWriter(bytes);
     const view = changes.store.newView();
@@ -186,14 +188,14 @@ export class EventResponses {
       const change = view.moveTo(id);
       const before = out.byteLength;
       try {
-        writeEvent(out, change, selection.formerOf(changes, change));
+        writeEvent(out, change, selection.previousVersionOf(changes, change));
         rest.pop();
       } catch (error) {
-        out.cutTo(before);
-        selection.noteDamage(error);
-        yield waitOrThrow(error);
+        out.truncateTo(before);
+        selection.recordReadError(error);
+        yield repairPauseOrThrow(error);
       }
-      if (pace.isOverdue()) yield PAUSE;
+      if (pace.shouldYield()) yield YIELD_CHUNK;
     }
     const encoded = this.#cachedChunks;
     while (
@@ -208,6 +210,6 @@ export class EventResponses {
   }
 }
 
-function kindOf({ wantsPuts, wantsDeletions, wantsFormer }: WatchCreation): number {
+function watchOptionsKey({ wantsPuts, wantsDeletions, wantsFormer }: WatchCreation): number {
   return Number(wantsPuts) + 2 * Number(wantsDeletions) + 4 * Number(wantsFormer);
 }

@@ -5,11 +5,11 @@ import type { ClientPin } from "../../../engine/watch/client-pin.ts";
 import { RangeWatch, type WatchReceiver } from "../../../engine/watch/range-watch.ts";
 import type { WatchHub } from "../../../engine/watch/watch-hub.ts";
 import { lengthPrefixOf } from "../../../net/grpc/message.ts";
-import { PAUSE, type LongMessage, type ServerCall } from "../../../net/grpc/server/server-call.ts";
+import { YIELD_CHUNK, type ChunkedMessage, type ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
-import type { EventResponses, Selection } from "./event-responses.ts";
-import type { StreamSteps } from "../../load/finished-calls.ts";
-import { REPAIR_PAUSE, damageToGrpcError } from "../damaged-value.ts";
+import type { WatchResponseEncoder, FilteredEvents } from "./event-responses.ts";
+import type { StreamActivityReporter } from "../../load/finished-calls.ts";
+import { REPAIR_PAUSE_CHUNK, damageToGrpcError } from "../damaged-value.ts";
 import { guardedByPin } from "../long-range.ts";
 import { MAX_EAGER_ENCODE_BYTES } from "../long-result.ts";
 import type { WatchCreation, WatchId } from "./watch-messages.ts";
@@ -20,49 +20,49 @@ import { MAX_RESPONSE_BYTES } from "../../calls/responses.ts";
  * The most batches of changes that one watch may queue. Beyond that, the watch falls behind and later reads from
  * history, where it cannot share encoded chunks with other watches.
  */
-const MAX_QUEUED_LISTS = 4;
+const MAX_QUEUED_CHANGE_LISTS = 4;
 
 /** The gRPC stream that a watch belongs to, with the state shared by all watches on it. */
-export interface WatchOwner {
+export interface ParentWatchStream {
   readonly hub: WatchHub;
-  readonly responses: EventResponses;
+  readonly responses: WatchResponseEncoder;
   readonly call: ServerCall;
   readonly outbox: WatchOutbox;
-  readonly finished?: StreamSteps | undefined;
+  readonly finished?: StreamActivityReporter | undefined;
   /** The watch has ended because the changes that it needs next were compacted. */
   compacted(watchId: WatchId, compactRevision: Revision): void;
   /** Called when queued events were dropped, which invalidates the progress notifications queued after them. */
-  dropped(): void;
+  onEventsDropped(): void;
   /** Ends the stream. */
   fail(error: GrpcError): void;
 }
 
 /** One watch on a gRPC stream. It turns the changes in its range into responses. */
 export class StreamWatch implements WatchReceiver {
-  readonly #owner: WatchOwner;
+  readonly #owner: ParentWatchStream;
   readonly #id: WatchId;
-  readonly #creation: WatchCreation;
+  readonly #createRequest: WatchCreation;
   readonly #watch: RangeWatch;
   /** Whether events were sent since the last progress interval. */
-  #hasSent = false;
-  #queuedLists = 0;
+  #hasSentSinceProgress = false;
+  #queuedChangeListCount = 0;
   /** The number of events queued in the outbox. Reset when the watch closes. */
-  #pendingEvents = 0;
+  #pendingEventCount = 0;
   /**
    * How many queued batches of changes must be skipped. When the pin of one batch expires, the watch rewinds to it, so
    * the batches behind it are obsolete.
    */
-  #listsToDrop = 0;
+  #changeListsToDrop = 0;
 
-  constructor(owner: WatchOwner, id: WatchId, creation: WatchCreation) {
+  constructor(owner: ParentWatchStream, id: WatchId, creation: WatchCreation) {
     this.#owner = owner;
     this.#id = id;
-    this.#creation = creation;
+    this.#createRequest = creation;
     this.#watch = new RangeWatch(owner.hub, creation.range, creation.startRevision, this);
   }
 
   get range(): KeyRange {
-    return this.#creation.range;
+    return this.#createRequest.range;
   }
 
   /** Whether the watch is reading from history, because its client is slow or asked for a past revision. */
@@ -76,7 +76,7 @@ export class StreamWatch implements WatchReceiver {
 
   close(): void {
     this.#watch.close();
-    this.#addPending(-this.#pendingEvents);
+    this.#adjustPendingEventCount(-this.#pendingEventCount);
   }
 
   isSyncedTo(revision: Revision): boolean {
@@ -88,13 +88,13 @@ export class StreamWatch implements WatchReceiver {
    * interval.
    */
   needsProgress(revision: Revision): boolean {
-    const isIdle = !this.#hasSent && this.isSyncedTo(revision);
-    this.#hasSent = false;
-    return isIdle && this.#creation.wantsProgress;
+    const isIdle = !this.#hasSentSinceProgress && this.isSyncedTo(revision);
+    this.#hasSentSinceProgress = false;
+    return isIdle && this.#createRequest.wantsProgress;
   }
 
   get isDrained(): boolean {
-    return this.#queuedLists < MAX_QUEUED_LISTS;
+    return this.#queuedChangeListCount < MAX_QUEUED_CHANGE_LISTS;
   }
 
   whenDrained(action: () => void): void {
@@ -104,17 +104,17 @@ export class StreamWatch implements WatchReceiver {
   caughtUp(): void {}
 
   compacted(compactedRevision: Revision): void {
-    this.#addPending(-this.#pendingEvents);
+    this.#adjustPendingEventCount(-this.#pendingEventCount);
     this.#owner.compacted(this.#id, compactedRevision);
   }
 
   send(changes: ChangeList, revision: Revision): void {
     const { hub, responses, outbox, call } = this.#owner;
-    const selection = responses.select(this.#creation, changes);
+    const selection = responses.filterEvents(this.#createRequest, changes);
     hub.counts.events += changes.length;
     const first = changes.firstRevision;
     const isShort = changes.length < changes.store.stepKeys;
-    if (outbox.isEmpty && call.isDrained && isShort && selection.measure()) {
+    if (outbox.isEmpty && call.isDrained && isShort && selection.runFilterStep()) {
       return this.#respond(
         selection,
         first,
@@ -123,34 +123,39 @@ export class StreamWatch implements WatchReceiver {
       );
     }
     const pin = hub.pinChanges(first);
-    this.#queuedLists += 1;
+    this.#queuedChangeListCount += 1;
     const { length } = changes;
-    this.#addPending(length);
+    this.#adjustPendingEventCount(length);
     outbox.add(() => {
-      const isDone = this.#sendWaiting(selection, first, revision, pin);
-      if (isDone) this.#addPending(-Math.min(length, this.#pendingEvents));
+      const isDone = this.#sendQueuedChanges(selection, first, revision, pin);
+      if (isDone) this.#adjustPendingEventCount(-Math.min(length, this.#pendingEventCount));
       return isDone;
     }, pin);
   }
 
-  #addPending(events: number): void {
-    this.#pendingEvents += events;
+  #adjustPendingEventCount(events: number): void {
+    this.#pendingEventCount += events;
     this.#owner.hub.counts.pendingEvents += events;
   }
 
   /** Sends or drops a queued change list. Returns false if it must be called again. */
-  #sendWaiting(selection: Selection, first: Revision, revision: Revision, pin: ClientPin): boolean {
-    if (this.#listsToDrop === 0 && !pin.isHeld) {
-      this.#listsToDrop = this.#queuedLists;
-      this.#owner.dropped();
+  #sendQueuedChanges(
+    selection: FilteredEvents,
+    first: Revision,
+    revision: Revision,
+    pin: ClientPin,
+  ): boolean {
+    if (this.#changeListsToDrop === 0 && !pin.isHeld) {
+      this.#changeListsToDrop = this.#queuedChangeListCount;
+      this.#owner.onEventsDropped();
       this.#watch.rewind(first);
     }
-    if (this.#listsToDrop > 0) {
-      this.#listsToDrop -= 1;
+    if (this.#changeListsToDrop > 0) {
+      this.#changeListsToDrop -= 1;
       pin.release();
-    } else if (selection.measure()) this.#respond(selection, first, revision, pin);
+    } else if (selection.runFilterStep()) this.#respond(selection, first, revision, pin);
     else return false;
-    this.#queuedLists -= 1;
+    this.#queuedChangeListCount -= 1;
     return true;
   }
 
@@ -158,13 +163,18 @@ export class StreamWatch implements WatchReceiver {
    * Sends the filtered events, and releases the pin once they are encoded. `pin` may be null only if the events are
    * small enough to encode at once.
    */
-  #respond(selection: Selection, first: Revision, revision: Revision, pin: ClientPin | null): void {
+  #respond(selection: FilteredEvents, first: Revision, revision: Revision, pin: ClientPin | null): void {
     const { responses } = this.#owner;
-    const messages = responses.messages(selection, this.#id, revision, this.#creation.mayBeSplit);
-    this.#hasSent ||= messages.length > 0;
+    const messages = responses.buildResponses(
+      selection,
+      this.#id,
+      revision,
+      this.#createRequest.allowsFragments,
+    );
+    this.#hasSentSinceProgress ||= messages.length > 0;
     const byteLength = messages[0]?.byteLength ?? 0;
     if (messages.length > 0)
-      this.#owner.finished?.step(
+      this.#owner.finished?.reportStreamActivity(
         "events",
         this.#owner.call,
         0,
@@ -175,27 +185,32 @@ export class StreamWatch implements WatchReceiver {
       pin?.release();
       const what = `a response of ${byteLength} bytes, the limit is ${MAX_RESPONSE_BYTES}: set "fragment"`;
       this.#owner.fail(new GrpcError(STATUS.resourceExhausted, what));
-    } else if (selection.lostValue !== null) {
+    } else if (selection.dataLossError !== null) {
       // Fail before sending: etcd's Go client ignores a status that arrives mid-message, and would resume the watch
       // forever.
       pin?.release();
-      this.#owner.fail(damageToGrpcError(selection.lostValue));
-    } else if (pin !== null && selection.bytes > MAX_EAGER_ENCODE_BYTES) this.#sendLong(messages, pin);
-    else if (this.#sendAtOnce(messages)) pin?.release();
+      this.#owner.fail(damageToGrpcError(selection.dataLossError));
+    } else if (pin !== null && selection.bytes > MAX_EAGER_ENCODE_BYTES) this.#sendInChunks(messages, pin);
+    else if (this.#trySendSynchronously(messages)) pin?.release();
     else {
-      const again = responses.messages(selection, this.#id, revision, this.#creation.mayBeSplit);
-      this.#sendLong(again, pin ?? this.#owner.hub.pinChanges(first));
+      const again = responses.buildResponses(
+        selection,
+        this.#id,
+        revision,
+        this.#createRequest.allowsFragments,
+      );
+      this.#sendInChunks(again, pin ?? this.#owner.hub.pinChanges(first));
     }
   }
 
   /** Sends the messages synchronously. Returns false and sends nothing if a value awaits repair or the disk is slow. */
-  #sendAtOnce(messages: readonly LongMessage[]): boolean {
+  #trySendSynchronously(messages: readonly ChunkedMessage[]): boolean {
     const framed: Buffer[] = [];
     try {
-      for (const { byteLength, pieces } of messages) {
+      for (const { byteLength, chunks } of messages) {
         const parts: Uint8Array[] = [lengthPrefixOf(byteLength)];
-        for (const piece of pieces) {
-          if (piece === REPAIR_PAUSE || piece === PAUSE) return false;
+        for (const piece of chunks) {
+          if (piece === REPAIR_PAUSE_CHUNK || piece === YIELD_CHUNK) return false;
           parts.push(piece);
         }
         framed.push(Buffer.concat(parts));
@@ -209,10 +224,10 @@ export class StreamWatch implements WatchReceiver {
     return true;
   }
 
-  #sendLong(messages: readonly LongMessage[], pin: ClientPin): void {
+  #sendInChunks(messages: readonly ChunkedMessage[], pin: ClientPin): void {
     for (const message of messages) {
       const long = guardedByPin(message, pin);
-      this.#owner.call.sendLong(
+      this.#owner.call.sendChunked(
         message === messages.at(-1) ? { ...long, release: () => pin.release() } : long,
       );
     }

@@ -29,14 +29,14 @@ export interface WatchCreation {
   readonly wantsFormer: boolean;
   /** The id that the client chose, or 0 to let the server choose. */
   readonly watchId: WatchId;
-  readonly mayBeSplit: boolean;
+  readonly allowsFragments: boolean;
 }
 
 export type WatchRequest =
   WatchCreation | { readonly kind: "cancel"; readonly watchId: WatchId } | { readonly kind: "progress" };
 
-const NO_PUTS = 0;
-const NO_DELETIONS = 1;
+const FILTER_NOPUT = 0;
+const FILTER_NODELETE = 1;
 
 /**
  * Decodes a WatchRequest. Returns null if it is neither a create, a cancel nor a progress request. Throws RaftKvError
@@ -45,7 +45,7 @@ const NO_DELETIONS = 1;
 export function decodeWatchRequest(bytes: Buffer): WatchRequest | null {
   const cursor = requestCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(WATCH_REQUEST.create_request)) return decodeCreation(cursor.message());
+    if (tag === bytesTag(WATCH_REQUEST.create_request)) return decodeCreateRequest(cursor.message());
     if (tag === bytesTag(WATCH_REQUEST.cancel_request))
       return { kind: "cancel", watchId: decodeCancellation(cursor.message()) };
     if (tag === bytesTag(WATCH_REQUEST.progress_request)) return { kind: "progress" };
@@ -54,7 +54,7 @@ export function decodeWatchRequest(bytes: Buffer): WatchRequest | null {
   return null;
 }
 
-function decodeCreation(cursor: MessageCursor): WatchCreation {
+function decodeCreateRequest(cursor: MessageCursor): WatchCreation {
   let [key, rangeEnd, startRevision] = ["", "", 0];
   let watchId: WatchId = 0;
   let [wantsProgress, wantsFormer, mayBeSplit] = [false, false, false];
@@ -78,11 +78,11 @@ function decodeCreation(cursor: MessageCursor): WatchCreation {
     range: keyRangeFromEtcd(key === "" ? "\0" : key, rangeEnd),
     startRevision,
     wantsProgress,
-    wantsPuts: !filters.has(NO_PUTS),
-    wantsDeletions: !filters.has(NO_DELETIONS),
+    wantsPuts: !filters.has(FILTER_NOPUT),
+    wantsDeletions: !filters.has(FILTER_NODELETE),
     wantsFormer,
     watchId,
-    mayBeSplit,
+    allowsFragments: mayBeSplit,
   };
 }
 
@@ -90,7 +90,7 @@ function decodeCancellation(cursor: MessageCursor): WatchId {
   return cursor.find(integerTag(WATCH_CANCEL_REQUEST.watch_id)) ? cursor.exactInteger() : 0;
 }
 
-export interface WatchNotice {
+export interface WatchControlResponse {
   readonly watchId: WatchId;
   readonly created?: boolean;
   readonly canceled?: boolean;
@@ -99,7 +99,7 @@ export interface WatchNotice {
 }
 
 /** Encodes a WatchResponse without events. `header` is the already encoded header field. */
-export function encodeNotice(header: Buffer, notice: WatchNotice): Buffer {
+export function encodeWatchControlResponse(header: Buffer, notice: WatchControlResponse): Buffer {
   const { watchId, created = false, canceled = false, compactRevision = 0, cancelReason = "" } = notice;
   const fields: readonly Field[] = [
     [WATCH_RESPONSE.watch_id, watchId],
@@ -112,7 +112,7 @@ export function encodeNotice(header: Buffer, notice: WatchNotice): Buffer {
 }
 
 /** Returns the fields of a WatchResponse that come before its events. */
-export function encodeEventsStart(header: Buffer, watchId: WatchId, isFragment: boolean): Buffer {
+export function encodeFieldsBeforeEvents(header: Buffer, watchId: WatchId, isFragment: boolean): Buffer {
   if (watchId === 0 && !isFragment) return header;
   const fields: readonly Field[] = [
     [WATCH_RESPONSE.watch_id, watchId],
@@ -121,7 +121,7 @@ export function encodeEventsStart(header: Buffer, watchId: WatchId, isFragment: 
   return Buffer.concat([header, encodeMessage(fields)]);
 }
 
-const DELETE = 1;
+const EVENT_TYPE_DELETE = 1;
 
 /** Writes the field `events` of a WatchResponse. `former`: the version before the change, if the client wants it. */
 export function writeEvent(
@@ -133,8 +133,8 @@ export function writeEvent(
   if (former !== null && former.version !== 0) writeVersion(out, EVENT.prev_kv, former);
   // A deletion has only its key and its revision: the other fields are 0, and are left out.
   writeVersion(out, EVENT.kv, change);
-  if (change.version === 0) out.field(EVENT.type, DELETE);
-  out.beginField(WATCH_RESPONSE.events, before);
+  if (change.version === 0) out.field(EVENT.type, EVENT_TYPE_DELETE);
+  out.prependFieldHeader(WATCH_RESPONSE.events, before);
 }
 
 /** Returns how many bytes `writeEvent` writes. */

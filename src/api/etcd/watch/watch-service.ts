@@ -11,26 +11,29 @@ import type { Timer } from "../../../base/clock.ts";
 import type { WatchHub } from "../../../engine/watch/watch-hub.ts";
 import { NO_PERMISSIONS, type AuthorizedCaller, type Authorizer } from "../../../auth/rights.ts";
 import { argumentError } from "../../../net/wire/etcd-errors.ts";
-import { EventResponses } from "./event-responses.ts";
+import { WatchResponseEncoder } from "./event-responses.ts";
 import type { ResponseHeaders } from "../header.ts";
 import { rejectOnLeaderLoss, type LeaderContext } from "../leader-requirement.ts";
 import type { StoreAccess } from "../store-access.ts";
-import type { OpenWatches, StreamSteps } from "../../load/finished-calls.ts";
-import { StreamWatch, type WatchOwner } from "./stream-watch.ts";
+import type { OpenWatches, StreamActivityReporter } from "../../load/finished-calls.ts";
+import { StreamWatch, type ParentWatchStream } from "./stream-watch.ts";
 import {
   decodeWatchRequest,
-  encodeNotice,
+  encodeWatchControlResponse,
   type WatchCreation,
   type WatchId,
-  type WatchNotice,
+  type WatchControlResponse,
 } from "./watch-messages.ts";
 import { WatchOutbox } from "./watch-outbox.ts";
 import type { RequiredPermission } from "../../../engine/kv/auth/required-permissions.ts";
 
 export interface WatchContext extends LeaderContext {
-  readonly access: Pick<StoreAccess, "ready" | "resumed">;
-  readonly rights: Pick<Authorizer, "check" | "refusalOf" | "latest" | "onChange" | "isCatchingUp">;
-  readonly finished?: StreamSteps | undefined;
+  readonly access: Pick<StoreAccess, "prepareLinearizableRead" | "waitForRestartCatchUp">;
+  readonly rights: Pick<
+    Authorizer,
+    "check" | "permissionErrorFor" | "waitForLatestPermissions" | "onChange" | "isCatchingUp"
+  >;
+  readonly finished?: StreamActivityReporter | undefined;
   readonly hub: WatchHub;
   readonly headers: ResponseHeaders;
   /** The queue that spreads the work of lagging watches over event loop turns, so that it does not delay heartbeats. */
@@ -42,10 +45,10 @@ export interface WatchContext extends LeaderContext {
 /** etcd's default interval between progress notifications. */
 const PROGRESS_INTERVAL_MS = 10 * 60_000;
 /** The id of responses that concern no single watch. */
-const NO_WATCH = -1;
+const INVALID_WATCH_ID = -1;
 
 export function watchMethod(context: WatchContext): Method {
-  const responses = new EventResponses(context.headers, context.hub.maxSliceBytes);
+  const responses = new WatchResponseEncoder(context.headers, context.hub.maxBatchBytes);
   return streaming(async (stream) => {
     const watches = new WatchStream(context, responses, stream);
     context.hub.counts.streams += 1;
@@ -62,12 +65,12 @@ export function watchMethod(context: WatchContext): Method {
   }, context.queue);
 }
 
-class WatchStream implements WatchOwner {
+class WatchStream implements ParentWatchStream {
   readonly hub: WatchHub;
-  readonly responses: EventResponses;
+  readonly responses: WatchResponseEncoder;
   readonly call: ServerCall;
   readonly outbox: WatchOutbox;
-  readonly finished: StreamSteps | undefined;
+  readonly finished: StreamActivityReporter | undefined;
   readonly #openWatches: OpenWatches;
   readonly failure = Promise.withResolvers<never>();
   readonly #context: WatchContext;
@@ -76,13 +79,13 @@ class WatchStream implements WatchOwner {
   /** The lowest id that a watch may get if its client has chosen none. */
   #nextId = 0;
   /** Counts how often queued events were dropped. A progress notification queued before a drop must not be sent. */
-  #dropCount = 0;
+  #eventDropCount = 0;
   #progressTimer: Timer | null = null;
   /** The identity that created the latest watch. It is checked again when permissions change. */
   #authorizedCaller: AuthorizedCaller | null = null;
   readonly #unsubscribe: () => void;
 
-  constructor(context: WatchContext, responses: EventResponses, stream: ServerStream) {
+  constructor(context: WatchContext, responses: WatchResponseEncoder, stream: ServerStream) {
     this.#context = context;
     this.hub = context.hub;
     this.responses = responses;
@@ -92,19 +95,19 @@ class WatchStream implements WatchOwner {
     this.finished = context.finished;
     this.#openWatches = { call: stream.call, watches: this.#watches };
     this.finished?.watchStreams.add(this.#openWatches);
-    this.#unsubscribe = context.rights.onChange(() => this.#rightsChanged());
-    this.hub.onLoad.add(this.#endAll);
+    this.#unsubscribe = context.rights.onChange(() => this.#cancelUnauthorizedWatches());
+    this.hub.fullCopyListeners.add(this.#cancelAllAsCompacted);
   }
 
   /** Resolves when the client is gone. Rejects with GrpcError. */
   async serve(): Promise<void> {
-    await this.#context.access.resumed(this.#stream.call);
+    await this.#context.access.waitForRestartCatchUp(this.#stream.call);
     if (this.#context.rights.isCatchingUp)
-      await this.#context.access.ready(this.#stream.call, NO_PERMISSIONS);
+      await this.#context.access.prepareLinearizableRead(this.#stream.call, NO_PERMISSIONS);
     for await (const message of this.#stream) {
-      await this.#context.rights.latest(this.#stream.call);
+      await this.#context.rights.waitForLatestPermissions(this.#stream.call);
       if (this.call.isOver) return;
-      await this.#handle(message);
+      await this.#handleWatchRequest(message);
       // Backpressure: read no further request until the client has read the responses.
       await this.outbox.untilDrained();
     }
@@ -114,7 +117,7 @@ class WatchStream implements WatchOwner {
 
   close(): void {
     this.#unsubscribe();
-    this.hub.onLoad.delete(this.#endAll);
+    this.hub.fullCopyListeners.delete(this.#cancelAllAsCompacted);
     this.finished?.watchStreams.delete(this.#openWatches);
     this.outbox.close();
     this.#progressTimer?.cancel();
@@ -122,8 +125,8 @@ class WatchStream implements WatchOwner {
     this.#watches.clear();
   }
 
-  dropped(): void {
-    this.#dropCount += 1;
+  onEventsDropped(): void {
+    this.#eventDropCount += 1;
   }
 
   fail(error: GrpcError): void {
@@ -134,13 +137,13 @@ class WatchStream implements WatchOwner {
 
   compacted(watchId: WatchId, compactRevision: Revision): void {
     this.#watches.delete(watchId);
-    this.#notify({ watchId, canceled: true, compactRevision });
+    this.#sendControlResponse({ watchId, canceled: true, compactRevision });
   }
 
   /** Throws GrpcError if the message is malformed. */
-  #handle(message: Buffer): Promise<void> | void {
+  #handleWatchRequest(message: Buffer): Promise<void> | void {
     const request = decodeRequest(message);
-    this.finished?.step(
+    this.finished?.reportStreamActivity(
       "request",
       this.call,
       message.length,
@@ -163,12 +166,12 @@ class WatchStream implements WatchOwner {
     const watches = [...this.#watches.values()];
     // Report progress only if every watch is up to date. A client that gets no response asks again.
     if (watches.length > 0 && watches.every((watch) => watch.isSyncedTo(revision)))
-      this.#notifyProgress(NO_WATCH);
+      this.#notifyProgress(INVALID_WATCH_ID);
   }
 
   #create(creation: WatchCreation): void {
     const refuse = (cancelReason: string): void => {
-      this.#notify({ watchId: NO_WATCH, created: true, canceled: true, cancelReason });
+      this.#sendControlResponse({ watchId: INVALID_WATCH_ID, created: true, canceled: true, cancelReason });
     };
     if (creation.startRevision < 0) return refuse("etcdserver: mvcc: required revision has been compacted");
     try {
@@ -188,15 +191,15 @@ class WatchStream implements WatchOwner {
     } else if (this.#watches.has(watchId)) {
       return refuse("mvcc: duplicate watch ID provided on the WatchStream");
     }
-    this.#notify({ watchId, created: true });
+    this.#sendControlResponse({ watchId, created: true });
     const watch = new StreamWatch(this, watchId, creation);
     this.#watches.set(watchId, watch);
-    if (creation.wantsProgress && this.#progressTimer === null) this.#planProgress();
+    if (creation.wantsProgress && this.#progressTimer === null) this.#scheduleProgressNotify();
     watch.start();
   }
 
   /** Cancels all watches as compacted when a standby loads a new store, which makes clients re-read their keys. */
-  readonly #endAll = (): void => {
+  readonly #cancelAllAsCompacted = (): void => {
     for (const [watchId, watch] of this.#watches) {
       watch.close();
       this.compacted(watchId, this.hub.store.revision);
@@ -204,16 +207,16 @@ class WatchStream implements WatchOwner {
   };
 
   /** Cancels the watches whose ranges the client may no longer read. */
-  #rightsChanged(): void {
+  #cancelUnauthorizedWatches(): void {
     for (const [watchId, watch] of this.#watches) {
       const refusal =
         this.#authorizedCaller &&
-        this.#context.rights.refusalOf(this.#authorizedCaller, () => readPermissionFor(watch.range));
+        this.#context.rights.permissionErrorFor(this.#authorizedCaller, () => readPermissionFor(watch.range));
       if (refusal === null) continue;
       if (isTemporary(refusal)) return this.fail(refusal);
       watch.close();
       this.#watches.delete(watchId);
-      this.#notify({ watchId, canceled: true, cancelReason: cancelReasonOf(refusal) });
+      this.#sendControlResponse({ watchId, canceled: true, cancelReason: cancelReasonOf(refusal) });
     }
   }
 
@@ -222,25 +225,27 @@ class WatchStream implements WatchOwner {
     if (watch === undefined) return;
     watch.close();
     this.#watches.delete(watchId);
-    this.#notify({ watchId, canceled: true });
+    this.#sendControlResponse({ watchId, canceled: true });
   }
 
-  #notify(
-    notice: WatchNotice,
+  #sendControlResponse(
+    notice: WatchControlResponse,
     revision: Revision = this.hub.store.revision,
     isTrue = (): boolean => true,
   ): void {
-    const response = frameMessage(encodeNotice(this.#context.headers.field(revision), notice));
+    const response = frameMessage(
+      encodeWatchControlResponse(this.#context.headers.encodeHeaderField(revision), notice),
+    );
     if (this.outbox.isEmpty) this.call.send(response);
     else this.outbox.add(() => (isTrue() ? this.call.send(response) : undefined));
   }
 
   #notifyProgress(watchId: WatchId): void {
-    const drops = this.#dropCount;
-    this.#notify({ watchId }, this.hub.revision, () => drops === this.#dropCount);
+    const drops = this.#eventDropCount;
+    this.#sendControlResponse({ watchId }, this.hub.revision, () => drops === this.#eventDropCount);
   }
 
-  #planProgress(): void {
+  #scheduleProgressNotify(): void {
     this.#progressTimer = this.#context.clock.setTimer(
       this.#context.progressMs ?? PROGRESS_INTERVAL_MS,
       () => {
@@ -248,7 +253,7 @@ class WatchStream implements WatchOwner {
         for (const [watchId, watch] of this.#watches) {
           if (watch.needsProgress(revision)) this.#notifyProgress(watchId);
         }
-        this.#planProgress();
+        this.#scheduleProgressNotify();
       },
     );
   }

@@ -46,7 +46,7 @@ export async function createS3Client(
     profileName ?? "default"
   ];
   if (profileName !== undefined && profile === undefined) {
-    throw wrongSetting(`AWS_PROFILE is ${profileName}, but the files of AWS have no such profile`);
+    throw invalidSettingError(`AWS_PROFILE is ${profileName}, but the files of AWS have no such profile`);
   }
   const endpoint =
     settings.endpoint ??
@@ -54,7 +54,7 @@ export async function createS3Client(
     envVariable("AWS_ENDPOINT_URL") ??
     profile?.endpoint_url;
   if (endpoint !== undefined && !(/^https?:\/\/[^@]+$/i.test(endpoint) && URL.canParse(endpoint))) {
-    throw wrongSetting(
+    throw invalidSettingError(
       "the endpoint of S3 must be a URL without a user, such as https://s3.example.com:9000",
     );
   }
@@ -81,7 +81,7 @@ export async function createS3Client(
     region: bucketRegion ?? shared.region,
     ...(endpoint !== undefined && { endpoint }),
     forcePathStyle: endpoint !== undefined || profile?.services !== undefined,
-    credentials: credentialsOf(settings, profile ?? {}, shared),
+    credentials: chooseCredentials(settings, profile ?? {}, shared),
     // Many other servers refuse the newer checksums of AWS, and "Expect: 100-continue".
     requestChecksumCalculation: "WHEN_REQUIRED",
     responseChecksumValidation: "WHEN_REQUIRED",
@@ -95,21 +95,25 @@ export async function createS3Client(
  * Returns the first configured source of AWS credentials. If it fails, no other is tried, because that could change the
  * identity.
  */
-function credentialsOf(settings: S3Settings, profile: Profile, clientConfig: S3ClientConfig): Credentials {
+function chooseCredentials(
+  settings: S3Settings,
+  profile: Profile,
+  clientConfig: S3ClientConfig,
+): Credentials {
   const [accessKeyId, secretAccessKey] = [
     envVariable("AWS_ACCESS_KEY_ID"),
     envVariable("AWS_SECRET_ACCESS_KEY"),
   ];
   if (accessKeyId !== undefined || secretAccessKey !== undefined) {
     if (accessKeyId === undefined || secretAccessKey === undefined) {
-      throw wrongSetting("set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither");
+      throw invalidSettingError("set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither");
     }
     const sessionToken = envVariable("AWS_SESSION_TOKEN");
     return { accessKeyId, secretAccessKey, ...(sessionToken === undefined ? {} : { sessionToken }) };
   }
   if (envVariable("AWS_WEB_IDENTITY_TOKEN_FILE") !== undefined) {
     if (envVariable("AWS_ROLE_ARN") === undefined)
-      throw wrongSetting("AWS_WEB_IDENTITY_TOKEN_FILE needs AWS_ROLE_ARN");
+      throw invalidSettingError("AWS_WEB_IDENTITY_TOKEN_FILE needs AWS_ROLE_ARN");
     return withSourceInErrors("web identity", fromTokenFile({ clientConfig }));
   }
   if (Object.keys(profile).some((field) => CREDENTIAL_FIELDS.test(field))) {
@@ -122,7 +126,7 @@ function credentialsOf(settings: S3Settings, profile: Profile, clientConfig: S3C
     return withSourceInErrors("the container", fromHttp({}));
   }
   if (settings.usesInstanceMetadata) return withSourceInErrors("instance metadata", fromInstanceMetadata());
-  throw wrongSetting(
+  throw invalidSettingError(
     "there are no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, " +
       "or AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN, or give --s3-instance-metadata",
   );
@@ -138,10 +142,10 @@ function withSourceInErrors<T>(source: string, provider: () => Promise<T>): () =
 
 async function readCa(file: string): Promise<string> {
   const text = await readFile(file).then(pemText, (error: unknown) => {
-    throw wrongSetting(`cannot read the CA of S3: ${describeError(error)}`);
+    throw invalidSettingError(`cannot read the CA of S3: ${describeError(error)}`);
   });
   if (text.includes("-----BEGIN CERTIFICATE-----")) return text.trim();
-  throw wrongSetting(`${file} has no certificate in PEM format`);
+  throw invalidSettingError(`${file} has no certificate in PEM format`);
 }
 
 /**
@@ -152,6 +156,6 @@ function envVariable(name: string): string | undefined {
   return process.env[name]?.trim() || undefined;
 }
 
-function wrongSetting(message: string): RaftKvError {
+function invalidSettingError(message: string): RaftKvError {
   return new RaftKvError("failedPrecondition", message);
 }

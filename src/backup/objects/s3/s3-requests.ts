@@ -10,15 +10,15 @@ export interface S3RetryPolicy {
   /** The longest pause before the second attempt. It doubles with each attempt. */
   readonly backoffMs: number;
   /** The idle timeout: an attempt fails when no byte is sent or received for this long. */
-  readonly silenceMs: number;
+  readonly idleTimeoutMs: number;
 }
 
-export const S3_RETRY_POLICY: S3RetryPolicy = { attempts: 5, backoffMs: 200, silenceMs: 10_000 };
+export const S3_RETRY_POLICY: S3RetryPolicy = { attempts: 5, backoffMs: 200, idleTimeoutMs: 10_000 };
 
-/** An attempt's total timeout, as a multiple of `silenceMs`. It bounds an endless response or a hung credentials helper. */
+/** An attempt's total timeout, as a multiple of `idleTimeoutMs`. It bounds an endless response or a hung credentials helper. */
 const ATTEMPT_TIMEOUT_FACTOR = 60;
 
-/** An upload's idle timeout, as a multiple of `silenceMs`. It is longer because kernel buffers hide the progress. */
+/** An upload's idle timeout, as a multiple of `idleTimeoutMs`. It is longer because kernel buffers hide the progress. */
 const UPLOAD_IDLE_FACTOR = 3;
 const UPLOAD_SLICE_BYTES = 64 * 1024;
 
@@ -45,7 +45,11 @@ export class S3Requests {
 
   /** Resolves to the cached or a new client, without sending a request. Rejects with RaftKvError for wrong settings. */
   async client(): Promise<S3Client> {
-    this.#client ??= await createS3Client(this.#settings, this.#retryPolicy.silenceMs, this.#bucketRegion);
+    this.#client ??= await createS3Client(
+      this.#settings,
+      this.#retryPolicy.idleTimeoutMs,
+      this.#bucketRegion,
+    );
     return this.#client;
   }
 
@@ -82,7 +86,7 @@ export class S3Requests {
     const ContentMD5 = chunks.reduce((md5, chunk) => md5.update(chunk), createHash("md5")).digest("base64");
     return this.send(what, (client) => {
       const stall = new AbortController();
-      const timer = setTimeout(() => stall.abort(), this.#retryPolicy.silenceMs * UPLOAD_IDLE_FACTOR);
+      const timer = setTimeout(() => stall.abort(), this.#retryPolicy.idleTimeoutMs * UPLOAD_IDLE_FACTOR);
       const Body = Readable.from(
         uploadSlices(chunks, () => timer.refresh()),
         { objectMode: false },
@@ -98,17 +102,17 @@ export class S3Requests {
 
   /** Waits before the next attempt. Rejects with RaftKvError if `cause` is permanent or no attempts remain. */
   async backOff(what: string, cause: unknown, attempt: number): Promise<void> {
-    const code = codeOf(cause);
+    const code = classifyS3Error(cause);
     // The next request reads the credentials again, because their file may have changed.
     if (code === "permissionDenied" || isExpiredTokenError(cause)) this.#client = null;
     if (code !== "unavailable" || attempt >= this.#retryPolicy.attempts) {
-      throw new RaftKvError(code, `cannot ${what}: ${reasonOf(cause)}`, { cause });
+      throw new RaftKvError(code, `cannot ${what}: ${describeS3Error(cause)}`, { cause });
     }
     await Bun.sleep(backoffMs({ firstMs: this.#retryPolicy.backoffMs }, attempt) * (0.5 + Math.random() / 2));
   }
 
   async #withDeadline<T>(client: S3Client, response: Promise<T>): Promise<T> {
-    const limitMs = this.#retryPolicy.silenceMs * ATTEMPT_TIMEOUT_FACTOR;
+    const limitMs = this.#retryPolicy.idleTimeoutMs * ATTEMPT_TIMEOUT_FACTOR;
     const { promise: timeout, reject } = Promise.withResolvers<never>();
     const timer = setTimeout(() => {
       reject(new Error(`no complete answer within ${limitMs / 1000} s`));
@@ -151,7 +155,7 @@ function isCertificateError(error: unknown): boolean {
 }
 
 /** Maps an SDK error to an error code. Only "unavailable" is retried. */
-function codeOf(error: unknown): ErrorCode {
+function classifyS3Error(error: unknown): ErrorCode {
   if (isCertificateError(error)) return "failedPrecondition";
   if (!(error instanceof S3ServiceException)) return "unavailable";
   const status = error.$metadata.httpStatusCode ?? 500;
@@ -163,7 +167,7 @@ function codeOf(error: unknown): ErrorCode {
   return status === 401 || status === 403 ? "permissionDenied" : "failedPrecondition";
 }
 
-function reasonOf(error: unknown): string {
+function describeS3Error(error: unknown): string {
   if (isCertificateError(error))
     return `${describeError(error)}: give the CA of the endpoint with --s3-ca FILE`;
   if (error instanceof S3ServiceException) {

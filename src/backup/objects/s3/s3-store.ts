@@ -34,12 +34,12 @@ const MIN_PART_MIB = 8;
  * The number of parts that a large upload aims for. S3 accepts 10,000, which leaves a margin for checksum and
  * encryption overhead.
  */
-const PLANNED_PARTS = 9000;
+const TARGET_PART_COUNT = 9000;
 const PARTS_IN_FLIGHT = 2;
 /** Multipart uploads older than this are aborted, because the parts left by a dead agent are invisible but billed. */
 const UPLOAD_ABANDONED_AFTER_MS = 24 * 3_600_000;
 
-interface Target {
+interface BucketAndKey {
   readonly Bucket: string;
   readonly Key: string;
 }
@@ -71,10 +71,10 @@ export class S3Store implements ObjectStore {
   }
 
   async put(name: string, content: ObjectContent, expectedBytes: number = 0): Promise<void> {
-    const [target, what] = [this.#targetOf(name), `write ${this.location}/${name}`];
+    const [target, what] = [this.#bucketAndKey(name), `write ${this.location}/${name}`];
     await using reader = new ChunkReader(content);
     // The part size is fixed up front, because Cloudflare R2 refuses parts of different sizes.
-    const partBytes = MIB * Math.max(MIN_PART_MIB, Math.ceil(expectedBytes / PLANNED_PARTS / MIB));
+    const partBytes = MIB * Math.max(MIN_PART_MIB, Math.ceil(expectedBytes / TARGET_PART_COUNT / MIB));
     const first = await reader.readChunks(partBytes);
     if (!(await reader.isAtEnd()))
       return await this.#putInParts(what, target, first, () => reader.readChunks(partBytes));
@@ -91,7 +91,7 @@ export class S3Store implements ObjectStore {
       // Resume only with the same ETag: another agent may have rewritten the object with different ciphertext.
       const rest = position === 0 ? {} : { Range: `bytes=${position}-`, IfMatch: first?.ETag };
       const response: GetObjectCommandOutput = await this.#requests
-        .send(what, (s3) => s3.send(new GetObjectCommand({ ...this.#targetOf(name), ...rest })))
+        .send(what, (s3) => s3.send(new GetObjectCommand({ ...this.#bucketAndKey(name), ...rest })))
         .catch((error: unknown) => {
           throw s3ErrorName(error) === "NoSuchKey" ? new MissingObject(this, name) : error;
         });
@@ -139,7 +139,7 @@ export class S3Store implements ObjectStore {
   }
 
   async delete(name: string): Promise<void> {
-    const target = this.#targetOf(name);
+    const target = this.#bucketAndKey(name);
     try {
       await this.#requests.send(`delete ${this.location}/${name}`, (s3) =>
         s3.send(new DeleteObjectCommand(target)),
@@ -149,14 +149,14 @@ export class S3Store implements ObjectStore {
     }
   }
 
-  #targetOf(name: string): Target {
+  #bucketAndKey(name: string): BucketAndKey {
     assertObjectName(name);
     return { Bucket: this.#bucket, Key: this.#prefix + name };
   }
 
   async #putInParts(
     what: string,
-    target: Target,
+    target: BucketAndKey,
     first: readonly Uint8Array[],
     nextPart: () => Promise<readonly Uint8Array[]>,
   ): Promise<void> {
@@ -189,7 +189,7 @@ export class S3Store implements ObjectStore {
 
   async #putPart(
     what: string,
-    upload: Target & { readonly UploadId: string | undefined },
+    upload: BucketAndKey & { readonly UploadId: string | undefined },
     PartNumber: number,
     chunks: readonly Uint8Array[],
   ): Promise<CompletedPart> {
@@ -200,7 +200,7 @@ export class S3Store implements ObjectStore {
   }
 
   /** Aborts stale multipart uploads, only in the folder of `target`, because other programs may use the bucket. */
-  async #abortAbandoned(what: string, { Bucket, Key }: Target): Promise<void> {
+  async #abortAbandoned(what: string, { Bucket, Key }: BucketAndKey): Promise<void> {
     const Prefix = Key.slice(0, Key.lastIndexOf("/") + 1);
     if (Prefix === "") return;
     const found = await this.#requests.send(what, (s3) =>
@@ -217,7 +217,7 @@ export class S3Store implements ObjectStore {
     }
   }
 
-  async #abort(what: string, target: Target, UploadId: string | undefined): Promise<void> {
+  async #abort(what: string, target: BucketAndKey, UploadId: string | undefined): Promise<void> {
     await this.#requests.send(what, (s3) =>
       s3.send(new AbortMultipartUploadCommand({ ...target, UploadId })),
     );

@@ -1,12 +1,12 @@
 import { resolve } from "node:path";
 import { printable } from "../../../base/observability/printable.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { callBackup } from "../../shared/archive/backup-calls.ts";
-import { archivesOf } from "../../../health/archives.ts";
+import { callBackupService } from "../../shared/archive/backup-calls.ts";
+import { mergeArchiveStatuses } from "../../../health/archives.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { optionalArgument } from "../../shared/command.ts";
-import { done } from "../../shared/result.ts";
-import { freeText } from "../../shared/values.ts";
+import { successResult } from "../../shared/result.ts";
+import { anyTextReader } from "../../shared/values.ts";
 
 export const backupForgetCommand = clientCommand({
   name: "backup forget",
@@ -16,7 +16,7 @@ export const backupForgetCommand = clientCommand({
     'If this cluster has begun empty on purpose, give the id of the former one that "raftkv check" prints. That ends the warning, and the agent can keep running.',
   arguments: {
     archive: optionalArgument(
-      freeText,
+      anyTextReader,
       'The archive, as "raftkv status" names it. Not needed if there is only one',
     ),
   },
@@ -24,15 +24,21 @@ export const backupForgetCommand = clientCommand({
   examples: ["backup forget /mnt/backups/raftkv"],
   async run({ archive, ...values }) {
     const { clusterId, members } = await values.frontend.call("Status", {});
-    if (archive !== null && archivesOf(members).some(({ lostHistory }) => lostHistory === archive)) {
-      await callBackup(values, "ForgetArchive", { clusterId, archive });
+    if (
+      archive !== null &&
+      mergeArchiveStatuses(members).some(({ lostHistory }) => lostHistory === archive)
+    ) {
+      await callBackupService(values, "ForgetArchive", { clusterId, archive });
       const next = 'Until they are moved, a restore needs --from-cluster, and "raftkv check" says so';
-      return done(`accepted that this cluster lacks the data of ${archive}; its objects stay. ${next}`, {
-        ok: true,
-        lostHistory: archive,
-      });
+      return successResult(
+        `accepted that this cluster lacks the data of ${archive}; its objects stay. ${next}`,
+        {
+          ok: true,
+          lostHistory: archive,
+        },
+      );
     }
-    const names = archivesOf(members).flatMap(({ name }) => name || []);
+    const names = mergeArchiveStatuses(members).flatMap(({ name }) => name || []);
     const [name, ...others] = archive === null ? names : matchingArchiveNames(archive, names);
     if (name === undefined || others.length > 0) {
       const known =
@@ -44,8 +50,8 @@ export const backupForgetCommand = clientCommand({
         `the cluster has ${name === undefined ? "no such archive" : "several archives"}: ${known}`,
       );
     }
-    await callBackup(values, "ForgetArchive", { clusterId, archive: name });
-    return done(`forgot the archive ${printable(name)}; its objects stay`, {
+    await callBackupService(values, "ForgetArchive", { clusterId, archive: name });
+    return successResult(`forgot the archive ${printable(name)}; its objects stay`, {
       ok: true,
       archive: name,
     });

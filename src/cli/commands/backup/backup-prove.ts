@@ -5,26 +5,26 @@ import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { selfCommand } from "../../../base/process/self-command.ts";
 import {
-  ARCHIVE,
+  ARCHIVE_ARGUMENT,
   ARCHIVE_OPTIONS,
   openArchiveObjects,
   type ArchiveValues,
 } from "../../shared/archive/archive-options.ts";
 import { argument, command } from "../../shared/command.ts";
-import { done } from "../../shared/result.ts";
-import { freeText } from "../../shared/values.ts";
+import { successResult } from "../../shared/result.ts";
+import { anyTextReader } from "../../shared/values.ts";
 import { ArchiveKey } from "../../../backup/objects/encryption.ts";
 
-const NAME = "backup-prove";
+const COMMAND_NAME = "backup-prove";
 const SUCCESS_OUTPUT = "proven";
 const KEY_MISMATCH_TEXT = "its newest base is for other keys than the key file has";
 const LOWEST_PRIORITY = 19;
 
 /** The backup agent runs this command in a child process for a test restore. It is hidden from `raftkv --help`. */
-export const backupProveCommand = command({
-  name: NAME,
+export const backupTestRestoreCommand = command({
+  name: COMMAND_NAME,
   summary: 'Make a proof for "raftkv backup run"',
-  arguments: { archive: ARCHIVE, base: argument(freeText, "The name of a base") },
+  arguments: { archive: ARCHIVE_ARGUMENT, base: argument(anyTextReader, "The name of a base") },
   options: ARCHIVE_OPTIONS,
   async run({ archive, base, ...values }) {
     const agentPid = process.ppid;
@@ -35,9 +35,10 @@ export const backupProveCommand = command({
     const keyFile = values["archive-key"];
     const key = keyFile === null ? null : await ArchiveKey.parse(keyFile, await Bun.stdin.text());
     const store = await openArchiveObjects(archive, values, "read", key);
-    if (await store.hasOtherKeys(base)) return done(KEY_MISMATCH_TEXT, { damage: KEY_MISMATCH_TEXT });
+    if (await store.hasOtherKeys(base))
+      return successResult(KEY_MISMATCH_TEXT, { damage: KEY_MISMATCH_TEXT });
     const damage = await testRestoreArchive({ store, directory: spoolDirectory(), onProgress }, base);
-    return done(damage ?? SUCCESS_OUTPUT, { damage });
+    return successResult(damage ?? SUCCESS_OUTPUT, { damage });
   },
 });
 
@@ -52,7 +53,7 @@ export async function testRestoreInChild(
   const names = Object.keys(ARCHIVE_OPTIONS) as readonly (keyof ArchiveValues)[];
   const flags = names.filter((name) => values[name]).map((name) => `--${name}=${values[name]}`);
   try {
-    const args = [...selfCommand(), NAME, ...flags, "--", archive, base];
+    const args = [...selfCommand(), COMMAND_NAME, ...flags, "--", archive, base];
     const child = Bun.spawn(args, {
       stdio: [key === null ? "ignore" : Buffer.from(await key.reload()), "pipe", "pipe"],
       signal,

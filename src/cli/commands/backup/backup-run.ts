@@ -11,23 +11,26 @@ import { Dialer } from "../../../net/dialer.ts";
 import { clientTls } from "../../../net/tls.ts";
 import { systemClock } from "../../../server/system.ts";
 import {
-  ARCHIVE,
+  ARCHIVE_ARGUMENT,
   ARCHIVE_OPTIONS,
-  archiveArgumentsOf,
+  archiveCliArguments,
   openArchiveObjects,
 } from "../../shared/archive/archive-options.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command, hidden, option } from "../../shared/command.ts";
-import { retention, freeText, timeoutMsReader } from "../../shared/values.ts";
+import { retentionSecondsReader, anyTextReader, timeoutMsReader } from "../../shared/values.ts";
 import { longLivedConnection } from "./long-lived-connection.ts";
 import { testRestoreInChild } from "./backup-prove.ts";
 import { ArchiveKey } from "../../../backup/objects/encryption.ts";
-import { refuseCopiedPod } from "../../kubernetes/copied-pod.ts";
+import { refusePodFromOtherNamespace } from "../../kubernetes/copied-pod.ts";
 
 const UNENCRYPTED_WARNING =
   "the archive is not encrypted, and holds secrets: every value, the hashes of passwords, and the key that signs tokens. Encrypt it with --archive-key";
 
-const agentTls: ValueReader<AgentTls> = { expected: "JSON", read: (text) => JSON.parse(text) as AgentTls };
+const agentTlsReader: ValueReader<AgentTls> = {
+  expected: "JSON",
+  read: (text) => JSON.parse(text) as AgentTls,
+};
 
 export const backupRunCommand = command({
   name: "backup run",
@@ -35,11 +38,11 @@ export const backupRunCommand = command({
   details:
     "Runs until it is stopped, and then archives the last writes. It continues where the archive ends, and waits for a cluster or an " +
     "archive that cannot be reached. Give --address all members. The agent needs the rights of root. Several agents may write one archive.",
-  arguments: { archive: ARCHIVE },
+  arguments: { archive: ARCHIVE_ARGUMENT },
   options: {
     keep: option(
       "TIME",
-      retention,
+      retentionSecondsReader,
       "How far back the archive stays restorable. Older objects are removed",
       "7d",
     ),
@@ -51,20 +54,20 @@ export const backupRunCommand = command({
     ),
     "prove-every": option(
       "TIME",
-      retention,
+      retentionSecondsReader,
       "How often the archive is restored and compared, besides after each new base",
       "1d",
     ),
     name: option(
       "NAME",
-      freeText,
+      anyTextReader,
       "Under which the cluster remembers the archive. If not given, its path or URL",
     ),
     ...ARCHIVE_OPTIONS,
     "log-level": option("LEVEL", oneOf(LOG_LEVELS), "The least level that is logged", "info"),
     // A frontend that spawns the backup agent passes its TLS settings in this option. Such an agent stops when its
     // stdin is closed.
-    "of-frontend": hidden(option("JSON", agentTls, "")),
+    "of-frontend": hidden(option("JSON", agentTlsReader, "")),
   },
   sharedOptions: connectionOptions(5),
   examples: [
@@ -72,7 +75,7 @@ export const backupRunCommand = command({
     "backup run s3://backups/raftkv --address 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379 --tls client --archive-key backup.key",
   ],
   async run({ archive, "of-frontend": ofFrontend, ...values }) {
-    refuseCopiedPod();
+    refusePodFromOtherNamespace();
     configureLogging(values["log-level"]);
     const log = createLogger("backup");
     const { addresses, ...connection } = await longLivedConnection(values);
@@ -90,13 +93,14 @@ export const backupRunCommand = command({
         const [isBucket, ended] = [archive.startsWith("s3://"), new AbortController()];
         const server = URL.parse(values["s3-endpoint"] ?? "")?.host;
         const agent = new BackupAgent({
-          name: values.name || (isBucket ? archive + (server ? ` at ${server}` : "") : resolve(archive)),
-          archiveArguments: archiveArgumentsOf(archive, values),
+          archiveName:
+            values.name || (isBucket ? archive + (server ? ` at ${server}` : "") : resolve(archive)),
+          archiveArguments: archiveCliArguments(archive, values),
           wallMs: Date.now,
           intervalMs: values.interval,
-          listEveryMs: listingIntervalMs(archive),
+          listingIntervalMs: listingIntervalMs(archive),
           proveEveryMs: 1000 * values["prove-every"],
-          prove: (base) => testRestoreInChild(archive, values, key, base, ended.signal),
+          runTestRestore: (base) => testRestoreInChild(archive, values, key, base, ended.signal),
           store,
           sources,
           clock: systemClock,
@@ -106,7 +110,7 @@ export const backupRunCommand = command({
         });
         const stopped = agent.run().finally(() => ended.abort());
         // Wait until the agent reaches the cluster, so that an error such as denied permission fails the command.
-        await Promise.race([stopped, agent.untilFound().then(() => Bun.sleep(0))]);
+        await Promise.race([stopped, agent.waitUntilClusterFound().then(() => Bun.sleep(0))]);
         if (ofFrontend !== null) void Bun.stdin.text().then(() => agent.stop().catch(nullIfExpected));
         return { announcement: null, stopped, stop: () => agent.stop() };
       },
@@ -116,5 +120,5 @@ export const backupRunCommand = command({
 
 function frontendDialer({ files, allowsPlain, allowsWeak }: AgentTls, secretPath: string): Dialer {
   const dialer = new Dialer(files && clientTls({ files, allowsPlain, allowsWeak, onProblem: () => {} }));
-  return new Authenticator({ dialer, secretPath }).asServer;
+  return new Authenticator({ dialer, secretPath }).privilegedDialer;
 }

@@ -1,16 +1,22 @@
 import type { HistoryCatalogue } from "../../../backup/archive/catalogue.ts";
 import { formatSize } from "../../../base/config/amounts.ts";
 import {
-  ARCHIVE,
+  ARCHIVE_ARGUMENT,
   ARCHIVE_OPTIONS,
-  archiveArgumentsOf,
+  archiveCliArguments,
   openArchiveObjects,
 } from "../../shared/archive/archive-options.ts";
-import { FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
+import { FROM_CLUSTER_OPTION } from "../../shared/archive/restore-options.ts";
 import { command } from "../../shared/command.ts";
-import { clusterText, coverageJson, coverageRows, readSelectedHistories, type Row } from "./coverage.ts";
+import {
+  formatClusterSection,
+  coverageJson,
+  coverageRows,
+  readSelectedHistories,
+  type LabeledRow,
+} from "./coverage.ts";
 import { historyId, lastKeyCount, isoTimeText } from "../../../backup/archive/coverage-text.ts";
-import { quietUntilMs } from "../../../backup/archive/quiet-time.ts";
+import { knownIdleUntilMs } from "../../../backup/archive/quiet-time.ts";
 import { candidateHistories } from "../../../backup/archive/choice.ts";
 import { saveLatestCommand } from "../../../backup/archive/choice-advice.ts";
 
@@ -20,23 +26,25 @@ export const backupStatusCommand = command({
   details:
     'The command reads only the names of the objects. "raftkv backup verify" reads their content. The exit code is 1 if ' +
     "the latest state of a cluster cannot be restored.",
-  arguments: { archive: ARCHIVE },
-  options: { "from-cluster": FROM_CLUSTER, ...ARCHIVE_OPTIONS },
+  arguments: { archive: ARCHIVE_ARGUMENT },
+  options: { "from-cluster": FROM_CLUSTER_OPTION, ...ARCHIVE_OPTIONS },
   examples: ["backup status /mnt/backups/raftkv", "backup status s3://backups/raftkv --json"],
   async run({ archive, ...values }) {
     const store = await openArchiveObjects(archive, values, "read");
     const clusters = await readSelectedHistories(store, values["from-cluster"]);
     const nowMs = Date.now();
     const ok = clusters.every(({ spans, gaps }) => spans.length > 0 && gaps.at(-1)?.before !== null);
-    const texts = clusters.map((cluster) => clusterText(historyId(cluster), rowsOf(cluster, nowMs)));
+    const texts = clusters.map((cluster) =>
+      formatClusterSection(historyId(cluster), historyStatusRows(cluster, nowMs)),
+    );
     const needsChoice = candidateHistories(clusters, null, nowMs).length > 1;
-    if (needsChoice) texts.push(choiceText(clusters, archiveArgumentsOf(archive, values)));
+    if (needsChoice) texts.push(historyChoiceWarning(clusters, archiveCliArguments(archive, values)));
     const json = {
       needsChoice,
       ok,
       archive,
       bytes: clusters.reduce((sum, { bytes }) => sum + bytes, 0),
-      clusters: clusters.map((cluster) => jsonOf(cluster, nowMs)),
+      clusters: clusters.map((cluster) => historyStatusJson(cluster, nowMs)),
     };
     return { kind: "done", exitCode: ok ? 0 : 1, output: { stdout: texts.join("\n\n"), stderr: null, json } };
   },
@@ -46,7 +54,10 @@ export const backupStatusCommand = command({
  * Returns a warning that lists a restore command for each cluster history in the archive, most recently active first.
  * The user must choose, because the archive does not record which cluster is still running.
  */
-function choiceText(clusters: readonly HistoryCatalogue[], archiveArguments: readonly string[]): string {
+function historyChoiceWarning(
+  clusters: readonly HistoryCatalogue[],
+  archiveArguments: readonly string[],
+): string {
   const lines = clusters
     .filter(({ spans }) => spans.length > 0)
     .toSorted((a, b) => lastActiveMs(b) - lastActiveMs(a))
@@ -68,11 +79,11 @@ function lastActiveMs({ spans, notes }: HistoryCatalogue): number {
   return Math.max(spans.at(-1)?.last.timeMs ?? 0, ...notes.map(({ timeMs }) => timeMs));
 }
 
-function rowsOf(cluster: HistoryCatalogue, nowMs: number): readonly Row[] {
-  const age = ageMs(cluster, nowMs);
-  const { bases, logObjects } = countsOf(cluster);
+function historyStatusRows(cluster: HistoryCatalogue, nowMs: number): readonly LabeledRow[] {
+  const age = lastWriteAgeMs(cluster, nowMs);
+  const { bases, logObjects } = countObjectsByKind(cluster);
   const lag = age === null ? "unknown" : `the last archived write is ${durationText(age)} old`;
-  const quiet = quietUntil(cluster, nowMs);
+  const quiet = noWritesUntilText(cluster, nowMs);
   return [
     ...coverageRows(cluster),
     ...(quiet === null ? [] : [["quiet", `no further write until ${quiet}`] as const]),
@@ -82,27 +93,30 @@ function rowsOf(cluster: HistoryCatalogue, nowMs: number): readonly Row[] {
   ];
 }
 
-function jsonOf(cluster: HistoryCatalogue, nowMs: number): object {
+function historyStatusJson(cluster: HistoryCatalogue, nowMs: number): object {
   return {
     ...coverageJson(cluster),
-    lastWriteAgeMs: ageMs(cluster, nowMs),
-    quietUntil: quietUntil(cluster, nowMs),
+    lastWriteAgeMs: lastWriteAgeMs(cluster, nowMs),
+    quietUntil: noWritesUntilText(cluster, nowMs),
     bytes: cluster.bytes,
-    ...countsOf(cluster),
+    ...countObjectsByKind(cluster),
   };
 }
 
-function quietUntil(cluster: HistoryCatalogue, nowMs: number): string | null {
-  const timeMs = quietUntilMs(cluster, nowMs);
+function noWritesUntilText(cluster: HistoryCatalogue, nowMs: number): string | null {
+  const timeMs = knownIdleUntilMs(cluster, nowMs);
   return timeMs === 0 || cluster.gaps.at(-1)?.before === null ? null : isoTimeText(timeMs);
 }
 
-function ageMs({ spans }: HistoryCatalogue, nowMs: number): number | null {
+function lastWriteAgeMs({ spans }: HistoryCatalogue, nowMs: number): number | null {
   const timeMs = spans.at(-1)?.last.timeMs ?? 0;
   return timeMs === 0 ? null : Math.max(0, nowMs - timeMs);
 }
 
-function countsOf({ objects }: HistoryCatalogue): { readonly bases: number; readonly logObjects: number } {
+function countObjectsByKind({ objects }: HistoryCatalogue): {
+  readonly bases: number;
+  readonly logObjects: number;
+} {
   const count = (wanted: string): number => objects.filter(({ kind }) => kind === wanted).length;
   return { bases: count("base"), logObjects: count("log") };
 }

@@ -9,24 +9,24 @@ import {
 import { UsageError } from "../../shared/result.ts";
 
 /** The unit of each parsed duration option, needed to format it as a flag again. */
-const UNITS = { keep: "s", interval: "ms", "prove-every": "s" } as const;
+const DURATION_OPTION_UNITS = { keep: "s", interval: "ms", "prove-every": "s" } as const;
 
-type TimeOption = keyof typeof UNITS;
+type DurationOptionName = keyof typeof DURATION_OPTION_UNITS;
 
 /**
  * Resolves to the command line, without --address, of the backup agent that a frontend spawns; null without
  * --backup-to. Rejects if the archive cannot be opened.
  */
-export async function agentCommandOf(
+export async function backupAgentCommandLine(
   values: ArchiveValues & { readonly "backup-to": string | null } & Readonly<
-      Record<TimeOption, number | null>
+      Record<DurationOptionName, number | null>
     >,
   { tls, logLevel }: Config,
   secretPath: string,
 ): Promise<readonly string[] | null> {
   const archive = values["backup-to"];
-  const names = Object.keys({ ...UNITS, ...ARCHIVE_OPTIONS }) as readonly (
-    TimeOption | keyof ArchiveValues
+  const names = Object.keys({ ...DURATION_OPTION_UNITS, ...ARCHIVE_OPTIONS }) as readonly (
+    DurationOptionName | keyof ArchiveValues
   )[];
   const given = names.filter((name) => values[name] !== null && values[name] !== false);
   if (archive === null) {
@@ -40,7 +40,9 @@ export async function agentCommandOf(
     "backup",
     "run",
     archive.startsWith("-") ? `./${archive}` : archive,
-    ...given.map((name) => `--${name}=${values[name]}${UNITS[name as TimeOption] ?? ""}`),
+    ...given.map(
+      (name) => `--${name}=${values[name]}${DURATION_OPTION_UNITS[name as DurationOptionName] ?? ""}`,
+    ),
     `--secret=${secretPath}`,
     `--log-level=${logLevel}`,
     `--of-frontend=${JSON.stringify(agentTls)}`,

@@ -1,10 +1,10 @@
 /** How `backup status` and `backup verify` show what an archive covers. */
 import { readCatalogue } from "../../../backup/archive/archive-objects.ts";
 import type { HistoryCatalogue, Gap } from "../../../backup/archive/catalogue.ts";
-import { chooseCluster, namedHistories } from "../../../backup/archive/choice.ts";
+import { chooseCluster, historiesMatchingId } from "../../../backup/archive/choice.ts";
 import {
   archivePositionText,
-  missingText,
+  missingObjectsText,
   restorableSpanText,
   isoTimeText,
   lastKeyCount,
@@ -21,22 +21,22 @@ export async function readSelectedHistories(
   clusterId: string | null,
 ): Promise<readonly HistoryCatalogue[]> {
   const clusters = await readCatalogue(store);
-  const named = namedHistories(clusters, clusterId);
+  const named = historiesMatchingId(clusters, clusterId);
   if (named.length > 0) return named;
   return [chooseCluster(store.location, clusters, clusterId, null)];
 }
 
-export type Row = readonly [label: string, text: string];
+export type LabeledRow = readonly [label: string, text: string];
 
-export function clusterText(clusterId: string, rows: readonly Row[]): string {
+export function formatClusterSection(clusterId: string, rows: readonly LabeledRow[]): string {
   return [`cluster ${clusterId}`, ...rows.map(([label, text]) => `  ${label.padEnd(12)}${text}`)].join("\n");
 }
 
 /** Returns the output rows for a history's origins, restorable ranges and gaps, in log order. */
-export function coverageRows(history: HistoryCatalogue): readonly Row[] {
+export function coverageRows(history: HistoryCatalogue): readonly LabeledRow[] {
   const { spans, gaps } = history;
-  const rows: (readonly [index: number, row: Row])[] = [
-    ...originsOf(history).map(({ parent, index }) => {
+  const rows: (readonly [index: number, row: LabeledRow])[] = [
+    ...parentHistories(history).map(({ parent, index }) => {
       const text = index === 0 ? `not proven to continue ${parent}` : `${parent}, up to its entry ${index}`;
       return [-1, ["origin", text]] as const;
     }),
@@ -47,7 +47,7 @@ export function coverageRows(history: HistoryCatalogue): readonly Row[] {
   return spans.length === 0 ? [["restorable", "nothing"], ...sorted] : sorted;
 }
 
-function originsOf({
+function parentHistories({
   notes,
 }: HistoryCatalogue): readonly { readonly parent: string; readonly index: number }[] {
   return notes
@@ -61,7 +61,7 @@ function gapText({ clusterId, branch }: HistoryCatalogue, gap: Gap): string {
     ...(gap.after === null ? [] : [`after ${archivePositionText(gap.after)}`]),
     ...(gap.before === null ? [] : [`before ${archivePositionText(gap.before)}`]),
   ];
-  return `${ends.join(", ") || "everything"}: ${missingText(clusterId, gap, branch)}`;
+  return `${ends.join(", ") || "everything"}: ${missingObjectsText(clusterId, gap, branch)}`;
 }
 
 export function coverageJson(history: HistoryCatalogue): object {
@@ -69,7 +69,7 @@ export function coverageJson(history: HistoryCatalogue): object {
   return {
     clusterId,
     history: `${clusterId}.${branch}`,
-    origins: originsOf(history),
+    origins: parentHistories(history),
     keys: lastKeyCount(history),
     restorable: spans.map(({ first, last }) => ({
       from: archivePositionJson(first),
@@ -78,7 +78,7 @@ export function coverageJson(history: HistoryCatalogue): object {
     gaps: gaps.map((gap) => ({
       after: archivePositionJson(gap.after),
       before: archivePositionJson(gap.before),
-      why: missingText(clusterId, gap, branch),
+      why: missingObjectsText(clusterId, gap, branch),
     })),
   };
 }

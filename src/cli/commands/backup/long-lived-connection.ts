@@ -5,10 +5,10 @@
 import type { AgentUser } from "../../../backup/agent/sources.ts";
 import type { Account } from "../../../client-core/login.ts";
 import type { Dialer } from "../../../net/dialer.ts";
-import { connectionTargetOf } from "../../shared/connection/destination.ts";
-import { dialerOf, type ConnectionFlags } from "../../shared/client-command.ts";
+import { resolveConnectionTarget } from "../../shared/connection/destination.ts";
+import { createCommandDialer, type ConnectionFlags } from "../../shared/client-command.ts";
 import type { CommonValues, ValuesOf } from "../../shared/command.ts";
-import { currentAccounts, withLogin } from "../../shared/password.ts";
+import { reloadAccounts, withLogin } from "../../shared/password.ts";
 
 interface LongLivedConnection {
   readonly addresses: readonly string[];
@@ -21,12 +21,12 @@ interface LongLivedConnection {
 export async function longLivedConnection(
   values: ValuesOf<ConnectionFlags> & Pick<CommonValues, "given" | "httpsOption">,
 ): Promise<LongLivedConnection> {
-  const { addresses, tlsFiles, user } = await connectionTargetOf(values);
-  const dialer = dialerOf(values, tlsFiles);
+  const { addresses, tlsFiles, user } = await resolveConnectionTarget(values);
+  const dialer = createCommandDialer(values, tlsFiles);
   if (user === null) return { addresses, dialer, user };
   let known = await withLogin(user, async (given) => given);
   const accounts = async (): Promise<readonly Account[]> => {
-    known = await currentAccounts(user.passwordFile, known);
+    known = await reloadAccounts(user.passwordFile, known);
     return known;
   };
   return { addresses, dialer, user: { accounts, timeoutMs: values.timeout } };

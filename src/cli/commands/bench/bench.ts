@@ -9,7 +9,7 @@ import { OLD_BENCH_OPTIONS } from "../../legacy/spellings.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
-import { timeoutMsReader, serverList, fractionReader } from "../../shared/values.ts";
+import { timeoutMsReader, seedListReader, fractionReader } from "../../shared/values.ts";
 
 /** A server accepts this many calls at once on one connection. */
 const CLIENTS_PER_CONNECTION = 256;
@@ -37,12 +37,12 @@ export const benchCommand = clientCommand({
     "warm-up": option("TIME", timeoutMsReader, "How long to load the cluster before the measurement", "2"),
     servers: option(
       "ADDRESSES",
-      serverList,
+      seedListReader,
       "Call the cluster that has servers at these addresses, and no frontend",
     ),
     ...OLD_BENCH_OPTIONS,
   },
-  usesVariables: ({ servers }) => servers === null,
+  usesEtcdctlVariables: ({ servers }) => servers === null,
   timeoutSeconds: 5,
   examples: [
     "bench",
@@ -58,7 +58,7 @@ export const benchCommand = clientCommand({
       using target =
         servers === null
           ? new FrontendTarget(address, calls)
-          : new ServersTarget(await allServers(dialer, servers, timeout), calls);
+          : new ServersTarget(await discoverServerAddresses(dialer, servers, timeout), calls);
       using progress = new ProgressLine();
       const load = {
         reads,
@@ -95,7 +95,7 @@ export const benchCommand = clientCommand({
 });
 
 /** Resolves to the addresses of all servers of the cluster. Falls back to the addresses given with --servers. */
-async function allServers(
+async function discoverServerAddresses(
   dialer: Dialer,
   seeds: readonly Seed[],
   timeoutMs: number,

@@ -3,15 +3,15 @@ import type { RecordableHistogram } from "node:perf_hooks";
 import type { BenchResult } from "./run.ts";
 
 /** Above this share of a CPU core, the report warns that the benchmark process itself may limit the throughput. */
-const CPU_WARNING_SHARE = 0.9;
+const CPU_WARNING_FRACTION = 0.9;
 
 const PERCENTILES = [50, 90, 99, 99.9] as const;
 
 export function benchText(result: BenchResult): string {
   const { seconds, answered, puts, gets, errors, elections, cpuShare } = result;
-  const busy = cpuShare > CPU_WARNING_SHARE ? ": it may be the limit, run several benchmarks at once" : "";
+  const busy = cpuShare > CPU_WARNING_FRACTION ? ": it may be the limit, run several benchmarks at once" : "";
   return [
-    `throughput  ${formatInteger(perSecond(result))} /s: ${formatInteger(answered)} calls in ${seconds.toFixed(1)} s`,
+    `throughput  ${formatInteger(successfulCallsPerSecond(result))} /s: ${formatInteger(answered)} calls in ${seconds.toFixed(1)} s`,
     ...[...errors].map(
       ([code, { count, example }]) => `errors      ${formatInteger(count)} × ${code}: ${example}`,
     ),
@@ -29,7 +29,7 @@ export function benchJson(result: BenchResult): object {
   return {
     seconds,
     answered,
-    perSecond: perSecond(result),
+    perSecond: successfulCallsPerSecond(result),
     errors: Object.fromEntries(errors),
     elections,
     cpuShare,
@@ -38,7 +38,7 @@ export function benchJson(result: BenchResult): object {
   };
 }
 
-export function perSecond({ answered, seconds }: BenchResult): number {
+export function successfulCallsPerSecond({ answered, seconds }: BenchResult): number {
   return seconds === 0 ? 0 : answered / seconds;
 }
 
@@ -46,7 +46,7 @@ function latencyRows(label: string, histogram: RecordableHistogram): readonly st
   if (histogram.count === 0) return [];
   const { count, mean, max } = histogram;
   const times = [mean, ...PERCENTILES.map((percentile) => histogram.percentile(percentile)), max];
-  return [latencyRow(label, [formatInteger(count), ...times.map(milliseconds)])];
+  return [latencyRow(label, [formatInteger(count), ...times.map(formatMicrosAsMs)])];
 }
 
 function latencyRow(label: string, cells: readonly string[]): string {
@@ -62,7 +62,7 @@ export function latencyJson(histogram: RecordableHistogram, suffix = ""): object
   return { count, ...Object.fromEntries(times.map(([name, us]) => [name + suffix, us])) };
 }
 
-function milliseconds(us: number): string {
+function formatMicrosAsMs(us: number): string {
   return `${(us / 1000).toFixed(us < 10_000 ? 2 : 1)} ms`;
 }
 

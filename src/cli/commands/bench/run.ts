@@ -56,8 +56,8 @@ export interface ErrorCount {
 /** Without a target rate, a client pauses this long after a failure, so that it does not send failing calls in a tight loop. */
 const PAUSE_AFTER_FAILURE_MS = 10;
 
-const BATCH_KEYS = 1000;
-const BATCH_BYTES = 512 * 1024;
+const PRELOAD_BATCH_KEYS = 1000;
+const PRELOAD_BATCH_BYTES = 512 * 1024;
 
 /**
  * Loads the cluster and measures it. `onProgress` receives a short text now and then. An abort ends the run early, with
@@ -69,9 +69,9 @@ export async function runBench(
   signal: AbortSignal,
   onProgress: (text: string) => void,
 ): Promise<BenchResult> {
-  const term = await target.term();
+  const term = await target.fetchHighestTerm();
   const workload = new BenchWorkload(options);
-  if (options.reads > 0) await writeKeys(target, options, workload, signal, onProgress);
+  if (options.reads > 0) await preloadKeys(target, options, workload, signal, onProgress);
   const load = new LoadGenerator(target, options, workload);
   const reporting = setInterval(() => onProgress(load.progress), 200);
   const cpuBefore = process.cpuUsage();
@@ -80,19 +80,22 @@ export async function runBench(
   clearInterval(reporting);
   const { user, system } = process.cpuUsage(cpuBefore);
   const cpuShare = (user + system) / 1000 / (performance.now() - startMs);
-  const lastTerm = await target.term().catch(() => null);
+  const lastTerm = await target.fetchHighestTerm().catch(() => null);
   return { ...load.result(), cpuShare, elections: lastTerm === null ? null : lastTerm - term };
 }
 
 /** Writes every key once, so that no get looks for a missing one. */
-async function writeKeys(
+async function preloadKeys(
   target: BenchTarget,
   { keys, valueBytes }: BenchOptions,
   workload: BenchWorkload,
   signal: AbortSignal,
   onProgress: (text: string) => void,
 ): Promise<void> {
-  const length = Math.max(1, Math.min(BATCH_KEYS, Math.floor(BATCH_BYTES / (valueBytes + 1))));
+  const length = Math.max(
+    1,
+    Math.min(PRELOAD_BATCH_KEYS, Math.floor(PRELOAD_BATCH_BYTES / (valueBytes + 1))),
+  );
   for (let first = 0; first < keys && !signal.aborted; first += length) {
     const count = Math.min(length, keys - first);
     const writes = Array.from({ length: count }, (_, at) =>
@@ -111,13 +114,13 @@ class LoadGenerator {
   readonly #startMs = performance.now();
   readonly #measureStartMs: number;
   #measureEndMs: number;
-  #sent = 0;
-  #measuredCalls = 0;
-  #succeededCalls = 0;
+  #sentCallCount = 0;
+  #measuredCallCount = 0;
+  #succeededCallCount = 0;
   #getHits = 0;
-  #longestLagMs = 0;
+  #maxSendDelayMs = 0;
   /** For each client, the scheduled start time of its in-flight call; null if it has no measured call in flight. */
-  readonly #waitingSinceMs: (number | null)[] = [];
+  readonly #callStartMsByClient: (number | null)[] = [];
   readonly #latencies = { put: createHistogram(), get: createHistogram(), all: createHistogram() };
   readonly #errors = new Map<string, ErrorCount>();
 
@@ -133,7 +136,7 @@ class LoadGenerator {
     const seconds = ((performance.now() - this.#measureStartMs) / 1000).toFixed(0);
     return performance.now() < this.#measureStartMs
       ? "warming up"
-      : `${seconds} s, ${this.#succeededCalls} calls answered`;
+      : `${seconds} s, ${this.#succeededCallCount} calls answered`;
   }
 
   /** Resolves when every call has ended, or at once when the signal is aborted. */
@@ -150,7 +153,7 @@ class LoadGenerator {
     const { ratePerSecond, count } = this.#options;
     const seconds = Math.max(0, this.#measureEndMs - this.#measureStartMs) / 1000;
     const due = Math.min(count ?? Infinity, Math.floor(seconds * (ratePerSecond ?? 0)));
-    const waiting = this.#waitingSinceMs.filter((sinceMs) => sinceMs !== null);
+    const waiting = this.#callStartMsByClient.filter((sinceMs) => sinceMs !== null);
     const longestMs = waiting.reduce(
       (longest, sinceMs) => Math.max(longest, this.#measureEndMs - sinceMs),
       0,
@@ -158,10 +161,10 @@ class LoadGenerator {
     return {
       seconds,
       found: this.#getHits,
-      longestLagMs: this.#longestLagMs,
-      unsent: Math.max(0, due - this.#measuredCalls),
+      longestLagMs: this.#maxSendDelayMs,
+      unsent: Math.max(0, due - this.#measuredCallCount),
       unanswered: { calls: waiting.length, longestMs },
-      answered: this.#succeededCalls,
+      answered: this.#succeededCallCount,
       puts: this.#latencies.put,
       gets: this.#latencies.get,
       all: this.#latencies.all,
@@ -173,26 +176,27 @@ class LoadGenerator {
     const { ratePerSecond } = this.#options;
     for (;;) {
       const nowMs = performance.now();
-      const dueMs = ratePerSecond === null ? nowMs : this.#startMs + (this.#sent / ratePerSecond) * 1000;
+      const dueMs =
+        ratePerSecond === null ? nowMs : this.#startMs + (this.#sentCallCount / ratePerSecond) * 1000;
       if (dueMs >= this.#measureEndMs) return;
       const isMeasured = dueMs >= this.#measureStartMs;
-      if (isMeasured && this.#measuredCalls === this.#options.count) return;
-      if (isMeasured) this.#measuredCalls += 1;
-      this.#sent += 1;
+      if (isMeasured && this.#measuredCallCount === this.#options.count) return;
+      if (isMeasured) this.#measuredCallCount += 1;
+      this.#sentCallCount += 1;
       // Timers count whole milliseconds: call up to 1 ms too early rather than too late.
       if (dueMs - nowMs > 1) await Bun.sleep(Math.floor(dueMs - nowMs));
       const operation = this.#workload.next();
       const fromMs = Math.min(dueMs, performance.now());
-      if (isMeasured) this.#longestLagMs = Math.max(this.#longestLagMs, nowMs - dueMs);
-      this.#waitingSinceMs[client] = isMeasured ? fromMs : null;
+      if (isMeasured) this.#maxSendDelayMs = Math.max(this.#maxSendDelayMs, nowMs - dueMs);
+      this.#callStartMsByClient[client] = isMeasured ? fromMs : null;
       const result = await this.#target.call(operation);
-      this.#waitingSinceMs[client] = null;
-      this.#record(operation, result, fromMs, isMeasured);
+      this.#callStartMsByClient[client] = null;
+      this.#recordReply(operation, result, fromMs, isMeasured);
       if (result.code !== "OK" && ratePerSecond === null) await Bun.sleep(PAUSE_AFTER_FAILURE_MS);
     }
   }
 
-  #record(
+  #recordReply(
     { kind }: LoadOperation,
     { code, error, found }: BenchReply,
     fromMs: number,
@@ -202,7 +206,7 @@ class LoadGenerator {
     const counts = this.#options.count
       ? isMeasured
       : nowMs >= this.#measureStartMs && nowMs < this.#measureEndMs;
-    if (code === "OK" && counts) this.#succeededCalls += 1;
+    if (code === "OK" && counts) this.#succeededCallCount += 1;
     if (!isMeasured) return;
     if (code === "OK") {
       const us = Math.max(1, Math.round((nowMs - fromMs) * 1000));

@@ -28,13 +28,13 @@ export interface BenchTarget extends Disposable {
   /** Sends several encoded puts in one call. */
   putMany(writes: readonly Buffer[]): Promise<BenchReply>;
   /** Returns the highest term that any server knows. Rejects with RaftKvError when none answers. */
-  term(): Promise<number>;
+  fetchHighestTerm(): Promise<number>;
 }
 
 export class FrontendTarget implements BenchTarget {
   readonly #clients: readonly RpcClient<"FrontEnd">[];
   readonly #options: TargetOptions;
-  #calls = 0;
+  #callCount = 0;
 
   constructor(address: string, options: TargetOptions) {
     this.#options = options;
@@ -46,7 +46,7 @@ export class FrontendTarget implements BenchTarget {
 
   call(operation: LoadOperation): Promise<BenchReply> {
     const { consistency, timeoutMs } = this.#options;
-    const client = roundRobin(this.#clients, this.#calls++);
+    const client = roundRobin(this.#clients, this.#callCount++);
     const { key } = operation;
     if (operation.kind === "put") {
       return client.call("Put", { key, value: operation.value }, timeoutMs).catch(replyForError);
@@ -61,7 +61,7 @@ export class FrontendTarget implements BenchTarget {
       .catch(replyForError);
   }
 
-  async term(): Promise<number> {
+  async fetchHighestTerm(): Promise<number> {
     using frontend = new FrontendClient(
       roundRobin(this.#clients, 0).address,
       this.#options.timeoutMs,
@@ -79,17 +79,17 @@ export class FrontendTarget implements BenchTarget {
 /** Sends writes and linearizable reads to the leader, and local reads to all servers in turn. */
 export class ServersTarget implements BenchTarget {
   /** The connections to each server. */
-  readonly #servers: readonly (readonly RpcClient<"KeyValueStore">[])[];
+  readonly #clientsByServer: readonly (readonly RpcClient<"KeyValueStore">[])[];
   readonly #options: TargetOptions;
   /** The position of the leader among the servers, as far as is known. */
-  #leader = 0;
-  #calls = 0;
+  #leaderIndex = 0;
+  #callCount = 0;
 
   /** `addresses` are those of all servers of the cluster. */
   constructor(addresses: readonly string[], options: TargetOptions) {
     const { connections: length } = options;
     this.#options = options;
-    this.#servers = addresses.map((address) =>
+    this.#clientsByServer = addresses.map((address) =>
       Array.from({ length }, () => new RpcClient("KeyValueStore", address, options.dialer)),
     );
   }
@@ -97,10 +97,10 @@ export class ServersTarget implements BenchTarget {
   call(operation: LoadOperation): Promise<BenchReply> {
     const { consistency, timeoutMs } = this.#options;
     const { kind, key } = operation;
-    const turn = this.#calls++;
+    const turn = this.#callCount++;
     if (kind === "get" && consistency === "local") {
-      const server = roundRobin(this.#servers, turn);
-      const client = roundRobin(server, Math.floor(turn / this.#servers.length));
+      const server = roundRobin(this.#clientsByServer, turn);
+      const client = roundRobin(server, Math.floor(turn / this.#clientsByServer.length));
       return client.call("Get", { arg: key, consistency: "LOCAL" }, timeoutMs).catch(replyForError);
     }
     return this.#callLeader(turn, (leader) =>
@@ -114,9 +114,11 @@ export class ServersTarget implements BenchTarget {
     return this.#callLeader(0, (leader) => leader.call("PutMany", { writes }, this.#options.timeoutMs));
   }
 
-  async term(): Promise<number> {
+  async fetchHighestTerm(): Promise<number> {
     const answers = await Promise.allSettled(
-      this.#servers.map((server) => roundRobin(server, 0).call("Status", {}, this.#options.timeoutMs)),
+      this.#clientsByServer.map((server) =>
+        roundRobin(server, 0).call("Status", {}, this.#options.timeoutMs),
+      ),
     );
     const terms = answers.map((answer) => (answer.status === "fulfilled" ? answer.value.term : -1));
     const term = Math.max(...terms);
@@ -126,23 +128,26 @@ export class ServersTarget implements BenchTarget {
       (answer) =>
         answer.status === "fulfilled" && answer.value.role === "leader" && answer.value.term === term,
     );
-    if (leader !== -1) this.#leader = leader;
+    if (leader !== -1) this.#leaderIndex = leader;
     return term;
   }
 
   [Symbol.dispose](): void {
-    for (const client of this.#servers.flat()) client.close();
+    for (const client of this.#clientsByServer.flat()) client.close();
   }
 
   async #callLeader(
     turn: number,
     send: (leader: RpcClient<"KeyValueStore">) => Promise<BenchReply>,
   ): Promise<BenchReply> {
-    const leader = this.#leader;
-    const result = await send(roundRobin(roundRobin(this.#servers, leader), turn)).catch(replyForError);
+    const leader = this.#leaderIndex;
+    const result = await send(roundRobin(roundRobin(this.#clientsByServer, leader), turn)).catch(
+      replyForError,
+    );
     const isGone = result.code === "NOT_LEADER" || result.code === "unavailable";
     // Only the first of several concurrent failures advances to the next server.
-    if (isGone && leader === this.#leader) this.#leader = (leader + 1) % this.#servers.length;
+    if (isGone && leader === this.#leaderIndex)
+      this.#leaderIndex = (leader + 1) % this.#clientsByServer.length;
     return result;
   }
 }

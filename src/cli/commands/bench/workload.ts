@@ -14,20 +14,22 @@ export type LoadOperation =
   | { readonly kind: "get"; readonly key: Buffer };
 
 /** Values are slices of one random text, starting at one of this many offsets. */
-const DIFFERENT_VALUES = 65_536;
-const LETTERS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+const DISTINCT_VALUE_COUNT = 65_536;
+const VALUE_ALPHABET = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
 /** Generates the random operations of a benchmark. The same seed gives the same operations. */
 export class BenchWorkload {
   readonly #options: WorkloadOptions;
   readonly #random: Random;
-  readonly #text: Buffer;
+  readonly #randomValuePool: Buffer;
 
   constructor(options: WorkloadOptions) {
     this.#options = options;
     this.#random = new Random(options.seed ?? 1);
-    const length = options.valueBytes + DIFFERENT_VALUES;
-    this.#text = Buffer.from(Array.from({ length }, () => LETTERS.charCodeAt(this.#random.int(0, 63))));
+    const length = options.valueBytes + DISTINCT_VALUE_COUNT;
+    this.#randomValuePool = Buffer.from(
+      Array.from({ length }, () => VALUE_ALPHABET.charCodeAt(this.#random.int(0, 63))),
+    );
   }
 
   next(): LoadOperation {
@@ -38,8 +40,8 @@ export class BenchWorkload {
   }
 
   value(): Buffer {
-    const start = this.#random.int(0, DIFFERENT_VALUES - 1);
-    return this.#text.subarray(start, start + this.#options.valueBytes);
+    const start = this.#random.int(0, DISTINCT_VALUE_COUNT - 1);
+    return this.#randomValuePool.subarray(start, start + this.#options.valueBytes);
   }
 }
 

@@ -1,9 +1,9 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { RaftKvError } from "../../../base/errors.ts";
 import { isUnimplemented } from "../../../client-core/classify.ts";
-import { committedIndexOf, stopVerdict } from "../../../health/stopping.ts";
+import { highestCommitIndex, assessSafeToStop } from "../../../health/stopping.ts";
 import {
-  backupLagOf,
+  maxBackupLagMs,
   clusterNotes,
   clusterProblems,
   problem,
@@ -15,17 +15,17 @@ import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import type { MemberStatus, MemberVerdict } from "../../../net/wire/wire.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
-import { memberSelector, resolveServerId } from "../../shared/named-member.ts";
-import { done, type FinishedResult } from "../../shared/result.ts";
+import { memberSelectorReader, resolveServerId } from "../../shared/named-member.ts";
+import { successResult, type FinishedResult } from "../../shared/result.ts";
 import { backupLines, problemLine } from "./status.ts";
-import { archivesOf } from "../../../health/archives.ts";
-import { compareAt } from "../../../health/member-calls.ts";
+import { mergeArchiveStatuses } from "../../../health/archives.ts";
+import { dialAndCompareMembers } from "../../../health/member-calls.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 import { clientCertificateNotes } from "./client-certificates.ts";
-import { callFlagsOf } from "../../shared/connection/call-flags.ts";
+import { connectionFlagsForAdvice } from "../../shared/connection/call-flags.ts";
 import { formerSourceReport } from "../follow/former-source.ts";
 import { surveyEndpoints } from "./survey.ts";
-import type { CallFlags } from "../../../health/command-text.ts";
+import type { SuggestedConnectionFlags } from "../../../health/command-text.ts";
 import { printable } from "../../../base/observability/printable.ts";
 
 /** How long the followers get to receive what was committed when the command began. */
@@ -42,33 +42,34 @@ export const checkClusterCommand = clientCommand({
   options: {
     stop: option(
       "MEMBER",
-      memberSelector,
+      memberSelectorReader,
       "Only answer whether the member with this name or id can be stopped now",
     ),
   },
-  withoutLogin: "Instead of --user, use --secret FILE on the machine of a member, or a client certificate",
+  loginUnavailableAdvice:
+    "Instead of --user, use --secret FILE on the machine of a member, or a client certificate",
   timeoutSeconds: 30,
   examples: ["check", "check --stop 2"],
   async run(values) {
     const { stop, timeout, dialer } = values;
     const endMs = systemClock.nowMs() + timeout;
-    const { main, otherClusters, frontendProblems, notes } = await surveyEndpoints(values);
-    const { address, members, arrivedMs } = main;
-    const flags = callFlagsOf(values, address);
+    const { mainCluster, otherClusters, frontendProblems, notes } = await surveyEndpoints(values);
+    const { address, members, arrivedMs } = mainCluster;
+    const flags = connectionFlagsForAdvice(values, address);
     using frontend = new FrontendClient(address, timeout, dialer);
     if (stop !== null)
       return await checkSafeToStop(frontend, members, await resolveServerId(frontend, stop), flags);
     const leftMs = (): number => Math.max(1, Math.ceil(endMs - systemClock.nowMs()));
     const takenOver = members.find(({ server }) => server?.takenOver)?.server?.takenOver;
     const [verdicts, clientNotes, source] = await Promise.all([
-      verdictsOf(frontend, members, leftMs),
+      requestMemberComparison(frontend, members, leftMs),
       clientCertificateNotes(frontend, members, leftMs()),
       takenOver ? formerSourceReport(takenOver, values) : { problems: [], notes: [] },
     ]);
     const problems = [
       ...source.problems.map((text) => problem("sourceRuns", null, text)),
       ...otherClusters.map((stranger) =>
-        otherClusterProblem(main, stranger, callFlagsOf(values, stranger.address)),
+        otherClusterProblem(mainCluster, stranger, connectionFlagsForAdvice(values, stranger.address)),
       ),
       ...clusterProblems(members, arrivedMs, verdicts, flags),
       ...frontendProblems,
@@ -82,7 +83,7 @@ export const checkClusterCommand = clientCommand({
   },
 });
 
-async function verdictsOf(
+async function requestMemberComparison(
   frontend: FrontendClient,
   members: readonly MemberStatus[],
   leftMs: () => number,
@@ -92,7 +93,7 @@ async function verdictsOf(
   } catch (error) {
     if (!(error instanceof RaftKvError)) throw error;
     // An older server lacks CompareMembers, so compare the members from here.
-    if (isUnimplemented(error)) return compareAt(members, frontend.dialer, systemClock, leftMs());
+    if (isUnimplemented(error)) return dialAndCompareMembers(members, frontend.dialer, systemClock, leftMs());
     return members.map(({ id }) => ({ id, state: "unknown", why: error.message }));
   }
 }
@@ -102,7 +103,7 @@ function healthReport(
   problems: readonly Problem[],
   notes: readonly string[],
 ): FinishedResult {
-  const backupLagMs = backupLagOf(members);
+  const backupLagMs = maxBackupLagMs(members);
   const ok = problems.length === 0;
   const unchecked = members.flatMap(({ id, server }) => (server !== null && !server.vitals ? [id] : []));
   const lines = [
@@ -115,7 +116,14 @@ function healthReport(
     backupLagMs === null ? "backup: no agent of a continuous backup has reported" : backupLines(members),
   ];
   return {
-    ...done(lines.join("\n"), { ok, problems, notes, backupLagMs, archives: archivesOf(members), unchecked }),
+    ...successResult(lines.join("\n"), {
+      ok,
+      problems,
+      notes,
+      backupLagMs,
+      archives: mergeArchiveStatuses(members),
+      unchecked,
+    }),
     exitCode: ok ? 0 : 1,
   };
 }
@@ -124,24 +132,24 @@ async function checkSafeToStop(
   frontend: FrontendClient,
   first: readonly MemberStatus[],
   id: number,
-  flags: CallFlags,
+  flags: SuggestedConnectionFlags,
 ): Promise<FinishedResult> {
   if (!first.some((member) => member.id === id)) {
     const ids = first.map((member) => member.id).join(", ");
     throw new RaftKvError("invalidArgument", `server ${id} is not a member: use one of the servers ${ids}`);
   }
-  const committedIndex = committedIndexOf(first);
+  const committedIndex = highestCommitIndex(first);
   let members = first;
   if (members.some(({ server }) => server !== null && server.lastLogIndex < committedIndex)) {
     await sleep(CATCH_UP_WAIT_MS);
     ({ members } = await frontend.call("Status", {}));
   }
-  const { canStop, reasons } = stopVerdict(members, id, committedIndex, flags);
+  const { canStop, reasons } = assessSafeToStop(members, id, committedIndex, flags);
   const name = `${id}${nameSuffix(members, id)}`;
   const lines = [
     canStop ? `Server ${name} can be stopped now.` : `Do not stop server ${name} now.`,
     ...reasons,
   ];
   const text = lines.map((line) => printable(line)).join("\n");
-  return { ...done(text, { ok: canStop, id, reasons }), exitCode: canStop ? 0 : 1 };
+  return { ...successResult(text, { ok: canStop, id, reasons }), exitCode: canStop ? 0 : 1 };
 }

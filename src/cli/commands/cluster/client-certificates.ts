@@ -17,9 +17,9 @@ export async function clientCertificateNotes(
   if (!usesTls) return [];
   const reply = await frontend.call("ExpiringClients", {}, timeoutMs).catch(expectedError);
   if (reply instanceof RaftKvError)
-    return [`The certificates of clients are not checked: ${causeOf(reply)}.`];
+    return [`The certificates of clients are not checked: ${uncheckedReasonText(reply)}.`];
   return [
-    ...reply.clients.map(noteOf),
+    ...reply.clients.map(expiringCertificateNote),
     ...(reply.hasMore ? ["The certificates of further clients expire within 30 days."] : []),
     ...reply.missing.map(
       ({ id, error }) => `The certificates of the clients of server ${id} are not checked: ${error}.`,
@@ -27,12 +27,12 @@ export async function clientCertificateNotes(
   ];
 }
 
-function causeOf(error: RaftKvError): string {
+function uncheckedReasonText(error: RaftKvError): string {
   if (isUnimplemented(error)) return "the process at --address is too old";
   return error.code === "permissionDenied" ? "that needs the rights of root" : error.message;
 }
 
-function noteOf({ name, address, endMs }: ExpiringClient): string {
+function expiringCertificateNote({ name, address, endMs }: ExpiringClient): string {
   const client = `${name || "without a name"}${address === "" ? "" : ` at ${address}`}`;
   const end = `${endMs < Date.now() ? "expired" : "expires"} at ${new Date(endMs).toISOString().replace(".000", "")}`;
   return `The client ${client} is connected with a certificate that ${end}. Renew it.`;

@@ -3,10 +3,10 @@ import { formatUrl, type ServerUrl } from "../../../base/config/peers.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { EtcdClient } from "../../../cli-client/etcd-client.ts";
 import { UsageError, type FinishedResult } from "../../shared/result.ts";
-import { shellWord } from "../../../health/command-text.ts";
+import { shellEscape } from "../../../health/command-text.ts";
 
 /** Matches member names that are printable, and have none of the separators of --initial-cluster. */
-const USABLE_NAME = /^[^,=\s\p{C}]{1,253}$/u;
+const VALID_MEMBER_NAME = /^[^,=\s\p{C}]{1,253}$/u;
 
 /** Adds a member, and prints only its start flags on stdout, so that a script can pass them on. Rejects with UsageError and RaftKvError. */
 export async function addEtcdMember(
@@ -15,7 +15,7 @@ export async function addEtcdMember(
   urls: readonly ServerUrl[],
   isLearner: boolean,
 ): Promise<FinishedResult> {
-  if (!USABLE_NAME.test(name)) {
+  if (!VALID_MEMBER_NAME.test(name)) {
     throw new UsageError('the name must have 1 to 253 printable characters, without spaces, "," and "="');
   }
   const before = await etcd.call("Cluster/MemberList", {});
@@ -30,7 +30,7 @@ export async function addEtcdMember(
   const cluster = members.flatMap((each) => {
     // An existing member that has never started has no name, so its id is used instead. Any name works, because the new
     // member reads only its peers' URLs from --initial-cluster.
-    const known = USABLE_NAME.test(each.name) ? each.name : hexadecimal(each.ID);
+    const known = VALID_MEMBER_NAME.test(each.name) ? each.name : signedIdToHex(each.ID);
     return each.peerURLs.map((url) => `${each.ID === member?.ID ? name : known}=${url}`);
   });
   const flags = [
@@ -39,16 +39,16 @@ export async function addEtcdMember(
     `--initial-advertise-peer-urls=${peerURLs.join(",")}`,
     "--initial-cluster-state=existing",
   ];
-  const etcdId = member ? hexadecimal(member.ID) : null;
+  const etcdId = member ? signedIdToHex(member.ID) : null;
   const stderr = [
     `added ${name} with the etcd id ${etcdId}`,
     'Start "raftkv etcd" with these flags, an empty --data-dir, and its own --listen-peer-urls, client URLs and certificates.',
     isLearner ? `Then give it a vote: raftkv member promote ${etcdId}` : "It votes when it has caught up.",
   ].join("\n");
   const json = { ok: true, name, etcdId, learner: isLearner, flags };
-  return { kind: "done", exitCode: 0, output: { stdout: flags.map(shellWord).join(" "), stderr, json } };
+  return { kind: "done", exitCode: 0, output: { stdout: flags.map(shellEscape).join(" "), stderr, json } };
 }
 
-function hexadecimal(signedId: string): string {
+function signedIdToHex(signedId: string): string {
   return BigInt.asUintN(64, BigInt(signedId)).toString(16);
 }

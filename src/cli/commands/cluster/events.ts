@@ -1,18 +1,18 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { EventList, decodeEvents } from "../../../api/journal/event-list.ts";
-import { droppedWarnings, eventsSince } from "../../../api/journal/journal-service.ts";
+import { droppedEventWarnings, eventsSince } from "../../../api/journal/journal-service.ts";
 import { MAX_JOURNAL_BYTES } from "../../../api/journal/journal.ts";
 import { mergeJournals } from "../../../api/journal/merge.ts";
 import { readRecords } from "../../../api/journal/record-file.ts";
-import { levelOf } from "../../../base/observability/event-kinds.ts";
+import { eventKindLevel } from "../../../base/observability/event-kinds.ts";
 import { printable } from "../../../base/observability/printable.ts";
 import { isUnimplemented } from "../../../client-core/classify.ts";
 import { EVENTS_FILE, listServers, serverFiles } from "../../../engine/storage/server-files.ts";
 import { nativeRpc } from "../../../net/rpc-client.ts";
 import type { EventsReply, JournalEvent, JournalSource } from "../../../net/wire/wire.ts";
 import { flag, option } from "../../shared/command.ts";
-import { done, UsageError } from "../../shared/result.ts";
-import { directoryPath, pastPoint } from "../../shared/values.ts";
+import { successResult, UsageError } from "../../shared/result.ts";
+import { directoryPathReader, revisionOrTimeReader } from "../../shared/values.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
@@ -20,10 +20,10 @@ import { RaftKvError, expectedError } from "../../../base/errors.ts";
 import { chooseAddress } from "../../shared/connection/chosen-address.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { formatZonedTime, localZone } from "../../../backup/undo/past-point.ts";
-import { printRemark, printText, coloured } from "../../shared/terminal.ts";
+import { printNotice, printText, coloured } from "../../shared/terminal.ts";
 
 const POLL_MS = 1000;
-const COLOURS = { info: [], warn: "yellow", error: "red" } as const;
+const COLOUR_BY_LEVEL = { info: [], warn: "yellow", error: "red" } as const;
 
 export const eventsCommand = clientCommand({
   name: "events",
@@ -34,37 +34,37 @@ export const eventsCommand = clientCommand({
   options: {
     since: option(
       "TIME",
-      pastPoint,
+      revisionOrTimeReader,
       "Only events from then on, such as 12h, 03:00 or 2026-05-01. Without it, all that are kept",
     ),
     follow: flag("Go on, and print new events"),
     files: option(
       "DIRECTORY",
-      directoryPath,
+      directoryPathReader,
       "Read the journals in this state or data directory, and ask no member",
     ),
   },
   timeoutSeconds: 5,
   examples: ["events --since 12h", "events --follow --json", "events --files raft_state"],
-  withoutLogin:
+  loginUnavailableAdvice:
     "Instead of --user, use --secret FILE on the machine of a member or a client certificate, or read the journals with --files DIRECTORY",
-  usesVariables: ({ files }) => files === null,
+  usesEtcdctlVariables: ({ files }) => files === null,
   async run({ since, follow, files, json, addresses, timeout, dialer }) {
     if (since?.kind === "revision")
       throw new UsageError(`--since needs a time or a unit, such as ${since.revision}h`);
     const [sinceMs, zone] = [Math.max(0, since?.timeMs ?? 0), since?.zone ?? localZone()];
     const read = async (): Promise<EventsReply> => {
-      if (files !== null) return readFiles(files, sinceMs);
+      if (files !== null) return readJournalFiles(files, sinceMs);
       const address = await chooseAddress(addresses, timeout, dialer);
       using connection = new FrontendConnection(address, timeout, dialer);
-      return await askCluster(connection, sinceMs);
+      return await fetchClusterEvents(connection, sinceMs);
     };
     const reply = await read();
     if (follow) {
       return {
         kind: "job",
         async run(signal) {
-          await printNew(reply, read, { json, zone }, signal);
+          await followEvents(reply, read, { json, zone }, signal);
           return { kind: "done", exitCode: 0, output: { stdout: null, stderr: null, json: null } };
         },
       };
@@ -75,18 +75,18 @@ export const eventsCommand = clientCommand({
       kind: "done",
       exitCode: 0,
       output: {
-        ...done(lines.join("\n") || "no events", {
+        ...successResult(lines.join("\n") || "no events", {
           events: events.map((event) => eventJson(event, members, zone)),
           members,
           isRedacted,
         }).output,
-        stderr: remarksOf(reply).join("\n") || null,
+        stderr: incompletenessWarnings(reply).join("\n") || null,
       },
     };
   },
 });
 
-async function askCluster(connection: FrontendConnection, sinceMs: number): Promise<EventsReply> {
+async function fetchClusterEvents(connection: FrontendConnection, sinceMs: number): Promise<EventsReply> {
   const reply = await connection.call(nativeRpc("Journal", "Events"), { sinceMs }).catch((error: unknown) => {
     if (!isUnimplemented(error)) throw error;
     throw new RaftKvError(
@@ -97,11 +97,11 @@ async function askCluster(connection: FrontendConnection, sinceMs: number): Prom
   if (reply.members.some(({ error }) => error === "")) return reply;
   throw new RaftKvError(
     "unavailable",
-    `${remarksOf(reply).join("; ")}. --files reads the journals of stopped members`,
+    `${incompletenessWarnings(reply).join("; ")}. --files reads the journals of stopped members`,
   );
 }
 
-async function readFiles(directory: string, sinceMs: number): Promise<EventsReply> {
+async function readJournalFiles(directory: string, sinceMs: number): Promise<EventsReply> {
   const fs = new OsFileSystem();
   const journals: (readonly JournalEvent[])[] = [];
   const members: JournalSource[] = [];
@@ -120,7 +120,12 @@ async function readFiles(directory: string, sinceMs: number): Promise<EventsRepl
     const events = eventsSince(new EventList(decodeEvents(found.records)).all(), sinceMs);
     const damage = found.isDamaged ? ["has a damaged journal, so events may be missing"] : [];
     journals.push(events);
-    members.push({ id, name: "", error: "", warnings: [...damage, ...droppedWarnings(events, sinceMs)] });
+    members.push({
+      id,
+      name: "",
+      error: "",
+      warnings: [...damage, ...droppedEventWarnings(events, sinceMs)],
+    });
   }
   if (journals.length === 0)
     throw new RaftKvError("failedPrecondition", members[0]?.error ?? `${directory} has no files of a member`);
@@ -128,7 +133,7 @@ async function readFiles(directory: string, sinceMs: number): Promise<EventsRepl
 }
 
 /** Polls and prints new events. Each poll covers the whole range, because a member that comes back brings older events. */
-async function printNew(
+async function followEvents(
   first: EventsReply,
   read: () => Promise<EventsReply>,
   { json, zone }: { readonly json: boolean; readonly zone: string },
@@ -138,8 +143,9 @@ async function printNew(
   let remarked: readonly string[] = [];
   for (let reply: EventsReply | RaftKvError = first; !signal.aborted;) {
     if (reply instanceof RaftKvError && reply.code === "permissionDenied") throw reply;
-    const remarks = reply instanceof RaftKvError ? [`${reply.message}; trying again`] : remarksOf(reply);
-    for (const remark of remarks) if (!remarked.includes(remark)) await printRemark(remark);
+    const remarks =
+      reply instanceof RaftKvError ? [`${reply.message}; trying again`] : incompletenessWarnings(reply);
+    for (const remark of remarks) if (!remarked.includes(remark)) await printNotice(remark);
     remarked = remarks;
     const { events = [], members = [] } = reply instanceof RaftKvError ? {} : reply;
     for (const event of events.filter(({ id }) => !printed.has(id))) {
@@ -152,10 +158,10 @@ async function printNew(
   }
 }
 
-function remarksOf({ members, isRedacted }: EventsReply): readonly string[] {
+function incompletenessWarnings({ members, isRedacted }: EventsReply): readonly string[] {
   const remarks = members.flatMap(({ id, error, warnings }) =>
     (error === "" ? warnings : [`could not be asked, so some of its events may be missing: ${error}`]).map(
-      (text) => printable(`${labelOf(id, members)} ${text}`),
+      (text) => printable(`${memberLabel(id, members)} ${text}`),
     ),
   );
   return isRedacted
@@ -170,12 +176,12 @@ function eventLine(event: JournalEvent, members: readonly JournalSource[], zone:
     ...(address === "" ? [] : ["from", address]),
   ];
   const parts = [
-    ...(member === undefined ? [] : [labelOf(member, members)]),
+    ...(member === undefined ? [] : [memberLabel(member, members)]),
     text,
     ...(author.length === 0 ? [] : [`(${author.join(" ")})`]),
     ...(repeats === 0 ? [] : [`(${repeats + 1} times until ${formatZonedTime(lastMs, zone).slice(11, 19)})`]),
   ];
-  return `${formatZonedTime(timeMs, zone)}  ${coloured(COLOURS[levelOf(kind)], printable(parts.join(" ")))}`;
+  return `${formatZonedTime(timeMs, zone)}  ${coloured(COLOUR_BY_LEVEL[eventKindLevel(kind)], printable(parts.join(" ")))}`;
 }
 
 function eventJson(event: JournalEvent, members: readonly JournalSource[], zone: string): object {
@@ -186,9 +192,9 @@ function eventJson(event: JournalEvent, members: readonly JournalSource[], zone:
     time: formatZonedTime(timeMs, zone),
     timeMs,
     kind,
-    level: levelOf(kind),
+    level: eventKindLevel(kind),
     member,
-    text: member === null ? text : `${labelOf(member, members)} ${text}`,
+    text: member === null ? text : `${memberLabel(member, members)} ${text}`,
     cause: cause || null,
     author: user === "" && address === "" ? null : { user: user || null, address },
     count: repeats + 1,
@@ -197,7 +203,7 @@ function eventJson(event: JournalEvent, members: readonly JournalSource[], zone:
   };
 }
 
-function labelOf(id: MemberId, members: readonly JournalSource[]): string {
+function memberLabel(id: MemberId, members: readonly JournalSource[]): string {
   const name = members.find((member) => member.id === id)?.name ?? "";
   return name === "" || name === `server-${id}` ? `member ${id}` : `member ${id} (${name})`;
 }

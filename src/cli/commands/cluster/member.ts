@@ -3,18 +3,18 @@ import { leaderOf } from "../../../net/wire/leader-of.ts";
 import type { MemberStatus } from "../../../net/wire/wire.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, flag, option } from "../../shared/command.ts";
-import { MEMBER, SERVER_ID } from "../../shared/options.ts";
-import { done, UsageError } from "../../shared/result.ts";
+import { MEMBER_ARGUMENT, SERVER_ID_ARGUMENT } from "../../shared/options.ts";
+import { successResult, UsageError } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
-import { reachableAddress, utf8Text } from "../../shared/values.ts";
+import { dialAddressReader, utf8TextReader } from "../../shared/values.ts";
 import {
-  detailsOf,
+  fetchMemberDetails,
   NAME_HEADINGS,
   nameCells,
   namesToJson,
   resolveServerId,
 } from "../../shared/named-member.ts";
-import { peerUrls } from "../../etcd/flag-values.ts";
+import { peerUrlsReader } from "../../etcd/flag-values.ts";
 import { addEtcdMember } from "./etcd-member.ts";
 
 export const memberListCommand = clientCommand({
@@ -26,7 +26,7 @@ export const memberListCommand = clientCommand({
     const leaderId = leaderOf({ members });
     const rows = members.map((member) => memberRow(member, leaderId));
     const json = members.map(memberToJson);
-    return done(renderTable(["ID", "ADDRESS", "VOTER", "STATE", ...NAME_HEADINGS], rows), {
+    return successResult(renderTable(["ID", "ADDRESS", "VOTER", "STATE", ...NAME_HEADINGS], rows), {
       clusterId,
       leaderId,
       members: json,
@@ -58,11 +58,11 @@ export const memberAddCommand = clientCommand({
     'For "raftkv etcd", give a name and --peer-urls. The command prints the flags with which to start the new member. ' +
     "Otherwise, first start the server on its machine: raftkv --mode server --id ID --join ADDRESS. The command returns when the " +
     'server has the data and votes. On the frontend\'s own machine, "raftkv start-server ID" starts and adds a server.',
-  arguments: { id: argument(utf8Text, `${SERVER_ID.help} With --peer-urls, its name`) },
+  arguments: { id: argument(utf8TextReader, `${SERVER_ID_ARGUMENT.help} With --peer-urls, its name`) },
   options: {
-    at: option("HOST:PORT", reachableAddress, "Address of the server. If not given, as config.ini says"),
+    at: option("HOST:PORT", dialAddressReader, "Address of the server. If not given, as config.ini says"),
     "non-voter": flag('Let the server only receive the data, until "raftkv member promote" gives it a vote'),
-    "peer-urls": option("URLS", peerUrls, 'The peer URLs of a member that "raftkv etcd" will run'),
+    "peer-urls": option("URLS", peerUrlsReader, 'The peer URLs of a member that "raftkv etcd" will run'),
     learner: flag("The name of --non-voter in etcdctl"),
   },
   timeoutSeconds: 60,
@@ -71,10 +71,10 @@ export const memberAddCommand = clientCommand({
     const nonVoter = values["non-voter"] || values.learner;
     if (urls !== null && at !== null) throw new UsageError("--at and --peer-urls exclude each other");
     if (urls !== null) return addEtcdMember(etcd, given, urls, nonVoter);
-    const id = SERVER_ID.read(given, "without --peer-urls, ID");
+    const id = SERVER_ID_ARGUMENT.read(given, "without --peer-urls, ID");
     await frontend.call("AddMember", { id, address: at ?? "", nonVoter });
-    const { text, json } = await detailsOf(frontend, id);
-    return done(`server ${id} is a ${nonVoter ? "non-voting " : ""}member now${text}`, {
+    const { text, json } = await fetchMemberDetails(frontend, id);
+    return successResult(`server ${id} is a ${nonVoter ? "non-voting " : ""}member now${text}`, {
       ok: true,
       id,
       voter: !nonVoter,
@@ -86,13 +86,13 @@ export const memberAddCommand = clientCommand({
 export const memberPromoteCommand = clientCommand({
   name: "member promote",
   summary: "Give a non-voting server a vote",
-  arguments: { id: MEMBER },
+  arguments: { id: MEMBER_ARGUMENT },
   timeoutSeconds: 10,
   async run({ id: given, frontend }) {
     const id = await resolveServerId(frontend, given);
     await frontend.call("PromoteMember", { arg: id });
-    const { text, json } = await detailsOf(frontend, id);
-    return done(`server ${id} has a vote now${text}`, { ok: true, id, ...json });
+    const { text, json } = await fetchMemberDetails(frontend, id);
+    return successResult(`server ${id} has a vote now${text}`, { ok: true, id, ...json });
   },
 });
 
@@ -102,13 +102,13 @@ export const memberRemoveCommand = clientCommand({
   details:
     "The files of the server are kept. The frontend stops the server if it runs on the frontend's machine. Elsewhere, " +
     'stop it yourself. A number is a server id, which counts from 0: "etcdctl member remove 2" removes server 1.',
-  arguments: { id: MEMBER },
+  arguments: { id: MEMBER_ARGUMENT },
   timeoutSeconds: 10,
   examples: ["member remove infra2", "member remove 8e9e05c52164694d", "member remove 2"],
   async run({ id: given, frontend }) {
     const id = await resolveServerId(frontend, given);
-    const { text, json } = await detailsOf(frontend, id);
+    const { text, json } = await fetchMemberDetails(frontend, id);
     await frontend.call("RemoveMember", { arg: id });
-    return done(`server ${id} is no longer a member${text}`, { ok: true, id, ...json });
+    return successResult(`server ${id} is no longer a member${text}`, { ok: true, id, ...json });
   },
 });

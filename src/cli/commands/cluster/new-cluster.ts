@@ -1,6 +1,6 @@
 import { basename, dirname } from "node:path";
 import { isUnimplemented } from "../../../client-core/classify.ts";
-import { isChangingText } from "../../../net/legacy/error-texts.ts";
+import { isClusterChangingMessage } from "../../../net/legacy/error-texts.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { decodeText } from "../../../base/text.ts";
 import type { FrontendClient } from "../../../cli-client/frontend-client.ts";
@@ -28,7 +28,7 @@ export const newClusterCommand = clientCommand({
   },
   // Ignore etcdctl's variables by default: if the local frontend is down, --erase must not hit the cluster in
   // ETCDCTL_ENDPOINTS.
-  usesVariables: ({ given }) => "endpoints" in given,
+  usesEtcdctlVariables: ({ given }) => "endpoints" in given,
   timeoutSeconds: 20,
   examples: ["new-cluster 3"],
   async run({ servers, erase, "set-aside": setsAside, yes, address, frontend }) {
@@ -37,9 +37,9 @@ export const newClusterCommand = clientCommand({
     if (erase) {
       await frontend.call("StartRaft", { arg: servers });
     } else {
-      const present = await presentMembers(frontend, setsAside);
+      const present = await fetchExistingMembers(frontend, setsAside);
       if (present !== null && !setsAside) throw clusterExistsError(present);
-      if (present !== null && !yes) confirmAtTerminal(question(address, present, servers));
+      if (present !== null && !yes) confirmAtTerminal(replaceClusterPrompt(address, present, servers));
       oldFiles = await createCluster(frontend, servers, present !== null);
     }
     const running = `a cluster of ${servers} ${servers === 1 ? "server" : "servers"} is running`;
@@ -56,14 +56,14 @@ export const newClusterCommand = clientCommand({
  * Resolves to the members of the frontend's cluster, or null if there is none. With `mayBeStarting`, a cluster that is
  * still starting gives an empty list.
  */
-async function presentMembers(
+async function fetchExistingMembers(
   frontend: FrontendClient,
   mayBeStarting: boolean,
 ): Promise<readonly MemberStatus[] | null> {
   const cluster = await frontend.call("Status", {}).catch((error: unknown) => {
     if (!(error instanceof RaftKvError)) throw error;
     if (error.code === "noCluster") return null;
-    const isChanging = Object(error.cause).changing === true || isChangingText(error.message);
+    const isChanging = Object(error.cause).changing === true || isClusterChangingMessage(error.message);
     if (mayBeStarting && isChanging) return { memberId: undefined, members: [] };
     throw error;
   });
@@ -81,7 +81,7 @@ function clusterExistsError(members: readonly MemberStatus[]): RaftKvError {
   return new RaftKvError("failedPrecondition", `there is a cluster of ${length} already: ${start}${replace}`);
 }
 
-function question(address: string, present: readonly MemberStatus[], servers: number): string {
+function replaceClusterPrompt(address: string, present: readonly MemberStatus[], servers: number): string {
   const counts = present.flatMap(({ server }) => server?.keys ?? []);
   const keys = Math.max(...counts);
   const content =

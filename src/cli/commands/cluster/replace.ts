@@ -1,7 +1,7 @@
 import { decodeText } from "../../../base/text.ts";
 import { clientCommand } from "../../shared/client-command.ts";
-import { MEMBER } from "../../shared/options.ts";
-import { done } from "../../shared/result.ts";
+import { MEMBER_ARGUMENT } from "../../shared/options.ts";
+import { successResult } from "../../shared/result.ts";
 import { resolveServerId } from "../../shared/named-member.ts";
 
 export const replaceCommand = clientCommand({
@@ -13,7 +13,7 @@ export const replaceCommand = clientCommand({
     "server_<id>.replaced-<time>, until you remove them.\n\n" +
     "Do not restore a server from an older copy of its files: it would have forgotten votes and writes that it has " +
     "acknowledged. On other machines, start the server with --rejoin (raftkv --mode server --help).",
-  arguments: { id: MEMBER },
+  arguments: { id: MEMBER_ARGUMENT },
   timeoutSeconds: 30,
   examples: ["replace 2"],
   async run({ id: given, frontend }) {
@@ -21,7 +21,7 @@ export const replaceCommand = clientCommand({
     const { value } = await frontend.call("ReplaceServer", { arg: id });
     const oldFiles = decodeText(value) || null;
     const kept = oldFiles === null ? "it had no files" : `its old files are in ${oldFiles}`;
-    return done(`server ${id} was replaced and gets its data from the others; ${kept}`, {
+    return successResult(`server ${id} was replaced and gets its data from the others; ${kept}`, {
       ok: true,
       id,
       oldFiles,

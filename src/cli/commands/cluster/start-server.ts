@@ -1,6 +1,6 @@
 import { clientCommand } from "../../shared/client-command.ts";
-import { MEMBER } from "../../shared/options.ts";
-import { done } from "../../shared/result.ts";
+import { MEMBER_ARGUMENT } from "../../shared/options.ts";
+import { successResult } from "../../shared/result.ts";
 import { resolveServerId } from "../../shared/named-member.ts";
 
 export const startServerCommand = clientCommand({
@@ -9,12 +9,12 @@ export const startServerCommand = clientCommand({
   details:
     "A server of the cluster continues with the state that it left on disk. A server with a new id is created on the " +
     "frontend's machine and becomes a member of the cluster. A server that is running stays as it is.",
-  arguments: { id: MEMBER },
+  arguments: { id: MEMBER_ARGUMENT },
   timeoutSeconds: 20,
   examples: ["start-server 2"],
   async run({ id: given, frontend }) {
     const id = await resolveServerId(frontend, given);
     await frontend.call("StartServer", { arg: id });
-    return done(`server ${id} is running`, { ok: true, id });
+    return successResult(`server ${id} is running`, { ok: true, id });
   },
 });

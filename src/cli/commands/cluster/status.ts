@@ -1,19 +1,19 @@
-import { TlsRefusal } from "../../../cli-client/frontend-connection.ts";
-import { backupLagOf, clusterProblems, type Problem } from "../../../health/problems.ts";
+import { TlsHandshakeError } from "../../../cli-client/frontend-connection.ts";
+import { maxBackupLagMs, clusterProblems, type Problem } from "../../../health/problems.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { FrontendClient } from "../../../cli-client/frontend-client.ts";
-import { askWhyWaiting } from "../../../cli-client/waiting-member.ts";
+import { fetchNotServingReason } from "../../../cli-client/waiting-member.ts";
 import { reportedVersion } from "../../../engine/kv/cluster-version.ts";
 import { leaderOf } from "../../../net/wire/leader-of.ts";
 import type { ClusterStatus, MemberStatus } from "../../../net/wire/wire.ts";
 import { clientCommand } from "../../shared/client-command.ts";
-import { done } from "../../shared/result.ts";
+import { successResult } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { NAME_HEADINGS, nameCells } from "../../shared/named-member.ts";
-import { archivesOf, archiveText, gapNotes } from "../../../health/archives.ts";
+import { mergeArchiveStatuses, archiveSummaryLine, archiveGapNotes } from "../../../health/archives.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import { standbySummaryLines } from "../../../health/standby.ts";
-import { callFlagsOf } from "../../shared/connection/call-flags.ts";
+import { connectionFlagsForAdvice } from "../../shared/connection/call-flags.ts";
 import { printable } from "../../../base/observability/printable.ts";
 
 const HEADINGS = [
@@ -37,7 +37,7 @@ export const statusCommand = clientCommand({
     "of its newest snapshot. A star marks the leader. The first line names servers that support another version than the cluster has. " +
     "Problems are listed below the table. They do not change the exit code, as they do for raftkv check.",
   timeoutSeconds: 5,
-  withoutLogin: "This command also works without --user",
+  loginUnavailableAdvice: "This command also works without --user",
   async run(values) {
     const { address, tlsFiles, frontend } = values;
     const { clusterId, version, members } = await clusterStatus(frontend, address, tlsFiles);
@@ -47,22 +47,27 @@ export const statusCommand = clientCommand({
     const servers = members.flatMap(({ server }) => server ?? []);
     const versions = servers.map((server) => reportedVersion(server.clusterVersion));
     const clusterVersion = versions.length === 0 ? null : Math.max(...versions);
-    const problems = clusterProblems(members, Date.now(), undefined, callFlagsOf(values, address));
-    const backupLagMs = backupLagOf(members);
+    const problems = clusterProblems(
+      members,
+      Date.now(),
+      undefined,
+      connectionFlagsForAdvice(values, address),
+    );
+    const backupLagMs = maxBackupLagMs(members);
     const parts = [
       `${heading}, ${versionText(clusterVersion, members)}`,
       renderTable(HEADINGS, rows),
       ...standbySummaryLines(members).map((note) => printable(note)),
       ...(backupLagMs === null ? [] : [backupLines(members)]),
-      ...gapNotes(members).map((note) => `note: ${printable(note)}`),
+      ...archiveGapNotes(members).map((note) => `note: ${printable(note)}`),
       ...(problems.length === 0 ? [] : [problems.map(problemLine).join("\n")]),
     ];
-    return done(parts.join("\n\n"), {
+    return successResult(parts.join("\n\n"), {
       clusterId,
       leaderId,
       version,
       clusterVersion,
-      ...(backupLagMs === null ? {} : { backupLagMs, archives: archivesOf(members) }),
+      ...(backupLagMs === null ? {} : { backupLagMs, archives: mergeArchiveStatuses(members) }),
       members,
       problems,
     });
@@ -76,18 +81,18 @@ export async function clusterStatus(
   tlsFiles: TlsFiles | null,
 ): Promise<ClusterStatus> {
   return frontend.call("Status", {}).catch(async (error: unknown) => {
-    // Do not ask a server whose certificate was just refused: the HTTP request of `askWhyWaiting` checks certificates
+    // Do not ask a server whose certificate was just refused: the HTTP request of `fetchNotServingReason` checks certificates
     // less strictly.
     const isSilent =
-      error instanceof RaftKvError && error.code === "unavailable" && !(error instanceof TlsRefusal);
-    const why = isSilent ? await askWhyWaiting(address, tlsFiles) : null;
+      error instanceof RaftKvError && error.code === "unavailable" && !(error instanceof TlsHandshakeError);
+    const why = isSilent ? await fetchNotServingReason(address, tlsFiles) : null;
     throw why === null ? error : new RaftKvError("unavailable", why, { cause: error });
   });
 }
 
 export function backupLines(members: readonly MemberStatus[]): string {
-  return archivesOf(members)
-    .map((archive) => printable(`backup: ${archiveText(archive)}`))
+  return mergeArchiveStatuses(members)
+    .map((archive) => printable(`backup: ${archiveSummaryLine(archive)}`))
     .join("\n");
 }
 

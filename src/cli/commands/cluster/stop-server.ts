@@ -1,7 +1,7 @@
 import { clientCommand } from "../../shared/client-command.ts";
 import { flag } from "../../shared/command.ts";
-import { MEMBER } from "../../shared/options.ts";
-import { done } from "../../shared/result.ts";
+import { MEMBER_ARGUMENT } from "../../shared/options.ts";
+import { successResult } from "../../shared/result.ts";
 import { resolveServerId } from "../../shared/named-member.ts";
 
 export const stopServerCommand = clientCommand({
@@ -9,13 +9,13 @@ export const stopServerCommand = clientCommand({
   summary: "Stop a server on the frontend's machine",
   details:
     "The server stays a member of the cluster and keeps its files. A leader first transfers leadership.",
-  arguments: { id: MEMBER },
+  arguments: { id: MEMBER_ARGUMENT },
   options: { kill: flag("End the process at once, as a crash would") },
   timeoutSeconds: 20,
   examples: ["stop-server 2", "stop-server 0 --kill"],
   async run({ id: given, kill, frontend }) {
     const id = await resolveServerId(frontend, given);
     await frontend.call("StopServer", { id, kill });
-    return done(`server ${id} is stopped`, { ok: true, id });
+    return successResult(`server ${id} is stopped`, { ok: true, id });
   },
 });

@@ -3,7 +3,7 @@ import { askAll } from "../../../base/ask-all.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import { certificateWarnings } from "../../../health/vital-warnings.ts";
-import { problem, type Problem, type ServedCluster } from "../../../health/problems.ts";
+import { problem, type Problem, type ClusterAtAddress } from "../../../health/problems.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import { clusterStatus } from "./status.ts";
@@ -14,7 +14,7 @@ import { clusterStatus } from "./status.ts";
  */
 const EXTRA_ADDRESS_TIMEOUT_MS = 3000;
 
-interface Connection {
+interface ConnectionSettings {
   /** The addresses to ask. The first is known to respond. */
   readonly addresses: readonly string[];
   readonly timeout: number;
@@ -24,9 +24,9 @@ interface Connection {
 
 export interface EndpointSurvey {
   /** The status of the cluster with the most running members, and when it arrived. */
-  readonly main: ServedCluster & { readonly arrivedMs: number };
+  readonly mainCluster: ClusterAtAddress & { readonly arrivedMs: number };
   /** The answers of other clusters. */
-  readonly otherClusters: readonly ServedCluster[];
+  readonly otherClusters: readonly ClusterAtAddress[];
   readonly frontendProblems: readonly Problem[];
   readonly notes: readonly string[];
 }
@@ -37,7 +37,7 @@ export async function surveyEndpoints({
   timeout,
   dialer,
   tlsFiles,
-}: Connection): Promise<EndpointSurvey> {
+}: ConnectionSettings): Promise<EndpointSurvey> {
   const outcomes = await askAll(addresses, async (address) => {
     const timeoutMs = address === addresses[0] ? timeout : Math.min(timeout / 2, EXTRA_ADDRESS_TIMEOUT_MS);
     using frontend = new FrontendClient(address, timeoutMs, dialer);
@@ -55,7 +55,7 @@ export async function surveyEndpoints({
   return {
     // Report the main cluster as its first address sees it. Picking the healthiest view would hide a partition of that
     // address.
-    main: answers.find(({ clusterId }) => clusterId === main.clusterId) ?? main,
+    mainCluster: answers.find(({ clusterId }) => clusterId === main.clusterId) ?? main,
     otherClusters: answers.filter(({ clusterId }) => clusterId !== main.clusterId),
     frontendProblems: answers.flatMap(({ problems }) => problems),
     notes: outcomes
@@ -64,6 +64,6 @@ export async function surveyEndpoints({
   };
 }
 
-function reachableCount({ members }: ServedCluster): number {
+function reachableCount({ members }: ClusterAtAddress): number {
   return members.filter(({ reachable }) => reachable).length;
 }

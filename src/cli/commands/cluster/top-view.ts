@@ -5,15 +5,15 @@ import { keyToJson, keyToText } from "../../shared/keys.ts";
 import { printable } from "../../../base/observability/printable.ts";
 
 /** The terminal's size. Infinity means unlimited. */
-export interface Screen {
+export interface TerminalSize {
   readonly columns: number;
   readonly rows: number;
 }
 
-interface Row {
+interface LoadRow {
   readonly name: string;
   readonly load: LoadFigures;
-  readonly example?: string;
+  readonly exampleCall?: string;
 }
 
 interface Column {
@@ -23,32 +23,32 @@ interface Column {
   readonly text: (load: LoadFigures, reply: TopReply) => string;
 }
 
-const rate =
+const perSecondFormatter =
   (field: Exclude<keyof LoadFigures, "isEstimate">, unit = ""): Column["text"] =>
   (load, { windowMs }) =>
     `${compactNumber((1000 * load[field]) / windowMs)}${unit}`;
 
 const COLUMNS: readonly Column[] = [
   { heading: "LOAD", dropPriority: 0, text: loadShareText },
-  { heading: "CALLS", dropPriority: 1, text: rate("calls") },
-  { heading: "WRITES", dropPriority: 3, text: rate("writes") },
-  { heading: "EVENTS", dropPriority: 9, text: rate("events") },
-  { heading: "IN", dropPriority: 5, text: rate("bytesIn", "B") },
-  { heading: "OUT", dropPriority: 4, text: rate("bytesOut", "B") },
+  { heading: "CALLS", dropPriority: 1, text: perSecondFormatter("calls") },
+  { heading: "WRITES", dropPriority: 3, text: perSecondFormatter("writes") },
+  { heading: "EVENTS", dropPriority: 9, text: perSecondFormatter("events") },
+  { heading: "IN", dropPriority: 5, text: perSecondFormatter("bytesIn", "B") },
+  { heading: "OUT", dropPriority: 4, text: perSecondFormatter("bytesOut", "B") },
   { heading: "TIME", dropPriority: 7, text: ({ timeUs }, { windowMs }) => durationText(timeUs / windowMs) },
-  { heading: "ERRORS", dropPriority: 2, text: rate("errors") },
+  { heading: "ERRORS", dropPriority: 2, text: perSecondFormatter("errors") },
   { heading: "WATCHES", dropPriority: 8, text: ({ watches }) => compactNumber(watches) },
   { heading: "LAGGING", dropPriority: 6, text: ({ laggingWatches }) => compactNumber(laggingWatches) },
 ];
 
 /** In a narrow terminal, numeric columns are dropped until the name column and the example call column get these widths. */
 const NAME_WIDTH = 26;
-const EXAMPLE_WIDTH = 18;
+const EXAMPLE_CALL_WIDTH = 18;
 /** This many numeric columns are kept even if the column with a client's example call then does not fit. */
 const MIN_NUMERIC_COLUMNS = 4;
-const MAX_HOSTS = 5;
+const MAX_HOST_ROWS = 5;
 
-export function topText(reply: TopReply, screen: Screen, zone: string = "UTC"): string {
+export function topText(reply: TopReply, screen: TerminalSize, zone: string = "UTC"): string {
   const { total, windowMs, members, clients, hosts, prefixes } = reply;
   const missing = members.filter(({ error }) => error !== "");
   const hasEstimates = [...clients, ...prefixes].some(({ load }) => load.isEstimate);
@@ -66,10 +66,12 @@ export function topText(reply: TopReply, screen: Screen, zone: string = "UTC"): 
   ];
   // The host table would repeat the client table unless a host has several connections.
   const hasHosts = hosts.some(({ load }, at) => load.cost !== clients[at]?.load.cost);
-  const hostRows = hasHosts ? hosts.slice(0, Math.max(0, Math.min(MAX_HOSTS, (screen.rows - 12) / 4))) : [];
+  const hostRows = hasHosts
+    ? hosts.slice(0, Math.max(0, Math.min(MAX_HOST_ROWS, (screen.rows - 12) / 4)))
+    : [];
   const free = screen.rows - head.length - 5 - (hostRows.length === 0 ? 0 : hostRows.length + 2);
   const count = Math.max(1, Math.floor(free / 2));
-  const tables: readonly (readonly [string, readonly Row[]])[] = [
+  const tables: readonly (readonly [string, readonly LoadRow[]])[] = [
     ["CLIENT", [...clients.slice(0, count).map(clientRow), { name: "(all)", load: total }]],
     ...(hostRows.length === 0 ? [] : [["HOST", hostRows.map(clientRow)] as const]),
     ["PREFIX", prefixes.slice(0, count).map(prefixRow)],
@@ -86,7 +88,7 @@ function memberName({ id, name }: MemberLoad): string {
 
 /** Renders the tables with one shared column layout that fits `width`. */
 function tableLines(
-  tables: readonly (readonly [heading: string, rows: readonly Row[]])[],
+  tables: readonly (readonly [heading: string, rows: readonly LoadRow[]])[],
   reply: TopReply,
   width: number,
 ): readonly string[] {
@@ -103,12 +105,12 @@ function tableLines(
   for (const dropped of COLUMNS.slice(1).toSorted(
     (a, b) => isZero(b) - isZero(a) || b.dropPriority - a.dropPriority,
   )) {
-    if (freeWidth() >= leastWidth + (columns.length > MIN_NUMERIC_COLUMNS ? EXAMPLE_WIDTH : 0)) break;
+    if (freeWidth() >= leastWidth + (columns.length > MIN_NUMERIC_COLUMNS ? EXAMPLE_CALL_WIDTH : 0)) break;
     columns = columns.filter(({ column }) => column !== dropped);
   }
   const nameWidth = Math.max(
     1,
-    Math.min(longest, freeWidth(), Math.max(leastWidth, freeWidth() - EXAMPLE_WIDTH)),
+    Math.min(longest, freeWidth(), Math.max(leastWidth, freeWidth() - EXAMPLE_CALL_WIDTH)),
   );
   const line = (name: string, text: (column: Column) => string, example = ""): string => {
     const cut = truncateToWidth(name, nameWidth);
@@ -119,22 +121,24 @@ function tableLines(
   return tables.flatMap(([heading, rows]) => [
     "",
     line(heading, (column) => column.heading, heading === "PREFIX" ? "" : "MOSTLY"),
-    ...rows.map(({ name, load, example }) => line(name, (column) => column.text(load, reply), example)),
+    ...rows.map(({ name, load, exampleCall }) =>
+      line(name, (column) => column.text(load, reply), exampleCall),
+    ),
   ]);
 }
 
-function clientRow(client: ClientLoad): Row {
+function clientRow(client: ClientLoad): LoadRow {
   const { user, load, method, key } = client;
-  const name = printable(`${endpointOf(client)} ${user}`.trimEnd());
-  return { name, load, example: `${printable(method)} ${keyToText(key)}` };
+  const name = printable(`${clientAddressText(client)} ${user}`.trimEnd());
+  return { name, load, exampleCall: `${printable(method)} ${keyToText(key)}` };
 }
 
-function prefixRow({ prefix, load, isRest, isNested }: PrefixLoad): Row {
+function prefixRow({ prefix, load, isRest, isNested }: PrefixLoad): LoadRow {
   if (prefix.length === 0) return { name: isRest ? "(other keys)" : "(all keys)", load };
   return { name: `${keyToText(prefix)}${isRest ? " (rest)" : ""}${isNested ? " (part)" : ""}`, load };
 }
 
-function endpointOf({ address, port }: ClientLoad): string {
+function clientAddressText({ address, port }: ClientLoad): string {
   if (address === "") return "(local)";
   if (port === 0) return address;
   return `${address.includes(":") ? `[${address}]` : address}:${port}`;
@@ -148,7 +152,15 @@ export function topJson({ atMs, windowMs, total, clients, hosts, prefixes, membe
   });
   const client = (row: ClientLoad): object => {
     const { address, port, user, method, key, load } = row;
-    return { client: endpointOf(row), address, port, user, ...figures(load), method, key: keyToJson(key) };
+    return {
+      client: clientAddressText(row),
+      address,
+      port,
+      user,
+      ...figures(load),
+      method,
+      key: keyToJson(key),
+    };
   };
   return {
     ...(atMs !== undefined && { at: new Date(atMs).toISOString() }),

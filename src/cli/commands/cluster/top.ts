@@ -10,15 +10,15 @@ import type { TopReply } from "../../../net/wire/wire.ts";
 import { MAX_TOP_ROWS, MAX_TOP_SECONDS } from "../../../net/wire/arguments.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { flag, option } from "../../shared/command.ts";
-import { done } from "../../shared/result.ts";
-import { printRemark, printText, trustedCodes, printData } from "../../shared/terminal.ts";
-import { pastTime, timeoutMsReader } from "../../shared/values.ts";
-import { topJson, topText, type Screen } from "./top-view.ts";
+import { successResult } from "../../shared/result.ts";
+import { printNotice, printText, markTrustedEscapeCodes, printData } from "../../shared/terminal.ts";
+import { pastTimeReader, timeoutMsReader } from "../../shared/values.ts";
+import { topJson, topText, type TerminalSize } from "./top-view.ts";
 
 /** Escape codes that enter and leave the alternate screen, with the cursor and line wrapping off. */
-const ENTER_SCREEN = trustedCodes("\u001B[?1049h\u001B[?25l\u001B[?7l");
-const LEAVE_SCREEN = trustedCodes("\u001B[?7h\u001B[?25h\u001B[?1049l");
-const CLEAR_SCREEN = trustedCodes("\u001B[H\u001B[J");
+const ENTER_ALTERNATE_SCREEN = markTrustedEscapeCodes("\u001B[?1049h\u001B[?25l\u001B[?7l");
+const LEAVE_ALTERNATE_SCREEN = markTrustedEscapeCodes("\u001B[?7h\u001B[?25h\u001B[?1049l");
+const CLEAR_SCREEN = markTrustedEscapeCodes("\u001B[H\u001B[J");
 
 const MIN_INTERVAL_MS = 100;
 const CTRL_C = 3;
@@ -33,12 +33,17 @@ export const topCommand = clientCommand({
     "With --json, each update is one line, with sums over the window. It needs root.",
   options: {
     once: flag("Print the tables once, and exit"),
-    at: option("TIME", pastTime, 'Print a minute of the last 24 hours, such as 03:10 or "10m ago", and exit'),
+    at: option(
+      "TIME",
+      pastTimeReader,
+      'Print a minute of the last 24 hours, such as 03:10 or "10m ago", and exit',
+    ),
     interval: option("TIME", timeoutMsReader, "The time between two updates", "1"),
     window: option("SECONDS", integer(1, MAX_TOP_SECONDS), "How far to look back, without --at", "5"),
     limit: option("ROWS", integer(1, MAX_TOP_ROWS), "The most rows of each table", "20"),
   },
-  withoutLogin: "Instead of --user, use --secret FILE on the machine of a member, or a client certificate",
+  loginUnavailableAdvice:
+    "Instead of --user, use --secret FILE on the machine of a member, or a client certificate",
   timeoutSeconds: 5,
   examples: ["top", "top --at 03:10", "top --once --json", "top --once --window 30 --limit 100"],
   async run({ once, at, interval, window, limit, json, address, timeout, dialer }) {
@@ -47,21 +52,21 @@ export const topCommand = clientCommand({
         const rpc = nativeRpc("Load", "Top");
         return await connection.call(rpc, { seconds: window, limit, atMs: at?.timeMs });
       } catch (error) {
-        throw isUnimplemented(error) ? tooOld(address, "its load") : error;
+        throw isUnimplemented(error) ? serverTooOldError(address, "its load") : error;
       }
     };
     if (once || at !== null) {
       using connection = new FrontendConnection(address, timeout, dialer);
       const reply = await ask(connection);
       // Release 0.3 ignores `atMs`, and returns the current load instead.
-      if (at !== null && reply.atMs === undefined) throw tooOld(address, "past load");
-      return done(topText(reply, { ...screenSize(), rows: Infinity }, at?.zone), topJson(reply));
+      if (at !== null && reply.atMs === undefined) throw serverTooOldError(address, "past load");
+      return successResult(topText(reply, { ...screenSize(), rows: Infinity }, at?.zone), topJson(reply));
     }
     return {
       kind: "job",
       async run(signal) {
         using connection = new FrontendConnection(address, timeout, dialer);
-        using quit = quitKey();
+        using quit = listenForQuitKey();
         const ended = AbortSignal.any([signal, quit.signal]);
         // Close the connection on quit, so that a hung call does not delay the exit.
         ended.addEventListener("abort", () => connection[Symbol.dispose]());
@@ -79,7 +84,7 @@ export const topCommand = clientCommand({
   },
 });
 
-function tooOld(address: string, what: string): RaftKvError {
+function serverTooOldError(address: string, what: string): RaftKvError {
   const why = `${address} is too old to show ${what}: upgrade it, or give another member with --address`;
   return new RaftKvError("failedPrecondition", why);
 }
@@ -88,7 +93,7 @@ function tooOld(address: string, what: string): RaftKvError {
  * Returns a signal that is aborted when the user presses q. In a pipeline, keyboard input is left to other programs,
  * such as a pager.
  */
-function quitKey(): Disposable & { readonly signal: AbortSignal } {
+function listenForQuitKey(): Disposable & { readonly signal: AbortSignal } {
   const quit = new AbortController();
   const keys = isTerminal("stdout") && process.stdin.isTTY && isInForeground() ? process.stdin : null;
   const onKeys = (typed: Buffer): void => {
@@ -128,14 +133,14 @@ async function keepRefreshingDisplay(
     if (reply instanceof RaftKvError) {
       const line = `raftkv: ${reply.message}; trying again`;
       if (isLive) return printText(`${CLEAR_SCREEN}${line}`);
-      return printRemark(line).then(() => true);
+      return printNotice(line).then(() => true);
     }
     if (json) return printData(`${JSON.stringify(topJson(reply))}\n`);
     if (isLive) return printText(`${CLEAR_SCREEN}${topText(reply, screenSize())}`);
     return printText(`${topText(reply, { ...screenSize(), rows: Infinity })}\n\n`);
   };
   let reply: TopReply | RaftKvError = await ask();
-  if (isLive) await printText(ENTER_SCREEN);
+  if (isLive) await printText(ENTER_ALTERNATE_SCREEN);
   try {
     while (!signal.aborted && (await show(reply))) {
       await sleep(intervalMs, null, { signal }).catch(() => {});
@@ -146,11 +151,11 @@ async function keepRefreshingDisplay(
       });
     }
   } finally {
-    if (isLive) await printText(LEAVE_SCREEN);
+    if (isLive) await printText(LEAVE_ALTERNATE_SCREEN);
   }
 }
 
-function screenSize(): Screen {
+function screenSize(): TerminalSize {
   if (!isTerminal("stdout")) return { columns: Infinity, rows: Infinity };
   const { columns, rows } = process.stdout;
   return { columns: columns || Infinity, rows: rows || Infinity };

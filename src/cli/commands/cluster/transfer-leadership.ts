@@ -3,8 +3,8 @@ import { serverId } from "../../../base/config/value-reader.ts";
 import { decodeText } from "../../../base/text.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
-import { done } from "../../shared/result.ts";
-import { detailsOf, memberSelector, resolveServerId } from "../../shared/named-member.ts";
+import { successResult } from "../../shared/result.ts";
+import { fetchMemberDetails, memberSelectorReader, resolveServerId } from "../../shared/named-member.ts";
 
 export const transferLeadershipCommand = clientCommand({
   name: "transfer-leadership",
@@ -15,7 +15,7 @@ export const transferLeadershipCommand = clientCommand({
   options: {
     to: option(
       "ID",
-      memberSelector,
+      memberSelectorReader,
       "The new leader: its id, name or id of etcdctl. If not given, the server with the most complete log",
     ),
   },
@@ -29,7 +29,7 @@ export const transferLeadershipCommand = clientCommand({
     if (to !== null && leaderId !== to) {
       throw new RaftKvError("failedPrecondition", `${leader} became the leader, not server ${to}: try again`);
     }
-    const { text, json } = await detailsOf(frontend, leaderId);
-    return done(`${leader} is the leader now${text}`, { ok: true, leaderId, ...json });
+    const { text, json } = await fetchMemberDetails(frontend, leaderId);
+    return successResult(`${leader} is the leader now${text}`, { ok: true, leaderId, ...json });
   },
 });

@@ -7,7 +7,7 @@ import { usersWithoutBcrypt } from "../../../engine/kv/auth/password-hash.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { checksumText } from "../../../engine/storage/text-record.ts";
 import { etcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
-import { commandReadContext } from "../../shared/archive/restore-options.ts";
+import { archiveReadContextForCli } from "../../shared/archive/restore-options.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
 import type { FinishedResult } from "../../shared/result.ts";
 import { backupOutput, outputName, writeBackup } from "./backup-output.ts";
@@ -23,7 +23,7 @@ export async function saveArchivedState(
   signal: AbortSignal,
 ): Promise<FinishedResult> {
   using line = new ProgressLine();
-  const reading = { ...commandReadContext(line, signal), store: await open(signal) };
+  const reading = { ...archiveReadContextForCli(line, signal), store: await open(signal) };
   await using archived = await openArchivedState(reading, chosen, point);
   const { header, machine, appliedPosition } = archived.replay;
   let [bytes, checksum] = [0, 0];

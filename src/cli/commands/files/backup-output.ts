@@ -6,15 +6,15 @@ import { readdir, realpath, stat } from "node:fs/promises";
 import { basename, dirname } from "node:path";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
-import { stateFileServer } from "../../../engine/storage/server-files.ts";
+import { serverIdOfStateFile } from "../../../engine/storage/server-files.ts";
 import { ClosedPipeError, type Output } from "../../shared/result.ts";
 import { writeOutputFile } from "../../../backup/output-file.ts";
 import { printData } from "../../shared/terminal.ts";
 
 /** These patterns match the data files of RaftKV and etcd, which a backup must never overwrite. */
-const STATE_FILE = /^(?:server_\d+\.json|users_\d+\.jsonl|cluster\.json|secret|raftkv-id|member)$/;
-const IN_SERVER_DIRECTORY = /^(.*\/server_\d+)\/[^/]+$/;
-const ETCD_FILE = /\/member\/(?:snap\/db|wal\/[^/]+\.wal)$/;
+const STATE_FILE_PATTERN = /^(?:server_\d+\.json|users_\d+\.jsonl|cluster\.json|secret|raftkv-id|member)$/;
+const SERVER_DIRECTORY_FILE_PATTERN = /^(.*\/server_\d+)\/[^/]+$/;
+const ETCD_FILE_PATTERN = /\/member\/(?:snap\/db|wal\/[^/]+\.wal)$/;
 
 /** Returns whether `file` means stdout. /dev/stdout counts, because an atomic rename would replace that link. */
 export function isStdout(file: string): boolean {
@@ -69,9 +69,9 @@ export function outputName(file: string): string {
 async function belongsToServer(fs: FileSystem, file: string): Promise<boolean> {
   const path = await realpath(file).catch(() => null);
   if (path === null) return false;
-  const serverDirectory = IN_SERVER_DIRECTORY.exec(path)?.[1];
-  if (ETCD_FILE.test(path) || (serverDirectory !== undefined && fs.exists(`${serverDirectory}/lock`)))
+  const serverDirectory = SERVER_DIRECTORY_FILE_PATTERN.exec(path)?.[1];
+  if (ETCD_FILE_PATTERN.test(path) || (serverDirectory !== undefined && fs.exists(`${serverDirectory}/lock`)))
     return true;
-  if (!STATE_FILE.test(basename(path))) return false;
-  return (await readdir(dirname(path))).some((name) => stateFileServer(name) !== null);
+  if (!STATE_FILE_PATTERN.test(basename(path))) return false;
+  return (await readdir(dirname(path))).some((name) => serverIdOfStateFile(name) !== null);
 }

@@ -8,7 +8,7 @@ import type { FinishedResult } from "../../shared/result.ts";
 import { backupOutput, outputName, writeBackup } from "./backup-output.ts";
 
 /** Runs `snapshot save --data-dir`. Passes on the errors of `findSurvivor`, `openDirectoryBackup` and `writeBackup`. */
-export async function saveDirectory(
+export async function saveSnapshotFromDataDir(
   fs: FileSystem,
   directory: string,
   file: string,

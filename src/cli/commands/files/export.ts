@@ -1,7 +1,7 @@
 import { dirname } from "node:path";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { backupOutput, isStdout, writeBackup } from "./backup-output.ts";
-import { exportLines, pastLines } from "../../../backup/export.ts";
+import { exportLines, exportRevisionAsJsonLines } from "../../../backup/export.ts";
 import { takeLeaderSnapshot } from "../../../backup/leader-snapshot.ts";
 import { inChunks } from "../../../backup/text-chunks.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
@@ -11,8 +11,8 @@ import { clientCommand } from "../../shared/client-command.ts";
 import { argument, option } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
 import { withByteProgress } from "../../shared/progress-line.ts";
-import { filePath, utf8Text } from "../../shared/values.ts";
-import { openReadTarget, READING_OPTIONS } from "../keys/past-options.ts";
+import { filePathReader, utf8TextReader } from "../../shared/values.ts";
+import { openReadTarget, POINT_IN_TIME_OPTIONS } from "../keys/past-options.ts";
 
 export const exportCommand = clientCommand({
   name: "export",
@@ -23,13 +23,13 @@ export const exportCommand = clientCommand({
     "renewed: the key is deleted after that time, unless it is set again.\n\n" +
     "The file shows the data at one moment, and has every write that was acknowledged before the command started. The " +
     "cluster keeps serving. The file appears, or replaces an older one, when it is complete. Meanwhile a snapshot takes disk space beside it, or for stdout in $TMPDIR or /var/tmp.",
-  arguments: { file: argument(filePath, 'The file to write. "-" writes to stdout') },
+  arguments: { file: argument(filePathReader, 'The file to write. "-" writes to stdout') },
   options: {
-    prefix: option("TEXT", utf8Text, "Only keys that begin with this"),
-    ...READING_OPTIONS,
+    prefix: option("TEXT", utf8TextReader, "Only keys that begin with this"),
+    ...POINT_IN_TIME_OPTIONS,
     ...BASE64_OPTION,
   },
-  usesVariables: ({ from }) => from === null,
+  usesEtcdctlVariables: ({ from }) => from === null,
   timeoutSeconds: 30,
   examples: [
     "export data.jsonl",
@@ -43,13 +43,13 @@ export const exportCommand = clientCommand({
       const { file, prefix, base64, address, timeout, dialer } = values;
       const range = keysWithPrefix(argumentBytes(prefix ?? "", base64).toString("latin1"));
       await using cleanup = new AsyncDisposableStack();
-      const { past, revision, fields } = await openReadTarget(values, cleanup, signal);
+      const { historySource, revision, extraJsonFields } = await openReadTarget(values, cleanup, signal);
       if (revision !== null) {
         let entries = 0;
-        const lines = pastLines(past, range, revision, signal, () => (entries += 1));
+        const lines = exportRevisionAsJsonLines(historySource, range, revision, signal, () => (entries += 1));
         const warnings = await writeBackup(new OsFileSystem(), file, inChunks(lines));
         const text = `exported the state at revision ${revision}${isStdout(file) ? "" : ` to ${file}`}`;
-        const json = { ok: true, file, entries, ...fields };
+        const json = { ok: true, file, entries, ...extraJsonFields };
         return { kind: "done", exitCode: 0, output: backupOutput(file, text, warnings, json) };
       }
       using frontend = new FrontendClient(address, timeout, dialer);

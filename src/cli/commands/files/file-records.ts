@@ -3,41 +3,41 @@
  * output.
  */
 import { basename } from "node:path";
-import { COMMIT_HINT, STOP_MARK } from "../../../engine/storage/log/commit-files.ts";
+import { COMMIT_HINT_FILE, CLEAN_STOP_FILE } from "../../../engine/storage/log/commit-files.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
-import { HIDDEN } from "../../../backup/inspection.ts";
+import { REDACTED_TEXT } from "../../../backup/inspection.ts";
 import { decodeFormat1State } from "../../../engine/storage/legacy/format1-state.ts";
 import { corruptFileError } from "../../../engine/storage/refusal.ts";
 import {
-  CLAIMED_MARK,
-  OTHER_HISTORY_MARK,
-  CORRUPT_MARK,
-  END_MARK,
+  LISTED_BY_OTHER_CLUSTER_FILE,
+  DIVERGED_MARKER_FILE,
+  CORRUPT_MARKER_FILE,
+  END_MARK_FILE,
   isValueFile,
-  RETIRED_MARK,
-  STATE_COPY,
-  stateFileServer,
+  RETIRED_MARKER_FILE,
+  STATE_COPY_FILE,
+  serverIdOfStateFile,
   EVENTS_FILE,
-  PEER_HINT,
-  SERIES_FILE,
+  PEER_HINT_FILE,
+  METRIC_SERIES_FILE,
 } from "../../../engine/storage/server-files.ts";
 import { readFileInChunks, readLinesWithOffsets } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { decodeStateFile } from "../../../engine/storage/state-file.ts";
 import { decodeTextRecord } from "../../../engine/storage/text-record.ts";
-import { segmentRecords, stampsIn } from "./segment-records.ts";
+import { segmentRecords, decodeRevisionStamps } from "./segment-records.ts";
 import { readRequiredFile } from "../../../engine/storage/recovery/log-recovery.ts";
 
 const TEXT_FILES = new Set([
-  COMMIT_HINT,
-  STOP_MARK,
-  END_MARK,
-  CORRUPT_MARK,
-  RETIRED_MARK,
-  CLAIMED_MARK,
-  OTHER_HISTORY_MARK,
-  PEER_HINT,
+  COMMIT_HINT_FILE,
+  CLEAN_STOP_FILE,
+  END_MARK_FILE,
+  CORRUPT_MARKER_FILE,
+  RETIRED_MARKER_FILE,
+  LISTED_BY_OTHER_CLUSTER_FILE,
+  DIVERGED_MARKER_FILE,
+  PEER_HINT_FILE,
   EVENTS_FILE,
-  SERIES_FILE,
+  METRIC_SERIES_FILE,
   "lock",
   "frontend.lock",
 ]);
@@ -46,8 +46,8 @@ const TEXT_FILES = new Set([
 export function fileRecords(fs: FileSystem, path: string): AsyncIterable<object> | null {
   const name = basename(path);
   if (isValueFile(name)) return segmentRecords(fs, path);
-  if (stateFileServer(name) !== null || name === STATE_COPY || name === "cluster.json")
-    return jsonFile(fs, path);
+  if (serverIdOfStateFile(name) !== null || name === STATE_COPY_FILE || name === "cluster.json")
+    return jsonFileRecords(fs, path);
   const hasText = TEXT_FILES.has(name) || /^users_\d+\.jsonl$/.test(name);
   return hasText ? textRecords(fs, path) : null;
 }
@@ -62,28 +62,28 @@ export async function* textRecords(fs: FileSystem, path: string): AsyncGenerator
     const isUsersFile = "clusterId" in record && Array.isArray(record["users"]);
     const newest: unknown = Array.isArray(record["stamps"]) ? record["stamps"][3] : "";
     if (typeof newest === "string" && newest !== "")
-      record["newestStamps"] = stampsIn(Buffer.from(newest, "base64"));
+      record["newestStamps"] = decodeRevisionStamps(Buffer.from(newest, "base64"));
     yield isUsersFile
-      ? { ...record, users: (record["users"] as Section[]).map(withoutSecrets) }
+      ? { ...record, users: (record["users"] as SnapshotSection[]).map(withoutSecrets) }
       : Object.fromEntries(Object.entries(record).map(withoutSecrets));
     // Only the first line of the commit index file is valid. The file is overwritten in place, so the tail of an older,
     // longer line may follow.
-    if (basename(path) === COMMIT_HINT) return;
+    if (basename(path) === COMMIT_HINT_FILE) return;
   }
 }
 
-type Section = readonly [name: string, values: unknown];
+type SnapshotSection = readonly [name: string, values: unknown];
 
 /**
  * Redacts a section: the token key is the second value of "auth", and the password hash the second of each user's three
  * values.
  */
-function withoutSecrets([name, values]: Section): Section {
+function withoutSecrets([name, values]: SnapshotSection): SnapshotSection {
   if ((name !== "auth" && name !== "users") || !Array.isArray(values)) return [name, values];
-  return [name, values.map((value, at) => (at % 3 === 1 && value !== null ? HIDDEN : value))];
+  return [name, values.map((value, at) => (at % 3 === 1 && value !== null ? REDACTED_TEXT : value))];
 }
 
-async function* jsonFile(fs: FileSystem, path: string): AsyncGenerator<object> {
+async function* jsonFileRecords(fs: FileSystem, path: string): AsyncGenerator<object> {
   const bytes = await readRequiredFile(fs, path);
   if (basename(path) !== "cluster.json" && decodeFormat1State(path, bytes) === null)
     decodeStateFile(path, bytes);

@@ -5,7 +5,7 @@ import { LineError } from "../../../backup/records.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument } from "../../shared/command.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
-import { filePath } from "../../shared/values.ts";
+import { filePathReader } from "../../shared/values.ts";
 
 export const importCommand = clientCommand({
   name: "import",
@@ -16,7 +16,7 @@ export const importCommand = clientCommand({
     "same effect again.\n\n" +
     `The file can also be the output of 'etcdctl get --prefix "" -w json' or of "consul kv export". Their base64 is decoded. ` +
     "Leases of etcd and flags of Consul are dropped, with a warning.",
-  arguments: { file: argument(filePath, 'The file to read. "-" reads stdin') },
+  arguments: { file: argument(filePathReader, 'The file to read. "-" reads stdin') },
   timeoutSeconds: 30,
   examples: ["import data.jsonl"],
   async run({ file, timeout, etcd, frontend }) {

@@ -4,8 +4,8 @@ import { defined, unreachable } from "../../../base/assert.ts";
 import { nullIfExpected, RaftKvError } from "../../../base/errors.ts";
 import { NEW_PASSWORD_NEEDED } from "../../../engine/kv/auth/password-hash.ts";
 import {
-  checkpointBeside,
-  fileFaultOf,
+  findCurrentCheckpoint,
+  toFileFault,
   inspectCheckpoint,
   inspectLog,
   inspectSegments,
@@ -17,7 +17,7 @@ import type { FileFault, FileContent, ServerInspection, StartOutcome } from "../
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { isFormat1LogFile } from "../../../engine/storage/legacy/format1-names.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
-import { isLogFile, snapshotIndexOf, stateFileServer } from "../../../engine/storage/server-files.ts";
+import { isLogFile, snapshotIndexOf, serverIdOfStateFile } from "../../../engine/storage/server-files.ts";
 import { readSnapshotFile } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { inspectStateDirectory, type DirectoryInspection } from "../../../frontend/supervisor/inspection.ts";
 import { ProcessTable } from "../../../frontend/supervisor/process-table.ts";
@@ -27,7 +27,7 @@ import { argument, command } from "../../shared/command.ts";
 import type { FinishedResult } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { printAll, printData } from "../../shared/terminal.ts";
-import { filePath } from "../../shared/values.ts";
+import { filePathReader } from "../../shared/values.ts";
 
 export const inspectCommand = command({
   name: "inspect",
@@ -37,7 +37,10 @@ export const inspectCommand = command({
     "servers may be running. Of a log file, a checkpoint, a segment or another file of a server it prints the records, each as a line of JSON. The exit code is 1 if anything " +
     "is damaged. --json gives more details.",
   arguments: {
-    path: argument(filePath, 'A state directory, a file in it, or a backup. "-" reads a backup from stdin'),
+    path: argument(
+      filePathReader,
+      'A state directory, a file in it, or a backup. "-" reads a backup from stdin',
+    ),
   },
   examples: [
     "inspect raft_state",
@@ -52,13 +55,13 @@ export const inspectCommand = command({
     if ((await stat(path)).isDirectory()) {
       const running = await new ProcessTable(resolve(path)).find();
       const directory = await inspectStateDirectory(fs, path, new Set(running.map(({ id }) => id)));
-      return verdict(directory.sound, describeDirectory(directory), directory);
+      return inspectionResult(directory.sound, describeDirectory(directory), directory);
     }
     if (isLogFile(basename(path)) || isFormat1LogFile(basename(path)))
       return printLog(await inspectLog(fs, path), json);
     const records = fileRecords(fs, path);
     if (records !== null) return printRecords(records, json);
-    const checkpoint = await checkpointBeside(fs, dirname(path));
+    const checkpoint = await findCurrentCheckpoint(fs, dirname(path));
     if (checkpoint !== null && basename(checkpoint.path) === basename(path))
       return showCheckpoint(fs, checkpoint);
     const snapshot = await inspectSnapshot(fs, path);
@@ -70,7 +73,7 @@ export const inspectCommand = command({
         : `${name}: ${contentText(content)}; not damaged`;
     const users = content?.kind === "snapshot" ? content.usersWithoutBcrypt : undefined;
     const advice = users === undefined ? "" : `\n${NEW_PASSWORD_NEEDED}: ${JSON.stringify(users)}`;
-    return verdict(content !== null, text + advice, snapshot);
+    return inspectionResult(content !== null, text + advice, snapshot);
   },
 });
 
@@ -80,7 +83,7 @@ export const inspectCommand = command({
  */
 async function refuseOrphanCheckpoint(fs: FileSystem, path: string): Promise<void> {
   const directory = dirname(resolve(path));
-  if (snapshotIndexOf(basename(path)) === null || stateFileServer(`${basename(directory)}.json`) === null)
+  if (snapshotIndexOf(basename(path)) === null || serverIdOfStateFile(`${basename(directory)}.json`) === null)
     return;
   if ((await readSnapshotFile(fs, path).catch(nullIfExpected)) === null) return;
   throw new RaftKvError(
@@ -90,22 +93,23 @@ async function refuseOrphanCheckpoint(fs: FileSystem, path: string): Promise<voi
 }
 
 async function printLog(log: LogInspection, asJson: boolean): Promise<FinishedResult> {
-  await printAll(logParts(log, asJson), printData);
+  await printAll(logOutputChunks(log, asJson), printData);
   return damageResult(log.damage);
 }
 
 /** Yields the log as text: one line for each entry, or one JSON document with --json. */
-function* logParts({ entries, damage }: LogInspection, asJson: boolean): Generator<string> {
+function* logOutputChunks({ entries, damage }: LogInspection, asJson: boolean): Generator<string> {
   const separator = asJson ? "," : "\n";
   if (asJson) yield '{"entries":[';
-  for (const [at, entry] of entries.entries()) yield `${at === 0 ? "" : separator}${exactJson(entry)}`;
+  for (const [at, entry] of entries.entries())
+    yield `${at === 0 ? "" : separator}${stringifyWithBigints(entry)}`;
   yield asJson ? `],"damage":${JSON.stringify(damage)}}\n` : "\n";
 }
 
 /** Prints each record on a line as it is read. With --json, damage is reported in a final line. */
 async function printRecords(records: AsyncIterable<object>, asJson: boolean): Promise<FinishedResult> {
-  const damage = await printAll(jsonLines(records), printData).then(() => null, fileFaultOf);
-  if (asJson && damage !== null) await printData(`${exactJson({ damage })}\n`);
+  const damage = await printAll(jsonLines(records), printData).then(() => null, toFileFault);
+  if (asJson && damage !== null) await printData(`${stringifyWithBigints({ damage })}\n`);
   return damageResult(damage);
 }
 
@@ -115,7 +119,7 @@ function damageResult(damage: FileFault | null): FinishedResult {
 }
 
 async function* jsonLines(records: AsyncIterable<object>): AsyncGenerator<string> {
-  for await (const record of records) yield `${exactJson(record)}\n`;
+  for await (const record of records) yield `${stringifyWithBigints(record)}\n`;
 }
 
 /** Prints a checkpoint's records on stdout, and reports on stderr whether the checkpoint or its segments are damaged. */
@@ -124,7 +128,7 @@ async function showCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promise<F
   const damage =
     own ?? (await inspectSegments(fs, checkpoint)).find((file) => file.damage !== null)?.damage ?? null;
   const records = content === null ? [] : await Array.fromAsync(textRecords(fs, path));
-  const stdout = content === null ? null : records.map(exactJson).join("\n");
+  const stdout = content === null ? null : records.map(stringifyWithBigints).join("\n");
   const stderr =
     content === null || damage !== null
       ? faultLine(defined(damage, `${path} has neither content nor damage`))
@@ -137,7 +141,7 @@ async function showCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promise<F
 }
 
 /** Serializes to JSON with 64-bit integers, such as lease ids, as strings. */
-function exactJson(value: object): string {
+function stringifyWithBigints(value: object): string {
   return JSON.stringify(value, (_, field: unknown) => (typeof field === "bigint" ? `${field}` : field));
 }
 
@@ -145,7 +149,7 @@ function faultLine({ code, message }: FileFault): string {
   return `${code}: ${message}`;
 }
 
-function verdict(isSound: boolean, stdout: string, json: object): FinishedResult {
+function inspectionResult(isSound: boolean, stdout: string, json: object): FinishedResult {
   return { kind: "done", exitCode: isSound ? 0 : 1, output: { stdout, stderr: null, json } };
 }
 
@@ -189,10 +193,10 @@ function serverLines(
     ...(start.kind === "starts" ? start.repairs.map((repair) => `would repair: ${repair}`) : []),
     ...(lastEntry === null ? [] : [`as a survivor: term ${lastEntry.term}, index ${lastEntry.index}`]),
   ];
-  return [`server ${serverId}: ${startText(start)}`, ...details.map((line) => `  ${line}`)];
+  return [`server ${serverId}: ${startOutcomeText(start)}`, ...details.map((line) => `  ${line}`)];
 }
 
-function startText(start: StartOutcome): string {
+function startOutcomeText(start: StartOutcome): string {
   switch (start.kind) {
     case "starts":
       return "would start";

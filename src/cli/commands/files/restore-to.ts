@@ -9,60 +9,61 @@ import { archivePositionText } from "../../../backup/archive/coverage-text.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { configureLogging, createLogger, type Logger } from "../../../base/observability/logger.ts";
-import { NO_CLUSTER_ID, parseOrder } from "../../../server/lifecycle/model/order.ts";
+import { NO_CLUSTER_ID, parseRecoveryOrder } from "../../../server/lifecycle/model/order.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { readFileInChunks } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { etcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
 import { Dialer } from "../../../net/dialer.ts";
 import { clientTls } from "../../../net/tls.ts";
-import { keepSendingRestore } from "../../../server/lifecycle/steps/restore-transfer.ts";
-import { restoredArchiveOf, type RestoreValues } from "../../shared/archive/restore-options.ts";
+import { sendBackupWhenRequested } from "../../../server/lifecycle/steps/restore-transfer.ts";
+import { detectArchiveSource, type RestoreValues } from "../../shared/archive/restore-options.ts";
 import { option, type ValuesOf } from "../../shared/command.ts";
-import { ALLOW_WEAK } from "../../shared/options.ts";
+import { ALLOW_WEAK_CERTIFICATES_FLAG } from "../../shared/options.ts";
 import { UsageError, type Service } from "../../shared/result.ts";
-import { filePath, freeText, reachableAddresses } from "../../shared/values.ts";
-import { refuseCopiedPod } from "../../kubernetes/copied-pod.ts";
+import { filePathReader, anyTextReader, dialAddressesReader } from "../../shared/values.ts";
+import { refusePodFromOtherNamespace } from "../../kubernetes/copied-pod.ts";
 
 export const RESTORE_TO_OPTIONS = {
   to: option(
     "ADDRESS",
-    reachableAddresses,
+    dialAddressesReader,
     "Instead of DIRECTORY: keep running, and send the data to the peer port of a StatefulSet's first member when it waits for --order",
   ),
-  order: option("ID:restore", freeText, "With --to: the order that the members have"),
-  tls: option("DIRECTORY", filePath, "With --to: the files ca.crt, tls.crt and tls.key of a member"),
-  "allow-weak-certificates": ALLOW_WEAK,
+  order: option("ID:restore", anyTextReader, "With --to: the order that the members have"),
+  tls: option("DIRECTORY", filePathReader, "With --to: the files ca.crt, tls.crt and tls.key of a member"),
+  "allow-weak-certificates": ALLOW_WEAK_CERTIFICATES_FLAG,
 };
 
-type Values = ValuesOf<typeof RESTORE_TO_OPTIONS> & RestoreValues;
+type RestoreToValues = ValuesOf<typeof RESTORE_TO_OPTIONS> & RestoreValues;
 
 /** Returns the service that sends `source` to the member at --to. Throws UsageError or RaftKvError. */
-export function restoreTo(source: string, values: Values): Service {
+export function restoreSenderService(source: string, values: RestoreToValues): Service {
   const { to, order, tls, "allow-weak-certificates": allowsWeak } = values;
   const [address, ...further] = to ?? [];
-  const parsed = parseOrder(order ?? "");
+  const parsed = parseRecoveryOrder(order ?? "");
   if (address === undefined || further.length > 0) throw new UsageError("--to needs one address");
   if (order === null || parsed?.kind !== "restore") throw new UsageError("--to needs --order ID:restore");
   if (tls === null) throw new UsageError("--to needs --tls, because only a member may send a backup");
   if (source === "-") throw new UsageError("--to may have to send the data again, so it cannot read stdin");
-  restoredArchiveOf(source, values, "an archive");
-  refuseCopiedPod();
+  detectArchiveSource(source, values, "an archive");
+  refusePodFromOtherNamespace();
   configureLogging("info");
   const log = createLogger("restore");
   const files = { ca: `${tls}/ca.crt`, cert: `${tls}/tls.crt`, key: `${tls}/tls.key` };
   const plain = new Dialer(clientTls({ files, allowsPlain: false, allowsWeak, onProblem: () => {} }));
-  const dialer = new Authenticator({ dialer: plain, secretPath: null }).asServer;
+  const dialer = new Authenticator({ dialer: plain, secretPath: null }).privilegedDialer;
   const replaced = parsed.clusterId === NO_CLUSTER_ID ? null : parsed.clusterId;
-  const read = (): AsyncIterable<Uint8Array> => snapshotOf(source, values, replaced, log);
+  const read = (): AsyncIterable<Uint8Array> => readSnapshotChunks(source, values, replaced, log);
   return {
     kind: "service",
     name: "restore",
     async start() {
       const stopping = new AbortController();
       const ended = Promise.withResolvers<void>();
-      keepSendingRestore({ address, dialer, order, log, newId: randomUUID, read }, stopping.signal).catch(
-        ended.reject,
-      );
+      sendBackupWhenRequested(
+        { address, dialer, order, log, newTransferId: randomUUID, read },
+        stopping.signal,
+      ).catch(ended.reject);
       const stop = async (): Promise<void> => {
         stopping.abort();
         ended.resolve();
@@ -76,13 +77,13 @@ export function restoreTo(source: string, values: Values): Service {
  * Yields the snapshot to send. If `source` is an archive, the snapshot is built from the archived cluster whose id is
  * `replaced`, unless --from-cluster names another.
  */
-async function* snapshotOf(
+async function* readSnapshotChunks(
   source: string,
-  values: Values,
+  values: RestoreToValues,
   replaced: string | null,
   log: Logger,
 ): AsyncGenerator<Uint8Array> {
-  const archive = restoredArchiveOf(source, values, "an archive");
+  const archive = detectArchiveSource(source, values, "an archive");
   if (archive === null) {
     const fs = new OsFileSystem();
     if (!fs.exists(source)) throw new RaftKvError("io", `${source} does not exist`);

@@ -7,15 +7,15 @@ import { closeSegments, loadCheckpoint } from "../../../engine/storage/snapshot/
 import { latestState, scanLog } from "../../../engine/storage/recovery/latest-state.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
-import { stateFileServer } from "../../../engine/storage/server-files.ts";
+import { serverIdOfStateFile } from "../../../engine/storage/server-files.ts";
 import { readSnapshotFile } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { decodeStateFile, type ServerState, readStateCopy } from "../../../engine/storage/state-file.ts";
 import { backupOutput, outputName, writeBackup } from "./backup-output.ts";
-import { storeLines } from "../../../backup/export.ts";
+import { exportStoreAsJsonLines } from "../../../backup/export.ts";
 import { inChunks } from "../../../backup/text-chunks.ts";
 import { argument, command } from "../../shared/command.ts";
 import { UsageError } from "../../shared/result.ts";
-import { filePath } from "../../shared/values.ts";
+import { filePathReader } from "../../shared/values.ts";
 import { readRequiredFile, readSyncedEnd } from "../../../engine/storage/recovery/log-recovery.ts";
 import { corruptFileError } from "../../../engine/storage/refusal.ts";
 
@@ -26,12 +26,12 @@ export const salvageCommand = command({
     'The last resort for a cluster of one without a backup. The file has the format of "raftkv export": import it into a new ' +
     "cluster. The command lists the keys that are lost, and then has the exit code 1. It changes none of the server's files.",
   arguments: {
-    server: argument(filePath, "The state file of the server"),
-    file: argument(filePath, 'The file to write. "-" writes to stdout'),
+    server: argument(filePathReader, "The state file of the server"),
+    file: argument(filePathReader, 'The file to write. "-" writes to stdout'),
   },
   examples: ["salvage raft_state/server_0.json data.jsonl"],
   async run({ server, file }) {
-    if (stateFileServer(basename(server)) === null)
+    if (serverIdOfStateFile(basename(server)) === null)
       throw new UsageError(`${server} is not a state file, such as raft_state/server_0.json`);
     const fs = new OsFileSystem();
     const directory = `${dirname(server)}/${basename(server, ".json")}`;
@@ -45,16 +45,16 @@ export const salvageCommand = command({
       state.snapshot === null ? null : await readSnapshotFile(fs, `${directory}/${state.snapshot}`);
     const segments =
       content === null ? [] : await loadCheckpoint(fs, directory, content, state.segments ?? [], -1);
-    if (content === null) machine.beginAt(state.identity.firstVersion);
+    if (content === null) machine.setInitialClusterVersion(state.identity.firstVersion);
     else machine.restore(content.state);
-    const replayDamage = await replay(fs, directory, state, machine);
+    const replayDamage = await replayLog(fs, directory, state, machine);
     const logDamage =
       snapshotDamage === null
         ? replayDamage
         : `${snapshotDamage}; ${replayDamage ?? "the log ends before it"}`;
     const lost: JsonBytes[] = [];
     let keys = 0;
-    const lines = storeLines(
+    const lines = exportStoreAsJsonLines(
       machine.store,
       () => (keys += 1),
       (key) => lost.push(bytesToJson(key)),
@@ -89,7 +89,7 @@ async function readState(fs: FileSystem, path: string, directory: string): Promi
  * Applies the log, including uncommitted entries. Resolves to a description of the damage that stopped the replay, or
  * to null.
  */
-async function replay(
+async function replayLog(
   fs: FileSystem,
   directory: string,
   state: ServerState,

@@ -7,9 +7,9 @@ import { StampBlock } from "../../../engine/kv/store/stamp-block.ts";
 import { isStampRecord } from "../../../engine/kv/store/stamps.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { isDeadRecord, keyRecords, type StreamedKeyRecord } from "../../../backup/key-records.ts";
-import { checkpointBeside } from "../../../backup/inspection.ts";
+import { findCurrentCheckpoint } from "../../../backup/inspection.ts";
 import { corruptFileError } from "../../../engine/storage/refusal.ts";
-import { openPart, verifyPart } from "../../../engine/storage/values/segment-reading.ts";
+import { openFilePart, verifyPart } from "../../../engine/storage/values/segment-reading.ts";
 import { readFileInChunks } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { isStagedRecord } from "../../../engine/kv/standby/staged-parts.ts";
 
@@ -24,12 +24,12 @@ const MAX_FIELD_BYTES = 16 * 1024 * 1024;
 export async function* segmentRecords(fs: FileSystem, path: string): AsyncGenerator<object> {
   const keysPath = path.replace(/values$/, "keys");
   const number = Number(/\d+/.exec(basename(path)));
-  const info = (await checkpointBeside(fs, dirname(path)))?.segments.get(number) ?? null;
-  const values = path === keysPath ? null : await openPart(fs, path, 0);
+  const info = (await findCurrentCheckpoint(fs, dirname(path)))?.segments.get(number) ?? null;
+  const values = path === keysPath ? null : await openFilePart(fs, path, 0);
   let [record, offset] = [0, 0];
   let damagedAt: number | null = null;
   try {
-    for await (const { head, key } of eachRecord(fs, keysPath)) {
+    for await (const { head, key } of readKeyRecords(fs, keysPath)) {
       const { modRevision, createRevision, version, lease, valueLength, valueChecksum } = head;
       const isCovered = info !== null && record < info.records;
       const dead = isCovered ? isDeadRecord(info, record) : null;
@@ -45,7 +45,7 @@ export async function* segmentRecords(fs: FileSystem, path: string): AsyncGenera
         const count = valueLength === 0 ? 0 : values.file.readInto(value, 0, valueLength, offset);
         if (count < valueLength && !isCovered) break;
         if (count === valueLength && crc32(value) === valueChecksum) {
-          if (hasStamps) yield { ...fields, stamps: stampsIn(value) };
+          if (hasStamps) yield { ...fields, stamps: decodeRevisionStamps(value) };
           else yield { ...fields, value: version === 0 ? null : bytesToJson(value.toString("latin1")) };
         } else {
           if (isCovered || info === null) damagedAt ??= offset;
@@ -58,19 +58,19 @@ export async function* segmentRecords(fs: FileSystem, path: string): AsyncGenera
     await values?.file.close();
   }
   if (info !== null) {
-    const keys = await openPart(fs, keysPath, info.keys.size);
+    const keys = await openFilePart(fs, keysPath, info.keys.size);
     await verifyPart(keys, info.keys).finally(() => keys.file.close());
   }
   if (damagedAt !== null) throw corruptFileError(path, damagedAt, "a value is damaged");
 }
 
 /** Decodes a block that holds the time and the author of each revision. Throws RaftKvError if the block is malformed. */
-export function stampsIn(block: Buffer): readonly object[] {
+export function decodeRevisionStamps(block: Buffer): readonly object[] {
   return StampBlock.decode(block)
     .entries()
     .map(([revision, stamp]) => Object.assign({ revision }, parseStamp(stamp)));
 }
 
-async function* eachRecord(fs: FileSystem, path: string): AsyncGenerator<StreamedKeyRecord> {
+async function* readKeyRecords(fs: FileSystem, path: string): AsyncGenerator<StreamedKeyRecord> {
   for await (const records of keyRecords(path, readFileInChunks(fs, path), MAX_FIELD_BYTES)) yield* records;
 }

@@ -8,28 +8,28 @@ import { archivePositionText } from "../../../backup/archive/coverage-text.ts";
 import { openArchiveSource, openSnapshotSource, type RestoreSource } from "../../../backup/restore-source.ts";
 import { archiveLocationReader, givenS3Flag } from "../../shared/archive/archive-options.ts";
 import {
-  archiveSourceOf,
-  commandReadContext,
+  lazyArchiveSource,
+  archiveReadContextForCli,
   RESTORE_OPTIONS,
-  restoredArchiveOf,
+  detectArchiveSource,
 } from "../../shared/archive/restore-options.ts";
 import { saveArchivedState } from "./archive-snapshot.ts";
-import { saveDirectory } from "./directory-snapshot.ts";
+import { saveSnapshotFromDataDir } from "./directory-snapshot.ts";
 import { takeLeaderSnapshot } from "../../../backup/leader-snapshot.ts";
 import { restoreClusterFiles } from "./restore.ts";
-import { RESTORE_TO_OPTIONS, restoreTo } from "./restore-to.ts";
+import { RESTORE_TO_OPTIONS, restoreSenderService } from "./restore-to.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
-import { countPresentKeys, openPresentKeys } from "../../../backup/present-keys.ts";
+import { countLiveKeys, openLiveKeyReader } from "../../../backup/present-keys.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { REVISION_ROLLBACK_WARNING } from "../../../engine/storage/recovery/restored-state.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, command, option, optionalArgument } from "../../shared/command.ts";
 import { ProgressLine, withByteProgress } from "../../shared/progress-line.ts";
 import { UsageError } from "../../shared/result.ts";
-import { BUMP_OPTIONS, bumpOf } from "../../shared/revision-bump.ts";
-import { directoryPath, filePath } from "../../shared/values.ts";
+import { REVISION_BUMP_OPTIONS, revisionBumpFromFlags } from "../../shared/revision-bump.ts";
+import { directoryPathReader, filePathReader } from "../../shared/values.ts";
 
 export const snapshotSaveCommand = clientCommand({
   name: "snapshot save",
@@ -38,11 +38,11 @@ export const snapshotSaveCommand = clientCommand({
     "The file has every write that was acknowledged before the command started, and what the servers need to recognise " +
     "retries of those writes. The cluster keeps serving. The file appears, or replaces an older one, when it is complete.\n\n" +
     "Without a leader, the file has what one server has applied, and a warning says so.",
-  arguments: { file: argument(filePath, 'The file to write. "-" writes to stdout') },
+  arguments: { file: argument(filePathReader, 'The file to write. "-" writes to stdout') },
   options: {
     "data-dir": option(
       "DIRECTORY",
-      filePath,
+      filePathReader,
       "Call no server. Read the files of a stopped one, with its whole log, and change none of them",
     ),
     from: option(
@@ -52,7 +52,7 @@ export const snapshotSaveCommand = clientCommand({
     ),
     ...RESTORE_OPTIONS,
   },
-  usesVariables: ({ from, "data-dir": directory }) => from === null && directory === null,
+  usesEtcdctlVariables: ({ from, "data-dir": directory }) => from === null && directory === null,
   timeoutSeconds: 30,
   examples: [
     "snapshot save backup.json",
@@ -73,9 +73,9 @@ export const snapshotSaveCommand = clientCommand({
           `${s3Flag} needs --from s3://BUCKET/PREFIX. The snapshot is saved to a local file`,
         );
       const archive =
-        from === null ? restoredArchiveOf(null, values, "--from ARCHIVE") : archiveSourceOf(from, values);
+        from === null ? detectArchiveSource(null, values, "--from ARCHIVE") : lazyArchiveSource(from, values);
       if (archive !== null) return saveArchivedState(new OsFileSystem(), archive, file, signal);
-      if (directory !== null) return saveDirectory(new OsFileSystem(), directory, file, signal);
+      if (directory !== null) return saveSnapshotFromDataDir(new OsFileSystem(), directory, file, signal);
       using frontend = new FrontendClient(address, timeout, dialer);
       using snapshot = await takeLeaderSnapshot(frontend, timeout, false);
       const { position, totalBytes, checksum } = snapshot.info;
@@ -87,8 +87,8 @@ export const snapshotSaveCommand = clientCommand({
       const text = `saved the state at entry ${position.index} to ${outputName(file)}, ${totalBytes} bytes`;
       // Count the keys only for --json, because counting has to sort all keys.
       await using saved =
-        json && !isStdout(file) ? await openPresentKeys(new OsFileSystem(), file, dirname(file)) : null;
-      const { serverId, isConfirmed } = snapshot;
+        json && !isStdout(file) ? await openLiveKeyReader(new OsFileSystem(), file, dirname(file)) : null;
+      const { serverId, isLinearizable } = snapshot;
       const warning = `the cluster has no leader, so the file has what server ${serverId} has applied. It may lack acknowledged writes. With --data-dir, it also gets the rest of a stopped server's log`;
       const fields = {
         ok: true,
@@ -96,11 +96,11 @@ export const snapshotSaveCommand = clientCommand({
         ...position,
         bytes: totalBytes,
         checksum,
-        ...(isConfirmed ? { leaderId: serverId } : { leaderId: null, serverId }),
+        ...(isLinearizable ? { leaderId: serverId } : { leaderId: null, serverId }),
         clusterId: saved?.content.clusterId,
-        keys: saved === null ? undefined : await countPresentKeys(saved),
+        keys: saved === null ? undefined : await countLiveKeys(saved),
       };
-      const warnings = [...(isConfirmed ? [] : [warning]), ...fileWarnings];
+      const warnings = [...(isLinearizable ? [] : [warning]), ...fileWarnings];
       return { kind: "done", exitCode: 0, output: backupOutput(file, text, warnings, fields) };
     },
   }),
@@ -114,17 +114,17 @@ export const snapshotRestoreCommand = command({
     "directory as persistent_state_path: raftkv --start 3.",
   arguments: {
     file: argument(
-      filePath,
+      filePathReader,
       'A file that "snapshot save" of raftkv or etcdctl has written, or an archive. "-" reads stdin',
     ),
     directory: optionalArgument(
-      directoryPath,
+      directoryPathReader,
       "The state directory of the new cluster. It must be empty or missing",
     ),
   },
   options: {
     servers: option("N", integer(1, MAX_MEMBERS), "Number of servers of the new cluster", "3"),
-    ...BUMP_OPTIONS,
+    ...REVISION_BUMP_OPTIONS,
     ...RESTORE_OPTIONS,
     ...RESTORE_TO_OPTIONS,
   },
@@ -133,9 +133,10 @@ export const snapshotRestoreCommand = command({
     'snapshot restore s3://backups/raftkv raft_state --at "10m ago"',
   ],
   async run({ file, directory, servers, ...flags }) {
-    const bump = bumpOf(flags);
+    const bump = revisionBumpFromFlags(flags);
     if (flags.to !== null) {
-      if (directory === null && bump === 0 && !("servers" in flags.given)) return restoreTo(file, flags);
+      if (directory === null && bump === 0 && !("servers" in flags.given))
+        return restoreSenderService(file, flags);
       throw new UsageError(
         "--to excludes DIRECTORY, --servers and --bump-revision: the member decides those",
       );
@@ -143,7 +144,7 @@ export const snapshotRestoreCommand = command({
     if (flags.order !== null || flags.tls !== null) throw new UsageError("--order and --tls need --to");
     if (directory === null)
       throw new UsageError("DIRECTORY is missing: raftkv snapshot restore FILE DIRECTORY");
-    const archive = restoredArchiveOf(file, flags, "an archive");
+    const archive = detectArchiveSource(file, flags, "an archive");
     await using input = await inputFile(file);
     using line = new ProgressLine();
     const fs = new OsFileSystem();
@@ -152,7 +153,7 @@ export const snapshotRestoreCommand = command({
         ? openSnapshotSource(fs, input.path, bump, (step, bytes, totalBytes) =>
             line.show(`${step}: ${Math.floor((100 * bytes) / totalBytes)} %`),
           )
-        : openArchiveSource(archive, bump, commandReadContext(line));
+        : openArchiveSource(archive, bump, archiveReadContextForCli(line));
     const { clusterId, position, keys, revision, archived, ...restored } = await restoreClusterFiles(
       fs,
       open,

@@ -3,11 +3,11 @@ import { LOG_LEVELS } from "../../../base/observability/log-line.ts";
 import { configureLogging } from "../../../base/observability/logger.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command, flag, option } from "../../shared/command.ts";
-import { retention } from "../../shared/values.ts";
-import { COPY_OPTIONS, createFollowDependencies, SOURCE } from "./sides.ts";
+import { retentionSecondsReader } from "../../shared/values.ts";
+import { REPLICATION_OPTIONS, createFollowDependencies, SOURCE_ARGUMENT } from "./sides.ts";
 import { StandbyAgent } from "../../../standby/agent.ts";
 import { reload } from "../../../standby/loading.ts";
-import { done } from "../../shared/result.ts";
+import { successResult } from "../../shared/result.ts";
 
 /**
  * Garbage collection is forced above this RSS. Otherwise buffers of snapshots and comparisons pile up to hundreds of
@@ -16,7 +16,7 @@ import { done } from "../../shared/result.ts";
 const GC_THRESHOLD_RSS_BYTES = 160 * 1024 * 1024;
 const GC_CHECK_INTERVAL_MS = 250;
 
-function limitGarbage(): void {
+function startPeriodicGc(): void {
   let collectedBytes = 0;
   setInterval(() => {
     const bytes = process.memoryUsage.rss();
@@ -34,11 +34,16 @@ export const followRunCommand = command({
     "Makes the empty cluster at --address a standby, copies every revision of SOURCE to it, and compares both. It changes no data at the " +
     "source, limits what it asks of it, and needs the rights of root at both sides. Runs until it is stopped, or the standby has taken over. A second one waits, " +
     "and steps in when the first fails.",
-  arguments: { source: SOURCE },
+  arguments: { source: SOURCE_ARGUMENT },
   options: {
-    "compare-every": option("TIME", retention, "The pause between two comparisons of all keys", "5m"),
+    "compare-every": option(
+      "TIME",
+      retentionSecondsReader,
+      "The pause between two comparisons of all keys",
+      "5m",
+    ),
     reload: flag("Replace the standby's data, even if it is held or full, and exit"),
-    ...COPY_OPTIONS,
+    ...REPLICATION_OPTIONS,
     "log-level": option("LEVEL", oneOf(LOG_LEVELS), "The least level that is logged", "info"),
   },
   sharedOptions: connectionOptions(10),
@@ -49,16 +54,16 @@ export const followRunCommand = command({
     configureLogging(values["log-level"]);
     const parts = await createFollowDependencies(values, 1000 * values["compare-every"]);
     await (await parts.createScratch()).close();
-    limitGarbage();
+    startPeriodicGc();
     if (values.reload) {
       const revision = await reload(parts);
-      return done(`The standby has the source's revision ${revision}. Follow it without --reload.`, {
+      return successResult(`The standby has the source's revision ${revision}. Follow it without --reload.`, {
         revision,
       });
     }
     const agent = new StandbyAgent(parts);
     // Connect before the service starts, so that a refusal fails the command instead of only being logged.
-    await agent.begin();
+    await agent.initializeStandby();
     return {
       kind: "service",
       name: "follow",

@@ -1,19 +1,24 @@
 import { printable } from "../../../base/observability/printable.ts";
 import { isoTimeText } from "../../../backup/archive/coverage-text.ts";
-import { phaseOf } from "../../../health/standby-phase.ts";
-import { costText, holdReasonOf, lagMsOf, standbyProblems } from "../../../health/standby.ts";
+import { standbyPhaseOf } from "../../../health/standby-phase.ts";
+import {
+  sourceLoadText,
+  replicationHaltReason,
+  standbyLagMs,
+  standbyProblems,
+} from "../../../health/standby.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 import type { StandbyState } from "../../../net/wire/wire.ts";
-import { storedNotesOf } from "../../../standby/notes.ts";
+import { storedNotesOrDefaults } from "../../../standby/notes.ts";
 import { StandbyClient } from "../../../standby/standby-client.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command } from "../../shared/command.ts";
-import { done } from "../../shared/result.ts";
+import { successResult } from "../../shared/result.ts";
 import { formerSourceReport } from "./former-source.ts";
-import { standbySide } from "./sides.ts";
+import { standbyAccessFromFlags } from "./sides.ts";
 
 /** Maps each phase to the JSON field `state`, which keeps the values of release 0.4. */
-const STATES = {
+const LEGACY_STATE_BY_PHASE = {
   loading: "loading",
   following: "following",
   held: "following",
@@ -33,49 +38,53 @@ export const followStatusCommand = command({
   sharedOptions: connectionOptions(5),
   examples: ["follow status --address 10.0.1.1:2379"],
   async run(values) {
-    const side = await standbySide(values);
-    using standby = new StandbyClient({ standby: side, clock: systemClock, patienceMs: values.timeout });
+    const side = await standbyAccessFromFlags(values);
+    using standby = new StandbyClient({ standby: side, clock: systemClock, retryTimeoutMs: values.timeout });
     const state = await standby.requireState();
     const source = state.isOpen ? await formerSourceReport(state, side) : { problems: [], notes: [] };
     const { notes } = source;
     const problems = [...source.problems, ...standbyProblems(state).map(({ text }) => text)];
-    const lines = [...linesOf(state), ...problems, ...notes.map((note) => `note: ${note}`)];
+    const lines = [...standbyStatusLines(state), ...problems, ...notes.map((note) => `note: ${note}`)];
     return {
-      ...done(lines.map((line) => printable(line)).join("\n"), { ...jsonOf(state), problems, notes }),
+      ...successResult(lines.map((line) => printable(line)).join("\n"), {
+        ...standbyStatusJson(state),
+        problems,
+        notes,
+      }),
       exitCode: Number(problems.length > 0),
     };
   },
 });
 
-function linesOf(state: StandbyState): readonly string[] {
+function standbyStatusLines(state: StandbyState): readonly string[] {
   const { revision, loads, isOpen } = state;
-  const { source, sourceRevision, equalMs, equalRevision, loadReason, cost } = storedNotesOf(state);
+  const { source, sourceRevision, equalMs, equalRevision, loadReason, cost } = storedNotesOrDefaults(state);
   if (isOpen) return [`The cluster has taken over from ${source.join(",")}, and is no standby any more.`];
-  const lagMs = lagMsOf(state);
+  const lagMs = standbyLagMs(state);
   return [
     `source:        ${source.join(",")}`,
-    `phase:         ${phaseOf(state).name}`,
+    `phase:         ${standbyPhaseOf(state).name}`,
     `revision:      ${revision}; the source was last seen at ${sourceRevision}`,
     `lag:           ${lagMs === null ? "unknown" : `${(lagMs / 1000).toFixed(2)} s`}`,
     `proven equal:  ${equalMs === 0 ? "not yet" : `${isoTimeText(equalMs)}, at revision ${equalRevision}`}`,
     `loads:         ${loads}${loads === 0 ? "" : `; the last because ${loadReason}`}`,
-    `asked for:     ${cost ? costText(cost) : "not counted: the agent or this member runs release 0.4"}`,
+    `asked for:     ${cost ? sourceLoadText(cost) : "not counted: the agent or this member runs release 0.4"}`,
   ];
 }
 
-function jsonOf(state: StandbyState): object {
+function standbyStatusJson(state: StandbyState): object {
   const { revision, loads, isOpen } = state;
   const { source, sourceRevision, equalMs, equalRevision, loadReason, cost, awaitsUsers, hasFrozenUsers } =
-    storedNotesOf(state);
-  const phase = phaseOf(state).name;
+    storedNotesOrDefaults(state);
+  const phase = standbyPhaseOf(state).name;
   return {
-    state: STATES[phase],
+    state: LEGACY_STATE_BY_PHASE[phase],
     phase,
-    heldBecause: holdReasonOf(state),
+    heldBecause: replicationHaltReason(state),
     source,
     revision,
     sourceRevision,
-    lagMs: isOpen ? null : lagMsOf(state),
+    lagMs: isOpen ? null : standbyLagMs(state),
     equalRevision,
     equalAt: equalMs === 0 ? null : isoTimeText(equalMs),
     loads,

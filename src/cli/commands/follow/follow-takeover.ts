@@ -5,14 +5,14 @@ import { StandbyClient } from "../../../standby/standby-client.ts";
 import { abortTakeover, planWithLostSource } from "../../../standby/takeover/exits.ts";
 import {
   corruptAlarmIds,
-  fenceIdOf,
-  hasOnlyFence,
-  isFence,
+  fenceAlarmMemberId,
+  checkFenceAlarm,
+  isFenceAlarmId,
   setFence,
   FENCE_INEFFECTIVE_MESSAGE,
   refusesWrites,
 } from "../../../standby/rpc/fence.ts";
-import { probeAuthEnabled, followRefusal, requireRoot } from "../../../standby/rpc/calls.ts";
+import { probeAuthEnabled, followPreconditionError, requireRoot } from "../../../standby/rpc/calls.ts";
 import type { ClusterLink, ClusterAccess } from "../../../standby/rpc/link.ts";
 import { advertisedAddresses } from "../../../standby/members.ts";
 import { hasUnsafeFence } from "../../../standby/users.ts";
@@ -20,14 +20,20 @@ import { UNSAFE_FENCE_WARNING, type TakeoverPlan } from "../../../standby/takeov
 import { Takeover } from "../../../standby/takeover/takeover.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command, flag, option } from "../../shared/command.ts";
-import { ALLOW_WEAK } from "../../shared/options.ts";
-import { done, UsageError, type Job } from "../../shared/result.ts";
-import { askAtTerminal, printRemark } from "../../shared/terminal.ts";
-import { freeText } from "../../shared/values.ts";
-import { COPY_OPTIONS, createFollowDependencies, SOURCE, SOURCE_OPTIONS, sourceSide } from "./sides.ts";
+import { ALLOW_WEAK_CERTIFICATES_FLAG } from "../../shared/options.ts";
+import { successResult, UsageError, type Job } from "../../shared/result.ts";
+import { askAtTerminal, printNotice } from "../../shared/terminal.ts";
+import { anyTextReader } from "../../shared/values.ts";
+import {
+  REPLICATION_OPTIONS,
+  createFollowDependencies,
+  SOURCE_ARGUMENT,
+  SOURCE_OPTIONS,
+  sourceAccessFromFlags,
+} from "./sides.ts";
 
-const YES = flag("Go on without asking");
-const STANDALONE_FENCE_ID = fenceIdOf("");
+const YES_FLAG = flag("Go on without asking");
+const STANDALONE_FENCE_ID = fenceAlarmMemberId("");
 
 export const followTakeoverCommand = command({
   name: "follow takeover",
@@ -35,19 +41,19 @@ export const followTakeoverCommand = command({
   details:
     "Shows its plan, and asks. Then it fences the source, copies the rest, tells you to stop the source, and opens the standby when every " +
     "member of the source is known to be stopped. It refuses while the standby is behind or differs. After an interruption, repeat it.",
-  arguments: { source: SOURCE },
+  arguments: { source: SOURCE_ARGUMENT },
   options: {
-    yes: YES,
+    yes: YES_FLAG,
     abort: flag("Lift the fence, unless the standby is open already. The source must run"),
     stopped: option(
       "NAMES",
-      freeText,
+      anyTextReader,
       "Members of the source that you have stopped for good, with commas. It spares the wait for a restart, and covers those that cannot be reached",
     ),
     "source-is-lost": flag(
       "Open the standby without the source, and bump its revision. The last writes may be missing",
     ),
-    ...COPY_OPTIONS,
+    ...REPLICATION_OPTIONS,
   },
   sharedOptions: connectionOptions(10),
   examples: [
@@ -59,15 +65,16 @@ export const followTakeoverCommand = command({
     configureLogging("warn");
     const parts = await createFollowDependencies(values, 0);
     const standby = new StandbyClient(parts);
-    if (values.abort) return jobOf({ lines: [], run: () => abortTakeover(parts, standby) }, true);
-    if (values["source-is-lost"]) return jobOf(await planWithLostSource(parts, standby), values.yes);
+    if (values.abort) return confirmAndRunJob({ lines: [], run: () => abortTakeover(parts, standby) }, true);
+    if (values["source-is-lost"])
+      return confirmAndRunJob(await planWithLostSource(parts, standby), values.yes);
     await (await parts.createScratch()).close();
     const takeover = new Takeover(
       parts,
       standby,
       values.stopped?.split(",").map((name) => name.trim()) ?? [],
     );
-    return jobOf(await takeover.plan(), values.yes, () => takeover[Symbol.dispose]());
+    return confirmAndRunJob(await takeover.plan(), values.yes, () => takeover[Symbol.dispose]());
   },
 });
 
@@ -76,24 +83,24 @@ export const followFenceCommand = command({
   summary: "Make etcd refuse writes, before a move in place",
   details:
     "Raises the fence of a takeover without a standby, so that clients can keep running while you stop the members.",
-  arguments: { source: SOURCE },
+  arguments: { source: SOURCE_ARGUMENT },
   options: {
-    yes: YES,
+    yes: YES_FLAG,
     abort: flag("Lift the fence, also that of a standby which is gone"),
     ...SOURCE_OPTIONS,
-    "allow-weak-certificates": ALLOW_WEAK,
+    "allow-weak-certificates": ALLOW_WEAK_CERTIFICATES_FLAG,
   },
   examples: ["follow fence 10.0.0.1:2379"],
   async run(values) {
-    const side = await sourceSide(values);
+    const side = await sourceAccessFromFlags(values);
     const source = await connectSource(side, systemClock);
     await requireRoot(source);
-    return jobOf(await (values.abort ? planUnfence : planFence)(side, source), values.yes);
+    return confirmAndRunJob(await (values.abort ? planUnfence : planFence)(side, source), values.yes);
   },
 });
 
 async function planFence(side: ClusterAccess, source: ClusterLink): Promise<TakeoverPlan> {
-  await hasOnlyFence(source, STANDALONE_FENCE_ID);
+  await checkFenceAlarm(source, STANDALONE_FENCE_ID);
   const members = (await advertisedAddresses(source)).join() || "MEMBER";
   const lines = [
     `The cluster at ${source.address} will refuse all writes until it is converted, or you use --abort.`,
@@ -106,13 +113,13 @@ async function planFence(side: ClusterAccess, source: ClusterLink): Promise<Take
   const run = async (): Promise<string> => {
     await setFence(source, STANDALONE_FENCE_ID, true);
     if (await refusesWrites(source)) return "The source is fenced.";
-    throw followRefusal(FENCE_INEFFECTIVE_MESSAGE);
+    throw followPreconditionError(FENCE_INEFFECTIVE_MESSAGE);
   };
   return { lines, run };
 }
 
 async function planUnfence(side: ClusterAccess, source: ClusterLink): Promise<TakeoverPlan> {
-  const fences = (await corruptAlarmIds(source)).filter(isFence);
+  const fences = (await corruptAlarmIds(source)).filter(isFenceAlarmId);
   const risk =
     "The source is fenced for a standby. If that one has taken over, or does so later, both clusters take writes.";
   // Some etcd releases let clients change users while writes are fenced. Warn even if authentication is off now,
@@ -123,20 +130,20 @@ async function planUnfence(side: ClusterAccess, source: ClusterLink): Promise<Ta
   const run = async (): Promise<string> => {
     for (const fence of fences) await setFence(source, fence, false);
     if ((await corruptAlarmIds(source)).length > 0)
-      throw followRefusal("the source still has an alarm CORRUPT, and refuses writes");
+      throw followPreconditionError("the source still has an alarm CORRUPT, and refuses writes");
     return fences.length > 0 ? `The fence is lifted.${warning}` : "The source is not fenced.";
   };
   return { lines: fences.some((fence) => fence !== STANDALONE_FENCE_ID) ? [risk] : [], run };
 }
 
-function jobOf(plan: TakeoverPlan, isAgreed: boolean, interrupt: () => void = () => {}): Job {
+function confirmAndRunJob(plan: TakeoverPlan, isAgreed: boolean, interrupt: () => void = () => {}): Job {
   return {
     kind: "job",
     async run(signal) {
       signal.addEventListener("abort", interrupt);
-      for (const line of plan.lines) await printRemark(line);
+      for (const line of plan.lines) await printNotice(line);
       if (!isAgreed && plan.lines.length > 0) {
-        if (!process.stdin.isTTY) throw followRefusal("nothing was changed: go on with --yes");
+        if (!process.stdin.isTTY) throw followPreconditionError("nothing was changed: go on with --yes");
         await askAtTerminal("Go on?", signal);
       }
       const ask = (question: string): Promise<boolean> =>
@@ -144,8 +151,8 @@ function jobOf(plan: TakeoverPlan, isAgreed: boolean, interrupt: () => void = ()
           () => true,
           () => false,
         );
-      const outcome = await plan.run((line) => void printRemark(line), isAgreed ? undefined : ask);
-      return done(outcome, { plan: plan.lines, outcome });
+      const outcome = await plan.run((line) => void printNotice(line), isAgreed ? undefined : ask);
+      return successResult(outcome, { plan: plan.lines, outcome });
     },
   };
 }

@@ -3,14 +3,14 @@ import { PLAIN_DIALER } from "../../../net/dialer.ts";
 import { probePort } from "../../../net/dialing/port-probe.ts";
 import type { StandbyState } from "../../../net/wire/wire.ts";
 import type { ClusterAccess } from "../../../standby/rpc/link.ts";
-import { storedNotesOf } from "../../../standby/notes.ts";
+import { storedNotesOrDefaults } from "../../../standby/notes.ts";
 import { identifyServerAt } from "../../../standby/members.ts";
-import { runningSourceText } from "../../../standby/source.ts";
+import { formerSourceRunningWarning } from "../../../standby/source.ts";
 
 /** How the command reaches the new cluster. */
-type Connection = Pick<ClusterAccess, "addresses" | "dialer">;
+type ConnectionSettings = Pick<ClusterAccess, "addresses" | "dialer">;
 
-interface Report {
+interface FormerSourceReport {
   readonly problems: readonly string[];
   readonly notes: readonly string[];
 }
@@ -19,11 +19,14 @@ interface Report {
  * Probes the addresses of the standby's former source. A server there is a problem only if it has the source's cluster
  * id, because addresses can be reused.
  */
-export async function formerSourceReport(state: StandbyState, own: Connection): Promise<Report> {
-  const { source, advertised, sourceClusterId } = storedNotesOf(state);
+export async function formerSourceReport(
+  state: StandbyState,
+  own: ConnectionSettings,
+): Promise<FormerSourceReport> {
+  const { source, advertised, sourceClusterId } = storedNotesOrDefaults(state);
   const addresses = [...new Set([...source, ...advertised])];
-  const ids = await Promise.all(addresses.map((address) => clusterAt(address, own)));
-  const running = runningSourceText(
+  const ids = await Promise.all(addresses.map((address) => probeClusterId(address, own)));
+  const running = formerSourceRunningWarning(
     state,
     addresses.filter((_, at) => ids[at] === sourceClusterId),
   );
@@ -41,7 +44,7 @@ export async function formerSourceReport(state: StandbyState, own: Connection): 
  * Resolves to the cluster id at `address`: null if the port is closed, "" if the server gives none. Sends no password,
  * token or secret.
  */
-async function clusterAt(address: string, own: Connection): Promise<string | null> {
+async function probeClusterId(address: string, own: ConnectionSettings): Promise<string | null> {
   if ((await probePort(address)) !== "open") return null;
   const answers = await Promise.all(
     [own.dialer.with(() => []), PLAIN_DIALER].map((dialer) =>

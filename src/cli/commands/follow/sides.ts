@@ -2,7 +2,7 @@
 import { randomBytes, randomInt, X509Certificate } from "node:crypto";
 import { statfs } from "node:fs/promises";
 import { ScratchFile } from "../../../backup/archive/scratch-file.ts";
-import { limitSize } from "../../../base/config/amounts.ts";
+import { sizeLimitReader } from "../../../base/config/amounts.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
 import { readPem } from "../../../net/grpc/tls/tls-pem.ts";
@@ -13,26 +13,31 @@ import { commonNameOf } from "../../../net/grpc/tls/tls-admission.ts";
 import { probePort } from "../../../net/dialing/port-probe.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 import { clientTls } from "../../../net/tls.ts";
-import { SourceBudget } from "../../../standby/rpc/budget.ts";
+import { SourceRateLimiter } from "../../../standby/rpc/budget.ts";
 import type { ClusterAccess } from "../../../standby/rpc/link.ts";
 import type { FollowDependencies } from "../../../standby/dependencies.ts";
-import { dialerOf, type ConnectionFlags } from "../../shared/client-command.ts";
+import { createCommandDialer, type ConnectionFlags } from "../../shared/client-command.ts";
 import { argument, option, type CommonValues, type ValuesOf } from "../../shared/command.ts";
-import { connectionTargetOf, tlsFilesOf } from "../../shared/connection/destination.ts";
-import { accountsIn, askPassword, currentAccounts, withLogin } from "../../shared/password.ts";
+import { resolveConnectionTarget, resolveTlsFiles } from "../../shared/connection/destination.ts";
+import { readCandidateAccounts, askPassword, reloadAccounts, withLogin } from "../../shared/password.ts";
 import { UsageError } from "../../shared/result.ts";
-import { directoryPath, filePath, reachableAddresses, utf8Text } from "../../shared/values.ts";
-import { refuseCopiedPod } from "../../kubernetes/copied-pod.ts";
+import {
+  directoryPathReader,
+  filePathReader,
+  dialAddressesReader,
+  utf8TextReader,
+} from "../../shared/values.ts";
+import { refusePodFromOtherNamespace } from "../../kubernetes/copied-pod.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 
 const REPLICATION_BATCH_BYTES = 512 * 1024;
-const SOURCE_LOAD_LIMITS = { maxRestMs: 3_600_000, backlogBytes: 8 * 1024 * 1024 };
+const SOURCE_LOAD_LIMITS = { maxThrottleDelayMs: 3_600_000, maxWatchBacklogBytes: 8 * 1024 * 1024 };
 
 /** The SOURCE argument. It stays unparsed text, because an "https://" scheme enables TLS. */
-export const SOURCE = argument(
+export const SOURCE_ARGUMENT = argument(
   {
-    expected: reachableAddresses.expected,
-    read: (text) => (reachableAddresses.read(text) === null ? null : text),
+    expected: dialAddressesReader.expected,
+    read: (text) => (dialAddressesReader.read(text) === null ? null : text),
   },
   "The client URLs of the source, which is etcd or RaftKV, with commas. Give all members",
 );
@@ -40,35 +45,35 @@ export const SOURCE = argument(
 export const SOURCE_OPTIONS = {
   "source-tls": option(
     "DIRECTORY",
-    filePath,
+    filePathReader,
     "Call the source with TLS, with ca.crt, tls.crt and tls.key in this directory",
   ),
-  "source-cacert": option("FILE", filePath, "Call the source with TLS, and trust the CAs in this file"),
-  "source-cert": option("FILE", filePath, "The client certificate for the source. Needs --source-key"),
-  "source-key": option("FILE", filePath, "The key of --source-cert"),
+  "source-cacert": option("FILE", filePathReader, "Call the source with TLS, and trust the CAs in this file"),
+  "source-cert": option("FILE", filePathReader, "The client certificate for the source. Needs --source-key"),
+  "source-key": option("FILE", filePathReader, "The key of --source-cert"),
   "source-user": option(
     "NAME[:PASSWORD]",
-    utf8Text,
+    utf8TextReader,
     "Log in to the source as this user, who needs the role root",
   ),
   "source-password-file": option(
     "FILE",
-    filePath,
+    filePathReader,
     "Read the password of --source-user from the first line of this file",
   ),
 };
 
-export const COPY_OPTIONS = {
+export const REPLICATION_OPTIONS = {
   ...SOURCE_OPTIONS,
   "compare-rate": option(
     "SIZE",
-    limitSize,
+    sizeLimitReader,
     "How much a comparison reads from the source in a second. 0 is no limit",
     "8MiB",
   ),
   "temp-dir": option(
     "DIRECTORY",
-    directoryPath,
+    directoryPathReader,
     "Has room for a snapshot of the source, and up to 1 GiB of its changes. If not given, TMPDIR or /var/tmp",
   ),
 };
@@ -78,24 +83,24 @@ type SourceValues = ValuesOf<typeof SOURCE_OPTIONS> &
 type StandbyValues = ValuesOf<ConnectionFlags> & CommonValues;
 
 /** Builds the source's connection settings from the --source-* flags. Rejects with UsageError or RaftKvError. */
-export async function sourceSide(values: SourceValues): Promise<ClusterAccess> {
+export async function sourceAccessFromFlags(values: SourceValues): Promise<ClusterAccess> {
   const { source, given, "source-user": user, "source-password-file": file } = values;
   if (user === null && file !== null) throw new UsageError("--source-password-file needs --source-user");
   const own = Object.entries(given).flatMap(([name, text]) =>
     name.startsWith("source-") ? [[name.slice("source-".length), text]] : [],
   );
   try {
-    const files = tlsFilesOf(Object.fromEntries(own), {}, source);
+    const files = resolveTlsFiles(Object.fromEntries(own), {}, source);
     const allowsWeak = values["allow-weak-certificates"];
     const dialer = new Dialer(
       files && clientTls({ files, allowsPlain: false, allowsWeak, onProblem: () => {} }),
     );
-    const logins = loginsOf(user === null ? [] : await sourceAccounts(user, file), file);
+    const logins = reloadingAccountProvider(user === null ? [] : await sourceAccounts(user, file), file);
     const metrics = (address: string): Promise<string> => fetchFrom(address, "/metrics", files);
     const certificateName = files?.cert ? commonNameOf(new X509Certificate(readPem(files.cert))) : "";
     return {
       name: "source",
-      addresses: reachableAddresses.read(source) ?? [],
+      addresses: dialAddressesReader.read(source) ?? [],
       dialer,
       logins,
       metrics,
@@ -103,34 +108,34 @@ export async function sourceSide(values: SourceValues): Promise<ClusterAccess> {
     };
   } catch (error) {
     if (error instanceof UsageError) throw new UsageError(error.message.replaceAll("--", "--source-"));
-    throw errorForSide("source", error);
+    throw errorNamingCluster("source", error);
   }
 }
 
 async function sourceAccounts(user: string, file: string | null): Promise<readonly Account[]> {
-  if (file !== null) return accountsIn(file, user);
+  if (file !== null) return readCandidateAccounts(file, user);
   const [, name = user, given] = /^([^:]+):(.+)$/s.exec(user) ?? [];
   const password = given ?? askPassword(`Password of ${user} at the source: `, "--source-password-file");
   return [{ name, password }];
 }
 
 /** Builds the standby's connection settings. ETCDCTL_* variables are ignored, because they may be meant for the source. */
-export async function standbySide(values: StandbyValues): Promise<ClusterAccess> {
+export async function standbyAccessFromFlags(values: StandbyValues): Promise<ClusterAccess> {
   try {
-    const { addresses, tlsFiles, user } = await connectionTargetOf(values, false);
+    const { addresses, tlsFiles, user } = await resolveConnectionTarget(values, false);
     const accounts = user === null ? [] : await withLogin(user, async (given) => given);
     return {
       name: "standby",
       addresses,
-      dialer: dialerOf(values, tlsFiles),
-      logins: loginsOf(accounts, user?.passwordFile ?? null),
+      dialer: createCommandDialer(values, tlsFiles),
+      logins: reloadingAccountProvider(accounts, user?.passwordFile ?? null),
     };
   } catch (error) {
-    throw error instanceof UsageError ? error : errorForSide("standby", error);
+    throw error instanceof UsageError ? error : errorNamingCluster("standby", error);
   }
 }
 
-function errorForSide(name: ClusterAccess["name"], cause: unknown): RaftKvError {
+function errorNamingCluster(name: ClusterAccess["name"], cause: unknown): RaftKvError {
   return new RaftKvError(
     cause instanceof RaftKvError ? cause.code : "io",
     `for the ${name}: ${describeError(cause)}`,
@@ -142,11 +147,11 @@ function errorForSide(name: ClusterAccess["name"], cause: unknown): RaftKvError 
  * Returns a provider that rereads the password file for each login. It also offers the previous password, because a
  * password change may not have reached the standby yet.
  */
-function loginsOf(first: readonly Account[], file: string | null): ClusterAccess["logins"] {
+function reloadingAccountProvider(first: readonly Account[], file: string | null): ClusterAccess["logins"] {
   let latest = first;
   let former: readonly Account[] = [];
   return async () => {
-    const current = await currentAccounts(file, latest);
+    const current = await reloadAccounts(file, latest);
     if (!Bun.deepEquals(current, latest)) former = latest;
     latest = current;
     return [...latest, ...former];
@@ -155,13 +160,13 @@ function loginsOf(first: readonly Account[], file: string | null): ClusterAccess
 
 /** Builds the dependencies of the standby's agent from the flags. Rejects with UsageError or RaftKvError. */
 export async function createFollowDependencies(
-  values: SourceValues & StandbyValues & ValuesOf<typeof COPY_OPTIONS>,
+  values: SourceValues & StandbyValues & ValuesOf<typeof REPLICATION_OPTIONS>,
   compareEveryMs: number,
 ): Promise<FollowDependencies> {
-  refuseCopiedPod();
-  const [source, standby] = [await sourceSide(values), await standbySide(values)];
+  refusePodFromOtherNamespace();
+  const [source, standby] = [await sourceAccessFromFlags(values), await standbyAccessFromFlags(values)];
   const directory = values["temp-dir"] ?? spoolDirectory();
-  const budget = new SourceBudget(systemClock, {
+  const budget = new SourceRateLimiter(systemClock, {
     ...SOURCE_LOAD_LIMITS,
     readBytesPerSecond: values["compare-rate"] || Infinity,
   });
@@ -171,17 +176,17 @@ export async function createFollowDependencies(
     standby: { ...standby, logins: async () => [...(await standby.logins()), ...(await source.logins())] },
     clock: systemClock,
     log: createLogger("follow"),
-    patienceMs: values.timeout,
+    retryTimeoutMs: values.timeout,
     compareEveryMs,
-    stepBytes: REPLICATION_BATCH_BYTES,
-    createScratch: (bytes = 0) => createScratch(directory, bytes),
+    maxWriteBytes: REPLICATION_BATCH_BYTES,
+    createScratch: (bytes = 0) => createScratchFile(directory, bytes),
     probePort,
     newAgentId: () => randomInt(1, 2 ** 48),
     newSecret: () => randomBytes(32).toString("base64url"),
   };
 }
 
-async function createScratch(directory: string, bytes: number): Promise<ScratchFile> {
+async function createScratchFile(directory: string, bytes: number): Promise<ScratchFile> {
   const disk = await statfs(directory).catch(() => null);
   // A file system without a limit reports no blocks.
   const freeBytes = disk === null || disk.blocks === 0 ? Infinity : disk.bavail * disk.bsize;

@@ -2,13 +2,13 @@ import { clientCommand } from "../../shared/client-command.ts";
 import { argument, flag } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyOrPrefixFields } from "../../shared/keys.ts";
 import { UsageError } from "../../shared/result.ts";
-import { utf8Text } from "../../shared/values.ts";
+import { utf8TextReader } from "../../shared/values.ts";
 
 export const deleteCommand = clientCommand({
   name: "delete",
   summary: "Delete a key, or all keys with a prefix",
   details: "Prints how many keys were deleted. If that is none, the exit code is 1.",
-  arguments: { key: argument(utf8Text, "The key, or the prefix") },
+  arguments: { key: argument(utf8TextReader, "The key, or the prefix") },
   options: {
     prefix: flag("Delete all keys that begin with KEY, at once"),
     ...BASE64_OPTION,

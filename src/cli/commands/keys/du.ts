@@ -3,12 +3,12 @@ import { integer } from "../../../base/config/value-reader.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import { MAX_CHILDREN, type Size, type Sizes } from "../../../engine/kv/sizes/size-types.ts";
-import { CHILDREN } from "../../../net/wire/sizes-codec.ts";
+import { CHILD_SIZES_RPC } from "../../../net/wire/sizes-codec.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option, optionalArgument } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToText } from "../../shared/keys.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
-import { utf8Text } from "../../shared/values.ts";
+import { utf8TextReader } from "../../shared/values.ts";
 
 export const duCommand = clientCommand({
   name: "du",
@@ -17,10 +17,10 @@ export const duCommand = clientCommand({
     "Prints keys, bytes and bytes of history for each child of PREFIX, the largest first. A child is a key, or a prefix up " +
     "to the next slash. Bytes are those of keys and values. History is earlier versions and deleted keys, back to the " +
     "last compaction. No value is read.",
-  arguments: { PREFIX: optionalArgument(utf8Text, "Only keys that begin with this") },
+  arguments: { PREFIX: optionalArgument(utf8TextReader, "Only keys that begin with this") },
   options: {
     limit: option("N", integer(1, MAX_CHILDREN), "Print this many children, and the sum of the others", "20"),
-    separator: option("TEXT", utf8Text, "What ends the name of a child", "/"),
+    separator: option("TEXT", utf8TextReader, "What ends the name of a child", "/"),
     ...BASE64_OPTION,
   },
   timeoutSeconds: 30,
@@ -37,34 +37,34 @@ export const duCommand = clientCommand({
       byName: false,
       withoutDeleted: false,
     };
-    const sizes = await connection.callIfKnown(CHILDREN, query, "to show sizes");
+    const sizes = await connection.callOrAdviseUpgrade(CHILD_SIZES_RPC, query, "to show sizes");
     const stderr = sizes.partial ? "keys that you may not read are left out" : null;
     return {
       kind: "done",
       exitCode: 0,
-      output: { stdout: tableOf(sizes), stderr, json: jsonOf(prefix, sizes) },
+      output: { stdout: renderSizeTable(sizes), stderr, json: sizeReportJson(prefix, sizes) },
     };
   },
 });
 
-function tableOf({ children, others, otherChildren, total }: Sizes): string {
+function renderSizeTable({ children, others, otherChildren, total }: Sizes): string {
   return renderTable(
     ["KEYS", "BYTES".padStart(SIZE_WIDTH), "HISTORY", "NAME"],
     [
-      ...children.map(({ name, size }) => row(size, keyToText(Buffer.from(name, "latin1")))),
-      ...(otherChildren > 0 ? [row(others, `(${otherChildren} more)`)] : []),
-      row(total, "(total)"),
+      ...children.map(({ name, size }) => sizeRow(size, keyToText(Buffer.from(name, "latin1")))),
+      ...(otherChildren > 0 ? [sizeRow(others, `(${otherChildren} more)`)] : []),
+      sizeRow(total, "(total)"),
     ],
   );
 }
 
 const SIZE_WIDTH = "12.3 MB".length;
 
-function row({ keys, bytes, historyBytes }: Size, name: string): readonly Cell[] {
+function sizeRow({ keys, bytes, historyBytes }: Size, name: string): readonly Cell[] {
   return [keys, ...[bytes, historyBytes].map((size) => formatSize(size).padStart(SIZE_WIDTH)), name];
 }
 
-function jsonOf(
+function sizeReportJson(
   prefix: string,
   { revision, total, children, others, otherChildren, partial }: Sizes,
 ): object {

@@ -4,9 +4,9 @@ import { clientCommand } from "../../shared/client-command.ts";
 import { argument, flag, option } from "../../shared/command.ts";
 import { printKeys } from "../../shared/key-listing.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson, keyToText } from "../../shared/keys.ts";
-import { done } from "../../shared/result.ts";
-import { utf8Text } from "../../shared/values.ts";
-import { openReadTarget, READING_OPTIONS } from "./past-options.ts";
+import { successResult } from "../../shared/result.ts";
+import { utf8TextReader } from "../../shared/values.ts";
+import { openReadTarget, POINT_IN_TIME_OPTIONS } from "./past-options.ts";
 
 export const getCommand = clientCommand({
   name: "get",
@@ -15,7 +15,7 @@ export const getCommand = clientCommand({
     "A pipe or a file gets the exact value and a newline. At a terminal, control characters are escaped. " +
     "If the key does not exist, stdout stays empty and the exit code is 1. With --prefix, " +
     'the output is that of "raftkv list".',
-  arguments: { key: argument(utf8Text, "The key, or the prefix") },
+  arguments: { key: argument(utf8TextReader, "The key, or the prefix") },
   options: {
     prefix: flag("List all keys that begin with KEY"),
     consistency: option(
@@ -24,10 +24,10 @@ export const getCommand = clientCommand({
       "linearizable: the newest value. local: what any one server has, which may be old, but works without a leader",
       "linearizable",
     ),
-    ...READING_OPTIONS,
+    ...POINT_IN_TIME_OPTIONS,
     ...BASE64_OPTION,
   },
-  usesVariables: ({ from }) => from === null,
+  usesEtcdctlVariables: ({ from }) => from === null,
   timeoutSeconds: 5,
   examples: [
     "get greeting",
@@ -39,20 +39,20 @@ export const getCommand = clientCommand({
     const { key, prefix, consistency, base64, json } = values;
     const bytes = argumentBytes(key, base64);
     await using cleanup = new AsyncDisposableStack();
-    const { past, revision, fields } = await openReadTarget(values, cleanup);
+    const { historySource, revision, extraJsonFields } = await openReadTarget(values, cleanup);
     const range = (prefix ? keysWithPrefix : singleKey)(bytes.toString("latin1"));
     const query = { range, revision, serializable: consistency === "local" };
-    if (prefix) return await printKeys(past, query, json, fields);
-    const [found] = (await Array.fromAsync(past.keys(query))).flat();
+    if (prefix) return await printKeys(historySource, query, json, extraJsonFields);
+    const [found] = (await Array.fromAsync(historySource.keys(query))).flat();
     const name = keyToJson(bytes);
     if (found !== undefined) {
       const value = Buffer.from(found.value, "latin1");
-      return done(value, { key: name, found: true, value: keyToJson(value), ...fields });
+      return successResult(value, { key: name, found: true, value: keyToJson(value), ...extraJsonFields });
     }
     const output = {
       stdout: null,
       stderr: `no such key: ${keyToText(bytes)}`,
-      json: { key: name, found: false, value: null, ...fields },
+      json: { key: name, found: false, value: null, ...extraJsonFields },
     };
     return { kind: "done", exitCode: 1, output };
   },

@@ -5,7 +5,7 @@ import {
   USE_ARCHIVE_HINT,
   type HistorySource,
 } from "../../../backup/undo/history-source.ts";
-import { formatZonedTime, localZone, type PastPoint } from "../../../backup/undo/past-point.ts";
+import { formatZonedTime, localZone, type RevisionOrTime } from "../../../backup/undo/past-point.ts";
 import { keyBytes } from "../../../backup/undo/cluster-history-source.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
 import { encodeText } from "../../../base/text.ts";
@@ -17,17 +17,17 @@ import { argument, flag, option } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToText, valueToText } from "../../shared/keys.ts";
 import { UsageError } from "../../shared/result.ts";
 import { tableLines, type Cell } from "../../shared/table.ts";
-import { printAll, printRemark, printText, printData } from "../../shared/terminal.ts";
-import { pastPoint, utf8Text } from "../../shared/values.ts";
-import { FROM_OPTIONS, openHistorySource } from "./past-options.ts";
+import { printAll, printNotice, printText, printData } from "../../shared/terminal.ts";
+import { revisionOrTimeReader, utf8TextReader } from "../../shared/values.ts";
+import { FROM_ARCHIVE_OPTIONS, openHistorySource } from "./past-options.ts";
 
 /** A longer history is printed as several tables, so that it need not fit into memory. */
-const TABLE_ROWS = 10_000;
+const MAX_ROWS_PER_TABLE = 10_000;
 /**
  * A table also ends after this many bytes of keys and values. Keys are not truncated, so a row limit alone does not
  * bound memory.
  */
-const TABLE_BYTES = 64 * 1024 * 1024;
+const MAX_BYTES_PER_TABLE = 64 * 1024 * 1024;
 
 export const historyCommand = clientCommand({
   name: "history",
@@ -35,14 +35,18 @@ export const historyCommand = clientCommand({
   details:
     "The oldest change comes first. The table shows the beginning of long values. With --json, each change is a line of " +
     "JSON with the whole value. If there is no change, the exit code is 1.",
-  arguments: { key: argument(utf8Text, "The key, or the prefix") },
+  arguments: { key: argument(utf8TextReader, "The key, or the prefix") },
   options: {
     prefix: flag("Show the changes of all keys that begin with KEY"),
-    since: option("REVISION|TIME", pastPoint, "Only changes from then on, such as 1h, 14:05 or a revision"),
-    ...FROM_OPTIONS,
+    since: option(
+      "REVISION|TIME",
+      revisionOrTimeReader,
+      "Only changes from then on, such as 1h, 14:05 or a revision",
+    ),
+    ...FROM_ARCHIVE_OPTIONS,
     ...BASE64_OPTION,
   },
-  usesVariables: ({ from }) => from === null,
+  usesEtcdctlVariables: ({ from }) => from === null,
   timeoutSeconds: 30,
   examples: ["history greeting", "history /services/ --prefix --since 1h"],
   async run(values) {
@@ -53,22 +57,22 @@ export const historyCommand = clientCommand({
     const past = await openHistorySource(values, null, cleanup);
     const zone = since?.kind === "time" ? since.zone : localZone();
     const start = await revisionBeforePoint(past, since);
-    const first = await firstRevisionOf(past, since, start, zone);
+    const first = await firstRevisionToShow(past, since, start, zone);
     const range = prefix ? keysWithPrefix(key) : singleKey(key);
     const query = { range, withValues: true, ...(first === null ? {} : { firstRevision: first }) };
     let count = 0;
     let isPartial = false;
     async function* pages(): AsyncGenerator<readonly HistoryChange[]> {
       for await (const page of first === Infinity ? [] : past.changes(query)) {
-        const changes = page.changes.filter((change) => isSince(change, since, start));
+        const changes = page.changes.filter((change) => matchesSinceOption(change, since, start));
         count += changes.length;
         isPartial ||= page.isPartial;
         yield changes;
       }
     }
     if (json) await printAll(jsonLines(pages(), zone), printData);
-    else await printAll(tables(pages(), zone, prefix), printText);
-    if (isPartial) await printRemark("keys that you may not read are left out");
+    else await printAll(changeTableLines(pages(), zone, prefix), printText);
+    if (isPartial) await printNotice("keys that you may not read are left out");
     const hint = prefix ? "" : ". For the keys that begin with it, add --prefix";
     const stderr =
       count > 0
@@ -79,16 +83,16 @@ export const historyCommand = clientCommand({
 });
 
 /** Resolves to the first revision to show: null for the whole history, Infinity for none. Warns if earlier changes are gone. */
-async function firstRevisionOf(
+async function firstRevisionToShow(
   past: HistorySource,
-  since: PastPoint | null,
+  since: RevisionOrTime | null,
   start: RevisionTime,
   zone: string,
 ): Promise<Revision | null> {
   const { outcome, revision, timeMs } = start;
   if (outcome === "compacted" && revision > 1) {
     const oldest = revisionText({ revision, timeMs: timeMs || null, zone });
-    await printRemark(
+    await printNotice(
       past.kind === "cluster"
         ? `the history before ${oldest} is compacted. ${USE_ARCHIVE_HINT}`
         : `the archive begins at ${oldest}`,
@@ -105,7 +109,11 @@ async function firstRevisionOf(
  * Returns whether a change matches --since. If --since is a time, a change always matches if it has no timestamp, or if
  * its revision is later than `start`.
  */
-function isSince({ revision, stamp }: HistoryChange, since: PastPoint | null, start: RevisionTime): boolean {
+function matchesSinceOption(
+  { revision, stamp }: HistoryChange,
+  since: RevisionOrTime | null,
+  start: RevisionTime,
+): boolean {
   if (since === null) return true;
   return since.kind === "revision"
     ? revision >= since.revision
@@ -115,7 +123,7 @@ function isSince({ revision, stamp }: HistoryChange, since: PastPoint | null, st
 }
 
 /** Formats the changes as lines of a table. A long history is split into several tables to bound memory. */
-async function* tables(
+async function* changeTableLines(
   pages: AsyncIterable<readonly HistoryChange[]>,
   zone: string,
   withKey: boolean,
@@ -125,16 +133,16 @@ async function* tables(
   let bytes = 0;
   const takeTable = (): Iterable<string> => tableLines(headings, rows.splice(0)).map((line) => `${line}\n`);
   for await (const changes of pages) {
-    for (const change of changes) rows.push(cellsOf(change, zone, withKey));
+    for (const change of changes) rows.push(changeRowCells(change, zone, withKey));
     bytes += changes.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
-    if (rows.length < TABLE_ROWS && bytes < TABLE_BYTES) continue;
+    if (rows.length < MAX_ROWS_PER_TABLE && bytes < MAX_BYTES_PER_TABLE) continue;
     bytes = 0;
     yield* takeTable();
   }
   if (rows.length > 0) yield* takeTable();
 }
 
-function cellsOf(
+function changeRowCells(
   { revision, stamp, isDeletion, key, value }: HistoryChange,
   zone: string,
   withKey: boolean,

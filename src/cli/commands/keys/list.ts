@@ -5,8 +5,8 @@ import { flag, option, optionalArgument } from "../../shared/command.ts";
 import { printKeys } from "../../shared/key-listing.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
 import { UsageError } from "../../shared/result.ts";
-import { utf8Text } from "../../shared/values.ts";
-import { openReadTarget, READING_OPTIONS } from "./past-options.ts";
+import { utf8TextReader } from "../../shared/values.ts";
+import { openReadTarget, POINT_IN_TIME_OPTIONS } from "./past-options.ts";
 
 export const listCommand = clientCommand({
   name: "list",
@@ -14,15 +14,15 @@ export const listCommand = clientCommand({
   details:
     "All of them are from the same moment. The table shows the beginning of long values. With --json, each key is a line " +
     'of JSON: {"key":"…","value":"…","revision":5}. "raftkv import" reads these lines.',
-  arguments: { PREFIX: optionalArgument(utf8Text, "Only keys that begin with this") },
+  arguments: { PREFIX: optionalArgument(utf8TextReader, "Only keys that begin with this") },
   options: {
-    prefix: option("TEXT", utf8Text, "The same as PREFIX"),
+    prefix: option("TEXT", utf8TextReader, "The same as PREFIX"),
     limit: option("N", integer(1, 1_000_000_000), "Print at most this many keys"),
     "keys-only": flag("Print no values"),
-    ...READING_OPTIONS,
+    ...POINT_IN_TIME_OPTIONS,
     ...BASE64_OPTION,
   },
-  usesVariables: ({ from }) => from === null,
+  usesEtcdctlVariables: ({ from }) => from === null,
   timeoutSeconds: 5,
   examples: ["list", "list /services/ --keys-only", "list /services/ --at 14:05"],
   async run(values) {
@@ -30,7 +30,12 @@ export const listCommand = clientCommand({
     if (PREFIX !== null && prefix !== null) throw new UsageError("PREFIX and --prefix exclude each other");
     const range = keysWithPrefix(argumentBytes(PREFIX ?? prefix ?? "", base64).toString("latin1"));
     await using cleanup = new AsyncDisposableStack();
-    const { past, revision, fields } = await openReadTarget(values, cleanup);
-    return await printKeys(past, { range, revision, limit: limit ?? Infinity, keysOnly }, json, fields);
+    const { historySource, revision, extraJsonFields } = await openReadTarget(values, cleanup);
+    return await printKeys(
+      historySource,
+      { range, revision, limit: limit ?? Infinity, keysOnly },
+      json,
+      extraJsonFields,
+    );
   },
 });

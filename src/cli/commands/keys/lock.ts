@@ -3,11 +3,11 @@ import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import { onAbort, type TimeBudget } from "../../../client-core/budget.ts";
 import { hasCode } from "../../../client-core/errors.ts";
 import { HeldLease } from "../../../sdk/lease.ts";
-import { acquire, type Contender, type HeldLock } from "../../../sdk/locks.ts";
+import { acquire, type LockContender, type HeldLock } from "../../../sdk/locks.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, option } from "../../shared/command.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
-import { ttlSecondsReader, utf8Text } from "../../shared/values.ts";
+import { ttlSecondsReader, utf8TextReader } from "../../shared/values.ts";
 
 export const lockCommand = clientCommand({
   name: "lock",
@@ -19,7 +19,7 @@ export const lockCommand = clientCommand({
     "passed. It gets SIGKILL as soon as raftkv learns that the key of the lock was deleted.\n\n" +
     "The command can still run while another process has the lock: if raftkv is killed with SIGKILL, if raftkv or its " +
     "machine is paused, or until raftkv learns of a deleted key.",
-  arguments: { name: argument(utf8Text, "The name of the lock") },
+  arguments: { name: argument(utf8TextReader, "The name of the lock") },
   rest: "COMMAND",
   options: {
     ttl: option("TIME", ttlSecondsReader, "How long the lock stays taken if this machine fails", "30s"),
@@ -32,13 +32,15 @@ export const lockCommand = clientCommand({
     async run(signal) {
       using frontend = new FrontendConnection(addresses, timeout, dialer);
       await frontend.connect();
-      const connection = frontend.failover(login);
+      const connection = frontend.failoverConnection(login);
       // `acquire` would keep retrying after a KvError "unavailable". Converting it to RaftKvError makes the command
       // fail during an outage.
       const newLease = (budget: TimeBudget): Promise<HeldLease> =>
-        HeldLease.grant(connection, ttl, budget).catch((error: unknown) => frontend.rethrow(error));
+        HeldLease.grant(connection, ttl, budget).catch((error: unknown) =>
+          frontend.rethrowAsRaftKvError(error),
+        );
       await using lock = await waitForLock({ connection, name, value: "", newLease }, signal).catch(
-        (error: unknown) => (signal.aborted ? null : frontend.rethrow(error)),
+        (error: unknown) => (signal.aborted ? null : frontend.rethrowAsRaftKvError(error)),
       );
       const exitCode =
         lock === null || signal.aborted ? Number(signal.reason) : await runUnderLock(lock, rest, signal);
@@ -46,13 +48,16 @@ export const lockCommand = clientCommand({
       if (lock === null || !lock.signal.aborted) {
         return { kind: "done", exitCode, output: { stdout: null, stderr: null, json: null } };
       }
-      throw new RaftKvError("unavailable", `the lock ${JSON.stringify(name)} was lost: ${whyLost(lock)}`);
+      throw new RaftKvError(
+        "unavailable",
+        `the lock ${JSON.stringify(name)} was lost: ${lockLossReason(lock)}`,
+      );
     },
   }),
 });
 
 /** Acquires the lock. `signal` cancels only the wait, because the command needs the lock until it exits. */
-async function waitForLock(contender: Contender, signal: AbortSignal): Promise<HeldLock> {
+async function waitForLock(contender: LockContender, signal: AbortSignal): Promise<HeldLock> {
   using line = new ProgressLine();
   line.show(`waiting for the lock ${JSON.stringify(contender.name)}`);
   return await acquire(contender, { deadline: Infinity, signal });
@@ -63,7 +68,7 @@ function isKeyGone({ signal }: HeldLock): boolean {
   return hasCode(signal.reason.cause, "lockLost", "clusterChanged");
 }
 
-function whyLost(lock: HeldLock): string {
+function lockLossReason(lock: HeldLock): string {
   if (isKeyGone(lock)) return "its key is gone";
   return lock.lease.signal.aborted
     ? "the cluster did not renew it in time"

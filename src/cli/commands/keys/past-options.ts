@@ -11,46 +11,58 @@ import {
   type ResolvedPoint,
   type HistorySource,
 } from "../../../backup/undo/history-source.ts";
-import { formatZonedTime, PAST_POINT_FORMS, type PastPoint } from "../../../backup/undo/past-point.ts";
+import {
+  formatZonedTime,
+  REVISION_OR_TIME_SYNTAX,
+  type RevisionOrTime,
+} from "../../../backup/undo/past-point.ts";
 import { EtcdClient } from "../../../cli-client/etcd-client.ts";
 import { HistoryClient } from "../../../cli-client/history.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import { ARCHIVE_OPTIONS, archiveLocationReader } from "../../shared/archive/archive-options.ts";
-import { commandReadContext, openArchiveAt, FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
+import {
+  archiveReadContextForCli,
+  openArchiveAt,
+  FROM_CLUSTER_OPTION,
+} from "../../shared/archive/restore-options.ts";
 import { option, type ValuesOf } from "../../shared/command.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
 import { UsageError } from "../../shared/result.ts";
-import { printRemark } from "../../shared/terminal.ts";
-import { pastPoint } from "../../shared/values.ts";
+import { printNotice } from "../../shared/terminal.ts";
+import { revisionOrTimeReader } from "../../shared/values.ts";
 import { historyId } from "../../../backup/archive/coverage-text.ts";
 
-export const FROM_OPTIONS = {
+export const FROM_ARCHIVE_OPTIONS = {
   from: option(
     "ARCHIVE",
     archiveLocationReader,
     "Read the past from this continuous backup: a directory, or s3://BUCKET/PREFIX",
   ),
-  "from-cluster": FROM_CLUSTER,
+  "from-cluster": FROM_CLUSTER_OPTION,
   ...ARCHIVE_OPTIONS,
 };
 
-export const READING_OPTIONS = {
-  at: option("REVISION|TIME", pastPoint, `Read the keys as they were then: ${PAST_POINT_FORMS}`),
-  ...FROM_OPTIONS,
+export const POINT_IN_TIME_OPTIONS = {
+  at: option(
+    "REVISION|TIME",
+    revisionOrTimeReader,
+    `Read the keys as they were then: ${REVISION_OR_TIME_SYNTAX}`,
+  ),
+  ...FROM_ARCHIVE_OPTIONS,
 };
 
-type FromValues = ValuesOf<typeof FROM_OPTIONS>;
+type FromArchiveValues = ValuesOf<typeof FROM_ARCHIVE_OPTIONS>;
 
-interface Connection {
+interface ConnectionSettings {
   readonly addresses: readonly string[];
   readonly timeout: number;
   readonly dialer: Dialer;
 }
 
 /** Creates the clients for reading a cluster's history. They connect at their first call, and `cleanup` closes them. */
-export function openCluster(
-  { addresses, timeout, dialer }: Connection,
+export function openClusterHistory(
+  { addresses, timeout, dialer }: ConnectionSettings,
   cleanup: AsyncDisposableStack,
 ): { readonly etcd: EtcdClient; readonly cluster: HistorySource } {
   const etcd = cleanup.use(new EtcdClient(addresses, timeout, dialer));
@@ -61,8 +73,8 @@ export function openCluster(
 
 /** Opens the archive that --from names, or resolves to null without --from. `choose` picks one of the archived clusters. */
 export async function openArchive(
-  values: FromValues,
-  point: PastPoint | null,
+  values: FromArchiveValues,
+  point: RevisionOrTime | null,
   cleanup: AsyncDisposableStack,
   choose: (
     location: string,
@@ -83,13 +95,13 @@ export async function openArchive(
       each.clusterId === cluster.clusterId ? `${each.clusterId}.${each.branch}` : historyId(each),
     );
   if (others.length > 0) {
-    await printRemark(
+    await printNotice(
       `reading cluster ${historyId(cluster)} of the archive. --from-cluster reads another: ${others.join(", ")}`,
     );
   }
-  const reading = { store, ...commandReadContext(cleanup.use(new ProgressLine()), signal) };
+  const reading = { store, ...archiveReadContextForCli(cleanup.use(new ProgressLine()), signal) };
   return cleanup.use(
-    new ArchiveHistorySource(reading, cluster, (warning) => void printRemark(`warning: ${warning}`)),
+    new ArchiveHistorySource(reading, cluster, (warning) => void printNotice(`warning: ${warning}`)),
   );
 }
 
@@ -98,50 +110,53 @@ export async function openArchive(
  * or time `point` selects one.
  */
 export async function openHistorySource(
-  values: Connection & FromValues,
-  point: PastPoint | null,
+  values: ConnectionSettings & FromArchiveValues,
+  point: RevisionOrTime | null,
   cleanup: AsyncDisposableStack,
   signal?: AbortSignal,
 ): Promise<HistorySource> {
   const choose = (location: string, clusters: readonly HistoryCatalogue[]): HistoryCatalogue =>
     chooseCluster(location, clusters, values["from-cluster"], point);
-  return (await openArchive(values, point, cleanup, choose, signal)) ?? openCluster(values, cleanup).cluster;
+  return (
+    (await openArchive(values, point, cleanup, choose, signal)) ?? openClusterHistory(values, cleanup).cluster
+  );
 }
 
 /** The data source and the revision that --from and --at select. */
 export interface ReadTarget {
-  readonly past: HistorySource;
+  readonly historySource: HistorySource;
   /** The revision to read; null for the cluster's current keys. */
   readonly revision: Revision | null;
   /** Extra fields for the --json output. */
-  readonly fields: { readonly at?: object };
+  readonly extraJsonFields: { readonly at?: object };
 }
 
 /** Finds the revision that --at means, and reports it on stderr. Without --at, an archive is read at its newest revision. */
 export async function openReadTarget(
-  values: Connection & ValuesOf<typeof READING_OPTIONS>,
+  values: ConnectionSettings & ValuesOf<typeof POINT_IN_TIME_OPTIONS>,
   cleanup: AsyncDisposableStack,
   signal?: AbortSignal,
 ): Promise<ReadTarget> {
   const past = await openHistorySource(values, values.at, cleanup, signal);
-  if (values.at === null && past.kind === "cluster") return { past, revision: null, fields: {} };
+  if (values.at === null && past.kind === "cluster")
+    return { historySource: past, revision: null, extraJsonFields: {} };
   const found = await resolvePastPoint(
     past,
     values.at ?? { kind: "revision", revision: await newestRevision(past) },
   );
-  await printRemark(pointToText(found));
-  return { past, revision: found.revision, fields: { at: pointToJson(found) } };
+  await printNotice(resolvedPointText(found));
+  return { historySource: past, revision: found.revision, extraJsonFields: { at: resolvedPointJson(found) } };
 }
 
 /** Describes the revision that was read, and its time, for the user. */
-export function pointToText(point: ResolvedPoint): string {
+export function resolvedPointText(point: ResolvedPoint): string {
   const { askedMs, zone } = point;
   if (askedMs !== null)
     return `${formatZonedTime(askedMs, zone)} (time zone ${zone}) is ${revisionText(point)}`;
   return `at ${revisionText(point)}${point.timeMs === null ? "" : ` (time zone ${zone})`}`;
 }
 
-export function pointToJson({ revision, timeMs, askedMs, zone }: ResolvedPoint): object {
+export function resolvedPointJson({ revision, timeMs, askedMs, zone }: ResolvedPoint): object {
   const text = (ms: number | null): string | null => (ms === null ? null : formatZonedTime(ms, zone));
   return { revision, time: text(timeMs), asked: text(askedMs), zone };
 }

@@ -2,9 +2,9 @@ import { RaftKvError } from "../../../base/errors.ts";
 import { MAX_MESSAGE_BYTES } from "../../../net/wire/definition.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, option } from "../../shared/command.ts";
-import { done } from "../../shared/result.ts";
+import { successResult } from "../../shared/result.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson } from "../../shared/keys.ts";
-import { ttlSecondsReader, utf8Text } from "../../shared/values.ts";
+import { ttlSecondsReader, utf8TextReader } from "../../shared/values.ts";
 
 const NEWLINE = 0x0a;
 
@@ -13,8 +13,8 @@ export const putCommand = clientCommand({
   summary: "Set a key",
   details: "The command succeeds once the write is on the disks of a majority of the servers.",
   arguments: {
-    key: argument(utf8Text, "The key"),
-    value: argument(utf8Text, 'The value. "-" reads it from stdin, without the newline at its end'),
+    key: argument(utf8TextReader, "The key"),
+    value: argument(utf8TextReader, 'The value. "-" reads it from stdin, without the newline at its end'),
   },
   options: {
     ttl: option("TIME", ttlSecondsReader, "Delete the key after this time, unless it is set again"),
@@ -32,7 +32,7 @@ export const putCommand = clientCommand({
     const value = text === "-" ? await readStdin() : Buffer.from(text);
     const lease = ttl === null ? "0" : (await etcd.call("Lease/LeaseGrant", { TTL: ttl })).ID;
     await etcd.call("KV/Put", { key, value, lease });
-    return done("OK", { ok: true, key: keyToJson(key) });
+    return successResult("OK", { ok: true, key: keyToJson(key) });
   },
 });
 

@@ -2,11 +2,11 @@
 import { keyBytes } from "../../../backup/undo/cluster-history-source.ts";
 import type { UndoOperation } from "../../../backup/undo/undo.ts";
 import { SKIP_REASONS, type UndoTally } from "../../../backup/undo/undo-tally.ts";
-import { textOf, type ByteString } from "../../../base/byte-string.ts";
+import { decodeUtf8OrNull, type ByteString } from "../../../base/byte-string.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
 import { keyToText, valueToText } from "../../shared/keys.ts";
 
-const REASONS = {
+const SKIP_REASON_TEXTS = {
   changedAgain: "changed again",
   tooLarge: "the old value is too large for a transaction",
   leaseEnded: "the lease has ended",
@@ -21,7 +21,7 @@ export function planText(tally: UndoTally): string {
   );
   return [
     `would put ${keyCountText(tally.counts.put)} and delete ${tally.counts.delete}:`,
-    ...indented(writes, tally.writes),
+    ...indentWithOmittedCount(writes, tally.writes),
     ...skippedKeyLines(tally, MAX_SKIPPED_KEYS_IN_PLAN),
   ].join("\n");
 }
@@ -34,7 +34,7 @@ export function resultText(undo: UndoOperation, tally: UndoTally): string {
     revisions.length > 1
       ? ` in ${revisions.length} revisions, from ${revisions[0]} to ${revisions.at(-1)}`
       : revisions.map((revision) => ` in revision ${revision}`).join("");
-  const back = commandToUndo(undo);
+  const back = commandToRevertUndo(undo);
   const caveat = back?.includes("--to") ? " (this also takes back what others have written there since)" : "";
   return [
     tally.writes === 0 ? "no key was written" : `put ${keyCountText(put)} and deleted ${deleted}${where}`,
@@ -43,14 +43,14 @@ export function resultText(undo: UndoOperation, tally: UndoTally): string {
   ].join("\n");
 }
 
-export function tallyToJson({ counts, leftAlone }: UndoTally): object {
+export function tallyToJson({ counts, skippedKeys }: UndoTally): object {
   const listed = SKIP_REASONS.flatMap((reason) =>
-    leftAlone[reason].map((key) => ({ key: bytesToJson(key), reason })),
+    skippedKeys[reason].map((key) => ({ key: bytesToJson(key), reason })),
   );
   return { counts, leftAlone: listed };
 }
 
-export function samplesToJson({ samples }: UndoTally): readonly object[] {
+export function sampleWritesToJson({ samples }: UndoTally): readonly object[] {
   return samples.map(({ key, value }) => ({
     type: value === null ? "delete" : "put",
     key: bytesToJson(key),
@@ -58,36 +58,36 @@ export function samplesToJson({ samples }: UndoTally): readonly object[] {
 }
 
 /** Returns the command that takes back what `undo` has written; null if it has written nothing. */
-export function commandToUndo({
+export function commandToRevertUndo({
   applied,
   revisions,
-  hasLostAnswer,
+  hasUnknownOutcome,
   revisionBefore,
 }: UndoOperation): string | null {
   if (applied.commonPrefix === null) return null;
-  if (revisions.size === 1 && !hasLostAnswer) return `raftkv undo ${[...revisions].join()}`;
+  if (revisions.size === 1 && !hasUnknownOutcome) return `raftkv undo ${[...revisions].join()}`;
   return `raftkv undo ${prefixFlags(applied.commonPrefix)} --to ${revisionBefore}`;
 }
 
 /** Returns the flags that select a prefix, quoted for a shell. */
 function prefixFlags(prefix: ByteString): string {
   if (prefix === "") return "--all";
-  const text = textOf(prefix);
+  const text = decodeUtf8OrNull(prefix);
   if (text === null || /^-|[\p{C}\uFFFD]/u.test(text))
     return `--base64 --prefix ${keyBytes(prefix).toString("base64")}`;
   return `--prefix ${/^[\w/.:@-]+$/.test(text) ? text : `'${text.replaceAll("'", String.raw`'\''`)}'`}`;
 }
 
-function skippedKeyLines({ counts, leftAlone }: UndoTally, limit: number): readonly string[] {
+function skippedKeyLines({ counts, skippedKeys }: UndoTally, limit: number): readonly string[] {
   const lines = counts.unchanged === 0 ? [] : [`${keyCountText(counts.unchanged)} already as wanted`];
   for (const reason of SKIP_REASONS.filter((each) => counts[each] > 0)) {
-    const listed = indented(leftAlone[reason].slice(0, limit).map(keyText), counts[reason]);
-    lines.push(`${keyCountText(counts[reason])} left alone (${REASONS[reason]}):`, ...listed);
+    const listed = indentWithOmittedCount(skippedKeys[reason].slice(0, limit).map(keyText), counts[reason]);
+    lines.push(`${keyCountText(counts[reason])} left alone (${SKIP_REASON_TEXTS[reason]}):`, ...listed);
   }
   return lines;
 }
 
-function indented(lines: readonly string[], total: number): readonly string[] {
+function indentWithOmittedCount(lines: readonly string[], total: number): readonly string[] {
   const more = total > lines.length ? [`and ${total - lines.length} more`] : [];
   return [...lines, ...more].map((line) => `  ${line}`);
 }

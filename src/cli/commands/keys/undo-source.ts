@@ -2,11 +2,15 @@
  * Chooses the archived history that `undo --from` reads. It must be the running cluster's own, unless the user names
  * another cluster.
  */
-import { checkObjectAncestry, sharedIndex, type AppliedLineage } from "../../../backup/archive/ancestry.ts";
+import {
+  checkObjectAncestry,
+  lastCommonIndex,
+  type AppliedLineage,
+} from "../../../backup/archive/ancestry.ts";
 import type { HistoryCatalogue } from "../../../backup/archive/catalogue.ts";
-import { chooseCluster, isBeforeEntry } from "../../../backup/archive/choice.ts";
+import { chooseCluster, reachesPointByIndex } from "../../../backup/archive/choice.ts";
 import { coverageText, historyId } from "../../../backup/archive/coverage-text.ts";
-import type { PastPoint } from "../../../backup/undo/past-point.ts";
+import type { RevisionOrTime } from "../../../backup/undo/past-point.ts";
 import {
   resolvePastPoint,
   type ResolvedPoint,
@@ -16,7 +20,8 @@ import {
 import type { UndoGoal } from "../../../backup/undo/undo.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 
-const ADVICE = "To copy keys from another cluster, give --from-cluster ID with --prefix and --to";
+const FOREIGN_CLUSTER_ADVICE =
+  "To copy keys from another cluster, give --from-cluster ID with --prefix and --to";
 
 export interface RunningCluster extends AppliedLineage {
   readonly clusterId: string;
@@ -31,30 +36,30 @@ export function historyToUndoFrom(
   histories: readonly HistoryCatalogue[],
   running: RunningCluster,
   namedId: string | null,
-  { kind, point }: { readonly kind: UndoGoal["kind"]; readonly point: PastPoint },
+  { kind, point }: { readonly kind: UndoGoal["kind"]; readonly point: RevisionOrTime },
 ): HistoryCatalogue {
   if (namedId !== null || histories.length === 0) {
     const named = chooseCluster(location, histories, namedId, point);
     if (kind === "to" || isHistoryOfCluster(named, running)) return named;
-    throw refusal(
+    throw foreignHistoryError(
       `a revision of cluster ${historyId(named)} cannot be undone in cluster ${running.clusterId}, which has another history`,
     );
   }
   const own = histories.filter(({ clusterId }) => clusterId === running.clusterId);
   if (own.length === 0)
-    throw refusal(
+    throw foreignHistoryError(
       `${location} is not an archive of the running cluster ${running.clusterId}, but of ${histories.map(historyId).join(", ")}`,
     );
   const usable = own.filter((each) => {
-    const shared = sharedIndex(each, running);
+    const shared = lastCommonIndex(each, running);
     // If no log checksum proves that the cluster continues this history, accept it only if it is the newest. An older
     // history is doubtful: the backup agent left it because it could not confirm that the cluster continued it.
     if (isHistoryOfCluster(each, running))
       return shared > 0 || own.every(({ branch }) => branch <= each.branch);
-    return kind === "to" && isBeforeEntry(each, point, shared);
+    return kind === "to" && reachesPointByIndex(each, point, shared);
   });
   if (usable.length > 0) return chooseCluster(location, usable, null, point, Date.now(), histories);
-  throw refusal(
+  throw foreignHistoryError(
     `the running cluster has another history than ${location}: ${own.map(coverageText).join("; ")}`,
   );
 }
@@ -74,17 +79,20 @@ export function isHistoryOfCluster(
  * cluster's own archive when there are no log checksums to compare. A mismatch rejects with RaftKvError, unless the
  * user has named the history to copy keys from it.
  */
-export async function hasSameStamp(
+export async function verifyLastRevisionTime(
   archive: HistorySource,
   cluster: HistorySource,
   isNamed: boolean,
   kind: UndoGoal["kind"],
 ): Promise<boolean> {
   const revision = await newestRevision(archive);
-  const [archived, running] = [await archive.moment({ revision }), await cluster.moment({ revision })];
+  const [archived, running] = [
+    await archive.lookUpRevisionTime({ revision }),
+    await cluster.lookUpRevisionTime({ revision }),
+  ];
   if (running.outcome === "found" && running.timeMs === archived.timeMs) return true;
   if (isNamed && (kind === "to" || running.outcome === "compacted")) return false;
-  throw refusal(
+  throw foreignHistoryError(
     `the archive may have another history: the running cluster does not confirm its last revision, ${revision}`,
   );
 }
@@ -96,14 +104,14 @@ export async function hasSameStamp(
 export async function findArchivedPoint(
   archive: HistorySource,
   cluster: HistorySource,
-  point: PastPoint,
+  point: RevisionOrTime,
 ): Promise<ResolvedPoint> {
-  const known = point.kind === "time" ? await cluster.moment({ timeMs: point.timeMs }) : null;
+  const known = point.kind === "time" ? await cluster.lookUpRevisionTime({ timeMs: point.timeMs }) : null;
   if (known?.outcome !== "found") return resolvePastPoint(archive, point);
   await resolvePastPoint(archive, { kind: "revision", revision: known.revision });
   return resolvePastPoint(cluster, point);
 }
 
-function refusal(problem: string): RaftKvError {
-  return new RaftKvError("failedPrecondition", `${problem}. ${ADVICE}`);
+function foreignHistoryError(problem: string): RaftKvError {
+  return new RaftKvError("failedPrecondition", `${problem}. ${FOREIGN_CLUSTER_ADVICE}`);
 }

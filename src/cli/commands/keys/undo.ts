@@ -2,7 +2,7 @@ import { isTerminal } from "../../../base/observability/is-terminal.ts";
 import type { HistoryCatalogue } from "../../../backup/archive/catalogue.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { resolvePastPoint, type ResolvedPoint } from "../../../backup/undo/history-source.ts";
-import type { PastPoint } from "../../../backup/undo/past-point.ts";
+import type { RevisionOrTime } from "../../../backup/undo/past-point.ts";
 import { BatchFile } from "../../../backup/batch-file.ts";
 import type { UndoStep } from "../../../backup/undo/undo-step.ts";
 import { UndoOperation, type UndoContext, type UndoGoal } from "../../../backup/undo/undo.ts";
@@ -17,13 +17,24 @@ import { flag, option, optionalArgument } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
 import { UsageError, type FinishedResult } from "../../shared/result.ts";
-import { askAtTerminal, printRemark, printText } from "../../shared/terminal.ts";
-import { pastPoint, utf8Text } from "../../shared/values.ts";
-import { FROM_OPTIONS, openArchive, openCluster, pointToJson, pointToText } from "./past-options.ts";
-import { commandToUndo, planText, resultText, samplesToJson, tallyToJson } from "./undo-report.ts";
-import { findArchivedPoint, historyToUndoFrom, isHistoryOfCluster, hasSameStamp } from "./undo-source.ts";
-import { callBackup } from "../../shared/archive/backup-calls.ts";
-import { sharedIndex } from "../../../backup/archive/ancestry.ts";
+import { askAtTerminal, printNotice, printText } from "../../shared/terminal.ts";
+import { revisionOrTimeReader, utf8TextReader } from "../../shared/values.ts";
+import {
+  FROM_ARCHIVE_OPTIONS,
+  openArchive,
+  openClusterHistory,
+  resolvedPointJson,
+  resolvedPointText,
+} from "./past-options.ts";
+import { commandToRevertUndo, planText, resultText, sampleWritesToJson, tallyToJson } from "./undo-report.ts";
+import {
+  findArchivedPoint,
+  historyToUndoFrom,
+  isHistoryOfCluster,
+  verifyLastRevisionTime,
+} from "./undo-source.ts";
+import { callBackupService } from "../../shared/archive/backup-calls.ts";
+import { lastCommonIndex } from "../../../backup/archive/ancestry.ts";
 
 /** How often a failed call is retried. With BACKOFF, the pauses add up to 13 s. */
 const MAX_RETRIES = 7;
@@ -45,31 +56,35 @@ export const undoCommand = clientCommand({
     ),
   },
   options: {
-    prefix: option("TEXT", utf8Text, "Only keys that begin with this"),
-    to: option("REVISION|TIME", pastPoint, 'Make the keys what they were then, such as 14:05 or "10m ago"'),
+    prefix: option("TEXT", utf8TextReader, "Only keys that begin with this"),
+    to: option(
+      "REVISION|TIME",
+      revisionOrTimeReader,
+      'Make the keys what they were then, such as 14:05 or "10m ago"',
+    ),
     all: flag("With --to: all keys, instead of a prefix"),
     yes: flag("Do not ask"),
     "dry-run": flag("Show the plan, and change nothing"),
-    ...FROM_OPTIONS,
+    ...FROM_ARCHIVE_OPTIONS,
     ...BASE64_OPTION,
   },
   timeoutSeconds: 30,
   examples: ["undo 1042", "undo 1042 --prefix /services/", 'undo --prefix /services/ --to "10m ago"'],
   async run(values) {
-    const { kind, point } = targetOf(values);
+    const { kind, point } = undoGoalFromFlags(values);
     const range = keysWithPrefix(argumentBytes(values.prefix ?? "", values.base64).toString("latin1"));
     return {
       kind: "job",
       async run(signal) {
         await using cleanup = new AsyncDisposableStack();
-        const { etcd, cluster } = openCluster(values, cleanup);
+        const { etcd, cluster } = openClusterHistory(values, cleanup);
         const frontend = cleanup.use(new FrontendClient(values.address, values.timeout, values.dialer));
         let [isOwnArchive, isTraced] = [false, false];
         const choose = async (
           location: string,
           clusters: readonly HistoryCatalogue[],
         ): Promise<HistoryCatalogue> => {
-          const running = await callBackup(values, "ReadLineage", {}).catch(async (error: unknown) => {
+          const running = await callBackupService(values, "ReadLineage", {}).catch(async (error: unknown) => {
             if (!isUnimplemented(error)) throw error;
             return { ...(await frontend.call("Status", {})), appliedIndex: Infinity, waypoints: [] };
           });
@@ -78,22 +93,30 @@ export const undoCommand = clientCommand({
             point,
           });
           isOwnArchive = isHistoryOfCluster(history, running);
-          isTraced = sharedIndex(history, running) > 0;
+          isTraced = lastCommonIndex(history, running) > 0;
           return history;
         };
         const source = (await openArchive(values, point, cleanup, choose, signal)) ?? cluster;
         if (isOwnArchive && !isTraced)
-          isOwnArchive = await hasSameStamp(source, cluster, values["from-cluster"] !== null, kind);
+          isOwnArchive = await verifyLastRevisionTime(source, cluster, values["from-cluster"] !== null, kind);
         const found = await (isOwnArchive
           ? findArchivedPoint(source, cluster, point)
           : resolvePastPoint(source, point));
-        if (!values.json) await printRemark(pointToText(found));
+        if (!values.json) await printNotice(resolvedPointText(found));
         const file = cleanup.use(await BatchFile.create<UndoStep>(spoolDirectory()));
-        const progress = cleanup.use(new Progress());
-        const context = { etcd, cluster, source, file, signal, mayRetry, onProgress: progress.show };
+        const progress = cleanup.use(new UndoProgress());
+        const context = {
+          etcd,
+          cluster,
+          source,
+          file,
+          signal,
+          mayRetry: backOffIfRetriesLeft,
+          onProgress: progress.show,
+        };
         const undo = await UndoOperation.plan(context, { kind, revision: found.revision, range });
         progress.endPlanning(undo.planned.total);
-        if (undo.isPartial) await printRemark("keys that you may not read are left out");
+        if (undo.hasUnreadableKeys) await printNotice("keys that you may not read are left out");
         if (undo.planned.writes === 0 || values["dry-run"]) return planResult(undo, found);
         if (!values.json) await printText(`${planText(undo.planned)}\n`);
         if (!values.yes) await confirm(undo, values.json, signal);
@@ -103,12 +126,12 @@ export const undoCommand = clientCommand({
   },
 });
 
-function targetOf(values: {
+function undoGoalFromFlags(values: {
   readonly revision: number | null;
-  readonly to: PastPoint | null;
+  readonly to: RevisionOrTime | null;
   readonly prefix: string | null;
   readonly all: boolean;
-}): { readonly kind: UndoGoal["kind"]; readonly point: PastPoint } {
+}): { readonly kind: UndoGoal["kind"]; readonly point: RevisionOrTime } {
   const { revision, to, prefix, all } = values;
   if (prefix !== null && all) throw new UsageError("--prefix and --all exclude each other");
   if (revision !== null && to !== null) throw new UsageError("REVISION and --to exclude each other");
@@ -119,7 +142,7 @@ function targetOf(values: {
   return { kind: "to", point: to };
 }
 
-async function mayRetry(failures: number): Promise<boolean> {
+async function backOffIfRetriesLeft(failures: number): Promise<boolean> {
   if (failures > MAX_RETRIES) return false;
   await Bun.sleep(backoffMs(BACKOFF, failures));
   return true;
@@ -131,7 +154,7 @@ async function confirm(undo: UndoOperation, json: boolean, signal: AbortSignal):
       "failedPrecondition",
       "nothing was changed: there is no terminal to ask at, so give --yes",
     );
-  if (json || !isTerminal("stdout")) await printRemark(planText(undo.planned));
+  if (json || !isTerminal("stdout")) await printNotice(planText(undo.planned));
   await askAtTerminal("Go on?", signal);
 }
 
@@ -143,12 +166,12 @@ function planResult(undo: UndoOperation, found: ResolvedPoint): FinishedResult {
       : planned.total > 0
         ? resultText(undo, planned)
         : "nothing to undo";
-  const ok = isComplete(planned);
+  const ok = hasNoConflictsOrOversizedKeys(planned);
   const plan = {
     applied: false,
-    at: pointToJson(found),
+    at: resolvedPointJson(found),
     ...tallyToJson(planned),
-    firstWrites: samplesToJson(planned),
+    firstWrites: sampleWritesToJson(planned),
   };
   return { kind: "done", exitCode: ok ? 0 : 1, output: { stdout, stderr: null, json: { ok, ...plan } } };
 }
@@ -169,17 +192,17 @@ async function applyAndReport(
   const again = `run the command again${kind === "to" ? ` with --to ${found.revision}` : ""}`;
   const advice = failure?.code === "permissionDenied" ? `check your login and --prefix, and ${again}` : again;
   const message = failure && `${failure.message}. The undo is not complete: ${advice}`;
-  const ok = failure === null && isComplete(undo.applied);
+  const ok = failure === null && hasNoConflictsOrOversizedKeys(undo.applied);
   const json = {
     ok,
     applied: true,
-    at: pointToJson(found),
+    at: resolvedPointJson(found),
     ...tallyToJson(undo.applied),
     revisions: [...undo.revisions].toSorted((a, b) => a - b),
-    undoWith: commandToUndo(undo),
+    undoWith: commandToRevertUndo(undo),
     ...(failure && { error: { code: failure.code, message } }),
   };
-  const isUnknown = failure !== null && undo.hasLostAnswer && undo.applied.writes === 0;
+  const isUnknown = failure !== null && undo.hasUnknownOutcome && undo.applied.writes === 0;
   const stdout = isUnknown ? "it is unknown whether keys were written" : resultText(undo, undo.applied);
   return {
     kind: "done",
@@ -188,27 +211,27 @@ async function applyAndReport(
   };
 }
 
-function isComplete({ counts }: UndoOperation["planned"]): boolean {
+function hasNoConflictsOrOversizedKeys({ counts }: UndoOperation["planned"]): boolean {
   return counts.changedAgain + counts.tooLarge === 0;
 }
 
 /** Shows progress as one updating line at a terminal, and otherwise as a log line every few seconds. */
-class Progress implements Disposable {
+class UndoProgress implements Disposable {
   readonly #line = new ProgressLine();
-  #total: number | null = null;
+  #plannedKeyCount: number | null = null;
   #loggedAtMs = performance.now();
 
   readonly show: UndoContext["onProgress"] = (phase, keys) => {
-    const text = `${phase}: ${keys}${this.#total === null ? "" : ` of ${this.#total}`} keys`;
+    const text = `${phase}: ${keys}${this.#plannedKeyCount === null ? "" : ` of ${this.#plannedKeyCount}`} keys`;
     this.#line.show(text);
     if (isTerminal("stderr") || performance.now() - this.#loggedAtMs < LOG_INTERVAL_MS) return;
     this.#loggedAtMs = performance.now();
-    printRemark(text).catch(() => {});
+    printNotice(text).catch(() => {});
   };
 
   /** Records the plan's number of keys, and clears the progress line so that the plan can be printed. */
   endPlanning(total: number): void {
-    this.#total = total;
+    this.#plannedKeyCount = total;
     this.#line[Symbol.dispose]();
   }
 

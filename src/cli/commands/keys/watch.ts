@@ -15,9 +15,9 @@ import {
   keyOrPrefixFields,
   valueToText,
 } from "../../shared/keys.ts";
-import { isMember } from "../../shared/connection/chosen-address.ts";
+import { probeIsMember } from "../../shared/connection/chosen-address.ts";
 import { printText, printData } from "../../shared/terminal.ts";
-import { utf8Text } from "../../shared/values.ts";
+import { utf8TextReader } from "../../shared/values.ts";
 
 export const watchCommand = clientCommand({
   name: "watch",
@@ -27,7 +27,7 @@ export const watchCommand = clientCommand({
     "after an interruption, watch from the revision after the last one.\n\n" +
     'With --json, each change is a line of JSON: {"type":"put","key":"…","value":"…","revision":5} or ' +
     '{"type":"delete","key":"…","revision":6}.',
-  arguments: { key: argument(utf8Text, "The key, or the prefix") },
+  arguments: { key: argument(utf8TextReader, "The key, or the prefix") },
   options: {
     prefix: flag("Watch all keys that begin with KEY"),
     from: option(
@@ -50,7 +50,7 @@ export const watchCommand = clientCommand({
       async run(signal) {
         using frontend = new FrontendConnection(addresses, timeout, dialer);
         // A member serves watches even without a leader, so a watch that calls a member need not wait for one.
-        const startsLocally = await isMember(address, timeout, dialer);
+        const startsLocally = await probeIsMember(address, timeout, dialer);
         // During an outage, keep waiting for a leader, but fail if no server is reachable.
         const onOutage = async (next: number): Promise<void> => {
           await frontend.connect().catch((cause: RaftKvError) => {
@@ -60,7 +60,7 @@ export const watchCommand = clientCommand({
         const options = { signal, startsLocally, onOutage, ...(from !== null && { fromRevision: from }) };
         try {
           for await (const kv of new ResumingWatch(
-            frontend.failover(login, !startsLocally),
+            frontend.failoverConnection(login, !startsLocally),
             range,
             options,
           )) {
@@ -69,7 +69,8 @@ export const watchCommand = clientCommand({
             countGarbage(line.length + kv.value.length);
           }
         } catch (error) {
-          if (!hasCode(error, "compacted", "permissionDenied", "unauthenticated")) frontend.rethrow(error);
+          if (!hasCode(error, "compacted", "permissionDenied", "unauthenticated"))
+            frontend.rethrowAsRaftKvError(error);
           throw new RaftKvError(
             "failedPrecondition",
             `the watch has ended: ${(error as Error).message.replace("the watch has ended: ", "")}`,

@@ -1,49 +1,49 @@
 /** `raftkv limit …`: sets, lists and removes the limits of prefixes and users. */
 import { RaftKvError } from "../../../base/errors.ts";
-import { callLimits } from "../../../cli-client/limits.ts";
+import { callLimitsService } from "../../../cli-client/limits.ts";
 import {
-  limitProblem,
+  limitValidationError,
   MAX_LIMIT_NAME_BYTES,
   MAX_LIMITS,
-  MEASURES,
+  LIMIT_MEASURES,
   type Limit,
   type LimitSubject,
-  type Measure,
+  type LimitMeasure,
 } from "../../../engine/kv/limits.ts";
 import { LIST_LIMITS, REMOVE_LIMIT, SET_LIMIT, type LimitStatus } from "../../../net/wire/limit-codec.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { flag, option, optionalArgument } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson, keyToText } from "../../shared/keys.ts";
-import { done, UsageError } from "../../shared/result.ts";
+import { successResult, UsageError } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
-import { authName, utf8Text } from "../../shared/values.ts";
-import { limitCount, limitSize, limitSizeText } from "../../../base/config/amounts.ts";
-import { withUserAsSubject } from "./user-option.ts";
+import { userOrRoleNameReader, utf8TextReader } from "../../shared/values.ts";
+import { countLimitReader, sizeLimitReader, formatSizeLimit } from "../../../base/config/amounts.ts";
+import { withUserFlagAsLimitTarget } from "./user-option.ts";
 
-const OPTION_OF = {
+const OPTION_NAME_BY_MEASURE = {
   keys: "keys",
   bytes: "bytes",
   writesPerSecond: "writes-per-second",
   writeBytesPerSecond: "write-bytes-per-second",
   readsPerSecond: "reads-per-second",
   readBytesPerSecond: "read-bytes-per-second",
-} as const satisfies Record<Measure, string>;
+} as const satisfies Record<LimitMeasure, string>;
 
-const PREFIX = optionalArgument(
-  utf8Text,
+const PREFIX_ARGUMENT = optionalArgument(
+  utf8TextReader,
   'The limit is for the keys that begin with this. "" stands for all keys',
 );
 
-const SUBJECT_OPTIONS = {
+const LIMIT_TARGET_OPTIONS = {
   "for-user": option(
     "NAME",
-    authName,
+    userOrRoleNameReader,
     "The limit is for the calls of this user. A colon is part of the name. Without a PREFIX, --user NAME does the same, and a second --user logs in",
   ),
   ...BASE64_OPTION,
 };
 
-export const limitSetCommand = withUserAsSubject(
+export const limitSetCommand = withUserFlagAsLimitTarget(
   clientCommand({
     name: "limit set",
     summary: "Limit the keys under a prefix, or the calls of a user",
@@ -52,20 +52,20 @@ export const limitSetCommand = withUserAsSubject(
       "deadline, or when too many wait. The numbers are for the whole cluster. The limit replaces an earlier one of the same prefix or user as a whole. " +
       `A cluster has at most ${MAX_LIMITS} limits, with names of up to ${MAX_LIMIT_NAME_BYTES} bytes. ` +
       `1MB is 1,000,000 bytes, and 1MiB is 1,048,576.`,
-    arguments: { prefix: PREFIX },
+    arguments: { prefix: PREFIX_ARGUMENT },
     options: {
-      keys: option("COUNT", limitCount, "Prefix quota: the most keys under the prefix"),
+      keys: option("COUNT", countLimitReader, "Prefix quota: the most keys under the prefix"),
       bytes: option(
         "SIZE",
-        limitSize,
+        sizeLimitReader,
         "Prefix quota: the most bytes of these keys and their values, without history",
       ),
-      "writes-per-second": option("COUNT", limitCount, "Rate of writes"),
-      "write-bytes-per-second": option("SIZE", limitSize, "Rate of the bytes that are written"),
-      "reads-per-second": option("COUNT", limitCount, "Rate of reads"),
-      "read-bytes-per-second": option("SIZE", limitSize, "Rate of the bytes that are read"),
+      "writes-per-second": option("COUNT", countLimitReader, "Rate of writes"),
+      "write-bytes-per-second": option("SIZE", sizeLimitReader, "Rate of the bytes that are written"),
+      "reads-per-second": option("COUNT", countLimitReader, "Rate of reads"),
+      "read-bytes-per-second": option("SIZE", sizeLimitReader, "Rate of the bytes that are read"),
       "dry-run": flag("Only count and log the calls that reach the limit"),
-      ...SUBJECT_OPTIONS,
+      ...LIMIT_TARGET_OPTIONS,
     },
     timeoutSeconds: 5,
     examples: [
@@ -73,17 +73,19 @@ export const limitSetCommand = withUserAsSubject(
       "limit set --user batch --read-bytes-per-second 20MB --dry-run",
     ],
     async run(values) {
-      const given = MEASURES.filter((measure) => values[OPTION_OF[measure]] !== null);
-      const numbers = Object.fromEntries(given.map((measure) => [measure, values[OPTION_OF[measure]]]));
-      const limit: Limit = { ...subjectOf(values), ...numbers, isDryRun: values["dry-run"] };
-      const problem = limitProblem(limit);
+      const given = LIMIT_MEASURES.filter((measure) => values[OPTION_NAME_BY_MEASURE[measure]] !== null);
+      const numbers = Object.fromEntries(
+        given.map((measure) => [measure, values[OPTION_NAME_BY_MEASURE[measure]]]),
+      );
+      const limit: Limit = { ...parseLimitedPrefixOrUser(values), ...numbers, isDryRun: values["dry-run"] };
+      const problem = limitValidationError(limit);
       if (problem !== null)
         throw new UsageError(
           given.length > 0 ? problem : `${problem}, such as --keys or --writes-per-second`,
         );
-      const { former } = await callLimits(values, SET_LIMIT, limit);
-      const lines = [`limited ${subjectText(limit)}: ${numbersText(limit)}`];
-      if (former !== null) lines.push(`this replaces: ${numbersText(former)}`);
+      const { former } = await callLimitsService(values, SET_LIMIT, limit);
+      const lines = [`limited ${limitTargetText(limit)}: ${limitValuesText(limit)}`];
+      if (former !== null) lines.push(`this replaces: ${limitValuesText(former)}`);
       if (limit.scope === "user") {
         const { users } = await values.etcd.call("Auth/UserList", {});
         const enabled = await values.etcd.isAuthEnabled();
@@ -94,7 +96,7 @@ export const limitSetCommand = withUserAsSubject(
         else if (!users.includes(values["for-user"] ?? ""))
           lines.push('there is no such user yet: see "raftkv user list"');
       }
-      return done(lines.join("\n"), {
+      return successResult(lines.join("\n"), {
         ok: true,
         limit: limitJson(limit),
         former: former && limitJson(former),
@@ -111,37 +113,43 @@ export const limitListCommand = clientCommand({
     "start, or from the last change of the limit.",
   timeoutSeconds: 5,
   async run(values) {
-    const { limits, silentMembers } = await callLimits(values, LIST_LIMITS, { local: false });
-    const table = renderTable(["FOR", "MEASURE", "LIMIT", "USED", "REACHED", "MODE"], limits.flatMap(rowsOf));
+    const { limits, silentMembers } = await callLimitsService(values, LIST_LIMITS, { local: false });
+    const table = renderTable(
+      ["FOR", "MEASURE", "LIMIT", "USED", "REACHED", "MODE"],
+      limits.flatMap(limitUsageRows),
+    );
     const silent = silentMembers.join(", ");
     const json = limits.map(({ limit, uses }) => ({
       ...limitJson(limit),
       used: Object.fromEntries(uses.map(({ measure, used }) => [measure, used ?? null])),
       reached: Object.fromEntries(uses.map(({ measure, reached }) => [measure, reached])),
     }));
-    const result = done(limits.length === 0 ? "there are no limits" : table, { limits: json, silentMembers });
+    const result = successResult(limits.length === 0 ? "there are no limits" : table, {
+      limits: json,
+      silentMembers,
+    });
     const stderr = silent === "" ? null : `the counts lack the members that did not answer: ${silent}`;
     return { ...result, output: { ...result.output, stderr } };
   },
 });
 
-export const limitRemoveCommand = withUserAsSubject(
+export const limitRemoveCommand = withUserFlagAsLimitTarget(
   clientCommand({
     name: "limit remove",
     summary: "Remove the limit of a prefix or a user",
-    arguments: { prefix: PREFIX },
-    options: SUBJECT_OPTIONS,
+    arguments: { prefix: PREFIX_ARGUMENT },
+    options: LIMIT_TARGET_OPTIONS,
     timeoutSeconds: 5,
     examples: ["limit remove /registry/events/", "limit remove --user batch"],
     async run(values) {
-      const subject = subjectOf(values);
-      const { former } = await callLimits(values, REMOVE_LIMIT, { ...subject, isDryRun: false });
+      const subject = parseLimitedPrefixOrUser(values);
+      const { former } = await callLimitsService(values, REMOVE_LIMIT, { ...subject, isDryRun: false });
       if (former === null)
         throw new RaftKvError(
           "failedPrecondition",
-          `there is no limit for ${subjectText(subject)}: see "raftkv limit list"`,
+          `there is no limit for ${limitTargetText(subject)}: see "raftkv limit list"`,
         );
-      return done(`removed the limit for ${subjectText(subject)}: ${numbersText(former)}`, {
+      return successResult(`removed the limit for ${limitTargetText(subject)}: ${limitValuesText(former)}`, {
         ok: true,
         former: limitJson(former),
       });
@@ -149,7 +157,7 @@ export const limitRemoveCommand = withUserAsSubject(
   }),
 );
 
-interface SubjectValues {
+interface LimitTargetValues {
   readonly prefix: string | null;
   readonly "for-user": string | null;
   readonly user: string | null;
@@ -158,7 +166,13 @@ interface SubjectValues {
 }
 
 /** Returns the prefix or user that the limit applies to. Throws UsageError. */
-function subjectOf({ prefix, "for-user": user, user: login, base64, ...rest }: SubjectValues): LimitSubject {
+function parseLimitedPrefixOrUser({
+  prefix,
+  "for-user": user,
+  user: login,
+  base64,
+  ...rest
+}: LimitTargetValues): LimitSubject {
   // A PREFIX together with a --user that has no password is refused. The operator probably wants to limit that user,
   // but --user would be read as the login, and the limit would apply to all users.
   const hasPassword =
@@ -173,26 +187,26 @@ function subjectOf({ prefix, "for-user": user, user: login, base64, ...rest }: S
   return { scope: "prefix", name: argumentBytes(prefix, base64).toString("latin1") };
 }
 
-function subjectText({ scope, name }: LimitSubject): string {
+function limitTargetText({ scope, name }: LimitSubject): string {
   return name === "" ? "all keys" : `${scope} ${keyToText(Buffer.from(name, "latin1"))}`;
 }
 
-function amountText(measure: Measure, amount: number): string {
-  return /bytes/i.test(measure) ? limitSizeText(amount) : `${amount}`;
+function amountText(measure: LimitMeasure, amount: number): string {
+  return /bytes/i.test(measure) ? formatSizeLimit(amount) : `${amount}`;
 }
 
-function numbersText(limit: Limit): string {
-  const parts = MEASURES.flatMap((measure) => {
+function limitValuesText(limit: Limit): string {
+  const parts = LIMIT_MEASURES.flatMap((measure) => {
     const amount = limit[measure];
-    return amount === undefined ? [] : [`${OPTION_OF[measure]} ${amountText(measure, amount)}`];
+    return amount === undefined ? [] : [`${OPTION_NAME_BY_MEASURE[measure]} ${amountText(measure, amount)}`];
   });
   return parts.join(", ") + (limit.isDryRun ? " (dry run)" : "");
 }
 
-function rowsOf({ limit, uses }: LimitStatus): readonly (readonly Cell[])[] {
+function limitUsageRows({ limit, uses }: LimitStatus): readonly (readonly Cell[])[] {
   return uses.map(({ measure, used, reached }) => [
-    subjectText(limit),
-    OPTION_OF[measure],
+    limitTargetText(limit),
+    OPTION_NAME_BY_MEASURE[measure],
     amountText(measure, limit[measure] ?? 0),
     used === undefined ? null : amountText(measure, used),
     reached,

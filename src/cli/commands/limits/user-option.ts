@@ -7,7 +7,7 @@ interface UserOption {
   readonly text: string;
 }
 
-export function withUserAsSubject(command: CliCommand): CliCommand {
+export function withUserFlagAsLimitTarget(command: CliCommand): CliCommand {
   return { ...command, run: async (args) => command.run(rewriteUserFlag(command, args)) };
 }
 

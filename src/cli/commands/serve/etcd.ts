@@ -7,64 +7,65 @@ import { DEFAULT_OPTIONS, type MemberOptions } from "../../../server/options.ts"
 import type { ServingMember } from "../../../server/server.ts";
 import { ETCD_VERSION } from "../../../api/etcd/header.ts";
 import { pageResponse } from "../../../web/pages.ts";
-import { CHECK_FLAG, checkStart, isCheckFlag } from "../../etcd/check.ts";
-import { clientLimitsOf } from "../../etcd/client-limits.ts";
-import { FLAG_DETAILS } from "../../etcd/flag-help.ts";
-import { SUPPORTED_FLAGS, type EtcdFlags, type Settings } from "../../etcd/flag-table.ts";
+import { CHECK_FLAG, dryRunStartup, isCheckFlag } from "../../etcd/check.ts";
+import { clientLimitsFromFlags } from "../../etcd/client-limits.ts";
+import { ETCD_FLAGS_HELP_TEXT } from "../../etcd/flag-help.ts";
+import { SUPPORTED_FLAGS, type EtcdFlags, type ParsedEtcdSettings } from "../../etcd/flag-table.ts";
 import { dataDirectoryOf } from "../../etcd/flags.ts";
 import { readEtcdSettings, switchToImageUser, warnOfMissingVolume } from "../../etcd/image/image-settings.ts";
-import { recoveryOrderOf } from "../../etcd/peers/joining-flags.ts";
+import { recoveryOrderFromFlags } from "../../etcd/peers/joining-flags.ts";
 import { waitForIdentity, type DiscoveredIdentity } from "../../etcd/peers/own-identity.ts";
-import { rootPasswordOf, systemWithSecret } from "../../etcd/secrets.ts";
+import { readInitialRootPassword, systemWithClusterSecret } from "../../etcd/secrets.ts";
 import { statefulSetPlatform } from "../../kubernetes/stateful-set.ts";
 import {
   checkDiscovery,
   initialPeerAddresses,
-  bootstrapOriginOf,
-  conversionOf,
-  manualIntentOf,
+  bootstrapSourceFromFlags,
+  prepareEtcdConversion,
+  manualIntentFromFlags,
 } from "../../etcd/initial-cluster.ts";
-import { clientPorts, peerPort } from "../../etcd/ports.ts";
-import { openLogOutputs, withUsableLogFlags } from "../../etcd/log-outputs.ts";
-import { MEMBER_SETTINGS } from "../../../base/config/runtime-settings.ts";
+import { buildClientPorts, buildPeerPortOptions } from "../../etcd/ports.ts";
+import { openLogOutputs, withLogFlagFallback } from "../../etcd/log-outputs.ts";
+import { MEMBER_RUNTIME_SETTINGS } from "../../../base/config/runtime-settings.ts";
 import { ensureRuntimeSettings } from "../../shared/execute-again.ts";
 import { verifiesPeerAddressesByDefault, persistPeerAddressCheck } from "../../etcd/source-check.ts";
-import { timingOf } from "../../etcd/timing.ts";
+import { raftTimingFromFlags } from "../../etcd/timing.ts";
 import {
   CLIENT_PORT_FLAGS,
   PEER_PORT_FLAGS,
   TOKEN_FLAGS,
   withFlagFallback,
-  warnOfIgnored,
+  warnOfIgnoredSettings,
 } from "../../legacy/tolerance.ts";
 import type { CliCommand } from "../../shared/command.ts";
 import { commandHelp } from "../../shared/help.ts";
-import { done } from "../../shared/result.ts";
+import { successResult } from "../../shared/result.ts";
 import { RAFTKV_VERSION } from "../version.ts";
-import { followMemberDirectory } from "../../../server/placeholder-db.ts";
+import { reconcileWithMemberDirectory } from "../../../server/placeholder-db.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { startMember } from "../../../server/lifecycle/member-loop.ts";
 import type { AutomaticIntent } from "../../../server/lifecycle/model/intent.ts";
 
 /** The minimum interval of watch progress notifications, as in etcd. */
-const MIN_PROGRESS_MS = 100;
+const MIN_PROGRESS_NOTIFY_INTERVAL_MS = 100;
 
 export const etcdCommand: CliCommand = {
   name: "etcd",
   summary: "Run one server with the flags and the ports of etcd",
-  details: FLAG_DETAILS,
+  details: ETCD_FLAGS_HELP_TEXT,
   arguments: {},
   options: { ...SUPPORTED_FLAGS, check: CHECK_FLAG },
   examples: ["etcd --data-dir /var/lib/raftkv", "etcd --check --data-dir /var/lib/etcd"],
   async run(args) {
-    if (args.includes("-help")) return done(commandHelp(etcdCommand), {});
-    if (args.some(isCheckFlag)) return checkStart(args);
+    if (args.includes("-help")) return successResult(commandHelp(etcdCommand), {});
+    if (args.some(isCheckFlag)) return dryRunStartup(args);
     const settings = readEtcdSettings(args, process.env);
     const { flags } = settings;
-    if (flags.version) return done(`etcd Version: ${ETCD_VERSION}\nRaftKV Version: ${RAFTKV_VERSION}`, {});
-    ensureRuntimeSettings(MEMBER_SETTINGS);
+    if (flags.version)
+      return successResult(`etcd Version: ${ETCD_VERSION}\nRaftKV Version: ${RAFTKV_VERSION}`, {});
+    ensureRuntimeSettings(MEMBER_RUNTIME_SETTINGS);
     switchToImageUser(flags);
-    await withUsableLogFlags(settings, (usable) =>
+    await withLogFlagFallback(settings, (usable) =>
       configureLogging(flags["log-level"], openLogOutputs(usable)),
     );
     if (flags["wal-dir"] !== null) {
@@ -72,7 +73,7 @@ export const etcdCommand: CliCommand = {
         "nothing is written to --wal-dir: the log is in --data-dir, which needs the fast disk",
       );
     }
-    warnOfIgnored(settings);
+    warnOfIgnoredSettings(settings);
     warnOfMissingVolume(flags);
     return {
       kind: "service",
@@ -82,42 +83,42 @@ export const etcdCommand: CliCommand = {
   },
 };
 
-async function startAsEtcd(settings: Settings, stop: AbortSignal): Promise<ServingMember> {
+async function startAsEtcd(settings: ParsedEtcdSettings, stop: AbortSignal): Promise<ServingMember> {
   const given = settings.flags;
   const stateDirectory = dataDirectoryOf(given);
-  await followMemberDirectory(new OsFileSystem(), stateDirectory, given["force-new-cluster"]);
+  await reconcileWithMemberDirectory(new OsFileSystem(), stateDirectory, given["force-new-cluster"]);
   await checkDiscovery(settings, stateDirectory);
   const checksSources = await verifiesPeerAddressesByDefault(stateDirectory);
   const skips = given["peer-skip-client-san-verification"] ?? !checksSources;
   const identity = await waitForIdentity(settings, stop);
   const flags = { ...identity.flags, "peer-skip-client-san-verification": skips };
-  const options = await optionsOf({ ...settings, flags }, identity, stateDirectory, stop);
-  const intent = automaticIntentOf(identity) ?? (await manualIntentOf(flags, stateDirectory, stop));
+  const options = await buildMemberOptions({ ...settings, flags }, identity, stateDirectory, stop);
+  const intent = buildAutoJoinIntent(identity) ?? (await manualIntentFromFlags(flags, stateDirectory, stop));
   const server = await startMember({
     ...options,
     intent,
-    conversion: await conversionOf(flags, stateDirectory),
+    conversion: await prepareEtcdConversion(flags, stateDirectory),
   });
   if (checksSources) await persistPeerAddressCheck(stateDirectory);
   return server;
 }
 
-async function optionsOf(
-  settings: Settings,
+async function buildMemberOptions(
+  settings: ParsedEtcdSettings,
   identity: DiscoveredIdentity,
   stateDirectory: string,
   stop: AbortSignal,
 ): Promise<MemberOptions> {
   const { flags } = settings;
   const progressMs = flags["watch-progress-notify-interval"];
-  const limits = await withFlagFallback(settings, TOKEN_FLAGS, clientLimitsOf);
+  const limits = await withFlagFallback(settings, TOKEN_FLAGS, clientLimitsFromFlags);
   const peers = await withFlagFallback(settings, PEER_PORT_FLAGS, (usable) =>
-    peerPort(usable, stateDirectory),
+    buildPeerPortOptions(usable, stateDirectory),
   );
   return {
     ...DEFAULT_OPTIONS,
-    system: systemWithSecret(identity, process.env) ?? DEFAULT_OPTIONS.system,
-    rootPassword: await rootPasswordOf(flags, process.env),
+    system: systemWithClusterSecret(identity, process.env) ?? DEFAULT_OPTIONS.system,
+    rootPassword: await readInitialRootPassword(flags, process.env),
     requiresAuth: flags["require-auth"],
     awaitsStandby: flags["await-standby"],
     asksForRestore: flags.restore !== null,
@@ -125,10 +126,10 @@ async function optionsOf(
     ...limits,
     ...peers,
     clientPorts: await withFlagFallback(settings, CLIENT_PORT_FLAGS, (usable) =>
-      clientPorts(usable, stateDirectory),
+      buildClientPorts(usable, stateDirectory),
     ),
     contacts: initialPeerAddresses(flags),
-    config: configOf(flags),
+    config: configFromEtcdFlags(flags),
     stateDirectory,
     description: {
       name: Buffer.from(flags.name).toString("latin1"),
@@ -136,7 +137,7 @@ async function optionsOf(
         Buffer.from(formatUrl(url)).toString("latin1"),
       ),
     },
-    progressMs: progressMs === 0 ? undefined : Math.max(MIN_PROGRESS_MS, progressMs),
+    progressMs: progressMs === 0 ? undefined : Math.max(MIN_PROGRESS_NOTIFY_INTERVAL_MS, progressMs),
     sites: { origins: flags.cors ?? [], hosts: flags["host-whitelist"] ?? [] },
     isOpen: flags.insecure,
     trustsClients: true,
@@ -148,21 +149,21 @@ async function optionsOf(
   };
 }
 
-function automaticIntentOf({ flags, found }: DiscoveredIdentity): AutomaticIntent | null {
-  if (found === null || !flags["auto-join"]) return null;
+function buildAutoJoinIntent({ flags, selfAndPeers }: DiscoveredIdentity): AutomaticIntent | null {
+  if (selfAndPeers === null || !flags["auto-join"]) return null;
   const platform = flags["stateful-set"] === null ? null : statefulSetPlatform(flags["stateful-set"]);
   return {
     kind: "automatic",
-    ...found,
+    ...selfAndPeers,
     platform,
-    order: recoveryOrderOf(flags),
-    origin: bootstrapOriginOf(flags),
+    order: recoveryOrderFromFlags(flags),
+    origin: bootstrapSourceFromFlags(flags),
   };
 }
 
-function configOf(flags: EtcdFlags): Config {
+function configFromEtcdFlags(flags: EtcdFlags): Config {
   const { snapshot, ...config } = defaultConfig();
-  const raft = timingOf(flags);
+  const raft = raftTimingFromFlags(flags);
   if (flags["election-timeout"] < 5 * flags["heartbeat-interval"]) {
     createLogger("server").warn("--election-timeout should be at least 5 times --heartbeat-interval", {
       ...raft,

@@ -8,27 +8,33 @@ import { integer, oneOf, port } from "../../../base/config/value-reader.ts";
 import {
   startFrontend,
   startRoutingFrontend,
-  type FrontendBase,
+  type CommonFrontendOptions,
   type FrontendOptions,
 } from "../../../frontend/frontend.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import { clusterSecretPath } from "../../../auth/cluster-secret.ts";
 import { Authenticator } from "../../../auth/identity.ts";
 import { ARCHIVE_OPTIONS, archiveLocationReader } from "../../shared/archive/archive-options.ts";
-import { agentCommandOf } from "../backup/backup-to.ts";
+import { backupAgentCommandLine } from "../backup/backup-to.ts";
 import { command, flag, option } from "../../shared/command.ts";
-import { checkInsecureExposure, configure } from "../../shared/configuration.ts";
+import { checkInsecureExposure, configureProcess } from "../../shared/configuration.ts";
 import {
-  ALLOW_WEAK,
-  CLIENT_BASE_PORT,
+  ALLOW_WEAK_CERTIFICATES_FLAG,
+  CLIENT_BASE_PORT_OPTION,
   DEFAULT_ADDRESS,
-  INSECURE,
-  SHARED_SECRET,
+  INSECURE_FLAG,
+  SECRET_FILE_OPTION,
   TLS_OPTIONS,
 } from "../../shared/options.ts";
 import { UsageError, type Output, type Service } from "../../shared/result.ts";
-import { BUMP_OPTIONS, bumpOf } from "../../shared/revision-bump.ts";
-import { directoryPath, filePath, retention, serverList, timeoutMsReader } from "../../shared/values.ts";
+import { REVISION_BUMP_OPTIONS, revisionBumpFromFlags } from "../../shared/revision-bump.ts";
+import {
+  directoryPathReader,
+  filePathReader,
+  retentionSecondsReader,
+  seedListReader,
+  timeoutMsReader,
+} from "../../shared/values.ts";
 import { pageResponse } from "../../../web/pages.ts";
 import { RAFTKV_VERSION } from "../version.ts";
 import type { ForcedStart } from "../../../server/lifecycle/model/intent.ts";
@@ -48,10 +54,10 @@ export const frontendCommand = command({
     "force-new-cluster": flag(
       "After a majority of the servers is lost for good: go on with the one that has the most complete log",
     ),
-    ...BUMP_OPTIONS,
+    ...REVISION_BUMP_OPTIONS,
     servers: option(
       "ADDRESSES",
-      serverList,
+      seedListReader,
       "Start no servers. Route to the running cluster that has servers at these addresses",
     ),
     "backup-to": option(
@@ -66,28 +72,36 @@ export const frontendCommand = command({
     ),
     "prove-every": option(
       "TIME",
-      retention,
+      retentionSecondsReader,
       "How often that archive is restored and compared. If not given, 1d",
     ),
-    keep: option("TIME", retention, "How far back that archive stays restorable. If not given, 7d"),
+    keep: option(
+      "TIME",
+      retentionSecondsReader,
+      "How far back that archive stays restorable. If not given, 7d",
+    ),
     ...ARCHIVE_OPTIONS,
     config: option(
       "FILE",
-      filePath,
+      filePathReader,
       "Read the settings from this file instead of config.ini in the working directory",
     ),
     port: option("PORT", port, "Listen on this port instead of the one in config.ini, or 8001"),
-    "state-dir": option("DIRECTORY", directoryPath, "Keep the files here instead of where config.ini says"),
-    "client-base-port": CLIENT_BASE_PORT,
+    "state-dir": option(
+      "DIRECTORY",
+      directoryPathReader,
+      "Keep the files here instead of where config.ini says",
+    ),
+    "client-base-port": CLIENT_BASE_PORT_OPTION,
     ...TLS_OPTIONS,
     "client-auth": option(
       "BOOLEAN",
       oneOf(["true", "false"]),
       "Whether clients need a certificate. If not, those on other machines need a user",
     ),
-    secret: SHARED_SECRET,
-    insecure: INSECURE,
-    "allow-weak-certificates": ALLOW_WEAK,
+    secret: SECRET_FILE_OPTION,
+    insecure: INSECURE_FLAG,
+    "allow-weak-certificates": ALLOW_WEAK_CERTIFICATES_FLAG,
   },
   examples: ["--start 3", "put greeting hello", "get greeting", "status"],
   async run({ start, servers, secret, "client-base-port": clientPort, ...values }) {
@@ -96,14 +110,14 @@ export const frontendCommand = command({
       throw new UsageError("--client-base-port and --servers exclude each other");
     if (values["backup-to"] !== null && servers !== null)
       throw new UsageError('--backup-to and --servers exclude each other: run "raftkv backup run"');
-    const bump = bumpOf(values);
+    const bump = revisionBumpFromFlags(values);
     const forced = values["force-new-cluster"] ? { bump } : null;
     if (bump > 0 && forced === null) throw new UsageError("--bump-revision needs --force-new-cluster");
     if (forced !== null && servers !== null)
       throw new UsageError(
         "--force-new-cluster and --servers exclude each other: give it to the surviving server",
       );
-    const { config: loaded, tls, dialer } = await configure("frontend", values);
+    const { config: loaded, tls, dialer } = await configureProcess("frontend", values);
     const config: Config = {
       ...loaded,
       stateDirectory: values["state-dir"] ?? loaded.stateDirectory,
@@ -118,7 +132,7 @@ export const frontendCommand = command({
     const distrustsClients = !clientAuth && !isInsecure && !hosts.every(isLoopback);
     const secretPath = secret ?? clusterSecretPath(config.stateDirectory);
     const base = { config, tls, authenticator: new Authenticator({ dialer, secretPath, distrustsClients }) };
-    const agentCommand = await agentCommandOf(values, config, secretPath);
+    const agentCommand = await backupAgentCommandLine(values, config, secretPath);
     if (servers !== null) return routingFrontend(base, servers);
     // Pass the frontend's config, TLS and secret files on to the servers that it starts.
     const names = ["config", ...Object.keys(TLS_OPTIONS)] as readonly ("config" | keyof typeof TLS_OPTIONS)[];
@@ -141,7 +155,7 @@ export const frontendCommand = command({
 
 /** Returns a frontend that starts and supervises the servers of this machine. */
 function supervisingFrontend(
-  base: FrontendBase & Pick<FrontendOptions, "agentCommand" | "sharesMachine">,
+  base: CommonFrontendOptions & Pick<FrontendOptions, "agentCommand" | "sharesMachine">,
   command: readonly string[],
   initialServers: number | null,
   forced: ForcedStart | null,
@@ -153,7 +167,7 @@ function supervisingFrontend(
     async start(stop) {
       const frontend = await startFrontend({
         ...base,
-        initialServers,
+        initialServerCount: initialServers,
         forced,
         version: RAFTKV_VERSION,
         pages: pageResponse,
@@ -161,11 +175,12 @@ function supervisingFrontend(
         command,
       });
       return {
-        announcement: announcement(config, {
-          servers: `servers from ${serverAddress(config, 0)} up, files in ${config.stateDirectory}/`,
-          notes: forced === null ? existingClusterNotice(frontend.adoptedSize, initialServers) : [],
-          examples: frontend.adoptedSize === null && initialServers === null ? ["new-cluster 3"] : [],
-          end: "Ctrl-C stops the frontend and its servers.",
+        announcement: startupBanner(config, {
+          serversSummary: `servers from ${serverAddress(config, 0)} up, files in ${config.stateDirectory}/`,
+          notes: forced === null ? existingClusterNotice(frontend.existingMemberCount, initialServers) : [],
+          exampleCommands:
+            frontend.existingMemberCount === null && initialServers === null ? ["new-cluster 3"] : [],
+          closingLine: "Ctrl-C stops the frontend and its servers.",
         }),
         stopped: new Promise<void>(() => {}),
         stop: () => frontend.stop(),
@@ -192,7 +207,7 @@ function existingClusterNotice(size: number | null, requested: number | null): r
 }
 
 /** Returns a frontend for servers that were started by other means. */
-function routingFrontend(base: FrontendBase, seeds: readonly Seed[]): Service {
+function routingFrontend(base: CommonFrontendOptions, seeds: readonly Seed[]): Service {
   return {
     kind: "service",
     name: "frontend",
@@ -204,11 +219,11 @@ function routingFrontend(base: FrontendBase, seeds: readonly Seed[]): Service {
         pages: pageResponse,
       });
       return {
-        announcement: announcement(base.config, {
-          servers: `routes to the cluster at ${seeds.map(({ address }) => address).join(", ")}`,
+        announcement: startupBanner(base.config, {
+          serversSummary: `routes to the cluster at ${seeds.map(({ address }) => address).join(", ")}`,
           notes: [],
-          examples: [],
-          end: "Ctrl-C stops the frontend. The servers keep running.",
+          exampleCommands: [],
+          closingLine: "Ctrl-C stops the frontend. The servers keep running.",
         }),
         stopped: new Promise<void>(() => {}),
         stop: () => frontend.stop(),
@@ -217,15 +232,18 @@ function routingFrontend(base: FrontendBase, seeds: readonly Seed[]): Service {
   };
 }
 
-interface Announcement {
-  readonly servers: string;
+interface StartupBannerParts {
+  readonly serversSummary: string;
   readonly notes: readonly string[];
   /** Commands to try first. */
-  readonly examples: readonly string[];
-  readonly end: string;
+  readonly exampleCommands: readonly string[];
+  readonly closingLine: string;
 }
 
-function announcement(config: Config, { servers, notes, examples, end }: Announcement): Output {
+function startupBanner(
+  config: Config,
+  { serversSummary, notes, exampleCommands, closingLine }: StartupBannerParts,
+): Output {
   const address = `127.0.0.1:${config.frontEnd.port}`;
   const program = Bun.isStandaloneExecutable ? process.argv0 : `bun ${process.argv[1] ?? "src/main.ts"}`;
   const { clients } = config.tls;
@@ -239,15 +257,15 @@ function announcement(config: Config, { servers, notes, examples, end }: Announc
   const isEverywhere = host === "0.0.0.0" || host === "::";
   const places = isEverywhere ? [bound] : new Set([address, bound]);
   const stdout = [
-    `RaftKV ${RAFTKV_VERSION}: the frontend listens on ${[...places].join(" and ")}; ${servers}`,
+    `RaftKV ${RAFTKV_VERSION}: the frontend listens on ${[...places].join(" and ")}; ${serversSummary}`,
     ...(notes.length === 0 ? [] : ["", ...notes]),
     "",
-    ...[...examples, "put greeting hello", "get greeting", "status"].map(
+    ...[...exampleCommands, "put greeting hello", "get greeting", "status"].map(
       (line) => `  ${[program, line, ...options].join(" ")}`,
     ),
     "",
     `Dashboard: ${clients === null ? "http" : "https"}://${address}/`,
-    end,
+    closingLine,
   ].join("\n");
   return { stdout, stderr: null, json: { version: RAFTKV_VERSION, address, pid: process.pid } };
 }

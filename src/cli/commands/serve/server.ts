@@ -11,38 +11,44 @@ import {
 import { oneOf, serverId } from "../../../base/config/value-reader.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
 import { Addresses } from "../../../net/member-addresses.ts";
-import { etcdRequestBytesFor } from "../../../net/wire/arguments.ts";
+import { etcdRequestSizeLimit } from "../../../net/wire/arguments.ts";
 import {
   DEFAULT_OPTIONS,
-  type Listening,
+  type PeerListenOptions,
   type ServerOptions,
   type MemberOptions,
 } from "../../../server/options.ts";
-import { MEMBER_SETTINGS } from "../../../base/config/runtime-settings.ts";
+import { MEMBER_RUNTIME_SETTINGS } from "../../../base/config/runtime-settings.ts";
 import { processName } from "../../../frontend/supervisor/process-table.ts";
 import { pageResponse } from "../../../web/pages.ts";
 import { OLD_SERVER_OPTIONS } from "../../legacy/spellings.ts";
 import type { ArchiveSource } from "../../../backup/restore-source.ts";
-import { RESTORE_OPTIONS, restoredArchiveOf } from "../../shared/archive/restore-options.ts";
+import { RESTORE_OPTIONS, detectArchiveSource } from "../../shared/archive/restore-options.ts";
 import { command, flag, option } from "../../shared/command.ts";
-import { checkInsecureExposure, clientPortTls, configure } from "../../shared/configuration.ts";
-import { ALLOW_WEAK, CLIENT_BASE_PORT, INSECURE, SHARED_SECRET, TLS_OPTIONS } from "../../shared/options.ts";
+import { checkInsecureExposure, clientPortTls, configureProcess } from "../../shared/configuration.ts";
+import {
+  ALLOW_WEAK_CERTIFICATES_FLAG,
+  CLIENT_BASE_PORT_OPTION,
+  INSECURE_FLAG,
+  SECRET_FILE_OPTION,
+  TLS_OPTIONS,
+} from "../../shared/options.ts";
 import { loopbackNameWarning } from "../../shared/own-name.ts";
 import { UsageError, type Output } from "../../shared/result.ts";
-import { BUMP_OPTIONS, bumpOf } from "../../shared/revision-bump.ts";
+import { REVISION_BUMP_OPTIONS, revisionBumpFromFlags } from "../../shared/revision-bump.ts";
 import {
-  addressList,
-  clusterName,
-  filePath,
-  listenAddress,
-  members,
-  peerList,
-  reachableAddress,
+  addressListReader,
+  clusterNameReader,
+  filePathReader,
+  listenAddressReader,
+  memberListReader,
+  peerListReader,
+  dialAddressReader,
 } from "../../shared/values.ts";
 import { RAFTKV_VERSION } from "../version.ts";
 import { startMember } from "../../../server/lifecycle/member-loop.ts";
-import type { Creation } from "../../../server/lifecycle/model/intent.ts";
-import { OtherIdError } from "../../../server/lifecycle/steps/refusing.ts";
+import type { MemberCreationMethod } from "../../../server/lifecycle/model/intent.ts";
+import { MemberIdMismatchError } from "../../../server/lifecycle/steps/refusing.ts";
 
 const MAX_PORT = 65_535;
 
@@ -63,17 +69,17 @@ export const serverCommand = command({
     bootstrap: flag("Create the files of this server, as a member of a new cluster. Needs --peers"),
     restore: option(
       "FILE|ARCHIVE",
-      filePath,
+      filePathReader,
       "With --bootstrap: begin with the data of this snapshot or archive. Every server needs the same one",
     ),
     ...RESTORE_OPTIONS,
     "force-new-cluster": flag(
       "After a majority of the servers is lost for good: make this one a cluster of one, with all its data",
     ),
-    ...BUMP_OPTIONS,
+    ...REVISION_BUMP_OPTIONS,
     join: option(
       "ADDRESSES",
-      addressList,
+      addressListReader,
       'Create the files of this server, and wait until "raftkv member add" adds it to the cluster at these addresses',
     ),
     rejoin: flag(
@@ -85,38 +91,38 @@ export const serverCommand = command({
     ),
     peers: option(
       "SERVERS",
-      members,
+      memberListReader,
       "All servers of the cluster, such as 0=10.0.0.1:9001,1=10.0.0.2:9001,2=10.0.0.3:9001. Ids without addresses " +
         "mean the addresses in config.ini",
     ),
-    "cluster-id": option("NAME", clusterName, 'The cluster to rejoin: "raftkv status" shows its name'),
+    "cluster-id": option("NAME", clusterNameReader, 'The cluster to rejoin: "raftkv status" shows its name'),
     listen: option(
       "HOST:PORT",
-      listenAddress,
+      listenAddressReader,
       "Listen here and nowhere else. If not given, on the address in --peers, or as config.ini says",
     ),
     "listen-client": option(
       "HOST:PORT",
-      listenAddress,
+      listenAddressReader,
       "Also serve clients here, without the calls between servers",
     ),
-    "client-base-port": CLIENT_BASE_PORT,
+    "client-base-port": CLIENT_BASE_PORT_OPTION,
     "advertise-client": option(
       "HOST:PORT",
-      reachableAddress,
+      dialAddressReader,
       "Where clients reach --listen-client, if not where it listens",
     ),
     via: option(
       "SERVERS",
-      peerList,
+      peerListReader,
       "Connect to these servers at other addresses than the rest of the cluster, such as 1=127.0.0.1:7001",
     ),
-    "state-dir": option("DIRECTORY", filePath, "Keep the files here instead of where config.ini says"),
-    config: option("FILE", filePath, "Read the settings from this file instead of ./config.ini"),
+    "state-dir": option("DIRECTORY", filePathReader, "Keep the files here instead of where config.ini says"),
+    config: option("FILE", filePathReader, "Read the settings from this file instead of ./config.ini"),
     ...TLS_OPTIONS,
-    secret: SHARED_SECRET,
-    insecure: INSECURE,
-    "allow-weak-certificates": ALLOW_WEAK,
+    secret: SECRET_FILE_OPTION,
+    insecure: INSECURE_FLAG,
+    "allow-weak-certificates": ALLOW_WEAK_CERTIFICATES_FLAG,
     ...OLD_SERVER_OPTIONS,
   },
   examples: [
@@ -125,22 +131,22 @@ export const serverCommand = command({
   ],
   async run({ id, via, peers, ...values }) {
     if (id === null) throw new UsageError("--id is missing: give the server's number, from 0 up");
-    const bump = bumpOf(values);
+    const bump = revisionBumpFromFlags(values);
     const forced = values["force-new-cluster"] ? { bump } : null;
     if (bump > 0 && values.restore === null && forced === null) {
       throw new UsageError("--bump-revision needs --restore or --force-new-cluster");
     }
-    const creation = creationModeOf({
+    const creation = firstStartModeFromFlags({
       id,
       peers,
       clusterId: values["cluster-id"],
       bump: values.restore === null ? 0 : bump,
-      archive: restoredArchiveOf(values.restore, values, "--restore ARCHIVE"),
+      archive: detectArchiveSource(values.restore, values, "--restore ARCHIVE"),
       ...values,
     });
     if (values["auto-rejoin"] && !values.bootstrap)
       throw new UsageError("--auto-rejoin needs --bootstrap and --peers");
-    const { config, tls, dialer } = await configure("server", values);
+    const { config, tls, dialer } = await configureProcess("server", values);
     const clientAddress =
       values["listen-client"] ?? clientAddressFromBasePort(config, values["client-base-port"], id);
     if (values["advertise-client"] !== null && clientAddress === null) {
@@ -148,7 +154,10 @@ export const serverCommand = command({
     }
     const stateDirectory = resolve(values["state-dir"] ?? config.stateDirectory);
     const ownAddress = peers?.find((peer) => peer.id === id)?.address ?? "";
-    const listening = { ...listeningOf(id, config, values.listen ?? parseHostAndPort(ownAddress)), tls };
+    const listening = {
+      ...resolveListenAddress(id, config, values.listen ?? parseHostAndPort(ownAddress)),
+      tls,
+    };
     reexecWithServerName(id, stateDirectory);
     return {
       kind: "service",
@@ -165,8 +174,8 @@ export const serverCommand = command({
         const own = addresses.advertised({ id, address: ownAddress });
         const options: MemberOptions = {
           ...DEFAULT_OPTIONS,
-          requestLimits: { ...DEFAULT_OPTIONS.requestLimits, maxBytes: etcdRequestBytesFor(config.limits) },
-          ...clientPortOf(
+          requestLimits: { ...DEFAULT_OPTIONS.requestLimits, maxBytes: etcdRequestSizeLimit(config.limits) },
+          ...clientPortOptions(
             config,
             clientAddress,
             values["advertise-client"],
@@ -187,7 +196,7 @@ export const serverCommand = command({
           dialer,
           contacts:
             values.join ??
-            (peers ?? []).filter((peer) => peer.id !== id).map((peer) => addresses.reached(peer)),
+            (peers ?? []).filter((peer) => peer.id !== id).map((peer) => addresses.dialAddress(peer)),
           via: via ?? [],
           secretPath: values.secret,
           isOpen,
@@ -196,10 +205,10 @@ export const serverCommand = command({
           stop,
         };
         const server = await startMember(options).catch((error: unknown) => {
-          throw error instanceof OtherIdError ? new UsageError(error.message) : error;
+          throw error instanceof MemberIdMismatchError ? new UsageError(error.message) : error;
         });
         const announcement = server.isJoining()
-          ? waitingAnnouncement(id, config, values.listen, values.advertise)
+          ? memberAddInstructions(id, config, values.listen, values.advertise)
           : null;
         // A joining server reports ready at once, because the script that started it may still have to run `member
         // add`.
@@ -211,7 +220,7 @@ export const serverCommand = command({
   },
 });
 
-interface CreationValues {
+interface FirstStartFlags {
   readonly id: number;
   readonly bootstrap: boolean;
   readonly rejoin: boolean;
@@ -225,7 +234,7 @@ interface CreationValues {
 }
 
 /** Returns whether a server without files should bootstrap, join or rejoin a cluster; null if no flag asks for any of these. */
-function creationModeOf({
+function firstStartModeFromFlags({
   id,
   bootstrap,
   rejoin,
@@ -236,7 +245,7 @@ function creationModeOf({
   archive,
   bump,
   "new-cluster-id": name,
-}: CreationValues): Creation | null {
+}: FirstStartFlags): MemberCreationMethod | null {
   if ([bootstrap, rejoin, join !== null].filter((isGiven) => isGiven).length > 1) {
     throw new UsageError("--bootstrap, --rejoin and --join exclude each other");
   }
@@ -258,7 +267,7 @@ function creationModeOf({
       members: voters,
       origin: { token: null, backupPath: restore, archive, bump },
       ...(name === null ? {} : { clusterId: name }),
-      sharedFlags: restore === null ? "--peers" : "--peers, --restore or --bump-revision",
+      matchingFlagsText: restore === null ? "--peers" : "--peers, --restore or --bump-revision",
     };
   }
   if (clusterId === null) throw new UsageError("--rejoin needs --cluster-id");
@@ -266,16 +275,20 @@ function creationModeOf({
 }
 
 /** Returns the hosts and port to listen on. A null `address` uses config.ini. */
-function listeningOf(id: number, config: Config, address: HostAndPort | null): Omit<Listening, "tls"> {
+function resolveListenAddress(
+  id: number,
+  config: Config,
+  address: HostAndPort | null,
+): Omit<PeerListenOptions, "tls"> {
   const port = serverPort(config, id);
   if (address === null || (address.host === config.baseAddress && address.port === port)) {
-    if (port <= MAX_PORT) return { hosts: listenHosts(config.baseAddress), port, byDefault: true };
+    if (port <= MAX_PORT) return { hosts: listenHosts(config.baseAddress), port, isDefaultAddress: true };
     throw new UsageError(`server ${id} would have port ${port}: give another address with --listen`);
   }
-  return { hosts: hostsOf(address), port: address.port, byDefault: false };
+  return { hosts: hostsToBind(address), port: address.port, isDefaultAddress: false };
 }
 
-function hostsOf({ host }: HostAndPort): readonly string[] {
+function hostsToBind({ host }: HostAndPort): readonly string[] {
   return MULTI_ADDRESS_HOSTS.has(host) ? listenHosts(host) : [host];
 }
 
@@ -291,14 +304,14 @@ function clientAddressFromBasePort(
 }
 
 /** Returns the server options for --listen-client. Passes on the errors of `checkInsecureExposure`. */
-function clientPortOf(
+function clientPortOptions(
   config: Config,
   listen: HostAndPort | null,
   advertised: string | null,
   peerAddress: string,
 ): Partial<ServerOptions> {
   if (listen === null) return {};
-  const [hosts, tls] = [hostsOf(listen), clientPortTls(config)];
+  const [hosts, tls] = [hostsToBind(listen), clientPortTls(config)];
   checkInsecureExposure("server", config, hosts, tls);
   const isEverywhere = listen.host === "0.0.0.0" || listen.host === "::";
   const host = (isEverywhere ? parseHostAndPort(peerAddress)?.host : null) ?? listen.host;
@@ -311,7 +324,7 @@ function clientPortOf(
 }
 
 /** Returns the message that shows the `member add` command for a joining server. */
-function waitingAnnouncement(
+function memberAddInstructions(
   id: number,
   config: Config,
   listen: HostAndPort | null,
@@ -333,5 +346,5 @@ function reexecWithServerName(id: number, stateDirectory: string): void {
   if (process.argv0 === name) return;
   const identity = ["--mode", "server", "--id", String(id), "--state-dir", stateDirectory];
   const args = [name, ...selfCommand().slice(1), ...identity, ...process.argv.slice(2)];
-  process.execve?.(process.execPath, args, { ...MEMBER_SETTINGS, ...process.env });
+  process.execve?.(process.execPath, args, { ...MEMBER_RUNTIME_SETTINGS, ...process.env });
 }

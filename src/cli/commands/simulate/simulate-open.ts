@@ -1,11 +1,11 @@
 /** `raftkv simulate --seed N --open`: serves the playground with a recording of the run. */
 import { recordSimulation } from "../../../sim/playback/record-simulation.ts";
-import { SIMULATION_PATH } from "../../../sim/playback/recording.ts";
+import { RECORDING_URL_PATH } from "../../../sim/playback/recording.ts";
 import { runSingleSeed, type SingleRunOptions } from "../../../sim/campaign/single-run.ts";
 import { pageResponse } from "../../../web/pages.ts";
 import type { Service } from "../../shared/result.ts";
 
-const PAGE = "/playground?simulation";
+const PLAYBACK_PAGE_PATH = "/playground?simulation";
 
 export function playbackService(run: SingleRunOptions): Service {
   return {
@@ -18,10 +18,10 @@ export function playbackService(run: SingleRunOptions): Service {
       const server = Bun.serve({
         hostname: "127.0.0.1",
         port: 0,
-        routes: { [SIMULATION_PATH]: recording },
+        routes: { [RECORDING_URL_PATH]: recording },
         fetch: servePage,
       });
-      const url = `${server.url.origin}${PAGE}`;
+      const url = `${server.url.origin}${PLAYBACK_PAGE_PATH}`;
       openBrowser(url);
       const stdout = `${text}\n\nThe playground shows this run at ${url} until you press Ctrl-C.`;
       return {
@@ -37,7 +37,8 @@ async function servePage({ url }: Request): Promise<Response> {
   const { pathname, search } = new URL(url);
   // Redirect to the recorded run. The dashboard at "/" has no cluster to show, and the playground loads the run only
   // with PAGE's query string.
-  if (pathname === "/" || (pathname === "/playground" && search === "")) return Response.redirect(PAGE);
+  if (pathname === "/" || (pathname === "/playground" && search === ""))
+    return Response.redirect(PLAYBACK_PAGE_PATH);
   return (await pageResponse(pathname)) ?? new Response(null, { status: 404 });
 }
 

@@ -12,14 +12,14 @@ import {
   STANDBY_FAULTS,
   TARGETED_FAULTS,
 } from "../../../sim/faults/fault-kinds.ts";
-import { settingsOf, type SimulationSettings } from "../../../sim/settings.ts";
+import { settingsFromSeed, type SimulationSettings } from "../../../sim/settings.ts";
 import { UsageError } from "../../shared/result.ts";
 import { lazyShape } from "../../../base/shapes/lazy-shape.ts";
 
 /** The upper limit of every duration setting: an hour of simulated time. */
 const MAX_DURATION_US = 3_600_000_000;
 
-const settingsShape = lazyShape((z) => {
+const settingsSchema = lazyShape((z) => {
   const positive = (max: number) => z.int().min(1).max(max);
   const microseconds = z.int().min(1).max(MAX_DURATION_US);
   const probability = z.number().min(0).max(1);
@@ -104,16 +104,16 @@ const settingsShape = lazyShape((z) => {
   }) satisfies ZodType<SimulationSettings>;
 });
 
-const GROUPS = ["network", "disk", "snapshot", "history", "store"] as const;
+const NESTED_SETTING_NAMES = ["network", "disk", "snapshot", "history", "store"] as const;
 
 /** Returns the settings of `seed` with the changes in `text`. Throws UsageError. */
 export function parseSimulationSettings(seed: number, text: string): SimulationSettings {
   const changes = parseObject(text);
-  const drawn = settingsOf(seed);
-  const groups = GROUPS.flatMap((name) =>
+  const drawn = settingsFromSeed(seed);
+  const groups = NESTED_SETTING_NAMES.flatMap((name) =>
     isObject(changes[name]) ? [[name, { ...drawn[name], ...changes[name] }]] : [],
   );
-  const parsed = settingsShape().safeParse({ ...drawn, ...changes, ...Object.fromEntries(groups) });
+  const parsed = settingsSchema().safeParse({ ...drawn, ...changes, ...Object.fromEntries(groups) });
   if (parsed.success) return parsed.data;
   const [issue] = parsed.error.issues;
   const where = issue === undefined || issue.path.length === 0 ? "" : `${issue.path.join(".")}: `;

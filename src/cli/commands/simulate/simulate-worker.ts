@@ -1,11 +1,11 @@
 import { integer } from "../../../base/config/value-reader.ts";
-import { linesOf, SIMULATE_WORKER_COMMAND } from "../../../sim/campaign/workers.ts";
+import { readStreamLines, SIMULATE_WORKER_COMMAND } from "../../../sim/campaign/workers.ts";
 import { seedReport } from "../../../sim/campaign/tally.ts";
 import { simulate } from "../../../sim/simulation.ts";
 import { command, flag } from "../../shared/command.ts";
 import { UsageError } from "../../shared/result.ts";
 
-const seedNumber = integer(0, Number.MAX_SAFE_INTEGER);
+const seedReader = integer(0, Number.MAX_SAFE_INTEGER);
 
 /** The hidden worker command of `raftkv simulate`. It reads seeds from stdin, and prints a JSON report for each run. */
 export const simulateWorkerCommand = command({
@@ -13,8 +13,8 @@ export const simulateWorkerCommand = command({
   summary: 'Run seeds for "raftkv simulate"',
   options: { replay: flag("Run every seed twice") },
   async run({ replay }) {
-    for await (const line of linesOf(Bun.stdin.stream())) {
-      const seed = seedNumber.read(line);
+    for await (const line of readStreamLines(Bun.stdin.stream())) {
+      const seed = seedReader.read(line);
       if (seed === null) throw new UsageError(`not a seed: ${line}`);
       const report = seedReport(simulate({ seed }), replay ? simulate({ seed }) : null);
       // A failed write means that the parent process was killed, so the worker exits.

@@ -3,18 +3,18 @@ import { integer, type ValueReader } from "../../../base/config/value-reader.ts"
 import { runCampaign } from "../../../sim/campaign/campaign.ts";
 import type { SimulationReport } from "../../../sim/campaign/report.ts";
 import { runSingleSeed } from "../../../sim/campaign/single-run.ts";
-import { settingsOf } from "../../../sim/settings.ts";
+import { settingsFromSeed } from "../../../sim/settings.ts";
 import { command, flag, option } from "../../shared/command.ts";
 import { UsageError, type FinishedResult } from "../../shared/result.ts";
-import { freeText } from "../../shared/values.ts";
+import { anyTextReader } from "../../shared/values.ts";
 import { playbackService } from "./simulate-open.ts";
 import { parseSimulationSettings } from "./simulate-settings.ts";
 
-const seedNumber = integer(0, 999_999_999_999);
+const seedReader = integer(0, 999_999_999_999);
 
-const firstSeed: ValueReader<number> = {
-  expected: `${seedNumber.expected}, or random`,
-  read: (text) => (text === "random" ? Math.floor(Math.random() * 2 ** 32) : seedNumber.read(text)),
+const firstSeedReader: ValueReader<number> = {
+  expected: `${seedReader.expected}, or random`,
+  read: (text) => (text === "random" ? Math.floor(Math.random() * 2 ** 32) : seedReader.read(text)),
 };
 
 export const simulateCommand = command({
@@ -25,13 +25,13 @@ export const simulateCommand = command({
     "give the same run. The exit code is 1 if a property was violated; the output then says how to replay the run.",
   options: {
     seeds: option("N", integer(1, 100_000_000), "Number of seeds to run", "100"),
-    from: option("SEED", firstSeed, 'The first seed, or "random"', "1"),
+    from: option("SEED", firstSeedReader, 'The first seed, or "random"', "1"),
     jobs: option("N", integer(1, 256), "Number of processes. If not given, one for each core"),
     replay: flag("Run every seed twice and fail if the two runs differ"),
-    seed: option("SEED", seedNumber, "Run only this seed, and describe the run"),
+    seed: option("SEED", seedReader, "Run only this seed, and describe the run"),
     trace: flag("With --seed: print every event"),
     open: flag("With --seed: play the run back in a browser, until Ctrl-C"),
-    settings: option("JSON", freeText, "With --seed: settings that replace those that the seed draws"),
+    settings: option("JSON", anyTextReader, "With --seed: settings that replace those that the seed draws"),
     minimise: flag("With --seed: if the run fails, look for a smaller run that also fails"),
   },
   examples: [
@@ -45,19 +45,19 @@ export const simulateCommand = command({
       if (trace || open || minimise || settings !== null)
         throw new UsageError("--trace, --open, --settings and --minimise need --seed");
       const campaign = { seeds, from, replay, jobs: jobs ?? availableParallelism() };
-      return { kind: "job", run: async (signal) => resultOf(await runCampaign(campaign, signal)) };
+      return { kind: "job", run: async (signal) => reportToCliResult(await runCampaign(campaign, signal)) };
     }
-    const runSettings = settings === null ? settingsOf(seed) : parseSimulationSettings(seed, settings);
+    const runSettings = settings === null ? settingsFromSeed(seed) : parseSimulationSettings(seed, settings);
     const run = { seed, settings: runSettings, trace, replay, minimise };
     if (open && runSettings.lifecycle !== null)
       throw new UsageError(
         `--open cannot play a lifecycle run: use --trace, or --settings '{"lifecycle":null}'`,
       );
     if (open) return playbackService(run);
-    return { kind: "job", run: async (signal) => resultOf(await runSingleSeed(run, signal)) };
+    return { kind: "job", run: async (signal) => reportToCliResult(await runSingleSeed(run, signal)) };
   },
 });
 
-function resultOf({ passed, text, json }: SimulationReport): FinishedResult {
+function reportToCliResult({ passed, text, json }: SimulationReport): FinishedResult {
   return { kind: "done", exitCode: passed ? 0 : 1, output: { stdout: text, stderr: null, json } };
 }

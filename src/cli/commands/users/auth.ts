@@ -1,6 +1,6 @@
 /** `raftkv auth …`: enables and disables authentication. */
 import { clientCommand } from "../../shared/client-command.ts";
-import { done } from "../../shared/result.ts";
+import { successResult } from "../../shared/result.ts";
 
 export const authEnableCommand = clientCommand({
   name: "auth enable",
@@ -25,7 +25,7 @@ export const authEnableCommand = clientCommand({
   ],
   async run({ etcd }) {
     await etcd.call("Auth/AuthEnable", {});
-    return done("authentication is enabled", { ok: true });
+    return successResult("authentication is enabled", { ok: true });
   },
 });
 
@@ -36,7 +36,7 @@ export const authDisableCommand = clientCommand({
   timeoutSeconds: 5,
   async run({ etcd }) {
     await etcd.call("Auth/AuthDisable", {});
-    return done("authentication is disabled", { ok: true });
+    return successResult("authentication is disabled", { ok: true });
   },
 });
 
@@ -46,6 +46,6 @@ export const authStatusCommand = clientCommand({
   timeoutSeconds: 5,
   async run({ etcd }) {
     const enabled = await etcd.isAuthEnabled();
-    return done(`authentication is ${enabled ? "enabled" : "disabled"}`, { enabled });
+    return successResult(`authentication is ${enabled ? "enabled" : "disabled"}`, { enabled });
   },
 });

@@ -9,10 +9,15 @@ import { integer } from "../../../base/config/value-reader.ts";
 import { pemText } from "../../../net/grpc/tls/tls-pem.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
-import { createCa, createCertificate, type Certificate, type Subject } from "../../shared/certificates.ts";
+import {
+  createCa,
+  createCertificate,
+  type Certificate,
+  type CertificateSubject,
+} from "../../shared/certificates.ts";
 import { argument, command, option } from "../../shared/command.ts";
-import { done, type CliResult } from "../../shared/result.ts";
-import { clientName, directoryPath, hostList } from "../../shared/values.ts";
+import { successResult, type CliResult } from "../../shared/result.ts";
+import { clientNameReader, directoryPathReader, hostListReader } from "../../shared/values.ts";
 
 const CA_DIRECTORY = "ca";
 const CA_CERT = join(CA_DIRECTORY, "ca.crt");
@@ -21,7 +26,7 @@ const CA_KEY = join(CA_DIRECTORY, "ca.key");
 /** Hosts added to every server certificate, for local clients and frontends. */
 const LOOPBACK_HOSTS = ["localhost", "127.0.0.1", "::1"];
 
-const days = integer(1, 36_500);
+const validityDaysReader = integer(1, 36_500);
 
 export const certServerCommand = command({
   name: "cert server",
@@ -32,12 +37,12 @@ export const certServerCommand = command({
     "The first certificate also creates a CA, in the directory ca. The key ca/ca.key can sign certificates for " +
     "everything: do not copy it to the servers.",
   arguments: {
-    hosts: argument(hostList, "The IP addresses and host names of the machines, separated by commas"),
+    hosts: argument(hostListReader, "The IP addresses and host names of the machines, separated by commas"),
   },
   options: {
-    out: option("DIRECTORY", directoryPath, "Where to write ca.crt, tls.crt and tls.key", "server"),
+    out: option("DIRECTORY", directoryPathReader, "Where to write ca.crt, tls.crt and tls.key", "server"),
     // The default is ten years, because an unnoticed expiry stops the cluster.
-    days: option("N", days, "How long the certificate is valid", "3650"),
+    days: option("N", validityDaysReader, "How long the certificate is valid", "3650"),
   },
   examples: ["cert server 10.0.0.1,10.0.0.2,10.0.0.3"],
   run: ({ hosts, out, days }) =>
@@ -52,8 +57,8 @@ export const certClientCommand = command({
   name: "cert client",
   summary: "Create a certificate for a client",
   details: "Run this where the certificate of the servers was created: the same CA signs both.",
-  arguments: { name: argument(clientName, "The name in the certificate, and of the new directory") },
-  options: { days: option("N", days, "How long the certificate is valid", "365") },
+  arguments: { name: argument(clientNameReader, "The name in the certificate, and of the new directory") },
+  options: { days: option("N", validityDaysReader, "How long the certificate is valid", "365") },
   examples: ["cert client alice", "get greeting --tls alice"],
   run: ({ name, days }) => issueCertificateFiles(name, { name, hosts: [], days }),
 });
@@ -72,10 +77,10 @@ export const certCaCommand = command({
     const old = (await readText(fs, CA_CERT)) ?? "";
     const ca = await createCa();
     const oldFiles = old === "" ? null : await backUpFiles(fs, CA_DIRECTORY, ["ca.key", "ca.crt"]);
-    await write(fs, CA_DIRECTORY, { "ca.key": ca.key, "ca.crt": ca.cert + old });
+    await writeFiles(fs, CA_DIRECTORY, { "ca.key": ca.key, "ca.crt": ca.cert + old });
     const next = old === "" ? "" : ': "raftkv cert ca --help" tells how to change to it';
     const kept = oldFiles === null ? "" : `\nthe old CA is in ${oldFiles}/: delete it after the change`;
-    return done(`created a CA in ${CA_DIRECTORY}/${next}${kept}`, {
+    return successResult(`created a CA in ${CA_DIRECTORY}/${next}${kept}`, {
       ok: true,
       directory: CA_DIRECTORY,
       oldFiles,
@@ -83,9 +88,9 @@ export const certCaCommand = command({
   },
 });
 
-async function issueCertificateFiles(directory: string, subject: Subject): Promise<CliResult> {
+async function issueCertificateFiles(directory: string, subject: CertificateSubject): Promise<CliResult> {
   const fs = new OsFileSystem();
-  const old = await certificateIn(fs, directory);
+  const old = await readCertificate(fs, directory);
   // Never overwrite a server certificate with a client's: running servers would reload it and lose their peer
   // connections.
   if (old !== null && isPeerCertificate(old) && subject.hosts.length === 0) {
@@ -99,7 +104,7 @@ async function issueCertificateFiles(directory: string, subject: Subject): Promi
   // Back up a certificate from another CA, because it cannot be reissued here.
   const isForeign = old !== null && !isIssuedByOneOf(old, ca.cert);
   const oldFiles = isForeign ? await backUpFiles(fs, directory, ["ca.crt", "tls.key", "tls.crt"]) : null;
-  await write(fs, directory, { "ca.crt": ca.cert, "tls.key": key, "tls.crt": cert });
+  await writeFiles(fs, directory, { "ca.crt": ca.cert, "tls.key": key, "tls.crt": cert });
   const until = new Date(Date.now() + subject.days * 86_400_000).toISOString().slice(0, 10);
   const lines = [
     ...(isNew ? [`created a CA: keep ${CA_KEY} secret`] : []),
@@ -110,11 +115,11 @@ async function issueCertificateFiles(directory: string, subject: Subject): Promi
           `the previous certificate has another CA, whose servers refuse the new one: its files are in ${oldFiles}/`,
         ]),
   ];
-  return done(lines.join("\n"), { ok: true, directory, until, oldFiles });
+  return successResult(lines.join("\n"), { ok: true, directory, until, oldFiles });
 }
 
 /** Resolves to the certificate in `directory`; null if it is missing or invalid. */
-async function certificateIn(fs: OsFileSystem, directory: string): Promise<X509Certificate | null> {
+async function readCertificate(fs: OsFileSystem, directory: string): Promise<X509Certificate | null> {
   const text = await readText(fs, join(directory, "tls.crt"));
   try {
     return text === null ? null : new X509Certificate(text);
@@ -133,7 +138,7 @@ async function backUpFiles(fs: OsFileSystem, directory: string, names: readonly 
   const aside = replacedPath(directory, new Date());
   for (const name of names) {
     const text = await readText(fs, join(directory, name));
-    if (text !== null) await write(fs, aside, { [name]: text });
+    if (text !== null) await writeFiles(fs, aside, { [name]: text });
   }
   return aside;
 }
@@ -149,7 +154,7 @@ async function findOrCreateCa(
     throw new RaftKvError("failedPrecondition", `${missing} is missing: run this where the CA was created`);
   }
   const ca = await createCa();
-  await write(fs, CA_DIRECTORY, { "ca.key": ca.key, "ca.crt": ca.cert });
+  await writeFiles(fs, CA_DIRECTORY, { "ca.key": ca.key, "ca.crt": ca.cert });
   return { ca, isNew: true };
 }
 
@@ -158,7 +163,7 @@ async function readText(fs: OsFileSystem, path: string): Promise<string | null> 
   return bytes === null ? null : pemText(bytes);
 }
 
-async function write(
+async function writeFiles(
   fs: OsFileSystem,
   directory: string,
   files: Readonly<Record<string, string>>,

@@ -1,8 +1,8 @@
-import { KubernetesApi, podAccess } from "../../kubernetes/api.ts";
+import { KubernetesApi, inClusterApiAccess } from "../../kubernetes/api.ts";
 import { createSecrets } from "../../kubernetes/secrets.ts";
 import { argument, command, flag, option } from "../../shared/command.ts";
-import { done } from "../../shared/result.ts";
-import { freeText, hostList } from "../../shared/values.ts";
+import { successResult } from "../../shared/result.ts";
+import { anyTextReader, hostListReader } from "../../shared/values.ts";
 
 /** The timeout of Kubernetes API calls, which must allow for slow admission webhooks. */
 const TIMEOUT_MS = 30_000;
@@ -11,13 +11,13 @@ const TIMEOUT_MS = 30_000;
 export const chartSecretsCommand = command({
   name: "chart-secrets",
   summary: "Create the missing Secrets of the Helm chart, from a pod",
-  arguments: { name: argument(freeText, "The name of the StatefulSet") },
+  arguments: { name: argument(anyTextReader, "The name of the StatefulSet") },
   options: {
-    hosts: option("HOSTS", hostList, "Create NAME-ca, NAME-client, and NAME-tls for these hosts"),
+    hosts: option("HOSTS", hostListReader, "Create NAME-ca, NAME-client, and NAME-tls for these hosts"),
     password: flag("Create NAME, with a password for root"),
   },
   async run(wanted) {
-    await createSecrets(new KubernetesApi({ ...podAccess(), timeoutMs: TIMEOUT_MS }), wanted);
-    return done("All Secrets exist.", { ok: true });
+    await createSecrets(new KubernetesApi({ ...inClusterApiAccess(), timeoutMs: TIMEOUT_MS }), wanted);
+    return successResult("All Secrets exist.", { ok: true });
   },
 });

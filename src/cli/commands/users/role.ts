@@ -6,20 +6,20 @@ import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, flag, option } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson, keyToText, keyOrPrefixFields } from "../../shared/keys.ts";
-import { done, UsageError } from "../../shared/result.ts";
+import { successResult, UsageError } from "../../shared/result.ts";
 import { renderTable } from "../../shared/table.ts";
-import { authName, utf8Text } from "../../shared/values.ts";
+import { userOrRoleNameReader, utf8TextReader } from "../../shared/values.ts";
 
-const ROLE = argument(authName, "The name of the role");
+const ROLE_ARGUMENT = argument(userOrRoleNameReader, "The name of the role");
 
-const ACCESS = { read: "READ", write: "WRITE", readwrite: "READWRITE" } as const;
+const PERMISSION_TYPES = { read: "READ", write: "WRITE", readwrite: "READWRITE" } as const;
 const ACCESS_TEXT = { READ: "read", WRITE: "write", READWRITE: "read and write" } as const;
 
-const KEY = argument(utf8Text, "The key, or the prefix, or the first key of a range");
+const KEY_ARGUMENT = argument(utf8TextReader, "The key, or the prefix, or the first key of a range");
 
 const RANGE_OPTIONS = {
   prefix: flag("All keys that begin with KEY"),
-  "range-end": option("KEY", utf8Text, "All keys from KEY to the last one before this"),
+  "range-end": option("KEY", utf8TextReader, "All keys from KEY to the last one before this"),
   ...BASE64_OPTION,
 };
 
@@ -30,14 +30,14 @@ export const roleListCommand = clientCommand({
   async run({ etcd }) {
     const { roles } = await etcd.call("Auth/RoleList", {});
     const rows = roles.map((role) => [role]);
-    return done(renderTable(["ROLE"], rows), { roles });
+    return successResult(renderTable(["ROLE"], rows), { roles });
   },
 });
 
 export const roleGetCommand = clientCommand({
   name: "role get",
   summary: "List the keys that a role allows to read and write",
-  arguments: { role: ROLE },
+  arguments: { role: ROLE_ARGUMENT },
   timeoutSeconds: 5,
   examples: ["role get web"],
   async run({ role, etcd }) {
@@ -47,7 +47,7 @@ export const roleGetCommand = clientCommand({
       const rangeEnd = end.length === 0 ? null : keyToJson(end);
       return { access: permType.toLowerCase(), key: keyToJson(key), rangeEnd };
     });
-    return done(renderTable(["MAY", "KEYS"], rows), { role, permissions });
+    return successResult(renderTable(["MAY", "KEYS"], rows), { role, permissions });
   },
 });
 
@@ -55,12 +55,12 @@ export const roleAddCommand = clientCommand({
   name: "role add",
   summary: "Create a role",
   details: 'A new role allows nothing, until it gets rights with "raftkv role grant".',
-  arguments: { role: ROLE },
+  arguments: { role: ROLE_ARGUMENT },
   timeoutSeconds: 5,
   examples: ["role add web"],
   async run({ role, etcd }) {
     await etcd.call("Auth/RoleAdd", { name: role });
-    return done(`created the role ${printable(role)}`, { ok: true, role });
+    return successResult(`created the role ${printable(role)}`, { ok: true, role });
   },
 });
 
@@ -69,19 +69,19 @@ export const roleGrantCommand = clientCommand({
   summary: "Allow a role to read or write keys",
   details: "If the role has a right to exactly these keys already, the new one replaces it.",
   arguments: {
-    role: ROLE,
+    role: ROLE_ARGUMENT,
     access: argument(oneOf(["read", "write", "readwrite"]), "read, write or readwrite"),
-    key: KEY,
+    key: KEY_ARGUMENT,
   },
   options: RANGE_OPTIONS,
   timeoutSeconds: 5,
   examples: ["role grant web readwrite services/web/ --prefix", "role grant web read config"],
   async run({ role, access, key, etcd, ...options }) {
     const range = selectedRange(key, options);
-    const perm = { permType: ACCESS[access], ...range };
+    const perm = { permType: PERMISSION_TYPES[access], ...range };
     await etcd.call("Auth/RoleGrantPermission", { name: role, perm });
     const text = `the role ${printable(role)} may ${ACCESS_TEXT[perm.permType]} ${describeKeys(range)}`;
-    return done(text, { ok: true, role });
+    return successResult(text, { ok: true, role });
   },
 });
 
@@ -90,14 +90,14 @@ export const roleRevokeCommand = clientCommand({
   summary: "Take from a role its right to keys",
   details:
     'Give the key and the options with which the right was granted. "raftkv role get" lists the rights.',
-  arguments: { role: ROLE, key: KEY },
+  arguments: { role: ROLE_ARGUMENT, key: KEY_ARGUMENT },
   options: RANGE_OPTIONS,
   timeoutSeconds: 5,
   examples: ["role revoke web services/web/ --prefix"],
   async run({ role, key, etcd, ...options }) {
     const range = selectedRange(key, options);
     await etcd.call("Auth/RoleRevokePermission", { role, ...range });
-    return done(`the role ${printable(role)} has lost its right to ${describeKeys(range)}`, {
+    return successResult(`the role ${printable(role)} has lost its right to ${describeKeys(range)}`, {
       ok: true,
       role,
     });
@@ -107,12 +107,12 @@ export const roleRevokeCommand = clientCommand({
 export const roleDeleteCommand = clientCommand({
   name: "role delete",
   summary: "Delete a role, and take it from its users",
-  arguments: { role: ROLE },
+  arguments: { role: ROLE_ARGUMENT },
   timeoutSeconds: 5,
   examples: ["role delete web"],
   async run({ role, etcd }) {
     await etcd.call("Auth/RoleDelete", { role });
-    return done(`deleted the role ${printable(role)}`, { ok: true, role });
+    return successResult(`deleted the role ${printable(role)}`, { ok: true, role });
   },
 });
 

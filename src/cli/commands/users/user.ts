@@ -3,19 +3,19 @@ import { printable } from "../../../base/observability/printable.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, flag, option } from "../../shared/command.ts";
-import { askPassword, passwordsIn } from "../../shared/password.ts";
-import { done, UsageError } from "../../shared/result.ts";
+import { askPassword, readCandidatePasswords } from "../../shared/password.ts";
+import { successResult, UsageError } from "../../shared/result.ts";
 import { renderTable } from "../../shared/table.ts";
-import { authName, filePath } from "../../shared/values.ts";
+import { userOrRoleNameReader, filePathReader } from "../../shared/values.ts";
 
-const NAME = argument(authName, "The name of the user");
-const ROLE = argument(authName, "The name of the role");
+const USER_ARGUMENT = argument(userOrRoleNameReader, "The name of the user");
+const ROLE_ARGUMENT = argument(userOrRoleNameReader, "The name of the role");
 
 const NEW_PASSWORD_FILE = "new-password-file";
 const NEW_PASSWORD_OPTION = {
   [NEW_PASSWORD_FILE]: option(
     "FILE",
-    filePath,
+    filePathReader,
     "Read the new password from the first line of this file, instead of the terminal",
   ),
 };
@@ -27,20 +27,20 @@ export const userListCommand = clientCommand({
   async run({ etcd }) {
     const { users } = await etcd.call("Auth/UserList", {});
     const rows = users.map((user) => [user]);
-    return done(renderTable(["USER"], rows), { users });
+    return successResult(renderTable(["USER"], rows), { users });
   },
 });
 
 export const userGetCommand = clientCommand({
   name: "user get",
   summary: "List the roles of a user",
-  arguments: { name: NAME },
+  arguments: { name: USER_ARGUMENT },
   timeoutSeconds: 5,
   examples: ["user get alice"],
   async run({ name, etcd }) {
     const { roles } = await etcd.call("Auth/UserGet", { name });
     const rows = roles.map((role) => [role]);
-    return done(renderTable(["ROLE"], rows), { name, roles });
+    return successResult(renderTable(["ROLE"], rows), { name, roles });
   },
 });
 
@@ -48,7 +48,7 @@ export const userAddCommand = clientCommand({
   name: "user add",
   summary: "Create a user",
   details: 'A new user may do nothing, until it gets a role with "raftkv user grant".',
-  arguments: { name: NAME },
+  arguments: { name: USER_ARGUMENT },
   options: {
     "without-password": flag("Let the user in only with a certificate"),
     ...NEW_PASSWORD_OPTION,
@@ -60,9 +60,9 @@ export const userAddCommand = clientCommand({
       throw new UsageError(`--without-password and --${NEW_PASSWORD_FILE} exclude each other`);
     }
 
-    const password = withoutPassword ? "" : await newPassword(name, file);
+    const password = withoutPassword ? "" : await readNewPassword(name, file);
     await etcd.call("Auth/UserAdd", { name, password, options: { no_password: withoutPassword } });
-    return done(`created the user ${printable(name)}`, { ok: true, name });
+    return successResult(`created the user ${printable(name)}`, { ok: true, name });
   },
 });
 
@@ -70,14 +70,14 @@ export const userPasswordCommand = clientCommand({
   name: "user password",
   summary: "Change the password of a user",
   details: "Clients that have logged in with the old password must log in again.",
-  arguments: { name: NAME },
+  arguments: { name: USER_ARGUMENT },
   options: NEW_PASSWORD_OPTION,
   timeoutSeconds: 5,
   examples: ["user password alice"],
   async run({ name, [NEW_PASSWORD_FILE]: file, etcd }) {
-    const password = await newPassword(name, file);
+    const password = await readNewPassword(name, file);
     await etcd.call("Auth/UserChangePassword", { name, password });
-    return done(`changed the password of ${printable(name)}`, { ok: true, name });
+    return successResult(`changed the password of ${printable(name)}`, { ok: true, name });
   },
 });
 
@@ -85,24 +85,24 @@ export const userGrantCommand = clientCommand({
   name: "user grant",
   summary: "Give a role to a user",
   details: "A user with the role root may do everything. This role need not be created.",
-  arguments: { name: NAME, role: ROLE },
+  arguments: { name: USER_ARGUMENT, role: ROLE_ARGUMENT },
   timeoutSeconds: 5,
   examples: ["user grant alice web"],
   async run({ name, role, etcd }) {
     await etcd.call("Auth/UserGrantRole", { user: name, role });
-    return done(`${printable(name)} has the role ${printable(role)} now`, { ok: true, name, role });
+    return successResult(`${printable(name)} has the role ${printable(role)} now`, { ok: true, name, role });
   },
 });
 
 export const userRevokeCommand = clientCommand({
   name: "user revoke",
   summary: "Take a role from a user",
-  arguments: { name: NAME, role: ROLE },
+  arguments: { name: USER_ARGUMENT, role: ROLE_ARGUMENT },
   timeoutSeconds: 5,
   examples: ["user revoke alice web"],
   async run({ name, role, etcd }) {
     await etcd.call("Auth/UserRevokeRole", { name, role });
-    return done(`${printable(name)} does not have the role ${printable(role)} any more`, {
+    return successResult(`${printable(name)} does not have the role ${printable(role)} any more`, {
       ok: true,
       name,
       role,
@@ -113,17 +113,17 @@ export const userRevokeCommand = clientCommand({
 export const userDeleteCommand = clientCommand({
   name: "user delete",
   summary: "Delete a user",
-  arguments: { name: NAME },
+  arguments: { name: USER_ARGUMENT },
   timeoutSeconds: 5,
   examples: ["user delete alice"],
   async run({ name, etcd }) {
     await etcd.call("Auth/UserDelete", { name });
-    return done(`deleted the user ${printable(name)}`, { ok: true, name });
+    return successResult(`deleted the user ${printable(name)}`, { ok: true, name });
   },
 });
 
-async function newPassword(user: string, file: string | null): Promise<string> {
-  if (file !== null) return (await passwordsIn(file))[0];
+async function readNewPassword(user: string, file: string | null): Promise<string> {
+  if (file !== null) return (await readCandidatePasswords(file))[0];
   // Do not echo the text after a colon, because the user may have meant it as a password.
   const hint = user.includes(":")
     ? "The colon and what follows it are part of the name, and not a password. "

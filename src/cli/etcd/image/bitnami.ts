@@ -7,7 +7,7 @@ import type { EnvVariables } from "../flags.ts";
 import { readSecretFlagFile } from "../secrets.ts";
 import { isOnVolume, type Container } from "./container.ts";
 
-export const BITNAMI_DATA = "bitnami/etcd/data";
+export const BITNAMI_DATA_DIR = "bitnami/etcd/data";
 const CONFIG_FILE = "opt/bitnami/etcd/conf/etcd.yaml";
 const BITNAMI_UID = 1001;
 
@@ -15,7 +15,7 @@ const BITNAMI_UID = 1001;
  * Matches the variables NAME_FILE, whose file holds the value of NAME. ETCD_ROOT_PASSWORD_FILE is left out, because it
  * is an ordinary flag variable.
  */
-const FILE_VARIABLE =
+const FILE_VARIABLE_PATTERN =
   /^(?:ALLOW_NONE_AUTHENTICATION|ETCD_(?:NAME|LOG_LEVEL|INIT\w+|START_FROM_SNAPSHOT|\w+_(?:URLS|AUTH|TLS|FILE)))_FILE$/;
 
 /** Returns the environment with etcd's variables in place of Bitnami's. Throws UsageError. */
@@ -29,7 +29,7 @@ export function translateBitnamiEnv(
     ETCD_INIT_SNAPSHOTS_DIR: snapshots,
     ETCD_INIT_SNAPSHOT_FILENAME: snapshot,
     ...environment
-  } = withPlainNames(given);
+  } = expandFileAndCfgVariables(given);
   if (isYes(restores)) {
     if (!snapshot) throw new UsageError("ETCD_START_FROM_SNAPSHOT needs ETCD_INIT_SNAPSHOT_FILENAME");
     environment["ETCD_RESTORE"] ||= join(snapshots || join(container.root, "init-snapshot"), snapshot);
@@ -46,7 +46,7 @@ export function translateBitnamiEnv(
   } = environment;
   const isForBitnami =
     (allowsNone ?? password ?? file) !== undefined ||
-    isOnVolume(container, join(container.root, BITNAMI_DATA));
+    isOnVolume(container, join(container.root, BITNAMI_DATA_DIR));
   if (isYes(allowsNone) || password || file) environment["ETCD_LISTEN_CLIENT_URLS"] ||= "http://0.0.0.0:2379";
   else if (isForBitnami && !hasCommand)
     throw new UsageError(
@@ -56,10 +56,10 @@ export function translateBitnamiEnv(
 }
 
 /** Converts Bitnami's variables NAME_FILE to NAME, and ETCD_CFG_NAME to ETCD_NAME. Both forms override the plain variable. */
-function withPlainNames(given: EnvVariables): Record<string, string | undefined> {
+function expandFileAndCfgVariables(given: EnvVariables): Record<string, string | undefined> {
   const environment = new Map(Object.entries(given));
   for (const [name, value] of Object.entries(given)) {
-    const isInFile = FILE_VARIABLE.test(name);
+    const isInFile = FILE_VARIABLE_PATTERN.test(name);
     const plain = isInFile
       ? name.replace(/_FILE$/, "")
       : name.replace(/^ETCD_CFG_(?:CLIENT_(?=CERT_FILE|KEY_FILE|TRUSTED|AUTO|CLIENT))?/, "ETCD_");
@@ -81,9 +81,9 @@ function isYes(text: string = ""): boolean {
  * Returns the uid to run as: the owner of Bitnami's data directory. If the directory is missing, returns 1001 if that
  * user can create it, and otherwise root.
  */
-export function userFor(directory: string): number {
+export function uidForDataDirectory(directory: string): number {
   if (existsSync(directory)) return statSync(directory).uid;
-  if (!existsSync(dirname(directory))) return userFor(dirname(directory));
+  if (!existsSync(dirname(directory))) return uidForDataDirectory(dirname(directory));
   const { uid, gid, mode } = statSync(dirname(directory));
   const isWritable = uid === BITNAMI_UID || (mode & (gid === 0 ? 0o020 : 0o002)) !== 0;
   return isWritable ? BITNAMI_UID : 0;

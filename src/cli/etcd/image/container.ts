@@ -11,7 +11,7 @@ export interface Container {
 }
 
 /** Returns the container's root and volumes; null outside RaftKV's etcd-compatible image. */
-export function containerOf({ RAFTKV_IMAGE_ROOT: root }: EnvVariables): Container | null {
+export function detectContainer({ RAFTKV_IMAGE_ROOT: root }: EnvVariables): Container | null {
   if (!root) return null;
   const points = readFileSync("/proc/self/mountinfo", "utf8")
     .split("\n")
@@ -23,7 +23,7 @@ export function containerOf({ RAFTKV_IMAGE_ROOT: root }: EnvVariables): Containe
 }
 
 export function isOnVolume({ volumes }: Container, path: string): boolean {
-  return volumes.some((volume) => isWithin(withoutLinks(path), volume));
+  return volumes.some((volume) => isWithin(resolveSymlinks(path), volume));
 }
 
 /**
@@ -43,10 +43,10 @@ function isWithin(path: string, directory: string): boolean {
 }
 
 /** Resolves the symbolic links in a path that need not exist. */
-function withoutLinks(path: string): string {
+function resolveSymlinks(path: string): string {
   try {
     return realpathSync(path);
   } catch {
-    return path === dirname(path) ? path : join(withoutLinks(dirname(path)), basename(path));
+    return path === dirname(path) ? path : join(resolveSymlinks(dirname(path)), basename(path));
   }
 }

@@ -5,12 +5,12 @@
 import { join, resolve } from "node:path";
 import { createLogger } from "../../../base/observability/logger.ts";
 import { UsageError } from "../../shared/result.ts";
-import type { EtcdFlags, Settings } from "../flag-table.ts";
+import type { EtcdFlags, ParsedEtcdSettings } from "../flag-table.ts";
 import { dataDirectoryOf, readFlags, type EnvVariables } from "../flags.ts";
-import { MEMBER_SETTINGS } from "../../../base/config/runtime-settings.ts";
-import { executeAgain } from "../../shared/execute-again.ts";
-import { BITNAMI_DATA, translateBitnamiEnv, userFor } from "./bitnami.ts";
-import { containerOf, isOnVolume, mayHoldMemberData, type Container } from "./container.ts";
+import { MEMBER_RUNTIME_SETTINGS } from "../../../base/config/runtime-settings.ts";
+import { reexecSelf } from "../../shared/execute-again.ts";
+import { BITNAMI_DATA_DIR, translateBitnamiEnv, uidForDataDirectory } from "./bitnami.ts";
+import { detectContainer, isOnVolume, mayHoldMemberData, type Container } from "./container.ts";
 
 /** Where to look for NAME.etcd: the working directories of other etcd images, and the volume in etcd's manual. */
 const DATA_DIR_PARENTS = ["var/lib/etcd", "var/etcd", "", "etcd-data", "opt/bitnami/etcd", "var/lib/raftkv"];
@@ -19,21 +19,21 @@ const DATA_DIR_PARENTS = ["var/lib/etcd", "var/etcd", "", "etcd-data", "opt/bitn
 export function readEtcdSettings(
   args: readonly string[],
   environment: EnvVariables,
-  container: Container | null = containerOf(environment),
-): Settings {
+  container: Container | null = detectContainer(environment),
+): ParsedEtcdSettings {
   if (container === null || args.some((arg) => /^--?version$/.test(arg))) return readFlags(args, environment);
   const settings = readFlags(args, translateBitnamiEnv(args, environment, container));
   const directory = chooseDirectory(settings, container);
-  const ignored = new Map(settings.ignored);
+  const ignored = new Map(settings.ignoredFlagsByReason);
   if (settings.flags["data-dir"] !== null && directory !== dataDirectoryOf(settings.flags))
     ignored.set(`as in the image that this one replaces, the data is in ${directory}`, ["data-dir"]);
-  return { ...settings, ignored, flags: { ...settings.flags, "data-dir": directory } };
+  return { ...settings, ignoredFlagsByReason: ignored, flags: { ...settings.flags, "data-dir": directory } };
 }
 
 /** Chooses the data directory: the candidate that already has data, or else the first candidate on a mounted volume. */
-function chooseDirectory({ flags, sources }: Settings, container: Container): string {
+function chooseDirectory({ flags, sourceByFlag }: ParsedEtcdSettings, container: Container): string {
   const own = dataDirectoryOf(flags);
-  const bitnami = join(container.root, BITNAMI_DATA);
+  const bitnami = join(container.root, BITNAMI_DATA_DIR);
   const isKept = (path: string): boolean => isOnVolume(container, path);
   if (flags["data-dir"] !== null) {
     // Look where the previous image may have kept the data. Older etcd images resolve a relative path against "/", and
@@ -41,12 +41,12 @@ function chooseDirectory({ flags, sources }: Settings, container: Container): st
     const meant = [
       own,
       resolve(container.root, flags["data-dir"]),
-      ...(sources.get("data-dir") === "ETCD_DATA_DIR" ? [bitnami] : []),
+      ...(sourceByFlag.get("data-dir") === "ETCD_DATA_DIR" ? [bitnami] : []),
     ];
     return meant.find(mayHoldMemberData) ?? meant.find(isKept) ?? own;
   }
   const named = DATA_DIR_PARENTS.map((parent) => resolve(container.root, parent, `${flags.name}.etcd`));
-  const candidates = [...new Set([bitnami, own, ...named, join(container.root, "opt", BITNAMI_DATA)])];
+  const candidates = [...new Set([bitnami, own, ...named, join(container.root, "opt", BITNAMI_DATA_DIR)])];
   const [used, other] = candidates.filter(mayHoldMemberData);
   if (other !== undefined)
     throw new UsageError(`both ${used} and ${other} have data: choose one with ETCD_DATA_DIR`);
@@ -55,11 +55,11 @@ function chooseDirectory({ flags, sources }: Settings, container: Container): st
 
 /** Drops from root to Bitnami's user if the data is in Bitnami's directory. The image starts as root, like etcd's. */
 export function switchToImageUser(flags: EtcdFlags): void {
-  const container = containerOf(process.env);
+  const container = detectContainer(process.env);
   const directory = dataDirectoryOf(flags);
-  if (container === null || process.getuid?.() !== 0 || directory !== join(container.root, BITNAMI_DATA))
+  if (container === null || process.getuid?.() !== 0 || directory !== join(container.root, BITNAMI_DATA_DIR))
     return;
-  const user = userFor(directory);
+  const user = uidForDataDirectory(directory);
   if (user === 0) return;
   try {
     process.setuid?.(user);
@@ -67,11 +67,11 @@ export function switchToImageUser(flags: EtcdFlags): void {
     return createLogger("server").warn(`cannot change the user: run this container as the user ${user}`);
   }
   // Re-execute after setuid, or the files in /proc/self would still belong to root.
-  executeAgain(MEMBER_SETTINGS);
+  reexecSelf(MEMBER_RUNTIME_SETTINGS);
 }
 
 export function warnOfMissingVolume(flags: EtcdFlags): void {
-  const container = containerOf(process.env);
+  const container = detectContainer(process.env);
   const directory = dataDirectoryOf(flags);
   if (container === null || isOnVolume(container, directory)) return;
   createLogger("server").warn(

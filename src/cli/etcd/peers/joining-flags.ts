@@ -1,16 +1,16 @@
 /** Validates the flags that belong to --auto-join, and sets the flags that it implies. */
 import { UsageError } from "../../shared/result.ts";
 import type { EtcdFlags } from "../flag-table.ts";
-import { parseOrder } from "../../../server/lifecycle/model/order.ts";
+import { parseRecoveryOrder } from "../../../server/lifecycle/model/order.ts";
 
 const FORCE_IGNORED_REASON =
   "with --auto-join, every member that shares this setting would become a cluster of its own. " +
   "Use --replace-cluster ID@TERM:force:NAME: a member without a leader logs the value";
 
 /** Validates the --auto-join flags, and returns them with the flags that they imply. Throws UsageError. */
-export function withJoiningFlags(given: EtcdFlags): EtcdFlags {
+export function withImpliedAutoJoinFlags(given: EtcdFlags): EtcdFlags {
   const flags = { ...given, "auto-join": given["auto-join"] || given["stateful-set"] !== null };
-  const problem = peersProblem(flags) ?? orderProblem(flags);
+  const problem = peerFlagsError(flags) ?? recoveryFlagsError(flags);
   if (problem !== null) throw new UsageError(problem);
   return flags["auto-join"] ? { ...flags, "auto-rejoin": true, "force-new-cluster": false } : flags;
 }
@@ -22,7 +22,7 @@ export function flagsIgnoredByAutoJoin(
   const chooses = "with --auto-join, a member finds out by itself whether it bootstraps, joins or rejoins";
   const rows = [
     [
-      given["force-new-cluster"] && !recoveryOrderOf(given).includes(":force:"),
+      given["force-new-cluster"] && !recoveryOrderFromFlags(given).includes(":force:"),
       "force-new-cluster",
       FORCE_IGNORED_REASON,
     ],
@@ -33,14 +33,14 @@ export function flagsIgnoredByAutoJoin(
 }
 
 /** Returns the recovery order that --replace-cluster, --survivor and --restore express, such as "ID:restore"; "" for none. */
-export function recoveryOrderOf({ "replace-cluster": cluster, survivor, restore }: EtcdFlags): string {
+export function recoveryOrderFromFlags({ "replace-cluster": cluster, survivor, restore }: EtcdFlags): string {
   if (cluster === null) return "";
-  if (parseOrder(cluster) !== null) return cluster;
+  if (parseRecoveryOrder(cluster) !== null) return cluster;
   if (survivor !== null) return `${cluster}:force:${survivor}`;
   return `${cluster}:${restore === null ? "empty" : "restore"}`;
 }
 
-function peersProblem(flags: EtcdFlags): string | null {
+function peerFlagsError(flags: EtcdFlags): string | null {
   const { "initial-cluster": listed, "discovery-srv": domain, "stateful-set": statefulSet } = flags;
   const pattern = listed?.[0].pattern;
   if (!flags["auto-join"])
@@ -54,13 +54,13 @@ function peersProblem(flags: EtcdFlags): string | null {
   return null;
 }
 
-function orderProblem(flags: EtcdFlags): string | null {
+function recoveryFlagsError(flags: EtcdFlags): string | null {
   const { "replace-cluster": cluster, survivor, restore } = flags;
   if (cluster === null) return survivor === null ? null : "--survivor needs --replace-cluster ID@TERM";
   if (!flags["auto-join"]) return "--replace-cluster needs --auto-join";
-  if (survivor !== null && parseOrder(cluster) !== null)
+  if (survivor !== null && parseRecoveryOrder(cluster) !== null)
     return `--replace-cluster ${cluster} is a whole order: remove --survivor`;
-  const kind = parseOrder(recoveryOrderOf(flags))?.kind;
+  const kind = parseRecoveryOrder(recoveryOrderFromFlags(flags))?.kind;
   if (kind === "force" && restore !== null)
     return "a survivor and --restore exclude each other: the data comes from a member, or from a backup";
   if (kind === "empty" && restore !== null) return "the order :empty and --restore exclude each other";

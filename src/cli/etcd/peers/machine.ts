@@ -1,10 +1,10 @@
 import { hostname } from "node:os";
-import { OS_NAMES } from "../../../net/dialing/os-network.ts";
-import { isOfThisMachine } from "../../../net/dialing/own-hosts.ts";
-import { SystemNames } from "../../../net/dialing/system-names.ts";
+import { OS_NAME_SERVICE } from "../../../net/dialing/os-network.ts";
+import { isLocalInterfaceIp } from "../../../net/dialing/own-hosts.ts";
+import { SystemNameResolver } from "../../../net/dialing/system-names.ts";
 
 /** The host name, addresses and DNS lookups with which a member identifies itself among its peers. */
-export interface LocalHost extends Pick<SystemNames, "targetsOf"> {
+export interface LocalHost extends Pick<SystemNameResolver, "lookUpSrvTargets"> {
   readonly hostName: string;
   addressesOf(host: string): Promise<readonly string[]>;
   hasAddress(ip: string): boolean;
@@ -13,13 +13,13 @@ export interface LocalHost extends Pick<SystemNames, "targetsOf"> {
 export function thisMachine(): LocalHost {
   return {
     hostName: hostname().toLowerCase(),
-    targetsOf: (service) => new SystemNames().targetsOf(service),
-    addressesOf: (host) => OS_NAMES.addressesOf(host),
-    hasAddress: isOfThisMachine,
+    lookUpSrvTargets: (service) => new SystemNameResolver().lookUpSrvTargets(service),
+    addressesOf: (host) => OS_NAME_SERVICE.addressesOf(host),
+    hasAddress: isLocalInterfaceIp,
   };
 }
 
-export function shortName(host: string): string {
+export function shortHostName(host: string): string {
   return host.replace(/\..*/, "");
 }
 

@@ -13,22 +13,22 @@ import { makeDirectoryDurably, replaceFile } from "../../../engine/storage/fs/du
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import type { AutoJoin } from "../../../server/lifecycle/model/platform.ts";
 import { UsageError } from "../../shared/result.ts";
-import type { EtcdFlags, Settings } from "../flag-table.ts";
+import type { EtcdFlags, ParsedEtcdSettings } from "../flag-table.ts";
 import type { NamedUrl } from "../flag-values.ts";
 import { dataDirectoryOf } from "../flags.ts";
 import { hasData } from "../initial-cluster.ts";
-import { isWildcard, shortName, thisMachine, type LocalHost } from "./machine.ts";
+import { isWildcard, shortHostName, thisMachine, type LocalHost } from "./machine.ts";
 import {
   checkInitialMembers,
   initialMemberUrls,
-  listedPeers,
-  memberNamed,
-  patternPeers,
+  peerListFromUrls,
+  findMemberInPattern,
+  peerListFromPattern,
   peerNameOf,
 } from "./peer-lists.ts";
-import { asInitialCluster, namedByHosts, findOwnSrvRecord, srvUrls } from "./srv-records.ts";
+import { asInitialCluster, nameUrlsAfterHosts, findOwnSrvRecord, lookUpSrvPeerUrls } from "./srv-records.ts";
 
-const RETRY_MS = 2000;
+const DNS_RETRY_DELAY_MS = 2000;
 /** A file in the data directory that caches the URL of the member's SRV record, so that a restart needs no DNS. */
 const SRV_CACHE_FILE = "raftkv-srv-record";
 
@@ -36,12 +36,15 @@ export interface DiscoveredIdentity {
   /** The flags, completed with the discovered name, URLs and initial cluster. */
   readonly flags: EtcdFlags;
   /** This member and its peers; null if no discovery was needed. */
-  readonly found: Pick<AutoJoin, "self" | "peers"> | null;
+  readonly selfAndPeers: Pick<AutoJoin, "self" | "peers"> | null;
 }
 
 /** Retries `discoverIdentity` until DNS answers or `stop` is aborted, and caches the member's SRV record. */
-export async function waitForIdentity(settings: Settings, stop: AbortSignal): Promise<DiscoveredIdentity> {
-  for (; ; await Bun.sleep(RETRY_MS)) {
+export async function waitForIdentity(
+  settings: ParsedEtcdSettings,
+  stop: AbortSignal,
+): Promise<DiscoveredIdentity> {
+  for (; ; await Bun.sleep(DNS_RETRY_DELAY_MS)) {
     try {
       const identity = await discoverIdentity(settings);
       await cacheSrvRecord(identity);
@@ -55,38 +58,42 @@ export async function waitForIdentity(settings: Settings, stop: AbortSignal): Pr
 
 /** Discovers the member's name and URLs without writing files. Rejects with UsageError, or "unavailable" while DNS lacks them. */
 export async function discoverIdentity(
-  given: Settings,
+  given: ParsedEtcdSettings,
   machine: LocalHost = thisMachine(),
 ): Promise<DiscoveredIdentity> {
   const { "auto-join": joins, "initial-cluster": listed, "discovery-srv": domain } = given.flags;
-  const name = joins && !given.sources.has("name") ? shortName(machine.hostName) : given.flags.name;
+  const name = joins && !given.sourceByFlag.has("name") ? shortHostName(machine.hostName) : given.flags.name;
   // The default data directory is NAME.etcd. It is computed before NAME defaults to the host name, so that renaming the
   // host does not change the directory.
   const settings = { ...given, flags: { ...given.flags, name, "data-dir": dataDirectoryOf(given.flags) } };
   if (domain !== null && listed === null) return identityFromDns(settings, machine);
-  if (!joins || listed === null) return { flags: given.flags, found: null };
+  if (!joins || listed === null) return { flags: given.flags, selfAndPeers: null };
   checkInitialMembers(initialMemberUrls(listed));
   const [{ pattern }] = listed;
   const own =
     pattern === undefined ? ownUrlFromList(settings, listed, machine) : ownUrlFromPattern(settings, pattern);
-  checkReachable(settings, own);
-  const peers = pattern === undefined ? listedPeers(async () => listed) : patternPeers(pattern, listed);
-  return { flags: withUrls(settings, own), found: { self: peerNameOf(own), peers } };
+  validateOwnPeerUrl(settings, own);
+  const peers =
+    pattern === undefined ? peerListFromUrls(async () => listed) : peerListFromPattern(pattern, listed);
+  return { flags: withDefaultUrls(settings, own), selfAndPeers: { self: peerNameOf(own), peers } };
 }
 
-function checkReachable({ flags, sources }: Settings, own: ServerUrl): void {
+function validateOwnPeerUrl({ flags, sourceByFlag }: ParsedEtcdSettings, own: ServerUrl): void {
   if (isWildcard(own))
     throw new UsageError(
       `other members cannot call ${formatUrl(own)}: give a name or an address of this machine`,
     );
-  if (sources.has("listen-peer-urls") && !flags["listen-peer-urls"].some(({ isTls }) => isTls === own.isTls))
+  if (
+    sourceByFlag.has("listen-peer-urls") &&
+    !flags["listen-peer-urls"].some(({ isTls }) => isTls === own.isTls)
+  )
     throw new UsageError(
       `other members call this one at ${formatUrl(own)}, but --listen-peer-urls has another scheme`,
     );
 }
 
-function ownUrlFromPattern({ flags }: Settings, pattern: string): NamedUrl {
-  const own = memberNamed(pattern, flags.name);
+function ownUrlFromPattern({ flags }: ParsedEtcdSettings, pattern: string): NamedUrl {
+  const own = findMemberInPattern(pattern, flags.name);
   if (own === null) {
     const how = "correct the pattern, or give --name";
     throw new UsageError(
@@ -101,21 +108,21 @@ function ownUrlFromPattern({ flags }: Settings, pattern: string): NamedUrl {
 }
 
 function ownUrlFromList(
-  settings: Settings,
+  settings: ParsedEtcdSettings,
   listed: readonly [NamedUrl, ...NamedUrl[]],
   machine: LocalHost,
 ): NamedUrl {
   const { name } = settings.flags;
   const named = listed.find((url) => url.name === name);
   if (named !== undefined) return named;
-  const [given] = givenUrls(settings);
+  const [given] = explicitPeerUrls(settings);
   const own = { ...(given ?? deriveUrlFromPeer(listed[0], name, machine)), name };
-  const isHere = ({ host }: ServerUrl): boolean => shortName(host) === name || machine.hasAddress(host);
+  const isHere = ({ host }: ServerUrl): boolean => shortHostName(host) === name || machine.hasAddress(host);
   const [same, ...further] = listed.filter(
     (url) => formatAddress(url) === formatAddress(own) || (given === undefined && isHere(url)),
   );
   if (same === undefined) return own;
-  if (!settings.sources.has("name") && further.every((url) => url.name === same.name)) return same;
+  if (!settings.sourceByFlag.has("name") && further.every((url) => url.name === same.name)) return same;
   const what = `--initial-cluster has no member ${JSON.stringify(name)}, but has ${same.name} at this machine`;
   throw new UsageError(
     `${what}: correct --name, or give a further member its own --initial-advertise-peer-urls`,
@@ -127,21 +134,25 @@ function ownUrlFromList(
  * http://d.example:2380 for d.
  */
 function deriveUrlFromPeer(other: NamedUrl, name: string, { hostName }: LocalHost): ServerUrl {
-  const host = shortName(other.host) === other.name ? name + other.host.slice(other.name.length) : hostName;
+  const host =
+    shortHostName(other.host) === other.name ? name + other.host.slice(other.name.length) : hostName;
   const url = parseUrl(formatUrl({ ...other, host }));
   if (url === null)
     throw new UsageError(`${JSON.stringify(host)} is no host name: give --initial-advertise-peer-urls`);
   return url;
 }
 
-async function identityFromDns(settings: Settings, machine: LocalHost): Promise<DiscoveredIdentity> {
+async function identityFromDns(
+  settings: ParsedEtcdSettings,
+  machine: LocalHost,
+): Promise<DiscoveredIdentity> {
   const { flags } = settings;
   const identityAt = (url: ServerUrl, all: readonly ServerUrl[]): DiscoveredIdentity => {
     const own = { ...url, name: flags.name };
-    const peers = listedPeers(async () => namedByHosts(await srvUrls(flags, machine)));
+    const peers = peerListFromUrls(async () => nameUrlsAfterHosts(await lookUpSrvPeerUrls(flags, machine)));
     return {
-      flags: { ...withUrls(settings, own), "initial-cluster": asInitialCluster(all, own) },
-      found: { self: peerNameOf(own), peers },
+      flags: { ...withDefaultUrls(settings, own), "initial-cluster": asInitialCluster(all, own) },
+      selfAndPeers: { self: peerNameOf(own), peers },
     };
   };
   if (await hasData(dataDirectoryOf(flags))) {
@@ -149,11 +160,11 @@ async function identityFromDns(settings: Settings, machine: LocalHost): Promise<
       (await readCachedSrvRecord(flags)) ??
       (flags["auto-join"] ? flags["initial-advertise-peer-urls"]?.[0] : undefined);
     if (known !== undefined) return identityAt(known, []);
-    if (!flags["auto-join"]) return { flags, found: null };
+    if (!flags["auto-join"]) return { flags, selfAndPeers: null };
   }
-  const urls = await srvUrls(flags, machine);
-  const own = await findOwnSrvRecord(urls, givenUrls(settings), flags, machine);
-  checkReachable(settings, own);
+  const urls = await lookUpSrvPeerUrls(flags, machine);
+  const own = await findOwnSrvRecord(urls, explicitPeerUrls(settings), flags, machine);
+  validateOwnPeerUrl(settings, own);
   return identityAt(own, urls);
 }
 
@@ -162,20 +173,20 @@ async function readCachedSrvRecord(flags: EtcdFlags): Promise<ServerUrl | null> 
   return bytes && parseUrl(Buffer.from(bytes).toString());
 }
 
-async function cacheSrvRecord({ flags, found }: DiscoveredIdentity): Promise<void> {
-  if (found === null || flags["discovery-srv"] === null || flags["initial-cluster"] === null) return;
+async function cacheSrvRecord({ flags, selfAndPeers }: DiscoveredIdentity): Promise<void> {
+  if (selfAndPeers === null || flags["discovery-srv"] === null || flags["initial-cluster"] === null) return;
   const fs = new OsFileSystem();
   await makeDirectoryDurably(fs, dataDirectoryOf(flags));
-  await replaceFile(fs, `${dataDirectoryOf(flags)}/${SRV_CACHE_FILE}`, Buffer.from(found.self.url));
+  await replaceFile(fs, `${dataDirectoryOf(flags)}/${SRV_CACHE_FILE}`, Buffer.from(selfAndPeers.self.url));
 }
 
 /** Returns this member's explicitly configured peer URLs: the advertised URLs, or else the listen URLs without wildcards. */
-function givenUrls({ flags, sources }: Settings): readonly ServerUrl[] {
-  const listening = sources.has("listen-peer-urls") ? flags["listen-peer-urls"] : [];
+function explicitPeerUrls({ flags, sourceByFlag }: ParsedEtcdSettings): readonly ServerUrl[] {
+  const listening = sourceByFlag.has("listen-peer-urls") ? flags["listen-peer-urls"] : [];
   return flags["initial-advertise-peer-urls"] ?? listening.filter((url) => !isWildcard(url));
 }
 
-function withUrls({ flags, sources }: Settings, own: NamedUrl): EtcdFlags {
+function withDefaultUrls({ flags, sourceByFlag }: ParsedEtcdSettings, own: NamedUrl): EtcdFlags {
   // For a host name, listen on all addresses: it may not resolve yet, or only to 127.0.1.1.
   const listening = isIP(own.host) !== 0 || isLoopback(own.host) ? own : { ...own, host: "0.0.0.0" };
   const reachable = (url: ServerUrl): ServerUrl => (isWildcard(url) ? { ...url, host: own.host } : url);
@@ -183,7 +194,7 @@ function withUrls({ flags, sources }: Settings, own: NamedUrl): EtcdFlags {
   return {
     ...flags,
     name: own.name,
-    "listen-peer-urls": sources.has("listen-peer-urls") ? flags["listen-peer-urls"] : [listening],
+    "listen-peer-urls": sourceByFlag.has("listen-peer-urls") ? flags["listen-peer-urls"] : [listening],
     "initial-advertise-peer-urls": flags["initial-advertise-peer-urls"] ?? [own],
     "advertise-client-urls": flags["advertise-client-urls"] ?? [reachable(client), ...further.map(reachable)],
   };

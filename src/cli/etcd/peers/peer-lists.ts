@@ -1,6 +1,6 @@
 /** The peers of --initial-cluster: a list, or a pattern. */
 import { formatAddress, formatUrl } from "../../../base/config/peers.ts";
-import { type PeerList, type PeerName, numbersIn } from "../../../server/lifecycle/model/platform.ts";
+import { type PeerList, type PeerName, candidateOrdinals } from "../../../server/lifecycle/model/platform.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import { UsageError } from "../../shared/result.ts";
 import { expandMemberPattern, type NamedUrl } from "../flag-values.ts";
@@ -17,13 +17,16 @@ export function initialMemberUrls(urls: readonly NamedUrl[]): readonly NamedUrl[
 }
 
 /** Throws UsageError if there are too many initial members, or two share a URL. */
-export function checkInitialMembers(founders: readonly NamedUrl[]): void {
-  if (founders.length > MAX_MEMBERS || new Set(founders.map(formatAddress)).size < founders.length)
+export function checkInitialMembers(initialMembers: readonly NamedUrl[]): void {
+  if (
+    initialMembers.length > MAX_MEMBERS ||
+    new Set(initialMembers.map(formatAddress)).size < initialMembers.length
+  )
     throw new UsageError(`--initial-cluster must have at most ${MAX_MEMBERS} members, with distinct URLs`);
 }
 
 /** Returns a PeerList for explicitly listed URLs. Unlike the members of a pattern with {n}, these peers are not numbered. */
-export function listedPeers(urls: () => Promise<readonly NamedUrl[]>): PeerList {
+export function peerListFromUrls(urls: () => Promise<readonly NamedUrl[]>): PeerList {
   return {
     initialMembers: async () => initialMemberUrls(await urls()).map(peerNameOf),
     at: () => null,
@@ -31,20 +34,20 @@ export function listedPeers(urls: () => Promise<readonly NamedUrl[]>): PeerList 
   };
 }
 
-export function patternPeers(pattern: string, founders: readonly NamedUrl[]): PeerList {
+export function peerListFromPattern(pattern: string, initialMembers: readonly NamedUrl[]): PeerList {
   const at = (ordinal: number): PeerName | null => {
     const url = expandMemberPattern(pattern, ordinal);
     return url && peerNameOf(url);
   };
   return {
-    ...listedPeers(async () => founders),
+    ...peerListFromUrls(async () => initialMembers),
     at,
-    ordinalOf: (address) => numbersIn(address).find((n) => at(n)?.address === address) ?? null,
+    ordinalOf: (address) => candidateOrdinals(address).find((n) => at(n)?.address === address) ?? null,
   };
 }
 
 /** Returns the member with this name in an --initial-cluster pattern; null if the name does not fit the pattern. */
-export function memberNamed(pattern: string, name: string): NamedUrl | null {
-  const members = numbersIn(name).map((n) => expandMemberPattern(pattern, n));
+export function findMemberInPattern(pattern: string, name: string): NamedUrl | null {
+  const members = candidateOrdinals(name).map((n) => expandMemberPattern(pattern, n));
   return members.find((member) => member?.name === name) ?? null;
 }

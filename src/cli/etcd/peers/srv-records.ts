@@ -10,18 +10,18 @@ import { RaftKvError } from "../../../base/errors.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import type { EtcdFlags } from "../flag-table.ts";
 import type { NamedUrl } from "../flag-values.ts";
-import { shortName, type LocalHost } from "./machine.ts";
+import { shortHostName, type LocalHost } from "./machine.ts";
 
 /**
  * Looks up the peer URLs. Rejects with RaftKvError "unavailable" if there are none or either lookup fails, because a
  * partial list could bootstrap a second cluster.
  */
-export async function srvUrls(flags: EtcdFlags, machine: LocalHost): Promise<readonly ServerUrl[]> {
+export async function lookUpSrvPeerUrls(flags: EtcdFlags, machine: LocalHost): Promise<readonly ServerUrl[]> {
   const suffix = flags["discovery-srv-name"] === null ? "" : `-${flags["discovery-srv-name"]}`;
   const secure = `_etcd-server-ssl${suffix}._tcp.${flags["discovery-srv"]}`;
   const plain = `_etcd-server${suffix}._tcp.${flags["discovery-srv"]}`;
   const lookUp = async (service: string, scheme: string): Promise<readonly ServerUrl[]> => {
-    const targets = await machine.targetsOf(service);
+    const targets = await machine.lookUpSrvTargets(service);
     if (typeof targets === "string")
       throw new RaftKvError("unavailable", `the DNS lookup of ${service} fails: ${targets}`);
     // The target "." means that there is no such service.
@@ -39,10 +39,10 @@ export async function srvUrls(flags: EtcdFlags, machine: LocalHost): Promise<rea
 }
 
 /** Names each SRV target after its host. --name is not used, so that all members agree on which member --survivor names. */
-export function namedByHosts(urls: readonly ServerUrl[]): readonly NamedUrl[] {
-  const areDistinct = new Set(urls.map(({ host }) => shortName(host))).size === urls.length;
+export function nameUrlsAfterHosts(urls: readonly ServerUrl[]): readonly NamedUrl[] {
+  const areDistinct = new Set(urls.map(({ host }) => shortHostName(host))).size === urls.length;
   return Array.from(urls, (url) => {
-    const name = areDistinct ? shortName(url.host) : `${url.host}-${url.port}`;
+    const name = areDistinct ? shortHostName(url.host) : `${url.host}-${url.port}`;
     return { ...url, name, sortKey: formatAddress(url) };
   });
 }
@@ -70,8 +70,10 @@ export async function findOwnSrvRecord(
   const isNamed = (url: ServerUrl): boolean =>
     given.length > 0
       ? given.map(formatAddress).includes(formatAddress(url))
-      : url.host === machine.hostName || shortName(url.host) === flags.name;
-  const fitting = urls.some(isNamed) ? urls.filter(isNamed) : await recordsByIp(urls, given, machine);
+      : url.host === machine.hostName || shortHostName(url.host) === flags.name;
+  const fitting = urls.some(isNamed)
+    ? urls.filter(isNamed)
+    : await recordsMatchingOwnIp(urls, given, machine);
   const [own, ...further] = fitting.length === 0 && flags["auto-join"] ? given.slice(0, 1) : fitting;
   if (own !== undefined && further.length === 0) return own;
   const what = `${own === undefined ? "none" : "more than one"} of the SRV records is that of this member`;
@@ -79,7 +81,7 @@ export async function findOwnSrvRecord(
   throw new RaftKvError("unavailable", `${what}: ${how}. They are ${urls.map(formatUrl).join(", ")}`);
 }
 
-async function recordsByIp(
+async function recordsMatchingOwnIp(
   urls: readonly ServerUrl[],
   given: readonly ServerUrl[],
   machine: LocalHost,

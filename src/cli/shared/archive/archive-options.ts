@@ -6,7 +6,7 @@ import type { ValueReader } from "../../../base/config/value-reader.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { argument, flag, option, type ValuesOf } from "../command.ts";
 import { UsageError } from "../result.ts";
-import { directoryPath, filePath, freeText } from "../values.ts";
+import { directoryPathReader, filePathReader, anyTextReader } from "../values.ts";
 import type { ArchiveKey } from "../../../backup/objects/encryption.ts";
 
 /** Reads a directory or an s3:// URL. Other or mistyped URLs are refused, because they would become local directories. */
@@ -14,28 +14,39 @@ export const archiveLocationReader: ValueReader<string> = {
   expected: "a directory or s3://BUCKET/PREFIX",
   read(text) {
     if (/^s3:\/\/\w[\w.-]*(?:\/|$)/i.test(text)) return `s3${text.slice(2).replace(/\/+$/, "")}`;
-    return /^(?:s3:|[a-z][a-z\d+.-]+:\/)/i.test(text) ? null : directoryPath.read(text);
+    return /^(?:s3:|[a-z][a-z\d+.-]+:\/)/i.test(text) ? null : directoryPathReader.read(text);
   },
 };
 
-const regionName: ValueReader<string> = {
+const s3RegionReader: ValueReader<string> = {
   expected: "a region such as eu-central-1",
   read: (text) => (/^[a-z\d][a-z\d-]*$/i.test(text) ? text : null),
 };
 
-export const ARCHIVE = argument(archiveLocationReader, "The archive: a directory, or s3://BUCKET/PREFIX");
+export const ARCHIVE_ARGUMENT = argument(
+  archiveLocationReader,
+  "The archive: a directory, or s3://BUCKET/PREFIX",
+);
 
 export const ARCHIVE_OPTIONS = {
-  "archive-key": option("FILE", filePath, "The key that encrypts the archive, as age-keygen writes it"),
-  "s3-endpoint": option("URL", freeText, "The S3 server, if it is not that of AWS. Also AWS_ENDPOINT_URL"),
-  "s3-region": option("REGION", regionName, "The region of the bucket. Also AWS_REGION"),
-  "s3-ca": option("FILE", filePath, "The CA that signs the certificate of the S3 server. Also AWS_CA_BUNDLE"),
+  "archive-key": option("FILE", filePathReader, "The key that encrypts the archive, as age-keygen writes it"),
+  "s3-endpoint": option(
+    "URL",
+    anyTextReader,
+    "The S3 server, if it is not that of AWS. Also AWS_ENDPOINT_URL",
+  ),
+  "s3-region": option("REGION", s3RegionReader, "The region of the bucket. Also AWS_REGION"),
+  "s3-ca": option(
+    "FILE",
+    filePathReader,
+    "The CA that signs the certificate of the S3 server. Also AWS_CA_BUNDLE",
+  ),
   "s3-instance-metadata": flag("Ask the metadata service of EC2 for credentials if there are no others"),
 };
 
 export type ArchiveValues = ValuesOf<typeof ARCHIVE_OPTIONS>;
 
-export function archiveAccessOf(values: ArchiveValues): ArchiveAccess {
+export function archiveAccessFromFlags(values: ArchiveValues): ArchiveAccess {
   return {
     keyFile: values["archive-key"],
     s3: {
@@ -51,8 +62,8 @@ export function archiveAccessOf(values: ArchiveValues): ArchiveAccess {
  * Returns the arguments with which another command can open the archive. Paths are made absolute, and credentials are
  * removed from the URL.
  */
-export function archiveArgumentsOf(location: string, values: ArchiveValues): readonly string[] {
-  const { keyFile, s3 } = archiveAccessOf(values);
+export function archiveCliArguments(location: string, values: ArchiveValues): readonly string[] {
+  const { keyFile, s3 } = archiveAccessFromFlags(values);
   return [
     location.startsWith("s3://") ? location : resolve(location),
     ...(keyFile === null ? [] : ["--archive-key", resolve(keyFile)]),
@@ -83,5 +94,5 @@ export async function openArchiveObjects(
   if (s3Flag !== null && !location.startsWith("s3://"))
     throw new UsageError(`${s3Flag} needs an archive s3://BUCKET/PREFIX, but ${location} is a local path`);
   const { openObjectStore } = await import("../../../backup/objects/open-store.ts");
-  return openObjectStore(new OsFileSystem(), location, archiveAccessOf(values), purpose, readKey);
+  return openObjectStore(new OsFileSystem(), location, archiveAccessFromFlags(values), purpose, readKey);
 }

@@ -10,7 +10,7 @@ export interface BackupConnection {
 }
 
 /** Makes one call to the Backup service on a new connection. Rejects with RaftKvError. */
-export async function callBackup<M extends "ForgetArchive" | "ReadLineage">(
+export async function callBackupService<M extends "ForgetArchive" | "ReadLineage">(
   { address, timeout, dialer }: BackupConnection,
   method: M,
   request: RequestOf<"Backup", M>,

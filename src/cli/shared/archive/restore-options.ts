@@ -2,7 +2,7 @@
 import { statSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
 import type { ArchivePoint } from "../../../backup/archive/choice.ts";
-import { awaitCoverage } from "../../../backup/archive/quiet-time.ts";
+import { waitUntilArchiveCoversTime } from "../../../backup/archive/quiet-time.ts";
 import type { ObjectStore } from "../../../backup/objects/object-store.ts";
 import type { ArchiveReadContext } from "../../../backup/archive/replay.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
@@ -11,8 +11,8 @@ import { RaftKvError } from "../../../base/errors.ts";
 import { option, type ValuesOf } from "../command.ts";
 import type { ProgressLine } from "../progress-line.ts";
 import { UsageError } from "../result.ts";
-import { printRemark } from "../terminal.ts";
-import { pastPoint } from "../values.ts";
+import { printNotice } from "../terminal.ts";
+import { revisionOrTimeReader } from "../values.ts";
 import {
   ARCHIVE_OPTIONS,
   archiveLocationReader,
@@ -20,7 +20,7 @@ import {
   openArchiveObjects,
 } from "./archive-options.ts";
 
-export const FROM_CLUSTER = option(
+export const FROM_CLUSTER_OPTION = option(
   "ID",
   { expected: "the id of a cluster", read: (text) => text || null },
   'The cluster to read, if the archive has several. "raftkv backup status" lists them',
@@ -29,10 +29,10 @@ export const FROM_CLUSTER = option(
 export const RESTORE_OPTIONS = {
   at: option(
     "REVISION|TIME",
-    pastPoint,
+    revisionOrTimeReader,
     "Take the state that an archive has for this revision or time, instead of the latest one",
   ),
-  "from-cluster": FROM_CLUSTER,
+  "from-cluster": FROM_CLUSTER_OPTION,
   ...ARCHIVE_OPTIONS,
 };
 
@@ -51,18 +51,22 @@ export async function openArchiveAt(
     if (signal?.aborted === true) throw new RaftKvError("unavailable", "interrupted");
   };
   if (point?.kind === "time")
-    await awaitCoverage(store, point.timeMs, { wallMs: Date.now, pause, onWait: explainWait });
+    await waitUntilArchiveCoversTime(store, point.timeMs, {
+      wallMs: Date.now,
+      pause,
+      onWait: printUploadWaitNotice,
+    });
   return store;
 }
 
-function explainWait(maxMs: number): Promise<void> {
-  return printRemark(
+function printUploadWaitNotice(maxMs: number): Promise<void> {
+  return printNotice(
     `the archive does not cover that time yet: waiting up to ${Math.ceil(maxMs / 1000)} s for the backup agent's next upload`,
   );
 }
 
 /** Returns a lazily opened archive source. Opening rejects with UsageError if --at is in the future. */
-export function archiveSourceOf(location: string, values: RestoreValues): ArchiveSource {
+export function lazyArchiveSource(location: string, values: RestoreValues): ArchiveSource {
   const { at: point, "from-cluster": clusterId } = values;
   const open = async (signal?: AbortSignal): ReturnType<ArchiveSource["open"]> => {
     if (point?.kind === "time" && point.timeMs > Date.now())
@@ -78,7 +82,7 @@ export function archiveSourceOf(location: string, values: RestoreValues): Archiv
  * Returns the archive at `path`; null if `path` is null or names a snapshot file. Throws UsageError if --at or
  * --from-cluster is given without an archive. `needed` names the missing argument in that message.
  */
-export function restoredArchiveOf(
+export function detectArchiveSource(
   path: string | null,
   values: RestoreValues,
   needed: string,
@@ -86,9 +90,9 @@ export function restoredArchiveOf(
   // An --s3-* flag with a local path is an error, but it is reported only when the archive is opened. A member that
   // already has data never opens the archive, and so still starts.
   if (path !== null && givenS3Flag(values) !== null)
-    return archiveSourceOf(archiveLocationReader.read(path) ?? path, values);
+    return lazyArchiveSource(archiveLocationReader.read(path) ?? path, values);
   const given = (["at", "from-cluster"] as const).find((name) => values[name] !== null);
-  const found = path === null ? undefined : kindOf(path);
+  const found = path === null ? undefined : statPathKind(path);
   if (path === null || path === "-" || found === "file") {
     if (given === undefined) return null;
     throw new UsageError(
@@ -99,10 +103,10 @@ export function restoredArchiveOf(
   const location = archiveLocationReader.read(path);
   if (location === null)
     throw new UsageError(`${path} is not a snapshot file, and not ${archiveLocationReader.expected}`);
-  return archiveSourceOf(location, values);
+  return lazyArchiveSource(location, values);
 }
 
-function kindOf(path: string): "file" | "directory" | "missing" {
+function statPathKind(path: string): "file" | "directory" | "missing" {
   try {
     return statSync(path).isDirectory() ? "directory" : "file";
   } catch {
@@ -115,7 +119,7 @@ function kindOf(path: string): "file" | "directory" | "missing" {
  * Returns the settings with which a command reads an archive. They show progress on `line`, and abort the read when
  * `signal` aborts.
  */
-export function commandReadContext(
+export function archiveReadContextForCli(
   line: ProgressLine,
   signal?: AbortSignal,
 ): Omit<ArchiveReadContext, "store"> {

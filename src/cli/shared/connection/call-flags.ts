@@ -2,14 +2,14 @@
  * Builds the connection flags for the commands that messages suggest to the user. Only options from the command line
  * are repeated, because environment variables will also apply to the suggested command.
  */
-import type { CallFlags } from "../../../health/command-text.ts";
+import type { SuggestedConnectionFlags } from "../../../health/command-text.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import type { GivenOptions } from "../command.ts";
-import { reachableAddresses } from "../values.ts";
+import { dialAddressesReader } from "../values.ts";
 
 const FILE_OPTIONS: readonly string[] = ["tls", "cacert", "cert", "key", "password-file", "secret"];
 
-interface Connection {
+interface ConnectionSettings {
   readonly given: GivenOptions;
   readonly addresses: readonly string[];
   readonly tlsFiles: TlsFiles | null;
@@ -17,7 +17,10 @@ interface Connection {
 }
 
 /** Returns the flags for raftkv and etcdctl. They name only `address`, because the other addresses may serve another cluster. */
-export function callFlagsOf({ given, addresses, tlsFiles, login }: Connection, address: string): CallFlags {
+export function connectionFlagsForAdvice(
+  { given, addresses, tlsFiles, login }: ConnectionSettings,
+  address: string,
+): SuggestedConnectionFlags {
   const url = `${tlsFiles === null ? "http" : "https"}://${address}`;
   const isDefault = !("endpoints" in given) && addresses.length === 1;
   const where = "address" in given ? { address } : { endpoints: isDefault ? null : url };
@@ -30,21 +33,21 @@ export function callFlagsOf({ given, addresses, tlsFiles, login }: Connection, a
     name in given ||
     "address" in given ||
     !process.env[`ETCDCTL_${name.toUpperCase()}`] ||
-    !isInVariables(address);
+    !matchesEtcdctlEndpoints(address);
   return {
     raftkv: [
-      ...flagsOf(Object.entries({ ...where, ...files, user })),
+      ...optionsToArguments(Object.entries({ ...where, ...files, user })),
       ...("allow-weak-certificates" in given ? ["--allow-weak-certificates"] : []),
     ],
-    etcdctl: flagsOf(Object.entries(ofEtcdctl).filter(isNeeded)),
+    etcdctl: optionsToArguments(Object.entries(ofEtcdctl).filter(isNeeded)),
   };
 }
 
-function isInVariables(address: string): boolean {
+function matchesEtcdctlEndpoints(address: string): boolean {
   const endpoints = process.env["ETCDCTL_ENDPOINTS"];
-  return !endpoints || reachableAddresses.read(endpoints)?.includes(address) === true;
+  return !endpoints || dialAddressesReader.read(endpoints)?.includes(address) === true;
 }
 
-function flagsOf(options: readonly (readonly [string, unknown])[]): readonly string[] {
+function optionsToArguments(options: readonly (readonly [string, unknown])[]): readonly string[] {
   return options.flatMap(([name, value]) => (typeof value === "string" ? [`--${name}`, value] : []));
 }

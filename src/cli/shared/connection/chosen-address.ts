@@ -5,13 +5,13 @@ import type { Dialer } from "../../../net/dialer.ts";
 import { nativeRpc } from "../../../net/rpc-client.ts";
 
 /** The delay between dialing one address and dialing the next. */
-const HEAD_START_MS = 200;
+const DIAL_STAGGER_MS = 200;
 
 /**
  * This call tells members from frontends: a member answers it, and a frontend refuses it. Neither needs another process
  * for that.
  */
-const PROBE = nativeRpc("KeyValueStore", "Status");
+const MEMBER_PROBE_RPC = nativeRpc("KeyValueStore", "Status");
 
 /** Resolves to the first of the addresses that responds. Rejects with RaftKvError. */
 export async function chooseAddress(
@@ -22,8 +22,8 @@ export async function chooseAddress(
   if (addresses.length === 1) return addresses.join();
   let chosen: string | null = null;
   const attempts = addresses.map(async (address, at) => {
-    await Bun.sleep(at * HEAD_START_MS);
-    if (chosen === null) await isMember(address, timeoutMs, dialer);
+    await Bun.sleep(at * DIAL_STAGGER_MS);
+    if (chosen === null) await probeIsMember(address, timeoutMs, dialer);
     return (chosen ??= address);
   });
   return Promise.any(attempts).catch(({ errors }: AggregateError) => {
@@ -32,10 +32,10 @@ export async function chooseAddress(
 }
 
 /** Resolves to whether `address` is a cluster member rather than a frontend. Rejects with RaftKvError if it does not respond. */
-export async function isMember(address: string, timeoutMs: number, dialer: Dialer): Promise<boolean> {
+export async function probeIsMember(address: string, timeoutMs: number, dialer: Dialer): Promise<boolean> {
   using connection = new FrontendConnection(address, timeoutMs, dialer);
   try {
-    await connection.call(PROBE, {});
+    await connection.call(MEMBER_PROBE_RPC, {});
     return true;
   } catch (error) {
     // Any error other than "unavailable" shows that a server has responded.

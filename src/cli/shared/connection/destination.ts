@@ -3,10 +3,10 @@ import { existsSync } from "node:fs";
 import { loadFrontendPort } from "../../../base/config/config.ts";
 import { clientFilesIn } from "../../../base/config/tls.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
-import { checkHttps, type CommonValues, type GivenOptions } from "../command.ts";
+import { requireTlsForHttpsUrls, type CommonValues, type GivenOptions } from "../command.ts";
 import type { LoginOptions } from "../password.ts";
 import { UsageError } from "../result.ts";
-import { reachableAddresses } from "../values.ts";
+import { dialAddressesReader } from "../values.ts";
 import { etcdctlVariables, type EtcdctlVariables } from "./etcdctl-variables.ts";
 
 export interface ConnectionTarget {
@@ -18,14 +18,14 @@ export interface ConnectionTarget {
 }
 
 /** The system CA bundles of Debian, Red Hat, and Alpine or macOS. */
-const SYSTEM_CAS: readonly string[] = [
+const SYSTEM_CA_BUNDLE_PATHS: readonly string[] = [
   "/etc/ssl/certs/ca-certificates.crt",
   "/etc/pki/tls/certs/ca-bundle.crt",
   "/etc/ssl/cert.pem",
 ];
 
 /** Resolves the addresses, TLS files and user from options and variables. Rejects with UsageError or RaftKvError. */
-export async function connectionTargetOf(
+export async function resolveConnectionTarget(
   values: Pick<CommonValues, "given" | "httpsOption">,
   usesVariables: boolean = true,
 ): Promise<ConnectionTarget> {
@@ -34,15 +34,15 @@ export async function connectionTargetOf(
     throw new UsageError("--address and --endpoints exclude each other");
   const variables = usesVariables ? await etcdctlVariables(given) : {};
   const endpoints = given["endpoints"] ?? variables.endpoints ?? "";
-  const tlsFiles = tlsFilesOf(given, variables, endpoints);
-  checkHttps(values, tlsFiles !== null);
-  const user = userOf(given, variables);
-  const addresses = reachableAddresses.read(given["address"] ?? endpoints);
+  const tlsFiles = resolveTlsFiles(given, variables, endpoints);
+  requireTlsForHttpsUrls(values, tlsFiles !== null);
+  const user = resolveLoginOptions(given, variables);
+  const addresses = dialAddressesReader.read(given["address"] ?? endpoints);
   return { addresses: addresses ?? [`127.0.0.1:${await loadFrontendPort()}`], tlsFiles, user };
 }
 
 /** Returns the TLS files that the options and variables select; null for plaintext. Throws UsageError. */
-export function tlsFilesOf(
+export function resolveTlsFiles(
   given: GivenOptions,
   variables: EtcdctlVariables,
   endpoints: string,
@@ -60,12 +60,13 @@ export function tlsFilesOf(
   // As in etcdctl, http:// endpoints use plaintext even if certificate files are given.
   if (endpoints.split(",").every((endpoint) => /^\s*http:\/\//i.test(endpoint))) return null;
   if ((cacert ?? cert) === null && !/https:\/\//i.test(endpoints)) return null;
-  const ca = cacert ?? (process.env["SSL_CERT_FILE"] || SYSTEM_CAS.find((path) => existsSync(path)));
+  const ca =
+    cacert ?? (process.env["SSL_CERT_FILE"] || SYSTEM_CA_BUNDLE_PATHS.find((path) => existsSync(path)));
   if (ca === undefined) throw new UsageError("this machine has no list of trusted CAs: give --cacert");
   return { ca, cert, key };
 }
 
-function userOf(given: GivenOptions, { user, password }: EtcdctlVariables): LoginOptions | null {
+function resolveLoginOptions(given: GivenOptions, { user, password }: EtcdctlVariables): LoginOptions | null {
   const { user: typed, "password-file": passwordFile = null } = given;
   if (typed !== undefined) {
     const isItsPassword = user === undefined ? !typed.includes(":") : user === typed;

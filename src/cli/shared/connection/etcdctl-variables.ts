@@ -6,16 +6,16 @@
 import { existsSync } from "node:fs";
 import { connect } from "node:net";
 import { SETTINGS } from "../../../base/config/settings.ts";
-import { pinnedAddress, splitAddress } from "../../../net/grpc/client/client-socket.ts";
+import { localhostToIpv4, splitAddress } from "../../../net/grpc/client/client-socket.ts";
 import type { GivenOptions } from "../command.ts";
 import { DEFAULT_ADDRESS } from "../options.ts";
 import { UsageError } from "../result.ts";
-import { printRemark } from "../terminal.ts";
-import { reachableAddresses } from "../values.ts";
+import { printNotice } from "../terminal.ts";
+import { dialAddressesReader } from "../values.ts";
 
-const NAMES = ["endpoints", "cacert", "cert", "key", "user", "password"] as const;
+const ETCDCTL_OPTION_NAMES = ["endpoints", "cacert", "cert", "key", "user", "password"] as const;
 
-export type EtcdctlVariables = { readonly [Name in (typeof NAMES)[number]]?: string };
+export type EtcdctlVariables = { readonly [Name in (typeof ETCDCTL_OPTION_NAMES)[number]]?: string };
 
 const DEFAULT_ENDPOINT = "127.0.0.1:2379";
 /** Credential options that etcdctl lacks. Without an address, they imply the local frontend. */
@@ -33,40 +33,42 @@ const FRONTEND_PROBE_TIMEOUT_MS = 1000;
  * the endpoints. Rejects with UsageError.
  */
 export async function etcdctlVariables(given: GivenOptions): Promise<EtcdctlVariables> {
-  const entries = NAMES.map((name) => [name, process.env[`ETCDCTL_${name.toUpperCase()}`]] as const);
+  const entries = ETCDCTL_OPTION_NAMES.map(
+    (name) => [name, process.env[`ETCDCTL_${name.toUpperCase()}`]] as const,
+  );
   const variables: EtcdctlVariables = Object.fromEntries(entries.filter(([, text]) => text));
   if (Object.keys(variables).length === 0 || "address" in given) return {};
   const usesDiscovery = variables.endpoints === undefined && Boolean(process.env["ETCDCTL_DISCOVERY_SRV"]);
   if (usesDiscovery) return ignoreVariables("ETCDCTL_DISCOVERY_SRV is not supported");
   if (given["endpoints"] !== undefined) {
-    const meant = addressesIn(variables.endpoints ?? given["endpoints"]);
-    const other = addressesIn(given["endpoints"]).find((address) => !meant.includes(address));
+    const meant = parseEndpointAddresses(variables.endpoints ?? given["endpoints"]);
+    const other = parseEndpointAddresses(given["endpoints"]).find((address) => !meant.includes(address));
     return other === undefined ? variables : ignoreVariables(`${other} is not in ETCDCTL_ENDPOINTS`);
   }
-  const sign = await localFrontendHint(given);
+  const sign = await reasonToUseLocalFrontend(given);
   if (sign !== null) return ignoreVariables(`${sign}. To use them, give --endpoints`);
   const { endpoints = DEFAULT_ENDPOINT } = variables;
-  const addresses = reachableAddresses.read(endpoints);
+  const addresses = dialAddressesReader.read(endpoints);
   if (addresses === null) {
     throw new UsageError(
-      `ETCDCTL_ENDPOINTS must be ${reachableAddresses.expected}, not ${JSON.stringify(endpoints)}`,
+      `ETCDCTL_ENDPOINTS must be ${dialAddressesReader.expected}, not ${JSON.stringify(endpoints)}`,
     );
   }
-  await printRemark(`using the ETCDCTL_ variables: calling ${addresses.join(", ")}`);
+  await printNotice(`using the ETCDCTL_ variables: calling ${addresses.join(", ")}`);
   return { ...variables, endpoints };
 }
 
 async function ignoreVariables(why: string): Promise<EtcdctlVariables> {
-  await printRemark(`ignoring the ETCDCTL_ variables, because ${why}`);
+  await printNotice(`ignoring the ETCDCTL_ variables, because ${why}`);
   return {};
 }
 
-function addressesIn(endpoints: string): readonly string[] {
-  return reachableAddresses.read(endpoints)?.map(pinnedAddress) ?? [];
+function parseEndpointAddresses(endpoints: string): readonly string[] {
+  return dialAddressesReader.read(endpoints)?.map(localhostToIpv4) ?? [];
 }
 
 /** Resolves to a reason to assume that the command is meant for the local frontend, or to null if there is none. */
-async function localFrontendHint(given: GivenOptions): Promise<string | null> {
+async function reasonToUseLocalFrontend(given: GivenOptions): Promise<string | null> {
   const option = RAFTKV_ONLY_OPTIONS.find((name) => name in given);
   if (option !== undefined) return `--${option} is given`;
   if (process.env["RAFTKV_PASSWORD"]) return "RAFTKV_PASSWORD is set";

@@ -5,7 +5,7 @@ import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import { invalid } from "../../../base/received.ts";
 import type { KeyRange } from "../key-range.ts";
-import { ACCESS, type Access } from "./permission.ts";
+import { ACCESS_TYPES, type Access } from "./permission.ts";
 
 export type AuthChange =
   /** Enables authentication. `tokenKey` is random text, chosen by the leader, that signs tokens. */
@@ -28,7 +28,7 @@ export type AuthChange =
   | { readonly kind: "revokePermission"; readonly role: ByteString; readonly range: KeyRange };
 
 /** The log encodes a kind as its index in this list, so the list is append-only. */
-const KINDS = [
+const CHANGE_KINDS = [
   "enable",
   "disable",
   "addUser",
@@ -43,30 +43,30 @@ const KINDS = [
 ] as const satisfies readonly AuthChange["kind"][];
 
 /** Protobuf field numbers. */
-const KIND = 1;
-const USER = 2;
-const ROLE = 3;
-const SECRET = 4;
-const START = 5;
-const END = 6;
-const HAS_NO_END = 7;
+const KIND_FIELD = 1;
+const USER_FIELD = 2;
+const ROLE_FIELD = 3;
+const SECRET_FIELD = 4;
+const RANGE_START_FIELD = 5;
+const RANGE_END_FIELD = 6;
+const IS_UNBOUNDED_FIELD = 7;
 const ACCESS_FIELD = 8;
 
 export function encodeAuthChange(change: AuthChange): Buffer {
   const { range = null } = "range" in change ? change : {};
   return encodeMessage([
-    [KIND, KINDS.indexOf(change.kind)],
-    [USER, "user" in change ? change.user : ""],
-    [ROLE, "role" in change ? change.role : ""],
-    [SECRET, secretOf(change)],
-    [START, range?.start ?? ""],
-    [END, range?.end ?? ""],
-    [HAS_NO_END, Number(range?.end === null)],
-    [ACCESS_FIELD, "access" in change ? ACCESS.indexOf(change.access) : 0],
+    [KIND_FIELD, CHANGE_KINDS.indexOf(change.kind)],
+    [USER_FIELD, "user" in change ? change.user : ""],
+    [ROLE_FIELD, "role" in change ? change.role : ""],
+    [SECRET_FIELD, tokenKeyOrPasswordHash(change)],
+    [RANGE_START_FIELD, range?.start ?? ""],
+    [RANGE_END_FIELD, range?.end ?? ""],
+    [IS_UNBOUNDED_FIELD, Number(range?.end === null)],
+    [ACCESS_FIELD, "access" in change ? ACCESS_TYPES.indexOf(change.access) : 0],
   ]);
 }
 
-function secretOf(change: AuthChange): string {
+function tokenKeyOrPasswordHash(change: AuthChange): string {
   if (change.kind === "enable") return change.tokenKey;
   return "passwordHash" in change ? (change.passwordHash ?? "") : "";
 }
@@ -76,17 +76,17 @@ export function decodeAuthChange(cursor: MessageCursor): AuthChange {
   let [kindAt, user, role, secret] = [0, "", "", ""];
   let [start, end, hasNoEnd, accessAt] = ["", "", false, 0];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === integerTag(KIND)) kindAt = cursor.integer();
-    else if (tag === bytesTag(USER)) user = cursor.byteString();
-    else if (tag === bytesTag(ROLE)) role = cursor.byteString();
-    else if (tag === bytesTag(SECRET)) secret = cursor.byteString();
-    else if (tag === bytesTag(START)) start = cursor.byteString();
-    else if (tag === bytesTag(END)) end = cursor.byteString();
-    else if (tag === integerTag(HAS_NO_END)) hasNoEnd = cursor.integer() !== 0;
+    if (tag === integerTag(KIND_FIELD)) kindAt = cursor.integer();
+    else if (tag === bytesTag(USER_FIELD)) user = cursor.byteString();
+    else if (tag === bytesTag(ROLE_FIELD)) role = cursor.byteString();
+    else if (tag === bytesTag(SECRET_FIELD)) secret = cursor.byteString();
+    else if (tag === bytesTag(RANGE_START_FIELD)) start = cursor.byteString();
+    else if (tag === bytesTag(RANGE_END_FIELD)) end = cursor.byteString();
+    else if (tag === integerTag(IS_UNBOUNDED_FIELD)) hasNoEnd = cursor.integer() !== 0;
     else if (tag === integerTag(ACCESS_FIELD)) accessAt = cursor.integer();
     else cursor.skip(tag & 7);
   }
-  const [kind, access] = [KINDS[kindAt], ACCESS[accessAt]];
+  const [kind, access] = [CHANGE_KINDS[kindAt], ACCESS_TYPES[accessAt]];
   if (kind === undefined) throw invalid(`change ${kindAt} of users and roles is not known to this version`);
   const range = { start, end: hasNoEnd ? null : end };
   const passwordHash = secret === "" ? null : secret;

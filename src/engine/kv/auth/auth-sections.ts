@@ -10,14 +10,14 @@
 import type { ByteString } from "../../../base/byte-string.ts";
 import { ROOT } from "../log-rules.ts";
 import { AuthState, type User } from "./auth-state.ts";
-import { ACCESS, byRange, type Permission } from "./permission.ts";
+import { ACCESS_TYPES, byRange, type Permission } from "./permission.ts";
 import { isCount } from "../state/sections.ts";
 
 export const AUTH_SECTIONS = ["auth", "roles", "permissions", "users", "userRoles"] as const;
 
 export type AuthSection = (typeof AUTH_SECTIONS)[number];
 
-type Item = readonly (string | number | null)[];
+type SectionItem = readonly (string | number | null)[];
 
 /** How many values an item of a section has. */
 const VALUES_PER_ITEM: Readonly<Record<AuthSection, number>> = {
@@ -29,7 +29,9 @@ const VALUES_PER_ITEM: Readonly<Record<AuthSection, number>> = {
 };
 
 /** Returns the users and roles as the items of each snapshot section. */
-export function authItems(state: AuthState): readonly (readonly [AuthSection, readonly Item[]])[] {
+export function authSectionItems(
+  state: AuthState,
+): readonly (readonly [AuthSection, readonly SectionItem[]])[] {
   const { revision, tokenKey, users, roles } = state;
   if (state.isInitial) return [];
   return [
@@ -113,7 +115,7 @@ export class AuthLoader {
 
   #addPermission(role: ByteString, start: unknown, end: unknown, granted: unknown): boolean {
     const permissions = this.#roles.get(role);
-    const access = ACCESS.find((each) => each === granted);
+    const access = ACCESS_TYPES.find((each) => each === granted);
     if (permissions === undefined || access === undefined) return false;
     if (typeof start !== "string" || (typeof end !== "string" && end !== null)) return false;
     const permission = { range: { start, end }, access };

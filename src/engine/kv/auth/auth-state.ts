@@ -57,7 +57,7 @@ export class AuthState implements AuthContent {
   readonly users: ReadonlyMap<ByteString, User>;
   readonly roles: ReadonlyMap<ByteString, readonly Permission[]>;
   /** A lazily filled cache of each user's merged permissions. */
-  readonly #rights = new Map<ByteString, Rights>();
+  readonly #rightsByUser = new Map<ByteString, Rights>();
 
   constructor({ revision, tokenKey, users, roles }: AuthContent = INITIAL_CONTENT) {
     this.revision = revision;
@@ -92,9 +92,9 @@ export class AuthState implements AuthContent {
       case "enable":
         if (this.isEnabled) return this;
         if (!this.users.has(ROOT)) return "rootUserMissing";
-        return this.isRoot(ROOT) ? this.#with({ tokenKey: change.tokenKey }) : "rootRoleMissing";
+        return this.isRoot(ROOT) ? this.#withFields({ tokenKey: change.tokenKey }) : "rootRoleMissing";
       case "disable":
-        return this.isEnabled ? this.#with({ tokenKey: null }) : this;
+        return this.isEnabled ? this.#withFields({ tokenKey: null }) : this;
       case "addRole":
         return this.roles.has(change.role) ? "roleExists" : this.#withRole(change.role, []);
       case "deleteRole":
@@ -135,7 +135,7 @@ export class AuthState implements AuthContent {
         return this.#withUser(name, { ...user, passwordHash, passwordRevision: this.revision + 1 });
       }
       case "deleteUser":
-        return this.#with({ users: without(this.users, name) });
+        return this.#withFields({ users: withoutKey(this.users, name) });
       case "grantRole": {
         const { role } = change;
         if (role !== ROOT && !this.roles.has(role)) return "roleNotFound";
@@ -162,25 +162,25 @@ export class AuthState implements AuthContent {
         return [user, { ...rest, roles: roles.filter((role) => role !== name) }] as const;
       }),
     );
-    return this.#with({ users, roles: without(this.roles, name) });
+    return this.#withFields({ users, roles: withoutKey(this.roles, name) });
   }
 
   #withUser(name: ByteString, user: User): AuthState {
     const tokenKey = this.tokenKey === NO_TOKEN_KEY ? (user.passwordHash ?? NO_TOKEN_KEY) : this.tokenKey;
-    return this.#with({ tokenKey, users: new Map(this.users).set(name, user) });
+    return this.#withFields({ tokenKey, users: new Map(this.users).set(name, user) });
   }
 
   #withRole(name: ByteString, permissions: readonly Permission[]): AuthState {
-    return this.#with({ roles: new Map(this.roles).set(name, permissions) });
+    return this.#withFields({ roles: new Map(this.roles).set(name, permissions) });
   }
 
-  #with(changed: Partial<AuthContent>): AuthState {
+  #withFields(changed: Partial<AuthContent>): AuthState {
     const { revision, tokenKey, users, roles } = this;
     return new AuthState({ tokenKey, users, roles, ...changed, revision: revision + 1 });
   }
 
   #rightsOf(user: ByteString): Rights {
-    let rights = this.#rights.get(user);
+    let rights = this.#rightsByUser.get(user);
     if (rights === undefined) {
       const roles = this.users.get(user)?.roles ?? [];
       const permissions = roles.flatMap((role) => this.roles.get(role) ?? []);
@@ -190,7 +190,7 @@ export class AuthState implements AuthContent {
         write: new PermittedKeys(permissions, "write"),
       };
       // Unknown users are not cached, because any client could grow the cache with made-up names.
-      if (this.users.has(user)) this.#rights.set(user, rights);
+      if (this.users.has(user)) this.#rightsByUser.set(user, rights);
     }
     return rights;
   }
@@ -200,7 +200,7 @@ function isSameRange(a: KeyRange, b: KeyRange): boolean {
   return a.start === b.start && a.end === b.end;
 }
 
-function without<K, V>(map: ReadonlyMap<K, V>, key: K): ReadonlyMap<K, V> {
+function withoutKey<K, V>(map: ReadonlyMap<K, V>, key: K): ReadonlyMap<K, V> {
   const rest = new Map(map);
   rest.delete(key);
   return rest;

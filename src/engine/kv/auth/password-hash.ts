@@ -1,5 +1,5 @@
 /** Recognizes bcrypt hashes, the only password hashes that etcd can verify. */
-import { textOf } from "../../../base/byte-string.ts";
+import { decodeUtf8OrNull } from "../../../base/byte-string.ts";
 import type { AuthState } from "./auth-state.ts";
 
 const BCRYPT = /^\$2[aby]\$(0[4-9]|[12]\d|3[01])\$[./A-Za-z0-9]{53}$/;
@@ -18,5 +18,5 @@ export function usersWithoutBcrypt({ users }: AuthState): readonly string[] {
   const others = [...users].filter(
     ([, { passwordHash: hash }]) => hash !== null && bcryptCost(hash) === null,
   );
-  return others.map(([name]) => textOf(name) ?? name).toSorted();
+  return others.map(([name]) => decodeUtf8OrNull(name) ?? name).toSorted();
 }

@@ -1,10 +1,10 @@
-import { firstWhere } from "../../../base/bisect.ts";
+import { binarySearchFirst } from "../../../base/bisect.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { isInRange, type KeyRange } from "../key-range.ts";
 
-export const ACCESS = ["read", "write", "readWrite"] as const;
+export const ACCESS_TYPES = ["read", "write", "readWrite"] as const;
 
-export type Access = (typeof ACCESS)[number];
+export type Access = (typeof ACCESS_TYPES)[number];
 
 /** What a role may do with the keys of a range. */
 export interface Permission {
@@ -30,7 +30,8 @@ export class PermittedKeys {
   /** Returns whether every key of the range is covered. An empty range needs a right to its first key, too. */
   covers({ start, end }: KeyRange): boolean {
     const ranges = this.#ranges;
-    const range = ranges[firstWhere(0, ranges.length, (at) => (ranges[at] as KeyRange).start > start) - 1];
+    const range =
+      ranges[binarySearchFirst(0, ranges.length, (at) => (ranges[at] as KeyRange).start > start) - 1];
     return range !== undefined && isInRange(start, range) && !isBefore(range.end, end);
   }
 }

@@ -4,7 +4,7 @@ import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import { FIRST_VERSION } from "../cluster-version.ts";
 import type {
   AuthCommand,
-  BaseWritesCommand,
+  MigratedWritesCommand,
   ClusterInfoCommand,
   Command,
   CommandRefusal,
@@ -26,19 +26,19 @@ export type StoreCommandOutcome =
   | { readonly kind: "done"; readonly result: OperationResult | Buffer }
   | { readonly kind: "refused"; readonly why: CommandRefusal };
 
-const EMPTY = encodeMessage([]);
+const EMPTY_RESPONSE = encodeMessage([]);
 
 /** Applies the command at log index `index` to the store. The caller must `commit` the store. */
 export function* applyStoreCommand(
   store: RevisionStore,
   command: Exclude<
     Command,
-    PutCommand | PutManyCommand | BaseWritesCommand | AuthCommand | ClusterInfoCommand | StandbyCommand
+    PutCommand | PutManyCommand | MigratedWritesCommand | AuthCommand | ClusterInfoCommand | StandbyCommand
   >,
   index: number,
   clusterVersion: number,
 ): Steps<StoreCommandOutcome> {
-  const pace = store.newPace();
+  const pace = store.newWorkBudget();
   switch (command.kind) {
     case "operation": {
       const { operation, maxResultKeys = null } = command;
@@ -48,7 +48,7 @@ export function* applyStoreCommand(
       const outcome = yield* runTransaction(run, single);
       return outcome.kind === "refused"
         ? outcome
-        : { kind: "done", result: outcome.result.results[0] ?? EMPTY };
+        : { kind: "done", result: outcome.result.results[0] ?? EMPTY_RESPONSE };
     }
     case "grantLease":
       return grantLease(store, command, index, clusterVersion);
@@ -56,24 +56,24 @@ export function* applyStoreCommand(
       for (const { id, grantIndex, remainingSeconds } of command.savedTtls) {
         if (store.leases.get(id)?.grantIndex === grantIndex) store.leases.setRemaining(id, remainingSeconds);
       }
-      return { kind: "done", result: EMPTY };
+      return { kind: "done", result: EMPTY_RESPONSE };
     case "revokeLease": {
       const lease = store.leases.get(command.lease);
       if (lease === null) return { kind: "refused", why: "leaseNotFound" };
       const keys = yield* sortedKeys([...lease.keys], pace);
       for (const key of keys) {
-        store.writer.deleteIfSimple(singleKey(key), () => {});
+        store.writer.tryFastDelete(singleKey(key), () => {});
         if (pace.spend(1 / 2)) yield;
       }
       store.leases.remove(command.lease);
-      return { kind: "done", result: EMPTY };
+      return { kind: "done", result: EMPTY_RESPONSE };
     }
     case "compact": {
       const { revision } = command;
       const why = compactionRefusal(store, revision);
       if (why !== null) return { kind: "refused", why };
       store.compact(revision);
-      return { kind: "done", result: EMPTY };
+      return { kind: "done", result: EMPTY_RESPONSE };
     }
     default:
       return unreachable(command);

@@ -13,42 +13,42 @@ import type { LeaseId } from "../key-version.ts";
 import { decodeOperation, writeOperation } from "../txn/transaction-codec.ts";
 import { isTransaction, type KvOperation } from "../txn/transaction.ts";
 import { parseRequestId, parseRoutedCall } from "./write-ids.ts";
-import { commandCodecOf, INFO_CHANGE, COMMAND_DECLARATIONS, declarationOf } from "./declarations.ts";
+import { commandCodecOf, INFO_CHANGE_FIELD, COMMAND_DECLARATIONS, declarationOf } from "./declarations.ts";
 
 /** Protobuf field numbers. */
-const KEY = 2;
-const VALUE = 3;
-const CLIENT_ID = 4;
-const REQUEST_ID = 5;
-const KIND = 16;
-const ROUTER_ID = 17;
-const ROUTER_CALL = 18;
-const ROUTER_PENDING = 20;
-const OPERATION = 23;
-const MAX_RESULT_KEYS = 32;
-const TIME = 41;
-const AUTHOR = 42;
+const KEY_FIELD = 2;
+const VALUE_FIELD = 3;
+const CLIENT_ID_FIELD = 4;
+const REQUEST_ID_FIELD = 5;
+const KIND_FIELD = 16;
+const ROUTER_ID_FIELD = 17;
+const ROUTER_CALL_FIELD = 18;
+const ROUTER_PENDING_FIELD = 20;
+const OPERATION_FIELD = 23;
+const MAX_RESULT_KEYS_FIELD = 32;
+const TIME_FIELD = 41;
+const AUTHOR_FIELD = 42;
 
 /** The tags are precomputed, because `readCommand` compares each field's tag with most of them. */
-const KEY_TAG = bytesTag(KEY);
-const VALUE_TAG = bytesTag(VALUE);
-const ROUTER_ID_TAG = integerTag(ROUTER_ID);
-const ROUTER_CALL_TAG = integerTag(ROUTER_CALL);
-const ROUTER_PENDING_TAG = integerTag(ROUTER_PENDING);
-const AUTHOR_TAG = bytesTag(AUTHOR);
-const KIND_TAG = integerTag(KIND);
-const OPERATION_TAG = bytesTag(OPERATION);
-const MAX_RESULT_KEYS_TAG = integerTag(MAX_RESULT_KEYS);
-const CLIENT_ID_TAG = integerTag(CLIENT_ID);
-const REQUEST_ID_TAG = integerTag(REQUEST_ID);
+const KEY_TAG = bytesTag(KEY_FIELD);
+const VALUE_TAG = bytesTag(VALUE_FIELD);
+const ROUTER_ID_TAG = integerTag(ROUTER_ID_FIELD);
+const ROUTER_CALL_TAG = integerTag(ROUTER_CALL_FIELD);
+const ROUTER_PENDING_TAG = integerTag(ROUTER_PENDING_FIELD);
+const AUTHOR_TAG = bytesTag(AUTHOR_FIELD);
+const KIND_TAG = integerTag(KIND_FIELD);
+const OPERATION_TAG = bytesTag(OPERATION_FIELD);
+const MAX_RESULT_KEYS_TAG = integerTag(MAX_RESULT_KEYS_FIELD);
+const CLIENT_ID_TAG = integerTag(CLIENT_ID_FIELD);
+const REQUEST_ID_TAG = integerTag(REQUEST_ID_FIELD);
 
 /** The time is a double, and the first field. So a leader can fill it in without copying the command. */
-const TIME_TAG = 8 * TIME + 1;
+const TIME_TAG = 8 * TIME_FIELD + 1;
 const TIME_TAG_BYTES = [(TIME_TAG & 0x7f) | 0x80, TIME_TAG >> 7] as const;
-const TIME_BYTES = 10;
+const TIME_FIELD_BYTES = 10;
 
 /** The values of the field `kind`. */
-const PUT = COMMAND_DECLARATIONS.put.number;
+const PUT_KIND = COMMAND_DECLARATIONS.put.number;
 const OPERATION_KIND = COMMAND_DECLARATIONS.operation.number;
 const CODECS = new Map(Object.values(COMMAND_DECLARATIONS).map(({ number, codec }) => [number, codec]));
 assert(CODECS.size === Object.keys(COMMAND_DECLARATIONS).length, "each kind of command has its own number");
@@ -57,8 +57,8 @@ assert(CODECS.size === Object.keys(COMMAND_DECLARATIONS).length, "each kind of c
  * Limits on the commands that are cached between validation and apply. The cache has no total limit, and a decoded
  * operation can take 30 times its encoded size.
  */
-const MAX_CACHED_BYTES = 16 * 1024;
-const MAX_CACHED_PARTS = 4;
+const MAX_CACHED_COMMAND_BYTES = 16 * 1024;
+const MAX_CACHED_TXN_ITEMS = 4;
 
 const writer = new ChainWriter();
 
@@ -69,41 +69,41 @@ export function encodeCommand(
   author: ByteString | undefined = command.author,
 ): Buffer {
   writer.clear();
-  if (author !== undefined) writer.field(AUTHOR, author);
+  if (author !== undefined) writer.field(AUTHOR_FIELD, author);
   if (routed !== null) {
-    writer.field(ROUTER_PENDING, routed.pending);
-    writer.field(ROUTER_CALL, routed.routerCall);
-    writer.field(ROUTER_ID, routed.routerId);
+    writer.field(ROUTER_PENDING_FIELD, routed.pending);
+    writer.field(ROUTER_CALL_FIELD, routed.routerCall);
+    writer.field(ROUTER_ID_FIELD, routed.routerId);
   }
   if (command.request !== null) {
-    writer.field(REQUEST_ID, command.request.requestId);
-    writer.field(CLIENT_ID, command.request.clientId);
+    writer.field(REQUEST_ID_FIELD, command.request.requestId);
+    writer.field(CLIENT_ID_FIELD, command.request.clientId);
   }
   if (command.kind === "put") {
-    if (command.valueBytes === undefined) writer.field(VALUE, command.value);
-    else writer.rangeField(VALUE, command.valueBytes);
-    writer.field(KEY, command.key);
+    if (command.valueBytes === undefined) writer.field(VALUE_FIELD, command.value);
+    else writer.rangeField(VALUE_FIELD, command.valueBytes);
+    writer.field(KEY_FIELD, command.key);
   } else if (command.kind === "operation") {
-    writer.field(MAX_RESULT_KEYS, command.maxResultKeys ?? 0);
+    writer.field(MAX_RESULT_KEYS_FIELD, command.maxResultKeys ?? 0);
     const before = writer.byteLength;
     writeOperation(writer, command.operation);
-    writer.beginField(OPERATION, before);
-    writer.field(KIND, OPERATION_KIND);
+    writer.prependFieldHeader(OPERATION_FIELD, before);
+    writer.field(KIND_FIELD, OPERATION_KIND);
   } else {
     writer.bytes(encodeMessage(commandCodecOf(command.kind).encode(command)));
-    writer.field(KIND, declarationOf(command).number);
+    writer.field(KIND_FIELD, declarationOf(command).number);
   }
   if (author === undefined && command.timeMs === undefined) return writer.toBuffer(0);
-  return writeTime(writer.toBuffer(TIME_BYTES), command.timeMs ?? 0);
+  return writeTime(writer.toBuffer(TIME_FIELD_BYTES), command.timeMs ?? 0);
 }
 
 /** Sets the time of an encoded command. Writes in place only if the time is 0: otherwise the log may already share `bytes`. */
 export function withTime(bytes: Buffer, timeMs: number): Buffer {
   const hasField = beginsWithTime(bytes);
   if (hasField && bytes.readDoubleLE(2) === 0) return writeTime(bytes, timeMs);
-  const rest = hasField ? bytes.subarray(TIME_BYTES) : bytes;
-  const copy = Buffer.allocUnsafe(TIME_BYTES + rest.length);
-  copy.set(rest, TIME_BYTES);
+  const rest = hasField ? bytes.subarray(TIME_FIELD_BYTES) : bytes;
+  const copy = Buffer.allocUnsafe(TIME_FIELD_BYTES + rest.length);
+  copy.set(rest, TIME_FIELD_BYTES);
   return writeTime(copy, timeMs);
 }
 
@@ -113,7 +113,7 @@ export function timeOfCommand(bytes: Buffer): number {
 }
 
 function beginsWithTime(bytes: Buffer): boolean {
-  return bytes.length >= TIME_BYTES && bytes[0] === TIME_TAG_BYTES[0] && bytes[1] === TIME_TAG_BYTES[1];
+  return bytes.length >= TIME_FIELD_BYTES && bytes[0] === TIME_TAG_BYTES[0] && bytes[1] === TIME_TAG_BYTES[1];
 }
 
 function writeTime(bytes: Buffer, timeMs: number): Buffer {
@@ -199,7 +199,11 @@ export class ZeroCopyPut implements PutCommand {
 /** Validates a command and returns its kind. Throws like `decodeCommand`, but creates no strings for a put. */
 export function validateEncodedCommand(bytes: Buffer): Command["kind"] {
   const command = readCommand(bytes, "nothing");
-  if (command.kind === "operation" && bytes.length <= MAX_CACHED_BYTES && isCacheable(command.operation))
+  if (
+    command.kind === "operation" &&
+    bytes.length <= MAX_CACHED_COMMAND_BYTES &&
+    isCacheable(command.operation)
+  )
     decodedCache.set(bytes, command);
   return command.kind;
 }
@@ -207,7 +211,7 @@ export function validateEncodedCommand(bytes: Buffer): Command["kind"] {
 /** Returns the lease that a valid command revokes; null for any other command. Skips the rest without decoding it. */
 export function revokedLeaseOf(bytes: Buffer): LeaseId | null {
   const cursor = new MessageCursor(bytes);
-  if (!cursor.find(integerTag(KIND)) || cursor.integer() !== COMMAND_DECLARATIONS.revokeLease.number)
+  if (!cursor.find(integerTag(KIND_FIELD)) || cursor.integer() !== COMMAND_DECLARATIONS.revokeLease.number)
     return null;
   const command = decodeCommand(bytes);
   return command.kind === "revokeLease" ? command.lease : null;
@@ -215,14 +219,14 @@ export function revokedLeaseOf(bytes: Buffer): LeaseId | null {
 
 /** Returns whether a valid command has a change of the cluster info, without decoding any field. */
 export function mayChangeClusterInfo(bytes: Buffer): boolean {
-  return new MessageCursor(bytes).find(bytesTag(INFO_CHANGE));
+  return new MessageCursor(bytes).find(bytesTag(INFO_CHANGE_FIELD));
 }
 
 function isCacheable(operation: KvOperation): boolean {
   if (operation.kind !== "transaction") return true;
   const { compare, success, failure } = operation;
   const isFlat = !success.some(isTransaction) && !failure.some(isTransaction);
-  return isFlat && compare.length + success.length + failure.length <= MAX_CACHED_PARTS;
+  return isFlat && compare.length + success.length + failure.length <= MAX_CACHED_TXN_ITEMS;
 }
 
 /**
@@ -233,7 +237,7 @@ function readCommand(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Com
   let key = "";
   let valueStart = 0;
   let valueLength = 0;
-  let kind = PUT;
+  let kind = PUT_KIND;
   let clientId = 0;
   let requestId = 0;
   let routerId = 0;
@@ -265,7 +269,7 @@ function readCommand(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Com
   }
   const request = parseRequestId({ clientId, requestId });
   const routed = parseRoutedCall({ routerId, routerCall, routerPending });
-  if (kind === PUT) {
+  if (kind === PUT_KIND) {
     if (wanted === "view")
       return new ZeroCopyPut(
         key,

@@ -1,7 +1,7 @@
 import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import type { AuthChange } from "../auth/auth-change.ts";
 import type { AuthRefusal } from "../auth/auth-state.ts";
-import type { InfoChange } from "../cluster-info.ts";
+import type { ClusterInfoChange } from "../cluster-info.ts";
 import type { LeaseId, Revision } from "../key-version.ts";
 import type { SavedTtl } from "../leases.ts";
 import type { DeleteOperation, PutOperation, TxnOperation, TransactionRefusal } from "../txn/transaction.ts";
@@ -12,11 +12,11 @@ export type Command = CommandStamp &
   (
     | PutCommand
     | PutManyCommand
-    | BaseWritesCommand
+    | MigratedWritesCommand
     | OperationCommand
     | GrantLeaseCommand
     | RevokeLeaseCommand
-    | LeaseTimesCommand
+    | SaveLeaseTtlsCommand
     | CompactCommand
     | AuthCommand
     | ClusterInfoCommand
@@ -49,7 +49,7 @@ export interface PutManyCommand extends CommandIds {
  * Writes migrated from the release without revisions (storage/legacy/). They set their keys at revision 1, and are
  * already deduplicated. Only the migration creates this command, so it precedes all others in the log.
  */
-export interface BaseWritesCommand extends CommandIds {
+export interface MigratedWritesCommand extends CommandIds {
   readonly kind: "baseWrites";
   readonly writes: readonly Write[];
   /** The hash of the writes, stored with `request` to detect retries. Empty if `request` is null. */
@@ -67,7 +67,7 @@ export interface OperationCommand extends CommandIds {
   readonly operation: PutOperation | DeleteOperation | TxnOperation;
   /**
    * The operation is refused if its ranges can return more keys than this (above 0). If absent,
-   * IMPLIED_MAX_RESULT_BYTES applies.
+   * LEGACY_MAX_RESULT_BYTES applies.
    */
   readonly maxResultKeys?: number;
 }
@@ -85,7 +85,7 @@ export interface RevokeLeaseCommand extends CommandIds {
 }
 
 /** Saves or clears the remaining TTL of leases, like etcd's lease checkpoint. Leaders propose it from cluster version 2 on. */
-export interface LeaseTimesCommand extends CommandIds {
+export interface SaveLeaseTtlsCommand extends CommandIds {
   readonly kind: "leaseTimes";
   /** The TTLs to save. A TTL is skipped if its lease has since been revoked or granted again. */
   readonly savedTtls: readonly SavedTtl[];
@@ -106,7 +106,7 @@ export interface AuthCommand extends CommandIds {
 /** Changes cluster metadata, such as a member's attributes or an alarm. */
 export interface ClusterInfoCommand extends CommandIds {
   readonly kind: "clusterInfo";
-  readonly change: InfoChange;
+  readonly change: ClusterInfoChange;
 }
 
 export interface StandbyCommand extends CommandIds {

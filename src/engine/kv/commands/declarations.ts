@@ -6,7 +6,7 @@ import { bytesTag, integerTag, MessageCursor } from "../../../base/protobuf/mess
 import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
 import { invalid } from "../../../base/received.ts";
 import { decodeAuthChange, encodeAuthChange } from "../auth/auth-change.ts";
-import { parseInfoChange, type InfoChange } from "../cluster-info.ts";
+import { parseInfoChange, type ClusterInfoChange } from "../cluster-info.ts";
 import type { Command, PutCommand, Write, CommandContent, CommandIds } from "./command.ts";
 import { NO_LEASE, type LeaseId } from "../key-version.ts";
 import type { SavedTtl } from "../leases.ts";
@@ -30,7 +30,7 @@ import { singleKey } from "../key-range.ts";
 import { addsData, decodeStep, encodeStep } from "../standby/standby-step.ts";
 
 /** Describes one kind of command. All fields are required, so that a new command cannot skip a check by omission. */
-interface Declaration<C extends CommandContent> {
+interface CommandDeclaration<C extends CommandContent> {
   /** The value of the field `kind` in the log. 1 and 2 are entries without a command. */
   readonly number: number;
   /**
@@ -39,7 +39,7 @@ interface Declaration<C extends CommandContent> {
    */
   readonly codec: C["kind"] extends "put" | "operation" ? "inline" : Codec<C>;
   /** Returns the cluster version from which the command may be proposed. */
-  version(command: C): number;
+  minClusterVersion(command: C): number;
   /** Returns the rights that a user needs, besides the right to call the method. */
   requiredPermissions(command: C, store: LeaseStore): Iterable<RequiredPermission>;
   /**
@@ -59,7 +59,7 @@ interface Declaration<C extends CommandContent> {
   /** Returns whether the command carries user data, so that a backup archive is out of date without it. */
   isUserWrite(command: C): boolean;
   /** Returns the label in metrics, which is etcd's name where etcd has one. */
-  label(command: C): string;
+  metricLabel(command: C): string;
 }
 
 interface Codec<C> {
@@ -72,19 +72,19 @@ interface Codec<C> {
 type PossiblePut = Pick<PutOperation, "key" | "value"> & Pick<PutCommand, "valueBytes">;
 
 /** The numbers of fields of LogEntry in raft.proto. command-codec.ts has those of puts, operations, ids and stamps. */
-const BATCH = 21;
-const LEASE = 24;
-const TTL_SECONDS = 25;
-const REVISION = 26;
-const AUTH_CHANGE = 27;
-export const INFO_CHANGE = 28;
-const SAVED_TTL = 33;
-const FINGERPRINT = 40;
-const STANDBY_STEP = 43;
+const BATCH_FIELD = 21;
+const LEASE_FIELD = 24;
+const TTL_SECONDS_FIELD = 25;
+const REVISION_FIELD = 26;
+const AUTH_CHANGE_FIELD = 27;
+export const INFO_CHANGE_FIELD = 28;
+const SAVED_TTL_FIELD = 33;
+const FINGERPRINT_FIELD = 40;
+const STANDBY_STEP_FIELD = 43;
 
 const OPERATION_LABELS = { put: "Put", delete: "DeleteRange", transaction: "Txn" } as const;
 
-const INFO_VERSIONS: Readonly<Record<InfoChange["kind"], number>> = {
+const MIN_VERSION_BY_CHANGE_KIND: Readonly<Record<ClusterInfoChange["kind"], number>> = {
   member: FIRST_VERSION,
   alarm: FIRST_VERSION,
   // Raising the version is always allowed, because the leader first checks that all members support the new one.
@@ -99,42 +99,42 @@ const always = (): boolean => true;
 const never = (): boolean => false;
 const none = (): readonly never[] => [];
 
-export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]: Declaration<C> } = {
+export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]: CommandDeclaration<C> } = {
   put: {
     number: 0,
     codec: "inline",
-    version: () => FIRST_VERSION,
+    minClusterVersion: () => FIRST_VERSION,
     requiredPermissions: (put) => [writePermissionFor(put)],
     readsLeaseKeys: never,
     changes: "store",
     needsSpace: always,
     puts: (put) => [put],
     isUserWrite: always,
-    label: () => "Put",
+    metricLabel: () => "Put",
   },
   putMany: {
     number: 3,
     codec: {
-      encode: ({ writes }) => [[BATCH, encodeWriteList(writes)]],
+      encode: ({ writes }) => [[BATCH_FIELD, encodeWriteList(writes)]],
       decode: (entry) => {
         const writes = decodeBatch(entry);
         if (writes.length === 0) throw invalid("the batch of an entry is empty");
         return { kind: "putMany", writes };
       },
     },
-    version: () => FIRST_VERSION,
+    minClusterVersion: () => FIRST_VERSION,
     requiredPermissions: ({ writes }) => writes.map(writePermissionFor),
     readsLeaseKeys: never,
     changes: "store",
     needsSpace: always,
     puts: ({ writes }) => writes,
     isUserWrite: always,
-    label: () => "Txn",
+    metricLabel: () => "Txn",
   },
   operation: {
     number: 4,
     codec: "inline",
-    version: () => FIRST_VERSION,
+    minClusterVersion: () => FIRST_VERSION,
     requiredPermissions: ({ operation }, store) => permissionsOfOperation(operation, store),
     readsLeaseKeys: ({ operation }) =>
       putsOf(operation).some(({ lease }) => (lease ?? NO_LEASE) !== NO_LEASE),
@@ -142,97 +142,100 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     needsSpace: ({ operation }) => putsOf(operation).length > 0,
     puts: ({ operation }) => putsOf(operation),
     isUserWrite: always,
-    label: ({ operation }) => OPERATION_LABELS[operation.kind],
+    metricLabel: ({ operation }) => OPERATION_LABELS[operation.kind],
   },
   grantLease: {
     number: 5,
     codec: {
       encode: ({ lease, ttlSeconds }) => [
-        [LEASE, lease],
-        [TTL_SECONDS, ttlSeconds],
+        [LEASE_FIELD, lease],
+        [TTL_SECONDS_FIELD, ttlSeconds],
       ],
       decode: (entry) => ({
         kind: "grantLease",
         lease: decodeLease(entry),
-        ttlSeconds: field(entry, integerTag(TTL_SECONDS))?.integer() ?? 0,
+        ttlSeconds: findField(entry, integerTag(TTL_SECONDS_FIELD))?.integer() ?? 0,
       }),
     },
-    version: () => FIRST_VERSION,
+    minClusterVersion: () => FIRST_VERSION,
     requiredPermissions: none,
     readsLeaseKeys: never,
     changes: "store",
     needsSpace: always,
     puts: none,
     isUserWrite: always,
-    label: () => "LeaseGrant",
+    metricLabel: () => "LeaseGrant",
   },
   revokeLease: {
     number: 6,
     codec: {
-      encode: ({ lease }) => [[LEASE, lease]],
+      encode: ({ lease }) => [[LEASE_FIELD, lease]],
       decode: (entry) => ({ kind: "revokeLease", lease: decodeLease(entry) }),
     },
-    version: () => FIRST_VERSION,
+    minClusterVersion: () => FIRST_VERSION,
     requiredPermissions: ({ lease }, store) => permissionsOfLease(lease, store),
     readsLeaseKeys: ({ lease }) => lease !== NO_LEASE,
     changes: "store",
     needsSpace: never,
     puts: none,
     isUserWrite: always,
-    label: () => "LeaseRevoke",
+    metricLabel: () => "LeaseRevoke",
   },
   compact: {
     number: 7,
     codec: {
-      encode: ({ revision }) => [[REVISION, revision]],
-      decode: (entry) => ({ kind: "compact", revision: field(entry, integerTag(REVISION))?.integer() ?? 0 }),
+      encode: ({ revision }) => [[REVISION_FIELD, revision]],
+      decode: (entry) => ({
+        kind: "compact",
+        revision: findField(entry, integerTag(REVISION_FIELD))?.integer() ?? 0,
+      }),
     },
-    version: () => FIRST_VERSION,
+    minClusterVersion: () => FIRST_VERSION,
     requiredPermissions: none,
     readsLeaseKeys: never,
     changes: "store",
     needsSpace: never,
     puts: none,
     isUserWrite: never,
-    label: () => "Compaction",
+    metricLabel: () => "Compaction",
   },
   auth: {
     number: 8,
     codec: {
-      encode: ({ change }) => [[AUTH_CHANGE, encodeAuthChange(change)]],
+      encode: ({ change }) => [[AUTH_CHANGE_FIELD, encodeAuthChange(change)]],
       decode: (entry) => {
-        const message = field(entry, bytesTag(AUTH_CHANGE))?.message();
+        const message = findField(entry, bytesTag(AUTH_CHANGE_FIELD))?.message();
         if (message === undefined) throw invalid("an entry has no change of users or roles");
         return { kind: "auth", change: decodeAuthChange(message) };
       },
     },
-    version: () => FIRST_VERSION,
+    minClusterVersion: () => FIRST_VERSION,
     requiredPermissions: none,
     readsLeaseKeys: never,
     changes: "rights",
     needsSpace: never,
     puts: none,
     isUserWrite: always,
-    label: () => "Auth",
+    metricLabel: () => "Auth",
   },
   clusterInfo: {
     number: 9,
     codec: {
-      encode: ({ change }) => [[INFO_CHANGE, JSON.stringify(change)]],
+      encode: ({ change }) => [[INFO_CHANGE_FIELD, JSON.stringify(change)]],
       decode: (entry) => {
-        const change = parseInfoChange(field(entry, bytesTag(INFO_CHANGE))?.byteString() ?? "");
+        const change = parseInfoChange(findField(entry, bytesTag(INFO_CHANGE_FIELD))?.byteString() ?? "");
         if (change === null) throw invalid("an entry has no change of a member or an alarm");
         return { kind: "clusterInfo", change };
       },
     },
-    version: ({ change }) => INFO_VERSIONS[change.kind],
+    minClusterVersion: ({ change }) => MIN_VERSION_BY_CHANGE_KIND[change.kind],
     requiredPermissions: () => ["root"],
     readsLeaseKeys: never,
     changes: "metadata",
     needsSpace: never,
     puts: none,
     isUserWrite: ({ change }) => change.kind !== "archive",
-    label: () => "ClusterInfo",
+    metricLabel: () => "ClusterInfo",
   },
   leaseTimes: {
     number: 10,
@@ -240,51 +243,53 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
       encode: ({ savedTtls }) => savedTtls.map(savedTtlField),
       decode: (entry) => ({
         kind: "leaseTimes",
-        savedTtls: repeatedField(entry, bytesTag(SAVED_TTL)).map((each) => decodeSavedTtl(each.message())),
+        savedTtls: repeatedField(entry, bytesTag(SAVED_TTL_FIELD)).map((each) =>
+          decodeSavedTtl(each.message()),
+        ),
       }),
     },
-    version: () => SAVED_TTLS_VERSION,
+    minClusterVersion: () => SAVED_TTLS_VERSION,
     requiredPermissions: () => ["root"],
     readsLeaseKeys: never,
     changes: "metadata",
     needsSpace: never,
     puts: none,
     isUserWrite: never,
-    label: () => "leaseTimes",
+    metricLabel: () => "leaseTimes",
   },
   standby: {
     number: 11,
     codec: {
-      encode: ({ step }) => [[STANDBY_STEP, encodeStep(step)]],
+      encode: ({ step }) => [[STANDBY_STEP_FIELD, encodeStep(step)]],
       decode: (entry) => {
-        const message = field(entry, bytesTag(STANDBY_STEP))?.message();
+        const message = findField(entry, bytesTag(STANDBY_STEP_FIELD))?.message();
         if (message === undefined) throw invalid("an entry has no step of a standby");
         return { kind: "standby", step: decodeStep(message) };
       },
     },
-    version: () => STANDBY_VERSION,
+    minClusterVersion: () => STANDBY_VERSION,
     requiredPermissions: () => ["root"],
     readsLeaseKeys: never,
     changes: "store",
     needsSpace: ({ step }) => addsData(step),
     puts: none,
     isUserWrite: ({ step }) => addsData(step) || step.users !== "" || step.revision > 0,
-    label: () => "Standby",
+    metricLabel: () => "Standby",
   },
   baseWrites: {
     number: 15,
     codec: {
       encode: ({ writes, fingerprint }) => [
-        [BATCH, encodeWriteList(writes)],
-        [FINGERPRINT, fingerprint],
+        [BATCH_FIELD, encodeWriteList(writes)],
+        [FINGERPRINT_FIELD, fingerprint],
       ],
       decode: (entry, { request }) => {
-        const fingerprint = field(entry, bytesTag(FINGERPRINT))?.byteString() ?? "";
+        const fingerprint = findField(entry, bytesTag(FINGERPRINT_FIELD))?.byteString() ?? "";
         if (request !== null && !isFingerprint(fingerprint)) throw invalid("an entry has no fingerprint");
         return { kind: "baseWrites", writes: decodeBatch(entry), fingerprint };
       },
     },
-    version: () => FIRST_VERSION,
+    minClusterVersion: () => FIRST_VERSION,
     requiredPermissions: ({ writes }) => writes.map(writePermissionFor),
     readsLeaseKeys: never,
     changes: "store",
@@ -292,11 +297,11 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     needsSpace: never,
     puts: ({ writes }) => writes,
     isUserWrite: always,
-    label: () => "Txn",
+    metricLabel: () => "Txn",
   },
 };
 
-export function declarationOf({ kind }: CommandContent): Omit<Declaration<CommandContent>, "codec"> {
+export function declarationOf({ kind }: CommandContent): Omit<CommandDeclaration<CommandContent>, "codec"> {
   return COMMAND_DECLARATIONS[kind];
 }
 
@@ -335,22 +340,22 @@ function repeatedField(entry: Buffer, tag: number): MessageCursor[] {
 }
 
 /** Returns a cursor at the last value of a field, which is the one that counts in protobuf. */
-function field(entry: Buffer, tag: number): MessageCursor | undefined {
+function findField(entry: Buffer, tag: number): MessageCursor | undefined {
   return repeatedField(entry, tag).at(-1);
 }
 
 function decodeBatch(entry: Buffer): readonly Write[] {
-  const batch = field(entry, bytesTag(BATCH));
+  const batch = findField(entry, bytesTag(BATCH_FIELD));
   return batch === undefined ? [] : decodeWriteList(batch.view());
 }
 
 function decodeLease(entry: Buffer): LeaseId {
-  return field(entry, integerTag(LEASE))?.bigInteger() ?? NO_LEASE;
+  return findField(entry, integerTag(LEASE_FIELD))?.bigInteger() ?? NO_LEASE;
 }
 
 function savedTtlField({ id, grantIndex, remainingSeconds }: SavedTtl): Field {
   return [
-    SAVED_TTL,
+    SAVED_TTL_FIELD,
     encodeMessage([
       [1, id],
       [2, grantIndex],

@@ -17,14 +17,14 @@ export interface UnsupportedCommand {
 }
 
 /** Encodes a command, unless a member may be unable to apply it. `routed` and `author` replace those of the command. */
-export function proposalOf(
+export function encodeProposal(
   command: Command,
   clusterVersion: number,
   routed?: RoutedCall,
   author?: ByteString,
 ): Proposal | UnsupportedCommand {
   const declaration = declarationOf(command);
-  const version = declaration.version(command);
+  const version = declaration.minClusterVersion(command);
   if (clusterVersion < version) {
     const error = `the request needs cluster version ${version}, and this cluster has ${clusterVersion}: upgrade all members`;
     return { kind: "unsupported", error };

@@ -13,34 +13,34 @@ export interface EncodedWrite {
   readonly value: Buffer;
 }
 
-const KEY = 1;
-const VALUE = 2;
+const KEY_FIELD = 1;
+const VALUE_FIELD = 2;
 /** The field `writes` of WriteList and of PutManyArgs. */
-const WRITES = 1;
+const WRITES_FIELD = 1;
 
 const EMPTY: Buffer = Buffer.alloc(0);
 
 export function encodeWrite({ key, value }: Write | EncodedWrite): Buffer {
   return encodeMessage([
-    [KEY, key],
-    [VALUE, value],
+    [KEY_FIELD, key],
+    [VALUE_FIELD, value],
   ]);
 }
 
 /** Splits an encoded Write into its key and value. Throws RaftKvError "invalidArgument" if it is malformed. */
-export function splitWrite(bytes: Buffer): EncodedWrite {
+export function splitKeyAndValue(bytes: Buffer): EncodedWrite {
   let [key, value] = [EMPTY, EMPTY];
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(KEY)) key = cursor.view();
-    else if (tag === bytesTag(VALUE)) value = cursor.view();
+    if (tag === bytesTag(KEY_FIELD)) key = cursor.view();
+    else if (tag === bytesTag(VALUE_FIELD)) value = cursor.view();
     else cursor.skip(tag & 7);
   }
   return { key, value };
 }
 
 export function encodeWriteList(writes: readonly Write[]): Buffer {
-  return encodeMessage(writes.map((write) => [WRITES, encodeWrite(write)]));
+  return encodeMessage(writes.map((write) => [WRITES_FIELD, encodeWrite(write)]));
 }
 
 /** Decodes a WriteList. Throws RaftKvError "invalidArgument" if it is malformed. */
@@ -48,7 +48,7 @@ export function decodeWriteList(bytes: Buffer): readonly Write[] {
   const writes: Write[] = [];
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(WRITES)) writes.push(decodeWrite(cursor.view()));
+    if (tag === bytesTag(WRITES_FIELD)) writes.push(decodeWrite(cursor.view()));
     else cursor.skip(tag & 7);
   }
   return writes;
@@ -58,8 +58,8 @@ function decodeWrite(bytes: Buffer): Write {
   let [key, value] = ["", ""];
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(KEY)) key = cursor.byteString();
-    else if (tag === bytesTag(VALUE)) value = cursor.byteString();
+    if (tag === bytesTag(KEY_FIELD)) key = cursor.byteString();
+    else if (tag === bytesTag(VALUE_FIELD)) value = cursor.byteString();
     else cursor.skip(tag & 7);
   }
   return { key, value };
@@ -71,7 +71,7 @@ export function firstWrites(bytes: Buffer, count: number): Buffer {
   for (let found = 0; found < count;) {
     const tag = cursor.nextTag();
     if (tag === null) break;
-    if (tag === bytesTag(WRITES)) found += 1;
+    if (tag === bytesTag(WRITES_FIELD)) found += 1;
     cursor.skip(tag & 7);
   }
   return bytes.subarray(0, cursor.at);

@@ -15,7 +15,7 @@ import type { Stamp } from "./history-types.ts";
 /** Longer user names are truncated, because the name is stored with each of the user's writes. */
 const MAX_USER_BYTES = 256;
 
-const AUTHOR = /^(?:(revoked|expired) (-?\d+) ?)?([^ ]*) ?(.*)$/s;
+const AUTHOR_PATTERN = /^(?:(revoked|expired) (-?\d+) ?)?([^ ]*) ?(.*)$/s;
 
 /** Formats the author for a client. `user` is empty if the client is not authenticated. */
 export function authorOfClient(address: string, user: ByteString): ByteString {
@@ -32,7 +32,7 @@ export function authorOfCommand(command: Command): ByteString {
 }
 
 export function parseStamp({ timeMs, author }: StoredStamp): Stamp {
-  const [, end, lease, address = "", user = ""] = AUTHOR.exec(author) ?? [];
+  const [, end, lease, address = "", user = ""] = AUTHOR_PATTERN.exec(author) ?? [];
   return {
     timeMs,
     user: Buffer.from(user, "latin1").toString(),

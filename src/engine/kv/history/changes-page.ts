@@ -4,7 +4,7 @@ import { invalid } from "../../../base/received.ts";
 import { retryAfterRepair } from "../damaged-values.ts";
 import { isInRange, onlyKeyOf, type KeyRange } from "../key-range.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
-import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
+import { BYTES_PER_WORK_UNIT, type WorkBudget, type Steps } from "../steps.ts";
 import type { ChangeNumber, StoreReader, VersionId } from "../store/store-reader.ts";
 import { parseStamp } from "./author.ts";
 import type { HistoryChange, ChangesPage, ChangesQuery, PastVersion } from "./history-types.ts";
@@ -14,16 +14,16 @@ import { THRESHOLDS } from "../store/tuning.ts";
 export interface Visibility {
   /** The key ranges that the reader may see, or null for all keys. */
   readonly ranges: readonly KeyRange[] | null;
-  readonly hasAddresses: boolean;
+  readonly showsClientAddresses: boolean;
 }
 
-export const FULL_VISIBILITY: Visibility = { ranges: null, hasAddresses: true };
+export const FULL_VISIBILITY: Visibility = { ranges: null, showsClientAddresses: true };
 
 const MAX_CHANGES_PER_PAGE = 4096;
 /** The size overhead of a change in a page, excluding its key, values and author. */
 const CHANGE_OVERHEAD_BYTES = 100;
 /** A page ends after this many steps, so that it is ready within a second. */
-const MAX_STEPS = 200;
+const MAX_STEPS_PER_PAGE = 200;
 
 /**
  * The revisions that a query still covers (`first` to `last`), and the positions of their changes in the store's
@@ -32,8 +32,8 @@ const MAX_STEPS = 200;
 interface HistoryRange {
   readonly first: Revision;
   readonly last: Revision;
-  readonly from: ChangeNumber;
-  readonly end: ChangeNumber;
+  readonly startChange: ChangeNumber;
+  readonly endChange: ChangeNumber;
 }
 
 /**
@@ -49,33 +49,33 @@ export function* changesPage(
   const span = remainingRangeOf(store, query);
   const unpin = store.pin(compactedRevision);
   try {
-    const pace = store.newPace();
+    const pace = store.newWorkBudget();
     const limit = Math.min(query.limit || MAX_CHANGES_PER_PAGE, MAX_CHANGES_PER_PAGE);
     const isVisible = (key: string): boolean =>
       isInRange(key, query.range) && (visibility.ranges?.some((range) => isInRange(key, range)) ?? true);
-    const candidates = yield* candidatesOf(store, query, span, limit + 1, isVisible, pace);
+    const candidates = yield* findCandidateVersions(store, query, span, limit + 1, isVisible, pace);
     const changes: HistoryChange[] = [];
     let [cursor, bytes, skipped, steps] = ["", 0, 0, 0];
     for (const id of candidates) {
       const isWanted = isVisible(store.keyOf(id));
       const isFull = changes.length === limit || bytes >= THRESHOLDS.pageBytes;
-      if ((isWanted && isFull) || skipped === THRESHOLDS.pageSkippedChanges || steps === MAX_STEPS) {
-        const at = store.numberOf(id, "modRevision");
+      if ((isWanted && isFull) || skipped === THRESHOLDS.pageSkippedChanges || steps === MAX_STEPS_PER_PAGE) {
+        const at = store.numericField(id, "modRevision");
         const position =
-          at < compactedRevision || at === 1 ? 0 : history.changeOf(id) - history.firstFrom(at);
+          at < compactedRevision || at === 1 ? 0 : history.changeNumberOf(id) - history.firstChangeSince(at);
         cursor = `${at}.${position}.${span.last}`;
         break;
       }
       const before = bytes;
       if (isWanted) {
         const change = yield* retryAfterRepair(() =>
-          changeOf(store, id, query, visibility, compactedRevision),
+          toHistoryChange(store, id, query, visibility, compactedRevision),
         );
         changes.push(change);
         bytes += CHANGE_OVERHEAD_BYTES + change.key.length + change.value.length;
         bytes += (change.previous?.value.length ?? 0) + (change.stamp?.user.length ?? 0);
       } else skipped += 1;
-      if (!pace.spend(isWanted ? 1 + (bytes - before) / BYTES_PER_KEY : 1 / 4)) continue;
+      if (!pace.spend(isWanted ? 1 + (bytes - before) / BYTES_PER_WORK_UNIT : 1 / 4)) continue;
       steps += 1;
       yield;
     }
@@ -107,79 +107,90 @@ function remainingRangeOf(store: StoreReader, query: ChangesQuery): HistoryRange
     const what = `revision ${needed} is compacted: the oldest one is ${compactedRevision}`;
     throw new RaftKvError("failedPrecondition", what);
   }
-  const from = history.firstFrom(Math.max(first, compactedRevision));
-  const span = { first, last, from, end: Math.max(from, history.firstFrom(last + 1)) };
+  const from = history.firstChangeSince(Math.max(first, compactedRevision));
+  const span = {
+    first,
+    last,
+    startChange: from,
+    endChange: Math.max(from, history.firstChangeSince(last + 1)),
+  };
   if (at === 0) return span;
-  const next = history.firstFrom(at) + position;
+  const next = history.firstChangeSince(at) + position;
   return newestFirst
-    ? { ...span, end: Math.min(span.end, next + 1) }
-    : { ...span, from: Math.max(from, next) };
+    ? { ...span, endChange: Math.min(span.endChange, next + 1) }
+    : { ...span, startChange: Math.max(from, next) };
 }
 
 /**
  * Returns the versions from which a page is built, in page order. They include at least the first `count` that the
  * caller may see.
  */
-function* candidatesOf(
+function* findCandidateVersions(
   store: StoreReader,
   query: ChangesQuery,
   span: HistoryRange,
   count: number,
   isVisible: (key: string) => boolean,
-  pace: Pace,
+  pace: WorkBudget,
 ): Steps<Iterable<VersionId>> {
   const { range, newestFirst = false } = query;
   const { history, compactedRevision } = store;
   const key = onlyKeyOf(range);
-  const latest = store.latestOf(range, THRESHOLDS.pageChainKeys);
-  if (latest === null || (key === null && span.end - span.from <= count))
-    return scan(store, span, newestFirst);
+  const latest = store.latestVersionIds(range, THRESHOLDS.pageChainKeys);
+  if (latest === null || (key === null && span.endChange - span.startChange <= count))
+    return scanHistory(store, span, newestFirst);
   // Versions are found from the newest to the oldest, and only the first `count` in the order of the page are kept.
   let found: ChangeNumber[] = [];
   const trimmed = (): ChangeNumber[] =>
     found.toSorted((a, b) => (newestFirst ? b - a : a - b)).slice(0, count);
   const oldest = Math.max(2, compactedRevision, span.first);
-  const base = key !== null && span.first <= 1 ? store.idAt(key, Math.max(1, compactedRevision)) : null;
-  const baseRevision = base === null ? Infinity : store.numberOf(base, "modRevision");
+  const base =
+    key !== null && span.first <= 1 ? store.versionIdAt(key, Math.max(1, compactedRevision)) : null;
+  const baseRevision = base === null ? Infinity : store.numericField(base, "modRevision");
   // Versions older than the pinned revision can be freed between two steps, so version chains are not followed past it.
   const isKept = (id: VersionId | null): id is VersionId =>
-    id !== null && store.numberOf(id, "modRevision") >= oldest;
+    id !== null && store.numericField(id, "modRevision") >= oldest;
   const starts = latest.filter((id) => isKept(id) && isVisible(store.keyOf(id)));
   let visitedCount = 0;
   // An oldest-first search uses windows of growing width, so that a page does not walk all later versions.
   let width = newestFirst ? Infinity : 4 * count;
-  for (let from = span.from; from < span.end && found.length < count; from += width, width *= 4) {
-    const end = Math.min(span.end, from + width);
+  for (
+    let from = span.startChange;
+    from < span.endChange && found.length < count;
+    from += width, width *= 4
+  ) {
+    const end = Math.min(span.endChange, from + width);
     for (const start of starts) {
-      let id = store.idUpTo(start, history.revisionOf(end - 1));
-      for (let taken = 0; isKept(id); id = store.formerIdOf(id)) {
-        const change = history.changeOf(id);
+      let id = store.newestVersionIdAt(start, history.revisionOf(end - 1));
+      for (let taken = 0; isKept(id); id = store.previousVersionId(id)) {
+        const change = history.changeNumberOf(id);
         if (change < from || (newestFirst && taken === count)) break;
         if (change < end) taken += 1;
         if (change < end && found.push(change) === 2 * count) found = trimmed();
         // These keys change so often that scanning the history is cheaper than walking their chains for every page.
         if (++visitedCount === THRESHOLDS.pageSkippedChanges && baseRevision >= oldest)
-          return scan(store, span, newestFirst);
+          return scanHistory(store, span, newestFirst);
         if (pace.spend(1 / 8)) yield;
       }
-      if (pace.isOverdue()) yield;
+      if (pace.shouldYield()) yield;
     }
   }
-  const ids = trimmed().map((change) => history.idOf(change));
+  const ids = trimmed().map((change) => history.versionIdOf(change));
   if (base === null || baseRevision >= oldest || baseRevision > span.last) return ids;
   return newestFirst ? [...ids, base] : [base, ...ids];
 }
 
-function* scan(
+function* scanHistory(
   { history }: StoreReader,
-  { from, end }: HistoryRange,
+  { startChange, endChange }: HistoryRange,
   isBackwards: boolean,
 ): Generator<VersionId> {
-  for (let n = 0; n < end - from; n++) yield history.idOf(isBackwards ? end - 1 - n : from + n);
+  for (let n = 0; n < endChange - startChange; n++)
+    yield history.versionIdOf(isBackwards ? endChange - 1 - n : startChange + n);
 }
 
 /** Builds the change record of a version. `compacted` is the pinned compaction revision. */
-function changeOf(
+function toHistoryChange(
   store: StoreReader,
   id: VersionId,
   { withValues = false, withPrevious = false }: ChangesQuery,
@@ -195,7 +206,7 @@ function changeOf(
     ...toPastVersion(current, withValues),
     key: current.key,
     isDeletion: current.version === 0,
-    stamp: stamp === null || visibility.hasAddresses ? stamp : { ...stamp, address: "" },
+    stamp: stamp === null || visibility.showsClientAddresses ? stamp : { ...stamp, address: "" },
     previous: previous === null ? null : toPastVersion(previous, withValues),
     isPreviousCompacted: withPrevious && !isKept && current.version !== 1,
   };
@@ -203,8 +214,8 @@ function changeOf(
 
 /** Returns the live version that a key had before the revision of a change. */
 function versionBefore(store: StoreReader, change: KeyVersion): KeyVersion | null {
-  let former = store.history.formerOf(change);
-  while (former?.modRevision === change.modRevision) former = store.history.formerOf(former);
+  let former = store.history.previousVersionOf(change);
+  while (former?.modRevision === change.modRevision) former = store.history.previousVersionOf(former);
   return former?.version === 0 ? null : former;
 }
 

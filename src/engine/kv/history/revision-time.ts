@@ -16,9 +16,9 @@ export function* resolveRevisionTime(
   nowMs: number,
 ): Steps<RevisionTime> {
   const { revision: present, compactedRevision: compacted, stamps } = store;
-  const pace = store.newPace();
+  const pace = store.newWorkBudget();
   function* timeOf(revision: Revision): Steps<number> {
-    if (pace.isOverdue()) yield;
+    if (pace.shouldYield()) yield;
     return yield* retryAfterRepair(() => stamps.at(revision)?.timeMs ?? 0);
   }
   function* answer(outcome: RevisionTime["outcome"], revision: Revision): Steps<RevisionTime> {
@@ -43,7 +43,7 @@ export function* resolveRevisionTime(
     // Binary search invariant: revisions before `low` are not later than the query time, and those from `high` on are.
     const oldest = Math.max(1, compacted);
     let [low, high] = [oldest, present + 1];
-    const [stepped, fromMs] = stamps.stepBack ?? [0, 0];
+    const [stepped, fromMs] = stamps.lastBackwardJump ?? [0, 0];
     const firstKnown = yield* nextKnown(oldest);
     const ends = [yield* timeOf(firstKnown), yield* timeOf(present)] as const;
     const followsStep = stepped <= oldest && fromMs > ends[0] && !isImpossibleTime(fromMs, nowMs);

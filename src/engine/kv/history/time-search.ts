@@ -20,22 +20,22 @@ const EARLIEST_PLAUSIBLE_MS = 978_307_200_000;
  * A backward clock jump often corrects an earlier forward jump. The search for that forward jump covers this many times
  * the size of the backward jump, so that a jump of seconds does not cast doubt on weeks of timestamps.
  */
-const SEARCH_RADIUS_FACTOR = 100;
+const CLOCK_JUMP_SEARCH_FACTOR = 100;
 
 /**
  * A 30-day gap between timestamps can explain a backward clock jump of any size, because a clock may have gone wrong in
  * several jumps.
  */
-const LONG_PAUSE_MS = 30 * 86_400_000;
+const LONG_TIMESTAMP_GAP_MS = 30 * 86_400_000;
 
 /**
  * A clock may have run ahead in several small jumps before it was set back. A gap between timestamps counts as such a
  * jump if it is at least this fraction of the backward jump.
  */
-const MIN_GAP_FRACTION = 1 / 8;
+const MIN_GAP_TO_JUMP_RATIO = 1 / 8;
 
 /** A clock's error may be up to this multiple of the observed backward jump, because the time between two writes hides part of it. */
-const MAX_ERROR_FACTOR = 2;
+const MAX_CLOCK_ERROR_FACTOR = 2;
 
 interface TimeSpan {
   readonly firstMs: number;
@@ -47,7 +47,7 @@ interface AscendingTimeRun extends TimeSpan {
    * The last revision or log index in this run whose timestamp is at or before the queried time. If the whole run is
    * later, this is the position just before the run.
    */
-  reached: number;
+  positionAtQueryTime: number;
 }
 
 /**
@@ -61,7 +61,7 @@ export interface CandidatePositions {
 }
 
 /** Returns the log's timestamp after an entry. It ignores a small backward step of the clock, and follows a large one. */
-export function timeAfter(beforeMs: number, entryMs: number): number {
+export function nextLogTimeMs(beforeMs: number, entryMs: number): number {
   return entryMs > beforeMs || entryMs < beforeMs - STAMP_TOLERANCE_MS ? entryMs : beforeMs;
 }
 
@@ -72,12 +72,12 @@ export function isImpossibleTime(timeMs: number, nowMs: number): boolean {
 }
 
 export class TimeSearch {
-  readonly #soughtMs: number;
+  readonly #queryTimeMs: number;
   readonly #runs: AscendingTimeRun[] = [];
   #lastPosition = 0;
 
   constructor(soughtMs: number) {
-    this.#soughtMs = soughtMs;
+    this.#queryTimeMs = soughtMs;
   }
 
   /** Adds the timestamp of a revision or log index, or 0 if it has none. Positions must ascend. */
@@ -86,9 +86,9 @@ export class TimeSearch {
     if (timeMs === 0) return;
     let run = this.#runs.at(-1);
     if (run === undefined || timeMs < run.lastMs || timeMs > run.lastMs + STAMP_TOLERANCE_MS)
-      this.#runs.push((run = { firstMs: timeMs, lastMs: timeMs, reached: position - 1 }));
+      this.#runs.push((run = { firstMs: timeMs, lastMs: timeMs, positionAtQueryTime: position - 1 }));
     run.lastMs = timeMs;
-    if (timeMs <= this.#soughtMs) run.reached = position;
+    if (timeMs <= this.#queryTimeMs) run.positionAtQueryTime = position;
   }
 
   /**
@@ -97,19 +97,26 @@ export class TimeSearch {
    */
   result(nowMs: number): CandidatePositions {
     const runs = this.#runs;
-    const doubted = suspectRuns(runs, this.#soughtMs, nowMs);
-    const before = runs.findLastIndex((run, at) => !doubted[at] && run.firstMs <= this.#soughtMs);
-    const found = runs.findIndex((run, at) => !doubted[at] && run.lastMs > this.#soughtMs);
+    const doubted = findRunsWithWrongClock(runs, this.#queryTimeMs, nowMs);
+    const before = runs.findLastIndex((run, at) => !doubted[at] && run.firstMs <= this.#queryTimeMs);
+    const found = runs.findIndex((run, at) => !doubted[at] && run.lastMs > this.#queryTimeMs);
     const after = found < 0 ? runs.length : found;
-    const [a, b] = [runs[before]?.reached ?? 0, runs[after]?.reached ?? this.#lastPosition];
+    const [a, b] = [
+      runs[before]?.positionAtQueryTime ?? 0,
+      runs[after]?.positionAtQueryTime ?? this.#lastPosition,
+    ];
     const isCertain = after === before || after === before + 1;
     return { first: Math.min(a, b), last: Math.max(a, b), isCertain };
   }
 }
 
-function suspectRuns(stamped: readonly TimeSpan[], soughtMs: number, nowMs: number): readonly boolean[] {
+function findRunsWithWrongClock(
+  stamped: readonly TimeSpan[],
+  soughtMs: number,
+  nowMs: number,
+): readonly boolean[] {
   // Treat the current time as one more timestamp, to detect a clock correction since the last write.
-  const endMs = timeAfter(stamped.at(-1)?.lastMs ?? 0, nowMs);
+  const endMs = nextLogTimeMs(stamped.at(-1)?.lastMs ?? 0, nowMs);
   const runs = nowMs === Infinity ? stamped : [...stamped, { firstMs: endMs, lastMs: endMs }];
   const doubted = runs.map(({ firstMs }) => isImpossibleTime(firstMs, nowMs));
   const fromMs = (at: number): number => runs[at - 1]?.lastMs ?? NaN;
@@ -123,31 +130,31 @@ function suspectRuns(stamped: readonly TimeSpan[], soughtMs: number, nowMs: numb
       // If the timestamp on the other side of the backward jump is impossible, the clock was wrong there, and this side
       // needs no search.
       if (isImpossibleTime(far(step), nowMs)) continue;
-      const neededMs = Math.min(backMs - STAMP_TOLERANCE_MS, LONG_PAUSE_MS);
+      const neededMs = Math.min(backMs - STAMP_TOLERANCE_MS, LONG_TIMESTAMP_GAP_MS);
       let [end, stagesMs] = [step, 0];
       for (
         let at = step + direction;
-        Math.abs(far(at) - near(step)) <= SEARCH_RADIUS_FACTOR * backMs;
+        Math.abs(far(at) - near(step)) <= CLOCK_JUMP_SEARCH_FACTOR * backMs;
         at += direction
       ) {
         const pauseMs = toMs(at) - fromMs(at);
-        if (pauseMs >= MIN_GAP_FRACTION * backMs) stagesMs += pauseMs;
+        if (pauseMs >= MIN_GAP_TO_JUMP_RATIO * backMs) stagesMs += pauseMs;
         if (pauseMs >= neededMs || (stagesMs >= neededMs && end === step && pauseMs > 0)) end = at;
         if (pauseMs >= neededMs) break;
       }
       doubted.fill(true, Math.min(end, step), Math.max(end, step));
       isExplained ||= end !== step;
       let [at, farthest] = [step + direction, step];
-      for (; Math.abs(far(at) - near(step)) <= SEARCH_RADIUS_FACTOR * backMs; at += direction) {
+      for (; Math.abs(far(at) - near(step)) <= CLOCK_JUMP_SEARCH_FACTOR * backMs; at += direction) {
         const pauseMs = toMs(at) - fromMs(at);
         // Stop at another backward clock jump of similar size, because the gaps beyond it belong to that jump.
         if (pauseMs <= -backMs / 2) break;
         if (pauseMs >= backMs - STAMP_TOLERANCE_MS && !isImpossibleTime(near(at), nowMs)) farthest = at;
       }
       // With no matching forward jump, the clocks have drifted, or were ahead from the start.
-      if (direction < 0 && !isExplained && near(step) - soughtMs <= SEARCH_RADIUS_FACTOR * backMs)
+      if (direction < 0 && !isExplained && near(step) - soughtMs <= CLOCK_JUMP_SEARCH_FACTOR * backMs)
         farthest = at;
-      const shiftedMs = soughtMs - direction * MAX_ERROR_FACTOR * backMs;
+      const shiftedMs = soughtMs - direction * MAX_CLOCK_ERROR_FACTOR * backMs;
       for (let run = Math.min(farthest, step); run < Math.max(farthest, step); run++)
         doubted[run] ||=
           toMs(run) <= Math.max(soughtMs, shiftedMs) && fromMs(run + 1) > Math.min(soughtMs, shiftedMs);

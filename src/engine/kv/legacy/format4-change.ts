@@ -13,11 +13,11 @@ import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import { isLive, NO_LEASE, type KeyVersion, type LiveVersion, type Revision } from "../key-version.ts";
 
 /** The values of the `kind` field. */
-const MISSING = 0;
-const VALUE = 1;
-const SAME_VALUE = 2;
+const KIND_KEY_MISSING = 0;
+const KIND_HAS_VALUE = 1;
+const KIND_SAME_VALUE = 2;
 /** Added to the kind if the key had a lease. */
-const LEASE = 4;
+const HAS_LEASE_FLAG = 4;
 
 /** Unchanged values shorter than this are stored again, because looking them up would cost more than it saves. */
 const MIN_SHARED_VALUE_BYTES = 64;
@@ -28,7 +28,10 @@ export interface ChangeRecord {
   readonly revision: Revision;
   readonly key: ByteString;
   /** The key's previous version, or null if there was none. A null `value` means that the change kept the value. */
-  readonly former: Pick<KeyVersion, "value" | "createRevision" | "modRevision" | "version" | "lease"> | null;
+  readonly previousVersion: Pick<
+    KeyVersion,
+    "value" | "createRevision" | "modRevision" | "version" | "lease"
+  > | null;
 }
 
 const writer = new MessageWriter();
@@ -37,7 +40,10 @@ export function encodeChange(change: KeyVersion, former: KeyVersion | null): Buf
   const { key, modRevision: revision } = change;
   writer.clear();
   if (isLive(former)) writer.integer(writePreviousVersion(former, change));
-  else writer.integer(isLive(change) ? MISSING : writePreviousVersion(placeholderBefore(revision), change));
+  else
+    writer.integer(
+      isLive(change) ? KIND_KEY_MISSING : writePreviousVersion(placeholderPreviousVersion(revision), change),
+    );
   writeString(key);
   writer.integer(revision);
   return writer.toBuffer(0);
@@ -52,7 +58,7 @@ type PreviousVersion = Pick<
  * Returns a placeholder for the version before a deletion, when compaction has freed the real one. Without it, release
  * 0.1 rejects a later re-creation of the key. The snapshot reader drops the placeholder.
  */
-function placeholderBefore(revision: Revision): PreviousVersion {
+function placeholderPreviousVersion(revision: Revision): PreviousVersion {
   return {
     value: "",
     valueChecksum: 0,
@@ -74,7 +80,7 @@ function writePreviousVersion(former: PreviousVersion, change: KeyVersion): numb
   writer.integer(version);
   writer.integer(modRevision - createRevision);
   writer.integer(revision - modRevision);
-  return (isSame ? SAME_VALUE : VALUE) + (lease === NO_LEASE ? 0 : LEASE);
+  return (isSame ? KIND_SAME_VALUE : KIND_HAS_VALUE) + (lease === NO_LEASE ? 0 : HAS_LEASE_FLAG);
 }
 
 function writeString(bytes: ByteString): void {
@@ -85,11 +91,11 @@ function writeString(bytes: ByteString): void {
 /** Reads a change. Throws RaftKvError "invalidArgument" if it is malformed. */
 export function decodeChange(cursor: MessageCursor): ChangeRecord {
   const [revision, key, kind] = [cursor.integer(), cursor.byteString(), cursor.integer()];
-  if (kind === MISSING) return { revision, key, former: null };
+  if (kind === KIND_KEY_MISSING) return { revision, key, previousVersion: null };
   const modRevision = revision - cursor.integer();
   const createRevision = modRevision - cursor.integer();
   const version = cursor.integer();
-  const lease = kind >= LEASE ? cursor.bigInteger() : NO_LEASE;
-  const value = kind % LEASE === SAME_VALUE ? null : cursor.byteString();
-  return { revision, key, former: { value, createRevision, modRevision, version, lease } };
+  const lease = kind >= HAS_LEASE_FLAG ? cursor.bigInteger() : NO_LEASE;
+  const value = kind % HAS_LEASE_FLAG === KIND_SAME_VALUE ? null : cursor.byteString();
+  return { revision, key, previousVersion: { value, createRevision, modRevision, version, lease } };
 }

@@ -29,7 +29,7 @@ export function* format4Sections(store: FrozenStore): Generator<string, void, un
   let [records, bytes]: [Buffer[], number] = [[], 0];
   const section = (): string => `{"changes":["${Buffer.concat(records).toString("base64")}"]}`;
   for (const change of store.changes()) {
-    const record = encodeChange(change, store.formerOf(change));
+    const record = encodeChange(change, store.previousVersionOf(change));
     records.push(record);
     bytes += record.length;
     if (bytes < TARGET_SECTION_BYTES) continue;
@@ -48,10 +48,10 @@ interface Version extends VersionNumbers {
 export class Format4Keys {
   readonly #revision: Revision;
   readonly #compactedRevision: Revision;
-  readonly #latest = new Map<ByteString, Version>();
+  readonly #latestVersions = new Map<ByteString, Version>();
   readonly #changes: ChangeRecord[] = [];
   /** The keys that were created by their most recent change. */
-  readonly #created = new Set<ByteString>();
+  readonly #justCreatedKeys = new Set<ByteString>();
   /** The revision of the last change read. Every revision after the compacted one must have a change. */
   #lastChangeRevision: Revision;
 
@@ -63,13 +63,13 @@ export class Format4Keys {
 
   addKeys(values: readonly unknown[]): boolean {
     for (let at = 0; at < values.length; at += 6) {
-      const [key, value, lease] = [values[at], values[at + 1], leaseOf(values[at + 5])];
+      const [key, value, lease] = [values[at], values[at + 1], parseLeaseField(values[at + 5])];
       const [createRevision, modRevision, version] = [values[at + 2], values[at + 3], values[at + 4]];
       if (typeof key !== "string" || typeof value !== "string" || lease === null) return false;
       if (!isCount(createRevision) || !isCount(modRevision) || !isCount(version)) return false;
-      if (version === 0 || modRevision === 0 || modRevision > this.#revision || this.#latest.has(key))
+      if (version === 0 || modRevision === 0 || modRevision > this.#revision || this.#latestVersions.has(key))
         return false;
-      this.#latest.set(key, { value, createRevision, modRevision, version, lease });
+      this.#latestVersions.set(key, { value, createRevision, modRevision, version, lease });
     }
     return true;
   }
@@ -82,9 +82,9 @@ export class Format4Keys {
         const record = decodeChange(cursor);
         const isSame = record.revision === this.#lastChangeRevision && record.revision > 1;
         if (!isSame && record.revision !== this.#lastChangeRevision + 1) return false;
-        if (record.former !== null) this.#created.delete(record.key);
-        else if (this.#created.has(record.key)) return false;
-        else this.#created.add(record.key);
+        if (record.previousVersion !== null) this.#justCreatedKeys.delete(record.key);
+        else if (this.#justCreatedKeys.has(record.key)) return false;
+        else this.#justCreatedKeys.add(record.key);
         this.#lastChangeRevision = record.revision;
         this.#changes.push(record);
       }
@@ -98,20 +98,22 @@ export class Format4Keys {
   /** Fills an empty store. Returns false if changes are missing, or do not fit the keys. */
   finish(store: RevisionStore): boolean {
     if (this.#lastChangeRevision !== this.#revision) return false;
-    const versions = this.#latest;
+    const versions = this.#latestVersions;
     const historyStart = this.#changes[0]?.revision ?? this.#revision + 1;
     // Undo the changes from newest to oldest. That leaves each key as it was before the first change in the history.
     const made: (readonly [key: ByteString, version: Version])[] = [];
     for (let change = this.#changes.pop(); change !== undefined; change = this.#changes.pop()) {
-      const { key, revision, former } = change;
-      const version = versions.get(key) ?? { ...DELETED, modRevision: revision };
+      const { key, revision, previousVersion } = change;
+      const version = versions.get(key) ?? { ...TOMBSTONE_FIELDS, modRevision: revision };
       if (version.modRevision !== revision) return false;
       made.push([key, version]);
       const isStandIn =
-        version.version === 0 && revision === this.#compactedRevision && former?.modRevision !== revision;
-      if (former === null || isStandIn) versions.delete(key);
-      else if (former.version > 0 && former.modRevision > 0)
-        versions.set(key, { ...former, value: former.value ?? version.value });
+        version.version === 0 &&
+        revision === this.#compactedRevision &&
+        previousVersion?.modRevision !== revision;
+      if (previousVersion === null || isStandIn) versions.delete(key);
+      else if (previousVersion.version > 0 && previousVersion.modRevision > 0)
+        versions.set(key, { ...previousVersion, value: previousVersion.value ?? version.value });
       else return false;
     }
     for (const [key, version] of versions) {
@@ -125,10 +127,10 @@ export class Format4Keys {
   }
 }
 
-const DELETED = { value: "", createRevision: 0, version: 0, lease: NO_LEASE };
+const TOMBSTONE_FIELDS = { value: "", createRevision: 0, version: 0, lease: NO_LEASE };
 
 /** Parses a lease id. Returns null if it is malformed. */
-function leaseOf(value: unknown): LeaseId | null {
+function parseLeaseField(value: unknown): LeaseId | null {
   if (value === 0) return NO_LEASE;
   return isId(value) ? BigInt(value) : null;
 }

@@ -2,17 +2,17 @@
 import { crc32 } from "node:zlib";
 import type { Revision } from "../key-version.ts";
 import type { StateReader } from "../state-reader.ts";
-import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
+import { BYTES_PER_WORK_UNIT, type WorkBudget, type Steps } from "../steps.ts";
 import { retryAfterRepair } from "../damaged-values.ts";
 import { FULL_KEY_RANGE } from "../store/revision-store.ts";
 
 /** Hashes the keys at a revision, which must not be compacted when hashing starts. Throws RaftKvError if a value is damaged. */
-export function* legacyKeyHash({ store }: StateReader, revision: Revision, pace: Pace): Steps<number> {
+export function* legacyKeyHash({ store }: StateReader, revision: Revision, pace: WorkBudget): Steps<number> {
   let checksum = crc32(String(revision));
   const release = store.pin(revision);
   try {
     for (const found of store.versionsAt(FULL_KEY_RANGE, revision)) {
-      if (pace.spend(1 + (2 * (found?.valueLength ?? 0)) / BYTES_PER_KEY)) yield;
+      if (pace.spend(1 + (2 * (found?.valueLength ?? 0)) / BYTES_PER_WORK_UNIT)) yield;
       if (found === null) continue;
       const { key, lease, version, createRevision, modRevision } = found;
       const value = yield* retryAfterRepair(() => found.value);

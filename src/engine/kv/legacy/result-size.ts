@@ -1,12 +1,12 @@
 /** Release 0.1's limit on the size of a transaction's result. It still applies to entries that carry no limit (rule D1). */
-import { firstWhere } from "../../../base/bisect.ts";
+import { binarySearchFirst } from "../../../base/bisect.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { singleKey } from "../key-range.ts";
-import { IMPLIED_MAX_RESULT_BYTES, RESULT_BYTES_PER_KEY } from "../log-rules.ts";
+import { LEGACY_MAX_RESULT_BYTES, RESULT_BYTES_PER_KEY } from "../log-rules.ts";
 import type { StoreReader } from "../store/store-reader.ts";
 import type { KvOperation, PutOperation, RangeOperation, TxnOperation } from "../txn/transaction.ts";
 
-export function exceedsImpliedLimit(
+export function exceedsLegacyResultLimit(
   store: StoreReader,
   operations: readonly Exclude<KvOperation, TxnOperation>[],
 ): boolean {
@@ -18,7 +18,7 @@ export function exceedsImpliedLimit(
       const range = operation.kind === "put" ? singleKey(operation.key) : operation.range;
       sum += sizeOfRange(store, [], { range, revision: 0, limit: 0 });
     }
-    if (sum > IMPLIED_MAX_RESULT_BYTES) return true;
+    if (sum > LEGACY_MAX_RESULT_BYTES) return true;
   }
   return false;
 }
@@ -30,14 +30,14 @@ function sizeOfRange(
   { range, revision, limit }: Pick<RangeOperation, "range" | "revision" | "limit">,
 ): number {
   const rankOf = (key: ByteString): number =>
-    firstWhere(0, puts.length, (at) => (puts[at]?.key ?? "") >= key);
+    binarySearchFirst(0, puts.length, (at) => (puts[at]?.key ?? "") >= key);
   const sizes = puts
     .slice(rankOf(range.start), range.end === null ? Infinity : rankOf(range.end))
-    .map(({ key, value }) => extraBytes(key, value?.length ?? 0));
+    .map(({ key, value }) => bytesAboveFixedCost(key, value?.length ?? 0));
   for (const version of store.versionsAt(range, revision > 0 ? revision : Infinity)) {
     // Deleted keys do not count, because servers free them at different times but must compute the same size.
-    if (version !== null) sizes.push(extraBytes(version.key, version.valueLength));
-    if (sizes.length * RESULT_BYTES_PER_KEY > IMPLIED_MAX_RESULT_BYTES) return Infinity;
+    if (version !== null) sizes.push(bytesAboveFixedCost(version.key, version.valueLength));
+    if (sizes.length * RESULT_BYTES_PER_KEY > LEGACY_MAX_RESULT_BYTES) return Infinity;
   }
   // Assume the worst case: sorting and filters may select the largest keys.
   const returned = limit > 0 ? sizes.toSorted((a, b) => b - a).slice(0, limit) : sizes;
@@ -45,6 +45,6 @@ function sizeOfRange(
 }
 
 /** Returns the bytes that a returned key adds to the result size, beyond the fixed cost of `RESULT_BYTES_PER_KEY`. */
-function extraBytes(key: ByteString, valueLength: number): number {
+function bytesAboveFixedCost(key: ByteString, valueLength: number): number {
   return Math.max(0, key.length - RESULT_BYTES_PER_KEY) + valueLength;
 }

@@ -6,7 +6,7 @@ type MapEntry<K, V> = readonly [name: K, value: V];
 /** A map of bounded size. Setting a key makes it the newest. When the map is full, the oldest key is evicted. */
 export class FifoMap<V, K extends string | number = string> {
   readonly capacity: number;
-  readonly #links = new Map<K, FifoNode<MapEntry<K, V>>>();
+  readonly #nodesByKey = new Map<K, FifoNode<MapEntry<K, V>>>();
   readonly #list = new FifoList<MapEntry<K, V>>();
 
   /** `capacity` is the maximum number of keys, at least 1. */
@@ -16,20 +16,20 @@ export class FifoMap<V, K extends string | number = string> {
   }
 
   get size(): number {
-    return this.#links.size;
+    return this.#nodesByKey.size;
   }
 
   has(name: K): boolean {
-    return this.#links.has(name);
+    return this.#nodesByKey.has(name);
   }
 
   get(name: K): V | undefined {
-    return this.#links.get(name)?.value[1];
+    return this.#nodesByKey.get(name)?.value[1];
   }
 
   /** Sets a value and makes it the newest. Returns the evicted value, or null. */
   set(name: K, value: V): V | null {
-    const former = this.#links.get(name);
+    const former = this.#nodesByKey.get(name);
     if (former !== undefined) {
       former.value = [name, value];
       this.#list.moveToNewest(former);
@@ -37,21 +37,21 @@ export class FifoMap<V, K extends string | number = string> {
     }
     const dropped = this.#list.size === this.capacity ? this.#list.oldest : null;
     if (dropped !== null) this.delete(dropped[0]);
-    this.#links.set(name, this.#list.add([name, value]));
+    this.#nodesByKey.set(name, this.#list.add([name, value]));
     return dropped === null ? null : dropped[1];
   }
 
   /** Adds a new key. Returns false and changes nothing if the key exists or the map is full. */
   add(name: K, value: V): boolean {
-    if (this.#links.has(name) || this.#links.size === this.capacity) return false;
+    if (this.#nodesByKey.has(name) || this.#nodesByKey.size === this.capacity) return false;
     this.set(name, value);
     return true;
   }
 
   delete(name: K): void {
-    const link = this.#links.get(name);
+    const link = this.#nodesByKey.get(name);
     if (link === undefined) return;
-    this.#links.delete(name);
+    this.#nodesByKey.delete(name);
     this.#list.remove(link);
   }
 

@@ -24,7 +24,7 @@ export interface RememberedCall {
 
 /** The applied calls, in log order. They are indexed by number, to avoid building a string key for every write. */
 export class RememberedCalls {
-  readonly #links = new CallMap<FifoNode<RememberedCall>>();
+  readonly #nodesByCall = new CallMap<FifoNode<RememberedCall>>();
   readonly #list = new FifoList<RememberedCall>();
 
   get size(): number {
@@ -40,33 +40,33 @@ export class RememberedCalls {
   }
 
   get(routerId: number, routerCall: number): RememberedCall | undefined {
-    return this.#links.get(routerId, routerCall)?.value;
+    return this.#nodesByCall.get(routerId, routerCall)?.value;
   }
 
   /** Returns the highest sequence number remembered for the sender `routerId`, or 0 if there is none. */
-  highestOf(routerId: number): number {
-    return this.#links.last(routerId)?.value.routerCall ?? 0;
+  highestCallNumber(routerId: number): number {
+    return this.#nodesByCall.last(routerId)?.value.routerCall ?? 0;
   }
 
   /** Adds a call, which must not be present yet. */
   add(call: RememberedCall): void {
-    this.#links.set(call.routerId, call.routerCall, this.#list.add(call));
+    this.#nodesByCall.set(call.routerId, call.routerCall, this.#list.add(call));
   }
 
   delete(routerId: number, routerCall: number): void {
-    const link = this.#links.get(routerId, routerCall);
+    const link = this.#nodesByCall.get(routerId, routerCall);
     if (link === undefined) return;
-    this.#links.delete(routerId, routerCall);
+    this.#nodesByCall.delete(routerId, routerCall);
     this.#list.remove(link);
   }
 
   /** Returns a point-in-time copy of the calls, oldest first. */
   freeze(): Iterable<readonly [name: string, call: RememberedCall]> {
     const calls = this.#list.values();
-    return { [Symbol.iterator]: () => calls.values().map((call) => [nameOf(call), call] as const) };
+    return { [Symbol.iterator]: () => calls.values().map((call) => [formatCallId(call), call] as const) };
   }
 }
 
-function nameOf({ routerId, routerCall }: RememberedCall): string {
+function formatCallId({ routerId, routerCall }: RememberedCall): string {
   return `${routerId}/${routerCall}`;
 }

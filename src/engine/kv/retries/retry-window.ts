@@ -22,7 +22,7 @@
  * This follows from the log alone, so it is the same on every server (rule C3), as long as all have the same capacity.
  */
 import { hash } from "node:crypto";
-import { textOf } from "../../../base/byte-string.ts";
+import { decodeUtf8OrNull } from "../../../base/byte-string.ts";
 import { writesOf, type Command, type RequestId } from "../commands/command.ts";
 import { FifoMap } from "./fifo-map.ts";
 import { Sessions, type FrozenSessions } from "./sessions.ts";
@@ -54,7 +54,7 @@ export class RetryWindow {
   repeatsRequest(index: number, write: Command): boolean {
     const { request } = write;
     if (request === null) return false;
-    const name = nameOf(request);
+    const name = formatRequestId(request);
     const fingerprint = fingerprintOf(write);
     if (this.#requests.get(name)?.fingerprint === fingerprint) return true;
     if (this.#matchesTextFingerprint(name, write)) return true;
@@ -66,7 +66,7 @@ export class RetryWindow {
   hasRequest(write: Command): boolean {
     const { request } = write;
     if (request === null) return false;
-    const name = nameOf(request);
+    const name = formatRequestId(request);
     return (
       this.#requests.get(name)?.fingerprint === fingerprintOf(write) ||
       this.#matchesTextFingerprint(name, write)
@@ -77,7 +77,7 @@ export class RetryWindow {
   #matchesTextFingerprint(name: string, write: Command): boolean {
     const known = this.#requests.get(name)?.fingerprint;
     if (known?.startsWith(TEXT_FINGERPRINT_PREFIX) !== true) return false;
-    const pairs = writesOf(write).map(({ key, value }) => [textOf(key), textOf(value)]);
+    const pairs = writesOf(write).map(({ key, value }) => [decodeUtf8OrNull(key), decodeUtf8OrNull(value)]);
     return known === textFingerprint(write.kind === "put" ? pairs[0] : pairs);
   }
 
@@ -100,18 +100,18 @@ export interface FrozenRetries extends FrozenSessions {
 /** The prefix of legacy fingerprints, which hash text instead of bytes. They cannot be converted, because the writes are gone. */
 export const TEXT_FINGERPRINT_PREFIX = "text:";
 
-const FINGERPRINT = new RegExp(`^(${TEXT_FINGERPRINT_PREFIX})?[A-Za-z0-9_-]{43}$`);
+const FINGERPRINT_PATTERN = new RegExp(`^(${TEXT_FINGERPRINT_PREFIX})?[A-Za-z0-9_-]{43}$`);
 
 export function isFingerprint(value: unknown): value is string {
-  return typeof value === "string" && FINGERPRINT.test(value);
+  return typeof value === "string" && FINGERPRINT_PATTERN.test(value);
 }
 
-/** Returns a legacy fingerprint. `content` has the shape that `contentOf` returns, with keys and values decoded as text. */
+/** Returns a legacy fingerprint. `content` has the shape that `fingerprintInput` returns, with keys and values decoded as text. */
 export function textFingerprint(content: unknown): string {
   return TEXT_FINGERPRINT_PREFIX + hash("sha256", JSON.stringify(content), "base64url");
 }
 
-function nameOf({ clientId, requestId }: RequestId): string {
+function formatRequestId({ clientId, requestId }: RequestId): string {
   return `${clientId}/${requestId}`;
 }
 
@@ -121,14 +121,14 @@ function nameOf({ clientId, requestId }: RequestId): string {
  */
 function fingerprintOf(write: Command): string {
   if (write.kind === "baseWrites") return write.fingerprint;
-  return hash("sha256", JSON.stringify(contentOf(write)), "base64url");
+  return hash("sha256", JSON.stringify(fingerprintInput(write)), "base64url");
 }
 
 /**
  * Returns the keys and values to hash. A put hashes differently from a batch of one key. Only puts and batches carry a
  * request id.
  */
-function contentOf(write: Command): unknown {
+function fingerprintInput(write: Command): unknown {
   return write.kind === "put"
     ? [write.key, write.value]
     : writesOf(write).map(({ key, value }) => [key, value]);

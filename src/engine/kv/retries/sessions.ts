@@ -14,7 +14,7 @@
  *   8, 7          | below pending: a late duplicate              | repeated | 9 10
  *
  * Memory is bounded. All frontends together have `capacity` remembered calls. When one is dropped that is still
- * pending, the frontend's session records its number as `forgotten`. A call up to that number which is not remembered
+ * pending, the frontend's session records its number as `highestEvictedCall`. A call up to that number which is not remembered
  * may have taken effect before: it is "expired", and its client learns that the outcome is unknown.
  *
  * The sessions of the last SESSION_CAPACITY frontends are kept. Without its session, a frontend's calls are still
@@ -30,16 +30,16 @@ import { RememberedCalls, type RememberedCall } from "./remembered-calls.ts";
 
 export interface RetrySession {
   /** The lowest call number that the frontend may still retry. */
-  readonly pending: number;
+  readonly lowestPendingCall: number;
   /** The highest call number that was evicted while still pending, or 0. */
-  readonly forgotten: number;
+  readonly highestEvictedCall: number;
 }
 
 /**
  * The result of duplicate detection. Only a "new" call takes effect. "repeated" is a known duplicate, and "expired" may
  * be a duplicate whose record was evicted.
  */
-export type Admission = "new" | "repeated" | "expired";
+export type DuplicateStatus = "new" | "repeated" | "expired";
 
 export class Sessions {
   readonly #capacity: number;
@@ -56,15 +56,15 @@ export class Sessions {
    * Returns whether a call is new or a duplicate. The caller must `remember` a new call. `hasClientSessions` is true
    * from CLIENT_SESSIONS_VERSION on.
    */
-  admission({ routerId, routerCall }: RoutedCall, hasClientSessions: boolean = false): Admission {
+  duplicateStatus({ routerId, routerCall }: RoutedCall, hasClientSessions: boolean = false): DuplicateStatus {
     if (this.#calls.get(routerId, routerCall) !== undefined) return "repeated";
     const session = this.#sessions.get(routerId);
     // Without the session, a call below the highest remembered one may have been applied and then evicted.
     if (session === undefined && hasClientSessions && isClientSession(routerId))
-      return routerCall < this.#calls.highestOf(routerId) ? "expired" : "new";
+      return routerCall < this.#calls.highestCallNumber(routerId) ? "expired" : "new";
     if (session === undefined) return "new";
-    if (routerCall < session.pending) return "repeated";
-    if (routerCall <= session.forgotten) return "expired";
+    if (routerCall < session.lowestPendingCall) return "repeated";
+    if (routerCall <= session.highestEvictedCall) return "expired";
     return "new";
   }
 
@@ -97,30 +97,44 @@ export class Sessions {
     { routerId, routerCall, pending }: RoutedCall,
     answer: RememberedCall["answer"],
   ): void {
-    this.#advance(routerId, this.#sessions.get(routerId) ?? { pending, forgotten: 0 }, pending);
+    this.#dropAnsweredCalls(
+      routerId,
+      this.#sessions.get(routerId) ?? { lowestPendingCall: pending, highestEvictedCall: 0 },
+      pending,
+    );
     const dropped = this.#calls.size === this.#capacity ? this.#calls.oldest : null;
-    if (dropped !== null) this.#forget(dropped);
+    if (dropped !== null) this.#evictCall(dropped);
     this.#calls.add({ routerId, routerCall, index, answer });
   }
 
-  answerTo({ routerId, routerCall }: RoutedCall): RememberedCall["answer"] {
+  cachedAnswerTo({ routerId, routerCall }: RoutedCall): RememberedCall["answer"] {
     return this.#calls.get(routerId, routerCall)?.answer ?? null;
   }
 
-  #advance(routerId: number, session: RetrySession, pending: number): void {
-    const end = Math.min(pending, session.pending + MAX_EVICTIONS_PER_CALL);
-    for (let call = session.pending; call < end; call += 1) this.#calls.delete(routerId, call);
+  #dropAnsweredCalls(routerId: number, session: RetrySession, pending: number): void {
+    const end = Math.min(pending, session.lowestPendingCall + MAX_EVICTIONS_PER_CALL);
+    for (let call = session.lowestPendingCall; call < end; call += 1) this.#calls.delete(routerId, call);
     this.#sessions.set(
       routerId,
-      pending > session.pending ? { pending, forgotten: session.forgotten } : session,
+      pending > session.lowestPendingCall
+        ? { lowestPendingCall: pending, highestEvictedCall: session.highestEvictedCall }
+        : session,
     );
   }
 
-  #forget({ routerId, routerCall }: RememberedCall): void {
+  #evictCall({ routerId, routerCall }: RememberedCall): void {
     this.#calls.delete(routerId, routerCall);
     const session = this.#sessions.get(routerId);
-    if (session === undefined || routerCall < session.pending || routerCall <= session.forgotten) return;
-    this.#sessions.set(routerId, { pending: session.pending, forgotten: routerCall });
+    if (
+      session === undefined ||
+      routerCall < session.lowestPendingCall ||
+      routerCall <= session.highestEvictedCall
+    )
+      return;
+    this.#sessions.set(routerId, {
+      lowestPendingCall: session.lowestPendingCall,
+      highestEvictedCall: routerCall,
+    });
   }
 
   /** Returns a point-in-time copy for a snapshot. */

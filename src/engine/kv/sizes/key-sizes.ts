@@ -1,14 +1,14 @@
 /** Finds the sizes of keys in the index. It reads no value. */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
-import { BYTES_PER_KEY, type Steps } from "../steps.ts";
+import { BYTES_PER_WORK_UNIT, type Steps } from "../steps.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
 
 /** Receives the sizes of one key. `bytes` is 0 for a deleted key. */
 export type SizeVisitor = (key: ByteString, bytes: number, historyBytes: number) => void;
 
 /** How many versions are visited between two checks of the step's time budget. */
-const BATCH_VERSIONS = 256;
+const VERSIONS_PER_BATCH = 256;
 
 /**
  * Calls `found` for each key that exists or has history, with its sizes at the revision of the first step. The ranges must be in
@@ -20,8 +20,8 @@ export function* visitSizes(
   found: SizeVisitor,
 ): Steps<void> {
   const { revision, compactedRevision } = store;
-  const pace = store.newPace();
-  const batch = Math.min(BATCH_VERSIONS, store.stepKeys);
+  const pace = store.newWorkBudget();
+  const batch = Math.min(VERSIONS_PER_BATCH, store.stepKeys);
   let key = "";
   let bytes = 0;
   let historyBytes = 0;
@@ -32,17 +32,17 @@ export function* visitSizes(
 
   const followChain = (): void => {
     for (; next !== null && work < batch; work++) {
-      const modRevision = store.numberOf(next, "modRevision");
-      const isLive = store.numberOf(next, "version") !== 0;
+      const modRevision = store.numericField(next, "modRevision");
+      const isLive = store.numericField(next, "version") !== 0;
       const isOldest = modRevision <= compactedRevision;
       if (modRevision <= revision) {
-        const size = key.length + store.numberOf(next, "valueLength");
+        const size = key.length + store.numericField(next, "valueLength");
         if (isLatest && isLive) bytes = size;
         else if (isLive || !isOldest) historyBytes += size;
         isLatest = false;
       }
       // Older versions are compacted. They do not count, so it does not matter whether this member has freed them yet.
-      next = isOldest ? null : store.formerIdOf(next);
+      next = isOldest ? null : store.previousVersionId(next);
     }
     if (next === null && bytes + historyBytes > 0) found(key, bytes, historyBytes);
   };
@@ -52,7 +52,7 @@ export function* visitSizes(
     isLatest = true;
     next = latest;
     followChain();
-    work += Math.floor(key.length / BYTES_PER_KEY);
+    work += Math.floor(key.length / BYTES_PER_WORK_UNIT);
     return work < batch;
   };
 

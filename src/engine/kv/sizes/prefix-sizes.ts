@@ -7,7 +7,7 @@ import { visitSizes } from "./key-sizes.ts";
 import type { PrefixChild, Size, Sizes, SizesQuery } from "./size-types.ts";
 import { THRESHOLDS } from "../store/tuning.ts";
 
-class Sum implements Size {
+class SizeTotal implements Size {
   keys = 0;
   bytes = 0;
   historyBytes = 0;
@@ -19,7 +19,7 @@ class Sum implements Size {
   }
 }
 
-class Group extends Sum {
+class KeyGroup extends SizeTotal {
   readonly name: ByteString;
   readonly isPrefix: boolean;
   firstKey: ByteString = "";
@@ -41,15 +41,15 @@ export function* prefixSizes(
   const { prefix, separator, containing } = query;
   const { revision } = store;
   const range = intersection(keysWithPrefix(prefix), query.range);
-  const total = new Sum();
-  const ranking = new Ranking(query);
-  let group: Group | null = null;
+  const total = new SizeTotal();
+  const ranking = new ChildRanking(query);
+  let group: KeyGroup | null = null;
   yield* visitSizes(store, readableSubranges(range, readable ?? [range]), (key, bytes, historyBytes) => {
     if (containing !== "" && !key.includes(containing)) return;
     if (group === null || !group.isPrefix || !key.startsWith(group.name)) {
       if (group !== null) ranking.offer(group);
       const at = key.indexOf(separator, prefix.length + 1);
-      group = at < 0 ? new Group(key, false) : new Group(key.slice(0, at + separator.length), true);
+      group = at < 0 ? new KeyGroup(key, false) : new KeyGroup(key.slice(0, at + separator.length), true);
     }
     const keys = Number(bytes > 0);
     if (keys > 0) group.lastKey = key;
@@ -58,17 +58,17 @@ export function* prefixSizes(
     total.add(keys, bytes, historyBytes);
   });
   if (group !== null) ranking.offer(group);
-  const children = ranking.trimToTop().map((each) => childOf(each, separator));
+  const children = ranking.trimToTop().map((each) => toPrefixChild(each, separator));
   const { others, otherChildren } = ranking;
   return { revision, total, children, others, otherChildren, partial: readable !== null };
 }
 
 /** Keeps the top-ranked children, and sums up the rest. Children must be offered in name order. */
-class Ranking {
-  readonly others: Sum = new Sum();
+class ChildRanking {
+  readonly others: SizeTotal = new SizeTotal();
   otherChildren = 0;
   readonly #query: SizesQuery;
-  readonly #topChildren: Group[] = [];
+  readonly #topChildren: KeyGroup[] = [];
   #topNameBytes = 0;
   /** The highest score of any child dropped from the ranking. A later child must exceed it to be kept. */
   #highestDroppedScore = -1;
@@ -77,7 +77,7 @@ class Ranking {
     this.#query = query;
   }
 
-  offer(group: Group): void {
+  offer(group: KeyGroup): void {
     if (this.#query.withoutDeleted && group.keys === 0) return;
     if (this.#scoreOf(group) <= this.#highestDroppedScore) return this.#addToOthers(group);
     this.#topChildren.push(group);
@@ -89,7 +89,7 @@ class Ranking {
       this.trimToTop();
   }
 
-  trimToTop(): readonly Group[] {
+  trimToTop(): readonly KeyGroup[] {
     // The sort is stable, so equal children stay in the order of their names.
     const kept = this.#topChildren;
     kept.sort((a, b) => this.#scoreOf(b) - this.#scoreOf(a));
@@ -97,7 +97,7 @@ class Ranking {
       kept.length > this.#query.limit ||
       (kept.length > 1 && this.#topNameBytes > THRESHOLDS.childNameBytes)
     ) {
-      const group = kept.pop() as Group;
+      const group = kept.pop() as KeyGroup;
       this.#topNameBytes -= nameBytesOf(group);
       this.#highestDroppedScore = this.#scoreOf(group);
       this.#addToOthers(group);
@@ -105,26 +105,26 @@ class Ranking {
     return kept;
   }
 
-  #scoreOf({ bytes, historyBytes }: Group): number {
+  #scoreOf({ bytes, historyBytes }: KeyGroup): number {
     return this.#query.byName ? 0 : bytes + historyBytes;
   }
 
-  #addToOthers({ keys, bytes, historyBytes }: Group): void {
+  #addToOthers({ keys, bytes, historyBytes }: KeyGroup): void {
     this.otherChildren += 1;
     this.others.add(keys, bytes, historyBytes);
   }
 }
 
-function nameBytesOf({ name, firstKey }: Group): number {
+function nameBytesOf({ name, firstKey }: KeyGroup): number {
   return name.length + Math.max(name.length, firstKey.length);
 }
 
-function childOf(group: Group, separator: ByteString): PrefixChild {
+function toPrefixChild(group: KeyGroup, separator: ByteString): PrefixChild {
   const { name, isPrefix, keys, bytes, historyBytes } = group;
-  return { name, isPrefix, stem: stemOf(group, separator), size: { keys, bytes, historyBytes } };
+  return { name, isPrefix, stem: commonKeyPrefix(group, separator), size: { keys, bytes, historyBytes } };
 }
 
-function stemOf({ name, keys, firstKey, lastKey }: Group, separator: ByteString): ByteString {
+function commonKeyPrefix({ name, keys, firstKey, lastKey }: KeyGroup, separator: ByteString): ByteString {
   if (keys <= 1) return firstKey || name;
   let shared = name.length;
   while (shared < firstKey.length && firstKey[shared] === lastKey[shared]) shared += 1;

@@ -9,13 +9,13 @@ import { retryAfterRepair } from "../damaged-values.ts";
 import { singleKey } from "../key-range.ts";
 import { NO_LEASE, type LeaseId } from "../key-version.ts";
 import { PLACEHOLDER_TTL_SECONDS, ROOT } from "../log-rules.ts";
-import { BYTES_PER_KEY, type Steps } from "../steps.ts";
+import { BYTES_PER_WORK_UNIT, type Steps } from "../steps.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
 import type { StoreReader } from "../store/store-reader.ts";
 import type { VersionNumbers } from "../store/writing/store-writer.ts";
-import { itemsIn, type LeaseItem, type VersionItem } from "./items.ts";
+import { decodeStepItems, type LeaseItem, type VersionItem } from "./items.ts";
 import type { Standby, StandbyStep, StepRefusal } from "./standby-step.ts";
-import { adoptedUsers, parseUsers } from "./users.ts";
+import { withSourceUsers, parseUsers } from "./users.ts";
 
 interface StateAfterStep {
   readonly store: RevisionStore;
@@ -28,7 +28,7 @@ interface StepContext extends Omit<StateAfterStep, "standby"> {
   /** The log index of the step. */
   readonly index: number;
   /** Whether new revisions get the time of the entry. */
-  readonly isStamped: boolean;
+  readonly recordsTimestamps: boolean;
   /** Creates the empty store that receives a full copy of the source cluster. */
   readonly newStore: () => RevisionStore;
 }
@@ -43,7 +43,7 @@ export function* applyStandbyStep(
   // may have updated it after the new agent read it.
   const notes = action === "claim" ? (standby?.notes ?? "") : step.notes;
   if (standby?.agent === agent && sequence <= standby.sequence) return { ...context, standby };
-  const refusal = refusalOf(context, step);
+  const refusal = findRefusalReason(context, step);
   if (refusal !== null) return refusal;
   const users = step.users === "" ? auth : parseUsers(step.users);
   const store = users === null ? null : yield* applyToStore(context, step);
@@ -52,12 +52,12 @@ export function* applyStandbyStep(
   const loadIndex = standby === null || action === "load" ? context.index : standby.loadIndex;
   return {
     store,
-    auth: users === auth ? auth : adoptedUsers(auth, users),
+    auth: users === auth ? auth : withSourceUsers(auth, users),
     standby: { agent, sequence, loads, loadIndex, isOpen: action === "open", notes },
   };
 }
 
-function refusalOf({ store, auth, standby }: StepContext, step: StandbyStep): StepRefusal | null {
+function findRefusalReason({ store, auth, standby }: StepContext, step: StandbyStep): StepRefusal | null {
   if (standby === null) {
     if (step.action !== "claim" || step.formerAgent !== 0) return "superseded";
     // The root user and role do not count as data, because the agent may need them to authenticate.
@@ -83,7 +83,7 @@ function* applyToStore(context: StepContext, step: StandbyStep): Steps<RevisionS
       return yield* loadFullCopy(context, step);
     case "apply":
       if (!(yield* stepMatchesStore(store, step))) return null;
-      yield* apply(context, step);
+      yield* applyRevisions(context, step);
       if (step.parts === 0) return store;
       break;
     case "open":
@@ -100,19 +100,19 @@ function* applyToStore(context: StepContext, step: StandbyStep): Steps<RevisionS
  * Visits the replicated key versions and leases: first those that earlier log entries have staged, then those in
  * `items`. Returns false as soon as `visit` does, or an item is malformed.
  */
-export function* everyItem(
-  store: Pick<StoreReader, "staged" | "newPace">,
+export function* visitStepItems(
+  store: Pick<StoreReader, "staged" | "newWorkBudget">,
   { parts, items }: StandbyStep,
   visit: (item: VersionItem | LeaseItem) => boolean,
 ): Steps<boolean> {
-  const pace = store.newPace();
+  const pace = store.newWorkBudget();
   try {
     for (let part = 0; part <= parts; part++) {
       const bytes = part === parts ? items : yield* retryAfterRepair(() => store.staged.read(part));
       if (bytes === null) return false;
-      for (const item of itemsIn(bytes)) {
+      for (const item of decodeStepItems(bytes)) {
         if (!visit(item)) return false;
-        if (pace.spend(1 + ("value" in item ? item.value.length / BYTES_PER_KEY : 0))) yield;
+        if (pace.spend(1 + ("value" in item ? item.value.length / BYTES_PER_WORK_UNIT : 0))) yield;
       }
     }
   } catch (error) {
@@ -126,7 +126,7 @@ export function* everyItem(
 export function stepMatchesStore(store: RevisionStore, step: StandbyStep): Steps<boolean> {
   const changed = new Map<ByteString, Pick<VersionNumbers, "createRevision" | "version">>();
   let reached = store.revision;
-  return everyItem(store, step, (item) => {
+  return visitStepItems(store, step, (item) => {
     if ("id" in item) return true;
     const { key, createRevision, modRevision, version } = item;
     if (modRevision === reached + 1) reached = modRevision;
@@ -138,15 +138,15 @@ export function stepMatchesStore(store: RevisionStore, step: StandbyStep): Steps
   });
 }
 
-function* apply({ store, index, isStamped }: StepContext, step: StandbyStep): Steps<void> {
+function* applyRevisions({ store, index, recordsTimestamps }: StepContext, step: StandbyStep): Steps<void> {
   const { writer, leases } = store;
   // The author is empty, because the source's watch events do not include one.
-  const author = isStamped ? "" : null;
-  yield* everyItem(store, step, (item) => {
+  const author = recordsTimestamps ? "" : null;
+  yield* visitStepItems(store, step, (item) => {
     if ("id" in item) return setLease(store, item, index);
     if (item.modRevision > store.revision + 1) writer.commit(author);
     if (item.lease !== NO_LEASE) leases.grant(item.lease, PLACEHOLDER_TTL_SECONDS, index);
-    if (item.version === 0) writer.deleteIfSimple(singleKey(item.key), () => {});
+    if (item.version === 0) writer.tryFastDelete(singleKey(item.key), () => {});
     else writer.put(item.key, item.value, item.lease);
     return true;
   });
@@ -169,7 +169,7 @@ function* loadFullCopy(
   const store = newStore();
   const placeholders: LeaseId[] = [];
   let reached = 1;
-  const isOrdered = yield* everyItem(old, step, (item) => {
+  const isOrdered = yield* visitStepItems(old, step, (item) => {
     if ("id" in item) return setLease(store, item, index);
     const { key, value, modRevision, lease } = item;
     if (modRevision < reached || modRevision > Math.max(reached, compactedRevision) + 1) return false;

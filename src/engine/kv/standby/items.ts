@@ -8,10 +8,10 @@ import { isCount } from "../state/sections.ts";
 import type { VersionNumbers } from "../store/writing/store-writer.ts";
 import { KEY_VALUE } from "../txn/etcd-fields.ts";
 
-const VERSION = 1;
-const LEASE = 2;
-const LEASE_ID = 1;
-const LEASE_TTL = 2;
+const VERSION_FIELD = 1;
+const LEASE_FIELD = 2;
+const LEASE_ID_FIELD = 1;
+const LEASE_TTL_FIELD = 2;
 
 export interface VersionItem extends VersionNumbers {
   readonly key: ByteString;
@@ -25,24 +25,24 @@ export interface LeaseItem {
 }
 
 /** Wraps an encoded KeyValue as an item. For a deletion, it has only the key and the revision. */
-export function versionItem(keyValue: Uint8Array): Buffer {
-  return encodeMessage([[VERSION, keyValue]]);
+export function encodeVersionItem(keyValue: Uint8Array): Buffer {
+  return encodeMessage([[VERSION_FIELD, keyValue]]);
 }
 
-export function leaseItem({ id, ttlSeconds }: LeaseItem): Buffer {
+export function encodeLeaseItem({ id, ttlSeconds }: LeaseItem): Buffer {
   const lease = encodeMessage([
-    [LEASE_ID, id],
-    [LEASE_TTL, ttlSeconds],
+    [LEASE_ID_FIELD, id],
+    [LEASE_TTL_FIELD, ttlSeconds],
   ]);
-  return encodeMessage([[LEASE, lease]]);
+  return encodeMessage([[LEASE_FIELD, lease]]);
 }
 
 /** Yields the decoded items. Throws RaftKvError "invalidArgument" if one is malformed. */
-export function* itemsIn(bytes: Buffer): Generator<VersionItem | LeaseItem, void, void> {
+export function* decodeStepItems(bytes: Buffer): Generator<VersionItem | LeaseItem, void, void> {
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(VERSION)) yield decodeVersion(cursor.message());
-    else if (tag === bytesTag(LEASE)) yield decodeLease(cursor.message());
+    if (tag === bytesTag(VERSION_FIELD)) yield decodeVersion(cursor.message());
+    else if (tag === bytesTag(LEASE_FIELD)) yield decodeLease(cursor.message());
     else throw invalid("an item is neither a version nor a lease");
   }
 }
@@ -71,8 +71,8 @@ function decodeVersion(cursor: MessageCursor): VersionItem {
 }
 
 function decodeLease(cursor: MessageCursor): LeaseItem {
-  const id = cursor.find(integerTag(LEASE_ID)) ? cursor.bigInteger() : NO_LEASE;
-  const ttlSeconds = cursor.find(integerTag(LEASE_TTL)) ? cursor.wideInteger() : 0;
+  const id = cursor.find(integerTag(LEASE_ID_FIELD)) ? cursor.bigInteger() : NO_LEASE;
+  const ttlSeconds = cursor.find(integerTag(LEASE_TTL_FIELD)) ? cursor.wideInteger() : 0;
   if (id === NO_LEASE || !isCount(ttlSeconds)) throw invalid("a lease is malformed");
   return { id, ttlSeconds };
 }

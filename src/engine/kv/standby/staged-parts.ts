@@ -9,16 +9,16 @@ import { StoredVersion, type StoreTables } from "../store/stored-version.ts";
 import { CHECKSUM, type VersionId } from "../store/version-table.ts";
 
 /** Staged parts are numbered in the record's `version` field, starting here. Version 1 marks a block of stamps. */
-const FIRST_VERSION = 2;
+const FIRST_PART_VERSION = 2;
 
 export function isStagedRecord(record: Pick<KeyVersion, "createRevision" | "version">): boolean {
-  return record.createRevision === 0 && record.version >= FIRST_VERSION;
+  return record.createRevision === 0 && record.version >= FIRST_PART_VERSION;
 }
 
 export class StagedParts {
   readonly #tables: StoreTables;
   /** The record of each part, keyed by part number from 0. */
-  readonly #ids = new Map<number, VersionId>();
+  readonly #versionIdsByPart = new Map<number, VersionId>();
   /** The empty key that all these records share, or 0 until it is allocated. */
   #emptyKeyRef: KeyRef = 0;
 
@@ -27,12 +27,13 @@ export class StagedParts {
   }
 
   get count(): number {
-    return this.#ids.size;
+    return this.#versionIdsByPart.size;
   }
 
   get byteLength(): number {
     let bytes = 0;
-    if (this.count > 0) for (const id of this.#ids.values()) bytes += this.#tables.segments.bytesOf(id);
+    if (this.count > 0)
+      for (const id of this.#versionIdsByPart.values()) bytes += this.#tables.segments.recordBytes(id);
     return bytes;
   }
 
@@ -43,7 +44,7 @@ export class StagedParts {
 
   /** Reads a staged part, or returns null if it does not exist. Throws DamagedValue. */
   read(number: number): Buffer | null {
-    const id = this.#ids.get(number);
+    const id = this.#versionIdsByPart.get(number);
     if (id === undefined) return null;
     const record = new StoredVersion(this.#tables, id, "");
     const bytes = Buffer.allocUnsafe(record.valueLength);
@@ -51,28 +52,32 @@ export class StagedParts {
     return bytes;
   }
 
-  recordWith(checksum: number): KeyVersion | null {
-    const id = this.#ids.values().find((each) => this.#tables.versions.get(each, CHECKSUM) === checksum);
+  findByChecksum(checksum: number): KeyVersion | null {
+    const id = this.#versionIdsByPart
+      .values()
+      .find((each) => this.#tables.versions.get(each, CHECKSUM) === checksum);
     return id === undefined ? null : new StoredVersion(this.#tables, id, "");
   }
 
   clear(): void {
-    for (const id of this.#ids.values()) {
+    for (const id of this.#versionIdsByPart.values()) {
       this.#tables.segments.markDead(id);
       this.#tables.versions.free(id);
     }
-    this.#ids.clear();
+    this.#versionIdsByPart.clear();
   }
 
   /** Allocates the row for a part loaded from a segment. The caller sets its location. Returns null for a duplicate. */
   restoreRecord(version: number): VersionId | null {
-    return this.#ids.has(version - FIRST_VERSION) ? null : this.#newRow(version - FIRST_VERSION);
+    return this.#versionIdsByPart.has(version - FIRST_PART_VERSION)
+      ? null
+      : this.#newRow(version - FIRST_PART_VERSION);
   }
 
   #newRow(number: number): VersionId {
     const { keys, versions } = this.#tables;
-    const id = versions.allocateKeyless((this.#emptyKeyRef ||= keys.add("")), 1, FIRST_VERSION + number);
-    this.#ids.set(number, id);
+    const id = versions.allocateKeyless((this.#emptyKeyRef ||= keys.add("")), 1, FIRST_PART_VERSION + number);
+    this.#versionIdsByPart.set(number, id);
     return id;
   }
 }

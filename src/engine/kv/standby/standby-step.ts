@@ -74,10 +74,10 @@ export const EMPTY_STEP: StandbyStep = {
   notes: "",
 };
 
-const ACTION = 1;
-const ITEMS = 2;
-const USERS = 3;
-const NOTES = 4;
+const ACTION_FIELD = 1;
+const ITEMS_FIELD = 2;
+const USERS_FIELD = 3;
+const NOTES_FIELD = 4;
 const FIRST_INTEGER_FIELD = 5;
 const INTEGER_FIELDS = [
   "agent",
@@ -94,10 +94,10 @@ export function addsData({ items, parts }: StandbyStep): boolean {
 
 export function encodeStep(step: StandbyStep): Buffer {
   return encodeMessage([
-    [ACTION, ACTIONS.indexOf(step.action)],
-    [ITEMS, step.items],
-    [USERS, step.users],
-    [NOTES, step.notes],
+    [ACTION_FIELD, ACTIONS.indexOf(step.action)],
+    [ITEMS_FIELD, step.items],
+    [USERS_FIELD, step.users],
+    [NOTES_FIELD, step.notes],
     ...INTEGER_FIELDS.map((name, at) => [FIRST_INTEGER_FIELD + at, step[name]] as const),
   ]);
 }
@@ -112,10 +112,10 @@ export function decodeStep(cursor: MessageCursor): StandbyStep {
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     const count = INTEGER_FIELDS.find((_, at) => tag === integerTag(FIRST_INTEGER_FIELD + at));
     if (count !== undefined) step[count] = cursor.wideInteger();
-    else if (tag === integerTag(ACTION)) action = ACTIONS[cursor.integer()];
-    else if (tag === bytesTag(ITEMS)) step.items = cursor.view();
-    else if (tag === bytesTag(USERS)) step.users = cursor.byteString();
-    else if (tag === bytesTag(NOTES)) step.notes = cursor.byteString();
+    else if (tag === integerTag(ACTION_FIELD)) action = ACTIONS[cursor.integer()];
+    else if (tag === bytesTag(ITEMS_FIELD)) step.items = cursor.view();
+    else if (tag === bytesTag(USERS_FIELD)) step.users = cursor.byteString();
+    else if (tag === bytesTag(NOTES_FIELD)) step.notes = cursor.byteString();
     else cursor.skip(tag & 7);
   }
   const hasCounts = INTEGER_FIELDS.every((name) => Number.isSafeInteger(step[name]) && step[name] >= 0);

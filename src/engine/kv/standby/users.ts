@@ -1,14 +1,14 @@
 /** Encodes the source cluster's users and roles for replication to a standby. */
 import type { ByteString } from "../../../base/byte-string.ts";
-import { AUTH_SECTIONS, authItems, AuthLoader } from "../auth/auth-sections.ts";
+import { AUTH_SECTIONS, authSectionItems, AuthLoader } from "../auth/auth-sections.ts";
 import { AuthState } from "../auth/auth-state.ts";
 
 /** Encodes users and roles as a JSON array, with one element for each of their snapshot sections. */
-export function usersText(auth: AuthState): ByteString {
-  return JSON.stringify(authItems(auth).map(([, items]) => items.flat()));
+export function encodeUsersJson(auth: AuthState): ByteString {
+  return JSON.stringify(authSectionItems(auth).map(([, items]) => items.flat()));
 }
 
-/** Parses the output of `usersText`. Returns null if it is malformed. */
+/** Parses the output of `encodeUsersJson`. Returns null if it is malformed. */
 export function parseUsers(text: ByteString): AuthState | null {
   const loader = new AuthLoader();
   try {
@@ -23,7 +23,7 @@ export function parseUsers(text: ByteString): AuthState | null {
  * Returns the source's users and roles as the standby's new auth state. The auth revision always increases, because
  * members use it to tell which state is newer. A token stays valid unless its user's password has changed.
  */
-export function adoptedUsers(own: AuthState, source: AuthState): AuthState {
+export function withSourceUsers(own: AuthState, source: AuthState): AuthState {
   if (own.isInitial && source.isInitial) return own;
   const revision = Math.max(own.revision + 1, source.revision);
   const users = Array.from(source.users, ([name, user]) => {

@@ -3,7 +3,7 @@ import { crc32 } from "node:zlib";
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import type { Revision } from "../key-version.ts";
 import type { StateReader } from "../state-reader.ts";
-import type { Pace, Steps } from "../steps.ts";
+import type { WorkBudget, Steps } from "../steps.ts";
 import { FULL_KEY_RANGE } from "../store/revision-store.ts";
 import type { VersionId } from "../store/store-reader.ts";
 import { THRESHOLDS } from "../store/tuning.ts";
@@ -14,7 +14,7 @@ const writer = new MessageWriter();
  * Hashes the keys at a revision, which must not be compacted when hashing starts. It uses the stored checksums, so it
  * reads no value.
  */
-export function* indexHash({ store }: StateReader, revision: Revision, pace: Pace): Steps<number> {
+export function* indexHash({ store }: StateReader, revision: Revision, pace: WorkBudget): Steps<number> {
   const view = store.newView();
   const run: VersionId[] = [];
   let hash = crc32(String(revision));

@@ -10,10 +10,10 @@ import { RECORD_HEAD_BYTES, type SegmentInfo } from "../store/value-segment.ts";
 import type { KvState } from "./kv-state.ts";
 import { isFingerprint, RetryWindow } from "../retries/retry-window.ts";
 import { RevisionStore } from "../store/revision-store.ts";
-import { lineageOf, NO_LINEAGE } from "./lineage.ts";
+import { decodeLineageFields, NO_LINEAGE } from "./lineage.ts";
 
 /** The sections after the first one, in their order. */
-const KINDS = [
+const SECTION_KINDS = [
   "revisions",
   "leases",
   "leaseTimes",
@@ -30,7 +30,7 @@ const KINDS = [
   ...AUTH_SECTIONS,
 ] as const;
 
-type Kind = (typeof KINDS)[number];
+type SectionKind = (typeof SECTION_KINDS)[number];
 
 /**
  * Restores a state from its sections (kv-state.ts). Rejects malformed or inconsistent sections, because a snapshot can
@@ -49,7 +49,7 @@ export class KvStateLoader {
   #segmentList: (SegmentList & { readonly segments: SegmentInfo[] }) | null = null;
   /** The retry window is null until the first section gives its capacity. */
   #retries: RetryWindow | null = null;
-  #kind: Kind = "revisions";
+  #currentSectionKind: SectionKind = "revisions";
   /** The log index of the last request or call that was loaded. It is reset when the kind of section changes. */
   #lastIndex = 0;
 
@@ -66,11 +66,12 @@ export class KvStateLoader {
       this.#retries = new RetryWindow(content);
       return null;
     }
-    const kind = KINDS.find((each) => each === name);
+    const kind = SECTION_KINDS.find((each) => each === name);
     if (kind === undefined || !Array.isArray(content)) return "not a section of a state";
-    if (KINDS.indexOf(kind) < KINDS.indexOf(this.#kind)) return `section "${kind}" is out of order`;
-    if (kind !== this.#kind) this.#lastIndex = 0;
-    this.#kind = kind;
+    if (SECTION_KINDS.indexOf(kind) < SECTION_KINDS.indexOf(this.#currentSectionKind))
+      return `section "${kind}" is out of order`;
+    if (kind !== this.#currentSectionKind) this.#lastIndex = 0;
+    this.#currentSectionKind = kind;
     const isAscii = Buffer.byteLength(section) === section.length;
     const values = isAscii ? content : content.map(toOneByteString);
     return this.#addContent(kind, values, this.#retries) ? null : `section "${kind}" has invalid content`;
@@ -86,7 +87,7 @@ export class KvStateLoader {
     if (this.#retries === null || this.#revision === 0) return null;
     if (this.#segmentList !== null && this.#clusterInfo.version < SEGMENTS_VERSION) return null;
     if (this.#keys?.finish(this.#store) === false) return null;
-    if (this.#keys !== null && this.#lacksCompactedChange()) return null;
+    if (this.#keys !== null && this.#lacksChangeAtCompactedRevision()) return null;
     const auth = this.#auth.finish();
     if (auth === null) return null;
     this.#store.restoreRevisions(this.#revision, this.#compactedRevision);
@@ -100,11 +101,11 @@ export class KvStateLoader {
     };
   }
 
-  #lacksCompactedChange(): boolean {
-    return this.#compactedRevision > 1 && this.#store.history.revisionAfter(0) !== this.#compactedRevision;
+  #lacksChangeAtCompactedRevision(): boolean {
+    return this.#compactedRevision > 1 && this.#store.history.revisionAtOffset(0) !== this.#compactedRevision;
   }
 
-  #addContent(kind: Kind, values: readonly unknown[], retries: RetryWindow): boolean {
+  #addContent(kind: SectionKind, values: readonly unknown[], retries: RetryWindow): boolean {
     switch (kind) {
       case "revisions": {
         const [revision, compacted] = values;
@@ -146,7 +147,8 @@ export class KvStateLoader {
         return groupsOf(4, values).every(([name, index, revision, response]) => {
           if (!isIdPair(name) || !isCount(revision) || typeof response !== "string") return false;
           const [routerId = 0, routerCall = 0] = name.split("/").map(Number);
-          const answer = revision > 0 ? { revision, response } : response === "" ? null : refusalOf(response);
+          const answer =
+            revision > 0 ? { revision, response } : response === "" ? null : parseRefusal(response);
           if (answer === undefined) return false;
           return (
             this.#acceptNextIndex(index) &&
@@ -156,7 +158,10 @@ export class KvStateLoader {
       case "sessions":
         return groupsOf(3, values).every(([id, pending, forgotten]) => {
           if (!isId(id) || !isCount(pending) || !isCount(forgotten)) return false;
-          return retries.sessions.restoreSession(Number(id), { pending, forgotten });
+          return retries.sessions.restoreSession(Number(id), {
+            lowestPendingCall: pending,
+            highestEvictedCall: forgotten,
+          });
         });
       case "clusterInfo":
         return values.every((text) => {
@@ -165,7 +170,7 @@ export class KvStateLoader {
           return change !== null;
         });
       case "lineage":
-        this.#lineage = (values.every(isCount) ? lineageOf(values) : null) ?? NO_LINEAGE;
+        this.#lineage = (values.every(isCount) ? decodeLineageFields(values) : null) ?? NO_LINEAGE;
         return this.#lineage !== NO_LINEAGE;
       default:
         return this.#auth.add(kind, values);
@@ -184,7 +189,7 @@ export class KvStateLoader {
       records,
       keys,
       values: { size, checksum },
-      dead: Buffer.from(dead, "base64"),
+      deadBitmap: Buffer.from(dead, "base64"),
     };
     return this.#segmentList?.segments.push(info) !== undefined;
   }
@@ -222,7 +227,7 @@ const REFUSALS: Readonly<Record<CommandRefusal, true>> = {
   rootNeeded: true,
 };
 
-function refusalOf(text: string): CommandRefusal | undefined {
+function parseRefusal(text: string): CommandRefusal | undefined {
   return Object.hasOwn(REFUSALS, text) ? (text as CommandRefusal) : undefined;
 }
 

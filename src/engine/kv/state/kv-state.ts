@@ -16,18 +16,18 @@
  *   {"routedCalls":["4/7",45,401,"<answer>"]} the remembered routed calls with their log index, and the revision and the
  *                                            response of their answer, oldest first. 0 and a text: why they were
  *                                            refused; 0 and "": no answer is known
- *   {"sessions":["4",7,0]}                   each frontend's `pending` and `forgotten`, least recently used first
+ *   {"sessions":["4",7,0]}                   each frontend's `lowestPendingCall` and `highestEvictedCall`, least recently used first
  *   {"clusterInfo":["<JSON>"]}               cluster version, attributes of members and alarms, if any: see cluster-info.ts
  *   {"lineage":[<crc>,0,44,<crc>]}           from cluster version 4 on: see lineage.ts
  *   {"auth":[9,"<key>"]}                     users and roles, if there ever were any: see auth/auth-sections.ts
  *
- * A section is about SECTION_LENGTH characters long. There are any number of sections of each kind from the third on, in
+ * A section is about TARGET_SECTION_CHARS characters long. There are any number of sections of each kind from the third on, in
  * this order. A lease is a text because it may have 64 bits. At cluster version 1, the keys themselves take the place of
  * "history" and "segments" (legacy/format4-keys.ts). kv-state-loader.ts reads the sections.
  */
 import { assert } from "../../../base/assert.ts";
 import type { AuthState } from "../auth/auth-state.ts";
-import { authItems } from "../auth/auth-sections.ts";
+import { authSectionItems } from "../auth/auth-sections.ts";
 import type { ClusterInfo } from "../cluster-info.ts";
 import { SEGMENTS_VERSION } from "../cluster-version.ts";
 import { format4Sections } from "../legacy/format4-keys.ts";
@@ -107,7 +107,7 @@ export function* sectionsWithoutStore(parts: StateParts): Generator<string, void
 }
 
 /** Yields the sections of a state, which must not change meanwhile. */
-export function* sectionsOf(state: KvState): Generator<string, void, undefined> {
+export function* encodeStateSections(state: KvState): Generator<string, void, undefined> {
   const frozen = freezeState(state);
   try {
     yield* frozen.sections();
@@ -124,13 +124,17 @@ function* encodeSections(parts: StateParts): Generator<string, void, undefined> 
   if (store.segments === null) {
     yield* format4Sections(store);
   } else {
-    yield* packSections("leaseTimes", leaseTimesOf(store), (item) => item);
+    yield* packSections("leaseTimes", savedTtlItems(store), (item) => item);
     if (store.stamps.timeMs > 0) yield JSON.stringify({ stamps: stampFields(store.stamps) });
     yield JSON.stringify({ history: [store.historyStart] });
-    yield* packSections("segments", store.segments, ({ info: { isBase, records, keys, values, dead } }) => {
-      const bits = dead.some((byte) => byte !== 0) ? dead.toString("base64") : "";
-      return [Number(isBase), records, keys.size, keys.checksum, values.size, values.checksum, bits];
-    });
+    yield* packSections(
+      "segments",
+      store.segments,
+      ({ info: { isBase, records, keys, values, deadBitmap } }) => {
+        const bits = deadBitmap.some((byte) => byte !== 0) ? deadBitmap.toString("base64") : "";
+        return [Number(isBase), records, keys.size, keys.checksum, values.size, values.checksum, bits];
+      },
+    );
   }
   yield* sectionsAfterStore(parts);
 }
@@ -142,17 +146,17 @@ function* sectionsAfterStore(parts: StateParts): Generator<string, void, undefin
       typeof answer === "string" ? { revision: 0, response: answer } : (answer ?? NO_ANSWER);
     return [name, index, revision, response];
   });
-  yield* packSections("sessions", parts.sessions, ([routerId, { pending, forgotten }]) => [
+  yield* packSections("sessions", parts.sessions, ([routerId, { lowestPendingCall, highestEvictedCall }]) => [
     routerId,
-    pending,
-    forgotten,
+    lowestPendingCall,
+    highestEvictedCall,
   ]);
-  yield* packSections("clusterInfo", parts.clusterInfo.changes(), (change) => [JSON.stringify(change)]);
+  yield* packSections("clusterInfo", parts.clusterInfo.toChanges(), (change) => [JSON.stringify(change)]);
   if (parts.lineage?.checksum) yield JSON.stringify({ lineage: lineageFields(parts.lineage) });
-  for (const [name, items] of authItems(parts.auth)) yield* packSections(name, items, (item) => item);
+  for (const [name, items] of authSectionItems(parts.auth)) yield* packSections(name, items, (item) => item);
 }
 
-function* leaseTimesOf(store: FrozenStore): Generator<readonly Scalar[], void, undefined> {
+function* savedTtlItems(store: FrozenStore): Generator<readonly Scalar[], void, undefined> {
   for (const [at, { id, grantIndex }] of store.leases.entries()) {
     const seconds = store.remainingSeconds[at] ?? 0;
     if (grantIndex > 0 || seconds > 0) yield [`${id}`, grantIndex, seconds];

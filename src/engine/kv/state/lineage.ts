@@ -35,12 +35,12 @@ export interface Lineage {
   /** The running checksum after the last applied entry, or 0 before the first sample. */
   readonly checksum: number;
   /** The lineage samples, oldest first. Empty before the first command of cluster version 4. */
-  readonly waypoints: readonly LineageSample[];
+  readonly samples: readonly LineageSample[];
   /** Whether the next entry is sampled even if it is a command. */
-  readonly isOpen: boolean;
+  readonly samplesNextEntry: boolean;
 }
 
-export const NO_LINEAGE: Lineage = { checksum: 0, waypoints: [], isOpen: true };
+export const NO_LINEAGE: Lineage = { checksum: 0, samples: [], samplesNextEntry: true };
 
 /** Returns the running checksum after an entry. It is never 0. */
 export function checksumAfter(checksum: number, { index, term, payload }: ChecksummedEntry): number {
@@ -64,7 +64,7 @@ export const BEFORE_FULL_COPY_CHECKSUM = 2 ** 32;
  * Returns the lineage samples for backup archives, whose history begins at a standby's last full copy of its source.
  * Members compare the full lineage instead.
  */
-export function samplesSinceLoad(
+export function samplesSinceFullCopy(
   waypoints: readonly LineageSample[],
   loadIndex: number,
 ): readonly LineageSample[] {
@@ -80,12 +80,12 @@ export class LineageRecorder {
   #samples: readonly LineageSample[];
   #samplesNextEntry: boolean;
 
-  constructor({ checksum, waypoints, isOpen }: Lineage = NO_LINEAGE) {
-    [this.#checksum, this.#samples, this.#samplesNextEntry] = [checksum, waypoints, isOpen];
+  constructor({ checksum, samples, samplesNextEntry }: Lineage = NO_LINEAGE) {
+    [this.#checksum, this.#samples, this.#samplesNextEntry] = [checksum, samples, samplesNextEntry];
   }
 
-  get present(): Lineage {
-    return { checksum: this.#checksum, waypoints: this.#samples, isOpen: this.#samplesNextEntry };
+  get current(): Lineage {
+    return { checksum: this.#checksum, samples: this.#samples, samplesNextEntry: this.#samplesNextEntry };
   }
 
   add(entry: ChecksummedEntry): void {
@@ -101,17 +101,19 @@ export class LineageRecorder {
 }
 
 /** Encodes a lineage as the fields of its checkpoint section. */
-export function lineageFields({ checksum, waypoints, isOpen }: Lineage): readonly number[] {
-  return [checksum, Number(isOpen), ...waypoints.flatMap((each) => [each.index, each.checksum])];
+export function lineageFields({ checksum, samples, samplesNextEntry }: Lineage): readonly number[] {
+  return [checksum, Number(samplesNextEntry), ...samples.flatMap((each) => [each.index, each.checksum])];
 }
 
 /** Decodes the output of `lineageFields`. Returns null if it is malformed. */
-export function lineageOf([checksum = 0, isOpen, ...pairs]: readonly number[]): Lineage | null {
+export function decodeLineageFields([checksum = 0, isOpen, ...pairs]: readonly number[]): Lineage | null {
   const waypoints = pairs.flatMap((index, at) =>
     at % 2 === 0 ? [{ index, checksum: pairs[at + 1] ?? 0 }] : [],
   );
   const areChecksums = [checksum, ...waypoints.map((each) => each.checksum)].every(
     (each) => each > 0 && each < 2 ** 32,
   );
-  return areChecksums && waypoints.length > 0 ? { checksum, waypoints, isOpen: isOpen === 1 } : null;
+  return areChecksums && waypoints.length > 0
+    ? { checksum, samples: waypoints, samplesNextEntry: isOpen === 1 }
+    : null;
 }

@@ -3,15 +3,15 @@ import { RaftKvError } from "../../../base/errors.ts";
 import type { Stamps, StampState } from "../store/stamps.ts";
 
 /** A section ends when its strings have this many characters. */
-export const SECTION_LENGTH = 65_536;
+export const TARGET_SECTION_CHARS = 65_536;
 
 export type Scalar = string | number | null;
 
 /** Roughly what a number, or the quotes of a string, add to the length of a section. */
-const SCALAR_LENGTH = 8;
+const SCALAR_OVERHEAD_CHARS = 8;
 
 /** The length charged for a null (skipped) item, so that one section covers at most 1,024 of them. */
-const NULL_LENGTH = SECTION_LENGTH / 1024;
+const SKIPPED_ITEM_COST_CHARS = TARGET_SECTION_CHARS / 1024;
 
 /**
  * Packs items into JSON sections, skipping nulls. Many nulls produce an empty section, so that the caller can yield to
@@ -25,12 +25,12 @@ export function* packSections<T>(
   let values: Scalar[] = [];
   let length = 0;
   for (const item of items) {
-    if (item === null) length += NULL_LENGTH;
+    if (item === null) length += SKIPPED_ITEM_COST_CHARS;
     for (const value of item === null ? [] : flatten(item)) {
       values.push(value);
-      length += typeof value === "string" ? value.length + SCALAR_LENGTH : SCALAR_LENGTH;
+      length += typeof value === "string" ? value.length + SCALAR_OVERHEAD_CHARS : SCALAR_OVERHEAD_CHARS;
     }
-    if (length >= SECTION_LENGTH) {
+    if (length >= TARGET_SECTION_CHARS) {
       yield JSON.stringify({ [name]: values });
       values = [];
       length = 0;
@@ -43,10 +43,10 @@ export function stampFields({
   firstRevision,
   timeMs,
   checksum,
-  newest,
-  stepBack,
+  newestBlock,
+  lastBackwardJump,
 }: StampState): readonly Scalar[] {
-  return [firstRevision, timeMs, checksum, newest.toString("base64"), ...(stepBack ?? [])];
+  return [firstRevision, timeMs, checksum, newestBlock.toString("base64"), ...(lastBackwardJump ?? [])];
 }
 
 /** Restores stamps from the output of `stampFields`. Returns false if it is malformed. */
@@ -54,9 +54,15 @@ export function restoreStamps(stamps: Stamps, values: readonly unknown[]): boole
   const [firstRevision, timeMs, checksum, newest, stepped = 0, fromMs = 0] = values;
   if (!isCount(firstRevision) || !isCount(timeMs) || !isCount(checksum) || checksum >= 2 ** 32) return false;
   if (typeof newest !== "string" || !isCount(stepped) || !isCount(fromMs)) return false;
-  const stepBack = stepped === 0 ? null : ([stepped, fromMs] as const);
+  const lastBackwardJump = stepped === 0 ? null : ([stepped, fromMs] as const);
   try {
-    stamps.restore({ firstRevision, timeMs, checksum, newest: Buffer.from(newest, "base64"), stepBack });
+    stamps.restore({
+      firstRevision,
+      timeMs,
+      checksum,
+      newestBlock: Buffer.from(newest, "base64"),
+      lastBackwardJump,
+    });
     return true;
   } catch (error) {
     if (error instanceof RaftKvError) return false;
@@ -65,16 +71,16 @@ export function restoreStamps(stamps: Stamps, values: readonly unknown[]): boole
 }
 
 /** Matches a 64-bit integer in decimal, without leading zeros. */
-const ID = "(?:0|-?[1-9][0-9]{0,18})";
-const ONE_ID = new RegExp(`^${ID}$`);
-const TWO_IDS = new RegExp(`^${ID}/${ID}$`);
+const INT64_PATTERN = "(?:0|-?[1-9][0-9]{0,18})";
+const ID_REGEX = new RegExp(`^${INT64_PATTERN}$`);
+const ID_PAIR_REGEX = new RegExp(`^${INT64_PATTERN}/${INT64_PATTERN}$`);
 
 export function isId(value: unknown): value is string {
-  return typeof value === "string" && ONE_ID.test(value);
+  return typeof value === "string" && ID_REGEX.test(value);
 }
 
 export function isIdPair(value: unknown): value is string {
-  return typeof value === "string" && TWO_IDS.test(value);
+  return typeof value === "string" && ID_PAIR_REGEX.test(value);
 }
 
 export function isCount(value: unknown): value is number {

@@ -4,36 +4,36 @@
  * times and authors of older revisions, but not their values.
  */
 import { createHash } from "node:crypto";
-import { authItems } from "../auth/auth-sections.ts";
-import { MEASURES } from "../limits.ts";
+import { authSectionItems } from "../auth/auth-sections.ts";
+import { LIMIT_MEASURES } from "../limits.ts";
 import type { StateParts } from "./kv-state.ts";
 import { stampFields } from "./sections.ts";
 import type { FrozenStore } from "../store/frozen-store.ts";
 
 /** Hashing yields after this many bytes, which take a millisecond or two. That is 1,024 small items, or 1 MiB of large ones. */
-const STEP_BYTES = 1024 * 1024;
+const BYTES_PER_STEP = 1024 * 1024;
 const ITEM_OVERHEAD_BYTES = 1024;
 
 type HashedParts = Omit<StateParts, "retryCapacity">;
 
 /** The fields to hash next. Null adds nothing to the hash, but counts as work, so that hashing still yields regularly. */
-type Item = readonly [fields: readonly unknown[] | null];
+type HashItem = readonly [fields: readonly unknown[] | null];
 
 /** Hashes a frozen state, while the state machine continues. */
 export class StateHash {
   readonly #store: FrozenStore;
-  readonly #items: Iterator<Item, void>;
+  readonly #items: Iterator<HashItem, void>;
   readonly #hash = createHash("sha256");
 
   /** With `hasKeys` false, computes the hash for `raftkv check`, which covers alarms and archives instead of keys. */
   constructor(parts: HashedParts, hasKeys: boolean = true) {
     this.#store = parts.store;
-    this.#items = itemsOf(parts, hasKeys);
+    this.#items = itemsToHash(parts, hasKeys);
   }
 
   /** Returns the hash; null if more steps are needed. */
   step(): string | null {
-    for (let bytes = 0; bytes < STEP_BYTES;) {
+    for (let bytes = 0; bytes < BYTES_PER_STEP;) {
       const next = this.#items.next();
       if (next.done === true) return this.#hash.digest("hex").slice(0, 32);
       const [fields] = next.value;
@@ -50,10 +50,10 @@ export class StateHash {
   }
 }
 
-function* itemsOf(
+function* itemsToHash(
   { store, auth, clusterInfo, requests, calls, sessions }: HashedParts,
   hasKeys: boolean,
-): Generator<Item, void> {
+): Generator<HashItem, void> {
   yield [["revisions", store.revision, store.compactedRevision]];
   if (store.stamps.timeMs > 0) yield [["stamps", ...stampFields(store.stamps)]];
   if (hasKeys) yield* keyItems(store);
@@ -63,16 +63,19 @@ function* itemsOf(
     ];
   if (clusterInfo.standby !== null) yield [["standby", clusterInfo.standby]];
   for (const { id, ttlSeconds } of store.leases) yield [["lease", `${id}`, ttlSeconds]];
-  for (const [section, items] of authItems(auth)) for (const item of items) yield [[section, ...item]];
+  for (const [section, items] of authSectionItems(auth)) for (const item of items) yield [[section, ...item]];
   for (const limit of clusterInfo.limits)
-    yield [["limit", limit.scope, limit.name, limit.isDryRun, ...MEASURES.map((measure) => limit[measure])]];
+    yield [
+      ["limit", limit.scope, limit.name, limit.isDryRun, ...LIMIT_MEASURES.map((measure) => limit[measure])],
+    ];
   for (const [name, { fingerprint, index }] of requests) yield [["request", name, fingerprint, index]];
   for (const [name, { index }] of calls) yield [["call", name, index]];
-  for (const [name, { pending, forgotten }] of sessions) yield [["session", name, pending, forgotten]];
+  for (const [name, { lowestPendingCall, highestEvictedCall }] of sessions)
+    yield [["session", name, lowestPendingCall, highestEvictedCall]];
 }
 
 /** Yields the items to hash for all keys. Uses each value's stored CRC-32, so no value is read. */
-function* keyItems(store: FrozenStore): Generator<Item, void> {
+function* keyItems(store: FrozenStore): Generator<HashItem, void> {
   for (const found of store.versions()) {
     if (found === null) {
       // Deleted keys are not hashed, because members free them at different times.

@@ -2,13 +2,13 @@ import { RaftKvError } from "../../../base/errors.ts";
 import type { KeyVersion, LiveVersion, Revision } from "../key-version.ts";
 import type { LeaseRecord } from "../leases.ts";
 import { forEachBatch } from "../sorting.ts";
-import type { Pace, Steps } from "../steps.ts";
+import type { WorkBudget, Steps } from "../steps.ts";
 import type { PinEvictionHandler } from "./pins.ts";
 import { FULL_KEY_RANGE, type RevisionStore } from "./revision-store.ts";
 import { blockStartOf, StampBlock } from "./stamp-block.ts";
 import type { StampState } from "./stamps.ts";
 import type { SegmentInfo, ValueSegment } from "./value-segment.ts";
-import { MOD, type VersionId, type VersionTable } from "./version-table.ts";
+import { MOD_REVISION, type VersionId, type VersionTable } from "./version-table.ts";
 import type { VersionView } from "./version-view.ts";
 import { THRESHOLDS } from "./tuning.ts";
 
@@ -19,8 +19,8 @@ export interface FrozenSegment {
 }
 
 /** Keeps the files of the segments open until the returned function is called. */
-export function holdSegments(frozen: readonly FrozenSegment[]): () => void {
-  const releases = frozen.map(({ segment }) => segment.hold());
+export function keepSegmentsOpen(frozen: readonly FrozenSegment[]): () => void {
+  const releases = frozen.map(({ segment }) => segment.keepOpen());
   return () => releases.forEach((release) => release());
 }
 
@@ -42,7 +42,7 @@ export class FrozenStore {
   readonly release: () => void;
   readonly #store: RevisionStore;
   /** The first revisions of the blocks that `stampBlocks` has found. */
-  #stampStarts: readonly Revision[] | null = null;
+  #stampBlockRevisions: readonly Revision[] | null = null;
 
   /**
    * `needs` names the data that the caller will read, which is kept until `release`. For "segments", no transaction may
@@ -70,7 +70,7 @@ export class FrozenStore {
     this.release =
       this.segments === null
         ? store.pin(needs === "keys" ? store.revision : store.compactedRevision, onEvict)
-        : holdSegments(this.segments);
+        : keepSegmentsOpen(this.segments);
   }
 
   /** Returns the versions of the keys, in order; null for a key that has none. */
@@ -79,21 +79,21 @@ export class FrozenStore {
   }
 
   /** Returns the versions that predate `changes` and are still live at the compacted revision, sorted by revision. */
-  *baseVersions(pace: Pace): Steps<Uint32Array> {
+  *versionsBeforeHistory(pace: WorkBudget): Steps<Uint32Array> {
     const store = this.#store;
     // Revision 1 is not in the history.
     const end = Math.max(2, this.compactedRevision);
     let ids: Uint32Array = new Uint32Array(1024);
     let count = 0;
     yield* store.visitAt(FULL_KEY_RANGE, Math.max(1, this.compactedRevision), false, pace, (id) => {
-      if (store.versions.wide(id, MOD) >= end) return true;
+      if (store.versions.getFloat64(id, MOD_REVISION) >= end) return true;
       if (count === ids.length) ids = withDoubleCapacity(ids);
       ids[count++] = id;
       return true;
     });
     ids = ids.subarray(0, count);
     for (let unit = 1; unit < end; unit *= THRESHOLDS.revisionRadix) {
-      ids = yield* sortedByDigit(store.versions, ids, unit, pace);
+      ids = yield* radixSortPass(store.versions, ids, unit, pace);
     }
     return ids;
   }
@@ -107,28 +107,30 @@ export class FrozenStore {
    * The returned function yields those blocks in order each time it is called, and throws RaftKvError if one is
    * damaged.
    */
-  *stampBlocks(base: Uint32Array, pace: Pace): Steps<() => Iterable<Buffer>> {
+  *stampBlocks(base: Uint32Array, pace: WorkBudget): Steps<() => Iterable<Buffer>> {
     const { stamps } = this.#store;
     const found: Revision[] = [];
-    const newest = this.stamps.newest.length === 0 ? 0 : StampBlock.decode(this.stamps.newest).start;
+    const newest =
+      this.stamps.newestBlock.length === 0 ? 0 : StampBlock.decode(this.stamps.newestBlock).start;
     const note = (revision: Revision): void => {
       const start = blockStartOf(revision);
-      if (start < newest && start !== found.at(-1) && stamps.recordOf(start) !== null) found.push(start);
+      if (start < newest && start !== found.at(-1) && stamps.blockRecordFor(start) !== null)
+        found.push(start);
     };
-    if (this.#stampStarts === null && newest > 0) {
+    if (this.#stampBlockRevisions === null && newest > 0) {
       for (let at = 0; at < base.length; at++) {
-        note(this.#store.versions.wide(base[at] as VersionId, MOD));
+        note(this.#store.versions.getFloat64(base[at] as VersionId, MOD_REVISION));
         if (pace.spend(1)) yield;
       }
       for (const id of this.changeIds()) {
-        note(this.#store.versions.wide(id, MOD));
+        note(this.#store.versions.getFloat64(id, MOD_REVISION));
         if (pace.spend(1)) yield;
       }
     }
-    const starts = (this.#stampStarts ??= found);
+    const starts = (this.#stampBlockRevisions ??= found);
     return () =>
       starts.values().map((start) => {
-        const bytes = stamps.bytesOf(start);
+        const bytes = stamps.readEncodedBlock(start);
         if (bytes !== null) return bytes;
         throw new RaftKvError("unavailable", "damaged times and authors were given up meanwhile; retry");
       });
@@ -145,8 +147,8 @@ export class FrozenStore {
   }
 
   /** Returns the version that a change replaced. Hides compacted versions, whether or not they have been freed yet. */
-  formerOf(change: KeyVersion): KeyVersion | null {
-    const former = this.#store.history.formerOf(change);
+  previousVersionOf(change: KeyVersion): KeyVersion | null {
+    const former = this.#store.history.previousVersionOf(change);
     const isKept = change.modRevision > this.compactedRevision || former?.modRevision === change.modRevision;
     return isKept ? former : null;
   }
@@ -159,17 +161,18 @@ function withDoubleCapacity(ids: Uint32Array): Uint32Array {
 }
 
 /** Runs one stable pass of a radix sort by revision. `unit` is the place value of the digit. */
-function* sortedByDigit(
+function* radixSortPass(
   versions: VersionTable,
   ids: Uint32Array,
   unit: number,
-  pace: Pace,
+  pace: WorkBudget,
 ): Steps<Uint32Array> {
   const digits = new Uint16Array(ids.length);
   const places = new Uint32Array(THRESHOLDS.revisionRadix + 1);
   yield* forEachBatch(ids.length, pace, (start, end) => {
     for (let at = start; at < end; at++)
-      digits[at] = (versions.wide(ids[at] as VersionId, MOD) / unit) & (THRESHOLDS.revisionRadix - 1);
+      digits[at] =
+        (versions.getFloat64(ids[at] as VersionId, MOD_REVISION) / unit) & (THRESHOLDS.revisionRadix - 1);
     for (let at = start; at < end; at++) (places[(digits[at] as number) + 1] as number)++;
   });
   for (let digit = 1; digit < THRESHOLDS.revisionRadix; digit++)

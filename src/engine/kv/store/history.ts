@@ -1,8 +1,8 @@
 /** The store's change history: the version id of each change that has not been freed, oldest first. */
-import { firstWhere } from "../../../base/bisect.ts";
+import { binarySearchFirst } from "../../../base/bisect.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
 import { StoredVersion, type StoreTables } from "./stored-version.ts";
-import { PREVIOUS, MOD, NO_VERSION, ORDINAL, type VersionId } from "./version-table.ts";
+import { PREVIOUS_ID, MOD_REVISION, NO_VERSION, CHANGE_NUMBER, type VersionId } from "./version-table.ts";
 import { THRESHOLDS } from "./tuning.ts";
 
 /** The sequence number of a put or deletion in the history, counted since the store was loaded. */
@@ -12,7 +12,7 @@ export class ChangeHistory {
   readonly #tables: StoreTables;
   readonly #pages: Uint32Array[] = [];
   /** The number of the change in the first slot of `#pages`. */
-  #base: ChangeNumber = 0;
+  #firstPageStart: ChangeNumber = 0;
   #start: ChangeNumber = 0;
   #end: ChangeNumber = 0;
   /** The disk space that the history retains for replaced versions and deletions. The store updates it. */
@@ -35,7 +35,7 @@ export class ChangeHistory {
   }
 
   add(id: VersionId): void {
-    const at = this.#end++ - this.#base;
+    const at = this.#end++ - this.#firstPageStart;
     if (at === this.#pages.length * THRESHOLDS.historyArrayChanges)
       this.#pages.push(new Uint32Array(THRESHOLDS.historyArrayChanges));
     (this.#pages[this.#pages.length - 1] as Uint32Array)[at % THRESHOLDS.historyArrayChanges] = id;
@@ -43,40 +43,40 @@ export class ChangeHistory {
 
   dropOldest(): void {
     this.#start += 1;
-    if (this.#start - this.#base < THRESHOLDS.historyArrayChanges) return;
+    if (this.#start - this.#firstPageStart < THRESHOLDS.historyArrayChanges) return;
     this.#pages.shift();
-    this.#base = this.#start;
+    this.#firstPageStart = this.#start;
   }
 
-  idOf(change: ChangeNumber): VersionId {
-    const at = change - this.#base;
+  versionIdOf(change: ChangeNumber): VersionId {
+    const at = change - this.#firstPageStart;
     return (this.#pages[Math.floor(at / THRESHOLDS.historyArrayChanges)] as Uint32Array)[
       at % THRESHOLDS.historyArrayChanges
     ] as VersionId;
   }
 
   /** Returns the position in the history of the put or delete that created this version of a key. */
-  changeOf(id: VersionId): ChangeNumber {
+  changeNumberOf(id: VersionId): ChangeNumber {
     // The version table stores only the low 32 bits of the change number, so restore the high bits from `#start`.
-    return this.#start + ((this.#tables.versions.get(id, ORDINAL) - this.#start) >>> 0);
+    return this.#start + ((this.#tables.versions.get(id, CHANGE_NUMBER) - this.#start) >>> 0);
   }
 
   revisionOf(change: ChangeNumber): Revision {
-    return this.#tables.versions.wide(this.idOf(change), MOD);
+    return this.#tables.versions.getFloat64(this.versionIdOf(change), MOD_REVISION);
   }
 
   /** Returns the revision of the change at offset `count` from the oldest one, or null if the history is shorter. */
-  revisionAfter(count: number): Revision | null {
+  revisionAtOffset(count: number): Revision | null {
     return count < this.length ? this.revisionOf(this.#start + count) : null;
   }
 
   /** Returns the first change from a revision on; `end` if there is none. */
-  firstFrom(revision: Revision): ChangeNumber {
+  firstChangeSince(revision: Revision): ChangeNumber {
     // Search backwards from the end in growing strides, because most readers want the last few changes.
     let back = 1;
     while (back < this.length && this.revisionOf(this.#end - back) >= revision) back *= 4;
     const from = Math.max(this.#start, this.#end - back);
-    return firstWhere(from, this.#end, (change) => this.revisionOf(change) >= revision);
+    return binarySearchFirst(from, this.#end, (change) => this.revisionOf(change) >= revision);
   }
 
   /** Yields the changes of the revisions `first` to `last`. Those that are freed before they are read are left out. */
@@ -86,17 +86,18 @@ export class ChangeHistory {
 
   /** Yields the version ids of the changes in revisions `first` to `last`, skipping any that are freed meanwhile. */
   *idsBetween(first: Revision, last: Revision): Generator<VersionId, void, undefined> {
-    for (let change = this.firstFrom(first); ; change++) {
+    for (let change = this.firstChangeSince(first); ; change++) {
       change = Math.max(change, this.#start);
       if (change >= this.#end || this.revisionOf(change) > last) return;
-      yield this.idOf(change);
+      yield this.versionIdOf(change);
     }
   }
 
   /** Returns the version that a change has replaced; null if there was none, or if a compaction has freed it. */
-  formerOf({ id, key, modRevision }: KeyVersion): KeyVersion | null {
+  previousVersionOf({ id, key, modRevision }: KeyVersion): KeyVersion | null {
     const { versions } = this.#tables;
-    const former = versions.wide(id, MOD) === modRevision ? versions.get(id, PREVIOUS) : NO_VERSION;
+    const former =
+      versions.getFloat64(id, MOD_REVISION) === modRevision ? versions.get(id, PREVIOUS_ID) : NO_VERSION;
     return former === NO_VERSION ? null : new StoredVersion(this.#tables, former, key);
   }
 }

@@ -10,11 +10,11 @@ import { THRESHOLDS } from "./tuning.ts";
 /** The address of a key in the KeyTable: a buffer number, and an offset in that buffer in units of 8 bytes. Never 0. */
 export type KeyRef = number;
 
-const UNIT_BITS = 13;
-const UNIT_MASK = (1 << UNIT_BITS) - 1;
-const BUFFER_BYTES = 8 << UNIT_BITS;
+const CELL_OFFSET_BITS = 13;
+const CELL_OFFSET_MASK = (1 << CELL_OFFSET_BITS) - 1;
+const BUFFER_BYTES = 8 << CELL_OFFSET_BITS;
 /** The number of buffers that a 32-bit KeyRef can address. */
-export const MAX_KEY_BUFFERS = 2 ** (32 - UNIT_BITS);
+export const MAX_KEY_BUFFERS = 2 ** (32 - CELL_OFFSET_BITS);
 const LENGTH_BYTES = 4;
 /** A key whose cell would exceed this size gets a dedicated buffer. */
 const MAX_CELL_BYTES = BUFFER_BYTES / 4;
@@ -25,7 +25,7 @@ export class KeyTable {
   readonly #buffers: Buffer[] = [NO_BUFFER];
   readonly #freeBufferNumbers: number[] = [];
   /** The head of the free list for each cell size. A free cell stores the next one in its length field. */
-  readonly #free = new Map<number, KeyRef>();
+  readonly #freeListsBySize = new Map<number, KeyRef>();
   #currentBuffer = 0;
   #nextCellOffset = BUFFER_BYTES;
   #usedBytes = 0;
@@ -43,7 +43,7 @@ export class KeyTable {
   add(key: ByteString): KeyRef {
     const ref = this.#allocate(cellBytes(key.length));
     const buffer = this.bufferOf(ref);
-    buffer.writeUInt32LE(key.length, cellOf(ref));
+    buffer.writeUInt32LE(key.length, cellOffset(ref));
     writeByteString(key, buffer, this.startOf(ref));
     return ref;
   }
@@ -51,7 +51,7 @@ export class KeyTable {
   addBytes(source: Buffer, start: number, length: number): KeyRef {
     const ref = this.#allocate(cellBytes(length));
     const buffer = this.bufferOf(ref);
-    buffer.writeUInt32LE(length, cellOf(ref));
+    buffer.writeUInt32LE(length, cellOffset(ref));
     copyKey(source, start, length, buffer, this.startOf(ref));
     return ref;
   }
@@ -60,36 +60,37 @@ export class KeyTable {
     const size = cellBytes(this.lengthOf(ref));
     this.#usedBytes -= size;
     if (size > MAX_CELL_BYTES) {
-      this.#buffers[ref >>> UNIT_BITS] = NO_BUFFER;
-      this.#freeBufferNumbers.push(ref >>> UNIT_BITS);
+      this.#buffers[ref >>> CELL_OFFSET_BITS] = NO_BUFFER;
+      this.#freeBufferNumbers.push(ref >>> CELL_OFFSET_BITS);
     } else {
-      this.bufferOf(ref).writeUInt32LE(this.#free.get(size) ?? 0, cellOf(ref));
-      this.#free.set(size, ref);
+      this.bufferOf(ref).writeUInt32LE(this.#freeListsBySize.get(size) ?? 0, cellOffset(ref));
+      this.#freeListsBySize.set(size, ref);
     }
   }
 
   bufferOf(ref: KeyRef): Buffer {
-    return this.#buffers[ref >>> UNIT_BITS] as Buffer;
+    return this.#buffers[ref >>> CELL_OFFSET_BITS] as Buffer;
   }
 
   startOf(ref: KeyRef): number {
-    return cellOf(ref) + LENGTH_BYTES;
+    return cellOffset(ref) + LENGTH_BYTES;
   }
 
   lengthOf(ref: KeyRef): number {
-    return this.bufferOf(ref).readUInt32LE(cellOf(ref));
+    return this.bufferOf(ref).readUInt32LE(cellOffset(ref));
   }
 
   copy(ref: KeyRef, target: Buffer, at: number): void {
     const source = this.bufferOf(ref);
-    copyKey(source, this.startOf(ref), source.readUInt32LE(cellOf(ref)), target, at);
+    copyKey(source, this.startOf(ref), source.readUInt32LE(cellOffset(ref)), target, at);
   }
 
   /** Prefetches a short key into the CPU cache. The result only keeps the read from being optimized away. */
-  touch(ref: KeyRef): number {
+  prefetch(ref: KeyRef): number {
     const buffer = this.bufferOf(ref);
     return (
-      (buffer[cellOf(ref)] as number) ^ (buffer[Math.min(buffer.length - 1, cellOf(ref) + 47)] as number)
+      (buffer[cellOffset(ref)] as number) ^
+      (buffer[Math.min(buffer.length - 1, cellOffset(ref) + 47)] as number)
     );
   }
 
@@ -105,7 +106,7 @@ export class KeyTable {
    */
   compare(ref: KeyRef, key: ByteString, known = 0): number {
     const buffer = this.bufferOf(ref);
-    const start = cellOf(ref) + LENGTH_BYTES;
+    const start = cellOffset(ref) + LENGTH_BYTES;
     const length = buffer.readUInt32LE(start - LENGTH_BYTES);
     const shorter = Math.min(length, key.length);
     const first =
@@ -127,15 +128,15 @@ export class KeyTable {
 
   #allocate(size: number): KeyRef {
     this.#usedBytes += size;
-    if (size > MAX_CELL_BYTES) return (this.#addBuffer(size) << UNIT_BITS) >>> 0;
-    const free = this.#free.get(size) ?? 0;
+    if (size > MAX_CELL_BYTES) return (this.#addBuffer(size) << CELL_OFFSET_BITS) >>> 0;
+    const free = this.#freeListsBySize.get(size) ?? 0;
     if (free !== 0) {
-      this.#free.set(size, this.lengthOf(free));
+      this.#freeListsBySize.set(size, this.lengthOf(free));
       return free;
     }
     if (this.#nextCellOffset + size > BUFFER_BYTES)
       [this.#currentBuffer, this.#nextCellOffset] = [this.#addBuffer(BUFFER_BYTES), 0];
-    const ref = ((this.#currentBuffer << UNIT_BITS) | (this.#nextCellOffset >>> 3)) >>> 0;
+    const ref = ((this.#currentBuffer << CELL_OFFSET_BITS) | (this.#nextCellOffset >>> 3)) >>> 0;
     this.#nextCellOffset += size;
     return ref;
   }
@@ -174,8 +175,8 @@ function skipCommonPrefix(
   return at;
 }
 
-function cellOf(ref: KeyRef): number {
-  return (ref & UNIT_MASK) << 3;
+function cellOffset(ref: KeyRef): number {
+  return (ref & CELL_OFFSET_MASK) << 3;
 }
 
 /** Returns the cell size for a key. Large cells use coarser size classes, so that freed ones are more often reused. */

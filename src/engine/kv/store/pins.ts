@@ -2,22 +2,22 @@ import { assert } from "../../../base/assert.ts";
 import type { Revision } from "../key-version.ts";
 
 /** Why a client must give up its pin: the store is near a limit, or has reached one and would refuse writes. */
-export type Pressure = "near" | "reached";
+export type StoreLimitPressure = "near" | "reached";
 
 /** Asks the holder of a pin to release it. */
-export type PinEvictionHandler = (pressure: Pressure) => void;
+export type PinEvictionHandler = (pressure: StoreLimitPressure) => void;
 
 interface Pin {
   readonly revision: Revision;
-  readonly giveWay: PinEvictionHandler | null;
+  readonly onEvict: PinEvictionHandler | null;
 }
 
 /** Tracks the revisions that long-running readers have pinned, so that compaction does not free their data. */
 export class Pins {
   readonly #pins = new Set<Pin>();
   /** Caches the oldest pinned revision and its number of pins. A count of 0 means that the cache is stale. */
-  #oldest: Revision = Infinity;
-  #oldestCount = 0;
+  #oldestRevision: Revision = Infinity;
+  #pinsAtOldestRevision = 0;
   #isStoreReplaced = false;
 
   /** How many pins are held now. */
@@ -26,29 +26,29 @@ export class Pins {
   }
 
   /** The oldest pinned revision. It is cached, because it is read often and stalled clients may hold thousands of pins. */
-  get revision(): Revision {
-    if (this.#oldestCount > 0) return this.#oldest;
-    this.#oldest = Infinity;
+  get oldestRevision(): Revision {
+    if (this.#pinsAtOldestRevision > 0) return this.#oldestRevision;
+    this.#oldestRevision = Infinity;
     for (const { revision } of this.#pins) this.#trackOldest(revision);
-    return this.#oldest;
+    return this.#oldestRevision;
   }
 
   /** Pins a revision, and returns an idempotent release function. A reader without the eviction callback must finish soon. */
   add(revision: Revision, onEvict: PinEvictionHandler | null = null): () => void {
     assert(!this.#isStoreReplaced || this.size > 0, "a replaced store is pinned before its files are closed");
-    const pin = { revision, giveWay: onEvict };
+    const pin = { revision, onEvict: onEvict };
     this.#pins.add(pin);
-    if (this.#oldestCount > 0) this.#trackOldest(revision);
+    if (this.#pinsAtOldestRevision > 0) this.#trackOldest(revision);
     return () => {
-      if (this.#pins.delete(pin) && revision === this.#oldest && this.#oldestCount > 0)
-        this.#oldestCount -= 1;
+      if (this.#pins.delete(pin) && revision === this.#oldestRevision && this.#pinsAtOldestRevision > 0)
+        this.#pinsAtOldestRevision -= 1;
     };
   }
 
   /** Asks the holders of pins older than `revision` to release them. Returns how many did. */
-  evictBefore(revision: Revision, pressure: Pressure): number {
+  evictBefore(revision: Revision, pressure: StoreLimitPressure): number {
     const { size } = this;
-    for (const pin of this.#pins) if (pin.revision < revision) pin.giveWay?.(pressure);
+    for (const pin of this.#pins) if (pin.revision < revision) pin.onEvict?.(pressure);
     return size - this.size;
   }
 
@@ -58,7 +58,7 @@ export class Pins {
   }
 
   #trackOldest(revision: Revision): void {
-    if (revision < this.#oldest) [this.#oldest, this.#oldestCount] = [revision, 0];
-    if (revision === this.#oldest) this.#oldestCount += 1;
+    if (revision < this.#oldestRevision) [this.#oldestRevision, this.#pinsAtOldestRevision] = [revision, 0];
+    if (revision === this.#oldestRevision) this.#pinsAtOldestRevision += 1;
   }
 }

@@ -9,28 +9,28 @@ import type { Spool } from "./spool.ts";
 import { THRESHOLDS } from "./tuning.ts";
 
 /** The block size as a fraction of the chunk size: 64 KiB by default. */
-const BLOCK_SHARE = 1 / 4;
+const BLOCK_TO_CHUNK_RATIO = 1 / 4;
 /** Values longer than this fraction of a block bypass the cache. Blocks overlap by the same amount, so no value is cut off. */
-const MAX_VALUE_SHARE = 1 / 4;
+const MAX_VALUE_TO_BLOCK_RATIO = 1 / 4;
 /** How many recent cache misses are remembered. */
-const RECENT_MISSES = 16;
-/** Offsets have 32 bits, so `handle * SEGMENT_SPAN + offset` identifies a block across all segments. */
-const SEGMENT_SPAN = 2 ** 32;
+const MAX_RECENT_MISSES = 16;
+/** Offsets have 32 bits, so `handle * SEGMENT_ADDRESS_SPACE + offset` identifies a block across all segments. */
+const SEGMENT_ADDRESS_SPACE = 2 ** 32;
 
 interface Block {
   readonly bytes: Buffer;
   /** The number of valid bytes in `bytes`, which is lower at the end of the file. */
   readonly length: number;
   /** The second-chance bit: whether the block was hit since it was last considered for eviction. */
-  isUsed: boolean;
+  wasRecentlyHit: boolean;
 }
 
 export class ReadAhead {
   /** The cached blocks by block number, oldest first. */
   readonly #blocks = new Map<number, Block>();
   /** A ring buffer of the block numbers of recent misses. */
-  readonly #misses = new Float64Array(RECENT_MISSES).fill(-1);
-  #nextMiss = 0;
+  readonly #misses = new Float64Array(MAX_RECENT_MISSES).fill(-1);
+  #nextMissSlot = 0;
 
   /**
    * Copies a value of the segment `handle` into `target`. Returns false if the caller must read it directly. On a
@@ -46,17 +46,17 @@ export class ReadAhead {
     checksum: number,
     chunkBytes: number,
   ): boolean {
-    const blockBytes = Math.ceil(chunkBytes * BLOCK_SHARE);
-    const maxValueBytes = Math.floor(blockBytes * MAX_VALUE_SHARE);
+    const blockBytes = Math.ceil(chunkBytes * BLOCK_TO_CHUNK_RATIO);
+    const maxValueBytes = Math.floor(blockBytes * MAX_VALUE_TO_BLOCK_RATIO);
     if (length === 0 || length > maxValueBytes || offset + length > values.writtenBytes) return false;
     const start = offset % blockBytes;
-    const number = handle * SEGMENT_SPAN + offset - start;
+    const number = handle * SEGMENT_ADDRESS_SPACE + offset - start;
     let block = this.#blocks.get(number) ?? null;
     if (block === null || start + length > block.length) {
       if (!this.#hasMissedBefore(number)) return false;
       block = this.#load(number, values, offset - start, blockBytes + maxValueBytes);
       if (block === null) return false;
-    } else block.isUsed = true;
+    } else block.wasRecentlyHit = true;
     const value = block.bytes.subarray(start, start + length);
     if (crc32(value) !== checksum) {
       this.#blocks.delete(number);
@@ -68,8 +68,8 @@ export class ReadAhead {
 
   #hasMissedBefore(number: number): boolean {
     if (this.#misses.includes(number)) return true;
-    this.#misses[this.#nextMiss] = number;
-    this.#nextMiss = (this.#nextMiss + 1) % RECENT_MISSES;
+    this.#misses[this.#nextMissSlot] = number;
+    this.#nextMissSlot = (this.#nextMissSlot + 1) % MAX_RECENT_MISSES;
     return false;
   }
 
@@ -83,8 +83,8 @@ export class ReadAhead {
     const dropped = isFull ? (this.#blocks.keys().next().value as number) : number;
     const oldest = this.#blocks.get(dropped);
     this.#blocks.delete(dropped);
-    if (isFull && oldest?.isUsed === true) {
-      oldest.isUsed = false;
+    if (isFull && oldest?.wasRecentlyHit === true) {
+      oldest.wasRecentlyHit = false;
       this.#blocks.set(dropped, oldest);
       return null;
     }
@@ -96,7 +96,7 @@ export class ReadAhead {
       if (isCorruptionError(error)) return null;
       throw error;
     }
-    const block = { bytes, length, isUsed: false };
+    const block = { bytes, length, wasRecentlyHit: false };
     this.#blocks.set(number, block);
     return block;
   }

@@ -19,7 +19,7 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
 import type { KeyVersion, LiveVersion, Revision } from "../key-version.ts";
 import { Leases } from "../leases.ts";
-import { Pace, type Steps } from "../steps.ts";
+import { WorkBudget, type Steps } from "../steps.ts";
 import { KeyDeleter } from "./writing/deletions.ts";
 import { ChangeHistory, type ChangeNumber } from "./history.ts";
 import { KeyIndex } from "./index/key-index.ts";
@@ -30,14 +30,14 @@ import { SegmentSet } from "./segment-set.ts";
 import { Stamps } from "./stamps.ts";
 import { StoreCounts } from "./store-counts.ts";
 import { changesOf, countAt, visitAt, type QueriedStore } from "./store-queries.ts";
-import type { StoreReader, StoreUsage, VersionNumber } from "./store-reader.ts";
+import type { StoreReader, StoreUsage, NumericVersionField } from "./store-reader.ts";
 import { StoredVersion } from "./stored-version.ts";
 import {
-  CREATE,
-  PREVIOUS,
+  CREATE_REVISION,
+  PREVIOUS_ID,
   KEY,
   LENGTH,
-  MOD,
+  MOD_REVISION,
   NO_VERSION,
   OFFSET,
   ROW_BYTES,
@@ -80,7 +80,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
 
   /** The revision of the oldest change in the history. */
   get historyStart(): Revision {
-    return this.history.revisionAfter(0) ?? this.writer.revision + 1;
+    return this.history.revisionAtOffset(0) ?? this.writer.revision + 1;
   }
 
   /** The number of keys. */
@@ -106,7 +106,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
       fileBytes: segments.size,
       memoryBytes,
       pins: segments.pins.size,
-      isFreeing: this.reclaimer.isFreeing,
+      isFreeing: this.reclaimer.hasVersionsToFree,
     };
   }
 
@@ -114,8 +114,8 @@ export class RevisionStore implements StoreReader, QueriedStore {
     return this.segments.tuning.stepKeys;
   }
 
-  newPace(): Pace {
-    return new Pace(this.stepKeys, this.segments.tuning.nowMs);
+  newWorkBudget(): WorkBudget {
+    return new WorkBudget(this.stepKeys, this.segments.tuning.nowMs);
   }
 
   get(key: ByteString): LiveVersion | null {
@@ -123,23 +123,23 @@ export class RevisionStore implements StoreReader, QueriedStore {
   }
 
   at(key: ByteString, revision: Revision): LiveVersion | null {
-    const id = this.idAt(key, revision);
-    return id === null ? null : this.live(id, key);
+    const id = this.versionIdAt(key, revision);
+    return id === null ? null : this.liveVersion(id, key);
   }
 
-  idAt(key: ByteString, revision: Revision): VersionId | null {
-    const id = this.visible(this.index.latest(key), revision);
+  versionIdAt(key: ByteString, revision: Revision): VersionId | null {
+    const id = this.liveVersionIdAt(this.index.latest(key), revision);
     return id === NO_VERSION ? null : id;
   }
 
   /** Returns the live version that a key had at a readable revision, given its latest one; else NO_VERSION. */
-  visible(latest: VersionId, revision: Revision): VersionId {
-    const id = this.idUpTo(latest, revision) ?? NO_VERSION;
+  liveVersionIdAt(latest: VersionId, revision: Revision): VersionId {
+    const id = this.newestVersionIdAt(latest, revision) ?? NO_VERSION;
     return this.versions.isLive(id) ? id : NO_VERSION;
   }
 
-  idUpTo(latest: VersionId, revision: Revision): VersionId | null {
-    const isNewer = latest !== NO_VERSION && this.versions.wide(latest, MOD) > revision;
+  newestVersionIdAt(latest: VersionId, revision: Revision): VersionId | null {
+    const isNewer = latest !== NO_VERSION && this.versions.getFloat64(latest, MOD_REVISION) > revision;
     const id = isNewer ? this.#skipPointers.find(latest, revision) : latest;
     return id === NO_VERSION ? null : id;
   }
@@ -152,11 +152,11 @@ export class RevisionStore implements StoreReader, QueriedStore {
     return new VersionView(this);
   }
 
-  live(id: VersionId, key?: ByteString): LiveVersion {
+  liveVersion(id: VersionId, key?: ByteString): LiveVersion {
     return new StoredVersion(this, id, key) as LiveVersion;
   }
 
-  fileOrderOf(id: VersionId): number {
+  diskOrderKey(id: VersionId): number {
     return this.versions.get(id, SEGMENT) * 2 ** 16 + (this.versions.get(id, OFFSET) >>> 16);
   }
 
@@ -165,19 +165,19 @@ export class RevisionStore implements StoreReader, QueriedStore {
   }
 
   throwIfDamaged(id: VersionId): void {
-    if (this.segments.damaged.missing.size > 0) this.segments.throwIfDamaged(id);
+    if (this.segments.damaged.unrepaired.size > 0) this.segments.throwIfDamaged(id);
   }
 
   keyOf(id: VersionId): ByteString {
     return this.keys.text(this.versions.get(id, KEY));
   }
 
-  formerIdOf(id: VersionId): VersionId | null {
-    const former = this.versions.get(id, PREVIOUS);
+  previousVersionId(id: VersionId): VersionId | null {
+    const former = this.versions.get(id, PREVIOUS_ID);
     return former === NO_VERSION ? null : former;
   }
 
-  latestOf(range: KeyRange, maxKeys: number): VersionId[] | null {
+  latestVersionIds(range: KeyRange, maxKeys: number): VersionId[] | null {
     const ids: VersionId[] = [];
     this.index.visit(range, Infinity, false, (latest) => ids.push(latest) <= maxKeys);
     return ids.length > maxKeys ? null : ids;
@@ -187,13 +187,13 @@ export class RevisionStore implements StoreReader, QueriedStore {
     this.index.visit(range, Infinity, false, visit);
   }
 
-  numberOf(id: VersionId, field: VersionNumber): number {
+  numericField(id: VersionId, field: NumericVersionField): number {
     const { keys, versions } = this;
     if (field === "valueLength") return versions.get(id, LENGTH);
     if (field === "keyLength") return keys.lengthOf(versions.get(id, KEY));
-    return versions.wide(
+    return versions.getFloat64(
       id,
-      field === "modRevision" ? MOD : field === "createRevision" ? CREATE : KEY_VERSION,
+      field === "modRevision" ? MOD_REVISION : field === "createRevision" ? CREATE_REVISION : KEY_VERSION,
     );
   }
 
@@ -201,13 +201,13 @@ export class RevisionStore implements StoreReader, QueriedStore {
     range: KeyRange,
     revision: Revision,
     isBackwards: boolean,
-    pace: Pace,
+    pace: WorkBudget,
     found: (id: VersionId) => boolean,
   ): Steps<void> {
     return visitAt(this, range, revision, isBackwards, pace, found);
   }
 
-  countAt(range: KeyRange, revision: Revision, pace: Pace): Steps<number> {
+  countAt(range: KeyRange, revision: Revision, pace: WorkBudget): Steps<number> {
     return countAt(this, range, revision, pace);
   }
 
@@ -215,7 +215,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
     return this.index.count(range).live;
   }
 
-  changesOf(range: KeyRange, since: Revision, pace: Pace): Iterable<ChangeNumber | null> {
+  changesOf(range: KeyRange, since: Revision, pace: WorkBudget): Iterable<ChangeNumber | null> {
     return changesOf(this, range, since, pace);
   }
 
@@ -223,8 +223,8 @@ export class RevisionStore implements StoreReader, QueriedStore {
     for (let rest: KeyRange | null = range; rest !== null;) {
       const found: (LiveVersion | null)[] = [];
       rest = this.index.visit(rest, 256, false, (latest) => {
-        const id = this.visible(latest, revision);
-        return found.push(id === NO_VERSION ? null : this.live(id)) > 0;
+        const id = this.liveVersionIdAt(latest, revision);
+        return found.push(id === NO_VERSION ? null : this.liveVersion(id)) > 0;
       });
       yield* found;
     }

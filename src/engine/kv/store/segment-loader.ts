@@ -7,10 +7,10 @@ import {
   readRecordHead,
   RECORD_HEAD_BYTES,
   ValueSegment,
-  type RecordHead,
+  type KeyRecordHeader,
   type SegmentInfo,
 } from "./value-segment.ts";
-import { CHECKSUM, PREVIOUS, LENGTH, MOD, NO_VERSION, type VersionId } from "./version-table.ts";
+import { CHECKSUM, PREVIOUS_ID, LENGTH, MOD_REVISION, NO_VERSION, type VersionId } from "./version-table.ts";
 import { isCount } from "../state/sections.ts";
 import { isStagedRecord } from "../standby/staged-parts.ts";
 
@@ -30,8 +30,8 @@ export class SegmentLoader {
   readonly #store: RevisionStore;
   readonly #info: SegmentInfo;
   readonly #historyStart: Revision;
-  readonly #handle: number;
-  readonly #unsorted: UnsortedKeys | null;
+  readonly #segmentHandle: number;
+  readonly #unsortedKeys: UnsortedKeys | null;
   #valueOffset = 0;
 
   /** If `unsorted` is given, keys are collected there instead of being inserted into the index. */
@@ -41,12 +41,12 @@ export class SegmentLoader {
     historyStart: Revision,
     unsorted: UnsortedKeys | null = null,
   ) {
-    this.#unsorted = unsorted;
+    this.#unsortedKeys = unsorted;
     this.#store = store;
     this.#info = info;
     this.#historyStart = historyStart;
     this.segment = new ValueSegment(info.isBase, info);
-    this.#handle = store.segments.adopt(this.segment);
+    this.#segmentHandle = store.segments.adopt(this.segment);
   }
 
   get isComplete(): boolean {
@@ -56,8 +56,8 @@ export class SegmentLoader {
   /** Loads the complete records in the next chunk of the keys file. Returns the bytes consumed, or null for an invalid record. */
   add(bytes: Buffer): number | null {
     const { segment } = this;
-    const { dead, records } = this.#info;
-    const hashes = this.#hashesOf(bytes);
+    const { deadBitmap, records } = this.#info;
+    const hashes = this.#hashAndPrefetchKeys(bytes);
     let at = 0;
     for (let count = 0; at + RECORD_HEAD_BYTES <= bytes.length; count++) {
       const head = readRecordHead(bytes, at);
@@ -65,9 +65,9 @@ export class SegmentLoader {
       if (end > bytes.length) break;
       const record = segment.records;
       if (record === records) return null;
-      if (((dead[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0)
-        segment.kill(segment.add(NO_VERSION, 0), 0);
-      else if (!this.#restore(bytes, end, head, hashes[count] ?? 0)) return null;
+      if (((deadBitmap[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0)
+        segment.markDead(segment.add(NO_VERSION, 0), 0);
+      else if (!this.#restoreRecord(bytes, end, head, hashes[count] ?? 0)) return null;
       if (!segment.isBase) segment.lastRevision = Math.max(segment.lastRevision, head.modRevision);
       this.#valueOffset += head.valueLength;
       at = end;
@@ -79,8 +79,8 @@ export class SegmentLoader {
    * Hashes the key of each complete record in `bytes`, and prefetches its hash table slot. Returns no hashes if keys go
    * straight into the index.
    */
-  #hashesOf(bytes: Buffer): readonly number[] {
-    const unsorted = this.#unsorted;
+  #hashAndPrefetchKeys(bytes: Buffer): readonly number[] {
+    const unsorted = this.#unsortedKeys;
     const hashes: number[] = [];
     if (unsorted === null) return hashes;
     for (let at = 0; at + RECORD_HEAD_BYTES <= bytes.length;) {
@@ -93,7 +93,7 @@ export class SegmentLoader {
   }
 
   /** Restores the record whose key ends at offset `end`. Returns false if it is invalid. */
-  #restore(bytes: Buffer, end: number, head: RecordHead, hash: number): boolean {
+  #restoreRecord(bytes: Buffer, end: number, head: KeyRecordHeader, hash: number): boolean {
     const store = this.#store;
     const { versions, history } = store;
     const { modRevision, createRevision, version } = head;
@@ -103,37 +103,37 @@ export class SegmentLoader {
       const id = isStampRecord(head)
         ? store.stamps.restoreRecord(modRevision)
         : store.staged.restoreRecord(version);
-      if (id !== null) this.#locate(id, head);
+      if (id !== null) this.#setValueLocation(id, head);
       return id !== null;
     }
     const isChange = modRevision >= this.#historyStart;
     if (isChange ? this.segment.isBase : history.length > 0) return false;
     if (history.length > 0 && modRevision < history.revisionOf(history.end - 1)) return false;
-    const former = versions.get(this.#addVersion(bytes, end, head, hash, isChange), PREVIOUS);
-    return former === NO_VERSION || (isChange && versions.wide(former, MOD) <= modRevision);
+    const former = versions.get(this.#addVersion(bytes, end, head, hash, isChange), PREVIOUS_ID);
+    return former === NO_VERSION || (isChange && versions.getFloat64(former, MOD_REVISION) <= modRevision);
   }
 
-  #addVersion(bytes: Buffer, end: number, head: RecordHead, hash: number, isChange: boolean): VersionId {
-    const unsorted = this.#unsorted;
+  #addVersion(bytes: Buffer, end: number, head: KeyRecordHeader, hash: number, isChange: boolean): VersionId {
+    const unsorted = this.#unsortedKeys;
     const start = end - head.keyLength;
-    const locate = (id: VersionId): void => this.#locate(id, head);
+    const locate = (id: VersionId): void => this.#setValueLocation(id, head);
     if (unsorted === null)
       return this.#store.writer.restore(bytes.toString("latin1", start, end), head, locate, isChange);
-    const { latest, refs } = unsorted;
+    const { latestVersionIds, keyRefs } = unsorted;
     const key = unsorted.internKey(bytes, start, end, hash);
-    return (latest[key] = this.#store.writer.restoreUnindexed(
-      latest[key] as VersionId,
-      refs[key] as number,
+    return (latestVersionIds[key] = this.#store.writer.restoreUnindexed(
+      latestVersionIds[key] as VersionId,
+      keyRefs[key] as number,
       head,
       locate,
       isChange,
     ));
   }
 
-  #locate(id: VersionId, head: RecordHead): void {
+  #setValueLocation(id: VersionId, head: KeyRecordHeader): void {
     const { versions, segments } = this.#store;
     versions.set(id, LENGTH, head.valueLength);
     versions.set(id, CHECKSUM, head.valueChecksum | 0);
-    segments.setLocation(id, this.segment, this.#handle, this.#valueOffset);
+    segments.setLocation(id, this.segment, this.#segmentHandle, this.#valueOffset);
   }
 }

@@ -3,7 +3,7 @@ import { crc32 } from "node:zlib";
 import { defined } from "../../../base/assert.ts";
 import { writeByteString, type ByteRange, type ByteString } from "../../../base/byte-string.ts";
 import { isCorruptionError } from "../../../base/errors.ts";
-import { Pace } from "../steps.ts";
+import { WorkBudget } from "../steps.ts";
 import type { Revision } from "../key-version.ts";
 import { DamagedValue, DamagedValues, type ValueIdentity, UnreadableError } from "../damaged-values.ts";
 import type { KeyTable } from "./key-table.ts";
@@ -13,19 +13,19 @@ import { DEFAULT_TUNING, type StoreTuning } from "./tuning.ts";
 import { RECORD_HEAD_BYTES, ValueSegment, writeRecordHead, type SegmentDamage } from "./value-segment.ts";
 import {
   CHECKSUM,
-  CREATE,
+  CREATE_REVISION,
   KEY,
   LENGTH,
-  MOD,
+  MOD_REVISION,
   NO_VERSION,
   OFFSET,
-  RECORD,
+  RECORD_NUMBER,
   SEGMENT,
   KEY_VERSION,
   type VersionId,
   type VersionTable,
 } from "./version-table.ts";
-import { chooseVictim, type Victim } from "./victim-choice.ts";
+import { chooseVictim, type GcVictim } from "./victim-choice.ts";
 
 /** Segments are capped because offsets have 32 bits, and a changed segment is sent to a follower in full. */
 const MAX_SEGMENT_BYTES = 128 * 1024 * 1024;
@@ -55,9 +55,9 @@ export class SegmentSet {
   #segments = new Map<number, ValueSegment>();
   #nextHandle = 0;
   /** The segments being appended to: one for new changes, and one for versions older than the history. */
-  #changesHead = -1;
-  #baseHead = -1;
-  #victim: Victim | null = null;
+  #activeChangeHandle = -1;
+  #activeBaseHandle = -1;
+  #gcVictim: GcVictim | null = null;
   /** Segments that were garbage-collected, or whose store was replaced. They stay here until storage closes their files. */
   #retired: ValueSegment[] = [];
   /** The damaged value at which the last scan for further damage began, to avoid repeating it. */
@@ -94,7 +94,7 @@ export class SegmentSet {
   }
 
   /** Whether there are buffered chunks to write to disk, or unused segment files to close. */
-  get needsStorage(): boolean {
+  get hasPendingIo(): boolean {
     return this.#hasUnwritten || this.#retired.some((segment) => this.#isUnused(segment));
   }
 
@@ -122,8 +122,8 @@ export class SegmentSet {
   readValue(id: VersionId, target: Buffer, at: number): void {
     const versions = this.#versions;
     const segment = this.#segmentOf(id);
-    const { missing, copies } = this.damaged;
-    if (missing.size + copies.size > 0) {
+    const { unrepaired, copies } = this.damaged;
+    if (unrepaired.size + copies.size > 0) {
       this.throwIfDamaged(id);
       if (copies.get(id)?.copy(target, at) !== undefined) return;
     }
@@ -138,7 +138,7 @@ export class SegmentSet {
     } catch (error) {
       if (!isCorruptionError(error)) throw error;
       segment.markDamaged(error.message);
-      throw this.damaged.recordDamage(id, this.#nameOf(id), error.message);
+      throw this.damaged.recordDamage(id, this.#valueIdentity(id), error.message);
     }
   }
 
@@ -146,20 +146,20 @@ export class SegmentSet {
   readAll(): void {
     for (const segment of this.#segments.values()) {
       for (let record = 0; record < segment.records; record++) {
-        const id = segment.idOf(record);
+        const id = segment.versionIdAt(record);
         if (id !== NO_VERSION) this.readCached(id, Buffer.allocUnsafe(this.#versions.get(id, LENGTH)), 0);
       }
     }
   }
 
   throwIfDamaged(id: VersionId): void {
-    const known = this.damaged.missing.get(id);
+    const known = this.damaged.unrepaired.get(id);
     if (known !== undefined) throw known;
   }
 
   /** Accepts another member's copy of a damaged value if it is intact, and schedules the segment for rewriting. */
   repairValue(damaged: DamagedValue, bytes: Uint8Array): void {
-    if (this.damaged.accept(damaged, bytes)) this.#segmentOf(damaged.id).markDamaged(damaged.message);
+    if (this.damaged.acceptCopy(damaged, bytes)) this.#segmentOf(damaged.id).markDamaged(damaged.message);
   }
 
   get hasDamagedSegment(): boolean {
@@ -190,7 +190,7 @@ export class SegmentSet {
 
   /** Appends a version's record. Its row must be filled in. A ByteRange is retained, so it must not change. */
   append(id: VersionId, value: ByteString | ByteRange | LostValue, isBase: boolean): void {
-    const handle = this.#headFor(isBase);
+    const handle = this.#activeHandle(isBase);
     const segment = this.#segmentAt(handle);
     const { values } = segment;
     const offset = values.size;
@@ -198,7 +198,7 @@ export class SegmentSet {
     if (typeof value !== "string" && value.length >= ZERO_COPY_FRACTION * this.tuning.chunkBytes) {
       const bytes = value.bytes.subarray(value.start, value.start + value.length);
       checksum = crc32(bytes);
-      values.share(bytes, checksum);
+      values.appendZeroCopy(bytes, checksum);
     } else if (value.length > 0) {
       const at = values.reserve(value.length, this.tuning.chunkBytes);
       const { tail } = values;
@@ -209,19 +209,19 @@ export class SegmentSet {
     const lost = typeof value !== "string" && "lost" in value ? value.lost : null;
     this.#versions.set(id, LENGTH, value.length);
     this.#versions.set(id, CHECKSUM, (lost === null ? checksum : lost.value.valueChecksum) | 0);
-    if (lost !== null) this.damaged.recordDamage(id, this.#nameOf(id), lost.message);
+    if (lost !== null) this.damaged.recordDamage(id, this.#valueIdentity(id), lost.message);
     this.#appendRecord(segment, handle, id, offset);
   }
 
   /** Reserves a segment at the current end of the history, for records that will be written later. Returns its handle. */
-  reserve(): number {
-    this.seal(this.#changesHead);
+  reserveSegment(): number {
+    this.seal(this.#activeChangeHandle);
     return this.adopt(new ValueSegment(false));
   }
 
   /** Calls `write` to append deletion records to the `reserved` segment, or to the head segment. Returns the handle used. */
   appendRecords(reserved: number | null, write: (segment: ValueSegment, handle: number) => void): number {
-    let handle = reserved ?? this.#headFor(false);
+    let handle = reserved ?? this.#activeHandle(false);
     if (reserved !== null && this.#sealIfFull(reserved)) handle = this.#insertBeside(reserved, 1);
     const segment = this.#segmentAt(handle);
     const { size } = segment;
@@ -239,7 +239,7 @@ export class SegmentSet {
 
   /** Adds a segment whose files exist. Returns its handle. */
   adopt(segment: ValueSegment): number {
-    segment.damaged = this.damaged;
+    segment.damageTracker = this.damaged;
     this.#size += segment.size;
     this.#segments.set(this.#nextHandle, segment);
     return this.#nextHandle++;
@@ -247,26 +247,26 @@ export class SegmentSet {
 
   /** Registers a version as the next record of a segment, and stores that location in its row. */
   setLocation(id: VersionId, segment: ValueSegment, handle: number, offset: number): void {
-    const bytes = this.bytesOf(id);
+    const bytes = this.recordBytes(id);
     this.#versions.set(id, SEGMENT, handle);
     this.#versions.set(id, OFFSET, offset);
-    this.#versions.set(id, RECORD, segment.add(id, bytes));
+    this.#versions.set(id, RECORD_NUMBER, segment.add(id, bytes));
     this.#liveBytes += bytes;
   }
 
   markDead(id: VersionId): void {
-    if (this.damaged.missing.size + this.damaged.copies.size > 0) this.damaged.forget(id);
-    this.#killRecord(id);
+    if (this.damaged.unrepaired.size + this.damaged.copies.size > 0) this.damaged.forget(id);
+    this.#markRecordDead(id);
   }
 
-  #killRecord(id: VersionId): void {
-    const bytes = this.bytesOf(id);
-    this.#segmentOf(id).kill(this.#versions.get(id, RECORD), bytes);
+  #markRecordDead(id: VersionId): void {
+    const bytes = this.recordBytes(id);
+    this.#segmentOf(id).markDead(this.#versions.get(id, RECORD_NUMBER), bytes);
     this.#liveBytes -= bytes;
     this.#nothingToCollectAt = null;
   }
 
-  bytesOf(id: VersionId): number {
+  recordBytes(id: VersionId): number {
     return (
       RECORD_HEAD_BYTES + this.#keys.lengthOf(this.#versions.get(id, KEY)) + this.#versions.get(id, LENGTH)
     );
@@ -277,27 +277,27 @@ export class SegmentSet {
    * `historyStart` on keep their order. Returns false if there is nothing to collect, or a damaged value blocks the
    * step.
    */
-  collect(historyStart: Revision): boolean {
-    const victim = (this.#victim ??= this.#chooseVictim(historyStart));
+  collectGarbage(historyStart: Revision): boolean {
+    const victim = (this.#gcVictim ??= this.#chooseVictim(historyStart));
     if (victim === null) return false;
     const segment = this.#segmentAt(victim.handle);
     const { chunkBytes, stepKeys, nowMs } = this.tuning;
-    const pace = new Pace(stepKeys, nowMs);
+    const pace = new WorkBudget(stepKeys, nowMs);
     const endBytes = segment.liveBytes - chunkBytes;
-    const endRecord = victim.record + 8 * stepKeys;
-    while (segment.liveBytes > Math.max(0, endBytes) && victim.record < endRecord) {
-      const id = segment.idOf(victim.record++);
+    const endRecord = victim.nextRecord + 8 * stepKeys;
+    while (segment.liveBytes > Math.max(0, endBytes) && victim.nextRecord < endRecord) {
+      const id = segment.versionIdAt(victim.nextRecord++);
       if (id === NO_VERSION) continue;
-      const isChange = this.#versions.wide(id, MOD) >= historyStart;
+      const isChange = this.#versions.getFloat64(id, MOD_REVISION) >= historyStart;
       const value = this.#valueToMove(id, victim);
       if (value === null) {
-        this.#scanDamage(segment, --victim.record);
+        this.#scanDamage(segment, --victim.nextRecord);
         // A file may stay unreadable indefinitely, so move on to the other segments.
-        if (this.damaged.missing.get(id)?.search === "unreadable") this.#endCollection(victim);
+        if (this.damaged.unrepaired.get(id)?.searchState === "unreadable") this.#endCollection(victim);
         return false;
       }
       this.#move(id, value, isChange ? victim : null);
-      if (pace.isOverdue()) break;
+      if (pace.shouldYield()) break;
     }
     if (segment.liveBytes > 0) return true;
     this.#endCollection(victim);
@@ -311,10 +311,10 @@ export class SegmentSet {
     return true;
   }
 
-  #endCollection({ replacement }: Victim): void {
-    this.#segments.get(replacement)?.seal();
-    this.#hasUnwritten ||= replacement !== -1;
-    this.#victim = null;
+  #endCollection({ replacementHandle }: GcVictim): void {
+    this.#segments.get(replacementHandle)?.seal();
+    this.#hasUnwritten ||= replacementHandle !== -1;
+    this.#gcVictim = null;
   }
 
   /** Retires all segments when another store replaces this one. Readers with pins can still finish. */
@@ -331,7 +331,7 @@ export class SegmentSet {
 
   /** Returns whether a retired segment can be closed. Only a replaced store's segments can have pinned data. */
   #isUnused(segment: ValueSegment): boolean {
-    return !segment.isHeld && (!this.#isReplaced || this.pins.size === 0);
+    return !segment.isKeptOpen && (!this.#isReplaced || this.pins.size === 0);
   }
 
   #segmentOf(id: VersionId): ValueSegment {
@@ -342,42 +342,42 @@ export class SegmentSet {
     return defined(this.#segments.get(handle), "a handle in use has a segment");
   }
 
-  #chooseVictim(historyStart: Revision): Victim | null {
+  #chooseVictim(historyStart: Revision): GcVictim | null {
     if (this.damaged.hasNewDamagedSegment) this.#nothingToCollectAt = null;
     this.damaged.hasNewDamagedSegment = false;
     if (this.#nothingToCollectAt === historyStart) return null;
     const readable = new Map(this.#segments);
-    for (const { id, search } of this.damaged.missing.values())
-      if (search === "unreadable") readable.delete(this.#versions.get(id, SEGMENT));
+    for (const { id, searchState } of this.damaged.unrepaired.values())
+      if (searchState === "unreadable") readable.delete(this.#versions.get(id, SEGMENT));
     const victim = chooseVictim(readable, this.#liveBytes, historyStart, this.tuning);
     if (victim === undefined) {
       this.#nothingToCollectAt = historyStart;
       return null;
     }
     victim[1].seal();
-    return { handle: victim[0], record: 0, replacement: -1, repairedValues: 0 };
+    return { handle: victim[0], nextRecord: 0, replacementHandle: -1, repairedValues: 0 };
   }
 
-  #nameOf(id: VersionId): ValueIdentity {
+  #valueIdentity(id: VersionId): ValueIdentity {
     const versions = this.#versions;
     return {
       key: this.#keys.text(versions.get(id, KEY)),
-      modRevision: versions.wide(id, MOD),
+      modRevision: versions.getFloat64(id, MOD_REVISION),
       valueLength: versions.get(id, LENGTH),
       valueChecksum: versions.get(id, CHECKSUM),
     };
   }
 
   /** Returns the bytes to move, or null during a repair. A lost value moves unverified, or it would block checkpoints. */
-  #valueToMove(id: VersionId, victim: Victim): Buffer | null {
+  #valueToMove(id: VersionId, victim: GcVictim): Buffer | null {
     const value = Buffer.allocUnsafe(this.#versions.get(id, LENGTH));
     const damaged = this.#tryRead(id, value);
     if (damaged === null) {
       if (this.damaged.copies.delete(id)) victim.repairedValues += 1;
       return value;
     }
-    if (damaged.search === "abandoned") throw damaged;
-    if (damaged.search !== "lost") return null;
+    if (damaged.searchState === "abandoned") throw damaged;
+    if (damaged.searchState !== "lost") return null;
     this.#segmentOf(id).hasLostValues = true;
     return this.readUnverified(id);
   }
@@ -395,16 +395,16 @@ export class SegmentSet {
   }
 
   #scanDamage(segment: ValueSegment, from: number): void {
-    if (this.#damageScanStart === segment.idOf(from)) return;
-    this.#damageScanStart = segment.idOf(from);
-    const pace = new Pace(Infinity, this.tuning.nowMs);
+    if (this.#damageScanStart === segment.versionIdAt(from)) return;
+    this.#damageScanStart = segment.versionIdAt(from);
+    const pace = new WorkBudget(Infinity, this.tuning.nowMs);
     for (let [at, bytes] = [from, 0]; at < from + MAX_SCAN_RECORDS && bytes < MAX_SCAN_BYTES; at++) {
-      const id = segment.idOf(at);
+      const id = segment.versionIdAt(at);
       if (id === NO_VERSION) continue;
       const length = this.#versions.get(id, LENGTH);
       bytes += length;
       this.#tryRead(id, Buffer.allocUnsafe(length));
-      if (pace.isOverdue()) return;
+      if (pace.shouldYield()) return;
     }
   }
 
@@ -421,8 +421,8 @@ export class SegmentSet {
   }
 
   /** Moves a version to the segment that replaces `victim`, or to a base segment if `victim` is null. */
-  #move(id: VersionId, value: Buffer, victim: Victim | null): void {
-    const handle = victim === null ? this.#headFor(true) : this.#replacementOf(victim);
+  #move(id: VersionId, value: Buffer, victim: GcVictim | null): void {
+    const handle = victim === null ? this.#activeHandle(true) : this.#replacementOf(victim);
     const to = this.#segmentAt(handle);
     const { length } = value;
     const offset = to.values.size;
@@ -430,20 +430,20 @@ export class SegmentSet {
       const at = to.values.reserve(length, this.tuning.chunkBytes);
       value.copy(to.values.tail, at);
     }
-    this.#killRecord(id);
+    this.#markRecordDead(id);
     this.#appendRecord(to, handle, id, offset);
   }
 
   /** Returns the segment that receives the collected segment's changes. It is inserted just before it, to keep order. */
-  #replacementOf(victim: Victim): number {
-    if (victim.replacement === -1) victim.replacement = this.#insertBeside(victim.handle, 0);
-    return victim.replacement;
+  #replacementOf(victim: GcVictim): number {
+    if (victim.replacementHandle === -1) victim.replacementHandle = this.#insertBeside(victim.handle, 0);
+    return victim.replacementHandle;
   }
 
   /** Inserts a new segment before `neighbour` if `side` is 0, or after it if `side` is 1. Returns its handle. */
   #insertBeside(neighbour: number, side: 0 | 1): number {
     const segment = new ValueSegment(false);
-    segment.damaged = this.damaged;
+    segment.damageTracker = this.damaged;
     const segments = [...this.#segments];
     const at = segments.findIndex(([handle]) => handle === neighbour) + side;
     this.#segments = new Map(segments.toSpliced(at, 0, [this.#nextHandle, segment]));
@@ -454,15 +454,15 @@ export class SegmentSet {
     const versions = this.#versions;
     const key = versions.get(id, KEY);
     const keyLength = this.#keys.lengthOf(key);
-    const modRevision = versions.wide(id, MOD);
+    const modRevision = versions.getFloat64(id, MOD_REVISION);
     const valueLength = versions.get(id, LENGTH);
     const { keys, values } = segment;
     const at = keys.reserve(RECORD_HEAD_BYTES + keyLength, this.tuning.chunkBytes);
     const { tail } = keys;
     writeRecordHead(tail, at, {
       modRevision,
-      createRevision: versions.wide(id, CREATE),
-      version: versions.wide(id, KEY_VERSION),
+      createRevision: versions.getFloat64(id, CREATE_REVISION),
+      version: versions.getFloat64(id, KEY_VERSION),
       lease: versions.lease(id),
       valueLength,
       valueChecksum: versions.get(id, CHECKSUM),
@@ -475,12 +475,12 @@ export class SegmentSet {
     this.#hasUnwritten ||= keys.hasFullChunk || values.hasFullChunk;
   }
 
-  #headFor(isBase: boolean): number {
-    const head = isBase ? this.#baseHead : this.#changesHead;
+  #activeHandle(isBase: boolean): number {
+    const head = isBase ? this.#activeBaseHandle : this.#activeChangeHandle;
     if (!this.#sealIfFull(head)) return head;
     const next = this.adopt(new ValueSegment(isBase));
-    if (isBase) this.#baseHead = next;
-    else this.#changesHead = next;
+    if (isBase) this.#activeBaseHandle = next;
+    else this.#activeChangeHandle = next;
     return next;
   }
 

@@ -7,15 +7,15 @@ export interface SpoolFile {
   /** Fills `target[at..at+length)` with the bytes from `offset` on. */
   readInto(target: Buffer, at: number, length: number, offset: number): void;
   /** Throws the error for a checksum mismatch at `offset`. */
-  damaged(offset: number): never;
+  throwCorruption(offset: number): never;
 }
 
 interface Chunk {
   readonly bytes: Buffer;
   /** The offset of the chunk's first byte in the file. */
   readonly offset: number;
-  /** The reusable buffer behind `bytes`, or null if a caller of `share` owns the bytes. */
-  readonly whole: Buffer | null;
+  /** The reusable buffer behind `bytes`, or null if a caller of `appendZeroCopy` owns the bytes. */
+  readonly pooledBuffer: Buffer | null;
 }
 
 /** A pool of written chunk buffers. Reusing them helps the CPU cache, and reduces garbage. */
@@ -35,15 +35,15 @@ export class Spool {
   #writtenBytes: number;
   #checksum: number;
   /** How many bytes `#checksum` covers. */
-  #summedBytes: number;
+  #checksummedBytes: number;
   #hasOpenChunk = false;
-  #isLastShared = false;
+  #isLastChunkZeroCopy = false;
 
   /** `size` and `checksum` describe the file's existing content. */
   constructor(size = 0, checksum = 0) {
     this.#size = size;
     this.#writtenBytes = size;
-    this.#summedBytes = size;
+    this.#checksummedBytes = size;
     this.#checksum = checksum;
   }
 
@@ -58,10 +58,10 @@ export class Spool {
   /** The CRC-32 of all bytes. */
   get checksum(): number {
     const last = this.#chunks.at(-1);
-    if (last !== undefined && this.#summedBytes < this.#size) {
-      const added = last.bytes.subarray(this.#summedBytes - last.offset, this.#size - last.offset);
+    if (last !== undefined && this.#checksummedBytes < this.#size) {
+      const added = last.bytes.subarray(this.#checksummedBytes - last.offset, this.#size - last.offset);
       this.#checksum = crc32(added, this.#checksum);
-      this.#summedBytes = this.#size;
+      this.#checksummedBytes = this.#size;
     }
     return this.#checksum;
   }
@@ -84,12 +84,12 @@ export class Spool {
       // Chunks start small, so that a small store, or a small value between large ones, wastes little memory.
       const size = Math.max(
         length,
-        Math.min(chunkBytes, Math.max(4096, this.#isLastShared ? 0 : this.#size)),
+        Math.min(chunkBytes, Math.max(4096, this.#isLastChunkZeroCopy ? 0 : this.#size)),
       );
-      this.#isLastShared = false;
+      this.#isLastChunkZeroCopy = false;
       const whole =
         bufferPool.at(-1)?.length === size ? (bufferPool.pop() as Buffer) : Buffer.allocUnsafeSlow(size);
-      last = { bytes: whole, whole, offset: this.#size };
+      last = { bytes: whole, pooledBuffer: whole, offset: this.#size };
       this.#chunks.push(last);
       this.#hasOpenChunk = true;
     }
@@ -98,21 +98,21 @@ export class Spool {
   }
 
   /** Appends bytes without copying them. They must never change. `checksum` is their CRC-32. */
-  share(bytes: Buffer, checksum: number): void {
+  appendZeroCopy(bytes: Buffer, checksum: number): void {
     this.closeChunk();
-    this.#chunks.push({ bytes, whole: null, offset: this.#size });
+    this.#chunks.push({ bytes, pooledBuffer: null, offset: this.#size });
     this.#checksum = combineCrc32(this.#checksum, checksum, bytes.length);
     this.#size += bytes.length;
-    this.#summedBytes = this.#size;
-    this.#isLastShared = true;
+    this.#checksummedBytes = this.#size;
+    this.#isLastChunkZeroCopy = true;
   }
 
   /** Closes the last chunk before it is full, so that it can be written to the file and freed. */
   closeChunk(): void {
     if (!this.#hasOpenChunk) return;
     void this.checksum;
-    const { bytes, whole, offset } = this.#chunks.pop() as Chunk;
-    this.#chunks.push({ bytes: bytes.subarray(0, this.#size - offset), whole, offset });
+    const { bytes, pooledBuffer, offset } = this.#chunks.pop() as Chunk;
+    this.#chunks.push({ bytes: bytes.subarray(0, this.#size - offset), pooledBuffer, offset });
     this.#hasOpenChunk = false;
     this.markWritten(this.#writtenBytes);
   }
@@ -121,7 +121,7 @@ export class Spool {
    * Returns the unwritten bytes of all full chunks, and of the open chunk up to `end`. They stay valid until they are
    * marked written.
    */
-  unwritten(end: number): readonly Buffer[] {
+  unwrittenBuffers(end: number): readonly Buffer[] {
     return this.#chunks.flatMap(({ bytes, offset }, number) => {
       const isFull = number < this.#chunks.length - Number(this.#hasOpenChunk);
       const [from, until] = [Math.max(0, this.#writtenBytes - offset), isFull ? bytes.length : end - offset];
@@ -135,11 +135,11 @@ export class Spool {
     for (let first = this.#chunks[0]; this.hasFullChunk && first !== undefined; first = this.#chunks[0]) {
       if (first.offset + first.bytes.length > size) return;
       this.#chunks.shift();
-      const { whole } = first;
+      const { pooledBuffer } = first;
       if (
-        whole !== null &&
-        whole.length <= MAX_POOLED_BUFFER_BYTES &&
-        bufferPool.push(whole) > MAX_POOLED_BUFFERS
+        pooledBuffer !== null &&
+        pooledBuffer.length <= MAX_POOLED_BUFFER_BYTES &&
+        bufferPool.push(pooledBuffer) > MAX_POOLED_BUFFERS
       )
         bufferPool.shift();
     }

@@ -12,7 +12,7 @@ import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import { invalid } from "../../../base/received.ts";
 import type { Revision } from "../key-version.ts";
 
-export const BLOCK_REVISIONS = 64;
+export const REVISIONS_PER_BLOCK = 64;
 
 /** The commit time and author of a revision. history/author.ts defines the author's format. */
 export interface StoredStamp {
@@ -24,7 +24,7 @@ const writer = new MessageWriter();
 
 /** Returns the first revision of the block that has `revision`. */
 export function blockStartOf(revision: Revision): Revision {
-  return revision - (revision % BLOCK_REVISIONS);
+  return revision - (revision % REVISIONS_PER_BLOCK);
 }
 
 export class StampBlock {
@@ -48,7 +48,11 @@ export class StampBlock {
       block.#times.push((timeMs += cursor.wideInteger()));
     }
     const hasAuthors = block.#authorNumbers.every((number) => number >= 0 && number <= block.#authors.length);
-    if (!hasAuthors || block.#authorNumbers.length > BLOCK_REVISIONS || block.start % BLOCK_REVISIONS !== 0)
+    if (
+      !hasAuthors ||
+      block.#authorNumbers.length > REVISIONS_PER_BLOCK ||
+      block.start % REVISIONS_PER_BLOCK !== 0
+    )
       throw invalid("a block of stamps is malformed");
     return block;
   }

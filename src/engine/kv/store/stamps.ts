@@ -6,15 +6,15 @@
 import { crc32 } from "node:zlib";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { DamagedValue } from "../damaged-values.ts";
-import { timeAfter } from "../history/time-search.ts";
+import { nextLogTimeMs } from "../history/time-search.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
 import type { KeyRef } from "./key-table.ts";
-import { BLOCK_REVISIONS, blockStartOf, StampBlock, type StoredStamp } from "./stamp-block.ts";
+import { REVISIONS_PER_BLOCK, blockStartOf, StampBlock, type StoredStamp } from "./stamp-block.ts";
 import { StoredVersion, type StoreTables } from "./stored-version.ts";
-import { MOD, NO_VERSION, type VersionId } from "./version-table.ts";
+import { MOD_REVISION, NO_VERSION, type VersionId } from "./version-table.ts";
 
 /** A backward clock jump: the time of `revision` is before `fromMs`, the time of the previous revision. */
-type StepBack = readonly [revision: Revision, fromMs: number];
+type BackwardClockJump = readonly [revision: Revision, fromMs: number];
 
 /** The state of the stamps, as saved in a checkpoint. */
 export interface StampState {
@@ -25,14 +25,14 @@ export interface StampState {
   /** The running CRC-32 of all blocks before the newest one, including freed blocks. */
   readonly checksum: number;
   /** The newest block in encoded form, or an empty buffer if there is no block. */
-  readonly newest: Buffer;
+  readonly newestBlock: Buffer;
   /** The most recent backward clock jump, or null if there was none. */
-  readonly stepBack: StepBack | null;
+  readonly lastBackwardJump: BackwardClockJump | null;
 }
 
 interface BlockRef {
   /** The reference count: how many stored versions belong to the block's revisions. */
-  versions: number;
+  referenceCount: number;
   /** The row of the block's record. NO_VERSION for the newest block, and for a lost one. */
   id: VersionId;
 }
@@ -52,9 +52,9 @@ export class Stamps {
   #firstRevision: Revision = 0;
   #timeMs = 0;
   #checksum = 0;
-  #stepBack: StepBack | null = null;
-  #newest: StampBlock | null = null;
-  #lastRead: StampBlock | null = null;
+  #lastBackwardJump: BackwardClockJump | null = null;
+  #newestBlock: StampBlock | null = null;
+  #lastReadBlock: StampBlock | null = null;
   /** The empty key that all block records share, or 0 until it is allocated. */
   #emptyKeyRef: KeyRef = 0;
 
@@ -73,8 +73,8 @@ export class Stamps {
   }
 
   /** The most recent backward clock jump, or null. */
-  get stepBack(): StepBack | null {
-    return this.#stepBack;
+  get lastBackwardJump(): BackwardClockJump | null {
+    return this.#lastBackwardJump;
   }
 
   get memoryBytes(): number {
@@ -82,9 +82,15 @@ export class Stamps {
   }
 
   get state(): StampState {
-    const newest = this.#newest?.encode() ?? Buffer.alloc(0);
-    const { firstRevision, timeMs, stepBack } = this;
-    return { firstRevision, timeMs, checksum: this.#checksum, newest, stepBack };
+    const newest = this.#newestBlock?.encode() ?? Buffer.alloc(0);
+    const { firstRevision, timeMs, lastBackwardJump } = this;
+    return {
+      firstRevision,
+      timeMs,
+      checksum: this.#checksum,
+      newestBlock: newest,
+      lastBackwardJump,
+    };
   }
 
   /**
@@ -93,31 +99,31 @@ export class Stamps {
    */
   at(revision: Revision): StoredStamp | null {
     const start = blockStartOf(revision);
-    if (start === this.#newest?.start) return this.#newest.at(revision);
-    if (start !== this.#lastRead?.start) {
-      const bytes = this.bytesOf(start);
+    if (start === this.#newestBlock?.start) return this.#newestBlock.at(revision);
+    if (start !== this.#lastReadBlock?.start) {
+      const bytes = this.readEncodedBlock(start);
       if (bytes === null) return null;
-      this.#lastRead = StampBlock.decode(bytes);
+      this.#lastReadBlock = StampBlock.decode(bytes);
     }
-    return this.#lastRead.at(revision);
+    return this.#lastReadBlock.at(revision);
   }
 
   /** Returns an encoded block, unless it is the newest one, freed or lost. Throws DamagedValue. */
-  bytesOf(start: Revision): Buffer | null {
-    const record = this.recordOf(start);
+  readEncodedBlock(start: Revision): Buffer | null {
+    const record = this.blockRecordFor(start);
     if (record === null) return null;
     const bytes = Buffer.allocUnsafe(record.valueLength);
     try {
       record.readValue(bytes, 0, true);
     } catch (error) {
-      if (error instanceof DamagedValue && error.search === "lost") return null;
+      if (error instanceof DamagedValue && error.searchState === "lost") return null;
       throw error;
     }
     return bytes;
   }
 
   /** Returns the record of the block that has a revision; null if there is none. */
-  recordOf(revision: Revision): KeyVersion | null {
+  blockRecordFor(revision: Revision): KeyVersion | null {
     const id = this.#blockRefs.get(blockStartOf(revision))?.id ?? NO_VERSION;
     return id === NO_VERSION ? null : new StoredVersion(this.#tables, id, "");
   }
@@ -125,20 +131,20 @@ export class Stamps {
   /** Advances the log's timestamp to an entry's time. With `mayStepBack`, it also follows a large backward jump. */
   advanceTo(timeMs: number, mayStepBack: boolean = false): void {
     if (timeMs > this.#timeMs) this.#timeMs = timeMs;
-    else if (mayStepBack) this.#timeMs = timeAfter(this.#timeMs, timeMs);
+    else if (mayStepBack) this.#timeMs = nextLogTimeMs(this.#timeMs, timeMs);
   }
 
   /** Stamps a new revision with the log's timestamp, unless `author` is null. `versions` is the number of versions it created. */
   add(revision: Revision, versions: number, author: ByteString | null): void {
     if (author !== null) {
       this.#firstRevision ||= revision;
-      const fromMs = this.#newest?.lastTimeMs ?? 0;
-      if (this.#timeMs < fromMs) this.#stepBack = [revision, fromMs];
-      if (this.#newest === null || revision >= this.#newest.start + BLOCK_REVISIONS) {
-        if (this.#newest !== null) this.#close(this.#newest);
-        this.#newest = new StampBlock(blockStartOf(revision));
+      const fromMs = this.#newestBlock?.lastTimeMs ?? 0;
+      if (this.#timeMs < fromMs) this.#lastBackwardJump = [revision, fromMs];
+      if (this.#newestBlock === null || revision >= this.#newestBlock.start + REVISIONS_PER_BLOCK) {
+        if (this.#newestBlock !== null) this.#sealBlock(this.#newestBlock);
+        this.#newestBlock = new StampBlock(blockStartOf(revision));
       }
-      this.#newest.add(revision, this.#timeMs, author);
+      this.#newestBlock.add(revision, this.#timeMs, author);
     }
     this.addReferences(revision, versions);
   }
@@ -148,27 +154,27 @@ export class Stamps {
     if (this.#firstRevision === 0 || revision < this.#firstRevision) return;
     const start = blockStartOf(revision);
     const held = this.#blockRefAt(start);
-    held.versions += versions;
-    if (held.versions > 0) return;
-    this.#free(held);
+    held.referenceCount += versions;
+    if (held.referenceCount > 0) return;
+    this.#freeBlock(held);
     this.#blockRefs.delete(start);
   }
 
   /** Frees the blocks of which no member has a copy. Users cannot delete a block, so a lost one would block backups forever. */
-  freeLost(): void {
-    for (const { id, search, value } of this.#tables.segments.damaged.missing.values()) {
+  freeLostBlocks(): void {
+    for (const { id, searchState, value } of this.#tables.segments.damaged.unrepaired.values()) {
       const held = this.#blockRefs.get(blockStartOf(value.modRevision));
-      if (search === "lost" && held?.id === id) this.#free(held);
+      if (searchState === "lost" && held?.id === id) this.#freeBlock(held);
     }
   }
 
   /** Restores the state from a checkpoint, before versions are counted. Throws if the newest block is malformed. */
-  restore({ firstRevision, timeMs, checksum, newest, stepBack }: StampState): void {
-    this.#newest = newest.length === 0 ? null : StampBlock.decode(newest);
+  restore({ firstRevision, timeMs, checksum, newestBlock, lastBackwardJump }: StampState): void {
+    this.#newestBlock = newestBlock.length === 0 ? null : StampBlock.decode(newestBlock);
     this.#firstRevision = firstRevision;
     this.#timeMs = timeMs;
     this.#checksum = checksum;
-    this.#stepBack = stepBack;
+    this.#lastBackwardJump = lastBackwardJump;
   }
 
   /** Allocates the row for a block loaded from a segment. The caller sets its location. Returns null for a duplicate. */
@@ -186,43 +192,43 @@ export class Stamps {
     const { segments, versions } = this.#tables;
     for (const segment of segments.all()) {
       for (let record = 0; record < segment.records; record++) {
-        const id = segment.idOf(record);
-        if (id !== NO_VERSION) this.addReferences(versions.wide(id, MOD), 1);
+        const id = segment.versionIdAt(record);
+        if (id !== NO_VERSION) this.addReferences(versions.getFloat64(id, MOD_REVISION), 1);
       }
     }
-    for (const bytes of blocks) this.#store(StampBlock.decode(bytes).start, bytes);
+    for (const bytes of blocks) this.#storeBlock(StampBlock.decode(bytes).start, bytes);
   }
 
   /** Appends an encoded block to a segment, unless no stored version refers to it. */
-  #store(start: Revision, bytes: Buffer): void {
+  #storeBlock(start: Revision, bytes: Buffer): void {
     const held = this.#blockRefs.get(start);
     if (held?.id !== NO_VERSION) return;
     held.id = this.#newRow(start);
     this.#tables.segments.append(held.id, { bytes, start: 0, length: bytes.length }, false);
   }
 
-  #close(block: StampBlock): void {
+  #sealBlock(block: StampBlock): void {
     const bytes = block.encode();
     this.#checksum = crc32(bytes, this.#checksum);
-    this.#store(block.start, bytes);
+    this.#storeBlock(block.start, bytes);
   }
 
   #blockRefAt(start: Revision): BlockRef {
     let held = this.#blockRefs.get(start);
-    if (held === undefined) this.#blockRefs.set(start, (held = { versions: 0, id: NO_VERSION }));
+    if (held === undefined) this.#blockRefs.set(start, (held = { referenceCount: 0, id: NO_VERSION }));
     return held;
   }
 
   #newRow(start: Revision): VersionId {
     const { keys, versions } = this.#tables;
-    return versions.allocateKeyless((this.#emptyKeyRef ||= keys.add("")), start + BLOCK_REVISIONS - 1, 1);
+    return versions.allocateKeyless((this.#emptyKeyRef ||= keys.add("")), start + REVISIONS_PER_BLOCK - 1, 1);
   }
 
-  #free(held: BlockRef): void {
+  #freeBlock(held: BlockRef): void {
     if (held.id === NO_VERSION) return;
     this.#tables.segments.markDead(held.id);
     this.#tables.versions.free(held.id);
     held.id = NO_VERSION;
-    this.#lastRead = null;
+    this.#lastReadBlock = null;
   }
 }

@@ -1,22 +1,22 @@
 /** Range queries on the index and the history: counting keys, visiting them, and listing their changes. */
 import { onlyKeyOf, type KeyRange } from "../key-range.ts";
 import type { Revision } from "../key-version.ts";
-import type { Pace, Steps } from "../steps.ts";
+import type { WorkBudget, Steps } from "../steps.ts";
 import type { ChangeNumber, ChangeHistory } from "./history.ts";
 import type { KeyIndex } from "./index/key-index.ts";
 import type { StoreTables } from "./stored-version.ts";
-import { PREVIOUS, KEY, MOD, NO_VERSION, KEY_VERSION, type VersionId } from "./version-table.ts";
+import { PREVIOUS_ID, KEY, MOD_REVISION, NO_VERSION, KEY_VERSION, type VersionId } from "./version-table.ts";
 import { THRESHOLDS } from "./tuning.ts";
 
 export interface QueriedStore extends StoreTables {
   readonly index: KeyIndex;
   readonly history: ChangeHistory;
   readonly revision: Revision;
-  visible(latest: VersionId, revision: Revision): VersionId;
+  liveVersionIdAt(latest: VersionId, revision: Revision): VersionId;
 }
 
-/** Visiting this many versions counts as one key of work, when `Pace` decides whether to yield. */
-const ROWS_PER_KEY = 8;
+/** Visiting this many versions counts as one key of work, when `WorkBudget` decides whether to yield. */
+const VERSIONS_PER_WORK_UNIT = 8;
 
 /**
  * Returns how many keys the range had at a pinned revision. Normally it takes the current count and undoes the later
@@ -26,16 +26,16 @@ export function* countAt(
   store: QueriedStore,
   range: KeyRange,
   revision: Revision,
-  pace: Pace,
+  pace: WorkBudget,
 ): Steps<number> {
   const { index, history, versions, keys } = store;
   const { live, all } = index.count(range);
-  const [first, end] = [history.firstFrom(revision + 1), history.end];
+  const [first, end] = [history.firstChangeSince(revision + 1), history.end];
   let count = live;
   if (end - first <= 4 * all) {
     for (let change = first; change < end; change++) {
-      const id = history.idOf(change);
-      const version = versions.wide(id, KEY_VERSION);
+      const id = history.versionIdOf(change);
+      const version = versions.getFloat64(id, KEY_VERSION);
       const isInRange = version <= 1 && keys.isInRange(versions.get(id, KEY), range);
       if (isInRange) count += version === 0 ? 1 : -1;
       if (pace.spend(1 / 8)) yield;
@@ -53,12 +53,12 @@ export function* visitAt(
   range: KeyRange,
   revision: Revision,
   isBackwards: boolean,
-  pace: Pace,
+  pace: WorkBudget,
   found: (id: VersionId) => boolean,
 ): Steps<void> {
   let visitedCount = 0;
   const visit = (latest: VersionId): boolean => {
-    const id = store.visible(latest, revision);
+    const id = store.liveVersionIdAt(latest, revision);
     visitedCount += 1;
     return id === NO_VERSION || found(id);
   };
@@ -82,17 +82,17 @@ export function* changesOf(
   store: QueriedStore,
   range: KeyRange,
   since: Revision,
-  pace: Pace,
+  pace: WorkBudget,
 ): Generator<ChangeNumber | null, void, undefined> {
   const { history, versions, keys, revision } = store;
-  const end = history.firstFrom(revision + 1);
+  const end = history.firstChangeSince(revision + 1);
   let [skipped, maxRows] = [0, Math.ceil(pace.stepKeys / 8)];
-  for (let change = history.firstFrom(since); change < end; change++) {
-    const isWanted = keys.isInRange(versions.get(history.idOf(change), KEY), range);
+  for (let change = history.firstChangeSince(since); change < end; change++) {
+    const isWanted = keys.isInRange(versions.get(history.versionIdOf(change), KEY), range);
     if (isWanted) yield change;
-    if ((isWanted || change % ROWS_PER_KEY === 0) && pace.spend(1)) yield null;
+    if ((isWanted || change % VERSIONS_PER_WORK_UNIT === 0) && pace.spend(1)) yield null;
     if (isWanted || ++skipped < maxRows || end - change < maxRows) continue;
-    const found = yield* changesFromChains(store, range, change, end, maxRows, pace);
+    const found = yield* changesFromVersionChains(store, range, change, end, maxRows, pace);
     maxRows *= 4;
     if (found === null) continue;
     for (const each of found) {
@@ -104,13 +104,13 @@ export function* changesOf(
 }
 
 /** Returns the changes of a range from `from` on and before `end`, in their order; null if that takes more than `maxRows`. */
-function* changesFromChains(
+function* changesFromVersionChains(
   { history, versions, index }: QueriedStore,
   range: KeyRange,
   from: ChangeNumber,
   end: ChangeNumber,
   maxRows: number,
-  pace: Pace,
+  pace: WorkBudget,
 ): Generator<null, Float64Array | null, undefined> {
   const first = history.revisionOf(from);
   const maxFound = THRESHOLDS.chainChangesPerStepKey * pace.stepKeys;
@@ -121,10 +121,10 @@ function* changesFromChains(
     rows += 1;
     for (
       let id = latest;
-      id !== NO_VERSION && versions.wide(id, MOD) >= first;
-      id = versions.get(id, PREVIOUS)
+      id !== NO_VERSION && versions.getFloat64(id, MOD_REVISION) >= first;
+      id = versions.get(id, PREVIOUS_ID)
     ) {
-      const change = history.changeOf(id);
+      const change = history.changeNumberOf(id);
       if (change >= from && change < end) found.push(change);
       rows += 1;
       if (isTooMuch()) break;
@@ -133,8 +133,8 @@ function* changesFromChains(
   };
   for (let rest: KeyRange | null = range; rest !== null;) {
     const before = rows;
-    rest = index.visit(rest, ROWS_PER_KEY * pace.stepKeys, false, visit, first);
-    if (pace.spend((rows - before) / ROWS_PER_KEY)) yield null;
+    rest = index.visit(rest, VERSIONS_PER_WORK_UNIT * pace.stepKeys, false, visit, first);
+    if (pace.spend((rows - before) / VERSIONS_PER_WORK_UNIT)) yield null;
   }
   return isTooMuch() ? null : Float64Array.from(found).toSorted();
 }

@@ -5,10 +5,10 @@ import type { KeyTable } from "./key-table.ts";
 import type { SegmentSet } from "./segment-set.ts";
 import {
   CHECKSUM,
-  CREATE,
+  CREATE_REVISION,
   KEY,
   LENGTH,
-  MOD,
+  MOD_REVISION,
   KEY_VERSION,
   type VersionId,
   type VersionTable,
@@ -44,9 +44,9 @@ export class StoredVersion implements KeyVersion {
   constructor(tables: StoreTables, id: VersionId, key?: ByteString) {
     const { keys, versions } = tables;
     this.key = key ?? keys.text(versions.get(id, KEY));
-    this.createRevision = versions.wide(id, CREATE);
-    this.modRevision = versions.wide(id, MOD);
-    this.version = versions.wide(id, KEY_VERSION);
+    this.createRevision = versions.getFloat64(id, CREATE_REVISION);
+    this.modRevision = versions.getFloat64(id, MOD_REVISION);
+    this.version = versions.getFloat64(id, KEY_VERSION);
     this.lease = versions.lease(id);
     this.valueLength = versions.get(id, LENGTH);
     this.valueChecksum = versions.get(id, CHECKSUM);
@@ -71,7 +71,7 @@ export function readValueOf(
   at: number,
   isAlone: boolean,
 ): void {
-  assert(versions.wide(id, MOD) === modRevision, "a version is read before it is freed");
+  assert(versions.getFloat64(id, MOD_REVISION) === modRevision, "a version is read before it is freed");
   if (isAlone) segments.readValue(id, target, at);
   else segments.readCached(id, target, at);
 }

@@ -2,21 +2,25 @@
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
 import { DamagedValue, type ValueIdentity } from "../damaged-values.ts";
-import { CHECKSUM, PREVIOUS, MOD, NO_VERSION } from "./version-table.ts";
+import { CHECKSUM, PREVIOUS_ID, MOD_REVISION, NO_VERSION } from "./version-table.ts";
 import type { RevisionStore } from "./revision-store.ts";
 
 /**
  * Returns a value that another member needs for a repair, or null if the store lacks it. Compacted values are found
  * until they are freed.
  */
-export function copyOf(
+export function readValueForRepair(
   store: RevisionStore,
   { key, modRevision, valueLength, valueChecksum }: ValueIdentity,
 ): Buffer | DamagedValue | null {
   const keyless =
-    key === "" ? (store.staged.recordWith(valueChecksum) ?? store.stamps.recordOf(modRevision)) : null;
+    key === ""
+      ? (store.staged.findByChecksum(valueChecksum) ?? store.stamps.blockRecordFor(modRevision))
+      : null;
   const version =
-    keyless?.valueChecksum === valueChecksum ? keyless : versionWith(store, key, modRevision, valueChecksum);
+    keyless?.valueChecksum === valueChecksum
+      ? keyless
+      : findVersionByChecksum(store, key, modRevision, valueChecksum);
   if (version?.modRevision !== modRevision) return null;
   if (version.valueLength !== valueLength) return null;
   const bytes = Buffer.allocUnsafe(valueLength);
@@ -30,7 +34,7 @@ export function copyOf(
 }
 
 /** Finds a version by revision and checksum, even if a later write in the same revision has replaced it. */
-function versionWith(
+function findVersionByChecksum(
   store: RevisionStore,
   key: ByteString,
   modRevision: Revision,
@@ -38,8 +42,12 @@ function versionWith(
 ): KeyVersion | null {
   const { versions } = store;
   let id = store.index.latest(key);
-  for (; id !== NO_VERSION && versions.wide(id, MOD) >= modRevision; id = versions.get(id, PREVIOUS))
-    if (versions.wide(id, MOD) === modRevision && versions.get(id, CHECKSUM) === checksum)
+  for (
+    ;
+    id !== NO_VERSION && versions.getFloat64(id, MOD_REVISION) >= modRevision;
+    id = versions.get(id, PREVIOUS_ID)
+  )
+    if (versions.getFloat64(id, MOD_REVISION) === modRevision && versions.get(id, CHECKSUM) === checksum)
       return store.version(id);
   return null;
 }

@@ -21,7 +21,7 @@ import { NO_VERSION, type VersionId } from "./version-table.ts";
 
 export const RECORD_HEAD_BYTES = 44;
 
-export interface RecordHead {
+export interface KeyRecordHeader {
   readonly modRevision: Revision;
   readonly createRevision: Revision;
   readonly version: number;
@@ -31,7 +31,7 @@ export interface RecordHead {
   readonly keyLength: number;
 }
 
-export function writeRecordHead(bytes: Buffer, at: number, head: RecordHead): void {
+export function writeRecordHead(bytes: Buffer, at: number, head: KeyRecordHeader): void {
   bytes.writeDoubleLE(head.modRevision, at);
   bytes.writeDoubleLE(head.createRevision, at + 8);
   bytes.writeDoubleLE(head.version, at + 16);
@@ -48,7 +48,7 @@ export function writeDeletionHead(bytes: Buffer, at: number, modRevision: Revisi
   bytes.writeUInt32LE(keyLength, at + 40);
 }
 
-export function readRecordHead(bytes: Buffer, at: number): RecordHead {
+export function readRecordHead(bytes: Buffer, at: number): KeyRecordHeader {
   const hasLease = bytes.readUInt32LE(at + 24) !== 0 || bytes.readUInt32LE(at + 28) !== 0;
   return {
     modRevision: readNumber(bytes, at),
@@ -85,7 +85,7 @@ export interface SegmentInfo {
   readonly keys: SizeAndChecksum;
   readonly values: SizeAndChecksum;
   /** A bitmap of the dead records, least significant bit first. */
-  readonly dead: Buffer;
+  readonly deadBitmap: Buffer;
 }
 
 export type SegmentPart = "keys" | "values";
@@ -109,15 +109,15 @@ export class ValueSegment {
   /** Whether garbage collection moved a value out unrepaired, because no member had a copy. */
   hasLostValues = false;
   /** The store's tracker of damaged values, which is notified when this segment is found damaged. */
-  damaged: DamagedValues | null = null;
+  damageTracker: DamagedValues | null = null;
   /** The revision of the segment's last change, or 0 in a base segment. */
   lastRevision: Revision = 0;
   /** The version of each record, or NO_VERSION for a dead one. */
-  #ids: Uint32Array;
-  #dead: Buffer;
-  #records = 0;
+  #versionIds: Uint32Array;
+  #deadBitmap: Buffer;
+  #recordCount = 0;
   #liveBytes = 0;
-  #holderCount = 0;
+  #keepOpenCount = 0;
 
   /** Pass `info` to open a segment whose files exist. The caller must then `add` each of its records. */
   constructor(isBase: boolean, info: SegmentInfo | null = null) {
@@ -125,12 +125,12 @@ export class ValueSegment {
     this.isSealed = info !== null;
     this.keys = new Spool(info?.keys.size, info?.keys.checksum);
     this.values = new Spool(info?.values.size, info?.values.checksum);
-    this.#ids = new Uint32Array(info?.records ?? 64);
-    this.#dead = Buffer.alloc(Math.ceil(this.#ids.length / 8));
+    this.#versionIds = new Uint32Array(info?.records ?? 64);
+    this.#deadBitmap = Buffer.alloc(Math.ceil(this.#versionIds.length / 8));
   }
 
   get records(): number {
-    return this.#records;
+    return this.#recordCount;
   }
 
   get size(): number {
@@ -141,46 +141,46 @@ export class ValueSegment {
     return this.#liveBytes;
   }
 
-  get isHeld(): boolean {
-    return this.#holderCount > 0;
+  get isKeptOpen(): boolean {
+    return this.#keepOpenCount > 0;
   }
 
-  idOf(record: number): VersionId {
-    return this.#ids[record] ?? NO_VERSION;
+  versionIdAt(record: number): VersionId {
+    return this.#versionIds[record] ?? NO_VERSION;
   }
 
   /** Notes the next record, which takes `bytes` in both files together. Returns its number. */
   add(id: VersionId, bytes: number): number {
-    if (this.#records === this.#ids.length) {
-      const ids = new Uint32Array(2 * this.#records);
-      ids.set(this.#ids);
-      this.#ids = ids;
-      this.#dead = Buffer.concat([this.#dead], Math.ceil(ids.length / 8));
+    if (this.#recordCount === this.#versionIds.length) {
+      const ids = new Uint32Array(2 * this.#recordCount);
+      ids.set(this.#versionIds);
+      this.#versionIds = ids;
+      this.#deadBitmap = Buffer.concat([this.#deadBitmap], Math.ceil(ids.length / 8));
     }
-    this.#ids[this.#records] = id;
+    this.#versionIds[this.#recordCount] = id;
     this.#liveBytes += bytes;
-    return this.#records++;
+    return this.#recordCount++;
   }
 
-  kill(record: number, bytes: number): void {
-    this.#ids[record] = NO_VERSION;
-    this.#dead[record >>> 3] = (this.#dead[record >>> 3] as number) | (1 << (record & 7));
+  markDead(record: number, bytes: number): void {
+    this.#versionIds[record] = NO_VERSION;
+    this.#deadBitmap[record >>> 3] = (this.#deadBitmap[record >>> 3] as number) | (1 << (record & 7));
     this.#liveBytes -= bytes;
   }
 
   /** Keeps the files open, even after garbage collection, until the returned idempotent function is called. */
-  hold(): () => void {
+  keepOpen(): () => void {
     let isHeld = true;
-    this.#holderCount += 1;
+    this.#keepOpenCount += 1;
     return () => {
-      this.#holderCount -= Number(isHeld);
+      this.#keepOpenCount -= Number(isHeld);
       isHeld = false;
     };
   }
 
   markDamaged(why: string, part: SegmentPart = "values"): void {
     this.damage ??= { part, why };
-    this.damaged?.segmentDamaged();
+    this.damageTracker?.reportDamagedSegment();
   }
 
   seal(): void {
@@ -195,17 +195,17 @@ export class ValueSegment {
     this.values.readInto(target, at, length, offset);
     if (crc32(target.subarray(at, at + length)) === checksum) return;
     assert(offset < this.values.writtenBytes, "a value in memory has its checksum");
-    defined(this.values.file, "what was written has a file").damaged(offset);
+    defined(this.values.file, "what was written has a file").throwCorruption(offset);
   }
 
   info(): SegmentInfo {
     const { isBase, keys, values } = this;
     return {
       isBase,
-      records: this.#records,
+      records: this.#recordCount,
       keys: { size: keys.size, checksum: keys.checksum },
       values: { size: values.size, checksum: values.checksum },
-      dead: Buffer.from(this.#dead.subarray(0, Math.ceil(this.#records / 8))),
+      deadBitmap: Buffer.from(this.#deadBitmap.subarray(0, Math.ceil(this.#recordCount / 8))),
     };
   }
 }

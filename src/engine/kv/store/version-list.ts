@@ -1,6 +1,6 @@
 import { assert } from "../../../base/assert.ts";
 import type { LiveVersion } from "../key-version.ts";
-import { complete, type Steps } from "../steps.ts";
+import { runAllSteps, type Steps } from "../steps.ts";
 import type { EncodableVersion, StoreReader, VersionId, VersionView } from "./store-reader.ts";
 import { THRESHOLDS } from "./tuning.ts";
 
@@ -21,7 +21,7 @@ interface LazyVersions {
 
 /** The live versions in a result, stored as ids. They are readable until the turn ends, or longer under a pin. */
 export class VersionList {
-  readonly shown: IncludedFields;
+  readonly includedFields: IncludedFields;
   readonly #store: StoreReader;
   #content: Readonly<VersionIds> | LazyVersions;
   #view: VersionView | null = null;
@@ -32,7 +32,7 @@ export class VersionList {
     content: Readonly<VersionIds> | LazyVersions,
     shown: IncludedFields = "all",
   ) {
-    this.shown = shown;
+    this.includedFields = shown;
     this.#store = store;
     this.#content = content;
   }
@@ -42,7 +42,7 @@ export class VersionList {
   }
 
   /** Resolves a lazy list in steps. Otherwise the first read resolves it synchronously. */
-  *find(): Steps<void> {
+  *materialize(): Steps<void> {
     if (!("search" in this.#content)) return;
     const found = yield* this.#content.search();
     assert(found.length === this.length, "a postponed range has the keys that were counted");
@@ -50,12 +50,12 @@ export class VersionList {
   }
 
   get #ids(): Readonly<VersionIds> {
-    if ("search" in this.#content) complete(this.find());
+    if ("search" in this.#content) runAllSteps(this.materialize());
     return this.#content as Readonly<VersionIds>;
   }
 
   at(position: number): LiveVersion {
-    return this.#store.live(this.#ids[position] as VersionId);
+    return this.#store.liveVersion(this.#ids[position] as VersionId);
   }
 
   /** Returns a reusable view of the version at `position`. The next call overwrites it. */
@@ -70,21 +70,21 @@ export class VersionList {
   }
 
   /** Returns whether all values have at most `byteLength` bytes. */
-  haveValuesUpTo(byteLength: number): boolean {
-    for (const id of this.#ids) if (this.#store.numberOf(id, "valueLength") > byteLength) return false;
+  allValuesFitIn(byteLength: number): boolean {
+    for (const id of this.#ids) if (this.#store.numericField(id, "valueLength") > byteLength) return false;
     return true;
   }
 
   /** Throws DamagedValue if the response would include a value that is known to be damaged. */
   throwIfDamaged(): void {
-    if (this.shown === "all") for (const id of this.#ids) this.#store.throwIfDamaged(id);
+    if (this.includedFields === "all") for (const id of this.#ids) this.#store.throwIfDamaged(id);
   }
 
   slice(start: number, end: number): VersionList {
-    return new VersionList(this.#store, this.#ids.slice(start, end), this.shown);
+    return new VersionList(this.#store, this.#ids.slice(start, end), this.includedFields);
   }
 
   *[Symbol.iterator](): Generator<LiveVersion, void, undefined> {
-    for (const id of this.#ids) yield this.#store.live(id);
+    for (const id of this.#ids) yield this.#store.liveVersion(id);
   }
 }

@@ -9,27 +9,27 @@ export type VersionId = number;
 export const NO_VERSION: VersionId = 0;
 
 /** The 64-bit fields of a row: mod revision (0 in a free row), create revision, and version (0 in a deletion). */
-export const MOD = 0;
-export const CREATE = 1;
+export const MOD_REVISION = 0;
+export const CREATE_REVISION = 1;
 export const KEY_VERSION = 2;
-type WideField = typeof MOD | typeof CREATE | typeof KEY_VERSION;
+type Float64Field = typeof MOD_REVISION | typeof CREATE_REVISION | typeof KEY_VERSION;
 
 const LEASE_LOW = 6;
 const LEASE_HIGH = 7;
 /** The field that holds the key's KeyRef. */
 export const KEY = 8;
 /** The field that links to the key's previous version. In a free row, it links to the next free row. */
-export const PREVIOUS = 9;
+export const PREVIOUS_ID = 9;
 /** The handle of the segment that has the record, and the record's number there. */
 export const SEGMENT = 10;
-export const RECORD = 11;
+export const RECORD_NUMBER = 11;
 /** The fields for the value's offset in its segment, its length and its CRC-32. */
 export const OFFSET = 12;
 export const LENGTH = 13;
 export const CHECKSUM = 14;
 /** The field for the low 32 bits of the change number, which orders the changes of one revision. */
-export const ORDINAL = 15;
-type Field = 6 | 7 | 8 | 9 | 10 | 11 | 12 | 13 | 14 | 15;
+export const CHANGE_NUMBER = 15;
+type Uint32Field = 6 | 7 | 8 | 9 | 10 | 11 | 12 | 13 | 14 | 15;
 
 export const ROW_BYTES = 64;
 const PAGE_BITS = 10;
@@ -40,8 +40,8 @@ export const prefetchSink: Int32Array = new Int32Array(1);
 
 export class VersionTable {
   /** 64-bit and 32-bit views of the same pages. */
-  readonly #wide: Float64Array[] = [];
-  readonly #narrow: Uint32Array[] = [];
+  readonly #float64Pages: Float64Array[] = [];
+  readonly #uint32Pages: Uint32Array[] = [];
   #nextUnusedId: VersionId = 1;
   #freeListHead: VersionId = NO_VERSION;
   #count = 0;
@@ -54,11 +54,11 @@ export class VersionTable {
   allocate(): VersionId {
     this.#count += 1;
     const id = this.#freeListHead === NO_VERSION ? this.#nextUnusedId++ : this.#freeListHead;
-    if (id === this.#freeListHead) this.#freeListHead = this.get(id, PREVIOUS);
-    if (id >>> PAGE_BITS === this.#wide.length) {
+    if (id === this.#freeListHead) this.#freeListHead = this.get(id, PREVIOUS_ID);
+    if (id >>> PAGE_BITS === this.#float64Pages.length) {
       const page = new ArrayBuffer(ROW_BYTES << PAGE_BITS);
-      this.#wide.push(new Float64Array(page));
-      this.#narrow.push(new Uint32Array(page));
+      this.#float64Pages.push(new Float64Array(page));
+      this.#uint32Pages.push(new Uint32Array(page));
     }
     return id;
   }
@@ -66,65 +66,67 @@ export class VersionTable {
   /** Allocates a tombstone that replaces the version `former`. The caller must set its location in a segment. */
   allocateDeletion(former: VersionId, revision: number, ordinal: number): VersionId {
     const id = this.allocate();
-    const page = this.#narrow[id >>> PAGE_BITS] as Uint32Array;
+    const page = this.#uint32Pages[id >>> PAGE_BITS] as Uint32Array;
     const row = (id & PAGE_MASK) << 4;
     for (let field = 0; field < ROW_BYTES / 4; field++) page[row | field] = 0;
     page[row | KEY] = this.get(former, KEY);
-    page[row | PREVIOUS] = former;
-    page[row | ORDINAL] = ordinal;
-    this.setWide(id, MOD, revision);
+    page[row | PREVIOUS_ID] = former;
+    page[row | CHANGE_NUMBER] = ordinal;
+    this.setFloat64(id, MOD_REVISION, revision);
     return id;
   }
 
   /** Allocates a row for an internal record, such as a block of stamps. `emptyKey` refers to the key "". */
   allocateKeyless(emptyKey: number, modRevision: number, version: number): VersionId {
     const id = this.allocate();
-    this.setWide(id, MOD, modRevision);
-    this.setWide(id, CREATE, 0);
-    this.setWide(id, KEY_VERSION, version);
+    this.setFloat64(id, MOD_REVISION, modRevision);
+    this.setFloat64(id, CREATE_REVISION, 0);
+    this.setFloat64(id, KEY_VERSION, version);
     this.setLease(id, NO_LEASE);
     this.set(id, KEY, emptyKey);
-    this.set(id, PREVIOUS, NO_VERSION);
+    this.set(id, PREVIOUS_ID, NO_VERSION);
     return id;
   }
 
   free(id: VersionId): void {
-    this.setWide(id, MOD, 0);
-    this.set(id, PREVIOUS, this.#freeListHead);
+    this.setFloat64(id, MOD_REVISION, 0);
+    this.set(id, PREVIOUS_ID, this.#freeListHead);
     this.#freeListHead = id;
     this.#count -= 1;
   }
 
-  get(id: VersionId, field: Field): number {
-    return (this.#narrow[id >>> PAGE_BITS] as Uint32Array)[((id & PAGE_MASK) << 4) | field] as number;
+  get(id: VersionId, field: Uint32Field): number {
+    return (this.#uint32Pages[id >>> PAGE_BITS] as Uint32Array)[((id & PAGE_MASK) << 4) | field] as number;
   }
 
-  set(id: VersionId, field: Field, value: number): void {
-    (this.#narrow[id >>> PAGE_BITS] as Uint32Array)[((id & PAGE_MASK) << 4) | field] = value;
+  set(id: VersionId, field: Uint32Field, value: number): void {
+    (this.#uint32Pages[id >>> PAGE_BITS] as Uint32Array)[((id & PAGE_MASK) << 4) | field] = value;
   }
 
-  wide(id: VersionId, field: WideField): number {
-    const value = (this.#wide[id >>> PAGE_BITS] as Float64Array)[((id & PAGE_MASK) << 3) | field] as number;
+  getFloat64(id: VersionId, field: Float64Field): number {
+    const value = (this.#float64Pages[id >>> PAGE_BITS] as Float64Array)[
+      ((id & PAGE_MASK) << 3) | field
+    ] as number;
     // Return an int32 if the value fits, because the JIT generates slower code for doubles.
     return value <= 0x7fffffff ? value | 0 : value;
   }
 
-  setWide(id: VersionId, field: WideField, value: number): void {
-    (this.#wide[id >>> PAGE_BITS] as Float64Array)[((id & PAGE_MASK) << 3) | field] = value;
+  setFloat64(id: VersionId, field: Float64Field, value: number): void {
+    (this.#float64Pages[id >>> PAGE_BITS] as Float64Array)[((id & PAGE_MASK) << 3) | field] = value;
   }
 
   /** Prefetches a row into the CPU cache. The result only keeps the read from being optimized away. */
-  touch(id: VersionId): number {
+  prefetch(id: VersionId): number {
     return this.get(id, LEASE_HIGH) ^ this.get(id, LENGTH);
   }
 
   /** Returns false for NO_VERSION and for a deletion. */
   isLive(id: VersionId): boolean {
-    return id !== NO_VERSION && this.wide(id, KEY_VERSION) !== 0;
+    return id !== NO_VERSION && this.getFloat64(id, KEY_VERSION) !== 0;
   }
 
   lease(id: VersionId): LeaseId {
-    const page = this.#narrow[id >>> PAGE_BITS] as Uint32Array;
+    const page = this.#uint32Pages[id >>> PAGE_BITS] as Uint32Array;
     const low = page[((id & PAGE_MASK) << 4) | LEASE_LOW] as number;
     const high = page[((id & PAGE_MASK) << 4) | LEASE_HIGH] as number;
     return low === 0 && high === 0 ? NO_LEASE : (BigInt(high | 0) << 32n) | BigInt(low);

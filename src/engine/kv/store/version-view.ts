@@ -3,10 +3,10 @@ import { NO_LEASE, type KeyVersion, type LeaseId, type Revision } from "../key-v
 import { readValueOf, type StoreTables } from "./stored-version.ts";
 import {
   CHECKSUM,
-  CREATE,
+  CREATE_REVISION,
   KEY,
   LENGTH,
-  MOD,
+  MOD_REVISION,
   KEY_VERSION,
   prefetchSink,
   type VersionId,
@@ -43,9 +43,9 @@ export class VersionView implements EncodableVersion {
     this.key.bytes = keys.bufferOf(key);
     this.key.start = keys.startOf(key);
     this.key.length = keys.lengthOf(key);
-    this.createRevision = versions.wide(id, CREATE);
-    this.modRevision = versions.wide(id, MOD);
-    this.version = versions.wide(id, KEY_VERSION);
+    this.createRevision = versions.getFloat64(id, CREATE_REVISION);
+    this.modRevision = versions.getFloat64(id, MOD_REVISION);
+    this.version = versions.getFloat64(id, KEY_VERSION);
     this.lease = versions.lease(id);
     this.valueLength = versions.get(id, LENGTH);
     this.id = id;
@@ -56,8 +56,8 @@ export class VersionView implements EncodableVersion {
   prefetch(ids: ArrayLike<VersionId>, start: number, end: number): void {
     const { keys, versions } = this.#tables;
     let fetched = 0;
-    for (let at = start; at < end; at++) fetched ^= versions.touch(ids[at] as VersionId);
-    for (let at = start; at < end; at++) fetched ^= keys.touch(versions.get(ids[at] as VersionId, KEY));
+    for (let at = start; at < end; at++) fetched ^= versions.prefetch(ids[at] as VersionId);
+    for (let at = start; at < end; at++) fetched ^= keys.prefetch(versions.get(ids[at] as VersionId, KEY));
     prefetchSink[0] = fetched;
   }
 

@@ -10,15 +10,15 @@ const MAX_SMALL_SEGMENTS = 8;
  * A segment that still holds history is collected only if its dead bytes reach this fraction of the store's live bytes,
  * because compaction will soon discard the rest of it too.
  */
-const HISTORY_DEAD_SHARE = 1 / 16;
+const MIN_DEAD_FRACTION_OF_STORE = 1 / 16;
 
 /** The segment that is being garbage-collected. */
-export interface Victim {
+export interface GcVictim {
   readonly handle: number;
   /** The number of the next record to move. */
-  record: number;
+  nextRecord: number;
   /** The handle of the segment that receives the victim's changes, or -1 until one is moved. */
-  replacement: number;
+  replacementHandle: number;
   /** How many damaged values were replaced by intact copies. */
   repairedValues: number;
 }
@@ -38,7 +38,8 @@ export function chooseVictim(
   for (const each of segments) {
     const [, { size, liveBytes, isSealed, lastRevision }] = each;
     const hasHistory = lastRevision >= historyStart;
-    if (hasHistory && size - liveBytes < Math.max(smallBytes, HISTORY_DEAD_SHARE * allLiveBytes)) continue;
+    if (hasHistory && size - liveBytes < Math.max(smallBytes, MIN_DEAD_FRACTION_OF_STORE * allLiveBytes))
+      continue;
     const share = 1 - liveBytes / size;
     if (share >= mostDead && (isSealed || size - liveBytes >= smallBytes)) [victim, mostDead] = [each, share];
   }

@@ -4,8 +4,8 @@
  */
 import { onlyKeyOf } from "../key-range.ts";
 import type { Revision } from "../key-version.ts";
-import { positionOfLowest, positionsByNumber } from "../sorting.ts";
-import type { Pace, Steps } from "../steps.ts";
+import { positionOfLowest, radixSortPositions } from "../sorting.ts";
+import type { WorkBudget, Steps } from "../steps.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
 import { VersionList, type IncludedFields, type VersionIds } from "../store/version-list.ts";
 import type { RangeOperation, RangeResult } from "./transaction.ts";
@@ -31,9 +31,9 @@ export function readSingleKey(
 ): RangeResult | null {
   const key = onlyKeyOf(operation.range);
   if (key === null) return null;
-  const id = store.idAt(key, operation.revision > 0 ? operation.revision : present);
-  const isShown = id !== null && !operation.countOnly && isWithinBounds(store, id, operation);
-  const versions = listOf(store, isShown ? [id] : [], operation);
+  const id = store.versionIdAt(key, operation.revision > 0 ? operation.revision : present);
+  const isShown = id !== null && !operation.countOnly && passesRevisionFilters(store, id, operation);
+  const versions = toVersionList(store, isShown ? [id] : [], operation);
   return { kind: "range", revision: present, versions, more: false, count: Number(id !== null) };
 }
 
@@ -42,7 +42,7 @@ export function* readRange(
   store: StoreReader,
   operation: RangeOperation,
   present: Revision,
-  pace: Pace,
+  pace: WorkBudget,
 ): Steps<RangeResult> {
   const single = readSingleKey(store, operation, present);
   if (single !== null) return single;
@@ -50,8 +50,8 @@ export function* readRange(
   const revision = operation.revision > 0 ? operation.revision : present;
   // Fetch one key beyond the limit, to compute the `more` flag.
   const enough = limit > 0 && isLimitedBeforeSort(operation) ? limit + 1 : Infinity;
-  let ids = countOnly ? [] : yield* findIds(store, operation, revision, enough, pace);
-  const hasAll = !countOnly && ids.length < enough && !hasBounds(operation);
+  let ids = countOnly ? [] : yield* findVersionIds(store, operation, revision, enough, pace);
+  const hasAll = !countOnly && ids.length < enough && !hasRevisionFilters(operation);
   const count = hasAll ? ids.length : yield* store.countAt(range, revision, pace);
   const direction = order === "descending" ? -1 : 1;
   const more = limit > 0 && ids.length > limit;
@@ -59,34 +59,34 @@ export function* readRange(
   if (sortBy === "value") yield* sortByValue(store, ids, direction, shown, pace);
   else if (sortBy !== "key") {
     const all = ids;
-    const numberAt = (at: number): number => direction * store.numberOf(all[at] as VersionId, sortBy);
+    const numberAt = (at: number): number => direction * store.numericField(all[at] as VersionId, sortBy);
     const positions =
       shown === 1
         ? [yield* positionOfLowest(all.length, numberAt, pace)]
-        : yield* positionsByNumber(all.length, numberAt, pace);
+        : yield* radixSortPositions(all.length, numberAt, pace);
     ids = all.slice(0, shown);
     for (let at = 0; at < shown; at++) ids[at] = all[positions[at] as number] as VersionId;
   }
   if (ids.length > shown) ids = ids.slice(0, shown);
-  return { kind: "range", revision: present, versions: listOf(store, ids, operation), more, count };
+  return { kind: "range", revision: present, versions: toVersionList(store, ids, operation), more, count };
 }
 
 /** Returns up to `enough` versions that pass the revision filters. */
-function* findIds(
+function* findVersionIds(
   store: StoreReader,
   operation: RangeOperation,
   revision: Revision,
   enough: number,
-  pace: Pace,
+  pace: WorkBudget,
 ): Steps<VersionIds> {
   const { range, order, sortBy } = operation;
   let ids = [] as VersionIds;
   let length = 0;
   let capacity = pace.stepKeys;
   const found = (id: VersionId): boolean => {
-    if (!isWithinBounds(store, id, operation)) return true;
+    if (!passesRevisionFilters(store, id, operation)) return true;
     if (length === capacity) {
-      const expected = hasBounds(operation) ? 0 : store.count(range);
+      const expected = hasRevisionFilters(operation) ? 0 : store.count(range);
       capacity = Math.min(enough, Math.max(2 * length, expected));
       const larger = new Uint32Array(capacity);
       larger.set(ids);
@@ -103,10 +103,10 @@ function* findIds(
  * Returns whether a range should be read lazily: its result is probably long, and its keys can be counted without
  * visiting them.
  */
-export function isWorthPostponing(store: StoreReader, operation: RangeOperation): boolean {
+export function shouldReadLazily(store: StoreReader, operation: RangeOperation): boolean {
   const { range, limit, countOnly, sortBy } = operation;
   // Sorts are not deferred: each needs much memory, and deferred ones could all run at the same time.
-  if (countOnly || sortBy !== "key" || hasBounds(operation)) return false;
+  if (countOnly || sortBy !== "key" || hasRevisionFilters(operation)) return false;
   return (limit <= 0 || limit > store.stepKeys) && store.count(range) > store.stepKeys;
 }
 
@@ -114,17 +114,17 @@ export function isWorthPostponing(store: StoreReader, operation: RangeOperation)
  * Returns a lazy range result, which only counts the keys until it is read. Followers and log replay never read it, and
  * later entries do not wait for it.
  */
-export function* postponedRange(
+export function* lazyRangeResult(
   store: StoreReader,
   operation: RangeOperation,
   present: Revision,
-  pace: Pace,
+  pace: WorkBudget,
 ): Steps<RangeResult> {
   const { range, limit, revision, keysOnly } = operation;
   const count = yield* store.countAt(range, revision > 0 ? revision : present, pace);
   const more = limit > 0 && count > limit;
   function* search(): Steps<VersionList> {
-    return (yield* readRange(store, operation, present, store.newPace())).versions;
+    return (yield* readRange(store, operation, present, store.newWorkBudget())).versions;
   }
   const versions = new VersionList(
     store,
@@ -136,24 +136,24 @@ export function* postponedRange(
 
 /** Returns whether the limit applies before any sorting. Without an order, etcd sorts only the first keys. */
 function isLimitedBeforeSort(operation: RangeOperation): boolean {
-  return operation.sortBy === "key" || (operation.order === "none" && !hasBounds(operation));
+  return operation.sortBy === "key" || (operation.order === "none" && !hasRevisionFilters(operation));
 }
 
-function listOf(store: StoreReader, ids: VersionIds, operation: RangeOperation): VersionList {
+function toVersionList(store: StoreReader, ids: VersionIds, operation: RangeOperation): VersionList {
   // With `keys_only`, etcd also omits leases, unless it sorts by value.
   const withoutValues: IncludedFields = operation.sortBy === "value" ? "keysAndLeases" : "keys";
   return new VersionList(store, ids, operation.keysOnly ? withoutValues : "all");
 }
 
-function hasBounds(operation: RangeOperation): boolean {
+function hasRevisionFilters(operation: RangeOperation): boolean {
   const { minModRevision, maxModRevision, minCreateRevision, maxCreateRevision } = operation;
   return minModRevision !== 0 || maxModRevision !== 0 || minCreateRevision !== 0 || maxCreateRevision !== 0;
 }
 
-function isWithinBounds(store: StoreReader, id: VersionId, operation: RangeOperation): boolean {
+function passesRevisionFilters(store: StoreReader, id: VersionId, operation: RangeOperation): boolean {
   const { minModRevision, maxModRevision, minCreateRevision, maxCreateRevision } = operation;
-  const modRevision = store.numberOf(id, "modRevision");
-  const createRevision = store.numberOf(id, "createRevision");
+  const modRevision = store.numericField(id, "modRevision");
+  const createRevision = store.numericField(id, "createRevision");
   return (
     modRevision >= minModRevision &&
     createRevision >= minCreateRevision &&

@@ -15,7 +15,7 @@ import {
   RESPONSE_HEADER,
   TXN_RESPONSE,
 } from "./etcd-fields.ts";
-import { OPERATION } from "./transaction-codec.ts";
+import { REQUEST_OP_FIELDS } from "./transaction-codec.ts";
 import type { OperationResult } from "./transaction.ts";
 
 /** A transaction with more operations than this uses read-ahead even for single keys. */
@@ -62,9 +62,9 @@ export function writeResponseOp(out: MessageWriter, result: OperationResult, isA
   const beforeHeader = out.byteLength;
   // The header of a transaction within another one is empty, as in etcd.
   if (result.kind !== "transaction") out.field(RESPONSE_HEADER.revision, result.revision);
-  out.beginField(HEADER, beforeHeader);
-  out.beginField(OPERATION[result.kind], before);
-  out.beginField(TXN_RESPONSE.responses, before);
+  out.prependFieldHeader(HEADER, beforeHeader);
+  out.prependFieldHeader(REQUEST_OP_FIELDS[result.kind], before);
+  out.prependFieldHeader(TXN_RESPONSE.responses, before);
 }
 
 /** Encodes a result as a string. Returns null, without reading any value, if it would exceed `maxBytes`. */
@@ -78,37 +78,37 @@ export function encodeShortResult(result: OperationResult, maxBytes: number): By
 /** Returns the size of what `encodeResult` returns, or else some number above `maxBytes`. It reads no value. */
 export function resultBytes(result: OperationResult, maxBytes: number): number {
   if (result.kind === "transaction") {
-    let bytes = numberBytes(Number(result.succeeded));
+    let bytes = varintFieldBytes(Number(result.succeeded));
     for (let at = 0; at < result.results.length && bytes <= maxBytes; at++)
       bytes += responseOpBytes(result.results[at] as OperationResult, maxBytes - bytes);
     return bytes;
   }
-  let bytes = result.kind === "put" ? 0 : numberBytes(result.count);
-  if (result.kind === "range") bytes += numberBytes(Number(result.more));
+  let bytes = result.kind === "put" ? 0 : varintFieldBytes(result.count);
+  if (result.kind === "range") bytes += varintFieldBytes(Number(result.more));
   const list = result.kind === "range" ? result.versions : result.former;
   // Each version takes more than a byte, so a long lazy list exceeds the limit without being resolved.
   if (list.length > maxBytes) return list.length;
   for (let at = 0; at < list.length && bytes <= maxBytes; at++)
-    bytes += versionBytes(list.view(at), list.shown);
+    bytes += versionBytes(list.view(at), list.includedFields);
   return bytes;
 }
 
 /** Returns the encoded size of a ResponseOp, or some number above `maxBytes`. */
 export function responseOpBytes(result: OperationResult, maxBytes: number): number {
-  const header = fieldBytes(result.kind === "transaction" ? 0 : numberBytes(result.revision));
+  const header = fieldBytes(result.kind === "transaction" ? 0 : varintFieldBytes(result.revision));
   return fieldBytes(fieldBytes(header + resultBytes(result, maxBytes)));
 }
 
 /** Returns all versions of a result. */
-export function listsOf(result: OperationResult): readonly VersionList[] {
-  if (result.kind === "transaction") return result.results.flatMap(listsOf);
+export function versionListsIn(result: OperationResult): readonly VersionList[] {
+  if (result.kind === "transaction") return result.results.flatMap(versionListsIn);
   return [result.kind === "range" ? result.versions : result.former];
 }
 
 /** Writes KeyValues from the last to the first. */
 function writeVersions(out: MessageWriter, field: number, versions: VersionList, isAlone: boolean): void {
   for (let at = versions.length - 1; at >= 0; at--)
-    writeVersion(out, field, versions.view(at), versions.shown, isAlone && versions.length === 1);
+    writeVersion(out, field, versions.view(at), versions.includedFields, isAlone && versions.length === 1);
 }
 
 /** Encodes a version as an etcd KeyValue in the protobuf field `field`. */
@@ -128,7 +128,7 @@ export function writeVersion(
 ): void {
   const before = out.byteLength;
   writeKeyValue(out, version, shown, isAlone);
-  out.beginField(field, before);
+  out.prependFieldHeader(field, before);
 }
 
 /** Writes the fields of a KeyValue. Its value is read straight into the message. */
@@ -164,17 +164,18 @@ export function keyValueBytes(version: EncodableVersion, shown: IncludedFields =
   const texts =
     (key.length === 0 ? 0 : fieldBytes(key.length)) +
     (shown !== "all" || valueLength === 0 ? 0 : fieldBytes(valueLength));
-  const numbers = numberBytes(createRevision) + numberBytes(modRevision) + numberBytes(version.version);
+  const numbers =
+    varintFieldBytes(createRevision) + varintFieldBytes(modRevision) + varintFieldBytes(version.version);
   return texts + numbers + (shown === "keys" || lease === NO_LEASE ? 0 : leaseBytes(lease));
 }
 
 /** Returns the encoded size of a length-delimited protobuf field with `byteLength` bytes of content. */
 function fieldBytes(byteLength: number): number {
-  return Math.max(2, numberBytes(byteLength)) + byteLength;
+  return Math.max(2, varintFieldBytes(byteLength)) + byteLength;
 }
 
 /** Returns the encoded size of a varint field. The value 0 takes no bytes, because protobuf omits it. */
-function numberBytes(value: number): number {
+function varintFieldBytes(value: number): number {
   if (value === 0) return 0;
   if (value < 0) return 11;
   let bytes = 2;
@@ -185,5 +186,5 @@ function numberBytes(value: number): number {
 function leaseBytes(lease: LeaseId): number {
   // Compare as bigints, because Number() could round an id up across a varint size boundary.
   if (lease >= 0x100_0000_0000_0000n) return 10;
-  return lease >= 0x2_0000_0000_0000n ? 9 : numberBytes(Number(lease));
+  return lease >= 0x2_0000_0000_0000n ? 9 : varintFieldBytes(Number(lease));
 }

@@ -13,7 +13,7 @@ import { invalid } from "../../../base/received.ts";
 import { MAX_OPERATIONS } from "../commands/admission.ts";
 import { onlyKeyOf, singleKey, type KeyRange } from "../key-range.ts";
 import { NO_LEASE } from "../key-version.ts";
-import { MAX_NESTING } from "../log-rules.ts";
+import { MAX_TXN_NESTING } from "../log-rules.ts";
 import { COMPARE, DELETE_RANGE_REQUEST, PUT_REQUEST, RANGE_REQUEST, TXN_REQUEST } from "./etcd-fields.ts";
 import type {
   TxnComparison,
@@ -27,7 +27,7 @@ import type {
 } from "./transaction.ts";
 
 /** The number of an operation in RequestOp, and of its result in ResponseOp. */
-export const OPERATION = { range: 1, put: 2, delete: 3, transaction: 4 } as const;
+export const REQUEST_OP_FIELDS = { range: 1, put: 2, delete: 3, transaction: 4 } as const;
 
 const SORT_ORDERS: readonly SortOrder[] = ["none", "ascending", "descending"];
 const SORT_TARGETS: readonly VersionField[] = ["key", "version", "createRevision", "modRevision", "value"];
@@ -35,10 +35,10 @@ const RELATIONS = ["equal", "greater", "less", "notEqual"] as const;
 const COMPARE_TARGETS = ["version", "createRevision", "modRevision", "value", "lease"] as const;
 
 /** The first operand field of a Compare. The others follow in the order of the compare targets. */
-const OPERAND = COMPARE.version;
+const FIRST_OPERAND_FIELD = COMPARE.version;
 
 /** etcd's `range_end` for "all keys from the start key on". */
-const TO_THE_END = "\0";
+const UNBOUNDED_RANGE_END = "\0";
 
 /** Values longer than this stay views of the request, instead of being copied into a string. */
 const MAX_STRING_BYTES = 64;
@@ -47,7 +47,7 @@ const writer = new MessageWriter();
 
 export function keyRangeFromEtcd(key: ByteString, rangeEnd: ByteString): KeyRange {
   if (rangeEnd === "") return singleKey(key);
-  return { start: key, end: rangeEnd === TO_THE_END ? null : rangeEnd };
+  return { start: key, end: rangeEnd === UNBOUNDED_RANGE_END ? null : rangeEnd };
 }
 
 /** Decodes a RequestOp. Throws RaftKvError "invalidArgument", also if it is empty. */
@@ -58,10 +58,10 @@ export function decodeOperation(
 ): KvOperation {
   let operation: KvOperation | null = null;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(OPERATION.range)) operation = decodeRange(cursor.message());
-    else if (tag === bytesTag(OPERATION.put)) operation = decodePut(cursor.message());
-    else if (tag === bytesTag(OPERATION.delete)) operation = decodeDelete(cursor.message());
-    else if (tag === bytesTag(OPERATION.transaction))
+    if (tag === bytesTag(REQUEST_OP_FIELDS.range)) operation = decodeRange(cursor.message());
+    else if (tag === bytesTag(REQUEST_OP_FIELDS.put)) operation = decodePut(cursor.message());
+    else if (tag === bytesTag(REQUEST_OP_FIELDS.delete)) operation = decodeDelete(cursor.message());
+    else if (tag === bytesTag(REQUEST_OP_FIELDS.transaction))
       operation = decodeTransaction(cursor.message(), maxOperations, nesting);
     else cursor.skip(tag & 7);
   }
@@ -183,7 +183,7 @@ export function decodeTransaction(
     else cursor.skip(tag & 7);
   }
   const left = maxOperations - Math.max(compare.length, success.length, failure.length);
-  if (left < 0 || nesting > MAX_NESTING) throw invalid("too many operations in txn request");
+  if (left < 0 || nesting > MAX_TXN_NESTING) throw invalid("too many operations in txn request");
   return {
     kind: "transaction",
     compare: compare.map(decodeComparison),
@@ -240,7 +240,7 @@ export function encodeOperation(operation: KvOperation): Buffer {
 export function writeOperation(out: MessageWriter, operation: KvOperation): void {
   const before = out.byteLength;
   writeRequest(out, operation);
-  out.beginField(OPERATION[operation.kind], before);
+  out.prependFieldHeader(REQUEST_OP_FIELDS[operation.kind], before);
 }
 
 function writeRequest(out: MessageWriter, operation: KvOperation): void {
@@ -261,15 +261,15 @@ function writeRequest(out: MessageWriter, operation: KvOperation): void {
     case "range":
       return writeRange(out, operation);
     case "transaction":
-      writeAll(out, TXN_REQUEST.failure, operation.failure, writeOperation);
-      writeAll(out, TXN_REQUEST.success, operation.success, writeOperation);
-      return writeAll(out, TXN_REQUEST.compare, operation.compare, writeComparison);
+      writeRepeatedField(out, TXN_REQUEST.failure, operation.failure, writeOperation);
+      writeRepeatedField(out, TXN_REQUEST.success, operation.success, writeOperation);
+      return writeRepeatedField(out, TXN_REQUEST.compare, operation.compare, writeComparison);
     default:
       return unreachable(operation);
   }
 }
 
-function writeAll<T>(
+function writeRepeatedField<T>(
   out: MessageWriter,
   field: number,
   items: readonly T[],
@@ -278,7 +278,7 @@ function writeAll<T>(
   for (let at = items.length - 1; at >= 0; at--) {
     const before = out.byteLength;
     write(out, items[at] as T);
-    out.beginField(field, before);
+    out.prependFieldHeader(field, before);
   }
 }
 
@@ -300,8 +300,8 @@ function writeRange(out: MessageWriter, operation: RangeOperation): void {
 function writeComparison(out: MessageWriter, { range, field, relation, operand }: TxnComparison): void {
   const target = COMPARE_TARGETS.indexOf(field);
   writeKeyRange(out, range, COMPARE);
-  if (typeof operand === "object") out.rangeField(OPERAND + target, operand);
-  else out.field(OPERAND + target, operand);
+  if (typeof operand === "object") out.rangeField(FIRST_OPERAND_FIELD + target, operand);
+  else out.field(FIRST_OPERAND_FIELD + target, operand);
   out.field(COMPARE.target, target);
   out.field(COMPARE.result, RELATIONS.indexOf(relation));
 }
@@ -311,6 +311,6 @@ function writeKeyRange(
   range: KeyRange,
   fields: Readonly<Record<"key" | "range_end", number>>,
 ): void {
-  if (onlyKeyOf(range) === null) out.field(fields.range_end, range.end ?? TO_THE_END);
+  if (onlyKeyOf(range) === null) out.field(fields.range_end, range.end ?? UNBOUNDED_RANGE_END);
   out.field(fields.key, range.start);
 }

@@ -9,15 +9,15 @@ import { defined, unreachable } from "../../../base/assert.ts";
 import { byteStringOf, type ByteRange, type ByteString } from "../../../base/byte-string.ts";
 import { onlyKeyOf } from "../key-range.ts";
 import { NO_LEASE, type LiveVersion, type Revision } from "../key-version.ts";
-import { exceedsImpliedLimit } from "../legacy/result-size.ts";
+import { exceedsLegacyResultLimit } from "../legacy/result-size.ts";
 import {
-  isWorthPostponing,
-  postponedRange,
+  shouldReadLazily,
+  lazyRangeResult,
   readSingleKey,
   readRange,
   revisionRefusal,
 } from "./range-read.ts";
-import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
+import { BYTES_PER_WORK_UNIT, type WorkBudget, type Steps } from "../steps.ts";
 import { DamagedValue, isIntactCopy } from "../damaged-values.ts";
 import type { LostValue } from "../store/segment-set.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
@@ -42,7 +42,7 @@ export interface TxnContext {
   readonly store: StoreReader;
   /** The store's writer, which is absent for a read-only transaction. */
   readonly writer?: StoreWriter;
-  readonly pace: Pace;
+  readonly pace: WorkBudget;
   /** The revision to read at. It is pinned for a read-only transaction, and Infinity while a log entry is applied. */
   readonly revision: Revision;
   /** The maximum number of keys in the result. If null, release 0.1's size limit applies. */
@@ -57,11 +57,11 @@ export type TransactionOutcome =
 interface ChosenBranch {
   readonly kind: "decided";
   readonly succeeded: boolean;
-  readonly operations: readonly DecidedOperation[];
+  readonly operations: readonly ChosenOperation[];
 }
 
 type SingleOperation = Exclude<KvOperation, TxnOperation>;
-type DecidedOperation = SingleOperation | ChosenBranch;
+type ChosenOperation = SingleOperation | ChosenBranch;
 
 /** Runs a transaction. Its changes go into the next revision, and the caller must `commit` them. */
 export function* runTransaction(run: TxnContext, transaction: TxnOperation): Steps<TransactionOutcome> {
@@ -71,20 +71,20 @@ export function* runTransaction(run: TxnContext, transaction: TxnOperation): Ste
     revision: Math.min(run.revision, store.revision),
     compactedRevision: store.compactedRevision,
   };
-  const operations = flattened(decided, []);
+  const operations = flattenOperations(decided, []);
   for (const operation of operations) {
     const why =
       operation.kind === "range"
         ? revisionRefusal(readable, operation.revision)
-        : refusalOf(store, operation);
+        : findRefusalReason(store, operation);
     if (why !== null) return { kind: "refused", why };
   }
   const isTooLarge =
     maxResultKeys === null
-      ? exceedsImpliedLimit(store, operations)
+      ? exceedsLegacyResultLimit(store, operations)
       : maxResultKeys < Infinity &&
         operations.some(returnsRange) &&
-        (yield* resultKeys(run, operations)) > maxResultKeys;
+        (yield* countResultKeys(run, operations)) > maxResultKeys;
   if (isTooLarge) return { kind: "refused", why: "resultTooLarge" };
   if (operations.length > 1) store.counts.transactions += 1;
   for (const { kind } of operations) if (kind === "range") store.counts.ranges += 1;
@@ -96,7 +96,7 @@ export function* chosenOperations(
   run: TxnContext,
   transaction: TxnOperation,
 ): Steps<readonly SingleOperation[]> {
-  return flattened(yield* chooseBranch(run, transaction), []);
+  return flattenOperations(yield* chooseBranch(run, transaction), []);
 }
 
 /** Returns the oldest revision that a transaction names; Infinity if there is none. */
@@ -111,25 +111,25 @@ function* chooseBranch(run: TxnContext, { compare, success, failure }: TxnOperat
   let succeeded = true;
   for (const comparison of compare) {
     const key = onlyKeyOf(comparison.range);
-    if (key === null) succeeded = yield* isTrueOfRange(run, comparison);
+    if (key === null) succeeded = yield* matchesWholeRange(run, comparison);
     else {
       const version = run.store.at(key, run.revision);
       succeeded =
         comparison.field === "value"
           ? yield* matchesValue(run, version, comparison)
           : matches(version, comparison);
-      if (run.pace.spend(costOf(version, comparison))) yield;
+      if (run.pace.spend(comparisonCost(version, comparison))) yield;
     }
     if (!succeeded) break;
   }
-  const operations: DecidedOperation[] = [];
+  const operations: ChosenOperation[] = [];
   for (const operation of succeeded ? success : failure) {
     operations.push(operation.kind === "transaction" ? yield* chooseBranch(run, operation) : operation);
   }
   return { kind: "decided", succeeded, operations };
 }
 
-function* isTrueOfRange(run: TxnContext, comparison: TxnComparison): Steps<boolean> {
+function* matchesWholeRange(run: TxnContext, comparison: TxnComparison): Steps<boolean> {
   const { store, revision, pace } = run;
   let isEmpty = true;
   for (const version of store.versionsAt(comparison.range, revision)) {
@@ -141,7 +141,7 @@ function* isTrueOfRange(run: TxnContext, comparison: TxnComparison): Steps<boole
       if (!isMatch) return false;
     }
     isEmpty &&= version === null;
-    if (pace.spend(costOf(version, comparison))) yield;
+    if (pace.spend(comparisonCost(version, comparison))) yield;
   }
   return !isEmpty || matches(null, comparison);
 }
@@ -169,7 +169,7 @@ function* matchesValue(
           ) ===
           (relation === "equal")
         );
-      yield blockingValueOrThrow(run, error);
+      yield damagedValueToAwait(run, error);
     }
   }
 }
@@ -178,15 +178,15 @@ function* matchesValue(
  * Returns the damaged value to wait for, or rethrows `error`. A log entry waits even for a lost value, because members
  * could otherwise diverge.
  */
-function blockingValueOrThrow({ writer }: TxnContext, error: unknown): DamagedValue {
+function damagedValueToAwait({ writer }: TxnContext, error: unknown): DamagedValue {
   if (error instanceof DamagedValue && (error.mayBeRepaired || (writer !== undefined && error.hasNoCopy)))
     return error;
   throw error;
 }
 
-/** Returns the work of a comparison in units of one key read, which `Pace` uses to decide when to yield. */
-function costOf(version: LiveVersion | null, { field }: TxnComparison): number {
-  return field === "value" && version !== null ? 1 + version.valueLength / BYTES_PER_KEY : 1;
+/** Returns the work of a comparison in units of one key read, which `WorkBudget` uses to decide when to yield. */
+function comparisonCost(version: LiveVersion | null, { field }: TxnComparison): number {
+  return field === "value" && version !== null ? 1 + version.valueLength / BYTES_PER_WORK_UNIT : 1;
 }
 
 function matches(version: LiveVersion | null, { field, relation, operand }: TxnComparison): boolean {
@@ -224,15 +224,18 @@ function satisfiesRelation<T extends number | bigint | ByteString>(
   }
 }
 
-function flattened({ operations }: ChosenBranch, found: SingleOperation[]): SingleOperation[] {
+function flattenOperations({ operations }: ChosenBranch, found: SingleOperation[]): SingleOperation[] {
   for (const operation of operations) {
-    if (operation.kind === "decided") flattened(operation, found);
+    if (operation.kind === "decided") flattenOperations(operation, found);
     else found.push(operation);
   }
   return found;
 }
 
-function refusalOf(store: StoreReader, operation: PutOperation | DeleteOperation): TransactionRefusal | null {
+function findRefusalReason(
+  store: StoreReader,
+  operation: PutOperation | DeleteOperation,
+): TransactionRefusal | null {
   if (operation.kind === "delete") return null;
   const { key, value, lease } = operation;
   if (lease !== null && lease !== NO_LEASE && !store.leases.has(lease)) return "leaseNotFound";
@@ -248,7 +251,7 @@ function returnsRange(operation: SingleOperation): boolean {
  * Returns an upper bound on the keys that the transaction's ranges return, counted before it changes the store.
  * Single-key operations are not counted.
  */
-function* resultKeys(
+function* countResultKeys(
   { store, revision, pace }: TxnContext,
   operations: readonly SingleOperation[],
 ): Steps<number> {
@@ -274,10 +277,10 @@ function* executeBranch(
   for (const operation of operations) {
     if (operation.kind === "decided") results.push(yield* executeBranch(run, operation, all));
     else if (operation.kind === "put") {
-      const value = operation.value ?? (yield* keptValue(store, operation));
-      results.push(put(store, writerOf(run), operation, value));
+      const value = operation.value ?? (yield* readCurrentValue(store, operation));
+      results.push(put(store, requireWriter(run), operation, value));
       // Puts with `ignore_value` can copy far more data than the request holds, so yield to let storage write it.
-      if (operation.value === null && pace.spend(value.length / BYTES_PER_KEY)) yield;
+      if (operation.value === null && pace.spend(value.length / BYTES_PER_WORK_UNIT)) yield;
     } else if (operation.kind === "delete") {
       const former: VersionId[] = [];
       let count = 0;
@@ -285,8 +288,8 @@ function* executeBranch(
         count += 1;
         if (operation.wantsFormer) former.push(id);
       };
-      const [{ range }, changed] = [operation, writerOf(run)];
-      if (!changed.deleteIfSimple(range, deleted)) yield* changed.deleteRange(range, pace, deleted);
+      const [{ range }, changed] = [operation, requireWriter(run)];
+      if (!changed.tryFastDelete(range, deleted)) yield* changed.deleteRange(range, pace, deleted);
       results.push({
         kind: "delete",
         revision: changed.pendingRevision,
@@ -298,7 +301,7 @@ function* executeBranch(
     else {
       const present = writer?.pendingRevision ?? revision;
       results.push(
-        readSingleKey(store, operation, present) ?? (yield* rangeOf(run, operation, present, all)),
+        readSingleKey(store, operation, present) ?? (yield* executeRange(run, operation, present, all)),
       );
     }
     if (pace.spend(4)) yield;
@@ -307,7 +310,7 @@ function* executeBranch(
 }
 
 /** Reads a range. While applying an entry, a long range is read lazily if no later operation can change its revision. */
-function rangeOf(
+function executeRange(
   { store, writer, pace }: TxnContext,
   operation: RangeOperation,
   present: Revision,
@@ -317,33 +320,33 @@ function rangeOf(
     operation.revision > 0 ||
     present === store.revision ||
     all.findLastIndex(({ kind }) => kind !== "range") < all.indexOf(operation);
-  return writer !== undefined && isWorthPostponing(store, operation) && isFinal()
-    ? postponedRange(store, operation, present, pace)
+  return writer !== undefined && shouldReadLazily(store, operation) && isFinal()
+    ? lazyRangeResult(store, operation, present, pace)
     : readRange(store, operation, present, pace);
 }
 
-function writerOf({ writer }: TxnContext): StoreWriter {
+function requireWriter({ writer }: TxnContext): StoreWriter {
   return defined(writer, "only an entry of the log changes the store");
 }
 
 function* sortedByValue(run: TxnContext, operation: RangeOperation): Steps<OperationResult> {
   for (;;) {
     try {
-      return yield* readRange(run.store, operation, writerOf(run).pendingRevision, run.pace);
+      return yield* readRange(run.store, operation, requireWriter(run).pendingRevision, run.pace);
     } catch (error) {
-      if (error instanceof DamagedValue && error.isGivenUp) {
+      if (error instanceof DamagedValue && error.isLossAccepted) {
         // Skip the sort, which affects only the response. The response fails anyway, because it includes the lost
         // value.
         const unsorted: RangeOperation = { ...operation, sortBy: "key", limit: 0, keysOnly: false };
-        return yield* readRange(run.store, unsorted, writerOf(run).pendingRevision, run.pace);
+        return yield* readRange(run.store, unsorted, requireWriter(run).pendingRevision, run.pace);
       }
-      yield blockingValueOrThrow(run, error);
+      yield damagedValueToAwait(run, error);
     }
   }
 }
 
 /** Returns the current value for a put with `ignore_value`. Waits for a damaged value, unless it is lost for good. */
-function* keptValue(store: StoreReader, { key }: PutOperation): Steps<ByteRange | LostValue> {
+function* readCurrentValue(store: StoreReader, { key }: PutOperation): Steps<ByteRange | LostValue> {
   for (;;) {
     const version = store.at(key, Infinity);
     const bytes = Buffer.allocUnsafe(version?.valueLength ?? 0);
@@ -352,8 +355,8 @@ function* keptValue(store: StoreReader, { key }: PutOperation): Steps<ByteRange 
       store.counts.copiedBytes += bytes.length;
       return { bytes, start: 0, length: bytes.length };
     } catch (error) {
-      if (!(error instanceof DamagedValue) || error.search === "abandoned") throw error;
-      if (error.search === "lost")
+      if (!(error instanceof DamagedValue) || error.searchState === "abandoned") throw error;
+      if (error.searchState === "lost")
         return { bytes: bytes.fill(0), start: 0, length: bytes.length, lost: error };
       yield error;
     }

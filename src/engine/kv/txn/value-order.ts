@@ -7,8 +7,8 @@
  * Example: with the pivot "user/50", "user/42" becomes (below, 5, "42"), and "user/57" becomes (above, 6, "7").
  */
 import { repairableOrThrow, retryAfterRepair } from "../damaged-values.ts";
-import { positionsByNumber, sortedInSteps } from "../sorting.ts";
-import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
+import { radixSortPositions, sortedInSteps } from "../sorting.ts";
+import { BYTES_PER_WORK_UNIT, type WorkBudget, type Steps } from "../steps.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
 import { THRESHOLDS } from "../store/tuning.ts";
 import type { VersionIds } from "../store/version-list.ts";
@@ -30,16 +30,16 @@ export function* sortByValue(
   ids: VersionIds,
   direction: number,
   count: number,
-  pace: Pace,
+  pace: WorkBudget,
 ): Steps<void> {
   const unsorted = [{ start: 0, end: ids.length }];
   for (let part = unsorted.pop(); part !== undefined; part = unsorted.pop()) {
     const { start, end } = part;
     if (end - start < 2) continue;
     const group = ids.slice(start, end);
-    const summaries = yield* summariesOf(store, group, pace);
-    const order = (a: number, b: number): number => direction * compare(summaries, a, b);
-    const sorted = yield* positionsOf(summaries, direction, order, count - start, pace);
+    const summaries = yield* summarizeValues(store, group, pace);
+    const order = (a: number, b: number): number => direction * compareSummaries(summaries, a, b);
+    const sorted = yield* sortSummaries(summaries, direction, order, count - start, pace);
     for (let at = 0, first = 0; at < sorted.length && start + first < count; at++) {
       const position = sorted[at] as number;
       ids[start + at] = group[position] as VersionId;
@@ -53,12 +53,12 @@ export function* sortByValue(
 }
 
 /** Returns the positions of the summaries, with at least the first `count` and their ties in sorted order. */
-function* positionsOf(
+function* sortSummaries(
   summaries: Int32Array,
   direction: number,
   order: (a: number, b: number) => number,
   count: number,
-  pace: Pace,
+  pace: WorkBudget,
 ): Steps<ArrayLike<number>> {
   const length = summaries.length / SUMMARY_WORDS;
   if (length < THRESHOLDS.radixSortValues)
@@ -72,7 +72,7 @@ function* positionsOf(
     direction *
     ((summaries[SUMMARY_WORDS * at] as number) * 2 ** 24 +
       ((summaries[SUMMARY_WORDS * at + 1] as number) >> 8));
-  const positions = yield* positionsByNumber(length, headOf, pace);
+  const positions = yield* radixSortPositions(length, headOf, pace);
   for (let first = 0, end = 1; first < Math.min(length, count); end++) {
     if (end % 64 === 0 && pace.spend(4)) yield;
     if (end < length && headOf(positions[end] as number) === headOf(positions[first] as number)) continue;
@@ -85,19 +85,19 @@ function* positionsOf(
   return positions;
 }
 
-function* summariesOf(store: StoreReader, ids: VersionIds, pace: Pace): Steps<Int32Array> {
+function* summarizeValues(store: StoreReader, ids: VersionIds, pace: WorkBudget): Steps<Int32Array> {
   const summaries = new Int32Array(SUMMARY_WORDS * ids.length);
   const pivotId = ids[ids.length >> 1] as VersionId;
-  const pivot = Buffer.allocUnsafe(store.numberOf(pivotId, "valueLength"));
+  const pivot = Buffer.allocUnsafe(store.numericField(pivotId, "valueLength"));
   yield* retryAfterRepair(() => store.readValue(pivotId, pivot));
   let value = Buffer.allocUnsafe(pivot.length);
-  const fileOrderAt = (at: number): number => store.fileOrderOf(ids[at] as VersionId);
+  const fileOrderAt = (at: number): number => store.diskOrderKey(ids[at] as VersionId);
   const inFileOrder =
-    ids.length < THRESHOLDS.radixSortValues ? null : yield* positionsByNumber(ids.length, fileOrderAt, pace);
+    ids.length < THRESHOLDS.radixSortValues ? null : yield* radixSortPositions(ids.length, fileOrderAt, pace);
   for (let done = 0; done < ids.length;) {
     const at = inFileOrder?.[done] ?? done;
     const id = ids[at] as VersionId;
-    const length = store.numberOf(id, "valueLength");
+    const length = store.numericField(id, "valueLength");
     if (length > value.length) value = Buffer.allocUnsafe(Math.max(length, 2 * value.length));
     try {
       store.readValue(id, value);
@@ -107,7 +107,7 @@ function* summariesOf(store: StoreReader, ids: VersionIds, pace: Pace): Steps<In
     }
     summarize(value, length, pivot, summaries, SUMMARY_WORDS * at);
     done += 1;
-    if (pace.spend(1 + length / BYTES_PER_KEY)) yield;
+    if (pace.spend(1 + length / BYTES_PER_WORK_UNIT)) yield;
   }
   return summaries;
 }
@@ -139,7 +139,7 @@ function commonPrefixLength(a: Buffer, b: Buffer, length: number): number {
   return shared;
 }
 
-function compare(summaries: Int32Array, a: number, b: number): number {
+function compareSummaries(summaries: Int32Array, a: number, b: number): number {
   for (let word = 0; word < SUMMARY_WORDS; word++) {
     const left = summaries[SUMMARY_WORDS * a + word] as number;
     const right = summaries[SUMMARY_WORDS * b + word] as number;

@@ -8,7 +8,7 @@
 import type { Command } from "../../kv/commands/command.ts";
 import type { MemberId, Term } from "../../raft/entry.ts";
 import type { Timer } from "../../../base/clock.ts";
-import { alarmChanges, alarmMemberOf } from "./corruption-alarms.ts";
+import { alarmChanges, alarmMemberId } from "./corruption-alarms.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { HashState, PeerReply } from "../peer-message.ts";
 import type { StateHasher } from "./state-hasher.ts";
@@ -22,18 +22,18 @@ const IDLE_POLL_MS = 1000;
  */
 const HASH_TIMEOUT_MS = 10_000;
 /** How often a corruption check is retried at once because a member had already applied entries beyond the index to hash. */
-const MAX_REPEATS = 3;
+const MAX_IMMEDIATE_RETRIES = 3;
 /** A dummy hash request for index 0. Its reply shows whether a member is running and has applied any entry. */
 const LIVENESS_REQUEST: HashState = { kind: "hashState", index: 0, round: 0 };
 
 interface HashComparison {
   readonly request: HashState;
   readonly term: Term;
-  readonly sinceMs: number;
-  readonly pending: Set<MemberId>;
+  readonly startedAtMs: number;
+  readonly pendingMembers: Set<MemberId>;
   readonly hashes: Map<MemberId, string>;
   deadlineMs: number;
-  isMissed: boolean;
+  wasAnyMemberPastIndex: boolean;
 }
 
 export class CorruptionCheck {
@@ -43,9 +43,9 @@ export class CorruptionCheck {
   readonly #intervalMs: number;
   #timer: Timer | null = null;
   #round: HashComparison | null = null;
-  #rounds = 0;
-  #repeats = 0;
-  #dueMs: number;
+  #roundNumber = 0;
+  #immediateRetryCount = 0;
+  #nextCheckAtMs: number;
 
   constructor(node: NodeContext, hasher: StateHasher, propose: (command: Command) => unknown) {
     this.#node = node;
@@ -54,7 +54,7 @@ export class CorruptionCheck {
     // With periodic checks off, state hashes are still compared on demand, to clear alarms that history-guard.ts has
     // raised.
     this.#intervalMs = node.corruptCheckMs || Infinity;
-    this.#dueMs = node.clock.nowMs() + this.#intervalMs;
+    this.#nextCheckAtMs = node.clock.nowMs() + this.#intervalMs;
   }
 
   start(): void {
@@ -76,32 +76,32 @@ export class CorruptionCheck {
     if (role !== "leader" || machine.clusterInfo.version < 2) return;
     const round = this.#round;
     if (round === null) {
-      if (clock.nowMs() >= this.#dueMs) this.#begin();
-      else this.#probeAlarmed();
-    } else if (round.pending.size > 0 && clock.nowMs() < round.deadlineMs) this.#requestHashes(round);
-    else this.#end(round);
+      if (clock.nowMs() >= this.#nextCheckAtMs) this.#beginRound();
+      else this.#probeAlarmedMembers();
+    } else if (round.pendingMembers.size > 0 && clock.nowMs() < round.deadlineMs) this.#requestHashes(round);
+    else this.#finishRound(round);
   }
 
-  #begin(): void {
+  #beginRound(): void {
     const { raft, clock, machine } = this.#node;
     const { lastLogIndex, currentTerm, configuration } = raft.status();
     if (configuration.length === 1 && !machine.clusterInfo.alarms.some((alarm) => alarm.isAutomatic)) return;
-    this.#rounds += 1;
+    this.#roundNumber += 1;
     this.#round = {
-      request: { kind: "hashState", index: lastLogIndex, round: this.#rounds },
+      request: { kind: "hashState", index: lastLogIndex, round: this.#roundNumber },
       term: currentTerm,
-      sinceMs: clock.nowMs(),
-      pending: new Set(configuration.map(({ id }) => id)),
+      startedAtMs: clock.nowMs(),
+      pendingMembers: new Set(configuration.map(({ id }) => id)),
       hashes: new Map(),
       deadlineMs: Infinity,
-      isMissed: false,
+      wasAnyMemberPastIndex: false,
     };
     this.#requestHashes(this.#round);
   }
 
   #requestHashes(round: HashComparison): void {
     const { transport, raftOptions } = this.#node;
-    for (const id of round.pending) {
+    for (const id of round.pendingMembers) {
       if (id === raftOptions.id) this.#handleReply(round, id, this.#hasher.handle(round.request));
       else transport.send(id, round.request, (reply) => this.#handleReply(round, id, reply));
     }
@@ -109,20 +109,26 @@ export class CorruptionCheck {
 
   #handleReply(round: HashComparison, id: MemberId, reply: PeerReply | null): void {
     if (reply?.kind !== "hashStateReply" || reply.isPast) {
-      if (round.pending.delete(id) && reply !== null) round.isMissed = true;
+      if (round.pendingMembers.delete(id) && reply !== null) round.wasAnyMemberPastIndex = true;
     } else if (reply.hash !== "") {
-      round.pending.delete(id);
+      round.pendingMembers.delete(id);
       round.hashes.set(id, reply.hash);
       const nowMs = this.#node.clock.nowMs();
-      round.deadlineMs = Math.min(round.deadlineMs, nowMs + HASH_TIMEOUT_MS + 4 * (nowMs - round.sinceMs));
+      round.deadlineMs = Math.min(
+        round.deadlineMs,
+        nowMs + HASH_TIMEOUT_MS + 4 * (nowMs - round.startedAtMs),
+      );
     }
   }
 
-  #end({ request: { index }, hashes, isMissed }: HashComparison): void {
+  #finishRound({ request: { index }, hashes, wasAnyMemberPastIndex }: HashComparison): void {
     const { raft, machine, clock, onEvent } = this.#node;
     this.#round = null;
-    this.#repeats = isMissed && this.#repeats < MAX_REPEATS ? this.#repeats + 1 : 0;
-    this.#dueMs = clock.nowMs() + (this.#repeats > 0 ? 0 : this.#intervalMs);
+    this.#immediateRetryCount =
+      wasAnyMemberPastIndex && this.#immediateRetryCount < MAX_IMMEDIATE_RETRIES
+        ? this.#immediateRetryCount + 1
+        : 0;
+    this.#nextCheckAtMs = clock.nowMs() + (this.#immediateRetryCount > 0 ? 0 : this.#intervalMs);
     const kind = new Set(hashes.values()).size > 1 ? "statesDiffer" : "statesEqual";
     onEvent({ kind, index, hashes: Array.from(hashes, ([id, hash]) => `${id}=${hash}`) });
     const changes = alarmChanges(index, hashes, raft.status().configuration, machine.clusterInfo.alarms);
@@ -131,18 +137,19 @@ export class CorruptionCheck {
   }
 
   /** Starts a corruption check early if a member with an alarm is running again or was removed, so that its alarm clears promptly. */
-  #probeAlarmed(): void {
+  #probeAlarmedMembers(): void {
     const { raft, machine, transport } = this.#node;
     const { id, configuration } = raft.status();
     for (const { member, isAutomatic } of machine.clusterInfo.alarms) {
       if (member === UNKNOWN_MEMBER_ID || isAutomatic !== true) continue;
-      const named = configuration.find((each) => alarmMemberOf(each.id) === member);
-      if (named === undefined || named.id === id) this.#dueMs = 0;
+      const named = configuration.find((each) => alarmMemberId(each.id) === member);
+      if (named === undefined || named.id === id) this.#nextCheckAtMs = 0;
       else {
         transport.send(named.id, LIVENESS_REQUEST, (reply) => {
           // A running member normally replies that it is past index 0. But if it was first probed while its state was
           // empty, it keeps returning the hash that it cached then, so accept that reply too.
-          if (reply?.kind === "hashStateReply" && (reply.isPast || reply.hash !== "")) this.#dueMs = 0;
+          if (reply?.kind === "hashStateReply" && (reply.isPast || reply.hash !== ""))
+            this.#nextCheckAtMs = 0;
         });
       }
     }

@@ -2,13 +2,13 @@
  * The stall threshold: far above a busy disk's latency, but short enough for a new leader to serve calls before they
  * time out.
  */
-const STALL_MS = 3000;
+const STALL_THRESHOLD_MS = 3000;
 
 /** Detects a disk write that hangs. It counts ticks, so a paused process is not mistaken for a stalled disk. */
 export class DiskStall {
   readonly #tickMs: number;
   readonly #onChange: (isStalled: boolean) => void;
-  #waitedMs = 0;
+  #writePendingMs = 0;
 
   constructor(tickMs: number, onChange: (isStalled: boolean) => void) {
     this.#tickMs = tickMs;
@@ -16,18 +16,18 @@ export class DiskStall {
   }
 
   tick(isWriting: boolean): void {
-    this.#set(isWriting ? this.#waitedMs + this.#tickMs : 0);
+    this.#setWritePendingMs(isWriting ? this.#writePendingMs + this.#tickMs : 0);
   }
 
   /** Called when a write has succeeded. */
   written(): void {
-    this.#set(0);
+    this.#setWritePendingMs(0);
   }
 
-  #set(waitedMs: number): void {
-    const wasStalled = this.#waitedMs >= STALL_MS;
-    const isStalled = waitedMs >= STALL_MS;
-    this.#waitedMs = waitedMs;
+  #setWritePendingMs(waitedMs: number): void {
+    const wasStalled = this.#writePendingMs >= STALL_THRESHOLD_MS;
+    const isStalled = waitedMs >= STALL_THRESHOLD_MS;
+    this.#writePendingMs = waitedMs;
     if (isStalled !== wasStalled) this.#onChange(isStalled);
   }
 }

@@ -12,7 +12,7 @@ import type { RaftStatus } from "../../raft/raft.ts";
 import type { PeerRequest } from "../peer-message.ts";
 import type { Transport } from "../transport.ts";
 
-const CALL_EVERY_MS = 1000;
+const LEADER_PROBE_INTERVAL_MS = 1000;
 /** The delay before a failed call to the leader is retried. */
 const RETRY_MS = 200;
 /** The leader is reported unreachable after this long. It exceeds a call's deadline, so one lost call is not enough. */
@@ -26,14 +26,14 @@ const SLOW_WRITE_MS = 500;
 interface LeaderProbes {
   readonly term: Term;
   /** When the next test request to the leader is due, or Infinity while one is in flight. */
-  dueMs: number;
+  nextProbeAtMs: number;
   /** When the oldest unanswered call was sent, or Infinity if there is none. */
   unansweredSinceMs: number;
 }
 
 export class FollowerReport {
   readonly #transport: Pick<Transport, "send">;
-  readonly #unansweredMs: number;
+  readonly #leaderUnreachableAfterMs: number;
   /** A clock that advances by ticks, so that a pause of this process is not blamed on the leader. */
   #nowMs = 0;
   #leaderProbes: LeaderProbes | null = null;
@@ -44,7 +44,7 @@ export class FollowerReport {
 
   constructor(transport: Pick<Transport, "send">, electionTimeoutMs: number) {
     this.#transport = transport;
-    this.#unansweredMs = Math.max(UNREACHABLE_AFTER_MS, electionTimeoutMs);
+    this.#leaderUnreachableAfterMs = Math.max(UNREACHABLE_AFTER_MS, electionTimeoutMs);
   }
 
   update(status: RaftStatus, elapsedMs: number): void {
@@ -54,9 +54,9 @@ export class FollowerReport {
       this.#lastDiskProgressMs = this.#nowMs;
     this.#durableIndex = durableIndex;
     this.#isWritingSlowly = this.#nowMs - this.#lastDiskProgressMs >= SLOW_WRITE_MS;
-    this.#callLeader(status);
+    this.#probeLeaderIfDue(status);
     this.#cannotCallLeader =
-      this.#nowMs - (this.#leaderProbes?.unansweredSinceMs ?? Infinity) >= this.#unansweredMs;
+      this.#nowMs - (this.#leaderProbes?.unansweredSinceMs ?? Infinity) >= this.#leaderUnreachableAfterMs;
   }
 
   get isWritingSlowly(): boolean {
@@ -67,16 +67,16 @@ export class FollowerReport {
     return this.#cannotCallLeader && term === this.#leaderProbes?.term;
   }
 
-  #callLeader({ id, leaderId, currentTerm: term, configuration }: RaftStatus): void {
+  #probeLeaderIfDue({ id, leaderId, currentTerm: term, configuration }: RaftStatus): void {
     if (leaderId === null || this.#leaderProbes?.term !== term) this.#leaderProbes = null;
     if (leaderId === null || leaderId === id) return;
     const calls = (this.#leaderProbes ??= {
       term,
-      dueMs: this.#nowMs + CALL_EVERY_MS,
+      nextProbeAtMs: this.#nowMs + LEADER_PROBE_INTERVAL_MS,
       unansweredSinceMs: Infinity,
     });
-    if (this.#nowMs < calls.dueMs) return;
-    calls.dueMs = Infinity;
+    if (this.#nowMs < calls.nextProbeAtMs) return;
+    calls.nextProbeAtMs = Infinity;
     // Test the connection with ReadIndex if this follower and the leader form a majority, because the leader can then
     // answer without heartbeats. After a failure, use "versions": every release answers it without waiting for its disk
     // or state machine, so no answer means that the leader is unreachable.
@@ -89,7 +89,7 @@ export class FollowerReport {
     calls.unansweredSinceMs = Math.min(calls.unansweredSinceMs, this.#nowMs);
     this.#transport.send(leaderId, request, (reply) => {
       const isAnswered = reply?.kind === "readIndexReply" ? reply.readIndex !== null : reply !== null;
-      calls.dueMs = this.#nowMs + (isAnswered ? CALL_EVERY_MS : RETRY_MS);
+      calls.nextProbeAtMs = this.#nowMs + (isAnswered ? LEADER_PROBE_INTERVAL_MS : RETRY_MS);
       if (isAnswered) calls.unansweredSinceMs = Infinity;
     });
   }

@@ -14,7 +14,7 @@
  * Earlier releases ignore these fields, and send none.
  */
 import { RaftKvError } from "../../../base/errors.ts";
-import { CORRUPT } from "../../kv/cluster-info.ts";
+import { CORRUPT_ALARM } from "../../kv/cluster-info.ts";
 import type { Command } from "../../kv/commands/command.ts";
 import type { MemberId, Term } from "../../raft/entry.ts";
 import type { AppendEntries, LogHistory, RequestVote } from "../../raft/message.ts";
@@ -23,8 +23,8 @@ import type { NodeContext } from "../node-parts.ts";
 import type { PeerReply, PeerRequest, SnapshotChunk } from "../peer-message.ts";
 import type { CommandOutcome } from "../pending-proposals.ts";
 import type { Transport } from "../transport.ts";
-import { alarmMemberOf } from "./corruption-alarms.ts";
-import { areForked, contradicts, HistoryReader } from "./log-history.ts";
+import { alarmMemberId } from "./corruption-alarms.ts";
+import { haveLogsDiverged, conflictsWithLeaderLog, HistoryReader } from "./log-history.ts";
 
 /** A peer counts as having a diverged log for this long after its last message that showed the divergence. */
 const CONFLICT_EXPIRY_MS = 10_000;
@@ -39,12 +39,12 @@ export class HistoryGuard {
   readonly transport: Transport;
   readonly #node: NodeContext;
   readonly #execute: (command: Command) => Promise<CommandOutcome>;
-  readonly #reader: HistoryReader;
+  readonly #logSummaryReader: HistoryReader;
   /** Distinguishes this process from other runs of the member, which may lead the same term after a disk rollback. */
   readonly #runId: number;
   #acceptedLeader: { readonly leaderId: MemberId; readonly term: Term; readonly runId: number } | null = null;
   /** The term in which each follower has confirmed that its log is consistent with this leader's. */
-  readonly #acceptedBy = new Map<MemberId, Term>();
+  readonly #acceptedTermByFollower = new Map<MemberId, Term>();
   /** For each member with a diverged log, its log checksum. The value is undefined until its CORRUPT alarm is committed. */
   readonly #divergedChecksums = new Map<MemberId, number | undefined>();
   readonly #lastConflictAtMs = new Map<MemberId, number>();
@@ -53,13 +53,13 @@ export class HistoryGuard {
     const { transport } = node;
     this.#node = node;
     this.#execute = execute;
-    this.#reader = new HistoryReader(node);
+    this.#logSummaryReader = new HistoryReader(node);
     this.#runId = node.runId ?? 0;
     this.transport = {
       send: (to, request, settle) => this.#send(to, request, settle),
       flush: () => transport.flush?.(),
       setPeers: (peers) => transport.setPeers(peers),
-      hold: (to, onEnd) => transport.hold(to, onEnd),
+      openIdleConnection: (to, onEnd) => transport.openIdleConnection(to, onEnd),
       reachPeers: () => transport.reachPeers?.() ?? 0,
       sinceProgressMs: (to) => transport.sinceProgressMs?.(to) ?? null,
       close: () => transport.close(),
@@ -67,17 +67,18 @@ export class HistoryGuard {
   }
 
   /** Returns whether a member has recently sent a history that conflicts with this member's. */
-  isContradictedBy(id: MemberId): boolean {
+  hasRecentConflictWith(id: MemberId): boolean {
     return this.#node.clock.nowMs() < (this.#lastConflictAtMs.get(id) ?? -Infinity) + CONFLICT_EXPIRY_MS;
   }
 
   /** Returns the rejection for a request from a diverged or unverified peer, or null if the node may handle it. */
-  refusalOf(request: PeerRequest): Promise<PeerReply> | null {
-    if (request.kind === "appendEntries") return this.isAccepted(request) ? null : this.#checkLeader(request);
+  rejectIfDiverged(request: PeerRequest): Promise<PeerReply> | null {
+    if (request.kind === "appendEntries")
+      return this.isFromAcceptedLeader(request) ? null : this.#checkLeader(request);
     if (request.kind === "requestVote") return this.#checkCandidate(request);
     if (
       request.kind === "snapshotChunk" &&
-      !this.isAccepted(request) &&
+      !this.isFromAcceptedLeader(request) &&
       request.term >= this.#node.raft.currentTerm
     )
       return Promise.reject(new RaftKvError("unavailable", "the history of this leader is not accepted"));
@@ -86,7 +87,7 @@ export class HistoryGuard {
     return null;
   }
 
-  isAccepted({ runId, term, leaderId }: AppendEntries | SnapshotChunk): boolean {
+  isFromAcceptedLeader({ runId, term, leaderId }: AppendEntries | SnapshotChunk): boolean {
     const known = this.#acceptedLeader;
     return (
       runId === undefined || (known?.runId === runId && known.term === term && known.leaderId === leaderId)
@@ -94,8 +95,8 @@ export class HistoryGuard {
   }
 
   #checkLeader({ history, leaderId, term, runId = 0 }: AppendEntries): Promise<PeerReply> | null {
-    const own = this.#reader.read();
-    if (history !== undefined && !contradicts(own, history)) {
+    const own = this.#logSummaryReader.read();
+    if (history !== undefined && !conflictsWithLeaderLog(own, history)) {
       // Do not record a leader of an earlier term as accepted: the Raft core will reject its request.
       if (term >= own.term) this.#acceptedLeader = { leaderId, term, runId };
       this.#lastConflictAtMs.delete(leaderId);
@@ -107,7 +108,7 @@ export class HistoryGuard {
   }
 
   #checkCandidate({ history, candidateId }: RequestVote): Promise<PeerReply> | null {
-    if (history === undefined || !areForked(this.#reader.read(), history)) return null;
+    if (history === undefined || !haveLogsDiverged(this.#logSummaryReader.read(), history)) return null;
     this.#recordDivergence(candidateId, history);
     return Promise.resolve({ kind: "requestVoteReply", term: 0, voteGranted: false });
   }
@@ -117,7 +118,7 @@ export class HistoryGuard {
     if (request.kind === "appendEntries") this.#sendEntries(to, request, settle);
     else if (request.kind === "snapshotChunk") transport.send(to, { ...request, runId: this.#runId }, settle);
     else if (request.kind === "requestVote")
-      transport.send(to, { ...request, history: this.#reader.read() }, settle);
+      transport.send(to, { ...request, history: this.#logSummaryReader.read() }, settle);
     else if (request.kind === "readIndex" && this.#acceptedLeader?.leaderId === to)
       transport.send(to, { ...request, runId: this.#acceptedLeader.runId }, settle);
     else transport.send(to, request, settle);
@@ -126,9 +127,9 @@ export class HistoryGuard {
   #sendEntries(to: MemberId, request: AppendEntries, settle: ReplyCallback): void {
     const { kind, term, leaderId, prevLogIndex, prevLogTerm, entries, leaderCommit, round } = request;
     const history =
-      this.#acceptedBy.get(to) === term
+      this.#acceptedTermByFollower.get(to) === term
         ? undefined
-        : { ...this.#reader.read(), term, outvoted: this.#divergedChecksums.get(to) };
+        : { ...this.#logSummaryReader.read(), term, outvoted: this.#divergedChecksums.get(to) };
     // Spreading the request would cost several times as much.
     const guarded: AppendEntries = {
       kind,
@@ -146,12 +147,12 @@ export class HistoryGuard {
     this.#node.transport.send(to, guarded, (reply) => {
       const refusing = reply?.kind === "appendEntriesReply" ? reply.history : undefined;
       if (reply === null || refusing !== undefined) {
-        this.#acceptedBy.delete(to);
+        this.#acceptedTermByFollower.delete(to);
         if (refusing !== undefined) this.#raiseAlarmIfDiverged(to, refusing);
         return settle(null);
       }
       if (history !== undefined) {
-        this.#acceptedBy.set(to, term);
+        this.#acceptedTermByFollower.set(to, term);
         this.#divergedChecksums.delete(to);
         this.#lastConflictAtMs.delete(to);
       }
@@ -160,7 +161,11 @@ export class HistoryGuard {
   }
 
   #raiseAlarmIfDiverged(id: MemberId, history: LogHistory): void {
-    if (this.#node.raft.status().role !== "leader" || !contradicts(history, this.#reader.read())) return;
+    if (
+      this.#node.raft.status().role !== "leader" ||
+      !conflictsWithLeaderLog(history, this.#logSummaryReader.read())
+    )
+      return;
     this.#recordDivergence(id, history);
     if (
       this.#divergedChecksums.has(id) &&
@@ -168,7 +173,7 @@ export class HistoryGuard {
     )
       return;
     this.#divergedChecksums.set(id, undefined);
-    const alarm = { member: alarmMemberOf(id), type: CORRUPT, isAutomatic: true };
+    const alarm = { member: alarmMemberId(id), type: CORRUPT_ALARM, isAutomatic: true };
     const change = { kind: "alarm", alarm, isActive: true } as const;
     void this.#execute({ kind: "clusterInfo", change, request: null, routed: null }).then((outcome) =>
       "result" in outcome
@@ -178,7 +183,8 @@ export class HistoryGuard {
   }
 
   #recordDivergence(id: MemberId, { commitIndex }: LogHistory): void {
-    if (!this.isContradictedBy(id)) this.#node.onEvent({ kind: "otherHistory", memberId: id, commitIndex });
+    if (!this.hasRecentConflictWith(id))
+      this.#node.onEvent({ kind: "otherHistory", memberId: id, commitIndex });
     this.#lastConflictAtMs.set(id, this.#node.clock.nowMs());
   }
 }

@@ -22,14 +22,14 @@ const CHECK_EVERY_MS = 100;
 /** How long replication may stall before the leader steps down. With an election of up to 2 s, service resumes within 5 s. */
 const STALL_TIMEOUT_MS = 2500;
 /** The cooldown between two resignations ends early once a leader has been healthy for this many times `#stallTimeoutMs`. */
-const HEALTHY_AFTER_TIMEOUTS = 2;
+const STALL_TIMEOUTS_UNTIL_HEALTHY = 2;
 /** The minimum time between two resignations of this member, as a multiple of `#stallTimeoutMs`. By default it is one minute. */
-const COOLDOWN_TIMEOUTS = 24;
+const COOLDOWN_IN_STALL_TIMEOUTS = 24;
 
 /** How long replication to a follower has been stuck at `matchIndex`. */
-interface ReplicationWait {
+interface ReplicationStall {
   readonly matchIndex: LogIndex;
-  readonly ms: number;
+  readonly stalledForMs: number;
 }
 
 type Parts = Pick<NodeContext, "raft" | "raftOptions" | "tickMs" | "transport" | "onEvent" | "wake">;
@@ -40,14 +40,14 @@ export class LeaderFitness {
   readonly #parts: Parts;
   readonly #stallTimeoutMs: number;
   /** The latest reply of each follower to a heartbeat. */
-  readonly #replies = new Map<MemberId, AppendEntriesReply>();
-  #waits = new Map<MemberId, ReplicationWait>();
+  readonly #lastHeartbeatReplies = new Map<MemberId, AppendEntriesReply>();
+  #stallsByFollower = new Map<MemberId, ReplicationStall>();
   #term: Term = 0;
   #sinceLastCheckMs = 0;
   /** For how long this term has had a leader without a known fault. */
-  #healthyMs = 0;
+  #leaderHealthyForMs = 0;
   /** The remaining cooldown before this member may give up leadership again. */
-  #cooldownMs = 0;
+  #resignCooldownMs = 0;
 
   constructor(parts: Parts) {
     const electionTimeoutMs = parts.raftOptions.electionTimeoutMaxTicks * parts.tickMs;
@@ -57,7 +57,7 @@ export class LeaderFitness {
   }
 
   heartbeatAnswered(from: MemberId, reply: AppendEntriesReply): void {
-    this.#replies.set(from, reply);
+    this.#lastHeartbeatReplies.set(from, reply);
   }
 
   tick(): void {
@@ -72,15 +72,18 @@ export class LeaderFitness {
     this.report.update(status, elapsedMs);
     if (status.currentTerm !== this.#term) {
       this.#term = status.currentTerm;
-      this.#healthyMs = 0;
-      this.#waits.clear();
+      this.#leaderHealthyForMs = 0;
+      this.#stallsByFollower.clear();
     }
     const why = status.role === "leader" ? this.#detectFault(status, elapsedMs) : null;
-    this.#healthyMs = why === null && status.leaderId !== null ? this.#healthyMs + elapsedMs : 0;
-    this.#cooldownMs =
-      this.#healthyMs >= HEALTHY_AFTER_TIMEOUTS * this.#stallTimeoutMs ? 0 : this.#cooldownMs - elapsedMs;
-    if (why === null || this.#cooldownMs > 0) return;
-    this.#cooldownMs = COOLDOWN_TIMEOUTS * this.#stallTimeoutMs;
+    this.#leaderHealthyForMs =
+      why === null && status.leaderId !== null ? this.#leaderHealthyForMs + elapsedMs : 0;
+    this.#resignCooldownMs =
+      this.#leaderHealthyForMs >= STALL_TIMEOUTS_UNTIL_HEALTHY * this.#stallTimeoutMs
+        ? 0
+        : this.#resignCooldownMs - elapsedMs;
+    if (why === null || this.#resignCooldownMs > 0) return;
+    this.#resignCooldownMs = COOLDOWN_IN_STALL_TIMEOUTS * this.#stallTimeoutMs;
     onEvent({ kind: "givingWay", term: this.#term, why });
     raft.resignLeadership(why === "followersCannotCall" ? "transfer" : "stepDown");
     wake();
@@ -91,27 +94,27 @@ export class LeaderFitness {
     elapsedMs: number,
   ): LeaderFault | null {
     let isAnyCutOff = false;
-    for (const reply of this.#replies.values()) isAnyCutOff ||= reply.cannotCallLeader === true;
+    for (const reply of this.#lastHeartbeatReplies.values()) isAnyCutOff ||= reply.cannotCallLeader === true;
     // If the whole log is committed, replication to a majority cannot be stalled.
     if (commitIndex === lastLogIndex && !isAnyCutOff) {
-      if (this.#waits.size > 0) this.#waits.clear();
+      if (this.#stallsByFollower.size > 0) this.#stallsByFollower.clear();
       return null;
     }
-    const waits = new Map<MemberId, ReplicationWait>();
+    const waits = new Map<MemberId, ReplicationStall>();
     let cutOff = 0;
     let starved = 0;
     for (const { id, matchIndex } of this.#parts.raft.successors) {
-      const reply = this.#replies.get(id);
+      const reply = this.#lastHeartbeatReplies.get(id);
       if (reply?.term !== this.#term) continue;
       if (reply.cannotCallLeader === true) cutOff += 1;
       if (matchIndex === lastLogIndex || reply.isWritingSlowly === true) continue;
-      const before = this.#waits.get(id);
-      const waitedMs = before?.matchIndex === matchIndex ? before.ms + elapsedMs : 0;
+      const before = this.#stallsByFollower.get(id);
+      const waitedMs = before?.matchIndex === matchIndex ? before.stalledForMs + elapsedMs : 0;
       const ms = Math.min(waitedMs, this.#parts.transport.sinceProgressMs?.(id) ?? Infinity);
-      waits.set(id, { matchIndex, ms });
+      waits.set(id, { matchIndex, stalledForMs: ms });
       if (ms >= this.#stallTimeoutMs) starved += 1;
     }
-    this.#waits = waits;
+    this.#stallsByFollower = waits;
     const needed = majority(Math.max(1, votersOf(configuration).length));
     if (starved >= needed) return "entriesDoNotArrive";
     return cutOff >= needed ? "followersCannotCall" : null;

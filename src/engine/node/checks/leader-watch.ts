@@ -22,20 +22,20 @@ interface WatchedLeader {
   readonly term: Term;
   /** Closes the idle connection that monitors the leader. It is null while no connection is open. */
   close: (() => void) | null;
-  openedTick: number;
-  closedTick: number;
+  connectedAtTick: number;
+  disconnectedAtTick: number;
 }
 
 interface Parts extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
   readonly raftOptions: Pick<RaftOptions, "heartbeatTicks">;
-  readonly transport: Pick<Transport, "hold" | "send">;
+  readonly transport: Pick<Transport, "openIdleConnection" | "send">;
   /** Runs the ticks that the node has skipped while it was idle, and requests a turn. */
   readonly catchUp: () => void;
 }
 
 export class LeaderWatch {
   readonly #parts: Parts;
-  #watched: WatchedLeader | null = null;
+  #watchedLeader: WatchedLeader | null = null;
   #nowTick = 0;
 
   constructor(parts: Parts) {
@@ -45,17 +45,23 @@ export class LeaderWatch {
   tick(): void {
     this.#nowTick += 1;
     const { id, leaderId, currentTerm: term } = this.#parts.raft.status();
-    if (leaderId === id || this.#watched?.term !== term) this.stop();
+    if (leaderId === id || this.#watchedLeader?.term !== term) this.stop();
     if (leaderId === null || leaderId === id) return;
-    this.#watched ??= { id: leaderId, term, close: null, openedTick: -Infinity, closedTick: -Infinity };
-    const watched = this.#watched;
-    const isDue = (this.#nowTick - watched.openedTick) * this.#parts.tickMs >= RETRY_MS;
-    if (watched.close === null && (isDue || this.#isSuspect(watched))) this.#connect(watched);
+    this.#watchedLeader ??= {
+      id: leaderId,
+      term,
+      close: null,
+      connectedAtTick: -Infinity,
+      disconnectedAtTick: -Infinity,
+    };
+    const watched = this.#watchedLeader;
+    const isDue = (this.#nowTick - watched.connectedAtTick) * this.#parts.tickMs >= RETRY_MS;
+    if (watched.close === null && (isDue || this.#isLeaderCrashSuspected(watched))) this.#connect(watched);
   }
 
   stop(): void {
-    this.#watched?.close?.();
-    this.#watched = null;
+    this.#watchedLeader?.close?.();
+    this.#watchedLeader = null;
   }
 
   /**
@@ -63,33 +69,35 @@ export class LeaderWatch {
    * monitoring connection closed within the last few ticks. Those ticks are needed because a dead leader's last
    * messages can arrive after the first refusal, and make this member follow it again.
    */
-  #isSuspect({ closedTick }: WatchedLeader): boolean {
+  #isLeaderCrashSuspected({ disconnectedAtTick }: WatchedLeader): boolean {
     const { raft, raftOptions } = this.#parts;
     const overdueTicks = raftOptions.heartbeatTicks + 2;
-    return this.#nowTick - closedTick < overdueTicks || raft.silentTicks >= overdueTicks;
+    return this.#nowTick - disconnectedAtTick < overdueTicks || raft.leaderSilenceTicks >= overdueTicks;
   }
 
   #connect(watched: WatchedLeader): void {
-    watched.openedTick = this.#nowTick;
-    watched.close = this.#parts.transport.hold(watched.id, (end) => this.#onConnectionEnd(watched, end));
+    watched.connectedAtTick = this.#nowTick;
+    watched.close = this.#parts.transport.openIdleConnection(watched.id, (end) =>
+      this.#onConnectionEnd(watched, end),
+    );
   }
 
   #onConnectionEnd(watched: WatchedLeader, end: ConnectionEnd): void {
     this.#parts.catchUp();
-    if (this.#watched !== watched) return;
+    if (this.#watchedLeader !== watched) return;
     watched.close = null;
-    if (end === "refused" && this.#isSuspect(watched)) this.#reportLeaderGone(watched);
+    if (end === "refused" && this.#isLeaderCrashSuspected(watched)) this.#reportLeaderGone(watched);
     if (end !== "closed") return;
-    watched.closedTick = this.#nowTick;
+    watched.disconnectedAtTick = this.#nowTick;
     // At most one attempt per tick, in case the leader closes every connection at once.
-    if (watched.openedTick < this.#nowTick) this.#connect(watched);
+    if (watched.connectedAtTick < this.#nowTick) this.#connect(watched);
     this.#parts.transport.send(watched.id, { kind: "readIndex" }, (reply) => {
       if (reply?.kind === "readIndexReply" && reply.readIndex === null) this.#reportLeaderGone(watched);
     });
   }
 
   #reportLeaderGone(watched: WatchedLeader): void {
-    if (this.#watched !== watched) return;
+    if (this.#watchedLeader !== watched) return;
     this.#parts.raft.leaderGone(watched.id, watched.term);
     this.#parts.wake();
   }

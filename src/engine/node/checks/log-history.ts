@@ -1,5 +1,5 @@
 /** Summarizes a member's log, and compares two summaries to detect diverged histories (rule D5). */
-import { firstWhere } from "../../../base/bisect.ts";
+import { binarySearchFirst } from "../../../base/bisect.ts";
 import { LINEAGE_VERSION } from "../../kv/cluster-version.ts";
 import { LineageRecorder, MAX_LINEAGE_SAMPLES, sampleChecksumAt } from "../../kv/state/lineage.ts";
 import type { LogIndex, Term } from "../../raft/entry.ts";
@@ -12,8 +12,11 @@ const MAX_TERMS = 256;
 export class HistoryReader {
   readonly #node: Pick<NodeContext, "raft" | "machine">;
   /** Caches the lineage (running checksum) over the unapplied entries, so that each entry is read only once. */
-  #tail: { readonly index: LogIndex; readonly term: Term | null; readonly recorder: LineageRecorder } | null =
-    null;
+  #unappliedLineageCache: {
+    readonly index: LogIndex;
+    readonly term: Term | null;
+    readonly recorder: LineageRecorder;
+  } | null = null;
 
   constructor(node: Pick<NodeContext, "raft" | "machine">) {
     this.#node = node;
@@ -25,30 +28,30 @@ export class HistoryReader {
       currentTerm: term,
       commitIndex,
       firstLogIndex,
-      windowStart,
+      firstCachedIndex,
       lastLogIndex: lastIndex,
     } = raft.status();
-    const tail = this.#tail;
+    const tail = this.#unappliedLineageCache;
     const isValid =
       tail !== null && tail.index > machine.appliedIndex && raft.termAt(tail.index) === tail.term;
     const recorder = isValid ? tail.recorder : new LineageRecorder(machine.lineage);
     let index = isValid ? tail.index : machine.appliedIndex;
     // Add the unapplied entries to the log's running checksum, if the cluster version has that checksum. The entries
     // must be in memory, which they are not during log replay or just before a snapshot is installed.
-    if (machine.clusterInfo.version >= LINEAGE_VERSION && index + 1 >= windowStart)
+    if (machine.clusterInfo.version >= LINEAGE_VERSION && index + 1 >= firstCachedIndex)
       for (; index < lastIndex; index++) recorder.add(raft.entryAt(index + 1));
-    this.#tail = { index, term: raft.termAt(index), recorder };
-    const { waypoints, checksum } = recorder.present;
-    const terms = this.#terms(Math.max(1, firstLogIndex - 1), lastIndex);
-    return { term, commitIndex, lastIndex, coveredIndex: index, checksum, waypoints, terms };
+    this.#unappliedLineageCache = { index, term: raft.termAt(index), recorder };
+    const { samples, checksum } = recorder.current;
+    const terms = this.#termRunsBetween(Math.max(1, firstLogIndex - 1), lastIndex);
+    return { term, commitIndex, lastIndex, coveredIndex: index, checksum, waypoints: samples, terms };
   }
 
-  #terms(from: LogIndex, to: LogIndex): readonly TermRun[] {
+  #termRunsBetween(from: LogIndex, to: LogIndex): readonly TermRun[] {
     const { raft } = this.#node;
     const runs: TermRun[] = [];
     for (let last = to; last >= from && runs.length < MAX_TERMS;) {
       const term = raft.termAt(last) ?? 0;
-      const first = firstWhere(from, last, (index) => raft.termAt(index) === term);
+      const first = binarySearchFirst(from, last, (index) => raft.termAt(index) === term);
       runs.push({ term, first, last });
       last = first - 1;
     }
@@ -57,12 +60,12 @@ export class HistoryReader {
 }
 
 /** Returns whether two logs have committed different entries, or differ up to an entry with the same index and term. */
-export function areForked(a: LogHistory, b: LogHistory): boolean {
+export function haveLogsDiverged(a: LogHistory, b: LogHistory): boolean {
   return (
-    differUpTo(a, b, Math.min(a.commitIndex, b.commitIndex)) ||
+    logsDifferUpTo(a, b, Math.min(a.commitIndex, b.commitIndex)) ||
     a.terms.some(({ term, first, last }) => {
       const other = b.terms.find((each) => each.term === term && each.first <= last && each.last >= first);
-      return other !== undefined && differUpTo(a, b, Math.min(last, other.last));
+      return other !== undefined && logsDifferUpTo(a, b, Math.min(last, other.last));
     })
   );
 }
@@ -71,20 +74,23 @@ export function areForked(a: LogHistory, b: LogHistory): boolean {
  * Returns whether a member must not follow a leader: their logs are forked, or the leader lacks entries that are committed or of its
  * own term. Missing entries prove data loss only if the leader's summary is newer than the member's, because the leader's log keeps growing.
  */
-export function contradicts(member: LogHistory, leader: LogHistory): boolean {
-  if (areForked(member, leader)) return true;
+export function conflictsWithLeaderLog(member: LogHistory, leader: LogHistory): boolean {
+  if (haveLogsDiverged(member, leader)) return true;
   if (member.term > leader.term) return false;
   const needed = member.terms[0]?.term === leader.term ? member.lastIndex : member.commitIndex;
-  return needed > leader.lastIndex || differUpTo(member, leader, needed);
+  return needed > leader.lastIndex || logsDifferUpTo(member, leader, needed);
 }
 
 /** Returns whether two logs provably differ at or before `index`. */
-function differUpTo(a: LogHistory, b: LogHistory, index: LogIndex): boolean {
+function logsDifferUpTo(a: LogHistory, b: LogHistory, index: LogIndex): boolean {
   const covered = Math.min(index, a.coveredIndex, b.coveredIndex);
-  return differ(termAt(a, index), termAt(b, index)) || differ(checksumAt(a, covered), checksumAt(b, covered));
+  return (
+    areKnownAndDifferent(termAt(a, index), termAt(b, index)) ||
+    areKnownAndDifferent(checksumAt(a, covered), checksumAt(b, covered))
+  );
 }
 
-function differ(a: number | null, b: number | null): boolean {
+function areKnownAndDifferent(a: number | null, b: number | null): boolean {
   return a !== null && b !== null && a !== b;
 }
 

@@ -7,7 +7,7 @@ import type { MemberId } from "../../raft/entry.ts";
  * The cause of a stall: "disk" if a write to this server's disk hangs, or "commit" if this leader cannot get an entry
  * committed.
  */
-export type Stall = "disk" | "commit";
+export type StallCause = "disk" | "commit";
 
 export class NodeHealth {
   /** When this member last led, or had a message from a leader; null if it never has. */
@@ -23,7 +23,8 @@ export class NodeHealth {
   tick(): void {
     const { raft, clock, tickMs, raftOptions } = this.#context;
     if (raft.leaderId === null) return;
-    this.leaderSeenMs = clock.nowMs() - (raft.leaderId === raftOptions.id ? 0 : raft.silentTicks * tickMs);
+    this.leaderSeenMs =
+      clock.nowMs() - (raft.leaderId === raftOptions.id ? 0 : raft.leaderSilenceTicks * tickMs);
   }
 
   /**
@@ -34,19 +35,22 @@ export class NodeHealth {
     const { raft, tickMs } = this.#context;
     return new Map(
       raft
-        .contacts()
-        .map(({ id, silentTicks, hasReplied }) => [id, { silentMs: silentTicks * tickMs, hasReplied }]),
+        .followerContacts()
+        .map(({ id, leaderSilenceTicks, hasReplied }) => [
+          id,
+          { silentMs: leaderSilenceTicks * tickMs, hasReplied },
+        ]),
     );
   }
 
-  get stall(): Stall | null {
+  get stall(): StallCause | null {
     if (this.#context.raft.status().diskStalled) return "disk";
     return this.#proposer.writes.hasOverdue ? "commit" : null;
   }
 
   /** The number of damaged values for which no intact copy has arrived yet. */
   get damagedValues(): number {
-    return this.#context.machine.store.segments.damaged.missing.size;
+    return this.#context.machine.store.segments.damaged.unrepaired.size;
   }
 
   /** The size of the latest snapshot, with its segments; 0 if there is none. */
@@ -56,7 +60,7 @@ export class NodeHealth {
 
   /** Whether the disk is nearly full, apart from the reserve file. */
   get isDiskShort(): boolean {
-    return this.#context.diskSpace.isShort;
+    return this.#context.diskSpace.isNearlyFull;
   }
 
   get keyCount(): number {

@@ -28,43 +28,46 @@ export class PeerReconnectWatch {
    * The number of reachable peers at the last poll. An increase triggers an election, so it is set to Infinity to
    * prevent one while there is a leader or a candidate.
    */
-  #reachablePeers = 0;
+  #reachablePeerCount = 0;
   /**
    * Whether this member may campaign early while another candidate's election is undecided. It may do so once per
    * leaderless period, because with slow disks, candidates could otherwise interrupt each other forever.
    */
   #mayPreemptCandidate = true;
-  #waitTicks: number;
+  #campaignDelayTicks: number;
 
   constructor(parts: Parts) {
     this.#parts = parts;
     this.#term = parts.raft.status().currentTerm;
     this.#hasVoted = parts.raft.status().votedFor !== null;
-    this.#waitTicks = Math.floor(STARTUP_DELAY_MS / parts.tickMs);
+    this.#campaignDelayTicks = Math.floor(STARTUP_DELAY_MS / parts.tickMs);
   }
 
   tick(): void {
     const { raft, raftOptions, transport, wake } = this.#parts;
     const { leaderId, currentTerm, votedFor, configuration } = raft.status();
-    if (currentTerm !== this.#term) this.#awaitCandidate(currentTerm);
+    if (currentTerm !== this.#term) this.#delayCampaignForNewTerm(currentTerm);
     if (votedFor !== null && !this.#hasVoted) {
       // After voting, give the candidate a full election timeout, because disks may be slow.
-      this.#waitTicks = raftOptions.electionTimeoutMinTicks;
-      this.#reachablePeers = Infinity;
+      this.#campaignDelayTicks = raftOptions.electionTimeoutMinTicks;
+      this.#reachablePeerCount = Infinity;
     }
     this.#hasVoted = votedFor !== null;
-    this.#waitTicks = Math.max(0, this.#waitTicks - 1);
+    this.#campaignDelayTicks = Math.max(0, this.#campaignDelayTicks - 1);
     if (leaderId !== null) {
-      this.#reachablePeers = Infinity;
+      this.#reachablePeerCount = Infinity;
       this.#mayPreemptCandidate = true;
     }
-    if (leaderId !== null || this.#waitTicks > 0) return;
-    const before = this.#reachablePeers;
-    this.#reachablePeers = transport.reachPeers?.() ?? 0;
+    if (leaderId !== null || this.#campaignDelayTicks > 0) return;
+    const before = this.#reachablePeerCount;
+    this.#reachablePeerCount = transport.reachPeers?.() ?? 0;
     // Wait for a reachable majority: a candidate that cannot win would deny the pre-votes of those that can.
-    if (this.#reachablePeers <= before || 2 * (this.#reachablePeers + 1) <= votersOf(configuration).length)
+    if (
+      this.#reachablePeerCount <= before ||
+      2 * (this.#reachablePeerCount + 1) <= votersOf(configuration).length
+    )
       return;
-    raft.memberReturned();
+    raft.peerReconnected();
     wake();
   }
 
@@ -72,11 +75,11 @@ export class PeerReconnectWatch {
    * Gives the candidate of a new term a short time to win before this member campaigns. The time is short because a
    * candidate that does not get this member's vote has an older log, and may lose.
    */
-  #awaitCandidate(term: Term): void {
+  #delayCampaignForNewTerm(term: Term): void {
     this.#term = term;
     this.#hasVoted = false;
-    this.#waitTicks = 3 * this.#parts.raftOptions.heartbeatTicks;
-    this.#reachablePeers = this.#mayPreemptCandidate ? 0 : Infinity;
+    this.#campaignDelayTicks = 3 * this.#parts.raftOptions.heartbeatTicks;
+    this.#reachablePeerCount = this.#mayPreemptCandidate ? 0 : Infinity;
     this.#mayPreemptCandidate = false;
   }
 }

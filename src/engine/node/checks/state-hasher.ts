@@ -11,15 +11,15 @@ export interface IndexedHash {
   readonly hash: string;
 }
 
-interface Waiter {
+interface HashWaiter {
   index: LogIndex;
-  hashing: StateHash | null;
+  hashInProgress: StateHash | null;
   readonly resolve: (hash: IndexedHash | null) => void;
 }
 
-interface Job {
+interface HashJob {
   readonly request: HashState;
-  hashing: StateHash | null;
+  hashInProgress: StateHash | null;
   hash: string | null;
 }
 
@@ -29,9 +29,9 @@ interface Job {
  */
 export class StateHasher {
   readonly #node: Pick<NodeContext, "machine" | "clock">;
-  #job: Job | null = null;
+  #job: HashJob | null = null;
   #lastHash: IndexedHash | null = null;
-  readonly #waiters = new Set<Waiter>();
+  readonly #waiters = new Set<HashWaiter>();
 
   constructor(node: Pick<NodeContext, "machine" | "clock">) {
     this.#node = node;
@@ -45,8 +45,8 @@ export class StateHasher {
       // A partly applied entry has already changed the state, so it counts as applied.
       const begunIndex = isApplying ? appliedIndex + 1 : appliedIndex;
       if (index < begunIndex) return { kind: "hashStateReply", hash: "", isPast: true };
-      this.#job?.hashing?.release();
-      this.#job = { request, hashing: null, hash: null };
+      this.#job?.hashInProgress?.release();
+      this.#job = { request, hashInProgress: null, hash: null };
       this.applied(appliedIndex);
     }
     return { kind: "hashStateReply", hash: this.#job.hash ?? "", isPast: false };
@@ -58,28 +58,28 @@ export class StateHasher {
    */
   hashWithoutKeys(index: LogIndex): Promise<IndexedHash | null> {
     return new Promise((resolve) => {
-      const waiter: Waiter = { index, hashing: null, resolve };
+      const waiter: HashWaiter = { index, hashInProgress: null, resolve };
       this.#waiters.add(waiter);
-      this.#serveWaiters();
+      this.#startHashingForWaiters();
       this.#node.clock.setTimer(APPLY_TIMEOUT_MS, () => {
         waiter.index = 0;
-        this.#serveWaiters();
+        this.#startHashingForWaiters();
       });
     });
   }
 
   /** Starts any hashing that was requested for the entry just applied. */
   applied(index: LogIndex): void {
-    if (this.#waiters.size > 0) this.#serveWaiters();
+    if (this.#waiters.size > 0) this.#startHashingForWaiters();
     const job = this.#job;
     if (job?.request.index !== index) return;
-    job.hashing = this.#node.machine.hash();
-    this.#continue(job, job.hashing);
+    job.hashInProgress = this.#node.machine.hash();
+    this.#scheduleHashStep(job, job.hashInProgress);
   }
 
   /** Cancels all hashing, before the state is replaced or the node stops. */
   cancel(): void {
-    this.#job?.hashing?.release();
+    this.#job?.hashInProgress?.release();
     this.#job = null;
     for (const waiter of this.#waiters) this.#settle(waiter, null);
   }
@@ -98,12 +98,12 @@ export class StateHasher {
     );
   }
 
-  #serveWaiters(): void {
+  #startHashingForWaiters(): void {
     const { machine, clock } = this.#node;
     const index = machine.appliedIndex;
     for (const waiter of this.#waiters) {
-      if (machine.isApplying || waiter.hashing !== null || waiter.index > index) continue;
-      const hashing = (waiter.hashing = machine.hash(false));
+      if (machine.isApplying || waiter.hashInProgress !== null || waiter.index > index) continue;
+      const hashing = (waiter.hashInProgress = machine.hash(false));
       const step = (): void => {
         if (!this.#waiters.has(waiter)) return;
         const hash = hashing.step();
@@ -114,19 +114,19 @@ export class StateHasher {
     }
   }
 
-  #settle(waiter: Waiter, hash: IndexedHash | null): void {
+  #settle(waiter: HashWaiter, hash: IndexedHash | null): void {
     this.#waiters.delete(waiter);
-    waiter.hashing?.release();
+    waiter.hashInProgress?.release();
     waiter.resolve(hash);
   }
 
-  #continue(job: Job, hashing: StateHash): void {
+  #scheduleHashStep(job: HashJob, hashing: StateHash): void {
     this.#node.clock.defer(() => {
       if (this.#job !== job) return;
       job.hash = hashing.step();
-      if (job.hash === null) return this.#continue(job, hashing);
+      if (job.hash === null) return this.#scheduleHashStep(job, hashing);
       hashing.release();
-      job.hashing = null;
+      job.hashInProgress = null;
       this.#lastHash = { index: job.request.index, hash: job.hash };
     });
   }

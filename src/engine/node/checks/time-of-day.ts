@@ -14,7 +14,7 @@ import type { NodeContext } from "../node-parts.ts";
  * If the leader's wall clock is further than this from the voters' median, the median is used. The margin allows for
  * delayed replies, which make a follower's clock seem behind.
  */
-const TOLERANCE_MS = 2000;
+const MAX_CLOCK_SKEW_MS = 2000;
 /** Changes of a peer's clock offset below this are ignored as noise. */
 const JITTER_MS = 10;
 
@@ -26,7 +26,7 @@ type Context = Pick<NodeContext, "timeOfDay" | "onEvent"> & {
 export class TimeOfDay {
   readonly #node: Context;
   /** The offset of each peer's wall clock from this member's monotonic clock. */
-  readonly #offsets = new Map<MemberId, number>();
+  readonly #peerClockOffsetsMs = new Map<MemberId, number>();
   /**
    * The wall-clock offsets of the two peers around the median. If this member's offset lies between them, its own clock
    * is the median.
@@ -35,7 +35,7 @@ export class TimeOfDay {
   #upperMedianOffsetMs = Infinity;
   /** The configuration for which the median was last computed. */
   #configuration: RaftStatus["configuration"] = [];
-  #usesMedian = false;
+  #usesMedianClock = false;
 
   constructor(node: Context) {
     this.#node = node;
@@ -46,22 +46,22 @@ export class TimeOfDay {
     const { timeOfDay, clock, onEvent } = this.#node;
     if (timeOfDay === undefined) return null;
     // Recompute the median, so that the clock of a removed member stops counting.
-    if (this.#usesMedian) this.#findMedian();
+    if (this.#usesMedianClock) this.#findMedian();
     const ownMs = timeOfDay();
     const steadyMs = clock.nowMs();
     const medianMs = Math.min(
       Math.max(ownMs, steadyMs + this.#lowerMedianOffsetMs),
       steadyMs + this.#upperMedianOffsetMs,
     );
-    const isOverruled = Math.abs(ownMs - medianMs) > TOLERANCE_MS;
-    if (isOverruled && !this.#usesMedian)
+    const isOverruled = Math.abs(ownMs - medianMs) > MAX_CLOCK_SKEW_MS;
+    if (isOverruled && !this.#usesMedianClock)
       onEvent({ kind: "clockDiffers", aheadMs: Math.round(ownMs - medianMs) });
-    this.#usesMedian = isOverruled;
+    this.#usesMedianClock = isOverruled;
     return Math.max(1, Math.floor(isOverruled ? medianMs : ownMs));
   }
 
   /** This machine's uncorrected wall-clock time, for replies and statuses. */
-  get ownMs(): number | undefined {
+  get localWallClockMs(): number | undefined {
     const { timeOfDay } = this.#node;
     return timeOfDay === undefined ? undefined : Math.floor(timeOfDay());
   }
@@ -70,16 +70,16 @@ export class TimeOfDay {
   recordPeerTime(from: MemberId, timeMs: number | undefined): void {
     if (timeMs === undefined || !Number.isSafeInteger(timeMs)) return;
     const offset = timeMs - this.#node.clock.nowMs();
-    const isSame = Math.abs(offset - (this.#offsets.get(from) ?? Infinity)) < JITTER_MS;
+    const isSame = Math.abs(offset - (this.#peerClockOffsetsMs.get(from) ?? Infinity)) < JITTER_MS;
     if (isSame && this.#node.raft.status().configuration === this.#configuration) return;
-    this.#offsets.set(from, offset);
+    this.#peerClockOffsetsMs.set(from, offset);
     this.#findMedian();
   }
 
   #findMedian(): void {
     this.#configuration = this.#node.raft.status().configuration;
     const latestFirst = this.#configuration
-      .flatMap(({ id, voter }) => (voter ? (this.#offsets.get(id) ?? []) : []))
+      .flatMap(({ id, voter }) => (voter ? (this.#peerClockOffsetsMs.get(id) ?? []) : []))
       .toSorted((a, b) => b - a);
     const middle = Math.floor((latestFirst.length + 1) / 2);
     this.#upperMedianOffsetMs = latestFirst[middle - 1] ?? Infinity;

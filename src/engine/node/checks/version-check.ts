@@ -18,17 +18,17 @@ const POLL_INTERVAL_MS = 250;
  * A poll of the members' versions is discarded if it takes longer than this, because a member may have been downgraded
  * since it answered.
  */
-const MAX_ROUND_MS = 2000;
+const MAX_POLL_DURATION_MS = 2000;
 
 export class VersionCheck {
   readonly #node: NodeContext;
   readonly #propose: (command: Command) => Promise<unknown>;
-  #isBusy = false;
-  #notBeforeMs = 0;
+  #isPollInFlight = false;
+  #nextPollAtMs = 0;
   #hasLeaderAnswered = false;
   #loggedVersion: number;
   /** The commit index at the previous version poll. A member that has not applied it counts as lagging. */
-  #earlierCommit: LogIndex = 0;
+  #commitIndexAtLastPoll: LogIndex = 0;
 
   constructor(node: NodeContext, propose: (command: Command) => Promise<unknown>) {
     this.#node = node;
@@ -36,18 +36,23 @@ export class VersionCheck {
     this.#loggedVersion = node.machine.clusterInfo.version;
   }
 
-  get #supported(): number {
+  get #supportedVersion(): number {
     return this.#node.supportedVersion?.() ?? SUPPORTED_VERSION;
   }
 
   reply(): VersionsReply {
     const { clusterInfo, appliedIndex } = this.#node.machine;
-    return { kind: "versionsReply", cluster: clusterInfo.version, supported: this.#supported, appliedIndex };
+    return {
+      kind: "versionsReply",
+      cluster: clusterInfo.version,
+      supported: this.#supportedVersion,
+      appliedIndex,
+    };
   }
 
   /** Stops the node, and returns true, if this program does not support the cluster version. */
   stopIfUnsupported(version: number): boolean {
-    const error = tooOldError(version, this.#supported);
+    const error = tooOldError(version, this.#supportedVersion);
     if (error !== null) this.#node.fail(error);
     return error !== null;
   }
@@ -63,18 +68,18 @@ export class VersionCheck {
     this.#loggedVersion = version;
     const { role, leaderId, noopIndex } = status;
     if (role !== "leader") {
-      if (!this.#hasLeaderAnswered && leaderId !== null) this.#run(() => this.#askLeader(leaderId));
-    } else if (version < this.#supported && noopIndex !== null && machine.appliedIndex >= noopIndex) {
-      this.#run(() => this.#tryRaiseVersion(status, noopIndex));
+      if (!this.#hasLeaderAnswered && leaderId !== null) this.#runPollIfDue(() => this.#askLeader(leaderId));
+    } else if (version < this.#supportedVersion && noopIndex !== null && machine.appliedIndex >= noopIndex) {
+      this.#runPollIfDue(() => this.#tryRaiseVersion(status, noopIndex));
     }
   }
 
-  #run(step: () => Promise<void>): void {
+  #runPollIfDue(step: () => Promise<void>): void {
     const { clock, fail } = this.#node;
-    if (this.#isBusy || clock.nowMs() < this.#notBeforeMs) return;
-    this.#isBusy = true;
-    this.#notBeforeMs = clock.nowMs() + POLL_INTERVAL_MS;
-    step().then(() => (this.#isBusy = false), fail);
+    if (this.#isPollInFlight || clock.nowMs() < this.#nextPollAtMs) return;
+    this.#isPollInFlight = true;
+    this.#nextPollAtMs = clock.nowMs() + POLL_INTERVAL_MS;
+    step().then(() => (this.#isPollInFlight = false), fail);
   }
 
   async #askLeader(leaderId: MemberId): Promise<void> {
@@ -89,17 +94,17 @@ export class VersionCheck {
     if (configurationIndex > commitIndex) return;
     // Raise the cluster version only if every member keeps up with the log. A member that is stuck on the new release
     // can then still be downgraded.
-    const needed = Math.max(noopIndex - 1, this.#earlierCommit);
-    this.#earlierCommit = commitIndex;
+    const needed = Math.max(noopIndex - 1, this.#commitIndexAtLastPoll);
+    this.#commitIndexAtLastPoll = commitIndex;
     const sinceMs = clock.nowMs();
     const replies = await Promise.all(configuration.map(({ id }) => this.#requestVersions(id)));
     const version = Math.min(
-      this.#supported,
+      this.#supportedVersion,
       ...replies.map((reply) => (reply !== null && reply.appliedIndex >= needed ? reply.supported : 0)),
     );
     const now = raft.status();
     if (now.currentTerm !== currentTerm || now.configurationIndex !== configurationIndex) return;
-    if (clock.nowMs() - sinceMs > MAX_ROUND_MS || version <= machine.clusterInfo.version) return;
+    if (clock.nowMs() - sinceMs > MAX_POLL_DURATION_MS || version <= machine.clusterInfo.version) return;
     await this.#propose({
       kind: "clusterInfo",
       change: { kind: "version", version },

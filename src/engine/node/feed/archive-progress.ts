@@ -10,7 +10,7 @@ import type { Clock } from "../../../base/clock.ts";
  * After this long without a progress report, log files are no longer kept for a backup agent, provided that another
  * agent reports on the same archive.
  */
-const AGENT_SILENCE_MS = 30_000;
+const AGENT_REPORT_EXPIRY_MS = 30_000;
 /** If several backup agents send progress reports for one archive within this time, the worst status counts. */
 const CONCURRENT_REPORT_WINDOW_MS = 1000;
 const MAX_AGENTS = 128;
@@ -19,14 +19,14 @@ export const MAX_ARCHIVES = 64;
  * An entry in the list of archives with this prefix is not an archive. It records that an operator has accepted the
  * loss of the history that the rest of the name identifies.
  */
-export const ACCEPTED_LOSS = "accepted-loss:";
+export const ACCEPTED_LOSS_PREFIX = "accepted-loss:";
 
 /**
- * The resolution of the backup lag: writes within this time are grouped into one period. Once MAX_PERIODS periods are
+ * The resolution of the backup lag: writes within this time are grouped into one period. Once MAX_WRITE_PERIODS periods are
  * waiting to be archived, the last one is extended, which may overestimate the lag.
  */
 const LAG_RESOLUTION_MS = 100;
-const MAX_PERIODS = 1024;
+const MAX_WRITE_PERIODS = 1024;
 
 /** The progress report that a backup agent sends to the members (ReportArchivedArgs in raft.proto). */
 export interface ArchiveReport {
@@ -70,20 +70,20 @@ interface WritePeriod {
   readonly startMs: number;
   lastIndex: LogIndex;
   /** Whether the writes may predate `startMs`: they came from log replay or a snapshot, or the archive has lost them. */
-  readonly mayBeOlder: boolean;
+  readonly mayPredateStart: boolean;
 }
 
 interface Archive {
-  readonly knownMs: number;
+  readonly firstSeenAtMs: number;
   archivedIndex: LogIndex;
   /** The first log index that an agent still needs, or 0 if none has reported since this process started. */
   neededIndex: LogIndex;
   /** When the writes after `archivedIndex` were applied, the oldest first. */
-  periods: WritePeriod[];
+  unarchivedWritePeriods: WritePeriod[];
   report?: TimedReport;
   /** The gaps in the archive, from any agent that reports them. Agents of release 0.5 do not. */
   gaps?: string | undefined;
-  provenMs?: number;
+  lastVerifiedAtMs?: number;
 }
 
 function nameAsText(name: string): string {
@@ -97,7 +97,7 @@ export class ArchiveProgress {
   #registeredNames: ClusterInfo["archives"] = [];
   /** The latest report of each agent, oldest first. */
   #reports: readonly TimedReport[] = [];
-  #writeIndex: LogIndex = 0;
+  #lastUserWriteIndex: LogIndex = 0;
 
   constructor(clock: Clock) {
     this.#clock = clock;
@@ -116,46 +116,55 @@ export class ArchiveProgress {
 
   statuses(): readonly ArchiveStatus[] {
     const ageOf = (thenMs: number): number => Math.ceil(this.#clock.nowMs() - thenMs);
-    return Array.from(this.#archives, ([name, { periods, report, gaps, provenMs }]) => ({
-      name,
-      lagMs: periods[0] === undefined ? 0 : Math.max(1, ageOf(periods[0].startMs)),
-      mayLagMore: periods[0]?.mayBeOlder ?? false,
-      intervalMs: report?.intervalMs ?? 0,
-      fault: report?.fault ?? "",
-      ...(report?.choice !== undefined && { choice: report.choice }),
-      ...(gaps !== undefined && { gaps }),
-      ...(report !== undefined && { reportAgeMs: ageOf(report.atMs) }),
-      ...(report !== undefined && report.archivedIndex > 0 && { reportedIndex: report.archivedIndex }),
-      ...(report?.lostHistory &&
-        !this.isExpected(ACCEPTED_LOSS + report.lostHistory) && { lostHistory: report.lostHistory }),
-      ...(provenMs !== undefined && { proofAgeMs: ageOf(provenMs) }),
-    }));
+    return Array.from(
+      this.#archives,
+      ([name, { unarchivedWritePeriods, report, gaps, lastVerifiedAtMs }]) => ({
+        name,
+        lagMs:
+          unarchivedWritePeriods[0] === undefined ? 0 : Math.max(1, ageOf(unarchivedWritePeriods[0].startMs)),
+        mayLagMore: unarchivedWritePeriods[0]?.mayPredateStart ?? false,
+        intervalMs: report?.intervalMs ?? 0,
+        fault: report?.fault ?? "",
+        ...(report?.choice !== undefined && { choice: report.choice }),
+        ...(gaps !== undefined && { gaps }),
+        ...(report !== undefined && { reportAgeMs: ageOf(report.atMs) }),
+        ...(report !== undefined && report.archivedIndex > 0 && { reportedIndex: report.archivedIndex }),
+        ...(report?.lostHistory &&
+          !this.isRegistered(ACCEPTED_LOSS_PREFIX + report.lostHistory) && {
+            lostHistory: report.lostHistory,
+          }),
+        ...(lastVerifiedAtMs !== undefined && { proofAgeMs: ageOf(lastVerifiedAtMs) }),
+      }),
+    );
   }
 
-  isExpected(name: string): boolean {
+  isRegistered(name: string): boolean {
     return this.#registeredNames.some((each) => nameAsText(each) === name);
   }
 
   /** Updates the tracked archives to match the replicated list of names. */
-  setExpected(names: ClusterInfo["archives"]): void {
+  setRegisteredArchives(names: ClusterInfo["archives"]): void {
     if (names === this.#registeredNames) return;
-    for (const name of this.#registeredNames) if (!names.includes(name)) this.#forget(nameAsText(name));
-    for (const name of names) if (!name.startsWith(ACCEPTED_LOSS)) this.#archive(nameAsText(name));
+    for (const name of this.#registeredNames)
+      if (!names.includes(name)) this.#removeArchive(nameAsText(name));
+    for (const name of names)
+      if (!name.startsWith(ACCEPTED_LOSS_PREFIX)) this.#getOrCreateArchive(nameAsText(name));
     this.#registeredNames = names;
   }
 
   /** Records when the user writes up to `index` were applied, to compute the lag. */
   recordWrite(index: LogIndex, mayBeOlder: boolean = false): void {
-    this.#writeIndex = index;
+    this.#lastUserWriteIndex = index;
     if (this.#archives.size === 0) return;
     const nowMs = this.#clock.nowMs();
-    for (const { archivedIndex, periods } of this.#archives.values()) {
+    for (const { archivedIndex, unarchivedWritePeriods } of this.#archives.values()) {
       if (index <= archivedIndex) continue;
-      const last = periods.at(-1);
+      const last = unarchivedWritePeriods.at(-1);
       const isRecent =
-        last !== undefined && nowMs < last.startMs + LAG_RESOLUTION_MS && last.mayBeOlder === mayBeOlder;
-      if (last !== undefined && (isRecent || periods.length >= MAX_PERIODS)) last.lastIndex = index;
-      else periods.push({ startMs: nowMs, lastIndex: index, mayBeOlder });
+        last !== undefined && nowMs < last.startMs + LAG_RESOLUTION_MS && last.mayPredateStart === mayBeOlder;
+      if (last !== undefined && (isRecent || unarchivedWritePeriods.length >= MAX_WRITE_PERIODS))
+        last.lastIndex = index;
+      else unarchivedWritePeriods.push({ startMs: nowMs, lastIndex: index, mayPredateStart: mayBeOlder });
     }
   }
 
@@ -166,7 +175,7 @@ export class ArchiveProgress {
     const atMs = this.#clock.nowMs();
     const timed = { ...report, archive: name, atMs };
     const others = this.#reports.filter(
-      (other) => other.agentId !== agentId && atMs - other.atMs < AGENT_SILENCE_MS,
+      (other) => other.agentId !== agentId && atMs - other.atMs < AGENT_REPORT_EXPIRY_MS,
     );
     this.#reports = [...others, timed].slice(-MAX_AGENTS);
     const recent = this.#reports.filter((each) => atMs - each.atMs < CONCURRENT_REPORT_WINDOW_MS);
@@ -174,18 +183,18 @@ export class ArchiveProgress {
     // assume that they were upgraded, and drop the unnamed archive.
     const unnamedMs = this.#archives.get("")?.report?.atMs ?? Infinity;
     if (
-      (this.#archives.get(name)?.knownMs ?? atMs) >= unnamedMs &&
+      (this.#archives.get(name)?.firstSeenAtMs ?? atMs) >= unnamedMs &&
       recent.every((each) => each.archive !== "")
     )
       this.#archives.delete("");
 
-    const archive = this.#archive(name);
+    const archive = this.#getOrCreateArchive(name);
     const needs = this.#reports.filter((each) => each.archive === name && each.neededIndex > 0);
     if (needs.length > 0) archive.neededIndex = Math.min(...needs.map(({ neededIndex }) => neededIndex));
     const sure = recent.filter((each) => each.archive === name && each.isUnsure !== true);
     archive.report = sure.find(({ fault }) => fault) ?? sure.at(-1) ?? timed;
     if (proofAgeMs !== undefined)
-      archive.provenMs = Math.max(archive.provenMs ?? -Infinity, atMs - proofAgeMs);
+      archive.lastVerifiedAtMs = Math.max(archive.lastVerifiedAtMs ?? -Infinity, atMs - proofAgeMs);
     if (sure.length === 0) return true;
     archive.gaps = sure.find(({ gaps }) => gaps !== undefined)?.gaps;
     const lowest = Math.min(...sure.map(({ archivedIndex }) => archivedIndex));
@@ -193,28 +202,32 @@ export class ArchiveProgress {
     // archive has lost entries.
     const isConfirmed = sure.some(({ archivedIndex }) => archivedIndex >= archive.archivedIndex);
     if (lowest < archive.archivedIndex && isConfirmed && lowest > 0 && !archive.report.fault) return true;
-    if (lowest < archive.archivedIndex) archive.periods = this.#allWrites();
+    if (lowest < archive.archivedIndex) archive.unarchivedWritePeriods = this.#periodsCoveringAllWrites();
     archive.archivedIndex = lowest;
-    archive.periods = archive.periods.filter(({ lastIndex }) => lastIndex > lowest);
+    archive.unarchivedWritePeriods = archive.unarchivedWritePeriods.filter(
+      ({ lastIndex }) => lastIndex > lowest,
+    );
     return true;
   }
 
-  #archive(name: string): Archive {
+  #getOrCreateArchive(name: string): Archive {
     const archive = this.#archives.get(name) ?? {
-      knownMs: this.#clock.nowMs(),
+      firstSeenAtMs: this.#clock.nowMs(),
       archivedIndex: 0,
       neededIndex: 0,
-      periods: this.#allWrites(),
+      unarchivedWritePeriods: this.#periodsCoveringAllWrites(),
     };
     this.#archives.set(name, archive);
     return archive;
   }
 
-  #allWrites(): WritePeriod[] {
-    return [{ startMs: this.#startMs, lastIndex: Math.max(1, this.#writeIndex), mayBeOlder: true }];
+  #periodsCoveringAllWrites(): WritePeriod[] {
+    return [
+      { startMs: this.#startMs, lastIndex: Math.max(1, this.#lastUserWriteIndex), mayPredateStart: true },
+    ];
   }
 
-  #forget(name: string): void {
+  #removeArchive(name: string): void {
     this.#archives.delete(name);
     this.#reports = this.#reports.filter(({ archive }) => archive !== name);
   }

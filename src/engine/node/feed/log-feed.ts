@@ -2,7 +2,7 @@
  * The applied log, for the agent of a continuous backup. Entries come from the log, or from old log files that are held for the archive
  * (maintenance/file-retention.ts). Nothing here adds an entry to the log, or makes a write wait.
  */
-import { firstWhere } from "../../../base/bisect.ts";
+import { binarySearchFirst } from "../../../base/bisect.ts";
 import { RaftKvError, stoppingError } from "../../../base/errors.ts";
 import type { Command } from "../../kv/commands/command.ts";
 import type { Revision } from "../../kv/key-version.ts";
@@ -10,7 +10,7 @@ import { entryByteLength, type Entry, type LogIndex } from "../../raft/entry.ts"
 import type { NodeContext } from "../node-parts.ts";
 import { ArchiveProgress } from "./archive-progress.ts";
 import { THRESHOLDS } from "../../kv/store/tuning.ts";
-import { samplesSinceLoad, type LineageSample } from "../../kv/state/lineage.ts";
+import { samplesSinceFullCopy, type LineageSample } from "../../kv/state/lineage.ts";
 import { isUserWrite } from "../../kv/commands/declarations.ts";
 
 /** The number of state summaries kept. With one per 512 KiB of entries, they cover 2 GiB of log. */
@@ -43,7 +43,7 @@ export class LogFeed {
   readonly #recoveredIndex: LogIndex;
   #bytesSinceSummary = 0;
   /** The log index of this turn's last user write, or 0. */
-  #writeIndex: LogIndex = 0;
+  #lastUserWriteIndex: LogIndex = 0;
   readonly #waiters = new Set<() => void>();
   #appliedTimeMs = 0;
   #isStopped = false;
@@ -52,72 +52,72 @@ export class LogFeed {
     this.#node = node;
     this.archive = new ArchiveProgress(node.clock);
     this.archive.recordWrite(node.machine.appliedIndex);
-    this.archive.setExpected(node.machine.clusterInfo.archives);
+    this.archive.setRegisteredArchives(node.machine.clusterInfo.archives);
     this.#recoveredIndex = node.raft.status().lastLogIndex;
-    this.mark();
+    this.saveStateSummary();
   }
 
   /** The state after the last applied entry. */
-  get currentMark(): LogMark {
+  get currentSummary(): LogMark {
     const { appliedIndex, revision, size, lineage, isApplying } = this.#node.machine;
     // A partly applied entry has already advanced the state machine's time, so use the time from before it.
     const timeMs = isApplying ? this.#appliedTimeMs : this.#node.machine.timeMs;
     return { index: appliedIndex, revision, timeMs, keys: size, runningChecksum: lineage.checksum };
   }
 
-  get waypoints(): readonly LineageSample[] {
-    const { waypoints } = this.#node.machine.lineage;
+  get lineageSamples(): readonly LineageSample[] {
+    const { samples } = this.#node.machine.lineage;
     const { standby } = this.#node.machine.clusterInfo;
-    return standby === null ? waypoints : samplesSinceLoad(waypoints, standby.loadIndex);
+    return standby === null ? samples : samplesSinceFullCopy(samples, standby.loadIndex);
   }
 
   /** Whether this is a standby that has not loaded its source's data yet. */
-  get awaitsLoad(): boolean {
+  get awaitsStandbyLoad(): boolean {
     const { isStandby, standby } = this.#node.machine.clusterInfo;
     return isStandby && standby?.loads === 0;
   }
 
   /** Accounts for an applied entry, and saves a summary of the state after every `feedMarkBytes` of entries. */
   applied(entry: Entry, command: Command | null): void {
-    if (command !== null && isUserWrite(command)) this.#writeIndex = entry.index;
+    if (command !== null && isUserWrite(command)) this.#lastUserWriteIndex = entry.index;
     this.#appliedTimeMs = this.#node.machine.timeMs;
     this.#bytesSinceSummary += entryByteLength(entry);
-    if (this.#bytesSinceSummary >= THRESHOLDS.feedMarkBytes) this.mark();
+    if (this.#bytesSinceSummary >= THRESHOLDS.feedMarkBytes) this.saveStateSummary();
   }
 
   /** Called when a leader's snapshot has replaced the state. */
   installed(): void {
     const { appliedIndex } = this.#node.machine;
     this.archive.recordWrite(appliedIndex, true);
-    this.archive.setExpected(this.#node.machine.clusterInfo.archives);
-    this.mark();
+    this.archive.setRegisteredArchives(this.#node.machine.clusterInfo.archives);
+    this.saveStateSummary();
   }
 
   /** Updates the archive lag and wakes waiting readers, after a turn that applied entries. */
   update(): void {
-    if (this.#writeIndex !== 0)
-      this.archive.recordWrite(this.#writeIndex, this.#writeIndex <= this.#recoveredIndex);
-    this.archive.setExpected(this.#node.machine.clusterInfo.archives);
-    this.#writeIndex = 0;
+    if (this.#lastUserWriteIndex !== 0)
+      this.archive.recordWrite(this.#lastUserWriteIndex, this.#lastUserWriteIndex <= this.#recoveredIndex);
+    this.archive.setRegisteredArchives(this.#node.machine.clusterInfo.archives);
+    this.#lastUserWriteIndex = 0;
     if (this.#waiters.size > 0) for (const wake of this.#waiters) wake();
   }
 
-  /** Saves a summary of the current state, which `markAt` can later return. It is also called for each snapshot. */
-  mark(): void {
-    this.#appliedTimeMs = this.currentMark.timeMs;
+  /** Saves a summary of the current state, which `stateSummaryAt` can later return. It is also called for each snapshot. */
+  saveStateSummary(): void {
+    this.#appliedTimeMs = this.currentSummary.timeMs;
     this.#bytesSinceSummary = 0;
     if (this.#stateSummaries.at(-1)?.index === this.#node.machine.appliedIndex) return;
-    if (this.#stateSummaries.push(this.currentMark) > MAX_STATE_SUMMARIES) this.#stateSummaries.shift();
+    if (this.#stateSummaries.push(this.currentSummary) > MAX_STATE_SUMMARIES) this.#stateSummaries.shift();
   }
 
-  markAt(index: LogIndex): LogMark | null {
-    const mark = this.#markFrom(index);
+  stateSummaryAt(index: LogIndex): LogMark | null {
+    const mark = this.#summaryAtOrAfter(index);
     return mark.index === index ? mark : null;
   }
 
   /** Returns whether a reader at `from` is close enough to get all remaining applied entries with one `read`. */
-  isNearEnd(from: LogIndex): boolean {
-    return this.#markFrom(from).index === this.#node.machine.appliedIndex;
+  catchesUpInOneRead(from: LogIndex): boolean {
+    return this.#summaryAtOrAfter(from).index === this.#node.machine.appliedIndex;
   }
 
   /** Resolves when an entry from `index` on is applied, or after `timeoutMs`. It may resolve earlier. */
@@ -138,25 +138,25 @@ export class LogFeed {
   async read(from: LogIndex): Promise<FeedBatch | null> {
     const { raft, storage, machine } = this.#node;
     if (this.#isStopped) throw stoppingError();
-    if (from > machine.appliedIndex) return { entries: [], mark: this.markAt(from - 1) };
-    const mark = this.#markFrom(from);
+    if (from > machine.appliedIndex) return { entries: [], mark: this.stateSummaryAt(from - 1) };
+    const mark = this.#summaryAtOrAfter(from);
     const maxBytes = 2 * THRESHOLDS.feedMarkBytes;
-    const { windowStart, durableIndex } = raft.status();
+    const { firstCachedIndex, durableIndex } = raft.status();
     // Take the in-memory entries first, because they may be evicted while the files are read.
-    const recent = this.#fromWindow(Math.max(from, windowStart), mark.index, maxBytes);
-    if (from >= windowStart) return batchOf(recent, mark);
+    const recent = this.#readInMemoryEntries(Math.max(from, firstCachedIndex), mark.index, maxBytes);
+    if (from >= firstCachedIndex) return createFeedBatch(recent, mark);
     // Beyond the durable index, the files may still hold entries that a newer leader has overwritten.
-    const through = Math.min(mark.index, windowStart - 1, durableIndex);
+    const through = Math.min(mark.index, firstCachedIndex - 1, durableIndex);
     if (from > through) return EMPTY_FEED_BATCH;
     const old = await storage.readLog(from, { through, maxEntries: Infinity, maxBytes });
     if (old === null) return null;
-    return batchOf(
-      from + old.entries.length === windowStart ? old.entries.concat(recent) : old.entries,
+    return createFeedBatch(
+      from + old.entries.length === firstCachedIndex ? old.entries.concat(recent) : old.entries,
       mark,
     );
   }
 
-  #fromWindow(from: LogIndex, through: LogIndex, maxBytes: number): readonly Entry[] {
+  #readInMemoryEntries(from: LogIndex, through: LogIndex, maxBytes: number): readonly Entry[] {
     const entries: Entry[] = [];
     for (let index = from, bytes = 0; index <= through && bytes < maxBytes; index++) {
       const entry = this.#node.raft.entryAt(index);
@@ -195,12 +195,15 @@ export class LogFeed {
   }
 
   /** Returns the first saved state summary at or after `index`, or else a summary of the current state. */
-  #markFrom(index: LogIndex): LogMark {
+  #summaryAtOrAfter(index: LogIndex): LogMark {
     const marks = this.#stateSummaries;
-    return marks[firstWhere(0, marks.length, (at) => (marks[at]?.index ?? 0) >= index)] ?? this.currentMark;
+    return (
+      marks[binarySearchFirst(0, marks.length, (at) => (marks[at]?.index ?? 0) >= index)] ??
+      this.currentSummary
+    );
   }
 }
 
-function batchOf(entries: readonly Entry[], mark: LogMark): FeedBatch {
+function createFeedBatch(entries: readonly Entry[], mark: LogMark): FeedBatch {
   return { entries, mark: entries.at(-1)?.index === mark.index ? mark : null };
 }

@@ -3,13 +3,13 @@
  * affects how a committed entry is applied (rule D1). compactor.ts frees space before a limit is reached.
  */
 import type { Config } from "../../../base/config/config.ts";
-import { NO_SPACE } from "../../kv/cluster-info.ts";
+import { NO_SPACE_ALARM } from "../../kv/cluster-info.ts";
 import type { Command } from "../../kv/commands/command.ts";
 import type { StandbyStep } from "../../kv/standby/standby-step.ts";
 import type { KvStateMachine } from "../../kv/state-machine.ts";
 import { MAX_KEY_BUFFERS } from "../../kv/store/key-table.ts";
 import type { MemberId } from "../../raft/entry.ts";
-import { alarmMemberOf } from "../checks/corruption-alarms.ts";
+import { alarmMemberId } from "../checks/corruption-alarms.ts";
 import { needsSpace, possiblePuts } from "../../kv/commands/declarations.ts";
 
 /** The machine's memory and free disk space, in bytes. */
@@ -19,7 +19,7 @@ export interface Resources {
   readonly freeDiskBytes: number | null;
 }
 
-export type Shortage = "quota" | "memory" | "keyBuffers";
+export type ExhaustedResource = "quota" | "memory" | "keyBuffers";
 
 /** Memory set aside for the runtime, the log and client buffers. */
 const RESERVED_MEMORY_BYTES = 256 * 1024 * 1024;
@@ -63,7 +63,7 @@ export class Capacity {
     return this.#resources;
   }
 
-  measured(resources: Resources): void {
+  recordResources(resources: Resources): void {
     const { freeDiskBytes: free } = resources;
     const { segments, history } = this.#machine.store;
     this.#resources = resources;
@@ -117,13 +117,13 @@ export class Capacity {
    * The usage to compare with `quotaBytes`. Garbage in segment files counts only if no quota is set, so that the disk
    * is the limit.
    */
-  get countedBytes(): number {
+  get quotaUsageBytes(): number {
     const { byteLength, segments } = this.#machine.store;
     return this.#config.space.quotaBytes === null ? segments.size : byteLength;
   }
 
   /** Why new keys are refused; null if they are not. */
-  get keyShortage(): Shortage | null {
+  get limitBlockingNewKeys(): ExhaustedResource | null {
     const { store } = this.#machine;
     if (store.keys.bufferCount >= USABLE_KEY_BUFFERS) return "keyBuffers";
     return store.memoryBytes >= this.maxIndexBytes &&
@@ -133,10 +133,10 @@ export class Capacity {
   }
 
   /** Returns why a command must not be proposed; null if it may. */
-  shortageFor(command: Command): Shortage | null {
+  limitExceededBy(command: Command): ExhaustedResource | null {
     const { store, clusterInfo } = this.#machine;
     const { quotaBytes } = this.#config.space;
-    const shortage = this.keyShortage;
+    const shortage = this.limitBlockingNewKeys;
     // During a NOSPACE alarm, leave the refusal to the state machine, which also recognizes retries.
     if ((quotaBytes === null && shortage === null) || clusterInfo.isOutOfSpace || !needsSpace(command))
       return null;
@@ -154,9 +154,9 @@ export class Capacity {
    * are freed first. If the quota is exceeded, this raises the NOSPACE alarm and resolves to null. The state machine
    * then refuses the command, unless it is a retry of a write that has already taken effect.
    */
-  async refusalOf(command: Command): Promise<"quota" | { readonly message: string } | null> {
-    if (this.shortageFor(command) !== null) await this.#actions.freeCompacted();
-    const shortage = this.shortageFor(command);
+  async refusalForSpace(command: Command): Promise<"quota" | { readonly message: string } | null> {
+    if (this.limitExceededBy(command) !== null) await this.#actions.freeCompacted();
+    const shortage = this.limitExceededBy(command);
     if (shortage === null) return null;
     if (shortage === "keyBuffers") {
       const limit = `${USABLE_KEY_BUFFERS} buffers, each for 64 KiB of keys or one key above 16 KiB`;
@@ -168,7 +168,7 @@ export class Capacity {
       const what = `the index of server ${this.#id} has reached its limit of ${this.maxIndexBytes} bytes of memory`;
       return { message: `no new keys: ${what}. Delete keys and compact, or add memory` };
     }
-    const alarm = { member: alarmMemberOf(this.#id), type: NO_SPACE };
+    const alarm = { member: alarmMemberId(this.#id), type: NO_SPACE_ALARM };
     const change = { kind: "alarm", alarm, isActive: true } as const;
     this.#pendingAlarm ??= this.#actions
       .propose({ kind: "clusterInfo", change, request: null, routed: null })
@@ -183,9 +183,9 @@ export class Capacity {
    */
   #indexBytesWithoutLastDeletion(): number {
     const { history, versions, revision, memoryBytes } = this.#machine.store;
-    const endsWithDeletion = history.length > 0 && !versions.isLive(history.idOf(history.end - 1));
+    const endsWithDeletion = history.length > 0 && !versions.isLive(history.versionIdOf(history.end - 1));
     return endsWithDeletion
-      ? memoryBytes * (1 - (history.end - history.firstFrom(revision)) / versions.count)
+      ? memoryBytes * (1 - (history.end - history.firstChangeSince(revision)) / versions.count)
       : memoryBytes;
   }
 }

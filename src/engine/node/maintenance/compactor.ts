@@ -15,22 +15,22 @@ import type { Capacity } from "./capacity.ts";
 import { MIN_HISTORY_BYTES } from "./disk-policy.ts";
 
 /** The defaults of cluster version 1, whose members may hold the history in memory. */
-const FIRST_VERSION_HISTORY: HistoryOptions = { revisions: 1_000_000, bytes: 256 * 1024 * 1024 };
+const VERSION_1_HISTORY_LIMITS: HistoryOptions = { revisions: 1_000_000, bytes: 256 * 1024 * 1024 };
 
 /** The minimum fraction of a full history to compact at once. It is small because freeing takes time. */
 const MIN_COMPACTION_FRACTION = 1 / 32;
 
 /** The index memory used by one change. */
-export const CHANGE_BYTES = 72;
+export const INDEX_BYTES_PER_CHANGE = 72;
 /**
  * History is compacted when the index uses more than this fraction of its memory limit. History may always use the
- * fraction `MIN_HISTORY_SHARE`, so that watches keep working.
+ * fraction `MIN_HISTORY_MEMORY_FRACTION`, so that watches keep working.
  */
 const COMPACT_AT_MEMORY_FRACTION = 0.9;
-const MIN_HISTORY_SHARE = 0.05;
+const MIN_HISTORY_MEMORY_FRACTION = 0.05;
 
 /** How often revision-based retention compacts. Compacting at every revision would cancel lagging watches. */
-const REVISION_INTERVAL_MS = 5000;
+const REVISION_MODE_INTERVAL_MS = 5000;
 /** Time-based retention compacts this many times per retention period, within the interval limits below. */
 const COMPACTIONS_PER_PERIOD = 10;
 const MIN_INTERVAL_MS = 100;
@@ -57,10 +57,11 @@ export class Compactor implements HistoryOptions {
   get revisions(): number {
     const { history, memoryBytes } = this.#machine.store;
     const max = this.#capacity.maxIndexBytes;
-    const fitting = history.length + (COMPACT_AT_MEMORY_FRACTION * max - memoryBytes) / CHANGE_BYTES;
+    const fitting =
+      history.length + (COMPACT_AT_MEMORY_FRACTION * max - memoryBytes) / INDEX_BYTES_PER_CHANGE;
     return Math.min(
       this.#configuredLimit("revisions"),
-      Math.max(fitting, (MIN_HISTORY_SHARE * max) / CHANGE_BYTES),
+      Math.max(fitting, (MIN_HISTORY_MEMORY_FRACTION * max) / INDEX_BYTES_PER_CHANGE),
     );
   }
 
@@ -96,7 +97,7 @@ export class Compactor implements HistoryOptions {
     const { revisions, bytes } = this;
     if (history.length <= revisions && history.byteLength <= bytes) return;
     // Wait until the last compaction's versions are freed, because they still count towards the history's size.
-    if (this.#isCompacting || reclaimer.isFreeing) return;
+    if (this.#isCompacting || reclaimer.hasVersionsToFree) return;
     // Compact at least the whole excess, which can be large if recent changes are big or a limit has dropped.
     const share = Math.max(
       MIN_COMPACTION_FRACTION,
@@ -105,7 +106,7 @@ export class Compactor implements HistoryOptions {
     );
     // Compact at least one revision, even if that revision holds more changes than need to be removed.
     const revision = Math.max(
-      history.revisionAfter(Math.ceil(history.length * share)) ?? latest,
+      history.revisionAtOffset(Math.ceil(history.length * share)) ?? latest,
       compactedRevision + 1,
     );
     if (revision <= latest) this.#compact(node, revision);
@@ -114,10 +115,10 @@ export class Compactor implements HistoryOptions {
   #enforceRetention(node: CompactingNode, clock: Clock, retention: AutoCompactionRetention): void {
     const intervalMs =
       retention.mode === "revision"
-        ? REVISION_INTERVAL_MS
+        ? REVISION_MODE_INTERVAL_MS
         : Math.min(MAX_INTERVAL_MS, Math.max(MIN_INTERVAL_MS, retention.ms / COMPACTIONS_PER_PERIOD));
     this.#timer = clock.setTimer(intervalMs, () => this.#enforceRetention(node, clock, retention));
-    const revision = this.#oldestKept(retention, clock.nowMs());
+    const revision = this.#oldestRetainedRevision(retention, clock.nowMs());
     if (revision > Math.max(1, this.#machine.store.compactedRevision)) this.#compact(node, revision);
   }
 
@@ -130,7 +131,7 @@ export class Compactor implements HistoryOptions {
       .finally(() => (this.#isCompacting = false));
   }
 
-  #oldestKept(retention: AutoCompactionRetention, atMs: number): Revision {
+  #oldestRetainedRevision(retention: AutoCompactionRetention, atMs: number): Revision {
     const { revision } = this.#machine;
     if (retention.mode === "revision") return revision - retention.revisions;
     // On a standby, a full copy of the source can lower the revision, which invalidates the samples.
@@ -143,7 +144,7 @@ export class Compactor implements HistoryOptions {
   #configuredLimit(limit: "revisions" | "bytes"): number {
     const { history, retention } = this.#config;
     const hasOldMembers = this.#machine.clusterInfo.version < SEGMENTS_VERSION;
-    if (hasOldMembers && history[limit] === DEFAULT_HISTORY[limit]) return FIRST_VERSION_HISTORY[limit];
+    if (hasOldMembers && history[limit] === DEFAULT_HISTORY[limit]) return VERSION_1_HISTORY_LIMITS[limit];
     return retention === null || hasOldMembers ? history[limit] : Infinity;
   }
 }

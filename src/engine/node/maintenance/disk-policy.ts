@@ -13,7 +13,7 @@ export const EARLY_RECLAIM_BYTES = 256 * MIB;
  * Writes in flight may use only this fraction of the available disk space, because the free space that followers report
  * does not include the latest entries.
  */
-export const IN_FLIGHT_SHARE = 1 / 4;
+export const MAX_IN_FLIGHT_DISK_FRACTION = 1 / 4;
 /**
  * A leader with a full disk transfers leadership only if followers have this much free space. Otherwise leadership
  * would keep moving between members whose disks are equally full.
@@ -22,13 +22,13 @@ export const MIN_SUCCESSOR_FREE_BYTES = 8 * MIB;
 /** Programs often update a key before they delete it, as Kubernetes does. Updates up to this size may therefore use the emergency disk reserve when the disk is full. */
 export const SMALL_UPDATE_BYTES = 64 * 1024;
 /** New keys up to this size may also use the emergency disk reserve, so that a briefly full disk rejects few writes. */
-export const SMALL_ADDITION_BYTES = 1024;
+export const SMALL_NEW_KEY_BYTES = 1024;
 /** The fraction of the disk reserve for small writes that only updates of existing keys may use. New keys get the rest. */
-export const UPDATES_ONLY_SHARE = 3 / 4;
+export const UPDATE_ONLY_RESERVE_FRACTION = 3 / 4;
 /** Low disk space never shrinks the history below this size, so that watches survive when another program fills the disk. */
 export const MIN_HISTORY_BYTES = 16 * MIB;
 /** The share of the free space that the copy of a damaged file may take. */
-export const DAMAGED_COPY_SHARE = 0.1;
+export const DAMAGED_COPY_DISK_FRACTION = 0.1;
 /** With less free space, `raftkv check` warns. */
 export const LOW_DISK_BYTES = 16 * MIB;
 
@@ -36,22 +36,22 @@ export const LOW_DISK_BYTES = 16 * MIB;
  * The fixed part of the emergency disk reserve, in units of `unitBytes`. It covers the log, the state file, and segment
  * data that is still buffered in memory.
  */
-const BASE_UNITS = 2;
+const FIXED_RESERVE_UNITS = 2;
 const MAX_CLEANUP_BYTES = 256 * MIB;
 /** Space left free in addition to the reserve, so that ordinary writes do not draw on it. */
-const MARGIN_UNITS = 1;
+const FREE_SPACE_MARGIN_UNITS = 1;
 /**
  * The disk counts as nearly full below this many `unitBytes` of available space, where the largest put no longer fits.
- * It stops counting as nearly full only at AMPLE_UNITS, to avoid flapping.
+ * It stops counting as nearly full only at NEARLY_FULL_EXIT_UNITS, to avoid flapping.
  */
-const SHORT_UNITS = 3;
-const AMPLE_UNITS = 5;
+const NEARLY_FULL_ENTER_UNITS = 3;
+const NEARLY_FULL_EXIT_UNITS = 5;
 
 export interface DiskMeasurement {
   /** The free disk space, or Infinity if the file system reports no size. */
   readonly freeBytes: number;
   /** The current size of the reserve file, which holds disk space for deleting and compacting on a full disk. */
-  readonly heldBytes: number;
+  readonly reserveFileBytes: number;
   /** The granularity in which the reserve file is sized: 1 MiB on a real disk. */
   readonly unitBytes: number;
   readonly segmentBytes: number;
@@ -61,40 +61,43 @@ export interface DiskMeasurement {
 }
 
 export interface DiskBudget {
-  /** The target size of the reserve file. `fittingBytes` is the part of it for which the disk has space now. */
+  /** The target size of the reserve file. `allocatableReserveBytes` is the part of it for which the disk has space now. */
   readonly reserveBytes: number;
-  readonly fittingBytes: number;
+  readonly allocatableReserveBytes: number;
   readonly availableBytes: number;
   /** The bytes of the emergency disk reserve that small writes may still use. */
-  readonly updateBytes: number;
-  readonly isShort: boolean;
+  readonly smallWriteBudgetBytes: number;
+  readonly isNearlyFull: boolean;
 }
 
 /** Divides the disk space between the reserve and new data. */
 export function diskBudget(disk: DiskMeasurement, wasShort: boolean): DiskBudget {
-  const { freeBytes, heldBytes, unitBytes } = disk;
+  const { freeBytes, reserveFileBytes, unitBytes } = disk;
   // Cleanup needs a deletion record per key, a copy of up to two thirds of a segment, and space for two checkpoints.
   const bytes = disk.liveKeyBytes + (2 / 3) * disk.largestSegmentBytes + 2 * disk.checkpointBytes;
-  const cleanupBytes = Math.min(MAX_CLEANUP_BYTES, unitBytes * (BASE_UNITS + Math.round(bytes / unitBytes)));
-  const reserveBytes = cleanupBytes + updateShareOf(disk.segmentBytes, unitBytes);
-  const marginBytes = MARGIN_UNITS * unitBytes;
-  const availableBytes = Math.max(0, freeBytes + heldBytes - reserveBytes - marginBytes);
+  const cleanupBytes = Math.min(
+    MAX_CLEANUP_BYTES,
+    unitBytes * (FIXED_RESERVE_UNITS + Math.round(bytes / unitBytes)),
+  );
+  const reserveBytes = cleanupBytes + smallWriteReserveBytes(disk.segmentBytes, unitBytes);
+  const marginBytes = FREE_SPACE_MARGIN_UNITS * unitBytes;
+  const availableBytes = Math.max(0, freeBytes + reserveFileBytes - reserveBytes - marginBytes);
   return {
     reserveBytes,
-    fittingBytes: Math.min(reserveBytes, heldBytes + Math.max(0, freeBytes - marginBytes)),
+    allocatableReserveBytes: Math.min(reserveBytes, reserveFileBytes + Math.max(0, freeBytes - marginBytes)),
     availableBytes,
-    updateBytes: Math.max(0, freeBytes + heldBytes - cleanupBytes),
-    isShort: availableBytes < unitBytes * (wasShort ? AMPLE_UNITS : SHORT_UNITS),
+    smallWriteBudgetBytes: Math.max(0, freeBytes + reserveFileBytes - cleanupBytes),
+    isNearlyFull: availableBytes < unitBytes * (wasShort ? NEARLY_FULL_EXIT_UNITS : NEARLY_FULL_ENTER_UNITS),
   };
 }
 
 /** Returns the part of the reserve that small updates may use, for a store whose segments have this size. */
-export function updateShareOf(segmentBytes: number, unitBytes: number = MIB): number {
+export function smallWriteReserveBytes(segmentBytes: number, unitBytes: number = MIB): number {
   return unitBytes * Math.min(32, 1 + Math.floor(segmentBytes / (32 * unitBytes)));
 }
 
 /** Returns the log size above which the log is dropped when disk space is low. */
-export function tightLogBytes(availableBytes: number): number {
+export function maxLogBytesOnLowDisk(availableBytes: number): number {
   return Math.max(MIB / 4, availableBytes / 2);
 }
 
@@ -104,6 +107,6 @@ export function logFileBytes(diskBytes: number): number | undefined {
 }
 
 /** Returns the free space that a follower needs for a snapshot, with the log and the first checkpoint after it. */
-export function bytesToInstall(snapshotBytes: number): number {
+export function diskBytesNeededForSnapshot(snapshotBytes: number): number {
   return 1.1 * snapshotBytes + 4 * MIB;
 }

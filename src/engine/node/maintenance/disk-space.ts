@@ -1,6 +1,6 @@
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import type { RaftKvError } from "../../../base/errors.ts";
-import { lacksDescriptors } from "../../storage/fs/reserve.ts";
+import { isOutOfDescriptors } from "../../storage/fs/reserve.ts";
 import type { Clock, Timer } from "../../../base/clock.ts";
 import { EARLY_RECLAIM_BYTES } from "./disk-policy.ts";
 
@@ -10,9 +10,9 @@ const BACKOFF: Backoff = { firstMs: 100, maxMs: 1000 };
 export class DiskSpace {
   /** The space for new data, and whether that is nearly used up. Set by reserve-keeper.ts. */
   availableBytes = Infinity;
-  isShort = false;
+  isNearlyFull = false;
   /** The bytes of the emergency disk reserve that small writes may still use. Set by reserve-keeper.ts. */
-  updateBytes = Infinity;
+  smallWriteBudgetBytes = Infinity;
   /** Whether the last attempt to store a leader's snapshot failed for lack of space. Set by snapshot-receiver.ts. */
   hasRefusedSnapshot = false;
   /** Called with the free disk space after each measurement, or with null if the file system reports no size. */
@@ -21,8 +21,8 @@ export class DiskSpace {
   #onChange: (isFull: boolean, why: string) => void = () => {};
   #isFull = false;
   #lacksDescriptors = false;
-  #refusals = 0;
-  #waiting: {
+  #failedWriteCount = 0;
+  #pendingRetry: {
     readonly timer: Timer;
     readonly retry: PromiseWithResolvers<void>;
     readonly error: RaftKvError;
@@ -38,12 +38,12 @@ export class DiskSpace {
   }
 
   /** Whether writes or an incoming snapshot are blocked by a lack of disk space, so that deleting files would help. */
-  get isExhausted(): boolean {
-    return this.isShort || this.hasRefusedSnapshot || (this.#isFull && !this.#lacksDescriptors);
+  get isBlockedOnSpace(): boolean {
+    return this.isNearlyFull || this.hasRefusedSnapshot || (this.#isFull && !this.#lacksDescriptors);
   }
 
   /** Whether disk space is low, so that files are reclaimed early and the free space is reported to the leader. */
-  get isTight(): boolean {
+  get isLowOnSpace(): boolean {
     return this.availableBytes < EARLY_RECLAIM_BYTES;
   }
 
@@ -58,35 +58,35 @@ export class DiskSpace {
    */
   whenFull(refusal: RaftKvError): Promise<void> {
     if (this.#isClosed) return Promise.reject(refusal);
-    this.#lacksDescriptors = lacksDescriptors(refusal);
-    this.#change(true, refusal.message);
-    if (this.#waiting !== null) return this.#waiting.retry.promise;
-    this.#refusals += 1;
-    const delayMs = backoffMs(BACKOFF, this.#refusals);
+    this.#lacksDescriptors = isOutOfDescriptors(refusal);
+    this.#setFull(true, refusal.message);
+    if (this.#pendingRetry !== null) return this.#pendingRetry.retry.promise;
+    this.#failedWriteCount += 1;
+    const delayMs = backoffMs(BACKOFF, this.#failedWriteCount);
     const retry = Promise.withResolvers<void>();
     const timer = this.#clock.setTimer(delayMs, () => {
-      this.#waiting = null;
+      this.#pendingRetry = null;
       retry.resolve();
     });
-    this.#waiting = { timer, retry, error: refusal };
+    this.#pendingRetry = { timer, retry, error: refusal };
     return retry.promise;
   }
 
   /** Called when a write has succeeded. */
-  written(): void {
-    this.#refusals = 0;
-    this.#change(false, "");
+  recordWriteSuccess(): void {
+    this.#failedWriteCount = 0;
+    this.#setFull(false, "");
   }
 
   /** Rejects the pending calls of `whenFull`, and all later ones. */
   close(): void {
     this.#isClosed = true;
-    this.#waiting?.timer.cancel();
-    this.#waiting?.retry.reject(this.#waiting.error);
-    this.#waiting = null;
+    this.#pendingRetry?.timer.cancel();
+    this.#pendingRetry?.retry.reject(this.#pendingRetry.error);
+    this.#pendingRetry = null;
   }
 
-  #change(isFull: boolean, why: string): void {
+  #setFull(isFull: boolean, why: string): void {
     if (this.#isFull === isFull) return;
     this.#isFull = isFull;
     this.#onChange(isFull, why);

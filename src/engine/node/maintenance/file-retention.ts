@@ -23,63 +23,63 @@ import {
 } from "../../storage/retention/retention-rule.ts";
 import type { Timer } from "../../../base/clock.ts";
 import type { ArchiveProgress } from "../feed/archive-progress.ts";
-import type { HoldOptions, NodeContext } from "../node-parts.ts";
+import type { FileRetentionOptions, NodeContext } from "../node-parts.ts";
 
 const MIB = 1024 * 1024;
 
-const DEFAULT_HOLDS: HoldOptions = { budgetBytes: 512 * MIB, copyMs: 10_000 };
+const DEFAULT_FILE_RETENTION: FileRetentionOptions = { budgetBytes: 512 * MIB, copyMs: 10_000 };
 /** In a large store, held files may use this fraction of the data size, because snapshots and copies take longer. */
-const DATA_SHARE = 1 / 4;
+const BUDGET_FRACTION_OF_DATA = 1 / 4;
 /** A follower up to this many checkpoints behind catches up from the log, even if a snapshot would be smaller. */
-const CATCH_UP_CHECKPOINTS = 4;
+const MAX_CATCH_UP_CHECKPOINTS = 4;
 
 /**
  * Old log files kept to repair values may use only this fraction of the disk space for held files, so that lasting
  * damage does not displace the files that backups need.
  */
-const REPAIR_SHARE = 1 / 2;
+const REPAIR_BUDGET_FRACTION = 1 / 2;
 
 /**
  * Replaced files are kept briefly in case a tool is copying the data directory. Usually none is, so they get only these
  * fractions of the limit for held files and of the free disk space.
  */
-const COPY_SHARE = 1 / 4;
-const COPY_FREE_SHARE = 1 / 16;
+const COPY_BUDGET_FRACTION = 1 / 4;
+const COPY_FREE_DISK_FRACTION = 1 / 16;
 const COPIED_BYTES_PER_MS = 20_000;
 
-const SWEEP_MS = 1000;
+const SWEEP_INTERVAL_MS = 1000;
 /** The pause between two chunks when segments are read back for verification: at most 200 MB/s. */
 const VERIFY_PAUSE_MS = 5;
 
 /** Returns how many bytes of old log a follower may be sent to catch up from index `from`. Beyond that, it gets a snapshot. */
 export function maxCatchUpBytes({ storage, snapshots }: NodeContext, from: LogIndex): number {
   const { position, totalBytes = 0 } = storage.snapshotInfo ?? {};
-  const isRecent = (position?.index ?? 0) - from < CATCH_UP_CHECKPOINTS * snapshots.entries;
-  return Math.max(totalBytes, isRecent ? CATCH_UP_CHECKPOINTS * snapshots.bytes : 0);
+  const isRecent = (position?.index ?? 0) - from < MAX_CATCH_UP_CHECKPOINTS * snapshots.entries;
+  return Math.max(totalBytes, isRecent ? MAX_CATCH_UP_CHECKPOINTS * snapshots.bytes : 0);
 }
 
 export class FileRetention implements RetentionPolicy {
   readonly #node: NodeContext;
-  readonly #options: HoldOptions;
+  readonly #options: FileRetentionOptions;
   readonly #files: ReplacedFiles;
   readonly #archives: ArchiveProgress;
   /** The followers, backups and repairs whose log files had to be deleted, each with the first log index that it still needed. */
-  readonly #dropped = new Map<string, LogIndex>();
+  readonly #lostIndexByConsumer = new Map<string, LogIndex>();
   /** The log index up to which values have been verified by reading them back from the segment files. */
-  #readBackIndex: LogIndex = 0;
-  #isReadBackDue = false;
+  #verifiedThroughIndex: LogIndex = 0;
+  #isVerificationDue = false;
   #timer: Timer | null = null;
-  #running: Promise<void> | null = null;
+  #sweepInProgress: Promise<void> | null = null;
   #isStopped = false;
 
   constructor(node: NodeContext, files: ReplacedFiles, archives: ArchiveProgress) {
     this.#node = node;
-    this.#options = node.holds ?? DEFAULT_HOLDS;
+    this.#options = node.holds ?? DEFAULT_FILE_RETENTION;
     this.#files = files;
     this.#archives = archives;
     files.policy = this;
     files.onDamage = (path) => node.onEvent({ kind: "heldFileDamaged", path });
-    if (!files.isEmpty) this.#scheduleSweep(SWEEP_MS);
+    if (!files.isEmpty) this.#scheduleSweep(SWEEP_INTERVAL_MS);
   }
 
   nowMs(): number {
@@ -88,22 +88,22 @@ export class FileRetention implements RetentionPolicy {
 
   toDelete(files: readonly ReplacedFile[]): readonly ReplacedFile[] {
     const budgetBytes = this.#budgetBytes();
-    const others = [...this.#readerHolds(), ...this.#copyHolds(budgetBytes)];
-    const { toDelete, dropped } = applyRetentionRule(
+    const others = [...this.#retentionForLogReaders(), ...this.#retentionForCopyTools(budgetBytes)];
+    const { toDelete, unmetRequests } = applyRetentionRule(
       files,
-      [...this.#repairHolds(budgetBytes), ...others],
+      [...this.#retentionForRepairs(budgetBytes), ...others],
       budgetBytes,
     );
-    for (const hold of dropped) this.#report(hold, budgetBytes);
+    for (const hold of unmetRequests) this.#reportDroppedRetention(hold, budgetBytes);
     // A sole voter must verify new segments before it deletes the log files that could repair them. It does so as late
     // as possible: when nothing else needs those log files, or when they use too much of the retention budget.
-    const unchecked = files.filter((file) => file.lastIndex > this.#readBackIndex);
+    const unchecked = files.filter((file) => file.lastIndex > this.#verifiedThroughIndex);
     const withoutRepair = applyRetentionRule(files, others, budgetBytes);
-    this.#isReadBackDue =
+    this.#isVerificationDue =
       this.#isOnlyVoter &&
-      (totalFileBytes(unchecked) > REPAIR_SHARE * budgetBytes ||
+      (totalFileBytes(unchecked) > REPAIR_BUDGET_FRACTION * budgetBytes ||
         withoutRepair.toDelete.some((file) => unchecked.includes(file)));
-    if (toDelete.length < files.length) this.#scheduleSweep(SWEEP_MS);
+    if (toDelete.length < files.length) this.#scheduleSweep(SWEEP_INTERVAL_MS);
     return toDelete;
   }
 
@@ -117,7 +117,7 @@ export class FileRetention implements RetentionPolicy {
   async stop(): Promise<void> {
     this.#isStopped = true;
     this.#timer?.cancel();
-    await this.#running;
+    await this.#sweepInProgress;
     await this.#files.sweep();
   }
 
@@ -131,74 +131,90 @@ export class FileRetention implements RetentionPolicy {
 
   /** Returns the disk budget for held files, which never exceeds the space left for new data. */
   #budgetBytes(): number {
-    const { isExhausted, availableBytes } = this.#node.diskSpace;
-    if (isExhausted) return 0;
-    return Math.min(availableBytes, Math.max(this.#options.budgetBytes, DATA_SHARE * this.#dataBytes));
+    const { isBlockedOnSpace, availableBytes } = this.#node.diskSpace;
+    if (isBlockedOnSpace) return 0;
+    return Math.min(
+      availableBytes,
+      Math.max(this.#options.budgetBytes, BUDGET_FRACTION_OF_DATA * this.#dataBytes),
+    );
   }
 
   /**
    * Returns which old log files to keep for repairing damaged values. The oldest are preferred, because they most
    * likely predate the damage.
    */
-  #repairHolds(budgetBytes: number): readonly RetentionRequest[] {
+  #retentionForRepairs(budgetBytes: number): readonly RetentionRequest[] {
     // A sole voter cannot repair values from peers, so the log files for repairs may displace those kept for backups.
-    const maxBytes = this.#isOnlyVoter ? Infinity : REPAIR_SHARE * budgetBytes;
+    const maxBytes = this.#isOnlyVoter ? Infinity : REPAIR_BUDGET_FRACTION * budgetBytes;
     if (this.#node.storage.hasDamagedValues)
-      return [logHold("the repair of damaged values", 1, maxBytes, "oldest")];
+      return [logRetentionRequest("the repair of damaged values", 1, maxBytes, "oldest")];
     if (!this.#isOnlyVoter) return [];
-    return [logHold("the check of new segments", this.#readBackIndex + 1, Infinity, "oldest")];
+    return [
+      logRetentionRequest("the check of new segments", this.#verifiedThroughIndex + 1, Infinity, "oldest"),
+    ];
   }
 
   /**
    * Returns which old log files to keep for backup archives and followers. Readers whose log position is known have
    * priority. For the others, the newest files are kept.
    */
-  #readerHolds(): readonly RetentionRequest[] {
+  #retentionForLogReaders(): readonly RetentionRequest[] {
     const { raft } = this.#node;
     const known: RetentionRequest[] = [];
     const unknown: RetentionRequest[] = [];
     for (const [name, from] of this.#archives.neededIndexes) {
-      if (from === 0) unknown.push(logHold(`archive ${name}`, 1, Infinity, "newest"));
-      else known.push(logHold(`archive ${name}`, from, Infinity, "none"));
+      if (from === 0) unknown.push(logRetentionRequest(`archive ${name}`, 1, Infinity, "newest"));
+      else known.push(logRetentionRequest(`archive ${name}`, from, Infinity, "none"));
     }
-    for (const [id, promised] of raft.promisedIndexes) {
-      if (promised === 0) unknown.push(logHold(null, 1, maxCatchUpBytes(this.#node, Infinity), "newest"));
+    for (const [id, promised] of raft.matchOrSnapshotIndexes) {
+      if (promised === 0)
+        unknown.push(logRetentionRequest(null, 1, maxCatchUpBytes(this.#node, Infinity), "newest"));
       else
-        known.push(logHold(`member ${id}`, promised + 1, maxCatchUpBytes(this.#node, promised + 1), "none"));
+        known.push(
+          logRetentionRequest(
+            `member ${id}`,
+            promised + 1,
+            maxCatchUpBytes(this.#node, promised + 1),
+            "none",
+          ),
+        );
     }
     // Without a leader, keep the log: this member may be elected, or may not have replayed the list of archives yet.
-    if (raft.leaderId === null) unknown.push(logHold(null, 1, Infinity, "newest"));
+    if (raft.leaderId === null) unknown.push(logRetentionRequest(null, 1, Infinity, "newest"));
     // A reader needs the log without gaps, so keep nothing for one whose first needed file is already deleted.
     return [...known.filter((hold) => !this.#hasLostFile(hold)), ...unknown];
   }
 
-  #copyHolds(budgetBytes: number): readonly RetentionRequest[] {
+  #retentionForCopyTools(budgetBytes: number): readonly RetentionRequest[] {
     const { copyMs } = this.#options;
-    const { isTight, availableBytes } = this.#node.diskSpace;
-    if (copyMs === 0 || this.#isStopped || isTight) return [];
-    const maxBytes = COPY_FREE_SHARE * availableBytes;
+    const { isLowOnSpace, availableBytes } = this.#node.diskSpace;
+    if (copyMs === 0 || this.#isStopped || isLowOnSpace) return [];
+    const maxBytes = COPY_FREE_DISK_FRACTION * availableBytes;
     const needs = { afterMs: this.nowMs() - copyMs - this.#dataBytes / COPIED_BYTES_PER_MS };
-    const hold = { holder: null, needs, maxBytes, ifTooLarge: "newest" } as const;
+    const hold = { consumerName: null, neededFiles: needs, maxBytes, keepWhenOverBudget: "newest" } as const;
     // Give old checkpoint files priority. They are small, and a tool that copies files in name order reaches them only
     // after all segments.
     return [
       { ...hold, kinds: ["checkpoint"] },
-      { ...hold, kinds: ["log"], maxBytes: Math.min(maxBytes, COPY_SHARE * budgetBytes) },
+      { ...hold, kinds: ["log"], maxBytes: Math.min(maxBytes, COPY_BUDGET_FRACTION * budgetBytes) },
       { ...hold, kinds: ["segment"] },
     ];
   }
 
   #hasLostFile(hold: RetentionRequest): boolean {
-    return hold.holder !== null && this.#dropped.get(hold.holder) === fromIndexOf(hold);
+    return (
+      hold.consumerName !== null &&
+      this.#lostIndexByConsumer.get(hold.consumerName) === firstNeededIndex(hold)
+    );
   }
 
-  #report(hold: RetentionRequest, budgetBytes: number): void {
-    const { holder, maxBytes } = hold;
-    if (holder === null || this.#hasLostFile(hold)) return;
-    this.#dropped.set(holder, fromIndexOf(hold));
+  #reportDroppedRetention(hold: RetentionRequest, budgetBytes: number): void {
+    const { consumerName, maxBytes } = hold;
+    if (consumerName === null || this.#hasLostFile(hold)) return;
+    this.#lostIndexByConsumer.set(consumerName, firstNeededIndex(hold));
     this.#node.onEvent({
       kind: "holdDropped",
-      holder,
+      holder: consumerName,
       maxBytes: Math.floor(Math.min(maxBytes, budgetBytes)),
     });
   }
@@ -206,7 +222,7 @@ export class FileRetention implements RetentionPolicy {
   #scheduleSweep(delayMs: number): void {
     if (this.#isStopped || this.#timer !== null) return;
     this.#timer = this.#node.clock.setTimer(delayMs, () => {
-      this.#running = this.#step().then((nextMs) => {
+      this.#sweepInProgress = this.#verifyAndSweep().then((nextMs) => {
         this.#timer = null;
         return this.#files.isEmpty ? undefined : this.#scheduleSweep(nextMs);
       }, this.#node.fail);
@@ -214,31 +230,37 @@ export class FileRetention implements RetentionPolicy {
   }
 
   /** Verifies segments if that is due, and deletes unneeded files. Resolves to the delay before the next step. */
-  async #step(): Promise<number> {
-    if (this.#isReadBackDue) {
+  async #verifyAndSweep(): Promise<number> {
+    if (this.#isVerificationDue) {
       try {
-        const index = await this.#node.storage.readBack();
+        const index = await this.#node.storage.verifyWrittenSegments();
         if (index === null) return VERIFY_PAUSE_MS;
-        this.#readBackIndex = index;
+        this.#verifiedThroughIndex = index;
       } catch (error) {
         if (!isDiskFull(error)) throw error;
       }
     }
-    const wasDue = this.#isReadBackDue;
+    const wasDue = this.#isVerificationDue;
     await this.#files.sweep();
-    return this.#isReadBackDue && !wasDue ? VERIFY_PAUSE_MS : SWEEP_MS;
+    return this.#isVerificationDue && !wasDue ? VERIFY_PAUSE_MS : SWEEP_INTERVAL_MS;
   }
 }
 
-function logHold(
-  holder: RetentionRequest["holder"],
+function logRetentionRequest(
+  holder: RetentionRequest["consumerName"],
   fromIndex: LogIndex,
   maxBytes: number,
-  ifTooLarge: RetentionRequest["ifTooLarge"],
+  ifTooLarge: RetentionRequest["keepWhenOverBudget"],
 ): RetentionRequest {
-  return { holder, kinds: ["log"], needs: { fromIndex }, maxBytes, ifTooLarge };
+  return {
+    consumerName: holder,
+    kinds: ["log"],
+    neededFiles: { fromIndex },
+    maxBytes,
+    keepWhenOverBudget: ifTooLarge,
+  };
 }
 
-function fromIndexOf({ needs }: RetentionRequest): LogIndex {
-  return "fromIndex" in needs ? needs.fromIndex : 0;
+function firstNeededIndex({ neededFiles }: RetentionRequest): LogIndex {
+  return "fromIndex" in neededFiles ? neededFiles.fromIndex : 0;
 }

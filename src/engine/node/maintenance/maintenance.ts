@@ -28,7 +28,7 @@ export class Maintenance {
     this.#context = context;
     this.#reads = reads;
     this.#reserveKeeper = context.reserve === undefined ? null : new ReserveKeeper(context, context.reserve);
-    this.snapshotReceiver = new SnapshotReceiver(context, (request) => messenger.ask(request));
+    this.snapshotReceiver = new SnapshotReceiver(context, (request) => messenger.submitToRaft(request));
     this.snapshotTaker = new SnapshotTaker(context, feed);
     const { replacedFiles } = context.storage;
     this.#retention =
@@ -36,9 +36,9 @@ export class Maintenance {
     this.storeMaintenance = new StoreMaintenance(context);
     this.#scrubs = new ScrubScheduler(context);
     this.valueRepair = new ValueRepair(context);
-    context.machine.onReplacing = () => {
-      this.snapshotTaker.replacingStore();
-      this.storeMaintenance.retire();
+    context.machine.onBeforeStoreReplaced = () => {
+      this.snapshotTaker.beforeStoreReplaced();
+      this.storeMaintenance.retireCurrentStore();
     };
   }
 
@@ -67,7 +67,7 @@ export class Maintenance {
   }
 
   beforeTurn(): void {
-    this.storeMaintenance.update(this.snapshotTaker.owesCheckpoint);
+    this.storeMaintenance.update(this.snapshotTaker.needsCheckpointAfterGc);
   }
 
   afterTurn(status: RaftStatus): void {

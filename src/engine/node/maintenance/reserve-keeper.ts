@@ -1,36 +1,36 @@
 /** Measures the disk, resizes the reserve file according to disk-policy.ts, and publishes the available space (rule I8). */
-import type { Reserve } from "../../storage/fs/reserve.ts";
+import type { DiskReserve } from "../../storage/fs/reserve.ts";
 import type { NodeContext } from "../node-parts.ts";
 import { WRITE_AMPLIFICATION, diskBudget, type DiskMeasurement } from "./disk-policy.ts";
 
 const MEASURE_INTERVAL_MS = 1000;
 const LOW_DISK_INTERVAL_MS = 100;
 /** Measure again after writing this fraction of the available space, because several members may share a disk. */
-const MEASURE_SHARE = 1 / 16;
+const REMEASURE_AFTER_FRACTION = 1 / 16;
 
 type Parts = Pick<NodeContext, "machine" | "storage" | "diskSpace" | "clock" | "wake" | "fail" | "onEvent">;
 
 export class ReserveKeeper {
   readonly #node: Parts;
-  readonly #reserve: Reserve;
-  #measuring: Promise<void> | null = null;
-  #dueMs = 0;
+  readonly #reserve: DiskReserve;
+  #measurementInProgress: Promise<void> | null = null;
+  #nextMeasurementAtMs = 0;
   /** The available space and the size of the segments at the last measurement. */
   #availableBytes = Infinity;
   #segmentBytes = 0;
   #isStopped = false;
 
-  constructor(node: Parts, reserve: Reserve) {
+  constructor(node: Parts, reserve: DiskReserve) {
     this.#node = node;
     this.#reserve = reserve;
-    reserve.onDrawn = () => {
+    reserve.onReserveUsed = () => {
       node.diskSpace.availableBytes = this.#availableBytes = 0;
-      this.#dueMs = 0;
+      this.#nextMeasurementAtMs = 0;
     };
   }
 
   tick(): void {
-    if (this.#node.clock.nowMs() >= this.#dueMs) this.#measure();
+    if (this.#node.clock.nowMs() >= this.#nextMeasurementAtMs) this.#startMeasurement();
   }
 
   /** Subtracts newly written data from the available space. Called during housekeeping. */
@@ -39,16 +39,17 @@ export class ReserveKeeper {
     const takenBytes = WRITE_AMPLIFICATION * (machine.store.segments.size - this.#segmentBytes);
     if (takenBytes <= 0) return;
     diskSpace.availableBytes = Math.max(0, this.#availableBytes - takenBytes);
-    if (takenBytes > MEASURE_SHARE * Math.max(this.#reserve.unitBytes, this.#availableBytes)) this.#measure();
+    if (takenBytes > REMEASURE_AFTER_FRACTION * Math.max(this.#reserve.unitBytes, this.#availableBytes))
+      this.#startMeasurement();
   }
 
   /** Resolves when this object no longer uses the disk. */
   async stop(): Promise<void> {
     this.#isStopped = true;
-    await this.#measuring;
+    await this.#measurementInProgress;
   }
 
-  async #measurement(): Promise<DiskMeasurement> {
+  async #measureDisk(): Promise<DiskMeasurement> {
     const { machine, storage } = this.#node;
     const { segments, versions } = machine.store;
     let [keyBytes, largestSegmentBytes] = [0, 0];
@@ -62,40 +63,41 @@ export class ReserveKeeper {
       liveKeyBytes: (machine.size / Math.max(1, versions.count)) * keyBytes,
       checkpointBytes: storage.snapshotFile?.size ?? 0,
       freeBytes: (await this.#reserve.freeBytes()) ?? Infinity,
-      heldBytes: this.#reserve.size,
+      reserveFileBytes: this.#reserve.size,
       unitBytes: this.#reserve.unitBytes,
     };
   }
 
-  #measure(): void {
+  #startMeasurement(): void {
     if (this.#isStopped) return;
-    this.#measuring ??= this.#refill()
+    this.#measurementInProgress ??= this.#resizeReserve()
       .catch(this.#node.fail)
-      .finally(() => (this.#measuring = null));
+      .finally(() => (this.#measurementInProgress = null));
   }
 
-  async #refill(): Promise<void> {
+  async #resizeReserve(): Promise<void> {
     const { diskSpace, clock, wake, onEvent } = this.#node;
     const reserve = this.#reserve;
-    const disk = await this.#measurement();
+    const disk = await this.#measureDisk();
     diskSpace.onMeasured(disk.freeBytes === Infinity ? null : disk.freeBytes);
-    let budget = diskBudget(disk, diskSpace.isShort);
+    let budget = diskBudget(disk, diskSpace.isNearlyFull);
     if (reserve.size !== budget.reserveBytes) {
       // Recompute the budget, because a write may have drawn on the reserve since the measurement.
       await reserve.resize((heldBytes) => {
-        budget = diskBudget({ ...disk, heldBytes }, diskSpace.isShort);
-        return budget.fittingBytes;
+        budget = diskBudget({ ...disk, reserveFileBytes: heldBytes }, diskSpace.isNearlyFull);
+        return budget.allocatableReserveBytes;
       });
     }
-    const { reserveBytes, isShort } = budget;
+    const { reserveBytes, isNearlyFull } = budget;
     this.#availableBytes = diskSpace.availableBytes = budget.availableBytes;
-    diskSpace.updateBytes = budget.updateBytes;
+    diskSpace.smallWriteBudgetBytes = budget.smallWriteBudgetBytes;
     this.#segmentBytes = disk.segmentBytes;
     this.update();
-    const isHurried = diskSpace.isTight || reserve.size < reserveBytes;
-    this.#dueMs = clock.nowMs() + (isHurried ? LOW_DISK_INTERVAL_MS : MEASURE_INTERVAL_MS);
-    if (isShort !== diskSpace.isShort) onEvent({ kind: isShort ? "diskShort" : "diskHasRoom", reserveBytes });
-    diskSpace.isShort = isShort;
-    if (diskSpace.isTight) wake();
+    const isHurried = diskSpace.isLowOnSpace || reserve.size < reserveBytes;
+    this.#nextMeasurementAtMs = clock.nowMs() + (isHurried ? LOW_DISK_INTERVAL_MS : MEASURE_INTERVAL_MS);
+    if (isNearlyFull !== diskSpace.isNearlyFull)
+      onEvent({ kind: isNearlyFull ? "diskShort" : "diskHasRoom", reserveBytes });
+    diskSpace.isNearlyFull = isNearlyFull;
+    if (diskSpace.isLowOnSpace) wake();
   }
 }

@@ -9,7 +9,7 @@ import type { NodeContext } from "../node-parts.ts";
 import { PinLimit } from "./pin-limit.ts";
 
 /** The pause between two garbage-collected chunks, which limits collection to 128 MB/s. */
-const COLLECT_PAUSE_MS = 2;
+const SEGMENT_GC_PAUSE_MS = 2;
 /** The retry delay after a write fails on a full disk. */
 const RETRY_MS = 500;
 /** Start writeback after this many new chunks, because a backlog of dirty pages can delay the log's fsync. */
@@ -24,16 +24,16 @@ export class StoreMaintenance {
   readonly pinLimit: PinLimit;
   readonly #node: NodeContext;
   /** The segments of replaced stores, kept until their last readers finish. */
-  #retired: SegmentSet[] = [];
+  #replacedStoreSegments: SegmentSet[] = [];
   /** The segments of the store that a standby is building from a full copy of its source. */
   #fullCopySegments: SegmentSet | null = null;
   #segmentWrite: Promise<void> | null = null;
   /** The value of the store's `copiedBytes` counter when the current segment write began. */
-  #copiedBeforeSpill = 0;
-  #writingBack: Promise<void> | null = null;
-  /** While set, `#retry` suspends segment writes, and `#pause` suspends garbage collection. */
-  #retry: Timer | null = null;
-  #pause: Timer | null = null;
+  #copiedBytesAtWriteStart = 0;
+  #writeBackInProgress: Promise<void> | null = null;
+  /** While set, `#writeRetryTimer` suspends segment writes, and `#gcPauseTimer` suspends garbage collection. */
+  #writeRetryTimer: Timer | null = null;
+  #gcPauseTimer: Timer | null = null;
   #isStopped = false;
 
   constructor(node: NodeContext) {
@@ -51,19 +51,19 @@ export class StoreMaintenance {
   update(owesCheckpoint: boolean = false): void {
     const { machine, clock, wake, diskSpace, fail, meter } = this.#node;
     const { store } = machine;
-    const isWriting = this.#segmentWrite !== null || this.#retry !== null;
+    const isWriting = this.#segmentWrite !== null || this.#writeRetryTimer !== null;
     try {
       const startMs = clock.nowMs();
-      const lacksSpace = diskSpace.isFull || (diskSpace.isTight && owesCheckpoint);
-      const done = store.reclaimer.reclaimStep(!isWriting && this.#pause === null && !lacksSpace);
+      const lacksSpace = diskSpace.isFull || (diskSpace.isLowOnSpace && owesCheckpoint);
+      const done = store.reclaimer.reclaimStep(!isWriting && this.#gcPauseTimer === null && !lacksSpace);
       if (done === "freed") {
-        meter?.freed(clock.nowMs() - startMs);
+        meter?.compactionStepFinished(clock.nowMs() - startMs);
         wake();
-      } else meter?.freedAll();
+      } else meter?.compactionFinished();
       if (done === "recorded") wake();
       if (done === "collected") {
-        this.#pause = clock.setTimer(COLLECT_PAUSE_MS, () => {
-          this.#pause = null;
+        this.#gcPauseTimer = clock.setTimer(SEGMENT_GC_PAUSE_MS, () => {
+          this.#gcPauseTimer = null;
           wake();
         });
       }
@@ -72,14 +72,14 @@ export class StoreMaintenance {
       return fail(error);
     }
     this.pinLimit.update();
-    this.#followNextStore();
+    this.#trackFullCopyStore();
     if (isWriting) return;
-    const segments = store.segments.needsStorage
+    const segments = store.segments.hasPendingIo
       ? store.segments
-      : this.#fullCopySegments?.needsStorage
+      : this.#fullCopySegments?.hasPendingIo
         ? this.#fullCopySegments
-        : this.#retired.find((each) => each.needsStorage);
-    if (segments !== undefined) this.#segmentWrite = this.#spill(segments);
+        : this.#replacedStoreSegments.find((each) => each.hasPendingIo);
+    if (segments !== undefined) this.#segmentWrite = this.#writeSegmentsToDisk(segments);
   }
 
   /**
@@ -87,10 +87,10 @@ export class StoreMaintenance {
    * `ignore_value` puts, would pile up in memory.
    */
   get isBehind(): boolean {
-    if (this.#hasManyCopies) return true;
+    if (this.#exceedsCopiedBytesLimit) return true;
     return (
-      this.#node.machine.nextStore?.segments.needsStorage === true &&
-      (this.#segmentWrite !== null || this.#retry !== null)
+      this.#node.machine.nextStore?.segments.hasPendingIo === true &&
+      (this.#segmentWrite !== null || this.#writeRetryTimer !== null)
     );
   }
 
@@ -98,29 +98,31 @@ export class StoreMaintenance {
    * Whether the values that `ignore_value` puts have copied in memory exceed MAX_COPIED_CHUNKS, so that applying must
    * pause. It is false while a write waits to be retried on a full disk, because applying later entries may free space.
    */
-  get #hasManyCopies(): boolean {
+  get #exceedsCopiedBytesLimit(): boolean {
     if (this.#segmentWrite === null) return false;
     const { counts, segments } = this.#node.machine.store;
-    return counts.copiedBytes - this.#copiedBeforeSpill > MAX_COPIED_CHUNKS * segments.tuning.chunkBytes;
+    return (
+      counts.copiedBytes - this.#copiedBytesAtWriteStart > MAX_COPIED_CHUNKS * segments.tuning.chunkBytes
+    );
   }
 
   /** Retires the current store's segments and pins, before the store is replaced. */
-  retire(): void {
+  retireCurrentStore(): void {
     if (this.#fullCopySegments === this.#node.machine.store.segments) this.#fullCopySegments = null;
     this.#retireSegments(this.#node.machine.store.segments);
-    this.pinLimit.retire();
+    this.pinLimit.trackReplacedStore();
   }
 
   #retireSegments(segments: SegmentSet): void {
     segments.retireAll();
-    if (segments.hasRetired) this.#retired.push(segments);
+    if (segments.hasRetired) this.#replacedStoreSegments.push(segments);
   }
 
   /**
    * Tracks the store that a standby builds from a full copy. Releases its segments if the copy was refused, or
    * superseded by a snapshot.
    */
-  #followNextStore(): void {
+  #trackFullCopyStore(): void {
     const { store, nextStore } = this.#node.machine;
     const next = nextStore?.segments ?? null;
     if (
@@ -136,33 +138,33 @@ export class StoreMaintenance {
   async stop(): Promise<void> {
     this.#isStopped = true;
     this.pinLimit.stop();
-    for (const timer of [this.#retry, this.#pause]) timer?.cancel();
+    for (const timer of [this.#writeRetryTimer, this.#gcPauseTimer]) timer?.cancel();
     await this.#segmentWrite;
-    await this.#writingBack;
+    await this.#writeBackInProgress;
   }
 
-  async #spill(segments: SegmentSet): Promise<void> {
+  async #writeSegmentsToDisk(segments: SegmentSet): Promise<void> {
     const { storage, clock, wake, machine } = this.#node;
-    this.#copiedBeforeSpill = machine.store.counts.copiedBytes;
+    this.#copiedBytesAtWriteStart = machine.store.counts.copiedBytes;
     try {
       await storage.spill(segments);
-      if (!this.#isStopped) this.#writingBack ??= this.#writeBack(segments);
+      if (!this.#isStopped) this.#writeBackInProgress ??= this.#writeBack(segments);
     } catch (error) {
       // The unwritten values stay in memory. Few more can accumulate, because the full disk also blocks appends to the
       // log.
-      if (this.#isTemporary(error))
-        this.#retry = clock.setTimer(RETRY_MS, () => {
-          this.#retry = null;
+      if (this.#shouldRetryAfter(error))
+        this.#writeRetryTimer = clock.setTimer(RETRY_MS, () => {
+          this.#writeRetryTimer = null;
           if (this.#fullCopySegments !== null) wake();
         });
     }
-    this.#retired = this.#retired.filter(({ hasRetired }) => hasRetired);
-    if (this.#hasManyCopies) wake();
+    this.#replacedStoreSegments = this.#replacedStoreSegments.filter(({ hasRetired }) => hasRetired);
+    if (this.#exceedsCopiedBytesLimit) wake();
     this.#segmentWrite = null;
     if (
-      this.#pause === null &&
-      this.#retry === null &&
-      (segments.needsStorage || this.#fullCopySegments !== null)
+      this.#gcPauseTimer === null &&
+      this.#writeRetryTimer === null &&
+      (segments.hasPendingIo || this.#fullCopySegments !== null)
     )
       wake();
   }
@@ -170,11 +172,11 @@ export class StoreMaintenance {
   async #writeBack({ tuning }: SegmentSet): Promise<void> {
     const { storage, fail } = this.#node;
     await storage.writeBack(WRITE_BACK_CHUNKS * tuning.chunkBytes).catch(fail);
-    this.#writingBack = null;
+    this.#writeBackInProgress = null;
   }
 
   /** Returns whether to retry a failed write. Stops the node unless the cause is a lack of disk space or file descriptors. */
-  #isTemporary(error: unknown): boolean {
+  #shouldRetryAfter(error: unknown): boolean {
     if (error instanceof RaftKvError && error.code === "diskFull") return !this.#isStopped;
     this.#node.fail(error);
     return false;

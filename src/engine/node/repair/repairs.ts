@@ -17,7 +17,7 @@ export interface Repair {
 }
 
 /** This many repairs within a day, or rebuilds in total, indicate a failing disk. */
-const FAILING_DISK_REPAIRS = 3;
+const FAILING_DISK_REPAIR_COUNT = 3;
 
 export class Repairs {
   readonly #log: Pick<Logger, "warn" | "error">;
@@ -37,16 +37,16 @@ export class Repairs {
   }
 
   /** Whether repairs are so frequent that the disk should be replaced. */
-  get areRepeated(): boolean {
-    if (this.countOf("rebuild") >= FAILING_DISK_REPAIRS) return true;
+  get indicatesFailingDisk(): boolean {
+    if (this.countOf("rebuild") >= FAILING_DISK_REPAIR_COUNT) return true;
     return (
       this.#recentRepairTimesMs.filter((atMs) => this.#clock.nowMs() - atMs < DAY_MS).length >=
-      FAILING_DISK_REPAIRS
+      FAILING_DISK_REPAIR_COUNT
     );
   }
 
   /** Whether there was a repair within a day. */
-  get areRecent(): boolean {
+  get hasRecentRepair(): boolean {
     return this.#recentRepairTimesMs.some((atMs) => this.#clock.nowMs() - atMs < DAY_MS);
   }
 
@@ -63,10 +63,10 @@ export class Repairs {
   record({ what, why, count = 1 }: Repair): void {
     this.#counts.set(what, this.countOf(what) + count);
     this.#recentRepairTimesMs = [...this.#recentRepairTimesMs, this.#clock.nowMs()].slice(
-      -FAILING_DISK_REPAIRS,
+      -FAILING_DISK_REPAIR_COUNT,
     );
     const fields = { what, count, why };
-    if (this.areRepeated)
+    if (this.indicatesFailingDisk)
       this.#log.error("damage was repaired again: replace the disk of this member", fields, "repaired");
     else this.#log.warn("damage was repaired", fields, "repaired");
   }

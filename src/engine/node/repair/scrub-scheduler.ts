@@ -10,31 +10,31 @@ import type { Timer } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 
 /** The pause between two scrubbed chunks, which limits scrubbing to 4 MB/s. */
-const PAUSE_MS = 250;
+const SEGMENT_CHUNK_PAUSE_MS = 250;
 /**
  * The pause for files other than segments. They are scrubbed in smaller chunks, so a shorter pause gives the same bytes
  * per second.
  */
-const FILE_PAUSE_MS = PAUSE_MS / 8;
-/** The pause between two passes is REST_FACTOR times the last pass's duration, and at least MIN_REST_MS. */
-const MIN_REST_MS = 10_000;
-const REST_FACTOR = 5;
+const FILE_PAUSE_MS = SEGMENT_CHUNK_PAUSE_MS / 8;
+/** The pause between two passes is PAUSE_TO_PASS_RATIO times the last pass's duration, and at least MIN_PAUSE_BETWEEN_PASSES_MS. */
+const MIN_PAUSE_BETWEEN_PASSES_MS = 10_000;
+const PAUSE_TO_PASS_RATIO = 5;
 
 /** The retry delay after running out of file descriptors. */
 const RETRY_MS = 500;
 
-interface Pass {
+interface ScrubPass {
   /** Checks the next chunk. Resolves to whether the pass is complete. */
   readonly step: () => Promise<boolean>;
   readonly pauseMs: number;
   timer?: Timer;
-  running?: Promise<void>;
+  stepInProgress?: Promise<void>;
 }
 
 export class ScrubScheduler {
   readonly #node: NodeContext;
   readonly #scrubber: FileScrubber | undefined;
-  readonly #passes: Pass[];
+  readonly #passes: ScrubPass[];
   /** Wakes the node while a damaged file waits for a checkpoint, because a member without peers may have no other turns. */
   #wakeTimer: Timer | null = null;
   #isStopped = false;
@@ -43,7 +43,7 @@ export class ScrubScheduler {
     this.#node = node;
     const scrubber = node.storage.fileScrubber;
     this.#scrubber = scrubber;
-    this.#passes = [{ step: () => node.storage.scrub(), pauseMs: PAUSE_MS }];
+    this.#passes = [{ step: () => node.storage.scrub(), pauseMs: SEGMENT_CHUNK_PAUSE_MS }];
     if (scrubber === undefined) return;
     this.#passes.push({ step: () => scrubber.step(), pauseMs: FILE_PAUSE_MS });
     scrubber.onDamage = ({ path }) => {
@@ -53,7 +53,7 @@ export class ScrubScheduler {
   }
 
   start(): void {
-    for (const pass of this.#passes) this.#schedule(pass, MIN_REST_MS, 0);
+    for (const pass of this.#passes) this.#schedule(pass, MIN_PAUSE_BETWEEN_PASSES_MS, 0);
   }
 
   /** Resolves when this object no longer uses the storage. */
@@ -61,31 +61,31 @@ export class ScrubScheduler {
     this.#isStopped = true;
     for (const { timer } of this.#passes) timer?.cancel();
     this.#wakeTimer?.cancel();
-    await Promise.all(this.#passes.map(({ running }) => running));
+    await Promise.all(this.#passes.map(({ stepInProgress }) => stepInProgress));
   }
 
   /** Reports damaged files that have been replaced. Called during housekeeping. */
   update(): void {
     if (this.#scrubber?.hasDamage !== true) return;
-    for (const { what, path } of this.#scrubber.takeReplaced())
+    for (const { what, path } of this.#scrubber.takeRepairedFiles())
       this.#node.onEvent({ kind: "repaired", what, why: `${path} was damaged, and is replaced` });
     if (this.#scrubber.hasDamage) this.#scheduleWake();
   }
 
   #scheduleWake(): void {
     if (this.#isStopped) return;
-    this.#wakeTimer ??= this.#node.clock.setTimer(PAUSE_MS, () => {
+    this.#wakeTimer ??= this.#node.clock.setTimer(SEGMENT_CHUNK_PAUSE_MS, () => {
       this.#wakeTimer = null;
       this.#node.wake();
     });
   }
 
-  #schedule(pass: Pass, delayMs: number, chunks: number): void {
+  #schedule(pass: ScrubPass, delayMs: number, chunks: number): void {
     if (this.#isStopped) return;
     const { clock, fail } = this.#node;
     pass.timer = clock.setTimer(delayMs, () => {
-      const restMs = Math.max(MIN_REST_MS, REST_FACTOR * chunks * pass.pauseMs);
-      pass.running = pass.step().then(
+      const restMs = Math.max(MIN_PAUSE_BETWEEN_PASSES_MS, PAUSE_TO_PASS_RATIO * chunks * pass.pauseMs);
+      pass.stepInProgress = pass.step().then(
         (isOver) => {
           if (this.#scrubber?.hasDamage === true) this.#scheduleWake();
           return isOver ? this.#schedule(pass, restMs, 0) : this.#schedule(pass, pass.pauseMs, chunks + 1);

@@ -19,39 +19,39 @@ import { withoutAdvice } from "../../storage/refusal.ts";
 import { pause, type Timer } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { FetchValues, FetchValuesReply } from "../peer-message.ts";
-import { copyOf } from "../../kv/store/value-copy.ts";
+import { readValueForRepair } from "../../kv/store/value-copy.ts";
 
 /** The limits of one request. A single value may be larger. */
-const BATCH_VALUES = 128;
+const MAX_BATCH_VALUES = 128;
 const BATCH_BYTES = 1024 * 1024;
 
 /** The delay between requests for a value, which grows once the value is overdue or lost. */
 const RETRY_MS = 100;
 const OVERDUE_RETRY_MS = 500;
-const LOST_RETRY_MS = 5000;
-const OVERDUE_MS = 5000;
+const LOST_VALUE_RETRY_MS = 5000;
+const REPAIR_OVERDUE_AFTER_MS = 5000;
 /**
  * A lagging member may get a copy of the damaged value by applying more entries. Stop waiting for that if it applies
  * nothing for this long: it then needs a snapshot, which the damage may block.
  */
 const PEER_PROGRESS_TIMEOUT_MS = 10_000;
 
-const BLOCKED_ADVICE =
+const LOST_VALUE_RECOVERY_HINT =
   "No member has a copy. Put the file back, or restore a backup. To go on without the value, and at worst without that entry, stop all " +
   "members, and start one with --force-new-cluster --bump-revision 1000000000 --mark-compacted";
 
-interface Attempts {
-  readonly firstMs: number;
-  nextMs: number;
+interface RepairAttemptTimes {
+  readonly firstAttemptAtMs: number;
+  nextAttemptAtMs: number;
 }
 
 /** Returns the fields of the reply to a request for values. */
-export function copiesOf(
+export function lookUpRequestedValues(
   names: readonly ValueIdentity[],
   copyOf: (name: ValueIdentity) => CopyLookup,
 ): Pick<FetchValuesReply, "values" | "mayHaveMore"> {
   let bytes = 0;
-  const copies = names.slice(0, BATCH_VALUES).map((name) => {
+  const copies = names.slice(0, MAX_BATCH_VALUES).map((name) => {
     const copy = bytes > BATCH_BYTES ? "unknown" : copyOf(name);
     bytes += typeof copy === "string" ? 0 : copy.length;
     return copy;
@@ -63,11 +63,11 @@ export function copiesOf(
 export class ValueRepair {
   readonly #node: NodeContext;
   #segments: SegmentSet | null = null;
-  readonly #attempts = new WeakMap<DamagedValue, Attempts>();
+  readonly #attempts = new WeakMap<DamagedValue, RepairAttemptTimes>();
   /** The members with a request in flight. */
   readonly #awaitedMembers = new Set<MemberId>();
   /** Each peer's last reported applied index, and when it last changed. This shows whether a lagging peer is making progress. */
-  readonly #progress = new Map<MemberId, { readonly index: LogIndex; readonly sinceMs: number }>();
+  readonly #peerApplyProgress = new Map<MemberId, { readonly index: LogIndex; readonly sinceMs: number }>();
   #batchInFlight: readonly DamagedValue[] | null = null;
   /** The last lost value that was logged as blocking the state machine. It is remembered so that it is logged only once. */
   #loggedBlockingValue: DamagedValue | null = null;
@@ -83,7 +83,7 @@ export class ValueRepair {
   attachToStore(): void {
     const { machine, wake, onEvent } = this.#node;
     if (this.#segments === machine.store.segments) return;
-    this.#segments?.damaged.abandon();
+    this.#segments?.damaged.abandonRepairs();
     this.#segments = machine.store.segments;
     this.#segments.damaged.onDamageFound = wake;
     this.#segments.onRepaired = ({ part, why }, count) =>
@@ -93,15 +93,19 @@ export class ValueRepair {
   stop(): void {
     this.#isStopped = true;
     this.#timer?.cancel();
-    this.#segments?.damaged.abandon();
+    this.#segments?.damaged.abandonRepairs();
   }
 
   /** Requests copies of the damaged values that are due for an attempt. Called during housekeeping. */
   update(): void {
     const { machine, clock, wake } = this.#node;
-    if (machine.store.segments.damaged.missing.size === 0 || this.#batchInFlight !== null || this.#isStopped)
+    if (
+      machine.store.segments.damaged.unrepaired.size === 0 ||
+      this.#batchInFlight !== null ||
+      this.#isStopped
+    )
       return;
-    const batch = this.#dueValues();
+    const batch = this.#valuesDueForRepair();
     if (batch.length > 0) this.#requestCopies(batch);
     this.#timer ??= clock.setTimer(RETRY_MS, () => {
       this.#timer = null;
@@ -114,12 +118,12 @@ export class ValueRepair {
     const { machine, clock } = this.#node;
     for (let waitedMs = 0; !this.#isStopped; waitedMs += RETRY_MS) {
       const { damaged, hasDamagedSegment } = machine.store.segments;
-      const [missing] = damaged.missing.values();
+      const [missing] = damaged.unrepaired.values();
       if (missing === undefined && !hasDamagedSegment) return;
-      if (missing?.hasNoCopy === true || waitedMs >= OVERDUE_MS)
+      if (missing?.hasNoCopy === true || waitedMs >= REPAIR_OVERDUE_AFTER_MS)
         throw new RaftKvError(
           "unavailable",
-          missing?.explanation ?? "a segment is being repaired; retry later",
+          missing?.clientMessage ?? "a segment is being repaired; retry later",
         );
       await pause(clock, RETRY_MS);
     }
@@ -127,10 +131,10 @@ export class ValueRepair {
 
   handle({ values: names }: FetchValues): FetchValuesReply {
     const { store, appliedIndex } = this.#node.machine;
-    const copies = copiesOf(names, (name) => {
-      const stored = copyOf(store, name);
+    const copies = lookUpRequestedValues(names, (name) => {
+      const stored = readValueForRepair(store, name);
       if (stored instanceof DamagedValue) return this.#findLocalCopy(stored);
-      return stored ?? this.#node.storage.spareCopy(name);
+      return stored ?? this.#node.storage.lookUpSpareCopy(name);
     });
     const { revision, compactedRevision } = store;
     return { kind: "fetchValuesReply", ...copies, revision, compactedRevision, appliedIndex };
@@ -140,20 +144,23 @@ export class ValueRepair {
   #findLocalCopy({ id, value }: DamagedValue): CopyLookup {
     const remains = this.#node.machine.store.segments.readUnverified(id);
     if (remains !== null && isIntactCopy(value, remains)) return remains;
-    const spare = this.#node.storage.spareCopy(value);
+    const spare = this.#node.storage.lookUpSpareCopy(value);
     return spare === "none" && remains === null ? "unknown" : spare;
   }
 
-  #dueValues(): readonly DamagedValue[] {
+  #valuesDueForRepair(): readonly DamagedValue[] {
     const { machine, clock } = this.#node;
     const nowMs = clock.nowMs();
     const batch: DamagedValue[] = [];
     let bytes = 0;
-    for (const damaged of machine.store.segments.damaged.missing.values()) {
-      const attempts = this.#attempts.getOrInsert(damaged, { firstMs: nowMs, nextMs: nowMs });
-      if (attempts.nextMs > nowMs) continue;
+    for (const damaged of machine.store.segments.damaged.unrepaired.values()) {
+      const attempts = this.#attempts.getOrInsert(damaged, {
+        firstAttemptAtMs: nowMs,
+        nextAttemptAtMs: nowMs,
+      });
+      if (attempts.nextAttemptAtMs > nowMs) continue;
       bytes += damaged.value.key.length + damaged.value.valueLength;
-      if (batch.length === BATCH_VALUES || (batch.length > 0 && bytes > BATCH_BYTES)) break;
+      if (batch.length === MAX_BATCH_VALUES || (batch.length > 0 && bytes > BATCH_BYTES)) break;
       batch.push(damaged);
     }
     return batch;
@@ -193,8 +200,8 @@ export class ValueRepair {
         if (this.#isStopped) return;
         if (reply?.kind === "fetchValuesReply" && reply.values.length === batch.length) {
           replies.set(to, reply);
-          if (this.#progress.get(to)?.index !== reply.appliedIndex)
-            this.#progress.set(to, { index: reply.appliedIndex, sinceMs: this.#node.clock.nowMs() });
+          if (this.#peerApplyProgress.get(to)?.index !== reply.appliedIndex)
+            this.#peerApplyProgress.set(to, { index: reply.appliedIndex, sinceMs: this.#node.clock.nowMs() });
           for (const [at, damaged] of batch.entries())
             segments.repairValue(damaged, reply.values[at] as Uint8Array);
         }
@@ -217,24 +224,27 @@ export class ValueRepair {
   ): void {
     const { clock, machine, raft, onEvent, wake, fail } = this.#node;
     const nowMs = clock.nowMs();
-    const attempts = this.#attempts.getOrInsert(damaged, { firstMs: nowMs, nextMs: nowMs });
-    const isFinal = isComplete && [...replies].every((each) => this.#isFinal(damaged, ...each));
+    const attempts = this.#attempts.getOrInsert(damaged, { firstAttemptAtMs: nowMs, nextAttemptAtMs: nowMs });
+    const isFinal = isComplete && [...replies].every((each) => this.#isReplyConclusive(damaged, ...each));
     const isLost = isFinal && !mayExist;
-    const isOverdue = nowMs - attempts.firstMs >= OVERDUE_MS;
-    const before = damaged.search;
+    const isOverdue = nowMs - attempts.firstAttemptAtMs >= REPAIR_OVERDUE_AFTER_MS;
+    const before = damaged.searchState;
     const late: CopySearchState = isFinal ? "unreadable" : "overdue";
     const search: CopySearchState = isLost ? "lost" : isOverdue ? late : "sought";
-    attempts.nextMs = nowMs + (isLost ? LOST_RETRY_MS : isOverdue ? OVERDUE_RETRY_MS : RETRY_MS);
+    attempts.nextAttemptAtMs =
+      nowMs + (isLost ? LOST_VALUE_RETRY_MS : isOverdue ? OVERDUE_RETRY_MS : RETRY_MS);
     if (search !== before) {
-      damaged.search = search;
-      if (isLost) attempts.nextMs = nowMs + (machine.blockingValue === damaged ? RETRY_MS : LOST_RETRY_MS);
-      onEvent({ kind: "valueMissing", what: damaged.explanation, why: withoutAdvice(damaged.message) });
+      damaged.searchState = search;
+      if (isLost)
+        attempts.nextAttemptAtMs =
+          nowMs + (machine.blockingDamagedValue === damaged ? RETRY_MS : LOST_VALUE_RETRY_MS);
+      onEvent({ kind: "valueMissing", what: damaged.clientMessage, why: withoutAdvice(damaged.message) });
       damaged.notifyWaiters();
       // Garbage collection skipped the unreadable segment, so make it check again.
-      if (before === "unreadable") machine.store.segments.damaged.segmentDamaged();
+      if (before === "unreadable") machine.store.segments.damaged.reportDamagedSegment();
       return wake();
     }
-    if (machine.blockingValue !== damaged) return;
+    if (machine.blockingDamagedValue !== damaged) return;
     // The next log entry cannot be applied without this value. If a peer has already applied that entry, this member
     // can be rebuilt from the peer's state.
     const ahead = [...replies].flatMap(([id, { appliedIndex }]) =>
@@ -242,7 +252,7 @@ export class ValueRepair {
     );
     if (isLost && ahead.length === 0 && this.#loggedBlockingValue !== damaged) {
       this.#loggedBlockingValue = damaged;
-      const what = `entry ${machine.appliedIndex + 1} and all later writes wait for ${damaged.subject}. ${BLOCKED_ADVICE}`;
+      const what = `entry ${machine.appliedIndex + 1} and all later writes wait for ${damaged.valueDescription}. ${LOST_VALUE_RECOVERY_HINT}`;
       onEvent({ kind: "valueMissing", what, why: withoutAdvice(damaged.message) });
     }
     if (ahead.length === 0) return;
@@ -253,12 +263,16 @@ export class ValueRepair {
   }
 
   /** Returns whether a member's reply without the value is conclusive, so that waiting and asking again cannot help. */
-  #isFinal(damaged: DamagedValue, from: MemberId, reply: FetchValuesReply): boolean {
+  #isReplyConclusive(damaged: DamagedValue, from: MemberId, reply: FetchValuesReply): boolean {
     const { machine, clock } = this.#node;
     if (reply.revision < damaged.value.modRevision)
-      return clock.nowMs() - (this.#progress.get(from)?.sinceMs ?? Infinity) >= PEER_PROGRESS_TIMEOUT_MS;
+      return (
+        clock.nowMs() - (this.#peerApplyProgress.get(from)?.sinceMs ?? Infinity) >= PEER_PROGRESS_TIMEOUT_MS
+      );
     // If the peer has compacted further, keep waiting, because that compaction may also discard the damaged value here.
     // But do not wait if applying is blocked, because this member would never reach the compaction.
-    return reply.compactedRevision <= machine.store.compactedRevision || machine.blockingValue !== null;
+    return (
+      reply.compactedRevision <= machine.store.compactedRevision || machine.blockingDamagedValue !== null
+    );
   }
 }

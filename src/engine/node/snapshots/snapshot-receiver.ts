@@ -29,7 +29,7 @@ export const MAX_WAITING_CHUNKS = 8;
 const RETRY_AFTER_MS = 2000;
 
 /** The snapshot that is being received. */
-interface Incoming {
+interface SnapshotInProgress {
   readonly file: IncomingSnapshot;
   /** The latest term in which a leader has sent this snapshot. */
   term: Term;
@@ -38,21 +38,21 @@ interface Incoming {
 export class SnapshotReceiver {
   readonly #node: NodeContext;
   /** Passes a request to the core, and resolves to the core's reply. */
-  readonly #askCore: (request: InstallSnapshot) => Promise<Reply>;
+  readonly #submitToRaft: (request: InstallSnapshot) => Promise<Reply>;
   readonly #waits = new CancellableWaits();
   /** The tail of the promise chain that handles snapshot chunks one at a time. It never rejects. */
-  #lastStep: Promise<unknown> = Promise.resolve();
+  #chunkQueueTail: Promise<unknown> = Promise.resolve();
   #waitingChunks = 0;
-  #incoming: Incoming | null = null;
+  #incoming: SnapshotInProgress | null = null;
   /** The received snapshot, while the Raft core decides whether to install it. */
   #pendingInstall: SnapshotContent | null = null;
   /** The index of the last snapshot that the core has installed. */
   #installedIndex: LogIndex = 0;
-  #notBeforeMs = 0;
+  #refuseUntilMs = 0;
 
   constructor(node: NodeContext, askCore: (request: InstallSnapshot) => Promise<Reply>) {
     this.#node = node;
-    this.#askCore = askCore;
+    this.#submitToRaft = askCore;
   }
 
   /**
@@ -84,22 +84,24 @@ export class SnapshotReceiver {
 
   /** Drops a partly received snapshot if the log has caught up meanwhile. Called during housekeeping. */
   update(): void {
-    if (this.#incoming === null || this.#waitingChunks > 0 || !this.#isNeedless(this.#incoming)) return;
+    if (this.#incoming === null || this.#waitingChunks > 0 || !this.#isSnapshotObsolete(this.#incoming))
+      return;
     this.#enqueue(async () => {
-      if (this.#incoming !== null && this.#isNeedless(this.#incoming)) await this.#abandon();
+      if (this.#incoming !== null && this.#isSnapshotObsolete(this.#incoming))
+        await this.#discardPartialSnapshot();
     }).catch((error: unknown) => this.#node.fail(error));
   }
 
   /** Resolves when this object no longer uses the storage. */
   async stop(): Promise<void> {
     this.#waits.cancel();
-    await this.#enqueue(() => this.#abandon());
+    await this.#enqueue(() => this.#discardPartialSnapshot());
   }
 
   /** Runs `step` after all earlier steps. */
   #enqueue<T>(step: () => Promise<T>): Promise<T> {
-    const result = this.#lastStep.then(step);
-    this.#lastStep = result.catch(() => null);
+    const result = this.#chunkQueueTail.then(step);
+    this.#chunkQueueTail = result.catch(() => null);
     return result;
   }
 
@@ -108,8 +110,8 @@ export class SnapshotReceiver {
     if (this.#waits.isCancelled) throw stoppingError();
     if (chunk.term < raft.status().currentTerm) return this.#reply(0);
     // This server already has the snapshot's last entry, so the core can reply without the data.
-    if (this.#hasEntry(chunk.info.position)) return this.#offer(chunk, []);
-    if (clock.nowMs() < this.#notBeforeMs)
+    if (this.#hasEntry(chunk.info.position)) return this.#requestInstall(chunk, []);
+    if (clock.nowMs() < this.#refuseUntilMs)
       throw new RaftKvError("diskFull", "no disk space for a snapshot; retry later");
     try {
       const file = await this.#fileFor(chunk);
@@ -137,7 +139,7 @@ export class SnapshotReceiver {
       }
       const isOlder = info.position.index < incoming.file.info.position.index;
       if (term < incoming.term || (term === incoming.term && isOlder)) return null;
-      await this.#abandon();
+      await this.#discardPartialSnapshot();
     }
     const file = await storage.receiveSnapshot(info);
     this.#incoming = { file, term };
@@ -149,22 +151,22 @@ export class SnapshotReceiver {
     const content = await file.finish();
     this.#pendingInstall = content;
     try {
-      return await this.#offer(chunk, content.configuration);
+      return await this.#requestInstall(chunk, content.configuration);
     } finally {
       // If takeState was not called, the core did not need the snapshot.
-      if (this.#pendingInstall !== null) await this.#abandon();
+      if (this.#pendingInstall !== null) await this.#discardPartialSnapshot();
       this.#pendingInstall = null;
     }
   }
 
   /** Asks the Raft core to install the snapshot. `configuration` is empty if the log already has the snapshot's last entry. */
-  async #offer(
+  async #requestInstall(
     { term, leaderId, info }: SnapshotChunk,
     configuration: Configuration,
   ): Promise<SnapshotChunkReply> {
     const snapshot = info.position;
     const request = { kind: "installSnapshot", term, leaderId, snapshot, configuration } as const;
-    const reply = await this.#waits.until<Reply>((done) => void this.#ask(request, done));
+    const reply = await this.#waits.until<Reply>((done) => void this.#submitWithCallback(request, done));
     if (reply === null) throw stoppingError();
     assert(reply.kind === "installSnapshotReply", "a reply of another kind");
     return {
@@ -175,8 +177,8 @@ export class SnapshotReceiver {
     };
   }
 
-  async #ask(request: InstallSnapshot, done: (reply: Reply) => void): Promise<void> {
-    done(await this.#askCore(request));
+  async #submitWithCallback(request: InstallSnapshot, done: (reply: Reply) => void): Promise<void> {
+    done(await this.#submitToRaft(request));
   }
 
   /** Drops a damaged snapshot, and asks for it again from the start. Also drops one for which there is no disk space. */
@@ -189,10 +191,10 @@ export class SnapshotReceiver {
       throw stoppingError();
     }
     onEvent({ kind: "snapshotRefused", from: leaderId, why: describeError(error) });
-    await this.#abandon();
+    await this.#discardPartialSnapshot();
     if (code !== "diskFull") return this.#reply(0);
     this.#node.diskSpace.hasRefusedSnapshot = true;
-    this.#notBeforeMs = clock.nowMs() + RETRY_AFTER_MS;
+    this.#refuseUntilMs = clock.nowMs() + RETRY_AFTER_MS;
     throw error;
   }
 
@@ -201,13 +203,13 @@ export class SnapshotReceiver {
     return { kind: "snapshotChunkReply", term, nextOffset, installed: false };
   }
 
-  async #abandon(): Promise<void> {
+  async #discardPartialSnapshot(): Promise<void> {
     const incoming = this.#incoming;
     this.#incoming = null;
     await incoming?.file.abandon();
   }
 
-  #isNeedless({ file }: Incoming): boolean {
+  #isSnapshotObsolete({ file }: SnapshotInProgress): boolean {
     return this.#hasEntry(file.info.position);
   }
 

@@ -87,25 +87,26 @@ export class SnapshotSender {
 
   async #transfer(transfer: Transfer): Promise<InstallSnapshotReply | null> {
     const { request } = transfer;
-    if (!this.#mayContinue(request)) return null;
+    if (!this.#isStillLeaderFor(request)) return null;
     const source = await this.#node.storage.openSnapshot();
     try {
-      if (source !== null && isRequested(source, request)) return await this.#sendChunks(transfer, source);
+      if (source !== null && isRequestedSnapshot(source, request))
+        return await this.#sendChunks(transfer, source);
       // The storage has not yet activated the snapshot that the Raft core asks for. Normally the core just retries. On
       // a full disk the activation cannot finish, and leadership cannot move until a follower has caught up. So send
       // the snapshot that is waiting for activation.
-      return this.#node.diskSpace.isFull ? await this.#sendPrepared(transfer) : null;
+      return this.#node.diskSpace.isFull ? await this.#sendPreparedSnapshot(transfer) : null;
     } finally {
       await source?.close();
     }
   }
 
   /** Sends a snapshot that is fully written but not yet activated, because activating it needs a write to the full disk. */
-  async #sendPrepared(transfer: Transfer): Promise<InstallSnapshotReply | null> {
+  async #sendPreparedSnapshot(transfer: Transfer): Promise<InstallSnapshotReply | null> {
     const source = await this.#node.storage.openPreparedSnapshot();
     if (source === null) return null;
     try {
-      return isRequested(source, transfer.request) ? await this.#sendChunks(transfer, source) : null;
+      return isRequestedSnapshot(source, transfer.request) ? await this.#sendChunks(transfer, source) : null;
     } finally {
       await source.close();
     }
@@ -123,17 +124,17 @@ export class SnapshotSender {
     let progressedAtMs = -Infinity;
     // At first, and after a lost message, send an empty chunk to ask the follower for its offset.
     let isProbing = true;
-    while (failedAttempts < MAX_FAILED_ATTEMPTS && this.#mayContinue(request)) {
+    while (failedAttempts < MAX_FAILED_ATTEMPTS && this.#isStillLeaderFor(request)) {
       const data = isProbing ? NO_DATA : await source.read(offset, chunkBytes);
       await this.#pause(this.#rateLimiter.reserve(data.length));
       const sentAtMs = clock.nowMs();
-      const reply = await this.#exchange(to, { kind: "snapshotChunk", term, leaderId, info, offset, data });
+      const reply = await this.#sendChunk(to, { kind: "snapshotChunk", term, leaderId, info, offset, data });
       if (!isProbing)
         chunkBytes = Math.min(maxChunkBytes, nextChunkBytes(data.length, clock.nowMs() - sentAtMs));
-      if (reply !== null && reply.term > term) return replyOf(reply.term, false);
+      if (reply !== null && reply.term > term) return installSnapshotReply(reply.term, false);
       if (reply?.installed === true) {
         this.#node.onEvent({ kind: "snapshotSent", to, index: snapshot.index });
-        return replyOf(term, true);
+        return installSnapshotReply(term, true);
       }
       const hasAsked = isProbing;
       isProbing = reply === null;
@@ -142,7 +143,7 @@ export class SnapshotSender {
         failedAttempts = 0;
         furthest = offset;
         progressedAtMs = clock.nowMs();
-      } else if (reply === null && this.#mayWait(transfer, progressedAtMs)) {
+      } else if (reply === null && this.#mayWaitForFollower(transfer, progressedAtMs)) {
         await this.#pause(backoffMs(BACKOFF, failedAttempts + 1));
         failedAttempts = Math.min(failedAttempts + 1, MAX_FAILED_ATTEMPTS - 2);
       } else if (hasAsked && reply?.nextOffset === 0 && furthest > 0) {
@@ -157,7 +158,7 @@ export class SnapshotSender {
     return null;
   }
 
-  #mayWait(transfer: Transfer, progressedAtMs: number): boolean {
+  #mayWaitForFollower(transfer: Transfer, progressedAtMs: number): boolean {
     const { clock, raft, diskSpace } = this.#node;
     return (
       clock.nowMs() - progressedAtMs < MAX_SILENCE_MS &&
@@ -176,12 +177,12 @@ export class SnapshotSender {
     );
   }
 
-  #mayContinue({ term }: InstallSnapshot): boolean {
+  #isStillLeaderFor({ term }: InstallSnapshot): boolean {
     const { role, currentTerm } = this.#node.raft.status();
     return !this.#waits.isCancelled && role === "leader" && currentTerm === term;
   }
 
-  async #exchange(to: MemberId, chunk: SnapshotChunk): Promise<SnapshotChunkReply | null> {
+  async #sendChunk(to: MemberId, chunk: SnapshotChunk): Promise<SnapshotChunkReply | null> {
     const { transport } = this.#node;
     const reply = await this.#waits.until<PeerReply | null>((done) => transport.send(to, chunk, done));
     if (reply?.kind === "snapshotChunkReply") return reply;
@@ -195,7 +196,7 @@ export class SnapshotSender {
   }
 }
 
-function isRequested({ info: { position } }: SnapshotSource, { snapshot }: InstallSnapshot): boolean {
+function isRequestedSnapshot({ info: { position } }: SnapshotSource, { snapshot }: InstallSnapshot): boolean {
   return position.index === snapshot.index && position.term === snapshot.term;
 }
 
@@ -204,6 +205,6 @@ function nextChunkBytes(bytes: number, ms: number): number {
   return Math.max(MIN_CHUNK_BYTES, Math.floor(bytes * Math.min(2, TARGET_CHUNK_DURATION_MS / ms)));
 }
 
-function replyOf(term: Term, success: boolean): InstallSnapshotReply {
+function installSnapshotReply(term: Term, success: boolean): InstallSnapshotReply {
   return { kind: "installSnapshotReply", term, success };
 }

@@ -13,27 +13,27 @@ import type { RaftStatus } from "../../raft/raft.ts";
  * Voters take their snapshots slightly early, so that they do not all take one at once. They are early by at most this
  * fraction of the snapshot threshold.
  */
-const EARLY_SHARE = 1 / 8;
+const MAX_STAGGER_FRACTION = 1 / 8;
 
 export interface LogGrowth {
   readonly appliedIndex: LogIndex;
   /** How many entries were applied since the last snapshot. */
   readonly newEntries: number;
   /** The log growth since the last snapshot, as a fraction of the snapshot threshold. */
-  readonly progress: number;
+  readonly thresholdFraction: number;
 }
 
 /** Returns whether this member should take its snapshot now, before the threshold. */
-export function isOwnSlot(
+export function isStaggeredSnapshotDue(
   { id, configuration }: Pick<RaftStatus, "id" | "configuration">,
-  { appliedIndex, newEntries, progress }: LogGrowth,
+  { appliedIndex, newEntries, thresholdFraction }: LogGrowth,
 ): boolean {
-  if (progress < 1 - EARLY_SHARE) return false;
+  if (thresholdFraction < 1 - MAX_STAGGER_FRACTION) return false;
   const voters = configuration.filter(({ voter }) => voter).map((member) => member.id);
   const slots = 2 * voters.length;
   // Each voter has a slot in a repeating range of log indexes. Round the range's length down to a power of two, so that
   // all members get the same length although their entry counts differ slightly.
-  const roundEntries = 2 ** Math.floor(Math.log2((EARLY_SHARE * newEntries) / progress));
+  const roundEntries = 2 ** Math.floor(Math.log2((MAX_STAGGER_FRACTION * newEntries) / thresholdFraction));
   if (voters.length < 2 || roundEntries < slots) return false;
   return Math.floor((appliedIndex / roundEntries) * slots) % slots === 2 * voters.indexOf(id);
 }

@@ -18,9 +18,9 @@ import type { LogIndex } from "../../raft/entry.ts";
 import type { RaftStatus } from "../../raft/raft.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { SnapshotWriter } from "../../storage/storage.ts";
-import { tightLogBytes } from "../maintenance/disk-policy.ts";
+import { maxLogBytesOnLowDisk } from "../maintenance/disk-policy.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
-import { isOwnSlot, staggerFraction } from "./snapshot-slots.ts";
+import { isStaggeredSnapshotDue, staggerFraction } from "./snapshot-slots.ts";
 import type { LogFeed } from "../feed/log-feed.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { RevisionStore } from "../../kv/store/revision-store.ts";
@@ -36,8 +36,8 @@ const ENTRY_OVERHEAD_BYTES = 64;
  * A snapshot's cost grows with its file size, so one is due when the log has grown by half that size. After IDLE_MS without a
  * new entry, an eighth is enough: the shorter log saves memory, and time at the next start.
  */
-const LOG_GROWTH_SHARE = 1 / 2;
-const IDLE_SHARE = 1 / 8;
+const LOG_GROWTH_FRACTION = 1 / 2;
+const IDLE_LOG_GROWTH_FRACTION = 1 / 8;
 const IDLE_MS = 10_000;
 
 /** The minimum interval between checkpoints that are taken only so that garbage-collected segments can be deleted. */
@@ -47,13 +47,13 @@ const LOW_DISK_RECLAIM_INTERVAL_MS = 50;
 /**
  * A nearly idle server discards its whole log once the log exceeds this fraction of the store's size, unless
  * `keepsWhenQuiet` is set. A small store counts as one segment. Nearly idle means that the log grew by less than
- * QUIET_SHARE of a segment in QUIET_MS.
+ * MAX_QUIET_GROWTH_FRACTION of a segment in QUIET_PERIOD_MS.
  */
-const MAX_IDLE_LOG_SHARE = 1 / 8;
-const QUIET_SHARE = 1 / 256;
-const QUIET_MS = 5000;
+const MAX_IDLE_LOG_FRACTION = 1 / 8;
+const MAX_QUIET_GROWTH_FRACTION = 1 / 256;
+const QUIET_PERIOD_MS = 5000;
 
-const MAX_CALLERS = 64;
+const MAX_SNAPSHOT_WAITERS = 64;
 
 /** A call of `takeNow`. */
 interface SnapshotWaiter {
@@ -67,9 +67,9 @@ export class SnapshotTaker {
   readonly #node: NodeContext;
   readonly #feed: LogFeed;
   readonly #waits = new CancellableWaits();
-  #running: Promise<void> | null = null;
+  #snapshotInProgress: Promise<void> | null = null;
   /** The state that is being written, or null if there is none or the snapshot was abandoned. */
-  #frozen: FrozenState | null = null;
+  #frozenState: FrozenState | null = null;
   /**
    * The wait for the new snapshot's activation. `done` is called once storage has replaced the snapshot `before` with
    * one that covers `index`.
@@ -79,13 +79,13 @@ export class SnapshotTaker {
     readonly before: SnapshotInfo | null;
     readonly done: (info: SnapshotInfo) => void;
   } | null = null;
-  #callers: SnapshotWaiter[] = [];
+  #snapshotWaiters: SnapshotWaiter[] = [];
   /** How many log entries to keep behind the snapshot that is being written. */
   #keepEntries = 0;
-  #notBeforeMs = 0;
+  #retryAtMs = 0;
   /** The bytes of all entries applied since the start, and how many of them the last snapshot covers. */
   #appliedBytes = 0;
-  #coveredBytes = 0;
+  #appliedBytesAtSnapshot = 0;
   /** The time at which new entries were last applied, and the total of applied bytes at that time. */
   #lastApplyAtMs = 0;
   #bytesAtLastApply = 0;
@@ -94,7 +94,7 @@ export class SnapshotTaker {
   #bytesAtQuietStart = 0;
   /** When the last snapshot began, and the total size of the segments that had been garbage-collected by then. */
   #lastSnapshotAtMs = -Infinity;
-  #collectedBytes = 0;
+  #gcBytesAtSnapshot = 0;
   /** Since when garbage-collected segments have been waiting for a checkpoint. */
   #checkpointNeededSinceMs: number | null = null;
 
@@ -109,8 +109,10 @@ export class SnapshotTaker {
   }
 
   /** Whether garbage-collected segments still occupy the disk. Their files can be deleted only after the next checkpoint. */
-  get owesCheckpoint(): boolean {
-    return this.#takesCheckpoints && this.#node.machine.store.segments.collectedBytes > this.#collectedBytes;
+  get needsCheckpointAfterGc(): boolean {
+    return (
+      this.#takesCheckpoints && this.#node.machine.store.segments.collectedBytes > this.#gcBytesAtSnapshot
+    );
   }
 
   /** Begins a snapshot if one is due or requested. Called during housekeeping, after entries are applied. */
@@ -122,24 +124,26 @@ export class SnapshotTaker {
     }
     if (
       this.#appliedBytes - this.#bytesAtQuietStart >
-      QUIET_SHARE * machine.store.segments.tuning.segmentBytes
+      MAX_QUIET_GROWTH_FRACTION * machine.store.segments.tuning.segmentBytes
     ) {
       [this.#quietSinceMs, this.#bytesAtQuietStart] = [nowMs, this.#appliedBytes];
     }
-    this.#checkpointNeededSinceMs = this.owesCheckpoint ? (this.#checkpointNeededSinceMs ?? nowMs) : null;
-    if (this.#waits.isCancelled || this.#running !== null || diskSpace.isFull) return;
-    if (nowMs < this.#notBeforeMs || machine.isApplying || machine.appliedIndex === 0) return;
+    this.#checkpointNeededSinceMs = this.needsCheckpointAfterGc
+      ? (this.#checkpointNeededSinceMs ?? nowMs)
+      : null;
+    if (this.#waits.isCancelled || this.#snapshotInProgress !== null || diskSpace.isFull) return;
+    if (nowMs < this.#retryAtMs || machine.isApplying || machine.appliedIndex === 0) return;
     // Wait until a large range deletion has written its tombstones. Freezing the state now would write them all at
     // once, and block the event loop.
     if (machine.store.deletions.hasDeferredRecords) return;
-    const share = nowMs - this.#lastApplyAtMs < IDLE_MS ? LOG_GROWTH_SHARE : IDLE_SHARE;
+    const share = nowMs - this.#lastApplyAtMs < IDLE_MS ? LOG_GROWTH_FRACTION : IDLE_LOG_GROWTH_FRACTION;
     const dropsLog = this.#mayDropLog(status, nowMs) || this.#mustDropLog(status, nowMs);
-    const isWanted = dropsLog || this.#callers.length > 0;
+    const isWanted = dropsLog || this.#snapshotWaiters.length > 0;
     if (
       !isWanted &&
       !this.#isDue(status, share) &&
-      !this.#freesSpace(status, nowMs) &&
-      !this.#repairsDamagedFile(nowMs)
+      !this.#isDueToFreeSpace(status, nowMs) &&
+      !this.#isDueToRepairFile(nowMs)
     )
       return;
     const configuration = this.#appliedConfiguration();
@@ -149,7 +153,9 @@ export class SnapshotTaker {
       return;
     }
     this.#keepEntries = dropsLog ? 0 : this.#node.snapshots.keepEntries;
-    this.#running = this.#take(configuration).finally(() => (this.#running = null));
+    this.#snapshotInProgress = this.#takeSnapshot(configuration).finally(
+      () => (this.#snapshotInProgress = null),
+    );
   }
 
   /** Called when the storage has persisted something, perhaps the snapshot. */
@@ -163,9 +169,9 @@ export class SnapshotTaker {
       this.#activationWaiter.before !== info
     )
       this.#activationWaiter.done(info);
-    if (this.#callers.length === 0 || this.#isCheckpointDamaged) return;
-    for (const caller of this.#callers) if (caller.index <= index) caller.resolve(info);
-    this.#callers = this.#callers.filter((caller) => caller.index > index);
+    if (this.#snapshotWaiters.length === 0 || this.#isCheckpointDamaged) return;
+    for (const caller of this.#snapshotWaiters) if (caller.index <= index) caller.resolve(info);
+    this.#snapshotWaiters = this.#snapshotWaiters.filter((caller) => caller.index > index);
   }
 
   /**
@@ -180,44 +186,44 @@ export class SnapshotTaker {
     if (index === 0) throw new RaftKvError("unavailable", "nothing has been written here yet; retry later");
     const latest = storage.snapshotInfo;
     if (latest !== null && latest.position.index >= index && !this.#isCheckpointDamaged) return latest;
-    if (diskSpace.isFull) throw diskFull();
-    if (this.#callers.length >= MAX_CALLERS) {
+    if (diskSpace.isFull) throw diskFullError();
+    if (this.#snapshotWaiters.length >= MAX_SNAPSHOT_WAITERS) {
       throw new RaftKvError("overloaded", "too many callers wait for a snapshot; retry later");
     }
-    this.#notBeforeMs = 0;
+    this.#retryAtMs = 0;
     return new Promise((resolve, reject) => {
-      this.#callers.push({ index, resolve, reject });
+      this.#snapshotWaiters.push({ index, resolve, reject });
       wake();
     });
   }
 
   /** Rejects waiting callers when the disk is full, because activating a snapshot needs a write that may never finish. */
   diskFull(): void {
-    this.#rejectCallers(diskFull());
+    this.#rejectCallers(diskFullError());
   }
 
   /** Gives up the snapshot that is being written. Called before a snapshot from the leader replaces the state. */
   interrupt(): void {
-    this.#release();
-    this.#coveredBytes = this.#appliedBytes;
-    this.#collectedBytes = 0;
+    this.#releaseFrozenState();
+    this.#appliedBytesAtSnapshot = this.#appliedBytes;
+    this.#gcBytesAtSnapshot = 0;
   }
 
   /**
    * Abandons the snapshot in progress, because a standby's full copy is about to replace the store. Also requests a
    * checkpoint, so that the old store's files are deleted.
    */
-  replacingStore(): void {
-    this.#release();
-    this.#collectedBytes = -1;
+  beforeStoreReplaced(): void {
+    this.#releaseFrozenState();
+    this.#gcBytesAtSnapshot = -1;
   }
 
   /** Resolves when this object no longer uses the storage. */
   async stop(): Promise<void> {
-    this.#release();
+    this.#releaseFrozenState();
     this.#waits.cancel();
     this.#rejectCallers(stoppingError());
-    while (this.#running !== null) await this.#running;
+    while (this.#snapshotInProgress !== null) await this.#snapshotInProgress;
   }
 
   /** Returns whether the log has grown enough for a snapshot. `share` is the required growth relative to the state. */
@@ -225,14 +231,18 @@ export class SnapshotTaker {
     const { snapshots, machine, storage } = this.#node;
     const { appliedIndex } = machine;
     const newEntries = appliedIndex - status.snapshotIndex;
-    const newBytes = this.#appliedBytes - this.#coveredBytes;
+    const newBytes = this.#appliedBytes - this.#appliedBytesAtSnapshot;
     const lastBytes = storage.snapshotFile?.size ?? 0;
     const writtenKeys = this.#takesCheckpoints ? 0 : machine.size;
     const progress = Math.max(
       newEntries / Math.max(snapshots.entries, writtenKeys * share),
       newBytes / Math.max(snapshots.bytes, lastBytes * share),
     );
-    return newEntries > 0 && (progress >= 1 || isOwnSlot(status, { appliedIndex, newEntries, progress }));
+    return (
+      newEntries > 0 &&
+      (progress >= 1 ||
+        isStaggeredSnapshotDue(status, { appliedIndex, newEntries, thresholdFraction: progress }))
+    );
   }
 
   get #takesCheckpoints(): boolean {
@@ -243,9 +253,9 @@ export class SnapshotTaker {
    * Returns whether to take a checkpoint now so that files can be deleted: garbage-collected segments, or a full
    * snapshot in the format of an earlier cluster version.
    */
-  #freesSpace(status: RaftStatus, nowMs: number): boolean {
+  #isDueToFreeSpace(status: RaftStatus, nowMs: number): boolean {
     const { storage, diskSpace } = this.#node;
-    const pauseMs = diskSpace.isTight ? LOW_DISK_RECLAIM_INTERVAL_MS : RECLAIM_INTERVAL_MS;
+    const pauseMs = diskSpace.isLowOnSpace ? LOW_DISK_RECLAIM_INTERVAL_MS : RECLAIM_INTERVAL_MS;
     if (!this.#takesCheckpoints || nowMs < this.#lastSnapshotAtMs + pauseMs) return false;
     // Stagger the checkpoints, because after a compaction all members collect segments at the same time.
     const isBusy = nowMs < this.#lastApplyAtMs + RECLAIM_INTERVAL_MS;
@@ -253,37 +263,38 @@ export class SnapshotTaker {
       (this.#checkpointNeededSinceMs ?? -Infinity) + staggerFraction(status) * RECLAIM_INTERVAL_MS;
     // Do not stagger the checkpoint after a repair, because a repaired value is durable only once the checkpoint is
     // taken.
-    const isUrgent = diskSpace.isTight || storage.hasDamagedValues;
+    const isUrgent = diskSpace.isLowOnSpace || storage.hasDamagedValues;
     if (isBusy && !isUrgent && nowMs < turnMs) return false;
-    return this.owesCheckpoint || storage.snapshotFile?.hasKeys === true;
+    return this.needsCheckpointAfterGc || storage.snapshotFile?.hasKeys === true;
   }
 
   /** Returns whether to drop the log because disk space is low. Repeats periodically, as followers may still need the log. */
   #mustDropLog({ snapshotIndex }: RaftStatus, nowMs: number): boolean {
     const { machine, storage, diskSpace } = this.#node;
-    if (!diskSpace.isTight || !this.#takesCheckpoints) return false;
-    const pauseMs = machine.appliedIndex > snapshotIndex ? LOW_DISK_RECLAIM_INTERVAL_MS : QUIET_MS;
+    if (!diskSpace.isLowOnSpace || !this.#takesCheckpoints) return false;
+    const pauseMs = machine.appliedIndex > snapshotIndex ? LOW_DISK_RECLAIM_INTERVAL_MS : QUIET_PERIOD_MS;
     return (
-      nowMs >= this.#lastSnapshotAtMs + pauseMs && storage.logBytes > tightLogBytes(diskSpace.availableBytes)
+      nowMs >= this.#lastSnapshotAtMs + pauseMs &&
+      storage.logBytes > maxLogBytesOnLowDisk(diskSpace.availableBytes)
     );
   }
 
   /** Returns whether a snapshot would replace a damaged file. */
-  #repairsDamagedFile(nowMs: number): boolean {
+  #isDueToRepairFile(nowMs: number): boolean {
     const { storage, machine } = this.#node;
     if (storage.fileScrubber?.hasDamage !== true || nowMs < this.#lastSnapshotAtMs + RECLAIM_INTERVAL_MS)
       return false;
     // Release 0.1 does not support a second snapshot at the same index.
     if (!this.#takesCheckpoints && machine.appliedIndex === storage.snapshotInfo?.position.index)
       return false;
-    return this.#repairedThrough(machine.appliedIndex) !== null;
+    return this.#compactionIndexForRepair(machine.appliedIndex) !== null;
   }
 
   get #isCheckpointDamaged(): boolean {
     return this.#takesCheckpoints && this.#node.storage.fileScrubber?.isCheckpointDamaged === true;
   }
 
-  #repairedThrough(index: LogIndex): LogIndex | null {
+  #compactionIndexForRepair(index: LogIndex): LogIndex | null {
     return this.#node.storage.fileScrubber?.compactionIndexForRepair(index) ?? null;
   }
 
@@ -291,11 +302,14 @@ export class SnapshotTaker {
   #mayDropLog({ lastLogIndex }: RaftStatus, nowMs: number): boolean {
     const { machine, storage, raft, snapshots } = this.#node;
     if (snapshots.keepsWhenQuiet === true) return false;
-    if (!this.#takesCheckpoints || nowMs < Math.max(this.#quietSinceMs, this.#lastSnapshotAtMs) + QUIET_MS)
+    if (
+      !this.#takesCheckpoints ||
+      nowMs < Math.max(this.#quietSinceMs, this.#lastSnapshotAtMs) + QUIET_PERIOD_MS
+    )
       return false;
     const { size, tuning } = machine.store.segments;
     return (
-      storage.logBytes > MAX_IDLE_LOG_SHARE * Math.max(size, tuning.segmentBytes) &&
+      storage.logBytes > MAX_IDLE_LOG_FRACTION * Math.max(size, tuning.segmentBytes) &&
       Math.min(machine.appliedIndex, raft.replicatedIndex) >= lastLogIndex
     );
   }
@@ -306,7 +320,7 @@ export class SnapshotTaker {
     return raft.configurationAt(machine.appliedIndex);
   }
 
-  async #take(configuration: Configuration): Promise<void> {
+  async #takeSnapshot(configuration: Configuration): Promise<void> {
     const { clock, machine, raft, onEvent, fail } = this.#node;
     const index = machine.appliedIndex;
     const term = raft.termAt(index);
@@ -315,26 +329,26 @@ export class SnapshotTaker {
     const { segments } = machine.store;
     const { collectedBytes } = segments;
     this.#lastSnapshotAtMs = clock.nowMs();
-    this.#feed.mark();
+    this.#feed.saveStateSummary();
     const frozen = machine.freeze();
-    this.#frozen = frozen;
+    this.#frozenState = frozen;
     try {
       const info = await this.#write({ index, term }, configuration, frozen);
       if (info === null) return;
-      this.#coveredBytes = Math.max(this.#coveredBytes, appliedBytes);
-      if (machine.store.segments === segments) this.#collectedBytes = collectedBytes;
+      this.#appliedBytesAtSnapshot = Math.max(this.#appliedBytesAtSnapshot, appliedBytes);
+      if (machine.store.segments === segments) this.#gcBytesAtSnapshot = collectedBytes;
       this.#node.meter?.snapshotSaved(clock.nowMs() - this.#lastSnapshotAtMs);
       onEvent({ kind: "snapshotTaken", ...info.position, bytes: info.totalBytes });
     } catch (error) {
-      if (!isTemporary(error)) {
+      if (!isRetryableError(error)) {
         fail(error);
         return;
       }
-      this.#notBeforeMs = clock.nowMs() + RETRY_AFTER_MS;
+      this.#retryAtMs = clock.nowMs() + RETRY_AFTER_MS;
       this.#rejectCallers(error);
       onEvent({ kind: "snapshotFailed", why: describeError(error) });
     } finally {
-      if (this.#frozen === frozen) this.#release();
+      if (this.#frozenState === frozen) this.#releaseFrozenState();
     }
   }
 
@@ -358,9 +372,9 @@ export class SnapshotTaker {
       }
     } catch (error) {
       // Stop the node before cleaning up: after a failed directory fsync, the log's next fsync would falsely succeed.
-      if (!isTemporary(error)) this.#node.fail(error);
+      if (!isRetryableError(error)) this.#node.fail(error);
       await writer.abandon();
-      if (isTemporary(error)) throw error;
+      if (isRetryableError(error)) throw error;
       return null;
     } finally {
       this.#activationWaiter = null;
@@ -371,15 +385,15 @@ export class SnapshotTaker {
 
   /** Writes the snapshot, one section per turn. Resolves to false if it was abandoned. */
   async #writeSections(frozen: FrozenState, writer: SnapshotWriter): Promise<boolean> {
-    if (this.#frozen !== frozen) return false;
-    if (frozen.segments !== null) await writer.include(frozen.segments);
-    if (this.#frozen !== frozen) return false;
+    if (this.#frozenState !== frozen) return false;
+    if (frozen.segments !== null) await writer.includeSegments(frozen.segments);
+    if (this.#frozenState !== frozen) return false;
     for (const section of frozen.sections()) {
       await writer.append(section);
       await this.#waits.until<void>((done) => this.#node.clock.defer(() => done()));
-      if (this.#frozen !== frozen) return false;
+      if (this.#frozenState !== frozen) return false;
     }
-    this.#release();
+    this.#releaseFrozenState();
     await writer.finish();
     return !this.#waits.isCancelled;
   }
@@ -389,7 +403,7 @@ export class SnapshotTaker {
     const { raft, wake, machine } = this.#node;
     const through = Math.max(
       this.#lastDiscardableIndex(snapshot.index),
-      this.#repairedThrough(snapshot.index) ?? 0,
+      this.#compactionIndexForRepair(snapshot.index) ?? 0,
     );
     const compacted = raft.compact(snapshot, through, store === machine.store);
     wake();
@@ -415,14 +429,14 @@ export class SnapshotTaker {
     );
   }
 
-  #release(): void {
-    this.#frozen?.release();
-    this.#frozen = null;
+  #releaseFrozenState(): void {
+    this.#frozenState?.release();
+    this.#frozenState = null;
   }
 
   #rejectCallers(error: RaftKvError): void {
-    const callers = this.#callers;
-    this.#callers = [];
+    const callers = this.#snapshotWaiters;
+    this.#snapshotWaiters = [];
     for (const { reject } of callers) reject(error);
   }
 }
@@ -431,10 +445,10 @@ export class SnapshotTaker {
  * Returns whether a failed snapshot can be retried. Only the old snapshot format 4 reads values, and so can hit a
  * damaged one.
  */
-function isTemporary(error: unknown): error is RaftKvError {
+function isRetryableError(error: unknown): error is RaftKvError {
   return isDiskFull(error) || error instanceof DamagedValue;
 }
 
-function diskFull(): RaftKvError {
+function diskFullError(): RaftKvError {
   return new RaftKvError("diskFull", "the disk is full; no snapshot was taken");
 }

@@ -5,45 +5,45 @@
  * grow, and they stay for a while after they were replaced (retention/retention-rule.ts). But the state file and the marks may be older or newer.
  */
 import type { HardState } from "../../raft/hard-state.ts";
-import { endsBefore } from "../../raft/snapshot-position.ts";
+import { isLessUpToDate } from "../../raft/snapshot-position.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { cutFile, removeFile } from "../fs/removal.ts";
-import { COMMIT_HINT, readCommitHint, STOP_MARK } from "../log/commit-files.ts";
-import { EndMark, readMarkFields, type EndMarkFields } from "../log/end-mark.ts";
-import { hasDamagedState } from "../rebuild/damage.ts";
+import { truncateOpenFile, removeFile } from "../fs/removal.ts";
+import { COMMIT_HINT_FILE, readCommitHint, CLEAN_STOP_FILE } from "../log/commit-files.ts";
+import { EndMark, readEndMarkFields, type EndMarkFields } from "../log/end-mark.ts";
+import { hasDamagedStateFile } from "../rebuild/damage.ts";
 import { localSource, readLatestState } from "../rebuild/file-source.ts";
 import { setAside } from "../rebuild/set-aside.ts";
 import { unreferencedFiles } from "../recovery/left-overs.ts";
-import { CORRUPT_MARK, END_MARK, STATE_COPY, type ServerFiles } from "../server-files.ts";
+import { CORRUPT_MARKER_FILE, END_MARK_FILE, STATE_COPY_FILE, type ServerFiles } from "../server-files.ts";
 import { encodeStateFile, type ServerState } from "../state-file.ts";
 import { recoveryCandidates, type RecoveryCandidate } from "./recovery-candidate.ts";
 import { provenanceOf, type Provenance } from "./origin.ts";
 
 export interface CopiedFiles extends Provenance {
   readonly state: ServerState;
-  readonly mark: EndMarkFields;
+  readonly endMark: EndMarkFields;
   /** Whether the member had stopped cleanly, so that its files are all from one moment. */
-  readonly wasStopped: boolean;
+  readonly wasStoppedCleanly: boolean;
 }
 
 /**
  * Checks whether a tool such as cp or rsync has copied the member's files. Resolves to null if they are the originals.
  * Reads only small files.
  */
-export async function findCopy(fs: FileSystem, files: ServerFiles): Promise<CopiedFiles | null> {
+export async function detectCopiedFiles(fs: FileSystem, files: ServerFiles): Promise<CopiedFiles | null> {
   const state = await readLatestState(localSource(fs, files));
-  if (state?.identity.serverId !== files.serverId || fs.exists(`${files.directory}/${CORRUPT_MARK}`))
+  if (state?.identity.serverId !== files.serverId || fs.exists(`${files.directory}/${CORRUPT_MARKER_FILE}`))
     return null;
-  const mark = await readMarkFields(fs, files.directory, state.identity.clusterId);
+  const mark = await readEndMarkFields(fs, files.directory, state.identity.clusterId);
   if (mark === null) return null;
   const provenance = provenanceOf(fs, files.directory, mark.origin);
   // Both `cp -a` and chown change file attributes. Copying does not damage the state file, so a damaged one means that
   // these are the original files.
-  if (provenance.kind === "touched" && (await hasDamagedState(fs, files))) return null;
+  if (provenance.kind === "touched" && (await hasDamagedStateFile(fs, files))) return null;
   return provenance.kind === "original"
     ? null
-    : { ...provenance, state, mark, wasStopped: mark.bootId === "" };
+    : { ...provenance, state, endMark: mark, wasStoppedCleanly: mark.bootId === "" };
 }
 
 /**
@@ -57,33 +57,34 @@ export async function findCandidateInCopy(
 ): Promise<RecoveryCandidate | null> {
   let best: RecoveryCandidate | null = null;
   for await (const found of recoveryCandidates(fs, directory, copy.state)) {
-    if (endsBefore(found.last, copy.mark) && !mayEndBeforeMark(fs, directory, copy, found)) continue;
+    if (isLessUpToDate(found.last, copy.endMark) && !mayLogEndBeforeEndMark(fs, directory, copy, found))
+      continue;
     // A gap after the end mark's index is harmless: the file after the gap was created later, and is not part of this
     // copy.
-    if (found.gapAt > copy.mark.index) return found;
-    if (copy.isInPlace && (best === null || endsBefore(best.last, found.last))) best = found;
+    if (found.firstKnownMissingIndex > copy.endMark.index) return found;
+    if (copy.isOriginalDirectory && (best === null || isLessUpToDate(best.last, found.last))) best = found;
   }
   return best;
 }
 
 /** Returns whether the log may end before its end mark merely because the log was copied first. */
-function mayEndBeforeMark(
+function mayLogEndBeforeEndMark(
   fs: FileSystem,
   directory: string,
   copy: CopiedFiles,
-  { state, isTorn }: RecoveryCandidate,
+  { state, hasTornWrite }: RecoveryCandidate,
 ): boolean {
-  if (copy.wasStopped) return false;
+  if (copy.wasStoppedCleanly) return false;
   if (copy.kind === "copy") return true;
   // The files may only have been chowned, not copied. So accept the short log only if there is no sign of damage: a
   // torn record, a reboot, a missing log file, or a log modified after the end mark.
   const name = state.log.at(-1) ?? "";
-  const modifiedMs = (each: string): number => fs.stampOf(`${directory}/${each}`)?.modifiedMs ?? 0;
+  const modifiedMs = (each: string): number => fs.metadataOf(`${directory}/${each}`)?.modifiedMs ?? 0;
   return (
-    !isTorn &&
-    copy.mark.bootId === fs.bootId() &&
+    !hasTornWrite &&
+    copy.endMark.bootId === fs.bootId() &&
     copy.state.log.every((each) => fs.exists(`${directory}/${each}`) || each < name) &&
-    modifiedMs(name) <= modifiedMs(END_MARK)
+    modifiedMs(name) <= modifiedMs(END_MARK_FILE)
   );
 }
 
@@ -94,7 +95,7 @@ function mayEndBeforeMark(
 export async function adoptCandidate(
   fs: FileSystem,
   files: ServerFiles,
-  { state, last, end, gapAt }: RecoveryCandidate,
+  { state, last, logEndOffset, firstKnownMissingIndex }: RecoveryCandidate,
   hardState: HardState,
 ): Promise<void> {
   const { directory } = files;
@@ -102,13 +103,17 @@ export async function adoptCandidate(
   await replaceFile(fs, files.stateFile, encodeStateFile({ ...state, hardState }));
   for (const name of state.log.slice(-1)) {
     const file = await fs.openAppend(`${directory}/${name}`);
-    await cutFile(file, end, "requested")
+    await truncateOpenFile(file, logEndOffset, "requested")
       .then(() => file.sync())
       .finally(() => file.close());
   }
-  if (gapAt < Infinity) await setAside(fs, files, await unreferencedFiles(fs, files, state));
+  if (firstKnownMissingIndex < Infinity) await setAside(fs, files, await unreferencedFiles(fs, files, state));
   const hint = await readCommitHint(fs, directory, clusterId);
-  const outdated = [STATE_COPY, STOP_MARK, ...(hint !== null && endsBefore(last, hint) ? [COMMIT_HINT] : [])];
+  const outdated = [
+    STATE_COPY_FILE,
+    CLEAN_STOP_FILE,
+    ...(hint !== null && isLessUpToDate(last, hint) ? [COMMIT_HINT_FILE] : []),
+  ];
   for (const name of outdated) await removeFile(fs, `${directory}/${name}`, "noData");
   await fs.syncDirectory(directory);
   await (await EndMark.open(fs, directory, clusterId, last)).close();

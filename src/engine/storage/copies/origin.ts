@@ -10,7 +10,7 @@
  */
 import { crc32 } from "node:zlib";
 import type { FileSystem } from "../fs/file-system.ts";
-import { END_MARK, LOCK_NAME } from "../server-files.ts";
+import { END_MARK_FILE, LOCK_NAME } from "../server-files.ts";
 import { checksumText } from "../text-record.ts";
 
 /** A copy tool finishes a small file within this time of creating it, even on a busy machine. */
@@ -19,14 +19,14 @@ const MAX_COPY_DURATION_MS = 250;
 export interface Provenance {
   readonly kind: "original" | "copy" | "touched";
   /** Whether this is the member's original directory. Files that were copied back into it may then be mixed with newer ones. */
-  readonly isInPlace: boolean;
+  readonly isOriginalDirectory: boolean;
 }
 
 /** Returns a fingerprint that changes when the directory is copied: five checksums of file metadata, separated by spaces. */
 export function directoryFingerprint(fs: FileSystem, directory: string): string {
-  const lock = fs.stampOf(`${directory}/${LOCK_NAME}`);
-  const mark = fs.stampOf(`${directory}/${END_MARK}`);
-  return [fs.stampOf(directory)?.id, mark?.id, lock?.id, lock?.modifiedMs, lock?.changedMs]
+  const lock = fs.metadataOf(`${directory}/${LOCK_NAME}`);
+  const mark = fs.metadataOf(`${directory}/${END_MARK_FILE}`);
+  return [fs.metadataOf(directory)?.id, mark?.id, lock?.id, lock?.modifiedMs, lock?.changedMs]
     .map((part) => checksumText(crc32(String(part))))
     .join(" ");
 }
@@ -37,15 +37,15 @@ export function directoryFingerprint(fs: FileSystem, directory: string): string 
  */
 export function provenanceOf(fs: FileSystem, directory: string, recorded: string | undefined): Provenance {
   if (recorded === undefined) {
-    const { createdMs = 0, modifiedMs = 0 } = fs.stampOf(`${directory}/${END_MARK}`) ?? {};
+    const { createdMs = 0, modifiedMs = 0 } = fs.metadataOf(`${directory}/${END_MARK_FILE}`) ?? {};
     const isCopy = createdMs > 0 && modifiedMs < createdMs + MAX_COPY_DURATION_MS;
-    return { kind: isCopy ? "copy" : "original", isInPlace: !isCopy };
+    return { kind: isCopy ? "copy" : "original", isOriginalDirectory: !isCopy };
   }
   const present = directoryFingerprint(fs, directory).split(" ");
   const [isInPlace = false, isSameMark, isSameLock, isUnwritten, isUnchanged] = recorded
     .split(" ")
     .map((part, at) => part === present[at]);
   // Operators delete lock files, so a new lock file does not indicate a copy.
-  if (!isSameMark || (isSameLock && !isUnwritten)) return { kind: "copy", isInPlace };
-  return { kind: isSameLock && !isUnchanged ? "touched" : "original", isInPlace };
+  if (!isSameMark || (isSameLock && !isUnwritten)) return { kind: "copy", isOriginalDirectory: isInPlace };
+  return { kind: isSameLock && !isUnchanged ? "touched" : "original", isOriginalDirectory: isInPlace };
 }

@@ -11,11 +11,11 @@ import { FIRST_VERSION } from "../../kv/cluster-version.ts";
 import type { SegmentInfo } from "../../kv/store/value-segment.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 import type { Entry, LogIndex } from "../../raft/entry.ts";
-import { ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { LOG_ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { isPossibleLogFileSize } from "../log/disk-log.ts";
 import { readIntactPart, SECTOR_BYTES } from "../log/log-file.ts";
-import { END } from "../log/log-record.ts";
+import { RECORD_TERMINATOR } from "../log/log-record.ts";
 import { versionRaisesAfter, withVersionRaise } from "../raised-format.ts";
 import { readRequiredFile } from "../recovery/log-recovery.ts";
 import { latestConfiguration } from "../recovery/server-recovery.ts";
@@ -24,7 +24,7 @@ import {
   isValueFile,
   logFileName,
   snapshotIndexOf,
-  snapshotsAmong,
+  snapshotNamesNewestFirst,
   valueFileName,
 } from "../server-files.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
@@ -41,18 +41,18 @@ export interface RecoveryCandidate {
   readonly last: SnapshotPosition;
   readonly configuration: Configuration;
   /** Where the last entry ends in the last log file, in bytes. */
-  readonly end: number;
+  readonly logEndOffset: number;
   /** Whether a partial record follows the last entry. */
-  readonly isTorn: boolean;
+  readonly hasTornWrite: boolean;
   /** Whether the last log file ends inside a record, at a size that it never had while it was written. */
   readonly isTruncated: boolean;
   /**
    * Whether the last log file has entries after a run of NULs. That happens if the member appends while a copy tool
    * reads the file's padding.
    */
-  readonly hasHole: boolean;
+  readonly hasHoleInLog: boolean;
   /** The earliest entry after `last` that another file proves to have existed; Infinity if there is none. */
-  readonly gapAt: LogIndex;
+  readonly firstKnownMissingIndex: LogIndex;
 }
 
 interface Directory {
@@ -66,7 +66,7 @@ interface Directory {
 
 interface LogChain extends Pick<
   RecoveryCandidate,
-  "entries" | "last" | "end" | "isTorn" | "isTruncated" | "hasHole"
+  "entries" | "last" | "logEndOffset" | "hasTornWrite" | "isTruncated" | "hasHoleInLog"
 > {
   readonly names: readonly string[];
 }
@@ -82,7 +82,7 @@ export async function* recoveryCandidates(
   { stopsAtDamage }: Pick<Directory, "stopsAtDamage"> = { stopsAtDamage: false },
 ): AsyncGenerator<RecoveryCandidate> {
   const names = (await fs.listDirectory(path)) ?? [];
-  for (const name of new Set([state.snapshot, ...snapshotsAmong(names), null])) {
+  for (const name of new Set([state.snapshot, ...snapshotNamesNewestFirst(names), null])) {
     if (name !== null && !names.includes(name)) continue;
     const found = await buildCandidate({ fs, path, names, state, stopsAtDamage }, name).catch(
       (error: unknown) => {
@@ -104,7 +104,7 @@ export async function findCompleteCandidate(
   state: ServerState,
 ): Promise<RecoveryCandidate | null> {
   for await (const found of recoveryCandidates(fs, path, state))
-    if (!found.hasHole && found.gapAt === Infinity) return found;
+    if (!found.hasHoleInLog && found.firstKnownMissingIndex === Infinity) return found;
   return null;
 }
 
@@ -113,8 +113,8 @@ async function buildCandidate(directory: Directory, name: string | null): Promis
   const { identity } = state;
   const snapshot = name === null ? null : await readSnapshotFile(fs, `${path}/${name}`);
   if (snapshot !== null && snapshot.clusterId !== identity.clusterId) return null;
-  const base = snapshot?.info.position ?? ORIGIN;
-  const { names: log, entries, ...chain } = await logAfter(directory, base);
+  const base = snapshot?.info.position ?? LOG_ORIGIN;
+  const { names: log, entries, ...chain } = await readLogChainAfter(directory, base);
   // A member keeps the log file that contains its checkpoint's last entry, unless that entry ends the file. So a
   // candidate without it is incomplete.
   const lacksLog = state.log.some((each) => fileNumberOf(each) <= Math.max(1, base.index));
@@ -125,7 +125,7 @@ async function buildCandidate(directory: Directory, name: string | null): Promis
   if (segments === null) return null;
   const version = snapshot?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_VERSION;
   const raisedAt = versionRaisesAfter(withVersionRaise(version, base.index), entries);
-  const forced = await forcedCheckpoint(directory, chain.last);
+  const forced = await findForcedClusterCheckpoint(directory, chain.last);
   const proven = names.filter((each) => each !== forced).map(lastIndexImpliedBy);
   return {
     ...chain,
@@ -133,12 +133,12 @@ async function buildCandidate(directory: Directory, name: string | null): Promis
     entries,
     state: { ...state, snapshot: name, log, segments, raisedAt },
     configuration: latestConfiguration({ identity, snapshot, log: { base, entries } }),
-    gapAt: Math.min(...proven.filter((index) => index > chain.last.index)),
+    firstKnownMissingIndex: Math.min(...proven.filter((index) => index > chain.last.index)),
   };
 }
 
 /** Resolves to the name of the checkpoint that an interrupted --force-new-cluster may have left after `last`, or to null. */
-async function forcedCheckpoint(
+async function findForcedClusterCheckpoint(
   { fs, path, names, state }: Directory,
   last: SnapshotPosition,
 ): Promise<string | null> {
@@ -157,16 +157,16 @@ function lastIndexImpliedBy(name: string): LogIndex {
  * Resolves to the log files that follow the entry `base` without a gap. Rejects for a damaged record, unless it was
  * merely copied while it was being written.
  */
-async function logAfter(directory: Directory, base: SnapshotPosition): Promise<LogChain> {
+async function readLogChainAfter(directory: Directory, base: SnapshotPosition): Promise<LogChain> {
   const { fs, path, names, state, stopsAtDamage } = directory;
   let chain: LogChain = {
     names: [],
     entries: [],
     last: base,
-    end: 0,
-    isTorn: false,
+    logEndOffset: 0,
+    hasTornWrite: false,
     isTruncated: false,
-    hasHole: false,
+    hasHoleInLog: false,
   };
   let name = names.findLast((each) => isLogFile(each) && lastIndexImpliedBy(each) <= base.index);
   while (name !== undefined && names.includes(name) && !chain.names.includes(name)) {
@@ -181,7 +181,7 @@ async function logAfter(directory: Directory, base: SnapshotPosition): Promise<L
       throw error;
     }
     const { header, entries, offsets, end, damage, tornBytes } = part;
-    if (damage !== null && !stopsAtDamage && !isUnfinished(bytes, end)) throw damage;
+    if (damage !== null && !stopsAtDamage && !wasCopiedMidWrite(bytes, end)) throw damage;
     const known = chain.last.index - lastIndexImpliedBy(name);
     const previousTerm = known === 0 ? header.previousTerm : entries[known - 1]?.term;
     if (header.firstIndex !== fileNumberOf(name) || previousTerm !== chain.last.term) break;
@@ -190,10 +190,10 @@ async function logAfter(directory: Directory, base: SnapshotPosition): Promise<L
       names: [...chain.names, name],
       entries: chain.entries.concat(entries.slice(known)),
       last: { index, term },
-      end,
-      isTorn: (bytes[end] ?? 0) !== 0,
+      logEndOffset: end,
+      hasTornWrite: (bytes[end] ?? 0) !== 0,
       isTruncated: !bytes.includes(0, end) && !isPossibleLogFileSize(bytes.length, [...offsets, end]),
-      hasHole: damage !== null,
+      hasHoleInLog: damage !== null,
     };
     if (tornBytes > 0) break;
     name = logFileName(index + 1);
@@ -205,9 +205,9 @@ async function logAfter(directory: Directory, base: SnapshotPosition): Promise<L
  * Returns whether the record at `offset` was not yet written when it was copied. NULs that start at a sector boundary
  * inside the record indicate a lost block instead.
  */
-function isUnfinished(bytes: Buffer, offset: number): boolean {
+function wasCopiedMidWrite(bytes: Buffer, offset: number): boolean {
   const nul = bytes.indexOf(0, offset);
-  const end = bytes.indexOf(END, offset);
+  const end = bytes.indexOf(RECORD_TERMINATOR, offset);
   if (nul === -1 || (end !== -1 && end < nul)) return false;
   if (nul > offset && nul % SECTOR_BYTES === 0) return false;
   // Copy tools read whole sectors, so the rest of the sector must be unwritten too.

@@ -43,7 +43,7 @@ export async function replaceFile(
 export async function makeDirectoryDurably(fs: FileSystem, path: string): Promise<void> {
   const parent = dirname(path);
   if ((await fs.listDirectory(path)) === null) {
-    if (await isMissing(fs, parent)) await makeDirectoryDurably(fs, parent);
+    if (await isDirectoryMissing(fs, parent)) await makeDirectoryDurably(fs, parent);
     // The process that created the parent may have died before it made the name durable.
     else await syncParent(fs, parent);
   }
@@ -52,11 +52,11 @@ export async function makeDirectoryDurably(fs: FileSystem, path: string): Promis
 }
 
 /** Resolves to whether a directory is missing. A permission error, as with mode 0711, means that it exists. */
-async function isMissing(fs: FileSystem, path: string): Promise<boolean> {
+async function isDirectoryMissing(fs: FileSystem, path: string): Promise<boolean> {
   try {
     return (await fs.listDirectory(path)) === null;
   } catch (error) {
-    if (isForbidden(error)) return false;
+    if (isPermissionError(error)) return false;
     throw error;
   }
 }
@@ -70,11 +70,11 @@ async function syncParent(fs: FileSystem, path: string): Promise<void> {
     await fs.syncDirectory(dirname(path));
   } catch (error) {
     const lacksSync = error instanceof RaftKvError && isUnsupported(error.cause);
-    if (!isForbidden(error) && !lacksSync) throw error;
+    if (!isPermissionError(error) && !lacksSync) throw error;
   }
 }
 
-function isForbidden(error: unknown): boolean {
+function isPermissionError(error: unknown): boolean {
   const cause = error instanceof RaftKvError ? error.cause : null;
   return PERMISSION_ERRORS.has(errnoOf(cause));
 }

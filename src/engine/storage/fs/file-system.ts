@@ -22,7 +22,7 @@ export class VanishedFileError extends RaftKvError {
 }
 
 /** What a file system records about a file. It outlasts a rename, a reboot, and a snapshot of the volume. */
-export interface FileStamp {
+export interface FileMetadata {
   /** An identifier that differs between a file and its copy. */
   readonly id: string;
   /** The creation time; 0 if the file system does not record it. */
@@ -41,7 +41,7 @@ export interface FileSystem {
   /** Returns a unique id of the file or directory at `path`, such as its device and inode, or null if it does not exist. */
   identityOf(path: string): string | null;
   /** Returns the id and timestamps of a file or directory, or null if it does not exist. */
-  stampOf(path: string): FileStamp | null;
+  metadataOf(path: string): FileMetadata | null;
   /** Resolves to the content of the file; null if it does not exist. */
   readFile(path: string): Promise<Uint8Array | null>;
   /** Creates the file or overwrites it in place. Neither atomic nor durable. */
@@ -89,7 +89,7 @@ export interface ReadFile {
 /** Bytes, a string as UTF-8, or several buffers in a row. */
 export type AppendData = Uint8Array | string | readonly Uint8Array[];
 
-export function buffersOf(data: AppendData): readonly Uint8Array[] {
+export function toBufferList(data: AppendData): readonly Uint8Array[] {
   if (typeof data === "string") return [Buffer.from(data)];
   return data instanceof Uint8Array ? [data] : data;
 }

@@ -16,18 +16,18 @@ import {
 import { mkdir, open, readdir, rename, rm, rmdir, type FileHandle } from "node:fs/promises";
 
 import { AssertionError } from "../../../base/assert.ts";
-import { descriptorShares } from "../../../base/process/descriptors.ts";
+import { fileDescriptorBudget } from "../../../base/process/descriptors.ts";
 import { describeError, errnoOf, RaftKvError } from "../../../base/errors.ts";
 import { restrictUmask } from "../../../base/process/umask.ts";
 import {
-  buffersOf,
+  toBufferList,
   VanishedFileError,
   type AppendData,
   type AppendFile,
   type FileSystem,
   type FileLock,
   type ReadFile,
-  type FileStamp,
+  type FileMetadata,
 } from "./file-system.ts";
 import { OpenFiles, ReopenedFile } from "./reopened-file.ts";
 
@@ -46,34 +46,34 @@ const TRANSIENT_ERRORS: ReadonlySet<string> = new Set(["ENOSPC", "EDQUOT", "EMFI
  * How often syncs check that the path still leads to the file. A check takes 3 µs: with one for every sync, that was 3 % of a
  * busy follower's CPU time.
  */
-const CHECK_PATH_MS = 5;
+const PATH_CHECK_INTERVAL_MS = 5;
 
 /** Appends up to this size are written synchronously, because the thread pool costs more than the copy. */
-const MAX_DIRECT_BYTES = 64 * 1024;
+const MAX_BLOCKING_WRITE_BYTES = 64 * 1024;
 /** IOV_MAX of Linux and macOS. */
 const MAX_WRITE_BUFFERS = 1024;
 
 /** Without O_NONBLOCK, opening a named pipe would wait until another process writes to it. */
-const READ = constants.O_RDONLY | constants.O_NONBLOCK;
+const READ_FLAGS = constants.O_RDONLY | constants.O_NONBLOCK;
 /** O_APPEND is omitted, because it would put every write after the preallocated padding. */
-const WRITE = constants.O_RDWR | constants.O_CREAT;
+const WRITE_FLAGS = constants.O_RDWR | constants.O_CREAT;
 
 /** The C library of macOS; null on other systems. See flushDriveCache. */
-const MACOS =
+const MACOS_LIBC =
   process.platform === "darwin"
     ? dlopen("libSystem.B.dylib", { fcntl: { args: ["i32", "i32"], returns: "i32" } })
     : null;
 const F_FULLFSYNC = 51;
 
-let nuls = Buffer.alloc(0);
+let zeroBuffer = Buffer.alloc(0);
 let openFiles: OpenFiles | null = null;
 
 export class OsFileSystem implements FileSystem {
-  readonly #meterOf: (path: string) => FileMeter | null;
+  readonly #meterForPath: (path: string) => FileMeter | null;
 
   /** `meterOf` returns the recorder of write and sync durations for a file that is opened for appending. */
   constructor(meterOf: (path: string) => FileMeter | null = () => null) {
-    this.#meterOf = meterOf;
+    this.#meterForPath = meterOf;
     // The files have keys and values. Other users of the machine must not read them, nor the logs of the servers.
     restrictUmask();
   }
@@ -95,7 +95,7 @@ export class OsFileSystem implements FileSystem {
     return identityAt(path);
   }
 
-  stampOf(path: string): FileStamp | null {
+  metadataOf(path: string): FileMetadata | null {
     const stats = statsAt(path);
     if (stats === undefined) return null;
     const { birthtimeMs: createdMs, mtimeMs: modifiedMs, ctimeMs: changedMs } = stats;
@@ -152,8 +152,8 @@ export class OsFileSystem implements FileSystem {
       const { handle, size } = await openFile(path, "r");
       if (!staysOnDisk) return new OsReadFile(path, handle, size);
       await handle.close();
-      openFiles ??= new OpenFiles(descriptorShares().valueFiles, {
-        open: (name) => openSync(name, READ),
+      openFiles ??= new OpenFiles(fileDescriptorBudget().valueFiles, {
+        open: (name) => openSync(name, READ_FLAGS),
         close: closeSync,
       });
       return new ReopenedReadFile(new ReopenedFile(path, openFiles), size);
@@ -163,7 +163,7 @@ export class OsFileSystem implements FileSystem {
   async openAppend(path: string, paddingBytes = 0): Promise<AppendFile> {
     return withErrorContext(`cannot open ${path}`, async () => {
       const { handle, size, inode } = await openFile(path, "a");
-      return new OsAppendFile(path, handle, size - paddingBytes, inode, this.#meterOf(path));
+      return new OsAppendFile(path, handle, size - paddingBytes, inode, this.#meterForPath(path));
     });
   }
 
@@ -191,8 +191,8 @@ class OsAppendFile implements AppendFile {
   readonly #inode: string;
   #size: number;
   /** When a sync last checked that the path still leads to this file. */
-  #checkedMs = -Infinity;
-  #syncing: Promise<unknown> | null = null;
+  #pathCheckedAtMs = -Infinity;
+  #pendingSync: Promise<unknown> | null = null;
   readonly #meter: FileMeter | null;
 
   constructor(path: string, handle: FileHandle, size: number, inode: string, meter: FileMeter | null) {
@@ -208,7 +208,7 @@ class OsAppendFile implements AppendFile {
   }
 
   async append(data: AppendData): Promise<void> {
-    let buffers = buffersOf(data);
+    let buffers = toBufferList(data);
     let byteLength = 0;
     for (const { length } of buffers) byteLength += length;
     const end = this.#size + byteLength;
@@ -218,7 +218,7 @@ class OsAppendFile implements AppendFile {
       while (this.#size < end) {
         const first = buffers[0] as Uint8Array;
         const count =
-          end - this.#size <= MAX_DIRECT_BYTES
+          end - this.#size <= MAX_BLOCKING_WRITE_BYTES
             ? writeSync(this.#handle.fd, first, 0, first.length, this.#size)
             : (await this.#handle.writev(buffers.slice(0, MAX_WRITE_BUFFERS), this.#size)).bytesWritten;
         this.#size += count;
@@ -231,9 +231,9 @@ class OsAppendFile implements AppendFile {
   }
 
   async pad(byteLength: number): Promise<void> {
-    if (nuls.length < byteLength) nuls = Buffer.alloc(byteLength);
+    if (zeroBuffer.length < byteLength) zeroBuffer = Buffer.alloc(byteLength);
     try {
-      writeSync(this.#handle.fd, nuls, 0, byteLength, this.#size);
+      writeSync(this.#handle.fd, zeroBuffer, 0, byteLength, this.#size);
     } catch (cause) {
       const error = asRaftKvError(`cannot write ${this.#path}`, cause);
       if (error.code !== "diskFull") throw error;
@@ -249,20 +249,20 @@ class OsAppendFile implements AppendFile {
   }
 
   async sync(): Promise<void> {
-    while (this.#syncing !== null) await this.#syncing;
+    while (this.#pendingSync !== null) await this.#pendingSync;
     const startMs = performance.now();
     // A synchronous fdatasync is quicker, but a hanging disk would then freeze the whole process.
-    const error = await (this.#syncing = datasync(this.#handle.fd));
-    this.#syncing = null;
+    const error = await (this.#pendingSync = datasync(this.#handle.fd));
+    this.#pendingSync = null;
     if (error !== null) throw ioError(`cannot sync ${this.#path}`, error);
     flushDriveCache(this.#handle, this.#path);
     const endMs = performance.now();
     this.#meter?.synced(endMs - startMs);
-    if (endMs - this.#checkedMs < CHECK_PATH_MS) return;
+    if (endMs - this.#pathCheckedAtMs < PATH_CHECK_INTERVAL_MS) return;
     if (identityAt(this.#path) !== this.#inode) {
       throw new VanishedFileError(this.#path);
     }
-    this.#checkedMs = endMs;
+    this.#pathCheckedAtMs = endMs;
   }
 
   readIfDeleted(): Promise<Uint8Array | null> {
@@ -278,7 +278,7 @@ class OsAppendFile implements AppendFile {
 
   async close(): Promise<void> {
     // Wait for a pending sync, which could otherwise hit another file that reuses the descriptor.
-    while (this.#syncing !== null) await this.#syncing;
+    while (this.#pendingSync !== null) await this.#pendingSync;
     await withErrorContext(`cannot close ${this.#path}`, () => this.#handle.close(), ioError);
   }
 }
@@ -339,7 +339,7 @@ class ReopenedReadFile implements ReadFile {
     const { path } = this.#file;
     const file = new OsReadFile(
       path,
-      await withErrorContext(`cannot open ${path}`, () => open(path, READ)),
+      await withErrorContext(`cannot open ${path}`, () => open(path, READ_FLAGS)),
       this.size,
     );
     return file.read(offset, maxBytes).finally(() => file.close());
@@ -391,7 +391,7 @@ async function openFile(
   path: string,
   flags: "r" | "a",
 ): Promise<{ readonly handle: FileHandle; readonly size: number; readonly inode: string }> {
-  const handle = await open(path, flags === "r" ? READ : WRITE);
+  const handle = await open(path, flags === "r" ? READ_FLAGS : WRITE_FLAGS);
   try {
     const stats = await handle.stat();
     if (stats.isDirectory()) throw new Error("EISDIR: it is a directory");
@@ -418,7 +418,7 @@ async function syncPath(path: string, what: string): Promise<void> {
  * Bun does not use F_FULLFSYNC by itself. The event loop waits for this call.
  */
 function flushDriveCache(handle: FileHandle, path: string): void {
-  if (MACOS?.symbols.fcntl(handle.fd, F_FULLFSYNC) !== -1) return;
+  if (MACOS_LIBC?.symbols.fcntl(handle.fd, F_FULLFSYNC) !== -1) return;
   throw new RaftKvError(
     "io",
     `cannot sync ${path}: F_FULLFSYNC failed, or the file system does not support it`,

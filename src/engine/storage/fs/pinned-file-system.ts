@@ -14,7 +14,7 @@ export class ReplacedDirectoryError extends RaftKvError {
 
 export interface PinnedFileSystem extends FileSystem {
   /** Throws ReplacedDirectoryError if a pinned directory was deleted, moved or replaced. */
-  requireInPlace(): void;
+  throwIfDirectoryReplaced(): void;
 }
 
 /**
@@ -40,11 +40,11 @@ export function pinnedFileSystem(fs: FileSystem, directories: readonly string[])
     return result;
   };
   return {
-    requireInPlace,
+    throwIfDirectoryReplaced: requireInPlace,
     bootId: () => fs.bootId(),
     exists: (path) => fs.exists(path),
     identityOf: (path) => fs.identityOf(path),
-    stampOf: (path) => fs.stampOf(path),
+    metadataOf: (path) => fs.metadataOf(path),
     readFile: (path) => checked(() => fs.readFile(path)),
     writeFile: (path, data) => checked(() => fs.writeFile(path, data)),
     syncFile: (path) => checked(() => fs.syncFile(path)),

@@ -7,7 +7,7 @@ import { basename } from "node:path";
 import { assert } from "../../../base/assert.ts";
 import type { AppendFile, FileSystem } from "./file-system.ts";
 
-export type RemovalEvidence =
+export type SafeRemovalReason =
   /**
    * The file holds no data: it is a marker, lock, reserve or temporary file. This also covers bytes that were read and
    * contain no record.
@@ -24,11 +24,12 @@ export type RemovalEvidence =
   /** An operator has requested the removal. */
   | "requested";
 
-const DATA_FILE = /^(?:log-\d+\.bin|snapshot-[\d-]+\.jsonl|segment-\d+\.(?:keys|values)|server_\d+\.json)$/;
+const DATA_FILE_PATTERN =
+  /^(?:log-\d+\.bin|snapshot-[\d-]+\.jsonl|segment-\d+\.(?:keys|values)|server_\d+\.json)$/;
 
 /** Deletes a file, if it exists. The deletion is not durable until the directory is synced. */
-export function removeFile(fs: FileSystem, path: string, evidence: RemovalEvidence): Promise<void> {
-  assertEvidenceApplies(path, evidence);
+export function removeFile(fs: FileSystem, path: string, evidence: SafeRemovalReason): Promise<void> {
+  assertReasonApplies(path, evidence);
   return fs.removeFile(path);
 }
 
@@ -37,9 +38,9 @@ export function renameOver(
   fs: FileSystem,
   from: string,
   path: string,
-  evidence: RemovalEvidence,
+  evidence: SafeRemovalReason,
 ): Promise<void> {
-  assertEvidenceApplies(path, evidence);
+  assertReasonApplies(path, evidence);
   return fs.rename(from, path);
 }
 
@@ -50,11 +51,11 @@ export function moveFile(fs: FileSystem, from: string, to: string): Promise<void
 }
 
 /** Truncates a file to `size` bytes, without syncing it. */
-export function cutFile(file: AppendFile, size: number, evidence: RemovalEvidence): Promise<void> {
+export function truncateOpenFile(file: AppendFile, size: number, evidence: SafeRemovalReason): Promise<void> {
   assert(size <= file.size, `a cut of bytes that are ${evidence} would extend the file`);
   return file.truncate(size);
 }
 
-function assertEvidenceApplies(path: string, evidence: RemovalEvidence): void {
-  assert(evidence !== "noData" || !DATA_FILE.test(basename(path)), `${path} has data`);
+function assertReasonApplies(path: string, evidence: SafeRemovalReason): void {
+  assert(evidence !== "noData" || !DATA_FILE_PATTERN.test(basename(path)), `${path} has data`);
 }

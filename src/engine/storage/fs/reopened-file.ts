@@ -3,7 +3,7 @@ import { assert } from "../../../base/assert.ts";
 
 const OUT_OF_DESCRIPTORS_ERRORS: ReadonlySet<string | undefined> = new Set(["EMFILE", "ENFILE"]);
 
-export interface DescriptorCalls {
+export interface DescriptorSyscalls {
   open(path: string): number;
   close(descriptor: number): void;
 }
@@ -11,11 +11,11 @@ export interface DescriptorCalls {
 /** The files that are open, oldest first. */
 export class OpenFiles {
   readonly #maxOpen: number;
-  readonly #system: DescriptorCalls;
+  readonly #syscalls: DescriptorSyscalls;
   readonly #files = new Set<ReopenedFile>();
 
-  constructor(maxOpen: number, system: DescriptorCalls) {
-    this.#system = system;
+  constructor(maxOpen: number, system: DescriptorSyscalls) {
+    this.#syscalls = system;
     this.#maxOpen = maxOpen;
   }
 
@@ -27,7 +27,7 @@ export class OpenFiles {
     if (this.#files.size >= this.#maxOpen) this.#closeOldest();
     for (;;) {
       try {
-        const descriptor = this.#system.open(file.path);
+        const descriptor = this.#syscalls.open(file.path);
         this.#files.add(file);
         return descriptor;
       } catch (error) {
@@ -40,7 +40,7 @@ export class OpenFiles {
 
   close(file: ReopenedFile, descriptor: number): void {
     this.#files.delete(file);
-    this.#system.close(descriptor);
+    this.#syscalls.close(descriptor);
   }
 
   /** Evicts in FIFO order. LRU would add work to every read, and reopening a file is cheap. */

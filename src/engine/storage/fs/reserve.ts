@@ -5,7 +5,7 @@
 import { isDiskFull, nullIfExpected, type RaftKvError } from "../../../base/errors.ts";
 import type { AppendFile, FileSystem } from "./file-system.ts";
 import { retryingFileSystem } from "./retrying-file-system.ts";
-import { cutFile, removeFile } from "./removal.ts";
+import { truncateOpenFile, removeFile } from "./removal.ts";
 
 /** The name must not change, because earlier releases delete this file by name when they erase a member. */
 const RESERVE_FILE_NAME = "reserve";
@@ -24,27 +24,32 @@ const MAX_GROWTH_BYTES = 4 * MIB;
  */
 const MAX_UNSYNCED_BYTES = 4 * MIB;
 
-let noise: Uint8Array | null = null;
+let incompressibleBytes: Uint8Array | null = null;
 
-export class Reserve {
+export class DiskReserve {
   /** Resolves to the free space on the disk; null if that is not known. */
   readonly freeBytes: () => Promise<number | null>;
   /** Called when a write has found the disk full. */
-  onDrawn: () => void = () => {};
+  onReserveUsed: () => void = () => {};
   /** The unit of the reserve's target size: 1 MiB, or less on the simulator's small disks. */
   readonly unitBytes: number;
   /**
    * The file operations that have failed on a full disk and are being retried. The reserve does not grow meanwhile.
    * Otherwise an operation that lacks inodes, not space, would drain the refilled reserve for ever.
    */
-  readonly refusedCalls = new Set<object>();
+  readonly callsAwaitingSpace = new Set<object>();
   readonly #fs: FileSystem;
   readonly #path: string;
   #size = 0;
-  #releases = 0;
-  #lastChange: Promise<unknown> = Promise.resolve();
+  #releaseCount = 0;
+  #queueTail: Promise<unknown> = Promise.resolve();
 
-  constructor(fs: FileSystem, directory: string, freeBytes: Reserve["freeBytes"], unitBytes: number = MIB) {
+  constructor(
+    fs: FileSystem,
+    directory: string,
+    freeBytes: DiskReserve["freeBytes"],
+    unitBytes: number = MIB,
+  ) {
     this.unitBytes = unitBytes;
     this.#fs = fs;
     this.#path = `${directory}/${RESERVE_FILE_NAME}`;
@@ -60,26 +65,26 @@ export class Reserve {
    * Counts the times that the reserve has freed disk space. A failed write compares this count to see whether a retry
    * may succeed.
    */
-  get releases(): number {
-    return this.#releases;
+  get releaseCount(): number {
+    return this.#releaseCount;
   }
 
   /** Frees some space for a write that has failed with `error`. Resolves to whether the write should be repeated. */
   async releaseSpace(error: RaftKvError): Promise<boolean> {
-    if (!isDiskFull(error) || lacksDescriptors(error)) return false;
-    const before = this.#releases;
+    if (!isDiskFull(error) || isOutOfDescriptors(error)) return false;
+    const before = this.#releaseCount;
     if (!this.#fs.exists(this.#path)) {
       // A concurrent call may be deleting the reserve file. Wait for it, because that frees space too.
-      await this.#lastChange;
-      return this.#releases > before;
+      await this.#queueTail;
+      return this.#releaseCount > before;
     }
-    this.onDrawn();
+    this.onReserveUsed();
     await this.#queueFileChange(async (file) => {
       if (file.size === 0) return;
-      await this.#cut(file, Math.max(0, file.size - this.unitBytes / SHRINK_STEPS_PER_UNIT));
-      this.#releases += 1;
+      await this.#shrink(file, Math.max(0, file.size - this.unitBytes / SHRINK_STEPS_PER_UNIT));
+      this.#releaseCount += 1;
     });
-    return this.#releases > before;
+    return this.#releaseCount > before;
   }
 
   /** Returns a view of `fs` whose writes find the disk full only when the reserve is used up. */
@@ -97,17 +102,18 @@ export class Reserve {
   resize(sizeFor: (size: number) => number): Promise<void> {
     return this.#queueFileChange(async (file) => {
       const size = Math.min(sizeFor(file.size), file.size + MAX_GROWTH_BYTES);
-      if (size < file.size) return this.#cut(file, size);
-      if (size === file.size || this.refusedCalls.size > 0) return;
-      while (file.size < size) await file.append((noise ??= makeNoise()).subarray(0, size - file.size));
+      if (size < file.size) return this.#shrink(file, size);
+      if (size === file.size || this.callsAwaitingSpace.size > 0) return;
+      while (file.size < size)
+        await file.append((incompressibleBytes ??= makeIncompressibleBytes()).subarray(0, size - file.size));
       // Nothing depends on this sync, so it may fail.
       if (size > MAX_UNSYNCED_BYTES) await this.#fs.syncFile(this.#path).catch(nullIfExpected);
     });
   }
 
-  async #cut(file: AppendFile, size: number): Promise<void> {
+  async #shrink(file: AppendFile, size: number): Promise<void> {
     try {
-      await cutFile(file, size, "noData");
+      await truncateOpenFile(file, size, "noData");
     } catch (error) {
       if (!isDiskFull(error)) throw error;
       // A copy-on-write file system needs free space even to truncate a file, so delete the reserve instead.
@@ -123,16 +129,16 @@ export class Reserve {
         return file.close();
       });
     };
-    const done = this.#lastChange.then(run).catch((error: unknown) => {
+    const done = this.#queueTail.then(run).catch((error: unknown) => {
       if (!isDiskFull(error)) throw error;
     });
-    this.#lastChange = done.catch(() => {});
+    this.#queueTail = done.catch(() => {});
     return done;
   }
 }
 
 /** Returns bytes that a file system cannot compress. */
-function makeNoise(): Uint8Array {
+function makeIncompressibleBytes(): Uint8Array {
   const words = new Int32Array(RANDOM_FILL_BYTES / 4);
   for (let at = 0, word = 1; at < words.length; at++) {
     word ^= word << 13;
@@ -143,6 +149,6 @@ function makeNoise(): Uint8Array {
 }
 
 /** Returns whether a "diskFull" error is really a lack of file descriptors, which free space cannot fix. */
-export function lacksDescriptors({ cause }: RaftKvError): boolean {
+export function isOutOfDescriptors({ cause }: RaftKvError): boolean {
   return cause instanceof Error && "code" in cause && (cause.code === "EMFILE" || cause.code === "ENFILE");
 }

@@ -5,11 +5,11 @@ import type { AppendFile, FileSystem } from "./file-system.ts";
 export type DiskFullHandler = (error: RaftKvError) => Promise<void>;
 
 /** The reserve file (reserve.ts), which frees disk space for calls that have failed on a full disk. */
-interface SpaceSource {
+interface SpaceReserve {
   /** How many times the reserve has freed space. A failed call is retried at once if this count has grown while it ran. */
-  readonly releases: number;
+  readonly releaseCount: number;
   /** The calls that have failed with "diskFull" and are still being retried. */
-  readonly refusedCalls: Set<object>;
+  readonly callsAwaitingSpace: Set<object>;
 }
 
 type RetryCall = <T>(call: () => Promise<T>, undo?: () => Promise<void>) => Promise<T>;
@@ -22,14 +22,14 @@ type RetryCall = <T>(call: () => Promise<T>, undo?: () => Promise<void>) => Prom
 export function retryingFileSystem(
   fs: FileSystem,
   whenFull: DiskFullHandler,
-  source?: SpaceSource,
+  source?: SpaceReserve,
 ): FileSystem {
-  const repeat: RetryCall = (call, undo) => repeatWhileFull(whenFull, source, call, undo);
+  const repeat: RetryCall = (call, undo) => retryWhileDiskFull(whenFull, source, call, undo);
   return {
     bootId: () => fs.bootId(),
     exists: (path) => fs.exists(path),
     identityOf: (path) => fs.identityOf(path),
-    stampOf: (path) => fs.stampOf(path),
+    metadataOf: (path) => fs.metadataOf(path),
     readFile: (path) => repeat(() => fs.readFile(path)),
     writeFile: (path, data) => repeat(() => fs.writeFile(path, data)),
     syncFile: (path) => repeat(() => fs.syncFile(path)),
@@ -70,25 +70,25 @@ function retryingFile(file: AppendFile, repeat: RetryCall): AppendFile {
   };
 }
 
-async function repeatWhileFull<T>(
+async function retryWhileDiskFull<T>(
   whenFull: DiskFullHandler,
-  source: SpaceSource | undefined,
+  source: SpaceReserve | undefined,
   call: () => Promise<T>,
   undo?: () => Promise<void>,
 ): Promise<T> {
   try {
     for (;;) {
-      const before = source?.releases;
+      const before = source?.releaseCount;
       try {
         return await call();
       } catch (error) {
         if (!isDiskFull(error)) throw error;
-        source?.refusedCalls.add(call);
+        source?.callsAwaitingSpace.add(call);
         if (undo !== undefined) await undo();
-        if (source?.releases === before) await whenFull(error);
+        if (source?.releaseCount === before) await whenFull(error);
       }
     }
   } finally {
-    source?.refusedCalls.delete(call);
+    source?.callsAwaitingSpace.delete(call);
   }
 }

@@ -18,7 +18,7 @@ export function convertEntry(entry: Format1Entry, retries: Pick<Format1Retries, 
   if (entry.kind === "configuration") {
     return { index, term, payload: { kind: "configuration", configuration: entry.members } };
   }
-  const pairs = entry.kind === "put" ? [[entry.key, entry.value]] : rowsOf(2, entry.writes);
+  const pairs = entry.kind === "put" ? [[entry.key, entry.value]] : splitIntoRows(2, entry.writes);
   const request = clientId === undefined ? null : { clientId, requestId };
   const fingerprint = request === null ? "" : textFingerprint(entry.kind === "put" ? pairs[0] : pairs);
   if (!retries.admit(entry, fingerprint)) return noop;
@@ -34,7 +34,7 @@ export function textToByteString(text: string): ByteString {
   return Buffer.byteLength(text) === text.length ? text : encodeText(text).toString("latin1");
 }
 
-export function rowsOf<T>(width: number, values: readonly T[]): readonly (readonly T[])[] {
+export function splitIntoRows<T>(width: number, values: readonly T[]): readonly (readonly T[])[] {
   return Array.from({ length: Math.ceil(values.length / width) }, (_, row) =>
     values.slice(row * width, (row + 1) * width),
   );

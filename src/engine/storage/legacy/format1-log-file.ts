@@ -10,9 +10,9 @@
 import type { Configuration } from "../../raft/configuration.ts";
 import type { LogIndex, Term } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
-import { corruptFileError, wrongFormat } from "../refusal.ts";
-import { holdsUnwrittenSector, type LogOwner } from "../log/log-file.ts";
-import { FORMAT } from "../server-files.ts";
+import { corruptFileError, wrongFormatError } from "../refusal.ts";
+import { containsZeroedSector, type LogOwner } from "../log/log-file.ts";
+import { BASE_FILE_FORMAT } from "../server-files.ts";
 import { decodeTextRecord } from "../text-record.ts";
 import { parseFields } from "./format1-state.ts";
 
@@ -54,12 +54,12 @@ export interface Format1LogFile {
 type Line = Format1Entry & { readonly synced?: LogIndex; readonly nextIndex?: LogIndex };
 
 const NEWLINE = 0x0a;
-const KINDS: ReadonlySet<string> = new Set(["noop", "configuration", "put", "putMany"]);
+const ENTRY_KINDS: ReadonlySet<string> = new Set(["noop", "configuration", "put", "putMany"]);
 /** The header is synced before any entry is appended, so a file above this size once had a complete header. */
 const MAX_HEADER_BYTES = 512;
 
 /** Returns whether the file is what a crash leaves while its header is written. */
-export function isUnfinished(bytes: Buffer): boolean {
+export function hasIncompleteHeader(bytes: Buffer): boolean {
   return bytes.length <= MAX_HEADER_BYTES && !bytes.includes(NEWLINE);
 }
 
@@ -71,20 +71,20 @@ export function scanFormat1LogFile(
 ): Format1LogFile {
   const header = recordAt(bytes, 0) as Header | null;
   if (header === null) throw corruptFileError(path, 0, "the log file's header is damaged");
-  if (header.format !== 1) throw wrongFormat(path, header.format, FORMAT);
+  if (header.format !== 1) throw wrongFormatError(path, header.format, BASE_FILE_FORMAT);
   let last: SnapshotPosition = { index: header.firstIndex - 1, term: header.previousTerm };
   let end = nextLine(bytes, 0);
   for (; end < bytes.length; end = nextLine(bytes, end)) {
     const line = recordAt(bytes, end) as Line | null;
     const index = last.index + 1;
     if (line === null) {
-      requireTorn(path, bytes, end, index);
+      throwUnlessTornWrite(path, bytes, end, index);
       break;
     }
     if (line.nextIndex === index && nextLine(bytes, end) === bytes.length) {
       return { header, last, end, tornBytes: 0, isSealed: true };
     }
-    if (line.index !== index || line.term < last.term || !KINDS.has(line.kind)) {
+    if (line.index !== index || line.term < last.term || !ENTRY_KINDS.has(line.kind)) {
       throw corruptFileError(path, end, `this is not entry ${index}`);
     }
     onEntry(line);
@@ -93,7 +93,7 @@ export function scanFormat1LogFile(
   return { header, last, end, tornBytes: bytes.length - end, isSealed: false };
 }
 
-function requireTorn(path: string, bytes: Buffer, offset: number, index: LogIndex): void {
+function throwUnlessTornWrite(path: string, bytes: Buffer, offset: number, index: LogIndex): void {
   for (let start = offset; start < bytes.length; start = nextLine(bytes, start)) {
     // A zeroed sector may have erased a newline, so the next record may start right after the NULs.
     const afterNuls = start + bytes.subarray(start, nextLine(bytes, start)).lastIndexOf(0) + 1;
@@ -106,7 +106,7 @@ function requireTorn(path: string, bytes: Buffer, offset: number, index: LogInde
       );
     }
   }
-  if (holdsUnwrittenSector(bytes, offset, nextLine(bytes, offset))) return;
+  if (containsZeroedSector(bytes, offset, nextLine(bytes, offset))) return;
   if (bytes.includes(NEWLINE, offset) || decodeTextRecord(bytes, offset, bytes.length - 1) !== null) {
     throw corruptFileError(path, offset, `entry ${index} is complete, but damaged`);
   }

@@ -8,9 +8,9 @@
  * Before step 2 the old release can still run with the directory, and the next conversion begins anew.
  */
 import { RaftKvError } from "../../../base/errors.ts";
-import { sectionsOf } from "../../kv/state/kv-state.ts";
+import { encodeStateSections } from "../../kv/state/kv-state.ts";
 import type { MemberId } from "../../raft/entry.ts";
-import { ORIGIN } from "../../raft/snapshot-position.ts";
+import { LOG_ORIGIN } from "../../raft/snapshot-position.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { LogRecords } from "../log/log-record.ts";
@@ -18,7 +18,7 @@ import { encodeLogFileHeader } from "../log/log-file.ts";
 import { isServerData, logFileName, snapshotName, type ServerFiles } from "../server-files.ts";
 import { SnapshotFileWriter } from "../snapshot/snapshot-writer.ts";
 import { encodeStateFile } from "../state-file.ts";
-import { FORMAT_1_RESERVE, isFormat1Data } from "./format1-names.ts";
+import { FORMAT_1_RESERVE_FILE, isFormat1Data } from "./format1-names.ts";
 import { readFormat1Server, readFormat1State, type Format1Server } from "./format1-server.ts";
 import { removeFile } from "../fs/removal.ts";
 
@@ -37,7 +37,7 @@ export async function migrateFormat1(
   const { identity, hardState } = server.state;
   try {
     await removePartialMigration(fs, files);
-    await removeFile(fs, `${directory}/${FORMAT_1_RESERVE}`, "noData");
+    await removeFile(fs, `${directory}/${FORMAT_1_RESERVE_FILE}`, "noData");
     const snapshot = await writeSnapshot(fs, directory, server);
     const log = await writeLog(fs, directory, server);
     await fs.syncDirectory(directory);
@@ -78,7 +78,7 @@ async function writeSnapshot(
   const name = snapshotName(position.index);
   const writer = await SnapshotFileWriter.create(fs, `${directory}/${name}`, { ...snapshot, position });
   try {
-    for (const section of sectionsOf(snapshot.state)) await writer.append(section);
+    for (const section of encodeStateSections(snapshot.state)) await writer.append(section);
     await writer.finish();
   } catch (error) {
     await writer.abandon().catch(() => {});
@@ -94,7 +94,7 @@ async function writeLog(
   { state, snapshot, entries }: Format1Server,
 ): Promise<readonly string[]> {
   if (entries.length === 0) return [];
-  const { index, term } = snapshot?.info.position ?? ORIGIN;
+  const { index, term } = snapshot?.info.position ?? LOG_ORIGIN;
   const records = new LogRecords();
   // The file is synced before it is used. Mark every entry as following a sync, so that damage is never mistaken for a
   // torn write.

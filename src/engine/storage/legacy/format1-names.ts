@@ -1,7 +1,7 @@
 /** The names of the files of format 1 in a server's directory. No later format uses them. */
 
 /** The file that reserves disk space for elections. It holds no data. */
-export const FORMAT_1_RESERVE = "reserve";
+export const FORMAT_1_RESERVE_FILE = "reserve";
 
 export function isFormat1LogFile(name: string): boolean {
   return /^log-[0-9]{16}\.jsonl$/.test(name);

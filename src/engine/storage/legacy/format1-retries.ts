@@ -7,16 +7,16 @@ import type { Format1Ids } from "./format1-log-file.ts";
 
 interface Session {
   /** The lowest call number that the frontend may still retry. */
-  readonly pending: number;
+  readonly lowestPendingCall: number;
   /** Calls below this number are forgotten. It advances towards `pending` by at most MAX_CALLS_FORGOTTEN_AT_ONCE per call. */
-  readonly released: number;
+  readonly lowestRetainedCall: number;
   /** The highest call number that was evicted from the full table of applied calls while the frontend could still retry it. */
-  forgotten: number;
+  highestEvictedCall: number;
   /**
    * The number of the session's first call; 0 if no session had expired by then. Earlier calls may have been applied in
    * an expired session, so their retries are refused.
    */
-  readonly opener: number;
+  readonly firstCallNumber: number;
 }
 
 const MAX_CALLS_FORGOTTEN_AT_ONCE = 256;
@@ -54,8 +54,11 @@ export class Format1Retries {
     if (dropped === null) return true;
     const [routerId = "", call] = dropped.split("/");
     const session = this.sessions.get(routerId);
-    if (session !== undefined && Number(call) >= Math.max(session.pending, session.forgotten)) {
-      session.forgotten = Number(call);
+    if (
+      session !== undefined &&
+      Number(call) >= Math.max(session.lowestPendingCall, session.highestEvictedCall)
+    ) {
+      session.highestEvictedCall = Number(call);
     }
     return true;
   }
@@ -71,16 +74,26 @@ export class Format1Retries {
     if (session === undefined) {
       if (routerRetried && this.#hasExpiredSessions) return false;
       const opener = this.#hasExpiredSessions ? routerCall : 0;
-      const opened = { pending: routerPending, released: routerPending, forgotten: 0, opener };
+      const opened = {
+        lowestPendingCall: routerPending,
+        lowestRetainedCall: routerPending,
+        highestEvictedCall: 0,
+        firstCallNumber: opener,
+      };
       if (this.sessions.set(`${routerId}`, opened) !== null) this.#hasExpiredSessions = true;
       return true;
     }
-    if (routerCall < session.pending || routerCall <= session.forgotten) return false;
-    if (routerRetried && routerPending <= session.opener) return false;
-    const pending = Math.max(session.pending, routerPending);
-    const released = Math.min(pending, session.released + MAX_CALLS_FORGOTTEN_AT_ONCE);
-    for (let call = session.released; call < released; call++) this.calls.delete(`${routerId}/${call}`);
-    this.sessions.set(`${routerId}`, { ...session, pending, released });
+    if (routerCall < session.lowestPendingCall || routerCall <= session.highestEvictedCall) return false;
+    if (routerRetried && routerPending <= session.firstCallNumber) return false;
+    const pending = Math.max(session.lowestPendingCall, routerPending);
+    const released = Math.min(pending, session.lowestRetainedCall + MAX_CALLS_FORGOTTEN_AT_ONCE);
+    for (let call = session.lowestRetainedCall; call < released; call++)
+      this.calls.delete(`${routerId}/${call}`);
+    this.sessions.set(`${routerId}`, {
+      ...session,
+      lowestPendingCall: pending,
+      lowestRetainedCall: released,
+    });
     return true;
   }
 }

@@ -1,6 +1,6 @@
 /** Reads the files of a server in format 1, decides whether it can start with them, and converts them in memory. */
 import type { Entry, MemberId } from "../../raft/entry.ts";
-import { ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { LOG_ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { corruptFileError, unusableFileError } from "../refusal.ts";
 import type { ServerFiles } from "../server-files.ts";
@@ -9,7 +9,7 @@ import { convertEntry } from "./format1-entry.ts";
 import { format1FilesInUse } from "./format1-names.ts";
 import { Format1Retries } from "./format1-retries.ts";
 import {
-  isUnfinished,
+  hasIncompleteHeader,
   scanFormat1LogFile,
   type Format1Entry,
   type Format1LogFile,
@@ -57,7 +57,7 @@ export async function readFormat1Server(
       ? { content: null, retries: new Format1Retries() }
       : await readSnapshot(fs, `${directory}/${names.snapshot}`, state);
   const logFiles = await readLogFiles(fs, directory, names.log, state);
-  const entries = entriesAfter(snapshot?.info.position ?? ORIGIN, directory, logFiles, state);
+  const entries = entriesAfter(snapshot?.info.position ?? LOG_ORIGIN, directory, logFiles, state);
   const repairs = logFiles
     .filter(({ tornBytes }) => tornBytes > 0)
     .map(({ path, end, tornBytes }) => `${path}: byte ${end}: cut off a torn write of ${tornBytes} bytes`);
@@ -87,7 +87,12 @@ async function readLogFiles(
     const path = `${directory}/${name}`;
     const bytes = await readRequiredFile(fs, path);
     const before = logFiles.at(-1);
-    if (name === names.at(-1) && before?.isSealed === false && before.tornBytes === 0 && isUnfinished(bytes))
+    if (
+      name === names.at(-1) &&
+      before?.isSealed === false &&
+      before.tornBytes === 0 &&
+      hasIncompleteHeader(bytes)
+    )
       break;
     const entries: Format1Entry[] = [];
     const logFile = scanFormat1LogFile(path, bytes, (entry) => entries.push(entry));
@@ -104,13 +109,13 @@ function entriesAfter(
   snapshot: SnapshotPosition,
   directory: string,
   logFiles: readonly LogFile[],
-  { installing, logReaches }: Format1State,
+  { installingSnapshot, knownDurableEntry }: Format1State,
 ): readonly Format1Entry[] {
   const [first, last] = [logFiles[0], logFiles.at(-1)];
   if (first === undefined || last === undefined)
     throw corruptFileError(directory, null, "the log is missing");
   if (last.isSealed) throw corruptFileError(last.path, null, "the log file after this one is missing");
-  const base = baseOf(first);
+  const base = positionBeforeFile(first);
   if (base.index > snapshot.index) {
     throw corruptFileError(
       first.path,
@@ -119,7 +124,7 @@ function entriesAfter(
     );
   }
   const entries = logFiles.flatMap((logFile) => logFile.entries);
-  const isInstalled = isSamePosition(snapshot, installing);
+  const isInstalled = isSamePosition(snapshot, installingSnapshot);
   // Installing a snapshot empties the old log, begins the new one, and deletes the old one. A crash in between leaves a
   // harmless gap.
   if (isInstalled && entries.length === 0 && isSamePosition(snapshot, last.last)) return [];
@@ -127,7 +132,7 @@ function entriesAfter(
   const reaches = (position: SnapshotPosition): boolean =>
     position.index < base.index || isSamePosition(position, entries[position.index - base.index - 1] ?? base);
   if (isInstalled && !reaches(snapshot)) return [];
-  const lost = [snapshot, isInstalled ? snapshot : (logReaches ?? snapshot)].find(
+  const lost = [snapshot, isInstalled ? snapshot : (knownDurableEntry ?? snapshot)].find(
     (position) => !reaches(position),
   );
   if (lost === undefined) return entries.slice(snapshot.index - base.index);
@@ -141,7 +146,7 @@ function entriesAfter(
 function requireNoGap(logFiles: readonly LogFile[]): void {
   for (const [at, logFile] of logFiles.entries()) {
     const before = logFiles[at - 1];
-    if (before === undefined || isSamePosition(before.last, baseOf(logFile))) continue;
+    if (before === undefined || isSamePosition(before.last, positionBeforeFile(logFile))) continue;
     throw corruptFileError(
       logFile.path,
       0,
@@ -150,7 +155,7 @@ function requireNoGap(logFiles: readonly LogFile[]): void {
   }
 }
 
-function baseOf({ header }: LogFile): SnapshotPosition {
+function positionBeforeFile({ header }: LogFile): SnapshotPosition {
   return { index: header.firstIndex - 1, term: header.previousTerm };
 }
 

@@ -17,21 +17,21 @@ import { crc32 } from "node:zlib";
 import { KvStateLoader } from "../../kv/state/kv-state-loader.ts";
 import { TEXT_FINGERPRINT_PREFIX } from "../../kv/retries/retry-window.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { corruptFileError, wrongFormat } from "../refusal.ts";
-import { FORMAT } from "../server-files.ts";
+import { corruptFileError, wrongFormatError } from "../refusal.ts";
+import { BASE_FILE_FORMAT } from "../server-files.ts";
 import { readFileInChunks, readLinesWithOffsets } from "../snapshot/snapshot-file.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { checksumText } from "../text-record.ts";
-import { textToByteString, rowsOf } from "./format1-entry.ts";
+import { textToByteString, splitIntoRows } from "./format1-entry.ts";
 import { Format1Retries } from "./format1-retries.ts";
 import { membersOf, parseFields } from "./format1-state.ts";
 import { snapshotInfoOf } from "../snapshot/snapshot-stream.ts";
 import type { SizeAndChecksum } from "../../kv/store/value-segment.ts";
 import { lazyShape, zod, type InferShape } from "../../../base/shapes/lazy-shape.ts";
 
-const OPENING = '[["';
+const FILE_PREFIX = '[["';
 const PREFIX_BYTES = ',["00000000",'.length;
-const CLOSING = "]\n";
+const LINE_SUFFIX = "]\n";
 
 const headerShape = lazyShape((z) =>
   z.object({
@@ -42,7 +42,7 @@ const headerShape = lazyShape((z) =>
     members: z.array(z.object({ id: z.int(), address: z.string(), voter: z.boolean() })).optional(),
   }),
 );
-const scalars = lazyShape((z) => z.array(z.union([z.string(), z.int()])));
+const scalarArrayShape = lazyShape((z) => z.array(z.union([z.string(), z.int()])));
 const sectionShape = lazyShape((z) =>
   z
     .strictObject({
@@ -50,16 +50,16 @@ const sectionShape = lazyShape((z) =>
       sessionCapacity: z.int().min(1),
       expiredSessions: z.int(),
       data: z.array(z.string()).refine(({ length }) => length % 2 === 0),
-      requests: scalars(),
-      routedCalls: scalars(),
-      sessions: scalars(),
+      requests: scalarArrayShape(),
+      routedCalls: scalarArrayShape(),
+      sessions: scalarArrayShape(),
     })
     .partial(),
 );
 
 export async function isFormat1Snapshot(fs: FileSystem, path: string): Promise<boolean> {
   for await (const chunk of readFileInChunks(fs, path))
-    return Buffer.from(chunk.subarray(0, OPENING.length)).toString() === OPENING;
+    return Buffer.from(chunk.subarray(0, FILE_PREFIX.length)).toString() === FILE_PREFIX;
   return false;
 }
 
@@ -102,7 +102,7 @@ export async function readFormat1Snapshot(
 
 function decodeHeader(path: string, fields: object): InferShape<typeof headerShape> {
   const format = zod().object({ snapshot: zod().int() }).safeParse(fields).data?.snapshot ?? 1;
-  if (format !== 1) throw wrongFormat(path, format, FORMAT);
+  if (format !== 1) throw wrongFormatError(path, format, BASE_FILE_FORMAT);
   const header = headerShape().safeParse(fields).data;
   if (header === undefined) throw corruptFileError(path, 0, "this is not the header of a snapshot");
   return header;
@@ -116,7 +116,7 @@ function* convertSection({
   if (retryCapacity !== undefined) yield* [{ retryCapacity }, { revisions: [1, 0] }];
   if (data !== undefined)
     yield {
-      keys: rowsOf(2, data).flatMap(([key = "", value = ""]) => [
+      keys: splitIntoRows(2, data).flatMap(([key = "", value = ""]) => [
         textToByteString(key),
         textToByteString(value),
         1,
@@ -135,12 +135,17 @@ function loadRetryState(
   retries: Format1Retries,
   { requests = [], routedCalls = [], sessions = [] }: InferShape<typeof sectionShape>,
 ): void {
-  for (const [name, fingerprint] of rowsOf(3, requests))
+  for (const [name, fingerprint] of splitIntoRows(3, requests))
     retries.requests.set(`${name}`, `${TEXT_FINGERPRINT_PREFIX}${fingerprint}`);
-  for (const [name] of rowsOf(2, routedCalls)) retries.calls.set(`${name}`, `${name}`);
-  for (const [name, ...numbers] of rowsOf(6, sessions)) {
+  for (const [name] of splitIntoRows(2, routedCalls)) retries.calls.set(`${name}`, `${name}`);
+  for (const [name, ...numbers] of splitIntoRows(6, sessions)) {
     const [pending = 0, released = 0, forgotten = 0, opener = 0] = numbers.map(Number);
-    retries.sessions.set(`${name}`, { pending, released, forgotten, opener });
+    retries.sessions.set(`${name}`, {
+      lowestPendingCall: pending,
+      lowestRetainedCall: released,
+      highestEvictedCall: forgotten,
+      firstCallNumber: opener,
+    });
   }
 }
 
@@ -160,7 +165,7 @@ async function readElements(
       else if (json === JSON.stringify({ end })) expected = "closing";
       else throw corruptFileError(path, offset, "lines before this one are missing, repeated or swapped");
       elements += 1;
-    } else if (expected === "closing" && line.toString() === CLOSING) expected = "nothing";
+    } else if (expected === "closing" && line.toString() === LINE_SUFFIX) expected = "nothing";
     else throw corruptFileError(path, offset, "the file should end here");
     checksum = crc32(line, checksum);
     totalBytes += line.length;
@@ -170,9 +175,9 @@ async function readElements(
 }
 
 function decodeLine(path: string, line: Buffer, offset: number): string {
-  const json = line.subarray(PREFIX_BYTES, -CLOSING.length);
-  const frame = line.toString("latin1", 0, PREFIX_BYTES) + line.subarray(-CLOSING.length).toString();
-  if (frame === `${offset === 0 ? OPENING : ',["'}${checksumText(crc32(json))}",${CLOSING}`)
+  const json = line.subarray(PREFIX_BYTES, -LINE_SUFFIX.length);
+  const frame = line.toString("latin1", 0, PREFIX_BYTES) + line.subarray(-LINE_SUFFIX.length).toString();
+  if (frame === `${offset === 0 ? FILE_PREFIX : ',["'}${checksumText(crc32(json))}",${LINE_SUFFIX}`)
     return json.toString();
   throw corruptFileError(path, offset, "this line is damaged");
 }

@@ -16,9 +16,9 @@ export interface Format1State {
   readonly identity: ServerIdentity;
   readonly hardState: HardState;
   /** An entry that was durable, so a log without it is damaged. */
-  readonly logReaches: SnapshotPosition | null;
+  readonly knownDurableEntry: SnapshotPosition | null;
   /** The position of a leader's snapshot that was about to replace the log. */
-  readonly installing: SnapshotPosition | null;
+  readonly installingSnapshot: SnapshotPosition | null;
 }
 
 /** A file lists the members in one of these two fields. `servers` are voters at the addresses in config.ini. */
@@ -27,7 +27,7 @@ interface MemberFields {
   readonly members?: Configuration | undefined;
 }
 
-interface Fields extends MemberFields {
+interface Format1StateFields extends MemberFields {
   readonly format: number;
   readonly clusterId: string;
   readonly serverId: MemberId;
@@ -48,7 +48,7 @@ interface Fields extends MemberFields {
  * is wrong.
  */
 export function decodeFormat1State(path: string, bytes: Uint8Array): Format1State | null {
-  const { checksum, ...fields } = parseFields(Buffer.from(bytes).toString()) as Fields;
+  const { checksum, ...fields } = parseFields(Buffer.from(bytes).toString()) as Format1StateFields;
   if (fields.format !== 1) return null;
   if (checksum !== checksumText(crc32(JSON.stringify(fields)))) {
     throw corruptFileError(path, null, "the checksum does not match");
@@ -68,8 +68,8 @@ export function decodeFormat1State(path: string, bytes: Uint8Array): Format1Stat
   return {
     identity: { clusterId, serverId, members: membersOf(fields), ...since },
     hardState: { currentTerm, votedFor, abstainsUntil },
-    logReaches: fields.logReaches ?? null,
-    installing: fields.installing ?? null,
+    knownDurableEntry: fields.logReaches ?? null,
+    installingSnapshot: fields.installing ?? null,
   };
 }
 

@@ -9,19 +9,19 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { TermRuns } from "../../raft/term-runs.ts";
-import type { SmallFile } from "../file-scrubber.ts";
+import type { RewritableFile } from "../file-scrubber.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import type { RecoveredStorage } from "../storage.ts";
 import { encodeTextRecord, firstRecordOf } from "../text-record.ts";
-import { readsIntact } from "../read-outcome.ts";
+import { readsWithoutDamage } from "../read-outcome.ts";
 import { removeFile } from "../fs/removal.ts";
 
-export const COMMIT_HINT = "commit-hint";
+export const COMMIT_HINT_FILE = "commit-hint";
 /**
  * The file in which a clean stop records the commit index. It is named like an unfinished snapshot, so that an older
  * release deletes it at startup. Such a release could otherwise commit further entries and leave the file outdated.
  */
-export const STOP_MARK = "snapshot-9999999999999999.jsonl.tmp";
+export const CLEAN_STOP_FILE = "snapshot-9999999999999999.jsonl.tmp";
 
 export class CommitFiles {
   readonly #fs: FileSystem;
@@ -32,7 +32,7 @@ export class CommitFiles {
    * while this is set, because a power loss may have torn it.
    */
   #hintPosition: SnapshotPosition | null = null;
-  #rewriting: Promise<boolean> | null = null;
+  #pendingRewrite: Promise<boolean> | null = null;
 
   constructor(fs: FileSystem, directory: string, clusterId: string) {
     this.#fs = fs;
@@ -40,15 +40,15 @@ export class CommitFiles {
     this.#clusterId = clusterId;
   }
 
-  get hint(): SmallFile {
-    const path = `${this.#directory}/${COMMIT_HINT}`;
+  get hintFile(): RewritableFile {
+    const path = `${this.#directory}/${COMMIT_HINT_FILE}`;
     return {
       path,
       isDamaged: async () => {
         const hinted = this.#hintPosition;
         if (hinted === null) return false;
         let isIntact = false;
-        await readsIntact(async () => {
+        await readsWithoutDamage(async () => {
           const bytes = await this.#fs.readFile(path);
           isIntact = bytes === null || firstRecordOf(bytes) !== null;
         });
@@ -56,8 +56,8 @@ export class CommitFiles {
       },
       rewrite: async () => {
         if (this.#hintPosition === null) return true;
-        this.#rewriting = this.#writeHint(this.#hintPosition);
-        return this.#rewriting.finally(() => (this.#rewriting = null));
+        this.#pendingRewrite = this.#writeHint(this.#hintPosition);
+        return this.#pendingRewrite.finally(() => (this.#pendingRewrite = null));
       },
     };
   }
@@ -67,26 +67,26 @@ export class CommitFiles {
    * directory before the server serves.
    */
   async consumeAtStart(terms: TermRuns): Promise<Pick<RecoveredStorage, "committed">> {
-    const marked = await this.#read(STOP_MARK, terms);
-    const mark = `${this.#directory}/${STOP_MARK}`;
+    const marked = await this.#read(CLEAN_STOP_FILE, terms);
+    const mark = `${this.#directory}/${CLEAN_STOP_FILE}`;
     if (this.#fs.exists(mark)) await removeFile(this.#fs, mark, "noData");
-    this.#hintPosition = await this.#read(COMMIT_HINT, terms);
+    this.#hintPosition = await this.#read(COMMIT_HINT_FILE, terms);
     const index = (marked ?? this.#hintPosition)?.index ?? null;
     return index === null ? {} : { committed: { index, coversServed: marked !== null } };
   }
 
   /** Implements Storage.saveCommitted. */
   async save(position: SnapshotPosition, coversServed: boolean): Promise<void> {
-    if (this.#rewriting !== null) await this.#rewriting;
+    if (this.#pendingRewrite !== null) await this.#pendingRewrite;
     await this.#writeHint(position);
-    if (!coversServed || !(await this.#write(STOP_MARK, position))) return;
-    await this.#fs.syncFile(`${this.#directory}/${STOP_MARK}`);
+    if (!coversServed || !(await this.#write(CLEAN_STOP_FILE, position))) return;
+    await this.#fs.syncFile(`${this.#directory}/${CLEAN_STOP_FILE}`);
     await this.#fs.syncDirectory(this.#directory);
   }
 
   async #writeHint({ index, term }: SnapshotPosition): Promise<boolean> {
     this.#hintPosition = null;
-    const isWritten = await this.#write(COMMIT_HINT, { index, term });
+    const isWritten = await this.#write(COMMIT_HINT_FILE, { index, term });
     if (isWritten) this.#hintPosition = { index, term };
     return isWritten;
   }
@@ -117,7 +117,7 @@ export async function readCommitHint(
   fs: FileSystem,
   directory: string,
   ownClusterId: string,
-  name: string = COMMIT_HINT,
+  name: string = COMMIT_HINT_FILE,
 ): Promise<SnapshotPosition | null> {
   const path = `${directory}/${name}`;
   const json = fs.exists(path) ? firstRecordOf(await fs.readFile(path)) : null;

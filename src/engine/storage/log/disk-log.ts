@@ -16,7 +16,7 @@
  * A log without a log file has no entries. It continues after the snapshot, or begins with entry 1.
  */
 import { assert, defined } from "../../../base/assert.ts";
-import { firstWhere } from "../../../base/bisect.ts";
+import { binarySearchFirst } from "../../../base/bisect.ts";
 import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
 import type { EntryLimits, FetchedEntries } from "../../raft/batch.ts";
 import { TermRuns } from "../../raft/term-runs.ts";
@@ -26,7 +26,7 @@ import { readEntries } from "./log-reading.ts";
 import { LogRecords } from "./log-record.ts";
 import { encodeLogFileHeader, type LogOwner, type LogFile } from "./log-file.ts";
 import { logFileName } from "../server-files.ts";
-import { cutFile, removeFile } from "../fs/removal.ts";
+import { truncateOpenFile, removeFile } from "../fs/removal.ts";
 import { nullIfExpected } from "../../../base/errors.ts";
 import { replaceFile, type SyncReferencedFiles } from "../fs/durable-files.ts";
 import type { ReplacedFiles } from "../retention/replaced-files.ts";
@@ -37,7 +37,7 @@ const DEFAULT_MAX_LOG_FILE_BYTES = 16 * 1024 * 1024;
  * most this much, because a commit waits for it. It is skipped unless several appends fit into it.
  */
 const MAX_PADDING_BYTES = 128 * 1024;
-const MIN_PADDED_APPENDS = 8;
+const MIN_APPENDS_PER_PADDING = 8;
 /** Both a disk block and a full log file are a multiple of this size, so a log file may legitimately end at any such multiple. */
 const FILE_SIZE_ALIGNMENT_BYTES = 16;
 /** Large appends are split into writes of about this size, so that one reused buffer is enough. */
@@ -70,9 +70,9 @@ export interface DiskLogDependencies {
   readonly readingFs?: FileSystem;
   readonly directory: string;
   readonly owner: LogOwner;
-  readonly replaced: ReplacedFiles;
+  readonly replacedFiles: ReplacedFiles;
   /** Replaces the list of log files in the state file. */
-  readonly saveNames: (names: readonly string[], syncNamed?: SyncReferencedFiles) => Promise<void>;
+  readonly saveLogFileNames: (names: readonly string[], syncNamed?: SyncReferencedFiles) => Promise<void>;
 }
 
 /** Takes ownership of dropped log files, which would otherwise be deleted. */
@@ -96,10 +96,10 @@ export class DiskLog {
   /** The records that are being appended. */
   readonly #records = new LogRecords();
   /** The first entry that is being appended or removed. */
-  #firstChangingIndex: LogIndex = Infinity;
+  #firstIndexBeingWritten: LogIndex = Infinity;
   /** Counts truncations, so that a read which races with one is not taken for damage. */
-  #truncations = 0;
-  readonly #damaged = new WeakSet<LogFile>();
+  #truncationCount = 0;
+  readonly #damagedFiles = new WeakSet<LogFile>();
 
   private constructor(
     parts: DiskLogDependencies,
@@ -128,7 +128,7 @@ export class DiskLog {
     if (last === undefined) return new DiskLog(parts, base, logFiles, null, options);
     const file = await reopen(parts, last, (size) => size === end + tornBytes, paddingBytes);
     return closeOnError(file, async () => {
-      if (tornBytes > 0) await cutFile(file, end, "uncommitted");
+      if (tornBytes > 0) await truncateOpenFile(file, end, "uncommitted");
       await file.sync();
       return new DiskLog(parts, base, logFiles, file, options);
     });
@@ -141,7 +141,7 @@ export class DiskLog {
 
   /** The index of the last entry that is safe to read from the files. Excludes entries that are being appended or truncated. */
   get writtenIndex(): LogIndex {
-    return Math.min(this.lastIndex, this.#firstChangingIndex - 1);
+    return Math.min(this.lastIndex, this.#firstIndexBeingWritten - 1);
   }
 
   get logFiles(): readonly LogFile[] {
@@ -173,7 +173,7 @@ export class DiskLog {
       if (firstIndex >= first) continue;
       const count = first - firstIndex;
       const stop = offsets[count] ?? end;
-      const at = firstWhere(0, count, (each) => stop - (offsets[each] ?? 0) <= leftBytes);
+      const at = binarySearchFirst(0, count, (each) => stop - (offsets[each] ?? 0) <= leftBytes);
       first = firstIndex + at;
       if (at > 0) break;
       leftBytes -= stop;
@@ -183,15 +183,15 @@ export class DiskLog {
 
   /** Implements Storage.readLog. */
   async read(from: LogIndex, limits: EntryLimits): Promise<FetchedEntries | null> {
-    const { fs, readingFs = fs, replaced } = this.#dependencies;
+    const { fs, readingFs = fs, replacedFiles } = this.#dependencies;
     const logFile = this.#logFiles.find(
       ({ firstIndex, terms }) => firstIndex <= from && from <= terms.lastIndex,
     );
-    if (logFile === undefined) return replaced.read(from, limits);
-    const truncations = this.#truncations;
+    if (logFile === undefined) return replacedFiles.read(from, limits);
+    const truncations = this.#truncationCount;
     const isWritten = Math.min(limits.through, logFile.terms.lastIndex) <= this.writtenIndex;
     const read = await readEntries(readingFs, pathOf(this.#dependencies, logFile), logFile, from, limits);
-    if (read === null && isWritten && truncations === this.#truncations) await this.markDamaged(logFile);
+    if (read === null && isWritten && truncations === this.#truncationCount) await this.markDamaged(logFile);
     return read;
   }
 
@@ -202,36 +202,36 @@ export class DiskLog {
       !this.#dependencies.fs.exists(pathOf(this.#dependencies, logFile))
     )
       return;
-    this.#damaged.add(logFile);
+    this.#damagedFiles.add(logFile);
     await this.onDamage(logFile);
   }
 
   /** Appends entries that follow the last one. They are durable after `sync`. */
   async append(entries: readonly Entry[]): Promise<void> {
-    this.#firstChangingIndex = this.lastIndex + 1;
+    this.#firstIndexBeingWritten = this.lastIndex + 1;
     for (let at = 0; at < entries.length;) {
-      if (this.#needsNewLogFile) await this.#roll();
+      if (this.#needsNewLogFile) await this.#startNewLogFile();
       at = await this.#appendFrom(entries, at);
     }
-    this.#firstChangingIndex = Infinity;
+    this.#firstIndexBeingWritten = Infinity;
   }
 
   /** Removes the entry at `from` and all after it, durably. */
   async truncate(from: LogIndex): Promise<void> {
     assert(from > this.#base.index && from <= this.lastIndex, `the log has no entry ${from}`);
-    this.#truncations += 1;
-    this.#firstChangingIndex = from;
-    await this.#cut(from);
-    this.#firstChangingIndex = Infinity;
+    this.#truncationCount += 1;
+    this.#firstIndexBeingWritten = from;
+    await this.#truncateFiles(from);
+    this.#firstIndexBeingWritten = Infinity;
   }
 
-  async #cut(from: LogIndex): Promise<void> {
+  async #truncateFiles(from: LogIndex): Promise<void> {
     await this.#keepOnly(this.#logFiles.filter(({ firstIndex }) => firstIndex < from));
     if (this.lastIndex < from) return;
     const last = defined(this.#logFiles.at(-1), "there is a log file");
     const kept = from - last.firstIndex;
     const file = defined(this.#file, "the last log file is open");
-    await cutFile(file, defined(last.offsets[kept], "the log file has the entry"), "uncommitted");
+    await truncateOpenFile(file, defined(last.offsets[kept], "the log file has the entry"), "uncommitted");
     await file.sync();
     last.offsets.length = kept;
     last.terms.removeFrom(from);
@@ -244,11 +244,11 @@ export class DiskLog {
    * Durably removes the log files that have no entry after `through`. `save` must record both the remaining files and
    * the new snapshot in the state file.
    */
-  async compact(through: LogIndex, save: DiskLogDependencies["saveNames"]): Promise<void> {
+  async compact(through: LogIndex, save: DiskLogDependencies["saveLogFileNames"]): Promise<void> {
     const { lastIndex, lastTerm } = this;
     const kept = this.#logFiles.filter(({ terms }) => terms.lastIndex > through);
     await save(kept.map(({ name }) => name));
-    await this.#dropAllExcept(kept, (covered) => this.#dependencies.replaced.addLogFiles(covered));
+    await this.#dropAllExcept(kept, (covered) => this.#dependencies.replacedFiles.addLogFiles(covered));
     this.#base = kept[0]?.terms.base ?? { index: lastIndex, term: lastTerm };
   }
 
@@ -256,7 +256,7 @@ export class DiskLog {
    * Durably removes all entries, so that the log continues after `snapshot`. `save` must also record that snapshot in
    * the state file.
    */
-  async replace(snapshot: SnapshotPosition, save: DiskLogDependencies["saveNames"]): Promise<void> {
+  async replace(snapshot: SnapshotPosition, save: DiskLogDependencies["saveLogFileNames"]): Promise<void> {
     await save([]);
     await this.#dropAllExcept([]);
     this.#base = snapshot;
@@ -270,12 +270,12 @@ export class DiskLog {
   }
 
   async close(): Promise<void> {
-    await this.#restoreDeleted().catch(nullIfExpected);
+    await this.#restoreDeletedFile().catch(nullIfExpected);
     await this.#file?.close();
   }
 
   /** Writes the open log file back if an operator has deleted it, because closing it could drop the last copy of its entries. */
-  async #restoreDeleted(): Promise<void> {
+  async #restoreDeletedFile(): Promise<void> {
     const [last, bytes] = [this.logFiles.at(-1), await this.#file?.readIfDeleted?.()];
     if (last === undefined || !bytes) return;
     const [fs, path] = [
@@ -292,7 +292,9 @@ export class DiskLog {
   get #needsNewLogFile(): boolean {
     if (this.#file === null) return true;
     const last = this.#logFiles.at(-1) as LogFile;
-    return (this.#file.size >= this.#maxLogFileBytes || this.#damaged.has(last)) && last.offsets.length !== 0;
+    return (
+      (this.#file.size >= this.#maxLogFileBytes || this.#damagedFiles.has(last)) && last.offsets.length !== 0
+    );
   }
 
   /** Appends the entries from position `at` on until the log file or the write is full. Returns the next position. */
@@ -321,20 +323,20 @@ export class DiskLog {
 
   async #pad(file: AppendFile, appendedBytes: number): Promise<void> {
     const byteLength = Math.min(MAX_PADDING_BYTES, file.size, this.#maxLogFileBytes - file.size);
-    if (byteLength < MIN_PADDED_APPENDS * appendedBytes) return;
+    if (byteLength < MIN_APPENDS_PER_PADDING * appendedBytes) return;
     this.#paddingEnd = file.size + byteLength;
     await file.pad(byteLength);
   }
 
   /** Begins a new log file after the last entry. */
-  async #roll(): Promise<void> {
+  async #startNewLogFile(): Promise<void> {
     if (this.#file !== null && this.#file.size < this.#maxLogFileBytes) {
       // Only a damaged file is rolled before it is full. Cut its padding, which only the last file may have.
-      await cutFile(this.#file, this.#file.size, "noData");
+      await truncateOpenFile(this.#file, this.#file.size, "noData");
       this.#dirty = true;
     }
     await this.sync();
-    const { fs, directory, owner, saveNames } = this.#dependencies;
+    const { fs, directory, owner, saveLogFileNames } = this.#dependencies;
     const firstIndex = this.lastIndex + 1;
     const name = logFileName(firstIndex);
     const header = encodeLogFileHeader(owner, firstIndex, this.lastTerm);
@@ -345,7 +347,7 @@ export class DiskLog {
       assert(file.size === 0, "a new log file did not exist");
       await file.append(header);
       const names = [...this.#logFiles, next].map(({ name }) => name);
-      await saveNames(names, () => Promise.all([file.sync(), fs.syncDirectory(directory)]));
+      await saveLogFileNames(names, () => Promise.all([file.sync(), fs.syncDirectory(directory)]));
     });
     await this.#file?.close();
     this.#logFiles = [...this.#logFiles, next];
@@ -356,7 +358,7 @@ export class DiskLog {
   /** Rewrites the state file so that it lists only the `kept` log files, and then deletes the other log files. */
   async #keepOnly(kept: readonly LogFile[]): Promise<void> {
     if (kept.length === this.#logFiles.length) return;
-    await this.#dependencies.saveNames(kept.map(({ name }) => name));
+    await this.#dependencies.saveLogFileNames(kept.map(({ name }) => name));
     await this.#dropAllExcept(kept);
   }
 

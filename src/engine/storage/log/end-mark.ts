@@ -12,16 +12,16 @@
 import { dirname } from "node:path";
 import { crc32 } from "node:zlib";
 import { isDiskFull } from "../../../base/errors.ts";
-import { type SnapshotPosition, endsBefore } from "../../raft/snapshot-position.ts";
+import { type SnapshotPosition, isLessUpToDate } from "../../raft/snapshot-position.ts";
 import { closeOnError, type AppendFile, type FileSystem } from "../fs/file-system.ts";
-import { cutFile } from "../fs/removal.ts";
-import { END_MARK } from "../server-files.ts";
+import { truncateOpenFile } from "../fs/removal.ts";
+import { END_MARK_FILE } from "../server-files.ts";
 import { firstRecordOf, FixedTextRecord } from "../text-record.ts";
 import { directoryFingerprint } from "../copies/origin.ts";
 
-const JSON_LENGTH = 180;
+const PADDED_JSON_LENGTH = 180;
 
-export interface SyncedEnd extends SnapshotPosition {
+export interface SyncedLogEnd extends SnapshotPosition {
   /**
    * True if this position is exactly the last entry that the member acknowledged. False if it is only a lower bound, as
    * after a power loss.
@@ -45,20 +45,20 @@ export async function readEndMark(
   fs: FileSystem,
   directory: string,
   clusterId: string,
-): Promise<SyncedEnd | null> {
-  const fields = await readMarkFields(fs, directory, clusterId);
+): Promise<SyncedLogEnd | null> {
+  const fields = await readEndMarkFields(fs, directory, clusterId);
   if (fields === null) return null;
   const { index, term, bootId } = fields;
   return { index, term, isExact: bootId === "" || bootId === fs.bootId() };
 }
 
 /** Reads the mark's raw fields. Resolves to null if it is missing, damaged, or from another cluster. */
-export async function readMarkFields(
+export async function readEndMarkFields(
   fs: FileSystem,
   directory: string,
   clusterId: string,
 ): Promise<EndMarkFields | null> {
-  const json = firstRecordOf(await fs.readFile(`${directory}/${END_MARK}`));
+  const json = firstRecordOf(await fs.readFile(`${directory}/${END_MARK_FILE}`));
   const fields: EndMarkFields = JSON.parse(json ?? "{}");
   return fields.cluster === crc32(clusterId) ? fields : null;
 }
@@ -68,11 +68,11 @@ export class EndMark {
   readonly #path: string;
   #file: AppendFile;
   readonly #clusterIdChecksum: number;
-  readonly #record = new FixedTextRecord(JSON_LENGTH);
+  readonly #record = new FixedTextRecord(PADDED_JSON_LENGTH);
   #bootId: string;
   #directoryFingerprint: string;
   #end: SnapshotPosition;
-  #syncing: Promise<void> = Promise.resolve();
+  #lastSync: Promise<void> = Promise.resolve();
 
   private constructor(
     fs: FileSystem,
@@ -100,7 +100,7 @@ export class EndMark {
     clusterId: string,
     end: SnapshotPosition,
   ): Promise<EndMark> {
-    const path = `${directory}/${END_MARK}`;
+    const path = `${directory}/${END_MARK_FILE}`;
     const file = await fs.openAppend(path);
     const mark = new EndMark(fs, path, file, clusterId, end);
     await closeOnError(file, () => {
@@ -127,10 +127,10 @@ export class EndMark {
    * Moves the recorded end of the log back to `end`, durably, so that a following truncation is not mistaken for lost
    * entries.
    */
-  async retreat(end: SnapshotPosition): Promise<void> {
-    if (!endsBefore(end, this.#end)) return;
+  async moveBackTo(end: SnapshotPosition): Promise<void> {
+    if (!isLessUpToDate(end, this.#end)) return;
     this.#end = end;
-    if (!this.#write()) await cutFile(this.#file, 0, "noData");
+    if (!this.#write()) await truncateOpenFile(this.#file, 0, "noData");
     await this.sync();
   }
 
@@ -141,11 +141,11 @@ export class EndMark {
 
   /** Makes the mark durable, and recreates it if it was deleted. May be called at any time before `close`. */
   sync(): Promise<void> {
-    this.#syncing = this.#syncing.then(async () => {
-      if (!this.#fs.exists(this.#path)) await this.#createAgain();
+    this.#lastSync = this.#lastSync.then(async () => {
+      if (!this.#fs.exists(this.#path)) await this.#recreateFile();
       return this.#file.sync();
     });
-    return this.#syncing;
+    return this.#lastSync;
   }
 
   /** Records a clean stop durably: the member acknowledges no further entries. */
@@ -156,11 +156,11 @@ export class EndMark {
   }
 
   async close(): Promise<void> {
-    await this.#syncing.catch(() => {});
+    await this.#lastSync.catch(() => {});
     await this.#file.close();
   }
 
-  async #createAgain(): Promise<void> {
+  async #recreateFile(): Promise<void> {
     const deleted = this.#file;
     this.#file = await this.#fs.openAppend(this.#path);
     this.#directoryFingerprint = directoryFingerprint(this.#fs, dirname(this.#path));

@@ -18,9 +18,9 @@
  */
 import type { Entry, LogIndex, MemberId, Term } from "../../raft/entry.ts";
 import { TermRuns } from "../../raft/term-runs.ts";
-import { decodeLogRecord, END } from "./log-record.ts";
-import { corruptFileError, unusableFileError, wrongFormat } from "../refusal.ts";
-import { FORMAT } from "../server-files.ts";
+import { decodeLogRecord, RECORD_TERMINATOR } from "./log-record.ts";
+import { corruptFileError, unusableFileError, wrongFormatError } from "../refusal.ts";
+import { BASE_FILE_FORMAT } from "../server-files.ts";
 import { decodeTextRecord, encodeTextRecord, firstRecordOf } from "../text-record.ts";
 import { isCorruptionError, type RaftKvError } from "../../../base/errors.ts";
 
@@ -74,7 +74,7 @@ export interface LogFileContent {
 /** Returns the header line of a new log file. */
 export function encodeLogFileHeader(owner: LogOwner, firstIndex: LogIndex, previousTerm: Term): Buffer {
   const { clusterId, serverId } = owner;
-  const header: LogFileHeader = { format: FORMAT, clusterId, serverId, firstIndex, previousTerm };
+  const header: LogFileHeader = { format: BASE_FILE_FORMAT, clusterId, serverId, firstIndex, previousTerm };
   return encodeTextRecord(JSON.stringify(header));
 }
 
@@ -98,7 +98,7 @@ export function readIntactPart(
   owner: LogOwner,
 ): LogFileContent & { readonly damage: RaftKvError | null } {
   const bytes = stripLogPadding(file);
-  const { header, headerEnd } = readOwnHeader(path, bytes, owner);
+  const { header, headerEnd } = readHeaderAndCheckOwner(path, bytes, owner);
   const terms = new TermRuns({ index: header.firstIndex - 1, term: header.previousTerm });
   const entries: Entry[] = [];
   const offsets: number[] = [];
@@ -113,7 +113,7 @@ export function readIntactPart(
     if (!isCorruptionError(error)) throw error;
     damage = error;
   }
-  const end = offsets.length === 0 ? headerEnd : bytes.indexOf(END, offsets.at(-1)) + 1;
+  const end = offsets.length === 0 ? headerEnd : bytes.indexOf(RECORD_TERMINATOR, offsets.at(-1)) + 1;
   if (bytes.length < file.length && lacksOnlyTerminator(bytes, end))
     damage ??= corruptFileError(
       path,
@@ -158,7 +158,7 @@ interface ParsedHeader {
 }
 
 /** Reads a log file's header. Throws RaftKvError if it is damaged or from another server, cluster or format. */
-export function readOwnHeader(path: string, bytes: Buffer, owner: LogOwner): ParsedHeader {
+export function readHeaderAndCheckOwner(path: string, bytes: Buffer, owner: LogOwner): ParsedHeader {
   const placed = readHeader(path, bytes);
   const { clusterId, serverId } = placed.header;
   if (clusterId !== owner.clusterId) {
@@ -178,7 +178,7 @@ function readHeader(path: string, bytes: Buffer): ParsedHeader {
   // A misdirected write can put the first line of a mark or a snapshot here, with a valid checksum.
   if (header.format === undefined || "position" in header)
     throw corruptFileError(path, 0, "this is not the header of a log file");
-  if (header.format !== FORMAT) throw wrongFormat(path, header.format, FORMAT);
+  if (header.format !== BASE_FILE_FORMAT) throw wrongFormatError(path, header.format, BASE_FILE_FORMAT);
   return { header, headerEnd };
 }
 
@@ -193,10 +193,10 @@ function readEntries(
   let term = previousTerm;
   let offset = start;
   while (offset < bytes.length) {
-    const end = bytes.indexOf(END, offset);
+    const end = bytes.indexOf(RECORD_TERMINATOR, offset);
     const entry = end === -1 ? null : (decodeLogRecord(bytes, offset, end)?.entry ?? null);
     if (entry === null) {
-      requireTorn(path, bytes, offset, index);
+      throwUnlessTornWrite(path, bytes, offset, index);
       break;
     }
     if (entry.index !== index)
@@ -211,17 +211,17 @@ function readEntries(
 }
 
 /** Throws unless the record at `offset`, which should contain entry `index` and cannot be read, is a torn write. */
-function requireTorn(path: string, bytes: Buffer, offset: number, index: LogIndex): void {
-  if (wasSynced(bytes, offset)) {
+function throwUnlessTornWrite(path: string, bytes: Buffer, offset: number, index: LogIndex): void {
+  if (hasLaterSyncProof(bytes, offset)) {
     throw corruptFileError(
       path,
       offset,
       `entry ${index} is damaged, and a later record proves that it was durable`,
     );
   }
-  const end = bytes.indexOf(END, offset);
+  const end = bytes.indexOf(RECORD_TERMINATOR, offset);
   const next = end === -1 ? bytes.length : end + 1;
-  if (holdsUnwrittenSector(bytes, offset, next)) return;
+  if (containsZeroedSector(bytes, offset, next)) return;
   if (end !== -1)
     throw corruptFileError(path, offset, `entry ${index} is complete, but its checksum is wrong`);
   if (decodeLogRecord(bytes, offset, next - 1) !== null) {
@@ -238,9 +238,9 @@ function lacksOnlyTerminator(bytes: Buffer, offset: number): boolean {
 }
 
 /** Returns whether a good record after `offset` proves that everything before it was durable. */
-function wasSynced(bytes: Buffer, offset: number): boolean {
+function hasLaterSyncProof(bytes: Buffer, offset: number): boolean {
   for (let start = offset; start < bytes.length;) {
-    const end = bytes.indexOf(END, start);
+    const end = bytes.indexOf(RECORD_TERMINATOR, start);
     if (end === -1) break;
     // A zeroed sector may have erased the previous record's END, so the next record may start right after the NULs.
     const lastNul = bytes.subarray(start, end).lastIndexOf(NUL);
@@ -254,7 +254,7 @@ function wasSynced(bytes: Buffer, offset: number): boolean {
  * Returns whether a sector between `start` and `end` consists of NULs. If it contains `start`, only the part from there
  * on counts: it may also hold records that were written before.
  */
-export function holdsUnwrittenSector(bytes: Buffer, start: number, end: number): boolean {
+export function containsZeroedSector(bytes: Buffer, start: number, end: number): boolean {
   for (let from = start; from < end;) {
     const sectorEnd = (Math.floor(from / SECTOR_BYTES) + 1) * SECTOR_BYTES;
     if (bytes.subarray(from, sectorEnd).every((byte) => byte === NUL)) return true;

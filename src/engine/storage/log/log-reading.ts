@@ -7,13 +7,13 @@ import type { FileSystem, ReadFile } from "../fs/file-system.ts";
 import { nullIfUnreadable } from "../read-outcome.ts";
 import {
   MAX_LOG_HEADER_BYTES,
-  readOwnHeader,
+  readHeaderAndCheckOwner,
   stripLogPadding,
   type LogFile,
   type LogFileContent,
   type LogOwner,
 } from "./log-file.ts";
-import { decodeLogRecord, END } from "./log-record.ts";
+import { decodeLogRecord, RECORD_TERMINATOR } from "./log-record.ts";
 
 /** Log files are read in slices of this size, so that decoding one blocks the event loop for only about a millisecond. */
 const SLICE_BYTES = 256 * 1024;
@@ -70,7 +70,11 @@ async function scan(
   owner: LogOwner,
   keeps: (entry: Entry) => boolean,
 ): Promise<LogFileContent | null> {
-  const { header, headerEnd } = readOwnHeader(path, await readBuffer(file, 0, MAX_LOG_HEADER_BYTES), owner);
+  const { header, headerEnd } = readHeaderAndCheckOwner(
+    path,
+    await readBuffer(file, 0, MAX_LOG_HEADER_BYTES),
+    owner,
+  );
   const terms = new TermRuns({ index: header.firstIndex - 1, term: header.previousTerm });
   const entries: Entry[] = [];
   const offsets: number[] = [];
@@ -87,7 +91,7 @@ async function scan(
     const decodedBytes = decodeRecords(bytes, add);
     end += decodedBytes;
     const rest = bytes.subarray(decodedBytes);
-    if (rest.includes(END)) return null;
+    if (rest.includes(RECORD_TERMINATOR)) return null;
     if (bytes.length < sliceBytes) {
       if (stripLogPadding(rest).length > 0) return null;
       return { header, entries, terms, offsets, end, tornBytes: 0, paddingBytes: rest.length };
@@ -101,7 +105,7 @@ async function scan(
 /** Decodes records until one is incomplete or damaged, or `accepts` returns false for it. Returns where that one starts. */
 function decodeRecords(bytes: Buffer, accepts: (entry: Entry, offset: number) => boolean): number {
   for (let start = 0; ;) {
-    const end = bytes.indexOf(END, start);
+    const end = bytes.indexOf(RECORD_TERMINATOR, start);
     const record = end === -1 ? null : decodeLogRecord(bytes, start, end);
     if (record === null || !accepts(record.entry, start)) return start;
     start = end + 1;

@@ -22,14 +22,14 @@ import type { Entry, Payload } from "../../raft/entry.ts";
 import { ESCAPE, vectorEscape } from "./vector-escape.ts";
 
 /** The last byte of a record. */
-export const END = 0xff;
+export const RECORD_TERMINATOR = 0xff;
 const NUL = 0;
 const ESCAPE_XOR_MASK = 0x20;
 
 const CHECKSUM_BYTES = 4;
 /** Zeros stand in for the checksum while it is computed. */
-const CRC_OF_NO_CHECKSUM = crc32(Buffer.alloc(CHECKSUM_BYTES));
-const END_BYTE_BUFFER = Buffer.of(END);
+const CRC_OF_ZEROED_CHECKSUM = crc32(Buffer.alloc(CHECKSUM_BYTES));
+const END_BYTE_BUFFER = Buffer.of(RECORD_TERMINATOR);
 
 const INITIAL_BUFFER_BYTES = 16 * 1024;
 /**
@@ -58,9 +58,9 @@ const writer = new MessageWriter();
 const sourceView = new DataViewCache();
 
 const DECODE_BUFFER_BYTES = 16 * 1024;
-/** Short records are decoded into this buffer, from `sharedSize` on. */
+/** Short records are decoded into this buffer, from `sharedBufferOffset` on. */
 let sharedBuffer = Buffer.alloc(0);
-let sharedSize = 0;
+let sharedBufferOffset = 0;
 
 export interface LogRecord {
   readonly entry: Entry;
@@ -96,7 +96,7 @@ export class LogRecords {
       payload.kind === "command" && payload.command.length > MAX_SHORT_RECORD_BYTES ? payload.command : null;
     writer.clear();
     const endAt = writer.reserve(1);
-    writer.buffer[endAt] = END;
+    writer.buffer[endAt] = RECORD_TERMINATOR;
     writeEntry(writer, long === null ? entry : { ...entry, payload: EMPTY_COMMAND });
     writer.integer(2 * entry.index + (followsSync ? 1 : 0));
     const start = writer.reserve(CHECKSUM_BYTES);
@@ -110,7 +110,7 @@ export class LogRecords {
     this.#reserve(2 * (writer.byteLength + (long?.length ?? 0)));
     this.#addEscaped(buffer, start, buffer.length - 1);
     if (long !== null) this.#addLongCommand(long);
-    this.#bytes[this.#size++] = END;
+    this.#bytes[this.#size++] = RECORD_TERMINATOR;
   }
 
   #addLongCommand(command: Buffer): void {
@@ -156,10 +156,10 @@ export class LogRecords {
 export function decodeLogRecord(bytes: Buffer, start: number, end: number): LogRecord | null {
   const content =
     end - start <= MAX_SHORT_RECORD_BYTES
-      ? unescapedShort(bytes, start, end)
-      : unescaped(bytes.subarray(start, end));
+      ? unescapeShortRecord(bytes, start, end)
+      : unescapeLongRecord(bytes.subarray(start, end));
   if (content.length <= CHECKSUM_BYTES) return null;
-  const checksum = crc32(END_BYTE_BUFFER, crc32(content.subarray(CHECKSUM_BYTES), CRC_OF_NO_CHECKSUM));
+  const checksum = crc32(END_BYTE_BUFFER, crc32(content.subarray(CHECKSUM_BYTES), CRC_OF_ZEROED_CHECKSUM));
   if (content.readUInt32LE() !== checksum) return null;
   const cursor = new MessageCursor(content, CHECKSUM_BYTES);
   const position = cursor.integer();
@@ -168,15 +168,15 @@ export function decodeLogRecord(bytes: Buffer, start: number, end: number): LogR
 }
 
 /** Unescapes a short record into a shared buffer, because an allocation costs more than the decoding. */
-function unescapedShort(bytes: Buffer, start: number, end: number): Buffer {
-  if (sharedSize + end - start > sharedBuffer.length)
-    [sharedBuffer, sharedSize] = [Buffer.allocUnsafeSlow(DECODE_BUFFER_BYTES), 0];
-  const first = sharedSize;
-  sharedSize = unescapeBytes(bytes, start, end, sharedBuffer, first);
-  return sharedBuffer.subarray(first, sharedSize);
+function unescapeShortRecord(bytes: Buffer, start: number, end: number): Buffer {
+  if (sharedBufferOffset + end - start > sharedBuffer.length)
+    [sharedBuffer, sharedBufferOffset] = [Buffer.allocUnsafeSlow(DECODE_BUFFER_BYTES), 0];
+  const first = sharedBufferOffset;
+  sharedBufferOffset = unescapeBytes(bytes, start, end, sharedBuffer, first);
+  return sharedBuffer.subarray(first, sharedBufferOffset);
 }
 
-function unescaped(stored: Buffer): Buffer {
+function unescapeLongRecord(stored: Buffer): Buffer {
   if (!stored.includes(ESCAPE)) return stored;
   const bytes = Buffer.allocUnsafe(stored.length);
   // Only a damaged record ends inside an escape sequence. Leave that case to the scalar loop.

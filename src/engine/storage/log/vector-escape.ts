@@ -10,23 +10,23 @@ const VECTOR_BYTES = 16;
 const OUTPUT_OFFSET = BLOCK_BYTES + VECTOR_BYTES;
 
 /** The byte that pads the input to a whole 16-byte vector. This value needs no escaping. */
-const FILLER = 1;
+const PADDING_BYTE = 1;
 
 export const ESCAPE = 0xfe;
 
-interface Exports {
+interface WasmExports {
   readonly escape: (from: number, end: number, to: number) => number;
   readonly unescape: (from: number, end: number, to: number) => number;
   readonly memory: WebAssembly.Memory;
 }
 
 class VectorEscape {
-  readonly #exports: Exports;
+  readonly #exports: WasmExports;
   readonly #memory: Buffer;
 
   constructor() {
     const { exports } = new WebAssembly.Instance(new WebAssembly.Module(VECTOR_ESCAPE_WASM));
-    this.#exports = exports as unknown as Exports;
+    this.#exports = exports as unknown as WasmExports;
     this.#memory = Buffer.from(this.#exports.memory.buffer);
   }
 
@@ -68,7 +68,7 @@ class VectorEscape {
   /** Copies a block of input into the memory. Returns its length. */
   #load(source: Buffer, start: number, end: number): number {
     const length = source.copy(this.#memory, 0, start, end);
-    for (let n = 0; n < VECTOR_BYTES; n++) this.#memory[length + n] = FILLER;
+    for (let n = 0; n < VECTOR_BYTES; n++) this.#memory[length + n] = PADDING_BYTE;
     return length;
   }
 }

@@ -11,7 +11,7 @@
 import { RollingCrc32 } from "../../../base/crc/rolling-crc.ts";
 import { isIntactCopy, type ValueIdentity } from "../../kv/damaged-values.ts";
 import type { ReadFile } from "../fs/file-system.ts";
-import { plausibleHeadsOf } from "./key-records.ts";
+import { scanForRecordHeaders } from "./key-records.ts";
 
 /**
  * A lost value is located through its neighbours in the file, called anchors. This many on each side are used, because
@@ -20,24 +20,24 @@ import { plausibleHeadsOf } from "./key-records.ts";
 const ANCHORS_PER_SIDE = 2;
 /** These two limits bound the offsets tried per value and file, and so the chance of a false match. */
 const MAX_ANCHORS = 16;
-const MAX_OCCURRENCES = 8;
+const MAX_OFFSETS_PER_CHECKSUM = 8;
 /** Up to this length, different values have different checksums. */
 const MAX_COLLISION_FREE_BYTES = 4;
 /** Scanning a chunk blocks the event loop for about a millisecond. */
 const CHUNK_BYTES = 256 * 1024;
-const FILTER_MASK = 0xffff;
+const CHECKSUM_FILTER_MASK = 0xffff;
 
 type LengthAndChecksum = Pick<ValueIdentity, "valueLength" | "valueChecksum">;
 
 interface Anchor extends LengthAndChecksum {
-  readonly wanted: ValueIdentity;
+  readonly wantedValue: ValueIdentity;
   /** The offset of the wanted value relative to the anchor's start, in bytes. */
-  readonly distance: number;
+  readonly bytesToWantedValue: number;
 }
 
 export class AnchorSearch {
   /** The values found so far, by length and checksum. */
-  readonly #found = new Map<string, Uint8Array>();
+  readonly #foundValues = new Map<string, Uint8Array>();
   readonly #byChecksum: ReadonlyMap<number, readonly ValueIdentity[]>;
   readonly #anchors: ReadonlyMap<ValueIdentity, Map<string, Anchor>>;
 
@@ -50,15 +50,15 @@ export class AnchorSearch {
       if (name.valueLength <= MAX_COLLISION_FREE_BYTES) this.#addAnchor(name, name, 0);
   }
 
-  copyOf(name: ValueIdentity): Uint8Array | null {
-    return this.#found.get(lengthAndChecksumKey(name)) ?? null;
+  foundCopyOf(name: ValueIdentity): Uint8Array | null {
+    return this.#foundValues.get(lengthAndChecksumKey(name)) ?? null;
   }
 
   /** Reads a keys file, which may be damaged, and records the neighbours of each wanted value as anchors for the search. */
   async readKeys(chunks: AsyncIterable<Uint8Array>): Promise<void> {
     /** The preceding records, nearest first. */
     const recent: LengthAndChecksum[] = [];
-    for await (const heads of plausibleHeadsOf(chunks)) {
+    for await (const heads of scanForRecordHeaders(chunks)) {
       for (const head of heads.filter(({ valueLength }) => valueLength > 0)) {
         let distance = 0;
         for (const earlier of recent) {
@@ -83,18 +83,19 @@ export class AnchorSearch {
         await this.#tryOffset(file, name, offset, bySum);
     for (const [length, anchors] of Map.groupBy(all, ({ valueLength }) => valueLength)) {
       const needed = anchors.filter(
-        (each) => this.copyOf(each.wanted) === null && !failedAnchors.has(idOf(each)),
+        (each) => this.foundCopyOf(each.wantedValue) === null && !failedAnchors.has(anchorKey(each)),
       );
       if (needed.length === 0 || length > file.size) continue;
-      const offsets = await offsetsOf(
+      const offsets = await findChecksumOffsets(
         file,
         length,
         needed.map(({ valueChecksum }) => valueChecksum),
       );
-      for (const { wanted, valueChecksum, distance } of needed)
+      for (const { wantedValue, valueChecksum, bytesToWantedValue } of needed)
         for (const offset of offsets.get(valueChecksum) ?? [])
-          await this.#tryOffset(file, wanted, offset + distance, bySum);
-      for (const each of needed) if (this.copyOf(each.wanted) === null) failedAnchors.add(idOf(each));
+          await this.#tryOffset(file, wantedValue, offset + bytesToWantedValue, bySum);
+      for (const each of needed)
+        if (this.foundCopyOf(each.wantedValue) === null) failedAnchors.add(anchorKey(each));
     }
   }
 
@@ -107,10 +108,10 @@ export class AnchorSearch {
       const anchors = this.#anchors.get(wanted);
       if (anchors !== undefined && anchors.size < MAX_ANCHORS)
         anchors.set(`${valueLength} ${valueChecksum} ${distance}`, {
-          wanted,
+          wantedValue: wanted,
           valueLength,
           valueChecksum,
-          distance,
+          bytesToWantedValue: distance,
         });
     }
   }
@@ -124,12 +125,12 @@ export class AnchorSearch {
   ): Promise<void> {
     const candidates = [{ name: first, offset: firstOffset }];
     for (const { name, offset } of candidates) {
-      if (this.copyOf(name) !== null || offset < 0 || offset + name.valueLength > file.size) continue;
+      if (this.foundCopyOf(name) !== null || offset < 0 || offset + name.valueLength > file.size) continue;
       const bytes = await file.read(offset, name.valueLength);
       if (!isIntactCopy(name, bytes)) continue;
-      this.#found.set(lengthAndChecksumKey(name), bytes);
-      for (const { wanted, distance } of bySum.get(lengthAndChecksumKey(name)) ?? [])
-        candidates.push({ name: wanted, offset: offset + distance });
+      this.#foundValues.set(lengthAndChecksumKey(name), bytes);
+      for (const { wantedValue, bytesToWantedValue } of bySum.get(lengthAndChecksumKey(name)) ?? [])
+        candidates.push({ name: wantedValue, offset: offset + bytesToWantedValue });
     }
   }
 }
@@ -138,31 +139,31 @@ function lengthAndChecksumKey({ valueLength, valueChecksum }: LengthAndChecksum)
   return `${valueLength} ${valueChecksum}`;
 }
 
-function idOf(anchor: Anchor): string {
-  return `${lengthAndChecksumKey(anchor)} ${anchor.distance} ${lengthAndChecksumKey(anchor.wanted)}`;
+function anchorKey(anchor: Anchor): string {
+  return `${lengthAndChecksumKey(anchor)} ${anchor.bytesToWantedValue} ${lengthAndChecksumKey(anchor.wantedValue)}`;
 }
 
 /**
  * Scans the file with a rolling CRC-32 over `length` bytes. Resolves to the first few offsets at which each of
  * `checksums` matches.
  */
-async function offsetsOf(
+async function findChecksumOffsets(
   file: ReadFile,
   length: number,
   checksums: readonly number[],
 ): Promise<ReadonlyMap<number, readonly number[]>> {
   const offsets = new Map(checksums.map((checksum): [number, number[]] => [checksum, []]));
   // This prefilter avoids the map lookup at most offsets.
-  const filter = new Uint8Array(FILTER_MASK + 1);
-  for (const checksum of checksums) filter[checksum & FILTER_MASK] = 1;
+  const filter = new Uint8Array(CHECKSUM_FILTER_MASK + 1);
+  for (const checksum of checksums) filter[checksum & CHECKSUM_FILTER_MASK] = 1;
   const window = new RollingCrc32(await file.read(0, length));
   offsets.get(window.checksum)?.push(0);
   const scan = (start: number, leaving: Uint8Array, entering: Uint8Array): void => {
     for (let at = 0; at < entering.length; at++) {
       window.roll(leaving[at] as number, entering[at] as number);
-      if (filter[window.checksum & FILTER_MASK] === 0) continue;
+      if (filter[window.checksum & CHECKSUM_FILTER_MASK] === 0) continue;
       const known = offsets.get(window.checksum);
-      if (known !== undefined && known.length < MAX_OCCURRENCES) known.push(start + at + 1);
+      if (known !== undefined && known.length < MAX_OFFSETS_PER_CHECKSUM) known.push(start + at + 1);
     }
   };
   for (let start = 0; start + length < file.size; start += CHUNK_BYTES)

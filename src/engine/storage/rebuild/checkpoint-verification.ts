@@ -8,20 +8,20 @@ import { valueFileName } from "../server-files.ts";
 import { loadSnapshot } from "../snapshot/snapshot-file.ts";
 import { decodeStateFile } from "../state-file.ts";
 import { ChecksumVerifier } from "../values/segment-reading.ts";
-import { readSourceChunks, readFrom, STATE_FILE, type FileSource } from "./file-source.ts";
-import { keyRecordsOf } from "./key-records.ts";
+import { readSourceChunks, readAvailableBytes, STATE_FILE, type FileSource } from "./file-source.ts";
+import { decodeKeyRecords } from "./key-records.ts";
 
 /**
  * Resolves to the damaged values of the first segment that has any; empty if the checkpoint is intact. Rejects with RaftKvError for other
  * damage, and if a running member has replaced a file meanwhile. `verifiedSegments` gets the intact segments, which the next attempt skips.
  */
-export async function damagedValuesOf(
+export async function findDamagedValues(
   source: FileSource,
   verifiedSegments: Set<string> = new Set(),
 ): Promise<readonly ValueIdentity[]> {
   const { snapshot, segments: numbers = [] } = decodeStateFile(
     STATE_FILE,
-    await readFrom(source, STATE_FILE),
+    await readAvailableBytes(source, STATE_FILE),
   );
   if (snapshot === null) return [];
   const { segmentList } = await loadSnapshot(snapshot, readSourceChunks(source, snapshot));
@@ -43,14 +43,16 @@ async function checkSegment(
   const values = readSourceChunks(source, valueFileName(number, "values"));
   const damaged: ValueIdentity[] = [];
   let [unchecked, record] = [Buffer.alloc(0), 0];
-  for await (const records of keyRecordsOf(checkedChunks(source, valueFileName(number, "keys"), info.keys))) {
+  for await (const records of decodeKeyRecords(
+    checkedChunks(source, valueFileName(number, "keys"), info.keys),
+  )) {
     for (const name of records) {
       while (unchecked.length < name.valueLength) {
         const next = await values.next();
         if (next.done === true) break;
         unchecked = Buffer.concat([unchecked, next.value]);
       }
-      const isDead = ((info.dead[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0;
+      const isDead = ((info.deadBitmap[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0;
       if (!isDead && !isIntactCopy(name, unchecked.subarray(0, name.valueLength))) damaged.push(name);
       [unchecked, record] = [unchecked.subarray(name.valueLength), record + 1];
     }
@@ -64,8 +66,8 @@ async function* checkedChunks(
   name: string,
   sum: SizeAndChecksum,
 ): AsyncGenerator<Uint8Array> {
-  for (const check = new ChecksumVerifier(name, sum); check.missingBytes > 0;) {
-    const chunk = (await source(name, check.size)).subarray(0, check.missingBytes);
+  for (const check = new ChecksumVerifier(name, sum); check.remainingBytes > 0;) {
+    const chunk = (await source(name, check.size)).subarray(0, check.remainingBytes);
     check.add(chunk);
     yield chunk;
   }

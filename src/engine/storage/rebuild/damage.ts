@@ -4,21 +4,21 @@ import type { MemberId } from "../../raft/entry.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { isFormat1Data } from "../legacy/format1-names.ts";
-import { COMMIT_HINT } from "../log/commit-files.ts";
+import { COMMIT_HINT_FILE } from "../log/commit-files.ts";
 import { readServer } from "../recovery/server-recovery.ts";
 import {
-  CORRUPT_MARK,
-  DAMAGE_MARK,
+  CORRUPT_MARKER_FILE,
+  DAMAGE_MARKER_FILE,
   isLogFile,
   isServerData,
   type ServerFiles,
-  RETIRED_MARK,
-  STATE_COPY,
+  RETIRED_MARKER_FILE,
+  STATE_COPY_FILE,
 } from "../server-files.ts";
 import { closeSegments } from "../snapshot/checkpoint-loading.ts";
 import { decodeStateFile, encodeStateFile } from "../state-file.ts";
 import { tryRead } from "../read-outcome.ts";
-import { refusedFile } from "../refusal.ts";
+import { pathOfFileError } from "../refusal.ts";
 import { removeFile } from "../fs/removal.ts";
 
 /**
@@ -62,7 +62,7 @@ export async function findDamage(
   id: MemberId,
 ): Promise<StorageDamage | null> {
   const names = await fs.listDirectory(files.directory);
-  if (names?.some((name) => name === CORRUPT_MARK || isFormat1Data(name)) === true) return null;
+  if (names?.some((name) => name === CORRUPT_MARKER_FILE || isFormat1Data(name)) === true) return null;
   // Verify the values only if a damaged value has stopped the member. Otherwise the member repairs values while it
   // runs.
   const isMarked = isMarkedDamaged(fs, files);
@@ -73,37 +73,37 @@ export async function findDamage(
   );
   if (found.kind === "intact" || found.kind === "unreadable") return null;
   const { error } = found;
-  const name = names?.find((each) => refusedFile(error) === `${files.directory}/${each}`);
+  const name = names?.find((each) => pathOfFileError(error) === `${files.directory}/${each}`);
   const path = name === undefined ? files.stateFile : `${files.directory}/${name}`;
   const lacksDirectory = names === null && fs.exists(files.stateFile);
-  return found.kind === "damaged" || lacksDirectory || (await hasDamagedState(fs, files))
+  return found.kind === "damaged" || lacksDirectory || (await hasDamagedStateFile(fs, files))
     ? { error, path }
     : null;
 }
 
 /** Marks the files as those of an earlier incarnation. Not synced, because the next start can detect that again. */
 export function markRetired(fs: FileSystem, { directory }: ServerFiles): Promise<void> {
-  return fs.writeFile(`${directory}/${RETIRED_MARK}`, new Uint8Array());
+  return fs.writeFile(`${directory}/${RETIRED_MARKER_FILE}`, new Uint8Array());
 }
 
 export function isMarkedRetired(fs: FileSystem, { directory }: ServerFiles): boolean {
-  return fs.exists(`${directory}/${RETIRED_MARK}`);
+  return fs.exists(`${directory}/${RETIRED_MARKER_FILE}`);
 }
 
 export function markDamaged(fs: FileSystem, { directory }: ServerFiles): Promise<void> {
-  return fs.writeFile(`${directory}/${DAMAGE_MARK}`, new Uint8Array());
+  return fs.writeFile(`${directory}/${DAMAGE_MARKER_FILE}`, new Uint8Array());
 }
 
 export function isMarkedDamaged(fs: FileSystem, { directory }: ServerFiles): boolean {
-  return fs.exists(`${directory}/${DAMAGE_MARK}`);
+  return fs.exists(`${directory}/${DAMAGE_MARKER_FILE}`);
 }
 
 export async function unmarkDamaged(fs: FileSystem, files: ServerFiles): Promise<void> {
-  if (isMarkedDamaged(fs, files)) await removeFile(fs, `${files.directory}/${DAMAGE_MARK}`, "noData");
+  if (isMarkedDamaged(fs, files)) await removeFile(fs, `${files.directory}/${DAMAGE_MARKER_FILE}`, "noData");
 }
 
 /** Resolves to whether a member has run with these files, and its state file is damaged or missing. */
-export async function hasDamagedState(
+export async function hasDamagedStateFile(
   fs: FileSystem,
   { stateFile, directory }: ServerFiles,
 ): Promise<boolean> {
@@ -114,26 +114,26 @@ export async function hasDamagedState(
   if (bytes === null)
     return (
       names.some(isLogFile) ||
-      ([COMMIT_HINT, STATE_COPY].some((name) => names.includes(name)) && names.some(isServerData))
+      ([COMMIT_HINT_FILE, STATE_COPY_FILE].some((name) => names.includes(name)) && names.some(isServerData))
     );
   try {
     decodeStateFile(stateFile, bytes);
     return false;
   } catch (error) {
-    return isCorruptionError(error) || correctedStateFile(bytes) !== null;
+    return isCorruptionError(error) || undoSingleBitFlip(bytes) !== null;
   }
 }
 
 /** Corrects a single flipped bit in the state file, and resolves to whether it did. No peer could supply the term and vote. */
-export async function correctStateFile(fs: FileSystem, files: ServerFiles): Promise<boolean> {
-  const bytes = (await hasDamagedState(fs, files)) ? await fs.readFile(files.stateFile) : null;
-  const corrected = bytes === null ? null : correctedStateFile(bytes);
+export async function repairStateFileBitFlip(fs: FileSystem, files: ServerFiles): Promise<boolean> {
+  const bytes = (await hasDamagedStateFile(fs, files)) ? await fs.readFile(files.stateFile) : null;
+  const corrected = bytes === null ? null : undoSingleBitFlip(bytes);
   if (corrected !== null) await replaceFile(fs, files.stateFile, corrected);
   return corrected !== null;
 }
 
 /** Returns the state file that differs from the damaged `bytes` in one bit, as its checksum proves; null if there is none. */
-function correctedStateFile(bytes: Uint8Array): Uint8Array | null {
+function undoSingleBitFlip(bytes: Uint8Array): Uint8Array | null {
   if (bytes.length > MAX_BIT_REPAIR_FILE_BYTES) return null;
   const trial = Buffer.from(bytes);
   for (const [at, byte] of bytes.entries()) {

@@ -33,7 +33,7 @@ export async function readDamagedFile(fs: FileSystem, path: string): Promise<Dam
 
 /** Resolves to how often the member was rebuilt. */
 export function countRebuilds(fs: FileSystem, { directory }: ServerFiles): Promise<number> {
-  return lastNumber(fs, directory, "damaged");
+  return highestCopyNumber(fs, directory, "damaged");
 }
 
 /**
@@ -62,7 +62,11 @@ export async function saveDamagedCopyUnsynced(
   await writeCopy(fs, directory, await readDamagedFile(fs, path), "damaged-running").catch(nullIfExpected);
 }
 
-async function lastNumber(fs: FileSystem, directory: string, series: DamagedCopyPrefix): Promise<number> {
+async function highestCopyNumber(
+  fs: FileSystem,
+  directory: string,
+  series: DamagedCopyPrefix,
+): Promise<number> {
   const names = (await fs.listDirectory(directory)) ?? [];
   return Math.max(0, ...names.map((name) => damagedCopyNumber(name, series) ?? 0));
 }
@@ -73,7 +77,7 @@ async function writeCopy(
   { name, bytes }: DamagedFile,
   series: DamagedCopyPrefix,
 ): Promise<string> {
-  const number = (await lastNumber(fs, directory, series)) + 1;
+  const number = (await highestCopyNumber(fs, directory, series)) + 1;
   for (const each of (await fs.listDirectory(directory)) ?? []) {
     if ((damagedCopyNumber(each, series) ?? number) <= number - MAX_KEPT_COPIES)
       await removeFile(fs, `${directory}/${each}`, "covered");

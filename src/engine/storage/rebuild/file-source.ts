@@ -1,8 +1,8 @@
 /** Reads the files of a member for a rebuild. That needs only its disk, so a member that is damaged itself can help another one. */
 import { RaftKvError, nullIfExpected } from "../../../base/errors.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { isServerData, type ServerFiles, STATE_COPY } from "../server-files.ts";
-import { stateOrNull, isOlderThanCopy, type ServerState } from "../state-file.ts";
+import { isServerData, type ServerFiles, STATE_COPY_FILE } from "../server-files.ts";
+import { decodeStateFileOrNull, isOlderThanCopy, type ServerState } from "../state-file.ts";
 
 /** The name by which the state file is requested from a `FileSource`. */
 export const STATE_FILE = "state";
@@ -10,7 +10,7 @@ export const STATE_FILE = "state";
  * The name of a virtual file. A member that starts from a copied directory serves its last log position to peers under
  * this name.
  */
-export const COPY_END = "copy-end";
+export const COPIED_LOG_END_FILE = "copy-end";
 /** A chunk of this size takes two seconds on a 1 Mbit/s link. */
 const CHUNK_BYTES = 256 * 1024;
 
@@ -19,7 +19,7 @@ export type FileSource = (name: string, offset: number) => Promise<Uint8Array>;
 
 export function localSource(fs: FileSystem, { stateFile, directory }: ServerFiles): FileSource {
   return async (name, offset) => {
-    if (name !== STATE_FILE && name !== STATE_COPY && !isServerData(name))
+    if (name !== STATE_FILE && name !== STATE_COPY_FILE && !isServerData(name))
       throw new RaftKvError("invalidArgument", `${JSON.stringify(name)} is no file of a member`);
     const file = await fs.openRead(name === STATE_FILE ? stateFile : `${directory}/${name}`);
     return file === null ? new Uint8Array() : file.read(offset, CHUNK_BYTES).finally(() => file.close());
@@ -27,7 +27,11 @@ export function localSource(fs: FileSystem, { stateFile, directory }: ServerFile
 }
 
 /** Resolves to the first `maxBytes` of a file, or to as many as can be read. */
-export async function readFrom(source: FileSource, name: string, maxBytes = Infinity): Promise<Buffer> {
+export async function readAvailableBytes(
+  source: FileSource,
+  name: string,
+  maxBytes = Infinity,
+): Promise<Buffer> {
   const chunks: Uint8Array[] = [];
   let size = 0;
   while (size < maxBytes) {
@@ -44,7 +48,7 @@ export async function readFrom(source: FileSource, name: string, maxBytes = Infi
 export async function readLatestState(source: FileSource): Promise<ServerState | null> {
   const readBoth = async (): Promise<ServerState | null> => {
     const state = await readState(source, STATE_FILE);
-    const copy = await readState(source, STATE_COPY);
+    const copy = await readState(source, STATE_COPY_FILE);
     return state === null || isOlderThanCopy(state, copy) ? copy : state;
   };
   return readBoth().catch(nullIfExpected);
@@ -52,7 +56,7 @@ export async function readLatestState(source: FileSource): Promise<ServerState |
 
 /** Reads the state file or its copy. Resolves to null if it is missing or damaged. */
 export async function readState(source: FileSource, name: string): Promise<ServerState | null> {
-  return stateOrNull(name, await readWholeFile(source, name));
+  return decodeStateFileOrNull(name, await readWholeFile(source, name));
 }
 
 export async function readWholeFile(source: FileSource, name: string): Promise<Buffer> {

@@ -1,5 +1,5 @@
 import type { ValueIdentity } from "../../kv/damaged-values.ts";
-import { readRecordHead, RECORD_HEAD_BYTES, type RecordHead } from "../../kv/store/value-segment.ts";
+import { readRecordHead, RECORD_HEAD_BYTES, type KeyRecordHeader } from "../../kv/store/value-segment.ts";
 
 export interface SegmentKeyRecord extends ValueIdentity {
   /** Where the value begins in the values file. */
@@ -7,7 +7,7 @@ export interface SegmentKeyRecord extends ValueIdentity {
 }
 
 /** Yields the records of a keys file, one batch per chunk. They are not verified, and are garbage after a damaged one. */
-export async function* keyRecordsOf(
+export async function* decodeKeyRecords(
   chunks: AsyncIterable<Uint8Array>,
 ): AsyncGenerator<readonly SegmentKeyRecord[]> {
   let [rest, offset] = [Buffer.alloc(0), 0];
@@ -29,16 +29,16 @@ export async function* keyRecordsOf(
 }
 
 /** Yields everything that looks like a record header. Ignores the length fields, so it also finds records after damage. */
-export async function* plausibleHeadsOf(
+export async function* scanForRecordHeaders(
   chunks: AsyncIterable<Uint8Array>,
-): AsyncGenerator<readonly RecordHead[]> {
+): AsyncGenerator<readonly KeyRecordHeader[]> {
   let rest = Buffer.alloc(0);
   for await (const chunk of chunks) {
     const bytes = Buffer.concat([rest, chunk]);
-    const heads: RecordHead[] = [];
+    const heads: KeyRecordHeader[] = [];
     let at = 0;
     while (at + RECORD_HEAD_BYTES <= bytes.length) {
-      const head = plausibleHeadAt(bytes, at);
+      const head = tryReadRecordHeader(bytes, at);
       if (head !== null) heads.push(head);
       at += head === null ? 1 : RECORD_HEAD_BYTES;
     }
@@ -47,7 +47,7 @@ export async function* plausibleHeadsOf(
   }
 }
 
-function plausibleHeadAt(bytes: Buffer, at: number): RecordHead | null {
+function tryReadRecordHeader(bytes: Buffer, at: number): KeyRecordHeader | null {
   const modRevision = bytes.readDoubleLE(at);
   if (!Number.isSafeInteger(modRevision) || modRevision < 1) return null;
   const head = readRecordHead(bytes, at);

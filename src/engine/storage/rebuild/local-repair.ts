@@ -1,17 +1,17 @@
 /** The repairs that a stopped member makes without other members. Each resolves to whether it has changed a file. The caller holds the lock. */
 import { defined } from "../../../base/assert.ts";
 import { votersOf } from "../../raft/configuration.ts";
-import { hardStateAfterLostEnd } from "../../raft/hard-state.ts";
-import { endsBefore } from "../../raft/snapshot-position.ts";
+import { hardStateAfterLostLogTail } from "../../raft/hard-state.ts";
+import { isLessUpToDate } from "../../raft/snapshot-position.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { cutFile, removeFile } from "../fs/removal.ts";
+import { truncateOpenFile, removeFile } from "../fs/removal.ts";
 import { EndMark } from "../log/end-mark.ts";
 import { tryRead } from "../read-outcome.ts";
 import { latestConfiguration, readWithoutSegments, type ServerContent } from "../recovery/server-recovery.ts";
-import { STATE_COPY, type ServerFiles } from "../server-files.ts";
+import { STATE_COPY_FILE, type ServerFiles } from "../server-files.ts";
 import { encodeStateFile } from "../state-file.ts";
-import { COMMIT_HINT } from "../log/commit-files.ts";
+import { COMMIT_HINT_FILE } from "../log/commit-files.ts";
 import type { MemberId } from "../../raft/entry.ts";
 
 /**
@@ -19,12 +19,12 @@ import type { MemberId } from "../../raft/entry.ts";
  * may do so, because the copy may lack the latest vote.
  */
 export async function restoreStateFile(fs: FileSystem, files: ServerFiles): Promise<boolean> {
-  const copy = { ...files, stateFile: `${files.directory}/${STATE_COPY}` };
+  const copy = { ...files, stateFile: `${files.directory}/${STATE_COPY_FILE}` };
   const found = await tryRead(() => readWithoutSegments(fs, copy));
   if (found.kind !== "intact" || !isOnlyVoter(found.value) || found.value.log.lostEnd !== null) return false;
   const bytes = encodeStateFile(found.value.state);
   if (
-    !found.value.leftOvers.areCovered ||
+    !found.value.leftOvers.areSafeToDelete ||
     Buffer.from((await fs.readFile(files.stateFile)) ?? []).equals(bytes)
   )
     return false;
@@ -41,7 +41,7 @@ export async function restoreStateFile(fs: FileSystem, files: ServerFiles): Prom
  * committed entry, and every leader needs its vote, so this member need not abstain. That does not hold if this log
  * names more voters, which can commit without the peer.
  */
-export async function cutLostEnd(
+export async function truncateDamagedLogTail(
   fs: FileSystem,
   files: ServerFiles,
   hasIntactPeer: boolean = false,
@@ -49,22 +49,25 @@ export async function cutLostEnd(
   const found = await tryRead(() => readWithoutSegments(fs, files));
   if (found.kind !== "intact") return false;
   const { state, log } = found.value;
-  if (log.lostEnd?.canBeCut !== true) return false;
-  const { acknowledged } = log.lostEnd;
+  if (log.lostEnd?.canBeTruncated !== true) return false;
+  const { lastAcknowledged } = log.lostEnd;
   const isSmall = votersIn(found.value).length < 3;
-  if (!(hasIntactPeer && isSmall) && (acknowledged === null || endsBefore(log.last, acknowledged))) {
-    if (acknowledged === null || isSmall) return false;
-    const hardState = hardStateAfterLostEnd(state.hardState, acknowledged);
+  if (
+    !(hasIntactPeer && isSmall) &&
+    (lastAcknowledged === null || isLessUpToDate(log.last, lastAcknowledged))
+  ) {
+    if (lastAcknowledged === null || isSmall) return false;
+    const hardState = hardStateAfterLostLogTail(state.hardState, lastAcknowledged);
     await replaceFile(fs, files.stateFile, encodeStateFile({ ...state, hardState }));
   }
   const file = await fs.openAppend(`${files.directory}/${defined(state.log.at(-1), "a file can be cut")}`);
-  await cutFile(file, log.end, "noData")
+  await truncateOpenFile(file, log.end, "noData")
     .then(() => file.sync())
     .finally(() => file.close());
-  await removeFile(fs, `${files.directory}/${COMMIT_HINT}`, "noData");
+  await removeFile(fs, `${files.directory}/${COMMIT_HINT_FILE}`, "noData");
   // Delete the state file's copy. It does not record that the member abstains, so a later repair must not restore it
   // (lost-state.ts).
-  await removeFile(fs, `${files.directory}/${STATE_COPY}`, "noData");
+  await removeFile(fs, `${files.directory}/${STATE_COPY_FILE}`, "noData");
   await fs.syncDirectory(files.directory);
   await (await EndMark.open(fs, files.directory, state.identity.clusterId, log.last)).close();
   return true;

@@ -1,6 +1,6 @@
 /** Finds out where the log of another member ends, also if its files are damaged. */
-import { endsBefore, ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
-import { logFileName, STATE_COPY } from "../server-files.ts";
+import { isLessUpToDate, LOG_ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { logFileName, STATE_COPY_FILE } from "../server-files.ts";
 import type { ServerState } from "../state-file.ts";
 import { firstRecordOf } from "../text-record.ts";
 import { nullIfExpected } from "../../../base/errors.ts";
@@ -14,14 +14,14 @@ import { readFragment } from "./log-fragment.ts";
 export async function readLogEnd(source: FileSource): Promise<SnapshotPosition | null> {
   let end: SnapshotPosition | null = null;
   // Read both the state file and its copy, because either may be damaged or outdated.
-  for (const name of [STATE_FILE, STATE_COPY]) {
+  for (const name of [STATE_FILE, STATE_COPY_FILE]) {
     const state = await readState(source, name).catch(nullIfExpected);
-    if (state !== null) end = laterPosition(end ?? ORIGIN, await lastPositionInFiles(source, state));
+    if (state !== null) end = laterPosition(end ?? LOG_ORIGIN, await lastPositionInFiles(source, state));
   }
   // The log may continue in newer files that neither the state file nor its copy lists.
   while (end !== null) {
     const next = await lastPositionInFiles(source, { snapshot: null, log: [logFileName(end.index + 1)] });
-    if (!endsBefore(end, next)) break;
+    if (!isLessUpToDate(end, next)) break;
     end = next;
   }
   return end;
@@ -32,7 +32,7 @@ async function lastPositionInFiles(
   { snapshot, log }: Pick<ServerState, "snapshot" | "log">,
 ): Promise<SnapshotPosition> {
   const header = snapshot === null ? null : firstRecordOf(await source(snapshot, 0));
-  const { position = ORIGIN }: { position?: SnapshotPosition } = JSON.parse(header ?? "{}");
+  const { position = LOG_ORIGIN }: { position?: SnapshotPosition } = JSON.parse(header ?? "{}");
   for (const name of log.toReversed()) {
     const { lastIndex: index, terms } = readFragment(name, await readWholeFile(source, name));
     const term = terms.get(index);
@@ -42,5 +42,5 @@ async function lastPositionInFiles(
 }
 
 export function laterPosition(a: SnapshotPosition, b: SnapshotPosition): SnapshotPosition {
-  return endsBefore(a, b) ? b : a;
+  return isLessUpToDate(a, b) ? b : a;
 }

@@ -12,7 +12,7 @@
 import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { stripLogPadding } from "../log/log-file.ts";
-import { decodeLogRecord, END } from "../log/log-record.ts";
+import { decodeLogRecord, RECORD_TERMINATOR } from "../log/log-record.ts";
 import { decodeTextRecord } from "../text-record.ts";
 
 /** The entries and terms that are known of one member's log. There may be gaps. */
@@ -26,7 +26,7 @@ export interface KnownEntries {
 export interface LogFragment extends KnownEntries {
   readonly firstIndex: LogIndex;
   /** Whether the file has records whose indexes and terms cannot come from one log. */
-  isMixed: boolean;
+  hasConflictingEntries: boolean;
   /** Whether unreadable bytes follow the last entry. */
   hasDamagedEnd: boolean;
   lastIndex: LogIndex;
@@ -48,7 +48,7 @@ export function readFragment(name: string, file: Buffer): LogFragment {
     entries: new Map(),
     terms: new Map(),
     firstIndex: lastIndex + 1,
-    isMixed: false,
+    hasConflictingEntries: false,
     hasDamagedEnd: false,
     lastIndex,
   };
@@ -56,25 +56,29 @@ export function readFragment(name: string, file: Buffer): LogFragment {
   const header = JSON.parse(decodeTextRecord(bytes, 0, readableEnd - 1) ?? "null");
   if (header?.firstIndex === lastIndex + 1) fragment.terms.set(lastIndex, header.previousTerm);
   // If a record ends before the first newline, the header's newline is lost. Scan from the start then.
-  if (bytes.subarray(0, readableEnd).includes(END)) readableEnd = 0;
+  if (bytes.subarray(0, readableEnd).includes(RECORD_TERMINATOR)) readableEnd = 0;
   const seen: SnapshotPosition[] = Array.from(fragment.terms, ([index, term]) => ({ index, term }));
-  for (let start = readableEnd, end; (end = bytes.indexOf(END, start)) !== -1; start = end + 1) {
+  for (
+    let start = readableEnd, end;
+    (end = bytes.indexOf(RECORD_TERMINATOR, start)) !== -1;
+    start = end + 1
+  ) {
     // Skip zeroed bytes, which may have erased the previous record's END.
     start += bytes.subarray(start, end).lastIndexOf(0) + 1;
     const entry = decodeLogRecord(bytes, start, end)?.entry;
     if (entry === undefined || entry.index < fragment.firstIndex) continue;
     seen.push(entry);
     if (entry.index <= fragment.lastIndex) continue;
-    add(fragment, entry);
+    addEntry(fragment, entry);
     readableEnd = end + 1;
   }
   fragment.hasDamagedEnd = readableEnd < bytes.length;
-  fragment.isMixed = !fitOneLog(seen);
+  fragment.hasConflictingEntries = !couldBeFromOneLog(seen);
   return fragment;
 }
 
 /** Returns whether the positions can come from one log: each index has one term, and terms never decrease. */
-function fitOneLog(positions: readonly SnapshotPosition[]): boolean {
+function couldBeFromOneLog(positions: readonly SnapshotPosition[]): boolean {
   return positions
     .toSorted((a, b) => a.index - b.index || b.term - a.term)
     .every(({ term }, at, sorted) => term >= (sorted[at - 1]?.term ?? 0));
@@ -85,11 +89,11 @@ function fitOneLog(positions: readonly SnapshotPosition[]): boolean {
  * belongs to a later file.
  */
 export function withoutMisplacedEntries(log: readonly LogFragment[]): readonly KnownEntries[] {
-  return log.flatMap(({ entries, terms, isMixed }, at) => {
+  return log.flatMap(({ entries, terms, hasConflictingEntries }, at) => {
     const end = log[at + 1]?.firstIndex ?? Infinity;
     const within = <Value>(all: Map<LogIndex, Value>): Map<LogIndex, Value> =>
       new Map(all.entries().filter(([index]) => index < end));
-    return isMixed ? [] : { entries: within(entries), terms: within(terms) };
+    return hasConflictingEntries ? [] : { entries: within(entries), terms: within(terms) };
   });
 }
 
@@ -121,7 +125,7 @@ export function reconstructLogSuffix(
   }
 }
 
-function add(fragment: LogFragment, entry: Entry): void {
+function addEntry(fragment: LogFragment, entry: Entry): void {
   fragment.entries.set(entry.index, entry);
   fragment.terms.set(entry.index, entry.term);
   fragment.lastIndex = Math.max(fragment.lastIndex, entry.index);

@@ -4,7 +4,7 @@
  */
 import type { Term } from "../../raft/entry.ts";
 import { hardStateAfterLostVotes } from "../../raft/hard-state.ts";
-import { endsBefore } from "../../raft/snapshot-position.ts";
+import { isLessUpToDate } from "../../raft/snapshot-position.ts";
 import { recoveryCandidates } from "../copies/recovery-candidate.ts";
 import { adoptCandidate } from "../copies/copied-files.ts";
 import { replaceFile } from "../fs/durable-files.ts";
@@ -13,7 +13,7 @@ import { readEndMark } from "../log/end-mark.ts";
 import { readSyncedEnd } from "../recovery/log-recovery.ts";
 import { logFileName, type ServerFiles } from "../server-files.ts";
 import { encodeStateFile, readStateCopy } from "../state-file.ts";
-import { hasDamagedState } from "./damage.ts";
+import { hasDamagedStateFile } from "./damage.ts";
 
 /**
  * A member that has lost its state file skips this many terms, so that it cannot vote twice in one term. The file's
@@ -40,13 +40,19 @@ export async function replaceLostState(
   for await (const found of recoveryCandidates(fs, directory, copy)) {
     const next = logFileName(found.last.index + 1);
     const lacksFile = copy.log.some((name) => name >= next && !found.state.log.includes(name));
-    if (endsBefore(found.last, synced) || found.hasHole || found.gapAt < Infinity || lacksFile) continue;
+    if (
+      isLessUpToDate(found.last, synced) ||
+      found.hasHoleInLog ||
+      found.firstKnownMissingIndex < Infinity ||
+      lacksFile
+    )
+      continue;
     await adoptCandidate(fs, files, found, hardState);
     return true;
   }
   // The log or the checkpoint is damaged too. Restore only the state file, and keep the end mark, which tells the next
   // repair where the log ended.
-  if (!synced.isExact || !(await hasDamagedState(fs, files))) return false;
+  if (!synced.isExact || !(await hasDamagedStateFile(fs, files))) return false;
   await replaceFile(fs, files.stateFile, encodeStateFile({ ...copy, hardState }));
   return true;
 }

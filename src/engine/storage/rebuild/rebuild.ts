@@ -15,7 +15,7 @@ import { FIRST_VERSION } from "../../kv/cluster-version.ts";
 import { SEGMENT_PARTS, type SegmentInfo, type SegmentPart } from "../../kv/store/value-segment.ts";
 import type { Entry, LogIndex } from "../../raft/entry.ts";
 import type { HardState } from "../../raft/hard-state.ts";
-import { ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { LOG_ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { makeDirectoryDurably, replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { encodeLogFileHeader } from "../log/log-file.ts";
@@ -29,14 +29,14 @@ import {
   snapshotName,
   valueFileName,
   type ServerFiles,
-  RETIRED_MARK,
-  STATE_COPY,
+  RETIRED_MARKER_FILE,
+  STATE_COPY_FILE,
 } from "../server-files.ts";
 import { loadSnapshot } from "../snapshot/snapshot-file.ts";
 import { decodeStateFile, encodeStateFile, type ServerState } from "../state-file.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { isMarkedDamaged } from "./damage.ts";
-import { localSource, readFrom, STATE_FILE, type FileSource } from "./file-source.ts";
+import { localSource, readAvailableBytes, STATE_FILE, type FileSource } from "./file-source.ts";
 import {
   reconstructLogSuffix,
   readFragment,
@@ -46,7 +46,7 @@ import {
   type LogSuffix,
 } from "./log-fragment.ts";
 import { lastIndexBeforeDamage, type RecoverableState } from "./recoverable-state.ts";
-import { matchesFileSum, intactCopy } from "./segment-copy.ts";
+import { matchesSizeAndChecksum, findOrMergeIntactCopy } from "./segment-copy.ts";
 import { snapshotRepairCandidates } from "./snapshot-copy.ts";
 import { beginSetAside, setAside } from "./set-aside.ts";
 import { unreferencedFiles } from "../recovery/left-overs.ts";
@@ -64,11 +64,11 @@ interface Donor {
 interface RebuildContext {
   readonly fs: FileSystem;
   readonly files: ServerFiles;
-  readonly own: Donor;
+  readonly localMember: Donor;
   /** The members whose files can be read, beginning with this one. */
   readonly donors: readonly Donor[];
   /** Whether the member may keep a damaged values file of its own. */
-  readonly keepsDamage: boolean;
+  readonly allowsDamagedValues: boolean;
 }
 
 /**
@@ -81,33 +81,36 @@ export async function rebuildFiles(
   recoverable: RecoverableState,
   others: readonly FileSource[],
 ): Promise<boolean> {
-  const { state, log, snapshotPosition, synced } = recoverable;
+  const { state, log, snapshotPosition, syncedLogEnd } = recoverable;
   if (state === null) return false;
   const own = { source: localSource(fs, files), state };
   const found = await Promise.all(
     others.map((source) =>
-      donorOf(source, STATE_FILE, state)
-        .catch(() => donorOf(source, STATE_COPY, state))
+      openDonor(source, STATE_FILE, state)
+        .catch(() => openDonor(source, STATE_COPY_FILE, state))
         .catch(nullIfExpected),
     ),
   );
   const donors = [own, ...found.filter((donor) => donor !== null)];
-  const fragments = (await Promise.all(donors.slice(1).map(fragmentsOf))).flatMap(withoutMisplacedEntries);
+  const fragments = (await Promise.all(donors.slice(1).map(readLogFragments))).flatMap(
+    withoutMisplacedEntries,
+  );
   const lastIndex = lastIndexBeforeDamage(recoverable);
   if (lastIndex === null) return false;
   const anchors = [
     ...positionAsFragment(snapshotPosition),
-    ...positionAsFragment(synced?.isExact === true ? synced : null),
+    ...positionAsFragment(syncedLogEnd?.isExact === true ? syncedLogEnd : null),
   ];
   const suffix = reconstructLogSuffix(lastIndex, [...withoutMisplacedEntries(log), ...anchors], fragments);
   // If a damaged value has stopped the member, it would do so again. In that case, first try to rebuild with intact
   // values only.
-  const rebuild = { fs, files, own, donors, keepsDamage: !isMarkedDamaged(fs, files) };
+  const rebuild = { fs, files, localMember: own, donors, allowsDamagedValues: !isMarkedDamaged(fs, files) };
   for (const donor of donors)
-    if (await rebuildFrom(rebuild, donor, await snapshotOf(donor), suffix)) return true;
+    if (await rebuildFrom(rebuild, donor, await readDonorSnapshot(donor), suffix)) return true;
   if (donors.length === 1) return false;
-  const lenient = { ...rebuild, keepsDamage: true };
-  if (!rebuild.keepsDamage && (await rebuildFrom(lenient, own, await snapshotOf(own), suffix))) return true;
+  const lenient = { ...rebuild, allowsDamagedValues: true };
+  if (!rebuild.allowsDamagedValues && (await rebuildFrom(lenient, own, await readDonorSnapshot(own), suffix)))
+    return true;
   return rebuildFromRepairedSnapshot(lenient, suffix);
 }
 
@@ -120,17 +123,17 @@ export async function resetFilesForRejoin(
 ): Promise<void> {
   const raisedAt = withVersionRaise(identity.firstVersion ?? FIRST_VERSION, 0);
   const state = { identity, hardState, snapshot: null, log: [], raisedAt };
-  await removeFile(fs, `${files.directory}/${RETIRED_MARK}`, "noData");
+  await removeFile(fs, `${files.directory}/${RETIRED_MARKER_FILE}`, "noData");
   await beginSetAside(fs, files, state);
   // Delete the state file's copy: it may have a later term, from an election that the earlier incarnation did not win.
-  await removeFile(fs, `${files.directory}/${STATE_COPY}`, "noData");
+  await removeFile(fs, `${files.directory}/${STATE_COPY_FILE}`, "noData");
   await fs.syncDirectory(files.directory);
   await replaceFile(fs, files.stateFile, encodeStateFile(state));
   await setAside(fs, files, await unreferencedFiles(fs, files, state));
 }
 
-async function donorOf(source: FileSource, name: string, { identity }: ServerState): Promise<Donor | null> {
-  const state = decodeStateFile(name, await readFrom(source, name));
+async function openDonor(source: FileSource, name: string, { identity }: ServerState): Promise<Donor | null> {
+  const state = decodeStateFile(name, await readAvailableBytes(source, name));
   return state.identity.clusterId === identity.clusterId ? { source, state } : null;
 }
 
@@ -138,11 +141,11 @@ async function donorOf(source: FileSource, name: string, { identity }: ServerSta
  * Reads a donor's log files twice, and keeps what both reads agree on. A running member may replace entries between two
  * chunks, which would mix two logs.
  */
-async function fragmentsOf({ source, state }: Donor): Promise<readonly LogFragment[]> {
+async function readLogFragments({ source, state }: Donor): Promise<readonly LogFragment[]> {
   const fragments: LogFragment[] = [];
   for (const name of state.log) {
-    const first = await readFrom(source, name);
-    const second = await readFrom(source, name, first.length);
+    const first = await readAvailableBytes(source, name);
+    const second = await readAvailableBytes(source, name, first.length);
     const end = first.equals(second) ? first.length : first.findIndex((byte, at) => byte !== second[at]);
     fragments.push(readFragment(name, first.subarray(0, end)));
   }
@@ -160,19 +163,20 @@ function donorSnapshotIndex({ state }: Donor): LogIndex | null {
   return snapshotIndexOf(state.snapshot ?? "");
 }
 
-async function snapshotOf({ source, state }: Donor): Promise<Buffer | null> {
-  return state.snapshot === null ? null : readFrom(source, state.snapshot);
+async function readDonorSnapshot({ source, state }: Donor): Promise<Buffer | null> {
+  return state.snapshot === null ? null : readAvailableBytes(source, state.snapshot);
 }
 
 /** Tries the rebuild with snapshots that are spliced together from damaged copies. */
 async function rebuildFromRepairedSnapshot(rebuild: RebuildContext, suffix: LogSuffix): Promise<boolean> {
   for (const donor of rebuild.donors) {
-    const bytes = await snapshotOf(donor);
-    if (bytes === null || (await loadSnapshot("", chunkOf(bytes)).catch(nullIfExpected)) !== null) continue;
+    const bytes = await readDonorSnapshot(donor);
+    if (bytes === null || (await loadSnapshot("", asSingleChunk(bytes)).catch(nullIfExpected)) !== null)
+      continue;
     const alike = rebuild.donors.filter(
       (each) => each !== donor && donorSnapshotIndex(each) === donorSnapshotIndex(donor),
     );
-    const copies = (await Promise.all(alike.map(snapshotOf))).filter((copy) => copy !== null);
+    const copies = (await Promise.all(alike.map(readDonorSnapshot))).filter((copy) => copy !== null);
     // Clone the donor, so that the repaired snapshot counts as a peer's: it is not on this disk, and may list other
     // segments.
     for (const mended of snapshotRepairCandidates(bytes, copies))
@@ -188,17 +192,17 @@ async function rebuildFrom(
   bytes: Buffer | null,
   suffix: LogSuffix,
 ): Promise<boolean> {
-  const { fs, files, own } = rebuild;
-  const { identity } = own.state;
-  const content = bytes === null ? null : await loadSnapshot("", chunkOf(bytes)).catch(nullIfExpected);
+  const { fs, files, localMember } = rebuild;
+  const { identity } = localMember.state;
+  const content = bytes === null ? null : await loadSnapshot("", asSingleChunk(bytes)).catch(nullIfExpected);
   if (bytes !== null && content?.clusterId !== identity.clusterId) return false;
-  const position = content?.info.position ?? ORIGIN;
+  const position = content?.info.position ?? LOG_ORIGIN;
   const entries = entriesAfter(position, suffix);
   if (entries === null) return false;
   const segments = content?.segmentList ? await gatherSegments(rebuild, donor, content) : undefined;
   if (segments === null) return false;
-  let { snapshot } = own.state;
-  if (donor !== own) {
+  let { snapshot } = localMember.state;
+  if (donor !== localMember) {
     snapshot = bytes === null ? null : snapshotName(position.index, snapshot);
     if (bytes !== null && snapshot !== null) await writeAtomically(rebuild, snapshot, bytes);
   }
@@ -208,10 +212,10 @@ async function rebuildFrom(
   // Adopt the term of the member that supplied the snapshot, if it is higher. The current term must not be below the
   // snapshot's term.
   const { currentTerm } = donor.state.hardState;
-  const kept = own.state.hardState;
+  const kept = localMember.state.hardState;
   const hardState = currentTerm > kept.currentTerm ? { ...kept, currentTerm, votedFor: null } : kept;
   const state = { identity, hardState, snapshot, log, raisedAt, segments };
-  if (donor !== own) await beginSetAside(fs, files, state);
+  if (donor !== localMember) await beginSetAside(fs, files, state);
   await replaceFile(fs, files.stateFile, encodeStateFile(state));
   // Reset the end mark, because the snapshot may have replaced the entry that it names.
   await (await EndMark.open(fs, files.directory, identity.clusterId, entries.at(-1) ?? position)).close();
@@ -241,19 +245,20 @@ async function gatherSegments(
   donor: Donor,
   { segmentList }: SnapshotContent,
 ): Promise<readonly number[] | null> {
-  const { fs, files, own } = rebuild;
+  const { fs, files, localMember } = rebuild;
   const names = (await fs.listDirectory(files.directory)) ?? [];
   const present = names.filter(isValueFile).map((name) => Number(name.replaceAll(/\D/g, "")));
-  const firstNew = Math.max(0, ...present, ...(own.state.segments ?? [])) + 1;
+  const firstNew = Math.max(0, ...present, ...(localMember.state.segments ?? [])) + 1;
   const numbers: number[] = [];
   let isComplete = false;
   try {
     for (const [at, info] of (segmentList?.segments ?? []).entries()) {
       const damaged: SegmentPart[] = [];
       for (const part of SEGMENT_PARTS)
-        if (!matchesFileSum(await readSegmentFile(own, at, info, part), info[part])) damaged.push(part);
-      const staysInPlace = donor === own || damaged.length === 0;
-      const number = (staysInPlace ? own.state.segments?.[at] : undefined) ?? firstNew + at;
+        if (!matchesSizeAndChecksum(await readSegmentFile(localMember, at, info, part), info[part]))
+          damaged.push(part);
+      const staysInPlace = donor === localMember || damaged.length === 0;
+      const number = (staysInPlace ? localMember.state.segments?.[at] : undefined) ?? firstNew + at;
       numbers.push(number);
       // Sync the local files that are reused, because a peer's checkpoint may cover bytes that this member has never
       // synced.
@@ -262,10 +267,11 @@ async function gatherSegments(
           await fs.syncFile(`${files.directory}/${valueFileName(number, part)}`);
       for (const part of number < firstNew ? damaged : SEGMENT_PARTS) {
         const readers = rebuild.donors.map((each) => () => readSegmentFile(each, at, info, part));
-        const bytes = await intactCopy(info[part], readers);
+        const bytes = await findOrMergeIntactCopy(info[part], readers);
         // Keep this member's own damaged values file, because single values can be repaired once it runs. A peer's file
         // is accepted only if it is intact.
-        if (bytes === null && donor === own && part === "values" && rebuild.keepsDamage) continue;
+        if (bytes === null && donor === localMember && part === "values" && rebuild.allowsDamagedValues)
+          continue;
         if (bytes === null) return null;
         await writeAtomically(rebuild, valueFileName(number, part), bytes);
       }
@@ -292,7 +298,7 @@ async function readSegmentFile(
   const number = state.segments?.[at];
   return number === undefined
     ? Buffer.alloc(0)
-    : readFrom(source, valueFileName(number, part), info[part].size);
+    : readAvailableBytes(source, valueFileName(number, part), info[part].size);
 }
 
 /** Writes the entries to one new log file. Resolves to the file names for the state file. */
@@ -306,7 +312,7 @@ async function writeLog(
   const records = new LogRecords();
   // The file is durable as a whole, so damage in it is never a torn write.
   for (const entry of entries) records.add({ entry, followsSync: true });
-  const header = encodeLogFileHeader(rebuild.own.state.identity, firstIndex, term);
+  const header = encodeLogFileHeader(rebuild.localMember.state.identity, firstIndex, term);
   await writeAtomically(rebuild, logFileName(firstIndex), Buffer.concat([header, records.bytes]));
   return [logFileName(firstIndex)];
 }
@@ -331,6 +337,6 @@ async function writeAtomically(
   await fs.syncDirectory(directory);
 }
 
-async function* chunkOf(bytes: Uint8Array): AsyncGenerator<Uint8Array> {
+async function* asSingleChunk(bytes: Uint8Array): AsyncGenerator<Uint8Array> {
   yield bytes;
 }

@@ -4,22 +4,22 @@ import type { Configuration } from "../../raft/configuration.ts";
 import type { LogIndex, MemberId } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { COMMIT_HINT } from "../log/commit-files.ts";
+import { COMMIT_HINT_FILE } from "../log/commit-files.ts";
 import { readLogFile } from "../log/log-file.ts";
 import { unusableFileError } from "../refusal.ts";
 import {
   firstIndexOfLogFile,
   isLogFile,
   snapshotIndexOf,
-  snapshotsAmong,
+  snapshotNamesNewestFirst,
   type ServerFiles,
 } from "../server-files.ts";
-import { stateOrNull, type ServerState, isOlderThanCopy, readStateCopy } from "../state-file.ts";
+import { decodeStateFileOrNull, type ServerState, isOlderThanCopy, readStateCopy } from "../state-file.ts";
 import { decodeTextRecord } from "../text-record.ts";
-import { localSource, readFrom, type FileSource } from "./file-source.ts";
+import { localSource, readAvailableBytes, type FileSource } from "./file-source.ts";
 import { hasIntactEnd, readFragment, type LogFragment } from "./log-fragment.ts";
 import { readSyncedEnd } from "../recovery/log-recovery.ts";
-import type { SyncedEnd } from "../log/end-mark.ts";
+import type { SyncedLogEnd } from "../log/end-mark.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
 
 const MAX_HEADER_BYTES = 64 * 1024;
@@ -36,7 +36,7 @@ export interface RecoverableState {
   /** Whether the snapshot is readable, and has authentication enabled. */
   readonly snapshotHasUsers: boolean;
   /** How far the log was synced; null if unknown. */
-  readonly synced: SyncedEnd | null;
+  readonly syncedLogEnd: SyncedLogEnd | null;
   /** The snapshot's last entry; null unless its header is intact. */
   readonly snapshotPosition: SnapshotPosition | null;
 }
@@ -64,7 +64,10 @@ export async function readRecoverableState(
   id: MemberId,
 ): Promise<RecoverableState> {
   const source = localSource(fs, files);
-  const state = stateOrNull(files.stateFile, (await fs.readFile(files.stateFile)) ?? new Uint8Array());
+  const state = decodeStateFileOrNull(
+    files.stateFile,
+    (await fs.readFile(files.stateFile)) ?? new Uint8Array(),
+  );
   const copy = await readStateCopy(fs, files.directory);
   const { identity } = state ?? copy ?? {};
   if (identity !== undefined && identity.serverId !== id)
@@ -72,23 +75,26 @@ export async function readRecoverableState(
   const synced = state === null ? null : await readSyncedEnd(fs, files.directory, state);
   const names = (await fs.listDirectory(files.directory)) ?? [];
   const findNewest = (): Promise<FoundSnapshot> => newestSnapshot(source, names, identity?.clusterId);
-  let snapshot = await (state === null ? findNewest() : snapshotNamed(source, state.snapshot));
-  const hint = Buffer.from((await fs.readFile(`${files.directory}/${COMMIT_HINT}`)) ?? []);
+  let snapshot = await (state === null ? findNewest() : readSnapshotHeader(source, state.snapshot));
+  const hint = Buffer.from((await fs.readFile(`${files.directory}/${COMMIT_HINT_FILE}`)) ?? []);
   let clusterId = state?.identity.clusterId ?? snapshot.clusterId ?? identity?.clusterId;
   const fragments = new Map<string, LogFragment>();
   const later = logFilesAfter(snapshot.position?.index ?? 0, names);
   for (const name of new Set([...later, ...(state?.log ?? [])].toSorted())) {
     const path = `${files.directory}/${name}`;
-    // Read the file directly. `readFrom` hides read errors, so a partial read would be mistaken for the whole log.
+    // Read the file directly. `readAvailableBytes` hides read errors, so a partial read would be mistaken for the whole log.
     const bytes = Buffer.from((await fs.readFile(path)) ?? []);
-    clusterId ??= headerOf(bytes).clusterId;
+    clusterId ??= parseHeader(bytes).clusterId;
     // Skip a leftover log file from before --force-new-cluster.
     if (
-      identity?.formerClusters?.includes(headerOf(bytes).clusterId ?? "") === true &&
+      identity?.formerClusters?.includes(parseHeader(bytes).clusterId ?? "") === true &&
       !state?.log.includes(name)
     )
       continue;
-    const untorn = readFragment(name, bytes.subarray(0, intactEnd(path, bytes, clusterId ?? "", id)));
+    const untorn = readFragment(
+      name,
+      bytes.subarray(0, sizeWithoutTornWrite(path, bytes, clusterId ?? "", id)),
+    );
     // If the end mark shows that later entries were synced, the file's tail is no torn write, so read it too.
     fragments.set(name, untorn.lastIndex < (synced?.index ?? 0) ? readFragment(name, bytes) : untorn);
   }
@@ -101,7 +107,7 @@ export async function readRecoverableState(
     state !== null &&
     (snapshot.position?.term ?? 0) <= state.hardState.currentTerm &&
     !isOlderThanCopy(state, copy) &&
-    !isOlderCopy(state, names, fragments);
+    !isStateFileOutdated(state, names, fragments);
   if (state !== null && !isLatest) snapshot = await findNewest();
   const log = (isLatest ? state.log : [...fragments.keys()]).flatMap((name) => fragments.get(name) ?? []);
   const snapshotPosition = snapshot.position ?? null;
@@ -115,9 +121,9 @@ export async function readRecoverableState(
   return {
     snapshotHasUsers: content?.state.auth.isEnabled === true,
     state: isLatest ? state : null,
-    clusterId: clusterId ?? headerOf(hint).clusterId ?? null,
+    clusterId: clusterId ?? parseHeader(hint).clusterId ?? null,
     configuration: changes.at(-1) ?? snapshot.configuration ?? identity?.members ?? [],
-    synced,
+    syncedLogEnd: synced,
     log,
     snapshotPosition,
   };
@@ -138,17 +144,19 @@ function logFilesAfter(index: LogIndex, names: readonly string[]): readonly stri
 }
 
 /** Returns the index at which the log ended before the damage; null if the member may have forgotten later entries. */
-export function lastIndexBeforeDamage({ state, log, synced }: RecoverableState): LogIndex | null {
+export function lastIndexBeforeDamage({ state, log, syncedLogEnd }: RecoverableState): LogIndex | null {
   if (state === null) return null;
   const [last, snapshotIndex] = [log.at(-1), snapshotIndexOf(state.snapshot ?? "") ?? 0];
   const lastIndex = Math.max(snapshotIndex, ...log.map((fragment) => fragment.lastIndex));
-  if (synced?.isExact === true && synced.index >= lastIndex) return synced.index;
-  if (synced !== null && synced.index > lastIndex) return null;
+  if (syncedLogEnd?.isExact === true && syncedLogEnd.index >= lastIndex) return syncedLogEnd.index;
+  if (syncedLogEnd !== null && syncedLogEnd.index > lastIndex) return null;
   return last === undefined || (hasIntactEnd(last) && last.lastIndex === lastIndex) ? lastIndex : null;
 }
 
-async function snapshotNamed(source: FileSource, name: string | null): Promise<FoundSnapshot> {
-  return name === null ? { name } : { ...headerOf(await readFrom(source, name, MAX_HEADER_BYTES)), name };
+async function readSnapshotHeader(source: FileSource, name: string | null): Promise<FoundSnapshot> {
+  return name === null
+    ? { name }
+    : { ...parseHeader(await readAvailableBytes(source, name, MAX_HEADER_BYTES)), name };
 }
 
 /**
@@ -162,11 +170,12 @@ async function newestSnapshot(
   clusterId: string | undefined,
 ): Promise<FoundSnapshot> {
   const lastLog = names.findLast(isLogFile);
-  for (const name of snapshotsAmong(names)) {
-    const found = await snapshotNamed(source, name);
+  for (const name of snapshotNamesNewestFirst(names)) {
+    const found = await readSnapshotHeader(source, name);
     if (found.clusterId === undefined) continue;
     if (found.clusterId === clusterId) return found;
-    const logged = lastLog === undefined ? {} : headerOf(await readFrom(source, lastLog, MAX_HEADER_BYTES));
+    const logged =
+      lastLog === undefined ? {} : parseHeader(await readAvailableBytes(source, lastLog, MAX_HEADER_BYTES));
     const expected = logged.clusterId ?? clusterId;
     if (expected === undefined || found.clusterId === expected) return found;
   }
@@ -174,7 +183,7 @@ async function newestSnapshot(
 }
 
 /** Returns whether other files were written after the state file, whose term and vote may then be outdated. */
-function isOlderCopy(
+function isStateFileOutdated(
   { hardState: { currentTerm }, snapshot, log }: ServerState,
   names: readonly string[],
   fragments: ReadonlyMap<string, LogFragment>,
@@ -193,7 +202,7 @@ function isOlderCopy(
  * Returns the size of a log file without a torn write at its end. Returns the full size if the file is corrupt, because
  * a torn write cannot be identified then.
  */
-function intactEnd(path: string, bytes: Buffer, clusterId: string, serverId: MemberId): number {
+function sizeWithoutTornWrite(path: string, bytes: Buffer, clusterId: string, serverId: MemberId): number {
   try {
     return readLogFile(path, bytes, { clusterId, serverId }).end;
   } catch (error) {
@@ -202,6 +211,6 @@ function intactEnd(path: string, bytes: Buffer, clusterId: string, serverId: Mem
   }
 }
 
-function headerOf(bytes: Buffer): Header {
+function parseHeader(bytes: Buffer): Header {
   return JSON.parse(decodeTextRecord(bytes, 0, bytes.indexOf("\n")) ?? "{}");
 }

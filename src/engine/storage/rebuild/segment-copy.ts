@@ -13,24 +13,25 @@ interface DiffRange {
   end: number;
 }
 
-export function matchesFileSum(bytes: Buffer, { size, checksum }: SizeAndChecksum): boolean {
+export function matchesSizeAndChecksum(bytes: Buffer, { size, checksum }: SizeAndChecksum): boolean {
   return bytes.length === size && crc32(bytes) === checksum;
 }
 
 /** Resolves to the first copy that is intact, or to a combination of two that are damaged in different places; null if there is none. */
-export async function intactCopy(
+export async function findOrMergeIntactCopy(
   sum: SizeAndChecksum,
   readers: readonly (() => Promise<Buffer>)[],
 ): Promise<Buffer | null> {
   const copies: Buffer[] = [];
   for (const read of readers) {
     const copy = await read();
-    if (matchesFileSum(copy, sum)) return copy;
+    if (matchesSizeAndChecksum(copy, sum)) return copy;
     copies.push(copy);
   }
   for (const base of copies.filter(({ length }) => length === sum.size)) {
     for (const other of copies) {
-      const combined = other === base ? null : (combine(base, other, sum) ?? fillZeros(base, other, sum));
+      const combined =
+        other === base ? null : (mergeDamagedCopies(base, other, sum) ?? fillZeros(base, other, sum));
       if (combined !== null) return combined;
     }
   }
@@ -47,10 +48,10 @@ function extendsRange({ end }: DiffRange, at: number, base: Buffer, other: Buffe
 function fillZeros(base: Buffer, other: Buffer, sum: SizeAndChecksum): Buffer | null {
   const filled = Buffer.from(base);
   for (let at = 0; at < other.length; at++) if (base[at] === 0) filled[at] = other[at] ?? 0;
-  return matchesFileSum(filled, sum) ? filled : null;
+  return matchesSizeAndChecksum(filled, sum) ? filled : null;
 }
 
-function combine(base: Buffer, other: Buffer, sum: SizeAndChecksum): Buffer | null {
+function mergeDamagedCopies(base: Buffer, other: Buffer, sum: SizeAndChecksum): Buffer | null {
   const ranges: DiffRange[] = [];
   for (let at = 0; at < other.length; at++) {
     if (base[at] === other[at]) continue;
@@ -62,7 +63,7 @@ function combine(base: Buffer, other: Buffer, sum: SizeAndChecksum): Buffer | nu
   for (let choice = 1; choice < 2 ** ranges.length; choice++) {
     for (const [bit, { start, end }] of ranges.entries())
       ((choice >> bit) & 1 ? other : base).copy(combined, start, start, end);
-    if (matchesFileSum(combined, sum)) return combined;
+    if (matchesSizeAndChecksum(combined, sum)) return combined;
   }
   return null;
 }

@@ -12,20 +12,20 @@
 import { basename } from "node:path";
 import { makeDirectoryDurably, replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { moveFile, removeFile, type RemovalEvidence } from "../fs/removal.ts";
-import { COMMIT_HINT } from "../log/commit-files.ts";
+import { moveFile, removeFile, type SafeRemovalReason } from "../fs/removal.ts";
+import { COMMIT_HINT_FILE } from "../log/commit-files.ts";
 import {
-  END_MARK,
+  END_MARK_FILE,
   serverFiles,
   setAsideName,
   setAsideNumber,
-  STATE_COPY,
+  STATE_COPY_FILE,
   type ServerFiles,
 } from "../server-files.ts";
 import { encodeStateFile, type ServerState } from "../state-file.ts";
 
-const NEXT_STATE = "next-state";
-const COLLECTED_MARK = "collected";
+const NEXT_STATE_FILE = "next-state";
+const GARBAGE_ONLY_MARKER_FILE = "collected";
 
 /** Resolves to the directories of set-aside files, the oldest first. */
 export async function listSetAside(fs: FileSystem, files: ServerFiles): Promise<readonly ServerFiles[]> {
@@ -41,8 +41,8 @@ export async function beginSetAside(fs: FileSystem, files: ServerFiles, next: Se
   const contents: readonly (readonly [string, Uint8Array | null])[] = [
     [nextStatePath(aside), encodeStateFile(next)],
     [aside.stateFile, await fs.readFile(files.stateFile)],
-    [`${aside.directory}/${STATE_COPY}`, await fs.readFile(`${files.directory}/${STATE_COPY}`)],
-    [`${aside.directory}/${COMMIT_HINT}`, await fs.readFile(`${files.directory}/${COMMIT_HINT}`)],
+    [`${aside.directory}/${STATE_COPY_FILE}`, await fs.readFile(`${files.directory}/${STATE_COPY_FILE}`)],
+    [`${aside.directory}/${COMMIT_HINT_FILE}`, await fs.readFile(`${files.directory}/${COMMIT_HINT_FILE}`)],
   ];
   for (const [path, bytes] of contents) {
     if (bytes === null) continue;
@@ -53,7 +53,7 @@ export async function beginSetAside(fs: FileSystem, files: ServerFiles, next: Se
 }
 
 /** Resolves to whether files remain to be moved aside, because a crash came after `state` was written. */
-export async function isSettingAside(
+export async function hasUnfinishedSetAside(
   fs: FileSystem,
   files: ServerFiles,
   state: ServerState,
@@ -78,7 +78,7 @@ export async function setAside(fs: FileSystem, files: ServerFiles, names: readon
  * Sets aside garbage-collected files, and marks their directory as holding only such files. They are redundant if the
  * checkpoint is intact.
  */
-export async function setCollectedAside(
+export async function setAsideGarbageFiles(
   fs: FileSystem,
   files: ServerFiles,
   names: readonly string[],
@@ -86,33 +86,34 @@ export async function setCollectedAside(
   const before = await listSetAside(fs, files);
   await setAside(fs, files, names);
   const created = (await listSetAside(fs, files))[before.length];
-  if (created !== undefined) await fs.writeFile(`${created.directory}/${COLLECTED_MARK}`, new Uint8Array());
+  if (created !== undefined)
+    await fs.writeFile(`${created.directory}/${GARBAGE_ONLY_MARKER_FILE}`, new Uint8Array());
 }
 
 /** Returns whether a set-aside directory holds only garbage-collected files. */
-export function hasOnlyCollected(fs: FileSystem, aside: ServerFiles): boolean {
-  return fs.exists(`${aside.directory}/${COLLECTED_MARK}`);
+export function hasOnlyGarbageFiles(fs: FileSystem, aside: ServerFiles): boolean {
+  return fs.exists(`${aside.directory}/${GARBAGE_ONLY_MARKER_FILE}`);
 }
 
 /**
  * Copies the end mark, which records how far the log was synced, to a set-aside directory. It is the evidence that
  * entries were lost which no member has.
  */
-export async function setLostEndAside(fs: FileSystem, files: ServerFiles): Promise<void> {
-  const mark = (await fs.readFile(`${files.directory}/${END_MARK}`)) ?? new Uint8Array();
-  await replaceFile(fs, `${(await openDirectory(fs, files)).directory}/${END_MARK}`, mark);
+export async function recordLostLogTail(fs: FileSystem, files: ServerFiles): Promise<void> {
+  const mark = (await fs.readFile(`${files.directory}/${END_MARK_FILE}`)) ?? new Uint8Array();
+  await replaceFile(fs, `${(await openDirectory(fs, files)).directory}/${END_MARK_FILE}`, mark);
 }
 
 /** Returns whether a set-aside directory records that the log has lost synced entries. */
-export function showsLostEnd(fs: FileSystem, aside: ServerFiles): boolean {
-  return fs.exists(`${aside.directory}/${END_MARK}`);
+export function hasLostLogTailRecord(fs: FileSystem, aside: ServerFiles): boolean {
+  return fs.exists(`${aside.directory}/${END_MARK_FILE}`);
 }
 
 /** Deletes one of the directories of `listSetAside`. */
 export async function discardSetAside(
   fs: FileSystem,
   aside: ServerFiles,
-  evidence: RemovalEvidence,
+  evidence: SafeRemovalReason,
 ): Promise<void> {
   for (const name of (await fs.listDirectory(aside.directory)) ?? [])
     await removeFile(fs, `${aside.directory}/${name}`, evidence);
@@ -144,5 +145,5 @@ function setAsideFilesAt({ directory, serverId }: ServerFiles, number: number): 
 }
 
 function nextStatePath({ stateDir }: ServerFiles): string {
-  return `${stateDir}/${NEXT_STATE}`;
+  return `${stateDir}/${NEXT_STATE_FILE}`;
 }

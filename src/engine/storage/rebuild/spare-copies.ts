@@ -8,10 +8,10 @@ import { nullIfExpected } from "../../../base/errors.ts";
 import { decodeCommand } from "../../kv/commands/command-codec.ts";
 import { isIntactCopy, type ValueIdentity, type CopyLookup } from "../../kv/damaged-values.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { decodeLogRecord, END } from "../log/log-record.ts";
+import { decodeLogRecord, RECORD_TERMINATOR } from "../log/log-record.ts";
 import { isLogFile, isValueFile, type ServerFiles } from "../server-files.ts";
 import { readSourceChunks, localSource, type FileSource } from "./file-source.ts";
-import { keyRecordsOf } from "./key-records.ts";
+import { decodeKeyRecords } from "./key-records.ts";
 import { AnchorSearch } from "./anchor-search.ts";
 import { listSetAside } from "./set-aside.ts";
 import { possiblePuts } from "../../kv/commands/declarations.ts";
@@ -39,7 +39,7 @@ export class SpareCopies {
    * skips them.
    */
   readonly #failedAnchors = new Map<string, Set<string>>();
-  readonly #queued = new Map<string, ValueIdentity>();
+  readonly #queuedLookups = new Map<string, ValueIdentity>();
   #isSearching = false;
 
   /** Set `readsOwnSegments` to search the member's own segments too, when it awaits a rebuild and has no open store. */
@@ -54,19 +54,19 @@ export class SpareCopies {
    * "unknown".
    */
   lookUp(name: ValueIdentity): CopyLookup {
-    const id = idOf(name);
+    const id = cacheKey(name);
     const known = this.#cachedResult(id);
     if (known !== null) return known;
-    this.#queued.set(id, name);
+    this.#queuedLookups.set(id, name);
     if (!this.#isSearching) void this.#searchQueued();
     return "unknown";
   }
 
   /** Like `lookUp`, but waits for the search. "unknown" then means that a file cannot be read. */
   async find(name: ValueIdentity): Promise<CopyLookup> {
-    this.#queued.set(idOf(name), name);
-    if (this.#cachedResult(idOf(name)) === null) await this.#searchQueued();
-    return this.#cachedResult(idOf(name)) ?? "unknown";
+    this.#queuedLookups.set(cacheKey(name), name);
+    if (this.#cachedResult(cacheKey(name)) === null) await this.#searchQueued();
+    return this.#cachedResult(cacheKey(name)) ?? "unknown";
   }
 
   /** Forgets which values were not found. The keys files of a received snapshot may locate them. */
@@ -82,10 +82,10 @@ export class SpareCopies {
   async #searchQueued(): Promise<void> {
     this.#isSearching = true;
     const aside = await listSetAside(this.#fs, this.#files).catch(nullIfExpected);
-    const names = [...this.#queued]
+    const names = [...this.#queuedLookups]
       .filter(([id]) => !this.#foundCopies.has(id) && !this.#cachedMisses.has(id))
       .map(([, name]) => name);
-    this.#queued.clear();
+    this.#queuedLookups.clear();
     if (this.#foundCopies.values().reduce((sum, { length }) => sum + length, 0) > MAX_CACHED_COPY_BYTES)
       this.#foundCopies.clear();
     if (this.#cachedMisses.size > MAX_CACHED_MISSES) this.#cachedMisses.clear();
@@ -97,7 +97,7 @@ export class SpareCopies {
         aside,
         Map.groupBy(names, ({ key }) => key),
       ));
-    for (const id of hasReadAll ? names.map(idOf) : []) if (!this.#foundCopies.has(id)) absent.add(id);
+    for (const id of hasReadAll ? names.map(cacheKey) : []) if (!this.#foundCopies.has(id)) absent.add(id);
     if (hasReadAll) this.#failedAnchors.clear();
     this.#isSearching = false;
   }
@@ -120,19 +120,20 @@ export class SpareCopies {
       // Search the newest log files first. Client reads wait for this search, and those files are the most likely to
       // have a live value.
       for (const name of names.filter(isLogFile).toSorted().toReversed())
-        if (this.#missing(wanted).length > 0) await this.#searchLog(source, name, wanted).catch(failed);
+        if (this.#valuesNotYetFound(wanted).length > 0)
+          await this.#searchLog(source, name, wanted).catch(failed);
       for (const name of names.filter(isValueFile)) {
         if (name.endsWith(".keys")) keysFiles.unshift({ source, name });
         else if (withSegments.includes(place)) {
           const path = `${place.directory}/${name}`;
-          const keys = { source, name: keysNameOf(path) };
+          const keys = { source, name: keysFileNameFor(path) };
           if ((await this.#searchSegment(keys, path, wanted).catch(failed)) !== true) unindexed.push(path);
         }
       }
     }
     // A values file that an operator has put back is set aside without its keys file, which may be in another directory.
     for (const path of unindexed)
-      for (const keys of keysFiles.filter(({ name }) => name === keysNameOf(path)))
+      for (const keys of keysFiles.filter(({ name }) => name === keysFileNameFor(path)))
         await this.#searchSegment(keys, path, wanted).catch(failed);
     await this.#searchByAnchors(keysFiles, unindexed, wanted, failed);
     return hasReadAll;
@@ -142,17 +143,20 @@ export class SpareCopies {
   async #searchSegment(keys: KeysFile, valuesPath: string, wanted: WantedValues): Promise<boolean> {
     const file = await this.#fs.openRead(valuesPath);
     if (file === null) return true;
-    const byWrite = Map.groupBy(this.#missing(wanted), writeIdOf);
+    const byWrite = Map.groupBy(this.#valuesNotYetFound(wanted), revisionAndChecksumKey);
     let size = 0;
     try {
-      for await (const records of keyRecordsOf(readSourceChunks(keys.source, keys.name))) {
+      for await (const records of decodeKeyRecords(readSourceChunks(keys.source, keys.name))) {
         for (const record of records) {
           size += record.valueLength;
-          for (const name of [...(wanted.get(record.key) ?? []), ...(byWrite.get(writeIdOf(record)) ?? [])])
+          for (const name of [
+            ...(wanted.get(record.key) ?? []),
+            ...(byWrite.get(revisionAndChecksumKey(record)) ?? []),
+          ])
             if (
               mayDescribeValue(record, name) &&
               record.offset <= file.size &&
-              !this.#foundCopies.has(idOf(name))
+              !this.#foundCopies.has(cacheKey(name))
             )
               this.#keepIfMatching(name, await file.read(record.offset, name.valueLength));
         }
@@ -169,7 +173,7 @@ export class SpareCopies {
     wanted: WantedValues,
     failed: (error: unknown) => null,
   ): Promise<void> {
-    const missing = this.#missing(wanted);
+    const missing = this.#valuesNotYetFound(wanted);
     if (missing.length === 0 || valuesPaths.length === 0) return;
     const search = new AnchorSearch(missing);
     for (const { source, name } of keysFiles)
@@ -183,13 +187,13 @@ export class SpareCopies {
           .catch(failed);
     }
     for (const name of missing) {
-      const bytes = search.copyOf(name);
+      const bytes = search.foundCopyOf(name);
       if (bytes !== null) this.#keepIfMatching(name, bytes);
     }
   }
 
-  #missing(wanted: WantedValues): readonly ValueIdentity[] {
-    return [...wanted.values()].flat().filter((name) => !this.#foundCopies.has(idOf(name)));
+  #valuesNotYetFound(wanted: WantedValues): readonly ValueIdentity[] {
+    return [...wanted.values()].flat().filter((name) => !this.#foundCopies.has(cacheKey(name)));
   }
 
   async #searchLog(source: FileSource, fileName: string, wanted: WantedValues): Promise<void> {
@@ -197,7 +201,7 @@ export class SpareCopies {
     for await (const chunk of readSourceChunks(source, fileName)) {
       const bytes: Buffer = Buffer.concat(rest === null ? [chunk] : [rest, chunk]);
       let start: number = rest === null && bytes[0] !== 0 ? bytes.indexOf("\n") + 1 : 0;
-      for (let end; (end = bytes.indexOf(END, start)) !== -1; start = end + 1) {
+      for (let end; (end = bytes.indexOf(RECORD_TERMINATOR, start)) !== -1; start = end + 1) {
         const payload = decodeLogRecord(bytes, start, end)?.entry.payload;
         for (const { key, value } of payload?.kind === "command"
           ? possiblePuts(decodeCommand(payload.command))
@@ -210,16 +214,16 @@ export class SpareCopies {
   }
 
   #keepIfMatching(name: ValueIdentity, bytes: Uint8Array): void {
-    if (isIntactCopy(name, bytes)) this.#foundCopies.set(idOf(name), bytes);
+    if (isIntactCopy(name, bytes)) this.#foundCopies.set(cacheKey(name), bytes);
   }
 }
 
-function keysNameOf(valuesPath: string): string {
+function keysFileNameFor(valuesPath: string): string {
   return `${basename(valuesPath, ".values")}.keys`;
 }
 
 /** Returns an id that finds a record even if its key is damaged. The checksum alone could match very many equal values. */
-function writeIdOf({ modRevision, valueChecksum }: ValueIdentity): string {
+function revisionAndChecksumKey({ modRevision, valueChecksum }: ValueIdentity): string {
   return `${modRevision} ${valueChecksum}`;
 }
 
@@ -230,6 +234,6 @@ function mayDescribeValue(record: ValueIdentity, name: ValueIdentity): boolean {
 }
 
 /** Returns a value's cache key. It omits the revision, because a put with `ignore_value` keeps the value under a new revision. */
-function idOf({ key, valueLength, valueChecksum }: ValueIdentity): string {
+function cacheKey({ key, valueLength, valueChecksum }: ValueIdentity): string {
   return `${valueLength} ${valueChecksum} ${key}`;
 }

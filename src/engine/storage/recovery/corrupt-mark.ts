@@ -2,7 +2,7 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import type { MemberId } from "../../raft/entry.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { CORRUPT_MARK, OTHER_HISTORY_MARK, type ServerFiles } from "../server-files.ts";
+import { CORRUPT_MARKER_FILE, DIVERGED_MARKER_FILE, type ServerFiles } from "../server-files.ts";
 
 export class CorruptStateError extends RaftKvError {
   constructor(id: MemberId) {
@@ -29,12 +29,12 @@ export async function markCorrupt(
   { directory }: ServerFiles,
   failure?: RaftKvError,
 ): Promise<void> {
-  const mark = failure instanceof OtherHistoryError ? OTHER_HISTORY_MARK : CORRUPT_MARK;
+  const mark = failure instanceof OtherHistoryError ? DIVERGED_MARKER_FILE : CORRUPT_MARKER_FILE;
   await fs.writeFile(`${directory}/${mark}`, new Uint8Array());
   await fs.syncDirectory(directory);
 }
 
 /** Throws CorruptStateError if the server's files are marked. */
-export function refuseCorrupt(fs: FileSystem, { directory }: ServerFiles, id: MemberId): void {
-  if (fs.exists(`${directory}/${CORRUPT_MARK}`)) throw new CorruptStateError(id);
+export function throwIfMarkedCorrupt(fs: FileSystem, { directory }: ServerFiles, id: MemberId): void {
+  if (fs.exists(`${directory}/${CORRUPT_MARKER_FILE}`)) throw new CorruptStateError(id);
 }

@@ -21,16 +21,16 @@ import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { migrateFormat1 } from "../legacy/format1-migration.ts";
 import { unusableFileError } from "../refusal.ts";
-import { MAX_BUMPED_REVISION, withOwnTokenKey } from "./restored-state.ts";
+import { MAX_BUMPED_REVISION, withDerivedTokenKey } from "./restored-state.ts";
 import {
   serverFiles,
   snapshotName,
   type ServerFiles,
-  OTHER_HISTORY_MARK,
-  RETIRED_MARK,
-  STATE_COPY,
-  CLAIMED_MARK,
-  DAMAGE_MARK,
+  DIVERGED_MARKER_FILE,
+  RETIRED_MARKER_FILE,
+  STATE_COPY_FILE,
+  LISTED_BY_OTHER_CLUSTER_FILE,
+  DAMAGE_MARKER_FILE,
 } from "../server-files.ts";
 import { requireServer } from "./server-recovery.ts";
 import { takeLock } from "../server-storage.ts";
@@ -42,7 +42,7 @@ import { saveUsers } from "../users-file.ts";
 import { ValueFiles } from "../values/value-files.ts";
 import { idsAfterForcedCluster } from "../member-ids.ts";
 import { withVersionRaise } from "../raised-format.ts";
-import { correctStateFile } from "../rebuild/damage.ts";
+import { repairStateFileBitFlip } from "../rebuild/damage.ts";
 import { beginSetAside } from "../rebuild/set-aside.ts";
 import { clearLeftOvers, unreferencedFiles } from "./left-overs.ts";
 import { removeFile } from "../fs/removal.ts";
@@ -50,11 +50,11 @@ import { LineageRecorder } from "../../kv/state/lineage.ts";
 
 export interface FormerCluster {
   readonly clusterId: string;
-  readonly own: Member;
+  readonly localMember: Member;
   /** The members other than this server. */
-  readonly others: Configuration;
+  readonly otherMembers: Configuration;
   /** The end of this server's log. */
-  readonly last: SnapshotPosition;
+  readonly lastEntry: SnapshotPosition;
 }
 
 export interface ForceOptions {
@@ -76,7 +76,7 @@ export interface ForcedCluster {
   /** Why the state file was not used; null if it was. */
   readonly stateDamage: string | null;
   /** The transactions that needed a lost value, one line for each. */
-  readonly leftOut: readonly string[];
+  readonly skippedTransactions: readonly string[];
   /** Whether the server was still catching up after it had started with an empty disk. */
   readonly wasCatchingUp: boolean;
   readonly keys: number;
@@ -89,30 +89,30 @@ export interface ForcedCluster {
  * Performs --force-new-cluster on a stopped server's files. Rejects like openServerStorage and `check`, and with
  * RaftKvError "diskFull", or "invalidArgument" for too large a bump.
  */
-export async function forceServerStorage(
+export async function forceNewClusterOnDisk(
   fs: FileSystem,
   stateDir: string,
   id: MemberId,
   forcing: ForceOptions,
 ): Promise<ForcedCluster> {
   const files = serverFiles(stateDir, id);
-  const hasCopy = fs.exists(`${files.directory}/${STATE_COPY}`);
+  const hasCopy = fs.exists(`${files.directory}/${STATE_COPY_FILE}`);
   if (!hasCopy) await requireServer(fs, files, id);
   const lock = await takeLock(fs, files, id);
   let valueFiles: ValueFiles | null = null;
   try {
-    await correctStateFile(fs, files);
+    await repairStateFileBitFlip(fs, files);
     await migrateFormat1(fs, files, id);
     const server = await readStoppedServer(fs, stateDir, id, true);
     valueFiles = new ValueFiles(fs, files.directory, server.segments);
-    return await force(fs, server, valueFiles, forcing);
+    return await rewriteAsNewCluster(fs, server, valueFiles, forcing);
   } finally {
     await valueFiles?.close().catch(() => {});
     await lock.release();
   }
 }
 
-async function force(
+async function rewriteAsNewCluster(
   fs: FileSystem,
   server: StoppedServer,
   valueFiles: ValueFiles,
@@ -123,14 +123,26 @@ async function force(
   const own = ownMember(server);
   const members = [{ id: serverId, address: address ?? own.address, voter: true }];
   const others = (configurations[0] ?? []).filter(({ id }) => id !== serverId);
-  const former = { clusterId: server.identity.clusterId, own, others, last };
+  const former = {
+    clusterId: server.identity.clusterId,
+    localMember: own,
+    otherMembers: others,
+    lastEntry: last,
+  };
   await check(former);
   // Clear leftover files first, because new segments reuse their numbers.
   await clearLeftOvers(fs, files, server.leftOvers);
-  for (const mark of [RETIRED_MARK, OTHER_HISTORY_MARK, CLAIMED_MARK, DAMAGE_MARK])
+  for (const mark of [
+    RETIRED_MARKER_FILE,
+    DIVERGED_MARKER_FILE,
+    LISTED_BY_OTHER_CLUSTER_FILE,
+    DAMAGE_MARKER_FILE,
+  ])
     await removeFile(fs, `${files.directory}/${mark}`, "noData");
-  const { state: old, leftOut } = await applyWholeLog(fs, server, (segments) => valueFiles.spill(segments));
-  const state = forcedState(old, serverId, clusterId, bump);
+  const { state: old, skippedTransactions } = await applyWholeLog(fs, server, (segments) =>
+    valueFiles.spill(segments),
+  );
+  const state = stateForNewCluster(old, serverId, clusterId, bump);
   // The position is one entry past the log, as after an election, so the checkpoint gets a new name even with an empty
   // log.
   const position = { index: state.appliedIndex, term: server.hardState.currentTerm + 1 };
@@ -157,7 +169,10 @@ async function force(
   await replaceFile(fs, files.stateFile, encodeStateFile(content));
   if (!state.auth.isInitial) await saveUsers(fs, files.stateDir, identity, state.auth);
   await writeStateCopy(fs, files.directory, content);
-  await clearLeftOvers(fs, files, { names: await unreferencedFiles(fs, files, content), areCovered });
+  await clearLeftOvers(fs, files, {
+    names: await unreferencedFiles(fs, files, content),
+    areSafeToDelete: areCovered,
+  });
   await fs.syncDirectory(files.directory);
   const { size: keys, revision } = state.store;
   const wasCatchingUp = server.hardState.abstainsUntil !== null;
@@ -166,7 +181,7 @@ async function force(
     last,
     lostEnd,
     stateDamage,
-    leftOut,
+    skippedTransactions,
     wasCatchingUp,
     keys,
     revision,
@@ -188,7 +203,7 @@ function ownMember({ files, identity: { serverId }, configurations }: StoppedSer
   );
 }
 
-function forcedState(old: KvState, id: MemberId, clusterId: string, bump: number): KvState {
+function stateForNewCluster(old: KvState, id: MemberId, clusterId: string, bump: number): KvState {
   const { store } = old;
   const revision = store.revision + bump;
   if (bump > 0 && revision > MAX_BUMPED_REVISION) {
@@ -204,9 +219,9 @@ function forcedState(old: KvState, id: MemberId, clusterId: string, bump: number
   recorder.add({ index: old.appliedIndex + 1, term: 0, payload: { kind: "noop" } });
   return {
     ...old,
-    lineage: recorder.present,
+    lineage: recorder.current,
     appliedIndex: old.appliedIndex + 1,
-    auth: withOwnTokenKey(old.auth, clusterId),
+    auth: withDerivedTokenKey(old.auth, clusterId),
     clusterInfo: new ClusterInfo(
       members,
       [],

@@ -9,9 +9,9 @@ import { LineageRecorder, sampleChecksumAt, type LineageSample } from "../../kv/
 import type { LogIndex } from "../../raft/entry.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readCommitHint } from "../log/commit-files.ts";
-import { versionAt } from "../raised-format.ts";
+import { clusterVersionAt } from "../raised-format.ts";
 import { localSource, readLatestState } from "../rebuild/file-source.ts";
-import { isServerData, OTHER_HISTORY_MARK, type ServerFiles } from "../server-files.ts";
+import { isServerData, DIVERGED_MARKER_FILE, type ServerFiles } from "../server-files.ts";
 import { readWithoutSegments } from "./server-recovery.ts";
 import { hasNewerUnlistedSnapshot } from "./surviving-files.ts";
 
@@ -20,13 +20,13 @@ export interface FormerHistory {
    * True if the files may be discarded only when their lineage matches the running cluster's. False for files of the
    * running cluster itself, whose majority has every committed entry unless its disks were rolled back.
    */
-  readonly needsProof: boolean;
+  readonly requiresLineageMatch: boolean;
   /**
    * The log index up to which the lineages are compared. With `needsProof` it is the last command in the log, because
    * that write may have been acknowledged before this member learned of its commit.
    */
   readonly index: LogIndex;
-  readonly waypoints: readonly LineageSample[];
+  readonly lineageSamples: readonly LineageSample[];
 }
 
 /**
@@ -40,37 +40,45 @@ export async function readFormerHistory(
 ): Promise<FormerHistory> {
   const names = (await fs.listDirectory(files.directory)) ?? [];
   const owner = (await readLatestState(localSource(fs, files)))?.identity.clusterId ?? clusterId;
-  const needsProof = clusterId === null || owner !== clusterId || names.includes(OTHER_HISTORY_MARK);
+  const needsProof = clusterId === null || owner !== clusterId || names.includes(DIVERGED_MARKER_FILE);
   const content = await readWithoutSegments(fs, files).catch(nullIfExpected);
   if (content === null || hasNewerUnlistedSnapshot(content))
-    return { needsProof, index: names.some(isServerData) ? Infinity : 0, waypoints: [] };
+    return {
+      requiresLineageMatch: needsProof,
+      index: names.some(isServerData) ? Infinity : 0,
+      lineageSamples: [],
+    };
   const { state, snapshot, log } = content;
   const base = snapshot?.info.position.index ?? 0;
   const entries = log.entries.filter(({ index }) => index > base);
   const recorder = new LineageRecorder(snapshot?.state.lineage);
   for (const entry of entries) {
-    const version = Math.max(state.identity.firstVersion ?? 0, versionAt(state.raisedAt, entry.index));
+    const version = Math.max(state.identity.firstVersion ?? 0, clusterVersionAt(state.raisedAt, entry.index));
     if (version >= LINEAGE_VERSION) recorder.add(entry);
   }
   const hint = await readCommitHint(fs, files.directory, state.identity.clusterId);
   const last = entries.findLast(({ index, term, payload }) =>
     needsProof ? payload.kind === "command" : term === hint?.term && index <= hint.index,
   );
-  return { needsProof, index: last?.index ?? base, waypoints: recorder.present.waypoints };
+  return {
+    requiresLineageMatch: needsProof,
+    index: last?.index ?? base,
+    lineageSamples: recorder.current.samples,
+  };
 }
 
 /**
  * Returns whether unused files may contain writes that the running cluster lacks. Such files stay until an operator
  * discards them.
  */
-export function mayHaveOtherWrites(
-  { needsProof, index, waypoints }: FormerHistory,
+export function mayHaveWritesClusterLacks(
+  { requiresLineageMatch, index, lineageSamples }: FormerHistory,
   { appliedIndex, lineage }: Pick<StateReader, "appliedIndex" | "lineage">,
 ): boolean {
   if (index === 0) return false;
   const common = Math.min(index, appliedIndex);
-  const former = sampleChecksumAt(waypoints, common);
-  const present = sampleChecksumAt(lineage.waypoints, common);
-  if (former === 0 || present === 0) return needsProof;
-  return former !== present || (needsProof && index > appliedIndex);
+  const former = sampleChecksumAt(lineageSamples, common);
+  const present = sampleChecksumAt(lineage.samples, common);
+  if (former === 0 || present === 0) return requiresLineageMatch;
+  return former !== present || (requiresLineageMatch && index > appliedIndex);
 }

@@ -4,12 +4,12 @@
  */
 import { expectedError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
 import type { Entry, LogIndex } from "../../raft/entry.ts";
-import { endsBefore, ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { isLessUpToDate, LOG_ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { recoveryCandidates } from "../copies/recovery-candidate.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readIntactPart } from "../log/log-file.ts";
 import { withoutAdvice } from "../refusal.ts";
-import { logFileName, snapshotIndexOf, snapshotsAmong } from "../server-files.ts";
+import { logFileName, snapshotIndexOf, snapshotNamesNewestFirst } from "../server-files.ts";
 import { closeSegments, loadCheckpoint } from "../snapshot/checkpoint-loading.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
 import { isOlderThanCopy, readStateCopy, type ServerState } from "../state-file.ts";
@@ -36,11 +36,11 @@ export async function latestState(
   directory: string,
   saved: ServerState,
 ): Promise<LatestState> {
-  const stateFiles = latestFirst(saved, await readStateCopy(fs, directory));
+  const stateFiles = stateFilesNewestFirst(saved, await readStateCopy(fs, directory));
   const [named = saved] = stateFiles;
   let best: Candidate | null = null;
   for await (const each of candidates(fs, directory, named, stateFiles))
-    if (endsBefore(best?.last ?? ORIGIN, each.last)) best = each;
+    if (isLessUpToDate(best?.last ?? LOG_ORIGIN, each.last)) best = each;
   if (best === null) return { state: named, snapshotDamage: null };
   const { state, last } = best;
   const later = named.log.filter((name) => name > logFileName(last.index));
@@ -56,12 +56,12 @@ async function describeUnloadableSnapshot(
   directory: string,
   state: ServerState,
 ): Promise<string> {
-  const outcome = await checkedSnapshotEnd(fs, directory, state).catch(expectedError);
+  const outcome = await verifiedSnapshotPosition(fs, directory, state).catch(expectedError);
   const cause = outcome instanceof RaftKvError ? ` (${withoutAdvice(outcome.message)})` : "";
   return `${directory}/${state.snapshot}: it cannot be loaded${cause}`;
 }
 
-function latestFirst(saved: ServerState, copy: ServerState | null): readonly ServerState[] {
+function stateFilesNewestFirst(saved: ServerState, copy: ServerState | null): readonly ServerState[] {
   if (copy?.identity.serverId !== saved.identity.serverId || isOlderThanCopy(copy, saved)) return [saved];
   const lead = snapshotIndexIn(copy) - snapshotIndexIn(saved);
   const isLater = lead === 0 ? (copy.log.at(-1) ?? "") > (saved.log.at(-1) ?? "") : lead > 0;
@@ -77,11 +77,11 @@ async function* candidates(
   stateFiles: readonly ServerState[],
 ): AsyncGenerator<Candidate> {
   for (const state of stateFiles) {
-    const base = await checkedSnapshotEnd(fs, directory, state).catch(nullIfExpected);
-    if (base !== null) yield { state, last: await readableEnd(fs, directory, state, base) };
+    const base = await verifiedSnapshotPosition(fs, directory, state).catch(nullIfExpected);
+    if (base !== null) yield { state, last: await lastReadableEntry(fs, directory, state, base) };
   }
   try {
-    const [newest] = snapshotsAmong((await fs.listDirectory(directory)) ?? []);
+    const [newest] = snapshotNamesNewestFirst((await fs.listDirectory(directory)) ?? []);
     for await (const found of recoveryCandidates(fs, directory, named, { stopsAtDamage: true })) {
       yield found;
       // Stop here: an older snapshot reaches no later entry, and would load a long log into memory.
@@ -94,18 +94,18 @@ async function* candidates(
 }
 
 /** Resolves to the snapshot's position. Rejects unless the snapshot and its keys can be loaded. */
-async function checkedSnapshotEnd(
+async function verifiedSnapshotPosition(
   fs: FileSystem,
   directory: string,
   { snapshot, segments = [] }: ServerState,
 ): Promise<SnapshotPosition> {
-  if (snapshot === null) return ORIGIN;
+  if (snapshot === null) return LOG_ORIGIN;
   const content = await readSnapshotFile(fs, `${directory}/${snapshot}`);
   await closeSegments(await loadCheckpoint(fs, directory, content, segments, -1));
   return content.info.position;
 }
 
-async function readableEnd(
+async function lastReadableEntry(
   fs: FileSystem,
   directory: string,
   state: ServerState,

@@ -6,9 +6,9 @@
 import { SEGMENT_PARTS } from "../../kv/store/value-segment.ts";
 import type { LogIndex } from "../../raft/entry.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { STOP_MARK } from "../log/commit-files.ts";
+import { CLEAN_STOP_FILE } from "../log/commit-files.ts";
 import { readFragment } from "../rebuild/log-fragment.ts";
-import { isSettingAside, setAside, setCollectedAside } from "../rebuild/set-aside.ts";
+import { hasUnfinishedSetAside, setAside, setAsideGarbageFiles } from "../rebuild/set-aside.ts";
 import { nullIfUnreadable } from "../read-outcome.ts";
 import { corruptFileError, unusableFileError } from "../refusal.ts";
 import {
@@ -28,10 +28,10 @@ import { removeFile } from "../fs/removal.ts";
 /** Large enough for a snapshot's first line, which lists all members. */
 const MAX_HEADER_BYTES = 16 * 1024;
 
-export interface LeftOvers {
+export interface LeftoverFiles {
   readonly names: readonly string[];
   /** Whether the files in use have all acknowledged data of the leftovers. Otherwise the leftovers are set aside. */
-  readonly areCovered: boolean;
+  readonly areSafeToDelete: boolean;
   /**
    * The files of garbage-collected segments. They are set aside, not deleted: they are redundant only if no value of
    * the checkpoint is damaged, which takes too long to verify at startup.
@@ -48,7 +48,7 @@ export async function unreferencedFiles(
   { snapshot, log, segments = [] }: ServerState,
 ): Promise<readonly string[]> {
   const values = segments.flatMap((number) => SEGMENT_PARTS.map((part) => valueFileName(number, part)));
-  const named = new Set([snapshot, ...log, ...values, STOP_MARK]);
+  const named = new Set([snapshot, ...log, ...values, CLEAN_STOP_FILE]);
   return ((await fs.listDirectory(directory)) ?? []).filter((name) => isServerData(name) && !named.has(name));
 }
 
@@ -61,9 +61,9 @@ export async function findLeftOvers(
   files: ServerFiles,
   state: ServerState,
   { base, last, lostEnd }: RecoveredLog,
-): Promise<LeftOvers> {
+): Promise<LeftoverFiles> {
   const names = await unreferencedFiles(fs, files, state);
-  if (await isSettingAside(fs, files, state)) return { names, areCovered: false };
+  if (await hasUnfinishedSetAside(fs, files, state)) return { names, areSafeToDelete: false };
   // If the log has lost its end, segments begun after the checkpoint may have the values of the lost entries.
   let areCovered = lostEnd === null && state.hardState.hasLostEnd !== true;
   for (const name of names.filter(isLogFile)) {
@@ -71,7 +71,7 @@ export async function findLeftOvers(
     const isOld = name <= logFileName(base.index);
     const reading = isOfThisCluster(fs, `${files.directory}/${name}`, state);
     if ((await (isOld ? reading.catch(nullIfUnreadable) : reading)) !== true) areCovered = false;
-    else if (!isOld) await refuseLaterLog(fs, files, state, name, last.index);
+    else if (!isOld) await throwIfLogContinues(fs, files, state, name, last.index);
   }
   // A crash during --force-new-cluster leaves a checkpoint of the new cluster at this index.
   const forcedIndex = Math.max(last.index, snapshotIndexOf(state.snapshot ?? "") ?? 0) + 1;
@@ -84,14 +84,14 @@ export async function findLeftOvers(
   const replaced = names.filter((name) =>
     isLogFile(name) ? name <= logFileName(base.index) : (snapshotIndexOf(name) ?? Infinity) <= snapshotIndex,
   );
-  return { names, areCovered: areCovered || names.length === 0, collected, replaced };
+  return { names, areSafeToDelete: areCovered || names.length === 0, collected, replaced };
 }
 
 /**
  * Adds the replaced log files to those that are set aside. If a segment is damaged, they may have the last copies of
  * its values.
  */
-export function keepingReplacedLog(leftOvers: LeftOvers): LeftOvers {
+export function withOldLogFilesKept(leftOvers: LeftoverFiles): LeftoverFiles {
   const { collected = [], replaced = [] } = leftOvers;
   return { ...leftOvers, collected: [...collected, ...replaced.filter(isLogFile)] };
 }
@@ -102,9 +102,9 @@ export function keepingReplacedLog(leftOvers: LeftOvers): LeftOvers {
  */
 export function describeLeftOvers(
   { directory }: ServerFiles,
-  { names, areCovered, collected = [], replaced = [] }: LeftOvers,
+  { names, areSafeToDelete, collected = [], replaced = [] }: LeftoverFiles,
 ): string[] {
-  const isKept = (name: string): boolean => !areCovered || collected.includes(name);
+  const isKept = (name: string): boolean => !areSafeToDelete || collected.includes(name);
   return names
     .filter((name) => !isValueFile(name) || collected.includes(name))
     .filter((name) => isKept(name) || !replaced.includes(name))
@@ -117,12 +117,12 @@ export function describeLeftOvers(
 export async function clearLeftOvers(
   fs: FileSystem,
   files: ServerFiles,
-  { names, areCovered, collected = [] }: LeftOvers,
+  { names, areSafeToDelete, collected = [] }: LeftoverFiles,
 ): Promise<void> {
   // The previous process may have been killed between replacing the state file and making its name durable.
   await fs.syncDirectory(files.stateDir);
-  if (!areCovered) return setAside(fs, files, names);
-  if (collected.length > 0) await setCollectedAside(fs, files, collected);
+  if (!areSafeToDelete) return setAside(fs, files, names);
+  if (collected.length > 0) await setAsideGarbageFiles(fs, files, collected);
   for (const name of names.filter((each) => !collected.includes(each)))
     await removeFile(fs, `${files.directory}/${name}`, "covered");
 }
@@ -150,7 +150,7 @@ async function isOfThisCluster(fs: FileSystem, path: string, { identity }: Serve
  * Rejects if an unlisted log file continues the log in the current term, which shows that the state file is outdated.
  * Entries left by an interrupted truncation always have an earlier term.
  */
-async function refuseLaterLog(
+async function throwIfLogContinues(
   fs: FileSystem,
   { stateFile, directory }: ServerFiles,
   { hardState }: ServerState,

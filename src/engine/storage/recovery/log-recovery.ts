@@ -1,36 +1,36 @@
 /** Reads the log files that a state file names, and finds out whether the log has lost its end (rules P3, P17). Changes nothing. */
 import { isCorruptionError, type RaftKvError } from "../../../base/errors.ts";
 import type { Entry, Term } from "../../raft/entry.ts";
-import { endsAbstention } from "../../raft/hard-state.ts";
-import { endsBefore, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { isCaughtUpToVote } from "../../raft/hard-state.ts";
+import { isLessUpToDate, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { TermRuns } from "../../raft/term-runs.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readCommitHint } from "../log/commit-files.ts";
 import type { LogContent } from "../log/disk-log.ts";
-import { readEndMark, type SyncedEnd } from "../log/end-mark.ts";
+import { readEndMark, type SyncedLogEnd } from "../log/end-mark.ts";
 import { readIntactPart, readLogFile, type LogFileContent, type LogFile } from "../log/log-file.ts";
 import { scanIntactFile } from "../log/log-reading.ts";
 import { readFragment } from "../rebuild/log-fragment.ts";
 import {
   corruptFileError,
   FileError,
-  refusedFile,
+  pathOfFileError,
   missingFileError,
   withoutAdvice,
-  LOST_END_ADVICE,
+  LOST_LOG_TAIL_ADVICE,
 } from "../refusal.ts";
 import { logFileName, type ServerFiles } from "../server-files.ts";
 import type { ServerState } from "../state-file.ts";
 
 /** Damage that begins after the last readable entry of a log. */
-export interface LostEnd {
+export interface LostLogTail {
   readonly path: string;
   /** A message that names the file and the missing entries. */
-  readonly what: string;
+  readonly description: string;
   /** The last entry that the member may have acknowledged; null if that is not known. */
-  readonly acknowledged: SnapshotPosition | null;
+  readonly lastAcknowledged: SnapshotPosition | null;
   /** Whether truncating the last log file after its last readable entry leaves a log that the member can start with. */
-  readonly canBeCut: boolean;
+  readonly canBeTruncated: boolean;
 }
 
 export interface RecoveredLog extends LogContent {
@@ -39,20 +39,20 @@ export interface RecoveredLog extends LogContent {
   readonly terms: TermRuns;
   /** The last readable entry. */
   readonly last: SnapshotPosition;
-  readonly lostEnd: LostEnd | null;
+  readonly lostEnd: LostLogTail | null;
 }
 
 /** What is readable of the last log file. */
-interface LastFile {
+interface LastLogFile {
   /** The readable part; null if even the header is damaged. */
   readonly content: LogFileContent | null;
   readonly damage: RaftKvError | null;
   /** Whether there is a readable entry after the damage or the torn write. */
-  readonly hasLaterEntries: boolean;
+  readonly hasEntriesAfterDamage: boolean;
 }
 
-export function lostEndError({ path, what }: LostEnd): RaftKvError {
-  return new FileError("corruption", path, `${what}. ${LOST_END_ADVICE}`);
+export function lostLogTailError({ path, description }: LostLogTail): RaftKvError {
+  return new FileError("corruption", path, `${description}. ${LOST_LOG_TAIL_ADVICE}`);
 }
 
 /** Selects the entries that a reader keeps in memory. All entries are checked in any case. */
@@ -85,23 +85,24 @@ export async function recoverLog(
   if (tail?.content) contents.push(tail.content);
   const log = joinLogFiles(directory, state, contents, snapshot, keeps);
 
-  const isShort = synced !== null && endsBefore(log.last, synced) && endsAbstention(state.hardState, synced);
+  const isShort =
+    synced !== null && isLessUpToDate(log.last, synced) && isCaughtUpToVote(state.hardState, synced);
   const beforeSnapshot = checkSnapshotEntry(path, log, snapshot);
   const damage = tail?.damage ?? beforeSnapshot;
   if (damage === null && !isShort) return { ...log, lostEnd: null };
   const error = damage ?? corruptFileError(path, log.end, "the log has lost its end");
-  if (tail?.hasLaterEntries === true) throw error;
+  if (tail?.hasEntriesAfterDamage === true) throw error;
   const lack = isShort
     ? `. It is readable up to entry ${log.last.index}, but was synced up to entry ${synced.index}`
     : "";
   // Ignore an end mark that is behind the log's last entry: an older release, which does not update the mark, may have
   // appended since.
-  const acknowledged = synced?.isExact === true && !endsBefore(synced, log.last) ? synced : null;
-  const lostEnd: LostEnd = {
-    path: refusedFile(error) ?? path,
-    what: `${withoutAdvice(error.message)}${lack}`,
-    acknowledged: acknowledged && { index: acknowledged.index, term: acknowledged.term },
-    canBeCut: Boolean(tail?.content) && log.last.index >= snapshot.index,
+  const acknowledged = synced?.isExact === true && !isLessUpToDate(synced, log.last) ? synced : null;
+  const lostEnd: LostLogTail = {
+    path: pathOfFileError(error) ?? path,
+    description: `${withoutAdvice(error.message)}${lack}`,
+    lastAcknowledged: acknowledged && { index: acknowledged.index, term: acknowledged.term },
+    canBeTruncated: Boolean(tail?.content) && log.last.index >= snapshot.index,
   };
   return { ...log, lostEnd };
 }
@@ -114,10 +115,10 @@ export async function readSyncedEnd(
   fs: FileSystem,
   directory: string,
   { identity: { clusterId } }: Pick<ServerState, "identity">,
-): Promise<SyncedEnd | null> {
+): Promise<SyncedLogEnd | null> {
   const hint = await readCommitHint(fs, directory, clusterId);
   const mark = await readEndMark(fs, directory, clusterId);
-  return hint === null || (mark !== null && !endsBefore(mark, hint)) ? mark : { ...hint, isExact: false };
+  return hint === null || (mark !== null && !isLessUpToDate(mark, hint)) ? mark : { ...hint, isExact: false };
 }
 
 async function readLastFile(
@@ -126,20 +127,24 @@ async function readLastFile(
   name: string,
   { identity }: ServerState,
   keeps: EntryFilter,
-): Promise<LastFile> {
+): Promise<LastLogFile> {
   const path = `${directory}/${name}`;
   const intact = await scanIntactFile(fs, path, identity, keeps);
-  if (intact !== null) return { content: intact, damage: null, hasLaterEntries: false };
+  if (intact !== null) return { content: intact, damage: null, hasEntriesAfterDamage: false };
   let bytes: Buffer = Buffer.alloc(0);
   try {
     bytes = await readRequiredFile(fs, path);
     const { damage, ...content } = readIntactPart(path, bytes, identity);
     const hasLaterEntries =
       content.tornBytes > 0 && readFragment(name, bytes).entries.size > content.entries.length;
-    return { content, damage, hasLaterEntries };
+    return { content, damage, hasEntriesAfterDamage: hasLaterEntries };
   } catch (error) {
     if (!isCorruptionError(error)) throw error;
-    return { content: null, damage: error, hasLaterEntries: readFragment(name, bytes).entries.size > 0 };
+    return {
+      content: null,
+      damage: error,
+      hasEntriesAfterDamage: readFragment(name, bytes).entries.size > 0,
+    };
   }
 }
 

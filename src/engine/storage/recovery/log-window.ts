@@ -11,7 +11,7 @@ const SLICE_BYTES = 1024 * 1024;
  * Reads the entries that the core needs in memory at a start: those after `commitIndex`, and at least the last one and the last
  * `windowBytes`. `found.entries` has only the membership changes. Rejects with RaftKvError.
  */
-export async function loadWindow(
+export async function loadRecentEntries(
   log: DiskLog,
   directory: string,
   found: RecoveredLog,

@@ -27,13 +27,13 @@ export async function applyOffline(
     for (; result === null; result = machine.resume()) {
       // A standby's full copy is built by one entry, and may not fit into memory.
       if (machine.nextStore !== null) await spillValues();
-      const { blockingValue } = machine;
-      if (blockingValue === null) continue;
-      if (blockingValue.isGivenUp) {
+      const { blockingDamagedValue } = machine;
+      if (blockingDamagedValue === null) continue;
+      if (blockingDamagedValue.isLossAccepted) {
         machine.skipBlockedEntry();
-        return `the transaction in entry ${index} compares ${blockingValue.subject}, which is lost`;
+        return `the transaction in entry ${index} compares ${blockingDamagedValue.valueDescription}, which is lost`;
       }
-      await repairOrMarkLost(machine, blockingValue, spares);
+      await repairOrMarkLost(machine, blockingDamagedValue, spares);
     }
     return null;
   } finally {
@@ -52,6 +52,6 @@ async function repairOrMarkLost(
   for (const bytes of [remains, spare]) if (bytes instanceof Uint8Array) segments.repairValue(damaged, bytes);
   if (damaged.isResolved) return;
   if (remains === null || spare === "unknown") throw damaged;
-  damaged.search = "lost";
-  damaged.isGivenUp = true;
+  damaged.searchState = "lost";
+  damaged.isLossAccepted = true;
 }

@@ -30,7 +30,7 @@ export function restoredInitialState(
     firstVersion = 0,
   }: Pick<ServerIdentity, "clusterId" | "members" | "longIds" | "firstVersion">,
 ): Required<InitialServerState> {
-  const auth = withOwnTokenKey(state.auth, clusterId);
+  const auth = withDerivedTokenKey(state.auth, clusterId);
   // Drop a standby's staged data, because its backup is restored as an ordinary cluster.
   state.store.staged.clear();
   // Choose a cluster version that excludes releases which cannot handle the state's long ids, stamps or limits.
@@ -40,7 +40,7 @@ export function restoredInitialState(
     firstVersion,
     isNew ? LONG_IDS_VERSION : SEGMENTS_VERSION,
     state.lineage?.checksum ? LINEAGE_VERSION : 0,
-    state.store.stamps.stepBack === null ? 0 : BACKWARD_STAMPS_VERSION,
+    state.store.stamps.lastBackwardJump === null ? 0 : BACKWARD_STAMPS_VERSION,
   );
   const clusterInfo = new ClusterInfo(new Map(), [], version, limits);
   return {
@@ -53,7 +53,7 @@ export function restoredInitialState(
  * Derives a token key for the new cluster, the same at all members. Password revisions repeat after a restore, so an
  * old token could otherwise be valid for a different password.
  */
-export function withOwnTokenKey(auth: AuthState, clusterId: string): AuthState {
+export function withDerivedTokenKey(auth: AuthState, clusterId: string): AuthState {
   if (auth.tokenKey === null || auth.tokenKey === NO_TOKEN_KEY) return auth;
   const { revision, users, roles } = auth;
   const tokenKey = createHmac("sha256", auth.tokenKey).update(`cluster ${clusterId}`).digest("base64url");

@@ -1,8 +1,8 @@
 /** Reads the files of a server and decides whether it can start with them. Changes nothing. */
 import type { MemberId } from "../../raft/entry.ts";
 import { configurationsOf } from "../../raft/persistent-state.ts";
-import { ORIGIN } from "../../raft/snapshot-position.ts";
-import { refuseCorrupt } from "./corrupt-mark.ts";
+import { LOG_ORIGIN } from "../../raft/snapshot-position.ts";
+import { throwIfMarkedCorrupt } from "./corrupt-mark.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import {
   RESTORE_COPY_ADVICE,
@@ -19,14 +19,14 @@ import { loadCheckpoint } from "../snapshot/checkpoint-loading.ts";
 import type { OpenSegment } from "../values/value-files.ts";
 import {
   ALL_ENTRIES,
-  lostEndError,
+  lostLogTailError,
   recoverLog,
   readRequiredFile,
   requireKnownTerm,
   type EntryFilter,
   type RecoveredLog,
 } from "./log-recovery.ts";
-import { findLeftOvers, type LeftOvers, describeLeftOvers, keepingReplacedLog } from "./left-overs.ts";
+import { findLeftOvers, type LeftoverFiles, describeLeftOvers, withOldLogFilesKept } from "./left-overs.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 
 /** Startup verifies only this much of the newest values, so that a large store starts quickly. The scrubber checks the rest. */
@@ -39,7 +39,7 @@ export interface ServerContent {
   /** The checkpoint's open segments, which the caller must close. */
   readonly segments: readonly OpenSegment[];
   readonly log: RecoveredLog;
-  readonly leftOvers: LeftOvers;
+  readonly leftOvers: LeftoverFiles;
   /** Log messages that describe the changes which startup makes to the files. */
   readonly repairs: readonly string[];
 }
@@ -57,7 +57,7 @@ export async function readServer(
   keeps: EntryFilter = ALL_ENTRIES,
 ): Promise<ServerContent> {
   const content = await readWithoutSegments(fs, { ...files, serverId }, undefined, keeps);
-  if (content.log.lostEnd !== null) throw lostEndError(content.log.lostEnd);
+  if (content.log.lostEnd !== null) throw lostLogTailError(content.log.lostEnd);
   return withSegments(fs, files, content, verifiedBytes, repairsValues);
 }
 
@@ -75,7 +75,7 @@ export async function withSegments(
   const { directory } = files;
   const segments = await loadCheckpoint(fs, directory, snapshot, numbers, verifiedBytes, repairsValues, true);
   if (segments.every(({ segment }) => segment.damage === null)) return { ...content, segments };
-  const leftOvers = keepingReplacedLog(content.leftOvers);
+  const leftOvers = withOldLogFilesKept(content.leftOvers);
   const repairs = [...new Set([...content.repairs, ...describeLeftOvers(files, leftOvers)])];
   return { ...content, segments, leftOvers, repairs };
 }
@@ -92,12 +92,12 @@ export async function readWithoutSegments(
 ): Promise<Omit<ServerContent, "segments">> {
   const { serverId } = files;
   await requireServer(fs, files, serverId);
-  refuseCorrupt(fs, files, serverId);
+  throwIfMarkedCorrupt(fs, files, serverId);
   const copy = await readStateCopy(fs, files.directory);
   const saved = await readState(fs, files, serverId);
   const state = revise === undefined ? saved : await revise(saved);
   const snapshot = await readSnapshot(fs, files, state);
-  const log = await recoverLog(fs, files, state, snapshot?.info.position ?? ORIGIN, keeps);
+  const log = await recoverLog(fs, files, state, snapshot?.info.position ?? LOG_ORIGIN, keeps);
   const leftOvers = await findLeftOvers(fs, files, state, log);
   if (isOlderThanCopy(state, copy))
     throw corruptFileError(files.stateFile, null, "it is an older copy, and lacks the latest term or vote");

@@ -15,22 +15,22 @@ import type { SegmentSet } from "../../kv/store/segment-set.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 import type { Entry, MemberId } from "../../raft/entry.ts";
 import type { HardState } from "../../raft/hard-state.ts";
-import { ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { LOG_ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { closeSegments } from "../snapshot/checkpoint-loading.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readFormat1Server } from "../legacy/format1-server.ts";
 import { unusableFileError } from "../refusal.ts";
-import { listServers, serverFiles, stateFileServer, type ServerFiles } from "../server-files.ts";
+import { listServers, serverFiles, serverIdOfStateFile, type ServerFiles } from "../server-files.ts";
 import { readSurvivingFiles } from "./surviving-files.ts";
 import { applyOffline } from "./offline-replay.ts";
 import { SpareCopies } from "../rebuild/spare-copies.ts";
-import { hasDamagedState } from "../rebuild/damage.ts";
+import { hasDamagedStateFile } from "../rebuild/damage.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { latestUsers } from "../users-file.ts";
 import type { OpenSegment } from "../values/value-files.ts";
-import type { LeftOvers } from "./left-overs.ts";
+import type { LeftoverFiles } from "./left-overs.ts";
 import type { ServerIdentity } from "../identity.ts";
-import { type RankedFiles, rankSurvivors } from "./survivor-ranking.ts";
+import { type SurvivorRanking, rankSurvivors } from "./survivor-ranking.ts";
 
 export interface StoppedServer {
   readonly files: ServerFiles;
@@ -47,7 +47,7 @@ export interface StoppedServer {
   readonly lostEnd: string | null;
   /** Why the state file was not used; null if it was. */
   readonly stateDamage: string | null;
-  readonly leftOvers: LeftOvers;
+  readonly leftOvers: LeftoverFiles;
   /** Every membership in the server's files, latest first. */
   readonly configurations: readonly Configuration[];
 }
@@ -66,7 +66,7 @@ export async function readStoppedServer(
   const content =
     (await readFormat1Server(fs, files, id)) ?? (await readSurvivingFiles(fs, files, repairsValues));
   const { state, snapshot } = content;
-  const base = snapshot?.info.position ?? ORIGIN;
+  const base = snapshot?.info.position ?? LOG_ORIGIN;
   const [log, segments] = "log" in content ? [content.log.entries, content.segments] : [content.entries, []];
   const entries = log.filter(({ index }) => index > base.index);
   const { index, term } = entries.at(-1) ?? base;
@@ -83,8 +83,8 @@ export async function readStoppedServer(
     segments,
     entries,
     last: { index, term },
-    leftOvers: "log" in content ? content.leftOvers : { names: [], areCovered: true },
-    lostEnd: "log" in content ? (content.log.lostEnd?.what ?? null) : null,
+    leftOvers: "log" in content ? content.leftOvers : { names: [], areSafeToDelete: true },
+    lostEnd: "log" in content ? (content.log.lostEnd?.description ?? null) : null,
     stateDamage: "log" in content ? content.stateDamage : null,
     configurations: configurations.filter(({ length }) => length > 0).toReversed(),
   };
@@ -94,7 +94,7 @@ export async function readStoppedServer(
  * Returns the facts by which the best surviving member is chosen after a loss of quorum. A damaged segment counts as
  * one damaged value.
  */
-export function rankOfStopped({ last, segments, lostEnd, hardState }: StoppedServer): RankedFiles {
+export function rankingFromFiles({ last, segments, lostEnd, hardState }: StoppedServer): SurvivorRanking {
   const damagedValues = segments.filter(({ segment }) => segment.damage !== null).length;
   return { last, damagedValues, mayVote: lostEnd === null && hardState.abstainsUntil === null };
 }
@@ -102,7 +102,7 @@ export function rankOfStopped({ last, segments, lostEnd, hardState }: StoppedSer
 export interface AppliedLog {
   readonly state: KvState;
   /** One message for each transaction that was skipped because it needed a lost value. */
-  readonly leftOut: readonly string[];
+  readonly skippedTransactions: readonly string[];
 }
 
 /**
@@ -118,14 +118,14 @@ export async function applyWholeLog(
   machine.restore(snapshot?.state ?? emptyState(identity));
   const spillValues = async (): Promise<void> => {
     const { segments } = machine.nextStore ?? machine.store;
-    if (segments.needsStorage) await spill(segments);
+    if (segments.hasPendingIo) await spill(segments);
   };
   const spares = new SpareCopies(fs, files, false);
   const leftOut: string[] = [];
   for (const entry of entries) {
     const loss = await applyOffline(machine, entry, spares, spillValues);
     if (loss !== null) leftOut.push(loss);
-    machine.record(entry);
+    machine.addToLineage(entry);
     const unsupported = tooOldError(machine.clusterInfo.version);
     if (unsupported !== null) throw unsupported;
     await spillValues();
@@ -134,7 +134,7 @@ export async function applyWholeLog(
   // users are used.
   const saved = await latestUsers(fs, files.stateDir, identity.clusterId).catch(() => machine.auth);
   const auth = saved.revision > machine.auth.revision ? saved : machine.auth;
-  return { state: { ...machine.state, auth }, leftOut };
+  return { state: { ...machine.state, auth }, skippedTransactions: leftOut };
 }
 
 function emptyState({ firstVersion }: ServerIdentity): KvState {
@@ -149,7 +149,7 @@ function emptyState({ firstVersion }: ServerIdentity): KvState {
 
 /** Returns the servers that have a state file in the directory. */
 export async function serversIn(fs: FileSystem, stateDir: string): Promise<readonly MemberId[]> {
-  return ((await fs.listDirectory(stateDir)) ?? []).flatMap((name) => stateFileServer(name) ?? []);
+  return ((await fs.listDirectory(stateDir)) ?? []).flatMap((name) => serverIdOfStateFile(name) ?? []);
 }
 
 export interface Survivor {
@@ -171,18 +171,18 @@ export async function findSurvivor(
   const ids: MemberId[] = [];
   for (const id of await listServers(fs, stateDir)) {
     const files = serverFiles(stateDir, id);
-    if (fs.exists(files.stateFile) || (await hasDamagedState(fs, files))) ids.push(id);
+    if (fs.exists(files.stateFile) || (await hasDamagedStateFile(fs, files))) ids.push(id);
   }
   if (ids[0] === undefined)
     throw unusableFileError(stateDir, "no server has its files here: there is no server_N.json");
   if (ids.length === 1) return { id: ids[0], unreadable: [] };
-  const found: (RankedFiles & Pick<StoppedServer, "identity">)[] = [];
+  const found: (SurvivorRanking & Pick<StoppedServer, "identity">)[] = [];
   const unreadable: string[] = [];
   for (const id of ids) {
     try {
       const server = await readStoppedServer(fs, stateDir, id, acceptsDamagedValues);
       await closeSegments(server.segments);
-      found.push({ ...rankOfStopped(server), identity: server.identity });
+      found.push({ ...rankingFromFiles(server), identity: server.identity });
     } catch (error) {
       if (!(error instanceof RaftKvError)) throw error;
       unreadable.push(error.message);

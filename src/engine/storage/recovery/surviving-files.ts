@@ -4,22 +4,22 @@
  */
 import { expectedError, isCorruptionError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
 import { termsOf } from "../../raft/persistent-state.ts";
-import { endsBefore, ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { isLessUpToDate, LOG_ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { findCompleteCandidate, type RecoveryCandidate } from "../copies/recovery-candidate.ts";
-import { findCandidateInCopy, findCopy } from "../copies/copied-files.ts";
+import { findCandidateInCopy, detectCopiedFiles } from "../copies/copied-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { hasDamagedState } from "../rebuild/damage.ts";
+import { hasDamagedStateFile } from "../rebuild/damage.ts";
 import { withoutAdvice } from "../refusal.ts";
-import { snapshotIndexOf, STATE_COPY, type ServerFiles } from "../server-files.ts";
+import { snapshotIndexOf, STATE_COPY_FILE, type ServerFiles } from "../server-files.ts";
 import { closeSegments } from "../snapshot/checkpoint-loading.ts";
 import { readStateCopy } from "../state-file.ts";
-import { refuseCorrupt } from "./corrupt-mark.ts";
+import { throwIfMarkedCorrupt } from "./corrupt-mark.ts";
 import { latestState } from "./latest-state.ts";
 import { unreferencedFiles } from "./left-overs.ts";
 import { readSyncedEnd } from "./log-recovery.ts";
 import { readWithoutSegments, withSegments, type ServerContent } from "./server-recovery.ts";
 
-type Content = Omit<ServerContent, "segments">;
+type ContentWithoutSegments = Omit<ServerContent, "segments">;
 
 export interface SurvivingFiles extends ServerContent {
   /** Why the state file was not used; null if it was. */
@@ -35,11 +35,14 @@ export async function readSurvivingFiles(
   files: ServerFiles,
   repairsValues: boolean,
 ): Promise<SurvivingFiles> {
-  const load = async (content: Content, stateDamage: string | null): Promise<SurvivingFiles> => ({
+  const load = async (
+    content: ContentWithoutSegments,
+    stateDamage: string | null,
+  ): Promise<SurvivingFiles> => ({
     ...(await withSegments(fs, files, content, undefined, repairsValues)),
     stateDamage,
   });
-  refuseCorrupt(fs, files, files.serverId);
+  throwIfMarkedCorrupt(fs, files, files.serverId);
   const found = await readWithoutSegments(fs, files)
     .then((content) => load(content, null))
     .catch(expectedError);
@@ -48,9 +51,9 @@ export async function readSurvivingFiles(
     if (lostEnd === null && !hasNewerUnlistedSnapshot(found)) return found;
     const longer =
       (await readFromCandidate(fs, files).catch(nullIfExpected)) ?? (await readLatest(fs, files));
-    if (longer === null || !endsBefore(endOf(found), endOf(longer))) return found;
+    if (longer === null || !isLessUpToDate(lastPosition(found), lastPosition(longer))) return found;
     await closeSegments(found.segments);
-    return load(longer, lostEnd?.what ?? `${files.stateFile}: it does not name the latest snapshot`);
+    return load(longer, lostEnd?.description ?? `${files.stateFile}: it does not name the latest snapshot`);
   }
   if (found.code !== "corruption" && fs.exists(files.stateFile)) throw found;
   const other =
@@ -58,35 +61,35 @@ export async function readSurvivingFiles(
     (await readByStateCopy(fs, files)) ??
     (await readLatest(fs, files));
   if (other === null) throw found;
-  const leftOvers = { names: other.leftOvers.names, areCovered: other.leftOvers.names.length === 0 };
+  const leftOvers = { names: other.leftOvers.names, areSafeToDelete: other.leftOvers.names.length === 0 };
   const why = withoutAdvice(found.message);
   return load({ ...other, leftOvers }, why).catch(async (error: unknown) => {
     // The state file's copy may list a missing segment too. Fall back to the newest files that are readable.
     const latest = isCorruptionError(error) ? await readLatest(fs, files) : null;
-    if (latest === null || endsBefore(endOf(latest), endOf(other))) throw error;
+    if (latest === null || isLessUpToDate(lastPosition(latest), lastPosition(other))) throw error;
     return load(latest, why);
   });
 }
 
 async function findRecoveryCandidate(fs: FileSystem, files: ServerFiles): Promise<RecoveryCandidate | null> {
-  const copy = await findCopy(fs, files);
+  const copy = await detectCopiedFiles(fs, files);
   if (copy !== null) return findCandidateInCopy(fs, files, copy);
-  const state = (await hasDamagedState(fs, files)) ? await readStateCopy(fs, files.directory) : null;
+  const state = (await hasDamagedStateFile(fs, files)) ? await readStateCopy(fs, files.directory) : null;
   if (state?.identity.serverId !== files.serverId) return null;
   return findCompleteCandidate(fs, files.directory, state);
 }
 
-async function readFromCandidate(fs: FileSystem, files: ServerFiles): Promise<Content | null> {
+async function readFromCandidate(fs: FileSystem, files: ServerFiles): Promise<ContentWithoutSegments | null> {
   const candidate = await findRecoveryCandidate(fs, files);
   if (candidate === null) return null;
   const { directory } = files;
-  const { state, snapshot, last, end, entries } = candidate;
-  const synced = (await readSyncedEnd(fs, directory, state)) ?? ORIGIN;
+  const { state, snapshot, last, logEndOffset, entries } = candidate;
+  const synced = (await readSyncedEnd(fs, directory, state)) ?? LOG_ORIGIN;
   const what = `${directory}: the log is readable up to entry ${last.index}, but was synced up to entry ${synced.index}`;
-  const lostEnd = endsBefore(last, synced)
-    ? { path: files.directory, what, acknowledged: null, canBeCut: false }
+  const lostEnd = isLessUpToDate(last, synced)
+    ? { path: files.directory, description: what, lastAcknowledged: null, canBeTruncated: false }
     : null;
-  const base = snapshot?.info.position ?? ORIGIN;
+  const base = snapshot?.info.position ?? LOG_ORIGIN;
   const currentTerm = Math.max(state.hardState.currentTerm, last.term);
   return {
     state: { ...state, hardState: { ...state.hardState, currentTerm } },
@@ -96,45 +99,47 @@ async function readFromCandidate(fs: FileSystem, files: ServerFiles): Promise<Co
       last,
       terms: termsOf({ base, entries }),
       entries,
-      end,
+      end: logEndOffset,
       lostEnd,
       logFiles: [],
       tornBytes: 0,
       paddingBytes: 0,
     },
-    leftOvers: { names: await unreferencedFiles(fs, files, state), areCovered: false },
+    leftOvers: { names: await unreferencedFiles(fs, files, state), areSafeToDelete: false },
     repairs: [],
   };
 }
 
 /** Reads the files that the state file's copy names. Unlike `readFromCandidate`, accepts a damaged log end and short values files. */
-async function readByStateCopy(fs: FileSystem, files: ServerFiles): Promise<Content | null> {
-  const stateFile = `${files.directory}/${STATE_COPY}`;
+async function readByStateCopy(fs: FileSystem, files: ServerFiles): Promise<ContentWithoutSegments | null> {
+  const stateFile = `${files.directory}/${STATE_COPY_FILE}`;
   const content = await readWithoutSegments(fs, { ...files, stateFile }).catch(nullIfExpected);
   // Reject an outdated copy of the state file. It lists log files that were deleted since, which would look like lost
   // entries.
   return content === null || hasNewerUnlistedSnapshot(content) ? null : content;
 }
 
-async function readLatest(fs: FileSystem, files: ServerFiles): Promise<Content | null> {
+async function readLatest(fs: FileSystem, files: ServerFiles): Promise<ContentWithoutSegments | null> {
   const reading = readWithoutSegments(fs, files, async (saved) => {
     const { state, snapshotDamage } = await latestState(fs, files.directory, saved);
     return snapshotDamage === null ? state : saved;
   });
   const content = await reading.catch(nullIfExpected);
-  return content && { ...content, leftOvers: { ...content.leftOvers, areCovered: false } };
+  return content && { ...content, leftOvers: { ...content.leftOvers, areSafeToDelete: false } };
 }
 
 /**
  * Returns whether an unlisted snapshot is ahead of the log. Ignores one at the next index, which an interrupted
  * --force-new-cluster leaves.
  */
-export function hasNewerUnlistedSnapshot(content: Content): boolean {
-  return content.leftOvers.names.some((name) => (snapshotIndexOf(name) ?? 0) > endOf(content).index + 1);
+export function hasNewerUnlistedSnapshot(content: ContentWithoutSegments): boolean {
+  return content.leftOvers.names.some(
+    (name) => (snapshotIndexOf(name) ?? 0) > lastPosition(content).index + 1,
+  );
 }
 
 /** Returns the later of the log's end and the snapshot, because a damaged log may end before its snapshot. */
-function endOf({ snapshot, log }: Content): SnapshotPosition {
-  const base = snapshot?.info.position ?? ORIGIN;
-  return endsBefore(log.last, base) ? base : log.last;
+function lastPosition({ snapshot, log }: ContentWithoutSegments): SnapshotPosition {
+  const base = snapshot?.info.position ?? LOG_ORIGIN;
+  return isLessUpToDate(log.last, base) ? base : log.last;
 }

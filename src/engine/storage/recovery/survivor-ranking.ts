@@ -6,7 +6,7 @@ export interface LogEnd {
   readonly term: number | undefined;
 }
 
-export interface RankedFiles {
+export interface SurvivorRanking {
   /** The last entry that can be read. Entries that a log has lost do not count. */
   readonly last: LogEnd;
   readonly damagedValues: number;
@@ -24,7 +24,7 @@ export function isLessComplete(a: LogEnd, b: LogEnd): boolean {
  * Returns the members of one cluster with the most complete log first. Among equal logs, fewer damaged values come first, and then a
  * member that may vote. Equal members keep their order.
  */
-export function rankSurvivors<T extends RankedFiles>(members: readonly T[]): readonly T[] {
+export function rankSurvivors<T extends SurvivorRanking>(members: readonly T[]): readonly T[] {
   const hasTerms = members.every(({ last }) => last.term !== undefined);
   const endOf = ({ last }: T): LogEnd => (hasTerms ? last : { index: last.index, term: undefined });
   return members.toSorted((a, b) => {
@@ -35,12 +35,12 @@ export function rankSurvivors<T extends RankedFiles>(members: readonly T[]): rea
 }
 
 /** Returns what the status of a running member says about its files. */
-export function rankedFilesOf(status: {
+export function rankingFromStatus(status: {
   readonly lastLogIndex: number;
   readonly lastLogTerm?: number | undefined;
   readonly damagedValues?: number | undefined;
   readonly abstains: boolean;
-}): RankedFiles {
+}): SurvivorRanking {
   return {
     last: { index: status.lastLogIndex, term: status.lastLogTerm },
     damagedValues: status.damagedValues ?? 0,

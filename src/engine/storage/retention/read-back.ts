@@ -3,19 +3,19 @@ import type { SizeAndChecksum } from "../../kv/store/value-segment.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { corruptFileError } from "../refusal.ts";
 import type { StreamedFile } from "../snapshot/snapshot-stream.ts";
-import { openPart, SEGMENT_CHUNK_BYTES } from "../values/segment-reading.ts";
+import { openFilePart, SEGMENT_CHUNK_BYTES } from "../values/segment-reading.ts";
 
-const EMPTY_SUM: SizeAndChecksum = { size: 0, checksum: 0 };
+const EMPTY_FILE_CHECKSUM: SizeAndChecksum = { size: 0, checksum: 0 };
 
 /**
  * Reads newly written segment bytes back once, and verifies their checksums. Until then, a one-member cluster needs its
  * old log files as the only other copy of those values.
  */
-export class ReadBack {
+export class ReadBackVerifier {
   readonly #fs: FileSystem;
   readonly #onError: (path: string, error: unknown) => boolean;
   /** The verified prefix of each file, by path. It stays valid because segments are append-only. */
-  #verified = new Map<string, SizeAndChecksum>();
+  #verifiedPrefixes = new Map<string, SizeAndChecksum>();
 
   /** `onError` returns whether it has marked the file as damaged. */
   constructor(fs: FileSystem, onError: (path: string, error: unknown) => boolean) {
@@ -30,26 +30,26 @@ export class ReadBack {
   async step(files: readonly StreamedFile[]): Promise<boolean> {
     const next = files.find(({ path, sum }) => this.#verifiedPrefixOf(path).size < sum.size);
     if (next === undefined) {
-      this.#verified = new Map(files.map(({ path }) => [path, this.#verifiedPrefixOf(path)]));
+      this.#verifiedPrefixes = new Map(files.map(({ path }) => [path, this.#verifiedPrefixOf(path)]));
       return true;
     }
     try {
-      this.#verified.set(next.path, await this.#readChunk(next));
+      this.#verifiedPrefixes.set(next.path, await this.#readChunk(next));
     } catch (error) {
       if (!this.#onError(next.path, error)) throw error;
-      this.#verified.set(next.path, next.sum);
+      this.#verifiedPrefixes.set(next.path, next.sum);
     }
     return false;
   }
 
   #verifiedPrefixOf(path: string): SizeAndChecksum {
-    return this.#verified.get(path) ?? EMPTY_SUM;
+    return this.#verifiedPrefixes.get(path) ?? EMPTY_FILE_CHECKSUM;
   }
 
   async #readChunk({ path, sum }: StreamedFile): Promise<SizeAndChecksum> {
     const before = this.#verifiedPrefixOf(path);
     const size = Math.min(sum.size, before.size + SEGMENT_CHUNK_BYTES);
-    const { file } = await openPart(this.#fs, path, sum.size);
+    const { file } = await openFilePart(this.#fs, path, sum.size);
     const bytes = await file.read(before.size, size - before.size).finally(() => file.close());
     const checksum = crc32(bytes, before.checksum);
     if (size === sum.size && checksum !== sum.checksum)

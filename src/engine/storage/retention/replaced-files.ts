@@ -42,7 +42,7 @@ export class ReplacedFiles {
   readonly #owner: LogOwner;
   /** The held files, oldest first. */
   #files: readonly (ReplacedFile | OldLogFile)[] = [];
-  #sweeping = Promise.resolve();
+  #pendingSweep = Promise.resolve();
 
   constructor(fs: FileSystem, directory: string, owner: LogOwner) {
     this.#fs = fs;
@@ -97,7 +97,7 @@ export class ReplacedFiles {
 
   /** Takes over a replaced segment or checkpoint file, whose name is never reused. Rejects with file system errors. */
   add(kind: "segment" | "checkpoint", path: string, bytes: number): Promise<void> {
-    return this.#add([{ kind, path, bytes, sinceMs: this.policy.nowMs(), lastIndex: 0 }]);
+    return this.#add([{ kind, path, bytes, replacedAtMs: this.policy.nowMs(), lastIndex: 0 }]);
   }
 
   /**
@@ -106,22 +106,22 @@ export class ReplacedFiles {
    */
   sweep(): Promise<void> {
     const unheld = this.#takeDeletableFiles(this.#files);
-    if (unheld.length > 0) this.#sweeping = this.#sweeping.then(() => this.#deleteAll(unheld));
-    return this.#sweeping;
+    if (unheld.length > 0) this.#pendingSweep = this.#pendingSweep.then(() => this.#deleteAll(unheld));
+    return this.#pendingSweep;
   }
 
   /** Implements Storage.readLog for the entries before the log. */
   async read(from: LogIndex, limits: EntryLimits): Promise<FetchedEntries | null> {
     const file = this.#files.find(({ lastIndex }) => lastIndex >= from);
     if (file === undefined || !("firstIndex" in file) || file.firstIndex > from) return null;
-    file.scanned ??= this.#scanHeld(file);
+    file.scanned ??= this.#scanAndReportDamage(file);
     const logFile = await file.scanned;
     if (logFile === null) return null;
     const through = Math.min(limits.through, file.lastIndex);
     return readEntries(this.#fs, file.path, logFile, from, { ...limits, through });
   }
 
-  async #scanHeld(file: OldLogFile): Promise<LogFile | null> {
+  async #scanAndReportDamage(file: OldLogFile): Promise<LogFile | null> {
     const logFile = await this.#scan(file.name).catch((error: unknown) => {
       file.scanned = undefined;
       throw error;
@@ -131,7 +131,7 @@ export class ReplacedFiles {
   }
 
   async close(): Promise<void> {
-    await this.#sweeping;
+    await this.#pendingSweep;
   }
 
   /**
@@ -171,7 +171,15 @@ export class ReplacedFiles {
 
   #oldLogFile(name: string, lastIndex: LogIndex, bytes: number, sinceMs: number): OldLogFile {
     const firstIndex = firstIndexOfLogFile(name);
-    return { kind: "log", name, path: this.#pathOf(name), firstIndex, lastIndex, bytes, sinceMs };
+    return {
+      kind: "log",
+      name,
+      path: this.#pathOf(name),
+      firstIndex,
+      lastIndex,
+      bytes,
+      replacedAtMs: sinceMs,
+    };
   }
 
   #pathOf(name: string): string {

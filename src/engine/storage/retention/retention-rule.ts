@@ -15,7 +15,7 @@ export interface ReplacedFile {
   readonly path: string;
   readonly bytes: number;
   /** When the file was replaced; -Infinity if that was before this process started. */
-  readonly sinceMs: number;
+  readonly replacedAtMs: number;
   /** The last entry of a log file; 0 for other files. */
   readonly lastIndex: LogIndex;
 }
@@ -26,20 +26,20 @@ export interface RetentionRequest {
    * The consumer's name, for the warning that files it needs were deleted. Null means no warning, for a consumer that
    * is only assumed to exist, such as a running rsync.
    */
-  readonly holder: string | null;
+  readonly consumerName: string | null;
   readonly kinds: readonly ReplacedFile["kind"][];
   /** Selects the needed files: those with entries from `fromIndex` on, or those replaced after `afterMs`. */
-  readonly needs: { readonly fromIndex: LogIndex } | { readonly afterMs: number };
+  readonly neededFiles: { readonly fromIndex: LogIndex } | { readonly afterMs: number };
   /** The most bytes of files to keep for this consumer. The disk budget that all consumers share applies too. */
   readonly maxBytes: number;
   /** Which of the needed files are kept if they exceed the size limits. */
-  readonly ifTooLarge: "none" | "oldest" | "newest";
+  readonly keepWhenOverBudget: "none" | "oldest" | "newest";
 }
 
 export interface RetentionDecision {
   readonly toDelete: readonly ReplacedFile[];
   /** The consumers that still need a file in `toDelete`. */
-  readonly dropped: readonly RetentionRequest[];
+  readonly unmetRequests: readonly RetentionRequest[];
 }
 
 /** Decides which replaced files to delete. `files` must be ordered oldest first. */
@@ -51,23 +51,27 @@ export function applyRetentionRule(
   const kept = new Set<ReplacedFile>();
   for (const hold of holds) {
     const needed = files.filter((file) => isNeeded(file, hold));
-    const ordered = hold.ifTooLarge === "newest" ? needed.toReversed() : needed;
-    const fitting = fittingFiles(ordered, hold.maxBytes, kept, budgetBytes);
-    if (fitting.length === needed.length || hold.ifTooLarge !== "none")
+    const ordered = hold.keepWhenOverBudget === "newest" ? needed.toReversed() : needed;
+    const fitting = filesWithinBudget(ordered, hold.maxBytes, kept, budgetBytes);
+    if (fitting.length === needed.length || hold.keepWhenOverBudget !== "none")
       for (const file of fitting) kept.add(file);
   }
   const toDelete = files.filter((file) => !kept.has(file));
-  return { toDelete, dropped: holds.filter((hold) => toDelete.some((file) => isNeeded(file, hold))) };
+  return { toDelete, unmetRequests: holds.filter((hold) => toDelete.some((file) => isNeeded(file, hold))) };
 }
 
-function isNeeded({ kind, lastIndex, sinceMs }: ReplacedFile, { kinds, needs }: RetentionRequest): boolean {
+function isNeeded(
+  { kind, lastIndex, replacedAtMs }: ReplacedFile,
+  { kinds, neededFiles }: RetentionRequest,
+): boolean {
   return (
-    kinds.includes(kind) && ("fromIndex" in needs ? lastIndex >= needs.fromIndex : sinceMs > needs.afterMs)
+    kinds.includes(kind) &&
+    ("fromIndex" in neededFiles ? lastIndex >= neededFiles.fromIndex : replacedAtMs > neededFiles.afterMs)
   );
 }
 
 /** Returns the longest prefix of `files` that fits into `maxBytes`, and that together with `kept` fits into `budgetBytes`. */
-function fittingFiles(
+function filesWithinBudget(
   files: readonly ReplacedFile[],
   maxBytes: number,
   kept: ReadonlySet<ReplacedFile>,

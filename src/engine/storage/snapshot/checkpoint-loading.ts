@@ -7,21 +7,21 @@ import {
   BlockingReader,
   type FilePart,
   loadSegment,
-  openPart,
+  openFilePart,
   spoolFileOf,
   verifyPart,
 } from "../values/segment-reading.ts";
 import { valueFileName } from "../server-files.ts";
 import type { SnapshotContent } from "../storage.ts";
 import type { MovableFile, OpenSegment } from "../values/value-files.ts";
-import { needsReplacement } from "../read-outcome.ts";
+import { isDamagedOrUnreadable } from "../read-outcome.ts";
 import { isCorruptionError, RaftKvError } from "../../../base/errors.ts";
 
 /**
  * The stand-in for a missing values file. Reads fail with an I/O error instead of reporting damage, because an operator
  * may put the file back.
  */
-const NO_FILE: ReadFile = {
+const MISSING_FILE_STUB: ReadFile = {
   size: 0,
   read: async () => new Uint8Array(0),
   readInto() {
@@ -37,7 +37,7 @@ const NO_FILE: ReadFile = {
  */
 interface SegmentSource {
   /** Whether the keys files are closed after loading. Otherwise the store keeps reading them. */
-  readonly closesKeys: boolean;
+  readonly closesKeysFiles: boolean;
   keys(info: SegmentInfo, at: number): Promise<FilePart>;
   /** Opens a segment's values. The source may verify them now, or leave that to later reads. */
   values(info: SegmentInfo, at: number, segment: ValueSegment): Promise<MovableFile>;
@@ -58,8 +58,8 @@ export async function loadSegments(
     loadSegment(store, info, historyStart, keys);
   for (const [at, info] of segments.entries()) {
     const keys = await source.keys(info, at);
-    const segment = await load(info, keys).finally(() => (source.closesKeys ? keys.file.close() : null));
-    if (!source.closesKeys) segment.keys.file = spoolFileOf(keys);
+    const segment = await load(info, keys).finally(() => (source.closesKeysFiles ? keys.file.close() : null));
+    if (!source.closesKeysFiles) segment.keys.file = spoolFileOf(keys);
     segment.values.file = await source.values(info, at, segment);
   }
   unsorted?.sortInto(store.index);
@@ -97,22 +97,24 @@ export async function loadCheckpoint(
   const opened: OpenSegment[] = [];
   let laterBytes = segments.reduce((sum, { values }) => sum + values.size, 0);
   const source: SegmentSource = {
-    closesKeys: true,
+    closesKeysFiles: true,
     keys: (info, at) =>
-      openPart(fs, `${directory}/${valueFileName(numbers[at] ?? 0, "keys")}`, info.keys.size),
+      openFilePart(fs, `${directory}/${valueFileName(numbers[at] ?? 0, "keys")}`, info.keys.size),
     async values(info, at, segment) {
       const number = numbers[at] ?? 0;
       const valuesPath = `${directory}/${valueFileName(number, "values")}`;
       const mark = (error: unknown): void => {
-        if (!repairsValues || !needsReplacement(error)) throw error;
+        if (!repairsValues || !isDamagedOrUnreadable(error)) throw error;
         segment.markDamaged(error.message);
       };
-      const values = await openPart(fs, valuesPath, info.values.size, true).catch(async (error: unknown) => {
-        if (!isCorruptionError(error)) throw error;
-        mark(error);
-        const rest = await fs.openRead(valuesPath, true);
-        return { path: valuesPath, file: rest ?? NO_FILE, start: 0 };
-      });
+      const values = await openFilePart(fs, valuesPath, info.values.size, true).catch(
+        async (error: unknown) => {
+          if (!isCorruptionError(error)) throw error;
+          mark(error);
+          const rest = await fs.openRead(valuesPath, true);
+          return { path: valuesPath, file: rest ?? MISSING_FILE_STUB, start: 0 };
+        },
+      );
       opened.push({ number, segment, values });
       if (laterBytes <= verifiedBytes) await verify(values, info.values).catch(mark);
       laterBytes -= info.values.size;

@@ -8,9 +8,9 @@ import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { closeSegments } from "./checkpoint-loading.ts";
 import { closeOnError, type FileSystem, type FileLock } from "../fs/file-system.ts";
 import { unusableFileError } from "../refusal.ts";
-import { verifiedChunks, openPart, SEGMENT_CHUNK_BYTES } from "../values/segment-reading.ts";
+import { verifiedChunks, openFilePart, SEGMENT_CHUNK_BYTES } from "../values/segment-reading.ts";
 import { serverFiles, valueFileName } from "../server-files.ts";
-import { encodeEnd, encodeSection, encodeSnapshotHeader } from "./snapshot-file.ts";
+import { encodeSnapshotTrailer, encodeSection, encodeSnapshotHeader } from "./snapshot-file.ts";
 import { applyWholeLog, readStoppedServer, type StoppedServer } from "../recovery/stopped-server.ts";
 
 export interface DirectoryBackup extends AsyncDisposable {
@@ -44,7 +44,7 @@ export async function openDirectoryBackup(
       throw unusableFileError(server.files.stateFile, `server ${id} has no data yet`);
     const { state } = await applyWholeLog(fs, server);
     // A backup must be complete. Only --force-new-cluster accepts a lost value.
-    const [lost] = state.store.segments.damaged.missing.values();
+    const [lost] = state.store.segments.damaged.unrepaired.values();
     if (lost !== undefined) throw lost;
     return {
       clusterId: server.identity.clusterId,
@@ -52,7 +52,7 @@ export async function openDirectoryBackup(
       keys: state.store.size,
       lostEnd: server.lostEnd,
       stateDamage: server.stateDamage,
-      chunks: () => chunksOf(fs, server, state),
+      chunks: () => encodeBackupChunks(fs, server, state),
       [Symbol.asyncDispose]: close,
     };
   });
@@ -70,7 +70,11 @@ async function lockIfPossible(fs: FileSystem, stateDir: string, id: MemberId): P
   );
 }
 
-async function* chunksOf(fs: FileSystem, server: StoppedServer, state: KvState): AsyncGenerator<Uint8Array> {
+async function* encodeBackupChunks(
+  fs: FileSystem,
+  server: StoppedServer,
+  state: KvState,
+): AsyncGenerator<Uint8Array> {
   const { clusterId, serverId: id } = server.identity;
   const header = encodeSnapshotHeader({
     clusterId,
@@ -88,7 +92,7 @@ async function* chunksOf(fs: FileSystem, server: StoppedServer, state: KvState):
       [sections, checksum] = [sections + 1, crc32(line, checksum)];
       yield line;
     }
-    yield encodeEnd(sections, checksum);
+    yield encodeSnapshotTrailer(sections, checksum);
     for (const segment of frozen.segments ?? []) {
       for (const part of SEGMENT_PARTS) yield* segmentChunks(fs, server, segment, part);
     }
@@ -107,7 +111,7 @@ async function* segmentChunks(
   const { size } = info[part];
   const filed = segments.find((each) => each.segment === segment);
   if (filed !== undefined) {
-    const source = await openPart(fs, `${files.directory}/${valueFileName(filed.number, part)}`, size);
+    const source = await openFilePart(fs, `${files.directory}/${valueFileName(filed.number, part)}`, size);
     try {
       return yield* verifiedChunks(source, info[part], SEGMENT_CHUNK_BYTES);
     } finally {

@@ -20,7 +20,7 @@ export interface SnapshotDestination {
 
 /** A file of a segment that has to be received, and where it begins in the stream. */
 interface ExpectedFile extends StreamedFile {
-  readonly start: number;
+  readonly streamOffset: number;
 }
 
 /**
@@ -30,7 +30,7 @@ interface ExpectedFile extends StreamedFile {
 export class IncomingSnapshotFile implements IncomingSnapshot {
   readonly info: SnapshotInfo;
   /** The local file numbers of the segments, in checkpoint order. */
-  readonly numbers: number[] = [];
+  readonly segmentNumbers: number[] = [];
   readonly release: () => Promise<void>;
   readonly #destination: SnapshotDestination;
   readonly #file: DraftFile;
@@ -38,15 +38,15 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
   /** The parsed snapshot file; null until it has been received completely. */
   #content: SnapshotContent | null = null;
   /** The files still to be received, as a stack with the next one at the end. */
-  readonly #expected: ExpectedFile[] = [];
-  #current: { readonly file: DraftFile; readonly check: ChecksumVerifier } | null = null;
-  #loaded: readonly OpenSegment[] = [];
+  readonly #remainingFiles: ExpectedFile[] = [];
+  #currentFile: { readonly file: DraftFile; readonly check: ChecksumVerifier } | null = null;
+  #loadedSegments: readonly OpenSegment[] = [];
 
   private constructor(to: SnapshotDestination, info: SnapshotInfo, file: DraftFile) {
     this.info = info;
     this.#destination = to;
     this.#file = file;
-    this.release = to.valueFiles.retainSegments(this.numbers);
+    this.release = to.valueFiles.retainSegments(this.segmentNumbers);
   }
 
   /** Starts the file at `path`. Rejects with RaftKvError "io" or "diskFull". */
@@ -73,8 +73,10 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
 
   get size(): number {
     if (this.#content === null) return this.#file.size;
-    const next = this.#expected.at(-1);
-    return next === undefined ? this.info.totalBytes : next.start + (this.#current?.check.size ?? 0);
+    const next = this.#remainingFiles.at(-1);
+    return next === undefined
+      ? this.info.totalBytes
+      : next.streamOffset + (this.#currentFile?.check.size ?? 0);
   }
 
   async append(data: Uint8Array): Promise<void> {
@@ -82,39 +84,39 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
     if (start + data.length > this.info.totalBytes)
       throw corruptFileError(this.path, null, "it is longer than announced");
     if (this.#content === null) {
-      await this.#file.append(data.subarray(0, this.#endDetector.take(data)));
-      if (!this.#endDetector.isReached) return;
+      await this.#file.append(data.subarray(0, this.#endDetector.consume(data)));
+      if (!this.#endDetector.hasReachedEnd) return;
       await this.#loadSnapshotFile();
     }
-    for (let next = this.#expected.at(-1); next !== undefined; next = this.#expected.at(-1)) {
+    for (let next = this.#remainingFiles.at(-1); next !== undefined; next = this.#remainingFiles.at(-1)) {
       const from = this.size - start;
       if (from >= data.length && next.sum.size > 0) return;
-      const { file, check } = (this.#current ??= {
+      const { file, check } = (this.#currentFile ??= {
         file: await DraftFile.create(this.#destination.fs, next.path),
         check: new ChecksumVerifier(next.path, next.sum),
       });
-      const bytes = data.subarray(from, from + check.missingBytes);
+      const bytes = data.subarray(from, from + check.remainingBytes);
       check.add(bytes);
       if (bytes.length > 0) await file.append(bytes);
-      if (check.missingBytes > 0) return;
+      if (check.remainingBytes > 0) return;
       await file.finish();
-      this.#current = null;
-      this.#expected.pop();
+      this.#currentFile = null;
+      this.#remainingFiles.pop();
     }
   }
 
   async finish(): Promise<SnapshotContent> {
     const { fs, directory, valueFiles } = this.#destination;
     if (this.#content === null) throw corruptFileError(this.path, null, "the file is empty or cut short");
-    this.#loaded = await loadCheckpoint(fs, directory, this.#content, this.numbers, 0);
-    valueFiles.adopt(this.#loaded);
+    this.#loadedSegments = await loadCheckpoint(fs, directory, this.#content, this.segmentNumbers, 0);
+    valueFiles.adopt(this.#loadedSegments);
     return this.#content;
   }
 
   async abandon(): Promise<void> {
-    await this.#current?.file.abandon();
+    await this.#currentFile?.file.abandon();
     await this.#file.abandon();
-    await this.#destination.valueFiles.discard(this.#loaded.map(({ segment }) => segment));
+    await this.#destination.valueFiles.discard(this.#loadedSegments.map(({ segment }) => segment));
     await this.release();
   }
 
@@ -136,15 +138,19 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
     const { valueFiles } = this.#destination;
     let start = this.#file.size;
     for (const info of segments) {
-      const found = valueFiles.find(info);
+      const found = valueFiles.findIdenticalSegment(info);
       const number = found ?? valueFiles.allocateSegmentNumber();
-      this.numbers.push(number);
+      this.segmentNumbers.push(number);
       for (const part of SEGMENT_PARTS) {
         if (found === null)
-          this.#expected.push({ path: valueFiles.pathOf(number, part), sum: info[part], start });
+          this.#remainingFiles.push({
+            path: valueFiles.pathOf(number, part),
+            sum: info[part],
+            streamOffset: start,
+          });
         start += info[part].size;
       }
     }
-    this.#expected.reverse();
+    this.#remainingFiles.reverse();
   }
 }

@@ -21,11 +21,11 @@ import type { Configuration } from "../../raft/configuration.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { checksumText, decodeTextRecord, encodeTextRecord } from "../text-record.ts";
-import { corruptFileError, unusableFileError, wrongFormat } from "../refusal.ts";
-import { FORMAT } from "../server-files.ts";
+import { corruptFileError, unusableFileError, wrongFormatError } from "../refusal.ts";
+import { BASE_FILE_FORMAT } from "../server-files.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { snapshotInfoOf } from "./snapshot-stream.ts";
-import { formatOf, NEWEST_FORMAT } from "../raised-format.ts";
+import { fileFormatForVersion, NEWEST_FORMAT } from "../raised-format.ts";
 import { lazyShape } from "../../../base/shapes/lazy-shape.ts";
 
 export interface SnapshotHeader {
@@ -65,9 +65,9 @@ export type SnapshotPart =
 const MAX_LINE_BYTES = 64 * 1024 * 1024;
 const CHUNK_BYTES = 256 * 1024;
 const NEWLINE = 0x0a;
-const END = '{"end":';
-/** The offset of `END` in the last line, after the checksum and a space. */
-const END_MARKER_OFFSET = 9;
+const TRAILER_PREFIX = '{"end":';
+/** The offset of `TRAILER_PREFIX` in the last line, after the checksum and a space. */
+const TRAILER_PREFIX_OFFSET = 9;
 
 export function encodeSnapshotHeader({
   clusterId,
@@ -75,7 +75,7 @@ export function encodeSnapshotHeader({
   configuration,
   version = FIRST_VERSION,
 }: SnapshotHeader): Buffer {
-  const format = formatOf(version);
+  const format = fileFormatForVersion(version);
   return encodeTextRecord(JSON.stringify({ format, clusterId, position, configuration }));
 }
 
@@ -84,7 +84,7 @@ export function encodeSection(section: string): Buffer {
 }
 
 /** Returns the last line. `checksum` is the CRC-32 of all lines before it. */
-export function encodeEnd(sections: number, checksum: number): Buffer {
+export function encodeSnapshotTrailer(sections: number, checksum: number): Buffer {
   return encodeTextRecord(JSON.stringify({ end: { sections, checksum: checksumText(checksum) } }));
 }
 
@@ -153,25 +153,28 @@ export async function loadSnapshot(
 export class SnapshotEndDetector {
   /** The beginning of the current line. */
   #linePrefix = "";
-  #isReached = false;
+  #hasReachedEnd = false;
 
-  get isReached(): boolean {
-    return this.#isReached;
+  get hasReachedEnd(): boolean {
+    return this.#hasReachedEnd;
   }
 
   /** Consumes the next chunk of the stream. Returns how many of its bytes belong to the snapshot file. */
-  take(bytes: Uint8Array): number {
+  consume(bytes: Uint8Array): number {
     const chunk = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
     let at = 0;
-    while (!this.#isReached && at < chunk.length) {
+    while (!this.#hasReachedEnd && at < chunk.length) {
       const end = chunk.indexOf(NEWLINE, at) + 1;
       this.#linePrefix += chunk.toString(
         "latin1",
         at,
-        Math.min(end || chunk.length, at + END_MARKER_OFFSET + END.length - this.#linePrefix.length),
+        Math.min(
+          end || chunk.length,
+          at + TRAILER_PREFIX_OFFSET + TRAILER_PREFIX.length - this.#linePrefix.length,
+        ),
       );
       if (end === 0) return chunk.length;
-      [this.#isReached, this.#linePrefix, at] = [this.#linePrefix.endsWith(END), "", end];
+      [this.#hasReachedEnd, this.#linePrefix, at] = [this.#linePrefix.endsWith(TRAILER_PREFIX), "", end];
     }
     return at;
   }
@@ -197,8 +200,8 @@ export async function* decodeSnapshot(
     }
     if (offset === 0) {
       yield { kind: "header", header: decodeHeader(path, json) };
-    } else if (json.startsWith(END)) {
-      if (!encodeEnd(sections, checksum).equals(line)) {
+    } else if (json.startsWith(TRAILER_PREFIX)) {
+      if (!encodeSnapshotTrailer(sections, checksum).equals(line)) {
         throw corruptFileError(path, offset, "lines before this one are missing, repeated or swapped");
       }
       isComplete = true;
@@ -214,8 +217,9 @@ export async function* decodeSnapshot(
 /** Parses and fully validates the header, because any client that knows the protocol can send a snapshot. */
 function decodeHeader(path: string, json: string): SnapshotHeader {
   const value = jsonOrNull(json);
-  const format = formatShape().safeParse(value).data?.format ?? FORMAT;
-  if (format < FORMAT || format > NEWEST_FORMAT) throw wrongFormat(path, format, NEWEST_FORMAT);
+  const format = formatShape().safeParse(value).data?.format ?? BASE_FILE_FORMAT;
+  if (format < BASE_FILE_FORMAT || format > NEWEST_FORMAT)
+    throw wrongFormatError(path, format, NEWEST_FORMAT);
   const header = headerShape().safeParse(value);
   if (!header.success) throw corruptFileError(path, 0, "this is not the header of a snapshot");
   return header.data;

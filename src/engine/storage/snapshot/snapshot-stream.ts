@@ -8,7 +8,7 @@ import { RaftKvError } from "../../../base/errors.ts";
 import { SEGMENT_PARTS, type SizeAndChecksum, type SegmentInfo } from "../../kv/store/value-segment.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { openPart, ChecksumVerifier, type FilePart } from "../values/segment-reading.ts";
+import { openFilePart, ChecksumVerifier, type FilePart } from "../values/segment-reading.ts";
 import { checksumText } from "../text-record.ts";
 
 /** Identifies a snapshot, including its segments. Two snapshots with equal info have the same content. */
@@ -55,7 +55,11 @@ export class SnapshotStream implements SnapshotSource {
   readonly #onDamage: (path: string, error: unknown) => void;
   readonly #onSnapshotFileDamaged: () => Promise<void>;
   readonly #snapshotFileVerifier: ChecksumVerifier;
-  #open: { readonly number: number; readonly part: FilePart; readonly check: ChecksumVerifier } | null = null;
+  #currentFile: {
+    readonly number: number;
+    readonly part: FilePart;
+    readonly check: ChecksumVerifier;
+  } | null = null;
   #lastRead: Promise<unknown> = Promise.resolve();
 
   /**
@@ -117,15 +121,15 @@ export class SnapshotStream implements SnapshotSource {
   ): Promise<Uint8Array> {
     if (number === 0) return this.#readSnapshotFile(from, length);
     try {
-      if (this.#open?.number !== number) {
+      if (this.#currentFile?.number !== number) {
         await this.#closeCurrentFile();
-        this.#open = {
+        this.#currentFile = {
           number,
-          part: await openPart(this.#fs, path, sum.size),
+          part: await openFilePart(this.#fs, path, sum.size),
           check: new ChecksumVerifier(path, sum),
         };
       }
-      const { part, check } = this.#open;
+      const { part, check } = this.#currentFile;
       const bytes = await part.file.read(from, length);
       if (check.size === from) check.add(bytes);
       return bytes;
@@ -147,8 +151,8 @@ export class SnapshotStream implements SnapshotSource {
   }
 
   async #closeCurrentFile(): Promise<void> {
-    const open = this.#open;
-    this.#open = null;
+    const open = this.#currentFile;
+    this.#currentFile = null;
     await open?.part.file.close();
   }
 }

@@ -4,15 +4,20 @@ import { defined } from "../../../base/assert.ts";
 import { DraftFile } from "../fs/draft-file.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import type { SizeAndChecksum } from "../../kv/store/value-segment.ts";
-import { encodeEnd, encodeSnapshotHeader, encodeSection, type SnapshotHeader } from "./snapshot-file.ts";
+import {
+  encodeSnapshotTrailer,
+  encodeSnapshotHeader,
+  encodeSection,
+  type SnapshotHeader,
+} from "./snapshot-file.ts";
 
 /** Writes a snapshot file (snapshot-file.ts) of this server's own state. Its methods are those of SnapshotWriter. */
 export class SnapshotFileWriter {
   readonly #file: DraftFile;
-  #sections = 0;
+  #sectionCount = 0;
   /** The CRC-32 of all bytes written so far. */
   #checksum = 0;
-  #sum: SizeAndChecksum | null = null;
+  #sizeAndChecksum: SizeAndChecksum | null = null;
 
   private constructor(file: DraftFile) {
     this.#file = file;
@@ -31,19 +36,19 @@ export class SnapshotFileWriter {
   }
 
   /** The size and checksum of the finished file. */
-  get sum(): SizeAndChecksum {
-    return defined(this.#sum, "the snapshot is finished");
+  get sizeAndChecksum(): SizeAndChecksum {
+    return defined(this.#sizeAndChecksum, "the snapshot is finished");
   }
 
   async append(section: string): Promise<void> {
     await this.#write(encodeSection(section));
-    this.#sections += 1;
+    this.#sectionCount += 1;
   }
 
   async finish(): Promise<void> {
-    await this.#write(encodeEnd(this.#sections, this.#checksum));
+    await this.#write(encodeSnapshotTrailer(this.#sectionCount, this.#checksum));
     await this.#file.finish();
-    this.#sum = { size: this.#file.size, checksum: this.#checksum };
+    this.#sizeAndChecksum = { size: this.#file.size, checksum: this.#checksum };
   }
 
   abandon(): Promise<void> {

@@ -1,5 +1,5 @@
 import type { FileSystem } from "../fs/file-system.ts";
-import { openPart, SEGMENT_CHUNK_BYTES, ChecksumVerifier } from "./segment-reading.ts";
+import { openFilePart, SEGMENT_CHUNK_BYTES, ChecksumVerifier } from "./segment-reading.ts";
 import type { StreamedFile } from "../snapshot/snapshot-stream.ts";
 
 /** Reads the files of all segments a chunk at a time, to find damage in data that no client reads. */
@@ -28,11 +28,11 @@ export class Scrubber {
       const check = (this.#verifier ??= new ChecksumVerifier(next.path, next.sum));
       try {
         if (named.some(({ path }) => path === next.path)) {
-          const { file } = await openPart(this.#fs, next.path, next.sum.size);
-          const length = Math.min(left, check.missingBytes);
+          const { file } = await openFilePart(this.#fs, next.path, next.sum.size);
+          const length = Math.min(left, check.remainingBytes);
           left -= length;
           check.add(await file.read(check.size, length).finally(() => file.close()));
-          if (check.missingBytes > 0) break;
+          if (check.remainingBytes > 0) break;
         }
       } catch (error) {
         if (!this.#onError(next.path, error)) throw error;

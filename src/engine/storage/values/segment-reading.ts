@@ -25,7 +25,7 @@ export interface FilePart {
  * Opens a file for reading, and passes `staysOnDisk` to `openRead`. Rejects with RaftKvError "corruption" if the file
  * is missing or shorter than `size`.
  */
-export async function openPart(
+export async function openFilePart(
   fs: FileSystem,
   path: string,
   size: number,
@@ -41,30 +41,30 @@ export async function openPart(
 /** Verifies a file's size and checksum incrementally. */
 export class ChecksumVerifier {
   readonly #path: string;
-  readonly #sum: SizeAndChecksum;
+  readonly #expectedFile: SizeAndChecksum;
   #size = 0;
   #checksum = 0;
 
   constructor(path: string, sum: SizeAndChecksum) {
     this.#path = path;
-    this.#sum = sum;
+    this.#expectedFile = sum;
   }
 
   get size(): number {
     return this.#size;
   }
 
-  get missingBytes(): number {
-    return this.#sum.size - this.#size;
+  get remainingBytes(): number {
+    return this.#expectedFile.size - this.#size;
   }
 
   /** Adds the next chunk. Throws RaftKvError "corruption" if the file ends early, or if the final checksum is wrong. */
   add(bytes: Uint8Array): void {
-    if (bytes.length === 0 && this.missingBytes > 0)
+    if (bytes.length === 0 && this.remainingBytes > 0)
       throw corruptFileError(this.#path, null, "the file is cut short");
     this.#size += bytes.length;
     this.#checksum = crc32(bytes, this.#checksum);
-    if (this.missingBytes === 0 && this.#checksum !== this.#sum.checksum) {
+    if (this.remainingBytes === 0 && this.#checksum !== this.#expectedFile.checksum) {
       throw corruptFileError(this.#path, null, "the checksum does not match");
     }
   }
@@ -76,8 +76,8 @@ export async function* verifiedChunks(
   sum: SizeAndChecksum,
   maxBytes: number,
 ): AsyncGenerator<Buffer> {
-  for (const check = new ChecksumVerifier(path, sum); check.missingBytes > 0;) {
-    const chunk = await file.read(start + check.size, Math.min(maxBytes, check.missingBytes));
+  for (const check = new ChecksumVerifier(path, sum); check.remainingBytes > 0;) {
+    const chunk = await file.read(start + check.size, Math.min(maxBytes, check.remainingBytes));
     check.add(chunk);
     yield Buffer.from(chunk.buffer, chunk.byteOffset, chunk.length);
   }
@@ -104,7 +104,7 @@ export async function loadSegment(
     const bytes = rest.length === 0 ? chunk : Buffer.concat([rest, chunk]);
     rest = bytes.subarray(addRecords(loader, bytes, keys));
   }
-  return loadedSegment(loader, rest.length, keys);
+  return finishSegmentLoad(loader, rest.length, keys);
 }
 
 /**
@@ -117,7 +117,7 @@ export class BlockingReader {
   /** Loads a segment's keys: the synchronous form of `loadSegment`. */
   load(loader: SegmentLoader, keys: FilePart, sum: SizeAndChecksum): ValueSegment {
     let restBytes = 0;
-    for (const check = new ChecksumVerifier(keys.path, sum); check.missingBytes > 0;) {
+    for (const check = new ChecksumVerifier(keys.path, sum); check.remainingBytes > 0;) {
       if (restBytes === this.#buffer.length) this.#buffer = Buffer.concat([this.#buffer], 2 * restBytes);
       const end = this.#read(keys, check, restBytes);
       restBytes = this.#buffer.copy(
@@ -127,12 +127,12 @@ export class BlockingReader {
         end,
       );
     }
-    return loadedSegment(loader, restBytes, keys);
+    return finishSegmentLoad(loader, restBytes, keys);
   }
 
   /** Verifies a checksum: the synchronous form of `verifyPart`. */
   verify(part: FilePart, sum: SizeAndChecksum): void {
-    for (const check = new ChecksumVerifier(part.path, sum); check.missingBytes > 0;)
+    for (const check = new ChecksumVerifier(part.path, sum); check.remainingBytes > 0;)
       this.#read(part, check, 0);
   }
 
@@ -140,7 +140,7 @@ export class BlockingReader {
   #read({ file, start }: FilePart, check: ChecksumVerifier, at: number): number {
     const buffer = this.#buffer;
     const end =
-      at + file.readInto(buffer, at, Math.min(buffer.length - at, check.missingBytes), start + check.size);
+      at + file.readInto(buffer, at, Math.min(buffer.length - at, check.remainingBytes), start + check.size);
     check.add(buffer.subarray(at, end));
     return end;
   }
@@ -153,7 +153,7 @@ function addRecords(loader: SegmentLoader, bytes: Buffer, keys: FilePart): numbe
   return used;
 }
 
-function loadedSegment(loader: SegmentLoader, restBytes: number, keys: FilePart): ValueSegment {
+function finishSegmentLoad(loader: SegmentLoader, restBytes: number, keys: FilePart): ValueSegment {
   if (restBytes > 0 || !loader.isComplete) throw segmentMismatchError(keys);
   return loader.segment;
 }
@@ -174,7 +174,7 @@ export function spoolFileOf({ path, file, start }: FilePart): SpoolFile {
       }
       if (count < length) throw corruptFileError(path, start + offset + count, "the file is cut short");
     },
-    damaged(offset) {
+    throwCorruption(offset) {
       throw corruptFileError(path, start + offset, "a value is damaged");
     },
   };

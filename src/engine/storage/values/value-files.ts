@@ -6,7 +6,7 @@
  * They are set aside instead if they were collected without a copy of each value (rule P15).
  */
 import { assert } from "../../../base/assert.ts";
-import { holdSegments, type FrozenSegment } from "../../kv/store/frozen-store.ts";
+import { keepSegmentsOpen, type FrozenSegment } from "../../kv/store/frozen-store.ts";
 import type { SegmentSet } from "../../kv/store/segment-set.ts";
 import type { SpoolFile } from "../../kv/store/spool.ts";
 import {
@@ -18,9 +18,15 @@ import {
 import { DraftFile } from "../fs/draft-file.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { GrowingFile } from "./growing-file.ts";
-import { openPart, SEGMENT_CHUNK_BYTES, spoolFileOf, type FilePart, verifyPart } from "./segment-reading.ts";
+import {
+  openFilePart,
+  SEGMENT_CHUNK_BYTES,
+  spoolFileOf,
+  type FilePart,
+  verifyPart,
+} from "./segment-reading.ts";
 import { valueFileName } from "../server-files.ts";
-import { needsReplacement, tryRead } from "../read-outcome.ts";
+import { isDamagedOrUnreadable, tryRead } from "../read-outcome.ts";
 import { removeFile } from "../fs/removal.ts";
 import type { ReplacedFiles } from "../retention/replaced-files.ts";
 
@@ -46,7 +52,7 @@ export class ValueFiles {
   readonly #fs: FileSystem;
   readonly #directory: string;
   readonly #segmentFiles = new Map<ValueSegment, SegmentFiles>();
-  readonly #replaced: ReplacedFiles | undefined;
+  readonly #replacedFiles: ReplacedFiles | undefined;
   readonly #segmentNumbersOnDisk: Set<number>;
   readonly #setAside: ((names: readonly string[]) => Promise<unknown>) | null;
   /**
@@ -55,12 +61,12 @@ export class ValueFiles {
    */
   readonly #segmentsWithLostValues = new Set<number>();
   /** The numbers of closed segments that were damaged. The state file names them until the next checkpoint. */
-  readonly #damaged = new Set<number>();
+  readonly #damagedSegmentNumbers = new Set<number>();
   /** The sizes of closed segments whose files are not deleted yet, by segment number. */
   readonly #closedSegmentSizes = new Map<number, Record<SegmentPart, number>>();
   #segmentsInStateFile: readonly number[];
   readonly #deletionGuards = new Set<{ readonly numbers: readonly number[] }>();
-  #nextNumber: number;
+  #nextSegmentNumber: number;
   #needsDirectorySync = false;
   /** The tail of the queue that serializes file operations. It never rejects. */
   #queueTail: Promise<unknown> = Promise.resolve();
@@ -73,13 +79,13 @@ export class ValueFiles {
     setAside: ((names: readonly string[]) => Promise<unknown>) | null = null,
     replaced?: ReplacedFiles,
   ) {
-    this.#replaced = replaced;
+    this.#replacedFiles = replaced;
     this.#setAside = setAside;
     this.#fs = fs;
     this.#directory = directory;
     this.#segmentsInStateFile = named.map(({ number }) => number);
     this.#segmentNumbersOnDisk = new Set(this.#segmentsInStateFile);
-    this.#nextNumber =
+    this.#nextSegmentNumber =
       this.#segmentsInStateFile.reduce((highest, number) => Math.max(highest, number), 0) + 1;
     this.adopt(named);
   }
@@ -99,7 +105,7 @@ export class ValueFiles {
 
   /** If `error` shows that the file is damaged or unreadable, marks its segment for repair and returns true. */
   reportDamage(path: string, error: unknown): boolean {
-    if (!needsReplacement(error)) return false;
+    if (!isDamagedOrUnreadable(error)) return false;
     for (const [segment, { number }] of this.#segmentFiles) {
       const part = SEGMENT_PARTS.find((each) => this.pathOf(number, each) === path);
       if (part !== undefined) segment.markDamaged(error.message, part);
@@ -112,8 +118,8 @@ export class ValueFiles {
    * `retainSegments`.
    */
   allocateSegmentNumber(): number {
-    this.#segmentNumbersOnDisk.add(this.#nextNumber);
-    return this.#nextNumber++;
+    this.#segmentNumbersOnDisk.add(this.#nextSegmentNumber);
+    return this.#nextSegmentNumber++;
   }
 
   /**
@@ -128,12 +134,12 @@ export class ValueFiles {
   }
 
   /** Records which segments the state file now lists. */
-  setReferenced(numbers: readonly number[]): void {
+  setSegmentsInStateFile(numbers: readonly number[]): void {
     this.#segmentsInStateFile = numbers;
   }
 
   /** Returns the file number of a durable local segment with the content that `info` describes, or null if there is none. */
-  find(info: SegmentInfo): number | null {
+  findIdenticalSegment(info: SegmentInfo): number | null {
     for (const [segment, { number, syncedBytes }] of this.#segmentFiles) {
       const isSame = (part: SegmentPart): boolean =>
         segment[part].size === info[part].size &&
@@ -178,7 +184,7 @@ export class ValueFiles {
   makeDurable(frozen: readonly FrozenSegment[], numbers: number[]): Promise<void> {
     // Keep the segments open while this call is queued. If the checkpoint is abandoned meanwhile, an earlier queued
     // call could close them.
-    const release = holdSegments(frozen);
+    const release = keepSegmentsOpen(frozen);
     return this.#enqueue(async () => {
       for (const { segment, info } of frozen) {
         const segmentFiles = await this.#write(segment, info);
@@ -207,7 +213,7 @@ export class ValueFiles {
   get hasDamage(): boolean {
     return (
       this.#segmentFiles.keys().some(({ damage }) => damage !== null) ||
-      this.#segmentsInStateFile.some((number) => this.#damaged.has(number))
+      this.#segmentsInStateFile.some((number) => this.#damagedSegmentNumbers.has(number))
     );
   }
 
@@ -239,13 +245,13 @@ export class ValueFiles {
         segmentFiles.appenders[part] ??= new GrowingFile(
           await this.#fs.openAppend(this.pathOf(segmentFiles.number, part)),
         );
-      segmentFiles.values = await openPart(this.#fs, this.pathOf(segmentFiles.number, "values"), 0, true);
+      segmentFiles.values = await openFilePart(this.#fs, this.pathOf(segmentFiles.number, "values"), 0, true);
       segment.values.file = spoolFileOf(segmentFiles.values);
     }
     for (const part of SEGMENT_PARTS) {
       const [spool, file, end] = [segment[part], segmentFiles.appenders[part], info?.[part].size ?? 0];
       if (file === undefined) continue;
-      const bytes = spool.unwritten(end);
+      const bytes = spool.unwrittenBuffers(end);
       // A full disk may accept part of the bytes, so record the file's size after a failure too.
       if (bytes.length > 0) await file.append(bytes).finally(() => spool.markWritten(file.size));
     }
@@ -279,7 +285,8 @@ export class ValueFiles {
         !(await isValuesFileIntact(segment, segmentFiles.values))
       )
         this.#segmentsWithLostValues.add(segmentFiles.number);
-      if (segmentFiles !== undefined && segment.damage !== null) this.#damaged.add(segmentFiles.number);
+      if (segmentFiles !== undefined && segment.damage !== null)
+        this.#damagedSegmentNumbers.add(segmentFiles.number);
       if (segmentFiles !== undefined)
         this.#closedSegmentSizes.set(segmentFiles.number, {
           keys: segment.keys.size,
@@ -296,8 +303,9 @@ export class ValueFiles {
   #remove(number: number, part: SegmentPart): Promise<void> {
     const path = this.pathOf(number, part);
     const bytes = this.#closedSegmentSizes.get(number)?.[part];
-    if (this.#replaced === undefined || bytes === undefined) return removeFile(this.#fs, path, "covered");
-    return this.#replaced.add("segment", path, bytes);
+    if (this.#replacedFiles === undefined || bytes === undefined)
+      return removeFile(this.#fs, path, "covered");
+    return this.#replacedFiles.add("segment", path, bytes);
   }
 
   async #removeUnusedFiles(): Promise<void> {

@@ -7,7 +7,7 @@ import type { FixedFields } from "../http2/hpack/header-encoder.ts";
 import { HeaderField } from "../http2/hpack/header-table.ts";
 import type { Pacer } from "../http2/pacer.ts";
 import { headerValue } from "../http2/request-head.ts";
-import type { SharedContent, Stream, StreamEnd, StreamListener } from "../http2/stream.ts";
+import type { OutgoingContent, Stream, StreamEnd, StreamListener } from "../http2/stream.ts";
 import { MessageReader, type MessageReceiver } from "../message.ts";
 import { metadataFields, metadataOf, type Metadata } from "../metadata.ts";
 import {
@@ -40,7 +40,7 @@ export interface CallEnd {
 }
 
 /** Gets the answer, or null if the call failed: `end.error` says how. */
-export type UnaryDone = (answer: Buffer | null, end: CallEnd) => void;
+export type UnaryCallback = (answer: Buffer | null, end: CallEnd) => void;
 
 export interface ResponseHandler extends MessageReceiver {
   /** Called exactly once, when the call has ended. No other callback follows. */
@@ -79,7 +79,7 @@ export class ClientCall implements StreamListener {
   /** Parses the response messages. Null until the response headers arrive. */
   #reader: MessageReader | null = null;
   /** Messages that wait for a connection. */
-  #unsentMessages: { readonly content: SharedContent; readonly isLast: boolean }[] = [];
+  #unsentMessages: { readonly content: OutgoingContent; readonly isLast: boolean }[] = [];
   #isOver = false;
 
   /** `onTimeout` is called when the deadline has passed, before the handler. */
@@ -123,7 +123,7 @@ export class ClientCall implements StreamListener {
   }
 
   /** Sends a framed message (message.ts). */
-  send(content: SharedContent, isLast = false): void {
+  send(content: OutgoingContent, isLast = false): void {
     if (this.#isOver) return;
     this.lastMessageBytes = content.length;
     if (this.#stream === null) this.#unsentMessages.push({ content, isLast });
@@ -176,18 +176,18 @@ export class ClientCall implements StreamListener {
   }
 
   /** Charges `bytes` to this call's memory account, or releases them if negative. */
-  hold(bytes: number): void {
-    this.#stream?.hold(bytes);
+  chargeMemory(bytes: number): void {
+    this.#stream?.chargeMemory(bytes);
   }
 
   /** Reopens the flow-control window after the received messages have been handled. */
-  allowMore(): void {
+  replenishWindow(): void {
     this.#stream?.replenishWindow();
   }
 
   /** Resumes a partly received response message if the handler's `admits` now accepts its size. */
-  allowRest(): void {
-    if (!this.#isOver) this.#reader?.allowRest();
+  openWindowForMessage(): void {
+    if (!this.#isOver) this.#reader?.openWindowForMessage();
   }
 
   headers(fields: readonly HeaderField[], isLast: boolean): void {
@@ -232,7 +232,10 @@ export class ClientCall implements StreamListener {
   #handleTrailers(fields: readonly HeaderField[]): void {
     this.#trailers = fields;
     const isCut = (this.#reader?.partialBytes ?? 0) > 0;
-    this.#end({ error: errorOf(fields) ?? (isCut ? TRUNCATED_RESPONSE : null), isUnprocessed: false });
+    this.#end({
+      error: errorFromTrailers(fields) ?? (isCut ? TRUNCATED_RESPONSE : null),
+      isUnprocessed: false,
+    });
     // The server responded before the request was complete, so stop sending it.
     if (this.#stream?.isLocalEnded === false) this.#stream.reset(ERROR.none, "answered");
   }
@@ -244,7 +247,7 @@ export class ClientCall implements StreamListener {
   #extendDeadline(): boolean {
     const pacer = this.#pacer;
     if (pacer === null) return false;
-    const remainingMs = pacer.silentFromMs + this.#options.timeoutMs - performance.now();
+    const remainingMs = pacer.nextAckDueAtMs + this.#options.timeoutMs - performance.now();
     if (remainingMs <= 0) return false;
     if (this.isDrained) {
       this.#requestEndOffset = Math.min(this.#requestEndOffset, pacer.sentBytes);
@@ -272,7 +275,7 @@ const NO_CONTENT = Buffer.alloc(0);
 const TRUNCATED_RESPONSE = new GrpcError(STATUS.internal, "the answer ended within a message");
 
 /** Returns null if the trailers report success. */
-function errorOf(trailers: readonly HeaderField[]): GrpcError | null {
+function errorFromTrailers(trailers: readonly HeaderField[]): GrpcError | null {
   const status = headerValue(trailers, "grpc-status");
   if (status === "0") return null;
   if (status === null) return fromHttpStatus(headerValue(trailers, ":status") ?? "missing");

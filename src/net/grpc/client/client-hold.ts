@@ -1,14 +1,14 @@
 /** An idle connection to a server, which is kept open only to detect when the server's process exits. */
 import { Http2Connection } from "../http2/connection.ts";
 import { MemoryBudget } from "../http2/memory-budget.ts";
-import { isRefusal } from "../socket-problem.ts";
+import { isConnectionRefusedError } from "../socket-problem.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
 /**
  * "closed": the server had answered on the connection. "refused": nothing listens on the port, or the connection was closed
  * without an answer, as by a proxy whose server is gone. "failed": any other reason, such as a timeout or a bad certificate.
  */
-export type HoldEnd = "closed" | "refused" | "failed";
+export type IdleConnectionEnd = "closed" | "refused" | "failed";
 
 const HANDSHAKE_TIMEOUT_MS = 4000;
 /** PINGs at this interval keep proxies and NAT from dropping the connection. */
@@ -16,11 +16,14 @@ const KEEPALIVE_INTERVAL_MS = 10_000;
 const STREAM_WINDOW_BYTES = 65_535;
 
 /** Keeps a new socket open, and calls `onEnd` once when it ends. Returns a function that closes it without that call. */
-export function holdConnection(socket: ByteStream, onEnd: (end: HoldEnd) => void): () => void {
-  let end: HoldEnd | null = null;
+export function monitorIdleConnection(
+  socket: ByteStream,
+  onEnd: (end: IdleConnectionEnd) => void,
+): () => void {
+  let end: IdleConnectionEnd | null = null;
   let isCancelled = false;
   // Register these listeners before the Http2Connection's, so that `end` is set when it calls `onClose`.
-  socket.on("error", (error: Error) => (end ??= isRefusal(error) ? "refused" : "failed"));
+  socket.on("error", (error: Error) => (end ??= isConnectionRefusedError(error) ? "refused" : "failed"));
   for (const event of ["end", "close"]) socket.on(event, () => (end ??= "refused"));
   const connection = new Http2Connection(socket, {
     role: "client",

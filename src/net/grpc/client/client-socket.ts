@@ -2,18 +2,23 @@
 import { isIP } from "node:net";
 import { checkServerIdentity, type DetailedPeerCertificate } from "node:tls";
 import type { SocketHandler, TLSOptions } from "bun";
-import { socketProblem, TlsError } from "../socket-problem.ts";
+import { describeSocketError, TlsError } from "../socket-problem.ts";
 import { connectTcp, isSocketPath, raise, type ByteStream, type TcpSocket } from "../tcp-socket.ts";
 import {
   isForHost,
-  nameRefusal,
+  allowedNamesViolation,
   describeValidHosts,
   type AllowedNames,
   type RevocationList,
 } from "../tls/tls-admission.ts";
 import { presentedChain, verifiedChain } from "../tls/tls-chain.ts";
 import type { TlsCredentials } from "../tls/tls-credentials.ts";
-import { isTlsProtocolError, isConnectionReset, libraryError, peerCertificate } from "../tls/tls-socket.ts";
+import {
+  isTlsProtocolError,
+  isConnectionReset,
+  tlsVerificationErrorCode,
+  peerCertificate,
+} from "../tls/tls-socket.ts";
 
 export interface ClientTls {
   readonly credentials: TlsCredentials;
@@ -35,7 +40,7 @@ const ALPN_PROTOCOLS = Buffer.from("\x02h2", "latin1");
 const PLAINTEXT_FALLBACK_MS = 1000;
 
 /** For each address, the `performance.now()` time until which it is dialed in plaintext. */
-const plainUntilMs = new Map<string, number>();
+const plaintextFallbackUntilMs = new Map<string, number>();
 
 /**
  * Opens a plaintext connection to "host:port". The host may be an IPv6 address in brackets, or a Unix socket path. Pass
@@ -48,23 +53,24 @@ export function openPlain(address: string, ip?: string): ByteStream {
 
 /** Opens a TLS connection to `address`, at `ip` if given. The server's certificate must match the host in `address`. */
 export function openTls(address: string, tls: ClientTls, ip?: string): ByteStream {
-  if (tls.allowsPlain && performance.now() < (plainUntilMs.get(address) ?? 0)) return openPlain(address, ip);
+  if (tls.allowsPlain && performance.now() < (plaintextFallbackUntilMs.get(address) ?? 0))
+    return openPlain(address, ip);
   const { host, port } = destination(address, ip);
-  const certified = certifiedHost(address);
+  const certified = expectedCertificateHost(address);
   const options = {
     // `secureContext` is missing from Bun's types, but Bun's `node:tls` passes it the same way.
     secureContext: tls.credentials.context.context,
     ALPNProtocols: ALPN_PROTOCOLS,
     // The name that is sent to the server must not be an IP address.
     serverName: isIP(certified) === 0 ? certified : undefined,
-    // `serverRefusal` verifies the certificate after the handshake instead.
+    // `serverCertificateError` verifies the certificate after the handshake instead.
     rejectUnauthorized: false,
   };
   return connectTcp(host, port, { options: options as TLSOptions, handler: tlsHandler(address, tls) });
 }
 
 function destination(address: string, ip: string | undefined): ReturnType<typeof splitAddress> {
-  const { host, port } = splitAddress(pinnedAddress(address));
+  const { host, port } = splitAddress(localhostToIpv4(address));
   return { host: isIP(host) === 0 ? (ip ?? host) : host, port };
 }
 
@@ -72,7 +78,7 @@ function destination(address: string, ip: string | undefined): ReturnType<typeof
  * Returns the host that the server's certificate must match. As in etcd, that is "localhost" for a Unix socket, unless
  * the socket's file name has the form "host:port".
  */
-function certifiedHost(address: string): string {
+function expectedCertificateHost(address: string): string {
   const { host } = splitAddress(address);
   return isSocketPath(host) ? (/^\.\/([^/]+):\d+$/.exec(host)?.[1] ?? "localhost") : host;
 }
@@ -81,8 +87,8 @@ function tlsHandler(address: string, tls: ClientTls): SocketHandler<TcpSocket> {
   const fail = (connection: TcpSocket, error: Error): void => {
     if (connection.destroyed) return;
     if (tls.allowsPlain && error.message.endsWith(":WRONG_VERSION_NUMBER"))
-      plainUntilMs.set(address, performance.now() + PLAINTEXT_FALLBACK_MS);
-    else tls.onFailure?.(address, socketProblem(error));
+      plaintextFallbackUntilMs.set(address, performance.now() + PLAINTEXT_FALLBACK_MS);
+    else tls.onFailure?.(address, describeSocketError(error));
     connection.failed(new TlsError(error.message, { cause: error }));
   };
   return {
@@ -91,10 +97,10 @@ function tlsHandler(address: string, tls: ClientTls): SocketHandler<TcpSocket> {
       // connection was lost.
       if (!isAccepted && (error === null || isConnectionReset(error))) return socket.data.destroy();
       if (error !== null && isTlsProtocolError(error)) return fail(socket.data, error);
-      const refusal = serverRefusal(
+      const refusal = serverCertificateError(
         peerCertificate(socket),
-        libraryError(socket.authorized, error),
-        certifiedHost(address),
+        tlsVerificationErrorCode(socket.authorized, error),
+        expectedCertificateHost(address),
         tls,
       );
       if (refusal === null) socket.data.connected();
@@ -110,8 +116,8 @@ function tlsHandler(address: string, tls: ClientTls): SocketHandler<TcpSocket> {
   };
 }
 
-/** Verifies a server's certificate for `host`. Returns the reason to reject it, or null. `error` comes from `libraryError`. */
-export function serverRefusal(
+/** Verifies a server's certificate for `host`. Returns the reason to reject it, or null. `error` comes from `tlsVerificationErrorCode`. */
+export function serverCertificateError(
   certificate: DetailedPeerCertificate | undefined,
   error: string | null,
   host: string,
@@ -129,11 +135,11 @@ export function serverRefusal(
   // accepts the common name, which `verifiedChain` does not check against name constraints.
   if (error !== null && !isForHost(leaf, host))
     return `the certificate lacks the alternative name ${host}: ${describeValidHosts(leaf)}`;
-  return nameRefusal(leaf, tls.allowedNames) ?? tls.revoked?.refusal(chain) ?? null;
+  return allowedNamesViolation(leaf, tls.allowedNames) ?? tls.revoked?.revocationError(chain) ?? null;
 }
 
 /** Replaces "localhost" by 127.0.0.1. Otherwise a client could reach another local user's process on the same port of ::1. */
-export function pinnedAddress(address: string): string {
+export function localhostToIpv4(address: string): string {
   return address.replace(/^localhost:/, "127.0.0.1:");
 }
 

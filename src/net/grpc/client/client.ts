@@ -1,7 +1,7 @@
 /** A gRPC client of one server. It connects with the first call, and again when a connection is lost. */
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import type { ByteChain } from "../../../base/byte-chain.ts";
-import type { GrpcCallOptions, ClientCall, ResponseHandler, UnaryDone } from "./client-call.ts";
+import type { GrpcCallOptions, ClientCall, ResponseHandler, UnaryCallback } from "./client-call.ts";
 import { openPlain } from "./client-socket.ts";
 import type { ClientConnection, Connector } from "./connector.ts";
 import { socketConnector, type GrpcConnectionSettings } from "./socket-connection.ts";
@@ -78,12 +78,12 @@ export class GrpcClient {
    * Makes a unary call on the stream that its method has on this connection (../multiplexing.ts). Returns false if the caller must
    * make an ordinary call instead: the request is large or would have to wait, or the server has not accepted such a stream.
    */
-  multiplex(path: string, request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryDone): boolean {
+  multiplex(path: string, request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryCallback): boolean {
     return this.#connection?.multiplex(path, request, timeoutMs, done) ?? false;
   }
 
   /** Connects without a call, unless there is a connection. */
-  prepare(): void {
+  ensureConnected(): void {
     if (this.#connection === null) this.#connect();
   }
 
@@ -98,7 +98,7 @@ export class GrpcClient {
   /** Lets open calls end, and refuses new ones. */
   close(): void {
     this.#isClosed = true;
-    this.#failWaiting(CLOSED);
+    this.#failWaitingCalls(CLIENT_CLOSED_MESSAGE);
     this.#connection?.drain();
     this.#cancelAttempt?.();
     this.#cancelAttempt = null;
@@ -106,7 +106,7 @@ export class GrpcClient {
 
   #connect(): void {
     if (this.#cancelAttempt !== null) return;
-    if (this.#isClosed) return this.#failSoon(CLOSED);
+    if (this.#isClosed) return this.#failSoon(CLIENT_CLOSED_MESSAGE);
     if (this.#connector.nowMs() < this.#backoffEndsAtMs) return this.#failSoon(this.#lastDialError);
     const timeoutMs = backoffMs(CONNECT_TIMEOUT, this.#failedAttempts + 1);
     this.#cancelAttempt = this.#connector.connect(timeoutMs, (outcome) => {
@@ -119,22 +119,22 @@ export class GrpcClient {
   #adoptConnection(connection: ClientConnection): void {
     const former = this.#connection;
     this.#connection = connection;
-    connection.assign({
+    connection.setOwner({
       metadata: this.#options.metadata?.(connection.address) ?? [],
-      onStreamFreed: () => this.#startWaiting(),
+      onStreamFreed: () => this.#startWaitingCalls(),
       onDraining: () => this.#retireConnection(connection),
       onTimeout: (sentAtMs) => this.#replaceSilentConnection(sentAtMs),
     });
     this.#failedAttempts = 0;
     former?.drain();
-    this.#startWaiting();
+    this.#startWaitingCalls();
   }
 
   #attemptFailed(reason: string): void {
     this.#failedAttempts += 1;
     this.#backoffEndsAtMs = this.#connector.nowMs() + backoffMs(BACKOFF, this.#failedAttempts);
     this.#lastDialError = `cannot reach ${this.address}: ${reason}`;
-    if (this.#connection === null) this.#failWaiting(this.#lastDialError);
+    if (this.#connection === null) this.#failWaitingCalls(this.#lastDialError);
   }
 
   /** Stops using a connection that is draining, and reconnects if calls are waiting. */
@@ -144,7 +144,7 @@ export class GrpcClient {
     if (this.#waitingCalls.size > 0) this.#connect();
   }
 
-  #startWaiting(): void {
+  #startWaitingCalls(): void {
     for (const [call, path] of this.#waitingCalls) {
       if (this.#connection?.canOpen !== true) return;
       this.#waitingCalls.delete(call);
@@ -155,11 +155,11 @@ export class GrpcClient {
   /** Fails the waiting calls asynchronously, so that a caller that retries at once does not recurse forever. */
   #failSoon(message: string): void {
     this.#connector.defer(() => {
-      if (this.#connection === null && this.#cancelAttempt === null) this.#failWaiting(message);
+      if (this.#connection === null && this.#cancelAttempt === null) this.#failWaitingCalls(message);
     });
   }
 
-  #failWaiting(message: string): void {
+  #failWaitingCalls(message: string): void {
     const waiting = [...this.#waitingCalls.keys()];
     this.#waitingCalls.clear();
     for (const call of waiting) call.fail(new GrpcError(STATUS.unavailable, message));
@@ -175,4 +175,4 @@ export class GrpcClient {
   }
 }
 
-const CLOSED = "the client was closed";
+const CLIENT_CLOSED_MESSAGE = "the client was closed";

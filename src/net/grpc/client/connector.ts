@@ -1,7 +1,7 @@
 /** What a client needs of its connections. The simulator has connections without sockets and HTTP/2. */
 import type { ByteChain } from "../../../base/byte-chain.ts";
 import type { Metadata } from "../metadata.ts";
-import type { GrpcCallOptions, ClientCall, ResponseHandler, UnaryDone } from "./client-call.ts";
+import type { GrpcCallOptions, ClientCall, ResponseHandler, UnaryCallback } from "./client-call.ts";
 
 export interface ConnectFailure {
   /** "refused": no process listens, or it has closed the connection. "silent": nothing has answered. */
@@ -13,7 +13,7 @@ export interface ConnectFailure {
 export type ConnectDone = (failure: ConnectFailure | null) => void;
 
 /** The client that makes its calls on a connection. */
-export interface ConnectionUser {
+export interface ConnectionOwner {
   /** Metadata attached to every call on the connection. */
   readonly metadata: Metadata;
   /** Called when a call has ended, so that a waiting call can take its stream slot. */
@@ -36,11 +36,11 @@ export interface ClientConnection {
   readonly awaitsAnswer: boolean;
   /** Whether a request in flight is so large that a PING may wait behind it for seconds. */
   readonly hasLargeRequest: boolean;
-  assign(user: ConnectionUser): void;
+  setOwner(user: ConnectionOwner): void;
   /** Starts a call on a new stream. `canOpen` must be true. */
   start(call: ClientCall, path: string): void;
   /** Sends a unary call on the method's shared stream. Returns false if the caller must make an ordinary call instead. */
-  multiplex(path: string, request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryDone): boolean;
+  multiplex(path: string, request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryCallback): boolean;
   /** Sends a PING to check that the connection is alive. */
   ping(): void;
   /** Refuses new calls, and closes when those in flight have ended. */

@@ -13,7 +13,7 @@ import {
   type CallEnd,
   type GrpcCallOptions,
   type ResponseHandler,
-  type UnaryDone,
+  type UnaryCallback,
 } from "./client-call.ts";
 
 const STREAM_CALL_OPTIONS: GrpcCallOptions = { timeoutMs: Infinity, metadata: [[MULTIPLEXED_HEADER, "1"]] };
@@ -27,7 +27,7 @@ interface PendingCall {
   readonly id: number;
   readonly sentAtMs: number;
   readonly deadlineMs: number;
-  readonly done: UnaryDone;
+  readonly done: UnaryCallback;
 }
 
 export class Multiplexer implements ResponseHandler {
@@ -69,7 +69,7 @@ export class Multiplexer implements ResponseHandler {
   }
 
   /** Makes a call if its request can leave at once. Otherwise returns false, and nothing was sent. */
-  call(request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryDone): boolean {
+  call(request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryCallback): boolean {
     if (this.#state !== "open") return false;
     const id = this.#nextId;
     this.#connection.beforeRequest();
@@ -99,7 +99,7 @@ export class Multiplexer implements ResponseHandler {
 
   message(message: Buffer): void {
     if (message.length <= ID_BYTES) throw new GrpcError(STATUS.internal, "an answer without a status");
-    this.#stream.allowMore();
+    this.#stream.replenishWindow();
     // A call that has timed out is no longer pending, so its late response is dropped.
     const call = this.#pending.get(message.readUInt32BE(0));
     if (call === undefined) return;

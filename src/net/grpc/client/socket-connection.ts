@@ -6,14 +6,14 @@ import { HeaderField } from "../http2/hpack/header-table.ts";
 import { MemoryBudget } from "../http2/memory-budget.ts";
 import type { PaceListener } from "../http2/pacer.ts";
 import { metadataFields } from "../metadata.ts";
-import { isRefusal, TlsError } from "../socket-problem.ts";
+import { isConnectionRefusedError, TlsError } from "../socket-problem.ts";
 import type { ByteStream } from "../tcp-socket.ts";
-import { ClientCall, type UnaryDone } from "./client-call.ts";
+import { ClientCall, type UnaryCallback } from "./client-call.ts";
 import type {
   ClientConnection,
   ConnectDone,
   ConnectFailure,
-  ConnectionUser,
+  ConnectionOwner,
   Connector,
 } from "./connector.ts";
 import { Multiplexer } from "./multiplexer.ts";
@@ -50,7 +50,7 @@ export class SocketConnection implements ClientConnection {
   readonly #fixedFields = new Map<string, FixedFields>();
   /** The shared stream of each multiplexed method, by path. */
   readonly #multiplexers = new Map<string, Multiplexer>();
-  #user: ConnectionUser | null = null;
+  #owner: ConnectionOwner | null = null;
   #isDraining = false;
   /** The value of `receivedAtMs` when the last call started. While both are equal, nothing has been received since that call. */
   #receivedAtLastCallMs = -Infinity;
@@ -67,7 +67,7 @@ export class SocketConnection implements ClientConnection {
     this.#maxMessageBytes = settings.maxMessageBytes;
     let state: ConnectFailure["cause"] | "ready" | null = null;
     // Register these listeners before the Http2Connection's, so that `state` is set when it calls `onClose`.
-    socket.on("error", (error: Error) => (state ??= causeOf(error)));
+    socket.on("error", (error: Error) => (state ??= connectFailureCause(error)));
     for (const event of ["end", "close"]) socket.on(event, () => (state ??= "refused"));
     this.#connection = new Http2Connection(socket, {
       role: "client",
@@ -80,8 +80,8 @@ export class SocketConnection implements ClientConnection {
         state = "ready";
         done(null);
       },
-      onStreamFreed: () => this.#user?.onStreamFreed(),
-      onDraining: () => this.#beganDraining(),
+      onStreamFreed: () => this.#owner?.onStreamFreed(),
+      onDraining: () => this.#onDraining(),
       onClose: (detail) => {
         this.isClosed = true;
         if (state !== "ready") done({ cause: state ?? "silent", detail });
@@ -108,17 +108,17 @@ export class SocketConnection implements ClientConnection {
     );
   }
 
-  assign(user: ConnectionUser): void {
-    this.#user = user;
+  setOwner(user: ConnectionOwner): void {
+    this.#owner = user;
     this.#fixedFields.clear();
   }
 
   start(call: ClientCall, path: string): void {
     this.#receivedAtLastCallMs = this.receivedAtMs;
-    call.start(this.#connection, this.#fixedFieldsOf(path));
+    call.start(this.#connection, this.#requestHeadersFor(path));
   }
 
-  multiplex(path: string, request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryDone): boolean {
+  multiplex(path: string, request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryCallback): boolean {
     this.#receivedAtLastCallMs = this.receivedAtMs;
     const multiplexer = this.#multiplexers.get(path);
     if (multiplexer?.needsReplacement === false) return multiplexer.call(request, timeoutMs, done);
@@ -141,27 +141,27 @@ export class SocketConnection implements ClientConnection {
   }
 
   #offerMultiplexing(path: string): void {
-    if (!this.canOpen || this.#user === null) return;
-    const fields = this.#fixedFieldsOf(path);
+    if (!this.canOpen || this.#owner === null) return;
+    const fields = this.#requestHeadersFor(path);
     const multiplexer = new Multiplexer(
       this.#connection,
       fields,
       this.#maxMessageBytes,
-      this.#user.onTimeout,
+      this.#owner.onTimeout,
     );
     // Opening the stream may have used up the last stream id, which makes the connection drain.
     if (this.#isDraining) multiplexer.close();
     else this.#multiplexers.set(path, multiplexer);
   }
 
-  #beganDraining(): void {
+  #onDraining(): void {
     this.#isDraining = true;
-    this.#user?.onDraining();
+    this.#owner?.onDraining();
     for (const multiplexer of this.#multiplexers.values()) multiplexer.close();
     this.#multiplexers.clear();
   }
 
-  #fixedFieldsOf(path: string): FixedFields {
+  #requestHeadersFor(path: string): FixedFields {
     let fields = this.#fixedFields.get(path);
     if (fields === undefined) {
       fields = [
@@ -172,7 +172,7 @@ export class SocketConnection implements ClientConnection {
         new HeaderField("te", "trailers"),
         new HeaderField("content-type", "application/grpc"),
         new HeaderField("grpc-accept-encoding", "identity"),
-        ...metadataFields(this.#user?.metadata ?? []),
+        ...metadataFields(this.#owner?.metadata ?? []),
       ];
       this.#fixedFields.set(path, fields);
     }
@@ -180,9 +180,9 @@ export class SocketConnection implements ClientConnection {
   }
 }
 
-function causeOf(error: Error): ConnectFailure["cause"] {
+function connectFailureCause(error: Error): ConnectFailure["cause"] {
   if (error instanceof TlsError) return "tls";
-  return isRefusal(error) ? "refused" : "silent";
+  return isConnectionRefusedError(error) ? "refused" : "silent";
 }
 
 /** Returns a connector that calls `open` to create a new socket for each connection attempt. */

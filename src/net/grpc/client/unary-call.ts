@@ -1,15 +1,15 @@
-import type { CallEnd, GrpcCallOptions, ClientCall, ResponseHandler, UnaryDone } from "./client-call.ts";
+import type { CallEnd, GrpcCallOptions, ClientCall, ResponseHandler, UnaryCallback } from "./client-call.ts";
 import type { GrpcClient } from "./client.ts";
-import type { SharedContent } from "../http2/stream.ts";
+import type { OutgoingContent } from "../http2/stream.ts";
 import { GrpcError, STATUS } from "../status.ts";
 
 /** Sends one framed message (message.ts) and waits for one. */
 export function sendUnaryRequest(
   client: GrpcClient,
   path: string,
-  request: SharedContent,
+  request: OutgoingContent,
   options: GrpcCallOptions,
-  done: UnaryDone,
+  done: UnaryCallback,
   began?: ResponseHandler["began"],
 ): ClientCall {
   const call = client.call(path, options, new UnaryResponse(done, began));
@@ -19,10 +19,10 @@ export function sendUnaryRequest(
 
 export class UnaryResponse implements ResponseHandler {
   readonly began: NonNullable<ResponseHandler["began"]>;
-  readonly #done: UnaryDone;
+  readonly #done: UnaryCallback;
   #answer: Buffer | null = null;
 
-  constructor(done: UnaryDone, began: ResponseHandler["began"] = ignoreHeaders) {
+  constructor(done: UnaryCallback, began: ResponseHandler["began"] = ignoreHeaders) {
     this.began = began;
     this.#done = done;
   }

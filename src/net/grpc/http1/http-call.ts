@@ -48,7 +48,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
   data(bytes: Buffer, start: number, end: number, isLast: boolean): void {
     this.#bodyBytes += end - start;
     if (this.#bodyBytes <= this.#maxBodyBytes) {
-      this.#stream.hold(end - start + CHUNK_OVERHEAD_BYTES);
+      this.#stream.chargeMemory(end - start + CHUNK_OVERHEAD_BYTES);
       this.#body.push(Buffer.from(bytes.subarray(start, end)));
     }
     if (isLast) this.ended();
@@ -88,7 +88,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
       body: Buffer.concat(this.#body),
       connection: this.#connection,
       exchange: this,
-      hold: (bytes: number) => this.#stream.hold(bytes),
+      hold: (bytes: number) => this.#stream.chargeMemory(bytes),
     };
     const isTooLarge = this.#bodyBytes > this.#maxBodyBytes;
     const response = isTooLarge ? new Response(null, { status: 413 }) : await this.#handle(request);

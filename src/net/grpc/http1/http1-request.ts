@@ -20,7 +20,7 @@ const LF = 0x0a;
 
 const EMPTY_BUFFER: Buffer = Buffer.alloc(0);
 
-export interface Head {
+export interface Http1RequestHead {
   readonly method: string;
   /** The path and the query. */
   readonly target: string;
@@ -46,12 +46,12 @@ type ParserState = "head" | "body" | "size" | "chunk" | "chunkEnd" | "trailers" 
 
 export class RequestReader {
   /** The request line and headers, or null until they have fully arrived. */
-  head: Head | null = null;
+  head: Http1RequestHead | null = null;
   /** The estimated memory that the request occupies so far, in bytes. */
   heldBytes = 0;
   #state: ParserState = "head";
   /** The bytes received so far of an incomplete header section or line. */
-  #partial = EMPTY_BUFFER;
+  #partialLine = EMPTY_BUFFER;
   #chunks: Buffer[] = [];
   #bodyBytes = 0;
   #missingBytes = 0;
@@ -69,14 +69,14 @@ export class RequestReader {
 
   /** Returns the bytes after the request; null if it is not complete. Throws BadRequest. */
   read(arrived: Buffer): Buffer | null {
-    const bytes = this.#partial.length === 0 ? arrived : Buffer.concat([this.#partial, arrived]);
+    const bytes = this.#partialLine.length === 0 ? arrived : Buffer.concat([this.#partialLine, arrived]);
     this.heldBytes += arrived.length + CHUNK_OVERHEAD_BYTES;
     let at = 0;
     while (this.#state !== "complete") {
       const isData = this.#state === "body" || this.#state === "chunk";
       const next = isData ? this.#readData(bytes, at) : this.#readText(bytes, at);
       if (next === at) {
-        this.#partial = Buffer.from(bytes.subarray(at));
+        this.#partialLine = Buffer.from(bytes.subarray(at));
         return null;
       }
       at = next;
@@ -105,7 +105,7 @@ export class RequestReader {
     return end + 1;
   }
 
-  #beginBody(head: Head): void {
+  #beginBody(head: Http1RequestHead): void {
     this.head = head;
     const [length, coding] = [head.header("content-length"), head.header("transfer-encoding")];
     if (coding !== null) {
@@ -162,7 +162,7 @@ function endOfHead(bytes: Buffer, start: number): number {
   return -1;
 }
 
-function parseHead(text: string): Head {
+function parseHead(text: string): Http1RequestHead {
   // Some clients send an empty line after a body.
   const [first = "", ...lines] = text.replace(/^\r?\n|\r?\n\r?$/g, "").split(/\r?\n/);
   const [, method, target, minor] = /^([A-Z]+) (\S+) HTTP\/1\.([01])$/.exec(first) ?? [];

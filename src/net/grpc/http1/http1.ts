@@ -1,6 +1,6 @@
 /** Answers requests over HTTP/1: health checks, metrics, JSON, and browsers without TLS. */
 import { EventEmitter } from "node:events";
-import { BadRequest, CHUNK_OVERHEAD_BYTES, RequestReader, type Head } from "./http1-request.ts";
+import { BadRequest, CHUNK_OVERHEAD_BYTES, RequestReader, type Http1RequestHead } from "./http1-request.ts";
 import type { MemoryAccount } from "../http2/memory-budget.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
@@ -20,7 +20,7 @@ export interface HttpRequest {
   readonly body: Buffer;
   readonly connection: ByteStream;
   /** Emits "close" when the client gives up, or has got the answer. */
-  readonly exchange: Receiver;
+  readonly exchange: BodySink;
   /**
    * Calls `listener`, now or later, if the client closes its sending side before it has the answer. Only HTTP/1 has this: there, a
    * client that has given up looks like one that still reads.
@@ -58,7 +58,7 @@ class Exchange extends EventEmitter {
   destroyed = false;
   heldBytes = 0;
   /** Whether the response is being streamed. */
-  isOpenEnded = false;
+  isStreaming = false;
 }
 
 /** Answers the requests of a connection, one after the other. */
@@ -70,14 +70,14 @@ export class Http1Connection {
   /** The request being served, or null if there is none. */
   #exchange: Exchange | null = null;
   /** Pipelined bytes that arrived behind the request being served. */
-  readonly #pipelined: Buffer[] = [];
+  readonly #pipelinedChunks: Buffer[] = [];
   #pipelinedBytes = 0;
   #unsentBytes = 0;
   #isPaused = false;
   /** Whether the connection closes after the current request. */
   #isDraining = false;
   #hasEnded = false;
-  #hasHungUp = false;
+  #isHalfClosedByClient = false;
 
   constructor(socket: ByteStream, options: Http1Options) {
     this.#socket = socket;
@@ -128,11 +128,11 @@ export class Http1Connection {
   }
 
   #bufferPipelined(bytes: Buffer): void {
-    this.#pipelined.push(bytes);
-    this.#countPipelined(bytes.length + CHUNK_OVERHEAD_BYTES);
+    this.#pipelinedChunks.push(bytes);
+    this.#chargePipelinedBytes(bytes.length + CHUNK_OVERHEAD_BYTES);
   }
 
-  #countPipelined(bytes: number): void {
+  #chargePipelinedBytes(bytes: number): void {
     this.#pipelinedBytes += bytes;
     this.#options.memory.add(bytes);
     if (this.#isPaused === this.#pipelinedBytes > MAX_PIPELINED_BYTES) return;
@@ -142,16 +142,16 @@ export class Http1Connection {
   }
 
   #handleHalfClose(): void {
-    this.#hasHungUp = true;
+    this.#isHalfClosedByClient = true;
     this.#exchange?.emit("hangUp");
     if (this.#exchange === null) this.#end();
     // Abort a streamed response: an idle watch writes nothing, so it would never notice that its client is gone.
-    else if (this.#exchange.isOpenEnded) this.#socket.destroy();
+    else if (this.#exchange.isStreaming) this.#socket.destroy();
     // A half-closed client may still be reading, so allow time for the response.
     else this.#options.closeAfter(REQUEST_TIMEOUT_MS);
   }
 
-  async #serve(head: Head, reader: RequestReader): Promise<void> {
+  async #serve(head: Http1RequestHead, reader: RequestReader): Promise<void> {
     const { memory, handle, closeAfter } = this.#options;
     const exchange = (this.#exchange = new Exchange());
     const hold = (bytes: number): void => {
@@ -160,9 +160,9 @@ export class Http1Connection {
       memory.add(bytes);
     };
     exchange.heldBytes = reader.heldBytes;
-    closeAfter(this.#hasHungUp ? REQUEST_TIMEOUT_MS : null);
+    closeAfter(this.#isHalfClosedByClient ? REQUEST_TIMEOUT_MS : null);
     const onHangUp = (listener: () => void): void =>
-      this.#hasHungUp ? listener() : void exchange.once("hangUp", listener);
+      this.#isHalfClosedByClient ? listener() : void exchange.once("hangUp", listener);
     const request = { ...head, body: reader.takeBody(), connection: this.#socket, exchange, onHangUp, hold };
     const keepsAlive = await this.#answer(head, await handle(request), exchange);
     if (!keepsAlive) {
@@ -173,7 +173,7 @@ export class Http1Connection {
     // Backpressure: serve no further request until the socket has accepted this response.
     if (this.#unsentBytes > 0) await new Promise((sent) => exchange.once("drain", sent).once("close", sent));
     // Serve one pipelined request per turn of the event loop, so that other work is not starved.
-    if (this.#pipelined.length > 0) await new Promise((resolve) => setImmediate(resolve));
+    if (this.#pipelinedChunks.length > 0) await new Promise((resolve) => setImmediate(resolve));
     this.#closeExchange();
     this.#serveNext();
   }
@@ -183,13 +183,13 @@ export class Http1Connection {
     if (this.#isDraining) return this.#end();
     this.#options.memory.add(-this.#pipelinedBytes);
     this.#pipelinedBytes = 0;
-    for (const bytes of this.#pipelined.splice(0)) this.receive(bytes);
-    this.#countPipelined(0);
-    if (this.#hasHungUp && this.#exchange === null) this.#end();
+    for (const bytes of this.#pipelinedChunks.splice(0)) this.receive(bytes);
+    this.#chargePipelinedBytes(0);
+    if (this.#isHalfClosedByClient && this.#exchange === null) this.#end();
   }
 
   /** Resolves to whether the connection can take another request. */
-  async #answer(head: Head, response: Response, exchange: Exchange): Promise<boolean> {
+  async #answer(head: Http1RequestHead, response: Response, exchange: Exchange): Promise<boolean> {
     const isOpenEnded = response.headers.has("transfer-encoding");
     const wantsMore = head.isHttp10
       ? hasToken(head, "connection", "keep-alive") && !isOpenEnded
@@ -198,18 +198,18 @@ export class Http1Connection {
     const connection = `connection: ${keepsAlive ? "keep-alive" : "close"}`;
     if (!isOpenEnded) {
       const body = Buffer.from(await response.arrayBuffer());
-      const start = headOf(response, [connection, `content-length: ${body.length}`]);
+      const start = encodeResponseHead(response, [connection, `content-length: ${body.length}`]);
       this.#write(head.method === "HEAD" ? start : Buffer.concat([start, body]));
       return keepsAlive;
     }
-    exchange.isOpenEnded = true;
-    if (this.#hasHungUp) setImmediate(() => this.#socket.destroy());
+    exchange.isStreaming = true;
+    if (this.#isHalfClosedByClient) setImmediate(() => this.#socket.destroy());
     if (head.isHttp10) response.headers.delete("transfer-encoding");
-    this.#write(headOf(response, [connection]));
+    this.#write(encodeResponseHead(response, [connection]));
     const isComplete = await streamResponseBody(response, exchange, (chunk) =>
       head.isHttp10 ? this.#write(chunk) : this.#writeChunk(chunk),
     );
-    exchange.isOpenEnded = false;
+    exchange.isStreaming = false;
     // Tell the client whether the body is complete. In HTTP/1.1, omitting the terminating chunk signals a failure.
     // HTTP/1.0 has no chunks, so the connection is reset instead, which can drop the last bytes.
     if (!isComplete && head.isHttp10) this.#socket.destroy();
@@ -229,7 +229,9 @@ export class Http1Connection {
   #refuse({ status, message }: BadRequest): void {
     if (status === null) return this.#end();
     const lines = ["connection: close", `content-length: ${message.length + 1}`];
-    this.#write(Buffer.concat([headOf(new Response(null, { status }), lines), Buffer.from(`${message}\n`)]));
+    this.#write(
+      Buffer.concat([encodeResponseHead(new Response(null, { status }), lines), Buffer.from(`${message}\n`)]),
+    );
     this.#end();
   }
 
@@ -238,8 +240,8 @@ export class Http1Connection {
     if (this.#hasEnded || this.#socket.destroyed) return;
     this.#hasEnded = true;
     this.#options.closeAfter(REQUEST_TIMEOUT_MS);
-    this.#pipelined.length = 0;
-    this.#countPipelined(-this.#pipelinedBytes);
+    this.#pipelinedChunks.length = 0;
+    this.#chargePipelinedBytes(-this.#pipelinedBytes);
     this.#socket.end();
   }
 
@@ -257,11 +259,11 @@ export class Http1Connection {
   }
 }
 
-function hasToken({ header }: Head, name: string, token: string): boolean {
+function hasToken({ header }: Http1RequestHead, name: string, token: string): boolean {
   return (header(name) ?? "").split(",").some((each) => each.trim().toLowerCase() === token);
 }
 
-function headOf({ status, headers }: Response, more: readonly string[]): Buffer {
+function encodeResponseHead({ status, headers }: Response, more: readonly string[]): Buffer {
   const lines = [`HTTP/1.1 ${status} ${REASON_PHRASES[status] ?? ""}`, ...more];
   for (const [name, value] of headers.entries()) lines.push(`${name}: ${value}`);
   return Buffer.from(`${lines.join("\r\n")}\r\n\r\n`, "latin1");
@@ -276,12 +278,12 @@ const REASON_PHRASES: Readonly<Record<number, string>> = {
 };
 
 /** The destination of a streamed body. It emits "drain" and "close" like a ByteStream. */
-type Receiver = EventEmitter & Pick<ByteStream, "destroyed">;
+type BodySink = EventEmitter & Pick<ByteStream, "destroyed">;
 
 /** Streams a body, and waits for "drain" whenever `send` returns false. Resolves to false only if reading the body fails. */
 export async function streamResponseBody(
   { body }: Response,
-  receiver: Receiver,
+  receiver: BodySink,
   send: (chunk: Uint8Array) => boolean,
 ): Promise<boolean> {
   if (body === null) return true;

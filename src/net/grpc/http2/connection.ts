@@ -5,7 +5,7 @@
  *   socket --> Inbox --> FrameReader --> this class --> HeaderDecoder --> Stream.listener
  *   socket <------------ FrameWriter <-- Outbox <------ HeaderEncoder <-- Stream.send...
  */
-import { socketProblem } from "../socket-problem.ts";
+import { describeSocketError } from "../socket-problem.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import type { TurnQueue } from "../server/turn-queue.ts";
 import { FloodGuard, MIN_USEFUL_BYTES } from "./flood-guard.ts";
@@ -81,7 +81,7 @@ export class Http2Connection implements StreamOwner {
   readonly #reader = new FrameReader((frame) => this.#handleFrame(frame));
   readonly #headers = new HeaderCollector();
   readonly #decoder = new HeaderDecoder(MAX_HEADER_LIST_BYTES);
-  readonly #flood = new FloodGuard();
+  readonly #floodGuard = new FloodGuard();
   readonly #liveness: Liveness;
   readonly #peer = defaultPeerSettings();
   readonly #streams: StreamTable;
@@ -103,7 +103,7 @@ export class Http2Connection implements StreamOwner {
     this.memory = options.memory.open((reason) => this.#drop(ERROR.none, reason));
     this.outbox = new Outbox(socket, this.#peer, this.memory, options.turns ?? null, {
       ended: (stream) => this.#endedLocally(stream),
-      progressed: () => this.#flood.creditProgress(),
+      progressed: () => this.#floodGuard.creditProgress(),
       overflowed: () => this.#drop(ERROR.enhanceYourCalm, "the peer does not read"),
     });
     this.receiveWindow = new ReceiveWindow(
@@ -124,7 +124,7 @@ export class Http2Connection implements StreamOwner {
     this.#sendPreface(isClient);
     socket.on("data", (bytes: Buffer) => this.receive(bytes));
     socket.on("end", () => this.#end(null, "the connection was lost"));
-    socket.on("error", (error: Error) => this.#end(null, socketProblem(error)));
+    socket.on("error", (error: Error) => this.#end(null, describeSocketError(error)));
     socket.on("close", () => this.#end(null, "the connection was lost"));
   }
 
@@ -207,7 +207,7 @@ export class Http2Connection implements StreamOwner {
     this.#closeStream(stream, { kind: "reset", code, reason });
   }
 
-  hold(stream: Stream, bytes: number): void {
+  chargeMemory(stream: Stream, bytes: number): void {
     if (stream.isClosed && !stream.isBusy) return;
     stream.heldBytes += bytes;
     this.memory.add(bytes);
@@ -215,7 +215,7 @@ export class Http2Connection implements StreamOwner {
 
   finished(stream: Stream): void {
     if (!stream.isClosed) return;
-    this.#streams.forgetAbandoned();
+    this.#streams.releaseClosedSlot();
     this.memory.add(-stream.heldBytes);
   }
 
@@ -255,7 +255,7 @@ export class Http2Connection implements StreamOwner {
       case FRAME.headers:
         return this.#handleHeaders(frame);
       case FRAME.continuation:
-        this.#flood.count();
+        this.#floodGuard.count();
         return this.#handleHeaders(frame);
       case FRAME.resetStream:
         return this.#handleResetStream(frame);
@@ -270,11 +270,11 @@ export class Http2Connection implements StreamOwner {
       case FRAME.pushPromise:
         throw new ConnectionError(ERROR.protocol, "PUSH_PROMISE, which we do not allow");
       case FRAME.priority:
-        this.#flood.count();
+        this.#floodGuard.count();
         return checkPriority(frame);
       default:
         // Unknown types are extensions, which must be ignored (RFC 9113 §5.5).
-        this.#flood.count();
+        this.#floodGuard.count();
     }
   }
 
@@ -283,10 +283,10 @@ export class Http2Connection implements StreamOwner {
     const content = withoutFramePadding(frame);
     const isLast = hasFlag(frame, FLAG.endStream);
     this.receiveWindow.received(byteLength);
-    if (content.byteLength < MIN_DATA_BYTES && !isLast) this.#flood.count();
+    if (content.byteLength < MIN_DATA_BYTES && !isLast) this.#floodGuard.count();
     const stream = this.#streams.get(streamId);
     if (stream === undefined) {
-      this.#streams.checkUsed(streamId);
+      this.#streams.checkNotIdle(streamId);
       // Ignore DATA that the server sent before it learned that the call was cancelled.
       if (this.#options.role === "client") return;
     }
@@ -317,7 +317,7 @@ export class Http2Connection implements StreamOwner {
       throw new StreamError(ERROR.enhanceYourCalm, "the headers are too large");
     if (!isValid) throw new StreamError(ERROR.protocol, "an invalid header field");
     stream.isRemoteEnded = isLast;
-    stream.hold(byteLength);
+    stream.chargeMemory(byteLength);
     if (stream.listener === null) this.#options.accept?.(stream, fields, isLast);
     else stream.listener.headers(fields, isLast);
     this.#closeIfComplete(stream);
@@ -326,7 +326,7 @@ export class Http2Connection implements StreamOwner {
   /** Accepts a new stream on a server. On a client, returns null: the headers belong to a cancelled call. */
   #streamOpenedByPeer(streamId: number): Stream | null {
     if (this.#options.role === "client") {
-      this.#streams.checkUsed(streamId);
+      this.#streams.checkNotIdle(streamId);
       return null;
     }
     this.#streams.takePeerId(streamId);
@@ -339,9 +339,9 @@ export class Http2Connection implements StreamOwner {
   }
 
   #handleResetStream({ streamId, bytes, start }: Frame): void {
-    this.#flood.count();
+    this.#floodGuard.count();
     const stream = this.#streams.get(streamId);
-    if (stream === undefined) return this.#streams.checkUsed(streamId);
+    if (stream === undefined) return this.#streams.checkNotIdle(streamId);
     const code = bytes.readUInt32BE(start);
     const reason = `the peer reset the stream with error code ${code}`;
     const isRefused = code === ERROR.refusedStream;
@@ -349,7 +349,7 @@ export class Http2Connection implements StreamOwner {
   }
 
   #handleSettings(frame: Frame): void {
-    this.#flood.count();
+    this.#floodGuard.count();
     if (hasFlag(frame, FLAG.ack)) {
       if (frame.byteLength === 0) return;
       throw new ConnectionError(ERROR.frameSize, "an acknowledgement of SETTINGS with a payload");
@@ -362,11 +362,11 @@ export class Http2Connection implements StreamOwner {
     // The new window applies to open streams, too (RFC 9113 §6.9.2).
     const growth = this.#peer.initialWindowBytes - windowBefore;
     if (growth !== 0) {
-      this.#flood.countStreamUpdates(this.#streams.size);
+      this.#floodGuard.countStreamUpdates(this.#streams.size);
       for (const stream of this.#streams) {
         stream.sendWindowBytes = grownWindow(stream.sendWindowBytes, growth);
       }
-      this.outbox.allReady(this.#streams);
+      this.outbox.scheduleAll(this.#streams);
     }
     if (this.#hasPeerSettings) return;
     this.#hasPeerSettings = true;
@@ -375,14 +375,14 @@ export class Http2Connection implements StreamOwner {
   }
 
   #handlePing(frame: Frame): void {
-    this.#flood.count();
+    this.#floodGuard.count();
     if (hasFlag(frame, FLAG.ack)) this.outbox.pingAnswered();
     else this.outbox.answerPing(frame.payload);
   }
 
   #handleGoAway({ payload }: Frame): void {
     if (payload.length < 8) throw new ConnectionError(ERROR.frameSize, "GOAWAY of a wrong size");
-    this.#flood.count();
+    this.#floodGuard.count();
     const lastStreamId = payload.readUInt32BE(0) & 0x7fff_ffff;
     this.#startDraining();
     if (this.#options.role === "server") return;
@@ -394,19 +394,19 @@ export class Http2Connection implements StreamOwner {
 
   #handleWindowUpdate({ streamId, bytes, start }: Frame): void {
     const increment = bytes.readUInt32BE(start) & 0x7fff_ffff;
-    if (increment < MIN_USEFUL_BYTES) this.#flood.count();
+    if (increment < MIN_USEFUL_BYTES) this.#floodGuard.count();
     if (streamId === 0) {
       if (increment === 0) throw new ConnectionError(ERROR.protocol, "WINDOW_UPDATE of 0");
       return this.outbox.growWindow(increment, this.#streams);
     }
     const stream = this.#streams.get(streamId);
     // Ignore a WINDOW_UPDATE that the peer sent before it learned that the stream was closed.
-    if (stream === undefined) return this.#streams.checkUsed(streamId);
+    if (stream === undefined) return this.#streams.checkNotIdle(streamId);
     if (increment === 0) throw new StreamError(ERROR.protocol, "WINDOW_UPDATE of 0");
     stream.sendWindowBytes += increment;
     if (stream.sendWindowBytes > MAX_WINDOW_BYTES)
       throw new StreamError(ERROR.flowControl, "the window is too large");
-    if (stream.queue.length > 0) this.outbox.ready(stream);
+    if (stream.queue.length > 0) this.outbox.scheduleStream(stream);
   }
 
   // Setup and teardown of streams and of the connection.
@@ -426,13 +426,13 @@ export class Http2Connection implements StreamOwner {
   #addStream(streamId: number): Stream {
     const stream = new Stream(this, streamId, this.#peer.initialWindowBytes);
     this.#streams.add(stream);
-    stream.hold(STREAM_OVERHEAD_BYTES);
+    stream.chargeMemory(STREAM_OVERHEAD_BYTES);
     return stream;
   }
 
   /** Sends RST_STREAM in response to a stream error. */
   #resetStream(streamId: number, { code, message }: StreamError): void {
-    this.#flood.count();
+    this.#floodGuard.count();
     const stream = this.#streams.get(streamId);
     if (stream !== undefined) return this.reset(stream, code, message);
     this.outbox.frames.resetStream(streamId, code);
@@ -441,7 +441,7 @@ export class Http2Connection implements StreamOwner {
 
   #endedLocally(stream: Stream): void {
     stream.isLocalEnded = true;
-    this.#flood.creditProgress();
+    this.#floodGuard.creditProgress();
     if (this.#options.role === "server" && !stream.isRemoteEnded) {
       // The request was answered before it was complete, and the rest is not wanted (RFC 9113 §8.1).
       this.outbox.frames.resetStream(stream.id, ERROR.none);
@@ -462,14 +462,14 @@ export class Http2Connection implements StreamOwner {
     if (!stream.isBusy) this.memory.add(-stream.heldBytes);
     stream.listener?.closed(end);
     this.#options.onStreamFreed?.();
-    if (this.#isDraining && this.#streams.isEmpty) this.#end(ERROR.none, DRAINED);
+    if (this.#isDraining && this.#streams.isEmpty) this.#end(ERROR.none, SHUTDOWN_REASON);
   }
 
   #startDraining(): void {
     if (this.#isDraining) return;
     this.#isDraining = true;
     this.#options.onDraining?.();
-    if (this.#streams.isEmpty) this.#end(ERROR.none, DRAINED);
+    if (this.#streams.isEmpty) this.#end(ERROR.none, SHUTDOWN_REASON);
   }
 
   #drop(code: number, reason: string): void {
@@ -496,4 +496,4 @@ export class Http2Connection implements StreamOwner {
 }
 
 const NO_PAYLOAD = Buffer.alloc(0);
-const DRAINED = "the connection was shut down";
+const SHUTDOWN_REASON = "the connection was shut down";

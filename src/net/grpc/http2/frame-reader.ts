@@ -1,11 +1,11 @@
 import { ConnectionError, DEFAULT_MAX_FRAME_BYTES, ERROR, Frame, FRAME_HEADER_BYTES } from "./frame.ts";
 import { RecordReader } from "./record-reader.ts";
 
-const ANSWERS_HTTP1 =
+const HTTP1_RESPONSE_MESSAGE =
   "the port answers with HTTP/1: check the address, and that any proxy forwards TCP or HTTP/2";
 
 /** Roughly the most that one `readSome` parses: a few hundred small calls. */
-const SLICE_BYTES = 32 * 1024;
+const MAX_PARSE_STEP_BYTES = 32 * 1024;
 
 /** Cuts the bytes of a connection into frames. */
 export class FrameReader extends RecordReader {
@@ -22,9 +22,9 @@ export class FrameReader extends RecordReader {
    */
   readSome(bytes: Buffer, start: number): number {
     let end = bytes.length;
-    if (end - start > SLICE_BYTES) {
+    if (end - start > MAX_PARSE_STEP_BYTES) {
       let at = start + this.missingBytes;
-      while (at - start < SLICE_BYTES && at + FRAME_HEADER_BYTES <= end) {
+      while (at - start < MAX_PARSE_STEP_BYTES && at + FRAME_HEADER_BYTES <= end) {
         at += FRAME_HEADER_BYTES + Math.min(bytes.readUInt32BE(at) >>> 8, DEFAULT_MAX_FRAME_BYTES);
       }
       end = Math.min(end, at);
@@ -39,7 +39,7 @@ export class FrameReader extends RecordReader {
       const isHttp1 = bytes.toString("latin1", at, at + 4) === "HTTP";
       throw new ConnectionError(
         ERROR.frameSize,
-        isHttp1 ? ANSWERS_HTTP1 : `a frame of ${payloadBytes} bytes`,
+        isHttp1 ? HTTP1_RESPONSE_MESSAGE : `a frame of ${payloadBytes} bytes`,
       );
     }
     return FRAME_HEADER_BYTES + payloadBytes;

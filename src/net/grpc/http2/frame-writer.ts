@@ -81,7 +81,13 @@ export class FrameWriter {
   }
 
   /** Writes a DATA frame with `content[start..end)`. */
-  dataOf(flags: number, streamId: number, content: Uint8Array | ByteChain, start: number, end: number): void {
+  dataSlice(
+    flags: number,
+    streamId: number,
+    content: Uint8Array | ByteChain,
+    start: number,
+    end: number,
+  ): void {
     const at = this.#writeHeader(FRAME.data, flags, streamId, end - start);
     if (content instanceof ByteChain) content.copy(this.#bytes, at, start, end);
     else this.#copy(end - start === content.length ? content : content.subarray(start, end), at);

@@ -6,16 +6,16 @@ export const MAX_HEADER_LIST_BYTES = 16 * 1024;
 /** Joins a HEADERS frame and the CONTINUATION frames that follow it (RFC 9113 §4.3). */
 export class HeaderCollector {
   /** The HEADERS frame with what has arrived of the header block. */
-  #partial: Frame | null = null;
+  #partialBlock: Frame | null = null;
 
   /** The size of a block of which the last CONTINUATION has not arrived. */
   get partialBytes(): number {
-    return this.#partial?.byteLength ?? 0;
+    return this.#partialBlock?.byteLength ?? 0;
   }
 
   /** Throws ConnectionError for a CONTINUATION that continues nothing, and for anything else within a header block. */
   checkOrder({ type, streamId }: Frame): void {
-    const expectedId = this.#partial?.streamId ?? null;
+    const expectedId = this.#partialBlock?.streamId ?? null;
     if (expectedId !== (type === FRAME.continuation ? streamId : null)) {
       throw new ConnectionError(ERROR.protocol, "CONTINUATION is missing, or does not continue anything");
     }
@@ -23,18 +23,19 @@ export class HeaderCollector {
 
   /** Adds a HEADERS or CONTINUATION frame. Returns the HEADERS frame with the whole header block if it is complete. */
   add(frame: Frame): Frame | null {
-    const block = this.#partial === null ? withoutPriority(frame) : joined(this.#partial, frame);
+    const block =
+      this.#partialBlock === null ? withoutPriority(frame) : appendContinuation(this.#partialBlock, frame);
     if (hasFlag(frame, FLAG.endHeaders)) {
-      this.#partial = null;
+      this.#partialBlock = null;
       return block;
     }
     // Copy the fragment, because it is a view of the socket's read buffer.
-    this.#partial = block.with(Buffer.from(block.payload));
+    this.#partialBlock = block.with(Buffer.from(block.payload));
     return null;
   }
 }
 
-function joined(partial: Frame, next: Frame): Frame {
+function appendContinuation(partial: Frame, next: Frame): Frame {
   if (partial.byteLength + next.byteLength > MAX_HEADER_LIST_BYTES) {
     throw new ConnectionError(ERROR.enhanceYourCalm, `headers of more than ${MAX_HEADER_LIST_BYTES} bytes`);
   }

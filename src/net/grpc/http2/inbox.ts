@@ -3,7 +3,7 @@ import type { Task, TurnQueue } from "../server/turn-queue.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
 
 /** Handles frames from `start` on, for a few milliseconds at most. Returns where it has stopped. */
-export type ReadSome = (bytes: Buffer, start: number) => number;
+export type ParseFrames = (bytes: Buffer, start: number) => number;
 
 /**
  * Parses a connection's incoming bytes in slices, so that it cannot starve other connections. A socket delivers up to
@@ -13,9 +13,9 @@ export class Inbox implements Task {
   readonly #socket: ByteStream;
   readonly #scheduler: TurnQueue | null;
   readonly #memory: MemoryAccount;
-  readonly #readSome: ReadSome;
-  readonly #unread: Buffer[] = [];
-  /** The read offset in the first buffer of `#unread`. */
+  readonly #parseFrames: ParseFrames;
+  readonly #unparsedBuffers: Buffer[] = [];
+  /** The read offset in the first buffer of `#unparsedBuffers`. */
   #readOffset = 0;
   #isPaused = false;
 
@@ -23,15 +23,15 @@ export class Inbox implements Task {
    * `turns` is the scheduler that shares CPU time between connections. If it is null, incoming bytes are parsed without
    * yielding.
    */
-  constructor(socket: ByteStream, turns: TurnQueue | null, memory: MemoryAccount, readSome: ReadSome) {
+  constructor(socket: ByteStream, turns: TurnQueue | null, memory: MemoryAccount, readSome: ParseFrames) {
     this.#socket = socket;
     this.#scheduler = turns;
     this.#memory = memory;
-    this.#readSome = readSome;
+    this.#parseFrames = readSome;
   }
 
   receive(bytes: Buffer): void {
-    if (this.#unread.length > 0) {
+    if (this.#unparsedBuffers.length > 0) {
       this.#bufferUnread(bytes);
       if (!this.#isPaused) this.#socket.pause?.();
       this.#isPaused = true;
@@ -44,30 +44,30 @@ export class Inbox implements Task {
   }
 
   run(): void {
-    const [bytes] = this.#unread;
+    const [bytes] = this.#unparsedBuffers;
     if (bytes === undefined) return;
     this.#readOffset = this.#read(bytes, this.#readOffset);
     if (this.#readOffset === bytes.length) {
-      this.#unread.shift();
+      this.#unparsedBuffers.shift();
       this.#memory.add(-bytes.length);
       this.#readOffset = 0;
     }
-    if (this.#unread.length > 0) return this.#scheduler?.add(this, this);
+    if (this.#unparsedBuffers.length > 0) return this.#scheduler?.add(this, this);
     if (this.#isPaused) this.#socket.resume?.();
     this.#isPaused = false;
   }
 
   #bufferUnread(bytes: Buffer): void {
-    this.#unread.push(bytes);
+    this.#unparsedBuffers.push(bytes);
     this.#memory.add(bytes.length);
   }
 
   #read(bytes: Buffer, start: number): number {
     let at = start;
-    do at = this.#readSome(bytes, at);
+    do at = this.#parseFrames(bytes, at);
     while (
       at < bytes.length &&
-      (this.#scheduler === null || this.#memory.isUrgent || this.#scheduler.hasTime)
+      (this.#scheduler === null || this.#memory.hasPriority || this.#scheduler.canRunNow)
     );
     return at;
   }

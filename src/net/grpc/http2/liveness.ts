@@ -10,18 +10,18 @@ export interface LivenessOptions {
 
 /** Notices a peer that is gone without having closed the connection. */
 export class Liveness {
-  readonly #silenceMs: number;
+  readonly #keepaliveIntervalMs: number;
   readonly #ping: () => void;
-  readonly #giveUp: (reason: string) => void;
+  readonly #closeConnection: (reason: string) => void;
   #receivedAtMs = performance.now();
   /** Whether a PING was sent, and nothing has arrived since. */
   #awaitsPingAck = false;
   #timer: ReturnType<typeof setTimeout> | undefined;
 
   constructor(options: LivenessOptions, ping: () => void, giveUp: (reason: string) => void) {
-    this.#silenceMs = options.silenceMs;
+    this.#keepaliveIntervalMs = options.silenceMs;
     this.#ping = ping;
-    this.#giveUp = giveUp;
+    this.#closeConnection = giveUp;
     if (options.handshakeMs === Infinity) return;
     this.#timer = setTimeout(() => giveUp("no handshake in time"), options.handshakeMs);
   }
@@ -39,7 +39,7 @@ export class Liveness {
   /** Replaces the handshake timeout with keepalive checks, once the first frame has arrived. */
   handshakeDone(): void {
     clearTimeout(this.#timer);
-    this.#timer = setInterval(() => this.#check(), this.#silenceMs);
+    this.#timer = setInterval(() => this.#check(), this.#keepaliveIntervalMs);
   }
 
   close(): void {
@@ -47,9 +47,9 @@ export class Liveness {
   }
 
   #check(): void {
-    if (performance.now() - this.#receivedAtMs < this.#silenceMs) return;
+    if (performance.now() - this.#receivedAtMs < this.#keepaliveIntervalMs) return;
     // Give up only after an unanswered PING: silence alone may mean that this process was paused.
-    if (this.#awaitsPingAck) return this.#giveUp("the peer is silent");
+    if (this.#awaitsPingAck) return this.#closeConnection("the peer is silent");
     this.#awaitsPingAck = true;
     this.#ping();
   }

@@ -1,4 +1,4 @@
-import { MemorySemaphore, ClientShare } from "./memory-semaphore.ts";
+import { MemorySemaphore, ClientMemoryQuota } from "./memory-semaphore.ts";
 
 const MEBIBYTE = 1024 * 1024;
 
@@ -20,21 +20,21 @@ export class MemoryBudget {
    * Memory for large requests in transit. Without this limit, clients interleave all their messages: 60 writes of 1 MiB
    * would complete at the same moment, and keep a leader so busy that it is deposed.
    */
-  readonly arriving: MemorySemaphore;
+  readonly inboundRequests: MemorySemaphore;
   /** Memory for requests whose handlers are running. The limit is low, because a new write has to wait behind all of them. */
-  readonly serving = new MemorySemaphore({ totalBytes: 8 * MEBIBYTE, shareBytes: 4 * MEBIBYTE });
-  readonly leaving: MemorySemaphore;
+  readonly runningHandlers = new MemorySemaphore({ totalBytes: 8 * MEBIBYTE, perClientBytes: 4 * MEBIBYTE });
+  readonly outboundResponses: MemorySemaphore;
   /** Memory for decompressed requests, whose size flow control does not bound. */
-  readonly inflating = new MemorySemaphore({
+  readonly decompression = new MemorySemaphore({
     totalBytes: 16 * MEBIBYTE,
-    shareBytes: 4 * MEBIBYTE,
-    holdTimeoutMs: RESERVATION_TIMEOUT_MS,
+    perClientBytes: 4 * MEBIBYTE,
+    reservationTimeoutMs: RESERVATION_TIMEOUT_MS,
   });
   readonly maxBytes: number;
   readonly stallMs: number;
   readonly #accounts = new Set<MemoryAccount>();
   #heldBytes = 0;
-  #isCheckDue = false;
+  #isLimitCheckScheduled = false;
   #isStallCheckScheduled = false;
 
   /**
@@ -44,15 +44,15 @@ export class MemoryBudget {
   constructor(maxBytes: number, stallMs = 10_000) {
     this.maxBytes = maxBytes;
     this.stallMs = stallMs;
-    this.arriving = new MemorySemaphore({
+    this.inboundRequests = new MemorySemaphore({
       totalBytes: maxBytes / 32,
-      shareBytes: MEBIBYTE,
-      holdTimeoutMs: RESERVATION_TIMEOUT_MS,
+      perClientBytes: MEBIBYTE,
+      reservationTimeoutMs: RESERVATION_TIMEOUT_MS,
     });
-    this.leaving = new MemorySemaphore({
+    this.outboundResponses = new MemorySemaphore({
       totalBytes: maxBytes / 16,
-      shareBytes: maxBytes / 128,
-      holdTimeoutMs: RESERVATION_TIMEOUT_MS,
+      perClientBytes: maxBytes / 128,
+      reservationTimeoutMs: RESERVATION_TIMEOUT_MS,
     });
   }
 
@@ -81,11 +81,11 @@ export class MemoryBudget {
 
   #enforceLimit(): void {
     this.#watchForStalls();
-    if (this.#heldBytes <= this.maxBytes || this.#isCheckDue) return;
-    this.#isCheckDue = true;
+    if (this.#heldBytes <= this.maxBytes || this.#isLimitCheckScheduled) return;
+    this.#isLimitCheckScheduled = true;
     // Defer the check: the connection that is over the limit may be in the middle of handling a frame.
     queueMicrotask(() => {
-      this.#isCheckDue = false;
+      this.#isLimitCheckScheduled = false;
       this.#closeLargest([...this.#accounts], this.maxBytes, "its connection holds most of it");
     });
   }
@@ -128,12 +128,12 @@ export class MemoryBudget {
 export class MemoryAccount {
   readonly closeConnection: (reason: string) => void;
   readonly budget: MemoryBudget;
-  readonly arriving: ClientShare;
-  readonly serving: ClientShare;
-  readonly leaving: ClientShare;
-  readonly inflating: ClientShare;
+  readonly inboundRequests: ClientMemoryQuota;
+  readonly runningHandlers: ClientMemoryQuota;
+  readonly outboundResponses: ClientMemoryQuota;
+  readonly decompression: ClientMemoryQuota;
   /** Whether the connection has priority: it bypasses fair scheduling, and never waits for other connections' memory. */
-  isUrgent = false;
+  hasPriority = false;
   /** Whether the peer has read any data since the last stall check began. */
   hasPeerRead = false;
   /** The part of `heldBytes` that is outgoing data, buffered until the peer reads it. */
@@ -144,10 +144,10 @@ export class MemoryAccount {
   constructor(budget: MemoryBudget, closeConnection: (reason: string) => void) {
     this.budget = budget;
     this.closeConnection = closeConnection;
-    this.arriving = new ClientShare(budget.arriving);
-    this.serving = new ClientShare(budget.serving);
-    this.leaving = new ClientShare(budget.leaving);
-    this.inflating = new ClientShare(budget.inflating);
+    this.inboundRequests = new ClientMemoryQuota(budget.inboundRequests);
+    this.runningHandlers = new ClientMemoryQuota(budget.runningHandlers);
+    this.outboundResponses = new ClientMemoryQuota(budget.outboundResponses);
+    this.decompression = new ClientMemoryQuota(budget.decompression);
   }
 
   get heldBytes(): number {

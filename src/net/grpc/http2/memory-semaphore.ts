@@ -1,10 +1,10 @@
 import { remove } from "../../../base/remove.ts";
 
 /** A client whose reservations total at most this is "light", and bypasses the queue of waiting clients. */
-const LIGHT_CLIENT_BYTES = 64 * 1024;
+const QUEUE_BYPASS_MAX_BYTES = 64 * 1024;
 
 /**
- * Clients that have reserved very little (LIGHT_CLIENT_BYTES) still get memory until the semaphore's `totalBytes` is
+ * Clients that have reserved very little (QUEUE_BYPASS_MAX_BYTES) still get memory until the semaphore's `totalBytes` is
  * exceeded by this factor.
  */
 const OVERCOMMIT_FACTOR = 1.5;
@@ -13,12 +13,12 @@ export interface SemaphoreLimits {
   /** The soft limit for all clients together. Below it, one more reservation of any size is granted. */
   readonly totalBytes: number;
   /** The soft limit for each client. */
-  readonly shareBytes: number;
+  readonly perClientBytes: number;
   /**
    * Limits how long a slow client can block other clients. After one to two times this timeout, a reservation stops
    * counting against `totalBytes`, and counts only against its own client's limit.
    */
-  readonly holdTimeoutMs?: number;
+  readonly reservationTimeoutMs?: number;
 }
 
 /**
@@ -30,14 +30,14 @@ export interface SemaphoreLimits {
 export class MemorySemaphore {
   readonly limits: SemaphoreLimits;
   /** The bytes of private reservations, which count against their client's limit but not against the total. */
-  privateBytes = 0;
+  bytesExcludedFromTotal = 0;
   /** The bytes reserved against `totalBytes`. This member and the following ones are internal to this file. */
   reservedBytes = 0;
-  waitingReservations = 0;
+  waitingReservationCount = 0;
   /** The granted reservations that are checked for timeouts. Empty if the limits set no timeout. */
   readonly timedReservations: MemoryReservation[] = [];
   /** The FIFO of clients that are below their own limit, and wait only for the total to drop. */
-  readonly waitingShares: ClientShare[] = [];
+  readonly waitingClients: ClientMemoryQuota[] = [];
   #isGranting = false;
   #isTimeoutCheckScheduled = false;
 
@@ -49,27 +49,31 @@ export class MemorySemaphore {
     // Guard against re-entry: the callback of a grant may release another reservation.
     if (this.#isGranting) return;
     this.#isGranting = true;
-    while (this.waitingShares.length > 0 && this.reservedBytes < this.limits.totalBytes)
-      this.waitingShares.shift()?.grantNext();
+    while (this.waitingClients.length > 0 && this.reservedBytes < this.limits.totalBytes)
+      this.waitingClients.shift()?.grantNext();
     this.#isGranting = false;
   }
 
   /** Periodically checks granted reservations for timeouts, as long as others are waiting. */
   scheduleTimeoutCheck(): void {
-    const { holdTimeoutMs } = this.limits;
-    if (holdTimeoutMs === undefined || this.#isTimeoutCheckScheduled || this.waitingReservations === 0)
+    const { reservationTimeoutMs } = this.limits;
+    if (
+      reservationTimeoutMs === undefined ||
+      this.#isTimeoutCheckScheduled ||
+      this.waitingReservationCount === 0
+    )
       return;
     this.#isTimeoutCheckScheduled = true;
     setTimeout(() => {
       for (const claim of this.timedReservations.slice()) claim.checkTimeout();
       this.#isTimeoutCheckScheduled = false;
       this.scheduleTimeoutCheck();
-    }, holdTimeoutMs).unref();
+    }, reservationTimeoutMs).unref();
   }
 }
 
 /** One client's share of a MemorySemaphore. Its reservations are granted in FIFO order. */
-export class ClientShare {
+export class ClientMemoryQuota {
   readonly semaphore: MemorySemaphore;
   /** The bytes granted to this client. Only its reservations update this. */
   reservedBytes = 0;
@@ -83,10 +87,10 @@ export class ClientShare {
   /** Reserves `bytes`. `onGranted` is called only if the reservation is not granted immediately. */
   reserve(bytes: number, onGranted: () => void): MemoryReservation {
     const claim = new MemoryReservation(this, bytes);
-    const { reservedBytes, waitingShares, limits } = this.semaphore;
-    const isFree = waitingShares.length === 0 && reservedBytes < limits.totalBytes;
+    const { reservedBytes, waitingClients, limits } = this.semaphore;
+    const isFree = waitingClients.length === 0 && reservedBytes < limits.totalBytes;
     const isLight =
-      this.reservedBytes + bytes <= LIGHT_CLIENT_BYTES &&
+      this.reservedBytes + bytes <= QUEUE_BYPASS_MAX_BYTES &&
       reservedBytes < OVERCOMMIT_FACTOR * limits.totalBytes;
     if (this.#waiting.length === 0 && this.#isBelowLimit && (isFree || isLight)) {
       claim.grant();
@@ -126,14 +130,14 @@ export class ClientShare {
   }
 
   get #isBelowLimit(): boolean {
-    return this.reservedBytes < this.semaphore.limits.shareBytes;
+    return this.reservedBytes < this.semaphore.limits.perClientBytes;
   }
 
   #enqueueIfEligible(): void {
     while (this.#waiting[0]?.isReleased === true) this.#waiting.shift();
     if (this.#isQueuedForGrant || this.#waiting.length === 0 || !this.#isBelowLimit) return;
     this.#isQueuedForGrant = true;
-    this.semaphore.waitingShares.push(this);
+    this.semaphore.waitingClients.push(this);
   }
 }
 
@@ -143,15 +147,15 @@ export class MemoryReservation {
    * reservation is released, because its client may be waiting for another call that needs the memory.
    */
   isStalled: (() => boolean) | null = null;
-  readonly #share: ClientShare;
+  readonly #clientQuota: ClientMemoryQuota;
   #bytes: number;
   /** A "private" reservation counts against its client's limit, but not against the semaphore's total. */
   #state: "waiting" | "granted" | "private" | "released" = "waiting";
   #onGranted: (() => void) | null = null;
   #hasSeenTimeoutCheck = false;
 
-  constructor(share: ClientShare, bytes: number) {
-    this.#share = share;
+  constructor(share: ClientMemoryQuota, bytes: number) {
+    this.#clientQuota = share;
     this.#bytes = bytes;
   }
 
@@ -167,7 +171,7 @@ export class MemoryReservation {
   resize(bytes: number): void {
     this.#adjustTotals(bytes - this.#bytes);
     this.#bytes = bytes;
-    this.#share.wakeWaiters();
+    this.#clientQuota.wakeWaiters();
   }
 
   growTo(bytes: number): void {
@@ -177,37 +181,37 @@ export class MemoryReservation {
   /** Stops counting the reservation against the total, so that other clients do not wait for a slow one. */
   excludeFromTotal(): void {
     if (this.#state !== "granted") return;
-    this.#share.semaphore.reservedBytes -= this.#bytes;
-    this.#share.semaphore.privateBytes += this.#bytes;
+    this.#clientQuota.semaphore.reservedBytes -= this.#bytes;
+    this.#clientQuota.semaphore.bytesExcludedFromTotal += this.#bytes;
     this.#state = "private";
-    this.#share.wakeWaiters();
+    this.#clientQuota.wakeWaiters();
   }
 
   /** Releases the memory, or cancels the wait for it. */
   release(): void {
     if (this.isReleased) return;
-    const { semaphore } = this.#share;
-    if (this.isGranted && semaphore.limits.holdTimeoutMs !== undefined)
+    const { semaphore } = this.#clientQuota;
+    if (this.isGranted && semaphore.limits.reservationTimeoutMs !== undefined)
       remove(semaphore.timedReservations, this);
     this.#adjustTotals(-this.#bytes);
     this.#state = "released";
     this.#stopWaiting();
-    this.#share.wakeWaiters();
+    this.#clientQuota.wakeWaiters();
   }
 
-  /** Marks the reservation as waiting. Only its `ClientShare` calls this. */
+  /** Marks the reservation as waiting. Only its `ClientMemoryQuota` calls this. */
   wait(onGranted: () => void): void {
     this.#onGranted = onGranted;
-    this.#share.semaphore.waitingReservations += 1;
+    this.#clientQuota.semaphore.waitingReservationCount += 1;
   }
 
-  /** Grants the reservation and notifies its waiter. Only its `ClientShare` calls this. */
+  /** Grants the reservation and notifies its waiter. Only its `ClientMemoryQuota` calls this. */
   grant(): void {
     if (this.isReleased) return;
-    const { semaphore } = this.#share;
+    const { semaphore } = this.#clientQuota;
     this.#state = "granted";
     this.#adjustTotals(this.#bytes);
-    if (semaphore.limits.holdTimeoutMs !== undefined) semaphore.timedReservations.push(this);
+    if (semaphore.limits.reservationTimeoutMs !== undefined) semaphore.timedReservations.push(this);
     this.#stopWaiting()?.();
   }
 
@@ -223,14 +227,14 @@ export class MemoryReservation {
 
   #stopWaiting(): (() => void) | null {
     const onGranted = this.#onGranted;
-    if (onGranted !== null) this.#share.semaphore.waitingReservations -= 1;
+    if (onGranted !== null) this.#clientQuota.semaphore.waitingReservationCount -= 1;
     this.#onGranted = null;
     return onGranted;
   }
 
   #adjustTotals(bytes: number): void {
-    if (this.isGranted) this.#share.reservedBytes += bytes;
-    if (this.#state === "granted") this.#share.semaphore.reservedBytes += bytes;
-    else if (this.#state === "private") this.#share.semaphore.privateBytes += bytes;
+    if (this.isGranted) this.#clientQuota.reservedBytes += bytes;
+    if (this.#state === "granted") this.#clientQuota.semaphore.reservedBytes += bytes;
+    else if (this.#state === "private") this.#clientQuota.semaphore.bytesExcludedFromTotal += bytes;
   }
 }

@@ -36,7 +36,7 @@ const PING_ACK_DELAY_MS = 25;
  * half a window was sent within PING_ACK_DELAY_MS, the window is large enough, and the ack is delayed further. That
  * saves CPU time, because each ack wakes this process twice: for its timer, and for the next PING.
  */
-const BANDWIDTH_PING = Buffer.from([2, 4, 16, 16, 9, 14, 7, 7]);
+const GRPC_GO_BDP_PING = Buffer.from([2, 4, 16, 16, 9, 14, 7, 7]);
 const BANDWIDTH_PING_DELAY_MS = 100;
 
 const PING_PAYLOAD = Buffer.alloc(8);
@@ -48,34 +48,34 @@ const PING_PAYLOAD = Buffer.alloc(8);
 const MAX_UNREAD_BYTES = 256 * 1024;
 
 /** A connection with this many buffered bytes is flushed early when the next response is for another connection. */
-const EARLY_WRITE_BYTES = 1024;
+const EARLY_FLUSH_BYTES = 1024;
 
 /** Flushes the connection that buffered a response most recently. It is called when another connection buffers one. */
 let flushLastSender: (() => void) | null = null;
 
 /** The flush functions of the connections that have buffered frames, in the order in which they were scheduled. */
-let dueWrites: (() => void)[] = [];
+let pendingFlushes: (() => void)[] = [];
 
 /** Writes the buffered frames of all connections now, instead of in the next turn of the event loop. */
 export function flushConnections(): void {
-  if (dueWrites.length === 0) return;
-  const writes = dueWrites;
-  dueWrites = [];
+  if (pendingFlushes.length === 0) return;
+  const writes = pendingFlushes;
+  pendingFlushes = [];
   for (const write of writes) write();
 }
 
 /** How many calls of `flushConnections` the event loop has queued. */
-let queuedFlushes = 0;
+let scheduledFlushCount = 0;
 
-function queuedFlush(): void {
-  queuedFlushes -= 1;
+function runScheduledFlush(): void {
+  scheduledFlushCount -= 1;
   flushConnections();
 }
 
 /** Schedules a flush of all connections, after the `setImmediate` callbacks already queued and their promises have run. */
 export function flushAfterImmediates(): void {
-  queuedFlushes += 1;
-  setImmediate(queuedFlush);
+  scheduledFlushCount += 1;
+  setImmediate(runScheduledFlush);
 }
 
 export interface OutboxListener {
@@ -100,11 +100,11 @@ export class Outbox implements Task {
   readonly #encoder = new HeaderEncoder();
   /** Streams whose queues may have something that can be sent. */
   readonly #readyStreams: Stream[] = [];
-  readonly #turns: TurnQueue | null;
+  readonly #scheduler: TurnQueue | null;
   #timeSlice: "none" | "awaited" | "own" = "none";
   readonly #flush = (): void => this.#write();
   readonly #writeEarly = (): void => {
-    if (this.frames.length >= EARLY_WRITE_BYTES) this.#writeFrames();
+    if (this.frames.length >= EARLY_FLUSH_BYTES) this.#writeFrames();
   };
   /** The connection-level send window. */
   #windowBytes = DEFAULT_WINDOW_BYTES;
@@ -117,9 +117,9 @@ export class Outbox implements Task {
   /** One callback for each PING that the peer has not acknowledged, oldest first. */
   readonly #pingCallbacks: (() => void)[] = [];
   /** The bytes of DATA frames that were buffered since the last flush. */
-  #writeBytes = 0;
+  #bytesSinceFlush = 0;
   /** The size of the last write while the socket is still draining it, or 0 if the socket can accept more. */
-  #congestedBytes = 0;
+  #blockedWriteBytes = 0;
   #isClosed = false;
 
   constructor(
@@ -129,14 +129,14 @@ export class Outbox implements Task {
     turns: TurnQueue | null,
     listener: OutboxListener,
   ) {
-    this.#turns = turns;
+    this.#scheduler = turns;
     this.#socket = socket;
     this.#peer = peer;
     this.#memory = memory;
     this.#listener = listener;
     socket.on("drain", () => {
-      this.#memory.addUnsent(-this.#congestedBytes);
-      this.#congestedBytes = 0;
+      this.#memory.addUnsent(-this.#blockedWriteBytes);
+      this.#blockedWriteBytes = 0;
       this.flushSoon();
       this.send();
     });
@@ -166,20 +166,22 @@ export class Outbox implements Task {
   }
 
   /** Whether a small frame can be buffered right away: no stream is queued before it, and the current write is not full. */
-  get isFree(): boolean {
-    return this.#readyStreams.length === 0 && !this.#isFull && this.#writeBytes < UNSCHEDULED_WRITE_BYTES;
+  get canSendNow(): boolean {
+    return (
+      this.#readyStreams.length === 0 && !this.#isFull && this.#bytesSinceFlush < UNSCHEDULED_WRITE_BYTES
+    );
   }
 
   /**
    * Buffers `head` and `rest` as one DATA frame. The stream's queue must be empty. Returns false if the frame is too
    * large or cannot be sent now.
    */
-  dataAtOnce(stream: Stream, head: Uint8Array, rest: Uint8Array | ByteChain): boolean {
+  trySendData(stream: Stream, head: Uint8Array, rest: Uint8Array | ByteChain): boolean {
     const byteLength = head.length + rest.length;
     if (
-      !this.isFree ||
+      !this.canSendNow ||
       byteLength > Math.min(stream.sendWindowBytes, this.#windowBytes, DEFAULT_MAX_FRAME_BYTES) ||
-      this.pacer?.admitsAtOnce(byteLength) === false
+      this.pacer?.canSendUnpaced(byteLength) === false
     )
       return false;
     this.pacer?.sent(byteLength, true);
@@ -192,7 +194,7 @@ export class Outbox implements Task {
   }
 
   /** Schedules a stream that has new data or a larger window. */
-  ready(stream: Stream): void {
+  scheduleStream(stream: Stream): void {
     this.#addReady(stream);
     this.send();
   }
@@ -204,11 +206,11 @@ export class Outbox implements Task {
   growWindow(increment: number, streams: Iterable<Stream>): void {
     const wasEmpty = this.#windowBytes === 0;
     this.#windowBytes = grownWindow(this.#windowBytes, increment);
-    if (wasEmpty) this.allReady(streams);
+    if (wasEmpty) this.scheduleAll(streams);
   }
 
   /** Schedules every stream that has queued data, after a window has grown. */
-  allReady(streams: Iterable<Stream>): void {
+  scheduleAll(streams: Iterable<Stream>): void {
     for (const stream of streams) if (stream.queue.length > 0) this.#addReady(stream);
     this.send();
   }
@@ -233,26 +235,27 @@ export class Outbox implements Task {
     while (
       this.#readyStreams.length > 0 &&
       !this.#isFull &&
-      (this.#writeBytes < UNSCHEDULED_WRITE_BYTES || this.#acquireTimeSlice())
+      (this.#bytesSinceFlush < UNSCHEDULED_WRITE_BYTES || this.#acquireTimeSlice())
     ) {
       const stream = this.#readyStreams.shift();
       if (stream === undefined) break;
-      stream.isReady = false;
-      if (!this.#sendSome(stream)) continue;
+      stream.isQueuedForSend = false;
+      if (!this.#sendQuantum(stream)) continue;
       // Paced streams stay at the front, because a follower rejects log entries that overtake earlier ones.
       if (this.pacer === null) this.#addReady(stream);
-      else this.#addFirst(stream);
+      else this.#addReadyAtFront(stream);
     }
     this.#isSending = false;
-    if (this.#writeBytes >= MAX_WRITE_BYTES && !this.#memory.isUrgent) this.#turns?.pauseAfterBulkWork();
+    if (this.#bytesSinceFlush >= MAX_WRITE_BYTES && !this.#memory.hasPriority)
+      this.#scheduler?.pauseAfterBulkWork();
   }
 
   /** Schedules a socket write of the buffered frames at the end of this turn of the event loop. */
   flushSoon(): void {
     if (this.#isFlushDue) return;
     this.#isFlushDue = true;
-    dueWrites.push(this.#flush);
-    if (queuedFlushes === 0) flushAfterImmediates();
+    pendingFlushes.push(this.#flush);
+    if (scheduledFlushCount === 0) flushAfterImmediates();
   }
 
   /**
@@ -260,15 +263,15 @@ export class Outbox implements Task {
    * gets data and its last PING was answered. With prompt answers, that is a second write and read for every call.
    */
   answerPing(payload: Uint8Array): void {
-    if (this.#unackedPing === null) setTimeout(() => this.#pingIsDue(), PING_ACK_DELAY_MS);
+    if (this.#unackedPing === null) setTimeout(() => this.#onPingAckTimer(), PING_ACK_DELAY_MS);
     else this.#acknowledgePing();
     this.#unackedPing = Buffer.from(payload);
     this.#bytesSincePing = 0;
   }
 
-  #pingIsDue(): void {
+  #onPingAckTimer(): void {
     const canWait =
-      this.#bytesSincePing < DEFAULT_WINDOW_BYTES / 2 && this.#unackedPing?.equals(BANDWIDTH_PING) === true;
+      this.#bytesSincePing < DEFAULT_WINDOW_BYTES / 2 && this.#unackedPing?.equals(GRPC_GO_BDP_PING) === true;
     if (canWait) setTimeout(() => this.#acknowledgePing(), BANDWIDTH_PING_DELAY_MS);
     else this.#acknowledgePing();
   }
@@ -299,20 +302,20 @@ export class Outbox implements Task {
   }
 
   #addReady(stream: Stream): void {
-    if (!stream.isReady) this.#readyStreams.push(stream);
-    stream.isReady = true;
+    if (!stream.isQueuedForSend) this.#readyStreams.push(stream);
+    stream.isQueuedForSend = true;
   }
 
-  #addFirst(stream: Stream): void {
-    stream.isReady = true;
+  #addReadyAtFront(stream: Stream): void {
+    stream.isQueuedForSend = true;
     this.#readyStreams.unshift(stream);
   }
 
   get #isFull(): boolean {
     return (
       this.pacer?.isFull === true ||
-      this.#congestedBytes > 0 ||
-      this.#writeBytes >= MAX_WRITE_BYTES ||
+      this.#blockedWriteBytes > 0 ||
+      this.#bytesSinceFlush >= MAX_WRITE_BYTES ||
       this.#timeSlice === "awaited" ||
       this.#isClosed
     );
@@ -320,9 +323,14 @@ export class Outbox implements Task {
 
   /** Returns whether the connection may do heavy work now. Otherwise queues it in the scheduler, which later calls `run`. */
   #acquireTimeSlice(): boolean {
-    if (this.#turns === null || this.#timeSlice === "own" || this.#memory.isUrgent || this.#turns.hasTime)
+    if (
+      this.#scheduler === null ||
+      this.#timeSlice === "own" ||
+      this.#memory.hasPriority ||
+      this.#scheduler.canRunNow
+    )
       return true;
-    if (this.#timeSlice === "none") this.#turns.add(this, this);
+    if (this.#timeSlice === "none") this.#scheduler.add(this, this);
     this.#timeSlice = "awaited";
     return false;
   }
@@ -331,7 +339,7 @@ export class Outbox implements Task {
    * Lets other connections run before this stream continues. A slow producer of chunks requests that by returning an
    * empty chunk.
    */
-  #pause(stream: Stream, turns: TurnQueue): void {
+  #yieldToScheduler(stream: Stream, turns: TurnQueue): void {
     this.#addReady(stream);
     if (this.#timeSlice !== "awaited") turns.add(this, this);
     this.#timeSlice = "awaited";
@@ -341,11 +349,11 @@ export class Outbox implements Task {
    * Acquires memory and CPU time for the stream's next chunk. If it returns false, the stream is rescheduled once it
    * has them.
    */
-  #reserveForChunk(stream: Stream, { nextChunk, unmadeBytes, hasBegun }: OutgoingData): boolean {
+  #reserveForChunk(stream: Stream, { nextChunk, unproducedBytes, hasSentChunk }: OutgoingData): boolean {
     // Reserve memory only for a message's first chunk. Waiting for memory in the middle of a message could deadlock
     // with a peer that reads one message at a time.
-    if (!hasBegun) {
-      const bytes = nextChunk === null ? ASSUMED_CHUNK_BYTES : Math.min(ASSUMED_CHUNK_BYTES, unmadeBytes);
+    if (!hasSentChunk) {
+      const bytes = nextChunk === null ? ASSUMED_CHUNK_BYTES : Math.min(ASSUMED_CHUNK_BYTES, unproducedBytes);
       const claim = stream.ensureOutbound(bytes, () => {
         this.#addReady(stream);
         this.flushSoon();
@@ -358,7 +366,7 @@ export class Outbox implements Task {
   }
 
   /** Sends about STREAM_QUANTUM_BYTES of a stream. Returns false if it has nothing more to send, or is blocked. */
-  #sendSome(stream: Stream): boolean {
+  #sendQuantum(stream: Stream): boolean {
     for (let turnBytes = 0; turnBytes < STREAM_QUANTUM_BYTES;) {
       const next = stream.queue[0];
       if (next === undefined) return false;
@@ -388,17 +396,17 @@ export class Outbox implements Task {
       if (!this.#reserveForChunk(stream, next)) return null;
       next.content = next.content();
       if (stream.isClosed) return null;
-      if (next.content.length === 0 && next.nextChunk !== null && this.#turns !== null) {
+      if (next.content.length === 0 && next.nextChunk !== null && this.#scheduler !== null) {
         next.content = next.nextChunk;
-        this.#pause(stream, this.#turns);
+        this.#yieldToScheduler(stream, this.#scheduler);
         return null;
       }
-      next.unmadeBytes -= next.content.length;
-      stream.holdUnsent(next.content.length);
+      next.unproducedBytes -= next.content.length;
+      stream.chargeUnsentBytes(next.content.length);
       stream.outboundMemory?.growTo(next.content.length);
     }
     const { content, sentBytes } = next;
-    const pacedBytes = this.pacer?.admit(content.length - sentBytes) ?? windowBytes;
+    const pacedBytes = this.pacer?.allowedFrameBytes(content.length - sentBytes) ?? windowBytes;
     const end = Math.min(
       content.length,
       sentBytes + Math.min(windowBytes, pacedBytes, this.#peer.maxFrameBytes),
@@ -406,11 +414,11 @@ export class Outbox implements Task {
     const isComplete = end === content.length;
     const isLast = isComplete && next.isLast;
     if (!isComplete && this.frames.length < UNSCHEDULED_WRITE_BYTES)
-      this.#reserve(
+      this.#growWriteBuffer(
         stream,
         Math.min(content.length - sentBytes, this.pacer === null ? Infinity : pacedBytes),
       );
-    this.frames.dataOf(isLast ? FLAG.endStream : 0, stream.id, content, sentBytes, end);
+    this.frames.dataSlice(isLast ? FLAG.endStream : 0, stream.id, content, sentBytes, end);
     const byteLength = end - sentBytes;
     next.sentBytes = end;
     this.pacer?.sent(byteLength, isComplete);
@@ -425,7 +433,7 @@ export class Outbox implements Task {
     if (stream.traffic !== null) stream.traffic.sentBytes += byteLength;
     stream.sendWindowBytes -= byteLength;
     this.#windowBytes -= byteLength;
-    this.#writeBytes += byteLength;
+    this.#bytesSinceFlush += byteLength;
     this.#bytesSincePing += byteLength;
     if (!isComplete && byteLength < MIN_USEFUL_BYTES) return;
     stream.sentFrames += 1;
@@ -434,7 +442,7 @@ export class Outbox implements Task {
   }
 
   /** Preallocates the write buffer for as much of `restBytes` as the next write can carry. */
-  #reserve(stream: Stream, restBytes: number): void {
+  #growWriteBuffer(stream: Stream, restBytes: number): void {
     const bytes = Math.min(
       restBytes,
       stream.sendWindowBytes,
@@ -449,25 +457,25 @@ export class Outbox implements Task {
    * would start their messages, and a peer that reads one at a time could wait for a stream that has no memory.
    */
   #finishChunk(stream: Stream, next: OutgoingData, byteLength: number): void {
-    stream.holdUnsent(-byteLength);
-    if (next.nextChunk !== null && next.unmadeBytes > 0) {
+    stream.chargeUnsentBytes(-byteLength);
+    if (next.nextChunk !== null && next.unproducedBytes > 0) {
       next.content = next.nextChunk;
       next.sentBytes = 0;
-      next.hasBegun = true;
+      next.hasSentChunk = true;
       return;
     }
     stream.queue.shift();
-    if (!stream.keepsOutbound) stream.outboundMemory?.release();
+    if (!stream.keepsOutboundMemory) stream.outboundMemory?.release();
     if (next.isLast) this.#listener.ended(stream);
     else if (stream.queue.length === 0) stream.listener?.drained();
   }
 
   #write(): void {
     this.#isFlushDue = false;
-    this.#writeBytes = 0;
+    this.#bytesSinceFlush = 0;
     flushLastSender = null;
     if (this.#isClosed || this.#socket.destroyed) return;
-    if (this.#congestedBytes > 0) {
+    if (this.#blockedWriteBytes > 0) {
       if (this.frames.length > MAX_UNREAD_BYTES) this.#listener.overflowed();
       return;
     }
@@ -477,9 +485,9 @@ export class Outbox implements Task {
 
   #writeFrames(): void {
     const { length } = this.frames;
-    if (length === 0 || this.#isClosed || this.#socket.destroyed || this.#congestedBytes > 0) return;
+    if (length === 0 || this.#isClosed || this.#socket.destroyed || this.#blockedWriteBytes > 0) return;
     if (this.frames.writeTo(this.#socket)) return;
-    this.#congestedBytes = length;
+    this.#blockedWriteBytes = length;
     this.#memory.addUnsent(length);
   }
 }

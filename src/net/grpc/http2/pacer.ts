@@ -89,7 +89,7 @@ export interface PacedLink {
 
 interface Burst {
   /** The pacer's `sentBytes` when the burst began. */
-  readonly start: number;
+  readonly startOffset: number;
   readonly maxBytes: number;
   readonly beganAtMs: number;
 }
@@ -98,16 +98,16 @@ interface Burst {
  * A period in which PING acks arrive late. It begins when an ack is late after a run of timely ones, or when one is
  * very late.
  */
-interface SuddenDelay {
+interface AckDelaySpike {
   /** The latency of the most recent late ack. */
-  ms: number;
+  ackLatencyMs: number;
   /** The window before the episode, which is restored if the cause turns out to be latency. */
-  readonly windowBytes: number;
+  readonly windowBytesBefore: number;
   /**
    * How many round-trip probes, sent with no data in flight, were as slow as the late ack. Such probes show that
    * latency has risen, rather than that bandwidth has dropped.
    */
-  probes: number;
+  slowProbeCount: number;
 }
 
 export class Pacer {
@@ -123,7 +123,7 @@ export class Pacer {
   #unpacedBytes = 0;
   #unpacedAckedBytes = 0;
   #lastAckAtMs = -Infinity;
-  #measuredAtMs = -Infinity;
+  #throughputSampledAtMs = -Infinity;
   #lastSendAtMs = -Infinity;
   #windowBytes = FIRST_WINDOW_BYTES;
   /** The window size estimated from the previous PING ack. */
@@ -145,7 +145,7 @@ export class Pacer {
    * The current episode of late PING acks. It is kept until new round-trip measurements show whether bandwidth or
    * latency has changed.
    */
-  #suddenDelay: SuddenDelay | null = null;
+  #ackDelaySpike: AckDelaySpike | null = null;
   /** The burst (a run of DATA frames that ends with a PING) being sent, or null between bursts. */
   #burst: Burst | null = null;
   /** The total size and duration of bursts since the last check for a slow link. */
@@ -177,7 +177,7 @@ export class Pacer {
   }
 
   /** The time by which the next PING ack would arrive even on the slowest supported link. Call timeouts count from this time. */
-  get silentFromMs(): number {
+  get nextAckDueAtMs(): number {
     return (
       this.#lastAckAtMs +
       Math.min(this.#sentBytesAtLastPing - this.#ackedBytes, PING_INTERVAL_BYTES) / MIN_BYTES_PER_MS
@@ -204,21 +204,21 @@ export class Pacer {
   }
 
   /** Returns how many bytes the next DATA frame may carry. `restBytes` is the unsent remainder of its message. */
-  admit(restBytes: number): number {
+  allowedFrameBytes(restBytes: number): number {
     if (this.#burst === null) {
-      if (this.#needsNoBurst(restBytes)) return restBytes;
+      if (this.#mayBypassPacing(restBytes)) return restBytes;
       const maxBytes = Math.max(MIN_BURST_BYTES, Math.min(this.#fullBurstBytes, this.#availableBytes));
-      this.#burst = { start: this.sentBytes, maxBytes, beganAtMs: this.#lastSendAtMs };
+      this.#burst = { startOffset: this.sentBytes, maxBytes, beganAtMs: this.#lastSendAtMs };
     }
-    return this.#burst.start + this.#burst.maxBytes - this.sentBytes;
+    return this.#burst.startOffset + this.#burst.maxBytes - this.sentBytes;
   }
 
-  /** Returns whether a small message may be sent whole right now, without `admit`. That requires that no burst is in flight. */
-  admitsAtOnce(byteLength: number): boolean {
-    return this.#burst === null && this.sentBytes === this.#ackedBytes && this.#needsNoBurst(byteLength);
+  /** Returns whether a small message may be sent whole right now, without `allowedFrameBytes`. That requires that no burst is in flight. */
+  canSendUnpaced(byteLength: number): boolean {
+    return this.#burst === null && this.sentBytes === this.#ackedBytes && this.#mayBypassPacing(byteLength);
   }
 
-  #needsNoBurst(byteLength: number): boolean {
+  #mayBypassPacing(byteLength: number): boolean {
     const unpacedBytes = this.#unpacedBytes - this.#unpacedAckedBytes + byteLength;
     if (unpacedBytes <= MIN_BURST_BYTES / 2) return true;
     const nowMs = this.#nowMs();
@@ -234,11 +234,11 @@ export class Pacer {
     const burst = this.#burst;
     if (burst === null) return void (this.#unpacedBytes += byteLength);
     this.sentBytes += byteLength;
-    const bytes = this.sentBytes - burst.start;
+    const bytes = this.sentBytes - burst.startOffset;
     if (isComplete || bytes >= burst.maxBytes) {
       const flightBytes = this.sentBytes - this.#ackedBytes;
       this.#burst = null;
-      this.#sendPromptProgressPing((nowMs) => {
+      this.#sendProgressPingPair((nowMs) => {
         this.#resizeWindow(flightBytes, nowMs - burst.beganAtMs);
         this.#detectSlowLink(bytes, burst.beganAtMs, nowMs);
       });
@@ -250,10 +250,10 @@ export class Pacer {
   #sendProbe(): void {
     const sentAtMs = this.#nowMs();
     this.#rttProbeState = "sent";
-    this.#sendPromptProgressPing((atMs) => {
+    this.#sendProgressPingPair((atMs) => {
       this.#recordRoundTrip(sentAtMs, atMs);
       this.#classifyDelay(atMs - sentAtMs);
-      this.#rttProbeState = this.#suddenDelay === null ? "none" : "due";
+      this.#rttProbeState = this.#ackDelaySpike === null ? "none" : "due";
     });
   }
 
@@ -264,14 +264,14 @@ export class Pacer {
   }
 
   #classifyDelay(probeMs: number): void {
-    const delay = this.#suddenDelay;
+    const delay = this.#ackDelaySpike;
     if (delay === null) return;
-    if (Math.abs(probeMs - delay.ms) <= TARGET_BURST_MS) {
-      const isConfirmed = ++delay.probes === 2 || probeMs < this.#roundTripMs + TARGET_BURST_MS / 4;
+    if (Math.abs(probeMs - delay.ackLatencyMs) <= TARGET_BURST_MS) {
+      const isConfirmed = ++delay.slowProbeCount === 2 || probeMs < this.#roundTripMs + TARGET_BURST_MS / 4;
       if (!isConfirmed) return;
-      this.#windowBytes = Math.max(this.#windowBytes, delay.windowBytes);
+      this.#windowBytes = Math.max(this.#windowBytes, delay.windowBytesBefore);
     }
-    this.#suddenDelay = null;
+    this.#ackDelaySpike = null;
   }
 
   #sendProgressPing(onAnswer: (nowMs: number) => void): void {
@@ -293,7 +293,7 @@ export class Pacer {
    * Sends a PING that tracks how much the peer has read, and a second PING to get its ack promptly. RaftKV delays an
    * ack unless another PING follows (outbox.ts).
    */
-  #sendPromptProgressPing(onAnswer: (nowMs: number) => void): void {
+  #sendProgressPingPair(onAnswer: (nowMs: number) => void): void {
     this.#sendProgressPing(onAnswer);
     this.#link.ping();
   }
@@ -322,23 +322,23 @@ export class Pacer {
   #recordLateAck(ms: number): void {
     const nowMs = this.#nowMs();
     const isVeryLate = ms > 2 * (this.#roundTripMs + LATE_ACK_MARGIN_MS);
-    if (this.#suddenDelay !== null) this.#suddenDelay.ms = ms;
+    if (this.#ackDelaySpike !== null) this.#ackDelaySpike.ackLatencyMs = ms;
     else if (isVeryLate || nowMs - this.#lastLateAckAtMs > RTT_PROBE_INTERVAL_MS)
-      this.#suddenDelay = { ms, windowBytes: this.#windowBytes, probes: 0 };
-    if (this.#suddenDelay !== null && this.#windowBytes < FAST_LINK_BYTES_PER_MS * ms)
+      this.#ackDelaySpike = { ackLatencyMs: ms, windowBytesBefore: this.#windowBytes, slowProbeCount: 0 };
+    if (this.#ackDelaySpike !== null && this.#windowBytes < FAST_LINK_BYTES_PER_MS * ms)
       this.#rttProbeState = "due";
     this.#lastLateAckAtMs = nowMs;
   }
 
   #recordTimelyAck(ms: number): void {
-    if (this.#rttProbeState === "none") this.#suddenDelay = null;
+    if (this.#rttProbeState === "none") this.#ackDelaySpike = null;
     if (ms < TARGET_BURST_MS / 4) this.#lastLateAckAtMs = -Infinity;
   }
 
   /** Measures throughput and reports a slow link. Ignores short bursts whose duration is dominated by latency. */
   #detectSlowLink(bytes: number, beganAtMs: number, nowMs: number): void {
-    const ms = nowMs - Math.max(beganAtMs, this.#measuredAtMs);
-    this.#measuredAtMs = nowMs;
+    const ms = nowMs - Math.max(beganAtMs, this.#throughputSampledAtMs);
+    this.#throughputSampledAtMs = nowMs;
     if (nowMs - beganAtMs < this.#roundTripMs + TARGET_BURST_MS / 2 && bytes < SLOW_BYTES_PER_MS * ms) return;
     const measured = this.#throughputSample;
     measured.bytes += bytes;

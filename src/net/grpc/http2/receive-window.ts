@@ -20,10 +20,10 @@ const WINDOW_UPDATE_THRESHOLD_BYTES = 64 * 1024;
  * The stream window on priority connections from other members. A batch of entries that does not fit costs another
  * round trip.
  */
-const URGENT_WINDOW_BYTES = 2 * 1024 * 1024;
+const PRIORITY_STREAM_WINDOW_BYTES = 2 * 1024 * 1024;
 
 /** The stream window while a connection holds a lot of memory. Otherwise 1,000 calls could send 64 MiB without flow control. */
-const NARROW_WINDOW_BYTES = 1024;
+const THROTTLED_STREAM_WINDOW_BYTES = 1024;
 
 /** The memory that a connection may hold before its stream windows shrink: normally, and under memory pressure. */
 const SHRINK_THRESHOLD_BYTES = 4 * 1024 * 1024;
@@ -67,15 +67,15 @@ export class ReceiveWindow {
 
   /** Called for each DATA frame, before it is handled, and with 0 when the connection begins. */
   received(byteLength: number): void {
-    const isTrusted = this.#isClient || this.#memory.isUrgent;
+    const isTrusted = this.#isClient || this.#memory.hasPriority;
     const heldBytes = isTrusted ? 0 : this.#memory.heldBytes - this.#streams.size * IDLE_STREAM_BYTES;
     if (
       heldBytes >
       (this.#memory.budget.needsSmallWindows ? LOW_MEMORY_THRESHOLD_BYTES : SHRINK_THRESHOLD_BYTES)
     )
-      this.#resize(NARROW_WINDOW_BYTES);
+      this.#resize(THROTTLED_STREAM_WINDOW_BYTES);
     else if (heldBytes <= 0)
-      this.#resize(this.#memory.isUrgent ? URGENT_WINDOW_BYTES : this.#defaultWindowBytes);
+      this.#resize(this.#memory.hasPriority ? PRIORITY_STREAM_WINDOW_BYTES : this.#defaultWindowBytes);
     this.#windowBytes -= byteLength;
     const fullBytes = isTrusted ? TRUSTED_CONNECTION_WINDOW : CLIENT_CONNECTION_WINDOW;
     if (fullBytes - this.#windowBytes < (isTrusted ? fullBytes / 2 : WINDOW_UPDATE_THRESHOLD_BYTES)) return;
@@ -89,8 +89,8 @@ export class ReceiveWindow {
   }
 
   /** Reserves memory for a message that exceeds its stream's window, and opens the window once that is granted. */
-  claimRest(stream: Stream): void {
-    if (this.#memory.isUrgent) return stream.openWindow(stream.missingBytes);
+  reserveForMessage(stream: Stream): void {
+    if (this.#memory.hasPriority) return stream.openWindow(stream.missingBytes);
     if (stream.inboundMemory?.isGranted === false) return;
     // Release the previous message's reservation.
     stream.releaseInbound();
@@ -99,7 +99,7 @@ export class ReceiveWindow {
       this.stalls.progressed();
     };
     this.stalls.resetAllowanceIfIdle();
-    stream.inboundMemory = this.#memory.arriving.reserve(
+    stream.inboundMemory = this.#memory.inboundRequests.reserve(
       Math.max(stream.missingBytes, MIN_RESERVATION_BYTES),
       open,
     );
@@ -121,7 +121,7 @@ export class ReceiveWindow {
       if (stream.missingBytes === 0) {
         if (wasOpen && stream.receiveWindowBytes <= 0) stream.replenishWindow();
       } else if (stream.inboundMemory?.isGranted === true) stream.openWindow(stream.missingBytes);
-      else stream.allowRest(stream.missingBytes);
+      else stream.openWindowForMessage(stream.missingBytes);
     }
   }
 }

@@ -12,7 +12,7 @@
  */
 import type { MemoryAccount } from "./memory-budget.ts";
 import type { Outbox } from "./outbox.ts";
-import type { ClientShare } from "./memory-semaphore.ts";
+import type { ClientMemoryQuota } from "./memory-semaphore.ts";
 import type { Stream } from "./stream.ts";
 
 const CHECK_INTERVAL_MS = 10;
@@ -36,12 +36,12 @@ const TOO_MANY_REQUESTS_MESSAGE =
   "too many large requests arrive at once on this connection: send fewer at a time";
 
 /** A period in which no data has arrived for the requests that have reserved memory. */
-interface Silence {
-  checks: number;
+interface NoDataPeriod {
+  checkCount: number;
   isPingAnswered: boolean;
   isStall: boolean;
   /** The total memory reserved outside the semaphore's shared limit at the last check. `sinceMs` is when it last changed. */
-  privateBytes: number;
+  bytesExcludedFromTotal: number;
   sinceMs: number;
 }
 
@@ -49,7 +49,7 @@ export class StallWatch {
   /** Called when requests are refused. */
   onRefused: ((reason: string) => void) | null = null;
   readonly #memory: MemoryAccount;
-  readonly #share: ClientShare;
+  readonly #clientQuota: ClientMemoryQuota;
   readonly #streams: Iterable<Stream>;
   readonly #outbox: Pick<Outbox, "ping">;
   /**
@@ -59,18 +59,18 @@ export class StallWatch {
   #allowedBytes = 0;
   #isWatching = false;
   #hasProgress = false;
-  #silence: Silence | null = null;
+  #noDataPeriod: NoDataPeriod | null = null;
 
   constructor(memory: MemoryAccount, streams: Iterable<Stream>, outbox: Pick<Outbox, "ping">) {
     this.#memory = memory;
-    this.#share = memory.arriving;
+    this.#clientQuota = memory.inboundRequests;
     this.#streams = streams;
     this.#outbox = outbox;
   }
 
   /** Resets the raised memory allowance if the connection has no reservations left. Called before a request reserves memory. */
   resetAllowanceIfIdle(): void {
-    if (this.#share.reservedBytes === 0) this.#allowedBytes = 0;
+    if (this.#clientQuota.reservedBytes === 0) this.#allowedBytes = 0;
   }
 
   /** Called when a request has to wait for memory. */
@@ -86,76 +86,79 @@ export class StallWatch {
   }
 
   #grantBeyondLimits(isStalled: boolean): void {
-    const share = this.#share;
+    const share = this.#clientQuota;
     const maxOthersBytes = MAX_OTHERS_MEMORY_FRACTION * this.#memory.budget.maxBytes;
     share.grantBeyondLimits(
       () =>
         share.reservedBytes < this.#allowedBytes &&
-        share.semaphore.privateBytes - (isStalled ? share.reservedBytes : 0) < maxOthersBytes,
+        share.semaphore.bytesExcludedFromTotal - (isStalled ? share.reservedBytes : 0) < maxOthersBytes,
     );
   }
 
   #scheduleCheck(): void {
-    if (this.#isWatching || !this.#share.isWaiting) return;
+    if (this.#isWatching || !this.#clientQuota.isWaiting) return;
     this.#isWatching = true;
     setTimeout(() => {
       this.#isWatching = false;
       this.#grantBeyondLimits(false);
       if (this.#check()) this.#scheduleCheck();
-      else this.#silence = null;
+      else this.#noDataPeriod = null;
     }, CHECK_INTERVAL_MS).unref();
   }
 
   /** Advances the stall detection. Returns false to stop polling, when no data is expected from the peer or nothing waits. */
   #check(): boolean {
-    const silence = this.#silence;
-    if (!this.#share.isWaiting) return false;
+    const silence = this.#noDataPeriod;
+    if (!this.#clientQuota.isWaiting) return false;
     if (this.#hasProgress) {
       this.#hasProgress = false;
-      this.#silence = null;
+      this.#noDataPeriod = null;
     } else if (silence === null) {
-      if (![...this.#streams].some(isArriving)) return false;
+      if (![...this.#streams].some(isReceivingMessage)) return false;
       const begun = {
-        checks: 0,
+        checkCount: 0,
         isPingAnswered: false,
         isStall: false,
-        privateBytes: 0,
+        bytesExcludedFromTotal: 0,
         sinceMs: performance.now(),
       };
-      this.#silence = begun;
+      this.#noDataPeriod = begun;
       this.#outbox.ping(() => (begun.isPingAnswered = true));
     } else if (silence.isStall) {
       this.#handleStall(silence);
     } else {
       // Act on a stall only at the next check, because data may arrive right after the PING ack.
-      silence.checks += 1;
-      silence.isStall = silence.isPingAnswered || silence.checks >= MAX_PING_CHECKS;
+      silence.checkCount += 1;
+      silence.isStall = silence.isPingAnswered || silence.checkCount >= MAX_PING_CHECKS;
     }
     return true;
   }
 
-  #handleStall(silence: Silence): void {
-    const { reservedBytes, semaphore } = this.#share;
+  #handleStall(silence: NoDataPeriod): void {
+    const { reservedBytes, semaphore } = this.#clientQuota;
     const { maxBytes, stallMs } = this.#memory.budget;
     this.#allowedBytes = Math.min(2 * reservedBytes, MAX_CONNECTION_MEMORY_FRACTION * maxBytes);
     this.#grantBeyondLimits(true);
     if (this.#hasProgress) return;
     // Postpone refusing the waiting requests while other connections' reservations are changing, because they may soon
     // free enough memory.
-    if (reservedBytes < this.#allowedBytes && semaphore.privateBytes !== silence.privateBytes) {
-      silence.privateBytes = semaphore.privateBytes;
+    if (
+      reservedBytes < this.#allowedBytes &&
+      semaphore.bytesExcludedFromTotal !== silence.bytesExcludedFromTotal
+    ) {
+      silence.bytesExcludedFromTotal = semaphore.bytesExcludedFromTotal;
       silence.sinceMs = performance.now();
     }
     if (performance.now() - silence.sinceMs < stallMs / 5) return;
-    this.#silence = null;
+    this.#noDataPeriod = null;
     // The client may have cancelled the requests that held memory, which ends the deadlock.
-    if (![...this.#streams].some(isArriving)) return;
+    if (![...this.#streams].some(isReceivingMessage)) return;
     this.onRefused?.(TOO_MANY_REQUESTS_MESSAGE);
     for (const stream of this.#streams)
       if (stream.inboundMemory?.isGranted === false) stream.listener?.refuse?.(TOO_MANY_REQUESTS_MESSAGE);
   }
 }
 
-function isArriving({ inboundMemory, missingBytes }: Stream): boolean {
+function isReceivingMessage({ inboundMemory, missingBytes }: Stream): boolean {
   return inboundMemory?.isGranted === true && missingBytes > 0;
 }

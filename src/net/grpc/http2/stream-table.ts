@@ -1,4 +1,4 @@
-import { firstWhere } from "../../../base/bisect.ts";
+import { binarySearchFirst } from "../../../base/bisect.ts";
 import { ConnectionError, ERROR } from "./frame.ts";
 import type { Stream } from "./stream.ts";
 
@@ -17,7 +17,7 @@ export class StreamTable {
   /** The highest stream id that the peer has used. */
   #lastPeerId = 0;
   /** The number of closed streams whose handlers are still running. They count against the stream limit. */
-  #closedBusyCount = 0;
+  #closedWithHandlerCount = 0;
 
   constructor(isClient: boolean) {
     this.#isClient = isClient;
@@ -25,7 +25,7 @@ export class StreamTable {
 
   /** The number of streams that are open, or closed with a handler still running. */
   get size(): number {
-    return this.#openStreams.length + this.#closedBusyCount;
+    return this.#openStreams.length + this.#closedWithHandlerCount;
   }
 
   get isEmpty(): boolean {
@@ -72,19 +72,19 @@ export class StreamTable {
     this.#openStreams.push(stream);
   }
 
-  /** Removes a stream that is closed. If its handler still works, `forgetAbandoned` must follow. */
+  /** Removes a stream that is closed. If its handler still works, `releaseClosedSlot` must follow. */
   remove(stream: Stream): void {
     if (this.#openStreams[0] === stream) this.#openStreams.shift();
     else this.#openStreams.splice(this.#indexOf(stream.id), 1);
-    if (stream.isBusy) this.#closedBusyCount += 1;
+    if (stream.isBusy) this.#closedWithHandlerCount += 1;
   }
 
-  forgetAbandoned(): void {
-    this.#closedBusyCount -= 1;
+  releaseClosedSlot(): void {
+    this.#closedWithHandlerCount -= 1;
   }
 
   /** Throws ConnectionError if the stream was never opened (HTTP/2's "idle" state). */
-  checkUsed(id: number): void {
+  checkNotIdle(id: number): void {
     const isUsed = id % 2 === 1 && (this.#isClient ? id < this.#nextLocalId : id <= this.#lastPeerId);
     if (!isUsed)
       throw new ConnectionError(ERROR.protocol, `a frame for stream ${id}, which was never opened`);
@@ -92,6 +92,6 @@ export class StreamTable {
 
   #indexOf(id: number): number {
     const open = this.#openStreams;
-    return firstWhere(0, open.length, (at) => (open[at]?.id ?? 0) >= id);
+    return binarySearchFirst(0, open.length, (at) => (open[at]?.id ?? 0) >= id);
   }
 }

@@ -35,19 +35,19 @@ export interface StreamListener {
 export type Content = Uint8Array | (() => Uint8Array);
 
 /** Data to send. It may also be a chain of buffers, which are copied directly into the frames. */
-export type SharedContent = Content | ByteChain;
+export type OutgoingContent = Content | ByteChain;
 
 export interface OutgoingData {
   readonly kind: "data";
-  content: SharedContent;
+  content: OutgoingContent;
   sentBytes: number;
   readonly isLast: boolean;
   /** Produces the message's next chunk. Null if `content` is the whole message. */
   readonly nextChunk: (() => Uint8Array) | null;
   /** The total size of the chunks not produced yet. */
-  unmadeBytes: number;
+  unproducedBytes: number;
   /** Whether the first chunk has been sent. */
-  hasBegun: boolean;
+  hasSentChunk: boolean;
 }
 
 export interface OutgoingTrailers {
@@ -73,19 +73,19 @@ export interface StreamOwner {
   readonly receiveWindow: {
     readonly streamWindowBytes: number;
     readonly stalls: { progressed(): void };
-    claimRest(stream: Stream): void;
+    reserveForMessage(stream: Stream): void;
     updateWindow(streamId: number, increment: number): void;
   };
   readonly outbox: {
-    readonly isFree: boolean;
+    readonly canSendNow: boolean;
     headers(stream: Stream, fixed: FixedFields, others: readonly HeaderField[], isLast: boolean): void;
-    dataAtOnce(stream: Stream, head: Uint8Array, rest: Uint8Array | ByteChain): boolean;
-    ready(stream: Stream): void;
+    trySendData(stream: Stream, head: Uint8Array, rest: Uint8Array | ByteChain): boolean;
+    scheduleStream(stream: Stream): void;
   };
   readonly memory: MemoryAccount;
   reset(stream: Stream, code: number, reason: string): void;
   /** Charges `bytes` to the stream and its connection, or releases them if negative. */
-  hold(stream: Stream, bytes: number): void;
+  chargeMemory(stream: Stream, bytes: number): void;
   /** Called when the stream's handler has finished. */
   finished(stream: Stream): void;
 }
@@ -101,7 +101,7 @@ export class Stream {
   /** Data and trailers that wait for windows or for the socket, in order. */
   readonly queue: (OutgoingData | OutgoingTrailers)[] = [];
   /** Whether the stream is in the outbox's queue of streams that have data to send. */
-  isReady = false;
+  isQueuedForSend = false;
   /** Whether this side has sent END_STREAM. */
   isLocalEnded = false;
   /** Whether the peer has sent END_STREAM. */
@@ -120,11 +120,11 @@ export class Stream {
   /** The memory reserved for an incoming message that is larger than the window. */
   inboundMemory: MemoryReservation | null = null;
   /** Whether `inboundMemory` is held until `releaseInbound`, rather than only until the message is complete. */
-  keepsInbound = false;
+  keepsInboundMemory = false;
   /** The memory reserved for an outgoing message that is produced as it is sent. */
   outboundMemory: MemoryReservation | null = null;
   /** Whether `outboundMemory` is held until the stream closes, rather than only until the message is sent. */
-  keepsOutbound = false;
+  keepsOutboundMemory = false;
   traffic: Traffic | null = null;
   messages: MessageCounts | null = null;
 
@@ -150,17 +150,17 @@ export class Stream {
     if (!this.isClosed) this.#owner.outbox.headers(this, fixed, others, isLast);
   }
 
-  sendData(content: SharedContent, isLast = false): void {
+  sendData(content: OutgoingContent, isLast = false): void {
     if (this.isClosed) return;
-    if (typeof content !== "function") this.holdUnsent(content.length);
+    if (typeof content !== "function") this.chargeUnsentBytes(content.length);
     this.#queue({
       kind: "data",
       content,
       sentBytes: 0,
       isLast,
       nextChunk: null,
-      unmadeBytes: 0,
-      hasBegun: false,
+      unproducedBytes: 0,
+      hasSentChunk: false,
     });
   }
 
@@ -169,7 +169,7 @@ export class Stream {
    * `drained`.
    */
   sendAtOnce(head: Uint8Array, rest: Uint8Array | ByteChain): boolean {
-    return !this.isClosed && this.queue.length === 0 && this.#owner.outbox.dataAtOnce(this, head, rest);
+    return !this.isClosed && this.queue.length === 0 && this.#owner.outbox.trySendData(this, head, rest);
   }
 
   /** Sends `byteLength` bytes in chunks, calling `nextChunk` whenever the next one can be sent. */
@@ -181,15 +181,15 @@ export class Stream {
       sentBytes: 0,
       isLast: false,
       nextChunk,
-      unmadeBytes: byteLength,
-      hasBegun: false,
+      unproducedBytes: byteLength,
+      hasSentChunk: false,
     });
   }
 
   /** Ends our side of the stream with headers. */
   sendTrailers(fixed: FixedFields, others: readonly HeaderField[] = []): void {
     if (this.isClosed) return;
-    if (this.queue.length === 0 && this.#owner.outbox.isFree) this.sendHeaders(fixed, others, true);
+    if (this.queue.length === 0 && this.#owner.outbox.canSendNow) this.sendHeaders(fixed, others, true);
     else this.#queue({ kind: "trailers", fixed, others });
   }
 
@@ -204,13 +204,13 @@ export class Stream {
    * Opens the window for the rest of a partial message, once memory is available. Called whenever data arrives, with
    * the number of bytes still missing, which is 0 for a complete message.
    */
-  allowRest(missingBytes: number): void {
+  openWindowForMessage(missingBytes: number): void {
     if (this.inboundMemory?.isGranted === true && missingBytes !== this.missingBytes)
       this.#owner.receiveWindow.stalls.progressed();
     this.missingBytes = missingBytes;
     if (missingBytes === 0) {
-      if (this.inboundMemory?.isGranted === false || !this.keepsInbound) this.releaseInbound();
-    } else if (missingBytes > this.receiveWindowBytes) this.#owner.receiveWindow.claimRest(this);
+      if (this.inboundMemory?.isGranted === false || !this.keepsInboundMemory) this.releaseInbound();
+    } else if (missingBytes > this.receiveWindowBytes) this.#owner.receiveWindow.reserveForMessage(this);
   }
 
   /** Returns the stream's reservation for outgoing data, and makes one if there is none. */
@@ -222,7 +222,7 @@ export class Stream {
 
   /** Reserves memory for an outgoing message. It is released if the peer stops reading this stream while others wait. */
   reserveOutbound(bytes: number, onGranted: () => void): MemoryReservation {
-    const claim = this.memory.leaving.reserve(bytes, onGranted);
+    const claim = this.memory.outboundResponses.reserve(bytes, onGranted);
     let seenFrames = -1;
     claim.isStalled = () => {
       const hasMoved = seenFrames !== this.sentFrames;
@@ -251,20 +251,20 @@ export class Stream {
   }
 
   /** Charges `bytes` to this stream's memory account, or releases them if negative. */
-  hold(bytes: number): void {
-    this.#owner.hold(this, bytes);
+  chargeMemory(bytes: number): void {
+    this.#owner.chargeMemory(this, bytes);
   }
 
   /** Charges bytes that are queued for sending, or releases them if negative. */
-  holdUnsent(bytes: number): void {
+  chargeUnsentBytes(bytes: number): void {
     this.unsentBytes += bytes;
     this.memory.unsentBytes += bytes;
-    this.hold(bytes);
+    this.chargeMemory(bytes);
   }
 
   /** Drops queued data and releases all reservations. Only the connection calls this. */
   close(): void {
-    this.holdUnsent(-this.unsentBytes);
+    this.chargeUnsentBytes(-this.unsentBytes);
     this.isClosed = true;
     this.queue.length = 0;
     this.releaseInbound();
@@ -288,6 +288,6 @@ export class Stream {
 
   #queue(outgoing: OutgoingData | OutgoingTrailers): void {
     this.queue.push(outgoing);
-    this.#owner.outbox.ready(this);
+    this.#owner.outbox.scheduleStream(this);
   }
 }

@@ -37,7 +37,7 @@ class RequestResponseHandler implements CallHandler, Task {
   #requests: Buffer[] = [];
   #startedCount = 0;
   /** One response slot for each request in flight, in request order. */
-  readonly #answers: { response: Buffer | null }[] = [];
+  readonly #responseSlots: { response: Buffer | null }[] = [];
   #isQueued = false;
   #hasEnded = false;
 
@@ -54,18 +54,18 @@ class RequestResponseHandler implements CallHandler, Task {
     const call = this.#call;
     if (call.isOver) return;
     if (message.length <= CALL_OVERHEAD_BYTES) call.record.request ??= message;
-    call.hold(message.length + MESSAGE_OVERHEAD_BYTES);
+    call.chargeMemory(message.length + MESSAGE_OVERHEAD_BYTES);
     this.#requests.push(message);
-    this.#advance(false);
+    this.#startQueuedRequests(false);
   }
 
   ended(): void {
     this.#hasEnded = true;
-    this.#advance(false);
+    this.#startQueuedRequests(false);
   }
 
   drained(): void {
-    this.#advance(false);
+    this.#startQueuedRequests(false);
   }
 
   cancelled(): void {
@@ -74,27 +74,27 @@ class RequestResponseHandler implements CallHandler, Task {
 
   run(): void {
     this.#isQueued = false;
-    this.#advance(true);
+    this.#startQueuedRequests(true);
   }
 
   /** Starts queued requests while the client keeps reading responses. Reopens its window only when all have been started. */
-  #advance(isOwnTurn: boolean): void {
+  #startQueuedRequests(isOwnTurn: boolean): void {
     const call = this.#call;
     for (let hasTime = isOwnTurn; !call.isOver && !this.#isQueued; hasTime = false) {
       const request = this.#requests[this.#startedCount];
-      if (request === undefined) return this.#awaitMore();
-      if (this.#answers.length >= MAX_IN_FLIGHT || !call.isDrained) return;
-      this.#isQueued = !hasTime && !this.#scheduler.hasTime;
+      if (request === undefined) return this.#readMoreOrFinish();
+      if (this.#responseSlots.length >= MAX_IN_FLIGHT || !call.isDrained) return;
+      this.#isQueued = !hasTime && !this.#scheduler.canRunNow;
       if (this.#isQueued) this.#scheduler.add(this, call.connection);
       else this.#begin(request);
     }
   }
 
-  #awaitMore(): void {
+  #readMoreOrFinish(): void {
     if (this.#startedCount > 0) this.#requests = [];
     this.#startedCount = 0;
-    if (!this.#hasEnded) return this.#call.allowMore();
-    if (this.#answers.length > 0) return;
+    if (!this.#hasEnded) return this.#call.replenishWindow();
+    if (this.#responseSlots.length > 0) return;
     this.#deadline?.cancel();
     this.#call.end();
   }
@@ -102,7 +102,7 @@ class RequestResponseHandler implements CallHandler, Task {
   #begin(request: Buffer): void {
     const answer: { response: Buffer | null } = { response: null };
     this.#startedCount += 1;
-    this.#answers.push(answer);
+    this.#responseSlots.push(answer);
     this.#serve(request).then((response) => {
       answer.response = response;
       return this.#send(request.length);
@@ -111,12 +111,12 @@ class RequestResponseHandler implements CallHandler, Task {
 
   #send(requestBytes: number): void {
     if (this.#call.isOver) return;
-    this.#call.hold(-requestBytes - MESSAGE_OVERHEAD_BYTES);
-    for (let next = this.#answers[0]?.response; next; next = this.#answers[0]?.response) {
-      this.#answers.shift();
+    this.#call.chargeMemory(-requestBytes - MESSAGE_OVERHEAD_BYTES);
+    for (let next = this.#responseSlots[0]?.response; next; next = this.#responseSlots[0]?.response) {
+      this.#responseSlots.shift();
       this.#call.send(frameMessage(next));
     }
-    this.#advance(false);
+    this.#startQueuedRequests(false);
   }
 
   #expire(): void {

@@ -23,16 +23,16 @@ export class CallMemory {
 
   /** Keeps the memory reservation for receiving the request until the call has also reserved memory to run its handler. */
   keepRequestMemory(): void {
-    this.#stream.keepsInbound = true;
+    this.#stream.keepsInboundMemory = true;
   }
 
   /**
    * Reserves memory for running the call's handler, until the call is answered. Returns true if the memory is granted
    * at once. Otherwise `waiter.granted` is called later, unless the call fails first.
    */
-  claim(bytes: number, waiter: { granted(): void }): boolean {
+  reserveForHandler(bytes: number, waiter: { granted(): void }): boolean {
     const stream = this.#stream;
-    this.#handlerReservation = stream.memory.serving.reserve(bytes, () => {
+    this.#handlerReservation = stream.memory.runningHandlers.reserve(bytes, () => {
       stream.releaseInbound();
       waiter.granted();
     });
@@ -44,7 +44,7 @@ export class CallMemory {
    * Releases the memory reserved for running the handler. A call with a small request does this before a long wait, so
    * that thousands of waiting calls do not exhaust the server's memory budget.
    */
-  releaseClaim(): void {
+  releaseHandlerMemory(): void {
     this.#handlerReservation?.release();
   }
 
@@ -76,11 +76,11 @@ export class CallMemory {
    * The handler's reservation is resized to cover `keptBytes`. From now on it counts only against this client's limit,
    * because a slow client can prolong the call.
    */
-  reserveAnswer(bytes: number, keptBytes: number): boolean {
+  reserveProxiedResponse(bytes: number, keptBytes: number): boolean {
     if (this.#isOver) return false;
     const stream = this.#stream;
-    stream.keepsOutbound = true;
-    const departure = (stream.outboundMemory ??= stream.memory.leaving.reserve(bytes, () =>
+    stream.keepsOutboundMemory = true;
+    const departure = (stream.outboundMemory ??= stream.memory.outboundResponses.reserve(bytes, () =>
       this.#onGranted?.(),
     ));
     departure.resize(bytes);
@@ -90,7 +90,7 @@ export class CallMemory {
   }
 
   /** Reserves memory for one message of a proxied stream. The caller must release it. */
-  claimMessage(bytes: number, onGranted: () => void): MemoryReservation {
+  reserveProxiedMessage(bytes: number, onGranted: () => void): MemoryReservation {
     return this.#stream.reserveOutbound(bytes, onGranted);
   }
 
@@ -101,9 +101,9 @@ export class CallMemory {
   }
 
   /** Releases a finished handler's memory, except for the bytes that the client has yet to read. */
-  workEnded(hasLongMessage: boolean): void {
-    const { unsentBytes, keepsOutbound } = this.#stream;
-    if (unsentBytes === 0 || hasLongMessage || keepsOutbound) return this.releaseClaim();
+  handlerFinished(hasLongMessage: boolean): void {
+    const { unsentBytes, keepsOutboundMemory } = this.#stream;
+    if (unsentBytes === 0 || hasLongMessage || keepsOutboundMemory) return this.releaseHandlerMemory();
     // Unread responses count against this client's limit, so it cannot request more without reading.
     this.#handlerReservation?.excludeFromTotal();
     this.#handlerReservation?.resize(unsentBytes);

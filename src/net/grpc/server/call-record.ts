@@ -3,7 +3,7 @@ export class CallRecord {
   /** The request of a single-request call. It is kept from its arrival until `ServerCall.onEnded` has returned. */
   request: Buffer | null = null;
   /** The request, once a stage has decoded it. It is kept as long as `request`. */
-  decoded: unknown = null;
+  decodedRequest: unknown = null;
   /** The error code of a failure that is reported in the response body rather than in the gRPC status. */
   replyError: string | null = null;
   /** Message bytes in each direction, including prefixes. A message counts as sent once it is queued. */
@@ -13,17 +13,17 @@ export class CallRecord {
    * Called with each increase of `sentBytes`. If the client abandons a long message, it is called with minus the unsent
    * bytes.
    */
-  onAnswer: ((bytes: number) => void) | null = null;
+  onBytesSent: ((bytes: number) => void) | null = null;
   /** How many times this call's work has yielded to other calls. */
-  steps = 0;
+  yieldCount = 0;
   /** The period for which a rate limit delayed the call, or null if none did. */
-  delay: { readonly beganMs: number; endedMs: number | null } | null = null;
+  rateLimitDelay: { readonly beganMs: number; endedMs: number | null } | null = null;
   /** The start and end of the handler's wait for other servers. */
   waitBeganMs = 0;
   waitEndedMs = 0;
 
   countSent(bytes: number): void {
     this.sentBytes += bytes;
-    this.onAnswer?.(bytes);
+    this.onBytesSent?.(bytes);
   }
 }

@@ -4,7 +4,7 @@
  * Beyond the limit, each port still accepts a few spare connections, because only its first request shows whether a connection is
  * that of a member or a probe. A spare connection serves no calls of clients. It is evicted for a newer one, unless a member uses it.
  */
-import { descriptorShares } from "../../../base/process/descriptors.ts";
+import { fileDescriptorBudget } from "../../../base/process/descriptors.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
 /**
@@ -15,9 +15,9 @@ export type CallerClass = "member" | "probe" | "client";
 
 export class ConnectionLimit {
   /** The connections that were refused or closed because of the limit. */
-  refusals = 0;
+  refusedConnectionCount = 0;
   readonly max: number;
-  readonly #maxSpare: number;
+  readonly #maxOverLimitConnections: number;
   readonly #ports = new Set<PortConnections>();
   readonly #sockets = new Set<ByteStream>();
   /** The candidates for eviction at the connection limit, oldest first. One is closed only if TLS has not admitted its client. */
@@ -29,7 +29,7 @@ export class ConnectionLimit {
    */
   constructor(max: number, maxSpare: number) {
     this.max = max;
-    this.#maxSpare = maxSpare;
+    this.#maxOverLimitConnections = maxSpare;
   }
 
   /** The number of open connections, excluding the spare ones accepted beyond the limit. */
@@ -37,8 +37,8 @@ export class ConnectionLimit {
     return this.#sockets.size;
   }
 
-  get sparePerPort(): number {
-    return Math.floor(this.#maxSpare / Math.max(1, this.#ports.size));
+  get overLimitSlotsPerPort(): number {
+    return Math.floor(this.#maxOverLimitConnections / Math.max(1, this.#ports.size));
   }
 
   addPort(port: PortConnections): void {
@@ -81,32 +81,32 @@ export class PortConnections {
   readonly limit: ConnectionLimit;
   readonly #onRefused: (socket: ByteStream, reason: string) => void;
   /** The connections accepted beyond the limit, oldest first, each mapped to whether a member uses it. */
-  readonly #spareConnections = new Map<ByteStream, boolean>();
+  readonly #overLimitConnections = new Map<ByteStream, boolean>();
 
   constructor(limit: ConnectionLimit, onRefused: (socket: ByteStream, reason: string) => void) {
     this.limit = limit;
     this.#onRefused = onRefused;
   }
 
-  get reason(): string {
+  get refusalMessage(): string {
     return `too many connections: the limit is ${this.limit.max}, and depends on the limit of open files (ulimit -n)`;
   }
 
   /** Admits a new connection, as a spare one if the limit is reached. Returns false if it had to be closed. */
   admit(socket: ByteStream): boolean {
     if (this.limit.add(socket)) return true;
-    this.#spareConnections.set(socket, false);
-    socket.once("close", () => this.#spareConnections.delete(socket));
-    if (this.#spareConnections.size <= this.limit.sparePerPort) return true;
-    const [oldest] = this.#spareConnections.entries().find(([, isMember]) => !isMember) ?? [socket];
-    this.#spareConnections.delete(oldest);
+    this.#overLimitConnections.set(socket, false);
+    socket.once("close", () => this.#overLimitConnections.delete(socket));
+    if (this.#overLimitConnections.size <= this.limit.overLimitSlotsPerPort) return true;
+    const [oldest] = this.#overLimitConnections.entries().find(([, isMember]) => !isMember) ?? [socket];
+    this.#overLimitConnections.delete(oldest);
     this.#recordRefusal(oldest);
     oldest.destroy();
     return oldest !== socket;
   }
 
-  isSpare(socket: ByteStream): boolean {
-    return this.#spareConnections.size > 0 && this.#spareConnections.has(socket);
+  isOverLimit(socket: ByteStream): boolean {
+    return this.#overLimitConnections.size > 0 && this.#overLimitConnections.has(socket);
   }
 
   /**
@@ -114,16 +114,16 @@ export class PortConnections {
    * ordinary one if a slot has been freed meanwhile.
    */
   admitCall(socket: ByteStream, caller: CallerClass): boolean {
-    if (this.limit.add(socket)) return this.#spareConnections.delete(socket);
-    if (caller === "member") this.#spareConnections.set(socket, true);
-    if (caller !== "client" || this.#spareConnections.get(socket) === true) return true;
+    if (this.limit.add(socket)) return this.#overLimitConnections.delete(socket);
+    if (caller === "member") this.#overLimitConnections.set(socket, true);
+    if (caller !== "client" || this.#overLimitConnections.get(socket) === true) return true;
     this.#recordRefusal(socket);
     return false;
   }
 
   #recordRefusal(socket: ByteStream): void {
-    this.limit.refusals += 1;
-    this.#onRefused(socket, this.reason);
+    this.limit.refusedConnectionCount += 1;
+    this.#onRefused(socket, this.refusalMessage);
   }
 }
 
@@ -131,6 +131,9 @@ let sharedLimit: ConnectionLimit | null = null;
 
 /** Returns the limit that the ports of this process share. */
 export function processConnectionLimit(): ConnectionLimit {
-  sharedLimit ??= new ConnectionLimit(descriptorShares().connections, descriptorShares().spareConnections);
+  sharedLimit ??= new ConnectionLimit(
+    fileDescriptorBudget().connections,
+    fileDescriptorBudget().spareConnections,
+  );
   return sharedLimit;
 }

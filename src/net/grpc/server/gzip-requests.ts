@@ -70,13 +70,13 @@ export class GzipRequests implements Handler {
   close(): void {
     this.#isClosed = true;
     for (const { bytes } of this.#waiting.splice(0))
-      this.#stream.hold(-bytes.length - MESSAGE_OVERHEAD_BYTES);
+      this.#stream.chargeMemory(-bytes.length - MESSAGE_OVERHEAD_BYTES);
     this.#reservation?.release();
   }
 
   #add(bytes: Buffer, isCompressed: boolean): void {
     if (this.#isClosed) return;
-    this.#stream.hold(bytes.length + MESSAGE_OVERHEAD_BYTES);
+    this.#stream.chargeMemory(bytes.length + MESSAGE_OVERHEAD_BYTES);
     if (this.#waiting.push({ bytes, isCompressed }) === 1) this.#reserveAndInflate(bytes);
   }
 
@@ -86,7 +86,7 @@ export class GzipRequests implements Handler {
     const claimed = Math.max(MIN_RESERVATION_BYTES, Math.min(announced, this.#maxMessageBytes));
     const start = (): void => runSerially(() => this.#inflate(bytes));
     this.#reservation?.release();
-    this.#reservation = this.#stream.memory.inflating.reserve(claimed, start);
+    this.#reservation = this.#stream.memory.decompression.reserve(claimed, start);
     if (this.#reservation.isGranted) start();
   }
 
@@ -98,7 +98,7 @@ export class GzipRequests implements Handler {
       if (outcome instanceof GrpcError) throw outcome;
       // A unary call keeps the memory of its decompressed request reserved until it ends, because the request may wait
       // in a queue.
-      if (this.#stream.keepsInbound) this.#reservation?.resize(outcome.length);
+      if (this.#stream.keepsInboundMemory) this.#reservation?.resize(outcome.length);
       else this.#reservation?.release();
       this.#deliverFirst(outcome);
       while (this.#waiting[0]?.isCompressed === false) this.#deliverFirst(this.#waiting[0].bytes);
@@ -111,7 +111,7 @@ export class GzipRequests implements Handler {
   }
 
   #deliverFirst(message: Buffer): void {
-    this.#stream.hold(-(this.#waiting.shift()?.bytes.length ?? 0) - MESSAGE_OVERHEAD_BYTES);
+    this.#stream.chargeMemory(-(this.#waiting.shift()?.bytes.length ?? 0) - MESSAGE_OVERHEAD_BYTES);
     this.#handler.message(message);
   }
 }

@@ -2,15 +2,15 @@ import { GrpcError } from "../status.ts";
 import type { CallHandler, Method, ServerCall } from "./server-call.ts";
 
 /** Buffers a call's messages until its handler is known. The flow-control window is not replenished meanwhile. */
-export class HeldCall implements CallHandler {
+export class DeferredCall implements CallHandler {
   readonly #call: ServerCall;
   readonly #onCancelled: () => void;
   readonly #messages: Buffer[] = [];
   #hasEnded = false;
-  /** The real method's handler, or null until `release` is called. */
+  /** The real method's handler, or null until `dispatchTo` is called. */
   #handler: CallHandler | null = null;
 
-  /** `onCancelled` is called if the client gives up before `release`. */
+  /** `onCancelled` is called if the client gives up before `dispatchTo`. */
   constructor(call: ServerCall, onCancelled: () => void) {
     this.#call = call;
     this.#onCancelled = onCancelled;
@@ -21,11 +21,11 @@ export class HeldCall implements CallHandler {
   }
 
   /** Serves the call with `method`, which may throw GrpcError. */
-  release(method: Method): void {
+  dispatchTo(method: Method): void {
     const call = this.#call;
     const messages = this.#messages.splice(0);
     if (call.isOver) return;
-    for (const { length } of messages) call.hold(-length);
+    for (const { length } of messages) call.chargeMemory(-length);
     try {
       this.#handler = method(call);
       for (const message of messages) if (!call.isOver) this.#handler.message(message);
@@ -40,7 +40,7 @@ export class HeldCall implements CallHandler {
   message(message: Buffer): void {
     if (this.#handler !== null) return this.#handler.message(message);
     this.#messages.push(message);
-    this.#call.hold(message.length);
+    this.#call.chargeMemory(message.length);
   }
 
   ended(): void {

@@ -48,12 +48,12 @@ class MultiplexedCalls implements CallHandler {
     const id = message.readUInt32BE(0);
     const heldBytes = CALL_OVERHEAD_BYTES + message.length;
     this.#inFlight += 1;
-    stream.hold(heldBytes);
+    stream.chargeMemory(heldBytes);
     // Backpressure: replenish the flow-control window only while the client keeps reading its responses.
-    if (stream.isDrained) stream.allowMore();
+    if (stream.isDrained) stream.replenishWindow();
     this.#serve(sliceOrCopy(message, REQUEST_START, message.length), stream, (outcome) => {
       this.#inFlight -= 1;
-      stream.hold(-heldBytes);
+      stream.chargeMemory(-heldBytes);
       if (outcome instanceof GrpcError) this.#send(id, outcome.status, encodeError(outcome));
       else this.#send(id, STATUS.ok, outcome);
       if (this.#hasEnded) this.ended();
@@ -70,7 +70,7 @@ class MultiplexedCalls implements CallHandler {
   }
 
   drained(): void {
-    this.#stream.allowMore();
+    this.#stream.replenishWindow();
   }
 
   #send(id: number, status: number, content: Uint8Array): void {

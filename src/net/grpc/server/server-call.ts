@@ -47,17 +47,17 @@ export interface CallHandler extends MessageReceiver {
 }
 
 /** An empty chunk, with which a slow producer asks to be called again in a later turn of the event loop. */
-export const PAUSE: Uint8Array = new Uint8Array(0);
+export const YIELD_CHUNK: Uint8Array = new Uint8Array(0);
 
 /** A message that is produced in chunks as it is sent, so that it neither takes much memory nor blocks the event loop. */
-export interface LongMessage {
+export interface ChunkedMessage {
   /** The total size of all chunks. */
   readonly byteLength: number;
   /**
    * The chunks, ideally of about 256 KiB, pulled as the client can receive them. A chunk must stay unchanged until the
    * next one is pulled. If the iterator throws GrpcError, the call is aborted.
    */
-  readonly pieces: Iterable<Uint8Array>;
+  readonly chunks: Iterable<Uint8Array>;
   /** Called once, after the last chunk was pulled or the call has ended. */
   readonly release?: () => void;
   /** Whether the call has no side effects, so that `abort` may ask the client to retry it. */
@@ -102,9 +102,9 @@ export class ServerCall implements StreamListener {
   #gzip: GzipRequests | null = null;
   #hasSentHeaders = false;
   #isOver = false;
-  #isLost = false;
+  #isConnectionLost = false;
   /** While the handler runs or an error response is queued, the call counts against the stream limit, even after a reset. */
-  #isWorking = false;
+  #isHandlerRunning = false;
   #isErrorQueued = false;
 
   #onDrained: (() => void) | null = null;
@@ -134,8 +134,8 @@ export class ServerCall implements StreamListener {
   }
 
   /** Whether the call ended because the connection was lost, rather than because the client cancelled it. */
-  get isLost(): boolean {
-    return this.#isLost;
+  get isConnectionLost(): boolean {
+    return this.#isConnectionLost;
   }
 
   /** Whether the call has been answered or cancelled. */
@@ -182,7 +182,7 @@ export class ServerCall implements StreamListener {
   }
 
   /** Adds the bytes of this call to `traffic`, and its messages to `messages`, as they pass. */
-  countIn(traffic: Traffic, messages: MessageCounts): void {
+  attachTrafficCounters(traffic: Traffic, messages: MessageCounts): void {
     this.#stream.messages = messages;
     this.#stream.traffic = traffic;
     // Include the bytes that arrived while the call was waiting for its method (held-call.ts).
@@ -194,7 +194,7 @@ export class ServerCall implements StreamListener {
    * `end` or `fail` must follow.
    */
   beginWork(): void {
-    this.#isWorking = true;
+    this.#isHandlerRunning = true;
     this.#stream.beginWork();
   }
 
@@ -207,8 +207,8 @@ export class ServerCall implements StreamListener {
   }
 
   /** Charges `bytes` to this call's memory account, or releases them if negative. */
-  hold(bytes: number): void {
-    this.#stream.hold(bytes);
+  chargeMemory(bytes: number): void {
+    this.#stream.chargeMemory(bytes);
   }
 
   /** Sends the response headers now, rather than with the first message. */
@@ -233,16 +233,16 @@ export class ServerCall implements StreamListener {
   }
 
   /** Sends a message in chunks. Later messages queue behind it. */
-  sendLong({ byteLength, pieces, release, isRepeatable = false }: LongMessage): void {
+  sendChunked({ byteLength, chunks, release, isRepeatable = false }: ChunkedMessage): void {
     if (this.#isOver) return release?.();
     const stream = this.#stream;
     if (stream.messages !== null) stream.messages.sent += 1;
     this.record.countSent(PREFIX_BYTES + byteLength);
-    const iterator = pieces[Symbol.iterator]();
+    const iterator = chunks[Symbol.iterator]();
     const releases = (this.#messageCleanups ??= new Set());
     const finish = (): void => {
       if (!releases.delete(finish)) return;
-      if (restBytes > 0) this.record.onAnswer?.(-restBytes);
+      if (restBytes > 0) this.record.onBytesSent?.(-restBytes);
       iterator.return?.();
       release?.();
     };
@@ -282,7 +282,7 @@ export class ServerCall implements StreamListener {
     const isGo = this.header("user-agent")?.includes("grpc-go/") === true;
     if (isDataLoss(error) && !(isRepeatable && isGo)) {
       this.#cancel(error.status, false);
-      stream.sendHeaders(NO_FIELDS, trailersOf(error), true);
+      stream.sendHeaders(NO_FIELDS, errorTrailers(error), true);
     } else {
       const asksAgain = isRepeatable && error.status === STATUS.dataLoss;
       stream.reset(asksAgain ? ERROR.refusedStream : ERROR.internal, error.message);
@@ -334,7 +334,7 @@ export class ServerCall implements StreamListener {
   }
 
   /** Reopens the flow-control window after the received messages have been handled. */
-  allowMore(): void {
+  replenishWindow(): void {
     if (this.#gzip?.isBusy !== true) this.#stream.replenishWindow();
   }
 
@@ -370,7 +370,7 @@ export class ServerCall implements StreamListener {
 
   closed({ kind }: StreamEnd): void {
     if (this.#messageCleanups !== null) for (const finish of this.#messageCleanups) finish();
-    if (!this.#isWorking) this.memory.releaseClaim();
+    if (!this.#isHandlerRunning) this.memory.releaseHandlerMemory();
     if (kind !== "complete") this.#cancel(STATUS.cancelled, kind === "lost");
   }
 
@@ -378,7 +378,7 @@ export class ServerCall implements StreamListener {
     if (this.#isOver) return;
     const { onCancelled } = this;
     this.#markEnded(status);
-    this.#isLost = isLost;
+    this.#isConnectionLost = isLost;
     onCancelled?.();
     this.#handler?.cancelled();
   }
@@ -398,40 +398,40 @@ export class ServerCall implements StreamListener {
     this.#onDrained?.();
     this.onEnded?.(status);
     this.record.request = null;
-    this.record.decoded = null;
+    this.record.decodedRequest = null;
   }
 
   #finish(error: GrpcError): void {
     if (this.#isOver) return;
     this.#markEnded(error.status);
-    if (errorQueue.hasTime) return this.#sendError(error);
+    if (errorQueue.canRunNow) return this.#sendError(error);
     this.#isErrorQueued = true;
     this.#stream.beginWork();
     errorQueue.add({
       run: () => {
         this.#sendError(error);
         this.#isErrorQueued = false;
-        if (!this.#isWorking) this.#stream.finishWork();
+        if (!this.#isHandlerRunning) this.#stream.finishWork();
       },
     });
   }
 
   #finishWork(): void {
-    this.#isWorking = false;
-    this.memory.workEnded(this.#messageCleanups !== null);
+    this.#isHandlerRunning = false;
+    this.memory.handlerFinished(this.#messageCleanups !== null);
     if (!this.#isErrorQueued) this.#stream.finishWork();
   }
 
   #sendError(error: GrpcError): void {
     if (this.#stream.isClosed) return;
-    const fields = trailersOf(error);
+    const fields = errorTrailers(error);
     // If no headers were sent yet, use gRPC's Trailers-Only response.
     if (this.#hasSentHeaders) this.#stream.sendTrailers(NO_FIELDS, fields);
     else this.#stream.sendHeaders(RESPONSE_HEADERS, fields, true);
   }
 }
 
-function trailersOf({ status, message, trailers, reason }: GrpcError): readonly HeaderField[] {
+function errorTrailers({ status, message, trailers, reason }: GrpcError): readonly HeaderField[] {
   return [
     new HeaderField("grpc-status", String(status)),
     ...(message === "" ? [] : [new HeaderField("grpc-message", encodeStatusMessage(message))]),

@@ -19,7 +19,7 @@ import {
 } from "./connection-limit.ts";
 import { Listener } from "./listener.ts";
 import { ServerCall, type Method } from "./server-call.ts";
-import { socketProblem } from "../socket-problem.ts";
+import { describeSocketError } from "../socket-problem.ts";
 import { GrpcError, NEEDS_HTTP2, STATUS } from "../status.ts";
 import { TLS_HANDSHAKE_BYTE, type ServerTls } from "../tls/tls-port.ts";
 import { TurnQueue } from "./turn-queue.ts";
@@ -54,7 +54,7 @@ export interface GrpcServerOptions {
    * Classifies a method's caller as a member, a health check or a client. Beyond the connection limit, only the first
    * two are served. By default every caller is a client.
    */
-  readonly callerOf?: (path: string) => CallerClass;
+  readonly classifyCaller?: (path: string) => CallerClass;
   /**
    * The memory budget of all connections together. Clients are slowed down long before it is reached
    * (memory-budget.ts). Above a quarter of it, connections that read nothing for `stallMs` are closed; above all of it,
@@ -148,13 +148,13 @@ export class GrpcServer {
       if (delayMs !== null && !socket.destroyed) timer = setTimeout(giveUp, delayMs);
     };
     const undetected = { drain: giveUp };
-    if (speaksLast) this.#keepUntilClosed(socket, undetected);
+    if (speaksLast) this.#trackConnection(socket, undetected);
     const resume = (): void => detectProtocol(Buffer.alloc(0));
     socket.once("close", () => {
       clearTimeout(timer);
       this.#deferredHandshakes.delete(resume);
     });
-    const failed = (error: Error): void => this.#reportRefused(socket, socketProblem(error));
+    const failed = (error: Error): void => this.#reportRefused(socket, describeSocketError(error));
     socket.on("error", failed);
     socket.once("end", giveUp);
     let start: Buffer = Buffer.alloc(0);
@@ -197,7 +197,7 @@ export class GrpcServer {
           closeAfter,
           maxBodyBytes: this.#maxBodyBytes,
         });
-        this.#keepUntilClosed(socket, connection);
+        this.#trackConnection(socket, connection);
         connection.receive(received);
         if (refusal !== null || this.#state !== "serving") connection.drain();
       }
@@ -218,7 +218,7 @@ export class GrpcServer {
       if (!(connection instanceof Http2Connection)) connection.drain();
       // Do not drain the priority connections of members, nor in-process connections, which carry requests that are
       // still being served.
-      else if (!connection.memory.isUrgent && socket.isInternal !== true) connection.announceDrain();
+      else if (!connection.memory.hasPriority && socket.isInternal !== true) connection.announceDrain();
     }
     const startMs = performance.now();
     for (let waitedMs = 0; waitedMs < unaryMs; waitedMs = performance.now() - startMs) {
@@ -236,7 +236,7 @@ export class GrpcServer {
     await this.#listener.allClosed(graceMs);
   }
 
-  #keepUntilClosed(socket: ByteStream, connection: { drain(): void }): void {
+  #trackConnection(socket: ByteStream, connection: { drain(): void }): void {
     this.#connections.set(connection, socket);
     socket.once("close", () => this.#connections.delete(connection));
   }
@@ -305,13 +305,13 @@ export class GrpcServer {
     try {
       if (refusal !== null) throw new GrpcError(STATUS.unauthenticated, refusal);
       const { maxMessageBytes: limit } = this.#options;
-      const method = methodOf(this.#options, call, head.path);
-      if (this.#admission.isSpare(socket)) {
-        isAdmitted = this.#admission.admitCall(socket, this.#options.callerOf?.(head.path) ?? "client");
-        if (!isAdmitted) throw new GrpcError(STATUS.unavailable, this.#admission.reason);
+      const method = findAuthorizedMethod(this.#options, call, head.path);
+      if (this.#admission.isOverLimit(socket)) {
+        isAdmitted = this.#admission.admitCall(socket, this.#options.classifyCaller?.(head.path) ?? "client");
+        if (!isAdmitted) throw new GrpcError(STATUS.unavailable, this.#admission.refusalMessage);
       }
       call.begin(method, typeof limit === "number" ? limit : limit(head.path));
-      if (this.#options.isUrgent?.(head.path) === true) stream.memory.isUrgent = true;
+      if (this.#options.isUrgent?.(head.path) === true) stream.memory.hasPriority = true;
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
       call.fail(error);
@@ -322,7 +322,7 @@ export class GrpcServer {
 }
 
 /** Returns the method for a call. Throws GrpcError if there is none, or the caller may not call it. */
-export function methodOf(options: GrpcServerOptions, call: ServerCall, path: string): Method {
+export function findAuthorizedMethod(options: GrpcServerOptions, call: ServerCall, path: string): Method {
   const method = options.methods.get(path);
   if (method === undefined) throw new GrpcError(STATUS.unimplemented, `unknown method ${path}`);
   if (!call.isOver) call.onEnded = options.observe?.(path, call) ?? null;
@@ -331,7 +331,7 @@ export function methodOf(options: GrpcServerOptions, call: ServerCall, path: str
 }
 
 function isUrgent(connection: object): boolean {
-  return connection instanceof Http2Connection && connection.memory.isUrgent;
+  return connection instanceof Http2Connection && connection.memory.hasPriority;
 }
 
 function hasUnaryCall(connection: object): boolean {

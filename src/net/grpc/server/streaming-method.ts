@@ -65,7 +65,7 @@ export class ServerStream extends MessageStream implements CallHandler {
   override async *[Symbol.asyncIterator](): AsyncGenerator<Buffer> {
     for await (const message of super[Symbol.asyncIterator]()) {
       yield message;
-      if (!this.#scheduler.hasTime)
+      if (!this.#scheduler.canRunNow)
         await new Promise<void>((run) => this.#scheduler.add({ run }, this.call.connection));
       if (this.call.isOver) throw new GrpcError(STATUS.cancelled, "the call was cancelled");
     }

@@ -1,4 +1,4 @@
-import { firstWhere } from "../../../base/bisect.ts";
+import { binarySearchFirst } from "../../../base/bisect.ts";
 
 /** How long queued tasks may run in one turn of the event loop. */
 const TIME_SLICE_MS = 5;
@@ -56,13 +56,13 @@ export class TurnQueue {
   readonly clock: TurnClock;
   readonly #queuesByOwner = new WeakMap<object, OwnerQueue>();
   /** The per-owner queues that have tasks, sorted so that the owner that has used the least time comes first. */
-  readonly #runnable: OwnerQueue[] = [];
+  readonly #runnableQueues: OwnerQueue[] = [];
   /**
    * The `usedMs` of the owner that was scheduled last. An owner that was idle resumes from this value, so idling earns
    * no credit.
    */
   #virtualTimeMs = 0;
-  #running: OwnerQueue | null = null;
+  #runningQueue: OwnerQueue | null = null;
   /** When the time slice for tasks ends in this turn of the event loop, or null if no slice has begun. */
   #sliceEndsAtMs: number | null = null;
   #pauseTurnsLeft = 0;
@@ -78,7 +78,7 @@ export class TurnQueue {
     }
     this.#pauseTurnsLeft = 0;
     this.#sliceEndsAtMs = null;
-    if (this.#runnable.length === 0) return;
+    if (this.#runnableQueues.length === 0) return;
     this.#recentGapsMs.shift();
     this.#recentGapsMs.push(pauseMs);
     this.#runTasks();
@@ -89,15 +89,19 @@ export class TurnQueue {
   }
 
   /** Whether a task may run at once: no other one is queued, and there is time left in this turn. */
-  get hasTime(): boolean {
-    return this.#runnable.length === 0 && this.#running === null && this.clock.nowMs() < this.#turnEndsAtMs();
+  get canRunNow(): boolean {
+    return (
+      this.#runnableQueues.length === 0 &&
+      this.#runningQueue === null &&
+      this.clock.nowMs() < this.#turnEndsAtMs()
+    );
   }
 
   add(task: Task, owner: object = this): void {
     let lane = this.#queuesByOwner.get(owner);
     if (lane === undefined) this.#queuesByOwner.set(owner, (lane = { tasks: [], usedMs: 0 }));
     lane.tasks.push(task);
-    if (lane.tasks.length === 1 && lane !== this.#running) this.#makeRunnable(lane);
+    if (lane.tasks.length === 1 && lane !== this.#runningQueue) this.#makeRunnable(lane);
     this.#turnEndsAtMs();
   }
 
@@ -122,9 +126,9 @@ export class TurnQueue {
   }
 
   #makeRunnable(lane: OwnerQueue): void {
-    const due = this.#runnable;
+    const due = this.#runnableQueues;
     lane.usedMs = Math.max(lane.usedMs, this.#virtualTimeMs);
-    const place = firstWhere(0, due.length, (at) => (due[at]?.usedMs ?? 0) > lane.usedMs);
+    const place = binarySearchFirst(0, due.length, (at) => (due[at]?.usedMs ?? 0) > lane.usedMs);
     due.splice(place, 0, lane);
   }
 
@@ -142,12 +146,12 @@ export class TurnQueue {
 
   #runTasks(): void {
     for (let nowMs = this.clock.nowMs(); nowMs < this.#turnEndsAtMs();) {
-      const lane = this.#runnable.shift();
+      const lane = this.#runnableQueues.shift();
       if (lane === undefined) return;
       this.#virtualTimeMs = lane.usedMs;
-      this.#running = lane;
+      this.#runningQueue = lane;
       lane.tasks.shift()?.run();
-      this.#running = null;
+      this.#runningQueue = null;
       const startMs = nowMs;
       nowMs = this.clock.nowMs();
       this.#lastRunAtMs = nowMs;
@@ -157,13 +161,13 @@ export class TurnQueue {
   }
 }
 
-let lastTurn = Promise.resolve();
+let lastWaiterTurn = Promise.resolve();
 
 /**
  * Lets one waiting caller continue per turn of the event loop. This throttles asynchronous work, which a TurnQueue
  * cannot time.
  */
 export function waitForOwnTurn(): Promise<void> {
-  lastTurn = lastTurn.then(() => new Promise((resolve) => setImmediate(resolve)));
-  return lastTurn;
+  lastWaiterTurn = lastWaiterTurn.then(() => new Promise((resolve) => setImmediate(resolve)));
+  return lastWaiterTurn;
 }

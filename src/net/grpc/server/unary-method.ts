@@ -11,7 +11,7 @@ import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
 export type ServeUnary = (request: Buffer, call: ServerCall) => void;
 
 /** Estimates the size of a response that is built in memory before it can be sent. May throw GrpcError. */
-export type AnswerSize = (request: Buffer) => number;
+export type ResponseSizeEstimator = (request: Buffer) => number;
 
 /**
  * Returns a unary method. With a `queue`, each request waits for memory and is scheduled fairly; without one, it is
@@ -20,7 +20,7 @@ export type AnswerSize = (request: Buffer) => number;
 export function unary(
   serve: ServeUnary,
   queue: TurnQueue | null = null,
-  answerSize: AnswerSize | null = null,
+  answerSize: ResponseSizeEstimator | null = null,
 ): Method {
   return (call) => new UnaryCall(call, serve, queue, answerSize);
 }
@@ -34,14 +34,19 @@ class UnaryCall implements CallHandler, Task {
   /** The buffered request. It is charged to the connection's memory, because the client may never finish the call. */
   #request: Buffer | null = null;
 
-  readonly #answerSize: AnswerSize | null;
+  readonly #estimateResponseBytes: ResponseSizeEstimator | null;
   #waitsForMemory = false;
 
-  constructor(call: ServerCall, serve: ServeUnary, queue: TurnQueue | null, answerSize: AnswerSize | null) {
+  constructor(
+    call: ServerCall,
+    serve: ServeUnary,
+    queue: TurnQueue | null,
+    answerSize: ResponseSizeEstimator | null,
+  ) {
     this.#call = call;
     this.#serve = serve;
     this.#queue = queue;
-    this.#answerSize = answerSize;
+    this.#estimateResponseBytes = answerSize;
     if (queue !== null) call.memory.keepRequestMemory();
   }
 
@@ -53,21 +58,22 @@ class UnaryCall implements CallHandler, Task {
     if (this.#request !== null) throw new GrpcError(STATUS.internal, "more than one request message");
     this.#request = message;
     if (!this.#call.isOver) this.#call.record.request = message;
-    this.#call.hold(message.length);
+    this.#call.chargeMemory(message.length);
     // Some clients need an open window even to send an empty END_STREAM frame.
-    this.#call.allowMore();
+    this.#call.replenishWindow();
   }
 
   ended(): void {
     if (this.#request === null) throw new GrpcError(STATUS.internal, "no request message");
     const call = this.#call;
     const queue = this.#queue;
-    const bytes = CALL_OVERHEAD_BYTES + this.#request.length + (this.#answerSize?.(this.#request) ?? 0);
+    const bytes =
+      CALL_OVERHEAD_BYTES + this.#request.length + (this.#estimateResponseBytes?.(this.#request) ?? 0);
     call.beginWork();
     if (queue === null) return this.run();
-    this.#waitsForMemory = !call.memory.claim(bytes, this);
+    this.#waitsForMemory = !call.memory.reserveForHandler(bytes, this);
     if (this.#waitsForMemory) return;
-    if (queue.hasTime) this.run();
+    if (queue.canRunNow) this.run();
     else queue.add(this, call.connection);
   }
 
@@ -81,7 +87,7 @@ class UnaryCall implements CallHandler, Task {
     const call = this.#call;
     const request = defined(this.#request, "a request is served once");
     this.#request = null;
-    call.hold(-request.length);
+    call.chargeMemory(-request.length);
     try {
       // The client may have given up while the request was queued.
       if (call.isOver || call.remainingMs === 0)

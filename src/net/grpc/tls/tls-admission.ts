@@ -4,7 +4,12 @@ import { readFileSync, statSync } from "node:fs";
 import { isIP } from "node:net";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import type { Chain } from "./tls-chain.ts";
-import { fieldsOf, revokedSerials, serialKey, type RevokedSerials } from "./tls-der.ts";
+import {
+  parseCertificateFields,
+  revokedSerials,
+  normalizeSerialNumber,
+  type RevokedSerials,
+} from "./tls-der.ts";
 
 const MAX_LISTED_NAMES = 16;
 
@@ -16,7 +21,10 @@ export interface AllowedNames {
 }
 
 /** Checks a certificate against the allowed names. Returns the reason to reject it, or null if it is accepted. */
-export function nameRefusal(certificate: X509Certificate, names: AllowedNames | undefined): string | null {
+export function allowedNamesViolation(
+  certificate: X509Certificate,
+  names: AllowedNames | undefined,
+): string | null {
   if (names === undefined || names.commonNames.length + names.hosts.length === 0) return null;
   const commonName = commonNameOf(certificate);
   const isAllowed =
@@ -62,7 +70,7 @@ export class RevocationList {
    * Returns an error message if any certificate of the chain is revoked or the revocation list is unreadable, and null
    * otherwise.
    */
-  refusal(chain: Chain): string | null {
+  revocationError(chain: Chain): string | null {
     try {
       this.#reloadIfChanged();
     } catch {
@@ -88,11 +96,11 @@ function isRevoked(
   isLeaf: boolean,
   { issuer, serials }: RevokedSerials,
 ): boolean {
-  if (!serials.has(serialKey(certificate.serialNumber))) return false;
+  if (!serials.has(normalizeSerialNumber(certificate.serialNumber))) return false;
   if (isLeaf) return true;
   try {
     const isRoot = certificate.subject === certificate.issuer && certificate.verify(certificate.publicKey);
-    return !isRoot && fieldsOf(certificate).issuer === issuer;
+    return !isRoot && parseCertificateFields(certificate).issuer === issuer;
   } catch {
     return true;
   }

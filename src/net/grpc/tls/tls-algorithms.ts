@@ -1,6 +1,6 @@
 /** The keys and signatures that Go 1.26, and so etcd 3.7, accepts in certificates. Bun's TLS library accepts more. */
 import type { X509Certificate } from "node:crypto";
-import { childrenOf, fieldsOf, type Element } from "./tls-der.ts";
+import { parseDerChildren, parseCertificateFields, type DerElement } from "./tls-der.ts";
 
 /** The signature algorithms allowed in the handshake. The TLS library's default would also allow SHA-1 in TLS 1.2. */
 export const HANDSHAKE_SIGNATURES: string = [
@@ -50,42 +50,44 @@ const UNCOMPRESSED_POINT = 4;
  */
 export function algorithmProblem(chain: readonly X509Certificate[]): string | null {
   for (const [at, certificate] of chain.entries()) {
-    const { algorithm, publicKey } = fieldsOf(certificate);
+    const { algorithm, publicKey } = parseCertificateFields(certificate);
     const isTrusted = at === chain.length - 1;
     const key = keyProblem(publicKey, isTrusted && at > 0 ? Infinity : MAX_RSA_BITS);
     if (key !== null)
-      return `${titleOf(certificate)} has ${key}: issue it again with a key for P-256 or RSA-2048`;
+      return `${describeCertificate(certificate)} has ${key}: issue it again with a key for P-256 or RSA-2048`;
     if (!isTrusted && !ALLOWED_SIGNATURES.some((pattern) => pattern.test(algorithm)))
-      return `${titleOf(certificate)} is signed with ${nameOf(algorithm)}: issue it again with SHA-256 and RSA or ECDSA`;
+      return `${describeCertificate(certificate)} is signed with ${refusedAlgorithmName(algorithm)}: issue it again with SHA-256 and RSA or ECDSA`;
   }
   return null;
 }
 
 /** Returns a description of a key that is refused. It reads the DER, because `node:crypto` throws on the keys that it does not know. */
-function keyProblem(publicKey: Element | undefined, maxRsaBits: number): string | null {
-  const [identifier, bitString] = childrenOf(publicKey);
+function keyProblem(publicKey: DerElement | undefined, maxRsaBits: number): string | null {
+  const [identifier, bitString] = parseDerChildren(publicKey);
   const algorithm = identifier?.content.toString("hex") ?? "";
   const content = bitString?.content.subarray(1) ?? Buffer.alloc(0);
   if (ED25519_KEY.test(algorithm)) return null;
   if (NIST_KEY.test(algorithm)) return content[0] === UNCOMPRESSED_POINT ? null : "a compressed ECDSA key";
-  if (!RSA_KEY.test(algorithm)) return `a key for ${nameOf(algorithm)}`;
-  const [bits = 0, exponentBits = 0] = childrenOf(childrenOf({ tag: 0, content })[0]).map(bitLength);
+  if (!RSA_KEY.test(algorithm)) return `a key for ${refusedAlgorithmName(algorithm)}`;
+  const [bits = 0, exponentBits = 0] = parseDerChildren(parseDerChildren({ tag: 0, content })[0]).map(
+    bitLength,
+  );
   if (bits < MIN_RSA_BITS || bits > maxRsaBits) return `an RSA key of ${bits} bits`;
   return exponentBits > MAX_EXPONENT_BITS ? `an RSA key with an exponent of ${exponentBits} bits` : null;
 }
 
-function bitLength({ content }: Element): number {
+function bitLength({ content }: DerElement): number {
   const first = content.findIndex((byte) => byte !== 0);
   return first < 0 ? 0 : 8 * (content.length - first - 1) + 32 - Math.clz32(content.readUInt8(first));
 }
 
-function nameOf(algorithm: string): string {
+function refusedAlgorithmName(algorithm: string): string {
   return (
     Object.entries(REFUSED_ALGORITHMS).find(([, pattern]) => pattern.test(algorithm))?.[0] ??
     "an unknown algorithm"
   );
 }
 
-function titleOf({ subject = "" }: X509Certificate): string {
+function describeCertificate({ subject = "" }: X509Certificate): string {
   return `the certificate ${JSON.stringify(subject.replaceAll("\n", ", ").slice(0, 200))}`;
 }

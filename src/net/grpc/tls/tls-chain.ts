@@ -9,10 +9,16 @@
  */
 import { X509Certificate } from "node:crypto";
 import type { DetailedPeerCertificate } from "node:tls";
-import { HOW_TO_ALLOW_SIGNATURES, UNTRUSTED_CA_MESSAGE } from "../socket-problem.ts";
+import { MISSING_SIGNATURE_USAGE_MESSAGE, UNTRUSTED_CA_MESSAGE } from "../socket-problem.ts";
 import { algorithmProblem } from "./tls-algorithms.ts";
 import { constrainsAddresses, constraintProblem } from "./tls-constraints.ts";
-import { childrenOf, EXTENSION, fieldsOf, forbidsSignatures, type CertificateFields } from "./tls-der.ts";
+import {
+  parseDerChildren,
+  EXTENSION,
+  parseCertificateFields,
+  forbidsSignatures,
+  type CertificateFields,
+} from "./tls-der.ts";
 
 /** The role for which the other side's certificate must be valid. */
 export type Purpose = "server" | "client";
@@ -33,14 +39,14 @@ export interface ChainPolicy {
 }
 
 /** Object identifiers in hexadecimal DER. */
-const PURPOSES: Readonly<Record<Purpose, string>> = {
+const EXTENDED_KEY_USAGE_OIDS: Readonly<Record<Purpose, string>> = {
   server: "2b06010505070301",
   client: "2b06010505070302",
 };
-const ANY_PURPOSE = "551d2500";
+const ANY_KEY_USAGE_OID = "551d2500";
 const KNOWN_EXTENSIONS: ReadonlySet<string> = new Set(Object.values(EXTENSION));
 /** policyMappings, policyConstraints and inhibitAnyPolicy restrict a chain also if they are not critical. */
-const POLICY_RULES: ReadonlySet<string> = new Set(["551d21", "551d24", "551d36"]);
+const POLICY_EXTENSION_OIDS: ReadonlySet<string> = new Set(["551d21", "551d24", "551d36"]);
 /** What the TLS library reports when it has taken the wrong one of two CAs with the same name. */
 const WRONG_CA_ERROR_CODES: ReadonlySet<string> = new Set([
   "CERT_SIGNATURE_FAILURE",
@@ -63,8 +69,8 @@ const MAX_SIGNATURE_CHECKS = 32;
  * a connection's CPU time, and its result never changes. The TLS library still verifies each handshake. A full cache is
  * cleared.
  */
-const strongChains = new WeakMap<Chain, Set<string>>();
-const MAX_STRONG_CHAINS = 1024;
+const strongChainCache = new WeakMap<Chain, Set<string>>();
+const MAX_CACHED_CHAINS = 1024;
 
 /** Returns the peer's certificate, followed by the issuers that the TLS library has linked to it. */
 export function presentedChain(certificate: DetailedPeerCertificate | undefined): Chain {
@@ -89,18 +95,18 @@ export function verifiedChain(
   const isAccepted = libraryError === null || libraryError === HOST_MISMATCH_CODE;
   if (isAccepted && allowsWeak) return presented;
   try {
-    const strong = strongChains.getOrInsertComputed(trusted, () => new Set());
+    const strong = strongChainCache.getOrInsertComputed(trusted, () => new Set());
     const fingerprints = presented.map(({ fingerprint256 }) => fingerprint256).join();
     if (isAccepted && strong.has(fingerprints)) return presented;
     const considered = isAccepted
       ? presented
       : unionOf(presented.slice(0, MAX_PEER_CERTIFICATES), intermediates);
-    const { chains, deadEnd } = signedChains(considered, trusted);
+    const { chains, deadEnd } = buildCandidateChains(considered, trusted);
     const weakness = chains.map(algorithmProblem).find((problem) => problem !== null);
     // The TLS library does not reveal which chain it verified. Its result is therefore trusted only if no candidate
     // chain uses a weak algorithm. Otherwise a strong chain must pass the checks below.
     if (isAccepted && chains.length > 0 && weakness === undefined) {
-      if (strong.size === MAX_STRONG_CHAINS) strong.clear();
+      if (strong.size === MAX_CACHED_CHAINS) strong.clear();
       strong.add(fingerprints);
       return presented;
     }
@@ -119,7 +125,7 @@ export function verifiedChain(
 }
 
 /** Returns the chains of correct signatures from the first of `presented` to one of `trusted`, and the reason if there is none. */
-function signedChains(
+function buildCandidateChains(
   [leaf, ...intermediates]: Chain,
   trusted: Chain,
 ): { readonly chains: readonly Chain[]; readonly deadEnd: string } {
@@ -165,9 +171,11 @@ function isSignedBy(certificate: X509Certificate, issuer: X509Certificate): bool
  */
 function isFalseRejection(libraryError: string, chain: Chain, known: Chain): boolean {
   if (libraryError === "INVALID_PURPOSE")
-    return chain.some((each) => usagesOf(fieldsOf(each))?.has(ANY_PURPOSE) === true);
+    return chain.some(
+      (each) => extendedKeyUsages(parseCertificateFields(each))?.has(ANY_KEY_USAGE_OID) === true,
+    );
   // The TLS library reports a violation of name constraints as "UNSPECIFIED".
-  if (libraryError === "UNSPECIFIED") return chain.map(fieldsOf).some(constrainsAddresses);
+  if (libraryError === "UNSPECIFIED") return chain.map(parseCertificateFields).some(constrainsAddresses);
   const hasNamesake = ({ subject, raw }: X509Certificate): boolean =>
     known.some((other) => other.subject === subject && !other.raw.equals(raw));
   return WRONG_CA_ERROR_CODES.has(libraryError) && chain.slice(1).some(hasNamesake);
@@ -175,12 +183,12 @@ function isFalseRejection(libraryError: string, chain: Chain, known: Chain): boo
 
 /** Checks the validity periods, usages and constraints of a chain whose signatures are verified. Returns the problem, or null. */
 function chainProblem(chain: Chain, purpose: Purpose): string | null {
-  const all = chain.map(fieldsOf);
+  const all = chain.map(parseCertificateFields);
   for (const [at, certificate] of chain.entries()) {
-    const fields = fieldsOf(certificate);
-    if (at === 0 && forbidsSignatures(certificate)) return HOW_TO_ALLOW_SIGNATURES;
+    const fields = parseCertificateFields(certificate);
+    if (at === 0 && forbidsSignatures(certificate)) return MISSING_SIGNATURE_USAGE_MESSAGE;
     const problem =
-      timeProblem(certificate) ??
+      validityPeriodProblem(certificate) ??
       extensionProblem(fields, purpose) ??
       (at === 0
         ? null
@@ -190,27 +198,29 @@ function chainProblem(chain: Chain, purpose: Purpose): string | null {
   return null;
 }
 
-function timeProblem({ validFrom, validTo }: X509Certificate): string | null {
+function validityPeriodProblem({ validFrom, validTo }: X509Certificate): string | null {
   if (!(Date.parse(validFrom) <= Date.now())) return "certificate is not yet valid";
   return Date.now() <= Date.parse(validTo) ? null : "certificate has expired";
 }
 
 function extensionProblem({ extensions }: CertificateFields, purpose: Purpose): string | null {
   for (const [id, { isCritical }] of extensions) {
-    if (POLICY_RULES.has(id) || (isCritical && !KNOWN_EXTENSIONS.has(id)))
+    if (POLICY_EXTENSION_OIDS.has(id) || (isCritical && !KNOWN_EXTENSIONS.has(id)))
       return "a certificate has policy constraints or an unknown critical extension: issue it again without them";
   }
-  const ids = usagesOf({ extensions });
-  if (ids === null || ids.has(PURPOSES[purpose]) || ids.has(ANY_PURPOSE)) return null;
+  const ids = extendedKeyUsages({ extensions });
+  if (ids === null || ids.has(EXTENDED_KEY_USAGE_OIDS[purpose]) || ids.has(ANY_KEY_USAGE_OID)) return null;
   return `unsupported certificate purpose: the extended key usage lacks ${purpose}Auth`;
 }
 
 /** Returns the extended key usages; null: the certificate does not limit them. */
-function usagesOf({ extensions }: Pick<CertificateFields, "extensions">): ReadonlySet<string> | null {
+function extendedKeyUsages({
+  extensions,
+}: Pick<CertificateFields, "extensions">): ReadonlySet<string> | null {
   const usages = extensions.get(EXTENSION.extendedKeyUsage);
   return usages === undefined
     ? null
-    : new Set(childrenOf(usages.value).map(({ content }) => content.toString("hex")));
+    : new Set(parseDerChildren(usages.value).map(({ content }) => content.toString("hex")));
 }
 
 /** Checks that an issuer is a CA and allows this path length. `casBelow` counts the CAs between it and the leaf. */
@@ -219,7 +229,7 @@ function issuerProblem(
   { extensions }: CertificateFields,
   casBelow: number,
 ): string | null {
-  const [, length] = childrenOf(extensions.get(EXTENSION.basicConstraints)?.value);
+  const [, length] = parseDerChildren(extensions.get(EXTENSION.basicConstraints)?.value);
   // `ca` is false also if the key usage lacks keyCertSign.
   if (!ca) return "a certificate is signed by one that is no CA";
   const isTooLong = length !== undefined && length.content.readIntBE(0, length.content.length) < casBelow;

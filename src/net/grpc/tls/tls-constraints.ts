@@ -2,10 +2,10 @@
  * Checks a CA's name constraints (RFC 5280 §4.2.1.10) for host names and IP addresses. A constraint of another type
  * rejects all names of that type.
  */
-import { childrenOf, EXTENSION, type CertificateFields, type Element } from "./tls-der.ts";
+import { parseDerChildren, EXTENSION, type CertificateFields, type DerElement } from "./tls-der.ts";
 
-const PERMITTED = 0xa0;
-const EXCLUDED = 0xa1;
+const PERMITTED_SUBTREES_TAG = 0xa0;
+const EXCLUDED_SUBTREES_TAG = 0xa1;
 
 /** The tags of a GeneralName. */
 const DNS_NAME_TAG = 0x82;
@@ -22,12 +22,12 @@ const UNSUPPORTED_MESSAGE =
 /** Checks the certificates `below` a CA against its name constraints. Returns the violation, or null if there is none. */
 export function constraintProblem(ca: CertificateFields, below: readonly CertificateFields[]): string | null {
   const names = below.flatMap(({ extensions }) =>
-    childrenOf(extensions.get(EXTENSION.alternativeNames)?.value),
+    parseDerChildren(extensions.get(EXTENSION.alternativeNames)?.value),
   );
-  for (const list of childrenOf(ca.extensions.get(EXTENSION.nameConstraints)?.value)) {
-    const subtrees = childrenOf(list).map(childrenOf);
+  for (const list of parseDerChildren(ca.extensions.get(EXTENSION.nameConstraints)?.value)) {
+    const subtrees = parseDerChildren(list).map(parseDerChildren);
     const bases = subtrees.flat();
-    const isKnown = list.tag === PERMITTED || list.tag === EXCLUDED;
+    const isKnown = list.tag === PERMITTED_SUBTREES_TAG || list.tag === EXCLUDED_SUBTREES_TAG;
     // Directory name constraints are not implemented. They apply to the subject of every certificate, so a chain that
     // has one is always refused.
     if (
@@ -39,30 +39,35 @@ export function constraintProblem(ca: CertificateFields, below: readonly Certifi
     for (const name of names) {
       const ofType = bases.filter(({ tag }) => (tag & TYPE_BITS) === (name.tag & TYPE_BITS));
       if (ofType.length === 0) continue;
-      if (!isComparable(name) || ofType.some(({ tag }) => tag !== name.tag)) return UNSUPPORTED_MESSAGE;
-      const isExclusion = list.tag === EXCLUDED;
-      if (ofType.some((base) => covers(base, name, isExclusion)) === isExclusion) return VIOLATION_MESSAGE;
+      if (!isSupportedName(name) || ofType.some(({ tag }) => tag !== name.tag)) return UNSUPPORTED_MESSAGE;
+      const isExclusion = list.tag === EXCLUDED_SUBTREES_TAG;
+      if (ofType.some((base) => matchesConstraint(base, name, isExclusion)) === isExclusion)
+        return VIOLATION_MESSAGE;
     }
   }
   return null;
 }
 
 export function constrainsAddresses({ extensions }: CertificateFields): boolean {
-  const lists = childrenOf(extensions.get(EXTENSION.nameConstraints)?.value);
+  const lists = parseDerChildren(extensions.get(EXTENSION.nameConstraints)?.value);
   return lists
-    .flatMap(childrenOf)
-    .flatMap(childrenOf)
+    .flatMap(parseDerChildren)
+    .flatMap(parseDerChildren)
     .some(({ tag }) => tag === IP_ADDRESS_TAG);
 }
 
-function isComparable({ tag, content }: Element): boolean {
+function isSupportedName({ tag, content }: DerElement): boolean {
   return (
     tag === IP_ADDRESS_TAG || (tag === DNS_NAME_TAG && WELL_FORMED_HOST.test(content.toString("latin1")))
   );
 }
 
 /** Returns whether a name matches a name constraint. With `mayBePart`, a wildcard name matches even if it only overlaps it. */
-function covers({ content: base }: Element, { tag, content: name }: Element, mayBePart: boolean): boolean {
+function matchesConstraint(
+  { content: base }: DerElement,
+  { tag, content: name }: DerElement,
+  mayBePart: boolean,
+): boolean {
   // An IP address constraint consists of a network address followed by its mask.
   if (tag === IP_ADDRESS_TAG)
     return (

@@ -2,7 +2,7 @@ import { createPrivateKey, X509Certificate } from "node:crypto";
 import { createSecureContext, type SecureContext, type SecureContextOptions } from "node:tls";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { readPem } from "./tls-pem.ts";
-import { HOW_TO_ALLOW_SIGNATURES } from "../socket-problem.ts";
+import { MISSING_SIGNATURE_USAGE_MESSAGE } from "../socket-problem.ts";
 import { HANDSHAKE_SIGNATURES } from "./tls-algorithms.ts";
 import type { Chain, ChainPolicy } from "./tls-chain.ts";
 import { forbidsSignatures } from "./tls-der.ts";
@@ -32,7 +32,7 @@ export type TlsProtocol = Pick<
 export interface CertificateExpiry {
   readonly file: string;
   /** The expiry time, in milliseconds since the epoch. */
-  readonly endMs: number;
+  readonly expiresAtMs: number;
 }
 
 /** The minimum interval between reloads of the certificate files. */
@@ -73,8 +73,8 @@ export class TlsCredentials implements ChainPolicy {
     this.#files = files;
     this.#protocol = allowsWeak ? protocol : { sigalgs: HANDSHAKE_SIGNATURES, ...protocol };
     this.#onProblem = onProblem;
-    this.#pemTexts = readTexts(files);
-    this.#context = contextOf(files, this.#pemTexts, this.#protocol);
+    this.#pemTexts = readPemFiles(files);
+    this.#context = buildSecureContext(files, this.#pemTexts, this.#protocol);
     this.#nextReadAtMs = performance.now() + READ_INTERVAL_MS;
   }
 
@@ -107,27 +107,27 @@ export class TlsCredentials implements ChainPolicy {
    * The expiry of the certificate file and of the CA file. For a CA bundle, that is the latest expiry among the
    * certificate's issuers, or among all CAs if none is an issuer.
    */
-  get ends(): readonly CertificateExpiry[] {
+  get expiries(): readonly CertificateExpiry[] {
     if (performance.now() >= this.#nextReadAtMs) this.#reload();
     if (this.#expiries !== null) return this.#expiries;
     const chain = certificatesIn(this.#pemTexts[1]);
     const issuers = this.trusted.filter((ca) => chain.some(({ issuer }) => issuer === ca.subject));
     this.#expiries = [
-      { file: this.#files.cert ?? "", endMs: Math.min(...chain.map(expiryOf)) },
+      { file: this.#files.cert ?? "", expiresAtMs: Math.min(...chain.map(expiryOf)) },
       {
         file: this.#files.ca,
-        endMs: Math.max(...(issuers.length > 0 ? issuers : this.trusted).map(expiryOf)),
+        expiresAtMs: Math.max(...(issuers.length > 0 ? issuers : this.trusted).map(expiryOf)),
       },
-    ].filter(({ endMs }) => Number.isFinite(endMs));
+    ].filter(({ expiresAtMs }) => Number.isFinite(expiresAtMs));
     return this.#expiries;
   }
 
   #reload(): void {
     this.#nextReadAtMs = performance.now() + READ_INTERVAL_MS;
     try {
-      const texts = readTexts(this.#files);
+      const texts = readPemFiles(this.#files);
       if (texts.some((text, at) => text !== this.#pemTexts[at])) {
-        this.#context = contextOf(this.#files, texts, this.#protocol);
+        this.#context = buildSecureContext(this.#files, texts, this.#protocol);
         this.#pemTexts = texts;
         this.#trusted = null;
         this.#intermediates = null;
@@ -143,7 +143,7 @@ export class TlsCredentials implements ChainPolicy {
 }
 
 /** Returns the texts of ca, cert and key. */
-function readTexts({ ca, cert, key }: TlsFiles): readonly string[] {
+function readPemFiles({ ca, cert, key }: TlsFiles): readonly string[] {
   return [ca, cert, key].map((path) => (path === null ? "" : withFileError(path, () => readPem(path))));
 }
 
@@ -151,7 +151,7 @@ function readTexts({ ca, cert, key }: TlsFiles): readonly string[] {
  * Builds a TLS context from the PEM texts. Each text is validated first, because the errors of `createSecureContext` do
  * not name the bad file.
  */
-function contextOf(
+function buildSecureContext(
   files: TlsFiles,
   [ca = "", cert = "", key = ""]: readonly string[],
   protocol: TlsProtocol,
@@ -170,7 +170,10 @@ function contextOf(
     privateKey.asymmetricKeyType !== "rsa" &&
     withFileError(files.cert, () => forbidsSignatures(certificate))
   ) {
-    throw new RaftKvError("failedPrecondition", `${files.cert} cannot be used: ${HOW_TO_ALLOW_SIGNATURES}`);
+    throw new RaftKvError(
+      "failedPrecondition",
+      `${files.cert} cannot be used: ${MISSING_SIGNATURE_USAGE_MESSAGE}`,
+    );
   }
   return withFileError(files.cert, () => createSecureContext({ ...options, cert, key }));
 }

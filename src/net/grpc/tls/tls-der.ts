@@ -19,14 +19,14 @@ export const EXTENSION = {
   extendedKeyUsage: "551d25",
 } as const;
 
-export interface Element {
+export interface DerElement {
   readonly tag: number;
   readonly content: Buffer;
 }
 
 interface Extension {
   readonly isCritical: boolean;
-  readonly value: Element | undefined;
+  readonly value: DerElement | undefined;
 }
 
 export interface CertificateFields {
@@ -35,7 +35,7 @@ export interface CertificateFields {
   /** The issuer's name, normalized for comparison with `RevokedSerials.issuer`. */
   readonly issuer: string;
   /** The SubjectPublicKeyInfo. */
-  readonly publicKey: Element | undefined;
+  readonly publicKey: DerElement | undefined;
   readonly extensions: ReadonlyMap<string, Extension>;
 }
 
@@ -46,30 +46,30 @@ export interface RevokedSerials {
    * because tools differ in how they copy them from the CA into the CRL.
    */
   readonly issuer: string;
-  /** The revoked serial numbers, normalized by `serialKey`. */
+  /** The revoked serial numbers, normalized by `normalizeSerialNumber`. */
   readonly serials: ReadonlySet<string>;
 }
 
 /** Parses the fields that `X509Certificate` does not expose. Throws if the certificate is malformed. */
-export function fieldsOf({ raw }: X509Certificate): CertificateFields {
-  const fields = signedFields(elementsOf(raw)[0]);
+export function parseCertificateFields({ raw }: X509Certificate): CertificateFields {
+  const fields = signedFields(parseDerElements(raw)[0]);
   const [algorithm, issuer, , , publicKey] = fields.filter(({ tag }) => tag === SEQUENCE);
-  const [list] = childrenOf(fields.find(({ tag }) => tag === EXTENSIONS_TAG));
+  const [list] = parseDerChildren(fields.find(({ tag }) => tag === EXTENSIONS_TAG));
   const extensions = new Map<string, Extension>();
-  for (const [id, ...rest] of childrenOf(list).map(childrenOf)) {
+  for (const [id, ...rest] of parseDerChildren(list).map(parseDerChildren)) {
     const name = id?.content.toString("hex") ?? "";
     if (extensions.has(name)) throw new Error("it has an extension twice");
     extensions.set(name, {
       isCritical: rest.length > 1 && rest[0]?.content[0] !== 0,
       // Parse lazily, because private extensions need not be valid DER.
-      get value(): Element | undefined {
-        return childrenOf(rest.at(-1))[0];
+      get value(): DerElement | undefined {
+        return parseDerChildren(rest.at(-1))[0];
       },
     });
   }
   return {
     algorithm: algorithm?.content.toString("hex") ?? "",
-    issuer: nameKey(issuer),
+    issuer: normalizeIssuerName(issuer),
     publicKey,
     extensions,
   };
@@ -77,7 +77,7 @@ export function fieldsOf({ raw }: X509Certificate): CertificateFields {
 
 /** Returns whether a certificate has a key usage, and `digitalSignature` is not part of it. */
 export function forbidsSignatures(certificate: X509Certificate): boolean {
-  const bits = fieldsOf(certificate).extensions.get(EXTENSION.keyUsage)?.value;
+  const bits = parseCertificateFields(certificate).extensions.get(EXTENSION.keyUsage)?.value;
   return bits !== undefined && ((bits.content[1] ?? 0) & DIGITAL_SIGNATURE) === 0;
 }
 
@@ -86,35 +86,35 @@ export function revokedSerials(file: Buffer): readonly RevokedSerials[] {
   const blocks = [...pemText(file).matchAll(/-----BEGIN X509 CRL-----([^-]*)-----END/g)];
   const encoded = blocks.length === 0 ? [file] : blocks.map(([, text = ""]) => Buffer.from(text, "base64"));
   if (encoded.some((bytes) => bytes[0] !== SEQUENCE)) throw new Error(NOT_A_CRL);
-  return encoded.flatMap(elementsOf).map((list) => {
+  return encoded.flatMap(parseDerElements).map((list) => {
     const [, issuer] = signedFields(list).filter(({ tag }) => tag === SEQUENCE);
-    return { serials: new Set(serialsOf(list)), issuer: nameKey(issuer) };
+    return { serials: new Set(serialsOf(list)), issuer: normalizeIssuerName(issuer) };
   });
 }
 
 /** Normalizes a hexadecimal serial number for comparison: upper case, without leading zeros. */
-export function serialKey(digits: string): string {
+export function normalizeSerialNumber(digits: string): string {
   return digits.toUpperCase().replace(/^0+/, "");
 }
 
 const NOT_A_CRL = "it is no certificate revocation list";
 
-function serialsOf(list: Element): readonly string[] {
+function serialsOf(list: DerElement): readonly string[] {
   const fields = signedFields(list);
   // The revoked entries follow the CRL's last timestamp. A file without one at this level, such as a certificate, is
   // not a CRL.
   const lastTime = fields.findLastIndex(({ tag }) => TIME_TAGS.has(tag));
   if (lastTime < 0) throw new Error(NOT_A_CRL);
   const entries = fields[lastTime + 1];
-  return childrenOf(entries?.tag === SEQUENCE ? entries : undefined).map((entry) => {
-    const [serial] = childrenOf(entry);
+  return parseDerChildren(entries?.tag === SEQUENCE ? entries : undefined).map((entry) => {
+    const [serial] = parseDerChildren(entry);
     if (serial?.tag !== INTEGER) throw new Error(NOT_A_CRL);
-    return serialKey(serial.content.toString("hex"));
+    return normalizeSerialNumber(serial.content.toString("hex"));
   });
 }
 
-function nameKey(name: Element | undefined): string {
-  const attributes = childrenOf(name).flatMap(childrenOf).map(childrenOf);
+function normalizeIssuerName(name: DerElement | undefined): string {
+  const attributes = parseDerChildren(name).flatMap(parseDerChildren).map(parseDerChildren);
   const common = attributes.filter(([id]) => id?.content.toString("hex") === COMMON_NAME);
   const values = (common.length > 0 ? common : attributes).map(([, value]) =>
     String(value?.content).toLowerCase(),
@@ -122,16 +122,16 @@ function nameKey(name: Element | undefined): string {
   return values.toSorted().join("\n");
 }
 
-function signedFields(signed: Element | undefined): readonly Element[] {
-  return childrenOf(childrenOf(signed)[0]);
+function signedFields(signed: DerElement | undefined): readonly DerElement[] {
+  return parseDerChildren(parseDerChildren(signed)[0]);
 }
 
-export function childrenOf(element: Element | undefined): readonly Element[] {
-  return element === undefined ? [] : elementsOf(element.content);
+export function parseDerChildren(element: DerElement | undefined): readonly DerElement[] {
+  return element === undefined ? [] : parseDerElements(element.content);
 }
 
-function elementsOf(bytes: Buffer): readonly Element[] {
-  const elements: Element[] = [];
+function parseDerElements(bytes: Buffer): readonly DerElement[] {
+  const elements: DerElement[] = [];
   for (let at = 0; at < bytes.length;) {
     const [tag = 0, first = 0] = [bytes[at], bytes[at + 1]];
     const lengthBytes = first < 0x80 ? 0 : first - 0x80;

@@ -2,10 +2,15 @@
 import type { X509Certificate } from "node:crypto";
 import type { Socket, SocketHandler, TCPSocketListener, TLSOptions, TLSUpgradeOptions } from "bun";
 import { listenTcp, raise, TcpSocket, type ByteStream } from "../tcp-socket.ts";
-import { nameRefusal, type AllowedNames, type RevocationList } from "./tls-admission.ts";
+import { allowedNamesViolation, type AllowedNames, type RevocationList } from "./tls-admission.ts";
 import { presentedChain, verifiedChain } from "./tls-chain.ts";
 import type { TlsCredentials } from "./tls-credentials.ts";
-import { isTlsProtocolError, isConnectionReset, libraryError, peerCertificate } from "./tls-socket.ts";
+import {
+  isTlsProtocolError,
+  isConnectionReset,
+  tlsVerificationErrorCode,
+  peerCertificate,
+} from "./tls-socket.ts";
 import { TurnQueue } from "../server/turn-queue.ts";
 import { trackClient } from "./tls-clients.ts";
 
@@ -39,18 +44,18 @@ const MAX_HELLO_BYTES = 16_384;
  * Spreads TLS handshakes over turns of the event loop. Anyone can start one, and 1,000 at once would delay heartbeats
  * by 160 ms.
  */
-const handshakes = new TurnQueue();
+const handshakeQueue = new TurnQueue();
 
 /** The bytes of connections whose handshake is queued. */
 const pendingClientHellos = new WeakMap<TcpSocket, Buffer>();
 
 /** The bytes read from a rejected client: enough for its first request's headers, so that the response can give the reason. */
-const MAX_REFUSED_BYTES = 4096;
+const MAX_REJECTED_CLIENT_BYTES = 4096;
 
 const rejectedClientQueue = new TurnQueue();
 
 /** How many bytes refused connections have sent. */
-const refusedBytes = new WeakMap<TcpSocket, number>();
+const bytesFromRejectedClients = new WeakMap<TcpSocket, number>();
 
 /** Bytes received while a certificate is checked against the source address. The socket is paused, so they are few. */
 const bytesAwaitingSourceCheck = new WeakMap<TcpSocket, Buffer[]>();
@@ -92,10 +97,10 @@ function deliver(connection: TcpSocket, bytes: Buffer): void {
   if (connection.refusal === null) return void connection.emit("data", bytes);
   const waiting = bytesAwaitingSourceCheck.get(connection);
   if (waiting !== undefined) return void waiting.push(Buffer.from(bytes));
-  const before = refusedBytes.get(connection) ?? 0;
-  if (before >= MAX_REFUSED_BYTES) return;
-  refusedBytes.set(connection, before + bytes.length);
-  const start = Buffer.from(bytes.subarray(0, MAX_REFUSED_BYTES - before));
+  const before = bytesFromRejectedClients.get(connection) ?? 0;
+  if (before >= MAX_REJECTED_CLIENT_BYTES) return;
+  bytesFromRejectedClients.set(connection, before + bytes.length);
+  const start = Buffer.from(bytes.subarray(0, MAX_REJECTED_CLIENT_BYTES - before));
   rejectedClientQueue.add({
     run() {
       if (!connection.destroyed) connection.emit("data", start);
@@ -110,7 +115,7 @@ function queueHandshake(connection: TcpSocket, bytes: Buffer, start: (hello: Buf
   if (hello.length > MAX_HELLO_BYTES) return connection.destroy();
   pendingClientHellos.set(connection, hello);
   if (earlier !== undefined) return;
-  handshakes.add({
+  handshakeQueue.add({
     run() {
       connection.hasReceivedBytes = true;
       if (!connection.destroyed) start(pendingClientHellos.get(connection) ?? hello);
@@ -155,7 +160,7 @@ function tlsHandler(plain: SocketHandler<TcpSocket>, tls: ServerTls): SocketHand
     open() {},
     data: ({ data }, bytes) => deliver(data, bytes),
     handshake(socket, isComplete, error) {
-      if (isComplete) admit(socket, tls);
+      if (isComplete) verifyClient(socket, tls);
       else if (error !== null && !isConnectionReset(error)) socket.data.emit("error", error);
     },
     error(socket, error) {
@@ -170,7 +175,7 @@ function tlsHandler(plain: SocketHandler<TcpSocket>, tls: ServerTls): SocketHand
  * Verifies the client's certificate after the handshake, and sets `connection.refusal` accordingly. Received bytes are
  * buffered until the check has finished.
  */
-function admit(socket: Socket<TcpSocket>, tls: ServerTls): void {
+function verifyClient(socket: Socket<TcpSocket>, tls: ServerTls): void {
   const { data: connection } = socket;
   if (!tls.needsClientCertificate) return void (connection.refusal = null);
   const certificate = admittedCertificate(socket, tls);
@@ -197,8 +202,12 @@ function admit(socket: Socket<TcpSocket>, tls: ServerTls): void {
 function admittedCertificate(socket: Socket<TcpSocket>, tls: ServerTls): X509Certificate | string {
   const certificate = socket.getPeerX509Certificate();
   if (certificate === undefined) return "there was none";
-  const error = libraryError(socket.authorized, socket.getAuthorizationError());
+  const error = tlsVerificationErrorCode(socket.authorized, socket.getAuthorizationError());
   const verified = verifiedChain(presentedChain(peerCertificate(socket)), error, tls.credentials, "client");
   if (typeof verified === "string") return verified;
-  return nameRefusal(certificate, tls.allowedNames) ?? tls.revoked?.refusal(verified) ?? certificate;
+  return (
+    allowedNamesViolation(certificate, tls.allowedNames) ??
+    tls.revoked?.revocationError(verified) ??
+    certificate
+  );
 }

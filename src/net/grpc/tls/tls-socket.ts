@@ -15,18 +15,18 @@ export function isTlsProtocolError(error: Error): boolean {
   return "code" in error && error.code === "EPROTO";
 }
 
-interface WithChain {
+interface SocketWithPeerChain {
   getPeerCertificate(isAbbreviated: false): DetailedPeerCertificate | undefined;
 }
 
 /** Returns the certificate of the other side, with its issuers. */
 export function peerCertificate(socket: Socket<unknown>): DetailedPeerCertificate | undefined {
   // This parameter is missing from Bun's types, but its `node:tls` passes it the same way.
-  return (socket as unknown as WithChain).getPeerCertificate(false);
+  return (socket as unknown as SocketWithPeerChain).getPeerCertificate(false);
 }
 
 /** Returns the code with which the TLS library has refused the other side's certificate; null: it has accepted it. */
-export function libraryError(isAuthorized: boolean, error: Error | string | null): string | null {
+export function tlsVerificationErrorCode(isAuthorized: boolean, error: Error | string | null): string | null {
   if (isAuthorized) return null;
   return String(error instanceof Error && "code" in error ? error.code : error);
 }

@@ -25,9 +25,9 @@ import type { Intent } from "../model/intent.ts";
  * After a Raft message from an unknown cluster, how long to wait for its Claim RPC, which says that it lists this
  * address as a member. A leader sends one every five seconds; releases before 0.4 send none.
  */
-const CLAIM_TIMEOUT_MS = 12_000;
+const MEMBERSHIP_NOTICE_TIMEOUT_MS = 12_000;
 
-export class CallingClusters {
+export class IncomingClusterCalls {
   /**
    * The number of Raft messages and Claim RPCs received. A change shows that an existing cluster has contacted this
    * member since it decided how to start.
@@ -36,9 +36,9 @@ export class CallingClusters {
   readonly #clock: Clock;
   readonly #resolver: Resolver;
   #lastRaftMessage: { readonly clusterId: string; readonly atMs: number } | null = null;
-  #claim: ClaimArgs | null = null;
+  #membershipNotice: ClaimArgs | null = null;
   /** The id of the last cluster that has sent a Claim RPC, to say that it lists this address as a member. */
-  #claimingClusterId: string | null = null;
+  #lastNoticeClusterId: string | null = null;
 
   constructor(clock: Clock, resolver: Resolver) {
     this.#clock = clock;
@@ -46,7 +46,7 @@ export class CallingClusters {
   }
 
   /** The id of the last cluster that has sent a Raft message here; null if none has. */
-  get lastCaller(): string | null {
+  get lastCallingClusterId(): string | null {
     return this.#lastRaftMessage?.clusterId ?? null;
   }
 
@@ -56,19 +56,21 @@ export class CallingClusters {
    * messages. If a single member restores a backup, the block never expires, because the restored cluster would not
    * stop for the existing one later.
    */
-  calledBy(intent: Intent): string | null {
+  clusterBlockingBootstrap(intent: Intent): string | null {
     const call = this.#lastRaftMessage;
-    if (call === null || call.clusterId === this.#claimingClusterId) return null;
+    if (call === null || call.clusterId === this.#lastNoticeClusterId) return null;
     const creation = intent.kind === "manual" ? intent.creation : null;
     const restoresAlone =
       creation?.kind === "bootstrap" && creation.members.length === 1 && creation.origin?.backupPath;
-    return restoresAlone || this.#clock.nowMs() < call.atMs + CLAIM_TIMEOUT_MS ? call.clusterId : null;
+    return restoresAlone || this.#clock.nowMs() < call.atMs + MEMBERSHIP_NOTICE_TIMEOUT_MS
+      ? call.clusterId
+      : null;
   }
 
   /** Returns and clears the last Claim request, in which a cluster says that it lists this address as a member. */
-  takeClaim(): ClaimArgs | null {
-    const claim = this.#claim;
-    this.#claim = null;
+  takeMembershipNotice(): ClaimArgs | null {
+    const claim = this.#membershipNotice;
+    this.#membershipNotice = null;
     return claim;
   }
 
@@ -76,16 +78,16 @@ export class CallingClusters {
    * Records that a cluster lists this server as a member. Returns false if the request names another host, as when
    * stale DNS points to a reused IP address.
    */
-  accept(claim: ClaimArgs, ownAddresses: readonly string[]): boolean {
+  acceptMembershipNotice(claim: ClaimArgs, ownAddresses: readonly string[]): boolean {
     const claimed = memberOf(claim.members, claim.id);
     if (claimed === null || claim.members.length < 2)
       throw invalid("a claim lists the claimed member and its sender");
-    this.#claimingClusterId = claim.clusterId;
+    this.#lastNoticeClusterId = claim.clusterId;
     const { host } = splitAddress(claimed.address);
     const isOwn =
       ownAddresses.length === 0 || ownAddresses.some((address) => splitAddress(address).host === host);
     if (!isOwn && !this.#resolver.isAddress(host)) return false;
-    this.#claim = claim;
+    this.#membershipNotice = claim;
     this.receivedCallCount += 1;
     return true;
   }
@@ -95,33 +97,33 @@ export class CallingClusters {
     ownAddresses: readonly string[],
   ): Pick<Handlers<"KeyValueStore">, "AppendEntries" | "RequestVote" | "Claim"> {
     const called = async ({ clusterId }: Recipient): Promise<never> => {
-      if (clusterId !== "" && clusterId !== this.#claimingClusterId) {
+      if (clusterId !== "" && clusterId !== this.#lastNoticeClusterId) {
         this.#lastRaftMessage = { clusterId, atMs: this.#clock.nowMs() };
         this.receivedCallCount += 1;
       }
       throw new RaftKvError("unavailable", "the server is being created");
     };
     const Claim = async (claim: ClaimArgs): Promise<Record<string, never>> => {
-      this.accept(claim, ownAddresses);
+      this.acceptMembershipNotice(claim, ownAddresses);
       return {};
     };
     return { AppendEntries: called, RequestVote: called, Claim };
   }
 }
 
-interface ClaimedProcess {
+interface MembershipNoticeDependencies {
   readonly addresses: Addresses;
-  readonly callers: CallingClusters;
+  readonly incomingClusterCalls: IncomingClusterCalls;
   readonly log: Logger;
-  readonly incidents: Pick<Incidents, "claimed">;
+  readonly incidents: Pick<Incidents, "recordAddressConflict">;
 }
 
 /**
  * Returns a running member's handler for the Claim RPC, by which a cluster says that it lists this address as a member.
  * `sender` is the caller's address.
  */
-export function claimHandler(
-  { addresses, callers, log, incidents }: ClaimedProcess,
+export function membershipNoticeHandler(
+  { addresses, incomingClusterCalls, log, incidents }: MembershipNoticeDependencies,
   identity: ServerIdentity,
   node: Pick<Node, "status">,
 ): (claim: ClaimArgs, sender: string) => Promise<void> {
@@ -136,6 +138,7 @@ export function claimHandler(
     if (clusterId === identity.clusterId || identity.formerClusters?.includes(clusterId) === true) return;
     report(sender, `server ${id} of cluster ${clusterId}`);
     const self = memberOf(node.status().configuration, identity.serverId);
-    if (callers.accept(claim, self === null ? [] : [addresses.advertised(self)])) incidents.claimed(claim);
+    if (incomingClusterCalls.acceptMembershipNotice(claim, self === null ? [] : [addresses.advertised(self)]))
+      incidents.recordAddressConflict(claim);
   };
 }

@@ -17,7 +17,7 @@ import { removeFile } from "../../../engine/storage/fs/removal.ts";
 import { quotedCommand } from "../../../health/command-text.ts";
 
 /** Records that the last start of a server or a frontend had --force-new-cluster. */
-export class ForceMark {
+export class ForcedStartMarker {
   readonly path: string;
   readonly #fs: FileSystem;
 
@@ -31,13 +31,13 @@ export class ForceMark {
   }
 
   /** Resolves to why --force-new-cluster was refused at an earlier start; "" if it was not. */
-  async refusal(): Promise<string> {
+  async readRefusalReason(): Promise<string> {
     return this.isSet ? Buffer.from((await this.#fs.readFile(this.path)) ?? []).toString() : "";
   }
 
   /** Rejects with RaftKvError "failedPrecondition" if the flag was refused at an earlier start. */
   async throwIfRefusedBefore(): Promise<void> {
-    const why = await this.refusal();
+    const why = await this.readRefusalReason();
     if (why !== "")
       throw this.#refusalError(`it waits for an operator, because an earlier start found that ${why}`);
   }
@@ -53,9 +53,9 @@ export class ForceMark {
     return new RaftKvError("failedPrecondition", `--force-new-cluster is refused: ${why}. ${how}`);
   }
 
-  async outcome(): Promise<"none" | "done" | "refused"> {
+  async previousForceOutcome(): Promise<"none" | "done" | "refused"> {
     if (!this.isSet) return "none";
-    return (await this.refusal()) === "" ? "done" : "refused";
+    return (await this.readRefusalReason()) === "" ? "done" : "refused";
   }
 
   logIgnored(log: Logger): void {
@@ -67,7 +67,7 @@ export class ForceMark {
    * Marks --force-new-cluster as used although there is no data yet, so that it does not act at the next restart.
    * Rejects if it was refused at an earlier start.
    */
-  async ignoreWithoutData(log: Logger): Promise<void> {
+  async ignoreFlagAtFirstStart(log: Logger): Promise<void> {
     await this.throwIfRefusedBefore();
     log.warn(`--force-new-cluster is ignored, because ${dirname(this.path)} has no data`);
     await this.set();

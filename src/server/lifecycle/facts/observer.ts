@@ -4,8 +4,8 @@ import { RaftKvError, expectedError } from "../../../base/errors.ts";
 import type { Clock } from "../../../base/clock.ts";
 import { memberOf } from "../../../engine/raft/configuration.ts";
 import type { MemberOptions } from "../../options.ts";
-import { clustersAmong } from "../model/clusters.ts";
-import { surveyContacts, rememberSurvey, rememberClaim } from "../model/contacts.ts";
+import { groupPeersByCluster } from "../model/clusters.ts";
+import { addressesToSurvey, rememberSurvey, rememberMembershipNotice } from "../model/contacts.ts";
 import { decide } from "../model/decide.ts";
 import {
   type Facts,
@@ -17,17 +17,22 @@ import {
   type RememberedFacts,
   type PeerSurvey,
   type SurveyedPeer,
-  replicasAmong,
+  peersWithData,
   isLeading,
-  ownLog,
+  ownReplicaState,
 } from "../model/facts.ts";
-import { parseOrder } from "../model/order.ts";
-import { isInUse, ownPeerState } from "../model/own-peer-state.ts";
-import { type Platform, type PlatformView, type PollOptions, peersBetween } from "../model/platform.ts";
+import { parseRecoveryOrder } from "../model/order.ts";
+import { isActiveMembership, ownPeerState } from "../model/own-peer-state.ts";
+import {
+  type Platform,
+  type PlatformState,
+  type PollOptions,
+  peersInOrdinalRange,
+} from "../model/platform.ts";
 import type { Step } from "../model/step.ts";
 import { confirmLeader } from "../steps/joining.ts";
-import type { CallingClusters } from "./callers.ts";
-import { type SurveyQuery, type SurveyDependencies, takeSurvey } from "./survey.ts";
+import type { IncomingClusterCalls } from "./callers.ts";
+import { type SurveyQuery, type SurveyDependencies, surveyPeers } from "./survey.ts";
 
 const ANSWER_TIMEOUT_MS = 2000;
 /** The timeout for reading the platform (Kubernetes). A member with files must be able to start and stop without it. */
@@ -39,43 +44,43 @@ export interface Decision {
   readonly facts: Facts;
 }
 
-type DesiredMembers = Pick<PeerSurvey, "view" | "wanted" | "failure">;
+type DesiredMembers = Pick<PeerSurvey, "platformState" | "desiredMembers" | "lookupFailure">;
 
-export class Observer {
+export class FactCollector {
   readonly #options: MemberOptions;
-  readonly #surveyor: () => SurveyDependencies;
-  readonly #callers: CallingClusters;
+  readonly #surveyDependencies: () => SurveyDependencies;
+  readonly #incomingCalls: IncomingClusterCalls;
   readonly #clock: Clock;
   #rememberedFacts: RememberedFacts = NO_REMEMBERED_FACTS;
   #waitingSinceMs: number | null = null;
   #leaderSeenAtMs: number;
 
-  constructor(options: MemberOptions, surveyor: () => SurveyDependencies, callers: CallingClusters) {
+  constructor(options: MemberOptions, surveyor: () => SurveyDependencies, callers: IncomingClusterCalls) {
     this.#options = options;
-    this.#surveyor = surveyor;
-    this.#callers = callers;
+    this.#surveyDependencies = surveyor;
+    this.#incomingCalls = callers;
     this.#clock = options.system.clock;
     this.#leaderSeenAtMs = this.#clock.nowMs();
   }
 
   /** Starts the clock for `Facts.waitedMs`, unless it is already running. */
-  beginWaiting(): void {
+  startWaitTimer(): void {
     this.#waitingSinceMs ??= this.#clock.nowMs();
   }
 
   /** Decides the next step, and surveys the peers first if the decision needs that. */
   async decide(local: LocalState): Promise<Decision> {
-    const unasked = this.decideWith(local, null);
+    const unasked = this.decideFromSurvey(local, null);
     if (unasked.step.kind !== "survey") return unasked;
     assert(local.kind !== "etcd", "a conversion needs no survey");
     // Just before serving, read the platform even if it is backing off after a failure. A sole voter waits only briefly
     // for the platform's cluster record, and must not miss it.
     const isAboutToServe = local.kind === "files" && local.phase === "opened";
     const wanted = await this.readDesiredMembers(isAboutToServe ? undefined : UNCACHED_READ);
-    return this.decideWith(local, await this.survey(local, wanted));
+    return this.decideFromSurvey(local, await this.survey(local, wanted));
   }
 
-  decideWith(local: LocalState, survey: PeerSurvey | null): Decision {
+  decideFromSurvey(local: LocalState, survey: PeerSurvey | null): Decision {
     const { intent } = this.#options;
     const nowMs = this.#clock.nowMs();
     if (survey !== null && intent.kind === "automatic")
@@ -85,14 +90,14 @@ export class Observer {
       intent,
       local,
       survey,
-      recalled: this.#factsWithIncomingCalls(),
+      rememberedFacts: this.#factsWithIncomingCalls(),
       waitedMs: nowMs - (this.#waitingSinceMs ?? nowMs),
       leaderlessMs: nowMs - this.#leaderSeenAtMs,
     };
     // Forget that another cluster has listed this address as its member. That cluster repeats its Claim RPC as long as
     // this is true.
     if (local.kind === "files" && local.phase === "serving")
-      this.#rememberedFacts = { ...this.#rememberedFacts, claimedAs: null };
+      this.#rememberedFacts = { ...this.#rememberedFacts, addressListedByCluster: null };
     return { step: decide(facts), facts };
   }
 
@@ -102,11 +107,19 @@ export class Observer {
     if (intent.kind === "manual") return EMPTY_SURVEY;
     try {
       if (intent.platform === null)
-        return { view: null, wanted: await intent.peers.initialMembers(), failure: "" };
+        return {
+          platformState: null,
+          desiredMembers: await intent.peers.initialMembers(),
+          lookupFailure: "",
+        };
       const view = await readPlatformWithTimeout(intent.platform, this.#clock, poll);
-      return { view, wanted: peersBetween(intent.peers, 0, view.wantedSize), failure: "" };
+      return {
+        platformState: view,
+        desiredMembers: peersInOrdinalRange(intent.peers, 0, view.wantedSize),
+        lookupFailure: "",
+      };
     } catch (error) {
-      return { view: null, wanted: [], failure: expectedError(error).message };
+      return { platformState: null, desiredMembers: [], lookupFailure: expectedError(error).message };
     }
   }
 
@@ -117,7 +130,10 @@ export class Observer {
     changes: Partial<SurveyQuery> = {},
   ): Promise<PeerSurvey> {
     const { intent } = this.#options;
-    const answers = await takeSurvey(this.#surveyor(), { ...this.#queryOf(local, wanted), ...changes });
+    const answers = await surveyPeers(this.#surveyDependencies(), {
+      ...this.#buildSurveyQuery(local, wanted),
+      ...changes,
+    });
     if (intent.kind === "manual") return { ...wanted, peers: answers, isRemoved: false };
     // On a platform, an empty peer always reports `waitingAt`. If that field is missing, the peer only looks empty
     // because it is still converting etcd's files.
@@ -128,37 +144,42 @@ export class Observer {
     return { ...wanted, peers, isRemoved: local.kind === "files" && (await this.#isRemoved(local, peers)) };
   }
 
-  #queryOf(local: NoFiles | OwnFiles, wanted: DesiredMembers): SurveyQuery {
+  #buildSurveyQuery(local: NoFiles | OwnFiles, wanted: DesiredMembers): SurveyQuery {
     const { intent, contacts } = this.#options;
-    const recalled = this.#factsWithIncomingCalls();
-    const own = local.kind === "files" && isInUse(local) ? local : null;
+    const rememberedFacts = this.#factsWithIncomingCalls();
+    const own = local.kind === "files" && isActiveMembership(local) ? local : null;
     const query = { ownId: own?.id ?? null, timeoutMs: ANSWER_TIMEOUT_MS };
     if (intent.kind === "manual") {
       const all = [
         ...(intent.rejoinsIfListed ? intent.addresses : []),
         ...contacts,
-        ...(recalled.cluster?.addresses ?? []),
+        ...(rememberedFacts.cluster?.addresses ?? []),
       ];
-      const members = ownLog(local)?.members ?? [];
+      const members = ownReplicaState(local)?.members ?? [];
       return {
         ...query,
         clusterId: own?.clusterId ?? "",
         contacts: all,
         members,
         aliases: intent.addresses,
-        asks: "status",
+        detailLevel: "status",
       };
     }
-    const presence = ownPeerState(intent, local, wanted.view);
+    const peerState = ownPeerState(intent, local, wanted.platformState);
     const former = local.kind === "files" && local.replaces ? { clusterId: local.replaces } : null;
-    const meant = own ?? wanted.view?.record ?? former ?? recalled.cluster ?? parseOrder(intent.order);
+    const meant =
+      own ??
+      wanted.platformState?.record ??
+      former ??
+      rememberedFacts.cluster ??
+      parseRecoveryOrder(intent.order);
     return {
       ...query,
       clusterId: meant?.clusterId ?? "",
       ownAddress: intent.self.address,
-      contacts: surveyContacts(intent, local, wanted, recalled),
-      members: presence.kind === "holder" ? presence.members : [],
-      asks: "logs",
+      contacts: addressesToSurvey(intent, local, wanted, rememberedFacts),
+      members: peerState.kind === "holder" ? peerState.members : [],
+      detailLevel: "logs",
     };
   }
 
@@ -167,11 +188,12 @@ export class Observer {
    * and an uncommitted removal can be undone.
    */
   async #isRemoved(local: OwnFiles, peers: readonly SurveyedPeer[]): Promise<boolean> {
-    const cluster = clustersAmong(peers).find(({ clusterId }) => clusterId === local.clusterId);
+    const cluster = groupPeersByCluster(peers).find(({ clusterId }) => clusterId === local.clusterId);
     const leader = cluster?.members.find(({ address }) => address === cluster.leader);
-    if (!cluster || !leader || !isInUse(local) || memberOf(cluster.members, local.id) !== null) return false;
+    if (!cluster || !leader || !isActiveMembership(local) || memberOf(cluster.members, local.id) !== null)
+      return false;
     const confirmed = await confirmLeader(
-      this.#surveyor().authenticator,
+      this.#surveyDependencies().authenticator,
       local.clusterId,
       leader.id,
       leader.address,
@@ -180,18 +202,21 @@ export class Observer {
   }
 
   #seesLeader(local: LocalState, survey: PeerSurvey | null): boolean {
-    const own = local.kind === "files" && isInUse(local) ? local : null;
-    if (own?.phase === "serving") return ownLog(own)?.leaderId !== null;
-    const meant = survey?.view?.record ?? own;
-    return replicasAmong(survey?.peers ?? []).some(
+    const own = local.kind === "files" && isActiveMembership(local) ? local : null;
+    if (own?.phase === "serving") return ownReplicaState(own)?.leaderId !== null;
+    const meant = survey?.platformState?.record ?? own;
+    return peersWithData(survey?.peers ?? []).some(
       (peer) => isLeading(peer) && peer.clusterId === (meant ?? peer).clusterId,
     );
   }
 
   #factsWithIncomingCalls(): RememberedFacts {
-    const claim = this.#callers.takeClaim();
-    if (claim !== null) this.#rememberedFacts = rememberClaim(this.#rememberedFacts, claim);
-    return { ...this.#rememberedFacts, calledBy: this.#callers.calledBy(this.#options.intent) };
+    const claim = this.#incomingCalls.takeMembershipNotice();
+    if (claim !== null) this.#rememberedFacts = rememberMembershipNotice(this.#rememberedFacts, claim);
+    return {
+      ...this.#rememberedFacts,
+      callingClusterId: this.#incomingCalls.clusterBlockingBootstrap(this.#options.intent),
+    };
   }
 }
 
@@ -200,7 +225,7 @@ export function readPlatformWithTimeout(
   platform: Platform,
   clock: Clock,
   poll?: PollOptions,
-): Promise<PlatformView> {
+): Promise<PlatformState> {
   const late = Promise.withResolvers<never>();
   const timer = clock.setTimer(PLATFORM_TIMEOUT_MS, () =>
     late.reject(new RaftKvError("unavailable", `no answer within ${PLATFORM_TIMEOUT_MS} ms`)),

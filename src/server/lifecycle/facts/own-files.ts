@@ -1,7 +1,7 @@
 /**
  * What a member with --auto-join knows about its files, and where it keeps those that it has given up.
  *
- *   raftkv-standing.json          a `MembershipMark`. It counts only for the files that it names
+ *   raftkv-standing.json          a `MembershipRecord`. It counts only for the files that it names
  *   raftkv-removed-CLUSTER-N/     the files of a removed member. set-aside-keeper.ts deletes them while that cluster runs here
  *   raftkv-replaced-CLUSTER-N/    any other files. They may have the last copy of writes, so only an operator deletes them
  *
@@ -18,14 +18,14 @@ import { moveFile, removeFile, renameOver } from "../../../engine/storage/fs/rem
 import { discardSetAside, listSetAside } from "../../../engine/storage/rebuild/set-aside.ts";
 import {
   listServers,
-  OTHER_HISTORY_MARK,
+  DIVERGED_MARKER_FILE,
   serverFiles,
   type ServerFiles,
 } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
-import type { KnownCluster, MembershipMark } from "../model/facts.ts";
+import type { KnownCluster, MembershipRecord } from "../model/facts.ts";
 
-const MARK_FILE = "raftkv-standing.json";
+const MEMBERSHIP_STATUS_FILE = "raftkv-standing.json";
 const MEMBER_FILE = /^(?:server_\d+(?:\.json|\.json\.tmp|\.forced)?|users_\d+\.jsonl)$/;
 const SET_ASIDE_NAME = /^raftkv-(?:removed|replaced)-(?!unknown-)([\w-]+)-\d+$/;
 const UNFINISHED_MOVE_NAME = /^(raftkv-(?:removed|replaced)-.*)\.tmp$/;
@@ -35,29 +35,29 @@ export interface StateLocation {
   readonly stateDirectory: string;
 }
 
-export async function readMembershipMark(
+export async function readMembershipRecord(
   { fs, stateDirectory }: StateLocation,
   clusterId: string,
   id: MemberId,
-): Promise<MembershipMark> {
-  const mark = parseMark(await fs.readFile(`${stateDirectory}/${MARK_FILE}`));
+): Promise<MembershipRecord> {
+  const mark = parseMembershipRecord(await fs.readFile(`${stateDirectory}/${MEMBERSHIP_STATUS_FILE}`));
   return mark?.clusterId === clusterId && mark.id === id ? mark : { clusterId, id, standing: "member" };
 }
 
-function parseMark(bytes: Uint8Array | null): MembershipMark | null {
+function parseMembershipRecord(bytes: Uint8Array | null): MembershipRecord | null {
   try {
-    return JSON.parse(Buffer.from(bytes ?? []).toString()) as MembershipMark | null;
+    return JSON.parse(Buffer.from(bytes ?? []).toString()) as MembershipRecord | null;
   } catch {
     return null;
   }
 }
 
 /** Stores the membership status durably. New files get their status before they are created. */
-export async function writeMembershipMark(
+export async function writeMembershipRecord(
   { fs, stateDirectory }: StateLocation,
-  mark: MembershipMark,
+  mark: MembershipRecord,
 ): Promise<void> {
-  const path = `${stateDirectory}/${MARK_FILE}`;
+  const path = `${stateDirectory}/${MEMBERSHIP_STATUS_FILE}`;
   await makeDirectoryDurably(fs, stateDirectory);
   if (mark.standing !== "member") return replaceFile(fs, path, Buffer.from(`${JSON.stringify(mark)}\n`));
   await removeFile(fs, path, "noData");
@@ -68,20 +68,26 @@ export async function writeMembershipMark(
  * Moves the member's files into a subdirectory, and resolves to its path. `own` is null for the remains of an
  * interrupted creation.
  */
-export async function setMemberFilesAside(place: StateLocation, own: MembershipMark | null): Promise<string> {
-  const { fs, stateDirectory } = place;
+export async function setMemberFilesAside(
+  location: StateLocation,
+  own: MembershipRecord | null,
+): Promise<string> {
+  const { fs, stateDirectory } = location;
   const isCovered =
     own?.standing === "removed" &&
-    !fs.exists(`${serverFiles(stateDirectory, own.id).directory}/${OTHER_HISTORY_MARK}`);
-  const prefix = prefixOf(isCovered ? "removed" : "replaced", own?.clusterId || "unknown");
-  const number = 1 + ((await numbersOf(place, prefix)).at(-1) ?? 0);
+    !fs.exists(`${serverFiles(stateDirectory, own.id).directory}/${DIVERGED_MARKER_FILE}`);
+  const prefix = setAsideDirectoryPrefix(isCovered ? "removed" : "replaced", own?.clusterId || "unknown");
+  const number = 1 + ((await setAsideDirectoryNumbers(location, prefix)).at(-1) ?? 0);
   const target = `${stateDirectory}/${prefix}${number}`;
-  await moveAll(place, target);
+  await moveMemberFiles(location, target);
   return target;
 }
 
 /** Resolves to a cluster whose files were set aside here, with the members that were running then; null if there is none. */
-export async function earlierCluster({ fs, stateDirectory }: StateLocation): Promise<KnownCluster | null> {
+export async function findSetAsideCluster({
+  fs,
+  stateDirectory,
+}: StateLocation): Promise<KnownCluster | null> {
   let clusterId: string | null = null;
   const addresses: string[] = [];
   for (const name of (await fs.listDirectory(stateDirectory)) ?? []) {
@@ -89,21 +95,22 @@ export async function earlierCluster({ fs, stateDirectory }: StateLocation): Pro
     if (owner === undefined) continue;
     clusterId = owner;
     addresses.push(
-      ...(parseMark(await fs.readFile(`${stateDirectory}/${name}/${MARK_FILE}`))?.contacts ?? []),
+      ...(parseMembershipRecord(await fs.readFile(`${stateDirectory}/${name}/${MEMBERSHIP_STATUS_FILE}`))
+        ?.contacts ?? []),
     );
   }
   return clusterId === null ? null : { clusterId, addresses };
 }
 
 /** Finishes a `setMemberFilesAside` that was interrupted. */
-export async function finishSettingAside(place: StateLocation): Promise<void> {
-  for (const name of (await place.fs.listDirectory(place.stateDirectory)) ?? []) {
+export async function finishSettingAside(location: StateLocation): Promise<void> {
+  for (const name of (await location.fs.listDirectory(location.stateDirectory)) ?? []) {
     const target = UNFINISHED_MOVE_NAME.exec(name)?.[1];
-    if (target !== undefined) await moveAll(place, `${place.stateDirectory}/${target}`);
+    if (target !== undefined) await moveMemberFiles(location, `${location.stateDirectory}/${target}`);
   }
 }
 
-async function moveAll({ fs, stateDirectory }: StateLocation, target: string): Promise<void> {
+async function moveMemberFiles({ fs, stateDirectory }: StateLocation, target: string): Promise<void> {
   await using locks = new AsyncDisposableStack();
   for (const id of await listServers(fs, stateDirectory)) {
     const files = serverFiles(stateDirectory, id);
@@ -112,7 +119,7 @@ async function moveAll({ fs, stateDirectory }: StateLocation, target: string): P
   const unfinished = temporaryPath(target);
   await makeDirectoryDurably(fs, unfinished);
   for (const name of (await fs.listDirectory(stateDirectory)) ?? []) {
-    if (!MEMBER_FILE.test(name) && name !== MARK_FILE) continue;
+    if (!MEMBER_FILE.test(name) && name !== MEMBERSHIP_STATUS_FILE) continue;
     // Overwrite the target, because a power loss during an earlier move may have left the file under both names.
     await renameOver(fs, `${stateDirectory}/${name}`, `${unfinished}/${name}`, "verifiedCopy");
     await fs.syncDirectory(unfinished);
@@ -123,29 +130,35 @@ async function moveAll({ fs, stateDirectory }: StateLocation, target: string): P
 }
 
 /** Resolves to the files that removed members of the cluster have left here, the oldest first. */
-export async function listRemoved(place: StateLocation, clusterId: string): Promise<readonly ServerFiles[]> {
-  const prefix = prefixOf("removed", clusterId);
+export async function listRemovedMemberFiles(
+  location: StateLocation,
+  clusterId: string,
+): Promise<readonly ServerFiles[]> {
+  const prefix = setAsideDirectoryPrefix("removed", clusterId);
   const found: ServerFiles[] = [];
-  for (const number of await numbersOf(place, prefix)) {
-    const directory = `${place.stateDirectory}/${prefix}${number}`;
-    found.push(...(await listServers(place.fs, directory)).map((id) => serverFiles(directory, id)));
+  for (const number of await setAsideDirectoryNumbers(location, prefix)) {
+    const directory = `${location.stateDirectory}/${prefix}${number}`;
+    found.push(...(await listServers(location.fs, directory)).map((id) => serverFiles(directory, id)));
   }
   return found;
 }
 
 /** Deletes a removed member's set-aside files. The caller must have verified that the cluster has their data. */
-export async function discardRemoved(fs: FileSystem, files: ServerFiles): Promise<void> {
+export async function deleteRemovedMemberFiles(fs: FileSystem, files: ServerFiles): Promise<void> {
   for (const nested of await listSetAside(fs, files)) await discardSetAside(fs, nested, "verifiedCopy");
   for (const name of (await fs.listDirectory(files.stateDir)) ?? [])
     if (name.includes(".")) await removeFile(fs, `${files.stateDir}/${name}`, "verifiedCopy");
   await discardSetAside(fs, files, "verifiedCopy");
 }
 
-function prefixOf(kind: "removed" | "replaced", clusterId: string): string {
+function setAsideDirectoryPrefix(kind: "removed" | "replaced", clusterId: string): string {
   return `raftkv-${kind}-${encodeURIComponent(clusterId)}-`;
 }
 
-async function numbersOf({ fs, stateDirectory }: StateLocation, prefix: string): Promise<readonly number[]> {
+async function setAsideDirectoryNumbers(
+  { fs, stateDirectory }: StateLocation,
+  prefix: string,
+): Promise<readonly number[]> {
   return ((await fs.listDirectory(stateDirectory)) ?? [])
     .filter((name) => name.startsWith(prefix))
     .map((name) => Number(name.slice(prefix.length)))

@@ -16,25 +16,29 @@ import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import type { ServerIdentity } from "../../../engine/storage/identity.ts";
 import { decodeFormat1State } from "../../../engine/storage/legacy/format1-state.ts";
-import { hasDamagedState, isMarkedDamaged, isMarkedRetired } from "../../../engine/storage/rebuild/damage.ts";
+import {
+  hasDamagedStateFile,
+  isMarkedDamaged,
+  isMarkedRetired,
+} from "../../../engine/storage/rebuild/damage.ts";
 import { readRecoverableState } from "../../../engine/storage/rebuild/recoverable-state.ts";
 import { readRequiredFile } from "../../../engine/storage/recovery/log-recovery.ts";
-import { rankOfStopped, readStoppedServer } from "../../../engine/storage/recovery/stopped-server.ts";
+import { rankingFromFiles, readStoppedServer } from "../../../engine/storage/recovery/stopped-server.ts";
 import {
-  CLAIMED_MARK,
-  OTHER_HISTORY_MARK,
+  LISTED_BY_OTHER_CLUSTER_FILE,
+  DIVERGED_MARKER_FILE,
   type ServerFiles,
   listServers,
   serverFiles,
 } from "../../../engine/storage/server-files.ts";
 import { closeSegments } from "../../../engine/storage/snapshot/checkpoint-loading.ts";
 import { decodeStateFile, readIdentities } from "../../../engine/storage/state-file.ts";
-import { PeerHint } from "../../peer-hint.ts";
+import { PeerAddressFile } from "../../peer-hint.ts";
 import type { FilesCondition, ReplicaState, NoFiles, OwnFiles } from "../model/facts.ts";
 import { type Intent, prefersExistingCluster } from "../model/intent.ts";
-import { ForceMark } from "./force-mark.ts";
-import { type StateLocation, earlierCluster, readMembershipMark } from "./own-files.ts";
-import { replicaStateOf } from "./survey.ts";
+import { ForcedStartMarker } from "./force-mark.ts";
+import { type StateLocation, findSetAsideCluster, readMembershipRecord } from "./own-files.ts";
+import { replicaStateFromStatus } from "./survey.ts";
 
 export const REFUSED_ORDER_FILE = "raftkv-refused-order";
 
@@ -42,28 +46,32 @@ export const REFUSED_ORDER_FILE = "raftkv-refused-order";
  * Describes the data directory. Reads only small files, unless the state file is damaged. Rejects with RaftKvError if
  * the files cannot be read, or do not belong to this member.
  */
-export async function readLocalState(place: StateLocation, intent: Intent): Promise<NoFiles | OwnFiles> {
-  const { fs, stateDirectory } = place;
+export async function readLocalState(location: StateLocation, intent: Intent): Promise<NoFiles | OwnFiles> {
+  const { fs, stateDirectory } = location;
   const isAutomatic = intent.kind === "automatic";
   const refusedOrder = isAutomatic ? await readText(fs, `${stateDirectory}/${REFUSED_ORDER_FILE}`) : "";
-  const id = (isAutomatic ? null : intent.id) ?? (await serverIn(fs, stateDirectory));
+  const id = (isAutomatic ? null : intent.id) ?? (await findServerIdInDirectory(fs, stateDirectory));
   const files = id === null ? null : serverFiles(stateDirectory, id);
-  const isStateDamaged = files !== null && (await hasDamagedState(fs, files));
+  const isStateDamaged = files !== null && (await hasDamagedStateFile(fs, files));
   if (files === null || (!isStateDamaged && !fs.exists(files.stateFile)))
-    return { kind: "empty", refusedOrder, earlier: isAutomatic ? await earlierCluster(place) : null };
+    return {
+      kind: "empty",
+      refusedOrder,
+      previousCluster: isAutomatic ? await findSetAsideCluster(location) : null,
+    };
   const identity = isStateDamaged ? await recoverIdentity(fs, files, intent) : await readIdentity(fs, files);
   const { clusterId, members, formerClusters = [], yieldsToClaims = false } = identity;
   const { serverId } = files;
-  const hinted = await new PeerHint(fs, files.directory, clusterId).read();
+  const hinted = await new PeerAddressFile(fs, files.directory, clusterId).read();
   return {
     ...(isAutomatic
-      ? await readMembershipMark(place, clusterId, serverId)
+      ? await readMembershipRecord(location, clusterId, serverId)
       : { clusterId, id: serverId, standing: "member" }),
     kind: "files",
     refusedOrder,
-    condition: conditionOf(fs, files, intent, isStateDamaged),
-    lastForce: await new ForceMark(fs, stateDirectory, serverId).outcome(),
-    listed: [...members.map(({ address }) => address), ...hinted],
+    condition: detectFilesCondition(fs, files, intent, isStateDamaged),
+    previousForceOutcome: await new ForcedStartMarker(fs, stateDirectory, serverId).previousForceOutcome(),
+    savedMemberAddresses: [...members.map(({ address }) => address), ...hinted],
     formerClusters,
     yieldsToClaims,
     log: "unread",
@@ -71,14 +79,15 @@ export async function readLocalState(place: StateLocation, intent: Intent): Prom
   };
 }
 
-function conditionOf(
+function detectFilesCondition(
   fs: FileSystem,
   files: ServerFiles,
   intent: Intent,
   isStateDamaged: boolean,
 ): FilesCondition {
-  if (fs.exists(`${files.directory}/${OTHER_HISTORY_MARK}`)) return "forked";
-  if (prefersExistingCluster(intent) && fs.exists(`${files.directory}/${CLAIMED_MARK}`)) return "claimed";
+  if (fs.exists(`${files.directory}/${DIVERGED_MARKER_FILE}`)) return "forked";
+  if (prefersExistingCluster(intent) && fs.exists(`${files.directory}/${LISTED_BY_OTHER_CLUSTER_FILE}`))
+    return "claimed";
   if (isMarkedRetired(fs, files)) return "retired";
   return isStateDamaged || isMarkedDamaged(fs, files) ? "damaged" : "intact";
 }
@@ -107,7 +116,7 @@ export async function readText(fs: FileSystem, path: string): Promise<string> {
  * Finds the log's end by reading all files, as --force-new-cluster would. Rejects with RaftKvError for failures other
  * than damage.
  */
-export async function examineLog(
+export async function readLogSummary(
   { fs, stateDirectory }: StateLocation,
   { id, condition, phase }: OwnFiles,
 ): Promise<ReplicaState | "unreadable"> {
@@ -118,7 +127,7 @@ export async function examineLog(
   }
   const { identity, hardState, last, configurations, segments } = stopped;
   await closeSegments(segments);
-  const holder = replicaStateOf({
+  const replica = replicaStateFromStatus({
     id,
     clusterId: identity.clusterId,
     role: "follower",
@@ -130,14 +139,18 @@ export async function examineLog(
     // The last index is an upper bound of the configuration's index, which is enough until the files are open.
     configurationIndex: last.index,
   });
-  const rank = rankOfStopped(stopped);
-  return { ...holder, ...rank, mayVote: rank.mayVote && condition === "intact" && phase !== "repairing" };
+  const rank = rankingFromFiles(stopped);
+  return { ...replica, ...rank, mayVote: rank.mayVote && condition === "intact" && phase !== "repairing" };
 }
 
 /** Returns the id of the server whose files are in the directory; null if there are none. */
-export async function serverIn(fs: FileSystem, directory: string): Promise<MemberId | null> {
+export async function findServerIdInDirectory(fs: FileSystem, directory: string): Promise<MemberId | null> {
   const [id, ...otherIds] = await listServers(fs, directory);
-  if (id !== undefined && otherIds.length === 0 && (await hasDamagedState(fs, serverFiles(directory, id))))
+  if (
+    id !== undefined &&
+    otherIds.length === 0 &&
+    (await hasDamagedStateFile(fs, serverFiles(directory, id)))
+  )
     return id;
   const [identity, ...others] = await readIdentities(fs, directory);
   if (others.length > 0 || identity?.members.some(({ address }) => address === "")) {

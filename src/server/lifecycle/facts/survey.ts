@@ -1,6 +1,6 @@
 /** Surveys the peers: asks the known addresses for their state, and then the members that the answers list. Changes nothing. */
 import type { ServerStatus } from "../../../../proto/raft.ts";
-import { remoteSource } from "../../../api/peer/member-files.ts";
+import { remoteFileSource } from "../../../api/peer/member-files.ts";
 import { checkPeer } from "../../../api/peer/peer-check.ts";
 import type { Authenticator } from "../../../auth/identity.ts";
 import { RaftKvError, expectedError, nullIfExpected } from "../../../base/errors.ts";
@@ -10,13 +10,13 @@ import { type Configuration, memberOf } from "../../../engine/raft/configuration
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
 import {
-  COPY_END,
+  COPIED_LOG_END_FILE,
   type FileSource,
   STATE_FILE,
   readLatestState,
 } from "../../../engine/storage/rebuild/file-source.ts";
 import { readLogEnd } from "../../../engine/storage/rebuild/log-end.ts";
-import { rankedFilesOf } from "../../../engine/storage/recovery/survivor-ranking.ts";
+import { rankingFromStatus } from "../../../engine/storage/recovery/survivor-ranking.ts";
 import type { ServerState } from "../../../engine/storage/state-file.ts";
 import { firstRecordOf } from "../../../engine/storage/text-record.ts";
 import type { Dialer } from "../../../net/dialer.ts";
@@ -25,16 +25,16 @@ import { askStatus } from "../../../net/probe.ts";
 import { type ReplicaState, type PeerState, type SurveyedPeer, minimalReplicaState } from "../model/facts.ts";
 
 /** A call that fails within this time counts as refused. A connection to an unresponsive port times out after a second. */
-const REFUSED_CALL_THRESHOLD_MS = 900;
+const CONNECTION_REFUSED_WITHIN_MS = 900;
 
 /**
  * The names of two virtual files that peers read through the ReadFile RPC: the `ReplicaState` of a waiting member, and
- * the `ForceNotice` of a member that is forcing a new cluster.
+ * the `ForceAnnouncement` of a member that is forcing a new cluster.
  */
-export const WAITING_REPLICA_STATE = "waiting-holder";
-export const FORCE_NOTICE = "force-intent";
+export const REPLICA_STATE_FILE = "waiting-holder";
+export const FORCE_ANNOUNCEMENT_FILE = "force-intent";
 
-export interface ForceNotice {
+export interface ForceAnnouncement {
   readonly id: MemberId;
   readonly last: SnapshotPosition;
   state: NonNullable<ReplicaState["forceState"]>;
@@ -67,7 +67,7 @@ export interface SurveyQuery {
    *   patiently  like logs, but retries until the timeout: the peer may be paused, or its machine busy
    *   votes      also its state file; only voters are asked
    */
-  readonly asks: "status" | "logs" | "patiently" | "votes";
+  readonly detailLevel: "status" | "logs" | "patiently" | "votes";
   /** Gets each answer as it arrives. Returning true ends the survey without the others. */
   readonly onAnswer?: (answer: SurveyAnswer) => boolean;
 }
@@ -79,11 +79,11 @@ export type SurveyAnswer = SurveyedPeer & {
 };
 
 /** Resolves to one answer for each address, in the order of the addresses. */
-export async function takeSurvey(
+export async function surveyPeers(
   surveyor: SurveyDependencies,
   query: SurveyQuery,
 ): Promise<readonly SurveyAnswer[]> {
-  const { contacts = [], members = [], clusterId, ownId, ownAddress = "", asks } = query;
+  const { contacts = [], members = [], clusterId, ownId, ownAddress = "", detailLevel } = query;
   const { addresses } = surveyor;
   const known = [
     ownAddress,
@@ -95,8 +95,10 @@ export async function takeSurvey(
   const enough = Promise.withResolvers<void>();
   const addressesOf = (listed: Configuration, cluster: string): readonly string[] =>
     listed
-      .filter(({ id, voter }) => (voter || asks !== "votes") && (cluster !== clusterId || id !== ownId))
-      .map((member) => addresses.reached(member));
+      .filter(
+        ({ id, voter }) => (voter || detailLevel !== "votes") && (cluster !== clusterId || id !== ownId),
+      )
+      .map((member) => addresses.dialAddress(member));
   const visit = async (address: string): Promise<void> => {
     if (answers.has(address)) return;
     answers.set(address, null);
@@ -120,11 +122,11 @@ async function surveyPeer(
   address: string,
   known: readonly string[],
 ): Promise<SurveyAnswer> {
-  using remote = remoteSource(authenticator.asServer, address, query.clusterId, query.timeoutMs);
+  using remote = remoteFileSource(authenticator.privilegedDialer, address, query.clusterId, query.timeoutMs);
   // Read the state file before the status: a peer stops abstaining after its log has grown, so the log's end must be
   // the newer reading.
-  const state = query.asks === "votes" ? await readLatestState(remote.source) : null;
-  if (query.asks === "votes" && state === null) return { kind: "silent", address, status: null };
+  const state = query.detailLevel === "votes" ? await readLatestState(remote.source) : null;
+  if (query.detailLevel === "votes" && state === null) return { kind: "silent", address, status: null };
   const reply = await statusOrFailure(authenticator.dialer, query, address);
   const status = typeof reply === "string" ? null : reply;
   const found =
@@ -138,7 +140,8 @@ async function surveyPeer(
   const isUnrelated = found.kind === "holder" && mustListKnown && hasNoMemberAt(found, known);
   const answer: SurveyAnswer = { ...(isUnrelated ? { kind: "stranger" } : found), address, status };
   if (state === null) return answer;
-  const copyEnd = status === null ? await readRecord<SnapshotPosition>(remote.source, COPY_END) : null;
+  const copyEnd =
+    status === null ? await readRecord<SnapshotPosition>(remote.source, COPIED_LOG_END_FILE) : null;
   return { ...answer, saved: { state, copyEnd } };
 }
 
@@ -146,7 +149,7 @@ type Failure = "starting" | "refused" | "timedOut";
 
 async function statusOrFailure(
   dialer: Dialer,
-  { timeoutMs, asks }: SurveyQuery,
+  { timeoutMs, detailLevel }: SurveyQuery,
   address: string,
 ): Promise<ServerStatus | Failure> {
   const { clock } = dialer.network;
@@ -155,15 +158,15 @@ async function statusOrFailure(
     const status = await askStatus(dialer, address, timeoutMs);
     if (!(status instanceof RaftKvError)) return status;
     if (startupWaitReason(status) !== null) return "starting";
-    if (clock.nowMs() - askedMs < REFUSED_CALL_THRESHOLD_MS) return "refused";
-    if (asks !== "patiently" || clock.nowMs() >= endMs) return "timedOut";
+    if (clock.nowMs() - askedMs < CONNECTION_REFUSED_WITHIN_MS) return "refused";
+    if (detailLevel !== "patiently" || clock.nowMs() >= endMs) return "timedOut";
   }
 }
 
 async function peerStateFromStatus(
   authenticator: Authenticator,
   files: FileSource,
-  { clusterId, ownId, asks }: SurveyQuery,
+  { clusterId, ownId, detailLevel }: SurveyQuery,
   address: string,
   status: ServerStatus,
 ): Promise<PeerState> {
@@ -171,36 +174,36 @@ async function peerStateFromStatus(
     if ((status.waitingAt ?? address) !== address) return { kind: "stranger" };
     return { kind: status.role === "stopped" ? "stopped" : "empty" };
   }
-  const holder = replicaStateOf(status);
+  const replica = replicaStateFromStatus(status);
   if (status.clusterId !== clusterId || ownId === null) {
     const peer = await checkPeer(authenticator, address).catch(nullIfExpected);
-    return { ...holder, formerClusters: peer?.formerClusters ?? [] };
+    return { ...replica, formerClusters: peer?.formerClusters ?? [] };
   }
-  if (holder.last.term !== undefined || asks !== "patiently") return holder;
+  if (replica.last.term !== undefined || detailLevel !== "patiently") return replica;
   // Releases before 0.5 do not report the last entry's term, so read it from the peer's log files. The oldest releases
   // do not serve those either.
   const end = await readLogEnd(files).catch(nullIfExpected);
-  return { ...holder, last: { index: holder.last.index, term: end?.term } };
+  return { ...replica, last: { index: replica.last.index, term: end?.term } };
 }
 
 /** Finds out a peer's state through ReadFile, because a member that is waiting with files answers no status request. */
 async function peerStateFromFiles(
   files: FileSource,
-  { clusterId, asks }: SurveyQuery,
+  { clusterId, detailLevel }: SurveyQuery,
   failure: Failure,
 ): Promise<PeerState> {
   const unknown: PeerState =
     failure === "starting" ? { kind: "starting", hasFiles: false } : { kind: "silent" };
   // A refused status request may also come from a waiting member, because releases before 0.5 do not say that they are
   // starting.
-  const mayWait = failure === "starting" || (failure === "refused" && asks === "patiently");
-  if (!mayWait || asks === "status" || asks === "votes") return unknown;
-  const [holder, notice, stateFile] = await Promise.all([
-    readRecord<ReplicaState>(files, WAITING_REPLICA_STATE),
-    readRecord<ForceNotice>(files, FORCE_NOTICE),
+  const mayWait = failure === "starting" || (failure === "refused" && detailLevel === "patiently");
+  if (!mayWait || detailLevel === "status" || detailLevel === "votes") return unknown;
+  const [replica, notice, stateFile] = await Promise.all([
+    readRecord<ReplicaState>(files, REPLICA_STATE_FILE),
+    readRecord<ForceAnnouncement>(files, FORCE_ANNOUNCEMENT_FILE),
     files(STATE_FILE, 0).catch(expectedError),
   ]);
-  if (holder !== null) return holder;
+  if (replica !== null) return replica;
   if (notice !== null)
     return { ...minimalReplicaState(clusterId, notice.last), id: notice.id, forceState: notice.state };
   if (stateFile instanceof RaftKvError && stateFile.code !== "permissionDenied") return unknown;
@@ -222,9 +225,9 @@ type ReportedStatus = Pick<
     readonly members: Configuration;
   };
 
-export function replicaStateOf(status: ReportedStatus): ReplicaState {
+export function replicaStateFromStatus(status: ReportedStatus): ReplicaState {
   const { id, clusterId, term, members, configurationIndex, abstains, unstarted = [] } = status;
-  const ranked = rankedFilesOf(status);
+  const ranked = rankingFromStatus(status);
   return {
     ...minimalReplicaState(clusterId, ranked.last),
     ...ranked,

@@ -14,38 +14,43 @@
  *   in use           the record, or else a leader, names another cluster          wait
  *   in use           the order names this member as lost                          wait, until the order cannot act any more
  *   in use           the cluster goes on in spite of an order                     refuseOrder
- *   any              an order may act (verdict.ts), and is this member's job      see `stepOfOrder`
+ *   any              an order may act (verdict.ts), and is this member's job      see `stepForRecoveryOrder`
  *   in use           unless they are a copy from elsewhere, or beyond repair      serve
  */
-import { ADVISED_REVISION_BUMP, MIN_VOTERS } from "../../../health/advice.ts";
+import { ADVISED_REVISION_BUMP, MIN_VOTERS_FOR_REJOIN } from "../../../health/advice.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import { PRE_BOOTSTRAP_WAIT_MS, waitStepBeforeBootstrap, serveUnlessSplitBrain } from "./clusters.ts";
 import {
   type ReplicaState,
   type NoFiles,
   type OwnFiles,
-  replicasAmong,
+  peersWithData,
   isLeading,
   isOnlyVoter,
-  ownLog,
+  ownReplicaState,
 } from "./facts.ts";
-import { type ForceOrder, isOrderInvalidated, orderText, parseOrder } from "./order.ts";
-import { isFromOtherInstallation, isInUse, needsOperator } from "./own-peer-state.ts";
-import { type DecisionContext, VOID_ORDER_REASON } from "./decision-context.ts";
+import {
+  type ForceRecoveryOrder,
+  isOrderInvalidated,
+  formatRecoveryOrder,
+  parseRecoveryOrder,
+} from "./order.ts";
+import { isFromOtherInstallation, isActiveMembership, needsManualRecovery } from "./own-peer-state.ts";
+import { type DecisionContext, OBSOLETE_RECOVERY_ORDER_TEXT } from "./decision-context.ts";
 import { type SurveyedMember, type WaitReason, type Step, waitStep } from "./step.ts";
 import {
   LEADERLESS_THRESHOLD_MS,
-  adviceFor,
+  buildRecoveryAdvice,
   hasOrCanElectLeader,
-  hasTermAfterOrder,
-  objectionToOrder,
+  hasElectedLeaderSinceOrder,
+  reasonToRefuseRecovery,
 } from "./verdict.ts";
 
 /**
  * How long a starting member with files waits for unreachable peers, whose answers it needs to carry out a recovery
  * order. Then it serves with its old files, because the cluster may need it for a majority.
  */
-const ORDER_SURVEY_TIMEOUT_MS = 10_000;
+const RECOVERY_PEER_WAIT_MS = 10_000;
 /**
  * How long a sole voter waits for the platform before it starts anyway. Only the cluster record on the platform can
  * show that its files are an old copy from before the cluster grew.
@@ -57,9 +62,10 @@ export function decideAutomatic(context: DecisionContext): Step {
   if (local.kind === "empty") return decideWithoutFiles(context, local);
   const standing = reasonToAbandonFiles(context, local);
   if (standing !== null && standing !== local.standing) return { kind: "giveUp", standing };
-  if (local.standing === "pending") return decideWithPendingFiles(context, local);
-  if (local.standing !== "replaced" && isForeign(context, local)) return waitStep("otherCluster");
-  if (isInUse(local)) return decideWithFilesInUse(context, local);
+  if (local.standing === "pending") return decideWithUnregisteredCluster(context, local);
+  if (local.standing !== "replaced" && hasFilesOfOtherCluster(context, local))
+    return waitStep("otherCluster");
+  if (isActiveMembership(local)) return decideWithFilesInUse(context, local);
   const next = stepToEnterCluster(context);
   // Without a platform, only an operator removes a member, and it must not come back by itself.
   if (local.standing === "removed" && context.intent.platform === null && next?.kind !== "rejoin")
@@ -69,35 +75,37 @@ export function decideAutomatic(context: DecisionContext): Step {
 }
 
 function decideWithoutFiles(context: DecisionContext, local: NoFiles): Step {
-  const { intent, survey, clusters, order, given, self } = context;
-  if (clusters.length > 0 || survey.view?.record)
+  const { intent, survey, clusters, order, recoveryOrderText, self } = context;
+  if (clusters.length > 0 || survey.platformState?.record)
     return stepToEnterCluster(context) ?? decideWithoutLeader(context);
-  const hasEvidence = local.earlier !== null || context.recalled.cluster !== null || given !== "";
+  const hasEvidence =
+    local.previousCluster !== null || context.rememberedFacts.cluster !== null || recoveryOrderText !== "";
   if (intent.platform === null) {
     const mayHaveFiles = (member: SurveyedMember): boolean =>
-      member.kind === "stopped" || (member.kind === "starting" && !isWanted(context, member));
+      member.kind === "stopped" || (member.kind === "starting" && !isDesiredMember(context, member));
     return hasEvidence || context.members.some(mayHaveFiles)
       ? decideWithoutLeader(context)
       : bootstrapStep(context);
   }
-  const obstacle = obstacleToBootstrap(context);
+  const obstacle = reasonToDelayBootstrap(context);
   if (obstacle !== null) return waitStep(obstacle);
   if (self.ordinal !== 0) return waitStep("noCluster");
   if (order?.kind === "restore") return { kind: "found", order };
-  if (!hasEvidence || parseOrder(given)?.kind === "empty") return { kind: "found", order: null };
-  return waitStep("earlierCluster", adviceFor(context));
+  if (!hasEvidence || parseRecoveryOrder(recoveryOrderText)?.kind === "empty")
+    return { kind: "found", order: null };
+  return waitStep("earlierCluster", buildRecoveryAdvice(context));
 }
 
-function obstacleToBootstrap(context: DecisionContext): WaitReason | null {
+function reasonToDelayBootstrap(context: DecisionContext): WaitReason | null {
   const { survey, members, self } = context;
-  if (survey.view === null) return "noPlatform";
-  if (!isWanted(context, self)) return "notWanted";
+  if (survey.platformState === null) return "noPlatform";
+  if (!isDesiredMember(context, self)) return "notWanted";
   return members.every((member) => member === self || member.kind === "empty") ? null : "notAllEmpty";
 }
 
 function bootstrapStep(context: DecisionContext): Step {
   const { intent, survey, order } = context;
-  const members = survey.wanted.map(({ address }, id) => ({ id, address, voter: true }));
+  const members = survey.desiredMembers.map(({ address }, id) => ({ id, address, voter: true }));
   const id = members.findIndex(({ address }) => address === intent.self.address);
   if (id === -1) return waitStep("noCluster");
   const bump = intent.origin.bump || (order?.kind === "restore" ? ADVISED_REVISION_BUMP : 0);
@@ -108,7 +116,7 @@ function bootstrapStep(context: DecisionContext): Step {
       id,
       members,
       origin,
-      sharedFlags: "flags",
+      matchingFlagsText: "flags",
     }
   );
 }
@@ -116,10 +124,11 @@ function bootstrapStep(context: DecisionContext): Step {
 /** Returns the step with which a member without files gets into the cluster; null if that has no leader. */
 function stepToEnterCluster(context: DecisionContext): Step | null {
   const { intent, clusters, self } = context;
-  const { view } = context.survey;
-  if (view !== null && !isWanted(context, self)) return waitStep("notWanted");
+  const { platformState } = context.survey;
+  if (platformState !== null && !isDesiredMember(context, self)) return waitStep("notWanted");
   const [cluster, second] = clusters.filter(
-    ({ clusterId, leader }) => leader !== null && clusterId === (view?.record?.clusterId ?? clusterId),
+    ({ clusterId, leader }) =>
+      leader !== null && clusterId === (platformState?.record?.clusterId ?? clusterId),
   );
   if (!cluster?.leader) return null;
   if (second !== undefined) return waitStep("severalClusters");
@@ -127,29 +136,29 @@ function stepToEnterCluster(context: DecisionContext): Step | null {
   const id = members.find(({ address }) => address === self.address)?.id;
   if (id !== undefined)
     return { kind: "rejoin", id, clusterId, members: members.filter(({ voter }) => voter), formerClusters };
-  if (intent.platform !== null && view === null) return waitStep("noPlatform");
+  if (intent.platform !== null && platformState === null) return waitStep("noPlatform");
   return { kind: "apply", clusterId, leader };
 }
 
-function decideWithPendingFiles(context: DecisionContext, local: OwnFiles): Step {
-  const { view } = context.survey;
-  if (view === null) return waitStep("noPlatform");
-  if (view.record?.clusterId === local.clusterId) return { kind: "record" };
-  const hasLostSwap = view.record !== null && view.record.clusterId !== local.replaces;
+function decideWithUnregisteredCluster(context: DecisionContext, local: OwnFiles): Step {
+  const { platformState } = context.survey;
+  if (platformState === null) return waitStep("noPlatform");
+  if (platformState.record?.clusterId === local.clusterId) return { kind: "record" };
+  const hasLostSwap = platformState.record !== null && platformState.record.clusterId !== local.replaces;
   if (hasLostSwap || context.clusters.some(({ leader }) => leader !== null)) return { kind: "putAway" };
   if (!local.replaces) {
     // Check again that all members are empty: an old volume may have returned since the files were created.
-    const obstacle = obstacleToBootstrap(context);
+    const obstacle = reasonToDelayBootstrap(context);
     return obstacle === null ? { kind: "record" } : waitStep(obstacle);
   }
-  if (!isWanted(context, context.self)) return waitStep("notWanted");
+  if (!isDesiredMember(context, context.self)) return waitStep("notWanted");
   if (local.forcedAt !== undefined) return decideWithoutLeader(context);
   // Release 0.5 does not store which recovery order created the new cluster. Its files may be the only data, so
   // register it unless the current order has been invalidated.
   if (local.order === undefined)
-    return { kind: context.whyInvalid === VOID_ORDER_REASON ? "putAway" : "record" };
-  const objection = context.order && objectionToOrder(context.order, context);
-  const isStillOrdered = context.order !== null && orderText(context.order) === local.order;
+    return { kind: context.invalidOrderReason === OBSOLETE_RECOVERY_ORDER_TEXT ? "putAway" : "record" };
+  const objection = context.order && reasonToRefuseRecovery(context.order, context);
+  const isStillOrdered = context.order !== null && formatRecoveryOrder(context.order) === local.order;
   return isStillOrdered && (objection === null || objection.kind === "silence")
     ? decideWithoutLeader(context)
     : { kind: "putAway" };
@@ -159,18 +168,18 @@ function decideWithFilesInUse(context: DecisionContext, local: OwnFiles): Step {
   const { intent, survey, order, self, members } = context;
   const isServing = local.phase === "serving";
   const isLeaderless = context.leaderlessMs >= LEADERLESS_THRESHOLD_MS;
-  const hasLeader = replicasAmong(members).some(({ leaderId }) => leaderId !== null);
+  const hasLeader = peersWithData(members).some(({ leaderId }) => leaderId !== null);
   const isCopy = isFromOtherInstallation(intent, local);
-  const isNamedAsLost = order?.kind === "force" && order.lost.includes(self.name);
+  const isNamedAsLost = order?.kind === "force" && order.lostMembers.includes(self.name);
   const needsVerdict =
-    order !== null || needsOperator(local) || (local.phase === "repairing" && isLeaderless);
+    order !== null || needsManualRecovery(local) || (local.phase === "repairing" && isLeaderless);
   if (local.log === "unread" && (isCopy || isNamedAsLost || (needsVerdict && !hasLeader)))
     return { kind: "examine" };
-  if (isCopy) return stepOfOrder(context) ?? waitStep("copy", adviceFor(context));
+  if (isCopy) return stepForRecoveryOrder(context) ?? waitStep("copy", buildRecoveryAdvice(context));
   // A recovery order may declare this member lost. The member keeps serving if it has a leader, because that leader
   // invalidates the order within seconds.
-  if (isNamedAsLost && (!isServing || isLeaderless)) return decideAsLostMember(context, order);
-  if (intent.platform !== null && survey.view === null) {
+  if (isNamedAsLost && (!isServing || isLeaderless)) return decideWhenDeclaredLost(context, order);
+  if (intent.platform !== null && survey.platformState === null) {
     const mayBeOldCopy = local.phase === "opened" && self.kind === "holder" && isOnlyVoter(self);
     if (mayBeOldCopy && context.waitedMs < CLUSTER_RECORD_TIMEOUT_MS) return waitStep("noPlatform");
     return serveUnlessSplitBrain(context, local);
@@ -183,38 +192,38 @@ function decideWithFilesInUse(context: DecisionContext, local: OwnFiles): Step {
     local.condition === "forked" && context.clusters.some(({ leader }) => leader !== null);
   if (hasLeader || hasLostToRival || local.log === "unread" || (isServing && !isLeaderless))
     return serveUnlessSplitBrain(context, local);
-  return stepOfOrder(context) ?? decideWithIneffectiveOrder(context, local);
+  return stepForRecoveryOrder(context) ?? decideWhileNoRecoveryApplies(context, local);
 }
 
 function decideWithLeader(context: DecisionContext, local: OwnFiles, self: ReplicaState): Step {
-  const { order, given, survey, clusterId, whyInvalid } = context;
-  if (order !== null && (survey.view === null || isLeading(self)))
-    return { kind: "refuseOrder", text: given, needsRead: true };
+  const { order, recoveryOrderText, survey, clusterId, invalidOrderReason } = context;
+  if (order !== null && (survey.platformState === null || isLeading(self)))
+    return { kind: "refuseOrder", text: recoveryOrderText, needsRead: true };
   const advice = {
     clusterId,
-    order: given,
-    objection: whyInvalid,
+    order: recoveryOrderText,
+    whyOrderIsIgnored: invalidOrderReason,
     members: [],
-    mayServeElsewhere: false,
+    isMajorityUnreachable: false,
     remedy: null,
   };
   return serveUnlessSplitBrain(context, local, advice);
 }
 
 /** Returns the next step of an active member whose cluster has no leader, when it has no recovery order to carry out now. */
-function decideWithIneffectiveOrder(context: DecisionContext, local: OwnFiles): Step {
-  const { intent, order, given, self, members } = context;
-  const objection = order && objectionToOrder(order, context);
+function decideWhileNoRecoveryApplies(context: DecisionContext, local: OwnFiles): Step {
+  const { intent, order, recoveryOrderText, self, members } = context;
+  const objection = order && reasonToRefuseRecovery(order, context);
   const isSurvivor = order?.kind === "force" && order.survivor === self.name;
   // The old cluster is working again. The order's designated survivor must invalidate the order, or the members that it
   // declares lost would wait for ever.
-  if (isSurvivor && order.lost.length > 0 && objection?.kind === "goesOn")
-    return { kind: "refuseOrder", text: given, needsRead: false };
-  const advice = adviceFor(context);
-  const cannotRun = needsOperator(local) || (local.log === "unreadable" && order !== null);
+  if (isSurvivor && order.lostMembers.length > 0 && objection?.kind === "goesOn")
+    return { kind: "refuseOrder", text: recoveryOrderText, needsRead: false };
+  const advice = buildRecoveryAdvice(context);
+  const cannotRun = needsManualRecovery(local) || (local.log === "unreadable" && order !== null);
   if (cannotRun && !hasOrCanElectLeader(members)) return waitStep("cannotRun", advice);
   const wouldAct = order?.kind === "force" ? isSurvivor : intent.platform === null;
-  const mayStillWait = local.phase === "closed" && context.waitedMs < ORDER_SURVEY_TIMEOUT_MS;
+  const mayStillWait = local.phase === "closed" && context.waitedMs < RECOVERY_PEER_WAIT_MS;
   if (wouldAct && mayStillWait && objection?.kind === "silence") return waitStep("noLeader", advice);
   return serveUnlessSplitBrain(context, local, advice);
 }
@@ -224,36 +233,38 @@ function decideWithIneffectiveOrder(context: DecisionContext, local: OwnFiles): 
  * new cluster and be unreachable now, so writes that this member acknowledges could be dropped later. The member runs
  * again only if the survivor, or the platform's cluster record, shows that this has not happened.
  */
-function decideAsLostMember(context: DecisionContext, order: ForceOrder): Step {
-  const { intent, survey, members, given } = context;
-  if (intent.platform !== null && survey.view === null) return waitStep("noPlatform");
-  const isReleased = survey.view?.record
+function decideWhenDeclaredLost(context: DecisionContext, order: ForceRecoveryOrder): Step {
+  const { intent, survey, members, recoveryOrderText } = context;
+  if (intent.platform !== null && survey.platformState === null) return waitStep("noPlatform");
+  const isReleased = survey.platformState?.record
     ? hasOrCanElectLeader(members, order.survivor)
-    : hasSurvivorDroppedOrder(context, order);
-  if (isReleased) return { kind: "refuseOrder", text: given, needsRead: false };
-  const advice = adviceFor(context);
+    : hasSurvivorCancelledRecovery(context, order);
+  if (isReleased) return { kind: "refuseOrder", text: recoveryOrderText, needsRead: false };
+  const advice = buildRecoveryAdvice(context);
   return waitStep(
     "namedAsLost",
-    hasOrCanElectLeader(members) ? { ...advice, objection: "", remedy: { kind: "removeOrder" } } : advice,
+    hasOrCanElectLeader(members)
+      ? { ...advice, whyOrderIsIgnored: "", remedy: { kind: "removeOrder" } }
+      : advice,
   );
 }
 
-function hasSurvivorDroppedOrder(
-  { members, clusters, clusterId, given }: DecisionContext,
-  order: ForceOrder,
+function hasSurvivorCancelledRecovery(
+  { members, clusters, clusterId, recoveryOrderText }: DecisionContext,
+  order: ForceRecoveryOrder,
 ): boolean {
   // Members that are declared lost invalidate the recovery order only after the survivor has cancelled it. So it is
   // enough that one of them has done so.
   if (
-    replicasAmong(members).some(
-      ({ name, refusedOrder }) => refusedOrder === given && order.lost.includes(name),
+    peersWithData(members).some(
+      ({ name, refusedOrder }) => refusedOrder === recoveryOrderText && order.lostMembers.includes(name),
     )
   )
     return true;
   const survivor = members.find(({ name }) => name === order.survivor);
   // It is not enough that the survivor has a leader now: it could still carry out the order after losing that leader.
   if (survivor?.kind === "holder" && survivor.forceState === null)
-    return hasTermAfterOrder(survivor, order) || isOrderInvalidated(order, survivor.refusedOrder);
+    return hasElectedLeaderSinceOrder(survivor, order) || isOrderInvalidated(order, survivor.refusedOrder);
   const led = clusters.find((cluster) => cluster.clusterId === clusterId && cluster.leader !== null);
   // The order is also void if an operator has since removed the survivor from the cluster.
   return led?.members.every(({ address }) => address !== survivor?.address) === true;
@@ -262,9 +273,9 @@ function hasSurvivorDroppedOrder(
 /** Returns the next action for a member that has no usable files, and cannot join because its cluster has no leader. */
 function decideWithoutLeader(context: DecisionContext): Step {
   const { intent, survey, order, leaderlessMs } = context;
-  if (intent.platform !== null && survey.view === null) return waitStep("noPlatform");
+  if (intent.platform !== null && survey.platformState === null) return waitStep("noPlatform");
   if (order === null && leaderlessMs < LEADERLESS_THRESHOLD_MS) return waitStep("noLeader");
-  return stepOfOrder(context) ?? waitStep("noLeader", adviceFor(context));
+  return stepForRecoveryOrder(context) ?? waitStep("noLeader", buildRecoveryAdvice(context));
 }
 
 /**
@@ -276,9 +287,10 @@ function decideWithoutLeader(context: DecisionContext): Step {
  *
  * On a platform, the new files are pending. They are entered in the cluster record if the order is still valid then.
  */
-function stepOfOrder(context: DecisionContext): Step | null {
+function stepForRecoveryOrder(context: DecisionContext): Step | null {
   const { intent, local, survey, order, self } = context;
-  if (order === null || survey.failure !== "" || objectionToOrder(order, context) !== null) return null;
+  if (order === null || survey.lookupFailure !== "" || reasonToRefuseRecovery(order, context) !== null)
+    return null;
   const isPending = local.kind === "files" && local.standing === "pending";
   if (order.kind === "force") {
     if (order.survivor !== self.name || local.kind === "empty") return null;
@@ -296,9 +308,9 @@ function reasonToAbandonFiles(
   context: DecisionContext,
   local: OwnFiles,
 ): "replaced" | "removed" | "outdated" | null {
-  if (context.replaced.includes(local.clusterId)) return "replaced";
-  if (!isInUse(local)) return null;
-  if (isOutdated(context, local)) return "outdated";
+  if (context.replacedClusterIds.includes(local.clusterId)) return "replaced";
+  if (!isActiveMembership(local)) return null;
+  if (isStaleSoleVoterCopy(context, local)) return "outdated";
   return context.survey.isRemoved ? "removed" : null;
 }
 
@@ -307,26 +319,26 @@ function reasonToAbandonFiles(
  * itself. A peer's configuration with only two voters is no evidence, because a leader replicates that entry before its
  * own disk has it.
  */
-function isOutdated({ survey }: DecisionContext, local: OwnFiles): boolean {
-  const log = ownLog(local);
+function isStaleSoleVoterCopy({ survey }: DecisionContext, local: OwnFiles): boolean {
+  const log = ownReplicaState(local);
   if (log === null || !isOnlyVoter(log)) return false;
-  const { clusterId, grownAt = 0 } = survey.view?.record ?? {};
+  const { clusterId, grownAt = 0 } = survey.platformState?.record ?? {};
   if (clusterId === local.clusterId && grownAt > log.configurationIndex) return true;
-  return replicasAmong(survey.peers).some(
+  return peersWithData(survey.peers).some(
     (peer) =>
       peer.clusterId === local.clusterId &&
       peer.configurationIndex > log.configurationIndex &&
-      votersOf(peer.members).length >= MIN_VOTERS,
+      votersOf(peer.members).length >= MIN_VOTERS_FOR_REJOIN,
   );
 }
 
 /** Returns whether the wrong volume is mounted. Once the member serves, only the platform's cluster record can show that. */
-function isForeign(
+function hasFilesOfOtherCluster(
   { intent, survey, clusters }: DecisionContext,
   { clusterId, formerClusters, phase }: OwnFiles,
 ): boolean {
   if (clusterId === "") return false;
-  if (survey.view?.record) return survey.view.record.clusterId !== clusterId;
+  if (survey.platformState?.record) return survey.platformState.record.clusterId !== clusterId;
   // Ignore clusters that this one has replaced: their members stop when they see it running.
   const led = clusters.filter(
     (cluster) => cluster.leader !== null && !formerClusters.includes(cluster.clusterId),
@@ -338,6 +350,6 @@ function isForeign(
   );
 }
 
-function isWanted({ survey }: DecisionContext, member: SurveyedMember): boolean {
-  return survey.wanted.some(({ address }) => address === member.address);
+function isDesiredMember({ survey }: DecisionContext, member: SurveyedMember): boolean {
+  return survey.desiredMembers.some(({ address }) => address === member.address);
 }

@@ -7,30 +7,30 @@ import {
   type ReplicaState,
   type OwnFiles,
   type SurveyedPeer,
-  replicasAmong,
+  peersWithData,
   isLeading,
-  ownLog,
+  ownReplicaState,
 } from "./facts.ts";
 import { prefersExistingCluster } from "./intent.ts";
-import { type Advice, type Step, type WaitStep, waitStep } from "./step.ts";
+import { type RecoveryAdvice, type Step, type WaitStep, waitStep } from "./step.ts";
 
 /** How long an empty member listens before it bootstraps. A running cluster calls a restarted member within one second. */
 export const PRE_BOOTSTRAP_WAIT_MS = 3000;
 
-export interface SeenCluster {
+export interface DiscoveredCluster {
   readonly clusterId: string;
   readonly formerClusters: readonly string[];
   /** The address of the member that reports being the leader; null if there is none. */
   readonly leader: string | null;
   /** The membership according to the leader, or else to the member with the most complete log. */
   readonly members: Configuration;
-  readonly unstarted: readonly MemberId[];
+  readonly unstartedMemberIds: readonly MemberId[];
 }
 
 /** Groups the peers by cluster. Clusters with a leader come first. */
-export function clustersAmong(peers: readonly SurveyedPeer[]): readonly SeenCluster[] {
-  const groups = Map.groupBy(replicasAmong(peers), ({ clusterId }) => clusterId);
-  const clusters = Array.from(groups, ([clusterId, holders]): SeenCluster => {
+export function groupPeersByCluster(peers: readonly SurveyedPeer[]): readonly DiscoveredCluster[] {
+  const groups = Map.groupBy(peersWithData(peers), ({ clusterId }) => clusterId);
+  const clusters = Array.from(groups, ([clusterId, holders]): DiscoveredCluster => {
     const [leading] = holders.filter(isLeading).toSorted((a, b) => b.term - a.term);
     const { members = [], unstarted = [] } =
       leading ?? rankSurvivors(holders).find((holder) => holder.members.length > 0) ?? {};
@@ -39,7 +39,7 @@ export function clustersAmong(peers: readonly SurveyedPeer[]): readonly SeenClus
       formerClusters: [...new Set(holders.flatMap((holder) => holder.formerClusters))],
       leader: members.find(({ id }) => id === leading?.id)?.address ?? null,
       members,
-      unstarted,
+      unstartedMemberIds: unstarted,
     };
   });
   return clusters.toSorted((a, b) => Number(a.leader === null) - Number(b.leader === null));
@@ -49,8 +49,11 @@ export function clustersAmong(peers: readonly SurveyedPeer[]): readonly SeenClus
  * Delays a bootstrap, so that an existing cluster which the flags do not name can contact this member. Returns null
  * when the wait is over.
  */
-export function waitStepBeforeBootstrap({ recalled, waitedMs }: Facts, listenMs: number): WaitStep | null {
-  if (recalled.calledBy !== null) return waitStep("called");
+export function waitStepBeforeBootstrap(
+  { rememberedFacts, waitedMs }: Facts,
+  listenMs: number,
+): WaitStep | null {
+  if (rememberedFacts.callingClusterId !== null) return waitStep("called");
   return waitedMs < listenMs ? waitStep("listening") : null;
 }
 
@@ -59,34 +62,45 @@ export function waitStepBeforeBootstrap({ recalled, waitedMs }: Facts, listenMs:
  * address as a member, or if a competing cluster that was forced from the same original is ahead.
  */
 export function serveUnlessSplitBrain(
-  { intent, survey, recalled }: Facts,
+  { intent, survey, rememberedFacts }: Facts,
   local: OwnFiles,
-  advice: Advice | null = null,
+  advice: RecoveryAdvice | null = null,
 ): Step {
   if (local.condition === "forked") return { kind: "refuse", why: "forked" };
   if (local.condition === "claimed") return { kind: "refuse", why: "claimed" };
-  const log = ownLog(local);
-  const peers = survey?.view ? [] : (survey?.peers ?? []);
-  const rivals = rivalsOf(local, peers);
+  const log = ownReplicaState(local);
+  const peers = survey?.platformState ? [] : (survey?.peers ?? []);
+  const rivals = membersOfCompetingClusters(local, peers);
   if (log?.members.length === 1) {
-    if (local.yieldsToClaims && prefersExistingCluster(intent) && recalled.claimedAs !== null)
-      return { kind: "fence", why: "claimed", address: recalled.claimedAs };
-    const ahead = rivals.find((rival) => isAhead(rival, log));
+    if (
+      local.yieldsToClaims &&
+      prefersExistingCluster(intent) &&
+      rememberedFacts.addressListedByCluster !== null
+    )
+      return { kind: "fence", why: "claimed", address: rememberedFacts.addressListedByCluster };
+    const ahead = rivals.find((rival) => competingClusterWins(rival, log));
     if (ahead !== undefined) return { kind: "fence", why: "rival", address: ahead.address };
   }
-  return { kind: "serve", advice, rival: rivals[0] ?? findUnawareFormerMember(local, peers) ?? null };
+  return {
+    kind: "serve",
+    advice,
+    competingReplica: rivals[0] ?? findMemberOfReplacedCluster(local, peers) ?? null,
+  };
 }
 
 /**
  * Returns a running member of a cluster that this one has replaced. Only a cluster that does not list this member's
  * address counts: it never contacts this member, and so never learns that it was replaced.
  */
-function findUnawareFormerMember(local: OwnFiles, peers: readonly SurveyedPeer[]): ReplicaState | undefined {
-  const log = ownLog(local);
+function findMemberOfReplacedCluster(
+  local: OwnFiles,
+  peers: readonly SurveyedPeer[],
+): ReplicaState | undefined {
+  const log = ownReplicaState(local);
   const own = log?.members.find(({ id }) => id === log.id);
   return (
     own &&
-    replicasAmong(peers).find(
+    peersWithData(peers).find(
       ({ clusterId, leaderId, members }) =>
         leaderId !== null &&
         local.formerClusters.includes(clusterId) &&
@@ -96,12 +110,12 @@ function findUnawareFormerMember(local: OwnFiles, peers: readonly SurveyedPeer[]
 }
 
 /** Returns the running members of rivals: other clusters that were forced from the same one while this member was unreachable. */
-function rivalsOf(
+function membersOfCompetingClusters(
   { clusterId, formerClusters }: OwnFiles,
   peers: readonly SurveyedPeer[],
 ): readonly (SurveyedPeer & ReplicaState)[] {
   const own = new Set([...formerClusters, clusterId]);
-  return replicasAmong(peers).filter(
+  return peersWithData(peers).filter(
     (peer) =>
       !own.has(peer.clusterId) && peer.leaderId !== null && peer.formerClusters.some((id) => own.has(id)),
   );
@@ -111,7 +125,7 @@ function rivalsOf(
  * Returns whether a rival cluster wins: by having several members, a longer log, or a lower member id. Terms of two
  * clusters are not comparable.
  */
-function isAhead(rival: ReplicaState, own: ReplicaState): boolean {
+function competingClusterWins(rival: ReplicaState, own: ReplicaState): boolean {
   if (rival.members.length > 1) return true;
   if (rival.last.index !== own.last.index) return rival.last.index > own.last.index;
   return (rival.id ?? Infinity) < (own.id ?? Infinity);

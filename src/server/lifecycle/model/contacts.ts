@@ -1,18 +1,18 @@
 /** Chooses the addresses that a survey asks, and what a member remembers of the answers. */
 import { type Configuration, memberOf } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
-import { clustersAmong } from "./clusters.ts";
+import { groupPeersByCluster } from "./clusters.ts";
 import {
   type NoFiles,
   type OwnFiles,
   type RememberedFacts,
   type PeerSurvey,
-  replicasAmong,
+  peersWithData,
 } from "./facts.ts";
 import type { AutomaticIntent } from "./intent.ts";
-import { parseOrder } from "./order.ts";
-import { isInUse } from "./own-peer-state.ts";
-import { type PeerName, addressNamed, peersBetween } from "./platform.ts";
+import { parseRecoveryOrder } from "./order.ts";
+import { isActiveMembership } from "./own-peer-state.ts";
+import { type PeerName, addressForMemberName, peersInOrdinalRange } from "./platform.ts";
 
 /** How many peers to contact by a name pattern such as kv-{n}, if the cluster's size is unknown. */
 const ASSUMED_CLUSTER_SIZE = 5;
@@ -23,26 +23,27 @@ const ASSUMED_CLUSTER_SIZE = 5;
 const EXTRA_PEERS_TO_TRY = 2;
 
 /** Returns the addresses to survey first, in addition to the members in this member's own configuration. */
-export function surveyContacts(
+export function addressesToSurvey(
   intent: AutomaticIntent,
   local: NoFiles | OwnFiles,
-  { view, wanted }: Pick<PeerSurvey, "view" | "wanted">,
-  recalled: RememberedFacts,
+  { platformState, desiredMembers }: Pick<PeerSurvey, "platformState" | "desiredMembers">,
+  rememberedFacts: RememberedFacts,
 ): readonly string[] {
-  const guessed = view === null ? guessedPeers(intent, local, wanted) : [];
-  const order = parseOrder(view?.order || intent.order);
+  const guessed = platformState === null ? guessedPeers(intent, local, desiredMembers) : [];
+  const order = parseRecoveryOrder(platformState?.order || intent.order);
   // Do not contact the survivor named in a recovery order that was already carried out. If it is gone, its timeout
   // would delay every restart.
-  const isPast = local.kind === "files" && isInUse(local) && local.clusterId !== order?.clusterId;
-  const survivor = order?.kind === "force" && !isPast ? addressNamed(intent, wanted, order.survivor) : null;
-  const saved = local.kind === "empty" ? local.earlier?.addresses : local.contacts;
+  const isPast = local.kind === "files" && isActiveMembership(local) && local.clusterId !== order?.clusterId;
+  const survivor =
+    order?.kind === "force" && !isPast ? addressForMemberName(intent, desiredMembers, order.survivor) : null;
+  const saved = local.kind === "empty" ? local.previousCluster?.addresses : local.contacts;
   return [
-    ...[...wanted, ...guessed].map(({ address }) => address),
+    ...[...desiredMembers, ...guessed].map(({ address }) => address),
     ...(survivor === null ? [] : [survivor]),
     // Ignore saved addresses on a platform: it names all members, and the files may be a copy from another
     // installation.
     ...(intent.platform === null ? (saved ?? []) : []),
-    ...(recalled.cluster?.addresses ?? []),
+    ...(rememberedFacts.cluster?.addresses ?? []),
   ].filter((address) => address !== intent.self.address);
 }
 
@@ -55,35 +56,39 @@ function guessedPeers(
   local: NoFiles | OwnFiles,
   initialMembers: readonly PeerName[],
 ): readonly PeerName[] {
-  const first = peersBetween(
+  const first = peersInOrdinalRange(
     intent.peers,
     0,
     Math.max(ASSUMED_CLUSTER_SIZE, initialMembers.length + EXTRA_PEERS_TO_TRY),
   );
   const isInitialMember = initialMembers.some(({ address }) => address === intent.self.address);
-  if (isInitialMember || (local.kind === "files" && isInUse(local))) return first;
+  if (isInitialMember || (local.kind === "files" && isActiveMembership(local))) return first;
   const ordinal = intent.peers.ordinalOf(intent.self.address) ?? 0;
   return [
     ...first,
-    ...peersBetween(intent.peers, Math.max(0, ordinal - ASSUMED_CLUSTER_SIZE), ordinal),
-    ...peersBetween(intent.peers, ordinal, ordinal + ASSUMED_CLUSTER_SIZE),
+    ...peersInOrdinalRange(intent.peers, Math.max(0, ordinal - ASSUMED_CLUSTER_SIZE), ordinal),
+    ...peersInOrdinalRange(intent.peers, ordinal, ordinal + ASSUMED_CLUSTER_SIZE),
   ];
 }
 
 /** Updates what the member remembers from a survey. A cluster that has answered once is remembered while it is unreachable. */
-export function rememberSurvey(recalled: RememberedFacts, { peers, view }: PeerSurvey): RememberedFacts {
-  const [seen] = clustersAmong(peers);
-  const running = replicasAmong(peers).filter(({ clusterId }) => clusterId === seen?.clusterId);
-  const earlier = recalled.cluster?.clusterId === seen?.clusterId ? (recalled.cluster?.addresses ?? []) : [];
+export function rememberSurvey(
+  rememberedFacts: RememberedFacts,
+  { peers, platformState }: PeerSurvey,
+): RememberedFacts {
+  const [seen] = groupPeersByCluster(peers);
+  const running = peersWithData(peers).filter(({ clusterId }) => clusterId === seen?.clusterId);
+  const earlier =
+    rememberedFacts.cluster?.clusterId === seen?.clusterId ? (rememberedFacts.cluster?.addresses ?? []) : [];
   const addresses = new Set([...(seen?.leader ? [] : earlier), ...running.map(({ address }) => address)]);
   const cluster =
-    seen === undefined ? recalled.cluster : { clusterId: seen.clusterId, addresses: [...addresses] };
-  return { ...recalled, cluster, view: view ?? recalled.view };
+    seen === undefined ? rememberedFacts.cluster : { clusterId: seen.clusterId, addresses: [...addresses] };
+  return { ...rememberedFacts, cluster, platformState: platformState ?? rememberedFacts.platformState };
 }
 
 /** Updates the remembered facts after a Claim RPC, in which a cluster says that it lists this server as member `id`. */
-export function rememberClaim(
-  recalled: RememberedFacts,
+export function rememberMembershipNotice(
+  rememberedFacts: RememberedFacts,
   {
     clusterId,
     id,
@@ -92,8 +97,8 @@ export function rememberClaim(
 ): RememberedFacts {
   const addresses = members.filter((member) => member.id !== id).map(({ address }) => address);
   return {
-    ...recalled,
+    ...rememberedFacts,
     cluster: { clusterId, addresses },
-    claimedAs: memberOf(members, id)?.address ?? null,
+    addressListedByCluster: memberOf(members, id)?.address ?? null,
   };
 }

@@ -20,8 +20,8 @@ import { assert } from "../../../base/assert.ts";
 import { decideAutomatic } from "./automatic.ts";
 import type { Facts, NoFiles, OwnFiles } from "./facts.ts";
 import { decideManual } from "./manual.ts";
-import { isInUse } from "./own-peer-state.ts";
-import { decisionContextOf } from "./decision-context.ts";
+import { isActiveMembership } from "./own-peer-state.ts";
+import { buildDecisionContext } from "./decision-context.ts";
 import type { Step } from "./step.ts";
 
 export function decide(facts: Facts): Step {
@@ -29,7 +29,7 @@ export function decide(facts: Facts): Step {
   if (local.kind === "etcd") return { kind: "convert" };
   if (intent.kind === "manual") return assertValidStep(decideManual(intent, local, facts), local);
   if (survey === null) return { kind: "survey" };
-  return assertValidStep(decideAutomatic(decisionContextOf(intent, local, survey, facts)), local);
+  return assertValidStep(decideAutomatic(buildDecisionContext(intent, local, survey, facts)), local);
 }
 
 function assertValidStep(step: Step, local: NoFiles | OwnFiles): Step {
@@ -41,11 +41,17 @@ function assertValidStep(step: Step, local: NoFiles | OwnFiles): Step {
       assert(local.kind === "empty", "only a member without files gets new ones");
       break;
     case "serve":
-      assert(local.kind === "files" && isInUse(local), "files that are pending or given up never run");
+      assert(
+        local.kind === "files" && isActiveMembership(local),
+        "files that are pending or given up never run",
+      );
       assert(local.condition !== "forked", "files with another history never run");
       break;
     case "force":
-      assert(local.kind === "files" && isInUse(local), "files that are pending or given up are not forced");
+      assert(
+        local.kind === "files" && isActiveMembership(local),
+        "files that are pending or given up are not forced",
+      );
       break;
     case "record":
       assert(local.kind === "files" && local.standing === "pending", "only pending files get the record");

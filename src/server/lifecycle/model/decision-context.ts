@@ -3,30 +3,37 @@
  * recovery order.
  */
 import { defined } from "../../../base/assert.ts";
-import { type SeenCluster, clustersAmong } from "./clusters.ts";
+import { type DiscoveredCluster, groupPeersByCluster } from "./clusters.ts";
 import {
   type Facts,
   type NoFiles,
   type OwnFiles,
   type PeerSurvey,
   type SurveyedPeer,
-  replicasAmong,
+  peersWithData,
 } from "./facts.ts";
 import type { AutomaticIntent } from "./intent.ts";
-import { NO_CLUSTER_ID, ORDER_SYNTAX, type RecoveryOrder, isOrderInvalidated, parseOrder } from "./order.ts";
-import { isInUse, ownPeerState } from "./own-peer-state.ts";
-import { addressNamed, nameInOrder } from "./platform.ts";
+import {
+  NO_CLUSTER_ID,
+  RECOVERY_ORDER_SYNTAX,
+  type RecoveryOrder,
+  isOrderInvalidated,
+  parseRecoveryOrder,
+} from "./order.ts";
+import { isActiveMembership, ownPeerState } from "./own-peer-state.ts";
+import { addressForMemberName, memberNameForRecovery } from "./platform.ts";
 import type { SurveyedMember } from "./step.ts";
 
-export const VOID_ORDER_REASON = "it is void, because the cluster has been able to go on since. Remove it";
+export const OBSOLETE_RECOVERY_ORDER_TEXT =
+  "it is void, because the cluster has been able to go on since. Remove it";
 
 export interface DecisionContext extends Facts {
   readonly intent: AutomaticIntent;
   readonly local: NoFiles | OwnFiles;
   readonly survey: PeerSurvey;
   /** The clusters that respond and have not been replaced. */
-  readonly clusters: readonly SeenCluster[];
-  readonly replaced: readonly string[];
+  readonly clusters: readonly DiscoveredCluster[];
+  readonly replacedClusterIds: readonly string[];
   /** The cluster that this member belongs to, or would join; NO_CLUSTER_ID if none is known. */
   readonly clusterId: string;
   /** The target cluster's actual and desired members, sorted by name. */
@@ -36,34 +43,42 @@ export interface DecisionContext extends Facts {
    * The members whose addresses now belong to another cluster that has a leader, as after a restore that this member
    * has missed. Always empty on a platform.
    */
-  readonly inOtherCluster: readonly SurveyedMember[];
+  readonly membersInOtherCluster: readonly SurveyedMember[];
   /** The recovery order's text, valid or not; "" if there is none. */
-  readonly given: string;
+  readonly recoveryOrderText: string;
   /** The parsed recovery order; null if there is none, or it is invalid for this cluster. */
   readonly order: RecoveryOrder | null;
   /** Why the recovery order is invalid; otherwise "". */
-  readonly whyInvalid: string;
+  readonly invalidOrderReason: string;
   /** The last recovery order that was invalidated; "" if there is none. */
-  readonly refused: string;
+  readonly lastInvalidatedOrder: string;
 }
 
-export function decisionContextOf(
+export function buildDecisionContext(
   intent: AutomaticIntent,
   local: NoFiles | OwnFiles,
   survey: PeerSurvey,
   facts: Facts,
 ): DecisionContext {
-  const view = survey.view ?? facts.recalled.view;
-  const seen = clustersAmong(survey.peers);
+  const view = survey.platformState ?? facts.rememberedFacts.platformState;
+  const seen = groupPeersByCluster(survey.peers);
   const replaced = [
-    ...(survey.view?.record?.replaced ?? []),
+    ...(survey.platformState?.record?.replaced ?? []),
     ...seen.flatMap(({ formerClusters }) => formerClusters),
     ...(local.kind === "files" && local.standing === "replaced" ? [local.clusterId] : []),
   ];
   const clusters = seen.filter((cluster) => !replaced.includes(cluster.clusterId));
   const given = view?.order || intent.order;
-  const parsed = parseOrder(given);
-  const base = { ...facts, intent, local, survey, clusters, replaced, given };
+  const parsed = parseRecoveryOrder(given);
+  const base = {
+    ...facts,
+    intent,
+    local,
+    survey,
+    clusters,
+    replacedClusterIds: replaced,
+    recoveryOrderText: given,
+  };
   const clusterId = view?.record?.clusterId ?? targetClusterId(base, parsed);
   const refused = view?.record?.refused ?? local.refusedOrder;
   const whyInvalid = given === "" ? "" : whyOrderInvalid(parsed, clusterId, refused);
@@ -78,31 +93,40 @@ export function decisionContextOf(
   const inOtherCluster = members.filter(
     ({ kind, address }) => kind === "stranger" && taken.some((member) => member.address === address),
   );
-  return { ...base, clusterId, members, self, inOtherCluster, order, whyInvalid, refused };
+  return {
+    ...base,
+    clusterId,
+    members,
+    self,
+    membersInOtherCluster: inOtherCluster,
+    order,
+    invalidOrderReason: whyInvalid,
+    lastInvalidatedOrder: refused,
+  };
 }
 
-type PartialContext = Pick<DecisionContext, "intent" | "local" | "survey" | "recalled" | "clusters">;
+type PartialContext = Pick<DecisionContext, "intent" | "local" | "survey" | "rememberedFacts" | "clusters">;
 
 /** Returns the cluster that this member most likely belongs to, for use when there is no cluster record. */
 function targetClusterId(
-  { intent, local, clusters, recalled }: PartialContext,
+  { intent, local, clusters, rememberedFacts }: PartialContext,
   order: RecoveryOrder | null,
 ): string {
   if (local.kind === "files" && local.standing === "pending") return local.replaces ?? NO_CLUSTER_ID;
-  if (local.kind === "files" && isInUse(local) && local.clusterId !== "") return local.clusterId;
+  if (local.kind === "files" && isActiveMembership(local) && local.clusterId !== "") return local.clusterId;
   if (clusters[0] !== undefined) return clusters[0].clusterId;
   if (local.kind === "files") return local.clusterId || NO_CLUSTER_ID;
   if (intent.platform !== null) return NO_CLUSTER_ID;
-  return (recalled.cluster ?? order ?? local.earlier)?.clusterId ?? NO_CLUSTER_ID;
+  return (rememberedFacts.cluster ?? order ?? local.previousCluster)?.clusterId ?? NO_CLUSTER_ID;
 }
 
 function whyOrderInvalid(order: RecoveryOrder | null, clusterId: string, refused: string): string {
-  if (order === null) return `it must be ${ORDER_SYNTAX}`;
+  if (order === null) return `it must be ${RECOVERY_ORDER_SYNTAX}`;
   if (order.clusterId !== clusterId)
     return clusterId === NO_CLUSTER_ID
       ? "no cluster is recorded"
       : `the cluster is ${clusterId} now. Remove it`;
-  return isOrderInvalidated(order, refused) ? VOID_ORDER_REASON : "";
+  return isOrderInvalidated(order, refused) ? OBSOLETE_RECOVERY_ORDER_TEXT : "";
 }
 
 /**
@@ -114,27 +138,30 @@ function collectMembers(
   clusterId: string,
   order: RecoveryOrder | null,
 ): readonly SurveyedMember[] {
-  const { intent, local, survey, recalled } = base;
-  const own = { ...ownPeerState(intent, local, survey.view), address: intent.self.address };
-  const found = [own, ...survey.peers.map((peer) => asMemberOf(clusterId, peer))];
-  const holders = replicasAmong(found);
+  const { intent, local, survey, rememberedFacts } = base;
+  const own = { ...ownPeerState(intent, local, survey.platformState), address: intent.self.address };
+  const found = [own, ...survey.peers.map((peer) => markUnrelatedPeer(clusterId, peer))];
+  const replicas = peersWithData(found);
   const ownId = own.kind === "holder" ? own.id : null;
-  const listed = holders.flatMap(({ members }) => members.filter(({ id }) => id !== ownId));
+  const listed = replicas.flatMap(({ members }) => members.filter(({ id }) => id !== ownId));
   const withFiles = found.filter(
     ({ kind }) => kind === "holder" || kind === "starting" || kind === "stopped",
   );
-  const addresses = new Set([own, ...survey.wanted, ...withFiles, ...listed].map(({ address }) => address));
-  if (holders.length === 0 && intent.platform === null) {
-    const survivor = order?.kind === "force" ? addressNamed(intent, survey.wanted, order.survivor) : null;
+  const addresses = new Set(
+    [own, ...survey.desiredMembers, ...withFiles, ...listed].map(({ address }) => address),
+  );
+  if (replicas.length === 0 && intent.platform === null) {
+    const survivor =
+      order?.kind === "force" ? addressForMemberName(intent, survey.desiredMembers, order.survivor) : null;
     const known = [
-      ...(recalled.cluster?.addresses ?? []),
+      ...(rememberedFacts.cluster?.addresses ?? []),
       ...(local.kind === "files" ? (local.contacts ?? []) : []),
     ];
     for (const address of survivor === null ? known : [...known, survivor]) addresses.add(address);
   }
   return Array.from(addresses, (address): SurveyedMember => ({
     ...(found.find((peer) => peer.address === address) ?? { kind: "silent", address }),
-    name: nameInOrder(intent, survey.wanted, address),
+    name: memberNameForRecovery(intent, survey.desiredMembers, address),
     ordinal: intent.peers.ordinalOf(address),
   })).toSorted((a, b) => (a.name < b.name ? -1 : 1));
 }
@@ -143,7 +170,7 @@ function collectMembers(
  * Turns a peer into a "stranger" if it belongs to another cluster or was reached through stale DNS. It then says
  * nothing about the member at that address.
  */
-function asMemberOf(clusterId: string, peer: SurveyedPeer): SurveyedPeer {
+function markUnrelatedPeer(clusterId: string, peer: SurveyedPeer): SurveyedPeer {
   if (peer.kind !== "holder") return peer;
   const { address } = peer;
   const listedAt = peer.members.find(({ id }) => id === peer.id)?.address ?? address;

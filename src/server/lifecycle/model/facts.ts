@@ -3,16 +3,16 @@ import { assert } from "../../../base/assert.ts";
 import type { ArchiveProgressReport } from "../../../health/archive-choice.ts";
 import { type Configuration, votersOf } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
-import type { LogEnd, RankedFiles } from "../../../engine/storage/recovery/survivor-ranking.ts";
+import type { LogEnd, SurvivorRanking } from "../../../engine/storage/recovery/survivor-ranking.ts";
 import type { Intent } from "./intent.ts";
-import type { PeerName, PlatformView } from "./platform.ts";
+import type { PeerName, PlatformState } from "./platform.ts";
 
 export interface Facts {
   readonly intent: Intent;
   readonly local: LocalState;
   /** The peers' answers; null if they have not been asked yet. */
   readonly survey: PeerSurvey | null;
-  readonly recalled: RememberedFacts;
+  readonly rememberedFacts: RememberedFacts;
   /** How long the process has been waiting with open ports, or for its platform. */
   readonly waitedMs: number;
   /** How long the process has seen no leader of its cluster. */
@@ -25,22 +25,22 @@ export type LocalState = { readonly kind: "etcd" } | NoFiles | OwnFiles;
 export interface NoFiles {
   readonly kind: "empty";
   /** A cluster whose files were set aside here; null: there is none. */
-  readonly earlier: KnownCluster | null;
+  readonly previousCluster: KnownCluster | null;
   /** The last recovery order that this member has invalidated; "" if there is none. */
   readonly refusedOrder: string;
 }
 
-export interface OwnFiles extends MembershipMark {
+export interface OwnFiles extends MembershipRecord {
   readonly kind: "files";
   readonly refusedOrder: string;
   readonly condition: FilesCondition;
   /** The outcome of --force-new-cluster at the previous start; "none" if the flag was absent. */
-  readonly lastForce: "none" | "done" | "refused";
+  readonly previousForceOutcome: "none" | "done" | "refused";
   /**
    * The member addresses from the state file and the `peer-hint` file, which are readable without the log. They may be
    * outdated.
    */
-  readonly listed: readonly string[];
+  readonly savedMemberAddresses: readonly string[];
   readonly formerClusters: readonly string[];
   /**
    * Whether the member bootstrapped a one-member cluster while its real cluster may only have been down. It then stops
@@ -81,7 +81,7 @@ export type MembershipStatus =
   | "replaced";
 
 /** The content of raftkv-standing.json. Release 0.5 writes only the first four fields. */
-export interface MembershipMark {
+export interface MembershipRecord {
   /** The files' cluster id; "" if they are too damaged to tell. */
   readonly clusterId: string;
   readonly id: MemberId;
@@ -100,11 +100,11 @@ export interface MembershipMark {
 export interface PeerSurvey {
   readonly peers: readonly SurveyedPeer[];
   /** The platform's state; null if there is no platform or it does not respond. */
-  readonly view: PlatformView | null;
+  readonly platformState: PlatformState | null;
   /** The desired members according to the platform, or else the initial members. */
-  readonly wanted: readonly PeerName[];
-  /** Why the lookup of `wanted` failed; "" if it succeeded. */
-  readonly failure: string;
+  readonly desiredMembers: readonly PeerName[];
+  /** Why the lookup of `desiredMembers` failed; "" if it succeeded. */
+  readonly lookupFailure: string;
   /** Whether a majority has confirmed that this member is removed. */
   readonly isRemoved: boolean;
 }
@@ -124,7 +124,7 @@ export type PeerState =
   | { readonly kind: "silent" };
 
 /** The state of a member that has a cluster's files. A waiting member sends it to peers as JSON, so fields may only be added. */
-export interface ReplicaState extends RankedFiles {
+export interface ReplicaState extends SurvivorRanking {
   readonly kind: "holder";
   readonly clusterId: string;
   /** The member's id; null if its files are too damaged to tell. */
@@ -156,11 +156,11 @@ export interface RememberedFacts {
   /** The last cluster that has answered a survey, or has reported by a Claim RPC that it lists this member. */
   readonly cluster: KnownCluster | null;
   /** The address under which another cluster lists this member, according to its Claim RPC; null if none was received. */
-  readonly claimedAs: string | null;
+  readonly addressListedByCluster: string | null;
   /** The id of a cluster that has recently sent Raft messages here, but not yet its membership in a Claim RPC. */
-  readonly calledBy: string | null;
+  readonly callingClusterId: string | null;
   /** The last answer of the platform. */
-  readonly view: PlatformView | null;
+  readonly platformState: PlatformState | null;
 }
 
 export interface KnownCluster {
@@ -171,12 +171,18 @@ export interface KnownCluster {
 
 export const NO_REMEMBERED_FACTS: RememberedFacts = {
   cluster: null,
-  claimedAs: null,
-  calledBy: null,
-  view: null,
+  addressListedByCluster: null,
+  callingClusterId: null,
+  platformState: null,
 };
 
-export const EMPTY_SURVEY: PeerSurvey = { peers: [], view: null, wanted: [], failure: "", isRemoved: false };
+export const EMPTY_SURVEY: PeerSurvey = {
+  peers: [],
+  platformState: null,
+  desiredMembers: [],
+  lookupFailure: "",
+  isRemoved: false,
+};
 
 /** Returns the state of a replica whose last log entry is all that is known. It counts as unable to vote. */
 export function minimalReplicaState(clusterId: string, last: LogEnd): ReplicaState {
@@ -200,12 +206,12 @@ export function minimalReplicaState(clusterId: string, last: LogEnd): ReplicaSta
   };
 }
 
-export function replicasAmong<T extends PeerState>(peers: readonly T[]): readonly (T & ReplicaState)[] {
+export function peersWithData<T extends PeerState>(peers: readonly T[]): readonly (T & ReplicaState)[] {
   return peers.filter((peer): peer is T & ReplicaState => peer.kind === "holder");
 }
 
 /** Returns the summary of this member's log; null unless the log has been read. */
-export function ownLog(local: LocalState): ReplicaState | null {
+export function ownReplicaState(local: LocalState): ReplicaState | null {
   return local.kind === "files" && typeof local.log !== "string" ? local.log : null;
 }
 
@@ -219,7 +225,7 @@ export function isOnlyVoter({ id, mayVote, members }: ReplicaState): boolean {
 }
 
 /** Returns the member's files, and asserts that it has some. */
-export function filesOf({ local }: Facts): OwnFiles {
+export function requireOwnFiles({ local }: Facts): OwnFiles {
   assert(local.kind === "files", "the member has files");
   return local;
 }

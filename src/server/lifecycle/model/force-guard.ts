@@ -16,7 +16,7 @@ import {
   isLessComplete,
   rankSurvivors,
 } from "../../../engine/storage/recovery/survivor-ranking.ts";
-import { type ReplicaState, type SurveyedPeer, replicasAmong, isLeading } from "./facts.ts";
+import { type ReplicaState, type SurveyedPeer, peersWithData, isLeading } from "./facts.ts";
 
 export interface ForcedMember {
   readonly clusterId: string;
@@ -28,13 +28,13 @@ export interface ForcedMember {
 export type ForceVerdict =
   { readonly kind: "allow" | "askAgain" } | { readonly kind: "refuse"; readonly why: string };
 
-type Answer = SurveyedPeer & ReplicaState;
+type SurveyedReplica = SurveyedPeer & ReplicaState;
 
 const JOIN_FORCED_CLUSTER_ADVICE = "Remove the flag, and add this member there with an empty directory";
 
-export function judgeForce(own: ForcedMember, peers: readonly SurveyedPeer[]): ForceVerdict {
+export function checkForceNewCluster(own: ForcedMember, peers: readonly SurveyedPeer[]): ForceVerdict {
   // Ignore this member's own announcement, which stale DNS may lead back to.
-  const others = replicasAmong(peers).filter(({ id, forceState }) => forceState === null || id !== own.id);
+  const others = peersWithData(peers).filter(({ id, forceState }) => forceState === null || id !== own.id);
   const members = others.filter(({ clusterId }) => clusterId === own.clusterId);
   const forced = others.find(
     ({ forceState, formerClusters }) => forceState === "decided" || formerClusters.includes(own.clusterId),
@@ -51,13 +51,13 @@ export function judgeForce(own: ForcedMember, peers: readonly SurveyedPeer[]): F
   );
   if (winner !== undefined)
     return refusal(
-      `${nameOf(winner)} is being forced, too, and its log is at least as complete. ${JOIN_FORCED_CLUSTER_ADVICE}`,
+      `${describePeer(winner)} is being forced, too, and its log is at least as complete. ${JOIN_FORCED_CLUSTER_ADVICE}`,
     );
   const best = rankSurvivors(members).find(({ last }) => isLessComplete(own.last, last));
   if (best !== undefined) {
     const ends = `it ends with ${entryText(best.last)}, and this member's with ${entryText(own.last)}`;
     return refusal(
-      `${nameOf(best)} has a more complete log: ${ends}. Remove the flag here. If no leader is elected then, force that member`,
+      `${describePeer(best)} has a more complete log: ${ends}. Remove the flag here. If no leader is elected then, force that member`,
     );
   }
   const unknown = peers.find((peer) => peer.kind === "starting" && peer.hasFiles);
@@ -69,11 +69,11 @@ export function judgeForce(own: ForcedMember, peers: readonly SurveyedPeer[]): F
 }
 
 /** Returns what shows that the cluster goes on without server `ownId`; null if nothing does. */
-function liveClusterEvidence(ownId: MemberId, members: readonly Answer[]): string | null {
+function liveClusterEvidence(ownId: MemberId, members: readonly SurveyedReplica[]): string | null {
   const leader = members.find(isLeading);
-  if (leader !== undefined) return `${nameOf(leader)} leads the cluster`;
+  if (leader !== undefined) return `${describePeer(leader)} leads the cluster`;
   const follower = members.find(({ leaderId }) => (leaderId ?? ownId) !== ownId);
-  if (follower !== undefined) return `${nameOf(follower)} follows server ${follower.leaderId}`;
+  if (follower !== undefined) return `${describePeer(follower)} follows server ${follower.leaderId}`;
   const voting = members.filter(({ mayVote }) => mayVote);
   const ids = new Set(voting.flatMap(({ id }) => id ?? []));
   const canElect = voting.some((each) => each.members.length > 0 && hasMajority(votersOf(each.members), ids));
@@ -84,7 +84,7 @@ function refusal(why: string): ForceVerdict {
   return { kind: "refuse", why };
 }
 
-function nameOf({ address, id }: Answer): string {
+function describePeer({ address, id }: SurveyedReplica): string {
   return `${id === null ? "the member" : `server ${id}`} at ${address}`;
 }
 

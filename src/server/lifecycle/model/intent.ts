@@ -15,7 +15,7 @@ export interface ManualIntent {
   /** The addresses under which a cluster may list this member, "host:port". */
   readonly addresses: readonly string[];
   /** How to create the files if there are none; null if they must exist. */
-  readonly creation: Creation | null;
+  readonly creation: MemberCreationMethod | null;
   /** Whether the member ignores `creation` and rejoins if a running cluster lists its address. */
   readonly rejoinsIfListed: boolean;
   /** Set by --force-new-cluster, which makes the member a cluster of one unless the previous start had the flag too. */
@@ -37,7 +37,7 @@ export interface ForcedStart {
 }
 
 /** How a member without files gets them. */
-export type Creation =
+export type MemberCreationMethod =
   | BootstrapStep
   | JoinStep
   | RejoinStep
@@ -92,13 +92,13 @@ export interface NewCluster {
   /** The new cluster's id. Default: a random one. */
   readonly clusterId?: string;
   /** The text that error messages use to name the flags which must be the same at all members. */
-  readonly sharedFlags: string;
+  readonly matchingFlagsText: string;
 }
 
 export const EMPTY_ORIGIN: ClusterOrigin = { token: null, backupPath: null, bump: 0 };
 
 /** Allows nothing but a start from existing files. */
-export const RESUME_ONLY: ManualIntent = {
+export const EXISTING_FILES_ONLY_INTENT: ManualIntent = {
   kind: "manual",
   id: null,
   addresses: [],

@@ -17,12 +17,12 @@
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import {
   PRE_BOOTSTRAP_WAIT_MS,
-  type SeenCluster,
+  type DiscoveredCluster,
   waitStepBeforeBootstrap,
-  clustersAmong,
+  groupPeersByCluster,
   serveUnlessSplitBrain,
 } from "./clusters.ts";
-import { type Facts, type NoFiles, type OwnFiles, type PeerSurvey, replicasAmong } from "./facts.ts";
+import { type Facts, type NoFiles, type OwnFiles, type PeerSurvey, peersWithData } from "./facts.ts";
 import type { JoinStep, ManualIntent, RejoinStep } from "./intent.ts";
 import { type Step, waitStep } from "./step.ts";
 
@@ -30,15 +30,16 @@ import { type Step, waitStep } from "./step.ts";
 const CLUSTER_SEARCH_TIMEOUT_MS = 10_000;
 
 interface ListedMembership {
-  readonly cluster: SeenCluster;
+  readonly cluster: DiscoveredCluster;
   readonly id: MemberId;
 }
 
 export function decideManual(intent: ManualIntent, local: NoFiles | OwnFiles, facts: Facts): Step {
   if (local.kind === "empty") return decideWithoutFiles(intent, facts);
-  if (intent.force !== null && local.lastForce === "refused") return { kind: "refuse", why: "forceRefused" };
-  if (intent.force !== null && local.lastForce === "none") return { kind: "force", isCopy: false };
-  const successor = replicasAmong(facts.survey?.peers ?? []).find(({ formerClusters }) =>
+  if (intent.force !== null && local.previousForceOutcome === "refused")
+    return { kind: "refuse", why: "forceRefused" };
+  if (intent.force !== null && local.previousForceOutcome === "none") return { kind: "force", isCopy: false };
+  const successor = peersWithData(facts.survey?.peers ?? []).find(({ formerClusters }) =>
     formerClusters.includes(local.clusterId),
   );
   if (successor !== undefined) return { kind: "fence", why: "replaced", address: successor.address };
@@ -48,7 +49,7 @@ export function decideManual(intent: ManualIntent, local: NoFiles | OwnFiles, fa
 function decideWithoutFiles(intent: ManualIntent, facts: Facts): Step {
   const { creation, rejoinsIfListed } = intent;
   if (creation === null) return { kind: "refuse", why: "noFiles" };
-  const overruling = rejoinsIfListed ? stepToEnterListingCluster(intent, facts) : null;
+  const overruling = rejoinsIfListed ? joinOrRejoinIfListed(intent, facts) : null;
   if (overruling !== null) return overruling;
   switch (creation.kind) {
     case "bootstrap": {
@@ -72,47 +73,53 @@ function decideWithoutFiles(intent: ManualIntent, facts: Facts): Step {
  * Returns the action that joins or rejoins a cluster which lists this member; null if none is known. The action checks
  * its own preconditions again, so a wrong choice fails safely.
  */
-function stepToEnterListingCluster(intent: ManualIntent, { survey, recalled }: Facts): Step | null {
+function joinOrRejoinIfListed(intent: ManualIntent, { survey, rememberedFacts }: Facts): Step | null {
   if (survey === null) return { kind: "survey" };
-  const { claimedAs } = recalled;
-  const listing = listingOf(survey, claimedAs === null ? intent.addresses : [claimedAs]);
+  const { addressListedByCluster } = rememberedFacts;
+  const listing = findMembershipByAddress(
+    survey,
+    addressListedByCluster === null ? intent.addresses : [addressListedByCluster],
+  );
   if (listing === null) {
     const mayHaveFiles = (address: string): boolean =>
       survey.peers.find((peer) => peer.address === address)?.kind !== "empty";
-    return recalled.cluster?.addresses.some(mayHaveFiles) ? waitStep("noLeader") : null;
+    return rememberedFacts.cluster?.addresses.some(mayHaveFiles) ? waitStep("noLeader") : null;
   }
   const { cluster, id } = listing;
   // Refuse to start if this member is already running on another machine. A free local port does not rule that out.
-  if (replicasAmong(survey.peers).some((peer) => peer.id === id && peer.clusterId === cluster.clusterId))
+  if (peersWithData(survey.peers).some((peer) => peer.id === id && peer.clusterId === cluster.clusterId))
     return { kind: "refuse", why: "duplicate", listedId: id };
   if (intent.id !== null && intent.id !== id) return { kind: "refuse", why: "otherId", listedId: id };
-  return cluster.unstarted.includes(id) ? joinAs(listing, survey) : rejoinAs(listing);
+  return cluster.unstartedMemberIds.includes(id) ? buildJoinStep(listing, survey) : buildRejoinStep(listing);
 }
 
 function findOwnId({ addresses }: ManualIntent, kind: "added" | "lost", { survey, waitedMs }: Facts): Step {
   if (survey === null) return { kind: "survey" };
-  const listing = listingOf(survey, addresses);
-  if (listing !== null && kind === "lost") return rejoinAs(listing);
-  if (listing?.cluster.unstarted.includes(listing.id)) return joinAs(listing, survey);
-  const clusters = clustersAmong(survey.peers);
+  const listing = findMembershipByAddress(survey, addresses);
+  if (listing !== null && kind === "lost") return buildRejoinStep(listing);
+  if (listing?.cluster.unstartedMemberIds.includes(listing.id)) return buildJoinStep(listing, survey);
+  const clusters = groupPeersByCluster(survey.peers);
   const isFinal = clusters.length > 0 && clusters.every(({ leader }) => leader !== null);
   if (!isFinal && waitedMs < CLUSTER_SEARCH_TIMEOUT_MS) return waitStep("searching");
   if (listing === null) return { kind: "refuse", why: "notListed" };
   return { kind: "refuse", why: "hasRunBefore", listedId: listing.id };
 }
 
-function listingOf({ peers }: PeerSurvey, addresses: readonly string[]): ListedMembership | null {
-  for (const cluster of clustersAmong(peers)) {
+function findMembershipByAddress(
+  { peers }: PeerSurvey,
+  addresses: readonly string[],
+): ListedMembership | null {
+  for (const cluster of groupPeersByCluster(peers)) {
     const member = cluster.members.find(({ address }) => addresses.includes(address));
     if (member !== undefined) return { cluster, id: member.id };
   }
   return null;
 }
 
-function joinAs({ cluster: { clusterId }, id }: ListedMembership, { peers }: PeerSurvey): JoinStep {
-  return { kind: "join", id, clusterId, contacts: replicasAmong(peers).map(({ address }) => address) };
+function buildJoinStep({ cluster: { clusterId }, id }: ListedMembership, { peers }: PeerSurvey): JoinStep {
+  return { kind: "join", id, clusterId, contacts: peersWithData(peers).map(({ address }) => address) };
 }
 
-function rejoinAs({ cluster: { clusterId, members }, id }: ListedMembership): RejoinStep {
+function buildRejoinStep({ cluster: { clusterId, members }, id }: ListedMembership): RejoinStep {
   return { kind: "rejoin", id, clusterId, members: members.filter(({ voter }) => voter) };
 }

@@ -11,45 +11,46 @@
 
 /** The cluster id in a recovery order for an installation that has never had a cluster. */
 export const NO_CLUSTER_ID = "none";
-export const ORDER_SYNTAX = "ID[@TERM]:force:SURVIVOR[:LOST+LOST], ID[@TERM]:restore or ID[@TERM]:empty";
+export const RECOVERY_ORDER_SYNTAX =
+  "ID[@TERM]:force:SURVIVOR[:LOST+LOST], ID[@TERM]:restore or ID[@TERM]:empty";
 
-const ORDER = /^([^:@\s]+)(?:@(\d{1,15}))?:(?:(restore|empty)|force:([^:]+)(?::([^:]+))?)$/;
+const RECOVERY_ORDER_PATTERN = /^([^:@\s]+)(?:@(\d{1,15}))?:(?:(restore|empty)|force:([^:]+)(?::([^:]+))?)$/;
 
-export interface OrderTarget {
+export interface RecoveryTarget {
   readonly clusterId: string;
   /** The last term in which the order is valid: a leader of a later term invalidates it. */
   readonly term: number | null;
 }
 
-export interface ForceOrder extends OrderTarget {
+export interface ForceRecoveryOrder extends RecoveryTarget {
   readonly kind: "force";
   readonly survivor: string;
-  readonly lost: readonly string[];
+  readonly lostMembers: readonly string[];
 }
 
-export type RecoveryOrder = ForceOrder | (OrderTarget & { readonly kind: "restore" | "empty" });
+export type RecoveryOrder = ForceRecoveryOrder | (RecoveryTarget & { readonly kind: "restore" | "empty" });
 
 /** Parses a recovery order. Returns null if the syntax is wrong. */
-export function parseOrder(text: string): RecoveryOrder | null {
-  const [, clusterId, term, kind, survivor = "", lost] = ORDER.exec(text) ?? [];
+export function parseRecoveryOrder(text: string): RecoveryOrder | null {
+  const [, clusterId, term, kind, survivor = "", lost] = RECOVERY_ORDER_PATTERN.exec(text) ?? [];
   if (clusterId === undefined) return null;
   const target = { clusterId, term: term === undefined ? null : Number(term) };
   if (kind === "restore" || kind === "empty") return { ...target, kind };
-  return { ...target, kind: "force", survivor, lost: lost?.split("+") ?? [] };
+  return { ...target, kind: "force", survivor, lostMembers: lost?.split("+") ?? [] };
 }
 
-export function orderText(order: RecoveryOrder): string {
+export function formatRecoveryOrder(order: RecoveryOrder): string {
   const target = order.term === null ? order.clusterId : `${order.clusterId}@${order.term}`;
   if (order.kind !== "force") return `${target}:${order.kind}`;
-  return `${target}:force:${order.survivor}${order.lost.length === 0 ? "" : `:${order.lost.join("+")}`}`;
+  return `${target}:force:${order.survivor}${order.lostMembers.length === 0 ? "" : `:${order.lostMembers.join("+")}`}`;
 }
 
 /** Returns the lowest term that a recovery order may name, after the order `refused` was invalidated. */
-export function firstValidTerm(clusterId: string, refused: string): number {
-  const order = parseOrder(refused);
+export function minRecoveryOrderTerm(clusterId: string, refused: string): number {
+  const order = parseRecoveryOrder(refused);
   return order?.clusterId === clusterId ? (order.term ?? 0) + 1 : 0;
 }
 
-export function isOrderInvalidated({ clusterId, term }: OrderTarget, refused: string): boolean {
-  return (term ?? 0) < firstValidTerm(clusterId, refused);
+export function isOrderInvalidated({ clusterId, term }: RecoveryTarget, refused: string): boolean {
+  return (term ?? 0) < minRecoveryOrderTerm(clusterId, refused);
 }

@@ -5,24 +5,24 @@
 import { splitAddress } from "../../../net/grpc/client/client-socket.ts";
 import {
   type Facts,
-  type MembershipMark,
+  type MembershipRecord,
   type NoFiles,
   type OwnFiles,
   type PeerState,
   minimalReplicaState,
-  ownLog,
+  ownReplicaState,
 } from "./facts.ts";
 import type { AutomaticIntent } from "./intent.ts";
-import { type PeerList, type PlatformView, peerNamed } from "./platform.ts";
+import { type PeerList, type PlatformState, peerNamed } from "./platform.ts";
 import type { WaitStep } from "./step.ts";
 
 /** Returns whether the files belong to a member of a cluster that has not been replaced. */
-export function isInUse({ standing }: MembershipMark): boolean {
+export function isActiveMembership({ standing }: MembershipRecord): boolean {
   return standing === "new" || standing === "member";
 }
 
 /** Returns whether the files cannot be used again without an operator's action. */
-export function needsOperator({ condition }: OwnFiles): boolean {
+export function needsManualRecovery({ condition }: OwnFiles): boolean {
   return condition === "beyondRepair" || condition === "forked" || condition === "claimed";
 }
 
@@ -33,16 +33,16 @@ export function needsOperator({ condition }: OwnFiles): boolean {
  * not count as a copy.
  */
 export function isFromOtherInstallation({ platform, peers }: AutomaticIntent, local: OwnFiles): boolean {
-  const listed = ownLog(local)?.members.map(({ address }) => address) ?? local.listed;
+  const listed = ownReplicaState(local)?.members.map(({ address }) => address) ?? local.savedMemberAddresses;
   const mayBeCopy = listed.length > 1 || listed.some((address) => /^([^.]+\.){3}svc[.:]/.test(address));
-  return platform !== null && mayBeCopy && !listed.some((address) => isOfInstallation(peers, address));
+  return platform !== null && mayBeCopy && !listed.some((address) => isAddressInInstallation(peers, address));
 }
 
 /**
  * Returns whether an address belongs to this installation. Compares only pod and namespace of
  * POD.SERVICE.NAMESPACE.svc.DOMAIN.
  */
-function isOfInstallation(peers: PeerList, address: string): boolean {
+function isAddressInInstallation(peers: PeerList, address: string): boolean {
   if (peers.ordinalOf(address) !== null) return true;
   const [pod = "", , namespace] = splitAddress(address).host.split(".");
   const own = peerNamed(peers, pod);
@@ -54,7 +54,7 @@ function isOfInstallation(peers: PeerList, address: string): boolean {
 export function ownPeerState(
   intent: AutomaticIntent,
   local: NoFiles | OwnFiles,
-  view: PlatformView | null,
+  view: PlatformState | null,
 ): PeerState {
   if (local.kind === "empty") return { kind: "empty" };
   const { log, replaces, forcedAt, clusterId } = local;
@@ -65,14 +65,14 @@ export function ownPeerState(
       : { kind: "starting", hasFiles: true };
   }
   const isUnrecorded = clusterId !== "" && clusterId !== (view?.record?.clusterId ?? clusterId);
-  if (!isInUse(local) || isUnrecorded || log === "unreadable") return { kind: "stopped" };
+  if (!isActiveMembership(local) || isUnrecorded || log === "unreadable") return { kind: "stopped" };
   if (log === "unread") return { kind: "starting", hasFiles: true };
-  const holder = { ...log, refusedOrder: local.refusedOrder, formerClusters: local.formerClusters };
+  const replica = { ...log, refusedOrder: local.refusedOrder, formerClusters: local.formerClusters };
   // Files copied from another installation report an empty membership. Otherwise peers would go on to survey the
   // original's members.
   if (isFromOtherInstallation(intent, local))
-    return { ...holder, mayVote: false, needsForce: true, members: [] };
-  return needsOperator(local) ? { ...holder, mayVote: false, needsForce: true } : holder;
+    return { ...replica, mayVote: false, needsForce: true, members: [] };
+  return needsManualRecovery(local) ? { ...replica, mayVote: false, needsForce: true } : replica;
 }
 
 /** The answer of a member that says nothing about its files. */
@@ -85,7 +85,7 @@ export const UNKNOWN_PEER_STATE: PeerState = { kind: "starting", hasFiles: false
 export function peerStateWhileWaiting({ intent, local, survey }: Facts, step: WaitStep | null): PeerState {
   if (local.kind === "etcd") return UNKNOWN_PEER_STATE;
   if (step?.obstacle === "otherCluster") return { kind: "stopped" };
-  if (intent.kind === "automatic") return ownPeerState(intent, local, survey?.view ?? null);
+  if (intent.kind === "automatic") return ownPeerState(intent, local, survey?.platformState ?? null);
   // Report an empty server. An existing cluster sends its membership (the Claim RPC) only to a server that answers
   // Status.
   const awaitsClaim =

@@ -40,7 +40,7 @@ export interface PlatformClusterRecord {
   readonly version: string;
 }
 
-export interface PlatformView {
+export interface PlatformState {
   /** The desired number of members. Those with an ordinal below it should run. */
   readonly wantedSize: number;
   readonly record: PlatformClusterRecord | null;
@@ -64,9 +64,12 @@ export interface PollOptions {
  */
 export interface Platform {
   /** Reads the desired size, the cluster record and the recovery order. Uses a cache only as far as `poll` allows. */
-  read(poll?: PollOptions): Promise<PlatformView>;
+  read(poll?: PollOptions): Promise<PlatformState>;
   /** Replaces the cluster record by compare-and-swap. Resolves to false if it is no longer `former`. */
-  swap(former: PlatformClusterRecord | null, next: Omit<PlatformClusterRecord, "version">): Promise<boolean>;
+  compareAndSwapRecord(
+    former: PlatformClusterRecord | null,
+    next: Omit<PlatformClusterRecord, "version">,
+  ): Promise<boolean>;
 }
 
 export interface AutoJoin {
@@ -79,14 +82,14 @@ export interface AutoJoin {
 }
 
 /** Returns the peers that the name pattern gives for the ordinals from `first` up to, but excluding, `end`. */
-export function peersBetween(peers: PeerList, first: number, end: number): readonly PeerName[] {
+export function peersInOrdinalRange(peers: PeerList, first: number, end: number): readonly PeerName[] {
   const length = Math.min(end - first, MAX_MEMBERS);
   return Array.from({ length }, (_, at) => peers.at(first + at) ?? []).flat();
 }
 
 /** Returns the peer with this name in the name pattern; null if it does not match, or there is no pattern. */
 export function peerNamed(peers: PeerList, name: string): PeerName | null {
-  const candidates = numbersIn(name).map((ordinal) => peers.at(ordinal));
+  const candidates = candidateOrdinals(name).map((ordinal) => peers.at(ordinal));
   return candidates.find((peer) => peer?.name === name) ?? null;
 }
 
@@ -94,7 +97,7 @@ export function peerNamed(peers: PeerList, name: string): PeerName | null {
  * Returns every substring of digits as a number. Any of them may be the ordinal, because a name pattern can have other
  * digits next to {n}, as in 10.0.0.1{n}.
  */
-export function numbersIn(text: string): readonly number[] {
+export function candidateOrdinals(text: string): readonly number[] {
   return [...text.matchAll(/(?=(\d+))/g)].flatMap(([, digits = ""]) =>
     Array.from(digits, (_, last) => Number(digits.slice(0, last + 1))),
   );
@@ -104,14 +107,22 @@ export function numbersIn(text: string): readonly number[] {
  * Returns the name by which recovery orders refer to a member. All members must agree on it, so a member that is not in
  * the configured peer list is named by its address.
  */
-export function nameInOrder({ peers }: AutoJoin, wanted: readonly PeerName[], address: string): string {
+export function memberNameForRecovery(
+  { peers }: AutoJoin,
+  wanted: readonly PeerName[],
+  address: string,
+): string {
   const ordinal = peers.ordinalOf(address);
   const peer = ordinal === null ? wanted.find((each) => each.address === address) : peers.at(ordinal);
   return peer?.name ?? address.replaceAll(":", "_");
 }
 
 /** Returns the address of the member that a recovery order calls `name`; null if the name is unknown. */
-export function addressNamed({ peers }: AutoJoin, wanted: readonly PeerName[], name: string): string | null {
+export function addressForMemberName(
+  { peers }: AutoJoin,
+  wanted: readonly PeerName[],
+  name: string,
+): string | null {
   const peer = wanted.find((each) => each.name === name) ?? peerNamed(peers, name);
   if (peer !== null) return peer.address;
   const address = name.startsWith("[") ? name.replaceAll("_", ":") : name.replace(/_(?=\d+$)/, ":");

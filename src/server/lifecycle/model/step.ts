@@ -57,15 +57,15 @@ export interface RefuseStep {
 /** Repairs and opens the files, and starts serving, or keeps serving. */
 export interface ServeStep {
   readonly kind: "serve";
-  readonly advice: Advice | null;
+  readonly advice: RecoveryAdvice | null;
   /** A member of a competing cluster: one forced from the same origin as this one, or a replaced one that still runs. */
-  readonly rival: ReplicaState | null;
+  readonly competingReplica: ReplicaState | null;
 }
 
 export interface WaitStep {
   readonly kind: "wait";
   readonly obstacle: WaitReason;
-  readonly advice: Advice | null;
+  readonly advice: RecoveryAdvice | null;
 }
 
 /** The reason why a member waits. advice.ts has the message for each. */
@@ -87,15 +87,15 @@ export type WaitReason =
   | "cannotRun";
 
 /** What the operator is told about a cluster and its recovery order. */
-export interface Advice {
+export interface RecoveryAdvice {
   readonly clusterId: string;
   /** The recovery order's text; "" if there is none. */
   readonly order: string;
   /** Why the recovery order is ignored; "" if it is not. */
-  readonly objection: string;
+  readonly whyOrderIsIgnored: string;
   readonly members: readonly SurveyedMember[];
   /** Whether the unreachable voters are a majority, and so may be serving behind a partition. */
-  readonly mayServeElsewhere: boolean;
+  readonly isMajorityUnreachable: boolean;
   /** What the operator should do; null if nothing is needed, or only starting the unreachable members can help. */
   readonly remedy: Remedy | null;
 }
@@ -112,6 +112,6 @@ export type Remedy =
 /** An actual or desired member of the target cluster, with its survey answer. */
 export type SurveyedMember = SurveyedPeer & { readonly name: string; readonly ordinal: number | null };
 
-export function waitStep(obstacle: WaitReason, advice: Advice | null = null): WaitStep {
+export function waitStep(obstacle: WaitReason, advice: RecoveryAdvice | null = null): WaitStep {
   return { kind: "wait", obstacle, advice };
 }

@@ -2,17 +2,17 @@
 import { type Configuration, votersOf } from "../../../engine/raft/configuration.ts";
 import { hasMajority, majority } from "../../../engine/raft/quorum.ts";
 import { isLessComplete, rankSurvivors } from "../../../engine/storage/recovery/survivor-ranking.ts";
-import { type ReplicaState, type PeerState, replicasAmong } from "./facts.ts";
-import { type RecoveryOrder, firstValidTerm } from "./order.ts";
-import { type DecisionContext, VOID_ORDER_REASON } from "./decision-context.ts";
-import type { Advice, SurveyedMember, Remedy } from "./step.ts";
+import { type ReplicaState, type PeerState, peersWithData } from "./facts.ts";
+import { type RecoveryOrder, minRecoveryOrderTerm } from "./order.ts";
+import { type DecisionContext, OBSOLETE_RECOVERY_ORDER_TEXT } from "./decision-context.ts";
+import type { RecoveryAdvice, SurveyedMember, Remedy } from "./step.ts";
 
 /** A cluster counts as leaderless after this time, which is longer than an election. */
 export const LEADERLESS_THRESHOLD_MS = 5000;
 /** Most partitions end within this time. Until then, no recovery order is advised that could cut off a serving majority. */
 export const PARTITION_GRACE_MS = 20_000;
 
-export interface Objection {
+export interface RecoveryRefusal {
   /** "goesOn": the cluster still works. "silence": members are unreachable. "betterData": other data takes precedence. */
   readonly kind: "goesOn" | "silence" | "betterData";
   readonly why: string;
@@ -22,19 +22,19 @@ export interface Objection {
  * Returns why a recovery order must not take effect, or null. On a platform, a "restore" or "empty" order is also
  * refused while any member has usable files.
  */
-export function objectionToOrder(
+export function reasonToRefuseRecovery(
   order: RecoveryOrder,
-  { members, intent, self, inOtherCluster }: DecisionContext,
-): Objection | null {
-  const holders = survivorsAmong(members);
-  if (holders.some((holder) => hasTermAfterOrder(holder, order)))
-    return { kind: "goesOn", why: VOID_ORDER_REASON };
+  { members, intent, self, membersInOtherCluster }: DecisionContext,
+): RecoveryRefusal | null {
+  const replicas = rankedForceCandidates(members);
+  if (replicas.some((holder) => hasElectedLeaderSinceOrder(holder, order)))
+    return { kind: "goesOn", why: OBSOLETE_RECOVERY_ORDER_TEXT };
   if (hasOrCanElectLeader(members))
     return { kind: "goesOn", why: "the cluster has a leader, or a majority of its voters is running" };
-  if (order.kind === "force" && inOtherCluster.length > 0)
+  if (order.kind === "force" && membersInOtherCluster.length > 0)
     return { kind: "betterData", why: "it would make a second cluster" };
-  const lost = order.kind === "force" ? order.lost : inOtherCluster.map(({ name }) => name);
-  const unknown = namesWithUnknownFiles(members.filter((member) => member !== self)).filter(
+  const lost = order.kind === "force" ? order.lostMembers : membersInOtherCluster.map(({ name }) => name);
+  const unknown = namesWithUnknownDiskState(members.filter((member) => member !== self)).filter(
     (name) => !lost.includes(name),
   );
   if (unknown.length > 0)
@@ -43,12 +43,12 @@ export function objectionToOrder(
       why: `silence does not prove that the files of ${unknown.join(", ")} are lost`,
     };
   if (order.kind !== "force") {
-    const usable = holders.find(({ needsForce }) => !needsForce);
+    const usable = replicas.find(({ needsForce }) => !needsForce);
     if (intent.platform === null || usable === undefined) return null;
     return { kind: "betterData", why: `${usable.name} still has files of the cluster` };
   }
-  const [best] = holders;
-  const survivor = holders.find(({ name }) => name === order.survivor);
+  const [best] = replicas;
+  const survivor = replicas.find(({ name }) => name === order.survivor);
   if (survivor === undefined || best === undefined)
     return { kind: "betterData", why: `${order.survivor} has no files of the cluster` };
   if (!isLessComplete(survivor.last, best.last)) return null;
@@ -59,79 +59,96 @@ export function objectionToOrder(
  * Returns whether a member's log has a later term than the recovery order names. The cluster has then elected a leader
  * since, which invalidates the order.
  */
-export function hasTermAfterOrder({ last }: ReplicaState, { term }: RecoveryOrder): boolean {
+export function hasElectedLeaderSinceOrder({ last }: ReplicaState, { term }: RecoveryOrder): boolean {
   return (last.term ?? 0) > (term ?? Infinity);
 }
 
 /** Returns what to tell the operator of a cluster without a leader. */
-export function adviceFor(context: DecisionContext): Advice {
-  const { order, members, clusterId, given } = context;
-  const objection = order && objectionToOrder(order, context);
-  const advice = { clusterId, order: given, members, mayServeElsewhere: mayServeElsewhere(members) };
-  if (context.inOtherCluster.length > 0 && !hasOrCanElectLeader(members)) {
-    const remedy = { kind: "chooseCluster", others: context.inOtherCluster } as const;
-    return { ...advice, objection: objection?.why ?? context.whyInvalid, remedy };
+export function buildRecoveryAdvice(context: DecisionContext): RecoveryAdvice {
+  const { order, members, clusterId, recoveryOrderText } = context;
+  const objection = order && reasonToRefuseRecovery(order, context);
+  const advice = {
+    clusterId,
+    order: recoveryOrderText,
+    members,
+    isMajorityUnreachable: isMajorityUnreachable(members),
+  };
+  if (context.membersInOtherCluster.length > 0 && !hasOrCanElectLeader(members)) {
+    const remedy = { kind: "chooseCluster", others: context.membersInOtherCluster } as const;
+    return { ...advice, whyOrderIsIgnored: objection?.why ?? context.invalidOrderReason, remedy };
   }
   const actor = order?.kind === "force" ? members.find(({ name }) => name === order.survivor) : members[0];
   // The survivor restarts to carry out the order, so it may be unreachable for a while.
   const isRestarting =
     order?.kind === "force" &&
     actor !== undefined &&
-    hasUnknownFiles(actor) &&
+    hasUnknownDiskState(actor) &&
     context.leaderlessMs < PARTITION_GRACE_MS;
   if (
     order !== null &&
     actor !== undefined &&
-    (objection === null || isRestarting || isCarryingOutOrder(order, actor))
+    (objection === null || isRestarting || isRecoveryInProgress(order, actor))
   )
-    return { ...advice, objection: "", remedy: { kind: "awaitMember", name: actor.name } };
-  return { ...advice, objection: objection?.why ?? context.whyInvalid, remedy: remedyFor(context) };
+    return { ...advice, whyOrderIsIgnored: "", remedy: { kind: "awaitMember", name: actor.name } };
+  return {
+    ...advice,
+    whyOrderIsIgnored: objection?.why ?? context.invalidOrderReason,
+    remedy: chooseRemedy(context),
+  };
 }
 
-function mayServeElsewhere(members: readonly SurveyedMember[]): boolean {
+function isMajorityUnreachable(members: readonly SurveyedMember[]): boolean {
   const voters = votersAmong(members);
-  return voters.length > 0 && voters.filter(hasUnknownFiles).length >= majority(voters.length);
+  return voters.length > 0 && voters.filter(hasUnknownDiskState).length >= majority(voters.length);
 }
 
-function isCarryingOutOrder(order: RecoveryOrder, actor: SurveyedMember): boolean {
+function isRecoveryInProgress(order: RecoveryOrder, actor: SurveyedMember): boolean {
   return order.kind === "force" && actor.kind === "starting";
 }
 
 /** Returns what the operator should do; null if nothing is needed, or the answer depends on unreachable members. */
-function remedyFor({ clusterId, members, survey, refused, leaderlessMs }: DecisionContext): Remedy | null {
-  const wantedSize = survey.view?.wantedSize ?? Infinity;
+function chooseRemedy({
+  clusterId,
+  members,
+  survey,
+  lastInvalidatedOrder,
+  leaderlessMs,
+}: DecisionContext): Remedy | null {
+  const wantedSize = survey.platformState?.wantedSize ?? Infinity;
   if (hasOrCanElectLeader(members) || wantedSize === 0) return null;
-  const holders = replicasAmong(members);
-  const refusals = [refused, ...holders.map(({ refusedOrder }) => refusedOrder)];
+  const replicas = peersWithData(members);
+  const refusals = [lastInvalidatedOrder, ...replicas.map(({ refusedOrder }) => refusedOrder)];
   const term = Math.max(
-    ...refusals.map((text) => firstValidTerm(clusterId, text)),
-    ...holders.map((each) => each.term),
+    ...refusals.map((text) => minRecoveryOrderTerm(clusterId, text)),
+    ...replicas.map((each) => each.term),
   );
-  const [best] = survivorsAmong(members);
-  const lost = namesWithUnknownFiles(members);
+  const [best] = rankedForceCandidates(members);
+  const lost = namesWithUnknownDiskState(members);
   if (best === undefined) return lost.length > 0 ? null : { kind: "restore", clusterId, term: term || null };
   const voters = votersAmong(members);
   const size = 1 + Math.max(0, ...voters.map(({ ordinal }) => ordinal ?? 0));
   if (size > wantedSize) return { kind: "scale", size };
   // Check whether the unreachable members could be a majority behind a partition. If no peer has reported the voters,
   // as during a repair, assume so whenever any member is unreachable.
-  const mayBeCutOff = voters.length === 0 ? lost.length > 0 : mayServeElsewhere(members);
+  const mayBeCutOff = voters.length === 0 ? lost.length > 0 : isMajorityUnreachable(members);
   if (mayBeCutOff && leaderlessMs < PARTITION_GRACE_MS) return null;
-  return { kind: "force", clusterId, term, survivor: best.name, lost };
+  return { kind: "force", clusterId, term, survivor: best.name, lostMembers: lost };
 }
 
 /** Returns whether nothing is known about the files at an address. */
-export function hasUnknownFiles({ kind }: PeerState): boolean {
+export function hasUnknownDiskState({ kind }: PeerState): boolean {
   return kind === "silent" || kind === "starting" || kind === "stranger";
 }
 
-function namesWithUnknownFiles(members: readonly SurveyedMember[]): readonly string[] {
-  return members.filter(hasUnknownFiles).map(({ name }) => name);
+function namesWithUnknownDiskState(members: readonly SurveyedMember[]): readonly string[] {
+  return members.filter(hasUnknownDiskState).map(({ name }) => name);
 }
 
 /** Returns the members from which a new cluster can be forced, the best one first. */
-function survivorsAmong(members: readonly SurveyedMember[]): readonly (SurveyedMember & ReplicaState)[] {
-  return rankSurvivors(replicasAmong(members).filter(({ isBlank }) => !isBlank));
+function rankedForceCandidates(
+  members: readonly SurveyedMember[],
+): readonly (SurveyedMember & ReplicaState)[] {
+  return rankSurvivors(peersWithData(members).filter(({ isBlank }) => !isBlank));
 }
 
 /**
@@ -142,19 +159,19 @@ export function hasOrCanElectLeader(
   members: readonly SurveyedMember[],
   absent: string | null = null,
 ): boolean {
-  const present = replicasAmong(members).filter(({ name }) => name !== absent);
+  const present = peersWithData(members).filter(({ name }) => name !== absent);
   if (absent === null && present.some(({ leaderId }) => leaderId !== null)) return true;
   const voting = new Set(present.flatMap(({ id, mayVote }) => (mayVote && id !== null ? id : [])));
-  const configuration = configurationAmong(members);
+  const configuration = mostCurrentConfiguration(members);
   return configuration.length > 0 && hasMajority(votersOf(configuration), voting);
 }
 
 /** Returns the membership according to the most complete log, because an old volume may have an outdated one. */
-function configurationAmong(members: readonly SurveyedMember[]): Configuration {
-  return survivorsAmong(members).find((holder) => holder.members.length > 0)?.members ?? [];
+function mostCurrentConfiguration(members: readonly SurveyedMember[]): Configuration {
+  return rankedForceCandidates(members).find((holder) => holder.members.length > 0)?.members ?? [];
 }
 
 function votersAmong(members: readonly SurveyedMember[]): readonly SurveyedMember[] {
-  const voters = configurationAmong(members).filter(({ voter }) => voter);
+  const voters = mostCurrentConfiguration(members).filter(({ voter }) => voter);
   return members.filter(({ address }) => voters.some((voter) => voter.address === address));
 }

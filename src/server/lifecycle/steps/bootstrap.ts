@@ -19,7 +19,7 @@
  * If all servers have lost their disks, the flags create another, empty cluster. It has a new id, so that servers that
  * joined the old cluster later do not mix with it (rule P10).
  */
-import { answersOf, askAll, type Outcome } from "../../../base/ask-all.ts";
+import { successfulAnswers, askAll, type Outcome } from "../../../base/ask-all.ts";
 import { defined } from "../../../base/assert.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { formatPeers } from "../../../base/config/peers.ts";
@@ -39,7 +39,7 @@ import {
 } from "../../../engine/storage/server-storage.ts";
 import { NEW_CLUSTER_IDENTITY_FIELDS } from "../../../engine/storage/storage.ts";
 import { callMemberOnce } from "../../../net/probe.ts";
-import { logRestored, openBackup, sameStateAdvice } from "./restoring.ts";
+import { logRestored, openBackup, restorePointMismatchAdvice } from "./restoring.ts";
 import { whileHoldingPort, type NewServer, checkDisk } from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import { SUPPORTED_VERSION, reportedVersion, LONG_IDS_VERSION } from "../../../engine/kv/cluster-version.ts";
@@ -71,7 +71,7 @@ interface ExistingClusterCalls {
    * Returns whether an existing cluster has contacted this server. The server may then still accept a new cluster's id
    * from a peer, but must not generate one.
    */
-  readonly isHeld: () => boolean;
+  readonly isBootstrapPaused: () => boolean;
 }
 
 /**
@@ -103,7 +103,7 @@ export async function bootstrap(
 }
 
 /** Creates the server's files, and erases them on failure. A partial restore would fill the disk, and block the next attempt. */
-export async function createOrLeaveNothing(
+export async function createFilesOrRollBack(
   { fs, stateDirectory, id }: NewServer,
   identity: ServerIdentity,
   beginning: InitialServerState,
@@ -126,10 +126,10 @@ export async function absentMembers(
   const others = members.filter(({ id }) => id !== server.id);
   return (await askStatuses(server, others)).flatMap(({ member, answer }) => {
     const { id } = member;
-    const address = server.addresses.reached(member);
+    const address = server.addresses.dialAddress(member);
     if (answer instanceof RaftKvError)
       return { id, why: `${address} does not respond (${answer.message.replace(`${address}: `, "")})` };
-    const isOther = isUnrelated(server, members, answer);
+    const isOther = isUnrelatedServer(server, members, answer);
     const runs = `${address} already runs cluster ${answer.clusterId}`;
     if (answer.clusterId !== "")
       return isOther
@@ -141,7 +141,7 @@ export async function absentMembers(
 }
 
 /** Returns whether a server knows none of the addresses of `members`. Stale DNS may have led to it. */
-function isUnrelated({ addresses }: NewServer, members: Configuration, status: ServerStatus): boolean {
+function isUnrelatedServer({ addresses }: NewServer, members: Configuration, status: ServerStatus): boolean {
   const known = members.flatMap((member) => [member.address, addresses.advertised(member)]);
   if (status.clusterId !== "") return hasNoMemberAt(status, known);
   const listed = Array.from(status.peers.matchAll(/(?:^|,)\d+=([^,]*)/g), ([, address = ""]) => address);
@@ -153,7 +153,7 @@ function askStatuses(
   members: Configuration,
 ): Promise<readonly Outcome<Member, ServerStatus>[]> {
   return askAll(members, (member) =>
-    callMemberOnce(authenticator.dialer, addresses.reached(member), "Status", {}, STATUS_TIMEOUT_MS),
+    callMemberOnce(authenticator.dialer, addresses.dialAddress(member), "Status", {}, STATUS_TIMEOUT_MS),
   );
 }
 
@@ -169,12 +169,12 @@ class WaitingServer {
   readonly #log: Logger;
   readonly #existingClusterCalls: ExistingClusterCalls | null;
   /** The creation of the files; null until the cluster id is known. */
-  #creation: Promise<void> | null = null;
+  #fileCreation: Promise<void> | null = null;
   /** A description of each missing member, as last logged. */
   #absenceReasons: readonly string[] = [];
   #nextClusterSearchAtMs = -Infinity;
   /** When this server first saw a running cluster that lists it, while the bootstrap's coordinator (the lowest id) was absent. */
-  #listedSinceMs: number | null = null;
+  #existingClusterSeenAtMs: number | null = null;
   #advice: string = ALL_MEMBERS_NEEDED_ADVICE;
 
   constructor(
@@ -211,13 +211,15 @@ class WaitingServer {
     let logAtMs = system.clock.nowMs();
     for (;;) {
       const outcomes = await askStatuses(this.#server, polled);
-      if (this.#creation !== null) return this.#creation;
-      const missing = outcomes.filter(({ member, answer }) => !this.#isWaiting(member, answer));
-      if (isLowest || missing.length === 0) this.#listedSinceMs = null;
-      else await this.#refuseIfListed();
-      if (this.#creation !== null) return this.#creation;
-      if (isLowest && missing.length === 0 && this.#existingClusterCalls?.isHeld() !== true) {
-        const versions = answersOf(outcomes).map((status) => reportedVersion(status.supportedVersion));
+      if (this.#fileCreation !== null) return this.#fileCreation;
+      const missing = outcomes.filter(({ member, answer }) => !this.#isPeerReadyToBootstrap(member, answer));
+      if (isLowest || missing.length === 0) this.#existingClusterSeenAtMs = null;
+      else await this.#throwIfAlreadyMember();
+      if (this.#fileCreation !== null) return this.#fileCreation;
+      if (isLowest && missing.length === 0 && this.#existingClusterCalls?.isBootstrapPaused() !== true) {
+        const versions = successfulAnswers(outcomes).map((status) =>
+          reportedVersion(status.supportedVersion),
+        );
         const firstVersion = Math.min(SUPPORTED_VERSION, ...versions);
         const hasLongIds = firstVersion >= LONG_IDS_VERSION;
         return this.#createCluster(polled, {
@@ -228,7 +230,7 @@ class WaitingServer {
       }
       if (stop.aborted) throw new RaftKvError("unavailable", "stopped before the cluster was created");
       if (system.clock.nowMs() >= logAtMs) {
-        void this.#logAbsent(stop);
+        void this.#logMissingMembers(stop);
         logAtMs += LOG_INTERVAL_MS;
       }
       await pause(system.clock, POLL_MS);
@@ -239,7 +241,7 @@ class WaitingServer {
    * Rejects if a running cluster already lists this server, which then was added later or has lost its files. An
    * initial member first waits `CREATE_TIMEOUT_MS`, because the new cluster's id may still be on its way.
    */
-  async #refuseIfListed(): Promise<void> {
+  async #throwIfAlreadyMember(): Promise<void> {
     const { id, addresses } = this.#server;
     const { clock } = this.#server.system;
     if (clock.nowMs() < this.#nextClusterSearchAtMs) return;
@@ -250,9 +252,9 @@ class WaitingServer {
       answer instanceof RaftKvError || !answer.members.some(isOwn) ? [] : { member, status: answer },
     );
     this.#nextClusterSearchAtMs = clock.nowMs() + CLUSTER_SEARCH_INTERVAL_MS;
-    if (this.#creation !== null || listing.length === 0) return;
-    this.#listedSinceMs ??= clock.nowMs();
-    const isOverdue = clock.nowMs() > this.#listedSinceMs + CREATE_TIMEOUT_MS;
+    if (this.#fileCreation !== null || listing.length === 0) return;
+    this.#existingClusterSeenAtMs ??= clock.nowMs();
+    const isOverdue = clock.nowMs() > this.#existingClusterSeenAtMs + CREATE_TIMEOUT_MS;
     const found = listing.find(({ status }) => isOverdue || status.unstarted.some(isOwn));
     if (found !== undefined) throw this.#missedBootstrapError(found.status.clusterId, found.member);
   }
@@ -266,7 +268,7 @@ class WaitingServer {
     return `waits for the other members of a new cluster${absent}. ${this.#advice}`;
   }
 
-  async #logAbsent(stop: AbortSignal): Promise<void> {
+  async #logMissingMembers(stop: AbortSignal): Promise<void> {
     const absent = await absentMembers(this.#server, this.#members);
     this.#absenceReasons = absent.map(({ id, why }) => `server ${id} at ${why}`);
     const { id: own } = this.#server;
@@ -276,7 +278,7 @@ class WaitingServer {
       situation === null
         ? ALL_MEMBERS_NEEDED_ADVICE
         : `But the cluster exists. ${noFilesAdvice(situation, own)}`;
-    if (absent.length === 0 || this.#creation !== null || stop.aborted) return;
+    if (absent.length === 0 || this.#fileCreation !== null || stop.aborted) return;
     this.#log.warn(`waiting for other servers to create the cluster. ${this.#advice}`, {
       servers: absent.map(({ id }) => id),
       reasons: absent.map(({ why }) => why),
@@ -284,23 +286,23 @@ class WaitingServer {
   }
 
   /** Returns whether a member is waiting to bootstrap. Throws if the cluster is already running, or the flags differ. */
-  #isWaiting(member: Member, status: ServerStatus | RaftKvError): boolean {
-    if (status instanceof RaftKvError || isUnrelated(this.#server, this.#members, status)) return false;
+  #isPeerReadyToBootstrap(member: Member, status: ServerStatus | RaftKvError): boolean {
+    if (status instanceof RaftKvError || isUnrelatedServer(this.#server, this.#members, status)) return false;
     // That peer is not ready to bootstrap: it is still looking for a running cluster.
     if (status.waitingAt !== undefined) return false;
     const { id, clusterId, peers } = status;
     if (clusterId !== "") throw this.#missedBootstrapError(clusterId, member);
-    const flags = this.#cluster.sharedFlags;
+    const flags = this.#cluster.matchingFlagsText;
     if (peers === this.#bootstrapSettings) return id === member.id;
-    throw this.#refusal(
-      `server ${id} was started with other ${flags}: ${peers}${sameStateAdvice(this.#backup, peers)}`,
+    throw this.#bootstrapError(
+      `server ${id} was started with other ${flags}: ${peers}${restorePointMismatchAdvice(this.#backup, peers)}`,
     );
   }
 
   #missedBootstrapError(clusterId: string, running: Member): NoFilesError {
     const { id, addresses } = this.#server;
     return new NoFilesError(
-      `server ${id} cannot bootstrap: cluster ${clusterId} is running at ${addresses.reached(running)}, but this server has no files`,
+      `server ${id} cannot bootstrap: cluster ${clusterId} is running at ${addresses.dialAddress(running)}, but this server has no files`,
     );
   }
 
@@ -318,7 +320,11 @@ class WaitingServer {
    */
   async #sendClusterId(member: Member, ids: NewClusterIds): Promise<void> {
     const { addresses, authenticator, system } = this.#server;
-    const client = new RpcClient("KeyValueStore", addresses.reached(member), authenticator.asServer);
+    const client = new RpcClient(
+      "KeyValueStore",
+      addresses.dialAddress(member),
+      authenticator.privilegedDialer,
+    );
     const deadlineMs = system.clock.nowMs() + CREATE_TIMEOUT_MS;
     try {
       for (;;) {
@@ -352,10 +358,10 @@ class WaitingServer {
       ...(this.#yieldsToExistingCluster ? { yieldsToClaims: true } : {}),
     };
     const beginning = this.#backup === null ? {} : restoredInitialState(this.#backup, identity);
-    this.#creation = fetchSecret(this.#server, addresses.reached(lowest)).then(() =>
-      createOrLeaveNothing(this.#server, identity, beginning),
+    this.#fileCreation = fetchSecret(this.#server, addresses.dialAddress(lowest)).then(() =>
+      createFilesOrRollBack(this.#server, identity, beginning),
     );
-    return this.#creation;
+    return this.#fileCreation;
   }
 
   handlers(): Partial<Handlers<"KeyValueStore">> {
@@ -367,15 +373,15 @@ class WaitingServer {
         id,
         role: "waiting",
         peers: this.#bootstrapSettings,
-        ...(this.#existingClusterCalls?.isHeld() === true && {
+        ...(this.#existingClusterCalls?.isBootstrapPaused() === true && {
           waitingAt: memberOf(this.#members, id)?.address ?? "",
         }),
         pid: process.pid,
         supportedVersion: SUPPORTED_VERSION,
       }),
       Bootstrap: async ({ peers, ...ids }) => {
-        if (this.#creation !== null || peers !== this.#bootstrapSettings) {
-          throw this.#refusal("it has received an id already, or was started with other --peers");
+        if (this.#fileCreation !== null || peers !== this.#bootstrapSettings) {
+          throw this.#bootstrapError("it has received an id already, or was started with other --peers");
         }
         await this.#create(ids);
         return { success: true };
@@ -383,7 +389,7 @@ class WaitingServer {
     };
   }
 
-  #refusal(why: string): RaftKvError {
+  #bootstrapError(why: string): RaftKvError {
     return new RaftKvError("failedPrecondition", `server ${this.#server.id} cannot bootstrap: ${why}`);
   }
 }

@@ -11,7 +11,7 @@ import { needsConversion } from "../../../etcd-files/conversion-files.ts";
 import { convertedMembers, type ConvertedMembers } from "../../../etcd-files/converted-cluster.ts";
 import { inspectEtcdDirectory, type EtcdDirectory } from "../../../etcd-files/data-directory.ts";
 import { ETCD_MEMBER_DIRECTORY, readDataFilesId } from "../../../etcd-files/member-directory.ts";
-import { logFilesIn } from "../../../etcd-files/wal.ts";
+import { listWalFiles } from "../../../etcd-files/wal.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { isLocked, requirePeerAuthentication } from "./conversion.ts";
 import { systemClock } from "../../system.ts";
@@ -27,7 +27,7 @@ export interface CheckedDirectory {
   /** The value of --wal-dir; null for the default. */
   readonly logDirectory: string | null;
   /** Whether --force-new-cluster is set. */
-  readonly isAlone: boolean;
+  readonly forcesNewCluster: boolean;
   /** Whether the flags make members authenticate to each other, with certificates or a shared secret. */
   readonly provesMembers?: boolean;
 }
@@ -67,7 +67,7 @@ class ConversionCheck {
   }
 
   async run(): Promise<ConversionPlan> {
-    const { isAlone } = this.#directory;
+    const { forcesNewCluster } = this.#directory;
     await this.#checkDirectory().catch((error: unknown) =>
       this.#findings.refusals.push(describeError(error)),
     );
@@ -75,7 +75,7 @@ class ConversionCheck {
       if (etcd.hasV2Keys) this.#findings.warnings.push("keys of etcd's API v2 would not be converted");
       if (etcd.isFenced)
         this.#findings.warnings.push("etcd is fenced; RaftKV would drop the fence, and accept writes");
-      return { cluster: convertedMembers(etcd, isAlone), isAuthEnabled: etcd.isAuthEnabled };
+      return { cluster: convertedMembers(etcd, forcesNewCluster), isAuthEnabled: etcd.isAuthEnabled };
     });
     if (found === null) return { cluster: null, data: null, isIncomplete: this.#isIncomplete };
     try {
@@ -88,7 +88,7 @@ class ConversionCheck {
     // does not record entries that changed nothing, so it would still lag after a stop.
     const isRunning = await isLocked(this.#databasePath);
     await this.#read("whether the database has every write of the log", async (etcd) => {
-      if (!(isRunning && etcd.recordsEveryEntry)) etcd.requireWholeLog();
+      if (!(isRunning && etcd.hasExactConsistentIndex)) etcd.requireWalFullyApplied();
     });
     const data = await this.#read("the keys", async (etcd) => {
       const { store } = await etcd.readState(() => {});
@@ -150,7 +150,7 @@ class ConversionCheck {
   }
 
   async #modificationTimes(): Promise<string> {
-    const logFiles = await logFilesIn(this.#directory.fs, this.#logDirectory).catch(() => []);
+    const logFiles = await listWalFiles(this.#directory.fs, this.#logDirectory).catch(() => []);
     const found = await Promise.all(
       [this.#databasePath, ...logFiles].map((path) => stat(path).catch(() => null)),
     );

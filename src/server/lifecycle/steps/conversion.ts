@@ -24,7 +24,7 @@ import { isLocalAddress } from "../../../base/config/peers.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { reportLongWork } from "../../../base/long-work.ts";
 import { createLogger, type Logger } from "../../../base/observability/logger.ts";
-import { authItems } from "../../../engine/kv/auth/auth-sections.ts";
+import { authSectionItems } from "../../../engine/kv/auth/auth-sections.ts";
 import type { AuthState } from "../../../engine/kv/auth/auth-state.ts";
 import { pause } from "../../../base/clock.ts";
 import type { Member } from "../../../engine/raft/entry.ts";
@@ -32,7 +32,7 @@ import { replaceEtcdFiles } from "../../../etcd-files/conversion-files.ts";
 import {
   convertedInitialState,
   convertedCluster,
-  FIRST_POSITION,
+  CONVERTED_LOG_POSITION,
   type ConvertedCluster,
 } from "../../../etcd-files/converted-cluster.ts";
 import { notConvertedError, type EtcdDirectory } from "../../../etcd-files/data-directory.ts";
@@ -42,8 +42,8 @@ import { acceptsOnlyCertificates } from "../../../net/tls.ts";
 import type { ServerStatus } from "../../../net/wire/wire.ts";
 import { hasNoMemberAt } from "../../../net/target-cluster.ts";
 import { decodeUsers, fetchUsers } from "./first-users.ts";
-import { loggedProgress } from "./import-progress.ts";
-import { whileHoldingPort, usesLongIds, type NewServer } from "./new-server.ts";
+import { createImportProgressLogger } from "./import-progress.ts";
+import { whileHoldingPort, usesEtcdStyleMemberIds, type NewServer } from "./new-server.ts";
 import { rejoin } from "./rejoin.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import { systemClock } from "../../system.ts";
@@ -55,7 +55,7 @@ import type { Conversion } from "../../options.ts";
 const STATUS_TIMEOUT_MS = 1000;
 const POLL_MS = 50;
 /** How long a member keeps answering after it has compared the voters' data, so that they can reach the same result. */
-const LINGER_MS = 300;
+const KEEP_ANSWERING_PEERS_MS = 300;
 const LOG_INTERVAL_MS = 5000;
 
 /**
@@ -70,7 +70,7 @@ export async function convert(server: NewServer, conversion: Conversion, stop: A
   log.info("converting the files of etcd", { directory: etcd.path, member: etcd.memberId });
   const setAside = await new ConvertingServer(server, conversion, log, stop).run();
   log.info("converted the files of etcd", { setAside });
-  server.journal?.keep({ kind: "converted", text: "converted the files of etcd" });
+  server.journal?.storeLocally({ kind: "converted", text: "converted the files of etcd" });
   if (etcd.isFenced) log.info("dropped the fence of etcd, which stays in its files", { setAside });
   if (etcd.hasV2Keys)
     log.warn("keys of etcd's API v2 were not converted: RaftKV does not serve that API", { setAside });
@@ -103,7 +103,7 @@ class ConvertingServer {
     const { clusterId } = identity;
     return replaceEtcdFiles(server.fs, etcd, async () => {
       if (this.#isVoter()) return rejoin(server, { clusterId, members: this.#voters });
-      await fetchUsers(server, clusterId, server.addresses.reached(this.#firstVoter()));
+      await fetchUsers(server, clusterId, server.addresses.dialAddress(this.#firstVoter()));
       await createServerStorage(server.fs, server.stateDirectory, identity);
     });
   }
@@ -115,7 +115,7 @@ class ConvertingServer {
   async #convertOwnData(): Promise<string | null> {
     const { fs, stateDirectory, id, secretPath } = this.#server;
     const { etcd, members } = this.#conversion;
-    const state = await etcd.readState(loggedProgress(this.#log));
+    const state = await etcd.readState(createImportProgressLogger(this.#log));
     const cluster = convertedCluster(etcd, this.#conversion, state, reportLongWork);
     const hasSecret = this.#server.authenticator.secret.isGiven === true;
     if (cluster.state.auth.isEnabled && !hasSecret && !acceptsOnlyCertificates(this.#server))
@@ -129,25 +129,26 @@ class ConvertingServer {
     );
     let auth: AuthState | null = cluster.state.auth;
     let isLate = false;
-    await this.#askVoters(
+    await this.#pollVotersUntil(
       "run RaftKV; until then, etcd still starts on its files",
       async (status, member) => {
-        this.#keepsEtcdIds &&= usesLongIds(status);
-        isLate ||= status.commitIndex > FIRST_POSITION.index;
+        this.#keepsEtcdIds &&= usesEtcdStyleMemberIds(status);
+        isLate ||= status.commitIndex > CONVERTED_LOG_POSITION.index;
         if (member !== this.#firstVoter()) return true;
-        const address = this.#server.addresses.reached(member);
+        const address = this.#server.addresses.dialAddress(member);
         await fetchSecret(this.#server, address);
         if (hasPasswords)
-          auth = status.clusterId === "" ? await usersAt(this.#server.authenticator, address) : null;
+          auth =
+            status.clusterId === "" ? await fetchUsersFromPeer(this.#server.authenticator, address) : null;
         return true;
       },
-    ).finally(() => pause(systemClock, members.length > 1 ? LINGER_MS : 0));
+    ).finally(() => pause(systemClock, members.length > 1 ? KEEP_ANSWERING_PEERS_MS : 0));
     if (auth === null || (isLate && this.#isVoter())) return null;
     if (isFirst && hasPasswords) {
-      await this.#askVoters("have converted their files", async ({ clusterId, commitIndex }) => {
+      await this.#pollVotersUntil("have converted their files", async ({ clusterId, commitIndex }) => {
         // Stop waiting once the cluster has committed entries: the remaining voters must rejoin, which needs this
         // server to run.
-        if (commitIndex > FIRST_POSITION.index) return "all";
+        if (commitIndex > CONVERTED_LOG_POSITION.index) return "all";
         return clusterId !== "";
       });
     }
@@ -161,7 +162,7 @@ class ConvertingServer {
    * Polls the status of each other voter until `isDone` accepts it. Rejects if a voter has different members or data
    * than this server.
    */
-  async #askVoters(
+  async #pollVotersUntil(
     what: string,
     isDone: (status: ServerStatus, member: Member) => Promise<boolean | "all">,
   ): Promise<void> {
@@ -171,11 +172,11 @@ class ConvertingServer {
     /** The members at whose address a different server has answered, perhaps through stale DNS, with the reason to log. */
     const mistaken = new Map<Member, string>();
     const ask = async (member: Member): Promise<void> => {
-      const address = addresses.reached(member);
+      const address = addresses.dialAddress(member);
       const status = await askStatus(this.#server.authenticator.dialer, address, STATUS_TIMEOUT_MS);
       mistaken.delete(member);
       if (status instanceof RaftKvError) return;
-      const difference = differenceOf(status, defined(this.#cluster, "the files were read"));
+      const difference = describeDataMismatch(status, defined(this.#cluster, "the files were read"));
       if (difference !== null && status.clusterId !== "" && hasNoMemberAt(status, [...known, address]))
         return void mistaken.set(member, `${address} ${difference}`);
       if (difference !== null)
@@ -225,7 +226,7 @@ class ConvertingServer {
         const mayKnow =
           this.#server.authenticator.isFromServer(call) ||
           !(auth.isEnabled || acceptsOnlyCertificates(this.#server));
-        return { secretPath, users: mayKnow ? JSON.stringify(authItems(auth)) : "" };
+        return { secretPath, users: mayKnow ? JSON.stringify(authSectionItems(auth)) : "" };
       },
     };
   }
@@ -244,13 +245,13 @@ class ConvertingServer {
   }
 }
 
-async function usersAt(authenticator: Authenticator, address: string): Promise<AuthState> {
+async function fetchUsersFromPeer(authenticator: Authenticator, address: string): Promise<AuthState> {
   const { users } = await checkPeer(authenticator, address);
   if (users !== "") return decodeUsers(users, address);
   throw new RaftKvError("failedPrecondition", `${address} does not recognise this server: ${PEER_AUTH_HINT}`);
 }
 
-function differenceOf(status: ServerStatus, { origin, identity }: ConvertedCluster): string | null {
+function describeDataMismatch(status: ServerStatus, { origin, identity }: ConvertedCluster): string | null {
   if (status.clusterId !== "" && status.clusterId !== identity.clusterId)
     return `runs a cluster that did not begin with this member's data (${origin})`;
   if (status.clusterId === "" && status.peers !== origin)

@@ -10,24 +10,24 @@ import { readFileHandler } from "../../../api/peer/member-files.ts";
 import { NO_USERS } from "../../../auth/guard.ts";
 import { pause } from "../../../base/clock.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
-import { hardStateAfterLostEnd, hardStateAfterLostVotes } from "../../../engine/raft/hard-state.ts";
-import { endsBefore } from "../../../engine/raft/snapshot-position.ts";
+import { hardStateAfterLostLogTail, hardStateAfterLostVotes } from "../../../engine/raft/hard-state.ts";
+import { isLessUpToDate } from "../../../engine/raft/snapshot-position.ts";
 import type { RecoveryCandidate } from "../../../engine/storage/copies/recovery-candidate.ts";
 import {
   adoptCandidate,
   findCandidateInCopy,
-  findCopy,
+  detectCopiedFiles,
   type CopiedFiles,
 } from "../../../engine/storage/copies/copied-files.ts";
 import { findDamage } from "../../../engine/storage/rebuild/damage.ts";
 import { readRecoverableState } from "../../../engine/storage/rebuild/recoverable-state.ts";
-import { setLostEndAside } from "../../../engine/storage/rebuild/set-aside.ts";
+import { recordLostLogTail } from "../../../engine/storage/rebuild/set-aside.ts";
 import { readSyncedEnd } from "../../../engine/storage/recovery/log-recovery.ts";
 import type { ServerFiles } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import type { MemberProcess } from "../../options.ts";
 import { whileHoldingPort, type NewServer } from "./new-server.ts";
-import { mayNeedLogin } from "./saved-users.ts";
+import { mayHaveAuthEnabled } from "./saved-users.ts";
 import { type TermPoll, pollTerms } from "./term-poll.ts";
 
 /**
@@ -50,17 +50,20 @@ interface CopiedServer extends NewServer {
 /** Prepares copied files for a start, and leaves original files alone. Resolves to whether they are a copy without damage. */
 export async function startFromCopy(server: CopiedServer): Promise<boolean> {
   const { fs, files, id, process } = server;
-  const copy = await findCopy(fs, files);
+  const copy = await detectCopiedFiles(fs, files);
   if (copy === null) return false;
   const lock = await takeLock(fs, files, id);
   try {
-    const isLive = copy.kind === "copy" && !copy.wasStopped;
+    const isLive = copy.kind === "copy" && !copy.wasStoppedCleanly;
     const isReady = !isLive && (await findDamage(fs, files, id)) === null;
-    const candidate = isReady ? null : await findStartableCandidate(server, copy);
-    const fields = { ...(candidate && { lastLogIndex: candidate.last.index }), syncedIndex: copy.mark.index };
+    const candidate = isReady ? null : await findUsableStateInCopy(server, copy);
+    const fields = {
+      ...(candidate && { lastLogIndex: candidate.last.index }),
+      syncedIndex: copy.endMark.index,
+    };
     if (copy.kind === "copy" || candidate !== null) process.log.warn(COPY_WARNING, fields, "startedFromCopy");
     if (candidate === null) return false;
-    if (endsBefore(candidate.last, copy.mark)) process.log.warn(SHORT_LOG_WARNING, fields);
+    if (isLessUpToDate(candidate.last, copy.endMark)) process.log.warn(SHORT_LOG_WARNING, fields);
     await awaitVoters(server, candidate, copy);
     return true;
   } finally {
@@ -69,24 +72,24 @@ export async function startFromCopy(server: CopiedServer): Promise<boolean> {
 }
 
 /** Resolves to the consistent checkpoint and log in copied files that the member has not adopted yet; null if there are none. */
-export async function pendingCopy(server: CopiedServer): Promise<RecoveryCandidate | null> {
-  const copy = await findCopy(server.fs, server.files);
-  return copy && findStartableCandidate(server, copy);
+export async function findUnadoptedCopy(server: CopiedServer): Promise<RecoveryCandidate | null> {
+  const copy = await detectCopiedFiles(server.fs, server.files);
+  return copy && findUsableStateInCopy(server, copy);
 }
 
 /**
  * Finds a consistent checkpoint and log in copied files. Resolves to null if a truncated log file has lost synced
  * entries, which only --force-new-cluster accepts.
  */
-async function findStartableCandidate(
+async function findUsableStateInCopy(
   { fs, files }: CopiedServer,
   copy: CopiedFiles,
 ): Promise<RecoveryCandidate | null> {
   const candidate = await findCandidateInCopy(fs, files, copy);
   // Skip the truncation check for files of older releases, which record no `origin`. The check relies on the size of
   // log files, and their padding in those releases is unknown.
-  if (copy.mark.origin === undefined) return candidate;
-  return candidate?.isTruncated && endsBefore(candidate.last, copy.mark) ? null : candidate;
+  if (copy.endMark.origin === undefined) return candidate;
+  return candidate?.isTruncated && isLessUpToDate(candidate.last, copy.endMark) ? null : candidate;
 }
 
 /**
@@ -96,15 +99,18 @@ async function findStartableCandidate(
 export async function adoptCopy(
   { fs, files, id }: CopiedServer,
   candidate: RecoveryCandidate,
-  { bound, highestTerm }: TermPoll,
+  { highestLogPosition, highestTerm }: TermPoll,
 ): Promise<boolean> {
   const { state, last, configuration } = candidate;
   // A member that has not learned its cluster yet knows no voter to ask.
-  if (bound === null || configuration.length === 0) return false;
+  if (highestLogPosition === null || configuration.length === 0) return false;
   const voted = hardStateAfterLostVotes(state.hardState, Math.max(highestTerm, last.term), id);
-  const hardState = endsBefore(last, bound) ? hardStateAfterLostEnd(voted, bound) : voted;
+  const hardState = isLessUpToDate(last, highestLogPosition)
+    ? hardStateAfterLostLogTail(voted, highestLogPosition)
+    : voted;
   const synced = await readSyncedEnd(fs, files.directory, state);
-  if ((synced?.index ?? 0) > Math.max(last.index, bound.index)) await setLostEndAside(fs, files);
+  if ((synced?.index ?? 0) > Math.max(last.index, highestLogPosition.index))
+    await recordLostLogTail(fs, files);
   await adoptCandidate(fs, files, candidate, hardState);
   return true;
 }
@@ -123,17 +129,21 @@ async function awaitVoters(
       const poll = await pollTerms(server, clusterId, configuration);
       // Answers from a mere majority suffice only if the files are certainly a copy. If only their attributes have
       // changed, they may be a damaged original, and all voters must answer.
-      const majorityBound = copy.kind === "copy" ? poll.majorityBound : null;
-      const isEnough = !poll.hasLeader && majorityBound !== null && !endsBefore(majorityBound, copy.mark);
-      if (await adoptCopy(server, candidate, isEnough ? { ...poll, bound: majorityBound } : poll)) return;
+      const majorityBound = copy.kind === "copy" ? poll.highestPositionInMajority : null;
+      const isEnough =
+        !poll.hasLeader && majorityBound !== null && !isLessUpToDate(majorityBound, copy.endMark);
+      if (
+        await adoptCopy(server, candidate, isEnough ? { ...poll, highestLogPosition: majorityBound } : poll)
+      )
+        return;
       if (poll.hasLeader || clock.nowMs() > endMs || process.options.stop.aborted) return;
     }
   };
   if (votersOf(configuration).every((voter) => voter === id)) return keepAsking();
   const contacts = configuration
     .filter((member) => member.id !== id)
-    .map((member) => addresses.reached(member));
-  const isEnabled = await mayNeedLogin(server, await readRecoverableState(fs, files, id), contacts);
+    .map((member) => addresses.dialAddress(member));
+  const isEnabled = await mayHaveAuthEnabled(server, await readRecoverableState(fs, files, id), contacts);
   return whileHoldingPort(
     { ...server, authority: { ...NO_USERS, isEnabled } },
     keepAsking,

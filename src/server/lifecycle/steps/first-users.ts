@@ -4,7 +4,7 @@
  * leader would never replace.
  */
 import { RaftKvError } from "../../../base/errors.ts";
-import { authItems, AuthLoader } from "../../../engine/kv/auth/auth-sections.ts";
+import { authSectionItems, AuthLoader } from "../../../engine/kv/auth/auth-sections.ts";
 import type { AuthState } from "../../../engine/kv/auth/auth-state.ts";
 import { checkPeer, PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
@@ -13,13 +13,13 @@ import type { NewServer } from "./new-server.ts";
 
 /** Encodes the users and roles for a CheckPeer response; "" if authentication is disabled. */
 export function encodeUsers(auth: AuthState): string {
-  return auth.isEnabled ? JSON.stringify(authItems(auth)) : "";
+  return auth.isEnabled ? JSON.stringify(authSectionItems(auth)) : "";
 }
 
 /** Parses the result of `encodeUsers`. Throws a RaftKvError that names the sender's `address` if the users are invalid. */
 export function decodeUsers(text: string, address: string): AuthState {
   const loader = new AuthLoader();
-  const sections = JSON.parse(text) as ReturnType<typeof authItems>;
+  const sections = JSON.parse(text) as ReturnType<typeof authSectionItems>;
   const auth = sections.every(([name, items]) => loader.add(name, items.flat())) ? loader.finish() : null;
   if (auth === null) throw new RaftKvError("failedPrecondition", `${address} has sent invalid users`);
   return auth;

@@ -10,12 +10,12 @@ import type { MemberId } from "../../../engine/raft/entry.ts";
 import {
   type ForcedCluster,
   type FormerCluster,
-  forceServerStorage,
+  forceNewClusterOnDisk,
 } from "../../../engine/storage/recovery/forced-cluster.ts";
-import type { ForceMark } from "../facts/force-mark.ts";
-import { type StateLocation, writeMembershipMark } from "../facts/own-files.ts";
-import { type ForceNotice, type SurveyDependencies, takeSurvey } from "../facts/survey.ts";
-import { judgeForce } from "../model/force-guard.ts";
+import type { ForcedStartMarker } from "../facts/force-mark.ts";
+import { type StateLocation, writeMembershipRecord } from "../facts/own-files.ts";
+import { type ForceAnnouncement, type SurveyDependencies, surveyPeers } from "../facts/survey.ts";
+import { checkForceNewCluster } from "../model/force-guard.ts";
 import type { AutomaticIntent } from "../model/intent.ts";
 
 /** A peer that does not answer within this time counts as lost. */
@@ -41,27 +41,32 @@ interface SurvivingServer extends SurveyDependencies, StateLocation {
  * Lets the other members read `notice`, which says that this member is forcing a new cluster. They also see later
  * changes to the object.
  */
-export type ForceAnnouncer = (former: FormerCluster, notice: ForceNotice) => Promise<void>;
+export type ForceAnnouncer = (former: FormerCluster, notice: ForceAnnouncement) => Promise<void>;
 
 /**
- * Performs --force-new-cluster, and records success or refusal in `mark`. Rejects like `forceServerStorage`, and with
+ * Performs --force-new-cluster, and records success or refusal in `mark`. Rejects like `forceNewClusterOnDisk`, and with
  * RaftKvError "failedPrecondition" if the peers' answers forbid it.
  */
 export async function forceNewCluster(
   server: SurvivingServer,
-  mark: ForceMark,
+  mark: ForcedStartMarker,
   bump: number,
   clusterId: string,
   announce: ForceAnnouncer | null,
 ): Promise<void> {
   const { fs, stateDirectory, id, log } = server;
   const check = async (former: FormerCluster): Promise<void> => {
-    const objection = await findForceObjection(server, former, announce);
+    const objection = await reasonToRefuseForce(server, former, announce);
     if (objection !== null) await mark.refuse(objection);
   };
-  const forced = await forceServerStorage(fs, stateDirectory, id, { clusterId, bump, check });
+  const forced = await forceNewClusterOnDisk(fs, stateDirectory, id, { clusterId, bump, check });
   await mark.set();
-  logForced(log, forced, clusterId, "Remove --force-new-cluster, and add members with empty directories");
+  logForcedCluster(
+    log,
+    forced,
+    clusterId,
+    "Remove --force-new-cluster, and add members with empty directories",
+  );
   if (bump === 0) log.warn(REUSED_REVISIONS_WARNING);
 }
 
@@ -69,7 +74,7 @@ export async function forceNewCluster(
  * Forces a new cluster for a recovery order. On a platform, the new cluster may serve only after it is registered
  * there. Rejects with RaftKvError.
  */
-export async function forceByOrder(
+export async function forceClusterForRecovery(
   server: SurvivingServer,
   { platform, self }: AutomaticIntent,
   isCopy: boolean,
@@ -80,54 +85,54 @@ export async function forceByOrder(
   const check = async (former: FormerCluster): Promise<void> => {
     const objection = isCopy
       ? null
-      : await findForceObjection(server, former, platform === null ? announce : null);
+      : await reasonToRefuseForce(server, former, platform === null ? announce : null);
     if (objection !== null) throw new RaftKvError("unavailable", objection);
     if (platform !== null)
-      await writeMembershipMark(server, {
+      await writeMembershipRecord(server, {
         clusterId,
         id,
         standing: "pending",
         replaces: former.clusterId,
-        forcedAt: former.last,
+        forcedAt: former.lastEntry,
       });
   };
   const forcing = { clusterId, bump: ADVISED_REVISION_BUMP, check, ...(isCopy && { address: self.address }) };
-  const forced = await forceServerStorage(fs, stateDirectory, id, forcing);
-  logForced(log, forced, clusterId, "The other members join by themselves");
+  const forced = await forceNewClusterOnDisk(fs, stateDirectory, id, forcing);
+  logForcedCluster(log, forced, clusterId, "The other members join by themselves");
 }
 
 /** Surveys the peers until no concurrent forced start can still win. Resolves to why this one is refused, or to null. */
-async function findForceObjection(
+async function reasonToRefuseForce(
   server: SurvivingServer,
   former: FormerCluster,
   announce: ForceAnnouncer | null,
 ): Promise<string | null> {
   const { id } = server;
-  const { clusterId, last, others } = former;
-  const notice: ForceNotice = { id, last, state: "asking" };
+  const { clusterId, lastEntry, otherMembers } = former;
+  const notice: ForceAnnouncement = { id, last: lastEntry, state: "asking" };
   await announce?.(former, notice);
   for (; ; await pause(server.authenticator.dialer.network.clock, CONCURRENT_FORCE_POLL_MS)) {
-    const peers = await takeSurvey(server, {
-      members: others,
+    const peers = await surveyPeers(server, {
+      members: otherMembers,
       clusterId,
       ownId: id,
       timeoutMs: ANSWER_TIMEOUT_MS,
-      asks: "patiently",
+      detailLevel: "patiently",
     });
-    const verdict = judgeForce({ clusterId, id, last }, peers);
+    const verdict = checkForceNewCluster({ clusterId, id, last: lastEntry }, peers);
     if (verdict.kind === "askAgain") continue;
     notice.state = verdict.kind === "refuse" ? "refused" : "decided";
     return verdict.kind === "refuse" ? verdict.why : null;
   }
 }
 
-function logForced(log: Logger, forced: ForcedCluster, clusterId: string, nextStep: string): void {
+function logForcedCluster(log: Logger, forced: ForcedCluster, clusterId: string, nextStep: string): void {
   const { former, last, keys, revision, endedAlarms } = forced;
   log.warn(`${LOST_WRITES_WARNING} ${nextStep}`, {
-    survivor: former.own.id,
+    survivor: former.localMember.id,
     clusterId,
     formerClusterId: former.clusterId,
-    removed: former.others.map((member) => member.id),
+    removed: former.otherMembers.map((member) => member.id),
     lastLogIndex: last.index,
     keys,
     revision,
@@ -141,6 +146,6 @@ function logForced(log: Logger, forced: ForcedCluster, clusterId: string, nextSt
     log.warn("the state file was not used, because it does not fit the other files", {
       why: forced.stateDamage,
     });
-  for (const why of forced.leftOut) log.warn(SKIPPED_TXN_WARNING, { why });
+  for (const why of forced.skippedTransactions) log.warn(SKIPPED_TXN_WARNING, { why });
   if (forced.wasCatchingUp) log.warn("this server had not caught up yet, so it may lack old writes, too");
 }

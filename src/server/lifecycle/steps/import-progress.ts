@@ -6,7 +6,7 @@ import { systemClock } from "../../system.ts";
 const INTERVAL_MS = 2000;
 
 /** Logs how far the reading of etcd's data has got, if it takes long. */
-export function loggedProgress(log: Logger): ImportProgress {
+export function createImportProgressLogger(log: Logger): ImportProgress {
   let logAtMs = systemClock.nowMs() + INTERVAL_MS;
   return (step, bytes, totalBytes) => {
     reportLongWork();

@@ -90,7 +90,7 @@ async function findLeader(
   for (;;) {
     const found = await tryFindLeader(server, contacts, knownId);
     if (typeof found !== "string") return found;
-    if (stop.aborted || server.system.clock.nowMs() > giveUpAtMs) throw refusal(server.id, found);
+    if (stop.aborted || server.system.clock.nowMs() > giveUpAtMs) throw cannotJoinError(server.id, found);
     await pause(server.system.clock, RETRY_MS);
   }
 }
@@ -115,11 +115,11 @@ async function tryFindLeader(
   if (latest === undefined) return `no server of a cluster responds at ${contacts.join(", ")}: start one`;
   const { clusterId } = latest;
   const unsupported = tooOldError(reportedVersion(latest.clusterVersion));
-  if (unsupported !== null) throw refusal(id, unsupported.message);
+  if (unsupported !== null) throw cannotJoinError(id, unsupported.message);
   const leader = leaderOf(latest);
   if (leader === null) return `cluster ${clusterId} has no leader: start a majority of its servers`;
-  await fetchSecret(server, addresses.reached(leader));
-  return confirmLeader(server.authenticator, clusterId, leader.id, addresses.reached(leader));
+  await fetchSecret(server, addresses.dialAddress(leader));
+  return confirmLeader(server.authenticator, clusterId, leader.id, addresses.dialAddress(leader));
 }
 
 function leaderOf({ members, leaderId }: ServerStatus): WireMember | null {
@@ -137,7 +137,7 @@ export async function confirmLeader(
   leaderId: MemberId,
   address: string,
 ): Promise<ConfirmedLeader | string> {
-  const client = new RpcClient("KeyValueStore", address, authenticator.asServer);
+  const client = new RpcClient("KeyValueStore", address, authenticator.privilegedDialer);
   const leader = `the leader, server ${leaderId} at ${address},`;
   try {
     const { code, index: readIndex } = await client.call(
@@ -163,6 +163,6 @@ export async function confirmLeader(
   }
 }
 
-function refusal(id: MemberId, why: string): RaftKvError {
+function cannotJoinError(id: MemberId, why: string): RaftKvError {
   return new RaftKvError("failedPrecondition", `server ${id} cannot join: ${why}`);
 }

@@ -3,48 +3,59 @@
  * recovery order. A serving member can make them too.
  */
 import { RaftKvError, nullIfExpected } from "../../../base/errors.ts";
-import { saveCommand } from "../../../health/command-text.ts";
+import { offlineBackupCommand } from "../../../health/command-text.ts";
 import { replaceFile } from "../../../engine/storage/fs/durable-files.ts";
 import { LeftBehindError } from "../../../engine/storage/refusal.ts";
-import { CLAIMED_MARK, OTHER_HISTORY_MARK, serverFiles } from "../../../engine/storage/server-files.ts";
-import { type StateLocation, writeMembershipMark } from "../facts/own-files.ts";
+import {
+  LISTED_BY_OTHER_CLUSTER_FILE,
+  DIVERGED_MARKER_FILE,
+  serverFiles,
+} from "../../../engine/storage/server-files.ts";
+import { type StateLocation, writeMembershipRecord } from "../facts/own-files.ts";
 import { REFUSED_ORDER_FILE } from "../facts/read-local.ts";
-import { type Facts, type OwnFiles, filesOf, replicasAmong } from "../model/facts.ts";
+import { type Facts, type OwnFiles, requireOwnFiles, peersWithData } from "../model/facts.ts";
 import { asAutomaticIntent } from "../model/intent.ts";
 import type { Action } from "../model/step.ts";
 
-export type MarkStep = Extract<Action, { kind: "giveUp" | "fence" | "refuseOrder" }>;
+export type PersistedDecision = Extract<Action, { kind: "giveUp" | "fence" | "refuseOrder" }>;
 
 /**
  * Stores a decision in a marker file or in the platform's cluster record. For "fence", then rejects with the reason why
  * the member stops. A failed compare-and-swap of the record is not reported: the next read reveals it.
  */
-export async function saveMark(place: StateLocation, step: MarkStep, facts: Facts): Promise<void> {
-  const { fs, stateDirectory } = place;
-  const { clusterId, id } = filesOf(facts);
+export async function persistDecision(
+  location: StateLocation,
+  step: PersistedDecision,
+  facts: Facts,
+): Promise<void> {
+  const { fs, stateDirectory } = location;
+  const { clusterId, id } = requireOwnFiles(facts);
   if (step.kind === "giveUp") {
-    const contacts = replicasAmong(facts.survey?.peers ?? []).map(({ address }) => address);
-    await writeMembershipMark(place, { clusterId, id, standing: step.standing, contacts }).catch(
+    const contacts = peersWithData(facts.survey?.peers ?? []).map(({ address }) => address);
+    await writeMembershipRecord(location, { clusterId, id, standing: step.standing, contacts }).catch(
       nullIfExpected,
     );
   } else if (step.kind === "refuseOrder") {
-    const record = facts.survey?.view?.record;
+    const record = facts.survey?.platformState?.record;
     if (record)
-      await asAutomaticIntent(facts.intent).platform?.swap(record, { ...record, refused: step.text });
+      await asAutomaticIntent(facts.intent).platform?.compareAndSwapRecord(record, {
+        ...record,
+        refused: step.text,
+      });
     else await replaceFile(fs, `${stateDirectory}/${REFUSED_ORDER_FILE}`, Buffer.from(step.text));
   } else {
     const { directory } = serverFiles(stateDirectory, id);
-    const path = `${directory}/${step.why === "claimed" ? CLAIMED_MARK : OTHER_HISTORY_MARK}`;
-    const why = step.why === "claimed" ? "" : leftBehindText(step, filesOf(facts), path);
+    const path = `${directory}/${step.why === "claimed" ? LISTED_BY_OTHER_CLUSTER_FILE : DIVERGED_MARKER_FILE}`;
+    const why = step.why === "claimed" ? "" : clusterReplacedText(step, requireOwnFiles(facts), path);
     await fs
       .writeFile(path, Buffer.from(why))
       .then(() => Promise.all([fs.syncFile(path), fs.syncDirectory(directory)]))
       .catch(nullIfExpected);
-    throw why === "" ? secondClusterError(stateDirectory) : new LeftBehindError(why);
+    throw why === "" ? conflictingClusterError(stateDirectory) : new LeftBehindError(why);
   }
 }
 
-function leftBehindText(
+function clusterReplacedText(
   { why, address }: Extract<Action, { kind: "fence" }>,
   own: OwnFiles,
   mark: string,
@@ -59,10 +70,10 @@ function leftBehindText(
   );
 }
 
-export function secondClusterError(stateDirectory: string): RaftKvError {
+export function conflictingClusterError(stateDirectory: string): RaftKvError {
   return new RaftKvError(
     "failedPrecondition",
     `${stateDirectory} has a cluster of one member, but another cluster lists a member at this address. To return to that cluster, mount the ` +
-      `right volume, or move these files away: ${saveCommand(stateDirectory)} saves their writes, which that cluster lacks. To serve them, remove --auto-rejoin`,
+      `right volume, or move these files away: ${offlineBackupCommand(stateDirectory)} saves their writes, which that cluster lacks. To serve them, remove --auto-rejoin`,
   );
 }

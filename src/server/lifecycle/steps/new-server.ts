@@ -3,28 +3,28 @@ import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { connectionLog } from "../../../base/observability/connection-log.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { services, type ServiceName } from "../../../net/wire/definition.ts";
-import { AuthGuard, NO_USERS, type Authority } from "../../../auth/guard.ts";
+import { AuthGuard, NO_USERS, type UserAuthView } from "../../../auth/guard.ts";
 import type { Handlers, RpcServer } from "../../../api/rpc-server.ts";
 import type { TlsPorts } from "../../../net/tls.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
 import type { Addresses } from "../../../net/member-addresses.ts";
 import { httpService } from "../../../api/http/http-service.ts";
-import { NO_SITES } from "../../../api/http/other-sites.ts";
-import { NO_LEADER } from "../../../health/problems.ts";
+import { EMPTY_SITE_ALLOWLIST } from "../../../api/http/other-sites.ts";
+import { NO_LEADER_PROBLEM } from "../../../health/problems.ts";
 import { gauge } from "../../../base/observability/metrics.ts";
-import type { ClientPort, Listening, ServerOptions } from "../../options.ts";
+import type { ClientPort, PeerListenOptions, ServerOptions } from "../../options.ts";
 import { LONG_IDS_VERSION, reportedVersion } from "../../../engine/kv/cluster-version.ts";
 import { OpenPorts, type ListeningPort } from "../../open-ports.ts";
 import type { HttpHandler } from "../../../net/grpc/http1/http1.ts";
 import type { System } from "../../system.ts";
-import { clientPortGuard, guardRules, type PortPolicy } from "../../port-guard.ts";
+import { clientPortGuard, portAccessRules, type PortPolicy } from "../../port-guard.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
 import { serverFiles } from "../../../engine/storage/server-files.ts";
-import { pathsWhere } from "../../../net/methods.ts";
+import { methodPathsWhere } from "../../../net/methods.ts";
 import type { Journal } from "../../../api/journal/journal.ts";
-import { STARTING_REASON } from "../../../leader-proxy/server-clients.ts";
+import { MEMBER_STARTING_ERROR_REASON } from "../../../leader-proxy/server-clients.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 
@@ -46,13 +46,13 @@ export interface NewServer extends TlsPorts {
   readonly hosts: readonly string[];
   readonly port: number;
   /** Additional peer ports, with another number or scheme. */
-  readonly further?: NonNullable<Listening["further"]>;
+  readonly further?: NonNullable<PeerListenOptions["further"]>;
   /** The process's open ports. If absent, the ports are closed once the files exist. */
   readonly openPorts?: OpenPorts;
   /** The process's event journal. If absent, no events are recorded. */
-  readonly journal?: Pick<Journal, "keep" | "events">;
+  readonly journal?: Pick<Journal, "storeLocally" | "events">;
   /** The users against which calls are authorized until the files exist. If absent, authentication is disabled. */
-  readonly authority?: Authority;
+  readonly authority?: UserAuthView;
   /** Settings for the calls that are answered before the files exist. */
   readonly options?: PortPolicy &
     Pick<ServerOptions, "clientPorts" | "sites" | "version" | "intent" | "requestLimits" | "servesJson">;
@@ -74,7 +74,7 @@ export async function whileHoldingPort<T>(
   const ports = newServer.openPorts ?? new OpenPorts(newServer.system);
   await using cleanUp = new AsyncDisposableStack();
   if (ports !== newServer.openPorts) cleanUp.defer(() => ports.close());
-  await serveWaiting(newServer, ports, handlers, whyWaiting);
+  await serveStartupHandlers(newServer, ports, handlers, whyWaiting);
   let afterwards = "is starting";
   try {
     return await create();
@@ -82,7 +82,7 @@ export async function whileHoldingPort<T>(
     afterwards = `has no usable files yet: ${describeError(error)}`;
     throw error;
   } finally {
-    await serveWaiting(newServer, ports, {}, () => afterwards);
+    await serveStartupHandlers(newServer, ports, {}, () => afterwards);
   }
 }
 
@@ -90,7 +90,7 @@ export async function whileHoldingPort<T>(
  * Opens the ports if necessary, and serves only `handlers` and health checks on them, until the next stage of the start
  * replaces them.
  */
-export async function serveWaiting(
+export async function serveStartupHandlers(
   newServer: NewServer,
   ports: OpenPorts,
   handlers: PeerHandlers,
@@ -103,9 +103,9 @@ export async function serveWaiting(
   const refusals = (service: ServiceName) =>
     Object.fromEntries(Object.keys(services[service]).map((name) => [name, refuse]));
   const log = system.createLogger("server", String(id));
-  const retriedPaths = [...pathsWhere(({ isNative, service }) => !isNative || service === "Standby")];
+  const retriedPaths = [...methodPathsWhere(({ isNative, service }) => !isNative || service === "Standby")];
   const guard = new AuthGuard({
-    ...guardRules(newServer, options ?? { isOpen: false, trustsClients: false }),
+    ...portAccessRules(newServer, options ?? { isOpen: false, trustsClients: false }),
     authenticator,
     authority: () => newServer.authority ?? NO_USERS,
     onRefused: connectionLog(log, "call refused", null),
@@ -114,7 +114,7 @@ export async function serveWaiting(
     const server: RpcServer = open.newServer({
       tls: at.tls,
       ...(options && { maxRequestBytes: options.requestLimits.maxBytes }),
-      http: waitingHttp(newServer, at, () => server),
+      http: startupHttpHandler(newServer, at, () => server),
       onRefused: connectionLog(log, "connection refused"),
       onDropped: connectionLog(log, "connection closed"),
       guard: clientPortGuard(guard, at),
@@ -134,7 +134,8 @@ export async function serveWaiting(
     server.add("KeyValueStore", {
       ...refusals("KeyValueStore"),
       Claim: async () => ({}),
-      Status: () => Promise.reject(new GrpcError(STATUS.unavailable, whyWaiting(), [], STARTING_REASON)),
+      Status: () =>
+        Promise.reject(new GrpcError(STATUS.unavailable, whyWaiting(), [], MEMBER_STARTING_ERROR_REASON)),
       ...handlers,
     } as Handlers<"KeyValueStore">);
     await open.serve(server, { hosts, port }, "waiting");
@@ -149,14 +150,14 @@ export async function serveWaiting(
  * Returns the HTTP handler of a member that has no files yet. Where the JSON API is disabled, only Status is accepted,
  * because other JSON calls would be queued and then served after the start.
  */
-function waitingHttp({ options }: NewServer, at: ClientPort, server: () => RpcServer): HttpHandler {
+function startupHttpHandler({ options }: NewServer, at: ClientPort, server: () => RpcServer): HttpHandler {
   const serviceWith = (servesJson: boolean): HttpHandler =>
     httpService({
       version: options?.version ?? "",
       hosts: at.hosts,
       isEncrypted: at.tls?.allowsPlain === false,
-      sites: (at.serves !== "metrics" ? options?.sites : null) ?? NO_SITES,
-      problems: () => [NO_LEADER],
+      sites: (at.serves !== "metrics" ? options?.sites : null) ?? EMPTY_SITE_ALLOWLIST,
+      problems: () => [NO_LEADER_PROBLEM],
       isBehind: () => true,
       metrics: () => [gauge("etcd_server_has_leader", "Whether this server knows a leader.", false)],
       serve: (connection) => server().serve(connection),
@@ -183,7 +184,7 @@ export async function checkDisk({ fs, stateDirectory, id }: NewServer): Promise<
  * Returns whether a server uses 64-bit, etcd-style member ids, or will support them once it is created. If an initial
  * member runs an older release, all use the server id plus one, so that their answers agree.
  */
-export function usesLongIds({ clusterId, longIds, supportedVersion }: ServerStatus): boolean {
+export function usesEtcdStyleMemberIds({ clusterId, longIds, supportedVersion }: ServerStatus): boolean {
   return clusterId === "" ? reportedVersion(supportedVersion) >= LONG_IDS_VERSION : Boolean(longIds);
 }
 

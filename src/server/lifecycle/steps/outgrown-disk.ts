@@ -1,10 +1,10 @@
 /** Decides when a follower gives up its files, because the leader's snapshot does not fit beside them (rule I9). starting-over.ts does it. */
-import { nextPoll, type Clock } from "../../../base/clock.ts";
-import { bytesToInstall } from "../../../engine/node/maintenance/disk-policy.ts";
+import { waitForNextPoll, type Clock } from "../../../base/clock.ts";
+import { diskBytesNeededForSnapshot } from "../../../engine/node/maintenance/disk-policy.ts";
 import type { DiskSpace } from "../../../engine/node/maintenance/disk-space.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import type { ServerStatus } from "../../../net/wire/wire.ts";
-import { MIN_VOTERS } from "../../../health/advice.ts";
+import { MIN_VOTERS_FOR_REJOIN } from "../../../health/advice.ts";
 
 const POLL_MS = 1000;
 /**
@@ -36,18 +36,18 @@ export type OtherVoter = Pick<
 export interface FullDiskFollower {
   readonly clock: Clock;
   readonly diskSpace: Pick<DiskSpace, "isFull" | "hasRefusedSnapshot">;
-  readonly hasBegunEmpty: boolean;
+  readonly startedWithoutData: boolean;
   readonly appliedIndex: () => number;
   readonly voterCount: () => number;
   readonly freeBytes: () => Promise<number>;
   /** Resolves to the free space plus the size of the member's files. */
-  readonly emptyDiskBytes: () => Promise<number>;
+  readonly freeBytesAfterDiscard: () => Promise<number>;
   /** Resolves to the status of each other voter, with null for those that do not respond. */
   readonly askOtherVoters: () => Promise<readonly (OtherVoter | null)[]>;
   /** Resolves to whether every value of the leader's checkpoint was read, and is intact. */
-  readonly isLeaderIntact: () => Promise<boolean>;
+  readonly verifyLeaderCheckpoint: () => Promise<boolean>;
   /** Called with each new reason why the member must keep its files, although the snapshot does not fit beside them. */
-  readonly onObstacle: (reason: string) => void;
+  readonly onDiscardBlocked: (reason: string) => void;
 }
 
 /**
@@ -59,10 +59,10 @@ export async function waitUntilSnapshotCannotFit(
   stop: AbortSignal,
 ): Promise<boolean> {
   const { clock, diskSpace } = follower;
-  const notBeforeMs = clock.nowMs() + (follower.hasBegunEmpty ? MIN_DISCARD_INTERVAL_MS : 0);
+  const notBeforeMs = clock.nowMs() + (follower.startedWithoutData ? MIN_DISCARD_INTERVAL_MS : 0);
   let stuck: { readonly index: number; readonly sinceMs: number } | null = null;
   let reason = "";
-  for (; !stop.aborted; await nextPoll(clock, POLL_MS)) {
+  for (; !stop.aborted; await waitForNextPoll(clock, POLL_MS)) {
     const index = follower.appliedIndex();
     if (!diskSpace.isFull && !diskSpace.hasRefusedSnapshot) continue;
     if (stuck === null || stuck.index !== index) stuck = { index, sinceMs: clock.nowMs() };
@@ -72,17 +72,17 @@ export async function waitUntilSnapshotCannotFit(
     // it may never try to send the snapshot.
     const { snapshotIndex = 0, snapshotBytes } = others.find((other) => other?.role === "leader") ?? {};
     if (snapshotBytes === undefined || snapshotIndex <= follower.appliedIndex()) continue;
-    const neededBytes = bytesToInstall(snapshotBytes);
+    const neededBytes = diskBytesNeededForSnapshot(snapshotBytes);
     if (neededBytes <= (await follower.freeBytes())) continue;
     let obstacle: string | null;
-    if (neededBytes > (await follower.emptyDiskBytes()))
+    if (neededBytes > (await follower.freeBytesAfterDiscard()))
       obstacle = "the data would not fit without them either: enlarge the disk, or delete keys and compact";
     else if (clock.nowMs() < notBeforeMs) obstacle = "it began empty less than 10 minutes ago";
     else obstacle = reasonToKeepFiles(others, follower.voterCount(), snapshotIndex);
-    if (obstacle === null && (await follower.isLeaderIntact())) return !stop.aborted;
+    if (obstacle === null && (await follower.verifyLeaderCheckpoint())) return !stop.aborted;
     obstacle ??=
       "the leader's checkpoint could not be verified, and these files may have the last copy of a value";
-    if (obstacle !== reason) follower.onObstacle(obstacle);
+    if (obstacle !== reason) follower.onDiscardBlocked(obstacle);
     reason = obstacle;
   }
   return false;
@@ -94,7 +94,7 @@ function reasonToKeepFiles(
   voters: number,
   index: number,
 ): string | null {
-  if (voters < MIN_VOTERS) return "the cluster has fewer than three voters";
+  if (voters < MIN_VOTERS_FOR_REJOIN) return "the cluster has fewer than three voters";
   const voting = others.filter((other): other is OtherVoter => other !== null && !other.abstains);
   if (voting.length < others.length) return "not all other voters are running and voting";
   if (voting.some(({ firstLogIndex }) => firstLogIndex <= 1))

@@ -9,12 +9,12 @@ import type { ServerIdentity } from "../../../engine/storage/identity.ts";
 import { restoredInitialState } from "../../../engine/storage/recovery/restored-state.ts";
 import { NEW_CLUSTER_IDENTITY_FIELDS } from "../../../engine/storage/storage.ts";
 import type { MemberProcess } from "../../options.ts";
-import { writeMembershipMark } from "../facts/own-files.ts";
-import { type Facts, filesOf } from "../model/facts.ts";
+import { writeMembershipRecord } from "../facts/own-files.ts";
+import { type Facts, requireOwnFiles } from "../model/facts.ts";
 import type { AutomaticIntent, ClusterOrigin } from "../model/intent.ts";
-import { NO_CLUSTER_ID, type RecoveryOrder, orderText } from "../model/order.ts";
+import { NO_CLUSTER_ID, type RecoveryOrder, formatRecoveryOrder } from "../model/order.ts";
 import type { PeerName } from "../model/platform.ts";
-import { createOrLeaveNothing } from "./bootstrap.ts";
+import { createFilesOrRollBack } from "./bootstrap.ts";
 import { type NewServer, checkDisk } from "./new-server.ts";
 import { logRestored, openBackup } from "./restoring.ts";
 
@@ -43,14 +43,14 @@ export async function bootstrapAlone(
   await using backup =
     backupPath === null ? null : await openBackup(server, archive ?? backupPath, bump, options.stop);
   await inEmptyDirectory(async () => {
-    await writeMembershipMark(server, {
+    await writeMembershipRecord(server, {
       clusterId,
       id,
       standing: "pending",
       replaces,
-      ...(order && { order: orderText(order) }),
+      ...(order && { order: formatRecoveryOrder(order) }),
     });
-    await createOrLeaveNothing(
+    await createFilesOrRollBack(
       server,
       identity,
       backup === null ? {} : restoredInitialState(backup, identity),
@@ -64,18 +64,21 @@ export async function bootstrapAlone(
  * Registers this member's new cluster in the platform's cluster record, by compare-and-swap. Rejects with RaftKvError
  * if the record has changed, or the outcome is unknown.
  */
-export async function recordCluster(
+export async function registerClusterOnPlatform(
   server: NewServer & MemberProcess,
   intent: AutomaticIntent,
   facts: Facts,
 ): Promise<void> {
   const platform = defined(intent.platform, "only a platform has a record");
-  const { record, order } = defined(facts.survey?.view, "the platform has answered");
-  const { clusterId, id, replaces } = filesOf(facts);
+  const { record, order } = defined(facts.survey?.platformState, "the platform has answered");
+  const { clusterId, id, replaces } = requireOwnFiles(facts);
   const former = replaces ?? (order === `${NO_CLUSTER_ID}:restore` ? NO_CLUSTER_ID : null);
   const replaced = [...(record?.replaced ?? []), ...(former ? [former] : [])];
-  if (record?.clusterId !== clusterId && !(await platform.swap(record, { clusterId, replaced })))
+  if (
+    record?.clusterId !== clusterId &&
+    !(await platform.compareAndSwapRecord(record, { clusterId, replaced }))
+  )
     throw new RaftKvError("unavailable", "the record of the cluster has just changed");
-  await writeMembershipMark(server, { clusterId, id, standing: "new" });
+  await writeMembershipRecord(server, { clusterId, id, standing: "new" });
   server.log.info("recorded the new cluster", { clusterId });
 }

@@ -12,15 +12,15 @@
  */
 import { once } from "node:events";
 import { NO_USERS } from "../../../auth/guard.ts";
-import { readFileHandler, fetchValuesHandler, remoteSource } from "../../../api/peer/member-files.ts";
+import { readFileHandler, fetchValuesHandler, remoteFileSource } from "../../../api/peer/member-files.ts";
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import { isDiskFull, RaftKvError } from "../../../base/errors.ts";
 import { pause } from "../../../base/clock.ts";
-import { DAMAGED_COPY_SHARE } from "../../../engine/node/maintenance/disk-policy.ts";
+import { DAMAGED_COPY_DISK_FRACTION } from "../../../engine/node/maintenance/disk-policy.ts";
 import { memberOf, type Configuration } from "../../../engine/raft/configuration.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
 import {
-  correctStateFile,
+  repairStateFileBitFlip,
   findDamage,
   type StorageDamage,
   RetiredFilesError,
@@ -31,7 +31,7 @@ import {
   readRecoverableState,
   type RecoverableState,
 } from "../../../engine/storage/rebuild/recoverable-state.ts";
-import { refusedFile, withoutAdvice } from "../../../engine/storage/refusal.ts";
+import { pathOfFileError, withoutAdvice } from "../../../engine/storage/refusal.ts";
 import { listServers, type ServerFiles } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import { statusesAt } from "../../../net/probe.ts";
@@ -39,16 +39,16 @@ import { freeDiskBytes } from "../../disk-sizes.ts";
 import type { MemberProcess } from "../../options.ts";
 import { whileHoldingPort, type NewServer } from "./new-server.ts";
 import { planRejoin } from "./rejoin.ts";
-import { cutLostEnd, restoreStateFile } from "../../../engine/storage/rebuild/local-repair.ts";
-import { DuplicateError } from "../../membership/own-address.ts";
-import { mayNeedLogin } from "./saved-users.ts";
-import { PeerHint } from "../../peer-hint.ts";
+import { truncateDamagedLogTail, restoreStateFile } from "../../../engine/storage/rebuild/local-repair.ts";
+import { DuplicateMemberError } from "../../membership/own-address.ts";
+import { mayHaveAuthEnabled } from "./saved-users.ts";
+import { PeerAddressFile } from "../../peer-hint.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { RecoveryCandidate } from "../../../engine/storage/copies/recovery-candidate.ts";
 import { replaceLostState } from "../../../engine/storage/rebuild/lost-state.ts";
-import { adoptCopy, pendingCopy } from "./copied-member.ts";
-import { damagedAdvice, salvageAdvice } from "../../../health/advice.ts";
+import { adoptCopy, findUnadoptedCopy } from "./copied-member.ts";
+import { damagedFilesAdvice, salvageAdvice } from "../../../health/advice.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 import { pollTerms } from "./term-poll.ts";
 
@@ -75,7 +75,7 @@ export interface DamagedServer extends NewServer {
 }
 
 /** Sets the files of an earlier incarnation aside, and gives the member new ones. */
-export async function replaceRetired(server: DamagedServer): Promise<void> {
+export async function replaceRetiredFiles(server: DamagedServer): Promise<void> {
   const { fs, files, id } = server;
   const lock = await takeLock(fs, files, id);
   await rebuildFromOthers(server, { error: new RetiredFilesError(id), path: files.stateFile }).finally(() =>
@@ -99,20 +99,20 @@ export async function rebuild(server: DamagedServer): Promise<boolean> {
     let left: StorageDamage | null = damage;
     // Skip the repair of a lost log tail for copied files. It makes the member abstain until it has the missing entries
     // again, and in a copy those may be entries that no member has.
-    const cuts = (await pendingCopy(server)) === null ? [cutLostEnd] : [];
-    for (const repair of [correctStateFile, restoreStateFile, ...cuts])
+    const cuts = (await findUnadoptedCopy(server)) === null ? [truncateDamagedLogTail] : [];
+    for (const repair of [repairStateFileBitFlip, restoreStateFile, ...cuts])
       if (left !== null && (await repair(fs, files))) left = await findDamage(fs, files, id);
     if (left !== null) await rebuildFromOthers(server, left);
     const maxCopyBytes =
-      ((await freeDiskBytes(server.system, files.directory)) ?? Infinity) * DAMAGED_COPY_SHARE;
+      ((await freeDiskBytes(server.system, files.directory)) ?? Infinity) * DAMAGED_COPY_DISK_FRACTION;
     const kept = await keepDamagedFile(fs, files, {
       ...damaged,
       bytes: damaged.bytes.subarray(0, maxCopyBytes),
     });
     // Mention the saved copy only if it holds the damaged file. If that file is missing, the state file was saved
     // instead.
-    const isCopy = damaged.bytes.length > 0 && refusedFile(damage.error) === damage.path;
-    const why = isCopy ? `${causeOf(damage)}. A copy is in ${kept}` : causeOf(damage);
+    const isCopy = damaged.bytes.length > 0 && pathOfFileError(damage.error) === damage.path;
+    const why = isCopy ? `${describeDamage(damage)}. A copy is in ${kept}` : describeDamage(damage);
     process.metrics.repairs.record({ what: "rebuild", why });
     return true;
   } catch (error) {
@@ -136,19 +136,23 @@ async function rebuildFromOthers(server: DamagedServer, damage: StorageDamage): 
   let recoverable = await readRecoverableState(fs, files, id);
   if (!isRetired && (await rebuildFiles(fs, files, recoverable, []).catch(falseIfDiskFull))) return;
   const { clusterId, configuration } = recoverable;
-  const hinted = await new PeerHint(fs, files.directory, clusterId ?? "").read();
-  const contacts = [...new Set([...(await contactsOf(server, configuration)), ...hinted])];
+  const hinted = await new PeerAddressFile(fs, files.directory, clusterId ?? "").read();
+  const contacts = [...new Set([...(await knownPeerAddresses(server, configuration)), ...hinted])];
   if (clusterId === null || contacts.length === 0) throw damage.error;
   const event = isRetired ? undefined : "damage";
-  process.log.warn(`the files of this member are ${fault}: rebuilding them`, { why: causeOf(damage) }, event);
-  const authority = { ...NO_USERS, isEnabled: await mayNeedLogin(server, recoverable, contacts) };
+  process.log.warn(
+    `the files of this member are ${fault}: rebuilding them`,
+    { why: describeDamage(damage) },
+    event,
+  );
+  const authority = { ...NO_USERS, isEnabled: await mayHaveAuthEnabled(server, recoverable, contacts) };
   const advice =
     process.options.intent.kind === "manual"
-      ? damagedAdvice(files.stateDir, files.stateFile)
+      ? damagedFilesAdvice(files.stateDir, files.stateFile)
       : `If their files are lost for good, ${RECOVERY_ORDER_ADVICE}. ${salvageAdvice(files.stateFile)}`;
   const message = isRetired ? RETIRED_MESSAGE : `${DAMAGED_MESSAGE} ${advice}`;
   let reason = "";
-  let copy = isRetired ? null : await pendingCopy(server);
+  let copy = isRetired ? null : await findUnadoptedCopy(server);
   const keepTrying = async (): Promise<void> => {
     for (let attempts = 1; ; attempts++) {
       const unanswered = copy === null ? "" : await tryStartFromCopy(server, copy);
@@ -164,12 +168,12 @@ async function rebuildFromOthers(server: DamagedServer, damage: StorageDamage): 
       const pauseMs = backoffMs(BACKOFF, attempts);
       await Promise.race([pause(server.system.clock, pauseMs), once(process.options.stop, "abort")]);
       if (process.options.stop.aborted) throw damage.error;
-      authority.isEnabled ||= await mayNeedLogin(server, recoverable, contacts);
+      authority.isEnabled ||= await mayHaveAuthEnabled(server, recoverable, contacts);
       if (isRetired) continue;
       // An operator may have put a file back meanwhile.
       if ((await findDamage(fs, files, id)) === null) return;
       recoverable = await readRecoverableState(fs, files, id);
-      copy = await pendingCopy(server);
+      copy = await findUnadoptedCopy(server);
     }
   };
   await whileHoldingPort(
@@ -197,10 +201,10 @@ async function attemptRebuild(
     .toSorted((a, b) => b.lastApplied - a.lastApplied);
   const [latest] = running;
   const members = latest?.members ?? recoverable.configuration;
-  const others = members.filter((member) => member.id !== id).map((member) => addresses.reached(member));
+  const others = members.filter((member) => member.id !== id).map((member) => addresses.dialAddress(member));
   using connections = new DisposableStack();
   const sources = (others.length > 0 ? others : contacts).map(
-    (at) => connections.use(remoteSource(authenticator.asServer, at, clusterId)).source,
+    (at) => connections.use(remoteFileSource(authenticator.privilegedDialer, at, clusterId)).source,
   );
   try {
     if (!isRetired && (await rebuildFiles(fs, files, recoverable, sources).catch(falseIfDiskFull)))
@@ -212,7 +216,7 @@ async function attemptRebuild(
     if (
       !isRetired &&
       hasIntactPeer &&
-      (await cutLostEnd(fs, files, true)) &&
+      (await truncateDamagedLogTail(fs, files, true)) &&
       (await findDamage(fs, files, id)) === null
     )
       return null;
@@ -230,7 +234,7 @@ async function attemptRebuild(
     );
     return null;
   } catch (error) {
-    if (error instanceof RaftKvError && error.code !== "io" && !(error instanceof DuplicateError))
+    if (error instanceof RaftKvError && error.code !== "io" && !(error instanceof DuplicateMemberError))
       return error.message;
     throw error;
   }
@@ -240,8 +244,8 @@ async function attemptRebuild(
 async function tryStartFromCopy(server: DamagedServer, copy: RecoveryCandidate): Promise<string | null> {
   const poll = await pollTerms(server, copy.state.identity.clusterId, copy.configuration);
   if (await adoptCopy(server, copy, poll)) return null;
-  const silent = poll.absent.map(
-    (member) => `server ${member.id} does not respond at ${server.addresses.reached(member)}`,
+  const silent = poll.unreachableVoters.map(
+    (member) => `server ${member.id} does not respond at ${server.addresses.dialAddress(member)}`,
   );
   return `they are a copy of a running member, which needs a leader or all voters: ${silent.join("; ") || "a voter cannot tell where its log ended"}`;
 }
@@ -257,12 +261,12 @@ async function tryReplaceLostStateFile(
 ): Promise<boolean> {
   const { fs, files, id, process } = server;
   if (state !== null || !configuration.some((member) => member.voter && member.id !== id)) return false;
-  const { absent, hasLeader, highestTerm } = await pollTerms(server, clusterId, configuration);
-  if (absent.length > 0 || hasLeader) return false;
+  const { unreachableVoters, hasLeader, highestTerm } = await pollTerms(server, clusterId, configuration);
+  if (unreachableVoters.length > 0 || hasLeader) return false;
   if (!(await replaceLostState(fs, files, highestTerm).catch(falseIfDiskFull))) return false;
   const repair = `${files.stateFile}: replaced it, after all voters have reported their terms`;
   process.log.warn("repaired", { repair }, "repaired");
-  await cutLostEnd(fs, files);
+  await truncateDamagedLogTail(fs, files);
   return (await findDamage(fs, files, id)) === null;
 }
 
@@ -282,7 +286,10 @@ function onlyVoterAdvice({ process }: DamagedServer, learner: ServerStatus): str
 }
 
 /** Returns the addresses of the other members: as the files have them, or else as the flags or the state directory do. */
-async function contactsOf(server: DamagedServer, configuration: Configuration): Promise<readonly string[]> {
+async function knownPeerAddresses(
+  server: DamagedServer,
+  configuration: Configuration,
+): Promise<readonly string[]> {
   const { fs, stateDirectory, id, addresses, process } = server;
   const isKnown = memberOf(configuration, id) !== null;
   const neighbours = (await listServers(fs, stateDirectory)).map((each) => ({
@@ -291,7 +298,7 @@ async function contactsOf(server: DamagedServer, configuration: Configuration): 
     voter: true,
   }));
   const members = configuration.length > 0 ? configuration : neighbours;
-  const known = members.filter((member) => member.id !== id).map((member) => addresses.reached(member));
+  const known = members.filter((member) => member.id !== id).map((member) => addresses.dialAddress(member));
   return [...new Set([...known, ...(isKnown && known.length === 0 ? [] : process.options.contacts)])];
 }
 
@@ -301,6 +308,6 @@ function falseIfDiskFull(error: unknown): false {
   throw error;
 }
 
-function causeOf({ error }: StorageDamage): string {
+function describeDamage({ error }: StorageDamage): string {
   return withoutAdvice(error.message);
 }

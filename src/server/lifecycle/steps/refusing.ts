@@ -5,18 +5,18 @@ import type { Logger } from "../../../base/observability/logger.ts";
 import { OtherHistoryError } from "../../../engine/storage/recovery/corrupt-mark.ts";
 import { requireServer } from "../../../engine/storage/recovery/server-recovery.ts";
 import { LeftBehindError, unusableFileError } from "../../../engine/storage/refusal.ts";
-import { OTHER_HISTORY_MARK, serverFiles } from "../../../engine/storage/server-files.ts";
+import { DIVERGED_MARKER_FILE, serverFiles } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
-import { DuplicateError } from "../../membership/own-address.ts";
+import { DuplicateMemberError } from "../../membership/own-address.ts";
 import type { MemberProcess } from "../../options.ts";
-import { ForceMark } from "../facts/force-mark.ts";
+import { ForcedStartMarker } from "../facts/force-mark.ts";
 import type { StateLocation } from "../facts/own-files.ts";
 import { readText } from "../facts/read-local.ts";
 import type { Facts, OwnFiles } from "../model/facts.ts";
-import { type ManualIntent, RESUME_ONLY } from "../model/intent.ts";
+import { type ManualIntent, EXISTING_FILES_ONLY_INTENT } from "../model/intent.ts";
 import type { RefuseStep } from "../model/step.ts";
 import { surveyRunningCluster, noFilesAdvice } from "../next-step.ts";
-import { secondClusterError } from "./marking.ts";
+import { conflictingClusterError } from "./marking.ts";
 import type { NewServer } from "./new-server.ts";
 
 export async function refuseStart(
@@ -27,7 +27,7 @@ export async function refuseStart(
   const { fs, stateDirectory, id, options } = server;
   const { intent, survey } = facts;
   const files = serverFiles(stateDirectory, id);
-  const { addresses, creation } = intent.kind === "manual" ? intent : RESUME_ONLY;
+  const { addresses, creation } = intent.kind === "manual" ? intent : EXISTING_FILES_ONLY_INTENT;
   const cannotJoin = (reason: string): RaftKvError =>
     new RaftKvError("failedPrecondition", `the member at ${addresses.join(", ")} cannot join: ${reason}`);
   switch (why) {
@@ -35,7 +35,7 @@ export async function refuseStart(
       await requireServer(fs, files, id);
       break;
     case "forceRefused":
-      await new ForceMark(fs, stateDirectory, id).throwIfRefusedBefore();
+      await new ForcedStartMarker(fs, stateDirectory, id).throwIfRefusedBefore();
       break;
     case "invalidFlags":
       assert(creation?.kind === "invalid", "the flags are invalid");
@@ -55,17 +55,17 @@ export async function refuseStart(
       throw cannotJoin(`it has run before, but has no files. ${advice}`);
     }
     case "otherId":
-      throw new OtherIdError(
+      throw new MemberIdMismatchError(
         `the running cluster has server ${listedId} at this address, not server ${id}: check --id`,
       );
     case "duplicate":
-      throw new DuplicateError(listedId, addresses.join(", "));
+      throw new DuplicateMemberError(listedId, addresses.join(", "));
     case "forked": {
-      const reason = await readText(fs, `${files.directory}/${OTHER_HISTORY_MARK}`);
+      const reason = await readText(fs, `${files.directory}/${DIVERGED_MARKER_FILE}`);
       throw reason === "" ? new OtherHistoryError(id) : new LeftBehindError(reason);
     }
     case "claimed":
-      throw secondClusterError(stateDirectory);
+      throw conflictingClusterError(stateDirectory);
     default:
       unreachable(why);
   }
@@ -73,19 +73,19 @@ export async function refuseStart(
 }
 
 /** The flags give the member another id than its cluster does. */
-export class OtherIdError extends Error {}
+export class MemberIdMismatchError extends Error {}
 
 /**
  * Logs the flags that have no effect on existing files. They are no error, because a service manager starts a member with the same flags
  * every time. Rejects with RaftKvError "failedPrecondition" if they name another cluster.
  */
-export async function reviewFlags(
+export async function checkFlagsAgainstFiles(
   { fs, stateDirectory, log }: StateLocation & { readonly log: Logger },
   { creation, force }: ManualIntent,
-  { id, clusterId, formerClusters, lastForce }: OwnFiles,
+  { id, clusterId, formerClusters, previousForceOutcome }: OwnFiles,
 ): Promise<void> {
   const files = serverFiles(stateDirectory, id);
-  const mark = new ForceMark(fs, stateDirectory, id);
+  const mark = new ForcedStartMarker(fs, stateDirectory, id);
   if (creation?.kind === "bootstrap" && creation.origin?.backupPath) {
     const why = `${stateDirectory} already has data, which is served. A restore needs an empty directory`;
     log.warn(`nothing was restored: ${why}`, { restore: creation.origin.backupPath });
@@ -100,10 +100,10 @@ export async function reviewFlags(
     }
     log.warn(`--rejoin has no effect: ${stateDirectory} already has data`);
   }
-  if (force !== null && lastForce === "done") mark.logIgnored(log);
+  if (force !== null && previousForceOutcome === "done") mark.logIgnored(log);
   // A start without --force-new-cluster clears a stored refusal already here, because a damaged member may never open
   // its files.
-  if (force === null && lastForce === "refused" && fs.exists(files.lock)) {
+  if (force === null && previousForceOutcome === "refused" && fs.exists(files.lock)) {
     const lock = await takeLock(fs, files, id);
     await mark.clear().finally(() => lock.release());
   }

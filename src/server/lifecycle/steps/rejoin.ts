@@ -18,7 +18,7 @@
  * Creating the state file is the last action of step 3, and atomic. A crash before it may leave a log without a state
  * file. The next start treats that as damage (rebuilding.ts).
  */
-import { answersOf, askAll } from "../../../base/ask-all.ts";
+import { successfulAnswers, askAll } from "../../../base/ask-all.ts";
 import { RaftKvError, nullIfExpected } from "../../../base/errors.ts";
 import { reportedVersion, tooOldError, INCARNATIONS_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { memberOf, type Configuration } from "../../../engine/raft/configuration.ts";
@@ -34,11 +34,11 @@ import { fetchSecret } from "../../shared-secret.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import { pause } from "../../../base/clock.ts";
 import { rejoinByTerm } from "../../legacy/rejoin-by-term.ts";
-import { DuplicateError } from "../../membership/own-address.ts";
+import { DuplicateMemberError } from "../../membership/own-address.ts";
 import { fetchValuesHandler } from "../../../api/peer/member-files.ts";
 import { serverFiles } from "../../../engine/storage/server-files.ts";
 import { NoFilesError } from "../../../engine/storage/refusal.ts";
-import { MIN_VOTERS } from "../../../health/advice.ts";
+import { MIN_VOTERS_FOR_REJOIN } from "../../../health/advice.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 
 const ANSWER_TIMEOUT_MS = 5000;
@@ -54,7 +54,7 @@ interface Voter extends ServerStatus {
 }
 
 /** A cluster that has lost the disk of one of its members. */
-export interface DamagedCluster {
+export interface ClusterToRejoin {
   readonly clusterId: string;
   /** All voters, the lost server among them. */
   readonly members: Configuration;
@@ -67,7 +67,7 @@ export interface DamagedCluster {
  * voters, no majority commits its new incarnation, the member is running elsewhere,
  * or the server has files; "io" when its port is in use or a file cannot be written; "diskFull".
  */
-export async function rejoin(server: NewServer, cluster: DamagedCluster): Promise<void> {
+export async function rejoin(server: NewServer, cluster: ClusterToRejoin): Promise<void> {
   if (!joinsAsLearner(server, cluster.members)) checkVoterCount(server.id, cluster.members.length);
   const { fs, stateDirectory, id } = server;
   const create = async (): Promise<void> => {
@@ -93,7 +93,7 @@ export async function rejoin(server: NewServer, cluster: DamagedCluster): Promis
  */
 export async function planRejoin(
   server: NewServer,
-  cluster: DamagedCluster,
+  cluster: ClusterToRejoin,
   findLeaderMs: number = FIND_LEADER_TIMEOUT_MS,
 ): Promise<NewState> {
   const {
@@ -105,52 +105,53 @@ export async function planRejoin(
     const { voters, absent } = await askVoters(server, cluster);
     const version = Math.max(...voters.map((status) => reportedVersion(status.clusterVersion)));
     const unsupported = tooOldError(version);
-    if (unsupported !== null) throw refusal(id, unsupported.message);
+    if (unsupported !== null) throw cannotRejoinError(id, unsupported.message);
     if (voters.length > 0 && version < INCARNATIONS_VERSION) {
-      if (absent.length > 0) throw refusal(id, `${absent.join("; ")}; all other members must be running`);
+      if (absent.length > 0)
+        throw cannotRejoinError(id, `${absent.join("; ")}; all other members must be running`);
       return planLegacyRejoin(server, cluster, voters);
     }
     if (voters.length < majority(cluster.members.length))
-      throw tooFewVoters(
+      throw tooFewVotersError(
         id,
         `${absent.join("; ")}; a majority of the voters must be running without this server`,
       );
     const [leader] = voters.filter(({ role }) => role === "leader").toSorted((a, b) => b.term - a.term);
     const state =
-      leader === undefined ? "the other members have no leader" : await reincarnate(server, leader);
+      leader === undefined ? "the other members have no leader" : await requestNewIncarnation(server, leader);
     if (typeof state !== "string") return state;
     if (clock.nowMs() <= giveUpAtMs) continue;
-    if (joinsAsLearner(server, cluster.members)) throw refusal(id, state);
+    if (joinsAsLearner(server, cluster.members)) throw cannotRejoinError(id, state);
     for (const { members } of voters) checkVoters(id, members, cluster.members);
-    throw refusal(id, state);
+    throw cannotRejoinError(id, state);
   }
 }
 
 /** Resolves to the other voters that respond, and to what is wrong with each of the rest. */
 async function askVoters(
   { id, addresses, authenticator }: NewServer,
-  { clusterId, members }: DamagedCluster,
+  { clusterId, members }: ClusterToRejoin,
 ): Promise<{ readonly voters: readonly Voter[]; readonly absent: readonly string[] }> {
   const ask = async (member: Member): Promise<Voter | string> => {
-    const address = addresses.reached(member);
+    const address = addresses.dialAddress(member);
     const found = await probe(authenticator.dialer, address, member.id, clusterId, ANSWER_TIMEOUT_MS);
     if (found.kind === "answered") return { ...found.status, address };
     if (found.kind === "silent") return `server ${member.id} does not respond at ${address}`;
     return `${found.server} runs at ${address}, not server ${member.id} of cluster ${clusterId}`;
   };
   const others = members.filter((member) => member.id !== id);
-  const answers = answersOf(await askAll(others, ask));
+  const answers = successfulAnswers(await askAll(others, ask));
   const voters = answers.filter((answer) => typeof answer !== "string");
   // Check that this member is not already running at its listed address. Binding the local port does not rule that out
   // if the address belongs to another machine.
   const listed = memberOf(voters[0]?.members ?? [], id);
   const original = listed === null ? "" : await ask(listed);
-  if (typeof original !== "string") throw new DuplicateError(id, original.address);
+  if (typeof original !== "string") throw new DuplicateMemberError(id, original.address);
   return { voters, absent: answers.filter((answer) => typeof answer === "string") };
 }
 
 /** Asks the leader to commit a new incarnation. Resolves to the new state, or to the reason for a refusal. */
-async function reincarnate(server: NewServer, leader: Voter): Promise<NewState | string> {
+async function requestNewIncarnation(server: NewServer, leader: Voter): Promise<NewState | string> {
   const { id, authenticator } = server;
   const { clusterId, address } = leader;
   if (!joinsAsLearner(server, leader.members)) checkVoters(id, leader.members, leader.members);
@@ -159,7 +160,7 @@ async function reincarnate(server: NewServer, leader: Voter): Promise<NewState |
   await fetchUsers(server, clusterId, address);
   try {
     const { index, term, members } = await callMemberOnce(
-      authenticator.asServer,
+      authenticator.privilegedDialer,
       address,
       "Reincarnate",
       { clusterId, id },
@@ -183,12 +184,12 @@ async function reincarnate(server: NewServer, leader: Voter): Promise<NewState |
 /** Plans a rejoin at a cluster version without incarnations (legacy/rejoin-by-term.ts). */
 async function planLegacyRejoin(
   server: NewServer,
-  { clusterId, members: named }: DamagedCluster,
+  { clusterId, members: named }: ClusterToRejoin,
   voters: readonly Voter[],
 ): Promise<NewState> {
   const { id, addresses, authenticator } = server;
   const plan = rejoinByTerm(id, voters);
-  if (typeof plan === "string") throw refusal(id, plan);
+  if (typeof plan === "string") throw cannotRejoinError(id, plan);
   const latest = voters.reduce((a, b) => (b.lastApplied > a.lastApplied ? b : a));
   const members = latest.members.map((member) => ({ ...member, address: addresses.storedAddress(member) }));
   checkVoters(id, members, named);
@@ -201,7 +202,7 @@ async function planLegacyRejoin(
   );
   if (leader !== undefined && successor !== undefined)
     await callMemberOnce(
-      authenticator.asServer,
+      authenticator.privilegedDialer,
       leader.address,
       "TransferLeadership",
       { to: successor.id },
@@ -227,16 +228,20 @@ function joinsAsLearner({ id, options }: NewServer, members: Configuration): boo
 function checkVoters(id: MemberId, configuration: Configuration, named: Configuration): void {
   const voters = configuration.filter(({ voter }) => voter);
   const missing = voters.find((voter) => memberOf(named, voter.id) === null);
-  if (missing !== undefined) throw refusal(id, `server ${missing.id} is a voter, too: add it to --peers`);
+  if (missing !== undefined)
+    throw cannotRejoinError(id, `server ${missing.id} is a voter, too: add it to --peers`);
   if (memberOf(configuration, id) === null) {
-    throw refusal(id, `it is not a member: start it with --join, then add it (raftkv member add ${id})`);
+    throw cannotRejoinError(
+      id,
+      `it is not a member: start it with --join, then add it (raftkv member add ${id})`,
+    );
   }
   checkVoterCount(id, voters.length);
 }
 
 function checkVoterCount(id: MemberId, voters: number): void {
-  if (voters >= MIN_VOTERS) return;
-  throw tooFewVoters(
+  if (voters >= MIN_VOTERS_FOR_REJOIN) return;
+  throw tooFewVotersError(
     id,
     `with ${voters} voters, the other servers may lack committed entries; three are needed`,
   );
@@ -246,10 +251,10 @@ function checkVoterCount(id: MemberId, voters: number): void {
  * Returns the error for a rejoin without enough voters. It is a NoFilesError, so that next-step.ts appends advice on
  * other ways to recover.
  */
-function tooFewVoters(id: MemberId, why: string): RaftKvError {
-  return new NoFilesError(refusal(id, why).message);
+function tooFewVotersError(id: MemberId, why: string): RaftKvError {
+  return new NoFilesError(cannotRejoinError(id, why).message);
 }
 
-function refusal(id: MemberId, why: string): RaftKvError {
+function cannotRejoinError(id: MemberId, why: string): RaftKvError {
   return new RaftKvError("failedPrecondition", `server ${id} cannot rejoin: ${why}`);
 }

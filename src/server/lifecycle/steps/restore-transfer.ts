@@ -21,18 +21,18 @@ export interface RestoreSender {
   /** The recovery order that this backup is for, so that a leftover sender cannot answer a later order with the wrong backup. */
   readonly order: string;
   readonly log: Logger;
-  readonly newId: () => string;
+  readonly newTransferId: () => string;
   /** Yields a snapshot file. Throws RaftKvError. */
   readonly read: () => AsyncIterable<Uint8Array>;
 }
 
 /** Sends the backup whenever the member waits for it. Resolves when `stop` is aborted. */
-export async function keepSendingRestore(sender: RestoreSender, stop: AbortSignal): Promise<void> {
+export async function sendBackupWhenRequested(sender: RestoreSender, stop: AbortSignal): Promise<void> {
   const { address, dialer, order, log } = sender;
   let lastReason = "";
   while (!stop.aborted) {
     const client = new RpcClient("KeyValueStore", address, dialer);
-    const transferId = sender.newId();
+    const transferId = sender.newTransferId();
     const send = (part: Partial<RestoreArgs>): Promise<unknown> =>
       client.call("Restore", { order, transferId, ...part }, CALL_TIMEOUT_MS);
     let isWanted = false;
@@ -74,7 +74,7 @@ export class RestoreReceiver {
   readonly path: string;
   readonly #fs: FileSystem;
   /** The recovery order whose backup is expected; "" if there is none. */
-  #order = "";
+  #expectedRecoveryOrder = "";
   #transfer: { readonly id: string; bytes: number; isComplete: boolean } | null = null;
   #queueTail: Promise<unknown> = Promise.resolve();
 
@@ -88,10 +88,10 @@ export class RestoreReceiver {
   }
 
   /** Accepts only the backup for this order from now on, and deletes any other. */
-  expect(order: string): Promise<void> {
+  expectBackupFor(order: string): Promise<void> {
     return this.#enqueue(async () => {
-      if (order !== this.#order) this.#transfer = null;
-      this.#order = order;
+      if (order !== this.#expectedRecoveryOrder) this.#transfer = null;
+      this.#expectedRecoveryOrder = order;
       if (this.#transfer === null && this.#fs.exists(this.path))
         await removeFile(this.#fs, this.path, "neverUsed");
     });
@@ -101,14 +101,14 @@ export class RestoreReceiver {
    * Keeps a received backup only if it is for the recovery order `order`. Otherwise deletes it, and accepts no further
    * transfer.
    */
-  keepOnly(order: string): Promise<void> {
-    return this.expect(order === this.#order ? order : "");
+  discardBackupUnlessFor(order: string): Promise<void> {
+    return this.expectBackupFor(order === this.#expectedRecoveryOrder ? order : "");
   }
 
   /** Stores one chunk of the backup. Rejects with RaftKvError if it is unexpected or out of sequence. */
   receive({ order, transferId, offset, data, isComplete }: RestoreArgs): Promise<void> {
     return this.#enqueue(async () => {
-      if (this.#order === "" || order !== this.#order || this.isComplete)
+      if (this.#expectedRecoveryOrder === "" || order !== this.#expectedRecoveryOrder || this.isComplete)
         throw new RaftKvError("failedPrecondition", `this member needs no backup for the order ${order}`);
       if (offset === 0) {
         await this.#fs.writeFile(this.path, new Uint8Array());

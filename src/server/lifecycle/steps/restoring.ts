@@ -11,7 +11,7 @@ import { createLogger } from "../../../base/observability/logger.ts";
 import { closeOnError } from "../../../engine/storage/fs/file-system.ts";
 import { REVISION_ROLLBACK_WARNING } from "../../../engine/storage/recovery/restored-state.ts";
 import { systemClock } from "../../system.ts";
-import { loggedProgress } from "./import-progress.ts";
+import { createImportProgressLogger } from "./import-progress.ts";
 import type { NewServer } from "./new-server.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
 
@@ -25,7 +25,8 @@ export async function openBackup(
   stop: AbortSignal,
 ): Promise<RestoreSource> {
   const log = createLogger("server", String(id));
-  if (typeof source === "string") return openSnapshotSource(fs, source, bump, loggedProgress(log));
+  if (typeof source === "string")
+    return openSnapshotSource(fs, source, bump, createImportProgressLogger(log));
   let logAtMs = systemClock.nowMs() + LOG_INTERVAL_MS;
   const onProgress = (text: string): void => {
     if (stop.aborted) throw stoppingError();
@@ -69,7 +70,7 @@ export function logRestored(
     at: archived.timeMs === 0 ? null : isoTimeText(archived.timeMs),
   };
   log.info("restored a backup", { path, keys, revision, ...origin });
-  journal?.keep({
+  journal?.storeLocally({
     kind: "restored",
     member: id,
     text: `restored a backup, and began at revision ${revision}`,
@@ -81,7 +82,7 @@ export function logRestored(
  * Returns extra advice if a peer's bootstrap settings (`peers`) show that it has read another state of the archive;
  * otherwise "".
  */
-export function sameStateAdvice(backup: RestoreSource | null, peers: string): string {
+export function restorePointMismatchAdvice(backup: RestoreSource | null, peers: string): string {
   if (backup === null || backup.archived === null || peers.includes(backup.name)) return "";
   const why = "An archive that still grows, or a relative time, gives each member another state";
   return `. This server has ${backup.name}. ${why}: start all of them with --at ${backup.archived.revision}`;

@@ -4,7 +4,7 @@
  * serve clients that should have to log in.
  */
 import { checkPeer } from "../../../api/peer/peer-check.ts";
-import { answersOf, askAll } from "../../../base/ask-all.ts";
+import { successfulAnswers, askAll } from "../../../base/ask-all.ts";
 import { isCorruptionError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
 import { AuthState } from "../../../engine/kv/auth/auth-state.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
@@ -34,7 +34,7 @@ export async function usersAtStart(
     return await read();
   } catch (error) {
     if (!isCorruptionError(error)) throw error;
-    const auth = (await usersOfOthers(server, recovered)) ?? usersBeforeReplay(recovered);
+    const auth = (await fetchUsersFromPeers(server, recovered)) ?? snapshotUsersIfSafe(recovered);
     if (auth === null) throw error;
     await saveUsers(fs, stateDirectory, identity, auth);
     const why = `${usersPath(stateDirectory, identity.serverId)} is written anew, because a users file was damaged`;
@@ -44,16 +44,16 @@ export async function usersAtStart(
 }
 
 /** Fetches the latest users from the other members. Resolves to null if none returns them. */
-async function usersOfOthers(
+async function fetchUsersFromPeers(
   { authenticator, addresses }: MemberProcess,
   recovered: RecoveredStorage,
 ): Promise<AuthState | null> {
   const others = latestConfiguration(recovered).filter(({ id }) => id !== recovered.identity.serverId);
-  const checks = await askAll(others, (member) => checkPeer(authenticator, addresses.reached(member)));
+  const checks = await askAll(others, (member) => checkPeer(authenticator, addresses.dialAddress(member)));
   const states = checks.flatMap(({ member, answer }) => {
     if (answer instanceof RaftKvError || (answer.authEnabled && answer.users === "")) return [];
     // With authentication disabled it is safe to start without users, which the log then supplies.
-    return answer.authEnabled ? decodeUsers(answer.users, addresses.reached(member)) : new AuthState();
+    return answer.authEnabled ? decodeUsers(answer.users, addresses.dialAddress(member)) : new AuthState();
   });
   return states.toSorted((a, b) => b.revision - a.revision)[0] ?? null;
 }
@@ -62,7 +62,7 @@ async function usersOfOthers(
  * Returns the users in the snapshot, or null if starting with them is unsafe. It is safe if the log replay applies all
  * later changes of users before the ports open.
  */
-function usersBeforeReplay({ hardState, snapshot, log, committed }: RecoveredStorage): AuthState | null {
+function snapshotUsersIfSafe({ hardState, snapshot, log, committed }: RecoveredStorage): AuthState | null {
   const replayed = Math.max(committed?.index ?? 0, snapshot?.info.position.index ?? 0);
   const isUncertain =
     hardState.abstainsUntil !== null ||
@@ -74,7 +74,7 @@ function usersBeforeReplay({ hardState, snapshot, log, committed }: RecoveredSto
  * Resolves to whether authentication is, or may be, enabled in the cluster. A member with damaged files then accepts
  * calls only from other members.
  */
-export async function mayNeedLogin(
+export async function mayHaveAuthEnabled(
   { fs, stateDirectory, authenticator }: NewServer,
   { clusterId, log, snapshotHasUsers }: RecoverableState,
   contacts: readonly string[],
@@ -85,7 +85,7 @@ export async function mayNeedLogin(
   if (saved.isInitial && (snapshotHasUsers || log.some(({ entries }) => entries.values().some(changesUsers))))
     return true;
   const checks = await askAll(contacts, (address) => checkPeer(authenticator, address));
-  return answersOf(checks).some(({ authEnabled }) => authEnabled);
+  return successfulAnswers(checks).some(({ authEnabled }) => authEnabled);
 }
 
 function changesUsers({ payload }: Entry): boolean {

@@ -18,7 +18,7 @@ import type { MemberProcess } from "../../options.ts";
 import { whileHoldingPort } from "./new-server.ts";
 import { waitUntilSnapshotCannotFit, type FullDiskFollower } from "./outgrown-disk.ts";
 import { planRejoin } from "./rejoin.ts";
-import { isLeaderIntact } from "../../set-aside-keeper.ts";
+import { verifyLeaderCheckpoint } from "../../set-aside-keeper.ts";
 import { discardSetAside, listSetAside } from "../../../engine/storage/rebuild/set-aside.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
 
@@ -40,21 +40,21 @@ export async function rejoinIfSnapshotCannotFit(
   const voters = (): Configuration => node.status().configuration.filter(({ voter }) => voter);
   const verifiedSegments = new Set<string>();
   const follower: FullDiskFollower = {
-    isLeaderIntact: async () =>
-      (await isLeaderIntact(process, member, node, verifiedSegments).catch(nullIfExpected)) === true,
+    verifyLeaderCheckpoint: async () =>
+      (await verifyLeaderCheckpoint(process, member, node, verifiedSegments).catch(nullIfExpected)) === true,
     clock: system.clock,
     diskSpace: member.diskSpace,
-    hasBegunEmpty: node.status().abstains,
+    startedWithoutData: node.status().abstains,
     appliedIndex: () => node.appliedIndex,
     voterCount: () => voters().length,
     freeBytes: async () => (await freeDiskBytes(system, options.stateDirectory)) ?? Infinity,
-    emptyDiskBytes: () =>
+    freeBytesAfterDiscard: () =>
       freeBytesWithoutDirectory(system, serverFiles(options.stateDirectory, options.id).directory),
     askOtherVoters: () => {
       const others = voters().filter(({ id }) => id !== options.id);
       return probeAll(process, others, member.identity.clusterId, STATUS_TIMEOUT_MS);
     },
-    onObstacle: (reason) => log.error(`${NO_SPACE_MESSAGE}, and it keeps them`, { reason }),
+    onDiscardBlocked: (reason) => log.error(`${NO_SPACE_MESSAGE}, and it keeps them`, { reason }),
   };
   if (!(await waitUntilSnapshotCannotFit(follower, stop))) return;
   const members = voters();
@@ -82,7 +82,7 @@ async function discardFilesAndRejoin(
     await removeFile(plainFs, `${files.directory}/${name}`, "verifiedCopy");
   });
   const server = { ...process, ...listening, fs, id, stateDirectory };
-  const kept = new Set(process.incidents.keptDirectories().map(({ path }) => path));
+  const kept = new Set(process.incidents.directoriesNeedingReview().map(({ path }) => path));
   // Enable authentication without users, so that only members are admitted during the rejoin.
   const authority = { ...NO_USERS, isEnabled: true };
   const lock = await takeLock(plainFs, files, id);

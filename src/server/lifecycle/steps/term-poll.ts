@@ -20,11 +20,11 @@
 import type { Configuration } from "../../../engine/raft/configuration.ts";
 import type { Term, MemberId } from "../../../engine/raft/entry.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
-import { ORIGIN, type SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN, type SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
 import type { NewServer } from "./new-server.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
-import { type SurveyAnswer, takeSurvey } from "../facts/survey.ts";
-import { replicasAmong } from "../model/facts.ts";
+import { type SurveyAnswer, surveyPeers } from "../facts/survey.ts";
+import { peersWithData } from "../model/facts.ts";
 import { laterPosition } from "../../../engine/storage/rebuild/log-end.ts";
 
 const ANSWER_TIMEOUT_MS = 2000;
@@ -36,19 +36,19 @@ const MIN_VOTER_UPTIME_MS = 1000;
 
 export interface TermPoll {
   /** The other voters that have not answered. */
-  readonly absent: Configuration;
+  readonly unreachableVoters: Configuration;
   readonly hasLeader: boolean;
   readonly highestTerm: Term;
   /**
    * The highest log position that any other voter has, or had before it lost entries; null unless all of them have
    * reported one.
    */
-  readonly bound: SnapshotPosition | null;
+  readonly highestLogPosition: SnapshotPosition | null;
   /** The highest log position among the responding voters; null unless the running voters and this member form a majority. */
-  readonly majorityBound: SnapshotPosition | null;
+  readonly highestPositionInMajority: SnapshotPosition | null;
 }
 
-interface Answer extends Pick<TermPoll, "bound"> {
+interface Answer extends Pick<TermPoll, "highestLogPosition"> {
   readonly term: Term;
   /** The voter's status; null if the voter is not serving yet. */
   readonly status: ServerStatus | null;
@@ -61,26 +61,28 @@ export async function pollTerms(
   configuration: Configuration,
 ): Promise<TermPoll> {
   const query = { members: configuration, clusterId, ownId: server.id, timeoutMs: ANSWER_TIMEOUT_MS };
-  const peers = await takeSurvey(server, { ...query, asks: "votes" });
-  const listed = replicasAmong(peers).flatMap((peer) => (peer.clusterId === clusterId ? peer.members : []));
+  const peers = await surveyPeers(server, { ...query, detailLevel: "votes" });
+  const listed = peersWithData(peers).flatMap((peer) => (peer.clusterId === clusterId ? peer.members : []));
   const others = [...listed, ...configuration].filter(({ id, voter }) => voter && id !== server.id);
   const voters = [...new Map(others.map((member) => [member.id, member])).values()];
-  const answers = voters.flatMap(({ id }) => answerOf(peers, clusterId, id) ?? []);
-  const absent = voters.filter(({ id }) => answerOf(peers, clusterId, id) === null);
-  const bounds = answers.flatMap(({ bound }) => bound ?? []);
-  const latest = bounds.reduce(laterPosition, ORIGIN);
-  const voting = answers.filter(({ status, bound }) => isVoting(status) && bound !== null);
+  const answers = voters.flatMap(({ id }) => findVoterAnswer(peers, clusterId, id) ?? []);
+  const absent = voters.filter(({ id }) => findVoterAnswer(peers, clusterId, id) === null);
+  const bounds = answers.flatMap(({ highestLogPosition }) => highestLogPosition ?? []);
+  const latest = bounds.reduce(laterPosition, LOG_ORIGIN);
+  const voting = answers.filter(
+    ({ status, highestLogPosition }) => isVoting(status) && highestLogPosition !== null,
+  );
   return {
-    absent: absent.toSorted((a, b) => a.id - b.id),
+    unreachableVoters: absent.toSorted((a, b) => a.id - b.id),
     hasLeader: answers.some(({ status }) => status?.role === "leader"),
     highestTerm: Math.max(0, ...answers.map(({ term }) => term), ...bounds.map(({ term }) => term)),
-    bound: bounds.length === voters.length ? latest : null,
-    majorityBound: voting.length + 1 >= majority(voters.length + 1) ? latest : null,
+    highestLogPosition: bounds.length === voters.length ? latest : null,
+    highestPositionInMajority: voting.length + 1 >= majority(voters.length + 1) ? latest : null,
   };
 }
 
 /** Returns the term and log position that voter `id` has reported; null if it has not supplied its state file. */
-function answerOf(peers: readonly SurveyAnswer[], clusterId: string, id: MemberId): Answer | null {
+function findVoterAnswer(peers: readonly SurveyAnswer[], clusterId: string, id: MemberId): Answer | null {
   const peer = peers.find(
     ({ saved }) => saved?.state.identity.serverId === id && saved.state.identity.clusterId === clusterId,
   );
@@ -92,7 +94,7 @@ function answerOf(peers: readonly SurveyAnswer[], clusterId: string, id: MemberI
       : { index: status.lastLogIndex, term: status.lastLogTerm };
   const { currentTerm, hasLostEnd, abstainsUntil } = peer.saved.state.hardState;
   const lost = hasLostEnd === true ? abstainsUntil : null;
-  return { term: currentTerm, status, bound: last && laterPosition(last, lost ?? ORIGIN) };
+  return { term: currentTerm, status, highestLogPosition: last && laterPosition(last, lost ?? LOG_ORIGIN) };
 }
 
 function isVoting(status: ServerStatus | null): boolean {

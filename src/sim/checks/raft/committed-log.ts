@@ -4,12 +4,12 @@ import type { Entry, LogIndex, Term } from "../../../engine/raft/entry.ts";
 export class CommittedLog {
   readonly #entries: Entry[] = [];
   /** For each entry, the term in which it was committed. These terms never fall. */
-  readonly #committedIn: Term[] = [];
+  readonly #commitTerms: Term[] = [];
 
   /** Adds the next entry. A server in `term` has committed it. */
   add(entry: Entry, term: Term): void {
     this.#entries.push(entry);
-    this.#committedIn.push(term);
+    this.#commitTerms.push(term);
   }
 
   get lastIndex(): LogIndex {
@@ -27,7 +27,7 @@ export class CommittedLog {
 
   /** Returns the entries that were committed before any server committed in `term` or later. */
   committedBefore(term: Term): readonly Entry[] {
-    const end = this.#committedIn.findIndex((committedIn) => committedIn >= term);
+    const end = this.#commitTerms.findIndex((committedIn) => committedIn >= term);
     return end < 0 ? this.#entries : this.#entries.slice(0, end);
   }
 }

@@ -9,49 +9,49 @@ import type { RequestVote } from "../../../engine/raft/message.ts";
 import { hasMajority } from "../../../engine/raft/quorum.ts";
 import type { RaftStatus } from "../../../engine/raft/raft.ts";
 import type { CommittedLog } from "./committed-log.ts";
-import type { Configurations } from "./configurations.ts";
+import type { ConfigurationTracker } from "./configurations.ts";
 import type { ExpectedDisk } from "../expected-disk.ts";
 import { check } from "../violation.ts";
 
 export class ElectionSafety {
-  readonly #committed: CommittedLog;
-  readonly #configurations: Configurations;
-  readonly #diskOf: (id: MemberId) => ExpectedDisk;
+  readonly #committedLog: CommittedLog;
+  readonly #configurations: ConfigurationTracker;
+  readonly #expectedDiskOf: (id: MemberId) => ExpectedDisk;
   readonly #leaders = new Map<Term, MemberId>();
   /** The candidate that got a vote, by "voter/term". */
   readonly #votes = new Map<string, MemberId>();
   /** For each server that joined with new files: the last committed entry at that time. */
-  readonly #committedAtJoin = new Map<MemberId, LogIndex>();
+  readonly #commitIndexAtJoin = new Map<MemberId, LogIndex>();
   /** Servers that have caught up since they lost their disk. The end of their abstention may not be durable yet. */
-  readonly #caughtUp = new Set<MemberId>();
+  readonly #caughtUpServers = new Set<MemberId>();
 
   constructor(
     committed: CommittedLog,
-    configurations: Configurations,
+    configurations: ConfigurationTracker,
     diskOf: (id: MemberId) => ExpectedDisk,
   ) {
-    this.#committed = committed;
+    this.#committedLog = committed;
     this.#configurations = configurations;
-    this.#diskOf = diskOf;
+    this.#expectedDiskOf = diskOf;
   }
 
   /** The number of terms that had a leader. */
-  get elections(): number {
+  get electionCount(): number {
     return this.#leaders.size;
   }
 
   /** Returns whether server `id` would abstain from elections if it restarted now. */
   abstains(id: MemberId): boolean {
-    return this.#diskOf(id).hardState.abstainsUntil !== null;
+    return this.#expectedDiskOf(id).hardState.abstainsUntil !== null;
   }
 
-  started(id: MemberId): void {
-    this.#caughtUp.delete(id);
+  onServerStarted(id: MemberId): void {
+    this.#caughtUpServers.delete(id);
   }
 
   /** Records that server `id` joins with new files. `committed` is the cluster's commit index at that time. */
-  joined(id: MemberId, committed: LogIndex): void {
-    this.#committedAtJoin.set(id, committed);
+  onServerJoined(id: MemberId, committed: LogIndex): void {
+    this.#commitIndexAtJoin.set(id, committed);
   }
 
   /**
@@ -66,13 +66,13 @@ export class ElectionSafety {
   }
 
   /** Server `id`, which had lost its disk, reports that it votes again. */
-  caughtUp(id: MemberId): void {
-    this.#caughtUp.add(id);
+  onCaughtUp(id: MemberId): void {
+    this.#caughtUpServers.add(id);
   }
 
   /** Checks that a server which lost its disk votes again only when it holds all that it may have acknowledged (rule P9). */
   onPersistBegin(id: MemberId, hardState: HardState | null): void {
-    const disk = this.#diskOf(id);
+    const disk = this.#expectedDiskOf(id);
     const { abstainsUntil } = disk.hardState;
     if (abstainsUntil === null || hardState === null) return;
     const { index, term } = abstainsUntil;
@@ -86,19 +86,19 @@ export class ElectionSafety {
     const { lastIndex } = disk;
     // The disk model has no term for an entry that is only in a snapshot. Such an entry is committed, so use the
     // committed log.
-    const lastTerm = disk.termAt(lastIndex) || (this.#committed.termAt(lastIndex) ?? 0);
+    const lastTerm = disk.termAt(lastIndex) || (this.#committedLog.termAt(lastIndex) ?? 0);
     const hasCaughtUp =
       (lastIndex >= index && lastTerm >= term) || (disk.hardState.hasLostEnd === true && lastTerm > term);
     check("No vote before catching up", hasCaughtUp, () => {
       return `server ${id} abstains until ${index}(${term}) and votes again at ${lastIndex}(${lastTerm})`;
     });
-    this.#checkHasJoined(id);
+    this.#checkCaughtUpSinceJoin(id);
   }
 
   /** Checks a vote that server `id` grants to `candidate`. Sending a RequestVote counts as a vote for itself. */
   onVote(id: MemberId, { term, preVote, lastLogIndex, lastLogTerm }: RequestVote, candidate: MemberId): void {
     // A server that has lost only its log tail may vote for a candidate whose log covers that tail (rule P17).
-    const { hasLostEnd, abstainsUntil: end } = this.#diskOf(id).hardState;
+    const { hasLostEnd, abstainsUntil: end } = this.#expectedDiskOf(id).hardState;
     const hasEnd =
       end !== null && (lastLogTerm === end.term ? lastLogIndex >= end.index : lastLogTerm > end.term);
     if (hasLostEnd !== true || !hasEnd) this.#checkMayVote(id, preVote);
@@ -110,20 +110,24 @@ export class ElectionSafety {
    * grant one before the end of its abstention is durable.
    */
   #checkMayVote(id: MemberId, preVote: boolean): void {
-    const mayVote = !this.abstains(id) || (preVote && this.#caughtUp.has(id));
+    const mayVote = !this.abstains(id) || (preVote && this.#caughtUpServers.has(id));
     check("No vote before catching up", mayVote, () => {
       return `server ${id} takes part in an election and has not caught up since it lost its disk`;
     });
-    this.#checkHasJoined(id);
+    this.#checkCaughtUpSinceJoin(id);
   }
 
-  #checkHasJoined(id: MemberId): void {
-    // Use `everHeld`: after catching up, the server may have lost the entry again with its log tail.
-    const needed = this.#committedAtJoin.get(id) ?? 0;
-    const term = this.#committed.termAt(needed) ?? 0;
-    check("No vote before catching up", needed === 0 || this.#diskOf(id).everHeld(needed, term), () => {
-      return `server ${id} takes part in elections without entry ${needed}, which was committed when it joined`;
-    });
+  #checkCaughtUpSinceJoin(id: MemberId): void {
+    // Use `wasEverDurable`: after catching up, the server may have lost the entry again with its log tail.
+    const needed = this.#commitIndexAtJoin.get(id) ?? 0;
+    const term = this.#committedLog.termAt(needed) ?? 0;
+    check(
+      "No vote before catching up",
+      needed === 0 || this.#expectedDiskOf(id).wasEverDurable(needed, term),
+      () => {
+        return `server ${id} takes part in elections without entry ${needed}, which was committed when it joined`;
+      },
+    );
   }
 
   #checkVote(id: MemberId, term: Term, candidate: MemberId): void {
@@ -133,14 +137,14 @@ export class ElectionSafety {
       return `server ${id} voted for ${earlier} and for ${candidate} in term ${term}`;
     });
     this.#votes.set(vote, candidate);
-    const { currentTerm, votedFor } = this.#diskOf(id).hardState;
+    const { currentTerm, votedFor } = this.#expectedDiskOf(id).hardState;
     const isDurable = currentTerm > term || (currentTerm === term && votedFor === candidate);
     check("Durable before acknowledged", isDurable, () => {
       return `server ${id} voted for ${candidate} in term ${term}; durable: a vote for ${votedFor} in term ${currentTerm}`;
     });
   }
 
-  becameLeader({ id, currentTerm: term }: RaftStatus): void {
+  onBecameLeader({ id, currentTerm: term }: RaftStatus): void {
     const other = this.#leaders.get(term);
     check("Election Safety", other === undefined || other === id, () => {
       return `servers ${other} and ${id} both lead term ${term}`;
@@ -156,7 +160,7 @@ export class ElectionSafety {
   #votedFor(voter: MemberId, candidate: MemberId, term: Term): boolean {
     if (this.#votes.get(`${voter}/${term}`) === candidate) return true;
     // The only voter of a cluster sends no request for votes, but its own vote is durable.
-    const { currentTerm, votedFor } = this.#diskOf(voter).hardState;
+    const { currentTerm, votedFor } = this.#expectedDiskOf(voter).hardState;
     return voter === candidate && currentTerm === term && votedFor === candidate;
   }
 }

@@ -5,18 +5,18 @@ import type { ObservedNode } from "./raft-invariants.ts";
 import { check } from "../violation.ts";
 
 export class LeaderCompleteness {
-  readonly #committed: CommittedLog;
+  readonly #committedLog: CommittedLog;
 
   constructor(committed: CommittedLog) {
-    this.#committed = committed;
+    this.#committedLog = committed;
   }
 
   /**
    * Checks that a new leader has every entry committed in earlier terms. Later terms are left out: a server that was
    * paused while its votes arrived may win its term long after they have committed entries.
    */
-  becameLeader({ id, currentTerm, firstLogIndex }: RaftStatus, node: ObservedNode): void {
-    for (const { index, term } of this.#committed.committedBefore(currentTerm)) {
+  onBecameLeader({ id, currentTerm, firstLogIndex }: RaftStatus, node: ObservedNode): void {
+    for (const { index, term } of this.#committedLog.committedBefore(currentTerm)) {
       check("Leader Completeness", index < firstLogIndex || node.termAt(index) === term, () => {
         return `server ${id} leads term ${currentTerm} without entry ${index} of term ${term}, which was committed`;
       });
@@ -24,7 +24,7 @@ export class LeaderCompleteness {
   }
 
   /** Checks that a leader commits by counting replicas only for entries of its own term (Raft §5.4.2, rule R1). */
-  stepped(before: RaftStatus, after: RaftStatus, node: ObservedNode): void {
+  afterStep(before: RaftStatus, after: RaftStatus, node: ObservedNode): void {
     const { id, role, currentTerm, commitIndex } = after;
     const leads = role === "leader" && before.role === "leader" && before.currentTerm === currentTerm;
     if (!leads || commitIndex === before.commitIndex) return;

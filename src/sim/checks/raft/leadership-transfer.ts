@@ -8,18 +8,18 @@ import type { ExpectedDisk } from "../expected-disk.ts";
 import type { ObservedNode } from "./raft-invariants.ts";
 import { check } from "../violation.ts";
 
-export class LeadershipTransfer {
-  readonly #diskOf: (id: MemberId) => ExpectedDisk;
+export class LeadershipTransferChecker {
+  readonly #expectedDiskOf: (id: MemberId) => ExpectedDisk;
 
   constructor(diskOf: (id: MemberId) => ExpectedDisk) {
-    this.#diskOf = diskOf;
+    this.#expectedDiskOf = diskOf;
   }
 
   /** A leader asks server `to` to take over. `to` must have the whole log: otherwise it cannot win. */
   onTimeoutNowSent(node: ObservedNode, to: MemberId): void {
     const { id, lastLogIndex } = node.status();
     const term = node.termAt(lastLogIndex) ?? 0;
-    check("Leadership transfer", this.#diskOf(to).heldOnAnyDisk(lastLogIndex, term), () => {
+    check("Leadership transfer", this.#expectedDiskOf(to).isOnCurrentOrLostDisk(lastLogIndex, term), () => {
       return `server ${id} asks server ${to} to take over, which lacks entry ${lastLogIndex} of term ${term}`;
     });
   }
@@ -33,7 +33,7 @@ export class LeadershipTransfer {
   }
 
   /** The log of a leader does not grow during a transfer, so that the other server can catch up. */
-  stepped(before: RaftStatus, after: RaftStatus): void {
+  afterStep(before: RaftStatus, after: RaftStatus): void {
     const transfers = before.transferTo !== null && before.transferTo === after.transferTo;
     const grew = after.lastLogIndex > before.lastLogIndex;
     check("Leadership transfer", !(transfers && before.currentTerm === after.currentTerm && grew), () => {

@@ -31,11 +31,11 @@ export class LogMatching {
 }
 
 /** An upper bound on the log index in any run, so that term and index fit into one number. */
-const MAX_ENTRIES = 2 ** 22;
+const MAX_LOG_INDEX = 2 ** 22;
 
 /** Returns a number that identifies an entry. */
 export function entryKey(index: LogIndex, term: Term): number {
-  return term * MAX_ENTRIES + index;
+  return term * MAX_LOG_INDEX + index;
 }
 
 /** Returns whether two entries have the same content, whatever their index and term. */

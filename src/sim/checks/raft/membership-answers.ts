@@ -14,11 +14,11 @@ import type { LogIndex, MemberId } from "../../../engine/raft/entry.ts";
 import type { RaftStatus } from "../../../engine/raft/raft.ts";
 import type { SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
 import type { CommittedLog } from "./committed-log.ts";
-import { describeConfiguration, type Configurations } from "./configurations.ts";
+import { describeConfiguration, type ConfigurationTracker } from "./configurations.ts";
 import { check } from "../violation.ts";
 
 /** A server that operators ask for changes. */
-interface ChangingServer {
+interface MembershipChangeTarget {
   readonly id: MemberId;
   readonly node: {
     status(): Pick<RaftStatus, "currentTerm" | "commitIndex" | "lastLogIndex">;
@@ -28,17 +28,20 @@ interface ChangingServer {
   addPendingClient(call: "change"): () => void;
 }
 
-export class MembershipAnswers {
-  readonly #committed: CommittedLog;
-  readonly #configurations: Configurations;
+export class MembershipResponseChecker {
+  readonly #committedLog: CommittedLog;
+  readonly #configurations: ConfigurationTracker;
 
-  constructor(committed: CommittedLog, configurations: Configurations) {
-    this.#committed = committed;
+  constructor(committed: CommittedLog, configurations: ConfigurationTracker) {
+    this.#committedLog = committed;
     this.#configurations = configurations;
   }
 
   /** Asks a server for a change and checks its answer. Returns null if the server does not run. */
-  async ask(server: ChangingServer, change: ConfigurationChange): Promise<ConfigurationChangeOutcome | null> {
+  async requestChange(
+    server: MembershipChangeTarget,
+    change: ConfigurationChange,
+  ): Promise<ConfigurationChangeOutcome | null> {
     const { node } = server;
     if (node === null) return null;
     const before = node.status();
@@ -49,7 +52,7 @@ export class MembershipAnswers {
     const answered = server.addPendingClient("change");
     const outcome = await answer.finally(answered);
     const what = `server ${server.id} was asked to ${change.kind} server ${change.id} and answers "${outcome.kind}"`;
-    if (outcome.kind === "done") this.#checkDone(change, appended, what);
+    if (outcome.kind === "done") this.#checkChangeCommitted(change, appended, what);
     else if (outcome.kind !== "unknown") {
       check("Membership", appended === null, () => `${what}, but entry ${appended?.index} makes the change`);
     }
@@ -57,9 +60,9 @@ export class MembershipAnswers {
     return outcome;
   }
 
-  #checkDone(change: ConfigurationChange, appended: SnapshotPosition | null, what: string): void {
+  #checkChangeCommitted(change: ConfigurationChange, appended: SnapshotPosition | null, what: string): void {
     const { index, term } = appended ?? { index: 0, term: 0 };
-    check("Membership", index > 0 && this.#committed.termAt(index) === term, () => {
+    check("Membership", index > 0 && this.#committedLog.termAt(index) === term, () => {
       return `${what}, but entry ${index} of term ${term} is not committed`;
     });
     const configuration = this.#configurations.committedAt(index);

@@ -7,28 +7,33 @@ import {
 } from "../../../engine/raft/configuration.ts";
 import type { LogIndex, Member, MemberId } from "../../../engine/raft/entry.ts";
 import type { RaftStatus } from "../../../engine/raft/raft.ts";
-import { describeConfiguration, type Configurations } from "./configurations.ts";
+import { describeConfiguration, type ConfigurationTracker } from "./configurations.ts";
 import type { ExpectedDisk } from "../expected-disk.ts";
-import type { Timeouts } from "./timeouts.ts";
+import type { TimeoutChecker } from "./timeouts.ts";
 import { check } from "../violation.ts";
 
-export class MembershipRules {
-  readonly #configurations: Configurations;
-  readonly #diskOf: (id: MemberId) => ExpectedDisk;
-  readonly #timeouts: Timeouts;
+export class MembershipChecker {
+  readonly #configurations: ConfigurationTracker;
+  readonly #expectedDiskOf: (id: MemberId) => ExpectedDisk;
+  readonly #timeouts: TimeoutChecker;
 
-  constructor(configurations: Configurations, diskOf: (id: MemberId) => ExpectedDisk, timeouts: Timeouts) {
+  constructor(
+    configurations: ConfigurationTracker,
+    diskOf: (id: MemberId) => ExpectedDisk,
+    timeouts: TimeoutChecker,
+  ) {
     this.#configurations = configurations;
-    this.#diskOf = diskOf;
+    this.#expectedDiskOf = diskOf;
     this.#timeouts = timeouts;
   }
 
   /** Checks the membership rules after a server's status has changed. `before` is undefined if the server has just started. */
-  stepped(before: RaftStatus | undefined, status: RaftStatus): void {
+  afterStep(before: RaftStatus | undefined, status: RaftStatus): void {
     this.#checkConfiguration(status);
     this.#checkCandidate(status);
     if (before === undefined || status.role !== "leader") return;
-    if (this.#configurations.latestOf(status.id).index > before.lastLogIndex) this.#checkChange(status);
+    if (this.#configurations.latestConfigurationOf(status.id).index > before.lastLogIndex)
+      this.#checkChange(status);
   }
 
   /** Checks that a snapshot at `index` lists the members as of that entry (rule S5). */
@@ -41,7 +46,7 @@ export class MembershipRules {
 
   /** Checks that a server uses the latest configuration in its log, committed or not (dissertation §4.1, rule M3). */
   #checkConfiguration({ id, configuration }: RaftStatus): void {
-    const latest = this.#configurations.latestOf(id);
+    const latest = this.#configurations.latestConfigurationOf(id);
     check("Membership", isSameConfiguration(configuration, latest.configuration), () => {
       return `server ${id} uses ${describeConfiguration(configuration)}; the latest in its log, at ${latest.index}, is ${describeConfiguration(latest.configuration)}`;
     });
@@ -50,8 +55,8 @@ export class MembershipRules {
   /** Checks that a removed server campaigns only while its removal is uncommitted (dissertation §4.2.2, rule M4). */
   #checkCandidate({ id, role, commitIndex }: RaftStatus): void {
     if (role !== "preCandidate" && role !== "candidate") return;
-    const latest = this.#configurations.latestOf(id);
-    const previous = this.#configurations.previousOf(id);
+    const latest = this.#configurations.latestConfigurationOf(id);
+    const previous = this.#configurations.previousConfigurationOf(id);
     const mayCampaign =
       isVoter(latest.configuration, id) ||
       (latest.index > commitIndex && isVoter(previous.configuration, id));
@@ -62,8 +67,8 @@ export class MembershipRules {
 
   /** Checks the configuration change that a leader has just appended. */
   #checkChange({ id, commitIndex, noopIndex }: RaftStatus): void {
-    const previous = this.#configurations.previousOf(id);
-    const latest = this.#configurations.latestOf(id);
+    const previous = this.#configurations.previousConfigurationOf(id);
+    const latest = this.#configurations.latestConfigurationOf(id);
     const [from, to] = [previous, latest].map(({ configuration }) => describeConfiguration(configuration));
     const what = `server ${id} changes ${from} to ${to}`;
     check("Membership", noopIndex !== null && commitIndex >= noopIndex, () => {
@@ -87,8 +92,8 @@ export class MembershipRules {
 
   /** Checks that a promoted member has at least the entry that added it (rule M5). */
   #checkPromotion(leader: MemberId, id: MemberId): void {
-    const addedAt = this.#configurations.addedAt(leader, id);
-    const { lastIndex } = this.#diskOf(id);
+    const addedAt = this.#configurations.indexThatAdded(leader, id);
+    const { lastIndex } = this.#expectedDiskOf(id);
     check("Membership", lastIndex >= addedAt, () => {
       return `server ${leader} promotes server ${id}, which was added by entry ${addedAt} and has ${lastIndex} entries (M5)`;
     });

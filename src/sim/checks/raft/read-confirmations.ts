@@ -14,26 +14,26 @@ import type { RaftStatus } from "../../../engine/raft/raft.ts";
 import type { ReadRequester } from "../../../engine/raft/reads.ts";
 import { check } from "../violation.ts";
 
-export class ReadConfirmations {
+export class ReadIndexChecker {
   /** How many requests all servers together have sent. */
-  #sent = 0;
+  #sentRequestCount = 0;
   /** For each server and each of its peers, the sequence number of the latest request that the peer has replied to. */
-  readonly #replied = new Map<MemberId, Map<MemberId, number>>();
+  readonly #lastAckedSequences = new Map<MemberId, Map<MemberId, number>>();
 
   /** How many requests all servers together have sent so far. */
-  get sent(): number {
-    return this.#sent;
+  get sentRequestCount(): number {
+    return this.#sentRequestCount;
   }
 
   /** Server `id` sends a request. Returns the function to call with the reply. */
   onSend(id: MemberId, to: MemberId, request: PeerRequest): (reply: PeerReply | null) => void {
-    this.#sent += 1;
-    const sequence = this.#sent;
+    this.#sentRequestCount += 1;
+    const sequence = this.#sentRequestCount;
     return (reply) => {
       if (request.kind !== "appendEntries" || reply?.kind !== "appendEntriesReply") return;
       if (reply.term !== request.term) return;
-      const replied = this.#replied.get(id) ?? new Map<MemberId, number>();
-      if (replied.size === 0) this.#replied.set(id, replied);
+      const replied = this.#lastAckedSequences.get(id) ?? new Map<MemberId, number>();
+      if (replied.size === 0) this.#lastAckedSequences.set(id, replied);
       replied.set(to, Math.max(sequence, replied.get(to) ?? 0));
     };
   }
@@ -50,7 +50,9 @@ export class ReadConfirmations {
   ): void {
     check("Linearizable reads", hasLed, () => `server ${id} confirms a read index and does not lead`);
     const voters = votersOf(configuration);
-    const replied = [...(this.#replied.get(id) ?? [])].filter(([, sequence]) => sequence > sentBefore);
+    const replied = [...(this.#lastAckedSequences.get(id) ?? [])].filter(
+      ([, sequence]) => sequence > sentBefore,
+    );
     const confirmers = new Set([id, ...replied.map(([to]) => to)]);
     if (asker?.term === currentTerm) confirmers.add(asker.id);
     check("Linearizable reads", hasMajority(voters, confirmers), () => {

@@ -6,7 +6,7 @@ import type { MemberId, Term } from "../../../engine/raft/entry.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import type { RaftStatus } from "../../../engine/raft/raft.ts";
 import type { Timeline } from "../../world/timeline.ts";
-import { describeConfiguration, type Configurations } from "./configurations.ts";
+import { describeConfiguration, type ConfigurationTracker } from "./configurations.ts";
 import { check } from "../violation.ts";
 
 /** The longest election timeout, measured by a clock that runs 10 % slow. */
@@ -14,116 +14,116 @@ export const ELECTION_TIMEOUT_US = 300_000 * 1.1;
 /** The slack added to each timeout: a few ticks of the server and a few turns of its event loop. */
 const REACTION_SLACK_US = 200_000;
 /** The time allowed for an immediate reaction: a few turns of the event loop. */
-const IMMEDIATE_SLACK_US = 1000;
+const EVENT_LOOP_SLACK_US = 1000;
 
 /** A running server, as these checks see it. */
-export interface TimedServer {
+export interface TimeoutCheckedServer {
   readonly id: MemberId;
   /** Whether snapshot chunks are queued. The Raft core has not yet seen them as contact with the leader. */
-  readonly receivesSnapshot: boolean;
+  readonly isReceivingSnapshot: boolean;
   /** Returns how many clients wait for an answer to a call that the server accepted as leader before `untilUs`. */
-  pendingClients(untilUs: number): number;
+  countPendingClientCalls(untilUs: number): number;
   /** Returns the number of unanswered peer requests from before `untilUs` that need a disk write, for entries or a vote. */
-  pendingWrites(untilUs: number): number;
+  countPendingPeerWrites(untilUs: number): number;
 }
 
 interface ServerTimestamps {
-  resumedUs: number;
+  resumedAtUs: number;
   /** When the server's election timer was last reset, or the server was last unable to campaign. */
-  contactUs: number;
-  transferFailedUs: number;
+  electionTimerResetAtUs: number;
+  transferFailedAtUs: number;
   /** When the server was first seen not to lead; null while it leads. */
-  lostLeadershipUs: number | null;
+  lostLeadershipAtUs: number | null;
   leadership: { readonly term: Term; readonly sinceUs: number } | null;
   transferringSinceUs: number;
   removedSinceUs: number;
   /** When the disk was first seen to be full; null while it has space. */
-  fullSinceUs: number | null;
+  diskFullSinceUs: number | null;
   /** When each other server last responded to a request. */
-  readonly respondedUs: Map<MemberId, number>;
+  readonly lastResponseUsByPeer: Map<MemberId, number>;
 }
 
-export class Timeouts {
+export class TimeoutChecker {
   readonly #timeline: Timeline;
-  readonly #configurations: Configurations;
+  readonly #configurations: ConfigurationTracker;
   readonly #servers = new Map<MemberId, ServerTimestamps>();
 
-  constructor(timeline: Timeline, configurations: Configurations) {
+  constructor(timeline: Timeline, configurations: ConfigurationTracker) {
     this.#timeline = timeline;
     this.#configurations = configurations;
   }
 
-  started(id: MemberId): void {
-    this.#timesOf(id).contactUs = this.#timeline.nowUs;
+  onServerStarted(id: MemberId): void {
+    this.#timestampsOf(id).electionTimerResetAtUs = this.#timeline.nowUs;
   }
 
   /** Server `id` runs again after a pause. */
-  resumed(id: MemberId): void {
-    const times = this.#timesOf(id);
-    times.resumedUs = this.#timeline.nowUs;
-    times.contactUs = this.#timeline.nowUs;
+  onServerResumed(id: MemberId): void {
+    const times = this.#timestampsOf(id);
+    times.resumedAtUs = this.#timeline.nowUs;
+    times.electionTimerResetAtUs = this.#timeline.nowUs;
   }
 
-  transferFailed(id: MemberId): void {
-    this.#timesOf(id).transferFailedUs = this.#timeline.nowUs;
+  onTransferFailed(id: MemberId): void {
+    this.#timestampsOf(id).transferFailedAtUs = this.#timeline.nowUs;
   }
 
   /** Counts a snapshot's installation as leader contact, because syncing and loading take time after the last chunk. */
-  installed(id: MemberId): void {
-    this.#timesOf(id).contactUs = this.#timeline.nowUs;
+  onSnapshotInstalled(id: MemberId): void {
+    this.#timestampsOf(id).electionTimerResetAtUs = this.#timeline.nowUs;
   }
 
   /** Server `id` got a response from `from`. */
-  responded(id: MemberId, from: MemberId): void {
-    this.#timesOf(id).respondedUs.set(from, this.#timeline.nowUs);
+  onPeerResponse(id: MemberId, from: MemberId): void {
+    this.#timestampsOf(id).lastResponseUsByPeer.set(from, this.#timeline.nowUs);
   }
 
   /** A server has handled a request. Returns whether that must have reset its election timer. */
   onRequest(request: PeerRequest, status: RaftStatus): boolean {
     const isReset = resetsElectionTimer(request, status);
-    if (isReset) this.#timesOf(status.id).contactUs = this.#timeline.nowUs;
+    if (isReset) this.#timestampsOf(status.id).electionTimerResetAtUs = this.#timeline.nowUs;
     return isReset;
   }
 
   /** Returns when the election timer of server `id` was last reset, usually by a message from the leader. */
   lastContactUs(id: MemberId): number {
-    return this.#timesOf(id).contactUs;
+    return this.#timestampsOf(id).electionTimerResetAtUs;
   }
 
   /** Returns whether a majority of `voters` has responded to server `id`, a leader, within an election timeout. */
   reachesMajority(id: MemberId, voters: readonly MemberId[]): boolean {
-    const { resumedUs, respondedUs } = this.#timesOf(id);
+    const { resumedAtUs, lastResponseUsByPeer } = this.#timestampsOf(id);
     const sinceUs = this.#timeline.nowUs - ELECTION_TIMEOUT_US - REACTION_SLACK_US;
     // Excuse a leader that has just resumed from a pause: it cannot know yet that its followers' responses are old.
-    if (resumedUs > sinceUs) return true;
+    if (resumedAtUs > sinceUs) return true;
     const responding = voters.filter(
-      (voter) => voter === id || (respondedUs.get(voter) ?? -Infinity) > sinceUs,
+      (voter) => voter === id || (lastResponseUsByPeer.get(voter) ?? -Infinity) > sinceUs,
     );
     return responding.length >= majority(voters.length);
   }
 
   /** Checks a server's deadlines after each event. `abstains`: its durable state forbids it to take part in elections. */
-  stepped(server: TimedServer, status: RaftStatus, abstains: boolean): void {
-    const times = this.#timesOf(server.id);
+  afterStep(server: TimeoutCheckedServer, status: RaftStatus, abstains: boolean): void {
+    const times = this.#timestampsOf(server.id);
     if (status.role === "leader") {
-      times.lostLeadershipUs = null;
+      times.lostLeadershipAtUs = null;
       this.#checkMajorityResponds(times, status);
       this.#checkGivesUpLeadership(times, status);
     } else {
-      this.#checkAnswersClients(times, server);
+      this.#checkDeposedLeaderResponds(times, server);
     }
-    if (status.diskFull) this.#checkAnswersWrites(times, server);
-    else times.fullSinceUs = null;
+    if (status.diskFull) this.#checkRespondsWithFullDisk(times, server);
+    else times.diskFullSinceUs = null;
     const mayStartElection =
       status.role === "follower" &&
       !status.diskFull &&
       !status.diskStalled &&
-      !status.isGivingWay &&
+      !status.hasRecentlyResigned &&
       !abstains &&
       isVoter(status) &&
-      !server.receivesSnapshot;
+      !server.isReceivingSnapshot;
     if (mayStartElection) this.#checkStartsElection(times, server);
-    else times.contactUs = this.#timeline.nowUs;
+    else times.electionTimerResetAtUs = this.#timeline.nowUs;
   }
 
   /** Checks that a leader steps down when no majority has responded for two election timeouts (rule E8). */
@@ -131,14 +131,14 @@ export class Timeouts {
     const { nowUs } = this.#timeline;
     if (times.leadership?.term !== term) times.leadership = { term, sinceUs: nowUs };
     const allowedUs = 2 * ELECTION_TIMEOUT_US + REACTION_SLACK_US;
-    if (nowUs - Math.max(times.resumedUs, times.leadership.sinceUs) < allowedUs) return;
-    const { configuration } = this.#configurations.latestOf(id);
+    if (nowUs - Math.max(times.resumedAtUs, times.leadership.sinceUs) < allowedUs) return;
+    const { configuration } = this.#configurations.latestConfigurationOf(id);
     let voters = 0;
     let responding = 0;
     for (const member of configuration) {
       if (!member.voter) continue;
       voters += 1;
-      const respondedUs = member.id === id ? nowUs : (times.respondedUs.get(member.id) ?? -Infinity);
+      const respondedUs = member.id === id ? nowUs : (times.lastResponseUsByPeer.get(member.id) ?? -Infinity);
       if (nowUs - respondedUs < allowedUs) responding += 1;
     }
     check("Leader without a majority steps down", responding >= majority(voters), () => {
@@ -150,13 +150,13 @@ export class Timeouts {
   #checkGivesUpLeadership(times: ServerTimestamps, status: RaftStatus): void {
     const { id, transferTo, currentTerm, commitIndex } = status;
     const { nowUs } = this.#timeline;
-    const isRemoved = !isVoter(status) && this.#configurations.latestOf(id).index <= commitIndex;
+    const isRemoved = !isVoter(status) && this.#configurations.latestConfigurationOf(id).index <= commitIndex;
     const leadsSinceUs = times.leadership?.sinceUs ?? 0;
     times.transferringSinceUs =
       transferTo === null ? nowUs : Math.max(times.transferringSinceUs, leadsSinceUs);
     times.removedSinceUs = isRemoved ? Math.max(times.removedSinceUs, leadsSinceUs) : nowUs;
     const sinceUs = Math.min(times.transferringSinceUs, times.removedSinceUs);
-    const waitsUs = nowUs - Math.max(sinceUs, times.resumedUs, times.transferFailedUs);
+    const waitsUs = nowUs - Math.max(sinceUs, times.resumedAtUs, times.transferFailedAtUs);
     check("Leadership transfer", waitsUs < ELECTION_TIMEOUT_US + REACTION_SLACK_US, () => {
       const why = isRemoved ? "was removed" : `transfers leadership to server ${transferTo}`;
       return `server ${id} ${why}, and still leads term ${currentTerm} after ${waitsUs / 1e3} ms`;
@@ -164,31 +164,31 @@ export class Timeouts {
   }
 
   /** Checks that a deposed leader answers all calls that it accepted as leader (rule C5). */
-  #checkAnswersClients(times: ServerTimestamps, server: TimedServer): void {
+  #checkDeposedLeaderResponds(times: ServerTimestamps, server: TimeoutCheckedServer): void {
     const { nowUs } = this.#timeline;
-    times.lostLeadershipUs ??= nowUs;
-    const pending = server.pendingClients(times.lostLeadershipUs);
-    const sinceUs = nowUs - Math.max(times.lostLeadershipUs, times.resumedUs);
-    check("Pending requests are answered", pending === 0 || sinceUs < IMMEDIATE_SLACK_US, () => {
+    times.lostLeadershipAtUs ??= nowUs;
+    const pending = server.countPendingClientCalls(times.lostLeadershipAtUs);
+    const sinceUs = nowUs - Math.max(times.lostLeadershipAtUs, times.resumedAtUs);
+    check("Pending requests are answered", pending === 0 || sinceUs < EVENT_LOOP_SLACK_US, () => {
       return `${pending} clients wait for server ${server.id}, which has not led for ${sinceUs / 1e3} ms`;
     });
   }
 
   /** Checks that a server with a full disk answers all pending writes, because space may never become free (rule P6). */
-  #checkAnswersWrites(times: ServerTimestamps, server: TimedServer): void {
+  #checkRespondsWithFullDisk(times: ServerTimestamps, server: TimeoutCheckedServer): void {
     const { nowUs } = this.#timeline;
-    times.fullSinceUs ??= nowUs;
-    const clients = server.pendingClients(0);
-    const isNew = nowUs - Math.max(times.fullSinceUs, times.resumedUs) < IMMEDIATE_SLACK_US;
-    const servers = isNew ? 0 : server.pendingWrites(nowUs - IMMEDIATE_SLACK_US);
+    times.diskFullSinceUs ??= nowUs;
+    const clients = server.countPendingClientCalls(0);
+    const isNew = nowUs - Math.max(times.diskFullSinceUs, times.resumedAtUs) < EVENT_LOOP_SLACK_US;
+    const servers = isNew ? 0 : server.countPendingPeerWrites(nowUs - EVENT_LOOP_SLACK_US);
     check("Pending requests are answered", clients + servers === 0, () => {
       return `${clients} clients and ${servers} requests of other servers wait for a write at server ${server.id}, whose disk is full`;
     });
   }
 
   /** Checks that a voter campaigns if it hears from no leader and grants no vote (rule E4). */
-  #checkStartsElection({ contactUs }: ServerTimestamps, { id }: TimedServer): void {
-    const silentUs = this.#timeline.nowUs - contactUs;
+  #checkStartsElection({ electionTimerResetAtUs }: ServerTimestamps, { id }: TimeoutCheckedServer): void {
+    const silentUs = this.#timeline.nowUs - electionTimerResetAtUs;
     check(
       "Follower without a leader starts an election",
       silentUs < ELECTION_TIMEOUT_US + REACTION_SLACK_US,
@@ -196,19 +196,19 @@ export class Timeouts {
     );
   }
 
-  #timesOf(id: MemberId): ServerTimestamps {
+  #timestampsOf(id: MemberId): ServerTimestamps {
     const known = this.#servers.get(id);
     if (known !== undefined) return known;
     const times: ServerTimestamps = {
-      resumedUs: 0,
-      contactUs: 0,
-      transferFailedUs: 0,
-      lostLeadershipUs: null,
-      fullSinceUs: null,
+      resumedAtUs: 0,
+      electionTimerResetAtUs: 0,
+      transferFailedAtUs: 0,
+      lostLeadershipAtUs: null,
+      diskFullSinceUs: null,
       leadership: null,
       transferringSinceUs: 0,
       removedSinceUs: 0,
-      respondedUs: new Map(),
+      lastResponseUsByPeer: new Map(),
     };
     this.#servers.set(id, times);
     return times;

@@ -8,18 +8,18 @@ const DETECTION_TIMEOUT_US = 30_000_000;
 const POLL_INTERVAL_US = 1_000_000;
 
 /** Checks that a running server finds damage to its segments, although no client reads them (rule G7). */
-export function awaitLatentDamage(healed: HealedCluster): void {
+export function awaitDamageDetection(healed: HealedCluster): void {
   const { servers, timeline } = healed.cluster;
   for (const server of servers) {
     const { id, disk, state } = server;
     if (!server.isDamaged) continue;
-    const endUs = timeline.nowUs + DETECTION_TIMEOUT_US + healed.catchUpUs;
+    const endUs = timeline.nowUs + DETECTION_TIMEOUT_US + healed.maxCatchUpUs;
     const isUnaware = (): boolean => state.kind === "running" && server.state === state;
     // A removed server may have no peers left to fetch intact values from. It only has to detect the damage, not repair
     // it.
     const isStranded = (): boolean =>
       state.kind === "running" &&
-      state.machine.store.segments.damaged.missing.size > 0 &&
+      state.machine.store.segments.damaged.unrepaired.size > 0 &&
       memberOf(healed.configuration, id) === null;
     while (isUnaware() && !isStranded() && !areFilesValid(disk, id)) {
       check("Damage is found", timeline.nowUs < endUs, () => `server ${id} runs on with a damaged segment`);

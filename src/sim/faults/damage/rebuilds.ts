@@ -5,7 +5,7 @@ import { serverFiles } from "../../../engine/storage/server-files.ts";
 import { check } from "../../checks/violation.ts";
 import { STATE_DIRECTORY } from "../../world/disk.ts";
 import type { SimServer } from "../../world/server.ts";
-import { runNow } from "../file-damage.ts";
+import { runSynchronously } from "../file-damage.ts";
 import type { HealedCluster } from "../healed-cluster.ts";
 
 /** The time allowed for all rebuilds. It covers a few attempts by each damaged server. */
@@ -27,7 +27,7 @@ export function damageMajority(healed: HealedCluster): void {
   );
   behind.kill();
   for (const value of ["a", "b", "c", "d"])
-    healed.outcomeOf(
+    healed.runUntilSettled(
       healed.leader?.node.execute({ kind: "put", key: "end", value, request: null, routed: null }),
     );
   const { lastLogIndex = 0 } = healed.leader?.node.status() ?? {};
@@ -36,20 +36,20 @@ export function damageMajority(healed: HealedCluster): void {
     for (const victim of victims) victim.kill();
     // Damage only entries after the newest snapshot of any victim, so that the other victims' logs hold an intact copy.
     const first =
-      1 + Math.max(...victims.map((victim) => contentOf(victim).snapshot?.info.position.index ?? 0));
+      1 + Math.max(...victims.map((victim) => readStoredFiles(victim).snapshot?.info.position.index ?? 0));
     const indexes = cluster.random.shuffle(
       [0, 1, 2, 3].map((back) => lastLogIndex - back).filter((at) => at >= first),
     );
     const losesSnapshot = cluster.random.chance(0.5);
     for (const [at, victim] of victims.entries())
-      damage(victim, at === 0 && losesSnapshot ? "snapshot" : indexes[at]);
+      corruptSnapshotOrEntry(victim, at === 0 && losesSnapshot ? "snapshot" : indexes[at]);
   }
   for (const server of [behind, ...victims]) server.start();
   const areRunning = (): boolean => victims.every(({ node }) => node !== null);
   for (let waitedUs = 0; !healed.runUntil(RETRY_INTERVAL_US, areRunning); waitedUs += RETRY_INTERVAL_US) {
     check(
       "Damage is repaired",
-      waitedUs < REBUILD_TIMEOUT_US + healed.catchUpUs + healed.logReadingUs,
+      waitedUs < REBUILD_TIMEOUT_US + healed.maxCatchUpUs + healed.maxLogFetchUs,
       () => `no rebuild: ${healed.describe()}`,
     );
     for (const victim of victims) void victim.repair();
@@ -57,25 +57,25 @@ export function damageMajority(healed: HealedCluster): void {
   healed.converge("after a majority was rebuilt");
 }
 
-function contentOf({ disk, id }: SimServer): Awaited<ReturnType<typeof readServer>> {
-  return runNow(() => readServer(disk.files, serverFiles(STATE_DIRECTORY, id), id, 0, true));
+function readStoredFiles({ disk, id }: SimServer): Awaited<ReturnType<typeof readServer>> {
+  return runSynchronously(() => readServer(disk.files, serverFiles(STATE_DIRECTORY, id), id, 0, true));
 }
 
 /** Flips a bit in the snapshot, or in the record of an entry. Does nothing if there is none. */
-function damage(server: SimServer, what: "snapshot" | number | undefined): void {
-  const { state, log } = contentOf(server);
+function corruptSnapshotOrEntry(server: SimServer, what: "snapshot" | number | undefined): void {
+  const { state, log } = readStoredFiles(server);
   const logFile = log.logFiles.findLast(({ firstIndex }) => typeof what === "number" && firstIndex <= what);
   const name = what === "snapshot" ? state.snapshot : logFile?.name;
   if (name === null || name === undefined) return;
   const { files } = server.disk;
   const path = `${serverFiles(STATE_DIRECTORY, server.id).directory}/${name}`;
-  const bytes = Buffer.from(runNow(() => files.readFile(path)) ?? []);
+  const bytes = Buffer.from(runSynchronously(() => files.readFile(path)) ?? []);
   const at =
     logFile === undefined
       ? bytes.length - 2
       : defined(logFile.offsets[Number(what) - logFile.firstIndex], "it has the entry");
   server.isDamaged = true;
-  runNow(async () => {
+  runSynchronously(async () => {
     await files.writeFile(path, bytes.with(at, (bytes[at] ?? 0) ^ 4));
     await files.syncFile(path);
   });

@@ -6,7 +6,7 @@ import { check } from "../../checks/violation.ts";
 import { STATE_DIRECTORY } from "../../world/disk.ts";
 import type { SimServer } from "../../world/server.ts";
 import { damageValues } from "../damaged-values.ts";
-import { areFilesValid, runNow } from "../file-damage.ts";
+import { areFilesValid, runSynchronously } from "../file-damage.ts";
 import type { HealedCluster } from "../healed-cluster.ts";
 
 /** The time allowed for a repair: the pause between two scrub passes, a pass, and a checkpoint. */
@@ -18,11 +18,11 @@ export function rotFiles(healed: HealedCluster): void {
   const { random, timeline } = healed.cluster;
   healed.beginPhase("a file of every member is damaged while it runs: each must replace it by itself");
   const { members } = healed;
-  for (const { server } of members) flipBitInUse(healed, server);
+  for (const { server } of members) flipBitInLiveFile(healed, server);
   // Always keep writing at cluster version 1: the repair takes a snapshot, which that version does only after a new
   // entry.
   const writes = members.some(({ node }) => node.clusterVersion === 1) || random.chance(0.5);
-  const endUs = timeline.nowUs + REPAIR_TIMEOUT_US + healed.catchUpUs;
+  const endUs = timeline.nowUs + REPAIR_TIMEOUT_US + healed.maxCatchUpUs;
   for (let damaged = members; damaged.length > 0;) {
     check("Damage is repaired", timeline.nowUs < endUs, () => {
       return `server ${damaged[0]?.server.id} runs on with a damaged file: ${healed.describe()}`;
@@ -41,11 +41,12 @@ export function rotFiles(healed: HealedCluster): void {
 }
 
 /** Flips a bit in the state file, or in a file that it names. */
-function flipBitInUse({ cluster }: HealedCluster, server: SimServer): void {
+function flipBitInLiveFile({ cluster }: HealedCluster, server: SimServer): void {
   const { random } = cluster;
   const { disk, id } = server;
   const { stateFile, directory } = serverFiles(STATE_DIRECTORY, id);
-  const read = (path: string): Uint8Array => runNow(() => disk.files.readFile(path)) ?? new Uint8Array();
+  const read = (path: string): Uint8Array =>
+    runSynchronously(() => disk.files.readFile(path)) ?? new Uint8Array();
   const { snapshot, log } = decodeStateFile(stateFile, read(stateFile));
   const kinds = [snapshot === null ? [] : [snapshot], log].map((names) =>
     names.map((name) => `${directory}/${name}`),
@@ -56,7 +57,7 @@ function flipBitInUse({ cluster }: HealedCluster, server: SimServer): void {
   const at = random.int(0, (isLogFile(basename(path)) ? stripLogPadding(bytes) : bytes).length - 1);
   server.isDamaged = true;
   cluster.record({ subject: `server ${id}`, what: `${path} has a flipped bit at byte ${at}` });
-  runNow(async () => {
+  runSynchronously(async () => {
     await disk.files.writeFile(path, bytes.with(at, (bytes[at] ?? 0) ^ (1 << random.int(0, 7))));
     await disk.files.syncFile(path);
   });

@@ -4,35 +4,35 @@ import { check } from "../../checks/violation.ts";
 import { MIN_SERVERS_TO_REPLACE_ONE } from "../../settings.ts";
 import { range } from "../../world/cluster.ts";
 import type { SimServer } from "../../world/server.ts";
-import { flipBitAtLogEnd, loseDisk, loseLogEnd, restoreOldState } from "../file-damage.ts";
-import { CONVERGENCE_US, type HealedCluster, type NodeOfServer } from "../healed-cluster.ts";
+import { flipBitAtLogEnd, loseDisk, loseLogTail, restoreOldStateFile } from "../file-damage.ts";
+import { CONVERGENCE_TIMEOUT_US, type HealedCluster, type ServerWithNode } from "../healed-cluster.ts";
 import { pipelinesOnlyFullBatches } from "../../world/node-options.ts";
-import { BUSY_THINK_TIME_US, FAULT_US } from "./durations.ts";
+import { BUSY_THINK_TIME_US, FAULT_DURATION_US } from "./durations.ts";
 
 /** The size of the data in a snapshot, in chunks. */
-const SNAPSHOT_CHUNKS = 10;
+const SNAPSHOT_CHUNK_COUNT = 10;
 /**
  * The most snapshots that a follower may need to catch up. Needing more suggests that it never will while clients
  * write. A snapshot is wasted if its transfer began while the follower was unreachable, because the leader then
  * discards the entries that follow it.
  */
-const MAX_SNAPSHOTS = 3;
+const MAX_SNAPSHOTS_TO_CATCH_UP = 3;
 /** The delay between two puts that must go into separate messages: a few turns of the event loop. */
 const PUT_INTERVAL_US = 100;
 /**
  * How many times to try filling the in-flight window. An attempt can fail because, after reordered messages, the leader
  * probes the follower with one message at a time.
  */
-const WINDOW_ATTEMPTS = 3;
+const MAX_WINDOW_FILL_ATTEMPTS = 3;
 /** How long it may take until the leader discards the entries that a missing follower needs. */
 const COMPACTION_TIMEOUT_US = 60_000_000;
-const FULL_FOLLOWER_CHANCE = 0.3;
+const FOLLOWER_DISK_FULL_CHANCE = 0.3;
 
 /** A fault of one follower that must not affect the others. */
 interface FollowerFault {
-  readonly what: string;
-  readonly begin: (follower: SimServer, leader: SimServer) => void;
-  readonly end: (follower: SimServer) => void;
+  readonly description: string;
+  readonly inject: (follower: SimServer, leader: SimServer) => void;
+  readonly undo: (follower: SimServer) => void;
   /** Afterwards the follower may ask for pre-votes, which the others deny. */
   readonly mayAskForVotes: boolean;
 }
@@ -45,46 +45,49 @@ function followerFaults(healed: HealedCluster): readonly FollowerFault[] {
   const { network } = healed.cluster;
   return [
     {
-      what: "is cut off",
-      begin: (follower) => healed.isolate(follower),
-      end: () => network.heal(),
+      description: "is cut off",
+      inject: (follower) => healed.isolate(follower),
+      undo: () => network.heal(),
       mayAskForVotes: true,
     },
     {
-      what: "is cut off from the leader",
-      begin: (follower, leader) => network.separate(follower, [leader]),
-      end: () => network.heal(),
+      description: "is cut off from the leader",
+      inject: (follower, leader) => network.cutBothWays(follower, [leader]),
+      undo: () => network.heal(),
       mayAskForVotes: true,
     },
     {
-      what: "is paused",
-      begin: (follower) => follower.pause(),
-      end: (follower) => follower.resume(),
+      description: "is paused",
+      inject: (follower) => follower.pause(),
+      undo: (follower) => follower.resume(),
       mayAskForVotes: false,
     },
   ];
 }
 
-function disturbFollower(healed: HealedCluster, { what, begin, end, mayAskForVotes }: FollowerFault): void {
+function disturbFollower(
+  healed: HealedCluster,
+  { description, inject, undo, mayAskForVotes }: FollowerFault,
+): void {
   const picked = healed.pickFollower();
   if (picked === null) return;
   const { server: leader } = picked.leader;
   const { server: follower } = picked.follower;
   const term = leader.node?.status().currentTerm;
-  healed.beginPhase(`server ${follower.id} ${what} for a while: the leader must stay`);
-  begin(follower, leader);
-  healed.run(FAULT_US);
-  end(follower);
+  healed.beginPhase(`server ${follower.id} ${description} for a while: the leader must stay`);
+  inject(follower, leader);
+  healed.run(FAULT_DURATION_US);
+  undo(follower);
   const askedForVotes = healed.runUntil(
-    FAULT_US,
+    FAULT_DURATION_US,
     () => !mayAskForVotes && follower.node?.status().role !== "follower",
   );
   const now = leader.node?.status();
   check("Stable leader", !askedForVotes && now?.role === "leader" && now.currentTerm === term, () => {
-    return `server ${follower.id} ${what} for ${FAULT_US / 1e6} s; server ${leader.id} led term ${term}: ${healed.describe()}`;
+    return `server ${follower.id} ${description} for ${FAULT_DURATION_US / 1e6} s; server ${leader.id} led term ${term}: ${healed.describe()}`;
   });
   // The leader may still wait for the reply to a lost message, and send the entries again only after its timeout.
-  healed.converge(`after server ${follower.id} ${what}`);
+  healed.converge(`after server ${follower.id} ${description}`);
 }
 
 /** Removes a follower's log tail, which the leader must resend. That is safe because all other servers have the whole log. */
@@ -93,11 +96,11 @@ export function cutFollowersLog(healed: HealedCluster): void {
   const picked = healed.pickFollower();
   if (picked === null) return;
   const { server } = picked.follower;
-  if (checks.configurations.dependOnLog(server.id)) return;
+  if (checks.configurations.isConfigurationInLog(server.id)) return;
   healed.beginPhase(`server ${server.id} loses the end of its log: the leader must send it again`);
   server.kill();
-  if (loseLogEnd({ disk: server.disk, serverId: server.id, random }) !== null) {
-    checks.diskOf(server.id).lostLogEnd();
+  if (loseLogTail({ disk: server.disk, serverId: server.id, random }) !== null) {
+    checks.expectedDiskOf(server.id).onLogTailLost();
     server.isDamaged = true;
   }
   server.start();
@@ -114,10 +117,10 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
   const { server: leader } = picked.leader;
   const { server: follower } = picked.follower;
   const term = leader.node?.status().currentTerm;
-  const { installs } = follower;
+  const { installedSnapshotCount } = follower;
   const lastIndex = follower.node?.status().lastLogIndex ?? 0;
   healed.beginPhase(`server ${follower.id} falls behind: it must get a snapshot, or old entries`);
-  const value = "-".repeat(SNAPSHOT_CHUNKS * settings.snapshot.maxChunkBytes);
+  const value = "-".repeat(SNAPSHOT_CHUNK_COUNT * settings.snapshot.maxChunkBytes);
   void leader.node?.execute({ kind: "put", key: "large", value, request: null, routed: null });
   healed.isolate(follower);
   for (const client of clients) client.resume(BUSY_THINK_TIME_US);
@@ -136,9 +139,9 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
   network.heal();
   // Slow the clients to the rate at which a follower can store entries one by one, so that it can catch up. Each
   // operation costs about one entry: half are writes, and each write may trigger a compaction.
-  for (const client of clients) client.resume(clients.length * healed.replicationUs);
-  if (random.chance(FULL_FOLLOWER_CHANCE)) refuseSnapshot(healed, follower);
-  const allowedUs = CONVERGENCE_US + healed.catchUpUs;
+  for (const client of clients) client.resume(clients.length * healed.meanReplicationLatencyUs);
+  if (random.chance(FOLLOWER_DISK_FULL_CHANCE)) fillDiskDuringSnapshot(healed, follower);
+  const allowedUs = CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs;
   const healedUs = timeline.nowUs;
   let follows = false;
   const hasCaughtUp = healed.runUntil(allowedUs, () => {
@@ -151,8 +154,8 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
     return follower.node?.status().durableIndex === leaderIndex;
   });
   for (const client of clients) client.stop();
-  const snapshots = follower.installs - installs;
-  check("Convergence", hasCaughtUp && snapshots <= MAX_SNAPSHOTS, () => {
+  const snapshots = follower.installedSnapshotCount - installedSnapshotCount;
+  check("Convergence", hasCaughtUp && snapshots <= MAX_SNAPSHOTS_TO_CATCH_UP, () => {
     return `server ${follower.id} got ${snapshots} snapshots and ${hasCaughtUp ? "then caught up" : "did not catch up"} ${((timeline.nowUs - healedUs) / 1e6).toFixed(1)} s after it was reconnected: ${healed.describe()}`;
   });
   healed.converge("after a follower has caught up");
@@ -160,11 +163,11 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
   check("Stable leader", now?.role === "leader" && now.currentTerm === term, () => {
     return `server ${leader.id} led term ${term} and sent a snapshot to server ${follower.id}: ${healed.describe()}`;
   });
-  fillWindow(healed, picked.leader, follower);
+  checkInflightWindowFills(healed, picked.leader, follower);
 }
 
 /** Checks that the leader can still fill its in-flight window to the follower. Lost messages must not occupy slots forever. */
-function fillWindow(healed: HealedCluster, leader: NodeOfServer, follower: SimServer): void {
+function checkInflightWindowFills(healed: HealedCluster, leader: ServerWithNode, follower: SimServer): void {
   const { network, settings } = healed.cluster;
   const maxInflight = pipelinesOnlyFullBatches(settings) ? 1 : settings.maxInflight;
   const networkSettings = network.settings;
@@ -172,8 +175,8 @@ function fillWindow(healed: HealedCluster, leader: NodeOfServer, follower: SimSe
   // reordered.
   network.settings = { ...networkSettings, latencyMinUs: networkSettings.latencyMaxUs };
   let inFlight = 0;
-  for (let attempt = 0; attempt < WINDOW_ATTEMPTS && inFlight < maxInflight; attempt += 1) {
-    inFlight = sendAtOnce(healed, leader, follower, `message ${attempt}`);
+  for (let attempt = 0; attempt < MAX_WINDOW_FILL_ATTEMPTS && inFlight < maxInflight; attempt += 1) {
+    inFlight = measurePeakInflight(healed, leader, follower, `message ${attempt}`);
     healed.converge("after a follower got many messages at once");
   }
   network.settings = networkSettings;
@@ -183,9 +186,9 @@ function fillWindow(healed: HealedCluster, leader: NodeOfServer, follower: SimSe
 }
 
 /** Proposes `maxInflight` entries in separate turns. Returns the most messages that were in flight to the follower at once. */
-function sendAtOnce(
+function measurePeakInflight(
   healed: HealedCluster,
-  { server: leader, node }: NodeOfServer,
+  { server: leader, node }: ServerWithNode,
   follower: SimServer,
   what: string,
 ): number {
@@ -206,11 +209,11 @@ function sendAtOnce(
 }
 
 /** Fills the follower's disk for a while, so that it must refuse the leader's snapshot at first. */
-function refuseSnapshot(healed: HealedCluster, follower: SimServer): void {
+function fillDiskDuringSnapshot(healed: HealedCluster, follower: SimServer): void {
   follower.disk.fill(0);
-  healed.run(FAULT_US);
-  follower.disk.freeSpace();
-  healed.runUntil(CONVERGENCE_US, () => follower.receivesSnapshot);
+  healed.run(FAULT_DURATION_US);
+  follower.disk.removeCapacityLimit();
+  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => follower.isReceivingSnapshot);
 }
 
 /** Wipes or damages a follower's files. It must recover, which includes replaying any recent membership changes. */
@@ -222,7 +225,7 @@ export function loseFollowersDisk(healed: HealedCluster): void {
   server.kill();
   const { random } = healed.cluster;
   const parts = { disk: server.disk, serverId: server.id, random };
-  if (random.pick([loseDisk, restoreOldState, flipBitAtLogEnd])(parts) === null) loseDisk(parts);
+  if (random.pick([loseDisk, restoreOldStateFile, flipBitAtLogEnd])(parts) === null) loseDisk(parts);
   server.isDamaged = true;
   server.start();
   healed.converge(`after server ${server.id} lost its disk`);

@@ -3,14 +3,14 @@ import { votersOf } from "../../../engine/raft/configuration.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import { ELECTION_TIMEOUT_US } from "../../checks/raft/timeouts.ts";
 import { check } from "../../checks/violation.ts";
-import { CONVERGENCE_US, type HealedCluster, type NodeOfServer } from "../healed-cluster.ts";
-import { BUSY_THINK_TIME_US, FAULT_US } from "./durations.ts";
+import { CONVERGENCE_TIMEOUT_US, type HealedCluster, type ServerWithNode } from "../healed-cluster.ts";
+import { BUSY_THINK_TIME_US, FAULT_DURATION_US } from "./durations.ts";
 
 /**
  * The number of puts that isolated followers miss. In most seeds the log keeps fewer entries, so the followers then
  * need a snapshot.
  */
-const MISSED_PUTS = 40;
+const PUTS_DURING_ISOLATION = 40;
 
 export function takeSnapshotOnFullDisk(healed: HealedCluster): void {
   const { random } = healed.cluster;
@@ -19,10 +19,12 @@ export function takeSnapshotOnFullDisk(healed: HealedCluster): void {
   const { server, node } = leader;
   healed.beginPhase(`the disk of server ${server.id} has little space for a snapshot`);
   // Write an entry first, or the server would reuse its last snapshot.
-  healed.outcomeOf(node.execute({ kind: "put", key: "end", value: "snapshot", request: null, routed: null }));
+  healed.runUntilSettled(
+    node.execute({ kind: "put", key: "end", value: "snapshot", request: null, routed: null }),
+  );
   server.disk.fill(random.skewed(0, server.disk.usedBytes));
-  healed.outcomeOf(Promise.allSettled([node.maintenance.takeSnapshot()]));
-  server.disk.freeSpace();
+  healed.runUntilSettled(Promise.allSettled([node.maintenance.takeSnapshot()]));
+  server.disk.removeCapacityLimit();
   healed.converge("after a snapshot on a full disk");
 }
 
@@ -40,21 +42,21 @@ export function fillLeadersDisk(healed: HealedCluster): void {
   if (others.length >= majority(votersOf(healed.configuration).length)) {
     const hasNewLeader = (): boolean => {
       // Keep the disk full: log compaction frees space, and the leader would then have no reason to step down.
-      leader.disk.refill();
+      leader.disk.consumeFreedSpace();
       return others.some(isConfirmedLeader);
     };
-    check("Full disk", healed.runUntil(CONVERGENCE_US, hasNewLeader), () => {
+    check("Full disk", healed.runUntil(CONVERGENCE_TIMEOUT_US, hasNewLeader), () => {
       return `server ${leader.id} still leads with a full disk, although others have free space: ${healed.describe()}`;
     });
   } else {
-    healed.run(FAULT_US);
-    const read = healed.outcomeOf(leader.node?.read());
+    healed.run(FAULT_DURATION_US);
+    const read = healed.runUntilSettled(leader.node?.read());
     check("Full disk", read?.kind === "ready", () => {
       return `server ${leader.id} serves no reads while its disk is full: ${healed.describe()}`;
     });
   }
   check("Full disk", leader.state === state, () => `server ${leader.id} ended because its disk was full`);
-  leader.disk.freeSpace();
+  leader.disk.removeCapacityLimit();
   for (const client of healed.clients) client.stop();
   healed.converge("after the disk had free space again");
 }
@@ -71,37 +73,41 @@ export function fillDiskAtCheckpoint(healed: HealedCluster): void {
   const { server, node } = leader;
   const put = (): void => {
     const value = `missed at ${cluster.timeline.nowUs}`;
-    healed.outcomeOf(node.execute({ kind: "put", key: "end", value, request: null, routed: null }));
+    healed.runUntilSettled(node.execute({ kind: "put", key: "end", value, request: null, routed: null }));
   };
   healed.beginPhase(`the disk of server ${server.id} fills during a checkpoint that followers need`);
   for (const follower of others.slice(needed - 1)) healed.isolate(follower.server);
   healed.run(2 * ELECTION_TIMEOUT_US);
-  for (let puts = 0; puts < MISSED_PUTS; puts++) put();
-  healed.outcomeOf(Promise.allSettled([node.maintenance.takeSnapshot()]));
+  for (let puts = 0; puts < PUTS_DURING_ISOLATION; puts++) put();
+  healed.runUntilSettled(Promise.allSettled([node.maintenance.takeSnapshot()]));
   put();
   const { snapshotIndex } = node.status();
   void Promise.allSettled([node.maintenance.takeSnapshot()]);
-  healed.runUntil(CONVERGENCE_US, () => node.status().snapshotIndex > snapshotIndex);
+  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => node.status().snapshotIndex > snapshotIndex);
   server.disk.fill(0);
   cluster.network.heal();
   const staysFull = (isDone: () => boolean) => (): boolean => {
-    server.disk.refill();
+    server.disk.consumeFreedSpace();
     return isDone();
   };
   healed.runUntil(
-    FAULT_US,
+    FAULT_DURATION_US,
     staysFull(() => node.status().diskFull),
   );
   const acceptsWrites = (): boolean => !node.status().diskFull || others.some(isConfirmedLeader);
-  check("Full disk", healed.runUntil(CONVERGENCE_US + healed.catchUpUs, staysFull(acceptsWrites)), () => {
-    return `server ${server.id} blocks writes with a snapshot that it cannot save: ${healed.describe()}`;
-  });
-  server.disk.freeSpace();
+  check(
+    "Full disk",
+    healed.runUntil(CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs, staysFull(acceptsWrites)),
+    () => {
+      return `server ${server.id} blocks writes with a snapshot that it cannot save: ${healed.describe()}`;
+    },
+  );
+  server.disk.removeCapacityLimit();
   healed.converge("after a disk was full during a checkpoint");
 }
 
 /** Returns whether the server leads and has applied everything that was committed before. */
-function isConfirmedLeader({ node }: NodeOfServer): boolean {
+function isConfirmedLeader({ node }: ServerWithNode): boolean {
   const { noopIndex } = node.status();
   return noopIndex !== null && node.appliedIndex >= noopIndex;
 }

@@ -5,17 +5,17 @@ import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import { check } from "../../checks/violation.ts";
-import { CONVERGENCE_US, type HealedCluster } from "../healed-cluster.ts";
-import { FAULT_US } from "./durations.ts";
+import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "../healed-cluster.ts";
+import { FAULT_DURATION_US } from "./durations.ts";
 
 const RESERVE_UNIT_BYTES = 16 * 1024;
-const FREE_BYTES = 16 * RESERVE_UNIT_BYTES;
+const INITIAL_FREE_DISK_BYTES = 16 * RESERVE_UNIT_BYTES;
 const VALUE_BYTES = RESERVE_UNIT_BYTES / 4;
 /** The most puts needed to fill the disks. The bound is generous because compaction frees space meanwhile. */
 const MAX_PUTS = 2000;
 /** Larger clusters skip this fault, because it would take too long. */
 const MAX_MEMBERS = 4;
-const PREFIX = "store ";
+const KEY_PREFIX = "store ";
 
 /**
  * Fills all disks with keys, and checks that deleting them frees space. Must be the last fault of a run, because it
@@ -34,15 +34,15 @@ export function fillWithStore(healed: HealedCluster): void {
     server.start();
   }
   healed.converge("after the servers got a reserve");
-  healed.run(FAULT_US);
-  for (const { disk } of servers) disk.fill(FREE_BYTES);
-  healed.run(FAULT_US);
+  healed.run(FAULT_DURATION_US);
+  for (const { disk } of servers) disk.fill(INITIAL_FREE_DISK_BYTES);
+  healed.run(FAULT_DURATION_US);
 
   const commit = (content: CommandContent): string | undefined =>
-    healed.outcomeOf(healed.leader?.node.execute({ ...content, request: null, routed: null }))?.kind;
+    healed.runUntilSettled(healed.leader?.node.execute({ ...content, request: null, routed: null }))?.kind;
   let puts = 0;
   const put = (): string | undefined =>
-    commit({ kind: "put", key: `${PREFIX}${puts++}`, value: `${puts}`.padEnd(VALUE_BYTES, "s") });
+    commit({ kind: "put", key: `${KEY_PREFIX}${puts++}`, value: `${puts}`.padEnd(VALUE_BYTES, "s") });
   const expect = (what: string, outcome: string | undefined, wanted: string): void =>
     check("Full disk", outcome === wanted, () => {
       const free = servers.map(({ disk }) => disk.freeBytes).join(", ");
@@ -56,7 +56,7 @@ export function fillWithStore(healed: HealedCluster): void {
     check("Full disk", puts < MAX_PUTS, () => `${puts} puts have not filled the disks`);
     if (outcome === "done") continue;
     if (outcome !== "overloaded") expect("a put without room", outcome, "diskFull");
-    healed.run(FAULT_US);
+    healed.run(FAULT_DURATION_US);
   }
   // Only a majority must still have its emergency reserve of disk space. Free the other disks here, because simulated
   // servers do not discard their own files to get space.
@@ -69,16 +69,17 @@ export function fillWithStore(healed: HealedCluster): void {
     withFreeSpace.length >= majority(voters.length),
     () => `no majority has its reserve left: ${healed.describe()}`,
   );
-  for (const server of servers) if (!withFreeSpace.includes(server)) server.disk.freeSpace();
+  for (const server of servers) if (!withFreeSpace.includes(server)) server.disk.removeCapacityLimit();
   healed.converge("after the store filled the disks");
-  for (const { disk } of servers) disk.refill();
+  for (const { disk } of servers) disk.consumeFreedSpace();
 
-  const operation = { kind: "delete", range: keysWithPrefix(PREFIX), wantsFormer: false } as const;
+  const operation = { kind: "delete", range: keysWithPrefix(KEY_PREFIX), wantsFormer: false } as const;
   // Retry each call: on a copy-on-write file system the disk can be full for a moment, which makes the outcome unknown.
   const repeat = (what: string, call: () => string | undefined): void => {
-    const endUs = cluster.timeline.nowUs + CONVERGENCE_US + healed.catchUpUs;
+    const endUs = cluster.timeline.nowUs + CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs;
     let outcome = call();
-    for (; outcome !== "done" && cluster.timeline.nowUs < endUs; outcome = call()) healed.run(FAULT_US);
+    for (; outcome !== "done" && cluster.timeline.nowUs < endUs; outcome = call())
+      healed.run(FAULT_DURATION_US);
     expect(what, outcome, "done");
   };
   repeat("a deletion", () => commit({ kind: "operation", operation }));
@@ -86,6 +87,6 @@ export function fillWithStore(healed: HealedCluster): void {
   repeat("a put after the compaction", put);
   // A minority may have used up its emergency reserve of disk space, and cannot recover from that in the simulator. So
   // free all disks here.
-  for (const { disk } of servers) disk.freeSpace();
+  for (const { disk } of servers) disk.removeCapacityLimit();
   healed.converge("after the disks had room again");
 }

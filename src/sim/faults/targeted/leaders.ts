@@ -2,8 +2,8 @@
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import { check } from "../../checks/violation.ts";
 import type { SimServer } from "../../world/server.ts";
-import { CONVERGENCE_US, type HealedCluster } from "../healed-cluster.ts";
-import { FAULT_US } from "./durations.ts";
+import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "../healed-cluster.ts";
+import { FAULT_DURATION_US } from "./durations.ts";
 
 /**
  * How long the leader is paused. That suffices for an election, and for the next leader to send its entries to the
@@ -14,9 +14,9 @@ const LEADER_PAUSE_US = 1_800_000;
  * The clients' think time while the leader is paused. Most clients write before the election, but too little to make
  * the next leader send a snapshot instead of entries.
  */
-const PAUSED_THINK_TIME_US = 40_000;
+const THINK_TIME_DURING_PAUSE_US = 40_000;
 /** The latency of one operation on the slow disk. Persisting a vote takes four operations. */
-const SLOW_DISK_US = 100_000;
+const SLOW_DISK_LATENCY_US = 100_000;
 
 /**
  * Reproduces Raft figure 8: two successive leaders are each isolated with an unreplicated entry. With three or four
@@ -30,24 +30,24 @@ export function loseTwoLeaders(healed: HealedCluster): void {
   healed.beginPhase(`server ${first.id}, the leader, is cut off, and then the next leader`);
   healed.isolate(first);
   void node.execute({ kind: "put", key: "end", value: "older", request: null, routed: null });
-  const second = leaderAfter(healed, first);
+  const second = awaitNextLeader(healed, first);
   network.heal();
   healed.isolate(second);
-  leaderAfter(healed, second);
+  awaitNextLeader(healed, second);
   const { lastLogIndex } = second.node?.status() ?? { lastLogIndex: 0 };
   const term = second.node?.termAt(lastLogIndex);
   network.heal();
   // Fill the second leader's disk just as it truncates its uncommitted entry.
-  healed.runUntil(FAULT_US, () => second.node?.termAt(lastLogIndex) !== term);
+  healed.runUntil(FAULT_DURATION_US, () => second.node?.termAt(lastLogIndex) !== term);
   second.disk.fill(0);
-  healed.run(FAULT_US);
-  second.disk.freeSpace();
+  healed.run(FAULT_DURATION_US);
+  second.disk.removeCapacityLimit();
   healed.converge("after two leaders were cut off");
 }
 
 /** Runs the simulation until another server than `former` leads. Throws a Violation if that takes too long. */
-function leaderAfter(healed: HealedCluster, former: SimServer): SimServer {
-  healed.runUntil(CONVERGENCE_US, () => healed.leader !== null && healed.leader.server !== former);
+function awaitNextLeader(healed: HealedCluster, former: SimServer): SimServer {
+  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => healed.leader !== null && healed.leader.server !== former);
   const leader = healed.leader?.server ?? former;
   check("Convergence", leader !== former, () => {
     return `server ${former.id} is cut off, and no other server leads: ${healed.describe()}`;
@@ -63,7 +63,7 @@ export function pauseLeader(healed: HealedCluster): void {
   const { server: leader } = picked.leader;
   healed.beginPhase(`server ${leader.id}, the leader, is paused while clients write`);
   leader.pause();
-  for (const client of clients) client.resume(PAUSED_THINK_TIME_US);
+  for (const client of clients) client.resume(THINK_TIME_DURING_PAUSE_US);
   healed.run(LEADER_PAUSE_US);
   leader.resume();
   for (const client of clients) client.stop();
@@ -90,12 +90,12 @@ export function replaceProposals(healed: HealedCluster): void {
   const write = node.execute({ ...put, value: "replaced" });
   healed.run(settings.network.latencyMaxUs);
   server.pause();
-  healed.outcomeOf(leaderAfter(healed, server).node?.execute({ ...put, value: "replacing" }));
+  healed.runUntilSettled(awaitNextLeader(healed, server).node?.execute({ ...put, value: "replacing" }));
   network.heal();
   healed.run(LEADER_PAUSE_US);
   server.resume();
   for (const [what, proposal] of Object.entries({ write, change })) {
-    const kind = healed.outcomeOf(proposal.then((outcome) => outcome.kind));
+    const kind = healed.runUntilSettled(proposal.then((outcome) => outcome.kind));
     check("Pending requests are answered", kind !== null, () => `a replaced ${what} gets no answer`);
     check("Committed before acknowledged", kind !== "done", () => {
       return `server ${server.id} reports a replaced ${what} as done`;
@@ -121,8 +121,8 @@ export function killLeader(healed: HealedCluster): void {
   }
   leader.kill();
   const hasNewLeader = (): boolean => others.some(({ node }) => node.status().role === "leader");
-  check("Convergence", healed.runUntil(CONVERGENCE_US, hasNewLeader), () => {
-    return `no leader ${CONVERGENCE_US / 1e6} s after server ${leader.id} was killed: ${healed.describe()}`;
+  check("Convergence", healed.runUntil(CONVERGENCE_TIMEOUT_US, hasNewLeader), () => {
+    return `no leader ${CONVERGENCE_TIMEOUT_US / 1e6} s after server ${leader.id} was killed: ${healed.describe()}`;
   });
   leader.start();
   healed.converge(`after server ${leader.id} was killed`);
@@ -136,10 +136,14 @@ export function restartOnSlowDisk(healed: HealedCluster): void {
   healed.beginPhase(`server ${server.id}, the only voter, restarts with a slow disk: it must lead`);
   server.kill();
   server.start();
-  healed.runUntil(CONVERGENCE_US, () => server.node !== null);
+  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => server.node !== null);
   const { settings } = server.disk;
-  server.disk.settings = { ...settings, latencyMinUs: SLOW_DISK_US, latencyMaxUs: SLOW_DISK_US };
-  const leads = healed.runUntil(CONVERGENCE_US, () => healed.leader !== null);
+  server.disk.settings = {
+    ...settings,
+    latencyMinUs: SLOW_DISK_LATENCY_US,
+    latencyMaxUs: SLOW_DISK_LATENCY_US,
+  };
+  const leads = healed.runUntil(CONVERGENCE_TIMEOUT_US, () => healed.leader !== null);
   check("Convergence", leads, () => `server ${server.id} has a slow disk: ${healed.describe()}`);
   server.disk.settings = settings;
   healed.converge(`after server ${server.id} was restarted`);

@@ -3,11 +3,11 @@ import { check } from "../../checks/violation.ts";
 import { plainPut } from "../../model/store-model.ts";
 import { callEtcdOnce } from "../../world/clients/etcd-call.ts";
 import { operationRequest } from "../../world/clients/operation-messages.ts";
-import { CONVERGENCE_US, type HealedCluster } from "../healed-cluster.ts";
-import { FAULT_US } from "./durations.ts";
+import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "../healed-cluster.ts";
+import { FAULT_DURATION_US } from "./durations.ts";
 
 /** The time until the leader treats a silent follower as unreachable, and no longer keeps log entries for it. */
-const SILENCE_US = 2 * ELECTION_TIMEOUT_US;
+const FOLLOWER_UNREACHABLE_AFTER_US = 2 * ELECTION_TIMEOUT_US;
 
 /**
  * Makes a follower forward a put, and then catch up from a snapshot that covers the put's entry. It must still answer
@@ -21,19 +21,19 @@ export function skipForwardedWrite(healed: HealedCluster): void {
   healed.beginPhase(`server ${server.id} forwards a put and accepts no connections: it must answer later`);
   cluster.network.blockPort(server.id);
   const request = operationRequest(plainPut({ key: "end", value: "skipped" }));
-  const timeoutUs = SILENCE_US + 2 * CONVERGENCE_US + healed.catchUpUs;
+  const timeoutUs = FOLLOWER_UNREACHABLE_AFTER_US + 2 * CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs;
   let isAnswered = false;
   callEtcdOnce(cluster, server, request, { timeoutUs, routed: null }, (answer) => {
     isAnswered = answer !== null;
   });
-  healed.run(SILENCE_US);
-  healed.outcomeOf(Promise.allSettled([picked.leader.node.maintenance.takeSnapshot()]));
+  healed.run(FOLLOWER_UNREACHABLE_AFTER_US);
+  healed.runUntilSettled(Promise.allSettled([picked.leader.node.maintenance.takeSnapshot()]));
   cluster.network.heal();
   healed.converge(`after server ${server.id} accepted connections again`);
   // Accept an error as an answer, because the member's own timeout can expire while it receives a large snapshot.
   check(
     "Pending requests are answered",
-    healed.runUntil(FAULT_US, () => isAnswered),
+    healed.runUntil(FAULT_DURATION_US, () => isAnswered),
     () => {
       return `server ${server.id} has caught up, and does not answer a put that it has forwarded`;
     },

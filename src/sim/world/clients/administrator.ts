@@ -1,12 +1,12 @@
 import type { AuthChange } from "../../../engine/kv/auth/auth-change.ts";
-import { ACCESS } from "../../../engine/kv/auth/permission.ts";
+import { ACCESS_TYPES } from "../../../engine/kv/auth/permission.ts";
 import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
 import { check } from "../../checks/violation.ts";
 import { NOSPACE } from "../../model/store-model.ts";
-import { ROLE_NOT_FOUND, USER_NOT_FOUND, type ModelUsers } from "../../model/users.ts";
+import { ROLE_NOT_FOUND, USER_NOT_FOUND, type ModelAuthState } from "../../model/users.ts";
 import type { DirectClient } from "./direct-client.ts";
-import { refusalOf } from "./etcd-call.ts";
+import { predictableErrorMessage } from "./etcd-call.ts";
 import { ProtoFields, request } from "./etcd-messages.ts";
 import { checkedWrite } from "./checked-calls.ts";
 
@@ -17,7 +17,7 @@ const MAX_PAUSE_US = 400_000;
  */
 const ALARM_CHANCE = 0.1;
 /** A member id that no server has, so that this client's alarm is distinct from those of full disks. */
-const ALARMED_MEMBER = 1000;
+const FAKE_ALARM_MEMBER_ID = 1000;
 /** The values of etcd's AlarmAction. */
 const [LIST, ACTIVATE, DEACTIVATE] = [0, 1, 2];
 
@@ -25,7 +25,7 @@ const [LIST, ACTIVATE, DEACTIVATE] = [0, 1, 2];
  * Changes and reads users and roles at random. It uses so few names that many changes are refused. Also raises and
  * clears the NOSPACE alarm.
  */
-export async function administrate(client: DirectClient): Promise<void> {
+export async function runAuthAdministrator(client: DirectClient): Promise<void> {
   const { random, checks } = client.cluster;
   while (await client.sleep(random.int(1, MAX_PAUSE_US))) {
     const [user, role] = [random.pick(["root", "root", "ann"]), random.pick(["root", "reader"])];
@@ -40,76 +40,89 @@ export async function administrate(client: DirectClient): Promise<void> {
       { kind: "revokeRole", user, role },
       { kind: "addRole", role },
       { kind: "deleteRole", role },
-      { kind: "grantPermission", role, range, access: random.pick(ACCESS) },
+      { kind: "grantPermission", role, range, access: random.pick(ACCESS_TYPES) },
       { kind: "revokePermission", role, range },
       { kind: "enable", tokenKey: secret },
       { kind: "disable" },
     ]);
-    await Promise.all([checkedWrite(client, { kind: "auth", change }), readUsers(client, user)]);
-    if (random.chance(ALARM_CHANCE)) await alarm(client, ACTIVATE);
+    await Promise.all([checkedWrite(client, { kind: "auth", change }), checkAuthQuery(client, user)]);
+    if (random.chance(ALARM_CHANCE)) await callAlarm(client, ACTIVATE);
     if (checks.stateMachine.model.alarms.size === 0) continue;
-    await alarm(client, LIST);
-    await alarm(client, DEACTIVATE);
+    await callAlarm(client, LIST);
+    await callAlarm(client, DEACTIVATE);
   }
 }
 
-interface UsersRead {
+interface AuthQuery {
   readonly method: string;
   readonly name: string;
-  readonly found: (response: ProtoFields) => readonly unknown[];
-  readonly expected: (state: ModelUsers) => Iterable<unknown>;
+  readonly parseResponse: (response: ProtoFields) => readonly unknown[];
+  readonly expectedResult: (state: ModelAuthState) => Iterable<unknown>;
 }
 
-const names = (response: ProtoFields): readonly string[] => response.allBytes(2);
+const namesInResponse = (response: ProtoFields): readonly string[] => response.repeatedBytes(2);
 
-export async function readUsers(client: DirectClient, user: string): Promise<void> {
+export async function checkAuthQuery(client: DirectClient, user: string): Promise<void> {
   const { random, checks } = client.cluster;
-  const { method, name, found, expected } = random.pick<UsersRead>([
+  const { method, name, parseResponse, expectedResult } = random.pick<AuthQuery>([
     {
       method: "AuthStatus",
       name: "",
-      found: (status) => [status.integer(2) === 1],
-      expected: (state) => [state.isEnabled],
+      parseResponse: (status) => [status.integer(2) === 1],
+      expectedResult: (state) => [state.isEnabled],
     },
-    { method: "UserList", name: "", found: names, expected: ({ users }) => users.keys() },
-    { method: "RoleList", name: "", found: names, expected: ({ roles }) => roles.keys() },
+    {
+      method: "UserList",
+      name: "",
+      parseResponse: namesInResponse,
+      expectedResult: ({ users }) => users.keys(),
+    },
+    {
+      method: "RoleList",
+      name: "",
+      parseResponse: namesInResponse,
+      expectedResult: ({ roles }) => roles.keys(),
+    },
     {
       method: "UserGet",
       name: user,
-      found: names,
-      expected: ({ users }) => users.get(user) ?? [USER_NOT_FOUND],
+      parseResponse: namesInResponse,
+      expectedResult: ({ users }) => users.get(user) ?? [USER_NOT_FOUND],
     },
     {
       method: "RoleGet",
       name: "reader",
-      found: (role) =>
-        role.messages(2).map((permission) => [permission.bytes(2), ACCESS[permission.integer(1)]]),
-      expected: ({ roles }) =>
+      parseResponse: (role) =>
+        role.messages(2).map((permission) => [permission.bytes(2), ACCESS_TYPES[permission.integer(1)]]),
+      expectedResult: ({ roles }) =>
         roles
           .get("reader")
           ?.values()
           .map(({ range, access }) => [range.start, access]) ?? [ROLE_NOT_FOUND],
     },
   ]);
-  const { userStates } = checks.stateMachine.model;
-  const first = userStates.length - 1;
+  const { authStateHistory } = checks.stateMachine.model;
+  const first = authStateHistory.length - 1;
   const answer = await client.call(request(`Auth/${method}`, [1, name]), { name });
-  const text = answer instanceof GrpcError ? refusalOf(answer) : answer && found(answer).join();
-  const possible = userStates.slice(first).map((state) => [...expected(state)].map(String).toSorted().join());
+  const text =
+    answer instanceof GrpcError ? predictableErrorMessage(answer) : answer && parseResponse(answer).join();
+  const possible = authStateHistory
+    .slice(first)
+    .map((state) => [...expectedResult(state)].map(String).toSorted().join());
   check("Users", text === null || possible.includes(text), () => {
     return `${method} ${name} gets "${text}" instead of "${possible.at(-1)}"`;
   });
 }
 
-async function alarm(client: DirectClient, action: number): Promise<void> {
+async function callAlarm(client: DirectClient, action: number): Promise<void> {
   const { alarms, entries } = client.cluster.checks.stateMachine.model;
   const first = entries.length;
   const answer = await client.call(
-    request("Maintenance/Alarm", [1, action], [2, ALARMED_MEMBER], [3, NOSPACE]),
+    request("Maintenance/Alarm", [1, action], [2, FAKE_ALARM_MEMBER_ID], [3, NOSPACE]),
     { action },
   );
   if (!(answer instanceof ProtoFields)) return;
-  const isListed = answer.messages(2).some((each) => each.integer(1) === ALARMED_MEMBER);
+  const isListed = answer.messages(2).some((each) => each.integer(1) === FAKE_ALARM_MEMBER_ID);
   const hasChanged = entries.slice(first).some(({ command }) => command.kind === "clusterInfo");
   // Skip the check if disks can fill up: a server with a full disk lists alarms from its local state, which may be
   // stale.

@@ -1,6 +1,6 @@
 import { unreachable } from "../../../base/assert.ts";
 import type { AuthChange } from "../../../engine/kv/auth/auth-change.ts";
-import { ACCESS } from "../../../engine/kv/auth/permission.ts";
+import { ACCESS_TYPES } from "../../../engine/kv/auth/permission.ts";
 import { nestedField, keyRangeFields, request, type SimEtcdRequest } from "./etcd-messages.ts";
 
 /** Returns the request of etcd's service Auth for a change. Simulated servers take a password as its own hash. */
@@ -27,7 +27,7 @@ export function authRequest(change: AuthChange): SimEtcdRequest {
     case "grantPermission": {
       const permission = nestedField(
         2,
-        [1, ACCESS.indexOf(change.access)],
+        [1, ACCESS_TYPES.indexOf(change.access)],
         ...keyRangeFields(change.range, 2, 3),
       );
       return request("Auth/RoleGrantPermission", [1, change.role], permission);

@@ -8,17 +8,17 @@ import {
   describeResponse,
   evaluate,
   isSerializable,
-  leavesOf,
+  flattenTxnOperations,
   type ModelOutcome,
 } from "../../model/evaluation.ts";
 import { plainPut } from "../../model/store-model.ts";
 import { authRequest } from "./auth-messages.ts";
 import type { DirectClient } from "./direct-client.ts";
-import { refusalOf } from "./etcd-call.ts";
+import { predictableErrorMessage } from "./etcd-call.ts";
 import {
   compactionRequest,
   leaseGrantRequest,
-  headerOf,
+  parseResponseHeader,
   leaseRevokeRequest,
   type SimEtcdRequest,
   type ProtoFields,
@@ -32,7 +32,10 @@ export async function checkedOperation(client: DirectClient, operation: KvOperat
   if (changesKeyTwice(operation)) {
     const answer = await client.call(operationRequest(operation), operation);
     checkAnswer(operation, operation.kind, answer, () => ["duplicate key given in txn request"]);
-  } else if (operation.kind === "range" || leavesOf(operation).every(({ kind }) => kind === "range")) {
+  } else if (
+    operation.kind === "range" ||
+    flattenTxnOperations(operation).every(({ kind }) => kind === "range")
+  ) {
     await checkedRead(client, operation, operationRequest(operation));
   } else await checkedWrite(client, { kind: "operation", operation });
 }
@@ -56,17 +59,17 @@ export async function checkedRead(
         // so each can give a different error.
         for (let compacted = compactedRevision; compacted >= compactedBefore; compacted--) {
           yield evaluate({ history, leases, revision, compactedRevision: compacted }, operation);
-          if (compacted < Math.min(...leavesOf(operation).map(namedRevision))) break;
+          if (compacted < Math.min(...flattenTxnOperations(operation).map(requestedRevision))) break;
         }
       }
     } else if (answer !== null) {
-      const revision = Math.max(first, headerOf(answer).revision);
+      const revision = Math.max(first, parseResponseHeader(answer).revision);
       yield evaluate({ history, leases, revision, compactedRevision: compactedBefore }, operation);
     }
   });
 }
 
-function namedRevision(operation: KvOperation): number {
+function requestedRevision(operation: KvOperation): number {
   return (operation.kind === "range" && operation.revision) || Infinity;
 }
 
@@ -78,21 +81,21 @@ export async function checkedWrite(
   client: DirectClient,
   content: CommandContent,
 ): Promise<ProtoFields | null> {
-  const request = requestOf(content);
+  const request = requestForCommand(content);
   if (request === null) throw new TypeError(`no request is a ${content.kind}`);
   const { entries } = client.cluster.checks.stateMachine.model;
   const first = entries.length;
   const answer = await client.call(request, content);
   checkAnswer(content, content.kind === "operation" ? content.operation.kind : null, answer, function* () {
     for (const { command, outcome } of entries.slice(first)) {
-      const logged = requestOf(command);
+      const logged = requestForCommand(command);
       if (logged?.method === request.method && logged.body.equals(request.body)) yield outcome;
     }
   });
   return answer instanceof GrpcError ? null : answer;
 }
 
-function requestOf(command: CommandContent): SimEtcdRequest | null {
+function requestForCommand(command: CommandContent): SimEtcdRequest | null {
   switch (command.kind) {
     case "put":
       return operationRequest(plainPut(command));
@@ -119,7 +122,9 @@ function checkAnswer(
 ): void {
   if (answer === null) return;
   const found =
-    answer instanceof GrpcError ? refusalOf(answer) : describeResponse(readResponse(kind, answer));
+    answer instanceof GrpcError
+      ? predictableErrorMessage(answer)
+      : describeResponse(readResponse(kind, answer));
   if (found === null) return;
   let expected: string | null = null;
   for (const outcome of possible()) {

@@ -37,7 +37,7 @@ export type ClientAnswer =
 export const REFUSED_ANSWER: ClientAnswer = { kind: "refused", leaderId: null };
 
 /** Returns what an answer of etcd's API means to a client. */
-export function etcdAnswer(answer: ProtoFields | GrpcError): ClientAnswer {
+export function classifyEtcdResponse(answer: ProtoFields | GrpcError): ClientAnswer {
   if (!(answer instanceof GrpcError)) return { kind: "response", response: answer };
   if (answer.message === ANSWER_LOST.message) return { kind: "expired" };
   if (answer.message.endsWith("key not found")) return { kind: "response", response: null };

@@ -7,21 +7,21 @@ import { singleKey } from "../../../engine/kv/key-range.ts";
 import type { TxnComparison, KvOperation } from "../../../engine/kv/txn/transaction.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { check } from "../../checks/violation.ts";
-import type { OperationHistory, PutObservation, Value } from "../../linearizability/history.ts";
+import type { OperationHistory, ObservedPutOutcome, Value } from "../../linearizability/history.ts";
 import type { ModelResponse } from "../../model/evaluation.ts";
 import { plainPut } from "../../model/store-model.ts";
 import {
   answerCall,
-  etcdAnswer,
+  classifyEtcdResponse,
   REFUSED_ANSWER,
   type ClientAnswer,
   type SimClientRequest,
 } from "./client-call.ts";
 import type { SimCluster } from "../cluster.ts";
 import { callEtcdOnce } from "./etcd-call.ts";
-import type { NumberedCall, SimFrontend } from "./frontend.ts";
+import type { FrontendCallHandle, SimFrontend } from "./frontend.ts";
 import { operationRequest, readResponse } from "./operation-messages.ts";
-import { readOf } from "../../../net/requests/request-format.ts";
+import { plainRangeOperation } from "../../../net/requests/request-format.ts";
 
 /** How a client identifies its writes, which decides whether a retry is recognised. */
 export type ClientKind =
@@ -41,7 +41,7 @@ export type ClientKind =
 const MIN_ATTEMPT_TIMEOUT_US = 200_000;
 const MAX_ATTEMPT_TIMEOUT_US = 1_200_000;
 /** The longest timeout of an etcd call. It is long because the member waits for a leader and retries by itself. */
-export const ETCD_ATTEMPT_MAX_US = 2_500_000;
+export const MAX_ETCD_ATTEMPT_TIMEOUT_US = 2_500_000;
 const RETRY_DELAY_MAX_US = 60_000;
 /** How long a client tries before it gives up an operation. */
 const OPERATION_TIMEOUT_US = 6_000_000;
@@ -58,18 +58,18 @@ const FRONTEND_CLIENT_KINDS: ReadonlySet<ClientKind> = new Set([
   "etcdThroughFrontend",
 ]);
 
-interface Observer<Answer> {
+interface OperationCallbacks<Answer> {
   readonly onDone: (answer: Answer) => void;
   readonly onGivenUp: (outcome: { readonly kind: "unknown" | "failed" }) => void;
 }
 
-interface ClientOperation extends Observer<ClientAnswer> {
+interface ClientOperation extends OperationCallbacks<ClientAnswer> {
   /** The key or keys, for the trace. */
   readonly key: string;
   readonly call: SimClientRequest;
   readonly isWrite: boolean;
-  readonly numbered: NumberedCall | null;
-  readonly giveUpUs: number;
+  readonly frontendCall: FrontendCallHandle | null;
+  readonly deadlineUs: number;
   /** Whether an earlier attempt had an unknown outcome, and so may have taken effect. */
   mayHaveHappened: boolean;
 }
@@ -80,13 +80,13 @@ export class SimClient {
   readonly #cluster: SimCluster;
   readonly #history: OperationHistory;
   readonly #frontend: SimFrontend;
-  #operations = 0;
+  #operationCount = 0;
   /** The value that the client last saw for each key. */
   readonly #lastSeenValues = new Map<string, Value>();
   /** The server that the client calls next. For raft.proto calls, this is the presumed leader. */
-  #server: MemberId;
-  #busy = false;
-  #stopped = false;
+  #targetServerId: MemberId;
+  #isBusy = false;
+  #isStopped = false;
   #thinkTimeUs: number;
   /**
    * Counts the calls of `resume`. An operation that was scheduled before the latest one is dropped, so that the client
@@ -107,40 +107,40 @@ export class SimClient {
     this.#history = history;
     this.#frontend = frontend;
     this.#thinkTimeUs = cluster.settings.thinkTimeUs;
-    this.#server = cluster.random.int(0, cluster.servers.length - 1);
-    this.#planNext();
+    this.#targetServerId = cluster.random.int(0, cluster.servers.length - 1);
+    this.#scheduleNextOperation();
   }
 
   /** Whether the client has no operation in progress. */
   get idle(): boolean {
-    return !this.#busy;
+    return !this.#isBusy;
   }
 
   /** Starts no more operations. */
   stop(): void {
-    this.#stopped = true;
+    this.#isStopped = true;
   }
 
   /** Continues after a stop, with a mean time of `thinkTimeUs` between operations. */
   resume(thinkTimeUs: number): void {
     this.#thinkTimeUs = thinkTimeUs;
-    this.#stopped = false;
+    this.#isStopped = false;
     this.#resumeCount += 1;
-    if (!this.#busy) this.#planNext();
+    if (!this.#isBusy) this.#scheduleNextOperation();
   }
 
-  #planNext(): void {
+  #scheduleNextOperation(): void {
     const { timeline, random, settings } = this.#cluster;
     const resumed = this.#resumeCount;
     timeline.schedule(random.int(1, 2 * this.#thinkTimeUs), () => {
-      if (this.#stopped || this.#resumeCount !== resumed) return;
-      this.#busy = true;
-      this.#operations += 1;
+      if (this.#isStopped || this.#resumeCount !== resumed) return;
+      this.#isBusy = true;
+      this.#operationCount += 1;
       const key = `k${random.int(1, settings.keys)}`;
       if (!random.chance(0.5)) this.#get(key);
-      else if (this.#callsEtcd && random.chance(settings.swapShare)) this.#swap(key);
-      else if (this.#callsEtcd && random.chance(settings.deleteShare)) this.#delete(key);
-      else if (this.#callsEtcd && random.chance(settings.touchShare)) this.#touch(key);
+      else if (this.#usesEtcdApi && random.chance(settings.swapShare)) this.#compareAndSwap(key);
+      else if (this.#usesEtcdApi && random.chance(settings.deleteShare)) this.#delete(key);
+      else if (this.#usesEtcdApi && random.chance(settings.touchShare)) this.#putIgnoringValue(key);
       else if (random.chance(settings.batchShare)) this.#putMany(key);
       else this.#put(key);
     });
@@ -150,8 +150,8 @@ export class SimClient {
     const { random } = this.#cluster;
     // Sometimes pad the value, so that it spans several disk sectors.
     const length = random.chance(0.1) ? random.int(100, 2000) : 0;
-    const value = `c${this.#id}-${this.#operations}`.padEnd(length, "-");
-    this.#record("puts", { key, value });
+    const value = `c${this.#id}-${this.#operationCount}`.padEnd(length, "-");
+    this.#trace("puts", { key, value });
     this.#write([{ key, value }], (ids) => ({ kind: "put", key, value, ...ids }));
   }
 
@@ -163,17 +163,17 @@ export class SimClient {
     );
     const writes = [firstKey, ...others].map((key, n) => ({
       key,
-      value: `c${this.#id}-${this.#operations}.${n}`,
+      value: `c${this.#id}-${this.#operationCount}.${n}`,
     }));
-    this.#record("puts a batch", { writes: writes.map(({ key, value }) => `${key} = ${value}`).join(", ") });
+    this.#trace("puts a batch", { writes: writes.map(({ key, value }) => `${key} = ${value}`).join(", ") });
     this.#write(writes, (ids) => ({ kind: "putMany", writes, ...ids }));
   }
 
   /** Sets the key if it still has the value that the client saw last. */
-  #swap(key: string): void {
+  #compareAndSwap(key: string): void {
     const { timeline } = this.#cluster;
-    const [expected, value] = [this.#lastSeenValues.get(key) ?? null, `c${this.#id}-${this.#operations}`];
-    this.#record("swaps", { key, expected, value });
+    const [expected, value] = [this.#lastSeenValues.get(key) ?? null, `c${this.#id}-${this.#operationCount}`];
+    this.#trace("swaps", { key, expected, value });
     const invocation = { client: `c${this.#id}`, key, invokedAt: timeline.nowUs };
     const observe = this.#history.compareAndSwap(invocation, expected, value);
     const range = singleKey(key);
@@ -181,7 +181,7 @@ export class SimClient {
       expected === null
         ? { range, field: "createRevision", relation: "equal", operand: 0 }
         : { range, field: "value", relation: "equal", operand: expected };
-    const [success, failure] = [[plainPut({ key, value })], [readOf(range)]];
+    const [success, failure] = [[plainPut({ key, value })], [plainRangeOperation(range)]];
     const swap: KvOperation = { kind: "transaction", compare: [comparison], success, failure };
     this.#callEtcd(key, swap, {
       onDone: ({ succeeded, responses }) => {
@@ -197,23 +197,27 @@ export class SimClient {
   }
 
   #delete(key: string): void {
-    this.#record("deletes", { key });
+    this.#trace("deletes", { key });
     const deletion: KvOperation = { kind: "delete", range: singleKey(key), wantsFormer: false };
-    this.#callEtcd(key, deletion, this.#beginWrites([{ key, value: null }]));
+    this.#callEtcd(key, deletion, this.#recordWriteInvocations([{ key, value: null }]));
   }
 
   /** Puts a key with `ignore_value`, which keeps its value. Servers refuse that if the key is missing. */
-  #touch(key: string): void {
-    this.#record("touches", { key });
+  #putIgnoringValue(key: string): void {
+    this.#trace("touches", { key });
     const touch: KvOperation = { kind: "put", key, value: null, lease: null, wantsFormer: false };
-    this.#callEtcd(key, touch, this.#beginWrites([]));
+    this.#callEtcd(key, touch, this.#recordWriteInvocations([]));
   }
 
   /** Sends a request of etcd's API. */
-  #callEtcd(key: string, operation: KvOperation, { onDone, onGivenUp }: Observer<ModelResponse>): void {
+  #callEtcd(
+    key: string,
+    operation: KvOperation,
+    { onDone, onGivenUp }: OperationCallbacks<ModelResponse>,
+  ): void {
     const request = operationRequest(operation);
     const responded = this.#cluster.checks.answers.beginCall();
-    this.#begin(key, operation.kind !== "range", (routed) => ({ kind: "etcd", request, routed }), {
+    this.#callWithRetries(key, operation.kind !== "range", (routed) => ({ kind: "etcd", request, routed }), {
       onDone: (answer) => {
         if (answer.kind !== "response" || answer.response === null) return onGivenUp({ kind: "failed" });
         const response = readResponse(operation.kind, answer.response);
@@ -224,21 +228,21 @@ export class SimClient {
     });
   }
 
-  get #callsEtcd(): boolean {
+  get #usesEtcdApi(): boolean {
     return this.#kind === "etcd" || this.#kind === "etcdThroughFrontend";
   }
 
   #writeToEtcd(writes: readonly Write[]): void {
     // A transaction must not put a key twice.
-    const puts = lastOfEachKey(writes);
+    const puts = lastWritePerKey(writes);
     const success = puts.map(plainPut);
     const [only] = writes.length === 1 ? success : [];
-    const { onDone, onGivenUp } = this.#beginWrites(puts);
-    this.#callEtcd(keysOf(puts), only ?? { kind: "transaction", compare: [], success, failure: [] }, {
+    const { onDone, onGivenUp } = this.#recordWriteInvocations(puts);
+    this.#callEtcd(joinKeys(puts), only ?? { kind: "transaction", compare: [], success, failure: [] }, {
       onDone: ({ revision }) => {
         const { history } = this.#cluster.checks.stateMachine.model;
         for (const { key, value } of puts) {
-          const pair = history.at(key, revision);
+          const pair = history.versionAt(key, revision);
           const isItsOwn =
             pair?.value === value && pair.former?.value !== value && pair.modRevision === revision;
           check("Revisions", isItsOwn, () => {
@@ -252,11 +256,11 @@ export class SimClient {
   }
 
   #write(writes: readonly Write[], commandOf: (ids: CommandIds) => Command): void {
-    if (this.#callsEtcd) return this.#writeToEtcd(writes);
+    if (this.#usesEtcdApi) return this.#writeToEtcd(writes);
     const request = this.#requestId();
-    const observer = this.#beginWrites(lastOfEachKey(writes));
-    this.#begin(
-      keysOf(writes),
+    const observer = this.#recordWriteInvocations(lastWritePerKey(writes));
+    this.#callWithRetries(
+      joinKeys(writes),
       true,
       (routed) => ({ kind: "put", command: commandOf({ request, routed }) }),
       observer,
@@ -264,60 +268,70 @@ export class SimClient {
   }
 
   /** Adds a put for each key to the history, all at the same time. */
-  #beginWrites(writes: readonly { readonly key: string; readonly value: Value }[]): Observer<unknown> {
+  #recordWriteInvocations(
+    writes: readonly { readonly key: string; readonly value: Value }[],
+  ): OperationCallbacks<unknown> {
     const { timeline } = this.#cluster;
     const observers = writes.map(({ key, value }) =>
       this.#history.put({ client: `c${this.#id}`, key, invokedAt: timeline.nowUs }, value),
     );
-    const observe = (observation: PutObservation): void => observers.forEach((each) => each(observation));
+    const observe = (observation: ObservedPutOutcome): void => observers.forEach((each) => each(observation));
     return { onDone: () => observe({ kind: "ok", completedAt: timeline.nowUs }), onGivenUp: observe };
   }
 
   #requestId(): RequestId | null {
     const clientId = this.#id + 1;
     if (this.#kind === "sameRequestId") return { clientId, requestId: 1 };
-    return this.#kind === "ownRequestIds" ? { clientId, requestId: this.#operations } : null;
+    return this.#kind === "ownRequestIds" ? { clientId, requestId: this.#operationCount } : null;
   }
 
   #get(key: string): void {
     const { timeline } = this.#cluster;
     const observe = this.#history.get({ client: `c${this.#id}`, key, invokedAt: timeline.nowUs });
-    this.#record("gets", { key });
+    this.#trace("gets", { key });
     const found = (value: Value): void => {
       this.#lastSeenValues.set(key, value);
       observe({ kind: "ok", completedAt: timeline.nowUs, value });
     };
     const onGivenUp = (): void => observe({ kind: "unanswered" });
-    if (this.#callsEtcd) {
+    if (this.#usesEtcdApi) {
       const onDone = ({ pairs }: ModelResponse): void => found(pairs[0]?.value ?? null);
-      return this.#callEtcd(key, readOf(singleKey(key)), { onDone, onGivenUp });
+      return this.#callEtcd(key, plainRangeOperation(singleKey(key)), { onDone, onGivenUp });
     }
     const onDone = (answer: ClientAnswer): void => found(answer.kind === "done" ? answer.value : null);
-    this.#begin(key, false, () => ({ kind: "get", key }), { onDone, onGivenUp });
+    this.#callWithRetries(key, false, () => ({ kind: "get", key }), { onDone, onGivenUp });
   }
 
   /** Repeats a call until it is answered or given up. */
-  #begin(
+  #callWithRetries(
     key: string,
     isWrite: boolean,
     callOf: (routed: CommandIds["routed"]) => SimClientRequest,
-    observer: Observer<ClientAnswer>,
+    observer: OperationCallbacks<ClientAnswer>,
   ): void {
-    const numbered = isWrite && FRONTEND_CLIENT_KINDS.has(this.#kind) ? this.#frontend.numberCall() : null;
+    const numbered = isWrite && FRONTEND_CLIENT_KINDS.has(this.#kind) ? this.#frontend.assignCallIds() : null;
     const call = callOf(numbered?.routed ?? null);
     const giveUpUs = this.#cluster.timeline.nowUs + OPERATION_TIMEOUT_US;
-    this.#attempt({ key, call, isWrite, numbered, giveUpUs, mayHaveHappened: false, ...observer });
+    this.#attempt({
+      key,
+      call,
+      isWrite,
+      frontendCall: numbered,
+      deadlineUs: giveUpUs,
+      mayHaveHappened: false,
+      ...observer,
+    });
   }
 
   #attempt(operation: ClientOperation): void {
     const { timeline, random } = this.#cluster;
-    if (timeline.nowUs >= operation.giveUpUs) {
+    if (timeline.nowUs >= operation.deadlineUs) {
       this.#giveUp(operation);
       return;
     }
     const timeoutUs = random.int(
       MIN_ATTEMPT_TIMEOUT_US,
-      this.#kind === "etcd" ? ETCD_ATTEMPT_MAX_US : MAX_ATTEMPT_TIMEOUT_US,
+      this.#kind === "etcd" ? MAX_ETCD_ATTEMPT_TIMEOUT_US : MAX_ATTEMPT_TIMEOUT_US,
     );
     this.#send(
       operation.call,
@@ -325,16 +339,16 @@ export class SimClient {
       (answer) => this.#handleAnswer(operation, answer),
       operation.mayHaveHappened,
     );
-    if (operation.mayHaveHappened) this.#deliverLate(operation.call);
+    if (operation.mayHaveHappened) this.#redeliverOldCall(operation.call);
   }
 
   /**
    * Sometimes redelivers an older, already answered write while `call` is retried. This simulates a frontend that sent
    * the older write twice, and whose broken connection delivers the first copy only now.
    */
-  #deliverLate(call: SimClientRequest): void {
+  #redeliverOldCall(call: SimClientRequest): void {
     const { network, random } = this.#cluster;
-    const older = this.#frontend.answeredSince(call);
+    const older = this.#frontend.findOlderAnsweredCall(call);
     if (older !== null && random.chance(network.settings.lateCalls))
       this.#send(older, MAX_ATTEMPT_TIMEOUT_US, () => {});
   }
@@ -344,8 +358,8 @@ export class SimClient {
     const { timeline, random, servers } = this.#cluster;
     const { key, call, isWrite } = operation;
     if (answer?.kind === "done" || answer?.kind === "response") {
-      this.#record("is answered", answer.kind === "done" ? { key, value: answer.value } : { key });
-      operation.numbered?.answered(call);
+      this.#trace("is answered", answer.kind === "done" ? { key, value: answer.value } : { key });
+      operation.frontendCall?.markAnswered(call);
       operation.onDone(answer);
       this.#finish();
       return;
@@ -359,7 +373,7 @@ export class SimClient {
       return;
     }
     const hint = answer?.kind === "refused" ? answer.leaderId : null;
-    this.#server = hint !== null && hint < servers.length ? hint : random.int(0, servers.length - 1);
+    this.#targetServerId = hint !== null && hint < servers.length ? hint : random.int(0, servers.length - 1);
     timeline.schedule(random.int(1, RETRY_DELAY_MAX_US), () => this.#attempt(operation));
   }
 
@@ -381,10 +395,16 @@ export class SimClient {
         ...(isOfClient && { sinceRevision: isRepeated ? 0 : null }),
       };
       // Usually stay with the same server, as a client with a connection does.
-      if (random.chance(RECONNECT_CHANCE)) this.#server = random.int(0, servers.length - 1);
-      callEtcdOnce(this.#cluster, servers[this.#server] ?? servers[0], call.request, options, (answer) => {
-        onAnswer(answer === null ? null : etcdAnswer(answer));
-      });
+      if (random.chance(RECONNECT_CHANCE)) this.#targetServerId = random.int(0, servers.length - 1);
+      callEtcdOnce(
+        this.#cluster,
+        servers[this.#targetServerId] ?? servers[0],
+        call.request,
+        options,
+        (answer) => {
+          onAnswer(answer === null ? null : classifyEtcdResponse(answer));
+        },
+      );
       return;
     }
     let isSettled = false;
@@ -394,16 +414,16 @@ export class SimClient {
     };
     timeline.schedule(timeoutUs, () => settle(null));
     const toAnyServer = call.kind === "get" && !random.chance(LEADER_READ_CHANCE);
-    const server = servers[toAnyServer ? random.int(0, servers.length - 1) : this.#server];
-    network.sendForClient(() => {
+    const server = servers[toAnyServer ? random.int(0, servers.length - 1) : this.#targetServerId];
+    network.sendOnClientLink(() => {
       const node = server?.node ?? null;
       if (server === undefined || node === null) {
-        network.sendForClient(() => settle(REFUSED_ANSWER));
+        network.sendOnClientLink(() => settle(REFUSED_ANSWER));
         return;
       }
-      server.process.input(0, () => {
+      server.process.scheduleInput(0, () => {
         answerCall(server, node, call, checks)
-          .then((answer) => network.sendForClient(() => settle(answer)))
+          .then((answer) => network.sendOnClientLink(() => settle(answer)))
           .catch(fail);
       });
     });
@@ -411,27 +431,27 @@ export class SimClient {
 
   #giveUp(operation: ClientOperation): void {
     const { key, mayHaveHappened } = operation;
-    this.#record("gives up", { key, mayHaveHappened });
-    operation.numbered?.finished();
+    this.#trace("gives up", { key, mayHaveHappened });
+    operation.frontendCall?.markFinished();
     operation.onGivenUp({ kind: mayHaveHappened ? "unknown" : "failed" });
     this.#finish();
   }
 
   #finish(): void {
-    this.#busy = false;
-    this.#planNext();
+    this.#isBusy = false;
+    this.#scheduleNextOperation();
   }
 
-  #record(what: string, detail: unknown): void {
+  #trace(what: string, detail: unknown): void {
     this.#cluster.record({ subject: `client ${this.#id}`, what, detail });
   }
 }
 
 /** When a batch writes a key twice, only the last value can ever be read. */
-function lastOfEachKey(writes: readonly Write[]): readonly Write[] {
+function lastWritePerKey(writes: readonly Write[]): readonly Write[] {
   return [...new Map(writes.map((write) => [write.key, write])).values()];
 }
 
-function keysOf(writes: readonly Write[]): string {
+function joinKeys(writes: readonly Write[]): string {
   return writes.map(({ key }) => key).join();
 }

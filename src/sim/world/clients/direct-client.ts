@@ -4,7 +4,7 @@ import { callEtcdOnce, type TokenCaller } from "./etcd-call.ts";
 import type { SimEtcdRequest, ProtoFields } from "./etcd-messages.ts";
 import type { SimServer } from "../server.ts";
 
-const TIMEOUT_US = 1_000_000;
+const DEFAULT_CALL_TIMEOUT_US = 1_000_000;
 
 /** A client that calls servers without a frontend. Its calls time out, and are never retried. */
 export class DirectClient {
@@ -19,7 +19,7 @@ export class DirectClient {
     name: string,
     cluster: SimCluster,
     servers: readonly SimServer[] = cluster.servers,
-    timeoutUs: number = TIMEOUT_US,
+    timeoutUs: number = DEFAULT_CALL_TIMEOUT_US,
   ) {
     this.servers = servers;
     this.#timeoutUs = timeoutUs;

@@ -1,20 +1,20 @@
 /** A call of etcd's API without gRPC: the bytes of the messages travel over the simulated network to the real method. */
-import { smallIdOf } from "../../../engine/storage/member-ids.ts";
+import { legacyMemberId } from "../../../engine/storage/member-ids.ts";
 import { defined } from "../../../base/assert.ts";
 import type { RoutedCall } from "../../../engine/kv/commands/command.ts";
 import type { Content } from "../../../net/grpc/http2/stream.ts";
 import { PREFIX_BYTES, lengthPrefixOf } from "../../../net/grpc/message.ts";
-import type { CallHandler, LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
+import type { CallHandler, ChunkedMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { callErrorOf, GrpcError, STATUS } from "../../../net/grpc/status.ts";
-import { formatCallIds, ROUTED_CALL } from "../../../routing/call-ids.ts";
+import { formatCallIds, ROUTED_CALL_HEADER } from "../../../routing/call-ids.ts";
 import { check } from "../../checks/violation.ts";
 import type { SimCluster } from "../cluster.ts";
-import { ProtoFields, headerOf, type SimEtcdRequest } from "./etcd-messages.ts";
+import { ProtoFields, parseResponseHeader, type SimEtcdRequest } from "./etcd-messages.ts";
 import type { RunningSimServer } from "../running-server.ts";
 import type { SimServer } from "../server.ts";
 import { CallRecord } from "../../../net/grpc/server/call-record.ts";
 import { UNLIMITED_MEMORY } from "../rpc/served-call.ts";
-import { RETRY_IDS_HEADER, formatClientCall } from "../../../net/wire/client-call.ts";
+import { RETRY_IDS_HEADER, formatRetryIdsHeader } from "../../../net/wire/client-call.ts";
 
 /** Simulates flow control: a server stops sending while more than this many responses are unread. */
 const MAX_UNREAD_RESPONSES = 2;
@@ -23,7 +23,7 @@ const MAX_UNREAD_RESPONSES = 2;
  * The server's deadline as a fraction of the client's timeout. The remaining time lets the server's timeout error reach
  * the client.
  */
-const DEADLINE_SHARE = 0.9;
+const SERVER_DEADLINE_FRACTION = 0.9;
 
 /** The longest delay until the client accepts the next chunk of a long message. */
 const MAX_CHUNK_DELAY_US = 50_000;
@@ -44,7 +44,7 @@ export interface TokenCaller {
   readonly address: string;
   readonly token: string | null;
   /** Called when the request reaches a server that has applied the log up to `appliedIndex`. */
-  arrived(appliedIndex: number): void;
+  onRequestArrived(appliedIndex: number): void;
 }
 
 export interface EtcdCallOptions {
@@ -61,42 +61,45 @@ export interface EtcdCallOptions {
    */
   readonly sinceRevision?: number | null;
   /** Called when the server sends a response. Returns the callback to run when the response reaches the client. */
-  readonly onSent: (response: ProtoFields, call: MemoryCall) => () => void;
+  readonly onSent: (response: ProtoFields, call: SimEtcdServerCall) => () => void;
   readonly onError: (error: GrpcError) => void;
 }
 
 /** The client's end of a call. Responses arrive in order until it is closed. */
 export class EtcdCall {
   readonly #cluster: SimCluster;
-  #serverCall: MemoryCall | null = null;
+  #serverCall: SimEtcdServerCall | null = null;
   #isOpen = true;
 
   constructor(cluster: SimCluster, server: SimServer, request: SimEtcdRequest, options: EtcdCallOptions) {
     this.#cluster = cluster;
     const { network } = cluster;
     const arrive = (action: () => void): void => void (this.#isOpen && action());
-    network.sendForClient(() => {
+    network.sendOnClientLink(() => {
       const { state } = server;
       if (state.kind !== "running") {
-        network.sendForClient(() => arrive(() => options.onError(REFUSED_CONNECTION)));
+        network.sendOnClientLink(() => arrive(() => options.onError(REFUSED_CONNECTION)));
         return;
       }
       // A unary call is served even if its client has given up. A stream is not, because nothing would end it.
       if (!this.#isOpen && !options.isUnary) return;
-      const served = new MemoryCall(cluster, state, options, arrive);
+      const served = new SimEtcdServerCall(cluster, state, options, arrive);
       this.#serverCall = served;
-      state.process.input(0, () => served.begin(request));
+      state.process.scheduleInput(0, () => served.begin(request));
     });
   }
 
   /** Sends another message, which may be lost. */
   send(message: Buffer): void {
-    this.#cluster.network.sendForClient(() => this.#serverCall?.input((handler) => handler.message(message)));
+    this.#cluster.network.sendOnClientLink(() =>
+      this.#serverCall?.runOnServer((handler) => handler.message(message)),
+    );
   }
 
   /** Makes the client stop reading for `durationUs`. */
-  stall(durationUs: number): void {
-    if (this.#serverCall !== null) this.#serverCall.readsFromUs = this.#cluster.timeline.nowUs + durationUs;
+  pauseReading(durationUs: number): void {
+    if (this.#serverCall !== null)
+      this.#serverCall.readPausedUntilUs = this.#cluster.timeline.nowUs + durationUs;
   }
 
   close(): void {
@@ -135,7 +138,7 @@ export function isUnknownOutcome({ message }: GrpcError): boolean {
  * The gRPC statuses that injected faults can cause, which are therefore not compared with the model. Other checks catch
  * false reports of data loss.
  */
-const FAULT_STATUSES: ReadonlySet<number> = new Set([
+const FAULT_INDUCED_STATUSES: ReadonlySet<number> = new Set([
   STATUS.unavailable,
   STATUS.deadlineExceeded,
   STATUS.resourceExhausted,
@@ -146,19 +149,19 @@ const FAULT_STATUSES: ReadonlySet<number> = new Set([
  * Returns the message of an error that the reference model can predict, or null for one that an injected fault may have
  * caused.
  */
-export function refusalOf({ status, message }: GrpcError): string | null {
-  return FAULT_STATUSES.has(status) ? null : message.replace("etcdserver: ", "");
+export function predictableErrorMessage({ status, message }: GrpcError): string | null {
+  return FAULT_INDUCED_STATUSES.has(status) ? null : message.replace("etcdserver: ", "");
 }
 
 /** The server side of a simulated call. It implements the parts of `ServerCall` that the services use, without memory limits. */
-export class MemoryCall {
+export class SimEtcdServerCall {
   readonly connection: object;
   readonly record: CallRecord = new CallRecord();
   readonly memory = UNLIMITED_MEMORY;
   onEnded: ServerCall["onEnded"] = null;
   isOver = false;
   /** The time until which the client reads no responses. */
-  readsFromUs = 0;
+  readPausedUntilUs = 0;
   readonly #cluster: SimCluster;
   readonly #server: RunningSimServer;
   readonly #options: EtcdCallOptions;
@@ -167,13 +170,13 @@ export class MemoryCall {
   #path = "";
   #handler: CallHandler | null = null;
   /** The beginning of a message that is sent in parts. */
-  #partial: Buffer = Buffer.alloc(0);
+  #partialMessage: Buffer = Buffer.alloc(0);
   /** The send queue: a long message that is sent chunk by chunk, and the messages behind it. */
-  #queue: { readonly pieces: Iterator<Uint8Array>; readonly release?: (() => void) | undefined }[] = [];
+  #sendQueue: { readonly pieces: Iterator<Uint8Array>; readonly release?: (() => void) | undefined }[] = [];
   /** The chunks of a RangeStream so far, which together are one RangeResponse. null: this is another method. */
-  #chunks: string | null = null;
+  #rangeStreamBytes: string | null = null;
   /** The responses in transit, each as the action that the client runs when it arrives. */
-  readonly #unread: (() => void)[] = [];
+  readonly #unreadResponses: (() => void)[] = [];
   readonly #historyLossesAtStart: number;
 
   constructor(
@@ -186,11 +189,11 @@ export class MemoryCall {
     this.#server = server;
     this.#options = options;
     this.#deliverToClient = arrive;
-    this.#historyLossesAtStart = server.machine.setbacks;
+    this.#historyLossesAtStart = server.machine.historyLossCount;
     const { timeoutUs, caller } = options;
     this.connection = caller ? { remoteAddress: caller.address } : { certificate: SERVER_CERTIFICATE };
     this.#deadlineMs =
-      timeoutUs === undefined ? null : server.process.nowMs() + (DEADLINE_SHARE * timeoutUs) / 1000;
+      timeoutUs === undefined ? null : server.process.nowMs() + (SERVER_DEADLINE_FRACTION * timeoutUs) / 1000;
   }
 
   /**
@@ -198,28 +201,28 @@ export class MemoryCall {
    * its history limit.
    */
   get mayHaveLostHistory(): boolean {
-    return this.#server.machine.setbacks > this.#historyLossesAtStart;
+    return this.#server.machine.historyLossCount > this.#historyLossesAtStart;
   }
 
   begin({ method, body }: SimEtcdRequest): void {
-    this.#path = pathOf(method);
-    this.#options.caller?.arrived(this.#server.machine.appliedIndex);
+    this.#path = grpcPathForMethod(method);
+    this.#options.caller?.onRequestArrived(this.#server.machine.appliedIndex);
     const serve = defined(this.#server.services.methods.get(this.#path), method);
-    if (method === "KV/RangeStream") this.#chunks = "";
+    if (method === "KV/RangeStream") this.#rangeStreamBytes = "";
     this.#handler = serve(this as unknown as ServerCall);
     this.#handler.message(body);
     if (this.#options.isUnary) this.#handler.ended();
   }
 
   /** Runs `action` in the server's process, unless the call is over by then. */
-  input(action: (handler: CallHandler) => void): void {
-    this.#server.process.input(0, () => {
+  runOnServer(action: (handler: CallHandler) => void): void {
+    this.#server.process.scheduleInput(0, () => {
       if (!this.isOver && this.#handler !== null) action(this.#handler);
     });
   }
 
   cancel(): void {
-    this.input((handler) => {
+    this.runOnServer((handler) => {
       this.end(STATUS.cancelled);
       this.#dropQueue();
       handler.cancelled();
@@ -231,7 +234,7 @@ export class MemoryCall {
   }
 
   get isDrained(): boolean {
-    return this.#unread.length <= MAX_UNREAD_RESPONSES && this.#queue.length === 0;
+    return this.#unreadResponses.length <= MAX_UNREAD_RESPONSES && this.#sendQueue.length === 0;
   }
 
   header(name: string): string | null {
@@ -242,10 +245,10 @@ export class MemoryCall {
     if (routed === null) return null;
     const { routerId, routerCall: call, pending } = routed;
     const { sinceRevision } = this.#options;
-    if (sinceRevision === undefined) return name === ROUTED_CALL ? formatCallIds(routed) : null;
+    if (sinceRevision === undefined) return name === ROUTED_CALL_HEADER ? formatCallIds(routed) : null;
     const secret = String(routerId).padStart(32, "0");
     return name === RETRY_IDS_HEADER
-      ? formatClientCall({ secret, user: "", call, pending, sinceRevision })
+      ? formatRetryIdsHeader({ secret, user: "", call, pending, sinceRevision })
       : null;
   }
 
@@ -253,15 +256,15 @@ export class MemoryCall {
     if (this.isOver) return;
     const bytes = typeof content === "function" ? content() : content;
     this.record.countSent(bytes.length);
-    if (this.#queue.length === 0) this.#write(bytes);
-    else this.#queue.push({ pieces: [Buffer.from(bytes)].values() });
+    if (this.#sendQueue.length === 0) this.#write(bytes);
+    else this.#sendQueue.push({ pieces: [Buffer.from(bytes)].values() });
   }
 
-  sendLong({ byteLength, pieces, release }: LongMessage): void {
+  sendChunked({ byteLength, chunks, release }: ChunkedMessage): void {
     if (this.isOver) return release?.();
     this.send(lengthPrefixOf(byteLength));
     this.record.countSent(byteLength);
-    if (this.#queue.push({ pieces: pieces[Symbol.iterator](), release }) === 1) this.#scheduleNextChunk();
+    if (this.#sendQueue.push({ pieces: chunks[Symbol.iterator](), release }) === 1) this.#scheduleNextChunk();
   }
 
   reply(message: Uint8Array): void {
@@ -278,7 +281,7 @@ export class MemoryCall {
   fail(error: GrpcError): void {
     const isBug = error.status === STATUS.internal;
     if (isBug) this.#cluster.fail(error);
-    else if (!this.isOver) this.#post(() => this.#options.onError(error));
+    else if (!this.isOver) this.#sendToClient(() => this.#options.onError(error));
     if (!this.isOver) this.#dropQueue();
     this.end(error.status);
   }
@@ -288,55 +291,60 @@ export class MemoryCall {
   }
 
   beginWork(): void {}
-  allowMore(): void {}
-  hold(): void {}
+  replenishWindow(): void {}
+  chargeMemory(): void {}
   sendHeaders(): void {}
 
   /** Schedules the next chunk of a long message. Chunks are produced lazily, so the store may change between them. */
   #scheduleNextChunk(): void {
     const { random, timeline } = this.#cluster;
-    const delayUs = Math.max(random.skewed(1, MAX_CHUNK_DELAY_US), this.readsFromUs - timeline.nowUs);
-    this.#server.process.input(delayUs, () => {
+    const delayUs = Math.max(random.skewed(1, MAX_CHUNK_DELAY_US), this.readPausedUntilUs - timeline.nowUs);
+    this.#server.process.scheduleInput(delayUs, () => {
       try {
-        const chunk = this.#queue[0]?.pieces.next();
+        const chunk = this.#sendQueue[0]?.pieces.next();
         if (chunk?.done === false) this.#write(chunk.value);
-        else this.#queue.shift()?.release?.();
+        else this.#sendQueue.shift()?.release?.();
       } catch (error) {
         const known = callErrorOf(error);
         if (known === null) throw error;
-        this.#post(() => this.#options.onError(known));
+        this.#sendToClient(() => this.#options.onError(known));
         this.#dropQueue();
         return this.cancel();
       }
-      if (this.#queue.length > 0) this.#scheduleNextChunk();
-      else if (this.#unread.length <= MAX_UNREAD_RESPONSES) this.input((handler) => handler.drained());
+      if (this.#sendQueue.length > 0) this.#scheduleNextChunk();
+      else if (this.#unreadResponses.length <= MAX_UNREAD_RESPONSES)
+        this.runOnServer((handler) => handler.drained());
     });
   }
 
   #dropQueue(): void {
-    for (const { release } of this.#queue.splice(0)) release?.();
+    for (const { release } of this.#sendQueue.splice(0)) release?.();
   }
 
   #write(chunk: Uint8Array): void {
-    let bytes: Buffer = Buffer.concat([this.#partial, chunk]);
+    let bytes: Buffer = Buffer.concat([this.#partialMessage, chunk]);
     while (bytes.length >= PREFIX_BYTES) {
       const end = PREFIX_BYTES + bytes.readUInt32BE(1);
       if (end > bytes.length) break;
       this.#respond(new ProtoFields(bytes.subarray(PREFIX_BYTES, end)));
       bytes = bytes.subarray(end);
     }
-    this.#partial = bytes;
+    this.#partialMessage = bytes;
   }
 
   #respond(message: ProtoFields): void {
-    if (this.#chunks !== null) this.#chunks += message.bytes(1);
-    const response = this.#chunks === null ? message : new ProtoFields(Buffer.from(this.#chunks, "latin1"));
+    if (this.#rangeStreamBytes !== null) this.#rangeStreamBytes += message.bytes(1);
+    const response =
+      this.#rangeStreamBytes === null
+        ? message
+        : new ProtoFields(Buffer.from(this.#rangeStreamBytes, "latin1"));
     // Wait for the last chunk of a RangeStream, which is the only one with a header.
-    if (this.#chunks !== null && response.messages(1).length === 0) return this.#post(() => {});
+    if (this.#rangeStreamBytes !== null && response.messages(1).length === 0)
+      return this.#sendToClient(() => {});
     // Report a violation directly: if it were thrown, the service would treat it as its own internal error.
     try {
       if (!METHODS_WITHOUT_REVISION.test(this.#path)) this.#checkHeader(response);
-      this.#post(this.#options.onSent(response, this));
+      this.#sendToClient(this.#options.onSent(response, this));
     } catch (error) {
       this.#cluster.fail(error);
     }
@@ -345,30 +353,31 @@ export class MemoryCall {
   #checkHeader(response: ProtoFields): void {
     const { node, machine } = this.#server;
     const { id } = node.status();
-    const { memberId, revision } = headerOf(response);
+    const { memberId, revision } = parseResponseHeader(response);
     check(
       "Revisions",
-      memberId === Number(smallIdOf(id)) && revision >= 1 && revision <= machine.revision,
+      memberId === Number(legacyMemberId(id)) && revision >= 1 && revision <= machine.revision,
       () => {
         return `server ${id}, at revision ${machine.revision}, answers as member ${memberId} with revision ${revision}`;
       },
     );
   }
 
-  #post(action: () => void): void {
-    this.#unread.push(action);
-    this.#cluster.network.sendForClient(() => this.#read());
+  #sendToClient(action: () => void): void {
+    this.#unreadResponses.push(action);
+    this.#cluster.network.sendOnClientLink(() => this.#deliverNextResponse());
   }
 
-  #read(): void {
+  #deliverNextResponse(): void {
     const { timeline } = this.#cluster;
-    if (timeline.nowUs < this.readsFromUs)
-      return timeline.schedule(this.readsFromUs - timeline.nowUs, () => this.#read());
-    this.#deliverToClient(defined(this.#unread.shift(), "each message arrives once"));
-    if (this.#unread.length === MAX_UNREAD_RESPONSES) this.input((handler) => handler.drained());
+    if (timeline.nowUs < this.readPausedUntilUs)
+      return timeline.schedule(this.readPausedUntilUs - timeline.nowUs, () => this.#deliverNextResponse());
+    this.#deliverToClient(defined(this.#unreadResponses.shift(), "each message arrives once"));
+    if (this.#unreadResponses.length === MAX_UNREAD_RESPONSES)
+      this.runOnServer((handler) => handler.drained());
   }
 }
 
-export function pathOf(method: string): string {
+export function grpcPathForMethod(method: string): string {
   return `/${method.includes(".") ? "" : "etcdserverpb."}${method}`;
 }

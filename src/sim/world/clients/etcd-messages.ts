@@ -67,46 +67,49 @@ export class ProtoFields {
   }
 
   integer(field: number): number {
-    const cursor = this.#start();
+    const cursor = this.#newCursor();
     return cursor.find(integerTag(field)) ? cursor.integer() : 0;
   }
 
   bigInteger(field: number): bigint {
-    const cursor = this.#start();
+    const cursor = this.#newCursor();
     return cursor.find(integerTag(field)) ? cursor.bigInteger() : 0n;
   }
 
   bytes(field: number): string {
-    const cursor = this.#start();
+    const cursor = this.#newCursor();
     return cursor.find(bytesTag(field)) ? cursor.byteString() : "";
   }
 
   /** Reads a repeated field. */
-  allBytes(field: number): readonly string[] {
+  repeatedBytes(field: number): readonly string[] {
     const found: string[] = [];
-    for (const cursor = this.#start(); cursor.find(bytesTag(field));) found.push(cursor.byteString());
+    for (const cursor = this.#newCursor(); cursor.find(bytesTag(field));) found.push(cursor.byteString());
     return found;
   }
 
   messages(field: number): readonly ProtoFields[] {
     const found: ProtoFields[] = [];
-    for (const cursor = this.#start(); cursor.find(bytesTag(field));)
+    for (const cursor = this.#newCursor(); cursor.find(bytesTag(field));)
       found.push(new ProtoFields(cursor.message()));
     return found;
   }
 
-  #start(): MessageCursor {
+  #newCursor(): MessageCursor {
     const { bytes, at, end } = this.#cursor;
     return new MessageCursor(bytes, at, end);
   }
 }
 
-export function headerOf(response: ProtoFields): { readonly memberId: number; readonly revision: Revision } {
+export function parseResponseHeader(response: ProtoFields): {
+  readonly memberId: number;
+  readonly revision: Revision;
+} {
   const [header] = response.messages(1);
   return { memberId: header?.integer(2) ?? 0, revision: header?.integer(3) ?? 0 };
 }
 
-export function keyValueOf(pair: ProtoFields): KeyValue {
+export function parseKeyValueFields(pair: ProtoFields): KeyValue {
   return {
     key: pair.bytes(1),
     createRevision: pair.integer(2),
@@ -118,6 +121,6 @@ export function keyValueOf(pair: ProtoFields): KeyValue {
 }
 
 /** Returns the TTL in a lease response. In a LeaseKeepAliveResponse, 0 means that the lease has ended. */
-export function leaseTtlOf(response: ProtoFields): number {
+export function parseLeaseTtl(response: ProtoFields): number {
   return response.integer(3);
 }

@@ -7,7 +7,7 @@ import type { DirectClient } from "./direct-client.ts";
  * Reads log entries from a member, as a backup agent does. Checks that they are committed and contiguous, and that the
  * reported revision and time match them (rule K1).
  */
-export function readFeed(client: DirectClient): void {
+export function checkBackupLogFeed(client: DirectClient): void {
   const { random, checks, fail } = client.cluster;
   const { id, state } = client.pickServer();
   if (state.kind !== "running") return;
@@ -18,7 +18,7 @@ export function readFeed(client: DirectClient): void {
     if (batch === null) return;
     const { entries, mark } = batch;
     const areCommitted = entries.every((entry, n) => {
-      const known = checks.committed.entryAt(from + n);
+      const known = checks.committedLog.entryAt(from + n);
       return known?.index === entry.index && known.term === entry.term && isSameEntry(known, entry);
     });
     const { model, stamps } = checks.stateMachine;
@@ -29,7 +29,7 @@ export function readFeed(client: DirectClient): void {
       return `server ${id} feeds ${entries.length} entries from ${from} with the mark ${JSON.stringify(mark)}, which the log does not have`;
     });
   };
-  state.process.input(
+  state.process.scheduleInput(
     0,
     () => void read().catch((error: unknown) => error instanceof RaftKvError || fail(error)),
   );

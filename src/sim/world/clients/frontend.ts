@@ -3,12 +3,12 @@ import type { RoutedCall } from "../../../engine/kv/commands/command.ts";
 import { CallIds } from "../../../routing/call-ids.ts";
 import type { SimClientRequest } from "./client-call.ts";
 
-export interface NumberedCall {
+export interface FrontendCallHandle {
   readonly routed: RoutedCall;
   /** Records that the call will not be sent again. */
-  readonly finished: () => void;
+  readonly markFinished: () => void;
   /** Records that the call was answered, and keeps its request so that it can be redelivered late. */
-  readonly answered: (call: SimClientRequest) => void;
+  readonly markAnswered: (call: SimClientRequest) => void;
 }
 
 interface FrontendProcess {
@@ -23,7 +23,7 @@ export class SimFrontend {
   readonly #nextRouterId: () => number;
   #process: FrontendProcess;
   /** The calls that were answered, by "routerId/routerCall". */
-  readonly #answered = new Map<string, SimClientRequest>();
+  readonly #answeredCalls = new Map<string, SimClientRequest>();
 
   /** `restart` is the probability of a restart before a call. `nextRouterId` never returns an id twice. */
   constructor(random: Random, restart: number, nextRouterId: () => number) {
@@ -34,17 +34,17 @@ export class SimFrontend {
   }
 
   /** Assigns deduplication ids to a new call. The frontend may restart first, which changes its router id for new calls only. */
-  numberCall(): NumberedCall {
+  assignCallIds(): FrontendCallHandle {
     if (this.#random.chance(this.#restartChance)) this.#process = this.#start();
     const { routerId, ids } = this.#process;
     const { routerCall, pending } = ids.next();
-    const finished = (): void => ids.finished({ routerId, routerCall, pending });
+    const finished = (): void => ids.markFinished({ routerId, routerCall, pending });
     return {
       routed: { routerId, routerCall, pending },
-      finished,
-      answered: (call) => {
+      markFinished: finished,
+      markAnswered: (call) => {
         finished();
-        this.#answered.set(`${routerId}/${routerCall}`, call);
+        this.#answeredCalls.set(`${routerId}/${routerCall}`, call);
       },
     };
   }
@@ -53,10 +53,10 @@ export class SimFrontend {
    * Returns the frontend's oldest call that was still pending when `call` was first sent, if it has been answered
    * since. Otherwise returns null.
    */
-  answeredSince(call: SimClientRequest): SimClientRequest | null {
+  findOlderAnsweredCall(call: SimClientRequest): SimClientRequest | null {
     if (call.kind === "get") return null;
     const { routed } = call.kind === "put" ? call.command : call;
-    return this.#answered.get(`${routed?.routerId}/${routed?.pending}`) ?? null;
+    return this.#answeredCalls.get(`${routed?.routerId}/${routed?.pending}`) ?? null;
   }
 
   #start(): FrontendProcess {

@@ -1,30 +1,30 @@
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
 import { check } from "../../checks/violation.ts";
-import { COMPACTED, FUTURE_REVISION } from "../../model/evaluation.ts";
-import { hashOfEntries, hashOfKeys } from "../../model/key-hash.ts";
+import { COMPACTED_MESSAGE, FUTURE_REVISION_MESSAGE } from "../../model/evaluation.ts";
+import { etcdHashKv, legacyHashKv } from "../../model/key-hash.ts";
 import type { DirectClient } from "./direct-client.ts";
-import { refusalOf } from "./etcd-call.ts";
-import { headerOf, request } from "./etcd-messages.ts";
+import { predictableErrorMessage } from "./etcd-call.ts";
+import { parseResponseHeader, request } from "./etcd-messages.ts";
 import { checkedOperation, checkedWrite } from "./checked-calls.ts";
 import { RandomOperations } from "./random-operations.ts";
-import { readFeed } from "./feed-reader.ts";
+import { checkBackupLogFeed } from "./feed-reader.ts";
 import { queryHistoryOrSizes } from "./history-calls.ts";
 
 const MAX_PAUSE_US = 200_000;
 const COMPACTION_CHANCE = 0.1;
-const HASH_CHANCE = 0.1;
+const HASH_KV_CHANCE = 0.1;
 
 /** Runs a client that reads old revisions, key history and the log. Occasionally it compacts, or calls HashKV. */
 export async function runHistoryReader(client: DirectClient): Promise<void> {
   const { random } = client.cluster;
   const operations = new RandomOperations(client.cluster);
   while (await client.sleep(random.int(1, MAX_PAUSE_US))) {
-    readFeed(client);
+    checkBackupLogFeed(client);
     queryHistoryOrSizes(client).catch(client.cluster.fail);
     const revision = operations.revision();
     if (random.chance(COMPACTION_CHANCE)) await checkedWrite(client, { kind: "compact", revision });
-    else if (random.chance(HASH_CHANCE)) await checkHashKv(client, random.pick([0, revision]));
+    else if (random.chance(HASH_KV_CHANCE)) await checkHashKv(client, random.pick([0, revision]));
     else await checkedOperation(client, { ...operations.range(), revision });
   }
 }
@@ -37,22 +37,24 @@ async function checkHashKv(client: DirectClient, wanted: Revision): Promise<void
   if (answer instanceof GrpcError) {
     const possible = [
       null,
-      wanted > 1 && FUTURE_REVISION,
-      wanted > 0 && wanted < model.compactedRevision && COMPACTED,
+      wanted > 1 && FUTURE_REVISION_MESSAGE,
+      wanted > 0 && wanted < model.compactedRevision && COMPACTED_MESSAGE,
     ];
     return check(
       "Equal hashes",
-      possible.includes(refusalOf(answer)),
+      possible.includes(predictableErrorMessage(answer)),
       () => `HashKV of ${wanted}: ${answer.message}`,
     );
   }
   const [found, compacted, revision] = [answer.integer(2), Math.max(0, answer.integer(3)), answer.integer(4)];
   const { history, clusterVersion } = model;
   const isReadable =
-    revision === (wanted || revision) && compacted <= revision && revision <= headerOf(answer).revision;
+    revision === (wanted || revision) &&
+    compacted <= revision &&
+    revision <= parseResponseHeader(answer).revision;
   const isRight =
-    (clusterVersion >= 3 && found === hashOfEntries(history, revision, compacted)) ||
-    found === hashOfKeys(history, revision);
+    (clusterVersion >= 3 && found === etcdHashKv(history, revision, compacted)) ||
+    found === legacyHashKv(history, revision);
   check("Equal hashes", isReadable && isRight, () => {
     return `HashKV of ${wanted} gets ${found} for revision ${revision}, compacted at ${compacted}, which is not the model's number`;
   });

@@ -5,36 +5,41 @@
 import type { HistoryChange, ChangesPage } from "../../../engine/kv/history/history-types.ts";
 import { intersection, isEmptyRange, keysWithPrefix, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
-import { CHANGES, MOMENT } from "../../../net/wire/history-codec.ts";
+import { HISTORY_CHANGES_RPC, REVISION_TIME_RPC } from "../../../net/wire/history-codec.ts";
 import type { Rpc } from "../../../net/wire/rpc.ts";
-import { CHILDREN } from "../../../net/wire/sizes-codec.ts";
+import { CHILD_SIZES_RPC } from "../../../net/wire/sizes-codec.ts";
 import { check } from "../../checks/violation.ts";
 import { contains } from "../../model/key-history.ts";
-import { authorAt, changesFor, childrenFor, sumSizes } from "../../model/past.ts";
-import { covers, isRoot, permittedRanges } from "../../model/rights.ts";
-import type { ModelUsers } from "../../model/users.ts";
+import {
+  authorOfRevision,
+  expectedHistoryChanges,
+  expectedPrefixChildren,
+  sumSizes,
+} from "../../model/past.ts";
+import { rangesCover, isRoot, permittedRanges } from "../../model/rights.ts";
+import type { ModelAuthState } from "../../model/users.ts";
 import type { DirectClient } from "./direct-client.ts";
-import { refusalOf } from "./etcd-call.ts";
+import { predictableErrorMessage } from "./etcd-call.ts";
 import { nativeRequest } from "./etcd-messages.ts";
 import { RandomOperations } from "./random-operations.ts";
 
 const MAX_PAGES = 5;
 
 /** Returns the name of the user that the client is currently logged in as. */
-type UserOf = () => string;
+type GetCurrentUser = () => string;
 
 export async function queryHistoryOrSizes(
   client: DirectClient,
-  userOf: UserOf = () => "root",
+  userOf: GetCurrentUser = () => "root",
 ): Promise<void> {
   const range = new RandomOperations(client.cluster).anyRange();
-  if (isEmptyRange(range) || client.cluster.random.chance(0.15)) await readMoment(client);
-  else if (client.cluster.random.chance(0.35)) await readSizes(client, userOf(), range);
-  else await readChanges(client, userOf, range);
+  if (isEmptyRange(range) || client.cluster.random.chance(0.15)) await checkRevisionTimeLookup(client);
+  else if (client.cluster.random.chance(0.35)) await checkPrefixSizes(client, userOf(), range);
+  else await checkChangeHistory(client, userOf, range);
 }
 
 /** Makes a call, and resolves to its response or null. A refusal is a violation unless `mayRefuse` allows it. */
-async function ask<Query extends object, Answer>(
+async function callAndDecode<Query extends object, Answer>(
   client: DirectClient,
   rpc: Rpc<Query, Answer>,
   query: Query,
@@ -42,29 +47,33 @@ async function ask<Query extends object, Answer>(
 ): Promise<Answer | null> {
   const answer = await client.call(nativeRequest(rpc, query), query);
   if (!(answer instanceof GrpcError)) return answer && rpc.responseDeserialize(answer.encoded);
-  check("History", refusalOf(answer) === null || mayRefuse(answer.message), () =>
-    describe(query, answer.message),
+  check("History", predictableErrorMessage(answer) === null || mayRefuse(answer.message), () =>
+    describeWrongAnswer(query, answer.message),
   );
   return null;
 }
 
 interface KeyVisibility {
-  readonly isFull: boolean;
-  readonly isPartial: boolean;
+  readonly isUnrestricted: boolean;
+  readonly hidesSomeKeys: boolean;
   readonly isVisible: (key: string) => boolean;
 }
 
-function visibilityFor(users: ModelUsers, user: string, range: KeyRange): KeyVisibility {
+function visibilityFor(users: ModelAuthState, user: string, range: KeyRange): KeyVisibility {
   const isFull = !users.isEnabled || isRoot(users, user);
   const ranges = isFull ? [range] : permittedRanges(users, user, "read");
   return {
-    isFull,
-    isPartial: !covers(ranges, range),
+    isUnrestricted: isFull,
+    hidesSomeKeys: !rangesCover(ranges, range),
     isVisible: (key) => ranges.some((each) => contains(each, key)),
   };
 }
 
-async function readChanges(client: DirectClient, userOf: UserOf, range: KeyRange): Promise<void> {
+async function checkChangeHistory(
+  client: DirectClient,
+  userOf: GetCurrentUser,
+  range: KeyRange,
+): Promise<void> {
   const { random, checks } = client.cluster;
   const { model, stamps } = checks.stateMachine;
   const bound = (): number => (random.chance(0.5) ? 0 : new RandomOperations(client.cluster).revision());
@@ -77,35 +86,44 @@ async function readChanges(client: DirectClient, userOf: UserOf, range: KeyRange
     withPrevious: random.chance(0.5),
     limit: random.pick([0, 1, 2, 7]),
   };
-  const [before, user] = [model.present, userOf()];
+  const [before, user] = [model.currentState, userOf()];
   const found: HistoryChange[] = [];
   let [first, cursor]: [ChangesPage | null, string] = [null, ""];
   const hasChanged = (): boolean =>
-    model.present.users !== before.users || model.compactedRevision !== before.compactedRevision;
+    model.currentState.users !== before.users || model.compactedRevision !== before.compactedRevision;
   const mayRefuse = (error: string): boolean =>
     error.includes("future")
       ? Math.max(query.firstRevision - 1, query.lastRevision) > before.revision
       : error.includes("compacted") &&
         (hasChanged() || (query.firstRevision || query.lastRevision || Infinity) < before.compactedRevision);
   for (let pages = 0; pages < MAX_PAGES && userOf() === user; pages++) {
-    const page: ChangesPage | null = await ask(client, CHANGES, { ...query, cursor }, mayRefuse);
+    const page: ChangesPage | null = await callAndDecode(
+      client,
+      HISTORY_CHANGES_RPC,
+      { ...query, cursor },
+      mayRefuse,
+    );
     // Stop after a compaction or a permission change, because later pages need not continue the same list.
     if (page === null || (pages > 0 && hasChanged())) return;
     first ??= page;
     found.push(...page.changes);
-    const all = changesFor(model.history, query, first);
-    const isRightFor = (users: ModelUsers): boolean => {
-      const { isFull, isPartial, isVisible } = visibilityFor(users, user, range);
+    const all = expectedHistoryChanges(model.history, query, first);
+    const isRightFor = (users: ModelAuthState): boolean => {
+      const { isUnrestricted, hidesSomeKeys, isVisible } = visibilityFor(users, user, range);
       const expected = all.filter(({ key }) => isVisible(key));
       return (
-        page.isPartial === isPartial &&
+        page.isPartial === hidesSomeKeys &&
         (page.cursor !== "" || found.length === expected.length) &&
         found.every(({ stamp, ...change }, at) => {
-          const timeMs = stamps.timeOf(change.revision);
-          const logged = { ...authorAt(model, change.revision), timeMs, ...(isFull ? {} : { address: "" }) };
+          const timeMs = stamps.revisionTimeMs(change.revision);
+          const logged = {
+            ...authorOfRevision(model, change.revision),
+            timeMs,
+            ...(isUnrestricted ? {} : { address: "" }),
+          };
           return (
-            isSame(change, expected[at]) &&
-            (stamp === null ? timeMs === 0 || stamps.mayBeLost : isSame(stamp, logged))
+            isSameJson(change, expected[at]) &&
+            (stamp === null ? timeMs === 0 || stamps.mayHaveLostStamps : isSameJson(stamp, logged))
           );
         })
       );
@@ -116,43 +134,45 @@ async function readChanges(client: DirectClient, userOf: UserOf, range: KeyRange
     const isRight =
       page.changes.length <= (query.limit || Infinity) &&
       model.statesFrom(before.index).some(({ users }) => isRightFor(users));
-    check("History", isReadable && isRight, () => describe({ ...query, user, cursor }, page));
+    check("History", isReadable && isRight, () => describeWrongAnswer({ ...query, user, cursor }, page));
     cursor = page.cursor;
     if (cursor === "" || !(await client.sleep(1))) return;
   }
 }
 
 /** Looks up the timestamp of a revision, or the revision that was current at a time, and checks the response. */
-async function readMoment(client: DirectClient): Promise<void> {
+async function checkRevisionTimeLookup(client: DirectClient): Promise<void> {
   const { random, checks } = client.cluster;
   const { model, stamps } = checks.stateMachine;
-  const [revision, { index }] = [new RandomOperations(client.cluster).revision(), model.present];
-  const timeMs = stamps.timeOf(revision) - random.int(0, 1);
+  const [revision, { index }] = [new RandomOperations(client.cluster).revision(), model.currentState];
+  const timeMs = stamps.revisionTimeMs(revision) - random.int(0, 1);
   const query =
-    stamps.timeOf(revision - 1) > 0 && timeMs > 0 && random.chance(0.7) ? { timeMs } : { revision };
-  const found = await ask(client, MOMENT, query);
-  if (found === null || stamps.mayBeLost) return;
+    stamps.revisionTimeMs(revision - 1) > 0 && timeMs > 0 && random.chance(0.7) ? { timeMs } : { revision };
+  const found = await callAndDecode(client, REVISION_TIME_RPC, query);
+  if (found === null || stamps.mayHaveLostStamps) return;
   const isRight = model.statesFrom(index).some((point) => {
     let at = query.revision ?? point.revision;
-    if ("timeMs" in query && stamps.hasSteppedBack) {
+    if ("timeMs" in query && stamps.hasClockSteppedBack) {
       // After clocks have jumped back, a lookup by time may fail. If it succeeds, the time must lie between the
       // timestamps of the returned revision and the next one.
       if (found.outcome !== "found") return true;
-      const isLast = found.revision === at || stamps.timeOf(found.revision + 1) > timeMs;
+      const isLast = found.revision === at || stamps.revisionTimeMs(found.revision + 1) > timeMs;
       return isLast && found.timeMs <= timeMs;
     }
-    if ("timeMs" in query) while (stamps.timeOf(at) > timeMs) at -= 1;
+    if ("timeMs" in query) while (stamps.revisionTimeMs(at) > timeMs) at -= 1;
     if (at > point.revision) return found.outcome === "future" && found.revision === point.revision;
     if (at < point.compactedRevision)
       return found.outcome === "compacted" && found.revision === point.compactedRevision;
-    if ("timeMs" in query && stamps.timeOf(at) === 0)
+    if ("timeMs" in query && stamps.revisionTimeMs(at) === 0)
       return found.outcome === "unknown" && found.revision === at + 1;
     return found.outcome === "found" && found.revision === at;
   });
-  check("History", isRight && found.timeMs === stamps.timeOf(found.revision), () => describe(query, found));
+  check("History", isRight && found.timeMs === stamps.revisionTimeMs(found.revision), () =>
+    describeWrongAnswer(query, found),
+  );
 }
 
-async function readSizes(client: DirectClient, user: string, range: KeyRange): Promise<void> {
+async function checkPrefixSizes(client: DirectClient, user: string, range: KeyRange): Promise<void> {
   const { random, checks } = client.cluster;
   const { model } = checks.stateMachine;
   const query = {
@@ -164,18 +184,18 @@ async function readSizes(client: DirectClient, user: string, range: KeyRange): P
     byName: random.chance(0.3),
     withoutDeleted: random.chance(0.3),
   };
-  const [within, { index }] = [intersection(keysWithPrefix(query.prefix), range), model.present];
-  const found = isEmptyRange(within) ? null : await ask(client, CHILDREN, query);
+  const [within, { index }] = [intersection(keysWithPrefix(query.prefix), range), model.currentState];
+  const found = isEmptyRange(within) ? null : await callAndDecode(client, CHILD_SIZES_RPC, query);
   if (found === null) return;
   const children = found.children.map(({ name, size }) => ({ name, size }));
   const isRight = model.statesFrom(index).some((point) => {
     if (point.revision !== found.revision) return false;
-    const { isPartial, isVisible } = visibilityFor(point.users, user, within);
-    const all = childrenFor(model.history, query, point, isVisible);
+    const { hidesSomeKeys, isVisible } = visibilityFor(point.users, user, within);
+    const all = expectedPrefixChildren(model.history, query, point, isVisible);
     const listed = all.filter(({ size }) => size.keys > 0 || !query.withoutDeleted);
     // A server may list fewer children than the limit if their names are long, but must list at least one.
     const others = listed.splice(Math.max(1, Math.min(query.limit, children.length)));
-    return isSame(
+    return isSameJson(
       { ...found, children },
       {
         revision: point.revision,
@@ -183,23 +203,23 @@ async function readSizes(client: DirectClient, user: string, range: KeyRange): P
         children: listed,
         others: sumSizes(others.map(({ size }) => size)),
         otherChildren: others.length,
-        partial: isPartial,
+        partial: hidesSomeKeys,
       },
     );
   });
-  check("Sizes", isRight, () => describe({ ...query, user }, found));
+  check("Sizes", isRight, () => describeWrongAnswer({ ...query, user }, found));
 }
 
-function describe(query: object, answer: unknown): string {
-  return `${JSON.stringify(query)}\nwrongly gets ${textOf(answer)}`;
+function describeWrongAnswer(query: object, answer: unknown): string {
+  return `${JSON.stringify(query)}\nwrongly gets ${canonicalJson(answer)}`;
 }
 
-function isSame(a: unknown, b: unknown): boolean {
-  return textOf(a) === textOf(b);
+function isSameJson(a: unknown, b: unknown): boolean {
+  return canonicalJson(a) === canonicalJson(b);
 }
 
 /** Returns JSON with the fields in the order of their names. */
-function textOf(value: unknown): string {
+function canonicalJson(value: unknown): string {
   return JSON.stringify(value, (_, part: unknown) => {
     if (typeof part === "bigint") return `${part}`;
     if (typeof part !== "object" || part === null || Array.isArray(part)) return part;

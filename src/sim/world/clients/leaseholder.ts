@@ -4,18 +4,18 @@ import type { DirectClient } from "./direct-client.ts";
 import {
   ProtoFields,
   leaseGrantRequest,
-  headerOf,
+  parseResponseHeader,
   leaseKeepAliveRequest,
   request,
-  leaseTtlOf,
+  parseLeaseTtl,
 } from "./etcd-messages.ts";
 import { checkedOperation, checkedWrite } from "./checked-calls.ts";
 
 /** The shortest lease TTL in the workload. At a `leaseSpeed` of 1, it is also the least that servers grant. */
-const SHORT_SECONDS = 2;
-const LONG_SECONDS = 6;
-export const MAX_LEASE_US = LONG_SECONDS * 1_000_000;
-const MAX_KEYS = 3;
+const SHORT_TTL_SECONDS = 2;
+const LONG_TTL_SECONDS = 6;
+export const MAX_LEASE_TTL_US = LONG_TTL_SECONDS * 1_000_000;
+const MAX_KEYS_PER_LEASE = 3;
 const MAX_RENEWALS = 6;
 /** The probability that a put attaches the new lease. Otherwise it detaches the key from any lease. */
 const ATTACH_LEASE_CHANCE = 0.8;
@@ -28,27 +28,28 @@ const AUTO_ID_CHANCE = 0.2;
  * Repeatedly grants a lease, attaches keys to it, and renews it for a while. It reuses a few ids derived from
  * `firstLease`. It also reuses its keys, so they often move from a lease that still exists.
  */
-export async function holdLeases(client: DirectClient, firstLease: LeaseId): Promise<void> {
+export async function runLeaseWorkload(client: DirectClient, firstLease: LeaseId): Promise<void> {
   const { random, settings } = client.cluster;
   let lease = firstLease;
   while (await client.sleep(random.skewed(1, 1_000_000))) {
-    const ttlSeconds = random.pick([SHORT_SECONDS, SHORT_SECONDS + 1, LONG_SECONDS]) * settings.leaseSpeed;
+    const ttlSeconds =
+      random.pick([SHORT_TTL_SECONDS, SHORT_TTL_SECONDS + 1, LONG_TTL_SECONDS]) * settings.leaseSpeed;
     const chosen = random.pick([lease, lease, firstLease, -firstLease, firstLease + 2n ** 62n]);
     const granted = random.chance(AUTO_ID_CHANCE)
       ? await grantWithAutoId(client, ttlSeconds)
       : await grantWithId(client, chosen, ttlSeconds);
     if (granted === null) continue;
     lease = granted;
-    const success = Array.from({ length: random.int(1, MAX_KEYS) }, (_, n) => ({
+    const success = Array.from({ length: random.int(1, MAX_KEYS_PER_LEASE) }, (_, n) => ({
       kind: "put" as const,
-      key: `lease-${firstLease}/${MAX_KEYS - n}`,
+      key: `lease-${firstLease}/${MAX_KEYS_PER_LEASE - n}`,
       // Include empty values, to test that they overwrite the previous value.
       value: random.chance(0.5) ? "" : `${lease}`,
       lease: random.chance(ATTACH_LEASE_CHANCE) ? lease : NO_LEASE,
       wantsFormer: random.chance(0.3),
     }));
     await checkedOperation(client, { kind: "transaction", compare: [], success, failure: [] });
-    await exerciseLease(client, lease);
+    await renewAndQueryLease(client, lease);
     if (!random.chance(REVOKE_CHANCE)) continue;
     // Sometimes do not wait for the revocation. The next grant of this id can then land between it and the leader's own
     // revocation of the expired lease.
@@ -64,8 +65,8 @@ async function grantWithId(
 ): Promise<LeaseId | null> {
   const response = await checkedWrite(client, { kind: "grantLease", lease, ttlSeconds });
   if (response === null) return null;
-  check("Leases", response.bigInteger(2) === lease && leaseTtlOf(response) === ttlSeconds, () => {
-    return `lease ${lease} of ${ttlSeconds} s is granted as ${response.bigInteger(2)} of ${leaseTtlOf(response)} s`;
+  check("Leases", response.bigInteger(2) === lease && parseLeaseTtl(response) === ttlSeconds, () => {
+    return `lease ${lease} of ${ttlSeconds} s is granted as ${response.bigInteger(2)} of ${parseLeaseTtl(response)} s`;
   });
   return lease;
 }
@@ -76,7 +77,7 @@ export async function grantWithAutoId(client: DirectClient, ttlSeconds: number):
   const first = entries.length;
   // Ask for 1 s instead of the minimum TTL, to check that servers round it up.
   const answer = await client.call(
-    leaseGrantRequest(NO_LEASE, ttlSeconds === SHORT_SECONDS ? 1 : ttlSeconds),
+    leaseGrantRequest(NO_LEASE, ttlSeconds === SHORT_TTL_SECONDS ? 1 : ttlSeconds),
     {
       ttlSeconds,
     },
@@ -89,18 +90,18 @@ export async function grantWithAutoId(client: DirectClient, ttlSeconds: number):
       ({ command }) =>
         command.kind === "grantLease" && command.lease === lease && command.ttlSeconds === ttlSeconds,
     );
-  check("Leases", isLogged && lease > 0n && leaseTtlOf(answer) === ttlSeconds, () => {
-    return `a lease of ${ttlSeconds} s is granted as ${lease} of ${leaseTtlOf(answer)} s, which is not in the log`;
+  check("Leases", isLogged && lease > 0n && parseLeaseTtl(answer) === ttlSeconds, () => {
+    return `a lease of ${ttlSeconds} s is granted as ${lease} of ${parseLeaseTtl(answer)} s, which is not in the log`;
   });
   return lease;
 }
 
 /** Renews a lease and queries its TTL a random number of times. Stops early if the lease has ended. */
-async function exerciseLease(client: DirectClient, lease: LeaseId): Promise<void> {
+async function renewAndQueryLease(client: DirectClient, lease: LeaseId): Promise<void> {
   const { random } = client.cluster;
   for (let left = random.int(0, MAX_RENEWALS); left > 0; left -= 1) {
     // Sometimes sleep past the TTL, to test renewals of expired leases.
-    if (!(await client.sleep(random.int(1, SHORT_SECONDS * random.pick([200_000, 1_200_000]))))) return;
+    if (!(await client.sleep(random.int(1, SHORT_TTL_SECONDS * random.pick([200_000, 1_200_000]))))) return;
     await (random.chance(0.7) ? timeToLive(client, lease) : listLeases(client));
     if (random.chance(0.7) && (await renew(client, lease)) === 0) return;
   }
@@ -112,8 +113,8 @@ export async function renew(client: DirectClient, lease: LeaseId): Promise<numbe
   const sent = leases.now;
   const answer = await client.call(leaseKeepAliveRequest(lease), { lease });
   if (!(answer instanceof ProtoFields)) return null;
-  leases.checkRenewal(answer.bigInteger(2), leaseTtlOf(answer), sent);
-  return leaseTtlOf(answer);
+  leases.checkRenewal(answer.bigInteger(2), parseLeaseTtl(answer), sent);
+  return parseLeaseTtl(answer);
 }
 
 /** Resolves to the seconds that the lease has left; null if there is no response. */
@@ -124,10 +125,10 @@ export async function timeToLive(client: DirectClient, lease: LeaseId): Promise<
     lease,
   });
   if (!(answer instanceof ProtoFields)) return null;
-  const [seconds, keys] = [leaseTtlOf(answer), answer.allBytes(5)];
+  const [seconds, keys] = [parseLeaseTtl(answer), answer.repeatedBytes(5)];
   checks.leases.checkTimeToLive(
     lease,
-    { seconds, ttlSeconds: answer.integer(4), keys: wantsKeys ? keys : null },
+    { remainingSeconds: seconds, ttlSeconds: answer.integer(4), keys: wantsKeys ? keys : null },
     sent,
   );
   return seconds;
@@ -137,5 +138,5 @@ export async function listLeases(client: DirectClient): Promise<void> {
   const answer = await client.call(request("Lease/LeaseLeases"), {});
   if (!(answer instanceof ProtoFields)) return;
   const leases = answer.messages(2).map((lease) => lease.bigInteger(1));
-  client.cluster.checks.leases.checkLeaseList(leases, headerOf(answer).revision);
+  client.cluster.checks.leases.checkLeaseList(leases, parseResponseHeader(answer).revision);
 }

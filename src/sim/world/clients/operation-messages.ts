@@ -5,8 +5,8 @@ import { encodeMessage, type Field } from "../../../base/protobuf/message-writer
 import type { TxnComparison, KvOperation } from "../../../engine/kv/txn/transaction.ts";
 import { EMPTY_RESPONSE, type ModelResponse } from "../../model/evaluation.ts";
 import {
-  headerOf,
-  keyValueOf,
+  parseResponseHeader,
+  parseKeyValueFields,
   nestedField,
   keyRangeFields,
   type SimEtcdRequest,
@@ -14,8 +14,8 @@ import {
 } from "./etcd-messages.ts";
 
 /** The kinds of operations, ordered by their field numbers in RequestOp and ResponseOp, from 1. */
-const KINDS = ["range", "put", "delete", "transaction"] as const;
-const METHODS = {
+const OPERATION_KINDS = ["range", "put", "delete", "transaction"] as const;
+const METHOD_BY_OPERATION = {
   range: "KV/Range",
   put: "KV/Put",
   delete: "KV/DeleteRange",
@@ -23,23 +23,27 @@ const METHODS = {
 } as const;
 
 /** Each of these lists has the values of an etcd enum, indexed by their numbers. */
-export const ORDERS = ["none", "ascending", "descending"] as const;
+export const SORT_ORDER_NAMES = ["none", "ascending", "descending"] as const;
 export const SORT_TARGETS = ["key", "version", "createRevision", "modRevision", "value"] as const;
-export const RELATIONS = ["equal", "greater", "less", "notEqual"] as const;
+export const COMPARE_RESULT_NAMES = ["equal", "greater", "less", "notEqual"] as const;
 export const COMPARE_TARGETS = ["version", "createRevision", "modRevision", "value", "lease"] as const;
 
 export function operationRequest(operation: KvOperation): SimEtcdRequest {
-  return { method: METHODS[operation.kind], body: encodeMessage(fieldsOf(operation)), operation };
+  return {
+    method: METHOD_BY_OPERATION[operation.kind],
+    body: encodeMessage(requestFields(operation)),
+    operation,
+  };
 }
 
-function fieldsOf(operation: KvOperation): readonly Field[] {
+function requestFields(operation: KvOperation): readonly Field[] {
   switch (operation.kind) {
     case "range":
       return [
         ...keyRangeFields(operation.range),
         [3, operation.limit],
         [4, operation.revision],
-        [5, ORDERS.indexOf(operation.order)],
+        [5, SORT_ORDER_NAMES.indexOf(operation.order)],
         [6, SORT_TARGETS.indexOf(operation.sortBy)],
         [7, Number(operation.serializable)],
         [8, Number(operation.keysOnly)],
@@ -72,14 +76,14 @@ function fieldsOf(operation: KvOperation): readonly Field[] {
 }
 
 function operationField(operation: KvOperation): Field {
-  return nestedField(1 + KINDS.indexOf(operation.kind), ...fieldsOf(operation));
+  return nestedField(1 + OPERATION_KINDS.indexOf(operation.kind), ...requestFields(operation));
 }
 
 function comparisonField({ range, field, relation, operand }: TxnComparison): Field {
   const target = COMPARE_TARGETS.indexOf(field);
   return nestedField(
     1,
-    [1, RELATIONS.indexOf(relation)],
+    [1, COMPARE_RESULT_NAMES.indexOf(relation)],
     [2, target],
     [4 + target, typeof operand === "object" ? byteStringOf(operand) : operand],
     ...keyRangeFields(range, 3, 64),
@@ -88,26 +92,28 @@ function comparisonField({ range, field, relation, operand }: TxnComparison): Fi
 
 /** Decodes a response into the model's form. If `kind` is null, only the header is read. */
 export function readResponse(kind: KvOperation["kind"] | null, fields: ProtoFields): ModelResponse {
-  const response = { ...EMPTY_RESPONSE, revision: headerOf(fields).revision };
+  const response = { ...EMPTY_RESPONSE, revision: parseResponseHeader(fields).revision };
   switch (kind) {
     case null:
       return response;
     case "range":
       return {
         ...response,
-        pairs: fields.messages(2).map(keyValueOf),
+        pairs: fields.messages(2).map(parseKeyValueFields),
         more: fields.integer(3) !== 0,
         count: fields.integer(4),
       };
     case "put":
-      return { ...response, pairs: fields.messages(2).map(keyValueOf) };
+      return { ...response, pairs: fields.messages(2).map(parseKeyValueFields) };
     case "delete":
-      return { ...response, count: fields.integer(2), pairs: fields.messages(3).map(keyValueOf) };
+      return { ...response, count: fields.integer(2), pairs: fields.messages(3).map(parseKeyValueFields) };
     case "transaction": {
       const responses = fields
         .messages(3)
         .flatMap((each) =>
-          KINDS.flatMap((inner, at) => each.messages(1 + at).map((found) => readResponse(inner, found))),
+          OPERATION_KINDS.flatMap((inner, at) =>
+            each.messages(1 + at).map((found) => readResponse(inner, found)),
+          ),
         );
       return { ...response, succeeded: fields.integer(2) !== 0, responses };
     }

@@ -17,11 +17,16 @@ import type {
 import { changesKeyTwice } from "../../model/evaluation.ts";
 import type { StoreModel } from "../../model/store-model.ts";
 import type { SimCluster } from "../cluster.ts";
-import { COMPARE_TARGETS, ORDERS, RELATIONS, SORT_TARGETS } from "./operation-messages.ts";
-import { readOf } from "../../../net/requests/request-format.ts";
+import {
+  COMPARE_TARGETS,
+  SORT_ORDER_NAMES,
+  COMPARE_RESULT_NAMES,
+  SORT_TARGETS,
+} from "./operation-messages.ts";
+import { plainRangeOperation } from "../../../net/requests/request-format.ts";
 
 /** The keys that these operations change. To test range boundaries, many are prefixes of others or contain 0x00 or 0xff. */
-export const RANGE_KEYS: readonly [ByteString, ...ByteString[]] = [
+export const RANGE_WORKLOAD_KEYS: readonly [ByteString, ...ByteString[]] = [
   "r/",
   ...["\0", "a", "b", "\xff"].flatMap((first) =>
     ["", "\0", "a", "ab", "\xff"].map((rest) => `r/${first}${rest}`),
@@ -29,14 +34,14 @@ export const RANGE_KEYS: readonly [ByteString, ...ByteString[]] = [
 ];
 const ALL_RANGE_KEYS: KeyRange = keysWithPrefix("r/");
 
-export const NO_BOUNDS = {
+export const NO_REVISION_FILTERS = {
   minModRevision: 0,
   maxModRevision: 0,
   minCreateRevision: 0,
   maxCreateRevision: 0,
 } as const;
 
-const MAX_NESTING = 2;
+const MAX_TXN_NESTING = 2;
 const UNKNOWN_LEASE = 999n;
 
 export class RandomOperations {
@@ -50,10 +55,10 @@ export class RandomOperations {
     this.#model = cluster.checks.stateMachine.model;
   }
 
-  /** Returns a random range within RANGE_KEYS. Occasionally its end precedes its start. */
-  ownRange(): KeyRange {
+  /** Returns a random range within RANGE_WORKLOAD_KEYS. Occasionally its end precedes its start. */
+  writableRange(): KeyRange {
     const random = this.#random;
-    const [start, other] = [random.pick(RANGE_KEYS), random.pick(RANGE_KEYS)];
+    const [start, other] = [random.pick(RANGE_WORKLOAD_KEYS), random.pick(RANGE_WORKLOAD_KEYS)];
     const between =
       start < other || random.chance(0.1) ? { start, end: other } : { start: other, end: start };
     return random.pick([singleKey(start), keysWithPrefix(start), between, between, ALL_RANGE_KEYS]);
@@ -62,9 +67,9 @@ export class RandomOperations {
   /** Returns a random range that may also cover the keys of other workloads. */
   anyRange(): KeyRange {
     const random = this.#random;
-    if (random.chance(0.7)) return this.ownRange();
+    if (random.chance(0.7)) return this.writableRange();
     const key = `k${random.int(1, this.#cluster.settings.keys)}`;
-    const own = random.pick(RANGE_KEYS);
+    const own = random.pick(RANGE_WORKLOAD_KEYS);
     return random.pick([
       singleKey(key),
       { start: "\0", end: null },
@@ -84,7 +89,7 @@ export class RandomOperations {
   }
 
   /** Returns a put of a unique value or, with the probability `withOptions`, one with a random value, lease and flags. */
-  put(key: ByteString = this.#random.pick(RANGE_KEYS), withOptions: number = 0.5): PutOperation {
+  put(key: ByteString = this.#random.pick(RANGE_WORKLOAD_KEYS), withOptions: number = 0.5): PutOperation {
     const random = this.#random;
     const { timeline, settings } = this.#cluster;
     const padding = ".".repeat(random.skewed(0, settings.maxValueBytes));
@@ -94,23 +99,23 @@ export class RandomOperations {
     if (!random.chance(withOptions))
       return { kind: "put", key, value: unique, lease: NO_LEASE, wantsFormer: false };
     // Seldom use ignore_value or ignore_lease on a missing key, because that fails the whole transaction.
-    const keeps = this.#model.history.at(key, Infinity) === null ? 0.02 : 0.25;
+    const keeps = this.#model.history.versionAt(key, Infinity) === null ? 0.02 : 0.25;
     const value = random.chance(keeps) ? null : random.pick([unique, "", "5", "\xff"]);
-    const lease = random.chance(keeps) ? null : this.#lease();
+    const lease = random.chance(keeps) ? null : this.#randomLeaseId();
     const wantsFormer = random.chance(0.5) || lease === NO_LEASE;
     return { kind: "put", key, value, lease, wantsFormer };
   }
 
-  /** Returns a transaction that puts about the given fraction of RANGE_KEYS. */
-  fill(share: number): TxnOperation {
-    const keys = this.#random.shuffle(this.#random.some(RANGE_KEYS, share));
+  /** Returns a transaction that puts about the given fraction of RANGE_WORKLOAD_KEYS. */
+  bulkPut(keyFraction: number): TxnOperation {
+    const keys = this.#random.shuffle(this.#random.some(RANGE_WORKLOAD_KEYS, keyFraction));
     return { kind: "transaction", compare: [], success: keys.map((key) => this.put(key, 0.2)), failure: [] };
   }
 
   /** Returns a transaction that reads all keys and deletes some. Its response is too large to be cached for retries. */
   readAndDelete(): TxnOperation {
     const reads = [this.range(), this.range()].map(({ order, sortBy, serializable }) =>
-      Object.assign(readOf(ALL_RANGE_KEYS), { order, sortBy, serializable }),
+      Object.assign(plainRangeOperation(ALL_RANGE_KEYS), { order, sortBy, serializable }),
     );
     return {
       kind: "transaction",
@@ -121,20 +126,22 @@ export class RandomOperations {
   }
 
   delete(): DeleteOperation {
-    return { kind: "delete", range: this.ownRange(), wantsFormer: this.#random.chance(0.5) };
+    return { kind: "delete", range: this.writableRange(), wantsFormer: this.#random.chance(0.5) };
   }
 
   range(): RangeOperation {
     const random = this.#random;
     const range = this.anyRange();
     const bound = (field: "modRevision" | "createRevision"): Revision =>
-      random.chance(0.1) ? Math.max(0, (this.#pairIn(range)?.[field] ?? 1) + this.#randomOffByOne()) : 0;
+      random.chance(0.1)
+        ? Math.max(0, (this.#randomKeyValueIn(range)?.[field] ?? 1) + this.#randomOffByOne())
+        : 0;
     return {
       kind: "range",
       range,
       revision: random.chance(0.6) ? 0 : this.revision(),
-      limit: random.pick([0, 0, 1, 2, random.int(1, RANGE_KEYS.length)]),
-      order: random.pick(ORDERS),
+      limit: random.pick([0, 0, 1, 2, random.int(1, RANGE_WORKLOAD_KEYS.length)]),
+      order: random.pick(SORT_ORDER_NAMES),
       sortBy: random.chance(0.4) ? "key" : random.pick(SORT_TARGETS),
       countOnly: random.chance(0.1),
       serializable: random.chance(0.4),
@@ -154,8 +161,8 @@ export class RandomOperations {
     }
   }
 
-  /** Returns a slow transaction: it compares the values of all RANGE_KEYS `times` times, then puts one key. */
-  scan(times: number): TxnOperation {
+  /** Returns a slow transaction: it compares the values of all RANGE_WORKLOAD_KEYS `times` times, then puts one key. */
+  slowCompareTxn(times: number): TxnOperation {
     const comparison = { range: ALL_RANGE_KEYS, field: "value", relation: "notEqual", operand: "x" } as const;
     const compare = Array.from({ length: times }, () => comparison);
     return { kind: "transaction", compare, success: [this.put()], failure: [] };
@@ -164,7 +171,7 @@ export class RandomOperations {
   #transaction(mayWrite: boolean, nesting: number): TxnOperation {
     const random = this.#random;
     const operation = (): KvOperation => {
-      if (nesting < MAX_NESTING && random.chance(0.15)) return this.#transaction(mayWrite, nesting + 1);
+      if (nesting < MAX_TXN_NESTING && random.chance(0.15)) return this.#transaction(mayWrite, nesting + 1);
       if (!mayWrite || random.chance(0.4)) return this.range();
       return random.chance(0.7) ? this.put() : this.delete();
     };
@@ -178,9 +185,9 @@ export class RandomOperations {
 
   #comparison(): TxnComparison {
     const random = this.#random;
-    const range = random.chance(0.3) ? singleKey(random.pick(RANGE_KEYS)) : this.anyRange();
-    const [field, relation] = [random.pick(COMPARE_TARGETS), random.pick(RELATIONS)];
-    const pair = this.#pairIn(range);
+    const range = random.chance(0.3) ? singleKey(random.pick(RANGE_WORKLOAD_KEYS)) : this.anyRange();
+    const [field, relation] = [random.pick(COMPARE_TARGETS), random.pick(COMPARE_RESULT_NAMES)];
+    const pair = this.#randomKeyValueIn(range);
     if (field === "value")
       return { range, field, relation, operand: random.pick([pair?.value ?? "", "", "x"]) };
     if (field === "lease")
@@ -188,12 +195,12 @@ export class RandomOperations {
     return { range, field, relation, operand: (pair?.[field] ?? 0) + this.#randomOffByOne() };
   }
 
-  #pairIn(range: KeyRange): ReturnType<StoreModel["history"]["at"]> {
+  #randomKeyValueIn(range: KeyRange): ReturnType<StoreModel["history"]["versionAt"]> {
     const pairs = this.#model.history.rangeAt(range, Infinity);
     return pairs[this.#random.int(0, pairs.length - 1)] ?? null;
   }
 
-  #lease(): LeaseId {
+  #randomLeaseId(): LeaseId {
     return this.#random.chance(0.02)
       ? UNKNOWN_LEASE
       : this.#random.pick([NO_LEASE, ...this.#model.leases.keys()]);

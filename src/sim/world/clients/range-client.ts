@@ -1,38 +1,38 @@
 import type { DirectClient } from "./direct-client.ts";
 import { checkedOperation, checkedRead, checkedWrite } from "./checked-calls.ts";
 import { operationRequest } from "./operation-messages.ts";
-import { NO_BOUNDS, RandomOperations } from "./random-operations.ts";
+import { NO_REVISION_FILTERS, RandomOperations } from "./random-operations.ts";
 
 const MAX_PAUSE_US = 300_000;
 /** The longest delay between a write and its concurrent calls. Most delays are short, so that they arrive while it is applied. */
-const MAX_DELAY_US = 30_000;
+const MAX_CONCURRENT_CALL_DELAY_US = 30_000;
 const COMPACTION_CHANCE = 0.1;
 
 /** Sends random writes with concurrent reads and compactions. Each response must reflect a single revision (rules G8, G9). */
-export async function changeRanges(client: DirectClient): Promise<void> {
+export async function runRangeWorkload(client: DirectClient): Promise<void> {
   const { random } = client.cluster;
   const operations = new RandomOperations(client.cluster);
   const soon = async (call: () => Promise<unknown>): Promise<void> => {
-    if (await client.sleep(random.skewed(1, MAX_DELAY_US))) await call();
+    if (await client.sleep(random.skewed(1, MAX_CONCURRENT_CALL_DELAY_US))) await call();
   };
   while (await client.sleep(random.int(1, MAX_PAUSE_US))) {
     const compacts = random.chance(COMPACTION_CHANCE);
     // Pair a compaction with a slow scan, so that garbage collection relocates values while the scan reads them.
     const change = compacts
-      ? () => checkedOperation(client, operations.scan(random.int(1, 4)))
-      : () => writeSome(client, operations);
+      ? () => checkedOperation(client, operations.slowCompareTxn(random.int(1, 4)))
+      : () => sendRandomWrite(client, operations);
     await Promise.all([
       compacts && checkedWrite(client, { kind: "compact", revision: operations.revision() }),
       soon(change),
-      soon(() => readSome(client, operations)),
-      soon(() => readSome(client, operations)),
+      soon(() => sendRandomRead(client, operations)),
+      soon(() => sendRandomRead(client, operations)),
     ]);
   }
 }
 
-export function writeSome(client: DirectClient, operations: RandomOperations): Promise<void> {
+export function sendRandomWrite(client: DirectClient, operations: RandomOperations): Promise<void> {
   const draw = client.cluster.random.pick([
-    () => operations.fill(0.4),
+    () => operations.bulkPut(0.4),
     () => operations.put(),
     () => operations.delete(),
     () => operations.transaction(true),
@@ -41,10 +41,10 @@ export function writeSome(client: DirectClient, operations: RandomOperations): P
   return checkedOperation(client, draw());
 }
 
-export function readSome(client: DirectClient, operations: RandomOperations): Promise<void> {
+export function sendRandomRead(client: DirectClient, operations: RandomOperations): Promise<void> {
   const { random } = client.cluster;
   if (random.chance(0.4)) return checkedOperation(client, operations.transaction(false));
   if (random.chance(0.7)) return checkedOperation(client, operations.range());
-  const streamed = { ...operations.range(), ...NO_BOUNDS, order: "none" } as const;
+  const streamed = { ...operations.range(), ...NO_REVISION_FILTERS, order: "none" } as const;
   return checkedRead(client, streamed, { ...operationRequest(streamed), method: "KV/RangeStream" });
 }

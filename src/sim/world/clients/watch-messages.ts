@@ -2,7 +2,13 @@
 import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { ReceivedWatchEvent, WatchFilter } from "../../checks/expected-events.ts";
-import { headerOf, keyValueOf, nestedField, keyRangeFields, type ProtoFields } from "./etcd-messages.ts";
+import {
+  parseResponseHeader,
+  parseKeyValueFields,
+  nestedField,
+  keyRangeFields,
+  type ProtoFields,
+} from "./etcd-messages.ts";
 
 export interface SimWatchOptions extends WatchFilter {
   readonly wantsProgress: boolean;
@@ -11,10 +17,10 @@ export interface SimWatchOptions extends WatchFilter {
 }
 
 /** The watch id in a response that is not for one watch: a stream-wide progress notification, or a refusal. */
-export const NO_WATCH = -1;
+export const NO_WATCH_ID = -1;
 
 /** An encoded WatchProgressRequest. */
-export const PROGRESS: Buffer = encodeMessage([nestedField(3)]);
+export const WATCH_PROGRESS_REQUEST: Buffer = encodeMessage([nestedField(3)]);
 
 /** Encodes a WatchCreateRequest. With `id` 0 the server picks the id. With `startRevision` 0 the watch starts now. */
 export function watchCreateMessage(id: number, options: SimWatchOptions, startRevision: Revision): Buffer {
@@ -45,24 +51,24 @@ export interface WatchMessage {
   readonly isFragment: boolean;
 }
 
-export function watchMessageOf(response: ProtoFields): WatchMessage {
+export function parseWatchMessage(response: ProtoFields): WatchMessage {
   const events = response.messages(11).flatMap((event) =>
     event.messages(2).map((pair) => ({
       isDeletion: event.integer(1) !== 0,
-      pair: keyValueOf(pair),
-      former: event.messages(3).map(keyValueOf)[0] ?? null,
+      pair: parseKeyValueFields(pair),
+      former: event.messages(3).map(parseKeyValueFields)[0] ?? null,
     })),
   );
   return {
-    kind: events.length > 0 ? "events" : noticeOf(response),
+    kind: events.length > 0 ? "events" : classifyControlResponse(response),
     id: response.integer(2),
-    revision: response.integer(5) || headerOf(response).revision,
+    revision: response.integer(5) || parseResponseHeader(response).revision,
     events,
     isFragment: response.integer(7) !== 0,
   };
 }
 
-function noticeOf(response: ProtoFields): WatchMessage["kind"] {
+function classifyControlResponse(response: ProtoFields): WatchMessage["kind"] {
   const [isCreated, isCancelled] = [response.integer(3) !== 0, response.integer(4) !== 0];
   if (isCreated) return isCancelled ? "refused" : "created";
   if (!isCancelled) return "progress";

@@ -8,11 +8,11 @@ import { range, type SimCluster } from "../cluster.ts";
 import { RandomOperations } from "./random-operations.ts";
 import type { SimServer } from "../server.ts";
 import { WatchConnection, type ClientWatch } from "./watch-connection.ts";
-import { PROGRESS, type SimWatchOptions } from "./watch-messages.ts";
+import { WATCH_PROGRESS_REQUEST, type SimWatchOptions } from "./watch-messages.ts";
 
 /** How long a connection lasts, at most. Most are shorter. */
-const MAX_CONNECTION_US = 2_000_000;
-const MIN_CONNECTION_US = 100_000;
+const MAX_CONNECTION_LIFETIME_US = 2_000_000;
+const MIN_CONNECTION_LIFETIME_US = 100_000;
 /** How long the client waits for the next fragment before it closes the connection. */
 const FRAGMENT_TIMEOUT_US = 250_000;
 const MAX_WATCHES = 4;
@@ -24,11 +24,11 @@ const MISBEHAVIOUR_CHANCE = 0.25;
 export class SimWatcher {
   readonly #id: number;
   readonly #cluster: SimCluster;
-  readonly #operations: RandomOperations;
+  readonly #randomOperations: RandomOperations;
   /** Increases with each connection, to select the servers in round-robin order. */
-  #connections: number;
+  #roundRobinCounter: number;
   /** If set, the client connects only to these servers and neither stalls nor replaces watches, so that it can catch up. */
-  reliableServers: readonly SimServer[] | null = null;
+  catchUpServers: readonly SimServer[] | null = null;
   #watches: readonly ClientWatch[];
 
   readonly #servers: readonly SimServer[];
@@ -43,15 +43,15 @@ export class SimWatcher {
     this.#servers = servers;
     this.#id = id;
     this.#cluster = cluster;
-    this.#operations = new RandomOperations(cluster);
-    this.#connections = cluster.random.int(0, cluster.servers.length - 1);
+    this.#randomOperations = new RandomOperations(cluster);
+    this.#roundRobinCounter = cluster.random.int(0, cluster.servers.length - 1);
     this.#watches = range(watches).map(() => this.#newWatch());
     this.#connect();
   }
 
   /** Whether every watch has received all events committed so far. */
-  get isComplete(): boolean {
-    return this.#watches.every(({ expected }) => expected?.isComplete ?? false);
+  get hasReceivedAllEvents(): boolean {
+    return this.#watches.every(({ expectedEvents }) => expectedEvents?.hasReceivedAllEvents ?? false);
   }
 
   /** Stops reconnecting once the current connection ends. */
@@ -61,10 +61,10 @@ export class SimWatcher {
 
   #connect(): void {
     const { timeline, random } = this.#cluster;
-    this.#connections += 1;
-    const isFree = this.reliableServers === null;
-    const servers = this.reliableServers ?? this.#servers;
-    const server = servers[this.#connections % servers.length] ?? this.#cluster.servers[0];
+    this.#roundRobinCounter += 1;
+    const isFree = this.catchUpServers === null;
+    const servers = this.catchUpServers ?? this.#servers;
+    const server = servers[this.#roundRobinCounter % servers.length] ?? this.#cluster.servers[0];
     this.#watches = this.#watches.map((watch) =>
       isFree && random.chance(NEW_WATCH_CHANCE) ? this.#newWatch() : watch,
     );
@@ -77,26 +77,30 @@ export class SimWatcher {
       }),
     );
     const { call } = connection;
-    const lastsUs = random.skewed(MIN_CONNECTION_US, MAX_CONNECTION_US);
+    const lastsUs = random.skewed(MIN_CONNECTION_LIFETIME_US, MAX_CONNECTION_LIFETIME_US);
     const sometime = (action: () => void): void => timeline.schedule(random.int(0, lastsUs), action);
     for (const watch of others) timeline.schedule(random.int(0, lastsUs / 2), () => connection.add(watch));
     // Request progress notifications, which expose a watch that has dropped events. Otherwise the next reconnect would
     // replay those events and hide the bug.
-    for (const share of [0.2, 0.8]) timeline.schedule(share * lastsUs, () => call.send(PROGRESS));
-    if (isFree && random.chance(MISBEHAVIOUR_CHANCE)) sometime(() => call.stall(random.int(1, lastsUs / 2)));
+    for (const share of [0.2, 0.8])
+      timeline.schedule(share * lastsUs, () => call.send(WATCH_PROGRESS_REQUEST));
+    if (isFree && random.chance(MISBEHAVIOUR_CHANCE))
+      sometime(() => call.pauseReading(random.int(1, lastsUs / 2)));
     if (isFree && random.chance(MISBEHAVIOUR_CHANCE)) sometime(() => connection.cancelOne());
-    if (random.chance(MISBEHAVIOUR_CHANCE)) sometime(() => connection.addInvalid(this.#options()));
-    timeline.schedule(lastsUs, () => this.#end(connection, 0));
+    if (random.chance(MISBEHAVIOUR_CHANCE)) sometime(() => connection.addInvalid(this.#randomWatchOptions()));
+    timeline.schedule(lastsUs, () => this.#closeAndReconnect(connection, 0));
   }
 
   /**
    * Closes the connection and reconnects. A client that must catch up keeps the connection while fragments still
    * arrive, because reconnecting would restart the fragmented response.
    */
-  #end(connection: WatchConnection, fragmentedBefore: number): void {
-    const { fragmentedEvents } = connection;
-    if (this.reliableServers !== null && fragmentedEvents > fragmentedBefore) {
-      this.#cluster.timeline.schedule(FRAGMENT_TIMEOUT_US, () => this.#end(connection, fragmentedEvents));
+  #closeAndReconnect(connection: WatchConnection, fragmentedBefore: number): void {
+    const { bufferedEventCount } = connection;
+    if (this.catchUpServers !== null && bufferedEventCount > fragmentedBefore) {
+      this.#cluster.timeline.schedule(FRAGMENT_TIMEOUT_US, () =>
+        this.#closeAndReconnect(connection, bufferedEventCount),
+      );
       return;
     }
     connection.call.close();
@@ -107,22 +111,22 @@ export class SimWatcher {
   #newWatch(): ClientWatch {
     const { random, checks } = this.#cluster;
     const { model } = checks.stateMachine;
-    const options = this.#options();
+    const options = this.#randomWatchOptions();
     if (isEmptyRange(options.range)) return this.#newWatch();
     const start = random.pick([
       0,
       0,
       random.int(1, model.revision),
-      this.#operations.revision(),
+      this.#randomOperations.revision(),
       model.revision + random.int(1, 4),
     ]);
-    return { options, expected: start === 0 ? null : new ExpectedEvents(model, options, start) };
+    return { options, expectedEvents: start === 0 ? null : new ExpectedEvents(model, options, start) };
   }
 
-  #options(): SimWatchOptions {
+  #randomWatchOptions(): SimWatchOptions {
     const { random, settings } = this.#cluster;
     const key = singleKey(`k${random.int(1, settings.keys)}`);
-    const some = settings.rangeClients > 0 ? this.#operations.anyRange() : key;
+    const some = settings.rangeClients > 0 ? this.#randomOperations.anyRange() : key;
     return {
       range: random.pick([{ start: "\0", end: null }, key, some, some]),
       wantsPuts: random.chance(0.85),

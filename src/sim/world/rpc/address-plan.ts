@@ -5,53 +5,53 @@
 import { pause, type Clock } from "../../../base/clock.ts";
 import type { NameSource } from "../../../net/dialing/resolver.ts";
 
-export type NameFault = "silent" | "slow" | "unknown";
+export type DnsFault = "silent" | "slow" | "unknown";
 
 /** The host of the operator and the clients. Its DNS lookups never return stale addresses. */
-export const OPERATOR = "operator";
+export const OPERATOR_HOST = "operator";
 
 const DOMAIN = ".test";
-const LOOKUP_MS = 2;
-const SLOW_LOOKUP_MS = 3000;
+const DNS_LATENCY_MS = 2;
+const SLOW_DNS_LATENCY_MS = 3000;
 /** The retry interval of DNS queries, equal to that in net/dialing/system-names.ts. */
-const RESEND_MS = 1000;
-const RESENDS = 10;
+const DNS_RETRY_INTERVAL_MS = 1000;
+const MAX_DNS_RETRIES = 10;
 
 export function dnsNameOf(host: string): string {
   return host + DOMAIN;
 }
 
-export class AddressPlan {
+export class SimDns {
   /** Stale or wrong DNS records, by machine. They override the machine's current address. */
-  readonly records: Map<string, readonly string[]> = new Map();
+  readonly dnsOverrides: Map<string, readonly string[]> = new Map();
   /** The DNS fault that each machine sees in its own lookups. */
-  readonly faults: Map<string, NameFault> = new Map();
+  readonly dnsFaultByHost: Map<string, DnsFault> = new Map();
   /** The addresses of the machines that have moved. */
-  readonly moved: Map<string, string> = new Map();
+  readonly changedIpByHost: Map<string, string> = new Map();
 
   ipOf(host: string): string {
-    return this.moved.get(host) ?? host;
+    return this.changedIpByHost.get(host) ?? host;
   }
 
   /** Returns null for an address that no machine has. Unused addresses begin with "ip". */
   hostAt(ip: string): string | null {
-    for (const [host, present] of this.moved) if (present === ip) return host;
-    return this.moved.has(ip) || ip.startsWith("ip") ? null : ip;
+    for (const [host, present] of this.changedIpByHost) if (present === ip) return host;
+    return this.changedIpByHost.has(ip) || ip.startsWith("ip") ? null : ip;
   }
 
   /** Returns the simulated DNS resolver for a process on the machine `asker`. */
-  sourceFor(asker: string, clock: Clock): NameSource {
+  dnsResolverFor(asker: string, clock: Clock): NameSource {
     return {
       isAddress: (host) => !host.endsWith(DOMAIN),
       lookUp: async (name) => {
-        for (let sent = 0; this.faults.get(asker) === "silent"; sent++) {
-          if (sent === RESENDS) return "no answer from the name server";
-          await pause(clock, RESEND_MS);
+        for (let sent = 0; this.dnsFaultByHost.get(asker) === "silent"; sent++) {
+          if (sent === MAX_DNS_RETRIES) return "no answer from the name server";
+          await pause(clock, DNS_RETRY_INTERVAL_MS);
         }
-        const fault = this.faults.get(asker);
+        const fault = this.dnsFaultByHost.get(asker);
         const host = name.slice(0, -DOMAIN.length);
-        const addresses = (asker === OPERATOR ? null : this.records.get(host)) ?? [this.ipOf(host)];
-        await pause(clock, fault === "slow" ? SLOW_LOOKUP_MS : LOOKUP_MS);
+        const addresses = (asker === OPERATOR_HOST ? null : this.dnsOverrides.get(host)) ?? [this.ipOf(host)];
+        await pause(clock, fault === "slow" ? SLOW_DNS_LATENCY_MS : DNS_LATENCY_MS);
         return fault === "unknown" ? "the name does not exist" : addresses;
       },
     };

@@ -5,7 +5,7 @@ import { pause } from "../../../base/clock.ts";
 import type { GrpcServerOptions } from "../../../net/grpc/server/server.ts";
 import type { SimEnvironment } from "../../environment.ts";
 import type { SimProcess } from "../process.ts";
-import { AddressPlan } from "./address-plan.ts";
+import { SimDns } from "./address-plan.ts";
 
 /** How long calls in flight may take to end when their port closes. */
 const CLOSE_GRACE_MS = 20;
@@ -35,7 +35,7 @@ export interface ArrivedCall {
 
 export class RpcNetwork {
   readonly environment: SimEnvironment;
-  readonly addresses: AddressPlan = new AddressPlan();
+  readonly addresses: SimDns = new SimDns();
   /** The listening ports, by "machine:port". */
   readonly ports: Map<string, SimPort> = new Map();
   /** Returns whether packets between two hosts are dropped. */
@@ -44,14 +44,14 @@ export class RpcNetwork {
   onMessage: (caller: string) => void = () => {};
   onCall: ((arrived: ArrivedCall) => void) | null = null;
   /** Maps a host to the hosts that it cannot reach, although other hosts can. */
-  readonly unreachable: Map<string, readonly string[]> = new Map();
+  readonly unreachableHostsBySender: Map<string, readonly string[]> = new Map();
   /** For each machine, when its firewall last lost its state. Packets of older connections are dropped. */
   readonly #firewallResetAtUs = new Map<string, number>();
 
   constructor(environment: SimEnvironment, isCut: RpcNetwork["isCut"]) {
     this.environment = environment;
     this.isCut = (from, to) =>
-      from !== to && (isCut(from, to) || this.unreachable.get(from)?.includes(to) === true);
+      from !== to && (isCut(from, to) || this.unreachableHostsBySender.get(from)?.includes(to) === true);
   }
 
   newServer(owner: RpcEndpoint, options: GrpcServerOptions): GrpcPort {
@@ -75,7 +75,7 @@ export class RpcNetwork {
     };
   }
 
-  processEnded(clock: SimProcess): void {
+  onProcessEnded(clock: SimProcess): void {
     for (const port of this.ports.values()) {
       if (port.clock !== clock) continue;
       this.ports.delete(port.address);
@@ -89,7 +89,7 @@ export class RpcNetwork {
   }
 
   /** Returns whether the packets of a connection are dropped. */
-  drops(from: string, to: string, madeAtUs: number): boolean {
+  dropsPackets(from: string, to: string, madeAtUs: number): boolean {
     const forgottenAtUs = Math.max(
       this.#firewallResetAtUs.get(from) ?? 0,
       this.#firewallResetAtUs.get(to) ?? 0,

@@ -2,7 +2,7 @@ import type { Clock } from "../../../base/clock.ts";
 import type { Content } from "../../../net/grpc/http2/stream.ts";
 import { PREFIX_BYTES, lengthPrefixOf } from "../../../net/grpc/message.ts";
 import type { Metadata } from "../../../net/grpc/metadata.ts";
-import type { CallHandler, LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
+import type { CallHandler, ChunkedMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import type { GrpcServerOptions } from "../../../net/grpc/server/server.ts";
 import { callErrorOf, GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { CallMemory } from "../../../net/grpc/server/call-memory.ts";
@@ -11,8 +11,8 @@ import { CallRecord } from "../../../net/grpc/server/call-record.ts";
 export const CHUNK_RETRY_DELAY_MS = 5;
 
 export const UNLIMITED_MEMORY: Partial<CallMemory> = {
-  claim: () => true,
-  releaseClaim: () => {},
+  reserveForHandler: () => true,
+  releaseHandlerMemory: () => {},
   keepRequestMemory: () => {},
   releaseRequestMemory: () => {},
   waitForResponseMemory: async () => {},
@@ -40,10 +40,10 @@ export class ServedCall {
   onEnded: ServerCall["onEnded"] = null;
   protected handler: CallHandler | null = null;
   readonly #request: UnaryRequest;
-  readonly #answer: (outcome: Buffer | GrpcError) => void;
-  readonly #sent: Buffer[] = [];
+  readonly #onOutcome: (outcome: Buffer | GrpcError) => void;
+  readonly #sentChunks: Buffer[] = [];
   protected readonly clock: Clock;
-  #isSendingLong = false;
+  #isSendingLongMessage = false;
 
   constructor(
     clock: Clock,
@@ -55,13 +55,13 @@ export class ServedCall {
     this.connection = connection;
     this.remainingMs = request.timeoutMs;
     this.#request = request;
-    this.#answer = answer;
+    this.#onOutcome = answer;
   }
 
   serve({ methods, authorize }: GrpcServerOptions, isLastRequest: boolean = true): void {
     const { path, message } = this.#request;
     const call = this as unknown as ServerCall;
-    this.orFail(() => {
+    this.runOrFailCall(() => {
       const method = methods.get(path);
       if (method === undefined) throw new GrpcError(STATUS.unimplemented, `unknown method ${path}`);
       authorize?.(call, path);
@@ -77,26 +77,26 @@ export class ServedCall {
   }
 
   send(content: Content): void {
-    this.#sent.push(Buffer.from(typeof content === "function" ? content() : content));
+    this.#sentChunks.push(Buffer.from(typeof content === "function" ? content() : content));
   }
 
-  sendLong({ byteLength, pieces, release }: LongMessage): void {
+  sendChunked({ byteLength, chunks, release }: ChunkedMessage): void {
     this.send(lengthPrefixOf(byteLength));
-    const rest = pieces[Symbol.iterator]();
+    const rest = chunks[Symbol.iterator]();
     const sendRest = (): void => {
-      this.orFail(() => {
+      this.runOrFailCall(() => {
         for (let chunk = rest.next(); chunk.done !== true; chunk = rest.next()) {
           // An empty chunk means that the data is not ready, for example while a damaged value is repaired. Retry
           // later.
           if (chunk.value.length === 0) return void this.clock.setTimer(CHUNK_RETRY_DELAY_MS, sendRest);
           this.send(chunk.value);
         }
-        this.#isSendingLong = false;
+        this.#isSendingLongMessage = false;
         this.end();
       });
       if (this.isOver) release?.();
     };
-    this.#isSendingLong = true;
+    this.#isSendingLongMessage = true;
     sendRest();
   }
 
@@ -105,7 +105,7 @@ export class ServedCall {
   }
 
   end(): void {
-    if (!this.#isSendingLong) this.#end(Buffer.concat(this.#sent).subarray(PREFIX_BYTES));
+    if (!this.#isSendingLongMessage) this.#end(Buffer.concat(this.#sentChunks).subarray(PREFIX_BYTES));
   }
 
   fail(error: GrpcError): void {
@@ -117,22 +117,22 @@ export class ServedCall {
   }
 
   sendHeaders(): void {}
-  countIn(): void {}
+  attachTrafficCounters(): void {}
   beginWork(): void {}
-  allowMore(): void {}
+  replenishWindow(): void {}
 
-  hold(): void {}
+  chargeMemory(): void {}
 
   #end(outcome: Buffer | GrpcError): void {
     if (this.isOver) return;
     // Report the response's size, so that it counts towards rate limits on read bytes.
-    if (!(outcome instanceof GrpcError)) this.record.onAnswer?.(outcome.length);
+    if (!(outcome instanceof GrpcError)) this.record.onBytesSent?.(outcome.length);
     this.onEnded?.(outcome instanceof GrpcError ? outcome.status : STATUS.ok);
-    this.#answer(outcome);
+    this.#onOutcome(outcome);
     this.isOver = true;
   }
 
-  protected orFail(work: () => void): void {
+  protected runOrFailCall(work: () => void): void {
     try {
       work();
     } catch (error) {

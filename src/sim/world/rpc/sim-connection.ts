@@ -3,8 +3,8 @@ import { ByteChain } from "../../../base/byte-chain.ts";
 import type { Clock, Timer } from "../../../base/clock.ts";
 import type { GrpcCallOptions, ClientCall, ResponseHandler } from "../../../net/grpc/client/client-call.ts";
 import { splitAddress } from "../../../net/grpc/client/client-socket.ts";
-import type { ClientConnection, ConnectDone, ConnectionUser } from "../../../net/grpc/client/connector.ts";
-import type { SharedContent } from "../../../net/grpc/http2/stream.ts";
+import type { ClientConnection, ConnectDone, ConnectionOwner } from "../../../net/grpc/client/connector.ts";
+import type { OutgoingContent } from "../../../net/grpc/http2/stream.ts";
 import { PREFIX_BYTES } from "../../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { RPC } from "../../../net/methods.ts";
@@ -22,7 +22,10 @@ const RESET = new GrpcError(STATUS.unavailable, "the connection was closed");
 const TIMED_OUT = new GrpcError(STATUS.deadlineExceeded, "the deadline has passed");
 const CANCELLED = new GrpcError(STATUS.cancelled, "the call was cancelled");
 
-const STREAMS: ReadonlySet<string> = new Set([RPC.Watch.Watch.path, RPC.Maintenance.Snapshot.path]);
+const STREAMING_METHOD_PATHS: ReadonlySet<string> = new Set([
+  RPC.Watch.Watch.path,
+  RPC.Maintenance.Snapshot.path,
+]);
 
 /** Stands in for a ClientCall with one request. */
 export class SimCall {
@@ -44,8 +47,8 @@ export class SimCall {
     });
   }
 
-  send(content: SharedContent): void {
-    this.#request = bytesOf(content).subarray(PREFIX_BYTES);
+  send(content: OutgoingContent): void {
+    this.#request = contentToBuffer(content).subarray(PREFIX_BYTES);
     if (!this.isOver) this.#transmit?.(this.#request);
   }
 
@@ -71,9 +74,9 @@ export class SimCall {
     this.handler.ended({ error, isUnprocessed: error === REFUSED || this.#transmit === null });
   }
 
-  hold(): void {}
+  chargeMemory(): void {}
 
-  allowMore(): void {}
+  replenishWindow(): void {}
 }
 
 export class SimConnection implements ClientConnection {
@@ -87,7 +90,7 @@ export class SimConnection implements ClientConnection {
   awaitsAnswer = false;
   onClose: () => void = () => {};
   readonly #network: RpcNetwork;
-  readonly #owner: RpcEndpoint;
+  readonly #clientEndpoint: RpcEndpoint;
   readonly #ip: string;
   /** The machine that has the IP address; null: none has. */
   #host: string | null = null;
@@ -95,8 +98,8 @@ export class SimConnection implements ClientConnection {
   readonly #latencyUs: number;
   #connectedAtUs = 0;
   readonly #calls = new Set<SimCall>();
-  readonly #reset = (): void => this.#toClient(() => this.close());
-  #user: ConnectionUser | null = null;
+  readonly #reset = (): void => this.#sendToClient(() => this.close());
+  #user: ConnectionOwner | null = null;
   /** Whether a message was dropped. All later ones are dropped too, because TCP delivers in order. */
   #hasDroppedMessage = false;
 
@@ -104,7 +107,7 @@ export class SimConnection implements ClientConnection {
     this.address = address;
     this.remoteAddress = network.addresses.ipOf(owner.host);
     this.#network = network;
-    this.#owner = owner;
+    this.#clientEndpoint = owner;
     this.#ip = ip;
     this.#latencyUs = network.latencyUs();
   }
@@ -117,7 +120,7 @@ export class SimConnection implements ClientConnection {
       if (failure !== null) this.close();
       done(failure);
     };
-    const timer = this.#owner.clock.setTimer(timeoutMs, () =>
+    const timer = this.#clientEndpoint.clock.setTimer(timeoutMs, () =>
       settle({ cause: "silent", detail: "no handshake in time" }),
     );
     this.onClose = () => settle({ cause: "refused", detail: REFUSED.message });
@@ -129,16 +132,16 @@ export class SimConnection implements ClientConnection {
     if (this.isClosed) return;
     const { addresses, ports, environment, isCut } = this.#network;
     this.#host = addresses.hostAt(this.#ip);
-    if (this.#host === null || isCut(this.#owner.host, this.#host))
-      return void this.#owner.clock.setTimer(SYN_RETRY_INTERVAL_MS, () => this.#sendSyn(onReady));
+    if (this.#host === null || isCut(this.#clientEndpoint.host, this.#host))
+      return void this.#clientEndpoint.clock.setTimer(SYN_RETRY_INTERVAL_MS, () => this.#sendSyn(onReady));
     this.#connectedAtUs = environment.timeline.nowUs;
     this.#port = ports.get(`${this.#host}:${splitAddress(this.address).port}`) ?? null;
     if (this.#port === null) this.#reset();
     this.#port?.onClose.add(this.#reset);
-    this.#toServer(() => this.#toClient(onReady));
+    this.#sendToServer(() => this.#sendToClient(onReady));
   }
 
-  assign(user: ConnectionUser): void {
+  setOwner(user: ConnectionOwner): void {
     this.#user = user;
   }
 
@@ -149,12 +152,13 @@ export class SimConnection implements ClientConnection {
     this.#calls.add(call);
     call.onEnd = () => {
       this.#calls.delete(call);
-      if (STREAMS.has(path)) this.#port?.clock.input(this.#latencyUs, () => stream?.cancel());
+      if (STREAMING_METHOD_PATHS.has(path))
+        this.#port?.clock.scheduleInput(this.#latencyUs, () => stream?.cancel());
       if (!this.canOpen && this.#calls.size === 0) this.close();
     };
-    call.start(this.#owner.clock.nowMs(), (message) => {
-      this.#network.onMessage(this.#owner.host);
-      this.#toServer((port) => (stream = this.#serve(port, call, path, message)));
+    call.start(this.#clientEndpoint.clock.nowMs(), (message) => {
+      this.#network.onMessage(this.#clientEndpoint.host);
+      this.#sendToServer((port) => (stream = this.#serve(port, call, path, message)));
     });
   }
 
@@ -163,7 +167,7 @@ export class SimConnection implements ClientConnection {
   }
 
   ping(): void {
-    this.#toServer(() => this.#toClient(() => {}));
+    this.#sendToServer(() => this.#sendToClient(() => {}));
   }
 
   drain(): void {
@@ -185,14 +189,14 @@ export class SimConnection implements ClientConnection {
   /** Dispatches a request to the server's handler. Returns the response stream, or null for a unary call. */
   #serve(port: SimPort, call: SimCall, path: string, message: Buffer): ServedStream | null {
     const reply = (action: () => void): void => {
-      this.#network.onMessage(this.#owner.host);
-      this.#toClient(() => void (call.isOver || action()));
+      this.#network.onMessage(this.#clientEndpoint.host);
+      this.#sendToClient(() => void (call.isOver || action()));
     };
     const answer = (outcome: Buffer | GrpcError): void =>
       reply(() => {
         if (outcome === REFUSED) this.drain();
         if (outcome instanceof GrpcError) return call.end(outcome);
-        if (!STREAMS.has(path)) call.handler.message(outcome);
+        if (!STREAMING_METHOD_PATHS.has(path)) call.handler.message(outcome);
         call.end(null);
       });
     const { timeoutMs, hidesTimeout = false } = call.options;
@@ -202,8 +206,15 @@ export class SimConnection implements ClientConnection {
       answer(REFUSED);
       return null;
     }
-    this.#network.onCall?.({ caller: this.#owner, host: port.host, connection: this, path, message, call });
-    if (!STREAMS.has(path)) {
+    this.#network.onCall?.({
+      caller: this.#clientEndpoint,
+      host: port.host,
+      connection: this,
+      path,
+      message,
+      call,
+    });
+    if (!STREAMING_METHOD_PATHS.has(path)) {
       new ServedCall(port.clock, this, request, answer).serve(port.options);
       return null;
     }
@@ -213,16 +224,16 @@ export class SimConnection implements ClientConnection {
     return stream;
   }
 
-  #toServer(arrive: (port: SimPort) => void): void {
+  #sendToServer(arrive: (port: SimPort) => void): void {
     const port = this.#port;
     if (this.#tryTransmit())
-      port?.clock.input(this.#latencyUs, () => void (this.#tryTransmit() && arrive(port)));
+      port?.clock.scheduleInput(this.#latencyUs, () => void (this.#tryTransmit() && arrive(port)));
   }
 
-  #toClient(arrive: () => void): void {
+  #sendToClient(arrive: () => void): void {
     if (!this.#tryTransmit()) return;
-    const { clock } = this.#owner;
-    clock.input(this.#latencyUs, () => {
+    const { clock } = this.#clientEndpoint;
+    clock.scheduleInput(this.#latencyUs, () => {
       if (this.isClosed) return;
       this.receivedAtMs = clock.nowMs();
       this.awaitsAnswer = false;
@@ -237,13 +248,15 @@ export class SimConnection implements ClientConnection {
   #tryTransmit(): boolean {
     if (this.#hasDroppedMessage) return false;
     this.#hasDroppedMessage =
-      this.#host === null || this.#network.drops(this.#owner.host, this.#host, this.#connectedAtUs);
-    if (this.#hasDroppedMessage) this.#owner.clock.setTimer(KEEPALIVE_TIMEOUT_MS, () => this.close());
+      this.#host === null ||
+      this.#network.dropsPackets(this.#clientEndpoint.host, this.#host, this.#connectedAtUs);
+    if (this.#hasDroppedMessage)
+      this.#clientEndpoint.clock.setTimer(KEEPALIVE_TIMEOUT_MS, () => this.close());
     return !this.#hasDroppedMessage;
   }
 }
 
-function bytesOf(content: SharedContent): Buffer {
+function contentToBuffer(content: OutgoingContent): Buffer {
   if (!(content instanceof ByteChain))
     return Buffer.from(typeof content === "function" ? content() : content);
   const bytes = Buffer.alloc(content.length);

@@ -14,19 +14,19 @@ const IDLE_HANDSHAKE_TIMEOUT_MS = 4000;
 /** The real dialer, with simulated connections and lookups. */
 export class SimDialer extends Dialer {
   constructor(network: RpcNetwork, owner: RpcEndpoint, urls: PeerUrls | null) {
-    super(null, urls, NO_CREDENTIALS, networkOf(network, owner));
+    super(null, urls, NO_CREDENTIALS, createDialerNetwork(network, owner));
   }
 }
 
-function networkOf(network: RpcNetwork, owner: RpcEndpoint): Network {
+function createDialerNetwork(network: RpcNetwork, owner: RpcEndpoint): Network {
   const { host, clock } = owner;
   return {
     clock,
-    resolver: new Resolver(network.addresses.sourceFor(host, clock), clock),
+    resolver: new Resolver(network.addresses.dnsResolverFor(host, clock), clock),
     peers: new Peers(clock),
     connect: ({ address }, ip, _, timeoutMs, done) =>
       new SimConnection(network, owner, address, ip).open(timeoutMs, done),
-    hold({ address }, ip, onEnd) {
+    openIdleConnection({ address }, ip, onEnd) {
       let isHeld = true;
       const connection = new SimConnection(network, owner, address, ip);
       connection.open(IDLE_HANDSHAKE_TIMEOUT_MS, (failure) => {

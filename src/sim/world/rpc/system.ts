@@ -13,25 +13,28 @@ import { SimDialer } from "./sim-dialer.ts";
 export const PORT = 2380;
 
 const GIB = 1024 ** 3;
-const FIRST_DAY_MS = 1_700_000_000_000;
+const START_WALL_TIME_MS = 1_700_000_000_000;
 /**
  * The ratio by which members derive their log file size from the disk size (`logFileBytes`). The simulator multiplies
  * the wanted file size by it to get the disk size that it reports.
  */
-const LOG_FILES_PER_DISK = 64;
+const DISK_TO_LOG_FILE_SIZE_RATIO = 64;
 const MIN_LOG_FILE_BYTES = 2000;
 /** Log messages that are rate-limited by real time. They are dropped to keep the trace deterministic. */
 const THROTTLED_LOG_PATTERN = /^(?:call|server|connection) refused|slow/;
 
 /** A stub for authentication with the cluster's shared secret, which all members and the operator pass. */
-export const SECRET: SecretProofs = { proofFor: () => "proof", isProven: (proof) => proof === "proof" };
+export const STUB_CLUSTER_SECRET: SecretProofs = {
+  proofFor: () => "proof",
+  verifyProof: (proof) => proof === "proof",
+};
 
 /** Returns the time of day of a correct clock. */
 export function trueTimeMs({ nowUs }: { readonly nowUs: number }): number {
-  return FIRST_DAY_MS + Math.floor(nowUs / 1000);
+  return START_WALL_TIME_MS + Math.floor(nowUs / 1000);
 }
 
-type LogReader = ((line: string) => void) | null;
+type LogListener = ((line: string) => void) | null;
 
 interface Storage extends Pick<System, "fileSystem"> {
   readonly freeBytes: () => number;
@@ -43,13 +46,13 @@ export function simulatedOptions(
   owner: RpcEndpoint,
   storage: Storage,
   urls: PeerUrls | null,
-  onLog: LogReader = null,
+  onLog: LogListener = null,
 ): Omit<ServerOptions, "config" | "id" | "stateDirectory" | "stop"> {
   return {
     ...DEFAULT_OPTIONS,
     system: simulatedSystem(network, owner, storage, onLog),
     dialer: new SimDialer(network, owner, urls),
-    listening: { hosts: [owner.host], port: PORT, byDefault: false, tls: null },
+    listening: { hosts: [owner.host], port: PORT, isDefaultAddress: false, tls: null },
     version: "simulated",
     pages: async () => null,
   };
@@ -59,7 +62,7 @@ function simulatedSystem(
   network: RpcNetwork,
   owner: RpcEndpoint,
   { fileSystem, freeBytes }: Storage,
-  onLog: LogReader,
+  onLog: LogListener,
 ): System {
   const { random, timeline, settings, record } = network.environment;
   const { host, clock } = owner;
@@ -81,7 +84,7 @@ function simulatedSystem(
     createLogger: () => ({ debug: () => {}, info: log, warn: log, error: log }),
     fileSystem,
     diskSize: async () => ({
-      totalBytes: LOG_FILES_PER_DISK * Math.max(MIN_LOG_FILE_BYTES, settings.maxSegmentBytes),
+      totalBytes: DISK_TO_LOG_FILE_SIZE_RATIO * Math.max(MIN_LOG_FILE_BYTES, settings.maxSegmentBytes),
       freeBytes: Math.min(GIB, freeBytes()),
     }),
     // `directoryBytes` reports 1 GiB so that a member with a full disk finds it worthwhile to discard its files and
@@ -91,7 +94,7 @@ function simulatedSystem(
     directoryBytes: async () => GIB,
     cpuUs: () => 0,
     memoryLimitBytes: () => GIB,
-    secretFile: { open: () => SECRET, create: () => {}, copy: () => {} },
+    secretFile: { open: () => STUB_CLUSTER_SECRET, create: () => {}, copy: () => {} },
     newGrpcServer: (options) => network.newServer(owner, options),
     newTurnQueue: () => new TurnQueue(clock),
     createEngine: (parts) =>

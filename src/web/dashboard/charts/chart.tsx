@@ -2,28 +2,28 @@ import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import Plot from "uplot";
 import type { MemberSeries } from "../../../net/wire/wire.ts";
 import type { ShownEvent } from "../events/journal.ts";
-import { formatMinute, formatMoment, formatTimeOfDay } from "../format.ts";
-import { useRenderOn } from "../hooks.ts";
+import { formatMinute, formatEventTime, formatTimeOfDay } from "../format.ts";
+import { useRerenderOnEvent } from "../hooks.ts";
 import { choosePeriod } from "./period.ts";
 import type { ChartKind, ChartLine } from "./series.ts";
 import { MINUTE_MS } from "../../../base/time.ts";
 
-const DARK = matchMedia("(prefers-color-scheme: dark)");
+const DARK_MODE_QUERY = matchMedia("(prefers-color-scheme: dark)");
 
-const LINEAR: Plot.Scale = { range: (_plot, _min, max) => [0, Math.max(4, 1.1 * max)] };
-const LOGARITHMIC: Plot.Scale = {
+const LINEAR_SCALE: Plot.Scale = { range: (_plot, _min, max) => [0, Math.max(4, 1.1 * max)] };
+const LOG_SCALE: Plot.Scale = {
   distr: 3,
   range: (_plot, min, max) => Plot.rangeLog(Math.min(min || 1, 1), Math.max(max, 10), 10, true),
 };
-const DECADES = [0.01, 0.1, 1, 10, 100, 1000, 10_000];
+const LOG_SCALE_TICKS = [0.01, 0.1, 1, 10, 100, 1000, 10_000];
 
 /** The CSS variables that colour the lines. Dash patterns also tell the lines apart without colour. */
 const COLOURS = ["accent", "good", "warning", "text", "bad"];
-const DASHES = [[], [6, 3], [2, 2]];
+const LINE_DASH_PATTERNS = [[], [6, 3], [2, 2]];
 
 /** Hovering shows the events within this fraction of the time range around the pointer. */
-const HOVER_FRACTION = 0.01;
-const MAX_NEAR_EVENTS = 4;
+const HOVER_TIME_RANGE_FRACTION = 0.01;
+const MAX_TOOLTIP_EVENTS = 4;
 
 interface ChartProps {
   readonly title: string;
@@ -48,7 +48,7 @@ export function Chart(props: ChartProps) {
   latest.current = props;
   const [plot, setPlot] = useState<Plot | null>(null);
   const [pointedAt, setPointedAt] = useState<number | null>(null);
-  useRenderOn(DARK, "change");
+  useRerenderOnEvent(DARK_MODE_QUERY, "change");
 
   useEffect(() => {
     const element = container.current;
@@ -56,15 +56,15 @@ export function Chart(props: ChartProps) {
     const size = () => ({ width: element.clientWidth, height: element.clientHeight });
     const hooks = {
       setCursor: [({ cursor }: Plot) => setPointedAt(cursor.idx ?? null)],
-      drawAxes: [(drawn: Plot) => drawMarks(drawn, latest.current)],
+      drawAxes: [(drawn: Plot) => drawEventsAndSelection(drawn, latest.current)],
     };
     const scales: Plot.Scales = {
       x: { range: () => [latest.current.times[0] ?? 0, latest.current.nowMs] },
-      y: kind.isLogarithmic ? LOGARITHMIC : LINEAR,
+      y: kind.isLogarithmic ? LOG_SCALE : LINEAR_SCALE,
     };
     const created = new Plot(
-      { ...styleOf(lines, kind), ...size(), scales, hooks },
-      dataOf(times, lines),
+      { ...plotStyleOptions(lines, kind), ...size(), scales, hooks },
+      toPlotData(times, lines),
       element,
     );
     created.over.addEventListener("click", ({ offsetX }) =>
@@ -77,19 +77,19 @@ export function Chart(props: ChartProps) {
       observer.disconnect();
       created.destroy();
     };
-  }, [DARK.matches]);
-  useEffect(() => plot?.setData(dataOf(times, lines)), [plot, lines, events, atMs]);
+  }, [DARK_MODE_QUERY.matches]);
+  useEffect(() => plot?.setData(toPlotData(times, lines)), [plot, lines, events, atMs]);
 
   const step = pointedAt ?? times.findLastIndex((timeMs) => timeMs <= (atMs ?? nowMs));
   const shownMs = times.at(step) ?? nowMs;
   const near = events.filter(
-    ({ timeMs }) => Math.abs(timeMs - shownMs) <= HOVER_FRACTION * (nowMs - (times[0] ?? 0)),
+    ({ timeMs }) => Math.abs(timeMs - shownMs) <= HOVER_TIME_RANGE_FRACTION * (nowMs - (times[0] ?? 0)),
   );
   return (
     <section class="card stack chart" aria-label={title}>
       <div class="row">
         <h2 class="grow">{title}</h2>
-        <p class="muted small">{formatMoment(shownMs)}</p>
+        <p class="muted small">{formatEventTime(shownMs)}</p>
       </div>
       <p class="muted small">{kind.about}</p>
       <dl class="legend">
@@ -108,24 +108,26 @@ export function Chart(props: ChartProps) {
       <div ref={container} class="plot" aria-hidden="true" />
       {pointedAt !== null && near.length > 0 && (
         <div class="card small near-events">
-          {near.slice(0, MAX_NEAR_EVENTS).map(({ id, tone, timeMs, text }) => (
+          {near.slice(0, MAX_TOOLTIP_EVENTS).map(({ id, tone, timeMs, text }) => (
             <p key={id}>
               <span class={tone}>{formatTimeOfDay(timeMs)}</span> {text}
             </p>
           ))}
-          {near.length > MAX_NEAR_EVENTS && <p class="muted">and {near.length - MAX_NEAR_EVENTS} more</p>}
+          {near.length > MAX_TOOLTIP_EVENTS && (
+            <p class="muted">and {near.length - MAX_TOOLTIP_EVENTS} more</p>
+          )}
         </div>
       )}
     </section>
   );
 }
 
-function dataOf(times: readonly number[], lines: readonly ChartLine[]): Plot.AlignedData {
+function toPlotData(times: readonly number[], lines: readonly ChartLine[]): Plot.AlignedData {
   return [[...times], ...lines.map(({ values }) => [...values])];
 }
 
 /** Shades the chosen minute, and marks the events above the lines. The most severe are drawn last, so that no other hides them. */
-function drawMarks(plot: Plot, { events, atMs, times: [startMs = 0] }: ChartProps): void {
+function drawEventsAndSelection(plot: Plot, { events, atMs, times: [startMs = 0] }: ChartProps): void {
   const { ctx, bbox } = plot;
   const pixel = devicePixelRatio;
   const xOf = (timeMs: number): number =>
@@ -162,7 +164,7 @@ function lineColour(at: number): string {
   return colour(COLOURS[at % COLOURS.length] ?? "text");
 }
 
-function styleOf(
+function plotStyleOptions(
   lines: readonly ChartLine[],
   { isLogarithmic, format }: ChartKind,
 ): Omit<Plot.Options, "width" | "height"> {
@@ -170,7 +172,9 @@ function styleOf(
   const series = lines.map((_, at) => ({
     stroke: lineColour(at),
     width: 1.5,
-    dash: (DASHES[at % DASHES.length] ?? []).map((length) => length * devicePixelRatio),
+    dash: (LINE_DASH_PATTERNS[at % LINE_DASH_PATTERNS.length] ?? []).map(
+      (length) => length * devicePixelRatio,
+    ),
     points: { show: false, filter: isolatedPoints, size: 4, fill: lineColour(at) },
   }));
   return {
@@ -191,7 +195,10 @@ function styleOf(
         space: 22,
         filter: (_, ticks) => ticks,
         ...(isLogarithmic
-          ? { splits: (_plot, _axis, min, max) => DECADES.filter((tick) => tick >= min && tick <= max) }
+          ? {
+              splits: (_plot, _axis, min, max) =>
+                LOG_SCALE_TICKS.filter((tick) => tick >= min && tick <= max),
+            }
           : {}),
         grid: { stroke: colour("border"), width: 1 },
         values: (_, ticks) => ticks.map(format),

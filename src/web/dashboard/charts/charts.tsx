@@ -5,15 +5,15 @@ import type { ShownEvent } from "../events/journal.ts";
 import { usePolling } from "../hooks.ts";
 import { MissingMembers } from "../missing-members.tsx";
 import { Chart } from "./chart.tsx";
-import { choosePeriod, RANGES, type Period } from "./period.ts";
-import { CHARTS, stepsOf } from "./series.ts";
+import { choosePeriod, CHART_RANGE_SECONDS, type Period } from "./period.ts";
+import { CHARTS, intervalStartTimes } from "./series.ts";
 import { memberName, type NamedMember } from "../../../health/naming.ts";
 
 /**
  * The refresh interval is the charts' time range divided by this number. Longer ranges are refreshed less often,
  * because each refresh fetches the whole range from all members.
  */
-const POLLS_PER_RANGE = 60;
+const REFRESHES_PER_TIME_RANGE = 60;
 const MAX_POLL_MS = 60_000;
 
 interface ChartsProps {
@@ -28,16 +28,16 @@ interface ChartsProps {
 }
 
 export function Charts({ names, titles, period: { range, atMs }, events, children }: ChartsProps) {
-  const seconds = RANGES.get(range) ?? 0;
+  const seconds = CHART_RANGE_SECONDS.get(range) ?? 0;
   const fetchSeries = async () => {
     const reply = await call<SeriesReply>("raftkv/Series", { seconds });
     const members = reply.members.map((member) => ({
       ...member,
       name: member.name || memberName(names, member.id),
     }));
-    return { ...reply, members, times: stepsOf(reply, seconds) };
+    return { ...reply, members, times: intervalStartTimes(reply, seconds) };
   };
-  const pauseMs = Math.min(MAX_POLL_MS, (1000 * seconds) / POLLS_PER_RANGE);
+  const pauseMs = Math.min(MAX_POLL_MS, (1000 * seconds) / REFRESHES_PER_TIME_RANGE);
   const { value: series, error } = usePolling(fetchSeries, pauseMs, range);
   const shown = Object.entries(CHARTS).filter(([title]) => titles?.includes(title) ?? true);
   return (
@@ -48,7 +48,7 @@ export function Charts({ names, titles, period: { range, atMs }, events, childre
           value={range}
           onChange={(event) => choosePeriod({ range: event.currentTarget.value })}
         >
-          {Array.from(RANGES.keys(), (name) => (
+          {Array.from(CHART_RANGE_SECONDS.keys(), (name) => (
             <option value={name}>Last {name}</option>
           ))}
         </select>

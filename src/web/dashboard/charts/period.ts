@@ -2,7 +2,7 @@
 import { MINUTE_MS } from "../../../base/time.ts";
 
 /** The selectable time ranges, with their lengths in seconds. */
-export const RANGES: ReadonlyMap<string, number> = new Map([
+export const CHART_RANGE_SECONDS: ReadonlyMap<string, number> = new Map([
   ["5m", 300],
   ["15m", 900],
   ["1h", 3600],
@@ -16,18 +16,21 @@ export interface Period {
   readonly atMs: number | null;
 }
 
-export function periodOf(hash: string): Period {
+export function periodFromUrlHash(hash: string): Period {
   const query = new URLSearchParams(hash.split("?")[1]);
   const range = query.get("range") ?? "";
   const atMs = Date.parse(query.get("at") ?? "");
-  return { range: RANGES.has(range) ? range : "15m", atMs: atMs > 0 ? atMs - (atMs % MINUTE_MS) : null };
+  return {
+    range: CHART_RANGE_SECONDS.has(range) ? range : "15m",
+    atMs: atMs > 0 ? atMs - (atMs % MINUTE_MS) : null,
+  };
 }
 
-export function queryOf({ range, atMs }: Period): string {
+export function periodToUrlQuery({ range, atMs }: Period): string {
   return `?range=${range}${atMs === null ? "" : `&at=${new Date(atMs).toISOString().slice(0, -8)}Z`}`;
 }
 
 export function choosePeriod(change: Partial<Period>): void {
   const view = location.hash.split("?")[0] || "#cluster";
-  location.replace(view + queryOf({ ...periodOf(location.hash), ...change }));
+  location.replace(view + periodToUrlQuery({ ...periodFromUrlHash(location.hash), ...change }));
 }

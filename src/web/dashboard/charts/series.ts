@@ -14,7 +14,7 @@ export interface ChartLine {
 }
 
 /** Computes a chart value from the points of one time step. There is always at least one point. */
-type Measure = (points: readonly SeriesPoint[]) => number | null;
+type PointAggregator = (points: readonly SeriesPoint[]) => number | null;
 
 export interface ChartKind {
   readonly about: string;
@@ -37,14 +37,14 @@ export const CHARTS: Readonly<Record<string, ChartKind>> = {
     isLogarithmic: true,
     linesOf: clusterWideLines({
       Mean: meanLatencyMs,
-      "Highest p99": highestMs("latencyP99Us", "timedCalls"),
+      "Highest p99": maxLatencyMs("latencyP99Us", "timedCalls"),
     }),
   },
   Fsync: {
     about: "Highest p99 of syncing the log",
     format: formatDuration,
     isLogarithmic: true,
-    linesOf: perMemberLines(highestMs("fsyncP99Us", "fsyncs")),
+    linesOf: perMemberLines(maxLatencyMs("fsyncP99Us", "fsyncs")),
   },
   Calls: { about: "All calls of clients", format: formatRate, linesOf: perMemberLines(rate("calls")) },
   CPU: {
@@ -65,34 +65,34 @@ export const CHARTS: Readonly<Record<string, ChartKind>> = {
 };
 
 /** Returns the start time of every sampling interval in the last `seconds`, including intervals without data. */
-export function stepsOf({ nowMs, stepMs }: SeriesReply, seconds: number): readonly number[] {
+export function intervalStartTimes({ nowMs, stepMs }: SeriesReply, seconds: number): readonly number[] {
   const first = Math.ceil((nowMs - 1000 * seconds) / stepMs);
   const last = Math.floor((nowMs - SAMPLE_DELAY_MS) / stepMs);
   return Array.from({ length: last - first + 1 }, (_, step) => (first + step) * stepMs);
 }
 
-function clusterWideLines(measures: Readonly<Record<string, Measure>>): ChartKind["linesOf"] {
+function clusterWideLines(measures: Readonly<Record<string, PointAggregator>>): ChartKind["linesOf"] {
   return (members, times) => {
     const all = members.flatMap(({ points }) => points);
     return Object.entries(measures).map(([label, measure]) => ({
       label,
-      values: valuesOf(all, times, measure),
+      values: aggregatePerInterval(all, times, measure),
     }));
   };
 }
 
-function perMemberLines(measure: Measure): ChartKind["linesOf"] {
+function perMemberLines(measure: PointAggregator): ChartKind["linesOf"] {
   return (members, times) =>
     members.map(({ id, points }) => ({
       label: memberName(members, id),
-      values: valuesOf(points, times, measure),
+      values: aggregatePerInterval(points, times, measure),
     }));
 }
 
-function valuesOf(
+function aggregatePerInterval(
   points: readonly SeriesPoint[],
   times: readonly number[],
-  measure: Measure,
+  measure: PointAggregator,
 ): ChartLine["values"] {
   const steps = Map.groupBy(points, ({ timeMs }) => timeMs);
   return times.map((timeMs) => {
@@ -109,7 +109,7 @@ function sum(points: readonly SeriesPoint[], field: keyof SeriesPoint): number {
  * Computes a rate per second as the members' total count divided by their longest sample duration. Summing the members'
  * own rates would count a client twice if it moves between members.
  */
-function rate(field: keyof SeriesPoint): Measure {
+function rate(field: keyof SeriesPoint): PointAggregator {
   return (points) => (1000 * sum(points, field)) / Math.max(...points.map(({ durationMs }) => durationMs));
 }
 
@@ -118,7 +118,7 @@ function meanLatencyMs(points: readonly SeriesPoint[]): number | null {
   return calls === 0 ? null : sum(points, "latencySumUs") / calls / 1000;
 }
 
-function highestMs(field: keyof SeriesPoint, count: keyof SeriesPoint): Measure {
+function maxLatencyMs(field: keyof SeriesPoint, count: keyof SeriesPoint): PointAggregator {
   return (points) =>
     sum(points, count) === 0 ? null : Math.max(...points.map((point) => point[field])) / 1000;
 }

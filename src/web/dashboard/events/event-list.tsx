@@ -1,19 +1,19 @@
 import { useState } from "preact/hooks";
-import { formatCount, formatMoment } from "../format.ts";
-import type { Polled } from "../hooks.ts";
+import { formatCount, formatEventTime } from "../format.ts";
+import type { PollResult } from "../hooks.ts";
 import { MissingMembers } from "../missing-members.tsx";
 import type { ShownJournal } from "./journal.ts";
 
 const EVENTS_PER_PAGE = 100;
 
-export function EventsCard({ value: journal, error }: Polled<ShownJournal>) {
+export function EventsCard({ value: journal, error }: PollResult<ShownJournal>) {
   const [search, setSearch] = useState("");
   const [limit, setLimit] = useState(EVENTS_PER_PAGE);
   const [showsWarnings, setShowsWarnings] = useState(false);
-  const { events = [], withLogWarnings = [] } = journal ?? {};
-  const warnings = withLogWarnings.length - events.length;
-  const found = (showsWarnings || search !== "" ? withLogWarnings : events).filter(({ kind, text, detail }) =>
-    `${kind} ${text} ${detail}`.toLowerCase().includes(search.toLowerCase()),
+  const { events = [], eventsIncludingWarnings = [] } = journal ?? {};
+  const warnings = eventsIncludingWarnings.length - events.length;
+  const found = (showsWarnings || search !== "" ? eventsIncludingWarnings : events).filter(
+    ({ kind, text, detail }) => `${kind} ${text} ${detail}`.toLowerCase().includes(search.toLowerCase()),
   );
   return (
     <section class="card stack" aria-label="Events">
@@ -45,7 +45,7 @@ export function EventsCard({ value: journal, error }: Polled<ShownJournal>) {
           .map(({ id, tone, text, detail, timeMs }) => (
             <li key={id}>
               <span class={`dot ${tone}`} />
-              <span class="muted">{formatMoment(timeMs)}</span>
+              <span class="muted">{formatEventTime(timeMs)}</span>
               <span class="grow">
                 {text} <span class="line muted small">{detail}</span>
               </span>

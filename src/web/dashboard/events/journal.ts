@@ -1,10 +1,10 @@
 import { useEffect, useState } from "preact/hooks";
-import { levelOf } from "../../../base/observability/event-kinds.ts";
+import { eventKindLevel } from "../../../base/observability/event-kinds.ts";
 import type { ClusterStatus, EventsReply, JournalEvent } from "../../../net/wire/wire.ts";
 import { call, type ViewerRights } from "../api.ts";
-import { formatCount, formatMoment, messageOf, utf8Of } from "../format.ts";
-import type { Tone } from "../health.ts";
-import { usePolling, type Polled } from "../hooks.ts";
+import { formatCount, formatEventTime, capitalizedMessage, toUtf8ByteString } from "../format.ts";
+import type { StatusColour } from "../health.ts";
+import { usePolling, type PollResult } from "../hooks.ts";
 import { formatName } from "../load/name.ts";
 import { memberName } from "../../../health/naming.ts";
 
@@ -14,7 +14,7 @@ const POLL_MS = 30_000;
 const FAST_POLL_MS = 1000;
 const FAST_POLL_DURATION_MS = 6000;
 
-const TONES = { info: "muted", warn: "warning", error: "bad" } as const;
+const TONE_BY_LOG_LEVEL = { info: "muted", warn: "warning", error: "bad" } as const;
 
 /** The event kinds that show whether a member is running. */
 const LIFECYCLE_KINDS: ReadonlySet<string> = new Set([
@@ -26,7 +26,7 @@ const LIFECYCLE_KINDS: ReadonlySet<string> = new Set([
 ]);
 
 export interface ShownEvent extends JournalEvent {
-  readonly tone: Tone;
+  readonly tone: StatusColour;
   /** The event's second line: how often it was repeated, and who caused it. */
   readonly detail: string;
 }
@@ -34,13 +34,13 @@ export interface ShownEvent extends JournalEvent {
 export interface ShownJournal extends EventsReply {
   /** All events except logged warnings, such as slow calls. Under load, those outnumber all other events. */
   readonly events: readonly ShownEvent[];
-  readonly withLogWarnings: readonly ShownEvent[];
+  readonly eventsIncludingWarnings: readonly ShownEvent[];
 }
 
 export function useJournal(
   { members }: ClusterStatus,
   { authEnabled, user }: ViewerRights,
-): Polled<ShownJournal> {
+): PollResult<ShownJournal> {
   const state = members.map(({ server }) => `${server?.term} ${server?.role}`).join();
   const [settled, setSettled] = useState(state);
   useEffect(() => {
@@ -49,31 +49,31 @@ export function useJournal(
   }, [state]);
   const fetchJournal = async (): Promise<ShownJournal> => {
     const reply = await call<EventsReply>(authEnabled && user === "" ? "raftkv/Timeline" : "raftkv/Events");
-    const all = reply.events.map((event) => shownEvent(event, reply.members));
-    return { ...reply, events: all.filter(({ kind }) => kind !== "warning"), withLogWarnings: all };
+    const all = reply.events.map((event) => toShownEvent(event, reply.members));
+    return { ...reply, events: all.filter(({ kind }) => kind !== "warning"), eventsIncludingWarnings: all };
   };
   return usePolling(fetchJournal, state === settled ? POLL_MS : FAST_POLL_MS, `${state} ${authEnabled}`);
 }
 
-function shownEvent(event: JournalEvent, members: EventsReply["members"]): ShownEvent {
+function toShownEvent(event: JournalEvent, members: EventsReply["members"]): ShownEvent {
   const { kind, member, text, user, address, repeats, lastMs, droppedMs } = event;
   const details = [
-    repeats > 0 && `${formatCount(repeats + 1)} times until ${formatMoment(lastMs)}`,
-    droppedMs > 0 && `events of this kind up to ${formatMoment(droppedMs)} were dropped`,
+    repeats > 0 && `${formatCount(repeats + 1)} times until ${formatEventTime(lastMs)}`,
+    droppedMs > 0 && `events of this kind up to ${formatEventTime(droppedMs)} were dropped`,
     address !== "" && `from ${address}`,
     // The user name comes last, so that a crafted name cannot imitate an address.
-    user !== "" && `by ${formatName(utf8Of(user))}`,
+    user !== "" && `by ${formatName(toUtf8ByteString(user))}`,
   ];
   return {
     ...event,
-    tone: kind === "elected" ? "accent" : TONES[levelOf(kind)],
-    text: member === undefined ? messageOf(text) : `${memberName(members, member)} ${text}`,
+    tone: kind === "elected" ? "accent" : TONE_BY_LOG_LEVEL[eventKindLevel(kind)],
+    text: member === undefined ? capitalizedMessage(text) : `${memberName(members, member)} ${text}`,
     detail: details.filter(Boolean).join(" · "),
   };
 }
 
 /** Returns when a member was stopped cleanly; null unless that stop is its latest lifecycle event. */
-export function stoppedAt(
+export function cleanStopTimeMs(
   events: readonly Pick<JournalEvent, "kind" | "member" | "timeMs">[],
   id: number,
 ): number | null {

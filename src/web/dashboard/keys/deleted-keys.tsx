@@ -5,28 +5,28 @@ import { Alert } from "../alert.tsx";
 import { formatCount, displayText } from "../format.ts";
 import { describeStamp, findDeletions, type DeletionSearch } from "./history.ts";
 import { useAction } from "../hooks.ts";
-import { HistoryEnd } from "./key-history.tsx";
+import { EndOfHistoryNotice } from "./key-history.tsx";
 import type { ChangePreview } from "./live-keys.ts";
 
 interface DeletedKeysProps {
   readonly range: KeyRange;
-  readonly containing: ByteString;
+  readonly substringFilter: ByteString;
   /** The changes from the live watch. They reveal keys that were created again after the search found them deleted. */
-  readonly watched: readonly ChangePreview[];
+  readonly liveChanges: readonly ChangePreview[];
   readonly selected: ByteString | null;
   readonly onSelect: (key: ByteString) => void;
 }
 
 /** Lists deleted keys. The search starts only on a click, because it reads all changes of the range. */
-export function DeletedKeys({ range, containing, watched, selected, onSelect }: DeletedKeysProps) {
+export function DeletedKeys({ range, substringFilter, liveChanges, selected, onSelect }: DeletedKeysProps) {
   const [deletions, setDeletions] = useState<DeletionSearch | null>(null);
   const { isRunning, error, run } = useAction();
   const search = (known: DeletionSearch | null): void =>
     run(async () => setDeletions(await findDeletions(range, known)));
   const changes = (deletions?.changes ?? []).filter(({ key, revision }) => {
-    const latest = watched.find((change) => change.key === key);
+    const latest = liveChanges.find((change) => change.key === key);
     const isBack = latest !== undefined && latest.revision > revision && latest.version > 0;
-    return key.includes(containing) && !isBack;
+    return key.includes(substringFilter) && !isBack;
   });
   return (
     <section class="stack" aria-label="Deleted keys">
@@ -47,9 +47,9 @@ export function DeletedKeys({ range, containing, watched, selected, onSelect }: 
         </ul>
       )}
       {deletions?.cursor === "" && (
-        <HistoryEnd
+        <EndOfHistoryNotice
           history={{ ...deletions, changes }}
-          none={`No key with this ${containing === "" ? "prefix" : "text"} is deleted.`}
+          none={`No key with this ${substringFilter === "" ? "prefix" : "text"} is deleted.`}
         />
       )}
       <Alert error={error} />

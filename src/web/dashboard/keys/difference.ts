@@ -1,7 +1,7 @@
 /** Compares two values: text by words, and anything else by bytes. The work and the result are bounded, because a value may have megabytes. */
 import { diffChars, diffLines, diffWordsWithSpace, type Change } from "diff";
 import type { ByteString } from "../../../base/byte-string.ts";
-import { editableText, escaped, formatCount } from "../format.ts";
+import { editableText, escapeUnprintableBytes, formatCount } from "../format.ts";
 
 /** Limits for the diff, which blocks the page while it runs. Beyond them, a coarser diff is shown. */
 const DIFF_LIMITS = { maxEditLength: 1000, timeout: 250 };
@@ -11,8 +11,8 @@ const CONTEXT_CHARS = 40;
  * How many characters are shown at each end of a long unchanged, removed or added section of a diff. An escaped byte
  * counts as four.
  */
-const SHOWN_ENDS = { same: 120, removed: 1000, added: 1000 };
-const MAX_PARTS = 500;
+const CHARS_SHOWN_AT_EACH_END = { same: 120, removed: 1000, added: 1000 };
+const MAX_DIFF_SECTIONS = 500;
 
 export interface DifferencePart {
   /** For the kind "omitted", `text` describes what is left out. */
@@ -21,29 +21,31 @@ export interface DifferencePart {
 }
 
 interface DiffSection extends DifferencePart {
-  readonly kind: keyof typeof SHOWN_ENDS;
+  readonly kind: keyof typeof CHARS_SHOWN_AT_EACH_END;
 }
 
 /** Returns the diff of two values, which is empty if they are equal. */
-export function differenceOf(before: ByteString, after: ByteString): readonly DifferencePart[] {
+export function diffValues(before: ByteString, after: ByteString): readonly DifferencePart[] {
   if (before === after) return [];
   const [oldText, newText] = [editableText(before), editableText(after)];
   const isText = oldText !== null && newText !== null;
-  const runs = isText ? runsOf(oldText, newText, compareText) : runsOf(before, after, compareBytes);
-  const parts = runs.slice(0, MAX_PARTS).flatMap((run) => elideMiddle(run, isText));
-  const rest = runs.slice(MAX_PARTS).some(({ kind }) => kind !== "same");
+  const runs = isText
+    ? computeDiffSections(oldText, newText, compareText)
+    : computeDiffSections(before, after, compareBytes);
+  const parts = runs.slice(0, MAX_DIFF_SECTIONS).flatMap((run) => elideMiddle(run, isText));
+  const rest = runs.slice(MAX_DIFF_SECTIONS).some(({ kind }) => kind !== "same");
   return rest ? [...parts, { kind: "omitted", text: "further changes are not shown" }] : parts;
 }
 
 /** A diff algorithm. It returns undefined if it exceeds the limits in `DIFF_LIMITS`. */
-type Compare = (before: string, after: string) => readonly Change[] | undefined;
+type DiffAlgorithm = (before: string, after: string) => readonly Change[] | undefined;
 
-const compareText: Compare = (before, after) =>
+const compareText: DiffAlgorithm = (before, after) =>
   diffWordsWithSpace(before, after, DIFF_LIMITS) ?? diffLines(before, after, DIFF_LIMITS);
 
-const compareBytes: Compare = (before, after) => diffChars(before, after, DIFF_LIMITS);
+const compareBytes: DiffAlgorithm = (before, after) => diffChars(before, after, DIFF_LIMITS);
 
-function runsOf(before: string, after: string, compare: Compare): readonly DiffSection[] {
+function computeDiffSections(before: string, after: string, compare: DiffAlgorithm): readonly DiffSection[] {
   const [old, next] = [Array.from(before), Array.from(after)];
   const shorter = Math.min(old.length, next.length);
   let [head, tail] = [0, 0];
@@ -53,24 +55,24 @@ function runsOf(before: string, after: string, compare: Compare): readonly DiffS
   const middleOf = (characters: readonly string[]): string =>
     characters.slice(head, characters.length - tail).join("");
 
-  const middle: readonly DiffSection[] = compare(middleOf(old), middleOf(next))?.map(runOf) ?? [
+  const middle: readonly DiffSection[] = compare(middleOf(old), middleOf(next))?.map(toDiffSection) ?? [
     { kind: "removed", text: middleOf(old) },
     { kind: "added", text: middleOf(next) },
   ];
-  return mergeRuns([
+  return mergeAdjacentSections([
     { kind: "same", text: old.slice(0, head).join("") },
     ...middle,
     { kind: "same", text: old.slice(old.length - tail).join("") },
   ]);
 }
 
-function runOf({ added, removed, value }: Change): DiffSection {
+function toDiffSection({ added, removed, value }: Change): DiffSection {
   if (added) return { kind: "added", text: value };
   return { kind: removed ? "removed" : "same", text: value };
 }
 
 /** Drops empty sections of a diff, and joins adjacent sections of the same kind. */
-function mergeRuns(runs: readonly DiffSection[]): readonly DiffSection[] {
+function mergeAdjacentSections(runs: readonly DiffSection[]): readonly DiffSection[] {
   const result: DiffSection[] = [];
   for (const { kind, text } of runs) {
     const earlier = result.at(-1)?.kind === kind ? result.pop()?.text : "";
@@ -80,8 +82,11 @@ function mergeRuns(runs: readonly DiffSection[]): readonly DiffSection[] {
 }
 
 function elideMiddle({ kind, text }: DiffSection, isText: boolean): readonly DifferencePart[] {
-  const part = (shown: string): DifferencePart => ({ kind, text: isText ? shown : escaped(shown) });
-  const [characters, ends] = [Array.from(text), SHOWN_ENDS[kind] / (isText ? 1 : 4)];
+  const part = (shown: string): DifferencePart => ({
+    kind,
+    text: isText ? shown : escapeUnprintableBytes(shown),
+  });
+  const [characters, ends] = [Array.from(text), CHARS_SHOWN_AT_EACH_END[kind] / (isText ? 1 : 4)];
   if (characters.length <= 3 * ends) return [part(text)];
   const count = formatCount(characters.length - 2 * ends);
   return [

@@ -5,17 +5,17 @@ import { isUnimplemented } from "../../../client-core/classify.ts";
 import { intersection, isEmptyRange, keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import type { PrefixChild, Size, Sizes, SizesQuery } from "../../../engine/kv/sizes/size-types.ts";
 import { post } from "../api.ts";
-import { messageOf } from "../format.ts";
+import { capitalizedMessage } from "../format.ts";
 import { listKeys } from "./store.ts";
 
 const TIMEOUT_MS = 40_000;
 const RETRY_MS = 2000;
-const MIN_PAUSE_MS = 300;
+const MIN_REFRESH_DELAY_MS = 300;
 /**
  * The pause before a folder is fetched again, as a multiple of the last fetch's duration. A large folder that keeps
  * changing must not keep the leader busy.
  */
-const PAUSE_FACTOR = 10;
+const REFRESH_DELAY_TO_FETCH_RATIO = 10;
 
 export type FolderQuery = Omit<SizesQuery, "separator" | "withoutDeleted">;
 
@@ -57,11 +57,13 @@ export function useFolder(query: FolderQuery, revision: number): Pick<FolderStat
       const startMs = performance.now();
       const result = await fetchFolder(query, attempt.signal).then(
         (folder) => ({ folder, error: null }),
-        (error: unknown) => ({ folder: loaded.folder, error: messageOf(error) }),
+        (error: unknown) => ({ folder: loaded.folder, error: capitalizedMessage(error) }),
       );
       const endMs = performance.now();
       const pauseMs =
-        result.error === null ? Math.max(MIN_PAUSE_MS, PAUSE_FACTOR * (endMs - startMs)) : RETRY_MS;
+        result.error === null
+          ? Math.max(MIN_REFRESH_DELAY_MS, REFRESH_DELAY_TO_FETCH_RATIO * (endMs - startMs))
+          : RETRY_MS;
       if (!attempt.signal.aborted) setLoaded({ ...result, asked, nextAtMs: endMs + pauseMs });
     };
     const timer = setTimeout(
@@ -107,12 +109,12 @@ async function fetchFolder(query: FolderQuery, signal: AbortSignal): Promise<Fol
       revision,
       keys: count,
       total: null,
-      entries: keys.map(entryOf),
+      entries: keys.map(entryForPlainKey),
       otherEntries: count - keys.length,
     };
   }
 }
 
-function entryOf(key: ByteString): FolderEntry {
+function entryForPlainKey(key: ByteString): FolderEntry {
   return { name: key, stem: key, isFolder: false, size: null };
 }

@@ -3,15 +3,15 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import { isUnimplemented } from "../../../client-core/classify.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { call } from "../api.ts";
-import { formatLease, formatMoment } from "../format.ts";
+import { formatLease, formatEventTime } from "../format.ts";
 import { rangeJson, type Version } from "./store.ts";
 import type { AsJson, ChangesReply, PastVersion, Stamp } from "../../../net/wire/wire.ts";
 
-const PAGE_VERSIONS = 10;
-const PAGE_CHANGES = 1000;
-/** A search for deleted keys pauses after SEARCHED_PAGES pages or FOUND_KEYS keys, until the user asks for more. */
-const SEARCHED_PAGES = 20;
-const FOUND_KEYS = 100;
+const VERSIONS_PER_PAGE = 10;
+const CHANGES_PER_SEARCH_PAGE = 1000;
+/** A search for deleted keys pauses after MAX_PAGES_PER_SEARCH pages or MAX_KEYS_PER_SEARCH keys, until the user asks for more. */
+const MAX_PAGES_PER_SEARCH = 20;
+const MAX_KEYS_PER_SEARCH = 100;
 
 export interface StampedVersion extends Version {
   /** The time and author of the change; null if they are unknown. */
@@ -35,7 +35,13 @@ export async function fetchKeyHistory(
   lastRevision: number,
   known: LoadedHistory | null,
 ): Promise<LoadedHistory> {
-  const query = { key: btoa(key), lastRevision, withValues: true, withPrevious: true, limit: PAGE_VERSIONS };
+  const query = {
+    key: btoa(key),
+    lastRevision,
+    withValues: true,
+    withPrevious: true,
+    limit: VERSIONS_PER_PAGE,
+  };
   let page = await readPage({ ...query, cursor: known?.cursor ?? "" });
   while (page.changes.length === 0 && page.cursor !== "") {
     page = await readPage({ ...query, cursor: page.cursor });
@@ -50,24 +56,24 @@ export async function hasChangedAfter(key: ByteString, revision: number): Promis
 
 export interface DeletionSearch extends LoadedHistory {
   /** The keys that the search has already met. It runs from newest to oldest, so their further changes are ignored. */
-  readonly seen: ReadonlySet<ByteString>;
+  readonly seenKeys: ReadonlySet<ByteString>;
 }
 
 /** Continues a search for the keys of a range whose last change is a deletion. */
 export async function findDeletions(range: KeyRange, known: DeletionSearch | null): Promise<DeletionSearch> {
   const { key, range_end: rangeEnd } = rangeJson(range);
-  const seen = new Set(known?.seen);
+  const seen = new Set(known?.seenKeys);
   const found: StampedVersion[] = [];
   let cursor = known?.cursor ?? "";
   for (let pages = 1; ; pages++) {
-    const page = await readPage({ key, rangeEnd, limit: PAGE_CHANGES, cursor });
+    const page = await readPage({ key, rangeEnd, limit: CHANGES_PER_SEARCH_PAGE, cursor });
     for (const change of page.changes) {
       if (change.version === 0 && !seen.has(change.key)) found.push(change);
       seen.add(change.key);
     }
     cursor = page.cursor;
-    if (cursor === "" || pages === SEARCHED_PAGES || found.length >= FOUND_KEYS) {
-      return { ...page, changes: [...(known?.changes ?? []), ...found], seen };
+    if (cursor === "" || pages === MAX_PAGES_PER_SEARCH || found.length >= MAX_KEYS_PER_SEARCH) {
+      return { ...page, changes: [...(known?.changes ?? []), ...found], seenKeys: seen };
     }
   }
 }
@@ -77,7 +83,7 @@ export function describeStamp(stamp: Stamp | null): string {
   if (stamp === null) return "Time and author unknown";
   const { timeMs, user, address, lease, expired } = stamp;
   const facts = [
-    formatMoment(timeMs),
+    formatEventTime(timeMs),
     lease === "" ? "" : `lease ${formatLease(lease)} ${expired ? "expired" : "revoked"}`,
     // The user name comes last, so that a crafted name cannot imitate an address or a lease.
     address === "" ? "" : `from ${address}`,
@@ -94,14 +100,14 @@ async function readPage(query: object): Promise<LoadedHistory> {
     },
   );
   const changes = page.changes.map(({ key, current, stamp = null, previous = null, previousCompacted }) => ({
-    ...versionOf(key, current),
+    ...versionFromJson(key, current),
     stamp,
-    previous: previous === null ? null : versionOf(key, previous),
+    previous: previous === null ? null : versionFromJson(key, previous),
     isPreviousCompacted: previousCompacted,
   }));
   return { changes, cursor: page.cursor, compactedRevision: page.compactedRevision };
 }
 
-function versionOf(key: string, { revision, version, lease, value }: AsJson<PastVersion>): Version {
+function versionFromJson(key: string, { revision, version, lease, value }: AsJson<PastVersion>): Version {
   return { key: atob(key), value: atob(value), revision, version, lease: lease || "0" };
 }

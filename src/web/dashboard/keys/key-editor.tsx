@@ -3,7 +3,7 @@ import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { hasErrorName } from "../../../client-core/classify.ts";
 import { Alert } from "../alert.tsx";
-import { editableText, formatCount, formatLease, displayText, utf8Of } from "../format.ts";
+import { editableText, formatCount, formatLease, displayText, toUtf8ByteString } from "../format.ts";
 import { hasChangedAfter } from "./history.ts";
 import { useAction } from "../hooks.ts";
 import { KeyHistoryPanel } from "./key-history.tsx";
@@ -16,15 +16,15 @@ interface Draft {
   readonly isBase64: boolean;
 }
 
-function draftOf(source: Version | null): Draft {
+function draftFromVersion(source: Version | null): Draft {
   const value = source?.value ?? "";
   const text = editableText(value);
   return { text: text ?? btoa(value), isBase64: text === null };
 }
 
-function valueOf({ text, isBase64 }: Draft): ByteString {
+function draftToBytes({ text, isBase64 }: Draft): ByteString {
   try {
-    return isBase64 ? atob(text) : utf8Of(text);
+    return isBase64 ? atob(text) : toUtf8ByteString(text);
   } catch (cause) {
     throw new Error("The value is not valid base64.", { cause });
   }
@@ -72,7 +72,7 @@ export function KeyEditor({ name, latestRevision, mayWrite, onWritten }: KeyEdit
   const heading = useFocus<HTMLHeadingElement>();
   const [state, setState] = useState<KeyState | null>(null);
   const [loads, setLoads] = useState(0);
-  const [draft, setDraft] = useState(draftOf(null));
+  const [draft, setDraft] = useState(draftFromVersion(null));
   const { isRunning, error, run } = useAction();
   const current = state?.current ?? null;
   const isOutdated = !isRunning && state !== null && latestRevision > state.revision;
@@ -81,14 +81,14 @@ export function KeyEditor({ name, latestRevision, mayWrite, onWritten }: KeyEdit
     const loaded = await fetchKey(name);
     setState(loaded);
     setLoads((count) => count + 1);
-    setDraft(draftOf(loaded.current));
+    setDraft(draftFromVersion(loaded.current));
   };
   const change = async (write: Promise<void>): Promise<void> => {
     await write;
     onWritten(name);
     await load();
   };
-  const save = async (): Promise<void> => change(writeKey(name, valueOf(draft), current));
+  const save = async (): Promise<void> => change(writeKey(name, draftToBytes(draft), current));
   const remove = async (): Promise<void> => {
     if (confirm(`Delete ${displayText(name)}?`)) await change(writeKey(name, null, current));
   };
@@ -180,8 +180,8 @@ export function NewKey({ prefix, onDone }: NewKeyProps) {
   const submit = (event: Event): void => {
     event.preventDefault();
     run(async () => {
-      await writeKey(utf8Of(key), utf8Of(value), null);
-      onDone(utf8Of(key));
+      await writeKey(toUtf8ByteString(key), toUtf8ByteString(value), null);
+      onDone(toUtf8ByteString(key));
     });
   };
   return (

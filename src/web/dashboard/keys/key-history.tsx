@@ -2,12 +2,12 @@ import { useLayoutEffect, useMemo, useState } from "preact/hooks";
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { Alert } from "../alert.tsx";
-import { differenceOf, type DifferencePart } from "./difference.ts";
+import { diffValues, type DifferencePart } from "./difference.ts";
 import { editableText, formatCount } from "../format.ts";
 import { describeStamp, fetchKeyHistory, type LoadedHistory, type StampedVersion } from "./history.ts";
 import { useAction } from "../hooks.ts";
 import { ObjectView } from "../kubernetes/object-view.tsx";
-import { outlinesToCompare, valueSummary } from "../kubernetes/stored-object.ts";
+import { formatObjectsForDiff, valueSummary } from "../kubernetes/stored-object.ts";
 import type { Version } from "./store.ts";
 
 interface KeyHistoryProps {
@@ -50,7 +50,7 @@ export function KeyHistoryPanel({ name, revision, onRestore }: KeyHistoryProps) 
           Show older versions
         </button>
       )}
-      {history?.cursor === "" && <HistoryEnd history={history} none="This key has no changes." />}
+      {history?.cursor === "" && <EndOfHistoryNotice history={history} none="This key has no changes." />}
       {selected !== null && (
         <Comparison key={selected.revision} change={selected} changes={changes} onRestore={onRestore} />
       )}
@@ -62,7 +62,13 @@ function Summary({ value }: { readonly value: ByteString }) {
   return <>{useMemo(() => valueSummary(value), [value])}</>;
 }
 
-export function HistoryEnd({ history, none }: { readonly history: LoadedHistory; readonly none: string }) {
+export function EndOfHistoryNotice({
+  history,
+  none,
+}: {
+  readonly history: LoadedHistory;
+  readonly none: string;
+}) {
   const { changes, compactedRevision } = history;
   if (compactedRevision > 0) {
     return (
@@ -106,7 +112,7 @@ function Comparison({ change, changes, onRestore }: ComparisonProps) {
           </select>
         </label>
       </div>
-      <ObjectView value={shown?.value ?? ""} other={base?.value ?? ""}>
+      <ObjectView value={shown?.value ?? ""} comparedValue={base?.value ?? ""}>
         {base === null && change.isPreviousCompacted ? (
           <p class="muted">The version before was compacted.</p>
         ) : (
@@ -130,32 +136,32 @@ function Comparison({ change, changes, onRestore }: ComparisonProps) {
 function Difference({ older, newer }: { readonly older: Version | null; readonly newer: Version }) {
   const [parts, isByFields] = useMemo(() => {
     const values = [older?.value ?? "", newer.value] as const;
-    const outlines = outlinesToCompare(...values);
-    return [differenceOf(...(outlines ?? values)), outlines !== null] as const;
+    const outlines = formatObjectsForDiff(...values);
+    return [diffValues(...(outlines ?? values)), outlines !== null] as const;
   }, [older, newer]);
   return (
     <>
       <p class="muted small">
-        From {describeSide(older)} to {describeSide(newer)}
+        From {describeComparedVersion(older)} to {describeComparedVersion(newer)}
         {isByFields && ", in the readable fields"}
         {parts.length === 0 && ". The values do not differ."}
       </p>
       {parts.length > 0 && (
         <pre class="difference mono" tabIndex={0}>
-          {parts.map(partElement)}
+          {parts.map(renderDiffPart)}
         </pre>
       )}
     </>
   );
 }
 
-function describeSide(side: Version | null): string {
+function describeComparedVersion(side: Version | null): string {
   if (side === null) return "no key";
   const content = side.version === 0 ? "deleted" : formatSize(side.value.length);
   return `revision ${formatCount(side.revision)} (${content})`;
 }
 
-function partElement({ kind, text }: DifferencePart) {
+function renderDiffPart({ kind, text }: DifferencePart) {
   if (kind === "same") return text;
   if (kind === "omitted") return <span class="badge muted">{text}</span>;
   // Show a symbol for each line break, which would otherwise be invisible in the highlighted text.

@@ -1,6 +1,6 @@
 /** Keeps the key search and the open key in the page's URL, such as #keys?prefix=/app/&key=/app/config. */
 import type { ByteString } from "../../../base/byte-string.ts";
-import { utf8Of } from "../format.ts";
+import { toUtf8ByteString } from "../format.ts";
 
 export interface KeyLink {
   readonly search: ByteString;
@@ -13,18 +13,18 @@ export interface KeyLink {
  * Returns the URL fragment for a link. Each byte is escaped separately, because keys need not be UTF-8. Trailing
  * punctuation is escaped too, because chat programs cut it off links.
  */
-export function hashOfLink({ search, match, key }: KeyLink): string {
+export function keyLinkToUrlHash({ search, match, key }: KeyLink): string {
   const fields = [
-    ...(search === "" && match === "prefix" ? [] : [`${match}=${encoded(search)}`]),
-    ...(key === null ? [] : [`key=${encoded(key)}`]),
+    ...(search === "" && match === "prefix" ? [] : [`${match}=${percentEncode(search)}`]),
+    ...(key === null ? [] : [`key=${percentEncode(key)}`]),
   ];
   return fields.length === 0 ? "#keys" : `#keys?${fields.join("&")}`;
 }
 
-export function linkOfHash(hash: string): KeyLink {
+export function keyLinkFromUrlHash(hash: string): KeyLink {
   const field = (name: string): ByteString | null => {
     const text = new RegExp(`[?&]${name}=([^&]*)`).exec(hash)?.[1];
-    return text === undefined ? null : decoded(text);
+    return text === undefined ? null : percentDecode(text);
   };
   const containing = field("containing");
   return {
@@ -34,15 +34,15 @@ export function linkOfHash(hash: string): KeyLink {
   };
 }
 
-function encoded(bytes: ByteString): string {
+function percentEncode(bytes: ByteString): string {
   return bytes.replaceAll(
     /[^\w/.:-]|[.:]$/g,
     (byte) => `%${byte.charCodeAt(0).toString(16).toUpperCase().padStart(2, "0")}`,
   );
 }
 
-function decoded(text: string): ByteString {
-  return utf8Of(text).replaceAll(/%([\da-f]{2})/gi, (_, hex: string) =>
+function percentDecode(text: string): ByteString {
+  return toUtf8ByteString(text).replaceAll(/%([\da-f]{2})/gi, (_, hex: string) =>
     String.fromCharCode(Number.parseInt(hex, 16)),
   );
 }

@@ -2,7 +2,7 @@ import { useContext, useEffect, useState } from "preact/hooks";
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { DEFAULT_CHILDREN, MAX_CHILDREN, type Size } from "../../../engine/kv/sizes/size-types.ts";
-import { OutageContext, RetryAlert } from "../alert.tsx";
+import { OutageContext, BackgroundErrorAlert } from "../alert.tsx";
 import { formatCount, formatKeyCount, preview, displayText } from "../format.ts";
 import { useFolder, type FolderEntry, type Folder, type FolderQuery } from "./folder.ts";
 
@@ -19,11 +19,11 @@ interface TreeProps {
 export function KeyTree(tree: TreeProps) {
   const [limit, setLimit] = useState(DEFAULT_CHILDREN);
   const { folder, error } = useFolder({ ...tree.query, limit }, tree.revision);
-  if (folder === null) return <Pending error={error ?? tree.watchError} />;
+  if (folder === null) return <LoadingOrError error={error ?? tree.watchError} />;
   const { keys, total } = folder;
   return (
     <>
-      <RetryAlert error={error ?? tree.watchError} />
+      <BackgroundErrorAlert error={error ?? tree.watchError} />
       {total === null && (
         <p class="notice warning">
           Folders, sizes and the search within keys need a leader of release 0.3 or later.
@@ -43,16 +43,16 @@ export function KeyTree(tree: TreeProps) {
             </>
           )}
         </p>
-        <Entries tree={tree} folder={folder} parent="" limit={limit} onLimit={setLimit} />
+        <Entries tree={tree} folder={folder} parent="" limit={limit} onLimitChange={setLimit} />
       </div>
     </>
   );
 }
 
-function Pending({ error }: { readonly error: string | null }) {
+function LoadingOrError({ error }: { readonly error: string | null }) {
   if (useContext(OutageContext) !== null)
     return <p class="muted">The keys appear when the cluster serves again.</p>;
-  return error === null ? <p class="muted small">Loading…</p> : <RetryAlert error={error} />;
+  return error === null ? <p class="muted small">Loading…</p> : <BackgroundErrorAlert error={error} />;
 }
 
 function OpenFolder({ tree, prefix }: { readonly tree: TreeProps; readonly prefix: ByteString }) {
@@ -60,9 +60,9 @@ function OpenFolder({ tree, prefix }: { readonly tree: TreeProps; readonly prefi
   const { folder, error } = useFolder({ ...tree.query, prefix, limit }, tree.revision);
   return (
     <div class="tree-level">
-      {(folder === null || error !== null) && <Pending error={error} />}
+      {(folder === null || error !== null) && <LoadingOrError error={error} />}
       {folder !== null && (
-        <Entries tree={tree} folder={folder} parent={prefix} limit={limit} onLimit={setLimit} />
+        <Entries tree={tree} folder={folder} parent={prefix} limit={limit} onLimitChange={setLimit} />
       )}
     </div>
   );
@@ -74,10 +74,10 @@ interface EntriesProps {
   /** The prefix that the parent folder's row already shows. It is cut from the entries' names. */
   readonly parent: ByteString;
   readonly limit: number;
-  readonly onLimit: (limit: number) => void;
+  readonly onLimitChange: (limit: number) => void;
 }
 
-function Entries({ tree, folder, parent, limit, onLimit }: EntriesProps) {
+function Entries({ tree, folder, parent, limit, onLimitChange }: EntriesProps) {
   const { entries, otherEntries } = folder;
   // With very long names, the server returns fewer entries than `limit`. A higher limit would then not help.
   const canGrow = limit < MAX_CHILDREN && entries.length >= limit;
@@ -90,7 +90,9 @@ function Entries({ tree, folder, parent, limit, onLimit }: EntriesProps) {
       </ul>
       {otherEntries > 0 && (
         <p class="row muted small tree-more">
-          {canGrow && <button onClick={() => onLimit(Math.min(MAX_CHILDREN, 2 * limit))}>Show more</button>}
+          {canGrow && (
+            <button onClick={() => onLimitChange(Math.min(MAX_CHILDREN, 2 * limit))}>Show more</button>
+          )}
           {formatCount(otherEntries)} more. Search to find them.
         </p>
       )}
@@ -110,7 +112,8 @@ function Row({ tree, entry: { stem, isFolder, size }, parent, folder }: RowProps
   }, [tree.selected]);
   // A key that equals its folder's prefix is shown in full, instead of as an empty name.
   const name = stem.slice(parent.length) || stem;
-  const share = size && folder.total ? (100 * bytesOf(size)) / bytesOf(folder.total) : 0;
+  const share =
+    size && folder.total ? (100 * bytesIncludingHistory(size)) / bytesIncludingHistory(folder.total) : 0;
   return (
     <li>
       <button
@@ -139,6 +142,6 @@ function Row({ tree, entry: { stem, isFolder, size }, parent, folder }: RowProps
 /** The tree truncates longer key names. The editor shows them in full. */
 const MAX_NAME_BYTES = 400;
 
-function bytesOf({ bytes, historyBytes }: Size): number {
+function bytesIncludingHistory({ bytes, historyBytes }: Size): number {
   return bytes + historyBytes;
 }

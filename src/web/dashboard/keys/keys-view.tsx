@@ -13,15 +13,15 @@ import {
 import { OutageContext } from "../alert.tsx";
 import type { ViewerRights } from "../api.ts";
 import { DeletedKeys } from "./deleted-keys.tsx";
-import { editableText, formatCount, displayText, utf8Of } from "../format.ts";
-import { useRenderOn } from "../hooks.ts";
+import { editableText, formatCount, displayText, toUtf8ByteString } from "../format.ts";
+import { useRerenderOnEvent } from "../hooks.ts";
 import { KeyEditor, NewKey } from "./key-editor.tsx";
-import { hashOfLink, linkOfHash, type KeyLink } from "./key-link.ts";
+import { keyLinkToUrlHash, keyLinkFromUrlHash, type KeyLink } from "./key-link.ts";
 import { KeyTree } from "./key-tree.tsx";
 import { MAX_CHANGES_PER_SECOND, useLiveKeys, type ChangePreview } from "./live-keys.ts";
 
 /** The debounce delay of the search field. */
-const TYPING_MS = 200;
+const SEARCH_DEBOUNCE_MS = 200;
 
 type WatchState = "live" | "paused" | "flooded";
 
@@ -32,8 +32,8 @@ type WatchState = "live" | "paused" | "flooded";
 export function KeysView({ rights: { permissions, user } }: { readonly rights: ViewerRights }) {
   const scopes = permissions.filter(({ access }) => access !== "write").map(({ range }) => range);
   const [chosen, setChosen] = useState(0);
-  useRenderOn(window, "hashchange");
-  const link = linkOfHash(location.hash);
+  useRerenderOnEvent(window, "hashchange");
+  const link = keyLinkFromUrlHash(location.hash);
   const isLinked = (range?: KeyRange): boolean =>
     range !== undefined && link.key !== null && isInRange(link.key, range);
   const scope = [scopes[chosen], ...scopes].find(isLinked) ?? scopes[chosen] ?? scopes[0];
@@ -60,7 +60,7 @@ export function KeysView({ rights: { permissions, user } }: { readonly rights: V
             <select
               onChange={(event) => {
                 setChosen(event.currentTarget.selectedIndex);
-                location.hash = hashOfLink({ ...link, key: null });
+                location.hash = keyLinkToUrlHash({ ...link, key: null });
               }}
             >
               {scopes.map((each) => (
@@ -72,7 +72,7 @@ export function KeysView({ rights: { permissions, user } }: { readonly rights: V
       </div>
       <KeyBrowser
         link={link}
-        scope={scope}
+        readableRange={scope}
         mayCreate={permissions.some(({ access }) => access !== "read")}
         mayWrite={(key) => writable.covers(singleKey(key))}
       />
@@ -82,12 +82,12 @@ export function KeysView({ rights: { permissions, user } }: { readonly rights: V
 
 interface KeyBrowserProps {
   readonly link: KeyLink;
-  readonly scope: KeyRange;
+  readonly readableRange: KeyRange;
   readonly mayCreate: boolean;
   readonly mayWrite: (key: ByteString) => boolean;
 }
 
-function KeyBrowser({ link, scope, mayCreate, mayWrite }: KeyBrowserProps) {
+function KeyBrowser({ link, readableRange, mayCreate, mayWrite }: KeyBrowserProps) {
   const { search, match, key: selected } = link;
   const [prefix, containing] = match === "prefix" ? [search, ""] : ["", search];
   const [isCreating, setCreating] = useState(false);
@@ -95,20 +95,20 @@ function KeyBrowser({ link, scope, mayCreate, mayWrite }: KeyBrowserProps) {
   const [watch, setWatch] = useState<WatchState>("live");
   const [reloads, setReloads] = useState(0);
   // A hidden tab stops its watch, because browsers allow only six HTTP/1 connections per port.
-  useRenderOn(document, "visibilitychange");
+  useRerenderOnEvent(document, "visibilitychange");
   const isLive = watch === "live" && !document.hidden;
-  const range = intersection(scope, keysWithPrefix(prefix));
+  const range = intersection(readableRange, keysWithPrefix(prefix));
   const { revision, changes, error } = useLiveKeys({
     range,
     isLive,
-    reloads,
-    onFlood: () => setWatch("flooded"),
+    reloadCount: reloads,
+    onTooManyChanges: () => setWatch("flooded"),
   });
   useEffect(() => setCreating(false), [selected]);
 
   const select = (key: ByteString | null): void => {
     setCreating(false);
-    location.hash = hashOfLink({ ...linkOfHash(location.hash), key });
+    location.hash = keyLinkToUrlHash({ ...keyLinkFromUrlHash(location.hash), key });
   };
   const onWritten = (key: ByteString | null): void => {
     select(key);
@@ -134,21 +134,21 @@ function KeyBrowser({ link, scope, mayCreate, mayWrite }: KeyBrowserProps) {
           </div>
           <KeyTree
             key={searched}
-            query={{ prefix, containing, range: scope, byName }}
+            query={{ prefix, containing, range: readableRange, byName }}
             revision={revision ?? 0}
             watchError={error}
             selected={selected}
             onSelect={select}
           />
-          {prefix !== "" && prefix !== selected && isInRange(prefix, scope) && (
+          {prefix !== "" && prefix !== selected && isInRange(prefix, readableRange) && (
             <button onClick={() => select(prefix)}>Show the history of this key</button>
           )}
           {!isEmptyRange(range) && (
             <DeletedKeys
               key={`deleted ${searched}`}
               range={range}
-              containing={containing}
-              watched={changes}
+              substringFilter={containing}
+              liveChanges={changes}
               selected={selected}
               onSelect={select}
             />
@@ -172,7 +172,7 @@ function KeyBrowser({ link, scope, mayCreate, mayWrite }: KeyBrowserProps) {
         changes={changes.filter(({ key }) => isInRange(key, range) && key.includes(containing))}
         state={watch}
         isConnected={revision !== null}
-        onState={setWatch}
+        onStateChange={setWatch}
       />
     </>
   );
@@ -186,8 +186,8 @@ function Search({ link: { search, match } }: { readonly link: KeyLink }) {
   const [typed, setTyped] = useState<string | null>(null);
   useEffect(() => {
     if (typed === null) return undefined;
-    if (utf8Of(typed) === search) return setTyped(null);
-    const timer = setTimeout(() => replaceLink({ search: utf8Of(typed) }), TYPING_MS);
+    if (toUtf8ByteString(typed) === search) return setTyped(null);
+    const timer = setTimeout(() => updateUrlHash({ search: toUtf8ByteString(typed) }), SEARCH_DEBOUNCE_MS);
     return () => clearTimeout(timer);
   }, [typed, search]);
   return (
@@ -195,7 +195,7 @@ function Search({ link: { search, match } }: { readonly link: KeyLink }) {
       <select
         aria-label="Kind of search"
         onChange={(event) =>
-          replaceLink({ match: event.currentTarget.selectedIndex === 0 ? "prefix" : "containing" })
+          updateUrlHash({ match: event.currentTarget.selectedIndex === 0 ? "prefix" : "containing" })
         }
       >
         <option selected={match === "prefix"}>Begins with</option>
@@ -215,18 +215,18 @@ function Search({ link: { search, match } }: { readonly link: KeyLink }) {
   );
 }
 
-function replaceLink(change: Partial<KeyLink>): void {
-  location.replace(hashOfLink({ ...linkOfHash(location.hash), ...change }));
+function updateUrlHash(change: Partial<KeyLink>): void {
+  location.replace(keyLinkToUrlHash({ ...keyLinkFromUrlHash(location.hash), ...change }));
 }
 
 interface ChangesProps {
   readonly changes: readonly ChangePreview[];
   readonly state: WatchState;
   readonly isConnected: boolean;
-  readonly onState: (state: WatchState) => void;
+  readonly onStateChange: (state: WatchState) => void;
 }
 
-function Changes({ changes, state, isConnected, onState }: ChangesProps) {
+function Changes({ changes, state, isConnected, onStateChange }: ChangesProps) {
   const isLive = state === "live";
   const isServed = useContext(OutageContext) === null;
   return (
@@ -238,7 +238,9 @@ function Changes({ changes, state, isConnected, onState }: ChangesProps) {
             <span class={`badge ${isLive ? "good" : "warning"}`}>{isLive ? "Live" : "Paused"}</span>
           )}
         </p>
-        <button onClick={() => onState(isLive ? "paused" : "live")}>{isLive ? "Pause" : "Resume"}</button>
+        <button onClick={() => onStateChange(isLive ? "paused" : "live")}>
+          {isLive ? "Pause" : "Resume"}
+        </button>
       </div>
       {state === "flooded" && (
         <p class="notice warning">

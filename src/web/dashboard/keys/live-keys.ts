@@ -1,6 +1,6 @@
 import { useEffect, useState } from "preact/hooks";
 import { isEmptyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
-import { messageOf } from "../format.ts";
+import { capitalizedMessage } from "../format.ts";
 import { valueSummary } from "../kubernetes/stored-object.ts";
 import { listKeys, watchKeys, type Version } from "./store.ts";
 
@@ -31,12 +31,12 @@ interface LiveKeysOptions {
   readonly range: KeyRange;
   readonly isLive: boolean;
   /** A counter that the caller increments to read the revision again. */
-  readonly reloads: number;
-  readonly onFlood: () => void;
+  readonly reloadCount: number;
+  readonly onTooManyChanges: () => void;
 }
 
 /** Watches a range. After a failure, it starts again at the present revision. */
-export function useLiveKeys({ range, isLive, reloads, onFlood }: LiveKeysOptions): LiveKeys {
+export function useLiveKeys({ range, isLive, reloadCount, onTooManyChanges }: LiveKeysOptions): LiveKeys {
   const [state, setState] = useState<LiveKeys>({ revision: null, changes: [], error: null });
   useEffect(() => {
     let { changes } = state;
@@ -62,7 +62,7 @@ export function useLiveKeys({ range, isLive, reloads, onFlood }: LiveKeysOptions
         rendering ??= window.setTimeout(render, RENDER_DELAY_MS);
       }
       render();
-      onFlood();
+      onTooManyChanges();
     };
 
     const start = (): void => {
@@ -70,7 +70,7 @@ export function useLiveKeys({ range, isLive, reloads, onFlood }: LiveKeysOptions
       follow(attempt.signal).catch((error: unknown) => {
         if (attempt.signal.aborted) return;
         attempt.abort();
-        setState({ revision: null, changes, error: messageOf(error) });
+        setState({ revision: null, changes, error: capitalizedMessage(error) });
         timer = setTimeout(start, RETRY_MS);
       });
     };
@@ -80,6 +80,6 @@ export function useLiveKeys({ range, isLive, reloads, onFlood }: LiveKeysOptions
       clearTimeout(timer);
       attempt.abort();
     };
-  }, [range.start, range.end, isLive, reloads]);
+  }, [range.start, range.end, isLive, reloadCount]);
   return state;
 }

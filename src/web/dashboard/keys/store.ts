@@ -58,7 +58,7 @@ export interface KeyState {
 
 export async function fetchKey(key: ByteString): Promise<KeyState> {
   const { header, kvs = [] } = await readRange({ key: btoa(key) });
-  return { current: kvs.map(versionOf)[0] ?? null, revision: Number(header.revision) };
+  return { current: kvs.map(versionFromJson)[0] ?? null, revision: Number(header.revision) };
 }
 
 /**
@@ -102,7 +102,7 @@ export async function* watchKeys(
       if (result === undefined || result.canceled === true) {
         throw new Error(error?.message ?? result?.cancel_reason ?? "The watch was cancelled.");
       }
-      for (const { kv } of result.events ?? []) yield versionOf(kv);
+      for (const { kv } of result.events ?? []) yield versionFromJson(kv);
     }
   }
   throw new Error("The watch has ended.");
@@ -113,7 +113,7 @@ export function rangeJson({ start, end }: KeyRange): Record<"key" | "range_end",
   return { key: btoa(start || "\0"), range_end: btoa(end ?? "\0") };
 }
 
-function versionOf({
+function versionFromJson({
   key = "",
   value = "",
   mod_revision,

@@ -4,11 +4,12 @@
  */
 
 /** How a field is decoded. "map" is a map of strings, and "quantities" is a map of Kubernetes Quantity values. */
-export type Shape = "text" | "boolean" | "time" | "map" | "quantities" | "omitted" | FieldSchema;
+export type KubernetesFieldType =
+  "text" | "boolean" | "time" | "map" | "quantities" | "omitted" | FieldSchema;
 
 /** The fields of a message, by number. A field without a shape is a string or a number. */
 export interface FieldSchema {
-  readonly [number: number]: string | readonly [name: string, shape: Shape];
+  readonly [number: number]: string | readonly [name: string, shape: KubernetesFieldType];
 }
 
 const METADATA: FieldSchema = {
@@ -85,7 +86,7 @@ const POD_STATUS: FieldSchema = {
 
 const SELECTOR = ["selector", { 1: ["matchLabels", "map"] }] as const;
 const TEMPLATE = ["template", { ...COMMON_FIELDS, 2: ["spec", POD_SPEC] }] as const;
-const REPLICATED: FieldSchema = { 1: "replicas", 2: SELECTOR, 3: TEMPLATE };
+const REPLICA_SET_SPEC: FieldSchema = { 1: "replicas", 2: SELECTOR, 3: TEMPLATE };
 
 /** The fields of each known Kubernetes type, keyed by "apiVersion kind". */
 export const FIELDS_BY_KIND: ReadonlyMap<string, FieldSchema> = new Map<string, FieldSchema>([
@@ -150,7 +151,7 @@ export const FIELDS_BY_KIND: ReadonlyMap<string, FieldSchema> = new Map<string, 
       2: [
         "spec",
         {
-          ...REPLICATED,
+          ...REPLICA_SET_SPEC,
           4: ["strategy", { 1: "type" }],
           6: "revisionHistoryLimit",
           9: "progressDeadlineSeconds",
@@ -168,8 +169,14 @@ export const FIELDS_BY_KIND: ReadonlyMap<string, FieldSchema> = new Map<string, 
       ],
     },
   ],
-  ["apps/v1 ReplicaSet", { 2: ["spec", REPLICATED], 3: ["status", { 1: "replicas", 4: "readyReplicas" }] }],
-  ["apps/v1 StatefulSet", { 2: ["spec", REPLICATED], 3: ["status", { 2: "replicas", 3: "readyReplicas" }] }],
+  [
+    "apps/v1 ReplicaSet",
+    { 2: ["spec", REPLICA_SET_SPEC], 3: ["status", { 1: "replicas", 4: "readyReplicas" }] },
+  ],
+  [
+    "apps/v1 StatefulSet",
+    { 2: ["spec", REPLICA_SET_SPEC], 3: ["status", { 2: "replicas", 3: "readyReplicas" }] },
+  ],
   [
     "apps/v1 DaemonSet",
     {

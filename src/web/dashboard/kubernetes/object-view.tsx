@@ -1,22 +1,28 @@
 import type { ComponentChildren } from "preact";
 import { useMemo, useState } from "preact/hooks";
 import type { ByteString } from "../../../base/byte-string.ts";
-import { outlineOf, storedObjectOf } from "./stored-object.ts";
+import { formatObjectFields, parseKubernetesValue } from "./stored-object.ts";
 
 interface ObjectViewProps {
   readonly value: ByteString;
   /** A second value that `children` display, as in a diff. If this value is a Kubernetes Secret, `children` are hidden too. */
-  readonly other?: ByteString;
+  readonly comparedValue?: ByteString;
   /** The view of the raw value. For a Secret, it is hidden until the user reveals the data. */
   readonly children: ComponentChildren;
 }
 
 /** Renders `children`. If the value is a Kubernetes object, its kind and decoded fields are shown above them. */
-export function ObjectView({ value, other = "", children }: ObjectViewProps) {
+export function ObjectView({ value, comparedValue = "", children }: ObjectViewProps) {
   const [isRevealed, setRevealed] = useState(false);
-  const object = useMemo(() => storedObjectOf(value), [value]);
-  const isOtherSecret = useMemo(() => storedObjectOf(other)?.isSecret === true, [other]);
-  const outline = useMemo(() => (object === null ? "" : outlineOf(object, isRevealed)), [object, isRevealed]);
+  const object = useMemo(() => parseKubernetesValue(value), [value]);
+  const isOtherSecret = useMemo(
+    () => parseKubernetesValue(comparedValue)?.isSecret === true,
+    [comparedValue],
+  );
+  const outline = useMemo(
+    () => (object === null ? "" : formatObjectFields(object, isRevealed)),
+    [object, isRevealed],
+  );
   const hasSecret = object?.isSecret === true || isOtherSecret;
   return (
     <>

@@ -2,7 +2,7 @@
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { editableText } from "../format.ts";
-import type { FieldSchema, Shape } from "./field-names.ts";
+import type { FieldSchema, KubernetesFieldType } from "./field-names.ts";
 
 /** A decoded field, with text or nested fields. Nested fields are decoded lazily, so the display limits also bound the work. */
 export interface DisplayField {
@@ -18,11 +18,11 @@ type WireValue = ByteString | bigint;
 interface WireMessage {
   readonly fields: readonly (readonly [number: number, value: WireValue])[];
   /** False if the message is malformed. `fields` then holds the fields before the error. */
-  readonly isWhole: boolean;
+  readonly isWellFormed: boolean;
 }
 
 /** Splits a message into varint and length-delimited fields. Kubernetes' built-in kinds use no other wire types. */
-export function wireMessageOf(bytes: ByteString): WireMessage {
+export function parseWireMessage(bytes: ByteString): WireMessage {
   const fields: [number, WireValue][] = [];
   let at = 0;
   const varint = (): bigint | null => {
@@ -36,20 +36,20 @@ export function wireMessageOf(bytes: ByteString): WireMessage {
   while (at < bytes.length) {
     const [tag, value] = [Number(varint() ?? 0), varint()];
     if (tag < 8 || tag >= 2 ** 32 || value === null || fields.length === MAX_FIELDS)
-      return { fields, isWhole: false };
+      return { fields, isWellFormed: false };
     if (tag % 8 === 0) fields.push([tag >>> 3, BigInt.asIntN(64, value)]);
     else if (tag % 8 === 2) {
       fields.push([tag >>> 3, bytes.slice(at, at + Number(value))]);
       at += Number(value);
-    } else return { fields, isWhole: false };
+    } else return { fields, isWellFormed: false };
   }
-  return { fields, isWhole: at === bytes.length };
+  return { fields, isWellFormed: at === bytes.length };
 }
 
 /** Returns the bytes at a path of field numbers, or "". */
-export function bytesAt(message: ByteString, ...path: readonly number[]): ByteString {
+export function bytesAtFieldPath(message: ByteString, ...path: readonly number[]): ByteString {
   return path.reduce((bytes, wanted) => {
-    const value = wireMessageOf(bytes).fields.findLast(([number]) => number === wanted)?.[1];
+    const value = parseWireMessage(bytes).fields.findLast(([number]) => number === wanted)?.[1];
     return typeof value === "string" ? value : "";
   }, message);
 }
@@ -63,7 +63,7 @@ export function textOrSize(bytes: ByteString): string {
  * is unset.
  */
 export function protobufFields(message: ByteString, names: FieldSchema): readonly DisplayField[] {
-  const { fields, isWhole } = wireMessageOf(message);
+  const { fields, isWellFormed } = parseWireMessage(message);
   const result: DisplayField[] = [];
   const maps = new Set<number>();
   for (const [number, value] of fields) {
@@ -76,20 +76,20 @@ export function protobufFields(message: ByteString, names: FieldSchema): readonl
       maps.add(number);
       const entries = fields.filter(([other]) => other === number);
       result.push({ name, content: () => entries.map(([, entry]) => mapEntry(String(entry), shape)) });
-    } else result.push({ name, content: contentOf(value, shape) });
+    } else result.push({ name, content: formatFieldValue(value, shape) });
   }
-  return isWhole ? result : [...result, { name: "(malformed)", content: "the rest cannot be read" }];
+  return isWellFormed ? result : [...result, { name: "(malformed)", content: "the rest cannot be read" }];
 }
 
-function mapEntry(entry: ByteString, shape: Shape): DisplayField {
-  const value = shape === "map" ? bytesAt(entry, 2) : bytesAt(entry, 2, 1);
-  return { name: textOrSize(bytesAt(entry, 1)), content: textOrSize(value) };
+function mapEntry(entry: ByteString, shape: KubernetesFieldType): DisplayField {
+  const value = shape === "map" ? bytesAtFieldPath(entry, 2) : bytesAtFieldPath(entry, 2, 1);
+  return { name: textOrSize(bytesAtFieldPath(entry, 1)), content: textOrSize(value) };
 }
 
-function contentOf(value: WireValue, shape: Shape | null): DisplayField["content"] {
+function formatFieldValue(value: WireValue, shape: KubernetesFieldType | null): DisplayField["content"] {
   if (typeof value === "bigint") return String(shape === "boolean" ? value !== 0n : value);
   if (shape === "time") {
-    const seconds = wireMessageOf(value).fields.find(([number]) => number === 1)?.[1] ?? 0n;
+    const seconds = parseWireMessage(value).fields.find(([number]) => number === 1)?.[1] ?? 0n;
     const time = new Date(Number(seconds) * 1000);
     return Number.isNaN(time.getTime()) ? "(not a time)" : time.toISOString().replace(".000", "");
   }
@@ -97,6 +97,6 @@ function contentOf(value: WireValue, shape: Shape | null): DisplayField["content
   // Without a schema, strings and nested messages look alike. But nearly every message has an unprintable byte near its
   // start.
   const isMessage =
-    shape !== null || (/[^ -~\x80-\xff]/.test(value.slice(0, 64)) && wireMessageOf(value).isWhole);
+    shape !== null || (/[^ -~\x80-\xff]/.test(value.slice(0, 64)) && parseWireMessage(value).isWellFormed);
   return isMessage ? () => protobufFields(value, shape ?? {}) : textOrSize(value);
 }

@@ -6,9 +6,15 @@
  *   k8s:enc:PROVIDER:VERSION:KEY:DATA   encrypted at rest
  */
 import type { ByteString } from "../../../base/byte-string.ts";
-import { editableText, preview, utf8Of } from "../format.ts";
+import { editableText, preview, toUtf8ByteString } from "../format.ts";
 import { FIELDS_BY_KIND, COMMON_FIELDS } from "./field-names.ts";
-import { bytesAt, protobufFields, textOrSize, wireMessageOf, type DisplayField } from "./protobuf-fields.ts";
+import {
+  bytesAtFieldPath,
+  protobufFields,
+  textOrSize,
+  parseWireMessage,
+  type DisplayField,
+} from "./protobuf-fields.ts";
 
 const MAX_LINES = 1000;
 const MAX_DEPTH = 16;
@@ -18,7 +24,7 @@ const MAX_TITLE_CHARS = 200;
 /** The fields of a Secret that are always visible. Annotations are not, because `kubectl apply` copies the data into one. */
 const VISIBLE_SECRET_FIELDS =
   /^(type|immutable|metadata\.(name|namespace|uid|generation|creationTimestamp|labels\..*))$/;
-const HIDDEN = "(hidden)";
+const HIDDEN_PLACEHOLDER = "(hidden)";
 
 export interface KubernetesValue {
   /** The kind, namespace and name, such as "Pod default/web". */
@@ -30,7 +36,7 @@ export interface KubernetesValue {
 }
 
 /** Parses a value that the Kubernetes API server has stored. Returns null for any other value, and never throws. */
-export function storedObjectOf(value: ByteString): KubernetesValue | null {
+export function parseKubernetesValue(value: ByteString): KubernetesValue | null {
   if (value.startsWith("k8s\0")) return protobufObject(value.slice(4));
   if (value.startsWith("k8s:enc:")) return encryptedObject(value);
   return /^\s*\{/.test(value) && value.includes('"kind"') ? jsonObject(value) : null;
@@ -38,32 +44,39 @@ export function storedObjectOf(value: ByteString): KubernetesValue | null {
 
 /** Returns a one-line summary of a value. It never includes the data of a Kubernetes Secret. */
 export function valueSummary(value: ByteString): string {
-  return storedObjectOf(value)?.title ?? preview(value);
+  return parseKubernetesValue(value)?.title ?? preview(value);
 }
 
 /**
  * Returns two protobuf objects as text for a diff, with secret data. Returns null if either is not protobuf, or the
  * texts are equal.
  */
-export function outlinesToCompare(
+export function formatObjectsForDiff(
   before: ByteString,
   after: ByteString,
 ): readonly [ByteString, ByteString] | null {
   if (!before.startsWith("k8s\0") || !after.startsWith("k8s\0")) return null;
-  const outlines = [revealedOutline(before), revealedOutline(after)] as const;
+  const outlines = [formatObjectWithSecrets(before), formatObjectWithSecrets(after)] as const;
   return outlines[0] === outlines[1] ? null : outlines;
 }
 
-function revealedOutline(value: ByteString): ByteString {
-  return utf8Of(outlineOf(protobufObject(value.slice(4)), true));
+function formatObjectWithSecrets(value: ByteString): ByteString {
+  return toUtf8ByteString(formatObjectFields(protobufObject(value.slice(4)), true));
 }
 
 function protobufObject(envelope: ByteString): KubernetesValue {
-  const [apiVersion, kind] = [textOrSize(bytesAt(envelope, 1, 1)), textOrSize(bytesAt(envelope, 1, 2))];
-  const object = bytesAt(envelope, 2);
+  const [apiVersion, kind] = [
+    textOrSize(bytesAtFieldPath(envelope, 1, 1)),
+    textOrSize(bytesAtFieldPath(envelope, 1, 2)),
+  ];
+  const object = bytesAtFieldPath(envelope, 2);
   return {
-    title: titleOf(kind, textOrSize(bytesAt(object, 1, 3)), textOrSize(bytesAt(object, 1, 1))),
-    format: `${oneLine(apiVersion || "no version", MAX_TITLE_CHARS)}, ${wireMessageOf(envelope).isWhole ? "" : "malformed "}protobuf`,
+    title: formatObjectTitle(
+      kind,
+      textOrSize(bytesAtFieldPath(object, 1, 3)),
+      textOrSize(bytesAtFieldPath(object, 1, 1)),
+    ),
+    format: `${escapeAndTruncate(apiVersion || "no version", MAX_TITLE_CHARS)}, ${parseWireMessage(envelope).isWellFormed ? "" : "malformed "}protobuf`,
     // Without a kind, the value may be a damaged Secret.
     isSecret: kind === "Secret" || kind === "",
     fields: () =>
@@ -101,12 +114,12 @@ function jsonObject(value: ByteString): KubernetesValue | null {
   if (typeof apiVersion !== "string" || typeof kind !== "string") return null;
   const [namespace, name] = [rest.metadata?.namespace, rest.metadata?.name];
   return {
-    title: titleOf(
+    title: formatObjectTitle(
       kind,
       typeof namespace === "string" ? namespace : "",
       typeof name === "string" ? name : "",
     ),
-    format: `${oneLine(apiVersion, MAX_TITLE_CHARS)}, JSON`,
+    format: `${escapeAndTruncate(apiVersion, MAX_TITLE_CHARS)}, JSON`,
     isSecret: kind === "Secret",
     fields: () => jsonFields(rest),
   };
@@ -121,15 +134,15 @@ function jsonFields(object: object): readonly DisplayField[] {
     }));
 }
 
-function titleOf(kind: string, namespace: string, name: string): string {
-  return oneLine(
+function formatObjectTitle(kind: string, namespace: string, name: string): string {
+  return escapeAndTruncate(
     `${kind || "Unknown kind"} ${namespace === "" ? "" : `${namespace}/`}${name}`.trim(),
     MAX_TITLE_CHARS,
   );
 }
 
 /** Truncates text, and escapes characters that could fake a new line or reverse the text direction. */
-function oneLine(text: string, maxLength: number): string {
+function escapeAndTruncate(text: string, maxLength: number): string {
   const shown = text
     .slice(0, maxLength)
     .replaceAll(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, (character) =>
@@ -139,16 +152,16 @@ function oneLine(text: string, maxLength: number): string {
 }
 
 /** Returns the fields as indented lines. A Secret has only the names of its data, unless `isRevealed`. */
-export function outlineOf({ fields, isSecret }: KubernetesValue, isRevealed: boolean): string {
+export function formatObjectFields({ fields, isSecret }: KubernetesValue, isRevealed: boolean): string {
   const lines: string[] = [];
   let budget = MAX_LINES;
   const add = (children: readonly DisplayField[], path: string, depth: number): void => {
     for (const { name, content } of children) {
       if (budget-- <= 0) return;
-      const label = `${"  ".repeat(depth)}${oneLine(name, MAX_TITLE_CHARS)}:`;
+      const label = `${"  ".repeat(depth)}${escapeAndTruncate(name, MAX_TITLE_CHARS)}:`;
       if (typeof content === "string") {
         const isHidden = isSecret && !isRevealed && !VISIBLE_SECRET_FIELDS.test(path + name);
-        lines.push(`${label} ${isHidden ? HIDDEN : oneLine(content, MAX_TEXT_CHARS)}`);
+        lines.push(`${label} ${isHidden ? HIDDEN_PLACEHOLDER : escapeAndTruncate(content, MAX_TEXT_CHARS)}`);
       } else if (depth === MAX_DEPTH) lines.push(`${label} …`);
       else {
         const count = lines.push(label);

@@ -1,27 +1,36 @@
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import { isSameSubject, MEASURES, RATES, type Limit, type LimitSubject } from "../../../engine/kv/limits.ts";
+import {
+  isSameSubject,
+  LIMIT_MEASURES,
+  RATES,
+  type Limit,
+  type LimitSubject,
+} from "../../../engine/kv/limits.ts";
 import { Alert } from "../alert.tsx";
-import { utf8Of } from "../format.ts";
+import { toUtf8ByteString } from "../format.ts";
 import { formatName } from "./name.ts";
 import { useAction } from "../hooks.ts";
 import { describeSubject, MEASURE_LABELS, parseAmount, saveLimit } from "./limit-calls.ts";
 
 interface LimitFormProps {
   /** The prefix or user that the form shows initially. */
-  readonly first: LimitSubject;
+  readonly initialSubject: LimitSubject;
   readonly limits: readonly Limit[];
   readonly onClose: () => void;
 }
 
-export function LimitForm({ first, limits, onClose }: LimitFormProps) {
+export function LimitForm({ initialSubject, limits, onClose }: LimitFormProps) {
   const dialog = useRef<HTMLDialogElement>(null);
   useLayoutEffect(() => dialog.current?.showModal(), []);
-  const [former] = useState(() => limits.find((limit) => isSameSubject(limit, first)));
+  const [former] = useState(() => limits.find((limit) => isSameSubject(limit, initialSubject)));
   // The limit's prefix or user is kept in state instead of being read from the form, because the input shows binary
   // bytes as escapes, which cannot be converted back.
-  const [subject, setSubject] = useState<LimitSubject>({ scope: first.scope, name: first.name });
+  const [subject, setSubject] = useState<LimitSubject>({
+    scope: initialSubject.scope,
+    name: initialSubject.name,
+  });
   const { isRunning, error, run } = useAction();
-  const measures = subject.scope === "user" ? RATES : MEASURES;
+  const measures = subject.scope === "user" ? RATES : LIMIT_MEASURES;
 
   const save = async (form: FormData): Promise<void> => {
     const amounts = measures.flatMap((measure) => {
@@ -61,8 +70,8 @@ export function LimitForm({ first, limits, onClose }: LimitFormProps) {
             aria-label="Name"
             autocapitalize="none"
             spellcheck={false}
-            defaultValue={formatName(first.name)}
-            onInput={(event) => setSubject({ ...subject, name: utf8Of(event.currentTarget.value) })}
+            defaultValue={formatName(initialSubject.name)}
+            onInput={(event) => setSubject({ ...subject, name: toUtf8ByteString(event.currentTarget.value) })}
           />
         </div>
         <div class="amounts">

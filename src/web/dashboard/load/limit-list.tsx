@@ -1,11 +1,17 @@
-import { MEASURES, subjectId, type LimitSubject } from "../../../engine/kv/limits.ts";
-import { Alert, RetryAlert } from "../alert.tsx";
+import { LIMIT_MEASURES, subjectId, type LimitSubject } from "../../../engine/kv/limits.ts";
+import { Alert, BackgroundErrorAlert } from "../alert.tsx";
 import { formatCount } from "../format.ts";
 import { useAction } from "../hooks.ts";
-import { describeSubject, dropLimit, formatAmount, MEASURE_LABELS, type LimitsInUse } from "./limit-calls.ts";
+import {
+  describeSubject,
+  dropLimit,
+  formatAmount,
+  MEASURE_LABELS,
+  type LimitsWithUsage,
+} from "./limit-calls.ts";
 
 interface LimitListProps {
-  readonly list: LimitsInUse | null;
+  readonly list: LimitsWithUsage | null;
   /** Why the list is missing or out of date. */
   readonly listError: string | null;
   readonly onEdit: (subject: LimitSubject) => void;
@@ -26,7 +32,7 @@ export function LimitsCard({ list, listError, onEdit, onRemoved }: LimitListProp
         <button onClick={() => onEdit({ scope: "prefix", name: "" })}>New limit</button>
       </div>
       <Alert error={error} />
-      <RetryAlert error={listError} />
+      <BackgroundErrorAlert error={listError} />
       {list?.limits.length === 0 && <p class="muted">There are no limits.</p>}
       {list !== null && list.limits.length > 0 && (
         <ul class="lines">
@@ -37,7 +43,7 @@ export function LimitsCard({ list, listError, onEdit, onRemoved }: LimitListProp
                   For <strong>{describeSubject(limit)}</strong>{" "}
                   {limit.isDryRun && <span class="badge muted">dry run</span>}
                 </span>
-                {MEASURES.map((measure) => {
+                {LIMIT_MEASURES.map((measure) => {
                   const amount = limit[measure];
                   const { used = null, reached = 0 } = uses.find((use) => use.measure === measure) ?? {};
                   return amount === undefined ? null : (

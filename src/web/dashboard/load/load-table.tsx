@@ -3,7 +3,7 @@ import type { LimitSubject } from "../../../engine/kv/limits.ts";
 import type { LoadFigures } from "../../../net/wire/wire.ts";
 import { formatCount, formatDuration, formatRounded } from "../format.ts";
 import { formatName } from "./name.ts";
-import type { LoadRow, Top } from "./top.ts";
+import type { LoadRow, TopLoadReport } from "./top.ts";
 
 const COLUMNS: Readonly<Record<string, (load: LoadFigures, seconds: number) => string>> = {
   "Calls/s": ({ calls }, seconds) => formatRounded(calls / seconds),
@@ -19,11 +19,11 @@ const COLUMNS: Readonly<Record<string, (load: LoadFigures, seconds: number) => s
 interface LoadTableProps {
   readonly title: "Clients" | "Hosts" | "Prefixes";
   readonly rows: readonly LoadRow[];
-  readonly top: Top;
-  readonly onLimit: (subject: LimitSubject) => void;
+  readonly top: TopLoadReport;
+  readonly onSetLimit: (subject: LimitSubject) => void;
 }
 
-export function LoadTable({ title, rows, top: { total, seconds }, onLimit }: LoadTableProps) {
+export function LoadTable({ title, rows, top: { total, windowSeconds }, onSetLimit }: LoadTableProps) {
   return (
     <section class="card stack" aria-label={title}>
       <h2>{title}</h2>
@@ -40,7 +40,7 @@ export function LoadTable({ title, rows, top: { total, seconds }, onLimit }: Loa
               </tr>
             </thead>
             <tbody>
-              {rows.map(({ name, detail, load, subject }) => {
+              {rows.map(({ name, detail, load, limitSubject }) => {
                 const share = Math.min(1, load.cost / Math.max(1, total.cost));
                 return (
                   <tr key={name}>
@@ -54,13 +54,13 @@ export function LoadTable({ title, rows, top: { total, seconds }, onLimit }: Loa
                       <progress value={share} aria-hidden="true" />
                     </td>
                     {Object.entries(COLUMNS).map(([column, textOf]) => (
-                      <td key={column}>{textOf(load, seconds)}</td>
+                      <td key={column}>{textOf(load, windowSeconds)}</td>
                     ))}
                     <td>
-                      {subject !== null && (
+                      {limitSubject !== null && (
                         <button
-                          aria-label={`Limit the ${subject.scope} ${formatName(subject.name)}`}
-                          onClick={() => onLimit(subject)}
+                          aria-label={`Limit the ${limitSubject.scope} ${formatName(limitSubject.name)}`}
+                          onClick={() => onSetLimit(limitSubject)}
                         >
                           Limit…
                         </button>

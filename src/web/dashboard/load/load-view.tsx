@@ -8,7 +8,7 @@ import type { ViewerRights } from "../api.ts";
 import { Charts } from "../charts/charts.tsx";
 import { choosePeriod, type Period } from "../charts/period.ts";
 import { useJournal } from "../events/journal.ts";
-import { formatMoment } from "../format.ts";
+import { formatEventTime } from "../format.ts";
 import { usePolling } from "../hooks.ts";
 import { MissingMembers } from "../missing-members.tsx";
 import { fetchLimits } from "./limit-calls.ts";
@@ -18,7 +18,7 @@ import { LoadTable } from "./load-table.tsx";
 import { fetchTop } from "./top.ts";
 
 const POLL_MS = 2000;
-const PAST_POLL_MS = 15_000;
+const HISTORICAL_LOAD_POLL_MS = 15_000;
 
 interface LoadViewProps {
   readonly status: ClusterStatus;
@@ -46,7 +46,7 @@ function ClusterLoad({ status, rights, period }: LoadViewProps) {
     <>
       <h1>Load</h1>
       <Charts names={status.members} titles={["Calls", "CPU"]} period={period} events={journal?.events ?? []}>
-        <MinuteField atMs={period.atMs} />
+        <MinutePicker atMs={period.atMs} />
         <button aria-label="Previous minute" onClick={() => move(-1)}>
           ‹
         </button>
@@ -56,11 +56,11 @@ function ClusterLoad({ status, rights, period }: LoadViewProps) {
           </button>
         )}
       </Charts>
-      <TopLoadTables key={period.atMs} atMs={period.atMs} onLimit={setEdited} />
+      <TopLoadTables key={period.atMs} atMs={period.atMs} onSetLimit={setEdited} />
       <LimitsCard list={list} listError={listError} onEdit={setEdited} onRemoved={refresh} />
       {edited !== null && (
         <LimitForm
-          first={edited}
+          initialSubject={edited}
           limits={list?.limits.map(({ limit }) => limit) ?? []}
           onClose={() => {
             setEdited(null);
@@ -76,7 +76,7 @@ function ClusterLoad({ status, rights, period }: LoadViewProps) {
  * An input for choosing a minute. Its value is set only when `atMs` changes, because each poll would otherwise erase a
  * half-typed time.
  */
-function MinuteField({ atMs }: Pick<Period, "atMs">) {
+function MinutePicker({ atMs }: Pick<Period, "atMs">) {
   const field = useRef<HTMLInputElement>(null);
   useEffect(() => {
     if (field.current === null) return;
@@ -96,24 +96,27 @@ function MinuteField({ atMs }: Pick<Period, "atMs">) {
 }
 
 interface TopLoadTablesProps extends Pick<Period, "atMs"> {
-  readonly onLimit: (subject: LimitSubject) => void;
+  readonly onSetLimit: (subject: LimitSubject) => void;
 }
 
-function TopLoadTables({ atMs, onLimit }: TopLoadTablesProps) {
-  const { value: latest, error } = usePolling(() => fetchTop(atMs), atMs === null ? POLL_MS : PAST_POLL_MS);
+function TopLoadTables({ atMs, onSetLimit }: TopLoadTablesProps) {
+  const { value: latest, error } = usePolling(
+    () => fetchTop(atMs),
+    atMs === null ? POLL_MS : HISTORICAL_LOAD_POLL_MS,
+  );
   // Each poll reorders the rows, so the user can pause the tables to read or copy a row.
   const [paused, setPaused] = useState<typeof latest>(null);
   const top = paused ?? latest;
   if (top === null || error !== null) return <Alert error={error} />;
-  const perSecond = (bytes: number): string => `${formatSize(Math.round(bytes / top.seconds))}/s`;
+  const perSecond = (bytes: number): string => `${formatSize(Math.round(bytes / top.windowSeconds))}/s`;
   return (
     <>
       <div class="row">
         <p class="grow">
           <strong>
             {atMs === null
-              ? `The last ${Math.round(top.seconds)} s`
-              : `The minute from ${formatMoment(atMs)}`}
+              ? `The last ${Math.round(top.windowSeconds)} s`
+              : `The minute from ${formatEventTime(atMs)}`}
             :
           </strong>{" "}
           {perSecond(top.total.bytesIn)} in, {perSecond(top.total.bytesOut)} out. ~ marks an estimate.
@@ -125,9 +128,9 @@ function TopLoadTables({ atMs, onLimit }: TopLoadTablesProps) {
         )}
       </div>
       <MissingMembers what="calls" members={top.members} />
-      <LoadTable title="Prefixes" rows={top.prefixes} top={top} onLimit={onLimit} />
-      <LoadTable title="Clients" rows={top.clients} top={top} onLimit={onLimit} />
-      {top.hosts.length > 1 && <LoadTable title="Hosts" rows={top.hosts} top={top} onLimit={onLimit} />}
+      <LoadTable title="Prefixes" rows={top.prefixes} top={top} onSetLimit={onSetLimit} />
+      <LoadTable title="Clients" rows={top.clients} top={top} onSetLimit={onSetLimit} />
+      {top.hosts.length > 1 && <LoadTable title="Hosts" rows={top.hosts} top={top} onSetLimit={onSetLimit} />}
     </>
   );
 }

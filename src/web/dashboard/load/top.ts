@@ -3,37 +3,37 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import type { LimitSubject } from "../../../engine/kv/limits.ts";
 import type { ClientLoad, LoadFigures, PrefixLoad, TopReply, AsJson } from "../../../net/wire/wire.ts";
 import { call } from "../api.ts";
-import { utf8Of } from "../format.ts";
+import { toUtf8ByteString } from "../format.ts";
 import { formatName } from "./name.ts";
 
 const WINDOW_SECONDS = 5;
-const ROWS = 15;
+const ROWS_PER_TABLE = 15;
 
 export interface LoadRow {
   readonly name: string;
   readonly detail: string;
   readonly load: LoadFigures;
   /** The user or prefix that the row's "Limit" button applies to; null for a client without a user, and for "(other keys)". */
-  readonly subject: LimitSubject | null;
+  readonly limitSubject: LimitSubject | null;
 }
 
-export interface Top extends Pick<TopReply, "total" | "members"> {
+export interface TopLoadReport extends Pick<TopReply, "total" | "members"> {
   /** The time that the figures cover. */
-  readonly seconds: number;
+  readonly windowSeconds: number;
   readonly clients: readonly LoadRow[];
   readonly hosts: readonly LoadRow[];
   readonly prefixes: readonly LoadRow[];
 }
 
 /** Returns the load of the minute `atMs`, or of the last seconds. */
-export async function fetchTop(atMs: number | null): Promise<Top> {
+export async function fetchTop(atMs: number | null): Promise<TopLoadReport> {
   const when = atMs === null ? { seconds: WINDOW_SECONDS } : { atMs };
-  const reply = await call<AsJson<TopReply>>("raftkv/Top", { ...when, limit: ROWS });
+  const reply = await call<AsJson<TopReply>>("raftkv/Top", { ...when, limit: ROWS_PER_TABLE });
   if (atMs !== null && reply.atMs === undefined)
     throw new Error("The release of these members keeps no past load.");
   const { windowMs, total, members, clients, hosts, prefixes } = reply;
   return {
-    seconds: Math.max(windowMs, 1) / 1000,
+    windowSeconds: Math.max(windowMs, 1) / 1000,
     total,
     members,
     clients: clients.map(clientRow),
@@ -44,13 +44,13 @@ export async function fetchTop(atMs: number | null): Promise<Top> {
 
 function clientRow({ address, port, user, method, key, load }: AsJson<ClientLoad>): LoadRow {
   const host = address.includes(":") ? `[${address}]` : address;
-  const name: ByteString = utf8Of(user);
+  const name: ByteString = toUtf8ByteString(user);
   return {
     // The user name comes last, so that a crafted name cannot imitate an address.
-    name: `${formatName(utf8Of(port === 0 ? address || "unknown" : `${host}:${port}`))}${user === "" ? "" : ` · ${formatName(name)}`}`,
+    name: `${formatName(toUtf8ByteString(port === 0 ? address || "unknown" : `${host}:${port}`))}${user === "" ? "" : ` · ${formatName(name)}`}`,
     detail: `${method} ${formatName(atob(key))}`,
     load,
-    subject: user === "" ? null : { scope: "user", name },
+    limitSubject: user === "" ? null : { scope: "user", name },
   };
 }
 
@@ -64,6 +64,6 @@ function prefixRow({ prefix, isRest, isNested, load }: AsJson<PrefixLoad>): Load
     name: formatName(name) || "(other keys)",
     detail: detail.filter(Boolean).join("; "),
     load,
-    subject: name === "" ? null : { scope: "prefix", name },
+    limitSubject: name === "" ? null : { scope: "prefix", name },
   };
 }

@@ -8,7 +8,7 @@ import { tidy } from "../../../engine/kv/stores.ts";
 
 function member(value: string = "v", clusterVersion: number = 4) {
   const machine = new KvStateMachine();
-  machine.beginAt(clusterVersion);
+  machine.setInitialClusterVersion(clusterVersion);
   const hashes = new CompactionHashes(machine, new TurnQueue());
   machine.onCompacting = (revision) => hashes.beforeCompaction(revision, true);
   applyAll(

@@ -1,9 +1,9 @@
 import { afterEach, expect, test } from "bun:test";
 import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
-import type { LongMessage, ServerCall } from "../../../../src/net/grpc/server/server-call.ts";
+import type { ChunkedMessage, ServerCall } from "../../../../src/net/grpc/server/server-call.ts";
 import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { ResponseHeaders } from "../../../../src/api/etcd/header.ts";
-import { repeatedTransaction } from "../../../../src/api/etcd/kv/repeated-read.ts";
+import { txnRequestAtRevision } from "../../../../src/api/etcd/kv/repeated-read.ts";
 import { DEFAULT_REQUEST_LIMITS } from "../../../../src/net/requests/request-limits.ts";
 import { kvService } from "../../../../src/api/etcd/kv/kv-service.ts";
 import type { EtcdContext } from "../../../../src/api/etcd/context.ts";
@@ -45,11 +45,11 @@ longTest.each([
       rights: { isEnabled: false },
       clock: new VirtualClock(),
       access: {
-        atLeader: () => {},
-        whenReady(_call: ServerCall, _needs: unknown, read: () => unknown) {
-          return this.ready().then(read);
+        registerLeaderHandler: () => {},
+        runLinearizableRead(_call: ServerCall, _needs: unknown, read: () => unknown) {
+          return this.prepareLinearizableRead().then(read);
         },
-        ready() {
+        prepareLinearizableRead() {
           counts.waiting += 1;
           return confirmation.promise;
         },
@@ -59,12 +59,12 @@ longTest.each([
     const call = {
       isOver: false,
       header: () => null,
-      hold() {},
+      chargeMemory() {},
       beginWork() {},
       record: new CallRecord(),
-      allowMore() {},
-      memory: { keepRequestMemory() {}, claim: () => true },
-      sendLong: ({ byteLength }: LongMessage) => (counts.long += Number(byteLength > 1_000_000)),
+      replenishWindow() {},
+      memory: { keepRequestMemory() {}, reserveForHandler: () => true },
+      sendChunked: ({ byteLength }: ChunkedMessage) => (counts.long += Number(byteLength > 1_000_000)),
       end: () => (counts.ended += 1),
     };
     for (let n = 0; n < CALLS; n += 1) {
@@ -88,7 +88,7 @@ test("a transaction that a frontend repeats compares and reads as it did the fir
     requestLimits: DEFAULT_REQUEST_LIMITS,
     rights: { isEnabled: false },
     clock: new VirtualClock(),
-    access: { atLeader: () => {}, ready: async () => {} },
+    access: { registerLeaderHandler: () => {}, prepareLinearizableRead: async () => {} },
   };
   const { port } = await startServer(Object.fromEntries(kvService(context as unknown as EtcdContext)));
   const client = newClient(port);
@@ -109,10 +109,10 @@ test("a transaction that a frontend repeats compares and reads as it did the fir
   expect(first).toContain("old");
   machine.apply(2, put("k", "new"));
   expect(await ask(request)).not.toContain("old");
-  expect(await ask(repeatedTransaction(request, 2))).toBe(first);
-  expect(await ask(repeatedTransaction(request, 4))).toContain("future revision");
+  expect(await ask(txnRequestAtRevision(request, 2))).toBe(first);
+  expect(await ask(txnRequestAtRevision(request, 4))).toContain("future revision");
   machine.store.compact(3);
-  expect(await ask(repeatedTransaction(request, 2))).toContain("has been compacted");
+  expect(await ask(txnRequestAtRevision(request, 2))).toContain("has been compacted");
 });
 
 test.each<[string, Buffer, object | string]>([
@@ -127,7 +127,7 @@ test.each<[string, Buffer, object | string]>([
 ])("I5: a put with %s is proposed as it was meant, or refused", async (_, request, expected) => {
   const proposed: object[] = [];
   const access = {
-    atLeader: () => {},
+    registerLeaderHandler: () => {},
     async apply(_call: ServerCall, content: CommandContent) {
       const command = content instanceof ZeroCopyPut ? content : { ...content, request: null, routed: null };
       proposed.push(decodeCommand(encodeCommand(command)));

@@ -4,7 +4,10 @@ import { singleKey } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import type { KvOperation, TxnOperation } from "../../../../src/engine/kv/txn/transaction.ts";
-import { checkChanges, checkOverlap } from "../../../../src/api/etcd/kv/transaction-check.ts";
+import {
+  checkOpCountAndDuplicateKeys,
+  checkScansPerKey,
+} from "../../../../src/api/etcd/kv/transaction-check.ts";
 import { EVERY_KEY } from "../../../engine/kv/command-arbitrary.ts";
 import { longTest } from "../../../long-test.ts";
 
@@ -28,7 +31,7 @@ function transaction(success: readonly KvOperation[], failure: readonly KvOperat
 
 function refusalOf(operation: TxnOperation): string | null {
   try {
-    checkChanges(operation);
+    checkOpCountAndDuplicateKeys(operation);
     return null;
   } catch (error) {
     return (error as Error).message;
@@ -109,7 +112,7 @@ test.each<[string, KvOperation]>([
   ],
 ])("I4: a transaction may scan a key 384 times, and 32 times at cluster version 1: %s", (_, scan) => {
   for (const [times, check] of [
-    [384, checkOverlap],
+    [384, checkScansPerKey],
     [32, atFirstVersion],
   ] as const) {
     const most = transaction([...Array<KvOperation>(times).fill(scan), remove("z", "a")]);
@@ -121,12 +124,14 @@ test.each<[string, KvOperation]>([
 test("adjacent ranges and single keys do not count as repeated scans", () => {
   const operations = [remove("a", "b"), remove("b", "c"), remove("b")];
   const all = operations.flatMap((operation) => Array<KvOperation>(32).fill(operation));
-  expect(() => checkOverlap(transaction(all), 32)).not.toThrow();
+  expect(() => checkScansPerKey(transaction(all), 32)).not.toThrow();
 });
 
 longTest("a raised limit admits a transaction of many operations, and still finds a repeated key", () => {
   const limits = { maxOperations: 20_000, maxBytes: Infinity };
   const many = Array.from({ length: 19_999 }, (_, at) => (at % 2 === 0 ? put(`${at}`) : remove(`${at}`)));
-  expect(() => checkChanges(transaction(many, many), limits)).not.toThrow();
-  expect(() => checkChanges(transaction([...many, remove("500")]), limits)).toThrow(DUPLICATE);
+  expect(() => checkOpCountAndDuplicateKeys(transaction(many, many), limits)).not.toThrow();
+  expect(() => checkOpCountAndDuplicateKeys(transaction([...many, remove("500")]), limits)).toThrow(
+    DUPLICATE,
+  );
 });

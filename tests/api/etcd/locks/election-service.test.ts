@@ -22,14 +22,14 @@ test("G6: an observer whose next leader has a damaged value gets a status", asyn
     hub: new WatchHub(machine),
     queue: new TurnQueue(),
     headers: new ResponseHeaders("cluster", 0, () => 1),
-    access: { ready: async () => {} },
+    access: { prepareLinearizableRead: async () => {} },
     rights: EVERY_RIGHT,
   };
   const { port } = await startServer(Object.fromEntries(electionService(context as unknown as EtcdContext)));
   const client = new EtcdApi(`127.0.0.1:${port}`);
   using _ = { [Symbol.dispose]: () => client.close() };
   applyAll(machine, [put("e/1", "first")]);
-  context.hub.applied();
+  context.hub.onEntriesApplied();
   const leaders = client.observe("e");
   await leaders.next();
   for (const segment of machine.store.segments.all()) {
@@ -38,6 +38,6 @@ test("G6: an observer whose next leader has a damaged value gets a status", asyn
     };
   }
   applyAll(machine, [put("e/1", "second")]);
-  context.hub.applied();
+  context.hub.onEntriesApplied();
   expect(await failure(leaders.next())).toStartWith('14 the value of key "e/1" at revision');
 });

@@ -13,12 +13,12 @@ test("L4: a server that is behind gives no lock to a client whose lease has ende
   const hub = new WatchHub(machine);
   const apply = (content: CommandContent): void => {
     machine.apply(machine.appliedIndex + 1, { ...content, request: null, routed: null } as never);
-    hub.applied();
+    hub.onEntriesApplied();
   };
   /** What the other servers have applied, and this one has not. */
   const missing: CommandContent[] = [];
   const access = {
-    ready: async () => missing.splice(0).forEach(apply),
+    prepareLinearizableRead: async () => missing.splice(0).forEach(apply),
     write: async (_caller: unknown, content: CommandContent) => {
       apply(content);
       return Buffer.alloc(0);

@@ -1,13 +1,13 @@
 import { expect, test } from "bun:test";
 import type { ResponseHeaders } from "../../../../src/api/etcd/header.ts";
-import { EventResponses } from "../../../../src/api/etcd/watch/event-responses.ts";
+import { WatchResponseEncoder } from "../../../../src/api/etcd/watch/event-responses.ts";
 import type { WatchCreation } from "../../../../src/api/etcd/watch/watch-messages.ts";
 import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.ts";
 import { ChangeList } from "../../../../src/engine/watch/change-list.ts";
-import { PAUSE } from "../../../../src/net/grpc/server/server-call.ts";
+import { YIELD_CHUNK } from "../../../../src/net/grpc/server/server-call.ts";
 import { machineAfter } from "../../../engine/kv/machines.ts";
 
-const HEADERS = { field: () => Buffer.of() } as unknown as ResponseHeaders;
+const HEADERS = { encodeHeaderField: () => Buffer.of() } as unknown as ResponseHeaders;
 const PUT = { kind: "put", value: "v".repeat(100), request: null, routed: null } as const;
 
 test.each([
@@ -17,15 +17,15 @@ test.each([
 ])("E14: slow events pause, also if each is a piece of its own: %j", ({ eventMs, mayBeSplit, pauses }) => {
   const { store } = machineAfter([..."abcdef"].map((key) => Object.assign({ key }, PUT)));
   const changes = new ChangeList(store);
-  for (const id of store.latestOf(FULL_KEY_RANGE, 6) ?? []) changes.addVersion(id);
-  const responses = new EventResponses(HEADERS, 200);
+  for (const id of store.latestVersionIds(FULL_KEY_RANGE, 6) ?? []) changes.addVersion(id);
+  const responses = new WatchResponseEncoder(HEADERS, 200);
   const creation = { wantsPuts: true, wantsDeletions: true, wantsFormer: false } as WatchCreation;
-  const selection = responses.select(creation, changes);
-  expect([selection.measure(), selection.chunks.length]).toEqual([true, 6]);
+  const selection = responses.filterEvents(creation, changes);
+  expect([selection.runFilterStep(), selection.chunks.length]).toEqual([true, 6]);
 
   let nowMs = 0;
   store.segments.tuning = { ...store.segments.tuning, nowMs: () => (nowMs += eventMs) };
-  const messages = responses.messages(selection, 0n, store.revision, mayBeSplit);
-  const sent = messages.flatMap(({ pieces }) => Array.from(pieces));
-  expect(sent.filter((piece) => piece === PAUSE)).toHaveLength(pauses);
+  const messages = responses.buildResponses(selection, 0n, store.revision, mayBeSplit);
+  const sent = messages.flatMap(({ chunks }) => Array.from(chunks));
+  expect(sent.filter((piece) => piece === YIELD_CHUNK)).toHaveLength(pauses);
 });

@@ -43,8 +43,8 @@ beforeEach(async () => {
     headers,
     clock,
     access: {
-      resumed: async () => {},
-      ready: () => Promise.resolve(),
+      waitForRestartCatchUp: async () => {},
+      prepareLinearizableRead: () => Promise.resolve(),
     },
     rights: EVERY_RIGHT,
     queue,
@@ -56,10 +56,10 @@ beforeEach(async () => {
       sentBytes += message.length;
       send(message);
     };
-    const sendLong = call.sendLong.bind(call);
-    call.sendLong = (message) => {
+    const sendChunked = call.sendChunked.bind(call);
+    call.sendChunked = (message) => {
       sentBytes += message.byteLength;
-      sendLong(message);
+      sendChunked(message);
     };
     return watch(call);
   };
@@ -75,7 +75,7 @@ afterEach(async () => {
 function put(key: string, value = ""): void {
   const command = { kind: "put", key, value, request: null, routed: null } as const;
   machine.apply(machine.appliedIndex + 1, command);
-  hub.applied();
+  hub.onEntriesApplied();
 }
 
 /** Resolves when the server has handled everything that was sent on the stream. */
@@ -156,7 +156,7 @@ longTest("a client that does not read costs little memory, delays nobody, and mi
 
 function apply(content: object): void {
   machine.apply(machine.appliedIndex + 1, { ...content, request: null, routed: null } as never);
-  hub.applied();
+  hub.onEntriesApplied();
   while (machine.store.reclaimer.reclaimStep(true) !== null);
 }
 
@@ -220,7 +220,7 @@ test.each([false, true])(
     expect(parts.reduce((sum, { bytes }) => sum + bytes, 0)).toBeGreaterThan(5_000_000);
     expect(parts.every(({ bytes }) => bytes < 513 * 1024)).toBe(mayBeSplit);
     expect(await next()).toMatchObject({ events: 0, isCompacted: false });
-    expect(machine.store.segments.pins.revision).toBe(Infinity);
+    expect(machine.store.segments.pins.oldestRevision).toBe(Infinity);
     stream.call.cancel();
   },
 );
@@ -235,10 +235,10 @@ test.each(["goes away", "waits", "waits for a long message"])(
       await Bun.sleep(1);
     }
     deleteAndCompact();
-    expect(pins.revision).toBeLessThan(machine.revision);
+    expect(pins.oldestRevision).toBeLessThan(machine.revision);
     if (what === "goes away") stream.call.cancel();
     else await clock.advance(7 * MINUTE_MS);
-    await waitFor("the pins are released", () => pins.revision === Infinity);
+    await waitFor("the pins are released", () => pins.oldestRevision === Infinity);
     if (what === "goes away") return;
     const end = async (): Promise<Summary> => {
       let last = await next();

@@ -47,7 +47,7 @@ function open(
 ): Promise<S3Store> {
   Object.assign(process.env, variables);
   const all = { endpoint: null, region: null, caFile: null, usesInstanceMetadata: false, ...settings };
-  return S3Store.open("s3://bucket/my archive", all, { attempts: 3, backoffMs: 1, silenceMs });
+  return S3Store.open("s3://bucket/my archive", all, { attempts: 3, backoffMs: 1, idleTimeoutMs: silenceMs });
 }
 
 async function accessKeyOf(store: Promise<S3Store>): Promise<string> {

@@ -3,7 +3,7 @@ import { readdir, rename, rm, truncate } from "node:fs/promises";
 import { readBackupFile } from "../../../../src/backup/backup-file.ts";
 import { openObjectStore } from "../../../../src/backup/objects/open-store.ts";
 import {
-  archiveAccessOf,
+  archiveAccessFromFlags,
   ARCHIVE_OPTIONS,
   type ArchiveValues,
 } from "../../../../src/cli/shared/archive/archive-options.ts";
@@ -23,7 +23,7 @@ async function sample() {
     name,
     each.read(each.default, name),
   ]);
-  const access = archiveAccessOf(Object.fromEntries(defaults) as ArchiveValues);
+  const access = archiveAccessFromFlags(Object.fromEntries(defaults) as ArchiveValues);
   return { ...directory, archive, ...(await tenPuts(await openObjectStore(fs, archive, access, "write"))) };
 }
 
@@ -107,7 +107,7 @@ test("snapshot save --from writes a revision in etcd's format, and --at is refus
     0,
   );
   await using backup = await readBackupFile(fs, file);
-  expect([backup.isOfEtcd, backup.state.store.revision, entriesOf(backup.state).length]).toEqual([
+  expect([backup.hasEtcdFormat, backup.state.store.revision, entriesOf(backup.state).length]).toEqual([
     true,
     4,
     3,

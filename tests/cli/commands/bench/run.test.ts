@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { runBench, type BenchOptions } from "../../../../src/cli/commands/bench/run.ts";
 import type { BenchReply, BenchTarget } from "../../../../src/cli/commands/bench/target.ts";
-import { splitWrite } from "../../../../src/engine/kv/commands/write-codec.ts";
+import { splitKeyAndValue } from "../../../../src/engine/kv/commands/write-codec.ts";
 
 const OPTIONS: BenchOptions = {
   reads: 0,
@@ -30,10 +30,10 @@ function fakeTarget(reply: () => Promise<BenchReply>) {
       return await reply().finally(() => (inFlight -= 1));
     },
     async putMany(writes) {
-      for (const write of writes) keys.add(String(splitWrite(write).key));
+      for (const write of writes) keys.add(String(splitKeyAndValue(write).key));
       return OK;
     },
-    term: async () => 1 + calls,
+    fetchHighestTerm: async () => 1 + calls,
     [Symbol.dispose]: () => {},
   };
   return { target, keys, missing, calls: () => calls, mostInFlight: () => mostInFlight };

@@ -4,8 +4,8 @@ import { cp, rm } from "node:fs/promises";
 import { defined } from "../../../../src/base/assert.ts";
 import type { Problem, ProblemKind } from "../../../../src/health/problems.ts";
 import {
-  CORRUPT_MARK,
-  OTHER_HISTORY_MARK,
+  CORRUPT_MARKER_FILE,
+  DIVERGED_MARKER_FILE,
   serverFiles,
 } from "../../../../src/engine/storage/server-files.ts";
 import { Deployment } from "../../../harness/deployment.ts";
@@ -170,10 +170,10 @@ longTest("a member with the alarm CORRUPT prints how to save and replace it", as
   const operator = await bootstrapped(cluster, [2]);
   const { directory } = serverFiles(cluster.stateDirectory, 0);
   await cluster.stop([0]);
-  await Bun.write(`${directory}/${CORRUPT_MARK}`, "");
+  await Bun.write(`${directory}/${CORRUPT_MARKER_FILE}`, "");
   const flags = printed((await cluster.launch(0).ended).output, "--rejoin");
-  await rm(`${directory}/${CORRUPT_MARK}`);
-  await Bun.write(`${directory}/${OTHER_HISTORY_MARK}`, "");
+  await rm(`${directory}/${CORRUPT_MARKER_FILE}`);
+  await Bun.write(`${directory}/${DIVERGED_MARKER_FILE}`, "");
   const { output } = await cluster.launch(0).ended;
   for (const tool of ["mkdir", "mv"]) expect(Bun.spawnSync([...printed(output, tool)]).exitCode).toBe(0);
   await operator.runPrinted(output, "snapshot save");

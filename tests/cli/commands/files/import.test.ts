@@ -4,7 +4,7 @@ import { formatLine } from "../../../../src/backup/json-lines.ts";
 import type { GrpcError } from "../../../../src/net/grpc/status.ts";
 import { etcdError } from "../../../../src/net/wire/etcd-errors.ts";
 import type { PutManyArgs, WireReply } from "../../../../src/net/wire/wire.ts";
-import { splitWrite } from "../../../../src/engine/kv/commands/write-codec.ts";
+import { splitKeyAndValue } from "../../../../src/engine/kv/commands/write-codec.ts";
 import { decodeText } from "../../../../src/base/text.ts";
 import { failureLine, runCommand } from "../../command-answer.ts";
 import { fakeFrontend, freePort } from "../../fake-frontend.ts";
@@ -18,7 +18,7 @@ const textOf = (bytes: string | null): string => decodeText(Buffer.from(bytes ??
 const CODES: Record<number, "OVERLOADED" | "UNKNOWN_OUTCOME"> = { 8: "OVERLOADED", 14: "UNKNOWN_OUTCOME" };
 
 function putsOf(writes: PutManyArgs["writes"]): { key: string; value: string }[] {
-  return writes.map(splitWrite).map(({ key, value }) => ({ key: latin1(key), value: latin1(value) }));
+  return writes.map(splitKeyAndValue).map(({ key, value }) => ({ key: latin1(key), value: latin1(value) }));
 }
 
 const latin1 = (bytes: Uint8Array): string => Buffer.from(bytes).toString("latin1");

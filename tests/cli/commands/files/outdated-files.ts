@@ -2,7 +2,7 @@
 import { readdir, rm } from "node:fs/promises";
 import { defined } from "../../../../src/base/assert.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
-import { forceServerStorage } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
+import { forceNewClusterOnDisk } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
 import { isLogFile, serverFiles } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { append, compact, group, IDENTITY, puts, term } from "../../../engine/storage/sample-log.ts";
@@ -43,5 +43,5 @@ export async function salvage(stateFile: string) {
 }
 
 export function force(stateDir: string) {
-  return forceServerStorage(fs, stateDir, 1, { clusterId: "next", bump: 0, check: async () => {} });
+  return forceNewClusterOnDisk(fs, stateDir, 1, { clusterId: "next", bump: 0, check: async () => {} });
 }

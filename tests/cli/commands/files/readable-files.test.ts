@@ -2,7 +2,7 @@
 import { expect } from "bun:test";
 import { cp, rm } from "node:fs/promises";
 import { expectedError, RaftKvError } from "../../../../src/base/errors.ts";
-import { logFileName, serverFiles, STATE_COPY } from "../../../../src/engine/storage/server-files.ts";
+import { logFileName, serverFiles, STATE_COPY_FILE } from "../../../../src/engine/storage/server-files.ts";
 import { longTest } from "../../../long-test.ts";
 import { temporaryDirectory } from "../../temporary-directory.ts";
 import { force, salvage, writeOutdated } from "./outdated-files.ts";
@@ -36,7 +36,7 @@ for (const outdated of ["none", "state", "both"])
       await using temporary = await temporaryDirectory();
       const original = `${temporary.path}/original`;
       const state = await writeOutdated(original, true, true, 15);
-      const copy = `${original}/server_1/${STATE_COPY}`;
+      const copy = `${original}/server_1/${STATE_COPY_FILE}`;
       if (outdated === "none") await cp(copy, state);
       if (outdated === "both") await cp(state, copy);
       for (const harmed of ONE_OR_TWO) {

@@ -34,7 +34,7 @@ longTest(
 
     const fs = new OsFileSystem();
     const receiver = new RestoreReceiver(fs, cluster.directory);
-    await receiver.expect(order);
+    await receiver.expectBackupFor(order);
     const files = clientFilesIn(`${cluster.directory}/server`);
     const tls = serverTls({ files, allowsPlain: false, onProblem: () => {} }, true);
     await whileHoldingPort(

@@ -138,7 +138,7 @@ longTest.each([
     const { fs: counting } = await diskWith(() => null);
     await restoreClusterFiles(counting, "/backup", "/x/restored", 3);
     const outcomes = new Set<string>();
-    for (let at = 0; at <= counting.operations; at++) {
+    for (let at = 0; at <= counting.operationCount; at++) {
       // From this operation on every one fails, so nothing is cleaned up.
       const { disk, fs } = await diskWith(({ number }) =>
         number < at ? null : { kind: "refuse", message: "EIO" },
@@ -165,7 +165,7 @@ longTest("P5: a restore in which one operation fails removes what it has created
   const { fs: counting } = await diskWith(() => null);
   await restoreClusterFiles(counting, "/backup", "/restored", 3);
   // The last operation closes the backup.
-  for (let at = 0; at < counting.operations - 1; at++) {
+  for (let at = 0; at < counting.operationCount - 1; at++) {
     const { fs } = await diskWith(({ number }) =>
       number === at ? { kind: "refuse", message: "EIO" } : null,
     );

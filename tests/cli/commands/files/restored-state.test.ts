@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { join } from "node:path";
 import { restoreClusterFiles } from "../../../../src/cli/commands/files/restore.ts";
 import { readFlags } from "../../../../src/cli/etcd/flags.ts";
-import { bumpOf } from "../../../../src/cli/shared/revision-bump.ts";
+import { revisionBumpFromFlags } from "../../../../src/cli/shared/revision-bump.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import type { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { RangeWatch } from "../../../../src/engine/watch/range-watch.ts";
@@ -77,9 +77,9 @@ test("B3: a token of the old cluster is not valid in the restored one", async ()
   ]);
   const { fs, machine } = await restored(old, 0);
   const [before, after] = [new Tokens(old, () => 0, 1000), new Tokens(machine, () => 0, 1000)];
-  expect(() => after.userOf(before.issue("root", 2))).toThrow("invalid auth token");
+  expect(() => after.userForToken(before.issue("root", 2))).toThrow("invalid auth token");
   const frontend = new Tokens({ auth: await latestUsers(fs, STATE_DIR) }, () => 0, 1000);
-  expect(frontend.userOf(after.issue("root", 2))).toBe("root");
+  expect(frontend.userForToken(after.issue("root", 2))).toBe("root");
 });
 
 test.each([
@@ -101,5 +101,7 @@ test.each([
 });
 
 test("the variables of etcd can ask for a bump", () => {
-  expect(bumpOf(readFlags([], { ETCD_BUMP_REVISION: "7", ETCD_MARK_COMPACTED: "true" }).flags)).toBe(7);
+  expect(
+    revisionBumpFromFlags(readFlags([], { ETCD_BUMP_REVISION: "7", ETCD_MARK_COMPACTED: "true" }).flags),
+  ).toBe(7);
 });

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
 import { etcdError } from "../../../../src/net/wire/etcd-errors.ts";
-import { fenceIdOf } from "../../../../src/standby/rpc/fence.ts";
+import { fenceAlarmMemberId } from "../../../../src/standby/rpc/fence.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { longTest } from "../../../long-test.ts";
 import { closeAll, startServer } from "../../../net/grpc/serving.ts";
@@ -51,7 +51,7 @@ longTest(
   async () => {
     await using source = await Deployment.create({ style: "etcd" });
     await source.start(0);
-    await raiseAlarm(source, fenceIdOf("a standby"));
+    await raiseAlarm(source, fenceAlarmMemberId("a standby"));
     expect(await fence(source, "--yes")).toEqual(refused("is fenced for another standby"));
     expect(await fence(source, "--abort")).toEqual(refused("both clusters take writes"));
     await expect(put(source)).rejects.toThrow("corrupt cluster");

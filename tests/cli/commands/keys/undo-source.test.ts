@@ -2,17 +2,20 @@ import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
 import { readHistoryCatalogue } from "../../../../src/backup/archive/archive-objects.ts";
 import { ArchiveHistorySource } from "../../../../src/backup/archive/archive-history-source.ts";
-import { catalogueOf } from "../../../../src/backup/archive/catalogue.ts";
+import { buildArchiveCatalogue } from "../../../../src/backup/archive/catalogue.ts";
 import type { HistorySource } from "../../../../src/backup/undo/history-source.ts";
 import {
   findArchivedPoint,
   historyToUndoFrom,
-  hasSameStamp,
+  verifyLastRevisionTime,
 } from "../../../../src/cli/commands/keys/undo-source.ts";
 import { memoryArchive, START_MS, tenPuts } from "../../../backup/archive/sample-archive.ts";
 
 const clusterWith = (outcome: string, revision: number) =>
-  ({ kind: "cluster", moment: async () => ({ outcome, revision, timeMs: 0 }) }) as unknown as HistorySource;
+  ({
+    kind: "cluster",
+    lookUpRevisionTime: async () => ({ outcome, revision, timeMs: 0 }),
+  }) as unknown as HistorySource;
 
 test("a time after the end of an archive counts only if the cluster was quiet until then", async () => {
   const { store } = memoryArchive();
@@ -24,8 +27,8 @@ test("a time after the end of an archive counts only if the cluster was quiet un
   );
   const point = { kind: "time", timeMs: START_MS + 60_000, zone: "UTC" } as const;
   expect(await findArchivedPoint(archive, clusterWith("found", 11), point)).toMatchObject({ revision: 11 });
-  expect(await hasSameStamp(archive, archive, false, "to")).toBe(true);
-  await expect(hasSameStamp(archive, clusterWith("found", 11), false, "to")).rejects.toThrow(
+  expect(await verifyLastRevisionTime(archive, archive, false, "to")).toBe(true);
+  await expect(verifyLastRevisionTime(archive, clusterWith("found", 11), false, "to")).rejects.toThrow(
     "another history",
   );
   for (const cluster of [clusterWith("found", 12), clusterWith("compacted", 30)])
@@ -37,7 +40,7 @@ test("K5: an undo takes from a history that the cluster has left only what both 
     "c/base/0000000000000005-5-1-aa-4-1-7.v2",
     "c/log/0000000000000006-0000000000000009-9-2-3-8-2-7.v2",
   ];
-  const histories = catalogueOf(names.map((name) => ({ name, size: 1 })));
+  const histories = buildArchiveCatalogue(names.map((name) => ({ name, size: 1 })));
   const running = {
     clusterId: "c",
     appliedIndex: 20,

@@ -1,7 +1,7 @@
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { defined } from "../../../../src/base/assert.ts";
 import { parseSimulationSettings } from "../../../../src/cli/commands/simulate/simulate-settings.ts";
-import { settingsOf } from "../../../../src/sim/settings.ts";
+import { settingsFromSeed } from "../../../../src/sim/settings.ts";
 import { childrenOf, isAlive } from "../../process-family.ts";
 import { raftkv, spawnRaftkv } from "../../raftkv-process.ts";
 import { longTest } from "../../../long-test.ts";
@@ -53,7 +53,7 @@ longTest(
 );
 
 test("--settings changes the settings that it names and keeps the others as the seed draws them", () => {
-  const drawn = settingsOf(3);
+  const drawn = settingsFromSeed(3);
   const changed = parseSimulationSettings(3, '{"servers":2,"network":{"loss":0.25}}');
   expect(changed).toEqual({ ...drawn, servers: 2, network: { ...drawn.network, loss: 0.25 } });
 });

@@ -1,6 +1,6 @@
 import * as fc from "fast-check";
 import type { AuthChange } from "../../../../src/engine/kv/auth/auth-change.ts";
-import { ACCESS } from "../../../../src/engine/kv/auth/permission.ts";
+import { ACCESS_TYPES } from "../../../../src/engine/kv/auth/permission.ts";
 import type { AuthCommand } from "../../../../src/engine/kv/commands/command.ts";
 
 const user = fc.constantFrom("root", "ann", "b\xc3\xb6b");
@@ -21,7 +21,7 @@ export const authChange: fc.Arbitrary<AuthChange> = fc.oneof(
     kind: fc.constant("grantPermission" as const),
     role,
     range,
-    access: fc.constantFrom(...ACCESS),
+    access: fc.constantFrom(...ACCESS_TYPES),
   }),
   fc.record({ kind: fc.constant("revokePermission" as const), role, range }),
 );

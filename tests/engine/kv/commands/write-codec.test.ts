@@ -2,14 +2,14 @@ import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import protobuf from "protobufjs";
 import { RaftKvError } from "../../../../src/base/errors.ts";
-import { MAX_WRITES } from "../../../../src/net/wire/arguments.ts";
+import { MAX_PUT_MANY_WRITES } from "../../../../src/net/wire/arguments.ts";
 import { services } from "../../../../src/net/wire/definition.ts";
 import {
   decodeWriteList,
   encodeWrite,
   encodeWriteList,
   firstWrites,
-  splitWrite,
+  splitKeyAndValue,
 } from "../../../../src/engine/kv/commands/write-codec.ts";
 import protoText from "../../../../proto/raft.proto" with { type: "text" };
 import { anyBytes } from "../command-arbitrary.ts";
@@ -53,8 +53,11 @@ test("I1: fields may be missing, in any order, repeated or unknown", () => {
     [0x0a, 1, 0x6b],
     [0x12, 1, 0x76],
   ];
-  expect(splitWrite(Buffer.from(key))).toEqual({ key: KEY, value: Buffer.alloc(0) });
-  expect(splitWrite(Buffer.from([...value, 0x0a, 1, 0x6c, ...key]))).toEqual({ key: KEY, value: VALUE });
+  expect(splitKeyAndValue(Buffer.from(key))).toEqual({ key: KEY, value: Buffer.alloc(0) });
+  expect(splitKeyAndValue(Buffer.from([...value, 0x0a, 1, 0x6c, ...key]))).toEqual({
+    key: KEY,
+    value: VALUE,
+  });
   const unknown = [
     [0x18, 0x96, 0x01],
     [0x19, 1, 2, 3, 4, 5, 6, 7, 8],
@@ -62,13 +65,13 @@ test("I1: fields may be missing, in any order, repeated or unknown", () => {
     [0x1d, 1, 2, 3, 4],
   ];
   for (const field of unknown) {
-    expect(splitWrite(Buffer.from([...field, ...key, ...value]))).toEqual({ key: KEY, value: VALUE });
+    expect(splitKeyAndValue(Buffer.from([...field, ...key, ...value]))).toEqual({ key: KEY, value: VALUE });
   }
 });
 
 test("I2: malformed bytes are refused", () => {
   for (const bytes of [[0x0a], [0x0a, 2, 0x6b], [0x1b], [0x1f, 1], [0x0a, 0xff, 0xff, 0xff, 0xff, 0x0f]]) {
-    expect(() => splitWrite(Buffer.from(bytes))).toThrow(RaftKvError);
+    expect(() => splitKeyAndValue(Buffer.from(bytes))).toThrow(RaftKvError);
     expect(() => decodeWriteList(Buffer.from([0x0a, bytes.length, ...bytes]))).toThrow(RaftKvError);
     expect(() => decodeWriteList(Buffer.from(bytes))).toThrow(RaftKvError);
   }
@@ -84,7 +87,7 @@ test("I4: a PutMany is decoded only as far as is needed to refuse it", () => {
   expect(firstWrites(batch(3), 4)).toHaveLength(8);
   for (const service of [services.FrontEnd, services.KeyValueStore]) {
     const decoded = service["PutMany"]?.requestDeserialize(batch(100_000));
-    expect(decoded).toHaveProperty("writes.length", MAX_WRITES + 1);
+    expect(decoded).toHaveProperty("writes.length", MAX_PUT_MANY_WRITES + 1);
   }
 });
 

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { changesPage } from "../../../../src/engine/kv/history/changes-page.ts";
 import { isInRange, keysWithPrefix, singleKey } from "../../../../src/engine/kv/key-range.ts";
-import { complete } from "../../../../src/engine/kv/steps.ts";
+import { runAllSteps } from "../../../../src/engine/kv/steps.ts";
 import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.ts";
 import { longTest } from "../../../long-test.ts";
 import { Stamped } from "./stamped.ts";
@@ -59,7 +59,7 @@ test("a reader gets only the keys of its sight, and no addresses", () => {
   for (const key of ["a", "b", "c"]) machine.put(key, "", 5, "10.0.0.1 alice");
   const seen = machine.changes(
     { range: FULL_KEY_RANGE, limit: 1 },
-    { ranges: [singleKey("b")], hasAddresses: false },
+    { ranges: [singleKey("b")], showsClientAddresses: false },
   );
   expect(seen).toMatchObject([{ key: "b", stamp: { user: "alice", address: "" } }]);
 });
@@ -108,9 +108,9 @@ test("a page ends by its bytes, and later pages leave out what was written since
   const machine = new Stamped();
   for (let n = 0; n < 3; n++) machine.put("a", "x".repeat(600_000), 1);
   const query = { range: singleKey("a"), withValues: true };
-  const first = complete(changesPage(machine.store, query));
+  const first = runAllSteps(changesPage(machine.store, query));
   machine.put("a", "later", 1);
-  const second = complete(changesPage(machine.store, { ...query, cursor: first.cursor }));
+  const second = runAllSteps(changesPage(machine.store, { ...query, cursor: first.cursor }));
   expect([first.changes.length, second.changes.length, second.cursor]).toEqual([2, 1, ""]);
 });
 

@@ -1,13 +1,13 @@
 import { expect, test } from "bun:test";
 import type { RevisionTimeQuery } from "../../../../src/engine/kv/history/history-types.ts";
 import { resolveRevisionTime } from "../../../../src/engine/kv/history/revision-time.ts";
-import { complete } from "../../../../src/engine/kv/steps.ts";
+import { runAllSteps } from "../../../../src/engine/kv/steps.ts";
 import { Stamped } from "./stamped.ts";
 
 const NOW_MS = 1_000_000;
 
 function ask({ store }: Stamped, query: RevisionTimeQuery): string {
-  return Object.values(complete(resolveRevisionTime(store, query, NOW_MS))).join(" ");
+  return Object.values(runAllSteps(resolveRevisionTime(store, query, NOW_MS))).join(" ");
 }
 
 /** Revisions 2 to 9 have no time. From 10 to 299, two revisions share each time: 10 and 11 have 100. */

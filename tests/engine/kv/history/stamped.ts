@@ -9,13 +9,13 @@ import { changesPage, type Visibility } from "../../../../src/engine/kv/history/
 import type { HistoryChange, ChangesQuery } from "../../../../src/engine/kv/history/history-types.ts";
 import type { KeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
-import { complete } from "../../../../src/engine/kv/steps.ts";
+import { runAllSteps } from "../../../../src/engine/kv/steps.ts";
 import { DEFAULT_TUNING } from "../../../../src/engine/kv/store/tuning.ts";
 
 export class Stamped extends KvStateMachine {
   constructor(version = 3) {
     super(undefined, { ...DEFAULT_TUNING, segmentBytes: 2048, stepKeys: 16 });
-    this.beginAt(version);
+    this.setInitialClusterVersion(version);
   }
 
   /** `timeMs` 0: the leader is of an earlier release. */
@@ -42,7 +42,7 @@ export class Stamped extends KvStateMachine {
     const all: HistoryChange[] = [];
     let cursor = query.cursor ?? "";
     do {
-      const page = complete(changesPage(this.store, { ...query, cursor }, sight));
+      const page = runAllSteps(changesPage(this.store, { ...query, cursor }, sight));
       all.push(...page.changes);
       cursor = page.cursor;
     } while (cursor !== "");

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { resolveRevisionTime } from "../../../../src/engine/kv/history/revision-time.ts";
 import { isImpossibleTime } from "../../../../src/engine/kv/history/time-search.ts";
 import type { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
-import { complete } from "../../../../src/engine/kv/steps.ts";
+import { runAllSteps } from "../../../../src/engine/kv/steps.ts";
 import { Stamped } from "./stamped.ts";
 
 const START_MS = 1_800_000_000_000;
@@ -16,7 +16,11 @@ function write(machine: Stamped, untilRevision: number, errorMs: number): void {
 
 function ask({ store }: KvStateMachine, minute: number): string {
   const [timeMs, nowMs] = [START_MS + minute * MINUTE_MS + 1, START_MS + (store.revision + 1) * MINUTE_MS];
-  const { outcome, revision, lastCandidate = "" } = complete(resolveRevisionTime(store, { timeMs }, nowMs));
+  const {
+    outcome,
+    revision,
+    lastCandidate = "",
+  } = runAllSteps(resolveRevisionTime(store, { timeMs }, nowMs));
   return `${outcome} ${revision} ${lastCandidate}`.trim();
 }
 

@@ -14,6 +14,6 @@ test.each([
   expect(decodeChange(new MessageCursor(bytes))).toEqual({
     revision: 7,
     key: "a",
-    former: { value, createRevision: 1, modRevision: 4, version: 1, lease: 0n },
+    previousVersion: { value, createRevision: 1, modRevision: 4, version: 1, lease: 0n },
   });
 });

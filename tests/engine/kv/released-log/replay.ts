@@ -53,7 +53,8 @@ export function replay(
       const index = machine.appliedIndex + 1;
       const command = Buffer.from(step, "base64");
       results.push(describe(machine.apply(index, decode(command))));
-      if (hasLineage(machine)) machine.record({ index, term: 1, payload: { kind: "command", command } });
+      if (hasLineage(machine))
+        machine.addToLineage({ index, term: 1, payload: { kind: "command", command } });
     }
   }
   return {

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
-import { FIRST_CLIENT_SESSION, SESSION_CAPACITY } from "../../../../src/engine/kv/log-rules.ts";
+import { MIN_CLIENT_SESSION_ID, SESSION_CAPACITY } from "../../../../src/engine/kv/log-rules.ts";
 import { FifoMap } from "../../../../src/engine/kv/retries/fifo-map.ts";
 import {
   isFingerprint,
@@ -15,7 +15,7 @@ const idsOf = (sessions: Sessions): number[] => Array.from(sessions.freeze().ses
 
 test("C3: a client loses its session only when a new one finds no room, and its earlier calls then expire", () => {
   const sessions = new Sessions(5000);
-  const client = FIRST_CLIENT_SESSION;
+  const client = MIN_CLIENT_SESSION_ID;
   sessions.remember(1, call(1, 5), null);
   sessions.remember(2, call(client, 5), null);
   for (let id = 2; id < SESSION_CAPACITY; id++) {
@@ -23,18 +23,18 @@ test("C3: a client loses its session only when a new one finds no room, and its 
     sessions.remember(id + 1, call(id, 1), null);
   }
   sessions.evictClientSessionIfFull(call(2, 2));
-  expect([idsOf(sessions).slice(0, 2), sessions.admission(call(client, 4), true)]).toEqual([
+  expect([idsOf(sessions).slice(0, 2), sessions.duplicateStatus(call(client, 4), true)]).toEqual([
     [1, client],
     "new",
   ]);
   sessions.evictClientSessionIfFull(call(9999, 1));
   expect(idsOf(sessions).slice(0, 2)).toEqual([1, 2]);
-  expect([4, 5, 6].map((number) => sessions.admission(call(client, number), true))).toEqual([
+  expect([4, 5, 6].map((number) => sessions.duplicateStatus(call(client, number), true))).toEqual([
     "expired",
     "repeated",
     "new",
   ]);
-  expect(sessions.admission(call(client, 4), false)).toBe("new");
+  expect(sessions.duplicateStatus(call(client, 4), false)).toBe("new");
 });
 
 test("C1: from half of the capacity on, a call may be forgotten unless an earlier answer is remembered", () => {

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import type { RoutedCall } from "../../../../src/engine/kv/commands/command.ts";
-import { Sessions, type Admission } from "../../../../src/engine/kv/retries/sessions.ts";
+import { Sessions, type DuplicateStatus } from "../../../../src/engine/kv/retries/sessions.ts";
 import { admit } from "../machines.ts";
 import { CallIds } from "../../../../src/routing/call-ids.ts";
 
@@ -17,7 +17,7 @@ interface Step {
 
 interface Delivery {
   readonly call: RoutedCall;
-  readonly admission: Admission;
+  readonly admission: DuplicateStatus;
   /** The frontend had received an answer to this call before. */
   readonly wasAnswered: boolean;
 }
@@ -34,7 +34,7 @@ class Frontend {
     const at = pick % Math.max(1, this.unanswered.length);
     if (act === "send") return this.unanswered[at] ?? null;
     if (act === "answer") {
-      for (const call of this.unanswered.splice(at, 1)) this.numbers.finished({ ...call, routerId: 1 });
+      for (const call of this.unanswered.splice(at, 1)) this.numbers.markFinished({ ...call, routerId: 1 });
     }
     return null;
   }

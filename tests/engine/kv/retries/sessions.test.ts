@@ -1,12 +1,12 @@
 import { describe, expect, test } from "bun:test";
-import { FIRST_CLIENT_SESSION, SESSION_CAPACITY } from "../../../../src/engine/kv/log-rules.ts";
-import { Sessions, type Admission } from "../../../../src/engine/kv/retries/sessions.ts";
+import { MIN_CLIENT_SESSION_ID, SESSION_CAPACITY } from "../../../../src/engine/kv/log-rules.ts";
+import { Sessions, type DuplicateStatus } from "../../../../src/engine/kv/retries/sessions.ts";
 import { routedCall } from "../command-arbitrary.ts";
 import { admit } from "../machines.ts";
 
 type Call = readonly [routerId: number, routerCall: number, pending: number];
 
-function admissions(calls: readonly Call[], capacity = 100): readonly Admission[] {
+function admissions(calls: readonly Call[], capacity = 100): readonly DuplicateStatus[] {
   const sessions = new Sessions(capacity);
   return calls.map((call, i) => admit(sessions, i + 1, routedCall(...call)));
 }
@@ -18,7 +18,7 @@ function rememberedBy(sessions: Sessions): readonly string[] {
 describe("a session", () => {
   test("C1: behaves as the table in sessions.ts shows", () => {
     const sessions = new Sessions(100);
-    const rows: readonly (readonly [Call, Admission, string])[] = [
+    const rows: readonly (readonly [Call, DuplicateStatus, string])[] = [
       [[4, 7, 7], "new", "7"],
       [[4, 9, 7], "new", "7 9"],
       [[4, 7, 7], "repeated", "7 9"],
@@ -122,13 +122,13 @@ test("C3: a call can be dropped after its session", () => {
   const sessions = new Sessions(1);
   sessions.restoreCall({ routerId: 4, routerCall: 1, index: 1, answer: null });
   admit(sessions, 2, routedCall(5, 1));
-  expect([...sessions.freeze().sessions]).toEqual([["5", { pending: 1, forgotten: 0 }]]);
+  expect([...sessions.freeze().sessions]).toEqual([["5", { lowestPendingCall: 1, highestEvictedCall: 0 }]]);
 });
 
 function afterClients(capacity: number, ...first: readonly Call[]): Sessions {
   const sessions = new Sessions(capacity);
   const others = Array.from({ length: 2 * SESSION_CAPACITY }, (_, at): Call => [
-    FIRST_CLIENT_SESSION + 1 + at,
+    MIN_CLIENT_SESSION_ID + 1 + at,
     1,
     1,
   ]);
@@ -145,19 +145,19 @@ describe("among many clients", () => {
       10_000,
       [4, 1, 1],
       [4, 2, 2],
-      [FIRST_CLIENT_SESSION, 1, 1],
-      [FIRST_CLIENT_SESSION, 2, 2],
+      [MIN_CLIENT_SESSION_ID, 1, 1],
+      [MIN_CLIENT_SESSION_ID, 2, 2],
     );
-    expect(sessions.admission(routedCall(4, 1, 1), true)).toBe("repeated");
+    expect(sessions.duplicateStatus(routedCall(4, 1, 1), true)).toBe("repeated");
     expect(
-      [1, 2, 3].map((call) => sessions.admission(routedCall(FIRST_CLIENT_SESSION, call, call), true)),
+      [1, 2, 3].map((call) => sessions.duplicateStatus(routedCall(MIN_CLIENT_SESSION_ID, call, call), true)),
     ).toEqual(["expired", "repeated", "new"]);
   });
 
   test("C1: a repeated call is not trusted if nothing from before it is remembered", () => {
-    const sessions = afterClients(100, [FIRST_CLIENT_SESSION, 1, 1]);
-    expect(sessions.mayHaveForgotten(routedCall(FIRST_CLIENT_SESSION, 1, 1), 1)).toBe(true);
-    expect(sessions.mayHaveForgotten(routedCall(FIRST_CLIENT_SESSION, 2, 2), 2 * SESSION_CAPACITY)).toBe(
+    const sessions = afterClients(100, [MIN_CLIENT_SESSION_ID, 1, 1]);
+    expect(sessions.mayHaveForgotten(routedCall(MIN_CLIENT_SESSION_ID, 1, 1), 1)).toBe(true);
+    expect(sessions.mayHaveForgotten(routedCall(MIN_CLIENT_SESSION_ID, 2, 2), 2 * SESSION_CAPACITY)).toBe(
       false,
     );
   });

@@ -3,7 +3,7 @@ import { keysWithPrefix, singleKey, type KeyRange } from "../../../../src/engine
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { prefixSizes } from "../../../../src/engine/kv/sizes/prefix-sizes.ts";
 import type { Sizes, SizesQuery } from "../../../../src/engine/kv/sizes/size-types.ts";
-import { complete } from "../../../../src/engine/kv/steps.ts";
+import { runAllSteps } from "../../../../src/engine/kv/steps.ts";
 import { FULL_KEY_RANGE, RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 
 const QUERY: SizesQuery = {
@@ -22,7 +22,8 @@ function write(
   ...writes: readonly (readonly [string, number | null])[]
 ): RevisionStore {
   for (const [key, length] of writes) {
-    if (length === null) complete(store.writer.deleteRange(singleKey(key), store.newPace(), () => {}));
+    if (length === null)
+      runAllSteps(store.writer.deleteRange(singleKey(key), store.newWorkBudget(), () => {}));
     else store.writer.put(key, "v".repeat(length), NO_LEASE);
     store.writer.commit();
   }
@@ -39,7 +40,7 @@ function sizesOf(
   query: Partial<SizesQuery> = {},
   readable: KeyRange[] | null = null,
 ): Sizes {
-  return complete(prefixSizes(store, { ...QUERY, ...query }, readable));
+  return runAllSteps(prefixSizes(store, { ...QUERY, ...query }, readable));
 }
 
 function rows({ children }: Sizes): readonly string[] {
@@ -101,6 +102,6 @@ test("steps end within the versions of one key, and later writes and compactions
     write(store, ["/hot", 9], ["b:\xff", null], ["new", 1]).compact(store.revision);
     while (store.reclaimer.reclaimStep(false) !== null);
   }
-  expect(complete(steps)).toEqual(expected);
+  expect(runAllSteps(steps)).toEqual(expected);
   expect(store.usage.pins).toBe(0);
 });

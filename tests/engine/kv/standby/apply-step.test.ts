@@ -3,9 +3,13 @@ import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
 import { AuthState } from "../../../../src/engine/kv/auth/auth-state.ts";
 import { decodeCommand, encodeCommand } from "../../../../src/engine/kv/commands/command-codec.ts";
 import type { Command, CommandContent } from "../../../../src/engine/kv/commands/command.ts";
-import { itemsIn, leaseItem, versionItem } from "../../../../src/engine/kv/standby/items.ts";
+import {
+  decodeStepItems,
+  encodeLeaseItem,
+  encodeVersionItem,
+} from "../../../../src/engine/kv/standby/items.ts";
 import { EMPTY_STEP, type StandbyStep } from "../../../../src/engine/kv/standby/standby-step.ts";
-import { usersText } from "../../../../src/engine/kv/standby/users.ts";
+import { encodeUsersJson } from "../../../../src/engine/kv/standby/users.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { ChangeList } from "../../../../src/engine/watch/change-list.ts";
 import { Stamped } from "../history/stamped.ts";
@@ -13,7 +17,7 @@ import { entriesOf } from "../machines.ts";
 import { changesFrom } from "../stores.ts";
 
 const set = (key: string, value: string, created: number, modified: number, version: number, lease = 0) =>
-  versionItem(
+  encodeVersionItem(
     encodeMessage([
       [1, key],
       [2, created],
@@ -28,7 +32,7 @@ const all = (...items: Buffer[]) => ({ items: Buffer.concat(items) });
 
 function cluster() {
   const machine = new KvStateMachine();
-  machine.beginAt(4);
+  machine.setInitialClusterVersion(4);
   const run = (content: CommandContent) => {
     const index = machine.appliedIndex + 1;
     const command = {
@@ -93,7 +97,7 @@ test("Y1: revisions keep their order, also where a key changes twice in one", ()
   ]);
   expect(machine.store.staged.count).toBe(0);
   // As in etcd, the former value of an event is that of the revision before.
-  const formers = changes.map((change) => new ChangeList(machine.store).formerIdOf(change));
+  const formers = changes.map((change) => new ChangeList(machine.store).previousVersionId(change));
   expect(formers.map((id) => (id === null ? null : machine.store.version(id).value))).toEqual([
     null,
     "1",
@@ -141,10 +145,10 @@ test("Y2: the data stays until a load is complete", () => {
 
 test("a lease is known by its keys first, and outlasts them", () => {
   const { machine, step } = standby();
-  const ended = leaseItem({ id: 9n, ttlSeconds: 0 });
+  const ended = encodeLeaseItem({ id: 9n, ttlSeconds: 0 });
   const ttls = [
     set("b", "", 3, 3, 1, 9),
-    leaseItem({ id: 9n, ttlSeconds: 5 }),
+    encodeLeaseItem({ id: 9n, ttlSeconds: 5 }),
     ended,
     deleted("b", 4),
     ended,
@@ -165,7 +169,9 @@ test("the users of a restored source get a later revision, and only a new passwo
     ] as const
   ).map(([revision, passwordHash]) => {
     const users = new Map([["root", { passwordHash, passwordRevision: revision, roles: ["root"] }]]);
-    step({ users: usersText(new AuthState({ revision, tokenKey: `${revision}`, users, roles: new Map() })) });
+    step({
+      users: encodeUsersJson(new AuthState({ revision, tokenKey: `${revision}`, users, roles: new Map() })),
+    });
     return [machine.auth.revision, machine.auth.users.get("root")?.passwordRevision, machine.auth.tokenKey];
   });
   expect(revisions).toEqual([
@@ -190,6 +196,6 @@ test("the agent is not the author of any revision that it copies", () => {
 });
 
 test("an item with a negative version is malformed", () => {
-  expect([...itemsIn(set("a", "1", 2, 2, 1))]).toMatchObject([{ key: "a", version: 1 }]);
-  expect(() => [...itemsIn(set("a", "1", 2, 2, -1))]).toThrow("a version is malformed");
+  expect([...decodeStepItems(set("a", "1", 2, 2, 1))]).toMatchObject([{ key: "a", version: 1 }]);
+  expect(() => [...decodeStepItems(set("a", "1", 2, 2, -1))]).toThrow("a version is malformed");
 });

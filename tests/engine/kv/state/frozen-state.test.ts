@@ -1,12 +1,12 @@
 import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
-import { sectionsOf as sectionsOfState } from "../../../../src/engine/kv/state/kv-state.ts";
+import { encodeStateSections as sectionsOfState } from "../../../../src/engine/kv/state/kv-state.ts";
 import { RETRY_WINDOW_CAPACITY } from "../../../../src/engine/kv/log-rules.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { anyBytes, collidingLog, put } from "../command-arbitrary.ts";
 import { applyAll, entriesOf, loaded, machineAfter, machineFrom, sectionsOf, inOrder } from "../machines.ts";
-import { SECTION_LENGTH } from "../../../../src/engine/kv/state/sections.ts";
+import { TARGET_SECTION_CHARS } from "../../../../src/engine/kv/state/sections.ts";
 import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { tidy } from "../stores.ts";
 import { longTest } from "../../../long-test.ts";
@@ -122,7 +122,7 @@ describe("a frozen state", () => {
       "routedCalls",
       "sessions",
     ]);
-    for (const section of sections) expect(section.length).toBeLessThan(2 * SECTION_LENGTH);
+    for (const section of sections) expect(section.length).toBeLessThan(2 * TARGET_SECTION_CHARS);
     for (const section of sections) expect(section).not.toContain("\n");
   });
 

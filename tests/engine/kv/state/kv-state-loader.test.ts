@@ -74,7 +74,9 @@ test("S5: sections of all kinds are loaded, also several of one kind", () => {
     ["4/7", { routerId: 4, routerCall: 7, index: 2, answer: null }],
     ["4/8", { routerId: 4, routerCall: 8, index: 7, answer: { revision: 6, response: "\b" } }],
   ]);
-  expect([...retries.sessions.freeze().sessions]).toEqual([["4", { pending: 7, forgotten: 5 }]]);
+  expect([...retries.sessions.freeze().sessions]).toEqual([
+    ["4", { lowestPendingCall: 7, highestEvictedCall: 5 }],
+  ]);
 });
 
 test("S5: a state without sections, or without its revisions, is incomplete", () => {

@@ -4,12 +4,12 @@ import {
   BEFORE_FULL_COPY_CHECKSUM,
   checksumAfter,
   lineageFields,
-  lineageOf,
+  decodeLineageFields,
   LineageRecorder,
   MAX_LINEAGE_SAMPLES,
   NO_LINEAGE,
   sampleChecksumAt,
-  samplesSinceLoad,
+  samplesSinceFullCopy,
   type Lineage,
 } from "../../../../src/engine/kv/state/lineage.ts";
 
@@ -22,16 +22,16 @@ function lineageAfter(log: string): Lineage {
       term: 1,
       payload: each === "-" ? { kind: "noop" } : { kind: "command", command: Buffer.from(each) },
     });
-  return recorder.present;
+  return recorder.current;
 }
 
 test("K5: the first command, each later election and the entry after it are waypoints", () => {
   expect(lineageAfter("--")).toEqual(NO_LINEAGE);
-  const { waypoints, checksum } = lineageAfter("-ab-cd");
-  expect(waypoints.map(({ index }) => index)).toEqual([2, 4, 5]);
-  expect([1, 2, 3].map((index) => sampleChecksumAt(waypoints, index))).toEqual([0, crc32("a"), crc32("a")]);
+  const { samples, checksum } = lineageAfter("-ab-cd");
+  expect(samples.map(({ index }) => index)).toEqual([2, 4, 5]);
+  expect([1, 2, 3].map((index) => sampleChecksumAt(samples, index))).toEqual([0, crc32("a"), crc32("a")]);
   expect(checksum).toBe(crc32("ab4 1 cd"));
-  expect(lineageAfter("a-".repeat(MAX_LINEAGE_SAMPLES)).waypoints[0]?.index).toBe(MAX_LINEAGE_SAMPLES + 1);
+  expect(lineageAfter("a-".repeat(MAX_LINEAGE_SAMPLES)).samples[0]?.index).toBe(MAX_LINEAGE_SAMPLES + 1);
 });
 
 test("K5: the checksum covers the members of a configuration", () => {
@@ -40,21 +40,21 @@ test("K5: the checksum covers the members of a configuration", () => {
 });
 
 test("K8: a load hides the waypoints before it", () => {
-  const { waypoints } = lineageAfter("a-b-");
-  expect(samplesSinceLoad(waypoints, 3)).toEqual([
+  const { samples } = lineageAfter("a-b-");
+  expect(samplesSinceFullCopy(samples, 3)).toEqual([
     { index: 1, checksum: BEFORE_FULL_COPY_CHECKSUM },
-    ...waypoints.slice(2),
+    ...samples.slice(2),
   ]);
 });
 
 test("a checkpoint keeps a lineage, and impossible ones are refused", () => {
   for (const lineage of ["a-", "a-b"].map(lineageAfter))
-    expect(lineageOf(lineageFields(lineage))).toEqual(lineage);
+    expect(decodeLineageFields(lineageFields(lineage))).toEqual(lineage);
   for (const fields of [
     [1, 0],
     [0, 0, 1, 1],
     [1, 0, 1],
     [1, 0, 1, 2 ** 32],
   ])
-    expect(lineageOf(fields)).toBeNull();
+    expect(decodeLineageFields(fields)).toBeNull();
 });

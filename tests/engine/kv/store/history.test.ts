@@ -6,7 +6,7 @@ import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { applyAll, machineAfter, machineFrom, sectionsOf } from "../machines.ts";
 import { EVERY_KEY, put } from "../command-arbitrary.ts";
 import { changesFrom, paceOf, rangeIn, tidy } from "../stores.ts";
-import { complete } from "../../../../src/engine/kv/steps.ts";
+import { runAllSteps } from "../../../../src/engine/kv/steps.ts";
 import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { longTest } from "../../../long-test.ts";
 
@@ -80,16 +80,16 @@ test("W3: a compaction frees what the changes of its revision have replaced, as 
   ]);
   const { store } = machine;
   tidy(store);
-  expect(changesFrom(store, 0).map((change) => [change.value, store.history.formerOf(change)])).toEqual([
-    ["new", null],
-  ]);
+  expect(
+    changesFrom(store, 0).map((change) => [change.value, store.history.previousVersionOf(change)]),
+  ).toEqual([["new", null]]);
 });
 
 test("S5: a key that was put and deleted in the compacted revision keeps both changes in format 4", () => {
   const machine = new KvStateMachine();
   const { store } = machine;
   store.writer.put("k", "v", 0n);
-  complete(store.writer.deleteRange(singleKey("k"), paceOf(store), () => {}));
+  runAllSteps(store.writer.deleteRange(singleKey("k"), paceOf(store), () => {}));
   store.writer.commit();
   store.compact(2);
   tidy(store);
@@ -121,7 +121,8 @@ test("W3: a change that a compaction has freed has no former version, though a r
   const machine = machineAfter(["1", "2", "3", "4"].map((value) => put("k", value)));
   const { store } = machine;
   const held = changesFrom(store, 2);
-  const formers = (): unknown[] => held.map((change) => store.history.formerOf(change)?.modRevision ?? null);
+  const formers = (): unknown[] =>
+    held.map((change) => store.history.previousVersionOf(change)?.modRevision ?? null);
   expect(formers()).toEqual([null, 2, 3, 4]);
   store.compact(store.revision);
   tidy(store);

@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
-import { responseInSteps } from "../../../../src/api/etcd/long-result.ts";
+import { buildResponseInSteps } from "../../../../src/api/etcd/long-result.ts";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { Random } from "../../../../src/base/random.ts";
 import { singleKey } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
-import { complete } from "../../../../src/engine/kv/steps.ts";
+import { runAllSteps } from "../../../../src/engine/kv/steps.ts";
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import { readRange } from "../../../../src/engine/kv/txn/range-read.ts";
 import { encodeResult } from "../../../../src/engine/kv/txn/result-codec.ts";
@@ -41,7 +41,7 @@ class StoreOnDisk {
       values.readInto(file, 0, file.length, 0);
       this.files.push(file);
       values.file = {
-        damaged,
+        throwCorruption: damaged,
         readInto: (target, at, length, offset) => {
           this.reads.push(length);
           if (offset <= this.unreadableAt && this.unreadableAt < offset + length) damaged();
@@ -63,10 +63,10 @@ class StoreOnDisk {
 
   range(operation: RangeOperation): Buffer {
     const { store } = this;
-    const result = complete(readRange(store, operation, store.revision, store.newPace()));
-    const response = complete(responseInSteps(Buffer.alloc(0), result, store.newPace()));
-    if (!("pieces" in response)) return response;
-    return Buffer.concat(Array.from(response.pieces, (piece) => Buffer.from(piece)));
+    const result = runAllSteps(readRange(store, operation, store.revision, store.newWorkBudget()));
+    const response = runAllSteps(buildResponseInSteps(Buffer.alloc(0), result, store.newWorkBudget()));
+    if (!("chunks" in response)) return response;
+    return Buffer.concat(Array.from(response.chunks, (piece) => Buffer.from(piece)));
   }
 }
 
@@ -102,7 +102,7 @@ test("a get reads its own value and nothing else, also after gets of its neighbo
   const { store, reads } = new StoreOnDisk(numbers(100), 100);
   for (const n of numbers(100)) {
     const get = { ...EVERY_KEY, range: singleKey(keyOf(n)) };
-    encodeResult(complete(readRange(store, get, store.revision, store.newPace())));
+    encodeResult(runAllSteps(readRange(store, get, store.revision, store.newWorkBudget())));
   }
   expect(reads).toEqual(numbers(100).map(() => 100));
 });

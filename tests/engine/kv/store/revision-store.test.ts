@@ -6,7 +6,7 @@ import { readRange } from "../../../../src/engine/kv/txn/range-read.ts";
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import { EVERY_KEY } from "../command-arbitrary.ts";
 import { changesIn, changesFrom, paceOf, tidy } from "../stores.ts";
-import { complete, Pace } from "../../../../src/engine/kv/steps.ts";
+import { runAllSteps, WorkBudget } from "../../../../src/engine/kv/steps.ts";
 
 import { RECORD_HEAD_BYTES } from "../../../../src/engine/kv/store/value-segment.ts";
 import { FrozenStore } from "../../../../src/engine/kv/store/frozen-store.ts";
@@ -19,7 +19,7 @@ type Change = readonly [key: string, value: string | null];
 
 function change(store: RevisionStore, ...changes: readonly Change[]): void {
   for (const [key, value] of changes) {
-    if (value === null) complete(store.writer.deleteRange(singleKey(key), paceOf(store), () => {}));
+    if (value === null) runAllSteps(store.writer.deleteRange(singleKey(key), paceOf(store), () => {}));
     else store.writer.put(key, value, NO_LEASE);
   }
   store.writer.commit();
@@ -102,7 +102,7 @@ describe("revisions", () => {
     tidy(store);
     expect(store.history.length).toBe(1);
     const latest = store.get("k3");
-    expect(latest === null ? "missing" : store.history.formerOf(latest)).toBeNull();
+    expect(latest === null ? "missing" : store.history.previousVersionOf(latest)).toBeNull();
   });
 });
 
@@ -166,7 +166,7 @@ test("a range that is read in steps does not change with the store", () => {
   for (const key of keys) change(store, [key, "old"]);
   const all = { ...EVERY_KEY, sortBy: "modRevision", order: "descending" } as const;
   store.pin(store.revision);
-  const steps = readRange(store, all, store.revision, new Pace(500));
+  const steps = readRange(store, all, store.revision, new WorkBudget(500));
   let step = steps.next();
   for (let n = 0; step.done !== true; n += 1, step = steps.next()) {
     change(
@@ -222,7 +222,7 @@ test("I3: a deleted key is forgotten with its last change, and readers skip chan
   store.compact(4);
   tidy(store);
   expect(store.index.count(ALL)).toEqual({ live: 2, all: 2 });
-  expect([0, 1].map((count) => store.history.revisionAfter(count))).toEqual([4, null]);
+  expect([0, 1].map((count) => store.history.revisionAtOffset(count))).toEqual([4, null]);
 });
 
 test("I4: a step frees at most 2,048 changes", () => {
@@ -270,7 +270,7 @@ test("compacted versions give back their rows, and collected segments their size
 
 test("O2: a write of revision 1 leaves nothing of the version that it replaces", () => {
   const store = new RevisionStore();
-  for (const value of ["1", "2", "3"]) store.writer.putBase("a", value);
+  for (const value of ["1", "2", "3"]) store.writer.putWithoutHistory("a", value);
   expect([at(store, 1), store.history.byteLength]).toEqual(["a3", 0]);
 });
 
@@ -278,8 +278,8 @@ test("B8: the versions from before the compacted revision come in the order of t
   const store = new RevisionStore();
   for (const key of "dbeac") change(store, [key, "1"]);
   store.compact(store.revision);
-  const ids = complete(new FrozenStore(store, "history").baseVersions(paceOf(store)));
-  const versions = Array.from(ids, (id) => store.live(id));
+  const ids = runAllSteps(new FrozenStore(store, "history").versionsBeforeHistory(paceOf(store)));
+  const versions = Array.from(ids, (id) => store.liveVersion(id));
   expect(Array.from(versions, ({ key, modRevision }) => `${key}@${modRevision}`)).toEqual([
     "d@2",
     "b@3",
@@ -291,7 +291,7 @@ test("B8: the versions from before the compacted revision come in the order of t
 test("skip pointers shorten later reads of an old version, until a compaction frees them", () => {
   const store = new RevisionStore();
   for (let revision = 2; revision <= 500; revision++) change(store, ["k", `${revision}`]);
-  using lookups = spyOn(store.versions, "wide");
+  using lookups = spyOn(store.versions, "getFloat64");
   const costOfRead = (): number => {
     lookups.mockClear();
     expect(at(store, 10)).toBe("k10");
@@ -314,7 +314,7 @@ function collectionSteps(msPerRecord: number): number {
   };
   for (let n = 0; n < 2000; n++) change(store, [n % 10 === 0 ? `k${n}` : "overwritten", "v"]);
   store.compact(store.revision);
-  using steps = spyOn(store.segments, "collect");
+  using steps = spyOn(store.segments, "collectGarbage");
   tidy(store);
   return steps.mock.calls.length;
 }

@@ -35,7 +35,7 @@ function loading(
   ];
   return {
     store,
-    loader: new SegmentLoader(store, { isBase, records, keys, values, dead: Buffer.of(dead) }, 5),
+    loader: new SegmentLoader(store, { isBase, records, keys, values, deadBitmap: Buffer.of(dead) }, 5),
   };
 }
 

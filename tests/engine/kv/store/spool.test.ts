@@ -16,7 +16,7 @@ test("copied and shared bytes reach the file, and are readable meanwhile, also i
       let writing: readonly Buffer[] | null = null;
       spool.file = {
         readInto: (target, at, length, offset) => void file.copy(target, at, offset, offset + length),
-        damaged: () => expect.unreachable(),
+        throwCorruption: () => expect.unreachable(),
       };
       for (const [n, [kind, length]] of steps.entries()) {
         const bytes = Buffer.alloc(length, n + 1);
@@ -26,9 +26,9 @@ test("copied and shared bytes reach the file, and are readable meanwhile, also i
           bytes.copy(spool.tail, at);
         } else if (kind === "share") {
           // Also with the size of a chunk, it must not be filled again.
-          spool.share(bytes, crc32(bytes));
+          spool.appendZeroCopy(bytes, crc32(bytes));
           shared.push([bytes, Buffer.from(bytes)]);
-        } else if (kind === "begin") writing ??= spool.unwritten(length % 2 === 0 ? spool.size : 0);
+        } else if (kind === "begin") writing ??= spool.unwrittenBuffers(length % 2 === 0 ? spool.size : 0);
         else if (writing !== null) {
           file = Buffer.concat([file, Buffer.concat(writing).subarray(0, 3 * length)]);
           spool.markWritten(file.length);
@@ -38,7 +38,7 @@ test("copied and shared bytes reach the file, and are readable meanwhile, also i
         spool.readInto(read, 0, all.length, 0);
         expect([read, spool.checksum]).toEqual([all, crc32(all)]);
       }
-      expect(Buffer.concat([file, ...spool.unwritten(spool.size)])).toEqual(all);
+      expect(Buffer.concat([file, ...spool.unwrittenBuffers(spool.size)])).toEqual(all);
       for (const [given, copy] of shared) expect(given).toEqual(copy);
     }),
   );

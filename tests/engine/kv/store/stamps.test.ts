@@ -4,9 +4,9 @@ import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.t
 import { SegmentLoader } from "../../../../src/engine/kv/store/segment-loader.ts";
 import { Stamped } from "../history/stamped.ts";
 import { loaded, sectionsOf } from "../machines.ts";
-import { copyOf } from "../../../../src/engine/kv/store/value-copy.ts";
+import { readValueForRepair } from "../../../../src/engine/kv/store/value-copy.ts";
 import { restoreStamps } from "../../../../src/engine/kv/state/sections.ts";
-import { complete } from "../../../../src/engine/kv/steps.ts";
+import { runAllSteps } from "../../../../src/engine/kv/steps.ts";
 import { FrozenStore } from "../../../../src/engine/kv/store/frozen-store.ts";
 
 /** Returns what a start makes of a checkpoint. */
@@ -19,7 +19,7 @@ function restarted(machine: Stamped): Stamped {
     expect(loader.add(keys)).toBe(keys.length);
     loader.segment.values.file = {
       readInto: (...place) => segment.values.readInto(...place),
-      damaged: () => expect.unreachable(),
+      throwCorruption: () => expect.unreachable(),
     };
   }
   const next = new Stamped();
@@ -90,15 +90,15 @@ test("G6: a damaged block is replaced by the copy of another member, and a lost 
   const { segments, stamps } = machine.store;
   segments.damaged.onDamageFound = () => {};
   const damage = (revision: number) => {
-    const record = stamps.recordOf(revision) ?? expect.unreachable();
+    const record = stamps.blockRecordFor(revision) ?? expect.unreachable();
     return segments.damaged.recordDamage(record.id, record, "damaged");
   };
   const damaged = damage(100);
   expect(() => stamps.at(100)).toThrow(damaged);
-  segments.repairValue(damaged, copyOf(other.store, damaged.value) as Buffer);
-  damage(200).search = "lost";
+  segments.repairValue(damaged, readValueForRepair(other.store, damaged.value) as Buffer);
+  damage(200).searchState = "lost";
   while (machine.store.reclaimer.reclaimStep(true) !== null);
-  expect(segments.damaged.missing.size).toBe(0);
+  expect(segments.damaged.unrepaired.size).toBe(0);
   const next = restarted(machine);
   expect([100, 200].map((at) => next.store.stamps.at(at)?.timeMs)).toEqual([100, undefined]);
   expect(hashOf(next)).toBe(hashOf(other));
@@ -120,7 +120,7 @@ test("H2: from cluster version 4 on, stamps follow a large step back, which a re
   for (const timeMs of [2e12, 2e12 - 10_000, 1000]) machine.put("k", "", timeMs);
   const next = restarted(machine);
   expect([2, 3, 4].map((at) => next.store.stamps.at(at)?.timeMs)).toEqual([2e12, 2e12, 1000]);
-  expect([next.store.stamps.stepBack, hashOf(next)]).toEqual([[4, 2e12], hashOf(machine)]);
+  expect([next.store.stamps.lastBackwardJump, hashOf(next)]).toEqual([[4, 2e12], hashOf(machine)]);
 });
 
 test("a saved checksum of stamps has at most 32 bits", () => {
@@ -132,10 +132,10 @@ test("a saved checksum of stamps has at most 32 bits", () => {
 test("a frozen store yields its full blocks of stamps, and throws if one is given up meanwhile", () => {
   const { store } = filled();
   const frozen = new FrozenStore(store, "keys");
-  const base = Uint32Array.of(store.idAt("old", Infinity) ?? expect.unreachable());
-  const blocks = complete(frozen.stampBlocks(base, store.newPace()));
+  const base = Uint32Array.of(store.versionIdAt("old", Infinity) ?? expect.unreachable());
+  const blocks = runAllSteps(frozen.stampBlocks(base, store.newWorkBudget()));
   expect([...blocks()][0]?.toString()).toContain("10.0.0.1 first");
-  store.stamps.bytesOf = () => null;
+  store.stamps.readEncodedBlock = () => null;
   expect(() => [...blocks()]).toThrow("given up meanwhile");
 });
 
@@ -143,7 +143,7 @@ test("a frozen store leaves out its newest block of stamps, even if later writes
   const machine = filled();
   const { store } = machine;
   const blocksOf = (frozen: FrozenStore): Buffer[] => [
-    ...complete(frozen.stampBlocks(new Uint32Array(), store.newPace()))(),
+    ...runAllSteps(frozen.stampBlocks(new Uint32Array(), store.newWorkBudget()))(),
   ];
   const before = blocksOf(new FrozenStore(store, "history"));
   const overtaken = new FrozenStore(store, "history");

@@ -6,7 +6,7 @@ import type { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts"
 import { encodeResult } from "../../../../src/engine/kv/txn/result-codec.ts";
 import { keyRangeFromEtcd } from "../../../../src/engine/kv/txn/transaction-codec.ts";
 import type { KvOperation } from "../../../../src/engine/kv/txn/transaction.ts";
-import { checkChanges } from "../../../../src/api/etcd/kv/transaction-check.ts";
+import { checkOpCountAndDuplicateKeys } from "../../../../src/api/etcd/kv/transaction-check.ts";
 import { machineAfter, machineFrom, sectionsOf } from "../machines.ts";
 import { pairs, StoreDouble } from "./store-double.ts";
 import type { FrozenState } from "../../../../src/engine/kv/state/kv-state.ts";
@@ -87,7 +87,7 @@ const step = fc.oneof(
 /** Whether servers accept the operation from clients. */
 function isAllowed(operation: KvOperation): boolean {
   try {
-    if (operation.kind === "transaction") checkChanges(operation);
+    if (operation.kind === "transaction") checkOpCountAndDuplicateKeys(operation);
     return true;
   } catch {
     return false;

@@ -2,7 +2,7 @@
 import { expect, spyOn, test } from "bun:test";
 import { isInRange, keysWithPrefix, singleKey } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
-import { complete, Pace } from "../../../../src/engine/kv/steps.ts";
+import { runAllSteps, WorkBudget } from "../../../../src/engine/kv/steps.ts";
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import { countAt } from "../../../../src/engine/kv/store/store-queries.ts";
 import { EVERY_KEY } from "../command-arbitrary.ts";
@@ -23,7 +23,7 @@ function listed(count: number, keyOf: (at: number) => string): string[] {
 
 /** Returns how many numbers an action reads from the rows of versions. */
 function rowReads({ versions }: RevisionStore, action: () => void): number {
-  const spies = [spyOn(versions, "wide"), spyOn(versions, "get")];
+  const spies = [spyOn(versions, "getFloat64"), spyOn(versions, "get")];
   action();
   const reads = spies.reduce((sum, spy) => sum + spy.mock.calls.length, 0);
   for (const spy of spies) spy.mockRestore();
@@ -33,10 +33,10 @@ function rowReads({ versions }: RevisionStore, action: () => void): number {
 test("I4: a count at an old revision pauses after many changes, and not after a few", () => {
   const store = storeAfter(Array.from({ length: 1000 }, (_, at) => `${at}`));
   const pauses = (revision: number): number =>
-    [...countAt(store, EVERY_KEY.range, revision, new Pace(16))].length;
+    [...countAt(store, EVERY_KEY.range, revision, new WorkBudget(16))].length;
   expect(pauses(store.revision - 3)).toBe(0);
   expect(pauses(11)).toBeGreaterThan(1);
-  expect(complete(countAt(store, EVERY_KEY.range, 11, new Pace(16)))).toBe(10);
+  expect(runAllSteps(countAt(store, EVERY_KEY.range, 11, new WorkBudget(16)))).toBe(10);
 });
 
 test("I4: the changes of a key with many versions are not all looked at before the first one is read", () => {
@@ -64,7 +64,7 @@ test.each([1, 8, 64])("the changes of a range are those of the history, in steps
   store.index.leafKeys = 4;
   for (let n = 0; n < 1500; n++) {
     const key = n % 23 < 2 ? `m${(n * n) % 37}` : `${"az"[n % 2]}${n % 11}`;
-    if (n % 5 === 0) complete(store.writer.deleteRange(singleKey(key), paceOf(store), () => {}));
+    if (n % 5 === 0) runAllSteps(store.writer.deleteRange(singleKey(key), paceOf(store), () => {}));
     else store.writer.put(key, "", NO_LEASE);
     // The last transaction is still running.
     if (n % 3 === 0 && n < 1450) store.writer.commit();
@@ -81,7 +81,7 @@ test("I4: only the first reader of an old version passes all later ones", () => 
   const store = storeAfter(listed(5000, () => "k"));
   store.at("k", 2);
   for (const revision of [2, 700, 4000])
-    expect(rowReads(store, () => store.idAt("k", revision))).toBeLessThan(50);
+    expect(rowReads(store, () => store.versionIdAt("k", revision))).toBeLessThan(50);
 });
 
 test("old versions are found in any order, while their key changes and older ones are freed", () => {
@@ -103,7 +103,7 @@ test("old versions are found in any order, while their key changes and older one
     check(oldest);
     unpin();
     tidy(store);
-    if (round % 2 === 1) complete(store.writer.deleteRange(singleKey(key), paceOf(store), () => {}));
+    if (round % 2 === 1) runAllSteps(store.writer.deleteRange(singleKey(key), paceOf(store), () => {}));
     storeAfter(
       listed(200, () => "other"),
       store,

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { singleKey } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
-import { complete } from "../../../../src/engine/kv/steps.ts";
+import { runAllSteps } from "../../../../src/engine/kv/steps.ts";
 import { UnsortedKeys } from "../../../../src/engine/kv/store/index/unsorted-keys.ts";
 import { FULL_KEY_RANGE, RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import { SegmentLoader } from "../../../../src/engine/kv/store/segment-loader.ts";
@@ -32,7 +32,7 @@ function contentOf(store: RevisionStore, keys: readonly string[]): unknown {
     FULL_KEY_RANGE,
     Infinity,
     false,
-    (id) => store.numberOf(id, "modRevision") < half || changed.push(store.keyOf(id)) > 0,
+    (id) => store.numericField(id, "modRevision") < half || changed.push(store.keyOf(id)) > 0,
     half,
   );
   return {
@@ -55,7 +55,7 @@ test("keys that are sorted after the last record give the same store as keys tha
     for (const [at, key] of keys.entries()) {
       store.writer.put(key, "", at % 3 === 0 ? 7n : NO_LEASE);
       store.writer.commit();
-      if (at % 4 === 0) complete(store.writer.deleteRange(singleKey(key), paceOf(store), () => {}));
+      if (at % 4 === 0) runAllSteps(store.writer.deleteRange(singleKey(key), paceOf(store), () => {}));
       store.writer.commit();
     }
     expect(contentOf(reloaded(store, seed), keys)).toEqual(contentOf(store, keys));

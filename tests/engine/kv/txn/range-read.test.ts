@@ -4,7 +4,7 @@ import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts
 import type { RangeOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { EVERY_KEY } from "../command-arbitrary.ts";
 import { outcomeIn, rangeIn } from "../stores.ts";
-import { Pace } from "../../../../src/engine/kv/steps.ts";
+import { WorkBudget } from "../../../../src/engine/kv/steps.ts";
 
 /** Returns a store after these puts, one per revision from 2 on. The last character of each is its value. */
 function storeAfter(puts: readonly string[]): RevisionStore {
@@ -46,8 +46,9 @@ test.each<[Partial<RangeOperation>, string]>([
     ...options,
   });
   expect(
-    Array.from(versions, ({ key, value }) => key + (versions.shown === "all" ? value : "")).join(" ") +
-      (more ? " +" : ""),
+    Array.from(versions, ({ key, value }) => key + (versions.includedFields === "all" ? value : "")).join(
+      " ",
+    ) + (more ? " +" : ""),
   ).toBe(expected);
   expect(count).toBe(options.revision === undefined ? 4 : 2);
 });
@@ -62,7 +63,7 @@ test("I4: many keys are read and sorted in steps, a page in one, and equal ones 
   const store = storeAfter(puts);
   const byValue = { ...EVERY_KEY, order: "ascending", sortBy: "value" } as const;
   const pauses = (operation: RangeOperation): number =>
-    [...readRange(store, operation, store.revision, new Pace(256))].length;
+    [...readRange(store, operation, store.revision, new WorkBudget(256))].length;
   expect([pauses({ ...EVERY_KEY, order: "ascending", limit: 1 }), pauses(EVERY_KEY)]).toEqual([0, 8]);
   expect(pauses(byValue)).toBeGreaterThan(16);
   expect(Array.from(rangeIn(store, byValue).versions, ({ key, value }) => key + value)).toEqual(
@@ -72,7 +73,7 @@ test("I4: many keys are read and sorted in steps, a page in one, and equal ones 
 
 /** Deletes all keys, and returns how often that has paused. */
 function pausesOfDeleting(store: RevisionStore): number {
-  const { length } = [...store.writer.deleteRange(EVERY_KEY.range, new Pace(16), () => {})];
+  const { length } = [...store.writer.deleteRange(EVERY_KEY.range, new WorkBudget(16), () => {})];
   store.writer.commit();
   return length;
 }

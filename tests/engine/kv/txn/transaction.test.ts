@@ -132,7 +132,7 @@ describe("a range", () => {
     machine.apply(1, { kind: "grantLease", lease: 7n, ttlSeconds: 10, request: null, routed: null });
     apply(machine, put("a", "1", { lease: 7n }));
     const shown = (sortBy: VersionField): string =>
-      rangeIn(machine.store, read("a", { keysOnly: true, sortBy })).versions.shown;
+      rangeIn(machine.store, read("a", { keysOnly: true, sortBy })).versions.includedFields;
     expect([shown("key"), shown("value")]).toEqual(["keys", "keysAndLeases"]);
   });
 

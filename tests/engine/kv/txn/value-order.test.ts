@@ -1,7 +1,7 @@
 import { expect, spyOn, test } from "bun:test";
 import * as fc from "fast-check";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
-import { complete, Pace } from "../../../../src/engine/kv/steps.ts";
+import { runAllSteps, WorkBudget } from "../../../../src/engine/kv/steps.ts";
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import { sortByValue } from "../../../../src/engine/kv/txn/value-order.ts";
 
@@ -9,9 +9,9 @@ import { sortByValue } from "../../../../src/engine/kv/txn/value-order.ts";
 function sorted(values: readonly string[], direction: number, count: number): [number[], number] {
   const store = new RevisionStore();
   for (const [at, value] of values.entries()) store.writer.put(`${at}`, value, NO_LEASE);
-  const ids = values.map((_, at) => store.idAt(`${at}`, Infinity) ?? 0);
+  const ids = values.map((_, at) => store.versionIdAt(`${at}`, Infinity) ?? 0);
   const reads = spyOn(store, "readValue");
-  complete(sortByValue(store, ids, direction, count, new Pace(4)));
+  runAllSteps(sortByValue(store, ids, direction, count, new WorkBudget(4)));
   return [ids.slice(0, count).map((id) => Number(store.keyOf(id))), reads.mock.calls.length];
 }
 

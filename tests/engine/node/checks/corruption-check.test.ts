@@ -1,7 +1,7 @@
 import { expect, spyOn, test } from "bun:test";
 import { setImmediate } from "node:timers/promises";
 import { defined } from "../../../../src/base/assert.ts";
-import { CORRUPT, UNKNOWN_MEMBER_ID, type Alarm } from "../../../../src/engine/kv/cluster-info.ts";
+import { CORRUPT_ALARM, UNKNOWN_MEMBER_ID, type Alarm } from "../../../../src/engine/kv/cluster-info.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { CorruptionCheck } from "../../../../src/engine/node/checks/corruption-check.ts";
 import type { HashState, PeerReply } from "../../../../src/engine/node/peer-message.ts";
@@ -41,7 +41,7 @@ longTest(
   async () => {
     const cluster = await clusterWith([]);
     for (const isActive of [true, false]) {
-      const change = { kind: "alarm", alarm: { member: "2", type: CORRUPT }, isActive } as const;
+      const change = { kind: "alarm", alarm: { member: "2", type: CORRUPT_ALARM }, isActive } as const;
       await cluster.finish(
         cluster.node(0).execute({ kind: "clusterInfo", change, request: null, routed: null }),
       );
@@ -61,7 +61,7 @@ longTest.each([0, 2])(
   async (id) => {
     const cluster = await clusterWith([id]);
     expect(cluster.failures).toEqual([new CorruptStateError(id)]);
-    expect(alarmsOf(cluster)).toMatchObject([{ member: `${id + 1}`, type: CORRUPT }]);
+    expect(alarmsOf(cluster)).toMatchObject([{ member: `${id + 1}`, type: CORRUPT_ALARM }]);
     expect(await write(cluster)).toMatchObject({ result: { kind: "applied" } });
     cluster.killAndStart(id);
     await cluster.until(() => alarmsOf(cluster)?.length === 0);
@@ -117,13 +117,18 @@ test.each<[string, PeerReply | null, boolean]>([
   ["has applied nothing", { kind: "hashStateReply", hash: "", isPast: false }, false],
   ["runs again", { kind: "hashStateReply", hash: "", isPast: true }, true],
 ])("D3: whether a round begins early if the member with an alarm %s", async (_, reply, begins) => {
-  const alarm: Alarm = { member: "2", type: CORRUPT, isAutomatic: true, majority: { index: 1, hash: "h" } };
+  const alarm: Alarm = {
+    member: "2",
+    type: CORRUPT_ALARM,
+    isAutomatic: true,
+    majority: { index: 1, hash: "h" },
+  };
   expect(await roundsWith(alarm, reply)).toEqual([0, Number(begins)]);
 });
 
 test.each<[string, Alarm]>([
-  ["names no member", { member: UNKNOWN_MEMBER_ID, type: CORRUPT, isAutomatic: true }],
-  ["a client has activated", { member: "2", type: CORRUPT, majority: { index: 1, hash: "h" } }],
+  ["names no member", { member: UNKNOWN_MEMBER_ID, type: CORRUPT_ALARM, isAutomatic: true }],
+  ["a client has activated", { member: "2", type: CORRUPT_ALARM, majority: { index: 1, hash: "h" } }],
 ])("D4: an alarm that %s causes no probe and no early round", async (_, alarm) => {
   expect(await roundsWith(alarm, null)).toEqual([]);
 });

@@ -14,14 +14,14 @@ class Follower {
   readonly questions: ((reply: PeerReply | null) => void)[] = [];
   attempts = 0;
   readonly watch = new LeaderWatch({
-    raft: this.server.turn((raft) => raft),
+    raft: this.server.runTurn((raft) => raft),
     raftOptions: { heartbeatTicks: 3 },
     tickMs: 50,
     catchUp: () => {},
     wake: () => {},
     transport: {
       send: (_to, _request, settle) => void this.questions.push(settle),
-      hold: (to, onEnd) => {
+      openIdleConnection: (to, onEnd) => {
         this.attempts += 1;
         this.connections.set(to, onEnd);
         return () => void this.connections.delete(to);

@@ -2,7 +2,11 @@
 import { expect, mock, test } from "bun:test";
 import { MAX_LINEAGE_SAMPLES, NO_LINEAGE } from "../../../../src/engine/kv/state/lineage.ts";
 import { HistoryGuard } from "../../../../src/engine/node/checks/history-guard.ts";
-import { areForked, contradicts, HistoryReader } from "../../../../src/engine/node/checks/log-history.ts";
+import {
+  haveLogsDiverged,
+  conflictsWithLeaderLog,
+  HistoryReader,
+} from "../../../../src/engine/node/checks/log-history.ts";
 import type { NodeContext } from "../../../../src/engine/node/node-parts.ts";
 import type { PeerReply, PeerRequest } from "../../../../src/engine/node/peer-message.ts";
 import type { CommandOutcome } from "../../../../src/engine/node/pending-proposals.ts";
@@ -31,7 +35,7 @@ class LoggedNode {
     currentTerm: 5,
     status: () => ({
       ...this.status,
-      windowStart: this.status.firstLogIndex,
+      firstCachedIndex: this.status.firstLogIndex,
       lastLogIndex: this.log.split(" ").length,
     }),
     termAt: (index: number) => Number(this.log.split(" ")[index - 1]?.[0] ?? 0),
@@ -112,16 +116,16 @@ test.each([
   ],
 ])("D5: a member with %s", (_, member, isForked, refuses) => {
   const leader = historyOf("1a 2- 2b", 2);
-  expect([areForked(member, leader), areForked(leader, member), contradicts(member, leader)]).toEqual([
-    isForked,
-    isForked,
-    refuses,
-  ]);
+  expect([
+    haveLogsDiverged(member, leader),
+    haveLogsDiverged(leader, member),
+    conflictsWithLeaderLog(member, leader),
+  ]).toEqual([isForked, isForked, refuses]);
 });
 
 test("D5: without a lineage, the terms of committed entries tell a fork", () => {
   const [first, second] = [historyOf("1a 2-", 2), historyOf("1a 3-", 2)];
-  expect(areForked({ ...first, coveredIndex: 0 }, second)).toBe(true);
+  expect(haveLogsDiverged({ ...first, coveredIndex: 0 }, second)).toBe(true);
 });
 
 const [SAME, OTHER] = [historyOf("1a"), historyOf("1x")];
@@ -140,7 +144,7 @@ function guarded() {
     return sent;
   }
   const admits = (fields: object): boolean =>
-    guard.refusalOf({ ...HEARTBEAT, ...fields })?.catch(() => {}) === undefined;
+    guard.rejectIfDiverged({ ...HEARTBEAT, ...fields })?.catch(() => {}) === undefined;
   return { node, guard, execute, exchange, admits };
 }
 
@@ -172,12 +176,12 @@ test("D5: a forked candidate is reported once, for ten seconds or until it agree
   const mayStand = (history?: LogHistory): boolean =>
     admits({ kind: "requestVote", candidateId: 1, history });
   expect([undefined, SAME, OTHER, OTHER, OTHER].map(mayStand)).toEqual([true, true, false, false, false]);
-  expect([node.onEvent.mock.calls.length, guard.isContradictedBy(1)]).toEqual([1, true]);
+  expect([node.onEvent.mock.calls.length, guard.hasRecentConflictWith(1)]).toEqual([1, true]);
   node.clock.stall(10_000);
-  expect(guard.isContradictedBy(1)).toBe(false);
+  expect(guard.hasRecentConflictWith(1)).toBe(false);
   mayStand(OTHER);
   admits({ runId: 8, history: SAME });
-  expect(guard.isContradictedBy(1)).toBe(false);
+  expect(guard.hasRecentConflictWith(1)).toBe(false);
 });
 
 test("D5: a leader sends its history until it is accepted, and again after a lost reply or a refusal", async () => {
@@ -198,10 +202,10 @@ test("D5: a member is told that it is outvoted only after one committed alarm, a
   await Promise.all([exchange(replyWith(OTHER)), exchange(replyWith(OTHER))]);
   expect(await exchange(replyWith(OTHER))).toMatchObject({ history: { outvoted: undefined } });
   expect(await exchange(replyWith(OTHER))).toMatchObject({ history: { outvoted: OTHER.checksum } });
-  expect([execute.mock.calls.length, guard.isContradictedBy(1)]).toEqual([2, true]);
+  expect([execute.mock.calls.length, guard.hasRecentConflictWith(1)]).toEqual([2, true]);
   await exchange(replyWith(historyOf("1y")));
   await exchange(replyWith());
-  expect([execute.mock.calls.length, guard.isContradictedBy(1)]).toEqual([3, false]);
+  expect([execute.mock.calls.length, guard.hasRecentConflictWith(1)]).toEqual([3, false]);
   await exchange(null);
   expect(await exchange(null)).toMatchObject({ history: { outvoted: undefined } });
 });
@@ -209,14 +213,20 @@ test("D5: a member is told that it is outvoted only after one committed alarm, a
 /** Returns the history of a member that has applied nothing, and whose only entry puts the value. */
 function unapplied(value: string): LogHistory {
   const machine = new KvStateMachine();
-  machine.beginAt(LINEAGE_VERSION);
+  machine.setInitialClusterVersion(LINEAGE_VERSION);
   const entry: Entry = {
     index: 1,
     term: 1,
     payload: { kind: "command", command: encodeCommand(put("k", value)) },
   };
   const raft = {
-    status: () => ({ currentTerm: 1, commitIndex: 0, firstLogIndex: 1, windowStart: 1, lastLogIndex: 1 }),
+    status: () => ({
+      currentTerm: 1,
+      commitIndex: 0,
+      firstLogIndex: 1,
+      firstCachedIndex: 1,
+      lastLogIndex: 1,
+    }),
     termAt: () => entry.term,
     entryAt: () => entry,
   } as unknown as NodeContext["raft"];
@@ -224,6 +234,6 @@ function unapplied(value: string): LogHistory {
 }
 
 test("D5: logs that differ in their first command are forked before it is applied", () => {
-  expect(areForked(unapplied("a"), unapplied("a"))).toBe(false);
-  expect(areForked(unapplied("a"), unapplied("b"))).toBe(true);
+  expect(haveLogsDiverged(unapplied("a"), unapplied("a"))).toBe(false);
+  expect(haveLogsDiverged(unapplied("a"), unapplied("b"))).toBe(true);
 });

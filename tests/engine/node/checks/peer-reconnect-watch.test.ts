@@ -19,7 +19,7 @@ longTest.each([0, 1, 2])(
   "E15: a majority that returns elects without a timeout, and a late member deposes no leader (seed %d)",
   (seed) =>
     atSite(seed, async (site) => {
-      await site.create();
+      await site.bootstrap();
       for (const machine of site.machines) {
         machine.kill();
         machine.config = { ...defaultConfig(), raft };
@@ -32,9 +32,9 @@ longTest.each([0, 1, 2])(
       await site.sleep(1000);
       expect(await leaderOf(site)).toEqual(leader);
 
-      for (const { host } of site.machines) site.cutOff.add(host);
+      for (const { host } of site.machines) site.isolatedHosts.add(host);
       await site.sleep(20_000);
-      site.cutOff.clear();
+      site.isolatedHosts.clear();
       await site.sleep(1500);
       expect(await leaderOf(site)).not.toBeNull();
     }),
@@ -42,7 +42,7 @@ longTest.each([0, 1, 2])(
 
 longTest("E15: a candidate with an older log that deposes the leader costs no timeout", () =>
   atSite(0, async (site) => {
-    await site.create();
+    await site.bootstrap();
     for (const machine of site.machines) {
       machine.kill();
       machine.config = { ...defaultConfig(), raft };
@@ -51,7 +51,7 @@ longTest("E15: a candidate with an older log that deposes the leader costs no ti
     await site.sleep(5000);
     const request = { clusterId: site.clusterId, term: 50, candidateId: 0, lastLogIndex: 0, lastLogTerm: 0 };
     for (const { address } of site.machines.slice(1))
-      await callMemberOnce(site.authenticator.asServer, address, "RequestVote", request, 1000);
+      await callMemberOnce(site.authenticator.privilegedDialer, address, "RequestVote", request, 1000);
     await site.sleep(1000);
     expect(await leaderOf(site)).toMatchObject({ term: 51 });
   }),
@@ -61,7 +61,7 @@ test("E15: a member stands early only with a majority in reach, and overtakes on
   const configuration = initialConfiguration([0, 1, 2, 3, 4]);
   const state = { leaderId: null, currentTerm: 1, votedFor: null, configuration, reached: 0, stood: 0 };
   const watch = new PeerReconnectWatch({
-    raft: { status: () => state, memberReturned: () => (state.stood += 1) } as never,
+    raft: { status: () => state, peerReconnected: () => (state.stood += 1) } as never,
     raftOptions: { electionTimeoutMinTicks: 20, heartbeatTicks: 2 },
     transport: { reachPeers: () => state.reached },
     tickMs: 50,

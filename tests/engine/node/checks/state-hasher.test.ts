@@ -36,7 +36,7 @@ test("a hash that is given up no longer keeps its revision from being freed", ()
 test("D2: a request is too late once the next entry is begun, because the state has a part of that", () => {
   const node = new FakeContext();
   const { machine } = node;
-  machine.beginAt(3);
+  machine.setInitialClusterVersion(3);
   const keys = Array.from({ length: 10_000 }, (_, n) => [`k${n}`, ""] as const);
   machine.apply(1, putMany(keys));
   const operation = { kind: "delete", range: FULL_KEY_RANGE, wantsFormer: false } as const;

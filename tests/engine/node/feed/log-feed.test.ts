@@ -20,9 +20,9 @@ test("a mark has the time of its own entry while the next entry runs in steps", 
   const operation = { kind: "delete", range: keysWithPrefix("k"), wantsFormer: false } as const;
   machine.begin(101, { kind: "operation", operation, request: null, routed: null, timeMs: 5000 });
   expect(machine.isApplying).toBe(true);
-  expect(feed.currentMark).toMatchObject({ index: 100, timeMs: 1100, keys: 100 });
+  expect(feed.currentSummary).toMatchObject({ index: 100, timeMs: 1100, keys: 100 });
   while (machine.isApplying) machine.resume();
-  expect(feed.currentMark).toMatchObject({ index: 101, timeMs: 5000, keys: 0 });
+  expect(feed.currentSummary).toMatchObject({ index: 101, timeMs: 5000, keys: 0 });
 });
 
 test("the newest 4096 marks are kept, one for each index", () => {
@@ -30,11 +30,11 @@ test("the newest 4096 marks are kept, one for each index", () => {
   const feed = new LogFeed(context);
   for (let index = 1; index <= 4097; index++) {
     machine.put("k", "v", 1000 + index);
-    feed.mark();
-    feed.mark();
+    feed.saveStateSummary();
+    feed.saveStateSummary();
   }
-  expect(feed.markAt(1)).toBeNull();
-  expect(feed.markAt(2)).toMatchObject({ index: 2, timeMs: 1002 });
+  expect(feed.stateSummaryAt(1)).toBeNull();
+  expect(feed.stateSummaryAt(2)).toMatchObject({ index: 2, timeMs: 1002 });
 });
 
 test("K7: only a write from before the start may be older than the lag says", () => {

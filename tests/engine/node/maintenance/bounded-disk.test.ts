@@ -67,7 +67,7 @@ async function singleServer(): Promise<Machine> {
       chunkBytes: UNIT / 4,
     },
     clock,
-    transport: { send: () => {}, setPeers: () => {}, hold: () => () => {}, close: () => {} },
+    transport: { send: () => {}, setPeers: () => {}, openIdleConnection: () => () => {}, close: () => {} },
     storage,
     diskSpace,
     recovered,

@@ -28,7 +28,7 @@ test("the default history grows at cluster version 2, and shrinks for a small di
   expect([compactor.revisions, compactor.bytes]).toEqual([1_000_000, 256 * MIB]);
   void apply(RAISE);
   expect([compactor.revisions, compactor.bytes]).toEqual([2_000_000, 8 * GIB]);
-  capacity.measured({ memoryBytes: 4 * GIB + 256 * MIB, freeDiskBytes: GIB });
+  capacity.recordResources({ memoryBytes: 4 * GIB + 256 * MIB, freeDiskBytes: GIB });
   expect([compactor.bytes, capacity.quotaBytes, capacity.maxIndexBytes]).toEqual([GIB / 2, GIB, 2 * GIB]);
 });
 
@@ -46,7 +46,7 @@ test("dead records count against the disk, but not against a quota", () => {
       void apply(command);
     void apply({ kind: "compact", revision: machine.revision, ...IDS });
     tidy(machine.store);
-    return Math.floor(capacity.countedBytes / 10_000);
+    return Math.floor(capacity.quotaUsageBytes / 10_000);
   });
   expect(counted).toEqual([5, 4]);
 });
@@ -54,13 +54,13 @@ test("dead records count against the disk, but not against a quota", () => {
 test("a write beyond the quota raises NOSPACE, and the state machine refuses it", async () => {
   const { capacity, apply } = member("[Limits]\nquota_backend_bytes = 1000");
   const large = put("a", "x".repeat(600));
-  expect(capacity.shortageFor(large)).toBeNull();
+  expect(capacity.limitExceededBy(large)).toBeNull();
   await apply(large);
   expect([
-    capacity.shortageFor(large),
-    capacity.shortageFor({ kind: "compact", revision: 2, ...IDS }),
+    capacity.limitExceededBy(large),
+    capacity.limitExceededBy({ kind: "compact", revision: 2, ...IDS }),
   ]).toEqual(["quota", null]);
-  expect(await capacity.refusalOf(large)).toBeNull();
+  expect(await capacity.refusalForSpace(large)).toBeNull();
   expect(await apply(large)).toEqual({ kind: "refused", why: "noSpace" });
 });
 
@@ -69,8 +69,8 @@ test("I7: compacted versions do not count against the quota, although they are n
   const large = put("a", "x".repeat(400));
   for (const command of [large, large, { kind: "compact", revision: 3, ...IDS } as const])
     await apply(command);
-  expect([capacity.shortageFor(large), capacity.usedShare]).toEqual(["quota", 0.89]);
-  expect(await capacity.refusalOf(large)).toBeNull();
+  expect([capacity.limitExceededBy(large), capacity.usedShare]).toEqual(["quota", 0.89]);
+  expect(await capacity.refusalForSpace(large)).toBeNull();
   expect(machine.clusterInfo.alarms).toEqual([]);
 });
 
@@ -81,10 +81,10 @@ test("I7: new keys are refused before their references run out, however much mem
   await apply(put("short"));
   expect([keys.bufferCount, capacity.maxIndexBytes]).toEqual([5, 256 * GIB]);
   Object.defineProperty(keys, "bufferCount", { value: 2 ** 19 - 2 ** 16 });
-  expect(await capacity.refusalOf(put("new"))).toEqual({
+  expect(await capacity.refusalForSpace(put("new"))).toEqual({
     message: expect.stringMatching(/^no new keys: .* 458752 buffers/),
   });
-  expect(await capacity.refusalOf(put("short"))).toBeNull();
+  expect(await capacity.refusalForSpace(put("short"))).toBeNull();
 });
 
 test("D1: before the index is full the history must shrink; then only new keys are refused", () => {
@@ -92,15 +92,18 @@ test("D1: before the index is full the history must shrink; then only new keys a
   let count = 0;
   while (machine.store.memoryBytes < 950_000) void apply(put(`k${count++}`));
   expect(compactor.revisions).toBeLessThan(machine.store.history.length);
-  expect(capacity.shortageFor(put("new"))).toBeNull();
+  expect(capacity.limitExceededBy(put("new"))).toBeNull();
   while (machine.store.memoryBytes < 1_000_000) void apply(put(`k${count++}`));
-  expect([put("new"), put("k0")].map((command) => capacity.shortageFor(command))).toEqual(["memory", null]);
+  expect([put("new"), put("k0")].map((command) => capacity.limitExceededBy(command))).toEqual([
+    "memory",
+    null,
+  ]);
 
   const operation = { kind: "delete", range: { start: "", end: null }, wantsFormer: false } as const;
   void apply({ kind: "operation", operation, ...IDS });
   void apply({ kind: "compact", revision: machine.revision, ...IDS });
   while (machine.store.reclaimer.reclaimStep(false) !== null);
-  expect(capacity.shortageFor(put("new"))).toBeNull();
+  expect(capacity.limitExceededBy(put("new"))).toBeNull();
 });
 
 test.each([

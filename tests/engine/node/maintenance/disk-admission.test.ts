@@ -12,7 +12,7 @@ const COMPACT: Command = { kind: "compact", revision: 1, request: null, routed: 
 async function setRoom(cluster: NodeCluster, ...rooms: readonly number[]): Promise<void> {
   for (const [id, availableBytes] of [...rooms.entries()].toReversed()) {
     const diskSpace = defined(cluster.storage(id).diskSpace, "the server runs");
-    Object.assign(diskSpace, { availableBytes, isShort: availableBytes === 0 });
+    Object.assign(diskSpace, { availableBytes, isNearlyFull: availableBytes === 0 });
     await cluster.clock.advance(200);
   }
 }
@@ -85,7 +85,7 @@ test("I8: when updates have used their part, only Kubernetes' compactor writes, 
   const cluster = await ledByServer0(1);
   await outcomeOf(cluster, 0, put("k", "v"));
   await setRoom(cluster, 0);
-  defined(cluster.storage(0).diskSpace, "the server runs").updateBytes = 0;
+  defined(cluster.storage(0).diskSpace, "the server runs").smallWriteBudgetBytes = 0;
   const write = (key: string): Promise<string> => outcomeOf(cluster, 0, put(key, "1"));
   expect(await write("k")).toBe("diskFull");
   expect([await write("compact_rev_key"), await write("compact_rev_key")]).toEqual(["done", "diskFull"]);

@@ -177,7 +177,7 @@ describe("the pause between attempts to write", () => {
     const changes: boolean[] = [];
     space.watch((full) => changes.push(full));
     expect(await waits(clock, space, 6)).toEqual([100, 200, 400, 800, 1000, 1000]);
-    space.written();
+    space.recordWriteSuccess();
     expect(await waits(clock, space, 1)).toEqual([100]);
     expect(changes).toEqual([true, false, true]);
   });

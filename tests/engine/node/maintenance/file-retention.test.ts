@@ -18,7 +18,7 @@ class Holding extends FakeContext {
   readonly holds = { budgetBytes: 1e6, copyMs: 0 };
   readonly raft = {
     leaderId: 1 as number | null,
-    promisedIndexes: new Map<number, number>(),
+    matchOrSnapshotIndexes: new Map<number, number>(),
     voters: [0, 1, 2],
     status: () => ({ configuration: members(this.raft.voters) }),
   };
@@ -77,7 +77,7 @@ test("K2: an archive holds its files however long its agent is silent, also besi
   holding.report("busy", 1000);
   expect(await holding.logFilesAfter(2)).toBe(2);
   await holding.restart();
-  holding.archives.setExpected(["silent"]);
+  holding.archives.setRegisteredArchives(["silent"]);
   holding.report("silent", 0);
   expect(await holding.logFilesAfter(5)).toBe(2);
   holding.report("silent", first + 1);
@@ -101,11 +101,11 @@ test("a hold that exceeds the budget is one event, and holds nothing until it mo
 
 test("a follower holds the log until it has it, or a snapshot costs less", async () => {
   const holding = await Holding.create();
-  holding.raft.promisedIndexes.set(2, 1);
+  holding.raft.matchOrSnapshotIndexes.set(2, 1);
   const first = await holding.checkpoint();
   await holding.checkpoint();
   expect(await holding.logFilesAfter(60)).toBe(2);
-  holding.raft.promisedIndexes.set(2, first);
+  holding.raft.matchOrSnapshotIndexes.set(2, first);
   expect(await holding.logFilesAfter(2)).toBe(1);
   holding.snapshots.entries = 1;
   // The values are compacted, so the data stays small.
@@ -176,7 +176,7 @@ test("K2, P15: at the only voter, an archive that fills the budget costs no othe
   const holding = await Holding.create();
   holding.raft.voters = [1];
   holding.holds.budgetBytes = 3000;
-  holding.archives.setExpected(["silent"]);
+  holding.archives.setRegisteredArchives(["silent"]);
   for (let n = 0; n < 12; n++) {
     holding.report("busy", holding.member.durableIndex + 1);
     await holding.checkpoint();

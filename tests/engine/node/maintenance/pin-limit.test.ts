@@ -109,7 +109,7 @@ test("W8: a write that lacks space waits until clients have given way, but not f
 
 test("W8: the pins of a replaced store give way, too", () => {
   const node = new Pinned();
-  node.limit.retire();
+  node.limit.trackReplacedStore();
   const { store, auth, clusterInfo } = machineAfter([]);
   node.machine.restore({ appliedIndex: 20, store, auth, clusterInfo, retries: new RetryWindow(10) });
   node.turn();
@@ -127,7 +127,7 @@ test("the oldest pinned revision follows every order of pins and releases", () =
       for (const [isAdded, number, isAsked] of steps) {
         if (isAdded) held.push([number, pins.add(number)]);
         else held.splice(number, 1)[0]?.[1]();
-        if (isAsked) expect(pins.revision).toBe(Math.min(...held.map(([revision]) => revision)));
+        if (isAsked) expect(pins.oldestRevision).toBe(Math.min(...held.map(([revision]) => revision)));
       }
     }),
   );

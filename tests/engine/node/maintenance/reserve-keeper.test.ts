@@ -3,7 +3,7 @@ import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { DiskSpace } from "../../../../src/engine/node/maintenance/disk-space.ts";
 import { ReserveKeeper } from "../../../../src/engine/node/maintenance/reserve-keeper.ts";
 import { retryingFileSystem } from "../../../../src/engine/storage/fs/retrying-file-system.ts";
-import { Reserve } from "../../../../src/engine/storage/fs/reserve.ts";
+import { DiskReserve } from "../../../../src/engine/storage/fs/reserve.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { FakeStorage } from "../fake-storage.ts";
 import { VirtualClock } from "../virtual-clock.ts";
@@ -14,7 +14,7 @@ test("I8: writes draw on the reserve in steps, and it comes back with the free s
   const [disk, clock] = [new MemoryDisk(), new VirtualClock()];
   const fs = disk.mount();
   await fs.makeDirectory("d");
-  const reserve = new Reserve(fs, "d", async () => disk.freeBytes);
+  const reserve = new DiskReserve(fs, "d", async () => disk.freeBytes);
   const diskSpace = new DiskSpace(clock);
   const events: unknown[] = [];
   const parts = { machine: new KvStateMachine(), storage: new FakeStorage(clock), diskSpace, clock };

@@ -8,7 +8,7 @@ import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { Node } from "../../../../src/engine/node/node.ts";
 import { DiskSpace } from "../../../../src/engine/node/maintenance/disk-space.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
-import { Reserve } from "../../../../src/engine/storage/fs/reserve.ts";
+import { DiskReserve } from "../../../../src/engine/storage/fs/reserve.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { put } from "../node-cluster.ts";
@@ -22,7 +22,7 @@ const VALUE = "v".repeat(200_000);
 async function start(disk: MemoryDisk, clock: VirtualClock, failures: unknown[]) {
   const fs = disk.mount();
   const diskSpace = new DiskSpace(clock);
-  const reserve = new Reserve(fs, "state/server_0", async () => disk.freeBytes);
+  const reserve = new DiskReserve(fs, "state/server_0", async () => disk.freeBytes);
   const files = await openServerStorage(fs, "state", 0, {
     reserve,
     whenFull: (error) => diskSpace.whenFull(error),
@@ -48,7 +48,7 @@ async function start(disk: MemoryDisk, clock: VirtualClock, failures: unknown[])
     history: { revisions: Infinity, bytes: Infinity },
     corruptCheckMs: 0,
     clock,
-    transport: { hold: () => () => {}, setPeers() {}, send() {}, close() {} },
+    transport: { openIdleConnection: () => () => {}, setPeers() {}, send() {}, close() {} },
     diskSpace,
     reserve,
     machine,

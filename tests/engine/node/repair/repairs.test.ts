@@ -8,10 +8,10 @@ test("repairs are counted by kind, and the third within a day asks for another d
   const repairs = new Repairs({ warn: write, error: write }, { nowMs: () => nowMs });
   repairs.record({ what: "value", why: "", count: 5 });
   repairs.record({ what: "log", why: "" });
-  expect(repairs.areRepeated).toBe(false);
+  expect(repairs.indicatesFailingDisk).toBe(false);
   repairs.record({ what: "value", why: "" });
-  expect([repairs.countOf("value"), repairs.total, repairs.areRepeated]).toEqual([6, 7, true]);
+  expect([repairs.countOf("value"), repairs.total, repairs.indicatesFailingDisk]).toEqual([6, 7, true]);
   expect(lines.map((line) => line.includes("replace the disk"))).toEqual([false, false, true]);
   nowMs += 24 * 60 * 60 * 1000;
-  expect(repairs.areRepeated).toBe(false);
+  expect(repairs.indicatesFailingDisk).toBe(false);
 });

@@ -7,7 +7,7 @@ import { DamagedValue, UnreadableError } from "../../../../src/engine/kv/damaged
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import type { PutOperation, TxnOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { fill, ledByServer0, put, type NodeCluster } from "../node-cluster.ts";
-import { copyOf } from "../../../../src/engine/kv/store/value-copy.ts";
+import { readValueForRepair } from "../../../../src/engine/kv/store/value-copy.ts";
 
 const valueOf = (key: string): string => key.padEnd(20, ".");
 
@@ -78,7 +78,7 @@ test("G6: two members wait in an entry for the only copy, whose member is down a
   for (const id of [0, 1]) damage(cluster, id, isK1);
   void cluster.node(0).execute(putIf("k1", "greater", "k"));
   await cluster.until(() => cluster.count("valueMissing") === 2);
-  expect(read(cluster, 0, "k1")).toMatchObject({ search: "overdue" });
+  expect(read(cluster, 0, "k1")).toMatchObject({ searchState: "overdue" });
   expect(read(cluster, 0, "done")).toBeUndefined();
   cluster.heal();
   await cluster.until(() => [0, 1, 2].every((id) => read(cluster, id, "done") === "k"));
@@ -100,7 +100,7 @@ test("G6: a member supplies both values of a key that was put twice in one revis
     return store.at("k", Infinity) ?? expect.unreachable();
   });
   store.writer.commit();
-  expect(names.map((name) => copyOf(store, name)?.toString())).toEqual(["first", "second"]);
+  expect(names.map((name) => readValueForRepair(store, name)?.toString())).toEqual(["first", "second"]);
 });
 
 test.each([1, 3])(
@@ -115,7 +115,9 @@ test.each([1, 3])(
     expect(read(cluster, 0, "done")).toBe(valueOf("k1"));
     await execute(commandOf({ kind: "put", key: "k1", value: null, lease: NO_LEASE, wantsFormer: true }));
     await cluster.clock.advance(500);
-    expect((read(cluster, 0, "k1") as DamagedValue).explanation).toMatch(/key "k1" .* no member has a copy/);
+    expect((read(cluster, 0, "k1") as DamagedValue).clientMessage).toMatch(
+      /key "k1" .* no member has a copy/,
+    );
     expect(read(cluster, 0, "k2")).toBe(valueOf("k2"));
     await execute(put("k1", "new"));
     await cluster.until(() => ids.every((id) => read(cluster, id, "k1") === "new"));
@@ -164,7 +166,7 @@ test.each([1, 3])(
     for (const id of ids.slice(1)) damage(cluster, id, isK1);
     const found = ids.map((id) => read(cluster, id, "k1") as DamagedValue);
     await cluster.until(() => found.every(({ hasNoCopy }) => hasNoCopy));
-    expect(found.map(({ search }) => search)).toEqual(ids.map(() => "unreadable"));
+    expect(found.map(({ searchState }) => searchState)).toEqual(ids.map(() => "unreadable"));
     isFailing = false;
     await cluster.until(() => ids.every((id) => read(cluster, id, "k1") === valueOf("k1")));
     expect(cluster.failures).toEqual([]);

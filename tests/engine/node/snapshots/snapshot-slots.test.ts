@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { isOwnSlot } from "../../../../src/engine/node/snapshots/snapshot-slots.ts";
+import { isStaggeredSnapshotDue } from "../../../../src/engine/node/snapshots/snapshot-slots.ts";
 import { fill, NodeCluster } from "../node-cluster.ts";
 import { longTest } from "../../../long-test.ts";
 
@@ -16,7 +16,10 @@ function snapshotsOf(id: number, voters: number, first: number = 0): readonly nu
   for (let appliedIndex = first; indexes.length <= 20; appliedIndex++) {
     const newEntries = appliedIndex - (indexes.at(-1) ?? 0);
     const progress = newEntries / THRESHOLD;
-    if (progress >= 1 || isOwnSlot({ id, configuration }, { appliedIndex, newEntries, progress }))
+    if (
+      progress >= 1 ||
+      isStaggeredSnapshotDue({ id, configuration }, { appliedIndex, newEntries, thresholdFraction: progress })
+    )
       indexes.push(appliedIndex);
   }
   return indexes.slice(1);

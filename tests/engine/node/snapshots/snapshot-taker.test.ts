@@ -261,7 +261,12 @@ test("P5: the server stops before it deletes the unfinished snapshot, so that no
   const cluster = await singleServer({ entries: 3 });
   const error = new Error("EIO");
   const fail = () => Promise.reject(error);
-  const writer = { include: fail, append: fail, finish: fail, abandon: () => new Promise<void>(() => {}) };
+  const writer = {
+    includeSegments: fail,
+    append: fail,
+    finish: fail,
+    abandon: () => new Promise<void>(() => {}),
+  };
   cluster.storage(0).prepareSnapshot = async () => writer;
   await fill(cluster, 0, 3);
   expect(cluster.failures).toEqual([error]);
@@ -281,7 +286,7 @@ test("while segments are collected, a checkpoint is taken once a second", async 
 test("a new cluster that cannot elect a leader takes no snapshot of nothing", async () => {
   const cluster = new NodeCluster(2);
   cluster.isolate(0);
-  cluster.machines.get(0)?.beginAt(3);
+  cluster.machines.get(0)?.setInitialClusterVersion(3);
   Object.defineProperty(cluster.storage(0), "logBytes", { value: 2 ** 30 });
   await cluster.clock.advance(6000);
   expect([cluster.storage(0).prepared, cluster.count("snapshotTaken"), cluster.failures]).toEqual([

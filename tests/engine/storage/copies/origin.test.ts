@@ -2,7 +2,10 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { $ } from "bun";
 import { expect } from "bun:test";
-import { findCandidateInCopy, findCopy } from "../../../../src/engine/storage/copies/copied-files.ts";
+import {
+  findCandidateInCopy,
+  detectCopiedFiles,
+} from "../../../../src/engine/storage/copies/copied-files.ts";
 import { provenanceOf } from "../../../../src/engine/storage/copies/origin.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { logFileName, serverFiles } from "../../../../src/engine/storage/server-files.ts";
@@ -34,7 +37,7 @@ async function after(script: string, isStopped: boolean = false) {
     await storage.close();
     await run(`cp -a data/server_1/synced-end backup/server_1/; ${script}`);
     await (await takeLock(fs, files, 1)).release();
-    const copy = await findCopy(fs, files);
+    const copy = await detectCopiedFiles(fs, files);
     const assembly = copy && (await findCandidateInCopy(fs, files, copy));
     const withoutOrigin = provenanceOf(fs, files.directory, undefined).kind;
     return { kind: copy?.kind ?? "original", last: assembly?.last.index ?? null, withoutOrigin };

@@ -3,12 +3,12 @@ import { defined } from "../../../../src/base/assert.ts";
 import {
   adoptCandidate,
   findCandidateInCopy,
-  findCopy,
+  detectCopiedFiles,
 } from "../../../../src/engine/storage/copies/copied-files.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import { EndMark } from "../../../../src/engine/storage/log/end-mark.ts";
-import { forceServerStorage } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
-import { END_MARK, isLogFile, STATE_COPY } from "../../../../src/engine/storage/server-files.ts";
+import { forceNewClusterOnDisk } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
+import { END_MARK_FILE, isLogFile, STATE_COPY_FILE } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { longTest } from "../../../long-test.ts";
@@ -28,20 +28,24 @@ async function copiedDisk(): Promise<MemoryDisk> {
   await storage.persist(group(null, append(...puts(21, 20, 1))));
   await prepareSnapshot(storage, { index: 40, term: 1 }, puts(1, 40, 1));
   await storage.persist(group(null, compact(40, 1)));
-  for (const path of [FILES.stateFile, `${FILES.directory}/${STATE_COPY}`, `${FILES.directory}/${END_MARK}`])
+  for (const path of [
+    FILES.stateFile,
+    `${FILES.directory}/${STATE_COPY_FILE}`,
+    `${FILES.directory}/${END_MARK_FILE}`,
+  ])
     await copy.mount().writeFile(path, await read(fs, path));
   copy.crash(() => true);
   return copy;
 }
 
 function inNewPlace(fs: FileSystem): FileSystem {
-  fs.stampOf = () => ({ id: "new", createdMs: 1, modifiedMs: 1, changedMs: 1 });
+  fs.metadataOf = () => ({ id: "new", createdMs: 1, modifiedMs: 1, changedMs: 1 });
   return fs;
 }
 
 /** Resolves to false if the copy is damaged. */
 async function adopt(fs: FileSystem): Promise<boolean> {
-  const copy = await findCopy(inNewPlace(fs), FILES);
+  const copy = await detectCopiedFiles(inNewPlace(fs), FILES);
   const assembly = copy && (await findCandidateInCopy(fs, FILES, copy));
   if (assembly !== null) await adoptCandidate(fs, FILES, assembly, term(1));
   return assembly !== null;
@@ -69,7 +73,7 @@ test("P20: a copy with a gap in its log is damaged", async () => {
 test("P20, B5: a cluster can be forced from a copy, but not from an original with the same files", async () => {
   const fs = (await copiedDisk()).mount();
   const force = () =>
-    forceServerStorage(fs, STATE_DIR, 1, { clusterId: "b", bump: 0, check: async () => {} });
+    forceNewClusterOnDisk(fs, STATE_DIR, 1, { clusterId: "b", bump: 0, check: async () => {} });
   await expect(force()).rejects.toMatchObject({ code: "corruption" });
   inNewPlace(fs);
   expect(await force()).toMatchObject({ keys: 20 });
@@ -79,15 +83,15 @@ test("P20, B5: a cluster can be forced from a copy, but not from an original wit
 test("P20: a chown does not make a copy of a member that has lost its state file", async () => {
   const fs = (await copiedDisk()).mount();
   await (await EndMark.open(fs, FILES.directory, IDENTITY.clusterId, { index: 20, term: 1 })).close();
-  const stampOf = fs.stampOf.bind(fs);
-  fs.stampOf = (path) => ({ ...defined(stampOf(path), "the file exists"), changedMs: 12_345 });
-  expect(await findCopy(fs, FILES)).toMatchObject({ kind: "touched" });
+  const stampOf = fs.metadataOf.bind(fs);
+  fs.metadataOf = (path) => ({ ...defined(stampOf(path), "the file exists"), changedMs: 12_345 });
+  expect(await detectCopiedFiles(fs, FILES)).toMatchObject({ kind: "touched" });
   await fs.removeFile(FILES.stateFile);
-  expect(await findCopy(fs, FILES)).toBeNull();
+  expect(await detectCopiedFiles(fs, FILES)).toBeNull();
 });
 
 function forceCopy(fs: FileSystem, clusterId: string): Promise<unknown> {
-  return forceServerStorage(inNewPlace(fs), STATE_DIR, 1, { clusterId, bump: 0, check: async () => {} });
+  return forceNewClusterOnDisk(inNewPlace(fs), STATE_DIR, 1, { clusterId, bump: 0, check: async () => {} });
 }
 
 longTest.each([true, false])(

@@ -1,6 +1,6 @@
 import { expect, spyOn, test } from "bun:test";
 import { RaftKvError } from "../../../../src/base/errors.ts";
-import { Reserve } from "../../../../src/engine/storage/fs/reserve.ts";
+import { DiskReserve } from "../../../../src/engine/storage/fs/reserve.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 
 test.each([false, true])(
@@ -9,11 +9,11 @@ test.each([false, true])(
     const disk = new MemoryDisk();
     const fs = disk.mount();
     await fs.makeDirectory("d");
-    const reserve = new Reserve(fs, "d", async () => disk.freeBytes, 400);
+    const reserve = new DiskReserve(fs, "d", async () => disk.freeBytes, 400);
     await reserve.resize(() => 1000);
     const drawing = reserve.wrapFileSystem(fs);
     const files = await Promise.all(["d/a", "d/b", "d/c"].map((path) => drawing.openAppend(path)));
-    disk.copiesOnWrite = copies;
+    disk.isCopyOnWrite = copies;
     disk.capacityBytes = disk.usedBytes + 10;
 
     await Promise.all(files.map((file) => file.append(new Uint8Array(300))));
@@ -26,7 +26,7 @@ test("P6: a write that space does not help uses the reserve up, however often it
   const disk = new MemoryDisk();
   const fs = disk.mount();
   await fs.makeDirectory("d");
-  const reserve = new Reserve(fs, "d", async () => disk.freeBytes, 400);
+  const reserve = new DiskReserve(fs, "d", async () => disk.freeBytes, 400);
   const refill = () => reserve.resize(() => 300);
   await refill();
   const sizes: number[] = [];
@@ -48,7 +48,7 @@ test("G13: a large reserve is written back as it grows, and a failure of that is
   const fs = new MemoryDisk().mount();
   await fs.makeDirectory("d");
   const syncFile = spyOn(fs, "syncFile").mockRejectedValueOnce(new RaftKvError("io", "cannot sync"));
-  const reserve = new Reserve(fs, "d", async () => null);
+  const reserve = new DiskReserve(fs, "d", async () => null);
   const syncs: number[] = [];
   for (const mebibytes of [3, 5, 6, 6, 5]) {
     await reserve.resize(() => mebibytes * 1024 ** 2);

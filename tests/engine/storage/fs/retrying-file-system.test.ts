@@ -1,7 +1,7 @@
 /** P6: while the disk is full, `persist` waits. When there is space again, it completes as if nothing had happened. */
 import { expect, test } from "bun:test";
 
-import type { Persist } from "../../../../src/engine/raft/batch.ts";
+import type { PendingDiskWrites } from "../../../../src/engine/raft/batch.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import type { Storage } from "../../../../src/engine/storage/storage.ts";
@@ -23,7 +23,7 @@ import { longTest } from "../../../long-test.ts";
 const OPTIONS = { maxLogFileBytes: 600 };
 const ENTRIES = [noop(1, 1), ...puts(2, 14, 1, 120)];
 
-const GROUPS: readonly Persist[] = [
+const GROUPS: readonly PendingDiskWrites[] = [
   group(term(1, 2), append(...ENTRIES.slice(0, 4))),
   group(null, append(...ENTRIES.slice(4, 9)), compact(6, 1, 5)),
   group(term(2), append(...ENTRIES.slice(9))),

@@ -1,12 +1,16 @@
 import { expect, test } from "bun:test";
 import { termsOf } from "../../../../src/engine/raft/persistent-state.ts";
-import { ORIGIN } from "../../../../src/engine/raft/snapshot-position.ts";
-import { COMMIT_HINT, CommitFiles, STOP_MARK } from "../../../../src/engine/storage/log/commit-files.ts";
+import { LOG_ORIGIN } from "../../../../src/engine/raft/snapshot-position.ts";
+import {
+  COMMIT_HINT_FILE,
+  CommitFiles,
+  CLEAN_STOP_FILE,
+} from "../../../../src/engine/storage/log/commit-files.ts";
 import { isServerData } from "../../../../src/engine/storage/server-files.ts";
 import { onBothFileSystems } from "../fs/both-file-systems.ts";
 import { noop } from "../sample-log.ts";
 
-const LOG = termsOf({ base: ORIGIN, entries: [noop(1, 1), noop(2, 1)] });
+const LOG = termsOf({ base: LOG_ORIGIN, entries: [noop(1, 1), noop(2, 1)] });
 
 onBothFileSystems((fresh) => {
   test("P12: a stop mark counts for one start, and the hint stays", async () => {
@@ -30,11 +34,11 @@ onBothFileSystems((fresh) => {
       await new CommitFiles(fs, directory, cluster).save({ index, term }, true);
       expect(await files.consumeAtStart(LOG)).toEqual({});
     }
-    await fs.writeFile(`${directory}/${COMMIT_HINT}`, Buffer.from('00000000 {"clus'));
+    await fs.writeFile(`${directory}/${COMMIT_HINT_FILE}`, Buffer.from('00000000 {"clus'));
     expect(await files.consumeAtStart(LOG)).toEqual({});
   });
 });
 
 test("P12: the stop mark has a name that earlier releases delete as left over", () => {
-  expect(isServerData(STOP_MARK)).toBe(true);
+  expect(isServerData(CLEAN_STOP_FILE)).toBe(true);
 });

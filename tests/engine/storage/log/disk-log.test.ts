@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { ORIGIN } from "../../../../src/engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN } from "../../../../src/engine/raft/snapshot-position.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { encodeLogFileHeader, readLogFile } from "../../../../src/engine/storage/log/log-file.ts";
 import { DiskLog, type DiskLogDependencies } from "../../../../src/engine/storage/log/disk-log.ts";
@@ -22,15 +22,15 @@ async function logOf(entries = ENTRIES, maxLogFileBytes = 450) {
     fs,
     directory: "/log",
     owner: IDENTITY,
-    replaced: new ReplacedFiles(fs, "/log", IDENTITY),
-    saveNames: async (names, syncNamed) => {
+    replacedFiles: new ReplacedFiles(fs, "/log", IDENTITY),
+    saveLogFileNames: async (names, syncNamed) => {
       await syncNamed?.();
       saved.push(names);
     },
   };
   const log = await DiskLog.open(
     parts,
-    { base: ORIGIN, logFiles: [], end: 0, tornBytes: 0, paddingBytes: 0 },
+    { base: LOG_ORIGIN, logFiles: [], end: 0, tornBytes: 0, paddingBytes: 0 },
     { maxLogFileBytes },
   );
   await log.append(entries);
@@ -58,9 +58,9 @@ test.each([1, 2, 3, 4, 5, 6])(
   async (from) => {
     const { disk, fs, log, saved } = await logOf();
     await log.truncate(from);
-    const { operations } = fs;
+    const { operationCount } = fs;
     await log.sync();
-    expect([log.lastIndex, log.lastTerm, fs.operations]).toEqual([from - 1, from - 1, operations]);
+    expect([log.lastIndex, log.lastTerm, fs.operationCount]).toEqual([from - 1, from - 1, operationCount]);
     disk.crash();
     const files = await Promise.all((saved.at(-1) ?? []).map((name) => read(disk.mount(), `/log/${name}`)));
     expect(files).toHaveLength(Math.floor(from / 2));
@@ -85,15 +85,15 @@ test.each(["deleted", "cut", "extended"])(
     await log.close();
     const path = `/log/${logFileName(1)}`;
     const bytes = await read(fs, path);
-    const content = { ...readLogFile(path, bytes, IDENTITY), base: ORIGIN, logFiles: log.logFiles };
+    const content = { ...readLogFile(path, bytes, IDENTITY), base: LOG_ORIGIN, logFiles: log.logFiles };
     if (change === "deleted") await fs.removeFile(path);
     else await fs.writeFile(path, change === "cut" ? bytes.subarray(0, 100) : Buffer.concat([bytes, bytes]));
     const parts = {
       fs,
       directory: "/log",
       owner: IDENTITY,
-      replaced: new ReplacedFiles(fs, "/log", IDENTITY),
-      saveNames: async () => {},
+      replacedFiles: new ReplacedFiles(fs, "/log", IDENTITY),
+      saveLogFileNames: async () => {},
     };
     await expect(DiskLog.open(parts, content, {})).rejects.toThrow(`${path} was deleted, moved or replaced`);
     expect(fs.exists(path)).toBe(change !== "deleted");

@@ -1,7 +1,7 @@
 import { expect, test, spyOn } from "bun:test";
 import { makeDirectoryDurably } from "../../../../src/engine/storage/fs/durable-files.ts";
 import { EndMark, readEndMark } from "../../../../src/engine/storage/log/end-mark.ts";
-import { END_MARK } from "../../../../src/engine/storage/server-files.ts";
+import { END_MARK_FILE } from "../../../../src/engine/storage/server-files.ts";
 import { MemoryDisk, type FaultPlan } from "../../../../src/sim/world/memory-file-system.ts";
 import { watchOpenFiles } from "../sample-member.ts";
 import { RaftKvError } from "../../../../src/base/errors.ts";
@@ -41,8 +41,8 @@ test("P17: a mark is exact after a kill or a stop, and only a lower bound after 
 
 test("P17: a retreat is durable, and never moves the mark ahead", async () => {
   const { mark, afterPowerCut } = await markAtFive();
-  await mark.retreat(at(3));
-  await mark.retreat(at(4));
+  await mark.moveBackTo(at(3));
+  await mark.moveBackTo(at(4));
   expect([mark.end, await afterPowerCut()]).toMatchObject([at(3), at(3)]);
 });
 
@@ -52,7 +52,7 @@ test("P17: a mark that cannot retreat on a full disk is emptied, and other error
     name === "append.overwrite" && message !== "" ? { kind: "refuse", message } : null,
   );
   message = "ENOSPC: no space";
-  await mark.retreat(at(3));
+  await mark.moveBackTo(at(3));
   expect(await afterPowerCut()).toBeNull();
   message = "EIO";
   expect(() => mark.advance(at(4))).toThrow("EIO");
@@ -60,11 +60,11 @@ test("P17: a mark that cannot retreat on a full disk is emptied, and other error
 
 test("P17: a damaged or deleted mark is written again, and no file stays open", async () => {
   const { fs, mark, open, afterKill } = await markAtFive();
-  await fs.writeFile(`d/${END_MARK}`, Buffer.from("damaged"));
+  await fs.writeFile(`d/${END_MARK_FILE}`, Buffer.from("damaged"));
   expect(await afterKill()).toBeNull();
   mark.refresh();
   expect(await afterKill()).toMatchObject(at(5));
-  await fs.removeFile(`d/${END_MARK}`);
+  await fs.removeFile(`d/${END_MARK_FILE}`);
   await Promise.all([mark.sync(), mark.close()]);
   expect([await afterKill(), open]).toEqual([{ ...at(5), isExact: true }, []]);
 });
@@ -74,7 +74,7 @@ test.each(["overwrite", "sync"] as const)(
   async (operation) => {
     const fs = new MemoryDisk().mount();
     await fs.makeDirectory("state");
-    const file = await fs.openAppend(`state/${END_MARK}`);
+    const file = await fs.openAppend(`state/${END_MARK_FILE}`);
     spyOn(fs, "openAppend").mockResolvedValue(file);
     spyOn(file, operation).mockImplementation(() => {
       throw new RaftKvError("io", "EIO");

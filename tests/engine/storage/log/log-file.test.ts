@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { END } from "../../../../src/engine/storage/log/log-record.ts";
+import { RECORD_TERMINATOR } from "../../../../src/engine/storage/log/log-record.ts";
 import {
   encodeLogFileHeader,
   readLogFile,
@@ -13,7 +13,7 @@ const REST_OF_SECTOR = SECTOR_BYTES - HEADER.length;
 
 const garbage = (bytes: number) => Buffer.alloc(bytes, 1);
 const nuls = (bytes: number) => Buffer.alloc(bytes);
-const end = Buffer.of(END);
+const end = Buffer.of(RECORD_TERMINATOR);
 const record = (followsSync: boolean) => encodeLogRecord({ entry: noop(2, 1), followsSync });
 
 test.each([

@@ -2,7 +2,11 @@ import { expect, test } from "bun:test";
 import { crc32 } from "node:zlib";
 import * as fc from "fast-check";
 import type { Entry } from "../../../../src/engine/raft/entry.ts";
-import { decodeLogRecord, END, LogRecords } from "../../../../src/engine/storage/log/log-record.ts";
+import {
+  decodeLogRecord,
+  RECORD_TERMINATOR,
+  LogRecords,
+} from "../../../../src/engine/storage/log/log-record.ts";
 import { vectorEscape } from "../../../../src/engine/storage/log/vector-escape.ts";
 import { configuration, encodeLogRecord, noop, put, putMany, SPREAD } from "../sample-log.ts";
 import { longTest } from "../../../long-test.ts";
@@ -18,14 +22,14 @@ function encode(entry: Entry, followsSync = false): Buffer {
 
 /** Checks that END and NUL are where they belong, and returns the decoded record. */
 function decode(record: Buffer) {
-  expect(record.indexOf(END)).toBe(record.length - 1);
+  expect(record.indexOf(RECORD_TERMINATOR)).toBe(record.length - 1);
   expect(record.includes(0)).toBeFalse();
   return decodeLogRecord(record, 0, record.length - 1);
 }
 
 test("a record is a checksum, the position, the message LogEntry and the end", () => {
   // Term 2; kind NOOP.
-  const rest = [2 * 7 + 1, 0x08, 2, 0x80, 0x01, 1, END];
+  const rest = [2 * 7 + 1, 0x08, 2, 0x80, 0x01, 1, RECORD_TERMINATOR];
   const checksum = Buffer.alloc(4);
   checksum.writeUInt32LE(crc32(Buffer.from([0, 0, 0, 0, ...rest])));
   expect([...encode(noop(7, 2), true)]).toEqual([...checksum, ...rest]);
@@ -69,14 +73,18 @@ longTest("I1: a long command has the record that escaping it byte by byte gives"
   fc.assert(
     fc.property(fc.oneof(pattern, dense), size, (bytes, [near, more]) => {
       const command = Buffer.alloc(near + more, bytes);
-      const plain = Buffer.concat([Buffer.of(0, 0, 0, 0, 2 * 9, 0x08, 4), command, Buffer.of(END)]);
+      const plain = Buffer.concat([
+        Buffer.of(0, 0, 0, 0, 2 * 9, 0x08, 4),
+        command,
+        Buffer.of(RECORD_TERMINATOR),
+      ]);
       plain.writeUInt32LE(crc32(plain));
       const escaped: number[] = [];
       for (const byte of plain.subarray(0, -1)) {
         if (byte === 0 || byte >= 0xfe) escaped.push(0xfe, byte ^ 0x20);
         else escaped.push(byte);
       }
-      expect(encode(entryOf(command)).equals(Buffer.from([...escaped, END]))).toBe(true);
+      expect(encode(entryOf(command)).equals(Buffer.from([...escaped, RECORD_TERMINATOR]))).toBe(true);
       const restored = Buffer.alloc(escaped.length);
       const size = vectorEscape()?.unescape(Buffer.from(escaped), restored);
       expect(restored.subarray(0, size).equals(plain.subarray(0, -1))).toBe(true);
@@ -107,7 +115,7 @@ test("records stay intact while their buffer grows, and a large buffer is not ke
 });
 
 test("P4: a record with nothing but a correct checksum is unreadable", () => {
-  const record = Buffer.of(0, 0, 0, 0, END);
+  const record = Buffer.of(0, 0, 0, 0, RECORD_TERMINATOR);
   record.writeUInt32LE(crc32(record));
   expect(decodeLogRecord(record, 0, 4)).toBeNull();
 });

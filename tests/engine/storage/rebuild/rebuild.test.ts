@@ -2,13 +2,17 @@
 import { expect, test } from "bun:test";
 import type { Entry } from "../../../../src/engine/raft/entry.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
-import { END, LogRecords } from "../../../../src/engine/storage/log/log-record.ts";
-import { correctStateFile, findDamage, markDamaged } from "../../../../src/engine/storage/rebuild/damage.ts";
+import { RECORD_TERMINATOR, LogRecords } from "../../../../src/engine/storage/log/log-record.ts";
+import {
+  repairStateFileBitFlip,
+  findDamage,
+  markDamaged,
+} from "../../../../src/engine/storage/rebuild/damage.ts";
 import { countRebuilds, keepDamagedFile } from "../../../../src/engine/storage/rebuild/damaged-files.ts";
 import { localSource } from "../../../../src/engine/storage/rebuild/file-source.ts";
 import { rebuildFiles } from "../../../../src/engine/storage/rebuild/rebuild.ts";
 import { readRecoverableState } from "../../../../src/engine/storage/rebuild/recoverable-state.ts";
-import { END_MARK, valueFileName } from "../../../../src/engine/storage/server-files.ts";
+import { END_MARK_FILE, valueFileName } from "../../../../src/engine/storage/server-files.ts";
 import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { putMany } from "../../kv/command-arbitrary.ts";
@@ -129,7 +133,12 @@ const misdirect = (record: number, stray: readonly Entry[]) => (bytes: Buffer) =
   const records = new LogRecords();
   for (const entry of stray) records.add({ entry, followsSync: true });
   const start = recordStart(bytes, record);
-  return Buffer.concat([bytes.subarray(0, start), Buffer.of(END), records.bytes, bytes.subarray(start + 20)]);
+  return Buffer.concat([
+    bytes.subarray(0, start),
+    Buffer.of(RECORD_TERMINATOR),
+    records.bytes,
+    bytes.subarray(start + 20),
+  ]);
 };
 
 test.each([
@@ -157,7 +166,7 @@ test("an entry of another leader does not fill a gap", async () => {
 test("a member that has lost the end of its log is rebuilt only if its mark says where the log ended", async () => {
   for (const change of [garble(3), cutAt(20), () => null]) {
     const [marked, unmarked] = [await serverWith(LAST, change), await serverWith(LAST, change)];
-    await unmarked.removeFile(`${DIRECTORY}/${END_MARK}`);
+    await unmarked.removeFile(`${DIRECTORY}/${END_MARK_FILE}`);
     await expectWaits(unmarked, await server());
     await expectWaits(marked, await server(9));
     expect(await rebuild(marked, await server())).toBe(true);
@@ -176,9 +185,9 @@ test("a snapshot that does not reach the log is not used", async () => {
 test("a flipped bit in the state file is corrected, and other damage there is not", async () => {
   const intact = await read(await server(), STATE);
   const fs = await serverWith(STATE, flip(intact.indexOf("4"), 8));
-  expect([await correctStateFile(fs, FILES), await read(fs, STATE)]).toEqual([true, intact]);
+  expect([await repairStateFileBitFlip(fs, FILES), await read(fs, STATE)]).toEqual([true, intact]);
   const lost = await serverWith(STATE, cutAt(30));
-  expect(await correctStateFile(lost, FILES)).toBe(false);
+  expect(await repairStateFileBitFlip(lost, FILES)).toBe(false);
   await expectWaits(lost, await server());
 });
 

@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
-import { COMMIT_HINT } from "../../../../src/engine/storage/log/commit-files.ts";
+import { COMMIT_HINT_FILE } from "../../../../src/engine/storage/log/commit-files.ts";
 import {
-  correctStateFile,
+  repairStateFileBitFlip,
   findDamage,
-  hasDamagedState,
+  hasDamagedStateFile,
   isMarkedDamaged,
   markDamaged,
   unmarkDamaged,
@@ -19,7 +19,11 @@ import {
   lastIndexBeforeDamage,
   readRecoverableState,
 } from "../../../../src/engine/storage/rebuild/recoverable-state.ts";
-import { CORRUPT_MARK, logFileName, STATE_COPY } from "../../../../src/engine/storage/server-files.ts";
+import {
+  CORRUPT_MARKER_FILE,
+  logFileName,
+  STATE_COPY_FILE,
+} from "../../../../src/engine/storage/server-files.ts";
 import {
   decodeStateFile,
   encodeStateFile,
@@ -57,7 +61,7 @@ async function withState(change: Partial<ServerState>): Promise<FileSystem> {
   const fs = await serverWith(STATE, (bytes) =>
     encodeStateFile({ ...decodeStateFile(STATE, bytes), ...change }),
   );
-  await fs.removeFile(`${DIRECTORY}/${STATE_COPY}`);
+  await fs.removeFile(`${DIRECTORY}/${STATE_COPY_FILE}`);
   return fs;
 }
 
@@ -101,7 +105,7 @@ test("without a state file, the log or the snapshot names the cluster and its me
     [logged, SPREAD],
     [await server(), MEMBERS],
   ] as const) {
-    for (const path of [STATE, `${DIRECTORY}/${STATE_COPY}`]) await fs.removeFile(path);
+    for (const path of [STATE, `${DIRECTORY}/${STATE_COPY_FILE}`]) await fs.removeFile(path);
     expect(await readRecoverableState(fs, FILES, 1)).toMatchObject({
       state: null,
       clusterId: IDENTITY.clusterId,
@@ -129,7 +133,7 @@ test("P21: a snapshot without a readable header gives way to the one before it",
   expect(await membersIn(fs)).toEqual(SPREAD);
 });
 
-test.each([[[STATE]], [[STATE, `${DIRECTORY}/${STATE_COPY}`]]])(
+test.each([[[STATE]], [[STATE, `${DIRECTORY}/${STATE_COPY_FILE}`]]])(
   "P21: the only snapshot does not count if an interrupted forced start has left it, and %j is lost",
   async (lost) => {
     const fs = await killedServer([group(term(1), append(configuration(1, 1, MEMBERS)))]);
@@ -174,7 +178,7 @@ test.each([
   async (index, isExact, hasDamagedEnd, end) => {
     const recoverable = await readRecoverableState(await server(), FILES, 1);
     Object.assign(recoverable.log.at(-1) ?? {}, { hasDamagedEnd });
-    expect(lastIndexBeforeDamage({ ...recoverable, synced: { index, term: 2, isExact } })).toBe(end);
+    expect(lastIndexBeforeDamage({ ...recoverable, syncedLogEnd: { index, term: 2, isExact } })).toBe(end);
   },
 );
 
@@ -214,15 +218,18 @@ test.each<[string, (bytes: Buffer) => Buffer, number[], boolean]>([
 test.each([
   [[], false],
   [["snapshot-3.jsonl"], false],
-  [[STATE_COPY], false],
-  [["snapshot-3.jsonl", STATE_COPY], true],
-  [["snapshot-3.jsonl", COMMIT_HINT], true],
+  [[STATE_COPY_FILE], false],
+  [["snapshot-3.jsonl", STATE_COPY_FILE], true],
+  [["snapshot-3.jsonl", COMMIT_HINT_FILE], true],
   [[logFileName(1)], true],
 ])("P7: a directory with %j has lost its state file: %p", async (names, isDamaged) => {
   const fs = new MemoryDisk().mount();
   await fs.makeDirectory(DIRECTORY);
   for (const name of names) await fs.writeFile(`${DIRECTORY}/${name}`, Buffer.of(1));
-  expect([await hasDamagedState(fs, FILES), await correctStateFile(fs, FILES)]).toEqual([isDamaged, false]);
+  expect([await hasDamagedStateFile(fs, FILES), await repairStateFileBitFlip(fs, FILES)]).toEqual([
+    isDamaged,
+    false,
+  ]);
 });
 
 test("P4: a missing directory is damage, but foreign files and a corrupt member are not rebuilt", async () => {
@@ -230,7 +237,7 @@ test("P4: a missing directory is damage, but foreign files and a corrupt member 
   expect(await findDamage(fs, FILES, 2)).toBeNull();
   await fs.removeFile(MIDDLE);
   expect(await findDamage(fs, FILES, 1)).not.toBeNull();
-  await fs.writeFile(`${DIRECTORY}/${CORRUPT_MARK}`, Buffer.of());
+  await fs.writeFile(`${DIRECTORY}/${CORRUPT_MARKER_FILE}`, Buffer.of());
   expect(await findDamage(fs, FILES, 1)).toBeNull();
   for (const name of (await fs.listDirectory(DIRECTORY)) ?? []) await fs.removeFile(`${DIRECTORY}/${name}`);
   await fs.removeDirectory(DIRECTORY);
@@ -256,8 +263,8 @@ test("a flipped bit in the number of the format is damage, and not a later relea
     flip(bytes.toString().search(/(?<="format": ?)\d/), 2)(bytes),
   );
   expect([
-    await hasDamagedState(fs, FILES),
-    await correctStateFile(fs, FILES),
-    await hasDamagedState(fs, FILES),
+    await hasDamagedStateFile(fs, FILES),
+    await repairStateFileBitFlip(fs, FILES),
+    await hasDamagedStateFile(fs, FILES),
   ]).toEqual([true, true, false]);
 });

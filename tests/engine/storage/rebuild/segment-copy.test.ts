@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { crc32 } from "node:zlib";
-import { intactCopy } from "../../../../src/engine/storage/rebuild/segment-copy.ts";
+import { findOrMergeIntactCopy } from "../../../../src/engine/storage/rebuild/segment-copy.ts";
 
 const BLOCK = 4096;
 /** As in a keys file, each record has a run of zeros. */
@@ -8,7 +8,7 @@ const INTACT = Buffer.from(Array.from({ length: 6 * BLOCK }, (_, at) => (at % 48
 
 function copyOf(...copies: readonly Buffer[]): Promise<Buffer | null> {
   const readers = copies.map((copy) => () => Promise.resolve(copy));
-  return intactCopy({ size: INTACT.length, checksum: crc32(INTACT) }, readers);
+  return findOrMergeIntactCopy({ size: INTACT.length, checksum: crc32(INTACT) }, readers);
 }
 
 const zeroed = (...blocks: readonly number[]): Buffer =>
@@ -38,7 +38,7 @@ test.each([
   // Each place is 20 bytes long, and 8 bytes lie between two.
   for (let place = 0; place < places; place++) copies[place % 2]?.fill("?", 28 * place, 28 * place + 20);
   const readers = copies.map((copy) => async () => copy);
-  expect(await intactCopy({ size: intact.length, checksum: crc32(intact) }, readers)).toEqual(
+  expect(await findOrMergeIntactCopy({ size: intact.length, checksum: crc32(intact) }, readers)).toEqual(
     isCombined ? intact : null,
   );
 });

@@ -6,12 +6,12 @@ import {
   pinnedFileSystem,
   ReplacedDirectoryError,
 } from "../../../../src/engine/storage/fs/pinned-file-system.ts";
-import { damagedValuesOf } from "../../../../src/engine/storage/rebuild/checkpoint-verification.ts";
+import { findDamagedValues } from "../../../../src/engine/storage/rebuild/checkpoint-verification.ts";
 import { findDamage, isMarkedRetired, markRetired } from "../../../../src/engine/storage/rebuild/damage.ts";
-import { localSource, readFrom } from "../../../../src/engine/storage/rebuild/file-source.ts";
+import { localSource, readAvailableBytes } from "../../../../src/engine/storage/rebuild/file-source.ts";
 import { resetFilesForRejoin } from "../../../../src/engine/storage/rebuild/rebuild.ts";
 import { SpareCopies } from "../../../../src/engine/storage/rebuild/spare-copies.ts";
-import { logFileName, valueFileName, STATE_COPY } from "../../../../src/engine/storage/server-files.ts";
+import { logFileName, valueFileName, STATE_COPY_FILE } from "../../../../src/engine/storage/server-files.ts";
 import { eraseServer } from "../../../../src/engine/storage/server-storage.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { putMany } from "../../kv/command-arbitrary.ts";
@@ -19,15 +19,15 @@ import { leaderSnapshot } from "../sample-snapshot.ts";
 import { expectRefused, flip, read, STATE } from "../recovery/damaged-server.ts";
 import { contents, IDENTITY, readServer, refusal } from "../sample-log.ts";
 import { FILES, Member, RAISE, STATE_DIR } from "../sample-member.ts";
-import { forceServerStorage } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
-import { keyRecordsOf } from "../../../../src/engine/storage/rebuild/key-records.ts";
+import { forceNewClusterOnDisk } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
+import { decodeKeyRecords } from "../../../../src/engine/storage/rebuild/key-records.ts";
 import {
   beginSetAside,
   discardSetAside,
-  hasOnlyCollected,
-  isSettingAside,
+  hasOnlyGarbageFiles,
+  hasUnfinishedSetAside,
   listSetAside,
-  setCollectedAside,
+  setAsideGarbageFiles,
 } from "../../../../src/engine/storage/rebuild/set-aside.ts";
 import { decodeStateFile } from "../../../../src/engine/storage/state-file.ts";
 import { longTest } from "../../../long-test.ts";
@@ -74,7 +74,7 @@ test.each([
   [
     "a forced start",
     (fs: FileSystem) =>
-      forceServerStorage(fs, STATE_DIR, 1, { clusterId: "b", bump: 0, check: async () => {} }),
+      forceNewClusterOnDisk(fs, STATE_DIR, 1, { clusterId: "b", bump: 0, check: async () => {} }),
   ],
 ])("P15: %s keeps a replaced log file while a segment is damaged", async (_, start) => {
   const disk = new MemoryDisk();
@@ -144,7 +144,7 @@ test("P4, G12: an unreadable file is neither damaged nor without a copy", async 
 
 test("P15: the proof of a checkpoint names damaged values, and fails for a damaged keys file", async () => {
   const fs = (await filledDisk()).mount();
-  const prove = () => damagedValuesOf(localSource(fs, FILES));
+  const prove = () => findDamagedValues(localSource(fs, FILES));
   expect(await prove()).toEqual([]);
   await fs.writeFile(FIRST_VALUES, flip(70)(await read(fs, FIRST_VALUES)));
   expect(await prove()).toMatchObject([{ key: "b" }]);
@@ -197,13 +197,13 @@ test("P15: a start keeps a segment from before the checkpoint, which may have va
 test("P15, B5: a damaged value does not stop a forced start, which keeps the log", async () => {
   const fs = (await filledDisk()).mount();
   await fs.writeFile(FIRST_VALUES, flip(70)(await read(fs, FIRST_VALUES)));
-  const forced = await forceServerStorage(fs, STATE_DIR, 1, {
+  const forced = await forceNewClusterOnDisk(fs, STATE_DIR, 1, {
     clusterId: "b",
     bump: 0,
     check: async () => {},
   });
   expect(forced.keys).toBe(KEYS.length);
-  expect(await damagedValuesOf(localSource(fs, FILES))).toMatchObject([{ key: "b" }]);
+  expect(await findDamagedValues(localSource(fs, FILES))).toMatchObject([{ key: "b" }]);
   expect(await copiesIn(new SpareCopies(fs, FILES, false), ["l"])).toEqual(["l".repeat(60)]);
 });
 
@@ -214,11 +214,11 @@ test("P18: a rejoin durably moves the files, and removes the mark of retired one
   const fs = disk.durableCopy().mount();
   const left = [
     FIRST_VALUES,
-    `${FILES.directory}/${STATE_COPY}`,
+    `${FILES.directory}/${STATE_COPY_FILE}`,
     `${FILES.directory}/set-aside-1/next-state`,
   ];
   expect([isMarkedRetired(fs, FILES), left.filter((path) => fs.exists(path))]).toEqual([false, []]);
-  expect(fs.exists(`${FILES.directory}/set-aside-1/server_1/${STATE_COPY}`)).toBe(true);
+  expect(fs.exists(`${FILES.directory}/set-aside-1/server_1/${STATE_COPY_FILE}`)).toBe(true);
   const { machine } = await Member.start(fs, undefined, `${FILES.directory}/set-aside-1`);
   expect(KEYS.map((key) => machine.get(key))).toEqual(VALUES);
 });
@@ -229,18 +229,18 @@ test("P15: a start finishes setting files aside only for the state that was anno
   const next = { ...state, log: [] };
   await beginSetAside(disk.mount(), FILES, next);
   const fs = disk.durableCopy().mount();
-  expect([await isSettingAside(fs, FILES, state), await isSettingAside(fs, FILES, next)]).toEqual([
-    false,
-    true,
-  ]);
+  expect([
+    await hasUnfinishedSetAside(fs, FILES, state),
+    await hasUnfinishedSetAside(fs, FILES, next),
+  ]).toEqual([false, true]);
 });
 
 test("P15: each occasion gets a directory of its own, and a discarded one is gone", async () => {
   const fs = (await filledDisk()).mount();
   for (let count = 0; count < 9; count++) await rejoin(fs);
-  await setCollectedAside(fs, FILES, []);
+  await setAsideGarbageFiles(fs, FILES, []);
   const all = await listSetAside(fs, FILES);
-  expect([all.length, all.findIndex((each) => hasOnlyCollected(fs, each))]).toEqual([10, 9]);
+  expect([all.length, all.findIndex((each) => hasOnlyGarbageFiles(fs, each))]).toEqual([10, 9]);
   expect(all[9]?.stateDir).toEndWith("set-aside-10");
   for (const aside of all) await discardSetAside(fs, aside, "verifiedCopy");
   expect(await listSetAside(fs, FILES)).toEqual([]);
@@ -249,8 +249,8 @@ test("P15: each occasion gets a directory of its own, and a discarded one is gon
 test("a source gives only the files of a member, and a read ends where the source fails", async () => {
   const source = localSource((await filledDisk()).mount(), FILES);
   await expect(source("../secret", 0)).rejects.toThrow("is no file of a member");
-  expect(await readFrom(source, "../secret")).toBeEmpty();
-  expect(await readFrom(source, STATE_COPY)).not.toBeEmpty();
+  expect(await readAvailableBytes(source, "../secret")).toBeEmpty();
+  expect(await readAvailableBytes(source, STATE_COPY_FILE)).not.toBeEmpty();
 });
 
 test("records of keys may be cut anywhere between chunks", async () => {
@@ -258,7 +258,7 @@ test("records of keys may be cut anywhere between chunks", async () => {
   async function* chunks(size: number): AsyncGenerator<Uint8Array> {
     for (let at = 0; at < bytes.length; at += size) yield bytes.subarray(at, at + size);
   }
-  const recordsIn = async (size: number) => (await Array.fromAsync(keyRecordsOf(chunks(size)))).flat();
+  const recordsIn = async (size: number) => (await Array.fromAsync(decodeKeyRecords(chunks(size)))).flat();
   expect((await recordsIn(1)).slice(0, 2)).toMatchObject([
     { key: "a", offset: 0 },
     { key: "b", offset: 60 },
@@ -276,7 +276,7 @@ test("G12: a value that is larger than a chunk is found in the log, proven and r
   const value = "x\n".repeat(150_000);
   await member.write(RAISE);
   await member.write(putMany([["k", value]]));
-  expect(await damagedValuesOf(source)).toEqual([]);
+  expect(await findDamagedValues(source)).toEqual([]);
   const spares = new SpareCopies(member.fs, FILES, false);
   const name = { key: "k", modRevision: 2, valueLength: value.length, valueChecksum: crc32(value) };
   spares.lookUp(name);
@@ -284,10 +284,10 @@ test("G12: a value that is larger than a chunk is found in the log, proven and r
   expect(spares.lookUp(name)).toHaveLength(value.length);
   await member.checkpoint();
   const proven = new Set<string>();
-  expect(await damagedValuesOf(source, proven)).toEqual([]);
-  expect((await readFrom(source, valueFileName(1, "values"))).length).toBe(value.length);
+  expect(await findDamagedValues(source, proven)).toEqual([]);
+  expect((await readAvailableBytes(source, valueFileName(1, "values"))).length).toBe(value.length);
   await member.fs.writeFile(FIRST_VALUES, Buffer.from("cut"));
-  expect([await damagedValuesOf(source, proven), await damagedValuesOf(source)]).toMatchObject([
+  expect([await findDamagedValues(source, proven), await findDamagedValues(source)]).toMatchObject([
     [],
     [{ key: "k" }],
   ]);

@@ -157,9 +157,9 @@ test("P5: a write that fails for another reason than space is neither undone nor
   const { storage } = await openServerStorage(fs, "raft_state", 1, {
     whenFull: () => Promise.reject(new Error("it waits")),
   });
-  const { operations } = fs;
+  const { operationCount } = fs;
   await refusal(storage.persist(group(null, append(noop(2, 1)))));
-  expect(fs.operations).toBe(operations + 1);
+  expect(fs.operationCount).toBe(operationCount + 1);
 });
 
 test("P1: a truncated segment that a crash has left is deleted by the next start", async () => {

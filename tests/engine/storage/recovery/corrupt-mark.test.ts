@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import {
   CorruptStateError,
   markCorrupt,
-  refuseCorrupt,
+  throwIfMarkedCorrupt,
 } from "../../../../src/engine/storage/recovery/corrupt-mark.ts";
 import { makeDirectoryDurably } from "../../../../src/engine/storage/fs/durable-files.ts";
 import { serverFiles } from "../../../../src/engine/storage/server-files.ts";
@@ -12,10 +12,10 @@ import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 test("D3: the mark refuses a start, also after a power loss", async () => {
   const [disk, files] = [new MemoryDisk(), serverFiles("/state", 2)];
   await makeDirectoryDurably(disk.mount(), files.directory);
-  expect(() => refuseCorrupt(disk.mount(), files, 2)).not.toThrow();
+  expect(() => throwIfMarkedCorrupt(disk.mount(), files, 2)).not.toThrow();
   await markCorrupt(disk.mount(), files);
   disk.crash(() => false);
-  expect(() => refuseCorrupt(disk.mount(), files, 2)).toThrow(new CorruptStateError(2));
+  expect(() => throwIfMarkedCorrupt(disk.mount(), files, 2)).toThrow(new CorruptStateError(2));
 });
 
 test("D3: a store with the mark does not open", async () => {

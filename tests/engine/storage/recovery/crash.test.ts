@@ -120,8 +120,8 @@ describe.each(LIVES)("%s", (_, life) => {
     const fs = new MemoryDisk().mount();
     const { acknowledged, inFlight } = await live(fs, life);
     expect([acknowledged?.entries.length, inFlight]).toEqual([expect.any(Number), null]);
-    for (let number = 0; number < fs.operations; number += STEP) moments.push(number);
-    expect(fs.operations).toBeGreaterThan(100);
+    for (let number = 0; number < fs.operationCount; number += STEP) moments.push(number);
+    expect(fs.operationCount).toBeGreaterThan(100);
   });
 
   test("P1, P2: a power loss at every operation that keeps all unsynced writes or none", async () => {

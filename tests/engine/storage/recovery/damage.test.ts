@@ -5,14 +5,14 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
-import { END } from "../../../../src/engine/storage/log/log-record.ts";
+import { RECORD_TERMINATOR } from "../../../../src/engine/storage/log/log-record.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import {
   encodeLogFileHeader,
   scanLogFile,
   SECTOR_BYTES,
 } from "../../../../src/engine/storage/log/log-file.ts";
-import { FORMAT } from "../../../../src/engine/storage/server-files.ts";
+import { BASE_FILE_FORMAT } from "../../../../src/engine/storage/server-files.ts";
 import {
   createServerStorage,
   eraseServer,
@@ -125,7 +125,7 @@ test("P10: a file of another server, cluster or format is refused", async () => 
   await createServerStorage(renamed, "raft_state", { ...IDENTITY, serverId: 2 });
   await renamed.rename("raft_state/server_2.json", STATE);
   await expectRefused(renamed, "failedPrecondition", STATE, "belongs to server 2");
-  const older = FORMAT - 1;
+  const older = BASE_FILE_FORMAT - 1;
   await expectRefused(
     await serverWith(STATE, () => `{"format":${older}}`),
     "failedPrecondition",
@@ -133,7 +133,13 @@ test("P10: a file of another server, cluster or format is refused", async () => 
     `format ${older}`,
   );
 
-  const header = { format: FORMAT, clusterId: "cluster-a", serverId: 1, firstIndex: 5, previousTerm: 1 };
+  const header = {
+    format: BASE_FILE_FORMAT,
+    clusterId: "cluster-a",
+    serverId: 1,
+    firstIndex: 5,
+    previousTerm: 1,
+  };
   const withHeader = (changed: object) =>
     serverWith(MIDDLE, (bytes) => {
       const line = encodeTextRecord(JSON.stringify({ ...header, ...changed }));
@@ -194,7 +200,7 @@ test("P3: a last write with sectors that were never written is cut off, with eve
     const from = Math.max(lost * SECTOR_BYTES, recordStart(bytes, 4));
     await fs.writeFile(FIRST, bytes.fill(0, from, (lost + 1) * SECTOR_BYTES));
     const found = await readServer(fs, "raft_state");
-    const kept = bytes.subarray(0, from).filter((byte) => byte === END).length;
+    const kept = bytes.subarray(0, from).filter((byte) => byte === RECORD_TERMINATOR).length;
     expect(found.log.entries).toEqual([...puts(1, 3, 1), ...last].slice(0, kept));
     expect(found.repairs[0]).toContain("torn write");
     expect((await readServer(fs, "raft_state")).repairs).toEqual([]);

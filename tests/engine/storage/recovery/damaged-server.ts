@@ -3,7 +3,7 @@ import { expect } from "bun:test";
 
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
-import { END } from "../../../../src/engine/storage/log/log-record.ts";
+import { RECORD_TERMINATOR } from "../../../../src/engine/storage/log/log-record.ts";
 import { logFileName } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import {
@@ -76,7 +76,7 @@ export async function read(fs: FileSystem, path: string): Promise<Buffer> {
 /** Returns where the record with that number starts in a log file, in bytes; the header is number 0. */
 export function recordStart(bytes: Buffer, record: number): number {
   let start = 0;
-  for (let at = 0; at < record; at++) start = bytes.indexOf(at === 0 ? "\n" : END, start) + 1;
+  for (let at = 0; at < record; at++) start = bytes.indexOf(at === 0 ? "\n" : RECORD_TERMINATOR, start) + 1;
   return start;
 }
 

@@ -4,7 +4,7 @@ import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
 import { Random } from "../../../../src/base/random.ts";
 import { SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
-import { versionItem } from "../../../../src/engine/kv/standby/items.ts";
+import { encodeVersionItem } from "../../../../src/engine/kv/standby/items.ts";
 import { EMPTY_STEP, type StandbyStep } from "../../../../src/engine/kv/standby/standby-step.ts";
 import type { KvState } from "../../../../src/engine/kv/state/kv-state.ts";
 import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.ts";
@@ -12,7 +12,7 @@ import { bumpRevision, readBackupFile, type Backup } from "../../../../src/backu
 import { openDirectoryBackup } from "../../../../src/engine/storage/snapshot/directory-backup.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import {
-  forceServerStorage,
+  forceNewClusterOnDisk,
   type ForceOptions,
 } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
 import { restoredInitialState } from "../../../../src/engine/storage/recovery/restored-state.ts";
@@ -83,11 +83,11 @@ describe("B5: a forced cluster", () => {
     const fs = disk.mount(({ name, path }) => (name === "append.append" && written.push(path), null));
     const { named: before } = await snapshotFiles(fs);
     const openFiles = watchOpenFiles(fs);
-    const forced = await forceServerStorage(fs, STATE_DIR, 1, FORCING);
+    const forced = await forceNewClusterOnDisk(fs, STATE_DIR, 1, FORCING);
     expect(forced).toMatchObject({
       last: { index: 6 },
       keys: 10,
-      former: { others: [{ id: 0 }, { id: 2 }] },
+      former: { otherMembers: [{ id: 0 }, { id: 2 }] },
     });
     expect(before.filter((name) => written.includes(`${FILES.directory}/${name}`))).toEqual([]);
     const { found, named } = await snapshotFiles(fs);
@@ -116,9 +116,9 @@ describe("B5: a forced cluster", () => {
     await fs.writeFile(FILES.stateFile, Buffer.from("{"));
     await fs.writeFile(path, outdated);
     const refusing = { ...FORCING, check: () => Promise.reject(new Error("refused")) };
-    await expect(forceServerStorage(fs, STATE_DIR, 1, refusing)).rejects.toThrow("refused");
+    await expect(forceNewClusterOnDisk(fs, STATE_DIR, 1, refusing)).rejects.toThrow("refused");
     expect(await fs.readFile(FILES.stateFile)).toHaveLength(1);
-    expect(await forceServerStorage(fs, STATE_DIR, 1, FORCING)).toMatchObject({ keys: 4 });
+    expect(await forceNewClusterOnDisk(fs, STATE_DIR, 1, FORCING)).toMatchObject({ keys: 4 });
   });
 
   longTest(
@@ -127,7 +127,7 @@ describe("B5: a forced cluster", () => {
       const { disk: original, expected } = await survivor();
       const operations: FileOperation[] = [];
       const counting = original.durableCopy().mount((operation) => (operations.push(operation), null));
-      await forceServerStorage(counting, STATE_DIR, 1, FORCING);
+      await forceNewClusterOnDisk(counting, STATE_DIR, 1, FORCING);
       for (const { number, name } of operations) {
         if (/^read|close$|^openRead$|^listDirectory$/.test(name)) continue;
         for (const share of [0, 0.5, 1, "full"] as const) {
@@ -139,12 +139,12 @@ describe("B5: a forced cluster", () => {
               ? ({ kind: "refuse", message: "ENOSPC: full" } as const)
               : ({ kind: "die", when: "after" } as const);
           const fs = disk.mount((each) => (each.number === number ? fault : null));
-          await forceServerStorage(fs, STATE_DIR, 1, FORCING).catch((error: unknown) =>
+          await forceNewClusterOnDisk(fs, STATE_DIR, 1, FORCING).catch((error: unknown) =>
             expect(error).toMatchObject({ code: expect.stringMatching(/^(io|diskFull)$/) }),
           );
           disk.crash(() => share === "full" || random.chance(share));
           expect(readable((await Member.start(disk.durableCopy().mount())).machine)).toEqual(expected);
-          await forceServerStorage(disk.mount(), STATE_DIR, 1, { ...FORCING, clusterId: "again" });
+          await forceNewClusterOnDisk(disk.mount(), STATE_DIR, 1, { ...FORCING, clusterId: "again" });
           disk.crash();
           expect(readable((await Member.start(disk.mount())).machine)).toEqual(expected);
         }
@@ -155,10 +155,10 @@ describe("B5: a forced cluster", () => {
   test("B2: a bump compacts all earlier revisions, and one that is too large changes nothing", async () => {
     const { disk, expected } = await survivor();
     const fs = disk.mount();
-    const tooLarge = forceServerStorage(fs, STATE_DIR, 1, { ...FORCING, bump: 2 ** 52 });
+    const tooLarge = forceNewClusterOnDisk(fs, STATE_DIR, 1, { ...FORCING, bump: 2 ** 52 });
     await expect(tooLarge).rejects.toMatchObject({ code: "invalidArgument" });
     expect(readable(await backupOf(fs, STATE_DIR, 1).then(({ state }) => state))).toEqual(expected);
-    await forceServerStorage(fs, STATE_DIR, 1, { ...FORCING, bump: 1000 });
+    await forceNewClusterOnDisk(fs, STATE_DIR, 1, { ...FORCING, bump: 1000 });
     const member = await Member.start(fs);
     await member.tidy();
     expect(member.machine.store).toMatchObject({ revision: 1005, compactedRevision: 1005, size: 10 });
@@ -169,14 +169,16 @@ describe("B5: a forced cluster", () => {
     const fs = new MemoryDisk().mount();
     const hardState = { ...term(1), abstainsUntil: { index: 9, term: 1 } };
     await createServerStorage(fs, STATE_DIR, { ...IDENTITY, serverId: 7, members: [] }, { hardState });
-    await expect(forceServerStorage(fs, STATE_DIR, 7, FORCING)).rejects.toThrow("not yet received the entry");
+    await expect(forceNewClusterOnDisk(fs, STATE_DIR, 7, FORCING)).rejects.toThrow(
+      "not yet received the entry",
+    );
     const { storage } = await openServerStorage(fs, STATE_DIR, 7);
     await storage.persist(group(null, append(put(1, 1, "k", "v"), configuration(2, 1, SPREAD))));
-    await expect(forceServerStorage(fs, STATE_DIR, 7, FORCING)).rejects.toThrow(
+    await expect(forceNewClusterOnDisk(fs, STATE_DIR, 7, FORCING)).rejects.toThrow(
       "another process has locked it",
     );
     await storage.close();
-    expect(await forceServerStorage(fs, STATE_DIR, 7, FORCING)).toMatchObject({
+    expect(await forceNewClusterOnDisk(fs, STATE_DIR, 7, FORCING)).toMatchObject({
       wasCatchingUp: true,
       keys: 1,
     });
@@ -197,7 +199,7 @@ test("V4: a log that raises the cluster version too far gives neither a backup n
   });
   disk.killAll();
   await expect(backupOf(disk.mount(), STATE_DIR, 1)).rejects.toThrow("too old for its cluster");
-  await expect(forceServerStorage(disk.mount(), STATE_DIR, 1, FORCING)).rejects.toThrow(
+  await expect(forceNewClusterOnDisk(disk.mount(), STATE_DIR, 1, FORCING)).rejects.toThrow(
     "too old for its cluster",
   );
 });
@@ -237,7 +239,7 @@ test.each([0, 1000])(
     await running.checkpoint();
     await fs.writeFile("/backup", await running.backup());
     backups.push(await readBackupFile(fs, "/backup"));
-    await forceServerStorage(fs, STATE_DIR, 1, { ...FORCING, bump });
+    await forceNewClusterOnDisk(fs, STATE_DIR, 1, { ...FORCING, bump });
     const members = [await Member.start(fs)];
     for (const backup of backups) {
       const beginning = restoredInitialState(await bumpRevision(backup, bump), IDENTITY);
@@ -266,7 +268,7 @@ test.each(["d319305", "08cada9"])(
       const { machine } = await replay(original.durableCopy().mount(), stateDir, 0);
       const fs = original.durableCopy().mount();
       const { state: saved } = await backupOf(fs, stateDir, 0);
-      await forceServerStorage(fs, stateDir, 0, FORCING);
+      await forceNewClusterOnDisk(fs, stateDir, 0, FORCING);
       const { recovered } = await openServerStorage(fs, stateDir, 0);
       for (const state of [saved, recovered.snapshot?.state as KvState]) {
         expect(readable(state)).toEqual(readable(machine));
@@ -314,7 +316,7 @@ test("P1: a forced checkpoint without new segments is durable before the state f
   const expected = readable(member.machine);
   disk.crash(() => true);
   const fs = disk.mount(({ target }) => (target === FILES.stateFile ? { kind: "die", when: "after" } : null));
-  await expect(forceServerStorage(fs, STATE_DIR, 1, FORCING)).rejects.toMatchObject({ code: "io" });
+  await expect(forceNewClusterOnDisk(fs, STATE_DIR, 1, FORCING)).rejects.toMatchObject({ code: "io" });
   disk.crash(({ path }) => path.endsWith(FILES.stateFile));
   const { recovered } = await openServerStorage(disk.durableCopy().mount(), STATE_DIR, 1);
   expect(recovered.identity.clusterId).toBe("forced");
@@ -327,7 +329,7 @@ describe.each([0, 1, 2, 3])(
     /** Its third step replaces the store. After the takeover, a client writes. */
     async function killedStandby() {
       const versions = [..."abcdefghij"].map((key, at) =>
-        versionItem(
+        encodeVersionItem(
           encodeMessage([
             [1, key],
             [2, at + 2],
@@ -363,7 +365,7 @@ describe.each([0, 1, 2, 3])(
 
     test("has all keys in a forced cluster", async () => {
       const { disk, expected } = await killedStandby();
-      expect(await forceServerStorage(disk.mount(), STATE_DIR, 1, FORCING)).toMatchObject({ keys: 11 });
+      expect(await forceNewClusterOnDisk(disk.mount(), STATE_DIR, 1, FORCING)).toMatchObject({ keys: 11 });
       disk.crash();
       expect(readable((await Member.start(disk.mount())).machine)).toEqual(expected);
     });

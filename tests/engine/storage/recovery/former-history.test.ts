@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { NO_LINEAGE } from "../../../../src/engine/kv/state/lineage.ts";
-import { mayHaveOtherWrites } from "../../../../src/engine/storage/recovery/former-history.ts";
+import { mayHaveWritesClusterLacks } from "../../../../src/engine/storage/recovery/former-history.ts";
 
 const FIRST = { index: 2, checksum: 7 };
 
@@ -11,7 +11,11 @@ test.each([
   ["is behind", 9, [FIRST], true, false],
   ["has forgotten the waypoint", 20, [{ index: 11, checksum: 8 }], true, false],
 ])("P15: old files with 10 entries, if the cluster %s", (_, appliedIndex, waypoints, ofFormer, ofSame) => {
-  const state = { appliedIndex, lineage: { ...NO_LINEAGE, waypoints } };
-  expect(mayHaveOtherWrites({ needsProof: true, index: 10, waypoints: [FIRST] }, state)).toBe(ofFormer);
-  expect(mayHaveOtherWrites({ needsProof: false, index: 10, waypoints: [FIRST] }, state)).toBe(ofSame);
+  const state = { appliedIndex, lineage: { ...NO_LINEAGE, samples: waypoints } };
+  expect(
+    mayHaveWritesClusterLacks({ requiresLineageMatch: true, index: 10, lineageSamples: [FIRST] }, state),
+  ).toBe(ofFormer);
+  expect(
+    mayHaveWritesClusterLacks({ requiresLineageMatch: false, index: 10, lineageSamples: [FIRST] }, state),
+  ).toBe(ofSame);
 });

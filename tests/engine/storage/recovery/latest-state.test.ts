@@ -1,7 +1,7 @@
 import { expect, spyOn, test } from "bun:test";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
-import { forceServerStorage } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
+import { forceNewClusterOnDisk } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
 import { latestState } from "../../../../src/engine/storage/recovery/latest-state.ts";
 import { readStoppedServer } from "../../../../src/engine/storage/recovery/stopped-server.ts";
 import { logFileName, valueFileName } from "../../../../src/engine/storage/server-files.ts";
@@ -33,7 +33,7 @@ async function latest(fs: FileSystem) {
 }
 
 function force(fs: FileSystem) {
-  return forceServerStorage(fs, STATE_DIR, 1, { clusterId: "b", bump: 0, check: async () => {} });
+  return forceNewClusterOnDisk(fs, STATE_DIR, 1, { clusterId: "b", bump: 0, check: async () => {} });
 }
 
 test.each([15, 20])("the search ends at an intact newest snapshot, with %d keys", async (total) => {

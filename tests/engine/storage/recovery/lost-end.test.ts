@@ -1,8 +1,11 @@
 import { expect, test } from "bun:test";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
-import { cutLostEnd, restoreStateFile } from "../../../../src/engine/storage/rebuild/local-repair.ts";
-import { forceServerStorage } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
-import { END_MARK, logFileName, valueFileName } from "../../../../src/engine/storage/server-files.ts";
+import {
+  truncateDamagedLogTail,
+  restoreStateFile,
+} from "../../../../src/engine/storage/rebuild/local-repair.ts";
+import { forceNewClusterOnDisk } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
+import { END_MARK_FILE, logFileName, valueFileName } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { append, contents, group, IDENTITY, puts, readServer, term, truncate } from "../sample-log.ts";
@@ -40,7 +43,7 @@ test.each([
     const { disk, fs, loseFrom } = await ended(how);
     await loseFrom(7, fill);
     await expectRefused(fs, "corruption", FIRST, "readable up to entry 6", "synced up to entry 10");
-    expect(await cutLostEnd(fs, FILES)).toBe(true);
+    expect(await truncateDamagedLogTail(fs, FILES)).toBe(true);
     disk.crash();
     const { hardState, log } = await readServer(disk.mount(), STATE_DIR);
     expect([hardState, log.entries]).toEqual([
@@ -56,13 +59,13 @@ test("P17: with a mark that may lag, is missing or is outdated, the files stay a
     await ended("kill"),
     await ended("kill"),
   ];
-  await withoutMark.fs.removeFile(`${FILES.directory}/${END_MARK}`);
+  await withoutMark.fs.removeFile(`${FILES.directory}/${END_MARK_FILE}`);
   await (
     await EndMark.open(withOldMark.fs, FILES.directory, IDENTITY.clusterId, { index: 2, term: 2 })
   ).recordCleanStop();
   for (const { fs, intact, loseFrom } of [afterPowerCut, withoutMark, withOldMark]) {
     await loseFrom(7);
-    expect(await cutLostEnd(fs, FILES)).toBe(false);
+    expect(await truncateDamagedLogTail(fs, FILES)).toBe(false);
     await expectRefused(fs, "corruption", "synced up to entry 8");
     await fs.writeFile(FIRST, intact);
     expect((await readServer(fs, STATE_DIR)).hardState).toEqual(term(2, 0));
@@ -72,14 +75,17 @@ test("P17: with a mark that may lag, is missing or is outdated, the files stay a
 test("P17: one of two voters goes on only when the other one vouches for the lost entries", async () => {
   const { fs, loseFrom } = await ended("kill", [0, 1]);
   await loseFrom(7);
-  expect([await cutLostEnd(fs, FILES), await cutLostEnd(fs, FILES, true)]).toEqual([false, true]);
+  expect([await truncateDamagedLogTail(fs, FILES), await truncateDamagedLogTail(fs, FILES, true)]).toEqual([
+    false,
+    true,
+  ]);
   expect((await readServer(fs, STATE_DIR)).hardState).toEqual(term(2, 0));
 });
 
 test("P17: a mark that is deleted while the member runs is written again", async () => {
   const { fs } = await ended("kill");
   const { storage } = await openServerStorage(fs, STATE_DIR, 1);
-  await fs.removeFile(`${FILES.directory}/${END_MARK}`);
+  await fs.removeFile(`${FILES.directory}/${END_MARK_FILE}`);
   await storage.saveCommitted(END, false);
   expect(await readEndMark(fs, FILES.directory, IDENTITY.clusterId)).toEqual({ ...END, isExact: true });
 });
@@ -90,7 +96,7 @@ test("P17: garbage after the marked end costs nothing, also at the only voter", 
     FIRST,
     Buffer.concat([intact.subarray(0, recordStart(intact, 11)), Buffer.alloc(99, 0xff)]),
   );
-  expect(await cutLostEnd(fs, FILES)).toBe(true);
+  expect(await truncateDamagedLogTail(fs, FILES)).toBe(true);
   expect(await readServer(fs, STATE_DIR)).toMatchObject({
     hardState: term(2, 0),
     log: { entries: puts(1, 10, 2) },
@@ -110,12 +116,12 @@ test("P17: the only voter changes nothing until the loss is accepted, and then k
   await loseFrom(7);
   const [before, damaged] = [await contents(fs, STATE_DIR), await read(fs, FIRST)];
   expect([
-    await cutLostEnd(fs, FILES),
+    await truncateDamagedLogTail(fs, FILES),
     await restoreStateFile(fs, FILES),
     await contents(fs, STATE_DIR),
   ]).toEqual([false, false, before]);
   await expectRefused(fs, "corruption", "--force-new-cluster");
-  const forced = await forceServerStorage(fs, STATE_DIR, 1, {
+  const forced = await forceNewClusterOnDisk(fs, STATE_DIR, 1, {
     clusterId: "b",
     bump: 0,
     check: async () => {},
@@ -151,7 +157,7 @@ test("P15: accepting a lost end keeps later segments, and the intact log when it
   const { fs, intact, loseFrom } = await ended("kill", [1]);
   await loseFrom(7);
   await fs.writeFile(`${FILES.directory}/${valueFileName(1, "values")}`, Buffer.from("lost values"));
-  await forceServerStorage(fs, STATE_DIR, 1, { clusterId: "b", bump: 0, check: async () => {} });
+  await forceNewClusterOnDisk(fs, STATE_DIR, 1, { clusterId: "b", bump: 0, check: async () => {} });
   await fs.writeFile(FIRST, intact);
   await readServer(fs, STATE_DIR);
   const aside = (number: number, name: string) =>
@@ -164,15 +170,24 @@ test("P17: one member cannot vouch for a log that names three voters", async () 
   const { fs, loseFrom } = await ended("powerCut");
   await loseFrom(7);
   const before = await contents(fs, STATE_DIR);
-  expect([await cutLostEnd(fs, FILES, true), await contents(fs, STATE_DIR)]).toEqual([false, before]);
+  expect([await truncateDamagedLogTail(fs, FILES, true), await contents(fs, STATE_DIR)]).toEqual([
+    false,
+    before,
+  ]);
 });
 
 test("P17: a local repair changes nothing in intact files, or in files with other damage", async () => {
   const { fs } = await ended("stop", [1]);
-  expect([await restoreStateFile(fs, FILES), await cutLostEnd(fs, FILES)]).toEqual([false, false]);
+  expect([await restoreStateFile(fs, FILES), await truncateDamagedLogTail(fs, FILES)]).toEqual([
+    false,
+    false,
+  ]);
   await fs.removeFile(FIRST);
   await fs.removeFile(STATE);
-  expect([await restoreStateFile(fs, FILES), await cutLostEnd(fs, FILES)]).toEqual([false, false]);
+  expect([await restoreStateFile(fs, FILES), await truncateDamagedLogTail(fs, FILES)]).toEqual([
+    false,
+    false,
+  ]);
 });
 
 test("P17: a crash at any step of cutting a lost end leaves a member that abstains", async () => {
@@ -180,12 +195,12 @@ test("P17: a crash at any step of cutting a lost end leaves a member that abstai
     const { disk, fs, loseFrom } = await ended("stop");
     await loseFrom(7, 0xff);
     await fs.syncFile(FIRST);
-    isDone = await cutLostEnd(
+    isDone = await truncateDamagedLogTail(
       disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null)),
       FILES,
     ).catch(() => false);
     disk.crash();
-    await cutLostEnd(disk.mount(), FILES);
+    await truncateDamagedLogTail(disk.mount(), FILES);
     expect([step, (await readServer(disk.mount(), STATE_DIR)).hardState.abstainsUntil]).toEqual([step, END]);
   }
 });
@@ -199,6 +214,6 @@ test("P17: a last log file that may not be read is no lost end, so forcing does 
   );
   await expect(readServer(refusing, STATE_DIR)).rejects.toMatchObject({ code: "io" });
   const forcing = { clusterId: "forced", bump: 0, check: async () => {} };
-  await expect(forceServerStorage(refusing, STATE_DIR, 1, forcing)).rejects.toMatchObject({ code: "io" });
+  await expect(forceNewClusterOnDisk(refusing, STATE_DIR, 1, forcing)).rejects.toMatchObject({ code: "io" });
   expect((await readServer(fs, STATE_DIR)).log.entries).toEqual(puts(1, 10, 2));
 });

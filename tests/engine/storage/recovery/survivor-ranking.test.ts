@@ -1,16 +1,16 @@
 import { expect, test } from "bun:test";
 import {
-  type RankedFiles,
+  type SurvivorRanking,
   isLessComplete,
   rankSurvivors,
-  rankedFilesOf,
+  rankingFromStatus,
 } from "../../../../src/engine/storage/recovery/survivor-ranking.ts";
 
-function log(term: number | undefined, index: number, more: Partial<RankedFiles> = {}): RankedFiles {
+function log(term: number | undefined, index: number, more: Partial<SurvivorRanking> = {}): SurvivorRanking {
   return { last: { term, index }, damagedValues: 0, mayVote: true, ...more };
 }
 
-test.each<[string, RankedFiles[], number[]]>([
+test.each<[string, SurvivorRanking[], number[]]>([
   ["the longest log", [log(2, 96), log(2, 100), log(2, 50)], [1, 0, 2]],
   ["a later term before a longer log", [log(2, 100), log(3, 90)], [1, 0]],
   ["the longest log, if a member reports no term", [log(3, 90), log(2, 95), log(undefined, 100)], [2, 1, 0]],
@@ -34,6 +34,6 @@ test("lengths decide if either log has no term", () => {
 
 test("a status has all that the ranking needs", () => {
   const status = { lastLogIndex: 9, lastLogTerm: 2, damagedValues: 3, abstains: true };
-  expect(rankedFilesOf(status)).toEqual(log(2, 9, { damagedValues: 3, mayVote: false }));
-  expect(rankedFilesOf({ lastLogIndex: 9, abstains: false })).toEqual(log(undefined, 9));
+  expect(rankingFromStatus(status)).toEqual(log(2, 9, { damagedValues: 3, mayVote: false }));
+  expect(rankingFromStatus({ lastLogIndex: 9, abstains: false })).toEqual(log(undefined, 9));
 });

@@ -44,9 +44,9 @@ longTest.each(["d319305", "08cada9"] as const)(
     };
     const fs = copy().mount();
     const undisturbed = await start(fs);
-    const [expected, first] = [contentOf(undisturbed), fs.operations];
+    const [expected, first] = [contentOf(undisturbed), fs.operationCount];
     await raise(undisturbed);
-    for (let step = first; step < fs.operations; step++) {
+    for (let step = first; step < fs.operationCount; step++) {
       for (const kept of [[false], [true, false]]) {
         const disk = copy();
         const dying = await start(

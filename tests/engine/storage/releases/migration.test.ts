@@ -45,7 +45,7 @@ async function changeState(fs: FileSystem, changes: object): Promise<void> {
 
 const undisturbed = DISK.durableCopy().mount();
 const { identity } = await start(undisturbed);
-const STEPS = undisturbed.operations;
+const STEPS = undisturbed.operationCount;
 const [OLD, NEW] = [await filesOf(DISK.mount()), await filesOf(undisturbed)];
 
 /** Either the old release still finds all its files, or the new ones are complete. The next start ends the work. */

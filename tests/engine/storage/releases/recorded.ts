@@ -31,7 +31,7 @@ export async function replay(
   // The values of a checkpoint are read from its open segments.
   if (!recovered.snapshot?.segmentList) await storage.close();
   const machine = new KvStateMachine();
-  if (recovered.snapshot === null) machine.beginAt(recovered.identity.firstVersion);
+  if (recovered.snapshot === null) machine.setInitialClusterVersion(recovered.identity.firstVersion);
   else machine.restore(recovered.snapshot.state);
   for (const { index, payload } of recovered.log.entries) {
     if (index <= machine.appliedIndex) continue;

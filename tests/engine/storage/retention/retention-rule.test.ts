@@ -11,17 +11,23 @@ const FILES = [..."ABCD"].map((path, at): ReplacedFile => ({
   kind: "log",
   path,
   bytes: 16,
-  sinceMs: at,
+  replacedAtMs: at,
   lastIndex: 10 * (at + 1),
 }));
 
 function hold(
   holder: string,
   fromIndex: number,
-  ifTooLarge: RetentionRequest["ifTooLarge"] = "none",
+  ifTooLarge: RetentionRequest["keepWhenOverBudget"] = "none",
   maxBytes = Infinity,
 ): RetentionRequest {
-  return { holder, kinds: ["log"], needs: { fromIndex }, maxBytes, ifTooLarge };
+  return {
+    consumerName: holder,
+    kinds: ["log"],
+    neededFiles: { fromIndex },
+    maxBytes,
+    keepWhenOverBudget: ifTooLarge,
+  };
 }
 
 test.each([
@@ -32,12 +38,12 @@ test.each([
   ["a hold may keep the newest files", [hold("a", 1, "newest")], "A", ["a"]],
   ["the first hold is served first", [hold("a", 1, "oldest", 32), hold("b", 21)], "CD", ["a", "b"]],
   ["a hold is whole if others keep its files", [hold("a", 21, "none", 16), hold("b", 11)], "A", []],
-  ["a copy needs recent files", [{ ...hold("a", 0), needs: { afterMs: 1 } }], "AB", []],
+  ["a copy needs recent files", [{ ...hold("a", 0), neededFiles: { afterMs: 1 } }], "AB", []],
   ["a hold needs only its kinds", [{ ...hold("a", 1), kinds: ["segment"] }], "ABCD", []],
 ] as const)("%s", (_, holds, deleted, holders) => {
-  const { toDelete, dropped } = applyRetentionRule(FILES, holds, 48);
+  const { toDelete, unmetRequests } = applyRetentionRule(FILES, holds, 48);
   expect(toDelete.map(({ path }) => path).join("")).toBe(deleted);
-  expect(dropped.map(({ holder }) => holder)).toEqual([...holders]);
+  expect(unmetRequests.map(({ consumerName }) => consumerName)).toEqual([...holders]);
 });
 
 test("what stays fits the budget, and a holder that loses a file is reported", () => {
@@ -45,10 +51,10 @@ test("what stays fits the budget, and a holder that loses a file is reported", (
   fc.assert(
     fc.property(fc.array(anyHold, { maxLength: 4 }), fc.nat(80), (drawn, budgetBytes) => {
       const holds = drawn.map((fields, at) => hold(`${at}`, ...fields));
-      const { toDelete, dropped } = applyRetentionRule(FILES, holds, budgetBytes);
+      const { toDelete, unmetRequests } = applyRetentionRule(FILES, holds, budgetBytes);
       expect(totalFileBytes(FILES) - totalFileBytes(toDelete)).toBeLessThanOrEqual(budgetBytes);
       const losers = drawn.map(([from]) => toDelete.some(({ lastIndex }) => lastIndex >= from));
-      expect(holds.map((each) => dropped.includes(each))).toEqual(losers);
+      expect(holds.map((each) => unmetRequests.includes(each))).toEqual(losers);
     }),
   );
 });

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 
 import type { KvState } from "../../../../src/engine/kv/state/kv-state.ts";
-import { ORIGIN, type SnapshotPosition } from "../../../../src/engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN, type SnapshotPosition } from "../../../../src/engine/raft/snapshot-position.ts";
 import { MemoryDisk, type FileOperation } from "../../../../src/sim/world/memory-file-system.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { readSnapshotFile } from "../../../../src/engine/storage/snapshot/snapshot-file.ts";
@@ -67,7 +67,7 @@ onBothFileSystems((fresh) => {
     expect(left.filter((name) => name.startsWith("snapshot-"))).toEqual(["snapshot-20.jsonl"]);
     expect(left.filter((name) => name.startsWith("log-")).length).toBeLessThan(Math.min(3, segments));
     const { snapshot, log } = await readServer(fs, directory, SMALL);
-    expect(digestOf(snapshot)).toBe(stateDigest(machineAt(ORIGIN, ENTRIES, 20)));
+    expect(digestOf(snapshot)).toBe(stateDigest(machineAt(LOG_ORIGIN, ENTRIES, 20)));
     expect(snapshot?.info).toEqual(storage.snapshotInfo ?? expect.anything());
     expect(log.entries).toEqual([...ENTRIES, ...puts(21, 1, 3)].slice(log.base.index));
     expect(log.base.term).toBe(1);

@@ -8,7 +8,7 @@ import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import {
   decodeSnapshot,
-  encodeEnd,
+  encodeSnapshotTrailer,
   encodeSnapshotHeader,
   encodeSection,
   readSnapshotFile,
@@ -33,7 +33,7 @@ async function decode(bytes: Uint8Array, chunkBytes = bytes.length): Promise<rea
 /** Returns a file with these lines and the matching last line. */
 function fileOf(...lines: readonly Buffer[]): Buffer {
   const body = Buffer.concat(lines);
-  return Buffer.concat([body, encodeEnd(lines.length - 1, crc32(body))]);
+  return Buffer.concat([body, encodeSnapshotTrailer(lines.length - 1, crc32(body))]);
 }
 
 /** Returns a machine whose snapshot of 12 MB is synced several times while it is written. */
@@ -204,7 +204,7 @@ test("P5: a sync that fails is an io error, even if the error says that the disk
 
 test("S5: intact lines that are missing, repeated or swapped are refused", async () => {
   const [header, a, b] = [encodeSnapshotHeader(HEADER), encodeSection("[1]"), encodeSection("[2]")];
-  const end = encodeEnd(2, crc32(Buffer.concat([header, a, b])));
+  const end = encodeSnapshotTrailer(2, crc32(Buffer.concat([header, a, b])));
   for (const lines of [[a], [a, a, b], [b, a]]) {
     await expect(decode(Buffer.concat([header, ...lines, end]))).rejects.toThrow(
       "missing, repeated or swapped",

@@ -9,7 +9,7 @@ import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.t
 import { readBackupFile } from "../../../../src/backup/backup-file.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import {
-  openPart,
+  openFilePart,
   SEGMENT_CHUNK_BYTES,
   spoolFileOf,
 } from "../../../../src/engine/storage/values/segment-reading.ts";
@@ -124,7 +124,7 @@ async function planned(disk: MemoryDisk, plan: FaultPlan) {
   );
   const openFiles = watchOpenFiles(fs);
   const member = await Member.create(fs);
-  first = fs.operations;
+  first = fs.operationCount;
   return { member, openFiles };
 }
 
@@ -380,7 +380,7 @@ test("G5: a checkpoint that could not be opened for a transfer does not keep its
 test("G6: a value that is cut short is reported with the place where its file ends", async () => {
   const fs = new MemoryDisk().mount();
   await fs.writeFile("/values", Buffer.alloc(100));
-  const file = spoolFileOf({ ...(await openPart(fs, "/values", 0)), start: 20 });
+  const file = spoolFileOf({ ...(await openFilePart(fs, "/values", 0)), start: 20 });
   expect(() => file.readInto(Buffer.alloc(50), 0, 50, 70)).toThrow(/byte 100\b.*cut short/);
 });
 

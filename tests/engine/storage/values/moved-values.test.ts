@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import { AssertionError } from "../../../../src/base/assert.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
-import { openPart, spoolFileOf } from "../../../../src/engine/storage/values/segment-reading.ts";
+import { openFilePart, spoolFileOf } from "../../../../src/engine/storage/values/segment-reading.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { put } from "../../kv/command-arbitrary.ts";
 import { MEMBERS } from "../sample-log.ts";
@@ -65,7 +65,7 @@ test("G3: a checkpoint that is given up while it waits behind a spill writes no 
   const writer = await storage.prepareSnapshot({ index: machine.appliedIndex, term: 1 }, MEMBERS);
   const frozen = machine.freeze();
   const { segments } = machine.store;
-  const waiting = [storage.spill(segments), writer.include(frozen.segments ?? [])];
+  const waiting = [storage.spill(segments), writer.includeSegments(frozen.segments ?? [])];
   frozen.release();
   segments.retireAll();
   await Promise.all(waiting);
@@ -75,7 +75,7 @@ test("G3: a checkpoint that is given up while it waits behind a spill writes no 
 });
 
 test("G6: reading a closed file is a bug, not damage", async () => {
-  const part = await openPart(new OsFileSystem(), import.meta.path, 0);
+  const part = await openFilePart(new OsFileSystem(), import.meta.path, 0);
   const file = spoolFileOf(part);
   expect(() => file.readInto(Buffer.alloc(1), 0, 2, 0)).toThrow(RangeError);
   await part.file.close();

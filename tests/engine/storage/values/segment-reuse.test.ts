@@ -38,10 +38,13 @@ test.each([
   ["values", "checksum"],
 ] as const)("G10: a follower reuses no segment whose %s file differs only in its %s", async (part, field) => {
   // Real segments differ in several of these numbers at once, so change one number in the lookup.
-  const { find } = ValueFiles.prototype;
-  using lookup = spyOn(ValueFiles.prototype, "find");
+  const { findIdenticalSegment } = ValueFiles.prototype;
+  using lookup = spyOn(ValueFiles.prototype, "findIdenticalSegment");
   lookup.mockImplementation(function (this: ValueFiles, info) {
-    return find.call(this, { ...info, [part]: { ...info[part], [field]: info[part][field] + 1 } });
+    return findIdenticalSegment.call(this, {
+      ...info,
+      [part]: { ...info[part], [field]: info[part][field] + 1 },
+    });
   });
   expect(await reusedBytes("k", "v")).toBe(0);
 });

@@ -222,7 +222,7 @@ class Run {
     const changes = changesFrom(store, oldest);
     expect(changes.map(({ modRevision, key, value }) => [modRevision, key, value] as const)).toEqual(kept);
     const later = changes.filter(({ modRevision }) => modRevision > oldest);
-    expect(later.map((change) => store.history.formerOf(change)?.value ?? null)).toEqual(
+    expect(later.map((change) => store.history.previousVersionOf(change)?.value ?? null)).toEqual(
       later.map(({ modRevision, key }) => contents[modRevision - 1]?.get(key)?.value ?? null),
     );
     const range = this.#range();

@@ -35,7 +35,7 @@ function longAnswer(piece: () => Buffer, release: () => void = () => {}): Method
     for (let n = 0; n < 4; n += 1) yield piece();
   }
   return unary((_, each) => {
-    each.sendLong({ byteLength: MEBIBYTE, pieces: pieces(), release });
+    each.sendChunked({ byteLength: MEBIBYTE, chunks: pieces(), release });
     each.end();
   }, new TurnQueue());
 }

@@ -27,7 +27,7 @@ class Link {
     let restBytes = 0;
     const resume = (): void => {
       while ((restBytes ||= waiting.shift() ?? 0) > 0 && !pacer.isFull) {
-        const bytes = Math.min(restBytes, FRAME_BYTES, pacer.admit(restBytes));
+        const bytes = Math.min(restBytes, FRAME_BYTES, pacer.allowedFrameBytes(restBytes));
         restBytes -= bytes;
         this.#queue(bytes);
         pacer.sent(bytes, restBytes === 0);

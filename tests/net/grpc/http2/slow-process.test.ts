@@ -1,7 +1,7 @@
 /** Connections of a process that is held up by its disk or its CPU. */
 import { afterEach, expect, jest, test } from "bun:test";
 import { memoryConnection } from "../../../../src/net/grpc/memory-socket.ts";
-import { PAUSE } from "../../../../src/net/grpc/server/server-call.ts";
+import { YIELD_CHUNK } from "../../../../src/net/grpc/server/server-call.ts";
 import { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
 import { call, closeAll, ECHO, newClient, serverOptions, startServer } from "../serving.ts";
@@ -27,15 +27,15 @@ test("the event loop runs when a long message pauses", async () => {
       setTimeout(() => (hasTurned = true), 1);
       // Longer than a turn of the server's queue. The timer is due in the next turn of the event loop, or the one after it.
       Bun.sleepSync(6);
-      yield PAUSE;
+      yield YIELD_CHUNK;
       Bun.sleepSync(6);
-      yield PAUSE;
+      yield YIELD_CHUNK;
       turns.push(hasTurned);
       yield Buffer.from(text);
     }
   }
   const slow = unary((_request, served) => {
-    served.sendLong({ byteLength: 3, pieces: pieces() });
+    served.sendChunked({ byteLength: 3, chunks: pieces() });
     served.end();
   });
   const { port } = await startServer({ "/test.Service/Slow": slow });

@@ -59,7 +59,7 @@ test("a call that is counted late, as after it was held, brings the bytes that i
   const traffic = { sentBytes: 0, receivedBytes: 0 };
   const countingLate = requestResponseStream(
     (served) => async (request) => {
-      served.countIn(traffic, { sent: 0, received: 0 });
+      served.attachTrafficCounters(traffic, { sent: 0, received: 0 });
       return request;
     },
     new TurnQueue(),

@@ -2,7 +2,10 @@ import { afterEach, expect, test } from "bun:test";
 import { once } from "node:events";
 import { createServer, type Socket } from "node:net";
 import { createSecureContext } from "node:tls";
-import { holdConnection, type HoldEnd } from "../../../../src/net/grpc/client/client-hold.ts";
+import {
+  monitorIdleConnection,
+  type IdleConnectionEnd,
+} from "../../../../src/net/grpc/client/client-hold.ts";
 import { openPlain, openTls, type ClientTls } from "../../../../src/net/grpc/client/client-socket.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
 import { closeAll, onCleanUp } from "../serving.ts";
@@ -13,10 +16,10 @@ const TLS = { credentials: { context: createSecureContext() }, allowsPlain: fals
 
 afterEach(closeAll);
 
-function endOf(port: number, tls: boolean): Promise<HoldEnd> {
+function endOf(port: number, tls: boolean): Promise<IdleConnectionEnd> {
   const address = `127.0.0.1:${port}`;
   const socket = tls ? openTls(address, TLS) : openPlain(address);
-  return new Promise((resolve) => void holdConnection(socket, resolve));
+  return new Promise((resolve) => void monitorIdleConnection(socket, resolve));
 }
 
 async function listen(accept: (socket: Socket) => void): Promise<number> {
@@ -47,8 +50,8 @@ test.each([false, true])("E12: an answer in another protocol is no refusal (TLS:
 
 test("a connection that its holder closes reports no end", async () => {
   const accepted = Promise.withResolvers<Socket>();
-  const ends: HoldEnd[] = [];
-  const close = holdConnection(openPlain(`127.0.0.1:${await listen(accepted.resolve)}`), (end) =>
+  const ends: IdleConnectionEnd[] = [];
+  const close = monitorIdleConnection(openPlain(`127.0.0.1:${await listen(accepted.resolve)}`), (end) =>
     ends.push(end),
   );
   const socket = await accepted.promise;

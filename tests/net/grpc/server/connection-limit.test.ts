@@ -1,6 +1,6 @@
 import { afterEach, expect, test } from "bun:test";
 import { fileURLToPath } from "node:url";
-import { sharesOf } from "../../../../src/base/process/descriptors.ts";
+import { divideDescriptorLimit } from "../../../../src/base/process/descriptors.ts";
 import { ConnectionLimit } from "../../../../src/net/grpc/server/connection-limit.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
@@ -14,11 +14,11 @@ afterEach(closeAll);
 const APPEND = "/test.Service/Append";
 
 test("most descriptors go to connections, and the shares never exceed the limit", () => {
-  expect(sharesOf(4096).connections).toBeGreaterThan(3000);
-  expect(sharesOf(20_000).connections).toBeGreaterThan(15_000);
-  expect(sharesOf(Infinity).connections).toBe(100_000);
+  expect(divideDescriptorLimit(4096).connections).toBeGreaterThan(3000);
+  expect(divideDescriptorLimit(20_000).connections).toBeGreaterThan(15_000);
+  expect(divideDescriptorLimit(Infinity).connections).toBe(100_000);
   for (const limit of [64, 256, 1024, 65_536]) {
-    const { files, spareConnections, connections } = sharesOf(limit);
+    const { files, spareConnections, connections } = divideDescriptorLimit(limit);
     expect(files + spareConnections + connections).toBe(limit);
   }
 });
@@ -33,7 +33,7 @@ test("beyond the limit, clients are refused with the reason, and members and pro
     { [APPEND]: append },
     {
       connectionLimit,
-      callerOf: (path) => (path === APPEND ? "member" : "client"),
+      classifyCaller: (path) => (path === APPEND ? "member" : "client"),
       http: () => new Response("ok"),
       onRefused: (_, reason) => void reasons.push(reason),
     },
@@ -45,7 +45,7 @@ test("beyond the limit, clients are refused with the reason, and members and pro
   expect((await call(newClient(port), ECHO)).error?.message).toContain(
     "too many connections: the limit is 1",
   );
-  expect([connectionLimit.refusals, reasons.length]).toEqual([1, 1]);
+  expect([connectionLimit.refusedConnectionCount, reasons.length]).toEqual([1, 1]);
 
   expect((await call(member, APPEND)).error).toBeNull();
   const idle = Array.from({ length: 6 }, () => rawClient(port));

@@ -16,7 +16,7 @@ test("tasks run in order, and leave time for timers between turns", async () => 
       while (performance.now() < endsAtMs);
       ran.push(i);
     };
-    if (queue.hasTime) run();
+    if (queue.canRunNow) run();
     else queue.add({ run });
   }
   expect(ran.length).toBeLessThan(5);
@@ -24,7 +24,7 @@ test("tasks run in order, and leave time for timers between turns", async () => 
   expect(ran).toEqual(Array.from({ length: 20 }, (_, i) => i));
   expect(turns).toBeGreaterThan(5);
   await Bun.sleep(1);
-  expect(queue.hasTime).toBe(true);
+  expect(queue.canRunNow).toBe(true);
 });
 
 test("I4: an owner that asks for little does not wait for those that ask for much, on any clock", () => {
@@ -61,12 +61,12 @@ test("I4: after bulk work, other work gets three turns in a row, and then the qu
   const bulk = (): void => {
     if (events.push("bulk") === 1) defer(() => other(3));
     queue.pauseAfterBulkWork();
-    expect(queue.hasTime).toBe(false);
+    expect(queue.canRunNow).toBe(false);
   };
   for (let n = 0; n < 2; n += 1) queue.add({ run: bulk });
   while (deferred.length > 0) for (const action of deferred.splice(0)) action();
   expect(events).toEqual(["bulk", "other", "other", "other", "bulk"]);
-  expect(queue.hasTime).toBe(true);
+  expect(queue.canRunNow).toBe(true);
 });
 
 /** Runs bulk work in pieces of 0.3 ms beside other work. Returns how many pieces each turn had, and the whole time. */

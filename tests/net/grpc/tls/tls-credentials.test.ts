@@ -15,8 +15,10 @@ test("credentials tell when their files end, and an old certificate beside the C
   writeFileSync(files.cert, own.cert);
   writeFileSync(files.key, own.key);
   writeFileSync(files.ca, old.cert + ca.cert);
-  const { ends } = new TlsCredentials(files, () => {});
-  expect(ends.map(({ file, endMs }) => [file, Math.round((endMs - Date.now()) / 86_400_000)])).toEqual([
+  const { expiries } = new TlsCredentials(files, () => {});
+  expect(
+    expiries.map(({ file, expiresAtMs }) => [file, Math.round((expiresAtMs - Date.now()) / 86_400_000)]),
+  ).toEqual([
     [files.cert, 10],
     [files.ca, 20 * 365],
   ]);

@@ -1,28 +1,31 @@
 import { expect, test } from "bun:test";
 import { RaftKvError } from "../../../../src/base/errors.ts";
-import { CallingClusters } from "../../../../src/server/lifecycle/facts/callers.ts";
-import { Observer } from "../../../../src/server/lifecycle/facts/observer.ts";
-import { examineLog } from "../../../../src/server/lifecycle/facts/read-local.ts";
+import { IncomingClusterCalls } from "../../../../src/server/lifecycle/facts/callers.ts";
+import { FactCollector } from "../../../../src/server/lifecycle/facts/observer.ts";
+import { readLogSummary } from "../../../../src/server/lifecycle/facts/read-local.ts";
 import { EMPTY_SURVEY, type OwnFiles } from "../../../../src/server/lifecycle/model/facts.ts";
 import type { Platform } from "../../../../src/server/lifecycle/model/platform.ts";
 import { AUTOMATIC, CONTACTS, createFiles, optionsOf } from "../scripted-member.ts";
 import { ScriptedPeers, voters } from "../steps/scripted-peers.ts";
 
-const SILENT_PLATFORM: Platform = { read: () => new Promise(() => {}), swap: async () => false };
+const SILENT_PLATFORM: Platform = {
+  read: () => new Promise(() => {}),
+  compareAndSwapRecord: async () => false,
+};
 
 async function observing(platform: Platform | null = null) {
   const peers = new ScriptedPeers();
   const options = { ...optionsOf(peers, {}), intent: { ...AUTOMATIC, platform } };
-  const observer = new Observer(
+  const observer = new FactCollector(
     options,
     () => peers.server,
-    new CallingClusters(peers.clock, options.dialer.network.resolver),
+    new IncomingClusterCalls(peers.clock, options.dialer.network.resolver),
   );
   const local = await createFiles(peers);
   const observe = async () => {
     const survey = observer.survey(local, EMPTY_SURVEY, { contacts: CONTACTS });
     await peers.outcomeOf(survey, 100);
-    return observer.decideWith(local, await survey).facts;
+    return observer.decideFromSurvey(local, await survey).facts;
   };
   return { peers, local, observer, observe };
 }
@@ -66,14 +69,14 @@ test("a cluster that has answered stays known while it is silent", async () => {
   const { peers, observe } = await observing();
   await observe();
   peers.down(1, 2);
-  expect((await observe()).recalled.cluster).toMatchObject({ clusterId: "c", addresses: CONTACTS });
+  expect((await observe()).rememberedFacts.cluster).toMatchObject({ clusterId: "c", addresses: CONTACTS });
 });
 
 test("a silent platform is given up after three seconds", async () => {
   const { peers, observer } = await observing(SILENT_PLATFORM);
   expect(await peers.outcomeOf(observer.readDesiredMembers(), 3100)).toMatchObject({
-    view: null,
-    failure: "no answer within 3000 ms",
+    platformState: null,
+    lookupFailure: "no answer within 3000 ms",
   });
 });
 
@@ -83,7 +86,7 @@ test.each<[Partial<OwnFiles>, boolean]>([
   [{ phase: "repairing" }, false],
 ])("examined files with %j may vote: %p", async (fields, mayVote) => {
   const peers = new ScriptedPeers();
-  const log = await examineLog(peers.server, { ...(await createFiles(peers)), ...fields });
+  const log = await readLogSummary(peers.server, { ...(await createFiles(peers)), ...fields });
   expect(log).toMatchObject({ mayVote, isBlank: false, members: voters(0, 1, 2) });
 });
 
@@ -100,5 +103,5 @@ test.each([
   });
   const decision = observer.decide({ ...local, phase });
   await peers.outcomeOf(decision, 10_000);
-  expect((await decision).facts.survey?.view !== null).toBe(reads);
+  expect((await decision).facts.survey?.platformState !== null).toBe(reads);
 });

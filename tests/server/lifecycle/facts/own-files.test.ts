@@ -1,37 +1,37 @@
 import { expect, test } from "bun:test";
-import { OTHER_HISTORY_MARK } from "../../../../src/engine/storage/server-files.ts";
+import { DIVERGED_MARKER_FILE } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import {
-  discardRemoved,
+  deleteRemovedMemberFiles,
   finishSettingAside,
-  listRemoved,
-  writeMembershipMark,
+  listRemovedMemberFiles,
+  writeMembershipRecord,
   setMemberFilesAside,
   type StateLocation,
 } from "../../../../src/server/lifecycle/facts/own-files.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { readLocalState } from "../../../../src/server/lifecycle/facts/read-local.ts";
-import type { MembershipMark } from "../../../../src/server/lifecycle/model/facts.ts";
+import type { MembershipRecord } from "../../../../src/server/lifecycle/model/facts.ts";
 import { AUTOMATIC } from "../scripted-member.ts";
 import { voters } from "../steps/scripted-peers.ts";
 
-const REMOVED: MembershipMark = { clusterId: "a", id: 1, standing: "removed" };
+const REMOVED: MembershipRecord = { clusterId: "a", id: 1, standing: "removed" };
 
-async function ownFiles(place: StateLocation): Promise<MembershipMark | null> {
+async function ownFiles(place: StateLocation): Promise<MembershipRecord | null> {
   const local = await readLocalState(place, AUTOMATIC);
   return local.kind === "empty"
     ? null
     : { clusterId: local.clusterId, id: local.id, standing: local.standing };
 }
 
-async function withFiles(mark: MembershipMark, disk = new MemoryDisk()): Promise<StateLocation> {
+async function withFiles(mark: MembershipRecord, disk = new MemoryDisk()): Promise<StateLocation> {
   const place = { fs: disk.mount(), stateDirectory: "/data" };
-  await writeMembershipMark(place, mark);
+  await writeMembershipRecord(place, mark);
   await createServerStorage(place.fs, "/data", { clusterId: "a", serverId: 1, members: voters(0, 1, 2) });
   return place;
 }
 
-test.each<[Partial<MembershipMark>, MembershipMark["standing"]]>([
+test.each<[Partial<MembershipRecord>, MembershipRecord["standing"]]>([
   [{}, "removed"],
   [{ id: 2 }, "member"],
   [{ clusterId: "b" }, "member"],
@@ -55,16 +55,17 @@ test("after a power loss at any step, the files are whole, in their old place or
   }
 });
 
-test.each<[MembershipMark["standing"], string, string, string[]]>([
+test.each<[MembershipRecord["standing"], string, string, string[]]>([
   ["removed", "any", "a", []],
   ["removed", "any", "b", ["raftkv-removed-a-1"]],
-  ["removed", OTHER_HISTORY_MARK, "a", ["raftkv-replaced-a-1"]],
+  ["removed", DIVERGED_MARKER_FILE, "a", ["raftkv-replaced-a-1"]],
   ["replaced", "any", "a", ["raftkv-replaced-a-1"]],
   ["pending", "any", "a", ["raftkv-replaced-a-1"]],
 ])("P15: of %s files with the file %s, cluster %s keeps %j", async (standing, file, clusterId, kept) => {
   const place = await withFiles({ ...REMOVED, standing });
   await place.fs.writeFile(`/data/server_1/${file}`, Buffer.of());
   await setMemberFilesAside(place, await ownFiles(place));
-  for (const files of await listRemoved(place, clusterId)) await discardRemoved(place.fs, files);
+  for (const files of await listRemovedMemberFiles(place, clusterId))
+    await deleteRemovedMemberFiles(place.fs, files);
   expect(await place.fs.listDirectory("/data")).toEqual(kept);
 });

@@ -1,14 +1,14 @@
 import { expect, test } from "bun:test";
-import { ForceMark } from "../../../../src/server/lifecycle/facts/force-mark.ts";
+import { ForcedStartMarker } from "../../../../src/server/lifecycle/facts/force-mark.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import {
-  CLAIMED_MARK,
-  DAMAGE_MARK,
-  OTHER_HISTORY_MARK,
-  RETIRED_MARK,
+  LISTED_BY_OTHER_CLUSTER_FILE,
+  DAMAGE_MARKER_FILE,
+  DIVERGED_MARKER_FILE,
+  RETIRED_MARKER_FILE,
 } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage } from "../../../../src/engine/storage/server-storage.ts";
-import { serverIn } from "../../../../src/server/lifecycle/facts/read-local.ts";
+import { findServerIdInDirectory } from "../../../../src/server/lifecycle/facts/read-local.ts";
 import type { ManualIntent } from "../../../../src/server/lifecycle/model/intent.ts";
 import { BOOTSTRAP, CONTACTS, IDENTITY, JOINED, REJOINED, startsWithoutServing } from "../scripted-member.ts";
 import { ScriptedPeers, voters } from "../steps/scripted-peers.ts";
@@ -16,14 +16,14 @@ import { ScriptedPeers, voters } from "../steps/scripted-peers.ts";
 const start = startsWithoutServing();
 
 test.each<[string, Partial<ManualIntent>, string[]]>([
-  ["intact", {}, [CLAIMED_MARK]],
+  ["intact", {}, [LISTED_BY_OTHER_CLUSTER_FILE]],
   ["intact", { rejoinsIfListed: true }, []],
-  ["damaged", {}, [DAMAGE_MARK]],
-  ["retired", {}, [DAMAGE_MARK, RETIRED_MARK]],
-  ["remove --auto-rejoin", { rejoinsIfListed: true }, [RETIRED_MARK, CLAIMED_MARK]],
-  ["history", {}, [RETIRED_MARK, OTHER_HISTORY_MARK]],
+  ["damaged", {}, [DAMAGE_MARKER_FILE]],
+  ["retired", {}, [DAMAGE_MARKER_FILE, RETIRED_MARKER_FILE]],
+  ["remove --auto-rejoin", { rejoinsIfListed: true }, [RETIRED_MARKER_FILE, LISTED_BY_OTHER_CLUSTER_FILE]],
+  ["history", {}, [RETIRED_MARKER_FILE, DIVERGED_MARKER_FILE]],
   ["--bootstrap", { id: 1 }, []],
-  ["intact", { force: { bump: 0 } }, [OTHER_HISTORY_MARK]],
+  ["intact", { force: { bump: 0 } }, [DIVERGED_MARKER_FILE]],
 ])("a start finds %p with the intent %j and the marks %j", async (found, intent, marks) => {
   const peers = new ScriptedPeers();
   const { fs, files } = peers.server;
@@ -37,7 +37,7 @@ test.each<[string, Partial<ManualIntent>, string[]]>([
     );
   };
   expect(await outcome()).toContain(found);
-  await new ForceMark(fs, "/state", 0).set();
+  await new ForcedStartMarker(fs, "/state", 0).set();
   expect(await outcome()).toContain(intent.force ? "history" : found);
 });
 
@@ -59,15 +59,15 @@ test.each<ManualIntent["creation"]>([
 
 test("a data directory names its member, also with a damaged state file, unless it is one of config.ini", async () => {
   const { fs } = new ScriptedPeers().server;
-  expect(await serverIn(fs, "/a")).toBeNull();
+  expect(await findServerIdInDirectory(fs, "/a")).toBeNull();
   await createServerStorage(fs, "/a", IDENTITY);
-  expect(await serverIn(fs, "/a")).toBe(0);
+  expect(await findServerIdInDirectory(fs, "/a")).toBe(0);
   await fs.writeFile("/a/server_0.json", Buffer.from("damaged"));
-  expect(await serverIn(fs, "/a")).toBe(0);
+  expect(await findServerIdInDirectory(fs, "/a")).toBe(0);
   for (const serverId of [0, 1]) await createServerStorage(fs, "/b", { ...IDENTITY, serverId });
   await createServerStorage(fs, "/c", { ...IDENTITY, members: initialConfiguration([0]) });
   for (const directory of ["/b", "/c"])
-    await expect(serverIn(fs, directory)).rejects.toThrow("addresses are in config.ini");
+    await expect(findServerIdInDirectory(fs, directory)).rejects.toThrow("addresses are in config.ini");
 });
 
 test.each([

@@ -3,20 +3,26 @@ import { RaftKvError } from "../../../../src/base/errors.ts";
 import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
 import {
-  FORCE_NOTICE,
+  FORCE_ANNOUNCEMENT_FILE,
   type SurveyQuery,
-  WAITING_REPLICA_STATE,
-  takeSurvey,
+  REPLICA_STATE_FILE,
+  surveyPeers,
 } from "../../../../src/server/lifecycle/facts/survey.ts";
 import { minimalReplicaState } from "../../../../src/server/lifecycle/model/facts.ts";
 import { refuseAsStarting } from "../scripted-member.ts";
 import { ScriptedPeers, voters } from "../steps/scripted-peers.ts";
 
-const QUERY: SurveyQuery = { contacts: ["m2:2380"], clusterId: "c", ownId: 0, timeoutMs: 2000, asks: "logs" };
+const QUERY: SurveyQuery = {
+  contacts: ["m2:2380"],
+  clusterId: "c",
+  ownId: 0,
+  timeoutMs: 2000,
+  detailLevel: "logs",
+};
 const LAST = { index: 7, term: 2 };
 
 function survey(peers: ScriptedPeers, query: Partial<SurveyQuery>): Promise<unknown> {
-  return peers.outcomeOf(takeSurvey(peers.server, { ...QUERY, ...query }), 100);
+  return peers.outcomeOf(surveyPeers(peers.server, { ...QUERY, ...query }), 100);
 }
 
 function firstAnswer(peers: ScriptedPeers, query: Partial<SurveyQuery>): Promise<unknown> {
@@ -49,23 +55,18 @@ test.each<[Partial<ServerStatus>, Partial<SurveyQuery>, object]>([
   expect(await firstAnswer(peers, query)).toMatchObject([answer]);
 });
 
-test.each<[Record<string, object>, RaftKvError["code"], SurveyQuery["asks"], object]>([
+test.each<[Record<string, object>, RaftKvError["code"], SurveyQuery["detailLevel"], object]>([
   [{}, "unavailable", "logs", { kind: "starting", hasFiles: false }],
   [{}, "permissionDenied", "logs", { kind: "starting", hasFiles: true }],
   [
-    { [WAITING_REPLICA_STATE]: minimalReplicaState("c", LAST) },
+    { [REPLICA_STATE_FILE]: minimalReplicaState("c", LAST) },
     "unavailable",
     "logs",
     { kind: "holder", last: LAST },
   ],
+  [{ [REPLICA_STATE_FILE]: minimalReplicaState("c", LAST) }, "unavailable", "status", { kind: "starting" }],
   [
-    { [WAITING_REPLICA_STATE]: minimalReplicaState("c", LAST) },
-    "unavailable",
-    "status",
-    { kind: "starting" },
-  ],
-  [
-    { [FORCE_NOTICE]: { id: 2, last: LAST, state: "asking" } },
+    { [FORCE_ANNOUNCEMENT_FILE]: { id: 2, last: LAST, state: "asking" } },
     "unavailable",
     "patiently",
     { id: 2, last: LAST, forceState: "asking" },
@@ -77,7 +78,7 @@ test.each<[Record<string, object>, RaftKvError["code"], SurveyQuery["asks"], obj
     if (!(name in records)) throw new RaftKvError(code, "no file");
     return { data: encodeTextRecord(JSON.stringify(records[name])) };
   };
-  expect(await firstAnswer(peers, { asks })).toMatchObject([answer]);
+  expect(await firstAnswer(peers, { detailLevel: asks })).toMatchObject([answer]);
 });
 
 test.each<[Partial<SurveyQuery>, number[]]>([

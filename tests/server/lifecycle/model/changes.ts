@@ -13,31 +13,34 @@ import {
   type AutomaticIntent,
   type Intent,
   type ManualIntent,
-  RESUME_ONLY,
+  EXISTING_FILES_ONLY_INTENT,
   asAutomaticIntent,
 } from "../../../../src/server/lifecycle/model/intent.ts";
-import type { PlatformClusterRecord, PlatformView } from "../../../../src/server/lifecycle/model/platform.ts";
+import type {
+  PlatformClusterRecord,
+  PlatformState,
+} from "../../../../src/server/lifecycle/model/platform.ts";
 import { FILES, NO_FILES, PLATFORM, addressOf, automatic, found, holder, peerName } from "./examples.ts";
 
 export type Change = (facts: Facts) => Partial<Facts>;
 
-export const VIEW: PlatformView = { wantedSize: 3, record: null, order: "" };
-export const MANUAL = firstStart({ ...RESUME_ONLY, addresses: [addressOf(0)] }, null);
+export const VIEW: PlatformState = { wantedSize: 3, record: null, order: "" };
+export const MANUAL = firstStart({ ...EXISTING_FILES_ONLY_INTENT, addresses: [addressOf(0)] }, null);
 export const AUTOMATIC = firstStart(automatic(0, null, ""), null);
 export const ON_PLATFORM = firstStart(automatic(0, PLATFORM, ""), VIEW);
 
-function firstStart(intent: Intent, platformView: PlatformView | null): Facts {
+function firstStart(intent: Intent, platformView: PlatformState | null): Facts {
   const survey = {
     ...EMPTY_SURVEY,
-    view: platformView,
-    wanted: [0, 1, 2].map(peerName),
+    platformState: platformView,
+    desiredMembers: [0, 1, 2].map(peerName),
     peers: [found("empty", 1), found("empty", 2)],
   };
   return {
     intent,
     local: NO_FILES,
     survey,
-    recalled: NO_REMEMBERED_FACTS,
+    rememberedFacts: NO_REMEMBERED_FACTS,
     waitedMs: 60_000,
     leaderlessMs: 60_000,
   };
@@ -75,7 +78,7 @@ export function serving(more: Partial<ReplicaState> = {}): Change {
 }
 
 export function recalls(more: Partial<RememberedFacts>): Change {
-  return ({ recalled }) => ({ recalled: { ...recalled, ...more } });
+  return ({ rememberedFacts }) => ({ rememberedFacts: { ...rememberedFacts, ...more } });
 }
 
 export function surveyed(more: Partial<PeerSurvey>): Change {
@@ -87,14 +90,14 @@ export function peers(...answers: readonly SurveyedPeer[]): Change {
   return surveyed({ peers: answers });
 }
 
-function view(more: Partial<PlatformView>): Change {
-  return (facts) => surveyed({ view: { ...VIEW, ...facts.survey?.view, ...more } })(facts);
+function view(more: Partial<PlatformState>): Change {
+  return (facts) => surveyed({ platformState: { ...VIEW, ...facts.survey?.platformState, ...more } })(facts);
 }
 
 export function size(wantedSize: number): Change {
   return all(
     view({ wantedSize }),
-    surveyed({ wanted: Array.from({ length: wantedSize }, (_, id) => peerName(id)) }),
+    surveyed({ desiredMembers: Array.from({ length: wantedSize }, (_, id) => peerName(id)) }),
   );
 }
 

@@ -1,9 +1,9 @@
 /** The pure functions around `decide`, and the parts of its steps that the decision tables do not show. */
 import { expect, test } from "bun:test";
 import {
-  surveyContacts,
+  addressesToSurvey,
   rememberSurvey,
-  rememberClaim,
+  rememberMembershipNotice,
 } from "../../../../src/server/lifecycle/model/contacts.ts";
 import { decide } from "../../../../src/server/lifecycle/model/decide.ts";
 import {
@@ -14,14 +14,22 @@ import {
   type SurveyedPeer,
 } from "../../../../src/server/lifecycle/model/facts.ts";
 import { asAutomaticIntent } from "../../../../src/server/lifecycle/model/intent.ts";
-import { orderText, parseOrder } from "../../../../src/server/lifecycle/model/order.ts";
+import { formatRecoveryOrder, parseRecoveryOrder } from "../../../../src/server/lifecycle/model/order.ts";
 import {
   UNKNOWN_PEER_STATE,
   isFromOtherInstallation,
   peerStateWhileWaiting,
 } from "../../../../src/server/lifecycle/model/own-peer-state.ts";
-import { addressNamed, nameInOrder, peerNamed } from "../../../../src/server/lifecycle/model/platform.ts";
-import { type Advice, type WaitReason, waitStep } from "../../../../src/server/lifecycle/model/step.ts";
+import {
+  addressForMemberName,
+  memberNameForRecovery,
+  peerNamed,
+} from "../../../../src/server/lifecycle/model/platform.ts";
+import {
+  type RecoveryAdvice,
+  type WaitReason,
+  waitStep,
+} from "../../../../src/server/lifecycle/model/step.ts";
 import {
   AUTOMATIC,
   type Change,
@@ -58,7 +66,7 @@ test.each<[string, number[], Change[]]>([
   [
     "the names after five founders",
     [1, 2, 3, 4, 5, 6],
-    [set({ survey: { ...EMPTY_SURVEY, wanted: [0, 1, 2, 3, 4].map(peerName) } })],
+    [set({ survey: { ...EMPTY_SURVEY, desiredMembers: [0, 1, 2, 3, 4].map(peerName) } })],
   ],
   ["its neighbours", [0, 1, 2, 3, 4, 7, 8, 9, 10, 11, 13, 14, 15, 16], [flags({ self: peerName(12) })]],
   [
@@ -79,7 +87,7 @@ test.each<[string, number[], Change[]]>([
   [
     "the contacts of files that were put away",
     [1, 2, 3, 4, 9],
-    [set({ local: { ...NO_FILES, earlier: AT_M9 } })],
+    [set({ local: { ...NO_FILES, previousCluster: AT_M9 } })],
   ],
   ["the contacts of its files", [1, 2, 3, 4, 9], [files({ contacts: ["m9:1"] })]],
   [
@@ -88,12 +96,12 @@ test.each<[string, number[], Change[]]>([
     [set(ON_PLATFORM), order("a:force:m8"), files({ contacts: ["m9:1"] })],
   ],
 ])("a member asks %s", (_, expected, changes) => {
-  const { intent, local, survey, recalled } = changed(AUTOMATIC, changes);
-  const contacts = surveyContacts(
+  const { intent, local, survey, rememberedFacts } = changed(AUTOMATIC, changes);
+  const contacts = addressesToSurvey(
     asAutomaticIntent(intent),
     local.kind === "etcd" ? NO_FILES : local,
     survey ?? EMPTY_SURVEY,
-    recalled,
+    rememberedFacts,
   );
   expect(new Set(contacts)).toEqual(new Set(expected.map(addressOf)));
 });
@@ -108,14 +116,16 @@ test.each<[string, SurveyedPeer[], RememberedFacts["cluster"]]>([
   ],
   ["the last cluster", [holder(1, { clusterId: "b" })], { clusterId: "b", addresses: ["m1:1"] }],
 ])("a member recalls %s", (_, answers, cluster) => {
-  const before = { ...NO_REMEMBERED_FACTS, cluster: AT_M9, view: VIEW };
+  const before = { ...NO_REMEMBERED_FACTS, cluster: AT_M9, platformState: VIEW };
   expect(rememberSurvey(before, { ...EMPTY_SURVEY, peers: answers })).toEqual({ ...before, cluster });
 });
 
 test("a member recalls a claim", () => {
-  expect(rememberClaim(NO_REMEMBERED_FACTS, { clusterId: "a", id: 0, members: voters(0, 9) })).toMatchObject({
+  expect(
+    rememberMembershipNotice(NO_REMEMBERED_FACTS, { clusterId: "a", id: 0, members: voters(0, 9) }),
+  ).toMatchObject({
     cluster: AT_M9,
-    claimedAs: "m0:1",
+    addressListedByCluster: "m0:1",
   });
 });
 
@@ -156,19 +166,19 @@ test.each<[string, WaitReason, Change[], Partial<PeerState>]>([
   expect(peerStateWhileWaiting(changed(ON_PLATFORM, changes), waitStep(obstacle))).toMatchObject(expected);
 });
 
-test.each<[string, Change[], Partial<Advice>]>([
-  ["no order", [serving()], { objection: "", mayServeElsewhere: false }],
-  ["a silent majority", [serving(), peers()], { mayServeElsewhere: true }],
-  ["a mistyped order", [serving(), order("x")], { objection: expect.stringContaining("it must be") }],
+test.each<[string, Change[], Partial<RecoveryAdvice>]>([
+  ["no order", [serving()], { whyOrderIsIgnored: "", isMajorityUnreachable: false }],
+  ["a silent majority", [serving(), peers()], { isMajorityUnreachable: true }],
+  ["a mistyped order", [serving(), order("x")], { whyOrderIsIgnored: expect.stringContaining("it must be") }],
   [
     "a past order",
     [serving({ leaderId: 0 }), order("z:empty")],
-    { objection: "the cluster is a now. Remove it", mayServeElsewhere: false },
+    { whyOrderIsIgnored: "the cluster is a now. Remove it", isMajorityUnreachable: false },
   ],
   [
     "an order without a cluster",
     [set(ON_PLATFORM), order("z:restore")],
-    { objection: "no cluster is recorded" },
+    { whyOrderIsIgnored: "no cluster is recorded" },
   ],
 ])("the advice for %s", (_, changes, advice) => {
   expect(decide(changed(AUTOMATIC, changes))).toMatchObject({ advice });
@@ -193,9 +203,9 @@ test.each([
 ])("files that list %s, at a pod in %s, are a copy: %p", (address, domain, expected) => {
   const intent = automatic(0, PLATFORM, "");
   const pods = { ...intent.peers, at: (id: number) => ({ ...peerName(id), address: `m${id}.${domain}:1` }) };
-  expect(isFromOtherInstallation({ ...intent, peers: pods }, { ...FILES, listed: [address, "x:1"] })).toBe(
-    expected,
-  );
+  expect(
+    isFromOtherInstallation({ ...intent, peers: pods }, { ...FILES, savedMemberAddresses: [address, "x:1"] }),
+  ).toBe(expected);
 });
 
 test.each([
@@ -206,16 +216,16 @@ test.each([
 ])("an order names %s as %s", (address, name) => {
   const intent = automatic(0, null, "");
   const wanted = [{ name: "first", address: "east:1", url: "" }];
-  expect(nameInOrder(intent, wanted, address)).toBe(name);
-  expect(addressNamed(intent, wanted, name)).toBe(address);
-  expect(addressNamed(intent, wanted, "unknown")).toBeNull();
+  expect(memberNameForRecovery(intent, wanted, address)).toBe(name);
+  expect(addressForMemberName(intent, wanted, name)).toBe(address);
+  expect(addressForMemberName(intent, wanted, "unknown")).toBeNull();
   expect(peerNamed(intent.peers, "x1")).toBeNull();
 });
 
 test.each(["a:empty", "a@0:restore", "a@2:force:m0", "a:force:m0:m1+m2"])(
   "the order %s keeps its text",
   (text) => {
-    const parsed = parseOrder(text);
-    expect(parsed && orderText(parsed)).toBe(text);
+    const parsed = parseRecoveryOrder(text);
+    expect(parsed && formatRecoveryOrder(parsed)).toBe(text);
   },
 );

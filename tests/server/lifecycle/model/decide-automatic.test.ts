@@ -75,7 +75,7 @@ table("automatic", AUTOMATIC, [
     "serve",
     [log({ ...ALONE, mayVote: false }), peers(leader(1, { configurationIndex: 5 }))],
   ],
-  ["files that list other names", "serve", [files({ listed: ["x0:1", "x1:1"] })]],
+  ["files that list other names", "serve", [files({ savedMemberAddresses: ["x0:1", "x1:1"] })]],
   [
     "a founder beside stopped files of a later member",
     "wait noLeader -> none:restore",

@@ -38,7 +38,7 @@ import {
 } from "./decision-table.ts";
 import { holder, leader, voters } from "./examples.ts";
 
-const API_DOWN = surveyed({ view: null, wanted: [], failure: "no answer" });
+const API_DOWN = surveyed({ platformState: null, desiredMembers: [], lookupFailure: "no answer" });
 const PENDING = files({ standing: "pending" });
 const PENDING_B = all(PENDING, files({ clusterId: "b", replaces: "a" }));
 const PENDING_FORCE = all(PENDING_B, files({ forcedAt: { index: 10, term: 2 } }));
@@ -61,9 +61,9 @@ table("M8: a platform without a record", ON_PLATFORM, [
   ["pending files and a silent pod", "wait notAllEmpty", [PENDING, SILENCE]],
   ["pending files without the API", "wait noPlatform", [PENDING, API_DOWN]],
   ["a pending force", "record", [PENDING_FORCE, SURVIVES]],
-  ["a copy, at first", "examine", [files({ listed: ["x0:1", "x1:1"] })]],
-  ["a copy of a single pod", "examine", [files({ listed: ["x0.kv.prod.svc:1"] })]],
-  ["a copy of a single member", "serve", [files({ listed: ["x0:1"] })]],
+  ["a copy, at first", "examine", [files({ savedMemberAddresses: ["x0:1", "x1:1"] })]],
+  ["a copy of a single pod", "examine", [files({ savedMemberAddresses: ["x0.kv.prod.svc:1"] })]],
+  ["a copy of a single member", "serve", [files({ savedMemberAddresses: ["x0:1"] })]],
   ["a copy", "wait copy -> a@2:force:m0", [COPY]],
   ["a copy with its order", "force copy", [COPY, SURVIVES]],
 ]);
@@ -109,7 +109,7 @@ table("M8: a platform with a record", changed(ON_PLATFORM, [record("a")]), [
   [
     "named as lost before the API failed",
     "wait noPlatform",
-    [log(), API_DOWN, recalls({ view: { ...VIEW, order: "a:force:m1:m0" } })],
+    [log(), API_DOWN, recalls({ platformState: { ...VIEW, order: "a:force:m1:m0" } })],
   ],
   ["a restore", "found restore", [order("a:restore")]],
   ["a restore at another pod", "wait noLeader -> await m0", [AS_M1, order("a:restore")]],

@@ -73,7 +73,7 @@ table("B9: advice", AUTOMATIC, [
   [
     "its own former address",
     "serve -> a@2:force:m5",
-    [serving(), flags({ self: peerName(5) }), size(0), surveyed({ view: null })],
+    [serving(), flags({ self: peerName(5) }), size(0), surveyed({ platformState: null })],
   ],
   [
     "the successor of replaced files",
@@ -114,7 +114,7 @@ table("B9: orders", AUTOMATIC, [
   ["the survivor, at first", "examine", [files(), SURVIVES]],
   ["the survivor", "force", [log(), SURVIVES, EARLY]],
   ["the survivor without answers", "force", [log(), SURVIVES_ALONE, SILENCE]],
-  ["a failed lookup", "serve -> await m0", [log(), SURVIVES, surveyed({ failure: "DNS" })]],
+  ["a failed lookup", "serve -> await m0", [log(), SURVIVES, surveyed({ lookupFailure: "DNS" })]],
   ["unexpected silence, at first", "wait noLeader", [log(), SURVIVES, SILENCE, EARLY]],
   [
     "unexpected silence",

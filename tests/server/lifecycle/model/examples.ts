@@ -12,11 +12,11 @@ import {
   type BootstrapStep,
   EMPTY_ORIGIN,
 } from "../../../../src/server/lifecycle/model/intent.ts";
-import { orderText } from "../../../../src/server/lifecycle/model/order.ts";
+import { formatRecoveryOrder } from "../../../../src/server/lifecycle/model/order.ts";
 import type { PeerName, Platform } from "../../../../src/server/lifecycle/model/platform.ts";
 import type { Remedy, Step } from "../../../../src/server/lifecycle/model/step.ts";
 
-export const NO_FILES: NoFiles = { kind: "empty", earlier: null, refusedOrder: "" };
+export const NO_FILES: NoFiles = { kind: "empty", previousCluster: null, refusedOrder: "" };
 export const FILES: OwnFiles = {
   kind: "files",
   clusterId: "a",
@@ -24,14 +24,14 @@ export const FILES: OwnFiles = {
   standing: "member",
   refusedOrder: "",
   condition: "intact",
-  lastForce: "none",
-  listed: [],
+  previousForceOutcome: "none",
+  savedMemberAddresses: [],
   formerClusters: [],
   yieldsToClaims: false,
   log: "unread",
   phase: "closed",
 };
-export const PLATFORM: Platform = { read: neverCalled, swap: neverCalled };
+export const PLATFORM: Platform = { read: neverCalled, compareAndSwapRecord: neverCalled };
 
 function neverCalled(): never {
   throw new Error("the model is pure");
@@ -76,14 +76,14 @@ export function automatic(id: number, platform: Platform | null, order: string):
 }
 
 export function bootstrapOf(id: number, founders: readonly number[]): BootstrapStep {
-  return { kind: "bootstrap", id, members: voters(...founders), sharedFlags: "flags" };
+  return { kind: "bootstrap", id, members: voters(...founders), matchingFlagsText: "flags" };
 }
 
 /** Returns a step in a few words. The advised remedy follows "->". */
 export function stepText(step: Step): string {
   switch (step.kind) {
     case "serve":
-      return `serve${step.rival ? ` beside ${step.rival.clusterId}` : ""}${remedyText(step.advice?.remedy)}`;
+      return `serve${step.competingReplica ? ` beside ${step.competingReplica.clusterId}` : ""}${remedyText(step.advice?.remedy)}`;
     case "wait":
       return `wait ${step.obstacle}${remedyText(step.advice?.remedy)}`;
     case "refuse":
@@ -113,5 +113,5 @@ function remedyText(remedy: Remedy | null | undefined): string {
   if (!remedy) return "";
   if (remedy.kind === "scale") return ` -> scale ${remedy.size}`;
   if (remedy.kind === "awaitMember") return ` -> await ${remedy.name}`;
-  return ` -> ${"clusterId" in remedy ? orderText(remedy) : remedy.kind}`;
+  return ` -> ${"clusterId" in remedy ? formatRecoveryOrder(remedy) : remedy.kind}`;
 }

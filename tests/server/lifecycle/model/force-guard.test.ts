@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import type { SurveyedPeer } from "../../../../src/server/lifecycle/model/facts.ts";
-import { judgeForce } from "../../../../src/server/lifecycle/model/force-guard.ts";
+import { checkForceNewCluster } from "../../../../src/server/lifecycle/model/force-guard.ts";
 import { found, holder, leader } from "./examples.ts";
 
 const OWN = { clusterId: "a", id: 1, last: { index: 10, term: 2 } };
@@ -26,7 +26,7 @@ test.each<[string, SurveyedPeer[]]>([
   ["m0:1 is being forced, too", [holder(0, ASKING)]],
   ["m2:1 is being forced, too", [holder(2, { ...ASKING, ...LONGER })]],
 ])("B6: a force is refused: %s", (why, peers) => {
-  const verdict = judgeForce(OWN, peers);
+  const verdict = checkForceNewCluster(OWN, peers);
   expect(verdict.kind === "refuse" ? verdict.why : verdict.kind).toContain(why);
 });
 
@@ -45,5 +45,5 @@ test.each<[string, string, SurveyedPeer[]]>([
   ["an equal rival with a higher id", "askAgain", [holder(2, ASKING)]],
   ["a rival with a shorter log", "askAgain", [holder(0, { ...ASKING, ...SHORTER })]],
 ])("B6 B10: a force beside %s: %s", (_, expected, peers) => {
-  expect<string>(judgeForce(OWN, peers).kind).toBe(expected);
+  expect<string>(checkForceNewCluster(OWN, peers).kind).toBe(expected);
 });

@@ -19,5 +19,7 @@ test.each([
   const intent = automatic(0, PLATFORM, "");
   const peers = { ...intent.peers, at, ordinalOf: () => null };
   const listed = Array.from({ length }, (_, n) => `${host.replace("N", String(n))}:2380`);
-  expect(isFromOtherInstallation({ ...intent, peers }, { ...FILES, listed })).toBe(isCopy);
+  expect(isFromOtherInstallation({ ...intent, peers }, { ...FILES, savedMemberAddresses: listed })).toBe(
+    isCopy,
+  );
 });

@@ -2,9 +2,9 @@
 import type { Configuration } from "../../../../src/engine/raft/configuration.ts";
 import { hasNoMemberAt } from "../../../../src/net/target-cluster.ts";
 import {
-  surveyContacts,
+  addressesToSurvey,
   rememberSurvey,
-  rememberClaim,
+  rememberMembershipNotice,
 } from "../../../../src/server/lifecycle/model/contacts.ts";
 import {
   type Facts,
@@ -17,14 +17,14 @@ import {
   type PeerSurvey,
   type SurveyedPeer,
   minimalReplicaState,
-  replicasAmong,
+  peersWithData,
   isLeading,
   isOnlyVoter,
-  ownLog,
+  ownReplicaState,
 } from "../../../../src/server/lifecycle/model/facts.ts";
 import {
   type Intent,
-  RESUME_ONLY,
+  EXISTING_FILES_ONLY_INTENT,
   prefersExistingCluster,
 } from "../../../../src/server/lifecycle/model/intent.ts";
 import {
@@ -128,9 +128,9 @@ function recalledBy({ process }: Machine): RememberedFacts {
 
 function decisionFrom(step: Step, facts: Facts): Decision {
   const { intent, local, survey, waitedMs } = facts;
-  const holders = replicasAmong(survey?.peers ?? []);
+  const holders = peersWithData(survey?.peers ?? []);
   const replaced = [
-    survey?.view?.record?.replaced ?? [],
+    survey?.platformState?.record?.replaced ?? [],
     ...holders.map(({ formerClusters }) => formerClusters),
   ];
   const serves = step.kind === "serve";
@@ -139,7 +139,7 @@ function decisionFrom(step: Step, facts: Facts): Decision {
     waitedMs,
     heedsClaims: prefersExistingCluster(intent),
     answer: serves ? SILENT : shared(peerStateWhileWaiting(facts, step.kind === "wait" ? step : null)),
-    recalled: serves ? NO_REMEMBERED_FACTS : shared(facts.recalled),
+    recalled: serves ? NO_REMEMBERED_FACTS : shared(facts.rememberedFacts),
     contacts: step.kind === "giveUp" ? holders.map(({ address }) => address) : NOBODY,
     seesReplacement: local.kind === "files" && replaced.some((ids) => ids.includes(local.clusterId)),
   };
@@ -151,7 +151,7 @@ function decideAnew(world: World, own: Machine, waitedMs: number): Decision {
   let recalled = recalledBy(own);
   const [claimant] =
     waitedMs > 0 && own.disk.files === null && prefersExistingCluster(intent) ? callersOf(world, own.id) : [];
-  if (claimant) recalled = rememberClaim(recalled, { ...holderOf(claimant, null), id: own.id });
+  if (claimant) recalled = rememberMembershipNotice(recalled, { ...holderOf(claimant, null), id: own.id });
   let local = localOf(own, knowsLog(own));
   let asks = process.kind === "serving";
   for (;;) {
@@ -161,7 +161,7 @@ function decideAnew(world: World, own: Machine, waitedMs: number): Decision {
       intent,
       local,
       survey,
-      recalled,
+      rememberedFacts: recalled,
       waitedMs,
       leaderlessMs: leaderIdOf(own) === null ? waitedMs : 0,
     };
@@ -192,7 +192,7 @@ function intentOf({ scenario }: World, { id, flags }: Machine): Intent {
   if (!isManual(scenario))
     return automatic(id, scenario.intent === "platform" ? PLATFORM : null, flags.order);
   return {
-    ...RESUME_ONLY,
+    ...EXISTING_FILES_ONLY_INTENT,
     addresses: [addressOf(id)],
     creation: flags.creation === "bootstrap" ? bootstrapOf(id, scenario.founders) : { kind: flags.creation },
     rejoinsIfListed: scenario.intent === "rejoinsIfListed",
@@ -203,14 +203,14 @@ function intentOf({ scenario }: World, { id, flags }: Machine): Intent {
 const localOf = memoized(
   (own: Machine, hasReadLog: boolean, phase: "closed" | "opened" = "closed"): NoFiles | OwnFiles => {
     const { files, earlier, refusedOrder, lastForce } = own.disk;
-    if (files === null) return { kind: "empty", earlier, refusedOrder };
+    if (files === null) return { kind: "empty", previousCluster: earlier, refusedOrder };
     return {
       ...files.mark,
       kind: "files",
       refusedOrder,
-      lastForce,
+      previousForceOutcome: lastForce,
       condition: files.condition,
-      listed: membersOf(files).map(({ address }) => address),
+      savedMemberAddresses: membersOf(files).map(({ address }) => address),
       formerClusters: files.formerClusters,
       yieldsToClaims: false,
       log: hasReadLog ? holderOf(files, leaderIdOf(own)) : "unread",
@@ -259,15 +259,21 @@ function surveyOf(
   const named =
     intent.kind === "manual" && intent.creation?.kind !== "bootstrap" ? idsOf(machines) : scenario.founders;
   const wanted = (outside.view === null ? named : idsOf(view === null ? [] : machines)).map(peerName);
-  const unasked = { view, wanted, failure, isRemoved: false, peers: [] };
-  const log = ownLog(local);
+  const unasked = {
+    platformState: view,
+    desiredMembers: wanted,
+    lookupFailure: failure,
+    isRemoved: false,
+    peers: [],
+  };
+  const log = ownReplicaState(local);
   const hasLeader = log !== null && log.leaderId !== null;
   if (hasLeader && !isLeading(log)) return unasked;
   const listed = log?.members.map(({ address }) => address) ?? [];
   if (intent.kind === "automatic" && !hasLeader)
     return {
       ...unasked,
-      peers: ask(world, id, [...surveyContacts(intent, local, unasked, recalled), ...listed], "logs"),
+      peers: ask(world, id, [...addressesToSurvey(intent, local, unasked, recalled), ...listed], "logs"),
     };
   const looksFurther =
     log === null || log.formerClusters.length > 0 || (intent.kind === "automatic" && isOnlyVoter(log));

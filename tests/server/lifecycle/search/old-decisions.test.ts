@@ -5,7 +5,7 @@ import {
   type Facts,
   type ReplicaState,
   NO_REMEMBERED_FACTS,
-  ownLog,
+  ownReplicaState,
 } from "../../../../src/server/lifecycle/model/facts.ts";
 import { asAutomaticIntent } from "../../../../src/server/lifecycle/model/intent.ts";
 import type { Step } from "../../../../src/server/lifecycle/model/step.ts";
@@ -21,7 +21,7 @@ function bootstrapsInSpiteOfOrder(facts: Facts): Step {
 function servesWhenNamedAsLost(facts: Facts): Step {
   const step = decide(facts);
   return step.kind === "wait" && step.obstacle === "namedAsLost"
-    ? { kind: "serve", advice: null, rival: null }
+    ? { kind: "serve", advice: null, competingReplica: null }
     : step;
 }
 
@@ -29,7 +29,7 @@ function asksOnlyFirstFive(facts: Facts): Step {
   const { local, survey } = facts;
   if (local.kind !== "empty" || survey === null) return decide(facts);
   const peers = survey.peers.filter(({ address }) => /^m[0-4]:/.test(address));
-  return decide({ ...facts, recalled: NO_REMEMBERED_FACTS, survey: { ...survey, peers } });
+  return decide({ ...facts, rememberedFacts: NO_REMEMBERED_FACTS, survey: { ...survey, peers } });
 }
 
 function withoutTerm<T extends ReplicaState>(holder: T): T {
@@ -38,7 +38,7 @@ function withoutTerm<T extends ReplicaState>(holder: T): T {
 
 function ranksWithoutTerms(facts: Facts): Step {
   const { local, survey } = facts;
-  const log = ownLog(local);
+  const log = ownReplicaState(local);
   return decide({
     ...facts,
     local: local.kind === "files" && log !== null ? { ...local, log: withoutTerm(log) } : local,
@@ -52,8 +52,8 @@ function ranksWithoutTerms(facts: Facts): Step {
 function forcesAtEachStart(facts: Facts): Step {
   const { local } = facts;
   return decide(
-    local.kind === "files" && local.lastForce === "done"
-      ? { ...facts, local: { ...local, lastForce: "none" } }
+    local.kind === "files" && local.previousForceOutcome === "done"
+      ? { ...facts, local: { ...local, previousForceOutcome: "none" } }
       : facts,
   );
 }

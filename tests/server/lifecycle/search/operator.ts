@@ -1,6 +1,6 @@
 /** What the operator does. With an automatic intent, it follows what members print. With a manual one, it follows the manual. */
 import { rankSurvivors } from "../../../../src/engine/storage/recovery/survivor-ranking.ts";
-import { type RecoveryOrder, orderText } from "../../../../src/server/lifecycle/model/order.ts";
+import { type RecoveryOrder, formatRecoveryOrder } from "../../../../src/server/lifecycle/model/order.ts";
 import type { Step } from "../../../../src/server/lifecycle/model/step.ts";
 import { decisionOf, holderOf } from "./observer.ts";
 import { addLearner, leaderIdOf, leadersOf, lists } from "./raft.ts";
@@ -54,13 +54,13 @@ export function* interventions(world: World): Generator<Transition> {
     if (scenario.timing === "atRest") {
       const groups = outside.view === null ? subsetsOf(idsOf(world.machines)).slice(1) : [[id]];
       if (order !== null)
-        for (const ids of groups) yield ordering(spend(world, "orders"), ids, orderText(order));
+        for (const ids of groups) yield ordering(spend(world, "orders"), ids, formatRecoveryOrder(order));
       continue;
     }
-    if (order !== null && orderText(order) !== printed)
+    if (order !== null && formatRecoveryOrder(order) !== printed)
       yield [
-        `the operator reads ${orderText(order)} at m${id}`,
-        { ...spend(world, "orders"), printed: orderText(order) },
+        `the operator reads ${formatRecoveryOrder(order)} at m${id}`,
+        { ...spend(world, "orders"), printed: formatRecoveryOrder(order) },
       ];
     if (printed !== (outside.view ?? flags).order) yield ordering(world, [id], printed);
   }
@@ -100,7 +100,7 @@ function printedCommand(world: World, id: number, ids: readonly number[]): Comma
   const order = printedOrder(step);
   if (order !== null)
     return {
-      transition: ordering(world, ids, orderText(order)),
+      transition: ordering(world, ids, formatRecoveryOrder(order)),
       ...(order.kind === "force" && { survivor: idNamed(order.survivor) }),
     };
   if (step.kind === "refuse" || (step.kind === "wait" && step.obstacle === "otherCluster"))

@@ -1,5 +1,5 @@
 /** Raft, reduced to "a majority commits". An election is an event. Replication and the loss of a leader take no time. */
-import { MIN_VOTERS } from "../../../../src/health/advice.ts";
+import { MIN_VOTERS_FOR_REJOIN } from "../../../../src/health/advice.ts";
 import { memoized, shared } from "./sharing.ts";
 import {
   type Entry,
@@ -186,7 +186,7 @@ function settleLeader(world: World, leader: number): World {
     group.filter((id) => !followers.includes(id)),
   );
   const ready = files.learners.filter((id) => group.includes(id));
-  if (ready.length === 0 || files.voters.length + ready.length < MIN_VOTERS) return next;
+  if (ready.length === 0 || files.voters.length + ready.length < MIN_VOTERS_FOR_REJOIN) return next;
   const voters = [...files.voters, ...ready].toSorted((a, b) => a - b);
   const grown = reconfigure(next, leader, "members", {
     voters,

@@ -60,7 +60,7 @@ export function relevantRecall(world: World, recalled: RememberedFacts): Remembe
   const { scenario, outside, left } = world;
   if (isManual(scenario)) return recalled;
   const cluster = outside.view?.record ? null : recalled.cluster;
-  const view = left.faults > 0 || outside.withoutApi.length > 0 ? recalled.view : null;
+  const view = left.faults > 0 || outside.withoutApi.length > 0 ? recalled.platformState : null;
   return recalling(cluster?.clusterId, cluster && relevantAddresses(world, cluster.addresses), view);
 }
 
@@ -68,11 +68,11 @@ const recalling = memoized(
   (
     clusterId: string | undefined,
     addresses: readonly string[] | null,
-    view: RememberedFacts["view"],
+    view: RememberedFacts["platformState"],
   ): RememberedFacts =>
     shared({
       ...NO_REMEMBERED_FACTS,
       cluster: clusterId && addresses ? { clusterId, addresses } : null,
-      view,
+      platformState: view,
     }),
 );

@@ -1,5 +1,5 @@
 /** The rules of model/decide.ts, judged by what is true in the state. recovery.ts has the rest of rule 7. */
-import { parseOrder } from "../../../../src/server/lifecycle/model/order.ts";
+import { parseRecoveryOrder } from "../../../../src/server/lifecycle/model/order.ts";
 import { type Decision, LONG_MS, answerOf, callersOf } from "./observer.ts";
 import { idNamed, printedOrder } from "./operator.ts";
 import { isMajority, isRetiredBy, leaderIdOf, leadersOf, mayVote, writesIn } from "./raft.ts";
@@ -25,7 +25,7 @@ export class Violation extends Error {
   }
 }
 
-const parsedOrder = memoized((text: string) => ({ order: parseOrder(text) }));
+const parsedOrder = memoized((text: string) => ({ order: parseRecoveryOrder(text) }));
 
 export const hasWritesOf = memoized((log: readonly Entry[], other: readonly Entry[]): boolean => {
   const present = writesIn(log);
@@ -48,7 +48,7 @@ function isNamedAsLost(world: World, machine: Machine): boolean {
   return (
     order?.kind === "force" &&
     order.clusterId === machine.disk.files?.mark.clusterId &&
-    order.lost.includes(`m${machine.id}`)
+    order.lostMembers.includes(`m${machine.id}`)
   );
 }
 

@@ -1,15 +1,15 @@
 /** The effects of the steps, as src/server/lifecycle/act.ts has them. A process that has changed its files ends, and starts again later. */
 import { defined } from "../../../../src/base/assert.ts";
 import {
-  type MembershipMark,
+  type MembershipRecord,
   type PeerState,
   minimalReplicaState,
 } from "../../../../src/server/lifecycle/model/facts.ts";
-import { judgeForce } from "../../../../src/server/lifecycle/model/force-guard.ts";
+import { checkForceNewCluster } from "../../../../src/server/lifecycle/model/force-guard.ts";
 import {
   NO_CLUSTER_ID,
   type RecoveryOrder,
-  orderText,
+  formatRecoveryOrder,
 } from "../../../../src/server/lifecycle/model/order.ts";
 import { UNKNOWN_PEER_STATE } from "../../../../src/server/lifecycle/model/own-peer-state.ts";
 import { type Decision, answerOf, ask, holderOf } from "./observer.ts";
@@ -129,7 +129,7 @@ function create(world: World, files: Files): World {
 }
 
 function firstFiles(
-  mark: MembershipMark,
+  mark: MembershipRecord,
   voters: readonly number[],
   formerClusters: readonly string[],
 ): Files {
@@ -214,12 +214,12 @@ function enter(
 
 function found(world: World, id: number, order: RecoveryOrder | null): Outcomes {
   const replaces = order === null || order.clusterId === NO_CLUSTER_ID ? null : order.clusterId;
-  const mark: MembershipMark = {
+  const mark: MembershipRecord = {
     clusterId: nextClusterId(world),
     id,
     standing: "pending",
     replaces,
-    ...(order && { order: orderText(order) }),
+    ...(order && { order: formatRecoveryOrder(order) }),
   };
   const given = world.outside.view?.order ?? "";
   const emptied = putAway(world, id);
@@ -254,7 +254,7 @@ function force(world: World, id: number, decision: Decision): Outcomes {
     const notice: PeerState = { ...minimalReplicaState(clusterId, last), id, forceState: "asking" };
     return [answering(world, id, decision, view === null ? notice : UNKNOWN_PEER_STATE, "forcing")];
   }
-  const verdict = judgeForce(
+  const verdict = checkForceNewCluster(
     { clusterId, id, last },
     ask(
       world,
@@ -267,7 +267,7 @@ function force(world: World, id: number, decision: Decision): Outcomes {
   if (verdict.kind === "refuse")
     return [failed(flags.force ? withDisk(world, id, { lastForce: "refused" }) : world, id, decision)];
   const order = flags.force ? FORCE_FLAG : (view?.order ?? flags.order);
-  const mark: MembershipMark = {
+  const mark: MembershipRecord = {
     clusterId: nextClusterId(world),
     id,
     standing: "member",

@@ -3,12 +3,12 @@ import { defined } from "../../../../src/base/assert.ts";
 import type {
   FilesCondition,
   KnownCluster,
-  MembershipMark,
+  MembershipRecord,
   OwnFiles,
   PeerState,
   RememberedFacts,
 } from "../../../../src/server/lifecycle/model/facts.ts";
-import type { PlatformView } from "../../../../src/server/lifecycle/model/platform.ts";
+import type { PlatformState } from "../../../../src/server/lifecycle/model/platform.ts";
 import type { Scenario } from "./scenarios.ts";
 import { memoized, numberOf, shared } from "./sharing.ts";
 
@@ -34,7 +34,7 @@ export interface Outside {
   /** The machines at one side of a partition. */
   readonly cutOff: readonly number[];
   readonly withoutApi: readonly number[];
-  readonly view: PlatformView | null;
+  readonly view: PlatformState | null;
 }
 
 export interface Machine {
@@ -66,13 +66,13 @@ export interface Disk {
   readonly files: Files | null;
   readonly earlier: KnownCluster | null;
   readonly refusedOrder: string;
-  readonly lastForce: OwnFiles["lastForce"];
+  readonly lastForce: OwnFiles["previousForceOutcome"];
   /** The orders that have acted on this disk. Only the rules read this. */
   readonly acted: readonly string[];
 }
 
 export interface Files {
-  readonly mark: MembershipMark;
+  readonly mark: MembershipRecord;
   readonly formerClusters: readonly string[];
   readonly condition: FilesCondition;
   /** Empty until a member that has joined hears its leader. */
@@ -184,7 +184,7 @@ export function withOutside(world: World, change: Partial<Outside>): World {
   return { ...world, outside: shared({ ...world.outside, ...change }) };
 }
 
-export function withView(world: World, change: Partial<PlatformView>): World {
+export function withView(world: World, change: Partial<PlatformState>): World {
   return withOutside(world, {
     view: shared({ ...defined(world.outside.view, "there is a platform"), ...change }),
   });

@@ -55,7 +55,7 @@ async function bootstrap(server: NewServer, ids = [0, 1, 2], stop = NEVER): Prom
       server,
       {
         members: membersOf(ids),
-        sharedFlags: "--peers",
+        matchingFlagsText: "--peers",
       },
       stop,
     );

@@ -31,7 +31,7 @@ async function check(
   spyOn(clocks, "pause").mockImplementation(() => meanwhile(`${path}/member/snap/db`));
   const findings = { refusals: [], warnings: [] };
   const plan = await checkConversion(
-    { fs: new OsFileSystem(), path, logDirectory: null, isAlone: false, ...flags },
+    { fs: new OsFileSystem(), path, logDirectory: null, forcesNewCluster: false, ...flags },
     findings,
   );
   return { ...plan, ...findings };
@@ -68,7 +68,9 @@ test.each([
   [false, ["refused"]],
 ])("a database may lack writes of the log only while etcd runs: %p", async (isRunning, refusals) => {
   spyOn(conversion, "isLocked").mockResolvedValue(isRunning);
-  expect(await check({ requireWholeLog: refuse, recordsEveryEntry: true })).toMatchObject({ refusals });
+  expect(await check({ requireWalFullyApplied: refuse, hasExactConsistentIndex: true })).toMatchObject({
+    refusals,
+  });
 });
 
 test("a step that fails three times while etcd writes is left undecided", async () => {

@@ -12,7 +12,7 @@ import { openServerStorage } from "../../../../src/engine/storage/server-storage
 import {
   convertedCluster,
   convertedMembers,
-  FIRST_POSITION,
+  CONVERTED_LOG_POSITION,
 } from "../../../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory, type EtcdDirectory } from "../../../../src/etcd-files/data-directory.ts";
 import { STATUS } from "../../../../src/net/grpc/status.ts";
@@ -118,16 +118,19 @@ longTest.each(["have converted", "have committed"])(
   async (what) => {
     await using member = await converting("a");
     const { peers, clusterId, server } = member;
-    peers.set(1, { clusterId, commitIndex: FIRST_POSITION.index });
+    peers.set(1, { clusterId, commitIndex: CONVERTED_LOG_POSITION.index });
     expect([await member.run(10), fs.exists(server.secretPath)]).toEqual(["pending", true]);
-    const asked = [server.authenticator.dialer, server.authenticator.asServer].map((dialer) =>
+    const asked = [server.authenticator.dialer, server.authenticator.privilegedDialer].map((dialer) =>
       callMemberOnce(dialer, "m0:2380", "CheckPeer", {}, 100),
     );
     expect(await peers.outcomeOf(Promise.all(asked), 10)).toMatchObject([
       { users: "" },
       { users: expect.stringContaining("root") },
     ]);
-    peers.set(2, what === "have converted" ? { clusterId } : { commitIndex: FIRST_POSITION.index + 1 });
+    peers.set(
+      2,
+      what === "have converted" ? { clusterId } : { commitIndex: CONVERTED_LOG_POSITION.index + 1 },
+    );
     expect(await member.run()).toBe("converted");
   },
 );
@@ -139,7 +142,10 @@ test.each([
   "P9: member %s rejoins a cluster that runs without it, and has committed %d entries",
   async (name, entries) => {
     await using member = await converting(name);
-    member.peers.setBoth({ clusterId: member.clusterId, commitIndex: FIRST_POSITION.index + entries });
+    member.peers.setBoth({
+      clusterId: member.clusterId,
+      commitIndex: CONVERTED_LOG_POSITION.index + entries,
+    });
     expect(await member.run()).toBe("converted");
     expect(await member.recovered()).toMatchObject({ identity: { incarnation: 20 }, snapshot: null });
   },

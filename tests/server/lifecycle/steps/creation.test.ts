@@ -257,7 +257,7 @@ test("P9: a waiting member takes one id, and ignores a claim that overtakes it",
   ];
   const request = { clusterId: "new", peers: formatPeers(members), id: 1, members };
   const call = (method: "Claim" | "Bootstrap") =>
-    callMemberOnce(peers.server.authenticator.asServer, "m0:2380", method, request, 100);
+    callMemberOnce(peers.server.authenticator.privilegedDialer, "m0:2380", method, request, 100);
   peers.down(1);
   const created = start(peers, { creation: { ...BOOTSTRAP, id: 1, members }, rejoinsIfListed: true });
   await peers.pass(10);

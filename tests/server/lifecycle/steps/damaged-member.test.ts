@@ -8,7 +8,7 @@ import { callMemberOnce } from "../../../../src/net/probe.ts";
 import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
 import type { MemberFiles } from "../../../../src/server/files.ts";
 import type { ServerOptions } from "../../../../src/server/options.ts";
-import { rebuild, replaceRetired } from "../../../../src/server/lifecycle/steps/rebuilding.ts";
+import { rebuild, replaceRetiredFiles } from "../../../../src/server/lifecycle/steps/rebuilding.ts";
 import { rejoinIfSnapshotCannotFit } from "../../../../src/server/lifecycle/steps/starting-over.ts";
 import { flip, read, recordStart } from "../../../engine/storage/recovery/damaged-server.ts";
 import { append, group, puts, term } from "../../../engine/storage/sample-log.ts";
@@ -81,7 +81,7 @@ test("P18: retired files wait for a majority, and are then set aside although th
   const { peers, server, fs, supply, recovered } = await stopped();
   supply();
   peers.down(2);
-  const replaced = replaceRetired(server);
+  const replaced = replaceRetiredFiles(server);
   expect([await peers.outcomeOf(replaced, 1000), peers.linesWith("are retired").length]).toEqual([
     "pending",
     2,

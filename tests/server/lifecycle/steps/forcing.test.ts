@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { createServer, type Socket } from "node:net";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import { createServerStorage } from "../../../../src/engine/storage/server-storage.ts";
-import { ForceMark } from "../../../../src/server/lifecycle/facts/force-mark.ts";
+import { ForcedStartMarker } from "../../../../src/server/lifecycle/facts/force-mark.ts";
 import { forceNewCluster } from "../../../../src/server/lifecycle/steps/forcing.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
@@ -35,7 +35,7 @@ test("B6: the flag acts again only after a start without it", async () => {
   const first = await force(peers);
   expect(first).toMatch(NEW_ID);
   expect([await force(peers), peers.linesWith("is ignored").length]).toEqual([first, 1]);
-  await new ForceMark(peers.server.fs, STATE_DIR, 0).clear();
+  await new ForcedStartMarker(peers.server.fs, STATE_DIR, 0).clear();
   const second = await force(peers);
   expect(second).toMatch(NEW_ID);
   expect(second).not.toBe(first);
@@ -76,9 +76,13 @@ longTest("B6: a force heeds a member that leaves its first connections unanswere
   const server = { ...newServer(basePort, 0), log: new ScriptedPeers().log };
   const members = initialConfiguration([0, 1, 2], (id) => `127.0.0.1:${basePort + id}`);
   await createServerStorage(server.fs, STATE_DIR, { clusterId: "old", serverId: 0, members });
-  const outcome = forceNewCluster(server, new ForceMark(server.fs, STATE_DIR, 0), 0, "new", null).catch(
-    String,
-  );
+  const outcome = forceNewCluster(
+    server,
+    new ForcedStartMarker(server.fs, STATE_DIR, 0),
+    0,
+    "new",
+    null,
+  ).catch(String);
   await accepted.promise;
   silent.close();
   const other = await FakeMember.start(basePort + 2, { id: 2, clusterId: "old", role: "leader" });

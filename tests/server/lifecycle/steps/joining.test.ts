@@ -1,6 +1,6 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import type { RaftKvError } from "../../../../src/base/errors.ts";
-import { putOutcome } from "../../../../src/leader-proxy/attempt-outcome.ts";
+import { classifyPutReply } from "../../../../src/leader-proxy/attempt-outcome.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import { RpcClient } from "../../../../src/net/rpc-client.ts";
 import { join as createServer } from "../../../../src/server/lifecycle/steps/joining.ts";
@@ -151,7 +151,7 @@ longTest("F7: a client call to a server that is being created can be sent to ano
   const client = new RpcClient("KeyValueStore", `127.0.0.1:${basePort + ID}`);
   const write = { key: Buffer.from("k"), value: Buffer.from("v") };
   const error = await client.call("Put", write, 5000).catch((reason: unknown) => reason);
-  expect(putOutcome(error as RaftKvError)).toMatchObject({ kind: "unserved" });
+  expect(classifyPutReply(error as RaftKvError)).toMatchObject({ kind: "unserved" });
   client.close();
   const etcd = new EtcdApi(`127.0.0.1:${basePort + ID}`);
   const refusal = await etcd.call("KV/Range", { key: write.key }).catch((reason: unknown) => reason);

@@ -7,15 +7,15 @@ import {
   NO_REMEMBERED_FACTS,
   type SurveyedPeer,
   minimalReplicaState,
-  filesOf,
+  requireOwnFiles,
 } from "../../../../src/server/lifecycle/model/facts.ts";
-import type { PlatformView } from "../../../../src/server/lifecycle/model/platform.ts";
-import { type MarkStep, saveMark } from "../../../../src/server/lifecycle/steps/marking.ts";
+import type { PlatformState } from "../../../../src/server/lifecycle/model/platform.ts";
+import { type PersistedDecision, persistDecision } from "../../../../src/server/lifecycle/steps/marking.ts";
 import { AUTOMATIC, IDENTITY, createFiles } from "../scripted-member.ts";
 import { ScriptedPeers } from "./scripted-peers.ts";
 
 const address = "m1:2380";
-const REFUSE: MarkStep = { kind: "refuseOrder", text: "c@3:empty", needsRead: false };
+const REFUSE: PersistedDecision = { kind: "refuseOrder", text: "c@3:empty", needsRead: false };
 const ANSWERS: readonly SurveyedPeer[] = [
   { ...minimalReplicaState("d", { index: 1, term: 1 }), address },
   { kind: "silent", address: "m2:2380" },
@@ -24,10 +24,17 @@ const ANSWERS: readonly SurveyedPeer[] = [
 async function factsOf(peers: ScriptedPeers): Promise<Facts> {
   const local = await createFiles(peers, { ...IDENTITY, formerClusters: ["a", "b"] });
   const survey = { ...EMPTY_SURVEY, peers: ANSWERS };
-  return { intent: AUTOMATIC, local, survey, recalled: NO_REMEMBERED_FACTS, waitedMs: 0, leaderlessMs: 0 };
+  return {
+    intent: AUTOMATIC,
+    local,
+    survey,
+    rememberedFacts: NO_REMEMBERED_FACTS,
+    waitedMs: 0,
+    leaderlessMs: 0,
+  };
 }
 
-test.each<[MarkStep, string, object]>([
+test.each<[PersistedDecision, string, object]>([
   [{ kind: "giveUp", standing: "outdated" }, "goes on", { standing: "outdated", contacts: [address] }],
   [REFUSE, "goes on", { refusedOrder: REFUSE.text, standing: "member", condition: "intact" }],
   [{ kind: "fence", why: "claimed", address }, "remove --auto-rejoin", { condition: "claimed" }],
@@ -39,9 +46,9 @@ test.each<[MarkStep, string, object]>([
   ],
 ])("the step %j outlasts a power loss", async (step, outcome, local) => {
   const peers = new ScriptedPeers();
-  expect(await saveMark(peers.server, step, await factsOf(peers)).then(() => "goes on", String)).toContain(
-    outcome,
-  );
+  expect(
+    await persistDecision(peers.server, step, await factsOf(peers)).then(() => "goes on", String),
+  ).toContain(outcome);
   peers.disk.crash();
   expect(await readLocalState({ ...peers.server, fs: peers.disk.mount() }, AUTOMATIC)).toMatchObject(local);
 });
@@ -50,24 +57,27 @@ test("B7: a member gives way even if its disk takes no mark, but an order is voi
   const peers = new ScriptedPeers();
   const facts = await factsOf(peers);
   const place = { ...peers.server, fs: peers.disk.mount(() => ({ kind: "refuse", message: "EIO" })) };
-  await saveMark(place, { kind: "giveUp", standing: "replaced" }, facts);
-  await expect(saveMark(place, { kind: "fence", why: "replaced", address }, facts)).rejects.toThrow(
+  await persistDecision(place, { kind: "giveUp", standing: "replaced" }, facts);
+  await expect(persistDecision(place, { kind: "fence", why: "replaced", address }, facts)).rejects.toThrow(
     "this member stops",
   );
-  await expect(saveMark(place, REFUSE, facts)).rejects.toThrow("EIO");
+  await expect(persistDecision(place, REFUSE, facts)).rejects.toThrow("EIO");
 });
 
 test("B9: on a platform, the record has the refused order", async () => {
   const peers = new ScriptedPeers();
-  const view = { record: { clusterId: "c" } } as PlatformView;
-  const platform = { read: async () => view, swap: mock(async () => true) };
+  const view = { record: { clusterId: "c" } } as PlatformState;
+  const platform = { read: async () => view, compareAndSwapRecord: mock(async () => true) };
   const facts = {
     ...(await factsOf(peers)),
     intent: { ...AUTOMATIC, platform },
-    survey: { ...EMPTY_SURVEY, view },
+    survey: { ...EMPTY_SURVEY, platformState: view },
   };
-  await saveMark(peers.server, REFUSE, facts);
-  expect(platform.swap).toHaveBeenCalledWith(view.record, { clusterId: "c", refused: REFUSE.text });
+  await persistDecision(peers.server, REFUSE, facts);
+  expect(platform.compareAndSwapRecord).toHaveBeenCalledWith(view.record, {
+    clusterId: "c",
+    refused: REFUSE.text,
+  });
 });
 
 test.each([true, false])(
@@ -75,9 +85,12 @@ test.each([true, false])(
   async (isComplete) => {
     const peers = new ScriptedPeers();
     const facts = await factsOf(peers);
-    await saveMark(peers.server, { kind: "giveUp", standing: "replaced" }, facts);
-    await setMemberFilesAside(peers.server, isComplete ? filesOf(facts) : null);
+    await persistDecision(peers.server, { kind: "giveUp", standing: "replaced" }, facts);
+    await setMemberFilesAside(peers.server, isComplete ? requireOwnFiles(facts) : null);
     const earlier = isComplete ? { clusterId: "c", addresses: [address] } : null;
-    expect(await readLocalState(peers.server, AUTOMATIC)).toMatchObject({ kind: "empty", earlier });
+    expect(await readLocalState(peers.server, AUTOMATIC)).toMatchObject({
+      kind: "empty",
+      previousCluster: earlier,
+    });
   },
 );

@@ -1,7 +1,7 @@
 import { expect } from "bun:test";
 import { connect } from "node:http2";
 import { NO_AUTHENTICATOR } from "../../../../src/auth/identity.ts";
-import { NO_SITES } from "../../../../src/api/http/other-sites.ts";
+import { EMPTY_SITE_ALLOWLIST } from "../../../../src/api/http/other-sites.ts";
 import { whileHoldingPort, type NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { failureLine } from "../../../cli/command-answer.ts";
 import { call, closeAll, newClient } from "../../../net/grpc/serving.ts";
@@ -31,7 +31,7 @@ longTest(
       id: 0,
       hosts,
       port,
-      options: { ...DEFAULT_OPTIONS, clientPorts, sites: NO_SITES, version: "" },
+      options: { ...DEFAULT_OPTIONS, clientPorts, sites: EMPTY_SITE_ALLOWLIST, version: "" },
     };
     await whileHoldingPort(server as NewServer, async () => {
       for (const each of [port, client, metrics]) {

@@ -27,13 +27,13 @@ function watch(changes: Partial<FullDiskFollower> = {}) {
     clock,
     diskSpace: { isFull: true, hasRefusedSnapshot: false },
     freeBytes: async () => 0,
-    hasBegunEmpty: false,
+    startedWithoutData: false,
     appliedIndex: () => 10,
     voterCount: () => 3,
-    emptyDiskBytes: async () => 60 * MIB,
+    freeBytesAfterDiscard: async () => 60 * MIB,
     askOtherVoters: async () => [LEADER, OTHER],
-    isLeaderIntact: async () => true,
-    onObstacle: (reason) => seen.reasons.push(reason),
+    verifyLeaderCheckpoint: async () => true,
+    onDiscardBlocked: (reason) => seen.reasons.push(reason),
     ...changes,
   };
   void waitUntilSnapshotCannotFit(follower, new AbortController().signal).then(
@@ -50,7 +50,7 @@ function among(...others: readonly (OtherVoter | null)[]): Partial<FullDiskFollo
 }
 
 test("P15: a follower keeps its files until it has verified the leader's checkpoint", async () => {
-  const seen = await watch({ isLeaderIntact: async () => false })(30);
+  const seen = await watch({ verifyLeaderCheckpoint: async () => false })(30);
   expect(seen).toEqual({ givesUp: false, reasons: [expect.stringContaining("could not be verified")] });
 });
 
@@ -61,7 +61,7 @@ test("I9: a follower gives up its files after 10 s without space for a snapshot"
 });
 
 test.each<[string, Partial<FullDiskFollower>, string]>([
-  ["the data does not fit", { emptyDiskBytes: async () => 55 * MIB }, "would not fit"],
+  ["the data does not fit", { freeBytesAfterDiscard: async () => 55 * MIB }, "would not fit"],
   ["there are two voters", among(LEADER), "fewer than three"],
   ["a voter is silent", among(LEADER, null), "running and voting"],
   ["a voter abstains", among(LEADER, { ...OTHER, abstains: true }), "running and voting"],
@@ -101,7 +101,7 @@ test("I9: two full followers of five do not wait for each other", async () => {
 });
 
 test("I9: a member that began empty waits ten minutes", async () => {
-  const after = watch({ hasBegunEmpty: true });
+  const after = watch({ startedWithoutData: true });
   expect((await after(598)).givesUp).toBe(false);
   expect((await after(4)).givesUp).toBe(true);
 });

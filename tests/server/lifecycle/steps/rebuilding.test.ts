@@ -3,7 +3,7 @@ import { isLogFile } from "../../../../src/engine/storage/server-files.ts";
 import { DATA_DIRECTORY } from "../../../../src/sim/lifecycle/drive.ts";
 import type { SimMachine } from "../../../../src/sim/lifecycle/machine.ts";
 import type { Site } from "../../../../src/sim/lifecycle/site.ts";
-import { request, keyValueOf } from "../../../../src/sim/world/clients/etcd-messages.ts";
+import { request, parseKeyValueFields } from "../../../../src/sim/world/clients/etcd-messages.ts";
 import { atSite } from "../../recording/simulated-site.ts";
 import { longTest } from "../../../long-test.ts";
 
@@ -19,11 +19,11 @@ async function loseEntry({ drive }: SimMachine, what: "end" | "file"): Promise<(
 
 async function servesSoon(site: Site): Promise<readonly boolean[]> {
   const [damaged, abstaining = damaged, behind = damaged] = site.machines;
-  await site.create();
+  await site.bootstrap();
   await site.sleep(5000);
   behind.kill();
   await site.requireEventually("a write", async () =>
-    site.isFromRealCluster(await site.call(damaged, request("KV/Put", [1, "k"], [2, "lost"]))),
+    site.isFromExpectedCluster(await site.call(damaged, request("KV/Put", [1, "k"], [2, "lost"]))),
   );
   for (const machine of site.machines) machine.kill();
   await loseEntry(abstaining, "end");
@@ -34,7 +34,7 @@ async function servesSoon(site: Site): Promise<readonly boolean[]> {
   }
   const servedBefore = damaged.isServing;
   await putBack();
-  return [servedBefore, await site.until(() => damaged.isServing, 5000)];
+  return [servedBefore, await site.pollUntil(() => damaged.isServing, 5000)];
 }
 
 longTest("P14: a damaged member tries again soon while the others cannot elect a leader without it", () =>
@@ -48,16 +48,18 @@ async function bootstrap(site: Site, count: number): Promise<void> {
     machine.flags.initialCluster = voters.map(({ address }) => address);
     machine.start();
   }
-  await site.adoptClusterOf(site.machines[0]);
+  await site.learnClusterIdFrom(site.machines[0]);
 }
 
 /** The first voter loses its last entry, which it has acknowledged. */
 async function loseEndBesideLearner(site: Site, voters: number): Promise<void> {
   const [first] = site.machines;
-  const learner = site.spare;
+  const learner = site.spareMachine;
   await bootstrap(site, voters);
   const add = request("Cluster/MemberAdd", [1, `http://${learner.address}`], [2, 1]);
-  await site.requireEventually("a learner", async () => site.isFromRealCluster(await site.call(first, add)));
+  await site.requireEventually("a learner", async () =>
+    site.isFromExpectedCluster(await site.call(first, add)),
+  );
   learner.flags.initialCluster = [...first.flags.initialCluster, learner.address];
   learner.flags.state = "existing";
   learner.start();
@@ -75,9 +77,9 @@ longTest("P17: one of two voters gets the lost end of its log back, also beside 
     const [first] = site.machines;
     await loseEndBesideLearner(site, 2);
     await site.requireEventually("the member votes", () => site.isVoting(first));
-    await site.adoptClusterOf(first);
+    await site.learnClusterIdFrom(first);
     const read = await site.call(first, request("KV/Range", [1, "k"]));
-    expect(site.isFromRealCluster(read) && read.messages(2).map(keyValueOf)).toMatchObject([
+    expect(site.isFromExpectedCluster(read) && read.messages(2).map(parseKeyValueFields)).toMatchObject([
       { value: "lost" },
     ]);
   }),
@@ -86,7 +88,7 @@ longTest("P17: one of two voters gets the lost end of its log back, also beside 
 test("P17: the only voter does not take the end of its log from a learner, and names the ways out", () =>
   atSite(1, async (site) => {
     const error = mock();
-    site.machines[0].system = { createLogger: () => ({ debug() {}, info() {}, warn() {}, error }) };
+    site.machines[0].systemOverrides = { createLogger: () => ({ debug() {}, info() {}, warn() {}, error }) };
     await loseEndBesideLearner(site, 1);
     await site.sleep(5000);
     expect(site.machines[0].isServing).toBe(false);
@@ -101,7 +103,7 @@ test("a refused start leaves no empty directory in the place of a missing one", 
     const fs = only.drive.disk.mount();
     await fs.rename(`${DATA_DIRECTORY}/server_0`, `${DATA_DIRECTORY}/moved`);
     only.start();
-    await site.requireEventually("a refusal", () => only.lastError !== "");
-    expect(only.lastError).toContain("missing");
+    await site.requireEventually("a refusal", () => only.lastExitError !== "");
+    expect(only.lastExitError).toContain("missing");
     expect(only.drive.volume.root.names()).not.toContain("server_0");
   }));

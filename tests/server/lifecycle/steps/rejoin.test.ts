@@ -158,7 +158,7 @@ longTest(
     await rejoin(lostServer(measured), CLUSTER);
     const replaced = { hardState: { currentTerm: 10, votedFor: 1, abstainsUntil: { index: 1, term: 10 } } };
     let refusals = 0;
-    for (let number = 0; number < measured.operations; number++) {
+    for (let number = 0; number < measured.operationCount; number++) {
       const disk = new MemoryDisk();
       const doomed = disk.mount((operation) =>
         operation.number === number ? { kind: "die", when: "after" } : null,
@@ -178,7 +178,7 @@ longTest(
       }
     }
     expect(refusals).toBeGreaterThan(0);
-    expect(refusals).toBeLessThan(measured.operations);
+    expect(refusals).toBeLessThan(measured.operationCount);
   },
 );
 
@@ -220,7 +220,11 @@ test("G11: a server that waits to rejoin answers a request for values", async ()
     fake.status = { ...fake.status, role: "follower", clusterVersion: INCARNATIONS_VERSION };
   const server = lostServer();
   const waiting = rejoin(server, CLUSTER).catch(String);
-  const client = new RpcClient("KeyValueStore", `127.0.0.1:${basePort + 1}`, server.authenticator.asServer);
+  const client = new RpcClient(
+    "KeyValueStore",
+    `127.0.0.1:${basePort + 1}`,
+    server.authenticator.privilegedDialer,
+  );
   const values = [{ key: Buffer.from("k"), modRevision: 2, valueLength: 1, valueChecksum: 1 }];
   const reply = await waitFor("an answer", () =>
     client.call("FetchValues", { values, clusterId: CLUSTER_ID, to: 1 }, 5000).catch(nullIfExpected),

@@ -6,7 +6,7 @@ import { restoredInitialState } from "../../../../src/engine/storage/recovery/re
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import {
   openBackup,
-  sameStateAdvice,
+  restorePointMismatchAdvice,
   logRestored,
 } from "../../../../src/server/lifecycle/steps/restoring.ts";
 import { memoryArchive, put, tenPuts, alter } from "../../../backup/archive/sample-archive.ts";
@@ -14,7 +14,7 @@ import { temporaryDirectory } from "../../../cli/temporary-directory.ts";
 import { entriesOf } from "../../../engine/kv/machines.ts";
 import type { ObjectStore } from "../../../../src/backup/objects/object-store.ts";
 import { systemClock } from "../../../../src/net/system-clock.ts";
-import { loggedProgress } from "../../../../src/server/lifecycle/steps/import-progress.ts";
+import { createImportProgressLogger } from "../../../../src/server/lifecycle/steps/import-progress.ts";
 import type { NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { VirtualTime } from "../../../virtual-time.ts";
 import { capturedLog } from "./captured-log.ts";
@@ -69,8 +69,10 @@ test("B2: members that read a growing archive are told the --at that gives them 
   const [first, firstAt] = [await read(null), await read(11)];
   await cluster.write(put("late", "v")).log(11);
   await cluster.base();
-  expect(sameStateAdvice(first, (await read(null)).name)).toEndWith("start all of them with --at 11");
-  expect(sameStateAdvice(firstAt, (await read(11)).name)).toBe("");
+  expect(restorePointMismatchAdvice(first, (await read(null)).name)).toEndWith(
+    "start all of them with --at 11",
+  );
+  expect(restorePointMismatchAdvice(firstAt, (await read(11)).name)).toBe("");
 });
 
 test("a restore logs what it has avoided and restored, its progress every two seconds, and the risk without a bump", async () => {
@@ -80,7 +82,7 @@ test("a restore logs what it has avoided and restored, its progress every two se
   const { raw, store } = memoryArchive();
   const { bases } = await tenPuts(store);
   alter(raw, bases[1]);
-  raw.before = (_, name) => void (name.includes("/log/") && now.mockReturnValue(11_000));
+  raw.beforeCall = (_, name) => void (name.includes("/log/") && now.mockReturnValue(11_000));
   await using backup = await open(store, directory.path, null);
   for (const bump of [5, 0]) logRestored({ id: 0 } as NewServer, "archive", backup, bump);
   const restored = /restored a backup.*"fromCluster":"one","at":"2026/;
@@ -94,7 +96,7 @@ test("a restore logs what it has avoided and restored, its progress every two se
 test("the reading of etcd's data is logged every two seconds", () => {
   using now = spyOn(systemClock, "nowMs").mockReturnValue(0);
   const { log, lines } = new VirtualTime();
-  const progress = loggedProgress(log);
+  const progress = createImportProgressLogger(log);
   for (const second of [1, 2, 3, 4]) {
     now.mockReturnValue(1000 * second);
     progress("reading", second, 9);

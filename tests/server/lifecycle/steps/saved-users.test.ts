@@ -7,7 +7,7 @@ import type { RecoverableState } from "../../../../src/engine/storage/rebuild/re
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { savedUsers, saveUsers, usersPath } from "../../../../src/engine/storage/users-file.ts";
 import { encodeUsers, fetchUsers } from "../../../../src/server/lifecycle/steps/first-users.ts";
-import { mayNeedLogin, usersAtStart } from "../../../../src/server/lifecycle/steps/saved-users.ts";
+import { mayHaveAuthEnabled, usersAtStart } from "../../../../src/server/lifecycle/steps/saved-users.ts";
 import { ADD_ROOT, enabledUsers, ScriptedPeers, voters } from "./scripted-peers.ts";
 
 const IDENTITY = { clusterId: "c", serverId: 0, members: voters(0, 1, 2) };
@@ -83,7 +83,9 @@ test.each<[string, AuthState | "damaged" | null, object, object, boolean]>([
     snapshotHasUsers: false,
     ...fields,
   } as unknown as RecoverableState;
-  expect(await peers.outcomeOf(mayNeedLogin(peers.server, recoverable, ["m1:2380"]), 10)).toBe(needsLogin);
+  expect(await peers.outcomeOf(mayHaveAuthEnabled(peers.server, recoverable, ["m1:2380"]), 10)).toBe(
+    needsLogin,
+  );
 });
 
 test.each<[string, object, string]>([

@@ -15,10 +15,10 @@ import { services } from "../../../../src/net/wire/definition.ts";
 import type { ServerOptions, MemberProcess } from "../../../../src/server/options.ts";
 import type { DamagedServer } from "../../../../src/server/lifecycle/steps/rebuilding.ts";
 import { FaultCounter } from "../../../../src/sim/faults/fault-kinds.ts";
-import { settingsOf } from "../../../../src/sim/settings.ts";
+import { settingsFromSeed } from "../../../../src/sim/settings.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { RpcNetwork } from "../../../../src/sim/world/rpc/rpc-network.ts";
-import { PORT, SECRET, simulatedOptions } from "../../../../src/sim/world/rpc/system.ts";
+import { PORT, STUB_CLUSTER_SECRET, simulatedOptions } from "../../../../src/sim/world/rpc/system.ts";
 import { VirtualTime } from "../../../virtual-time.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 
@@ -65,8 +65,8 @@ export class ScriptedPeers extends VirtualTime {
       timeline: this.timeline,
       random: new Random(1),
       settings: {
-        ...settingsOf(1),
-        network: { ...settingsOf(1).network, latencyMinUs: 100, latencyMaxUs: 200 },
+        ...settingsFromSeed(1),
+        network: { ...settingsFromSeed(1).network, latencyMinUs: 100, latencyMaxUs: 200 },
       },
       faults: new FaultCounter(this.timeline),
       record: () => {},
@@ -94,8 +94,8 @@ export class ScriptedPeers extends VirtualTime {
       processId: "this",
       secretPath: "/state/secret",
       addresses: new Addresses(defaultConfig(), []),
-      authenticator: new Authenticator({ dialer: options.dialer, secretPath: null }, SECRET),
-      incidents: { keptDirectories: () => [] },
+      authenticator: new Authenticator({ dialer: options.dialer, secretPath: null }, STUB_CLUSTER_SECRET),
+      incidents: { directoriesNeedingReview: () => [] },
       metrics: { repairs: { record: (repair: object) => this.repairs.push(repair) } },
     } as unknown as MemberProcess;
     const { id, stateDirectory, listening } = options;

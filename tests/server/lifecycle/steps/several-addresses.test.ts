@@ -8,7 +8,7 @@ import { BOOTSTRAP, JOINED, REJOINED, startsWithoutServing } from "../scripted-m
 import { ScriptedPeers, voters } from "./scripted-peers.ts";
 
 const start = startsWithoutServing();
-const FLAGS = { sharedFlags: "flags" };
+const FLAGS = { matchingFlagsText: "flags" };
 const STRANGER = { clusterId: "other", role: "leader", term: 99, lastApplied: 999, members: voters(7, 8) };
 const contacts = ["m1:2380", "m2:2380"];
 /** The server under test, at m0, has the highest id. */
@@ -40,7 +40,7 @@ test.each([
     peers.set(2, { members: AS_LAST });
     expect(await peers.outcomeOf(started, lateMs)).toBe("pending");
     const id = { clusterId: "c", peers: formatPeers(AS_LAST) };
-    void callMemberOnce(peers.server.authenticator.asServer, "m0:2380", "Bootstrap", id, 1000);
+    void callMemberOnce(peers.server.authenticator.privilegedDialer, "m0:2380", "Bootstrap", id, 1000);
     expect(await peers.outcomeOf(started, 100)).toMatchObject({ clusterId: "c", members: AS_LAST });
   },
 );
@@ -62,7 +62,7 @@ test("P19: a claim reaches a waiting member whose flags name no running one", as
   peers.set(3, { members });
   await peers.pass(100);
   void callMemberOnce(
-    peers.server.authenticator.asServer,
+    peers.server.authenticator.privilegedDialer,
     "m0:2380",
     "Claim",
     { clusterId: "c", id: 2, members },

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { type HardState, INITIAL_HARD_STATE } from "../../../../src/engine/raft/hard-state.ts";
 import type { SnapshotPosition } from "../../../../src/engine/raft/snapshot-position.ts";
 import type { ServerIdentity } from "../../../../src/engine/storage/identity.ts";
-import { COPY_END } from "../../../../src/engine/storage/rebuild/file-source.ts";
+import { COPIED_LOG_END_FILE } from "../../../../src/engine/storage/rebuild/file-source.ts";
 import { encodeStateFile } from "../../../../src/engine/storage/state-file.ts";
 import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
@@ -21,10 +21,16 @@ interface Voter {
 const END = { index: 10, term: 2 };
 const LATER = { index: 5, term: 4 };
 const DOWN: Voter = { status: "down" };
-const USUAL: TermPoll = { absent: [], hasLeader: false, highestTerm: 3, bound: END, majorityBound: END };
-const RAISED = { highestTerm: 4, bound: LATER, majorityBound: LATER };
-const ONE_ABSENT = { absent: voters(2), bound: null };
-const NO_MAJORITY = { ...ONE_ABSENT, majorityBound: null };
+const USUAL: TermPoll = {
+  unreachableVoters: [],
+  hasLeader: false,
+  highestTerm: 3,
+  highestLogPosition: END,
+  highestPositionInMajority: END,
+};
+const RAISED = { highestTerm: 4, highestLogPosition: LATER, highestPositionInMajority: LATER };
+const ONE_ABSENT = { unreachableVoters: voters(2), highestLogPosition: null };
+const NO_MAJORITY = { ...ONE_ABSENT, highestPositionInMajority: null };
 const LEARNER = { id: 3, address: "m3:2380", voter: false };
 
 test.each<[string, Voter, Voter, Partial<TermPoll>]>([
@@ -40,15 +46,15 @@ test.each<[string, Voter, Voter, Partial<TermPoll>]>([
   ],
   ["a voter that is catching up", {}, { hardState: { abstainsUntil: LATER } }, {}],
   ["a copy", {}, { status: "waits", copyEnd: LATER }, RAISED],
-  ["a damaged voter", {}, { status: "waits" }, { bound: null }],
+  ["a damaged voter", {}, { status: "waits" }, { highestLogPosition: null }],
   ["the files of another member", {}, { identity: { serverId: 1 } }, ONE_ABSENT],
   ["the files of another cluster", {}, { identity: { clusterId: "d" } }, ONE_ABSENT],
-  ["the status of another member", {}, { status: { id: 1 } }, { bound: null }],
+  ["the status of another member", {}, { status: { id: 1 } }, { highestLogPosition: null }],
   [
     "the status of another cluster",
     {},
     { status: { clusterId: "d", members: voters(2, 3) } },
-    { bound: null },
+    { highestLogPosition: null },
   ],
   ["only a voter that abstains", { status: { abstains: true } }, DOWN, NO_MAJORITY],
   ["only a voter that has just started", { status: { uptimeMs: 999 } }, DOWN, NO_MAJORITY],
@@ -58,7 +64,7 @@ test.each<[string, Voter, Voter, Partial<TermPoll>]>([
     "a further voter",
     { status: { members: voters(0, 1, 2, 3) } },
     DOWN,
-    { ...NO_MAJORITY, absent: voters(2, 3) },
+    { ...NO_MAJORITY, unreachableVoters: voters(2, 3) },
   ],
   ["a learner", { status: { members: [...voters(0, 1, 2), LEARNER] } }, {}, {}],
 ])("P21: a roll call that finds %s", async (_, first, second, differences) => {
@@ -71,7 +77,8 @@ test.each<[string, Voter, Voter, Partial<TermPoll>]>([
     return typeof status === "string" ? refuseAsStarting() : { ...peers.statuses[host], ...status };
   };
   peers.answers.ReadFile = ({ name }, host) => {
-    if (name === COPY_END) return { data: encodeTextRecord(JSON.stringify(at(host).copyEnd ?? null)) };
+    if (name === COPIED_LOG_END_FILE)
+      return { data: encodeTextRecord(JSON.stringify(at(host).copyEnd ?? null)) };
     const identity = { ...IDENTITY, serverId: host, ...at(host).identity };
     const hardState = { ...INITIAL_HARD_STATE, currentTerm: 3, ...at(host).hardState };
     return { data: encodeStateFile({ identity, hardState, snapshot: null, log: ["log-00000001.jsonl"] }) };

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { Clients } from "../../../../src/sim/lifecycle/clients.ts";
-import { putCopyBack, requireAllWrites } from "../../../../src/sim/lifecycle/file-copies.ts";
+import { restoreCopy, requireAllWritesServed } from "../../../../src/sim/lifecycle/file-copies.ts";
 import type { SimMachine } from "../../../../src/sim/lifecycle/machine.ts";
-import { cutLog, destroyStateFile } from "../../../../src/sim/lifecycle/mixed-damage.ts";
+import { truncateLastLogFile, destroyStateFile } from "../../../../src/sim/lifecycle/mixed-damage.ts";
 import type { Site } from "../../../../src/sim/lifecycle/site.ts";
 import { atSite } from "../../recording/simulated-site.ts";
 import { longTest } from "../../../long-test.ts";
@@ -14,8 +14,8 @@ function withOneBehind(story: Story): Promise<void> {
   return atSite(1, async (site) => {
     const [m0, m1 = m0, m2 = m0] = site.machines;
     const clients = new Clients(site, { done: 0, unknown: 0, failed: 0 });
-    await site.create();
-    await requireAllWrites(site, clients);
+    await site.bootstrap();
+    await requireAllWritesServed(site, clients);
     m2.kill();
     for (let count = 0; count < 8; count++) await site.requireEventually("a write", () => clients.put(m0));
     m0.kill();
@@ -27,22 +27,22 @@ function withOneBehind(story: Story): Promise<void> {
 /** Starts these members, and resolves to whether they accept a write. */
 function serve(site: Site, clients: Clients, ...machines: [SimMachine, ...SimMachine[]]): Promise<boolean> {
   for (const machine of machines) machine.start();
-  return site.until(() => clients.put(machines[0]), 15_000);
+  return site.pollUntil(() => clients.put(machines[0]), 15_000);
 }
 
 /** Gives the member a copy whose log was read before its mark. */
 function copyUnderWrites(site: Site, machine: SimMachine): void {
-  cutLog(site, machine);
-  putCopyBack(site, machine, machine.drive.volume.copy().root);
+  truncateLastLogFile(site, machine);
+  restoreCopy(site, machine, machine.drive.volume.copy().root);
 }
 
 longTest("P21: a member without its state file leads when all voters answer, and not before", () =>
   withOneBehind(async (site, clients, m0, m1, m2) => {
     destroyStateFile(site, m0);
-    cutLog(site, m1);
+    truncateLastLogFile(site, m1);
     expect(await serve(site, clients, m0, m2)).toBe(false);
     expect(await serve(site, clients, m1)).toBe(true);
-    await requireAllWrites(site, clients);
+    await requireAllWritesServed(site, clients);
   }),
 );
 
@@ -50,15 +50,15 @@ longTest("P21: all members lose their state files", () =>
   withOneBehind(async (site, clients, ...all) => {
     for (const machine of all) destroyStateFile(site, machine);
     expect(await serve(site, clients, ...all)).toBe(true);
-    await requireAllWrites(site, clients);
+    await requireAllWritesServed(site, clients);
   }),
 );
 
 longTest("P21: no member leads if no log has every write", () =>
   withOneBehind(async (site, clients, m0, m1, m2) => {
     destroyStateFile(site, m0);
-    cutLog(site, m0);
-    cutLog(site, m1);
+    truncateLastLogFile(site, m0);
+    truncateLastLogFile(site, m1);
     expect(await serve(site, clients, m0, m1, m2)).toBe(false);
   }),
 );
@@ -68,7 +68,7 @@ longTest("P20: a copy elects no leader with a member that is behind", () =>
     copyUnderWrites(site, m1);
     expect(await serve(site, clients, m1, m2)).toBe(false);
     expect(await serve(site, clients, m0)).toBe(true);
-    await requireAllWrites(site, clients);
+    await requireAllWritesServed(site, clients);
   }),
 );
 
@@ -76,7 +76,7 @@ test("P20: a copy and a member with all writes need no third one", () =>
   withOneBehind(async (site, clients, m0, m1) => {
     copyUnderWrites(site, m1);
     expect(await serve(site, clients, m1, m0)).toBe(true);
-    expect(await clients.readAll(m1)).toBe(true);
+    expect(await clients.verifyAllWrites(m1)).toBe(true);
   }));
 
 longTest("P20: three copies elect, also if they start long after each other", () =>
@@ -102,10 +102,10 @@ longTest.each(["fit together", "are of different moments"])(
       m1.kill();
       const ordinaryMs = await timeStart();
       m1.kill();
-      if (files === "fit together") putCopyBack(site, m1, copy);
+      if (files === "fit together") restoreCopy(site, m1, copy);
       else copyUnderWrites(site, m1);
       expect(await timeStart()).toBeLessThan(ordinaryMs + 1000);
-      expect(await clients.readAll(m1)).toBe(true);
+      expect(await clients.verifyAllWrites(m1)).toBe(true);
     }),
 );
 
@@ -113,15 +113,15 @@ longTest("P20: when all members start together, a copy waits for the only one wi
   withOneBehind(async (site, clients, m0, m1, m2) => {
     expect(await serve(site, clients, m0, m1, m2)).toBe(true);
     const copy = m1.drive.volume.copy().root;
-    await requireAllWrites(site, clients);
+    await requireAllWritesServed(site, clients);
     m2.kill();
     await site.requireEventually("a write", () => clients.put(m0));
     m0.kill();
-    putCopyBack(site, m1, copy);
+    restoreCopy(site, m1, copy);
     m1.start();
     m2.start();
     await site.sleep(800);
     m0.start();
-    await requireAllWrites(site, clients);
+    await requireAllWritesServed(site, clients);
   }),
 );

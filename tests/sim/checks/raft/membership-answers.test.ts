@@ -2,8 +2,8 @@ import { expect, test } from "bun:test";
 import type { ConfigurationChangeOutcome } from "../../../../src/engine/node/pending-proposals.ts";
 import { initialConfiguration, type Configuration } from "../../../../src/engine/raft/configuration.ts";
 import { CommittedLog } from "../../../../src/sim/checks/raft/committed-log.ts";
-import { Configurations } from "../../../../src/sim/checks/raft/configurations.ts";
-import { MembershipAnswers } from "../../../../src/sim/checks/raft/membership-answers.ts";
+import { ConfigurationTracker } from "../../../../src/sim/checks/raft/configurations.ts";
+import { MembershipResponseChecker } from "../../../../src/sim/checks/raft/membership-answers.ts";
 
 const ALONE = initialConfiguration([0]);
 const BOTH = initialConfiguration([0, 1]);
@@ -22,11 +22,11 @@ function answering(
   { appends, committed }: Log,
 ): Promise<ConfigurationChangeOutcome | null> {
   const log = new CommittedLog();
-  const configurations = new Configurations(BOTH);
+  const configurations = new ConfigurationTracker(BOTH);
   if (committed !== null) {
     const payload = { kind: "configuration", configuration: committed } as const;
     log.add({ index: 1, term: 1, payload }, 1);
-    configurations.commit({ index: 1, term: 1, payload });
+    configurations.onCommitted({ index: 1, term: 1, payload });
   }
   let lastLogIndex = 0;
   const node = {
@@ -37,7 +37,7 @@ function answering(
     },
   };
   const server = { id: 0, node, addPendingClient: () => () => {} };
-  return new MembershipAnswers(log, configurations).ask(server, { kind: "remove", id: 1 });
+  return new MembershipResponseChecker(log, configurations).requestChange(server, { kind: "remove", id: 1 });
 }
 
 test("M3: a change that is reported as done must be committed", async () => {

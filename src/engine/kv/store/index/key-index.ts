@@ -8,11 +8,11 @@ import type { KeyRange } from "../../key-range.ts";
 import type { Revision } from "../../key-version.ts";
 import { KeyTable, type KeyRef } from "../key-table.ts";
 import { hashOf, PositionHints } from "./position-hints.ts";
-import { KEY, MOD, NO_VERSION, type VersionId, type VersionTable } from "../version-table.ts";
+import { KEY, MOD_REVISION, NO_VERSION, type VersionId, type VersionTable } from "../version-table.ts";
 
 const LEAF_BITS = 7;
-const LEAF_KEYS = 1 << LEAF_BITS;
-const SLOT_MASK = 2 * LEAF_KEYS - 1;
+const MAX_KEYS_PER_LEAF = 1 << LEAF_BITS;
+const SLOT_MASK = 2 * MAX_KEYS_PER_LEAF - 1;
 const MAX_LINEAR_SEARCH_KEYS = 2;
 
 /** A position in the index: a leaf number and a slot, possibly one past the end. Valid until a key is inserted or removed. */
@@ -20,21 +20,21 @@ export type IndexPosition = number;
 
 export class KeyIndex {
   /** A leaf is split when it has this many keys, from 2 to 128. Only the simulator lowers it. */
-  leafKeys: number = LEAF_KEYS;
+  leafKeys: number = MAX_KEYS_PER_LEAF;
   readonly #keys: KeyTable;
   readonly #versions: VersionTable;
   /** The leaves of the index. Each holds pairs of a KeyRef and the key's latest VersionId, sorted by key. */
-  readonly #leaves: Uint32Array[] = [new Uint32Array(2 * LEAF_KEYS)];
+  readonly #leaves: Uint32Array[] = [new Uint32Array(2 * MAX_KEYS_PER_LEAF)];
   /** The leaves' lower bounds have a separate table, which keeps them together in the CPU cache. */
-  readonly #boundKeys = new KeyTable();
+  readonly #lowerBoundKeys = new KeyTable();
   /** The inclusive lower bound of each leaf's keys. The first leaf's bound is never read. */
-  readonly #bounds: KeyRef[] = [0];
-  readonly #sizes: number[] = [0];
+  readonly #leafLowerBounds: KeyRef[] = [0];
+  readonly #leafSizes: number[] = [0];
   readonly #liveCounts: number[] = [0];
   /** For each leaf, an upper bound on the revisions of its versions. */
   readonly #leafRevisions: Revision[] = [0];
-  readonly #hints = new PositionHints();
-  #isExact = false;
+  readonly #positionHints = new PositionHints();
+  #lastSeekFoundKey = false;
   /** Caches the last `seek`, because a transaction often compares a key and then sets it. */
   #lastSeekKey: ByteString | null = null;
   #lastSeekPosition: IndexPosition = 0;
@@ -45,7 +45,7 @@ export class KeyIndex {
   }
 
   get usedBytes(): number {
-    return 8 * LEAF_KEYS * this.#leaves.length;
+    return 8 * MAX_KEYS_PER_LEAF * this.#leaves.length;
   }
 
   /** Returns where the key is, or would be inserted. */
@@ -57,15 +57,15 @@ export class KeyIndex {
 
   #find(key: ByteString): IndexPosition {
     const hash = hashOf(key);
-    let place = this.#hints.get(hash);
-    this.#isExact = place >= 0 && this.#isAt(place, key);
-    if (!this.#isExact) place = this.#search(key);
-    if (this.#isExact) this.#hints.set(hash, place);
+    let place = this.#positionHints.get(hash);
+    this.#lastSeekFoundKey = place >= 0 && this.#isKeyAt(place, key);
+    if (!this.#lastSeekFoundKey) place = this.#search(key);
+    if (this.#lastSeekFoundKey) this.#positionHints.set(hash, place);
     return place;
   }
 
-  #isAt(place: IndexPosition, key: ByteString): boolean {
-    const isUsed = (place & SLOT_MASK) < (this.#sizes[leafOf(place)] ?? 0);
+  #isKeyAt(place: IndexPosition, key: ByteString): boolean {
+    const isUsed = (place & SLOT_MASK) < (this.#leafSizes[leafOf(place)] ?? 0);
     return isUsed && this.#keys.compare(this.#keyAt(place), key, 0) === 0;
   }
 
@@ -74,7 +74,7 @@ export class KeyIndex {
   }
 
   #search(key: ByteString): IndexPosition {
-    const bounds = this.#bounds;
+    const bounds = this.#leafLowerBounds;
     let number = 0;
     // Comparisons skip the prefix that the key shares with both search bounds, because all keys between them share it
     // too.
@@ -82,7 +82,7 @@ export class KeyIndex {
     let sharedAbove = 0;
     for (let end = bounds.length; end - number > 1;) {
       const middle = (number + end) >>> 1;
-      const order = this.#boundKeys.compare(
+      const order = this.#lowerBoundKeys.compare(
         bounds[middle] as KeyRef,
         key,
         Math.min(sharedBelow, sharedAbove),
@@ -97,11 +97,11 @@ export class KeyIndex {
     }
     const leaf = this.#leaves[number] as Uint32Array;
     let slot = 0;
-    for (let end = this.#sizes[number] as number; slot < end;) {
+    for (let end = this.#leafSizes[number] as number; slot < end;) {
       const middle = (slot + end) >>> 1;
       const order = this.#keys.compare(leaf[2 * middle] as KeyRef, key, Math.min(sharedBelow, sharedAbove));
       if (order === 0) {
-        this.#isExact = true;
+        this.#lastSeekFoundKey = true;
         return packPosition(number, middle);
       }
       if (order < 0) {
@@ -120,11 +120,11 @@ export class KeyIndex {
    * that seek's result.
    */
   versionAtSeek(place: IndexPosition): VersionId {
-    return this.#isExact ? this.latestAt(place) : NO_VERSION;
+    return this.#lastSeekFoundKey ? this.latestVersionAt(place) : NO_VERSION;
   }
 
   /** Returns the latest version of the key at `place`, which must be occupied. */
-  latestAt(place: IndexPosition): VersionId {
+  latestVersionAt(place: IndexPosition): VersionId {
     return (this.#leaves[leafOf(place)] as Uint32Array)[2 * (place & SLOT_MASK) + 1] as VersionId;
   }
 
@@ -142,21 +142,21 @@ export class KeyIndex {
       Number(this.#versions.isLive(id)) - Number(this.#versions.isLive(leaf[at] as VersionId)),
     );
     leaf[at] = id;
-    this.#noteChange(number, id);
+    this.#updateLeafRevision(number, id);
   }
 
   insert(place: IndexPosition, id: VersionId): void {
     const number = leafOf(place);
     const leaf = this.#leaves[number] as Uint32Array;
     const at = 2 * (place & SLOT_MASK);
-    const size = this.#sizes[number] as number;
+    const size = this.#leafSizes[number] as number;
     this.#lastSeekKey = null;
     leaf.copyWithin(at + 2, at, 2 * size);
     leaf[at] = this.#versions.get(id, KEY);
     leaf[at + 1] = id;
-    this.#sizes[number] = size + 1;
+    this.#leafSizes[number] = size + 1;
     this.#addLiveCount(number, Number(this.#versions.isLive(id)));
-    this.#noteChange(number, id);
+    this.#updateLeafRevision(number, id);
     if (size + 1 >= this.leafKeys) this.#split(number, size + 1);
   }
 
@@ -165,14 +165,16 @@ export class KeyIndex {
     const leafKeys = Math.floor((3 / 4) * this.leafKeys);
     this.#lastSeekKey = null;
     for (let first = 0, number = 0; first < pairs.length; first += 2 * leafKeys, number++) {
-      const leaf = (this.#leaves[number] = new Uint32Array(2 * LEAF_KEYS));
-      const size = (this.#sizes[number] = Math.min(leafKeys, (pairs.length - first) >> 1));
+      const leaf = (this.#leaves[number] = new Uint32Array(2 * MAX_KEYS_PER_LEAF));
+      const size = (this.#leafSizes[number] = Math.min(leafKeys, (pairs.length - first) >> 1));
       leaf.set(pairs.subarray(first, first + 2 * size));
-      this.#bounds[number] = number === 0 ? 0 : this.#boundKeys.add(this.#keys.text(leaf[0] as KeyRef));
-      this.#liveCounts[number] = this.#liveBefore(packPosition(number, size));
+      this.#leafLowerBounds[number] =
+        number === 0 ? 0 : this.#lowerBoundKeys.add(this.#keys.text(leaf[0] as KeyRef));
+      this.#liveCounts[number] = this.#countLiveBefore(packPosition(number, size));
       this.#leafRevisions[number] = 0;
-      for (let slot = 0; slot < size; slot++) this.#noteChange(number, leaf[2 * slot + 1] as VersionId);
-      this.#hints.growFor(LEAF_KEYS * this.#leaves.length);
+      for (let slot = 0; slot < size; slot++)
+        this.#updateLeafRevision(number, leaf[2 * slot + 1] as VersionId);
+      this.#positionHints.growFor(MAX_KEYS_PER_LEAF * this.#leaves.length);
     }
   }
 
@@ -180,13 +182,19 @@ export class KeyIndex {
   remove(place: IndexPosition): void {
     const number = leafOf(place);
     const at = 2 * (place & SLOT_MASK);
-    const size = this.#sizes[number] as number;
+    const size = this.#leafSizes[number] as number;
     this.#lastSeekKey = null;
     (this.#leaves[number] as Uint32Array).copyWithin(at, at + 2, 2 * size);
-    this.#sizes[number] = size - 1;
+    this.#leafSizes[number] = size - 1;
     if (size > 1 || number === 0) return;
-    this.#boundKeys.free(this.#bounds[number] as KeyRef);
-    for (const list of [this.#leaves, this.#bounds, this.#sizes, this.#liveCounts, this.#leafRevisions])
+    this.#lowerBoundKeys.free(this.#leafLowerBounds[number] as KeyRef);
+    for (const list of [
+      this.#leaves,
+      this.#leafLowerBounds,
+      this.#leafSizes,
+      this.#liveCounts,
+      this.#leafRevisions,
+    ])
       list.splice(number, 1);
   }
 
@@ -209,7 +217,7 @@ export class KeyIndex {
     for (let number = leafOf(isBackwards ? end : start); ; number += step) {
       const leaf = this.#leaves[number] as Uint32Array;
       const first = number === leafOf(start) ? start & SLOT_MASK : 0;
-      const size = number === leafOf(end) ? end & SLOT_MASK : (this.#sizes[number] as number);
+      const size = number === leafOf(end) ? end & SLOT_MASK : (this.#leafSizes[number] as number);
       const last = (this.#leafRevisions[number] as Revision) < since ? -1 : size - 1;
       for (let slot = isBackwards ? last : first; slot >= first && slot <= last; slot += step) {
         if (left-- === 0) {
@@ -227,11 +235,11 @@ export class KeyIndex {
     const [start, end] = this.#positionsOf(range);
     if (end <= start) return { live: 0, all: 0 };
     let all = (end & SLOT_MASK) - (start & SLOT_MASK);
-    if (leafOf(start) === leafOf(end)) return { live: this.#liveBefore(end, start & SLOT_MASK), all };
-    let live = this.#liveBefore(end) - this.#liveBefore(start);
+    if (leafOf(start) === leafOf(end)) return { live: this.#countLiveBefore(end, start & SLOT_MASK), all };
+    let live = this.#countLiveBefore(end) - this.#countLiveBefore(start);
     for (let number = leafOf(start); number < leafOf(end); number++) {
       live += this.#liveCounts[number] as number;
-      all += this.#sizes[number] as number;
+      all += this.#leafSizes[number] as number;
     }
     return { live, all };
   }
@@ -239,11 +247,11 @@ export class KeyIndex {
   #positionsOf({ start, end }: KeyRange): readonly [start: IndexPosition, end: IndexPosition] {
     const last = this.#leaves.length - 1;
     const first = this.seek(start);
-    if (end === null) return [first, packPosition(last, this.#sizes[last] as number)];
+    if (end === null) return [first, packPosition(last, this.#leafSizes[last] as number)];
     // Look for the range's end in the next few slots first, which saves a second binary search for short ranges.
     const near = Math.min(
       first + MAX_LINEAR_SEARCH_KEYS,
-      packPosition(leafOf(first), this.#sizes[leafOf(first)] as number),
+      packPosition(leafOf(first), this.#leafSizes[leafOf(first)] as number),
     );
     for (let place = first; place < near; place++)
       if (this.#keys.compare(this.#keyAt(place), end, 0) >= 0) return [first, place];
@@ -251,7 +259,7 @@ export class KeyIndex {
   }
 
   /** Counts the live keys in one leaf, from slot `first` up to `place`. */
-  #liveBefore(place: IndexPosition, first = 0): number {
+  #countLiveBefore(place: IndexPosition, first = 0): number {
     const leaf = this.#leaves[leafOf(place)] as Uint32Array;
     let live = 0;
     for (let slot = first; slot < (place & SLOT_MASK); slot++) {
@@ -264,22 +272,22 @@ export class KeyIndex {
     this.#liveCounts[number] = (this.#liveCounts[number] as number) + change;
   }
 
-  #noteChange(number: number, id: VersionId): void {
-    const revision = this.#versions.wide(id, MOD);
+  #updateLeafRevision(number: number, id: VersionId): void {
+    const revision = this.#versions.getFloat64(id, MOD_REVISION);
     if (revision > (this.#leafRevisions[number] as Revision)) this.#leafRevisions[number] = revision;
   }
 
   #split(number: number, size: number): void {
     const half = size >> 1;
-    const next = new Uint32Array(2 * LEAF_KEYS);
+    const next = new Uint32Array(2 * MAX_KEYS_PER_LEAF);
     next.set((this.#leaves[number] as Uint32Array).subarray(2 * half));
-    const live = this.#liveCounts[number] === size ? half : this.#liveBefore(packPosition(number, half));
+    const live = this.#liveCounts[number] === size ? half : this.#countLiveBefore(packPosition(number, half));
     this.#leaves.splice(number + 1, 0, next);
-    this.#bounds.splice(number + 1, 0, this.#boundKeys.add(this.#keys.text(next[0] as KeyRef)));
-    this.#sizes.splice(number, 1, half, size - half);
+    this.#leafLowerBounds.splice(number + 1, 0, this.#lowerBoundKeys.add(this.#keys.text(next[0] as KeyRef)));
+    this.#leafSizes.splice(number, 1, half, size - half);
     this.#liveCounts.splice(number, 1, live, (this.#liveCounts[number] as number) - live);
     this.#leafRevisions.splice(number, 0, this.#leafRevisions[number] as Revision);
-    this.#hints.growFor(LEAF_KEYS * this.#leaves.length);
+    this.#positionHints.growFor(MAX_KEYS_PER_LEAF * this.#leaves.length);
   }
 }
 

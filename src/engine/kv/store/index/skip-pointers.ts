@@ -2,10 +2,17 @@
  * Finds old versions of keys that have very many. A reader that walks far along a chain records a pointer to every 16th version, and later readers
  * start at the nearest one. So a put pays nothing, and only chains that are read take memory: about a byte for each version.
  */
-import { firstWhere } from "../../../../base/bisect.ts";
+import { binarySearchFirst } from "../../../../base/bisect.ts";
 import type { Revision } from "../../key-version.ts";
 import type { KeyRef } from "../key-table.ts";
-import { PREVIOUS, KEY, MOD, NO_VERSION, type VersionId, type VersionTable } from "../version-table.ts";
+import {
+  PREVIOUS_ID,
+  KEY,
+  MOD_REVISION,
+  NO_VERSION,
+  type VersionId,
+  type VersionTable,
+} from "../version-table.ts";
 import { THRESHOLDS } from "../tuning.ts";
 
 export class SkipPointers {
@@ -35,12 +42,12 @@ export class SkipPointers {
     const at =
       known === undefined
         ? 0
-        : 2 * firstWhere(0, known.length >> 1, (n) => (known[2 * n] as number) > revision);
+        : 2 * binarySearchFirst(0, known.length >> 1, (n) => (known[2 * n] as number) > revision);
     let id = known?.[at + 1] ?? latest;
     let passed: VersionId[] | null = null;
-    for (let steps = 0; id !== NO_VERSION && versions.wide(id, MOD) > revision; steps++) {
+    for (let steps = 0; id !== NO_VERSION && versions.getFloat64(id, MOD_REVISION) > revision; steps++) {
       if (steps > 0 && steps % THRESHOLDS.skipPointerSpacing === 0) (passed ??= []).push(id);
-      id = versions.get(id, PREVIOUS);
+      id = versions.get(id, PREVIOUS_ID);
     }
     if (passed !== null && (known !== undefined || passed.length >= THRESHOLDS.minSkipPointers))
       this.#insert(key, known ?? [], at, passed);
@@ -49,7 +56,7 @@ export class SkipPointers {
 
   #insert(key: KeyRef, known: number[], at: number, newestFirst: readonly VersionId[]): void {
     const later = known.splice(at);
-    for (const id of newestFirst.toReversed()) known.push(this.#versions.wide(id, MOD), id);
+    for (const id of newestFirst.toReversed()) known.push(this.#versions.getFloat64(id, MOD_REVISION), id);
     for (const number of later) known.push(number);
     this.#byKey.set(key, known);
   }

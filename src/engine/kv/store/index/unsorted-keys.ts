@@ -13,9 +13,9 @@ export type KeyId = number;
 const SLOTS_PER_RECORD = 1.5;
 
 export class UnsortedKeys {
-  /** Each key's reference and latest version, indexed by KeyId. The caller updates `latest`, which starts as NO_VERSION. */
-  readonly refs: Uint32Array;
-  readonly latest: Uint32Array;
+  /** Each key's reference and latest version, indexed by KeyId. The caller updates `latestVersionIds`, which starts as NO_VERSION. */
+  readonly keyRefs: Uint32Array;
+  readonly latestVersionIds: Uint32Array;
   readonly #keys: KeyTable;
   readonly #seed: number;
   /** An open-addressing table. A slot is 0 if empty, or has a KeyId in its low bits and a hash tag in its high bits. */
@@ -28,8 +28,8 @@ export class UnsortedKeys {
    * collide.
    */
   constructor(keys: KeyTable, records: number, seed: number) {
-    this.refs = new Uint32Array(records + 1);
-    this.latest = new Uint32Array(records + 1);
+    this.keyRefs = new Uint32Array(records + 1);
+    this.latestVersionIds = new Uint32Array(records + 1);
     this.#keys = keys;
     this.#seed = seed | 0;
     this.#slots = new Int32Array(Math.ceil(SLOTS_PER_RECORD * records) + 1);
@@ -63,21 +63,21 @@ export class UnsortedKeys {
     let slot = this.#slotOf(hash);
     for (; slots[slot] !== 0; slot = slot + 1 === slots.length ? 0 : slot + 1) {
       const found = slots[slot] as number;
-      if ((found & ~mask) === tag && this.#isKey(found & mask, bytes, start, end)) return found & mask;
+      if ((found & ~mask) === tag && this.#keyEquals(found & mask, bytes, start, end)) return found & mask;
     }
     const number = ++this.#count;
     slots[slot] = tag | number;
-    this.refs[number] = this.#keys.addBytes(bytes, start, end - start);
+    this.keyRefs[number] = this.#keys.addBytes(bytes, start, end - start);
     return number;
   }
 
   /** Sorts the collected keys, and loads them into an empty index. */
   sortInto(index: KeyIndex): void {
-    const pairs = this.#sorted();
+    const pairs = this.#sortKeyIds();
     for (let at = 0; at < pairs.length; at += 2) {
       const number = pairs[at] as KeyId;
-      pairs[at] = this.refs[number] as KeyRef;
-      pairs[at + 1] = this.latest[number] as VersionId;
+      pairs[at] = this.keyRefs[number] as KeyRef;
+      pairs[at + 1] = this.latestVersionIds[number] as VersionId;
     }
     index.fill(pairs);
   }
@@ -86,8 +86,8 @@ export class UnsortedKeys {
     return (((hash >>> 1) / 2 ** 31) * this.#slots.length) | 0;
   }
 
-  #isKey(number: KeyId, bytes: Buffer, start: number, end: number): boolean {
-    const ref = this.refs[number] as KeyRef;
+  #keyEquals(number: KeyId, bytes: Buffer, start: number, end: number): boolean {
+    const ref = this.keyRefs[number] as KeyRef;
     if (this.#keys.lengthOf(ref) !== end - start) return false;
     const stored = this.#keys.bufferOf(ref);
     const shift = this.#keys.startOf(ref) - start;
@@ -99,7 +99,7 @@ export class UnsortedKeys {
    * Returns pairs whose first elements are the key numbers in key order. Sorts by the first 4 bytes in which keys
    * differ, and then sorts each run of ties by the next 4.
    */
-  #sorted(): Uint32Array {
+  #sortKeyIds(): Uint32Array {
     const count = this.#count;
     // Use the native 64-bit sort: the high half holds the 4 key bytes, and the low half the KeyId.
     const pairs = new BigUint64Array(count);
@@ -111,7 +111,7 @@ export class UnsortedKeys {
       const isCached = end - run.first <= THRESHOLDS.cachedKeys;
       if (isCached && !run.isCached) this.#prefetchKeys(halves, run.first, end);
       const depth = this.#commonPrefixLength(halves, run.first, end, run.depth);
-      this.#readWords(halves, run.first, end, depth);
+      this.#loadSortWords(halves, run.first, end, depth);
       pairs.subarray(run.first, end).sort();
       for (let first = run.first, at = first + 1; at <= end; at++) {
         if (at < end && halves[2 * at + 1] === halves[2 * first + 1]) continue;
@@ -128,19 +128,19 @@ export class UnsortedKeys {
    */
   #prefetchKeys(halves: Uint32Array, first: number, end: number): void {
     let fetched = 0;
-    for (let at = first; at < end; at++) halves[2 * at + 1] = this.refs[halves[2 * at] as KeyId] as KeyRef;
-    for (let at = first; at < end; at++) fetched ^= this.#keys.touch(halves[2 * at + 1] as KeyRef);
+    for (let at = first; at < end; at++) halves[2 * at + 1] = this.keyRefs[halves[2 * at] as KeyId] as KeyRef;
+    for (let at = first; at < end; at++) fetched ^= this.#keys.prefetch(halves[2 * at + 1] as KeyRef);
     prefetchSink[0] = fetched;
   }
 
   /** Returns the length of the common prefix of the keys at sort positions `first` to `end`, which is at least `known`. */
   #commonPrefixLength(halves: Uint32Array, first: number, end: number, known: number): number {
     const keys = this.#keys;
-    const one = this.refs[halves[2 * first] as KeyId] as KeyRef;
+    const one = this.keyRefs[halves[2 * first] as KeyId] as KeyRef;
     const [bytes, start] = [keys.bufferOf(one), keys.startOf(one)];
     let shared = keys.lengthOf(one);
     for (let at = first + 1; at < end && shared > known; at++) {
-      const ref = this.refs[halves[2 * at] as KeyId] as KeyRef;
+      const ref = this.keyRefs[halves[2 * at] as KeyId] as KeyRef;
       const other = keys.bufferOf(ref);
       const otherStart = keys.startOf(ref);
       const most = Math.min(shared, keys.lengthOf(ref));
@@ -156,11 +156,11 @@ export class UnsortedKeys {
   }
 
   /** Stores each key's 4 bytes at `depth`, zero-padded, as its sort word. If all keys end before that, stores their lengths. */
-  #readWords(halves: Uint32Array, first: number, end: number, depth: number): void {
+  #loadSortWords(halves: Uint32Array, first: number, end: number, depth: number): void {
     const keys = this.#keys;
     let longest = 0;
     for (let at = first; at < end; at++) {
-      const ref = this.refs[halves[2 * at] as KeyId] as KeyRef;
+      const ref = this.keyRefs[halves[2 * at] as KeyId] as KeyRef;
       const bytes = keys.bufferOf(ref);
       const start = keys.startOf(ref);
       const length = keys.lengthOf(ref);
@@ -173,6 +173,6 @@ export class UnsortedKeys {
     }
     if (longest > depth) return;
     for (let at = first; at < end; at++)
-      halves[2 * at + 1] = keys.lengthOf(this.refs[halves[2 * at] as KeyId] as KeyRef);
+      halves[2 * at + 1] = keys.lengthOf(this.keyRefs[halves[2 * at] as KeyId] as KeyRef);
   }
 }

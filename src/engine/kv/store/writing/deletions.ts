@@ -11,10 +11,10 @@ import type { ChangeNumber } from "../history.ts";
 import type { IndexPosition } from "../index/key-index.ts";
 import type { WritableStore } from "./writable-store.ts";
 import { RECORD_HEAD_BYTES, writeDeletionHead, type ValueSegment } from "../value-segment.ts";
-import { KEY, LENGTH, MOD, SEGMENT, prefetchSink, type VersionId } from "../version-table.ts";
+import { KEY, LENGTH, MOD_REVISION, SEGMENT, prefetchSink, type VersionId } from "../version-table.ts";
 import { THRESHOLDS } from "../tuning.ts";
 import type { KeyRange } from "../../key-range.ts";
-import type { Pace, Steps } from "../../steps.ts";
+import type { WorkBudget, Steps } from "../../steps.ts";
 
 /** Called with the last live version of each deleted key. */
 type OnDeleted = (former: VersionId) => void;
@@ -23,14 +23,14 @@ type OnDeleted = (former: VersionId) => void;
 interface DeferredRecords {
   next: ChangeNumber;
   end: ChangeNumber;
-  handle: number;
+  segmentHandle: number;
 }
 
 export class KeyDeleter {
   readonly #store: WritableStore;
   #deferredTombstones: DeferredRecords | null = null;
   /** Whether the range deletion in progress defers writing its tombstones to a segment. */
-  #isPostponing = false;
+  #isDeferringTombstones = false;
 
   constructor(store: WritableStore) {
     this.#store = store;
@@ -44,12 +44,12 @@ export class KeyDeleter {
   remove(places: readonly IndexPosition[], revision: Revision, deleted: OnDeleted): number {
     const { history } = this.#store;
     const first = history.end;
-    const postponed = this.#isPostponing ? this.#deferredTombstones : null;
+    const postponed = this.#isDeferringTombstones ? this.#deferredTombstones : null;
     for (let start = 0; start < places.length; start += THRESHOLDS.deletionBatchKeys)
-      this.#link(
+      this.#addTombstonesToIndex(
         places.slice(start, start + THRESHOLDS.deletionBatchKeys),
         revision,
-        postponed?.handle ?? 0,
+        postponed?.segmentHandle ?? 0,
         deleted,
       );
     if (postponed !== null) postponed.end = history.end;
@@ -57,18 +57,22 @@ export class KeyDeleter {
     return history.end - first;
   }
 
-  /** Starts to defer writing tombstones until after `endRange`, if the rest of the deleted range has many keys. */
-  *beginRange(rest: KeyRange, pace: Pace): Steps<void> {
+  /** Starts to defer writing tombstones until after `endRangeDeletion`, if the rest of the deleted range has many keys. */
+  *beginRangeDeletion(rest: KeyRange, pace: WorkBudget): Steps<void> {
     const { history, segments } = this.#store;
     const recordBytes = RECORD_HEAD_BYTES * this.#store.count(rest);
     if (recordBytes < THRESHOLDS.postponedSegmentShare * segments.tuning.segmentBytes) return;
     while (this.writeDeferredBatch()) if (pace.spend(pace.stepKeys)) yield;
-    this.#deferredTombstones = { next: history.end, end: history.end, handle: segments.reserve() };
-    this.#isPostponing = true;
+    this.#deferredTombstones = {
+      next: history.end,
+      end: history.end,
+      segmentHandle: segments.reserveSegment(),
+    };
+    this.#isDeferringTombstones = true;
   }
 
-  endRange(): void {
-    this.#isPostponing = false;
+  endRangeDeletion(): void {
+    this.#isDeferringTombstones = false;
   }
 
   /**
@@ -77,28 +81,34 @@ export class KeyDeleter {
    */
   writeDeferredBatch(): boolean {
     const unrecorded = this.#deferredTombstones;
-    if (unrecorded === null || this.#isPostponing) return false;
+    if (unrecorded === null || this.#isDeferringTombstones) return false;
     const end = Math.min(unrecorded.end, unrecorded.next + this.#store.stepKeys);
-    unrecorded.handle = this.#writeTombstones(unrecorded.next, end, unrecorded.handle) ?? unrecorded.handle;
+    unrecorded.segmentHandle =
+      this.#writeTombstones(unrecorded.next, end, unrecorded.segmentHandle) ?? unrecorded.segmentHandle;
     unrecorded.next = end;
     if (end < unrecorded.end) return true;
-    this.#store.segments.seal(unrecorded.handle);
+    this.#store.segments.seal(unrecorded.segmentHandle);
     this.#deferredTombstones = null;
     return true;
   }
 
   /** Adds deletions to the index and the history. They point to the segment `handle` until their records are written. */
-  #link(places: readonly IndexPosition[], revision: Revision, handle: number, deleted: OnDeleted): void {
+  #addTombstonesToIndex(
+    places: readonly IndexPosition[],
+    revision: Revision,
+    handle: number,
+    deleted: OnDeleted,
+  ): void {
     const store = this.#store;
     const { index, versions, history } = store;
     let fetched = 0;
     // Prefetch the scattered rows. A tight loop lets the CPU overlap the cache misses.
     for (let at = 0; at < places.length; at++)
-      fetched ^= versions.touch(index.latestAt(places[at] as IndexPosition));
+      fetched ^= versions.prefetch(index.latestVersionAt(places[at] as IndexPosition));
     prefetchSink[0] = fetched;
     for (let at = 0; at < places.length; at++) {
       const place = places[at] as IndexPosition;
-      const former = index.latestAt(place);
+      const former = index.latestVersionAt(place);
       if (!versions.isLive(former)) continue;
       const id = versions.allocateDeletion(former, revision, history.end);
       versions.set(id, SEGMENT, handle);
@@ -107,8 +117,8 @@ export class KeyDeleter {
       const valueLength = versions.get(former, LENGTH);
       history.byteLength += valueLength;
       const lease = versions.lease(former);
-      if (lease !== NO_LEASE) store.leases.move(store.keyOf(id), lease, NO_LEASE);
-      store.onResize?.(store.keyOf(id), -store.numberOf(id, "keyLength") - valueLength);
+      if (lease !== NO_LEASE) store.leases.moveKey(store.keyOf(id), lease, NO_LEASE);
+      store.onResize?.(store.keyOf(id), -store.numericField(id, "keyLength") - valueLength);
       deleted(former);
     }
   }
@@ -118,22 +128,27 @@ export class KeyDeleter {
     let handle = reserved;
     for (let start = first; start < end; start += THRESHOLDS.deletionBatchKeys) {
       const used = this.#store.segments.appendRecords(handle, (segment, itsHandle) =>
-        this.#write(start, Math.min(end, start + THRESHOLDS.deletionBatchKeys), segment, itsHandle),
+        this.#writeTombstoneBatch(
+          start,
+          Math.min(end, start + THRESHOLDS.deletionBatchKeys),
+          segment,
+          itsHandle,
+        ),
       );
       if (reserved !== null) handle = used;
     }
     return handle;
   }
 
-  #write(first: ChangeNumber, end: ChangeNumber, segment: ValueSegment, handle: number): void {
+  #writeTombstoneBatch(first: ChangeNumber, end: ChangeNumber, segment: ValueSegment, handle: number): void {
     const { keys, versions, history, segments } = this.#store;
-    const revision = versions.wide(history.idOf(first), MOD);
+    const revision = versions.getFloat64(history.versionIdOf(first), MOD_REVISION);
     let fetched = 0;
     for (let change = first; change < end; change++)
-      fetched ^= keys.touch(versions.get(history.idOf(change), KEY));
+      fetched ^= keys.prefetch(versions.get(history.versionIdOf(change), KEY));
     prefetchSink[0] = fetched;
     for (let change = first; change < end; change++) {
-      const id = history.idOf(change);
+      const id = history.versionIdOf(change);
       const key = versions.get(id, KEY);
       const keyLength = keys.lengthOf(key);
       const at = segment.keys.reserve(RECORD_HEAD_BYTES + keyLength, segments.tuning.chunkBytes);

@@ -1,7 +1,7 @@
 /** Frees the memory and the disk space of compacted versions, in steps. */
 import type { Revision } from "../../key-version.ts";
 import type { KeyDeleter } from "./deletions.ts";
-import { PREVIOUS, KEY, MOD, NO_VERSION, type VersionId } from "../version-table.ts";
+import { PREVIOUS_ID, KEY, MOD_REVISION, NO_VERSION, type VersionId } from "../version-table.ts";
 import type { WritableStore } from "./writable-store.ts";
 
 export class Reclaimer {
@@ -15,8 +15,8 @@ export class Reclaimer {
     this.#deletions = deletions;
   }
 
-  get isFreeing(): boolean {
-    return this.#hasUnfreed(this.#store.compactedRevision);
+  get hasVersionsToFree(): boolean {
+    return this.#hasUnfreedVersions(this.#store.compactedRevision);
   }
 
   /**
@@ -25,29 +25,29 @@ export class Reclaimer {
    */
   reclaimStep(mayCollect: boolean): "recorded" | "freed" | "collected" | null {
     if (this.#deletions.writeDeferredBatch()) return "recorded";
-    if (this.#store.segments.damaged.missing.size > 0) this.#store.stamps.freeLost();
-    if (this.#free()) return "freed";
-    return mayCollect && this.#store.segments.collect(this.#store.historyStart) ? "collected" : null;
+    if (this.#store.segments.damaged.unrepaired.size > 0) this.#store.stamps.freeLostBlocks();
+    if (this.#freeBatch()) return "freed";
+    return mayCollect && this.#store.segments.collectGarbage(this.#store.historyStart) ? "collected" : null;
   }
 
-  #hasUnfreed(end: Revision): boolean {
+  #hasUnfreedVersions(end: Revision): boolean {
     const { history } = this.#store;
     const next = Math.max(this.#freedUpToChange, history.start);
     return this.#store.historyStart < end || (next < history.end && history.revisionOf(next) <= end);
   }
 
   /** Frees one batch of the versions that are compacted and not pinned. Returns false if there are none. */
-  #free(): boolean {
+  #freeBatch(): boolean {
     const { history, versions } = this.#store;
-    if (!this.isFreeing) return false;
-    const end = Math.min(this.#store.compactedRevision, this.#store.segments.pins.revision);
-    if (!this.#hasUnfreed(end)) return false;
+    if (!this.hasVersionsToFree) return false;
+    const end = Math.min(this.#store.compactedRevision, this.#store.segments.pins.oldestRevision);
+    if (!this.#hasUnfreedVersions(end)) return false;
     let left = this.#store.stepKeys;
     for (; left > 0 && this.#store.historyStart < end; left--) {
-      const id = history.idOf(history.start);
+      const id = history.versionIdOf(history.start);
       history.dropOldest();
       this.#store.counts.compactedChanges += 1;
-      this.freeFormer(id);
+      this.freePreviousVersion(id);
       if (!versions.isLive(id)) this.#freeDeletion(id);
     }
     this.#freedUpToChange = Math.max(this.#freedUpToChange, history.start);
@@ -56,18 +56,19 @@ export class Reclaimer {
       left > 0 && this.#freedUpToChange < history.end && history.revisionOf(this.#freedUpToChange) <= end;
       left--
     ) {
-      const id = history.idOf(this.#freedUpToChange++);
-      const former = versions.get(id, PREVIOUS);
+      const id = history.versionIdOf(this.#freedUpToChange++);
+      const former = versions.get(id, PREVIOUS_ID);
       // Keep a replaced version of the same revision, because it is still part of the history.
-      if (former !== NO_VERSION && versions.wide(former, MOD) < end) this.freeFormer(id);
+      if (former !== NO_VERSION && versions.getFloat64(former, MOD_REVISION) < end)
+        this.freePreviousVersion(id);
     }
     return true;
   }
 
-  freeFormer(id: VersionId): void {
-    const former = this.#store.versions.get(id, PREVIOUS);
+  freePreviousVersion(id: VersionId): void {
+    const former = this.#store.versions.get(id, PREVIOUS_ID);
     if (former === NO_VERSION) return;
-    this.#store.versions.set(id, PREVIOUS, NO_VERSION);
+    this.#store.versions.set(id, PREVIOUS_ID, NO_VERSION);
     this.#freeVersion(former);
   }
 
@@ -82,8 +83,8 @@ export class Reclaimer {
   }
 
   #freeVersion(id: VersionId): void {
-    this.#store.history.byteLength -= this.#store.segments.bytesOf(id);
-    this.#store.stamps.addReferences(this.#store.versions.wide(id, MOD), -1);
+    this.#store.history.byteLength -= this.#store.segments.recordBytes(id);
+    this.#store.stamps.addReferences(this.#store.versions.getFloat64(id, MOD_REVISION), -1);
     this.#store.segments.markDead(id);
     this.#store.versions.free(id);
   }

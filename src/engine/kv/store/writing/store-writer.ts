@@ -2,18 +2,18 @@
 import type { ByteRange, ByteString } from "../../../../base/byte-string.ts";
 import { onlyKeyOf, type KeyRange } from "../../key-range.ts";
 import { NO_LEASE, type KeyVersion, type LeaseId, type Revision } from "../../key-version.ts";
-import type { Pace, Steps } from "../../steps.ts";
+import type { WorkBudget, Steps } from "../../steps.ts";
 import type { KeyDeleter } from "./deletions.ts";
 import type { IndexPosition } from "../index/key-index.ts";
 import type { KeyRef } from "../key-table.ts";
 import type { LostValue } from "../segment-set.ts";
 import {
-  CREATE,
-  PREVIOUS,
+  CREATE_REVISION,
+  PREVIOUS_ID,
   KEY,
-  MOD,
+  MOD_REVISION,
   NO_VERSION,
-  ORDINAL,
+  CHANGE_NUMBER,
   KEY_VERSION,
   type VersionId,
 } from "../version-table.ts";
@@ -62,18 +62,18 @@ export class StoreWriter {
     const former = this.#store.index.versionAtSeek(place);
     const modRevision = this.#revision + 1;
     const isNew = !versions.isLive(former);
-    const createRevision = isNew ? modRevision : versions.wide(former, CREATE);
-    const version = isNew ? 1 : versions.wide(former, KEY_VERSION) + 1;
+    const createRevision = isNew ? modRevision : versions.getFloat64(former, CREATE_REVISION);
+    const version = isNew ? 1 : versions.getFloat64(former, KEY_VERSION) + 1;
     const id = this.#newVersion(former, key, { createRevision, modRevision, version, lease });
     this.#store.segments.append(id, value, false);
-    this.#link(place, id, key, true);
+    this.#addToIndex(place, id, key, true);
     this.#txnChangeCount += 1;
     this.#store.counts.puts += 1;
     this.#store.counts.putBytes += key.length + value.length;
   }
 
   /** Sets a key at revision 1 without history, so frozen views see it too. After revision 1, this is an ordinary put. */
-  putBase(key: ByteString, value: ByteString): void {
+  putWithoutHistory(key: ByteString, value: ByteString): void {
     if (this.pendingRevision > 1) return this.put(key, value, NO_LEASE);
     const id = this.restore(
       key,
@@ -81,25 +81,25 @@ export class StoreWriter {
       value,
       false,
     );
-    this.#reclaimer.freeFormer(id);
+    this.#reclaimer.freePreviousVersion(id);
   }
 
   /** Deletes a range in the next revision. Calls `deleted` with each key's last version. The caller must `commit`. */
-  *deleteRange(range: KeyRange, pace: Pace, deleted: (former: VersionId) => void): Steps<void> {
+  *deleteRange(range: KeyRange, pace: WorkBudget, deleted: (former: VersionId) => void): Steps<void> {
     this.#store.counts.deletes += 1;
     for (let rest: KeyRange | null = range, isFirst = true; rest !== null; isFirst = false) {
       const before = this.#txnChangeCount;
       const places: IndexPosition[] = [];
       rest = this.#store.index.visit(rest, pace.stepKeys, false, (_, place) => places.push(place) > 0);
       this.#remove(places, deleted);
-      if (isFirst && rest !== null) yield* this.#deletions.beginRange(rest, pace);
+      if (isFirst && rest !== null) yield* this.#deletions.beginRangeDeletion(rest, pace);
       if (pace.spend(rest === null ? this.#txnChangeCount - before : pace.stepKeys)) yield;
     }
-    this.#deletions.endRange();
+    this.#deletions.endRangeDeletion();
   }
 
   /** Deletes a single key or an empty range without the cost of a generator. Returns false for any other range. */
-  deleteIfSimple(range: KeyRange, deleted: (former: VersionId) => void): boolean {
+  tryFastDelete(range: KeyRange, deleted: (former: VersionId) => void): boolean {
     const key = onlyKeyOf(range);
     if (key === null && this.#store.count(range) > 0) return false;
     this.#store.counts.deletes += 1;
@@ -136,7 +136,7 @@ export class StoreWriter {
     const id = this.#newVersion(this.#store.index.versionAtSeek(place), key, numbers);
     if (typeof value !== "function") this.#store.segments.append(id, value, !isChange);
     else value(id);
-    this.#link(place, id, key, isChange);
+    this.#addToIndex(place, id, key, isChange);
     this.#store.stamps.addReferences(numbers.modRevision, 1);
     return id;
   }
@@ -151,7 +151,7 @@ export class StoreWriter {
   ): VersionId {
     const id = this.#newVersion(former, key, numbers);
     locate(id);
-    this.#account(id, null, isChange);
+    this.#updateBookkeeping(id, null, isChange);
     this.#store.stamps.addReferences(numbers.modRevision, 1);
     return id;
   }
@@ -165,35 +165,36 @@ export class StoreWriter {
   #newVersion(former: VersionId, key: ByteString | KeyRef, numbers: VersionNumbers): VersionId {
     const { versions } = this.#store;
     const id = versions.allocate();
-    versions.setWide(id, MOD, numbers.modRevision);
-    versions.setWide(id, CREATE, numbers.createRevision);
-    versions.setWide(id, KEY_VERSION, numbers.version);
+    versions.setFloat64(id, MOD_REVISION, numbers.modRevision);
+    versions.setFloat64(id, CREATE_REVISION, numbers.createRevision);
+    versions.setFloat64(id, KEY_VERSION, numbers.version);
     versions.setLease(id, numbers.lease);
     if (typeof key === "number") versions.set(id, KEY, key);
     else versions.set(id, KEY, former === NO_VERSION ? this.#store.keys.add(key) : versions.get(former, KEY));
-    versions.set(id, PREVIOUS, former);
-    versions.set(id, ORDINAL, this.#store.history.end);
+    versions.set(id, PREVIOUS_ID, former);
+    versions.set(id, CHANGE_NUMBER, this.#store.history.end);
     return id;
   }
 
   /** Makes a version the latest one of its key. */
-  #link(place: IndexPosition, id: VersionId, key: ByteString, isChange: boolean): void {
-    if (this.#store.versions.get(id, PREVIOUS) === NO_VERSION) this.#store.index.insert(place, id);
+  #addToIndex(place: IndexPosition, id: VersionId, key: ByteString, isChange: boolean): void {
+    if (this.#store.versions.get(id, PREVIOUS_ID) === NO_VERSION) this.#store.index.insert(place, id);
     else this.#store.index.replace(place, id);
-    this.#account(id, key, isChange);
+    this.#updateBookkeeping(id, key, isChange);
   }
 
-  #account(id: VersionId, key: ByteString | null, isChange: boolean): void {
+  #updateBookkeeping(id: VersionId, key: ByteString | null, isChange: boolean): void {
     const { versions, history, segments } = this.#store;
-    const former = versions.get(id, PREVIOUS);
+    const former = versions.get(id, PREVIOUS_ID);
     const isLive = versions.isLive(id);
     const wasLive = versions.isLive(former);
     if (isChange) history.add(id);
-    history.byteLength += (isLive ? 0 : segments.bytesOf(id)) + (wasLive ? segments.bytesOf(former) : 0);
+    history.byteLength +=
+      (isLive ? 0 : segments.recordBytes(id)) + (wasLive ? segments.recordBytes(former) : 0);
     this.#keyCountAfterTxn += Number(isLive) - Number(wasLive);
     const from = wasLive ? versions.lease(former) : NO_LEASE;
     const to = versions.lease(id);
-    if (from !== to) this.#store.leases.move(key ?? this.#store.keyOf(id), from, to);
+    if (from !== to) this.#store.leases.moveKey(key ?? this.#store.keyOf(id), from, to);
     this.#store.onResize?.(
       key ?? this.#store.keyOf(id),
       (isLive ? this.#sizeOf(id) : 0) - (wasLive ? this.#sizeOf(former) : 0),
@@ -201,6 +202,6 @@ export class StoreWriter {
   }
 
   #sizeOf(id: VersionId): number {
-    return this.#store.numberOf(id, "keyLength") + this.#store.numberOf(id, "valueLength");
+    return this.#store.numericField(id, "keyLength") + this.#store.numericField(id, "valueLength");
   }
 }

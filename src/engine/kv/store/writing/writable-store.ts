@@ -10,7 +10,7 @@ export interface WritableStore
     QueriedStore,
     Pick<
       StoreReader,
-      "compactedRevision" | "counts" | "onResize" | "stepKeys" | "count" | "keyOf" | "numberOf"
+      "compactedRevision" | "counts" | "onResize" | "stepKeys" | "count" | "keyOf" | "numericField"
     > {
   readonly leases: Leases;
   readonly stamps: Stamps;

@@ -1,21 +1,21 @@
 /** Calls that set and list limits, and that exceed rate limits on purpose. */
 import { keysWithPrefix, singleKey } from "../../../../engine/kv/key-range.ts";
-import { isQuota, MEASURES, type Limit } from "../../../../engine/kv/limits.ts";
+import { isQuota, LIMIT_MEASURES, type Limit } from "../../../../engine/kv/limits.ts";
 import { LIST_LIMITS, REMOVE_LIMIT, SET_LIMIT } from "../../../../net/wire/limit-codec.ts";
 import { check } from "../../../checks/violation.ts";
-import { rightsFor, verdictAt } from "../../../model/rights.ts";
+import { permissionsForOperation, expectedAuthVerdict } from "../../../model/rights.ts";
 import { plainPut } from "../../../model/store-model.ts";
 import { range } from "../../cluster.ts";
 import type { DirectClient } from "../direct-client.ts";
 import { ProtoFields, nativeRequest } from "../etcd-messages.ts";
 import { operationRequest } from "../operation-messages.ts";
-import { RANGE_KEYS } from "../random-operations.ts";
-import { usageAt } from "./limit-check.ts";
+import { RANGE_WORKLOAD_KEYS } from "../random-operations.ts";
+import { quotaUsageAt } from "./limit-check.ts";
 import type { Tenant } from "./tenant.ts";
 import type { KvOperation } from "../../../../engine/kv/txn/transaction.ts";
-import { readOf } from "../../../../net/requests/request-format.ts";
+import { plainRangeOperation } from "../../../../net/requests/request-format.ts";
 
-const BURST_CALLS = 6;
+const CALLS_PER_BURST = 6;
 const BURST_VALUE_BYTES = 50;
 /** The burst allowance of a rate limit, in seconds of its rate. */
 const BURST_ALLOWANCE_SECONDS = 0.2;
@@ -23,15 +23,15 @@ const BURST_ALLOWANCE_SECONDS = 0.2;
  * Extra seconds' worth of calls that the rate limit checks tolerate. Until it times out, an earlier call can refund its
  * tokens to the limiter, which then admits more calls.
  */
-const REFUND_SLACK_SECONDS = 1;
+const TOKEN_REFUND_SLACK_SECONDS = 1;
 
 /** Sets or removes a limit. Quotas are near the present usage, so that the next writes reach them. */
 export async function changeLimit(client: DirectClient, user: string): Promise<void> {
   const { random, checks } = client.cluster;
   const { model } = checks.stateMachine;
   const name = random.pick(["r/", "r/a", "r/b"]);
-  const keys = Math.max(0, usageAt(model, name, "keys", Infinity) + random.int(-1, 2));
-  const bytes = Math.max(0, usageAt(model, name, "bytes", Infinity) + random.int(-20, 100));
+  const keys = Math.max(0, quotaUsageAt(model, name, "keys", Infinity) + random.int(-1, 2));
+  const bytes = Math.max(0, quotaUsageAt(model, name, "bytes", Infinity) + random.int(-20, 100));
   const calls = random.int(2, 8);
   const rate = random.pick<Partial<Limit>>([
     { writesPerSecond: calls },
@@ -47,18 +47,19 @@ export async function changeLimit(client: DirectClient, user: string): Promise<v
     { ...rate, scope: "user", name: user },
   ]);
   const limit: Limit = { scope: "prefix", name, isDryRun: random.chance(0.15), ...measures };
-  const [isRemoval, { index }] = [random.chance(0.2), model.present];
+  const [isRemoval, { index }] = [random.chance(0.2), model.currentState];
   const answer = await client.call(nativeRequest(isRemoval ? REMOVE_LIMIT : SET_LIMIT, limit), limit);
   const isDone = model
     .statesFrom(index)
     .some(
       ({ limits }) =>
-        textOf(limits.filter((each) => each.name === limit.name)) === textOf(isRemoval ? [] : [limit]),
+        serializeLimits(limits.filter((each) => each.name === limit.name)) ===
+        serializeLimits(isRemoval ? [] : [limit]),
     );
   check(
     "Limits",
     isDone || !(answer instanceof ProtoFields),
-    () => `the change of ${textOf([limit])} has no effect`,
+    () => `the change of ${serializeLimits([limit])} has no effect`,
   );
 }
 
@@ -74,10 +75,10 @@ export async function listLimits(client: DirectClient): Promise<void> {
   const answer = await client.call(nativeRequest(LIST_LIMITS, { local: true }), {}, server);
   if (!(answer instanceof ProtoFields) || server.node !== node) return;
   const { limits } = LIST_LIMITS.responseDeserialize(answer.encoded);
-  const [points, found] = [model.statesFrom(index), textOf(limits.map(({ limit }) => limit))];
+  const [points, found] = [model.statesFrom(index), serializeLimits(limits.map(({ limit }) => limit))];
   check(
     "Limits",
-    points.some((point) => textOf(point.limits) === found),
+    points.some((point) => serializeLimits(point.limits) === found),
     () => `a member lists ${found}`,
   );
   // Skip the usage check after a concurrent multi-key write, because the usage may count only a part of it.
@@ -91,7 +92,9 @@ export async function listLimits(client: DirectClient): Promise<void> {
   for (const { limit, uses } of limits) {
     for (const { measure, used } of uses) {
       if (!isQuota(measure) || used === undefined) continue;
-      const isRight = points.some(({ revision }) => usageAt(model, limit.name, measure, revision) === used);
+      const isRight = points.some(
+        ({ revision }) => quotaUsageAt(model, limit.name, measure, revision) === used,
+      );
       check("Limits", isRight, () => `server ${server.id} counts ${used} ${measure} under ${limit.name}`);
     }
   }
@@ -101,17 +104,17 @@ export async function listLimits(client: DirectClient): Promise<void> {
  * Sends concurrent puts or gets to one member. They race for the quotas, and must not be admitted faster than a rate
  * limit allows (rule Q3).
  */
-export async function burst(tenant: Tenant): Promise<void> {
+export async function sendBurst(tenant: Tenant): Promise<void> {
   const { model, session } = tenant;
   const { random, timeline, settings } = tenant.cluster;
   const server = tenant.pickServer();
   const { node } = server;
   const [index, beganUs, isWrite] = [node?.appliedIndex ?? 0, timeline.nowUs, random.chance(0.6)];
   const prefix = random.pick(["r/a", "r/b"]);
-  const keys = random.shuffle(RANGE_KEYS.filter((key) => key.startsWith(prefix)));
-  const operations = range(BURST_CALLS).map((n) => {
+  const keys = random.shuffle(RANGE_WORKLOAD_KEYS.filter((key) => key.startsWith(prefix)));
+  const operations = range(CALLS_PER_BURST).map((n) => {
     const [key = prefix, value] = [keys[n], `${random.int(0, 2 ** 30)}b${beganUs}`.padEnd(BURST_VALUE_BYTES)];
-    const operation = isWrite ? plainPut({ key, value }) : readOf(singleKey(key));
+    const operation = isWrite ? plainPut({ key, value }) : plainRangeOperation(singleKey(key));
     const never = { range: singleKey(key), field: "version", relation: "less", operand: 0 } as const;
     return random.pick<KvOperation>([
       operation,
@@ -127,22 +130,24 @@ export async function burst(tenant: Tenant): Promise<void> {
   // Skip the check if a call may have bypassed the rate limit. Members take no tokens for calls that they expect to
   // fail authorization, and a clock jump can make an expired auth token valid again.
   const isCharged = points.every(
-    (point) => verdictAt(point, model.history, session, passed.flatMap(rightsFor)) === "allowed",
+    (point) =>
+      expectedAuthVerdict(point, model.history, session, passed.flatMap(permissionsForOperation)) ===
+      "allowed",
   );
   if (server.node !== node || !isCharged || settings.clockDrift > 0) return;
   // Allow for refunds if there are several rate limits: when one limit refuses a call, the call returns the tokens that
   // it took from the others.
-  const mayRefund = points.some(({ limits }) => limits.filter(isEnforcedRate).length > 1);
-  const seconds = (timeline.nowUs - beganUs) / 1e6 + (mayRefund ? REFUND_SLACK_SECONDS : 0);
+  const mayRefund = points.some(({ limits }) => limits.filter(isEnforcedRateLimit).length > 1);
+  const seconds = (timeline.nowUs - beganUs) / 1e6 + (mayRefund ? TOKEN_REFUND_SLACK_SECONDS : 0);
   const user = points.every(({ users }) => users.isEnabled) ? session?.user : null;
   for (const limit of points[0].limits.filter(
-    (each) => !each.isDryRun && model.present.limits.includes(each),
+    (each) => !each.isDryRun && model.currentState.limits.includes(each),
   )) {
     if (limit.scope === "user" ? limit.name !== user : !prefix.startsWith(limit.name)) continue;
     const { writesPerSecond, readsPerSecond = Infinity, writeBytesPerSecond = Infinity } = limit;
     const rate = isWrite ? (writesPerSecond ?? writeBytesPerSecond / BURST_VALUE_BYTES) : readsPerSecond;
     check("Limits", passed.length <= 1 + rate * (seconds + BURST_ALLOWANCE_SECONDS), () => {
-      return `${passed.length} calls pass ${textOf([limit])} in ${seconds} s`;
+      return `${passed.length} calls pass ${serializeLimits([limit])} in ${seconds} s`;
     });
   }
 }
@@ -160,31 +165,33 @@ export async function checkReadBytesLimit(root: DirectClient): Promise<void> {
     .statesFrom(node?.appliedIndex ?? 0)[0]
     .limits.find((each) => each.scope === "prefix" && each.readBytesPerSecond && !each.isDryRun);
   if (limit === undefined) return;
-  const list = operationRequest(readOf(keysWithPrefix("r/")));
+  const list = operationRequest(plainRangeOperation(keysWithPrefix("r/")));
   const [first, second] = [await root.call(list, {}, server), await root.call(list, {}, server)];
   if (
     !(first instanceof ProtoFields && second instanceof ProtoFields) ||
     server.node !== node ||
-    !model.present.limits.includes(limit)
+    !model.currentState.limits.includes(limit)
   )
     return;
   const seconds =
-    ((timeline.nowUs - beganUs) / 1e6 + REFUND_SLACK_SECONDS) * (1 + settings.clockDrift) +
+    ((timeline.nowUs - beganUs) / 1e6 + TOKEN_REFUND_SLACK_SECONDS) * (1 + settings.clockDrift) +
     BURST_ALLOWANCE_SECONDS;
   check(
     "Limits",
     first.encoded.length <= seconds * (limit.readBytesPerSecond ?? 0),
-    () => `a list of ${first.encoded.length} bytes does not count for ${textOf([limit])}`,
+    () => `a list of ${first.encoded.length} bytes does not count for ${serializeLimits([limit])}`,
   );
 }
 
-function isEnforcedRate(limit: Limit): boolean {
-  return !limit.isDryRun && MEASURES.some((measure) => !isQuota(measure) && limit[measure] !== undefined);
+function isEnforcedRateLimit(limit: Limit): boolean {
+  return (
+    !limit.isDryRun && LIMIT_MEASURES.some((measure) => !isQuota(measure) && limit[measure] !== undefined)
+  );
 }
 
-function textOf(limits: readonly Limit[]): string {
+function serializeLimits(limits: readonly Limit[]): string {
   return limits
-    .map((limit) => JSON.stringify(limit, ["scope", "name", "isDryRun", ...MEASURES]))
+    .map((limit) => JSON.stringify(limit, ["scope", "name", "isDryRun", ...LIMIT_MEASURES]))
     .toSorted()
     .join();
 }

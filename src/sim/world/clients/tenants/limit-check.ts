@@ -4,25 +4,31 @@ import { QUOTAS, type Limit, type Quota } from "../../../../engine/kv/limits.ts"
 import type { LogIndex, Term } from "../../../../engine/raft/entry.ts";
 import { GrpcError } from "../../../../net/grpc/status.ts";
 import { check } from "../../../checks/violation.ts";
-import { leavesOf } from "../../../model/evaluation.ts";
+import { flattenTxnOperations } from "../../../model/evaluation.ts";
 import { contains } from "../../../model/key-history.ts";
 import type { ModelEntry, ModelSnapshot, StoreModel } from "../../../model/store-model.ts";
 import type { SimCluster } from "../../cluster.ts";
 import type { SimEtcdRequest } from "../etcd-messages.ts";
 import { requiredRights } from "./required-rights.ts";
-import { possibleEffect } from "../../../../api/limits/write-effect.ts";
+import { effectOfAllBranches } from "../../../../api/limits/write-effect.ts";
 import type { TenantCall } from "./tenant-call.ts";
 
-const QUOTA_ERROR = /prefix "(.*)" is (\d+) (keys|bytes), and (\S+) are in use. The write would add (-?\d+)/;
-const RATE_ERROR = /limit of (\d+) (.*) per second for the (\w+) "(.*)" has delayed/;
-const UNITS = {
+const QUOTA_ERROR_PATTERN =
+  /prefix "(.*)" is (\d+) (keys|bytes), and (\S+) are in use. The write would add (-?\d+)/;
+const RATE_ERROR_PATTERN = /limit of (\d+) (.*) per second for the (\w+) "(.*)" has delayed/;
+const LIMIT_FIELD_BY_UNIT = {
   writes: "writesPerSecond",
   reads: "readsPerSecond",
   "written bytes": "writeBytesPerSecond",
   "read bytes": "readBytesPerSecond",
 } as const;
 
-export function usageAt({ history }: StoreModel, prefix: string, quota: Quota, revision: number): number {
+export function quotaUsageAt(
+  { history }: StoreModel,
+  prefix: string,
+  quota: Quota,
+  revision: number,
+): number {
   const pairs = history.rangeAt(keysWithPrefix(prefix), revision);
   return quota === "keys"
     ? pairs.length
@@ -47,47 +53,53 @@ export class LimitCheck {
    * Records the quotas in force before a call. Returns a function that checks the call's response and log entries
    * against the limits.
    */
-  begin(asked: SimEtcdRequest, call: TenantCall): (answer: unknown, own: readonly ModelEntry[]) => void {
+  beginCall(
+    request: SimEtcdRequest,
+    call: TenantCall,
+  ): (answer: unknown, callEntries: readonly ModelEntry[]) => void {
     const model = this.#model;
     const leaders = this.#cluster.servers.flatMap(({ node }) =>
       node?.status().role === "leader" ? [node] : [],
     );
-    const index = Math.min(model.present.index, ...leaders.map(({ appliedIndex }) => appliedIndex));
+    const index = Math.min(model.currentState.index, ...leaders.map(({ appliedIndex }) => appliedIndex));
     const { currentTerm: term = 0, lastLogIndex = Infinity } = leaders[0]?.status() ?? {};
     const enforced = model.statesFrom(index)[0].limits.filter((limit) => {
       if (this.#enforcedSince.get(limit)?.term !== term)
         this.#enforcedSince.set(limit, { term, index: lastLogIndex });
       return !limit.isDryRun && index >= (this.#enforcedSince.get(limit)?.index ?? Infinity);
     });
-    return (answer, own) => {
-      const points = model.statesFrom(index);
-      for (const entry of own.filter((each) => this.#cluster.checks.committed.termAt(each.index) === term))
+    return (answer, callEntries) => {
+      const modelStates = model.statesFrom(index);
+      for (const entry of callEntries.filter(
+        (each) => this.#cluster.checks.committedLog.termAt(each.index) === term,
+      ))
         for (const limit of enforced)
-          if (entry.limits.includes(limit)) this.#checkAdmitted(limit, entry, points);
+          if (entry.limits.includes(limit)) this.#checkWithinQuota(limit, entry, modelStates);
       if (!(answer instanceof GrpcError) || !/quota exceeded|has delayed/.test(answer.message)) return;
       const { message } = answer;
       const isJustified = message.includes("quota")
-        ? points.some((point) => this.#exceedsQuota(message, asked, point))
+        ? modelStates.some((point) => this.#isQuotaRefusalJustified(message, request, point))
         : model
             .statesFrom(call.appliedIndex)
-            .some((point) => isRateRefusalJustified(message, asked, call, point));
+            .some((point) => isRateRefusalJustified(message, request, call, point));
       check(
         "Limits",
-        isJustified && own.length === 0,
-        () => `${asked.method} is wrongly refused: ${message}`,
+        isJustified && callEntries.length === 0,
+        () => `${request.method} is wrongly refused: ${message}`,
       );
     };
   }
 
   /** Checks that an admitted write stays within the quota, or adds nothing to a prefix that already exceeded it. */
-  #checkAdmitted(limit: Limit, entry: ModelEntry, points: readonly ModelSnapshot[]): void {
-    if (this.#comparesUngatedPut(entry, points[0]?.index ?? 0)) return;
+  #checkWithinQuota(limit: Limit, entry: ModelEntry, modelStates: readonly ModelSnapshot[]): void {
+    if (this.#dependsOnUncheckedPut(entry, modelStates[0]?.index ?? 0)) return;
     for (const quota of QUOTAS) {
-      const used = ({ revision }: ModelSnapshot): number => usageAt(this.#model, limit.name, quota, revision);
+      const used = ({ revision }: ModelSnapshot): number =>
+        quotaUsageAt(this.#model, limit.name, quota, revision);
       const after = used(entry);
       const fits =
         after <= (limit[quota] ?? Infinity) ||
-        points.some((point) => point.index < entry.index && used(point) >= after);
+        modelStates.some((point) => point.index < entry.index && used(point) >= after);
       check(
         "Limits",
         fits,
@@ -100,36 +112,36 @@ export class LimitCheck {
    * Returns whether the entry's transaction compares a key that a concurrent put wrote without passing the leader's
    * quota check. Only the simulator proposes such puts.
    */
-  #comparesUngatedPut(entry: ModelEntry, after: LogIndex): boolean {
-    const { compared } = possibleEffect(entry.command);
+  #dependsOnUncheckedPut(entry: ModelEntry, after: LogIndex): boolean {
+    const { comparedRanges } = effectOfAllBranches(entry.command);
     return this.#model.entries.some(
       ({ index, command }) =>
         after < index &&
         index < entry.index &&
         command.kind === "put" &&
         command.author === undefined &&
-        compared.some((range) => contains(range, command.key)),
+        comparedRanges.some((range) => contains(range, command.key)),
     );
   }
 
-  #exceedsQuota(
+  #isQuotaRefusalJustified(
     message: string,
     { operation }: SimEtcdRequest,
     { limits, revision }: ModelSnapshot,
   ): boolean {
-    const [, prefix = "", most, unit, used, added] = QUOTA_ERROR.exec(message) ?? [];
+    const [, prefix = "", most, unit, used, added] = QUOTA_ERROR_PATTERN.exec(message) ?? [];
     const quota = unit === "keys" ? "keys" : "bytes";
     // Add up the puts of both transaction branches, because the leader may count both against the quota.
     let growth = 0;
-    for (const put of operation === undefined ? [] : leavesOf(operation)) {
+    for (const put of operation === undefined ? [] : flattenTxnOperations(operation)) {
       if (put.kind !== "put" || put.value === null || !put.key.startsWith(prefix)) continue;
-      const former = this.#model.history.at(put.key, revision);
+      const former = this.#model.history.versionAt(put.key, revision);
       const bytes = put.value.length - (former?.value.length ?? -put.key.length);
       growth += quota === "keys" ? Number(former === null) : Math.max(0, bytes);
     }
     return (
       limits.some((limit) => limit.name === prefix && limit[quota] === Number(most) && !limit.isDryRun) &&
-      Number(used) === usageAt(this.#model, prefix, quota, revision) &&
+      Number(used) === quotaUsageAt(this.#model, prefix, quota, revision) &&
       Number(added) > Math.max(0, Number(most) - Number(used)) &&
       Number(added) <= growth
     );
@@ -142,8 +154,8 @@ function isRateRefusalJustified(
   { session }: TenantCall,
   { limits }: ModelSnapshot,
 ): boolean {
-  const [, most, unit = "", scope, name = ""] = RATE_ERROR.exec(message) ?? [];
-  const rate = UNITS[unit as keyof typeof UNITS];
+  const [, most, unit = "", scope, name = ""] = RATE_ERROR_PATTERN.exec(message) ?? [];
+  const rate = LIMIT_FIELD_BY_UNIT[unit as keyof typeof LIMIT_FIELD_BY_UNIT];
   const ranges = requiredRights(asked).flatMap((right) =>
     "range" in right && (right.kind === "write") === rate.startsWith("write") ? [right.range] : [],
   );

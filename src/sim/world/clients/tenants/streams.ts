@@ -1,15 +1,15 @@
 import { isEmptyRange, keysWithPrefix, type KeyRange } from "../../../../engine/kv/key-range.ts";
 import { check } from "../../../checks/violation.ts";
-import { verdictAt } from "../../../model/rights.ts";
+import { expectedAuthVerdict } from "../../../model/rights.ts";
 import type { ModelSnapshot } from "../../../model/store-model.ts";
 import { EtcdCall } from "../etcd-call.ts";
-import { headerOf, request, type ProtoFields } from "../etcd-messages.ts";
-import { watchCreateMessage, watchMessageOf } from "../watch-messages.ts";
-import { verdictIn, type Tenant } from "./tenant.ts";
+import { parseResponseHeader, request, type ProtoFields } from "../etcd-messages.ts";
+import { watchCreateMessage, parseWatchMessage } from "../watch-messages.ts";
+import { authVerdictFromError, type Tenant } from "./tenant.ts";
 import { TenantCall } from "./tenant-call.ts";
 
-const MAX_STREAM_US = 4_000_000;
-const OPTIONS = {
+const MAX_STREAM_DURATION_US = 4_000_000;
+const WATCH_OPTIONS = {
   wantsPuts: true,
   wantsDeletions: true,
   wantsFormer: false,
@@ -28,15 +28,15 @@ export function openStream(tenant: Tenant, watched: KeyRange | null): void {
   const asked =
     watched === null
       ? request("v3electionpb.Election/Observe", [1, "queue"])
-      : { method: "Watch/Watch", body: watchCreateMessage(0, { ...OPTIONS, range }, 0) };
+      : { method: "Watch/Watch", body: watchCreateMessage(0, { ...WATCH_OPTIONS, range }, 0) };
   const [caller, rights] = [new TenantCall(tenant), [{ kind: "read", range }] as const];
   let isOpen = false;
   // An open stream survives the expiry of its token, but not a change of its user's password.
   const mayGoOn = (point: ModelSnapshot): boolean =>
-    verdictAt(point, model.history, session && { ...session, epoch: point.users.epoch }, rights) ===
+    expectedAuthVerdict(point, model.history, session && { ...session, epoch: point.users.epoch }, rights) ===
     "allowed";
   const judge = (error: string, revision: number): void => {
-    const [found, points] = [verdictIn(error), model.statesFrom(caller.appliedIndex)];
+    const [found, points] = [authVerdictFromError(error), model.statesFrom(caller.appliedIndex)];
     tenant.record(`${asked.method}: ${found}`, { user: session?.user, range, revision });
     // Accept a denial if the user lacked permission at some point, or if authentication was off: a stream that was
     // opened then has no user.
@@ -55,14 +55,14 @@ export function openStream(tenant: Tenant, watched: KeyRange | null): void {
     );
   };
   const receive = (response: ProtoFields): void => {
-    if (watched === null) judge("", headerOf(response).revision);
-    else judge(response.bytes(6), watchMessageOf(response).events.at(-1)?.pair.modRevision ?? 0);
+    if (watched === null) judge("", parseResponseHeader(response).revision);
+    else judge(response.bytes(6), parseWatchMessage(response).events.at(-1)?.pair.modRevision ?? 0);
   };
   const call = new EtcdCall(cluster, tenant.pickServer(), asked, {
     caller,
     isUnary: false,
     onSent: (response) => () => receive(response),
-    onError: ({ message }) => void (verdictIn(message) !== "allowed" && judge(message, 0)),
+    onError: ({ message }) => void (authVerdictFromError(message) !== "allowed" && judge(message, 0)),
   });
-  cluster.timeline.schedule(cluster.random.int(1, MAX_STREAM_US), () => call.close());
+  cluster.timeline.schedule(cluster.random.int(1, MAX_STREAM_DURATION_US), () => call.close());
 }

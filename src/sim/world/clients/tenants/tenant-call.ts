@@ -2,9 +2,9 @@
 import { check } from "../../../checks/violation.ts";
 import {
   TOKEN_LIFETIME_MS,
-  verdictAt,
+  expectedAuthVerdict,
   type ModelLogin,
-  type Right,
+  type ModelPermission,
   type AuthVerdict,
 } from "../../../model/rights.ts";
 import type { ModelSnapshot } from "../../../model/store-model.ts";
@@ -13,9 +13,9 @@ import type { TokenCaller } from "../etcd-call.ts";
 
 export interface TenantSession extends ModelLogin {
   readonly token: string;
-  /** When the login request was sent. The token was issued between then and `answeredUs`. */
-  readonly sentUs: number;
-  readonly answeredUs: number;
+  /** When the login request was sent. The token was issued between then and `loginAnsweredAtUs`. */
+  readonly loginSentAtUs: number;
+  readonly loginAnsweredAtUs: number;
 }
 
 export class TenantCall implements TokenCaller {
@@ -26,7 +26,7 @@ export class TenantCall implements TokenCaller {
   /** The server's applied index when the request arrived. */
   appliedIndex = 0;
   readonly #cluster: SimCluster;
-  readonly #sentUs: number;
+  readonly #sentAtUs: number;
 
   constructor({
     cluster,
@@ -39,36 +39,38 @@ export class TenantCall implements TokenCaller {
     this.token = session?.token ?? null;
     this.session = session;
     this.#cluster = cluster;
-    this.#sentUs = cluster.timeline.nowUs;
+    this.#sentAtUs = cluster.timeline.nowUs;
   }
 
-  arrived(appliedIndex: number): void {
+  onRequestArrived(appliedIndex: number): void {
     this.appliedIndex = appliedIndex;
   }
 
   /**
-   * Checks that the server's authorization result `found` matches the model in at least one of `points`, the model's
+   * Checks that the server's authorization result `found` matches the model in at least one of `modelStates`, the model's
    * states during the call.
    */
   checkAuthorization(
     what: string,
     found: AuthVerdict,
-    points: readonly ModelSnapshot[],
-    rights: readonly Right[],
+    modelStates: readonly ModelSnapshot[],
+    rights: readonly ModelPermission[],
   ): void {
     const { session } = this;
     const { timeline, settings, checks } = this.#cluster;
     const slackMs = settings.clockDrift > 0 ? Infinity : 2;
-    const mayBeValid = !session || (this.#sentUs - session.answeredUs) / 1000 < TOKEN_LIFETIME_MS + slackMs;
-    const mayBeExpired = session && (timeline.nowUs - session.sentUs) / 1000 > TOKEN_LIFETIME_MS - slackMs;
+    const mayBeValid =
+      !session || (this.#sentAtUs - session.loginAnsweredAtUs) / 1000 < TOKEN_LIFETIME_MS + slackMs;
+    const mayBeExpired =
+      session && (timeline.nowUs - session.loginSentAtUs) / 1000 > TOKEN_LIFETIME_MS - slackMs;
     const logins = [...(mayBeValid ? [session] : []), ...(mayBeExpired ? [{ ...session, epoch: -1 }] : [])];
     const verdictsAt = (point: ModelSnapshot): readonly AuthVerdict[] =>
-      logins.map((login) => verdictAt(point, checks.stateMachine.model.history, login, rights));
+      logins.map((login) => expectedAuthVerdict(point, checks.stateMachine.model.history, login, rights));
     check(
       "Rights",
-      points.some((point) => verdictsAt(point).includes(found)),
+      modelStates.some((point) => verdictsAt(point).includes(found)),
       () => {
-        return `${what} by ${session?.user ?? "nobody"}: ${found}, instead of ${[...new Set(points.flatMap(verdictsAt))].join(" or ")}`;
+        return `${what} by ${session?.user ?? "nobody"}: ${found}, instead of ${[...new Set(modelStates.flatMap(verdictsAt))].join(" or ")}`;
       },
     );
   }

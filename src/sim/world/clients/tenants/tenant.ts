@@ -8,14 +8,14 @@ import type { AuthVerdict } from "../../../model/rights.ts";
 import type { StoreModel } from "../../../model/store-model.ts";
 import type { SimServer } from "../../server.ts";
 import { DirectClient } from "../direct-client.ts";
-import { refusalOf } from "../etcd-call.ts";
+import { predictableErrorMessage } from "../etcd-call.ts";
 import { ProtoFields, request, type SimEtcdRequest } from "../etcd-messages.ts";
 import { LimitCheck } from "./limit-check.ts";
-import { isCheckedLocally, requiredRights } from "./required-rights.ts";
+import { isAuthorizedLocally, requiredRights } from "./required-rights.ts";
 import { type TenantSession, TenantCall } from "./tenant-call.ts";
 
 /** Classifies an error message as an authorization result. An error unrelated to authorization counts as "allowed". */
-export function verdictIn(error: string): AuthVerdict {
+export function authVerdictFromError(error: string): AuthVerdict {
   if (/permission denied|no role of|needs the user root/.test(error)) return "permission denied";
   if (/user name is empty|needs a user/.test(error)) return "user name is empty";
   return error.includes("invalid auth token") ? "invalid auth token" : "allowed";
@@ -26,14 +26,14 @@ export class Tenant extends DirectClient {
   /** Whether a server has asked for a new login. */
   needsLogin = true;
   readonly model: StoreModel = this.cluster.checks.stateMachine.model;
-  readonly #limits = new LimitCheck(this.cluster);
+  readonly #limitCheck = new LimitCheck(this.cluster);
 
   async logIn(user: string, password: string): Promise<void> {
     const { timeline } = this.cluster;
-    const [sentUs, { index }] = [timeline.nowUs, this.model.present];
+    const [sentUs, { index }] = [timeline.nowUs, this.model.currentState];
     const asked = request("Auth/Authenticate", [1, user], [2, password]);
     const answer = await super.call(asked, { user, password }, this.pickServer(), new TenantCall(this));
-    const found = answer instanceof GrpcError ? refusalOf(answer) : answer && "a token";
+    const found = answer instanceof GrpcError ? predictableErrorMessage(answer) : answer && "a token";
     const states = this.model.statesFrom(index).map(({ users }) => users);
     const possible = states.map(({ isEnabled, passwords }): string => {
       if (!isEnabled) return "authentication is not enabled";
@@ -44,10 +44,17 @@ export class Tenant extends DirectClient {
     check("Rights", found === null || possible.includes(found), () => `the login of ${user} gets ${found}`);
     // Discard the token if authentication was disabled or re-enabled during the call, because it is then unknown which
     // key signed it.
-    const { epoch } = this.model.present.users;
+    const { epoch } = this.model.currentState.users;
     if (!(answer instanceof ProtoFields) || states.some((each) => !each.isEnabled || each.epoch !== epoch))
       return;
-    this.session = { user, password, epoch, token: answer.bytes(2), sentUs, answeredUs: timeline.nowUs };
+    this.session = {
+      user,
+      password,
+      epoch,
+      token: answer.bytes(2),
+      loginSentAtUs: sentUs,
+      loginAnsweredAtUs: timeline.nowUs,
+    };
     this.needsLogin = false;
   }
 
@@ -60,16 +67,16 @@ export class Tenant extends DirectClient {
     detail: object,
     server: SimServer = this.pickServer(),
   ): Promise<ProtoFields | GrpcError | null> {
-    const [call, { index }, { method }] = [new TenantCall(this), this.model.present, asked];
-    const checkLimits = this.#limits.begin(asked, call);
+    const [call, { index }, { method }] = [new TenantCall(this), this.model.currentState, asked];
+    const checkLimits = this.#limitCheck.beginCall(asked, call);
     const answer = await super.call(asked, { user: call.session?.user, ...detail }, server, call);
     const [, ...entries] = this.model.statesFrom(index);
     const own = entries.filter(({ command }) => command.author?.split(" ")[0] === call.address);
     checkLimits(answer, own);
-    const error = answer instanceof GrpcError ? refusalOf(answer) : answer && "";
+    const error = answer instanceof GrpcError ? predictableErrorMessage(answer) : answer && "";
     if ((error === null && own.length === 0) || error?.includes("duplicate key")) return answer;
-    const found = verdictIn(error ?? "");
-    const points = this.model.statesFrom(isCheckedLocally(asked) ? call.appliedIndex : index);
+    const found = authVerdictFromError(error ?? "");
+    const points = this.model.statesFrom(isAuthorizedLocally(asked) ? call.appliedIndex : index);
     // Treat two errors as equal: without a token, raft.proto methods return "needs the user root", and etcd methods
     // "user name is empty".
     const lacksToken = call.token === null && error?.includes("needs the user root") === true;

@@ -1,18 +1,18 @@
 /** Root enables authentication and keeps changing rights and limits, while tenants make calls of every kind. */
 import type { AuthChange } from "../../../../engine/kv/auth/auth-change.ts";
-import { ACCESS } from "../../../../engine/kv/auth/permission.ts";
+import { ACCESS_TYPES } from "../../../../engine/kv/auth/permission.ts";
 import { isEmptyRange, keysWithPrefix, type KeyRange } from "../../../../engine/kv/key-range.ts";
 import { range, type SimCluster } from "../../cluster.ts";
-import { readUsers } from "../administrator.ts";
-import { askForLeader, contend } from "../contender.ts";
+import { checkAuthQuery } from "../administrator.ts";
+import { queryElectionLeader, runLockContender } from "../contender.ts";
 import { DirectClient } from "../direct-client.ts";
 import { request, type SimEtcdRequest } from "../etcd-messages.ts";
 import { queryHistoryOrSizes } from "../history-calls.ts";
 import { checkedOperation, checkedWrite } from "../checked-calls.ts";
 import { grantWithAutoId, listLeases, renew, timeToLive } from "../leaseholder.ts";
 import { RandomOperations } from "../random-operations.ts";
-import { readSome, writeSome } from "../range-client.ts";
-import { burst, changeLimit, listLimits, checkReadBytesLimit } from "./limit-calls.ts";
+import { sendRandomRead, sendRandomWrite } from "../range-client.ts";
+import { sendBurst, changeLimit, listLimits, checkReadBytesLimit } from "./limit-calls.ts";
 import { openStream } from "./streams.ts";
 import { Tenant } from "./tenant.ts";
 import type { SimServer } from "../../server.ts";
@@ -46,20 +46,21 @@ export function startTenants(
   const { settings, fail } = cluster;
   if (settings.tenants === 0) return [];
   const root = new DirectClient("root", cluster, servers);
-  runRoot(root, ROOT_PAUSE_FACTOR * maxPauseUs).catch(fail);
+  runRootUser(root, ROOT_PAUSE_FACTOR * maxPauseUs).catch(fail);
   const tenants = range(settings.tenants).map((id) => new Tenant(`tenant ${id}`, cluster, servers));
   for (const tenant of tenants) {
     runTenant(tenant, maxPauseUs).catch(fail);
-    if (cluster.random.chance(0.3)) contend(tenant).catch(fail);
+    if (cluster.random.chance(0.3)) runLockContender(tenant).catch(fail);
   }
   return [root, ...tenants];
 }
 
-async function runRoot(root: DirectClient, maxPauseUs: number): Promise<void> {
+async function runRootUser(root: DirectClient, maxPauseUs: number): Promise<void> {
   const { cluster } = root;
   const { random, fail } = cluster;
   while (await root.sleep(random.int(1, maxPauseUs))) {
-    for (const change of missingSetup(cluster)) checkedWrite(root, { kind: "auth", change }).catch(fail);
+    for (const change of remainingAuthSetup(cluster))
+      checkedWrite(root, { kind: "auth", change }).catch(fail);
     if (random.chance(0.6)) checkedWrite(root, { kind: "auth", change: randomChange(cluster) }).catch(fail);
     (random.chance(0.4)
       ? changeLimit(root, random.pick(USERS))
@@ -72,8 +73,8 @@ async function runRoot(root: DirectClient, maxPauseUs: number): Promise<void> {
  * Yields the auth changes that the setup still needs: creating users and roles, granting permissions, and enabling
  * authentication.
  */
-function* missingSetup({ random, checks }: SimCluster): Generator<AuthChange> {
-  const { isEnabled, users, roles } = checks.stateMachine.model.present.users;
+function* remainingAuthSetup({ random, checks }: SimCluster): Generator<AuthChange> {
+  const { isEnabled, users, roles } = checks.stateMachine.model.currentState.users;
   for (const user of ["root", ...USERS]) {
     if (!users.has(user)) yield { kind: "addUser", user, passwordHash: `${random.int(1, 2 ** 30)}` };
     else if (!users.get(user)?.has(user)) yield { kind: "grantRole", user, role: user };
@@ -89,12 +90,12 @@ function* missingSetup({ random, checks }: SimCluster): Generator<AuthChange> {
 function randomChange(cluster: SimCluster): AuthChange {
   const { random, checks } = cluster;
   const [user, role] = [random.pick(USERS), random.pick(USERS)];
-  const held = checks.stateMachine.model.present.users.roles.get(role)?.values() ?? [];
+  const held = checks.stateMachine.model.currentState.users.roles.get(role)?.values() ?? [];
   const keys = random.pick([new RandomOperations(cluster).anyRange(), ...held.map((each) => each.range)]);
   if (random.chance(0.7) && !isEmptyRange(keys)) {
     return random.chance(0.3)
       ? { kind: "revokePermission", role, range: keys }
-      : { kind: "grantPermission", role, range: keys, access: random.pick(ACCESS) };
+      : { kind: "grantPermission", role, range: keys, access: random.pick(ACCESS_TYPES) };
   }
   return random.pick<AuthChange>([
     { kind: "setPassword", user, passwordHash: `${random.int(1, 2 ** 30)}` },
@@ -120,24 +121,24 @@ async function runTenant(tenant: Tenant, maxPauseUs: number): Promise<void> {
       () => checkedWrite(tenant, { kind: "revokeLease", lease: anyLease() }),
       () => checkedWrite(tenant, { kind: "compact", revision: operations.revision() }),
       () => checkedWrite(tenant, { kind: "auth", change: randomChange(cluster) }),
-      () => readUsers(tenant, random.pick(USERS)),
+      () => checkAuthQuery(tenant, random.pick(USERS)),
       () => changeLimit(tenant, random.pick(USERS)),
       () => listLimits(tenant),
-      () => askForLeader(tenant),
+      () => queryElectionLeader(tenant),
       () => tenant.call(request("raft.KeyValueStore/Get", [1, random.pick(["k1", "r/a", "r/b"])]), {}),
     ])();
   const calls = [
     rare,
     rare,
     rare,
-    () => readSome(tenant, operations),
-    () => writeSome(tenant, operations),
+    () => sendRandomRead(tenant, operations),
+    () => sendRandomWrite(tenant, operations),
     () => checkedOperation(tenant, operations.put()),
     () => queryHistoryOrSizes(tenant, () => tenant.session?.user ?? ""),
     () => tenant.call(random.pick(AUTH_CHECK_REQUESTS), {}),
     async () =>
       random.chance(0.5)
-        ? burst(tenant)
+        ? sendBurst(tenant)
         : openStream(tenant, random.chance(0.2) ? null : operations.anyRange()),
   ] as const;
   // Do not await the calls, so that a lost message does not stall the tenant until its timeout.
@@ -153,8 +154,8 @@ async function changeLogin(tenant: Tenant): Promise<void> {
   const { random } = tenant.cluster;
   const user = random.pick([...USERS, ...USERS, ...USERS, "root"]);
   const { passwords } = random.chance(0.9)
-    ? model.present.users
-    : random.pick([model.present.users, ...model.userStates]);
+    ? model.currentState.users
+    : random.pick([model.currentState.users, ...model.authStateHistory]);
   if (session === null || random.chance(0.85)) return tenant.logIn(user, passwords.get(user) ?? "wrong");
   tenant.session = random.pick([null, { ...session, epoch: -1, token: `${session.token.slice(0, -1)}!` }]);
 }
