@@ -5,7 +5,7 @@
  *   upload   the queue (log-queue.ts)
  *   list     the folder: find where to continue (continuation.ts), and notice objects that are lost or altered (folder-watch.ts)
  *   record   after each listing that the cluster is still idle (quiet-notes.ts)
- *   store    bases (full snapshots) and state hashes
+ *   store    bases (full snapshots) and state hashes (hash-schedule.ts)
  *   verify   the archive with a test restore (restore-tester.ts)
  *   prune    the archive: remove old objects, and merge small ones (maintenance.ts)
  *   report   to all members what is archived (reporting.ts)
@@ -16,7 +16,7 @@ import { isDiskFull, nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { hasForeignObjects, latestRelatedSpan } from "../archive/ancestry.ts";
 import { readCatalogue, writeBase, writeHash, writeMarker } from "../archive/archive-objects.ts";
-import { sizesSinceBase, type HistoryCatalogue } from "../archive/catalogue.ts";
+import { runningChecksumAtEnd, sizesSinceBase, type HistoryCatalogue } from "../archive/catalogue.ts";
 import { timeSinceBase } from "../archive/times.ts";
 import { formatObjectName, historyFolder, markerFormat, type HistoryName } from "../archive/layout.ts";
 import { MissingKey } from "../objects/encryption.ts";
@@ -24,6 +24,7 @@ import { downloadBaseSnapshot, newBaseSnapshotName } from "./base-download.ts";
 import { readUpToDateState, findContinuation } from "./continuation.ts";
 import { FolderWatch, KEY_CONFLICT_TEXT } from "./folder-watch.ts";
 import { confirmedGaps, GapWatch } from "./gaps.ts";
+import { hasHashSince, HashSchedule } from "./hash-schedule.ts";
 import { LogQueue } from "./log-queue.ts";
 import { LogReader } from "./log-reader.ts";
 import { RestoreTester } from "./restore-tester.ts";
@@ -42,9 +43,6 @@ const LONG_CALL_MS = 600_000;
 const MIN_LOG_BYTES = 1024 * 1024;
 /** How long to wait for a follower to take a snapshot or a state hash, before the leader is asked instead. */
 const FOLLOWER_WAIT_MS = 300;
-/** While writes arrive, a hash is stored at this interval, unless hashing would take more than HASH_TIME_FRACTION of a member's time. */
-const HASH_EVERY_MS = 60_000;
-const HASH_TIME_FRACTION = 1 / 200;
 const STOP_WAIT_MS = 1000;
 /** The cluster counts as unreachable if no member has served the log for this long. */
 const UNREACHABLE_MS = 1000;
@@ -61,6 +59,7 @@ export class ClusterBackup {
   readonly #idleMarkers: IdleMarkerWriter;
   readonly #folderWatch: FolderWatch;
   readonly #gaps: GapWatch;
+  readonly #hashSchedule = new HashSchedule();
   readonly #listFailures: FailureLog;
   readonly #storeFailures: FailureLog;
   readonly #startMs: number;
@@ -79,10 +78,6 @@ export class ClusterBackup {
   #lastListingAtMs = -Infinity;
   /** `finish` waits for a listing of the archive folder that begins at this time or later. */
   #listingRequestedAtMs = -Infinity;
-  /** The next state hash is stored with the first log upload after this time. */
-  #nextHashMs = 0;
-  #needsHash = false;
-  #bytesAtLastHash = 0;
 
   /** This backup adds its folder to `refuted` if the running checksum shows that the cluster has diverged from it. */
   constructor(parts: AgentParts, clusterId: string, refuted: Set<string>) {
@@ -218,7 +213,7 @@ export class ClusterBackup {
 
   async #recordStop(timeMs: number): Promise<void> {
     const steps = [this.#report(), this.#idleMarkers.writeAtStop(this.#history, timeMs)];
-    if (this.#needsHash || this.#queue.uploadedBytes > this.#bytesAtLastHash) steps.push(this.#storeHash());
+    if (this.#hashSchedule.isOutdated(this.#queue.uploadedBytes)) steps.push(this.#storeHash());
     await Promise.race([
       Promise.all(steps.map((step) => step.catch(nullIfExpected))),
       this.#condition.pause(STOP_WAIT_MS),
@@ -244,9 +239,9 @@ export class ClusterBackup {
   }
 
   async #prepareTestRestore(): Promise<string | null> {
-    this.#needsHash ||= this.#queue.uploadedBytes > this.#bytesAtLastHash;
+    this.#hashSchedule.isRequested = this.#hashSchedule.isOutdated(this.#queue.uploadedBytes);
     this.#condition.notifyAll();
-    await this.#condition.until(() => this.#baseName !== null && !this.#needsHash);
+    await this.#condition.until(() => this.#baseName !== null && !this.#hashSchedule.isRequested);
     return this.#hasEnded() ? null : this.#baseName;
   }
 
@@ -300,12 +295,9 @@ export class ClusterBackup {
     }
     log.info("continuing the archive", { cluster: clusterId, ...span.last });
     if (hasOtherKeys) log.info("the keys have changed; storing a new base");
-    const end = [...span.bases, ...span.logs].find(
-      ({ index, trace }) => index === span.last.index && trace !== undefined,
-    );
-    this.#readLogAfter(span.last.index, end?.trace?.checksum ?? 0);
+    this.#readLogAfter(span.last.index, runningChecksumAtEnd(span));
     this.#baseName = hasOtherKeys ? null : base.name;
-    this.#needsHash = !history.objects.some(({ kind, index }) => kind === "hash" && index >= base.index);
+    this.#hashSchedule.isRequested = !hasHashSince(history, base.index);
   }
 
   async #checkFolderListing(): Promise<void> {
@@ -359,7 +351,7 @@ export class ClusterBackup {
       return;
     }
     if (!span.bases.some(({ name }) => name === base))
-      [this.#baseName, this.#needsHash] = [span.bases.at(-1)?.name ?? null, true];
+      [this.#baseName, this.#hashSchedule.isRequested] = [span.bases.at(-1)?.name ?? null, true];
     if (base !== this.#baseName) this.#tester.invalidate();
     this.#isBaseDue ||= logBytes >= dueBytes || timeSinceBase(span) > keepMs / 2;
   }
@@ -370,15 +362,16 @@ export class ClusterBackup {
     let seenBytes = 0;
     while (!this.#hasEnded()) {
       try {
-        const isHashDue =
-          this.#needsHash || (queue.uploadedBytes > seenBytes && condition.clock.nowMs() >= this.#nextHashMs);
+        const isHashDue = this.#hashSchedule.isDue(queue.uploadedBytes > seenBytes, condition.clock.nowMs());
         seenBytes = queue.uploadedBytes;
         const isReplacing = this.#isBaseDue && this.#tester.damage !== null;
         if (this.#baseName !== null && isHashDue && !isReplacing) await this.#storeHash();
         if (needsBase()) await this.#storeBase();
         this.#storeFailures.recordSuccess();
         condition.notifyAll();
-        await condition.until(() => needsBase() || this.#needsHash || queue.uploadedBytes > seenBytes);
+        await condition.until(
+          () => needsBase() || this.#hashSchedule.isRequested || queue.uploadedBytes > seenBytes,
+        );
       } catch (error) {
         // On a full disk, drop the queue: log objects without a base would use the space that the base needs.
         if (this.#baseName === null && (queue.awaitsBase ||= isDiskFull(error)))
@@ -411,7 +404,7 @@ export class ClusterBackup {
     if (this.#baseName === null) this.#gaps.hasCheckedForGaps = false;
     this.#baseName = formatObjectName({ ...name, kind: "base" });
     this.#isBaseDue = false;
-    this.#needsHash = true;
+    this.#hashSchedule.isRequested = true;
     queue.awaitsBase = false;
     // List now, so that later listings detect a change to the base after its test restore.
     this.#nextListingAtBytes = 0;
@@ -431,10 +424,9 @@ export class ClusterBackup {
     this.#queue.flushThrough(index);
     await this.#condition.until(() => this.#queue.nextUploadIndex > index || this.#baseName === null);
     if (this.#hasEnded() || this.#baseName === null) return;
-    this.#bytesAtLastHash = this.#queue.uploadedBytes;
+    this.#hashSchedule.bytesAtLastHash = this.#queue.uploadedBytes;
     await writeHash(store, clusterId, index, hash, branch);
-    this.#needsHash = false;
-    this.#nextHashMs = clock.nowMs() + Math.max(HASH_EVERY_MS, 10 * intervalMs, tookMs / HASH_TIME_FRACTION);
+    this.#hashSchedule.recordStored(clock.nowMs(), tookMs, intervalMs);
     this.#condition.notifyAll();
   }
 

@@ -173,3 +173,9 @@ export function sizesSinceBase({ bases, logs }: RestorableSpan): {
   const later = logs.filter((log) => log.index > index);
   return { baseBytes: size, logBytes: later.reduce((sum, log) => sum + log.size, 0) };
 }
+
+/** Returns the running checksum of the log at the span's last entry, or 0 if no object records it. */
+export function runningChecksumAtEnd({ bases, logs, last }: RestorableSpan): number {
+  const end = [...bases, ...logs].find(({ index, trace }) => index === last.index && trace !== undefined);
+  return end?.trace?.checksum ?? 0;
+}
