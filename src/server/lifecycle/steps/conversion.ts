@@ -176,6 +176,11 @@ class ConvertingServer {
       const status = await askStatus(this.#server.authenticator.dialer, address, STATUS_TIMEOUT_MS);
       mistaken.delete(member);
       if (status instanceof RaftKvError) return;
+      if (status.clusterId === "" && status.waitingAt !== undefined)
+        return void mistaken.set(
+          member,
+          `${address} is not converting files of etcd, but looks for a running cluster`,
+        );
       const difference = describeDataMismatch(status, defined(this.#cluster, "the files were read"));
       if (difference !== null && status.clusterId !== "" && hasNoMemberAt(status, [...known, address]))
         return void mistaken.set(member, `${address} ${difference}`);

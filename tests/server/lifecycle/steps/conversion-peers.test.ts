@@ -167,19 +167,21 @@ test.each<[string, (peers: ScriptedPeers, etcd: EtcdDirectory) => unknown]>([
   ]);
 });
 
-test.each([{ id: 0 }, { clusterId: "other", members: voters(7) }])(
-  "a conversion waits out a name that leads to %j",
-  async (stale) => {
-    await using member = await converting("b");
-    member.peers.set(2, stale);
-    expect([await member.run(), await files.readdir(member.server.stateDirectory)]).toEqual([
-      "pending",
-      expect.arrayContaining(["member"]),
-    ]);
-    member.peers.set(2, { id: 2, clusterId: "" });
-    expect(await member.run(80)).toBe("converted");
-  },
-);
+test.each([
+  { id: 0 },
+  { clusterId: "other", members: voters(7) },
+  { clusterId: "", peers: "", waitingAt: "m2:2380" },
+])("a conversion waits out a name that leads to %j", async (stale) => {
+  await using member = await converting("b");
+  const usual = { ...member.peers.statuses[2] };
+  member.peers.set(2, stale);
+  expect([await member.run(), await files.readdir(member.server.stateDirectory)]).toEqual([
+    "pending",
+    expect.arrayContaining(["member"]),
+  ]);
+  member.peers.statuses[2] = usual;
+  expect(await member.run(80)).toBe("converted");
+});
 
 test("with authentication, only members on several machines need certificates", () => {
   expect(() => requirePeerAuthentication({ path: "d" }, voters(0))).not.toThrow();
