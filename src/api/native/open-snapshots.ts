@@ -1,5 +1,6 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
+import { withoutAdvice } from "../../engine/storage/refusal.ts";
 import type { SnapshotInfo, SnapshotSource } from "../../engine/storage/snapshot/snapshot-stream.ts";
 
 /** A snapshot that is not read for this long is closed. Clients fetch its chunks without long pauses. */
@@ -48,7 +49,9 @@ export class OpenSnapshots {
     return open.source.read(offset, maxBytes).catch((error: unknown) => {
       // Drop the unreadable snapshot, because the checkpoint that replaces it can have the same name.
       if (this.#snapshotsByKey.get(name)?.source === open.source) this.#closeAndRemove(name);
-      throw error;
+      if (!(error instanceof RaftKvError) || error.code !== "corruption") throw error;
+      const advice = 'The member tries to repair the file: try again, or see "raftkv check"';
+      throw new RaftKvError("corruption", `${withoutAdvice(error.message)}. ${advice}`);
     });
   }
 

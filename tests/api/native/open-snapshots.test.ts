@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { OpenSnapshots } from "../../../src/api/native/open-snapshots.ts";
+import { corruptFileError } from "../../../src/engine/storage/refusal.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 import type { SnapshotSource } from "../../../src/engine/storage/snapshot/snapshot-stream.ts";
 
@@ -65,4 +66,14 @@ test("a snapshot that cannot be read gives way to an equal one that has replaced
   await expect(snapshots.read(damaged.info, 0, 10)).rejects.toThrow("damaged");
   snapshots.add(intact);
   expect([await snapshots.read(intact.info, 0, 10), damaged.closed]).toEqual([new Uint8Array(10), 1]);
+});
+
+test("a download that finds damage advises another try, and no restore", async () => {
+  const source = new FakeSource(1);
+  source.read = () => Promise.reject(corruptFileError("1.values", null, "wrong checksum"));
+  await expect(open(source).read(source.info, 0, 10)).rejects.toMatchObject({
+    code: "corruption",
+    message:
+      '1.values: wrong checksum. The member tries to repair the file: try again, or see "raftkv check"',
+  });
 });
