@@ -53,7 +53,7 @@ export const CHARTS: Readonly<Record<string, ChartKind>> = {
     linesOf: perMemberLines((points) => sum(points, "cpuUs") / sum(points, "durationMs") / 10),
   },
   Memory: {
-    about: "Of the process",
+    about: "Used by the member's process",
     format: formatSize,
     linesOf: perMemberLines((points) => sum(points, "memoryBytes")),
   },
