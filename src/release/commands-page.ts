@@ -2,6 +2,7 @@
 import { COMMAND_GROUPS } from "../cli/command-line.ts";
 import { frontendCommand } from "../cli/commands/serve/frontend.ts";
 import { serverCommand } from "../cli/commands/serve/server.ts";
+import { ARCHIVE_OPTIONS } from "../cli/shared/archive/archive-options.ts";
 import { connectionOptions } from "../cli/shared/client-command.ts";
 import type { CliCommand } from "../cli/shared/command.ts";
 import { commandHelp, optionHelpLines } from "../cli/shared/help.ts";
@@ -11,18 +12,25 @@ const INTRODUCTION = `<!-- Made from src/cli/commands/: bun src/release/commands
 # Commands
 
 This page has the text of \`raftkv COMMAND --help\` for every command. [API](api.md#the-command-line) explains addresses, durations and the
-names of members.`;
+names of members. Every command except \`etcd\` also takes \`--json\`, and then prints one JSON document, also for errors.`;
 
 // --timeout stays with each command, because its default differs.
 const { timeout: _timeout, ...CONNECTION } = connectionOptions(0);
+
+/** The page lists these options once, and links to them from each command that has the whole group. */
+const SHARED_OPTIONS: readonly { readonly title: string; readonly options: CliCommand["options"] }[] = [
+  { title: "Connection", options: CONNECTION },
+  { title: "Archive", options: ARCHIVE_OPTIONS },
+];
 
 export function commandsPage(): string {
   const groups = Object.entries({ "Running a cluster": [frontendCommand, serverCommand], ...COMMAND_GROUPS });
   const sections = [
     INTRODUCTION,
     groups.map(([heading, commands]) => `- **${heading}:** ${commands.map(linkTo).join(", ")}`).join("\n"),
-    "## Connection options",
-    codeBlock(optionHelpLines({ options: CONNECTION }).join("\n")),
+    ...SHARED_OPTIONS.map(
+      (group) => `## ${group.title} options\n\n${codeBlock(optionHelpLines(group).join("\n"))}`,
+    ),
     ...groups.flatMap(([heading, commands]) => [`## ${heading}`].concat(commands.map(sectionOf))),
   ];
   return `${sections.join("\n\n")}\n`;
@@ -43,14 +51,17 @@ function sectionOf(command: CliCommand): string {
 function descriptionOf(command: CliCommand): string {
   if (command.name === "etcd")
     return `${command.summary}. [The flags of etcd](etcd-flags.md) lists its options.`;
-  const connects = Object.entries(CONNECTION).every(
-    ([name, { help }]) => command.options[name]?.help === help,
+  const groups = SHARED_OPTIONS.filter(({ options }) =>
+    Object.entries(options).every(([name, { help }]) => command.options[name]?.help === help),
   );
-  if (!connects) return codeBlock(commandHelp(command));
-  const options = Object.fromEntries(
-    Object.entries(command.options).filter(([name]) => !(name in CONNECTION)),
+  const isShared = (name: string): boolean =>
+    name === "json" || groups.some(({ options }) => name in options);
+  const options = Object.fromEntries(Object.entries(command.options).filter(([name]) => !isShared(name)));
+  const help = codeBlock(commandHelp({ ...command, options }));
+  const links = groups.map(
+    ({ title }) => `the [${title.toLowerCase()} options](#${title.toLowerCase()}-options)`,
   );
-  return `${codeBlock(commandHelp({ ...command, options }))}\n\nIt also takes the [connection options](#connection-options).`;
+  return links.length === 0 ? help : `${help}\n\nIt also takes ${links.join(" and ")}.`;
 }
 
 function codeBlock(text: string): string {
