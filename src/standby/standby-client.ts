@@ -57,10 +57,10 @@ export class StandbyClient implements Disposable {
   /** Runs `use` at a member that has applied all earlier writes, and retries transient errors. Rejects with RaftKvError. */
   async withMemberConnection<R>(
     use: (link: ClusterLink) => Promise<R>,
-    patienceMs: number = this.#dependencies.retryTimeoutMs,
+    retryTimeoutMs: number = this.#dependencies.retryTimeoutMs,
   ): Promise<R> {
     const { clock, standby } = this.#dependencies;
-    const endMs = clock.nowMs() + patienceMs;
+    const endMs = clock.nowMs() + retryTimeoutMs;
     for (let attempts = 1; ; attempts++) {
       const opening = (this.#pendingLink ??= this.#open());
       let isOpen = false;

@@ -101,8 +101,8 @@ const SLOW_READER_ERROR = new GrpcError(
 export function guardedByPin({ byteLength, chunks }: ChunkedMessage, pin: ClientPin): ChunkedMessage {
   function* checked(): Generator<Uint8Array> {
     if (!pin.isHeld) throw SLOW_READER_ERROR;
-    for (const piece of chunks) {
-      yield piece;
+    for (const chunk of chunks) {
+      yield chunk;
       if (!pin.isHeld) throw SLOW_READER_ERROR;
     }
   }

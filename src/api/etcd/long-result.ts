@@ -165,17 +165,17 @@ function* planVersionListMessage(
   versions: VersionList,
   pace: WorkBudget,
 ): Generator<number, ChunkedMessage, void> {
-  const pieces: ListChunk[] = [];
+  const chunks: ListChunk[] = [];
   let byteLength = 0;
-  while ((pieces.at(-1)?.end ?? 0) < versions.length) {
-    const start = pieces.at(-1)?.end ?? 0;
+  while ((chunks.at(-1)?.end ?? 0) < versions.length) {
+    const start = chunks.at(-1)?.end ?? 0;
     const chunk = nextListChunk(versions, start);
-    pieces.push(chunk);
+    chunks.push(chunk);
     byteLength += chunk.bytes;
     if (chunk.end % KEYS_PER_STEP < chunk.end - start && chunk.end < versions.length) yield versions.length;
   }
   const write: WriteItem = (out, at) => writeVersion(out, field, versions.view(at), versions.includedFields);
-  return { byteLength, chunks: encodeChunks(pieces, write, versions.includedFields === "all" ? pace : null) };
+  return { byteLength, chunks: encodeChunks(chunks, write, versions.includedFields === "all" ? pace : null) };
 }
 
 /** Encodes the item at `position`: a key-value pair of a range, or the result of one operation of a transaction. */
@@ -202,12 +202,12 @@ function nextListChunk(versions: VersionList, start: number): ListChunk {
  * take a tenth of a busy server's time. `pace` is null if no values are read.
  */
 function* encodeChunks(
-  pieces: readonly ListChunk[],
+  chunks: readonly ListChunk[],
   write: WriteItem,
   pace: WorkBudget | null,
 ): Generator<Uint8Array> {
   const out = new MessageWriter(0);
-  for (const { start, end, bytes } of pieces) {
+  for (const { start, end, bytes } of chunks) {
     const isReused = bytes >= LARGE_CHUNK_BYTES;
     const buffer = isReused ? borrowBuffer(bytes) : Buffer.allocUnsafe(bytes);
     out.moveTo(buffer, bytes);
@@ -228,17 +228,17 @@ function* encodeChunks(
 }
 
 function concatMessages(parts: readonly ChunkedMessage[]): ChunkedMessage {
-  function* pieces(): Generator<Uint8Array> {
+  function* chunks(): Generator<Uint8Array> {
     for (const part of parts) yield* part.chunks;
   }
-  return { byteLength: parts.reduce((sum, { byteLength }) => sum + byteLength, 0), chunks: pieces() };
+  return { byteLength: parts.reduce((sum, { byteLength }) => sum + byteLength, 0), chunks: chunks() };
 }
 
 /** Merges small chunks, so that each does not become its own HTTP/2 frame. */
-function* coalesceChunks(pieces: Iterable<Uint8Array>): Generator<Uint8Array> {
+function* coalesceChunks(chunks: Iterable<Uint8Array>): Generator<Uint8Array> {
   const small: Uint8Array[] = [];
   let bytes = 0;
-  for (const chunk of pieces) {
+  for (const chunk of chunks) {
     if (chunk === YIELD_CHUNK || chunk === REPAIR_PAUSE_CHUNK) {
       yield chunk;
       continue;

@@ -162,8 +162,8 @@ async function callGrpcMethod(
   }
   const headers = { "content-type": "application/json" };
   if (isStream || responses.isWithinMessage) {
-    const pieces = new ReadableStream(body, { highWaterMark: 0 });
-    return new Response(pieces, { headers: { ...headers, "transfer-encoding": "chunked" } });
+    const chunks = new ReadableStream(body, { highWaterMark: 0 });
+    return new Response(chunks, { headers: { ...headers, "transfer-encoding": "chunked" } });
   }
   close();
   return new Response(first, { headers });

@@ -80,7 +80,7 @@ export class SimLeaderLink implements LeaderLink {
     const atHandler = (reply: Parameters<DeliverToLeader<R>>[1]): boolean => {
       const endpoint = network.endpointOf(to);
       endpoint?.process.scheduleInput(0, () =>
-        deliver(defined(endpoint.forwardHandler, "a server has a desk"), reply),
+        deliver(defined(endpoint.forwardHandler, "a server has a handler for forwarded calls"), reply),
       );
       return endpoint !== null;
     };

@@ -37,8 +37,8 @@ export class FilteredEvents {
   #remainingFilterSteps: Steps<void> | null;
   #dataLossError: DamagedValue | null = null;
 
-  constructor(changes: ChangeList, creation: WatchCreation, pieceBytes: number, newNumber: () => number) {
-    this.#chunkBytes = pieceBytes;
+  constructor(changes: ChangeList, creation: WatchCreation, chunkBytes: number, newNumber: () => number) {
+    this.#chunkBytes = chunkBytes;
     this.#previousView = creation.wantsFormer ? changes.store.newView() : null;
     this.#remainingFilterSteps = this.#filterIntoChunks(changes, creation, newNumber);
   }
@@ -156,8 +156,8 @@ export class WatchResponseEncoder {
       if (next !== undefined && !(mayBeSplit && bytes + next.bytes > this.#fragmentBytes)) continue;
       const start = encodeFieldsBeforeEvents(header, watchId, next !== undefined);
       pace ??= chunk.changes.store.newWorkBudget();
-      const pieces = this.#encodedChunks(start, selection, selection.chunks.slice(first, at + 1), pace);
-      messages.push({ byteLength: start.length + bytes, chunks: pieces });
+      const chunks = this.#encodedChunks(start, selection, selection.chunks.slice(first, at + 1), pace);
+      messages.push({ byteLength: start.length + bytes, chunks });
       [first, bytes] = [at + 1, 0];
     }
     return messages;
@@ -166,11 +166,11 @@ export class WatchResponseEncoder {
   *#encodedChunks(
     start: Buffer,
     selection: FilteredEvents,
-    pieces: readonly EventChunk[],
+    chunks: readonly EventChunk[],
     pace: WorkBudget,
   ): Generator<Uint8Array> {
     yield start;
-    for (const chunk of pieces) {
+    for (const chunk of chunks) {
       yield this.#cachedChunks.find(({ number }) => number === chunk.number)?.bytes ??
         (yield* this.#encode(selection, chunk, pace));
     }

@@ -209,9 +209,9 @@ export class StreamWatch implements WatchReceiver {
     try {
       for (const { byteLength, chunks } of messages) {
         const parts: Uint8Array[] = [lengthPrefixOf(byteLength)];
-        for (const piece of chunks) {
-          if (piece === REPAIR_PAUSE_CHUNK || piece === YIELD_CHUNK) return false;
-          parts.push(piece);
+        for (const chunk of chunks) {
+          if (chunk === REPAIR_PAUSE_CHUNK || chunk === YIELD_CHUNK) return false;
+          parts.push(chunk);
         }
         framed.push(Buffer.concat(parts));
       }

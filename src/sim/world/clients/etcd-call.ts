@@ -172,7 +172,7 @@ export class SimEtcdServerCall {
   /** The beginning of a message that is sent in parts. */
   #partialMessage: Buffer = Buffer.alloc(0);
   /** The send queue: a long message that is sent chunk by chunk, and the messages behind it. */
-  #sendQueue: { readonly pieces: Iterator<Uint8Array>; readonly release?: (() => void) | undefined }[] = [];
+  #sendQueue: { readonly chunks: Iterator<Uint8Array>; readonly release?: (() => void) | undefined }[] = [];
   /** The chunks of a RangeStream so far, which together are one RangeResponse. null: this is another method. */
   #rangeStreamBytes: string | null = null;
   /** The responses in transit, each as the action that the client runs when it arrives. */
@@ -257,14 +257,14 @@ export class SimEtcdServerCall {
     const bytes = typeof content === "function" ? content() : content;
     this.record.countSent(bytes.length);
     if (this.#sendQueue.length === 0) this.#write(bytes);
-    else this.#sendQueue.push({ pieces: [Buffer.from(bytes)].values() });
+    else this.#sendQueue.push({ chunks: [Buffer.from(bytes)].values() });
   }
 
   sendChunked({ byteLength, chunks, release }: ChunkedMessage): void {
     if (this.isOver) return release?.();
     this.send(lengthPrefixOf(byteLength));
     this.record.countSent(byteLength);
-    if (this.#sendQueue.push({ pieces: chunks[Symbol.iterator](), release }) === 1) this.#scheduleNextChunk();
+    if (this.#sendQueue.push({ chunks: chunks[Symbol.iterator](), release }) === 1) this.#scheduleNextChunk();
   }
 
   reply(message: Uint8Array): void {
@@ -301,7 +301,7 @@ export class SimEtcdServerCall {
     const delayUs = Math.max(random.skewed(1, MAX_CHUNK_DELAY_US), this.readPausedUntilUs - timeline.nowUs);
     this.#server.process.scheduleInput(delayUs, () => {
       try {
-        const chunk = this.#sendQueue[0]?.pieces.next();
+        const chunk = this.#sendQueue[0]?.chunks.next();
         if (chunk?.done === false) this.#write(chunk.value);
         else this.#sendQueue.shift()?.release?.();
       } catch (error) {

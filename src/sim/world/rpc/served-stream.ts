@@ -38,8 +38,8 @@ export class ServedStream extends ServedCall {
     this.handler?.cancelled();
   }
 
-  #enqueue(pieces: Iterable<Uint8Array>, release?: () => void): void {
-    this.#sendQueue.push({ rest: pieces[Symbol.iterator](), release });
+  #enqueue(chunks: Iterable<Uint8Array>, release?: () => void): void {
+    this.#sendQueue.push({ rest: chunks[Symbol.iterator](), release });
     if (this.isDrained) this.clock.defer(() => this.#flush());
     this.isDrained = false;
   }
