@@ -30,3 +30,17 @@ export function msUntilNextPoll(clock: Pick<Clock, "nowMs">, intervalMs: number)
 export function waitForNextPoll(clock: Clock, intervalMs: number): Promise<void> {
   return pause(clock, msUntilNextPoll(clock, intervalMs));
 }
+
+/** Resolves after `ms`, or as soon as `signal` is aborted. */
+export function pauseUnlessAborted(clock: Clock, ms: number, signal: AbortSignal): Promise<void> {
+  if (signal.aborted) return Promise.resolve();
+  return new Promise((resolve) => {
+    const end = (): void => {
+      timer.cancel();
+      signal.removeEventListener("abort", end);
+      resolve();
+    };
+    const timer = clock.setTimer(ms, end);
+    signal.addEventListener("abort", end);
+  });
+}

@@ -10,12 +10,11 @@
  * A copy of a running member begins each attempt with that term poll (copied-member.ts). No file is discarded before a
  * repair succeeds, because it may have the last copy of an entry.
  */
-import { once } from "node:events";
 import { NO_USERS } from "../../../auth/guard.ts";
 import { readFileHandler, fetchValuesHandler, remoteFileSource } from "../../../api/peer/member-files.ts";
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import { isDiskFull, RaftKvError } from "../../../base/errors.ts";
-import { pause } from "../../../base/clock.ts";
+import { pauseUnlessAborted } from "../../../base/clock.ts";
 import { DAMAGED_COPY_DISK_FRACTION } from "../../../engine/node/maintenance/disk-policy.ts";
 import { memberOf, type Configuration } from "../../../engine/raft/configuration.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
@@ -165,8 +164,7 @@ async function rebuildFromOthers(server: DamagedServer, damage: StorageDamage): 
       if (obstacle !== reason) process.log.error(message, { reason: obstacle }, event);
       reason = obstacle;
       server.onWaiting?.();
-      const pauseMs = backoffMs(BACKOFF, attempts);
-      await Promise.race([pause(server.system.clock, pauseMs), once(process.options.stop, "abort")]);
+      await pauseUnlessAborted(server.system.clock, backoffMs(BACKOFF, attempts), process.options.stop);
       if (process.options.stop.aborted) throw damage.error;
       authority.isEnabled ||= await mayHaveAuthEnabled(server, recoverable, contacts);
       if (isRetired) continue;

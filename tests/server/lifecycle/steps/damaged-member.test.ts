@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { getEventListeners } from "node:events";
 import type { Member } from "../../../../src/engine/raft/entry.ts";
 import { localSource } from "../../../../src/engine/storage/rebuild/file-source.ts";
 import { listSetAside } from "../../../../src/engine/storage/rebuild/set-aside.ts";
@@ -234,4 +235,17 @@ test("P14: a waiting member uses a state file that is put back", async () => {
   expect(await peers.outcomeOf(rebuilt, 100)).toBe("pending");
   await fs.writeFile(server.files.stateFile, state);
   expect(await peers.outcomeOf(rebuilt, 300)).toBe(true);
+});
+
+test("a member that waits for a rebuild keeps no listener from its earlier attempts", async () => {
+  const { peers, server, garble } = await stopped();
+  await garble();
+  peers.setBoth({ clusterId: "other" });
+  const rebuilt = rebuild(server);
+  await peers.pass(1000);
+  const listeners = getEventListeners(peers.stop, "abort").length;
+  await peers.pass(20_000);
+  expect(getEventListeners(peers.stop, "abort")).toHaveLength(listeners);
+  peers.stopping.abort();
+  expect(await peers.outcomeOf(rebuilt, 100)).not.toBe("pending");
 });
