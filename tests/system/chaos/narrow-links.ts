@@ -1,5 +1,5 @@
 /**
- * Three members share a narrow link. A large put and a snapshot must take at most 1.5 times what the link needs for their bytes, and
+ * Three members share a narrow link. A large put, an old log and a snapshot must take at most 1.5 times what the link needs for their bytes, and
  * must not cost the leader its term. Of more puts than the link can carry in time, the first ones must succeed. Needs `unshare`, `ip` and `tc`: the link is the loopback device of a new network namespace.
  * Clients use Unix sockets, so only the members' traffic crosses it.
  *
@@ -19,7 +19,7 @@ const MAX_RATIO = 1.5;
 const GIVE_UP_RATIO = 3;
 
 interface Case {
-  readonly kind: "put" | "forwarded put" | "snapshot";
+  readonly kind: "put" | "forwarded put" | "old log" | "snapshot";
   readonly bytes: number;
   readonly mbits: number;
   readonly electionMs: number;
@@ -29,6 +29,7 @@ const CASES: Readonly<Record<string, () => Promise<boolean>>> = {
   put: () => run({ kind: "put", bytes: 1_400_000, mbits: 4, electionMs: 1000 }),
   forward: () => run({ kind: "forwarded put", bytes: 1_400_000, mbits: 4, electionMs: 1000 }),
   narrowest: () => run({ kind: "forwarded put", bytes: 500_000, mbits: 1, electionMs: 250 }),
+  log: () => run({ kind: "old log", bytes: 6_000_000, mbits: 2, electionMs: 1000 }),
   snapshot: () => run({ kind: "snapshot", bytes: 6_000_000, mbits: 2, electionMs: 1000 }),
   crowd,
 };
@@ -41,16 +42,18 @@ interface Status {
 class UnixClients {
   readonly #members: Deployment;
   readonly #electionMs: number;
+  readonly #flags: readonly string[];
 
-  constructor(members: Deployment, electionMs: number) {
+  constructor(members: Deployment, electionMs: number, flags: readonly string[] = []) {
     this.#members = members;
     this.#electionMs = electionMs;
+    this.#flags = flags;
   }
 
   start(n: number): Promise<LoggedProcess> {
     const clients = [`--listen-client-urls=unix://m${n}:0`, `--advertise-client-urls=unix://m${n}:0`];
     const timing = [`--election-timeout=${this.#electionMs}`, "--heartbeat-interval=50"];
-    return this.#members.start(n, { peers: ALL, flags: [...clients, ...timing] });
+    return this.#members.start(n, { peers: ALL, flags: [...clients, ...timing, ...this.#flags] });
   }
 
   async status(n: number): Promise<Status> {
@@ -68,14 +71,24 @@ class UnixClients {
     return (await this.#post(n, "kv/put", { key: btoa(key), value: randomBytes(bytes).toBase64() })).ok;
   }
 
+  /** Adds `bytes` to the log but not to the store, with a transaction whose comparison fails. */
+  async padLog(n: number, bytes: number): Promise<boolean> {
+    const key = btoa("absent");
+    const compare = [{ key, target: "VERSION", version: 1 }];
+    const success = [{ request_put: { key, value: randomBytes(bytes).toBase64() } }];
+    return (await this.#post(n, "kv/txn", { compare, success })).ok;
+  }
+
   async haveRevision(revision: number): Promise<boolean> {
     const all = await Promise.all(ALL.map((n) => this.status(n)));
     return all.every(({ header }) => Number(header.revision) >= revision);
   }
 
-  async hasLogged(n: number, text: string): Promise<boolean> {
+  async hasLogged(n: number, text: string, sinceMs = 0): Promise<boolean> {
     const log = await Bun.file(this.#members.logPath(n)).text();
-    return log.includes(text);
+    return log
+      .split("\n")
+      .some((line) => line.includes(text) && Date.parse(JSON.parse(line).time) >= sinceMs);
   }
 
   #post(n: number, path: string, request: object): Promise<Response> {
@@ -87,24 +100,25 @@ class UnixClients {
 /** Returns whether the case has passed. */
 async function run({ kind, bytes, mbits, electionMs }: Case): Promise<boolean> {
   await using members = await Deployment.create({ style: "etcd" });
-  const cluster = new UnixClients(members, electionMs);
+  // A follower gets a snapshot only if it is several checkpoints behind, and the log that it lacks is larger than the data.
+  const cluster = new UnixClients(members, electionMs, kind === "snapshot" ? ["--snapshot-count=10"] : []);
+  const catchesUp = kind === "old log" || kind === "snapshot";
   const processes = await Promise.all(ALL.map((n) => cluster.start(n)));
   const leader = await cluster.firstLeader();
   const follower = (leader + 1) % ALL.length;
-  if (kind === "snapshot") await leaveBehind(cluster, leader, processes[follower], bytes);
+  if (catchesUp) await leaveBehind(cluster, leader, processes[follower], bytes, kind === "snapshot");
   const before = (await cluster.status(leader)).header;
-  const copies = { put: 2, "forwarded put": 3, snapshot: 1 }[kind];
+  const copies = { put: 2, "forwarded put": 3, "old log": 1, snapshot: 1 }[kind];
   const neededMs = (copies * bytes * 8) / (mbits * 1000);
 
   await $`tc qdisc add dev lo root ${narrowQueue(mbits)}`;
   const fromMs = performance.now();
   // The client may be told that the outcome is unknown, or be cut off at the end. The revisions tell the outcome.
-  const begun =
-    kind === "snapshot"
-      ? cluster.start(follower)
-      : cluster.put(kind === "put" ? leader : follower, "large", bytes);
+  const begun = catchesUp
+    ? cluster.start(follower)
+    : cluster.put(kind === "put" ? leader : follower, "large", bytes);
   begun.catch(() => null);
-  const revision = Number(before.revision) + Number(kind !== "snapshot");
+  const revision = Number(before.revision) + Number(!catchesUp);
   const hasArrived = await waitFor(
     kind,
     () => cluster.haveRevision(revision),
@@ -158,11 +172,15 @@ async function leaveBehind(
   leader: number,
   follower: LoggedProcess | undefined,
   bytes: number,
+  padsLog: boolean,
 ): Promise<void> {
   await follower?.stop("SIGKILL");
+  if (padsLog)
+    for (let n = 0; n < 120; n += 1) await waitFor("a transaction", () => cluster.padLog(leader, bytes / 60));
   for (let n = 0; n < 60; n += 1) await waitFor("a put", () => cluster.put(leader, `key${n}`, bytes / 60));
-  // A quiet member takes a checkpoint, and drops its log, if that is large.
-  await waitFor("the log is dropped", () => cluster.hasLogged(leader, "snapshotTaken"));
+  // After five quiet seconds, a member takes a checkpoint and drops its log. The earlier checkpoints keep the log.
+  const quietAtMs = Date.now() + 2000;
+  await waitFor("the log is dropped", () => cluster.hasLogged(leader, "snapshotTaken", quietAtMs));
 }
 
 await enterNamespace();
