@@ -37,15 +37,18 @@ export function isText(bytes: Uint8Array): boolean {
   return isUtf8(copy);
 }
 
-/** Returns the string from `start` to `end`; null if it is invalid. It does not refer to the buffer. */
+/**
+ * Decodes the bytes from `start` to `end`, or returns null if they are not valid WTF-8. The string is a copy, so the
+ * buffer may be reused.
+ */
 export function decodeTextAt(bytes: Buffer, start: number, end: number): string | null {
-  // `toString` is twice as fast as the strict decoder, but turns invalid bytes into U+FFFD. Decode strictly only in
-  // that case.
+  // `toString` is twice as fast as the strict decoder, but turns invalid bytes into U+FFFD. The strict decoder is
+  // therefore used only if the result contains U+FFFD.
   const text = bytes.toString("utf8", start, end);
   return text.includes("\ufffd") ? decodeText(bytes.subarray(start, end)) : text;
 }
 
-/** Returns null for invalid bytes. The string does not refer to the buffer. */
+/** Decodes WTF-8, or returns null if the bytes are invalid. The string is a copy, so the buffer may be reused. */
 export function decodeText(bytes: Uint8Array): string | null {
   try {
     return strictDecoder.decode(bytes);

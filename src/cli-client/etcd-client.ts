@@ -22,7 +22,7 @@ const CODEC_OPTIONS: CodecOptions = {
   maxFields: Infinity,
 };
 
-/** A generated type as CODEC_OPTIONS decodes it. Servers always send the header of a response. */
+/** The type of a message that was decoded with `CODEC_OPTIONS`. Its `header` is never null, because servers always send one. */
 type DecodedMessage<Value> = Value extends bigint
   ? string
   : Value extends Buffer
@@ -92,8 +92,9 @@ export class EtcdClient implements Disposable {
   /**
    * Resolves to whether authentication is enabled. Rejects with RaftKvError.
    *
-   * AuthStatus is sent only to RaftKV: etcd writes it to its log, and members of etcd 3.4 panic on that entry. etcd is
-   * probed with an empty login instead, which RaftKV would record as a failed login.
+   * A RaftKV server is asked with AuthStatus. That call is unsafe for etcd, which writes it to its Raft log, where it
+   * makes members of etcd 3.4 panic. An etcd server is therefore probed with an empty login. The probe does not suit
+   * RaftKV, which would record a failed login.
    */
   async isAuthEnabled(): Promise<boolean> {
     try {

@@ -19,7 +19,10 @@ interface CodedReply {
 
 type FrontEndMethod = Exclude<keyof ServiceRpcs["FrontEnd"], "WhoAmI">;
 
-/** The gRPC service definitions. They are loaded lazily, because that would take a quarter of every process's startup time. */
+/**
+ * The gRPC service definitions. They are loaded on first use, because loading them eagerly would take a quarter of
+ * every process's startup time.
+ */
 let cachedPackageDefinition: PackageDefinition | null = null;
 
 /** Returns the RPCs of the service FrontEnd, as `@grpc/grpc-js` needs them. */

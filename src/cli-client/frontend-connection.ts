@@ -36,8 +36,8 @@ const LEADER_READ_PATHS = methodPathsWhere(
 );
 
 /**
- * Returns whether a failed call may be retried at another member, as a read or as a write. Returns null if the call
- * needs no leader, or is unsafe to retry.
+ * Returns whether the call is retried as a read or as a write when it fails over to another member. Returns null if the
+ * call should be sent only once, because it needs no leader or is unsafe to retry.
  */
 function retryModeOf(path: string, request: object): "read" | "write" | null {
   if ("serializable" in request && request.serializable === true) return null;
@@ -46,17 +46,17 @@ function retryModeOf(path: string, request: object): "read" | "write" | null {
   return DEDUPLICATED_WRITE_PATHS.has(path) ? "write" : null;
 }
 
-/** No address has accepted a connection, and TLS has failed at one of them. */
+/** Thrown when no address could be connected to, and at least one of the attempts failed in the TLS handshake. */
 export class TlsHandshakeError extends RaftKvError {}
 
-/** A command's connection to frontends or members. Errors are for people: they say what happened and what to do. */
+/** A CLI command's connection to frontends or members. Its error messages tell the user what happened and what to do. */
 export class FrontendConnection implements Disposable {
   readonly #addresses: readonly string[];
   readonly #dialer: Dialer;
   readonly #timeoutMs: number;
   readonly #maxResponseBytes: number;
   #lastDialedAddress = "";
-  /** Holds the endpoint for calls that are sent only once. It is created lazily, because it loads grpc-js. */
+  /** Chooses the endpoint for calls that are never retried. It is created on first use, because creating it loads grpc-js. */
   #endpointPicker: EndpointPicker | null = null;
   #failover: FailoverConnection | null = null;
 
@@ -76,7 +76,10 @@ export class FrontendConnection implements Disposable {
     this.#timeoutMs = timeoutMs;
   }
 
-  /** Resolves to the response. With one address, every call is sent once. Rejects with RaftKvError. */
+  /**
+   * Resolves to the response. A failed call is retried only if the connection has several addresses. Rejects with
+   * RaftKvError.
+   */
   async call<Request extends object, Response extends object>(
     rpc: Rpc<Request, Response>,
     request: NoInfer<Request>,
@@ -136,7 +139,7 @@ export class FrontendConnection implements Disposable {
     }));
   }
 
-  /** Converts a KvError of the `failoverConnection` connection to a RaftKvError, and throws it. */
+  /** Converts a KvError from a call through `failoverConnection()` to a RaftKvError, and throws the result. */
   rethrowAsRaftKvError(error: unknown): never {
     if (!(error instanceof KvError)) throw error;
     const { code, message, cause } = error;

@@ -1,6 +1,7 @@
 /**
- * The gRPC libraries that commands use, with the same checks of a server's certificate as on all other connections. They are loaded on
- * demand: in a member they would take 3 MB, which every full garbage collection visits.
+ * Loads the gRPC libraries for CLI commands, and opens channels that check server certificates as all other RaftKV
+ * connections do. The libraries are loaded on demand, because they would add 3 MB to a member's heap, which every full
+ * garbage collection scans.
  */
 import { once } from "node:events";
 import { isIP, type Socket } from "node:net";

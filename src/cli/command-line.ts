@@ -205,7 +205,10 @@ export async function runCommandLine(typed: readonly string[]): Promise<CliResul
   throw new UsageError(`unknown command ${JSON.stringify(unknown)}: there are ${choices.join(", ")}${hint}`);
 }
 
-/** Returns --json and the options for the connection at the start of the arguments, if a command follows them. */
+/**
+ * Returns the flags that precede the command name. Only --json and connection flags may stand there. Returns an empty
+ * list if another flag does, or if no command follows.
+ */
 function optionsBeforeCommand(args: readonly string[]): readonly string[] {
   for (let at = 0; at < args.length; at++) {
     const arg = args[at] ?? "";

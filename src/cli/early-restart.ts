@@ -1,6 +1,6 @@
 /**
- * Re-executes the process on import if it needs other runtime settings. This must be the program's first import, or the
- * other modules would be loaded twice.
+ * Importing this module re-executes the process if the JavaScript runtime must be started with different settings. It
+ * must be the program's first import, because any module loaded before the re-exec has to be loaded again.
  */
 import { readFileSync, writeFileSync } from "node:fs";
 import { basename } from "node:path";
@@ -23,8 +23,8 @@ function forbidsOvercommit(): boolean {
 }
 
 /**
- * Sets the process name, so that `pgrep etcd` finds it. After a re-exec, Linux would name it after the executable
- * instead of the etcd symlink.
+ * Sets the process name to "etcd", so that `pgrep etcd` finds the process. After a re-exec, Linux names a process after
+ * the executable, and not after the `etcd` symlink through which it was started.
  */
 function setProcessNameToEtcd(): void {
   try {

@@ -9,8 +9,8 @@ import { successResult } from "../shared/result.ts";
  */
 interface CompletionRule {
   /**
-   * A shell glob. It is matched against the finished arguments, each followed by a space, plus "-" if an option is
-   * being typed.
+   * A shell glob that is matched against the arguments before the cursor, each followed by a space. If the user is
+   * typing a flag, "-" is appended. For example, `raftkv member add --a` is matched as "member add -".
    */
   readonly pattern: string;
   readonly choices: readonly (readonly [word: string, description: string])[];

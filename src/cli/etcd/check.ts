@@ -40,8 +40,8 @@ const STDERR = 2;
 const EMPTY_CONVERSION_PLAN: ConversionPlan = { cluster: null, data: null, isIncomplete: false };
 
 /**
- * Returns whether `arg` is --check. It is recognised even after a flag that lacks its value, so that a typo cannot
- * start the member and convert etcd's data.
+ * Returns whether `arg` is --check. Callers test every argument, even one in the position of a flag's value. Otherwise
+ * a mistake such as `--name --check` would really start the member, and convert etcd's data.
  */
 export function isCheckFlag(arg: string): boolean {
   return /^--?check(?:=(?:1|t|true))?$/i.test(arg);
@@ -115,7 +115,10 @@ async function checkFiles(
   return EMPTY_CONVERSION_PLAN;
 }
 
-/** Runs one check. An expected error is added to the refusals, and the result is then null. */
+/**
+ * Runs one check, and resolves to its result. If the check throws an error that would prevent a start, adds the error
+ * to `findings.refusals` and resolves to null.
+ */
 async function runRecordingRefusal<T>(findings: Findings, step: () => T | Promise<T>): Promise<T | null> {
   try {
     return await step();

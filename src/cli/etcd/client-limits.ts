@@ -1,4 +1,4 @@
-/** Turns the flags that decide what clients may do into options of the server. */
+/** Converts etcd's flags for request limits and authentication tokens to server options. */
 import { loadJwtKeys } from "../../auth/jwt.ts";
 import { DEFAULT_BCRYPT_COST } from "../../auth/passwords.ts";
 import { createLogger } from "../../base/observability/logger.ts";

@@ -11,7 +11,7 @@ export interface RawSetting {
   readonly text: string;
   /** Where the setting came from, for error messages. */
   readonly source: string;
-  /** Whether a bad value is only logged (legacy/tolerance.ts). */
+  /** If true, an invalid value is logged instead of preventing the start (see legacy/tolerance.ts). */
   readonly isTolerated?: boolean;
 }
 
@@ -81,7 +81,7 @@ function yamlValueToSetting(name: string, value: unknown, source: string): RawSe
   }
   const text = items.join(",").trim();
   if (parameter?.placeholder === "DURATION" && /^\d+$/.test(text)) return { name, text: `${text}ns`, source };
-  // etcd reads YAML 1.1, which has more words for true and false.
+  // etcd parses YAML 1.1, in which yes, no, on, off, y and n are also booleans.
   if (parameter?.placeholder === null && /^(?:y|yes|on|n|no|off)$/i.test(text)) {
     return { name, text: String(/^(?:y|on)/i.test(text)), source };
   }

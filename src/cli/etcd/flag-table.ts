@@ -1,6 +1,6 @@
 /**
- * Every flag of etcd 3.4 to 3.7: supported, ignored or refused. --help and docs/etcd-flags.md are made from this. Names
- * are written without the prefix "experimental-", which several had before 3.6.
+ * Lists every flag of etcd 3.4 to 3.7 as supported, ignored or refused. --help and docs/etcd-flags.md are generated
+ * from these tables. Names omit the prefix "experimental-", which several flags had before etcd 3.6.
  */
 import { COMPACTION_MODES, retentionValue } from "../../base/config/retention.ts";
 import { goDurationMs, oneOf } from "../../base/config/value-reader.ts";
@@ -35,7 +35,7 @@ export interface ParsedEtcdSettings {
   readonly ignoredFlagsByReason: ReadonlyMap<string, readonly string[]>;
   /** The names of settings whose invalid values are only logged (legacy/tolerance.ts). */
   readonly flagsIgnoredIfInvalid: ReadonlySet<string>;
-  /** The error that stops the member if it has no data yet, or null. */
+  /** An error that prevents the start only if the member has no data yet; null if there is none. */
   readonly firstStartError: string | null;
 }
 
@@ -48,7 +48,7 @@ function optionalFlag(help: string): Parameter<boolean | null> {
   return { ...flag(help), read: (text) => (text === null ? null : true) };
 }
 
-/** The flags that only RaftKV has. Unlike etcd's flags, they still apply with --config-file, so that file needs no change. */
+/** The flags that only RaftKV has. They apply even with --config-file, which overrides all of etcd's flags. */
 export const RAFTKV_FLAGS = {
   insecure: flag("Not in etcd: let other machines connect without a certificate"),
   "allow-weak-certificates": flag("Not in etcd: accept certificates with SHA-1 or short keys"),
@@ -466,9 +466,9 @@ export const IGNORED_FLAGS: readonly IgnoredFlagGroup[] = [
 export interface RefusedFlagGroup {
   readonly alternativeAdvice: string;
   readonly options?: readonly string[];
-  /** Values that turn the feature off, and so are accepted like an empty value. */
+  /** Values that disable the unsupported feature. A flag with such a value is not refused. */
   readonly disablingValues?: readonly string[];
-  /** If set, the flags stop only a member without data. A member that has data ignores them, and logs this text as the reason. */
+  /** If set, the flags are refused only at a member's first start. Later starts ignore them, and log this reason. */
   readonly ignoreReasonIfDataExists?: string;
   readonly subcommands?: readonly string[];
 }
@@ -485,7 +485,7 @@ export const REFUSED_FLAGS: readonly RefusedFlagGroup[] = [
     alternativeAdvice:
       "give clients the URLs of the members, each of which serves every call, or keep etcd's own program for this",
     options: ["proxy"],
-    // YAML can read off as false.
+    // A YAML parser may read `proxy: off` as false.
     disablingValues: ["off", "false"],
     subcommands: ["gateway", "grpc-proxy"],
   },

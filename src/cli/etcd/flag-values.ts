@@ -25,7 +25,7 @@ export interface NamedUrl extends ServerUrl {
   readonly name: string;
   /** The --initial-cluster pattern with {n} that produced this URL. */
   readonly pattern?: string;
-  /** Orders the initial members when they do not know each other's names, as with SRV discovery. */
+  /** The key by which the initial members are sorted if their names are unknown, as with SRV discovery. */
   readonly sortKey?: string;
 }
 
@@ -36,13 +36,16 @@ function parseAnyUrl(text: string): ServerUrl | null {
   return parseSocketUrl(text) ?? parseUrl(bare.replace(/^https?:/i, (scheme) => scheme.toLowerCase()));
 }
 
-/** Parses a peer URL. It must survive formatting and parsing again, because other members receive it as text. */
+/** Parses a peer URL. Other members receive the URL as text, so it is rejected unless its formatted form can be parsed again. */
 function parsePeerUrl(text: string): ServerUrl | null {
   const url = parseAnyUrl(text);
   return url === null ? null : parseUrl(formatUrl(url));
 }
 
-/** As in etcd, the host is a part of the path: unix://localhost:2379 is the file "localhost:2379" in the working directory. */
+/**
+ * Parses a unix:// or unixs:// URL. As in etcd, the host is part of the path: unix://localhost:2379 is the socket file
+ * "localhost:2379" in the working directory.
+ */
 function parseSocketUrl(text: string): ServerUrl | null {
   const [, secure, path] = /^unix(s?):(?:\/\/|(?!\/\/))([^\0]+)$/i.exec(text) ?? [];
   if (path === undefined) return null;
@@ -125,7 +128,7 @@ export function goIntegerReader(min: number, max: number = Infinity): ValueReade
   };
 }
 
-/** In etcd, a negative quota means none. */
+/** Reads --quota-backend-bytes. A negative value disables the quota in etcd, so it becomes 0, which does the same in RaftKV. */
 export const quotaBytesReader: ValueReader<number> = {
   expected: "a number of bytes",
   read(text) {

@@ -46,7 +46,10 @@ const KNOWN_FLAGS: ReadonlySet<string> = new Set([
   FEATURE_GATES_FLAG,
 ]);
 
-/** ETCD_* variables that are not flags. Container images set ETCD_VERSION to a number. */
+/**
+ * ETCD_* environment variables that must not be read as flags. For example, container images set ETCD_VERSION to a
+ * release number, which is not a value for --version.
+ */
 const NON_FLAG_VARIABLES: ReadonlySet<string> = new Set([
   "ETCD_VERSION",
   "ETCD_ROOT_PASSWORD",
@@ -59,7 +62,8 @@ const DEFAULT_INITIAL_CLUSTER = "default=http://localhost:2380";
 /** Parses etcd's settings. Flags override variables, and --config-file replaces both. Throws UsageError. */
 export function readFlags(args: readonly string[], environment: EnvVariables): ParsedEtcdSettings {
   const typed = indexSettingsByName(settingsFromArguments(args));
-  // With --version, skip the variables and the config file, so that their errors cannot block it.
+  // With --version, ignore the environment and the config file, so that the version is printed even if they contain
+  // errors.
   const isVersion = isTrue(typed.get("version"));
   const outer = isVersion
     ? typed
@@ -120,8 +124,8 @@ export function dataDirectoryOf(flags: EtcdFlags): string {
 }
 
 /**
- * Removes invalid settings that release 0.1 ignored, so that they cannot stop an upgraded member. Returns their names
- * and errors.
+ * Removes from `given` each invalid setting that RaftKV 0.1 ignored. A member that ran with such a setting must still
+ * start after an upgrade. Returns the name and the error message of each removed setting.
  */
 function dropInvalidLegacySettings(
   given: Map<string, RawSetting>,
@@ -212,8 +216,8 @@ function* settingsFromArguments(args: readonly string[]): Generator<RawSetting> 
 }
 
 /**
- * Returns the name of an ignored flag, or of each gate in --feature-gates, with the reason why it is ignored. Throws
- * UsageError if the setting is refused.
+ * Returns a [name, reason] pair if the setting is ignored, and no pair if it takes effect. For --feature-gates, returns
+ * one pair for each gate. Throws UsageError if the setting is refused.
  */
 function ignoredNamesWithReasons(setting: RawSetting): readonly (readonly [name: string, reason: string])[] {
   const { name, text, source } = setting;

@@ -1,4 +1,4 @@
-/** Runs the agent's test restore in a child process, so that the agent itself needs no memory for a restored state. */
+/** Runs the backup agent's test restore in a child process, so that the restored store does not use the agent's memory. */
 import { setPriority } from "node:os";
 import { testRestoreArchive } from "../../../backup/archive/test-restore.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
@@ -42,7 +42,10 @@ export const backupTestRestoreCommand = command({
   },
 });
 
-/** Runs `testRestoreArchive` in a child process, which `signal` kills. The encryption keys go through stdin, because their file may be a pipe. */
+/**
+ * Runs `testRestoreArchive` in a child process, which is killed if `signal` aborts. The child receives the encryption
+ * keys on stdin, because the key file may be a pipe, which cannot be read twice.
+ */
 export async function testRestoreInChild(
   archive: string,
   values: ArchiveValues,

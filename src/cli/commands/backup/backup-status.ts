@@ -72,8 +72,8 @@ function historyChoiceWarning(
 }
 
 /**
- * Returns when an archived history was last active. Marker objects count as well as writes, because a cluster that was
- * just restored has archived only the marker that names its origin.
+ * Returns when the archived cluster was last active. Markers count as activity too, because a newly restored cluster
+ * has no archived writes yet, only a marker that names its origin.
  */
 function lastActiveMs({ spans, notes }: HistoryCatalogue): number {
   return Math.max(spans.at(-1)?.last.timeMs ?? 0, ...notes.map(({ timeMs }) => timeMs));

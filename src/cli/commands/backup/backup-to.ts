@@ -14,8 +14,8 @@ const DURATION_OPTION_UNITS = { keep: "s", interval: "ms", "prove-every": "s" } 
 type DurationOptionName = keyof typeof DURATION_OPTION_UNITS;
 
 /**
- * Resolves to the command line, without --address, of the backup agent that a frontend spawns; null without
- * --backup-to. Rejects if the archive cannot be opened.
+ * Resolves to the command line of the backup agent that a frontend spawns, or to null if --backup-to is not given. The
+ * caller must add --address. Rejects if the archive cannot be opened.
  */
 export async function backupAgentCommandLine(
   values: ArchiveValues & { readonly "backup-to": string | null } & Readonly<

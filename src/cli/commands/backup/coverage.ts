@@ -1,4 +1,4 @@
-/** How `backup status` and `backup verify` show what an archive covers. */
+/** Formats an archive's restorable ranges and gaps for `backup status` and `backup verify`. */
 import { readCatalogue } from "../../../backup/archive/archive-objects.ts";
 import type { HistoryCatalogue, Gap } from "../../../backup/archive/catalogue.ts";
 import { chooseCluster, historiesMatchingId } from "../../../backup/archive/choice.ts";
@@ -13,8 +13,8 @@ import type { ArchivePosition } from "../../../backup/archive/layout.ts";
 import type { ObjectStore } from "../../../backup/objects/object-store.ts";
 
 /**
- * Resolves to the archive's histories that match `clusterId`, or to all if it is null. Rejects with RaftKvError if
- * there are none.
+ * Resolves to a catalogue for each archived cluster history that matches `clusterId`. A null id matches every history.
+ * Rejects with RaftKvError if nothing matches.
  */
 export async function readSelectedHistories(
   store: ObjectStore,
@@ -32,7 +32,10 @@ export function formatClusterSection(clusterId: string, rows: readonly LabeledRo
   return [`cluster ${clusterId}`, ...rows.map(([label, text]) => `  ${label.padEnd(12)}${text}`)].join("\n");
 }
 
-/** Returns the output rows for a history's origins, restorable ranges and gaps, in log order. */
+/**
+ * Returns the output rows for one archived cluster history, in log order: where it originated, which ranges can be
+ * restored, and which are missing.
+ */
 export function coverageRows(history: HistoryCatalogue): readonly LabeledRow[] {
   const { spans, gaps } = history;
   const rows: (readonly [index: number, row: LabeledRow])[] = [

@@ -11,7 +11,7 @@ import { option } from "../../shared/command.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
 import { timeoutMsReader, seedListReader, fractionReader } from "../../shared/values.ts";
 
-/** A server accepts this many calls at once on one connection. */
+/** Each benchmark client has one call in flight, and a server accepts this many concurrent calls on one connection. */
 const CLIENTS_PER_CONNECTION = 256;
 
 export const benchCommand = clientCommand({

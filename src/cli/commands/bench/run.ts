@@ -8,9 +8,11 @@ export interface BenchOptions extends WorkloadOptions {
   /** The number of concurrent clients, each with one call in flight. */
   readonly clients: number;
   /**
-   * The target rate. With null, a client sends its next call when the one before has ended. A slow cluster is then called less often, and the
-   * calls that would have waited are never measured. With a rate, call k is due k / rate seconds after the start, and
-   * its latency counts from then, even if all clients were busy.
+   * The target number of calls per second. Call k is scheduled k / rate seconds after the start. Its latency counts
+   * from that time, even if all clients were busy.
+   *
+   * If null, each client sends its next call when the previous one ends. A slow cluster then gets fewer calls, so the
+   * latencies omit queueing time (coordinated omission).
    */
   readonly ratePerSecond: number | null;
   /** How long the load runs before the measurement starts, so that the servers' JIT compilers can warm up. */
@@ -25,7 +27,7 @@ export interface BenchResult {
   readonly seconds: number;
   /** The number of calls that succeeded during the measurement. */
   readonly answered: number;
-  /** Latencies, in microseconds, of the successful calls that were due during the measurement. */
+  /** Latencies, in microseconds, of the successful calls that were scheduled to start during the measurement. */
   readonly puts: RecordableHistogram;
   readonly gets: RecordableHistogram;
   readonly all: RecordableHistogram;
@@ -37,11 +39,11 @@ export interface BenchResult {
    */
   readonly longestLagMs: number;
   readonly unsent: number;
-  /** The calls that were in flight at an interruption. */
+  /** How many calls were still in flight when the benchmark was interrupted, and how long the oldest had waited. */
   readonly unanswered: { readonly calls: number; readonly longestMs: number };
-  /** Failed calls that were due during the measurement, by error code. */
+  /** The failures among the calls that were scheduled to start during the measurement, by error code. */
   readonly errors: ReadonlyMap<string, ErrorCount>;
-  /** Elections since the load began; null when no server answers any more. */
+  /** The number of elections during the benchmark, measured by the growth of the term; null if no server answers at the end. */
   readonly elections: number | null;
   /** CPU time of this process, as a share of one core. */
   readonly cpuShare: number;
@@ -60,8 +62,9 @@ const PRELOAD_BATCH_KEYS = 1000;
 const PRELOAD_BATCH_BYTES = 512 * 1024;
 
 /**
- * Loads the cluster and measures it. `onProgress` receives a short text now and then. An abort ends the run early, with
- * what was measured by then. Rejects with RaftKvError when no cluster answers at the beginning.
+ * Puts load on the cluster, and measures throughput and latency. `onProgress` periodically receives a status line. If
+ * `signal` aborts, the run ends early and resolves to the results so far. Rejects with RaftKvError if the cluster is
+ * unreachable at the start.
  */
 export async function runBench(
   target: BenchTarget,

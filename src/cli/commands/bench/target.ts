@@ -1,4 +1,4 @@
-/** The cluster that a benchmark calls: through its frontend, or at the servers themselves. */
+/** Sends a benchmark's calls to a cluster, either through a frontend or directly to the servers. */
 import { defined } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
@@ -9,12 +9,15 @@ import type { LoadOperation } from "./workload.ts";
 export interface TargetOptions {
   readonly consistency: "linearizable" | "local";
   readonly timeoutMs: number;
-  /** Connections to the frontend, or to each server. */
+  /** The number of connections to open to the frontend, or to each server. */
   readonly connections: number;
   readonly dialer: Dialer;
 }
 
-/** How a call ended. `code` is "OK", the code in the reply or, without a reply, that of the RaftKvError. */
+/**
+ * The outcome of a call. `code` is the reply's result code, such as "OK". If no reply arrived, it is the code of the
+ * RaftKvError.
+ */
 export interface BenchReply {
   readonly code: string;
   readonly error: string;
@@ -81,11 +84,11 @@ export class ServersTarget implements BenchTarget {
   /** The connections to each server. */
   readonly #clientsByServer: readonly (readonly RpcClient<"KeyValueStore">[])[];
   readonly #options: TargetOptions;
-  /** The position of the leader among the servers, as far as is known. */
+  /** The index in `#clientsByServer` of the presumed leader. */
   #leaderIndex = 0;
   #callCount = 0;
 
-  /** `addresses` are those of all servers of the cluster. */
+  /** `addresses` must list every server of the cluster. */
   constructor(addresses: readonly string[], options: TargetOptions) {
     const { connections: length } = options;
     this.#options = options;

@@ -28,7 +28,10 @@ import { surveyEndpoints } from "./survey.ts";
 import type { SuggestedConnectionFlags } from "../../../health/command-text.ts";
 import { printable } from "../../../base/observability/printable.ts";
 
-/** How long the followers get to receive what was committed when the command began. */
+/**
+ * How long `raftkv check --stop` waits for lagging followers to receive the entries that were committed before the
+ * check began.
+ */
 const CATCH_UP_WAIT_MS = 500;
 
 export const checkClusterCommand = clientCommand({
@@ -92,7 +95,7 @@ async function requestMemberComparison(
     return (await frontend.call("CompareMembers", {}, leftMs())).verdicts;
   } catch (error) {
     if (!(error instanceof RaftKvError)) throw error;
-    // An older server lacks CompareMembers, so compare the members from here.
+    // An older server lacks CompareMembers, so this command connects to the members and compares them itself.
     if (isUnimplemented(error)) return dialAndCompareMembers(members, frontend.dialer, systemClock, leftMs());
     return members.map(({ id }) => ({ id, state: "unknown", why: error.message }));
   }

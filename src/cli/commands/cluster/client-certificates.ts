@@ -1,6 +1,6 @@
 /**
- * Reports expiring certificates of connected clients for `raftkv check`. They do not fail the check: a connection keeps
- * the certificate of its handshake, so the client may already have renewed it.
+ * Reports expiring certificates of connected clients for `raftkv check`. Such a certificate does not fail the check,
+ * because it may already have been renewed: an open connection still shows the certificate from its handshake.
  */
 import { expectedError, RaftKvError } from "../../../base/errors.ts";
 import { isUnimplemented } from "../../../client-core/classify.ts";

@@ -8,7 +8,10 @@ import { shellEscape } from "../../../health/command-text.ts";
 /** Matches member names that are printable, and have none of the separators of --initial-cluster. */
 const VALID_MEMBER_NAME = /^[^,=\s\p{C}]{1,253}$/u;
 
-/** Adds a member, and prints only its start flags on stdout, so that a script can pass them on. Rejects with UsageError and RaftKvError. */
+/**
+ * Adds a member. Stdout gets only the flags with which to start the new member, so that a script can pass them to
+ * `raftkv etcd`. Rejects with UsageError or RaftKvError.
+ */
 export async function addEtcdMember(
   etcd: EtcdClient,
   name: string,

@@ -132,7 +132,10 @@ async function readJournalFiles(directory: string, sinceMs: number): Promise<Eve
   return { events: mergeJournals(journals), members, isRedacted: false, nowMs: Date.now() };
 }
 
-/** Polls and prints new events. Each poll covers the whole range, because a member that comes back brings older events. */
+/**
+ * Polls for events, and prints those that it has not printed yet. Each poll asks for everything since --since, because
+ * a member that was unreachable may return with events older than the last one printed.
+ */
 async function followEvents(
   first: EventsReply,
   read: () => Promise<EventsReply>,

@@ -1,4 +1,4 @@
-/** `raftkv member …`: which servers belong to the cluster. */
+/** The `raftkv member` commands, which list and change the cluster's membership. */
 import { leaderOf } from "../../../net/wire/leader-of.ts";
 import type { MemberStatus } from "../../../net/wire/wire.ts";
 import { clientCommand } from "../../shared/client-command.ts";

@@ -53,8 +53,8 @@ export const newClusterCommand = clientCommand({
 });
 
 /**
- * Resolves to the members of the frontend's cluster, or null if there is none. With `mayBeStarting`, a cluster that is
- * still starting gives an empty list.
+ * Resolves to the members of the frontend's cluster, or to null if the frontend has no cluster. If the cluster is still
+ * starting and `mayBeStarting` is set, resolves to an empty list instead of rejecting.
  */
 async function fetchExistingMembers(
   frontend: FrontendClient,

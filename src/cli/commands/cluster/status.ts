@@ -74,15 +74,18 @@ export const statusCommand = clientCommand({
   },
 });
 
-/** Resolves to the status of the cluster. If the member at `address` still waits for its cluster, the error says why. */
+/**
+ * Resolves to the status of the cluster. If the member at `address` is not serving yet, rejects with the reason that
+ * the member reports.
+ */
 export async function clusterStatus(
   frontend: FrontendClient,
   address: string,
   tlsFiles: TlsFiles | null,
 ): Promise<ClusterStatus> {
   return frontend.call("Status", {}).catch(async (error: unknown) => {
-    // Do not ask a server whose certificate was just refused: the HTTP request of `fetchNotServingReason` checks certificates
-    // less strictly.
+    // Skip `fetchNotServingReason` after a failed TLS handshake. Its HTTP request checks certificates less strictly, so
+    // it could accept a server that was just rejected.
     const isSilent =
       error instanceof RaftKvError && error.code === "unavailable" && !(error instanceof TlsHandshakeError);
     const why = isSilent ? await fetchNotServingReason(address, tlsFiles) : null;

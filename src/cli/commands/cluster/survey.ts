@@ -23,9 +23,9 @@ interface ConnectionSettings {
 }
 
 export interface EndpointSurvey {
-  /** The status of the cluster with the most running members, and when it arrived. */
+  /** The status of the cluster with the most reachable members. `arrivedMs` is the time at which the status was received. */
   readonly mainCluster: ClusterAtAddress & { readonly arrivedMs: number };
-  /** The answers of other clusters. */
+  /** The statuses from addresses that serve a different cluster than `mainCluster`. */
   readonly otherClusters: readonly ClusterAtAddress[];
   readonly frontendProblems: readonly Problem[];
   readonly notes: readonly string[];
@@ -53,8 +53,8 @@ export async function surveyEndpoints({
   );
   if (main === undefined) throw outcomes[0]?.answer;
   return {
-    // Report the main cluster as its first address sees it. Picking the healthiest view would hide a partition of that
-    // address.
+    // Use the status from the first address that serves the main cluster. If that address is partitioned from some
+    // members, a healthier status from another address would hide the partition.
     mainCluster: answers.find(({ clusterId }) => clusterId === main.clusterId) ?? main,
     otherClusters: answers.filter(({ clusterId }) => clusterId !== main.clusterId),
     frontendProblems: answers.flatMap(({ problems }) => problems),

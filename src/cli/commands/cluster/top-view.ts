@@ -41,10 +41,13 @@ const COLUMNS: readonly Column[] = [
   { heading: "LAGGING", dropPriority: 6, text: ({ laggingWatches }) => compactNumber(laggingWatches) },
 ];
 
-/** In a narrow terminal, numeric columns are dropped until the name column and the example call column get these widths. */
+/**
+ * The widths reserved for a row's name and for a client's most typical call. In a narrow terminal, numeric columns are
+ * dropped to make room for both.
+ */
 const NAME_WIDTH = 26;
 const EXAMPLE_CALL_WIDTH = 18;
-/** This many numeric columns are kept even if the column with a client's example call then does not fit. */
+/** Numeric columns are dropped to make room for the example call, but only until this many remain. */
 const MIN_NUMERIC_COLUMNS = 4;
 const MAX_HOST_ROWS = 5;
 

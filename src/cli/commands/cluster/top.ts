@@ -97,7 +97,7 @@ function listenForQuitKey(): Disposable & { readonly signal: AbortSignal } {
   const quit = new AbortController();
   const keys = isTerminal("stdout") && process.stdin.isTTY && isInForeground() ? process.stdin : null;
   const onKeys = (typed: Buffer): void => {
-    // In raw mode, the terminal sends no signals.
+    // In raw mode, the terminal does not turn Ctrl-C into SIGINT, so the process sends the signal itself.
     if (typed.includes(CTRL_C)) process.kill(process.pid, "SIGINT");
     else if (/^q+\s*$/i.test(typed.toString())) quit.abort();
   };
@@ -111,7 +111,10 @@ function listenForQuitKey(): Disposable & { readonly signal: AbortSignal } {
   };
 }
 
-/** Returns whether this process may read the terminal. A background process, as under `timeout`, would get SIGTTIN. */
+/**
+ * Returns whether this process is in the terminal's foreground group. A background process, such as one run by
+ * `timeout`, is stopped with SIGTTIN if it reads the terminal.
+ */
 function isInForeground(): boolean {
   if (!existsSync(PROCESS_STAT)) return true;
   const fields = readFileSync(PROCESS_STAT, "latin1")
@@ -121,7 +124,10 @@ function isInForeground(): boolean {
   return group === foregroundGroup;
 }
 
-/** Refreshes the display until aborted. Failures after the first call are shown and retried, except for denied permission. */
+/**
+ * Refreshes the display until `signal` aborts. Rejects if the first call fails or permission is denied. Any other
+ * failure is displayed, and the call is retried.
+ */
 async function keepRefreshingDisplay(
   ask: () => Promise<TopReply>,
   intervalMs: number,

@@ -1,6 +1,6 @@
 /**
- * Writes the output of `snapshot save`, `export` and `salvage`. These commands replace a file without asking, because
- * cron runs them.
+ * Writes the output of `snapshot save`, `export` and `salvage`. These commands replace an existing file without asking,
+ * so that they can run unattended, for example from cron.
  */
 import { readdir, realpath, stat } from "node:fs/promises";
 import { basename, dirname } from "node:path";
@@ -16,7 +16,10 @@ const STATE_FILE_PATTERN = /^(?:server_\d+\.json|users_\d+\.jsonl|cluster\.json|
 const SERVER_DIRECTORY_FILE_PATTERN = /^(.*\/server_\d+)\/[^/]+$/;
 const ETCD_FILE_PATTERN = /\/member\/(?:snap\/db|wal\/[^/]+\.wal)$/;
 
-/** Returns whether `file` means stdout. /dev/stdout counts, because an atomic rename would replace that link. */
+/**
+ * Returns whether `file` means stdout. /dev/stdout is not treated as an ordinary file, because files are written by an
+ * atomic rename, which would replace that symlink.
+ */
 export function isStdout(file: string): boolean {
   return file === "-" || file === "/dev/stdout";
 }
@@ -53,7 +56,10 @@ export async function writeBackup(
   return warnings;
 }
 
-/** Returns the output of a command that has called writeBackup. If stdout has the backup, the text goes to stderr. */
+/**
+ * Builds the summary that a command prints after `writeBackup`. If the backup itself went to stdout, the summary goes
+ * to stderr.
+ */
 export function backupOutput(file: string, text: string, warnings: readonly string[], json: object): Output {
   const remarks = warnings.map((warning) => `warning: ${warning}`);
   if (isStdout(file)) return { stdout: null, stderr: [text, ...remarks].join("\n"), json: null };
@@ -61,7 +67,7 @@ export function backupOutput(file: string, text: string, warnings: readonly stri
   return { stdout: text, stderr: remarks.join("\n") || null, json: { ...json, ...warning } };
 }
 
-/** Returns how a message names the file. */
+/** Returns the name of the output file for use in messages: its path, or "stdout". */
 export function outputName(file: string): string {
   return isStdout(file) ? "stdout" : file;
 }

@@ -42,7 +42,10 @@ const TEXT_FILES = new Set([
   "frontend.lock",
 ]);
 
-/** Returns the records of a file; null for a log, a snapshot or an unknown name. The iteration throws RaftKvError at damage. */
+/**
+ * Returns the records of a file, whose format is recognised by its name. Returns null for log files, snapshots and
+ * unknown names. The iterator throws RaftKvError if the file is damaged.
+ */
 export function fileRecords(fs: FileSystem, path: string): AsyncIterable<object> | null {
   const name = basename(path);
   if (isValueFile(name)) return segmentRecords(fs, path);
@@ -75,8 +78,8 @@ export async function* textRecords(fs: FileSystem, path: string): AsyncGenerator
 type SnapshotSection = readonly [name: string, values: unknown];
 
 /**
- * Redacts a section: the token key is the second value of "auth", and the password hash the second of each user's three
- * values.
+ * Redacts the secrets in a snapshot section. In the "auth" section, the second value is the key that signs tokens. The
+ * "users" section has three values for each user, of which the second is the password hash.
  */
 function withoutSecrets([name, values]: SnapshotSection): SnapshotSection {
   if ((name !== "auth" && name !== "users") || !Array.isArray(values)) return [name, values];

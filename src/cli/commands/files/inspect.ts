@@ -78,8 +78,8 @@ export const inspectCommand = command({
 });
 
 /**
- * Throws for a checkpoint that no state file names. Its segments are unknown, so it would be misreported as a truncated
- * backup.
+ * Throws if `path` is a checkpoint that no state file refers to. Without the state file, the checkpoint's segments
+ * cannot be loaded, so `raftkv inspect` would misreport it as a truncated backup.
  */
 async function refuseOrphanCheckpoint(fs: FileSystem, path: string): Promise<void> {
   const directory = dirname(resolve(path));

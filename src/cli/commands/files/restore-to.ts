@@ -1,6 +1,6 @@
 /**
- * `raftkv snapshot restore --to`: sends a backup to a member. The member waits for the backup because the operator has
- * ordered it to replace the cluster by a restore ("ID:restore").
+ * `raftkv snapshot restore --to` sends a backup to a member that is waiting for one. A member waits for a backup when
+ * the operator has given the order "ID:restore", which replaces a lost cluster with a restored one.
  */
 import { randomUUID } from "node:crypto";
 import { Authenticator } from "../../../auth/identity.ts";

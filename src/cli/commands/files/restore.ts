@@ -1,7 +1,7 @@
 /**
  * Creates a new cluster from a snapshot file or an archive. Each step is durable before the next one begins:
  *
- *   1. Check that the state directory is empty, and take the lock that frontends take.
+ *   1. Check that the state directory is empty, and lock it against frontends.
  *   2. Write cluster.json with the state "starting". In this state, a frontend acts as if no cluster existed.
  *   3. Create the files of each server: snapshot, log, state file. Save the users and roles, which the frontend needs before
  *      any server runs.
@@ -66,7 +66,10 @@ export async function restoreClusterFiles(
   }
 }
 
-/** Removes the lock, and the directory if the restore has created it. */
+/**
+ * Cleans up after a failed restore. Removes the lock file, and also the state directory if the restore created it.
+ * Rejects if the directory holds other files.
+ */
 async function removeIfUnused(fs: FileSystem, stateDir: string, isNew: boolean): Promise<void> {
   await requireEmpty(fs, stateDir);
   await fs.removeFile(`${stateDir}/frontend.lock`);

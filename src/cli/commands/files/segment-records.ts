@@ -17,9 +17,9 @@ import { isStagedRecord } from "../../../engine/kv/standby/staged-parts.ts";
 const MAX_FIELD_BYTES = 16 * 1024 * 1024;
 
 /**
- * Yields the records of a segment, with their values if `path` is the segment's values file. Throws RaftKvError
- * "corruption" after the last record if there is damage. Torn records that are newer than the checkpoint do not count
- * as damage, because they were not yet synced.
+ * Yields the records of a segment. The values are included if `path` is the segment's values file. If the segment is
+ * damaged, throws RaftKvError "corruption" after the last record. A torn record that was written after the last
+ * checkpoint is not damage, because it had not been synced yet.
  */
 export async function* segmentRecords(fs: FileSystem, path: string): AsyncGenerator<object> {
   const keysPath = path.replace(/values$/, "keys");

@@ -10,8 +10,8 @@ import { reload } from "../../../standby/loading.ts";
 import { successResult } from "../../shared/result.ts";
 
 /**
- * Garbage collection is forced above this RSS. Otherwise buffers of snapshots and comparisons pile up to hundreds of
- * megabytes.
+ * The standby's agent forces garbage collection when its RSS exceeds this size. Otherwise, the buffers that it has used
+ * to load snapshots and compare keys pile up to hundreds of megabytes.
  */
 const GC_THRESHOLD_RSS_BYTES = 160 * 1024 * 1024;
 const GC_CHECK_INTERVAL_MS = 250;
@@ -62,7 +62,8 @@ export const followRunCommand = command({
       });
     }
     const agent = new StandbyAgent(parts);
-    // Connect before the service starts, so that a refusal fails the command instead of only being logged.
+    // Initialize the standby before the service starts. If the cluster cannot become a standby, the command then fails
+    // instead of only logging the error.
     await agent.initializeStandby();
     return {
       kind: "service",

@@ -17,7 +17,10 @@ import { successResult } from "../../shared/result.ts";
 import { formerSourceReport } from "./former-source.ts";
 import { standbyAccessFromFlags } from "./sides.ts";
 
-/** Maps each phase to the JSON field `state`, which keeps the values of release 0.4. */
+/**
+ * Maps each phase of a standby to the `state` field of the --json output. For compatibility, that field has only the
+ * values that release 0.4 printed.
+ */
 const LEGACY_STATE_BY_PHASE = {
   loading: "loading",
   following: "following",

@@ -122,8 +122,8 @@ async function planUnfence(side: ClusterAccess, source: ClusterLink): Promise<Ta
   const fences = (await corruptAlarmIds(source)).filter(isFenceAlarmId);
   const risk =
     "The source is fenced for a standby. If that one has taken over, or does so later, both clusters take writes.";
-  // Some etcd releases let clients change users while writes are fenced. Warn even if authentication is off now,
-  // because a client may have turned it off in that way.
+  // Some etcd releases accept changes to users and authentication even while writes are fenced. Warn even if
+  // authentication is disabled now, because a client may have disabled it during the fence.
   const warning = (await hasUnsafeFence(side, source))
     ? ` ${UNSAFE_FENCE_WARNING} If it had users, check them now.`
     : "";

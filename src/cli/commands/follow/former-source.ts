@@ -1,4 +1,4 @@
-/** Checks whether a standby's former source is running again after a takeover, without the source's credentials. */
+/** Checks whether a standby's former source is running again after a takeover. The check needs no credentials for the source. */
 import { PLAIN_DIALER } from "../../../net/dialer.ts";
 import { probePort } from "../../../net/dialing/port-probe.ts";
 import type { StandbyState } from "../../../net/wire/wire.ts";
@@ -7,7 +7,7 @@ import { storedNotesOrDefaults } from "../../../standby/notes.ts";
 import { identifyServerAt } from "../../../standby/members.ts";
 import { formerSourceRunningWarning } from "../../../standby/source.ts";
 
-/** How the command reaches the new cluster. */
+/** The addresses and the dialer for the standby cluster, which has taken over. */
 type ConnectionSettings = Pick<ClusterAccess, "addresses" | "dialer">;
 
 interface FormerSourceReport {
@@ -16,8 +16,8 @@ interface FormerSourceReport {
 }
 
 /**
- * Probes the addresses of the standby's former source. A server there is a problem only if it has the source's cluster
- * id, because addresses can be reused.
+ * Probes the addresses of the standby's former source, and reports a problem if the source is running again. The source
+ * is recognised by its cluster id, because another cluster may have reused its addresses.
  */
 export async function formerSourceReport(
   state: StandbyState,
@@ -41,8 +41,8 @@ export async function formerSourceReport(
 }
 
 /**
- * Resolves to the cluster id at `address`: null if the port is closed, "" if the server gives none. Sends no password,
- * token or secret.
+ * Resolves to the cluster id of the server at `address`. The result is null if the port is not open, and "" if the
+ * server does not reveal its id. The probe sends no credentials such as a password, token or secret.
  */
 async function probeClusterId(address: string, own: ConnectionSettings): Promise<string | null> {
   if ((await probePort(address)) !== "open") return null;

@@ -33,7 +33,7 @@ import { spoolDirectory } from "../../../backup/backup-input.ts";
 const REPLICATION_BATCH_BYTES = 512 * 1024;
 const SOURCE_LOAD_LIMITS = { maxThrottleDelayMs: 3_600_000, maxWatchBacklogBytes: 8 * 1024 * 1024 };
 
-/** The SOURCE argument. It stays unparsed text, because an "https://" scheme enables TLS. */
+/** The SOURCE argument. It is validated but kept as text, because parsing would drop the "https://" scheme, which enables TLS. */
 export const SOURCE_ARGUMENT = argument(
   {
     expected: dialAddressesReader.expected,
@@ -188,7 +188,7 @@ export async function createFollowDependencies(
 
 async function createScratchFile(directory: string, bytes: number): Promise<ScratchFile> {
   const disk = await statfs(directory).catch(() => null);
-  // A file system without a limit reports no blocks.
+  // A file system with no size limit reports a total of 0 blocks.
   const freeBytes = disk === null || disk.blocks === 0 ? Infinity : disk.bavail * disk.bsize;
   if (bytes <= freeBytes) return ScratchFile.create(directory);
   const why = `a snapshot of the source needs ${bytes} bytes, and ${directory} has ${freeBytes}`;

@@ -16,7 +16,7 @@ export const deleteCommand = clientCommand({
   timeoutSeconds: 5,
   examples: ["delete greeting", "delete /services/ --prefix"],
   async run({ key, prefix, base64, etcd }) {
-    // An unset variable in a script must not delete everything.
+    // Refuse an empty key. Otherwise `raftkv delete "$KEY" --prefix` would delete every key when the variable is unset.
     if (key === "") throw new UsageError("KEY must not be empty");
     const range = keyOrPrefixFields(argumentBytes(key, base64), prefix);
     const deleted = Number((await etcd.call("KV/DeleteRange", range)).deleted);

@@ -21,11 +21,11 @@ import { printAll, printNotice, printText, printData } from "../../shared/termin
 import { revisionOrTimeReader, utf8TextReader } from "../../shared/values.ts";
 import { FROM_ARCHIVE_OPTIONS, openHistorySource } from "./past-options.ts";
 
-/** A longer history is printed as several tables, so that it need not fit into memory. */
+/** `raftkv history` starts a new table after this many rows, so that it never holds all changes in memory. */
 const MAX_ROWS_PER_TABLE = 10_000;
 /**
- * A table also ends after this many bytes of keys and values. Keys are not truncated, so a row limit alone does not
- * bound memory.
+ * `raftkv history` starts a new table after this many bytes of keys and values. Keys are printed in full, so the row
+ * limit alone would not bound memory.
  */
 const MAX_BYTES_PER_TABLE = 64 * 1024 * 1024;
 
@@ -82,7 +82,10 @@ export const historyCommand = clientCommand({
   },
 });
 
-/** Resolves to the first revision to show: null for the whole history, Infinity for none. Warns if earlier changes are gone. */
+/**
+ * Resolves to the first revision to show. Null means that all changes are shown, and Infinity that none are. Prints a
+ * warning if some of the requested changes have been compacted.
+ */
 async function firstRevisionToShow(
   past: HistorySource,
   since: RevisionOrTime | null,
@@ -100,14 +103,15 @@ async function firstRevisionToShow(
   }
   if (since === null || outcome === "compacted" || outcome === "unknown") return null;
   if (outcome === "found") return revision;
-  // --since is in the future. This call throws the error for that, unless clock skew can explain the difference.
+  // --since is in the future. `resolvePastPoint` is called only to throw the matching error. It does not throw if clock
+  // skew could explain the time.
   await resolvePastPoint(past, since);
   return Infinity;
 }
 
 /**
- * Returns whether a change matches --since. If --since is a time, a change always matches if it has no timestamp, or if
- * its revision is later than `start`.
+ * Returns whether a change was made at or after --since. If --since is a time, `start` is the last revision before that
+ * time, and changes without a timestamp always match.
  */
 function matchesSinceOption(
   { revision, stamp }: HistoryChange,

@@ -33,8 +33,8 @@ export const lockCommand = clientCommand({
       using frontend = new FrontendConnection(addresses, timeout, dialer);
       await frontend.connect();
       const connection = frontend.failoverConnection(login);
-      // `acquire` would keep retrying after a KvError "unavailable". Converting it to RaftKvError makes the command
-      // fail during an outage.
+      // Convert a KvError to a RaftKvError, so that `raftkv lock` fails during an outage. `acquire` would keep retrying
+      // after a KvError "unavailable".
       const newLease = (budget: TimeBudget): Promise<HeldLease> =>
         HeldLease.grant(connection, ttl, budget).catch((error: unknown) =>
           frontend.rethrowAsRaftKvError(error),
@@ -56,7 +56,10 @@ export const lockCommand = clientCommand({
   }),
 });
 
-/** Acquires the lock. `signal` cancels only the wait, because the command needs the lock until it exits. */
+/**
+ * Acquires the lock. Aborting `signal` cancels the wait, but does not release an acquired lock, because the child
+ * process needs the lock until it exits.
+ */
 async function waitForLock(contender: LockContender, signal: AbortSignal): Promise<HeldLock> {
   using line = new ProgressLine();
   line.show(`waiting for the lock ${JSON.stringify(contender.name)}`);
@@ -75,7 +78,7 @@ function lockLossReason(lock: HeldLock): string {
     : lock.signal.reason.cause.message;
 }
 
-/** Runs the command, unless the lock is lost. Resolves to its exit code. */
+/** Runs the user's command in a child process, and resolves to its exit code. The child is killed if the lock is lost. */
 async function runUnderLock(lock: HeldLock, words: readonly string[], signal: AbortSignal): Promise<number> {
   if (lock.signal.aborted) return 1;
   const child = spawn(words);
@@ -93,7 +96,8 @@ async function runUnderLock(lock: HeldLock, words: readonly string[], signal: Ab
     kill("SIGTERM");
     timer = setTimeout(killAtOnce, isKeyGone(lock) ? 0 : lock.lease.remainingMs);
   });
-  // A second signal exits this process at once, and the command must not outlive it.
+  // Kill the child when this process exits, which a second SIGINT or SIGTERM makes it do at once. Otherwise the child
+  // would keep running without the lock.
   process.on("exit", killAtOnce);
   // Ignore Ctrl-Z: it would suspend the lease renewal while the command keeps running.
   process.on("SIGTSTP", () => {});

@@ -12,7 +12,7 @@ const SKIP_REASON_TEXTS = {
   leaseEnded: "the lease has ended",
 } as const;
 
-/** How many skipped keys the plan lists per reason. The final result lists all recorded keys. */
+/** The preview of an undo lists at most this many skipped keys for each reason. The final report does not have this limit. */
 const MAX_SKIPPED_KEYS_IN_PLAN = 20;
 
 export function planText(tally: UndoTally): string {
@@ -26,7 +26,10 @@ export function planText(tally: UndoTally): string {
   ].join("\n");
 }
 
-/** Returns the summary of an undo. `tally` counts the applied keys, or the planned ones if there was nothing to write. */
+/**
+ * Returns the final report of an undo. `tally` counts the keys that were written or skipped. If the undo had nothing to
+ * write, the caller passes the tally of the plan.
+ */
 export function resultText(undo: UndoOperation, tally: UndoTally): string {
   const { put, delete: deleted } = tally.counts;
   const revisions = [...undo.revisions].toSorted((a, b) => a - b);
@@ -57,7 +60,7 @@ export function sampleWritesToJson({ samples }: UndoTally): readonly object[] {
   }));
 }
 
-/** Returns the command that takes back what `undo` has written; null if it has written nothing. */
+/** Returns the command line that reverts the writes of this undo, or null if it wrote nothing. */
 export function commandToRevertUndo({
   applied,
   revisions,

@@ -1,6 +1,6 @@
 /**
- * Chooses the archived history that `undo --from` reads. It must be the running cluster's own, unless the user names
- * another cluster.
+ * Chooses which data `undo --from` reads, because an archive can hold the histories of several clusters. By default,
+ * only the history of the running cluster is accepted. The user can name another with --from-cluster.
  */
 import {
   checkObjectAncestry,
@@ -28,8 +28,9 @@ export interface RunningCluster extends AppliedLineage {
 }
 
 /**
- * Chooses the archived history to undo from. Another cluster's history is allowed only with --to. `undo REVISION`
- * cannot use it, because the same revision is a different write there. Throws RaftKvError.
+ * Chooses the archived cluster history from which an undo reads the old values. Only `undo --to` may read the history
+ * of another cluster. `undo REVISION` may not, because the same revision number means a different write in each
+ * cluster. Throws RaftKvError.
  */
 export function historyToUndoFrom(
   location: string,
@@ -52,8 +53,9 @@ export function historyToUndoFrom(
     );
   const usable = own.filter((each) => {
     const shared = lastCommonIndex(each, running);
-    // If no log checksum proves that the cluster continues this history, accept it only if it is the newest. An older
-    // history is doubtful: the backup agent left it because it could not confirm that the cluster continued it.
+    // `shared > 0` means that a lineage checksum proves that the running cluster continues this archived branch.
+    // Without that proof, accept only the newest branch. The backup agent abandoned the older branches because it could
+    // not confirm that the cluster continued them.
     if (isHistoryOfCluster(each, running))
       return shared > 0 || own.every(({ branch }) => branch <= each.branch);
     return kind === "to" && reachesPointByIndex(each, point, shared);
@@ -75,9 +77,11 @@ export function isHistoryOfCluster(
 }
 
 /**
- * Resolves to whether the archive's last revision has the same timestamp in the running cluster. This identifies the
- * cluster's own archive when there are no log checksums to compare. A mismatch rejects with RaftKvError, unless the
- * user has named the history to copy keys from it.
+ * Resolves to whether the archive's last revision has the same timestamp in the running cluster. A match shows that the
+ * archive belongs to this cluster, even when there are no lineage checksums to compare.
+ *
+ * Without a match, the function normally rejects with RaftKvError. It resolves to false instead if the user gave
+ * --from-cluster (`isNamed`), and either the undo uses --to or the cluster has compacted that revision.
  */
 export async function verifyLastRevisionTime(
   archive: HistorySource,
@@ -98,8 +102,9 @@ export async function verifyLastRevisionTime(
 }
 
 /**
- * Resolves a time or revision to a revision in the running cluster's own archive. A time is looked up in the cluster if
- * possible, because the cluster also knows the writes that are not archived yet.
+ * Resolves `point`, a time or a revision, to a revision that the archive contains. The archive must belong to the
+ * running cluster. A time is looked up in the cluster if possible, because the cluster also knows the writes that are
+ * not archived yet.
  */
 export async function findArchivedPoint(
   archive: HistorySource,

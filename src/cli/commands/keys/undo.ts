@@ -36,10 +36,10 @@ import {
 import { callBackupService } from "../../shared/archive/backup-calls.ts";
 import { lastCommonIndex } from "../../../backup/archive/ancestry.ts";
 
-/** How often a failed call is retried. With BACKOFF, the pauses add up to 13 s. */
+/** The maximum number of retries of a failed call. With `BACKOFF`, the delays add up to 13 s. */
 const MAX_RETRIES = 7;
 const BACKOFF: Backoff = { firstMs: 100 };
-/** How often the progress is printed if stderr is no terminal. */
+/** The interval between progress messages when stderr is not a terminal. */
 const LOG_INTERVAL_MS = 5000;
 
 export const undoCommand = clientCommand({
@@ -188,7 +188,8 @@ async function applyAndReport(
       throw error;
     },
   );
-  // Advise the resolved revision, because a relative time such as "10m ago" would differ on the next run.
+  // Tell the user to retry with the revision number, because a relative time such as "10m ago" would select a different
+  // revision on the next run.
   const again = `run the command again${kind === "to" ? ` with --to ${found.revision}` : ""}`;
   const advice = failure?.code === "permissionDenied" ? `check your login and --prefix, and ${again}` : again;
   const message = failure && `${failure.message}. The undo is not complete: ${advice}`;

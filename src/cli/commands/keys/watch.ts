@@ -49,7 +49,8 @@ export const watchCommand = clientCommand({
       kind: "job",
       async run(signal) {
         using frontend = new FrontendConnection(addresses, timeout, dialer);
-        // A member serves watches even without a leader, so a watch that calls a member need not wait for one.
+        // If the address is a member and not a frontend, start the watch without waiting for a leader. Members serve
+        // watches even when there is no leader.
         const startsLocally = await probeIsMember(address, timeout, dialer);
         // During an outage, keep waiting for a leader, but fail if no server is reachable.
         const onOutage = async (next: number): Promise<void> => {

@@ -1,4 +1,7 @@
-/** In other commands, --user names the login. In `limit set` and `limit remove` without a PREFIX, one --user names the user to limit. */
+/**
+ * Gives --user a second meaning in `limit set` and `limit remove`. Normally --user is the user to log in as. When these
+ * two commands have no PREFIX argument, it names the user to limit, and a second --user can give the login.
+ */
 import type { CliCommand } from "../../shared/command.ts";
 import { UsageError } from "../../shared/result.ts";
 
@@ -24,8 +27,8 @@ function rewriteUserFlag({ options }: CliCommand, args: readonly string[]): read
       });
     if (value === undefined && typeof options[name]?.placeholder === "string") at += 1;
   }
-  // "root:PASSWORD" is always the login, because the name of a limit is stored and logged. Of two --user options, a
-  // plain "root" is also the login.
+  // Choose the --user that names the user to limit. Never choose "root:PASSWORD", because the password would be stored
+  // and logged as part of the limit's name. Choose a plain "root" only if there is no other candidate.
   const names = users.filter(({ text }) => !text.startsWith("root:"));
   const subject = names.findLast(({ text }) => text !== "root") ?? names.at(-1);
   if (subject?.text.includes(":") === true)

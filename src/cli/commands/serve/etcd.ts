@@ -1,4 +1,7 @@
-/** `raftkv etcd`, or a link named etcd: one server with the command line and the ports of etcd. */
+/**
+ * `raftkv etcd` runs one member with etcd's flags and ports. The command also runs when the executable is invoked
+ * through a link named `etcd`.
+ */
 import { defaultConfig, type Config } from "../../../base/config/config.ts";
 import { formatUrl } from "../../../base/config/peers.ts";
 import { retentionOf } from "../../../base/config/retention.ts";

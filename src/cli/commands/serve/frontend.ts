@@ -189,7 +189,10 @@ function supervisingFrontend(
   };
 }
 
-/** Returns the startup notice for an existing cluster of `size` servers, if --start is missing or asks for another size. */
+/**
+ * Returns a notice that a cluster of `size` servers already exists. The notice is empty if there is no cluster, or if
+ * --start requested exactly that size.
+ */
 function existingClusterNotice(size: number | null, requested: number | null): readonly string[] {
   if (size === null || size === requested) return [];
   if (requested === null) {
@@ -206,7 +209,7 @@ function existingClusterNotice(size: number | null, requested: number | null): r
   ];
 }
 
-/** Returns a frontend for servers that were started by other means. */
+/** Returns a frontend that only routes calls to a running cluster, and starts no servers itself. */
 function routingFrontend(base: CommonFrontendOptions, seeds: readonly Seed[]): Service {
   return {
     kind: "service",

@@ -164,8 +164,8 @@ export const serverCommand = command({
       name: "server",
       async start(stop) {
         const isOpen = checkInsecureExposure("server", config, listening.hosts, tls);
-        // The warning about a host name that resolves to loopback is not awaited, because slow DNS must not delay the
-        // start.
+        // Warn if this server's host name resolves to a loopback address. The lookup runs in the background, so that
+        // slow DNS does not delay startup.
         if (values.listen === null && peers !== null)
           void loopbackNameWarning(id, peers).then(
             (text) => text === null || createLogger("server").warn(text),
@@ -210,8 +210,8 @@ export const serverCommand = command({
         const announcement = server.isJoining()
           ? memberAddInstructions(id, config, values.listen, values.advertise)
           : null;
-        // A joining server reports ready at once, because the script that started it may still have to run `member
-        // add`.
+        // A joining server reports that it is ready before it has joined. Otherwise, a script that waits for readiness
+        // before it runs `member add` would wait forever.
         const untilReady = async (): Promise<void> =>
           announcement === null ? server.untilReady() : undefined;
         return { announcement, untilReady, stopped: server.stopped, stop: () => server.stop() };
@@ -274,7 +274,7 @@ function firstStartModeFromFlags({
   return { kind: "rejoin", id, clusterId, members: voters };
 }
 
-/** Returns the hosts and port to listen on. A null `address` uses config.ini. */
+/** Returns the hosts and the port to listen on. If `address` is null, they come from config.ini. */
 function resolveListenAddress(
   id: number,
   config: Config,
@@ -292,7 +292,7 @@ function hostsToBind({ host }: HostAndPort): readonly string[] {
   return MULTI_ADDRESS_HOSTS.has(host) ? listenHosts(host) : [host];
 }
 
-/** Returns the address that --client-base-port gives a server. */
+/** Returns the client address of server `id`, whose port is --client-base-port plus the id. Returns null without that flag. */
 function clientAddressFromBasePort(
   { baseAddress }: Config,
   basePort: number | null,
@@ -337,9 +337,9 @@ function memberAddInstructions(
 }
 
 /**
- * Makes `ps` show this process as raftserver<id + 1> with its state directory, which is how people and frontends find
- * servers. Frontends start servers under that name. A server that was started by hand replaces itself with the same
- * program under that name, in the same process.
+ * Re-executes this process, so that `ps` shows it as raftserver<id + 1> with its state directory. Operators and
+ * frontends find servers by that name. Does nothing if the process already has the name, as it does when a frontend
+ * started it.
  */
 function reexecWithServerName(id: number, stateDirectory: string): void {
   const name = processName(id);

@@ -36,7 +36,7 @@ export function playbackService(run: SingleRunOptions): Service {
 async function servePage({ url }: Request): Promise<Response> {
   const { pathname, search } = new URL(url);
   // Redirect to the recorded run. The dashboard at "/" has no cluster to show, and the playground loads the run only
-  // with PAGE's query string.
+  // with the query string of `PLAYBACK_PAGE_PATH`.
   if (pathname === "/" || (pathname === "/playground" && search === ""))
     return Response.redirect(PLAYBACK_PAGE_PATH);
   return (await pageResponse(pathname)) ?? new Response(null, { status: 404 });

@@ -106,7 +106,7 @@ const settingsSchema = lazyShape((z) => {
 
 const NESTED_SETTING_NAMES = ["network", "disk", "snapshot", "history", "store"] as const;
 
-/** Returns the settings of `seed` with the changes in `text`. Throws UsageError. */
+/** Returns the settings that are derived from `seed`, overridden by the JSON object in `text`. Throws UsageError. */
 export function parseSimulationSettings(seed: number, text: string): SimulationSettings {
   const changes = parseObject(text);
   const drawn = settingsFromSeed(seed);

@@ -101,7 +101,8 @@ async function issueCertificateFiles(directory: string, subject: CertificateSubj
   }
   const { ca, isNew } = await findOrCreateCa(fs);
   const { cert, key } = await createCertificate(ca, subject);
-  // Back up a certificate from another CA, because it cannot be reissued here.
+  // If another CA issued the existing certificate, back it up before overwriting it, because the local CA cannot
+  // reissue it.
   const isForeign = old !== null && !isIssuedByOneOf(old, ca.cert);
   const oldFiles = isForeign ? await backUpFiles(fs, directory, ["ca.crt", "tls.key", "tls.crt"]) : null;
   await writeFiles(fs, directory, { "ca.crt": ca.cert, "tls.key": key, "tls.crt": cert });

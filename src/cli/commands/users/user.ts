@@ -124,7 +124,7 @@ export const userDeleteCommand = clientCommand({
 
 async function readNewPassword(user: string, file: string | null): Promise<string> {
   if (file !== null) return (await readCandidatePasswords(file))[0];
-  // Do not echo the text after a colon, because the user may have meant it as a password.
+  // The prompt hides any part of the name after a colon, because the operator may have typed NAME:PASSWORD by mistake.
   const hint = user.includes(":")
     ? "The colon and what follows it are part of the name, and not a password. "
     : "";
