@@ -64,8 +64,8 @@ export async function askMembers<Reply>(
         error: "",
       };
     } catch (error) {
-      // A frontend relies on the members to check permissions. One refusal is final, because a lagging member may not
-      // know yet that authentication is enabled.
+      // A frontend relies on the members to check permissions. If any member refuses, the whole call fails: a member
+      // that did answer may be lagging, and not know yet that authentication is enabled.
       if (localMember === null && isAuthError(error)) throw error;
       return {
         id,

@@ -35,8 +35,8 @@ export async function commitChange(
 }
 
 /**
- * Records a member's id so that it is not reused: a retried removal would otherwise remove the new member. The record
- * precedes the removal in the log, so there is no need to wait for it.
+ * Records the id of a member that is about to be removed. If a new member reused the id, a retry of the removal would
+ * remove that new member. Callers need not wait for the commit, because this entry precedes the removal in the log.
  */
 export function preventMemberIdReuse({ node }: Pick<ChangeContext, "node">, id: MemberId): void {
   if (memberOf(node.status().configuration, id) === null) return;

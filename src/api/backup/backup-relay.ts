@@ -1,4 +1,4 @@
-/** Passes calls of the service Backup on to members, which check the rights of the original caller. */
+/** Relays calls of the Backup service to members, which check the original caller's permissions. */
 import { deadlineIn } from "../../base/deadline.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";

@@ -27,8 +27,8 @@ import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import type { Audit } from "../journal/audit.ts";
 
 /**
- * How long a log read waits for this member to catch up. After that it answers as stale, so the backup agent can ask
- * another member.
+ * How long ReadLog waits for this member to catch up with the leader. After this timeout the reply is marked as stale,
+ * so that the backup agent can ask another member.
  */
 const CATCH_UP_TIMEOUT_MS = 150;
 const MAX_LONG_POLL_MS = 10_000;
@@ -215,7 +215,7 @@ async function takeBaseSnapshot({ node, snapshots }: BackupContext): Promise<Bas
   const source = await node.maintenance.openSnapshot();
   if (source !== null) snapshots.add(source);
   const mark = source === null ? null : node.feed.stateSummaryAt(source.info.position.index);
-  // The cluster may have become a standby meanwhile.
+  // Check again, because the cluster may have become a standby while the snapshot was being taken.
   requireStandbyLoaded(node);
   if (
     source === null ||

@@ -4,7 +4,7 @@
  *
  *   admit       checks the kind of caller, unless permissions are checked later (auth/guard.ts)
  *   decode      decodes the request, once (request.ts)
- *   limit       applies the rate limits of its keys, if the caller may access them (../limits/rate-gate.ts)
+ *   limit       applies the rate limits of the requested keys, if access is allowed (../limits/rate-gate.ts)
  *   authorise   checks the latest permissions
  *   handle      runs the handler
  *   answer      sends the response (responses.ts) or an error status
@@ -31,7 +31,6 @@ import { multiplexed, type ServeMultiplexed } from "../../net/grpc/server/multip
 import type { AuthGuard } from "../../auth/guard.ts";
 import { defined } from "../../base/assert.ts";
 
-/** A method with its path. */
 export type ServedMethod = readonly [path: string, method: Method];
 
 /**
@@ -48,7 +47,7 @@ export interface CallPipeline {
   /** The queue that spreads client calls over event loop turns, so that they do not delay heartbeats. */
   readonly queue: TurnQueue;
   readonly requestLimits?: RequestLimits;
-  /** Returns whether a leader is known. If omitted, the metadata "hasleader" is ignored. */
+  /** Returns whether a leader is known. Without this function, a client's "hasleader" gRPC metadata is ignored. */
   readonly hasLeader?: () => boolean;
   /** Checks permissions. Required for methods that are declared with `check: "linearizable"`. */
   readonly access?: Pick<StoreAccess, "authorize"> | undefined;
@@ -68,7 +67,7 @@ const STATUSES_REPORTED_AS_UNKNOWN: ReadonlySet<number> = new Set([
   STATUS.unauthenticated,
 ]);
 
-/** Returns a method with one request and one response. */
+/** Creates a unary method that runs the handler. */
 export function serveUnary<Request>(
   pipeline: CallPipeline,
   rpc: Declaration<Request>,
@@ -97,7 +96,10 @@ export function serveUnary<Request>(
   return [rpc.path, rpc.borrowsRequest ? borrowing : method];
 }
 
-/** Serves calls that share one stream. Only members make them, so key checks, rate limits and accounting are skipped. */
+/**
+ * Serves unary calls that are multiplexed on one stream. Only members send such calls, so per-key permission checks,
+ * rate limits and accounting are skipped.
+ */
 function serveMultiplexed<Request>(
   { guard }: CallPipeline,
   rpc: Declaration<Request>,
@@ -171,7 +173,7 @@ function createResponseSender(rpc: Declaration): (call: ServerCall, response: ob
   return (call, response) => sendReply(call, response, schema.frameResponse);
 }
 
-/** Returns the gRPC error for a failed call. Any other error than GrpcError or RaftKvError is a bug, and ends the process. */
+/** Returns the gRPC error for a failed call. An error other than GrpcError or RaftKvError is a bug, and ends the process. */
 function toGrpcError(rpc: Declaration, error: unknown): GrpcError {
   if (error instanceof GrpcError) {
     const hidesStatus = (rpc.service === "Lock" || rpc.service === "Election") && rpc.stream === undefined;

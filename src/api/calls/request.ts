@@ -1,4 +1,4 @@
-/** A request is decoded once, by the first stage that needs it. */
+/** Decodes requests. The result is cached in the call, so that permission checks, rate limits and the handler share it. */
 import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../../net/requests/request-limits.ts";
 import type { Declaration } from "../../net/declaration.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
@@ -26,8 +26,8 @@ export function cachingRequestDecoder<Request>(
 }
 
 /**
- * Returns the keys that a request accesses. Returns null if it has none or is malformed; the handler reports that error
- * later.
+ * Returns the keys that a request accesses, or null if it accesses none. Also returns null for a malformed request,
+ * which the handler rejects later.
  */
 export function keysOfRequest(
   rpc: Declaration,

@@ -4,14 +4,17 @@ import type { ChunkedMessage, ServerCall } from "../../net/grpc/server/server-ca
 import type { FramedRpc } from "../../net/wire/definition.ts";
 import { trackSending } from "../load/long-answers.ts";
 
-/** Longer responses are streamed outside the memory budget: a single one could exhaust it and never be delivered. */
+/**
+ * A response above this size is sent in chunks, and does not count against the memory limit for buffered responses. It
+ * could otherwise exceed that limit by itself, and never be delivered.
+ */
 const MAX_BUFFERED_RESPONSE_BYTES = 64 * 1024 * 1024;
 const CHUNK_BYTES = 256 * 1024;
 
-/** The largest message that clients can allow. */
+/** The highest limit on message size that a gRPC client can configure. */
 export const MAX_RESPONSE_BYTES = 2 ** 31 - 1;
 
-/** A response with a longer string is encoded only when the client can receive it. */
+/** If a response contains a string above this length, encoding is deferred until the client can receive the response. */
 const MAX_EAGER_STRING_LENGTH = 8192;
 
 export function sendBytes(call: ServerCall, message: Buffer | ChunkedMessage): void {

@@ -13,7 +13,7 @@ import type { Audit } from "../journal/audit.ts";
 import { etcdError, STANDBY_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
 
 export interface EtcdContext extends LeaderContext {
-  /** Returns a random text that nobody can guess. */
+  /** Returns a cryptographically random string. */
   readonly newSecret: () => string;
   readonly machine: StateReader;
   readonly access: StoreAccess;
@@ -30,7 +30,10 @@ export interface EtcdContext extends LeaderContext {
   readonly queue: TurnQueue;
 }
 
-/** Throws GrpcError at a standby, which cannot know whether its source has later writes. */
+/**
+ * Throws GrpcError if this cluster is a standby. A standby cannot serve linearizable reads, because its source may have
+ * newer writes.
+ */
 export function requireNotStandby({ machine }: Pick<EtcdContext, "machine">): void {
   if (machine.clusterInfo.isStandby) throw etcdError(STANDBY_ERROR_TEXT);
 }

@@ -1,19 +1,19 @@
-/** Lets calls wait while a corrupt value is repaired from another member, and fails them if it is not. */
+/** Lets calls wait while a damaged value is repaired from another member. A call fails if the repair fails or takes too long. */
 import { DamagedValue } from "../../engine/kv/damaged-values.ts";
 import type { Clock } from "../../base/clock.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 
 const MAX_REPAIR_WAIT_MS = 7000;
-/** The wait ends this long before the call's deadline, so that the client receives the real error. */
+/** The wait ends this long before the call's deadline, so that the client is told of the damage instead of timing out. */
 const DEADLINE_MARGIN_MS = 200;
 
-/** An empty chunk that pauses a streamed message, like PAUSE, while a damaged value is being repaired. */
+/** A streamed response yields this empty chunk to pause sending while a damaged value is being repaired. */
 export const REPAIR_PAUSE_CHUNK: Uint8Array = new Uint8Array(0);
 
 /**
- * Returns REPAIR_PAUSE_CHUNK if `error` reports a damaged value that is being fetched from another member. Throws otherwise.
- * The sender then polls in every turn, so the wait is limited to a few seconds.
+ * Returns REPAIR_PAUSE_CHUNK if `error` reports a damaged value that is still being fetched from another member. Throws
+ * otherwise. A paused response is polled in every event loop turn, so it may only wait for a few seconds.
  */
 export function repairPauseOrThrow(error: unknown): Uint8Array {
   if (error instanceof DamagedValue && error.searchState === "sought") return REPAIR_PAUSE_CHUNK;

@@ -39,7 +39,10 @@ export class ResponseHeaders {
     return this.prependHeaderTo(revision, "");
   }
 
-  /** Encodes a response from its schema, which is too slow for hot paths. `type` is its name in proto/etcd. */
+  /**
+   * Encodes a response with the generic, schema-driven encoder, which is too slow for hot paths. `type` is the
+   * message's name in proto/etcd.
+   */
   encodeResponse<Type extends keyof Etcd>(revision: Revision, type: Type, fields: Fields<Type>): Buffer {
     return Buffer.concat([this.encodeHeaderField(revision), encodeFields(type, fields)]);
   }

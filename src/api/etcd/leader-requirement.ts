@@ -19,8 +19,8 @@ export function checkLeader({ hasLeader }: Pick<LeaderContext, "hasLeader">, cal
 }
 
 /**
- * Monitors a long-lived call that requires a leader. Rejects with GrpcError if there is no leader now, or later for
- * three election timeouts.
+ * Monitors a long-lived call whose client requires a leader. Rejects with GrpcError at once if no leader is known.
+ * Later, it rejects when there has been no leader for three election timeouts.
  */
 export async function rejectOnLeaderLoss(context: LeaderContext, call: ServerCall): Promise<never> {
   checkLeader(context, call);

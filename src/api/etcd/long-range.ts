@@ -7,8 +7,8 @@ import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import { damageToGrpcError, waitForValueRepair } from "./damaged-value.ts";
 
 /**
- * The minimum that a multi-step read reserves from its connection's response memory. That budget fits four such reads;
- * further ones wait.
+ * A multi-step read reserves at least this much of its connection's memory budget for responses. The budget allows four
+ * such reads at once; further reads wait.
  */
 const MIN_READ_RESERVATION_BYTES = 1024 * 1024;
 
@@ -18,8 +18,8 @@ const VERSION_REFERENCE_BYTES = 8;
 const CANCELLED = new GrpcError(STATUS.cancelled, "context canceled");
 
 /**
- * Runs a generator to completion, sharing the event loop with other calls. The generator may yield the number of
- * versions that it holds, which is charged to the call's memory.
+ * Runs a generator to completion, sharing the event loop with other calls. The generator may yield the number of key
+ * versions that it currently references. Their memory is charged to the call.
  */
 export async function runStepsWithMemoryBudget<R>(
   queue: TurnQueue,
@@ -47,9 +47,10 @@ export async function runStepsWithMemoryBudget<R>(
 }
 
 /**
- * Runs a generator to completion, sharing the event loop with other calls. Unlike `runStepsWithMemoryBudget`, it reserves no response
- * memory, so it suits calls that block for long. The first step runs at once. Rejects with GrpcError if `pin` expires
- * or `call` ends.
+ * Runs a generator to completion, sharing the event loop with other calls. The first step runs at once. Rejects with
+ * GrpcError if `pin` expires or `call` ends.
+ *
+ * Unlike `runStepsWithMemoryBudget`, this reserves no response memory, so it suits long-lived calls such as Lock.
  */
 export async function runStepsOnQueue<R>(
   queue: TurnQueue,

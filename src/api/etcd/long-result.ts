@@ -46,7 +46,10 @@ const MAX_KEYS_WITHOUT_YIELD = 16;
 /** The number of key versions whose encoded size is computed before yielding to other work. */
 const KEYS_PER_STEP = 8192;
 
-/** Builds a response that starts with `header`; run it with `runStepsWithMemoryBudget`. Keep the versions pinned until the last chunk is read. */
+/**
+ * Builds a response that starts with `header`. Run this generator with `runStepsWithMemoryBudget`. The caller must keep
+ * the result's revision pinned until the last chunk has been sent.
+ */
 export function* buildResponseInSteps(
   header: Buffer,
   result: OperationResult,
@@ -142,7 +145,10 @@ function* planResultMessage(
   return concatMessages(parts);
 }
 
-/** Finds the run of small results from `start` that fit in one chunk. A chunk per result would be ten times slower. */
+/**
+ * Finds how many consecutive small results, beginning at `start`, fit in one chunk. Encoding one chunk per result would
+ * be ten times slower.
+ */
 function findSmallResultBatch(
   results: readonly OperationResult[],
   start: number,
@@ -198,8 +204,9 @@ function nextListChunk(versions: VersionList, start: number): ListChunk {
 }
 
 /**
- * Encodes a list in chunks. A large chunk's buffer is reused when the next chunk is requested, because allocating would
- * take a tenth of a busy server's time. `pace` is null if no values are read.
+ * Encodes a list in chunks. A large chunk is only valid until the next chunk is requested, because its buffer is
+ * reused. Allocating new buffers would cost a busy server a tenth of its time. `pace` decides when to yield to other
+ * work, and is null if no values are read.
  */
 function* encodeChunks(
   chunks: readonly ListChunk[],

@@ -1,4 +1,4 @@
-/** Delays local reads after a restart until the member has caught up with any state that it served before. */
+/** Delays local reads after a restart, so that a member never serves an older state than it served before the restart. */
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";

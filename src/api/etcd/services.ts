@@ -69,11 +69,11 @@ export interface EtcdServicesOptions {
   readonly audit: Audit;
   readonly tokens: Tokens;
   readonly passwords: Passwords;
-  /** Returns a random text that nobody can guess. */
+  /** Returns a cryptographically random string. */
   readonly newSecret: () => string;
-  /** Resolves when the users and roles that this server has applied are saved. */
+  /** Resolves when this member has saved its current users and roles to disk. */
   readonly waitUntilUsersSaved: () => Promise<void>;
-  /** Rejects with GrpcError if the servers could not recognise each other with authentication. */
+  /** Rejects with GrpcError if enabling authentication would leave the members unable to authenticate to each other. */
   readonly checkPeers: () => Promise<void>;
 }
 

@@ -86,7 +86,10 @@ export class StoreAccess {
     return this.runLinearizableRead(call, this.#authorizer.permissionsForKeys(keys), handle);
   }
 
-  /** Waits like `ready`, then resolves to the result of `read`. Uses `then` because `await` would allocate more promises. */
+  /**
+   * Waits until a linearizable read may be served, checks the caller's permissions, and resolves to the result of
+   * `read`. Uses `then` because `await` would allocate more promises.
+   */
   runLinearizableRead<R>(
     call: StoreCaller,
     needs: RequiredPermissions,
@@ -119,15 +122,18 @@ export class StoreAccess {
     this.#authorizer.check(call, needs);
   }
 
-  /** Resolves when this member has caught up with any state that it served before its restart. Rejects with GrpcError. */
+  /**
+   * Resolves when this member's state is at least as new as any state that it served before its restart. Rejects with
+   * GrpcError.
+   */
   waitForRestartCatchUp(call: StoreCaller): Promise<void> {
     return waitForRestartCatchUp(this.#node, this.#clock, call);
   }
 
   /**
-   * Registers `answerer` to run on the leader, and returns a function that calls it from any member. That function
-   * resolves to the encoded response without its header. It rejects with GrpcError, also if the caller lacks a
-   * permission.
+   * Registers a handler that must run on the leader. Returns a function with which any member can send it a request.
+   * The returned function resolves to the encoded response without its header. It rejects with GrpcError, for example
+   * if the caller lacks a permission.
    */
   registerLeaderHandler(
     path: string,
@@ -145,8 +151,8 @@ export class StoreAccess {
         isAllowed: () => this.#authorizer.allows(call, needs),
         caller: call,
       };
-      // Catch up before checking permissions, because they may depend on the keys attached to a lease. An urgent
-      // request, such as a lease renewal, catches up only if it is denied at first.
+      // Catch up with the leader before checking permissions, because the required permissions may depend on which keys
+      // a lease has. An urgent request, such as a lease renewal, skips this wait unless its first attempt is denied.
       for (let mustCatchUp = this.#authorizer.isEnabled && urgency === null; ; mustCatchUp = true) {
         if (mustCatchUp) await this.prepareLinearizableRead(call, needs);
         const named = isChange ? { ...asker, author: this.#authorizer.authorOf(call) } : asker;
@@ -184,8 +190,8 @@ export class StoreAccess {
   }
 
   /**
-   * Commits a write, and lets `respond` encode the response. `long` is a large result that still refers to the store,
-   * so `respond` must read it synchronously or pin its revision. May throw GrpcError.
+   * Commits a write, and calls `respond` to encode the response. A large result is passed unencoded as `long`. It
+   * refers to data in the store, so `respond` must read it synchronously or pin its revision. May throw GrpcError.
    */
   apply<R>(
     call: StoreCaller,
@@ -217,7 +223,7 @@ export class StoreAccess {
 
   /**
    * Routes a write to the leader and resolves to the raw outcome, for APIs other than etcd's. Rejects with GrpcError
-   * only if nothing was proposed. Writer documents `needsLeadership`.
+   * only if nothing was proposed. See `Writer.needsLeadership` for the last parameter.
    */
   route(call: StoreCaller, command: Command, needsLeadership: boolean): Promise<RoutedOutcome> {
     const needs = this.#authorizer.permissionsForCommand(command);
@@ -231,7 +237,10 @@ export class StoreAccess {
     });
   }
 
-  /** Routes a client's retry, unless its deduplication record may have been evicted: the write could then apply twice. */
+  /**
+   * Routes a write that the client has retried. Rejects if the result of the first attempt may have been evicted from
+   * the client's session, because the write could then be applied twice.
+   */
   #routeRetry<R>(write: ClientWrite<R>, routed: RoutedCall, sinceRevision: number): Promise<R> {
     return this.runLinearizableRead(write.call, write.requiredPermissions, () => {
       if (this.#machine.mayHaveForgotten(routed, sinceRevision)) throw ANSWER_LOST;
@@ -277,8 +286,8 @@ export class StoreAccess {
   }
 
   async #writeIfSpace<R>(write: ClientWrite<R>, capacity: Capacity): Promise<R> {
-    // Catch up and authorise first: the space check needs current keys and compactions, and its error reveals whether a
-    // key exists.
+    // Catch up with the leader first, because the space check needs the current keys and compactions. Check permissions
+    // first too, because the result of the space check can reveal whether a key exists.
     await this.prepareLinearizableRead(write.call, write.requiredPermissions);
     const refusal = await capacity.refusalForSpace(write.command);
     if (refusal === null) return this.#write(write);
@@ -316,7 +325,7 @@ interface ClientWrite<R> {
   readonly handleOutcome: OutcomeHandler<R>;
 }
 
-/** One attempt at a write, bound to the user that the caller is authenticated as when it starts. */
+/** One attempt at a write. It records the caller's user at the start, and is denied if the caller's identity changes. */
 class WriteAttempt<R> implements Writer {
   readonly author: string;
   readonly caller: StoreCaller;

@@ -1,4 +1,7 @@
-/** Reads the retry ids that a frontend or a client has given to a write. */
+/**
+ * Reads a write's retry ids from gRPC metadata. A frontend or a client sends these ids so that a retried write is
+ * applied only once.
+ */
 import { hash } from "node:crypto";
 import { MIN_CLIENT_SESSION_ID } from "../../engine/kv/log-rules.ts";
 import { RETRY_IDS_HEADER, parseRetryIdsHeader } from "../../net/wire/client-call.ts";
@@ -13,8 +16,8 @@ export interface SuppliedRetryIds {
   /** The only user who may use these ids, or "" for any user. */
   readonly retryIdOwner: ByteString;
   /**
-   * The revision used to check that a retried write's deduplication record still exists (see ClientCall). null skips
-   * that check.
+   * A store revision from before the write's first attempt, or null if no earlier attempt can have taken effect. The
+   * member uses it to check whether the first attempt's result may already have been evicted from the session.
    */
   readonly sinceRevision: number | null;
 }

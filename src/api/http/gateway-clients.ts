@@ -1,7 +1,7 @@
 /**
- * A pool of the gRPC clients with which the JSON gateway calls its own process. Each HTTP request has its own client,
- * so that a slow reader blocks no other request. The connection's next request reuses the client, because creating one
- * costs more than most calls.
+ * A pool of the gRPC clients with which the JSON gateway calls its own process. Each in-flight HTTP request has its own
+ * client, so that a slow reader blocks no other request. The next request on the same HTTP connection reuses the
+ * client, because creating a client costs more than most calls.
  */
 import { GrpcClient } from "../../net/grpc/client/client.ts";
 import { memoryConnection } from "../../net/grpc/memory-socket.ts";
@@ -24,7 +24,10 @@ const idleClients = new WeakMap<ByteStream, IdleClient>();
 
 export interface PooledClient {
   readonly client: GrpcClient;
-  /** Returns the client to the pool if `isReusable` (its call ran to the end), else closes it. Later calls do nothing. */
+  /**
+   * Returns the client to the pool if `isReusable`, and closes it otherwise. A client is reusable if its RPC has
+   * completed. Releasing twice has no effect.
+   */
   readonly release: (isReusable: boolean) => void;
 }
 

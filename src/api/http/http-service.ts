@@ -30,7 +30,7 @@ export interface HttpServiceOptions extends HealthSource {
   readonly version: string;
   /** The hosts on which this port listens. */
   readonly hosts: readonly string[];
-  /** Whether the port serves only clients with TLS. Default: no. */
+  /** Whether the port requires TLS. Defaults to false. */
   readonly isEncrypted?: boolean;
   readonly sites?: SiteAllowlist;
   /** Returns the metrics to export in addition to the common process metrics. */
@@ -38,7 +38,7 @@ export interface HttpServiceOptions extends HealthSource {
   /** Attaches an in-memory connection of the JSON gateway to the gRPC server. */
   readonly serve: (connection: ByteStream) => void;
   readonly pages?: WebPageHandler | undefined;
-  /** Whether etcd's API is served under /v3/. Default: it is. */
+  /** Whether etcd's JSON API is served under /v3/. Defaults to true. */
   readonly servesJson?: boolean;
 }
 
@@ -90,7 +90,8 @@ function router(options: HttpServiceOptions): HttpHandler {
     const [path = "", query] = target.split("?", 2);
     const isRead = method === "GET" || method === "HEAD";
     const answer = answers.get(path);
-    // Give each costly request its own turn. A thousand /metrics requests in one turn would block a leader for 3 s.
+    // Run each costly request in a separate event loop turn. A thousand /metrics requests in one turn would block a
+    // leader for 3 s.
     if (answer === undefined || path === "/metrics") await waitForOwnTurn();
     if (request.exchange.destroyed) return new Response(null, { status: 499 });
     if (answer === undefined)

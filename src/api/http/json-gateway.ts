@@ -55,21 +55,21 @@ const HTTP_STATUS: ReadonlyMap<number, number> = new Map([
 const MAX_UNCHUNKED_BYTES = 512 * 1024;
 
 /**
- * The size of each chunk of a response after the first. With many concurrent clients, larger chunks would survive minor
- * garbage collections.
+ * The size of a large response's chunks, except the first chunk. It is small to save memory: with many concurrent
+ * clients, larger chunks would live long enough to survive minor garbage collections.
  */
 const CHUNK_BYTES = 32 * 1024;
 
-/** Some clients expect each line of a stream in one chunk. Only longer lines are split. */
+/** A line of a streamed response is sent as one HTTP chunk up to this size, because some clients parse each chunk separately. */
 const MAX_UNSPLIT_LINE_BYTES = 8 * 1024 * 1024;
 
 /**
- * Spreads JSON decoding and encoding over turns. Sixteen large requests at once could otherwise delay heartbeats and
- * cause an election.
+ * Spreads JSON decoding and encoding over event loop turns. Sixteen large requests at once could otherwise delay
+ * heartbeats and cause an election.
  */
 const queue = new TurnQueue();
 
-/** The bytes reserved from `responseMemory` by a call whose response may be large, until its first chunk is encoded. */
+/** A call whose response may be large reserves this much of `responseMemory`, until the response's first chunk is encoded. */
 const RESERVED_RESPONSE_BYTES = 1024 * 1024;
 const responseMemory = new MemorySemaphore({
   totalBytes: 64 * RESERVED_RESPONSE_BYTES,
@@ -190,7 +190,10 @@ class JsonResponseBody {
   #firstChunk: Buffer | null = null;
   /** Whether a response message has been sent only in part. */
   #isMidMessage = false;
-  /** A DATA_LOSS error already written into the body. The transfer must then be aborted, because status 200 has been sent. */
+  /**
+   * Set after a DATA_LOSS error has been written into the body. Status 200 has already been sent by then, so the next
+   * `pull` aborts the transfer to signal the failure.
+   */
   #dataLossError: GrpcError | null = null;
 
   constructor(

@@ -40,7 +40,10 @@ export function jsonToProtobuf(type: protobuf.Type, body: Buffer): readonly Buff
   });
 }
 
-/** Encodes one message. Errors name a value by `path` ("success[0].request_put") and never quote it, as it may be a password. */
+/**
+ * Encodes one message. `path` is the message's location in the request, such as "success[0].request_put". Errors report
+ * that path but never the value, which may be a password.
+ */
 function writeMessage(type: protobuf.Type, json: Json, path: string): void {
   if (json.kind !== "object") throw invalid(`${path || "the request"} must be an object`);
   const seen = new Set<protobuf.Field>();
@@ -138,7 +141,10 @@ function parseIntegerField(type: string, json: Json, path: string): bigint {
   return value;
 }
 
-/** Reads "150", "150.0" or "1.5e2" without rounding. Returns null for anything that is no whole number, or far too large. */
+/**
+ * Parses "150", "150.0" or "1.5e2" without rounding. Returns null if the text is not an integer, or is far too large
+ * for 64 bits.
+ */
 function parseExactInteger(text: string): bigint | null {
   const parts = text.length > MAX_NUMBER_LENGTH ? null : NUMBER_PATTERN.exec(text);
   if (parts === null) return null;

@@ -1,7 +1,7 @@
 /**
  * Converts a call's protobuf responses to JSON as they arrive. A large response is converted a few fields at a time, so
- * that it neither blocks the event loop nor is buffered whole. The elements of a repeated field must be adjacent, as
- * every encoder writes them.
+ * that it neither blocks the event loop nor is buffered whole. This assumes that the elements of a repeated field are
+ * adjacent, which is how all encoders write them.
  */
 import protobuf from "protobufjs";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
@@ -12,8 +12,8 @@ import { PREFIX_BYTES } from "../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 
 /**
- * The JSON style of a response. "etcd" writes 64-bit integers as strings and omits default values. "raft" follows the
- * types in net/wire/wire.ts.
+ * The JSON style of a response. "etcd" writes 64-bit integers as strings and omits default values. "raft", for RaftKV's
+ * own API, writes them as numbers and includes default values.
  */
 export type JsonDialect = "etcd" | "raft";
 
@@ -89,7 +89,8 @@ export class JsonResponses implements ResponseHandler {
   async *#streamResponses(type: protobuf.Type): AsyncGenerator<string, void> {
     while (await this.#waitForBytes(1)) {
       const byteLength = (await this.#take(PREFIX_BYTES)).readUInt32BE(1);
-      // The "raft" form is never converted in parts: it includes default values, so each part would repeat every field.
+      // A response in the "raft" dialect is always converted whole. That dialect includes default values, so converting
+      // in parts would repeat every field in each part.
       if (byteLength <= BYTES_PER_STEP || this.#dialect === "raft") {
         const bytes = await this.#take(byteLength);
         yield await this.#encode(bytes, () =>
@@ -146,7 +147,10 @@ export class JsonResponses implements ResponseHandler {
     return this.#parts.runOnTurnQueue(work).finally(() => this.#parts.accountBufferedBytes(-length));
   }
 
-  /** Waits until `byteLength` bytes are buffered. Resolves to false if the call succeeds first, and rejects if it fails. */
+  /**
+   * Resolves to true when `byteLength` bytes are buffered. If the call ends before that, resolves to false, or rejects
+   * with the call's error.
+   */
   async #waitForBytes(byteLength: number): Promise<boolean> {
     while (this.#bufferedBytes < byteLength) {
       if (this.#callEnd?.error) throw this.#callEnd.error;
@@ -292,7 +296,10 @@ function fieldValueToJson({ type, resolvedType }: protobuf.Field, cursor: Messag
   return name === undefined ? String(value) : `"${name}"`;
 }
 
-/** Returns the tag of a field, and where its value begins and ends. The end may be after `bytes`. */
+/**
+ * Returns the tag of the field at offset `at`, and the offsets at which its value begins and ends. The end may lie
+ * beyond the buffer.
+ */
 function fieldBoundsAt(
   bytes: Buffer,
   at: number,

@@ -1,4 +1,7 @@
-/** Parses JSON, and keeps what JSON.parse loses or refuses: all digits of a number, repeated names, and several values in a row. */
+/**
+ * A JSON parser. Unlike JSON.parse, it keeps all digits of a number, keeps duplicate property names, and accepts
+ * several top-level values in a row.
+ */
 import { invalid } from "../../base/received.ts";
 
 export type Json =
@@ -20,7 +23,7 @@ const WHITESPACE_PATTERN = /[ \t\r\n]*/y;
 const NUMBER = /-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?/y;
 const JSON_LITERALS = ["true", "false", "null"] as const;
 
-/** Returns the values that follow each other in the text. Throws RaftKvError "invalidArgument". */
+/** Parses a sequence of top-level JSON values. Throws RaftKvError "invalidArgument". */
 export function parseJsonSequence(text: string): readonly Json[] {
   return new Parser(text).values();
 }

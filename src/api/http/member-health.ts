@@ -16,8 +16,8 @@ const READ_TIMEOUT_MS = 5000;
 const RETRY_MS = 50;
 
 /**
- * How long the health report mentions that this standby has taken over. The time is limited because `raftkv check`
- * polls the former source cluster, which is slow once its machines are gone.
+ * How long after a standby's takeover the health report still mentions the takeover. During this time `raftkv check`
+ * also polls the former source cluster, which is slow if that cluster's machines are gone.
  */
 const TAKEOVER_RETENTION_MS = 7 * 24 * 3_600_000;
 

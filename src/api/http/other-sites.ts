@@ -1,5 +1,5 @@
 /**
- * Keeps out the websites that a user visits. A browser lets them send requests to localhost, in two ways:
+ * Blocks cross-site requests. Any website that is open in a user's browser can reach localhost in two ways:
  *
  *   directly           The header Origin names the website. Browsers send it with every POST.
  *   by DNS rebinding   The website points its own name at this machine, so the header Host has that name. TLS prevents this.
@@ -7,9 +7,9 @@
 import { isLoopback } from "../../base/loopback.ts";
 import type { HttpRequest } from "../../net/grpc/http1/http1.ts";
 
-/** What the operator has allowed: --cors and --host-whitelist. In both, "*" stands for all. */
+/** The values of --cors and --host-whitelist. In either list, "*" matches everything. */
 export interface SiteAllowlist {
-  /** Websites that may call, such as "https://example.com". */
+  /** The origins that may send cross-site requests, such as "https://example.com". */
   readonly origins: readonly string[];
   /** The allowed values of the Host header in requests without TLS. An empty list imposes no such restriction. */
   readonly hosts: readonly string[];
@@ -33,8 +33,8 @@ export function crossSiteRefusal(
   sites = EMPTY_SITE_ALLOWLIST,
 ): string | null {
   const [origin, host] = [header("origin"), header("host") ?? ""];
-  // A TLS port accepts only https origins: an attacker could forge an http page, and the browser would add its client
-  // certificate.
+  // A TLS port accepts only https origins. An attacker on the network could forge a plain http page, and the browser
+  // would send that page's requests with the user's client certificate.
   const scheme = isEncrypted ? /^https:\/\// : /^https?:\/\//;
   if (origin !== null && isListed(origin, sites.origins)) return null;
   if (origin !== null && origin.replace(scheme, "") !== host) return "this website may not call RaftKV";
@@ -46,8 +46,8 @@ export function crossSiteRefusal(
     isListed(name, sites.hosts)
   )
     return null;
-  // Allow non-browser requests on a non-loopback port: Prometheus and other programs use names that this process cannot
-  // know.
+  // On a non-loopback port, accept any host name in a request without an Origin header. Programs such as Prometheus
+  // reach this process under DNS names that it cannot know.
   if (origin === null && !hosts.every(isLoopback)) return null;
   return "this host name may belong to another website: use localhost, an IP address or TLS, or start the member with raftkv etcd --host-whitelist NAME";
 }
@@ -61,7 +61,7 @@ export function violatesHostWhitelist(
   return hosts.length > 0 && !isEncrypted && !isListed(hostWithoutPort(header("host") ?? ""), hosts);
 }
 
-/** Returns the headers with which a browser lets an allowed website read the answer. */
+/** Returns the CORS response headers, or none if the request's origin is not allowed. */
 export function corsHeaders(
   { header }: Request,
   { origins }: SiteAllowlist,

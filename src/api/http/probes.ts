@@ -1,10 +1,10 @@
-/** Answers /health, /livez and /readyz with the checks and the texts of etcd. */
+/** Serves /health, /livez and /readyz, with the same checks and messages as etcd. */
 import { counter, gauge, type Metric } from "../../base/observability/metrics.ts";
 import { isNotServing, type Problem, type ProblemKind } from "../../health/problems.ts";
 
 /** The inputs to a process's health probes. An omitted check does not apply to that process. */
 export interface HealthSource {
-  /** Returns the problems that affect this process's clients. With `isUrgent`, it may skip those that take time to detect. */
+  /** Returns the problems that affect this process's clients. If `isUrgent` is true, slow checks may be skipped. */
   readonly problems: (isUrgent: boolean) => readonly Problem[] | Promise<readonly Problem[]>;
   /** Tries a linearizable read. Resolves to the error message, or to null on success. */
   readonly read?: () => Promise<string | null>;
@@ -25,7 +25,7 @@ const STALL_MESSAGES: ProblemTexts = [
   ["commitHangs", "no majority saves the writes"],
 ];
 
-/** As in the list of alarms, a full disk counts as NOSPACE. */
+/** The etcd alarm that each kind of problem is reported as. A full disk counts as NOSPACE, as it does in the Alarm call. */
 const ALARM_NAMES: ProblemTexts = [
   ["corrupt", "CORRUPT"],
   ["noSpace", "NOSPACE"],

@@ -46,7 +46,7 @@ export class Audit {
     return outcome;
   }
 
-  /** Returns the author of a change, or null unless exactly one client of this member requested it. */
+  /** Returns the client that requested a change at this member. Returns null if there was no such client, or more than one. */
   authorOf({ kind, id, term }: AuditedChange): Author | null {
     const requests = this.#requests
       .values()
@@ -64,7 +64,10 @@ export class Audit {
     });
   }
 
-  /** Records a failed login. `author` names only an existing user, because people type passwords in place of names. */
+  /**
+   * Records a failed login. `author` must omit the user name unless that user exists, because an unknown name may be a
+   * password typed into the wrong field.
+   */
   loginFailed(author: ByteString): void {
     const fields = authorFields(author);
     const text = `refused a login: ${fields.user === "" ? "unknown user" : "wrong password"}`;

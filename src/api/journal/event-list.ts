@@ -83,7 +83,7 @@ export class EventList {
   }
 }
 
-/** Returns JSON without the fields that are blank. */
+/** Encodes an event as JSON, omitting fields that have their default value. */
 export function encodeEvent(event: JournalEvent): string {
   return JSON.stringify(event, (name, value: unknown) =>
     value === BLANK_EVENT[name as keyof JournalEvent] ? undefined : value,

@@ -1,7 +1,10 @@
 /** Formats the descriptions of events. They are needed both when a member records an event and when journals are merged. */
 import type { JournalEvent } from "../../net/wire/wire.ts";
 
-/** The causes of an election. The new leader can observe the first five; the others come from the former leader's journal. */
+/**
+ * The possible causes of an election. The new leader can observe the causes up to `noMajority` itself. The remaining
+ * causes are derived from the former leader's journal.
+ */
 const ELECTION_CAUSES = {
   start: "it knew no leader since its start",
   gone: "the former leader's port was closed",

@@ -30,7 +30,7 @@ const TIMELINE_KINDS: Readonly<Record<string, ClusterEvent["kind"] | null>> = {
 };
 const MAX_TIMELINE_EVENTS = 150;
 const MAX_STATUS_EVENTS = 50;
-/** The per-member timeout for a timeline. It equals the timeout of a status request. */
+/** How long a Timeline call waits for each member. It equals the timeout of a status request. */
 const TIMELINE_TIMEOUT_MS = 500;
 
 /** The journal and identity of the member that serves the call. */
@@ -105,7 +105,8 @@ function mergeReplies(answers: readonly MemberAnswer<EventsReply>[], nowMs: numb
   const replies = answers.flatMap(({ reply }) => reply ?? []);
   const names = replies.flatMap(({ members }) => members);
   const events = mergeJournals(replies.map((reply) => reply.events));
-  // Redact everything if any member did: a lagging member may not know that the caller is no longer root.
+  // If any member redacted its reply, redact all events. The other members may be lagging, and not know yet that the
+  // caller has lost the root role.
   const isRedacted = replies.some((reply) => reply.isRedacted);
   const members = answers.map(({ id, reply, error }) => ({
     id,
@@ -142,7 +143,8 @@ export function statusEvents(
     else down.delete(id);
     return [{ timeMs, kind, id, term: kind === "elected" ? term : 0 }];
   });
-  // Add outages that no journal has recorded: those that have just begun, and that of the last running member.
+  // Add the outages that are in no journal. An outage is missing if it has only just begun, or if no other member was
+  // running to record it.
   for (const [id, timeMs] of silentSince)
     if (!down.has(id)) found.push({ timeMs, kind: "unreachable", id, term: 0 });
   return found.toSorted((a, b) => a.timeMs - b.timeMs).slice(-MAX_STATUS_EVENTS);

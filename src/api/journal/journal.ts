@@ -1,6 +1,7 @@
 /**
- * A member's journal: its own events, and those that other members have shared. So an event can be read while its member is down, and
- * survives a full or lost disk. No decision depends on the journal, and nothing waits for it.
+ * A member's journal, which records notable events such as elections and crashes. Members send their events to each
+ * other, so an event stays readable if its member is down or has a full or lost disk. The journal is only for
+ * diagnosis: no decision depends on it, and nothing waits for it.
  */
 import type { EventKind } from "../../base/observability/event-kinds.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
@@ -13,7 +14,10 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 
 export const MAX_JOURNAL_BYTES = 2 * MAX_LIST_BYTES;
 const MAX_TEXT_LENGTH = 1000;
-/** Repeats of an event are counted in one summary until they pause for this long, or until MAX_SUMMARY_DURATION_MS has passed. */
+/**
+ * Repeats of an event are not stored separately, but counted in the first event, called the summary. A summary is
+ * closed when no repeat has occurred for this long, or when it is MAX_SUMMARY_DURATION_MS old.
+ */
 const SUMMARY_IDLE_TIMEOUT_MS = 300_000;
 const MAX_SUMMARY_DURATION_MS = 3_600_000;
 const MAX_SUMMARIES = 1000;
@@ -44,7 +48,7 @@ export class Journal {
   #list = new EventList();
   #file: RecordFile | null = null;
   #lastEventNumber = 0;
-  /** The id of the latest summary of each topic. */
+  /** For each topic, the id of the event in which repeats are currently counted. */
   readonly #summaryIdByTopic = new Map<string, string>();
   readonly #unsavedSummaries = new Map<string, JournalEvent>();
   #saveTimer: Timer | null = null;
@@ -163,8 +167,8 @@ export class Journal {
 }
 
 /**
- * Returns whether `copy` has more repeats than `other`, or adds the author, which only the member that served the
- * change knows.
+ * Compares two copies of the same event. Returns true if `copy` has a higher repeat count, or has an author that
+ * `other` lacks. Only the member that served a client's request knows the author.
  */
 export function isMoreComplete(copy: JournalEvent, other: JournalEvent): boolean {
   return copy.repeats > other.repeats || (copy.address !== "" && other.address === "");

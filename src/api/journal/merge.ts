@@ -12,7 +12,10 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 
 /** Reports from two members can describe the same incident only if their times differ by less than this. */
 const SAME_INCIDENT_WINDOW_MS = 5000;
-/** The clock difference that is tolerated between members. It exceeds the timeout for a member's reply. */
+/**
+ * The clock difference that is tolerated between members. It exceeds the timeout for a member's reply, so that a slow
+ * reply is not mistaken for clock skew.
+ */
 export const CLOCK_TOLERANCE_MS = 2000;
 
 const PARTITION_EVENT_FIELDS = {
@@ -21,7 +24,10 @@ const PARTITION_EVENT_FIELDS = {
   text: "was cut off by a network partition: it ran, but had no contact with the leader",
 } as const;
 
-/** Descriptions of a crash, keyed by how a peer noticed the outage. Only a closed port shows when the process ended. */
+/**
+ * Descriptions of a crash, keyed by how a peer noticed the outage. The time of the crash is known only for "gone",
+ * which means that the member's port was closed.
+ */
 const CRASH_TEXTS: Readonly<Record<string, string>> = {
   gone: "crashed",
   absent: "was missing at an election, and crashed at an unknown time",
@@ -51,7 +57,10 @@ function mergeIntoIncidents(sorted: readonly JournalEvent[]): readonly Incident[
   );
 }
 
-/** Returns whether to trust a leaderless member's report that a peer is down. The reporter may have been partitioned itself. */
+/**
+ * Returns whether to trust a report that a peer is down. A report is doubtful if the reporter had no leader at the
+ * time, because the reporter may have been partitioned itself.
+ */
 function isCredibleOutageReport(
   { seenDuring, member, timeMs }: JournalEvent,
   certain: readonly Incident[],
@@ -68,9 +77,13 @@ function byTime(a: JournalEvent, b: JournalEvent): number {
 }
 
 /**
- * Estimates the time of unnoticed crashes, because release 0.4 does not record the crash that loses the quorum. Every
- * running member records the loss of the leader, so a member with no event since then was already down, unless it was
- * partitioned before. A member that wakes leaderless from a pause does not indicate a cluster-wide outage.
+ * Estimates the times of crashes that no peer recorded. Release 0.4 does not record the crash that costs the cluster
+ * its quorum, so that crash is dated at the member's restart.
+ *
+ * When the quorum is lost, every running member records that it has no leader. A member without such an event must have
+ * been down already, so its crash is moved to the start of the outage. There are two exceptions:
+ * - A member that was already partitioned records nothing new, although it is running.
+ * - A member that has just resumed from a pause may report no leader, although the cluster has one.
  */
 function estimateCrashTimes(events: readonly Incident[]): void {
   let outage: { readonly timeMs: number; readonly running: Set<MemberId | undefined> } | null = null;
@@ -100,7 +113,7 @@ class OutageTracker {
   /** The event that began each member's current outage, or null if the member is known to be back. */
   readonly #openOutages = new Map<MemberId, Incident | null>();
 
-  /** Outages during which the member still recorded events, and which a crash therefore did not cause. */
+  /** Outages that cannot have begun with a crash, because the unreachable member kept recording events. */
   readonly #outagesWithoutCrash = new Set<Incident>();
 
   /** Returns false if the event repeats, or was merged into, an earlier incident. Call it in chronological order. */
@@ -141,8 +154,8 @@ class OutageTracker {
       case "alarmEnded":
         return true;
       default:
-        // The outage began with a closed port, so the old process is dead. This event must come from its successor,
-        // which records the crash only once it serves.
+        // The outage began with a closed port, so the member's process did end. This event must come from the restarted
+        // process, which may record other events before it records the crash.
         if (open?.cause === "gone") return true;
         if (open?.kind === "unreachable" && event.timeMs - open.timeMs > SAME_INCIDENT_WINDOW_MS)
           this.#outagesWithoutCrash.add(open);
@@ -151,7 +164,10 @@ class OutageTracker {
   }
 }
 
-/** Returns whether `later` belongs to the outage that `open` began, and if so merges its details into `open`. */
+/**
+ * Returns whether the event `later` is part of the outage that began with the event `open`. If so, merges the details
+ * of `later` into `open`.
+ */
 function mergeIntoOutage(open: Incident, later: Incident): boolean {
   const isClose = later.timeMs - open.timeMs < SAME_INCIDENT_WINDOW_MS;
   const complete = (fields: Partial<Incident>): boolean => Boolean(Object.assign(open, fields));
@@ -171,8 +187,8 @@ function mergeIntoOutage(open: Incident, later: Incident): boolean {
   if (open.kind === "paused") return later.kind === "unreachable" && later.timeMs < open.lastMs;
   if (open.kind === "noLeader")
     return later.kind === "unreachable" && isClose && complete({ ...PARTITION_EVENT_FIELDS, id: later.id });
-  // Ignore a "crash" after a known stop. A member with a full disk sends its stop event to peers but cannot save it,
-  // and so reports a crash at its restart.
+  // Ignore a reported crash if the member is known to have stopped. A member with a full disk sends its stop event to
+  // its peers, but cannot save the event. At its restart it therefore believes that it crashed.
   if (later.kind === "crashed") return open.kind === "stopped" || open.kind === "failed";
   return later.kind === "unreachable" || later.kind === "noLeader";
 }
@@ -184,7 +200,8 @@ function addElectionCauses(events: readonly Incident[]): readonly JournalEvent[]
   /** The events since the last election that could have ended a leadership. */
   let losses: JournalEvent[] = [];
   for (const event of events) {
-    // The member was still leader at this event, so its earlier leadership transfers failed and explain no election.
+    // The member was still the leader at this event, so its earlier attempts to transfer leadership must have failed.
+    // Discard them as possible causes of the next election.
     if (event.kind === "resigned" || event.kind === "stopped")
       losses = losses.filter(({ member, cause }) => member !== event.member || cause !== "requested");
     if (leaderLossCause(event) !== null) losses.push(event);
@@ -222,7 +239,8 @@ function mayHaveMissedLeaderLoss(
 function isCauseOfElection(loss: JournalEvent, election: JournalEvent): boolean {
   if (mayHaveMissedLeaderLoss(loss, election)) return true;
   const { timeMs, cause, leaderlessMs } = election;
-  // A pause or a transfer request counts only if the election's cause matches, because a leader can survive both.
+  // A leader can stay in office after a pause or a transfer request. Such an event therefore explains the election only
+  // if the new leader observed a matching cause.
   if (loss.kind === "paused" && (cause !== "silent" || loss.lastMs < timeMs)) return false;
   if (loss.cause === "requested" && cause !== "transfer") return false;
   if (leaderlessMs === undefined) return loss.kind !== "resigned";

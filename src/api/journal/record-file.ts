@@ -26,14 +26,17 @@ export interface RecordFileParts {
   readonly fs: FileSystem;
   readonly clock: Clock;
   readonly path: string;
-  /** The file's size limit. It must be well above the size of `currentRecords()`, which a rewrite needs as extra disk space. */
+  /**
+   * The file is rewritten when it would exceed this size. The limit must be well above the total size of
+   * `currentRecords()`. A rewrite temporarily needs disk space for a second copy of those records.
+   */
   readonly maxBytes: number;
   /**
    * Called once with the file's records, before anything is written. If the read fails, it is retried, and the file is
    * not overwritten.
    */
   readonly onLoaded: (found: Records) => void;
-  /** Called at the first of a series of failed reads or writes. */
+  /** Called when a read or write fails, but only once for consecutive failures. */
   readonly onFault: (why: string) => void;
   /** Returns the records to keep. */
   readonly currentRecords: () => readonly string[];
@@ -146,7 +149,10 @@ export class RecordFile {
   }
 }
 
-/** Resolves to the intact records of a file that was written with `maxBytes`, or to none if it is missing. Rejects with RaftKvError. */
+/**
+ * Resolves to the intact records of a file, or to no records if the file is missing. `maxBytes` is the size limit with
+ * which the file was written. Rejects with RaftKvError.
+ */
 export async function readRecords(
   fs: FileSystem,
   path: string,

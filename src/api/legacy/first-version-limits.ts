@@ -9,11 +9,17 @@ import { checkScansPerKey } from "../etcd/kv/transaction-check.ts";
 import type { EtcdContext } from "../etcd/context.ts";
 import { exceedsDefaultLimits } from "../../net/requests/request-limits.ts";
 
-/** Limits on a transaction's work. A 0.1 member blocks while it applies one, and could lose contact with its leader. */
+/**
+ * Limits on a transaction's work. A member of release 0.1 blocks its event loop while it applies a transaction, and
+ * could lose contact with its leader.
+ */
 const V1_MAX_COMPARED_KEYS = 100_000;
 const V1_MAX_SCANS_PER_KEY = 32;
 
-/** Returns whether the default request limits apply despite higher configured ones, because a 0.1 member cannot handle more. */
+/**
+ * Returns whether the default request limits must be enforced although higher limits are configured. A member of
+ * release 0.1 cannot handle requests above the defaults.
+ */
 export function mustUseV1RequestLimits({ machine, requestLimits }: EtcdContext): boolean {
   return machine.clusterInfo.version === FIRST_VERSION && exceedsDefaultLimits(requestLimits);
 }

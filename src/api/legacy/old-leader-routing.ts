@@ -77,11 +77,12 @@ class OldLeaderLink implements LeaderLink {
   constructor(parts: RoutingParts, connect: Connect) {
     this.#parts = parts;
     this.#connect = connect;
-    // Normal routing already uses `routerId`. It is random, so `routerId + 1` is just as unlikely to collide.
+    // These retry ids need a different session id than normal routing, which uses `routerId`. Because `routerId` is
+    // random, `routerId + 1` is just as unlikely to collide with another process's id.
     this.#retryIds = new CallIds(parts.routerId + 1);
   }
 
-  /** Routes a write after assigning it retry ids, by which `forward` finds the write's original caller. */
+  /** Assigns retry ids to a write, and routes it. `forward` later uses the ids to look up the write's original caller. */
   async write(writes: Routing["writes"], command: Command, writer: Writer): Promise<WriteOutcome> {
     const ids = command.routed ?? this.#retryIds.next();
     const key = formatCallIds(ids);
@@ -120,7 +121,10 @@ class OldLeaderLink implements LeaderLink {
     this.#parts.link.close();
   }
 
-  /** Wraps `settle` to detect a 0.1 leader by its UNIMPLEMENTED reply. Routing then resends the message after a pause. */
+  /**
+   * Wraps `settle` to detect a leader of release 0.1, which replies with UNIMPLEMENTED. The routing layer retries after
+   * a pause, and the retry is sent as a client request.
+   */
   #detectOldLeader<R>(
     to: MemberId,
     settle: (reply: R | NoReplyCause) => void,
@@ -156,8 +160,8 @@ class OldLeaderLink implements LeaderLink {
       return routed === null ? undefined : this.#writes.get(formatCallIds(routed));
     });
     const replies = await Promise.all(writes.map((write) => this.#send(old, write)));
-    // A 0.1 leader returns no log index. A linearizable read makes this member apply the committed writes and answer
-    // their callers.
+    // A leader of release 0.1 returns no log index to wait for. Use a linearizable read instead, to wait until this
+    // member has applied the committed writes and answered their callers.
     if (replies.some((reply) => typeof reply !== "string")) await this.#parts.node.read();
     const open = replies.filter((_, at) => writes[at]?.isApplied !== true);
     if (open.length === 0) return { ...NO_REFUSAL, accepted: commands.length };

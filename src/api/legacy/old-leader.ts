@@ -1,4 +1,4 @@
-/** Calls a leader of release 0.1 as a client would, with the credentials of that client. */
+/** Sends a client's request to a leader of release 0.1 through the client API, with the client's credentials. */
 import type { RaftKvError } from "../../base/errors.ts";
 import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { Authenticator } from "../../auth/identity.ts";
@@ -38,8 +38,8 @@ const UNKNOWN_OUTCOME_STATUSES: ReadonlySet<number> = new Set([
 ]);
 
 /**
- * Returns a function that connects to a 0.1 leader by its id. Like `addressOf`, that function returns null if the id is
- * not a member.
+ * Returns a function that connects to a leader of release 0.1, given its member id. The function returns null for an
+ * unknown id.
  */
 export function oldLeaderConnector(
   authenticator: Authenticator,
@@ -64,7 +64,10 @@ export class OldLeader {
     this.#nativeClient = new RpcClient("KeyValueStore", address, authenticator.dialer);
   }
 
-  /** Sends a write in the API that its client has used, because the APIs have different limits. */
+  /**
+   * Sends a write through the same API that the client used, either etcd's or RaftKV's own, because the two APIs have
+   * different limits.
+   */
   async write(
     caller: CallSource,
     command: Command,

@@ -1,6 +1,6 @@
 /**
- * A member sends response headers early when a rate limit delays a call, so that a frontend or the JSON gateway can
- * release the memory reserved for it.
+ * When a rate limit delays a call, the member announces the delay in early response headers. A frontend or the JSON
+ * gateway can then release the memory that it has reserved for the response.
  */
 import type { HeaderField } from "../../net/grpc/http2/hpack/header-table.ts";
 import { headerValue } from "../../net/grpc/http2/request-head.ts";
@@ -9,8 +9,8 @@ import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 const DELAYED_HEADER = "raftkv-delayed";
 
 /**
- * Metadata from a frontend that already holds many rate-limited calls. The member then rejects excess calls instead of
- * queuing them.
+ * A frontend adds this metadata when too many of its calls are already delayed by rate limits. If the call exceeds a
+ * rate limit, the member then rejects it instead of queuing it.
  */
 export const BACKLOG_FULL_HEADER = "raftkv-crowded";
 

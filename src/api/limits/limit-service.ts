@@ -1,4 +1,4 @@
-/** The service Limits of raft.proto. Like etcd's services, it fails with gRPC statuses. */
+/** The Limits service of raft.proto. Like etcd's services, it reports errors as gRPC statuses. */
 import type { Authenticator } from "../../auth/identity.ts";
 import type { RequiredPermissions } from "../../auth/rights.ts";
 import { RaftKvError } from "../../base/errors.ts";

@@ -47,8 +47,8 @@ export class LimitTally {
   readonly #clock: Pick<Clock, "nowMs">;
   readonly #countersByLimitId = new Map<string, LimitHitCounters>();
   /**
-   * Totals per kind of limit (`limitKindKey`). They include removed limits, because Prometheus reads a falling counter as a
-   * restart.
+   * The total hits for each kind of limit (`limitKindKey`). The totals keep the hits of removed limits, because
+   * Prometheus interprets a decreasing counter as a restart.
    */
   readonly #totalHitsByKind = new Map<string, number>();
 
@@ -59,7 +59,7 @@ export class LimitTally {
     this.#clock = clock;
   }
 
-  /** Counts a call that was refused or delayed, or would have been outside a dry run. */
+  /** Counts a call that exceeded a limit, even if the limit is a dry run and did not refuse or delay the call. */
   recordHit(limit: Limit, measure: LimitMeasure): void {
     const count = this.#getOrCreateHitCounter(limit, measure);
     count.hitCount += 1;
@@ -90,7 +90,10 @@ export class LimitTally {
     return this.#hitCountersByMeasure(limit)[measure]?.hitCount ?? 0;
   }
 
-  /** Returns whether a limit on one of `measures` has recently refused or delayed a call. Changing a limit resets its history. */
+  /**
+   * Returns whether a limit on one of `measures` has recently refused or delayed a call. Calls from before the limit
+   * was last changed do not count.
+   */
   wasRecentlyEnforced(measures: readonly LimitMeasure[]): boolean {
     const sinceMs = this.#clock.nowMs() - RECENT_HIT_WINDOW_MS;
     return this.#limits().some((limit) => {
@@ -167,7 +170,10 @@ function limitKindKey({ scope, isDryRun }: Limit, measure: LimitMeasure): string
   return `${scope} ${measure} ${isDryRun}`;
 }
 
-/** Returns the prefix or the user as text. Different names stay different: bytes that are not UTF-8 are escaped. */
+/**
+ * Formats a limit's key prefix or user name as text. Bytes that are not valid UTF-8 are escaped, so that different
+ * names do not look the same.
+ */
 function formatLimitName({ name }: LimitSubject): string {
   const text = Buffer.from(name, "latin1").toString();
   return text.includes("\ufffd")

@@ -118,19 +118,19 @@ export class QuotaGate implements ProposalGate {
   #checkQuota(command: Command, possible: WriteEffect, limit: Limit, quota: Quota): QuotaVerdict {
     const { node, machine, usage } = this.#parts;
     const { store } = machine;
-    // A new leader does not know the writes of earlier terms until it has applied them.
+    // A new leader cannot judge the usage until it has applied the entries of earlier terms.
     if (node.termAt(node.appliedIndex) !== node.status().currentTerm) return "later";
     const most = grossGrowth(store, limit.name, possible.putBytesByKey)[quota];
-    // A partly applied entry may have deleted a key that the store still shows, and in-flight writes may have taken its
-    // quota.
+    // A partly applied entry may have deleted a key that the store still shows, and in-flight writes may already use
+    // the freed quota. Overwriting that key would seem to add nothing, but could exceed the quota.
     const mayBeSpent = machine.isApplying && this.#inFlightGrowthForLimit(limit)[quota] > 0;
     if (most === 0 && !mayBeSpent)
       return this.#mayReuseFreedQuota(possible, limit, quota) ? "later" : "admitted";
     const used = usage.usageUnderPrefix(limit.name, quota);
     if (used === null) return "later";
     const remainingQuota = (limit[quota] ?? Infinity) - used;
-    // While an entry is partly applied, usage excludes its deleted keys but the store still shows them. So count each
-    // put as new.
+    // While an entry is partly applied, the keys that it has deleted no longer count as usage, but the store still
+    // shows them. To be safe, assume that every put creates a new key.
     if (machine.isApplying)
       return growthIfAllKeysNew(limit.name, [possible, ...this.#inFlightWrites])[quota] <= remainingQuota
         ? "admitted"
@@ -140,10 +140,10 @@ export class QuotaGate implements ProposalGate {
     const likely = effectOfPredictedBranch(store, command, possible);
     const growth = netGrowth(store, limit.name, likely)[quota];
     if (growth > 0 && growth > remainingQuota) return "refused";
-    // A dry run must not delay the write, so it counts an uncertain case as refused.
+    // A dry run must not delay the write. Return "refused" instead, which a dry run only counts and logs.
     if (growth > 0 && growth > unreserved) return limit.isDryRun ? "refused" : "later";
-    // The write fits only because of its comparisons or the space it frees. Retry later if an in-flight write could
-    // change either.
+    // The write fits only if its comparisons select the predicted branch, and it frees the predicted space. Retry later
+    // if an in-flight write changes a key on which these predictions depend.
     const relied = [
       ...possible.comparedRanges,
       ...likely.deletedRanges,
@@ -153,8 +153,8 @@ export class QuotaGate implements ProposalGate {
   }
 
   /**
-   * Returns whether this write puts a key that an in-flight write may shrink or delete. The in-flight write may have
-   * been admitted only because it frees that space.
+   * Returns whether this write puts a key that an in-flight write may shrink or delete. The in-flight write may fit the
+   * quota only because it frees the key's space, which this write would use again.
    */
   #mayReuseFreedQuota({ putBytesByKey }: WriteEffect, limit: Limit, quota: Quota): boolean {
     const reserved = this.#inFlightGrowthForLimit(limit)[quota];

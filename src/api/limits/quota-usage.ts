@@ -28,7 +28,10 @@ export class QuotaUsage {
     this.#machine = machine;
   }
 
-  /** Returns the keys or bytes in use under a prefix. Bytes are null during the initial scan, or without a byte quota. */
+  /**
+   * Returns the number of keys or bytes in use under a prefix. For bytes, returns null if the prefix has no byte quota
+   * or its initial scan is still running.
+   */
   usageUnderPrefix(prefix: ByteString, quota: Quota): number | null {
     const { store } = this.#machine;
     if (quota === "keys") return store.count(keysWithPrefix(prefix));
@@ -39,7 +42,8 @@ export class QuotaUsage {
   /** Picks up changed quotas, and advances the initial scan that sums a prefix's bytes. Returns whether more steps are needed. */
   runScanStep(): boolean {
     const { store, clusterInfo, isApplying } = this.#machine;
-    // Start no scan while an entry is partly applied: neither the scan nor the listener would see its changes so far.
+    // Start no scan while an entry is partly applied. Both the scan and the `onResize` listener would miss the changes
+    // that the entry has already made.
     if ((clusterInfo.limits !== this.#limits || store !== this.#store) && !isApplying)
       this.#trackLimits(store, clusterInfo.limits);
     if (!this.#isScanning || store !== this.#store) return false;

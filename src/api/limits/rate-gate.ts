@@ -26,8 +26,8 @@ import { reportsErrorsInReply } from "../calls/pipeline.ts";
 import { CALL_OVERHEAD_BYTES } from "../../net/grpc/server/call-memory.ts";
 
 /**
- * The total size of the requests that may wait for rate limits. Further calls are rejected, or they would block their
- * connections.
+ * The maximum total size of the requests that wait for rate limits. Further calls are rejected, because leaving their
+ * requests unread would block their connections.
  */
 const MAX_WAITING_BYTES = 64 * 1024 * 1024;
 /**
@@ -36,7 +36,10 @@ const MAX_WAITING_BYTES = 64 * 1024 * 1024;
  */
 const GUARANTEED_QUEUE_BYTES = 4 * 1024 * 1024;
 
-/** A rate-limited call is rejected when a third of its timeout remains, or when this much time remains if that is less. */
+/**
+ * A call that still waits for a rate limit is rejected shortly before its deadline. The margin is a third of the call's
+ * timeout, but at most this long.
+ */
 const MAX_DEADLINE_MARGIN_MS = 2000;
 
 const RATE_UNIT_NAMES: Readonly<Record<Rate, string>> = {
@@ -64,7 +67,10 @@ export class RateGate {
     this.parts = parts;
   }
 
-  /** Wraps a method in the rate limits. Its requests are decoded on `turns`, the queue of its port. */
+  /**
+   * Returns the method with rate limits applied. Requests are decoded on `turns`, the work queue of the port that
+   * serves the method.
+   */
   wrap(path: string, method: Method, turns: TurnQueue): Method {
     const { rates, requestLimits } = this.parts;
     const rpc = METHODS.get(path);
@@ -138,7 +144,10 @@ class RateLimitedCall implements CallHandler {
     this.#handler.drained();
   }
 
-  /** Finds the rate limits that apply to the request, and passes or queues the call. */
+  /**
+   * Finds the rate limits that apply to the request. Then passes the call to its handler, or queues it if a limit is
+   * exceeded.
+   */
   run(): void {
     const request = this.#request;
     if (request === null || this.#call.isOver) return this.cancelled();
@@ -164,7 +173,10 @@ class RateLimitedCall implements CallHandler {
     this.cancelled();
   }
 
-  /** Returns the call's charges against its rate limits. Returns null if it has none, or if its handler will reject it anyway. */
+  /**
+   * Returns a reservation with the call's cost under each rate limit. Returns null if no limit applies, or if the
+   * handler will reject the call anyway.
+   */
   #createReservation(request: Buffer): RateReservation | null {
     const [{ gate, rpc, decode }, call] = [this.#method, this.#call];
     const { rates, rights, machine } = gate.parts;
@@ -206,8 +218,9 @@ class RateLimitedCall implements CallHandler {
     announceDelay(call);
     const { remainingMs } = call;
     if (remainingMs === null) return;
-    // Leave a generous margin: the error must reach the client before its deadline, and a call that passes late needs
-    // time to run. In a burst, calls also arrive late and thousands of rejections are sent together.
+    // Reject the call well before its deadline. The error needs time to reach the client, and a call that is admitted
+    // at the last moment needs time to run. The margin must also cover a burst, in which calls arrive late and
+    // thousands of rejections are sent together.
     const marginMs = Math.min(MAX_DEADLINE_MARGIN_MS, remainingMs / 3);
     this.#deadlineTimer = gate.parts.clock.setTimer(remainingMs - marginMs, () =>
       this.#rejectAsRateLimited("has delayed the call until its deadline"),

@@ -1,12 +1,14 @@
 /**
  * A token bucket for one rate limit at one member, with the calls that wait for it.
  *
- * The bucket's balance (the allowance) models the whole cluster. It refills at the full rate, and drains by what this
- * member spends and the others report. So the limit holds wherever calls arrive, and a member that is down needs no
- * share. A call of any size passes while the balance is positive, and later calls wait until the debt is repaid.
+ * Each member's bucket tracks the usage of the whole cluster. It refills at the full rate, and is drained both by local
+ * calls and by the usage that other members report. The limit therefore holds wherever calls arrive, and no part of the
+ * rate is reserved for a member that is down.
  *
- * Example: at 100 writes per second, a full bucket holds 20. A transaction of 50 writes passes and leaves -30, so the
- * next write waits 300 ms.
+ * A call of any cost is admitted while the balance is positive. If the balance becomes negative, later calls wait.
+ *
+ * Example: at 100 writes per second, a full bucket holds 20 tokens. A transaction of 50 writes is admitted and leaves
+ * -30, so the next write waits 300 ms.
  */
 import type { Limit, Rate } from "../../engine/kv/limits.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
@@ -15,19 +17,19 @@ import type { Clock, Timer } from "../../base/clock.ts";
 const BURST_WINDOW_MS = 200;
 
 /**
- * A call may overtake one that has waited up to this much longer at another member. Members exchange their queue states
- * too rarely for a stricter order.
+ * Across members, calls are admitted in order of arrival, with this tolerance. Members report their queues to each
+ * other too rarely for a stricter order.
  */
 const FAIRNESS_SLACK_MS = 150;
 /**
- * A call whose tokens take longer than this to refill never overtakes older calls at other members. Otherwise every
- * member would admit such an expensive call at the same time.
+ * A call is large if the bucket needs longer than this to refill the call's cost. A large call always waits for older
+ * calls at other members, because otherwise every member would admit a large call at the same time.
  */
 const LARGE_CALL_REFILL_MS = 100;
 
 /**
- * After a call of at least this size, the next call waits half the time needed to refill its tokens, even if the bucket
- * has more. A burst of large calls would stall other clients.
+ * Calls of at least this size are spaced out even if tokens are available, because a burst of them would stall other
+ * clients. The pause after such a call is half the time needed to refill its cost.
  */
 const MIN_PACED_CALL_BYTES = 256 * 1024;
 const MAX_PACING_DELAY_MS = 25;
@@ -62,7 +64,7 @@ export interface Waiter {
 
 /** A member's usage of one rate limit, which it sends periodically to the other members. */
 export interface RateLimitUsage {
-  /** The amount spent since the member's last report. Negative if more was refunded. */
+  /** The tokens spent since the member's last report. Negative if refunds exceeded spending. */
   readonly spent: number;
   /** How long the member's oldest queued call has waited. Absent if its queue is empty. */
   readonly waitedMs?: number | undefined;
@@ -88,10 +90,13 @@ export class RateQueue {
   #nextPriorityAdmissionAtMs = -Infinity;
   /** The first waiting call of each other member. */
   readonly #remoteWaiters = new Map<number, { readonly sinceMs: number; readonly untilMs: number }>();
-  /** Admitted calls whose response size is still unknown, each with the time at which it stops counting. */
+  /**
+   * The admitted calls whose response size is still unknown. The value is the time at which the call stops counting
+   * towards MAX_UNKNOWN_SIZE_CALLS.
+   */
   readonly #unknownSizeCalls = new Map<Waiter, number>();
   #lastResponseBytes: number | null = null;
-  /** The amount used in each recent second. */
+  /** The tokens used in each recent second. */
   readonly #usageBySecond = new Map<number, number>();
   #unreportedUsage = 0;
   #hasReportedWaiters = false;
@@ -128,7 +133,7 @@ export class RateQueue {
     return (amount ?? this.#lastResponseBytes ?? 0) / this.#tokensPerMs;
   }
 
-  /** Returns whether a new call has to wait, or would have to without a dry run. */
+  /** Returns whether the limit requires a new call to wait. The result can be true in a dry run too. */
   wouldDelay(waiter: Waiter): boolean {
     return !this.#isLimitRemoved && (this.#waiters.size > 0 || this.#msUntilAdmission(waiter) > 0);
   }
@@ -138,7 +143,10 @@ export class RateQueue {
     return this.#waitersByPriority[priority].size;
   }
 
-  /** Charges a call and returns the amount. An unknown amount is estimated, and `recordResponseSize` must be called later. */
+  /**
+   * Deducts a call's cost from the bucket, and returns that cost. If the cost depends on the size of the response, it
+   * is estimated, and `recordResponseSize` must be called later.
+   */
   chargeCall(waiter: Waiter): number {
     if (waiter.tokenCost === null)
       this.#unknownSizeCalls.set(waiter, this.#clock.nowMs() + UNKNOWN_SIZE_TIMEOUT_MS);
@@ -176,7 +184,7 @@ export class RateQueue {
     if (amount < 0) this.#scheduleAdmission(0);
   }
 
-  /** Adds to the usage statistics without draining the bucket, as for a call that passes only because of a dry run. */
+  /** Adds to the usage statistics without taking tokens from the bucket. A dry run uses this for calls that exceed the limit. */
   recordUsage(amount: number): void {
     const second = Math.floor(this.#clock.nowMs() / 1000);
     const used = this.#usageBySecond.get(second);
@@ -256,8 +264,9 @@ export class RateQueue {
   }
 
   /**
-   * Returns the tokens, in milliseconds of refill time, to leave for members with lower ids that also have waiting
-   * calls. Otherwise all members would spend the same tokens at once, and calls would pass in waves.
+   * Returns how many tokens this member leaves in the bucket for members that have lower ids and waiting calls. The
+   * result is expressed as milliseconds of refill time. Without this staggering, all members would spend the same
+   * tokens at once, and calls would be admitted in bursts.
    */
   #refillMsReservedForPeers(nowMs: number): number {
     let [waiting, lower] = [1, 0];

@@ -12,8 +12,8 @@ import type { Outgoing, RatesReport } from "../../net/wire/wire.ts";
 const REPORT_RATES_RPC = services.KeyValueStore.ReportRates;
 
 /**
- * The most unanswered usage reports per member. A paused member would later charge its whole backlog to its token
- * buckets at once, and delay calls needlessly.
+ * The maximum number of unanswered usage reports to one member. Without a limit, reports would pile up for a paused
+ * member. On resuming, it would charge them all to its token buckets, and delay calls needlessly.
  */
 const MAX_IN_FLIGHT_REPORTS = 10;
 const TIMEOUT_MS = 30_000;

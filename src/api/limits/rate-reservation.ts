@@ -1,4 +1,4 @@
-/** Takes one call through the queue of each rate limit that applies to it, in order. */
+/** Acquires a call's tokens from each rate limit that applies to the call, one limit after another. */
 import type { Clock } from "../../base/clock.ts";
 import type { LimitTally } from "./limit-tally.ts";
 import type { RateQueue, Waiter } from "./rate-queue.ts";
@@ -20,7 +20,10 @@ export class RateReservation {
   readonly #remainingCharges: RateLimitCharge[];
   readonly #parts: ReservationParts;
   readonly #paidCharges: QueuedCharge[] = [];
-  /** The dry-run limits that would have delayed the call, and still need its response size for their statistics. */
+  /**
+   * The queues of dry-run limits that would have delayed the call. The size of the response must still be added to
+   * their usage statistics.
+   */
   readonly #dryRunQueues: RateQueue[] = [];
   #queuedCharge: QueuedCharge | null = null;
   #responseBytes = 0;

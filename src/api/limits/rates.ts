@@ -83,7 +83,8 @@ export class MemberRateLimiter {
         });
     }
     if (charges.length === 0) return null;
-    // Queue at the tightest limit first, so that a flood waiting there does not drain limits shared with other clients.
+    // Wait for the tightest limit first. A flood of calls is then held back before it takes tokens from looser limits,
+    // which other clients may share.
     charges.sort((a, b) => b.queue.refillMsFor(b.tokenCost) - a.queue.refillMsFor(a.tokenCost));
     return new RateReservation(charges, this.#parts);
   }

@@ -10,14 +10,17 @@ import type { Priority } from "./rate-queue.ts";
 /** One read or one write. */
 export interface ChargedAccess {
   readonly isWrite: boolean;
-  /** The keys accessed, or null if there are none, so that only per-user limits apply. */
+  /** The keys accessed, or null if the request names no keys. In that case only per-user limits apply. */
   readonly range: KeyRange | null;
   /** The size of the key and value, or null if it is known only from the response. */
   readonly bytes: number | null;
 }
 
 export interface RequestCost {
-  /** The accesses of each alternative branch. Only one branch runs, and the most expensive one is charged. */
+  /**
+   * The reads and writes of each branch that the request may take, such as a transaction's success and failure
+   * branches. Only the most expensive branch is charged.
+   */
   readonly branches: readonly (readonly ChargedAccess[])[];
   /** The call's priority in the queues of write limits. */
   readonly priority?: Priority;
@@ -26,14 +29,15 @@ export interface RequestCost {
 type Store = StateReader["store"];
 
 /**
- * Health check keys, whose reads are exempt from rate limits while the key is missing. `etcdctl endpoint health` reads
- * "health", and Kubernetes reads "/registry/health"; a delay would fail these checks.
+ * Matches the keys that health checks read: "health" for `etcdctl endpoint health`, and "/registry/health" for
+ * Kubernetes. A delay would fail these checks, so reading such a key is exempt from rate limits as long as the key has
+ * no value.
  */
 const HEALTH_CHECK_KEY_PATTERN = /(?:^|\/)health$/;
 
 /**
- * Returns a call's charge against one rate limit, or null if that depends on its response size. `within` is the limit's
- * key range, or null for a per-user limit.
+ * Returns how many tokens a request costs under one rate limit, or null if the cost depends on the size of the
+ * response. `within` is the limit's key range, or null for a per-user limit.
  */
 export function tokensForRequest(
   { branches }: RequestCost,
@@ -97,8 +101,8 @@ function accessesByBranch(operation: KvOperation, store: Store): RequestCost["br
   if (operation.kind !== "transaction") return [listChargedAccesses(operation, store)];
   const success = operation.success.flatMap((each) => listChargedAccesses(each, store));
   const failure = operation.failure.flatMap((each) => listChargedAccesses(each, store));
-  // Do not charge single-key reads in the failure branch: Kubernetes' "put, or else get" must not wait behind a flood
-  // of lists.
+  // Do not charge single-key reads in the failure branch. Kubernetes writes with a "put, or else get" transaction,
+  // which must not queue at a read limit behind a flood of range reads.
   if (success.some(({ isWrite }) => isWrite))
     return [success, failure.filter(({ isWrite, bytes }) => isWrite || bytes === null)];
   const isReadOnly = !failure.some(({ isWrite }) => isWrite);

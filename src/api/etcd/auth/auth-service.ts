@@ -1,4 +1,4 @@
-/** The service Auth of etcd: users, their roles, and the tokens that prove who a client is. */
+/** etcd's Auth service, which manages users and roles, and issues login tokens. */
 import { decodeUtf8OrNull, type ByteString } from "../../../base/byte-string.ts";
 import type { AuthChange } from "../../../engine/kv/auth/auth-change.ts";
 import { ROOT } from "../../../engine/kv/log-rules.ts";
@@ -25,15 +25,15 @@ export interface AuthContext extends EtcdContext {
   readonly authenticator: Authenticator;
   readonly passwords: Passwords;
   readonly tokens: Tokens;
-  /** Resolves when the users and roles that this server has applied are saved. */
+  /** Resolves when this member has saved its current users and roles to disk. */
   readonly waitUntilUsersSaved: () => Promise<void>;
-  /** Rejects with GrpcError if the servers could not recognise each other with authentication. */
+  /** Rejects with GrpcError if enabling authentication would leave the members unable to authenticate to each other. */
   readonly checkPeers: () => Promise<void>;
 }
 
-/** Names are limited because tokens contain them, and tokens are sent as HTTP headers. */
+/** The maximum length of a user or role name. Tokens contain the user name, and must fit in an HTTP header. */
 const MAX_NAME_BYTES = 256;
-/** Passwords are limited because logins are unauthenticated, and can stay queued in memory for seconds. */
+/** The maximum length of a password. Any client can send login requests, and they can stay queued in memory for seconds. */
 export const MAX_PASSWORD_BYTES = 1024;
 /** The highest bcrypt cost accepted. Checking such a hash takes about 4 s, and all other logins wait meanwhile. */
 const MAX_BCRYPT_COST = 16;
@@ -48,7 +48,7 @@ function checkName({ name, user, role }: UserOrRoleRequest): void {
 /** A request about a user or a role. The name is in the first of these fields that is present. */
 type UserOrRoleRequest = Readonly<Partial<Record<"name" | "user" | "role", ByteString>>>;
 
-/** Returns a method that changes users or roles. `changeOf` throws GrpcError. */
+/** Creates a method that changes users or roles. `changeOf` converts the request to a change, or throws GrpcError. */
 function serveAuthChange<Request extends UserOrRoleRequest>(
   context: AuthContext,
   rpc: Declaration<Request>,
@@ -62,8 +62,8 @@ function serveAuthChange<Request extends UserOrRoleRequest>(
     const content = { kind: "auth", change: await changeOf(request) } as const;
     rememberAuthRequest(content.change, [rpc.path, bytes]);
     const response = await access.write(call, content);
-    // Wait until the users are on disk. Otherwise a power failure could leave StartRaft open after authentication was
-    // enabled.
+    // Wait until the users are on disk. Otherwise, after a power failure, the frontend could accept StartRaft calls
+    // without a login although authentication is enabled.
     await access.waitForSave(context.waitUntilUsersSaved());
     return response;
   });
@@ -164,7 +164,7 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
     ...authChangeMethods(context),
     serveUnary(context, RPC.Auth.Authenticate, authenticate),
     read(RPC.Auth.AuthStatus, "AuthStatusResponse", (_, token) => {
-      // The call needs no token. As in etcd, one that is sent must be valid.
+      // AuthStatus needs no token. But if the client sends a token, it must be valid, as in etcd.
       if (machine.auth.isEnabled && token !== null) context.tokens.userForToken(token);
       return { enabled: machine.auth.isEnabled, authRevision: machine.auth.revision };
     }),
@@ -198,8 +198,8 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
 }
 
 /**
- * Returns the hash of `password`, or else the client's `hashed`. Returns null if both are empty, which disables
- * password login.
+ * Hashes `password`. If `password` is empty, returns the hash that the client supplied in `hashed`. If both are empty,
+ * returns null, which disables password login.
  */
 async function resolvePasswordHash(
   password: ByteString,
@@ -219,5 +219,5 @@ async function resolvePasswordHash(
   return hash;
 }
 
-/** What the role root may do. */
+/** The root role may read and write all keys. */
 const ROOT_PERMISSION: Permission = { range: { start: "", end: null }, access: "readWrite" };

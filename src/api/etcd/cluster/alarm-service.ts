@@ -63,7 +63,8 @@ export function alarmMethod(context: AlarmContext): ServedMethod {
       return respond([alarm]);
     }
     rights.check(call, NO_PERMISSIONS);
-    // Fail while stalled: "etcdctl endpoint health" relies on this call, which etcd sends through the Raft log.
+    // Fail if this member is stalled. "etcdctl endpoint health" uses this call to detect a stall, because etcd sends
+    // the call through the Raft log.
     if (node.health.stall !== null) throw etcdError("request timed out");
     // If this member's disk is full, answer locally to report that. Otherwise ask the leader, whose full disk would
     // stop all writes.
@@ -75,7 +76,7 @@ export function alarmMethod(context: AlarmContext): ServedMethod {
   return serveUnary(context, RPC.Maintenance.Alarm, serve);
 }
 
-/** Returns an alarm as etcd lists it among the errors of Status. */
+/** Formats an alarm as etcd does in the `errors` field of a Status response. */
 export function alarmText(members: MemberIdMapping, alarm: Alarm): string {
   const memberId = etcdMemberIdOf(members, alarm);
   return `${memberId === 0n ? "" : `memberID:${memberId} `}alarm:${ALARM_TYPE_NAMES[alarm.type] ?? alarm.type}`;

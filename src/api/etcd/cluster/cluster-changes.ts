@@ -1,4 +1,4 @@
-/** The calls of etcd's clients that change the members of the cluster, or its leader. The leader makes the change. */
+/** etcd's calls that change the membership or move the leadership. They are all executed by the leader. */
 import type { Authenticator } from "../../../auth/identity.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { MemberAttributes } from "../../../engine/kv/cluster-info.ts";
@@ -109,7 +109,7 @@ const updateMember: MemberChangeHandler = async (context, request) => {
     await requireFreeAddress(context, id, address);
     await commit(context, { kind: "move", id, address });
   }
-  // Omit the author after an address change, which has already produced an audit event.
+  // Passing an author produces an audit event. If the address changed, the commit above has already produced one.
   await recordAttributes(context, id, { peerUrls }, member.address === address ? context.author : undefined);
   return { members: toEtcdMembers(context.members) };
 };
@@ -160,8 +160,9 @@ async function recordAttributes(
 }
 
 /**
- * Stores the members' peer URLs before a change mixes http and https in the cluster. Earlier releases did not store all
- * URLs, and a missing URL's scheme is inferred from this member's flags.
+ * Stores all members' peer URLs if `newUrls` would mix http and https in the cluster. Earlier releases did not store
+ * every URL. The scheme of a missing URL is inferred from this member's flags, which only works if all members use the
+ * same scheme.
  */
 async function recordMissingPeerUrls(context: ChangeContext, newUrls: readonly string[]): Promise<void> {
   const members = context.members.listWithoutRecordedUrls();
@@ -171,8 +172,9 @@ async function recordMissingPeerUrls(context: ChangeContext, newUrls: readonly s
 }
 
 /**
- * Rejects if another server of the cluster has the address, also under another host name or as a removed member. Server `id`
- * would be unreachable there.
+ * Rejects if another server of this cluster occupies the address, because server `id` would be unreachable there.
+ * Probing the address also detects a member that is listed under another host name, or a removed member that is still
+ * running.
  */
 async function requireFreeAddress(
   { members, clusterId, clock, authenticator }: ChangeContext,

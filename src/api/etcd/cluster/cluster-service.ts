@@ -67,8 +67,8 @@ export function clusterService(context: ClusterContext): readonly ServedMethod[]
 
   const deadBytes = (): number => machine.store.usage.fileBytes - machine.store.usage.liveBytes;
 
-  // Disk space is reclaimed automatically. Defragment only waits for that, so that a NOSPACE alarm disarmed next stays
-  // off.
+  // Disk space is reclaimed automatically, so Defragment only waits for the reclaiming to finish. Operators usually
+  // disarm the NOSPACE alarm next, and it would be raised again if the space were still in use.
   const defragment: Handler = async (_, call) => {
     rights.check(call, NO_PERMISSIONS);
     const endMs = clock.nowMs() + MAX_DEFRAGMENT_MS;
@@ -96,7 +96,7 @@ export function clusterService(context: ClusterContext): readonly ServedMethod[]
   ];
 }
 
-/** Returns members as messages of the type Member. */
+/** Converts members to etcd's Member messages. */
 export function toEtcdMembers(
   members: Members,
   listed: ReturnType<Members["list"]> = members.list(),

@@ -44,7 +44,7 @@ export class CompactionHashes {
     this.#queue = queue;
   }
 
-  /** Returns the saved hash of a revision, or undefined unless a recent compaction was to that revision. */
+  /** Returns the hash that was saved when the store was compacted to `revision`, or undefined if none is kept. */
   savedHashAt(revision: Revision): Promise<RevisionHash | null> | undefined {
     return this.#hashesOf(this.#machine.store).compactionHashes.get(revision);
   }
@@ -56,8 +56,8 @@ export class CompactionHashes {
   /** Saves the hash of a revision that is about to be compacted. Without `mayCompute`, only a cached HashKV result is saved. */
   beforeCompaction(revision: Revision, mayCompute: boolean): void {
     const { store, clusterInfo } = this.#machine;
-    // Save no hashes at older cluster versions. There `raftkv check` may compare HashKV results, and needs all members
-    // to report the same compacted revision.
+    // Save no hashes while the cluster version is old. In such a cluster, `raftkv check` may compare HashKV results,
+    // and needs all members to report the same compacted revision.
     if (clusterInfo.version < LINEAGE_VERSION) return;
     const { cachedHashKvResults, compactionHashes } = this.#hashesOf(store);
     const answer = cachedHashKvResults.get(revision);
@@ -72,7 +72,10 @@ export class CompactionHashes {
     this.#isStopped = true;
   }
 
-  /** Hashes a revision. Returns null at a damaged value, because waiting for its repair would pin the compacted versions. */
+  /**
+   * Hashes the store at a revision. Returns null if a value is damaged, because waiting for the repair would keep the
+   * compaction from freeing space.
+   */
   async #computeHash(revision: Revision): Promise<RevisionHash | null> {
     const { store } = this.#machine;
     const { compactedRevision } = store;

@@ -1,4 +1,4 @@
-/** The health service of gRPC (grpc.health.v1). As in etcd, it knows one service: "", the whole server. */
+/** gRPC's health service (grpc.health.v1). As in etcd, the only known service name is "", which means the whole server. */
 import { bytesTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import { frameMessage } from "../../../net/grpc/message.ts";

@@ -1,6 +1,7 @@
 /**
- * Streams a backup in etcd's format, straight from the store: it needs no disk space. With a leader, it contains every write that
- * was acknowledged before the call. Without one, it contains what this member has applied.
+ * Streams a snapshot in etcd's format directly from the store, without a temporary file. If the cluster has a leader,
+ * the snapshot contains every write that was acknowledged before the call. Otherwise it contains what this member has
+ * applied.
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import { bytesTag } from "../../../base/protobuf/message-cursor.ts";
@@ -35,7 +36,7 @@ const LEADER_WAIT_MS = 2000;
 const CATCH_UP_TIMEOUT_MS = 7000;
 /** A client that stops reading for this long is dropped, because its snapshot keeps history from being freed. */
 const IDLE_TIMEOUT_MS = 5 * 60_000;
-/** While the store is near a size limit, a snapshot is aborted unless its client has read a chunk within this time. */
+/** A shorter idle timeout, which applies when the store is nearly full and needs the space that the snapshot pins. */
 const IDLE_TIMEOUT_NEAR_LIMIT_MS = 2000;
 
 const SNAPSHOT_ABORTED = new GrpcError(
@@ -97,7 +98,10 @@ async function sendBackup(context: SnapshotContext, stream: ServerStream): Promi
   }
 }
 
-/** Yields the file's chunks. After a damaged value, generates the file again and skips the bytes already sent. */
+/**
+ * Yields the snapshot file's chunks. If a value is damaged, yields the error so that the caller can wait for the
+ * repair. It then generates the file again, and skips the bytes that were already sent.
+ */
 function* resumableChunks(
   begin: () => Iterable<FileChunk | null>,
 ): Generator<FileChunk | DamagedValue | null, void, void> {
@@ -128,7 +132,8 @@ async function catchUp({ node, rights, clock }: SnapshotContext, stream: ServerS
     if (kind === "stopping") throw etcdError("server stopped");
     const { leaderId, role, diskFull } = node.status();
     const waitedMs = clock.nowMs() - startMs;
-    // A new leader with a full disk commits nothing, and confirms no read.
+    // A new leader with a full disk cannot commit an entry, so it cannot serve ReadIndex. Treat that as having no
+    // leader.
     const lacksLeader = leaderId === null || (role === "leader" && diskFull);
     if (lacksLeader && waitedMs >= leaderMs && !rights.isCatchingUp) return false;
     if (waitedMs >= CATCH_UP_TIMEOUT_MS || stream.signal.aborted) {
@@ -163,7 +168,7 @@ async function pinSnapshotState(
   }
 }
 
-/** Sends a SnapshotResponse. Its blob comes last, so that it is not copied. */
+/** Sends one SnapshotResponse. The `blob` field is encoded last, so that the chunk can be sent without being copied. */
 async function sendChunk(
   { clock }: SnapshotContext,
   stream: ServerStream,

@@ -11,20 +11,23 @@ import type { Declaration } from "../../../net/declaration.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 
 /**
- * The bytes that a call with a possibly large response reserves in the server's memory budget for calls. That budget
- * then fits 128 such calls per connection, and 256 in total.
+ * How much of the server's memory budget a call reserves if its response may be large. This value allows 128 such calls
+ * at once per connection, and 256 in total.
  */
 const RESERVED_RESPONSE_BYTES = 28 * 1024;
 
-/** A response up to this size reserves no extra memory: the call's base reservation roughly covers it. */
+/** A response up to this size reserves no extra memory, because the amount that every call reserves roughly covers it. */
 export const SMALL_RESPONSE_BYTES = 32 * 1024;
 
-/** No size limit applies here, because the handler checks the configured one. */
+/** The estimator decodes requests of any size. The handler enforces the configured size limit later. */
 const NO_SIZE_LIMIT: RequestLimits = { ...DEFAULT_REQUEST_LIMITS, maxBytes: Infinity };
 
 const LARGE_RESPONSE_ESTIMATOR: ResponseSizeEstimator = () => RESERVED_RESPONSE_BYTES;
 
-/** Returns a method's size estimator, which throws GrpcError for a malformed request; null if the method returns no values. */
+/**
+ * Returns the estimator for a method's response size, or null if the method never returns stored values. The estimator
+ * throws GrpcError for a malformed request.
+ */
 export function responseSizeEstimator({ path, largeAnswer }: Declaration): ResponseSizeEstimator | null {
   if (largeAnswer) return LARGE_RESPONSE_ESTIMATOR;
   const field = PREV_KV_FIELD_BY_PATH[path];

@@ -1,4 +1,4 @@
-/** The service KV of etcd. */
+/** etcd's KV service. */
 import { MAX_RESULT_KEYS } from "../../../engine/kv/commands/admission.ts";
 import { DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import { readSingleKey, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
@@ -67,8 +67,8 @@ export function kvService(context: EtcdContext): readonly ServedMethod[] {
 }
 
 /**
- * Returns the Compact method. A standby refuses commands that carry a client's retry ids, so there the request goes to
- * the leader, which proposes the compaction without ids.
+ * Creates the Compact method. A standby refuses log commands that carry a client's request id. On a standby, the
+ * request is therefore passed to the leader, which proposes the compaction without a request id.
  */
 function compactMethod(context: EtcdContext): ServedMethod {
   const { access, headers, machine, rights } = context;
@@ -166,7 +166,10 @@ async function buildPinnedResponse(
   }
 }
 
-/** Serves a range or a read-only transaction at the revision `repeated`, or at the current revision if that is 0. */
+/**
+ * Serves a range or a read-only transaction. A retried read passes the revision of its first attempt as `repeated`. If
+ * `repeated` is 0, the current revision is read.
+ */
 function executeRead(
   context: EtcdContext,
   call: ServerCall,
@@ -226,7 +229,8 @@ async function authorizeTransaction(
   call: ServerCall,
   operation: TxnOperation,
 ): Promise<void> {
-  // A limit error reveals how many keys a range has, from which an unauthorised caller could infer their names.
+  // An error about a limit reveals how many keys a range has. An unauthorised caller could use such counts to guess key
+  // names.
   const needs = (): Iterable<RequiredPermission> => permissionsOfOperation(operation, context.machine.store);
   try {
     context.rights.check(call, needs);
@@ -236,7 +240,10 @@ async function authorizeTransaction(
   }
 }
 
-/** Proposes an operation, after reading the values without which it could not be applied (ordered-values.ts). */
+/**
+ * Proposes an operation. If applying it depends on stored values, first checks that those values are readable (see
+ * ordered-values.ts).
+ */
 function prefetchAndWrite(
   context: EtcdContext,
   call: ServerCall,
@@ -274,8 +281,9 @@ function serveTransaction(
 }
 
 /**
- * Returns the caller to authorise for a read-only transaction. As in etcd, one that names no key needs no login, so an
- * anonymous client is replaced by the server itself. A token, if sent, must still be valid.
+ * Returns the caller whose permissions are checked for a read-only transaction. As in etcd, a transaction without keys
+ * needs no login, so for an anonymous client it runs as an internal call of the server. If the client sends a token,
+ * the token must still be valid.
  */
 function callerForReadOnlyTxn(
   { rights, machine }: EtcdContext,

@@ -1,7 +1,9 @@
 /**
- * Reads the values that an operation sorts or compares by order, before it is proposed. If such a value is lost, the
- * entry cannot be applied and blocks all later entries. A put with `ignore_value` is checked too, because the old
- * value's file may be unreadable.
+ * Checks that the stored values that an operation needs are readable, before the operation is proposed. An operation
+ * needs the values that it sorts by, or compares with "greater" or "less". If one of them were lost, the log entry
+ * could not be applied and would block all later entries.
+ *
+ * A put with `ignore_value` is checked too, because it reuses the key's old value, whose file may be unreadable.
  */
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
@@ -37,7 +39,10 @@ export function reusesDamagedValue(machine: StateReader, operation: KvOperation)
   }
 }
 
-/** Reads every value that the operation sorts, compares by order or keeps. Throws DamagedValue if an ordered value is lost. */
+/**
+ * Reads the stored values that the operation needs for sorting, for a "greater" or "less" comparison, or for
+ * `ignore_value`. Throws DamagedValue if a value is lost, unless only `ignore_value` needs it.
+ */
 export function* prefetchRequiredValues(machine: StateReader, operation: KvOperation): Steps<void> {
   if (operation.kind === "range" && operation.sortBy === "value")
     yield* readRangeValues(machine, operation.range, operation.revision);

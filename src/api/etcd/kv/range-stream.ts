@@ -1,4 +1,7 @@
-/** RangeStream of etcd: the keys of a range at one revision, in chunks. Only the last chunk has the header, `more` and `count`. */
+/**
+ * etcd's RangeStream call, which returns the keys of a range at one revision, in chunks. Only the last chunk has the
+ * header, `more` and `count`.
+ */
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { readRange, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
@@ -22,13 +25,13 @@ import {
   permissionsOfOperation,
 } from "../../../engine/kv/auth/required-permissions.ts";
 
-/** As in etcd, the first chunk has ten keys, and each one twice as many as the last. */
+/** As in etcd, the first chunk has ten keys, and the number doubles with each further chunk. */
 export const FIRST_CHUNK_KEYS = 10;
 export const MAX_CHUNK_KEYS = 2048;
 /** The maximum size of the keys and values in a chunk. A single larger key-value pair gets a chunk of its own. */
 export const RANGE_CHUNK_BYTES = 1024 * 1024;
 
-/** Throws GrpcError if the request asks for what a stream cannot do. */
+/** Throws GrpcError if the request uses an option that RangeStream does not support. */
 export function requireStreamable(operation: RangeOperation): RangeOperation {
   const { order, sortBy, minModRevision, maxModRevision, minCreateRevision, maxCreateRevision } = operation;
   if (order === "descending" || (order === "ascending" && sortBy !== "key"))
@@ -101,7 +104,10 @@ async function sendChunks(
   }
 }
 
-/** Streams a range whose sort target is not the key. It sorts ascending, as Range does, so all versions are read first. */
+/**
+ * Streams a range that is sorted by a field other than the key. The whole range must be read and sorted before the
+ * first chunk is sent. The order is ascending, as in Range.
+ */
 async function sendSorted(
   { queue, headers }: EtcdContext,
   stream: ServerStream,
@@ -134,7 +140,8 @@ async function sendSorted(
   for (let maxKeys = FIRST_CHUNK_KEYS; ; maxKeys = Math.min(2 * maxKeys, MAX_CHUNK_KEYS)) {
     await queue.run(() => {}, stream.call.connection);
     const isLast = await runStepsOnQueue(queue, stream.call, sendChunk(maxKeys), pin);
-    // Wait after the last chunk too: its values are read while it is sent, so the pin must still be held.
+    // Wait after the last chunk too. Values are read from the store during sending, and the caller releases the pin
+    // when this function returns.
     await stream.waitUntilDrained();
     if (isLast) return;
   }

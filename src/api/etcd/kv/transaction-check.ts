@@ -11,8 +11,8 @@ import {
 } from "../../../net/requests/request-limits.ts";
 
 /**
- * Returns how often a transaction may scan one key: as often as a transaction without nesting could. Scans block later
- * writes, and are repeated when the log is replayed.
+ * Returns the maximum number of range scans in a transaction that may cover the same key. Only nested transactions can
+ * exceed this limit. It exists because scans block later writes, and are repeated when the log is replayed.
  */
 export function maxScansPerKey({ maxOperations }: RequestLimits): number {
   return 3 * Math.max(maxOperations, DEFAULT_REQUEST_LIMITS.maxOperations);
@@ -33,7 +33,7 @@ export function checkOpCountAndDuplicateKeys(
   checkedWriteSet(failure, rankOf);
 }
 
-/** Refuses a transaction that may scan a key too often. Throws GrpcError. */
+/** Throws GrpcError if more than `maxScans` of the ranges that a transaction scans overlap at one key. */
 export function checkScansPerKey(
   transaction: TxnOperation,
   maxScans: number = maxScansPerKey(DEFAULT_REQUEST_LIMITS),

@@ -7,7 +7,8 @@ const MAX_LEASE_ID = 2n ** 63n - 1n;
 
 /**
  * Grants a lease, with a random id unless the client chose one. Resolves to a LeaseGrantResponse, or rejects with
- * GrpcError. Use the id in that response: a call retried by a frontend gets the id of its first attempt.
+ * GrpcError. Callers must take the lease id from the response, because a grant that a frontend has retried returns the
+ * id from the first attempt.
  */
 export function grantLease(
   { access, newSecret }: EtcdContext,

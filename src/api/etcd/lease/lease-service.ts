@@ -27,7 +27,10 @@ import { type RequiredPermission, permissionsOfLease } from "../../../engine/kv/
 const MIN_TTL_SECONDS = 2;
 const MAX_TTL_SECONDS = 9_000_000_000;
 
-/** The reply that asks for a retry: the leader could not reset a lease's checkpointed TTL, usually because it stepped down. */
+/**
+ * The leader sends this reply to have a renewal retried. It does so when it cannot commit the reset of a lease's saved
+ * remaining TTL, usually because it has stepped down.
+ */
 const RETRY_RENEWAL_REPLY = Buffer.alloc(0);
 const MAX_RENEWAL_ATTEMPTS = 3;
 
@@ -108,8 +111,8 @@ function listLeasesHandler({ machine, headers, access, queue, rights }: EtcdCont
       for (const { keys } of machine.store.leases.all()) yield* readPermissionsFor(keys);
     }
     if (rights.isEnabled) await access.waitForRestartCatchUp(call);
-    // A partly applied entry may have detached some keys from their leases, so the permission check then uses a
-    // linearizable read.
+    // The permission check covers the keys of all leases. A partly applied log entry may have detached some of those
+    // keys, so in that case wait for the entry with a linearizable read.
     await (rights.isEnabled && machine.isApplying
       ? access.prepareLinearizableRead(call, needs)
       : access.prepareSerializableRead(call, needs));
@@ -177,7 +180,8 @@ function keepAlive(context: EtcdContext): Method {
     const leaderRequest = encodeMessage(ids.map((id) => [LEASE_KEEP_ALIVE_REQUEST.ID, id]));
     for (let attempts = 0; attempts < MAX_RENEWAL_ATTEMPTS; attempts++) {
       const fields = await ask(call, leaderRequest, needsOf(ids));
-      // An empty reply means RETRY_RENEWAL_REPLY, except for lease 0, whose request and response both encode as empty.
+      // An empty reply is normally RETRY_RENEWAL_REPLY. The exception is lease id 0: protobuf omits zeros, so its
+      // request and its response are both empty.
       if (fields.length > 0 || leaderRequest.length === 0) return decodeTtls(new MessageCursor(fields));
     }
     throw etcdError("request timed out");

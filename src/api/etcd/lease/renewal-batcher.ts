@@ -1,10 +1,12 @@
 /**
- * Batches background lease renewals, so that they share one network write to the leader or one heartbeat round. Clients
- * send most renewals long before the lease expires. The renewals of one stream also share one request.
+ * Batches lease renewals, so that they share one network write to the leader or one heartbeat round. The delay is
+ * harmless, because clients send most renewals in the background, long before the lease expires. Renewals from the same
+ * stream are also merged into one request.
  *
- * A renewal is sent at once if its caller seems to wait for it: the first of a stream, and those sent back to back.
+ * A renewal is not delayed if the client is probably waiting for it. That applies to the first renewal on a stream, and
+ * to a renewal that closely follows the previous response.
  *
- * Example: a batch leaves at 0 ms. Background renewals that arrive at 5, 10 and 20 ms leave together at 25 ms.
+ * Example: a batch is sent at 0 ms. Background renewals that arrive at 5, 10 and 20 ms are sent together at 25 ms.
  */
 import type { LeaseId } from "../../../engine/kv/key-version.ts";
 import { pause, type Clock } from "../../../base/clock.ts";
@@ -12,13 +14,16 @@ import { pause, type Clock } from "../../../base/clock.ts";
 /** The minimum interval between two batches. */
 const BATCH_INTERVAL_MS = 25;
 
-/** A renewal that arrives this soon after the previous response is assumed to come from a waiting caller. */
+/** If a renewal arrives this soon after the previous response, the client is probably waiting for it, so it is not batched. */
 const BACK_TO_BACK_WINDOW_MS = 100;
 
 export interface Renewer {
   /** Resolves to the new TTL of each lease, in seconds. */
   renew(ids: readonly LeaseId[]): Promise<readonly number[]>;
-  /** Returns whether a lease's renewal may share a request with other renewals: false if it could delay or fail them. */
+  /**
+   * Returns whether a lease may be renewed in the same request as other leases. Returns false if this lease could delay
+   * the request or make it fail.
+   */
   mayShareRequest(id: LeaseId): boolean;
 }
 

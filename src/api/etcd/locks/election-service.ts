@@ -1,4 +1,4 @@
-/** The service Election of etcd. */
+/** etcd's Election service. */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import { frameMessage } from "../../../net/grpc/message.ts";
@@ -191,7 +191,10 @@ class Observer implements WatchReceiver {
     }
   }
 
-  /** Reports leader changes. While there is a leader only its own key matters, because new keys queue behind it. */
+  /**
+   * Sends the client the changes of the election's leader. While there is a leader, changes to other keys are skipped,
+   * because those keys are only waiting candidates.
+   */
   *#sendLeaderChanges(changes: ChangeList): Steps<void> {
     const { store } = changes;
     const pace = new WorkBudget(store.stepKeys);

@@ -1,4 +1,4 @@
-/** The service Lock of etcd. */
+/** etcd's Lock service. */
 import { STATUS } from "../../../net/grpc/status.ts";
 import { grpcErrorWithReason, etcdError } from "../../../net/wire/etcd-errors.ts";
 import { encodedResponseRevision } from "../header.ts";

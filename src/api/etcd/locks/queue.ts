@@ -36,7 +36,10 @@ import { RETRY_IDS_HEADER } from "../../../net/wire/client-call.ts";
 
 /** The TTL of the lease that is granted when the client supplies none. */
 export const DEFAULT_LOCK_TTL_SECONDS = 60;
-/** Metadata by which a frontend promises to retry after a lost connection, so that its client stays in the queue. */
+/**
+ * A frontend sends this metadata to promise that it will retry the call if the connection is lost. The member then
+ * keeps the client's place in the queue.
+ */
 export const WILL_RETRY_HEADER = "raftkv-calls-again";
 
 /** The caller for operations that the server performs on its own behalf. */
@@ -50,7 +53,8 @@ const INTERNAL_CALLER: StoreCaller = {
 /** Returns the stream's caller without its deadline. A write that timed out could leave a key that blocks the queue. */
 function withoutDeadline({ call }: ServerStream): StoreCaller {
   const { connection, record } = call;
-  // Hide the call's retry ids: it causes several writes here, which must not be deduplicated as one.
+  // Hide the call's request id. One Lock or Campaign call makes several writes, and with the same id the later writes
+  // would be dropped as retries.
   const header = (name: string): string | null =>
     name === ROUTED_CALL_HEADER || name === RETRY_IDS_HEADER ? null : call.header(name);
   return { connection, header, record, remainingMs: null };
@@ -77,8 +81,8 @@ export function serveBlocking<Request>(
 }
 
 /**
- * Joins the queue, and resolves when the client is first, or to null if its lease has ended. Cancelling the call leaves
- * the queue. Rejects with GrpcError.
+ * Adds the client's key to the queue, and resolves when that key is first. Resolves to null if the key disappears, for
+ * example because its lease has ended. If the call is cancelled, the key is deleted. Rejects with GrpcError.
  */
 export async function waitUntilFirstInQueue(
   context: EtcdContext,
@@ -171,8 +175,9 @@ function findPredecessor(
 }
 
 /**
- * Finds the key with the lowest `rankOf` at `revision`, and returns `read` of it, or null if no rank is finite.
- * `revision` must not be compacted before the first step, which pins it.
+ * Finds the key in the range for which `rankOf` is lowest, passes it to `read`, and returns the result. Keys ranked
+ * Infinity are skipped; returns null if no key remains. The first step pins `revision`, so the caller must run that
+ * step before a compaction can occur.
  */
 export function* findLowestRanked<R>(
   store: StoreReader,

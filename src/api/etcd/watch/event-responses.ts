@@ -27,7 +27,7 @@ interface EventChunk {
   bytes: number;
 }
 
-/** The events of a change list that pass a watch's filters. Watches with the same options share one. */
+/** The events of a change list that pass a watch's filters. Watches with the same options share one instance. */
 export class FilteredEvents {
   readonly chunks: EventChunk[] = [];
   bytes = 0;
@@ -114,14 +114,17 @@ export class WatchResponseEncoder {
   readonly #headers: ResponseHeaders;
   readonly #fragmentBytes: number;
   #changes: ChangeList | null = null;
-  /** The cached selections from `#changes`, keyed by watch options (`watchOptionsKey`). */
+  /** Caches the result of filtering `#changes`, for each combination of watch options (`watchOptionsKey`). */
   readonly #filteredEventsByOptions = new Map<number, FilteredEvents>();
-  /** Recently encoded chunks, oldest first. remove.ts explains why this is an array and not a Map. */
+  /** Recently encoded chunks, oldest first. With a Map, deleted chunks would stay in memory until a full garbage collection. */
   readonly #cachedChunks: { readonly number: number; readonly bytes: Buffer }[] = [];
   #cachedBytes = 0;
   #nextChunkNumber = 0;
 
-  /** `fragmentBytes`: the size at which a response is split, if the client allows that. A chunk is half that size. */
+  /**
+   * A response is split into fragments of at most `fragmentBytes`, if the client allows fragments. Events are encoded
+   * in chunks of half that size.
+   */
   constructor(headers: ResponseHeaders, fragmentBytes: number) {
     this.#fragmentBytes = fragmentBytes;
     this.#headers = headers;
@@ -148,7 +151,8 @@ export class WatchResponseEncoder {
     const header = this.#headers.encodeHeaderField(revision);
     const messages: ChunkedMessage[] = [];
     let [first, bytes] = [0, 0];
-    // All chunks share one time limit before yielding, because a single chunk may be too short to reveal a slow disk.
+    // All chunks share one work budget. With a separate budget each, a series of small chunks might never yield, even
+    // on a slow disk.
     let pace: WorkBudget | undefined;
     for (const [at, chunk] of selection.chunks.entries()) {
       bytes += chunk.bytes;

@@ -17,8 +17,8 @@ import type { WatchOutbox } from "./watch-outbox.ts";
 import { MAX_RESPONSE_BYTES } from "../../calls/responses.ts";
 
 /**
- * The most batches of changes that one watch may queue. Beyond that, the watch falls behind and later reads from
- * history, where it cannot share encoded chunks with other watches.
+ * The most batches of changes that one watch may queue. At this limit, the watch stops receiving live changes and later
+ * catches up from the store's history. Catching up costs more, because it shares no encoded chunks with other watches.
  */
 const MAX_QUEUED_CHANGE_LISTS = 4;
 
@@ -29,7 +29,7 @@ export interface ParentWatchStream {
   readonly call: ServerCall;
   readonly outbox: WatchOutbox;
   readonly finished?: StreamActivityReporter | undefined;
-  /** The watch has ended because the changes that it needs next were compacted. */
+  /** Called when a watch has ended because the changes that it needs next were compacted. */
   compacted(watchId: WatchId, compactRevision: Revision): void;
   /** Called when queued events were dropped, which invalidates the progress notifications queued after them. */
   onEventsDropped(): void;
@@ -49,8 +49,8 @@ export class StreamWatch implements WatchReceiver {
   /** The number of events queued in the outbox. Reset when the watch closes. */
   #pendingEventCount = 0;
   /**
-   * How many queued batches of changes must be skipped. When the pin of one batch expires, the watch rewinds to it, so
-   * the batches behind it are obsolete.
+   * How many queued batches of changes must be skipped. If a batch waits so long that its pin expires, the watch
+   * restarts from that batch's first revision. All batches that are queued at that point are then obsolete.
    */
   #changeListsToDrop = 0;
 

@@ -1,4 +1,4 @@
-/** Encodes and decodes the messages of etcd's service Watch (proto/etcd/rpc.proto). */
+/** Encodes and decodes the messages of etcd's Watch service (proto/etcd/rpc.proto). */
 import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage, type Field, type MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
@@ -123,7 +123,10 @@ export function encodeFieldsBeforeEvents(header: Buffer, watchId: WatchId, isFra
 
 const EVENT_TYPE_DELETE = 1;
 
-/** Writes the field `events` of a WatchResponse. `former`: the version before the change, if the client wants it. */
+/**
+ * Writes one element of a WatchResponse's `events`. `former` is the key's previous version, if the client asked for
+ * `prev_kv`.
+ */
 export function writeEvent(
   out: MessageWriter,
   change: EncodableVersion,

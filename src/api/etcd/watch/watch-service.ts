@@ -1,4 +1,4 @@
-/** The service Watch of etcd: any number of watches on one stream. */
+/** etcd's Watch service, which serves any number of watches on one stream. */
 import { RaftKvError } from "../../../base/errors.ts";
 import { frameMessage } from "../../../net/grpc/message.ts";
 import type { Method, ServerCall } from "../../../net/grpc/server/server-call.ts";
@@ -44,7 +44,7 @@ export interface WatchContext extends LeaderContext {
 
 /** etcd's default interval between progress notifications. */
 const PROGRESS_INTERVAL_MS = 10 * 60_000;
-/** The id of responses that concern no single watch. */
+/** The `watch_id` in a response that is not about a particular watch. */
 const INVALID_WATCH_ID = -1;
 
 export function watchMethod(context: WatchContext): Method {
@@ -99,7 +99,7 @@ class WatchStream implements ParentWatchStream {
     this.hub.fullCopyListeners.add(this.#cancelAllAsCompacted);
   }
 
-  /** Resolves when the client is gone. Rejects with GrpcError. */
+  /** Handles the stream's requests until the client cancels the call or disconnects. Rejects with GrpcError. */
   async serve(): Promise<void> {
     await this.#context.access.waitForRestartCatchUp(this.#stream.call);
     if (this.#context.rights.isCatchingUp)
@@ -198,7 +198,10 @@ class WatchStream implements ParentWatchStream {
     watch.start();
   }
 
-  /** Cancels all watches as compacted when a standby loads a new store, which makes clients re-read their keys. */
+  /**
+   * Runs when a standby replaces its store with a new copy of its source. Reporting the watches as compacted makes
+   * clients read their keys again.
+   */
   readonly #cancelAllAsCompacted = (): void => {
     for (const [watchId, watch] of this.#watches) {
       watch.close();
@@ -268,7 +271,10 @@ function cancelReasonOf({ status, message }: GrpcError): string {
   return `rpc error: code = ${STATUS_NAMES[status]} desc = ${message}`;
 }
 
-/** Returns whether an error should fail the stream, which clients resume, instead of cancelling a watch for good. */
+/**
+ * Returns whether an error is temporary. Such an error must fail the whole stream instead of cancelling one watch,
+ * because clients resume a failed stream but not a cancelled watch.
+ */
 function isTemporary({ status }: GrpcError): boolean {
   return status === STATUS.unavailable;
 }
